@@ -93,6 +93,9 @@ func IsReshardTarget(list []*reshardv1.Movement, keyspace, shard string) bool {
 // Movements that only read the same table do not conflict.
 func Conflict(a, b *reshardv1.Movement) string {
 	if !AcrossKeyspaces(a) || !AcrossKeyspaces(b) {
+		if Materializes(a) && a.GetAdapts() || Materializes(b) && b.GetAdapts() {
+			return "" // it follows changes of shards and table definitions
+		}
 		if e := commonShard(a, b); e != nil {
 			return "rows of " + e.GetKeyspace() + "/" + e.GetShard()
 		}
@@ -151,7 +154,7 @@ func RequiresWriteBlock(list []*reshardv1.Movement, keyspace, shard, database, t
 		}) {
 			return true // the table is about to be dropped
 		}
-		return AcrossKeyspaces(m) && m.GetGeneration() > 1 &&
+		return AcrossKeyspaces(m) && !Materializes(m) && m.GetGeneration() > 1 &&
 			m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING &&
 			slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool {
 				return e.GetKeyspace() == keyspace && e.GetShard() == shard && e.GetDatabase() == database
@@ -165,8 +168,9 @@ func Reverse(m *reshardv1.Movement) {
 	m.Generation = &generation
 	m.Sources, m.Targets = m.GetTargets(), m.GetSources()
 	for _, t := range m.GetTables() {
-		t.OnSources, t.OnTargets = t.GetOnTargets(), t.GetOnSources()
+		t.OnSources, t.OnTargets, t.Recopy = t.GetOnTargets(), t.GetOnSources(), nil
 	}
+	m.Recopies, m.Obstacles, m.ReadsRestored = nil, nil, nil
 }
 
 // RecordedIndexes returns the index definitions that the movement record stores for the given

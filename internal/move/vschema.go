@@ -17,6 +17,9 @@ func CheckVSchemaChange(movements []*reshardv1.Movement, before, after *vschema.
 			func(e *reshardv1.MovementEnd) bool { return e.GetKeyspace() == before.Name }) {
 			continue
 		}
+		if Materializes(m) && m.GetAdapts() {
+			continue // it is copied again with the new placement
+		}
 		for _, t := range m.GetTables() {
 			old, next := before.Table(t.GetName()), after.Table(t.GetName())
 			if old != nil && next != nil && !constraint.SamePlacement(old, next) {

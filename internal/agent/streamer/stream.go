@@ -89,11 +89,14 @@ func (s *stream) runOnce(ctx context.Context) error {
 		to := s.movement.GetTargets()[targetIndexes[i]]
 		return s.status.beginWrite(to.GetKeyspace() + "/" + to.GetShard())
 	}
+	if err := s.configureRecovery(ctx, &cfg, source); err != nil {
+		return err
+	}
 	schemaConn, database := source, s.movement.GetSources()[s.source].GetDatabase()
 	if cfg.OnDDL != copier.StopAtDDL {
 		schemaConn, database = cfg.Targets[0].Conn, cfg.TargetDatabase
 	}
-	if cfg.Tables, err = s.loadTables(ctx, source, schemaConn, database); err != nil {
+	if cfg.Tables, err = s.loadTables(ctx, source, schemaConn, database, cfg.Recovery); err != nil {
 		return err
 	}
 	for i := range cfg.Tables {
@@ -258,13 +261,13 @@ func (s *stream) checkRunning(ctx context.Context) error {
 // loadTables returns the tables that this source must move, as defined in database schemaDB on
 // schemaConn. It records their estimated sizes in the stream status.
 func (s *stream) loadTables(
-	ctx context.Context, conn, schemaConn *client.Conn, schemaDB string,
+	ctx context.Context, conn, schemaConn *client.Conn, schemaDB string, recovery *copier.Recovery,
 ) ([]copier.Table, error) {
 	database := s.movement.GetSources()[s.source].GetDatabase()
 	var names []string
 	specs := map[string]*reshardv1.MovedTable{}
 	for _, t := range s.movement.GetTables() {
-		if t.GetOnSources() != nil || s.source == 0 {
+		if s.moves(t) && !skips(recovery, t.GetName()) {
 			names = append(names, t.GetName())
 			specs[t.GetName()] = t
 		}
@@ -295,10 +298,14 @@ func (s *stream) loadTables(
 		if own := specs[t.Name].GetOnSources(); own != nil && len(s.movement.GetSources()) > 1 {
 			t = t.MultiSource(own.GetColumns())
 		}
+		onSources, err := t.PlacementFromProto(specs[t.Name].GetOnSources())
+		if err != nil {
+			return nil, err
+		}
 		fixed := slices.Concat(specs[t.Name].GetOnSources().GetColumns(), specs[t.Name].GetOnTargets().GetColumns())
 		out = append(out, copier.Table{
 			Table: t, Placement: placement, TargetName: specs[t.Name].GetInto(), ShardingColumns: fixed,
-			SingleSource: specs[t.Name].GetOnSources() == nil,
+			SingleSource: specs[t.Name].GetOnSources() == nil, SourcePlacement: onSources,
 		})
 	}
 	return out, nil

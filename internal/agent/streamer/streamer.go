@@ -143,7 +143,8 @@ func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*re
 	if m.canStream() {
 		for _, mv := range list {
 			source := slices.IndexFunc(mv.GetSources(), m.isLocalShard)
-			if source >= 0 && mv.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
+			if source >= 0 && mv.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING &&
+				!move.HoldsStreams(mv) {
 				wanted[move.StreamID(mv, source)] = &stream{Streamer: m, movement: mv, source: source}
 			}
 		}
@@ -174,7 +175,7 @@ func sameMovement(a, b *reshardv1.Movement) bool {
 	spec := func(m *reshardv1.Movement) *reshardv1.Movement {
 		return &reshardv1.Movement{
 			Generation: m.Generation, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: m.GetTables(),
-			OnDdl: m.OnDdl,
+			OnDdl: m.OnDdl, Adapts: m.Adapts, Recopies: m.Recopies,
 		}
 	}
 	return proto.Equal(spec(a), spec(b))
@@ -211,6 +212,9 @@ type stream struct {
 	mixedFlavors bool
 	// dialed maps each target shard to the alias of the tablet that the current run connected to.
 	dialed sync.Map
+	// suspend and skipBinlog are passed to the copier.Recovery of the next run.
+	suspend    map[string]string
+	skipBinlog string
 
 	status streamStatus
 }
@@ -232,6 +236,11 @@ func (s *stream) run(ctx context.Context) {
 		}
 		if errors.Is(err, copier.ErrRestart) {
 			log.Info("stream_altered_table", obs.Err(err))
+			continue
+		}
+		if s.recoverFrom(err) {
+			log.LogAttrs(ctx, slog.LevelWarn, "stream_suspended_tables", obs.Err(err))
+			_ = retry.Sleep(ctx, minRetryDelay) // the loop checks ctx
 			continue
 		}
 		if rolledBack, ok := errors.AsType[*tailer.RollbackError](err); ok {

@@ -893,6 +893,8 @@ type Movement struct {
 	// reads_restored is why replica reads were last routed back to the shards that take writes. The
 	// next switch of reads clears it.
 	ReadsRestored *string `protobuf:"bytes,24,opt,name=reads_restored,json=readsRestored" json:"reads_restored,omitempty"`
+	// recopies is the number of the last Recopy in this stream generation.
+	Recopies      *uint32 `protobuf:"varint,25,opt,name=recopies" json:"recopies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1037,6 +1039,13 @@ func (x *Movement) GetReadsRestored() string {
 		return *x.ReadsRestored
 	}
 	return ""
+}
+
+func (x *Movement) GetRecopies() uint32 {
+	if x != nil && x.Recopies != nil {
+		return *x.Recopies
+	}
+	return 0
 }
 
 // MovementEnd is a source or target shard and the name of the database on its servers.
@@ -1206,7 +1215,7 @@ func (x *MovedTable) GetRecopy() *Recopy {
 // Recopy asks the streams to copy a table again. See docs/design/recopy.md.
 type Recopy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// number increases with each request. A stream saves the last number that it has completed.
+	// number is taken from Movement.recopies. A stream saves the last number that it has accepted.
 	Number *uint32 `protobuf:"varint,1,opt,name=number" json:"number,omitempty"`
 	Reason *string `protobuf:"bytes,2,opt,name=reason" json:"reason,omitempty"`
 	// preparing is true while a control node changes the table on the targets. Streams skip the table
@@ -1217,7 +1226,9 @@ type Recopy struct {
 	Definitions map[string]string `protobuf:"bytes,4,rep,name=definitions" json:"definitions,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// rebuilds is true while the result of a materialization is built in a second table, which
 	// replaces the result when the copy is complete.
-	Rebuilds      *bool `protobuf:"varint,5,opt,name=rebuilds" json:"rebuilds,omitempty"`
+	Rebuilds *bool `protobuf:"varint,5,opt,name=rebuilds" json:"rebuilds,omitempty"`
+	// replacing is true while the second table replaces the result. No streams run.
+	Replacing     *bool `protobuf:"varint,6,opt,name=replacing" json:"replacing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1283,6 +1294,13 @@ func (x *Recopy) GetDefinitions() map[string]string {
 func (x *Recopy) GetRebuilds() bool {
 	if x != nil && x.Rebuilds != nil {
 		return *x.Rebuilds
+	}
+	return false
+}
+
+func (x *Recopy) GetReplacing() bool {
+	if x != nil && x.Replacing != nil {
+		return *x.Replacing
 	}
 	return false
 }
@@ -1511,7 +1529,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +
 	"\x11force_unreachable\x18\x02 \x01(\bR\x10forceUnreachable\x12,\n" +
-	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\x99\x06\n" +
+	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\xb5\x06\n" +
 	"\bMovement\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
 	"\x05state\x18\x02 \x01(\x0e2!.pelorus.reshard.v1.MovementStateR\x05state\x12\x1e\n" +
@@ -1532,7 +1550,8 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\rjoined_tables\x18\x15 \x03(\tR\fjoinedTables\x12%\n" +
 	"\x0edropped_tables\x18\x16 \x03(\tR\rdroppedTables\x12I\n" +
 	"\tobstacles\x18\x17 \x03(\v2+.pelorus.reshard.v1.Movement.ObstaclesEntryR\tobstacles\x12%\n" +
-	"\x0ereads_restored\x18\x18 \x01(\tR\rreadsRestored\x1a<\n" +
+	"\x0ereads_restored\x18\x18 \x01(\tR\rreadsRestored\x12\x1a\n" +
+	"\brecopies\x18\x19 \x01(\rR\brecopies\x1a<\n" +
 	"\x0eObstaclesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x01\n" +
@@ -1550,13 +1569,14 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"on_targets\x18\x03 \x01(\v2\x1d.pelorus.reshard.v1.PlacementR\tonTargets\x12\x12\n" +
 	"\x04into\x18\x04 \x01(\tR\x04into\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\tR\x04keys\x122\n" +
-	"\x06recopy\x18\x14 \x01(\v2\x1a.pelorus.reshard.v1.RecopyR\x06recopy\"\x81\x02\n" +
+	"\x06recopy\x18\x14 \x01(\v2\x1a.pelorus.reshard.v1.RecopyR\x06recopy\"\x9f\x02\n" +
 	"\x06Recopy\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1c\n" +
 	"\tpreparing\x18\x03 \x01(\bR\tpreparing\x12M\n" +
 	"\vdefinitions\x18\x04 \x03(\v2+.pelorus.reshard.v1.Recopy.DefinitionsEntryR\vdefinitions\x12\x1a\n" +
-	"\brebuilds\x18\x05 \x01(\bR\brebuilds\x1a>\n" +
+	"\brebuilds\x18\x05 \x01(\bR\brebuilds\x12\x1c\n" +
+	"\treplacing\x18\x06 \x01(\bR\treplacing\x1a>\n" +
 	"\x10DefinitionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbb\x01\n" +

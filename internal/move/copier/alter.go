@@ -42,9 +42,9 @@ const (
 	IgnoreDDL
 )
 
-// ErrRestart indicates that a DDL statement was applied to the targets. The caller must call Run
-// again with the new table definitions.
-var ErrRestart = errors.New("DDL statement was applied to the targets")
+// ErrRestart indicates that a DDL statement was applied to the targets, or that a table is no longer
+// suspended. The caller must call Run again with the new table definitions.
+var ErrRestart = errors.New("the tables have changed")
 
 // DDLError is an ErrAltered that another DDL policy can resolve. IgnoreDDL resolves it after the
 // operator has altered the targets. If CanApply is true, so does ApplyDDL.
@@ -67,6 +67,9 @@ type DDLState struct {
 	Applied map[string]AppliedDDL `json:"altered,omitempty"`
 	// Pending is the statement at which the stream is waiting, or nil.
 	Pending *PendingDDL `json:"altering,omitempty"`
+	// Emptied lists, by table, the partitions that this source has dropped but that still hold rows
+	// from other sources.
+	Emptied map[string][]string `json:"emptied,omitempty"`
 }
 
 // AppliedDDL holds the number of statements executed on a table and the digest of the last one.
@@ -103,11 +106,7 @@ func (a *ddlEvent) Unwrap() error { return ErrAltered }
 // skip the statement, a *ddlEvent to apply it, or stopErr, wrapped in a *DDLError if another policy
 // can resolve it.
 func (c *copier) applyDDLPolicy(txn *tailer.Txn[[]Change], q tailer.Statement, stopErr error) error {
-	// These sql_mode bits are the same in MySQL and MariaDB.
-	const ansiQuotes, noBackslashEscapes = 1 << 2, 1 << 20
-	mode := parse.Mode{
-		ANSIQuotes: q.Session.SQLMode&ansiQuotes != 0, NoBackslashEscapes: q.Session.SQLMode&noBackslashEscapes != 0,
-	}
+	mode := parseMode(q)
 	parsed, _ := parse.Parse([]byte(q.Text), mode)
 	x, ok := parsed.(*parse.DDLStmt)
 	if !ok || len(x.Tables) != 1 || len(txn.Rows) > 0 ||
@@ -324,7 +323,7 @@ func (c *copier) waitAtBarrier(
 	shared := func(name string) bool {
 		return slices.ContainsFunc(c.Tables, func(t Table) bool { return t.Name == name && !t.SingleSource })
 	}
-	for len(others) > 0 {
+	for began := time.Now(); len(others) > 0; {
 		other, err := ReadProgress(ctx, conn, others[0])
 		if err != nil {
 			return false, err
@@ -339,6 +338,9 @@ func (c *copier) waitAtBarrier(
 		case atBarrier:
 			others = others[1:]
 			continue
+		}
+		if c.Recovery != nil && time.Since(began) > maxBarrierWait {
+			return false, &DDLError{error: fmt.Errorf("%w: stream %s has not reached it", ErrAltered, others[0])}
 		}
 		if c.OnWait != nil {
 			c.OnWait(fmt.Sprintf("the same DDL on table %s in stream %s", table, others[0]))

@@ -125,6 +125,9 @@ type Config struct {
 	// OnWrite, if set, is called before each write to a target, and its result afterward. Calls for
 	// different targets are concurrent.
 	OnWrite func(target int) (done func())
+	// Recovery, if set, makes the stream suspend the tables that it cannot follow instead of
+	// failing. It requires Target.Dial, and Tables sorted by name.
+	Recovery *Recovery
 }
 
 // Progress describes the progress of a stream.
@@ -149,6 +152,10 @@ type Progress struct {
 	// PendingXA lists the XA transactions that are prepared at the saved position. See
 	// tailer.Config.
 	PendingXA tailer.PendingXA `json:"undecided,omitempty"`
+	// Stale holds the tables that are suspended or being copied again. Request is the last
+	// Recovery.Latest that the stream has accepted.
+	Stale   map[string]StaleTable `json:"stale,omitempty"`
+	Request uint32                `json:"request,omitempty"`
 	// DDLState is stored separately for each target.
 	DDLState
 	// Changes counts the row changes replicated by this run. Committed is the commit time of the
@@ -215,6 +222,9 @@ func Run(ctx context.Context, cfg Config) error {
 			return err
 		}
 	}
+	if from, err = c.applyRecovery(ctx, source, from); err != nil {
+		return err
+	}
 	at, err := c.currentTable()
 	if err != nil {
 		return err
@@ -237,7 +247,7 @@ func Run(ctx context.Context, cfg Config) error {
 	c.router = NewRouter(cfg.Tables, ranges)
 	c.tracker = tailer.NewTracker(from)
 	if c.tailer, err = tailer.Open(ctx, tailer.Config[[]Change]{
-		Dial: cfg.Dial, From: from, PendingXA: c.progress.PendingXA, ServerID: cfg.ServerID, Decode: c.router.Decode,
+		Dial: cfg.Dial, From: from, PendingXA: c.progress.PendingXA, ServerID: cfg.ServerID, Decode: c.decode,
 		ReadAhead: readAheadBytes, Hub: cfg.Hub, RolledBack: cfg.RolledBack,
 	}); err != nil {
 		return fmt.Errorf("copy: %w", err)
@@ -252,7 +262,13 @@ func Run(ctx context.Context, cfg Config) error {
 		g.Go(func() error { return keepAlive(ctx, w) })
 	}
 	g.Go(func() error {
-		err := c.copyAll(ctx, at)
+		err := c.acceptRequests(ctx)
+		if err == nil {
+			err = c.copyAll(ctx, at)
+		}
+		if err == nil {
+			err = c.recopyAll(ctx)
+		}
 		if err == nil {
 			err = c.finishCopy(ctx)
 		}
@@ -262,7 +278,7 @@ func Run(ctx context.Context, cfg Config) error {
 		for err == nil {
 			err = c.replicate(ctx)
 		}
-		return c.halt(ctx, err)
+		return c.haltOrRecover(ctx, err)
 	})
 	return g.Wait()
 }
@@ -289,15 +305,7 @@ func (c *copier) alignProgress(ctx context.Context) error {
 	if len(c.writers) == 1 {
 		return nil
 	}
-	progress, err := c.encodeProgress(c.progress)
-	if err != nil {
-		return err
-	}
-	g, ctx := errgroup.WithContext(ctx)
-	for i, w := range c.writers {
-		g.Go(func() error { return w.Write(ctx, nil, c.startPositions[i].String(), progress[i]) })
-	}
-	return g.Wait()
+	return c.saveAtStart(ctx, c.progress)
 }
 
 // encodeProgress encodes the progress for each target.

@@ -178,7 +178,7 @@ func (c *copier) collect(txns []tailer.Txn[[]Change], batches [][]*move.Batch, a
 	for _, txn := range txns {
 		for _, q := range txn.Statements {
 			if err := c.checkStatement(q); err != nil {
-				if err = c.applyDDLPolicy(&txn, q, err); err != nil {
+				if err = c.handleStatement(&txn, q, err); err != nil {
 					return err
 				}
 			}

@@ -22,6 +22,9 @@ type Table struct {
 	// SingleSource is true if all rows of the table come from this source, even if the movement has
 	// others.
 	SingleSource bool
+	// SourcePlacement maps rows to the keyspace IDs by which the sources hold them. A Recovery needs
+	// it unless SingleSource is true.
+	SourcePlacement *move.Placement
 }
 
 // Change is an encoded row change. From and To are the indexes of the targets that own the row

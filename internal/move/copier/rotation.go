@@ -1,0 +1,253 @@
+package copier
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// rotationKind describes the effect of a rotation.
+type rotationKind uint8
+
+const (
+	truncation  rotationKind = iota // removes the rows of the table or of some partitions
+	removal                         // removes partitions with their rows
+	layout                          // adds or reorganizes partitions and keeps all rows
+	maintenance                     // changes neither rows nor the definition
+)
+
+// rotation is a TRUNCATE statement, or one that adds, drops, truncates or reorganizes partitions.
+// Unlike other DDL, it concerns only the rows of its own source, so a stream applies it without
+// waiting for the other sources. It implements error for the same reason as ddlEvent.
+type rotation struct {
+	ddlEvent
+	kind rotationKind
+	// named lists the existing partitions that the statement names, and created the partitions that
+	// it defines. All names are in lower case. A truncation without names affects the whole table.
+	named, created []string
+	ifExists       bool
+}
+
+const partitionName = "(?:`(?:[^`]|``)+`|\"[^\"]+\"|[\\w$]+)"
+
+var (
+	partitionNames    = regexp.MustCompile(partitionName)
+	removesPartitions = regexp.MustCompile(`(?i)^\s*(DROP|TRUNCATE)\s+PARTITION\b\s*(IF\s+EXISTS\b)?\s*(` +
+		partitionName + `(?:\s*,\s*` + partitionName + `)*)[\s;]*$`)
+	definesPartitions = regexp.MustCompile(`(?is)^\s*(?:ADD\s+PARTITION(?:\s+IF\s+NOT\s+EXISTS)?|` +
+		`REORGANIZE\s+PARTITION\b(.+?)\bINTO)\s*(\(.*)`)
+	partitionDefinition = regexp.MustCompile(`(?i)[(,]\s*PARTITION\b\s*(` + partitionName + `)`)
+	maintainsPartitions = regexp.MustCompile(`(?i)^\s*(?:ANALYZE|CHECK|OPTIMIZE|REBUILD)\s+PARTITION\b`)
+)
+
+// parseRotation reports whether a statement on a single table is a rotation.
+func parseRotation(x *parse.DDLStmt, text string) (r rotation, ok bool) {
+	if x.Verb == "TRUNCATE" {
+		return r, true
+	}
+	if x.Verb != "ALTER" || x.Object != "TABLE" {
+		return r, false
+	}
+	clause := stripComments(text)[x.Tables[0].End:]
+	if found := removesPartitions.FindStringSubmatch(clause); found != nil {
+		if r.ifExists = found[2] != ""; strings.EqualFold(found[1], "DROP") {
+			r.kind = removal
+		}
+		if !strings.EqualFold(found[3], "ALL") {
+			r.named = unquoteNames(partitionNames.FindAllString(found[3], -1))
+		}
+		return r, true
+	}
+	if found := definesPartitions.FindStringSubmatch(clause); found != nil {
+		r.kind, r.named = layout, unquoteNames(partitionNames.FindAllString(found[1], -1))
+		for _, d := range partitionDefinition.FindAllStringSubmatch(found[2], -1) {
+			r.created = append(r.created, unquoteNames(d[1:])...)
+		}
+		return r, len(r.created) > 0
+	}
+	r.kind = maintenance
+	return r, maintainsPartitions.MatchString(clause)
+}
+
+func unquoteNames(names []string) (out []string) {
+	for _, name := range names {
+		if name[0] == '`' || name[0] == '"' {
+			name = strings.ReplaceAll(name[1:len(name)-1], "``", "`")
+		}
+		out = append(out, strings.ToLower(name))
+	}
+	return out
+}
+
+// isApplied reports whether a table with the given partitions already has the result of a layout
+// statement. A statement that keeps all names is safe to repeat.
+func (r *rotation) isApplied(have []string) bool {
+	added, removed := without(r.created, r.named), without(r.named, r.created)
+	return len(added)+len(removed) > 0 && len(without(added, have)) == 0 && len(without(removed, have)) == len(removed)
+}
+
+// without returns the names in list that are not in others.
+func without(list, others []string) []string {
+	return slices.DeleteFunc(slices.Clone(list), func(name string) bool { return slices.Contains(others, name) })
+}
+
+// rotate applies a rotation to the targets that are positioned before it. Every step is safe to
+// repeat, and the position advances last.
+func (c *copier) rotate(ctx context.Context, r *rotation) error {
+	before, err := c.tracker.Position()
+	if err != nil {
+		return err
+	}
+	c.tracker.Add(r.id)
+	after, err := c.tracker.Position()
+	if err != nil {
+		return err
+	}
+	// The targets may be of the other flavor, and only the time zone affects partition bounds.
+	session := r.query.Session
+	r.query.Session = event.Query{
+		TimeZone: session.TimeZone, SQLMode: session.SQLMode & (ansiQuotes | noBackslashEscapes), HasMode: true,
+	}
+	var work errgroup.Group // a failure does not cancel the other targets
+	for i := range c.Targets {
+		if !r.id.In(c.startPositions[i]) {
+			work.Go(func() error { return c.rotateTarget(ctx, r, i, before.String(), after.String()) })
+		}
+	}
+	if err := work.Wait(); err != nil {
+		return fmt.Errorf("%.200s: %w", r.text, err)
+	}
+	return nil
+}
+
+// errOtherPartitions indicates that the partitions of a target do not match the statement.
+var errOtherPartitions = &DDLError{error: fmt.Errorf("%w: the target has different partitions", ErrAltered)}
+
+// rotateTarget applies a rotation to one target and advances the stream past it.
+func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, after string) error {
+	t, table, progress := c.Targets[at], c.targetTables[r.table], c.progress
+	progress.DDLState = c.ddlStates[at]
+	conn, err := t.Dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	have, err := partitionsOf(ctx, conn, table)
+	if err != nil {
+		return err
+	}
+	// The triggers of a staging table must see each deleted row.
+	byRow := c.isShared(r.table, at) || c.Tables[r.table].TargetName != ""
+	named := without(r.named, without(r.named, have))
+	if r.kind != layout && len(named) < len(r.named) && !r.ifExists && (byRow || r.kind == truncation) {
+		return errOtherPartitions
+	}
+	if byRow && r.kind != layout && (len(named) > 0 || len(r.named) == 0) {
+		if err := c.deleteOwnRows(ctx, conn, r.table, at, named, before, progress); err != nil {
+			return err
+		}
+	}
+	if _, rows, err := conn.QueryAll(ctx, move.LockStreamsSQL(t.Stream)); err != nil || rows[0][0].String() != "1" {
+		return fmt.Errorf("wait for other streams: %w", cmp.Or(err, errors.New("the server did not grant the lock")))
+	}
+	if have, err = partitionsOf(ctx, conn, table); err != nil { // another stream may have changed them
+		return err
+	}
+	statement, emptied := r.ddlEvent, progress.Emptied[table.Name]
+	emptied = without(emptied, without(emptied, have))
+	switch {
+	case r.kind == layout && len(without(r.created, emptied)) < len(r.created):
+		return errOtherPartitions // the name was reused before the other sources dropped the partition
+	case r.kind == layout && r.isApplied(have), r.kind == truncation && byRow:
+		statement.text = ""
+	case r.kind == removal:
+		droppable, err := c.emptiedByOthers(ctx, conn, r.table, at, named)
+		if err != nil {
+			return err
+		}
+		emptied, statement.text = slices.Concat(without(emptied, named), without(named, droppable)), ""
+		if len(droppable) > 0 {
+			statement.text = "ALTER TABLE " + table.String() + " DROP PARTITION " + move.IdentList(droppable)
+		}
+	}
+	if statement.text != "" {
+		if err := c.execDDL(ctx, conn, t.Stream, &statement); err != nil {
+			return err
+		}
+	}
+	progress.Emptied = maps.Collect(maps.All(progress.Emptied))
+	if delete(progress.Emptied, table.Name); len(emptied) > 0 {
+		progress.Emptied[table.Name] = emptied
+	}
+	return c.saveProgress(ctx, at, after, progress)
+}
+
+// partitionsOf returns the names of a table's partitions and subpartitions, in lower case.
+func partitionsOf(ctx context.Context, conn *client.Conn, t *move.Table) (names []string, err error) {
+	_, rows, err := conn.QueryAll(ctx, "SELECT partition_name, subpartition_name FROM information_schema.partitions "+
+		"WHERE table_schema = "+value.String(t.Database)+" AND table_name = "+value.String(t.Name))
+	for _, name := range slices.Concat(rows...) {
+		if !name.IsNull() {
+			names = append(names, strings.ToLower(name.String()))
+		}
+	}
+	return names, err
+}
+
+// deleteOwnRows deletes the rows of this source from the given partitions of a target, or from the
+// whole table if there are none. The stream stays at the given position and progress.
+func (c *copier) deleteOwnRows(
+	ctx context.Context, conn *client.Conn, table, target int, partitions []string, position string, p Progress,
+) error {
+	progress, err := p.encode()
+	if err != nil {
+		return err
+	}
+	if c.OnWait != nil {
+		c.OnWait("the targets to delete the removed rows of table " + c.Tables[table].Name)
+	}
+	for after := move.Key(nil); ; {
+		rows, next, err := c.ownRows(ctx, conn, table, target, partitions, after)
+		if err != nil {
+			return err
+		}
+		batch := c.targetTables[table].NewBatch()
+		for _, row := range rows {
+			batch.AddChange(row, move.Row{})
+		}
+		if err := c.writers[target].Write(ctx, []*move.Batch{batch}, position, progress); err != nil || next == nil {
+			return err
+		}
+		after = next
+	}
+}
+
+// emptiedByOthers returns those partitions that all other sources of a target have already dropped.
+func (c *copier) emptiedByOthers(
+	ctx context.Context, conn *client.Conn, table, target int, partitions []string,
+) ([]string, error) {
+	if !c.isShared(table, target) {
+		return partitions, nil
+	}
+	for _, id := range c.Targets[target].OtherStreams {
+		other, err := ReadProgress(ctx, conn, id)
+		if err != nil {
+			return nil, err
+		}
+		partitions = without(partitions, without(partitions, other.Emptied[c.targetTables[table].Name]))
+	}
+	return partitions, nil
+}

@@ -1,0 +1,362 @@
+package copier
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/ddl"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	// maxBarrierWait is how long a stream with a Recovery waits for the same DDL statement from the
+	// other sources before it suspends the table.
+	maxBarrierWait = 10 * time.Minute
+	// maxReasonBytes limits the reason that is saved for each suspended table.
+	maxReasonBytes = 160
+)
+
+// Recovery lets a stream outlive events that it cannot replicate. The stream suspends the affected
+// tables, continues with the others, and copies a table again when that is requested. See
+// docs/design/recopy.md.
+type Recovery struct {
+	// Database is the database on the source, and Range the source's key range.
+	Database string
+	Range    vindex.KeyRange
+	// Requests has an entry for each table of the stream. Config.Tables may omit the tables that are
+	// in Suspend or are being prepared. Latest is the number of the movement's last request.
+	Requests map[string]Request
+	Latest   uint32
+	// Suspend lists tables to suspend, with the reasons. See SuspendError.
+	Suspend map[string]string
+	// SkipBinlog, if not empty, is why the binlog cannot be read from the saved position. The stream
+	// suspends all tables and continues at the source's current position.
+	SkipBinlog string
+	// StopAtAlter is true if the operator wants the stream to fail at an ALTER TABLE statement.
+	StopAtAlter bool
+	// DefersIndexes is true if the targets lack indexes until the copy phase is complete.
+	DefersIndexes bool
+}
+
+// Request is the latest request to copy a table again. The zero value means that there was none.
+type Request struct {
+	// Number increases with each request of a movement.
+	Number uint32
+	// Preparing is true while the table must not be written on the targets.
+	Preparing bool
+	// Definition is the ddl.Digest of the source table for which the targets were prepared.
+	Definition string
+}
+
+// StaleTable is the saved state of a table whose rows on the targets are out of date.
+type StaleTable struct {
+	// Suspended is why the stream skips the table. It is empty while the table is copied again.
+	Suspended string `json:"suspended,omitempty"`
+	// Pruned is true once the rows that the source no longer has are deleted. LastKey is the key of
+	// the last copied row, and KeyDigest the move.Table.KeyDigest to which it refers.
+	Pruned    bool     `json:"pruned,omitempty"`
+	LastKey   move.Key `json:"after,omitempty"`
+	KeyDigest uint64   `json:"key,omitempty"`
+	Rows      uint64   `json:"rows,omitempty"`
+}
+
+// SuspendError indicates that the stream cannot follow some tables. The caller must call Run again
+// with Tables in Recovery.Suspend.
+type SuspendError struct {
+	// Tables maps table names to reasons.
+	Tables map[string]string
+}
+
+func (e *SuspendError) Error() string { return fmt.Sprintf("cannot follow tables: %v", e.Tables) }
+
+// Unwrap returns ErrAltered.
+func (e *SuspendError) Unwrap() error { return ErrAltered }
+
+func suspend(reason string, tables ...Table) *SuspendError {
+	e := &SuspendError{Tables: map[string]string{}}
+	for _, t := range tables {
+		e.Tables[t.Name] = reason
+	}
+	return e
+}
+
+// statementReason returns the reason for suspending a table at a statement.
+func statementReason(text string) string {
+	return "the source ran " + strings.Join(strings.Fields(stripComments(text)), " ")
+}
+
+// withStale returns p with the state of one table replaced, or removed if state is nil. It counts
+// as a batch, so that a resumed run prefers the progress of a target that has not saved it.
+func (p Progress) withStale(table string, state *StaleTable) Progress {
+	p.Batches, p.Stale = p.Batches+1, maps.Collect(maps.All(p.Stale))
+	if delete(p.Stale, table); state != nil {
+		p.Stale[table] = *state
+	}
+	return p
+}
+
+func (p Progress) withSuspended(table, reason string) Progress {
+	if len(reason) > maxReasonBytes {
+		reason = reason[:maxReasonBytes] + "..."
+	}
+	return p.withStale(table, &StaleTable{Suspended: strings.ToValidUTF8(reason, "")})
+}
+
+// applyRecovery saves the new suspensions and removes the tables that this run skips. It returns
+// the position at which the run starts.
+func (c *copier) applyRecovery(ctx context.Context, source *client.Conn, from gtid.Position) (gtid.Position, error) {
+	r, next := c.Recovery, c.progress
+	if r == nil {
+		return from, nil
+	}
+	for name := range next.Stale {
+		if _, ok := r.Requests[name]; !ok {
+			next = next.withStale(name, nil)
+		}
+	}
+	for name, request := range r.Requests {
+		switch {
+		case next.Stale[name].Suspended != "":
+		case r.Suspend[name] != "":
+			next = next.withSuspended(name, r.Suspend[name])
+		case r.SkipBinlog != "":
+			next = next.withSuspended(name, r.SkipBinlog)
+		case request.Preparing || request.Number > next.Request:
+			next = next.withSuspended(name, "a new copy was requested")
+		}
+	}
+	next = c.skipSuspended(next)
+	if next.Batches != c.progress.Batches || r.SkipBinlog != "" {
+		// Batch counts must be comparable before they advance.
+		if err := c.alignProgress(ctx); err != nil {
+			return from, err
+		}
+		if r.SkipBinlog != "" {
+			var err error
+			if from, err = tailer.Position(ctx, source); err != nil {
+				return from, err
+			}
+			c.startPositions = slices.Repeat([]gtid.Position{from}, len(c.writers))
+			next.PendingXA, c.startPendingXA = nil, nil
+		}
+		if err := c.saveAtStart(ctx, next); err != nil {
+			return from, err
+		}
+	}
+	if c.progress = next; len(next.Stale) == 0 || c.OnProgress == nil {
+		return from, nil
+	}
+	return from, c.OnProgress(next)
+}
+
+// skipSuspended removes the suspended tables from the run. If the copy phase was at such a table or
+// at a dropped one, it continues with the next, because a recopy is complete by itself.
+func (c *copier) skipSuspended(p Progress) Progress {
+	var tables []Table
+	var onTargets []*move.Table
+	for i, t := range c.Tables {
+		if p.Stale[t.Name].Suspended == "" {
+			tables, onTargets = append(tables, t), append(onTargets, c.targetTables[i])
+		}
+	}
+	c.Tables, c.targetTables = tables, onTargets
+	for i, s := range c.ddlStates {
+		if s.Pending != nil && p.Stale[s.Pending.Table].Suspended != "" {
+			c.ddlStates[i].Pending = nil
+		}
+	}
+	if p.Table == "" || slices.ContainsFunc(tables, func(t Table) bool { return t.Name == p.Table }) {
+		return p
+	}
+	at := slices.IndexFunc(tables, func(t Table) bool { return t.Name > p.Table }) // they are sorted by name
+	p.Batches, p.Table, p.LastKey, p.TableRows, p.Copied = p.Batches+1, "", nil, 0, at < 0
+	if at >= 0 {
+		p.Table = tables[at].Name
+	}
+	return p
+}
+
+// saveAtStart saves p on every target, with the target's start position.
+func (c *copier) saveAtStart(ctx context.Context, p Progress) error {
+	progress, err := c.encodeProgress(p)
+	if err != nil {
+		return err
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	for i, w := range c.writers {
+		g.Go(func() error { return w.Write(ctx, nil, c.startPositions[i].String(), progress[i]) })
+	}
+	return g.Wait()
+}
+
+// acceptRequests ends the suspension of the tables with new requests and returns ErrRestart. It
+// returns nil if there are no new requests.
+//
+// The binlog may still hold rows of earlier definitions, so it first catches up while the tables are
+// skipped. A later change of a definition is either in the digest or ahead in the binlog.
+func (c *copier) acceptRequests(ctx context.Context) error {
+	r := c.Recovery
+	if r == nil || r.Latest <= c.progress.Request {
+		return nil
+	}
+	err := c.catchUp(ctx)
+	for err == nil && c.inTxn {
+		err = c.replicate(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	source, err := c.Dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	next := c.progress
+	for name, request := range r.Requests {
+		if request.Preparing || request.Number <= next.Request {
+			continue
+		}
+		definition, err := ddl.Normalized(ctx, source, r.Database, name)
+		if err != nil {
+			return err
+		}
+		if next = next.withStale(name, &StaleTable{}); ddl.Digest(definition) != request.Definition {
+			next = next.withSuspended(name, "its definition changed on the source")
+		}
+		for i := range c.ddlStates { // all streams start counting again
+			c.ddlStates[i] = c.ddlStates[i].without(name)
+		}
+	}
+	next.Batches, next.Request = next.Batches+1, r.Latest
+	if err := c.send(ctx, c.newBatches(), next); err != nil {
+		return err
+	}
+	if err := c.waitWritten(ctx); err != nil {
+		return err
+	}
+	return fmt.Errorf("%w: request %d to copy tables again", ErrRestart, r.Latest)
+}
+
+// without returns s without its records of a table.
+func (s DDLState) without(table string) DDLState {
+	s.Applied, s.Emptied = maps.Clone(s.Applied), maps.Clone(s.Emptied)
+	delete(s.Applied, table)
+	delete(s.Emptied, table)
+	return s
+}
+
+// decode is like Router.Decode but suspends a table whose row events do not fit its definition.
+func (c *copier) decode(decoded []Change, rows *event.Rows) (all []Change, size int, err error) {
+	all, size, err = c.router.Decode(decoded, rows)
+	if err == nil || c.Recovery == nil {
+		return all, size, err
+	}
+	_, altered := errors.AsType[*DDLError](err)
+	if altered && !c.Recovery.StopAtAlter && c.OnDDL != IgnoreDDL || errors.Is(err, move.ErrRowMismatch) ||
+		errors.Is(err, event.ErrUndefined) {
+		err = &SuspendError{Tables: map[string]string{rows.Table.Name: err.Error()}}
+	}
+	return nil, 0, err
+}
+
+// handleStatement is like applyDDLPolicy. With a Recovery it can also return a *rotation or a
+// *SuspendError.
+func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, stopErr error) error {
+	if c.Recovery == nil {
+		return c.applyDDLPolicy(txn, q, stopErr)
+	}
+	var affected []Table
+	at := 0
+	for i, t := range c.Tables {
+		if (&copier{Config: Config{Tables: []Table{t}}}).checkStatement(q) != nil {
+			affected, at = append(affected, t), i
+		}
+	}
+	suspension := suspend(statementReason(q.Text), affected...)
+	parsed, _ := parse.Parse([]byte(q.Text), parseMode(q))
+	x, ok := parsed.(*parse.DDLStmt)
+	if !ok || len(x.Tables) != 1 || len(affected) != 1 || len(txn.Rows) > 0 {
+		return suspension
+	}
+	if x.Object == "TRIGGER" && affected[0].TargetName != "" {
+		return nil // the binlog has the rows that a trigger writes
+	}
+	if r, ok := parseRotation(x, q.Text); ok && c.OnDDL != IgnoreDDL {
+		if r.kind == maintenance {
+			return nil
+		}
+		name := x.Tables[0]
+		r.ddlEvent = ddlEvent{
+			id: txn.ID, at: txn.Time, query: q, table: at,
+			text: q.Text[:name.Start] + c.targetTables[at].String() + q.Text[name.End:],
+		}
+		return &r
+	}
+	err := c.applyDDLPolicy(txn, q, stopErr)
+	_, applies := errors.AsType[*ddlEvent](err)
+	_, isAlter := errors.AsType[*DDLError](err)
+	_, recopying := c.progress.Stale[affected[0].Name]
+	switch {
+	case err == nil, applies && !recopying && (c.progress.Done || !c.Recovery.DefersIndexes):
+		return err
+	case isAlter && c.Recovery.StopAtAlter:
+		return &DDLError{error: stopErr, CanApply: true}
+	}
+	return suspension
+}
+
+// These sql_mode bits are the same in MySQL and MariaDB.
+const ansiQuotes, noBackslashEscapes = 1 << 2, 1 << 20
+
+// parseMode returns the mode in which the source parsed a statement.
+func parseMode(q tailer.Statement) parse.Mode {
+	return parse.Mode{
+		ANSIQuotes: q.Session.SQLMode&ansiQuotes != 0, NoBackslashEscapes: q.Session.SQLMode&noBackslashEscapes != 0,
+	}
+}
+
+// haltOrRecover is like halt. With a Recovery it also applies a rotation, and suspends the table if
+// the targets cannot run a statement.
+func (c *copier) haltOrRecover(ctx context.Context, reason error) error {
+	err := c.halt(ctx, reason)
+	a, isDDL := errors.AsType[*ddlEvent](reason)
+	if r, ok := errors.AsType[*rotation](err); ok {
+		a, isDDL = &r.ddlEvent, true
+		if err = c.rotate(ctx, r); err == nil {
+			return fmt.Errorf("%w: %.200s", ErrRestart, r.text)
+		}
+	}
+	if _, diverged := errors.AsType[*DDLError](err); isDDL && c.Recovery != nil && (diverged || isMismatch(err)) {
+		return suspend(statementReason(a.query.Text), c.Tables[a.table])
+	}
+	return err
+}
+
+// isMismatch reports whether a server rejected a DDL statement because of its own version or the
+// table's definition.
+func isMismatch(err error) bool {
+	const (
+		unknownColumn, duplicateColumn, duplicateIndex, syntax, cannotDrop = 1054, 1060, 1061, 1064, 1091
+		unknownCollation, unknownPartition, notPartitioned                 = 1273, 1735, 1747
+		firstPartitionError, lastPartitionError                            = 1479, 1526
+	)
+	e, ok := errors.AsType[*wire.MySQLError](err)
+	return ok && (firstPartitionError <= e.Errno && e.Errno <= lastPartitionError || slices.Contains([]uint16{
+		unknownColumn, duplicateColumn, duplicateIndex, syntax, cannotDrop, unknownCollation, unknownPartition,
+		notPartitioned,
+	}, e.Errno))
+}
