@@ -18,6 +18,7 @@ type controlClient struct {
 	Users     controlv1connect.UserServiceClient
 	Workflows controlv1connect.WorkflowServiceClient
 	Queries   controlv1connect.QueryServiceClient
+	Advisor   controlv1connect.AdvisorServiceClient
 	Topology  controlv1connect.TopologyServiceClient
 	Backups   controlv1connect.BackupServiceClient
 	// Orchestrator covers findings, recoveries and recovery policy.
@@ -48,6 +49,7 @@ func (a *app) control() *controlClient {
 		Workflows:    controlv1connect.NewWorkflowServiceClient(h, base),
 		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base),
 		Queries:      controlv1connect.NewQueryServiceClient(h, base),
+		Advisor:      controlv1connect.NewAdvisorServiceClient(h, base),
 		Topology:     controlv1connect.NewTopologyServiceClient(h, base),
 		Backups:      controlv1connect.NewBackupServiceClient(h, base),
 		Reshards:     controlv1connect.NewReshardServiceClient(h, base),

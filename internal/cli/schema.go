@@ -81,7 +81,7 @@ func (a *app) vschemaCommand() *cobra.Command {
 	apply.Flags().StringVar(&file, "file", "", "vschema JSON file, or - for standard input (required)")
 	apply.Flags().BoolVar(&dryRun, "dry-run", false, "validate the vschema without applying it")
 	apply.Flags().BoolVar(&force, "force", false, "apply it even if it hides existing rows or breaks constraints")
-	cmd.AddCommand(show, apply)
+	cmd.AddCommand(show, apply, a.vschemaSuggest())
 	return cmd
 }
 

@@ -126,8 +126,9 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewShardServiceHandler(shardService{s}, opts...))
 	mount(controlv1connect.NewFleetServiceHandler(fleetService{s}, opts...))
 	mount(controlv1connect.NewUserServiceHandler(userService{s}, opts...))
-	mount(controlv1connect.NewQueryServiceHandler(
-		queryService{s, insight.NewCluster(s.Topo, s.Security.Node, nil)}, opts...))
+	gateways := insight.NewCluster(s.Topo, s.Security.Node, nil)
+	mount(controlv1connect.NewQueryServiceHandler(queryService{s, gateways}, opts...))
+	mount(controlv1connect.NewAdvisorServiceHandler(advisorService{keyspaceService{s}, gateways}, opts...))
 	mount(controlv1connect.NewWorkflowServiceHandler(workflowService{s}, opts...))
 	mount(controlv1connect.NewOrchestratorServiceHandler(s.orchestratorService(), opts...))
 	mount(controlv1connect.NewReshardServiceHandler(ReshardService{

@@ -99,6 +99,10 @@ func ControlRules() Rules {
 		operator: "CreateBackup VerifyBackup",
 		admin:    "PruneBackups RestoreBackup SetBackupSchedule FindTransactions",
 	}, {
+		service:  "Advisor",
+		operator: "SuggestVSchema",
+		admin:    "DiffSchema",
+	}, {
 		service: "Console",
 		viewer:  "GetSession GetClusterMap GetSizes GetLagHistory",
 		admin:   "PlanCancel",

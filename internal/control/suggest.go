@@ -1,0 +1,268 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/suggest"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// Sources of observed queries.
+const fromGateways, fromServers, fromFile, fromNone = "gateways", "servers", "file", "none"
+
+// sampledRows is the number of rows per table and shard in which different values are counted.
+const sampledRows = 10_000
+
+// advisorService implements AdvisorService.
+type advisorService struct {
+	keyspaceService
+	cluster *insight.Cluster
+}
+
+// SuggestVSchema implements the API.
+func (s advisorService) SuggestVSchema(
+	ctx context.Context, req *connect.Request[controlv1.SuggestVSchemaRequest],
+) (*connect.Response[controlv1.SuggestVSchemaResponse], error) {
+	m, name := req.Msg, req.Msg.GetKeyspace()
+	if _, err := s.keyspace(ctx, name); err != nil {
+		return nil, err
+	}
+	primaries, err := s.primaries(ctx, name, nil)
+	if err != nil {
+		return nil, err
+	}
+	in := suggest.Input{Fixed: m.GetPlacements(), NoLookups: m.GetNoLookups(), Sizes: map[string]suggest.Size{}}
+	if in.Catalog, err = s.readCatalog(ctx, name); err != nil {
+		return nil, err
+	}
+	current, _, err := s.Topo.VSchema(ctx, name)
+	if err != nil && !errors.Is(err, topo.ErrNotFound) {
+		return nil, err
+	}
+	if in.Current, err = vschema.Parse(current.GetJson()); err != nil {
+		return nil, err
+	}
+	out := new(controlv1.SuggestVSchemaResponse)
+	if in.Queries, err = s.observedQueries(ctx, m, in.Catalog, primaries, out); err != nil {
+		return nil, err
+	}
+	for _, p := range primaries {
+		if err := s.addSizes(ctx, p, in.Catalog, in.Sizes); err != nil {
+			return nil, fmt.Errorf("measure the tables of %s/%s: %w", name, p.shard, err)
+		}
+	}
+	result, err := suggest.Suggest(in)
+	if err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("suggest a vschema for %s: %w", name, err))
+	}
+	if in.Current.Sharded {
+		out.Warnings = append(out.Warnings, name+" is already sharded; apply the vschema to a new keyspace and "+
+			"move the tables there")
+	}
+	describeSuggestion(result, out)
+	return connect.NewResponse(out), nil
+}
+
+// observedQueries returns the queries of the requested source. It sets the source and warnings in
+// out.
+func (s advisorService) observedQueries(
+	ctx context.Context, m *controlv1.SuggestVSchemaRequest, k *catalog.Keyspace, primaries []shardPrimary,
+	out *controlv1.SuggestVSchemaResponse,
+) ([]suggest.Query, error) {
+	out.Source = new(m.GetSource())
+	switch source := m.GetSource(); {
+	case m.Queries != nil && (source == "" || source == fromFile):
+		out.Source = new(fromFile)
+		queries, err := suggest.ParseQueries(m.GetQueries(), constraint.ModeOf(k))
+		if err != nil {
+			return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("read the file of queries: %w", err))
+		}
+		return queries, nil
+	case m.Queries != nil || !slices.Contains([]string{"", fromGateways, fromServers, fromNone}, source):
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			errors.New("pass either a file of queries, or the source gateways, servers or none"))
+	case source == fromNone:
+		return nil, nil
+	case source == fromServers:
+		return s.serverDigests(ctx, k, primaries)
+	}
+	queries, err := s.gatewayDigests(ctx, k.Name, out)
+	if err != nil || m.GetSource() == fromGateways {
+		return queries, err
+	}
+	// The servers also count what the gateways send them, so the two sources cannot be added.
+	out.Source = new(fromGateways)
+	direct, err := s.serverDigests(ctx, k, primaries)
+	switch seen := suggest.Calls(k, queries); {
+	case err != nil && seen == 0:
+		out.Warnings = append(out.Warnings, err.Error())
+	case err == nil && suggest.Calls(k, direct) > 2*seen*uint64(len(primaries)):
+		out.Source, queries = new(fromServers), direct
+	}
+	return queries, nil
+}
+
+// gatewayDigests returns the statements of sessions in the keyspace, and of others that name it.
+func (s advisorService) gatewayDigests(
+	ctx context.Context, keyspace string, out *controlv1.SuggestVSchemaResponse,
+) (queries []suggest.Query, _ error) {
+	for i, filter := range []*controlv1.ListDigestsRequest{{Keyspace: &keyspace}, {Search: &keyspace}} {
+		filter.Order, filter.Limit = controlv1.DigestOrder_DIGEST_ORDER_CALLS.Enum(), new(uint32(insight.MaxListed))
+		res, err := s.cluster.Digests(ctx, filter, nil)
+		if err != nil {
+			return nil, err
+		}
+		for _, d := range res.GetDigests() {
+			if i == 0 || d.GetKeyspace() != keyspace &&
+				strings.Contains(strings.ReplaceAll(d.GetText(), "`", ""), " "+keyspace+".") {
+				queries = append(queries, suggest.Query{Text: d.GetText(), Calls: d.GetCalls() - d.GetErrors()})
+			}
+		}
+		for _, g := range res.GetGateways().GetMissing() {
+			if i == 0 {
+				out.Warnings = append(out.Warnings, "the queries of gateway "+g.GetName()+" are missing: "+g.GetReason())
+			}
+		}
+	}
+	return queries, nil
+}
+
+// serverDigests returns the statements that the primaries' performance_schema has counted.
+func (s advisorService) serverDigests(
+	ctx context.Context, k *catalog.Keyspace, primaries []shardPrimary,
+) (queries []suggest.Query, _ error) {
+	sql := "SELECT DIGEST_TEXT, COUNT_STAR - SUM_ERRORS FROM performance_schema.events_statements_summary_by_digest " +
+		"WHERE SCHEMA_NAME = " + value.String(k.DBName) + " ORDER BY COUNT_STAR DESC, DIGEST"
+	for _, p := range primaries {
+		on := false
+		err := s.queryPages(ctx, p, "SELECT @@performance_schema", func(row []string) { on = row[0] == "1" })
+		if err == nil && !on {
+			return nil, refused(fmt.Sprintf("performance_schema is off on %s, so it has no query digests; pass a "+
+				"file with --queries", p.tablet.GetAlias()))
+		}
+		if err == nil {
+			err = s.queryPages(ctx, p, sql, func(row []string) {
+				queries = append(queries, suggest.Query{Text: row[0], Calls: uint64(number(row[1]))})
+			})
+		}
+		if err != nil {
+			return nil, fmt.Errorf("read the query digests of %s: %w", p.tablet.GetAlias(), err)
+		}
+	}
+	return queries, nil
+}
+
+// number returns the count in a field, or 0 if it is NULL.
+func number(field string) int64 {
+	n, _ := strconv.ParseInt(field, 10, 64)
+	return max(n, 0)
+}
+
+// addSizes adds the estimates of one shard to sizes. The server's statistics can be out of date,
+// and the first rows of a table can be untypical. Each figure is the greater of the two.
+func (s advisorService) addSizes(
+	ctx context.Context, p shardPrimary, k *catalog.Keyspace, sizes map[string]suggest.Size,
+) error {
+	agent := s.Agents.Agent(p.tablet)
+	schema, err := agent.GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{SizesOnly: new(true)}))
+	if err != nil {
+		return err
+	}
+	indexed := map[[2]string]int64{}
+	if err := s.queryPages(ctx, p, "SELECT TABLE_NAME, COLUMN_NAME, CARDINALITY FROM information_schema.STATISTICS "+
+		"WHERE SEQ_IN_INDEX = 1 AND TABLE_SCHEMA = "+value.String(k.DBName)+" ORDER BY TABLE_NAME, INDEX_NAME",
+		func(row []string) { indexed[[2]string{row[0], row[1]}] = number(row[2]) }); err != nil {
+		return err
+	}
+	for _, t := range schema.Msg.GetTables() {
+		def := k.Table(t.GetName())
+		if def == nil || def.View != nil || def.Sequence || suggest.Hidden(def.Name) {
+			continue
+		}
+		var columns []string
+		counts, items := "COUNT(*)", "1 AS _plr_row"
+		for i := range def.Columns {
+			if c := &def.Columns[i]; suggest.CanBeKey(c) && def.Drift == nil {
+				columns, items = append(columns, c.Name), items+", "+value.Ident(c.Name)
+				counts += ", COUNT(DISTINCT " + value.Ident(c.Name) + ")"
+			}
+		}
+		// The prefix of the alias keeps this statement out of later proposals.
+		sql := fmt.Sprintf("SELECT CONCAT_WS(' ', %s) FROM (SELECT %s FROM %s LIMIT %d) _plr_sample", counts, items,
+			value.Ident(def.Name), sampledRows)
+		row, err := s.readColumn(ctx, p, k.DBName, sql, true)
+		fields := strings.Fields(strings.Join(row, ""))
+		if err != nil || len(fields) != len(columns)+1 {
+			return fmt.Errorf("table %s: %w", def.Name, cmp.Or(err, errors.New("the server returned no counts")))
+		}
+		size, rows := sizes[def.Name], number(fields[0])
+		if size.Distinct == nil {
+			size.Distinct = map[string]int64{}
+		}
+		estimate := rows
+		if rows == sampledRows {
+			estimate = max(rows, int64(t.GetRowsEstimate()))
+		}
+		for i, column := range columns {
+			distinct := number(fields[i+1])
+			if rows == sampledRows {
+				distinct = max(distinct, indexed[[2]string{def.Name, column}])
+			}
+			size.Distinct[column] = max(size.Distinct[column], distinct, min(rows, 1))
+		}
+		size.Rows, size.Bytes = size.Rows+estimate, size.Bytes+int64(t.GetDataBytes())
+		sizes[def.Name] = size
+	}
+	return nil
+}
+
+func describeSuggestion(r *suggest.Result, out *controlv1.SuggestVSchemaResponse) {
+	tables := func(list []suggest.Table) (converted []*controlv1.SuggestedTable) {
+		for _, t := range list {
+			entry := &controlv1.SuggestedTable{
+				Name: &t.Name, Placement: &t.Placement, Rows: &t.Size.Rows, Bytes: &t.Size.Bytes, Reasons: t.Reasons,
+			}
+			if t.Placement == suggest.Sharded {
+				entry.Column, entry.Vindex = &t.Column, &t.Vindex
+			}
+			converted = append(converted, entry)
+		}
+		return converted
+	}
+	out.Vschema, out.Tables, out.Unobstructed = new(r.VSchema.Encode()), tables(r.Tables), tables(r.Unobstructed)
+	out.Warnings, out.Obstacles = append(out.Warnings, r.Warnings...), r.Obstacles
+	for _, l := range r.Lookups {
+		out.Lookups = append(out.Lookups, &controlv1.SuggestedLookup{
+			Vindex: &l.Vindex, Table: &l.Table, Column: &l.Column, CreateTable: &l.Create, Reason: &l.Reason,
+		})
+	}
+	var calls uint64
+	byReach := map[suggest.Reach]uint64{}
+	for _, q := range r.Queries {
+		calls, byReach[q.Reach] = calls+q.Calls, byReach[q.Reach]+q.Calls
+		out.Queries = append(out.Queries,
+			&controlv1.QueryReach{Text: &q.Text, Calls: &q.Calls, Reach: new(q.Reach.String())})
+	}
+	for _, reach := range slices.Sorted(maps.Keys(byReach)) {
+		out.Reaches = append(out.Reaches, &controlv1.QueryReach{Calls: new(byReach[reach]), Reach: new(reach.String())})
+	}
+	if out.Calls, out.SkippedCalls = &calls, &r.Skipped; calls > 0 {
+		out.OneShardShare = new(float64(byReach[suggest.OneShard]+byReach[suggest.PinnedShard]) / float64(calls))
+	}
+}

@@ -1,0 +1,212 @@
+package suggest
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+)
+
+// maxQueries limits the different statements that are planned. The rarest are skipped.
+const maxQueries = 1000
+
+// Query is a statement and the number of its calls. Text is SQL, or the text of a digest from a
+// gateway or from performance_schema. In a Result, it has no literals.
+type Query struct {
+	Text  string
+	Calls uint64
+}
+
+// statement is a Query that can be planned.
+type statement struct {
+	Query
+	sql   []byte
+	slots []parse.Slot
+	tree  parse.Statement
+	term  *term
+}
+
+var callsComment = regexp.MustCompile(`/\*\s*calls\s*=\s*(\d{1,12})\s*\*/`)
+
+// ParseQueries splits a file of statements at its semicolons. A statement counts as one call,
+// unless it has a comment such as /* calls=500 */.
+func ParseQueries(text string, mode parse.Mode) (out []Query, _ error) {
+	for src := []byte(text); len(src) > 0; {
+		first, rest, err := parse.Split(src, mode)
+		if err != nil {
+			return nil, fmt.Errorf("statement %d: %w", len(out)+1, err)
+		}
+		q := Query{Text: string(first.Text(src)), Calls: 1}
+		if m := callsComment.FindSubmatch(src[:max(rest, 0)]); m != nil {
+			q.Calls, _ = strconv.ParseUint(string(m[1]), 10, 64) // it has at most 12 digits
+		}
+		if q.Text != "" {
+			out = append(out, q)
+		}
+		if rest <= 0 {
+			break
+		}
+		src = src[rest:]
+	}
+	return out, nil
+}
+
+// Calls returns the calls of the queries that read or write tables of a keyspace.
+func Calls(k *catalog.Keyspace, queries []Query) (sum uint64) {
+	for _, q := range queries {
+		if usesTables(k, parse.Lexemes([]byte(expandLists(q.Text)), constraint.ModeOf(k))) {
+			sum += q.Calls
+		}
+	}
+	return sum
+}
+
+// usesTables reports whether a statement is an application's query or write on the keyspace.
+func usesTables(k *catalog.Keyspace, words []parse.Lexeme) (uses bool) {
+	if len(words) == 0 || !slices.Contains(
+		[]string{"SELECT", "WITH", "(", "INSERT", "REPLACE", "UPDATE", "DELETE", "CALL"}, words[0].Word) {
+		return false
+	}
+	for i, w := range words {
+		if Hidden(w.Name) || i+1 < len(words) && words[i+1].Word == "." &&
+			(w.Name == flavor.Sidecar || semantics.IsSystemSchema(strings.ToLower(w.Name))) {
+			return false
+		}
+		uses = uses || k.Table(w.Name) != nil || k.Procedure(w.Name) != nil || k.Function(w.Name) != nil
+	}
+	return uses
+}
+
+// addQueries adds a term for each different statement that uses the tables.
+func (p *problem) addQueries(queries []Query, uses map[string]float64) {
+	bySample := map[string]*statement{}
+	var all []*statement
+	for _, q := range queries {
+		text := expandLists(q.Text)
+		words := parse.Lexemes([]byte(text), p.mode)
+		if q.Calls == 0 || !usesTables(p.source, words) {
+			continue
+		}
+		normal, _ := parse.Normalize([]byte(p.expandRows(p.requalify(text, words))), p.mode)
+		normal.Sample = p.bindParameters(normal.Sample)
+		s := bySample[normal.Sample]
+		if s == nil {
+			s = &statement{Query: Query{Text: normal.Text}, sql: []byte(normal.Sample)}
+			bySample[normal.Sample], all = s, append(all, s)
+		}
+		s.Calls += q.Calls
+	}
+	slices.SortStableFunc(all, func(a, b *statement) int { return cmp.Compare(b.Calls, a.Calls) })
+	for _, s := range all {
+		if len(p.queries) == maxQueries || !p.prepare(s) {
+			p.skipped += s.Calls
+			continue
+		}
+		p.queries, p.calls = append(p.queries, s), p.calls+s.Calls
+		p.add(s.term)
+	}
+	for _, s := range p.queries {
+		p.countUses(string(s.sql), float64(s.Calls)/float64(p.calls), uses)
+	}
+}
+
+// bindParameters replaces each parameter with another value, as an execution would. A quoted number
+// suits both numeric and string columns.
+func (p *problem) bindParameters(sql string) string {
+	var edits parse.Edits
+	src, inLimit := []byte(sql), false
+	for i, w := range parse.Lexemes(src, p.mode) {
+		switch isParameter := string(w.Text(src)) == "?"; {
+		case isParameter && inLimit:
+			edits.Replace(w.Span, " 1 ")
+		case isParameter:
+			edits.Replace(w.Span, " '"+strconv.Itoa(1000+i)+"' ")
+		default:
+			inLimit = w.Word == "LIMIT" || inLimit && (w.Word == "," || w.Word == "OFFSET")
+		}
+	}
+	return string(edits.Apply(nil, src))
+}
+
+// prepare parses a statement and builds its term. It returns false if the statement has no plan
+// even when all tables are on one shard, for example because it uses another database.
+func (p *problem) prepare(s *statement) (ok bool) {
+	var err error
+	if s.tree, err = parse.Parse(s.sql, p.mode); err != nil || len(s.sql) == 0 {
+		return false
+	}
+	if s.slots, ok = parse.Slots(s.sql, p.mode); !ok {
+		return false
+	}
+	s.term = p.newTerm()
+	s.term.query = s
+	p.includeText(s.term, string(s.sql))
+	together := s.term.objects
+	together.doc = newDocument()
+	for _, i := range s.term.tables {
+		place(together.doc, p.tables[i].def.Name, option{placement: Pinned})
+	}
+	_, isCall := s.tree.(*parse.CallStmt)
+	return isCall || s.reach(together.env(p.mode)) != Refused
+}
+
+// requalify replaces the name of the servers' database with that of the keyspace.
+func (p *problem) requalify(text string, words []parse.Lexeme) string {
+	var edits parse.Edits
+	for i := 1; i < len(words) && p.source.DBName != p.source.Name; i++ {
+		if words[i].Word == "." && words[i-1].Name == p.source.DBName && p.source.Table(p.source.DBName) == nil {
+			edits.Replace(words[i-1].Span, value.Ident(p.source.Name))
+		}
+	}
+	return string(edits.Apply(nil, []byte(text)))
+}
+
+// anyRow stands for a row of a digest whose values were omitted. moreRows follows the first row of
+// a longer list in the digests of servers.
+const anyRow, moreRows = "(?, ?, ?, ?, ?, ?, ?)", "/* , ... */"
+
+// expandLists replaces the abbreviations in the text of a digest with parameters.
+func expandLists(text string) string {
+	return strings.NewReplacer("(...)", anyRow, "?, ...", "?, ?").Replace(text)
+}
+
+// expandRows gives the omitted row of an INSERT one value per column. Without a column list, it
+// assumes that the AUTO_INCREMENT value is generated.
+func (p *problem) expandRows(text string) string {
+	if !strings.Contains(text, anyRow) && !strings.Contains(text, moreRows) {
+		return text
+	}
+	tree, _ := parse.Parse([]byte(text), p.mode)
+	in, ok := tree.(*parse.InsertStmt)
+	if !ok || len(in.Rows) != 1 {
+		return text
+	}
+	row := string(in.Rows[0].Text([]byte(text)))
+	if def := p.source.Table(in.Table.Name.Name); row == anyRow && def != nil {
+		values := slices.Repeat([]string{"?"}, len(in.Columns))
+		for _, c := range def.Columns {
+			switch {
+			case len(in.Columns) > 0 || c.Invisible:
+			case c.AutoIncrement || c.Generated != "":
+				values = append(values, "DEFAULT")
+			default:
+				values = append(values, "?")
+			}
+		}
+		row = "(" + strings.Join(values, ", ") + ")"
+	}
+	rest := text[in.Rows[0].End:]
+	if strings.HasPrefix(strings.TrimSpace(rest), moreRows) {
+		row += ", " + row
+	}
+	return text[:in.Rows[0].Start] + row + rest
+}

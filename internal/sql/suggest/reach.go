@@ -1,0 +1,140 @@
+package suggest
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// Reach classifies a statement by the shards that it needs. A greater value is worse.
+type Reach uint8
+
+// Values of Reach. The first two count as reaching one shard.
+const (
+	OneShard    Reach = iota // its values select the shard, or any shard can run it
+	PinnedShard              // always the shard of the pinned tables
+	AfterLookup              // a unique lookup vindex finds its one shard, or it maintains one
+	SomeShards               // its values select several shards
+	Probing                  // it writes to some shards, and checks a unique key on all others
+	AllShards                // every shard runs a query
+	Combined                 // the gateway or one server joins rows from several shards
+	AllCopies                // it writes to a reference table
+	Refused                  // the gateway would return an error
+)
+
+// String returns the name of r in the API.
+func (r Reach) String() string {
+	return [...]string{
+		"one-shard", "pinned-shard", "lookup", "some-shards", "unique-check", "all-shards", "cross-shard-join",
+		"all-copies", "refused",
+	}[r]
+}
+
+// cost weighs a call, relative to one that all shards run. A pinned shard is cheap for one call,
+// but its load does not shrink with more shards.
+func (r Reach) cost() float64 { return [...]float64{0, 0.6, 0.25, 0.3, 0.7, 1, 1.5, 2, 5}[r] }
+
+func (s *statement) reach(env plan.Env) Reach {
+	p, err := plan.Build(s.sql, s.slots, s.tree, env)
+	if err != nil {
+		return Refused
+	}
+	return reachOf(p, env)
+}
+
+func reachOf(p *plan.Plan, env plan.Env) Reach {
+	switch {
+	case p.Fast != nil && p.Fast.Kind == plan.Pinned:
+		return PinnedShard
+	case p.Fast != nil:
+		return OneShard
+	}
+	return reachOfOp(p.Root, env)
+}
+
+func reachOfOp(op plan.Op, env plan.Env) (r Reach) {
+	switch o := op.(type) {
+	case *plan.Route:
+		return reachOfRoute(o)
+	case *plan.Insert:
+		r = reachOfInsert(o, env)
+	case *plan.Modify:
+		return reachOfModify(o, env)
+	case *plan.Broadcast:
+		return AllShards
+	case *plan.Spill:
+		return reachOfOp(o.Input, env)
+	case *plan.Join:
+		return Combined
+	case *plan.Gather:
+		if len(o.Tables) > 1 {
+			return Combined
+		}
+	}
+	for _, in := range op.Inputs() {
+		r = max(r, reachOfOp(in, env))
+	}
+	return r
+}
+
+func reachOfRoute(r *plan.Route) Reach {
+	switch d := r.Dest; {
+	case r.Write && r.CountOnce:
+		return AllCopies
+	case d.Kind == plan.DestAll:
+		return AllShards
+	case d.Kind == plan.DestPinned:
+		return PinnedShard
+	case d.Kind == plan.DestIn, d.Lookup != nil && !d.Vindex.Unique():
+		return SomeShards
+	case d.Lookup != nil:
+		return AfterLookup
+	}
+	return OneShard
+}
+
+func reachOfInsert(in *plan.Insert, env plan.Env) Reach {
+	auto := env.AutoColumn(in.Table)
+	at := slices.IndexFunc(in.Columns, func(name string) bool { return strings.EqualFold(name, auto) })
+	generated := auto != "" && (at < 0 || len(in.Rows) > 0 && at < len(in.Rows[0]) && isGenerated(in.Rows[0][at]))
+	switch {
+	case in.Table.Reference:
+		return AllCopies
+	case in.Table.Pinned != nil:
+		return PinnedShard
+	case slices.ContainsFunc(in.Keys, func(k plan.UniqueKey) bool {
+		return k.Scope == plan.GlobalKey && !(generated && position(k.Index, auto) >= 0)
+	}):
+		return Probing
+	case in.Select || len(in.Rows) != 1 || in.Bulk != nil:
+		return SomeShards
+	case len(in.Table.Owned()) > 0:
+		return AfterLookup
+	}
+	return OneShard
+}
+
+func isGenerated(v plan.InsertValue) bool {
+	return v.Default || v.Text != nil && strings.EqualFold(v.Text.String(), "NULL")
+}
+
+func reachOfModify(m *plan.Modify, env plan.Env) Reach {
+	if m.Select == nil {
+		return Refused
+	}
+	r := reachOf(m.Select, env)
+	for _, t := range m.Targets {
+		switch {
+		case t.Table.Reference:
+			r = max(r, AllCopies)
+		case slices.ContainsFunc(t.Unique, func(k plan.UniqueKey) bool { return k.Scope == plan.GlobalKey }):
+			r = max(r, Probing)
+		case t.Moves:
+			r = max(r, SomeShards)
+		case t.Tracked && len(t.Table.Owned()) > 0:
+			r = max(r, AfterLookup)
+		}
+	}
+	return r
+}

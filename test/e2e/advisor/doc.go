@@ -1,0 +1,2 @@
+// Package advisor tests `vschema suggest` and `schema diff` on real clusters.
+package advisor
