@@ -43,12 +43,12 @@ func (s advisorService) SuggestVSchema(
 	if _, err := s.keyspace(ctx, name); err != nil {
 		return nil, err
 	}
-	primaries, err := s.primaries(ctx, name, nil)
+	primaries, shards, err := s.servingPrimaries(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	in := suggest.Input{Fixed: m.GetPlacements(), NoLookups: m.GetNoLookups(), Sizes: map[string]suggest.Size{}}
-	if in.Catalog, err = s.readCatalog(ctx, name); err != nil {
+	if in.Catalog, err = s.readCatalog(ctx, name, shards...); err != nil {
 		return nil, err
 	}
 	current, _, err := s.Topo.VSchema(ctx, name)
@@ -77,6 +77,22 @@ func (s advisorService) SuggestVSchema(
 	}
 	describeSuggestion(result, out)
 	return connect.NewResponse(out), nil
+}
+
+// servingPrimaries returns the primaries and names of a keyspace's serving shards.
+func (s advisorService) servingPrimaries(ctx context.Context, keyspace string) ([]shardPrimary, []string, error) {
+	shards, err := s.Topo.Shards(ctx, keyspace)
+	if err != nil {
+		return nil, nil, err
+	}
+	var names []string
+	for _, shard := range shards {
+		if shard.GetServing() {
+			names = append(names, shard.GetName())
+		}
+	}
+	primaries, err := s.primaries(ctx, keyspace, names)
+	return primaries, names, err
 }
 
 // observedQueries returns the queries of the requested source. It sets the source and warnings in
@@ -136,7 +152,7 @@ func (s advisorService) gatewayDigests(
 		}
 		for _, g := range res.GetGateways().GetMissing() {
 			if i == 0 {
-				out.Warnings = append(out.Warnings, "the queries of gateway "+g.GetName()+" are missing: "+g.GetReason())
+				out.Warnings = append(out.Warnings, "gateway "+g.GetName()+" did not report: "+g.GetReason())
 			}
 		}
 	}
