@@ -14,6 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -290,8 +291,8 @@ func (c *copyFlags) register(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&c.earlyIndexes, "early-indexes", false,
 		"maintain secondary indexes on the targets during the copy instead of building them afterward")
 	cmd.Flags().Var(&c.onDDL, "on-ddl",
-		"action when a source table is altered: stop the stream (default), apply the DDL to the targets (implies "+
-			"--early-indexes), or ignore it")
+		"action when a source table is altered: apply the DDL to the targets or else copy the table again (default; "+
+			"naming it implies --early-indexes), stop the stream, or ignore the DDL")
 }
 
 // onDDL implements pflag.Value for --on-ddl.
@@ -328,7 +329,10 @@ func (a *app) awaitCopy(cmd *cobra.Command, id string) error {
 			return false, conditionError(res.GetWorkflow())
 		}
 		for _, s := range res.GetStreams() {
-			if !s.GetStatus().GetCopied() || s.GetStatus().GetError() != "" {
+			if !s.GetStatus().GetCopied() || s.GetStatus().GetError() != "" ||
+				slices.ContainsFunc(s.GetStatus().GetRecopies(), func(r *tabletv1.TableRecopy) bool {
+					return res.GetMovement().GetObstacles()[r.GetTable()] == ""
+				}) {
 				return false, nil
 			}
 		}
@@ -389,6 +393,9 @@ func (a *app) migrationShow() *cobra.Command {
 			}
 			if err := a.printWorkflow(res.GetWorkflow()); err != nil {
 				return err
+			}
+			if lines := adaptationLines(res.GetMovement()); len(lines) > 0 {
+				fmt.Fprintln(a.Out, "\nchanges on the source\n  "+strings.Join(lines, "\n  "))
 			}
 			if len(res.GetStreams()) > 0 {
 				_, err = fmt.Fprintln(a.Out,

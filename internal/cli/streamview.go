@@ -3,12 +3,15 @@ package cli
 import (
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
@@ -35,6 +38,35 @@ func streamLines(streams []*controlv1.ShardStream) []string {
 				longest, "", progressBar(cappedPercent(rows, st.GetTableTotalRows())), rows,
 				max(rows, st.GetTableTotalRows()), st.GetTable()))
 		}
+		for _, r := range s.GetStatus().GetRecopies() {
+			state := fmt.Sprintf("is being copied again, %d rows so far", r.GetRows())
+			if r.GetSuspended() {
+				state = "is suspended until it is copied again"
+			}
+			out = append(out, fmt.Sprintf("%*s  table %s %s: %s", longest, "", r.GetTable(), state, r.GetReason()))
+		}
+	}
+	return out
+}
+
+// adaptationLines describes how a movement has adapted to its sources, and what it still waits for.
+func adaptationLines(m *reshardv1.Movement) (out []string) {
+	for _, t := range m.GetTables() {
+		switch r := t.GetRecopy(); {
+		case r.GetRebuilds():
+			out = append(out, "the result is being rebuilt and keeps its last rows until then: "+r.GetReason())
+		case r != nil:
+			out = append(out, fmt.Sprintf("a new copy of table %s was needed: %s", t.GetName(), r.GetReason()))
+		}
+	}
+	if dropped := m.GetDroppedTables(); len(dropped) > 0 {
+		out = append(out, "dropped on the source and no longer moved: "+strings.Join(dropped, ", "))
+	}
+	for _, name := range slices.Sorted(maps.Keys(m.GetObstacles())) {
+		out = append(out, fmt.Sprintf("table %s cannot be copied yet: %s", name, m.GetObstacles()[name]))
+	}
+	if m.GetReadsRestored() != "" {
+		out = append(out, "replica reads were routed back to the shards that take writes, because "+m.GetReadsRestored())
 	}
 	return out
 }
@@ -135,6 +167,9 @@ func streamProgressKey(streams []*controlv1.ShardStream) string {
 		st := s.GetStatus()
 		fmt.Fprintf(&b, "%s %s %v %v %d %s;", s.GetError(), st.GetError(), st.GetCopied(), st.GetIndexing(),
 			copyPercent(st)/plainStepPercent, st.GetWaitsFor())
+		for _, r := range st.GetRecopies() {
+			fmt.Fprintf(&b, "%s %v;", r.GetTable(), r.GetSuspended())
+		}
 	}
 	return b.String()
 }

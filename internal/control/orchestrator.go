@@ -43,6 +43,7 @@ import (
 // orchestrator groups the background components of a control node. They monitor all tablets, divide
 // shard ownership with the other nodes, detect failures and run workflows.
 type orchestrator struct {
+	movements migrate.Supervisor
 	fleet     *discovery.Fleet
 	member    *orch.Member
 	workflows *run.Runner
@@ -82,9 +83,14 @@ func newOrchestrator(
 	}); err != nil {
 		return nil, fmt.Errorf("control: %w", err)
 	}
+	kinds := workflowKinds(n, tp, dialer, o.fleet)
+	o.movements = migrate.Supervisor{
+		Deps:  migrate.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream},
+		Kinds: kinds, Name: n.name, Owns: o.member.Owns, Log: log,
+	}
 	o.workflows, err = run.New(run.Config{
 		Topo: tp, Owner: n.name, ShouldTakeOver: o.shouldTakeOver,
-		Kinds: append(workflowKinds(n, tp, dialer, o.fleet), o.backups.Kinds()...),
+		Kinds: append(kinds, o.backups.Kinds()...),
 		Admit: o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
 	})
 	if err != nil {
@@ -173,6 +179,7 @@ func (o *orchestrator) run(ctx context.Context) {
 	wg.Go(func() { o.member.Run(ctx) })
 	wg.Go(func() { o.workflows.Run(ctx) })
 	wg.Go(func() { o.backups.Run(ctx) })
+	wg.Go(func() { o.movements.Run(ctx) })
 	wg.Go(func() { o.hooks.Run(ctx) })
 	wg.Go(func() { o.loop.Run(ctx) })
 }

@@ -13,7 +13,6 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 
@@ -65,21 +64,17 @@ type shardPrimary struct {
 }
 
 // primaries returns the primary of each shard, or of the shards in only. A shard without a primary
-// is an error. Shards fed by a reshard stream are skipped unless named, because the stream must
-// apply DDL in order with the row changes.
+// is an error. Shards that are not serving are skipped unless named. They are empty, or a stream
+// applies DDL to them in order with the row changes.
 func (s *Server) primaries(ctx context.Context, keyspace string, only []string) ([]shardPrimary, error) {
 	shards, err := s.Topo.Shards(ctx, keyspace)
-	if err != nil {
-		return nil, err
-	}
-	moving, err := s.Topo.Movements(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var out []shardPrimary
 	for _, rec := range shards {
 		if !slices.Contains(only, rec.GetName()) &&
-			(len(only) > 0 || move.IsReshardTarget(moving, keyspace, rec.GetName())) {
+			(len(only) > 0 || !rec.GetServing()) {
 			continue
 		}
 		if rec.GetPrimary() == "" {
@@ -97,7 +92,7 @@ func (s *Server) primaries(ctx context.Context, keyspace string, only []string) 
 		}
 	}
 	if len(out) == 0 {
-		return nil, refused(fmt.Sprintf("keyspace %s has no shards", keyspace))
+		return nil, refused(fmt.Sprintf("keyspace %s has no serving shards", keyspace))
 	}
 	return out, nil
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -157,18 +158,16 @@ func (a TableAdapter) plan(
 		reasons[name], future.Tables = "it is new on the source", append(future.Tables, &reshardv1.MovedTable{Name: &name})
 	}
 	obstacles = map[string]string{}
+	for _, t := range future.GetTables() {
+		if reason := reasons[t.GetName()]; reason != "" {
+			changes = append(changes, &tableChange{spec: t, reason: reason})
+		}
+	}
 	// A foreign key can be checked only when both of its tables have their placements.
 	for _, stage := range []func(*tableChange) error{
 		func(c *tableChange) error { return a.describe(ctx, s, c, slices.Contains(joining, c.spec.GetName())) },
 		func(c *tableChange) error { return a.admit(ctx, s, future, c, stale.Copying) },
 	} {
-		if changes == nil && len(obstacles) == 0 {
-			for _, t := range future.GetTables() {
-				if reason := reasons[t.GetName()]; reason != "" {
-					changes = append(changes, &tableChange{spec: t, reason: reason})
-				}
-			}
-		}
 		for _, c := range changes {
 			if err := stage(c); run.IsPermanent(err) {
 				obstacles[c.spec.GetName()] = Cause(err)
@@ -310,8 +309,8 @@ func RequestRecopy(m *reshardv1.Movement, t *reshardv1.MovedTable, d *Definition
 	t.Recopy.Number, t.Recopy.Preparing, t.Recopy.Definitions = new(m.GetRecopies()), nil, d.Digests
 }
 
-func without(names []string, name string) []string {
-	return slices.DeleteFunc(slices.Clone(names), func(n string) bool { return n == name })
+func without(names []string, others ...string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(n string) bool { return slices.Contains(others, n) })
 }
 
 // update applies change to the stored movement and returns the result. If staleReason is not empty,
@@ -400,11 +399,11 @@ func createdTables(w *run.Work, m *reshardv1.Movement, shard string) []string {
 	if move.Materializes(m) && m.GetGeneration() > 1 { // the targets may have changed
 		created = []string{m.GetTables()[0].GetInto()}
 	}
-	created = slices.DeleteFunc(slices.Concat(created, m.GetJoinedTables()), func(name string) bool {
-		return slices.Contains(m.GetDroppedTables(), name)
-	})
+	created = without(slices.Concat(created, m.GetJoinedTables()), m.GetDroppedTables()...)
 	return slices.Compact(slices.Sorted(slices.Values(created)))
 }
 
-// Cause returns the text of an error for Movement.Obstacles.
-func Cause(err error) string { return err.Error() }
+// Cause returns the text of an error for Movement.Obstacles, without the code of a refusal.
+func Cause(err error) string {
+	return strings.TrimPrefix(err.Error(), errcode.New(errcode.RefusedByState, "").Error())
+}

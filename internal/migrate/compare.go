@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -34,6 +35,8 @@ const (
 	// factEqual is the stream generation in which all rows were found equal. From then on, the
 	// conflict keys on the targets identify all rows that may differ.
 	factEqual = "equal_in_generation"
+	// factEqualAfter is the value of Movement.Recopies at that time. A later recopy voids factEqual.
+	factEqualAfter = "equal_after_recopy"
 )
 
 // ProblemRowsDiffer and ProblemNotAllCompared are the values of Evidence.Problem for a comparison
@@ -88,6 +91,7 @@ type outcome struct {
 // from another operation is stale, because the rows and possibly the stream direction have changed.
 type checkpoint struct {
 	Operation int64    `json:"operation"`
+	Recopies  uint32   `json:"recopies,omitempty"`
 	Tables    []string `json:"tables"`
 	outcome
 }
@@ -102,6 +106,7 @@ type finding struct {
 type comparison struct {
 	work                        *run.Work
 	operation                   int64
+	recopies                    uint32
 	recopy                      bool
 	differences, unverifiedRows []diff.Difference
 	saved                       time.Time
@@ -113,6 +118,9 @@ type comparison struct {
 
 // verify compares all tables. It fails if rows differ, which prevents a cutover.
 func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
+	if err := j.awaitRecopies(ctx, w); err != nil {
+		return err
+	}
 	m, err := j.movementOrPlan(ctx, w)
 	if err != nil || w.Dry() {
 		return err
@@ -126,6 +134,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		return err
 	}
 	c := &comparison{work: w, operation: int64(current.GetOperation().GetNumber()), recopy: recopy, saved: time.Now()}
+	c.recopies = m.GetRecopies()
 	if !c.resume(w.Facts(), w.Attempt()) {
 		if err := errors.Join(c.setFacts(), w.Save(ctx)); err != nil {
 			return err
@@ -172,7 +181,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		}
 		c.done, c.final = append(c.done, t.Name), c.outcome
 	}
-	if err := c.setFacts(); err != nil {
+	if err := cmp.Or(c.setFacts(), s.checkCurrent(ctx)); err != nil {
 		return err
 	}
 	w.Explain(c.result(j.ID))
@@ -195,7 +204,8 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 	if err := s.ClearMarkedConflicts(ctx); err != nil {
 		return err
 	}
-	return w.Set(factEqual, workflow.Number(int64(m.GetGeneration())))
+	return errors.Join(w.Set(factEqual, workflow.Number(int64(m.GetGeneration()))),
+		w.Set(factEqualAfter, workflow.Number(int64(m.GetRecopies()))))
 }
 
 // rowsToRecopy returns the rows of a table to recopy, or nil if recopying cannot fix the table. The
@@ -216,7 +226,8 @@ func (c *comparison) rowsToRecopy(round int) []diff.Difference {
 func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
 	var saved checkpoint
 	data, _ := facts.Data(factCheckpoint)
-	if json.Unmarshal(data, &saved) != nil || saved.Operation != c.operation || attempt == 1 {
+	if json.Unmarshal(data, &saved) != nil || saved.Operation != c.operation || saved.Recopies != c.recopies ||
+		attempt == 1 {
 		return false
 	}
 	c.done, c.outcome, c.final = saved.Tables, saved.outcome, saved.outcome
@@ -294,7 +305,7 @@ func (c *comparison) record(ctx context.Context, t *move.Table, p diff.Progress)
 }
 
 func (c *comparison) checkpoint() (*workflowv1.Value, error) {
-	data, err := json.Marshal(checkpoint{c.operation, c.done, c.final})
+	data, err := json.Marshal(checkpoint{c.operation, c.recopies, c.done, c.final})
 	return workflow.Data(data), err
 }
 

@@ -200,7 +200,7 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(),
 		"build indexes", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
-			created, _ := w.Facts().Texts(factCreated + p.Shard.GetName())
+			created := without(createdTables(w, m, p.Shard.GetName()), m.GetJoinedTables()...)
 			targetDB := m.GetTargets()[at].GetDatabase()
 			keys, unknown := move.RecordedIndexes(m, created)
 			plan, err := ddl.PlanIndexes(ctx, conn, targetDB, keys)
@@ -278,13 +278,13 @@ func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
 		case j.Completing != nil && !j.Completing.GetKeepData():
 			d.Drop = TableNames(m)
 		case j.Completing == nil && !cancel.GetKeepData():
-			d.Drop, _ = w.Facts().Texts(factCreated + e.GetShard())
+			d.Drop = createdTables(w, m, e.GetShard())
 			d.Empty, _ = w.Facts().Texts(factPreexisting + e.GetShard())
 		case j.Completing == nil && !j.EarlyIndexes:
 			d.Index, _ = w.Facts().Texts(factCreated + e.GetShard())
 		}
 		if j.ExtraCleanupTables != nil {
-			d.Drop = append(d.Drop, j.ExtraCleanupTables(w, e.GetShard(), cancel.GetKeepData())...)
+			d.Drop = append(d.Drop, j.ExtraCleanupTables(w, m, e.GetShard(), cancel.GetKeepData())...)
 		}
 		m.PendingCleanups = append(m.PendingCleanups, d)
 	}

@@ -18,7 +18,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -85,6 +84,7 @@ func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	m.Adapts = new(j.canAdapt(ctx, m))
 	since, err := j.Topo.LastMovementRevision(ctx)
 	if err != nil {
 		return err
@@ -242,16 +242,7 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 	}
 	return j.Each(ctx, w, m.GetTargets(),
 		"create tables", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
-			if err := conn.InitDB(ctx, m.GetTargets()[at].GetDatabase()); err != nil {
-				return err
-			}
-			if _, err := conn.Exec(ctx, "SET foreign_key_checks = 0"); err != nil {
-				return err
-			}
-			// Otherwise the server adds a default to TIMESTAMP columns without one. In older
-			// MariaDB versions the variable is global only.
-			_, err := conn.Exec(ctx, "SET SESSION explicit_defaults_for_timestamp = ON")
-			if _, refused := errors.AsType[*wire.MySQLError](err); err != nil && !refused {
+			if err := prepareForDDL(ctx, conn, m.GetTargets()[at].GetDatabase()); err != nil {
 				return err
 			}
 			for _, name := range toCreate[p.Shard.GetName()] {
@@ -430,7 +421,7 @@ func (j *Job) dropCreatedTables(ctx context.Context, w *run.Work) error {
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop the created tables",
 		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
-			created, _ := w.Facts().Texts(factCreated + p.Shard.GetName())
+			created := createdTables(w, m, p.Shard.GetName())
 			preexisting, _ := w.Facts().Texts(factPreexisting + p.Shard.GetName())
 			return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(), created, preexisting)
 		})

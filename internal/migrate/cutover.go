@@ -209,6 +209,9 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 			if err := waitForStreams(ctx, conn, m, into[at], ends); err != nil {
 				return err
 			}
+			if err := checkCurrent(ctx, conn, m, into[at]); err != nil {
+				return err
+			}
 			if err := resolveConflicts(ctx, conn, m, at, func(ctx context.Context) (*Sessions, error) {
 				return j.openSessions(ctx, m, false)
 			}); err != nil {

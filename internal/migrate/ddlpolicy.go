@@ -81,7 +81,7 @@ func (j *Job) resumeSteps(args *reshardv1.ResumeArgs) []run.Step {
 		if err != nil {
 			return err
 		}
-		if args.GetOnDdl() == reshardv1.OnDdl_ON_DDL_APPLY && !j.EarlyIndexes {
+		if args.GetOnDdl() == reshardv1.OnDdl_ON_DDL_APPLY && !j.EarlyIndexes && !m.GetAdapts() {
 			if err := j.checkCopyComplete(ctx, w, m); err != nil {
 				return fmt.Errorf("DDL can be applied only after the targets have their indexes; to build them up "+
 					"front, run `cancel` and then `create --on-ddl=apply`: %w", err)

@@ -71,3 +71,11 @@ func colocated(child, parent *reshardv1.Placement, columns map[string]string) bo
 		return columns[strings.ToLower(a)] == strings.ToLower(b)
 	})
 }
+
+// ForeignKeysOf restricts the query of CheckForeignKeys to the foreign keys from and to one table.
+func ForeignKeysOf(table string, query func(sql string) ([][]string, error)) func(string) ([][]string, error) {
+	return func(sql string) ([][]string, error) {
+		rows, err := query(sql)
+		return slices.DeleteFunc(rows, func(r []string) bool { return r[2] != table && r[4] != table }), err
+	}
+}

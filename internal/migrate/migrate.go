@@ -96,6 +96,7 @@ type TrafficSwitcher interface {
 type Job struct {
 	Deps
 	Switcher TrafficSwitcher
+	Adapter  Adapter
 	// ID is the workflow ID.
 	ID string
 	// EarlyIndexes creates the secondary indexes on the targets before the copy instead of after
@@ -106,7 +107,7 @@ type Job struct {
 	RequireNewTables bool
 	// ExtraCleanupTables, if set, returns additional tables to drop on a target that a cancel
 	// cannot reach.
-	ExtraCleanupTables func(w *run.Work, shard string, keepData bool) []string
+	ExtraCleanupTables func(w *run.Work, m *reshardv1.Movement, shard string, keepData bool) []string
 	Switching          *reshardv1.SwitchArgs
 	// Completing is set only for the Complete operation.
 	Completing *reshardv1.CompleteArgs

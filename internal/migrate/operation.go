@@ -10,6 +10,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
@@ -181,13 +182,21 @@ func unmarshalArgs(args *anypb.Any, into proto.Message) error {
 func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Step {
 	to := func(toTargets bool) func(context.Context, *run.Work) error {
 		return func(ctx context.Context, w *run.Work) error {
-			m, _, err := j.Movement(ctx)
+			m, rev, err := j.Movement(ctx)
 			if m == nil || err != nil {
 				return err
 			}
 			change, err := j.Switcher.RoutingChange(ctx, w, m, types, toTargets)
 			if err != nil || len(change.Do) == 0 {
 				return err
+			}
+			if m.ReadsRestored != nil {
+				m.ReadsRestored = nil
+				record, err := topo.MovementChange(m, rev)
+				if err != nil {
+					return err
+				}
+				change.If, change.Do = append(change.If, record.If...), append(change.Do, record.Do...)
 			}
 			return w.Act(ctx, j.ID, "switch read traffic", func(ctx context.Context) error {
 				_, err := j.Topo.Txn(ctx, append(change.If, w.Fence()...), change.Do)

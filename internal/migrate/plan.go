@@ -323,7 +323,7 @@ func UnmovedTables(ctx context.Context, conn *client.Conn, database string, m *r
 	known := TableNames(m)
 	var out []string
 	for _, r := range rows {
-		if !slices.Contains(known, r[0].String()) {
+		if !slices.Contains(known, r[0].String()) && !move.IsHelperTable(r[0].String()) {
 			out = append(out, r[0].String())
 		}
 	}

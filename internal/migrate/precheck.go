@@ -36,6 +36,9 @@ func (j *Job) maxLag() time.Duration {
 
 // precheck rejects a cutover while the copy is incomplete or a stream is stalled.
 func (j *Job) precheck(ctx context.Context, w *run.Work) error {
+	if err := j.awaitRecopies(ctx, w); err != nil {
+		return err
+	}
 	m, err := j.movementOrPlan(ctx, w)
 	if err != nil {
 		return err
@@ -67,7 +70,16 @@ func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
 	if err := j.withSessions(ctx, w, (*Sessions).ReduceConflicts); err != nil {
 		return err
 	}
-	return j.waitCaughtUp(ctx, w, j.maxLag())
+	if err := j.waitCaughtUp(ctx, w, j.maxLag()); err != nil {
+		return err
+	}
+	return j.withSessions(ctx, w, func(s *Sessions, ctx context.Context) error {
+		stale, err := s.Staleness(ctx)
+		if unfinished := stale.err(s.Movement); err == nil && unfinished != nil {
+			return run.Permanent(unfinished) // the table must also be verified again
+		}
+		return err
+	})
 }
 
 // StreamStatus returns the status of a movement's stream from the agent of a source primary. The
@@ -127,14 +139,17 @@ func (j *Job) checkCopyComplete(ctx context.Context, w *run.Work, m *reshardv1.M
 // waitCaughtUp waits until the targets reach the current positions of the sources.
 func (j *Job) waitCaughtUp(ctx context.Context, w *run.Work, timeout time.Duration) error {
 	return j.withSessions(ctx, w, func(s *Sessions, ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, timeout)
-		defer cancel()
-		if err := s.WaitCaughtUp(ctx); err != nil {
-			return errcode.Wrap(errcode.RefusedByState, err,
-				fmt.Sprintf("the streams did not catch up within %s", timeout))
-		}
-		return nil
+		return s.waitCaughtUpWithin(ctx, timeout)
 	})
+}
+
+func (s *Sessions) waitCaughtUpWithin(ctx context.Context, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if err := s.WaitCaughtUp(ctx); err != nil {
+		return errcode.Wrap(errcode.RefusedByState, err, fmt.Sprintf("the streams did not catch up within %s", timeout))
+	}
+	return nil
 }
 
 // withSessions calls do with sessions on all source and target primaries.
@@ -171,12 +186,13 @@ func Await(ctx context.Context, ok func() error) error {
 func (j *Job) checkMergeVerified(w *run.Work, m *reshardv1.Movement) error {
 	into, err := move.StreamsInto(m)
 	compares := slices.Contains(j.types, primaryType) && !j.Switching.GetUnverified()
-	if err != nil || compares || m.GetGeneration() > 1 || !slices.ContainsFunc(into, func(sources []int) bool {
-		return len(sources) > 1
-	}) {
+	if err != nil || compares || m.GetGeneration() > 1 && m.GetRecopies() == 0 ||
+		!slices.ContainsFunc(into, func(sources []int) bool { return len(sources) > 1 }) {
 		return err
 	}
-	if generation, _ := w.Facts().Number(factEqual); generation == int64(m.GetGeneration()) {
+	recopies, _ := w.Facts().Number(factEqualAfter)
+	if generation, _ := w.Facts().Number(factEqual); generation == int64(m.GetGeneration()) &&
+		recopies == int64(m.GetRecopies()) {
 		return nil
 	}
 	return run.Permanent(errcode.New(errcode.RefusedByState,

@@ -42,7 +42,7 @@ func StreamCondition(
 	case s.GetErrorPermanent():
 		return workflow.NewCondition(workflow.Failed, stream+" has failed: "+s.GetError(), choices(m, s.GetRemedy()))
 	case s.GetError() == "" && stalledFor < workflow.StalledAfter:
-		return nil
+		return obstacleCondition(m, s)
 	}
 	cause := s.GetError()
 	if cause == "" {

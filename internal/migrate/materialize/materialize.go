@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -66,11 +67,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	if err := topo.ValidateKeyspaceName(spec.GetInto()); err != nil {
 		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "invalid table name: "+err.Error())
 	}
-	j := &job{
-		Job: &migrate.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: true, RequireNewTables: true}, spec: spec, view: v,
-	}
-	j.Switcher, j.ExtraCleanupTables = j, j.extraCleanupTables
-	return j.Job.Operation(w, name, args)
+	return k.newJob(w, spec, v).Operation(w, name, args)
 }
 
 // job holds the state of one operation.
@@ -107,6 +104,16 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if m.Targets, err = j.MovementEnds(ctx, targets); err != nil {
 		return nil, err
 	}
+	moved, err := j.movedTable(ctx, sources[0], m)
+	m.Tables = []*reshardv1.MovedTable{moved}
+	return m, err
+}
+
+// movedTable validates the query against the source table and both vschemas. source is the primary
+// of the movement's first source.
+func (j *job) movedTable(
+	ctx context.Context, source *migrate.Primary, m *reshardv1.Movement,
+) (*reshardv1.MovedTable, error) {
 	from, err := j.VSchemaDocument(ctx, j.spec.GetSource())
 	if err != nil {
 		return nil, err
@@ -115,11 +122,11 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err != nil {
 		return nil, err
 	}
-	t, err := j.sourceTable(ctx, sources[0], m.GetSources()[0].GetDatabase())
+	t, err := j.sourceTable(ctx, source, m.GetSources()[0].GetDatabase())
 	if err != nil {
 		return nil, err
 	}
-	if err := j.checkKeysUnique(ctx, sources[0], m.GetSources()[0].GetDatabase(), t, from); err != nil {
+	if err := j.checkKeysUnique(ctx, source, m, t, from); err != nil {
 		return nil, err
 	}
 	moved := &reshardv1.MovedTable{Name: &t.Name, Into: proto.String(move.StagingTablePrefix + j.spec.GetInto())}
@@ -129,8 +136,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err != nil {
 		return nil, refused("%v", err)
 	}
-	m.Tables = []*reshardv1.MovedTable{moved}
-	return m, nil
+	return moved, nil
 }
 
 // sourceTable loads the table that the query selects from and validates the query against it.
@@ -162,9 +168,10 @@ func (j *job) sourceTable(ctx context.Context, p *migrate.Primary, database stri
 // checkKeysUnique rejects a table for which several source shards can generate the same key. The
 // staging table could hold only one of those rows.
 func (j *job) checkKeysUnique(
-	ctx context.Context, p *migrate.Primary, database string, t *move.Table, doc *vschema.Document,
+	ctx context.Context, p *migrate.Primary, m *reshardv1.Movement, t *move.Table, doc *vschema.Document,
 ) error {
-	if len(j.spec.GetSourceShards()) < 2 || doc.Tables[t.Name].AutoIncrement != nil ||
+	database := m.GetSources()[0].GetDatabase()
+	if len(m.GetSources()) < 2 || doc.Tables[t.Name].AutoIncrement != nil ||
 		doc.Tables[t.Name].Type == vschema.TypeReference || !doc.IsShardLocal(t.Name, vschema.AutoIncrement) {
 		return nil
 	}
@@ -186,16 +193,21 @@ func (j *job) checkKeysUnique(
 	return nil
 }
 
-// extraCleanupTables returns the additional tables that the agent of an unreachable target must
-// drop.
-func (j *job) extraCleanupTables(w *run.Work, shard string, keepData bool) []string {
+// extraCleanupTables returns the tables that a cancel drops on a target, in addition to those that
+// package migrate drops.
+func (j *job) extraCleanupTables(w *run.Work, m *reshardv1.Movement, shard string, keepData bool) []string {
+	var out []string
+	if m.GetTables()[0].GetRecopy().GetRebuilds() {
+		out = []string{j.rebuiltResult(), j.replacedResult()}
+	}
 	if keepData {
-		return []string{move.StagingTablePrefix + j.spec.GetInto()}
+		return append(out, move.StagingTablePrefix+j.spec.GetInto())
 	}
-	if _, created := w.Facts().Text(factResultCreated + shard); created {
-		return []string{j.spec.GetInto()}
+	// In later generations, a reshard may have moved the result to this shard.
+	if _, created := w.Facts().Text(factResultCreated + shard); created || m.GetGeneration() > 1 {
+		return append(out, j.spec.GetInto())
 	}
-	return nil
+	return out
 }
 
 // Locks implements migrate.TrafficSwitcher.
@@ -303,12 +315,7 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 // dropResult drops the result table where this workflow created it. The triggers are dropped with
 // the staging table.
 func (j *job) dropResult(ctx context.Context, w *run.Work) error {
-	return j.dropOnTargets(ctx, w, func(p *migrate.Primary) string {
-		if _, created := w.Facts().Text(factResultCreated + p.Shard.GetName()); created {
-			return j.spec.GetInto()
-		}
-		return ""
-	})
+	return j.dropOnTargets(ctx, w, false)
 }
 
 // cleanUpOnCancel drops the result table or, with keep_data, only the staging table.
@@ -317,25 +324,17 @@ func (j *job) cleanUpOnCancel(ctx context.Context, w *run.Work) error {
 	if _, err := w.CancelArgs(cancel); err != nil {
 		return err
 	}
-	if !cancel.GetKeepData() {
-		return j.dropResult(ctx, w)
-	}
-	return j.dropOnTargets(ctx, w, func(*migrate.Primary) string { return move.StagingTablePrefix + j.spec.GetInto() })
+	return j.dropOnTargets(ctx, w, cancel.GetKeepData())
 }
 
-func (j *job) dropOnTargets(ctx context.Context, w *run.Work, table func(*migrate.Primary) string) error {
+func (j *job) dropOnTargets(ctx context.Context, w *run.Work, keepData bool) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that are not kept",
 		func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
-			name := table(p)
-			if name == "" {
-				return nil
-			}
-			_, err := conn.Exec(ctx,
-				"DROP TABLE IF EXISTS "+value.Ident(m.GetTargets()[at].GetDatabase())+"."+value.Ident(name))
-			return err
+			return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(),
+				j.extraCleanupTables(w, m, p.Shard.GetName(), keepData), nil)
 		})
 }

@@ -234,9 +234,8 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 					len(others) == 0 {
 					return err
 				}
-				return refused("%s has tables that were created after %s started moving all tables and are not being "+
-					"moved: %s; drop them, or cancel and recreate the workflow", p.Path(), j.ID,
-					strings.Join(others, ", "))
+				return refused("%s has new tables that have not joined %s: %s; retry when they have, or drop them",
+					p.Path(), j.ID, strings.Join(migrate.DescribeObstacles(m, others), ", "))
 			})
 		if err != nil {
 			return err

@@ -78,13 +78,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 					" may hold other tables, so --remove-shards is not supported when moving tables")
 		}
 	}
-	j := &job{
-		Job: &migrate.Job{
-			Deps: k.Deps.Deps, ID: w.GetId(), EarlyIndexes: migrate.EarlyIndexes(spec), RequireNewTables: true,
-		}, deps: k.Deps, spec: spec,
-	}
-	j.Switcher = j
-	return j.Job.Operation(w, name, args)
+	return k.newJob(w, spec).Operation(w, name, args)
 }
 
 // job holds the state of one operation.

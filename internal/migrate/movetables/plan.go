@@ -179,6 +179,9 @@ func (j *job) tables(
 	var names []string
 	var errs []error
 	for _, t := range list {
+		if move.IsHelperTable(t.Name) {
+			continue
+		}
 		if sequence(t) {
 			if len(j.spec.GetTables()) > 0 {
 				errs = append(errs, fmt.Errorf("table %s is a sequence and cannot be moved; omit it", t.Name))

@@ -35,8 +35,8 @@ const (
 	agentCallTimeout = time.Second
 )
 
-// Precheck implements migrate.TrafficSwitcher. It rejects tables created since the workflow
-// started, because they are not moved.
+// Precheck implements migrate.TrafficSwitcher. It rejects new tables that could not join the
+// movement.
 func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	if w.Dry() {
 		return nil
@@ -58,9 +58,8 @@ func (j *job) checkNoNewTables(ctx context.Context, w *run.Work, m *reshardv1.Mo
 			others, err := migrate.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
 			if err == nil && len(others) > 0 {
 				err = run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-					"%s has tables that were created after %s started and are not being moved: %s; drop them and "+
-						"recreate them after switching traffic, or cancel and recreate the workflow",
-					p.Path(), j.ID, strings.Join(others, ", "))))
+					"%s has new tables that have not joined %s: %s; retry when they have, or drop them",
+					p.Path(), j.ID, strings.Join(migrate.DescribeObstacles(m, others), ", "))))
 			}
 			return err
 		})
@@ -143,11 +142,11 @@ func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 }
 
 // RoutingChange implements migrate.TrafficSwitcher by updating the source and target shard records.
+// w is used only if types includes PRIMARY.
 func (j *job) RoutingChange(
 	ctx context.Context, w *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool,
 ) (topo.Change, error) {
 	switchesWrites := slices.Contains(types, topov1.TabletType_TABLET_TYPE_PRIMARY)
-	facts := w.Facts()
 	changes := make([]topo.Change, len(m.GetSources())+len(m.GetTargets()))
 	var g errgroup.Group
 	for i, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
@@ -162,7 +161,7 @@ func (j *job) RoutingChange(
 			before := proto.CloneOf(rec)
 			source := i < len(m.GetSources())
 			if switchesWrites && source {
-				if err := endServingTerm(rec, facts); err != nil && !w.Dry() {
+				if err := endServingTerm(rec, w.Facts()); err != nil && !w.Dry() {
 					return err
 				}
 			}

@@ -11,6 +11,8 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/migrate/materialize"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -57,6 +59,9 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 		return nil, run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
 			"the vschema of %s is not sharded; set `sharded` and a vindex for each table with `pelorus vschema apply`",
 			j.spec.GetKeyspace())))
+	}
+	if err := materialize.CheckReshard(ctx, j.Deps, j.spec.GetKeyspace()); err != nil {
+		return nil, err
 	}
 	for i, p := range sources {
 		tables, err := j.tables(ctx, p, m.GetSources()[i].GetDatabase(), doc)
@@ -147,6 +152,9 @@ func (j *job) tables(
 	var out []*reshardv1.MovedTable
 	var errs []error
 	for _, t := range list {
+		if move.IsHelperTable(t.Name) {
+			continue
+		}
 		placement, err := migrate.Placement(t, j.spec.GetKeyspace(), doc)
 		out, errs = append(out, &reshardv1.MovedTable{Name: &t.Name, OnSources: placement, OnTargets: placement}),
 			append(errs, err)

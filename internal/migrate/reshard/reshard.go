@@ -46,9 +46,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
 			fmt.Sprintf("specify source and target shards, at most %d in total", MaxShards))
 	}
-	j := &job{Job: &migrate.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: migrate.EarlyIndexes(spec)}, spec: spec}
-	j.Switcher = j
-	return j.Job.Operation(w, name, args)
+	return k.newJob(w, spec).Operation(w, name, args)
 }
 
 // job holds the state of one operation.

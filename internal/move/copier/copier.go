@@ -244,7 +244,7 @@ func Run(ctx context.Context, cfg Config) error {
 	for _, t := range cfg.Targets {
 		ranges = append(ranges, t.Range)
 	}
-	c.router = NewRouter(cfg.Tables, ranges)
+	c.router = NewRouter(c.Tables, ranges)
 	c.tracker = tailer.NewTracker(from)
 	if c.tailer, err = tailer.Open(ctx, tailer.Config[[]Change]{
 		Dial: cfg.Dial, From: from, PendingXA: c.progress.PendingXA, ServerID: cfg.ServerID, Decode: c.decode,

@@ -79,7 +79,7 @@ func (c *copier) pruneSome(ctx context.Context, table, target int, after move.Ke
 		for _, row := range rows {
 			batches[target][table].AddChange(row, move.Row{})
 		}
-		// An incomplete batch deletes at most rows that the following changes insert again.
+		// Even if the batch ends early, the remaining changes to these rows end with a delete.
 		if _, err := c.collectConcurrentChanges(ctx, batches); err != nil {
 			return nil, false, c.flushBeforeDDL(ctx, batches, err)
 		}

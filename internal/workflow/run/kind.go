@@ -31,6 +31,9 @@ const (
 	maxLocks = 90
 )
 
+// WorkflowLock returns the name of the lock that a workflow's operations hold by default.
+func WorkflowLock(id string) string { return "workflows/" + id }
+
 // Kind defines the operations of one type of workflow.
 type Kind interface {
 	// Name is stored in records and must never change.
@@ -128,7 +131,7 @@ func (k kinds) operation(w *workflowv1.Workflow, name string, args *anypb.Any) (
 	}
 	op.Locks = slices.Compact(slices.Sorted(slices.Values(op.Locks)))
 	if len(op.Locks) == 0 {
-		op.Locks = []string{"workflows/" + w.GetId()}
+		op.Locks = []string{WorkflowLock(w.GetId())}
 	}
 	if op.LockTTL != 0 && op.LockTTL < topo.MinLockTTL {
 		return Operation{}, fmt.Errorf("operation %s of kind %s: lock TTL %s is below the minimum of %s",

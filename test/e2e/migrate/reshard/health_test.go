@@ -60,7 +60,7 @@ func TestFailuresAreReported(t *testing.T) {
 	}
 }
 
-const createMove = "movetables create dst.m --source=src --tables=a,b"
+const createMove = "movetables create dst.m --source=src --tables=a,b --on-ddl=stop"
 
 func (fx *healthFixture) refusals() {
 	fx.expect(3, "movetables create dst.m --source=src --tables=absent", "absent")
@@ -79,20 +79,15 @@ func (fx *healthFixture) purgedBinlogs() {
 	fx.expect(0, "doctor")
 	fx.expect(3, "movetables verify dst.m", "resume")
 	fx.exec("UPDATE a SET v = 2")
-	execOn(fx.t, fx.source, "FLUSH BINARY LOGS")
-	fx.WaitFor("the purge", func() error {
-		execOn(fx.t, fx.source, "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY")
-		rows, err := fx.source.Query("SHOW BINARY LOGS")
-		must(fx.t, err)
-		defer rows.Close()
-		if rows.Next(); rows.Next() {
-			return errors.New("an old binlog is still in use")
-		}
-		return rows.Err()
-	})
-	fx.expect(3, "movetables resume dst.m", "purged")
-	fx.expectFailed("purged the binary logs needed to resume from the position[;\n].*movetables cancel dst.m")
-	fx.expect(3, "movetables switch-traffic dst.m", "purged")
+	fx.purgeBinlogs(fx.source)
+	fx.expect(0, "movetables resume dst.m")
+	fx.expect(0, "movetables verify dst.m --wait", "no_difference")
+	fx.expect(0, "movetables show dst.m", "new copy of table a was needed: .*purged")
+
+	execOn(fx.t, fx.target, "DELETE FROM _pelorus.stream")
+	fx.exec("UPDATE a SET v = 1")
+	fx.expectFailed("is missing.*movetables cancel dst.m")
+	fx.expect(3, "movetables switch-traffic dst.m", "is missing")
 	fx.expect(0, "movetables cancel dst.m --wait")
 	fx.expect(0, createMove+" --wait")
 	fx.expect(0, "doctor")
@@ -110,11 +105,7 @@ func (fx *healthFixture) recoverableFailures() {
 	fx.expectFailed("resume --on-ddl=apply")
 	fx.expect(0, "movetables resume --on-ddl=apply dst.m")
 
-	const drop = "ALTER TABLE b DROP PARTITION p0"
-	execOn(fx.t, fx.source, drop)
-	fx.expectFailed("DROP PARTITION.*resume --on-ddl=ignore")
-	execOn(fx.t, fx.target, drop)
-	fx.expect(0, "movetables resume --on-ddl=ignore dst.m")
+	execOn(fx.t, fx.source, "ALTER TABLE b DROP PARTITION p0")
 	fx.expect(0, "movetables verify dst.m --wait", "no_difference")
 }
 
@@ -249,10 +240,14 @@ func (fx *fixture) expect(code int, command string, patterns ...string) string {
 }
 
 // admin connects to the server of an unsharded keyspace with the DBA account.
-func (fx *healthFixture) admin(keyspace string) *sql.DB {
+func (fx *healthFixture) admin(keyspace string) *sql.DB { return fx.adminOf(keyspace + "/0") }
+
+// adminOf connects to the primary of KEYSPACE/SHARD with the DBA account.
+func (fx *fixture) adminOf(shard string) *sql.DB {
+	keyspace, _, _ := strings.Cut(shard, "/")
 	creds, err := credentials.Load(filepath.Join(fx.Dir, "credentials.yaml"))
 	must(fx.t, err)
-	name, port := "mysqld-"+fx.primary(keyspace+"/0"), 0
+	name, port := "mysqld-"+fx.primary(shard), 0
 	for _, p := range fx.Processes() {
 		if p.Name == name {
 			port = p.Port
