@@ -203,7 +203,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 // updated appears as unverified, and a stream with a backlog may write only the changed columns.
 func (c *comparison) rowsToRecopy(round int) []diff.Difference {
 	switch {
-	case len(c.differences) > maxRecopyRows, len(c.differences) > 0 && c.differences[0].Row == nil:
+	case len(c.differences) > maxRecopyRows, len(c.differences) > 0 && len(c.differences[0].Row) == 0:
 		return nil
 	case round == 0:
 		return slices.Concat(c.differences, c.unverifiedRows)
@@ -228,9 +228,16 @@ func tableIndex(m *reshardv1.Movement, t *move.Table) int {
 	return slices.IndexFunc(m.GetTables(), func(m *reshardv1.MovedTable) bool { return m.GetName() == t.Name })
 }
 
-// compareTable compares a sharded table across all servers at once and checks that each row is on
-// the correct target. If every target holds the whole table, it compares each target separately.
 func (c *comparison) compareTable(ctx context.Context, s *Sessions, t *move.Table) error {
+	if !t.HasKey() {
+		return c.compareKeyless(ctx, s, t)
+	}
+	return c.compareRows(ctx, s, t)
+}
+
+// compareRows compares a sharded table across all servers at once and checks that each row is on
+// the correct target. If every target holds the whole table, it compares each target separately.
+func (c *comparison) compareRows(ctx context.Context, s *Sessions, t *move.Table) error {
 	t, err := s.Comparable(t)
 	if err != nil {
 		return err
@@ -263,8 +270,12 @@ func (c *comparison) compareTable(ctx context.Context, s *Sessions, t *move.Tabl
 				},
 			}
 		}
+		var others []*diff.Pair
+		if t.HasKey() { // otherwise there is only one chunk
+			others = append(others, pair(s.Second))
+		}
 		if err := pair(s).Compare(ctx, t, nil, func(p diff.Progress) error { return c.record(ctx, t, p) },
-			pair(s.Second)); err != nil {
+			others...); err != nil {
 			return err
 		}
 	}

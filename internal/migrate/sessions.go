@@ -39,6 +39,9 @@ type Sessions struct {
 	sourcesOf [][]int
 	// tables caches table definitions by target and name.
 	tables map[targetTableKey]*tablePair
+	// reopen opens another set of sessions, with Second. frozen is true if these read snapshots.
+	reopen func(context.Context) (*Sessions, error)
+	frozen bool
 }
 
 // Close ends the sessions.
@@ -62,6 +65,7 @@ func OpenSessions(
 		Movement: m, Sources: make([]*client.Conn, len(m.GetSources())),
 		Targets: make([]*client.Conn, len(m.GetTargets())),
 	}
+	s.reopen = func(ctx context.Context) (*Sessions, error) { return OpenSessions(ctx, t, login, m, true) }
 	if s.sourcesOf, err = move.StreamsInto(m); err != nil {
 		return nil, err
 	}
@@ -105,7 +109,10 @@ func (s *Sessions) Comparable(t *move.Table) (*move.Table, error) {
 			return nil, err
 		}
 		if !fl.Has(flavor.JSONFractions) {
-			return t.WithoutFractions(), nil
+			t = t.WithoutFractions()
+		}
+		if !fl.Has(flavor.JSONTypes) {
+			t = t.WithoutJSONTypes()
 		}
 	}
 	return t, nil
@@ -113,6 +120,9 @@ func (s *Sessions) Comparable(t *move.Table) (*move.Table, error) {
 
 // WaitCaughtUp waits until the targets reach the current positions of the sources.
 func (s *Sessions) WaitCaughtUp(ctx context.Context) error {
+	if s.frozen {
+		return nil
+	}
 	return s.waitCaughtUpUsing(ctx, s.Sources)
 }
 

@@ -147,7 +147,7 @@ func (t *Table) keysFromEvent(r *event.Row) (Row, error) {
 	buf := make([]byte, 0, keyBufferSize)
 	for k := range literals {
 		at := t.trackedColumn(k)
-		if !r.Has(at) && k >= len(t.key)+len(t.shardKey) { // a minimal before image has only the key, which is enough
+		if !r.Has(at) && t.HasKey() && k >= len(t.key)+len(t.shardKey) { // the key is enough
 			return t.newRow("()", literals[:len(t.key)+len(t.shardKey)]), nil
 		}
 		if !r.Has(at) {
@@ -178,8 +178,8 @@ const rowBufferSize = 512
 // row. A batch can therefore be written in any order, with multi-row statements, and again if the
 // outcome of a write is unknown.
 //
-// The table must have a key (see Table.HasKey). Before the changes, the target must equal the
-// source or a subset of it. Under that condition no unique key conflicts occur.
+// Before the changes, the target must equal the source or a subset of it. Under that condition no
+// unique key conflicts occur. Other rules apply to a table without a key (see Streamable).
 type Batch struct {
 	// Interleaved is true if the target may hold rows from other sources between the copied rows.
 	Interleaved bool
@@ -189,6 +189,9 @@ type Batch struct {
 	// order holds the rows in arrival order, until Statements sorts them.
 	order  []*rowState
 	copied []string
+	// counts replaces rows in a table without a key. task is set only by NewTask.
+	counts map[string]*rowCount
+	task   func(Session) error
 }
 
 // rowState is the net change to one row.
@@ -222,6 +225,11 @@ func (b *Batch) stateFor(at Key) *rowState {
 
 // AddChange adds a row change. before is zero for an insert, and after is zero for a delete.
 func (b *Batch) AddChange(before, after Row) {
+	if !b.table.HasKey() {
+		b.count(before, -1)
+		b.count(after, 1)
+		return
+	}
 	if after.edit.columns != 0 {
 		s := b.stateFor(after.key)
 		if s.existed || s.inserted { // the target also lacks earlier changes to the row
@@ -340,7 +348,8 @@ func (b *Batch) Statements(maxBytes int) iter.Seq2[string, *ConditionalWrite] {
 	}
 	return func(yield func(string, *ConditionalWrite) bool) {
 		plain := func(sql string, _, _ int) bool { return yield(sql, nil) }
-		_ = b.table.deletes(deleted, useInList, maxBytes, plain) && b.table.upserts(upserted, maxBytes, yield) &&
+		_ = b.multisetStatements(maxBytes, plain) &&
+			b.table.deletes(deleted, useInList, maxBytes, plain) && b.table.upserts(upserted, maxBytes, yield) &&
 			packStatements(b.table.InsertPrefix("REPLACE"), replaced, ", ", maxBytes, plain) &&
 			b.table.updates(edited, maxBytes, yield) && b.table.conditionalInserts(inserted, true, maxBytes, yield) &&
 			b.table.conditionalInserts(changed, false, maxBytes, yield)

@@ -100,6 +100,9 @@ func (t *Table) hashExpr() string {
 			lengths = append(lengths, "LENGTH("+value.Ident(c.Name)+")")
 		}
 		values = append(values, c.comparableExpr(allUTF8))
+		if c.class() == classJSON && !c.ignoreJSONTypes {
+			values = append(values, c.jsonTypesExpr())
+		}
 		if c.memberCount() > 0 && strings.Contains(c.Type, "''") { // an empty member name looks like no member
 			values = append(values, "CAST("+value.Ident(c.Name)+" AS UNSIGNED)")
 		}

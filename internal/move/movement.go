@@ -2,6 +2,7 @@ package move
 
 import (
 	"cmp"
+	"encoding/hex"
 	"fmt"
 	"slices"
 	"strconv"
@@ -185,10 +186,22 @@ func RecordedIndexes(m *reshardv1.Movement, tables []string) (keys map[string]st
 	return keys, unknown
 }
 
+// pinnedVindex is the type, and the name of the only parameter, of a Pinned placement.
+const pinnedVindex = "pinned"
+
+// Pinned returns the placement of a table whose rows all have one keyspace ID, given in hexadecimal.
+func Pinned(id string) *reshardv1.Placement {
+	return &reshardv1.Placement{Vindex: new(pinnedVindex), Params: map[string]string{pinnedVindex: strings.ToLower(id)}}
+}
+
 // PlacementFromProto returns the Placement that spec describes, or nil if spec is nil.
 func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error) {
 	if spec == nil {
 		return nil, nil
+	}
+	if spec.GetVindex() == pinnedVindex {
+		id, err := hex.DecodeString(spec.GetParams()[pinnedVindex])
+		return &Placement{Projection: Projection{table: t}, pinned: append([]byte{}, id...)}, err
 	}
 	v, err := vindex.New(spec.GetVindex(), spec.GetVindex(), spec.GetParams(), vindex.Options{})
 	if err != nil {

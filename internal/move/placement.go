@@ -47,6 +47,8 @@ type Placement struct {
 	Projection
 	single vindex.Functional
 	multi  vindex.MultiColumn
+	// pinned is the keyspace ID of all rows, if there are no sharding columns.
+	pinned []byte
 }
 
 // Placement returns the Placement for a vindex on the given columns. It rejects lookup vindexes,
@@ -104,6 +106,9 @@ func (p *Projection) ValuesAtSQL(at ...Key) string {
 
 // expressions returns the select expressions for the columns, with strings converted to UTF-8.
 func (p *Projection) expressions() []string {
+	if len(p.columns) == 0 {
+		return []string{"NULL"} // a select list cannot be empty
+	}
 	out := make([]string, len(p.columns))
 	for i, at := range p.columns {
 		c := &p.table.Columns[at]
@@ -169,6 +174,9 @@ func (p *Placement) KeyspaceID(row [][]byte, scratch []byte) (id []byte, ok bool
 }
 
 func (p *Placement) keyspaceID(row [][]byte, scratch []byte) (id []byte, ok bool, err error) {
+	if p.pinned != nil {
+		return p.pinned, true, nil
+	}
 	if p.multi == nil {
 		d, err := p.single.Map(p.table.Columns[p.columns[0]].vindexValue(row[0]), scratch)
 		return d.ID, d.Kind == vindex.DestID, err

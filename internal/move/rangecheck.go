@@ -36,6 +36,12 @@ func (r KeyRangeCheck) Confirms(result []byte, rows uint64) bool {
 // The checks are zero unless the sharding key is a single integer, character or binary column.
 func (p *Placement) KeyRangeChecks(r Range, rows int, keyRanges []vindex.KeyRange) []KeyRangeCheck {
 	out := make([]KeyRangeCheck, len(keyRanges))
+	if p.pinned != nil {
+		for i := range keyRanges {
+			out[i] = KeyRangeCheck{"0", func(_ []byte, n uint64) bool { return n == 0 || keyRanges[i].Contains(p.pinned) }}
+		}
+		return out
+	}
 	c := &p.table.Columns[p.columns[0]]
 	switch width, bounded := p.table.Width(r); {
 	case len(p.columns) > 1:

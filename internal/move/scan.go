@@ -105,17 +105,23 @@ func (t *Table) KeyOnlyRow(at Key) Row { return Row{text: "()", key: at} }
 func (t *Table) selectRows() string {
 	var out []string
 	for _, at := range t.WritableColumns() {
-		c := &t.Columns[at]
-		name := value.Ident(c.Name)
-		switch {
-		case c.class() == classOrdinal:
-			name = "CAST(" + name + " AS UNSIGNED)"
-		case c.baseType() == "float":
-			name = "(" + name + " * 1e0)"
-		}
-		out = append(out, name)
+		out = append(out, t.Columns[at].selectExpr())
 	}
 	return "SELECT " + strings.Join(out, ", ") + t.from()
+}
+
+// selectExpr returns the expression whose result appendLiteral encodes.
+func (c *Column) selectExpr() string {
+	name := value.Ident(c.Name)
+	switch {
+	case c.class() == classOrdinal:
+		return "CAST(" + name + " AS UNSIGNED)"
+	case c.baseType() == "float":
+		return "(" + name + " * 1e0)"
+	case c.class() == classJSON:
+		return c.selectJSONExpr()
+	}
+	return name
 }
 
 // RowFromText encodes a result row of SelectRangeSQL.
@@ -166,7 +172,7 @@ func (c *Column) appendLiteral(dst, v []byte) []byte {
 		}
 		return dst
 	case classJSON:
-		return packed.AppendJSONText(dst, v)
+		return appendJSONLiteral(dst, v)
 	case classText:
 		return packed.AppendQuoted(dst, v, c.Charset)
 	case classQuoted:

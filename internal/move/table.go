@@ -42,6 +42,8 @@ type Column struct {
 	vindexValueKind vindex.ValueKind
 	// stripFractions is true if JSON numbers are compared without a trailing ".0".
 	stripFractions bool
+	// ignoreJSONTypes is true if JSON values are compared by their text alone.
+	ignoreJSONTypes bool
 }
 
 // Index is a key as information_schema.STATISTICS describes it.
@@ -117,7 +119,9 @@ func NewTable(database, name string, columns []Column, indexes []Index) (*Table,
 			}
 		}
 	}
-	t.secondary = t.secondaryKeys(indexes)
+	if t.secondary = t.secondaryKeys(indexes); !t.HasKey() { // see keyless.go
+		t.secondary.columns, t.secondary.keys = t.writable, nil
+	}
 	t.canEdit, t.mustEdit = t.editableColumns()
 	return t, nil
 }
@@ -154,7 +158,7 @@ func (t *Table) usableKey(x Index) (columns []int, ok bool) {
 }
 
 // HasKey reports whether the table has a key that identifies its rows. A table without one can only
-// be compared as a whole.
+// be copied and compared as a whole.
 func (t *Table) HasKey() bool { return t.key != nil }
 
 // Copyable reports whether the table has a key without generated columns, so that the written
@@ -187,7 +191,7 @@ func (t *Table) MultiSource(columns []string) *Table {
 				!slices.Contains(t.key, i)
 		}
 	}
-	if !canConflict { // rows from different sources cannot conflict
+	if !canConflict || !t.HasKey() { // rows from different sources cannot conflict
 		return t
 	}
 	return &out

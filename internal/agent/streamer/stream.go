@@ -101,6 +101,9 @@ func (s *stream) runOnce(ctx context.Context) error {
 			cfg.Tables[i].Table = cfg.Tables[i].WithLoadData()
 		}
 	}
+	if err := s.relateTables(ctx, source, &cfg); err != nil {
+		return err
+	}
 	err = copier.Run(ctx, cfg)
 	if ctx.Err() != nil && cfg.OnDDL == copier.ApplyDDL {
 		for _, i := range targetIndexes {

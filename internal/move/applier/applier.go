@@ -51,9 +51,8 @@ var ErrNoStream = fmt.Errorf("%w: its row in %s is missing", ErrSuperseded, move
 // SessionSQL returns the statements that initialize a write session. The session accepts any row
 // that the source accepted, in any order.
 //
-// Foreign key checks are off, so cascaded changes must come from the binlog. MariaDB and MySQL
-// before 9.6 do not log the effects of ON DELETE CASCADE and similar actions, so such tables cannot
-// be streamed from them.
+// Foreign key checks are off, so cascaded changes must come from the binlog or from
+// copier.Cascades.
 func SessionSQL() []string {
 	return append(move.SessionSQL(),
 		"SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', foreign_key_checks = 0, unique_checks = 1",
@@ -357,6 +356,11 @@ func (w *Writer) applyBatches(
 	}
 	var conflicts []move.ConflictKey
 	for _, b := range batches {
+		if task := b.Task(); task != nil {
+			if err := task(Session(ctx, conn)); err != nil {
+				return err
+			}
+		}
 		for s, write := range b.Statements(maxStatementBytes) {
 			rejected, err := execStatement(ctx, conn, s, write)
 			if err != nil {

@@ -1,5 +1,6 @@
 // Package copier copies tables to other servers while they are being written to, and then keeps the
-// copies up to date from the binlog. It uses neither locks nor long-lived snapshots.
+// copies up to date from the binlog. It uses neither locks nor long-lived snapshots, except for
+// tables without a key.
 //
 // Tables are read in chunk batches, each by several sessions. Each batch is reconciled with the
 // binlog: a row that changed during the read takes its value from the binlog. A target is therefore
@@ -95,6 +96,11 @@ type Config struct {
 	// Tables lists the tables in copy order. A resumed run must pass the same tables in the same
 	// order.
 	Tables []Table
+	// Cascades is set if the source does not log the changes that its foreign keys make.
+	Cascades *Cascades
+	// IgnoreTriggers skips statements about triggers, because the caller moves those. Their effects
+	// are in the binlog.
+	IgnoreTriggers bool
 	// Readers is the maximum number of chunks read concurrently, each in its own session. Zero
 	// means one.
 	Readers int
@@ -149,6 +155,8 @@ type Progress struct {
 	// PendingXA lists the XA transactions that are prepared at the saved position. See
 	// tailer.Config.
 	PendingXA tailer.PendingXA `json:"undecided,omitempty"`
+	// Orphans is true if a cascade may have left rows on the targets. See removeOrphans.
+	Orphans bool `json:"orphans,omitempty"`
 	// DDLState is stored separately for each target.
 	DDLState
 	// Changes counts the row changes replicated by this run. Committed is the commit time of the
@@ -196,7 +204,7 @@ func Run(ctx context.Context, cfg Config) error {
 		c.OnWrite = func(int) func() { return func() {} }
 	}
 	for _, t := range cfg.Tables {
-		if !t.Copyable() {
+		if !t.Streamable() {
 			return fmt.Errorf("%s: %w", t, ErrNoKey)
 		}
 		c.targetTables = append(c.targetTables, t.WithName(cfg.TargetDatabase, t.TargetName))
@@ -235,6 +243,7 @@ func Run(ctx context.Context, cfg Config) error {
 		ranges = append(ranges, t.Range)
 	}
 	c.router = NewRouter(cfg.Tables, ranges)
+	c.router.cascades = cfg.Cascades
 	c.tracker = tailer.NewTracker(from)
 	if c.tailer, err = tailer.Open(ctx, tailer.Config[[]Change]{
 		Dial: cfg.Dial, From: from, PendingXA: c.progress.PendingXA, ServerID: cfg.ServerID, Decode: c.router.Decode,
@@ -253,6 +262,9 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	g.Go(func() error {
 		err := c.copyAll(ctx, at)
+		if err == nil {
+			err = c.removeOrphans(ctx)
+		}
 		if err == nil {
 			err = c.finishCopy(ctx)
 		}

@@ -36,7 +36,8 @@ type fixture struct {
 	tables  []copier.Table
 	ranges  []vindex.KeyRange
 	// onQuery is the hook that dialObserved calls.
-	onQuery func(query string)
+	onQuery  func(query string)
+	cascades *copier.Cascades
 }
 
 func dial(ctx context.Context, s *servers.Server, session []string) (*client.Conn, error) {
@@ -173,7 +174,7 @@ func (b *fixture) copy(epoch uint64, until func(copier.Progress) bool) (last cop
 	b.t.Helper()
 	cfg := copier.Config{
 		Dial:    func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.SessionSQL()) },
-		Readers: 3, ServerID: 99, Tables: b.tables, Epoch: epoch,
+		Readers: 3, ServerID: 99, Tables: b.tables, Epoch: epoch, Cascades: b.cascades,
 		OnProgress: func(p copier.Progress) error {
 			if last = p; until(p) {
 				return errStop

@@ -57,6 +57,15 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 		if p.err != nil { // the table may have been altered
 			return cmp.Or(c.catchUp(ctx), p.err)
 		}
+		if !c.Tables[table].HasKey() {
+			var err error
+			r.closeFrom(0) // unused sessions could exceed wait_timeout
+			if table, err = c.copyKeylessAndAdvance(ctx, table); err != nil || c.progress.Copied {
+				return err
+			}
+			next, start = r.startBatch(ctx, table, nil, c.batchRows), time.Now()
+			continue
+		}
 		batches := c.newBatches()
 		fits, err := c.collectConcurrentChanges(ctx, batches)
 		if err != nil {
@@ -78,7 +87,7 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 		if start = time.Now(); !progress.Copied {
 			next = r.startBatch(ctx, table, progress.LastKey, c.batchRows)
 		}
-		p.addTo(batches)
+		c.addCopied(p, batches)
 		if err := c.send(ctx, batches, progress); err != nil {
 			return err
 		}
@@ -135,7 +144,7 @@ func (c *copier) collectConcurrentChanges(ctx context.Context, batches [][]*move
 		}
 		var txns []tailer.Txn[[]Change]
 		if txns, err = c.tailer.Next(ctx); err == nil {
-			err = c.collect(txns, batches, false)
+			err = c.collect(ctx, txns, batches, false)
 		}
 		for _, t := range txns {
 			if len(t.Rows) > 0 {

@@ -90,6 +90,9 @@ func (r *reader) startBatch(ctx context.Context, table int, after move.Key, n in
 	p := &chunkBatch{done: make(chan struct{})}
 	go func() {
 		defer close(p.done)
+		if !r.Tables[table].HasKey() { // see copyKeyless
+			return
+		}
 		var g errgroup.Group
 		p.err = r.planChunks(ctx, p, &g, table, after, n)
 		p.err = errors.Join(p.err, g.Wait())
@@ -139,7 +142,7 @@ func (r *reader) planChunks(
 			return nil
 		})
 		if after, left = ch.Upto, left-1; after == nil && table+1 < len(r.Tables) &&
-			!r.Tables[table+1].needsSerialRead() {
+			!r.startsBatch(table+1) {
 			table, left, size = table+1, 1, minChunkRows
 		} else if after == nil {
 			left = 0

@@ -89,14 +89,17 @@ func (c *copier) replicate(ctx context.Context) error {
 	job := c.newJob()
 	for _, group := range c.splitGroups(txns) {
 		batches := c.newBatches()
-		if err := c.collect(group, batches, backlog && c.progress.Copied); err != nil {
+		if err := c.collect(ctx, group, batches, backlog && c.progress.Copied); err != nil {
 			return c.flushBeforeDDL(ctx, batches, err)
 		}
 		if err := c.addGroup(job, batches, c.progress); err != nil {
 			return err
 		}
 	}
-	return c.enqueue(ctx, job)
+	if err := c.enqueue(ctx, job); err != nil {
+		return err
+	}
+	return c.removeOrphans(ctx)
 }
 
 // throttleBacklog calls Config.ThrottleBacklog, unless the changes to the copied tables are small.
@@ -130,7 +133,7 @@ const minGroupChanges = 500
 func (c *copier) splitGroups(txns []tailer.Txn[[]Change]) [][]tailer.Txn[[]Change] {
 	left, splittable := 0, !c.inTxn
 	for _, t := range txns {
-		left, splittable = left+len(t.Rows), splittable && !t.More && len(t.Statements) == 0
+		left, splittable = left+len(t.Rows), splittable && !t.More && len(t.Statements) == 0 && !hasCascade(t)
 	}
 	n := left / minGroupChanges
 	for _, t := range c.Targets {
@@ -174,7 +177,9 @@ func (c *copier) newBatches() [][]*move.Batch {
 // Unless allowEdits is true, it writes full rows. That is required while a target may lack a row or
 // hold a newer version. It is also worthwhile while the stream keeps up, because it repairs rows
 // that were modified on a target and change too often for a diff to compare.
-func (c *copier) collect(txns []tailer.Txn[[]Change], batches [][]*move.Batch, allowEdits bool) error {
+func (c *copier) collect(
+	ctx context.Context, txns []tailer.Txn[[]Change], batches [][]*move.Batch, allowEdits bool,
+) error {
 	for _, txn := range txns {
 		for _, q := range txn.Statements {
 			if err := c.checkStatement(q); err != nil {
@@ -189,6 +194,12 @@ func (c *copier) collect(txns []tailer.Txn[[]Change], batches [][]*move.Batch, a
 			}
 			for k := range txn.Rows {
 				change := &txn.Rows[k]
+				if change.cascade != nil {
+					if err := c.addCascade(ctx, batches, i, change.cascade); err != nil {
+						return err
+					}
+					continue
+				}
 				var before, after move.Row
 				if change.From == i || change.From == allTargets {
 					before = change.Before
@@ -230,7 +241,7 @@ func (c *copier) checkStatement(q tailer.Statement) error {
 		return nil
 	}
 	if ddl, err := parse.Parse([]byte(q.Text), parse.Mode{}); err == nil {
-		if x, ok := ddl.(*parse.DDLStmt); ok && (x.Temporary || isHarmlessDDL(x)) {
+		if x, ok := ddl.(*parse.DDLStmt); ok && (x.Temporary || isHarmlessDDL(x) || c.IgnoreTriggers && x.Object == "TRIGGER") {
 			return nil
 		} else if ok && slices.Contains([]string{"TABLE", "INDEX", "TRIGGER"}, x.Object) && len(x.Tables) > 0 {
 			return c.checkTables(q, x.Tables)
@@ -274,7 +285,7 @@ func blankOut(text string, mode parse.Mode, kinds ...parse.SlotKind) string {
 // isHarmlessDDL reports whether a statement leaves all existing tables and databases unchanged.
 func isHarmlessDDL(x *parse.DDLStmt) bool {
 	return x.Verb == "CREATE" && x.IfNotExists && !x.OrReplace && (x.Object == "TABLE" || x.Object == "DATABASE") ||
-		slices.Contains(ignoredObjects, x.Object)
+		x.Verb == "ALTER" && x.Object == "DATABASE" || slices.Contains(ignoredObjects, x.Object)
 }
 
 // isAccountSet reports whether a statement is SET PASSWORD or SET DEFAULT ROLE. Other SET

@@ -22,6 +22,8 @@ type Table struct {
 	// SingleSource is true if all rows of the table come from this source, even if the movement has
 	// others.
 	SingleSource bool
+	// Owner is set if the targets also get rows of the table from other sources.
+	Owner *Owner
 }
 
 // Change is an encoded row change. From and To are the indexes of the targets that own the row
@@ -30,6 +32,8 @@ type Change struct {
 	Table         int
 	Before, After move.Row
 	From, To      int
+	// cascade is set instead of the rows for the unlogged effects of earlier changes.
+	cascade *cascade
 }
 
 // changeOverheadBytes is the memory that a change uses in addition to its values: about 320 bytes
@@ -55,7 +59,8 @@ type Router struct {
 	tableIndexes map[*event.Table]int
 	buffer       [64]byte
 	// changes is scratch space for one event, so that the result slice grows only once.
-	changes []Change
+	changes  []Change
+	cascades *Cascades
 }
 
 // NewRouter creates a Router for targets with the given key ranges.
@@ -70,8 +75,12 @@ func NewRouter(tables []Table, ranges []vindex.KeyRange) *Router {
 // Decode implements tailer.Config.Decode. It appends the changes to the router's tables to decoded.
 func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size int, err error) {
 	at, err := r.findTable(rows.Table)
-	if err != nil || at < 0 {
+	if err != nil {
 		return decoded, 0, err
+	}
+	cascades := r.cascades.decoder(rows)
+	if at < 0 {
+		return cascades.decodeOnly(decoded, rows)
 	}
 	t, changes := r.tables[at], r.changes[:0]
 	defer func() { clear(changes); r.changes = changes }()
@@ -92,8 +101,12 @@ func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size 
 		if c.From != c.To || t.TargetName != "" { // a staging table may have triggers that rely on full rows
 			c.After = c.After.WithoutEdit()
 		}
+		if err := cascades.add(before, after); err != nil {
+			return nil, 0, err
+		}
 		changes, size = append(changes, c), size+c.size()
 	}
+	changes, size = cascades.appendTo(changes, size)
 	return append(decoded, changes...), size, rows.Err()
 }
 

@@ -66,7 +66,7 @@ func (c *copier) addGroup(job *writeJob, batches [][]*move.Batch, next Progress)
 			position = c.startPositions[i].String()
 		}
 		job.groups[i] = append(job.groups[i], applier.TxnGroup{
-			Batches: batches[i], Position: position, Progress: progress[i],
+			Batches: c.inWriteOrder(batches[i]), Position: position, Progress: progress[i],
 		})
 	}
 	job.next, job.partial = next, c.inTxn

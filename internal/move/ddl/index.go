@@ -45,12 +45,12 @@ func splitLines(definition string) (lines []string) {
 
 // StripDeferredIndexes removes the non-unique secondary indexes from a table definition. It keeps
 // all indexes if the table has foreign keys or its AUTO_INCREMENT column would be left without a
-// key.
+// key. It also keeps them if there is no unique key, because streams then need them to find rows.
 func StripDeferredIndexes(definition string) string {
 	lines := splitLines(definition)
 	end := slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, ")") })
 	if end < 1 || strings.Contains(definition, "\n  CONSTRAINT ") && strings.Contains(definition, " FOREIGN KEY ") ||
-		!keepsAutoIncrementKey(lines[1:end]) {
+		!keepsAutoIncrementKey(lines[1:end]) || !slices.ContainsFunc(lines, isUniqueKey) {
 		return definition
 	}
 	var rest []string
@@ -103,6 +103,10 @@ func DeferredIndexes(definition string) string {
 	return strings.Join(slices.DeleteFunc(lines, func(l string) bool { return !isDeferrable(l) }), "\n")
 }
 
+func isUniqueKey(line string) bool {
+	return strings.HasPrefix(line, "  PRIMARY KEY") || strings.HasPrefix(line, "  UNIQUE KEY")
+}
+
 func isDeferrable(line string) bool { return strings.HasPrefix(line, "  KEY ") }
 
 // keepsAutoIncrementKey reports whether the AUTO_INCREMENT column, if any, is the first column of a
@@ -114,8 +118,7 @@ func keepsAutoIncrementKey(lines []string) bool {
 		}
 		name := l[2 : 3+strings.Index(l[3:], "`")+1]
 		return slices.ContainsFunc(lines, func(k string) bool {
-			return (strings.HasPrefix(k, "  PRIMARY KEY") || strings.HasPrefix(k, "  UNIQUE KEY")) &&
-				strings.Contains(k, "("+name)
+			return isUniqueKey(k) && strings.Contains(k, "("+name)
 		})
 	}
 	return true

@@ -161,7 +161,9 @@ type Tailer[T any] struct {
 	// or delivered.
 	readMark event.Coordinates
 	woken    bool
-	err      error
+	// stopAt is set by StopAt.
+	stopAt *event.Coordinates
+	err    error
 }
 
 // NewHub creates a reader that all tailers of a server can share, so that the server sends its
@@ -221,6 +223,10 @@ func (tl *Tailer[T]) fail(err error) {
 	}
 	tl.changed.Broadcast()
 }
+
+// StopAt withholds the transactions after end, until it is called with nil. Call Next only while
+// More reports transactions up to end.
+func (tl *Tailer[T]) StopAt(end *event.Coordinates) { tl.stopAt = end }
 
 // Wake causes the current or next call of Next to return even if no transaction is available.
 func (tl *Tailer[T]) Wake() {
@@ -297,7 +303,8 @@ func (tl *Tailer[T]) takeCommitted() []Txn[T] {
 	tl.mu.Lock()
 	defer tl.mu.Unlock()
 	n := 0
-	for n < len(tl.queue) && tl.isCommitted(&tl.queue[n]) && (n == 0 || tl.queue[n].continued || !tl.queue[n].More) {
+	for n < len(tl.queue) && tl.isCommitted(&tl.queue[n]) && (n == 0 || tl.queue[n].continued || !tl.queue[n].More) &&
+		(tl.stopAt == nil || !tl.stopAt.Before(tl.queue[n].end)) {
 		tl.queuedBytes -= tl.queue[n].Size
 		n++
 	}
@@ -336,6 +343,15 @@ func (tl *Tailer[T]) pollCommitted(ctx context.Context) error {
 
 // SnapshotMark returns the MariaDB binlog position up to which all transactions are visible.
 func SnapshotMark(ctx context.Context, conn *client.Conn) (event.Coordinates, error) {
+	at, err := BeginSnapshot(ctx, conn)
+	if err == nil {
+		_, err = conn.Exec(ctx, "COMMIT")
+	}
+	return at, err
+}
+
+// BeginSnapshot is like SnapshotMark but leaves open the transaction that sees that state.
+func BeginSnapshot(ctx context.Context, conn *client.Conn) (event.Coordinates, error) {
 	if _, err := conn.Exec(ctx, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err != nil {
 		return event.Coordinates{}, err
 	}
@@ -351,8 +367,7 @@ func SnapshotMark(ctx context.Context, conn *client.Conn) (event.Coordinates, er
 	if err != nil {
 		return event.Coordinates{}, fmt.Errorf("parse binlog_snapshot_position: %w", err)
 	}
-	_, err = conn.Exec(ctx, "COMMIT")
-	return event.Coordinates{File: at["binlog_snapshot_file"], Offset: n}, err
+	return event.Coordinates{File: at["binlog_snapshot_file"], Offset: n}, nil
 }
 
 // enqueue adds a transaction to the queue, waiting for space if necessary.

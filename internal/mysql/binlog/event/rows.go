@@ -52,6 +52,8 @@ type Rows struct {
 	Change Change
 	// Last is true for the final rows event of a statement, across all tables.
 	Last bool
+	// NoForeignKeyChecks is true if the session had foreign_key_checks off, so nothing cascaded.
+	NoForeignKeyChecks bool
 
 	before, after Row
 	remaining     []byte
@@ -65,7 +67,8 @@ func (*Rows) body() {}
 // length prefix counts itself.
 func (d *Decoder) readRows(c *cursor, change Change, v2, compressed bool) (Body, error) {
 	id := c.num(6)
-	last := c.u16()&flagStatementEnded != 0
+	flags := c.u16()
+	last := flags&flagStatementEnded != 0
 	if v2 {
 		extra := uint64(c.u16())
 		if extra < 2 {
@@ -89,7 +92,7 @@ func (d *Decoder) readRows(c *cursor, change Change, v2, compressed bool) (Body,
 	r := &d.rows
 	*r = Rows{
 		Table: t, Change: change, Last: last, before: Row{zip: &d.zip, fields: r.before.fields[:0]},
-		after: Row{zip: &d.zip, fields: r.after.fields[:0]},
+		after: Row{zip: &d.zip, fields: r.after.fields[:0]}, NoForeignKeyChecks: flags&flagNoForeignKeyChecks != 0,
 	}
 	first := c.take((n + 7) / 8)
 	second := first

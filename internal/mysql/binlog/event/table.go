@@ -104,41 +104,42 @@ const (
 
 // Binlog column type codes, which differ from those in result sets, and related limits.
 const (
-	codeTiny           = 1
-	codeShort          = 2
-	codeLong           = 3
-	codeFloat          = 4
-	codeDouble         = 5
-	codeTimestamp      = 7
-	codeLongLong       = 8
-	codeInt24          = 9
-	codeDate           = 10
-	codeTime           = 11
-	codeDateTime       = 12
-	codeYear           = 13
-	codeNewDate        = 14
-	codeVarchar        = 15
-	codeBit            = 16
-	codeTimestamp2     = 17
-	codeDateTime2      = 18
-	codeTime2          = 19
-	codeBlobZip        = 140 // MariaDB: COMPRESSED
-	codeVarcharZip     = 141
-	codeVector         = 242
-	codeJSON           = 245
-	codeDecimal        = 246
-	codeEnum           = 247
-	codeSet            = 248
-	codeBlob           = 252
-	codeVarString      = 253
-	codeString         = 254
-	codeGeometry       = 255
-	notFixed           = 31
-	maxFractionDigits  = 6 // fractional seconds precision
-	maxColumns         = 4096
-	tableCacheBytes    = 8 << 20 // table maps cached between statements
-	dummyTable         = 1<<24 - 1
-	flagStatementEnded = 1
+	codeTiny               = 1
+	codeShort              = 2
+	codeLong               = 3
+	codeFloat              = 4
+	codeDouble             = 5
+	codeTimestamp          = 7
+	codeLongLong           = 8
+	codeInt24              = 9
+	codeDate               = 10
+	codeTime               = 11
+	codeDateTime           = 12
+	codeYear               = 13
+	codeNewDate            = 14
+	codeVarchar            = 15
+	codeBit                = 16
+	codeTimestamp2         = 17
+	codeDateTime2          = 18
+	codeTime2              = 19
+	codeBlobZip            = 140 // MariaDB: COMPRESSED
+	codeVarcharZip         = 141
+	codeVector             = 242
+	codeJSON               = 245
+	codeDecimal            = 246
+	codeEnum               = 247
+	codeSet                = 248
+	codeBlob               = 252
+	codeVarString          = 253
+	codeString             = 254
+	codeGeometry           = 255
+	notFixed               = 31
+	maxFractionDigits      = 6 // fractional seconds precision
+	maxColumns             = 4096
+	tableCacheBytes        = 8 << 20 // table maps cached between statements
+	dummyTable             = 1<<24 - 1
+	flagStatementEnded     = 1
+	flagNoForeignKeyChecks = 2
 )
 
 // clearTables drops the cached table maps.

@@ -1,0 +1,310 @@
+package copier
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+)
+
+const (
+	// maxCascadeDepth is InnoDB's limit for nested cascades.
+	maxCascadeDepth = 15
+	// maxValuesPerCondition limits the values that one statement looks for.
+	maxValuesPerCondition = 500
+	// cascadePageRows limits the parent keys that are held for each level of a cascade.
+	cascadePageRows = 10_000
+)
+
+// Cascades repeats the effects of foreign keys on the targets, for a source that does not log them.
+// Streams write with foreign key checks off, so it runs explicit statements at the place of the
+// parent's change. See docs/design/whole-schemas.md. It is immutable, and nil means no cascades.
+type Cascades struct{ links []*link }
+
+// link is a foreign key with its tables resolved.
+type link struct {
+	move.ForeignKey
+	parent *move.Table
+	// child is the table on the source, and target the same table on the targets.
+	child  Table
+	target *move.Table
+	// referenced belongs to the parent, and columns to the child.
+	referenced, columns move.ColumnSet
+	// foreign is true if another stream writes the child, so that this one only looks through it.
+	foreign bool
+	// owner is set if the children of one parent can come from several sources.
+	owner *Owner
+	// below lists the links whose parent is this link's child.
+	below []*link
+	// reach holds the names of all tables that a cascade through this link can change.
+	reach map[string]bool
+}
+
+// NewCascades resolves foreign keys. tables are those that the stream copies. others are those that
+// another source supplies, although this source has them too. Keys with any other table are
+// ignored.
+func NewCascades(keys []move.ForeignKey, tables, others []Table, targetDatabase string) *Cascades {
+	all, out := slices.Concat(tables, others), new(Cascades)
+	find := func(name string) int {
+		return slices.IndexFunc(all, func(t Table) bool { return t.Name == name && t.TargetName == "" })
+	}
+	for _, k := range keys {
+		parent, child := find(k.Parent), find(k.Child)
+		if parent < 0 || child < 0 {
+			continue
+		}
+		l := &link{
+			ForeignKey: k, parent: all[parent].Table, child: all[child], foreign: child >= len(tables),
+			target: all[child].WithName(targetDatabase, ""), reach: map[string]bool{},
+		}
+		if all[parent].Owner == nil {
+			l.owner = l.child.Owner
+		}
+		var parentErr, childErr error
+		l.referenced, parentErr = l.parent.ColumnSet(k.ParentColumns...)
+		l.columns, childErr = l.child.ColumnSet(k.Columns...)
+		if parentErr != nil || childErr != nil {
+			continue // the stream has yet to reach the statement that adds the column and its key
+		}
+		out.links = append(out.links, l)
+	}
+	for _, l := range out.links {
+		l.below = out.from(l.Child)
+	}
+	for _, l := range out.links {
+		l.addReach(l.reach)
+	}
+	return out
+}
+
+func (l *link) addReach(reach map[string]bool) {
+	if !reach[l.Child] {
+		reach[l.Child] = true
+		for _, next := range l.below {
+			next.addReach(reach)
+		}
+	}
+}
+
+// from returns the links that a change to a table can set off.
+func (c *Cascades) from(parent string) (out []*link) {
+	for i := 0; c != nil && i < len(c.links); i++ {
+		if c.links[i].Parent == parent {
+			out = append(out, c.links[i])
+		}
+	}
+	return out
+}
+
+// changes reports whether a cascade can change a table.
+func (c *Cascades) changes(table string) bool {
+	return c != nil && slices.ContainsFunc(c.links, func(l *link) bool { return l.Child == table })
+}
+
+// cascade is a change to parent rows that a link passes on.
+type cascade struct {
+	*link
+	// old holds the keys of the parents. If to is nil they were deleted. Otherwise there is one, and
+	// it changed to that value.
+	old    []move.Key
+	to     move.Key
+	recopy recopyRule
+	// fetched holds the rows that were copied again. prepared is true once it and recopy are set.
+	fetched  []Change
+	prepared bool
+}
+
+// cascadeDecoder collects the cascades of one row event.
+type cascadeDecoder struct {
+	links   []*link
+	deleted map[*link]*cascade
+	changes []Change
+	size    int
+}
+
+// decoder returns a decoder for an event, or nil if the event causes no cascade.
+func (c *Cascades) decoder(rows *event.Rows) *cascadeDecoder {
+	if rows.Change == event.Insert || rows.NoForeignKeyChecks {
+		return nil
+	}
+	links := c.from(rows.Table.Name)
+	if len(links) == 0 || links[0].parent.Database != rows.Table.Database {
+		return nil
+	}
+	return &cascadeDecoder{links: links, deleted: map[*link]*cascade{}}
+}
+
+// add records the cascades of one row change. after is nil for a delete.
+func (d *cascadeDecoder) add(before, after *event.Row) error {
+	for i := 0; d != nil && i < len(d.links); i++ {
+		l := d.links[i]
+		if after == nil && l.OnDelete == move.NoAction ||
+			after != nil && (l.OnUpdate == move.NoAction || l.referenced.Unchanged(before, after)) {
+			continue
+		}
+		old, err := l.referenced.FromEvent(before)
+		if err != nil {
+			return err
+		}
+		if old.HasNull() {
+			continue
+		}
+		x := d.deleted[l]
+		if x == nil {
+			x = &cascade{link: l}
+			d.changes = append(d.changes, Change{From: noTarget, To: noTarget, cascade: x})
+		}
+		if after == nil {
+			d.deleted[l] = x
+		} else if x.to, err = l.referenced.FromEvent(after); err != nil {
+			return err
+		}
+		x.old, d.size = append(x.old, old), d.size+changeOverheadBytes+2*len(old.String())
+	}
+	return nil
+}
+
+// appendTo appends the collected cascades to changes, and adds their memory to size.
+func (d *cascadeDecoder) appendTo(changes []Change, size int) ([]Change, int) {
+	if d == nil {
+		return changes, size
+	}
+	return append(changes, d.changes...), size + d.size
+}
+
+// decodeOnly is Router.Decode for a table that the stream does not copy.
+func (d *cascadeDecoder) decodeOnly(decoded []Change, rows *event.Rows) (_ []Change, size int, err error) {
+	if d == nil {
+		return decoded, 0, nil
+	}
+	if err := d.links[0].parent.Define(rows.Table); err != nil {
+		return nil, 0, &DDLError{error: fmt.Errorf("%w: %w", ErrAltered, err), CanApply: true}
+	}
+	for err == nil && rows.Next() {
+		err = d.add(rows.Before(), rows.After())
+	}
+	decoded, size = d.appendTo(decoded, 0)
+	return decoded, size, errors.Join(err, rows.Err())
+}
+
+// apply changes the children on one target, and their descendants before them.
+func (x cascade) apply(s move.Session, depth int) error {
+	for old := range slices.Chunk(x.old, maxValuesPerCondition) {
+		where := x.columns.In(old...)
+		if x.owner != nil && x.to != nil { // updated rows can equal the old value under their collation
+			where += " AND NOT " + x.columns.Identical(x.to)
+		}
+		for more := depth < maxCascadeDepth; more; {
+			conditions, left, err := x.owner.conditions(s, x.target, where)
+			for i := 0; err == nil && i < len(conditions); i++ {
+				err = x.applyWhere(s, conditions[i], depth)
+			}
+			if err != nil {
+				return err
+			}
+			more = left
+		}
+	}
+	return nil
+}
+
+// assigned returns the new value of the child's columns, or nil if the children are deleted.
+func (x cascade) assigned() move.Key {
+	switch {
+	case x.to == nil && x.OnDelete == move.Cascade:
+		return nil
+	case x.to != nil && x.OnUpdate == move.Cascade:
+		return x.to
+	}
+	return slices.Repeat(move.Key{"NULL"}, x.columns.Len())
+}
+
+// recopies reports whether the children are copied again instead of being updated.
+func (x cascade) recopies() bool {
+	return x.to != nil && !x.to.HasNull() && x.recopy.covers(x.link, x.columns.Changed(x.old[0], x.to))
+}
+
+// recopyRule selects the children that an update deletes, because they are read from the source
+// again. That is needed if they can move to another target, or into the part of a table that is
+// already copied.
+type recopyRule struct{ moved, rekeyed bool }
+
+// covers reports whether the rule selects the children of a link, whose given columns change.
+func (r recopyRule) covers(l *link, changed move.ColumnSet) bool {
+	p := l.child.Placement
+	return l.OnUpdate == move.Cascade && l.child.HasKey() && !l.foreign &&
+		(r.moved && p != nil && p.Columns().Overlaps(changed) || r.rekeyed && changed.OverlapsKey())
+}
+
+// reaches is like covers, but includes the descendants.
+func (r recopyRule) reaches(l *link, changed move.ColumnSet, depth int) bool {
+	return l.OnUpdate == move.Cascade && changed.Len() > 0 && depth < maxCascadeDepth &&
+		(r.covers(l, changed) || slices.ContainsFunc(l.below, func(next *link) bool {
+			return r.reaches(next, next.referenced.Corresponding(changed, next.columns), depth+1)
+		}))
+}
+
+func (x cascade) applyWhere(s move.Session, where string, depth int) error {
+	if err := x.descend(s, x.target, where, func(next cascade) error { return next.apply(s, depth+1) }); err != nil {
+		return err
+	}
+	sql := "DELETE FROM " + x.target.String()
+	if v := x.assigned(); v != nil && !x.recopies() {
+		// Only a row that was copied ahead of the stream can conflict.
+		sql = "UPDATE IGNORE " + x.target.String() + " SET " + x.columns.Assign(v)
+	}
+	if x.foreign {
+		return nil
+	}
+	_, err := s.Exec(sql + " WHERE " + where)
+	return err
+}
+
+// descend calls visit for the cascades that the change to some rows of the child sets off.
+func (x cascade) descend(s move.Session, t *move.Table, where string, visit func(cascade) error) error {
+	v := x.assigned()
+	for _, l := range x.below {
+		if v == nil && l.OnDelete == move.NoAction ||
+			v != nil && (l.OnUpdate == move.NoAction || !l.referenced.Overlaps(x.columns)) {
+			continue
+		}
+		err := eachPage(s, l.referenced, t, where, func(keys []move.Key) (err error) {
+			if v == nil {
+				return visit(cascade{link: l, old: keys})
+			}
+			for i := 0; err == nil && i < len(keys); i++ {
+				if to := l.referenced.After(keys[i], x.columns, v); !slices.Equal(to, keys[i]) {
+					err = visit(cascade{link: l, old: keys[i : i+1], to: to, recopy: x.recopy})
+				}
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// eachPage calls visit for the distinct values of some columns, except for those with a NULL.
+func eachPage(s move.Session, columns move.ColumnSet, t *move.Table, where string, visit func([]move.Key) error) error {
+	for offset := 0; ; offset += cascadePageRows {
+		var page []move.Key
+		err := s.Query("SELECT DISTINCT "+columns.Select()+" FROM "+t.String()+" WHERE "+where+" ORDER BY "+
+			columns.Select()+" LIMIT "+strconv.Itoa(offset)+", "+strconv.Itoa(cascadePageRows),
+			func(row [][]byte) error {
+				page = append(page, columns.FromText(row))
+				return nil
+			})
+		last := len(page) < cascadePageRows
+		if page = slices.DeleteFunc(page, move.Key.HasNull); err == nil && len(page) > 0 {
+			err = visit(page)
+		}
+		if err != nil || last {
+			return err
+		}
+	}
+}

@@ -1,0 +1,213 @@
+package copier
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+)
+
+// A target's list of batches starts with one open batch per table. A cascade must see all earlier
+// changes, so it appends the open batches of its tables to the list, and then itself. The appended
+// batches are written first.
+
+// inWriteOrder returns the batches of one target in the order in which to write them.
+func (c *copier) inWriteOrder(batches []*move.Batch) []*move.Batch {
+	if n := len(c.targetTables); len(batches) > n {
+		return slices.Concat(batches[n:], batches[:n])
+	}
+	return batches
+}
+
+// addCopied adds the rows of a chunk batch. They may have been read before a cascade, so they
+// precede all cascades. The changes that follow then overwrite them.
+func (c *copier) addCopied(p *chunkBatch, batches [][]*move.Batch) {
+	n := len(c.targetTables)
+	if !slices.ContainsFunc(batches, func(b []*move.Batch) bool { return len(b) > n }) {
+		p.addTo(batches)
+		return
+	}
+	first := c.newBatches()
+	p.addTo(first)
+	for i := range batches {
+		batches[i] = slices.Insert(batches[i], n, first[i]...)
+	}
+}
+
+func hasCascade(t tailer.Txn[[]Change]) bool {
+	return slices.ContainsFunc(t.Rows, func(c Change) bool { return c.cascade != nil })
+}
+
+// addCascade adds a cascade to the batches of one target.
+func (c *copier) addCascade(ctx context.Context, batches [][]*move.Batch, target int, x *cascade) error {
+	if err := c.prepareCascade(ctx, x); err != nil {
+		return fmt.Errorf("follow foreign key %s of table %s: %w", x.Name, x.Child, err)
+	}
+	list := batches[target]
+	for i, t := range c.Tables {
+		if x.reach[t.Name] && list[i].HasChanges() {
+			list = append(list, list[i])
+			list[i] = c.targetTables[i].NewBatch()
+		}
+	}
+	step := *x
+	list = append(list, x.target.NewTask(func(s move.Session) error { return step.apply(s, 0) }))
+	for _, change := range x.fetched {
+		if change.To == target || change.To == allTargets {
+			list[change.Table].AddChange(move.Row{}, change.After)
+		}
+	}
+	batches[target] = list
+	return nil
+}
+
+// prepareCascade decides how to apply a cascade, once for all targets. It reads the children that
+// are copied again. The source may be ahead, and its later changes overwrite those rows as usual.
+func (c *copier) prepareCascade(ctx context.Context, x *cascade) error {
+	if x.prepared {
+		return nil
+	}
+	x.prepared = true
+	if x.to == nil {
+		c.progress.Orphans = c.progress.Orphans || x.mayMissRows(c.Cascades, c.progress.Copied)
+		return nil
+	}
+	rule, changed := recopyRule{moved: true, rekeyed: !c.progress.Copied}, x.columns.Changed(x.old[0], x.to)
+	if x.to.HasNull() || !rule.reaches(x.link, changed, 0) {
+		return nil
+	}
+	conn, err := c.Dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	f := &fetcher{copier: c, rule: rule, source: applier.Session(ctx, conn)}
+	if err = execAll(ctx, conn, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err == nil {
+		err = f.fetch(x.link, x.to, changed, 0)
+	}
+	if errors.Is(err, errTooManyChildren) { // a diff finds the rows that an update leaves wrong
+		return nil
+	}
+	x.fetched, x.recopy = f.rows, rule
+	return err
+}
+
+// mayMissRows reports whether a target may lack rows that connect a deleted parent to its
+// descendants. Parents are copied first, so that happens only in a cycle of foreign keys, or if
+// another stream deletes the rows in between.
+func (l *link) mayMissRows(all *Cascades, copied bool) bool {
+	return slices.ContainsFunc(all.links, func(o *link) bool {
+		return (o == l || l.reach[o.Parent]) && o.OnDelete == move.Cascade && len(o.below) > 0 &&
+			(o.foreign || !copied && o.reach[o.Parent])
+	})
+}
+
+var errTooManyChildren = errors.New("the children do not fit in memory")
+
+// fetcher reads the descendants of an updated parent from the source.
+type fetcher struct {
+	*copier
+	rule   recopyRule
+	source move.Session
+	rows   []Change
+	bytes  int
+}
+
+func (f *fetcher) fetch(l *link, key move.Key, changed move.ColumnSet, depth int) error {
+	t, where, scratch := l.child, l.columns.In(key), make([]byte, 64)
+	if f.rule.covers(l, changed) {
+		at := slices.IndexFunc(f.Tables, func(o Table) bool { return o.Name == t.Name })
+		err := f.source.Query(t.SelectWhereSQL(t.Placement, where), func(values [][]byte) (err error) {
+			c := Change{Table: at, After: t.RowFromText(values[:len(t.WritableColumns())])}
+			if f.bytes += c.size(); f.bytes > maxBufferedChangeBytes {
+				return errTooManyChildren
+			}
+			c.To, err = f.router.routeText(t, values, scratch)
+			f.rows = append(f.rows, c)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	for _, next := range l.below {
+		passed := next.referenced.Corresponding(changed, next.columns)
+		if !f.rule.reaches(next, passed, depth+1) {
+			continue
+		}
+		if err := eachPage(f.source, next.referenced, t.Table, where, func(keys []move.Key) (err error) {
+			for i := 0; err == nil && i < len(keys); i++ {
+				err = f.fetch(next, keys[i], passed, depth+1)
+			}
+			return err
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removeOrphans finishes the cascades that may have missed rows. It looks for children without a
+// parent on the targets, and treats the parent as deleted unless the source has such children too.
+func (c *copier) removeOrphans(ctx context.Context) error {
+	if !c.progress.Orphans || !c.progress.Copied || c.inTxn {
+		return nil
+	}
+	conn, err := c.Dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	for i := 0; c.Cascades != nil && i < len(c.Cascades.links); i++ {
+		l := c.Cascades.links[i]
+		for target := range c.Targets {
+			for more := l.OnDelete != move.NoAction && !l.foreign; more; {
+				if more, err = c.removeOrphansOf(ctx, applier.Session(ctx, conn), l, target); err != nil {
+					return fmt.Errorf("follow foreign key %s of table %s: %w", l.Name, l.Child, err)
+				}
+			}
+		}
+	}
+	next := c.progress
+	next.Orphans = false
+	return c.send(ctx, c.newBatches(), next)
+}
+
+// removeOrphansOf runs one pass for a link on a target. It reports whether another is needed.
+func (c *copier) removeOrphansOf(
+	ctx context.Context, source move.Session, l *link, target int,
+) (more bool, err error) {
+	where := l.columns.WithoutParent(l.referenced, l.parent.WithName(c.TargetDatabase, ""))
+	batches := c.newBatches()
+	batches[target] = append(batches[target], l.target.NewTask(func(s move.Session) error {
+		x := cascade{link: l}
+		if err := eachPage(s, l.columns, l.target, where, func(keys []move.Key) (err error) {
+			for i := 0; err == nil && i < len(keys) && len(x.old) < maxOwnedValues; i++ {
+				found := false
+				err = source.Query("SELECT 1 FROM "+l.child.String()+" WHERE "+l.columns.In(keys[i])+" LIMIT 1",
+					func([][]byte) error { found = true; return nil })
+				if !found {
+					x.old = append(x.old, keys[i])
+				}
+			}
+			return err
+		}); err != nil {
+			return err
+		}
+		own := *l // the orphans of other sources may be waiting for their parents
+		own.owner, x.link = l.child.Owner, &own
+		more = len(x.old) == maxOwnedValues && own.owner == nil
+		return x.apply(s, 0)
+	}))
+	if err := c.send(ctx, batches, c.progress); err != nil {
+		return false, err
+	}
+	if err := c.waitWritten(ctx); err != nil {
+		return false, err
+	}
+	return more, nil
+}

@@ -1,0 +1,211 @@
+package copier
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/retry"
+)
+
+// The rows of a table without a key cannot be reconciled with the binlog one by one. Such a table
+// is read from one snapshot while the stream stands at the snapshot's binlog position. An
+// interrupted copy starts again.
+
+const (
+	// lockRetryDelay is the pause after the table could not be locked. Its writers wait for up to a
+	// second during each attempt.
+	lockRetryDelay = 5 * time.Second
+	// errLockWaitTimeout and errDeadlock are the server errors for a lock that was not granted.
+	errLockWaitTimeout, errDeadlock = 1205, 1213
+	// clearRows limits the rows that one statement deletes before a table is copied.
+	clearRows = "50000"
+)
+
+// startsBatch reports whether a chunk batch must not continue from another table into this one.
+// With unlogged cascades, a child row must be read after its parent.
+func (c *Config) startsBatch(table int) bool {
+	t := c.Tables[table]
+	return t.needsSerialRead() || c.Cascades.changes(t.Name)
+}
+
+// copyKeylessAndAdvance copies the current table, which has no key, and returns the next one.
+func (c *copier) copyKeylessAndAdvance(ctx context.Context, table int) (int, error) {
+	c.progress = c.progress.restartTable()
+	c.progress.Table = c.Tables[table].Name
+	if err := c.copyKeyless(ctx, table); err != nil {
+		return table, err
+	}
+	next, table := c.progressAfter(&chunkBatch{chunks: []*chunk{{table: table}}}, 0)
+	return table, c.send(ctx, c.newBatches(), next)
+}
+
+// copyKeyless replaces this source's rows of a table on the targets.
+func (c *copier) copyKeyless(ctx context.Context, table int) error {
+	t := c.Tables[table]
+	conn, end, err := c.openSnapshot(ctx, t)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	c.tailer.StopAt(&end)
+	defer c.tailer.StopAt(nil)
+	for more := true; more; {
+		if more, err = c.tailer.More(ctx, end); more && err == nil {
+			err = c.replicate(ctx)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if err := c.clearTable(ctx, table); err != nil {
+		return err
+	}
+	ch, scratch, encoder := &chunk{table: table}, make([]byte, 64), t.NewRowEncoder()
+	err = applier.Session(ctx, conn).Query(t.SelectAllSQL(t.Placement), func(values [][]byte) error {
+		row := encoder.Encode(values[:len(t.WritableColumns())])
+		to, err := c.router.routeText(t, values, scratch)
+		ch.rows, ch.bytes = append(ch.rows, routedRow{row, to}), ch.bytes+len(row.Text())
+		if err == nil && (len(ch.rows) == maxBatchRows || ch.bytes > targetBatchBytes) {
+			err, ch = c.sendChunk(ctx, ch), &chunk{table: table}
+			if err == nil && c.Throttle != nil {
+				err = c.Throttle(ctx, func() { _ = c.waitWritten(ctx) })
+			}
+		}
+		if err != nil {
+			_ = conn.Kill() // avoid draining the rest of the result
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("copy %s: %w", t, err)
+	}
+	return c.sendChunk(ctx, ch)
+}
+
+// sendChunk queues copied rows without moving the point from which the copy resumes.
+func (c *copier) sendChunk(ctx context.Context, ch *chunk) error {
+	batches, next := c.newBatches(), c.progress
+	(&chunkBatch{chunks: []*chunk{ch}}).addTo(batches)
+	if n := uint64(len(ch.rows)); !next.Copied {
+		next.Rows, next.TableRows, next.Bytes = next.Rows+n, next.TableRows+n, next.Bytes+uint64(ch.bytes)
+	}
+	return c.send(ctx, batches, next)
+}
+
+// routeText returns the target index for a result row that ends with the columns of t.Placement.
+func (r *Router) routeText(t Table, values [][]byte, scratch []byte) (int, error) {
+	if t.Placement == nil {
+		return allTargets, nil
+	}
+	id, ok, err := t.Placement.KeyspaceIDFromText(values, scratch)
+	if err != nil {
+		return noTarget, err
+	}
+	return r.targetFor(t, id, ok)
+}
+
+// openSnapshot returns a session whose transaction sees exactly the changes to t before end.
+func (c *copier) openSnapshot(ctx context.Context, t Table) (conn *client.Conn, end event.Coordinates, err error) {
+	for {
+		if err := c.catchUp(ctx); err != nil {
+			return nil, end, err
+		}
+		if conn, err = c.Dial(ctx); err != nil {
+			return nil, end, fmt.Errorf("copy %s: %w", t, err)
+		}
+		if end, err = c.beginSnapshot(ctx, conn, t); err == nil {
+			return conn, end, nil
+		}
+		_ = conn.Close() // read-only session
+		if !IsLockFailure(err) {
+			return nil, end, fmt.Errorf("copy %s: %w", t, err)
+		}
+		if c.OnWait != nil {
+			c.OnWait("transactions that have written table " + t.Name + " to end")
+		}
+		if err := retry.Sleep(ctx, lockRetryDelay); err != nil {
+			return nil, end, err
+		}
+	}
+}
+
+// IsLockFailure reports whether the server gave up waiting for a lock.
+func IsLockFailure(err error) bool {
+	e, ok := errors.AsType[*wire.MySQLError](err)
+	return ok && (e.Errno == errLockWaitTimeout || e.Errno == errDeadlock)
+}
+
+// beginSnapshot starts the transaction of openSnapshot. MySQL does not report the position of a
+// snapshot, so another session keeps writers out of the table meanwhile.
+func (c *copier) beginSnapshot(ctx context.Context, conn *client.Conn, t Table) (end event.Coordinates, err error) {
+	// The copy stops reading while it is throttled.
+	if err := execAll(ctx, conn, "SET SESSION net_write_timeout = 86400, wait_timeout = 86400",
+		"SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ"); err != nil {
+		return end, err
+	}
+	if conn.IsMariaDB() {
+		return tailer.BeginSnapshot(ctx, conn)
+	}
+	locker, err := c.Dial(ctx)
+	if err != nil {
+		return end, err
+	}
+	defer locker.Close()
+	if err := execAll(ctx, locker, t.LockWritersSQL()...); err != nil {
+		return end, err
+	}
+	if err := execAll(ctx, conn, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err != nil {
+		return end, err
+	}
+	if end, err = c.tailer.End(ctx); err != nil {
+		return end, err
+	}
+	return end, execAll(ctx, locker, "UNLOCK TABLES") // fails if the lock was lost
+}
+
+func execAll(ctx context.Context, conn *client.Conn, statements ...string) error {
+	for _, sql := range statements {
+		if _, err := conn.Exec(ctx, sql); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// clearTable deletes this source's rows of a table on the targets.
+func (c *copier) clearTable(ctx context.Context, table int) error {
+	t, owner := c.targetTables[table], c.Tables[table].Owner
+	var found atomic.Bool
+	task := t.NewTask(func(s move.Session) error {
+		conditions, _, err := owner.conditions(s, t, "TRUE")
+		for i := 0; err == nil && i < len(conditions); i++ {
+			var n uint64
+			if n, err = s.Exec("DELETE FROM " + t.String() + " WHERE " + conditions[i] + " LIMIT " + clearRows); n > 0 {
+				found.Store(true)
+			}
+		}
+		return err
+	})
+	for more := true; more; more = found.Swap(false) {
+		batches := c.newBatches()
+		for i := range batches {
+			batches[i] = append(batches[i], task)
+		}
+		if err := c.send(ctx, batches, c.progress); err != nil {
+			return err
+		}
+		if err := c.waitWritten(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
