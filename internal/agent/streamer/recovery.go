@@ -17,7 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
 // moves reports whether this stream carries a table. If every source has all rows, only the first
@@ -49,7 +48,7 @@ func (s *stream) recoverFrom(err error) bool {
 
 // configureRecovery sets the Recovery and the default DDL policy if the movement adapts. The targets
 // must be connected.
-func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, source *client.Conn) (err error) {
+func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, source *client.Conn) error {
 	m, from := s.movement, s.movement.GetSources()[s.source]
 	if !m.GetAdapts() {
 		return nil
@@ -63,13 +62,11 @@ func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, sour
 		}),
 	}
 	cfg.Recovery, s.suspend, s.skipBinlog = r, nil, "" // if this run fails first, the cause recurs
-	if r.Range, err = vindex.ParseShardName(from.GetShard()); err != nil {
-		return err
-	}
-	for _, t := range m.GetTables() {
+	for i, t := range m.GetTables() {
 		if c := t.GetRecopy(); s.moves(t) {
 			r.Requests[t.GetName()] = copier.Request{
-				Number: c.GetNumber(), Preparing: c.GetPreparing(), Definition: c.GetDefinitions()[from.GetShard()],
+				Order: i, Number: c.GetNumber(), Preparing: c.GetPreparing(),
+				Definition: c.GetDefinitions()[from.GetShard()],
 			}
 		}
 	}
@@ -104,7 +101,7 @@ func (s *stream) suspendChangedTables(ctx context.Context, cfg *copier.Config, s
 		case from == nil:
 			r.Suspend[name] = "it was dropped or renamed on the source"
 		case r.StopAtAlter || to == nil:
-		case !from.Copyable() || slices.ContainsFunc(from.Columns, func(c move.Column) bool {
+		case from.Copyable() != to.Copyable() || slices.ContainsFunc(from.Columns, func(c move.Column) bool {
 			return !slices.ContainsFunc(to.Columns, func(o move.Column) bool { return strings.EqualFold(c.Name, o.Name) })
 		}) || !canPlace(from, spec):
 			r.Suspend[name] = "its definition changed on the source"

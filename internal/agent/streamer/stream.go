@@ -104,6 +104,9 @@ func (s *stream) runOnce(ctx context.Context) error {
 			cfg.Tables[i].Table = cfg.Tables[i].WithLoadData()
 		}
 	}
+	if err := s.relateTables(ctx, source, &cfg); err != nil {
+		return err
+	}
 	err = copier.Run(ctx, cfg)
 	if ctx.Err() != nil && cfg.OnDDL == copier.ApplyDDL {
 		for _, i := range targetIndexes {
@@ -298,14 +301,10 @@ func (s *stream) loadTables(
 		if own := specs[t.Name].GetOnSources(); own != nil && len(s.movement.GetSources()) > 1 {
 			t = t.MultiSource(own.GetColumns())
 		}
-		onSources, err := t.PlacementFromProto(specs[t.Name].GetOnSources())
-		if err != nil {
-			return nil, err
-		}
 		fixed := slices.Concat(specs[t.Name].GetOnSources().GetColumns(), specs[t.Name].GetOnTargets().GetColumns())
 		out = append(out, copier.Table{
 			Table: t, Placement: placement, TargetName: specs[t.Name].GetInto(), ShardingColumns: fixed,
-			SingleSource: specs[t.Name].GetOnSources() == nil, SourcePlacement: onSources,
+			SingleSource: specs[t.Name].GetOnSources() == nil,
 		})
 	}
 	return out, nil

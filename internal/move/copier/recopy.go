@@ -16,7 +16,8 @@ const prunePageRows = 4000
 
 // recopyAll copies the stale tables again while it replicates the changes to all tables. It works in
 // place: it deletes the rows that the source no longer has and then overwrites the others. Rows from
-// other sources stay, and a row that is correct never disappears.
+// other sources stay, and a row that is correct never disappears. Only a table without a key is
+// emptied first.
 func (c *copier) recopyAll(ctx context.Context) error {
 	for at, t := range c.Tables {
 		state, stale := c.progress.Stale[t.Name]
@@ -25,6 +26,15 @@ func (c *copier) recopyAll(ctx context.Context) error {
 		}
 		if err := c.catchUp(ctx); err != nil {
 			return err
+		}
+		if !t.HasKey() {
+			if err := c.copyKeyless(ctx, at); err != nil {
+				return err
+			}
+			if err := c.send(ctx, c.newBatches(), c.progress.withStale(t.Name, nil)); err != nil {
+				return err
+			}
+			continue
 		}
 		if state.KeyDigest != t.KeyDigest() {
 			state = StaleTable{KeyDigest: t.KeyDigest()}
@@ -98,8 +108,9 @@ func (c *copier) ownRows(
 	ctx context.Context, conn *client.Conn, table, target int, partitions []string, after move.Key,
 ) (own []move.Row, next move.Key, err error) {
 	scan := move.KeyScan{Table: c.targetTables[table], Partitions: partitions}
+	owner := c.Tables[table].Owner
 	if c.isShared(table, target) {
-		scan.Placement = c.Tables[table].SourcePlacement
+		scan.Placement = owner.Placement
 	}
 	_, rows, err := conn.QueryAll(ctx, scan.PageSQL(after, prunePageRows))
 	if err != nil {
@@ -113,7 +124,7 @@ func (c *copier) ownRows(
 			if err != nil {
 				return nil, nil, err
 			}
-			if !ok || !c.Recovery.Range.Contains(id) {
+			if !ok || !owner.Range.Contains(id) {
 				continue
 			}
 		}
@@ -127,7 +138,7 @@ func (c *copier) ownRows(
 
 // isShared reports whether other sources also write to a table on a target.
 func (c *copier) isShared(table, target int) bool {
-	return !c.Tables[table].SingleSource && len(c.Targets[target].OtherStreams) > 0
+	return c.Tables[table].Owner != nil && len(c.Targets[target].OtherStreams) > 0
 }
 
 // missingRows returns those rows of a target that the source does not have, or has for another
@@ -184,7 +195,7 @@ func (c *copier) recopy(ctx context.Context, table int, state StaleTable) error 
 		for _, ch := range p.chunks {
 			rows, state.LastKey = rows+len(ch.rows), ch.end()
 		}
-		p.addTo(batches)
+		c.addCopied(p, batches)
 		if state.Rows += uint64(rows); state.LastKey == nil {
 			return c.send(ctx, batches, c.progress.withStale(t.Name, nil))
 		}

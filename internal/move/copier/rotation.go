@@ -155,6 +155,9 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 	if r.kind != layout && len(named) < len(r.named) && !r.ifExists && (byRow || r.kind == truncation) {
 		return errOtherPartitions
 	}
+	if byRow && r.kind != layout && !table.HasKey() {
+		return &DDLError{error: fmt.Errorf("%w: the table has no key", ErrAltered)}
+	}
 	if byRow && r.kind != layout && (len(named) > 0 || len(r.named) == 0) {
 		if err := c.deleteOwnRows(ctx, conn, r.table, at, named, before, progress); err != nil {
 			return err

@@ -17,7 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -34,9 +33,8 @@ const (
 // tables, continues with the others, and copies a table again when that is requested. See
 // docs/design/recopy.md.
 type Recovery struct {
-	// Database is the database on the source, and Range the source's key range.
+	// Database is the database on the source.
 	Database string
-	Range    vindex.KeyRange
 	// Requests has an entry for each table of the stream. Config.Tables may omit the tables that are
 	// in Suspend or are being prepared. Latest is the number of the movement's last request.
 	Requests map[string]Request
@@ -52,9 +50,11 @@ type Recovery struct {
 	DefersIndexes bool
 }
 
-// Request is the latest request to copy a table again. The zero value means that there was none.
+// Request is the latest request to copy a table again.
 type Request struct {
-	// Number increases with each request of a movement.
+	// Order increases with the table's place in the copy phase.
+	Order int
+	// Number increases with each request of a movement. It is zero if there was none.
 	Number uint32
 	// Preparing is true while the table must not be written on the targets.
 	Preparing bool
@@ -163,8 +163,9 @@ func (c *copier) applyRecovery(ctx context.Context, source *client.Conn, from gt
 	return from, c.OnProgress(next)
 }
 
-// skipSuspended removes the suspended tables from the run. If the copy phase was at such a table or
-// at a dropped one, it continues with the next, because a recopy is complete by itself.
+// skipSuspended removes the suspended tables from the run. If the copy phase was at such a table, it
+// continues with the next, because a recopy is complete by itself. If its table is no longer moved at
+// all, it starts again.
 func (c *copier) skipSuspended(p Progress) Progress {
 	var tables []Table
 	var onTargets []*move.Table
@@ -182,7 +183,8 @@ func (c *copier) skipSuspended(p Progress) Progress {
 	if p.Table == "" || slices.ContainsFunc(tables, func(t Table) bool { return t.Name == p.Table }) {
 		return p
 	}
-	at := slices.IndexFunc(tables, func(t Table) bool { return t.Name > p.Table }) // they are sorted by name
+	current, known := c.Recovery.Requests[p.Table]
+	at := slices.IndexFunc(tables, func(t Table) bool { return !known || c.Recovery.Requests[t.Name].Order > current.Order })
 	p.Batches, p.Table, p.LastKey, p.TableRows, p.Copied = p.Batches+1, "", nil, 0, at < 0
 	if at >= 0 {
 		p.Table = tables[at].Name
