@@ -3,6 +3,8 @@ package materialize
 import (
 	"context"
 	"fmt"
+	"slices"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/migrate"
@@ -18,8 +20,7 @@ func CheckReshard(ctx context.Context, d migrate.Deps, keyspace string) error {
 		return err
 	}
 	for _, m := range all {
-		if !move.Materializes(m) || m.GetTargets()[0].GetKeyspace() != keyspace ||
-			m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+		if !writesTo(m, keyspace) {
 			continue
 		}
 		w, _, err := d.Topo.Workflow(ctx, m.GetWorkflow())
@@ -46,4 +47,32 @@ func CheckReshard(ctx context.Context, d migrate.Deps, keyspace string) error {
 		}
 	}
 	return nil
+}
+
+// followTimeout limits the wait in AwaitFollowers.
+const followTimeout = 20 * time.Second
+
+// AwaitFollowers waits until no materialization writes to the given shards, which are about to serve
+// again. One that has missed their previous cutover would never learn that it must rebuild its result.
+func AwaitFollowers(ctx context.Context, d migrate.Deps, shards []*reshardv1.MovementEnd) error {
+	ctx, cancel := context.WithTimeout(ctx, followTimeout)
+	defer cancel()
+	return migrate.Await(ctx, func() error {
+		all, err := d.Topo.Movements(ctx)
+		for _, m := range all {
+			if writesTo(m, shards[0].GetKeyspace()) && slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool {
+				return slices.Contains(migrate.ShardNames(shards), e.GetShard())
+			}) {
+				return fmt.Errorf("materialization %s has not followed the previous cutover yet; retry when it is idle",
+					m.GetWorkflow())
+			}
+		}
+		return err
+	})
+}
+
+// writesTo reports whether a movement is an active materialization into a keyspace.
+func writesTo(m *reshardv1.Movement, keyspace string) bool {
+	return move.Materializes(m) && m.GetTargets()[0].GetKeyspace() == keyspace &&
+		m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING
 }

@@ -13,6 +13,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/migrate/materialize"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -42,6 +43,9 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 		return nil
 	}
 	if err := j.checkNoNewTables(ctx, w, m); err != nil {
+		return err
+	}
+	if err := materialize.AwaitFollowers(ctx, j.Deps, m.GetTargets()); err != nil {
 		return err
 	}
 	if err := j.waitForCommits(ctx, w, m, precheckCommitTimeout); err != nil {

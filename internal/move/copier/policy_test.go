@@ -77,13 +77,13 @@ func TestPeerState(t *testing.T) {
 	}{
 		"replicating rows":           {DDLState{Applied: same}, beforeBarrier},
 		"at the previous statement":  {DDLState{Pending: at("item", "first")}, beforeBarrier},
-		"altering an unshared table": {DDLState{same, at("country", "x")}, beforeBarrier},
-		"at the same statement":      {DDLState{same, at("item", "second")}, atBarrier},
+		"altering an unshared table": {DDLState{Applied: same, Pending: at("country", "x")}, beforeBarrier},
+		"at the same statement":      {DDLState{Applied: same, Pending: at("item", "second")}, atBarrier},
 		"applied the statement": {DDLState{Applied: map[string]AppliedDDL{"item": {2, "second"}}},
 			pastBarrier},
 		"applied a different statement":  {DDLState{Applied: map[string]AppliedDDL{"item": {2, "other"}}}, divergedDDL},
-		"at a different statement":       {DDLState{same, at("item", "other")}, divergedDDL},
-		"waiting at another table":       {DDLState{same, at("word", "x")}, divergedDDL},
+		"at a different statement":       {DDLState{Applied: same, Pending: at("item", "other")}, divergedDDL},
+		"waiting at another table":       {DDLState{Applied: same, Pending: at("word", "x")}, divergedDDL},
 		"skipped the previous statement": {DDLState{Pending: at("item", "second")}, divergedDDL},
 	} {
 		if got := own.peerState(tt.other, func(table string) bool { return table != "country" }); got != tt.want {

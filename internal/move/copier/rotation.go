@@ -41,7 +41,7 @@ type rotation struct {
 	ifExists       bool
 }
 
-const partitionName = "(?:`(?:[^`]|``)+`|\"[^\"]+\"|[\\w$]+)"
+const partitionName = "(?:`(?:[^`]|``)+`|\"[^\"]+\"|[\\w$[:^ascii:]]+)"
 
 var (
 	partitionNames    = regexp.MustCompile(partitionName)

@@ -8,7 +8,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -277,6 +279,8 @@ func TestMoveTablesOutlivesEvents(t *testing.T) {
 				t.Errorf("the rules still route reads to the target, or route a dropped table:\n%s", rules)
 			}
 			fx.losesBinlogs("f_")
+			fx.refusesCutoverDuringRecopy()
+			fx.survivesCrashes("tablet-" + fx.primary("src/0"))
 
 			fx.runOn(fx.sources, "", "CREATE TABLE taken "+plainColumns)
 			fx.expect(3, "movetables switch-traffic dst.m --wait", "taken .dst/0 already has a table")
@@ -374,4 +378,35 @@ func (fx *eventFixture) waitsForAllSources() {
 	fx.expect(0, "doctor", "f_minimal")
 	fx.runOn(fx.sources[1:], "f_minimal", change...)
 	fx.WaitFor("the recopy", func() error { return fx.compareTables("f_", []sourceEvent{{name: "minimal"}}) })
+}
+
+// refusesCutoverDuringRecopy holds a recopy up with a row lock on the target.
+func (fx *eventFixture) refusesCutoverDuringRecopy() {
+	tx, err := fx.targets[0].BeginTx(fx.t.Context(), nil)
+	must(fx.t, err)
+	_, err = tx.Exec("UPDATE f_statement SET v = 0 WHERE id = 8002")
+	must(fx.t, err)
+	fx.runOn(fx.sources, "f_statement", "SET binlog_format = 'STATEMENT'", "UPDATE @ SET v = 1", "SET binlog_format = 'ROW'")
+	fx.WaitFor("the recopy", func() error {
+		if out := fx.do("show"); !strings.Contains(out, "table f_statement is being copied again") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	fx.expect(3, "movetables switch-traffic dst.m --no-verify --max-lag=1s --wait", "f_statement is being copied again")
+	must(fx.t, tx.Rollback())
+	fx.WaitFor("the recopy", func() error { return fx.compareTables("f_", sourceEvents()) })
+}
+
+// survivesCrashes kills the control node or the source's agent at random times while tables are
+// replaced and copied again.
+func (fx *eventFixture) survivesCrashes(agent string) {
+	random := testenv.Rand(fx.t, "crashes")
+	for i, victim := range []string{"control-1", agent, "control-1", agent} {
+		fx.runOn(fx.sources, "f_statement", replaceTable(fmt.Sprintf("ADD c%d INT DEFAULT %[1]d", i))...)
+		must(fx.t, retry.Sleep(fx.t.Context(), time.Duration(random.IntN(2000))*time.Millisecond))
+		fx.Kill(victim)
+		fx.Pelorus("local", "restart", victim, "--dir", fx.Dir)
+	}
+	fx.WaitFor("the recopy", func() error { return fx.compareTables("f_", []sourceEvent{{name: "statement"}}) })
 }

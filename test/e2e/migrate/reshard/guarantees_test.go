@@ -267,6 +267,8 @@ func (w *workflowEnv) pauseAndStreamErrors() {
 	})
 	w.startAgent(highShard)
 	w.await("the stream recovers", func() error { return w.checkTargetRowCount("SELECT id FROM item", 300) })
+	w.mustOperate(migrate.Resume, &reshardv1.ResumeArgs{OnDdl: reshardv1.OnDdl_ON_DDL_STOP.Enum()})
+	w.waitStream("the new policy", func(s *tabletv1.StreamStatus) bool { return s.GetResumes() == 2 })
 	must(w.t, w.sql(sourceShard, "ALTER TABLE item COMMENT 'altered'"))
 	w.waitStream("a permanent error", func(s *tabletv1.StreamStatus) bool { return s.GetErrorPermanent() })
 	w.mustOperate(run.CancelOperation, nil)
