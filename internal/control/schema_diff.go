@@ -2,16 +2,149 @@ package control
 
 import (
 	"context"
-	"errors"
+	"fmt"
+	"slices"
+	"strings"
 
 	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 )
+
+// equalShards is a group of shards with the same schema.
+type equalShards struct {
+	names   []string
+	primary shardPrimary // of the first shard
+	schema  schemadiff.Schema
+	mode    parse.Mode
+}
 
 // DiffSchema implements the API.
 func (s advisorService) DiffSchema(
-	context.Context, *connect.Request[controlv1.DiffSchemaRequest],
+	ctx context.Context, req *connect.Request[controlv1.DiffSchemaRequest],
 ) (*connect.Response[controlv1.DiffSchemaResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("DiffSchema is not implemented"))
+	m := req.Msg
+	if _, err := s.keyspace(ctx, m.GetKeyspace()); err != nil {
+		return nil, err
+	}
+	groups, err := s.groupShards(ctx, m.GetKeyspace())
+	if err != nil {
+		return nil, err
+	}
+	at := slices.IndexFunc(groups, func(g *equalShards) bool {
+		return m.GetShard() == "" || slices.Contains(g.names, m.GetShard())
+	})
+	if at < 0 {
+		return nil, errcode.New(errcode.RecordMissing, "serving shard", m.GetKeyspace()+"/"+m.GetShard())
+	}
+	chosen := groups[at]
+	out := &controlv1.DiffSchemaResponse{Shards: chosen.names}
+	for _, g := range slices.Delete(groups, at, at+1) {
+		changes, err := schemadiff.Diff(g.schema, chosen.schema, g.mode)
+		if err != nil {
+			out.Warnings = append(out.Warnings, fmt.Sprintf("no statements can repair shard %s: %v", g.names[0], err))
+		}
+		out.Drift = append(out.Drift, &controlv1.SchemaDrift{Shards: g.names, Statements: schemaChanges(changes)})
+	}
+	if m.Desired == nil {
+		return connect.NewResponse(out), nil
+	}
+	res, err := s.readDefinitions(ctx, m.GetKeyspace(), chosen.primary, m.Desired)
+	if err != nil {
+		return nil, err
+	}
+	changes, err := schemadiff.Diff(definedSchema(res.GetCurrent()), definedSchema(res.GetFile()), chosen.mode)
+	if err == nil && len(res.GetFile().GetObjects()) == 0 {
+		err = fmt.Errorf("the file defines nothing; use `pelorus keyspace delete %s` to drop everything", m.GetKeyspace())
+	}
+	if err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("compare with the schema file: %w", err))
+	}
+	out.Statements = schemaChanges(changes)
+	return connect.NewResponse(out), nil
+}
+
+// groupShards reads the schemas of the serving shards. It returns the largest group first.
+func (s advisorService) groupShards(ctx context.Context, keyspace string) (groups []*equalShards, _ error) {
+	primaries, _, err := s.servingPrimaries(ctx, keyspace)
+	if err != nil {
+		return nil, err
+	}
+	shards := make([]*equalShards, len(primaries))
+	reads, readCtx := errgroup.WithContext(ctx)
+	reads.SetLimit(maxParallelShards)
+	for i, p := range primaries {
+		reads.Go(func() error {
+			res, err := s.readDefinitions(readCtx, keyspace, p, nil)
+			if err != nil {
+				return err
+			}
+			fl, _, err := flavor.Detect(res.GetServerVersion())
+			if err == nil {
+				shards[i] = &equalShards{
+					[]string{p.shard}, p, definedSchema(res.GetCurrent()),
+					parse.Mode{MariaDB: fl.IsMariaDB(), Version: fl.Version().Number()},
+				}
+			}
+			return err
+		})
+	}
+	if err := reads.Wait(); err != nil {
+		return nil, err
+	}
+	for _, shard := range shards {
+		if at := slices.IndexFunc(groups, func(g *equalShards) bool {
+			changes, err := schemadiff.Diff(shard.schema, g.schema, g.mode)
+			return err == nil && len(changes) == 0
+		}); at >= 0 {
+			groups[at].names = append(groups[at].names, shard.names...)
+		} else {
+			groups = append(groups, shard)
+		}
+	}
+	slices.SortStableFunc(groups, func(a, b *equalShards) int { return len(b.names) - len(a.names) })
+	return groups, nil
+}
+
+func (s advisorService) readDefinitions(
+	ctx context.Context, keyspace string, p shardPrimary, file *string,
+) (*tabletv1.ReadDefinitionsResponse, error) {
+	res, err := s.Agents.Definitions(p.tablet).ReadDefinitions(ctx,
+		connect.NewRequest(&tabletv1.ReadDefinitionsRequest{File: file}))
+	switch code := connect.CodeOf(err); {
+	case err == nil:
+		return res.Msg, nil
+	case code == connect.CodeInvalidArgument:
+		return nil, err
+	case code == connect.CodeUnimplemented || code == connect.CodePermissionDenied:
+		return nil, refused(fmt.Sprintf("the agent of %s does not serve schema definitions (%v); upgrade it",
+			p.tablet.GetAlias(), err))
+	}
+	return nil, fmt.Errorf("read the schema of %s/%s from %s: %w", keyspace, p.shard, p.tablet.GetAlias(), err)
+}
+
+func definedSchema(d *tabletv1.Definitions) schemadiff.Schema {
+	out := schemadiff.Schema{Database: d.GetDatabase()}
+	for _, o := range d.GetObjects() {
+		out.Objects = append(out.Objects, schemadiff.Object{
+			Kind: o.GetKind(), Name: o.GetName(), Create: string(o.GetCreate()), Collations: o.GetCollations(),
+			Source: o.GetSource(),
+		})
+	}
+	return out
+}
+
+func schemaChanges(changes []schemadiff.Change) (out []*controlv1.SchemaChange) {
+	for _, c := range changes {
+		out = append(out, &controlv1.SchemaChange{
+			Sql: new(strings.ToValidUTF8(c.SQL, "?")), Kind: &c.Kind, Name: &c.Name, Destructive: c.Destructive,
+		})
+	}
+	return out
 }

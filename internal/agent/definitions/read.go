@@ -1,0 +1,80 @@
+package definitions
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
+)
+
+// read returns the objects of a database, without those that workflows create. It makes the
+// database the session's default.
+func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definitions, error) {
+	if err := c.Exec(ctx, sessionSQL, "SET sql_mode = ''", "USE "+value.Ident(database)); err != nil {
+		return nil, err
+	}
+	query := func(columns, table, schemaColumn, rest string) (*dba.Result, error) {
+		return c.Query(ctx, "SELECT "+columns+" FROM information_schema."+table+" WHERE "+schemaColumn+" = "+
+			value.String(database)+rest, math.MaxInt32)
+	}
+	columns, err := query("TABLE_NAME, COLUMN_NAME, COLLATION_NAME", "COLUMNS", "TABLE_SCHEMA",
+		" AND COLLATION_NAME IS NOT NULL")
+	if err != nil {
+		return nil, err
+	}
+	collations := map[string]map[string]string{}
+	for i := range columns.Rows {
+		if collations[columns.Text(i, 0)] == nil {
+			collations[columns.Text(i, 0)] = map[string]string{}
+		}
+		collations[columns.Text(i, 0)][columns.Text(i, 1)] = columns.Text(i, 2)
+	}
+	out := &tabletv1.Definitions{Database: &database}
+	for _, q := range [][4]string{
+		{"IF(TABLE_TYPE IN ('VIEW', 'SEQUENCE'), TABLE_TYPE, 'TABLE'), TABLE_NAME, TABLE_NAME", "TABLES", "TABLE_SCHEMA",
+			" AND TABLE_TYPE <> 'TEMPORARY' ORDER BY 2"},
+		{"ROUTINE_TYPE, ROUTINE_NAME", "ROUTINES", "ROUTINE_SCHEMA",
+			" AND ROUTINE_TYPE IN ('FUNCTION', 'PROCEDURE') ORDER BY 2"},
+		{"'TRIGGER', TRIGGER_NAME, EVENT_OBJECT_TABLE", "TRIGGERS", "EVENT_OBJECT_SCHEMA",
+			" ORDER BY 3, ACTION_TIMING, EVENT_MANIPULATION, ACTION_ORDER"},
+		{"'EVENT', EVENT_NAME", "EVENTS", "EVENT_SCHEMA", " ORDER BY 2"},
+	} {
+		list, err := query(q[0], q[1], q[2], q[3])
+		if err != nil {
+			return nil, err
+		}
+		for i := range list.Rows {
+			kind, name := strings.ToLower(list.Text(i, 0)), list.Text(i, 1)
+			if move.IsHelperTable(list.Text(i, 2)) || kind == schemadiff.Trigger && isInternalTrigger(name) {
+				continue
+			}
+			shown, err := c.Query(ctx, "SHOW CREATE "+kind+" "+value.Ident(name), 1)
+			if err != nil {
+				return nil, fmt.Errorf("read %s %s: %w", kind, name, err)
+			}
+			at := map[string]int{schemadiff.Event: 3, schemadiff.Table: 1, schemadiff.View: 1, schemadiff.Sequence: 1}[kind]
+			if at == 0 {
+				at = 2
+			}
+			o := &tabletv1.Definition{Kind: &kind, Name: &name, Create: []byte(shown.Text(0, at))}
+			if kind == schemadiff.Table {
+				o.Collations = collations[name]
+			}
+			out.Objects = append(out.Objects, o)
+		}
+	}
+	return out, nil
+}
+
+func isInternalTrigger(name string) bool {
+	return strings.HasPrefix(name, infoschema.WriteBlockPrefix) || strings.HasPrefix(name, flavor.Sidecar) ||
+		move.IsHelperTable(name)
+}

@@ -1,0 +1,240 @@
+package schemadiff
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// step is the work on one table. old is nil if it is created, and next if it is dropped.
+type step struct {
+	old, next *table
+	position  int
+	// A foreign key is dropped or added by the table's own statement if a server accepts that.
+	// Otherwise it is dropped before all such statements, or added after them.
+	drop, add, dropEarly, addLate []*element
+}
+
+type steps map[string]*step
+
+func (s *step) table() *table {
+	if s.next != nil {
+		return s.next
+	}
+	return s.old
+}
+
+// diffTables orders the statements by the foreign keys between the tables.
+func diffTables(old, next objects, mode parse.Mode) ([]Change, error) {
+	all := steps{}
+	var kept, dropped []*step
+	for _, o := range next[Table] {
+		all[o.Name] = &step{next: parseTable(o)}
+		kept = append(kept, all[o.Name])
+	}
+	for _, o := range old[Table] {
+		if all[o.Name] == nil {
+			all[o.Name] = new(step)
+			dropped = append(dropped, all[o.Name])
+		}
+		all[o.Name].old = parseTable(o)
+	}
+	for _, s := range slices.Concat(kept, dropped) {
+		if err := all.matchKeys(s); err != nil {
+			return nil, err
+		}
+	}
+	order := slices.Concat(all.sort(kept), all.sort(dropped))
+	for i, s := range order {
+		s.position = i
+	}
+	var early, main, late []Change
+	for _, s := range order {
+		all.separate(s)
+		if clauses := all.earlyClauses(s, mode.MariaDB); clauses != nil {
+			early = append(early, s.old.change(alterSQL(s.old.Name, clauses, "")))
+		}
+		main = append(main, s.statements(mode.MariaDB)...)
+		if s.addLate != nil {
+			late = append(late, s.next.change(alterSQL(s.next.Name, s.addClauses(s.addLate), "")))
+		}
+	}
+	return slices.Concat(early, main, late), nil
+}
+
+// matchKeys finds the foreign keys to drop and to add. A server does not change a column while a
+// foreign key uses it, so such a key is in both lists.
+func (all steps) matchKeys(s *step) error {
+	switch {
+	case s.old == nil:
+		s.add = slices.Clone(s.next.foreignKeys)
+	case s.next == nil:
+		s.drop = slices.Clone(s.old.foreignKeys)
+	default:
+		blocks := func(key *element) bool { return all.changesColumns(s, key) }
+		kept := slices.DeleteFunc(slices.Clone(s.old.foreignKeys), blocks)
+		s.drop, s.add = match(kept, s.next.foreignKeys)
+		s.dropEarly = slices.DeleteFunc(slices.Clone(s.old.foreignKeys), func(key *element) bool { return !blocks(key) })
+	}
+	for _, key := range s.add {
+		if name, _ := parent(key); name != "" && (all[name] == nil || all[name].next == nil) {
+			return fmt.Errorf("foreign key %s of table %s refers to table %s, which the schema lacks", key.name,
+				s.next.Name, name)
+		}
+	}
+	for _, key := range s.table().foreignKeys {
+		if name, _ := parent(key); s.next != nil && all[name] != nil && all[name].next == nil {
+			return fmt.Errorf("table %s would be dropped, but foreign key %s refers to it", name, key.name)
+		}
+	}
+	return nil
+}
+
+// changesColumns reports whether a column on either side of an existing key is redefined.
+func (all steps) changesColumns(child *step, key *element) bool {
+	name, columns := parent(key)
+	return child.redefines(key.text.names()) || all[name].redefines(columns)
+}
+
+// redefines reports whether one of the columns exists before and after the step, with another type
+// or nullability. s may be nil.
+func (s *step) redefines(columns []string) bool {
+	return s != nil && s.old != nil && s.next != nil && slices.ContainsFunc(columns, func(name string) bool {
+		a, b := s.old.column(name), s.next.column(name)
+		return a != nil && b != nil && (a.kind.Definition() != b.kind.Definition() || a.nullable != b.nullable ||
+			a.name != b.name || a.virtual != b.virtual || a.text.has("AUTO_INCREMENT") != b.text.has("AUTO_INCREMENT"))
+	})
+}
+
+// affected returns the step of a key's parent if it creates, drops or changes what the key needs.
+func (all steps) affected(key *element) *step {
+	name, columns := parent(key)
+	s := all[name]
+	if s == nil || s.old == nil || s.next == nil || s.redefines(columns) || s.changesStorage() {
+		return s
+	}
+	indexes := func(t *table) (keys []string) {
+		for _, x := range t.indexes {
+			if first := x.text.names(); len(first) > 0 && len(columns) > 0 && strings.EqualFold(first[0], columns[0]) {
+				keys = append(keys, x.key)
+			}
+		}
+		return slices.Sorted(slices.Values(keys))
+	}
+	if slices.Equal(indexes(s.old), indexes(s.next)) {
+		return nil
+	}
+	return s
+}
+
+// changesStorage reports whether the table gains or loses the ability to have foreign keys.
+func (s *step) changesStorage() bool {
+	if s.old == nil || s.next == nil {
+		return false
+	}
+	a, b := named(s.old.options, "ENGINE"), named(s.next.options, "ENGINE")
+	return a != nil && b != nil && a.key != b.key || (len(s.old.partitioning) == 0) != (len(s.next.partitioning) == 0)
+}
+
+// sort puts a parent before the children that gain a key to it, and after those that lose one.
+func (all steps) sort(list []*step) []*step {
+	needs, member := map[*step][]*step{}, map[*step]bool{}
+	for _, s := range list {
+		member[s] = true
+	}
+	for _, s := range list {
+		for _, key := range s.add {
+			if p := all.affected(key); member[p] {
+				needs[s] = append(needs[s], p)
+			}
+		}
+		for _, key := range s.drop {
+			if p := all.affected(key); member[p] {
+				needs[p] = append(needs[p], s)
+			}
+		}
+	}
+	return ordered(list, func(s *step) []*step { return needs[s] })
+}
+
+// separate moves the foreign keys that cannot be part of the table's own statement.
+func (all steps) separate(s *step) {
+	altered := s.old != nil && s.next != nil
+	s.drop = slices.DeleteFunc(s.drop, func(key *element) bool {
+		p := all.affected(key)
+		early := p != nil && (p.position < s.position || p == s && altered) || s.changesStorage() ||
+			all.reusesName(s, key, func(t *table) []*element { return t.foreignKeys })
+		if early {
+			s.dropEarly = append(s.dropEarly, key)
+		}
+		return early
+	})
+	s.add = slices.DeleteFunc(s.add, func(key *element) bool {
+		p := all.affected(key)
+		late := p != nil && (p.position > s.position || p == s && altered) || s.changesStorage()
+		if late {
+			s.addLate = append(s.addLate, key)
+		}
+		return late
+	})
+}
+
+// reusesName reports whether the new schema has a constraint with the name of one that s drops.
+// Such names are unique in a database, and one statement cannot both drop and add a foreign key's.
+func (all steps) reusesName(s *step, e *element, list func(*table) []*element) bool {
+	for _, other := range all {
+		if other.next != nil && named(list(other.next), e.name) != nil &&
+			(other != s || !generatedName.MatchString(e.name)) {
+			return true
+		}
+	}
+	return false
+}
+
+func (all steps) earlyClauses(s *step, mariaDB bool) []string {
+	clauses := dropClauses(s.dropEarly)
+	for _, check := range s.table().checks {
+		if s.next == nil && !mariaDB && all.reusesName(s, check, func(t *table) []*element { return t.checks }) {
+			clauses = append(clauses, dropCheck(check, mariaDB))
+		}
+	}
+	return clauses
+}
+
+func dropClauses(keys []*element) (out []string) {
+	for _, key := range keys {
+		out = append(out, "DROP FOREIGN KEY "+value.Ident(key.name))
+	}
+	return out
+}
+
+func (s *step) addClauses(keys []*element) (out []string) {
+	var taken []*element
+	if s.old != nil {
+		taken = slices.DeleteFunc(slices.Clone(s.old.foreignKeys), func(key *element) bool {
+			return slices.Contains(s.dropEarly, key)
+		})
+	}
+	for _, key := range keys {
+		out = append(out, addConstraint(key, taken, s.next.foreignKeys))
+	}
+	return out
+}
+
+func (s *step) statements(mariaDB bool) []Change {
+	switch {
+	case s.old == nil:
+		return []Change{s.next.change(s.next.createSQL(s.addLate))}
+	case s.next == nil:
+		return []Change{s.old.change(s.old.dropSQL(), "drops table "+s.old.Name)}
+	}
+	a := alter(s.old, s.next, mariaDB)
+	out, clauses := a.before, slices.Concat(dropClauses(s.drop), a.clauses, s.addClauses(s.add))
+	if clauses != nil || a.repartition != "" {
+		out = append(out, s.next.change(alterSQL(s.next.Name, clauses, a.repartition), a.destructive...))
+	}
+	return append(out, a.after...)
+}
