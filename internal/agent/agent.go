@@ -28,6 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/backups"
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/definitions"
 	"github.com/pelorusdb/pelorus/internal/agent/events"
 	"github.com/pelorusdb/pelorus/internal/agent/fitness"
 	"github.com/pelorusdb/pelorus/internal/agent/health"
@@ -118,7 +119,9 @@ type Agent struct {
 	fenceDB  *dba.DB
 	redo     *txresolver.Resolver
 	streamer *streamer.Streamer
-	backups  *backups.Service
+	// definitions serves `schema diff`.
+	definitions *definitions.Service
+	backups     *backups.Service
 	// archiver is nil without backup storage.
 	archiver    *archiver.Archiver
 	reconnector *repl.Reconnector
@@ -220,7 +223,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	runGuards := a.guardTopology(deps, log)
 	a.redo = a.newResolver()
 	defer a.redo.Close()
-	a.streamer = a.newStreamer()
+	a.streamer, a.definitions = a.newStreamer(), definitions.New(a.db, a.cfg.Keyspace, a.database, a.log)
 	if err := a.setUpBackups(); err != nil {
 		return err
 	}
@@ -249,6 +252,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	group.Go(func() error { a.rejoin.Run(ctx); return nil })
 	group.Go(func() error { a.reconnector.Run(ctx); return nil })
 	group.Go(func() error { a.streamer.Run(ctx); return nil })
+	group.Go(func() error { a.definitions.Run(ctx); return nil })
 	group.Go(func() error { a.backups.Run(ctx); return nil })
 	if a.archiver != nil {
 		group.Go(func() error { a.archiver.Run(ctx); return nil })

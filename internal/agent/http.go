@@ -21,6 +21,7 @@ func (a *Agent) serve(ctx context.Context, l net.Listener) error {
 	mux := http.NewServeMux()
 	mux.Handle(tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}, audited))
 	mux.Handle(tabletv1connect.NewBackupServiceHandler(a.backups, audited))
+	mux.Handle(tabletv1connect.NewDefinitionServiceHandler(a.definitions, audited))
 	mux.Handle(a.streamer.Handler(audited))
 	mux.HandleFunc("GET /healthz", a.healthz)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(a.registry, promhttp.HandlerOpts{}))

@@ -139,7 +139,7 @@ func (a *app) schemaCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "schema", Short: "Show and change table definitions", GroupID: groupCluster, RunE: helpOnly,
 	}
-	cmd.AddCommand(a.schemaShow(), a.schemaApply())
+	cmd.AddCommand(a.schemaShow(), a.schemaDiff(), a.schemaApply())
 	return cmd
 }
 

@@ -8,7 +8,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
@@ -53,7 +52,7 @@ func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definiti
 		}
 		for i := range list.Rows {
 			kind, name := strings.ToLower(list.Text(i, 0)), list.Text(i, 1)
-			if move.IsHelperTable(list.Text(i, 2)) || kind == schemadiff.Trigger && isInternalTrigger(name) {
+			if isHelper(list.Text(i, 2)) || kind == schemadiff.Trigger && isInternalTrigger(name) {
 				continue
 			}
 			shown, err := c.Query(ctx, "SHOW CREATE "+kind+" "+value.Ident(name), 1)
@@ -76,5 +75,7 @@ func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definiti
 
 func isInternalTrigger(name string) bool {
 	return strings.HasPrefix(name, infoschema.WriteBlockPrefix) || strings.HasPrefix(name, flavor.Sidecar) ||
-		move.IsHelperTable(name)
+		isHelper(name)
 }
+
+func isHelper(name string) bool { return strings.HasPrefix(name, "_plr_") }

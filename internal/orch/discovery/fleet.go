@@ -76,6 +76,11 @@ func (d *Dialer) Backups(t *topov1.Tablet) tabletv1connect.BackupServiceClient {
 	return tabletv1connect.NewBackupServiceClient(d.http, agentURL(t))
 }
 
+// Definitions returns a client for the schema definitions of a tablet's agent.
+func (d *Dialer) Definitions(t *topov1.Tablet) tabletv1connect.DefinitionServiceClient {
+	return tabletv1connect.NewDefinitionServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(256<<20))
+}
+
 // Changes returns a change feed client for a tablet's agent.
 func (d *Dialer) Changes(t *topov1.Tablet) changev1connect.ChangeServiceClient {
 	return changev1connect.NewChangeServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(maxChangeBytes),

@@ -142,6 +142,7 @@ func AgentRules() Rules {
 	const backups = "/pelorus.tablet.v1.BackupService/"
 	r.add(backups, quiet(certs.Control, certs.Admin), "RunJob") // it is also the poll of a job
 	r.add(backups, allow(certs.Control, certs.Admin), "CancelJob StageRestore InstallRestore FinishRestore")
+	r["/pelorus.tablet.v1.DefinitionService/ReadDefinitions"] = allow(certs.Control, certs.Admin)
 	r["/pelorus.change.v1.ChangeService/ReadChanges"] = allow(certs.Control, certs.Admin)
 	return r
 }

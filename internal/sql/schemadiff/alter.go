@@ -20,10 +20,12 @@ type alteration struct {
 	before, after []Change
 	// rebuilt has the columns that are dropped and added again.
 	rebuilt []string
+	// renewed has the indexes of next that are dropped and added again.
+	renewed []*element
 }
 
-func alter(old, next *table, mariaDB bool) *alteration {
-	a := &alteration{old: old, next: next, mariaDB: mariaDB}
+func alter(old, next *table, renewed []*element, mariaDB bool) *alteration {
+	a := &alteration{old: old, next: next, renewed: renewed, mariaDB: mariaDB}
 	a.columns()
 	a.indexes()
 	a.constraints()
@@ -113,16 +115,17 @@ func longestAscending(values []int) []bool {
 	return marked
 }
 
-// usesRebuilt reports whether an index or constraint uses a column that is dropped and added again.
-func (a *alteration) usesRebuilt(e *element) bool {
+// mustRenew reports whether an index must be dropped and added even if its definition stays.
+func (a *alteration) mustRenew(e *element) bool {
 	inside, _ := e.text.group()
-	return slices.ContainsFunc(a.rebuilt, inside.mentions)
+	return slices.ContainsFunc(a.rebuilt, inside.mentions) ||
+		slices.ContainsFunc(a.renewed, func(x *element) bool { return x.key == e.key })
 }
 
 func (a *alteration) indexes() {
 	isSame := func(e *element, list []*element) bool {
 		other := named(list, e.name)
-		return other != nil && other.key == e.key && !a.usesRebuilt(e)
+		return other != nil && other.key == e.key && !a.mustRenew(e)
 	}
 	add := slices.DeleteFunc(slices.Clone(a.next.indexes), func(e *element) bool { return isSame(e, a.old.indexes) })
 	for _, was := range a.old.indexes {
@@ -137,7 +140,7 @@ func (a *alteration) indexes() {
 		switch {
 		case was.name == "PRIMARY":
 			a.add("DROP PRIMARY KEY")
-		case now != nil && visible(now) == visible(was) && !a.usesRebuilt(was):
+		case now != nil && visible(now) == visible(was) && !a.mustRenew(was):
 			states := []string{"VISIBLE", "INVISIBLE"}
 			if a.mariaDB {
 				states = []string{"NOT IGNORED", "IGNORED"}
@@ -147,7 +150,7 @@ func (a *alteration) indexes() {
 			}
 			a.add("ALTER INDEX %s %s", value.Ident(was.name), states[0])
 			add = slices.DeleteFunc(add, func(e *element) bool { return e == now })
-		case now == nil && renamed >= 0 && !a.usesRebuilt(was):
+		case now == nil && renamed >= 0 && !a.mustRenew(was):
 			a.add("RENAME INDEX %s TO %s", value.Ident(was.name), value.Ident(add[renamed].name))
 			add = slices.Delete(add, renamed, renamed+1)
 		default:
@@ -235,7 +238,8 @@ func (a *alteration) tableOptions() {
 	for _, e := range a.old.options {
 		switch {
 		case named(a.next.options, e.name) != nil, e.name == "AUTO_INCREMENT", e.name == "COLLATE",
-			e.name == "PAGE_CHECKSUM", e.name == "TABLESPACE" && e.text.mentions("innodb_file_per_table"):
+			strings.HasSuffix(e.name, " DIRECTORY"), e.name == "PAGE_CHECKSUM",
+			e.name == "TABLESPACE" && e.text.mentions("innodb_file_per_table"):
 		case e.name == "VERSIONING":
 			a.add("DROP SYSTEM VERSIONING")
 			a.warn("drops the history of the rows")

@@ -176,6 +176,9 @@ func checkTable(w words, mode parse.Mode) error {
 		switch {
 		case x.Word == "REFERENCES" && w.at(i+2).Word == ".":
 			return fmt.Errorf("a foreign key refers to database %s, which is not the keyspace", w.at(i+1).Name)
+		case x.Word == "DIRECTORY" && (w.at(i-1).Word == "DATA" || w.at(i-1).Word == "INDEX") &&
+			w.at(i+1).Word != "(":
+			return fmt.Errorf("%s DIRECTORY would create files outside the scratch database; omit it", w[i-1].Word)
 		case x.Word == "ENGINE" || x.Word == "=" && w.at(i-1).Word == "ENGINE":
 			engine := strings.ToUpper(w.at(i+1).Name + w.at(i+1).Value)
 			if slices.Contains([]string{"FEDERATED", "CONNECT", "SPIDER", "SPHINX", "S3"}, engine) {

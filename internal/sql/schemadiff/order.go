@@ -59,7 +59,11 @@ func diffTables(old, next objects, mode parse.Mode) ([]Change, error) {
 		}
 		main = append(main, s.statements(mode.MariaDB)...)
 		if s.addLate != nil {
-			late = append(late, s.next.change(alterSQL(s.next.Name, s.addClauses(s.addLate), "")))
+			var clauses []string
+			for _, x := range s.endangered(s.addLate) {
+				clauses = append(clauses, "DROP INDEX "+value.Ident(x.name), "ADD "+x.text.String())
+			}
+			late = append(late, s.next.change(alterSQL(s.next.Name, append(clauses, s.addClauses(s.addLate)...), "")))
 		}
 	}
 	return slices.Concat(early, main, late), nil
@@ -211,6 +215,25 @@ func dropClauses(keys []*element) (out []string) {
 	return out
 }
 
+// endangered returns the existing indexes that a server may replace when it adds the foreign keys.
+// It does so to an index that it created for an earlier key, and gives the new index the name of
+// the new key. Declaring the index again prevents that.
+func (s *step) endangered(keys []*element) (out []*element) {
+	for _, x := range s.next.indexes {
+		columns := x.text.names()
+		if s.old != nil && x.text.starts("KEY") &&
+			slices.ContainsFunc(s.old.indexes, func(o *element) bool { return o.key == x.key }) &&
+			slices.ContainsFunc(keys, func(key *element) bool {
+				own := key.text.names()
+				return (key.name != x.name || generatedName.MatchString(key.name)) && len(own) >= len(columns) &&
+					slices.Equal(own[:len(columns)], columns)
+			}) {
+			out = append(out, x)
+		}
+	}
+	return out
+}
+
 func (s *step) addClauses(keys []*element) (out []string) {
 	var taken []*element
 	if s.old != nil {
@@ -231,7 +254,7 @@ func (s *step) statements(mariaDB bool) []Change {
 	case s.next == nil:
 		return []Change{s.old.change(s.old.dropSQL(), "drops table "+s.old.Name)}
 	}
-	a := alter(s.old, s.next, mariaDB)
+	a := alter(s.old, s.next, s.endangered(s.add), mariaDB)
 	out, clauses := a.before, slices.Concat(dropClauses(s.drop), a.clauses, s.addClauses(s.add))
 	if clauses != nil || a.repartition != "" {
 		out = append(out, s.next.change(alterSQL(s.next.Name, clauses, a.repartition), a.destructive...))

@@ -94,7 +94,9 @@ func (o *object) change(sql string, destructive ...string) Change {
 	return Change{o.Kind, o.Name, sql, destructive}
 }
 
-func (o *object) dropSQL() string { return "DROP " + strings.ToUpper(o.Kind) + " " + value.Ident(o.Name) }
+func (o *object) dropSQL() string {
+	return "DROP " + strings.ToUpper(o.Kind) + " " + value.Ident(o.Name)
+}
 
 // Diff returns the statements that turn from into to, in an order in which a server accepts them
 // with foreign_key_checks on. It fails if a foreign key of to that must be added has no parent.
