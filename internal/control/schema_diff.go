@@ -61,7 +61,8 @@ func (s advisorService) DiffSchema(
 	}
 	changes, err := schemadiff.Diff(definedSchema(res.GetCurrent()), definedSchema(res.GetFile()), chosen.mode)
 	if err == nil && len(res.GetFile().GetObjects()) == 0 {
-		err = fmt.Errorf("the file defines nothing; use `pelorus keyspace delete %s` to drop everything", m.GetKeyspace())
+		err = fmt.Errorf("the file defines nothing; use `pelorus keyspace delete %s` to drop everything",
+			m.GetKeyspace())
 	}
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("compare with the schema file: %w", err))

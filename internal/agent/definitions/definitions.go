@@ -31,7 +31,7 @@ const (
 	scratchDatabase = flavor.Sidecar + "_scratch"
 	// scratchAccount has the prefix with which a fence ends its sessions.
 	scratchAccount = flavor.AccountPrefix + "scratch"
-	// cleanupInterval is the time between searches for leftovers, and the limit for dropping them.
+	// cleanupInterval is the time between searches for orphans, and the limit for dropping them.
 	cleanupInterval = time.Minute
 	sessionSQL      = "SET NAMES utf8mb4, lock_wait_timeout = 10, sql_quote_show_create = 1"
 )
@@ -189,7 +189,8 @@ func load(ctx context.Context, c *dba.Conn, statements []schemadiff.Statement) e
 				}
 				continue
 			}
-			err = fmt.Errorf("%w: line %d: %s", errFile, s.Line, strings.ReplaceAll(err.Error(), scratchDatabase+".", ""))
+			err = fmt.Errorf("%w: line %d: %s", errFile, s.Line,
+				strings.ReplaceAll(err.Error(), scratchDatabase+".", ""))
 			if s.Kind != schemadiff.View && s.Kind != schemadiff.Trigger {
 				return err
 			}

@@ -205,7 +205,7 @@ func (fx fixture) random() {
 	}
 }
 
-// isolation checks that a file changes nothing, even if it tries to, and that leftovers are dropped.
+// isolation checks that a file changes nothing, even if it tries to, and that orphans are dropped.
 func (fx fixture) isolation() {
 	fx.reset("CREATE TABLE t (a INT PRIMARY KEY); CREATE TABLE _plr_1_new (a INT)")
 	fx.must(fx.run("CREATE DATABASE other", "CREATE TABLE other.t (a INT)"))
@@ -226,7 +226,8 @@ func (fx fixture) isolation() {
 	for _, file := range []string{
 		"DROP TABLE other.t", "CREATE TABLE other.u (a INT)", "CREATE VIEW v AS SELECT * FROM mysql.user",
 		"CREATE TABLE u (a INT); ALTER TABLE u RENAME TO other.u", "CREATE TABLE u (a INT, a INT)",
-		"CREATE TABLE u (a INT) DATA DIRECTORY '/tmp'", "CREATE TRIGGER other.g BEFORE INSERT ON other.t FOR EACH ROW DO 1",
+		"CREATE TABLE u (a INT) DATA DIRECTORY '/tmp'",
+		"CREATE TRIGGER other.g BEFORE INSERT ON other.t FOR EACH ROW DO 1",
 	} {
 		if _, err := fx.read(&file); connect.CodeOf(err) != connect.CodeInvalidArgument {
 			fx.Errorf("%s: got %v", file, err)

@@ -38,7 +38,8 @@ func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definiti
 	}
 	out := &tabletv1.Definitions{Database: &database}
 	for _, q := range [][4]string{
-		{"IF(TABLE_TYPE IN ('VIEW', 'SEQUENCE'), TABLE_TYPE, 'TABLE'), TABLE_NAME, TABLE_NAME", "TABLES", "TABLE_SCHEMA",
+		{"IF(TABLE_TYPE IN ('VIEW', 'SEQUENCE'), TABLE_TYPE, 'TABLE'), TABLE_NAME, TABLE_NAME", "TABLES",
+			"TABLE_SCHEMA",
 			" AND TABLE_TYPE <> 'TEMPORARY' ORDER BY 2"},
 		{"ROUTINE_TYPE, ROUTINE_NAME", "ROUTINES", "ROUTINE_SCHEMA",
 			" AND ROUTINE_TYPE IN ('FUNCTION', 'PROCEDURE') ORDER BY 2"},
@@ -59,7 +60,8 @@ func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definiti
 			if err != nil {
 				return nil, fmt.Errorf("read %s %s: %w", kind, name, err)
 			}
-			at := map[string]int{schemadiff.Event: 3, schemadiff.Table: 1, schemadiff.View: 1, schemadiff.Sequence: 1}[kind]
+			at := map[string]int{schemadiff.Event: 3, schemadiff.Table: 1, schemadiff.View: 1,
+				schemadiff.Sequence: 1}[kind]
 			if at == 0 {
 				at = 2
 			}

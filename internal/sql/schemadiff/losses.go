@@ -52,7 +52,8 @@ func holds(b, a *catalog.Type) bool {
 	case a.Base == "decimal" && b.Base == "decimal":
 		return keepsSign && b.Scale >= a.Scale && b.Length-b.Scale >= a.Length-a.Scale
 	case (a.Base == "float" || a.Base == "double") && (b.Base == "double" || b.Base == a.Base):
-		return keepsSign && (b.Length == 0 || a.Length > 0 && b.Scale >= a.Scale && b.Length-b.Scale >= a.Length-a.Scale)
+		return keepsSign &&
+			(b.Length == 0 || a.Length > 0 && b.Scale >= a.Scale && b.Length-b.Scale >= a.Length-a.Scale)
 	case a.Base == b.Base && (a.Base == "enum" || a.Base == "set"):
 		return true // losses compares the members
 	case a.Base == b.Base && slices.Contains([]string{"time", "datetime", "timestamp"}, a.Base),

@@ -81,7 +81,8 @@ func (all steps) matchKeys(s *step) error {
 		blocks := func(key *element) bool { return all.changesColumns(s, key) }
 		kept := slices.DeleteFunc(slices.Clone(s.old.foreignKeys), blocks)
 		s.drop, s.add = match(kept, s.next.foreignKeys)
-		s.dropEarly = slices.DeleteFunc(slices.Clone(s.old.foreignKeys), func(key *element) bool { return !blocks(key) })
+		s.dropEarly = slices.DeleteFunc(slices.Clone(s.old.foreignKeys),
+			func(key *element) bool { return !blocks(key) })
 	}
 	for _, key := range s.add {
 		if name, _ := parent(key); name != "" && (all[name] == nil || all[name].next == nil) {
