@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -34,6 +35,8 @@ const (
 	// factEqual is the stream generation in which all rows were found equal. From then on, the
 	// conflict keys on the targets identify all rows that may differ.
 	factEqual = "equal_in_generation"
+	// factEqualAfter is the value of Movement.Recopies at that time. A later recopy voids factEqual.
+	factEqualAfter = "equal_after_recopy"
 )
 
 // ProblemRowsDiffer and ProblemNotAllCompared are the values of Evidence.Problem for a comparison
@@ -88,6 +91,7 @@ type outcome struct {
 // from another operation is stale, because the rows and possibly the stream direction have changed.
 type checkpoint struct {
 	Operation int64    `json:"operation"`
+	Recopies  uint32   `json:"recopies,omitempty"`
 	Tables    []string `json:"tables"`
 	outcome
 }
@@ -102,6 +106,7 @@ type finding struct {
 type comparison struct {
 	work                        *run.Work
 	operation                   int64
+	recopies                    uint32
 	recopy                      bool
 	differences, unverifiedRows []diff.Difference
 	saved                       time.Time
@@ -113,6 +118,9 @@ type comparison struct {
 
 // verify compares all tables. It fails if rows differ, which prevents a cutover.
 func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
+	if err := j.awaitRecopies(ctx, w); err != nil {
+		return err
+	}
 	m, err := j.movementOrPlan(ctx, w)
 	if err != nil || w.Dry() {
 		return err
@@ -126,6 +134,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		return err
 	}
 	c := &comparison{work: w, operation: int64(current.GetOperation().GetNumber()), recopy: recopy, saved: time.Now()}
+	c.recopies = m.GetRecopies()
 	if !c.resume(w.Facts(), w.Attempt()) {
 		if err := errors.Join(c.setFacts(), w.Save(ctx)); err != nil {
 			return err
@@ -172,7 +181,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		}
 		c.done, c.final = append(c.done, t.Name), c.outcome
 	}
-	if err := c.setFacts(); err != nil {
+	if err := cmp.Or(c.setFacts(), s.checkCurrent(ctx)); err != nil {
 		return err
 	}
 	w.Explain(c.result(j.ID))
@@ -195,7 +204,8 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 	if err := s.ClearMarkedConflicts(ctx); err != nil {
 		return err
 	}
-	return w.Set(factEqual, workflow.Number(int64(m.GetGeneration())))
+	return errors.Join(w.Set(factEqual, workflow.Number(int64(m.GetGeneration()))),
+		w.Set(factEqualAfter, workflow.Number(int64(m.GetRecopies()))))
 }
 
 // rowsToRecopy returns the rows of a table to recopy, or nil if recopying cannot fix the table. The
@@ -203,7 +213,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 // updated appears as unverified, and a stream with a backlog may write only the changed columns.
 func (c *comparison) rowsToRecopy(round int) []diff.Difference {
 	switch {
-	case len(c.differences) > maxRecopyRows, len(c.differences) > 0 && c.differences[0].Row == nil:
+	case len(c.differences) > maxRecopyRows, len(c.differences) > 0 && len(c.differences[0].Row) == 0:
 		return nil
 	case round == 0:
 		return slices.Concat(c.differences, c.unverifiedRows)
@@ -216,7 +226,8 @@ func (c *comparison) rowsToRecopy(round int) []diff.Difference {
 func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
 	var saved checkpoint
 	data, _ := facts.Data(factCheckpoint)
-	if json.Unmarshal(data, &saved) != nil || saved.Operation != c.operation || attempt == 1 {
+	if json.Unmarshal(data, &saved) != nil || saved.Operation != c.operation || saved.Recopies != c.recopies ||
+		attempt == 1 {
 		return false
 	}
 	c.done, c.outcome, c.final = saved.Tables, saved.outcome, saved.outcome
@@ -228,9 +239,16 @@ func tableIndex(m *reshardv1.Movement, t *move.Table) int {
 	return slices.IndexFunc(m.GetTables(), func(m *reshardv1.MovedTable) bool { return m.GetName() == t.Name })
 }
 
-// compareTable compares a sharded table across all servers at once and checks that each row is on
-// the correct target. If every target holds the whole table, it compares each target separately.
 func (c *comparison) compareTable(ctx context.Context, s *Sessions, t *move.Table) error {
+	if !t.HasKey() {
+		return c.compareKeyless(ctx, s, t)
+	}
+	return c.compareRows(ctx, s, t)
+}
+
+// compareRows compares a sharded table across all servers at once and checks that each row is on
+// the correct target. If every target holds the whole table, it compares each target separately.
+func (c *comparison) compareRows(ctx context.Context, s *Sessions, t *move.Table) error {
 	t, err := s.Comparable(t)
 	if err != nil {
 		return err
@@ -263,8 +281,12 @@ func (c *comparison) compareTable(ctx context.Context, s *Sessions, t *move.Tabl
 				},
 			}
 		}
+		var others []*diff.Pair
+		if t.HasKey() { // otherwise there is only one chunk
+			others = append(others, pair(s.Second))
+		}
 		if err := pair(s).Compare(ctx, t, nil, func(p diff.Progress) error { return c.record(ctx, t, p) },
-			pair(s.Second)); err != nil {
+			others...); err != nil {
 			return err
 		}
 	}
@@ -294,7 +316,7 @@ func (c *comparison) record(ctx context.Context, t *move.Table, p diff.Progress)
 }
 
 func (c *comparison) checkpoint() (*workflowv1.Value, error) {
-	data, err := json.Marshal(checkpoint{c.operation, c.done, c.final})
+	data, err := json.Marshal(checkpoint{c.operation, c.recopies, c.done, c.final})
 	return workflow.Data(data), err
 }
 

@@ -2,6 +2,7 @@ package move
 
 import (
 	"cmp"
+	"encoding/hex"
 	"fmt"
 	"slices"
 	"strconv"
@@ -93,6 +94,9 @@ func IsReshardTarget(list []*reshardv1.Movement, keyspace, shard string) bool {
 // Movements that only read the same table do not conflict.
 func Conflict(a, b *reshardv1.Movement) string {
 	if !AcrossKeyspaces(a) || !AcrossKeyspaces(b) {
+		if Materializes(a) && a.GetAdapts() || Materializes(b) && b.GetAdapts() {
+			return "" // it follows changes of shards and table definitions
+		}
 		if e := commonShard(a, b); e != nil {
 			return "rows of " + e.GetKeyspace() + "/" + e.GetShard()
 		}
@@ -151,7 +155,7 @@ func RequiresWriteBlock(list []*reshardv1.Movement, keyspace, shard, database, t
 		}) {
 			return true // the table is about to be dropped
 		}
-		return AcrossKeyspaces(m) && m.GetGeneration() > 1 &&
+		return AcrossKeyspaces(m) && !Materializes(m) && m.GetGeneration() > 1 &&
 			m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING &&
 			slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool {
 				return e.GetKeyspace() == keyspace && e.GetShard() == shard && e.GetDatabase() == database
@@ -165,8 +169,9 @@ func Reverse(m *reshardv1.Movement) {
 	m.Generation = &generation
 	m.Sources, m.Targets = m.GetTargets(), m.GetSources()
 	for _, t := range m.GetTables() {
-		t.OnSources, t.OnTargets = t.GetOnTargets(), t.GetOnSources()
+		t.OnSources, t.OnTargets, t.Recopy = t.GetOnTargets(), t.GetOnSources(), nil
 	}
+	m.Recopies, m.Obstacles, m.ReadsRestored = nil, nil, nil
 }
 
 // RecordedIndexes returns the index definitions that the movement record stores for the given
@@ -185,10 +190,22 @@ func RecordedIndexes(m *reshardv1.Movement, tables []string) (keys map[string]st
 	return keys, unknown
 }
 
+// pinnedVindex is the type, and the name of the only parameter, of a Pinned placement.
+const pinnedVindex = "pinned"
+
+// Pinned returns the placement of a table whose rows all have one keyspace ID, given in hexadecimal.
+func Pinned(id string) *reshardv1.Placement {
+	return &reshardv1.Placement{Vindex: new(pinnedVindex), Params: map[string]string{pinnedVindex: strings.ToLower(id)}}
+}
+
 // PlacementFromProto returns the Placement that spec describes, or nil if spec is nil.
 func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error) {
 	if spec == nil {
 		return nil, nil
+	}
+	if spec.GetVindex() == pinnedVindex {
+		id, err := hex.DecodeString(spec.GetParams()[pinnedVindex])
+		return &Placement{Projection: Projection{table: t}, pinned: append([]byte{}, id...)}, err
 	}
 	v, err := vindex.New(spec.GetVindex(), spec.GetVindex(), spec.GetParams(), vindex.Options{})
 	if err != nil {

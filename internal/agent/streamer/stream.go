@@ -89,17 +89,23 @@ func (s *stream) runOnce(ctx context.Context) error {
 		to := s.movement.GetTargets()[targetIndexes[i]]
 		return s.status.beginWrite(to.GetKeyspace() + "/" + to.GetShard())
 	}
+	if err := s.configureRecovery(ctx, &cfg, source); err != nil {
+		return err
+	}
 	schemaConn, database := source, s.movement.GetSources()[s.source].GetDatabase()
 	if cfg.OnDDL != copier.StopAtDDL {
 		schemaConn, database = cfg.Targets[0].Conn, cfg.TargetDatabase
 	}
-	if cfg.Tables, err = s.loadTables(ctx, source, schemaConn, database); err != nil {
+	if cfg.Tables, err = s.loadTables(ctx, source, schemaConn, database, cfg.Recovery); err != nil {
 		return err
 	}
 	for i := range cfg.Tables {
 		if useLoadData {
 			cfg.Tables[i].Table = cfg.Tables[i].WithLoadData()
 		}
+	}
+	if err := s.relateTables(ctx, source, &cfg); err != nil {
+		return err
 	}
 	err = copier.Run(ctx, cfg)
 	if ctx.Err() != nil && cfg.OnDDL == copier.ApplyDDL {
@@ -258,13 +264,13 @@ func (s *stream) checkRunning(ctx context.Context) error {
 // loadTables returns the tables that this source must move, as defined in database schemaDB on
 // schemaConn. It records their estimated sizes in the stream status.
 func (s *stream) loadTables(
-	ctx context.Context, conn, schemaConn *client.Conn, schemaDB string,
+	ctx context.Context, conn, schemaConn *client.Conn, schemaDB string, recovery *copier.Recovery,
 ) ([]copier.Table, error) {
 	database := s.movement.GetSources()[s.source].GetDatabase()
 	var names []string
 	specs := map[string]*reshardv1.MovedTable{}
 	for _, t := range s.movement.GetTables() {
-		if t.GetOnSources() != nil || s.source == 0 {
+		if s.moves(t) && !skips(recovery, t.GetName()) {
 			names = append(names, t.GetName())
 			specs[t.GetName()] = t
 		}

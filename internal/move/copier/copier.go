@@ -1,5 +1,6 @@
 // Package copier copies tables to other servers while they are being written to, and then keeps the
-// copies up to date from the binlog. It uses neither locks nor long-lived snapshots.
+// copies up to date from the binlog. It uses neither locks nor long-lived snapshots, except for
+// tables without a key.
 //
 // Tables are read in chunk batches, each by several sessions. Each batch is reconciled with the
 // binlog: a row that changed during the read takes its value from the binlog. A target is therefore
@@ -95,6 +96,11 @@ type Config struct {
 	// Tables lists the tables in copy order. A resumed run must pass the same tables in the same
 	// order.
 	Tables []Table
+	// Cascades is set if the source does not log the changes that its foreign keys make.
+	Cascades *Cascades
+	// IgnoreTriggers skips statements about triggers, because the caller moves those. Their effects
+	// are in the binlog.
+	IgnoreTriggers bool
 	// Readers is the maximum number of chunks read concurrently, each in its own session. Zero
 	// means one.
 	Readers int
@@ -125,6 +131,9 @@ type Config struct {
 	// OnWrite, if set, is called before each write to a target, and its result afterward. Calls for
 	// different targets are concurrent.
 	OnWrite func(target int) (done func())
+	// Recovery, if set, makes the stream suspend the tables that it cannot follow instead of
+	// failing. It requires Target.Dial.
+	Recovery *Recovery
 }
 
 // Progress describes the progress of a stream.
@@ -149,6 +158,12 @@ type Progress struct {
 	// PendingXA lists the XA transactions that are prepared at the saved position. See
 	// tailer.Config.
 	PendingXA tailer.PendingXA `json:"undecided,omitempty"`
+	// Stale holds the tables that are suspended or being copied again. Request is the last
+	// Recovery.Latest that the stream has accepted.
+	Stale   map[string]StaleTable `json:"stale,omitempty"`
+	Request uint32                `json:"request,omitempty"`
+	// Orphans is true if a cascade may have left rows on the targets. See removeOrphans.
+	Orphans bool `json:"orphans,omitempty"`
 	// DDLState is stored separately for each target.
 	DDLState
 	// Changes counts the row changes replicated by this run. Committed is the commit time of the
@@ -196,7 +211,7 @@ func Run(ctx context.Context, cfg Config) error {
 		c.OnWrite = func(int) func() { return func() {} }
 	}
 	for _, t := range cfg.Tables {
-		if !t.Copyable() {
+		if !t.Streamable() {
 			return fmt.Errorf("%s: %w", t, ErrNoKey)
 		}
 		c.targetTables = append(c.targetTables, t.WithName(cfg.TargetDatabase, t.TargetName))
@@ -214,6 +229,9 @@ func Run(ctx context.Context, cfg Config) error {
 		if err := cfg.CheckAllowed(ctx); err != nil {
 			return err
 		}
+	}
+	if from, err = c.applyRecovery(ctx, source, from); err != nil {
+		return err
 	}
 	at, err := c.currentTable()
 	if err != nil {
@@ -234,10 +252,11 @@ func Run(ctx context.Context, cfg Config) error {
 	for _, t := range cfg.Targets {
 		ranges = append(ranges, t.Range)
 	}
-	c.router = NewRouter(cfg.Tables, ranges)
+	c.router = NewRouter(c.Tables, ranges)
+	c.router.cascades = cfg.Cascades
 	c.tracker = tailer.NewTracker(from)
 	if c.tailer, err = tailer.Open(ctx, tailer.Config[[]Change]{
-		Dial: cfg.Dial, From: from, PendingXA: c.progress.PendingXA, ServerID: cfg.ServerID, Decode: c.router.Decode,
+		Dial: cfg.Dial, From: from, PendingXA: c.progress.PendingXA, ServerID: cfg.ServerID, Decode: c.decode,
 		ReadAhead: readAheadBytes, Hub: cfg.Hub, RolledBack: cfg.RolledBack,
 	}); err != nil {
 		return fmt.Errorf("copy: %w", err)
@@ -252,7 +271,16 @@ func Run(ctx context.Context, cfg Config) error {
 		g.Go(func() error { return keepAlive(ctx, w) })
 	}
 	g.Go(func() error {
-		err := c.copyAll(ctx, at)
+		err := c.acceptRequests(ctx)
+		if err == nil {
+			err = c.copyAll(ctx, at)
+		}
+		if err == nil {
+			err = c.recopyAll(ctx)
+		}
+		if err == nil {
+			err = c.removeOrphans(ctx)
+		}
 		if err == nil {
 			err = c.finishCopy(ctx)
 		}
@@ -262,7 +290,7 @@ func Run(ctx context.Context, cfg Config) error {
 		for err == nil {
 			err = c.replicate(ctx)
 		}
-		return c.halt(ctx, err)
+		return c.haltOrRecover(ctx, err)
 	})
 	return g.Wait()
 }
@@ -289,15 +317,7 @@ func (c *copier) alignProgress(ctx context.Context) error {
 	if len(c.writers) == 1 {
 		return nil
 	}
-	progress, err := c.encodeProgress(c.progress)
-	if err != nil {
-		return err
-	}
-	g, ctx := errgroup.WithContext(ctx)
-	for i, w := range c.writers {
-		g.Go(func() error { return w.Write(ctx, nil, c.startPositions[i].String(), progress[i]) })
-	}
-	return g.Wait()
+	return c.saveAtStart(ctx, c.progress)
 }
 
 // encodeProgress encodes the progress for each target.
