@@ -62,7 +62,7 @@ type Config struct {
 	ServerBind string
 	// BufferPoolBytes is the size of the InnoDB buffer pool.
 	BufferPoolBytes int64
-	// PerformanceSchema turns the server's performance schema on; it costs about 100 MB on MySQL.
+	// PerformanceSchema turns the server's instrumentation on; it costs about 100 MB on MySQL.
 	PerformanceSchema bool
 	// ServerOptions are additional lines for the server's option file. They override the agent's
 	// settings.

@@ -36,7 +36,7 @@ func (a *app) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 		f.Var(newSizeValue(&cfg.BufferPoolBytes), "buffer-pool-bytes",
 			"size of the InnoDB buffer pool")
 		f.BoolVar(&cfg.PerformanceSchema, "performance-schema", cfg.PerformanceSchema,
-			"enable the Performance Schema on the MySQL server")
+			"enable the Performance Schema's instruments on the MySQL server")
 		f.StringArrayVar(&cfg.ServerOptions, "server-option", cfg.ServerOptions,
 			"line to add to the MySQL option file (repeatable)")
 		f.StringVar(&cfg.Adopt, "adopt", cfg.Adopt,

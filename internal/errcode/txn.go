@@ -72,7 +72,8 @@ func txnErrors() []Info {
 			Args: []string{"shard", "reason", "other shard", "other reason"},
 			Cause: "Atomic commit stores the statements of a cross-shard transaction so that recovery can replay " +
 				"them. A statement that depends on random values, row order or stored routines can produce a " +
-				"different result on replay. Only the first shard of a transaction may run such statements.",
+				"different result on replay. So can a trigger or default whose values the transaction has read. " +
+				"Only one shard of a transaction may run such statements.",
 			Hint: "Select nondeterministic values first and write them as constants, identify rows by key instead " +
 				"of with LIMIT, or give up atomicity with SET transaction_mode = 'multi'."},
 		{Code: SessionLost, Errno: 1053, State: "08S01", RPC: Aborted, Retry: true, Closes: true,

@@ -27,7 +27,8 @@ func TestCompareDesigns(t *testing.T) {
 
 func compareDesigns(t *testing.T, srv *servers.Server) {
 	p, other := connect(t, srv), connect(t, srv)
-	for _, sql := range append(tables(), "CREATE TABLE k.n (id int PRIMARY KEY, n int)", "INSERT INTO k.n VALUES (1, 0)") {
+	for _, sql := range append(tables(), "CREATE TABLE k.n (id int PRIMARY KEY, n int)",
+		"INSERT INTO k.n VALUES (1, 0)") {
 		p.exec(sql)
 	}
 	key := p.installSteps()
@@ -41,7 +42,8 @@ func compareDesigns(t *testing.T, srv *servers.Server) {
 	}
 	prepare := func(begin, id string) {
 		run(p, begin, write)
-		run(other, string(redo.InsertRecord(&redo.Record{TxnID: id, Statements: []redo.Statement{{SQL: []byte(write)}}})))
+		run(other,
+			string(redo.InsertRecord(&redo.Record{TxnID: id, Statements: []redo.Statement{{SQL: []byte(write)}}})))
 	}
 	ticket := redo.NewTicket(other.ConnectionID(), "first")
 	other.exec(redo.ChangeLocks([]string{ticket.Lock()}, nil))

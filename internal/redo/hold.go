@@ -111,19 +111,21 @@ func holdBody() string {
 		return byTicket(v) + byKey("LEFT(k, 32)") + byKey("RIGHT(k, 32)")
 	}
 	waiting, orphaned := stateLock(waitingLock, "id"), stateLock(orphanedLock, "id")
-	return "SELECT 1 LIMIT 1; BEGIN DECLARE k varbinary(64); DECLARE outcome, alone int DEFAULT 0; " +
-		// No error may end the wait, because the connection may be closed afterwards.
-		"BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; " +
-		"SET outcome = IF(" + free + " IS TRUE AND " + byTicket(Commit) + ", 1, 0); " +
-		"IF NOT outcome <=> 1 THEN SET outcome = 0; " + readKeys + "; DO GET_LOCK(" + waiting + ", 0); " +
+	// No error may end a wait, because the connection may be closed afterwards.
+	const ignoreErrors = "DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; "
+	return "SELECT 1 LIMIT 1; " +
+		// The normal case has as few statements as possible. It sets n from 1 to 2.
+		"BEGIN " + ignoreErrors + "SET n = IF(" + free + " IS TRUE AND " + byTicket(Commit) + ", 2, 1); END; " +
+		"IF n = 2 THEN COMMIT" + plainEnd + "; LEAVE steps; END IF; " +
+		"BEGIN DECLARE k varbinary(64); DECLARE outcome, alone int DEFAULT 0; " +
+		"BEGIN " + ignoreErrors + readKeys + "; DO GET_LOCK(" + waiting + ", 0); " +
 		"WHILE outcome = 0 DO " +
-		"SET outcome = IF(" + signaled(Commit) + ", 2, IF(" + signaled(Abort) + ", 3, 0)); " +
-		"SET outcome = IFNULL(outcome, 0); " +
-		"IF outcome > 0 THEN BEGIN END; ELSEIF alone THEN " +
-		"SET alone = LEAST(alone + 1, 100); DO SLEEP(alone / 500); " +
-		"ELSE SET alone = " + free + " IS TRUE; " +
-		"IF alone THEN DO GET_LOCK(" + orphaned + ", 0); END IF; END IF; " +
-		"END WHILE; END IF; END; " +
-		"IF outcome < 3 THEN COMMIT" + plainEnd + "; ELSE ROLLBACK" + plainEnd + "; END IF; " +
-		"IF outcome > 1 THEN DO RELEASE_LOCK(" + orphaned + "), RELEASE_LOCK(" + waiting + "); END IF; END;"
+		"SET outcome = IF(" + signaled(Commit) + ", 1, IF(" + signaled(Abort) + ", 2, 0)); " +
+		"SET outcome = IFNULL(outcome, 0); " + // MySQL assigns NULL after an error
+		"IF outcome > 0 THEN BEGIN END; " +
+		"ELSEIF alone THEN SET alone = LEAST(alone + 1, 100); DO SLEEP(alone / 500); " +
+		"ELSE SET alone = " + free + " IS TRUE; IF alone THEN DO GET_LOCK(" + orphaned + ", 0); END IF; " +
+		"END IF; END WHILE; END; " +
+		"IF outcome = 1 THEN COMMIT" + plainEnd + "; ELSE ROLLBACK" + plainEnd + "; END IF; " +
+		"DO RELEASE_LOCK(" + orphaned + "), RELEASE_LOCK(" + waiting + "); LEAVE steps; END;"
 }

@@ -11,6 +11,8 @@
 // or a replay of it, is still open. To end an abandoned transaction, recovery inserts an "abort"
 // decision. The primary key allows only one decision per transaction.
 //
+// A prepared participant waits for the decision inside a procedure; see Steps.Hold.
+//
 // A record is a single row, and every locking access specifies its full primary key. InnoDB thus
 // takes only record locks, and no gap locks that would block other transactions' records.
 //

@@ -75,10 +75,11 @@ const stepParameters = "(step varbinary(8), id varbinary(64), shards longblob, p
 func StepDefinition() string {
 	const record = " FROM " + redoTable + " WHERE txn_id = id AND seq = 0"
 	const decide = "INSERT INTO " + decisionTable + " (txn_id, state, participants) VALUES (id, 'commit', shards); "
-	return stepParameters + "BEGIN DECLARE n int DEFAULT 1; CALL " + ProofProcedure + "(step, id, shards, proof); " +
+	return stepParameters + "steps: BEGIN DECLARE n int DEFAULT 1; " +
+		"CALL " + ProofProcedure + "(step, id, shards, proof); " +
 		"CASE step WHEN 'hold' THEN DELETE" + record + "; IF ROW_COUNT() = 1 THEN " + holdBody() +
 		" ELSE SET n = 0; END IF; " +
-		"WHEN 'commit' THEN " + decide + "COMMIT" + plainEnd + "; " +
+		"WHEN 'commit' THEN " + decide + "COMMIT" + plainEnd + "; LEAVE steps; " +
 		"WHEN 'decide' THEN " + decide +
 		"WHEN 'delete' THEN DELETE" + record + "; SET n = ROW_COUNT(); " +
 		"WHEN 'lock' THEN SELECT COUNT(*) INTO n" + record +

@@ -1,7 +1,7 @@
-// Command bench measures the overhead of Pelorus with sysbench. It compares a server directly, MySQL
-// Router in front of it, Pelorus in front of it (unsharded), and Pelorus in front of two, four and
-// eight shards. The targets alternate within one run so that machine noise affects them equally.
-// The command starts its own cluster and Router on loopback and removes them on exit.
+// Command bench measures the overhead of Pelorus with sysbench. It compares a server directly,
+// MySQL Router in front of it, Pelorus in front of it (unsharded), and Pelorus in front of two,
+// four and eight shards. The targets alternate within one run so that machine noise affects them
+// equally. The command starts its own cluster and Router on loopback and removes them on exit.
 //
 // No test depends on the results. The machine is not tuned, and results from different runs on a
 // shared machine are not comparable.

@@ -57,7 +57,7 @@ type Config struct {
 	RedoLogBytes int64
 	// MaxConnections is the server's limit; 0 means 1000.
 	MaxConnections int
-	// PerformanceSchema enables the performance schema, which uses about 100 MB of memory on MySQL.
+	// PerformanceSchema enables the instrumentation, which uses about 100 MB of memory on MySQL.
 	PerformanceSchema bool
 	// RelaxedSync trades durability across host crashes for speed. Use it only for disposable
 	// servers.

@@ -1,7 +1,8 @@
 // Package txresolver resolves cross-shard transactions that were abandoned because a gateway or
 // server crashed or a connection was lost. It runs in the agent of each shard's primary. It finds
 // orphaned redo records and reads their decision from the coordinator's shard, recording an abort
-// if there is none. It then replays the transaction or deletes the record. It also deletes
+// if there is none. It then ends the transaction if that still waits on the server, and otherwise
+// replays it or deletes the record. It also deletes
 // decisions that are no longer needed.
 //
 // Until the coordinator responds, a transaction stays unresolved with its row locks held. A record

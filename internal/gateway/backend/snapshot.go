@@ -168,11 +168,11 @@ func (b *Backend) beginOnAll(sessions []*ShardSession, keyspaces map[string]erro
 	}
 }
 
-// checkSnapshot returns an error if a shard that the transaction has not begun on should have been
-// part of its snapshot.
-func (t *Txn) checkSnapshot(sh *discovery.Shard) error {
+// checkSnapshot returns an error if a shard should have been part of the transaction's snapshot
+// and is not. p is its session, or nil.
+func (t *Txn) checkSnapshot(sh *discovery.Shard, p *ShardSession) error {
 	reason, wanted := t.snapshot[sh.Keyspace.Name]
-	if !wanted {
+	if !wanted || reason == nil && p != nil {
 		return nil
 	}
 	reason = cmp.Or(reason, errors.New("the transaction has no snapshot of shard "+sh.Name))

@@ -235,6 +235,9 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 	b.txMu.Lock()
 	p := t.find(sh)
 	b.txMu.Unlock()
+	if err := t.checkSnapshot(sh, p); err != nil {
+		return nil, err
+	}
 	if p != nil {
 		if write {
 			if err := p.server.AdmitWrite(ctx); err != nil {
@@ -246,9 +249,6 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 		}
 		p.Conn.SetWriting(write)
 		return p, nil
-	}
-	if err := t.checkSnapshot(sh); err != nil {
-		return nil, err
 	}
 	ep, err := b.Route.Endpoint(ctx, sh, write)
 	if err != nil {

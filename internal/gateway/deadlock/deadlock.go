@@ -2,8 +2,8 @@
 //
 // Each server reports which of its connections wait for which. A gateway knows which connections
 // form one transaction. While such a transaction has a slow statement, the gateway announces its
-// connections in the servers' process lists, where other gateways read them. Gateways therefore need
-// no connection to each other, and an announcement ends with its gateway.
+// connections in the servers' process lists, where other gateways read them. Gateways therefore
+// need no connection to each other, and an announcement ends with its gateway.
 //
 // See docs/design/isolation.md.
 package deadlock

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// history combines consecutive rounds. Servers are read at different moments, and pooled connections
-// pass between sessions, so one round can show a cycle that never existed.
+// history combines consecutive rounds. Servers are read at different moments, and pooled
+// connections pass between sessions, so one round can show a cycle that never existed.
 type history struct {
 	// waits has the waits of the last round. lasting has those that the round before also had.
 	waits   map[wait]bool

@@ -18,9 +18,9 @@ type hold struct {
 	call   *client.Rows
 }
 
-// lockRecord deletes the redo record inside the participant's transaction, and leaves the connection
-// waiting for the decision in the hold step. If the shard has an agent without that step, the
-// connection stays idle instead. The result counts the deleted rows.
+// lockRecord deletes the redo record inside the participant's transaction, and leaves the
+// connection waiting for the decision in the hold step. If the shard has an agent without that
+// step, the connection stays idle instead. The result counts the deleted rows.
 func (c *Committer) lockRecord(ctx context.Context, p *Participant, id string) (wire.OK, error) {
 	if !p.Conn.OwnAccount() || c.hooks.has(NoHold) {
 		return deleteRecord(ctx, p.Conn, id)
@@ -40,6 +40,7 @@ func (c *Committer) lockRecord(ctx context.Context, p *Participant, id string) (
 		return wire.OK{Affected: 1, Status: call.OK().Status}, nil
 	}
 	l.retire(ticket.Lock())
+	l.wake() // the step may be waiting although its response was lost
 	switch {
 	case hasErrno(err, redo.NoStep):
 		return deleteRecord(ctx, p.Conn, id)

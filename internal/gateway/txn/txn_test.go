@@ -330,7 +330,8 @@ func TestDecisionsArePurgedInBatches(t *testing.T) {
 	}
 }
 
-// TestRecordsAreSavedInBatches checks that the records that arrive during one INSERT share the next.
+// TestRecordsAreSavedInBatches checks that the records that arrive during one INSERT share the
+// next.
 func TestRecordsAreSavedInBatches(t *testing.T) {
 	parts, seen := newFakes(t, nil)
 	server, running := parts[1].Conn.Pool(), &batch{sent: true, done: make(chan struct{})}

@@ -11,8 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Volatility describes the values that a write stores although its text does not show them, and that
-// a replay would not repeat. Tables are named as in Plan.Tables.
+// Volatility describes the values that a write stores although its text does not show them, and
+// that a replay would not repeat. Tables are named as in Plan.Tables.
 type Volatility struct {
 	// Written lists the tables that the statement or its triggers may write.
 	Written []string
@@ -82,7 +82,8 @@ func givesColumn(x *parse.InsertStmt, column string) bool {
 		return x.Query != nil || len(x.Rows) > 0 && len(x.Rows[0].Values) > 0
 	}
 	return slices.ContainsFunc(x.Columns, func(c parse.Ident) bool { return strings.EqualFold(c.Name, column) }) ||
-		slices.ContainsFunc(x.Set, func(a parse.Assignment) bool { return strings.EqualFold(a.Column.Name.Name, column) })
+		slices.ContainsFunc(x.Set,
+			func(a parse.Assignment) bool { return strings.EqualFold(a.Column.Name.Name, column) })
 }
 
 // newCapture returns nil if the primary key does not identify the rows of a replay, or if an UPDATE

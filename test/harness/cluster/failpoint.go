@@ -10,8 +10,12 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
+// failpointBuild builds pelorus with the failpoint tag, unless PELORUS_FAILPOINT_BIN names one.
 func failpointBuild(t testing.TB) string {
 	t.Helper()
+	if p := os.Getenv("PELORUS_FAILPOINT_BIN"); p != "" {
+		return p
+	}
 	out := filepath.Join(servers.TempDir(t), "pelorus")
 	if text, err := exec.Command("go", "build", "-tags", "failpoint", "-ldflags", "-s -w", "-o", out,
 		"github.com/pelorusdb/pelorus/cmd/pelorus").CombinedOutput(); err != nil {
