@@ -13,7 +13,8 @@ package redo
 func LockDecisions(future string) []string {
 	const from = "SELECT txn_id FROM " + decisionTable + " FORCE INDEX (PRIMARY) WHERE "
 	return []string{
-		"SET SESSION wait_timeout = 3, innodb_lock_wait_timeout = 1, lock_wait_timeout = 1",
+		"SET SESSION wait_timeout = 3, innodb_lock_wait_timeout = 1, lock_wait_timeout = 1" +
+			" /*M!110602 , innodb_snapshot_isolation = OFF */", // SelectRecords locks rows that have changed
 		"SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
 		"BEGIN",
 		"DO (" + from + "txn_id >= " + hex(future) + " LIMIT 1 LOCK IN SHARE MODE)",
@@ -23,7 +24,7 @@ func LockDecisions(future string) []string {
 
 // ResetTimeouts undoes the settings of LockDecisions.
 const ResetTimeouts = "SET SESSION wait_timeout = DEFAULT, innodb_lock_wait_timeout = DEFAULT, " +
-	"lock_wait_timeout = DEFAULT"
+	"lock_wait_timeout = DEFAULT /*M!110602 , innodb_snapshot_isolation = DEFAULT */"
 
 // SelectCoordinators returns a query for txn_id and coordinator of all records.
 func SelectCoordinators() string { return "SELECT txn_id, coordinator FROM " + redoTable }

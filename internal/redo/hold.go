@@ -83,6 +83,12 @@ func SelectHolds(txnIDs []string) string {
 	return "SELECT " + strings.Join(columns, ", ")
 }
 
+// SelectHolder returns a query for the ID of the connection in a waiting or orphaned hold step, or
+// NULL.
+func SelectHolder(txnID string) string {
+	return "SELECT IS_USED_LOCK(" + stateLock(waitingLock, hex(txnID)) + ")"
+}
+
 // States of a transaction in the hold step.
 const (
 	HoldWaiting  = waitingLock

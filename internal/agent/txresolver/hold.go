@@ -78,20 +78,13 @@ func (r *Resolver) ReleaseLocks(ctx context.Context, db *dba.DB) error {
 	if r.released.Load() {
 		return nil
 	}
-	err := db.Session(ctx, func(c *dba.Conn) error {
-		res, err := c.Query(ctx, "SELECT VERSION(), ID FROM information_schema.PROCESSLIST WHERE USER = '"+
-			flavor.RecoveryAccount+"'", maxRecoverySessions)
-		for i := 0; err == nil && i < len(res.Rows); i++ {
-			var fl *flavor.Flavor
-			id, _ := strconv.ParseUint(res.Text(i, 1), 10, 64) // no session has the ID 0
-			if fl, _, err = flavor.Detect(res.Text(i, 0)); err == nil {
-				if err = c.Exec(ctx, fl.Kill(id)); dba.Errno(err) == errNoSuchThread {
-					err = nil
-				}
-			}
-		}
-		return err
-	})
+	records, err := r.listAsAdmin(ctx, db)
+	if n := dba.Errno(err); n == errNoTable || n == errNoDatabase { // the server has not been set up or cloned yet
+		return nil
+	}
+	for i := 0; err == nil && i < len(records); i++ {
+		err = killHold(ctx, db, records[i][0])
+	}
 	if err != nil {
 		return fmt.Errorf("end the replays of cross-shard transactions: %w", err)
 	}
@@ -99,7 +92,24 @@ func (r *Resolver) ReleaseLocks(ctx context.Context, db *dba.DB) error {
 	return nil
 }
 
-const maxRecoverySessions, errNoSuchThread = 10_000, 1094
+// killHold kills the connection that is in a transaction's hold step, if any. The process list
+// cannot identify it, because it shows the procedure's definer.
+func killHold(ctx context.Context, db *dba.DB, txnID string) error {
+	const errNoSuchThread = 1094
+	res, err := db.Query(ctx, redo.SelectHolder(txnID)+", VERSION()")
+	if err != nil || res.Text(0, 0) == "" {
+		return err
+	}
+	id, idErr := strconv.ParseUint(res.Text(0, 0), 10, 64)
+	fl, _, err := flavor.Detect(res.Text(0, 1))
+	if err = errors.Join(err, idErr); err != nil {
+		return err
+	}
+	if err = db.Exec(ctx, fl.Kill(id)); dba.Errno(err) == errNoSuchThread {
+		return nil
+	}
+	return err
+}
 
 // endHold resolves a transaction in the hold step.
 func (j *job) endHold(ctx context.Context) (redo.Decision, error) {

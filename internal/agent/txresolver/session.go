@@ -17,6 +17,8 @@ import (
 // MySQL error numbers.
 const (
 	errDuplicate  = 1062
+	errNoDatabase = 1049
+	errNoTable    = 1146
 	errLockWait   = 1205
 	errDeadlock   = 1213
 	errKillDenied = 1095

@@ -1,6 +1,7 @@
 package deadlock
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -92,8 +93,9 @@ func observe(ctx context.Context, c *client.Conn, server string, a announcement,
 		}
 	}
 	c.Prepend(sleep(1))
-	if _, rows, err = c.QueryAll(ctx, comment+selectWaits(fl)); err != nil {
-		return o, err
+	_, rows, err = c.QueryAll(ctx, comment+selectWaits(fl))
+	if _, endErr := c.Exec(ctx, comment+"ROLLBACK"); cmp.Or(err, endErr) != nil {
+		return o, cmp.Or(err, endErr)
 	}
 	o.waits, err = parseWaits(rows, server, c.ConnectionID(), a.label())
 	return o, err
