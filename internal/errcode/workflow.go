@@ -7,6 +7,9 @@ const (
 	WorkflowNoReturn     Code = 2003 // id, reason, next step
 	WorkflowConflict     Code = 2004 // resource, id
 	WorkflowUnknownSteps Code = 2005 // id, kind
+	NotOnline            Code = 2020 // reason
+	RowDoesNotFit        Code = 2021 // key, table, cause
+	NoControlNode        Code = 2022
 )
 
 func workflowErrors() []Info {
@@ -35,5 +38,18 @@ func workflowErrors() []Info {
 			Cause: "The workflow was started by a control node that runs a different release.",
 			Hint: "Use a control node of that release to finish the workflow. Any control node can pause " +
 				"or cancel it."},
+		{Code: NotOnline, Errno: 1846, State: "0A000", RPC: FailedPrecondition,
+			Text: "the schema change cannot run online: %s", Args: []string{"reason"},
+			Cause: "A shadow table cannot replace this table, or cannot carry out this statement.",
+			Hint: "Remove the obstacle, or use the direct strategy, which runs the server's own ALTER TABLE on " +
+				"each shard. See docs/guides/schema-changes.md."},
+		{Code: RowDoesNotFit, Errno: 1265, State: "01000", RPC: FailedPrecondition,
+			Text: "row (%s) of table %s does not fit the other definition: %s", Args: []string{"key", "table", "cause"},
+			Cause: "An online schema change or its revert would have to alter a value or drop a row.",
+			Hint:  "Correct or delete the row, and repeat the command. The table is unchanged."},
+		{Code: NoControlNode, Errno: 1105, State: "HY000", RPC: Unavailable, Retry: true,
+			Text:  "no control node has accepted the request; nothing was changed",
+			Cause: "Control nodes run online schema changes, and none of this release is running.",
+			Hint:  "Start or upgrade a control node, and repeat the statement."},
 	}
 }

@@ -1,6 +1,7 @@
 package move
 
 import (
+	"cmp"
 	"fmt"
 	"hash/fnv"
 	"slices"
@@ -65,13 +66,20 @@ func (t *Table) where(r Range) string {
 	return " WHERE " + strings.Join(parts, " AND ")
 }
 
+// RangeCondition returns the condition for a range, with columns qualified by a table alias.
+func (t *Table) RangeCondition(alias string, r Range) string {
+	qualified := *t
+	qualified.qualifier = alias + "."
+	return cmp.Or(strings.TrimPrefix(qualified.where(r), " WHERE "), "TRUE")
+}
+
 // boundCondition returns the condition for the rows after p or, if after is false, for all other
 // rows. It covers the key columns from part onward, in the form a > 1 OR a = 1 AND b > 2, for which
 // the server seeks directly. For (a, b) > (1, 2) it scans the whole table, and for a >= 1 AND (a >
 // 1 OR b > 2) all rows with a = 1.
 func (t *Table) boundCondition(p Key, part int, after bool) string {
 	c, greater := &t.Columns[t.key[part]], after != t.descends(part)
-	name, op := value.Ident(c.Name), " <"
+	name, op := t.qualifier+value.Ident(c.Name), " <"
 	if c.isFullSet() {
 		name = "CAST(" + name + " AS UNSIGNED)"
 	}

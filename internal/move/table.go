@@ -82,6 +82,8 @@ type Table struct {
 	shardKey []int
 	// secondary describes the other unique keys.
 	secondary uniqueKeys
+	// qualifier precedes the column names in range conditions.
+	qualifier string
 	// descending is the bitmap that Descending returns.
 	descending uint64
 	// canEdit and mustEdit cache the results of editableColumns.

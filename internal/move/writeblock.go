@@ -23,24 +23,37 @@ const BypassWriteBlockSQL = "SET @_pelorus_bypass = 1"
 // name. DDL is not blocked.
 var blockedEvents = []struct{ letter, event string }{{"i", "INSERT"}, {"u", "UPDATE"}, {"d", "DELETE"}}
 
-func writeBlockTrigger(database, table, letter string) string {
+// SchemaChangeBlockPrefix is the name prefix of the write blocks of online schema changes. Package
+// shadow manages them, and ListWriteBlocksSQL omits them.
+const SchemaChangeBlockPrefix = WriteBlockPrefix + "plr_"
+
+func writeBlockName(table string) string {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(table)) // never fails
-	return value.Ident(database) + "." + value.Ident(fmt.Sprintf("%s%016x_%s", WriteBlockPrefix, h.Sum64(), letter))
+	return fmt.Sprintf("%s%016x", WriteBlockPrefix, h.Sum64())
+}
+
+func writeBlockTrigger(database, table, letter string) string {
+	return value.Ident(database) + "." + value.Ident(writeBlockName(table)+"_"+letter)
 }
 
 // BlockWritesSQL returns the statements that block row changes to a table for all accounts except
 // exemptUsers. Each statement waits for the transactions that use the table. A rejected write gets
 // the server's read-only error, so gateways retry until they learn the table's new location.
 func BlockWritesSQL(database, table string, exemptUsers ...string) []string {
+	return NamedWriteBlockSQL(writeBlockName(table), database, table, exemptUsers)
+}
+
+// NamedWriteBlockSQL is like BlockWritesSQL for triggers whose names start with name.
+func NamedWriteBlockSQL(name, database, table string, exemptUsers []string) []string {
 	names := make([]string, len(exemptUsers))
 	for i, n := range exemptUsers {
 		names[i] = value.String(n)
 	}
 	var out []string
 	for _, e := range blockedEvents {
-		out = append(out, "CREATE TRIGGER "+writeBlockTrigger(database, table, e.letter)+" BEFORE "+e.event+" ON "+
-			value.Ident(database)+"."+value.Ident(table)+
+		out = append(out, "CREATE TRIGGER "+value.Ident(database)+"."+value.Ident(name+"_"+e.letter)+
+			" BEFORE "+e.event+" ON "+value.Ident(database)+"."+value.Ident(table)+
 			" FOR EACH ROW IF (@_pelorus_bypass IS NULL OR "+flavor.HasPrefixSQL("USER()", flavor.UserAccountPrefix)+
 			") AND SUBSTRING_INDEX(USER(), '@', 1) NOT IN ("+
 			strings.Join(names, ", ")+
@@ -90,5 +103,6 @@ func ListWriteBlocksSQL() string {
 	return "SELECT trigger_schema, event_object_table, MIN(TIMESTAMPDIFF(SECOND, created, NOW())) FROM " +
 		"information_schema.triggers WHERE LEFT(trigger_name, " +
 		fmt.Sprint(len(WriteBlockPrefix)) + ") = " + value.String(WriteBlockPrefix) + " AND trigger_schema <> " +
-		value.String(flavor.Sidecar) + " GROUP BY trigger_schema, event_object_table"
+		value.String(flavor.Sidecar) + " AND NOT " + flavor.HasPrefixSQL("trigger_name", SchemaChangeBlockPrefix) +
+		" GROUP BY trigger_schema, event_object_table"
 }

@@ -32,7 +32,7 @@ var pure = []string{
 	"internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
 	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",
 	"internal/sql/semantics", "internal/sql/logical", "internal/sql/effects", "internal/sql/constraint",
-	"internal/sql/grant",
+	"internal/sql/grant", "internal/sql/alter",
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact",
 	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership", "internal/topo/acl",
 	"internal/privilege", "internal/redo", "internal/workflow", "internal/move", "internal/backup/cut",
@@ -44,7 +44,7 @@ var pure = []string{
 // impureBelow lists packages below a pure one that are not pure themselves.
 var impureBelow = []string{
 	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/tailer", "internal/move/copier",
-	"internal/move/applier", "internal/move/diff",
+	"internal/move/applier", "internal/move/diff", "internal/move/holders", "internal/move/shadow",
 	"internal/agent/lease/keeper",
 }
 

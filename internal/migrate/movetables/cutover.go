@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/holders"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -28,7 +29,7 @@ import (
 
 const (
 	// drainTimeout is how long an open transaction may run before its connection is killed.
-	drainTimeout = time.Second
+	drainTimeout = holders.MinAge
 	// maxConcurrentTables is how many tables of a server are blocked or unblocked at once.
 	// Concurrent DDL statements share disk flushes.
 	maxConcurrentTables = 16
@@ -264,7 +265,7 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 			if err := j.blockTables(ctx, p, m.GetSources()[at].GetDatabase(), migrate.TableNames(m)); err != nil {
 				return err
 			}
-			if err := migrate.WaitForCrossShardCommits(ctx, conn, crossShardCommitTimeout); err != nil {
+			if err := applier.WaitForCrossShardCommits(ctx, conn, crossShardCommitTimeout); err != nil {
 				return err
 			}
 			position, err := tailer.Position(ctx, conn)

@@ -10,6 +10,7 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
@@ -89,7 +90,7 @@ func (j *job) resumeCrossShardCommits(ctx context.Context, w *run.Work, shards [
 func (j *job) waitForCommits(ctx context.Context, w *run.Work, m *reshardv1.Movement, timeout time.Duration) error {
 	return j.Each(ctx, w, m.GetSources(), "wait for cross-shard commits",
 		func(ctx context.Context, _ int, _ *migrate.Primary, conn *client.Conn) error {
-			return migrate.WaitForCrossShardCommits(ctx, conn, timeout)
+			return applier.WaitForCrossShardCommits(ctx, conn, timeout)
 		})
 }
 

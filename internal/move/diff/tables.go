@@ -99,6 +99,13 @@ func normalizeCharset(name string) string {
 	return name
 }
 
+// Indexes returns the indexes of one table.
+func Indexes(ctx context.Context, s Session, database, table string) ([]move.Index, error) {
+	all, err := readIndexes(ctx, s,
+		" WHERE table_schema = "+value.String(database)+" AND table_name = "+value.String(table))
+	return all[table], err
+}
+
 // readIndexes returns the indexes of each table, by table name.
 func readIndexes(ctx context.Context, s Session, where string) (map[string][]move.Index, error) {
 	columns, rows, err := s.QueryAll(ctx,

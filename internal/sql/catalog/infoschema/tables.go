@@ -186,6 +186,9 @@ func (l *tableReader) foreignKeys() error {
 		})
 }
 
+// ShadowTablePrefix starts the names of the helper tables of online schema changes.
+const ShadowTablePrefix = "_plr_"
+
 // WriteBlockPrefix starts the names of the triggers with which a cutover blocks writes.
 const WriteBlockPrefix = "pelorus_closed_"
 

@@ -1,4 +1,4 @@
-package movetables
+package holders
 
 import (
 	"strings"

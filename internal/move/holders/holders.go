@@ -1,0 +1,169 @@
+// Package holders finds and kills the connections that keep a cutover from locking tables.
+package holders
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
+const (
+	// MinAge is how long a transaction, statement or idle period must last for its session to count.
+	MinAge = time.Second
+	// pageRows is the number of sessions that one query reads.
+	pageRows = 1000
+	// maxListed limits the connections and tables that a description names.
+	maxListed = 4
+)
+
+// Query runs a statement as the server's administrator and returns up to 1,000 rows.
+type Query func(ctx context.Context, sql string) ([][]string, error)
+
+// Session is a connection that holds one of the tables or has an old transaction.
+type Session struct {
+	id, user, host, database, statement string
+	idle, inTransaction                 bool
+	// holds lists the tables that the session is known to use.
+	holds []string
+}
+
+func (s Session) isHolder() bool { return len(s.holds) > 0 }
+
+// Find returns the known holders of the tables and the other old transactions. It omits sessions
+// that wait for a table, because the cutover itself blocks them.
+func Find(ctx context.Context, query Query, database string, tables []string) (out []Session, _ error) {
+	seconds := strconv.Itoa(int(MinAge.Seconds()))
+	list := "SELECT p.id, p.user, p.host, COALESCE(p.db, ''), COALESCE(p.info, ''), p.command, t.trx_id IS NOT NULL " +
+		"FROM information_schema.processlist p " +
+		"LEFT JOIN information_schema.innodb_trx t ON p.id = t.trx_mysql_thread_id " +
+		"WHERE COALESCE(p.state, '') <> 'Waiting for table metadata lock' AND (p.time >= " + seconds +
+		" OR t.trx_started <= CONVERT_TZ(NOW(), @@SESSION.time_zone, 'SYSTEM') - INTERVAL " + seconds +
+		" SECOND) ORDER BY p.id"
+	var rows [][]string
+	for more := true; more; {
+		page, err := query(ctx, fmt.Sprintf("%s LIMIT %d, %d", list, len(rows), pageRows))
+		if err != nil {
+			return nil, fmt.Errorf("list open transactions: %w", err)
+		}
+		rows, more = append(rows, page...), len(page) == pageRows
+	}
+	locks := tableLocks(ctx, query, database)
+	for _, r := range rows {
+		s := Session{
+			id: r[0], user: r[1], host: r[2], database: r[3], statement: r[4], idle: r[5] == "Sleep",
+			inTransaction: r[6] == "1",
+		}
+		inDatabase := s.database == database || move.Mentions(s.statement, database)
+		for _, name := range tables {
+			if locks[tableLock{s.id, value.Ident(database) + "." + value.Ident(name)}] ||
+				s.inTransaction && inDatabase && move.Mentions(s.statement, name) {
+				s.holds = append(s.holds, name)
+			}
+		}
+		if s.inTransaction || s.isHolder() {
+			out = append(out, s)
+		}
+	}
+	return out, nil
+}
+
+// Kill kills the holders among sessions and returns the other sessions. If no holder is known, it
+// kills the idle transactions in suspectDatabase, unless that is "". It spares the exempt users.
+func Kill(ctx context.Context, query Query, sessions []Session, suspectDatabase string, exempt []string) []Session {
+	suspects := suspectDatabase != "" && !slices.ContainsFunc(sessions, Session.isHolder)
+	exempt = append([]string{"system user", "event_scheduler"}, exempt...)
+	return slices.DeleteFunc(sessions, func(s Session) bool {
+		blocks := s.isHolder() || suspects && s.idle && s.database == suspectDatabase
+		if !blocks || slices.Contains(exempt, s.user) {
+			return false
+		}
+		_, err := query(ctx, "KILL CONNECTION "+s.id)
+		return err == nil
+	})
+}
+
+// Describe names the locked tables and says who holds them. blocked lists the tables whose locks
+// were not granted.
+func Describe(sessions []Session, blocked []string) (tableList, cause string) {
+	known := slices.ContainsFunc(sessions, Session.isHolder)
+	var tables, connections []string
+	for _, s := range sessions {
+		if s.isHolder() == known {
+			tables = append(tables, s.holds...)
+			connections = append(connections, fmt.Sprintf("connection %s (%s@%s)", s.id, s.user, s.host))
+		}
+	}
+	cause = "it is in use by " + abbreviate(connections)
+	switch {
+	case len(connections) == 0:
+		tables, cause = blocked,
+			"it is held by LOCK TABLES, a prepared XA transaction or a rollback (see SHOW PROCESSLIST and XA RECOVER)"
+	case !known:
+		tables, cause = blocked, "the server does not show who uses it, but transactions are open on "+
+			abbreviate(connections)
+	}
+	return abbreviate(slices.Compact(slices.Sorted(slices.Values(tables)))), cause
+}
+
+// tableLock is a lock of a connection on a table, which is named as `database`.`table`.
+type tableLock struct{ connection, table string }
+
+// tableLocks returns the locks that the server reveals. Each source is optional, so errors are
+// ignored. InnoDB lists only transactions that have written or locked rows. Metadata locks also
+// cover readers, but need the Performance Schema or MariaDB's metadata_lock_info plugin.
+func tableLocks(ctx context.Context, query Query, database string) map[tableLock]bool {
+	locks := map[tableLock]bool{}
+	if rows, _ := query(ctx, "SHOW ENGINE INNODB STATUS"); len(rows) == 1 {
+		locks = parseInnoDBLocks(rows[0][len(rows[0])-1])
+	}
+	for _, sql := range []string{
+		"SELECT t.processlist_id, l.object_name FROM performance_schema.metadata_locks l " +
+			"JOIN performance_schema.threads t ON t.thread_id = l.owner_thread_id " +
+			"WHERE l.lock_status = 'GRANTED' AND l.object_type = 'TABLE' AND l.object_schema = ",
+		"SELECT thread_id, table_name FROM information_schema.metadata_lock_info WHERE table_schema = ",
+	} {
+		rows, _ := query(ctx, sql+value.String(database))
+		for _, r := range rows {
+			locks[tableLock{r[0], value.Ident(database) + "." + value.Ident(r[1])}] = true
+		}
+	}
+	return locks
+}
+
+var (
+	threadLine    = regexp.MustCompile(`^(?:MySQL|MariaDB) thread id (\d+),`)
+	tableLockLine = regexp.MustCompile("^TABLE LOCK table ((?:`[^`]*`)+\\.(?:`[^`]*`)+) ")
+)
+
+// parseInnoDBLocks reads the table locks from the TRANSACTIONS section of SHOW ENGINE INNODB
+// STATUS. With innodb_status_output_locks, the server prints up to ten locks per transaction.
+func parseInnoDBLocks(status string) map[tableLock]bool {
+	locks := map[tableLock]bool{}
+	for _, transaction := range strings.Split(status, "\n---TRANSACTION ")[1:] {
+		connection := ""
+		for line := range strings.Lines(transaction) {
+			if m := threadLine.FindStringSubmatch(line); m != nil && connection == "" {
+				connection = m[1]
+			}
+			if m := tableLockLine.FindStringSubmatch(line); m != nil && connection != "" {
+				locks[tableLock{connection, m[1]}] = true
+			}
+		}
+	}
+	return locks
+}
+
+// abbreviate joins the first maxListed items.
+func abbreviate(items []string) string {
+	if len(items) <= maxListed {
+		return strings.Join(items, ", ")
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(items[:maxListed], ", "), len(items)-maxListed)
+}

@@ -1,0 +1,189 @@
+package shadow
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// entry is what a stream needs to know about one changed row.
+type entry struct {
+	// key identifies a changed row of the table. If parent is set, it holds the referenced values of
+	// a changed parent row instead: the old ones, or the new ones if updated is true.
+	key     move.Key
+	parent  *parent
+	updated bool
+	// bookkeeping is true for a row of move.StreamTable. drain is its epoch if it was inserted.
+	bookkeeping bool
+	drain       uint64
+}
+
+// entryBytes is the approximate memory of an entry without its literals.
+const entryBytes = 128
+
+// decoder implements tailer.Config.Decode.
+type decoder struct {
+	source  *move.Table
+	key     []int
+	parents []*parent
+}
+
+func (s *stream) newDecoder() *decoder {
+	if s.plan == nil {
+		return &decoder{}
+	}
+	return &decoder{source: s.plan.scan, key: positions(s.plan.scan, s.plan.scan.KeyColumns()), parents: s.parents}
+}
+
+func positions(t *move.Table, names []string) (out []int) {
+	for _, name := range names {
+		out = append(out, slices.IndexFunc(t.Columns, func(c move.Column) bool { return strings.EqualFold(c.Name, name) }))
+	}
+	return out
+}
+
+func isTable(t *move.Table, logged *event.Table) bool {
+	return t != nil && t.Name == logged.Name && t.Database == logged.Database
+}
+
+func (d *decoder) decode(decoded []entry, rows *event.Rows) (all []entry, size int, err error) {
+	all = decoded
+	switch {
+	case rows.Table.Database+"."+rows.Table.Name == move.StreamTable:
+		for rows.Next() {
+			e := entry{bookkeeping: true}
+			if rows.Change == event.Insert && len(rows.After().Raw(1)) == 8 {
+				e.drain = binary.LittleEndian.Uint64(rows.After().Raw(1))
+			}
+			all = append(all, e)
+		}
+	case isTable(d.source, rows.Table):
+		if err := d.source.Define(rows.Table); err != nil {
+			return nil, 0, fmt.Errorf("%w: %w", ErrAltered, err)
+		}
+		for rows.Next() {
+			before, after, err := keysOf(rows, d.key)
+			if err != nil {
+				return nil, 0, err
+			}
+			if before != nil && !slices.Equal(before, after) {
+				all = append(all, entry{key: before})
+			}
+			if after != nil {
+				all = append(all, entry{key: after})
+			}
+		}
+	case rows.Change != event.Insert:
+		if all, err = decodeParentRows(all, d.parents, rows); err != nil {
+			return nil, 0, err
+		}
+	}
+	for _, e := range all[len(decoded):] {
+		size += entryBytes + len(e.key.String())
+	}
+	return all, size, rows.Err()
+}
+
+// keysOf returns the literals of some columns before and after the current change. A column that
+// the after image omits is unchanged.
+func keysOf(rows *event.Rows, columns []int) (before, after move.Key, _ error) {
+	literals := func(r *event.Row, unchanged move.Key) (key move.Key, _ error) {
+		for i, at := range columns {
+			switch {
+			case r == nil:
+			case r.Has(at):
+				literal, err := r.AppendLiteral(nil, at)
+				if err != nil {
+					return nil, err
+				}
+				key = append(key, string(literal))
+			case unchanged != nil:
+				key = append(key, unchanged[i])
+			default:
+				return nil, fmt.Errorf("%w: a key column of table %s is missing: binlog_row_image must be FULL",
+					event.ErrFormat, r.Table().Name)
+			}
+		}
+		return key, nil
+	}
+	before, err := literals(rows.Before(), nil)
+	if err != nil {
+		return nil, nil, err
+	}
+	after, err = literals(rows.After(), before)
+	return before, after, err
+}
+
+// batch collects the work that some transactions cause.
+type batch struct {
+	keys   []move.Key
+	seen   map[string]bool
+	drains []uint64
+}
+
+func (s *stream) collect(ctx context.Context, b *batch, e entry) (err error) {
+	var keys []move.Key
+	switch {
+	case e.drain != 0:
+		b.drains = append(b.drains, e.drain)
+	case e.parent != nil:
+		keys, err = s.queryKeys(ctx, s.conn, e.parent.childrenSQL(s.plan, e))
+	case e.key != nil:
+		keys = []move.Key{e.key}
+	}
+	for _, k := range keys {
+		id := k.String()
+		if delete(s.suspects, id); !b.seen[id] {
+			if b.seen == nil {
+				b.seen = map[string]bool{}
+			}
+			b.seen[id], b.keys = true, append(b.keys, k)
+		}
+	}
+	return err
+}
+
+// rotation matches the clause of an ALTER TABLE that adds or removes partitions or their rows.
+var rotation = regexp.MustCompile(`(?i)^\s*(?:ADD|DROP|TRUNCATE|REORGANIZE)\s+PARTITION\b`)
+
+// applyStatement handles a statement from the binlog. It repeats TRUNCATE and partition rotation on
+// the target. Any other change of the definition is an error, because a cutover would undo it.
+func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
+	if strings.Contains(q.Text, s.tag()) || !copier.Affects(q, s.GetDatabase(), s.GetTable()) {
+		return nil
+	}
+	stmt, _ := parse.Parse([]byte(q.Text), parse.Mode{MariaDB: s.conn.IsMariaDB()})
+	switch x, _ := stmt.(*parse.DDLStmt); {
+	case x == nil || len(x.Tables) != 1:
+	case x.Verb == "TRUNCATE" && s.progress.Phase == Standby:
+		return nil
+	case x.Verb == "TRUNCATE":
+		return s.restart(ctx)
+	case x.Verb == "ALTER" && rotation.MatchString(q.Text[x.Tables[0].End:]) && s.keepsPartitions():
+		// A run that crashed may have done this already.
+		const noPartition, duplicatePartition, notIncreasing, lastPartition = 1507, 1517, 1493, 1508
+		_, err := s.conn.Exec(ctx, s.tag()+"ALTER TABLE "+s.qualified(s.Target())+" "+q.Text[x.Tables[0].End:])
+		if slices.Contains([]uint16{noPartition, duplicatePartition, notIncreasing, lastPartition}, errno(err)) {
+			return nil
+		}
+		return err
+	}
+	return fmt.Errorf("%w: %.200s", ErrAltered, strings.ToValidUTF8(q.Text, "?"))
+}
+
+// keepsPartitions reports whether the target exists and has the same partitions as the source.
+func (s *stream) keepsPartitions() bool {
+	return (s.progress.Phase != Standby || s.GetGeneration() > 1) && !slices.ContainsFunc(
+		parse.Lexemes([]byte(s.GetSql()), alter.ModeOf(s.GetSqlMode(), s.conn.ServerVersion())),
+		func(x parse.Lexeme) bool { return x.Word == "PARTITION" || x.Word == "PARTITIONING" })
+}

@@ -1,0 +1,277 @@
+package shadow
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/alter"
+)
+
+// ErrRejected wraps a server's refusal of the submitted statement.
+var ErrRejected = errors.New("the server rejects the statement")
+
+// Obstacles returns what keeps a shadow table from replacing the table, and the tables whose writes
+// a cutover must also block. It fails with errcode.RecordMissing if there is no such table.
+func Obstacles(ctx context.Context, conn *client.Conn, c Change) (reasons, parents []string, _ error) {
+	database, name := value.String(c.GetDatabase()), value.String(c.GetTable())
+	_, kind, err := conn.QueryAll(ctx, "SELECT table_type, engine FROM information_schema.tables WHERE table_schema = "+
+		database+" AND table_name = "+name)
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(kind) == 0 || kind[0][0].String() == "VIEW" {
+		return nil, nil, errcode.New(errcode.RecordMissing, "table", c.GetKeyspace()+"."+c.GetTable())
+	}
+	if kind[0][0].String() != "BASE TABLE" || kind[0][1].String() != "InnoDB" {
+		reasons = append(reasons, "it is not an ordinary InnoDB table")
+	}
+	_, triggers, err := conn.QueryAll(ctx, "SELECT trigger_name FROM information_schema.triggers WHERE "+
+		"event_object_schema = "+database+" AND event_object_table = "+name+" AND NOT "+
+		flavor.HasPrefixSQL("trigger_name", move.SchemaChangeBlockPrefix))
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, r := range triggers {
+		reasons = append(reasons, "trigger "+r[0].String()+" would stay with the old table")
+	}
+	keys, err := loadForeignKeys(ctx, conn, c.GetDatabase())
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, k := range keys {
+		switch {
+		case k.parent == c.GetTable() && !k.foreign && !helperName.MatchString(k.child):
+			reasons = append(reasons, "foreign key "+k.name+" of table "+k.child+" would refer to the old table")
+		case k.child == c.GetTable() && k.foreign:
+			reasons = append(reasons, "foreign key "+k.name+" refers to another database")
+		}
+	}
+	parents, chained := ancestors(keys, c.GetTable())
+	logged, err := logsCascades(ctx, conn)
+	if chained && !logged {
+		reasons = append(reasons, "cascades reach it through another table, and this server does not log them")
+	}
+	return reasons, parents, err
+}
+
+// Layout describes how the two definitions of a table relate. See migrationv1.SchemaChange.
+type Layout struct {
+	Columns                        []*migrationv1.ColumnPair
+	OldForeignKeys, NewForeignKeys []string
+}
+
+// maxNameLength is the servers' limit for identifiers, in characters.
+const maxNameLength = 64
+
+// checkName returns the name of a CHECK constraint on a helper table. MySQL requires names that are
+// unique in the database, and cannot rename a constraint. RENAME TABLE does restore generated
+// names. Other names alternately gain and lose a leading underscore.
+func checkName(name, table, helper string) string {
+	if suffix, generated := strings.CutPrefix(name, table+"_chk_"); generated {
+		return helper + "_chk_" + suffix
+	}
+	if plain, ok := strings.CutPrefix(name, "_"); ok && plain != "" {
+		return plain
+	}
+	if runes := []rune(name); len(runes) >= maxNameLength {
+		return fmt.Sprintf("_%s_%.4x", string(runes[:maxNameLength-10]), sha256.Sum256([]byte(name)))
+	}
+	return "_" + name
+}
+
+// createHelper creates an empty copy of the table, without foreign keys. It returns the table's
+// constraints and, by lower-case name, the new names of the CHECK constraints.
+func createHelper(
+	ctx context.Context, conn *client.Conn, c Change, helper string,
+) (constraints []constraint, renamed map[string]string, err error) {
+	if err := execAll(ctx, conn, "USE "+value.Ident(c.GetDatabase()),
+		"SET SESSION lock_wait_timeout = 1, foreign_key_checks = 0",
+		"DROP TABLE IF EXISTS "+c.qualified(c.helper(oldSide))+", "+c.qualified(c.helper(newSide)),
+		c.tag()+"CREATE TABLE "+c.qualified(helper)+" LIKE "+c.qualified(c.GetTable())); err != nil {
+		return nil, nil, fmt.Errorf("create table %s: %w", helper, err)
+	}
+	constraints, err = loadConstraints(ctx, conn, c, c.GetTable())
+	if err != nil || conn.IsMariaDB() {
+		return constraints, nil, err
+	}
+	generated, err := loadConstraints(ctx, conn, c, helper)
+	if err != nil || len(generated) == 0 {
+		return constraints, nil, err
+	}
+	var add []string
+	renamed = map[string]string{}
+	for _, k := range constraints {
+		if !k.isForeignKey() {
+			name := checkName(k.name, c.GetTable(), helper)
+			renamed[strings.ToLower(k.name)], add = name, append(add, "ADD "+constraint{name, k.body}.String())
+		}
+	}
+	begin := c.tag() + "ALTER TABLE " + c.qualified(helper) + " "
+	return constraints, renamed, execAll(ctx, conn,
+		begin+join(generated, ", ", func(_ int, k constraint) string { return "DROP CHECK " + value.Ident(k.name) }),
+		begin+strings.Join(add, ", "))
+}
+
+// runStatement runs the submitted statement's clauses on a table, with the submitter's settings.
+func runStatement(ctx context.Context, conn *client.Conn, c Change, begin, clauses string) error {
+	if _, err := conn.Exec(ctx, "SET sql_mode = "+value.String(c.GetSqlMode())+", time_zone = "+
+		value.String(c.GetTimeZone())); err != nil {
+		return err
+	}
+	_, err := conn.Exec(ctx, begin+clauses)
+	return cmp.Or(err, execAll(ctx, conn, move.SessionSQL()...))
+}
+
+// statement parses the submitted statement for a server.
+func (c Change) statement(conn *client.Conn) (*alter.Statement, error) {
+	return alter.Parse(c.GetSql(), alter.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
+}
+
+// CreateShadow creates an empty table with the new definition, replacing any earlier helper tables.
+// If algorithm is not "", instant reports whether the server accepts the statement with it.
+func CreateShadow(
+	ctx context.Context, conn *client.Conn, c Change, algorithm string,
+) (l Layout, instant bool, _ error) {
+	s, err := c.statement(conn)
+	if err != nil {
+		return l, false, err
+	}
+	shadow := c.helper(newSide)
+	constraints, renamed, err := createHelper(ctx, conn, c, shadow)
+	if err != nil {
+		return l, false, err
+	}
+	// The table has its foreign keys only while it is empty, so that the server checks the statement
+	// against them.
+	begin, original := c.tag()+"ALTER TABLE "+c.qualified(shadow)+" ", map[string]string{}
+	for _, k := range slices.DeleteFunc(constraints, func(k constraint) bool { return !k.isForeignKey() }) {
+		if slices.Contains(s.Constraints, strings.ToLower(k.name)) {
+			return l, false, alter.Refuse("foreign key " + k.name + " needs a DROP FOREIGN KEY statement of its own")
+		}
+		name := shadow + "_fk" + strconv.Itoa(len(original))
+		original[name], l.OldForeignKeys = k.name, append(l.OldForeignKeys, k.String())
+		if _, err := conn.Exec(ctx, begin+"ADD "+constraint{name, k.body}.String()); err != nil {
+			return l, false, fmt.Errorf("copy foreign key %s: %w", k.name, err)
+		}
+	}
+	instant = algorithm != "" && runStatement(ctx, conn, c, begin+"ALGORITHM = "+algorithm+", ", s.Clauses(renamed)) == nil
+	if !instant {
+		if err := runStatement(ctx, conn, c, begin, s.Clauses(renamed)); err != nil {
+			return l, false, c.rejection(err)
+		}
+	}
+	if constraints, err = loadConstraints(ctx, conn, c, shadow); err != nil {
+		return l, false, err
+	}
+	for _, k := range constraints {
+		if k.isForeignKey() {
+			l.NewForeignKeys = append(l.NewForeignKeys, constraint{original[k.name], k.body}.String())
+		}
+	}
+	if sql := c.dropForeignKeysSQL(shadow, constraints); sql != "" {
+		if _, err := conn.Exec(ctx, sql); err != nil {
+			return l, false, err
+		}
+	}
+	before, after, err := loadBoth(ctx, conn, c)
+	if err == nil {
+		l.Columns, err = mapColumns(s, before, after)
+	}
+	return l, instant, err
+}
+
+// rejection wraps a server's error in ErrRejected, unless a retry may succeed.
+func (c Change) rejection(err error) error {
+	e, ok := errors.AsType[*wire.MySQLError](err)
+	const readOnly, readOnlyMode, interrupted, shutdown, killed = 1290, 1836, 1317, 1053, 1927
+	if !ok || slices.Contains(
+		[]uint16{errLockWaitTimeout, errDeadlock, readOnly, readOnlyMode, interrupted, shutdown, killed}, e.Errno) {
+		return err
+	}
+	return fmt.Errorf("%w: %s (error %d)", ErrRejected, strings.ReplaceAll(e.Message, c.helper(newSide), c.GetTable()),
+		e.Errno)
+}
+
+func loadBoth(ctx context.Context, conn *client.Conn, c Change) (before, after *table, err error) {
+	if before, err = loadTable(ctx, conn, c.GetDatabase(), c.GetTable()); err == nil {
+		after, err = loadTable(ctx, conn, c.GetDatabase(), c.helper(newSide))
+	}
+	return before, after, err
+}
+
+// CheckCopy returns errcode.NotOnline unless rows can be copied between the table and the result of
+// CreateShadow. The way back is required only if revertible is true.
+func CheckCopy(ctx context.Context, conn *client.Conn, c Change, l Layout, revertible bool) error {
+	reasons, _, err := Obstacles(ctx, conn, c)
+	if err != nil {
+		return err
+	}
+	if len(reasons) > 0 {
+		return alter.Refuse("a copy cannot replace table " + c.GetTable() + ": " + strings.Join(reasons, "; "))
+	}
+	text, err := showCreate(ctx, conn, c, c.helper(newSide))
+	if err != nil {
+		return err
+	}
+	if !strings.Contains(text, "\n) ENGINE=InnoDB") && !strings.Contains(text, "*/ ENGINE=InnoDB") {
+		return alter.Refuse("the new definition must use InnoDB")
+	}
+	before, after, err := loadBoth(ctx, conn, c)
+	if err != nil {
+		return err
+	}
+	p, err := newPlan(before, after, l.Columns, true)
+	if err != nil {
+		return err
+	}
+	if _, err := newPlan(after, before, l.Columns, false); err != nil && revertible {
+		return alter.Refuse("the old definition has no index for the new key, so the change could not be reverted; " +
+			"set the revert window to 0")
+	}
+	_, zone, err := conn.QueryAll(ctx, "SELECT @@system_time_zone")
+	if err == nil && p.needsUTC() && p.dependsOnZone() && c.GetTimeZone() != "+00:00" && c.GetTimeZone() != "UTC" &&
+		(c.GetTimeZone() != "SYSTEM" || zone[0][0].String() != "UTC") {
+		return alter.Refuse("a table with a TIMESTAMP in its key is copied in UTC; submit the statement with " +
+			"time_zone = '+00:00'")
+	}
+	return err
+}
+
+// Start creates the first stream. For an instant change, it replaces the shadow table with an empty
+// table that has the old definition, which a revert fills.
+func Start(ctx context.Context, conn *client.Conn, c Change, instant bool) error {
+	position, err := tailer.Position(ctx, conn)
+	if err != nil {
+		return err
+	}
+	p := Progress{Phase: Copy}
+	if p.Digest, err = Digest(ctx, conn, c); err != nil {
+		return err
+	}
+	if instant {
+		if _, _, err := createHelper(ctx, conn, c, c.helper(oldSide)); err != nil {
+			return err
+		}
+		p.Phase = Standby
+	}
+	if err := applier.StopStream(ctx, conn, c.StreamID()); err != nil {
+		return err
+	}
+	return execAll(ctx, conn, move.CreateStreamSQL(c.StreamID(), 0, position.String(), p.encode())+
+		", position = VALUES(position), progress = VALUES(progress)")
+}

@@ -1,0 +1,350 @@
+package shadow
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/holders"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/retry"
+)
+
+const (
+	// drainPollInterval is how often Drain looks for the stream's answer.
+	drainPollInterval = 2 * time.Millisecond
+	// crossShardTimeout limits the wait for cross-shard commits that are in flight.
+	crossShardTimeout = 2 * time.Second
+	// maxLockAttempts limits the attempts of a statement that kills the sessions in its way.
+	maxLockAttempts = 3
+)
+
+var (
+	// ErrBusy means that another session is running a cutover of the same change.
+	ErrBusy = errors.New("another session is cutting the table over")
+	// ErrNotInstant means that the server accepted instant DDL on an empty copy but not on the table.
+	ErrNotInstant = errors.New("the table cannot be altered instantly")
+)
+
+// Cutover swaps the tables of one server. All its statements run on one connection, which holds a
+// named lock. A control node that crashes or stalls loses the connection. It then can change
+// nothing, and the agent can take the lock and remove the write block.
+type Cutover struct {
+	Change
+	Conn *client.Conn
+	// Admin finds and kills sessions. Exempt lists the accounts that are neither killed nor blocked.
+	Admin  holders.Query
+	Exempt []string
+	// Force kills the sessions that keep Block waiting.
+	Force bool
+	// Unblocked, if set, is called by Unblock as soon as applications can write again.
+	Unblocked func()
+}
+
+// Lock initializes the session and takes the named lock, or returns ErrBusy after wait.
+func (c *Cutover) Lock(ctx context.Context, wait time.Duration) error {
+	// A statement that waits for a metadata lock blocks all other users of the table.
+	if err := execAll(ctx, c.Conn, "USE "+value.Ident(c.GetDatabase()),
+		"SET SESSION lock_wait_timeout = 1, wait_timeout = 10, foreign_key_checks = 0"); err != nil {
+		return err
+	}
+	_, rows, err := c.Conn.QueryAll(ctx, fmt.Sprintf("SELECT GET_LOCK(%s, %d)", c.lockName(), int(wait.Seconds())))
+	if err == nil && rows[0][0].String() != "1" {
+		return ErrBusy
+	}
+	return err
+}
+
+func (c Change) lockName() string { return value.String(c.streamPrefix()) }
+
+// BreakLock kills the session that holds the named lock.
+func (c *Cutover) BreakLock(ctx context.Context) error {
+	rows, err := c.Admin(ctx, "SELECT COALESCE(IS_USED_LOCK("+c.lockName()+"), 0)")
+	if err == nil && rows[0][0] != "0" {
+		_, err = c.Admin(ctx, "KILL CONNECTION "+rows[0][0])
+	}
+	return err
+}
+
+// Swapped reports whether the server has left the record's generation. instant is true if the swap
+// is an instant ALTER TABLE.
+func (c *Cutover) Swapped(ctx context.Context) (swapped, instant bool, _ error) {
+	p, err := ReadProgress(ctx, c.Conn, c.Change)
+	if err != nil {
+		return false, false, err
+	}
+	if p.Phase == Standby && c.GetGeneration() == 1 {
+		current, err := Digest(ctx, c.Conn, c.Change)
+		return current != p.Digest, true, err
+	}
+	exists, err := applier.TableExists(ctx, c.Conn, c.GetDatabase(), c.Target())
+	return !exists, false, err
+}
+
+// Prepare does the work that need not delay writes. It gives the target statistics, which replicas
+// also compute. It blocks the target's writes, so that the table stays blocked after the swap.
+func (c *Cutover) Prepare(ctx context.Context) error {
+	if _, _, err := c.Conn.QueryAll(ctx, "ANALYZE TABLE "+c.qualified(c.Target())); err != nil {
+		return err
+	}
+	_, receiving := c.sides()
+	return c.block(ctx, c.Target(), receiving)
+}
+
+// Block rejects application writes to the table and its parents.
+func (c *Cutover) Block(ctx context.Context) error {
+	for i, parent := range c.GetParents() {
+		if err := c.block(ctx, parent, "parent"+strconv.Itoa(i)); err != nil {
+			return err
+		}
+	}
+	serving, _ := c.sides()
+	if err := c.block(ctx, c.GetTable(), serving); err != nil {
+		return err
+	}
+	return applier.WaitForCrossShardCommits(ctx, c.Conn, crossShardTimeout) // replays bypass the block
+}
+
+func (c Change) blockPrefix() string { return move.SchemaChangeBlockPrefix + c.GetId() + "_" }
+
+// block creates the triggers of one table. They are named after a label that a swap does not change.
+func (c *Cutover) block(ctx context.Context, table, label string) error {
+	return c.withTable(ctx, table, c.Force, move.NamedWriteBlockSQL(c.blockPrefix()+label, c.GetDatabase(), table,
+		c.Exempt))
+}
+
+// withTable runs statements while it holds a table's lock.
+func (c *Cutover) withTable(ctx context.Context, table string, kill bool, statements []string) error {
+	if err := c.execLocking(ctx, "LOCK TABLES "+c.qualified(table)+" WRITE", kill, table); err != nil {
+		return err
+	}
+	var err error
+	for _, sql := range statements {
+		if _, err = c.Conn.Exec(ctx, sql); errno(err) == errTriggerExists {
+			err = nil
+		} else if err != nil {
+			break
+		}
+	}
+	return errors.Join(err, execAll(ctx, c.Conn, "UNLOCK TABLES"))
+}
+
+// execLocking runs a statement that needs exclusive locks on tables.
+func (c *Cutover) execLocking(ctx context.Context, sql string, kill bool, tables ...string) error {
+	return c.retryLocking(ctx, kill, tables, func() error { return execAll(ctx, c.Conn, sql) })
+}
+
+func (c *Cutover) retryLocking(ctx context.Context, kill bool, tables []string, try func() error) error {
+	for attempt := 1; ; attempt++ {
+		err := try()
+		if errno(err) != errLockWaitTimeout && errno(err) != errDeadlock {
+			return err
+		}
+		sessions, findErr := holders.Find(ctx, c.Admin, c.GetDatabase(), tables)
+		if findErr != nil {
+			return errors.Join(err, findErr)
+		}
+		if !kill || attempt == maxLockAttempts {
+			names, cause := holders.Describe(sessions, tables)
+			return fmt.Errorf("cannot lock table %s: %s", names, cause)
+		}
+		holders.Kill(ctx, c.Admin, sessions, c.GetDatabase(), c.Exempt)
+	}
+}
+
+// Drain waits until the target has every change that is committed now. It inserts the next
+// generation's stream row, which the stream completes when it reaches that insert in the binlog.
+func (c *Cutover) Drain(ctx context.Context) error {
+	next := c.streamID(c.GetGeneration() + 1)
+	if err := execAll(ctx, c.Conn, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN",
+		"DELETE FROM "+move.StreamTable+" WHERE id IN ("+value.String(next)+", "+
+			value.String(c.streamID(c.GetGeneration()-1))+")",
+		move.CreateStreamSQL(next, 1+rand.Uint64N(1<<62), "", ""), "COMMIT"); err != nil {
+		return err
+	}
+	// A canceled statement would close the connection, which must stay open for Unblock.
+	queryCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+	defer cancel()
+	err := retry.Poll(ctx, drainPollInterval, func() (bool, error) {
+		_, rows, err := c.Conn.QueryAll(queryCtx, move.ReadStreamSQL(next))
+		return len(rows) == 1 && rows[0][2].String() != "", err
+	})
+	if err != nil {
+		return fmt.Errorf("wait for the stream to apply the latest changes: %w", err)
+	}
+	return nil
+}
+
+// Swap gives the table its other definition. The caller must have blocked and drained it. Sessions
+// that have started to read the table since then are killed if they delay the swap.
+func (c *Cutover) Swap(ctx context.Context, instant bool) error {
+	tables := []string{c.GetTable(), c.Target()}
+	if instant {
+		s, err := c.statement(c.Conn)
+		if err != nil {
+			return err
+		}
+		err = c.retryLocking(ctx, true, tables[:1], func() error {
+			return runStatement(ctx, c.Conn, c.Change, c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
+				" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(nil))
+		})
+		if errno(err) != 0 && errors.Is(c.rejection(err), ErrRejected) {
+			return fmt.Errorf("%w: %w", ErrNotInstant, err)
+		}
+		return err
+	}
+	if err := c.carryCounter(ctx); err != nil {
+		return err
+	}
+	serving, _ := c.sides()
+	return c.execLocking(ctx, c.feedComment()+c.tag()+"RENAME TABLE "+c.qualified(c.GetTable())+" TO "+
+		c.qualified(c.helper(serving))+", "+c.qualified(c.Target())+" TO "+c.qualified(c.GetTable()), true, tables...)
+}
+
+// feedComment returns the comment from which change feeds take the statement to report for a swap.
+func (c Change) feedComment() string {
+	text := c.GetSql()
+	if !c.Forward() {
+		text = "ALTER TABLE " + value.Ident(c.GetTable()) + " /* reverted " + c.GetWorkflow() + " */"
+	}
+	return "/* pelorus:alter " + hex.EncodeToString([]byte(text)) + " */ "
+}
+
+// carryCounter raises the target's AUTO_INCREMENT counter to the table's. The table's is higher if
+// the last rows were deleted.
+func (c *Cutover) carryCounter(ctx context.Context) error {
+	var counters [2]uint64
+	for i, table := range []string{c.GetTable(), c.Target()} {
+		text, err := showCreate(ctx, c.Conn, c.Change, table)
+		if err != nil {
+			return err
+		}
+		if m := counterOption.FindStringSubmatch(text); m != nil {
+			counters[i], _ = strconv.ParseUint(m[2], 10, 64) // the server's counter has 64 bits
+		}
+	}
+	if counters[0] <= counters[1] {
+		return nil
+	}
+	return c.execLocking(ctx, fmt.Sprintf("%sALTER TABLE %s AUTO_INCREMENT = %d", c.tag(), c.qualified(c.Target()),
+		counters[0]), true, c.Target())
+}
+
+// Unblock moves the foreign keys to the serving table and removes all write blocks of the change.
+// It does nothing if there are none. It kills the sessions that delay it.
+func (c *Cutover) Unblock(ctx context.Context) error {
+	_, rows, err := c.Conn.QueryAll(ctx, "SELECT event_object_table, trigger_name FROM information_schema.triggers "+
+		"WHERE trigger_schema = "+value.String(c.GetDatabase())+" AND "+
+		flavor.HasPrefixSQL("trigger_name", c.blockPrefix()))
+	if err != nil || len(rows) == 0 {
+		return err
+	}
+	if err := c.moveForeignKeys(ctx); err != nil {
+		return fmt.Errorf("move the foreign keys: %w", err)
+	}
+	drops := map[string][]string{}
+	for _, r := range rows {
+		drops[r[0].String()] = append(drops[r[0].String()], "DROP TRIGGER IF EXISTS "+c.qualified(r[1].String()))
+	}
+	// Applications wait for their own tables, and not for the helper table.
+	var helpers []string
+	for table, statements := range drops {
+		if helperName.MatchString(table) {
+			helpers = append(helpers, table)
+		} else if err := c.withTable(ctx, table, true, statements); err != nil {
+			return err
+		}
+	}
+	if c.Unblocked != nil {
+		c.Unblocked()
+	}
+	for _, table := range helpers {
+		if err := c.withTable(ctx, table, true, drops[table]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// moveForeignKeys completes a swap of a table with foreign keys. The parents are still blocked, so
+// the rows need no check.
+func (c *Cutover) moveForeignKeys(ctx context.Context) error {
+	if len(c.GetOldForeignKeys()) == 0 {
+		return nil
+	}
+	helper, wanted := c.helper(newSide), c.GetOldForeignKeys()
+	if exists, err := applier.TableExists(ctx, c.Conn, c.GetDatabase(), helper); err != nil {
+		return err
+	} else if !exists {
+		helper, wanted = c.helper(oldSide), c.GetNewForeignKeys()
+	}
+	current, err := loadConstraints(ctx, c.Conn, c.Change, c.GetTable())
+	if err != nil || slices.ContainsFunc(current, constraint.isForeignKey) {
+		return err
+	}
+	stale, err := loadConstraints(ctx, c.Conn, c.Change, helper)
+	if err != nil {
+		return err
+	}
+	tables := append([]string{c.GetTable(), helper}, c.GetParents()...)
+	if sql := c.dropForeignKeysSQL(helper, stale); sql != "" {
+		if err := c.execLocking(ctx, sql, true, tables...); err != nil {
+			return err
+		}
+	}
+	return c.execLocking(ctx, c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+" ADD "+strings.Join(wanted, ", ADD "),
+		true, tables...)
+}
+
+// Remove deletes the change's streams, write blocks and helper tables. The caller must hold the lock.
+func (c *Cutover) Remove(ctx context.Context) error {
+	if err := execAll(ctx, c.Conn, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
+		"DELETE FROM "+move.StreamTable+" WHERE "+flavor.HasPrefixSQL("id", c.streamPrefix())); err != nil {
+		return err
+	}
+	if err := c.Unblock(ctx); err != nil {
+		return err
+	}
+	tables := []string{c.helper(oldSide), c.helper(newSide)}
+	return c.execLocking(ctx, "DROP TABLE IF EXISTS "+c.qualified(tables[0])+", "+c.qualified(tables[1]), false,
+		tables...)
+}
+
+// Trace is evidence on a server that a schema change has existed.
+type Trace struct {
+	// Change has only its ID and database set.
+	Change
+	// Blocked is true if the change has a write block.
+	Blocked bool
+}
+
+// Traces lists the changes that have helper tables or write blocks on a server.
+func Traces(ctx context.Context, conn *client.Conn) (out []Trace, _ error) {
+	_, tables, err := conn.QueryAll(ctx, "SELECT table_schema, table_name FROM information_schema.tables WHERE "+
+		"table_name LIKE '\\_plr\\_%'")
+	if err != nil || len(tables) == 0 {
+		return nil, err // a change that has write blocks also has a helper table
+	}
+	_, triggers, err := conn.QueryAll(ctx, "SELECT trigger_name FROM information_schema.triggers WHERE "+
+		flavor.HasPrefixSQL("trigger_name", move.SchemaChangeBlockPrefix))
+	for _, r := range tables {
+		if m := helperName.FindStringSubmatch(r[1].String()); m != nil {
+			c := Change{&migrationv1.SchemaChange{Id: &m[1], Database: new(r[0].String())}}
+			out = append(out, Trace{c, slices.ContainsFunc(triggers, func(t []client.Value) bool {
+				return strings.HasPrefix(t[0].String(), c.blockPrefix())
+			})})
+		}
+	}
+	return out, err
+}

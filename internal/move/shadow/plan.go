@@ -1,0 +1,330 @@
+package shadow
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/alter"
+)
+
+// plan builds the statements that copy rows from the serving table to a helper table. In them, the
+// source has the alias s. The target has the alias t where the statement allows one.
+type plan struct {
+	source, target *table
+	// scan reads the source by the key that identifies rows in both tables, and scanTarget reads the
+	// target by its own key.
+	scan, scanTarget *move.Table
+	// key holds the key's columns. sourceIndex and targetIndex start with them.
+	key                      []pair
+	sourceIndex, targetIndex string
+	// copied holds all pairs whose target column is not generated.
+	copied []pair
+	// unmapped lists the other stored columns of the target. If keep is true, they hold values from
+	// the time when the target served, which a new copy of the row must preserve.
+	unmapped []*column
+	keep     bool
+}
+
+// mapColumns pairs the columns of the two definitions of a table.
+func mapColumns(s *alter.Statement, before, after *table) (out []*migrationv1.ColumnPair, _ error) {
+	for _, c := range before.columns {
+		name := strings.ToLower(c.Name)
+		if slices.Contains(s.Dropped, name) {
+			continue
+		}
+		if to, renamed := s.Renamed[name]; renamed {
+			name = to
+		}
+		to := after.column(name)
+		if to == nil {
+			return nil, alter.Refuse("column " + c.Name + " disappears although the statement does not drop it")
+		}
+		out = append(out, &migrationv1.ColumnPair{OldName: new(c.Name), NewName: new(to.Name)})
+	}
+	return out, nil
+}
+
+func loadPlan(ctx context.Context, conn *client.Conn, c Change) (*plan, error) {
+	source, err := loadTable(ctx, conn, c.GetDatabase(), c.GetTable())
+	if err != nil {
+		return nil, err
+	}
+	target, err := loadTable(ctx, conn, c.GetDatabase(), c.Target())
+	if err != nil {
+		return nil, err
+	}
+	p, err := newPlan(source, target, c.GetColumns(), c.Forward())
+	if err == nil {
+		p.keep = c.GetGeneration() > 1 && len(p.unmapped) > 0
+	}
+	return p, err
+}
+
+// newPlan plans the copy into the new definition or, unless forward is true, into the old one.
+func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward bool) (*plan, error) {
+	p := &plan{source: source, target: target, scanTarget: target.scanner(target.indexes...)}
+	for _, n := range names {
+		from, to := n.GetOldName(), n.GetNewName()
+		if !forward {
+			from, to = to, from
+		}
+		switch x := (pair{source.column(from), target.column(to)}); {
+		case x.from == nil || x.to == nil:
+			return nil, fmt.Errorf("%w: column %s is missing", ErrAltered, from)
+		case !x.to.Generated:
+			p.copied = append(p.copied, x)
+		}
+	}
+	for i := range target.columns {
+		c := &target.columns[i]
+		if !c.Generated && !slices.ContainsFunc(p.copied, func(x pair) bool { return x.to == c }) {
+			p.unmapped = append(p.unmapped, c)
+		}
+	}
+	for _, x := range source.indexes {
+		if p.sourceIndex == "" || x.Name == "PRIMARY" {
+			p.tryKey(x)
+		}
+	}
+	if p.sourceIndex == "" || !p.scanTarget.HasKey() {
+		return nil, alter.Refuse("both definitions need a primary key or a unique key on NOT NULL columns, and the " +
+			"columns of one such key must stay indexed and keep their values")
+	}
+	return p, nil
+}
+
+// tryKey selects a source index as the key if it can identify rows in both tables.
+func (p *plan) tryKey(x move.Index) {
+	scan := p.source.scanner(x)
+	if !scan.Copyable() {
+		return
+	}
+	var key []pair
+	var targetColumns []*column
+	for _, name := range scan.KeyColumns() {
+		k, ok := p.pairOf(name)
+		if !ok || !k.keepsKeys() {
+			return
+		}
+		key, targetColumns = append(key, k), append(targetColumns, k.to)
+	}
+	if index := p.target.indexFor(targetColumns); index != "" {
+		p.scan, p.key, p.sourceIndex, p.targetIndex = scan, key, x.Name, index
+	}
+}
+
+// pairOf returns the pair of a source column, if its values are copied.
+func (p *plan) pairOf(name string) (pair, bool) {
+	if i := slices.IndexFunc(p.copied, func(x pair) bool { return strings.EqualFold(x.from.Name, name) }); i >= 0 {
+		return p.copied[i], true
+	}
+	return pair{}, false
+}
+
+// needsUTC reports whether a key has a TIMESTAMP column. Its literals are in UTC.
+func (p *plan) needsUTC() bool {
+	return slices.ContainsFunc(p.key, func(k pair) bool { return k.from.is("timestamp") }) ||
+		slices.ContainsFunc(p.scanTarget.KeyColumns(), func(n string) bool { return p.target.column(n).is("timestamp") })
+}
+
+// dependsOnZone reports whether the time zone can affect the stored values.
+func (p *plan) dependsOnZone() bool {
+	return slices.ContainsFunc(p.copied, func(x pair) bool { return x.from.is("timestamp") != x.to.is("timestamp") }) ||
+		slices.ContainsFunc(p.unmapped, func(c *column) bool { return c.isDate() && c.hasDefault })
+}
+
+// sessionSQL returns the statements that initialize a session that copies rows. The submitter's
+// rules for dates apply only if dates are converted or added, so old zero dates are no obstacle.
+func (p *plan) sessionSQL(c Change) []string {
+	modes := []string{"STRICT_ALL_TABLES", "NO_AUTO_VALUE_ON_ZERO"}
+	inherited := []string{"ERROR_FOR_DIVISION_BY_ZERO", "NO_UNSIGNED_SUBTRACTION"}
+	if slices.ContainsFunc(p.copied, func(x pair) bool { return x.to.isDate() && !x.from.isDate() }) ||
+		!p.keep && slices.ContainsFunc(p.unmapped, func(c *column) bool { return c.isDate() && needsFill(c) }) {
+		inherited = append(inherited, "NO_ZERO_DATE", "NO_ZERO_IN_DATE", "ALLOW_INVALID_DATES")
+	} else {
+		modes = append(modes, "ALLOW_INVALID_DATES")
+	}
+	for flag := range strings.SplitSeq(c.GetSqlMode(), ",") {
+		if slices.Contains(inherited, flag) {
+			modes = append(modes, flag)
+		}
+	}
+	zone := c.GetTimeZone()
+	if p.needsUTC() {
+		zone = "+00:00"
+	}
+	// In READ COMMITTED, INSERT ... SELECT takes no locks on the source.
+	return []string{
+		"SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
+		"SET sql_mode = " + value.String(strings.Join(modes, ",")) + ", time_zone = " + value.String(zone),
+	}
+}
+
+func needsFill(c *column) bool { return !c.Nullable && !c.hasDefault && !c.autoIncrement }
+
+func join[T any](items []T, separator string, format func(int, T) string) string {
+	parts := make([]string, len(items))
+	for i, item := range items {
+		parts[i] = format(i, item)
+	}
+	return strings.Join(parts, separator)
+}
+
+func (p *plan) fromSource() string {
+	return " FROM " + p.source.String() + " s FORCE INDEX (" + value.Ident(p.sourceIndex) + ")"
+}
+
+func (p *plan) aliasedTarget() string {
+	return p.target.String() + " t FORCE INDEX (" + value.Ident(p.targetIndex) + ")"
+}
+
+// sourceKey and targetKey return select lists from which p.scan.KeyOf reads a source key.
+func (p *plan) sourceKey() string {
+	return join(p.key, ", ", func(_ int, k pair) string { return k.from.keyExpr("s", k.from) })
+}
+
+func (p *plan) targetKey() string {
+	return join(p.key, ", ", func(_ int, k pair) string { return k.to.keyExpr("t", k.from) })
+}
+
+// maxKeys limits the keys in one statement. The server tests each condition on every row it finds.
+const maxKeys = 200
+
+// hasKeys returns the condition for the rows with the given keys. side selects the table.
+func (p *plan) hasKeys(alias string, side func(pair) *column, keys []move.Key) string {
+	if len(p.key) == 1 && p.key[0].from.isExactNumber() {
+		return side(p.key[0]).in(alias) + " IN (" + join(keys, ", ", func(_ int, k move.Key) string { return k[0] }) + ")"
+	}
+	return "(" + join(keys, " OR ", func(_ int, key move.Key) string {
+		return join(p.key, " AND ", func(i int, k pair) string { return side(k).match(alias, k.from, key[i]) })
+	}) + ")"
+}
+
+func (p *plan) inSource(keys []move.Key) string {
+	return p.hasKeys("s", func(k pair) *column { return k.from }, keys)
+}
+
+func (p *plan) inTarget(alias string, keys []move.Key) string {
+	return p.hasKeys(alias, func(k pair) *column { return k.to }, keys)
+}
+
+// findTarget and findSource return join conditions that look up the other table's row.
+func (p *plan) findTarget(sourceRef func(int, pair) string) string {
+	return join(p.key, " AND ", func(i int, k pair) string { return k.to.match("t", k.from, sourceRef(i, k)) })
+}
+
+func (p *plan) findSource() string {
+	return join(p.key, " AND ", func(_ int, k pair) string { return k.from.match("s", k.to, k.to.in("t")) })
+}
+
+func sourceRef(_ int, k pair) string { return k.from.in("s") }
+
+func (p *plan) guards() (out []guard) {
+	for _, x := range p.copied {
+		out = append(out, x.guards("s")...)
+	}
+	return out
+}
+
+// insertSQL returns the statement that copies the source rows that satisfy a condition. It fails
+// with errOutOfRange if a guard holds. If stashed is true, unmapped columns come from the stash.
+func (p *plan) insertSQL(condition string, stashed bool) string {
+	var names, values []string
+	for _, x := range p.copied {
+		names, values = append(names, value.Ident(x.to.Name)), append(values, x.from.in("s"))
+	}
+	for _, c := range p.unmapped {
+		switch {
+		case stashed && c.autoIncrement:
+			values = append(values, "NULLIF("+c.in("z")+", 0)")
+		case stashed:
+			values = append(values, c.in("z"))
+		case needsFill(c):
+			values = append(values, c.implicitDefault())
+		default:
+			continue
+		}
+		names = append(names, value.Ident(c.Name))
+	}
+	from := p.fromSource()
+	if stashed {
+		from += " STRAIGHT_JOIN " + p.temporary(stashTable) + " z ON " +
+			join(p.key, " AND ", func(i int, k pair) string { return "z." + keyAlias(i) + " = " + k.from.in("s") })
+	}
+	if guards := p.guards(); len(guards) > 0 { // adding 1 to the largest integer is an error
+		condition += " AND ~0 + ((" + join(guards, " OR ", func(_ int, g guard) string { return g.condition }) +
+			") IS TRUE) > 0"
+	}
+	return "INSERT INTO " + p.target.String() + " (" + strings.Join(names, ", ") + ") SELECT " +
+		strings.Join(values, ", ") + from + " WHERE " + condition
+}
+
+// Temporary tables. Both have the source's key and some of the target's columns. stashTable keeps
+// the values of unmapped columns while a row is replaced. convertedTable receives the values that
+// verification cannot compare with their originals.
+const stashTable, convertedTable = "_plr_stash", "_plr_converted"
+
+func (p *plan) temporary(name string) string {
+	return value.Ident(p.target.database) + "." + value.Ident(name)
+}
+
+func keyAlias(i int) string { return "_plr_key_" + strconv.Itoa(i) }
+
+func (p *plan) keyAliases() string {
+	return join(p.key, ", ", func(i int, _ pair) string { return keyAlias(i) })
+}
+
+// createTemporarySQL returns the statement that creates a temporary table. The columns keep their
+// types and defaults.
+func (p *plan) createTemporarySQL(name string, columns []*column) string {
+	return "CREATE TEMPORARY TABLE " + p.temporary(name) + " (PRIMARY KEY (" + p.keyAliases() +
+		")) ENGINE = InnoDB SELECT " +
+		join(p.key, ", ", func(i int, k pair) string { return k.from.in("s") + " AS " + keyAlias(i) }) + ", " +
+		join(columns, ", ", func(_ int, c *column) string { return c.in("t") }) + " FROM " + p.source.String() +
+		" s, " + p.target.String() + " t LIMIT 0"
+}
+
+// fillTemporary returns the start of a statement that inserts keys and columns, up to the key's
+// select list.
+func (p *plan) fillTemporary(verb, name string, columns []*column) string {
+	return verb + " INTO " + p.temporary(name) + " (" + p.keyAliases() + ", " +
+		join(columns, ", ", func(_ int, c *column) string { return value.Ident(c.Name) }) + ") SELECT " +
+		join(p.key, ", ", sourceRef) + ", "
+}
+
+// removeSQL returns the statements that delete rows from the target. They first stash the values to
+// keep, or defaults for rows that the target lacks.
+func (p *plan) removeSQL(keys []move.Key) (out []string) {
+	if p.keep {
+		out = []string{
+			p.fillTemporary("INSERT IGNORE", stashTable, p.unmapped) +
+				join(p.unmapped, ", ", func(_ int, c *column) string { return c.in("t") }) + p.fromSource() +
+				" STRAIGHT_JOIN " + p.aliasedTarget() + " ON " + p.findTarget(sourceRef) + " WHERE " + p.inSource(keys),
+			"INSERT IGNORE INTO " + p.temporary(stashTable) + " (" + p.keyAliases() + ") VALUES " +
+				join(keys, ", ", func(_ int, k move.Key) string { return "(" + k.String() + ")" }),
+		}
+	}
+	return append(out, "DELETE FROM "+p.target.String()+" WHERE "+p.inTarget(p.target.String(), keys))
+}
+
+// probeSQL returns the statements that find a target row with which a source row conflicts. The
+// last one returns its key, or NULL. The caller must roll back their effects.
+func (p *plan) probeSQL(condition string) []string {
+	variable := func(i int, _ pair) string { return "@" + keyAlias(i) }
+	first := p.key[0].to.in(p.target.String())
+	return []string{
+		"SET @" + keyAlias(0) + " = NULL",
+		p.insertSQL(condition, p.keep) + " ON DUPLICATE KEY UPDATE " + first + " = IF(CONCAT_WS('', " +
+			join(p.key, ", ", func(i int, k pair) string {
+				return "ISNULL(" + variable(i, k) + " := " + k.to.keyExpr(p.target.String(), k.from) + ")"
+			}) + ") = '', NULL, " + first + ")",
+		"SELECT " + join(p.key, ", ", variable),
+	}
+}

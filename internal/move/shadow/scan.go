@@ -1,0 +1,213 @@
+package shadow
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+)
+
+const (
+	// chunkDuration is how long a chunk should take. A replica applies each as one transaction.
+	chunkDuration = 300 * time.Millisecond
+	// The first chunk of a phase has minChunkRows, because its rows may be large.
+	minChunkRows, maxChunkRows, maxChunkGrowth = 16, 50_000, 8
+	// maxComparisons is how often a row that keeps differing is copied again before that is an error.
+	maxComparisons = 3
+)
+
+// chunk is a range of rows that one session processes.
+type chunk struct {
+	move.Range
+	rows uint64
+	// keys lists the rows that verification found to differ. err is the error of a copy.
+	keys []move.Key
+	err  error
+}
+
+// forChunks calls fn concurrently for the next chunks of a table, one for each session.
+func (s *stream) forChunks(
+	ctx context.Context, t *move.Table, fn func(ctx context.Context, conn *client.Conn, ch *chunk) error,
+) (chunks []*chunk, err error) {
+	if s.progress.LastKey == nil || s.chunkRows == 0 {
+		s.chunkRows = minChunkRows
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	start, after := time.Now(), s.progress.lastKey()
+	for _, conn := range s.conns {
+		_, end, err := conn.QueryAll(ctx, t.ChunkEndSQL(after, s.chunkRows))
+		if err != nil {
+			g.Go(func() error { return err })
+			break
+		}
+		ch := &chunk{Range: move.Range{After: after}}
+		if len(end) > 0 {
+			ch.Upto, ch.rows = t.KeyOf(client.Raw(end[0])), uint64(s.chunkRows)
+		}
+		chunks = append(chunks, ch)
+		g.Go(func() error { return fn(ctx, conn, ch) })
+		if after = ch.Upto; after == nil {
+			break
+		}
+	}
+	err = g.Wait()
+	growth := min(maxChunkGrowth, float64(chunkDuration)/float64(max(time.Since(start), time.Microsecond)))
+	s.chunkRows = min(max(int(float64(s.chunkRows)*growth), minChunkRows), maxChunkRows)
+	return chunks, err
+}
+
+// copied returns the condition for the source rows that the copy phase has passed.
+func (s *stream) copied() string {
+	if s.progress.Phase != Copy {
+		return "TRUE"
+	}
+	if s.progress.LastKey == nil {
+		return "FALSE"
+	}
+	return s.plan.scan.RangeCondition("s", move.Range{Upto: s.progress.lastKey()})
+}
+
+// copyChunks copies the next chunks. A chunk can fail because of a stale row, a row left by an
+// earlier run, or a row that does not fit. It is then copied by key. So are the chunks after it,
+// since resolving a conflict can remove their rows.
+func (s *stream) copyChunks(ctx context.Context) error {
+	scan := s.plan.scan
+	chunks, err := s.forChunks(ctx, scan, func(ctx context.Context, conn *client.Conn, ch *chunk) error {
+		ch.err = s.transact(ctx, conn, func() error {
+			ok, err := conn.Exec(ctx, s.plan.insertSQL(scan.RangeCondition("s", ch.Range), false))
+			ch.rows = ok.Affected
+			return err
+		})
+		if isDataError(ch.err) || errno(ch.err) == errDeadlock {
+			return nil
+		}
+		return ch.err
+	})
+	if err != nil {
+		return err
+	}
+	byKey := false
+	for _, ch := range chunks {
+		if byKey = byKey || ch.err != nil; byKey {
+			keys, err := s.queryKeys(ctx, s.conn,
+				"SELECT "+s.plan.sourceKey()+s.plan.fromSource()+" WHERE "+scan.RangeCondition("s", ch.Range))
+			if err == nil {
+				ch.rows, err = uint64(len(keys)), s.recopy(ctx, keys, scan.RangeCondition("s", move.Range{Upto: ch.Upto}))
+			}
+			if err != nil {
+				return err
+			}
+		}
+		s.progress.advance(ch.Upto, ch.rows, Verify)
+	}
+	return nil
+}
+
+// converted returns the pairs whose values verification must convert before it can compare them.
+func (p *plan) converted() (pairs []pair, columns []*column) {
+	for _, x := range p.copied {
+		if !x.keepsValues() {
+			pairs, columns = append(pairs, x), append(columns, x.to)
+		}
+	}
+	return pairs, columns
+}
+
+// differing returns the keys of the selected source rows that the target lacks or has with other
+// values.
+func (s *stream) differing(ctx context.Context, conn *client.Conn, condition string) ([]move.Key, error) {
+	p := s.plan
+	from := p.fromSource() + " LEFT JOIN " + p.aliasedTarget() + " ON " + p.findTarget(sourceRef)
+	if pairs, columns := p.converted(); len(pairs) > 0 {
+		// A value that does not fit is stored altered. Its row is pending, so it is copied again.
+		if err := execAll(ctx, conn, "DELETE FROM "+p.temporary(convertedTable),
+			p.fillTemporary("INSERT IGNORE", convertedTable, columns)+join(pairs, ", ", sourceRef)+p.fromSource()+
+				" WHERE "+condition); err != nil {
+			return nil, err
+		}
+		from += " LEFT JOIN " + p.temporary(convertedTable) + " z ON " +
+			join(p.key, " AND ", func(i int, k pair) string { return "z." + keyAlias(i) + " = " + k.from.in("s") })
+	}
+	equal := join(p.copied, " AND ", func(_ int, x pair) string {
+		if x.keepsValues() {
+			return x.from.equal(x.from.in("s"), x.to.in("t"))
+		}
+		return x.to.equal(x.to.in("t"), x.to.in("z"))
+	})
+	return s.queryKeys(ctx, conn, "SELECT "+p.sourceKey()+from+" WHERE "+condition+" AND NOT ("+equal+")")
+}
+
+// extra returns the keys of the selected target rows that the source lacks.
+func (s *stream) extra(ctx context.Context, conn *client.Conn, condition string) ([]move.Key, error) {
+	p := s.plan
+	return s.queryKeys(ctx, conn, "SELECT "+p.targetKey()+" FROM "+p.target.String()+" t LEFT JOIN "+
+		p.source.String()+" s ON "+p.findSource()+" WHERE "+condition+" AND "+p.key[0].from.in("s")+" IS NULL")
+}
+
+// verifyChunks compares the next chunks. Rows differ if their changes are still pending, or if a
+// write bypassed the binlog. Either way they are copied again, and must then match.
+func (s *stream) verifyChunks(ctx context.Context) error {
+	t, alias, find, inKeys, next := s.plan.scan, "s", s.differing, s.plan.inSource, VerifyExtra
+	if s.progress.Phase == VerifyExtra {
+		t, alias, find, next = s.plan.scanTarget, "t", s.extra, Ready
+		inKeys = func(keys []move.Key) string { return s.plan.inTarget("t", keys) }
+	}
+	chunks, err := s.forChunks(ctx, t, func(ctx context.Context, conn *client.Conn, ch *chunk) (err error) {
+		ch.keys, err = find(ctx, conn, t.RangeCondition(alias, ch.Range))
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	var keys []move.Key
+	for _, ch := range chunks {
+		keys = append(keys, ch.keys...)
+	}
+	for attempt := 0; len(keys) > 0; attempt++ {
+		if attempt == maxComparisons {
+			return fmt.Errorf("%w: row (%s) of table %s", ErrDiffers, keys[0].Printable(), s.GetTable())
+		}
+		if keys, err = s.compareAgain(ctx, keys, func(batch []move.Key) ([]move.Key, error) {
+			return find(ctx, s.conn, inKeys(batch))
+		}); err != nil {
+			return err
+		}
+	}
+	if phase := s.progress.Phase; phase != Copy { // a TRUNCATE restarts the copy
+		for _, ch := range chunks {
+			s.progress.advance(ch.Upto, ch.rows, next)
+		}
+	}
+	return nil
+}
+
+// compareAgain copies rows and returns those that still differ although they have not changed.
+func (s *stream) compareAgain(
+	ctx context.Context, keys []move.Key, find func([]move.Key) ([]move.Key, error),
+) (left []move.Key, _ error) {
+	if err := s.recopy(ctx, keys, "TRUE"); err != nil {
+		return nil, err
+	}
+	for batch := range slices.Chunk(keys, maxKeys) {
+		found, err := find(batch)
+		if err != nil {
+			return nil, err
+		}
+		left = append(left, found...)
+	}
+	if len(left) == 0 {
+		return nil, nil
+	}
+	s.suspects = map[string]move.Key{}
+	defer func() { s.suspects = nil }()
+	for _, k := range left {
+		s.suspects[k.String()] = k
+	}
+	err := s.catchUp(ctx)
+	return slices.DeleteFunc(left, func(k move.Key) bool { return s.suspects[k.String()] == nil }), err
+}

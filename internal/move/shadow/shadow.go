@@ -1,0 +1,192 @@
+// Package shadow alters a table on one server by filling a shadow table and swapping the two.
+//
+// The server converts the rows itself, with INSERT ... SELECT, so values change as they would in
+// ALTER TABLE. The binlog supplies only the keys of changed rows, which are deleted from the shadow
+// table and copied again. After a swap the same stream runs in the other direction and keeps the
+// previous table current. See docs/design/schema-changes.md.
+//
+// Package schemachange coordinates the shards.
+package shadow
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+)
+
+// Change derives names from the record of a schema change.
+type Change struct{ *migrationv1.SchemaChange }
+
+// The two definitions of a table. A helper table is named after the definition that it has.
+const oldSide, newSide = "old", "new"
+
+// helperName matches the name of a helper table and captures the ID of its change.
+var helperName = regexp.MustCompile(`^` + infoschema.ShadowTablePrefix + `([0-9a-f]{8})_(?:old|new)$`)
+
+func (c Change) helper(side string) string {
+	return infoschema.ShadowTablePrefix + c.GetId() + "_" + side
+}
+
+// Forward reports whether the table has its old definition, so that rows flow into the new one.
+func (c Change) Forward() bool { return c.GetGeneration() <= 1 || c.GetGeneration()%2 == 1 }
+
+// sides returns the definition that serves and the one that receives rows.
+func (c Change) sides() (serving, receiving string) {
+	if c.Forward() {
+		return oldSide, newSide
+	}
+	return newSide, oldSide
+}
+
+// Target returns the name of the helper table that receives rows.
+func (c Change) Target() string {
+	_, receiving := c.sides()
+	return c.helper(receiving)
+}
+
+func (c Change) qualified(table string) string {
+	return value.Ident(c.GetDatabase()) + "." + value.Ident(table)
+}
+
+// tag returns the comment that marks the change's own statements in the binlog.
+func (c Change) tag() string { return "/* pelorus:change " + c.GetId() + " */ " }
+
+// streamPrefix starts the IDs of the change's rows in move.StreamTable. move.ParseStreamID rejects
+// these IDs, so the cleanup of movements leaves them alone.
+func (c Change) streamPrefix() string { return "schema change " + c.GetId() + "/" }
+
+func (c Change) streamID(generation uint32) string {
+	return c.streamPrefix() + strconv.FormatUint(uint64(generation), 10)
+}
+
+// StreamID returns the ID of the current generation's row in move.StreamTable.
+func (c Change) StreamID() string { return c.streamID(max(1, c.GetGeneration())) }
+
+// Phase is the activity of a stream.
+type Phase string
+
+// The phases, in order.
+const (
+	// Standby only watches for conflicting DDL. It belongs to instant changes.
+	Standby Phase = "standby"
+	Copy    Phase = "copy"
+	// Verify looks for missing and different rows, and VerifyExtra for rows that the source lacks.
+	Verify      Phase = "verify"
+	VerifyExtra Phase = "verify_extra"
+	Ready       Phase = "ready"
+)
+
+// Progress is the state of a stream. It is stored as JSON in move.StreamTable.
+type Progress struct {
+	Phase Phase `json:"phase"`
+	// LastKey is the last key that the phase has processed. Its literals need not be UTF-8.
+	LastKey [][]byte `json:"after,omitempty"`
+	// Rows counts the rows that the phase has processed.
+	Rows uint64 `json:"rows,omitempty"`
+	// Request is the latest SchemaChange.request that the stream has acted on.
+	Request uint32 `json:"request,omitempty"`
+	// Digest identifies the table's definition before the first cutover.
+	Digest string `json:"digest,omitempty"`
+	// PendingXA is passed to tailer.Config.
+	PendingXA tailer.PendingXA `json:"undecided,omitempty"`
+}
+
+func (p Progress) lastKey() (key move.Key) {
+	for _, literal := range p.LastKey {
+		key = append(key, string(literal))
+	}
+	return key
+}
+
+// advance records that rows up to key were processed. A nil key starts the next phase.
+func (p *Progress) advance(key move.Key, rows uint64, next Phase) {
+	if p.LastKey, p.Rows = nil, p.Rows+rows; key == nil {
+		p.enter(next)
+	}
+	for _, literal := range key {
+		p.LastKey = append(p.LastKey, []byte(literal))
+	}
+}
+
+func (p *Progress) enter(phase Phase) {
+	if p.Phase, p.LastKey = phase, nil; phase != Ready {
+		p.Rows = 0
+	}
+}
+
+func (p Progress) encode() string {
+	text, _ := json.Marshal(p) // cannot fail
+	return string(text)
+}
+
+func parseProgress(text string) (p Progress, _ error) {
+	if err := json.Unmarshal([]byte(text), &p); err != nil {
+		return p, fmt.Errorf("parse the progress of a schema change: %w", err)
+	}
+	return p, nil
+}
+
+// ReadProgress returns the saved progress of the current stream, or applier.ErrNoStream.
+func ReadProgress(ctx context.Context, conn *client.Conn, c Change) (Progress, error) {
+	_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(c.StreamID()))
+	if err != nil {
+		return Progress{}, fmt.Errorf("read the progress of %s: %w", c.GetWorkflow(), err)
+	}
+	if len(rows) != 1 {
+		return Progress{}, applier.ErrNoStream
+	}
+	return parseProgress(rows[0][2].String())
+}
+
+// counterOption matches the AUTO_INCREMENT table option in SHOW CREATE TABLE.
+var counterOption = regexp.MustCompile(`(?m)^(\) ENGINE=\w+) AUTO_INCREMENT=(\d+)`)
+
+func showCreate(ctx context.Context, conn *client.Conn, c Change, table string) (string, error) {
+	_, rows, err := conn.QueryAll(ctx, "SHOW CREATE TABLE "+c.qualified(table))
+	if err != nil {
+		return "", fmt.Errorf("read the definition of table %s: %w", table, err)
+	}
+	return rows[0][1].String(), nil
+}
+
+// Digest identifies the current definition of the changed table.
+func Digest(ctx context.Context, conn *client.Conn, c Change) (string, error) {
+	text, err := showCreate(ctx, conn, c, c.GetTable())
+	return fmt.Sprintf("%.8x", sha256.Sum256([]byte(counterOption.ReplaceAllString(text, "$1")))), err
+}
+
+func execAll(ctx context.Context, conn *client.Conn, statements ...string) error {
+	for _, sql := range statements {
+		if _, err := conn.Exec(ctx, sql); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Server error numbers.
+const (
+	errDuplicate, errLockWaitTimeout, errDeadlock = 1062, 1205, 1213
+	errTriggerExists, errOutOfRange               = 1359, 1690
+)
+
+// errno returns the number of a server's error, or 0.
+func errno(err error) uint16 {
+	if e, ok := errors.AsType[*wire.MySQLError](err); ok {
+		return e.Errno
+	}
+	return 0
+}

@@ -1,0 +1,359 @@
+package shadow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/retry"
+)
+
+const (
+	// coalesceDelay is the pause between batches of changes. Each costs two durable commits.
+	coalesceDelay = 20 * time.Millisecond
+	// idleInterval is how often an idle stream saves its position and pings its sessions.
+	idleInterval = 5 * time.Second
+)
+
+var (
+	// ErrAltered means that another statement has changed the definition of the table.
+	ErrAltered = errors.New("the table was altered during the migration")
+	// ErrDiffers means that verification failed.
+	ErrDiffers = errors.New("a row differs from its copy although it was copied again")
+	// errRestarted ends a run that has saved a new starting position.
+	errRestarted = errors.New("the binlog was purged, so the copy starts again")
+)
+
+// IsPermanent reports whether a stream will fail with err again unless the data changes.
+func IsPermanent(err error) bool {
+	return errcode.Has(err, errcode.RowDoesNotFit) || errcode.Has(err, errcode.NotOnline) ||
+		applier.IsRejection(err) && !isDataError(err) || slices.ContainsFunc([]error{
+		ErrAltered, ErrDiffers, diff.ErrNoTable, applier.ErrNoStream, tailer.ErrPrepared, tailer.ErrUnknownSavepoint,
+		dump.ErrPurged, dump.ErrDiverged, event.ErrFormat,
+	}, func(e error) bool { return errors.Is(err, e) })
+}
+
+// Config configures Run.
+type Config struct {
+	Change
+	// Dial opens a session that writes to the server and is subject to read_only. It must use
+	// FoundRows and be initialized with move.SessionSQL. Sessions is the number to use, at least 1.
+	Dial     func(ctx context.Context) (*client.Conn, error)
+	Sessions int
+	// DialBinlog, ServerID, Hub and RolledBack are passed to tailer.Config.
+	DialBinlog func(ctx context.Context) (*client.Conn, error)
+	ServerID   uint32
+	Hub        *dump.Hub
+	RolledBack []tailer.RolledBackRange
+	// CheckAllowed is called after the stream is acquired and before its first write.
+	CheckAllowed func(ctx context.Context) error
+	// Throttle is called between chunks and may block. OnProgress is called after each advance.
+	Throttle   func(ctx context.Context) error
+	OnProgress func(Progress)
+}
+
+// stream holds the state of one call to Run.
+type stream struct {
+	Config
+	// conn is the first of conns. The others only process chunks.
+	conn     *client.Conn
+	conns    []*client.Conn
+	epoch    uint64
+	progress Progress
+	// plan is nil in standby.
+	plan      *plan
+	parents   []*parent
+	tailer    *tailer.Tailer[[]entry]
+	tracker   *tailer.Tracker
+	chunkRows int
+	// suspects holds differing rows by key. A change to a row removes it.
+	suspects map[string]move.Key
+	// unsaved is true if the position has passed transactions of other sessions since savedAt.
+	unsaved bool
+	savedAt time.Time
+}
+
+// Run copies the table, verifies the copy and keeps it current until ctx is done or an error
+// occurs. It resumes from the saved progress.
+func Run(ctx context.Context, cfg Config) error {
+	s := &stream{Config: cfg}
+	defer func() {
+		for _, conn := range s.conns {
+			_ = conn.Close() // uncommitted work is redone
+		}
+	}()
+	from, err := s.acquire(ctx)
+	if err != nil {
+		return err
+	}
+	s.tracker = tailer.NewTracker(from)
+	if err := s.prepare(ctx); err != nil {
+		return err
+	}
+	if err = s.follow(ctx, from); errors.Is(err, dump.ErrPurged) {
+		return s.restartAfterPurge(ctx, err)
+	}
+	return err
+}
+
+// acquire fences earlier runs and reads the saved state.
+func (s *stream) acquire(ctx context.Context) (from gtid.Position, err error) {
+	for range s.Sessions {
+		conn, err := s.Dial(ctx)
+		if err != nil {
+			return from, err
+		}
+		s.conns = append(s.conns, conn)
+	}
+	s.conn = s.conns[0]
+	if s.epoch, err = applier.CurrentEpoch(ctx, s.conn, s.StreamID()); err != nil {
+		return from, err
+	}
+	s.epoch++
+	_, position, progress, err := applier.Acquire(ctx, s.conn, s.StreamID(), s.epoch)
+	if err == nil {
+		s.progress, err = parseProgress(progress)
+	}
+	if err == nil {
+		err = s.CheckAllowed(ctx)
+	}
+	if err != nil {
+		return from, err
+	}
+	if s.conn.IsMariaDB() {
+		return gtid.Parse(gtid.MariaDB, position)
+	}
+	return gtid.Parse(gtid.MySQL, position)
+}
+
+// prepare applies a new request to the progress, and initializes the sessions.
+func (s *stream) prepare(ctx context.Context) (err error) {
+	switch p := &s.progress; {
+	case p.Phase == Standby && s.GetGeneration() > 1 && s.GetRequest() > p.Request:
+		p.enter(Copy)
+	case p.Phase != Standby && p.Phase != Copy && s.GetVerifyRequest() > p.Request:
+		p.enter(Verify)
+	}
+	if s.progress.Phase == Standby {
+		return nil
+	}
+	if s.plan, err = loadPlan(ctx, s.conn, s.Change); err != nil {
+		return err
+	}
+	if s.parents, err = loadParents(ctx, s.conn, s.plan); err != nil {
+		return err
+	}
+	var statements []string
+	if s.plan.keep {
+		statements = append(statements, s.plan.createTemporarySQL(stashTable, s.plan.unmapped))
+	}
+	if _, columns := s.plan.converted(); len(columns) > 0 {
+		statements = append(statements, s.plan.createTemporarySQL(convertedTable, columns))
+	}
+	for _, conn := range s.conns {
+		if err := execAll(ctx, conn, append(statements, s.plan.sessionSQL(s.Change)...)...); err != nil {
+			return fmt.Errorf("initialize a session: %w", err)
+		}
+	}
+	return nil
+}
+
+// follow alternates between chunks and the changes in the binlog.
+func (s *stream) follow(ctx context.Context, from gtid.Position) (err error) {
+	if s.tailer, err = tailer.Open(ctx, tailer.Config[[]entry]{
+		Dial: s.DialBinlog, From: from, ServerID: s.ServerID, Hub: s.Hub, RolledBack: s.RolledBack,
+		PendingXA: s.progress.PendingXA, Decode: s.newDecoder().decode,
+	}); err != nil {
+		return err
+	}
+	defer s.tailer.Close()
+	if err := s.catchUp(ctx); err != nil {
+		return err
+	}
+	s.progress.Request = s.GetRequest()
+	for err = s.save(ctx); err == nil; {
+		if s.progress.Phase == Ready || s.progress.Phase == Standby {
+			err = s.awaitChanges(ctx)
+		} else {
+			err = s.step(ctx)
+		}
+	}
+	return err
+}
+
+// step processes one chunk per session and the changes that have arrived meanwhile.
+func (s *stream) step(ctx context.Context) error {
+	if err := s.Throttle(ctx); err != nil {
+		return err
+	}
+	// The stream's own rows fill much of the read-ahead buffer, so one read may not empty it.
+	for more, reads := true, 0; more && reads < 4; reads++ {
+		s.tailer.Wake()
+		n, err := s.applyNext(ctx)
+		if more = n > 0; err != nil {
+			return err
+		}
+	}
+	work := s.verifyChunks
+	if s.progress.Phase == Copy {
+		work = s.copyChunks
+	}
+	if err := work(ctx); err != nil {
+		return err
+	}
+	return s.save(ctx)
+}
+
+// awaitChanges waits for changes and applies them.
+func (s *stream) awaitChanges(ctx context.Context) error {
+	timer := time.AfterFunc(idleInterval, s.tailer.Wake)
+	defer timer.Stop()
+	if _, err := s.applyNext(ctx); err != nil {
+		return err
+	}
+	if time.Since(s.savedAt) >= idleInterval {
+		s.savedAt = time.Now()
+		for _, conn := range s.conns {
+			if err := conn.Ping(ctx); err != nil {
+				return err
+			}
+		}
+		if s.unsaved {
+			return s.save(ctx)
+		}
+	}
+	return retry.Sleep(ctx, coalesceDelay)
+}
+
+// catchUp applies the changes up to the current end of the binlog.
+func (s *stream) catchUp(ctx context.Context) error {
+	end, err := s.tailer.End(ctx)
+	for more := true; err == nil; {
+		if more, err = s.tailer.More(ctx, end); err != nil || !more {
+			return err
+		}
+		if _, err = s.applyNext(ctx); err == nil && time.Since(s.savedAt) >= idleInterval {
+			err = s.save(ctx)
+		}
+	}
+	return err
+}
+
+// applyNext applies the available transactions and returns their number.
+func (s *stream) applyNext(ctx context.Context) (int, error) {
+	txns, err := s.tailer.Next(ctx)
+	if err != nil {
+		return 0, err
+	}
+	var b batch
+	for _, txn := range txns {
+		for _, q := range txn.Statements {
+			if err := s.applyStatement(ctx, q); err != nil {
+				return 0, err
+			}
+		}
+		for _, e := range txn.Rows {
+			if err := s.collect(ctx, &b, e); err != nil {
+				return 0, err
+			}
+		}
+		s.unsaved = s.unsaved || !slices.ContainsFunc(txn.Rows, func(e entry) bool { return e.bookkeeping })
+	}
+	if len(b.keys) > 0 {
+		if err := s.recopy(ctx, b.keys, s.copied()); err != nil {
+			return 0, err
+		}
+	}
+	for _, txn := range txns {
+		if !txn.More {
+			s.tracker.Add(txn.ID)
+			s.progress.PendingXA = txn.PendingXA
+		}
+	}
+	return len(txns), s.answerDrains(ctx, b.drains)
+}
+
+// answerDrains gives the next generation's stream row its starting position. See Cutover.Drain.
+func (s *stream) answerDrains(ctx context.Context, epochs []uint64) error {
+	if len(epochs) == 0 || s.progress.Phase != Ready && s.progress.Phase != Standby {
+		return nil
+	}
+	position, err := s.tracker.Position()
+	if err != nil {
+		return err
+	}
+	next := Progress{Phase: s.progress.Phase, Request: s.GetRequest(), PendingXA: s.progress.PendingXA}
+	for _, epoch := range epochs {
+		if _, err := s.conn.Exec(ctx,
+			move.AdvanceStreamSQL(s.streamID(s.GetGeneration()+1), epoch, position.String(), next.encode())); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// save stores the position and progress. Copying a row is idempotent, so this need not be atomic
+// with the rows.
+func (s *stream) save(ctx context.Context) error {
+	position, err := s.tracker.Position()
+	if err != nil {
+		return err
+	}
+	ok, err := s.conn.Exec(ctx, move.AdvanceStreamSQL(s.StreamID(), s.epoch, position.String(), s.progress.encode()))
+	if err != nil {
+		return fmt.Errorf("save the progress: %w", err)
+	}
+	if ok.Affected != 1 {
+		return applier.ErrSuperseded
+	}
+	s.unsaved, s.savedAt = false, time.Now()
+	s.OnProgress(s.progress)
+	return nil
+}
+
+// restart empties the target and returns to the copy phase. It saves that first, so that an empty
+// target never counts as ready.
+func (s *stream) restart(ctx context.Context) error {
+	s.progress.enter(Copy)
+	clear(s.suspects)
+	if err := s.save(ctx); err != nil {
+		return err
+	}
+	_, err := s.conn.Exec(ctx, s.tag()+"TRUNCATE TABLE "+s.qualified(s.Target()))
+	return err
+}
+
+// restartAfterPurge starts the first copy again if the table's definition is unchanged. Later
+// generations cannot tell, and would lose the values of unmapped columns.
+func (s *stream) restartAfterPurge(ctx context.Context, cause error) error {
+	position, err := tailer.Position(ctx, s.conn)
+	if err != nil {
+		return err
+	}
+	current, err := Digest(ctx, s.conn, s.Change)
+	if err != nil {
+		return err
+	}
+	if current != s.progress.Digest {
+		return cause
+	}
+	if s.progress.Phase != Standby {
+		if err := s.restart(ctx); err != nil {
+			return err
+		}
+	}
+	s.tracker, s.progress.PendingXA = tailer.NewTracker(position), nil
+	return cmp.Or(s.save(ctx), errRestarted)
+}

@@ -1,0 +1,194 @@
+package shadow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+)
+
+// isDataError reports whether a server rejected the values of a row.
+func isDataError(err error) bool {
+	e, ok := errors.AsType[*wire.MySQLError](err)
+	if !ok {
+		return false
+	}
+	// SQLSTATE classes 01, 22 and 23 are truncation, data and constraint errors. The numbers cover
+	// row size, character sets, partitions, functional indexes, SRIDs and CHECK constraints.
+	return slices.ContainsFunc([]string{"01", "22", "23"}, func(class string) bool {
+		return strings.HasPrefix(e.State, class)
+	}) || slices.Contains([]uint16{
+		1118, 1300, 1364, 1366, 1526, 1591, 1977, 3643, 3751, 3752, 3819, 3854, 3903, 3905, 3906, 3907, 3988,
+	}, e.Errno)
+}
+
+// transact runs fn in a transaction that commits only while this run owns the stream.
+func (s *stream) transact(ctx context.Context, conn *client.Conn, fn func() error) error {
+	if _, err := conn.Exec(ctx, "BEGIN"); err != nil {
+		return err
+	}
+	_, owner, err := conn.QueryAll(ctx, move.CheckStreamOwnerSQL(s.StreamID(), s.epoch))
+	switch {
+	case err != nil:
+	case len(owner) == 0:
+		err = applier.ErrSuperseded
+	default:
+		err = fn()
+	}
+	if err != nil {
+		_, _ = conn.Exec(ctx, "ROLLBACK") // closing the connection has the same effect
+		return err
+	}
+	_, err = conn.Exec(ctx, "COMMIT")
+	return err
+}
+
+// recopy replaces the target's rows with the given keys by the source's current rows. It inserts
+// only rows that satisfy the condition copied, because the copy phase has yet to reach the others.
+func (s *stream) recopy(ctx context.Context, keys []move.Key, copied string) error {
+	const keysPerTransaction = 10 * maxKeys
+	for group := range slices.Chunk(keys, keysPerTransaction) {
+		if err := s.transact(ctx, s.conn, func() error { return s.replace(ctx, group, copied) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *stream) replace(ctx context.Context, keys []move.Key, copied string) error {
+	for batch := range slices.Chunk(keys, maxKeys) {
+		statements := s.plan.removeSQL(batch)
+		if s.plan.keep {
+			statements = slices.Insert(statements, 0, "DELETE FROM "+s.plan.temporary(stashTable))
+		}
+		if err := execAll(ctx, s.conn, statements...); err != nil {
+			return err
+		}
+		if err := s.insert(ctx, batch, copied); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// insert copies rows that were removed from the target. It finds a rejected row by bisection.
+func (s *stream) insert(ctx context.Context, keys []move.Key, copied string) error {
+	_, err := s.conn.Exec(ctx, s.plan.insertSQL(s.plan.inSource(keys)+" AND "+copied, s.plan.keep))
+	switch {
+	case !isDataError(err):
+		return err
+	case len(keys) > 1:
+		if err := s.insert(ctx, keys[:len(keys)/2], copied); err != nil {
+			return err
+		}
+		return s.insert(ctx, keys[len(keys)/2:], copied)
+	case errno(err) == errDuplicate:
+		return s.resolveDuplicate(ctx, keys[0], copied)
+	}
+	return s.misfit(ctx, keys[0], err)
+}
+
+// resolveDuplicate inserts a row that conflicts with a row of the target. That row may be stale, so
+// it is removed and copied in the same statement, and so on for further conflicts. A duplicate is
+// real only if it occurs within one statement, which reads one snapshot of the source.
+func (s *stream) resolveDuplicate(ctx context.Context, key move.Key, copied string) error {
+	keys := []move.Key{key}
+	for range maxKeys {
+		condition := s.plan.inSource(keys) + " AND " + copied
+		_, err := s.conn.Exec(ctx, s.plan.insertSQL(condition, s.plan.keep))
+		if errno(err) != errDuplicate {
+			return s.findMisfit(ctx, keys, copied, err)
+		}
+		other, probeErr := s.probe(ctx, condition)
+		switch {
+		case probeErr != nil:
+			return s.findMisfit(ctx, keys, copied, probeErr)
+		case other == nil: // the source has changed again
+		case !slices.ContainsFunc(keys, func(k move.Key) bool { return slices.Equal(k, other) }):
+			if err := execAll(ctx, s.conn, s.plan.removeSQL([]move.Key{other})...); err != nil {
+				return err
+			}
+			keys = append(keys, other)
+		default:
+			if slices.Equal(key, other) {
+				other = keys[len(keys)-1]
+			}
+			return s.rowError(key, fmt.Sprintf("%s; row (%s) has the same value", s.message(err), other.Printable()))
+		}
+	}
+	return fmt.Errorf("row (%s) keeps conflicting with other rows that are changing", key.Printable())
+}
+
+// findMisfit names the row among keys that has caused a data error. It returns other errors as they
+// are.
+func (s *stream) findMisfit(ctx context.Context, keys []move.Key, copied string, cause error) error {
+	for i := 0; isDataError(cause) && i < len(keys); i++ {
+		_, err := s.conn.Exec(ctx, s.plan.insertSQL(s.plan.inSource(keys[i:i+1])+" AND "+copied, s.plan.keep))
+		if isDataError(err) && errno(err) != errDuplicate {
+			return s.misfit(ctx, keys[i], err)
+		}
+	}
+	return cause
+}
+
+// probe returns the key of a target row that conflicts with one of the selected rows, or nil.
+func (s *stream) probe(ctx context.Context, condition string) (move.Key, error) {
+	statements := s.plan.probeSQL(condition)
+	err := execAll(ctx, s.conn, "SAVEPOINT probe", statements[0], statements[1], "ROLLBACK TO SAVEPOINT probe")
+	if err != nil {
+		return nil, err
+	}
+	_, rows, err := s.conn.QueryAll(ctx, statements[2])
+	if err != nil || rows[0][0].IsNull() {
+		return nil, err
+	}
+	return s.plan.scan.KeyOf(client.Raw(rows[0])), nil
+}
+
+// misfit returns the error for a row that the server has rejected.
+func (s *stream) misfit(ctx context.Context, key move.Key, cause error) error {
+	text := s.message(cause)
+	for _, g := range s.plan.guards() {
+		if errno(cause) != errOutOfRange {
+			break
+		}
+		_, rows, err := s.conn.QueryAll(ctx,
+			"SELECT 1"+s.plan.fromSource()+" WHERE "+s.plan.inSource([]move.Key{key})+" AND "+g.condition)
+		if err != nil {
+			return err
+		}
+		if len(rows) > 0 {
+			return s.rowError(key, g.cause)
+		}
+	}
+	return s.rowError(key, text)
+}
+
+// message returns the text of a server's error in terms of the application's table.
+func (s *stream) message(err error) string {
+	e, _ := errors.AsType[*wire.MySQLError](err)
+	text := strings.TrimSuffix(strings.ReplaceAll(e.Message, s.Target(), s.GetTable()), " at row 1")
+	return fmt.Sprintf("%s (error %d)", strings.ToValidUTF8(text, "?"), e.Errno)
+}
+
+func (s *stream) rowError(key move.Key, cause string) error {
+	return errcode.New(errcode.RowDoesNotFit, join(s.plan.key, ", ", func(i int, k pair) string {
+		return k.from.Name + " = " + key[i:i+1].Printable()
+	}), s.GetTable(), cause)
+}
+
+// queryKeys runs a query whose rows start with a source key.
+func (s *stream) queryKeys(ctx context.Context, conn *client.Conn, sql string) (keys []move.Key, _ error) {
+	_, rows, err := conn.QueryAll(ctx, sql)
+	for _, r := range rows {
+		keys = append(keys, s.plan.scan.KeyOf(client.Raw(r)))
+	}
+	return keys, err
+}

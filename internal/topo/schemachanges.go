@@ -1,0 +1,97 @@
+package topo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+)
+
+// SchemaChangesRange is the prefix of the records of online schema changes.
+const SchemaChangesRange = "schemachanges/"
+
+// SchemaClaim returns the exclusive claim that a workflow holds while it alters a table.
+func SchemaClaim(keyspace, table string) string { return "definition of " + keyspace + "." + table }
+
+// SchemaChange returns a workflow's schema change record and its revision, or ErrNotFound.
+func (t *Topo) SchemaChange(ctx context.Context, workflow string) (*migrationv1.SchemaChange, int64, error) {
+	rec := new(migrationv1.SchemaChange)
+	rev, err := t.read(ctx, "the schema change record of "+workflow, SchemaChangesRange+workflow, rec)
+	if err != nil {
+		return nil, 0, err
+	}
+	return rec, rev, nil
+}
+
+// SchemaChanges returns all schema change records, sorted by workflow ID.
+func (t *Topo) SchemaChanges(ctx context.Context) ([]*migrationv1.SchemaChange, error) {
+	kvs, _, err := t.List(ctx, SchemaChangesRange)
+	if err != nil {
+		return nil, fmt.Errorf("list schema change records: %w", err)
+	}
+	return decodeAll[migrationv1.SchemaChange](kvs, nil)
+}
+
+// CreateSchemaChange is like CreateMovement. The two share LastMovementRevision, so that the caller
+// can check for overlap between movements and schema changes.
+func (t *Topo) CreateSchemaChange(
+	ctx context.Context, rec *migrationv1.SchemaChange, since int64, conds ...Cmp,
+) error {
+	op, err := encode(SchemaChangesRange+rec.GetWorkflow(), rec)
+	if err == nil {
+		_, err = t.Txn(ctx, append([]Cmp{{Key: op.Key}, {Key: lastMovementKey, Revision: since}}, conds...),
+			[]Op{op, {Key: lastMovementKey, Value: []byte(rec.GetWorkflow())}})
+	}
+	if err != nil {
+		return fmt.Errorf("create the schema change record of %s: %w", rec.GetWorkflow(), err)
+	}
+	return nil
+}
+
+// UpdateSchemaChange applies fn to a record and writes it, retrying on conflict. Nothing is written
+// if fn returns an error.
+func (t *Topo) UpdateSchemaChange(
+	ctx context.Context, workflow string, fn func(*migrationv1.SchemaChange) error, conds ...Cmp,
+) error {
+	return retryOnConflict(ctx, "the schema change record of "+workflow, func() error {
+		rec, rev, err := t.SchemaChange(ctx, workflow)
+		if err != nil {
+			return err
+		}
+		if err := fn(rec); err != nil {
+			return err
+		}
+		op, err := encode(SchemaChangesRange+workflow, rec)
+		if err == nil {
+			_, err = t.Txn(ctx, append([]Cmp{{Key: op.Key, Revision: rev}}, conds...), []Op{op})
+		}
+		return err
+	})
+}
+
+// DeleteSchemaChange deletes a record if it exists.
+func (t *Topo) DeleteSchemaChange(ctx context.Context, workflow string, conds ...Cmp) error {
+	_, err := t.Txn(ctx, conds, []Op{{Key: SchemaChangesRange + workflow, Delete: true}})
+	if err != nil && !errors.Is(err, ErrNotFound) {
+		return fmt.Errorf("delete the schema change record of %s: %w", workflow, err)
+	}
+	return nil
+}
+
+// WatchSchemaChanges sends all records, initially and after each change until ctx ends.
+func (t *Topo) WatchSchemaChanges(ctx context.Context) <-chan []*migrationv1.SchemaChange {
+	records := newDecoder[migrationv1.SchemaChange](t.log)
+	return views(ctx, t.watchPrefix(ctx, SchemaChangesRange), func(s snapshot) ([]*migrationv1.SchemaChange, bool) {
+		var out []*migrationv1.SchemaChange
+		for _, key := range slices.Sorted(maps.Keys(s.kvs)) {
+			if rec := records.get(s.kvs[key]); rec != nil {
+				out = append(out, rec)
+			}
+		}
+		records.prune(s.kvs)
+		return out, true
+	})
+}
