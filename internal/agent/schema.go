@@ -10,7 +10,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 )
 
 // maxSchemaTables limits the tables in one response.
@@ -49,6 +51,8 @@ func listTables(ctx context.Context, c *dba.Conn, database string, only []string
 			names[i] = value.String(n)
 		}
 		query += " AND table_name IN (" + strings.Join(names, ", ") + ")"
+	} else {
+		query += " AND NOT " + flavor.HasPrefixSQL("table_name", infoschema.ShadowTablePrefix)
 	}
 	r, err := c.Query(ctx, query+" ORDER BY table_name", maxSchemaTables)
 	if err != nil {

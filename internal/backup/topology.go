@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -34,6 +35,8 @@ type Topology struct {
 	Rules    string
 	// Movements names the workflows that were moving rows.
 	Movements []string
+	// SchemaChanges holds the online schema changes. A restore keeps only the serving tables.
+	SchemaChanges []*migrationv1.SchemaChange
 	// Global holds the records that belong to no keyspace, such as users and routing rules.
 	Global []archive.Record
 }
@@ -74,6 +77,10 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 			t.VSchemas[keyspace] = v.GetJson()
 		case topo.ClassMovement:
 			t.Movements = append(t.Movements, strings.TrimPrefix(r.Key, topo.MovementsRange))
+		case topo.ClassSchemaChange:
+			c := new(migrationv1.SchemaChange)
+			err = proto.Unmarshal(r.Value, c)
+			t.SchemaChanges = append(t.SchemaChanges, c)
 		case topo.ClassRoutingRules:
 			rules := new(topov1.RoutingRules)
 			err = proto.Unmarshal(r.Value, rules)
@@ -137,9 +144,14 @@ func NewSnapshot(export *archive.Archive) (SnapshotRef, *backupv1.Snapshot, erro
 		}
 	}
 	fmt.Fprintf(layout, "%q%q", serving, t.Rules) // fmt sorts the keys
+	for _, c := range t.SchemaChanges {
+		if c.GetGeneration() > 1 { // the shards swap their tables at slightly different times
+			fmt.Fprintf(layout, "%q%d", c.GetId(), c.GetGeneration())
+		}
+	}
 	data, err := kept.Encode()
 	return SnapshotRef{
-		Time: export.TakenAt.UnixMicro(), Moving: len(t.Movements) > 0,
+		Time: export.TakenAt.UnixMicro(), Moving: len(t.Movements)+len(t.SchemaChanges) > 0,
 		Layout: fmt.Sprintf("%.8x", layout.Sum(nil)), Content: fmt.Sprintf("%.8x", content.Sum(nil)),
 	}, &backupv1.Snapshot{Archive: data}, err
 }

@@ -25,6 +25,8 @@ type controlClient struct {
 	Orchestrator controlv1connect.OrchestratorServiceClient
 	// Reshards covers the workflows that move rows between shards.
 	Reshards controlv1connect.ReshardServiceClient
+	// Migrations covers online schema changes.
+	Migrations controlv1connect.MigrationServiceClient
 }
 
 // controlURL returns the base URL of the control API. controlHTTP decides whether TLS is used.
@@ -52,6 +54,7 @@ func (a *app) control() *controlClient {
 		Advisor:      controlv1connect.NewAdvisorServiceClient(h, base),
 		Topology:     controlv1connect.NewTopologyServiceClient(h, base),
 		Backups:      controlv1connect.NewBackupServiceClient(h, base),
+		Migrations:   controlv1connect.NewMigrationServiceClient(h, base),
 		Reshards:     controlv1connect.NewReshardServiceClient(h, base),
 	}
 }

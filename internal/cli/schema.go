@@ -178,14 +178,19 @@ func (a *app) schemaApply() *cobra.Command {
 	var sql, file string
 	var shards []string
 	var dryRun, reassign bool
+	var online onlineFlags
 	cmd := &cobra.Command{
 		Use: "apply KEYSPACE", Short: "Run DDL statements on the primary of every shard",
 		Long: "Run DDL statements on the primary of every shard.\n\n" +
-			"The command first checks that all primaries accept writes and then changes the shards\n" +
-			"in parallel. The change is not atomic: each shard stops at its first error. The output\n" +
-			"shows how far each shard got; use --shards to retry on those that failed.",
-		Example: "  pelorus schema apply commerce --sql 'ALTER TABLE customer ADD phone VARCHAR(20)'",
-		Args:    exactArgs("KEYSPACE"),
+			"With the direct strategy, the command checks that all primaries accept writes and then\n" +
+			"changes the shards in parallel. The change is not atomic: each shard stops at its first\n" +
+			"error. The output shows how far each shard got; use --shards to retry on those that failed.\n\n" +
+			"With --strategy auto or online, each ALTER TABLE, CREATE INDEX and DROP INDEX becomes a\n" +
+			"migration, which changes all shards or none while applications keep writing. Other\n" +
+			"statements run directly. See `pelorus migration`.",
+		Example: "  pelorus schema apply commerce --file schema.sql\n" +
+			"  pelorus schema apply commerce --strategy auto --sql 'ALTER TABLE customer ADD phone VARCHAR(20)'",
+		Args: exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			text, err := a.readStatements(sql, file)
 			if reassign && sql+file != "" {
@@ -196,25 +201,21 @@ func (a *app) schemaApply() *cobra.Command {
 			if !cmd.Flags().Changed("timeout") {
 				a.Timeout = schemaApplyTimeout
 			}
-			res, err := call(cmd.Context(), a, a.control().Keyspaces.ApplySchema,
-				&controlv1.ApplySchemaRequest{
+			direct := func(text string) error {
+				return a.applyDirect(cmd, &controlv1.ApplySchemaRequest{
 					Keyspace: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun, ReassignDefiners: &reassign,
 				})
-			if err != nil {
+			}
+			switch isOnline, err := online.isOnline(cmd); {
+			case err != nil:
 				return err
+			case isOnline:
+				return a.applyOnline(cmd, args[0], text, &online, dryRun, direct)
 			}
-			if a.JSON {
-				err = a.printProto(res)
-			} else {
-				err = a.printSchemaResults(res)
-			}
-			if err == nil && !dryRun && !res.GetComplete() {
-				err = fmt.Errorf("schema change of %s is incomplete: some shards did not apply every statement",
-					args[0])
-			}
-			return err
+			return direct(text)
 		},
 	}
+	online.register(cmd)
 	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&sql, "sql", "", "SQL statements to run, separated by semicolons")
 	cmd.Flags().StringVar(&file, "file", "", "file of SQL statements to run, or - for standard input")
@@ -224,6 +225,23 @@ func (a *app) schemaApply() *cobra.Command {
 	cmd.Flags().BoolVar(&reassign, "reassign-definers", false,
 		"give the keyspace's owner the views, routines, triggers and events of foreign or dropped definers")
 	return cmd
+}
+
+func (a *app) applyDirect(cmd *cobra.Command, req *controlv1.ApplySchemaRequest) error {
+	res, err := call(cmd.Context(), a, a.control().Keyspaces.ApplySchema, req)
+	if err != nil {
+		return err
+	}
+	if a.JSON {
+		err = a.printProto(res)
+	} else {
+		err = a.printSchemaResults(res)
+	}
+	if err == nil && !req.GetDryRun() && !res.GetComplete() {
+		err = fmt.Errorf("schema change of %s is incomplete: some shards did not apply every statement",
+			req.GetKeyspace())
+	}
+	return err
 }
 
 // schemaApplyTimeout is the default timeout of `schema apply`. It is long because altering a large

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/migrate/backfill"
+	"github.com/pelorusdb/pelorus/internal/migrate/schemachange"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -50,6 +51,10 @@ func setConditions(ctx context.Context, d migrate.Deps, list ...*workflowv1.Work
 	holders := slices.Collect(maps.Values(locks))
 	for _, w := range open {
 		w.Condition = workflow.StepCondition(w, slices.Contains(holders, w.GetOwner().GetName()), time.Now())
+		if w.GetKind() == schemachange.Kind {
+			_, c := schemachange.Deps{Deps: d}.Describe(ctx, w)
+			w.Condition = workflow.Worse(w.GetCondition(), c)
+		}
 	}
 	movements, err := d.Topo.Movements(ctx)
 	if err != nil {

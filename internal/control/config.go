@@ -158,6 +158,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	})
 	wg.Go(func() { o.run(ctx) }) // after New, which completes the backup workflows
 	wg.Go(func() { srv.sampleLag(ctx) })
+	wg.Go(func() { srv.migrations().Run(ctx) })
 	log.InfoContext(ctx, "control ready", "listen", ln.Addr().String(), "name", name)
 	if err := security.Node.Serve(ctx, ln, srv.Handler(), stopTimeout); err != nil {
 		return fmt.Errorf("control: serve on %s: %w", cfg.Listen, err)

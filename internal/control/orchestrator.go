@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/migrate/materialize"
 	"github.com/pelorusdb/pelorus/internal/migrate/movetables"
 	"github.com/pelorusdb/pelorus/internal/migrate/reshard"
+	"github.com/pelorusdb/pelorus/internal/migrate/schemachange"
 	"github.com/pelorusdb/pelorus/internal/migrate/verify"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/orch"
@@ -117,6 +118,10 @@ func workflowKinds(n node, tp *topo.Topo, dialer *discovery.Dialer, fleet *disco
 		materialize.Kinds(migrateDeps),
 		movetables.Kinds(movetables.Deps{
 			Deps: migrateDeps, Trusted: []string{n.accounts.Stream.User, n.accounts.DBA.User}, VSchema: compiled,
+		}),
+		schemachange.Kinds(schemachange.Deps{
+			Deps: migrateDeps, Trusted: []string{n.accounts.Stream.User, n.accounts.DBA.User},
+			CheckDDL: ddlChecker(tp, dialer),
 		}),
 		backfill.Kinds(backfill.Deps{Deps: migrateDeps, VSchema: compiled}),
 		verify.Kinds(verify.Deps{Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, VSchema: compiled}),

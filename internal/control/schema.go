@@ -224,20 +224,9 @@ func (s *Server) applyTo(
 // splitStatements splits text into statements, dropping those that are empty or contain only
 // comments.
 func splitStatements(text string) ([]string, error) {
-	var out []string
-	src := []byte(text)
-	for len(src) > 0 {
-		first, rest, err := parse.Split(src, parse.Mode{})
-		if err != nil {
-			return nil, fmt.Errorf("statement %d: %w", len(out)+1, err)
-		}
-		if sql := string(first.Text(src)); sql != "" {
-			out = append(out, sql)
-		}
-		if rest <= 0 {
-			break
-		}
-		src = src[rest:]
+	out, err := parse.Statements(text)
+	if err != nil {
+		return nil, err
 	}
 	if len(out) == 0 {
 		return nil, errors.New("no SQL statements given")

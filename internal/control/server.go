@@ -135,6 +135,7 @@ func (s *Server) Handler() http.Handler {
 		Migrate: s.migrateDeps(), Workflows: s.Workflows,
 		Steps: apiSteps, Changes: s.Agents.Changes, Log: s.Log,
 	}, opts...))
+	mount(controlv1connect.NewMigrationServiceHandler(s.migrations(), opts...))
 	if s.Backups != nil {
 		mount(controlv1connect.NewBackupServiceHandler(s.Backups, opts...))
 	}

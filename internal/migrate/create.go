@@ -114,6 +114,9 @@ func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
 			}
 		}
 	}
+	if err := j.checkSchemaChanges(ctx, m); err != nil {
+		return err
+	}
 	old, _, err := j.Movement(ctx)
 	if err != nil {
 		return err

@@ -214,3 +214,16 @@ func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error
 func Materializes(m *reshardv1.Movement) bool {
 	return slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetInto() != "" })
 }
+
+// WritesTable reports whether a movement moves or maintains the rows of a table, so that the table
+// cannot be altered online.
+func WritesTable(m *reshardv1.Movement, keyspace, table string) bool {
+	if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING || len(m.GetSources()) == 0 {
+		return false
+	}
+	if !AcrossKeyspaces(m) {
+		return m.GetSources()[0].GetKeyspace() == keyspace
+	}
+	writes, _ := tablesOf(m)
+	return slices.Contains(writes, keyspace+"."+table) || slices.Contains(writes, keyspace+"."+StagingTablePrefix+table)
+}

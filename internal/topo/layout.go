@@ -39,6 +39,7 @@ const (
 	ClassMovement
 	ClassOpenWorkflow
 	ClassFinishedWorkflow
+	ClassSchemaChange
 )
 
 var classPrefixes = []struct {
@@ -51,6 +52,7 @@ var classPrefixes = []struct {
 	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {claimsPrefix, ClassIndex},
 	{usersPrefix, ClassUser}, {routingRulesKey, ClassRoutingRules}, {policyKey, ClassPolicy},
 	{movementsPrefix, ClassMovement}, {openPrefix, ClassOpenWorkflow}, {finishedPrefix, ClassFinishedWorkflow},
+	{SchemaChangesRange, ClassSchemaChange},
 }
 
 // Classify returns the class of the record at key.

@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
@@ -63,6 +64,8 @@ type Config struct {
 	// reports whether the tablet was demoted on request and no other tablet has been promoted yet.
 	// In that state the rest of its binlog must still be streamed.
 	IsPrimary, InPlannedReparent func() bool
+	// Trusted lists the server accounts that a cutover neither blocks nor kills.
+	Trusted []string
 	// Agent returns a client for another tablet's agent.
 	Agent func(*topov1.Tablet) tabletv1connect.TabletServiceClient
 	Log   *slog.Logger
@@ -76,6 +79,9 @@ type Streamer struct {
 	// can block writes to its tables.
 	mayHaveWriteBlocks atomic.Bool
 
+	// schemaChanges holds the watched records that include this shard. It is nil at first.
+	schemaChanges atomic.Pointer[[]*migrationv1.SchemaChange]
+
 	// hub is the binlog reader shared by all streams and feeds. readerSeq counts the server IDs
 	// assigned to readers.
 	hub       *dump.Hub
@@ -85,6 +91,8 @@ type Streamer struct {
 
 	mu      sync.Mutex
 	streams map[string]*stream
+	// shadows holds the streams of online schema changes, by ID.
+	shadows map[string]*shadowStream
 	// rolledBack lists the rolled-back events that change feeds skip.
 	rolledBack []tailer.RolledBackRange
 }
@@ -92,6 +100,7 @@ type Streamer struct {
 // New creates a Streamer without starting it.
 func New(cfg Config) *Streamer {
 	m := &Streamer{cfg: cfg, streams: map[string]*stream{}, feedSlots: make(chan struct{}, maxFeeds)}
+	m.shadows = map[string]*shadowStream{}
 	m.hub = tailer.NewHub(m.dialSource, m.nextReaderID)
 	return m
 }
@@ -113,6 +122,7 @@ func (m *Streamer) Run(ctx context.Context) {
 	defer wg.Wait()
 	wg.Go(func() { m.cleanupLoop(ctx) })
 	wg.Go(func() { m.indexBuildLoop(ctx) })
+	wg.Go(func() { m.schemaChangeLoop(ctx) })
 	var list []*reshardv1.Movement
 	known := false
 	for {
@@ -189,6 +199,9 @@ func (m *Streamer) Report() *tabletv1.StreamsStatus {
 	defer m.mu.Unlock()
 	out := &tabletv1.StreamsStatus{}
 	for _, s := range m.streams {
+		out.List = append(out.List, s.status.report(s.movement))
+	}
+	for _, s := range m.shadows {
 		out.List = append(out.List, s.status.report(s.movement))
 	}
 	slices.SortFunc(out.List, func(a, b *tabletv1.StreamStatus) int {

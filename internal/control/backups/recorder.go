@@ -44,7 +44,9 @@ type pendingSnapshot struct {
 }
 
 func (r *recorder) run(ctx context.Context) {
-	for _, prefix := range []string{topo.KeyspacesRange, topo.UsersRange, topo.RoutingRulesRange, topo.MovementsRange} {
+	for _, prefix := range []string{
+		topo.KeyspacesRange, topo.UsersRange, topo.RoutingRulesRange, topo.MovementsRange, topo.SchemaChangesRange,
+	} {
 		go func() {
 			for range r.Topo.WatchRange(ctx, prefix) {
 				r.changed.Store(true)

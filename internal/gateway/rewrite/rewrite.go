@@ -29,6 +29,7 @@ type Values struct {
 	FoundRows     uint64
 	RowCount      int64  // -1 after a result set or an error
 	TxnMode       string // transaction_mode
+	DDLStrategy   string
 	ReadSplitting string
 	MaxReplicaLag time.Duration
 	Warnings      int // count for all levels
@@ -372,6 +373,8 @@ func (w *rewriter) systemVariable(x *parse.Variable) (string, bool) {
 		return String(v.ReadSplitting), true
 	case "max_replica_lag":
 		return w.unsigned(x, uint64(v.MaxReplicaLag.Seconds())), true
+	case "ddl_strategy":
+		return String(v.DDLStrategy), true
 	case "transaction_mode":
 		return String(v.TxnMode), true
 	case "last_insert_id", "identity":

@@ -30,6 +30,8 @@ const (
 
 // Tracker maintains the catalog. It is safe for concurrent use.
 type Tracker struct {
+	// Cutovers follows the announcements of online schema changes.
+	Cutovers Cutovers
 	// Lazy makes Check ignore a Precaution. It must be set before the first use.
 	Lazy bool
 
@@ -68,7 +70,7 @@ func New(targets *discovery.Watcher, store topo.Store, log *slog.Logger) *Tracke
 func (t *Tracker) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { schemanotify.Subscribe(ctx, t.store, t.id, t.apply) })
+	wg.Go(func() { schemanotify.Subscribe(ctx, t.store, t.id, t.receive) })
 	for {
 		changed := t.targets.Changed()
 		t.follow(ctx, &wg, t.targets.Current())

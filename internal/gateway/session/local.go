@@ -31,7 +31,7 @@ func (s *Session) isLocal(stmt parse.Statement) bool {
 		return true
 	case *parse.ShowStmt:
 		return slices.Contains([]string{"VARIABLES", "PELORUS CONNECTIONS", "PELORUS DIGESTS"}, showKind(st)) ||
-			isLocalShow(st)
+			showKind(st) == "PELORUS MIGRATIONS" || isLocalShow(st)
 	case *parse.ExplainStmt:
 		return st.Format == "PELORUS" && !st.Analyze
 	case *parse.OtherStmt:

@@ -25,6 +25,7 @@ func (s *Session) Values() *rewrite.Values {
 		LastInsertID: s.lastInsertID, FoundRows: s.foundRows, RowCount: s.rowCount, TxnMode: s.back.Tx.Mode.String(),
 		Warnings: len(s.warnings), UserVars: s.vars.User(), WaitTimeout: s.client.IdleTimeout(),
 		MaxPacket: s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
+		DDLStrategy: s.vars.DDLStrategy().String(),
 	}
 	for _, w := range s.warnings {
 		if w.Level == "Error" {

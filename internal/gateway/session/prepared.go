@@ -215,8 +215,11 @@ func (s *Session) executePrepared(st *prepared.Statement, payload []byte) error 
 
 // executeOnce is one attempt to run a prepared statement, with the current topology.
 func (s *Session) executeOnce(st *prepared.Statement, ex *wire.Execute) error {
+	if err := s.awaitCutovers(st.SQL); err != nil {
+		return s.fail(err)
+	}
 	snap := s.back.Route.Snapshot()
-	if p := s.preparedPlan(snap, st); p != nil {
+	if p := s.preparedPlan(snap, st); p != nil && p.Class != plan.Show {
 		s.beginPlan(p)
 		values, err := st.Values(ex)
 		if err != nil {

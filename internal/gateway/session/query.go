@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/alter"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -83,6 +84,9 @@ func (s *Session) queryOnce(sql, raw []byte, more bool) error {
 	if !s.binary { // a prepared statement is already listed, with its placeholders
 		s.client.Begin("Query", sql)
 	}
+	if err := s.awaitCutovers(sql); err != nil {
+		return s.fail(err)
+	}
 	snap := s.back.Route.Snapshot()
 	fingerprint, slots, ok := parse.Fingerprint(sql, s.back.Mode, s.slots[:0])
 	s.body, s.slots = sql, slots
@@ -115,7 +119,7 @@ func (s *Session) run(
 	}
 	p := e.Plan
 	s.beginPlan(p)
-	if p.Fast != nil && !more && !s.binary && !s.continuation && !needsDecoding(snap, p) {
+	if p.Fast != nil && !more && !s.binary && !s.continuation && !needsDecoding(snap, p) && p.Class != plan.Show {
 		sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 		if err == nil {
 			if p.Fast.Rewrite != nil {
@@ -191,6 +195,13 @@ func (s *Session) planAndRun(
 		}
 		s.back.ReserveConn()
 	}
+	if p.Class == plan.DDL {
+		if x, err := s.onlineStatement(stmt, sql); err != nil {
+			return s.fail(err)
+		} else if x != nil {
+			return s.submitMigration(x, p, sql, more)
+		}
+	}
 	if err := s.admitDDL(snap, p, stmt, sql); err != nil {
 		return s.fail(err)
 	}
@@ -218,6 +229,10 @@ func (s *Session) runUnparsed(
 	if ks == nil || (len(ks.Shards) != 1 && s.back.Route.Scope.Shard == "") ||
 		!s.global.Has(grant.KeyspaceLevel) || !parse.Tokenizes(sql, s.back.Mode) {
 		return s.fail(errcode.New(errcode.SyntaxError, parse.ErrorDetail(err)))
+	}
+	if _, err := alter.Parse(string(sql), s.back.Mode); s.vars.DDLStrategy().Name != "" &&
+		!errors.Is(err, alter.ErrDirect) {
+		return s.fail(alter.Refuse("the gateway cannot parse it"))
 	}
 	s.beginAudit("UNPARSED STATEMENT", ks.Name, "") // it may be DDL
 	p := &plan.Plan{Class: plan.Other, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, NoCache: true}
@@ -252,7 +267,7 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 		return s.fail(err)
 	}
 	out := s.resp.Rows(s.binary, more)
-	out.names = resultNamesOf(snap, p)
+	out.names, out.hidesHelpers = resultNamesOf(snap, p), p.Class == plan.Show && listsTables(sql, s.back.Mode)
 	r := s.back.Statement(snap)
 	retryable := !s.back.Tx.Active() && !backend.MayOpenTxn(p) // a procedure may have partly committed
 	deadline := time.Now().Add(s.shared.Backend.WaitPrimary)

@@ -2,10 +2,12 @@ package session
 
 import (
 	"errors"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 )
 
 // responseWriter encodes the responses that the gateway generates itself: OK and ERR packets, local
@@ -116,6 +118,8 @@ type rowWriter struct {
 	started bool
 	names   resultNames
 	n       uint64
+	// hidesHelpers omits the rows whose first value names a helper table of a workflow.
+	hidesHelpers bool
 }
 
 // Started reports whether any part of the result has been written.
@@ -147,6 +151,9 @@ func (r *rowWriter) Columns(cols []wire.Column) error {
 
 // Row sends one row; nil values are NULL.
 func (r *rowWriter) Row(values [][]byte) error {
+	if r.hidesHelpers && strings.HasPrefix(string(values[0]), infoschema.ShadowTablePrefix) {
+		return nil
+	}
 	r.n++
 	if r.names.report {
 		values = r.names.row(r.cols, values)
@@ -164,7 +171,7 @@ func (r *rowWriter) Row(values [][]byte) error {
 
 // RawRow sends one row that is encoded as text already.
 func (r *rowWriter) RawRow(row []byte) error {
-	if r.binary || r.names.report {
+	if r.binary || r.names.report || r.hidesHelpers {
 		values, err := wire.ParseTextRow(row, make([][]byte, len(r.cols)))
 		if err != nil {
 			return err

@@ -99,6 +99,9 @@ type Admin interface {
 // Session is one client connection. Its methods must be called from a single goroutine, except
 // those documented as safe for concurrent use, such as Kill, TimeOut and Drain.
 type Session struct {
+	// cutoverEpoch belongs to schematrack.Cutovers.Admit.
+	cutoverEpoch uint64
+
 	shared *Shared
 	resp   responseWriter
 	client *clients.Client

@@ -18,6 +18,9 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte,
 	if showKind(st) == "PELORUS DIGESTS" {
 		return s.showDigests(st, more)
 	}
+	if showKind(st) == "PELORUS MIGRATIONS" {
+		return s.showMigrations(st, more)
+	}
 	if kind := showKind(st); kind == "WARNINGS" || kind == "ERRORS" {
 		return s.showConditions(st, sql, more)
 	}

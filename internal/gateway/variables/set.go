@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/alter"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -110,6 +111,13 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 		return v.addSplitMode(ch, value)
 	case "max_replica_lag":
 		return v.addMaxLag(ch, value)
+	case "ddl_strategy":
+		if strings.HasSuffix(value, "'") || strings.HasSuffix(value, `"`) {
+			value = rewrite.Unquote(value, v.back.Mode)
+		}
+		strategy, err := alter.ParseStrategy(value)
+		ch.after = append(ch.after, func() error { v.strategy = strategy; return nil })
+		return err
 	case "transaction_mode":
 		return v.setMode(value)
 	case "last_insert_id", "identity":

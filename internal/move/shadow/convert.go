@@ -103,6 +103,16 @@ func (c *column) match(alias string, origin *column, other string) string {
 	return c.lookup(alias, other) + " AND " + bytes(c.in(alias)) + " = " + bytes(other)
 }
 
+// matchLiteral is match for the nth of several literals that are combined with OR. MariaDB 10.11
+// merges k = CONVERT('a' ...) OR k = CONVERT('A' ...) into one equality, even for a binary collation.
+// The number keeps the expressions distinct.
+func (c *column) matchLiteral(alias string, origin *column, literal string, n int) string {
+	if c.isText() {
+		literal = fmt.Sprintf("IF(%d, %s, NULL)", n+1, literal)
+	}
+	return c.match(alias, origin, literal)
+}
+
 // keyExpr returns the expression from which move.Table.KeyOf reads a literal for column as.
 func (c *column) keyExpr(alias string, as *column) string {
 	switch {

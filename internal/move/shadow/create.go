@@ -69,6 +69,11 @@ func Obstacles(ctx context.Context, conn *client.Conn, c Change) (reasons, paren
 	return reasons, parents, err
 }
 
+// ObstacleError returns errcode.NotOnline for a result of Obstacles.
+func ObstacleError(c Change, reasons []string) error {
+	return alter.Refuse("a copy cannot replace table " + c.GetTable() + ": " + strings.Join(reasons, "; "))
+}
+
 // Layout describes how the two definitions of a table relate. See migrationv1.SchemaChange.
 type Layout struct {
 	Columns                        []*migrationv1.ColumnPair
@@ -106,6 +111,9 @@ func createHelper(
 		return nil, nil, fmt.Errorf("create table %s: %w", helper, err)
 	}
 	constraints, err = loadConstraints(ctx, conn, c, c.GetTable())
+	if err == nil && slices.ContainsFunc(constraints, constraint.isForeignKey) {
+		err = pinIndexes(ctx, conn, c, helper)
+	}
 	if err != nil || conn.IsMariaDB() {
 		return constraints, nil, err
 	}
@@ -222,7 +230,7 @@ func CheckCopy(ctx context.Context, conn *client.Conn, c Change, l Layout, rever
 		return err
 	}
 	if len(reasons) > 0 {
-		return alter.Refuse("a copy cannot replace table " + c.GetTable() + ": " + strings.Join(reasons, "; "))
+		return ObstacleError(c, reasons)
 	}
 	text, err := showCreate(ctx, conn, c, c.helper(newSide))
 	if err != nil {

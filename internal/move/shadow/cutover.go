@@ -98,6 +98,11 @@ func (c *Cutover) Prepare(ctx context.Context) error {
 	if _, _, err := c.Conn.QueryAll(ctx, "ANALYZE TABLE "+c.qualified(c.Target())); err != nil {
 		return err
 	}
+	if len(c.GetOldForeignKeys()) > 0 {
+		if err := pinIndexes(ctx, c.Conn, c.Change, c.Target()); err != nil {
+			return err
+		}
+	}
 	_, receiving := c.sides()
 	return c.block(ctx, c.Target(), receiving)
 }
@@ -165,7 +170,7 @@ func (c *Cutover) retryLocking(ctx context.Context, kill bool, tables []string, 
 
 // Drain waits until the target has every change that is committed now. It inserts the next
 // generation's stream row, which the stream completes when it reaches that insert in the binlog.
-func (c *Cutover) Drain(ctx context.Context) error {
+func (c *Cutover) Drain(ctx context.Context, timeout time.Duration) error {
 	next := c.streamID(c.GetGeneration() + 1)
 	if err := execAll(ctx, c.Conn, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN",
 		"DELETE FROM "+move.StreamTable+" WHERE id IN ("+value.String(next)+", "+
@@ -174,10 +179,10 @@ func (c *Cutover) Drain(ctx context.Context) error {
 		return err
 	}
 	// A canceled statement would close the connection, which must stay open for Unblock.
-	queryCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+	waiting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	err := retry.Poll(ctx, drainPollInterval, func() (bool, error) {
-		_, rows, err := c.Conn.QueryAll(queryCtx, move.ReadStreamSQL(next))
+	err := retry.Poll(waiting, drainPollInterval, func() (bool, error) {
+		_, rows, err := c.Conn.QueryAll(ctx, move.ReadStreamSQL(next))
 		return len(rows) == 1 && rows[0][2].String() != "", err
 	})
 	if err != nil {
@@ -196,7 +201,7 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 			return err
 		}
 		err = c.retryLocking(ctx, true, tables[:1], func() error {
-			return runStatement(ctx, c.Conn, c.Change, c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
+			return runStatement(ctx, c.Conn, c.Change, c.feedComment()+c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
 				" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(nil))
 		})
 		if errno(err) != 0 && errors.Is(c.rejection(err), ErrRejected) {

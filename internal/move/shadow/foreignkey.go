@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -185,4 +186,17 @@ func (c Change) dropForeignKeysSQL(table string, constraints []constraint) strin
 	}
 	return c.tag() + "ALTER TABLE " + c.qualified(table) + " " +
 		join(keys, ", ", func(_ int, k constraint) string { return "DROP FOREIGN KEY " + value.Ident(k.name) })
+}
+
+// pinIndexes makes the indexes that foreign keys have created permanent. A server replaces such an
+// index when a foreign key is added, which would change its name and could rebuild it.
+func pinIndexes(ctx context.Context, conn *client.Conn, c Change, table string) error {
+	indexes, err := diff.Indexes(ctx, conn, c.GetDatabase(), table)
+	if indexes = slices.DeleteFunc(indexes, func(x move.Index) bool { return x.Unique }); len(indexes) == 0 {
+		return err
+	}
+	return execAll(ctx, conn, c.tag()+"ALTER TABLE "+c.qualified(table)+" "+
+		join(indexes, ", ", func(_ int, x move.Index) string {
+			return "RENAME INDEX " + value.Ident(x.Name) + " TO " + value.Ident(x.Name)
+		}))
 }

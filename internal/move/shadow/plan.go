@@ -21,7 +21,7 @@ type plan struct {
 	// scan reads the source by the key that identifies rows in both tables, and scanTarget reads the
 	// target by its own key.
 	scan, scanTarget *move.Table
-	// key holds the key's columns. sourceIndex and targetIndex start with them.
+	// key holds the key's columns. sourceIndex and targetIndex find a row by them.
 	key                      []pair
 	sourceIndex, targetIndex string
 	// copied holds all pairs whose target column is not generated.
@@ -202,8 +202,8 @@ func (p *plan) hasKeys(alias string, side func(pair) *column, keys []move.Key) s
 	if len(p.key) == 1 && p.key[0].from.isExactNumber() {
 		return side(p.key[0]).in(alias) + " IN (" + join(keys, ", ", func(_ int, k move.Key) string { return k[0] }) + ")"
 	}
-	return "(" + join(keys, " OR ", func(_ int, key move.Key) string {
-		return join(p.key, " AND ", func(i int, k pair) string { return side(k).match(alias, k.from, key[i]) })
+	return "(" + join(keys, " OR ", func(n int, key move.Key) string {
+		return join(p.key, " AND ", func(i int, k pair) string { return side(k).matchLiteral(alias, k.from, key[i], n) })
 	}) + ")"
 }
 
@@ -323,8 +323,8 @@ func (p *plan) probeSQL(condition string) []string {
 		"SET @" + keyAlias(0) + " = NULL",
 		p.insertSQL(condition, p.keep) + " ON DUPLICATE KEY UPDATE " + first + " = IF(CONCAT_WS('', " +
 			join(p.key, ", ", func(i int, k pair) string {
-				return "ISNULL(" + variable(i, k) + " := " + k.to.keyExpr(p.target.String(), k.from) + ")"
-			}) + ") = '', NULL, " + first + ")",
+				return "HEX(" + variable(i, k) + " := " + k.to.keyExpr(p.target.String(), k.from) + ")"
+			}) + ") = 'never', NULL, " + first + ")",
 		"SELECT " + join(p.key, ", ", variable),
 	}
 }

@@ -48,8 +48,8 @@ func IsPermanent(err error) bool {
 // Config configures Run.
 type Config struct {
 	Change
-	// Dial opens a session that writes to the server and is subject to read_only. It must use
-	// FoundRows and be initialized with move.SessionSQL. Sessions is the number to use, at least 1.
+	// Dial opens a session that is subject to read_only and initialized with move.SessionSQL. Sessions
+	// is the number to use, at least 1.
 	Dial     func(ctx context.Context) (*client.Conn, error)
 	Sessions int
 	// DialBinlog, ServerID, Hub and RolledBack are passed to tailer.Config.

@@ -79,11 +79,13 @@ func (t *table) scanner(indexes ...move.Index) *move.Table {
 	return out
 }
 
-// indexFor returns the name of an index that starts with the given columns in any order, or "".
+// indexFor returns the name of an index that finds a row by the given columns, or "". It must start
+// with all of them, in any order, or be a unique key on some.
 func (t *table) indexFor(columns []*column) string {
 	for _, x := range t.indexes {
-		if len(x.Parts) >= len(columns) && !x.Invisible && !x.Hashed &&
-			!slices.ContainsFunc(x.Parts[:len(columns)], func(p move.IndexPart) bool {
+		n := min(len(x.Parts), len(columns))
+		if (x.Unique || n == len(columns)) && !x.Invisible && !x.Hashed &&
+			!slices.ContainsFunc(x.Parts[:n], func(p move.IndexPart) bool {
 				return !slices.Contains(columns, t.column(p.Column))
 			}) {
 			return x.Name

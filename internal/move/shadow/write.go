@@ -62,15 +62,19 @@ func (s *stream) recopy(ctx context.Context, keys []move.Key, copied string) err
 	return nil
 }
 
+// replace removes all rows before it inserts any, so that unique values can move between them.
 func (s *stream) replace(ctx context.Context, keys []move.Key, copied string) error {
+	var statements []string
+	if s.plan.keep {
+		statements = append(statements, "DELETE FROM "+s.plan.temporary(stashTable))
+	}
 	for batch := range slices.Chunk(keys, maxKeys) {
-		statements := s.plan.removeSQL(batch)
-		if s.plan.keep {
-			statements = slices.Insert(statements, 0, "DELETE FROM "+s.plan.temporary(stashTable))
-		}
-		if err := execAll(ctx, s.conn, statements...); err != nil {
-			return err
-		}
+		statements = append(statements, s.plan.removeSQL(batch)...)
+	}
+	if err := execAll(ctx, s.conn, statements...); err != nil {
+		return err
+	}
+	for batch := range slices.Chunk(keys, maxKeys) {
 		if err := s.insert(ctx, batch, copied); err != nil {
 			return err
 		}

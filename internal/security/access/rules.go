@@ -94,6 +94,11 @@ func ControlRules() Rules {
 		admin: "CreateMoveTables CreateMaterialize BackfillLookup CompleteReshard CancelReshard FindOrphans " +
 			"WatchChanges",
 	}, {
+		service:  "Migration",
+		viewer:   "ListMigrations GetMigration",
+		operator: "PauseMigration ResumeMigration",
+		admin:    "CreateMigration CutOverMigration RevertMigration CompleteMigration CancelMigration",
+	}, {
 		service:  "Backup",
 		viewer:   "ListBackups",
 		operator: "CreateBackup VerifyBackup",

@@ -43,7 +43,22 @@ type Change struct {
 	Succeeded bool `json:"succeeded,omitempty"`
 	// Origin is the ID of the announcing gateway, which is not notified. It may be empty.
 	Origin string `json:"origin,omitempty"`
+	// Phase is set during the cutover of an online schema change. Names then starts with the table.
+	Phase Phase `json:"phase,omitempty"`
 }
+
+// Phase is a phase of a cutover.
+type Phase string
+
+// The phases, in order.
+const (
+	// Hold asks gateways to hold statements on the tables, except in open transactions.
+	Hold Phase = "hold"
+	// Swap says that open transactions may no longer use the table.
+	Swap Phase = "swap"
+	// Release ends the hold. Succeeded says whether a shard may have swapped the table.
+	Release Phase = "release"
+)
 
 // ErrUnconfirmed means that a change was announced, but a gateway did not confirm it in time.
 var ErrUnconfirmed = errors.New("a gateway did not confirm the schema change")

@@ -19,6 +19,8 @@ type Trigger struct {
 	Workflow string
 	Step     string
 	At       run.At
+	// Name, if set, selects one of the points inside the step.
+	Name string
 	// Victim is the PID of a process to kill instead of the control node, or 0.
 	Victim int
 }
@@ -48,5 +50,5 @@ func Consume(file string, p run.Point) (t Trigger, fired bool) {
 		return t, false
 	}
 	return t, strings.Contains(p.Workflow, t.Workflow) && p.Step == t.Step && p.At == t.At && !p.Back &&
-		os.Remove(file) == nil
+		(t.Name == "" || t.Name == p.Name) && os.Remove(file) == nil
 }

@@ -137,6 +137,9 @@ func (r Reader) Tables(f *flavor.Flavor, names []string) (map[string]*catalog.Ta
 			if names != nil && !slices.Contains(names, f[0]) {
 				return // MariaDB matches a list of names without regard to case
 			}
+			if strings.HasPrefix(f[0], ShadowTablePrefix) {
+				return
+			}
 			t := &catalog.Table{
 				Name: f[0], Engine: f[2], Collation: f[3],
 				Sequence: f[1] == "SEQUENCE", Versioned: f[1] == "SYSTEM VERSIONED",

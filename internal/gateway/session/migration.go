@@ -1,0 +1,219 @@
+package session
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// migrationCheckTimeout limits the wait for the checks of a schema change that runs in the
+// background.
+const migrationCheckTimeout = 30 * time.Second
+
+// awaitCutovers holds a statement during the cutover of a table that it uses. It must precede
+// planning.
+func (s *Session) awaitCutovers(sql []byte) error {
+	if s.shared.Schemas == nil {
+		return nil
+	}
+	err := s.shared.Schemas.Cutovers.Admit(s.back.WaitContext, &s.cutoverEpoch, s.back.Tx.OnServers(),
+		s.back.Route.Scope.Keyspace, sql)
+	switch {
+	case err == nil:
+		return nil
+	case !errcode.Has(err, errcode.TxnRolledBack):
+		return cmp.Or(s.back.Interrupted(), err)
+	case s.back.Tx.Locked(): // it cannot lock further tables
+		return nil
+	}
+	return s.back.Abort(err)
+}
+
+// onlineStatement returns the analysis of a statement that ddl_strategy turns into an online schema
+// change, or nil.
+func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*alter.Statement, error) {
+	if s.vars.DDLStrategy().Name == "" {
+		return nil, nil
+	}
+	if set, ok := stmt.(*parse.SetStmt); ok && set.Special == "STATEMENT" && s.schemaChange(stmt, &plan.Plan{
+		Class: plan.DDL,
+	}) != nil {
+		return nil, alter.Refuse("SET STATEMENT cannot be combined with ddl_strategy")
+	}
+	x, err := alter.Parse(string(sql), s.back.Mode)
+	switch {
+	case errors.Is(err, alter.ErrDirect):
+		return nil, nil
+	case err != nil:
+		return nil, err
+	case s.back.Route.Scope.Shard != "":
+		return nil, alter.Refuse("it applies to all shards, but the session has selected one")
+	case s.back.Tx.Locked():
+		return nil, alter.Refuse("the session holds table locks")
+	}
+	return x, nil
+}
+
+// submitMigration starts an online schema change. The caller has authorized the statement.
+func (s *Session) submitMigration(x *alter.Statement, p *plan.Plan, sql []byte, more bool) error {
+	keyspace, _, _ := strings.Cut(cmp.Or(p.Tables...), ".")
+	strategy := s.vars.DDLStrategy()
+	if keyspace = cmp.Or(x.Schema, s.back.Route.Scope.Keyspace, keyspace); s.global&grant.Alter == 0 &&
+		!s.account.Grants.On(keyspace, x.Table).Has(grant.Alter) {
+		// Temporary tables and CREATE INDEX need fewer privileges, and no server checks this statement.
+		return s.fail(errcode.New(errcode.TableDenied, grant.Alter, s.account.Name, x.Table))
+	}
+	answers, err := s.queryShards(keyspace, "SELECT CONCAT_WS(' ', @@character_set_client, @@time_zone, @@sql_mode)")
+	if err != nil {
+		return s.fail(s.back.HandleError(err))
+	}
+	spec := &migrationv1.Spec{
+		Keyspace: &keyspace, Sql: new(string(sql)), PreferInstant: new(strategy.Name == alter.Auto),
+		Postpone: &strategy.Postpone, NoThrottle: &strategy.NoThrottle,
+	}
+	for _, rows := range answers {
+		settings := append(strings.Split(cmp.Or(rows...), " "), "", "")
+		if !strings.HasPrefix(settings[0], "utf8") && utf8.RuneCount(sql) != len(sql) {
+			return s.fail(alter.Refuse("a statement with non-ASCII characters needs SET NAMES utf8mb4"))
+		}
+		spec.TimeZone, spec.SqlMode = &settings[1], &settings[2]
+	}
+	if strategy.RevertWindow != nil {
+		spec.RevertWindow = durationpb.New(*strategy.RevertWindow)
+	}
+	if err := s.back.Commit(); err != nil { // the query above may have begun a transaction
+		return s.fail(err)
+	}
+	created := new(controlv1.CreateMigrationResponse)
+	if err := s.askControl(schemanotify.Request{
+		Create: &controlv1.CreateMigrationRequest{Spec: spec, By: new("SQL user " + s.login.User)},
+	}, created); err != nil {
+		return s.fail(err)
+	}
+	id := created.GetWorkflow().GetId()
+	if err := s.followMigration(id, strategy.Wait); err != nil {
+		return s.fail(err)
+	}
+	if strategy.Wait && !strategy.Postpone {
+		return s.sendOK(more)
+	}
+	return s.sendTextResult(more, singleColumnResult("migration", id))
+}
+
+// followMigration waits until a migration has passed its checks or, if toEnd is true, until its
+// first operation has ended.
+func (s *Session) followMigration(id string, toEnd bool) error {
+	ctx := s.back.WaitContext()
+	if !toEnd {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, migrationCheckTimeout)
+		defer cancel()
+	}
+	defer s.killOnHangUp()()
+	w, _ := run.NewJournal(s.shared.Topo, s.shared.Log).Follow(ctx, id, func(w *workflowv1.Workflow) bool {
+		_, checked := workflow.Facts(w.GetFacts()).Text("method")
+		return len(w.GetHistory()) > 0 || !toEnd && checked && !w.GetOperation().GetBack()
+	})
+	switch history := w.GetHistory(); {
+	case len(history) > 0 && history[0].GetEnd() != workflowv1.End_END_DONE:
+		return remoteError(fmt.Sprintf("migration %s: %s", id, cmp.Or(history[0].GetError(), "it was canceled")))
+	case len(history) == 0 && (toEnd || s.back.Interrupted() != nil):
+		return cmp.Or(s.back.Interrupted(), remoteError("stopped waiting for migration "+id+", which continues"))
+	}
+	return nil
+}
+
+var (
+	errorCode   = regexp.MustCompile(`\bPLR(\d{4}): `)
+	serverErrno = regexp.MustCompile(`\(error (\d{4})\)`)
+)
+
+// remoteError turns the text of a control node's error into one for the client. It keeps the error
+// number of a server that has rejected the statement or a row.
+func remoteError(text string) error {
+	out := &wire.MySQLError{Errno: 1105, State: "HY000", Message: text}
+	if m := errorCode.FindStringSubmatch(text); m != nil {
+		code, _ := strconv.Atoi(m[1]) // four digits
+		if info, ok := errcode.Lookup(errcode.Code(code)); ok {
+			out.Errno, out.State = info.Errno, info.State
+		}
+	}
+	if m := serverErrno.FindStringSubmatch(text); m != nil {
+		errno, _ := strconv.Atoi(m[1]) // four digits
+		out.Errno = uint16(errno)
+	}
+	return out
+}
+
+func (s *Session) askControl(r schemanotify.Request, out proto.Message) error {
+	var failure error
+	err := s.withTopo(grant.Process, func(ctx context.Context) error {
+		failure = schemanotify.Ask(ctx, s.shared.Topo, r, out)
+		return nil
+	})
+	if failure != nil && !errcode.Has(failure, errcode.NoControlNode) {
+		failure = remoteError(failure.Error())
+	}
+	return cmp.Or(err, failure)
+}
+
+// showMigrations runs SHOW PELORUS MIGRATIONS for the tables that the user may alter. Details can
+// quote rows, so they need the SELECT privilege.
+func (s *Session) showMigrations(st *parse.ShowStmt, more bool) error {
+	if st.Where != nil || st.Limit != nil {
+		return s.fail(errcode.New(errcode.Unsupported, "WHERE or LIMIT in SHOW PELORUS MIGRATIONS", "use LIKE"))
+	}
+	list := new(controlv1.ListMigrationsResponse)
+	if err := s.askControl(schemanotify.Request{}, list); err != nil {
+		return s.fail(err)
+	}
+	var rows [][]string
+	for _, m := range list.GetMigrations() {
+		held := s.global | s.account.Grants.On(m.GetSpec().GetKeyspace(), m.GetTable())
+		if !held.Has(grant.Alter) || st.HasLike && !matchLike(m.GetId(), st.Like) {
+			continue
+		}
+		var done, total uint64
+		for _, shard := range m.GetShards() {
+			done, total = done+shard.GetRows(), total+shard.GetTotalRows()
+		}
+		if !held.Has(grant.Select) {
+			m.Detail = nil
+		}
+		rows = append(rows, []string{
+			m.GetId(), m.GetTable(), m.GetState(), m.GetMethod(), fmt.Sprint(done), fmt.Sprint(total),
+			m.GetSpec().GetSql(), m.GetDetail(),
+		})
+	}
+	return s.sendTextResult(more, newTextResult(
+		[]string{"Migration", "Table", "State", "Method", "Rows", "Estimated_rows", "Statement", "Detail"}, rows...))
+}
+
+// listsTables reports whether a SHOW statement returns table names in its first column.
+func listsTables(sql []byte, mode parse.Mode) bool {
+	stmt, _ := parse.Parse(sql, mode)
+	st, ok := stmt.(*parse.ShowStmt)
+	return ok && (strings.HasSuffix(showKind(st), "TABLES") || showKind(st) == "TABLE STATUS")
+}
