@@ -1,6 +1,7 @@
 package shadow
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -14,11 +15,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/ddl"
 	"github.com/pelorusdb/pelorus/internal/move/holders"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 )
 
 const (
@@ -50,6 +54,8 @@ type Cutover struct {
 	Force bool
 	// Unblocked, if set, is called by Unblock as soon as applications can write again.
 	Unblocked func()
+	// revert is the result of revertSQL, if Prepare has prepared a revert.
+	revert string
 }
 
 // Lock initializes the session and takes the named lock, or returns ErrBusy after wait.
@@ -94,7 +100,12 @@ func (c *Cutover) Swapped(ctx context.Context) (swapped, instant bool, _ error) 
 
 // Prepare does the work that need not delay writes. It gives the target statistics, which replicas
 // also compute. It blocks the target's writes, so that the table stays blocked after the swap.
-func (c *Cutover) Prepare(ctx context.Context) error {
+func (c *Cutover) Prepare(ctx context.Context) (err error) {
+	if !c.Forward() {
+		if c.revert, err = c.revertSQL(ctx); err != nil {
+			return err
+		}
+	}
 	if _, _, err := c.Conn.QueryAll(ctx, "ANALYZE TABLE "+c.qualified(c.Target())); err != nil {
 		return err
 	}
@@ -201,7 +212,7 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 			return err
 		}
 		err = c.retryLocking(ctx, true, tables[:1], func() error {
-			return runStatement(ctx, c.Conn, c.Change, c.feedComment()+c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
+			return runStatement(ctx, c.Conn, c.Change, feedComment(c.GetSql())+c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
 				" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(nil))
 		})
 		if errno(err) != 0 && errors.Is(c.rejection(err), ErrRejected) {
@@ -213,17 +224,35 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 		return err
 	}
 	serving, _ := c.sides()
-	return c.execLocking(ctx, c.feedComment()+c.tag()+"RENAME TABLE "+c.qualified(c.GetTable())+" TO "+
+	return c.execLocking(ctx, feedComment(cmp.Or(c.revert, c.GetSql()))+c.tag()+"RENAME TABLE "+c.qualified(c.GetTable())+" TO "+
 		c.qualified(c.helper(serving))+", "+c.qualified(c.Target())+" TO "+c.qualified(c.GetTable()), true, tables...)
 }
 
 // feedComment returns the comment from which change feeds take the statement to report for a swap.
-func (c Change) feedComment() string {
-	text := c.GetSql()
-	if !c.Forward() {
-		text = "ALTER TABLE " + value.Ident(c.GetTable()) + " /* reverted " + c.GetWorkflow() + " */"
+func feedComment(statement string) string {
+	return "/* pelorus:alter " + hex.EncodeToString([]byte(statement)) + " */ "
+}
+
+// revertSQL returns the ALTER TABLE that a revert amounts to. It omits constraints. If it cannot
+// describe the revert in one statement, that statement has only a comment.
+func (c *Cutover) revertSQL(ctx context.Context) (string, error) {
+	var schemas [2]schemadiff.Schema
+	for i, table := range []string{c.GetTable(), c.Target()} {
+		text, err := showCreate(ctx, c.Conn, c.Change, table)
+		if err != nil {
+			return "", err
+		}
+		text = strings.Replace(ddl.StripConstraints(text), value.Ident(table), value.Ident(c.GetTable()), 1)
+		schemas[i].Objects = []schemadiff.Object{{Kind: schemadiff.Table, Name: c.GetTable(), Create: text}}
 	}
-	return "/* pelorus:alter " + hex.EncodeToString([]byte(text)) + " */ "
+	comment := " /* reverts " + c.GetWorkflow() + " */"
+	changes, err := schemadiff.Diff(schemas[0], schemas[1], alter.ModeOf("", c.Conn.ServerVersion()))
+	if err == nil && len(changes) == 1 && !slices.ContainsFunc(c.GetColumns(), func(p *migrationv1.ColumnPair) bool {
+		return p.GetOldName() != p.GetNewName()
+	}) {
+		return changes[0].SQL + comment, nil
+	}
+	return "ALTER TABLE " + value.Ident(c.GetTable()) + comment, nil
 }
 
 // carryCounter raises the target's AUTO_INCREMENT counter to the table's. The table's is higher if

@@ -69,14 +69,16 @@ func (c *crashingControl) fire(f *fixture, trigger failpoint.Trigger, strategy, 
 	})
 }
 
-func (f *fixture) newest() string { return strings.Fields(strings.Split(f.Pelorus("migration", "list"), "\n")[1])[0] }
+func (f *fixture) newest() string {
+	return strings.Fields(strings.Split(f.Pelorus("migration", "list"), "\n")[1])[0]
+}
 
 // pid returns the server or agent process of a shard's primary.
 func (f *fixture) pid(shard string, server bool) int {
 	primary := f.Pelorus("shard", "show", "shop/"+shard, "--json")
 	for _, p := range f.Processes() {
 		if p.Tablet != "" && strings.Contains(primary, `"primary": "`+p.Tablet+`"`) && (p.Role == "tablet") != server {
-			return p.PID
+			return *p.Pid
 		}
 	}
 	f.t.Fatalf("no process for the primary in %s", primary)
