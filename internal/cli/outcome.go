@@ -92,8 +92,10 @@ func pastChecks(w *workflowv1.Workflow) bool {
 	if _, _, past := workflow.PastPointOfNoReturn(w); past || isCanceling(w) {
 		return true
 	}
-	return w.GetState() == workflowv1.State_STATE_RUNNING && slices.Contains(
-		[]string{"verify", "compare", "wait", "fill", "clone", "copy", "restore"}, workflow.CurrentStep(w).GetName())
+	step := workflow.CurrentStep(w)
+	return w.GetState() == workflowv1.State_STATE_RUNNING && (slices.Contains(
+		[]string{"verify", "compare", "wait", "fill", "clone", "copy", "restore", "cut over"}, step.GetName()) ||
+		step.GetName() == "create shadow tables" && step.GetFailures() > 0)
 }
 
 // outcomeError returns an error if the workflow's operation, or its cancellation if cancel is set,

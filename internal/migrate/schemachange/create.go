@@ -46,13 +46,13 @@ func (j *job) createSteps() []run.Step {
 	}, {
 		Step: workflow.Step{
 			Name: "create shadow tables", Changes: "creates and alters an empty copy of the table on each shard",
-			Tries: unlimited,
+			Tries: manyAttempts,
 		},
 		Do: j.createShadows, Undo: undoneByRegister,
 	}, {
 		Step: workflow.Step{
 			Name: "copy", Changes: "waits until the agents have copied and verified all rows", ReadOnly: true,
-			Tries: unlimited,
+			Tries: manyAttempts,
 		},
 		Do: j.awaitReady,
 	}}
@@ -387,7 +387,7 @@ func (j *job) removeStep(completes bool) run.Step {
 	s := run.Step{
 		Step: workflow.Step{
 			Name: "drop shadow tables", Changes: "stops the streams and drops the table that does not serve",
-			Tries: unlimited,
+			Tries: manyAttempts,
 		},
 		Do: j.remove,
 	}

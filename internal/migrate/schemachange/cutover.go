@@ -43,7 +43,7 @@ func (j *job) requestSteps(forward bool) []run.Step {
 	}, {
 		Step: workflow.Step{
 			Name: "verify", Changes: "waits until the other table is current and verified", ReadOnly: true,
-			Tries: unlimited,
+			Tries: manyAttempts,
 		},
 		Do: j.awaitReady,
 	}}
@@ -75,13 +75,13 @@ func (j *job) cutoverSteps(forward bool) []run.Step {
 	return []run.Step{{
 		Step: workflow.Step{
 			Name: "check again", Changes: "checks the constraints across shards on the current rows", ReadOnly: true,
-			Tries: unlimited,
+			Tries: manyAttempts,
 		},
 		Do: func(ctx context.Context, w *run.Work) error { return j.recheck(ctx, w, forward) },
 	}, {
 		// The step is not urgent, because every attempt unblocks the table before it returns.
 		Step: workflow.Step{
-			Name: "cut over", Changes: "blocks writes briefly and swaps the tables on all shards", Tries: unlimited,
+			Name: "cut over", Changes: "blocks writes briefly and swaps the tables on all shards", Tries: manyAttempts,
 			NoReturn: "the shards are swapping the tables",
 		},
 		Do: j.cutOver, Done: j.isCutOver,

@@ -9,7 +9,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"math"
 	"time"
 
 	"google.golang.org/protobuf/types/known/anypb"
@@ -44,8 +43,8 @@ const CutOver, Revert, Complete = "cutover", "revert", "complete"
 const (
 	// maxAttempts limits the attempts of steps that can fail during a reparent.
 	maxAttempts = 8
-	// unlimited is for steps that wait for a lock or a server until the operator cancels.
-	unlimited = math.MaxInt32
+	// manyAttempts is for steps that wait for a lock or a server. They last about eight hours.
+	manyAttempts = 1000
 )
 
 // Deps holds the dependencies of the steps.

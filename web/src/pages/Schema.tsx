@@ -13,6 +13,7 @@ import { bytes, compact, includes, plural } from "../format";
 import { go, href, useParam } from "../route";
 import { Action, Confirm, showWarnings } from "../ui/Action";
 import { Card, Empty, Filter, Loaded, Notice, Page, show, Sql, Table, Tabs, Tag, When } from "../ui/basics";
+import { AlterOnline, MigrationList } from "./Migrations";
 
 const { getSchema, getVSchema, applySchema, applyVSchema } = KeyspaceService.method;
 
@@ -37,7 +38,7 @@ function parse(json: string | undefined): VSchema | undefined {
 
 const indent = (json: string) => JSON.stringify(parse(json), null, 2) + "\n";
 
-/** The path is KEYSPACE, KEYSPACE/vschema or KEYSPACE/tables/TABLE. */
+/** The path is KEYSPACE, KEYSPACE/vschema, KEYSPACE/migrations or KEYSPACE/tables/TABLE. */
 export function Schema({ path }: { path: string[] }) {
   const map = useClusterMap();
   const keyspaces = map.data?.keyspaces.map((k) => k.name) ?? [];
@@ -93,17 +94,21 @@ function Keyspace({
           <Action label="Change schema" title={`Change the schema of ${keyspace}`} icon={Pencil} method={applySchema}>
             <ChangeSchema keyspace={keyspace} />
           </Action>
+          <AlterOnline keyspace={keyspace} />
         </>
       }
     >
       <Tabs
-        current={view === "vschema" ? "VSchema" : "Tables"}
+        current={view === "vschema" ? "VSchema" : view === "migrations" ? "Migrations" : "Tables"}
         tabs={[
           ["Tables", href("schema", keyspace)],
           ["VSchema", href("schema", keyspace, "vschema")],
+          ["Migrations", href("schema", keyspace, "migrations")],
         ]}
       />
-      {view !== "vschema" ? (
+      {view === "migrations" ? (
+        <MigrationList keyspace={keyspace} />
+      ) : view !== "vschema" ? (
         <Tables keyspace={keyspace} vschema={vschema} />
       ) : missing ? (
         <Card>

@@ -1,4 +1,5 @@
 import { WorkflowService } from "@api/control/v1/control_pb";
+import { MigrationService } from "@api/control/v1/migration_pb";
 import { OrchestratorService } from "@api/control/v1/orchestrator_pb";
 import { type GetReshardResponse, ReshardService, type ShardStream } from "@api/control/v1/reshard_pb";
 import { type Movement, MovementState } from "@api/reshard/v1/reshard_pb";
@@ -28,6 +29,7 @@ import {
   When,
 } from "../ui/basics";
 import { EvidenceCard, StateTag, Steps } from "../ui/journal";
+import { MigrationActions, MigrationProgress } from "./Migrations";
 import { CreateActions, WorkflowActions } from "./WorkflowActions";
 
 export const Workflows = ({ path }: { path: string[] }) => (path[0] ? <WorkflowPage id={path[0]} /> : <List />);
@@ -116,6 +118,9 @@ function WorkflowPage({ id }: { id: string }) {
   const w = query.data?.workflow;
   const moving = !!w && movesRows(w);
   const progress = useRead(ReshardService.method.getReshard, { id }, { every: 1500, enabled: moving });
+  const alters = w?.kind === "migration";
+  const migration = useRead(MigrationService.method.getMigration, { id }, { every: 1000, enabled: alters }).data
+    ?.migration;
   const facts = Object.entries(w?.facts ?? {}).filter(([name]) => Object.hasOwn(verifyFacts, name));
   return (
     <Page
@@ -123,7 +128,11 @@ function WorkflowPage({ id }: { id: string }) {
       parents={[["Workflows", href("workflows")]]}
       status={w && <Status workflow={w} />}
       about={w && capitalize(w.title)}
-      actions={w && <WorkflowActions workflow={w} moving={moving} movement={progress.data?.movement} />}
+      actions={
+        alters
+          ? migration && !isFinal(w.state) && <MigrationActions workflow={w} state={migration.state} />
+          : w && <WorkflowActions workflow={w} moving={moving} movement={progress.data?.movement} />
+      }
     >
       <Loaded query={query}>
         {({ workflow: w }) =>
@@ -131,6 +140,7 @@ function WorkflowPage({ id }: { id: string }) {
             <>
               <ConditionNotice condition={w.condition} />
               {w.waitingFor && !w.condition && <Notice tone="bad">{w.waitingFor}</Notice>}
+              {alters && migration && <MigrationProgress migration={migration} />}
               {moving && !isFinal(w.state) && (
                 <Loaded query={progress}>{(data) => <Progress {...data} workflow={w} />}</Loaded>
               )}

@@ -87,7 +87,7 @@ func misfit(f *fixture) {
 	id := f.want("ready", apply("online", narrow, "--postpone", "--wait")...).ID
 	set(300)
 	f.awaitState(id, "failed")
-	if out, _ := f.Try("doctor"); !strings.Contains(out, "workflow_failed") {
+	if out, _ := f.Try("doctor"); !strings.Contains(out, "critical "+id) {
 		f.t.Errorf("doctor does not report it:\n%s", out)
 	}
 	f.wantError("(id = 4)", "migration", "cutover", id, "--wait")
