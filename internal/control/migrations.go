@@ -2,21 +2,31 @@ package control
 
 import (
 	"context"
+	"log/slog"
 
+	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/migrate/schemachange"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
-	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// ddlChecker returns schemachange.Deps.CheckDDL.
-func ddlChecker(tp *topo.Topo, agents *discovery.Dialer) func(ctx context.Context, keyspace, sql string) error {
-	s := &Server{Parts: Parts{Topo: tp, Agents: agents}}
-	return func(ctx context.Context, keyspace, sql string) error {
-		vschemas, err := CompileVSchemas(ctx, tp)
-		if err != nil {
-			return err
-		}
-		return s.checkDDL(ctx, vschemas, keyspace, []string{sql})
+// schemaChangeDeps gives migrations the checks and follow-ups of a direct `schema apply`.
+func schemaChangeDeps(d migrate.Deps, agents *discovery.Dialer, trusted []string) schemachange.Deps {
+	s := &Server{Parts: Parts{Topo: d.Topo, Agents: agents, Log: slog.Default()}}
+	return schemachange.Deps{
+		Deps: d, Trusted: trusted,
+		CheckDDL: func(ctx context.Context, keyspace, sql string) error {
+			vschemas, err := CompileVSchemas(ctx, d.Topo)
+			if err != nil {
+				return err
+			}
+			return s.checkDDL(ctx, vschemas, keyspace, []string{sql})
+		},
+		ResetCounters: func(ctx context.Context, keyspace, database, sql string) {
+			vschemas, err := CompileVSchemas(ctx, d.Topo)
+			if primaries, primariesErr := s.primaries(ctx, keyspace, nil); err == nil && primariesErr == nil {
+				s.resetCounters(ctx, vschemas.Keyspace(keyspace), database, primaries, []string{sql})
+			}
+		},
 	}
 }
 

@@ -137,6 +137,32 @@ const scenarios = {
     await screenshot("verified");
   },
 
+  async migration() {
+    const state = (name) => page.locator(".card").getByText(name, { exact: true }).first().waitFor();
+    await section("Schema");
+    await button("Alter online").click();
+    await dialog.getByLabel("Statement").fill("ALTER TABLE customer MODIFY name TEXT");
+    await dialog.getByLabel("Postpone").check();
+    await button("Dry run", dialog).click();
+    await confirm("Start migration");
+    await page.getByRole("heading", { name: "Migration ready" }).waitFor();
+    const id = decodeURIComponent(page.url().split("/").at(-1));
+    await plan("Pause", "stops the streams");
+    await confirm("Pause");
+    await plan("Resume", "starts the streams");
+    await confirm("Resume");
+    await plan("Cut over", "swaps the tables");
+    await confirm("Cut over");
+    await state("switched");
+    await screenshot("switched");
+    await plan("Revert", "swaps the tables");
+    await confirm("Revert", id);
+    await state("reverted");
+    await visit("/schema/shop/migrations");
+    await state("reverted");
+    await screenshot("list");
+  },
+
   async failover() {
     // Observe mode holds the recovery back until the outage has been seen.
     await heading("Everything is healthy");

@@ -70,6 +70,8 @@ func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*alter.Stat
 		return nil, err
 	case s.back.Route.Scope.Shard != "":
 		return nil, alter.Refuse("it applies to all shards, but the session has selected one")
+	case s.mayBeTemporary(grant.Object{Keyspace: cmp.Or(x.Schema, s.back.Route.Scope.Keyspace), Table: x.Table}):
+		return nil, nil
 	case s.back.Tx.Locked():
 		return nil, alter.Refuse("the session holds table locks")
 	}

@@ -130,7 +130,7 @@ func (j *job) cutOver(ctx context.Context, w *run.Work) error {
 		return nil
 	}
 	c, err := j.change(ctx)
-	if err != nil {
+	if err = cmp.Or(err, w.Args(j.args)); err != nil { // the operator may have added --force
 		return err
 	}
 	// Canceling a statement closes its connection. The attempt would then leave the block to the
@@ -158,6 +158,7 @@ func (j *job) cutOver(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	j.deps.ResetCounters(attempt, c.GetKeyspace(), c.GetDatabase(), c.GetSql())
 	return j.update(attempt, w, func(record *migrationv1.SchemaChange) error {
 		record.Generation, record.Decided = new(c.GetGeneration()+1), nil
 		return nil

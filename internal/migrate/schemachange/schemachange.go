@@ -54,6 +54,8 @@ type Deps struct {
 	Trusted []string
 	// CheckDDL refuses a statement that would break a constraint across shards or hide rows.
 	CheckDDL func(ctx context.Context, keyspace, sql string) error
+	// ResetCounters makes a sharded table's counter follow an AUTO_INCREMENT in the statement.
+	ResetCounters func(ctx context.Context, keyspace, database, sql string)
 }
 
 // Kinds returns the workflow kind.

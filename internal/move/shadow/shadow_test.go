@@ -278,6 +278,36 @@ func TestEventsDuringTheCopy(t *testing.T) {
 			f.run()
 			finish(f)
 		})
+		t.Run("a logged commit awaits its ACK at the start", func(t *testing.T) {
+			f, ctx := start(t, ""), t.Context()
+			f.stop()
+			variable := "rpl_semi_sync_master_"
+			if s.Flavor == servers.MySQL {
+				variable = "rpl_semi_sync_source_"
+				f.in("online", "INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'")
+			}
+			f.in("plain", fmt.Sprintf("UPDATE t SET v = 9; SET GLOBAL %swait_point = AFTER_SYNC, GLOBAL %[1]stimeout = "+
+				"600000, GLOBAL %[1]senabled = 1", variable))
+			await := func(sessions string) {
+				for f.query("SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'UPDATE %' OR "+
+					"info LIKE 'INSERT %'") != `[["`+sessions+`"]]` {
+					time.Sleep(10 * time.Millisecond)
+				}
+			}
+			var wg sync.WaitGroup
+			writer, control, errs := f.dial("root"), f.dial("root"), [2]error{}
+			wg.Go(func() { errs[0] = execAll(ctx, writer, "UPDATE online.t SET v = 9") })
+			await("1")
+			wg.Go(func() { errs[1] = Start(ctx, control, f.Change, false) })
+			await("2") // Start has read its position
+			f.in("online", "SET GLOBAL "+variable+"enabled = 0")
+			wg.Wait()
+			must(t, errors.Join(errs[:]...))
+			// Only the binlog can now bring the update into the shadow table.
+			f.in("online", "UPDATE "+move.StreamTable+" SET progress = '"+Progress{Phase: Ready}.encode()+"'")
+			f.run()
+			finish(f)
+		})
 		t.Run("the table is altered", func(t *testing.T) {
 			f := start(t, "")
 			if f.in("online", "CREATE INDEX v ON t (v)"); !errors.Is(f.settle(), ErrAltered) {

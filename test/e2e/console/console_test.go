@@ -62,6 +62,12 @@ func TestBackups(t *testing.T) {
 	runScenario(t, "backups", signInLink(c), fixture{c, t}.answer)
 }
 
+func TestMigration(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	c := startShop(t, servers.MariaDB)
+	runScenario(t, "migration", signInLink(c), fixture{c, t}.answer)
+}
+
 func signInLink(c *cluster.Cluster) string {
 	return regexp.MustCompile(`http://\S+#token=\S+`).FindString(c.Pelorus("up", "--detach", "--dir", c.Dir))
 }

@@ -23,9 +23,10 @@ func TestSweepSchemaChange(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, mainKeyspace)
 			w.kindOverride = schemachange.Kinds(schemachange.Deps{
-				Deps:     migrate.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream},
-				Trusted:  []string{w.creds.Stream.User, w.creds.DBA.User},
-				CheckDDL: func(context.Context, string, string) error { return nil },
+				Deps:          migrate.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream},
+				Trusted:       []string{w.creds.Stream.User, w.creds.DBA.User},
+				CheckDDL:      func(context.Context, string, string) error { return nil },
+				ResetCounters: func(context.Context, string, string, string) {},
 			})[0]
 			begin := func(ctx context.Context, r *run.Runner) (string, error) {
 				_, err := r.Begin(ctx, run.Request{
