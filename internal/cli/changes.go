@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/move/cdc/debezium"
 
 	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
@@ -20,17 +21,30 @@ import (
 
 func (a *app) changesCommand() *cobra.Command {
 	var tables []string
-	var cursor, keys string
+	var cursor, keys, format, decimals string
+	var snapshot bool
+	var envelope debezium.Encoder
 	cmd := &cobra.Command{
 		Use: "changes KEYSPACE", Short: "Stream a keyspace's row changes as JSON (change data capture)",
-		Example: "  pelorus changes commerce --table orders --table customer:id,email",
+		Example: "  pelorus changes commerce --table orders --table customer:id,email\n" +
+			"  pelorus changes commerce --snapshot --format debezium",
 		GroupID: groupCluster, Args: exactArgs("KEYSPACE"),
 		Long: "Stream a keyspace's committed row changes, one JSON object per line.\n\nThe feed runs until it is " +
 			"interrupted and continues across failovers and reshards.\n\nCursor lines appear between transactions. " +
 			"To resume, pass the last cursor you\nprocessed to --cursor. Changes printed after that cursor are " +
 			"delivered again.\n\nSee docs/guides/change-feed.md for the output format and the delivery guarantees.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := connect.NewRequest(&controlv1.WatchChangesRequest{Keyspace: &args[0], KeyRange: &keys})
+			if format != "json" && format != "debezium" || decimals != "precise" && decimals != "string" {
+				return usagef("--format must be json or debezium, and --decimals precise or string")
+			}
+			envelope.Keyspace, envelope.DecimalStrings = args[0], decimals == "string"
+			printer := changePrinter{to: a.Out, snapshot: snapshot}
+			if format == "debezium" {
+				printer.envelope = &envelope
+			}
+			req := connect.NewRequest(&controlv1.WatchChangesRequest{
+				Keyspace: &args[0], KeyRange: &keys, Snapshot: &snapshot, RequireKeys: new(printer.envelope != nil),
+			})
 			if cmd.Flags().Changed("cursor") { // an empty cursor must fail, not silently skip changes
 				req.Msg.Cursor = &cursor
 			}
@@ -42,7 +56,7 @@ func (a *app) changesCommand() *cobra.Command {
 			}
 			stream, err := a.control().Reshards.WatchChanges(cmd.Context(), req)
 			for err == nil && stream.Receive() {
-				err = printChanges(a.Out, stream.Msg())
+				err = printer.print(stream.Msg())
 			}
 			if cmd.Context().Err() != nil {
 				return nil
@@ -58,6 +72,12 @@ func (a *app) changesCommand() *cobra.Command {
 	cmd.Flags().StringVar(&keys, "key-range", "-", "stream only rows in this key range, such as 40-80")
 	cmd.Flags().StringVar(&cursor, "cursor", "",
 		"resume after this previously printed cursor (default: start at the current position)")
+	cmd.Flags().BoolVar(&snapshot, "snapshot", false,
+		"also deliver the existing rows; with --cursor, continue the snapshot that the cursor belongs to")
+	cmd.Flags().StringVar(&format, "format", "json", "format of the events: json or debezium")
+	cmd.Flags().StringVar(&envelope.Prefix, "topic-prefix", "pelorus", "first part of the topics of --format debezium")
+	cmd.Flags().StringVar(&decimals, "decimals", "precise",
+		"how --format debezium encodes DECIMAL values: precise (base64 of the unscaled number) or string")
 	return cmd
 }
 
@@ -71,10 +91,54 @@ type changeLine struct {
 	After     map[string]any `json:"after,omitzero"`
 	Statement string         `json:"statement,omitempty"`
 	Cursor    string         `json:"cursor,omitempty"`
+	Snapshot  string         `json:"snapshot,omitempty"`
 }
 
-func printChanges(to io.Writer, res *controlv1.WatchChangesResponse) error {
-	var lines []changeLine
+// changePrinter prints the responses of a feed.
+type changePrinter struct {
+	to       io.Writer
+	envelope *debezium.Encoder // nil for the format json
+	snapshot bool              // cursor lines report the state of the snapshot
+}
+
+func (p *changePrinter) print(res *controlv1.WatchChangesResponse) error {
+	if res.Cursor != nil && res.SnapshotRunning == nil && (p.snapshot || p.envelope != nil) {
+		return errors.New("the control node supports neither --snapshot nor --format debezium; upgrade it")
+	}
+	var lines []any
+	if p.envelope == nil {
+		lines = changeLines(res)
+	}
+	for i := 0; p.envelope != nil && i < len(res.GetTransactions()); i++ {
+		messages, err := p.envelope.Encode(res.GetShard(), res.GetTransactions()[i], time.Now())
+		if err != nil {
+			return err
+		}
+		for _, m := range messages {
+			lines = append(lines, m)
+		}
+	}
+	if res.Cursor != nil {
+		line := changeLine{Cursor: res.GetCursor()}
+		if p.snapshot = p.snapshot || res.GetSnapshotRunning(); res.GetSnapshotRunning() {
+			line.Snapshot = "running"
+		} else if p.snapshot {
+			line.Snapshot = "done"
+		}
+		lines = append(lines, line)
+	}
+	w := bufio.NewWriter(p.to)
+	out := json.NewEncoder(w)
+	out.SetEscapeHTML(false)
+	for _, line := range lines {
+		if err := out.Encode(line); err != nil {
+			return err
+		}
+	}
+	return w.Flush()
+}
+
+func changeLines(res *controlv1.WatchChangesResponse) (lines []any) {
 	for _, t := range res.GetTransactions() {
 		base := changeLine{Shard: res.GetShard(), Committed: t.GetCommitted().AsTime()}
 		for _, text := range t.GetStatements() {
@@ -87,7 +151,9 @@ func printChanges(to io.Writer, res *controlv1.WatchChangesResponse) error {
 				line := base
 				line.Table, line.Change, line.Before, line.After = rows.GetTable(), "update",
 					changeRowJSON(rows, c.GetBefore()), changeRowJSON(rows, c.GetAfter())
-				if c.Before == nil {
+				if t.GetSnapshot() {
+					line.Change = "snapshot"
+				} else if c.Before == nil {
 					line.Change = "insert"
 				} else if c.After == nil {
 					line.Change = "delete"
@@ -96,18 +162,7 @@ func printChanges(to io.Writer, res *controlv1.WatchChangesResponse) error {
 			}
 		}
 	}
-	if res.Cursor != nil {
-		lines = append(lines, changeLine{Cursor: res.GetCursor()})
-	}
-	w := bufio.NewWriter(to)
-	out := json.NewEncoder(w)
-	out.SetEscapeHTML(false)
-	for _, line := range lines {
-		if err := out.Encode(line); err != nil {
-			return err
-		}
-	}
-	return w.Flush()
+	return lines
 }
 
 // changeRowJSON converts a row to a map keyed by column name. A value that is not UTF-8 text

@@ -97,15 +97,26 @@ func (m *Streamer) readChanges(
 	defer f.Close()
 	heartbeat := time.AfterFunc(feedHeartbeatInterval, f.Wake)
 	defer heartbeat.Stop()
-	s := feedSender{send: send, filter: filter, tracker: tailer.NewTracker(from)}
-	for txns := []tailer.Txn[cdc.Changes](nil); err == nil; txns, err = f.Next(ctx) {
+	s := &feedSender{filter: filter, tracker: tailer.NewTracker(from)}
+	s.send = func(r *changev1.ReadChangesResponse) error {
 		if !m.canStream() { // commits after the primary term may be errant
 			return errNotPrimary
 		}
-		if err := s.sendTxns(txns); err != nil {
+		return send(r)
+	}
+	if len(req.GetSnapshot()) > 0 {
+		if s.snapshot, err = cdc.NewSnapshot(filter); err != nil {
 			return err
 		}
-		heartbeat.Reset(feedHeartbeatInterval)
+	}
+	reader := &snapshotReader{Streamer: m, feedSender: s, tailer: f, database: req.GetDatabase()}
+	defer reader.close()
+	for err = s.sendTxns(nil); err == nil; heartbeat.Reset(feedHeartbeatInterval) {
+		if reader.isDue() {
+			err = reader.step(ctx)
+		} else {
+			err = reader.forward(ctx)
+		}
 	}
 	return err
 }
@@ -153,6 +164,8 @@ type feedSender struct {
 	send    func(*changev1.ReadChangesResponse) error
 	filter  *cdc.Filter
 	tracker *tailer.Tracker
+	// snapshot is nil if the request has none.
+	snapshot *cdc.Snapshot
 	// inTxn is true if the last transaction was only partly sent. lastSent is the time of the last
 	// response.
 	inTxn    bool
@@ -166,9 +179,14 @@ func (s *feedSender) sendTxns(txns []tailer.Txn[cdc.Changes]) error {
 	for _, t := range txns {
 		next := &changev1.Transaction{Committed: timestamppb.New(t.Time), Rows: t.Rows.Rows, More: proto.Bool(t.More)}
 		for _, q := range t.Statements {
-			if s.filter.MatchesStatement(q.Database, q.Text) {
-				next.Statements = append(next.Statements, strings.ToValidUTF8(q.Text, "\uFFFD"))
+			if text := s.filter.Statement(q.Database, q.Text); text != "" {
+				next.Statements = append(next.Statements, strings.ToValidUTF8(text, "\uFFFD"))
+				s.snapshot.Statement(q.Database, text)
 			}
+		}
+		var err error
+		if next.Rows, err = s.snapshot.Admit(next.Rows); err != nil {
+			return err
 		}
 		if s.inTxn || len(next.Rows)+len(next.Statements) > 0 {
 			out.Transactions, s.inTxn = append(out.Transactions, next), t.More
@@ -197,6 +215,6 @@ func (s *feedSender) flush(out *changev1.ReadChangesResponse) error {
 		}
 		out.Position = proto.String(current.String())
 	}
-	s.lastSent = time.Now()
+	s.lastSent, out.Snapshot = time.Now(), s.snapshot.Progress()
 	return s.send(out)
 }

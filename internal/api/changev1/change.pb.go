@@ -38,7 +38,9 @@ type ReadChangesRequest struct {
 	AllTables *bool          `protobuf:"varint,4,opt,name=all_tables,json=allTables" json:"all_tables,omitempty"`
 	// key_range filters the rows of tables that have a placement. It has the syntax of a shard name.
 	// If absent, all rows are streamed.
-	KeyRange      *string `protobuf:"bytes,5,opt,name=key_range,json=keyRange" json:"key_range,omitempty"`
+	KeyRange *string `protobuf:"bytes,5,opt,name=key_range,json=keyRange" json:"key_range,omitempty"`
+	// snapshot lists the existing rows that the reader has yet to receive.
+	Snapshot      []*SnapshotProgress `protobuf:"bytes,6,rep,name=snapshot" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -108,6 +110,13 @@ func (x *ReadChangesRequest) GetKeyRange() string {
 	return ""
 }
 
+func (x *ReadChangesRequest) GetSnapshot() []*SnapshotProgress {
+	if x != nil {
+		return x.Snapshot
+	}
+	return nil
+}
+
 type ReadChangesResponse struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Transactions []*Transaction         `protobuf:"bytes,1,rep,name=transactions" json:"transactions,omitempty"`
@@ -116,7 +125,10 @@ type ReadChangesResponse struct {
 	Position *string `protobuf:"bytes,2,opt,name=position" json:"position,omitempty"`
 	// successor is set if the shard stopped serving before position. It names one of the shards that
 	// replaced it.
-	Successor     *ShardPosition `protobuf:"bytes,3,opt,name=successor" json:"successor,omitempty"`
+	Successor *ShardPosition `protobuf:"bytes,3,opt,name=successor" json:"successor,omitempty"`
+	// snapshot is the progress at position. It is present in every response if the request has a
+	// snapshot, unless the agent is too old to deliver one.
+	Snapshot      *Snapshot `protobuf:"bytes,4,opt,name=snapshot" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -172,20 +184,173 @@ func (x *ReadChangesResponse) GetSuccessor() *ShardPosition {
 	return nil
 }
 
+func (x *ReadChangesResponse) GetSnapshot() *Snapshot {
+	if x != nil {
+		return x.Snapshot
+	}
+	return nil
+}
+
+// Snapshot has the parts of a snapshot that are not complete.
+type Snapshot struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Remaining     []*SnapshotProgress    `protobuf:"bytes,1,rep,name=remaining" json:"remaining,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Snapshot) Reset() {
+	*x = Snapshot{}
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Snapshot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Snapshot) ProtoMessage() {}
+
+func (x *Snapshot) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
+func (*Snapshot) Descriptor() ([]byte, []int) {
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Snapshot) GetRemaining() []*SnapshotProgress {
+	if x != nil {
+		return x.Remaining
+	}
+	return nil
+}
+
+// SnapshotProgress says which existing rows of a shard have been delivered. Tables are read in the
+// order of their names.
+type SnapshotProgress struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// key_range limits it to the rows that came from one shard of a merge. Absent means all rows.
+	KeyRange *string `protobuf:"bytes,1,opt,name=key_range,json=keyRange" json:"key_range,omitempty"`
+	// passed is the last name that has been begun. Renames add exceptions: again lists earlier names
+	// that must be read, and skip later ones that must not.
+	Passed *string  `protobuf:"bytes,2,opt,name=passed" json:"passed,omitempty"`
+	Again  []string `protobuf:"bytes,3,rep,name=again" json:"again,omitempty"`
+	Skip   []string `protobuf:"bytes,4,rep,name=skip" json:"skip,omitempty"`
+	// table is being read. after is the key of its last row that was read, and key_digest identifies
+	// the definition of that key.
+	Table         *string  `protobuf:"bytes,5,opt,name=table" json:"table,omitempty"`
+	After         [][]byte `protobuf:"bytes,6,rep,name=after" json:"after,omitempty"`
+	KeyDigest     *uint64  `protobuf:"fixed64,7,opt,name=key_digest,json=keyDigest" json:"key_digest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotProgress) Reset() {
+	*x = SnapshotProgress{}
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotProgress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotProgress) ProtoMessage() {}
+
+func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
+func (*SnapshotProgress) Descriptor() ([]byte, []int) {
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *SnapshotProgress) GetKeyRange() string {
+	if x != nil && x.KeyRange != nil {
+		return *x.KeyRange
+	}
+	return ""
+}
+
+func (x *SnapshotProgress) GetPassed() string {
+	if x != nil && x.Passed != nil {
+		return *x.Passed
+	}
+	return ""
+}
+
+func (x *SnapshotProgress) GetAgain() []string {
+	if x != nil {
+		return x.Again
+	}
+	return nil
+}
+
+func (x *SnapshotProgress) GetSkip() []string {
+	if x != nil {
+		return x.Skip
+	}
+	return nil
+}
+
+func (x *SnapshotProgress) GetTable() string {
+	if x != nil && x.Table != nil {
+		return *x.Table
+	}
+	return ""
+}
+
+func (x *SnapshotProgress) GetAfter() [][]byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *SnapshotProgress) GetKeyDigest() uint64 {
+	if x != nil && x.KeyDigest != nil {
+		return *x.KeyDigest
+	}
+	return 0
+}
+
 // TableFilter selects a table for the feed.
 type TableFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// columns selects the columns; empty means all. Updates that change none of them are omitted.
-	Columns       []string             `protobuf:"bytes,2,rep,name=columns" json:"columns,omitempty"`
-	Placement     *reshardv1.Placement `protobuf:"bytes,3,opt,name=placement" json:"placement,omitempty"`
+	Columns   []string             `protobuf:"bytes,2,rep,name=columns" json:"columns,omitempty"`
+	Placement *reshardv1.Placement `protobuf:"bytes,3,opt,name=placement" json:"placement,omitempty"`
+	// pinned is the keyspace ID of a pinned table. Like placement, it comes from the vschema.
+	Pinned        []byte `protobuf:"bytes,4,opt,name=pinned" json:"pinned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TableFilter) Reset() {
 	*x = TableFilter{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[2]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -197,7 +362,7 @@ func (x *TableFilter) String() string {
 func (*TableFilter) ProtoMessage() {}
 
 func (x *TableFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[2]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -210,7 +375,7 @@ func (x *TableFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableFilter.ProtoReflect.Descriptor instead.
 func (*TableFilter) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TableFilter) GetName() string {
@@ -234,6 +399,13 @@ func (x *TableFilter) GetPlacement() *reshardv1.Placement {
 	return nil
 }
 
+func (x *TableFilter) GetPinned() []byte {
+	if x != nil {
+		return x.Pinned
+	}
+	return nil
+}
+
 // Transaction holds all or part of the changes of one commit on one shard.
 type Transaction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -244,14 +416,17 @@ type Transaction struct {
 	// the binlog.
 	Statements []string `protobuf:"bytes,3,rep,name=statements" json:"statements,omitempty"`
 	// more is true if the commit continues in the next Transaction.
-	More          *bool `protobuf:"varint,4,opt,name=more" json:"more,omitempty"`
+	More *bool `protobuf:"varint,4,opt,name=more" json:"more,omitempty"`
+	// snapshot is true if the changes are existing rows, each as an insert. committed is then the
+	// time at which they were read.
+	Snapshot      *bool `protobuf:"varint,5,opt,name=snapshot" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[3]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -263,7 +438,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[3]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -276,7 +451,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Transaction) GetCommitted() *timestamppb.Timestamp {
@@ -307,6 +482,13 @@ func (x *Transaction) GetMore() bool {
 	return false
 }
 
+func (x *Transaction) GetSnapshot() bool {
+	if x != nil && x.Snapshot != nil {
+		return *x.Snapshot
+	}
+	return false
+}
+
 // Rows holds the changes to one table, in order.
 type Rows struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -319,7 +501,7 @@ type Rows struct {
 
 func (x *Rows) Reset() {
 	*x = Rows{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[4]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -331,7 +513,7 @@ func (x *Rows) String() string {
 func (*Rows) ProtoMessage() {}
 
 func (x *Rows) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[4]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -344,7 +526,7 @@ func (x *Rows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rows.ProtoReflect.Descriptor instead.
 func (*Rows) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Rows) GetTable() string {
@@ -374,14 +556,24 @@ type Column struct {
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// charset is the character set of a text column, or "binary" for binary data. It is absent for
 	// numbers, temporal values and JSON, which are ASCII or UTF-8.
-	Charset       *string `protobuf:"bytes,2,opt,name=charset" json:"charset,omitempty"`
+	Charset *string `protobuf:"bytes,2,opt,name=charset" json:"charset,omitempty"`
+	// type is "integer", "decimal", "float", "double", "bit(N)", "date", "time", "datetime",
+	// "timestamp", "json", "geometry", "vector", "binary" or "text". Release 0.2.0 sends neither it
+	// nor the fields below.
+	Type     *string `protobuf:"bytes,3,opt,name=type" json:"type,omitempty"`
+	Nullable *bool   `protobuf:"varint,4,opt,name=nullable" json:"nullable,omitempty"`
+	// key is true for the columns that identify a row on its shard: those of the primary key, or else
+	// of a unique key without NULLs. A table may have none.
+	Key *bool `protobuf:"varint,5,opt,name=key" json:"key,omitempty"`
+	// sharding is true for the columns of the table's primary vindex.
+	Sharding      *bool `protobuf:"varint,6,opt,name=sharding" json:"sharding,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[5]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -393,7 +585,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[5]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -406,7 +598,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Column) GetName() string {
@@ -423,6 +615,34 @@ func (x *Column) GetCharset() string {
 	return ""
 }
 
+func (x *Column) GetType() string {
+	if x != nil && x.Type != nil {
+		return *x.Type
+	}
+	return ""
+}
+
+func (x *Column) GetNullable() bool {
+	if x != nil && x.Nullable != nil {
+		return *x.Nullable
+	}
+	return false
+}
+
+func (x *Column) GetKey() bool {
+	if x != nil && x.Key != nil {
+		return *x.Key
+	}
+	return false
+}
+
+func (x *Column) GetSharding() bool {
+	if x != nil && x.Sharding != nil {
+		return *x.Sharding
+	}
+	return false
+}
+
 // Change is an insert if before is absent, a delete if after is absent, and otherwise an update. A
 // row that enters or leaves the requested key range appears as an insert or a delete.
 type Change struct {
@@ -435,7 +655,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[6]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -447,7 +667,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[6]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -460,7 +680,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Change) GetBefore() *Row {
@@ -487,7 +707,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[7]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -499,7 +719,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[7]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -512,7 +732,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Row) GetValues() []*Value {
@@ -533,7 +753,7 @@ type Value struct {
 
 func (x *Value) Reset() {
 	*x = Value{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[8]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -545,7 +765,7 @@ func (x *Value) String() string {
 func (*Value) ProtoMessage() {}
 
 func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[8]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -558,7 +778,7 @@ func (x *Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Value.ProtoReflect.Descriptor instead.
 func (*Value) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Value) GetText() []byte {
@@ -581,7 +801,7 @@ type Cursor struct {
 
 func (x *Cursor) Reset() {
 	*x = Cursor{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[9]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -593,7 +813,7 @@ func (x *Cursor) String() string {
 func (*Cursor) ProtoMessage() {}
 
 func (x *Cursor) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[9]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -606,7 +826,7 @@ func (x *Cursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
 func (*Cursor) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Cursor) GetKeyspace() string {
@@ -639,14 +859,16 @@ type ShardPosition struct {
 	// shards on which the feed started.
 	Since *int64 `protobuf:"varint,3,opt,name=since" json:"since,omitempty"`
 	// successors are the replacement shards announced so far.
-	Successors    []*ShardPosition `protobuf:"bytes,4,rep,name=successors" json:"successors,omitempty"`
+	Successors []*ShardPosition `protobuf:"bytes,4,rep,name=successors" json:"successors,omitempty"`
+	// snapshot is empty once all existing rows of the shard have been delivered.
+	Snapshot      []*SnapshotProgress `protobuf:"bytes,5,rep,name=snapshot" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ShardPosition) Reset() {
 	*x = ShardPosition{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[10]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -658,7 +880,7 @@ func (x *ShardPosition) String() string {
 func (*ShardPosition) ProtoMessage() {}
 
 func (x *ShardPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[10]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -671,7 +893,7 @@ func (x *ShardPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardPosition.ProtoReflect.Descriptor instead.
 func (*ShardPosition) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ShardPosition) GetShard() string {
@@ -702,40 +924,66 @@ func (x *ShardPosition) GetSuccessors() []*ShardPosition {
 	return nil
 }
 
+func (x *ShardPosition) GetSnapshot() []*SnapshotProgress {
+	if x != nil {
+		return x.Snapshot
+	}
+	return nil
+}
+
 var File_pelorus_change_v1_change_proto protoreflect.FileDescriptor
 
 const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\n" +
-	"\x1epelorus/change/v1/change.proto\x12\x11pelorus.change.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pelorus/reshard/v1/reshard.proto\"\xc0\x01\n" +
+	"\x1epelorus/change/v1/change.proto\x12\x11pelorus.change.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pelorus/reshard/v1/reshard.proto\"\x81\x02\n" +
 	"\x12ReadChangesRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\x126\n" +
 	"\x06tables\x18\x03 \x03(\v2\x1e.pelorus.change.v1.TableFilterR\x06tables\x12\x1d\n" +
 	"\n" +
 	"all_tables\x18\x04 \x01(\bR\tallTables\x12\x1b\n" +
-	"\tkey_range\x18\x05 \x01(\tR\bkeyRange\"\xb5\x01\n" +
+	"\tkey_range\x18\x05 \x01(\tR\bkeyRange\x12?\n" +
+	"\bsnapshot\x18\x06 \x03(\v2#.pelorus.change.v1.SnapshotProgressR\bsnapshot\"\xee\x01\n" +
 	"\x13ReadChangesResponse\x12B\n" +
 	"\ftransactions\x18\x01 \x03(\v2\x1e.pelorus.change.v1.TransactionR\ftransactions\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\x12>\n" +
-	"\tsuccessor\x18\x03 \x01(\v2 .pelorus.change.v1.ShardPositionR\tsuccessor\"x\n" +
+	"\tsuccessor\x18\x03 \x01(\v2 .pelorus.change.v1.ShardPositionR\tsuccessor\x127\n" +
+	"\bsnapshot\x18\x04 \x01(\v2\x1b.pelorus.change.v1.SnapshotR\bsnapshot\"M\n" +
+	"\bSnapshot\x12A\n" +
+	"\tremaining\x18\x01 \x03(\v2#.pelorus.change.v1.SnapshotProgressR\tremaining\"\xbc\x01\n" +
+	"\x10SnapshotProgress\x12\x1b\n" +
+	"\tkey_range\x18\x01 \x01(\tR\bkeyRange\x12\x16\n" +
+	"\x06passed\x18\x02 \x01(\tR\x06passed\x12\x14\n" +
+	"\x05again\x18\x03 \x03(\tR\x05again\x12\x12\n" +
+	"\x04skip\x18\x04 \x03(\tR\x04skip\x12\x14\n" +
+	"\x05table\x18\x05 \x01(\tR\x05table\x12\x14\n" +
+	"\x05after\x18\x06 \x03(\fR\x05after\x12\x1d\n" +
+	"\n" +
+	"key_digest\x18\a \x01(\x06R\tkeyDigest\"\x90\x01\n" +
 	"\vTableFilter\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\acolumns\x18\x02 \x03(\tR\acolumns\x12;\n" +
-	"\tplacement\x18\x03 \x01(\v2\x1d.pelorus.reshard.v1.PlacementR\tplacement\"\xa8\x01\n" +
+	"\tplacement\x18\x03 \x01(\v2\x1d.pelorus.reshard.v1.PlacementR\tplacement\x12\x16\n" +
+	"\x06pinned\x18\x04 \x01(\fR\x06pinned\"\xc4\x01\n" +
 	"\vTransaction\x128\n" +
 	"\tcommitted\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tcommitted\x12+\n" +
 	"\x04rows\x18\x02 \x03(\v2\x17.pelorus.change.v1.RowsR\x04rows\x12\x1e\n" +
 	"\n" +
 	"statements\x18\x03 \x03(\tR\n" +
 	"statements\x12\x12\n" +
-	"\x04more\x18\x04 \x01(\bR\x04more\"\x86\x01\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more\x12\x1a\n" +
+	"\bsnapshot\x18\x05 \x01(\bR\bsnapshot\"\x86\x01\n" +
 	"\x04Rows\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x123\n" +
 	"\acolumns\x18\x02 \x03(\v2\x19.pelorus.change.v1.ColumnR\acolumns\x123\n" +
-	"\achanges\x18\x03 \x03(\v2\x19.pelorus.change.v1.ChangeR\achanges\"6\n" +
+	"\achanges\x18\x03 \x03(\v2\x19.pelorus.change.v1.ChangeR\achanges\"\x94\x01\n" +
 	"\x06Column\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\acharset\x18\x02 \x01(\tR\acharset\"f\n" +
+	"\acharset\x18\x02 \x01(\tR\acharset\x12\x12\n" +
+	"\x04type\x18\x03 \x01(\tR\x04type\x12\x1a\n" +
+	"\bnullable\x18\x04 \x01(\bR\bnullable\x12\x10\n" +
+	"\x03key\x18\x05 \x01(\bR\x03key\x12\x1a\n" +
+	"\bsharding\x18\x06 \x01(\bR\bsharding\"f\n" +
 	"\x06Change\x12.\n" +
 	"\x06before\x18\x01 \x01(\v2\x16.pelorus.change.v1.RowR\x06before\x12,\n" +
 	"\x05after\x18\x02 \x01(\v2\x16.pelorus.change.v1.RowR\x05after\"7\n" +
@@ -746,14 +994,15 @@ const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\x06Cursor\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x1b\n" +
 	"\tkey_range\x18\x02 \x01(\tR\bkeyRange\x128\n" +
-	"\x06shards\x18\x03 \x03(\v2 .pelorus.change.v1.ShardPositionR\x06shards\"\x99\x01\n" +
+	"\x06shards\x18\x03 \x03(\v2 .pelorus.change.v1.ShardPositionR\x06shards\"\xda\x01\n" +
 	"\rShardPosition\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\x12\x14\n" +
 	"\x05since\x18\x03 \x01(\x03R\x05since\x12@\n" +
 	"\n" +
 	"successors\x18\x04 \x03(\v2 .pelorus.change.v1.ShardPositionR\n" +
-	"successors2o\n" +
+	"successors\x12?\n" +
+	"\bsnapshot\x18\x05 \x03(\v2#.pelorus.change.v1.SnapshotProgressR\bsnapshot2o\n" +
 	"\rChangeService\x12^\n" +
 	"\vReadChanges\x12%.pelorus.change.v1.ReadChangesRequest\x1a&.pelorus.change.v1.ReadChangesResponse0\x01B=Z;github.com/pelorusdb/pelorus/internal/api/changev1;changev1b\beditionsp\xe8\a"
 
@@ -769,43 +1018,49 @@ func file_pelorus_change_v1_change_proto_rawDescGZIP() []byte {
 	return file_pelorus_change_v1_change_proto_rawDescData
 }
 
-var file_pelorus_change_v1_change_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_pelorus_change_v1_change_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_pelorus_change_v1_change_proto_goTypes = []any{
 	(*ReadChangesRequest)(nil),    // 0: pelorus.change.v1.ReadChangesRequest
 	(*ReadChangesResponse)(nil),   // 1: pelorus.change.v1.ReadChangesResponse
-	(*TableFilter)(nil),           // 2: pelorus.change.v1.TableFilter
-	(*Transaction)(nil),           // 3: pelorus.change.v1.Transaction
-	(*Rows)(nil),                  // 4: pelorus.change.v1.Rows
-	(*Column)(nil),                // 5: pelorus.change.v1.Column
-	(*Change)(nil),                // 6: pelorus.change.v1.Change
-	(*Row)(nil),                   // 7: pelorus.change.v1.Row
-	(*Value)(nil),                 // 8: pelorus.change.v1.Value
-	(*Cursor)(nil),                // 9: pelorus.change.v1.Cursor
-	(*ShardPosition)(nil),         // 10: pelorus.change.v1.ShardPosition
-	(*reshardv1.Placement)(nil),   // 11: pelorus.reshard.v1.Placement
-	(*timestamppb.Timestamp)(nil), // 12: google.protobuf.Timestamp
+	(*Snapshot)(nil),              // 2: pelorus.change.v1.Snapshot
+	(*SnapshotProgress)(nil),      // 3: pelorus.change.v1.SnapshotProgress
+	(*TableFilter)(nil),           // 4: pelorus.change.v1.TableFilter
+	(*Transaction)(nil),           // 5: pelorus.change.v1.Transaction
+	(*Rows)(nil),                  // 6: pelorus.change.v1.Rows
+	(*Column)(nil),                // 7: pelorus.change.v1.Column
+	(*Change)(nil),                // 8: pelorus.change.v1.Change
+	(*Row)(nil),                   // 9: pelorus.change.v1.Row
+	(*Value)(nil),                 // 10: pelorus.change.v1.Value
+	(*Cursor)(nil),                // 11: pelorus.change.v1.Cursor
+	(*ShardPosition)(nil),         // 12: pelorus.change.v1.ShardPosition
+	(*reshardv1.Placement)(nil),   // 13: pelorus.reshard.v1.Placement
+	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
 }
 var file_pelorus_change_v1_change_proto_depIdxs = []int32{
-	2,  // 0: pelorus.change.v1.ReadChangesRequest.tables:type_name -> pelorus.change.v1.TableFilter
-	3,  // 1: pelorus.change.v1.ReadChangesResponse.transactions:type_name -> pelorus.change.v1.Transaction
-	10, // 2: pelorus.change.v1.ReadChangesResponse.successor:type_name -> pelorus.change.v1.ShardPosition
-	11, // 3: pelorus.change.v1.TableFilter.placement:type_name -> pelorus.reshard.v1.Placement
-	12, // 4: pelorus.change.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
-	4,  // 5: pelorus.change.v1.Transaction.rows:type_name -> pelorus.change.v1.Rows
-	5,  // 6: pelorus.change.v1.Rows.columns:type_name -> pelorus.change.v1.Column
-	6,  // 7: pelorus.change.v1.Rows.changes:type_name -> pelorus.change.v1.Change
-	7,  // 8: pelorus.change.v1.Change.before:type_name -> pelorus.change.v1.Row
-	7,  // 9: pelorus.change.v1.Change.after:type_name -> pelorus.change.v1.Row
-	8,  // 10: pelorus.change.v1.Row.values:type_name -> pelorus.change.v1.Value
-	10, // 11: pelorus.change.v1.Cursor.shards:type_name -> pelorus.change.v1.ShardPosition
-	10, // 12: pelorus.change.v1.ShardPosition.successors:type_name -> pelorus.change.v1.ShardPosition
-	0,  // 13: pelorus.change.v1.ChangeService.ReadChanges:input_type -> pelorus.change.v1.ReadChangesRequest
-	1,  // 14: pelorus.change.v1.ChangeService.ReadChanges:output_type -> pelorus.change.v1.ReadChangesResponse
-	14, // [14:15] is the sub-list for method output_type
-	13, // [13:14] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	4,  // 0: pelorus.change.v1.ReadChangesRequest.tables:type_name -> pelorus.change.v1.TableFilter
+	3,  // 1: pelorus.change.v1.ReadChangesRequest.snapshot:type_name -> pelorus.change.v1.SnapshotProgress
+	5,  // 2: pelorus.change.v1.ReadChangesResponse.transactions:type_name -> pelorus.change.v1.Transaction
+	12, // 3: pelorus.change.v1.ReadChangesResponse.successor:type_name -> pelorus.change.v1.ShardPosition
+	2,  // 4: pelorus.change.v1.ReadChangesResponse.snapshot:type_name -> pelorus.change.v1.Snapshot
+	3,  // 5: pelorus.change.v1.Snapshot.remaining:type_name -> pelorus.change.v1.SnapshotProgress
+	13, // 6: pelorus.change.v1.TableFilter.placement:type_name -> pelorus.reshard.v1.Placement
+	14, // 7: pelorus.change.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
+	6,  // 8: pelorus.change.v1.Transaction.rows:type_name -> pelorus.change.v1.Rows
+	7,  // 9: pelorus.change.v1.Rows.columns:type_name -> pelorus.change.v1.Column
+	8,  // 10: pelorus.change.v1.Rows.changes:type_name -> pelorus.change.v1.Change
+	9,  // 11: pelorus.change.v1.Change.before:type_name -> pelorus.change.v1.Row
+	9,  // 12: pelorus.change.v1.Change.after:type_name -> pelorus.change.v1.Row
+	10, // 13: pelorus.change.v1.Row.values:type_name -> pelorus.change.v1.Value
+	12, // 14: pelorus.change.v1.Cursor.shards:type_name -> pelorus.change.v1.ShardPosition
+	12, // 15: pelorus.change.v1.ShardPosition.successors:type_name -> pelorus.change.v1.ShardPosition
+	3,  // 16: pelorus.change.v1.ShardPosition.snapshot:type_name -> pelorus.change.v1.SnapshotProgress
+	0,  // 17: pelorus.change.v1.ChangeService.ReadChanges:input_type -> pelorus.change.v1.ReadChangesRequest
+	1,  // 18: pelorus.change.v1.ChangeService.ReadChanges:output_type -> pelorus.change.v1.ReadChangesResponse
+	18, // [18:19] is the sub-list for method output_type
+	17, // [17:18] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_change_v1_change_proto_init() }
@@ -819,7 +1074,7 @@ func file_pelorus_change_v1_change_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_change_v1_change_proto_rawDesc), len(file_pelorus_change_v1_change_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -36,7 +36,13 @@ type WatchChangesRequest struct {
 	// tables selects the tables; empty means all. Their placements come from the vschema.
 	Tables []*changev1.TableFilter `protobuf:"bytes,3,rep,name=tables" json:"tables,omitempty"`
 	// key_range has the syntax of a shard name; absent means all rows.
-	KeyRange      *string `protobuf:"bytes,4,opt,name=key_range,json=keyRange" json:"key_range,omitempty"`
+	KeyRange *string `protobuf:"bytes,4,opt,name=key_range,json=keyRange" json:"key_range,omitempty"`
+	// snapshot also delivers the existing rows. It has no effect with a cursor, which has the progress
+	// of the snapshot. Release 0.2.0 ignores it, so check that the response has snapshot_running.
+	Snapshot *bool `protobuf:"varint,5,opt,name=snapshot" json:"snapshot,omitempty"`
+	// require_keys refuses a selection of columns that lacks a key column or a sharding column. A
+	// snapshot implies it.
+	RequireKeys   *bool `protobuf:"varint,6,opt,name=require_keys,json=requireKeys" json:"require_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -99,6 +105,20 @@ func (x *WatchChangesRequest) GetKeyRange() string {
 	return ""
 }
 
+func (x *WatchChangesRequest) GetSnapshot() bool {
+	if x != nil && x.Snapshot != nil {
+		return *x.Snapshot
+	}
+	return false
+}
+
+func (x *WatchChangesRequest) GetRequireKeys() bool {
+	if x != nil && x.RequireKeys != nil {
+		return *x.RequireKeys
+	}
+	return false
+}
+
 type WatchChangesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// shard is the origin of transactions, which are in commit order.
@@ -106,9 +126,12 @@ type WatchChangesResponse struct {
 	Transactions []*changev1.Transaction `protobuf:"bytes,2,rep,name=transactions" json:"transactions,omitempty"`
 	// cursor is the position after all changes sent so far. It is absent if the last transaction
 	// continues in the next response.
-	Cursor        *string `protobuf:"bytes,3,opt,name=cursor" json:"cursor,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Cursor *string `protobuf:"bytes,3,opt,name=cursor" json:"cursor,omitempty"`
+	// snapshot_running accompanies cursor. It is false once all existing rows have been sent, and if
+	// the feed has no snapshot.
+	SnapshotRunning *bool `protobuf:"varint,4,opt,name=snapshot_running,json=snapshotRunning" json:"snapshot_running,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *WatchChangesResponse) Reset() {
@@ -160,6 +183,13 @@ func (x *WatchChangesResponse) GetCursor() string {
 		return *x.Cursor
 	}
 	return ""
+}
+
+func (x *WatchChangesResponse) GetSnapshotRunning() bool {
+	if x != nil && x.SnapshotRunning != nil {
+		return *x.SnapshotRunning
+	}
+	return false
 }
 
 type CreateMaterializeRequest struct {
@@ -2203,16 +2233,19 @@ var File_pelorus_control_v1_reshard_proto protoreflect.FileDescriptor
 
 const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\n" +
-	" pelorus/control/v1/reshard.proto\x12\x12pelorus.control.v1\x1a\x1epelorus/change/v1/change.proto\x1a pelorus/control/v1/control.proto\x1a pelorus/reshard/v1/reshard.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\"pelorus/workflow/v1/workflow.proto\"\x9e\x01\n" +
+	" pelorus/control/v1/reshard.proto\x12\x12pelorus.control.v1\x1a\x1epelorus/change/v1/change.proto\x1a pelorus/control/v1/control.proto\x1a pelorus/reshard/v1/reshard.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\"pelorus/workflow/v1/workflow.proto\"\xdd\x01\n" +
 	"\x13WatchChangesRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
 	"\x06cursor\x18\x02 \x01(\tR\x06cursor\x126\n" +
 	"\x06tables\x18\x03 \x03(\v2\x1e.pelorus.change.v1.TableFilterR\x06tables\x12\x1b\n" +
-	"\tkey_range\x18\x04 \x01(\tR\bkeyRange\"\x88\x01\n" +
+	"\tkey_range\x18\x04 \x01(\tR\bkeyRange\x12\x1a\n" +
+	"\bsnapshot\x18\x05 \x01(\bR\bsnapshot\x12!\n" +
+	"\frequire_keys\x18\x06 \x01(\bR\vrequireKeys\"\xb3\x01\n" +
 	"\x14WatchChangesResponse\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12B\n" +
 	"\ftransactions\x18\x02 \x03(\v2\x1e.pelorus.change.v1.TransactionR\ftransactions\x12\x16\n" +
-	"\x06cursor\x18\x03 \x01(\tR\x06cursor\"\xd2\x01\n" +
+	"\x06cursor\x18\x03 \x01(\tR\x06cursor\x12)\n" +
+	"\x10snapshot_running\x18\x04 \x01(\bR\x0fsnapshotRunning\"\xd2\x01\n" +
 	"\x18CreateMaterializeRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x14\n" +

@@ -3,8 +3,8 @@
 // successor shards after a reshard. Each change is delivered once, and the changes to a row are in
 // order.
 //
-// The client holds the cursor; the package stores no state. The feed has no initial snapshot and no
-// ordering across shards.
+// The client holds the cursor, which includes the progress of an initial snapshot. The package
+// stores no state. The feed has no ordering across shards.
 package changefeed
 
 import (
@@ -65,6 +65,7 @@ type watch struct {
 	cursor   *cursor
 	reading  map[*changev1.ShardPosition]bool
 	lastSent time.Time
+	sharding shardingColumns
 }
 
 // Watch sends changes until ctx is done or an error occurs, and returns the cause. It never calls
@@ -82,8 +83,11 @@ func (d Deps) Watch(
 	if w.agentReq, err = d.agentRequest(ctx, req, keys); err != nil {
 		return err
 	}
+	if w.sharding.doc, err = d.Migrate.VSchemaDocument(ctx, req.GetKeyspace()); err != nil {
+		return err
+	}
 	if req.Cursor == nil {
-		err = w.startAtCurrent(ctx, req.GetKeyspace(), keys)
+		err = w.startAtCurrent(ctx, req.GetKeyspace(), keys, req.GetSnapshot())
 	} else {
 		err = w.resume(req, keys)
 	}
@@ -113,7 +117,7 @@ func (w *watch) resume(req *controlv1.WatchChangesRequest, keys vindex.KeyRange)
 }
 
 // startAtCurrent positions the feed at the current position of each serving shard.
-func (w *watch) startAtCurrent(ctx context.Context, keyspace string, keys vindex.KeyRange) error {
+func (w *watch) startAtCurrent(ctx context.Context, keyspace string, keys vindex.KeyRange, snapshot bool) error {
 	w.cursor = &cursor{Cursor: &changev1.Cursor{Keyspace: &keyspace, KeyRange: proto.String(keys.Name())}, keys: keys}
 	names, err := w.servingShards(ctx, keyspace, keys)
 	if err != nil {
@@ -124,7 +128,9 @@ func (w *watch) startAtCurrent(ctx context.Context, keyspace string, keys vindex
 		if err != nil {
 			return err
 		}
-		w.cursor.Shards = append(w.cursor.Shards, s)
+		if w.cursor.Shards = append(w.cursor.Shards, s); snapshot {
+			s.Snapshot = []*changev1.SnapshotProgress{{}}
+		}
 	}
 	// Successors are written to a shard's binlog only after the topology changes. If the serving
 	// shards are unchanged, the positions precede any such record.
@@ -174,6 +180,10 @@ func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
 	inTxn, check := false, &successorCheck{watch: w, shard: s.GetShard(), lastCheck: time.Now()}
 	err := w.readWithRetry(ctx, s, func(r *changev1.ReadChangesResponse) (done bool, err error) {
 		if !inTxn {
+			if len(s.GetSnapshot()) > 0 && r.Snapshot == nil {
+				return false, errcode.New(errcode.RefusedByState, "the agent of the primary of "+
+					w.cursor.GetKeyspace()+"/"+s.GetShard()+" cannot deliver a snapshot; upgrade it")
+			}
 			if err := check.check(ctx, s.GetPosition()); err != nil {
 				return false, err
 			}
@@ -186,15 +196,17 @@ func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
 			return false, context.Cause(ctx)
 		}
 		out := &controlv1.WatchChangesResponse{Shard: s.Shard, Transactions: r.GetTransactions()}
+		w.markShardingColumns(ctx, out.Transactions)
 		if inTxn {
 			return false, w.send(out)
 		}
-		s.Position = r.Position
+		snapshotEnded := len(s.GetSnapshot()) > 0 && len(r.GetSnapshot().GetRemaining()) == 0
+		s.Position, s.Snapshot = r.Position, r.GetSnapshot().GetRemaining()
 		if done = r.Successor != nil && w.cursor.addSuccessor(s, r.GetSuccessor()); done {
 			delete(w.reading, s)
 			w.startReaders(ctx)
 		}
-		if len(out.Transactions) == 0 && !done && time.Since(w.lastSent) < idleCursorInterval {
+		if len(out.Transactions) == 0 && !done && !snapshotEnded && time.Since(w.lastSent) < idleCursorInterval {
 			return false, nil
 		}
 		return done, w.sendWithCursor(out)
@@ -213,7 +225,7 @@ func (w *watch) sendWithCursor(out *controlv1.WatchChangesResponse) error {
 	if err != nil {
 		return err
 	}
-	out.Cursor, w.lastSent = &text, time.Now()
+	out.Cursor, out.SnapshotRunning, w.lastSent = &text, new(w.cursor.inSnapshot()), time.Now()
 	return w.send(out)
 }
 
@@ -271,7 +283,12 @@ func (w *watch) readOnce(
 		return err
 	}
 	req := proto.CloneOf(w.agentReq)
-	req.Position = s.Position
+	req.Position, req.Snapshot = s.Position, s.GetSnapshot()
+	if len(req.Snapshot) > 0 { // a table may have been declared since the feed started
+		if _, err := w.addPlacements(ctx, w.cursor.GetKeyspace(), req); err != nil {
+			return err
+		}
+	}
 	stream, err := w.Agent(p.Tablet).ReadChanges(ctx, connect.NewRequest(req))
 	if err != nil {
 		return err

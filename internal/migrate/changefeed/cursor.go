@@ -2,16 +2,22 @@ package changefeed
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/base64"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 
 	"google.golang.org/protobuf/proto"
 )
+
+// snapshotPrefix starts a cursor whose snapshot is not complete. Release 0.2.0 would ignore the
+// progress and lose rows, but it rejects this prefix.
+const snapshotPrefix = "s."
 
 // cursor is the position of a feed in each shard. It performs no I/O.
 type cursor struct {
@@ -22,7 +28,7 @@ type cursor struct {
 // parseCursor decodes the output of encode.
 func parseCursor(text string) (*cursor, error) {
 	c := &cursor{Cursor: new(changev1.Cursor)}
-	raw, err := base64.RawURLEncoding.DecodeString(text)
+	raw, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(text, snapshotPrefix))
 	if err == nil {
 		err = proto.Unmarshal(raw, c.Cursor)
 	}
@@ -41,13 +47,26 @@ func parseCursor(text string) (*cursor, error) {
 				return nil, fmt.Errorf("no position for shard %q", one.GetShard())
 			}
 		}
+		for _, p := range s.GetSnapshot() {
+			if _, err := vindex.ParseShardName(cmp.Or(p.GetKeyRange(), "-")); err != nil {
+				return nil, err
+			}
+		}
 	}
 	return c, nil
 }
 
+func (c *cursor) inSnapshot() bool {
+	return slices.ContainsFunc(c.GetShards(), func(s *changev1.ShardPosition) bool { return len(s.GetSnapshot()) > 0 })
+}
+
 func (c *cursor) encode() (string, error) {
 	raw, err := proto.Marshal(c.Cursor)
-	return base64.RawURLEncoding.EncodeToString(raw), err
+	text := base64.RawURLEncoding.EncodeToString(raw)
+	if c.inSnapshot() {
+		text = snapshotPrefix + text
+	}
+	return text, err
 }
 
 // keyRangeOf returns the key range of a shard whose name has been validated.
@@ -84,14 +103,43 @@ func (c *cursor) addSuccessor(s, successor *changev1.ShardPosition) bool {
 	for _, next := range s.GetSuccessors() {
 		// After a merge, every predecessor names the same successor at the same position. Add it
 		// only once.
-		if keyRangeOf(next).Intersects(c.keys) && !slices.ContainsFunc(c.Shards, func(o *changev1.ShardPosition) bool {
+		if !keyRangeOf(next).Intersects(c.keys) {
+			continue
+		}
+		if at := slices.IndexFunc(c.Shards, func(o *changev1.ShardPosition) bool {
 			return o.GetShard() == next.GetShard() && o.GetPosition() == next.GetPosition() &&
 				o.GetSince() > s.GetSince()
-		}) {
+		}); at >= 0 {
+			next = c.Shards[at]
+		} else {
 			c.Shards = append(c.Shards, next)
 		}
+		inheritSnapshot(next, s)
 	}
 	return true
+}
+
+// inheritSnapshot gives a shard the unfinished snapshot of a predecessor, for the rows that came
+// from it. The shards of a merge may have got to different places.
+func inheritSnapshot(next, previous *changev1.ShardPosition) {
+	for _, p := range previous.GetSnapshot() {
+		keys, _ := vindex.ParseShardName(cmp.Or(p.GetKeyRange(), "-")) // validated with the cursor
+		own := keyRangeOf(previous)
+		if bytes.Compare(own.Start, keys.Start) > 0 {
+			keys.Start = own.Start
+		}
+		if len(keys.End) == 0 || len(own.End) > 0 && bytes.Compare(own.End, keys.End) < 0 {
+			keys.End = own.End
+		}
+		if !keys.Intersects(keyRangeOf(next)) {
+			continue
+		}
+		p = proto.CloneOf(p)
+		if p.KeyRange = new(keys.Name()); keys.Covers(keyRangeOf(next)) {
+			p.KeyRange = nil
+		}
+		next.Snapshot = append(next.Snapshot, p)
+	}
 }
 
 // covered reports whether the shards together cover a key range.

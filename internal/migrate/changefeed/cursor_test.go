@@ -101,3 +101,30 @@ func FuzzCursor(f *testing.F) {
 		c.addSuccessor(c.readable()[0], proto.CloneOf(one))
 	})
 }
+
+// TestSnapshotFollowsReshard splits a shard, finishes one half, and merges the halves again.
+func TestSnapshotFollowsReshard(t *testing.T) {
+	shard := func(name string, since int64) *changev1.ShardPosition {
+		return &changev1.ShardPosition{Shard: &name, Position: new("0-1-1"), Since: &since}
+	}
+	whole := shard("-", 0)
+	whole.Snapshot = []*changev1.SnapshotProgress{{Table: new("t"), After: [][]byte{[]byte("7")}}}
+	c := &cursor{Cursor: &changev1.Cursor{KeyRange: new("-"), Shards: []*changev1.ShardPosition{whole}}}
+	low, high := shard("-80", 1), shard("80-", 1)
+	c.addSuccessor(whole, low)
+	c.addSuccessor(whole, high)
+	if len(low.Snapshot) != 1 || len(high.Snapshot) != 1 || high.Snapshot[0].KeyRange != nil {
+		t.Fatalf("after the split: %v", c)
+	}
+	low.Snapshot = nil
+	c.addSuccessor(low, shard("-", 2))
+	c.addSuccessor(high, shard("-", 2))
+	text, _ := c.encode()
+	c, err := parseCursor(text)
+	if err != nil || text[:2] != snapshotPrefix || len(c.Shards) != 1 || len(c.Shards[0].Snapshot) != 1 {
+		t.Fatalf("after the merge: %s, %v, %v", text, c, err)
+	}
+	if p := c.Shards[0].Snapshot[0]; p.GetKeyRange() != "80-" || string(p.GetAfter()[0]) != "7" {
+		t.Errorf("after the merge: %v", p)
+	}
+}

@@ -1,5 +1,6 @@
 // Package cdc converts the binlog of one server into change feed events. It filters rows by table,
-// column and key range, and detects when another shard takes over from this one.
+// column and key range, and detects when another shard takes over from this one. A Snapshot
+// interleaves the existing rows with those events.
 //
 // Package tailer reads the binlog, and package changefeed merges the feeds of a keyspace's shards.
 package cdc
@@ -72,7 +73,7 @@ func NewFilter(
 // tableFilter reports whether the request includes a table, and returns the table's filter if it
 // has one.
 func (f *Filter) tableFilter(database, table string) (*changev1.TableFilter, bool) {
-	if database != f.req.GetDatabase() {
+	if database != f.req.GetDatabase() || strings.HasPrefix(table, helperPrefix) {
 		return nil, false
 	}
 	for _, t := range f.req.GetTables() {
@@ -182,15 +183,13 @@ func (f *Filter) view(t *event.Table, spec *changev1.TableFilter) (*tableView, e
 	if err := define(t, current); err != nil {
 		return nil, err
 	}
-	v := &tableView{}
+	v, key := &tableView{}, loggedKey(t, current)
 	for at, c := range t.Columns {
 		if current.IsInternalColumn(c.Name) {
 			continue
 		}
-		if len(spec.GetColumns()) == 0 || slices.ContainsFunc(spec.GetColumns(), func(name string) bool {
-			return strings.EqualFold(name, c.Name)
-		}) {
-			v.positions, v.columns = append(v.positions, at), append(v.columns, column(&c))
+		if selects(spec, c.Name) {
+			v.positions, v.columns = append(v.positions, at), append(v.columns, loggedColumn(&c, key))
 		}
 	}
 	if spec.GetPlacement() != nil && !f.keyRange.IsComplete() {
@@ -220,21 +219,6 @@ func define(t *event.Table, current *move.Table) error {
 			"metadata; SET GLOBAL binlog_row_metadata = FULL and restart the feed without a cursor", ErrFilter, t.Name)
 	}
 	return nil
-}
-
-func column(c *event.Column) *changev1.Column {
-	name, charset := c.Name, c.Charset
-	switch c.Kind() {
-	case value.KindBit, value.KindBytes, value.KindGeometry, value.KindVector:
-		charset = "binary"
-	case value.KindString, value.KindEnum, value.KindSet:
-	default:
-		charset = ""
-	}
-	if charset == "" {
-		return &changev1.Column{Name: &name}
-	}
-	return &changev1.Column{Name: &name, Charset: &charset}
 }
 
 // vindexTypes maps value kinds to the column types that vindexes distinguish. Vindexes treat all

@@ -122,7 +122,7 @@ func (c *copier) openSnapshot(ctx context.Context, t Table) (conn *client.Conn, 
 		if conn, err = c.Dial(ctx); err != nil {
 			return nil, end, fmt.Errorf("copy %s: %w", t, err)
 		}
-		if end, err = c.beginSnapshot(ctx, conn, t); err == nil {
+		if end, err = BeginSnapshot(ctx, conn, t.Table, c.Dial, c.tailer.End); err == nil {
 			return conn, end, nil
 		}
 		_ = conn.Close() // read-only session
@@ -144,9 +144,13 @@ func IsLockFailure(err error) bool {
 	return ok && (e.Errno == errLockWaitTimeout || e.Errno == errDeadlock)
 }
 
-// beginSnapshot starts the transaction of openSnapshot. MySQL does not report the position of a
-// snapshot, so another session keeps writers out of the table meanwhile.
-func (c *copier) beginSnapshot(ctx context.Context, conn *client.Conn, t Table) (end event.Coordinates, err error) {
+// BeginSnapshot starts a transaction on conn that sees exactly the changes to t before end. MySQL
+// does not report the position of a snapshot, so another session keeps writers out of the table
+// meanwhile. See IsLockFailure.
+func BeginSnapshot(
+	ctx context.Context, conn *client.Conn, t *move.Table, dial func(context.Context) (*client.Conn, error),
+	binlogEnd func(context.Context) (event.Coordinates, error),
+) (end event.Coordinates, err error) {
 	// The copy stops reading while it is throttled.
 	if err := execAll(ctx, conn, "SET SESSION net_write_timeout = 86400, wait_timeout = 86400",
 		"SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ"); err != nil {
@@ -155,7 +159,7 @@ func (c *copier) beginSnapshot(ctx context.Context, conn *client.Conn, t Table) 
 	if conn.IsMariaDB() {
 		return tailer.BeginSnapshot(ctx, conn)
 	}
-	locker, err := c.Dial(ctx)
+	locker, err := dial(ctx)
 	if err != nil {
 		return end, err
 	}
@@ -166,7 +170,7 @@ func (c *copier) beginSnapshot(ctx context.Context, conn *client.Conn, t Table) 
 	if err := execAll(ctx, conn, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err != nil {
 		return end, err
 	}
-	if end, err = c.tailer.End(ctx); err != nil {
+	if end, err = binlogEnd(ctx); err != nil {
 		return end, err
 	}
 	return end, execAll(ctx, locker, "UNLOCK TABLES") // fails if the lock was lost

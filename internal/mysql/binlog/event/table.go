@@ -68,7 +68,21 @@ type Column struct {
 	size, scale int
 	// digits is the display width of a ZEROFILL column, and 0 otherwise.
 	digits int
+	// bits is the length of a BIT column.
+	bits uint8
 }
+
+// Bits returns the length of a BIT column, and 0 for other types.
+func (c *Column) Bits() int { return int(c.bits) }
+
+// IsTimestamp reports whether the column is a TIMESTAMP, which has the same Kind as a DATETIME.
+func (c *Column) IsTimestamp() bool {
+	return c.op == opTimestamp || c.op == opOldTimestamp || c.op == opHiresTimestamp
+}
+
+// IsPrinted reports whether the column is a UUID or an IP address, which is stored as bytes but
+// formatted as ASCII text.
+func (c *Column) IsPrinted() bool { return c.op == opUUID || c.op == opINET6 || c.op == opINET4 }
 
 // op identifies the binlog encoding of a column's values.
 type op uint8
@@ -228,7 +242,7 @@ func (c *Column) read(code byte, p *cursor) error {
 		if bits > 7 || bytes > 8 || bits > 0 && bytes > 7 {
 			return formatErrorf("invalid BIT column of %d bytes and %d bits", bytes, bits)
 		}
-		c.op, c.width = opBit, bytes+(bits+7)/8
+		c.op, c.width, c.bits = opBit, bytes+(bits+7)/8, 8*bytes+bits
 	case codeYear:
 		c.op, c.width = opYear, 1
 	case codeDate, codeNewDate:

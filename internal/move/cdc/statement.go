@@ -1,0 +1,31 @@
+package cdc
+
+import (
+	"encoding/hex"
+	"regexp"
+)
+
+// helperPrefix starts the names of the tables of an online schema change.
+const helperPrefix = "_plr_"
+
+// An online schema change starts each of its statements with changeComment. The statement that makes
+// the change visible also has alterComment, with the user's ALTER TABLE in hexadecimal.
+var (
+	alterComment  = regexp.MustCompile(`^\s*(?i:RENAME\s+)?/\* pelorus:alter ((?:[0-9a-fA-F]{2})+) \*/`)
+	changeComment = regexp.MustCompile(`^\s*/\* pelorus:change \S+ \*/`)
+)
+
+// Statement returns the text with which a feed reports a binlog statement, or "" if it omits it.
+func (f *Filter) Statement(database, text string) string {
+	if !f.MatchesStatement(database, text) {
+		return ""
+	}
+	if m := alterComment.FindStringSubmatch(text); m != nil {
+		original, _ := hex.DecodeString(m[1]) // the pattern admits only pairs of digits
+		return string(original)
+	}
+	if changeComment.MatchString(text) {
+		return ""
+	}
+	return text
+}

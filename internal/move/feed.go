@@ -1,0 +1,42 @@
+package move
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
+// SelectTextSQL returns a query for the first n rows after a key, or for all rows if the table has
+// no key. A result row has the values that KeyOf decodes, and then the named columns as a client
+// would read them.
+func (t *Table) SelectTextSQL(columns []string, after Key, n int) string {
+	list := make([]string, len(columns))
+	for i, name := range columns {
+		list[i] = value.Ident(name)
+	}
+	if !t.HasKey() {
+		return "SELECT " + strings.Join(list, ", ") + t.from()
+	}
+	return "SELECT " + t.keySelect() + ", " + strings.Join(list, ", ") + t.from() + t.where(Range{After: after}) +
+		t.orderBy() + " LIMIT " + itoa(n)
+}
+
+// plainValue matches the text of numbers, times, UUIDs and IP addresses.
+var plainValue = regexp.MustCompile(`^-?[0-9a-f:]+([-:. ]+[0-9a-f]+)*:*$`)
+
+// ParseKey is like KeyOf for values that a client has stored, which must not become SQL.
+func (t *Table) ParseKey(values [][]byte) (Key, error) {
+	if len(values) != len(t.key) {
+		return nil, fmt.Errorf("the key of table %s has %d columns, not %d", t, len(t.key), len(values))
+	}
+	present := make([][]byte, len(values))
+	for i, at := range t.key {
+		present[i] = append([]byte{}, values[i]...) // an empty string is not NULL
+		if c := &t.Columns[at]; c.class() != classText && c.class() != classBinary && !plainValue.Match(values[i]) {
+			return nil, fmt.Errorf("%.40q is not a value of column %s of table %s", values[i], c.Name, t)
+		}
+	}
+	return t.KeyOf(present), nil
+}
