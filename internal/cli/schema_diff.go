@@ -88,8 +88,8 @@ func (a *app) printSchemaDiff(res *controlv1.DiffSchemaResponse, hasFile, destru
 	script, shards := schemaScript(res.GetStatements()), strings.Join(res.GetShards(), ",")
 	for _, d := range res.GetDrift() {
 		others := strings.Join(d.GetShards(), ",")
-		script += sqlComment(fmt.Sprintf("DRIFT: shard %s differs from %s. To repair it, run with --shards=%[1]s:\n%[3]s",
-			others, shards, strings.TrimSpace(schemaScript(d.GetStatements()))))
+		script += sqlComment("DRIFT: shard " + others + " differs from " + shards + ". To repair it, run with " +
+			"--shards=" + others + ":\n" + strings.TrimSpace(schemaScript(d.GetStatements())))
 	}
 	_, err := fmt.Fprint(a.Out, script)
 	a.warn(res.GetWarnings()...)

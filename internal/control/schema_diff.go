@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -61,8 +62,7 @@ func (s advisorService) DiffSchema(
 	}
 	changes, err := schemadiff.Diff(definedSchema(res.GetCurrent()), definedSchema(res.GetFile()), chosen.mode)
 	if err == nil && len(res.GetFile().GetObjects()) == 0 {
-		err = fmt.Errorf("the file defines nothing; use `pelorus keyspace delete %s` to drop everything",
-			m.GetKeyspace())
+		err = errors.New("the file defines nothing, so every object would be dropped")
 	}
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("compare with the schema file: %w", err))

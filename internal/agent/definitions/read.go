@@ -60,12 +60,7 @@ func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definiti
 			if err != nil {
 				return nil, fmt.Errorf("read %s %s: %w", kind, name, err)
 			}
-			at := map[string]int{schemadiff.Event: 3, schemadiff.Table: 1, schemadiff.View: 1,
-				schemadiff.Sequence: 1}[kind]
-			if at == 0 {
-				at = 2
-			}
-			o := &tabletv1.Definition{Kind: &kind, Name: &name, Create: []byte(shown.Text(0, at))}
+			o := &tabletv1.Definition{Kind: &kind, Name: &name, Create: []byte(shown.Text(0, createColumn(kind)))}
 			if kind == schemadiff.Table {
 				o.Collations = collations[name]
 			}
@@ -81,3 +76,14 @@ func isInternalTrigger(name string) bool {
 }
 
 func isHelper(name string) bool { return strings.HasPrefix(name, "_plr_") }
+
+// createColumn returns the position of the statement in the result of SHOW CREATE.
+func createColumn(kind string) int {
+	switch kind {
+	case schemadiff.Table, schemadiff.View, schemadiff.Sequence:
+		return 1
+	case schemadiff.Event:
+		return 3
+	}
+	return 2
+}

@@ -75,9 +75,9 @@ CREATE EVENT e ON SCHEDULE EVERY 1 DAY ENABLE COMMENT 'x' DO DELETE FROM shop.t`
 	for _, s := range got {
 		text = append(text, strings.Join(strings.Fields(s.SQL), " "))
 	}
-	if want := "CREATE TABLE t (a TEXT DEFAULT ' DELIMITER x ')|CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW " +
-		"BEGIN SET @a = '$$'; END|CREATE EVENT e ON SCHEDULE EVERY 1 DAY DISABLE COMMENT 'x' DO DELETE FROM shop.t"; err !=
-		nil || strings.Join(text, "|") != want || got[1].Line != 7 {
+	want := "CREATE TABLE t (a TEXT DEFAULT ' DELIMITER x ')|CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW " +
+		"BEGIN SET @a = '$$'; END|CREATE EVENT e ON SCHEDULE EVERY 1 DAY DISABLE COMMENT 'x' DO DELETE FROM shop.t"
+	if err != nil || strings.Join(text, "|") != want || got[1].Line != 7 {
 		t.Errorf("got %+v, %v", got, err)
 	}
 	for _, bad := range []string{

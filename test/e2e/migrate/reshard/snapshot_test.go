@@ -197,33 +197,16 @@ func TestFeedSnapshot(t *testing.T) {
 			whole := fx.newConsumer(c.args...)
 			whole.until("the end of the snapshot", func() bool { return whole.done })
 			stop()
-			fx.exec("INSERT INTO named VALUES ('end', 1, 0)")
+			fx.exec("INSERT INTO named VALUES ('end', -1, 0)")
 			want := fx.sortedColumn("SELECT CONCAT('item ', id, ' ', n) FROM item UNION ALL " +
-				"SELECT CONCAT('log ', id, ' ', n) FROM log")
+				"SELECT CONCAT('log ', id, ' ', n) FROM log UNION ALL " +
+				"SELECT CONCAT('named map[base64:', TO_BASE64(id), ' charset:latin1] ', n) FROM named")
 			for _, c := range []*consumer{c, whole} {
 				c.until("the last row", func() bool {
-					return len(c.lines) > 0 && c.lines[len(c.lines)-1].After["owner"] == "1" &&
-						c.lines[len(c.lines)-1].After["n"] == "0"
+					return len(c.lines) > 0 && c.lines[len(c.lines)-1].After["owner"] == "-1"
 				})
-				got, named := c.contents(), 0
-				for _, row := range c.rows {
-					if owner, ok := row["owner"]; ok && owner != nil {
-						named++
-					}
-				}
-				sum := 0
-				for _, line := range got {
-					if strings.HasPrefix(line, "named") {
-						var n int
-						fmt.Sscan(line[strings.LastIndex(line, " "):], &n)
-						sum += n
-					}
-				}
-				got = slices.DeleteFunc(got, func(s string) bool { return strings.HasPrefix(s, "named") })
-				if !slices.Equal(got, want) || named != fx.count("SELECT COUNT(*) FROM named") ||
-					sum != fx.count("SELECT SUM(n) FROM named") {
-					t.Errorf("the replay has %d rows instead of %d, or other values, or %d of named", len(got),
-						len(want), named)
+				if got := c.contents(); !slices.Equal(got, want) {
+					t.Errorf("the replay has %d rows instead of %d, or other values", len(got), len(want))
 				}
 				t.Logf("%d events, of which %d are existing rows of item", len(c.lines), c.read["item"])
 			}
