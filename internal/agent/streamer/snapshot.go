@@ -40,6 +40,8 @@ type snapshotReader struct {
 	tables    []*move.Table // nil if they must be loaded
 	chunkRows int
 	notBefore time.Time
+	// broken is set once changes may have been lost between the tailer and the client.
+	broken bool
 }
 
 func (r *snapshotReader) close() {
@@ -57,10 +59,11 @@ func (r *snapshotReader) isDue() bool {
 // forward sends the next changes, or a heartbeat.
 func (r *snapshotReader) forward(ctx context.Context) error {
 	txns, err := r.tailer.Next(ctx)
-	if err != nil {
-		return err
+	if err == nil {
+		err = r.sendTxns(txns)
 	}
-	return r.sendTxns(txns)
+	r.broken = r.broken || err != nil
+	return err
 }
 
 // catchUp sends all changes up to end, or up to the current end of the binlog if that is nil.
@@ -93,7 +96,7 @@ func (r *snapshotReader) step(ctx context.Context) error {
 	if !r.snapshot.Running() {
 		r.close()
 	}
-	if _, refused := errors.AsType[*wire.MySQLError](err); !refused || r.inTxn {
+	if _, refused := errors.AsType[*wire.MySQLError](err); !refused || r.inTxn || r.broken {
 		return err
 	}
 	// DDL that has made the query invalid is in the binlog.

@@ -210,6 +210,15 @@ func TestFeedSnapshot(t *testing.T) {
 				}
 				t.Logf("%d events, of which %d are existing rows of item", len(c.lines), c.read["item"])
 			}
+			var parts []string
+			for _, keys := range []string{"-40", "40-"} {
+				part := fx.newConsumer(append([]string{"--key-range=" + keys}, c.args...)...)
+				part.until("the end of a key range", func() bool { return part.done })
+				parts = append(parts, part.contents()...)
+			}
+			if slices.Sort(parts); !slices.Equal(parts, want) {
+				t.Errorf("two key ranges have %d rows instead of %d, or other values", len(parts), len(want))
+			}
 		})
 	}
 }
