@@ -134,7 +134,7 @@ func (fx *fixture) scribble(rows int) (stop func()) {
 	var wg sync.WaitGroup
 	r := testenv.Rand(fx.t)
 	wg.Go(func() {
-		for n := 1; retry.Sleep(ctx, time.Millisecond) == nil; n++ {
+		for n := 1; retry.Sleep(ctx, 5*time.Millisecond) == nil; n++ {
 			id := 1 + r.IntN(rows)
 			_, _ = fx.db.Exec([]string{
 				fmt.Sprintf("UPDATE item SET n = n + 1 WHERE id BETWEEN %d AND %d", id, id+200),
@@ -189,10 +189,10 @@ func TestFeedSnapshot(t *testing.T) {
 			fx.Pelorus("reshard", "switch-traffic", "shop.split", "--wait")
 			advance(10_000)
 			fx.Pelorus("reshard", "reverse-traffic", "shop.split", "--wait")
-			for !c.done {
-				at := c.read["item"] + c.read["log"] + c.read["named"]
-				c.until("more rows", func() bool { return c.done || c.read["item"]+c.read["log"]+c.read["named"] > at })
-			}
+			advance(14_000)
+			c.until("the table without a key", func() bool { return c.read["log"] > 0 })
+			c.until("a part of the last table", func() bool { return c.done || c.read["named"] > 0 })
+			c.until("the end of the snapshot", func() bool { return c.done })
 			// A snapshot that is not interrupted reads most of its chunks between changes.
 			whole := fx.newConsumer(c.args...)
 			whole.until("the end of the snapshot", func() bool { return whole.done })
