@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
@@ -53,7 +54,7 @@ func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definiti
 		}
 		for i := range list.Rows {
 			kind, name := strings.ToLower(list.Text(i, 0)), list.Text(i, 1)
-			if isHelper(list.Text(i, 2)) || kind == schemadiff.Trigger && isInternalTrigger(name) {
+			if move.IsHelperTable(list.Text(i, 2)) || kind == schemadiff.Trigger && isInternalTrigger(name) {
 				continue
 			}
 			shown, err := c.Query(ctx, "SHOW CREATE "+kind+" "+value.Ident(name), 1)
@@ -72,10 +73,8 @@ func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definiti
 
 func isInternalTrigger(name string) bool {
 	return strings.HasPrefix(name, infoschema.WriteBlockPrefix) || strings.HasPrefix(name, flavor.Sidecar) ||
-		isHelper(name)
+		move.IsHelperTable(name)
 }
-
-func isHelper(name string) bool { return strings.HasPrefix(name, "_plr_") }
 
 // createColumn returns the position of the statement in the result of SHOW CREATE.
 func createColumn(kind string) int {

@@ -73,7 +73,7 @@ func NewFilter(
 // tableFilter reports whether the request includes a table, and returns the table's filter if it
 // has one.
 func (f *Filter) tableFilter(database, table string) (*changev1.TableFilter, bool) {
-	if database != f.req.GetDatabase() || strings.HasPrefix(table, helperPrefix) {
+	if database != f.req.GetDatabase() || strings.HasPrefix(table, move.HelperTablePrefix) {
 		return nil, false
 	}
 	for _, t := range f.req.GetTables() {

@@ -5,9 +5,6 @@ import (
 	"regexp"
 )
 
-// helperPrefix starts the names of the tables of an online schema change.
-const helperPrefix = "_plr_"
-
 // An online schema change starts each of its statements with changeComment. The statement that makes
 // the change visible also has alterComment, with the user's ALTER TABLE in hexadecimal.
 var (
