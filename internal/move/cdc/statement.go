@@ -5,8 +5,8 @@ import (
 	"regexp"
 )
 
-// An online schema change starts each of its statements with changeComment. The statement that makes
-// the change visible also has alterComment, with the user's ALTER TABLE in hexadecimal.
+// An online schema change starts each of its statements with changeComment. The statement that
+// makes the change visible also has alterComment, with the user's ALTER TABLE in hexadecimal.
 var (
 	alterComment  = regexp.MustCompile(`^\s*(?i:RENAME\s+)?/\* pelorus:alter ((?:[0-9a-fA-F]{2})+) \*/`)
 	changeComment = regexp.MustCompile(`^\s*/\* pelorus:change \S+ \*/`)
