@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/ddl"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -96,13 +98,16 @@ func unquoteNames(names []string) (out []string) {
 // statement. A statement that keeps all names is safe to repeat.
 func (r *rotation) isApplied(have []string) bool {
 	added, removed := without(r.created, r.named), without(r.named, r.created)
-	return len(added)+len(removed) > 0 && len(without(added, have)) == 0 && len(without(removed, have)) == len(removed)
+	return len(added)+len(removed) > 0 && len(without(added, have)) == 0 && len(common(removed, have)) == 0
 }
 
 // without returns the names in list that are not in others.
 func without(list, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(name string) bool { return slices.Contains(others, name) })
 }
+
+// common returns the names in list that are also in others.
+func common(list, others []string) []string { return without(list, without(list, others)) }
 
 // rotate applies a rotation to the targets that are positioned before it. Every step is safe to
 // repeat, and the position advances last.
@@ -151,12 +156,17 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 	}
 	// The triggers of a staging table must see each deleted row.
 	byRow := c.isShared(r.table, at) || c.Tables[r.table].TargetName != ""
-	named := without(r.named, without(r.named, have))
+	named := common(r.named, have)
 	if r.kind != layout && len(named) < len(r.named) && !r.ifExists && (byRow || r.kind == truncation) {
 		return errOtherPartitions
 	}
 	if byRow && r.kind != layout && !table.HasKey() {
 		return &DDLError{error: fmt.Errorf("%w: the table has no key", ErrAltered)}
+	}
+	if emptied := common(progress.Emptied[table.Name], have); len(emptied) > 0 && len(named) > 0 {
+		if err := c.checkNoOwnRows(ctx, conn, r.table, at, emptied); err != nil {
+			return err
+		}
 	}
 	if byRow && r.kind != layout && (len(named) > 0 || len(r.named) == 0) {
 		if err := c.deleteOwnRows(ctx, conn, r.table, at, named, before, progress); err != nil {
@@ -169,10 +179,9 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 	if have, err = partitionsOf(ctx, conn, table); err != nil { // another stream may have changed them
 		return err
 	}
-	statement, emptied := r.ddlEvent, progress.Emptied[table.Name]
-	emptied = without(emptied, without(emptied, have))
+	statement, emptied := r.ddlEvent, common(progress.Emptied[table.Name], have)
 	switch {
-	case r.kind == layout && len(without(r.created, emptied)) < len(r.created):
+	case r.kind == layout && len(common(r.created, emptied)) > 0:
 		return errOtherPartitions // the name was reused before the other sources dropped the partition
 	case r.kind == layout && r.isApplied(have), r.kind == truncation && byRow:
 		statement.text = ""
@@ -184,6 +193,15 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 		emptied, statement.text = slices.Concat(without(emptied, named), without(named, droppable)), ""
 		if len(droppable) > 0 {
 			statement.text = "ALTER TABLE " + table.String() + " DROP PARTITION " + move.IdentList(droppable)
+		}
+		if len(droppable) > 0 && byRow {
+			if err := lockEmptyPartitions(ctx, conn, t.Stream, c.Epoch, table, droppable); err != nil {
+				return err
+			}
+			if err := ddl.Exec(ctx, c.Owner, conn, statement.text); err != nil {
+				return err
+			}
+			statement.text = ""
 		}
 	}
 	if statement.text != "" {
@@ -238,6 +256,42 @@ func (c *copier) deleteOwnRows(
 	}
 }
 
+// After a source has dropped a RANGE partition, it stores new rows of that range in the next one. A
+// target that still has the partition stores them there. The following two checks find such rows,
+// which a rotation would otherwise keep or lose wrongly.
+
+// checkNoOwnRows returns errOtherPartitions if the given partitions of a target hold rows of this
+// source.
+func (c *copier) checkNoOwnRows(ctx context.Context, conn *client.Conn, table, target int, partitions []string) error {
+	for after := move.Key(nil); ; {
+		rows, next, err := c.ownRows(ctx, conn, table, target, partitions, after)
+		if len(rows) > 0 {
+			return errOtherPartitions
+		}
+		if after = next; err != nil || next == nil {
+			return err
+		}
+	}
+}
+
+// lockEmptyPartitions locks a table until the session ends, if the stream still has the given epoch.
+// It returns errOtherPartitions unless the given partitions are empty.
+func lockEmptyPartitions(
+	ctx context.Context, conn *client.Conn, stream string, epoch uint64, t *move.Table, partitions []string,
+) error {
+	if _, rows, err := conn.QueryAll(ctx, move.CheckStreamOwnerSQL(stream, epoch)); err != nil || len(rows) != 1 {
+		return cmp.Or(err, applier.ErrSuperseded)
+	}
+	if err := execAll(ctx, conn, "LOCK TABLES "+t.String()+" WRITE"); err != nil {
+		return err
+	}
+	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+t.String()+" PARTITION ("+move.IdentList(partitions)+") LIMIT 1")
+	if len(rows) > 0 {
+		return errOtherPartitions
+	}
+	return err
+}
+
 // emptiedByOthers returns those partitions that all other sources of a target have already dropped.
 func (c *copier) emptiedByOthers(
 	ctx context.Context, conn *client.Conn, table, target int, partitions []string,
@@ -250,7 +304,7 @@ func (c *copier) emptiedByOthers(
 		if err != nil {
 			return nil, err
 		}
-		partitions = without(partitions, without(partitions, other.Emptied[c.targetTables[table].Name]))
+		partitions = common(partitions, other.Emptied[c.targetTables[table].Name])
 	}
 	return partitions, nil
 }

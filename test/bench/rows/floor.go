@@ -8,7 +8,6 @@ import (
 	"io"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/go-sql-driver/mysql"
 	"golang.org/x/sync/errgroup"
@@ -45,11 +44,11 @@ func (b *fixture) floor(ctx context.Context, round int, _ string) error {
 	if err := each(func(i int) error { return execAll(ctx, dbs[i], "CREATE DATABASE peer", bare) }); err != nil {
 		return err
 	}
-	began := time.Now()
-	if err := each(func(i int) error { return load(ctx, dbs[i], "rows"+strconv.Itoa(i), files[i]) }); err != nil {
+	if err := b.timeCopy(round, Floor, func() error {
+		return each(func(i int) error { return load(ctx, dbs[i], "rows"+strconv.Itoa(i), files[i]) })
+	}); err != nil {
 		return err
 	}
-	b.record(round, Floor, b.Rows, time.Since(began))
 	return each(func(i int) error { return execAll(ctx, dbs[i], "DROP DATABASE peer") })
 }
 

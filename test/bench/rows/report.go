@@ -22,7 +22,7 @@ type Report struct {
 // baselines maps each measurement to the one it is compared with.
 func baselines() map[string]string {
 	return map[string]string{
-		Copy: Floor, Dump: Floor, CatchUp: Backlog, Mixed: MixedBacklog, Compare: Checksum, Busy: Idle,
+		Copy: Floor, Merge: Copy, Dump: Floor, CatchUp: Backlog, Mixed: MixedBacklog, Compare: Checksum, Busy: Idle,
 	}
 }
 
@@ -61,7 +61,7 @@ func (r *Report) Print(w io.Writer) {
 	tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(tw, "measurement\tper second\tmin-max\tratio")
 	for _, what := range []string{
-		Copy, Dump, Floor, Compare, Checksum, CatchUp, Backlog, Mixed, MixedBacklog, Written, Idle, Busy, Memory,
+		Copy, Merge, Dump, Floor, Compare, Checksum, CatchUp, Backlog, Mixed, MixedBacklog, Written, Idle, Busy, Memory,
 	} {
 		v := r.rates(what)
 		if len(v) == 0 {

@@ -56,6 +56,7 @@ type Sample struct {
 // Measurement names.
 const (
 	Copy     = "copy"
+	Merge    = "merge"
 	Dump     = "mysqldump | mysql"
 	Floor    = "LOAD DATA"
 	Compare  = "verify"
@@ -85,15 +86,16 @@ const (
 // fixture is the running benchmark cluster.
 type fixture struct {
 	Config
-	up      bool
-	control string
-	creds   credentials.Credentials
-	source  devcluster.Process
-	targets [2]devcluster.Process
-	gateway devcluster.Process
-	agent   devcluster.Process
-	samples []Sample
-	w       io.Writer
+	up        bool
+	control   string
+	creds     credentials.Credentials
+	source    devcluster.Process
+	targets   [2]devcluster.Process
+	gateway   devcluster.Process
+	agent     devcluster.Process
+	processes []devcluster.Process
+	samples   []Sample
+	w         io.Writer
 }
 
 // Run runs the benchmark and writes progress to w.
@@ -117,7 +119,10 @@ func Run(ctx context.Context, cfg Config, w io.Writer) (_ []Sample, err error) {
 			return b.samples, err
 		}
 	}
-	return b.samples, nil
+	if b.wants(Merge) {
+		err = b.merges(ctx)
+	}
+	return b.samples, err
 }
 
 func (b *fixture) cluster() string { return filepath.Join(b.Dir, "cluster") }
@@ -192,6 +197,7 @@ func (b *fixture) findProcesses(ctx context.Context) (err error) {
 	if err := json.Unmarshal(out, &list); err != nil {
 		return fmt.Errorf("read the list of processes: %w", err)
 	}
+	b.processes = list
 	for _, p := range list {
 		switch {
 		case p.Role == devcluster.RoleControl:
@@ -314,13 +320,10 @@ func (b *fixture) round(ctx context.Context, round int) error {
 
 // copy measures the time until all rows are copied and indexed.
 func (b *fixture) copy(ctx context.Context, round int, name string) error {
-	began := time.Now()
-	if _, err := b.pelorus(ctx, "reshard", "create", name, "--source-shards=-", "--target-shards=-80,80-",
-		"--wait"); err != nil {
+	return b.timeCopy(round, Copy, func() error {
+		_, err := b.pelorus(ctx, "reshard", "create", name, "--source-shards=-", "--target-shards=-80,80-", "--wait")
 		return err
-	}
-	b.record(round, Copy, b.Rows, time.Since(began))
-	return nil
+	})
 }
 
 // memory records the peak resident memory of the source's agent.

@@ -148,6 +148,25 @@ func (fx *eventFixture) runEvents(prefix string, paused bool) {
 	if paused {
 		fx.do("pause --wait")
 	}
+	fx.causeEvents(prefix)
+	if paused {
+		fx.do("resume")
+	}
+	fx.WaitFor("the workflow to adapt by itself", func() error {
+		return fx.compareTables(prefix, sourceEvents())
+	})
+	fx.do("verify --wait", "no_difference")
+	out := fx.do("show", "no longer moved: .*"+prefix+"drop")
+	for _, e := range sourceEvents() {
+		if got := strings.Contains(out, "copy of table "+prefix+e.name+" was"); got != e.recopies {
+			fx.t.Errorf("table %s: copied again: %v, want %v:\n%s", prefix+e.name, got, e.recopies, out)
+		}
+	}
+}
+
+// causeEvents runs each event and then inserts a row.
+func (fx *eventFixture) causeEvents(prefix string) {
+	fx.t.Helper()
 	for _, e := range sourceEvents() {
 		on := fx.sources
 		if e.firstOnly {
@@ -161,19 +180,6 @@ func (fx *eventFixture) runEvents(prefix string, paused bool) {
 			id = e.insert
 		}
 		fx.exec(fmt.Sprintf("INSERT INTO %s (id, k, v) VALUES (%d, %[2]d, -1)", prefix+e.name, id))
-	}
-	if paused {
-		fx.do("resume")
-	}
-	fx.WaitFor("the workflow to adapt by itself", func() error {
-		return fx.compareTables(prefix, sourceEvents())
-	})
-	fx.do("verify --wait", "no_difference")
-	out := fx.do("show", "no longer moved: .*"+prefix+"drop")
-	for _, e := range sourceEvents() {
-		if got := strings.Contains(out, "copy of table "+prefix+e.name+" was"); got != e.recopies {
-			fx.t.Errorf("table %s: copied again: %v, want %v:\n%s", prefix+e.name, got, e.recopies, out)
-		}
 	}
 }
 
@@ -336,6 +342,7 @@ func TestMergeOutlivesEvents(t *testing.T) {
 
 			fx.runEvents("f_", true)
 			fx.losesBinlogs("f_")
+			fx.lateRowsBetweenDrops()
 			fx.waitsForAllSources()
 			fx.expect(3, "reshard switch-traffic shop.r --no-verify --wait", "must be verified")
 
@@ -359,6 +366,20 @@ func TestMergeOutlivesEvents(t *testing.T) {
 			}
 		})
 	}
+}
+
+// lateRowsBetweenDrops inserts rows into the range of a partition that only the first source has
+// dropped. Those on the first source must survive when the second one drops it too.
+func (fx *eventFixture) lateRowsBetweenDrops() {
+	const table, drop = "f_exchange", "ALTER TABLE @ DROP PARTITION p0"
+	fx.runOn(fx.sources[:1], table, drop)
+	for i := range 10 {
+		fx.exec(fmt.Sprintf("INSERT INTO %s VALUES (%d, %d, 0)", table, -1-i, i))
+	}
+	fx.do("verify --wait", "no_difference")
+	fx.runOn(fx.sources[1:], table, drop)
+	fx.do("verify --wait", "no_difference")
+	must(fx.t, fx.compareTables("f_", []sourceEvent{{name: "exchange"}}))
 }
 
 // waitsForAllSources replaces a table on one source after the other. In between, the workflow must
@@ -409,4 +430,55 @@ func (fx *eventFixture) survivesCrashes(agent string) {
 		fx.Pelorus("local", "restart", victim, "--dir", fx.Dir)
 	}
 	fx.WaitFor("the recopy", func() error { return fx.compareTables("f_", []sourceEvent{{name: "statement"}}) })
+}
+
+// TestEventsDuringCopy runs all events on tables that are already copied and on those that are not,
+// before the targets have their indexes. It adds tables with a cascade and one without a key.
+func TestEventsDuringCopy(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			fx := &eventFixture{kind: "reshard", id: "shop.r", sharded: true, fixture: start(t, flavor, 5000, "--replicas=0")}
+			fx.addEventTables("f_", "r_")
+			fx.addTable("keyless", "(id INT, k INT NOT NULL, v INT)", 50)
+			fx.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", fx.Dir)
+			fx.sources = []*sql.DB{fx.adminOf("shop/-")}
+			fx.targets = []*sql.DB{fx.adminOf("shop/-80"), fx.adminOf("shop/80-")}
+			locker, err := fx.sources[0].Conn(t.Context())
+			must(t, err)
+			defer locker.Close()
+			_, err = locker.ExecContext(t.Context(), "LOCK TABLES item WRITE") // sorts between f_ and r_
+			must(t, err)
+			fx.do("create --source-shards=- --target-shards=-80,80- --no-throttle")
+			fx.WaitFor("the copy to reach the locked table", func() error {
+				if len(queryAll(fx.sources, "SELECT 1 FROM information_schema.processlist WHERE state LIKE '%metadata lock'")) == 0 {
+					return errors.New(fx.do("show"))
+				}
+				return nil
+			})
+			fx.do("pause --wait")
+			_, err = locker.ExecContext(t.Context(), "UNLOCK TABLES")
+			must(t, err)
+			fx.causeEvents("f_")
+			fx.causeEvents("r_")
+			fx.runOn(fx.sources, "item", "ALTER TABLE @ ADD w INT", "DELETE FROM @ WHERE id < 100")
+			fx.addTable("late", plainColumns, 100)
+			fx.do("resume")
+			fx.waitShowContains(fx.id, "replicating")
+			fx.do("verify --wait", "no_difference")
+
+			fx.runOn(fx.sources, "keyless", "INSERT INTO @ SELECT * FROM @", "SET binlog_format = 'STATEMENT'",
+				"DELETE FROM @ WHERE id < 10", "SET binlog_format = 'ROW'")
+			fx.addTable("a_parent", "(id INT NOT NULL, k INT NOT NULL, v INT, PRIMARY KEY (id, k))", 50)
+			fx.addTable("a_child", "(id INT NOT NULL PRIMARY KEY, k INT NOT NULL, v INT, "+
+				"FOREIGN KEY (v, k) REFERENCES a_parent (id, k) ON DELETE CASCADE)", 50)
+			fx.do("verify --wait", "no_difference")
+			fx.runOn(fx.sources, "a_parent", "DELETE FROM @ WHERE id < 5", "SET binlog_format = 'STATEMENT'",
+				"DELETE FROM @ WHERE id < 10", "SET binlog_format = 'ROW'", "DELETE FROM @ WHERE id < 20")
+			fx.do("verify --wait", "no_difference")
+			must(t, errors.Join(fx.compareTables("f_", sourceEvents()), fx.compareTables("r_", sourceEvents()),
+				fx.compareTables("", []sourceEvent{{name: "item"}, {name: "late"}, {name: "keyless"}, {name: "a_child"}})))
+			fx.do("switch-traffic --wait")
+		})
+	}
 }

@@ -142,13 +142,20 @@ func runImport(t *testing.T, sourceAddr, flavor string, tableCases []edgeCase) {
 	for _, tc := range tableCases {
 		execOn(t, direct, tc.churn(rows)...)
 	}
-	for _, verb := range []string{"verify", "switch-traffic", "reverse-traffic", "switch-traffic"} {
+	for i, verb := range []string{"verify", "switch-traffic", "reverse-traffic", "switch-traffic"} {
+		if testenv.AtLeast(testenv.Full) && i > 0 { // between flavors, this recreates the table in both directions
+			execOn(t, legacy, "ALTER TABLE item COMMENT '"+verb+strconv.Itoa(i)+"'")
+		}
 		fx.Pelorus("movetables", verb, "shop.import", "--wait")
 	}
 	for _, tc := range tableCases {
 		if want, got := collations(t, direct, tc.name), collations(t, fx.db, tc.name); want != got {
 			t.Errorf("the columns of %s had the collations %q, and have %q", tc.name, want, got)
 		}
+	}
+	if got := queryAll([]*sql.DB{direct, fx.db}, "SELECT table_comment FROM information_schema.tables "+
+		"WHERE table_schema = DATABASE() AND table_name = 'item'"); len(got) != 2 || got[0] != got[1] {
+		t.Errorf("the two sides have the table comments %q", got)
 	}
 	fx.Pelorus("movetables", "complete", "shop.import", "--keep-data", "--wait")
 	m.stopAndCheck()
