@@ -45,8 +45,8 @@ func TestMaterializationFollows(t *testing.T) {
 
 			fx.tableChanges()
 			fx.reshardSource()
-			fx.reshardTarget()
 			stop()
+			fx.reshardTarget()
 			if got := queryAll([]*sql.DB{fx.reports}, "SHOW CREATE TABLE totals"); !strings.Contains(got[0], "by_total") {
 				t.Errorf("the result has lost its index: %s", got)
 			}
@@ -102,6 +102,8 @@ func (fx *followingFixture) reshardTarget() {
 	const create = "reshard create reports.r --source-shards=- --target-shards=-80,80-"
 	fx.expect(3, create, "reports.m.*sharding column n")
 	execOn(fx.t, fx.reports, "ALTER VSCHEMA ON totals DROP VINDEX hash", "ALTER VSCHEMA ON totals ADD VINDEX hash(k)")
+	fx.check("the change of the target's vschema")
+	defer fx.watchResult()()
 	fx.expect(0, create+" --wait")
 	for _, verb := range []string{"switch-traffic", "reverse-traffic", "switch-traffic"} {
 		fx.expect(0, "reshard "+verb+" reports.r --wait")
