@@ -38,7 +38,7 @@ const (
 	// minSessions and maxSessions bound the result of sessionCount.
 	minSessions, maxSessions = 2, 8
 	// otherSourcesPollInterval is how often the copy progress of other sources is polled.
-	otherSourcesPollInterval = time.Second
+	otherSourcesPollInterval = 100 * time.Millisecond
 )
 
 // sessionCount returns the number of sessions that read rows during a copy: one per two CPUs. The

@@ -144,7 +144,11 @@ func runImport(t *testing.T, sourceAddr, flavor string, tableCases []edgeCase) {
 	}
 	for i, verb := range []string{"verify", "switch-traffic", "reverse-traffic", "switch-traffic"} {
 		if testenv.AtLeast(testenv.Full) && i > 0 { // between flavors, this recreates the table in both directions
-			execOn(t, legacy, "ALTER TABLE item COMMENT '"+verb+strconv.Itoa(i)+"'")
+			serving := legacy
+			if verb == "reverse-traffic" {
+				serving = fx.db
+			}
+			execOn(t, serving, "ALTER TABLE item COMMENT '"+verb+strconv.Itoa(i)+"'")
 		}
 		fx.Pelorus("movetables", verb, "shop.import", "--wait")
 	}
