@@ -285,6 +285,7 @@ func TestMoveTablesOutlivesEvents(t *testing.T) {
 				t.Errorf("the rules still route reads to the target, or route a dropped table:\n%s", rules)
 			}
 			fx.losesBinlogs("f_")
+			fx.cannotReadOn()
 			fx.refusesCutoverDuringRecopy()
 			fx.survivesCrashes("tablet-" + fx.primary("src/0"))
 
@@ -339,8 +340,10 @@ func TestMergeOutlivesEvents(t *testing.T) {
 			load := startModel(t, fx.db, 5000)
 			fx.do("create --source-shards=-80,80- --target-shards=- --no-throttle --wait")
 			fx.do("verify --wait")
+			fx.do("switch-traffic --tablet-types=replica --wait")
 
 			fx.runEvents("f_", true)
+			fx.do("show", "replica reads were routed back")
 			fx.losesBinlogs("f_")
 			fx.lateRowsBetweenDrops()
 			fx.waitsForAllSources()
@@ -399,6 +402,19 @@ func (fx *eventFixture) waitsForAllSources() {
 	fx.expect(0, "doctor", "f_minimal")
 	fx.runOn(fx.sources[1:], "f_minimal", change...)
 	fx.WaitFor("the recopy", func() error { return fx.compareTables("f_", []sourceEvent{{name: "minimal"}}) })
+}
+
+// cannotReadOn causes the other errors after which a stream skips part of the binlog: a prepared XA
+// transaction, and a target with transactions that the source has lost, as after a lossy failover.
+func (fx *eventFixture) cannotReadOn() {
+	fx.runOn(fx.sources, "f_swap", "XA START 'x'", "UPDATE @ SET v = 9", "XA END 'x'", "XA PREPARE 'x'", "XA COMMIT 'x'")
+	fx.do("verify --wait", "no_difference")
+	fx.do("pause --wait")
+	fx.runOn(fx.targets, "f_swap", "INSERT INTO @ (id, k) VALUES (-1, 0)",
+		"UPDATE _pelorus.stream SET position = CONCAT(position, '000')")
+	fx.do("resume")
+	fx.do("verify --wait", "no_difference")
+	must(fx.t, fx.compareTables("f_", sourceEvents()))
 }
 
 // refusesCutoverDuringRecopy holds a recopy up with a row lock on the target.

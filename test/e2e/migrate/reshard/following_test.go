@@ -43,6 +43,9 @@ func TestMaterializationFollows(t *testing.T) {
 			execOn(t, fx.reports, "CREATE INDEX by_total ON totals (total)")
 			stop := fx.watchResult()
 
+			for _, wait := range []string{"", " --wait"} {
+				fx.expect(3, "movetables create reports.x --source=shop --tables=sale"+wait, "reports.m is using")
+			}
 			fx.tableChanges()
 			fx.reshardSource()
 			stop()
