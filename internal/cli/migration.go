@@ -275,6 +275,7 @@ func (a *app) migrationList() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
 		Use: "list [KEYSPACE]", Short: "List online schema changes, newest first", Args: cobra.MaximumNArgs(1),
+		Example: "  pelorus migration list commerce",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := call(cmd.Context(), a, a.control().Migrations.ListMigrations,
 				&controlv1.ListMigrationsRequest{Keyspace: new(cmp.Or(append(args, keyspace)...))})
@@ -303,7 +304,7 @@ func (a *app) schemaChangeShow() *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "show KEYSPACE.NAME", Short: "Show a migration's state and its progress on each shard",
-		Args: exactArgs("KEYSPACE.NAME"),
+		Args: exactArgs("KEYSPACE.NAME"), Example: "  pelorus migration show commerce.customer-k3x9qa --wait",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !wait {
 				return a.showMigration(cmd.Context(), args[0])

@@ -223,7 +223,7 @@ func loadBoth(ctx context.Context, conn *client.Conn, c Change) (before, after *
 }
 
 // CheckCopy returns errcode.NotOnline unless rows can be copied between the table and the result of
-// CreateShadow. The way back is required only if revertible is true.
+// CreateShadow. The reverse direction is checked only if revertible is true.
 func CheckCopy(ctx context.Context, conn *client.Conn, c Change, l Layout, revertible bool) error {
 	reasons, _, err := Obstacles(ctx, conn, c)
 	if err != nil {

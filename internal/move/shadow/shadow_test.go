@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -291,7 +292,7 @@ func TestEventsDuringTheCopy(t *testing.T) {
 			await := func(sessions string) {
 				for f.query("SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'UPDATE %' OR "+
 					"info LIKE 'INSERT %'") != `[["`+sessions+`"]]` {
-					time.Sleep(10 * time.Millisecond)
+					must(t, retry.Sleep(ctx, 10*time.Millisecond))
 				}
 			}
 			var wg sync.WaitGroup
@@ -365,7 +366,7 @@ func TestUniqueValuesMoveUnderLoad(t *testing.T) {
 				}
 			}
 		})
-		f.throttle = func(context.Context) error { time.Sleep(20 * time.Millisecond); return nil }
+		f.throttle = func(ctx context.Context) error { return retry.Sleep(ctx, 20*time.Millisecond) }
 		must(t, f.begin(clauses))
 		err := f.settle()
 		stop()

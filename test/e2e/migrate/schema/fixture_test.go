@@ -17,6 +17,7 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -64,7 +65,7 @@ func (f *fixture) run(name string, fn func(f *fixture)) {
 			values[i] = fmt.Sprintf("(%d, 0, 'row %[1]d')", i+1)
 		}
 		f.exec("INSERT INTO t VALUES " + strings.Join(values, ", "))
-		defer f.checkNoLeftovers()
+		defer f.checkNoOrphans()
 		fn(f)
 	})
 }
@@ -181,8 +182,8 @@ func (f *fixture) awaitState(id, state string) {
 	f.await(id, "state "+state, func(m migration) bool { return m.State == state })
 }
 
-// checkNoLeftovers ends the open migrations, and requires that nothing of them remains.
-func (f *fixture) checkNoLeftovers() {
+// checkNoOrphans ends the open migrations, and requires that nothing of them remains.
+func (f *fixture) checkNoOrphans() {
 	var list struct{ Migrations []migration }
 	if err := json.Unmarshal([]byte(f.Pelorus("migration", "list", "--json")), &list); err != nil {
 		f.t.Fatal(err)
@@ -214,6 +215,7 @@ type load struct {
 	acknowledged, unknown atomic.Int64
 	stop                  func()
 	mu                    sync.Mutex
+	random                *rand.Rand
 	errs                  []error
 	longest               time.Duration
 }
@@ -221,11 +223,11 @@ type load struct {
 func (f *fixture) load() *load {
 	ctx, cancel := context.WithCancel(f.t.Context())
 	var wg sync.WaitGroup
-	l := &load{f: f, stop: func() { cancel(); wg.Wait() }}
+	l := &load{f: f, random: testenv.Rand(f.t, "keys"), stop: func() { cancel(); wg.Wait() }}
 	f.t.Cleanup(l.stop)
 	for _, step := range []func() error{l.increment, l.increment, l.transfer, l.transfer, l.read} {
 		wg.Go(func() {
-			for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+			for retry.Sleep(ctx, 10*time.Millisecond) == nil {
 				start := time.Now()
 				err := step()
 				l.mu.Lock()
@@ -250,8 +252,14 @@ func (l *load) progress() {
 	})
 }
 
+func (l *load) randomKey() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return 1 + l.random.IntN(rows)
+}
+
 func (l *load) increment() error {
-	_, err := l.f.db.Exec("UPDATE t SET n = n + 1 WHERE id = ?", 1+rand.IntN(rows))
+	_, err := l.f.db.Exec("UPDATE t SET n = n + 1 WHERE id = ?", l.randomKey())
 	if err == nil {
 		l.acknowledged.Add(1)
 	} else {
@@ -268,7 +276,7 @@ func (l *load) transfer() error {
 	}
 	defer func() { _ = tx.Rollback() }()
 	for _, sign := range []string{"+", "-"} {
-		_, err := tx.Exec(fmt.Sprintf("UPDATE t SET n = n %s 1000000 WHERE id = %d", sign, 1+rand.IntN(rows)))
+		_, err := tx.Exec(fmt.Sprintf("UPDATE t SET n = n %s 1000000 WHERE id = %d", sign, l.randomKey()))
 		if errno(err) == 1213 {
 			return nil
 		} else if err != nil {

@@ -82,7 +82,7 @@ func misfit(f *fixture) {
 	set := func(n int) { f.exec(fmt.Sprintf("UPDATE t SET n = %d WHERE id = %d", n, highKey)) }
 	set(300)
 	f.wantError("shard 80-: PLR2021: row (id = 4) of table t", apply("online", narrow, "--wait")...)
-	f.checkNoLeftovers()
+	f.checkNoOrphans()
 	set(0)
 	id := f.want("ready", apply("online", narrow, "--postpone", "--wait")...).ID
 	set(300)

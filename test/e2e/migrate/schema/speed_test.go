@@ -5,7 +5,6 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -42,7 +41,7 @@ func TestSpeed(t *testing.T) {
 		}
 		login, socket := f.admin()
 		measure := func(what string, fn func()) time.Duration {
-			took, pause, errs := underWrites(f.db, n, fn)
+			took, pause, errs := underWrites(t, f.db, n, fn)
 			t.Logf("%s: %.1f s, longest write %v, %d errors", what, took.Seconds(), pause.Round(time.Millisecond), len(errs))
 			if len(errs) > 0 && what != "pt-online-schema-change" {
 				t.Errorf("%s: %v", what, errs[0])
@@ -88,15 +87,16 @@ func (f *fixture) admin() (credentials.Login, string) {
 }
 
 // underWrites runs fn while four clients send 200 updates per second.
-func underWrites(db *sql.DB, rows int, fn func()) (took, longest time.Duration, errs []error) {
+func underWrites(t *testing.T, db *sql.DB, rows int, fn func()) (took, longest time.Duration, errs []error) {
 	ctx, stop := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	var mu sync.Mutex
-	for range 4 {
+	for i := range 4 {
+		random := testenv.Rand(t, fmt.Sprint("client ", i))
 		wg.Go(func() {
 			for tick := time.Tick(20 * time.Millisecond); ctx.Err() == nil; <-tick {
 				start := time.Now()
-				_, err := db.Exec(fmt.Sprint("UPDATE t SET n = n + 1 WHERE id = ", 1+rand.IntN(rows)))
+				_, err := db.Exec(fmt.Sprint("UPDATE t SET n = n + 1 WHERE id = ", 1+random.IntN(rows)))
 				mu.Lock()
 				if longest = max(longest, time.Since(start)); err != nil {
 					errs = append(errs, err)
