@@ -32,7 +32,8 @@ func (f *onlineFlags) register(cmd *cobra.Command) {
 	flags.StringVar(&f.strategy, "strategy", alter.Direct, "how to run ALTER TABLE: direct (as it is, on each shard), "+
 		"online (with a shadow table) or auto (instant DDL if possible, otherwise online)")
 	flags.BoolVar(&f.wait, "wait", false, "wait until an online change has been cut over or, with --postpone, is ready")
-	flags.BoolVar(&f.postpone, "postpone", false, "copy the table, but leave the cutover to `pelorus migration cutover`")
+	flags.BoolVar(&f.postpone, "postpone", false,
+		"copy the table, but leave the cutover to `pelorus migration cutover`")
 	flags.BoolVar(&f.noThrottle, "no-throttle", false, "copy at full speed, even if that slows applications down")
 	flags.DurationVar(&f.revertWindow, "revert-window", alter.DefaultRevertWindow,
 		"how long an online change can be reverted after its cutover")
@@ -240,7 +241,8 @@ func (a *app) migrationCommand() *cobra.Command {
 
 func (a *app) migrationVerb(
 	name, short string,
-	send func(ctx context.Context, id, by *string, dryRun *bool, args *migrationv1.CutoverArgs) (migrationResponse, error),
+	send func(ctx context.Context, id, by *string, dryRun *bool, args *migrationv1.CutoverArgs) (migrationResponse,
+		error),
 ) *cobra.Command {
 	var wait, dryRun, unverified, force bool
 	cmd := &cobra.Command{
@@ -288,11 +290,13 @@ func (a *app) migrationList() *cobra.Command {
 			var rows [][]string
 			for _, m := range res.GetMigrations() {
 				rows = append(rows, []string{
-					m.GetId(), m.GetState(), m.GetMethod(), migrationRows(m.GetShards()...), formatTime(m.GetCreatedAt()),
+					m.GetId(), m.GetState(), m.GetMethod(), migrationRows(m.GetShards()...),
+					formatTime(m.GetCreatedAt()),
 					fmt.Sprintf("%.80s", strings.Join(strings.Fields(m.GetSpec().GetSql()), " ")), m.GetDetail(),
 				})
 			}
-			return a.printTable([]string{"MIGRATION", "STATE", "METHOD", "ROWS", "CREATED", "STATEMENT", "DETAIL"}, rows)
+			return a.printTable([]string{"MIGRATION", "STATE", "METHOD", "ROWS", "CREATED", "STATEMENT", "DETAIL"},
+				rows)
 		},
 	}
 	a.jsonFlag(cmd)

@@ -125,7 +125,8 @@ func workflowKinds(n node, tp *topo.Topo, dialer *discovery.Dialer, fleet *disco
 		movetables.Kinds(movetables.Deps{
 			Deps: migrateDeps, Trusted: []string{n.accounts.Stream.User, n.accounts.DBA.User}, VSchema: compiled,
 		}),
-		schemachange.Kinds(schemaChangeDeps(migrateDeps, dialer, []string{n.accounts.Stream.User, n.accounts.DBA.User})),
+		schemachange.Kinds(schemaChangeDeps(migrateDeps, dialer,
+			[]string{n.accounts.Stream.User, n.accounts.DBA.User})),
 		backfill.Kinds(backfill.Deps{Deps: migrateDeps, VSchema: compiled}),
 		verify.Kinds(verify.Deps{Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, VSchema: compiled}),
 	)

@@ -86,7 +86,8 @@ func (m *Streamer) reconcileShadows(ctx context.Context, wg *sync.WaitGroup, lis
 		local := []*reshardv1.MovementEnd{{Keyspace: c.Keyspace, Shard: &m.cfg.Shard, Database: c.Database}}
 		s := &shadowStream{change: shadow.Change{SchemaChange: c}, stream: &stream{
 			Streamer: m, serverID: m.nextReaderID(),
-			movement: &reshardv1.Movement{Workflow: c.Workflow, Generation: c.Generation, Sources: local, Targets: local},
+			movement: &reshardv1.Movement{Workflow: c.Workflow, Generation: c.Generation, Sources: local,
+				Targets: local},
 		}}
 		streamCtx, stop := context.WithCancel(ctx)
 		s.stop, s.status.resumes, m.shadows[id] = stop, c.GetRequest(), s

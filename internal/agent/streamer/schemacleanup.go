@@ -17,12 +17,13 @@ import (
 const (
 	// maxCutoverDuration is how long a write block may have an owner before the agent kills it.
 	maxCutoverDuration = 30 * time.Second
-	// recoveryStepTimeout limits reading the topology and draining a stream while a table is blocked.
+	// recoveryStepTimeout limits reading the topology and draining a stream while a table is
+	// blocked.
 	recoveryStepTimeout = 2 * time.Second
 )
 
-// schemaCleanupLoop finishes or undoes abandoned cutovers of schema changes, and drops helper tables
-// that have no record. It runs until ctx is done.
+// schemaCleanupLoop finishes or undoes abandoned cutovers of schema changes, and drops helper
+// tables that have no record. It runs until ctx is done.
 func (m *Streamer) schemaCleanupLoop(ctx context.Context) {
 	// blockedSince holds the time when each change's write block was first seen.
 	lastMsg, last, blockedSince := "", time.Time{}, map[string]time.Time{}
@@ -83,9 +84,9 @@ func findChange(list []*migrationv1.SchemaChange, id string) *migrationv1.Schema
 	return nil
 }
 
-// recoverSchemaChange acts on a change whose lock no control node holds. If the cutover was decided,
-// it swaps the tables first, so that this shard does not accept rows that the others cannot store.
-// Without etcd, it uses the last record that it has seen, which may be nil.
+// recoverSchemaChange acts on a change whose lock no control node holds. If the cutover was
+// decided, it swaps the tables first, so that this shard does not accept rows that the others
+// cannot store. Without etcd, it uses the last record that it has seen, which may be nil.
 func (m *Streamer) recoverSchemaChange(ctx context.Context, c *shadow.Cutover, record *migrationv1.SchemaChange) error {
 	limited, cancel := context.WithTimeout(ctx, recoveryStepTimeout)
 	all, err := m.cfg.Topo.SchemaChanges(limited)

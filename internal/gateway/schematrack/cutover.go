@@ -18,9 +18,9 @@ import (
 // hold if the control node dies.
 const holdTimeout = 5 * time.Second
 
-// Cutovers tracks the cutovers of online schema changes. It holds new statements during one, so that
-// none sees some shards before and others after it. It rejects a transaction that is older than a
-// cutover and then uses the table, because its snapshot can lack rows of the new table.
+// Cutovers tracks the cutovers of online schema changes. It holds new statements during one, so
+// that none sees some shards before and others after it. It rejects a transaction that is older
+// than a cutover and then uses the table, because its snapshot can lack rows of the new table.
 type Cutovers struct {
 	mu    sync.Mutex
 	state atomic.Pointer[cutoverState]

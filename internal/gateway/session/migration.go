@@ -84,7 +84,8 @@ func (s *Session) submitMigration(x *alter.Statement, p *plan.Plan, sql []byte, 
 	strategy := s.vars.DDLStrategy()
 	if keyspace = cmp.Or(x.Schema, s.back.Route.Scope.Keyspace, keyspace); s.global&grant.Alter == 0 &&
 		!s.account.Grants.On(keyspace, x.Table).Has(grant.Alter) {
-		// Temporary tables and CREATE INDEX need fewer privileges, and no server checks this statement.
+		// Temporary tables and CREATE INDEX need fewer privileges, and no server checks this
+		// statement.
 		return s.fail(errcode.New(errcode.TableDenied, grant.Alter, s.account.Name, x.Table))
 	}
 	answers, err := s.queryShards(keyspace, "SELECT CONCAT_WS(' ', @@character_set_client, @@time_zone, @@sql_mode)")

@@ -314,7 +314,8 @@ func (j *job) probeShard(
 	return out, algorithm, err
 }
 
-// instantAlgorithm returns the ALGORITHM with which the statement may avoid a copy, or else a reason.
+// instantAlgorithm returns the ALGORITHM with which the statement may avoid a copy, or else a
+// reason.
 func (j *job) instantAlgorithm(
 	ctx context.Context, c shadow.Change, conn *client.Conn,
 ) (algorithm, reason string, _ error) {

@@ -21,12 +21,13 @@ import (
 const (
 	// attemptTimeout limits one attempt of a cutover, and unblockTimeout the cleanup after it.
 	attemptTimeout, unblockTimeout = 25 * time.Second, 15 * time.Second
-	// lagTimeout limits the wait for the streams before writes are blocked, and drainTimeout the wait
-	// while they are.
+	// lagTimeout limits the wait for the streams before writes are blocked, and drainTimeout the
+	// wait while they are.
 	lagTimeout, drainTimeout = 5 * time.Second, 2 * time.Second
 	// announceTimeout limits the wait for the gateways. A dead one never answers.
 	announceTimeout = 500 * time.Millisecond
-	// transactionGrace lets short transactions finish after the gateways have begun to hold new ones.
+	// transactionGrace lets short transactions finish after the gateways have begun to hold new
+	// ones.
 	transactionGrace = 20 * time.Millisecond
 	// maxSerialShards is the number of shards up to which they are always blocked one at a time.
 	maxSerialShards = 4
@@ -290,13 +291,15 @@ func (j *job) announce(ctx context.Context, c shadow.Change, phase schemanotify.
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
 	_ = schemanotify.Announce(ctx, j.Topo, schemanotify.Change{
-		Keyspace: c.GetKeyspace(), Verb: "ALTER", Object: "TABLE", Names: append([]string{c.GetTable()}, c.GetParents()...),
+		Keyspace: c.GetKeyspace(), Verb: "ALTER", Object: "TABLE",
+		Names: append([]string{c.GetTable()}, c.GetParents()...),
 		Phase: phase, Succeeded: decided,
 	})
 }
 
-// fallBackToCopy starts a copy on the shards that have refused instant DDL. If no shard has changed,
-// it withdraws the decision and copies on all of them. It returns the error for this attempt.
+// fallBackToCopy starts a copy on the shards that have refused instant DDL. If no shard has
+// changed, it withdraws the decision and copies on all of them. It returns the error for this
+// attempt.
 func (j *job) fallBackToCopy(ctx context.Context, w *run.Work, servers []*server, cause error) error {
 	unchanged := !slices.ContainsFunc(servers, func(s *server) bool { return !s.notInstant })
 	if err := j.update(ctx, w, func(record *migrationv1.SchemaChange) error {

@@ -32,8 +32,8 @@ const Kind, Capability = "migration", "schema_change_1"
 const (
 	// Ready means that a postponed change waits for its cutover.
 	Ready = "ready"
-	// Switched and Reverted mean that the table has the new or the old definition, and that the other
-	// one is kept current until the revert window ends.
+	// Switched and Reverted mean that the table has the new or the old definition, and that the
+	// other one is kept current until the revert window ends.
 	Switched, Reverted = "switched", "reverted"
 )
 

@@ -300,7 +300,8 @@ func (s *Service) CancelMigration(
 	return respond(&controlv1.CancelMigrationResponse{Workflow: w}, err)
 }
 
-// setPaused stops or starts the streams. It waits for the record of a migration that has just begun.
+// setPaused stops or starts the streams. It waits for the record of a migration that has just
+// begun.
 func (s *Service) setPaused(
 	ctx context.Context, req request, paused bool,
 ) (w *workflowv1.Workflow, steps []*controlv1.Step, err error) {
@@ -312,7 +313,8 @@ func (s *Service) setPaused(
 			return false, err
 		}
 		if workflow.Final(w.GetState()) {
-			return false, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "it has ended")
+			return false, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+				"it has ended")
 		}
 		if req.GetDryRun() {
 			return true, nil

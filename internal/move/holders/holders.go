@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// MinAge is how long a transaction, statement or idle period must last for its session to count.
+	// MinAge is how long a transaction, statement or idle period must last for its session to
+	// count.
 	MinAge = time.Second
 	// pageRows is the number of sessions that one query reads.
 	pageRows = 1000

@@ -18,8 +18,8 @@ import (
 
 // entry is what a stream needs to know about one changed row.
 type entry struct {
-	// key identifies a changed row of the table. If parent is set, it holds the referenced values of
-	// a changed parent row instead: the old ones, or the new ones if updated is true.
+	// key identifies a changed row of the table. If parent is set, it holds the referenced values
+	// of a changed parent row instead: the old ones, or the new ones if updated is true.
 	key     move.Key
 	parent  *parent
 	updated bool
@@ -47,7 +47,8 @@ func (s *stream) newDecoder() *decoder {
 
 func positions(t *move.Table, names []string) (out []int) {
 	for _, name := range names {
-		out = append(out, slices.IndexFunc(t.Columns, func(c move.Column) bool { return strings.EqualFold(c.Name, name) }))
+		out = append(out,
+			slices.IndexFunc(t.Columns, func(c move.Column) bool { return strings.EqualFold(c.Name, name) }))
 	}
 	return out
 }

@@ -94,7 +94,8 @@ func (c *column) match(alias string, origin *column, other string) string {
 	if !c.isText() {
 		return c.lookup(alias, other)
 	}
-	// A character that c cannot store is converted to "?", so compare in a character set that has both.
+	// A character that c cannot store is converted to "?", so compare in a character set that has
+	// both.
 	common := c.Charset
 	if origin.Charset != common {
 		common = "utf8mb4"
@@ -104,8 +105,8 @@ func (c *column) match(alias string, origin *column, other string) string {
 }
 
 // matchLiteral is match for the nth of several literals that are combined with OR. MariaDB 10.11
-// merges k = CONVERT('a' ...) OR k = CONVERT('A' ...) into one equality, even for a binary collation.
-// The number keeps the expressions distinct.
+// merges k = CONVERT('a' ...) OR k = CONVERT('A' ...) into one equality, even for a binary
+// collation. The number keeps the expressions distinct.
 func (c *column) matchLiteral(alias string, origin *column, literal string, n int) string {
 	if c.isText() {
 		literal = fmt.Sprintf("IF(%d, %s, NULL)", n+1, literal)

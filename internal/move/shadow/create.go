@@ -164,8 +164,8 @@ func CreateShadow(
 	if err != nil {
 		return l, false, err
 	}
-	// The table has its foreign keys only while it is empty, so that the server checks the statement
-	// against them.
+	// The table has its foreign keys only while it is empty, so that the server checks the
+	// statement against them.
 	begin, original := c.tag()+"ALTER TABLE "+c.qualified(shadow)+" ", map[string]string{}
 	for _, k := range slices.DeleteFunc(constraints, func(k constraint) bool { return !k.isForeignKey() }) {
 		if slices.Contains(s.Constraints, strings.ToLower(k.name)) {
@@ -177,7 +177,8 @@ func CreateShadow(
 			return l, false, fmt.Errorf("copy foreign key %s: %w", k.name, err)
 		}
 	}
-	instant = algorithm != "" && runStatement(ctx, conn, c, begin+"ALGORITHM = "+algorithm+", ", s.Clauses(renamed)) == nil
+	instant = algorithm != "" &&
+		runStatement(ctx, conn, c, begin+"ALGORITHM = "+algorithm+", ", s.Clauses(renamed)) == nil
 	if !instant {
 		if err := runStatement(ctx, conn, c, begin, s.Clauses(renamed)); err != nil {
 			return l, false, c.rejection(err)

@@ -37,7 +37,8 @@ const (
 var (
 	// ErrBusy means that another session is running a cutover of the same change.
 	ErrBusy = errors.New("another session is cutting the table over")
-	// ErrNotInstant means that the server accepted instant DDL on an empty copy but not on the table.
+	// ErrNotInstant means that the server accepted instant DDL on an empty copy but not on the
+	// table.
 	ErrNotInstant = errors.New("the table cannot be altered instantly")
 )
 
@@ -47,7 +48,8 @@ var (
 type Cutover struct {
 	Change
 	Conn *client.Conn
-	// Admin finds and kills sessions. Exempt lists the accounts that are neither killed nor blocked.
+	// Admin finds and kills sessions. Exempt lists the accounts that are neither killed nor
+	// blocked.
 	Admin  holders.Query
 	Exempt []string
 	// Force kills the sessions that keep Block waiting.
@@ -134,7 +136,8 @@ func (c *Cutover) Block(ctx context.Context) error {
 
 func (c Change) blockPrefix() string { return move.SchemaChangeBlockPrefix + c.GetId() + "_" }
 
-// block creates the triggers of one table. They are named after a label that a swap does not change.
+// block creates the triggers of one table. They are named after a label that a swap does not
+// change.
 func (c *Cutover) block(ctx context.Context, table, label string) error {
 	return c.withTable(ctx, table, c.Force, move.NamedWriteBlockSQL(c.blockPrefix()+label, c.GetDatabase(), table,
 		c.Exempt))
@@ -212,8 +215,9 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 			return err
 		}
 		err = c.retryLocking(ctx, true, tables[:1], func() error {
-			return runStatement(ctx, c.Conn, c.Change, feedComment(c.GetSql())+c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
-				" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(nil))
+			return runStatement(ctx, c.Conn, c.Change,
+				feedComment(c.GetSql())+c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
+					" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(nil))
 		})
 		if errno(err) != 0 && errors.Is(c.rejection(err), ErrRejected) {
 			return fmt.Errorf("%w: %w", ErrNotInstant, err)
@@ -224,8 +228,10 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 		return err
 	}
 	serving, _ := c.sides()
-	return c.execLocking(ctx, feedComment(cmp.Or(c.revert, c.GetSql()))+c.tag()+"RENAME TABLE "+c.qualified(c.GetTable())+" TO "+
-		c.qualified(c.helper(serving))+", "+c.qualified(c.Target())+" TO "+c.qualified(c.GetTable()), true, tables...)
+	return c.execLocking(ctx,
+		feedComment(cmp.Or(c.revert, c.GetSql()))+c.tag()+"RENAME TABLE "+c.qualified(c.GetTable())+" TO "+
+			c.qualified(c.helper(serving))+", "+c.qualified(c.Target())+" TO "+c.qualified(c.GetTable()),
+		true, tables...)
 }
 
 // feedComment returns the comment from which change feeds take the statement to report for a swap.
@@ -341,7 +347,8 @@ func (c *Cutover) moveForeignKeys(ctx context.Context) error {
 		true, tables...)
 }
 
-// Remove deletes the change's streams, write blocks and helper tables. The caller must hold the lock.
+// Remove deletes the change's streams, write blocks and helper tables. The caller must hold the
+// lock.
 func (c *Cutover) Remove(ctx context.Context) error {
 	if err := execAll(ctx, c.Conn, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
 		"DELETE FROM "+move.StreamTable+" WHERE "+flavor.HasPrefixSQL("id", c.streamPrefix())); err != nil {

@@ -51,8 +51,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// fixture alters table t of database "online". Database "plain" gets the same statements and a plain
-// ALTER TABLE.
+// fixture alters table t of database "online". Database "plain" gets the same statements and a
+// plain ALTER TABLE.
 type fixture struct {
 	t      *testing.T
 	server *servers.Server
@@ -82,7 +82,7 @@ func newFixture(t *testing.T, s *servers.Server, setup string) *fixture {
 	f := &fixture{t: t, server: s, stop: func() {}, throttle: func(context.Context) error { return nil }}
 	f.conn = f.dial("root")
 	must(t, execAll(t.Context(), f.conn, "DROP DATABASE IF EXISTS online", "DROP DATABASE IF EXISTS plain",
-		"CREATE DATABASE online", "CREATE DATABASE plain", "DELETE FROM "+move.StreamTable, "SET timestamp = 1800000000"))
+		"CREATE DATABASE online", "CREATE DATABASE plain", "DELETE FROM "+move.StreamTable))
 	f.both(setup)
 	t.Cleanup(func() { f.stop() })
 	return f

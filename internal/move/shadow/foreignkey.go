@@ -33,7 +33,8 @@ func loadForeignKeys(ctx context.Context, conn *client.Conn, database string) (o
 	acts := map[[2]string]bool{}
 	for _, r := range rules {
 		rule := r[2].String() + r[3].String()
-		acts[[2]string{r[0].String(), r[1].String()}] = strings.Contains(rule, "CASCADE") || strings.Contains(rule, "SET")
+		acts[[2]string{r[0].String(), r[1].String()}] = strings.Contains(rule, "CASCADE") ||
+			strings.Contains(rule, "SET")
 	}
 	_, rows, err := conn.QueryAll(ctx, "SELECT table_name, constraint_name, referenced_table_schema, "+
 		"referenced_table_name, column_name, referenced_column_name, ordinal_position FROM "+

@@ -18,8 +18,8 @@ import (
 // source has the alias s. The target has the alias t where the statement allows one.
 type plan struct {
 	source, target *table
-	// scan reads the source by the key that identifies rows in both tables, and scanTarget reads the
-	// target by its own key.
+	// scan reads the source by the key that identifies rows in both tables, and scanTarget reads
+	// the target by its own key.
 	scan, scanTarget *move.Table
 	// key holds the key's columns. sourceIndex and targetIndex find a row by them.
 	key                      []pair
@@ -131,7 +131,8 @@ func (p *plan) pairOf(name string) (pair, bool) {
 // needsUTC reports whether a key has a TIMESTAMP column. Its literals are in UTC.
 func (p *plan) needsUTC() bool {
 	return slices.ContainsFunc(p.key, func(k pair) bool { return k.from.is("timestamp") }) ||
-		slices.ContainsFunc(p.scanTarget.KeyColumns(), func(n string) bool { return p.target.column(n).is("timestamp") })
+		slices.ContainsFunc(p.scanTarget.KeyColumns(),
+			func(n string) bool { return p.target.column(n).is("timestamp") })
 }
 
 // dependsOnZone reports whether the time zone can affect the stored values.
@@ -200,10 +201,12 @@ const maxKeys = 200
 // hasKeys returns the condition for the rows with the given keys. side selects the table.
 func (p *plan) hasKeys(alias string, side func(pair) *column, keys []move.Key) string {
 	if len(p.key) == 1 && p.key[0].from.isExactNumber() {
-		return side(p.key[0]).in(alias) + " IN (" + join(keys, ", ", func(_ int, k move.Key) string { return k[0] }) + ")"
+		return side(p.key[0]).in(alias) + " IN (" + join(keys, ", ",
+			func(_ int, k move.Key) string { return k[0] }) + ")"
 	}
 	return "(" + join(keys, " OR ", func(n int, key move.Key) string {
-		return join(p.key, " AND ", func(i int, k pair) string { return side(k).matchLiteral(alias, k.from, key[i], n) })
+		return join(p.key, " AND ",
+			func(i int, k pair) string { return side(k).matchLiteral(alias, k.from, key[i], n) })
 	}) + ")"
 }
 

@@ -17,7 +17,8 @@ const (
 	chunkDuration = 300 * time.Millisecond
 	// The first chunk of a phase has minChunkRows, because its rows may be large.
 	minChunkRows, maxChunkRows, maxChunkGrowth = 16, 50_000, 8
-	// maxComparisons is how often a row that keeps differing is copied again before that is an error.
+	// maxComparisons is how often a row that keeps differing is copied again before that is an
+	// error.
 	maxComparisons = 3
 )
 
@@ -97,7 +98,8 @@ func (s *stream) copyChunks(ctx context.Context) error {
 			keys, err := s.queryKeys(ctx, s.conn,
 				"SELECT "+s.plan.sourceKey()+s.plan.fromSource()+" WHERE "+scan.RangeCondition("s", ch.Range))
 			if err == nil {
-				ch.rows, err = uint64(len(keys)), s.recopy(ctx, keys, scan.RangeCondition("s", move.Range{Upto: ch.Upto}))
+				ch.rows, err = uint64(len(keys)), s.recopy(ctx, keys,
+					scan.RangeCondition("s", move.Range{Upto: ch.Upto}))
 			}
 			if err != nil {
 				return err

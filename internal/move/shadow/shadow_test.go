@@ -16,8 +16,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// An alteration is compared with a plain ALTER TABLE. The rows are copied, and later runs afterward,
-// so that its rows arrive through the binlog.
+// An alteration is compared with a plain ALTER TABLE. The rows are copied, and later runs
+// afterward, so that its rows arrive through the binlog.
 type alteration struct {
 	name, columns, rows, later, clauses string
 	// row is a part of the error, if a row does not fit. lenient is true if ALTER TABLE alters that
@@ -83,20 +83,22 @@ var alterations = []alteration{
 	{name: "columns exchange names", columns: id + "a int, b int, c int", rows: "(1, 2, 3, 4)",
 		clauses: "CHANGE a b int, RENAME COLUMN b TO a, DROP c, ADD c int DEFAULT 9"},
 	{name: "the highest ids were deleted", columns: "id int AUTO_INCREMENT PRIMARY KEY, v int",
-		rows: "(1, 1), (2, 2), (90, 3)", later: "BEGIN; INSERT INTO t VALUES (99, 4); DELETE FROM t WHERE id > 2; COMMIT",
+		rows:    "(1, 1), (2, 2), (90, 3)",
+		later:   "BEGIN; INSERT INTO t VALUES (99, 4); DELETE FROM t WHERE id > 2; COMMIT",
 		clauses: "MODIFY id bigint unsigned AUTO_INCREMENT"},
 	{name: "new columns", columns: id + "v int", rows: "(1, 1)", later: "INSERT INTO t VALUES (2, 2)",
 		clauses: "ADD a int NOT NULL, ADD b text NOT NULL, ADD c enum('x', 'y') NOT NULL, ADD d bit(3) NOT NULL, " +
-			"ADD e time NOT NULL, ADD f binary(2) NOT NULL, ADD g int AS (v + 1) STORED, ADD h char(2) DEFAULT 'h' AFTER id"},
+			"ADD e time NOT NULL, ADD f binary(2) NOT NULL, ADD g int AS (v + 1) STORED, " +
+			"ADD h char(2) DEFAULT 'h' AFTER id"},
 	{name: "unchanged values", columns: id + "f float, d double, z date, b bit(9), j json, g geometry, y year, " +
 		"e enum('a'), x blob, n int AS (id * 2)",
-		later: "INSERT IGNORE INTO t (id, f, d, z, b, j, g, y, e, x) VALUES (1, 1.2345678, 1e-300, '0000-00-00', 257, " +
-			"JSON_OBJECT('a', 1.50), POINT(1, 2), 0, 'a', x'00ff')",
+		later: "INSERT IGNORE INTO t (id, f, d, z, b, j, g, y, e, x) VALUES (1, 1.2345678, 1e-300, '0000-00-00', " +
+			"257, JSON_OBJECT('a', 1.50), POINT(1, 2), 0, 'a', x'00ff')",
 		clauses: "ADD INDEX (f)"},
 	{name: "conversions", columns: id + "a int, b varchar(9), c float, d date, e bit(4), f varchar(9), g char(3)",
 		rows: "(1, 5, '7', 1.5, '2020-01-02', 3, '[1]', 'ab')", later: "UPDATE t SET a = 6",
-		clauses: "MODIFY a varchar(9), MODIFY b int, MODIFY c double, MODIFY d datetime, MODIFY e int, MODIFY f json, " +
-			"MODIFY g varbinary(5)"},
+		clauses: "MODIFY a varchar(9), MODIFY b int, MODIFY c double, MODIFY d datetime, MODIFY e int, " +
+			"MODIFY f json, MODIFY g varbinary(5)"},
 	{name: "the primary key gains a column", columns: id + "d date NOT NULL", rows: "(1, '2020-01-01')",
 		later:   "UPDATE t SET d = '2022-01-01'; INSERT INTO t VALUES (2, '2020-05-05')",
 		clauses: "DROP PRIMARY KEY, ADD PRIMARY KEY (id, d) PARTITION BY HASH (YEAR(d)) PARTITIONS 2"},
@@ -165,7 +167,8 @@ func TestRefusals(t *testing.T) {
 			{table, "MODIFY id varchar(9)", "keep their values"},
 			{table, "ENGINE = MyISAM", "must use InnoDB"},
 			{table, "ADD v int", "Duplicate column name 'v' (error 1060)"},
-			{"CREATE TABLE t (id int, at timestamp, d datetime, PRIMARY KEY (id, at))", "MODIFY d timestamp NULL", "UTC"},
+			{"CREATE TABLE t (id int, at timestamp, d datetime, PRIMARY KEY (id, at))", "MODIFY d timestamp NULL",
+				"UTC"},
 		} {
 			if err := newFixture(t, s, c[0]).begin(c[1]); err == nil || !strings.Contains(err.Error(), c[2]) {
 				t.Errorf("%s; %s: got %v, want %q", c[0], c[1], err, c[2])
@@ -226,7 +229,8 @@ func TestEventsDuringTheCopy(t *testing.T) {
 	forServers(t, func(t *testing.T, s *servers.Server) {
 		const clauses = "MODIFY v bigint"
 		start := func(t *testing.T, options string) *fixture {
-			f := newFixture(t, s, "CREATE TABLE t ("+id+"v int) "+options+"; INSERT INTO t VALUES (1, 1), (2, 2), (15, 3)")
+			f := newFixture(t, s,
+				"CREATE TABLE t ("+id+"v int) "+options+"; INSERT INTO t VALUES (1, 1), (2, 2), (15, 3)")
 			must(t, f.begin(clauses))
 			must(t, f.settle())
 			return f
@@ -264,7 +268,8 @@ func TestEventsDuringTheCopy(t *testing.T) {
 			finish(f)
 		})
 		t.Run("partitions rotate", func(t *testing.T) {
-			f := start(t, "PARTITION BY RANGE (id) (PARTITION a VALUES LESS THAN (10), PARTITION b VALUES LESS THAN (20))")
+			f := start(t,
+				"PARTITION BY RANGE (id) (PARTITION a VALUES LESS THAN (10), PARTITION b VALUES LESS THAN (20))")
 			f.both("ALTER TABLE t ADD PARTITION (PARTITION c VALUES LESS THAN (30)); INSERT INTO t VALUES (25, 4); " +
 				"ALTER TABLE t DROP PARTITION a")
 			finish(f)
@@ -287,8 +292,9 @@ func TestEventsDuringTheCopy(t *testing.T) {
 				variable = "rpl_semi_sync_source_"
 				f.in("online", "INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'")
 			}
-			f.in("plain", fmt.Sprintf("UPDATE t SET v = 9; SET GLOBAL %swait_point = AFTER_SYNC, GLOBAL %[1]stimeout = "+
-				"600000, GLOBAL %[1]senabled = 1", variable))
+			f.in("plain",
+				fmt.Sprintf("UPDATE t SET v = 9; SET GLOBAL %swait_point = AFTER_SYNC, GLOBAL %[1]stimeout = "+
+					"600000, GLOBAL %[1]senabled = 1", variable))
 			await := func(sessions string) {
 				for f.query("SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'UPDATE %' OR "+
 					"info LIKE 'INSERT %'") != `[["`+sessions+`"]]` {
@@ -357,10 +363,12 @@ func TestUniqueValuesMoveUnderLoad(t *testing.T) {
 		conn, random := f.dial("root"), testenv.Rand(t, "rows")
 		wg.Go(func() {
 			for n := 0; n < 1000 && ctx.Err() == nil; n++ {
-				sql := fmt.Sprintf("UPDATE %%s.t a, %%[1]s.t b, (SELECT SUM(v) AS s FROM %%[1]s.t WHERE id IN (%d, %d)) x "+
+				sql := fmt.Sprintf("UPDATE %%s.t a, %%[1]s.t b, (SELECT SUM(v) AS s FROM %%[1]s.t "+
+					"WHERE id IN (%d, %d)) x "+
 					"SET a.v = s - a.v, b.v = s - b.v, a.n = a.n + 1 WHERE a.id = %[1]d AND b.id = %[2]d",
 					random.IntN(rows/2), rows/2+random.IntN(rows/2))
-				if err := execAll(t.Context(), conn, fmt.Sprintf(sql, "online"), fmt.Sprintf(sql, "plain")); err != nil {
+				if err := execAll(t.Context(), conn, fmt.Sprintf(sql, "online"),
+					fmt.Sprintf(sql, "plain")); err != nil {
 					t.Error(err)
 					return
 				}

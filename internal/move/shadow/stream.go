@@ -48,8 +48,8 @@ func IsPermanent(err error) bool {
 // Config configures Run.
 type Config struct {
 	Change
-	// Dial opens a session that is subject to read_only and initialized with move.SessionSQL. Sessions
-	// is the number to use, at least 1.
+	// Dial opens a session that is subject to read_only and initialized with move.SessionSQL.
+	// Sessions is the number to use, at least 1.
 	Dial     func(ctx context.Context) (*client.Conn, error)
 	Sessions int
 	// DialBinlog, ServerID, Hub and RolledBack are passed to tailer.Config.
@@ -297,7 +297,8 @@ func (s *stream) answerDrains(ctx context.Context, epochs []uint64) error {
 	next := Progress{Phase: s.progress.Phase, Request: s.GetRequest(), PendingXA: s.progress.PendingXA}
 	for _, epoch := range epochs {
 		if _, err := s.conn.Exec(ctx,
-			move.AdvanceStreamSQL(s.streamID(s.GetGeneration()+1), epoch, position.String(), next.encode())); err != nil {
+			move.AdvanceStreamSQL(s.streamID(s.GetGeneration()+1), epoch, position.String(),
+				next.encode())); err != nil {
 			return err
 		}
 	}

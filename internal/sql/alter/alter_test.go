@@ -12,13 +12,14 @@ import (
 
 var statements = map[string]string{
 	"alter table k.`t` add a int /* c */ default 1, algorithm=copy, lock none;": "k.t add a int default 1 map[] []",
-	"ALTER TABLE t CHANGE COLUMN A b int, RENAME COLUMN `c` TO D, DROP e, DROP COLUMN IF EXISTS `key`, DROP KEY f": ".t " +
-		"CHANGE COLUMN A b int, RENAME COLUMN `c` TO D, DROP e, DROP COLUMN IF EXISTS `key`, DROP KEY f " +
+	"ALTER TABLE t CHANGE A b int, RENAME COLUMN `c` TO D, DROP e, DROP COLUMN IF EXISTS `key`, DROP KEY f": "" +
+		".t CHANGE A b int, RENAME COLUMN `c` TO D, DROP e, DROP COLUMN IF EXISTS `key`, DROP KEY f " +
 		"map[a:b c:D] [e key]",
-	"ALTER TABLE t WAIT 5 DROP CHECK Old, ADD CHECK (old IN (1, 2))": ".t DROP CHECK `new`, ADD CHECK (old IN (1, 2)) map[] []",
-	"ALTER TABLE t COMMENT 'references, rename'":                     ".t COMMENT 'references, rename' map[] []",
-	"CREATE UNIQUE INDEX i ON t (a, b(3)) LOCK = NONE":               ".t ADD UNIQUE INDEX i (a, b(3)) map[] []",
-	"DROP INDEX i ON k.t":                                            "k.t DROP INDEX i map[] []",
+	"ALTER TABLE t WAIT 5 DROP CHECK Old, ADD CHECK (old IN (1, 2))": ".t " +
+		"DROP CHECK `new`, ADD CHECK (old IN (1, 2)) map[] []",
+	"ALTER TABLE t COMMENT 'references, rename'":       ".t COMMENT 'references, rename' map[] []",
+	"CREATE UNIQUE INDEX i ON t (a, b(3)) LOCK = NONE": ".t ADD UNIQUE INDEX i (a, b(3)) map[] []",
+	"DROP INDEX i ON k.t":                              "k.t DROP INDEX i map[] []",
 
 	"CREATE TABLE t (a int)":                           "direct",
 	"ALTER TABLE t DROP PARTITION p0, p1":              "direct",
@@ -49,7 +50,8 @@ func TestParse(t *testing.T) {
 		case errcode.Has(err, errcode.NotOnline):
 			got = "refused"
 		case err == nil:
-			got = fmt.Sprintf("%s.%s %s %v %v", s.Schema, s.Table, s.Clauses(map[string]string{"old": "new"}), s.Renamed,
+			got = fmt.Sprintf("%s.%s %s %v %v", s.Schema, s.Table, s.Clauses(map[string]string{"old": "new"}),
+				s.Renamed,
 				s.Dropped)
 		}
 		if got != want {
@@ -81,7 +83,8 @@ func FuzzParseStrategy(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		s, err := ParseStrategy(text)
-		if again, againErr := ParseStrategy(s.String()); err == nil && (againErr != nil || again.String() != s.String()) {
+		if again, againErr := ParseStrategy(s.String()); err == nil &&
+			(againErr != nil || again.String() != s.String()) {
 			t.Errorf("%q prints as %q, which gives %q, %v", text, s, again, againErr)
 		}
 	})

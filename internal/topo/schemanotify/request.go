@@ -17,8 +17,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// Gateways have no connection to control nodes, so they pass requests through leased keys. A control
-// node accepts a request by deleting its key.
+// Gateways have no connection to control nodes, so they pass requests through leased keys. A
+// control node accepts a request by deleting its key.
 const (
 	requestsPrefix = topo.MetaPrefix + "schema/requests/"
 	repliesPrefix  = topo.MetaPrefix + "schema/replies/"

@@ -129,7 +129,8 @@ func TestPrimaryDies(t *testing.T) {
 			trigger failpoint.Trigger
 			server  bool
 		}{
-			{failpoint.Trigger{Step: "copy", At: run.BeforeDo}, true}, {inside("decided"), true}, {inside("blocked"), false},
+			{failpoint.Trigger{Step: "copy", At: run.BeforeDo}, true}, {inside("decided"), true},
+			{inside("blocked"), false},
 		} {
 			t.Run(fmt.Sprint(x.trigger.Step, " ", x.trigger.Name, " server=", x.server), func(t *testing.T) {
 				f := start(t, flavor)

@@ -320,7 +320,8 @@ func (l *load) check(faults bool) {
 	l.f.WaitFor("all acknowledged updates", func() error { // a transfer may still be replayed
 		var count, sum int64
 		err := l.f.db.QueryRow("SELECT COUNT(*), SUM(n) FROM t").Scan(&count, &sum)
-		if least := l.acknowledged.Load(); err == nil && (count != rows || sum < least || sum > least+l.unknown.Load()) {
+		if least := l.acknowledged.Load(); err == nil &&
+			(count != rows || sum < least || sum > least+l.unknown.Load()) {
 			err = fmt.Errorf("%d rows with sum %d, want %d rows and %d", count, sum, rows, least)
 		}
 		return err

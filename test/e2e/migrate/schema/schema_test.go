@@ -42,7 +42,8 @@ func copyAndRevert(f *fixture) {
 	f.want("switched", "migration", "cutover", m.ID, "--wait", "--no-verify")
 	f.want("reverted", "migration", "revert", m.ID, "--wait")
 	l.check(false)
-	if out := f.text("SELECT COUNT(*) FROM t WHERE note = CONCAT('row ', id)"); !strings.Contains(out, fmt.Sprint(rows)) {
+	if out := f.text("SELECT COUNT(*) FROM t WHERE note = CONCAT('row ', id)"); !strings.Contains(out,
+		fmt.Sprint(rows)) {
 		f.t.Errorf("the revert restored the dropped column in these rows: %s", out)
 	}
 	// A new migration ends the revert window of the previous one, and its own ends by itself.
@@ -175,8 +176,8 @@ func foreignKeys(f *fixture) {
 	if _, err := f.db.Exec("INSERT INTO child VALUES (1, 1, 1)"); errno(err) != 1452 {
 		f.t.Errorf("an orphan: %v", err)
 	}
-	if out := f.text("SELECT GROUP_CONCAT(t ORDER BY t) FROM child") + f.text("SHOW PELORUS DRIFT"); !strings.Contains(out,
-		"9,10") || strings.Contains(out, "8") || strings.Contains(out, "child") {
+	out := f.text("SELECT GROUP_CONCAT(t ORDER BY t) FROM child") + f.text("SHOW PELORUS DRIFT")
+	if !strings.Contains(out, "9,10") || strings.Contains(out, "8") || strings.Contains(out, "child") {
 		f.t.Errorf("children and drift:\n%s", out)
 	}
 	f.want("switched", apply("auto", "ALTER TABLE t ADD extra int", "--wait")...) // instant DDL needs no shadow table
@@ -189,7 +190,8 @@ func instantUsedUp(f *fixture) {
 	if f.Flavor == servers.MySQL {
 		statements = nil
 		for i := range 255 {
-			statements = append(statements, fmt.Sprintf("ALTER TABLE t ADD x%d int, DROP x%d, ALGORITHM = INSTANT", i+1, i))
+			statements = append(statements,
+				fmt.Sprintf("ALTER TABLE t ADD x%d int, DROP x%d, ALGORITHM = INSTANT", i+1, i))
 		}
 		statements[0], statements[254] = "ALTER TABLE t ADD x1 int", "ALTER TABLE t DROP x254"
 	}

@@ -33,8 +33,8 @@ func TestSpeed(t *testing.T) {
 				"server_options: ['innodb_buffer_pool_size = 1G']",
 		})
 		f := &fixture{Cluster: c, t: t, db: c.DB("shop")}
-		f.exec("CREATE TABLE t (id int AUTO_INCREMENT PRIMARY KEY, k int NOT NULL, n int NOT NULL, c char(120) NOT NULL, "+
-			"pad char(60) NOT NULL, KEY (k))", "INSERT INTO t VALUES (1, 1, 0, REPEAT('c', 120), REPEAT('p', 60))")
+		f.exec("CREATE TABLE t (id int AUTO_INCREMENT PRIMARY KEY, k int NOT NULL, n int NOT NULL, "+
+			"c char(120) NOT NULL, pad char(60) NOT NULL, KEY (k))", "INSERT INTO t VALUES (1, 1, 0, REPEAT('c', 120), REPEAT('p', 60))")
 		for have := 1; have < n; have += min(have, 100_000) {
 			f.exec(fmt.Sprintf("INSERT INTO t SELECT id + %d, CRC32(id + %[1]d) %% %d, 0, c, pad FROM t WHERE id <= %d",
 				have, n, min(have, 100_000, n-have)))
@@ -42,7 +42,8 @@ func TestSpeed(t *testing.T) {
 		login, socket := f.admin()
 		measure := func(what string, fn func()) time.Duration {
 			took, pause, errs := underWrites(t, f.db, n, fn)
-			t.Logf("%s: %.1f s, longest write %v, %d errors", what, took.Seconds(), pause.Round(time.Millisecond), len(errs))
+			t.Logf("%s: %.1f s, longest write %v, %d errors", what, took.Seconds(), pause.Round(time.Millisecond),
+				len(errs))
 			if len(errs) > 0 && what != "pt-online-schema-change" {
 				t.Errorf("%s: %v", what, errs[0])
 			}
@@ -57,7 +58,8 @@ func TestSpeed(t *testing.T) {
 		})
 		var id string
 		ours := measure("copy and verification", func() {
-			f.PelorusWithin(longWait*4, apply("online", "ALTER TABLE t MODIFY n int NOT NULL", "--postpone", "--wait")...)
+			f.PelorusWithin(longWait*4,
+				apply("online", "ALTER TABLE t MODIFY n int NOT NULL", "--postpone", "--wait")...)
 			id = f.newest()
 		})
 		ours += measure("cutover", func() { f.want("switched", "migration", "cutover", id, "--wait", "--no-verify") })
