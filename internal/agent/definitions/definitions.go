@@ -33,6 +33,7 @@ const (
 	scratchAccount = flavor.AccountPrefix + "scratch"
 	// cleanupInterval is the time between searches for orphans, and the limit for dropping them.
 	cleanupInterval = time.Minute
+	maxErrors       = 10
 	sessionSQL      = "SET NAMES utf8mb4, lock_wait_timeout = 10, sql_quote_show_create = 1"
 )
 
@@ -180,7 +181,7 @@ func createScratch(ctx context.Context, admin *dba.Conn, fl *flavor.Flavor, acco
 func load(ctx context.Context, c *dba.Conn, statements []schemadiff.Statement) error {
 	for len(statements) > 0 {
 		var again []schemadiff.Statement
-		var first error
+		var errs []error // any of them may cause the others
 		for _, s := range statements {
 			err := c.Exec(ctx, s.SQL)
 			if dba.Errno(err) == 0 {
@@ -194,12 +195,10 @@ func load(ctx context.Context, c *dba.Conn, statements []schemadiff.Statement) e
 			if s.Kind != schemadiff.View && s.Kind != schemadiff.Trigger {
 				return err
 			}
-			if again = append(again, s); first == nil {
-				first = err
-			}
+			again, errs = append(again, s), append(errs, err)
 		}
 		if len(again) == len(statements) {
-			return first
+			return errors.Join(errs[:min(len(errs), maxErrors)]...)
 		}
 		statements = again
 	}

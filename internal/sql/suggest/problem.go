@@ -34,6 +34,8 @@ type term struct {
 	// that the term uses. It also has the term's own foreign key or trigger.
 	objects design
 	query   *statement // nil for a stored object
+	// gravity multiplies faultCost. If some object must break, a routine is the least harmful.
+	gravity float64
 	known   map[string]verdict
 }
 
@@ -88,6 +90,7 @@ func (p *problem) addObjects(uses map[string]float64) {
 			p.include(x, t.def.Name)
 			p.include(x, key.ParentTable)
 			x.objects.tables[t.def.Name].ForeignKeys = []catalog.ForeignKey{key}
+			x.gravity = 100
 			p.add(x)
 			for _, column := range slices.Concat(key.Columns, key.ParentColumns) {
 				uses[strings.ToLower(column)] = 2
@@ -98,6 +101,7 @@ func (p *problem) addObjects(uses map[string]float64) {
 			p.include(x, t.def.Name)
 			p.includeText(x, trigger.Body)
 			x.objects.tables[t.def.Name].Triggers = []catalog.Trigger{trigger}
+			x.gravity = 10
 			p.add(x)
 			p.countUses(trigger.Body, 0.01, uses)
 		}
@@ -123,7 +127,7 @@ func (p *problem) countUses(text string, weight float64, uses map[string]float64
 func (p *problem) newTerm() *term {
 	return &term{
 		objects: design{source: p.source, tables: map[string]*catalog.Table{}, partial: true},
-		known:   map[string]verdict{},
+		known:   map[string]verdict{}, gravity: 1,
 	}
 }
 

@@ -17,7 +17,7 @@ const (
 	// maxWork ends a search after a few seconds. A term that must be computed counts as missWork.
 	maxWork, missWork = 60_000_000, 2_000
 	// minGain is the smallest difference between costs that is not a rounding error.
-	minGain = 1e-11
+	minGain = 1e-9
 )
 
 // document returns the vschema for some of the tables.
@@ -55,7 +55,9 @@ func (p *problem) cost(x *term, a assignment, perFault float64) float64 {
 	switch v := p.judge(x, a); {
 	case x.query != nil:
 		return v.reach.cost() * float64(x.query.Calls) / float64(p.calls)
-	case v.fault != nil && perFault < faultCost && strings.Contains(v.fault.Reason, "may need other shards"):
+	case v.fault != nil && perFault == faultCost:
+		return faultCost * x.gravity
+	case v.fault != nil && strings.Contains(v.fault.Reason, "may need other shards"):
 		return 2 * perFault // code that uses other shards must be rewritten, which is more work
 	case v.fault != nil:
 		return perFault

@@ -156,8 +156,8 @@ func keepSequences(doc *vschema.Document, in Input) {
 	}
 }
 
-// optOut adds the shard_local settings for objects that no placement can satisfy, and returns a
-// warning for each object.
+// optOut adds the shard_local settings for stored code that no placement can satisfy, and returns a
+// warning for each object. It never opts out of a foreign key, whose rows would lose their parents.
 func (p *problem) optOut(d *design) (warnings []string) {
 	before := d.faults()
 	left := before
@@ -180,9 +180,6 @@ func (p *problem) optOut(d *design) (warnings []string) {
 		store := func() { d.doc.Tables[t.def.Name] = entry }
 		if len(left) > 0 && len(t.def.Triggers) > 0 {
 			try(&entry.ShardLocal, vschema.Triggers, store)
-		}
-		if len(left) > 0 && len(t.def.ForeignKeys) > 0 {
-			try(&entry.ShardLocal, vschema.ForeignKeys, store)
 		}
 	}
 	for _, f := range before {

@@ -116,6 +116,17 @@ func TestPlacements(t *testing.T) {
 		{name: "dynamic SQL", want: "t=id", warning: "opts out", in: `
 			100 t (id bigint primary key)
 			procedure p PREPARE s FROM @text`},
+		{name: "a foreign key outweighs a procedure", want: "c=pinned g=pinned p=pinned", warning: "opts out",
+			obstacle: "foreign key", in: `
+			900 p (id bigint primary key)
+			900 c (id bigint primary key, p bigint not null)
+			900 g (id bigint primary key, c bigint not null)
+			fk c.p p.id
+			fk g.c c.id
+			trigger p DELETE FROM c WHERE p = NEW.id
+			trigger c UPDATE p SET v = 1 WHERE id = NEW.p
+			trigger g UPDATE c SET v = 1 WHERE id = NEW.c
+			procedure x PREPARE s FROM @text`},
 		{name: "no key", want: "t=pinned", in: "100 t (at datetime, v double)", warning: "no table is sharded"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -177,6 +188,15 @@ func TestReach(t *testing.T) {
 		if r, _ := suggest(t, in); len(r.Queries) != 1 || r.Queries[0].Reach != want {
 			t.Errorf("%s: got %v, want %v", query, r.Queries, want)
 		}
+	}
+}
+
+func TestNoOptOutOfForeignKeys(t *testing.T) {
+	in := input(shopKeys)
+	in.Fixed = map[string]string{"orders": "id", "customer": "id"}
+	if r, _ := suggest(t, in); strings.Contains(r.VSchema.Encode(), "shard_local") ||
+		!strings.Contains(strings.Join(r.Warnings, ""), "is refused until") {
+		t.Errorf("got %s with the warnings %q", r.VSchema.Encode(), r.Warnings)
 	}
 }
 

@@ -121,8 +121,7 @@ func (e *Encoder) statement(text string, source Source, now time.Time) Message {
 	parsed, _ := parse.Parse([]byte(text), parse.Mode{})
 	if ddl, ok := parsed.(*parse.DDLStmt); ok && ddl.Object != "DATABASE" && len(ddl.Tables) > 0 {
 		if source.Table = ddl.Tables[0].Name.Name; ddl.Verb == "TRUNCATE" {
-			return Message{Topic: e.topic(source.Table),
-				Value: &Envelope{Source: source, Op: "t", TsMs: now.UnixMilli()}}
+			return Message{e.topic(source.Table), nil, &Envelope{Source: source, Op: "t", TsMs: now.UnixMilli()}}
 		}
 	}
 	return Message{

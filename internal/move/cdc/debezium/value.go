@@ -38,8 +38,8 @@ func (e *Encoder) value(c *changev1.Column, raw []byte) (any, error) {
 	case "date", "datetime", "timestamp":
 		return instant(kind, text, c.GetNullable()), nil
 	case "time":
-		if d, err := time.ParseDuration(strings.Replace(strings.Replace(text, ":", "h", 1), ":", "m",
-			1) + "s"); err == nil {
+		withUnits := strings.Replace(strings.Replace(text, ":", "h", 1), ":", "m", 1) + "s"
+		if d, err := time.ParseDuration(withUnits); err == nil {
 			return d.Microseconds(), nil
 		}
 	case "bit(1)":
