@@ -167,7 +167,8 @@ func (s advisorService) serverDigests(
 		"WHERE SCHEMA_NAME = " + value.String(k.DBName) + " ORDER BY COUNT_STAR DESC, DIGEST"
 	for _, p := range primaries {
 		on := false
-		err := s.queryPages(ctx, p, "SELECT @@performance_schema", func(row []string) { on = row[0] == "1" })
+		err := s.queryPages(ctx, p, "SELECT @@performance_schema AND @@performance_schema_digests_size <> 0",
+			func(row []string) { on = row[0] == "1" })
 		if err == nil && !on {
 			return nil, refused(fmt.Sprintf("performance_schema is off on %s, so it has no query digests; pass a "+
 				"file with --queries", p.tablet.GetAlias()))

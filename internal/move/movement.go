@@ -193,7 +193,8 @@ func RecordedIndexes(m *reshardv1.Movement, tables []string) (keys map[string]st
 // pinnedVindex is the type, and the name of the only parameter, of a Pinned placement.
 const pinnedVindex = "pinned"
 
-// Pinned returns the placement of a table whose rows all have one keyspace ID, given in hexadecimal.
+// Pinned returns the placement of a table whose rows all have one keyspace ID, given in
+// hexadecimal.
 func Pinned(id string) *reshardv1.Placement {
 	return &reshardv1.Placement{Vindex: new(pinnedVindex), Params: map[string]string{pinnedVindex: strings.ToLower(id)}}
 }
@@ -217,4 +218,17 @@ func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error
 // Materializes reports whether a movement feeds the staging table of a materialized query.
 func Materializes(m *reshardv1.Movement) bool {
 	return slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetInto() != "" })
+}
+
+// WritesTable reports whether a movement moves or maintains the rows of a table, so that the table
+// cannot be altered online.
+func WritesTable(m *reshardv1.Movement, keyspace, table string) bool {
+	if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING || len(m.GetSources()) == 0 {
+		return false
+	}
+	if !AcrossKeyspaces(m) {
+		return m.GetSources()[0].GetKeyspace() == keyspace
+	}
+	writes, _ := tablesOf(m)
+	return slices.Contains(writes, keyspace+"."+table) || slices.Contains(writes, keyspace+"."+StagingTablePrefix+table)
 }

@@ -67,6 +67,11 @@ func testHold(t *testing.T, srv *servers.Server) {
 	p.hold(key, id, ticket)
 	_ = p.Kill() // the client dies
 	agent.awaitHold(id, redo.HoldWaiting)
+	// Cutovers spare the step by its account.
+	if got := agent.rows(fmt.Sprint("SELECT USER FROM information_schema.PROCESSLIST WHERE ID = ",
+		p.ConnectionID())); fmt.Sprint(got) != "[[definer]]" {
+		t.Errorf("the process list shows the account %v", got)
+	}
 
 	user.exec(redo.ChangeLocks([]string{ticket.Outcome(redo.Commit)}, nil))
 	user.exec(redo.Signal(id, redo.Commit, redo.Key("guess")))

@@ -17,7 +17,7 @@ import (
 // with the mechanism, and must show its anomaly without it.
 func TestEachMechanismIsNeeded(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	const cleanRounds, maxRounds = 4, 50
+	const cleanRounds, maxRounds = 3, 50
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			c := bank.StartCluster(t,

@@ -126,6 +126,7 @@ func TestAfterStatement(t *testing.T) {
 		}
 		b.Tx = tx
 		p := tx.shardSessions[0]
+		p.Conn = new(pool.Conn)
 		b.AfterStatement(p, nil, c.status, c.errno != 0, c.errno)
 		if p.begun != c.begun {
 			t.Errorf("%s: begun %v", c.what, p.begun)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"slices"
+	"strings"
 	"time"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -16,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -84,6 +86,9 @@ func (v *shardCheck) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	v.tables = slices.DeleteFunc(v.tables, func(t *move.Table) bool { // they come and go
+		return strings.HasPrefix(t.Name, infoschema.ShadowTablePrefix)
+	})
 	v.checkpoint.beginShard(v.path(), v.shard.GetPrimary(), tableNamesDigest(v.tables))
 	for _, t := range tablets {
 		if t.GetAlias() == v.shard.GetPrimary() {
