@@ -58,8 +58,9 @@ type Options struct {
 	ShortLease bool
 	// Args are additional arguments for `up`.
 	Args []string
-	// Failpoints is passed on to cluster.Options.
+	// Failpoints and Bin are passed on to cluster.Options.
 	Failpoints bool
+	Bin        string
 	// Tables maps additional tables to their column lists. They are sharded by the column id.
 	Tables map[string]string
 }
@@ -79,7 +80,8 @@ func StartCluster(t testing.TB, o Options) *cluster.Cluster {
 		}
 	}
 	c := cluster.Start(t, cluster.Options{
-		Flavor: o.Flavor, ShortLease: o.ShortLease, Args: o.Args, Failpoints: o.Failpoints, Config: fmt.Sprintf(`
+		Flavor: o.Flavor, ShortLease: o.ShortLease, Args: o.Args, Failpoints: o.Failpoints, Bin: o.Bin,
+		Config: fmt.Sprintf(`
 gateways: %d
 controls: %d
 keyspaces:
