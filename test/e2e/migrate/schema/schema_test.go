@@ -148,6 +148,7 @@ func openTransactions(f *fixture) {
 	}
 	// Instant DDL waits for a transaction. It neither copies nor kills, until it is forced.
 	holder := f.session("BEGIN", fmt.Sprintf("UPDATE t SET n = 9 WHERE id = %d", highKey))
+	defer func() { _, _ = holder.ExecContext(ctx, "ROLLBACK") }()
 	id = f.want("", apply("auto", "ALTER TABLE t ADD more int")...).ID
 	f.await(id, "the lock wait", func(m migration) bool {
 		return m.Method == "instant" && strings.Contains(m.Detail, "cannot lock table t: it is in use by connection")
