@@ -190,7 +190,7 @@ func (j *job) register(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	return w.Act(ctx, j.ID, fmt.Sprintf("alter table %s on %d shards", c.GetTable(), len(c.GetShards())),
+	return w.Act(ctx, j.ID, fmt.Sprintf("alter table %s (shards: %d)", c.GetTable(), len(c.GetShards())),
 		func(ctx context.Context) error {
 			return j.Topo.CreateSchemaChange(ctx, c.SchemaChange, since, w.Fence()...)
 		})

@@ -334,9 +334,9 @@ func (s *Service) setPaused(
 	}
 	switch {
 	case req.GetDryRun() && paused:
-		steps = s.Steps([]*workflowv1.Step{{Name: new("pause"), Changes: new("stops the streams on all shards")}})
+		steps = []*controlv1.Step{{Name: new("pause"), Detail: new("stops the streams on all shards")}}
 	case req.GetDryRun():
-		steps = s.Steps([]*workflowv1.Step{{Name: new("resume"), Changes: new("starts the streams on all shards")}})
+		steps = []*controlv1.Step{{Name: new("resume"), Detail: new("starts the streams on all shards")}}
 	case paused: // an agent that cannot be fenced stops when it sees the record
 		_ = s.each(settle, c, func(ctx context.Context, _ int, _ *migrate.Primary, conn *client.Conn) error {
 			return applier.StopStream(ctx, conn, c.StreamID())

@@ -2,11 +2,60 @@ package shadow
 
 import (
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 )
 
 // pair is a source column and the target column that receives its values.
 type pair struct{ from, to *column }
+
+// kind groups the types that convert alike.
+func (c *column) kind() string {
+	switch {
+	case c.isExactNumber():
+		return "exact"
+	case c.is("float", "double"):
+		return "float"
+	case c.isText():
+		return "text"
+	case c.isBytes():
+		return "bytes"
+	case c.isDate():
+		return "date"
+	case c.isSpatial():
+		return "spatial"
+	case c.is("uuid", "inet4", "inet6"):
+		return "address"
+	}
+	return c.base
+}
+
+// convertible lists the kinds between which INSERT ... SELECT converts as ALTER TABLE does, in both
+// directions. For other pairs the two differ: a number can select an ENUM member by its position or
+// by its label.
+var convertible = map[string][]string{
+	"text":  {"exact", "float", "bytes", "date", "time", "year", "enum", "set", "json", "address"},
+	"exact": {"float", "bit", "year"},
+	"bytes": {"address"},
+	"enum":  {"set"},
+}
+
+func (p pair) isConvertible() bool {
+	from, to := p.from.kind(), p.to.kind()
+	return from == to || slices.Contains(convertible[from], to) || slices.Contains(convertible[to], from)
+}
+
+// value returns the expression to store in the target column.
+func (p pair) value(alias string) string {
+	if p.from.kind() == "float" && p.to.isText() { // the server would shorten or lengthen the number
+		return "CONCAT(" + p.from.in(alias) + ")"
+	}
+	return p.from.in(alias)
+}
+
+// numericMember matches the ENUM and SET members that look like positions.
+var numericMember = regexp.MustCompile(`[(,]('\d+')`)
 
 // guard is a condition on a source row whose value the server would alter without an error.
 type guard struct{ condition, cause string }
@@ -24,19 +73,33 @@ func (p pair) guards(alias string) (out []guard) {
 	rounded := "would be rounded to fit " + to.Type
 	switch {
 	case from.sameType(to):
-	case to.isExactNumber() && from.isExactNumber() && from.scale > to.scale:
-		add(fmt.Sprintf("%s <> ROUND(%[1]s, %d)", v, to.scale), rounded)
+	case (to.isExactNumber() || to.is("bit")) && from.isExactNumber() && from.scale > max(to.scale, 0):
+		add(fmt.Sprintf("%s <> ROUND(%[1]s, %d)", v, max(to.scale, 0)), rounded)
 	case to.isExactNumber() && (from.is("float", "double") || from.isText()):
 		// The text form has the digits that clients see.
 		exact := "CAST(CONCAT(" + v + ") AS DECIMAL(65, 30))"
 		if from.isText() {
-			exact = "IF(" + v + " REGEXP '^ *[-+]?[0-9]*[.][0-9]+ *$', " + exact + ", 0)"
+			exact = "IF(" + v + " REGEXP '^ *[-+]?[0-9]*[.]?[0-9]+([eE][-+]?[0-9])? *$', " + exact + ", 0)"
 		}
 		add(fmt.Sprintf("%s <> ROUND(%[1]s, %d)", exact, to.scale), rounded)
 	case to.is("date") && from.is("datetime", "timestamp"):
 		add("TIME("+v+") <> '00:00:00'", "has a time of day, which date cannot store")
-	case to.is("time") && from.isDate():
-		add(v+" IS NOT NULL", "has a date, which time cannot store")
+	case (to.isDate() || to.is("time")) && from.isText():
+		add(fmt.Sprintf("%s REGEXP ':[0-9]+[.][0-9]{%d}0*[1-9]'", v, max(to.scale, 0)), rounded)
+		if to.is("date") {
+			add(v+" REGEXP '[0-9][ T][0:.]*[1-9]'", "has a time of day, which date cannot store")
+		} else if to.is("time") {
+			add(v+" REGEXP '[0-9]-[0-9]'", "has a date, which time cannot store")
+		}
+	case to.is("year") && from.isExactNumber():
+		add(v+" <> ROUND("+v+")", rounded)
+	case to.is("enum", "set"): // a number that is not a label would select members by position
+		labels := []string{"''"}
+		for _, m := range numericMember.FindAllStringSubmatch(to.Type, -1) {
+			labels = append(labels, m[1])
+		}
+		add("CONCAT("+v+") REGEXP '^ *[0-9]+ *$' AND CONCAT("+v+") NOT IN ("+strings.Join(labels, ", ")+")",
+			"is not a member of "+to.Type)
 	case to.is("datetime", "timestamp", "time") && from.is("datetime", "timestamp", "time") && from.scale > to.scale:
 		add("MICROSECOND("+v+") % 1"+strings.Repeat("0", 6-int(to.scale))+" <> 0", rounded)
 	case to.is("char", "varchar") && from.isText():

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -130,6 +131,11 @@ func createHelper(
 		}
 	}
 	begin := c.tag() + "ALTER TABLE " + c.qualified(helper) + " "
+	for name, to := range maps.Clone(renamed) { // a statement may use the name from before an earlier copy
+		if plain := strings.TrimPrefix(name, "_"); renamed[plain] == "" {
+			renamed[plain] = to
+		}
+	}
 	return constraints, renamed, execAll(ctx, conn,
 		begin+join(generated, ", ", func(_ int, k constraint) string { return "DROP CHECK " + value.Ident(k.name) }),
 		begin+strings.Join(add, ", "))

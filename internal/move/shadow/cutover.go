@@ -239,26 +239,39 @@ func feedComment(statement string) string {
 	return "/* pelorus:alter " + hex.EncodeToString([]byte(statement)) + " */ "
 }
 
-// revertSQL returns the ALTER TABLE that a revert amounts to. It omits constraints. If it cannot
-// describe the revert in one statement, that statement has only a comment.
+// revertSQL returns the statements that a revert amounts to, separated by semicolons. They omit
+// constraints.
 func (c *Cutover) revertSQL(ctx context.Context) (string, error) {
+	var renames, clauses, statements []string
+	for _, p := range c.GetColumns() {
+		if from, to := value.Ident(p.GetNewName()), value.Ident(p.GetOldName()); from != to {
+			renames, clauses = append(renames, from, to), append(clauses, "RENAME COLUMN "+from+" TO "+to)
+		}
+	}
 	var schemas [2]schemadiff.Schema
 	for i, table := range []string{c.GetTable(), c.Target()} {
 		text, err := showCreate(ctx, c.Conn, c.Change, table)
 		if err != nil {
 			return "", err
 		}
-		text = strings.Replace(ddl.StripConstraints(text), value.Ident(table), value.Ident(c.GetTable()), 1)
-		schemas[i].Objects = []schemadiff.Object{{Kind: schemadiff.Table, Name: c.GetTable(), Create: text}}
+		_, body, _ := strings.Cut(ddl.StripConstraints(text), "\n")
+		if i == 0 {
+			body = strings.NewReplacer(renames...).Replace(body)
+		}
+		schemas[i].Objects = []schemadiff.Object{{
+			Kind: schemadiff.Table, Name: c.GetTable(), Create: "CREATE TABLE " + value.Ident(c.GetTable()) + " (\n" + body,
+		}}
 	}
-	comment := " /* reverts " + c.GetWorkflow() + " */"
-	changes, err := schemadiff.Diff(schemas[0], schemas[1], alter.ModeOf("", c.Conn.ServerVersion()))
-	if err == nil && len(changes) == 1 && !slices.ContainsFunc(c.GetColumns(), func(p *migrationv1.ColumnPair) bool {
-		return p.GetOldName() != p.GetNewName()
-	}) {
-		return changes[0].SQL + comment, nil
+	begin := "ALTER TABLE " + value.Ident(c.GetTable())
+	if len(clauses) > 0 {
+		statements = append(statements, begin+" "+strings.Join(clauses, ", "))
 	}
-	return "ALTER TABLE " + value.Ident(c.GetTable()) + comment, nil
+	// Diff fails only for foreign keys, and the revert does not depend on its description.
+	changes, _ := schemadiff.Diff(schemas[0], schemas[1], alter.ModeOf("", c.Conn.ServerVersion()))
+	for _, change := range changes {
+		statements = append(statements, change.SQL)
+	}
+	return cmp.Or(strings.Join(statements, "; "), begin) + " /* reverts " + c.GetWorkflow() + " */", nil
 }
 
 // carryCounter raises the target's AUTO_INCREMENT counter to the table's. The table's is higher if

@@ -204,7 +204,7 @@ func (f *fixture) verify() {
 
 func (f *fixture) alterPlain(clauses string) error {
 	c := Change{&migrationv1.SchemaChange{SqlMode: new(strictMode), TimeZone: new(zone)}}
-	return runStatement(f.t.Context(), f.dial("root"), c, "ALTER TABLE plain.t ", clauses)
+	return runStatement(f.t.Context(), f.conn, c, "ALTER TABLE plain.t ", clauses)
 }
 
 func texts(ctx context.Context, conn *client.Conn, sql string) (out [][]string, _ error) {

@@ -78,6 +78,9 @@ func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward boo
 		switch x := (pair{source.column(from), target.column(to)}); {
 		case x.from == nil || x.to == nil:
 			return nil, fmt.Errorf("%w: column %s is missing", ErrAltered, from)
+		case !x.to.Generated && !x.isConvertible():
+			return nil, alter.Refuse(fmt.Sprintf("a copy does not convert column %s from %s to %s as ALTER TABLE does; "+
+				"convert it to VARCHAR first", from, x.from.base, x.to.base))
 		case !x.to.Generated:
 			p.copied = append(p.copied, x)
 		}
@@ -94,8 +97,8 @@ func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward boo
 		}
 	}
 	if p.sourceIndex == "" || !p.scanTarget.HasKey() {
-		return nil, alter.Refuse("both definitions need a primary key or a unique key on NOT NULL columns, and the " +
-			"columns of one such key must stay indexed and keep their values")
+		return nil, alter.Refuse("both definitions need a primary key or a unique key on whole NOT NULL " +
+			"columns other than FLOAT and DOUBLE, and the columns of one such key must stay indexed and keep their values")
 	}
 	return p, nil
 }
@@ -241,7 +244,7 @@ func (p *plan) guards() (out []guard) {
 func (p *plan) insertSQL(condition string, stashed bool) string {
 	var names, values []string
 	for _, x := range p.copied {
-		names, values = append(names, value.Ident(x.to.Name)), append(values, x.from.in("s"))
+		names, values = append(names, value.Ident(x.to.Name)), append(values, x.value("s"))
 	}
 	for _, c := range p.unmapped {
 		switch {

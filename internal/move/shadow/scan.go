@@ -128,7 +128,8 @@ func (s *stream) differing(ctx context.Context, conn *client.Conn, condition str
 	if pairs, columns := p.converted(); len(pairs) > 0 {
 		// A value that does not fit is stored altered. Its row is pending, so it is copied again.
 		if err := execAll(ctx, conn, "DELETE FROM "+p.temporary(convertedTable),
-			p.fillTemporary("INSERT IGNORE", convertedTable, columns)+join(pairs, ", ", sourceRef)+p.fromSource()+
+			p.fillTemporary("INSERT IGNORE", convertedTable, columns)+
+				join(pairs, ", ", func(_ int, x pair) string { return x.value("s") })+p.fromSource()+
 				" WHERE "+condition); err != nil {
 			return nil, err
 		}

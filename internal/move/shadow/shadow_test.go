@@ -192,6 +192,13 @@ func TestRevertKeepsLaterWritesAndDroppedValues(t *testing.T) {
 		}
 		f.in("online", "DELETE FROM t WHERE id > 9")
 		f.verify()
+		c := f.cutover()
+		revert, err := c.revertSQL(t.Context())
+		must(t, errors.Join(err, c.Conn.Close()))
+		f.in("plain", "CREATE TABLE u LIKE online.t; "+strings.ReplaceAll(revert, "`t`", "u"))
+		if got, want := f.query("DESCRIBE u"), f.query("DESCRIBE t"); got != want {
+			t.Errorf("the change feed's %s gives %s, want %s", revert, got, want)
+		}
 		f.swap()
 		f.compare()
 		f.in("online", "UPDATE t SET v = 8")
@@ -351,6 +358,7 @@ func TestEventsDuringTheCopy(t *testing.T) {
 // TestUniqueValuesMoveUnderLoad exchanges unique values between rows during the copy, so that the
 // shadow table sees duplicates that the table never has.
 func TestUniqueValuesMoveUnderLoad(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forServers(t, func(t *testing.T, s *servers.Server) {
 		const rows, clauses = 4096, "ADD UNIQUE (v), MODIFY n varchar(20)"
 		f := newFixture(t, s, "CREATE TABLE t ("+id+"v int, n int); INSERT INTO t VALUES (0, 0, 0)")

@@ -185,6 +185,14 @@ func addConstraint(e *element, old, next []*element) string {
 
 func (a *alteration) constraints() {
 	drop, add := match(a.old.checks, a.next.checks)
+	// An online schema change on MySQL adds or removes a leading underscore.
+	add = slices.DeleteFunc(add, func(e *element) bool {
+		before := len(drop)
+		drop = slices.DeleteFunc(drop, func(o *element) bool {
+			return !a.mariaDB && o.key == e.key && (o.name == "_"+e.name || "_"+o.name == e.name)
+		})
+		return len(drop) < before
+	})
 	for _, e := range drop {
 		a.add("%s", dropCheck(e, a.mariaDB))
 	}
