@@ -162,6 +162,9 @@ type Progress struct {
 	// Recovery.Latest that the stream has accepted.
 	Stale   map[string]StaleTable `json:"stale,omitempty"`
 	Request uint32                `json:"request,omitempty"`
+	// DoneButStale is stored instead of Done while tables are stale, so that a control node of
+	// release 0.2.0 refuses the cutover too.
+	DoneButStale bool `json:"done_but_stale,omitempty"`
 	// Orphans is true if a cascade may have left rows on the targets. See removeOrphans.
 	Orphans bool `json:"orphans,omitempty"`
 	// DDLState is stored separately for each target.
@@ -338,6 +341,9 @@ func (c *copier) encodeProgress(all Progress) ([]string, error) {
 }
 
 func (p Progress) encode() (string, error) {
+	if p.Done && len(p.Stale) > 0 {
+		p.Done, p.DoneButStale = false, true
+	}
 	text, err := json.Marshal(p)
 	return string(text), err
 }
@@ -359,6 +365,7 @@ func parseProgress(id, position, text string) (p Progress, err error) {
 	if err := json.Unmarshal([]byte(text), &p); err != nil {
 		return p, fmt.Errorf("parse progress of stream %s: %w", id, err)
 	}
+	p.Done, p.DoneButStale = p.Done || p.DoneButStale, false
 	if p.Pending != nil && p.Pending.Position != digest(position) { // the statement was later skipped
 		p.Pending = nil
 	}
