@@ -66,7 +66,8 @@ func adaptationLines(m *reshardv1.Movement) (out []string) {
 		out = append(out, fmt.Sprintf("table %s cannot be copied yet: %s", name, m.GetObstacles()[name]))
 	}
 	if m.GetReadsRestored() != "" {
-		out = append(out, "replica reads were routed back to the shards that take writes, because "+m.GetReadsRestored())
+		out = append(out,
+			"replica reads were routed back to the shards that take writes, because "+m.GetReadsRestored())
 	}
 	return out
 }

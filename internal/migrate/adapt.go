@@ -32,8 +32,8 @@ type TableRules interface {
 	// Admit returns a permanent error if the kind cannot move a table, which is already in m. joins
 	// is true if it is new there. conn is a session on the first source.
 	Admit(ctx context.Context, m *reshardv1.Movement, conn *client.Conn, t *reshardv1.MovedTable, joins bool) error
-	// RouteToSources returns the topology change that routes all queries for the movement's tables to
-	// its sources, and stops routing those for the dropped tables.
+	// RouteToSources returns the topology change that routes all queries for the movement's tables
+	// to its sources, and stops routing those for the dropped tables.
 	RouteToSources(ctx context.Context, m *reshardv1.Movement, dropped []string) (topo.Change, error)
 	// Protect keeps applications from writing to a table on a target.
 	Protect(ctx context.Context, m *reshardv1.Movement, target int, table string) error
@@ -52,8 +52,8 @@ type tableChange struct {
 	spec   *reshardv1.MovedTable
 	reason string
 	*Definition
-	// outdated lists the targets on which the table is dropped and, unless the sources no longer have
-	// it, created.
+	// outdated lists the targets on which the table is dropped and, unless the sources no longer
+	// have it, created.
 	outdated []int
 }
 
@@ -144,8 +144,8 @@ func SetObstacles(m *reshardv1.Movement, obstacles map[string]string) {
 	}
 }
 
-// plan decides what to do with each suspended or new table. It maps the tables that must wait to the
-// reasons.
+// plan decides what to do with each suspended or new table. It maps the tables that must wait to
+// the reasons.
 func (a TableAdapter) plan(
 	ctx context.Context, s *Sessions, stale Staleness,
 ) (changes []*tableChange, obstacles map[string]string, err error) {
@@ -155,7 +155,8 @@ func (a TableAdapter) plan(
 	}
 	reasons, future := maps.Clone(stale.Suspended), proto.CloneOf(s.Movement)
 	for _, name := range joining {
-		reasons[name], future.Tables = "it is new on the source", append(future.Tables, &reshardv1.MovedTable{Name: &name})
+		reasons[name], future.Tables = "it is new on the source", append(future.Tables,
+			&reshardv1.MovedTable{Name: &name})
 	}
 	obstacles = map[string]string{}
 	for _, t := range future.GetTables() {
@@ -265,7 +266,7 @@ func (a TableAdapter) checkUnclaimed(ctx context.Context, s *Sessions, t *reshar
 			return err
 		}
 		if taken {
-			return run.Permanent(fmt.Errorf("%s already has a table with this name; drop it there or rename one of the two",
+			return run.Permanent(fmt.Errorf("%s already has a table with this name; drop or rename one of the two",
 				shardPath(e.GetKeyspace(), e.GetShard())))
 		}
 	}
@@ -349,8 +350,8 @@ func (a TableAdapter) update(
 	return m, err
 }
 
-// prepare drops and creates the outdated tables on the targets. It adds the statements that a server
-// rejects to obstacles.
+// prepare drops and creates the outdated tables on the targets. It adds the statements that a
+// server rejects to obstacles.
 func (a TableAdapter) prepare(
 	ctx context.Context, m *reshardv1.Movement, fence []topo.Cmp, changes []*tableChange, obstacles map[string]string,
 ) error {
@@ -372,7 +373,8 @@ func (a TableAdapter) prepare(
 						statement = "DROP TABLE IF EXISTS " + value.Ident(name)
 					}
 					if err := ExecAll(ctx, conn, statement); IsRejected(err) {
-						obstacles[name] = cmp.Or(obstacles[name], shardPath(e.GetKeyspace(), e.GetShard())+": "+err.Error())
+						obstacles[name] = cmp.Or(obstacles[name],
+							shardPath(e.GetKeyspace(), e.GetShard())+": "+err.Error())
 					} else if err != nil {
 						return err
 					}

@@ -113,7 +113,8 @@ func (s *Sessions) OutdatedTargets(
 		}
 	}
 	for i, text := range d.normalized {
-		if len(outdated) > 0 && s.Sources[i].ServerVersion() == s.Sources[0].ServerVersion() && text != d.normalized[0] {
+		if len(outdated) > 0 && s.Sources[i].ServerVersion() == s.Sources[0].ServerVersion() &&
+			text != d.normalized[0] {
 			return nil, differentDefinitions(s.Movement, i)
 		}
 	}
@@ -166,8 +167,8 @@ func prepareForDDL(ctx context.Context, conn *client.Conn, database string) erro
 	if _, err := conn.Exec(ctx, "SET foreign_key_checks = 0"); err != nil {
 		return err
 	}
-	// Otherwise the server adds a default to TIMESTAMP columns without one. In older MariaDB versions
-	// the variable is global only.
+	// Otherwise the server adds a default to TIMESTAMP columns without one. In older MariaDB
+	// versions the variable is global only.
 	if _, err := conn.Exec(ctx, "SET SESSION explicit_defaults_for_timestamp = ON"); !IsRejected(err) {
 		return err
 	}
@@ -177,8 +178,8 @@ func prepareForDDL(ctx context.Context, conn *client.Conn, database string) erro
 // AlterTarget calls do with a session in which it can change the tables of one target. The stored
 // movement must already keep the streams away from those tables.
 //
-// It first fences the running streams. It checks fence while the session holds the server's lock for
-// the movement, so a node that lost the workflow's lock cannot act after its successor.
+// It first fences the running streams. It checks fence while the session holds the server's lock
+// for the movement, so a node that lost the workflow's lock cannot act after its successor.
 func (j *Job) AlterTarget(
 	ctx context.Context, m *reshardv1.Movement, at int, fence []topo.Cmp, do func(*client.Conn) error,
 ) error {

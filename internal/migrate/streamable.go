@@ -64,8 +64,8 @@ func checkBinlogSettings(ctx context.Context, conn *client.Conn) error {
 	return err
 }
 
-// tableFilterSQL returns " AND column IN (tables)", or a condition that excludes helper tables if tables
-// is empty.
+// tableFilterSQL returns " AND column IN (tables)", or a condition that excludes helper tables if
+// tables is empty.
 func tableFilterSQL(column string, tables []string) string {
 	if len(tables) == 0 {
 		return " AND NOT " + flavor.HasPrefixSQL(column, move.HelperTablePrefix) + " AND NOT " +

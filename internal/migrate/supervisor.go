@@ -34,7 +34,8 @@ type Adapter interface {
 	// Outdated cheaply reports whether Adapt may have work other than suspended tables.
 	Outdated(ctx context.Context, m *reshardv1.Movement) (bool, error)
 	// Adapt changes the movement and its targets, and requests recopies. The caller holds the
-	// workflow's lock, and fence holds while it does. Adapt continues what an interrupted call began.
+	// workflow's lock, and fence holds while it does. Adapt continues what an interrupted call
+	// began.
 	Adapt(ctx context.Context, fence []topo.Cmp) error
 }
 
@@ -166,8 +167,9 @@ func (j *Job) hasSuspendedTables(ctx context.Context, m *reshardv1.Movement) boo
 	})
 }
 
-// canAdapt reports whether all agents that could stream a movement's rows support recopies. An older
-// agent would lose track of suspended tables. Like CheckTablets, it skips unreachable replicas.
+// canAdapt reports whether all agents that could stream a movement's rows support recopies. An
+// older agent would lose track of suspended tables. Like CheckTablets, it skips unreachable
+// replicas.
 func (j *Job) canAdapt(ctx context.Context, m *reshardv1.Movement) bool {
 	for _, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
 		shard, _, err := j.Topo.Shard(ctx, e.GetKeyspace(), e.GetShard())

@@ -21,7 +21,8 @@ func IsHelperTable(name string) bool {
 // HoldsStreams reports whether a running movement's streams must wait while a control node replaces
 // the result of a materialization.
 func HoldsStreams(m *reshardv1.Movement) bool {
-	return slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetRecopy().GetReplacing() })
+	return slices.ContainsFunc(m.GetTables(),
+		func(t *reshardv1.MovedTable) bool { return t.GetRecopy().GetReplacing() })
 }
 
 // KeyScan builds the queries that find the rows which a target holds but its source no longer has.
@@ -74,8 +75,9 @@ func (s KeyScan) LookupSQL(rows []Row) (queries []string) {
 	return queries
 }
 
-// Row converts a result row into the before image of a delete, for Batch.AddChange. In a MultiSource
-// table, that delete has no effect if another source has taken over the key in the meantime.
+// Row converts a result row into the before image of a delete, for Batch.AddChange. In a
+// MultiSource table, that delete has no effect if another source has taken over the key in the
+// meantime.
 func (s KeyScan) Row(values [][]byte) Row {
 	t, literals := s.Table, s.Table.KeyOf(values)
 	for i, at := range t.shardKey {

@@ -33,7 +33,8 @@ func (s *stream) remedy(err error) string {
 	if ddl, ok := errors.AsType[*copier.DDLError](err); ok && !s.mixedFlavors && !move.Materializes(s.movement) {
 		lacksIndexes := s.status.copying() && slices.ContainsFunc(s.movement.GetTargets(),
 			func(e *reshardv1.MovementEnd) bool { return len(e.GetCreatedTables()) > 0 })
-		if ddl.CanApply && (!lacksIndexes || s.movement.GetAdapts()) && ddlPolicies[s.movement.GetOnDdl()] == copier.StopAtDDL {
+		if ddl.CanApply && (!lacksIndexes || s.movement.GetAdapts()) &&
+			ddlPolicies[s.movement.GetOnDdl()] == copier.StopAtDDL {
 			return move.RemedyApplyDDL
 		}
 		return move.RemedySkipDDL

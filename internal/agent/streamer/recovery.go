@@ -23,13 +23,14 @@ import (
 // source does.
 func (s *stream) moves(t *reshardv1.MovedTable) bool { return t.GetOnSources() != nil || s.source == 0 }
 
-// skips reports whether a table's definition must not be loaded, because it may be missing. r may be
-// nil.
+// skips reports whether a table's definition must not be loaded, because it may be missing. r may
+// be nil.
 func skips(r *copier.Recovery, table string) bool {
 	return r != nil && (r.Suspend[table] != "" || r.Requests[table].Preparing)
 }
 
-// recoverFrom reports whether the next run can get past err by suspending tables, and arranges that.
+// recoverFrom reports whether the next run can get past err by suspending tables, and arranges
+// that.
 func (s *stream) recoverFrom(err error) bool {
 	if suspension, ok := errors.AsType[*copier.SuspendError](err); ok {
 		s.suspend = suspension.Tables
@@ -46,8 +47,8 @@ func (s *stream) recoverFrom(err error) bool {
 	return true
 }
 
-// configureRecovery sets the Recovery and the default DDL policy if the movement adapts. The targets
-// must be connected.
+// configureRecovery sets the Recovery and the default DDL policy if the movement adapts. The
+// targets must be connected.
 func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, source *client.Conn) error {
 	m, from := s.movement, s.movement.GetSources()[s.source]
 	if !m.GetAdapts() {
@@ -102,7 +103,8 @@ func (s *stream) suspendChangedTables(ctx context.Context, cfg *copier.Config, s
 			r.Suspend[name] = "it was dropped or renamed on the source"
 		case r.StopAtAlter || to == nil:
 		case from.Copyable() != to.Copyable() || slices.ContainsFunc(from.Columns, func(c move.Column) bool {
-			return !slices.ContainsFunc(to.Columns, func(o move.Column) bool { return strings.EqualFold(c.Name, o.Name) })
+			return !slices.ContainsFunc(to.Columns,
+				func(o move.Column) bool { return strings.EqualFold(c.Name, o.Name) })
 		}) || !canPlace(from, spec):
 			r.Suspend[name] = "its definition changed on the source"
 		}

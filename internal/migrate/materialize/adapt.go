@@ -261,7 +261,8 @@ func (j *job) createEmptyResult(ctx context.Context, conn *client.Conn, database
 // replaceResult replaces the result with the rebuilt one on each target. Triggers name their table,
 // so they are recreated, and no stream runs meanwhile.
 func (j *job) replaceResult(ctx context.Context, s *migrate.Sessions, fence []topo.Cmp) error {
-	if err := j.update(ctx, fence, func(m *reshardv1.Movement) { m.Tables[0].Recopy.Replacing = new(true) }); err != nil {
+	if err := j.update(ctx, fence,
+		func(m *reshardv1.Movement) { m.Tables[0].Recopy.Replacing = new(true) }); err != nil {
 		return err
 	}
 	for at, e := range s.Movement.GetTargets() {

@@ -52,17 +52,19 @@ func CheckReshard(ctx context.Context, d migrate.Deps, keyspace string) error {
 // followTimeout limits the wait in AwaitFollowers.
 const followTimeout = 20 * time.Second
 
-// AwaitFollowers waits until no materialization writes to the given shards, which are about to serve
-// again. One that has missed their previous cutover would never learn that it must rebuild its result.
+// AwaitFollowers waits until no materialization writes to the given shards, which are about to
+// serve again. One that has missed their previous cutover would never learn that it must rebuild
+// its result.
 func AwaitFollowers(ctx context.Context, d migrate.Deps, shards []*reshardv1.MovementEnd) error {
 	ctx, cancel := context.WithTimeout(ctx, followTimeout)
 	defer cancel()
 	return migrate.Await(ctx, func() error {
 		all, err := d.Topo.Movements(ctx)
 		for _, m := range all {
-			if writesTo(m, shards[0].GetKeyspace()) && slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool {
-				return slices.Contains(migrate.ShardNames(shards), e.GetShard())
-			}) {
+			if writesTo(m, shards[0].GetKeyspace()) &&
+				slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool {
+					return slices.Contains(migrate.ShardNames(shards), e.GetShard())
+				}) {
 				return fmt.Errorf("materialization %s has not followed the previous cutover yet; retry when it is idle",
 					m.GetWorkflow())
 			}

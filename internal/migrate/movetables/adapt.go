@@ -36,13 +36,14 @@ func (j *job) isForward(m *reshardv1.Movement) bool {
 }
 
 // Joins implements migrate.TableRules. A moved table that was dropped returns when it is created
-// again. Other tables join only a move of all tables, and only from the source keyspace, because the
-// target keyspace has tables of its own.
+// again. Other tables join only a move of all tables, and only from the source keyspace, because
+// the target keyspace has tables of its own.
 func (j *job) Joins(ctx context.Context, m *reshardv1.Movement, tables []string) ([]string, error) {
 	if len(j.spec.GetTables()) == 0 && j.isForward(m) {
 		return j.excludeSequences(ctx, j.spec.GetSource(), tables)
 	}
-	return slices.DeleteFunc(tables, func(name string) bool { return !slices.Contains(m.GetDroppedTables(), name) }), nil
+	return slices.DeleteFunc(tables,
+		func(name string) bool { return !slices.Contains(m.GetDroppedTables(), name) }), nil
 }
 
 // Admit implements migrate.TableRules.
@@ -93,9 +94,10 @@ func (j *job) RouteToSources(ctx context.Context, m *reshardv1.Movement, dropped
 			return
 		}
 		where := routes{vschema.Primary: to, vschema.Replica: to, vschema.ReadOnly: to}
-		if !maps.Equal(routesOf(rules, source, table), where) || !slices.ContainsFunc(rules.Rules, func(r vschema.Rule) bool {
-			return isRuleFor(r, source, target, table)
-		}) {
+		if !maps.Equal(routesOf(rules, source, table), where) ||
+			!slices.ContainsFunc(rules.Rules, func(r vschema.Rule) bool {
+				return isRuleFor(r, source, target, table)
+			}) {
 			setRules(rules, source, target, table, where)
 		}
 	})

@@ -42,8 +42,8 @@ const (
 	IgnoreDDL
 )
 
-// ErrRestart indicates that a DDL statement was applied to the targets, or that a table is no longer
-// suspended. The caller must call Run again with the new table definitions.
+// ErrRestart indicates that a DDL statement was applied to the targets, or that a table is no
+// longer suspended. The caller must call Run again with the new table definitions.
 var ErrRestart = errors.New("the tables have changed")
 
 // DDLError is an ErrAltered that another DDL policy can resolve. IgnoreDDL resolves it after the

@@ -14,10 +14,10 @@ import (
 // prunePageRows is the number of keys that are read from a target at a time.
 const prunePageRows = 4000
 
-// recopyAll copies the stale tables again while it replicates the changes to all tables. It works in
-// place: it deletes the rows that the source no longer has and then overwrites the others. Rows from
-// other sources stay, and a row that is correct never disappears. Only a table without a key is
-// emptied first.
+// recopyAll copies the stale tables again while it replicates the changes to all tables. It works
+// in place: it deletes the rows that the source no longer has and then overwrites the others. Rows
+// from other sources stay, and a row that is correct never disappears. Only a table without a key
+// is emptied first.
 func (c *copier) recopyAll(ctx context.Context) error {
 	for at, t := range c.Tables {
 		state, stale := c.progress.Stale[t.Name]
@@ -102,8 +102,8 @@ func (c *copier) pruneSome(ctx context.Context, table, target int, after move.Ke
 	}
 }
 
-// ownRows reads one page of keys from a target and returns the rows that came from this source. next
-// is the key at which to continue, or nil at the end.
+// ownRows reads one page of keys from a target and returns the rows that came from this source.
+// next is the key at which to continue, or nil at the end.
 func (c *copier) ownRows(
 	ctx context.Context, conn *client.Conn, table, target int, partitions []string, after move.Key,
 ) (own []move.Row, next move.Key, err error) {

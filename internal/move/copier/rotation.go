@@ -274,8 +274,8 @@ func (c *copier) checkNoOwnRows(ctx context.Context, conn *client.Conn, table, t
 	}
 }
 
-// lockEmptyPartitions locks a table until the session ends, if the stream still has the given epoch.
-// It returns errOtherPartitions unless the given partitions are empty.
+// lockEmptyPartitions locks a table until the session ends, if the stream still has the given
+// epoch. It returns errOtherPartitions unless the given partitions are empty.
 func lockEmptyPartitions(
 	ctx context.Context, conn *client.Conn, stream string, epoch uint64, t *move.Table, partitions []string,
 ) error {
@@ -285,7 +285,8 @@ func lockEmptyPartitions(
 	if err := execAll(ctx, conn, "LOCK TABLES "+t.String()+" WRITE"); err != nil {
 		return err
 	}
-	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+t.String()+" PARTITION ("+move.IdentList(partitions)+") LIMIT 1")
+	_, rows, err := conn.QueryAll(ctx,
+		"SELECT 1 FROM "+t.String()+" PARTITION ("+move.IdentList(partitions)+") LIMIT 1")
 	if len(rows) > 0 {
 		return errOtherPartitions
 	}

@@ -19,7 +19,8 @@ func describeRotation(text string) string {
 	if !ok {
 		return "other"
 	}
-	return fmt.Sprint([]string{"truncation", "removal", "layout", "maintenance"}[r.kind], r.named, r.created, r.ifExists)
+	return fmt.Sprint([]string{"truncation", "removal", "layout", "maintenance"}[r.kind], r.named, r.created,
+		r.ifExists)
 }
 
 var rotationCases = map[string]string{
@@ -30,7 +31,7 @@ var rotationCases = map[string]string{
 	"ALTER TABLE t DROP PARTITION IF EXISTS p0":                       "removal[p0] [] true",
 	"ALTER TABLE t DROP PARTITION été":                                "removal[été] [] false",
 	"ALTER TABLE t ADD PARTITION(PARTITION p3 VALUES LESS THAN (30))": "layout[] [p3] false",
-	"ALTER TABLE t REORGANIZE PARTITION a, `into` INTO (PARTITION c VALUES IN (1, 2), PARTITION `b` VALUES IN (3))": "" +
+	"ALTER TABLE t REORGANIZE PARTITION a, `into` INTO (PARTITION c VALUES IN (1,2),PARTITION `b` VALUES IN (3))": "" +
 		"layout[a into] [c b] false",
 	"ALTER TABLE t OPTIMIZE PARTITION p0":                   "maintenance[] [] false",
 	"ALTER TABLE t ADD PARTITION PARTITIONS 2":              "other",

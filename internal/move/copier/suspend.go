@@ -35,14 +35,14 @@ const (
 type Recovery struct {
 	// Database is the database on the source.
 	Database string
-	// Requests has an entry for each table of the stream. Config.Tables may omit the tables that are
-	// in Suspend or are being prepared. Latest is the number of the movement's last request.
+	// Requests has an entry for each table of the stream. Config.Tables may omit the tables that
+	// are in Suspend or are being prepared. Latest is the number of the movement's last request.
 	Requests map[string]Request
 	Latest   uint32
 	// Suspend lists tables to suspend, with the reasons. See SuspendError.
 	Suspend map[string]string
-	// SkipBinlog, if not empty, is why the binlog cannot be read from the saved position. The stream
-	// suspends all tables and continues at the source's current position.
+	// SkipBinlog, if not empty, is why the binlog cannot be read from the saved position. The
+	// stream suspends all tables and continues at the source's current position.
 	SkipBinlog string
 	// StopAtAlter is true if the operator wants the stream to fail at an ALTER TABLE statement.
 	StopAtAlter bool
@@ -163,9 +163,9 @@ func (c *copier) applyRecovery(ctx context.Context, source *client.Conn, from gt
 	return from, c.OnProgress(next)
 }
 
-// skipSuspended removes the suspended tables from the run. If the copy phase was at such a table, it
-// continues with the next, because a recopy is complete by itself. If its table is no longer moved at
-// all, it starts again.
+// skipSuspended removes the suspended tables from the run. If the copy phase was at such a table,
+// it continues with the next, because a recopy is complete by itself. If its table is no longer
+// moved at all, it starts again.
 func (c *copier) skipSuspended(p Progress) Progress {
 	var tables []Table
 	var onTargets []*move.Table
@@ -184,7 +184,8 @@ func (c *copier) skipSuspended(p Progress) Progress {
 		return p
 	}
 	current, known := c.Recovery.Requests[p.Table]
-	at := slices.IndexFunc(tables, func(t Table) bool { return !known || c.Recovery.Requests[t.Name].Order > current.Order })
+	at := slices.IndexFunc(tables,
+		func(t Table) bool { return !known || c.Recovery.Requests[t.Name].Order > current.Order })
 	p.Batches, p.Table, p.LastKey, p.TableRows, p.Copied = p.Batches+1, "", nil, 0, at < 0
 	if at >= 0 {
 		p.Table = tables[at].Name
@@ -208,8 +209,8 @@ func (c *copier) saveAtStart(ctx context.Context, p Progress) error {
 // acceptRequests ends the suspension of the tables with new requests and returns ErrRestart. It
 // returns nil if there are no new requests.
 //
-// The binlog may still hold rows of earlier definitions, so it first catches up while the tables are
-// skipped. A later change of a definition is either in the digest or ahead in the binlog.
+// The binlog may still hold rows of earlier definitions, so it first catches up while the tables
+// are skipped. A later change of a definition is either in the digest or ahead in the binlog.
 func (c *copier) acceptRequests(ctx context.Context) error {
 	r := c.Recovery
 	if r == nil || r.Latest <= c.progress.Request {

@@ -26,7 +26,8 @@ func (b *fixture) merges(ctx context.Context) error {
 		name := fmt.Sprintf("shop.merge%d", round)
 		if err := b.withWrites(ctx, round, Merge, func() error {
 			return b.timeCopy(round, Merge, func() error {
-				_, err := b.pelorus(ctx, "reshard", "create", name, "--source-shards=-80,80-", "--target-shards=-", "--wait")
+				_, err := b.pelorus(ctx, "reshard", "create", name, "--source-shards=-80,80-", "--target-shards=-",
+					"--wait")
 				return err
 			})
 		}); err != nil {
@@ -39,8 +40,8 @@ func (b *fixture) merges(ctx context.Context) error {
 	return nil
 }
 
-// timeCopy records how long it takes to write all rows, and prints the CPU time of each process that
-// had a share in it.
+// timeCopy records how long it takes to write all rows, and prints the CPU time of each process
+// that had a share in it.
 func (b *fixture) timeCopy(round int, what string, do func() error) error {
 	before := make([]time.Duration, len(b.processes))
 	for i, p := range b.processes {

@@ -48,7 +48,8 @@ func sourceEvents() []sourceEvent {
 				"(PARTITION p2a VALUES LESS THAN (50), PARTITION p2 VALUES LESS THAN (100000))",
 			"ALTER TABLE @ DROP PARTITION p1, p2a", "ALTER TABLE @ ANALYZE PARTITION p2",
 		}},
-		{name: "drop_one", columns: partitioned, statements: []string{"ALTER TABLE @ DROP PARTITION p1"}, firstOnly: true},
+		{name: "drop_one", columns: partitioned, statements: []string{"ALTER TABLE @ DROP PARTITION p1"},
+			firstOnly: true},
 		{name: "exchange", columns: partitioned, recopies: true, statements: []string{
 			"CREATE TABLE _plr_@ " + plainColumns, "ALTER TABLE @ EXCHANGE PARTITION p0 WITH TABLE _plr_@",
 		}},
@@ -183,7 +184,8 @@ func (fx *eventFixture) causeEvents(prefix string) {
 	}
 }
 
-// compareTables compares the rows and definitions of the events' tables without the workflow's help.
+// compareTables compares the rows and definitions of the events' tables without the workflow's
+// help.
 func (fx *eventFixture) compareTables(prefix string, events []sourceEvent) error {
 	for _, e := range events {
 		name := prefix + e.name
@@ -192,14 +194,15 @@ func (fx *eventFixture) compareTables(prefix string, events []sourceEvent) error
 			want, got = want[1:], got[1:]
 		}
 		if !slices.Equal(want, got) {
-			return fmt.Errorf("table %s has %d rows, want %d:\n%.600q\nwant\n%.600q", name, len(got), len(want), got, want)
+			return fmt.Errorf("table %s has %d rows, want %d:\n%.600q\nwant\n%.600q", name, len(got), len(want), got,
+				want)
 		}
 	}
 	return nil
 }
 
-// tableContent returns the definition of a table on the first server, followed by its sorted rows on
-// all servers. A missing table has a single entry.
+// tableContent returns the definition of a table on the first server, followed by its sorted rows
+// on all servers. A missing table has a single entry.
 func tableContent(servers []*sql.DB, table string) []string {
 	var name, definition string
 	if err := servers[0].QueryRow("SHOW CREATE TABLE "+table).Scan(&name, &definition); err != nil {
@@ -323,8 +326,8 @@ keyspaces:
   - {name: reports, shards: ["-"], replicas: 0}
 `
 
-// TestMergeOutlivesEvents runs all events during a merge and during its reverse replication, which is
-// a split.
+// TestMergeOutlivesEvents runs all events during a merge and during its reverse replication, which
+// is a split.
 func TestMergeOutlivesEvents(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
@@ -407,7 +410,8 @@ func (fx *eventFixture) waitsForAllSources() {
 // cannotReadOn causes the other errors after which a stream skips part of the binlog: a prepared XA
 // transaction, and a target with transactions that the source has lost, as after a lossy failover.
 func (fx *eventFixture) cannotReadOn() {
-	fx.runOn(fx.sources, "f_swap", "XA START 'x'", "UPDATE @ SET v = 9", "XA END 'x'", "XA PREPARE 'x'", "XA COMMIT 'x'")
+	fx.runOn(fx.sources, "f_swap", "XA START 'x'", "UPDATE @ SET v = 9", "XA END 'x'", "XA PREPARE 'x'",
+		"XA COMMIT 'x'")
 	fx.do("verify --wait", "no_difference")
 	fx.do("pause --wait")
 	fx.runOn(fx.targets, "f_swap", "INSERT INTO @ (id, k) VALUES (-1, 0)",
@@ -423,7 +427,8 @@ func (fx *eventFixture) refusesCutoverDuringRecopy() {
 	must(fx.t, err)
 	_, err = tx.Exec("UPDATE f_statement SET v = 0 WHERE id = 8002")
 	must(fx.t, err)
-	fx.runOn(fx.sources, "f_statement", "SET binlog_format = 'STATEMENT'", "UPDATE @ SET v = 1", "SET binlog_format = 'ROW'")
+	fx.runOn(fx.sources, "f_statement", "SET binlog_format = 'STATEMENT'", "UPDATE @ SET v = 1",
+		"SET binlog_format = 'ROW'")
 	fx.WaitFor("the recopy", func() error {
 		if out := fx.do("show"); !strings.Contains(out, "table f_statement is being copied again") {
 			return errors.New(out)
@@ -454,7 +459,8 @@ func TestEventsDuringCopy(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			fx := &eventFixture{kind: "reshard", id: "shop.r", sharded: true, fixture: start(t, flavor, 5000, "--replicas=0")}
+			fx := &eventFixture{kind: "reshard", id: "shop.r", sharded: true,
+				fixture: start(t, flavor, 5000, "--replicas=0")}
 			fx.addEventTables("f_", "r_")
 			fx.addTable("keyless", "(id INT, k INT NOT NULL, v INT)", 50)
 			fx.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", fx.Dir)
@@ -467,7 +473,8 @@ func TestEventsDuringCopy(t *testing.T) {
 			must(t, err)
 			fx.do("create --source-shards=- --target-shards=-80,80- --no-throttle")
 			fx.WaitFor("the copy to reach the locked table", func() error {
-				if len(queryAll(fx.sources, "SELECT 1 FROM information_schema.processlist WHERE state LIKE '%metadata lock'")) == 0 {
+				if len(queryAll(fx.sources,
+					"SELECT 1 FROM information_schema.processlist WHERE state LIKE '%metadata lock'")) == 0 {
 					return errors.New(fx.do("show"))
 				}
 				return nil
@@ -493,7 +500,8 @@ func TestEventsDuringCopy(t *testing.T) {
 				"DELETE FROM @ WHERE id < 10", "SET binlog_format = 'ROW'", "DELETE FROM @ WHERE id < 20")
 			fx.do("verify --wait", "no_difference")
 			must(t, errors.Join(fx.compareTables("f_", sourceEvents()), fx.compareTables("r_", sourceEvents()),
-				fx.compareTables("", []sourceEvent{{name: "item"}, {name: "late"}, {name: "keyless"}, {name: "a_child"}})))
+				fx.compareTables("",
+					[]sourceEvent{{name: "item"}, {name: "late"}, {name: "keyless"}, {name: "a_child"}})))
 			fx.do("switch-traffic --wait")
 		})
 	}

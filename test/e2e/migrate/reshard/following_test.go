@@ -39,7 +39,8 @@ func TestMaterializationFollows(t *testing.T) {
 			fx.reports, fx.sources = fx.DB("reports"), []*sql.DB{fx.adminOf("shop/-80"), fx.adminOf("shop/80-")}
 			fx.addTable("sale", partitioned, 5000)
 			fx.exec("INSERT INTO sale SELECT id + 10000, k, v FROM sale")
-			fx.Pelorus("materialize", "create", fx.id, "--source=shop", "--query="+totalsQuery, "--into=totals", "--wait")
+			fx.Pelorus("materialize", "create", fx.id, "--source=shop", "--query="+totalsQuery, "--into=totals",
+				"--wait")
 			execOn(t, fx.reports, "CREATE INDEX by_total ON totals (total)")
 			stop := fx.watchResult()
 
@@ -50,7 +51,8 @@ func TestMaterializationFollows(t *testing.T) {
 			fx.reshardSource()
 			stop()
 			fx.reshardTarget()
-			if got := queryAll([]*sql.DB{fx.reports}, "SHOW CREATE TABLE totals"); !strings.Contains(got[0], "by_total") {
+			if got := queryAll([]*sql.DB{fx.reports}, "SHOW CREATE TABLE totals"); !strings.Contains(got[0],
+				"by_total") {
 				t.Errorf("the result has lost its index: %s", got)
 			}
 			fx.do("cancel --wait")
@@ -100,7 +102,8 @@ func (fx *followingFixture) reshardSource() {
 }
 
 func (fx *followingFixture) reshardTarget() {
-	execOn(fx.t, fx.reports, "ALTER VSCHEMA CREATE VINDEX hash USING xxhash", "ALTER VSCHEMA ON totals ADD VINDEX hash(n)")
+	execOn(fx.t, fx.reports, "ALTER VSCHEMA CREATE VINDEX hash USING xxhash",
+		"ALTER VSCHEMA ON totals ADD VINDEX hash(n)")
 	fx.Pelorus("local", "add-shards", "reports", "-80,80-", "--replicas=0", "--dir", fx.Dir)
 	const create = "reshard create reports.r --source-shards=- --target-shards=-80,80-"
 	fx.expect(3, create, "reports.m.*sharding column n")
@@ -125,7 +128,8 @@ func (fx *followingFixture) check(after string) {
 	fx.WaitFor("the result after "+after, func() error {
 		want := queryAll([]*sql.DB{fx.db}, totalsQuery)
 		if got := queryAll([]*sql.DB{fx.reports}, "SELECT k, n, total FROM totals"); !slices.Equal(got, want) {
-			return fmt.Errorf("%d groups, want %d: %.100q\n%s", len(got), len(want), got, fx.Pelorus("materialize", "show", fx.id))
+			return fmt.Errorf("%d groups, want %d: %.100q\n%s", len(got), len(want), got,
+				fx.Pelorus("materialize", "show", fx.id))
 		}
 		return nil
 	})
