@@ -71,6 +71,8 @@ func (fx *followingFixture) tableChanges() {
 	fx.check("partition rotation")
 	fx.runOn(fx.sources, "sale", replaceTable("ADD w INT FIRST, MODIFY v BIGINT")...)
 	fx.exec("UPDATE sale SET v = 1 << 40 WHERE k = 100")
+	fx.check("a replaced table")
+	fx.Pelorus("schema", "apply", "shop", "--strategy=auto", "--wait", "--sql", "ALTER TABLE sale MODIFY w BIGINT")
 	fx.check("an online schema change")
 
 	fx.do("pause --wait")
