@@ -267,3 +267,29 @@ func TestDebeziumFormat(t *testing.T) {
 		})
 	}
 }
+
+// TestFeedAcrossOnlineSchemaChange swaps a table in the middle of its snapshot.
+func TestFeedAcrossOnlineSchemaChange(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			const alter = "ALTER TABLE item MODIFY n DECIMAL(20) NOT NULL, ADD extra INT DEFAULT 3"
+			fx := start(t, flavor, 3000, "--replicas=0")
+			c := fx.newConsumer()
+			c.until("some rows", func() bool { return c.read["item"] > 0 })
+			fx.Pelorus("schema", "apply", "shop", "--sql", alter, "--strategy=online", "--wait")
+			fx.exec("UPDATE item SET n = 5 WHERE id = 1")
+			c.until("the end of the snapshot", func() bool { return c.done })
+			var statements []string
+			for _, l := range c.lines {
+				if l.Table != "" && l.Table != "item" || l.Statement != "" {
+					statements = append(statements, l.Table+l.Statement)
+				}
+			}
+			if !slices.Equal(statements, []string{alter}) || c.rows["item 1"]["extra"] != "3" ||
+				!slices.Equal(c.contents(), fx.sortedColumn("SELECT CONCAT('item ', id, ' ', n) FROM item")) {
+				t.Errorf("the feed has %d rows, %v, and %.300q", len(c.rows), c.rows["item 1"], statements)
+			}
+		})
+	}
+}
