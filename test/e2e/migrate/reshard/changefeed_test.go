@@ -194,7 +194,8 @@ func TestChangeFeed(t *testing.T) {
 			fx.WaitFor("a new primary", func() error { _, err := fx.db.Exec("UPDATE item SET n = 0"); return err })
 			fx.load, fx.model = workload.Start(t, fx.db, 1), startModel(t, fx.db, rows)
 			fx.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", fx.Dir)
-			fx.Pelorus("reshard", "create", "shop.split", "--source-shards=-", "--target-shards=-80,80-", "--wait")
+			fx.Pelorus("reshard", "create", "shop.split", "--source-shards=-", "--target-shards=-80,80-",
+				"--on-ddl=stop", "--wait")
 			const readers = "SELECT COUNT(*) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%' " +
 				"AND user = 'pelorus_dba'"
 			fx.WaitFor("one binlog reader shared by the stream and two feeds", func() error {
