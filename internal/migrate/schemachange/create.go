@@ -131,7 +131,7 @@ func (j *job) check(ctx context.Context, _ *run.Work) error {
 		if err == nil && len(reasons) > 0 && !j.spec.GetPreferInstant() {
 			return shadow.ObstacleError(c, reasons)
 		}
-		return cmp.Or(err, j.checkAgents(ctx, p))
+		return cmp.Or(err, j.checkAgents(ctx, p), shadow.CheckStatement(ctx, conn, c))
 	}); err != nil {
 		return err
 	}
@@ -208,6 +208,7 @@ type probe struct {
 // createShadows chooses one method for all shards, and starts the streams.
 func (j *job) createShadows(ctx context.Context, w *run.Work) error {
 	if w.Dry() {
+		w.Note(j.ID, "alter an empty copy of the table on each shard, and choose the method")
 		return nil
 	}
 	c, err := j.change(ctx)

@@ -125,6 +125,7 @@ type server struct {
 
 func (j *job) cutOver(ctx context.Context, w *run.Work) error {
 	if w.Dry() {
+		w.Note(j.ID, "blocks writes briefly and swaps the tables on all shards")
 		return nil
 	}
 	if j.isCutOver(ctx, w).IsTrue() {

@@ -146,12 +146,14 @@ func (s *Service) create(
 	if err != nil {
 		return nil, nil, err
 	}
-	if req.GetDryRun() {
+	if req.GetDryRun() || previous != "" { // a rejected statement must not end the revert window
+		trial := request
 		if previous != "" {
-			request.Claims = nil
+			trial.Claims = nil
 		}
-		steps, err := s.Workflows.DryRun(ctx, request)
-		return nil, steps, err
+		if steps, err := s.Workflows.DryRun(ctx, trial); err != nil || req.GetDryRun() {
+			return nil, steps, err
+		}
 	}
 	if previous != "" {
 		// A concurrent request may have begun this. Begin reports a workflow that stays open.

@@ -98,7 +98,11 @@ func (d Deps) shardStates(ctx context.Context, c shadow.Change) []shardState {
 
 // awaitReady waits until all streams are ready or one has failed. It outlasts failovers.
 func (j *job) awaitReady(ctx context.Context, w *run.Work) error {
-	for backoff, polls := (retry.Backoff{Min: 50 * time.Millisecond, Max: time.Second / 2}), 1; !w.Dry(); polls++ {
+	if w.Dry() {
+		w.Note(j.ID, "wait until the agents have copied and verified the rows")
+		return nil
+	}
+	for backoff, polls := (retry.Backoff{Min: 50 * time.Millisecond, Max: time.Second / 2}), 1; ; polls++ {
 		c, err := j.change(ctx)
 		if err != nil {
 			return err
@@ -118,7 +122,6 @@ func (j *job) awaitReady(ctx context.Context, w *run.Work) error {
 			return err
 		}
 	}
-	return nil
 }
 
 // windowEnd returns when an idle workflow completes by itself, or the zero time.
@@ -191,7 +194,8 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 	}
 	var condition *workflowv1.Condition
 	details := []string{w.GetWaitingFor()}
-	if step := workflow.CurrentStep(w); step.GetFailures() > 0 && !workflow.Final(w.GetState()) {
+	if step := workflow.CurrentStep(w); !workflow.Final(w.GetState()) &&
+		(step.GetFailures() > 1 || step.GetFailures() == 1 && step.GetName() == "cut over") {
 		details = append(details, step.GetLastError())
 	}
 	for i, s := range states {
@@ -206,6 +210,9 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 	copying := slices.ContainsFunc(states, func(s shardState) bool { return s.progress.Phase == shadow.Copy })
 	if m.State = new(stateOf(w, c.GetPaused(), copying)); condition.GetState() == workflow.Failed {
 		m.State = new(workflow.Failed)
+	}
+	if failure := w.GetOperation().GetError(); failure != "" && w.GetStage() != "" {
+		details = append(details, "the last "+w.GetOperation().GetName()+" command failed in "+failure)
 	}
 	if detail := cmp.Or(append(details, w.GetOperation().GetError())...); detail != "" {
 		m.Detail = &detail

@@ -156,6 +156,24 @@ func (c Change) statement(conn *client.Conn) (*alter.Statement, error) {
 	return alter.Parse(c.GetSql(), alter.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
 }
 
+// CheckStatement returns ErrRejected for common mistakes in the statement. It tries the statement on
+// a temporary table, which changes nothing but cannot have partitions or full-text indexes.
+func CheckStatement(ctx context.Context, conn *client.Conn, c Change) error {
+	s, err := c.statement(conn)
+	if err != nil || len(s.Constraints) > 0 {
+		return err
+	}
+	probe := c.qualified(c.helper(newSide))
+	if _, err = conn.Exec(ctx, "CREATE TEMPORARY TABLE "+probe+" LIKE "+c.qualified(c.GetTable())); err == nil {
+		err = runStatement(ctx, conn, c, "ALTER TABLE "+probe+" ", s.Clauses(nil))
+	}
+	// Unknown or duplicate columns and keys, syntax errors, invalid defaults and excessive lengths.
+	if slices.Contains([]uint16{1054, 1060, 1061, 1064, 1067, 1068, 1072, 1074, 1091}, errno(err)) {
+		return c.rejection(err)
+	}
+	return nil
+}
+
 // CreateShadow creates an empty table with the new definition, replacing any earlier helper tables.
 // If algorithm is not "", instant reports whether the server accepts the statement with it.
 func CreateShadow(

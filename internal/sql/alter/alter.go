@@ -187,8 +187,20 @@ var refusedPhrases = map[string]string{
 	"INDEX DIRECTORY":   "INDEX DIRECTORY is not allowed",
 	"SYSTEM VERSIONING": "system versioning cannot be added to or removed from a shadow table",
 	"UNION":             "only InnoDB tables are supported",
-	"NEXT VALUE":        "each copy of a row would draw a new sequence value",
-	"NEXTVAL (":         "each copy of a row would draw a new sequence value",
+}
+
+// usesSession reports whether a token starts a use of a sequence, a variable or the current user.
+// The copy would evaluate it in the agent's session, with the agent's privileges.
+func usesSession(c tokens, i int) bool {
+	switch name := strings.ToUpper(c[i].Name); name {
+	case "NEXTVAL", "SETVAL", "LASTVAL", "CURRVAL", "USER", "SESSION_USER", "SYSTEM_USER", "CONNECTION_ID":
+		if strings.HasSuffix(name, "VAL") {
+			return c.is(i+1, "(") || c.is(i-1, ".")
+		}
+		return c.is(i+1, "(") && c.is(i+2, ")")
+	}
+	return c.is(i, "CURRENT_USER", "CURRENT_ROLE") || c.is(i, "NEXT", "PREVIOUS") && c.is(i+1, "VALUE") ||
+		strings.HasPrefix(c[i].text, "@")
 }
 
 func (s *Statement) readClauses(clauses []tokens) error {
@@ -207,6 +219,9 @@ func (s *Statement) readClauses(clauses []tokens) error {
 			}
 		}
 		for i := range c {
+			if usesSession(c, i) {
+				return Refuse("a copy cannot evaluate " + c[i].text + " for the user who has submitted it")
+			}
 			if namesConstraint(c, i) {
 				s.Constraints = append(s.Constraints, strings.ToLower(c[i].Name))
 			}

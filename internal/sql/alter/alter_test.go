@@ -36,6 +36,11 @@ var statements = map[string]string{
 	"ALTER TABLE t ENGINE = MERGE UNION = (u)":            "refused",
 	"ALTER TABLE t ADD a int DEFAULT (NEXT VALUE FOR s)":  "refused",
 	"ALTER TABLE t ADD a int COMMENT 'unterminated":       "refused",
+	"ALTER TABLE t ADD a int DEFAULT (setval(s, 9))":      "refused",
+	"ALTER TABLE t ADD a int DEFAULT (s.`nextval`)":       "refused",
+	"ALTER TABLE t ADD a text DEFAULT (user())":           "refused",
+	"ALTER TABLE t ADD a text DEFAULT (@@hostname)":       "refused",
+	"ALTER TABLE t ADD user int, ADD KEY user (user)":     ".t ADD user int, ADD KEY user (user) map[] []",
 	"ALTER TABLE t FORCE, TRUNCATE PARTITION p":           "refused",
 	"ALTER TABLE t ADD a int, DATA DIRECTORY = '/var/db'": "refused",
 }

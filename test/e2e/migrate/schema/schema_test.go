@@ -98,6 +98,7 @@ func misfit(f *fixture) {
 	f.wantType("n", "tinyint")
 	f.wantError("vindex", apply("online", "ALTER TABLE t RENAME COLUMN id TO k", "--wait")...)
 	f.wantError("error 1054", apply("auto", "ALTER TABLE t MODIFY missing int", "--wait")...)
+	f.want("switched", "migration", "show", id) // rejected statements have not ended its revert window
 }
 
 func fromSQL(f *fixture) {
