@@ -146,12 +146,14 @@ func (s *Service) create(
 	if err != nil {
 		return nil, nil, err
 	}
-	if req.GetDryRun() {
+	if req.GetDryRun() || previous != "" { // a rejected statement must not end the revert window
+		trial := request
 		if previous != "" {
-			request.Claims = nil
+			trial.Claims = nil
 		}
-		steps, err := s.Workflows.DryRun(ctx, request)
-		return nil, steps, err
+		if steps, err := s.Workflows.DryRun(ctx, trial); err != nil || req.GetDryRun() {
+			return nil, steps, err
+		}
 	}
 	if previous != "" {
 		// A concurrent request may have begun this. Begin reports a workflow that stays open.
@@ -334,9 +336,9 @@ func (s *Service) setPaused(
 	}
 	switch {
 	case req.GetDryRun() && paused:
-		steps = s.Steps([]*workflowv1.Step{{Name: new("pause"), Changes: new("stops the streams on all shards")}})
+		steps = []*controlv1.Step{{Name: new("pause"), Detail: new("stops the streams on all shards")}}
 	case req.GetDryRun():
-		steps = s.Steps([]*workflowv1.Step{{Name: new("resume"), Changes: new("starts the streams on all shards")}})
+		steps = []*controlv1.Step{{Name: new("resume"), Detail: new("starts the streams on all shards")}}
 	case paused: // an agent that cannot be fenced stops when it sees the record
 		_ = s.each(settle, c, func(ctx context.Context, _ int, _ *migrate.Primary, conn *client.Conn) error {
 			return applier.StopStream(ctx, conn, c.StreamID())

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -130,6 +131,11 @@ func createHelper(
 		}
 	}
 	begin := c.tag() + "ALTER TABLE " + c.qualified(helper) + " "
+	for name, to := range maps.Clone(renamed) { // a statement may use the name from before an earlier copy
+		if plain := strings.TrimPrefix(name, "_"); renamed[plain] == "" {
+			renamed[plain] = to
+		}
+	}
 	return constraints, renamed, execAll(ctx, conn,
 		begin+join(generated, ", ", func(_ int, k constraint) string { return "DROP CHECK " + value.Ident(k.name) }),
 		begin+strings.Join(add, ", "))
@@ -148,6 +154,24 @@ func runStatement(ctx context.Context, conn *client.Conn, c Change, begin, claus
 // statement parses the submitted statement for a server.
 func (c Change) statement(conn *client.Conn) (*alter.Statement, error) {
 	return alter.Parse(c.GetSql(), alter.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
+}
+
+// CheckStatement returns ErrRejected for common mistakes in the statement. It tries the statement on
+// a temporary table, which changes nothing but cannot have partitions or full-text indexes.
+func CheckStatement(ctx context.Context, conn *client.Conn, c Change) error {
+	s, err := c.statement(conn)
+	if err != nil || len(s.Constraints) > 0 {
+		return err
+	}
+	probe := c.qualified(c.helper(newSide))
+	if _, err = conn.Exec(ctx, "CREATE TEMPORARY TABLE "+probe+" LIKE "+c.qualified(c.GetTable())); err == nil {
+		err = runStatement(ctx, conn, c, "ALTER TABLE "+probe+" ", s.Clauses(nil))
+	}
+	// Unknown or duplicate columns and keys, syntax errors, invalid defaults and excessive lengths.
+	if slices.Contains([]uint16{1054, 1060, 1061, 1064, 1067, 1068, 1072, 1074, 1091}, errno(err)) {
+		return c.rejection(err)
+	}
+	return nil
 }
 
 // CreateShadow creates an empty table with the new definition, replacing any earlier helper tables.
