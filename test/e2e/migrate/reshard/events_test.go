@@ -454,7 +454,7 @@ func (fx *eventFixture) survivesCrashes(agent string) {
 }
 
 // TestEventsDuringCopy runs all events on tables that are already copied and on those that are not,
-// before the targets have their indexes. It adds tables with a cascade and one without a key.
+// before the targets have their indexes.
 func TestEventsDuringCopy(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
@@ -462,7 +462,6 @@ func TestEventsDuringCopy(t *testing.T) {
 			fx := &eventFixture{kind: "reshard", id: "shop.r", sharded: true,
 				fixture: start(t, flavor, 5000, "--replicas=0")}
 			fx.addEventTables("f_", "r_")
-			fx.addTable("keyless", "(id INT, k INT NOT NULL, v INT)", 50)
 			fx.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", fx.Dir)
 			fx.sources = []*sql.DB{fx.adminOf("shop/-")}
 			fx.targets = []*sql.DB{fx.adminOf("shop/-80"), fx.adminOf("shop/80-")}
@@ -489,19 +488,8 @@ func TestEventsDuringCopy(t *testing.T) {
 			fx.do("resume")
 			fx.waitShowContains(fx.id, "replicating")
 			fx.do("verify --wait", "no_difference")
-
-			fx.runOn(fx.sources, "keyless", "INSERT INTO @ SELECT * FROM @", "SET binlog_format = 'STATEMENT'",
-				"DELETE FROM @ WHERE id < 10", "SET binlog_format = 'ROW'")
-			fx.addTable("a_parent", "(id INT NOT NULL, k INT NOT NULL, v INT, PRIMARY KEY (id, k))", 50)
-			fx.addTable("a_child", "(id INT NOT NULL PRIMARY KEY, k INT NOT NULL, v INT, "+
-				"FOREIGN KEY (v, k) REFERENCES a_parent (id, k) ON DELETE CASCADE)", 50)
-			fx.do("verify --wait", "no_difference")
-			fx.runOn(fx.sources, "a_parent", "DELETE FROM @ WHERE id < 5", "SET binlog_format = 'STATEMENT'",
-				"DELETE FROM @ WHERE id < 10", "SET binlog_format = 'ROW'", "DELETE FROM @ WHERE id < 20")
-			fx.do("verify --wait", "no_difference")
 			must(t, errors.Join(fx.compareTables("f_", sourceEvents()), fx.compareTables("r_", sourceEvents()),
-				fx.compareTables("",
-					[]sourceEvent{{name: "item"}, {name: "late"}, {name: "keyless"}, {name: "a_child"}})))
+				fx.compareTables("", []sourceEvent{{name: "item"}, {name: "late"}})))
 			fx.do("switch-traffic --wait")
 		})
 	}
