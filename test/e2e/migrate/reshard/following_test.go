@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -74,6 +75,8 @@ func (fx *followingFixture) tableChanges() {
 	fx.check("a replaced table")
 	fx.Pelorus("schema", "apply", "shop", "--strategy=auto", "--wait", "--sql", "ALTER TABLE sale MODIFY w BIGINT")
 	fx.check("an online schema change")
+	migration := regexp.MustCompile(`shop\.sale-\w+`).FindString(fx.Pelorus("workflow", "list"))
+	fx.Pelorus("migration", "complete", migration, "--wait")
 
 	fx.do("pause --wait")
 	fx.exec("DELETE FROM sale WHERE id % 7 = 0")
