@@ -130,6 +130,8 @@ type Agent struct {
 	hostMonitor *health.HostMonitor
 	fitness     *fitness.Monitor
 	events      *events.Manager
+	// applyingObjects is held during ApplyObjects.
+	applyingObjects chan struct{}
 	watchdog    *watchdog.Watchdog
 	// hidden lists the status fields that are omitted from responses.
 	hidden []presence.Path
@@ -316,7 +318,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		started: time.Now(),
 		op:      make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1),
 		opened:    make(chan struct{}, 1),
-		newTablet: make(chan bool, 1),
+		newTablet: make(chan bool, 1), applyingObjects: make(chan struct{}, 1),
 		hub:       health.NewHub(), registry: obs.NewRegistry("tablet"), hostMonitor: health.NewHostMonitor(),
 		hidden: hidden,
 		voter:  lease.NewVoter(keeper.Boottime()),

@@ -205,7 +205,7 @@ func (a *app) reshardCreate() *cobra.Command {
 			}
 			res, err := call(cmd.Context(), a, a.control().Reshards.CreateReshard, req)
 			if err != nil {
-				return err
+				return a.printObstacles(err)
 			}
 			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
 		},
@@ -257,7 +257,7 @@ func (a *app) moveTablesCreate() *cobra.Command {
 			}
 			res, err := call(cmd.Context(), a, a.control().Reshards.CreateMoveTables, req)
 			if err != nil {
-				return err
+				return a.printObstacles(err)
 			}
 			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
 		},

@@ -106,7 +106,7 @@ func newOrchestrator(
 // workflowKinds returns the kinds of workflow that this node can run.
 func workflowKinds(n node, tp *topo.Topo, dialer *discovery.Dialer, fleet *discovery.Fleet) []run.Kind {
 	compiled := func(ctx context.Context) (*vschema.Cluster, error) { return CompileVSchemas(ctx, tp) }
-	migrateDeps := migrate.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream}
+	migrateDeps := migrate.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream, Compile: compiled}
 	return slices.Concat(
 		repair.Kinds(repair.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version, Fence: n.fence()}),
 		reparent.Kinds(reparent.Deps{

@@ -72,11 +72,11 @@ func (s ReshardService) CreateReshard(
 	if err := reshard.Check(spec); err != nil {
 		return nil, err
 	}
+	list, err := s.preflight(ctx, request, m.GetDryRun())
+	if err != nil {
+		return nil, err
+	}
 	if m.GetDryRun() {
-		list, err := s.Workflows.DryRun(ctx, request)
-		if err != nil {
-			return nil, err
-		}
 		return connect.NewResponse(&controlv1.CreateReshardResponse{Steps: s.Steps(list)}), nil
 	}
 	w, err := s.Workflows.Begin(ctx, request)
@@ -124,11 +124,11 @@ func (s ReshardService) CreateMoveTables(
 		target); err != nil {
 		return nil, err
 	}
+	list, err := s.preflight(ctx, request, m.GetDryRun())
+	if err != nil {
+		return nil, err
+	}
 	if m.GetDryRun() {
-		list, err := s.Workflows.DryRun(ctx, request)
-		if err != nil {
-			return nil, err
-		}
 		return connect.NewResponse(&controlv1.CreateMoveTablesResponse{Steps: s.Steps(list)}), nil
 	}
 	w, err := s.Workflows.Begin(ctx, request)

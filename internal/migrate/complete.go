@@ -26,7 +26,7 @@ import (
 func (j *Job) completeSteps() []run.Step {
 	steps := []run.Step{j.switchReadsStep(readTypes, false), {
 		Step: workflow.Step{Name: "stop streams", Changes: "stops reverse replication", Tries: maxStepAttempts},
-		Do:   j.stop, Undo: j.startStreams,
+		Do:   j.stopForGood, Undo: j.startStreams,
 	}}
 	if !j.Completing.GetKeepData() {
 		steps = append(steps, run.Step{
@@ -61,10 +61,21 @@ func (j *Job) completeSteps() []run.Step {
 	})
 }
 
+// stopForGood stops reverse replication. Old tables that keep their names get their triggers back.
+func (j *Job) stopForGood(ctx context.Context, w *run.Work) error {
+	if err := j.stop(ctx, w); err != nil || !j.Completing.GetKeepData() || j.Completing.GetRenameTables() {
+		return err
+	}
+	return j.restoreTriggers(ctx, w)
+}
+
 // dropOldTables drops the moved tables on the shards that no longer serve them.
 func (j *Job) dropOldTables(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
+		return err
+	}
+	if err := j.dropObjects(ctx, w, leftBehind); err != nil {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that were moved",
@@ -107,6 +118,9 @@ func (j *Job) checkRetiredNames(ctx context.Context, w *run.Work) error {
 func (j *Job) renameOldTables(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
+		return err
+	}
+	if err := j.dropObjects(ctx, w, leftBehind); err != nil {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "rename the tables that were moved",

@@ -51,7 +51,7 @@ func (j *Job) createSteps() []run.Step {
 			Step: workflow.Step{
 				Name: "create tables", Changes: "creates empty tables on the targets", Tries: maxStepAttempts,
 			},
-			Do: j.createTables, Undo: j.dropCreatedTables,
+			Do: j.createSchema, Undo: j.dropCreatedTables,
 		},
 		{
 			Step: workflow.Step{
@@ -70,8 +70,8 @@ func (j *Job) createSteps() []run.Step {
 }
 
 // check validates the plan and the DDL policy.
-func (j *Job) check(ctx context.Context, _ *run.Work) error {
-	m, err := j.Switcher.Plan(ctx)
+func (j *Job) check(ctx context.Context, w *run.Work) error {
+	m, err := j.Planned(ctx, w)
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (j *Job) check(ctx context.Context, _ *run.Work) error {
 // registerMovement stores the movement in the topology before any stream exists, so that its
 // streams never look orphaned.
 func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
-	m, err := j.Switcher.Plan(ctx)
+	m, err := j.Planned(ctx, w)
 	if err != nil {
 		return err
 	}
@@ -175,6 +175,11 @@ func (j *Job) setState(ctx context.Context, w *run.Work, state reshardv1.Movemen
 	detail := "stop the streams"
 	if state == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
 		detail = "start the streams"
+	}
+	if state == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
+		if err := j.dropTargetTriggers(ctx, w); err != nil {
+			return err
+		}
 	}
 	return w.Act(ctx, j.ID, detail, func(ctx context.Context) error {
 		err := j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
@@ -377,7 +382,7 @@ func TableExistsError(p *Primary, name string) error {
 // checkReusableTable rejects an existing target table that differs from the source's or is not
 // empty.
 func checkReusableTable(ctx context.Context, conn *client.Conn, where string, onTarget, want *move.Table) error {
-	if err := CheckStreamable(ctx, conn, onTarget.Database, []string{onTarget.Name}); err != nil {
+	if err := TableObstacles(ctx, conn, onTarget.Database, []string{onTarget.Name}); err != nil {
 		return fmt.Errorf("%s already has table %s: %w", where, want.Name, err)
 	}
 	if !onTarget.SameSchema(want) {
@@ -426,6 +431,9 @@ func (j *Job) recordIndexes(ctx context.Context, w *run.Work, keys map[string]st
 func (j *Job) dropCreatedTables(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
+		return err
+	}
+	if err := j.dropObjects(ctx, w, createdByWorkflow); err != nil {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop the created tables",

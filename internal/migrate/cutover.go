@@ -110,7 +110,7 @@ func (j *Job) cutoverSteps() []run.Step {
 			Step: workflow.Step{
 				Name: "reverse streams", Changes: "starts reverse replication to the previously serving shards",
 			},
-			Do: j.reverseStreams,
+			Do: j.afterCutover,
 		},
 	)
 }
@@ -124,6 +124,9 @@ func RecordFinalPosition(w *run.Work, shard, position string) error {
 func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 	m, err := j.movementOrPlan(ctx, w)
 	if err != nil {
+		return err
+	}
+	if err := j.restartStreams(ctx, w); err != nil { // an earlier attempt may have stopped them
 		return err
 	}
 	start := time.Now()
@@ -157,7 +160,8 @@ func (j *Job) undoStopWrites(ctx context.Context, w *run.Work) error {
 	if err := j.resumeWrites(ctx, w, m); err != nil && ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	return nil // unreachable sources resume on their own once no cutover is running
+	// Unreachable sources resume on their own once no cutover is running.
+	return j.restartAfterRollback(ctx, w)
 }
 
 func (j *Job) resumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
@@ -204,6 +208,13 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 			return err
 		}
 	}
+	return j.catchUpAndInstall(ctx, w, m, func() error { return j.applyRemaining(ctx, w, m, into, ends) })
+}
+
+// applyRemaining is the part of catchUp that concerns rows. into is the result of move.StreamsInto.
+func (j *Job) applyRemaining(
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, into [][]int, ends []gtid.Position,
+) error {
 	return j.Each(ctx, w, m.GetTargets(), "apply the remaining changes",
 		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
 			if err := waitForStreams(ctx, conn, m, into[at], ends); err != nil {
@@ -324,7 +335,10 @@ func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 	if err := j.insertStreams(ctx, w, m, starts, progress); err != nil {
 		return j.abandonReverseReplication(ctx, w, err)
 	}
-	return j.setState(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_RUNNING)
+	if err := j.startStreams(ctx, w); err != nil {
+		return j.abandonReverseReplication(ctx, w, err)
+	}
+	return nil
 }
 
 // abandonReverseReplication finishes a cutover without reverse replication if the operator passed

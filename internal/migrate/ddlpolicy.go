@@ -63,6 +63,9 @@ func (j *Job) resumeSteps(args *reshardv1.ResumeArgs) []run.Step {
 		detail += " with " + args.GetOnDdl().String()
 	}
 	start.Do = func(ctx context.Context, w *run.Work) error {
+		if err := j.dropTargetTriggers(ctx, w); err != nil {
+			return err
+		}
 		return w.Act(ctx, j.ID, detail, func(ctx context.Context) error {
 			return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
 				m.State, m.Resumes = reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum(), new(m.GetResumes()+1)

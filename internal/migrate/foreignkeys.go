@@ -1,16 +1,15 @@
 package migrate
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // CheckForeignKeys rejects foreign keys between a moved table and one that is not moved. It also
@@ -37,9 +36,9 @@ func CheckForeignKeys(
 		}
 		return nil
 	}
-	refused := func(format string, args ...any) error {
-		return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
-	}
+	// The caller reports a table that the vschema lacks.
+	placed := func(table string) bool { _, ok := target.Tables[table]; return ok || !target.Sharded }
+	var errs []error
 	for len(rows) > 0 {
 		first := rows[0]
 		columns := map[string]string{} // child column to parent column
@@ -49,16 +48,20 @@ func CheckForeignKeys(
 		a, b := find(first[1], first[2]), find(first[3], first[4])
 		switch {
 		case (a == nil) != (b == nil):
-			return refused("foreign key %s links table %s.%s to %s.%s; move both tables or drop the key",
-				first[0], first[1], first[2], first[3], first[4])
-		case a != nil && target != nil && !target.IsShardLocal(first[2], vschema.ForeignKeys) &&
+			errs = append(errs, Obstacle("foreign key "+first[0],
+				fmt.Sprintf("it links table %s.%s to %s.%s", first[1], first[2], first[3], first[4]),
+				"move both tables or drop the key"))
+		case a != nil && target != nil && placed(first[2]) && placed(first[4]) &&
+ !target.IsShardLocal(first[2], vschema.ForeignKeys) &&
 			!colocated(a.GetOnTargets(), b.GetOnTargets(), columns):
-			return refused("foreign key %s links table %s to %s, and the vschema places their rows on different "+
-				"shards; give both the same vindex on the key's columns, drop the key, or give the child "+
-				`"shard_local": ["foreign_keys"] in the vschema`, first[0], first[2], first[4])
+			errs = append(errs, Obstacle("foreign key "+first[0],
+				fmt.Sprintf("it links table %s to %s, and the vschema places their rows on different shards",
+					first[2], first[4]),
+				"give both the same vindex on the key's columns, drop the key, or give the child "+
+					`"shard_local": ["foreign_keys"] in the vschema`))
 		}
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // colocated reports whether child rows are on the same shard as their parents.

@@ -58,7 +58,7 @@ func TestCheckForeignKeys(t *testing.T) {
 		run("CREATE TABLE shop.customer (id INT PRIMARY KEY)")
 		run("CREATE TABLE shop.orders (id INT PRIMARY KEY, customer INT, CONSTRAINT buys FOREIGN KEY (customer) " +
 			"REFERENCES customer (id))")
-		try("buys links table orders to customer, and the vschema places their rows on different shards", strict,
+		try("buys: it links table orders to customer, and the vschema places their rows on different shards", strict,
 			by("customer", "id"), by("orders", "id"))
 		try("", nil, by("customer", "id"), by("orders", "id"))
 		try("", strict, by("customer", "id"), by("orders", "customer"))
@@ -66,13 +66,13 @@ func TestCheckForeignKeys(t *testing.T) {
 		try("links table shop.orders to shop.customer; move both", strict, by("orders", "id"))
 		run("CREATE TABLE shop.item (id INT PRIMARY KEY, tenant INT, orders INT, CONSTRAINT part FOREIGN KEY " +
 			"(orders) REFERENCES orders (id))")
-		try("part links", strict, by("customer", ""), by("orders", "tenant"), by("item", "tenant"))
+		try("part: it links", strict, by("customer", ""), by("orders", "tenant"), by("item", "tenant"))
 		try("", &vschema.Document{ForeignKeyMode: "unmanaged"}, by("customer", ""), by("orders", "tenant"),
 			by("item", "tenant"))
-		try("part links table item to orders", strict, by("customer", ""), by("orders", "tenant"), by("item", "id"))
+		try("part: it links table item to orders", strict, by("customer", ""), by("orders", "tenant"), by("item", "id"))
 		run("DROP TABLE shop.item")
 		run("CREATE TABLE other.customer (id INT PRIMARY KEY, CONSTRAINT same FOREIGN KEY (id) REFERENCES " +
 			"shop.customer (id))")
-		try("same links table other.customer to shop.customer", strict, by("customer", "id"), by("orders", "customer"))
+		try("same: it links table other.customer to shop.customer", strict, by("customer", "id"), by("orders", "customer"))
 	})
 }

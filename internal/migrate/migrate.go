@@ -22,6 +22,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -60,6 +61,8 @@ type Deps struct {
 	}
 	// Login is the account for copies and streams.
 	Login credentials.Login
+	// Compile compiles the current vschemas. If it is nil, stored code is not checked against them.
+	Compile func(ctx context.Context) (*vschema.Cluster, error)
 }
 
 // TrafficSwitcher is the part of a workflow that is specific to its kind. Its methods run inside
@@ -104,6 +107,8 @@ type Job struct {
 	// RequireNewTables rejects targets that already have the tables, even empty ones, because
 	// applications may be about to use them.
 	RequireNewTables bool
+	// AllTables is true if a workflow between keyspaces moves the whole database.
+	AllTables bool
 	// ExtraCleanupTables, if set, returns additional tables to drop on a target that a cancel
 	// cannot reach.
 	ExtraCleanupTables func(w *run.Work, shard string, keepData bool) []string
@@ -116,6 +121,9 @@ type Job struct {
 	// stopRevision is the movement's revision at that time.
 	writesStoppedAt time.Time
 	stopRevision    int64
+	// dryPlan caches the plan of a dry run. copiedObjects is what copyObjects last copied.
+	dryPlan *reshardv1.Movement
+	copiedObjects *objectPlan
 }
 
 // Movement returns the workflow's movement and its revision, or nil if it does not exist.
@@ -132,7 +140,7 @@ func (j *Job) movementOrPlan(ctx context.Context, w *run.Work) (*reshardv1.Movem
 	m, _, err := j.Movement(ctx)
 	if err == nil && m == nil {
 		if w.Dry() {
-			return j.Switcher.Plan(ctx)
+			return j.Planned(ctx, w)
 		}
 		return nil, run.Permanent(fmt.Errorf("the movement of workflow %s is missing from the topology", j.ID))
 	}

@@ -185,6 +185,14 @@ func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Ste
 			if m == nil || err != nil {
 				return err
 			}
+			if toTargets && m.GetMovesObjects() {
+				if err := j.copyObjects(ctx, w); err != nil {
+					return err
+				}
+				if m, _, err = j.Movement(ctx); m == nil || err != nil {
+					return err
+				}
+			}
 			change, err := j.Switcher.RoutingChange(ctx, w, m, types, toTargets)
 			if err != nil || len(change.Do) == 0 {
 				return err

@@ -14,7 +14,6 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -161,9 +160,9 @@ func checkDiskSpace(used uint64, factor float64, free []*uint64) error {
 	if sum >= needed {
 		return nil
 	}
-	return run.Permanent(errcode.New(errcode.RefusedByState,
-		fmt.Sprintf("not enough disk space: the rows use %s on the source shards, so the target shards need %s, "+
-			"but they have %s free", humanize.IBytes(used), humanize.IBytes(needed), humanize.IBytes(sum))))
+	return Obstacle("the target shards", fmt.Sprintf("not enough disk space: the rows use %s on the source shards, so "+
+		"the target shards need %s, but they have %s free", humanize.IBytes(used), humanize.IBytes(needed),
+		humanize.IBytes(sum)), "free or add disk space")
 }
 
 // VSchemaDocument returns the uncompiled vschema of a keyspace, or an empty one if it has none.
@@ -194,9 +193,9 @@ func AutoIncrementColumns(ctx context.Context, conn *client.Conn, database strin
 // LocalAutoIncrementError returns the permanent error for a table whose rows cannot be merged,
 // because each shard numbers its own.
 func LocalAutoIncrementError(table, column string) error {
-	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-		"column %s of table %s is AUTO_INCREMENT, and each shard would generate values independently; "+
-			"remove auto_increment from shard_local in the vschema", column, table)))
+	return Obstacle("column "+column+" of table "+table,
+		"it is AUTO_INCREMENT, and each shard would generate values independently",
+		"remove auto_increment from shard_local in the vschema")
 }
 
 // Placement returns the vindex and columns that shard a table in a keyspace, or an error if the
@@ -210,8 +209,10 @@ func Placement(t *move.Table, keyspace string, doc *vschema.Document) (*reshardv
 func PlacementAs(
 	t *move.Table, as string, from func(column string) string, keyspace string, doc *vschema.Document,
 ) (*reshardv1.Placement, error) {
-	if !t.Copyable() {
-		return nil, fmt.Errorf("table %s: %w", t.Name, copier.ErrNoKey)
+	refuse := func(problem, fix string) (*reshardv1.Placement, error) { return nil, Obstacle("table "+as, problem, fix) }
+	if !t.Streamable() {
+		return refuse("its key has a generated column, so it cannot be copied online",
+			"add a unique key on NOT NULL columns that are not generated")
 	}
 	if !doc.Sharded {
 		return nil, nil
@@ -221,36 +222,37 @@ func PlacementAs(
 		if name == as {
 			known = &d
 		} else if strings.EqualFold(name, as) {
-			return nil,
-				fmt.Errorf(
-					"table %s is spelled %s in the vschema of %s; use the same case so that gateways can find it",
-					as, name, keyspace)
+			return refuse("it is spelled "+name+" in the vschema of "+keyspace,
+				"use the same case so that gateways can find it")
 		}
 	}
 	switch {
 	case known == nil:
-		return nil,
-			fmt.Errorf("table %s is not in the vschema of %s, so its rows cannot be routed; add it with `pelorus "+
-				"vschema apply`", as, keyspace)
+		return refuse("it is not in the vschema of "+keyspace+", so its rows cannot be routed",
+			"add it with `pelorus vschema apply`; `pelorus vschema suggest` proposes an entry")
 	case known.Type == vschema.TypeReference:
 		return nil, nil
-	case known.Pinned != "" || len(known.ColumnVindexes) == 0:
-		return nil, fmt.Errorf("table %s has no primary vindex in the vschema of %s", as, keyspace)
+	case known.Pinned != "":
+		return move.Pinned(known.Pinned), nil
+	case len(known.ColumnVindexes) == 0:
+		return refuse("it has no primary vindex in the vschema of "+keyspace, "add one with `pelorus vschema apply`")
 	}
 	out := PrimaryVindex(doc, as)
 	for i, c := range out.Columns {
 		if out.Columns[i] = from(c); out.Columns[i] == "" {
-			return nil,
-				fmt.Errorf(
-					"sharding column %s of table %s in the vschema of %s must be an unmodified column of table %s",
-					c, as, keyspace, t.Name)
+			return refuse("its sharding column "+c+" in the vschema of "+keyspace+
+				" must be an unmodified column of table "+t.Name, "choose another column")
 		}
 	}
 	placement, err := t.PlacementFromProto(out)
-	if err != nil {
-		return nil, err
+	if err == nil {
+		err = placement.CheckStreamable()
 	}
-	return out, placement.CheckStreamable()
+	if err != nil {
+		problem, fix, _ := strings.Cut(strings.TrimPrefix(err.Error(), "table "+t.String()+": "), "; ")
+		return refuse(problem, cmp.Or(fix, "correct its primary vindex in the vschema of "+keyspace))
+	}
+	return out, nil
 }
 
 // PrimaryVindex returns the primary vindex of a table in a vschema, or nil if it has none.

@@ -58,12 +58,18 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	if err := j.checkMergeVerified(w, m); err != nil {
 		return err
 	}
+	if err := j.checkNewObjects(ctx, m); err != nil {
+		return err
+	}
 	return j.waitCaughtUp(ctx, w, j.maxLag())
 }
 
 // reduceLag resolves conflict keys and lets the streams catch up, so that the cutover blocks writes
 // only briefly.
 func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
+	if err := j.copyObjects(ctx, w); err != nil {
+		return err
+	}
 	if err := j.withSessions(ctx, w, (*Sessions).ReduceConflicts); err != nil {
 		return err
 	}

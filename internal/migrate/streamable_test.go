@@ -46,51 +46,52 @@ func TestCheckStreamable(t *testing.T) {
 		try(root, "")
 		if s.Flavor == servers.MariaDB {
 			run("CREATE TABLE shop.kept (id INT PRIMARY KEY) WITH SYSTEM VERSIONING")
-			try(root, "table kept is system-versioned")
+			try(root, "table kept: it is system-versioned")
 			try(root, "", "item")
 			run("ALTER TABLE shop.kept DROP SYSTEM VERSIONING")
 			try(root, "")
 			run("CREATE TABLE shop.room (id INT, since DATE, until DATE, PERIOD FOR stay (since, until), PRIMARY KEY " +
 				"(id, stay WITHOUT OVERLAPS))")
-			try(root, "table room has a key WITHOUT OVERLAPS")
+			try(root, "table room: it has a key WITHOUT OVERLAPS")
 			run("ALTER TABLE shop.room DROP PRIMARY KEY, ADD PRIMARY KEY (id, since, until)")
 			try(root, "")
 			run("CREATE SEQUENCE shop.numbers", "ALTER TABLE shop.room ADD n INT DEFAULT (NEXT VALUE FOR shop.numbers)")
-			try(root, "column n of table room takes its default from a sequence")
+			try(root, "column n of table room: it takes its default from a sequence")
 			run("DROP TABLE shop.room, shop.numbers")
 		} else {
 			run("SET GLOBAL binlog_row_value_options = PARTIAL_JSON")
 			try(root, "binlog_row_value_options is PARTIAL_JSON")
 			run("SET GLOBAL binlog_row_value_options = ''",
 				"CREATE TABLE shop.keyed (id INT PRIMARY KEY, at TIMESTAMP, KEY by_day ((DATE(at))))")
-			try(root, "key by_day of table keyed stores")
+			try(root, "key by_day of table keyed: it stores")
 			run("DROP TABLE shop.keyed")
 		}
 		run("CREATE TABLE shop.plain (id INT PRIMARY KEY) ENGINE = MyISAM",
 			"CREATE TABLE shop.memo (id INT PRIMARY KEY) ENGINE = MEMORY")
-		try(root, "memo (MEMORY), plain (MyISAM); convert each of them, as in ALTER TABLE `memo` ENGINE = InnoDB")
+		try(root, "table memo: its engine MEMORY is nontransactional; run ALTER TABLE `memo` ENGINE = InnoDB")
+		try(root, "table plain: its engine MyISAM")
 		try(root, "", "item")
 		run("DROP TABLE shop.plain, shop.memo",
 			"CREATE TABLE shop.dated (id INT PRIMARY KEY, day DATE AS (DATE(at)) STORED, at TIMESTAMP NULL, since "+
 				"DATETIME, year INT AS (YEAR(since)) STORED)")
-		try(root, "column day of table dated stores")
+		try(root, "column day of table dated: it stores")
 		run("ALTER TABLE shop.dated DROP day, ADD day DATE AS (DATE(at)) VIRTUAL, ADD gone INT AS (IF(at IS NULL, 1, " +
 			"NULL)) STORED, ADD UNIQUE (id, gone)")
 		try(root, "")
 		run("ALTER TABLE shop.dated ADD KEY by_day (day)")
-		try(root, "key by_day of table dated stores")
+		try(root, "key by_day of table dated: it stores")
 		run("ALTER TABLE shop.dated DROP KEY by_day, ADD month INT AS (MONTH(day)) STORED")
-		try(root, "column month of table dated stores")
+		try(root, "column month of table dated: it stores")
 		run("DROP TABLE shop.dated",
 			"CREATE TABLE shop.shift (id INT PRIMARY KEY, since TIMESTAMP NULL, until TIMESTAMP NULL, day DATE AS "+
 				"(DATE(since)) VIRTUAL, at DATETIME, "+
 				"CHECK (since IS NULL OR since < until AND until <> since), CHECK (HOUR(at) > 7))")
 		try(root, "")
 		run("ALTER TABLE shop.shift ADD CONSTRAINT early CHECK (since < until AND HOUR(since) > 7)")
-		try(root, "CHECK constraint early of table shift evaluates")
+		try(root, "CHECK constraint early of table shift: it evaluates")
 		try(root, "", "item")
 		run("ALTER TABLE shop.shift DROP CONSTRAINT early, ADD CONSTRAINT modern CHECK (day > '2020-01-01')")
-		try(root, "CHECK constraint modern of table shift evaluates")
+		try(root, "CHECK constraint modern of table shift: it evaluates")
 		if s.Flavor == servers.MySQL {
 			run("ALTER TABLE shop.shift ALTER CHECK modern NOT ENFORCED")
 			try(root, "")

@@ -2,15 +2,14 @@ package migrate
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // checkTimeZoneDependence rejects tables that store or index a value derived from a TIMESTAMP, such
@@ -34,11 +33,12 @@ func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, where strin
 	if err != nil {
 		return err
 	}
-	refused := func(object string, table client.Value) error {
-		return run.Permanent(errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("%s of table %s stores a value derived from a TIMESTAMP in the writer's time zone, which "+
-				"would change because rows are moved in UTC; convert the TIMESTAMP to DATETIME, or make the "+
-				"generated column VIRTUAL and remove it from all keys", object, table)))
+	var errs []error
+	refuse := func(object string, table client.Value) {
+		errs = append(errs, Obstacle(object+" of table "+table.String(),
+			"it stores a value derived from a TIMESTAMP in the writer's time zone, which would change because rows "+
+				"are moved in UTC",
+			"convert the TIMESTAMP to DATETIME, or make the generated column VIRTUAL and remove it from all keys"))
 	}
 	// By table: TIMESTAMP columns, and columns derived from them.
 	timestamps, derived := map[string][]string{}, map[string][]string{}
@@ -54,7 +54,7 @@ func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, where strin
 			continue
 		}
 		if c[3].String() != "1" {
-			return refused("column "+c[1].String(), c[0])
+			refuse("column "+c[1].String(), c[0])
 		}
 		derived[table] = append(derived[table], c[1].String())
 	}
@@ -62,7 +62,7 @@ func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, where strin
 		table := k[0].String()
 		if slices.Contains(derived[table], k[2].String()) ||
 			len(k) > 3 && dependsOnTimeZone(k[3].String(), timestamps[table], derived[table]) {
-			return refused("key "+k[1].String(), k[0])
+			refuse("key "+k[1].String(), k[0])
 		}
 	}
 	_, checks, err := conn.QueryAll(ctx, enforcedChecksSQL(conn.IsMariaDB(), where))
@@ -71,13 +71,12 @@ func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, where strin
 	}
 	for _, c := range checks {
 		if table := c[0].String(); constraintDependsOnTimeZone(c[2].String(), timestamps[table], derived[table]) {
-			return run.Permanent(errcode.New(errcode.RefusedByState,
-				fmt.Sprintf("CHECK constraint %s of table %s evaluates a TIMESTAMP in the writer's time zone and "+
-					"could reject rows, which are moved in UTC; convert the TIMESTAMP to DATETIME or drop "+
-					"the constraint", c[1], table)))
+			errs = append(errs, Obstacle(fmt.Sprintf("CHECK constraint %s of table %s", c[1], table),
+				"it evaluates a TIMESTAMP in the writer's time zone and could reject rows, which are moved in UTC",
+				"convert the TIMESTAMP to DATETIME or drop the constraint"))
 		}
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // enforcedChecksSQL returns a query for the table, name and expression of each enforced CHECK

@@ -194,6 +194,9 @@ func Pinned(id string) *reshardv1.Placement {
 	return &reshardv1.Placement{Vindex: new(pinnedVindex), Params: map[string]string{pinnedVindex: strings.ToLower(id)}}
 }
 
+// IsPinned reports whether a placement is a result of Pinned.
+func IsPinned(p *reshardv1.Placement) bool { return p.GetVindex() == pinnedVindex }
+
 // PlacementFromProto returns the Placement that spec describes, or nil if spec is nil.
 func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error) {
 	if spec == nil {

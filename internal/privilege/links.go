@@ -59,6 +59,10 @@ func ruleLinks(text string) (links Links) {
 	object := func(name string) (o grant.Object) {
 		name, _, _ = strings.Cut(strings.ReplaceAll(name, "`", ""), "@")
 		o.Keyspace, o.Table, _ = strings.Cut(name, ".")
+		if strings.HasPrefix(o.Table, vschema.FunctionPrefix) || strings.HasPrefix(o.Table, vschema.ProcedurePrefix) {
+			o.Table = "" // there are no privileges on single routines
+		}
+		o.Table = strings.TrimPrefix(o.Table, vschema.ViewPrefix)
 		return o
 	}
 	for _, r := range rules.Rules {

@@ -126,6 +126,12 @@ func (m *Manager) Stop(ctx context.Context, fl *flavor.Flavor) error {
 	return err
 }
 
+// Dormant reports whether the scheduler has been off for as long as this manager has run.
+func (m *Manager) Dormant(ctx context.Context) bool {
+	_, err := m.scheduler(ctx)
+	return err == nil && !m.ran.Load()
+}
+
 // scheduler returns the value of event_scheduler: ON, OFF or DISABLED.
 func (m *Manager) scheduler(ctx context.Context) (string, error) {
 	res, err := m.cfg.DB.Query(ctx, "SELECT @@GLOBAL.event_scheduler")

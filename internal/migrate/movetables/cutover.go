@@ -71,8 +71,12 @@ func (j *job) reroute(
 		return topo.Change{}, err
 	}
 	before := rules.Encode()
-	for _, name := range migrate.TableNames(m) {
+	routed, unrouted := objectRuleNames(m)
+	for _, name := range append(migrate.TableNames(m), routed...) {
 		change(rules, name)
+	}
+	for _, name := range unrouted {
+		removeRules(rules, j.spec.GetSource(), j.spec.GetTarget(), name)
 	}
 	text := rules.Encode()
 	if text == before {
@@ -91,6 +95,9 @@ func (j *job) RoutingChange(
 	}
 	return j.reroute(ctx, m, func(rules *vschema.Rules, table string) {
 		where := routesOf(rules, j.spec.GetSource(), table)
+		if !slices.Contains(migrate.TableNames(m), table) { // a new view or routine has no rule yet
+			where = routesOf(rules, j.spec.GetSource(), m.GetTables()[0].GetName())
+		}
 		for _, t := range types {
 			where[tabletTypes[t]] = to
 		}
@@ -117,7 +124,7 @@ const factRules = "rules"
 func (j *job) routeToSource(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil && err == nil {
-		m, err = j.Plan(ctx)
+		m, err = j.Planned(ctx, w)
 	}
 	if err != nil {
 		return err
@@ -242,7 +249,7 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 			return err
 		}
 	}
-	if err := j.checkLookupVindexes(ctx, m); err != nil {
+	if err := migrate.Report(j.checkLookupVindexes(ctx, m)); err != nil {
 		return err
 	}
 	return j.advanceSequences(ctx, w, m, false)

@@ -81,6 +81,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	j := &job{
 		Job: &migrate.Job{
 			Deps: k.Deps.Deps, ID: w.GetId(), EarlyIndexes: migrate.EarlyIndexes(spec), RequireNewTables: true,
+			AllTables: len(spec.GetTables()) == 0,
 		}, deps: k.Deps, spec: spec,
 	}
 	j.Switcher = j

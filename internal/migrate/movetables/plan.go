@@ -1,11 +1,11 @@
 package movetables
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -35,9 +35,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := j.CheckTablets(ctx, sources, targets, j.spec.GetTables()); err != nil {
-		return nil, err
-	}
+	found := []error{j.CheckTablets(ctx, sources, targets, j.spec.GetTables())}
 	m := &reshardv1.Movement{
 		Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
 		NoThrottle: j.spec.NoThrottle,
@@ -59,38 +57,28 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	}
 	for i, p := range sources {
 		list, err := j.tables(ctx, p, m.GetSources()[i].GetDatabase(), from, to)
-		if err != nil {
-			return nil, err
-		}
-		if i == 0 {
+		if found = append(found, err); i == 0 {
 			m.Tables = list
-		} else if !slices.EqualFunc(m.Tables, list, func(a, b *reshardv1.MovedTable) bool {
-			return a.GetName() == b.GetName()
-		}) {
-			return nil, refused("%s and %s have different tables; apply the schema to all shards first",
-				p.Path(), sources[0].Path())
+		} else {
+			found = append(found, migrate.CheckSameTables(m.GetTables(), list, sources[0], p))
 		}
 	}
 	switch n := len(m.GetTables()); {
 	case n == 0:
-		return nil, refused("keyspace %s has no tables to move", j.spec.GetSource())
+		return nil, cmp.Or(migrate.Report(found...), refused("keyspace %s has no tables to move", j.spec.GetSource()))
 	case n > MaxTables:
-		return nil,
-			refused("cannot switch %d tables at once; list at most %d with --tables and move the others afterward",
-				n, MaxTables)
+		found = append(found, migrate.Obstacle("workflow "+j.ID, fmt.Sprintf("it cannot switch %d tables at once", n),
+			fmt.Sprintf("list at most %d with --tables and move the others afterward", MaxTables)))
 	}
-	if err := j.checkRoutingRules(ctx, m); err != nil {
-		return nil, err
-	}
-	if err := j.checkLookupVindexes(ctx, m); err != nil {
-		return nil, err
-	}
-	return m, j.checkTargetTablesAbsent(ctx, targets, m)
+	found = append(found, j.PlanSchema(ctx, m), j.checkRoutingRules(ctx, m), j.checkLookupVindexes(ctx, m),
+		j.checkTargetTablesAbsent(ctx, targets, m))
+	return m, migrate.Report(found...)
 }
 
 // checkTargetTablesAbsent rejects targets that already have tables with these names, because the
 // routing rules would hide them.
 func (j *job) checkTargetTablesAbsent(ctx context.Context, targets []*migrate.Primary, m *reshardv1.Movement) error {
+	var errs []error
 	for i, p := range targets {
 		conn, err := migrate.Dial(ctx, p.Tablet, j.Login)
 		if err != nil {
@@ -102,11 +90,12 @@ func (j *job) checkTargetTablesAbsent(ctx context.Context, targets []*migrate.Pr
 		}
 		for _, t := range existing {
 			if slices.Contains(migrate.TableNames(m), t.Name) {
-				return migrate.TableExistsError(p, t.Name)
+				errs = append(errs, migrate.Obstacle("table "+t.Name,
+					"keyspace "+j.spec.GetTarget()+" already has a table "+t.Name, "drop it or rename one of the two"))
 			}
 		}
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // checkLookupVindexes rejects active lookup vindexes owned by the tables in the keyspace that will
@@ -121,9 +110,7 @@ func (j *job) checkLookupVindexes(ctx context.Context, m *reshardv1.Movement) er
 	if k == nil {
 		return fmt.Errorf("keyspace %s no longer exists", keyspace)
 	}
-	if err := checkVSchemaReferences(compiled, m); err != nil {
-		return err
-	}
+	errs := []error{checkVSchemaReferences(compiled, m)}
 	for _, name := range migrate.TableNames(m) {
 		t := k.Table(name)
 		if t == nil {
@@ -131,13 +118,14 @@ func (j *job) checkLookupVindexes(ctx context.Context, m *reshardv1.Movement) er
 		}
 		for _, cv := range t.ColumnVindexes {
 			if lookup, ok := cv.Vindex.(vindex.Lookup); ok && cv.Owned && !lookup.Table().WriteOnly {
-				return refused("lookup vindex %s of table %s.%s has no entries for the moved rows; empty its table "+
-					"%[4]s, set the parameter write_only, and run `pelorus backfill %[2]s.%[1]s` after "+
-					"switching traffic", cv.Name, keyspace, name, lookup.Table().Name)
+				errs = append(errs, migrate.Obstacle(fmt.Sprintf("lookup vindex %s of table %s.%s", cv.Name, keyspace, name),
+					"it has no entries for the moved rows",
+					fmt.Sprintf("empty its table %s, set the parameter write_only, and run `pelorus backfill %s.%s` "+
+						"after switching traffic", lookup.Table().Name, keyspace, cv.Name)))
 			}
 		}
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // checkRoutingRules rejects tables that have conflicting routing rules.
@@ -146,14 +134,14 @@ func (j *job) checkRoutingRules(ctx context.Context, m *reshardv1.Movement) erro
 	if err != nil {
 		return err
 	}
+	var errs []error
 	for _, name := range migrate.TableNames(m) {
 		if rule := conflictingRule(rules, j.spec.GetSource(), j.spec.GetTarget(), name); rule != "" {
-			return refused(
-				"the routing rule from %s conflicts with moving table %s; remove it with `pelorus routing-rules apply`",
-				rule, name)
+			errs = append(errs, migrate.Obstacle("the routing rule from "+rule, "it conflicts with moving table "+name,
+				"remove it with `pelorus routing-rules apply`"))
 		}
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // tables returns the tables to move from a source, with their primary vindexes in both keyspaces.
@@ -181,36 +169,24 @@ func (j *job) tables(
 	for _, t := range list {
 		if sequence(t) {
 			if len(j.spec.GetTables()) > 0 {
-				errs = append(errs, fmt.Errorf("table %s is a sequence and cannot be moved; omit it", t.Name))
+				errs = append(errs, migrate.Obstacle("table "+t.Name, "it is a sequence and cannot be moved", "omit it"))
 			}
 			continue
 		}
-		onSources, err := migrate.Placement(t, j.spec.GetSource(), from)
-		if err != nil {
-			errs = append(errs, err)
-			continue
-		}
+		onSources, sourceErr := migrate.Placement(t, j.spec.GetSource(), from)
 		onTargets, err := migrate.Placement(t, j.spec.GetTarget(), to)
 		out, names, errs = append(out, &reshardv1.MovedTable{
 			Name: &t.Name, OnSources: onSources, OnTargets: onTargets,
-		}), append(names, t.Name), append(errs, err)
-	}
-	if err := errors.Join(errs...); err != nil {
-		return nil, refused("%s: %s", p.Path(), strings.ReplaceAll(err.Error(), "\n", "; "))
+		}), append(names, t.Name), append(errs, sourceErr, err)
 	}
 	if len(names) == 0 {
-		return nil, nil
+		return nil, errors.Join(errs...)
 	}
-	if err := migrate.CheckStreamable(ctx, conn, database, names); err != nil {
-		return nil, err
-	}
-	if err := j.checkDependents(ctx, p, database, names); err != nil {
-		return nil, err
-	}
-	if err := j.checkAutoIncrement(ctx, conn, database, out, from, to); err != nil {
-		return nil, err
-	}
-	return out, migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, to)
+	// PlanSchema checks the objects of the database itself.
+	inDatabase := func(object []string) bool { return object[1] == database }
+	return out, errors.Join(append(errs, migrate.TableObstacles(ctx, conn, database, names),
+		j.checkDependents(ctx, p, database, names, inDatabase), j.checkAutoIncrement(ctx, conn, database, out, from, to),
+		migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, to))...)
 }
 
 // checkVSchemaReferences rejects tables that gateways access in a fixed keyspace: lookup tables and
@@ -220,27 +196,30 @@ func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) er
 	moved := func(t *vschema.Table) bool {
 		return t != nil && t.Keyspace.Name == from && slices.Contains(names, t.Name)
 	}
+	var errs []error
 	for _, k := range compiled.Keyspaces() {
 		for _, t := range k.Tables() {
 			if moved(t.Source) {
-				return refused(
-					"table %s is the source of reference table %s; first remove its `source` from the vschema of %s",
-					t.Source, t, k.Name)
+				errs = append(errs, migrate.Obstacle("table "+t.Source.String(),
+					"it is the source of reference table "+t.String(),
+					"first remove its `source` from the vschema of "+k.Name))
 			}
 			for _, cv := range t.ColumnVindexes {
 				if moved(cv.Lookup) {
-					return refused("table %s backs the lookup vindex %s of %s and cannot be moved; omit it",
-						cv.Lookup, cv.Name, t)
+					errs = append(errs, migrate.Obstacle("table "+cv.Lookup.String(),
+						"it backs the lookup vindex "+cv.Name+" of "+t.String()+" and cannot be moved", "omit it"))
 				}
 			}
 		}
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // checkDependents rejects tables that a view, routine, event or trigger in any database of the
-// server refers to.
-func (j *job) checkDependents(ctx context.Context, p *migrate.Primary, database string, names []string) error {
+// server refers to. It passes over the objects for which skip is true (see dependsOn).
+func (j *job) checkDependents(
+	ctx context.Context, p *migrate.Primary, database string, names []string, skip func(object []string) bool,
+) error {
 	const all = "SELECT 'view' AS kind, table_schema AS home, table_name AS name, view_definition AS text FROM " +
 		"information_schema.views" +
 		" UNION ALL SELECT LOWER(routine_type), routine_schema, routine_name, COALESCE(routine_definition, '') FROM " +
@@ -253,12 +232,14 @@ func (j *job) checkDependents(ctx context.Context, p *migrate.Primary, database 
 	if err != nil {
 		return err
 	}
-	if r, name := findDependent(rows, database, names); r != nil {
-		return refused(
-			"%s %s.%s of %s uses table %s and would break; drop it and recreate it in the table's new keyspace",
-			r[0], r[1], r[2], p.Path(), name)
+	var errs []error
+	for _, r := range rows {
+		if table := dependsOn(r, database, names); table != "" && !skip(r) {
+			errs = append(errs, migrate.Obstacle(fmt.Sprintf("%s %s.%s of %s", r[0], r[1], r[2], p.Path()),
+				"it uses table "+table+" and would break", "drop it and recreate it in the table's new keyspace"))
+		}
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // checkNewDependents prevents dropping tables that have gained dependent objects since the workflow
@@ -274,28 +255,28 @@ func (j *job) checkNewDependents(ctx context.Context, w *run.Work) error {
 	return j.Cleanup(ctx, w, m.GetTargets(), "check that nothing uses these tables",
 		func(ctx context.Context, at int, p *migrate.Primary, _ *client.Conn) error {
 			database := m.GetTargets()[at].GetDatabase()
-			if err := j.checkDependents(ctx, p, database, migrate.TableNames(m)); err != nil {
+			others, err := j.RemainingDependents(ctx, m, m.GetTargets()[at])
+			if err != nil {
 				return err
 			}
-			return migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, m.GetTables(), nil)
+			return migrate.Report(j.checkDependents(ctx, p, database, migrate.TableNames(m), func(o []string) bool {
+				return m.GetMovesObjects() && o[1] == database && !slices.Contains(others, o[0]+" "+o[2])
+			}), migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, m.GetTables(), nil))
 		})
 }
 
-// findDependent returns the first object that mentions one of the tables, and that table. Each
-// object is a row of kind, database, name and text. An object in another database must also mention
-// database.
-func findDependent(objects [][]string, database string, names []string) (object []string, table string) {
-	for _, o := range objects {
-		if o[1] != database && !move.Mentions(o[3], database) {
-			continue
-		}
-		for _, name := range names {
-			if move.Mentions(o[3], name) {
-				return o, name
-			}
+// dependsOn returns the first of the tables that an object mentions, or "". The object is a row of
+// kind, database, name and text. An object in another database must also mention database.
+func dependsOn(object []string, database string, names []string) string {
+	if object[1] != database && !move.Mentions(object[3], database) {
+		return ""
+	}
+	for _, name := range names {
+		if move.Mentions(object[3], name) {
+			return name
 		}
 	}
-	return nil, ""
+	return ""
 }
 
 // checkAutoIncrement rejects tables whose new rows would get no ID or conflicting IDs on the
@@ -307,14 +288,13 @@ func (j *job) checkAutoIncrement(
 	if err != nil {
 		return err
 	}
+	var errs []error
 	for _, t := range list {
 		name := t.GetName()
-		if err := checkTableAutoIncrement(name, autoIncColumns[name], from.Tables[name], to.Tables[name],
-			len(j.spec.GetTargetShards()) > 1 && to.IsShardLocal(name, vschema.AutoIncrement)); err != nil {
-			return fmt.Errorf("keyspace %s: %w", j.spec.GetTarget(), err)
-		}
+		errs = append(errs, checkTableAutoIncrement(name, autoIncColumns[name], from.Tables[name], to.Tables[name],
+			len(j.spec.GetTargetShards()) > 1 && to.IsShardLocal(name, vschema.AutoIncrement)))
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // checkTableAutoIncrement checks one table. column is its AUTO_INCREMENT column, or "". perShard is
@@ -322,11 +302,12 @@ func (j *job) checkAutoIncrement(
 func checkTableAutoIncrement(name, column string, from, to vschema.TableDoc, perShard bool) error {
 	switch {
 	case to.AutoIncrement != nil:
-	case column != "" && perShard && to.Type != vschema.TypeReference:
+	case column != "" && perShard && to.Type != vschema.TypeReference && to.Pinned == "":
 		return migrate.LocalAutoIncrementError(name, column)
 	case column == "" && from.AutoIncrement != nil:
-		return refused("table %s takes %s from a sequence but has none on the target; give the table an "+
-			"`auto_increment` in the target vschema", name, from.AutoIncrement.Column)
+		return migrate.Obstacle("table "+name,
+			"it takes "+from.AutoIncrement.Column+" from a sequence but has none on the target",
+			"give the table an `auto_increment` in the target vschema")
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -19,6 +20,24 @@ type routes map[string]string
 // implies, or to "" if it is unqualified.
 func tableAliases(source, target, table string) map[string]string {
 	return map[string]string{source + "." + table: source, target + "." + table: target, table: ""}
+}
+
+// objectRuleNames returns the names under which rules route the views and routines of a movement.
+// unrouted holds those that no longer move, or that both keyspaces keep.
+func objectRuleNames(m *reshardv1.Movement) (routed, unrouted []string) {
+	prefixes := map[string]string{
+		stored.View: vschema.ViewPrefix, stored.Function: vschema.FunctionPrefix, stored.Procedure: vschema.ProcedurePrefix,
+	}
+	for _, o := range m.GetObjects() {
+		switch name := prefixes[o.GetKind()] + stored.IDOf(o).Name; {
+		case prefixes[o.GetKind()] == "" || strings.ContainsAny(name, ".@"): // a rule cannot name it
+		case o.GetGone() || o.GetShared():
+			unrouted = append(unrouted, name)
+		default:
+			routed = append(routed, name)
+		}
+	}
+	return routed, unrouted
 }
 
 // routesOf returns the current routes of a table in the source keyspace.

@@ -11,9 +11,9 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -46,34 +46,24 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if m.Targets, err = j.MovementEnds(ctx, targets); err != nil {
 		return nil, err
 	}
-	if err := j.CheckTablets(ctx, sources, targets, nil); err != nil {
-		return nil, err
-	}
+	found := []error{j.CheckTablets(ctx, sources, targets, nil)}
 	doc, err := j.VSchemaDocument(ctx, j.spec.GetKeyspace())
 	if err != nil {
 		return nil, err
 	}
 	if !doc.Sharded {
-		return nil, run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-			"the vschema of %s is not sharded; set `sharded` and a vindex for each table with `pelorus vschema apply`",
-			j.spec.GetKeyspace())))
+		found = append(found, migrate.Obstacle("the vschema of "+j.spec.GetKeyspace(), "it is not sharded",
+			"set `sharded` and a vindex for each table with `pelorus vschema apply`"))
 	}
 	for i, p := range sources {
 		tables, err := j.tables(ctx, p, m.GetSources()[i].GetDatabase(), doc)
-		if err != nil {
-			return nil, err
-		}
-		if i == 0 {
+		if found = append(found, err); i == 0 {
 			m.Tables = tables
-		} else if !slices.EqualFunc(m.Tables, tables, func(a, b *reshardv1.MovedTable) bool {
-			return a.GetName() == b.GetName()
-		}) {
-			return nil,
-				run.Permanent(fmt.Errorf("%s and %s have different tables; apply the schema to all shards first",
-					p.Path(), sources[0].Path()))
+		} else {
+			found = append(found, migrate.CheckSameTables(m.GetTables(), tables, sources[0], p))
 		}
 	}
-	return m, nil
+	return m, migrate.Report(append(found, j.PlanSchema(ctx, m))...)
 }
 
 // Check verifies that the source and target shards cover the same key range without gaps or
@@ -138,30 +128,19 @@ func (j *job) tables(
 	if err != nil {
 		return nil, err
 	}
-	if err := migrate.CheckStreamable(ctx, conn, database, nil); err != nil {
-		return nil, err
-	}
-	if err := j.checkOnlyTables(ctx, p, database); err != nil {
-		return nil, err
-	}
 	var out []*reshardv1.MovedTable
-	var errs []error
+	errs := []error{migrate.TableObstacles(ctx, conn, database, nil)}
 	for _, t := range list {
 		placement, err := migrate.Placement(t, j.spec.GetKeyspace(), doc)
 		out, errs = append(out, &reshardv1.MovedTable{Name: &t.Name, OnSources: placement, OnTargets: placement}),
 			append(errs, err)
 	}
-	if err := errors.Join(errs...); err != nil {
-		return nil, run.Permanent(fmt.Errorf("%s: %w", p.Path(), err))
-	}
 	splitBy := doc
 	if len(j.spec.GetTargetShards()) == 1 {
 		splitBy = nil
 	}
-	if err := migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, splitBy); err != nil {
-		return nil, err
-	}
-	return out, j.checkAutoIncrement(ctx, conn, database, out, doc)
+	return out, errors.Join(append(errs, migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, splitBy),
+		j.checkAutoIncrement(ctx, conn, database, out, doc))...)
 }
 
 // checkAutoIncrement rejects tables for which several shards would generate the same AUTO_INCREMENT
@@ -178,40 +157,16 @@ func (j *job) checkAutoIncrement(
 	if err != nil {
 		return err
 	}
+	var errs []error
 	for _, t := range list {
 		column, hasAutoInc := autoIncColumns[t.GetName()]
 		isShardingColumn := slices.ContainsFunc(t.GetOnSources().GetColumns(), func(c string) bool {
 			return strings.EqualFold(c, column)
 		})
 		if hasAutoInc && !isShardingColumn && t.GetOnSources() != nil && doc.Tables[t.GetName()].AutoIncrement == nil &&
-			doc.IsShardLocal(t.GetName(), vschema.AutoIncrement) {
-			return migrate.LocalAutoIncrementError(t.GetName(), column)
+			!move.IsPinned(t.GetOnSources()) && doc.IsShardLocal(t.GetName(), vschema.AutoIncrement) {
+			errs = append(errs, migrate.LocalAutoIncrementError(t.GetName(), column))
 		}
 	}
-	return nil
-}
-
-// checkOnlyTables rejects a database with views, routines, sequences or events, which are not
-// copied to the targets.
-func (j *job) checkOnlyTables(ctx context.Context, p *migrate.Primary, database string) error {
-	schemaLiteral := value.String(database)
-	rows, err := j.AdminQuery(ctx, p,
-		"SELECT 'view', table_name FROM information_schema.views WHERE table_schema = "+schemaLiteral+
-			" UNION ALL SELECT LOWER(routine_type), routine_name FROM information_schema.routines WHERE "+
-			"routine_schema = "+
-			schemaLiteral+
-			" UNION ALL SELECT 'sequence', table_name FROM information_schema.tables WHERE table_type = "+
-			"'SEQUENCE' AND "+
-			"table_schema = "+schemaLiteral+
-			" UNION ALL SELECT 'event', event_name FROM information_schema.events WHERE event_schema = "+schemaLiteral)
-	if err != nil || len(rows) == 0 {
-		return err
-	}
-	names := make([]string, len(rows))
-	for i, r := range rows {
-		names[i] = r[0] + " " + r[1]
-	}
-	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-		"%s has objects that are not copied to the target shards: %s; drop them and recreate them after "+
-			"switching traffic", p.Path(), strings.Join(names, ", "))))
+	return errors.Join(errs...)
 }

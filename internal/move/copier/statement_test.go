@@ -36,7 +36,7 @@ func TestCheckStatement(t *testing.T) {
 		{"ALTER TABLE `shop`.`item` AUTO_INCREMENT = 7", false}, {"ALTER TABLE item auto_increment=7", false},
 		{"ALTER TABLE item AUTO_INCREMENT = 7, ADD x INT", true},
 		{"CREATE DATABASE IF NOT EXISTS shop", false}, {"CREATE SCHEMA IF NOT EXISTS `shop` CHARACTER SET utf8mb4",
-			false}, {"ALTER DATABASE shop CHARACTER SET latin1", true},
+			false}, {"ALTER DATABASE shop CHARACTER SET latin1", false},
 		{"ALTER VIEW v AS SELECT * FROM item", false}, {"CREATE OR REPLACE VIEW v AS SELECT * FROM item", false},
 		{"DROP VIEW IF EXISTS v, item", false},
 		{"ALTER ALGORITHM=UNDEFINED DEFINER=`root`@`localhost` SQL SECURITY DEFINER VIEW `v` AS SELECT * FROM item",

@@ -139,6 +139,8 @@ func AgentRules() Rules {
 	r.add(service, allow(certs.Control, certs.Admin), `StartServer StopServer Promote Demote UndoDemote SetSource
 		StopReceiver StartReceiver FenceServer SetSemiSync ExecuteSql ListTransactions RetryTransaction
 		DiscardTransaction SaveErrant ReadErrant Clone InstallClone AbandonClone SetDivergence ReassignDefiners`)
+	r.add(service, quiet(certs.Control, certs.Admin), "ReadObjects")
+	r.add(service, allow(certs.Control), "ApplyObjects") // it can name root as a definer
 	const backups = "/pelorus.tablet.v1.BackupService/"
 	r.add(backups, quiet(certs.Control, certs.Admin), "RunJob") // it is also the poll of a job
 	r.add(backups, allow(certs.Control, certs.Admin), "CancelJob StageRestore InstallRestore FinishRestore")

@@ -163,10 +163,18 @@ type Fast struct {
 // carry errcode codes. The plan keeps no reference to src.
 func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan, error) {
 	b := &builder{src: src, slots: slots, env: env}
+	stmt, edited, err := b.followRoutineRules(stmt)
+	if err != nil {
+		return nil, err
+	}
+	src, env = b.src, b.env
 	env.Variables = nil // plans are shared between sessions
 	p, err := b.statement(stmt)
 	if err != nil {
 		return nil, err
+	}
+	if edited && p.Fast != nil && p.Fast.Rewrite == nil {
+		p.Fast.Rewrite = (&editor{b: b}).compile(b.statementSpan())
 	}
 	p.Uses |= UsesOf(stmt, env.Mode)
 	if err := b.placeStoredCode(p, stmt); err != nil {

@@ -229,6 +229,11 @@ func (e Env) FindTable(keyspace, name string) (*vschema.Table, error) {
 	if e.VSchema == nil || keyspace == "" && IsSystemSchema(name) {
 		return nil, errcode.New(errcode.NoKeyspace)
 	}
+	if e.VSchema.HasTableRules() {
+		if k := e.VSchema.RoutedObject(cmp.Or(e.TabletType, vschema.Primary), keyspace, vschema.ViewPrefix+name); k != nil {
+			return &vschema.Table{Keyspace: k, Name: name}, nil
+		}
+	}
 	t, err := e.VSchema.FindTableOn(cmp.Or(e.TabletType, vschema.Primary), keyspace, "", name)
 	if err == nil {
 		return t, t.Err()

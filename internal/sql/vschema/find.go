@@ -49,6 +49,9 @@ func (c *Cluster) RoutedTo(keyspace, table string) string {
 	if r, ok := c.rules.table(Primary, keyspace, table); ok && r.to != nil && r.to.Keyspace.Name != keyspace {
 		return r.to.String()
 	}
+	if k := c.RoutedObject(Primary, keyspace, ViewPrefix+table); k != nil && k.Name != keyspace {
+		return k.Name + "." + table
+	}
 	return ""
 }
 

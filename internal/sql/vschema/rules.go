@@ -200,6 +200,9 @@ func (c *Cluster) resolveRule(r Rule) (route, error) {
 	if err != nil || ks == "" {
 		return route{}, fmt.Errorf("to_tables of %s: %q is not of the form keyspace.table", r.FromTable, r.ToTables[0])
 	}
+	if k := c.keyspaces[ks]; k != nil && isObjectName(table) {
+		return route{to: &Table{Keyspace: k, Name: table}}, nil
+	}
 	t, err := c.findIn(ks, table)
 	if err != nil {
 		return route{}, fmt.Errorf("to_tables of %s: %s: %w", r.FromTable, r.ToTables[0], err)

@@ -1,0 +1,243 @@
+package objects
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	// statementTimeout limits a statement. A canceled request still waits for it, because the server
+	// would finish it after a later request.
+	statementTimeout = 30 * time.Second
+	// maxTriggerSessions is the number of sessions that create triggers, during which a cutover holds
+	// back writes. Concurrent DDL statements share disk flushes.
+	maxTriggerSessions = 4
+	// Server errors.
+	errLockWaitTimeout, errUnknownCharset, errUnknownCollation = 1205, 1115, 1273
+)
+
+// Apply makes the changes of a request. It is idempotent. It logs each trigger that it drops.
+func (d Database) Apply(ctx context.Context, req *tabletv1.ApplyObjectsRequest, log *slog.Logger) error {
+	return d.session(ctx, func(c *dba.Conn) (err error) {
+		w := &writer{Database: d, conn: c, log: log}
+		var triggers, others []*stored.Object
+		for _, o := range req.GetCreate() {
+			if o.GetKind() == stored.Trigger {
+				triggers = append(triggers, o)
+			} else {
+				others = append(others, o)
+			}
+		}
+		if len(others)+len(req.GetDrop())+len(req.GetEventStatus()) > 0 {
+			list, err := d.list(ctx, c, stored.Function, stored.View, stored.Event)
+			if err != nil {
+				return err
+			}
+			w.existing = stored.Index(list)
+		}
+		defer func() { err = errors.Join(err, w.restoreCollation(ctx)) }()
+		for _, step := range []struct {
+			list []*stored.Object
+			do   func(context.Context, *stored.Object) error
+		}{{req.GetDrop(), w.drop}, {others, w.replace}, {req.GetEventStatus(), w.setStatus}} {
+			for _, o := range step.list {
+				if err := step.do(ctx, o); err != nil {
+					return err
+				}
+			}
+		}
+		if len(req.GetTriggerTables()) == 0 {
+			return nil
+		}
+		return w.setTriggers(ctx, req.GetTriggerTables(), triggers)
+	})
+}
+
+// writer changes objects in one session.
+type writer struct {
+	Database
+	conn     *dba.Conn
+	log      *slog.Logger
+	existing map[stored.ID]*stored.Object
+	// ownCollation is the database's default collation, once it has been read. collation is the
+	// present one.
+	ownCollation, collation string
+}
+
+// exec runs statements unless ctx is done. See statementTimeout.
+func (w *writer) exec(ctx context.Context, statements ...string) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), statementTimeout)
+	defer cancel()
+	return w.conn.Exec(ctx, statements...)
+}
+
+func (w *writer) drop(ctx context.Context, o *stored.Object) error {
+	if w.existing[stored.IDOf(o)] == nil {
+		return nil
+	}
+	delete(w.existing, stored.IDOf(o))
+	return w.exec(ctx, "DROP "+o.GetKind()+" IF EXISTS "+value.Ident(o.GetName()))
+}
+
+// replace creates a view, routine or event, unless it exists with the same definition.
+func (w *writer) replace(ctx context.Context, o *stored.Object) error {
+	if old := w.existing[stored.IDOf(o)]; old != nil {
+		if err := describe(ctx, w.conn, old); err != nil || stored.Equal(old, o) {
+			return err
+		}
+		if o.GetKind() == stored.View { // replicas may be serving reads of it
+			return w.create(ctx, o, "CREATE OR REPLACE"+string(o.GetSql()[len("CREATE"):]))
+		}
+	}
+	if err := errors.Join(w.useCollation(ctx, o.GetDatabaseCollation()), w.drop(ctx, o)); err != nil {
+		return err
+	}
+	return w.create(ctx, o, string(o.GetSql()))
+}
+
+// create runs a statement under the settings of an object. It leaves out a collation that only the
+// other flavor has.
+func (w *writer) create(ctx context.Context, o *stored.Object, sql string) error {
+	settings := "SET sql_mode = " + value.String(o.GetSqlMode())
+	if zone := o.GetTimeZone(); zone != "" {
+		settings += ", time_zone = " + value.String(zone)
+	}
+	err := w.exec(ctx, "SET collation_connection = "+value.String(o.GetCollationConnection()))
+	if err == nil || isUnknownCollation(err) {
+		err = w.exec(ctx, settings+", character_set_client = "+value.String(o.GetCharacterSetClient()), sql, resetSQL)
+	}
+	if err != nil {
+		return fmt.Errorf("create %s: %w", stored.Describe(o), err)
+	}
+	return nil
+}
+
+func isUnknownCollation(err error) bool {
+	return dba.Errno(err) == errUnknownCollation || dba.Errno(err) == errUnknownCharset
+}
+
+// useCollation changes the default collation of the database until restoreCollation. The variables
+// and parameters of stored code keep the one that the database has when the code is created.
+func (w *writer) useCollation(ctx context.Context, name string) error {
+	if name == "" {
+		return nil
+	}
+	if w.ownCollation == "" {
+		r, err := w.conn.Query(ctx, "SELECT @@collation_database", 1)
+		if err != nil {
+			return err
+		}
+		w.ownCollation, w.collation = r.Text(0, 0), r.Text(0, 0)
+	}
+	if name == w.collation {
+		return nil
+	}
+	err := w.exec(ctx, "ALTER DATABASE "+value.Ident(w.Name)+" COLLATE "+value.String(name))
+	if isUnknownCollation(err) && name != w.ownCollation {
+		return w.useCollation(ctx, w.ownCollation)
+	}
+	if err == nil {
+		w.collation = name
+	}
+	return err
+}
+
+func (w *writer) restoreCollation(ctx context.Context) error {
+	if w.collation == w.ownCollation {
+		return nil
+	}
+	ctx = context.WithoutCancel(ctx)
+	return errors.Join(w.exec(ctx, resetSQL), w.useCollation(ctx, w.ownCollation))
+}
+
+// setStatus enables or disables an event, if it exists. ALTER EVENT overwrites the definer and the
+// character set with those of the session, so it supplies the event's own.
+func (w *writer) setStatus(ctx context.Context, want *stored.Object) error {
+	o := w.existing[stored.IDOf(want)]
+	if o == nil || o.Enabled != nil && o.GetEnabled() == want.GetEnabled() {
+		return nil
+	}
+	if err := describe(ctx, w.conn, o); err != nil || o.Problem != nil { // a one-time event may be gone
+		return err
+	}
+	sql := "ALTER DEFINER = " + stored.DefinerSQL(o.GetDefiner()) + " EVENT " + value.Ident(o.GetName()) +
+		map[bool]string{true: " ENABLE", false: " DISABLE"}[want.GetEnabled()]
+	encoded, err := w.conn.Query(ctx, "SELECT CAST(CONVERT("+value.String(sql)+" USING "+
+		value.String(o.GetCharacterSetClient())+") AS BINARY)", 1)
+	if err != nil {
+		return err
+	}
+	if err := w.useCollation(ctx, o.GetDatabaseCollation()); err != nil {
+		return err
+	}
+	return w.create(ctx, o, encoded.Text(0, 0))
+}
+
+// setTriggers replaces the triggers of tables that no application is writing.
+func (w *writer) setTriggers(ctx context.Context, tables []string, want []*stored.Object) error {
+	have, err := w.list(ctx, w.conn, stored.Trigger)
+	if err != nil {
+		return err
+	}
+	for _, o := range have {
+		if !slices.Contains(tables, o.GetTable()) {
+			continue
+		}
+		if err := describe(ctx, w.conn, o); err != nil {
+			return err
+		}
+		w.log.Info("definition_saved", "object", stored.Describe(o), "sql_mode", o.GetSqlMode(), "sql", string(o.GetSql()))
+		if err := w.exec(ctx, "DROP TRIGGER IF EXISTS "+value.Ident(o.GetName())); err != nil {
+			return err
+		}
+	}
+	for len(want) > 0 { // in runs with the same collation, which keeps their order
+		n := 1
+		for n < len(want) && want[n].GetDatabaseCollation() == want[0].GetDatabaseCollation() {
+			n++
+		}
+		if err := w.useCollation(ctx, want[0].GetDatabaseCollation()); err != nil {
+			return err
+		}
+		if err := w.createTriggers(ctx, tables, want[:n]); err != nil {
+			return err
+		}
+		want = want[n:]
+	}
+	return nil
+}
+
+// createTriggers creates triggers concurrently, but those of one table in order.
+func (w *writer) createTriggers(ctx context.Context, tables []string, list []*stored.Object) error {
+	shares := map[int][]*stored.Object{}
+	for _, o := range list {
+		at := slices.Index(tables, o.GetTable()) % maxTriggerSessions
+		shares[at] = append(shares[at], o)
+	}
+	var g errgroup.Group
+	for _, share := range shares {
+		g.Go(func() error {
+			return w.session(ctx, func(c *dba.Conn) (err error) {
+				for i := 0; err == nil && i < len(share); i++ {
+					err = (&writer{conn: c}).create(ctx, share[i], string(share[i].GetSql()))
+				}
+				return err
+			})
+		})
+	}
+	return g.Wait()
+}

@@ -1,0 +1,39 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// preflightTimeout limits the dry run that precedes a real request.
+const preflightTimeout = 8 * time.Second
+
+// preflight returns the dry run of a request to move tables. The error for obstacles carries their
+// report as a detail, because a journal keeps only the start of an error. Unless dry is true, it
+// ignores other errors, which the workflow retries or reports itself.
+func (s ReshardService) preflight(ctx context.Context, request run.Request, dry bool) ([]*workflowv1.Step, error) {
+	if !dry {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, preflightTimeout)
+		defer cancel()
+	}
+	steps, err := s.Workflows.DryRun(ctx, request)
+	if refusal, ok := errors.AsType[*migrate.PreflightError](err); ok {
+		out := connect.NewError(connect.CodeFailedPrecondition, err)
+		if detail, err := connect.NewErrorDetail(refusal.Report); err == nil {
+			out.AddDetail(detail)
+		}
+		return nil, out
+	}
+	if !dry {
+		return nil, nil
+	}
+	return steps, err
+}

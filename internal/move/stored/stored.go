@@ -1,0 +1,149 @@
+// Package stored decides which views, routines, triggers and events move with a set of tables, and
+// adapts their definitions to another database. See docs/design/whole-schemas.md.
+package stored
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// Object is a view, routine, trigger or event.
+type Object = tabletv1.StoredObject
+
+// Kinds of objects.
+const (
+	Function  = "FUNCTION"
+	Procedure = "PROCEDURE"
+	View      = "VIEW"
+	Trigger   = "TRIGGER"
+	Event     = "EVENT"
+)
+
+// Named is an object, or a record of one.
+type Named interface {
+	GetKind() string
+	GetName() string
+}
+
+// ID identifies an object in its database.
+type ID struct{ Kind, Name string }
+
+// IDOf returns the ID of an object. The names of routines and events are case-insensitive.
+func IDOf(o Named) ID {
+	if o.GetKind() == View || o.GetKind() == Trigger {
+		return ID{o.GetKind(), o.GetName()}
+	}
+	return ID{o.GetKind(), strings.ToLower(o.GetName())}
+}
+
+// Describe returns the kind and name of an object for messages, such as "view sales".
+func Describe(o Named) string { return strings.ToLower(o.GetKind()) + " " + o.GetName() }
+
+// Index maps objects by their IDs.
+func Index[T Named](list []T) map[ID]T {
+	out := make(map[ID]T, len(list))
+	for _, o := range list {
+		out[IDOf(o)] = o
+	}
+	return out
+}
+
+// modeOf returns the mode in which to read a definition.
+func modeOf(o *Object) parse.Mode {
+	modes := strings.Split(o.GetSqlMode(), ",")
+	return parse.Mode{
+		ANSIQuotes: slices.Contains(modes, "ANSI_QUOTES"), NoBackslashEscapes: slices.Contains(modes, "NO_BACKSLASH_ESCAPES"),
+	}
+}
+
+func lexemes(o *Object) []parse.Lexeme { return parse.Lexemes(o.GetSql(), modeOf(o)) }
+
+// Destination describes how the objects of a database change when they move.
+type Destination struct {
+	// From and To are the names of the databases.
+	From, To string
+	// Names holds the names of all tables and objects in From, in lower case. They distinguish the
+	// database from a table or alias with the same name.
+	Names map[string]bool
+	// MySQL8 is true if the destination runs MySQL 8 or later.
+	MySQL8 bool
+}
+
+// removedModes lists the modes that MySQL 8 rejects and that do not affect stored code. The
+// combination modes among them are always listed together with their parts.
+var removedModes = []string{
+	"NO_AUTO_CREATE_USER", "NO_FIELD_OPTIONS", "NO_KEY_OPTIONS", "NO_TABLE_OPTIONS", "DB2", "MAXDB", "MSSQL",
+	"MYSQL323", "MYSQL40", "POSTGRESQL",
+}
+
+// Translate returns o as it must be created at the destination, with the given definer. An event
+// becomes disabled.
+func (d Destination) Translate(o *Object, definer string) *Object {
+	out := proto.CloneOf(o)
+	out.Sql = nil
+	tokens, done := lexemes(o), 0
+	replace := func(x parse.Lexeme, text string) {
+		out.Sql, done = append(append(out.Sql, o.GetSql()[done:x.Start]...), text...), int(x.End)
+	}
+	inHeader := o.GetKind() == Event
+	for i, x := range tokens {
+		afterDot := i > 0 && tokens[i-1].Word == "."
+		switch {
+		case inHeader && (x.Word == "ENABLE" || x.Word == "DISABLE"):
+			if inHeader = false; i+2 < len(tokens) && tokens[i+1].Word == "ON" { // ON REPLICA
+				x.End = tokens[i+2].End
+			}
+			replace(x, "DISABLE")
+		case d.From != d.To && x.Name == d.From && !afterDot && i+2 < len(tokens) && tokens[i+1].Word == "." &&
+			d.Names[strings.ToLower(tokens[i+2].Name)]:
+			replace(x, value.Ident(d.To))
+		}
+	}
+	out.Sql = append(out.Sql, o.GetSql()[done:]...)
+	if clause, ok := privilege.FindDefiner(out.GetSql(), modeOf(o)); ok && definer != o.GetDefiner() {
+		out.Sql, out.Definer = clause.Replace(out.GetSql(), DefinerSQL(definer)), &definer
+	}
+	if d.MySQL8 {
+		out.SqlMode = new(strings.Join(slices.DeleteFunc(strings.Split(o.GetSqlMode(), ","), func(mode string) bool {
+			return slices.Contains(removedModes, mode)
+		}), ","))
+	}
+	return out
+}
+
+// DefinerSQL quotes a definer of the form USER@HOST.
+func DefinerSQL(definer string) string {
+	at := strings.LastIndexByte(definer, '@')
+	if at < 0 || at == len(definer)-1 { // a MariaDB role has no host
+		return value.Ident(strings.TrimSuffix(definer, "@"))
+	}
+	return value.Ident(definer[:at]) + "@" + value.Ident(definer[at+1:])
+}
+
+// Equal reports whether two objects of the same database have the same definition and settings. It
+// ignores the status of events, white space and the quoting of names.
+func Equal(a, b *Object) bool {
+	return a.GetDefiner() == b.GetDefiner() && a.GetSqlMode() == b.GetSqlMode() && a.GetTimeZone() == b.GetTimeZone() &&
+		a.GetCollationConnection() == b.GetCollationConnection() &&
+		a.GetDatabaseCollation() == b.GetDatabaseCollation() && SameCode(a, b)
+}
+
+// SameCode is like Equal but ignores the definer and the settings.
+func SameCode(a, b *Object) bool {
+	a, b = Destination{}.Translate(a, "x@y"), Destination{}.Translate(b, "x@y")
+	if !parse.Tokenizes(a.GetSql(), modeOf(a)) || !parse.Tokenizes(b.GetSql(), modeOf(b)) {
+		return bytes.Equal(a.GetSql(), b.GetSql())
+	}
+	return slices.EqualFunc(lexemes(a), lexemes(b), func(x, y parse.Lexeme) bool {
+		return cmp.Or(x.Name, string(x.Text(a.GetSql()))) == cmp.Or(y.Name, string(y.Text(b.GetSql())))
+	})
+}

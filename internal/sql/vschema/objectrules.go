@@ -1,0 +1,29 @@
+package vschema
+
+import "strings"
+
+// Views and routines have no vschema entries. Their routing rules are table rules for a name with
+// one of these prefixes, which releases that do not know them never look up.
+const (
+	// ViewPrefix precedes the name of a view.
+	ViewPrefix = "view:"
+	// FunctionPrefix and ProcedurePrefix precede the lower-case name of a routine.
+	FunctionPrefix, ProcedurePrefix = "function:", "procedure:"
+)
+
+func isObjectName(name string) bool {
+	return strings.HasPrefix(name, ViewPrefix) || strings.HasPrefix(name, FunctionPrefix) ||
+		strings.HasPrefix(name, ProcedurePrefix)
+}
+
+// RoutedObject returns the keyspace to which a rule routes a view or routine, or nil. name includes
+// its prefix, and keyspace may be empty.
+func (c *Cluster) RoutedObject(tabletType, keyspace, name string) *Keyspace {
+	if r, ok := c.rules.table(tabletType, keyspace, name); ok && r.to != nil {
+		return r.to.Keyspace
+	}
+	return nil
+}
+
+// HasTableRules reports whether any rule routes a table, view or routine.
+func (c *Cluster) HasTableRules() bool { return c != nil && len(c.rules.tables) > 0 }
