@@ -132,7 +132,7 @@ type Agent struct {
 	events      *events.Manager
 	// applyingObjects is held during ApplyObjects.
 	applyingObjects chan struct{}
-	watchdog    *watchdog.Watchdog
+	watchdog        *watchdog.Watchdog
 	// hidden lists the status fields that are omitted from responses.
 	hidden []presence.Path
 
@@ -319,7 +319,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		op:      make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1),
 		opened:    make(chan struct{}, 1),
 		newTablet: make(chan bool, 1), applyingObjects: make(chan struct{}, 1),
-		hub:       health.NewHub(), registry: obs.NewRegistry("tablet"), hostMonitor: health.NewHostMonitor(),
+		hub: health.NewHub(), registry: obs.NewRegistry("tablet"), hostMonitor: health.NewHostMonitor(),
 		hidden: hidden,
 		voter:  lease.NewVoter(keeper.Boottime()),
 	}

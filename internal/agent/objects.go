@@ -51,7 +51,7 @@ func (s *service) ApplyObjects(
 	if !a.isWritablePrimary() {
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New("the server is not a writable primary"))
 	}
-	_, revision, err := a.cfg.Topo.Movement(ctx, req.Msg.GetWorkflow())
+	_, revision, err := a.topo.Movement(ctx, req.Msg.GetWorkflow())
 	if err != nil {
 		return nil, toRPCError(err)
 	}

@@ -113,8 +113,8 @@ var termRules = map[string]termRule{
 	"DiscardTransaction": termIndependent, // likewise, at the operator's request
 	"AbandonClone":       termIndependent, // affects only a clone that is not installed
 	"SetDivergence":      termIndependent, // describes the data, whichever tablet is primary
-	"ReadObjects": termIndependent,
-	"ApplyObjects": termIndependent, // acts only on the writable primary
+	"ReadObjects":        termIndependent,
+	"ApplyObjects":       termIndependent, // acts only on the writable primary
 	"ReassignDefiners":   termIndependent, // acts only on the writable primary
 }
 

@@ -52,7 +52,7 @@ func CheckForeignKeys(
 				fmt.Sprintf("it links table %s.%s to %s.%s", first[1], first[2], first[3], first[4]),
 				"move both tables or drop the key"))
 		case a != nil && target != nil && placed(first[2]) && placed(first[4]) &&
- !target.IsShardLocal(first[2], vschema.ForeignKeys) &&
+			!target.IsShardLocal(first[2], vschema.ForeignKeys) &&
 			!colocated(a.GetOnTargets(), b.GetOnTargets(), columns):
 			errs = append(errs, Obstacle("foreign key "+first[0],
 				fmt.Sprintf("it links table %s to %s, and the vschema places their rows on different shards",

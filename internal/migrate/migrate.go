@@ -122,7 +122,7 @@ type Job struct {
 	writesStoppedAt time.Time
 	stopRevision    int64
 	// dryPlan caches the plan of a dry run. copiedObjects is what copyObjects last copied.
-	dryPlan *reshardv1.Movement
+	dryPlan       *reshardv1.Movement
 	copiedObjects *objectPlan
 }
 

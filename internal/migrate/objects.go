@@ -91,7 +91,7 @@ func (j *Job) checkObjects(ctx context.Context, m *reshardv1.Movement, plan *obj
 			m.GetSources()[0], e))
 	}
 	existing := map[stored.ID]bool{}
-	for i := 0; len(plan.Objects) > 0 && i < len(m.GetTargets()); i++ {
+	for i := 0; (len(plan.Objects) > 0 || !move.AcrossKeyspaces(m)) && i < len(m.GetTargets()); i++ {
 		target, err := j.readObjects(ctx, m.GetTargets()[i])
 		if err != nil {
 			return err
@@ -127,6 +127,14 @@ func checkNamesFree(
 	var errs []error
 	there, known := stored.Index(target.GetObjects()), stored.Index(m.GetObjects())
 	to := stored.Destination{From: m.GetSources()[0].GetDatabase(), To: e.GetDatabase(), Names: stored.Names(plan.source)}
+	planned := stored.Index(plan.Objects)
+	for _, o := range target.GetObjects() {
+		if id := stored.IDOf(o); !move.AcrossKeyspaces(m) && o.GetKind() == stored.Trigger && known[id] == nil &&
+			planned[id] == nil && slices.Contains(TableNames(m), o.GetTable()) {
+			errs = append(errs, Obstacle(stored.Describe(o), "only shard "+e.GetShard()+" has it, and streams would fire it",
+				"drop it there"))
+		}
+	}
 	for _, o := range plan.Objects {
 		id := stored.IDOf(o)
 		switch other := there[id]; {

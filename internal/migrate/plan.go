@@ -209,7 +209,9 @@ func Placement(t *move.Table, keyspace string, doc *vschema.Document) (*reshardv
 func PlacementAs(
 	t *move.Table, as string, from func(column string) string, keyspace string, doc *vschema.Document,
 ) (*reshardv1.Placement, error) {
-	refuse := func(problem, fix string) (*reshardv1.Placement, error) { return nil, Obstacle("table "+as, problem, fix) }
+	refuse := func(problem, fix string) (*reshardv1.Placement, error) {
+		return nil, Obstacle("table "+as, problem, fix)
+	}
 	if !t.Streamable() {
 		return refuse("its key has a generated column, so it cannot be copied online",
 			"add a unique key on NOT NULL columns that are not generated")

@@ -72,7 +72,7 @@ func (d Database) list(ctx context.Context, c *dba.Conn, kinds ...string) (out [
 			o := &stored.Object{Kind: new(r.Text(i, 0)), Name: new(r.Text(i, 1)), Definer: new(r.Text(i, 2))}
 			switch detail := r.Text(i, 3); {
 			case kind == stored.Trigger &&
-				(strings.HasPrefix(o.GetName(), move.WriteBlockPrefix) || move.IsHelperTable(detail)):
+				(strings.HasPrefix(o.GetName(), move.WriteBlockPrefix) || isHelperTable(detail)):
 				continue
 			case kind == stored.Trigger:
 				o.Table = &detail
@@ -132,7 +132,7 @@ func (d Database) Read(ctx context.Context) (*tabletv1.ReadObjectsResponse, erro
 			switch name, kind := r.Text(i, 0), r.Text(i, 1); {
 			case kind == "SEQUENCE":
 				out.Objects = append(out.Objects, &stored.Object{Kind: &kind, Name: &name})
-			case kind != stored.View && !move.IsHelperTable(name):
+			case kind != stored.View && !isHelperTable(name):
 				out.Tables = append(out.Tables, name)
 			}
 		}
@@ -166,4 +166,8 @@ func protectedDefiners(ctx context.Context, c *dba.Conn) (out []string, _ error)
 		return nil, nil
 	}
 	return out, nil
+}
+
+func isHelperTable(name string) bool {
+	return strings.HasPrefix(name, "_plr_") || strings.HasPrefix(name, move.StagingTablePrefix)
 }

@@ -893,6 +893,10 @@ type Movement struct {
 	// reads_restored is why replica reads were last routed back to the shards that take writes. The
 	// next switch of reads clears it.
 	ReadsRestored *string `protobuf:"bytes,24,opt,name=reads_restored,json=readsRestored" json:"reads_restored,omitempty"`
+	// moves_objects is true if views, routines, triggers and events move with the tables. It is set
+	// only if all agents support this. objects lists those that have moved so far.
+	MovesObjects  *bool          `protobuf:"varint,40,opt,name=moves_objects,json=movesObjects" json:"moves_objects,omitempty"`
+	Objects       []*MovedObject `protobuf:"bytes,41,rep,name=objects" json:"objects,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1039,6 +1043,119 @@ func (x *Movement) GetReadsRestored() string {
 	return ""
 }
 
+func (x *Movement) GetMovesObjects() bool {
+	if x != nil && x.MovesObjects != nil {
+		return *x.MovesObjects
+	}
+	return false
+}
+
+func (x *Movement) GetObjects() []*MovedObject {
+	if x != nil {
+		return x.Objects
+	}
+	return nil
+}
+
+// MovedObject is a view, routine, trigger or event of a movement. The serving side has its definition.
+type MovedObject struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// kind is FUNCTION, PROCEDURE, VIEW, TRIGGER or EVENT.
+	Kind *string `protobuf:"bytes,1,opt,name=kind" json:"kind,omitempty"`
+	Name *string `protobuf:"bytes,2,opt,name=name" json:"name,omitempty"`
+	// shared is true if the original source keeps the object, which then uses no table.
+	Shared *bool `protobuf:"varint,3,opt,name=shared" json:"shared,omitempty"`
+	// preexisting is true if the original targets had the object before the workflow.
+	Preexisting *bool `protobuf:"varint,4,opt,name=preexisting" json:"preexisting,omitempty"`
+	// gone is true if the object no longer moves, usually because it was dropped.
+	Gone *bool `protobuf:"varint,5,opt,name=gone" json:"gone,omitempty"`
+	// original_definer is the object's definer on the original source, as USER@HOST.
+	OriginalDefiner *string `protobuf:"bytes,6,opt,name=original_definer,json=originalDefiner" json:"original_definer,omitempty"`
+	// enabled is true for an event that runs on the serving side.
+	Enabled       *bool `protobuf:"varint,7,opt,name=enabled" json:"enabled,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MovedObject) Reset() {
+	*x = MovedObject{}
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MovedObject) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MovedObject) ProtoMessage() {}
+
+func (x *MovedObject) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MovedObject.ProtoReflect.Descriptor instead.
+func (*MovedObject) Descriptor() ([]byte, []int) {
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *MovedObject) GetKind() string {
+	if x != nil && x.Kind != nil {
+		return *x.Kind
+	}
+	return ""
+}
+
+func (x *MovedObject) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *MovedObject) GetShared() bool {
+	if x != nil && x.Shared != nil {
+		return *x.Shared
+	}
+	return false
+}
+
+func (x *MovedObject) GetPreexisting() bool {
+	if x != nil && x.Preexisting != nil {
+		return *x.Preexisting
+	}
+	return false
+}
+
+func (x *MovedObject) GetGone() bool {
+	if x != nil && x.Gone != nil {
+		return *x.Gone
+	}
+	return false
+}
+
+func (x *MovedObject) GetOriginalDefiner() string {
+	if x != nil && x.OriginalDefiner != nil {
+		return *x.OriginalDefiner
+	}
+	return ""
+}
+
+func (x *MovedObject) GetEnabled() bool {
+	if x != nil && x.Enabled != nil {
+		return *x.Enabled
+	}
+	return false
+}
+
 // MovementEnd is a source or target shard and the name of the database on its servers.
 type MovementEnd struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1054,7 +1171,7 @@ type MovementEnd struct {
 
 func (x *MovementEnd) Reset() {
 	*x = MovementEnd{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1066,7 +1183,7 @@ func (x *MovementEnd) String() string {
 func (*MovementEnd) ProtoMessage() {}
 
 func (x *MovementEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1079,7 +1196,7 @@ func (x *MovementEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovementEnd.ProtoReflect.Descriptor instead.
 func (*MovementEnd) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MovementEnd) GetKeyspace() string {
@@ -1133,7 +1250,7 @@ type MovedTable struct {
 
 func (x *MovedTable) Reset() {
 	*x = MovedTable{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1145,7 +1262,7 @@ func (x *MovedTable) String() string {
 func (*MovedTable) ProtoMessage() {}
 
 func (x *MovedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1158,7 +1275,7 @@ func (x *MovedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedTable.ProtoReflect.Descriptor instead.
 func (*MovedTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MovedTable) GetName() string {
@@ -1224,7 +1341,7 @@ type Recopy struct {
 
 func (x *Recopy) Reset() {
 	*x = Recopy{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1236,7 +1353,7 @@ func (x *Recopy) String() string {
 func (*Recopy) ProtoMessage() {}
 
 func (x *Recopy) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1249,7 +1366,7 @@ func (x *Recopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recopy.ProtoReflect.Descriptor instead.
 func (*Recopy) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Recopy) GetNumber() uint32 {
@@ -1299,7 +1416,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1311,7 +1428,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1324,7 +1441,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Placement) GetVindex() string {
@@ -1369,7 +1486,7 @@ type PendingCleanup struct {
 
 func (x *PendingCleanup) Reset() {
 	*x = PendingCleanup{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1381,7 +1498,7 @@ func (x *PendingCleanup) String() string {
 func (*PendingCleanup) ProtoMessage() {}
 
 func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1394,7 +1511,7 @@ func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingCleanup.ProtoReflect.Descriptor instead.
 func (*PendingCleanup) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PendingCleanup) GetKeyspace() string {
@@ -1511,7 +1628,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +
 	"\x11force_unreachable\x18\x02 \x01(\bR\x10forceUnreachable\x12,\n" +
-	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\x99\x06\n" +
+	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\xf9\x06\n" +
 	"\bMovement\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
 	"\x05state\x18\x02 \x01(\x0e2!.pelorus.reshard.v1.MovementStateR\x05state\x12\x1e\n" +
@@ -1532,10 +1649,20 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\rjoined_tables\x18\x15 \x03(\tR\fjoinedTables\x12%\n" +
 	"\x0edropped_tables\x18\x16 \x03(\tR\rdroppedTables\x12I\n" +
 	"\tobstacles\x18\x17 \x03(\v2+.pelorus.reshard.v1.Movement.ObstaclesEntryR\tobstacles\x12%\n" +
-	"\x0ereads_restored\x18\x18 \x01(\tR\rreadsRestored\x1a<\n" +
+	"\x0ereads_restored\x18\x18 \x01(\tR\rreadsRestored\x12#\n" +
+	"\rmoves_objects\x18( \x01(\bR\fmovesObjects\x129\n" +
+	"\aobjects\x18) \x03(\v2\x1f.pelorus.reshard.v1.MovedObjectR\aobjects\x1a<\n" +
 	"\x0eObstaclesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc8\x01\n" +
+	"\vMovedObject\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
+	"\x06shared\x18\x03 \x01(\bR\x06shared\x12 \n" +
+	"\vpreexisting\x18\x04 \x01(\bR\vpreexisting\x12\x12\n" +
+	"\x04gone\x18\x05 \x01(\bR\x04gone\x12)\n" +
+	"\x10original_definer\x18\x06 \x01(\tR\x0foriginalDefiner\x12\x18\n" +
+	"\aenabled\x18\a \x01(\bR\aenabled\"\x82\x01\n" +
 	"\vMovementEnd\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x1a\n" +
@@ -1599,7 +1726,7 @@ func file_pelorus_reshard_v1_reshard_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_reshard_v1_reshard_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
 	(OnDdl)(0),                    // 0: pelorus.reshard.v1.OnDdl
 	(MovementState)(0),            // 1: pelorus.reshard.v1.MovementState
@@ -1613,41 +1740,43 @@ var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
 	(*CompleteArgs)(nil),          // 9: pelorus.reshard.v1.CompleteArgs
 	(*CancelArgs)(nil),            // 10: pelorus.reshard.v1.CancelArgs
 	(*Movement)(nil),              // 11: pelorus.reshard.v1.Movement
-	(*MovementEnd)(nil),           // 12: pelorus.reshard.v1.MovementEnd
-	(*MovedTable)(nil),            // 13: pelorus.reshard.v1.MovedTable
-	(*Recopy)(nil),                // 14: pelorus.reshard.v1.Recopy
-	(*Placement)(nil),             // 15: pelorus.reshard.v1.Placement
-	(*PendingCleanup)(nil),        // 16: pelorus.reshard.v1.PendingCleanup
-	nil,                           // 17: pelorus.reshard.v1.Movement.ObstaclesEntry
-	nil,                           // 18: pelorus.reshard.v1.Recopy.DefinitionsEntry
-	nil,                           // 19: pelorus.reshard.v1.Placement.ParamsEntry
-	(*durationpb.Duration)(nil),   // 20: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+	(*MovedObject)(nil),           // 12: pelorus.reshard.v1.MovedObject
+	(*MovementEnd)(nil),           // 13: pelorus.reshard.v1.MovementEnd
+	(*MovedTable)(nil),            // 14: pelorus.reshard.v1.MovedTable
+	(*Recopy)(nil),                // 15: pelorus.reshard.v1.Recopy
+	(*Placement)(nil),             // 16: pelorus.reshard.v1.Placement
+	(*PendingCleanup)(nil),        // 17: pelorus.reshard.v1.PendingCleanup
+	nil,                           // 18: pelorus.reshard.v1.Movement.ObstaclesEntry
+	nil,                           // 19: pelorus.reshard.v1.Recopy.DefinitionsEntry
+	nil,                           // 20: pelorus.reshard.v1.Placement.ParamsEntry
+	(*durationpb.Duration)(nil),   // 21: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 22: google.protobuf.Timestamp
 }
 var file_pelorus_reshard_v1_reshard_proto_depIdxs = []int32{
-	20, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
+	21, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
 	0,  // 1: pelorus.reshard.v1.ReshardSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	0,  // 2: pelorus.reshard.v1.MoveTablesSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	20, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
+	21, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
 	0,  // 4: pelorus.reshard.v1.ResumeArgs.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	1,  // 5: pelorus.reshard.v1.Movement.state:type_name -> pelorus.reshard.v1.MovementState
-	12, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
-	12, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
-	13, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
-	16, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
+	13, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
+	13, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
+	14, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
+	17, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
 	0,  // 10: pelorus.reshard.v1.Movement.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	17, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
-	15, // 12: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
-	15, // 13: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
-	14, // 14: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
-	18, // 15: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
-	19, // 16: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
-	21, // 17: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	18, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
+	12, // 12: pelorus.reshard.v1.Movement.objects:type_name -> pelorus.reshard.v1.MovedObject
+	16, // 13: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
+	16, // 14: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
+	15, // 15: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
+	19, // 16: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
+	20, // 17: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
+	22, // 18: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_reshard_v1_reshard_proto_init() }
@@ -1661,7 +1790,7 @@ func file_pelorus_reshard_v1_reshard_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_reshard_v1_reshard_proto_rawDesc), len(file_pelorus_reshard_v1_reshard_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -5993,7 +5993,7 @@ var File_pelorus_tablet_v1_tablet_proto protoreflect.FileDescriptor
 
 const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\n" +
-	"\x1epelorus/tablet/v1/tablet.proto\x12\x11pelorus.tablet.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1apelorus/topo/v1/topo.proto\"0\n" +
+	"\x1epelorus/tablet/v1/tablet.proto\x12\x11pelorus.tablet.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1fpelorus/tablet/v1/objects.proto\x1a\x1apelorus/topo/v1/topo.proto\"0\n" +
 	"\x17ListTransactionsRequest\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\"^\n" +
 	"\x18ListTransactionsResponse\x12B\n" +
@@ -6469,7 +6469,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"STALL_HUNG\x10\x02\x12\x0e\n" +
 	"\n" +
 	"STALL_DISK\x10\x03\x12\x10\n" +
-	"\fSTALL_COMMIT\x10\x042\xf9\x14\n" +
+	"\fSTALL_COMMIT\x10\x042\xb8\x16\n" +
 	"\rTabletService\x12b\n" +
 	"\rGetFullStatus\x12'.pelorus.tablet.v1.GetFullStatusRequest\x1a(.pelorus.tablet.v1.GetFullStatusResponse\x12^\n" +
 	"\vWatchStatus\x12%.pelorus.tablet.v1.WatchStatusRequest\x1a&.pelorus.tablet.v1.WatchStatusResponse0\x01\x12\\\n" +
@@ -6489,7 +6489,9 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\fWaitPosition\x12&.pelorus.tablet.v1.WaitPositionRequest\x1a'.pelorus.tablet.v1.WaitPositionResponse\x12Y\n" +
 	"\n" +
 	"ExecuteSql\x12$.pelorus.tablet.v1.ExecuteSqlRequest\x1a%.pelorus.tablet.v1.ExecuteSqlResponse\x12k\n" +
-	"\x10ReassignDefiners\x12*.pelorus.tablet.v1.ReassignDefinersRequest\x1a+.pelorus.tablet.v1.ReassignDefinersResponse\x12V\n" +
+	"\x10ReassignDefiners\x12*.pelorus.tablet.v1.ReassignDefinersRequest\x1a+.pelorus.tablet.v1.ReassignDefinersResponse\x12\\\n" +
+	"\vReadObjects\x12%.pelorus.tablet.v1.ReadObjectsRequest\x1a&.pelorus.tablet.v1.ReadObjectsResponse\x12_\n" +
+	"\fApplyObjects\x12&.pelorus.tablet.v1.ApplyObjectsRequest\x1a'.pelorus.tablet.v1.ApplyObjectsResponse\x12V\n" +
 	"\tGetSchema\x12#.pelorus.tablet.v1.GetSchemaRequest\x1a$.pelorus.tablet.v1.GetSchemaResponse\x12k\n" +
 	"\x10ListTransactions\x12*.pelorus.tablet.v1.ListTransactionsRequest\x1a+.pelorus.tablet.v1.ListTransactionsResponse\x12k\n" +
 	"\x10RetryTransaction\x12*.pelorus.tablet.v1.RetryTransactionRequest\x1a+.pelorus.tablet.v1.RetryTransactionResponse\x12q\n" +
@@ -6615,6 +6617,10 @@ var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(topov1.TabletType)(0),             // 91: pelorus.topo.v1.TabletType
 	(topov1.Durability)(0),             // 92: pelorus.topo.v1.Durability
 	(*topov1.IdleSessions)(nil),        // 93: pelorus.topo.v1.IdleSessions
+	(*ReadObjectsRequest)(nil),         // 94: pelorus.tablet.v1.ReadObjectsRequest
+	(*ApplyObjectsRequest)(nil),        // 95: pelorus.tablet.v1.ApplyObjectsRequest
+	(*ReadObjectsResponse)(nil),        // 96: pelorus.tablet.v1.ReadObjectsResponse
+	(*ApplyObjectsResponse)(nil),       // 97: pelorus.tablet.v1.ApplyObjectsResponse
 }
 var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	6,   // 0: pelorus.tablet.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
@@ -6709,48 +6715,52 @@ var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	59,  // 89: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
 	63,  // 90: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
 	61,  // 91: pelorus.tablet.v1.TabletService.ReassignDefiners:input_type -> pelorus.tablet.v1.ReassignDefinersRequest
-	68,  // 92: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
-	4,   // 93: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
-	7,   // 94: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
-	9,   // 95: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
-	72,  // 96: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
-	76,  // 97: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
-	78,  // 98: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
-	80,  // 99: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
-	82,  // 100: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
-	84,  // 101: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
-	86,  // 102: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
-	18,  // 103: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
-	12,  // 104: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
-	14,  // 105: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
-	38,  // 106: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
-	40,  // 107: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
-	42,  // 108: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
-	44,  // 109: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
-	46,  // 110: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
-	48,  // 111: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
-	50,  // 112: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
-	52,  // 113: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
-	54,  // 114: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
-	56,  // 115: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
-	58,  // 116: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
-	60,  // 117: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
-	64,  // 118: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
-	62,  // 119: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
-	69,  // 120: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
-	5,   // 121: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
-	8,   // 122: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
-	10,  // 123: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
-	73,  // 124: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
-	77,  // 125: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
-	79,  // 126: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
-	81,  // 127: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
-	83,  // 128: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
-	85,  // 129: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
-	87,  // 130: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
-	19,  // 131: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
-	104, // [104:132] is the sub-list for method output_type
-	76,  // [76:104] is the sub-list for method input_type
+	94,  // 92: pelorus.tablet.v1.TabletService.ReadObjects:input_type -> pelorus.tablet.v1.ReadObjectsRequest
+	95,  // 93: pelorus.tablet.v1.TabletService.ApplyObjects:input_type -> pelorus.tablet.v1.ApplyObjectsRequest
+	68,  // 94: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
+	4,   // 95: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
+	7,   // 96: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
+	9,   // 97: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
+	72,  // 98: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
+	76,  // 99: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
+	78,  // 100: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
+	80,  // 101: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
+	82,  // 102: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
+	84,  // 103: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
+	86,  // 104: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
+	18,  // 105: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
+	12,  // 106: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
+	14,  // 107: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
+	38,  // 108: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
+	40,  // 109: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
+	42,  // 110: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
+	44,  // 111: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
+	46,  // 112: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
+	48,  // 113: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
+	50,  // 114: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
+	52,  // 115: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
+	54,  // 116: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
+	56,  // 117: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
+	58,  // 118: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
+	60,  // 119: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
+	64,  // 120: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
+	62,  // 121: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
+	96,  // 122: pelorus.tablet.v1.TabletService.ReadObjects:output_type -> pelorus.tablet.v1.ReadObjectsResponse
+	97,  // 123: pelorus.tablet.v1.TabletService.ApplyObjects:output_type -> pelorus.tablet.v1.ApplyObjectsResponse
+	69,  // 124: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
+	5,   // 125: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
+	8,   // 126: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
+	10,  // 127: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
+	73,  // 128: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
+	77,  // 129: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
+	79,  // 130: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
+	81,  // 131: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
+	83,  // 132: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
+	85,  // 133: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
+	87,  // 134: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
+	19,  // 135: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
+	106, // [106:136] is the sub-list for method output_type
+	76,  // [76:106] is the sub-list for method input_type
 	76,  // [76:76] is the sub-list for extension type_name
 	76,  // [76:76] is the sub-list for extension extendee
 	0,   // [0:76] is the sub-list for field type_name
@@ -6761,6 +6771,7 @@ func file_pelorus_tablet_v1_tablet_proto_init() {
 	if File_pelorus_tablet_v1_tablet_proto != nil {
 		return
 	}
+	file_pelorus_tablet_v1_objects_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

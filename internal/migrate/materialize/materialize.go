@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -122,12 +123,15 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err := j.checkKeysUnique(ctx, sources[0], m.GetSources()[0].GetDatabase(), t, from); err != nil {
 		return nil, err
 	}
+	if !t.Copyable() {
+		return nil, refused("table %s: %v", t.Name, copier.ErrNoKey)
+	}
 	moved := &reshardv1.MovedTable{Name: &t.Name, Into: proto.String(move.StagingTablePrefix + j.spec.GetInto())}
 	if moved.OnSources, err = migrate.Placement(t, j.spec.GetSource(), from); err == nil {
 		moved.OnTargets, err = migrate.PlacementAs(t, j.spec.GetInto(), j.view.sourceColumn, j.spec.GetTarget(), to)
 	}
 	if err != nil {
-		return nil, refused("%v", err)
+		return nil, err
 	}
 	m.Tables = []*reshardv1.MovedTable{moved}
 	return m, nil

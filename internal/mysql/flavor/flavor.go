@@ -187,7 +187,7 @@ const (
 	CloneInstance                      // CLONE INSTANCE FROM
 	RemovedSlaveSQL                    // CHANGE MASTER, START SLAVE and the like are syntax errors
 	JSONFractions                      // the JSON number 1.0 is printed as 1.0, not 1
-	StrictSQLModes // sql_mode rejects NO_AUTO_CREATE_USER and the other modes that MySQL 8 removed
+	StrictSQLModes                     // sql_mode rejects NO_AUTO_CREATE_USER and the other modes that MySQL 8 removed
 	JSONTypes                          // JSON values have SQL types, and JSON_TABLE can list them
 	BitwiseBytes                       // BIT_XOR and similar functions operate on binary strings
 	CRC32C                             // CRC32C() is built in

@@ -81,6 +81,12 @@ const (
 	// TabletServiceReassignDefinersProcedure is the fully-qualified name of the TabletService's
 	// ReassignDefiners RPC.
 	TabletServiceReassignDefinersProcedure = "/pelorus.tablet.v1.TabletService/ReassignDefiners"
+	// TabletServiceReadObjectsProcedure is the fully-qualified name of the TabletService's ReadObjects
+	// RPC.
+	TabletServiceReadObjectsProcedure = "/pelorus.tablet.v1.TabletService/ReadObjects"
+	// TabletServiceApplyObjectsProcedure is the fully-qualified name of the TabletService's
+	// ApplyObjects RPC.
+	TabletServiceApplyObjectsProcedure = "/pelorus.tablet.v1.TabletService/ApplyObjects"
 	// TabletServiceGetSchemaProcedure is the fully-qualified name of the TabletService's GetSchema RPC.
 	TabletServiceGetSchemaProcedure = "/pelorus.tablet.v1.TabletService/GetSchema"
 	// TabletServiceListTransactionsProcedure is the fully-qualified name of the TabletService's
@@ -158,6 +164,10 @@ type TabletServiceClient interface {
 	// ReassignDefiners gives the keyspace's owner the stored objects whose definer is not limited to
 	// the keyspace or no longer exists. It needs the capability user_accounts_1.
 	ReassignDefiners(context.Context, *connect.Request[tabletv1.ReassignDefinersRequest]) (*connect.Response[tabletv1.ReassignDefinersResponse], error)
+	// ReadObjects and ApplyObjects read and write the views, routines, triggers and events of the
+	// keyspace's database for a workflow. They need the capability whole_schema_1.
+	ReadObjects(context.Context, *connect.Request[tabletv1.ReadObjectsRequest]) (*connect.Response[tabletv1.ReadObjectsResponse], error)
+	ApplyObjects(context.Context, *connect.Request[tabletv1.ApplyObjectsRequest]) (*connect.Response[tabletv1.ApplyObjectsResponse], error)
 	// GetSchema describes the tables of the keyspace's database.
 	GetSchema(context.Context, *connect.Request[tabletv1.GetSchemaRequest]) (*connect.Response[tabletv1.GetSchemaResponse], error)
 	// ListTransactions lists the unresolved cross-shard transactions on this primary.
@@ -300,6 +310,18 @@ func NewTabletServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(tabletServiceMethods.ByName("ReassignDefiners")),
 			connect.WithClientOptions(opts...),
 		),
+		readObjects: connect.NewClient[tabletv1.ReadObjectsRequest, tabletv1.ReadObjectsResponse](
+			httpClient,
+			baseURL+TabletServiceReadObjectsProcedure,
+			connect.WithSchema(tabletServiceMethods.ByName("ReadObjects")),
+			connect.WithClientOptions(opts...),
+		),
+		applyObjects: connect.NewClient[tabletv1.ApplyObjectsRequest, tabletv1.ApplyObjectsResponse](
+			httpClient,
+			baseURL+TabletServiceApplyObjectsProcedure,
+			connect.WithSchema(tabletServiceMethods.ByName("ApplyObjects")),
+			connect.WithClientOptions(opts...),
+		),
 		getSchema: connect.NewClient[tabletv1.GetSchemaRequest, tabletv1.GetSchemaResponse](
 			httpClient,
 			baseURL+TabletServiceGetSchemaProcedure,
@@ -393,6 +415,8 @@ type tabletServiceClient struct {
 	waitPosition       *connect.Client[tabletv1.WaitPositionRequest, tabletv1.WaitPositionResponse]
 	executeSql         *connect.Client[tabletv1.ExecuteSqlRequest, tabletv1.ExecuteSqlResponse]
 	reassignDefiners   *connect.Client[tabletv1.ReassignDefinersRequest, tabletv1.ReassignDefinersResponse]
+	readObjects        *connect.Client[tabletv1.ReadObjectsRequest, tabletv1.ReadObjectsResponse]
+	applyObjects       *connect.Client[tabletv1.ApplyObjectsRequest, tabletv1.ApplyObjectsResponse]
 	getSchema          *connect.Client[tabletv1.GetSchemaRequest, tabletv1.GetSchemaResponse]
 	listTransactions   *connect.Client[tabletv1.ListTransactionsRequest, tabletv1.ListTransactionsResponse]
 	retryTransaction   *connect.Client[tabletv1.RetryTransactionRequest, tabletv1.RetryTransactionResponse]
@@ -485,6 +509,16 @@ func (c *tabletServiceClient) ExecuteSql(ctx context.Context, req *connect.Reque
 // ReassignDefiners calls pelorus.tablet.v1.TabletService.ReassignDefiners.
 func (c *tabletServiceClient) ReassignDefiners(ctx context.Context, req *connect.Request[tabletv1.ReassignDefinersRequest]) (*connect.Response[tabletv1.ReassignDefinersResponse], error) {
 	return c.reassignDefiners.CallUnary(ctx, req)
+}
+
+// ReadObjects calls pelorus.tablet.v1.TabletService.ReadObjects.
+func (c *tabletServiceClient) ReadObjects(ctx context.Context, req *connect.Request[tabletv1.ReadObjectsRequest]) (*connect.Response[tabletv1.ReadObjectsResponse], error) {
+	return c.readObjects.CallUnary(ctx, req)
+}
+
+// ApplyObjects calls pelorus.tablet.v1.TabletService.ApplyObjects.
+func (c *tabletServiceClient) ApplyObjects(ctx context.Context, req *connect.Request[tabletv1.ApplyObjectsRequest]) (*connect.Response[tabletv1.ApplyObjectsResponse], error) {
+	return c.applyObjects.CallUnary(ctx, req)
 }
 
 // GetSchema calls pelorus.tablet.v1.TabletService.GetSchema.
@@ -589,6 +623,10 @@ type TabletServiceHandler interface {
 	// ReassignDefiners gives the keyspace's owner the stored objects whose definer is not limited to
 	// the keyspace or no longer exists. It needs the capability user_accounts_1.
 	ReassignDefiners(context.Context, *connect.Request[tabletv1.ReassignDefinersRequest]) (*connect.Response[tabletv1.ReassignDefinersResponse], error)
+	// ReadObjects and ApplyObjects read and write the views, routines, triggers and events of the
+	// keyspace's database for a workflow. They need the capability whole_schema_1.
+	ReadObjects(context.Context, *connect.Request[tabletv1.ReadObjectsRequest]) (*connect.Response[tabletv1.ReadObjectsResponse], error)
+	ApplyObjects(context.Context, *connect.Request[tabletv1.ApplyObjectsRequest]) (*connect.Response[tabletv1.ApplyObjectsResponse], error)
 	// GetSchema describes the tables of the keyspace's database.
 	GetSchema(context.Context, *connect.Request[tabletv1.GetSchemaRequest]) (*connect.Response[tabletv1.GetSchemaResponse], error)
 	// ListTransactions lists the unresolved cross-shard transactions on this primary.
@@ -727,6 +765,18 @@ func NewTabletServiceHandler(svc TabletServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(tabletServiceMethods.ByName("ReassignDefiners")),
 		connect.WithHandlerOptions(opts...),
 	)
+	tabletServiceReadObjectsHandler := connect.NewUnaryHandler(
+		TabletServiceReadObjectsProcedure,
+		svc.ReadObjects,
+		connect.WithSchema(tabletServiceMethods.ByName("ReadObjects")),
+		connect.WithHandlerOptions(opts...),
+	)
+	tabletServiceApplyObjectsHandler := connect.NewUnaryHandler(
+		TabletServiceApplyObjectsProcedure,
+		svc.ApplyObjects,
+		connect.WithSchema(tabletServiceMethods.ByName("ApplyObjects")),
+		connect.WithHandlerOptions(opts...),
+	)
 	tabletServiceGetSchemaHandler := connect.NewUnaryHandler(
 		TabletServiceGetSchemaProcedure,
 		svc.GetSchema,
@@ -833,6 +883,10 @@ func NewTabletServiceHandler(svc TabletServiceHandler, opts ...connect.HandlerOp
 			tabletServiceExecuteSqlHandler.ServeHTTP(w, r)
 		case TabletServiceReassignDefinersProcedure:
 			tabletServiceReassignDefinersHandler.ServeHTTP(w, r)
+		case TabletServiceReadObjectsProcedure:
+			tabletServiceReadObjectsHandler.ServeHTTP(w, r)
+		case TabletServiceApplyObjectsProcedure:
+			tabletServiceApplyObjectsHandler.ServeHTTP(w, r)
 		case TabletServiceGetSchemaProcedure:
 			tabletServiceGetSchemaHandler.ServeHTTP(w, r)
 		case TabletServiceListTransactionsProcedure:
@@ -928,6 +982,14 @@ func (UnimplementedTabletServiceHandler) ExecuteSql(context.Context, *connect.Re
 
 func (UnimplementedTabletServiceHandler) ReassignDefiners(context.Context, *connect.Request[tabletv1.ReassignDefinersRequest]) (*connect.Response[tabletv1.ReassignDefinersResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.TabletService.ReassignDefiners is not implemented"))
+}
+
+func (UnimplementedTabletServiceHandler) ReadObjects(context.Context, *connect.Request[tabletv1.ReadObjectsRequest]) (*connect.Response[tabletv1.ReadObjectsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.TabletService.ReadObjects is not implemented"))
+}
+
+func (UnimplementedTabletServiceHandler) ApplyObjects(context.Context, *connect.Request[tabletv1.ApplyObjectsRequest]) (*connect.Response[tabletv1.ApplyObjectsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.TabletService.ApplyObjects is not implemented"))
 }
 
 func (UnimplementedTabletServiceHandler) GetSchema(context.Context, *connect.Request[tabletv1.GetSchemaRequest]) (*connect.Response[tabletv1.GetSchemaResponse], error) {

@@ -143,6 +143,16 @@ func newCrashFixture(t *testing.T, flavor string) *crashFixture {
 		from: []string{sourceShard}, to: []string{lowShard, highShard},
 	}
 	s.Pelorus("local", "add-shards", "shop", lowShard+","+highShard, "--replicas=0", "--dir", s.Dir)
+	s.startControls()
+	s.load, s.model = workload.Start(t, s.db, 1), startModel(t, s.db, rows)
+	s.fetchWorkflow()
+	s.initialTopology, s.since = s.topology(), time.Now()
+	return s
+}
+
+// startControls replaces the control node with two that run the failpoint binary.
+func (s *crashFixture) startControls() {
+	t := s.t
 	s.Kill("control-1")
 	binary, etcd := cluster.FailpointBinary(t), ""
 	s.tablets = map[string][]string{}
@@ -178,10 +188,6 @@ func newCrashFixture(t *testing.T, flavor string) *crashFixture {
 			}
 		})
 	}
-	s.load, s.model = workload.Start(t, s.db, 1), startModel(t, s.db, rows)
-	s.fetchWorkflow()
-	s.initialTopology, s.since = s.topology(), time.Now()
-	return s
 }
 
 // fetchWorkflow switches to a control node that responds and returns the workflow, or nil if it

@@ -249,10 +249,13 @@ func (fx *fixture) expect(code int, command string, patterns ...string) string {
 }
 
 // admin connects to the server of an unsharded keyspace with the DBA account.
-func (fx *healthFixture) admin(keyspace string) *sql.DB {
+func (fx *healthFixture) admin(keyspace string) *sql.DB { return fx.adminOf(keyspace, "0") }
+
+// adminOf is like admin for any shard.
+func (fx *fixture) adminOf(keyspace, shard string) *sql.DB {
 	creds, err := credentials.Load(filepath.Join(fx.Dir, "credentials.yaml"))
 	must(fx.t, err)
-	name, port := "mysqld-"+fx.primary(keyspace+"/0"), 0
+	name, port := "mysqld-"+fx.primary(keyspace+"/"+shard), 0
 	for _, p := range fx.Processes() {
 		if p.Name == name {
 			port = p.Port

@@ -1,0 +1,267 @@
+package reshard
+
+import (
+	"database/sql"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/failpoint"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// wholeFixture moves testdata/bookshop.sql from an external server to a cluster.
+type wholeFixture struct {
+	*crashFixture
+	*bookshop
+	// source is a direct connection to the database that is moved.
+	source *sql.DB
+}
+
+// TestImportWholeSchema follows docs/guides/import.md with a schema that has views, routines,
+// triggers, events, cascades, tables without a key and typed JSON. It then reshards the result. A
+// twin database on the external server gets the same writes, and must give the same answers.
+func TestImportWholeSchema(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			fx := newWholeFixture(t, flavor)
+			fx.checkPreflight()
+			fx.applySuggestedVSchema()
+			fx.checkCancel()
+			fx.checkImport()
+			fx.checkReshard()
+		})
+	}
+}
+
+func newWholeFixture(t *testing.T, flavor string) *wholeFixture {
+	addr := servers.Start(t, flavor).Addr
+	execOn(t, openExternal(t, addr, ""), "SET GLOBAL event_scheduler = ON")
+	fx := &wholeFixture{bookshop: newBookshop(t, addr), source: openExternal(t, addr, "books")}
+	fx.crashFixture = &crashFixture{
+		fixture: &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{
+			Flavor: flavor, Args: []string{"--keyspace=shop", "--shards=-80,80-", "--replicas=0"},
+		})},
+		triggerFile: filepath.Join(t.TempDir(), "order"),
+	}
+	fx.startControls()
+	fx.fetchWorkflow()
+	fx.Pelorus("keyspace", "create", "books", "--shards=-", "--durability=none")
+	fx.adopt(addr, "books", "books", "zone1-9001")
+	fx.WaitFor("the source to become primary", func() error {
+		_, err := fx.Try("shard", "init", "books/-")
+		return err
+	})
+	fx.db = fx.DB("books")
+	fx.WaitFor("the keyspace at the gateway", func() error {
+		return fx.db.QueryRow("SELECT 1 FROM customer LIMIT 1").Scan(new(int))
+	})
+	fx.start(fx.db)
+	return fx
+}
+
+const createImport = "movetables create shop.import --source=books --all-tables"
+
+// checkPreflight checks that one report lists obstacles of all kinds.
+func (fx *wholeFixture) checkPreflight() {
+	execOn(fx.t, fx.source, "CREATE TABLE zz_old (id INT PRIMARY KEY) ENGINE = MyISAM",
+		"CREATE TABLE zz_older (id INT PRIMARY KEY) ENGINE = MyISAM",
+		"CREATE TABLE zz_refund (id INT PRIMARY KEY, payer INT, CONSTRAINT paid FOREIGN KEY (payer) REFERENCES customer (id))",
+		"CREATE VIEW twin.zz_report AS SELECT id FROM books.customer",
+		"CREATE VIEW zz_outside AS SELECT code FROM twin.country",
+		"CREATE FUNCTION zz_count() RETURNS INT READS SQL DATA RETURN (SELECT COUNT(*) FROM customer)")
+	execOn(fx.t, fx.DB("shop"), "ALTER VSCHEMA CREATE VINDEX hash USING hash",
+		"ALTER VSCHEMA ON customer ADD VINDEX hash(id)", "ALTER VSCHEMA ON zz_refund ADD VINDEX hash(id)",
+		"CREATE FUNCTION gross(x INT) RETURNS INT DETERMINISTIC RETURN 0")
+	want := []string{
+		"table zz_old: its engine MyISAM", "table zz_older: its engine MyISAM", "table visit: it is not in the vschema",
+		"foreign key paid: it links table zz_refund to customer", "view twin.zz_report of books/-: it uses table customer",
+		"view zz_outside: it uses database twin", "function zz_count: it cannot work on the shards of shop",
+		"function gross: keyspace shop has another",
+	}
+	fx.t.Log(fx.expect(3, createImport+" --dry-run", want...))
+	fx.expect(3, createImport+" --wait", want...)
+	var report struct {
+		Obstacles []struct{ Object, Problem, Fix string }
+	}
+	out, _ := fx.Try(strings.Fields(createImport + " --json")...)
+	must(fx.t, json.NewDecoder(strings.NewReader(out)).Decode(&report))
+	for _, text := range want {
+		if !slices.ContainsFunc(report.Obstacles, func(o struct{ Object, Problem, Fix string }) bool {
+			return strings.HasPrefix(o.Object+": "+o.Problem, text) && o.Fix != ""
+		}) {
+			fx.t.Errorf("the JSON report lacks %q: %s", text, out)
+		}
+	}
+	fx.expect(3, "movetables create shop.import --source=books --tables=reminder,audit --dry-run",
+		"trigger log_name: it uses table audit, which moves, and customer, which stays")
+	execOn(fx.t, fx.source, "DROP TABLE zz_old, zz_older, zz_refund", "DROP VIEW twin.zz_report, zz_outside",
+		"DROP FUNCTION zz_count")
+	execOn(fx.t, fx.DB("shop"), "DROP FUNCTION gross")
+}
+
+func (fx *wholeFixture) applySuggestedVSchema() {
+	fx.waitForWrites(200)
+	file := filepath.Join(fx.t.TempDir(), "vschema.json")
+	fx.t.Log(fx.expect(0, "vschema suggest books --no-lookups --output "+file))
+	if text, err := os.ReadFile(file); err != nil || strings.Contains(string(text), "shard_local") {
+		fx.t.Fatalf("the suggestion opts out of a check: %s (%v)", text, err)
+	}
+	fx.expect(0, "vschema apply shop --file "+file)
+	fx.expect(0, createImport+" --dry-run", "move 4 triggers", "move 2 views: totals, best")
+}
+
+// checkCancel checks that a cancel after a switch and its reversal leaves both sides as they were.
+func (fx *wholeFixture) checkCancel() {
+	before := definitions(fx.t, fx.source)
+	fx.expect(0, createImport+" --wait")
+	fx.checkServing("books:-")
+	fx.expect(0, "movetables switch-traffic shop.import --wait")
+	fx.checkServing("shop:-80", "shop:80-")
+	fx.expect(0, "movetables reverse-traffic shop.import --wait")
+	fx.expect(0, "movetables cancel shop.import --wait")
+	fx.checkServing("books:-")
+	if after := definitions(fx.t, fx.source); !slices.Equal(before, after) {
+		fx.t.Errorf("the source had\n%s\nand has\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
+	}
+	if left := definitions(fx.t, fx.server("shop:-80")); len(left) > 0 {
+		fx.t.Errorf("the cancel left %q", left)
+	}
+}
+
+func (fx *wholeFixture) checkImport() {
+	fx.expect(0, createImport+" --wait")
+	fx.compareAnswers(fx.DB("shop"))
+	fx.alter(fx.source, "DROP VIEW best", "CREATE VIEW best AS SELECT customer_id, due FROM totals WHERE net > 30",
+		"DROP TRIGGER price_second", "CREATE PROCEDURE short_lived() DO 1",
+		"CREATE TRIGGER price_third BEFORE INSERT ON article FOR EACH ROW SET NEW.amount = NEW.amount + 2")
+	fx.expect(0, "movetables verify shop.import --wait", "no_difference")
+
+	// One target creates its triggers, and the other cannot.
+	blocker, err := fx.server("shop:80-").Begin()
+	must(fx.t, err)
+	_, err = blocker.Exec("SELECT 1 FROM article LIMIT 1")
+	must(fx.t, err)
+	fx.expect(1, "movetables switch-traffic shop.import --no-verify --wait", "rolled back")
+	must(fx.t, blocker.Rollback())
+	fx.checkServing("books:-")
+	fx.expect(0, "movetables verify shop.import --wait", "no_difference")
+
+	fx.alter(fx.source, "DROP PROCEDURE short_lived")
+	fx.crashDuring("movetables switch-traffic shop.import", "catch up", run.AfterDo)
+	fx.checkServing("shop:-80", "shop:80-")
+	fx.expect(0, "movetables verify shop.import --wait", "no_difference")
+	fx.alter(fx.DB("shop"), "CREATE VIEW late AS SELECT id FROM customer")
+	fx.crashDuring("movetables reverse-traffic shop.import", "reverse streams", run.BeforeDo)
+	fx.checkServing("books:-")
+	execOn(fx.t, fx.source, "SELECT * FROM late LIMIT 1")
+	before := definitions(fx.t, fx.source)
+	fx.expect(0, "movetables switch-traffic shop.import --wait")
+	fx.expect(0, "movetables verify shop.import --wait", "no_difference")
+	fx.expect(0, "movetables complete shop.import --keep-data --wait")
+	before = strings.Split(strings.ReplaceAll(strings.Join(before, "\x00"), "ENABLED", "DISABLED"), "\x00")
+	if after := definitions(fx.t, fx.source); !slices.Equal(before, after) {
+		fx.t.Errorf("the source had\n%s\nand has\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
+	}
+	fx.compareAnswers(fx.db)
+	fx.db = fx.DB("shop")
+	fx.switchTo(fx.db)
+	fx.compareAnswers(fx.db)
+	if n := len(definitions(fx.t, fx.server("shop:80-"))); n != len(before) {
+		fx.t.Errorf("a shard has %d tables and objects, and the source %d", n, len(before))
+	}
+}
+
+func (fx *wholeFixture) checkReshard() {
+	fx.Pelorus("local", "add-shards", "shop", "-", "--replicas=0", "--dir", fx.Dir)
+	fx.expect(0, "reshard create shop.merge --source-shards=-80,80- --target-shards=- --wait")
+	fx.expect(0, "reshard verify shop.merge --wait", "no_difference")
+	fx.crashDuring("reshard switch-traffic shop.merge", "catch up", run.AfterDo)
+	fx.checkServing("shop:-")
+	fx.expect(0, "reshard verify shop.merge --wait", "no_difference")
+	fx.expect(0, "reshard reverse-traffic shop.merge --wait")
+	fx.checkServing("shop:-80", "shop:80-")
+	fx.expect(0, "reshard switch-traffic shop.merge --wait")
+	fx.expect(0, "reshard complete shop.merge --wait")
+	fx.checkServing("shop:-")
+	if left := definitions(fx.t, fx.server("shop:-80")); len(left) > 0 {
+		fx.t.Errorf("complete left %q", left)
+	}
+	fx.checkNoOrphans()
+}
+
+// crashDuring kills the control node at a step of a cutover, and waits until the other node has
+// finished the cutover.
+func (fx *wholeFixture) crashDuring(command, step string, at run.At) {
+	fx.t.Helper()
+	words := strings.Fields(command)
+	must(fx.t, failpoint.Trigger{Workflow: words[2], Step: step, At: at}.Arm(fx.triggerFile))
+	_, _ = fx.Try(words...) // its node may die before it answers
+	fx.WaitFor("the crash", func() error {
+		if _, err := os.Stat(fx.triggerFile); err == nil {
+			return fmt.Errorf("step %q was not reached", step)
+		}
+		return nil
+	})
+	fx.WaitFor("the end of the cutover", func() error {
+		fx.fetchWorkflow()
+		out, err := fx.Try("workflow", "show", words[2], "--json")
+		if err == nil && !strings.Contains(out, "STATE_RESTING") {
+			err = fmt.Errorf("got %s", out)
+		}
+		return err
+	})
+}
+
+// server returns a direct connection to the primary of KEYSPACE:SHARD.
+func (fx *wholeFixture) server(name string) *sql.DB {
+	keyspace, shard, _ := strings.Cut(name, ":")
+	if keyspace == "books" {
+		return fx.source
+	}
+	return fx.adminOf(keyspace, shard)
+}
+
+// checkServing checks that only the given shards have triggers and enabled events, and that the
+// keyspace behaves like its twin.
+func (fx *wholeFixture) checkServing(shards ...string) {
+	fx.t.Helper()
+	all := []string{"shop:-80", "shop:80-", "books:-"}
+	if strings.Contains(fx.Pelorus("shard", "list"), "shop/- ") {
+		all[2] = "shop:-"
+	}
+	for _, name := range all {
+		got := rowsOf(fx.t, fx.server(name), "SELECT (SELECT COUNT(*) FROM information_schema.triggers WHERE "+
+			"trigger_schema = DATABASE() AND trigger_name NOT LIKE 'pelorus%'), (SELECT COUNT(*) FROM "+
+			"information_schema.events WHERE event_schema = DATABASE() AND status = 'ENABLED')")[0]
+		if want := map[bool]string{true: "4|1", false: "0|0"}[slices.Contains(shards, name)]; got != want {
+			fx.t.Fatalf("%s has triggers|events %s, want %s", name, got, want)
+		}
+	}
+	fx.compareAnswers(fx.db)
+}
+
+// definitions describes the tables and stored objects of a database.
+func definitions(t *testing.T, db *sql.DB) (out []string) {
+	for _, query := range []string{
+		"table_name, table_type FROM information_schema.tables WHERE table_schema",
+		"table_name, view_definition, definer, security_type FROM information_schema.views WHERE table_schema",
+		"routine_name, routine_definition, definer, sql_mode, database_collation, created FROM " +
+			"information_schema.routines WHERE routine_schema",
+		"event_name, event_definition, definer, status, starts, collation_connection, database_collation FROM " +
+			"information_schema.events WHERE event_schema",
+		"trigger_name, action_order, REPLACE(action_statement, '`', ''), definer, sql_mode, character_set_client, " +
+			"database_collation FROM information_schema.triggers WHERE trigger_schema",
+	} {
+		out = append(out, rowsOf(t, db, "SELECT "+query+" = DATABASE()")...)
+	}
+	return out
+}
