@@ -81,8 +81,10 @@ func declared(k *vschema.Keyspace, name string) *vschema.Table {
 	return &vschema.Table{Keyspace: k, Name: name}
 }
 
-// Faults returns the faults of all objects in a keyspace.
+// Faults returns the faults of all objects in a keyspace. It ignores routing rules, which may still
+// lead away from tables that are being moved into the keyspace with their objects.
 func (s Schema) Faults(keyspace string) (out []*Fault) {
+	s.VSchema = s.VSchema.WithoutRules()
 	k, c := s.VSchema.Keyspace(keyspace), s.checker()
 	if !Applies(k) {
 		return nil

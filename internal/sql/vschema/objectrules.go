@@ -27,3 +27,10 @@ func (c *Cluster) RoutedObject(tabletType, keyspace, name string) *Keyspace {
 
 // HasTableRules reports whether any rule routes a table, view or routine.
 func (c *Cluster) HasTableRules() bool { return c != nil && len(c.rules.tables) > 0 }
+
+// WithoutRules returns the cluster as its servers see it, to which no routing rule applies.
+func (c *Cluster) WithoutRules() *Cluster {
+	out := *c
+	out.rules = routes{}
+	return &out
+}

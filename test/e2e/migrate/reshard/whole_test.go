@@ -87,7 +87,7 @@ func (fx *wholeFixture) checkPreflight() {
 		"view zz_outside: it uses database twin", "function zz_count: it cannot work on the shards of shop",
 		"function gross: keyspace shop has another",
 	}
-	fx.t.Log(fx.expect(3, createImport+" --dry-run", want...))
+	fx.expect(3, createImport+" --dry-run", want...)
 	fx.expect(3, createImport+" --wait", want...)
 	var report struct {
 		Obstacles []struct{ Object, Problem, Fix string }
@@ -111,7 +111,7 @@ func (fx *wholeFixture) checkPreflight() {
 func (fx *wholeFixture) applySuggestedVSchema() {
 	fx.waitForWrites(200)
 	file := filepath.Join(fx.t.TempDir(), "vschema.json")
-	fx.t.Log(fx.expect(0, "vschema suggest books --no-lookups --output "+file))
+	fx.expect(0, "vschema suggest books --no-lookups --output "+file, `customer .*: sharded by`)
 	if text, err := os.ReadFile(file); err != nil || strings.Contains(string(text), "shard_local") {
 		fx.t.Fatalf("the suggestion opts out of a check: %s (%v)", text, err)
 	}
