@@ -234,6 +234,9 @@ var (
 
 // checkStatement returns ErrAltered for a statement that may affect a copied table.
 func (c *copier) checkStatement(q tailer.Statement) error {
+	if kind := storedKind(q.Text); kind != "" && (kind != "TRIGGER" || c.IgnoreTriggers) {
+		return nil
+	}
 	q.Text = stripComments(q.Text)
 	words := strings.Fields(strings.ToUpper(q.Text))
 	if len(words) == 0 || slices.Contains(ignoredVerbs, words[0]) || move.IsWriteBlockStatement(q.Text) ||
@@ -241,7 +244,7 @@ func (c *copier) checkStatement(q tailer.Statement) error {
 		return nil
 	}
 	if ddl, err := parse.Parse([]byte(q.Text), parse.Mode{}); err == nil {
-		if x, ok := ddl.(*parse.DDLStmt); ok && (x.Temporary || isHarmlessDDL(x) || c.IgnoreTriggers && x.Object == "TRIGGER") {
+		if x, ok := ddl.(*parse.DDLStmt); ok && (x.Temporary || isHarmlessDDL(x)) {
 			return nil
 		} else if ok && slices.Contains([]string{"TABLE", "INDEX", "TRIGGER"}, x.Object) && len(x.Tables) > 0 {
 			return c.checkTables(q, x.Tables)

@@ -89,12 +89,11 @@ func bookshopWrite(r *rand.Rand) string {
 	return fmt.Sprintf(choices[r.IntN(len(choices))], who, n, r.IntN(50))
 }
 
-// start writes through db until the test ends.
-func (b *bookshop) start(db *sql.DB) {
+// start writes through db until stop is called.
+func (b *bookshop) start(db *sql.DB) (stop func()) {
 	b.tested = db
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
-	b.test.Cleanup(func() { cancel(); wg.Wait(); b.test.Logf("%d writes", b.writes.Load()) })
 	r := testenv.Rand(b.test, "bookshop")
 	wg.Go(func() {
 		for retry.Sleep(ctx, 2*time.Millisecond) == nil {
@@ -105,6 +104,11 @@ func (b *bookshop) start(db *sql.DB) {
 			b.writes.Add(1)
 		}
 	})
+	return func() {
+		cancel()
+		wg.Wait()
+		b.test.Logf("%d writes", b.writes.Load())
+	}
 }
 
 // write runs a statement on both databases, which must agree on whether it violates a constraint.
@@ -123,7 +127,7 @@ func (b *bookshop) write(statement string) error {
 		if (got == nil) == (want == nil) && errno(got) == errno(want) {
 			return nil
 		}
-		// After the crash of a control node, writes stay blocked for longer than gateways buffer them.
+		// Gateways do not repeat a CALL, and stop buffering if a control node has crashed.
 		if got == nil || errno(got) == 0 || time.Now().After(deadline) {
 			return fmt.Errorf("%s: got %w, and the twin %w", statement, got, want)
 		}

@@ -23,6 +23,8 @@ type wholeFixture struct {
 	*bookshop
 	// source is a direct connection to the database that is moved.
 	source *sql.DB
+	// imported is true once the import is complete.
+	imported bool
 }
 
 // TestImportWholeSchema follows docs/guides/import.md with a schema that has views, routines,
@@ -33,6 +35,7 @@ func TestImportWholeSchema(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			fx := newWholeFixture(t, flavor)
+			defer fx.start(fx.db)()
 			fx.checkPreflight()
 			fx.applySuggestedVSchema()
 			fx.checkCancel()
@@ -52,6 +55,7 @@ func newWholeFixture(t *testing.T, flavor string) *wholeFixture {
 		})},
 		triggerFile: filepath.Join(t.TempDir(), "order"),
 	}
+	fx.Pelorus("local", "add-shards", "shop", "-", "--replicas=0", "--dir", fx.Dir)
 	fx.startControls()
 	fx.fetchWorkflow()
 	fx.Pelorus("keyspace", "create", "books", "--shards=-", "--durability=none")
@@ -64,7 +68,6 @@ func newWholeFixture(t *testing.T, flavor string) *wholeFixture {
 	fx.WaitFor("the keyspace at the gateway", func() error {
 		return fx.db.QueryRow("SELECT 1 FROM customer LIMIT 1").Scan(new(int))
 	})
-	fx.start(fx.db)
 	return fx
 }
 
@@ -172,7 +175,7 @@ func (fx *wholeFixture) checkImport() {
 		fx.t.Errorf("the source had\n%s\nand has\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
 	}
 	fx.compareAnswers(fx.db)
-	fx.db = fx.DB("shop")
+	fx.db, fx.imported = fx.DB("shop"), true
 	fx.switchTo(fx.db)
 	fx.compareAnswers(fx.db)
 	if n := len(definitions(fx.t, fx.server("shop:80-"))); n != len(before) {
@@ -181,7 +184,6 @@ func (fx *wholeFixture) checkImport() {
 }
 
 func (fx *wholeFixture) checkReshard() {
-	fx.Pelorus("local", "add-shards", "shop", "-", "--replicas=0", "--dir", fx.Dir)
 	fx.expect(0, "reshard create shop.merge --source-shards=-80,80- --target-shards=- --wait")
 	fx.expect(0, "reshard verify shop.merge --wait", "no_difference")
 	fx.crashDuring("reshard switch-traffic shop.merge", "catch up", run.AfterDo)
@@ -235,7 +237,7 @@ func (fx *wholeFixture) server(name string) *sql.DB {
 func (fx *wholeFixture) checkServing(shards ...string) {
 	fx.t.Helper()
 	all := []string{"shop:-80", "shop:80-", "books:-"}
-	if strings.Contains(fx.Pelorus("shard", "list"), "shop/- ") {
+	if fx.imported {
 		all[2] = "shop:-"
 	}
 	for _, name := range all {
