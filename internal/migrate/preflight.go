@@ -134,15 +134,15 @@ func (j *Job) checkPlainTables(
 		"upgrade all agents of the source and target shards")
 }
 
-// checkOnTargets reports the cascades and stored code that would not work under the vschema of the
-// targets. Gateways would refuse the statements that rely on them.
+// checkOnTargets reports invalid views, which cannot be created. It also reports the cascades and
+// stored code that would not work under the vschema of the targets, and that gateways would refuse.
 func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source *Primary) error {
 	if j.Compile == nil {
 		return nil
 	}
 	vschemas, err := j.Compile(ctx)
 	keyspace := m.GetTargets()[0].GetKeyspace()
-	if err != nil || !constraint.Applies(vschemas.Keyspace(keyspace)) {
+	if err != nil {
 		return err
 	}
 	shard, err := j.movedSchema(ctx, m, source)

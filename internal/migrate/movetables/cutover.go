@@ -95,7 +95,8 @@ func (j *job) RoutingChange(
 	}
 	return j.reroute(ctx, m, func(rules *vschema.Rules, table string) {
 		where := routesOf(rules, j.spec.GetSource(), table)
-		if !slices.Contains(migrate.TableNames(m), table) { // a new view or routine has no rule yet
+		// A new view or routine has no rule yet.
+		if !slices.Contains(migrate.TableNames(m), table) && len(m.GetTables()) > 0 {
 			where = routesOf(rules, j.spec.GetSource(), m.GetTables()[0].GetName())
 		}
 		for _, t := range types {
@@ -241,9 +242,8 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 					len(others) == 0 {
 					return err
 				}
-				return refused("%s has tables that were created after %s started moving all tables and are not being "+
-					"moved: %s; drop them, or cancel and recreate the workflow", p.Path(), j.ID,
-					strings.Join(others, ", "))
+				return refused("%s has new tables that have not joined %s: %s; retry when they have, or drop them",
+					p.Path(), j.ID, strings.Join(migrate.DescribeObstacles(m, others), ", "))
 			})
 		if err != nil {
 			return err

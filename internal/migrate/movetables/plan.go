@@ -167,6 +167,9 @@ func (j *job) tables(
 	var names []string
 	var errs []error
 	for _, t := range list {
+		if move.IsHelperTable(t.Name) {
+			continue
+		}
 		if sequence(t) {
 			if len(j.spec.GetTables()) > 0 {
 				errs = append(errs, migrate.Obstacle("table "+t.Name, "it is a sequence and cannot be moved", "omit it"))

@@ -11,6 +11,7 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/migrate/materialize"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -54,6 +55,9 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if !doc.Sharded {
 		found = append(found, migrate.Obstacle("the vschema of "+j.spec.GetKeyspace(), "it is not sharded",
 			"set `sharded` and a vindex for each table with `pelorus vschema apply`"))
+	}
+	if err := materialize.CheckReshard(ctx, j.Deps, j.spec.GetKeyspace()); err != nil {
+		return nil, err
 	}
 	for i, p := range sources {
 		tables, err := j.tables(ctx, p, m.GetSources()[i].GetDatabase(), doc)
@@ -131,6 +135,9 @@ func (j *job) tables(
 	var out []*reshardv1.MovedTable
 	errs := []error{migrate.TableObstacles(ctx, conn, database, nil)}
 	for _, t := range list {
+		if move.IsHelperTable(t.Name) {
+			continue
+		}
 		placement, err := migrate.Placement(t, j.spec.GetKeyspace(), doc)
 		out, errs = append(out, &reshardv1.MovedTable{Name: &t.Name, OnSources: placement, OnTargets: placement}),
 			append(errs, err)

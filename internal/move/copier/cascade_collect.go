@@ -72,11 +72,12 @@ func (c *copier) prepareCascade(ctx context.Context, x *cascade) error {
 		return nil
 	}
 	x.prepared = true
+	complete := c.progress.Copied && len(c.progress.Stale) == 0
 	if x.to == nil {
-		c.progress.Orphans = c.progress.Orphans || x.mayMissRows(c.Cascades, c.progress.Copied)
+		c.progress.Orphans = c.progress.Orphans || x.mayMissRows(c.Cascades, complete)
 		return nil
 	}
-	rule, changed := recopyRule{moved: true, rekeyed: !c.progress.Copied}, x.columns.Changed(x.old[0], x.to)
+	rule, changed := recopyRule{moved: true, rekeyed: !complete}, x.columns.Changed(x.old[0], x.to)
 	if x.to.HasNull() || !rule.reaches(x.link, changed, 0) {
 		return nil
 	}
@@ -154,7 +155,7 @@ func (f *fetcher) fetch(l *link, key move.Key, changed move.ColumnSet, depth int
 // removeOrphans finishes the cascades that may have missed rows. It looks for children without a
 // parent on the targets, and treats the parent as deleted unless the source has such children too.
 func (c *copier) removeOrphans(ctx context.Context) error {
-	if !c.progress.Orphans || !c.progress.Copied || c.inTxn {
+	if !c.progress.Orphans || !c.progress.Copied || c.inTxn || c.recopying() {
 		return nil
 	}
 	conn, err := c.Dial(ctx)
@@ -175,6 +176,11 @@ func (c *copier) removeOrphans(ctx context.Context) error {
 	next := c.progress
 	next.Orphans = false
 	return c.send(ctx, c.newBatches(), next)
+}
+
+// recopying reports whether a table that is not suspended has yet to be copied again.
+func (c *copier) recopying() bool {
+	return slices.ContainsFunc(c.Tables, func(t Table) bool { _, stale := c.progress.Stale[t.Name]; return stale })
 }
 
 // removeOrphansOf runs one pass for a link on a target. It reports whether another is needed.

@@ -183,7 +183,7 @@ func (c *copier) collect(
 	for _, txn := range txns {
 		for _, q := range txn.Statements {
 			if err := c.checkStatement(q); err != nil {
-				if err = c.applyDDLPolicy(&txn, q, err); err != nil {
+				if err = c.handleStatement(&txn, q, err); err != nil {
 					return err
 				}
 			}

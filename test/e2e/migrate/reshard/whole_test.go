@@ -229,7 +229,7 @@ func (fx *wholeFixture) server(name string) *sql.DB {
 	if keyspace == "books" {
 		return fx.source
 	}
-	return fx.adminOf(keyspace, shard)
+	return fx.adminOf(keyspace + "/" + shard)
 }
 
 // checkServing checks that only the given shards have triggers and enabled events, and that the
