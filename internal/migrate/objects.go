@@ -127,9 +127,9 @@ func checkNamesFree(
 	var errs []error
 	there, known := stored.Index(target.GetObjects()), stored.Index(m.GetObjects())
 	to := stored.Destination{From: m.GetSources()[0].GetDatabase(), To: e.GetDatabase(), Names: stored.Names(plan.source)}
-	planned := stored.Index(plan.Objects)
+	planned, creating := stored.Index(plan.Objects), m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_STOPPED
 	for _, o := range target.GetObjects() {
-		if id := stored.IDOf(o); !move.AcrossKeyspaces(m) && o.GetKind() == stored.Trigger && known[id] == nil &&
+		if id := stored.IDOf(o); creating && o.GetKind() == stored.Trigger && known[id] == nil &&
 			planned[id] == nil && slices.Contains(TableNames(m), o.GetTable()) {
 			errs = append(errs, Obstacle(stored.Describe(o), "only shard "+e.GetShard()+" has it, and streams would fire it",
 				"drop it there"))

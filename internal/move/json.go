@@ -17,9 +17,11 @@ import (
 const typedJSONMark = "#"
 
 // jsonValuesSQL returns a FROM clause with one row for each value of a document. The names of its
-// columns cannot hide a column of the table.
+// columns cannot hide a column of the table. The server's time grows faster than the number of
+// values, so it skips a long document that compares equal to its own text.
 func jsonValuesSQL(name string) string {
-	return " FROM JSON_TABLE(JSON_EXTRACT(JSON_ARRAY(" + name + "), '$**[*]', '$**.*'), '$[*]' COLUMNS " +
+	return " FROM JSON_TABLE(IF(LENGTH(" + name + ") > 65535 AND " + name + " = CAST(CONCAT(" + name +
+		") AS JSON), NULL, JSON_EXTRACT(JSON_ARRAY(" + name + "), '$**[*]', '$**.*')), '$[*]' COLUMNS " +
 		"(_pelorus_n FOR ORDINALITY, _pelorus_v JSON PATH '$')) _pelorus_values"
 }
 

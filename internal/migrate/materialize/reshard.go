@@ -41,7 +41,8 @@ func CheckReshard(ctx context.Context, d migrate.Deps, keyspace string) error {
 			return err
 		}
 		if _, err := j.movedTable(ctx, source, m); run.IsPermanent(err) {
-			return refused("materialization %s could not follow the reshard: %s", j.ID, migrate.Cause(err))
+			return migrate.Obstacle("materialization "+j.ID, "it could not follow the reshard: "+migrate.Cause(err),
+				"cancel it, or change the vschema")
 		} else if err != nil {
 			return fmt.Errorf("check materialization %s: %w", j.ID, err)
 		}

@@ -56,9 +56,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 		found = append(found, migrate.Obstacle("the vschema of "+j.spec.GetKeyspace(), "it is not sharded",
 			"set `sharded` and a vindex for each table with `pelorus vschema apply`"))
 	}
-	if err := materialize.CheckReshard(ctx, j.Deps, j.spec.GetKeyspace()); err != nil {
-		return nil, err
-	}
+	found = append(found, materialize.CheckReshard(ctx, j.Deps, j.spec.GetKeyspace()))
 	for i, p := range sources {
 		tables, err := j.tables(ctx, p, m.GetSources()[i].GetDatabase(), doc)
 		if found = append(found, err); i == 0 {

@@ -47,6 +47,7 @@ var typedDocuments = []string{
 	"JSON_OBJECT('due', DATE'2031-05-06', 'text', '2031-05-06')",
 	"JSON_ARRAY(TIME'-01:02:03.5', JSON_OBJECT('*/', TIMESTAMP'2020-01-02 03:04:05', 'a', JSON_ARRAY(NULL, 1.5)), 2e0)",
 	"JSON_OBJECT('d', CAST(5 AS DECIMAL), 'i', 5, 'u', CAST(5 AS UNSIGNED), 'f', 5e0, 'é', 'ü\\\\')",
+	"JSON_ARRAY(REPEAT('x', 70000), DATE'2020-01-01')",
 	"JSON_EXTRACT(JSON_ARRAY(DATE'2020-02-29'), '$[0]')",
 	"/*!50700 JSON_ARRAY(x'00ff', 'base64:type15:AP8=', CAST(REPEAT('x', 99) AS BINARY)) */ /*M! '1' */",
 	"/*!50700 (SELECT JSON_ARRAY(b, t) FROM JSON_TABLE('[5]', '$[*]' COLUMNS (b BIT(9) PATH '$', " +
@@ -155,6 +156,7 @@ func newRelatedFixture(t *testing.T, kind string, options []string) (*fixture, *
 		// The middle of each chain is copied last.
 		fmt.Sprintf("INSERT INTO node SELECT c + %d * n, c, ELT(n + 1, c + 3 * %[1]d, NULL, c, c + %[1]d) FROM person, (%s) s",
 			people, numbers(4)))
+	b.run(b.from, "INSERT INTO paper VALUES (99, JSON_ARRAY(REPEAT('x', 70000), 1.50))")
 	rnd := testenv.Rand(t, "rows")
 	for range 500 {
 		b.run(b.from, "INSERT INTO hit VALUES "+hitValues(rnd))

@@ -15,10 +15,11 @@ CREATE TABLE article (
   price DECIMAL(8, 2) NOT NULL, amount DECIMAL(10, 2), PRIMARY KEY (customer_id, basket_no, isbn),
   FOREIGN KEY (customer_id, basket_no) REFERENCES basket (customer_id, no) ON DELETE CASCADE ON UPDATE CASCADE)
 
+-- MySQL 9.7 cascades this self-reference only sometimes, so the twin would differ even without a move.
 CREATE TABLE message (
   customer_id INT NOT NULL, no INT NOT NULL, reply_to INT, body TEXT, PRIMARY KEY (customer_id, no),
-  FOREIGN KEY (customer_id) REFERENCES customer (id) ON DELETE CASCADE,
-  FOREIGN KEY (customer_id, reply_to) REFERENCES message (customer_id, no) ON DELETE CASCADE)
+  FOREIGN KEY (customer_id) REFERENCES customer (id) ON DELETE CASCADE
+  /*M! , FOREIGN KEY (customer_id, reply_to) REFERENCES message (customer_id, no) ON DELETE CASCADE */)
 
 CREATE TABLE audit (customer_id INT NOT NULL, what VARCHAR(200) NOT NULL, KEY (customer_id))
 

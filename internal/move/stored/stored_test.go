@@ -1,0 +1,86 @@
+package stored
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+)
+
+func object(kind, name, rest string) *Object {
+	o := &Object{
+		Kind: &kind, Name: &name, Definer: new("root@localhost"),
+		Sql: []byte("CREATE DEFINER=`root`@`localhost` " + kind + " `" + name + "` " + rest),
+	}
+	if _, table, ok := strings.Cut(rest, " ON "); ok && kind == Trigger {
+		o.Table = new(strings.Fields(table)[0])
+	}
+	return o
+}
+
+func TestSelect(t *testing.T) {
+	source := &tabletv1.ReadObjectsResponse{
+		Tables: []string{"item", "status", "log"}, Databases: []string{"reports"},
+		Objects: []*Object{
+			object(View, "a_outer", "AS select `x`.`status` from (`b_inner` `x` join `item` on (1))"),
+			object(View, "b_inner", "AS select vat(id) AS `status`, log(2) from `old`.`item`"),
+			object(Function, "VAT", "(x INT) RETURNS INT RETURN x"),
+			object(Function, "unused", "() RETURNS INT RETURN 1"),
+			object(Procedure, "stays", "() INSERT INTO log (item) SELECT 1 FROM status ON DUPLICATE KEY UPDATE item = 1"),
+			object(Procedure, "both", "() BEGIN CALL stays; DELETE FROM item; END"),
+			object(Procedure, "listed", "() UPDATE item JOIN item i ON 1, status SET n = 1"),
+			object(Procedure, "dynamic", "() BEGIN PREPARE s FROM 'DELETE FROM old.item'; EXECUTE s; END"),
+			object(Trigger, "into_item", "AFTER INSERT ON log FOR EACH ROW REPLACE item VALUES (1)"),
+			object(Trigger, "own", "BEFORE INSERT ON item FOR EACH ROW SET NEW.status = REPLACE(NEW.log, 1, 2)"),
+			object(Event, "foreign", "ON SCHEDULE EVERY 1 DAY ENABLE DO INSERT INTO reports.log SELECT id FROM item"),
+		},
+	}
+	s := Select(source, Scope{From: "old", To: "new", Tables: []string{"item"}})
+	var moved, refused []string
+	for _, o := range s.Objects {
+		moved = append(moved, o.GetName()+map[bool]string{true: " (shared)"}[s.Shared[IDOf(o)]])
+	}
+	for _, o := range s.Obstacles {
+		refused = append(refused, o.GetObject())
+	}
+	if want := []string{"VAT (shared)", "b_inner", "a_outer", "own"}; !slices.Equal(moved, want) {
+		t.Errorf("moved %q, want %q", moved, want)
+	}
+	if want := []string{
+		"procedure both", "procedure listed", "trigger into_item", "procedure dynamic", "event foreign",
+	}; !slices.Equal(refused, want) {
+		t.Errorf("refused %q, want %q", refused, want)
+	}
+	s = Select(source, Scope{From: "old", To: "old", Tables: source.GetTables(), Everything: true})
+	if len(s.Objects) != len(source.GetObjects())-1 || s.Shared[ID{Function, "vat"}] {
+		t.Errorf("moved %d objects of a whole database, and shared %v", len(s.Objects), s.Shared)
+	}
+}
+
+func TestTranslate(t *testing.T) {
+	to := Destination{From: "shop", To: "new", Names: map[string]bool{"shop": true, "item": true}, MySQL8: true}
+	o := object(Event, "enable", "ON SCHEDULE EVERY 1 DAY DISABLE ON SLAVE COMMENT 'x' DO "+
+		"UPDATE `shop`.item, shop.shop SET shop.id = 'shop.item', enable = shop.shop.item")
+	o.SqlMode = new("NO_AUTO_CREATE_USER,NO_ZERO_DATE")
+	got := to.Translate(o, "a@b@%")
+	want := "CREATE DEFINER=`a@b`@`%`  EVENT `enable` ON SCHEDULE EVERY 1 DAY DISABLE COMMENT 'x' DO " +
+		"UPDATE `new`.item, `new`.shop SET shop.id = 'shop.item', enable = `new`.shop.item"
+	if string(got.GetSql()) != want || got.GetSqlMode() != "NO_ZERO_DATE" {
+		t.Errorf("got %s in mode %s, want\n%s", got.GetSql(), got.GetSqlMode(), want)
+	}
+	to.From, to.To = to.To, to.From
+	if back := to.Translate(got, o.GetDefiner()); !SameCode(back, o) || SameCode(got, o) {
+		t.Errorf("got %s after the way back", back.GetSql())
+	}
+}
+
+func FuzzSelect(f *testing.F) {
+	f.Add("() BEGIN CALL a.b; INSERT INTO d.t (a) SELECT f(1) FROM (t, u)); END DISABLE ON")
+	f.Fuzz(func(_ *testing.T, body string) {
+		source := &tabletv1.ReadObjectsResponse{Tables: []string{"t"}, Objects: []*Object{object(Event, "e", body)}}
+		for _, o := range Select(source, Scope{From: "d", To: "e", Tables: []string{"t"}, Everything: true}).Objects {
+			SameCode(o, Destination{From: "d", To: "e", Names: Names(source)}.Translate(o, "a@b"))
+		}
+	})
+}
