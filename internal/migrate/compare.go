@@ -35,7 +35,8 @@ const (
 	// factEqual is the stream generation in which all rows were found equal. From then on, the
 	// conflict keys on the targets identify all rows that may differ.
 	factEqual = "equal_in_generation"
-	// factEqualAfter is the value of Movement.Recopies at that time. A later recopy voids factEqual.
+	// factEqualAfter is the value of Movement.Recopies at that time. A later recopy voids
+	// factEqual.
 	factEqualAfter = "equal_after_recopy"
 )
 

@@ -73,6 +73,7 @@ func TestCheckForeignKeys(t *testing.T) {
 		run("DROP TABLE shop.item")
 		run("CREATE TABLE other.customer (id INT PRIMARY KEY, CONSTRAINT same FOREIGN KEY (id) REFERENCES " +
 			"shop.customer (id))")
-		try("same: it links table other.customer to shop.customer", strict, by("customer", "id"), by("orders", "customer"))
+		try("same: it links table other.customer to shop.customer", strict, by("customer", "id"),
+			by("orders", "customer"))
 	})
 }

@@ -126,13 +126,15 @@ func checkNamesFree(
 ) error {
 	var errs []error
 	there, known := stored.Index(target.GetObjects()), stored.Index(m.GetObjects())
-	to := stored.Destination{From: m.GetSources()[0].GetDatabase(), To: e.GetDatabase(), Names: stored.Names(plan.source)}
+	to := stored.Destination{From: m.GetSources()[0].GetDatabase(), To: e.GetDatabase(),
+		Names: stored.Names(plan.source)}
 	planned, creating := stored.Index(plan.Objects), m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_STOPPED
 	for _, o := range target.GetObjects() {
 		if id := stored.IDOf(o); creating && o.GetKind() == stored.Trigger && known[id] == nil &&
 			planned[id] == nil && slices.Contains(TableNames(m), o.GetTable()) {
-			errs = append(errs, Obstacle(stored.Describe(o), "only shard "+e.GetShard()+" has it, and streams would fire it",
-				"drop it there"))
+			errs = append(errs,
+				Obstacle(stored.Describe(o), "only shard "+e.GetShard()+" has it, and streams would fire it",
+					"drop it there"))
 		}
 	}
 	for _, o := range plan.Objects {
@@ -145,8 +147,9 @@ func checkNamesFree(
 			o.GetKind() != stored.Event && stored.SameCode(to.Translate(o, o.GetDefiner()), other)):
 			existing[id] = true
 		default:
-			errs = append(errs, Obstacle(stored.Describe(o), "keyspace "+e.GetKeyspace()+" has another one with that name",
-				"drop or rename one of the two"))
+			errs = append(errs,
+				Obstacle(stored.Describe(o), "keyspace "+e.GetKeyspace()+" has another one with that name",
+					"drop or rename one of the two"))
 		}
 	}
 	return errors.Join(errs...)
@@ -230,7 +233,8 @@ func (j *Job) objectWriter(
 		}
 		req := new(tabletv1.ApplyObjectsRequest)
 		for _, o := range plan.Objects {
-			// The original source keeps using a shared object, as does a keyspace that had it before.
+			// The original source keeps using a shared object, as does a keyspace that had it
+			// before.
 			r := known[stored.IDOf(o)]
 			own := move.AcrossKeyspaces(m) && r.GetShared() && (isReverse(m) && r.GetOriginalDefiner() != "" ||
 				!isReverse(m) && r.GetPreexisting())

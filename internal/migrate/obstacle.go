@@ -60,7 +60,8 @@ func Report(results ...error) error {
 		switch e := err.(type) { //nolint:errorlint // a wrapped list would lose its context
 		case nil:
 		case *obstacleError:
-			if !slices.ContainsFunc(report.Obstacles, func(o *reshardv1.Obstacle) bool { return proto.Equal(o, e.Obstacle) }) {
+			if !slices.ContainsFunc(report.Obstacles,
+				func(o *reshardv1.Obstacle) bool { return proto.Equal(o, e.Obstacle) }) {
 				report.Obstacles = append(report.Obstacles, e.Obstacle)
 			}
 		case *PreflightError:

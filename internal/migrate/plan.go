@@ -101,7 +101,8 @@ func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, tab
 			status := resp.Msg.GetStatus()
 			if !slices.Contains(status.GetCapabilities().GetNames(), streamsCapability) {
 				return Obstacle("tablet "+t.GetAlias(),
-					"its agent runs release "+status.GetAgentVersion()+", which does not support streams", "upgrade it first")
+					"its agent runs release "+status.GetAgentVersion()+", which does not support streams",
+					"upgrade it first")
 			}
 			if isPrimary && i >= len(sources) {
 				free = append(free, freeBytes(status))

@@ -84,7 +84,8 @@ func (j *Job) outdatedAgent(ctx context.Context, m *reshardv1.Movement) (string,
 			resp, err := j.Agents.Agent(t).GetFullStatus(limited, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 			cancel()
 			// CheckTablets requires the primaries to respond.
-			if err == nil && !slices.Contains(resp.Msg.GetStatus().GetCapabilities().GetNames(), wholeSchemaCapability) {
+			if err == nil &&
+				!slices.Contains(resp.Msg.GetStatus().GetCapabilities().GetNames(), wholeSchemaCapability) {
 				return t.GetAlias(), nil
 			}
 		}
@@ -123,7 +124,8 @@ func (j *Job) checkPlainTables(
 		"'sequence', table_name, '' FROM information_schema.tables WHERE table_type = 'SEQUENCE' AND table_schema" +
 		in + " ORDER BY 1, 2")
 	for _, r := range rows {
-		if j.objectScope(m).Everything || slices.ContainsFunc(names, func(t string) bool { return move.Mentions(r[2], t) }) {
+		if j.objectScope(m).Everything ||
+			slices.ContainsFunc(names, func(t string) bool { return move.Mentions(r[2], t) }) {
 			found = append(found, r[0]+" "+r[1])
 		}
 	}
@@ -203,7 +205,7 @@ func (j *Job) movedSchema(ctx context.Context, m *reshardv1.Movement, source *Pr
 }
 
 // checkNewObjects rejects a switch if the objects that were created or changed since the workflow
-// started have obstacles. It does not hold up a way back with the vschema of the original source.
+// started have obstacles. Reverse traffic is not checked against the vschema.
 func (j *Job) checkNewObjects(ctx context.Context, m *reshardv1.Movement) error {
 	if !m.GetMovesObjects() {
 		return nil

@@ -58,14 +58,15 @@ func checkBinlogSettings(ctx context.Context, conn *client.Conn) error {
 	}
 	if len(rows) > 0 {
 		err = Obstacle("the server",
-			fmt.Sprintf("it has %d prepared XA transactions, whose rows would be missed if they commit later", len(rows)),
+			fmt.Sprintf("it has %d prepared XA transactions, whose rows would be missed if they commit later",
+				len(rows)),
 			"list them with XA RECOVER and end them with XA COMMIT or XA ROLLBACK")
 	}
 	return errors.Join(append(errs, err)...)
 }
 
-// tableFilterSQL returns " AND column IN (tables)", or a condition that excludes helper tables if tables
-// is empty.
+// tableFilterSQL returns " AND column IN (tables)", or a condition that excludes helper tables if
+// tables is empty.
 func tableFilterSQL(column string, tables []string) string {
 	if len(tables) == 0 {
 		return " AND NOT " + flavor.HasPrefixSQL(column, move.HelperTablePrefix) + " AND NOT " +
@@ -100,7 +101,8 @@ func CheckStreamable(ctx context.Context, conn *client.Conn, database string, ta
 				return Obstacle("table "+r[1].String(), "it belongs to a materialize workflow",
 					"end that with `pelorus materialize cancel`")
 			}
-			return Obstacle(fmt.Sprintf("trigger %s of table %s", r[0], r[1]), "this workflow does not support triggers",
+			return Obstacle(fmt.Sprintf("trigger %s of table %s", r[0], r[1]),
+				"this workflow does not support triggers",
 				"drop it")
 		})}
 	logged, logErr := diff.LogsCascades(ctx, conn)
@@ -129,7 +131,8 @@ func checkVersioning(ctx context.Context, conn *client.Conn, where string) error
 	return eachRow(ctx, conn, "SELECT table_name FROM information_schema.tables WHERE "+where+
 		" AND table_type = 'SYSTEM VERSIONED' ORDER BY 1", func(r []client.Value) error {
 		return Obstacle("table "+r[0].String(), "it is system-versioned, and its row history would be lost",
-			"save the history if you need it, then run ALTER TABLE "+value.Ident(r[0].String())+" DROP SYSTEM VERSIONING")
+			"save the history if you need it, then run ALTER TABLE "+value.Ident(r[0].String())+
+				" DROP SYSTEM VERSIONING")
 	})
 }
 

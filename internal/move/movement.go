@@ -193,7 +193,8 @@ func RecordedIndexes(m *reshardv1.Movement, tables []string) (keys map[string]st
 // pinnedVindex is the type, and the name of the only parameter, of a Pinned placement.
 const pinnedVindex = "pinned"
 
-// Pinned returns the placement of a table whose rows all have one keyspace ID, given in hexadecimal.
+// Pinned returns the placement of a table whose rows all have one keyspace ID, given in
+// hexadecimal.
 func Pinned(id string) *reshardv1.Placement {
 	return &reshardv1.Placement{Vindex: new(pinnedVindex), Params: map[string]string{pinnedVindex: strings.ToLower(id)}}
 }

@@ -38,7 +38,8 @@ func (p *Placement) KeyRangeChecks(r Range, rows int, keyRanges []vindex.KeyRang
 	out := make([]KeyRangeCheck, len(keyRanges))
 	if p.pinned != nil {
 		for i := range keyRanges {
-			out[i] = KeyRangeCheck{"0", func(_ []byte, n uint64) bool { return n == 0 || keyRanges[i].Contains(p.pinned) }}
+			out[i] = KeyRangeCheck{"0",
+				func(_ []byte, n uint64) bool { return n == 0 || keyRanges[i].Contains(p.pinned) }}
 		}
 		return out
 	}

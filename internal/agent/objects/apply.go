@@ -17,11 +17,11 @@ import (
 )
 
 const (
-	// statementTimeout limits a statement. A canceled request still waits for it, because the server
-	// would finish it after a later request.
+	// statementTimeout limits a statement. A canceled request still waits for it, because the
+	// server would finish it after a later request.
 	statementTimeout = 30 * time.Second
-	// maxTriggerSessions is the number of sessions that create triggers, during which a cutover holds
-	// back writes. Concurrent DDL statements share disk flushes.
+	// maxTriggerSessions is the number of sessions that create triggers, during which a cutover
+	// holds back writes. Concurrent DDL statements share disk flushes.
 	maxTriggerSessions = 4
 	// Server errors.
 	errLockWaitTimeout, errUnknownCharset, errUnknownCollation = 1205, 1115, 1273
@@ -200,7 +200,8 @@ func (w *writer) setTriggers(ctx context.Context, tables []string, want []*store
 		if err := describe(ctx, w.conn, o); err != nil {
 			return err
 		}
-		w.log.Info("definition_saved", "object", stored.Describe(o), "sql_mode", o.GetSqlMode(), "sql", string(o.GetSql()))
+		w.log.Info("definition_saved", "object", stored.Describe(o), "sql_mode", o.GetSqlMode(), "sql",
+			string(o.GetSql()))
 		if err := w.exec(ctx, "DROP TRIGGER IF EXISTS "+value.Ident(o.GetName())); err != nil {
 			return err
 		}

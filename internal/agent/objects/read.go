@@ -55,8 +55,8 @@ var listQueries = map[string]string{
 		"WHERE ROUTINE_SCHEMA = %s ORDER BY 1, 2",
 	stored.View: "SELECT 'VIEW', TABLE_NAME, DEFINER, '' FROM information_schema.VIEWS WHERE TABLE_SCHEMA = %s " +
 		"ORDER BY 2",
-	stored.Event: "SELECT 'EVENT', EVENT_NAME, DEFINER, STATUS FROM information_schema.EVENTS WHERE EVENT_SCHEMA = %s " +
-		"ORDER BY 2",
+	stored.Event: "SELECT 'EVENT', EVENT_NAME, DEFINER, STATUS FROM information_schema.EVENTS " +
+		"WHERE EVENT_SCHEMA = %s ORDER BY 2",
 	stored.Trigger: "SELECT 'TRIGGER', TRIGGER_NAME, DEFINER, EVENT_OBJECT_TABLE FROM information_schema.TRIGGERS " +
 		"WHERE EVENT_OBJECT_SCHEMA = %s ORDER BY 4, ACTION_TIMING, EVENT_MANIPULATION, ACTION_ORDER",
 }
@@ -107,7 +107,8 @@ func describe(ctx context.Context, c *dba.Conn, o *stored.Object) error {
 	if o.Sql == nil {
 		o.Problem = new("the agent's account lacks SHOW_ROUTINE or a global SELECT privilege")
 	}
-	o.SqlMode, o.TimeZone, o.DatabaseCollation = new(row["sql_mode"]), new(row["time_zone"]), new(row["Database Collation"])
+	o.SqlMode, o.TimeZone = new(row["sql_mode"]), new(row["time_zone"])
+	o.DatabaseCollation = new(row["Database Collation"])
 	o.CharacterSetClient, o.CollationConnection = new(row["character_set_client"]), new(row["collation_connection"])
 	return nil
 }
@@ -154,8 +155,9 @@ func (d Database) Read(ctx context.Context) (*tabletv1.ReadObjectsResponse, erro
 
 // protectedDefiners returns the accounts with MySQL's SYSTEM_USER, unless the session has it too.
 func protectedDefiners(ctx context.Context, c *dba.Conn) (out []string, _ error) {
-	r, err := query(ctx, c, "SELECT REPLACE(GRANTEE, '''', ''), CURRENT_USER() FROM information_schema.USER_PRIVILEGES "+
-		"WHERE PRIVILEGE_TYPE = 'SYSTEM_USER'")
+	r, err := query(ctx, c,
+		"SELECT REPLACE(GRANTEE, '''', ''), CURRENT_USER() FROM information_schema.USER_PRIVILEGES "+
+			"WHERE PRIVILEGE_TYPE = 'SYSTEM_USER'")
 	if err != nil || len(r.Rows) == 0 {
 		return nil, err
 	}

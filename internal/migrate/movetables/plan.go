@@ -118,10 +118,12 @@ func (j *job) checkLookupVindexes(ctx context.Context, m *reshardv1.Movement) er
 		}
 		for _, cv := range t.ColumnVindexes {
 			if lookup, ok := cv.Vindex.(vindex.Lookup); ok && cv.Owned && !lookup.Table().WriteOnly {
-				errs = append(errs, migrate.Obstacle(fmt.Sprintf("lookup vindex %s of table %s.%s", cv.Name, keyspace, name),
-					"it has no entries for the moved rows",
-					fmt.Sprintf("empty its table %s, set the parameter write_only, and run `pelorus backfill %s.%s` "+
-						"after switching traffic", lookup.Table().Name, keyspace, cv.Name)))
+				errs = append(errs,
+					migrate.Obstacle(fmt.Sprintf("lookup vindex %s of table %s.%s", cv.Name, keyspace, name),
+						"it has no entries for the moved rows",
+						fmt.Sprintf("empty its table %s, set the parameter write_only, and run "+
+							"`pelorus backfill %s.%s` "+
+							"after switching traffic", lookup.Table().Name, keyspace, cv.Name)))
 			}
 		}
 	}
@@ -172,7 +174,8 @@ func (j *job) tables(
 		}
 		if sequence(t) {
 			if len(j.spec.GetTables()) > 0 {
-				errs = append(errs, migrate.Obstacle("table "+t.Name, "it is a sequence and cannot be moved", "omit it"))
+				errs = append(errs,
+					migrate.Obstacle("table "+t.Name, "it is a sequence and cannot be moved", "omit it"))
 			}
 			continue
 		}
@@ -188,7 +191,8 @@ func (j *job) tables(
 	// PlanSchema checks the objects of the database itself.
 	inDatabase := func(object []string) bool { return object[1] == database }
 	return out, errors.Join(append(errs, migrate.TableObstacles(ctx, conn, database, names),
-		j.checkDependents(ctx, p, database, names, inDatabase), j.checkAutoIncrement(ctx, conn, database, out, from, to),
+		j.checkDependents(ctx, p, database, names, inDatabase),
+		j.checkAutoIncrement(ctx, conn, database, out, from, to),
 		migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, to))...)
 }
 

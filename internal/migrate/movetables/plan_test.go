@@ -61,7 +61,8 @@ func TestCheckDependents(t *testing.T) {
 		p := &migrate.Primary{Shard: &topov1.Shard{}, Tablet: &topov1.Tablet{}}
 		try := func(want string) {
 			t.Helper()
-			err := j.checkDependents(t.Context(), p, "shop", []string{"item", "user"}, func([]string) bool { return false })
+			err := j.checkDependents(t.Context(), p, "shop", []string{"item", "user"},
+				func([]string) bool { return false })
 			if want == "" && err != nil ||
 				want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 				t.Errorf("%v, want %q", err, want)

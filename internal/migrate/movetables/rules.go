@@ -26,7 +26,8 @@ func tableAliases(source, target, table string) map[string]string {
 // unrouted holds those that no longer move, or that both keyspaces keep.
 func objectRuleNames(m *reshardv1.Movement) (routed, unrouted []string) {
 	prefixes := map[string]string{
-		stored.View: vschema.ViewPrefix, stored.Function: vschema.FunctionPrefix, stored.Procedure: vschema.ProcedurePrefix,
+		stored.View: vschema.ViewPrefix, stored.Function: vschema.FunctionPrefix,
+		stored.Procedure: vschema.ProcedurePrefix,
 	}
 	for _, o := range m.GetObjects() {
 		switch name := prefixes[o.GetKind()] + stored.IDOf(o).Name; {

@@ -137,8 +137,8 @@ func (c *Cascades) changes(table string) bool {
 // cascade is a change to parent rows that a link passes on.
 type cascade struct {
 	*link
-	// old holds the keys of the parents. If to is nil they were deleted. Otherwise there is one, and
-	// it changed to that value.
+	// old holds the keys of the parents. If to is nil they were deleted. Otherwise there is one,
+	// and it changed to that value.
 	old    []move.Key
 	to     move.Key
 	recopy recopyRule

@@ -73,11 +73,13 @@ func relatedWrite(r *rand.Rand) []string {
 		{f("UPDATE cart SET v = v + 1 WHERE c = %d", c), f("UPDATE article SET v = v + 1 WHERE c = %d", c)},
 		{
 			"BEGIN", f("INSERT INTO article VALUES (%d, %d, %d, 0)", 10*people+other, c, n),
-			f("DELETE FROM cart WHERE c = %d AND n = %d", c, n), f("INSERT INTO cart VALUES (%d, %d, 7)", c, n), "COMMIT",
+			f("DELETE FROM cart WHERE c = %d AND n = %d", c, n), f("INSERT INTO cart VALUES (%d, %d, 7)", c, n),
+			"COMMIT",
 		},
 		{f("DELETE FROM node WHERE id = %d", 1+r.IntN(4*people))},
 		{f("UPDATE zone SET code = 'Z%d' WHERE code = 'z%d'", r.IntN(40), zone)},
-		{f("DELETE FROM zone WHERE code = 'z%d' AND %d = 0", zone, r.IntN(10)), f("INSERT INTO zone VALUES ('z%d')", zone)},
+		{f("DELETE FROM zone WHERE code = 'z%d' AND %d = 0", zone, r.IntN(10)),
+			f("INSERT INTO zone VALUES ('z%d')", zone)},
 		{"INSERT INTO hit VALUES " + hitValues(r) + ", " + hitValues(r)},
 		{f("DELETE FROM hit WHERE c = %d ORDER BY RAND() LIMIT 2", zone)},
 		{f("UPDATE hit SET c = %d, f = 0.3 WHERE c = %d ORDER BY RAND() LIMIT 1", n, zone)},
@@ -154,7 +156,8 @@ func newRelatedFixture(t *testing.T, kind string, options []string) (*fixture, *
 		"INSERT INTO cart SELECT c, n, 0 FROM person, ("+numbers(3)+") s",
 		"INSERT INTO article SELECT 3 * c + n, c, n, 0 FROM cart",
 		// The middle of each chain is copied last.
-		fmt.Sprintf("INSERT INTO node SELECT c + %d * n, c, ELT(n + 1, c + 3 * %[1]d, NULL, c, c + %[1]d) FROM person, (%s) s",
+		fmt.Sprintf("INSERT INTO node SELECT c + %d * n, c, ELT(n + 1, c + 3 * %[1]d, NULL, c, c + %[1]d) "+
+			"FROM person, (%s) s",
 			people, numbers(4)))
 	b.run(b.from, "INSERT INTO paper VALUES (99, JSON_ARRAY(REPEAT('x', 70000), 1.50))")
 	rnd := testenv.Rand(t, "rows")

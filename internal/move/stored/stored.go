@@ -61,7 +61,8 @@ func Index[T Named](list []T) map[ID]T {
 func modeOf(o *Object) parse.Mode {
 	modes := strings.Split(o.GetSqlMode(), ",")
 	return parse.Mode{
-		ANSIQuotes: slices.Contains(modes, "ANSI_QUOTES"), NoBackslashEscapes: slices.Contains(modes, "NO_BACKSLASH_ESCAPES"),
+		ANSIQuotes:         slices.Contains(modes, "ANSI_QUOTES"),
+		NoBackslashEscapes: slices.Contains(modes, "NO_BACKSLASH_ESCAPES"),
 	}
 }
 

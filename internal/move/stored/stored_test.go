@@ -27,7 +27,8 @@ func TestSelect(t *testing.T) {
 			object(View, "b_inner", "AS select vat(id) AS `status`, log(2) from `old`.`item`"),
 			object(Function, "VAT", "(x INT) RETURNS INT RETURN x"),
 			object(Function, "unused", "() RETURNS INT RETURN 1"),
-			object(Procedure, "stays", "() INSERT INTO log (item) SELECT 1 FROM status ON DUPLICATE KEY UPDATE item = 1"),
+			object(Procedure, "stays",
+				"() INSERT INTO log (item) SELECT 1 FROM status ON DUPLICATE KEY UPDATE item = 1"),
 			object(Procedure, "both", "() BEGIN CALL stays; DELETE FROM item; END"),
 			object(Procedure, "listed", "() UPDATE item JOIN item i ON 1, status SET n = 1"),
 			object(Procedure, "dynamic", "() BEGIN PREPARE s FROM 'DELETE FROM old.item'; EXECUTE s; END"),
@@ -71,7 +72,7 @@ func TestTranslate(t *testing.T) {
 	}
 	to.From, to.To = to.To, to.From
 	if back := to.Translate(got, o.GetDefiner()); !SameCode(back, o) || SameCode(got, o) {
-		t.Errorf("got %s after the way back", back.GetSql())
+		t.Errorf("got %s after translating it back", back.GetSql())
 	}
 }
 

@@ -16,7 +16,8 @@ import (
 // session used that keyspace. It returns the statement to plan, which has lost the qualifiers of
 // those routines if edited is true.
 func (b *builder) followRoutineRules(stmt parse.Statement) (_ parse.Statement, edited bool, err error) {
-	if _, ddl := stmt.(*parse.DDLStmt); ddl || stmt == nil || b.env.ForcedShard != "" || !b.env.VSchema.HasTableRules() {
+	if _, ddl := stmt.(*parse.DDLStmt); ddl || stmt == nil || b.env.ForcedShard != "" ||
+		!b.env.VSchema.HasTableRules() {
 		return stmt, false, nil
 	}
 	home, src := "", b.src

@@ -230,7 +230,8 @@ func (e Env) FindTable(keyspace, name string) (*vschema.Table, error) {
 		return nil, errcode.New(errcode.NoKeyspace)
 	}
 	if e.VSchema.HasTableRules() {
-		if k := e.VSchema.RoutedObject(cmp.Or(e.TabletType, vschema.Primary), keyspace, vschema.ViewPrefix+name); k != nil {
+		if k := e.VSchema.RoutedObject(cmp.Or(e.TabletType, vschema.Primary), keyspace,
+			vschema.ViewPrefix+name); k != nil {
 			return &vschema.Table{Keyspace: k, Name: name}, nil
 		}
 	}

@@ -45,11 +45,13 @@ func newBookshop(t *testing.T, addr string) *bookshop {
 		execOn(t, b.twin, strings.Split(strings.ReplaceAll(string(schema), "$db", name), "\n\n")...)
 		var customers []string
 		for id := 1; id <= bookshopCustomers; id++ {
-			customers = append(customers, fmt.Sprintf("(%d, 'reader %[1]d', 'c%d', JSON_OBJECT('since', DATE'2031-05-06', "+
-				"'limit', CAST(5 AS DECIMAL)))", id, id%10))
+			customers = append(customers,
+				fmt.Sprintf("(%d, 'reader %[1]d', 'c%d', JSON_OBJECT('since', DATE'2031-05-06', "+
+					"'limit', CAST(5 AS DECIMAL)))", id, id%10))
 		}
-		execOn(t, b.twin, "INSERT INTO country WITH RECURSIVE c (n) AS (SELECT 0 UNION SELECT n + 1 FROM c WHERE n < 9) "+
-			"SELECT CONCAT('c', n), 'land', 0.2 FROM c",
+		execOn(t, b.twin,
+			"INSERT INTO country WITH RECURSIVE c (n) AS (SELECT 0 UNION SELECT n + 1 FROM c WHERE n < 9) "+
+				"SELECT CONCAT('c', n), 'land', 0.2 FROM c",
 			"INSERT INTO customer (id, name, country, prefs) VALUES "+strings.Join(customers, ", "),
 			"INSERT INTO basket SELECT id, n, 'gift' FROM customer, (SELECT 0 n UNION SELECT 1) s",
 			"INSERT INTO article SELECT customer_id, no, 1, 1 + customer_id % 5, 7, 0 FROM basket",
@@ -159,7 +161,8 @@ func (b *bookshop) waitForWrites(n int64) {
 	}
 }
 
-// compareAnswers lets more writes through, and then compares rows, views and routines with the twin.
+// compareAnswers lets more writes through, and then compares rows, views and routines with the
+// twin.
 func (b *bookshop) compareAnswers(db *sql.DB) {
 	b.test.Helper()
 	b.waitForWrites(150)

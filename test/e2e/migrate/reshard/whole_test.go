@@ -77,7 +77,8 @@ const createImport = "movetables create shop.import --source=books --all-tables"
 func (fx *wholeFixture) checkPreflight() {
 	execOn(fx.t, fx.source, "CREATE TABLE zz_old (id INT PRIMARY KEY) ENGINE = MyISAM",
 		"CREATE TABLE zz_older (id INT PRIMARY KEY) ENGINE = MyISAM",
-		"CREATE TABLE zz_refund (id INT PRIMARY KEY, payer INT, CONSTRAINT paid FOREIGN KEY (payer) REFERENCES customer (id))",
+		"CREATE TABLE zz_refund (id INT PRIMARY KEY, payer INT, "+
+			"CONSTRAINT paid FOREIGN KEY (payer) REFERENCES customer (id))",
 		"CREATE VIEW twin.zz_report AS SELECT id FROM books.customer",
 		"CREATE VIEW zz_outside AS SELECT code FROM twin.country",
 		"CREATE FUNCTION zz_count() RETURNS INT READS SQL DATA RETURN (SELECT COUNT(*) FROM customer)")
@@ -86,7 +87,8 @@ func (fx *wholeFixture) checkPreflight() {
 		"CREATE FUNCTION gross(x INT) RETURNS INT DETERMINISTIC RETURN 0")
 	want := []string{
 		"table zz_old: its engine MyISAM", "table zz_older: its engine MyISAM", "table visit: it is not in the vschema",
-		"foreign key paid: it links table zz_refund to customer", "view twin.zz_report of books/-: it uses table customer",
+		"foreign key paid: it links table zz_refund to customer",
+		"view twin.zz_report of books/-: it uses table customer",
 		"view zz_outside: it uses database twin", "function zz_count: it cannot work on the shards of shop",
 		"function gross: keyspace shop has another",
 	}
