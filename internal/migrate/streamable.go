@@ -90,7 +90,7 @@ func TableObstacles(ctx context.Context, conn *client.Conn, database string, tab
 }
 
 // CheckStreamable is like TableObstacles for a stream that copies tables apart from their parents
-// and triggers. It also rejects triggers, and cascades that the server does not log.
+// and triggers. It also rejects triggers, and cascades.
 func CheckStreamable(ctx context.Context, conn *client.Conn, database string, tables []string) error {
 	errs := []error{TableObstacles(ctx, conn, database, tables), eachRow(ctx, conn,
 		"SELECT trigger_name, event_object_table FROM information_schema.triggers WHERE trigger_schema = "+
@@ -105,15 +105,14 @@ func CheckStreamable(ctx context.Context, conn *client.Conn, database string, ta
 				"this workflow does not support triggers",
 				"drop it")
 		})}
-	logged, logErr := diff.LogsCascades(ctx, conn)
 	keys, err := diff.CascadingKeys(ctx, conn, database)
 	for _, k := range keys {
-		if !logged && (len(tables) == 0 || slices.Contains(tables, k.Child)) {
+		if len(tables) == 0 || slices.Contains(tables, k.Child) {
 			errs = append(errs, Obstacle("foreign key "+k.Name+" of table "+k.Child,
-				"it changes rows without logging them in the binlog", "change it to RESTRICT"))
+				"it can change rows without logging them in the binlog", "change it to RESTRICT"))
 		}
 	}
-	return errors.Join(append(errs, logErr, err)...)
+	return errors.Join(append(errs, err)...)
 }
 
 // eachRow joins the results of check for the rows of a query.

@@ -14,7 +14,7 @@ import (
 )
 
 // relateTables puts cfg.Tables into the order of the movement, in which parents come first. It
-// then sets their owners, and the cascades that the source does not log.
+// then sets their owners, and their cascades.
 func (s *stream) relateTables(ctx context.Context, source *client.Conn, cfg *copier.Config) error {
 	cfg.IgnoreTriggers = s.movement.GetMovesObjects()
 	specs, from := s.movement.GetTables(), s.movement.GetSources()[s.source]
@@ -36,9 +36,6 @@ func (s *stream) relateTables(ctx context.Context, source *client.Conn, cfg *cop
 			return err
 		}
 		cfg.Tables[i].Owner = &copier.Owner{Placement: placement, Range: keyRange}
-	}
-	if logged, err := diff.LogsCascades(ctx, source); logged || err != nil {
-		return err
 	}
 	keys, err := diff.CascadingKeys(ctx, source, from.GetDatabase())
 	if err != nil || len(keys) == 0 {

@@ -18,7 +18,7 @@ const (
 	cascadePageRows = 10_000
 )
 
-// Cascades repeats the effects of foreign keys on the targets, for a source that does not log them.
+// Cascades repeats the effects of foreign keys on the targets, where the binlog lacks them.
 // Streams write with foreign key checks off, so it runs explicit statements at the place of the
 // parent's change. See docs/design/whole-schemas.md. It is immutable, and nil means no cascades.
 type Cascades struct {
@@ -158,7 +158,7 @@ type cascadeDecoder struct {
 
 // decoder returns a decoder for an event, or nil if the event causes no cascade.
 func (c *Cascades) decoder(rows *event.Rows) *cascadeDecoder {
-	if rows.Change == event.Insert || rows.NoForeignKeyChecks {
+	if rows.Change == event.Insert || rows.NoForeignKeyChecks || rows.LogsCascades {
 		return nil
 	}
 	links := c.from(rows.Table.Name)

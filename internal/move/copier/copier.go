@@ -96,7 +96,7 @@ type Config struct {
 	// Tables lists the tables in copy order. A resumed run must pass the same tables in the same
 	// order.
 	Tables []Table
-	// Cascades is set if the source does not log the changes that its foreign keys make.
+	// Cascades is set if foreign keys change rows of the tables.
 	Cascades *Cascades
 	// IgnoreTriggers skips statements about triggers, because the caller moves those. Their effects
 	// are in the binlog.

@@ -99,9 +99,6 @@ func TestWholeSchema(t *testing.T) {
 				testenv.Require(t, testenv.Full)
 			}
 			b, cascades := newRelatedFixture(t, strings.TrimSuffix(name, "_unlogged"), options)
-			if (cascades == nil) != (name == servers.MySQL) {
-				t.Fatalf("got cascades %v", cascades)
-			}
 			ctx, stop := context.WithCancel(t.Context())
 			var wg sync.WaitGroup
 			defer wg.Wait()
@@ -171,9 +168,8 @@ func newRelatedFixture(t *testing.T, kind string, options []string) (*fixture, *
 	b.ranges, err = vindex.SplitEven(2)
 	tables, tablesErr := diff.Tables(t.Context(), b.from, "shop", nil)
 	keys, keysErr := diff.CascadingKeys(t.Context(), b.from, "shop")
-	logged, loggedErr := diff.LogsCascades(t.Context(), b.from)
 	v, vindexErr := vindex.New("hash", "v", nil, vindex.Options{})
-	if err := errors.Join(err, tablesErr, keysErr, loggedErr, vindexErr); err != nil {
+	if err := errors.Join(err, tablesErr, keysErr, vindexErr); err != nil {
 		t.Fatal(err)
 	}
 	var names []string
@@ -191,9 +187,6 @@ func newRelatedFixture(t *testing.T, kind string, options []string) (*fixture, *
 		b.run(c, definitions...)
 		b.run(c, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
 			move.CreateStreamSQL("s", 0, b.position().String(), ""))
-	}
-	if logged {
-		return b, nil
 	}
 	return b, copier.NewCascades(keys, b.tables, nil, "")
 }

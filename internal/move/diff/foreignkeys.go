@@ -48,10 +48,3 @@ func CascadingKeys(ctx context.Context, s Session, database string) ([]move.Fore
 	}
 	return out, nil
 }
-
-// LogsCascades reports whether a server writes the changes of cascading foreign keys to its binlog.
-// MySQL does since 9.6, unless it was started with innodb_native_foreign_keys.
-func LogsCascades(ctx context.Context, s Session) (bool, error) {
-	_, rows, err := s.QueryAll(ctx, "SHOW GLOBAL VARIABLES LIKE 'innodb_native_foreign_keys'")
-	return len(rows) == 1 && rows[0][1].String() == "OFF", err
-}

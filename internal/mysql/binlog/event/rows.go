@@ -54,6 +54,9 @@ type Rows struct {
 	Last bool
 	// NoForeignKeyChecks is true if the session had foreign_key_checks off, so nothing cascaded.
 	NoForeignKeyChecks bool
+	// LogsCascades is true if the rows that foreign keys changed have events of their own. MySQL 9.6
+	// and later decide that for each session.
+	LogsCascades bool
 
 	before, after Row
 	remaining     []byte
@@ -93,6 +96,7 @@ func (d *Decoder) readRows(c *cursor, change Change, v2, compressed bool) (Body,
 	*r = Rows{
 		Table: t, Change: change, Last: last, before: Row{zip: &d.zip, fields: r.before.fields[:0]},
 		after: Row{zip: &d.zip, fields: r.after.fields[:0]}, NoForeignKeyChecks: flags&flagNoForeignKeyChecks != 0,
+		LogsCascades: flags&flagSQLForeignKeys != 0,
 	}
 	first := c.take((n + 7) / 8)
 	second := first

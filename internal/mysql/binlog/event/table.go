@@ -140,6 +140,7 @@ const (
 	dummyTable             = 1<<24 - 1
 	flagStatementEnded     = 1
 	flagNoForeignKeyChecks = 2
+	flagSQLForeignKeys     = 16
 )
 
 // clearTables drops the cached table maps.
