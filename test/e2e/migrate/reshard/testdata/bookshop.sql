@@ -15,7 +15,7 @@ CREATE TABLE article (
   price DECIMAL(8, 2) NOT NULL, amount DECIMAL(10, 2), PRIMARY KEY (customer_id, basket_no, isbn),
   FOREIGN KEY (customer_id, basket_no) REFERENCES basket (customer_id, no) ON DELETE CASCADE ON UPDATE CASCADE)
 
--- MySQL 9.7 cascades this self-reference only sometimes, so the twin would differ even without a move.
+-- MySQL 9.7 cascades this self-reference only on connections that were reset, so the twin would differ.
 CREATE TABLE message (
   customer_id INT NOT NULL, no INT NOT NULL, reply_to INT, body TEXT, PRIMARY KEY (customer_id, no),
   FOREIGN KEY (customer_id) REFERENCES customer (id) ON DELETE CASCADE
