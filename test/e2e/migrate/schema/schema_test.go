@@ -98,6 +98,7 @@ func misfit(f *fixture) {
 	f.wantType("n", "tinyint")
 	f.wantError("vindex", apply("online", "ALTER TABLE t RENAME COLUMN id TO k", "--wait")...)
 	f.wantError("error 1054", apply("auto", "ALTER TABLE t MODIFY missing int", "--wait")...)
+	f.want("switched", "migration", "show", id) // rejected statements have not ended its revert window
 }
 
 func fromSQL(f *fixture) {
@@ -148,6 +149,7 @@ func openTransactions(f *fixture) {
 	}
 	// Instant DDL waits for a transaction. It neither copies nor kills, until it is forced.
 	holder := f.session("BEGIN", fmt.Sprintf("UPDATE t SET n = 9 WHERE id = %d", highKey))
+	defer func() { _, _ = holder.ExecContext(ctx, "ROLLBACK") }()
 	id = f.want("", apply("auto", "ALTER TABLE t ADD more int")...).ID
 	f.await(id, "the lock wait", func(m migration) bool {
 		return m.Method == "instant" && strings.Contains(m.Detail, "cannot lock table t: it is in use by connection")
