@@ -206,7 +206,7 @@ func (a *app) reshardCreate() *cobra.Command {
 			}
 			res, err := call(cmd.Context(), a, a.control().Reshards.CreateReshard, req)
 			if err != nil {
-				return err
+				return a.printObstacles(err)
 			}
 			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
 		},
@@ -258,7 +258,7 @@ func (a *app) moveTablesCreate() *cobra.Command {
 			}
 			res, err := call(cmd.Context(), a, a.control().Reshards.CreateMoveTables, req)
 			if err != nil {
-				return err
+				return a.printObstacles(err)
 			}
 			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
 		},

@@ -229,7 +229,11 @@ func (a TableAdapter) admit(
 			return err
 		}
 	}
-	if err := CheckStreamable(ctx, s.Sources[0], from.GetDatabase(), []string{name}); err != nil {
+	check := CheckStreamable
+	if future.GetMovesObjects() {
+		check = TableObstacles
+	}
+	if err := check(ctx, s.Sources[0], from.GetDatabase(), []string{name}); err != nil {
 		return err
 	}
 	if err := a.Rules.Admit(ctx, future, s.Sources[0], c.spec, joins); err != nil {
@@ -407,5 +411,5 @@ func createdTables(w *run.Work, m *reshardv1.Movement, shard string) []string {
 
 // Cause returns the text of an error for Movement.Obstacles, without the code of a refusal.
 func Cause(err error) string {
-	return strings.TrimPrefix(err.Error(), errcode.New(errcode.RefusedByState, "").Error())
+	return strings.ReplaceAll(err.Error(), errcode.New(errcode.RefusedByState, "").Error(), "")
 }

@@ -894,7 +894,11 @@ type Movement struct {
 	// next switch of reads clears it.
 	ReadsRestored *string `protobuf:"bytes,24,opt,name=reads_restored,json=readsRestored" json:"reads_restored,omitempty"`
 	// recopies is the number of the last Recopy in this stream generation.
-	Recopies      *uint32 `protobuf:"varint,25,opt,name=recopies" json:"recopies,omitempty"`
+	Recopies *uint32 `protobuf:"varint,25,opt,name=recopies" json:"recopies,omitempty"`
+	// moves_objects is true if views, routines, triggers and events move with the tables. It is set
+	// only if all agents support this. objects lists those that have moved so far.
+	MovesObjects  *bool          `protobuf:"varint,40,opt,name=moves_objects,json=movesObjects" json:"moves_objects,omitempty"`
+	Objects       []*MovedObject `protobuf:"bytes,41,rep,name=objects" json:"objects,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1048,6 +1052,119 @@ func (x *Movement) GetRecopies() uint32 {
 	return 0
 }
 
+func (x *Movement) GetMovesObjects() bool {
+	if x != nil && x.MovesObjects != nil {
+		return *x.MovesObjects
+	}
+	return false
+}
+
+func (x *Movement) GetObjects() []*MovedObject {
+	if x != nil {
+		return x.Objects
+	}
+	return nil
+}
+
+// MovedObject is a view, routine, trigger or event of a movement. The serving side has its definition.
+type MovedObject struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// kind is FUNCTION, PROCEDURE, VIEW, TRIGGER or EVENT.
+	Kind *string `protobuf:"bytes,1,opt,name=kind" json:"kind,omitempty"`
+	Name *string `protobuf:"bytes,2,opt,name=name" json:"name,omitempty"`
+	// shared is true if the original source keeps the object, which then uses no table.
+	Shared *bool `protobuf:"varint,3,opt,name=shared" json:"shared,omitempty"`
+	// preexisting is true if the original targets had the object before the workflow.
+	Preexisting *bool `protobuf:"varint,4,opt,name=preexisting" json:"preexisting,omitempty"`
+	// gone is true if the object no longer moves, usually because it was dropped.
+	Gone *bool `protobuf:"varint,5,opt,name=gone" json:"gone,omitempty"`
+	// original_definer is the object's definer on the original source, as USER@HOST.
+	OriginalDefiner *string `protobuf:"bytes,6,opt,name=original_definer,json=originalDefiner" json:"original_definer,omitempty"`
+	// enabled is true for an event that runs on the serving side.
+	Enabled       *bool `protobuf:"varint,7,opt,name=enabled" json:"enabled,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MovedObject) Reset() {
+	*x = MovedObject{}
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MovedObject) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MovedObject) ProtoMessage() {}
+
+func (x *MovedObject) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MovedObject.ProtoReflect.Descriptor instead.
+func (*MovedObject) Descriptor() ([]byte, []int) {
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *MovedObject) GetKind() string {
+	if x != nil && x.Kind != nil {
+		return *x.Kind
+	}
+	return ""
+}
+
+func (x *MovedObject) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *MovedObject) GetShared() bool {
+	if x != nil && x.Shared != nil {
+		return *x.Shared
+	}
+	return false
+}
+
+func (x *MovedObject) GetPreexisting() bool {
+	if x != nil && x.Preexisting != nil {
+		return *x.Preexisting
+	}
+	return false
+}
+
+func (x *MovedObject) GetGone() bool {
+	if x != nil && x.Gone != nil {
+		return *x.Gone
+	}
+	return false
+}
+
+func (x *MovedObject) GetOriginalDefiner() string {
+	if x != nil && x.OriginalDefiner != nil {
+		return *x.OriginalDefiner
+	}
+	return ""
+}
+
+func (x *MovedObject) GetEnabled() bool {
+	if x != nil && x.Enabled != nil {
+		return *x.Enabled
+	}
+	return false
+}
+
 // MovementEnd is a source or target shard and the name of the database on its servers.
 type MovementEnd struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1063,7 +1180,7 @@ type MovementEnd struct {
 
 func (x *MovementEnd) Reset() {
 	*x = MovementEnd{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1075,7 +1192,7 @@ func (x *MovementEnd) String() string {
 func (*MovementEnd) ProtoMessage() {}
 
 func (x *MovementEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1088,7 +1205,7 @@ func (x *MovementEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovementEnd.ProtoReflect.Descriptor instead.
 func (*MovementEnd) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MovementEnd) GetKeyspace() string {
@@ -1142,7 +1259,7 @@ type MovedTable struct {
 
 func (x *MovedTable) Reset() {
 	*x = MovedTable{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1154,7 +1271,7 @@ func (x *MovedTable) String() string {
 func (*MovedTable) ProtoMessage() {}
 
 func (x *MovedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1167,7 +1284,7 @@ func (x *MovedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedTable.ProtoReflect.Descriptor instead.
 func (*MovedTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MovedTable) GetName() string {
@@ -1235,7 +1352,7 @@ type Recopy struct {
 
 func (x *Recopy) Reset() {
 	*x = Recopy{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1247,7 +1364,7 @@ func (x *Recopy) String() string {
 func (*Recopy) ProtoMessage() {}
 
 func (x *Recopy) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1260,7 +1377,7 @@ func (x *Recopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recopy.ProtoReflect.Descriptor instead.
 func (*Recopy) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Recopy) GetNumber() uint32 {
@@ -1317,7 +1434,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1329,7 +1446,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1342,7 +1459,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Placement) GetVindex() string {
@@ -1387,7 +1504,7 @@ type PendingCleanup struct {
 
 func (x *PendingCleanup) Reset() {
 	*x = PendingCleanup{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1516,7 @@ func (x *PendingCleanup) String() string {
 func (*PendingCleanup) ProtoMessage() {}
 
 func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1529,7 @@ func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingCleanup.ProtoReflect.Descriptor instead.
 func (*PendingCleanup) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PendingCleanup) GetKeyspace() string {
@@ -1529,7 +1646,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +
 	"\x11force_unreachable\x18\x02 \x01(\bR\x10forceUnreachable\x12,\n" +
-	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\xb5\x06\n" +
+	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\x95\a\n" +
 	"\bMovement\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
 	"\x05state\x18\x02 \x01(\x0e2!.pelorus.reshard.v1.MovementStateR\x05state\x12\x1e\n" +
@@ -1551,10 +1668,20 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x0edropped_tables\x18\x16 \x03(\tR\rdroppedTables\x12I\n" +
 	"\tobstacles\x18\x17 \x03(\v2+.pelorus.reshard.v1.Movement.ObstaclesEntryR\tobstacles\x12%\n" +
 	"\x0ereads_restored\x18\x18 \x01(\tR\rreadsRestored\x12\x1a\n" +
-	"\brecopies\x18\x19 \x01(\rR\brecopies\x1a<\n" +
+	"\brecopies\x18\x19 \x01(\rR\brecopies\x12#\n" +
+	"\rmoves_objects\x18( \x01(\bR\fmovesObjects\x129\n" +
+	"\aobjects\x18) \x03(\v2\x1f.pelorus.reshard.v1.MovedObjectR\aobjects\x1a<\n" +
 	"\x0eObstaclesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc8\x01\n" +
+	"\vMovedObject\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
+	"\x06shared\x18\x03 \x01(\bR\x06shared\x12 \n" +
+	"\vpreexisting\x18\x04 \x01(\bR\vpreexisting\x12\x12\n" +
+	"\x04gone\x18\x05 \x01(\bR\x04gone\x12)\n" +
+	"\x10original_definer\x18\x06 \x01(\tR\x0foriginalDefiner\x12\x18\n" +
+	"\aenabled\x18\a \x01(\bR\aenabled\"\x82\x01\n" +
 	"\vMovementEnd\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x1a\n" +
@@ -1619,7 +1746,7 @@ func file_pelorus_reshard_v1_reshard_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_reshard_v1_reshard_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
 	(OnDdl)(0),                    // 0: pelorus.reshard.v1.OnDdl
 	(MovementState)(0),            // 1: pelorus.reshard.v1.MovementState
@@ -1633,41 +1760,43 @@ var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
 	(*CompleteArgs)(nil),          // 9: pelorus.reshard.v1.CompleteArgs
 	(*CancelArgs)(nil),            // 10: pelorus.reshard.v1.CancelArgs
 	(*Movement)(nil),              // 11: pelorus.reshard.v1.Movement
-	(*MovementEnd)(nil),           // 12: pelorus.reshard.v1.MovementEnd
-	(*MovedTable)(nil),            // 13: pelorus.reshard.v1.MovedTable
-	(*Recopy)(nil),                // 14: pelorus.reshard.v1.Recopy
-	(*Placement)(nil),             // 15: pelorus.reshard.v1.Placement
-	(*PendingCleanup)(nil),        // 16: pelorus.reshard.v1.PendingCleanup
-	nil,                           // 17: pelorus.reshard.v1.Movement.ObstaclesEntry
-	nil,                           // 18: pelorus.reshard.v1.Recopy.DefinitionsEntry
-	nil,                           // 19: pelorus.reshard.v1.Placement.ParamsEntry
-	(*durationpb.Duration)(nil),   // 20: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+	(*MovedObject)(nil),           // 12: pelorus.reshard.v1.MovedObject
+	(*MovementEnd)(nil),           // 13: pelorus.reshard.v1.MovementEnd
+	(*MovedTable)(nil),            // 14: pelorus.reshard.v1.MovedTable
+	(*Recopy)(nil),                // 15: pelorus.reshard.v1.Recopy
+	(*Placement)(nil),             // 16: pelorus.reshard.v1.Placement
+	(*PendingCleanup)(nil),        // 17: pelorus.reshard.v1.PendingCleanup
+	nil,                           // 18: pelorus.reshard.v1.Movement.ObstaclesEntry
+	nil,                           // 19: pelorus.reshard.v1.Recopy.DefinitionsEntry
+	nil,                           // 20: pelorus.reshard.v1.Placement.ParamsEntry
+	(*durationpb.Duration)(nil),   // 21: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 22: google.protobuf.Timestamp
 }
 var file_pelorus_reshard_v1_reshard_proto_depIdxs = []int32{
-	20, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
+	21, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
 	0,  // 1: pelorus.reshard.v1.ReshardSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	0,  // 2: pelorus.reshard.v1.MoveTablesSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	20, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
+	21, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
 	0,  // 4: pelorus.reshard.v1.ResumeArgs.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	1,  // 5: pelorus.reshard.v1.Movement.state:type_name -> pelorus.reshard.v1.MovementState
-	12, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
-	12, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
-	13, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
-	16, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
+	13, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
+	13, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
+	14, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
+	17, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
 	0,  // 10: pelorus.reshard.v1.Movement.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	17, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
-	15, // 12: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
-	15, // 13: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
-	14, // 14: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
-	18, // 15: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
-	19, // 16: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
-	21, // 17: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	18, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
+	12, // 12: pelorus.reshard.v1.Movement.objects:type_name -> pelorus.reshard.v1.MovedObject
+	16, // 13: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
+	16, // 14: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
+	15, // 15: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
+	19, // 16: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
+	20, // 17: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
+	22, // 18: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
+	19, // [19:19] is the sub-list for method output_type
+	19, // [19:19] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_reshard_v1_reshard_proto_init() }
@@ -1681,7 +1810,7 @@ func file_pelorus_reshard_v1_reshard_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_reshard_v1_reshard_proto_rawDesc), len(file_pelorus_reshard_v1_reshard_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   18,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

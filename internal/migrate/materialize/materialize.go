@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -129,12 +130,15 @@ func (j *job) movedTable(
 	if err := j.checkKeysUnique(ctx, source, m, t, from); err != nil {
 		return nil, err
 	}
+	if !t.Copyable() {
+		return nil, refused("table %s: %v", t.Name, copier.ErrNoKey)
+	}
 	moved := &reshardv1.MovedTable{Name: &t.Name, Into: proto.String(move.StagingTablePrefix + j.spec.GetInto())}
 	if moved.OnSources, err = migrate.Placement(t, j.spec.GetSource(), from); err == nil {
 		moved.OnTargets, err = migrate.PlacementAs(t, j.spec.GetInto(), j.view.sourceColumn, j.spec.GetTarget(), to)
 	}
 	if err != nil {
-		return nil, refused("%v", err)
+		return nil, err
 	}
 	return moved, nil
 }

@@ -24,6 +24,7 @@ func (k kind) newJob(w *workflowv1.Workflow, spec *reshardv1.MoveTablesSpec) *jo
 	j := &job{
 		Job: &migrate.Job{
 			Deps: k.Deps.Deps, ID: w.GetId(), EarlyIndexes: migrate.EarlyIndexes(spec), RequireNewTables: true,
+			AllTables: len(spec.GetTables()) == 0,
 		}, deps: k.Deps, spec: spec,
 	}
 	j.Switcher, j.Adapter = j, migrate.TableAdapter{Job: j.Job, Rules: j}
@@ -84,7 +85,7 @@ func (j *job) Admit(
 // RouteToSources implements migrate.TableRules.
 func (j *job) RouteToSources(ctx context.Context, m *reshardv1.Movement, dropped []string) (topo.Change, error) {
 	source, target, to := j.spec.GetSource(), j.spec.GetTarget(), m.GetSources()[0].GetKeyspace()
-	all := &reshardv1.Movement{Tables: slices.Clone(m.GetTables())}
+	all := &reshardv1.Movement{Tables: slices.Clone(m.GetTables()), Objects: m.GetObjects()}
 	for _, name := range dropped {
 		all.Tables = append(all.Tables, &reshardv1.MovedTable{Name: &name})
 	}

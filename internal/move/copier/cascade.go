@@ -2,7 +2,6 @@ package copier
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 	"strconv"
 
@@ -19,10 +18,15 @@ const (
 	cascadePageRows = 10_000
 )
 
-// Cascades repeats the effects of foreign keys on the targets, for a source that does not log them.
+// Cascades repeats the effects of foreign keys on the targets, where the binlog lacks them.
 // Streams write with foreign key checks off, so it runs explicit statements at the place of the
 // parent's change. See docs/design/whole-schemas.md. It is immutable, and nil means no cascades.
-type Cascades struct{ links []*link }
+type Cascades struct {
+	links []*link
+	// keys and others are the arguments of NewCascades.
+	keys   []move.ForeignKey
+	others []Table
+}
 
 // link is a foreign key with its tables resolved.
 type link struct {
@@ -47,7 +51,7 @@ type link struct {
 // another source supplies, although this source has them too. Keys with any other table are
 // ignored.
 func NewCascades(keys []move.ForeignKey, tables, others []Table, targetDatabase string) *Cascades {
-	all, out := slices.Concat(tables, others), new(Cascades)
+	all, out := slices.Concat(tables, others), &Cascades{keys: keys, others: others}
 	find := func(name string) int {
 		return slices.IndexFunc(all, func(t Table) bool { return t.Name == name && t.TargetName == "" })
 	}
@@ -77,7 +81,33 @@ func NewCascades(keys []move.ForeignKey, tables, others []Table, targetDatabase 
 	for _, l := range out.links {
 		l.addReach(l.reach)
 	}
+	// Looking through the tables of other streams is useful only on the way to one of this stream.
+	out.links = slices.DeleteFunc(out.links, func(l *link) bool {
+		return !slices.ContainsFunc(tables, func(t Table) bool { return l.reach[t.Name] })
+	})
 	return out
+}
+
+// suspendDescendants suspends the tables that a cascade from a suspended table can reach, because
+// the stream no longer sees those cascades.
+func (c *Cascades) suspendDescendants(p Progress, moved map[string]Request) Progress {
+	for again := c != nil; again; {
+		again = false
+		for _, k := range c.keys {
+			if _, ok := moved[k.Child]; ok && p.Stale[k.Parent].Suspended != "" && p.Stale[k.Child].Suspended == "" {
+				p, again = p.withSuspended(k.Child, "it has a cascading foreign key to table "+k.Parent), true
+			}
+		}
+	}
+	return p
+}
+
+// among returns the cascades between some of the tables.
+func (c *Cascades) among(tables []Table, targetDatabase string) *Cascades {
+	if c == nil {
+		return nil
+	}
+	return NewCascades(c.keys, tables, c.others, targetDatabase)
 }
 
 func (l *link) addReach(reach map[string]bool) {
@@ -107,8 +137,8 @@ func (c *Cascades) changes(table string) bool {
 // cascade is a change to parent rows that a link passes on.
 type cascade struct {
 	*link
-	// old holds the keys of the parents. If to is nil they were deleted. Otherwise there is one, and
-	// it changed to that value.
+	// old holds the keys of the parents. If to is nil they were deleted. Otherwise there is one,
+	// and it changed to that value.
 	old    []move.Key
 	to     move.Key
 	recopy recopyRule
@@ -119,6 +149,7 @@ type cascade struct {
 
 // cascadeDecoder collects the cascades of one row event.
 type cascadeDecoder struct {
+	all     *Cascades
 	links   []*link
 	deleted map[*link]*cascade
 	changes []Change
@@ -127,14 +158,14 @@ type cascadeDecoder struct {
 
 // decoder returns a decoder for an event, or nil if the event causes no cascade.
 func (c *Cascades) decoder(rows *event.Rows) *cascadeDecoder {
-	if rows.Change == event.Insert || rows.NoForeignKeyChecks {
+	if rows.Change == event.Insert || rows.NoForeignKeyChecks || rows.LogsCascades {
 		return nil
 	}
 	links := c.from(rows.Table.Name)
 	if len(links) == 0 || links[0].parent.Database != rows.Table.Database {
 		return nil
 	}
-	return &cascadeDecoder{links: links, deleted: map[*link]*cascade{}}
+	return &cascadeDecoder{all: c, links: links, deleted: map[*link]*cascade{}}
 }
 
 // add records the cascades of one row change. after is nil for a delete.
@@ -181,7 +212,15 @@ func (d *cascadeDecoder) decodeOnly(decoded []Change, rows *event.Rows) (_ []Cha
 		return decoded, 0, nil
 	}
 	if err := d.links[0].parent.Define(rows.Table); err != nil {
-		return nil, 0, &DDLError{error: fmt.Errorf("%w: %w", ErrAltered, err), CanApply: true}
+		var children []Table
+		for _, l := range d.links {
+			for _, o := range d.all.links {
+				if l.reach[o.Child] && !o.foreign {
+					children = append(children, o.child)
+				}
+			}
+		}
+		return nil, 0, suspend("its parent table "+rows.Table.Name+" was altered", children...)
 	}
 	for err == nil && rows.Next() {
 		err = d.add(rows.Before(), rows.After())

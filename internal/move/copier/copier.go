@@ -96,7 +96,7 @@ type Config struct {
 	// Tables lists the tables in copy order. A resumed run must pass the same tables in the same
 	// order.
 	Tables []Table
-	// Cascades is set if the source does not log the changes that its foreign keys make.
+	// Cascades is set if foreign keys change rows of the tables.
 	Cascades *Cascades
 	// IgnoreTriggers skips statements about triggers, because the caller moves those. Their effects
 	// are in the binlog.
@@ -256,7 +256,7 @@ func Run(ctx context.Context, cfg Config) error {
 		ranges = append(ranges, t.Range)
 	}
 	c.router = NewRouter(c.Tables, ranges)
-	c.router.cascades = cfg.Cascades
+	c.router.cascades = c.Cascades
 	c.tracker = tailer.NewTracker(from)
 	if c.tailer, err = tailer.Open(ctx, tailer.Config[[]Change]{
 		Dial: cfg.Dial, From: from, PendingXA: c.progress.PendingXA, ServerID: cfg.ServerID, Decode: c.decode,

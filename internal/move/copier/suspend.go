@@ -139,7 +139,8 @@ func (c *copier) applyRecovery(ctx context.Context, source *client.Conn, from gt
 			next = next.withSuspended(name, "a new copy was requested")
 		}
 	}
-	next = c.skipSuspended(next)
+	next = c.skipSuspended(c.Cascades.suspendDescendants(next, r.Requests))
+	c.Cascades = c.Cascades.among(c.Tables, c.TargetDatabase)
 	if next.Batches != c.progress.Batches || r.SkipBinlog != "" {
 		// Batch counts must be comparable before they advance.
 		if err := c.alignProgress(ctx); err != nil {

@@ -47,6 +47,7 @@ var typedDocuments = []string{
 	"JSON_OBJECT('due', DATE'2031-05-06', 'text', '2031-05-06')",
 	"JSON_ARRAY(TIME'-01:02:03.5', JSON_OBJECT('*/', TIMESTAMP'2020-01-02 03:04:05', 'a', JSON_ARRAY(NULL, 1.5)), 2e0)",
 	"JSON_OBJECT('d', CAST(5 AS DECIMAL), 'i', 5, 'u', CAST(5 AS UNSIGNED), 'f', 5e0, 'é', 'ü\\\\')",
+	"JSON_ARRAY(REPEAT('x', 70000), DATE'2020-01-01')",
 	"JSON_EXTRACT(JSON_ARRAY(DATE'2020-02-29'), '$[0]')",
 	"/*!50700 JSON_ARRAY(x'00ff', 'base64:type15:AP8=', CAST(REPEAT('x', 99) AS BINARY)) */ /*M! '1' */",
 	"/*!50700 (SELECT JSON_ARRAY(b, t) FROM JSON_TABLE('[5]', '$[*]' COLUMNS (b BIT(9) PATH '$', " +
@@ -72,11 +73,13 @@ func relatedWrite(r *rand.Rand) []string {
 		{f("UPDATE cart SET v = v + 1 WHERE c = %d", c), f("UPDATE article SET v = v + 1 WHERE c = %d", c)},
 		{
 			"BEGIN", f("INSERT INTO article VALUES (%d, %d, %d, 0)", 10*people+other, c, n),
-			f("DELETE FROM cart WHERE c = %d AND n = %d", c, n), f("INSERT INTO cart VALUES (%d, %d, 7)", c, n), "COMMIT",
+			f("DELETE FROM cart WHERE c = %d AND n = %d", c, n), f("INSERT INTO cart VALUES (%d, %d, 7)", c, n),
+			"COMMIT",
 		},
 		{f("DELETE FROM node WHERE id = %d", 1+r.IntN(4*people))},
 		{f("UPDATE zone SET code = 'Z%d' WHERE code = 'z%d'", r.IntN(40), zone)},
-		{f("DELETE FROM zone WHERE code = 'z%d' AND %d = 0", zone, r.IntN(10)), f("INSERT INTO zone VALUES ('z%d')", zone)},
+		{f("DELETE FROM zone WHERE code = 'z%d' AND %d = 0", zone, r.IntN(10)),
+			f("INSERT INTO zone VALUES ('z%d')", zone)},
 		{"INSERT INTO hit VALUES " + hitValues(r) + ", " + hitValues(r)},
 		{f("DELETE FROM hit WHERE c = %d ORDER BY RAND() LIMIT 2", zone)},
 		{f("UPDATE hit SET c = %d, f = 0.3 WHERE c = %d ORDER BY RAND() LIMIT 1", n, zone)},
@@ -96,9 +99,6 @@ func TestWholeSchema(t *testing.T) {
 				testenv.Require(t, testenv.Full)
 			}
 			b, cascades := newRelatedFixture(t, strings.TrimSuffix(name, "_unlogged"), options)
-			if (cascades == nil) != (name == servers.MySQL) {
-				t.Fatalf("got cascades %v", cascades)
-			}
 			ctx, stop := context.WithCancel(t.Context())
 			var wg sync.WaitGroup
 			defer wg.Wait()
@@ -153,8 +153,10 @@ func newRelatedFixture(t *testing.T, kind string, options []string) (*fixture, *
 		"INSERT INTO cart SELECT c, n, 0 FROM person, ("+numbers(3)+") s",
 		"INSERT INTO article SELECT 3 * c + n, c, n, 0 FROM cart",
 		// The middle of each chain is copied last.
-		fmt.Sprintf("INSERT INTO node SELECT c + %d * n, c, ELT(n + 1, c + 3 * %[1]d, NULL, c, c + %[1]d) FROM person, (%s) s",
+		fmt.Sprintf("INSERT INTO node SELECT c + %d * n, c, ELT(n + 1, c + 3 * %[1]d, NULL, c, c + %[1]d) "+
+			"FROM person, (%s) s",
 			people, numbers(4)))
+	b.run(b.from, "INSERT INTO paper VALUES (99, JSON_ARRAY(REPEAT('x', 70000), 1.50))")
 	rnd := testenv.Rand(t, "rows")
 	for range 500 {
 		b.run(b.from, "INSERT INTO hit VALUES "+hitValues(rnd))
@@ -166,9 +168,8 @@ func newRelatedFixture(t *testing.T, kind string, options []string) (*fixture, *
 	b.ranges, err = vindex.SplitEven(2)
 	tables, tablesErr := diff.Tables(t.Context(), b.from, "shop", nil)
 	keys, keysErr := diff.CascadingKeys(t.Context(), b.from, "shop")
-	logged, loggedErr := diff.LogsCascades(t.Context(), b.from)
 	v, vindexErr := vindex.New("hash", "v", nil, vindex.Options{})
-	if err := errors.Join(err, tablesErr, keysErr, loggedErr, vindexErr); err != nil {
+	if err := errors.Join(err, tablesErr, keysErr, vindexErr); err != nil {
 		t.Fatal(err)
 	}
 	var names []string
@@ -186,9 +187,6 @@ func newRelatedFixture(t *testing.T, kind string, options []string) (*fixture, *
 		b.run(c, definitions...)
 		b.run(c, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
 			move.CreateStreamSQL("s", 0, b.position().String(), ""))
-	}
-	if logged {
-		return b, nil
 	}
 	return b, copier.NewCascades(keys, b.tables, nil, "")
 }

@@ -63,11 +63,10 @@ func Obstacles(ctx context.Context, conn *client.Conn, c Change) (reasons, paren
 		}
 	}
 	parents, chained := ancestors(keys, c.GetTable())
-	logged, err := logsCascades(ctx, conn)
-	if chained && !logged {
-		reasons = append(reasons, "cascades reach it through another table, and this server does not log them")
+	if chained {
+		reasons = append(reasons, "cascades reach it through another table, and the binlog does not show them")
 	}
-	return reasons, parents, err
+	return reasons, parents, nil
 }
 
 // ObstacleError returns errcode.NotOnline for a result of Obstacles.

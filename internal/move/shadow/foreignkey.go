@@ -76,14 +76,8 @@ func ancestors(keys []foreignKey, table string) (names []string, chained bool) {
 	return names, chained
 }
 
-// logsCascades reports whether the binlog has the rows that foreign key actions change. Only MySQL
-// 9.6 and later can log them.
-func logsCascades(ctx context.Context, conn *client.Conn) (bool, error) {
-	_, rows, err := conn.QueryAll(ctx, "SHOW GLOBAL VARIABLES LIKE 'innodb_native_foreign_keys'")
-	return len(rows) == 1 && rows[0][1].String() == "OFF", err
-}
-
-// parent is a table whose changes cascade into the source without being logged.
+// parent is a table whose changes cascade into the source. The binlog lacks the cascaded rows. MySQL
+// 9.7 has them, but not for sessions that were reset, as pooled ones are.
 type parent struct {
 	table *move.Table
 	// referenced holds the positions of the referenced columns, and columns the referring ones.
@@ -92,9 +86,6 @@ type parent struct {
 }
 
 func loadParents(ctx context.Context, conn *client.Conn, p *plan) (out []*parent, _ error) {
-	if logged, err := logsCascades(ctx, conn); err != nil || logged {
-		return nil, err
-	}
 	keys, err := loadForeignKeys(ctx, conn, p.source.database)
 	if err != nil {
 		return nil, err
