@@ -64,9 +64,11 @@ func TestConversions(t *testing.T) {
 						continue
 					}
 					accepted++
-					f.in("plain", "DROP TABLE IF EXISTS t; CREATE TABLE t LIKE online.t; INSERT INTO t VALUES (0, "+v+")")
+					f.in("plain", "DROP TABLE IF EXISTS t; CREATE TABLE t LIKE online.t; "+
+						"INSERT INTO t VALUES (0, "+v+")")
 					err := f.alterPlain("MODIFY v " + to + " NULL")
-					got, want := f.query(fmt.Sprint("SELECT v FROM online.u WHERE id = ", n)), f.query("SELECT v FROM t")
+					got := f.query(fmt.Sprint("SELECT v FROM online.u WHERE id = ", n))
+					want := f.query("SELECT v FROM t")
 					if err != nil || got != want {
 						t.Errorf("%s %s to %s: got %s; ALTER TABLE gives %s, %v", from, v, to, got, want, err)
 					}

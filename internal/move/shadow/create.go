@@ -155,8 +155,8 @@ func (c Change) statement(conn *client.Conn) (*alter.Statement, error) {
 	return alter.Parse(c.GetSql(), alter.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
 }
 
-// CheckStatement returns ErrRejected for common mistakes in the statement. It tries the statement on
-// a temporary table, which changes nothing but cannot have partitions or full-text indexes.
+// CheckStatement returns ErrRejected for common mistakes in the statement. It tries the statement
+// on a temporary table, which changes nothing but cannot have partitions or full-text indexes.
 func CheckStatement(ctx context.Context, conn *client.Conn, c Change) error {
 	s, err := c.statement(conn)
 	if err != nil || len(s.Constraints) > 0 {

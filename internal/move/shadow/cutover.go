@@ -259,7 +259,8 @@ func (c *Cutover) revertSQL(ctx context.Context) (string, error) {
 			body = strings.NewReplacer(renames...).Replace(body)
 		}
 		schemas[i].Objects = []schemadiff.Object{{
-			Kind: schemadiff.Table, Name: c.GetTable(), Create: "CREATE TABLE " + value.Ident(c.GetTable()) + " (\n" + body,
+			Kind: schemadiff.Table, Name: c.GetTable(),
+			Create: "CREATE TABLE " + value.Ident(c.GetTable()) + " (\n" + body,
 		}}
 	}
 	begin := "ALTER TABLE " + value.Ident(c.GetTable())

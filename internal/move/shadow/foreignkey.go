@@ -76,8 +76,8 @@ func ancestors(keys []foreignKey, table string) (names []string, chained bool) {
 	return names, chained
 }
 
-// parent is a table whose changes cascade into the source. The binlog lacks the cascaded rows. MySQL
-// 9.7 has them, but not for sessions that were reset, as pooled ones are.
+// parent is a table whose changes cascade into the source. The binlog lacks the cascaded rows.
+// MySQL 9.7 has them, but not for sessions that were reset, as pooled ones are.
 type parent struct {
 	table *move.Table
 	// referenced holds the positions of the referenced columns, and columns the referring ones.

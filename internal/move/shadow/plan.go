@@ -79,8 +79,8 @@ func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward boo
 		case x.from == nil || x.to == nil:
 			return nil, fmt.Errorf("%w: column %s is missing", ErrAltered, from)
 		case !x.to.Generated && !x.isConvertible():
-			return nil, alter.Refuse(fmt.Sprintf("a copy does not convert column %s from %s to %s as ALTER TABLE does; "+
-				"convert it to VARCHAR first", from, x.from.base, x.to.base))
+			return nil, alter.Refuse(fmt.Sprintf("a copy does not convert column %s from %s to %s "+
+				"as ALTER TABLE does; convert it to VARCHAR first", from, x.from.base, x.to.base))
 		case !x.to.Generated:
 			p.copied = append(p.copied, x)
 		}
@@ -98,7 +98,8 @@ func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward boo
 	}
 	if p.sourceIndex == "" || !p.scanTarget.HasKey() {
 		return nil, alter.Refuse("both definitions need a primary key or a unique key on whole NOT NULL " +
-			"columns other than FLOAT and DOUBLE, and the columns of one such key must stay indexed and keep their values")
+			"columns other than FLOAT and DOUBLE, and the columns of one such key must stay indexed " +
+			"and keep their values")
 	}
 	return p, nil
 }

@@ -54,8 +54,8 @@ type Rows struct {
 	Last bool
 	// NoForeignKeyChecks is true if the session had foreign_key_checks off, so nothing cascaded.
 	NoForeignKeyChecks bool
-	// LogsCascades is true if the rows that foreign keys changed have events of their own. MySQL 9.6
-	// and later decide that for each session.
+	// LogsCascades is true if the rows that foreign keys changed have events of their own. MySQL
+	// 9.6 and later decide that for each session.
 	LogsCascades bool
 
 	before, after Row

@@ -95,8 +95,8 @@ func (fx *fixture) checkNoOrphans() {
 	fx.t.Helper()
 	for _, shard := range []string{sourceShard, lowShard, highShard} {
 		const orphanQuery = "SELECT (SELECT COUNT(*) FROM _pelorus.stream) + (SELECT COUNT(*) FROM " +
-			"_pelorus.conflict_key) + (SELECT COUNT(*) FROM information_schema.triggers WHERE trigger_schema = 'shop' " +
-			"AND trigger_name LIKE 'pelorus%')"
+			"_pelorus.conflict_key) + (SELECT COUNT(*) FROM information_schema.triggers " +
+			"WHERE trigger_schema = 'shop' AND trigger_name LIKE 'pelorus%')"
 		if n := fx.queryTablet(fx.primary("shop/"+shard), orphanQuery); n != "0" {
 			fx.t.Fatalf("%s still has %s streams, conflict keys and write block triggers", shard, n)
 		}

@@ -34,7 +34,8 @@ func TestSpeed(t *testing.T) {
 		})
 		f := &fixture{Cluster: c, t: t, db: c.DB("shop")}
 		f.exec("CREATE TABLE t (id int AUTO_INCREMENT PRIMARY KEY, k int NOT NULL, n int NOT NULL, "+
-			"c char(120) NOT NULL, pad char(60) NOT NULL, KEY (k))", "INSERT INTO t VALUES (1, 1, 0, REPEAT('c', 120), REPEAT('p', 60))")
+			"c char(120) NOT NULL, pad char(60) NOT NULL, KEY (k))",
+			"INSERT INTO t VALUES (1, 1, 0, REPEAT('c', 120), REPEAT('p', 60))")
 		for have := 1; have < n; have += min(have, 100_000) {
 			f.exec(fmt.Sprintf("INSERT INTO t SELECT id + %d, CRC32(id + %[1]d) %% %d, 0, c, pad FROM t WHERE id <= %d",
 				have, n, min(have, 100_000, n-have)))
