@@ -47,7 +47,7 @@ func (r *Statement) resetClocks() {
 
 // pinsClock reports whether the statement of pl must run on p at a time that a replay can repeat.
 func (b *Backend) pinsClock(p *ShardSession, pl *plan.Plan) bool {
-	return pl != nil && pl.UsesClock && pl.Class == plan.Write && b.mayBeReplayed(p) && !b.setsTimestamp()
+	return pl != nil && pl.UsesClock && pl.Class == plan.Write && b.mayBeReplayed(p, pl) && !b.setsTimestamp()
 }
 
 // PinClock fixes NOW() on p until AfterStatement, if the statement of pl may be replayed. An error

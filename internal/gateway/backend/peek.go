@@ -136,6 +136,14 @@ func (r *Statement) runUndoable(ctx context.Context, p *plan.Plan, in exec.Input
 		ok, err := exec.Run(ctx, p, in, r, sink)
 		return ok, exit(err)
 	}
+	if r.locksUntilEnd(p) {
+		exit, err := r.EnterTxn(ctx)
+		if err != nil {
+			return wire.OK{}, err
+		}
+		ok, err := exec.Run(ctx, p, in, r, sink)
+		return ok, exit(err)
+	}
 	autocommit := !r.b.Tx.Active()
 	ok, err := exec.Run(ctx, p, in, r, sink)
 	// When a writer gives way, those that wait for its row on the same shard can deadlock.
@@ -146,6 +154,14 @@ func (r *Statement) runUndoable(ctx context.Context, p *plan.Plan, in exec.Input
 		}
 	}
 	return ok, err
+}
+
+// locksUntilEnd reports whether p is a locking read in autocommit mode. It needs a transaction, or
+// each shard would release its locks before the others have been read.
+func (r *Statement) locksUntilEnd(p *plan.Plan) bool {
+	b := r.b
+	return p.Class == plan.Read && len(p.Tables) > 0 && !r.InTransaction() && !b.Tx.locked && !r.split &&
+		b.Route.Scope.Primary() && (p.Locks || b.isSerializable())
 }
 
 // awaitKey waits until the other transaction has ended. The delays are random, because two writers

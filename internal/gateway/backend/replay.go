@@ -82,15 +82,14 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 }
 
 // replayUnsafeReason returns why a write is unsafe for replay, or "" if it is safe.
-// Nondeterministic functions are safe in a single-statement transaction, because no client sees
-// their results before the commit.
+// Nondeterministic functions are safe if no client sees their results before the commit.
 func (b *Backend) replayUnsafeReason(p *ShardSession, w *WriteRecord) string {
 	switch {
 	case w.Plan.Class != plan.Write:
 		return w.Plan.Class.String() + " statement"
 	case p.tempTables:
 		return "temporary tables"
-	case b.Tx.implicit > 0:
+	case !b.seesUncommitted(w.Plan):
 		return ""
 	case w.Plan.OrderDependentKeys && w.OK.InsertID != 0:
 		return "auto-increment values that depend on a query's row order"
@@ -148,7 +147,7 @@ const maxPreEvaluatedCalls = 1000
 // the statement runs. The client can read their results in the same transaction and write them to
 // another shard, so a replay must use the same values.
 func (b *Backend) NeedsPreEvaluation(p *plan.Plan) bool {
-	return p.HasNondeterministicValues && b.Tx.Mode == txn.Atomic && (b.Tx.explicit || !b.Tx.Autocommit)
+	return p.HasNondeterministicValues && b.Tx.Mode == txn.Atomic && b.seesUncommitted(p)
 }
 
 // PreEvaluate returns the statement with its nondeterministic calls replaced by literals. A server

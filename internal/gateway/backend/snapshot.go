@@ -31,10 +31,14 @@ func (b *Backend) startSnapshot() error {
 		return b.beginOnKeyspace()
 	}
 	began, next, begin := time.Now(), b.Tx.next, b.Tx.begin
+	waitForAll := otherKeyspaceTimeout
+	if scope.Keyspace == "" { // mysqldump selects its database afterwards
+		waitForAll = snapshotTimeout
+	}
 	for attempt := 1; ; attempt++ {
 		keyspaces, err := b.trySnapshot()
-		failed := keyspaces[scope.Keyspace]
-		if time.Since(began) < otherKeyspaceTimeout {
+		failed, waited := keyspaces[scope.Keyspace], time.Since(began)
+		if waited <= waitForAll {
 			for _, reason := range keyspaces {
 				failed = cmp.Or(failed, reason)
 			}
@@ -48,7 +52,7 @@ func (b *Backend) startSnapshot() error {
 		if _, coded := errcode.Of(keyspaces[scope.Keyspace]); coded { // it has already waited
 			return keyspaces[scope.Keyspace]
 		}
-		if time.Since(began) > snapshotTimeout || retry.Sleep(b.WaitContext(), delay) != nil {
+		if waited > snapshotTimeout || retry.Sleep(b.WaitContext(), delay) != nil {
 			return b.orInterrupted(errcode.New(errcode.NoSnapshot, err.Error()))
 		}
 		b.Tx.explicit, b.Tx.next, b.Tx.begin = true, next, begin
@@ -95,7 +99,9 @@ func (b *Backend) trySnapshot() (keyspaces map[string]error, err error) {
 				keyspaces[p.shard.Keyspace.Name] = fmt.Errorf("%s: %v", p.name(), err)
 			}
 		}
-		b.beginOnAll(sessions, keyspaces)
+		b.beginOnAll(slices.DeleteFunc(slices.Clone(sessions), func(p *ShardSession) bool {
+			return keyspaces[p.shard.Keyspace.Name] != nil // waiting for it would prolong the pause
+		}), keyspaces)
 	}
 	if len(sessions) <= 1 || keyspaces[b.Route.Scope.Keyspace] != nil {
 		begin(func(string, *pool.Pool) error { return nil })

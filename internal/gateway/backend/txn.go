@@ -36,8 +36,8 @@ type ShardSession struct {
 	// true if the connection has temporary tables, which do not exist during a replay.
 	unsafeReason string
 	tempTables   bool
-	// volatile maps tables to the source of values in them that a replay would not repeat.
-	volatile map[string]string
+	// volatile has the tables with values that a replay would not repeat.
+	volatile map[string]volatileValues
 	// rowLocks is true if the transaction may have locked rows that it does not write. tableLocks
 	// is true after LOCK TABLES. namedLocks lists the named locks held, as SQL expressions.
 	rowLocks, tableLocks bool

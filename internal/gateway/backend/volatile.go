@@ -18,35 +18,46 @@ import (
 // The first shard that a transaction writes to can be its coordinator, which is never replayed. On
 // the others the gateway makes values repeatable where it can.
 
-// mayBeReplayed reports whether a write on p belongs to a client's atomic transaction that has
-// written to another shard.
-func (b *Backend) mayBeReplayed(p *ShardSession) bool {
-	t := &b.Tx
-	if t.Mode != txn.Atomic || !t.explicit && t.Autocommit {
-		return false
-	}
-	first := t.firstWriter
-	return first != nil && first != p
+// volatileValues describes the values in one table that a replay would not repeat.
+type volatileValues struct {
+	cause string
+	// confined is true if they are only in columns that the server fills itself.
+	confined bool
+}
+
+// seesUncommitted reports whether the client can see values of pl's writes before they are
+// committed. In autocommit mode only RETURNING and variables show them.
+func (b *Backend) seesUncommitted(pl *plan.Plan) bool {
+	return b.Tx.explicit || !b.Tx.Autocommit || pl.Fast == nil && (pl.Volatility.Returned || assignsVariables(pl))
+}
+
+func assignsVariables(pl *plan.Plan) bool { return pl.Effects != nil && len(pl.Effects.Assigned) > 0 }
+
+// mayBeReplayed reports whether the write of pl on p belongs to an atomic transaction that has
+// written to another shard, and whose values the client can see.
+func (b *Backend) mayBeReplayed(p *ShardSession, pl *plan.Plan) bool {
+	first := b.Tx.firstWriter
+	return b.Tx.Mode == txn.Atomic && first != nil && first != p && b.seesUncommitted(pl)
 }
 
 // noteVolatile handles the volatile values of a write that was just added to the redo log.
 func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
-	if b.Tx.implicit > 0 {
-		return // the statement is the whole transaction
+	pl, v := w.Plan, &w.Plan.Volatility
+	if !b.seesUncommitted(pl) {
+		return
 	}
-	v := &w.Plan.Volatility
-	if w.Plan.UsesClock && p.Conn.Clock() == 0 && !b.setsTimestamp() {
-		p.markVolatile("the server's clock", v.Written...)
+	if pl.UsesClock && p.Conn.Clock() == 0 && !b.setsTimestamp() {
+		p.markVolatile(volatileValues{"the server's clock", v.Confined}, v.Written...)
 	}
 	for table, cause := range v.Causes {
-		if c := v.Capture; c == nil || c.Table != table || !b.mayBeReplayed(p) || !b.capture(p, c, w) {
-			p.markVolatile(cause, table)
+		if c := v.Capture; c == nil || c.Table != table || !b.mayBeReplayed(p, pl) || !b.capture(p, c, w) {
+			p.markVolatile(volatileValues{cause, v.Confined}, table)
 		}
 	}
-	if e := w.Plan.Effects; e != nil && len(e.Assigned) > 0 {
-		p.markRead(v.Written)
-	} else if w.Rows { // RETURNING
-		p.markRead(w.Plan.Tables)
+	if assignsVariables(pl) {
+		p.markRead(v.Written, true)
+	} else if w.Rows {
+		p.markRead(pl.Tables, pl.ReadsServerFilled)
 	}
 }
 
@@ -71,20 +82,23 @@ func (b *Backend) capture(p *ShardSession, c *plan.Capture, w *WriteRecord) bool
 	return true
 }
 
-func (p *ShardSession) markVolatile(cause string, tables ...string) {
+func (p *ShardSession) markVolatile(v volatileValues, tables ...string) {
 	for _, table := range tables {
 		if p.volatile == nil {
-			p.volatile = map[string]string{}
+			p.volatile = map[string]volatileValues{}
 		}
-		p.volatile[table] = cause
+		if old, ok := p.volatile[table]; !ok || old.confined {
+			p.volatile[table] = v
+		}
 	}
 }
 
-// markRead records that the client may have seen the rows of the tables.
-func (p *ShardSession) markRead(tables []string) {
-	for table, cause := range p.volatile {
-		if containsFold(tables, table) {
-			p.markReplayUnsafe("reading " + table + ", which has values from " + cause)
+// markRead records that the client may have seen the rows of the tables. serverFilled is true if
+// that includes the columns that the server fills itself.
+func (p *ShardSession) markRead(tables []string, serverFilled bool) {
+	for table, v := range p.volatile {
+		if (serverFilled || !v.confined) && containsFold(tables, table) {
+			p.markReplayUnsafe("reading " + table + ", which has values from " + v.cause)
 		}
 	}
 }
@@ -106,14 +120,14 @@ func (b *Backend) noteReads(p *ShardSession, pl *plan.Plan) {
 	}) {
 		tables = slices.Collect(maps.Keys(p.volatile))
 	}
-	switch {
-	case pl.Class != plan.Write, pl.Fast == nil && len(pl.Tables) > 1, pl.Uses&plan.SetsUserVars != 0:
-		p.markRead(tables)
-	case len(pl.Tables) > 1: // it may copy the values
-		for table, cause := range p.volatile {
-			if containsFold(tables, table) {
-				p.markVolatile(cause, pl.Volatility.Written...)
-			}
+	if pl.Class != plan.Write || pl.Fast == nil && len(pl.Tables) > 1 || pl.Uses&plan.SetsUserVars != 0 {
+		p.markRead(tables, pl.ReadsServerFilled)
+		return
+	}
+	// The write or its triggers may copy the values to other columns and tables.
+	for table, v := range maps.Clone(p.volatile) {
+		if containsFold(tables, table) && !(v.confined && pl.Volatility.Confined) {
+			p.markVolatile(volatileValues{cause: v.cause}, pl.Volatility.Written...)
 		}
 	}
 }

@@ -24,17 +24,13 @@ func usesClock(p *Plan, stmt parse.Statement, env Env) bool {
 	if x, ok := stmt.(*parse.DDLStmt); ok { // a new column gets its default in the existing rows
 		return x.Verb == "ALTER" && x.Object == "TABLE"
 	}
-	found, defaults := p.Uses&CallsStored != 0, false
+	found, defaults := p.Uses&CallsStored != 0 || callsClock(stmt), false
 	parse.Walk(stmt, func(n parse.Node) bool {
-		switch x := n.(type) {
-		case *parse.FuncCall:
-			found = found || readsClock(x.Name) && (x.Name != "UNIX_TIMESTAMP" || len(x.Args) == 0)
-		case *parse.Variable:
-			found = found || x.System && x.Name == "timestamp"
+		switch n.(type) {
 		case *parse.InsertStmt, *parse.LoadDataStmt, *parse.Default:
 			defaults = true
 		}
-		return !found
+		return !found && !defaults
 	})
 	_, deletes := stmt.(*parse.DeleteStmt)
 	return found || slices.ContainsFunc(p.Tables, func(name string) bool {
@@ -58,4 +54,18 @@ func usesClock(p *Plan, stmt parse.Statement, env Env) bool {
 				p.Class == Write && !deletes && (c.OnUpdate != "" || c.Base == "timestamp" && !c.Nullable)
 		})
 	})
+}
+
+// callsClock reports whether the statement's own text reads the current time.
+func callsClock(stmt parse.Statement) (found bool) {
+	parse.Walk(stmt, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.FuncCall:
+			found = found || readsClock(x.Name) && (x.Name != "UNIX_TIMESTAMP" || len(x.Args) == 0)
+		case *parse.Variable:
+			found = found || x.System && x.Name == "timestamp"
+		}
+		return !found
+	})
+	return found
 }

@@ -112,6 +112,9 @@ type Plan struct {
 	ReplayUnsafeReason                            string
 	HasNondeterministicValues, OrderDependentKeys bool
 	Volatility                                    Volatility // of a write
+	// ReadsServerFilled is true if the statement may read a column with an expression as its
+	// default, an ON UPDATE clause or a generated value.
+	ReadsServerFilled bool
 }
 
 // Guard is a slot whose text the plan depends on. A statement with the same fingerprint can reuse
@@ -199,7 +202,7 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 		p.Env = env
 	}
 	p.UsesClock = (p.Fast == nil || p.Class == Write) && usesClock(p, stmt, env)
-	if p.Class == Write {
+	if p.ReadsServerFilled = readsServerFilled(p, stmt, env); p.Class == Write {
 		p.Volatility = volatilityOf(p, stmt, env)
 	}
 	if err := checkDrift(p, stmt, env); err != nil {

@@ -20,6 +20,11 @@ type Volatility struct {
 	Causes map[string]string
 	// Capture is set if the values in the table of an INSERT can be read and restored.
 	Capture *Capture
+	// Confined is true if such values, and the current time, can reach only the columns that the
+	// server fills itself; see isServerFilled.
+	Confined bool
+	// Returned is true if the statement has a RETURNING clause.
+	Returned bool
 }
 
 // Capture makes the replay of an INSERT exact. The gateway reads the volatile columns of the new
@@ -70,11 +75,72 @@ func volatilityOf(p *Plan, stmt parse.Statement, env Env) (v Volatility) {
 			}
 			v.Causes[keyspace+"."+affected] = cause
 		}
-		if insert != nil && len(found.Columns) > 0 {
+		// A trigger may have copied the values to another table, where they cannot be restored.
+		if insert != nil && len(found.Columns) > 0 && len(found.Written) == 1 {
 			v.Capture = newCapture(keyspace, k.Table(table), found.Columns)
 		}
 	}
+	v.Returned = len(returningOf(stmt)) > 0
+	v.Confined = !p.ReadsServerFilled && !callsClock(stmt) && !slices.ContainsFunc(p.Tables, func(name string) bool {
+		keyspace, table, _ := strings.Cut(name, ".")
+		return len(env.Catalog.Table(keyspace, table).Triggers) > 0 // ReadsServerFilled covers unknown tables
+	})
 	return v
+}
+
+// returningOf returns the RETURNING clause of a write.
+func returningOf(n parse.Node) []parse.SelectItem {
+	switch x := n.(type) {
+	case *parse.InsertStmt:
+		return x.Returning
+	case *parse.UpdateStmt:
+		return x.Returning
+	case *parse.DeleteStmt:
+		return x.Returning
+	}
+	return nil
+}
+
+// isServerFilled reports whether a server may store a value in c that no statement shows. Assigning
+// NULL to a TIMESTAMP NOT NULL column can store the current time.
+func isServerFilled(c catalog.Column) bool {
+	return c.DefaultIsExpr || c.OnUpdate != "" || c.Generated != "" || c.Base == "timestamp" && !c.Nullable
+}
+
+// readsServerFilled reports whether a statement may read a column that the server fills itself.
+func readsServerFilled(p *Plan, stmt parse.Statement, env Env) (found bool) {
+	if p.Class != Read && p.Class != Write || p.Uses&CallsStored != 0 {
+		return true
+	}
+	var filled []string
+	for _, name := range p.Tables {
+		keyspace, table, _ := strings.Cut(name, ".")
+		t := env.Catalog.Table(keyspace, table)
+		if t == nil || t.View != nil || t.Versioned {
+			return true
+		}
+		for _, c := range t.Columns {
+			if isServerFilled(c) {
+				filled = append(filled, c.Name)
+			}
+		}
+	}
+	isStar := func(x parse.SelectItem) bool { return x.Star }
+	parse.Walk(stmt, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.ColumnRef:
+			found = found || slices.ContainsFunc(filled, func(c string) bool { return strings.EqualFold(c, x.Name.Name) })
+		case *parse.SelectStmt:
+			found = found || slices.ContainsFunc(x.Items, isStar)
+		case *parse.JoinExpr:
+			found = found || len(x.Using) > 0 || strings.HasPrefix(x.Kind, "NATURAL")
+		case *parse.TableStmt:
+			found = true
+		}
+		found = found || slices.ContainsFunc(returningOf(n), isStar)
+		return !found && len(filled) > 0
+	})
+	return found && len(filled) > 0
 }
 
 func givesColumn(x *parse.InsertStmt, column string) bool {

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -33,19 +34,25 @@ func TestIsolation(t *testing.T) {
 					"token": "id int PRIMARY KEY, u char(36) DEFAULT (UUID()), r double, f float, b varbinary(40), " +
 						"at timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6) ON UPDATE CURRENT_TIMESTAMP(6)",
 					"audited": "id int PRIMARY KEY, n int", "audit": "id int, u char(36), PRIMARY KEY (id, u)",
+					"stamped": "id int PRIMARY KEY, n int, s varchar(40), u char(36) DEFAULT (UUID()), " +
+						"at timestamp(6) NULL ON UPDATE CURRENT_TIMESTAMP(6)",
+					"parent": "id int PRIMARY KEY, u char(36) DEFAULT (UUID())", "child": "id int PRIMARY KEY, u char(36)",
 				},
 			})
 			open(t, c.DB(bank.Keyspace)).exec(
 				"INSERT INTO counter VALUES (1, 0), (2, 0), (3, 0), (4, 0), (6, 0), (7, 0)",
 				"CREATE TRIGGER fill BEFORE INSERT ON token FOR EACH ROW "+
 					"SET NEW.r = RAND(), NEW.f = RAND(), NEW.b = UNHEX(SHA2(UUID(), 256))",
-				"CREATE TRIGGER note AFTER INSERT ON audited FOR EACH ROW INSERT INTO audit VALUES (NEW.id, UUID())")
+				"CREATE TRIGGER note AFTER INSERT ON audited FOR EACH ROW INSERT INTO audit VALUES (NEW.id, UUID())",
+				"CREATE TRIGGER copy AFTER INSERT ON parent FOR EACH ROW INSERT INTO child VALUES (NEW.id, NEW.u)")
 			for _, sub := range []struct {
 				name string
 				run  func(*testing.T, *cluster.Cluster)
 			}{
 				{"lost update", testLostUpdate}, {"lost update without hold", testLostUpdateWithoutHold},
 				{"replay", testExactReplay}, {"volatile reads", testVolatileReads},
+				{"returning", testReturningReplay}, {"unread columns", testUnreadColumns},
+				{"autocommit locking read", testAutocommitLockingRead},
 				{"deadlock", testDeadlocks}, {"long wait", testLongWait}, {"dump", testDump},
 			} {
 				t.Run(sub.name, func(t *testing.T) { sub.run(t, c.For(t)) })
@@ -182,7 +189,8 @@ func testExactReplay(t *testing.T, c *cluster.Cluster) {
 	a, b := open(t, gateways[0]), open(t, gateways[1])
 	const query = "SELECT CONCAT_WS('/', id, u, r, f + 0e0, HEX(b), at) FROM token ORDER BY id"
 	a.exec("BEGIN", "INSERT INTO token (id) VALUES (1)", "INSERT INTO token (id) VALUES (4), (2), (6)",
-		"INSERT INTO token SET id = 7", "UPDATE token SET r = r + 1 WHERE id = 6")
+		"INSERT INTO token SET id = 7", "UPDATE token SET r = r + 1 WHERE id = 6",
+		"INSERT INTO parent (id) VALUES (4)")
 	if err := errors.Join(<-a.start("INSERT INTO token (id) VALUES (?)", 8),
 		<-a.start("UPDATE token SET r = r + ? WHERE id = ?", 1, 7)); err != nil {
 		t.Fatal(err)
@@ -198,6 +206,88 @@ func testExactReplay(t *testing.T, c *cluster.Cluster) {
 	}
 	if stored := b.column(query); stored != seen || strings.Count(seen, "/") != 6*5 {
 		t.Errorf("the transaction saw\n%s\nbut stored\n%s", seen, stored)
+	}
+	if got := b.column("SELECT id FROM parent JOIN child USING (id, u)"); got != "4" {
+		t.Error("the replayed trigger copied another value than its row has")
+	}
+}
+
+// testReturningReplay kills a server after the decision of an autocommit INSERT ... RETURNING. Only
+// MariaDB has that clause.
+func testReturningReplay(t *testing.T, c *cluster.Cluster) {
+	if c.Flavor == servers.MySQL {
+		t.Skip("MySQL has no RETURNING")
+	}
+	gateways := bank.Gateways(t, c)
+	a, b := open(t, gateways[0]), open(t, gateways[1])
+	stopped := c.Failpoint("stop-decided")
+	insert := make(chan string, 1)
+	go func() {
+		defer close(insert)
+		insert <- a.column("INSERT INTO stamped (id, s) VALUES (5, UUID()), (8, UUID()) RETURNING CONCAT(id, s, u)")
+	}()
+	stopped()
+	for _, shard := range []string{"-80", "80-"} { // either may be the participant
+		c.Kill(processOf(t, c, devcluster.RoleMysqld, shard))
+	}
+	signal(t, c.Running()["gateway-1"], syscall.SIGCONT)
+	seen := strings.Fields(<-insert)
+	slices.Sort(seen)
+	if stored := b.column("SELECT CONCAT(id, s, u) FROM stamped ORDER BY id"); stored != strings.Join(seen, " ") {
+		t.Errorf("the client saw\n%s\nbut the table has\n%s", seen, stored)
+	}
+}
+
+// testUnreadColumns checks that generated values do not matter until a statement reads or copies
+// their columns.
+func testUnreadColumns(t *testing.T, c *cluster.Cluster) {
+	s := open(t, c.DB(bank.Keyspace))
+	const ignore, stamp = "INSERT IGNORE INTO stamped (id) VALUES (1), (4)", "UPDATE stamped SET n = 1 WHERE id = 1"
+	const unsafe = "UPDATE counter SET n = RAND() WHERE id = 4"
+	for _, x := range []struct {
+		commits    bool
+		statements []string
+	}{
+		{true, []string{ignore, "SELECT id, n FROM stamped", "SELECT COUNT(*) FROM stamped"}},
+		{true, []string{stamp, "SELECT n FROM stamped WHERE id = 1", unsafe}},
+		{false, []string{stamp, "SELECT * FROM stamped WHERE id = 1", unsafe}},
+		{false, []string{"UPDATE stamped SET s = NOW(6) WHERE id = 1", "SELECT s FROM stamped WHERE id = 1", unsafe}},
+		{false, []string{ignore, "SELECT id FROM stamped ORDER BY U"}},
+		{false, []string{ignore, "UPDATE stamped SET s = u", "SELECT s FROM stamped"}},
+	} {
+		s.exec("BEGIN")
+		s.exec(x.statements...)
+		err := <-s.start("COMMIT")
+		if x.commits != (err == nil) || err != nil && !strings.Contains(err.Error(), "PLR1215") {
+			t.Errorf("%q: COMMIT returned %v", x.statements, err)
+		}
+	}
+}
+
+// testAutocommitLockingRead starts a sum after the first update of a transfer. While it waits, the
+// sum must keep its locks on the other shard, or it would miss the second update.
+func testAutocommitLockingRead(t *testing.T, c *cluster.Cluster) {
+	db := c.DB(bank.Keyspace)
+	a, b, probe := open(t, db), open(t, db), open(t, db)
+	for _, x := range [][2]string{
+		{"REPEATABLE READ", " FOR UPDATE"}, {"REPEATABLE READ", " LOCK IN SHARE MODE"}, {"SERIALIZABLE", ""},
+	} {
+		a.exec("UPDATE counter SET n = 0", "BEGIN", "UPDATE counter SET n = -1 WHERE id = 1")
+		b.exec("SET SESSION TRANSACTION ISOLATION LEVEL " + x[0])
+		total, read := 0, make(chan error, 1)
+		go func() { read <- b.c.QueryRowContext(t.Context(), "SELECT SUM(n) FROM counter"+x[1]).Scan(&total) }()
+		c.WaitFor("the sum to lock the other shard", func() error {
+			for range 5 { // a lock that ends with the shard's query is not seen five times
+				if <-probe.start("SELECT n FROM counter WHERE id = 4 FOR UPDATE NOWAIT") == nil {
+					return errors.New("the row is not locked")
+				}
+			}
+			return nil
+		})
+		a.exec("ROLLBACK")
+		if err := <-read; err != nil || total != 0 {
+			t.Errorf("%v: the sum is %d, error %v", x, total, err)
+		}
 	}
 }
 
