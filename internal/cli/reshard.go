@@ -330,7 +330,7 @@ func (a *app) awaitCopy(cmd *cobra.Command, id string) error {
 		}
 		for _, s := range res.GetStreams() {
 			if !s.GetStatus().GetCopied() || s.GetStatus().GetError() != "" ||
-				slices.ContainsFunc(s.GetStatus().GetRecopies(), func(r *tabletv1.TableRecopy) bool {
+				slices.ContainsFunc(s.GetStatus().GetRecopies().GetList(), func(r *tabletv1.TableRecopy) bool {
 					return res.GetMovement().GetObstacles()[r.GetTable()] == ""
 				}) {
 				return false, nil

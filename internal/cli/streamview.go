@@ -38,7 +38,7 @@ func streamLines(streams []*controlv1.ShardStream) []string {
 				longest, "", progressBar(cappedPercent(rows, st.GetTableTotalRows())), rows,
 				max(rows, st.GetTableTotalRows()), st.GetTable()))
 		}
-		for _, r := range s.GetStatus().GetRecopies() {
+		for _, r := range s.GetStatus().GetRecopies().GetList() {
 			state := fmt.Sprintf("is being copied again, %d rows so far", r.GetRows())
 			if r.GetSuspended() {
 				state = "is suspended until it is copied again"
@@ -168,7 +168,7 @@ func streamProgressKey(streams []*controlv1.ShardStream) string {
 		st := s.GetStatus()
 		fmt.Fprintf(&b, "%s %s %v %v %d %s;", s.GetError(), st.GetError(), st.GetCopied(), st.GetIndexing(),
 			copyPercent(st)/plainStepPercent, st.GetWaitsFor())
-		for _, r := range st.GetRecopies() {
+		for _, r := range st.GetRecopies().GetList() {
 			fmt.Fprintf(&b, "%s %v;", r.GetTable(), r.GetSuspended())
 		}
 	}

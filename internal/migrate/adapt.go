@@ -62,7 +62,7 @@ func (a TableAdapter) Outdated(ctx context.Context, m *reshardv1.Movement) (outd
 	if m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
 		return false, nil
 	}
-	err = a.Job.onPrimary(ctx, m.GetSources()[0], func(_ *Primary, conn *client.Conn) error {
+	err = a.Job.OnPrimary(ctx, m.GetSources()[0], func(_ *Primary, conn *client.Conn) error {
 		joining, err := a.joiningTables(ctx, conn, m)
 		outdated = len(joining) > 0
 		return err
@@ -229,11 +229,12 @@ func (a TableAdapter) admit(
 			return err
 		}
 	}
-	check := CheckStreamable
 	if future.GetMovesObjects() {
-		check = TableObstacles
+		err = TableObstacles(ctx, s.Sources[0], from.GetDatabase(), []string{name})
+	} else {
+		err = checkPlainTable(ctx, s.Sources[0], from.GetDatabase(), name)
 	}
-	if err := check(ctx, s.Sources[0], from.GetDatabase(), []string{name}); err != nil {
+	if err != nil {
 		return err
 	}
 	if err := a.Rules.Admit(ctx, future, s.Sources[0], c.spec, joins); err != nil {

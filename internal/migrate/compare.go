@@ -176,6 +176,14 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 				err = c.compareTable(ctx, s, t)
 			}
 		}
+		if err == nil && recopy && !t.HasKey() && len(c.differences) > 0 && m.GetAdapts() &&
+			!slices.Contains(j.recopiedKeyless, t.Name) {
+			s.Close()
+			if err := j.recopyKeyless(ctx, w, t.Name); err != nil {
+				return err
+			}
+			return j.verify(ctx, w, !standalone)
+		}
 		if c.differences, c.unverifiedRows = nil, nil; err != nil {
 			c.outcome = c.final
 			return errors.Join(err, c.setFacts())
@@ -304,9 +312,11 @@ func (c *comparison) record(ctx context.Context, t *move.Table, p diff.Progress)
 		c.Wrong+int64(len(p.Differences))
 	for _, d := range p.Differences {
 		if len(c.Found) < maxListedDifferences {
-			c.Found = append(c.Found, finding{
-				t.Name, fmt.Sprintf("(%s) is %s on the target shards", d.Row.Printable(), d.Kind),
-			})
+			text := fmt.Sprintf("(%s) is %s on the target shards", d.Row.Printable(), d.Kind)
+			if !t.HasKey() {
+				text = "has no key, and some of its rows differ; a switch copies it again"
+			}
+			c.Found = append(c.Found, finding{t.Name, text})
 		}
 	}
 	if time.Since(c.saved) < checkpointInterval {

@@ -305,7 +305,7 @@ func TableNames(m *reshardv1.Movement) []string {
 func (j *Job) missingTables(
 	ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, from *client.Conn, tables, want []*move.Table,
 ) (missing []string, err error) {
-	err = j.onPrimary(ctx, e, func(p *Primary, conn *client.Conn) error {
+	err = j.OnPrimary(ctx, e, func(p *Primary, conn *client.Conn) error {
 		onTarget, err := diff.Tables(ctx, conn, e.GetDatabase(), nil)
 		if err != nil {
 			return err

@@ -35,7 +35,7 @@ func (j *Job) checkDDLPolicy(ctx context.Context, m *reshardv1.Movement, policy 
 	}
 	flavors := map[bool]bool{}
 	for _, e := range []*reshardv1.MovementEnd{m.GetSources()[0], m.GetTargets()[0]} {
-		if err := j.onPrimary(ctx, e, func(_ *Primary, conn *client.Conn) error {
+		if err := j.OnPrimary(ctx, e, func(_ *Primary, conn *client.Conn) error {
 			flavors[conn.IsMariaDB()] = true
 			return nil
 		}); err != nil {

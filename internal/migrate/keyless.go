@@ -6,10 +6,12 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 const (
@@ -87,4 +89,17 @@ func execOnAll(ctx context.Context, conns []*client.Conn, statements ...string) 
 		}
 	}
 	return nil
+}
+
+// recopyKeyless asks for a new copy of a table without a key, whose differing rows cannot be
+// identified. The adapter completes the request.
+func (j *Job) recopyKeyless(ctx context.Context, w *run.Work, table string) error {
+	m, revision, err := j.Movement(ctx)
+	if err != nil {
+		return err
+	}
+	j.recopiedKeyless = append(j.recopiedKeyless, table)
+	(&tableChange{spec: &reshardv1.MovedTable{Name: &table}, reason: "its rows differ"}).begin(m)
+	_, err = j.Topo.PutMovement(ctx, m, revision, w.Fence()...)
+	return err
 }

@@ -125,6 +125,8 @@ type Job struct {
 	// dryPlan caches the plan of a dry run. copiedObjects is what copyObjects last copied.
 	dryPlan       *reshardv1.Movement
 	copiedObjects *objectPlan
+	// recopiedKeyless lists the tables for which this operation has called recopyKeyless.
+	recopiedKeyless []string
 }
 
 // Movement returns the workflow's movement and its revision, or nil if it does not exist.
@@ -175,12 +177,12 @@ func (e *unreachableError) Unwrap() error { return e.error }
 func (j *Job) Each(ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd, detail string, fn Action) error {
 	return w.Each(ctx, ShardNames(shards), run.Quorum{}, detail, func(ctx context.Context, shard string) error {
 		at := slices.IndexFunc(shards, func(e *reshardv1.MovementEnd) bool { return e.GetShard() == shard })
-		return j.onPrimary(ctx, shards[at], func(p *Primary, conn *client.Conn) error { return fn(ctx, at, p, conn) })
+		return j.OnPrimary(ctx, shards[at], func(p *Primary, conn *client.Conn) error { return fn(ctx, at, p, conn) })
 	})
 }
 
-// onPrimary runs fn on the primary of one shard.
-func (j *Job) onPrimary(
+// OnPrimary runs fn on the primary of one shard.
+func (j *Job) OnPrimary(
 	ctx context.Context, e *reshardv1.MovementEnd, fn func(p *Primary, conn *client.Conn) error,
 ) error {
 	p, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
@@ -224,7 +226,7 @@ func (j *Job) Cleanup(
 	}
 	err = w.Each(ctx, ShardNames(remaining), run.Quorum{}, detail, func(ctx context.Context, shard string) error {
 		at := indexes[shard]
-		err := j.onPrimary(ctx, shards[at], func(p *Primary, conn *client.Conn) error { return fn(ctx, at, p, conn) })
+		err := j.OnPrimary(ctx, shards[at], func(p *Primary, conn *client.Conn) error { return fn(ctx, at, p, conn) })
 		_, unreachable := errors.AsType[*unreachableError](err)
 		switch {
 		case errcode.Has(err, errcode.RecordMissing):

@@ -372,7 +372,7 @@ func (j *Job) createSchema(ctx context.Context, w *run.Work) error {
 func (j *Job) copyDefaultCollation(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	const read = "SELECT default_collation_name FROM information_schema.schemata WHERE schema_name = "
 	var collation string
-	err := j.onPrimary(ctx, m.GetSources()[0], func(_ *Primary, conn *client.Conn) error {
+	err := j.OnPrimary(ctx, m.GetSources()[0], func(_ *Primary, conn *client.Conn) error {
 		_, rows, err := conn.QueryAll(ctx, read+value.String(m.GetSources()[0].GetDatabase()))
 		if len(rows) > 0 {
 			collation = value.String(rows[0][0].String())

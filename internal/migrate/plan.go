@@ -190,12 +190,29 @@ func AutoIncrementColumns(ctx context.Context, conn *client.Conn, database strin
 	return out, err
 }
 
-// LocalAutoIncrementError returns the permanent error for a table whose rows cannot be merged,
-// because each shard numbers its own.
-func LocalAutoIncrementError(table, column string) error {
-	return Obstacle("column "+column+" of table "+table,
-		"it is AUTO_INCREMENT, and each shard would generate values independently",
-		"remove auto_increment from shard_local in the vschema")
+// CheckLocalCounter rejects a table whose rows could not be merged if each shard numbers its own.
+// column is the table's AUTO_INCREMENT column. The rows stay distinct if each unique key with that
+// column also has all sharding columns.
+func CheckLocalCounter(
+	ctx context.Context, conn *client.Conn, database, table, column string, sharding []string,
+) error {
+	_, rows, err := conn.QueryAll(ctx, "SELECT index_name, LOWER(column_name) FROM information_schema.statistics "+
+		"WHERE table_schema = "+value.String(database)+" AND table_name = "+value.String(table)+
+		" AND non_unique = 0 AND sub_part IS NULL ORDER BY 1")
+	keys := map[string][]string{}
+	for _, r := range rows {
+		keys[r[0].String()] = append(keys[r[0].String()], r[1].String())
+	}
+	for _, name := range sortedNames(keys) {
+		lacks := func(c string) bool { return !slices.Contains(keys[name], strings.ToLower(c)) }
+		if !lacks(column) && (len(sharding) == 0 || slices.ContainsFunc(sharding, lacks)) {
+			return Obstacle("column "+column+" of table "+table,
+				"it is AUTO_INCREMENT, and each shard would generate values independently",
+				"add "+cmp.Or(strings.Join(sharding, " and "), "the sharding column")+" to key "+name+
+					", or remove auto_increment from shard_local in the vschema")
+		}
+	}
+	return err
 }
 
 // Placement returns the vindex and columns that shard a table in a keyspace, or an error if the
@@ -283,7 +300,7 @@ func (j *Job) checkVindexesUnchanged(ctx context.Context, m *reshardv1.Movement)
 	if err != nil || len(m.GetTables()) == 0 {
 		return err
 	}
-	return j.onPrimary(ctx, from, func(_ *Primary, conn *client.Conn) error {
+	return j.OnPrimary(ctx, from, func(_ *Primary, conn *client.Conn) error {
 		list, err := diff.Tables(ctx, conn, from.GetDatabase(), TableNames(m))
 		if err != nil {
 			return err

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"connectrpc.com/connect"
@@ -47,7 +48,7 @@ func (j *Job) PlanSchema(ctx context.Context, m *reshardv1.Movement) error {
 		return err
 	}
 	source := m.GetSources()[0]
-	return j.onPrimary(ctx, source, func(p *Primary, conn *client.Conn) error {
+	return j.OnPrimary(ctx, source, func(p *Primary, conn *client.Conn) error {
 		if outdated != "" {
 			return j.checkPlainTables(ctx, m, p, conn, outdated)
 		}
@@ -167,6 +168,9 @@ func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source 
 		fix := f.Fix
 		if f.OptOut != "" {
 			fix += ", or accept that with " + f.OptOut
+			if strings.Contains(f.OptOut, string(vschema.AutoIncrement)) {
+				fix += " and add the sharding column to its primary key"
+			}
 		}
 		errs = append(errs, Obstacle(strings.Replace(f.Object, " "+keyspace+".", " ", 1),
 			"it cannot work on the shards of "+keyspace+": "+f.Reason, fix))

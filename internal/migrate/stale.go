@@ -95,7 +95,7 @@ func describeObstacle(table, reason, obstacle string) string {
 
 // obstacleCondition reports a suspended table that cannot be copied again, or returns nil.
 func obstacleCondition(m *reshardv1.Movement, s *tabletv1.StreamStatus) *workflowv1.Condition {
-	for _, r := range s.GetRecopies() {
+	for _, r := range s.GetRecopies().GetList() {
 		if obstacle := m.GetObstacles()[r.GetTable()]; r.GetSuspended() && obstacle != "" {
 			return workflow.NewCondition(workflow.Stalled, describeObstacle(r.GetTable(), r.GetReason(), obstacle),
 				"the table is copied again as soon as the cause is removed")

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -89,30 +88,35 @@ func TableObstacles(ctx context.Context, conn *client.Conn, database string, tab
 		checkTimeZoneDependence(ctx, conn, where))
 }
 
-// CheckStreamable is like TableObstacles for a stream that copies tables apart from their parents
-// and triggers. It also rejects triggers, and cascades.
-func CheckStreamable(ctx context.Context, conn *client.Conn, database string, tables []string) error {
-	errs := []error{TableObstacles(ctx, conn, database, tables), eachRow(ctx, conn,
-		"SELECT trigger_name, event_object_table FROM information_schema.triggers WHERE trigger_schema = "+
-			value.String(database)+tableFilterSQL("event_object_table", tables)+
-			" AND trigger_name NOT LIKE "+value.String(move.WriteBlockPrefix+"%")+" ORDER BY 1",
-		func(r []client.Value) error {
-			if strings.HasPrefix(r[1].String(), move.StagingTablePrefix) {
-				return Obstacle("table "+r[1].String(), "it belongs to a materialize workflow",
-					"end that with `pelorus materialize cancel`")
-			}
-			return Obstacle(fmt.Sprintf("trigger %s of table %s", r[0], r[1]),
-				"this workflow does not support triggers",
-				"drop it")
-		})}
+// CheckWithoutParents is like TableObstacles for a stream that copies a table apart from its
+// parents. It also rejects cascades, and the tables of a materialization.
+func CheckWithoutParents(ctx context.Context, conn *client.Conn, database, table string) error {
+	errs := []error{TableObstacles(ctx, conn, database, []string{table})}
+	if strings.HasPrefix(table, move.StagingTablePrefix) {
+		errs = append(errs, Obstacle("table "+table, "it belongs to a materialize workflow",
+			"end that with `pelorus materialize cancel`"))
+	}
 	keys, err := diff.CascadingKeys(ctx, conn, database)
 	for _, k := range keys {
-		if len(tables) == 0 || slices.Contains(tables, k.Child) {
+		if k.Child == table {
 			errs = append(errs, Obstacle("foreign key "+k.Name+" of table "+k.Child,
-				"it can change rows without logging them in the binlog", "change it to RESTRICT"))
+				"this workflow does not copy the parent, and servers do not log the cascades of all sessions",
+				"change it to RESTRICT"))
 		}
 	}
 	return errors.Join(append(errs, err)...)
+}
+
+// checkPlainTable is like CheckWithoutParents for a movement that does not move triggers.
+func checkPlainTable(ctx context.Context, conn *client.Conn, database, table string) error {
+	return errors.Join(CheckWithoutParents(ctx, conn, database, table), eachRow(ctx, conn,
+		"SELECT trigger_name FROM information_schema.triggers WHERE trigger_schema = "+value.String(database)+
+			" AND event_object_table = "+value.String(table)+
+			" AND trigger_name NOT LIKE "+value.String(move.WriteBlockPrefix+"%")+" ORDER BY 1",
+		func(r []client.Value) error {
+			return Obstacle(fmt.Sprintf("trigger %s of table %s", r[0], table),
+				"this workflow was created by an older release, which cannot move triggers", "drop it")
+		}))
 }
 
 // eachRow joins the results of check for the rows of a query.

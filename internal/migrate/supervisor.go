@@ -163,7 +163,7 @@ func (j *Job) hasSuspendedTables(ctx context.Context, m *reshardv1.Movement) boo
 			return false
 		}
 		s, _ := StreamStatus(ctx, j.Agents.Agent(p.Tablet), m) // reported as the workflow's condition
-		return slices.ContainsFunc(s.GetRecopies(), (*tabletv1.TableRecopy).GetSuspended)
+		return slices.ContainsFunc(s.GetRecopies().GetList(), (*tabletv1.TableRecopy).GetSuspended)
 	})
 }
 

@@ -191,7 +191,7 @@ func (t *streamStatus) report(m *reshardv1.Movement) *tabletv1.StreamStatus {
 		out.WaitsFor = &t.waitingFor
 	}
 	t.reportStall(out)
-	out.Recopies = recopies(m, p)
+	out.Recopies = &tabletv1.TableRecopies{List: recopies(m, p)}
 	if !p.Done && t.sizes != nil {
 		var total uint64
 		for n := range maps.Values(t.sizes) {

@@ -1471,7 +1471,7 @@ type StreamStatus struct {
 	// its whole backlog.
 	Established *bool `protobuf:"varint,20,opt,name=established" json:"established,omitempty"`
 	// recopies lists the tables that the stream has suspended or is copying again.
-	Recopies      []*TableRecopy `protobuf:"bytes,30,rep,name=recopies" json:"recopies,omitempty"`
+	Recopies      *TableRecopies `protobuf:"bytes,30,opt,name=recopies" json:"recopies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1646,9 +1646,54 @@ func (x *StreamStatus) GetEstablished() bool {
 	return false
 }
 
-func (x *StreamStatus) GetRecopies() []*TableRecopy {
+func (x *StreamStatus) GetRecopies() *TableRecopies {
 	if x != nil {
 		return x.Recopies
+	}
+	return nil
+}
+
+// TableRecopies is absent if the agent does not report recopies.
+type TableRecopies struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	List          []*TableRecopy         `protobuf:"bytes,1,rep,name=list" json:"list,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TableRecopies) Reset() {
+	*x = TableRecopies{}
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TableRecopies) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TableRecopies) ProtoMessage() {}
+
+func (x *TableRecopies) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TableRecopies.ProtoReflect.Descriptor instead.
+func (*TableRecopies) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *TableRecopies) GetList() []*TableRecopy {
+	if x != nil {
+		return x.List
 	}
 	return nil
 }
@@ -1668,7 +1713,7 @@ type TableRecopy struct {
 
 func (x *TableRecopy) Reset() {
 	*x = TableRecopy{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[18]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1680,7 +1725,7 @@ func (x *TableRecopy) String() string {
 func (*TableRecopy) ProtoMessage() {}
 
 func (x *TableRecopy) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[18]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1693,7 +1738,7 @@ func (x *TableRecopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableRecopy.ProtoReflect.Descriptor instead.
 func (*TableRecopy) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TableRecopy) GetTable() string {
@@ -1743,7 +1788,7 @@ type CloneStatus struct {
 
 func (x *CloneStatus) Reset() {
 	*x = CloneStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[19]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +1800,7 @@ func (x *CloneStatus) String() string {
 func (*CloneStatus) ProtoMessage() {}
 
 func (x *CloneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[19]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1768,7 +1813,7 @@ func (x *CloneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneStatus.ProtoReflect.Descriptor instead.
 func (*CloneStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CloneStatus) GetId() string {
@@ -1832,7 +1877,7 @@ type ErrantStatus struct {
 
 func (x *ErrantStatus) Reset() {
 	*x = ErrantStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[20]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1844,7 +1889,7 @@ func (x *ErrantStatus) String() string {
 func (*ErrantStatus) ProtoMessage() {}
 
 func (x *ErrantStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[20]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1857,7 +1902,7 @@ func (x *ErrantStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantStatus.ProtoReflect.Descriptor instead.
 func (*ErrantStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ErrantStatus) GetFiles() uint32 {
@@ -1890,7 +1935,7 @@ type HostStatus struct {
 
 func (x *HostStatus) Reset() {
 	*x = HostStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[21]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1902,7 +1947,7 @@ func (x *HostStatus) String() string {
 func (*HostStatus) ProtoMessage() {}
 
 func (x *HostStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[21]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1915,7 +1960,7 @@ func (x *HostStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatus.ProtoReflect.Descriptor instead.
 func (*HostStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *HostStatus) GetBootId() string {
@@ -1974,7 +2019,7 @@ type LeaseStatus struct {
 
 func (x *LeaseStatus) Reset() {
 	*x = LeaseStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[22]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1986,7 +2031,7 @@ func (x *LeaseStatus) String() string {
 func (*LeaseStatus) ProtoMessage() {}
 
 func (x *LeaseStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[22]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1999,7 +2044,7 @@ func (x *LeaseStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseStatus.ProtoReflect.Descriptor instead.
 func (*LeaseStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LeaseStatus) GetTopologyReachable() bool {
@@ -2088,7 +2133,7 @@ type Confirmations struct {
 
 func (x *Confirmations) Reset() {
 	*x = Confirmations{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[23]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2145,7 @@ func (x *Confirmations) String() string {
 func (*Confirmations) ProtoMessage() {}
 
 func (x *Confirmations) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[23]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2158,7 @@ func (x *Confirmations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirmations.ProtoReflect.Descriptor instead.
 func (*Confirmations) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Confirmations) GetList() []*Confirmation {
@@ -2137,7 +2182,7 @@ type Confirmation struct {
 
 func (x *Confirmation) Reset() {
 	*x = Confirmation{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[24]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2149,7 +2194,7 @@ func (x *Confirmation) String() string {
 func (*Confirmation) ProtoMessage() {}
 
 func (x *Confirmation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[24]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2162,7 +2207,7 @@ func (x *Confirmation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirmation.ProtoReflect.Descriptor instead.
 func (*Confirmation) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Confirmation) GetAlias() string {
@@ -2195,7 +2240,7 @@ type Peers struct {
 
 func (x *Peers) Reset() {
 	*x = Peers{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[25]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2252,7 @@ func (x *Peers) String() string {
 func (*Peers) ProtoMessage() {}
 
 func (x *Peers) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[25]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2265,7 @@ func (x *Peers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peers.ProtoReflect.Descriptor instead.
 func (*Peers) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Peers) GetList() []*Peer {
@@ -2248,7 +2293,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[26]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2260,7 +2305,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[26]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2273,7 +2318,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Peer) GetAlias() string {
@@ -2327,7 +2372,7 @@ type Capabilities struct {
 
 func (x *Capabilities) Reset() {
 	*x = Capabilities{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[27]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2339,7 +2384,7 @@ func (x *Capabilities) String() string {
 func (*Capabilities) ProtoMessage() {}
 
 func (x *Capabilities) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[27]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2352,7 +2397,7 @@ func (x *Capabilities) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Capabilities.ProtoReflect.Descriptor instead.
 func (*Capabilities) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Capabilities) GetNames() []string {
@@ -2409,7 +2454,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[28]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2421,7 +2466,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[28]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2434,7 +2479,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ServerStatus) GetRunning() bool {
@@ -2671,7 +2716,7 @@ type ReplicationStatus struct {
 
 func (x *ReplicationStatus) Reset() {
 	*x = ReplicationStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[29]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2683,7 +2728,7 @@ func (x *ReplicationStatus) String() string {
 func (*ReplicationStatus) ProtoMessage() {}
 
 func (x *ReplicationStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[29]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2696,7 +2741,7 @@ func (x *ReplicationStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicationStatus.ProtoReflect.Descriptor instead.
 func (*ReplicationStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ReplicationStatus) GetConfigured() bool {
@@ -2885,7 +2930,7 @@ type SemiSyncStatus struct {
 
 func (x *SemiSyncStatus) Reset() {
 	*x = SemiSyncStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[30]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2897,7 +2942,7 @@ func (x *SemiSyncStatus) String() string {
 func (*SemiSyncStatus) ProtoMessage() {}
 
 func (x *SemiSyncStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[30]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2910,7 +2955,7 @@ func (x *SemiSyncStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SemiSyncStatus.ProtoReflect.Descriptor instead.
 func (*SemiSyncStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SemiSyncStatus) GetAvailable() bool {
@@ -3009,7 +3054,7 @@ type LagStatus struct {
 
 func (x *LagStatus) Reset() {
 	*x = LagStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[31]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3021,7 +3066,7 @@ func (x *LagStatus) String() string {
 func (*LagStatus) ProtoMessage() {}
 
 func (x *LagStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[31]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3034,7 +3079,7 @@ func (x *LagStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LagStatus.ProtoReflect.Descriptor instead.
 func (*LagStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{31}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LagStatus) GetSecondsBehind() uint64 {
@@ -3067,7 +3112,7 @@ type RedoStatus struct {
 
 func (x *RedoStatus) Reset() {
 	*x = RedoStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[32]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3079,7 +3124,7 @@ func (x *RedoStatus) String() string {
 func (*RedoStatus) ProtoMessage() {}
 
 func (x *RedoStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[32]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3092,7 +3137,7 @@ func (x *RedoStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedoStatus.ProtoReflect.Descriptor instead.
 func (*RedoStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{32}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RedoStatus) GetUndecided() uint32 {
@@ -3134,7 +3179,7 @@ type StartServerRequest struct {
 
 func (x *StartServerRequest) Reset() {
 	*x = StartServerRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[33]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3146,7 +3191,7 @@ func (x *StartServerRequest) String() string {
 func (*StartServerRequest) ProtoMessage() {}
 
 func (x *StartServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[33]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3159,7 +3204,7 @@ func (x *StartServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartServerRequest.ProtoReflect.Descriptor instead.
 func (*StartServerRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{33}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *StartServerRequest) GetAcceptDataLoss() bool {
@@ -3177,7 +3222,7 @@ type StartServerResponse struct {
 
 func (x *StartServerResponse) Reset() {
 	*x = StartServerResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[34]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3189,7 +3234,7 @@ func (x *StartServerResponse) String() string {
 func (*StartServerResponse) ProtoMessage() {}
 
 func (x *StartServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[34]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3202,7 +3247,7 @@ func (x *StartServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartServerResponse.ProtoReflect.Descriptor instead.
 func (*StartServerResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{34}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{35}
 }
 
 type StopServerRequest struct {
@@ -3219,7 +3264,7 @@ type StopServerRequest struct {
 
 func (x *StopServerRequest) Reset() {
 	*x = StopServerRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[35]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3231,7 +3276,7 @@ func (x *StopServerRequest) String() string {
 func (*StopServerRequest) ProtoMessage() {}
 
 func (x *StopServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[35]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3244,7 +3289,7 @@ func (x *StopServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopServerRequest.ProtoReflect.Descriptor instead.
 func (*StopServerRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{35}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *StopServerRequest) GetFast() bool {
@@ -3272,7 +3317,7 @@ type StopServerResponse struct {
 
 func (x *StopServerResponse) Reset() {
 	*x = StopServerResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[36]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3284,7 +3329,7 @@ func (x *StopServerResponse) String() string {
 func (*StopServerResponse) ProtoMessage() {}
 
 func (x *StopServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[36]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3297,7 +3342,7 @@ func (x *StopServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopServerResponse.ProtoReflect.Descriptor instead.
 func (*StopServerResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{36}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *StopServerResponse) GetKilled() bool {
@@ -3321,7 +3366,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[37]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3333,7 +3378,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[37]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3346,7 +3391,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{37}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PromoteRequest) GetTerm() uint64 {
@@ -3391,7 +3436,7 @@ type PromoteResponse struct {
 
 func (x *PromoteResponse) Reset() {
 	*x = PromoteResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[38]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3403,7 +3448,7 @@ func (x *PromoteResponse) String() string {
 func (*PromoteResponse) ProtoMessage() {}
 
 func (x *PromoteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[38]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3416,7 +3461,7 @@ func (x *PromoteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteResponse.ProtoReflect.Descriptor instead.
 func (*PromoteResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{38}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PromoteResponse) GetPosition() string {
@@ -3447,7 +3492,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[39]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3459,7 +3504,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[39]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3472,7 +3517,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{39}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DemoteRequest) GetTerm() uint64 {
@@ -3509,7 +3554,7 @@ type DemoteResponse struct {
 
 func (x *DemoteResponse) Reset() {
 	*x = DemoteResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[40]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3521,7 +3566,7 @@ func (x *DemoteResponse) String() string {
 func (*DemoteResponse) ProtoMessage() {}
 
 func (x *DemoteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[40]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3534,7 +3579,7 @@ func (x *DemoteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteResponse.ProtoReflect.Descriptor instead.
 func (*DemoteResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{40}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DemoteResponse) GetPosition() string {
@@ -3567,7 +3612,7 @@ type UndoDemoteRequest struct {
 
 func (x *UndoDemoteRequest) Reset() {
 	*x = UndoDemoteRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[41]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3579,7 +3624,7 @@ func (x *UndoDemoteRequest) String() string {
 func (*UndoDemoteRequest) ProtoMessage() {}
 
 func (x *UndoDemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[41]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3592,7 +3637,7 @@ func (x *UndoDemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoDemoteRequest.ProtoReflect.Descriptor instead.
 func (*UndoDemoteRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{41}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *UndoDemoteRequest) GetTerm() uint64 {
@@ -3610,7 +3655,7 @@ type UndoDemoteResponse struct {
 
 func (x *UndoDemoteResponse) Reset() {
 	*x = UndoDemoteResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[42]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3622,7 +3667,7 @@ func (x *UndoDemoteResponse) String() string {
 func (*UndoDemoteResponse) ProtoMessage() {}
 
 func (x *UndoDemoteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[42]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3635,7 +3680,7 @@ func (x *UndoDemoteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoDemoteResponse.ProtoReflect.Descriptor instead.
 func (*UndoDemoteResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{42}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{43}
 }
 
 type SetSourceRequest struct {
@@ -3652,7 +3697,7 @@ type SetSourceRequest struct {
 
 func (x *SetSourceRequest) Reset() {
 	*x = SetSourceRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[43]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3664,7 +3709,7 @@ func (x *SetSourceRequest) String() string {
 func (*SetSourceRequest) ProtoMessage() {}
 
 func (x *SetSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[43]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3677,7 +3722,7 @@ func (x *SetSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSourceRequest.ProtoReflect.Descriptor instead.
 func (*SetSourceRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{43}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SetSourceRequest) GetTerm() uint64 {
@@ -3723,7 +3768,7 @@ type SetSourceResponse struct {
 
 func (x *SetSourceResponse) Reset() {
 	*x = SetSourceResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[44]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3735,7 +3780,7 @@ func (x *SetSourceResponse) String() string {
 func (*SetSourceResponse) ProtoMessage() {}
 
 func (x *SetSourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[44]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3748,7 +3793,7 @@ func (x *SetSourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSourceResponse.ProtoReflect.Descriptor instead.
 func (*SetSourceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{44}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{45}
 }
 
 type StopReceiverRequest struct {
@@ -3760,7 +3805,7 @@ type StopReceiverRequest struct {
 
 func (x *StopReceiverRequest) Reset() {
 	*x = StopReceiverRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[45]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3772,7 +3817,7 @@ func (x *StopReceiverRequest) String() string {
 func (*StopReceiverRequest) ProtoMessage() {}
 
 func (x *StopReceiverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[45]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3785,7 +3830,7 @@ func (x *StopReceiverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopReceiverRequest.ProtoReflect.Descriptor instead.
 func (*StopReceiverRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{45}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *StopReceiverRequest) GetTerm() uint64 {
@@ -3821,7 +3866,7 @@ type StopReceiverResponse struct {
 
 func (x *StopReceiverResponse) Reset() {
 	*x = StopReceiverResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[46]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3833,7 +3878,7 @@ func (x *StopReceiverResponse) String() string {
 func (*StopReceiverResponse) ProtoMessage() {}
 
 func (x *StopReceiverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[46]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3846,7 +3891,7 @@ func (x *StopReceiverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopReceiverResponse.ProtoReflect.Descriptor instead.
 func (*StopReceiverResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{46}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StopReceiverResponse) GetReceived() string {
@@ -3907,7 +3952,7 @@ type StartReceiverRequest struct {
 
 func (x *StartReceiverRequest) Reset() {
 	*x = StartReceiverRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[47]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3919,7 +3964,7 @@ func (x *StartReceiverRequest) String() string {
 func (*StartReceiverRequest) ProtoMessage() {}
 
 func (x *StartReceiverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[47]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3932,7 +3977,7 @@ func (x *StartReceiverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartReceiverRequest.ProtoReflect.Descriptor instead.
 func (*StartReceiverRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{47}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StartReceiverRequest) GetTerm() uint64 {
@@ -3950,7 +3995,7 @@ type StartReceiverResponse struct {
 
 func (x *StartReceiverResponse) Reset() {
 	*x = StartReceiverResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[48]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3962,7 +4007,7 @@ func (x *StartReceiverResponse) String() string {
 func (*StartReceiverResponse) ProtoMessage() {}
 
 func (x *StartReceiverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[48]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3975,7 +4020,7 @@ func (x *StartReceiverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartReceiverResponse.ProtoReflect.Descriptor instead.
 func (*StartReceiverResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{48}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{49}
 }
 
 type ConfirmLeadershipRequest struct {
@@ -3989,7 +4034,7 @@ type ConfirmLeadershipRequest struct {
 
 func (x *ConfirmLeadershipRequest) Reset() {
 	*x = ConfirmLeadershipRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[49]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4001,7 +4046,7 @@ func (x *ConfirmLeadershipRequest) String() string {
 func (*ConfirmLeadershipRequest) ProtoMessage() {}
 
 func (x *ConfirmLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[49]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4014,7 +4059,7 @@ func (x *ConfirmLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{49}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ConfirmLeadershipRequest) GetAlias() string {
@@ -4046,7 +4091,7 @@ type ConfirmLeadershipResponse struct {
 
 func (x *ConfirmLeadershipResponse) Reset() {
 	*x = ConfirmLeadershipResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[50]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4058,7 +4103,7 @@ func (x *ConfirmLeadershipResponse) String() string {
 func (*ConfirmLeadershipResponse) ProtoMessage() {}
 
 func (x *ConfirmLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[50]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4071,7 +4116,7 @@ func (x *ConfirmLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{50}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ConfirmLeadershipResponse) GetConfirmedFor() *durationpb.Duration {
@@ -4109,7 +4154,7 @@ type FenceServerRequest struct {
 
 func (x *FenceServerRequest) Reset() {
 	*x = FenceServerRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[51]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4121,7 +4166,7 @@ func (x *FenceServerRequest) String() string {
 func (*FenceServerRequest) ProtoMessage() {}
 
 func (x *FenceServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[51]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4134,7 +4179,7 @@ func (x *FenceServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceServerRequest.ProtoReflect.Descriptor instead.
 func (*FenceServerRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{51}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *FenceServerRequest) GetTerm() uint64 {
@@ -4173,7 +4218,7 @@ type FenceServerResponse struct {
 
 func (x *FenceServerResponse) Reset() {
 	*x = FenceServerResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[52]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4185,7 +4230,7 @@ func (x *FenceServerResponse) String() string {
 func (*FenceServerResponse) ProtoMessage() {}
 
 func (x *FenceServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[52]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4198,7 +4243,7 @@ func (x *FenceServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceServerResponse.ProtoReflect.Descriptor instead.
 func (*FenceServerResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{52}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *FenceServerResponse) GetReadOnly() bool {
@@ -4230,7 +4275,7 @@ type SetSemiSyncRequest struct {
 
 func (x *SetSemiSyncRequest) Reset() {
 	*x = SetSemiSyncRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[53]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4242,7 +4287,7 @@ func (x *SetSemiSyncRequest) String() string {
 func (*SetSemiSyncRequest) ProtoMessage() {}
 
 func (x *SetSemiSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[53]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4255,7 +4300,7 @@ func (x *SetSemiSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSemiSyncRequest.ProtoReflect.Descriptor instead.
 func (*SetSemiSyncRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{53}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SetSemiSyncRequest) GetTerm() uint64 {
@@ -4289,7 +4334,7 @@ type SetSemiSyncResponse struct {
 
 func (x *SetSemiSyncResponse) Reset() {
 	*x = SetSemiSyncResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[54]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4301,7 +4346,7 @@ func (x *SetSemiSyncResponse) String() string {
 func (*SetSemiSyncResponse) ProtoMessage() {}
 
 func (x *SetSemiSyncResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[54]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4314,7 +4359,7 @@ func (x *SetSemiSyncResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSemiSyncResponse.ProtoReflect.Descriptor instead.
 func (*SetSemiSyncResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{54}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SetSemiSyncResponse) GetChanged() bool {
@@ -4334,7 +4379,7 @@ type WaitPositionRequest struct {
 
 func (x *WaitPositionRequest) Reset() {
 	*x = WaitPositionRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4346,7 +4391,7 @@ func (x *WaitPositionRequest) String() string {
 func (*WaitPositionRequest) ProtoMessage() {}
 
 func (x *WaitPositionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4359,7 +4404,7 @@ func (x *WaitPositionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitPositionRequest.ProtoReflect.Descriptor instead.
 func (*WaitPositionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{55}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *WaitPositionRequest) GetPosition() string {
@@ -4386,7 +4431,7 @@ type WaitPositionResponse struct {
 
 func (x *WaitPositionResponse) Reset() {
 	*x = WaitPositionResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4398,7 +4443,7 @@ func (x *WaitPositionResponse) String() string {
 func (*WaitPositionResponse) ProtoMessage() {}
 
 func (x *WaitPositionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4411,7 +4456,7 @@ func (x *WaitPositionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitPositionResponse.ProtoReflect.Descriptor instead.
 func (*WaitPositionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{56}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *WaitPositionResponse) GetReached() bool {
@@ -4438,7 +4483,7 @@ type ReassignDefinersRequest struct {
 
 func (x *ReassignDefinersRequest) Reset() {
 	*x = ReassignDefinersRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4450,7 +4495,7 @@ func (x *ReassignDefinersRequest) String() string {
 func (*ReassignDefinersRequest) ProtoMessage() {}
 
 func (x *ReassignDefinersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4463,7 +4508,7 @@ func (x *ReassignDefinersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReassignDefinersRequest.ProtoReflect.Descriptor instead.
 func (*ReassignDefinersRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{57}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ReassignDefinersRequest) GetDryRun() bool {
@@ -4483,7 +4528,7 @@ type ReassignDefinersResponse struct {
 
 func (x *ReassignDefinersResponse) Reset() {
 	*x = ReassignDefinersResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4495,7 +4540,7 @@ func (x *ReassignDefinersResponse) String() string {
 func (*ReassignDefinersResponse) ProtoMessage() {}
 
 func (x *ReassignDefinersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4508,7 +4553,7 @@ func (x *ReassignDefinersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReassignDefinersResponse.ProtoReflect.Descriptor instead.
 func (*ReassignDefinersResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{58}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ReassignDefinersResponse) GetObjects() []string {
@@ -4534,7 +4579,7 @@ type ExecuteSqlRequest struct {
 
 func (x *ExecuteSqlRequest) Reset() {
 	*x = ExecuteSqlRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4546,7 +4591,7 @@ func (x *ExecuteSqlRequest) String() string {
 func (*ExecuteSqlRequest) ProtoMessage() {}
 
 func (x *ExecuteSqlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4559,7 +4604,7 @@ func (x *ExecuteSqlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteSqlRequest.ProtoReflect.Descriptor instead.
 func (*ExecuteSqlRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{59}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ExecuteSqlRequest) GetSql() string {
@@ -4610,7 +4655,7 @@ type ExecuteSqlResponse struct {
 
 func (x *ExecuteSqlResponse) Reset() {
 	*x = ExecuteSqlResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4622,7 +4667,7 @@ func (x *ExecuteSqlResponse) String() string {
 func (*ExecuteSqlResponse) ProtoMessage() {}
 
 func (x *ExecuteSqlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4635,7 +4680,7 @@ func (x *ExecuteSqlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteSqlResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteSqlResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{60}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ExecuteSqlResponse) GetColumns() []*Column {
@@ -4685,7 +4730,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4697,7 +4742,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4710,7 +4755,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{61}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Column) GetName() string {
@@ -4750,7 +4795,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4762,7 +4807,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4775,7 +4820,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{62}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Row) GetValues() []*Value {
@@ -4795,7 +4840,7 @@ type Value struct {
 
 func (x *Value) Reset() {
 	*x = Value{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4807,7 +4852,7 @@ func (x *Value) String() string {
 func (*Value) ProtoMessage() {}
 
 func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4820,7 +4865,7 @@ func (x *Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Value.ProtoReflect.Descriptor instead.
 func (*Value) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{63}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Value) GetText() []byte {
@@ -4841,7 +4886,7 @@ type GetSchemaRequest struct {
 
 func (x *GetSchemaRequest) Reset() {
 	*x = GetSchemaRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4853,7 +4898,7 @@ func (x *GetSchemaRequest) String() string {
 func (*GetSchemaRequest) ProtoMessage() {}
 
 func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4866,7 +4911,7 @@ func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*GetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{64}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetSchemaRequest) GetTables() []string {
@@ -4893,7 +4938,7 @@ type GetSchemaResponse struct {
 
 func (x *GetSchemaResponse) Reset() {
 	*x = GetSchemaResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4905,7 +4950,7 @@ func (x *GetSchemaResponse) String() string {
 func (*GetSchemaResponse) ProtoMessage() {}
 
 func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4918,7 +4963,7 @@ func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*GetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{65}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *GetSchemaResponse) GetDatabase() string {
@@ -4949,7 +4994,7 @@ type TableSchema struct {
 
 func (x *TableSchema) Reset() {
 	*x = TableSchema{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4961,7 +5006,7 @@ func (x *TableSchema) String() string {
 func (*TableSchema) ProtoMessage() {}
 
 func (x *TableSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4974,7 +5019,7 @@ func (x *TableSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableSchema.ProtoReflect.Descriptor instead.
 func (*TableSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{66}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *TableSchema) GetName() string {
@@ -5034,7 +5079,7 @@ type ColumnSchema struct {
 
 func (x *ColumnSchema) Reset() {
 	*x = ColumnSchema{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5046,7 +5091,7 @@ func (x *ColumnSchema) String() string {
 func (*ColumnSchema) ProtoMessage() {}
 
 func (x *ColumnSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5059,7 +5104,7 @@ func (x *ColumnSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ColumnSchema.ProtoReflect.Descriptor instead.
 func (*ColumnSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{67}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ColumnSchema) GetName() string {
@@ -5121,7 +5166,7 @@ type SaveErrantRequest struct {
 
 func (x *SaveErrantRequest) Reset() {
 	*x = SaveErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5133,7 +5178,7 @@ func (x *SaveErrantRequest) String() string {
 func (*SaveErrantRequest) ProtoMessage() {}
 
 func (x *SaveErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5146,7 +5191,7 @@ func (x *SaveErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveErrantRequest.ProtoReflect.Descriptor instead.
 func (*SaveErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{68}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SaveErrantRequest) GetTerm() uint64 {
@@ -5174,7 +5219,7 @@ type SaveErrantResponse struct {
 
 func (x *SaveErrantResponse) Reset() {
 	*x = SaveErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5186,7 +5231,7 @@ func (x *SaveErrantResponse) String() string {
 func (*SaveErrantResponse) ProtoMessage() {}
 
 func (x *SaveErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5199,7 +5244,7 @@ func (x *SaveErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveErrantResponse.ProtoReflect.Descriptor instead.
 func (*SaveErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{69}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SaveErrantResponse) GetPosition() string {
@@ -5259,7 +5304,7 @@ type ErrantFile struct {
 
 func (x *ErrantFile) Reset() {
 	*x = ErrantFile{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5271,7 +5316,7 @@ func (x *ErrantFile) String() string {
 func (*ErrantFile) ProtoMessage() {}
 
 func (x *ErrantFile) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5284,7 +5329,7 @@ func (x *ErrantFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantFile.ProtoReflect.Descriptor instead.
 func (*ErrantFile) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{70}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ErrantFile) GetName() string {
@@ -5363,7 +5408,7 @@ type ErrantTable struct {
 
 func (x *ErrantTable) Reset() {
 	*x = ErrantTable{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5375,7 +5420,7 @@ func (x *ErrantTable) String() string {
 func (*ErrantTable) ProtoMessage() {}
 
 func (x *ErrantTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5388,7 +5433,7 @@ func (x *ErrantTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantTable.ProtoReflect.Descriptor instead.
 func (*ErrantTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{71}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ErrantTable) GetName() string {
@@ -5427,7 +5472,7 @@ type ListErrantRequest struct {
 
 func (x *ListErrantRequest) Reset() {
 	*x = ListErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5439,7 +5484,7 @@ func (x *ListErrantRequest) String() string {
 func (*ListErrantRequest) ProtoMessage() {}
 
 func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5452,7 +5497,7 @@ func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantRequest.ProtoReflect.Descriptor instead.
 func (*ListErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{72}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{73}
 }
 
 type ListErrantResponse struct {
@@ -5464,7 +5509,7 @@ type ListErrantResponse struct {
 
 func (x *ListErrantResponse) Reset() {
 	*x = ListErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5476,7 +5521,7 @@ func (x *ListErrantResponse) String() string {
 func (*ListErrantResponse) ProtoMessage() {}
 
 func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5489,7 +5534,7 @@ func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantResponse.ProtoReflect.Descriptor instead.
 func (*ListErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{73}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListErrantResponse) GetFiles() []*ErrantFile {
@@ -5510,7 +5555,7 @@ type ReadErrantRequest struct {
 
 func (x *ReadErrantRequest) Reset() {
 	*x = ReadErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5522,7 +5567,7 @@ func (x *ReadErrantRequest) String() string {
 func (*ReadErrantRequest) ProtoMessage() {}
 
 func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5535,7 +5580,7 @@ func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantRequest.ProtoReflect.Descriptor instead.
 func (*ReadErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{74}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ReadErrantRequest) GetName() string {
@@ -5562,7 +5607,7 @@ type ReadErrantResponse struct {
 
 func (x *ReadErrantResponse) Reset() {
 	*x = ReadErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5574,7 +5619,7 @@ func (x *ReadErrantResponse) String() string {
 func (*ReadErrantResponse) ProtoMessage() {}
 
 func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5587,7 +5632,7 @@ func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantResponse.ProtoReflect.Descriptor instead.
 func (*ReadErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{75}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ReadErrantResponse) GetData() []byte {
@@ -5611,7 +5656,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5623,7 +5668,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5636,7 +5681,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{76}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *CloneRequest) GetTerm() uint64 {
@@ -5669,7 +5714,7 @@ type CloneResponse struct {
 
 func (x *CloneResponse) Reset() {
 	*x = CloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5681,7 +5726,7 @@ func (x *CloneResponse) String() string {
 func (*CloneResponse) ProtoMessage() {}
 
 func (x *CloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5694,7 +5739,7 @@ func (x *CloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneResponse.ProtoReflect.Descriptor instead.
 func (*CloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{77}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *CloneResponse) GetClone() *CloneStatus {
@@ -5717,7 +5762,7 @@ type InstallCloneRequest struct {
 
 func (x *InstallCloneRequest) Reset() {
 	*x = InstallCloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5729,7 +5774,7 @@ func (x *InstallCloneRequest) String() string {
 func (*InstallCloneRequest) ProtoMessage() {}
 
 func (x *InstallCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5742,7 +5787,7 @@ func (x *InstallCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallCloneRequest.ProtoReflect.Descriptor instead.
 func (*InstallCloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{78}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *InstallCloneRequest) GetTerm() uint64 {
@@ -5775,7 +5820,7 @@ type InstallCloneResponse struct {
 
 func (x *InstallCloneResponse) Reset() {
 	*x = InstallCloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5787,7 +5832,7 @@ func (x *InstallCloneResponse) String() string {
 func (*InstallCloneResponse) ProtoMessage() {}
 
 func (x *InstallCloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5800,7 +5845,7 @@ func (x *InstallCloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallCloneResponse.ProtoReflect.Descriptor instead.
 func (*InstallCloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{79}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *InstallCloneResponse) GetClone() *CloneStatus {
@@ -5819,7 +5864,7 @@ type AbandonCloneRequest struct {
 
 func (x *AbandonCloneRequest) Reset() {
 	*x = AbandonCloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5831,7 +5876,7 @@ func (x *AbandonCloneRequest) String() string {
 func (*AbandonCloneRequest) ProtoMessage() {}
 
 func (x *AbandonCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5844,7 +5889,7 @@ func (x *AbandonCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonCloneRequest.ProtoReflect.Descriptor instead.
 func (*AbandonCloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{80}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *AbandonCloneRequest) GetId() string {
@@ -5862,7 +5907,7 @@ type AbandonCloneResponse struct {
 
 func (x *AbandonCloneResponse) Reset() {
 	*x = AbandonCloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5874,7 +5919,7 @@ func (x *AbandonCloneResponse) String() string {
 func (*AbandonCloneResponse) ProtoMessage() {}
 
 func (x *AbandonCloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5887,7 +5932,7 @@ func (x *AbandonCloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonCloneResponse.ProtoReflect.Descriptor instead.
 func (*AbandonCloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{81}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{82}
 }
 
 type SendDataRequest struct {
@@ -5900,7 +5945,7 @@ type SendDataRequest struct {
 
 func (x *SendDataRequest) Reset() {
 	*x = SendDataRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5912,7 +5957,7 @@ func (x *SendDataRequest) String() string {
 func (*SendDataRequest) ProtoMessage() {}
 
 func (x *SendDataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5925,7 +5970,7 @@ func (x *SendDataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendDataRequest.ProtoReflect.Descriptor instead.
 func (*SendDataRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{82}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SendDataRequest) GetFor() string {
@@ -5947,7 +5992,7 @@ type SendDataResponse struct {
 
 func (x *SendDataResponse) Reset() {
 	*x = SendDataResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5959,7 +6004,7 @@ func (x *SendDataResponse) String() string {
 func (*SendDataResponse) ProtoMessage() {}
 
 func (x *SendDataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5972,7 +6017,7 @@ func (x *SendDataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendDataResponse.ProtoReflect.Descriptor instead.
 func (*SendDataResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{83}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *SendDataResponse) GetData() []byte {
@@ -6083,7 +6128,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"older_than\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\tolderThan\"\x17\n" +
 	"\x15SetDivergenceResponse\"D\n" +
 	"\rStreamsStatus\x123\n" +
-	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\xbd\x05\n" +
+	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\xbf\x05\n" +
 	"\fStreamStatus\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1e\n" +
 	"\n" +
@@ -6110,8 +6155,10 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\vstalled_for\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"stalledFor\x12\x18\n" +
 	"\aresumes\x18\x13 \x01(\rR\aresumes\x12 \n" +
-	"\vestablished\x18\x14 \x01(\bR\vestablished\x12:\n" +
-	"\brecopies\x18\x1e \x03(\v2\x1e.pelorus.tablet.v1.TableRecopyR\brecopies\"m\n" +
+	"\vestablished\x18\x14 \x01(\bR\vestablished\x12<\n" +
+	"\brecopies\x18\x1e \x01(\v2 .pelorus.tablet.v1.TableRecopiesR\brecopies\"C\n" +
+	"\rTableRecopies\x122\n" +
+	"\x04list\x18\x01 \x03(\v2\x1e.pelorus.tablet.v1.TableRecopyR\x04list\"m\n" +
 	"\vTableRecopy\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1c\n" +
@@ -6521,7 +6568,7 @@ func file_pelorus_tablet_v1_tablet_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_tablet_v1_tablet_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pelorus_tablet_v1_tablet_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
+var file_pelorus_tablet_v1_tablet_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
 var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(TransactionState)(0),              // 0: pelorus.tablet.v1.TransactionState
 	(ClonePhase)(0),                    // 1: pelorus.tablet.v1.ClonePhase
@@ -6545,225 +6592,227 @@ var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(*SetDivergenceResponse)(nil),      // 19: pelorus.tablet.v1.SetDivergenceResponse
 	(*StreamsStatus)(nil),              // 20: pelorus.tablet.v1.StreamsStatus
 	(*StreamStatus)(nil),               // 21: pelorus.tablet.v1.StreamStatus
-	(*TableRecopy)(nil),                // 22: pelorus.tablet.v1.TableRecopy
-	(*CloneStatus)(nil),                // 23: pelorus.tablet.v1.CloneStatus
-	(*ErrantStatus)(nil),               // 24: pelorus.tablet.v1.ErrantStatus
-	(*HostStatus)(nil),                 // 25: pelorus.tablet.v1.HostStatus
-	(*LeaseStatus)(nil),                // 26: pelorus.tablet.v1.LeaseStatus
-	(*Confirmations)(nil),              // 27: pelorus.tablet.v1.Confirmations
-	(*Confirmation)(nil),               // 28: pelorus.tablet.v1.Confirmation
-	(*Peers)(nil),                      // 29: pelorus.tablet.v1.Peers
-	(*Peer)(nil),                       // 30: pelorus.tablet.v1.Peer
-	(*Capabilities)(nil),               // 31: pelorus.tablet.v1.Capabilities
-	(*ServerStatus)(nil),               // 32: pelorus.tablet.v1.ServerStatus
-	(*ReplicationStatus)(nil),          // 33: pelorus.tablet.v1.ReplicationStatus
-	(*SemiSyncStatus)(nil),             // 34: pelorus.tablet.v1.SemiSyncStatus
-	(*LagStatus)(nil),                  // 35: pelorus.tablet.v1.LagStatus
-	(*RedoStatus)(nil),                 // 36: pelorus.tablet.v1.RedoStatus
-	(*StartServerRequest)(nil),         // 37: pelorus.tablet.v1.StartServerRequest
-	(*StartServerResponse)(nil),        // 38: pelorus.tablet.v1.StartServerResponse
-	(*StopServerRequest)(nil),          // 39: pelorus.tablet.v1.StopServerRequest
-	(*StopServerResponse)(nil),         // 40: pelorus.tablet.v1.StopServerResponse
-	(*PromoteRequest)(nil),             // 41: pelorus.tablet.v1.PromoteRequest
-	(*PromoteResponse)(nil),            // 42: pelorus.tablet.v1.PromoteResponse
-	(*DemoteRequest)(nil),              // 43: pelorus.tablet.v1.DemoteRequest
-	(*DemoteResponse)(nil),             // 44: pelorus.tablet.v1.DemoteResponse
-	(*UndoDemoteRequest)(nil),          // 45: pelorus.tablet.v1.UndoDemoteRequest
-	(*UndoDemoteResponse)(nil),         // 46: pelorus.tablet.v1.UndoDemoteResponse
-	(*SetSourceRequest)(nil),           // 47: pelorus.tablet.v1.SetSourceRequest
-	(*SetSourceResponse)(nil),          // 48: pelorus.tablet.v1.SetSourceResponse
-	(*StopReceiverRequest)(nil),        // 49: pelorus.tablet.v1.StopReceiverRequest
-	(*StopReceiverResponse)(nil),       // 50: pelorus.tablet.v1.StopReceiverResponse
-	(*StartReceiverRequest)(nil),       // 51: pelorus.tablet.v1.StartReceiverRequest
-	(*StartReceiverResponse)(nil),      // 52: pelorus.tablet.v1.StartReceiverResponse
-	(*ConfirmLeadershipRequest)(nil),   // 53: pelorus.tablet.v1.ConfirmLeadershipRequest
-	(*ConfirmLeadershipResponse)(nil),  // 54: pelorus.tablet.v1.ConfirmLeadershipResponse
-	(*FenceServerRequest)(nil),         // 55: pelorus.tablet.v1.FenceServerRequest
-	(*FenceServerResponse)(nil),        // 56: pelorus.tablet.v1.FenceServerResponse
-	(*SetSemiSyncRequest)(nil),         // 57: pelorus.tablet.v1.SetSemiSyncRequest
-	(*SetSemiSyncResponse)(nil),        // 58: pelorus.tablet.v1.SetSemiSyncResponse
-	(*WaitPositionRequest)(nil),        // 59: pelorus.tablet.v1.WaitPositionRequest
-	(*WaitPositionResponse)(nil),       // 60: pelorus.tablet.v1.WaitPositionResponse
-	(*ReassignDefinersRequest)(nil),    // 61: pelorus.tablet.v1.ReassignDefinersRequest
-	(*ReassignDefinersResponse)(nil),   // 62: pelorus.tablet.v1.ReassignDefinersResponse
-	(*ExecuteSqlRequest)(nil),          // 63: pelorus.tablet.v1.ExecuteSqlRequest
-	(*ExecuteSqlResponse)(nil),         // 64: pelorus.tablet.v1.ExecuteSqlResponse
-	(*Column)(nil),                     // 65: pelorus.tablet.v1.Column
-	(*Row)(nil),                        // 66: pelorus.tablet.v1.Row
-	(*Value)(nil),                      // 67: pelorus.tablet.v1.Value
-	(*GetSchemaRequest)(nil),           // 68: pelorus.tablet.v1.GetSchemaRequest
-	(*GetSchemaResponse)(nil),          // 69: pelorus.tablet.v1.GetSchemaResponse
-	(*TableSchema)(nil),                // 70: pelorus.tablet.v1.TableSchema
-	(*ColumnSchema)(nil),               // 71: pelorus.tablet.v1.ColumnSchema
-	(*SaveErrantRequest)(nil),          // 72: pelorus.tablet.v1.SaveErrantRequest
-	(*SaveErrantResponse)(nil),         // 73: pelorus.tablet.v1.SaveErrantResponse
-	(*ErrantFile)(nil),                 // 74: pelorus.tablet.v1.ErrantFile
-	(*ErrantTable)(nil),                // 75: pelorus.tablet.v1.ErrantTable
-	(*ListErrantRequest)(nil),          // 76: pelorus.tablet.v1.ListErrantRequest
-	(*ListErrantResponse)(nil),         // 77: pelorus.tablet.v1.ListErrantResponse
-	(*ReadErrantRequest)(nil),          // 78: pelorus.tablet.v1.ReadErrantRequest
-	(*ReadErrantResponse)(nil),         // 79: pelorus.tablet.v1.ReadErrantResponse
-	(*CloneRequest)(nil),               // 80: pelorus.tablet.v1.CloneRequest
-	(*CloneResponse)(nil),              // 81: pelorus.tablet.v1.CloneResponse
-	(*InstallCloneRequest)(nil),        // 82: pelorus.tablet.v1.InstallCloneRequest
-	(*InstallCloneResponse)(nil),       // 83: pelorus.tablet.v1.InstallCloneResponse
-	(*AbandonCloneRequest)(nil),        // 84: pelorus.tablet.v1.AbandonCloneRequest
-	(*AbandonCloneResponse)(nil),       // 85: pelorus.tablet.v1.AbandonCloneResponse
-	(*SendDataRequest)(nil),            // 86: pelorus.tablet.v1.SendDataRequest
-	(*SendDataResponse)(nil),           // 87: pelorus.tablet.v1.SendDataResponse
-	nil,                                // 88: pelorus.tablet.v1.FullStatus.UnknownsEntry
-	(*durationpb.Duration)(nil),        // 89: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),      // 90: google.protobuf.Timestamp
-	(topov1.TabletType)(0),             // 91: pelorus.topo.v1.TabletType
-	(topov1.Durability)(0),             // 92: pelorus.topo.v1.Durability
-	(*topov1.IdleSessions)(nil),        // 93: pelorus.topo.v1.IdleSessions
-	(*ReadObjectsRequest)(nil),         // 94: pelorus.tablet.v1.ReadObjectsRequest
-	(*ApplyObjectsRequest)(nil),        // 95: pelorus.tablet.v1.ApplyObjectsRequest
-	(*ReadObjectsResponse)(nil),        // 96: pelorus.tablet.v1.ReadObjectsResponse
-	(*ApplyObjectsResponse)(nil),       // 97: pelorus.tablet.v1.ApplyObjectsResponse
+	(*TableRecopies)(nil),              // 22: pelorus.tablet.v1.TableRecopies
+	(*TableRecopy)(nil),                // 23: pelorus.tablet.v1.TableRecopy
+	(*CloneStatus)(nil),                // 24: pelorus.tablet.v1.CloneStatus
+	(*ErrantStatus)(nil),               // 25: pelorus.tablet.v1.ErrantStatus
+	(*HostStatus)(nil),                 // 26: pelorus.tablet.v1.HostStatus
+	(*LeaseStatus)(nil),                // 27: pelorus.tablet.v1.LeaseStatus
+	(*Confirmations)(nil),              // 28: pelorus.tablet.v1.Confirmations
+	(*Confirmation)(nil),               // 29: pelorus.tablet.v1.Confirmation
+	(*Peers)(nil),                      // 30: pelorus.tablet.v1.Peers
+	(*Peer)(nil),                       // 31: pelorus.tablet.v1.Peer
+	(*Capabilities)(nil),               // 32: pelorus.tablet.v1.Capabilities
+	(*ServerStatus)(nil),               // 33: pelorus.tablet.v1.ServerStatus
+	(*ReplicationStatus)(nil),          // 34: pelorus.tablet.v1.ReplicationStatus
+	(*SemiSyncStatus)(nil),             // 35: pelorus.tablet.v1.SemiSyncStatus
+	(*LagStatus)(nil),                  // 36: pelorus.tablet.v1.LagStatus
+	(*RedoStatus)(nil),                 // 37: pelorus.tablet.v1.RedoStatus
+	(*StartServerRequest)(nil),         // 38: pelorus.tablet.v1.StartServerRequest
+	(*StartServerResponse)(nil),        // 39: pelorus.tablet.v1.StartServerResponse
+	(*StopServerRequest)(nil),          // 40: pelorus.tablet.v1.StopServerRequest
+	(*StopServerResponse)(nil),         // 41: pelorus.tablet.v1.StopServerResponse
+	(*PromoteRequest)(nil),             // 42: pelorus.tablet.v1.PromoteRequest
+	(*PromoteResponse)(nil),            // 43: pelorus.tablet.v1.PromoteResponse
+	(*DemoteRequest)(nil),              // 44: pelorus.tablet.v1.DemoteRequest
+	(*DemoteResponse)(nil),             // 45: pelorus.tablet.v1.DemoteResponse
+	(*UndoDemoteRequest)(nil),          // 46: pelorus.tablet.v1.UndoDemoteRequest
+	(*UndoDemoteResponse)(nil),         // 47: pelorus.tablet.v1.UndoDemoteResponse
+	(*SetSourceRequest)(nil),           // 48: pelorus.tablet.v1.SetSourceRequest
+	(*SetSourceResponse)(nil),          // 49: pelorus.tablet.v1.SetSourceResponse
+	(*StopReceiverRequest)(nil),        // 50: pelorus.tablet.v1.StopReceiverRequest
+	(*StopReceiverResponse)(nil),       // 51: pelorus.tablet.v1.StopReceiverResponse
+	(*StartReceiverRequest)(nil),       // 52: pelorus.tablet.v1.StartReceiverRequest
+	(*StartReceiverResponse)(nil),      // 53: pelorus.tablet.v1.StartReceiverResponse
+	(*ConfirmLeadershipRequest)(nil),   // 54: pelorus.tablet.v1.ConfirmLeadershipRequest
+	(*ConfirmLeadershipResponse)(nil),  // 55: pelorus.tablet.v1.ConfirmLeadershipResponse
+	(*FenceServerRequest)(nil),         // 56: pelorus.tablet.v1.FenceServerRequest
+	(*FenceServerResponse)(nil),        // 57: pelorus.tablet.v1.FenceServerResponse
+	(*SetSemiSyncRequest)(nil),         // 58: pelorus.tablet.v1.SetSemiSyncRequest
+	(*SetSemiSyncResponse)(nil),        // 59: pelorus.tablet.v1.SetSemiSyncResponse
+	(*WaitPositionRequest)(nil),        // 60: pelorus.tablet.v1.WaitPositionRequest
+	(*WaitPositionResponse)(nil),       // 61: pelorus.tablet.v1.WaitPositionResponse
+	(*ReassignDefinersRequest)(nil),    // 62: pelorus.tablet.v1.ReassignDefinersRequest
+	(*ReassignDefinersResponse)(nil),   // 63: pelorus.tablet.v1.ReassignDefinersResponse
+	(*ExecuteSqlRequest)(nil),          // 64: pelorus.tablet.v1.ExecuteSqlRequest
+	(*ExecuteSqlResponse)(nil),         // 65: pelorus.tablet.v1.ExecuteSqlResponse
+	(*Column)(nil),                     // 66: pelorus.tablet.v1.Column
+	(*Row)(nil),                        // 67: pelorus.tablet.v1.Row
+	(*Value)(nil),                      // 68: pelorus.tablet.v1.Value
+	(*GetSchemaRequest)(nil),           // 69: pelorus.tablet.v1.GetSchemaRequest
+	(*GetSchemaResponse)(nil),          // 70: pelorus.tablet.v1.GetSchemaResponse
+	(*TableSchema)(nil),                // 71: pelorus.tablet.v1.TableSchema
+	(*ColumnSchema)(nil),               // 72: pelorus.tablet.v1.ColumnSchema
+	(*SaveErrantRequest)(nil),          // 73: pelorus.tablet.v1.SaveErrantRequest
+	(*SaveErrantResponse)(nil),         // 74: pelorus.tablet.v1.SaveErrantResponse
+	(*ErrantFile)(nil),                 // 75: pelorus.tablet.v1.ErrantFile
+	(*ErrantTable)(nil),                // 76: pelorus.tablet.v1.ErrantTable
+	(*ListErrantRequest)(nil),          // 77: pelorus.tablet.v1.ListErrantRequest
+	(*ListErrantResponse)(nil),         // 78: pelorus.tablet.v1.ListErrantResponse
+	(*ReadErrantRequest)(nil),          // 79: pelorus.tablet.v1.ReadErrantRequest
+	(*ReadErrantResponse)(nil),         // 80: pelorus.tablet.v1.ReadErrantResponse
+	(*CloneRequest)(nil),               // 81: pelorus.tablet.v1.CloneRequest
+	(*CloneResponse)(nil),              // 82: pelorus.tablet.v1.CloneResponse
+	(*InstallCloneRequest)(nil),        // 83: pelorus.tablet.v1.InstallCloneRequest
+	(*InstallCloneResponse)(nil),       // 84: pelorus.tablet.v1.InstallCloneResponse
+	(*AbandonCloneRequest)(nil),        // 85: pelorus.tablet.v1.AbandonCloneRequest
+	(*AbandonCloneResponse)(nil),       // 86: pelorus.tablet.v1.AbandonCloneResponse
+	(*SendDataRequest)(nil),            // 87: pelorus.tablet.v1.SendDataRequest
+	(*SendDataResponse)(nil),           // 88: pelorus.tablet.v1.SendDataResponse
+	nil,                                // 89: pelorus.tablet.v1.FullStatus.UnknownsEntry
+	(*durationpb.Duration)(nil),        // 90: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 91: google.protobuf.Timestamp
+	(topov1.TabletType)(0),             // 92: pelorus.topo.v1.TabletType
+	(topov1.Durability)(0),             // 93: pelorus.topo.v1.Durability
+	(*topov1.IdleSessions)(nil),        // 94: pelorus.topo.v1.IdleSessions
+	(*ReadObjectsRequest)(nil),         // 95: pelorus.tablet.v1.ReadObjectsRequest
+	(*ApplyObjectsRequest)(nil),        // 96: pelorus.tablet.v1.ApplyObjectsRequest
+	(*ReadObjectsResponse)(nil),        // 97: pelorus.tablet.v1.ReadObjectsResponse
+	(*ApplyObjectsResponse)(nil),       // 98: pelorus.tablet.v1.ApplyObjectsResponse
 }
 var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	6,   // 0: pelorus.tablet.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
-	89,  // 1: pelorus.tablet.v1.Transaction.age:type_name -> google.protobuf.Duration
+	90,  // 1: pelorus.tablet.v1.Transaction.age:type_name -> google.protobuf.Duration
 	0,   // 2: pelorus.tablet.v1.Transaction.state:type_name -> pelorus.tablet.v1.TransactionState
 	15,  // 3: pelorus.tablet.v1.GetFullStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
 	15,  // 4: pelorus.tablet.v1.WatchStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
-	31,  // 5: pelorus.tablet.v1.FullStatus.capabilities:type_name -> pelorus.tablet.v1.Capabilities
-	90,  // 6: pelorus.tablet.v1.FullStatus.agent_started_at:type_name -> google.protobuf.Timestamp
-	90,  // 7: pelorus.tablet.v1.FullStatus.taken_at:type_name -> google.protobuf.Timestamp
-	91,  // 8: pelorus.tablet.v1.FullStatus.topo_type:type_name -> pelorus.topo.v1.TabletType
-	91,  // 9: pelorus.tablet.v1.FullStatus.own_type:type_name -> pelorus.topo.v1.TabletType
-	32,  // 10: pelorus.tablet.v1.FullStatus.server:type_name -> pelorus.tablet.v1.ServerStatus
-	33,  // 11: pelorus.tablet.v1.FullStatus.replication:type_name -> pelorus.tablet.v1.ReplicationStatus
-	34,  // 12: pelorus.tablet.v1.FullStatus.semi_sync:type_name -> pelorus.tablet.v1.SemiSyncStatus
-	88,  // 13: pelorus.tablet.v1.FullStatus.unknowns:type_name -> pelorus.tablet.v1.FullStatus.UnknownsEntry
-	35,  // 14: pelorus.tablet.v1.FullStatus.lag:type_name -> pelorus.tablet.v1.LagStatus
-	36,  // 15: pelorus.tablet.v1.FullStatus.redo:type_name -> pelorus.tablet.v1.RedoStatus
-	25,  // 16: pelorus.tablet.v1.FullStatus.host:type_name -> pelorus.tablet.v1.HostStatus
-	26,  // 17: pelorus.tablet.v1.FullStatus.lease:type_name -> pelorus.tablet.v1.LeaseStatus
-	29,  // 18: pelorus.tablet.v1.FullStatus.peers:type_name -> pelorus.tablet.v1.Peers
+	32,  // 5: pelorus.tablet.v1.FullStatus.capabilities:type_name -> pelorus.tablet.v1.Capabilities
+	91,  // 6: pelorus.tablet.v1.FullStatus.agent_started_at:type_name -> google.protobuf.Timestamp
+	91,  // 7: pelorus.tablet.v1.FullStatus.taken_at:type_name -> google.protobuf.Timestamp
+	92,  // 8: pelorus.tablet.v1.FullStatus.topo_type:type_name -> pelorus.topo.v1.TabletType
+	92,  // 9: pelorus.tablet.v1.FullStatus.own_type:type_name -> pelorus.topo.v1.TabletType
+	33,  // 10: pelorus.tablet.v1.FullStatus.server:type_name -> pelorus.tablet.v1.ServerStatus
+	34,  // 11: pelorus.tablet.v1.FullStatus.replication:type_name -> pelorus.tablet.v1.ReplicationStatus
+	35,  // 12: pelorus.tablet.v1.FullStatus.semi_sync:type_name -> pelorus.tablet.v1.SemiSyncStatus
+	89,  // 13: pelorus.tablet.v1.FullStatus.unknowns:type_name -> pelorus.tablet.v1.FullStatus.UnknownsEntry
+	36,  // 14: pelorus.tablet.v1.FullStatus.lag:type_name -> pelorus.tablet.v1.LagStatus
+	37,  // 15: pelorus.tablet.v1.FullStatus.redo:type_name -> pelorus.tablet.v1.RedoStatus
+	26,  // 16: pelorus.tablet.v1.FullStatus.host:type_name -> pelorus.tablet.v1.HostStatus
+	27,  // 17: pelorus.tablet.v1.FullStatus.lease:type_name -> pelorus.tablet.v1.LeaseStatus
+	30,  // 18: pelorus.tablet.v1.FullStatus.peers:type_name -> pelorus.tablet.v1.Peers
 	20,  // 19: pelorus.tablet.v1.FullStatus.streams:type_name -> pelorus.tablet.v1.StreamsStatus
-	23,  // 20: pelorus.tablet.v1.FullStatus.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	24,  // 21: pelorus.tablet.v1.FullStatus.errant:type_name -> pelorus.tablet.v1.ErrantStatus
+	24,  // 20: pelorus.tablet.v1.FullStatus.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	25,  // 21: pelorus.tablet.v1.FullStatus.errant:type_name -> pelorus.tablet.v1.ErrantStatus
 	17,  // 22: pelorus.tablet.v1.FullStatus.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
 	16,  // 23: pelorus.tablet.v1.FullStatus.archive:type_name -> pelorus.tablet.v1.ArchiveStatus
-	89,  // 24: pelorus.tablet.v1.ArchiveStatus.lag:type_name -> google.protobuf.Duration
-	89,  // 25: pelorus.tablet.v1.SetDivergenceRequest.older_than:type_name -> google.protobuf.Duration
+	90,  // 24: pelorus.tablet.v1.ArchiveStatus.lag:type_name -> google.protobuf.Duration
+	90,  // 25: pelorus.tablet.v1.SetDivergenceRequest.older_than:type_name -> google.protobuf.Duration
 	21,  // 26: pelorus.tablet.v1.StreamsStatus.list:type_name -> pelorus.tablet.v1.StreamStatus
-	89,  // 27: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
-	89,  // 28: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
-	22,  // 29: pelorus.tablet.v1.StreamStatus.recopies:type_name -> pelorus.tablet.v1.TableRecopy
-	1,   // 30: pelorus.tablet.v1.CloneStatus.phase:type_name -> pelorus.tablet.v1.ClonePhase
-	90,  // 31: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
-	89,  // 32: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
-	90,  // 33: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
-	89,  // 34: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
-	89,  // 35: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
-	27,  // 36: pelorus.tablet.v1.LeaseStatus.confirmations:type_name -> pelorus.tablet.v1.Confirmations
-	89,  // 37: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
-	90,  // 38: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
-	28,  // 39: pelorus.tablet.v1.Confirmations.list:type_name -> pelorus.tablet.v1.Confirmation
-	89,  // 40: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
-	30,  // 41: pelorus.tablet.v1.Peers.list:type_name -> pelorus.tablet.v1.Peer
-	2,   // 42: pelorus.tablet.v1.Peer.agent:type_name -> pelorus.tablet.v1.Contact
-	2,   // 43: pelorus.tablet.v1.Peer.server:type_name -> pelorus.tablet.v1.Contact
-	89,  // 44: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
-	89,  // 45: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
-	89,  // 46: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
-	89,  // 47: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
-	89,  // 48: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
-	3,   // 49: pelorus.tablet.v1.ServerStatus.stall:type_name -> pelorus.tablet.v1.Stall
-	90,  // 50: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
-	89,  // 51: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
-	89,  // 52: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
-	89,  // 53: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
-	89,  // 54: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
-	90,  // 55: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
-	92,  // 56: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
-	89,  // 57: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
-	89,  // 58: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
-	93,  // 59: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
-	89,  // 60: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
-	17,  // 61: pelorus.tablet.v1.StopReceiverResponse.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
-	89,  // 62: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
-	89,  // 63: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
-	89,  // 64: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
-	65,  // 65: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
-	66,  // 66: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
-	67,  // 67: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
-	70,  // 68: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
-	71,  // 69: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
-	74,  // 70: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
-	90,  // 71: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
-	75,  // 72: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
-	74,  // 73: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
-	23,  // 74: pelorus.tablet.v1.CloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	23,  // 75: pelorus.tablet.v1.InstallCloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	11,  // 76: pelorus.tablet.v1.TabletService.GetFullStatus:input_type -> pelorus.tablet.v1.GetFullStatusRequest
-	13,  // 77: pelorus.tablet.v1.TabletService.WatchStatus:input_type -> pelorus.tablet.v1.WatchStatusRequest
-	37,  // 78: pelorus.tablet.v1.TabletService.StartServer:input_type -> pelorus.tablet.v1.StartServerRequest
-	39,  // 79: pelorus.tablet.v1.TabletService.StopServer:input_type -> pelorus.tablet.v1.StopServerRequest
-	41,  // 80: pelorus.tablet.v1.TabletService.Promote:input_type -> pelorus.tablet.v1.PromoteRequest
-	43,  // 81: pelorus.tablet.v1.TabletService.Demote:input_type -> pelorus.tablet.v1.DemoteRequest
-	45,  // 82: pelorus.tablet.v1.TabletService.UndoDemote:input_type -> pelorus.tablet.v1.UndoDemoteRequest
-	47,  // 83: pelorus.tablet.v1.TabletService.SetSource:input_type -> pelorus.tablet.v1.SetSourceRequest
-	49,  // 84: pelorus.tablet.v1.TabletService.StopReceiver:input_type -> pelorus.tablet.v1.StopReceiverRequest
-	51,  // 85: pelorus.tablet.v1.TabletService.StartReceiver:input_type -> pelorus.tablet.v1.StartReceiverRequest
-	53,  // 86: pelorus.tablet.v1.TabletService.ConfirmLeadership:input_type -> pelorus.tablet.v1.ConfirmLeadershipRequest
-	55,  // 87: pelorus.tablet.v1.TabletService.FenceServer:input_type -> pelorus.tablet.v1.FenceServerRequest
-	57,  // 88: pelorus.tablet.v1.TabletService.SetSemiSync:input_type -> pelorus.tablet.v1.SetSemiSyncRequest
-	59,  // 89: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
-	63,  // 90: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
-	61,  // 91: pelorus.tablet.v1.TabletService.ReassignDefiners:input_type -> pelorus.tablet.v1.ReassignDefinersRequest
-	94,  // 92: pelorus.tablet.v1.TabletService.ReadObjects:input_type -> pelorus.tablet.v1.ReadObjectsRequest
-	95,  // 93: pelorus.tablet.v1.TabletService.ApplyObjects:input_type -> pelorus.tablet.v1.ApplyObjectsRequest
-	68,  // 94: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
-	4,   // 95: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
-	7,   // 96: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
-	9,   // 97: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
-	72,  // 98: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
-	76,  // 99: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
-	78,  // 100: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
-	80,  // 101: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
-	82,  // 102: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
-	84,  // 103: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
-	86,  // 104: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
-	18,  // 105: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
-	12,  // 106: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
-	14,  // 107: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
-	38,  // 108: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
-	40,  // 109: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
-	42,  // 110: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
-	44,  // 111: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
-	46,  // 112: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
-	48,  // 113: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
-	50,  // 114: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
-	52,  // 115: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
-	54,  // 116: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
-	56,  // 117: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
-	58,  // 118: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
-	60,  // 119: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
-	64,  // 120: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
-	62,  // 121: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
-	96,  // 122: pelorus.tablet.v1.TabletService.ReadObjects:output_type -> pelorus.tablet.v1.ReadObjectsResponse
-	97,  // 123: pelorus.tablet.v1.TabletService.ApplyObjects:output_type -> pelorus.tablet.v1.ApplyObjectsResponse
-	69,  // 124: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
-	5,   // 125: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
-	8,   // 126: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
-	10,  // 127: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
-	73,  // 128: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
-	77,  // 129: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
-	79,  // 130: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
-	81,  // 131: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
-	83,  // 132: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
-	85,  // 133: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
-	87,  // 134: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
-	19,  // 135: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
-	106, // [106:136] is the sub-list for method output_type
-	76,  // [76:106] is the sub-list for method input_type
-	76,  // [76:76] is the sub-list for extension type_name
-	76,  // [76:76] is the sub-list for extension extendee
-	0,   // [0:76] is the sub-list for field type_name
+	90,  // 27: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
+	90,  // 28: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
+	22,  // 29: pelorus.tablet.v1.StreamStatus.recopies:type_name -> pelorus.tablet.v1.TableRecopies
+	23,  // 30: pelorus.tablet.v1.TableRecopies.list:type_name -> pelorus.tablet.v1.TableRecopy
+	1,   // 31: pelorus.tablet.v1.CloneStatus.phase:type_name -> pelorus.tablet.v1.ClonePhase
+	91,  // 32: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
+	90,  // 33: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
+	91,  // 34: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
+	90,  // 35: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
+	90,  // 36: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
+	28,  // 37: pelorus.tablet.v1.LeaseStatus.confirmations:type_name -> pelorus.tablet.v1.Confirmations
+	90,  // 38: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
+	91,  // 39: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
+	29,  // 40: pelorus.tablet.v1.Confirmations.list:type_name -> pelorus.tablet.v1.Confirmation
+	90,  // 41: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
+	31,  // 42: pelorus.tablet.v1.Peers.list:type_name -> pelorus.tablet.v1.Peer
+	2,   // 43: pelorus.tablet.v1.Peer.agent:type_name -> pelorus.tablet.v1.Contact
+	2,   // 44: pelorus.tablet.v1.Peer.server:type_name -> pelorus.tablet.v1.Contact
+	90,  // 45: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
+	90,  // 46: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
+	90,  // 47: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
+	90,  // 48: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
+	90,  // 49: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
+	3,   // 50: pelorus.tablet.v1.ServerStatus.stall:type_name -> pelorus.tablet.v1.Stall
+	91,  // 51: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
+	90,  // 52: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
+	90,  // 53: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
+	90,  // 54: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
+	90,  // 55: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
+	91,  // 56: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
+	93,  // 57: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
+	90,  // 58: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
+	90,  // 59: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
+	94,  // 60: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
+	90,  // 61: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
+	17,  // 62: pelorus.tablet.v1.StopReceiverResponse.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
+	90,  // 63: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
+	90,  // 64: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
+	90,  // 65: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
+	66,  // 66: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
+	67,  // 67: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
+	68,  // 68: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
+	71,  // 69: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
+	72,  // 70: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
+	75,  // 71: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
+	91,  // 72: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
+	76,  // 73: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
+	75,  // 74: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	24,  // 75: pelorus.tablet.v1.CloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	24,  // 76: pelorus.tablet.v1.InstallCloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	11,  // 77: pelorus.tablet.v1.TabletService.GetFullStatus:input_type -> pelorus.tablet.v1.GetFullStatusRequest
+	13,  // 78: pelorus.tablet.v1.TabletService.WatchStatus:input_type -> pelorus.tablet.v1.WatchStatusRequest
+	38,  // 79: pelorus.tablet.v1.TabletService.StartServer:input_type -> pelorus.tablet.v1.StartServerRequest
+	40,  // 80: pelorus.tablet.v1.TabletService.StopServer:input_type -> pelorus.tablet.v1.StopServerRequest
+	42,  // 81: pelorus.tablet.v1.TabletService.Promote:input_type -> pelorus.tablet.v1.PromoteRequest
+	44,  // 82: pelorus.tablet.v1.TabletService.Demote:input_type -> pelorus.tablet.v1.DemoteRequest
+	46,  // 83: pelorus.tablet.v1.TabletService.UndoDemote:input_type -> pelorus.tablet.v1.UndoDemoteRequest
+	48,  // 84: pelorus.tablet.v1.TabletService.SetSource:input_type -> pelorus.tablet.v1.SetSourceRequest
+	50,  // 85: pelorus.tablet.v1.TabletService.StopReceiver:input_type -> pelorus.tablet.v1.StopReceiverRequest
+	52,  // 86: pelorus.tablet.v1.TabletService.StartReceiver:input_type -> pelorus.tablet.v1.StartReceiverRequest
+	54,  // 87: pelorus.tablet.v1.TabletService.ConfirmLeadership:input_type -> pelorus.tablet.v1.ConfirmLeadershipRequest
+	56,  // 88: pelorus.tablet.v1.TabletService.FenceServer:input_type -> pelorus.tablet.v1.FenceServerRequest
+	58,  // 89: pelorus.tablet.v1.TabletService.SetSemiSync:input_type -> pelorus.tablet.v1.SetSemiSyncRequest
+	60,  // 90: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
+	64,  // 91: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
+	62,  // 92: pelorus.tablet.v1.TabletService.ReassignDefiners:input_type -> pelorus.tablet.v1.ReassignDefinersRequest
+	95,  // 93: pelorus.tablet.v1.TabletService.ReadObjects:input_type -> pelorus.tablet.v1.ReadObjectsRequest
+	96,  // 94: pelorus.tablet.v1.TabletService.ApplyObjects:input_type -> pelorus.tablet.v1.ApplyObjectsRequest
+	69,  // 95: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
+	4,   // 96: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
+	7,   // 97: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
+	9,   // 98: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
+	73,  // 99: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
+	77,  // 100: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
+	79,  // 101: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
+	81,  // 102: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
+	83,  // 103: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
+	85,  // 104: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
+	87,  // 105: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
+	18,  // 106: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
+	12,  // 107: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
+	14,  // 108: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
+	39,  // 109: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
+	41,  // 110: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
+	43,  // 111: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
+	45,  // 112: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
+	47,  // 113: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
+	49,  // 114: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
+	51,  // 115: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
+	53,  // 116: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
+	55,  // 117: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
+	57,  // 118: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
+	59,  // 119: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
+	61,  // 120: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
+	65,  // 121: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
+	63,  // 122: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
+	97,  // 123: pelorus.tablet.v1.TabletService.ReadObjects:output_type -> pelorus.tablet.v1.ReadObjectsResponse
+	98,  // 124: pelorus.tablet.v1.TabletService.ApplyObjects:output_type -> pelorus.tablet.v1.ApplyObjectsResponse
+	70,  // 125: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
+	5,   // 126: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
+	8,   // 127: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
+	10,  // 128: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
+	74,  // 129: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
+	78,  // 130: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
+	80,  // 131: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
+	82,  // 132: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
+	84,  // 133: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
+	86,  // 134: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
+	88,  // 135: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
+	19,  // 136: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
+	107, // [107:137] is the sub-list for method output_type
+	77,  // [77:107] is the sub-list for method input_type
+	77,  // [77:77] is the sub-list for extension type_name
+	77,  // [77:77] is the sub-list for extension extendee
+	0,   // [0:77] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_tablet_v1_tablet_proto_init() }
@@ -6778,7 +6827,7 @@ func file_pelorus_tablet_v1_tablet_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_tablet_v1_tablet_proto_rawDesc), len(file_pelorus_tablet_v1_tablet_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   85,
+			NumMessages:   86,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -157,7 +157,7 @@ func (j *job) sourceTable(ctx context.Context, p *migrate.Primary, database stri
 	if err != nil {
 		return nil, err
 	}
-	if err := migrate.CheckStreamable(ctx, conn, database, []string{j.view.table}); err != nil {
+	if err := migrate.Report(migrate.CheckWithoutParents(ctx, conn, database, j.view.table)); err != nil {
 		return nil, err
 	}
 	if err = j.view.check(list[0]); err == nil {
@@ -184,17 +184,11 @@ func (j *job) checkKeysUnique(
 		return err
 	}
 	defer conn.Close()
-	_, rows, err := conn.QueryAll(ctx, "SELECT column_name FROM information_schema.columns WHERE table_schema = "+
-		value.String(database)+" AND table_name = "+value.String(t.Name)+" AND extra LIKE '%auto_increment%'")
-	if err != nil {
-		return err
+	columns, err := migrate.AutoIncrementColumns(ctx, conn, database)
+	if key := t.KeyColumns(); len(key) == 1 && strings.EqualFold(key[0], columns[t.Name]) {
+		return migrate.CheckLocalCounter(ctx, conn, database, t.Name, key[0], nil)
 	}
-	for _, r := range rows {
-		if key := t.KeyColumns(); len(key) == 1 && strings.EqualFold(key[0], r[0].String()) {
-			return migrate.LocalAutoIncrementError(t.Name, r[0].String())
-		}
-	}
-	return nil
+	return err
 }
 
 // extraCleanupTables returns the tables that a cancel drops on a target, in addition to those that

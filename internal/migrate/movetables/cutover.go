@@ -250,10 +250,34 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 			return err
 		}
 	}
-	if err := migrate.Report(j.checkLookupVindexes(ctx, m)); err != nil {
+	if err := migrate.Report(j.checkLookupVindexes(ctx, m), j.recheckSchema(ctx, m)); err != nil {
 		return err
 	}
 	return j.advanceSequences(ctx, w, m, false)
+}
+
+// recheckSchema repeats the checks of create that a later change to the schema or the vschema can
+// break. Streams ignore foreign keys, so a child table outside the workflow would get orphans on
+// either side.
+func (j *job) recheckSchema(ctx context.Context, m *reshardv1.Movement) error {
+	from, err := j.VSchemaDocument(ctx, j.spec.GetSource())
+	if err != nil {
+		return err
+	}
+	to, err := j.VSchemaDocument(ctx, j.spec.GetTarget())
+	if err != nil {
+		return err
+	}
+	source, target := m.GetSources()[0], m.GetTargets()[0]
+	return errors.Join(j.OnPrimary(ctx, source, func(p *migrate.Primary, conn *client.Conn) error {
+		if !j.isForward(m) {
+			return migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), source.GetDatabase(), m.GetTables(), nil)
+		}
+		return errors.Join(j.checkAutoIncrement(ctx, conn, source.GetDatabase(), m.GetTables(), from, to),
+			migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), source.GetDatabase(), m.GetTables(), to))
+	}), j.OnPrimary(ctx, target, func(p *migrate.Primary, _ *client.Conn) error {
+		return migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), target.GetDatabase(), m.GetTables(), nil)
+	}))
 }
 
 func (j *job) excludeSequences(ctx context.Context, keyspace string, names []string) ([]string, error) {

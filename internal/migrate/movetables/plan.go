@@ -299,18 +299,24 @@ func (j *job) checkAutoIncrement(
 	for _, t := range list {
 		name := t.GetName()
 		errs = append(errs, checkTableAutoIncrement(name, autoIncColumns[name], from.Tables[name], to.Tables[name],
-			len(j.spec.GetTargetShards()) > 1 && to.IsShardLocal(name, vschema.AutoIncrement)))
+			func() error {
+				if len(j.spec.GetTargetShards()) == 1 || !to.IsShardLocal(name, vschema.AutoIncrement) {
+					return nil
+				}
+				return migrate.CheckLocalCounter(ctx, conn, database, name, autoIncColumns[name],
+					t.GetOnTargets().GetColumns())
+			}))
 	}
 	return errors.Join(errs...)
 }
 
-// checkTableAutoIncrement checks one table. column is its AUTO_INCREMENT column, or "". perShard is
-// true if several target shards would generate their own values.
-func checkTableAutoIncrement(name, column string, from, to vschema.TableDoc, perShard bool) error {
+// checkTableAutoIncrement checks one table. column is its AUTO_INCREMENT column, or "". It calls
+// checkCounter if the table is split among the targets and has no sequence there.
+func checkTableAutoIncrement(name, column string, from, to vschema.TableDoc, checkCounter func() error) error {
 	switch {
 	case to.AutoIncrement != nil:
-	case column != "" && perShard && to.Type != vschema.TypeReference && to.Pinned == "":
-		return migrate.LocalAutoIncrementError(name, column)
+	case column != "" && to.Type != vschema.TypeReference && to.Pinned == "":
+		return checkCounter()
 	case column == "" && from.AutoIncrement != nil:
 		return migrate.Obstacle("table "+name,
 			"it takes "+from.AutoIncrement.Column+" from a sequence but has none on the target",

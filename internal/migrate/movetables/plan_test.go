@@ -2,6 +2,7 @@ package movetables
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -110,7 +111,13 @@ func TestCheckTableAutoIncrement(t *testing.T) {
 		{"id", vschema.TableDoc{}, reference, 2, ""},
 		{"", withSequence, reference, 1, "has none on the target"},
 	} {
-		if err := checkTableAutoIncrement("item", c.column, c.from, c.to, c.shards > 1); c.want == "" && err != nil ||
+		checkCounter := func() error {
+			if c.shards > 1 {
+				return errors.New("each shard would generate values independently")
+			}
+			return nil
+		}
+		if err := checkTableAutoIncrement("item", c.column, c.from, c.to, checkCounter); c.want == "" && err != nil ||
 			c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%+v: %v", c, err)
 		}

@@ -45,6 +45,9 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	if err := j.checkNoNewTables(ctx, w, m); err != nil {
 		return err
 	}
+	if err := migrate.Report(j.recheckCounters(ctx, m)); err != nil {
+		return err
+	}
 	if err := materialize.AwaitFollowers(ctx, j.Deps, m.GetTargets()); err != nil {
 		return err
 	}
@@ -52,6 +55,22 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 		return err
 	}
 	return j.resumeCrossShardCommits(ctx, w, m.GetTargets())
+}
+
+// recheckCounters repeats checkAutoIncrement before a forward switch, because the vschema or a key
+// may have changed.
+func (j *job) recheckCounters(ctx context.Context, m *reshardv1.Movement) error {
+	from := m.GetSources()[0]
+	if !slices.Contains(j.spec.GetSourceShards(), from.GetShard()) {
+		return nil
+	}
+	doc, err := j.VSchemaDocument(ctx, from.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	return j.OnPrimary(ctx, from, func(_ *migrate.Primary, conn *client.Conn) error {
+		return j.checkAutoIncrement(ctx, conn, from.GetDatabase(), m.GetTables(), doc)
+	})
 }
 
 // checkNoNewTables rejects a cutover that would leave behind tables that are not part of the

@@ -148,9 +148,9 @@ func (j *job) tables(
 		j.checkAutoIncrement(ctx, conn, database, out, doc))...)
 }
 
-// checkAutoIncrement rejects tables for which several shards would generate the same AUTO_INCREMENT
-// values, because those rows could not be merged. Sharding columns are exempt, since their values
-// are known before the row reaches a shard.
+// checkAutoIncrement rejects tables for which several shards would generate the same keys, because
+// those rows could not be merged. Sharding columns are exempt, since their values are known before
+// the row reaches a shard.
 func (j *job) checkAutoIncrement(
 	ctx context.Context, conn *client.Conn, database string, list []*reshardv1.MovedTable,
 	doc *vschema.Document,
@@ -170,7 +170,8 @@ func (j *job) checkAutoIncrement(
 		})
 		if hasAutoInc && !isShardingColumn && t.GetOnSources() != nil && doc.Tables[t.GetName()].AutoIncrement == nil &&
 			!move.IsPinned(t.GetOnSources()) && doc.IsShardLocal(t.GetName(), vschema.AutoIncrement) {
-			errs = append(errs, migrate.LocalAutoIncrementError(t.GetName(), column))
+			errs = append(errs, migrate.CheckLocalCounter(ctx, conn, database, t.GetName(), column,
+				t.GetOnSources().GetColumns()))
 		}
 	}
 	return errors.Join(errs...)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
 // Scope describes a movement.
@@ -115,6 +116,9 @@ func (s *Selection) check(n *node, source *tabletv1.ReadObjectsResponse, scope S
 	foreign := slices.IndexFunc(n.qualifiers, func(name string) bool {
 		return slices.Contains(source.GetDatabases(), name)
 	})
+	system := slices.IndexFunc(n.qualifiers, func(name string) bool {
+		return name == "mysql" || name == "performance_schema" || name == "sys"
+	})
 	switch {
 	case n.GetKind() == "SEQUENCE":
 		s.refuse(n, "a server's sequence cannot be shared by shards",
@@ -126,6 +130,10 @@ func (s *Selection) check(n *node, source *tabletv1.ReadObjectsResponse, scope S
 	case foreign >= 0:
 		s.refuse(n, "it uses database "+n.qualifiers[foreign]+", which the target servers do not have",
 			"move what it uses into database "+scope.From+", or drop it")
+	case system >= 0 && !strings.HasPrefix(n.GetDefiner(), flavor.UserAccountPrefix) &&
+		!strings.HasPrefix(n.GetDefiner(), flavor.OwnerAccount+"@"):
+		s.refuse(n, "it uses database "+n.qualifiers[system]+", on which its new definer has no privileges",
+			"remove that part, or drop it")
 	case scope.From != scope.To && slices.ContainsFunc(n.dynamic, func(text string) bool {
 		return strings.Contains(strings.ReplaceAll(text, "`", ""), scope.From+".")
 	}):

@@ -51,13 +51,15 @@ keyspaces:
 			low := fx.adminOf("shop/-80")
 			execOn(t, low, "UPDATE visits SET b = 'y' LIMIT 1")
 			fx.expect(1, verify, "table visits")
-			execOn(t, low, "UPDATE visits SET b = 'x'")
-			dueType := "STRING"
-			if flavor == servers.MySQL { // the switch repairs it
+			dueType := "STRING" // the switch repairs both tables
+			if flavor == servers.MySQL {
 				dueType = "DATE"
 				execOn(t, low, `UPDATE docs SET d = '{"due": "2031-05-06"}'`)
 				fx.expect(1, verify, "table docs")
 			}
+			execOn(t, low, "CREATE TABLE note (d INT, CONSTRAINT outside FOREIGN KEY (d) REFERENCES docs (id))")
+			fx.expect(3, "movetables switch-traffic shop.some --wait", "foreign key outside")
+			execOn(t, low, "DROP TABLE note")
 			fx.expect(0, "movetables switch-traffic shop.some --wait")
 			fx.exec("DELETE FROM par WHERE id = 2", "INSERT INTO par (v) VALUES (5)")
 			fx.expect(0, verify, "no_difference")
@@ -83,6 +85,56 @@ keyspaces:
 			definer := rowsOf(t, low, "SELECT definer FROM information_schema.views WHERE table_name = 'kids'")
 			if !strings.HasPrefix(definer[0], "plr_u_root_") {
 				t.Errorf("the view of user root has the definer %s", definer)
+			}
+		})
+	}
+}
+
+// TestMoveNumberedAuditTable moves a table whose IDs a trigger generates on each shard. Reverse
+// replication can merge its rows only if the key has the sharding column.
+func TestMoveNumberedAuditTable(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			fx := &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: `
+keyspaces:
+  - {name: src, shards: ["0"], replicas: 0}
+  - {name: shop, shards: ["-80", "80-"], replicas: 0}`})}
+			fx.db = fx.DB("src")
+			fx.exec("CREATE TABLE item (id INT PRIMARY KEY)", "CREATE TABLE audit (item INT NOT NULL)",
+				"CREATE TRIGGER note AFTER INSERT ON item FOR EACH ROW INSERT INTO audit (item) VALUES (NEW.id)",
+				"INSERT INTO item VALUES (1), (4)")
+			file := filepath.Join(t.TempDir(), "vschema.json")
+			must(t, os.WriteFile(file, []byte(`{"sharded": true, "vindexes": {"v": {"type": "hash"}}, "tables": {
+				"item": {"column_vindexes": [{"column": "id", "name": "v"}]},
+				"audit": {"column_vindexes": [{"column": "item", "name": "v"}], "shard_local": ["auto_increment"]}}}`),
+				0o600))
+			fx.expect(0, "vschema apply shop --file "+file)
+			fx.expect(0, "movetables create shop.all --source=src --all-tables --wait")
+			const switchTraffic = "movetables switch-traffic shop.all --wait"
+			fx.exec("ALTER TABLE audit ADD n BIGINT AUTO_INCREMENT PRIMARY KEY")
+			fx.expect(3, switchTraffic, "add item to key PRIMARY")
+			fx.exec("ALTER TABLE audit DROP PRIMARY KEY, ADD PRIMARY KEY (n, item)")
+			fx.expect(0, switchTraffic)
+			fx.exec("INSERT INTO item VALUES (2), (3), (5), (6), (7), (8)")
+			fx.expect(0, "movetables reverse-traffic shop.all --wait", "no_difference")
+			const query = "SELECT COUNT(*), COUNT(DISTINCT n) < COUNT(*) FROM audit"
+			if got := rowsOf(t, fx.adminOf("src/0"), query); got[0] != "8|1" {
+				t.Errorf("%s on the source: %s, want 8 rows with repeated numbers", query, got)
+			}
+
+			fx.expect(0, "movetables cancel shop.all --wait")
+			fx.exec("CREATE TABLE hits (id INT PRIMARY KEY, n INT)",
+				"CREATE TRIGGER twice BEFORE INSERT ON hits FOR EACH ROW SET NEW.n = 2 * NEW.n")
+			must(t, os.WriteFile(file, []byte(`{"sharded": true, "vindexes": {"v": {"type": "hash"}}, "tables": {
+				"copies": {"column_vindexes": [{"column": "id", "name": "v"}]}}}`), 0o600))
+			fx.expect(0, "vschema apply shop --file "+file)
+			fx.Pelorus("materialize", "create", "shop.m", "--source=src", "--into=copies", "--wait",
+				"--query", "SELECT id, n FROM hits")
+			fx.exec("INSERT INTO hits VALUES (1, 21)")
+			fx.expect(0, "materialize verify shop.m --wait", "no_difference")
+			if got := rowsOf(t, fx.db, "SELECT n FROM shop.copies"); !slices.Equal(got, []string{"42"}) {
+				t.Errorf("the materialization of a table with a trigger has %q", got)
 			}
 		})
 	}
