@@ -202,7 +202,7 @@ var capabilityNames = [capabilityCount]string{
 	"kill_user", "values_row",
 	"derived_columns", "reopens_temporary", "set_var_hint", "set_statement", "returning", "md5_function",
 	"clone_instance", "removed_slave_sql",
-	"json_fractions", "bitwise_bytes", "crc32c", "finds_keys", "replaces_hashed",
+	"json_fractions", "strict_sql_modes", "json_types", "bitwise_bytes", "crc32c", "finds_keys", "replaces_hashed",
 }
 
 // String returns the capability's name.
