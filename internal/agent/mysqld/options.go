@@ -64,6 +64,9 @@ func (s *Server) optionLines(uid int) []string {
 		// Schema.
 		"innodb-status-output-locks = ON",
 		"default-storage-engine = InnoDB",
+		// This is MySQL's default. MariaDB's would let only one session at a time copy rows into a
+		// table with an AUTO_INCREMENT column.
+		"innodb-autoinc-lock-mode = 2",
 		// Enough for commits of ordinary size; newer releases of MySQL would take 64 MB.
 		"innodb-log-buffer-size = 16777216",
 		fmt.Sprintf("innodb-fill-factor = %d", fillFactor),

@@ -82,7 +82,7 @@ func TestSpeed(t *testing.T) {
 // admin returns the administrator's login and the socket of the first server.
 func (f *fixture) admin() (credentials.Login, string) {
 	all, err := credentials.Load(filepath.Join(f.Dir, "credentials.yaml"))
-	sockets, _ := filepath.Glob(filepath.Join(f.Dir, "*", "zone1-101", "*.sock"))
+	sockets, _ := filepath.Glob(filepath.Join(f.Dir, "tablets", "zone1-101", "server", "*.sock"))
 	if err != nil || len(sockets) == 0 {
 		f.t.Fatalf("no socket or credentials: %v", err)
 	}
