@@ -40,6 +40,7 @@ func TestSpeed(t *testing.T) {
 			f.exec(fmt.Sprintf("INSERT INTO t SELECT id + %d, CRC32(id + %[1]d) %% %d, 0, c, pad FROM t WHERE id <= %d",
 				have, n, min(have, 100_000, n-have)))
 		}
+		f.exec("ANALYZE TABLE t") // with a stale row estimate, the tool would copy the table in one statement
 		login, socket := f.admin()
 		measure := func(what string, fn func()) time.Duration {
 			took, pause, errs := underWrites(t, f.db, n, fn)
