@@ -193,7 +193,10 @@ func (m *merger) newKey(t semantics.Term) Key {
 			text = wrap("MIN(", text, ")")
 		}
 		k.Number = m.weights
-		k.Weight = m.hide(&Text{pieces: []piece{{kind: pieceWeight, slot: k.Number, texts: []*Text{text}}}})
+		noPad := k.Type != nil && k.Type.Kind == value.KindString && k.Type.Collation != "" && !k.Type.PadSpace()
+		k.Weight = m.hide(&Text{pieces: []piece{
+			{kind: pieceWeight, slot: k.Number, texts: []*Text{text, weightOf(text, noPad)}},
+		}})
 		m.weights++
 	}
 	return k

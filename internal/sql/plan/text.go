@@ -30,7 +30,7 @@ type piece struct {
 	kind  pieceKind
 	fixed string
 	slot  int     // index of the slot, or number of the sort key
-	texts []*Text // members of the list, or the one expression of a weight
+	texts []*Text // members of the list, or the expression of a sort key and its weightOf
 }
 
 // Bindings contains the values needed to render a Text as a statement.
@@ -104,13 +104,17 @@ func (p *piece) appendWeight(dst []byte, f Bindings) []byte {
 		dst = p.texts[0].Fill(dst, f)
 		return append(dst, ")+0"...)
 	}
-	return weightOf(p.texts[0]).Fill(dst, f)
+	return p.texts[1].Fill(dst, f)
 }
 
 // weightOf returns the expression by which the gateway compares the string e. Its value is the
 // weight with which the collation pads the shorter of two strings (empty for NO PAD), the byte
-// 0xff, and the weights of e without the trailing spaces that the collation ignores.
-func weightOf(e *Text) *Text {
+// 0xff, and the weights of e without the trailing spaces that the collation ignores. noPad is
+// true if e is known to have a NO PAD collation, which spares the server most of the work.
+func weightOf(e *Text, noPad bool) *Text {
+	if noPad {
+		return substitute("CONCAT(x'ff', WEIGHT_STRING(CONCAT(?)))", e)
+	}
 	return substitute("CONCAT(IFNULL(WEIGHT_STRING(RPAD(LEFT(?, 0), LEFT(?, 0) = ' ', ' ')), x''), x'ff', "+
 		"WEIGHT_STRING(IF(LEFT(?, 0) = ' ', RTRIM(?), CONCAT(?))))", e)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestSpeed logs the time of an online ALTER next to that of pt-online-schema-change on the same
@@ -40,7 +41,10 @@ func TestSpeed(t *testing.T) {
 			f.exec(fmt.Sprintf("INSERT INTO t SELECT id + %d, CRC32(id + %[1]d) %% %d, 0, c, pad FROM t WHERE id <= %d",
 				have, n, min(have, 100_000, n-have)))
 		}
-		f.exec("ANALYZE TABLE t") // with a stale row estimate, the tool would copy the table in one statement
+		variables := "innodb_lock_wait_timeout=1" // the tool's default
+		if flavor == servers.MySQL {
+			variables += ",explain_format=TRADITIONAL" // or it finds no row estimate, and copies a single chunk
+		}
 		login, socket := f.admin()
 		measure := func(what string, fn func()) time.Duration {
 			took, pause, errs := underWrites(t, f.db, n, fn)
@@ -53,7 +57,8 @@ func TestSpeed(t *testing.T) {
 		}
 		theirs := measure("pt-online-schema-change", func() {
 			if out, err := exec.CommandContext(t.Context(), tool, "--execute", "--alter", "MODIFY n bigint NOT NULL",
-				"--recursion-method=none", fmt.Sprintf("S=%s,u=%s,p=%s,D=shop,t=t", socket, login.User,
+				"--set-vars", variables, "--recursion-method=none",
+				fmt.Sprintf("S=%s,u=%s,p=%s,D=shop,t=t", socket, login.User,
 					login.Secret())).CombinedOutput(); err != nil {
 				t.Fatalf("%v\n%s", err, out)
 			}
