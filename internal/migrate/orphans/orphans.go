@@ -369,7 +369,9 @@ func (f *finder) checkRoutingRules(ctx context.Context, keyspaces []string) erro
 		if moved(table) {
 			continue
 		}
-		if f.tableMissing(keyspace, table) || !slices.Contains(keyspaces, keyspace) {
+		routine := strings.HasPrefix(table, vschema.FunctionPrefix) || strings.HasPrefix(table, vschema.ProcedurePrefix)
+		missing := !routine && f.tableMissing(keyspace, strings.TrimPrefix(table, vschema.ViewPrefix))
+		if missing || !slices.Contains(keyspaces, keyspace) {
 			f.add(Orphan{
 				Kind: Rule, Where: "topology",
 				What: fmt.Sprintf("the routing rule for %s points to %s, which does not exist", r.FromTable, to),

@@ -180,7 +180,14 @@ func (fx *eventFixture) causeEvents(prefix string) {
 		if e.insert != 0 {
 			id = e.insert
 		}
-		fx.exec(fmt.Sprintf("INSERT INTO %s (id, k, v) VALUES (%d, %[2]d, -1)", prefix+e.name, id))
+		// The gateway may have read the schema between the statements on two servers.
+		fx.WaitFor("the gateway to see one definition of "+prefix+e.name, func() error {
+			_, err := fx.db.Exec(fmt.Sprintf("INSERT INTO %s (id, k, v) VALUES (%d, %[2]d, -1)", prefix+e.name, id))
+			if !strings.Contains(fmt.Sprint(err), "PLR1130") {
+				must(fx.t, err)
+			}
+			return err
+		})
 	}
 }
 

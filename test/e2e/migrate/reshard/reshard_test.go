@@ -184,8 +184,8 @@ func (fx *fixture) reshard(name string, from, to []string, verbs ...string) {
 // noOrphans returns an error if `workflow doctor` lists anything, including kept tables.
 func (fx *fixture) noOrphans() error {
 	out, err := fx.Try("workflow", "doctor")
-	if err == nil && !strings.Contains(out, "no orphans found") {
-		return errors.New(out)
+	if err != nil || !strings.Contains(out, "no orphans found") {
+		return errors.Join(errors.New(out), err)
 	}
-	return err
+	return nil
 }
