@@ -51,9 +51,7 @@ func (m *Streamer) schemaChangeLoop(ctx context.Context) {
 			if !ok {
 				return
 			}
-			local := slices.DeleteFunc(all, func(c *migrationv1.SchemaChange) bool {
-				return c.GetKeyspace() != m.cfg.Keyspace || !slices.Contains(c.GetShards(), m.cfg.Shard)
-			})
+			local := m.localChanges(all)
 			m.schemaChanges.Store(&local)
 			list = local
 		case <-tick.C:
@@ -62,6 +60,14 @@ func (m *Streamer) schemaChangeLoop(ctx context.Context) {
 		}
 		m.reconcileShadows(ctx, &wg, list)
 	}
+}
+
+// localChanges returns the changes of this shard. A restored copy of a keyspace has helper tables
+// with the same IDs, but the records are not its own.
+func (m *Streamer) localChanges(all []*migrationv1.SchemaChange) []*migrationv1.SchemaChange {
+	return slices.DeleteFunc(all, func(c *migrationv1.SchemaChange) bool {
+		return c.GetKeyspace() != m.cfg.Keyspace || !slices.Contains(c.GetShards(), m.cfg.Shard)
+	})
 }
 
 func (m *Streamer) reconcileShadows(ctx context.Context, wg *sync.WaitGroup, list []*migrationv1.SchemaChange) {

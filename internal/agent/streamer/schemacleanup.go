@@ -92,7 +92,7 @@ func (m *Streamer) recoverSchemaChange(ctx context.Context, c *shadow.Cutover, r
 	all, err := m.cfg.Topo.SchemaChanges(limited)
 	cancel()
 	if err == nil {
-		if record = findChange(all, c.GetId()); record == nil {
+		if record = findChange(m.localChanges(all), c.GetId()); record == nil {
 			m.cfg.Log.Info("shadow_tables_dropped", "id", c.GetId(), "reason", "they belong to no schema change")
 			return c.Remove(ctx)
 		}
