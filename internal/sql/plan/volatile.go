@@ -129,7 +129,8 @@ func readsServerFilled(p *Plan, stmt parse.Statement, env Env) (found bool) {
 	parse.Walk(stmt, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.ColumnRef:
-			found = found || slices.ContainsFunc(filled, func(c string) bool { return strings.EqualFold(c, x.Name.Name) })
+			isColumn := func(name string) bool { return strings.EqualFold(name, x.Name.Name) }
+			found = found || slices.ContainsFunc(filled, isColumn)
 		case *parse.SelectStmt:
 			found = found || slices.ContainsFunc(x.Items, isStar)
 		case *parse.JoinExpr:

@@ -23,8 +23,11 @@ func TestRestoreAroundSchemaChange(t *testing.T) {
 		f.backUp(bank.Keyspace)
 		f.awaitRestorable(bank.Keyspace)
 		f.run("schema apply bank --strategy online --wait --sql", "ALTER TABLE account MODIFY balance bigint NOT NULL")
-		time.Sleep(3 * time.Second) // a restore avoids the seconds around a cutover
-		after := f.awaitRestorable(bank.Keyspace)
+		// A restore avoids the seconds around a cutover.
+		after := time.Now()
+		for cutover := after; after.Sub(cutover) < 3*time.Second; {
+			after = f.awaitRestorable(bank.Keyspace)
+		}
 		load.Stop()
 
 		renames := f.find(bank.Keyspace, "rename table")

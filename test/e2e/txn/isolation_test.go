@@ -36,7 +36,8 @@ func TestIsolation(t *testing.T) {
 					"audited": "id int PRIMARY KEY, n int", "audit": "id int, u char(36), PRIMARY KEY (id, u)",
 					"stamped": "id int PRIMARY KEY, n int, s varchar(40), u char(36) DEFAULT (UUID()), " +
 						"at timestamp(6) NULL ON UPDATE CURRENT_TIMESTAMP(6)",
-					"parent": "id int PRIMARY KEY, u char(36) DEFAULT (UUID())", "child": "id int PRIMARY KEY, u char(36)",
+					"parent": "id int PRIMARY KEY, u char(36) DEFAULT (UUID())",
+					"child":  "id int PRIMARY KEY, u char(36)",
 				},
 			})
 			open(t, c.DB(bank.Keyspace)).exec(
