@@ -75,6 +75,9 @@ var (
 	errorPrefixRE  = regexp.MustCompile(`PLR\d+:? `)
 )
 
+// changeTwoKeys can violate two keys at once. The gateway's error may then name the other one.
+const changeTwoKeys = "v = v + IFNULL(VALUES(w), 1), u = VALUES(u)"
+
 // answer returns the response to a line. For a write it adds the diagnostics, LAST_INSERT_ID() and
 // the rows of the table.
 func (p *insertPair) answer(c *client.Conn, line string) string {
@@ -85,7 +88,8 @@ func (p *insertPair) answer(c *client.Conn, line string) string {
 	warnings := runLine(c, "SHOW WARNINGS")
 	if !strings.HasPrefix(out, "error") {
 		out += sortLines(warnings) + runLine(c, "SELECT LAST_INSERT_ID()")
-	} else if runLine(c, "DO LAST_INSERT_ID(0)"); !ownWordingRE.MatchString(out) {
+	} else if runLine(c, "DO LAST_INSERT_ID(0)"); !ownWordingRE.MatchString(out) &&
+		!strings.HasSuffix(line, changeTwoKeys) {
 		_, first, _ := strings.Cut(warnings, `"Error"|"`+strings.Fields(out)[1])
 		first, _, _ = strings.Cut(first, "\n")
 		out += errorPrefixRE.ReplaceAllString(first, "") + "\n"
@@ -209,7 +213,7 @@ func (p *insertPair) random(t *testing.T) {
 				}
 				before := runLine(p.single, "SELECT * FROM "+name)
 				sql := randomInsert(rng, name)
-				if _, update, ok := strings.Cut(sql, "KEY UPDATE"); ok && p.flavor == servers.MySQL {
+				if _, update, ok := strings.Cut(sql, "KEY UPDATE"); ok {
 					for _, c := range []string{"k", "v"} { // a listed difference in the insert ID
 						if strings.Contains(table, c+" INT AUTO_INCREMENT") && strings.Contains(update, c+" = ") {
 							sql = strings.Replace(sql, "IGNORE ", "", 1)
@@ -248,7 +252,7 @@ func randomInsert(rng *rand.Rand, table string) string {
 			table, rng.IntN(4))
 	}
 	update := " ON DUPLICATE KEY UPDATE " + pick("w = w + 1", "w = VALUES(w)", "k = VALUES(k), w = VALUES(w)", "k = k",
-		"u = VALUES(u)", "k = k + 3", "v = v + IFNULL(VALUES(w), 1), u = VALUES(u)")
+		"u = VALUES(u)", "k = k + 3", changeTwoKeys)
 	return pick("", "@exec ") + pick("INSERT"+source, "INSERT IGNORE"+source, "REPLACE"+source, "INSERT"+source+update,
 		pick("INSERT", "INSERT IGNORE")+source+update)
 }

@@ -174,6 +174,14 @@ func (a *autoValues) skip() {
 	a.autoPosition = a.previous
 }
 
+// assigned declares that an upsert has stored id in an existing row, so that no later row gets it.
+// MariaDB continues after any such value. MySQL continues in the values that it has reserved.
+func (a *autoValues) assigned(id uint64) {
+	if a != nil && a.table.AutoIncrement == nil && (id <= a.end || a.run.s.MariaDB()) {
+		a.used = max(a.used, id)
+	}
+}
+
 // finish advances the counter past the client's values. outcome is the error of the writes. a may
 // be nil.
 func (a *autoValues) finish(ctx context.Context, outcome error) {

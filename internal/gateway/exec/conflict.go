@@ -103,6 +103,7 @@ func (n *inserter) resolve(ctx context.Context, row *insertRow) error {
 	}
 	// The server finds the locked row and does not insert the new one.
 	row.shard = existing.shard
+	n.keepCopiedID(row)
 	before, duplicates := n.affected, n.duplicates
 	if _, err = n.send(ctx, []*insertRow{row}); n.affected == before+1 { // CLIENT_FOUND_ROWS
 		n.duplicates = duplicates + 1
@@ -111,6 +112,19 @@ func (n *inserter) resolve(ctx context.Context, row *insertRow) error {
 		n.lastID = parseID(existing.values[n.def.ColumnIndex(c.Name)])
 	}
 	return err
+}
+
+// keepCopiedID prevents the reuse of a duplicate row's generated value if a shard runs an upsert
+// that copies the value into the existing row.
+func (n *inserter) keepCopiedID(row *insertRow) {
+	u := n.op.Upsert
+	if row.generated == 0 || u == nil || !u.SetsCounter {
+		return
+	}
+	at := n.def.ColumnIndex(n.auto.column)
+	if slices.ContainsFunc(u.Parts, func(p plan.UpsertPart) bool { return p.Inserted == at }) {
+		n.auto.assigned(row.generated)
+	}
 }
 
 // triggerUses reports whether a BEFORE INSERT trigger contains one of the keywords.
@@ -213,11 +227,14 @@ func (n *inserter) update(ctx context.Context, row *insertRow, existing conflict
 	if n.op.Ignore && !changed || !n.op.Ignore && ok.Affected > 0 {
 		n.duplicates++
 	}
-	if c := n.def.AutoIncrement(); c != nil && n.lastID == 0 && (changed || !n.single) {
+	if c := n.def.AutoIncrement(); c != nil && (changed || !n.single) {
 		at := n.def.ColumnIndex(c.Name)
-		if n.lastID = parseID(existing.values[at]); changed && n.lastUpdated != nil && n.lastUpdated.values[at] != nil {
-			n.lastID = parseID(n.lastUpdated.values[at])
+		id := parseID(existing.values[at])
+		if changed && n.lastUpdated != nil && n.lastUpdated.values[at] != nil {
+			id = parseID(n.lastUpdated.values[at])
+			n.auto.assigned(id)
 		}
+		n.lastID = cmp.Or(n.lastID, id)
 	}
 	if n.op.Ignore && !changed && n.s.MariaDB() && !n.changesState && n.transactional() {
 		return n.warnIgnored(ctx, bytes.Replace(sql, []byte("IGNORE "), nil, 1))

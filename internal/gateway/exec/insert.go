@@ -348,6 +348,7 @@ func (n *inserter) writePlaced(ctx context.Context, rows []*insertRow) error {
 		return errConflict
 	case len(rows) == 1:
 		n.auto.skip()
+		n.keepCopiedID(rows[0])
 	case n.auto != nil: // only the shards know which explicit values they have stored
 		n.counterStale, n.auto.hasExplicit = true, false
 	}

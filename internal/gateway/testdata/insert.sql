@@ -251,3 +251,14 @@ SELECT COUNT(*) FROM s WHERE k = 4
 BEGIN
 SELECT COUNT(*) FROM s
 COMMIT
+
+# An upsert that stores its generated value in an existing row has used that value.
+@table t (k INT AUTO_INCREMENT PRIMARY KEY, u VARCHAR(4) NOT NULL UNIQUE)
+INSERT INTO t VALUES (1, 'a'), (2, 'b'), (3, 'c')
+INSERT INTO t VALUES (NULL, 'a'), (NULL, 'x'), (NULL, 'b'), (NULL, 'c'), (NULL, 'y') ON DUPLICATE KEY UPDATE k = VALUES(k)
+@table t (k INT NOT NULL, u VARCHAR(4) UNIQUE, v INT AUTO_INCREMENT PRIMARY KEY)
+INSERT INTO t VALUES (1, 'a', 1), (2, 'b', 2), (4, 'c', 3)
+INSERT INTO t (k, u) VALUES (1, 'a'), (4, 'x'), (4, 'b'), (4, 'c'), (1, 'y') ON DUPLICATE KEY UPDATE v = VALUES(v)
+@table t (k INT NOT NULL, u VARCHAR(4), v INT AUTO_INCREMENT, PRIMARY KEY (v, k), UNIQUE (k, u))
+INSERT INTO t VALUES (1, 'a', 1), (4, 'b', 2)
+INSERT INTO t (k, u) VALUES (1, 'a'), (1, 'x'), (4, 'b'), (4, 'y') ON DUPLICATE KEY UPDATE v = VALUES(v)
