@@ -88,7 +88,7 @@ func reached(end gtid.Position) func(copier.Progress) bool {
 // exactly once, with its original session settings, even if the copier crashes. The test then
 // covers the stop and ignore policies.
 func TestOnDDL(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			b := newFixture(t, flavor)
 			load, stop := context.WithCancel(t.Context())

@@ -191,12 +191,16 @@ type upgradePath struct {
 	steps        []upgradeStep
 }
 
-// runPaths runs all paths for each supported release.
+// runPaths runs all paths for each supported release. The gate uses only the newest one.
 func runPaths(t *testing.T, paths []upgradePath) {
 	// Clients must see no errors, even if a reparent is slow on a busy machine.
 	t.Setenv("PELORUS_GATEWAY_BUFFER_TIMEOUT", "1m")
 	t.Setenv("PELORUS_GATEWAY_WAIT_PRIMARY", "1m") // the same setting in 0.1.0
-	for _, old := range release.Supported(t) {
+	releases := release.Supported(t)
+	if !testenv.AtLeast(testenv.Full) {
+		releases = releases[len(releases)-1:]
+	}
+	for _, old := range releases {
 		t.Run(old.Version, func(t *testing.T) {
 			old.Binary(t) // build it once, before the clusters start
 			// The clusters are mostly idle, so run them all concurrently. t.Parallel would limit

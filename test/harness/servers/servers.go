@@ -61,6 +61,15 @@ type Options struct {
 // Flavors returns all server flavors.
 func Flavors() []string { return []string{MySQL, MariaDB} }
 
+// FlavorsOr returns all flavors in the full tier and above, and only gateFlavor below it. Slow tests
+// use it to keep the gate short.
+func FlavorsOr(gateFlavor string) []string {
+	if testenv.AtLeast(testenv.Full) {
+		return Flavors()
+	}
+	return []string{gateFlavor}
+}
+
 // ForEach runs f as a subtest for each flavor, with a fresh server.
 func ForEach(t *testing.T, f func(t *testing.T, s *Server)) {
 	t.Helper()

@@ -39,7 +39,7 @@ func (fx *fixture) keepLocked(statement string) (release func()) {
 // rows, including one that is always locked.
 func TestBackfill(t *testing.T) {
 	const hot = 1 << 40 // above the model's IDs
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
 			fx := &fixture{

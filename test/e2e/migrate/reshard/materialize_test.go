@@ -13,7 +13,7 @@ import (
 // TestMaterialize materializes sums and counts of a sharded table under write load into another
 // keyspace. They must stay correct until the workflow is canceled.
 func TestMaterialize(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
 			fx := &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: `

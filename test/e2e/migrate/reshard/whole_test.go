@@ -199,11 +199,13 @@ func (fx *wholeFixture) checkReshard() {
 	if left := definitions(fx.t, fx.server("shop:-80")); len(left) > 0 {
 		fx.t.Errorf("complete left %q", left)
 	}
-	fx.checkNoOrphans()
+	// The source's tables are listed, but are not orphans.
+	fx.expect(0, "workflow doctor", "kept_tables +table customer")
 }
 
 // crashDuring kills the control node at a step of a cutover, and waits until the other node has
-// finished the cutover.
+// finished the cutover. That node rolls back if it cannot catch up in time, which happens on a busy
+// machine. crashDuring then repeats the command.
 func (fx *wholeFixture) crashDuring(command, step string, at run.At) {
 	fx.t.Helper()
 	words := strings.Fields(command)
@@ -215,14 +217,19 @@ func (fx *wholeFixture) crashDuring(command, step string, at run.At) {
 		}
 		return nil
 	})
-	fx.WaitFor("the end of the cutover", func() error {
+	var out string
+	fx.WaitFor("the end of the cutover", func() (err error) {
 		fx.fetchWorkflow()
-		out, err := fx.Try("workflow", "show", words[2], "--json")
+		out, err = fx.Try("workflow", "show", words[2], "--json")
 		if err == nil && !strings.Contains(out, "STATE_RESTING") {
 			err = fmt.Errorf("got %s", out)
 		}
 		return err
 	})
+	if step == "catch up" && strings.Contains(out, "deadline exceeded") {
+		fx.t.Logf("the cutover was rolled back: %s", out)
+		fx.expect(0, command+" --wait")
+	}
 }
 
 // server returns a direct connection to the primary of KEYSPACE:SHARD.
