@@ -213,6 +213,9 @@ func (p *insertPair) random(t *testing.T) {
 				}
 				before := runLine(p.single, "SELECT * FROM "+name)
 				sql := randomInsert(rng, name)
+				if p.flavor == servers.MySQL { // a listed difference in repeated warnings
+					sql = strings.Replace(sql, ", NULL)", ", 1)", strings.Count(sql, ", NULL)")-1)
+				}
 				if _, update, ok := strings.Cut(sql, "KEY UPDATE"); ok {
 					for _, c := range []string{"k", "v"} { // a listed difference in the insert ID
 						if strings.Contains(table, c+" INT AUTO_INCREMENT") && strings.Contains(update, c+" = ") {

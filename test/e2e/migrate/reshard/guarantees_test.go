@@ -140,9 +140,8 @@ func (w *workflowEnv) wantCreateRejected(reason, kind, definition string, on ...
 }
 
 func (w *workflowEnv) rejectsUnsupportedObjects(flavor string) {
-	w.wantCreateRejected("not copied to the target shards: view other", "VIEW", "AS SELECT 1", sourceShard)
 	if flavor == servers.MariaDB {
-		w.wantCreateRejected("not copied to the target shards: sequence other", "SEQUENCE", "", sourceShard)
+		w.wantCreateRejected("sequence cannot be shared by shards", "SEQUENCE", "", sourceShard)
 	}
 	doc, rev, err := w.topo.VSchema(w.t.Context(), "shop")
 	must(w.t, err)
