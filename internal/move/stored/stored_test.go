@@ -59,6 +59,17 @@ func TestSelect(t *testing.T) {
 	}
 }
 
+func TestSelectRefusesSystemDatabases(t *testing.T) {
+	for _, database := range []string{"mysql", "performance_schema", "sys", "information_schema"} {
+		view := object(View, "v", "AS select 1 from "+database+".t")
+		source := &tabletv1.ReadObjectsResponse{Objects: []*Object{view}}
+		s := Select(source, Scope{From: "old", To: "new", Everything: true})
+		if got, want := len(s.Obstacles) > 0, database != "information_schema"; got != want {
+			t.Errorf("a view on %s has obstacles %v", database, s.Obstacles)
+		}
+	}
+}
+
 func TestTranslate(t *testing.T) {
 	to := Destination{From: "shop", To: "new", Names: map[string]bool{"shop": true, "item": true}, MySQL8: true}
 	o := object(Event, "enable", "ON SCHEDULE EVERY 1 DAY DISABLE ON SLAVE COMMENT 'x' DO "+
