@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 )
@@ -21,8 +22,12 @@ func (p *Provisioner) createBodiesProcedure(database string) []string {
 
 // missingBodiesProcedure is the part of Missing that checks infoschema.BodiesProcedure.
 func (p *Provisioner) missingBodiesProcedure(ctx context.Context) (string, error) {
+	// The grant can outlive the procedure, so check both.
+	name := value.String(infoschema.BodiesProcedure)
 	r, err := p.db.Query(ctx, "SELECT 1 FROM mysql.procs_priv WHERE user = "+value.String(p.creds.App.User)+
-		" AND CONCAT(db, '.', routine_name) = "+value.String(infoschema.BodiesProcedure))
+		" AND CONCAT(db, '.', routine_name) = "+name+" AND EXISTS (SELECT 1 FROM information_schema.routines "+
+		"WHERE routine_schema = "+value.String(flavor.Sidecar)+" AND CONCAT(routine_schema, '.', routine_name) = "+
+		name+")")
 	if err != nil {
 		return "", fmt.Errorf("check the procedure %s: %w", infoschema.BodiesProcedure, err)
 	}
