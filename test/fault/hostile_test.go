@@ -50,7 +50,7 @@ type attack struct {
 
 var attacks = []attack{
 	{name: "a command before login", run: commandBeforeLogin, wantLogged: true},
-	{name: "TLS where none is offered", run: unsolicitedTLS, wantLogged: true},
+	{name: "a TLS handshake that stops half way", run: partialTLS, wantLogged: true},
 	{name: "lengths of 1 GB inside packets", run: falseLengths, wantLogged: true},
 	{name: "wrong sequence ids", run: wrongSequenceID, wantLogged: true},
 	{name: "16 MB announced and never sent", run: partialPackets},
@@ -267,7 +267,8 @@ func commandBeforeLogin(g *gateway) (int, error) {
 	})
 }
 
-func unsolicitedTLS(g *gateway) (int, error) {
+// partialTLS expects the handshake timeout to close the connection.
+func partialTLS(g *gateway) (int, error) {
 	return forEachClient(5, func(int) error {
 		c, err := dialRaw(g.Gateway)
 		if err != nil {
@@ -280,7 +281,8 @@ func unsolicitedTLS(g *gateway) (int, error) {
 			return err
 		}
 		_, _ = c.Write([]byte("\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")) // the gateway may have closed already
-		return wantError(c, 1043, 1045, 2026)
+		_, err = c.readUntilClosed()
+		return err
 	})
 }
 

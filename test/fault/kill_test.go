@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"database/sql"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os/exec"
@@ -94,7 +95,11 @@ func killAgents(w *fixture) {
 // shardRecords returns the shard records, including each primary and term, as JSON.
 func (w *fixture) shardRecords() string {
 	w.t.Helper()
-	return w.Pelorus("shard", "list", "--json")
+	var list struct{ Shards json.RawMessage } // without the health, which an outage does change
+	if err := json.Unmarshal([]byte(w.Pelorus("shard", "list", "--json")), &list); err != nil || list.Shards == nil {
+		w.t.Fatalf("read the shard records: %v", err)
+	}
+	return string(list.Shards)
 }
 
 // checkShardsUnchanged checks that an outage did not change any shard record.
