@@ -61,8 +61,8 @@ type Options struct {
 // Flavors returns all server flavors.
 func Flavors() []string { return []string{MySQL, MariaDB} }
 
-// FlavorsOr returns all flavors in the full tier and above, and only gateFlavor below it. Slow tests
-// use it to keep the gate short.
+// FlavorsOr returns all flavors in the full tier and above, and only gateFlavor below it. Slow
+// tests use it to keep the gate short.
 func FlavorsOr(gateFlavor string) []string {
 	if testenv.AtLeast(testenv.Full) {
 		return Flavors()
