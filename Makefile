@@ -62,7 +62,7 @@ test: setup lint ## run the commit gate: lint, unit tests, simulator, end-to-end
 	@scripts/scratch.sh scripts/test.sh gate $(AREA)
 
 .PHONY: test-full
-test-full: setup ## also run crash sweeps and fault matrices (AREA=migrate selects an area)
+test-full: setup ## also run crash sweeps and fault matrices (AREA=movement selects an area)
 	@scripts/setup.sh apps
 	@scripts/setup.sh s3
 	@scripts/setup.sh browser

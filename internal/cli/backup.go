@@ -22,8 +22,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
-	"github.com/pelorusdb/pelorus/internal/control/backups"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
@@ -27,7 +27,7 @@ const (
 	acceptGrace = 2 * time.Second
 	// acceptTimeout limits the wait for an operation's checks. It covers two attempts with the
 	// default --max-lag.
-	acceptTimeout = 3 * migrate.DefaultLag
+	acceptTimeout = 3 * movement.DefaultLag
 	// resumeWatch is how long `resume` watches streams that are still applying their backlog.
 	resumeWatch = 10 * time.Second
 )
@@ -128,8 +128,8 @@ var errorCodePattern = regexp.MustCompile(`\bPLR(\d{4}): `)
 // failureExitCode returns the exit code for an operation that was rolled back after an error.
 func failureExitCode(w *workflowv1.Workflow) int {
 	op, problem := w.GetOperation(), w.GetEvidence().GetProblem()
-	if op.GetName() == migrate.Verify &&
-		(problem == migrate.ProblemRowsDiffer || problem == migrate.ProblemNotAllCompared) {
+	if op.GetName() == movement.Verify &&
+		(problem == movement.ProblemRowsDiffer || problem == movement.ProblemNotAllCompared) {
 		return exitFailed // the comparison ran, and this is its result
 	}
 	if m := errorCodePattern.FindStringSubmatch(op.GetError()); m != nil {
@@ -161,7 +161,7 @@ func conditionError(w *workflowv1.Workflow) error {
 // reportResume finishes `resume`. It succeeds only if the streams run again.
 func (a *app) reportResume(cmd *cobra.Command, opts operationFlags, res *controlv1.ResumeReshardResponse) error {
 	w := res.GetWorkflow()
-	if opts.dryRun || w.GetOperation().GetName() != migrate.Resume {
+	if opts.dryRun || w.GetOperation().GetName() != movement.Resume {
 		return a.reportOperation(cmd, opts, res, w, res.GetSteps(), "is resuming")
 	}
 	if err := a.awaitAccepted(cmd, w); err != nil {

@@ -16,7 +16,7 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
@@ -531,8 +531,8 @@ func (a *app) verifyRound(cmd *cobra.Command, id string) error {
 		return err
 	}
 	facts := workflow.Facts(w.GetFacts())
-	mismatched, _ := facts.Number(migrate.FactWrong)
-	if unstable, _ := facts.Number(migrate.FactUnverified); unstable > 0 && mismatched == 0 {
+	mismatched, _ := facts.Number(movement.FactWrong)
+	if unstable, _ := facts.Number(movement.FactUnverified); unstable > 0 && mismatched == 0 {
 		return nil
 	}
 	return outcomeError(w, false)
@@ -554,7 +554,7 @@ func switchFlags(cmd *cobra.Command, opts *operationFlags) func() *reshardv1.Swi
 	var unverified, force bool
 	cmd.Flags().StringSliceVar(&types, "tablet-types", nil,
 		"comma-separated tablet types to switch: primary, replica, rdonly (default: all)")
-	cmd.Flags().DurationVar(&lag, "max-lag", migrate.DefaultLag,
+	cmd.Flags().DurationVar(&lag, "max-lag", movement.DefaultLag,
 		"do not start the cutover unless the streams catch up within this time")
 	cmd.Flags().BoolVar(&unverified, "no-verify", false,
 		"skip the row comparison before the switch (differences go undetected)")

@@ -14,7 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -115,7 +115,7 @@ func TestRefusalExitCode(t *testing.T) {
 func TestVerifyEvery(t *testing.T) {
 	const idle, runs = workflowv1.State_STATE_RESTING, workflowv1.State_STATE_RUNNING
 	for found, want := range map[string][2]int{
-		"": {0, 3}, migrate.FactUnverified: {0, 3}, migrate.FactWrong: {exitFailed, 1},
+		"": {0, 3}, movement.FactUnverified: {0, 3}, movement.FactWrong: {exitFailed, 1},
 	} {
 		then := sampleWorkflow(idle, workflowv1.StepState_STEP_STATE_DONE)
 		if found != "" {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/migrate/verify"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 

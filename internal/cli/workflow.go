@@ -13,8 +13,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/control/backups"
-	"github.com/pelorusdb/pelorus/internal/migrate/verify"
+	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )

@@ -14,9 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/migrate"
-	"github.com/pelorusdb/pelorus/internal/migrate/backfill"
-	"github.com/pelorusdb/pelorus/internal/migrate/schemachange"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
+	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -29,12 +29,12 @@ const (
 	conditionsTimeout = 4 * time.Second
 )
 
-func (s *Server) migrateDeps() migrate.Deps {
-	return migrate.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}
+func (s *Server) migrateDeps() movement.Deps {
+	return movement.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}
 }
 
 // setConditions sets the condition of each open workflow from its current step and its streams.
-func setConditions(ctx context.Context, d migrate.Deps, list ...*workflowv1.Workflow) error {
+func setConditions(ctx context.Context, d movement.Deps, list ...*workflowv1.Workflow) error {
 	open := map[string]*workflowv1.Workflow{}
 	for _, w := range list {
 		if !workflow.Final(w.GetState()) {
@@ -51,8 +51,8 @@ func setConditions(ctx context.Context, d migrate.Deps, list ...*workflowv1.Work
 	holders := slices.Collect(maps.Values(locks))
 	for _, w := range open {
 		w.Condition = workflow.StepCondition(w, slices.Contains(holders, w.GetOwner().GetName()), time.Now())
-		if w.GetKind() == schemachange.Kind {
-			_, c := schemachange.Deps{Deps: d}.Describe(ctx, w)
+		if w.GetKind() == onlineddl.Kind {
+			_, c := onlineddl.Deps{Deps: d}.Describe(ctx, w)
 			w.Condition = workflow.Worse(w.GetCondition(), c)
 		}
 	}
@@ -78,7 +78,7 @@ func addStreamConditions(w *workflowv1.Workflow, streams []*controlv1.ShardStrea
 }
 
 // sourceStreams returns the status of each movement's streams, in the order of its sources.
-func sourceStreams(ctx context.Context, d migrate.Deps, movements ...*reshardv1.Movement) [][]*controlv1.ShardStream {
+func sourceStreams(ctx context.Context, d movement.Deps, movements ...*reshardv1.Movement) [][]*controlv1.ShardStream {
 	out := make([][]*controlv1.ShardStream, len(movements))
 	var g errgroup.Group
 	g.SetLimit(maxConcurrentStatusCalls)
@@ -101,18 +101,18 @@ func sourceStreams(ctx context.Context, d migrate.Deps, movements ...*reshardv1.
 // sourceStream returns the stream status reported by a source shard's primary, or the reason why it
 // is unavailable.
 func sourceStream(
-	ctx context.Context, d migrate.Deps, m *reshardv1.Movement, e *reshardv1.MovementEnd,
+	ctx context.Context, d movement.Deps, m *reshardv1.Movement, e *reshardv1.MovementEnd,
 ) *controlv1.ShardStream {
 	out := &controlv1.ShardStream{Shard: new(e.GetKeyspace() + "/" + e.GetShard())}
-	p, err := migrate.FindPrimary(ctx, d.Topo, e.GetKeyspace(), e.GetShard())
+	p, err := movement.FindPrimary(ctx, d.Topo, e.GetKeyspace(), e.GetShard())
 	if err == nil {
 		out.Tablet = p.Tablet.Alias
-		out.Status, err = migrate.StreamStatus(ctx, d.Agents.Agent(p.Tablet), m)
+		out.Status, err = movement.StreamStatus(ctx, d.Agents.Agent(p.Tablet), m)
 	}
 	if err != nil {
 		out.Error = new(err.Error())
 	}
-	out.Condition = migrate.StreamCondition(m, e, out.GetStatus(), err)
+	out.Condition = movement.StreamCondition(m, e, out.GetStatus(), err)
 	return out
 }
 

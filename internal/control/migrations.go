@@ -4,15 +4,15 @@ import (
 	"context"
 	"log/slog"
 
-	"github.com/pelorusdb/pelorus/internal/migrate"
-	"github.com/pelorusdb/pelorus/internal/migrate/schemachange"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 )
 
 // schemaChangeDeps gives migrations the checks and follow-ups of a direct `schema apply`.
-func schemaChangeDeps(d migrate.Deps, agents *discovery.Dialer, trusted []string) schemachange.Deps {
+func schemaChangeDeps(d movement.Deps, agents *discovery.Dialer, trusted []string) onlineddl.Deps {
 	s := &Server{Parts: Parts{Topo: d.Topo, Agents: agents, Log: slog.Default()}}
-	return schemachange.Deps{
+	return onlineddl.Deps{
 		Deps: d, Trusted: trusted,
 		CheckDDL: func(ctx context.Context, keyspace, sql string) error {
 			vschemas, err := CompileVSchemas(ctx, d.Topo)
@@ -31,8 +31,8 @@ func schemaChangeDeps(d migrate.Deps, agents *discovery.Dialer, trusted []string
 }
 
 // migrations returns the handler for MigrationService.
-func (s *Server) migrations() *schemachange.Service {
-	return &schemachange.Service{
-		Deps: schemachange.Deps{Deps: s.migrateDeps()}, Workflows: s.Workflows, Steps: apiSteps, Log: s.Log,
+func (s *Server) migrations() *onlineddl.Service {
+	return &onlineddl.Service{
+		Deps: onlineddl.Deps{Deps: s.migrateDeps()}, Workflows: s.Workflows, Steps: apiSteps, Log: s.Log,
 	}
 }

@@ -13,16 +13,16 @@ import (
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/control/backups"
 	"github.com/pelorusdb/pelorus/internal/insight"
-	"github.com/pelorusdb/pelorus/internal/migrate"
-	"github.com/pelorusdb/pelorus/internal/migrate/backfill"
-	"github.com/pelorusdb/pelorus/internal/migrate/materialize"
-	"github.com/pelorusdb/pelorus/internal/migrate/movetables"
-	"github.com/pelorusdb/pelorus/internal/migrate/reshard"
-	"github.com/pelorusdb/pelorus/internal/migrate/schemachange"
-	"github.com/pelorusdb/pelorus/internal/migrate/verify"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
+	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
+	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
@@ -44,7 +44,7 @@ import (
 // orchestrator groups the background components of a control node. They monitor all tablets, divide
 // shard ownership with the other nodes, detect failures and run workflows.
 type orchestrator struct {
-	movements migrate.Supervisor
+	movements movement.Supervisor
 	fleet     *discovery.Fleet
 	member    *orch.Member
 	workflows *run.Runner
@@ -85,8 +85,8 @@ func newOrchestrator(
 		return nil, fmt.Errorf("control: %w", err)
 	}
 	kinds := workflowKinds(n, tp, dialer, o.fleet)
-	o.movements = migrate.Supervisor{
-		Deps:  migrate.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream},
+	o.movements = movement.Supervisor{
+		Deps:  movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream},
 		Kinds: kinds, Name: n.name, Owns: o.member.Owns, Log: log,
 	}
 	o.workflows, err = run.New(run.Config{
@@ -113,7 +113,7 @@ func newOrchestrator(
 // workflowKinds returns the kinds of workflow that this node can run.
 func workflowKinds(n node, tp *topo.Topo, dialer *discovery.Dialer, fleet *discovery.Fleet) []run.Kind {
 	compiled := func(ctx context.Context) (*vschema.Cluster, error) { return CompileVSchemas(ctx, tp) }
-	migrateDeps := migrate.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream, Compile: compiled}
+	migrateDeps := movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream, Compile: compiled}
 	return slices.Concat(
 		repair.Kinds(repair.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version, Fence: n.fence()}),
 		reparent.Kinds(reparent.Deps{
@@ -125,7 +125,7 @@ func workflowKinds(n node, tp *topo.Topo, dialer *discovery.Dialer, fleet *disco
 		movetables.Kinds(movetables.Deps{
 			Deps: migrateDeps, Trusted: []string{n.accounts.Stream.User, n.accounts.DBA.User}, VSchema: compiled,
 		}),
-		schemachange.Kinds(schemaChangeDeps(migrateDeps, dialer,
+		onlineddl.Kinds(schemaChangeDeps(migrateDeps, dialer,
 			[]string{n.accounts.Stream.User, n.accounts.DBA.User})),
 		backfill.Kinds(backfill.Deps{Deps: migrateDeps, VSchema: compiled}),
 		verify.Kinds(verify.Deps{Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, VSchema: compiled}),

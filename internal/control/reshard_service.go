@@ -16,12 +16,12 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/migrate"
-	"github.com/pelorusdb/pelorus/internal/migrate/changefeed"
-	"github.com/pelorusdb/pelorus/internal/migrate/materialize"
-	"github.com/pelorusdb/pelorus/internal/migrate/movetables"
-	"github.com/pelorusdb/pelorus/internal/migrate/reshard"
 	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/changefeed"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -35,7 +35,7 @@ import (
 // requests as workflows and reports their progress. The packages under migrate do the work.
 type ReshardService struct {
 	// Migrate holds the dependencies of the migration workflows.
-	Migrate   migrate.Deps
+	Migrate   movement.Deps
 	Workflows *run.Runner
 	Log       *slog.Logger
 	// Changes returns a change feed client for a tablet's agent.
@@ -232,7 +232,7 @@ func (s ReshardService) PauseReshard(
 	switch {
 	case err != nil:
 	case isIdle(w):
-		w, steps, err = s.operate(ctx, w.GetId(), migrate.Pause, nil, req.Msg.GetDryRun(), req.Msg.GetBy())
+		w, steps, err = s.operate(ctx, w.GetId(), movement.Pause, nil, req.Msg.GetDryRun(), req.Msg.GetBy())
 	case req.Msg.GetDryRun():
 		steps = dryRunSteps(w, "pause", "would pause at its next safe point")
 	default:
@@ -250,7 +250,7 @@ func (s ReshardService) ResumeReshard(
 	switch {
 	case err != nil:
 	case isIdle(w):
-		w, steps, err = s.operate(ctx, w.GetId(), migrate.Resume, cmp.Or(req.Msg.GetArgs(), new(reshardv1.ResumeArgs)),
+		w, steps, err = s.operate(ctx, w.GetId(), movement.Resume, cmp.Or(req.Msg.GetArgs(), new(reshardv1.ResumeArgs)),
 			req.Msg.GetDryRun(), req.Msg.GetBy())
 	case req.Msg.GetArgs().GetOnDdl() != reshardv1.OnDdl_ON_DDL_UNSPECIFIED:
 		err = errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
@@ -279,7 +279,7 @@ func dryRunSteps(w *workflowv1.Workflow, opName, effect string) []*controlv1.Ste
 func (s ReshardService) VerifyReshard(
 	ctx context.Context, req *connect.Request[controlv1.VerifyReshardRequest],
 ) (*connect.Response[controlv1.VerifyReshardResponse], error) {
-	w, steps, err := s.operate(ctx, req.Msg.GetId(), migrate.Verify, nil, req.Msg.GetDryRun(), req.Msg.GetBy())
+	w, steps, err := s.operate(ctx, req.Msg.GetId(), movement.Verify, nil, req.Msg.GetDryRun(), req.Msg.GetBy())
 	return respond(&controlv1.VerifyReshardResponse{Workflow: w, Steps: steps}, err)
 }
 
@@ -316,7 +316,7 @@ func inOperation(w *workflowv1.Workflow, opName string) bool {
 func (s ReshardService) SwitchTraffic(
 	ctx context.Context, req *connect.Request[controlv1.SwitchTrafficRequest],
 ) (*connect.Response[controlv1.SwitchTrafficResponse], error) {
-	w, steps, err := s.switchTraffic(ctx, migrate.Switch, req.Msg)
+	w, steps, err := s.switchTraffic(ctx, movement.Switch, req.Msg)
 	return respond(&controlv1.SwitchTrafficResponse{Workflow: w, Steps: steps}, err)
 }
 
@@ -324,7 +324,7 @@ func (s ReshardService) SwitchTraffic(
 func (s ReshardService) ReverseTraffic(
 	ctx context.Context, req *connect.Request[controlv1.ReverseTrafficRequest],
 ) (*connect.Response[controlv1.ReverseTrafficResponse], error) {
-	w, steps, err := s.switchTraffic(ctx, migrate.Reverse, req.Msg)
+	w, steps, err := s.switchTraffic(ctx, movement.Reverse, req.Msg)
 	return respond(&controlv1.ReverseTrafficResponse{Workflow: w, Steps: steps}, err)
 }
 
@@ -338,15 +338,15 @@ func (s ReshardService) CompleteReshard(
 	if err != nil {
 		return nil, err
 	}
-	if inOperation(w, migrate.Complete) && !m.GetDryRun() {
+	if inOperation(w, movement.Complete) && !m.GetDryRun() {
 		args := new(reshardv1.CompleteArgs)
 		if err := mergeArgs(args, w.GetOperation().GetArgs(), m.GetArgs()); err != nil {
 			return nil, err
 		}
-		w, err = s.Workflows.Amend(ctx, w.GetId(), migrate.Complete, args)
+		w, err = s.Workflows.Amend(ctx, w.GetId(), movement.Complete, args)
 		return respond(&controlv1.CompleteReshardResponse{Workflow: w}, err)
 	}
-	w, steps, err := s.operate(ctx, m.GetId(), migrate.Complete, m.GetArgs(), m.GetDryRun(), m.GetBy())
+	w, steps, err := s.operate(ctx, m.GetId(), movement.Complete, m.GetArgs(), m.GetDryRun(), m.GetBy())
 	return respond(&controlv1.CompleteReshardResponse{Workflow: w, Steps: steps}, err)
 }
 

@@ -9,8 +9,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/migrate/backfill"
-	"github.com/pelorusdb/pelorus/internal/migrate/verify"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 

@@ -10,11 +10,11 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
-	"github.com/pelorusdb/pelorus/internal/control/backups"
 	"github.com/pelorusdb/pelorus/internal/control/laghistory"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"

@@ -7,9 +7,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/migrate"
-	"github.com/pelorusdb/pelorus/internal/migrate/orphans"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/orphans"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -57,11 +57,11 @@ func (s ReshardService) ListStreams(
 func (s ReshardService) targetStream(ctx context.Context, e *reshardv1.MovementEnd, id string) *controlv1.TargetStream {
 	out := &controlv1.TargetStream{Shard: proto.String(e.GetKeyspace() + "/" + e.GetShard())}
 	err := func() error {
-		p, err := migrate.FindPrimary(ctx, s.Migrate.Topo, e.GetKeyspace(), e.GetShard())
+		p, err := movement.FindPrimary(ctx, s.Migrate.Topo, e.GetKeyspace(), e.GetShard())
 		if err != nil {
 			return err
 		}
-		conn, err := migrate.Dial(ctx, p.Tablet, s.Migrate.Login)
+		conn, err := movement.Dial(ctx, p.Tablet, s.Migrate.Login)
 		if err != nil {
 			return err
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/migrate/movetables"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"

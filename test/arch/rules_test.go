@@ -19,12 +19,12 @@ var layers = [][]string{
 	{"mysql"},
 	{"sql"},
 	{"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight"},
-	{"gateway", "agent", "orch", "migrate"},
+	{"gateway", "agent", "orch", "ops"},
 	{"control", "cli", "web", "devcluster"},
 }
 
 // roles must not import one another. They communicate through API messages and etcd.
-var roles = []string{"internal/gateway", "internal/agent", "internal/orch", "internal/migrate"}
+var roles = []string{"internal/gateway", "internal/agent", "internal/orch", "internal/ops"}
 
 // pure packages have no goroutine, clock, network, disk or global randomness.
 var pure = []string{

@@ -1,0 +1,308 @@
+// Package changefeed merges the shards of a keyspace into one change feed. It reads each shard
+// through the agent of its primary. It continues on the new primary after a failover and on the
+// successor shards after a reshard. Each change is delivered once, and the changes to a row are in
+// order.
+//
+// The client holds the cursor, which includes the progress of an initial snapshot. The package
+// stores no state. The feed has no ordering across shards.
+package changefeed
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/topo"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
+)
+
+const (
+	// idleTimeout limits the time between responses of an agent, which normally sends two per
+	// second. firstResponseTimeout is longer because MariaDB may have to scan a binlog file first.
+	idleTimeout, firstResponseTimeout = 5 * time.Second, 30 * time.Second
+	// servingCheckInterval is how often the feed checks that a shard it reads is still serving.
+	servingCheckInterval = 5 * time.Second
+	// retryDelay is the pause between attempts to read a shard. retryTimeout is how long they may
+	// keep failing, which is enough for several failovers.
+	retryDelay, retryTimeout = 200 * time.Millisecond, time.Minute
+	// idleCursorInterval is how often a cursor is sent while nothing changes.
+	idleCursorInterval = time.Second
+)
+
+// Deps holds the dependencies of change feeds.
+type Deps struct {
+	Migrate movement.Deps
+	// Agent returns a client for a tablet's agent.
+	Agent func(*topov1.Tablet) changev1connect.ChangeServiceClient
+}
+
+// watch is the state of a running feed.
+type watch struct {
+	Deps
+	agentReq *changev1.ReadChangesRequest
+	send     func(*controlv1.WatchChangesResponse) error
+	// fail stops the feed with an error.
+	fail context.CancelCauseFunc
+	wg   sync.WaitGroup
+
+	// mu is held during each send, and from the first part of a transaction to its last.
+	mu       sync.Mutex
+	cursor   *cursor
+	reading  map[*changev1.ShardPosition]bool
+	lastSent time.Time
+	sharding shardingColumns
+}
+
+// Watch sends changes until ctx is done or an error occurs, and returns the cause. It never calls
+// send concurrently.
+func (d Deps) Watch(
+	ctx context.Context, req *controlv1.WatchChangesRequest, send func(*controlv1.WatchChangesResponse) error,
+) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	w := &watch{Deps: d, send: send, fail: fail, reading: map[*changev1.ShardPosition]bool{}}
+	keys, err := vindex.ParseShardName(cmp.Or(req.GetKeyRange(), "-"))
+	if err != nil {
+		return fmt.Errorf("%w: parse key range: %w", topo.ErrInvalid, err)
+	}
+	if w.agentReq, err = d.agentRequest(ctx, req, keys); err != nil {
+		return err
+	}
+	if w.sharding.doc, err = d.Migrate.VSchemaDocument(ctx, req.GetKeyspace()); err != nil {
+		return err
+	}
+	if req.Cursor == nil {
+		err = w.startAtCurrent(ctx, req.GetKeyspace(), keys, req.GetSnapshot())
+	} else {
+		err = w.resume(req, keys)
+	}
+	if err == nil {
+		err = w.sendWithCursor(&controlv1.WatchChangesResponse{})
+	}
+	if err != nil {
+		return err
+	}
+	w.mu.Lock()
+	w.startReaders(ctx)
+	w.mu.Unlock()
+	w.wg.Wait()
+	return context.Cause(ctx)
+}
+
+// resume positions the feed at the request's cursor.
+func (w *watch) resume(req *controlv1.WatchChangesRequest, keys vindex.KeyRange) (err error) {
+	if w.cursor, err = parseCursor(req.GetCursor()); err != nil {
+		return fmt.Errorf("%w: malformed cursor: %w", topo.ErrInvalid, err)
+	}
+	if w.cursor.GetKeyspace() != req.GetKeyspace() || !w.cursor.keys.Equal(keys) {
+		return fmt.Errorf("%w: the cursor belongs to keyspace %s and key range %s",
+			topo.ErrInvalid, w.cursor.GetKeyspace(), w.cursor.keys.Name())
+	}
+	return nil
+}
+
+// startAtCurrent positions the feed at the current position of each serving shard.
+func (w *watch) startAtCurrent(ctx context.Context, keyspace string, keys vindex.KeyRange, snapshot bool) error {
+	w.cursor = &cursor{Cursor: &changev1.Cursor{Keyspace: &keyspace, KeyRange: proto.String(keys.Name())}, keys: keys}
+	names, err := w.servingShards(ctx, keyspace, keys)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		s, err := w.currentPosition(ctx, name)
+		if err != nil {
+			return err
+		}
+		if w.cursor.Shards = append(w.cursor.Shards, s); snapshot {
+			s.Snapshot = []*changev1.SnapshotProgress{{}}
+		}
+	}
+	// Successors are written to a shard's binlog only after the topology changes. If the serving
+	// shards are unchanged, the positions precede any such record.
+	if still, err := w.servingShards(ctx, keyspace, keys); err != nil || !slices.Equal(still, names) {
+		return cmp.Or(err, fmt.Errorf("%w: the serving shards changed while the feed was starting; retry",
+			topo.ErrConflict))
+	}
+	return nil
+}
+
+// currentPosition returns the current GTID position of a shard.
+func (w *watch) currentPosition(ctx context.Context, shard string) (*changev1.ShardPosition, error) {
+	s := &changev1.ShardPosition{Shard: &shard}
+	return s, w.readWithRetry(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) {
+		s.Position = r.Position
+		return true, nil
+	}, nil)
+}
+
+// servingShards returns the serving shards that overlap a key range. It fails if there are none.
+func (d Deps) servingShards(ctx context.Context, keyspace string, keys vindex.KeyRange) (names []string, err error) {
+	list, err := d.Migrate.Topo.Shards(ctx, keyspace)
+	for _, s := range list {
+		if shardRange, err := vindex.ParseShardName(s.GetName()); err == nil && s.GetServing() &&
+			shardRange.Intersects(keys) {
+			names = append(names, s.GetName())
+		}
+	}
+	if err == nil && len(names) == 0 {
+		err = errcode.New(errcode.RefusedByState, "no shard of "+keyspace+" serves this key range")
+	}
+	return names, err
+}
+
+// startReaders starts a reader for each readable shard that has none. The caller must hold w.mu.
+func (w *watch) startReaders(ctx context.Context) {
+	for _, s := range w.cursor.readable() {
+		if !w.reading[s] {
+			w.reading[s] = true
+			w.wg.Go(func() { w.streamShard(ctx, s) })
+		}
+	}
+}
+
+// streamShard forwards the changes of a shard until its successors take over or the feed fails.
+func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
+	inTxn, check := false, &successorCheck{watch: w, shard: s.GetShard(), lastCheck: time.Now()}
+	err := w.readWithRetry(ctx, s, func(r *changev1.ReadChangesResponse) (done bool, err error) {
+		if !inTxn {
+			if len(s.GetSnapshot()) > 0 && r.Snapshot == nil {
+				return false, errcode.New(errcode.RefusedByState, "the agent of the primary of "+
+					w.cursor.GetKeyspace()+"/"+s.GetShard()+" cannot deliver a snapshot; upgrade it")
+			}
+			if err := check.check(ctx, s.GetPosition()); err != nil {
+				return false, err
+			}
+			w.mu.Lock()
+		}
+		if inTxn = r.Position == nil; !inTxn {
+			defer w.mu.Unlock()
+		}
+		if ctx.Err() != nil { // another shard's transaction may be incomplete
+			return false, context.Cause(ctx)
+		}
+		out := &controlv1.WatchChangesResponse{Shard: s.Shard, Transactions: r.GetTransactions()}
+		w.markShardingColumns(ctx, out.Transactions)
+		if inTxn {
+			return false, w.send(out)
+		}
+		snapshotEnded := len(s.GetSnapshot()) > 0 && len(r.GetSnapshot().GetRemaining()) == 0
+		s.Position, s.Snapshot = r.Position, r.GetSnapshot().GetRemaining()
+		if done = r.Successor != nil && w.cursor.addSuccessor(s, r.GetSuccessor()); done {
+			delete(w.reading, s)
+			w.startReaders(ctx)
+		}
+		if len(out.Transactions) == 0 && !done && !snapshotEnded && time.Since(w.lastSent) < idleCursorInterval {
+			return false, nil
+		}
+		return done, w.sendWithCursor(out)
+	}, &inTxn)
+	if err != nil {
+		w.fail(err)
+	}
+	if inTxn {
+		w.mu.Unlock()
+	}
+}
+
+// sendWithCursor sends a response with the current cursor.
+func (w *watch) sendWithCursor(out *controlv1.WatchChangesResponse) error {
+	text, err := w.cursor.encode()
+	if err != nil {
+		return err
+	}
+	out.Cursor, out.SnapshotRunning, w.lastSent = &text, new(w.cursor.inSnapshot()), time.Now()
+	return w.send(out)
+}
+
+// handlerError wraps an error returned by the response handler.
+type handlerError struct{ error }
+
+// readWithRetry reads a shard from its current primary until handle reports that it is done. It
+// does not retry while *inTxn is true, because part of a transaction was already delivered.
+func (w *watch) readWithRetry(
+	ctx context.Context, s *changev1.ShardPosition, handle func(*changev1.ReadChangesResponse) (done bool, err error),
+	inTxn *bool,
+) error {
+	path, lastResponse := w.cursor.GetKeyspace()+"/"+s.GetShard(), time.Now()
+	for {
+		responses := 0
+		err := w.readOnce(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) {
+			done, err := handle(r)
+			if responses++; responses > 1 { // the first response is sent before any binlog is read
+				lastResponse = time.Now()
+			}
+			return done, err
+		})
+		handlerErr, fromHandler := errors.AsType[handlerError](err)
+		switch code := connect.CodeOf(err); {
+		case err == nil || fromHandler:
+			return handlerErr.error
+		case errcode.Has(err, errcode.RecordMissing):
+			return errcode.New(errcode.RefusedByState,
+				"shard "+path+" was removed before all of its changes were read; restart the feed without a cursor")
+		case code == connect.CodeUnimplemented:
+			return errcode.New(errcode.RefusedByState,
+				"the agent of the primary of "+path+" does not support change feeds; upgrade it")
+		case code == connect.CodeFailedPrecondition, code == connect.CodeResourceExhausted:
+			return fmt.Errorf("read changes of %s: %w", path, err)
+		case inTxn != nil && *inTxn, time.Since(lastResponse) > retryTimeout:
+			return connect.NewError(connect.CodeUnavailable,
+				fmt.Errorf("read changes of %s: %w; retry from the last cursor", path, err))
+		}
+		if retry.Sleep(ctx, retryDelay) != nil {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// readOnce is one attempt of readWithRetry.
+func (w *watch) readOnce(
+	ctx context.Context, s *changev1.ShardPosition, handle func(*changev1.ReadChangesResponse) (bool, error),
+) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	timer := time.AfterFunc(firstResponseTimeout, cancel)
+	defer timer.Stop()
+	p, err := movement.FindPrimary(ctx, w.Migrate.Topo, w.cursor.GetKeyspace(), s.GetShard())
+	if err != nil {
+		return err
+	}
+	req := proto.CloneOf(w.agentReq)
+	req.Position, req.Snapshot = s.Position, s.GetSnapshot()
+	if len(req.Snapshot) > 0 { // a table may have been declared since the feed started
+		if _, err := w.addPlacements(ctx, w.cursor.GetKeyspace(), req); err != nil {
+			return err
+		}
+	}
+	stream, err := w.Agent(p.Tablet).ReadChanges(ctx, connect.NewRequest(req))
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	defer cancel() // Close would drain the stream
+	for stream.Receive() {
+		timer.Stop()
+		if done, err := handle(stream.Msg()); err != nil {
+			return handlerError{err}
+		} else if done {
+			return nil
+		}
+		timer.Reset(idleTimeout)
+	}
+	return cmp.Or(stream.Err(), errors.New("the agent closed the feed"))
+}

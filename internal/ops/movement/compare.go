@@ -1,0 +1,367 @@
+package movement
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// Keys of the workflow facts that a diff records.
+const (
+	// FactRows counts the compared rows, FactWrong those that differ, and FactUnverified those that
+	// changed too fast to be compared.
+	FactRows, FactWrong, FactUnverified = "rows", "wrong_rows", "unverified_rows"
+	// factCheckpoint holds a checkpoint. The counts above also include the current table, which the
+	// next attempt restarts. Older binaries store a list under this key, so neither version resumes
+	// from state older than an attempt by the other.
+	factCheckpoint = "compared"
+	// factEqual is the stream generation in which all rows were found equal. From then on, the
+	// conflict keys on the targets identify all rows that may differ.
+	factEqual = "equal_in_generation"
+	// factEqualAfter is the value of Movement.Recopies at that time. A later recopy voids
+	// factEqual.
+	factEqualAfter = "equal_after_recopy"
+)
+
+// ProblemRowsDiffer and ProblemNotAllCompared are the values of Evidence.Problem for a comparison
+// that did not find all rows equal.
+const ProblemRowsDiffer, ProblemNotAllCompared = "rows_differ", "not_all_compared"
+
+const (
+	// maxListedDifferences limits how many differing rows are listed individually.
+	maxListedDifferences = 50
+	// maxRecopyRows limits the rows per table that are recopied individually. More differences than
+	// this are not explained by a race between streams.
+	maxRecopyRows = 1000
+	// maxRecopyRounds limits the recopy attempts. Rows from different sources can displace each
+	// other if they have the same unique key value.
+	maxRecopyRounds = 3
+	// checkpointInterval is how often progress is saved.
+	checkpointInterval = 5 * time.Second
+)
+
+func (j *Job) verifyStep(recopy bool) run.Step {
+	changes := "compares all rows on the sources and targets"
+	if recopy {
+		changes = "compares all rows and recopies those that differ"
+	}
+	return run.Step{
+		Step: workflow.Step{Name: "verify", Changes: changes, ReadOnly: true, Tries: maxStepAttempts},
+		Do:   j.whileStreaming(func(ctx context.Context, w *run.Work) error { return j.verify(ctx, w, recopy) }),
+	}
+}
+
+func (j *Job) openSessions(ctx context.Context, m *reshardv1.Movement, compare bool) (*Sessions, error) {
+	return OpenSessions(ctx, j.Topo, j.Login, m, compare)
+}
+
+func diffSessions(conns ...*client.Conn) []diff.Session {
+	out := make([]diff.Session, len(conns))
+	for i, c := range conns {
+		out[i] = c
+	}
+	return out
+}
+
+// outcome holds the counts and findings for a set of rows.
+type outcome struct {
+	Rows       int64     `json:"rows"`
+	Wrong      int64     `json:"wrong"`
+	Unverified int64     `json:"restless"`
+	Found      []finding `json:"found,omitempty"`
+}
+
+// checkpoint lists the fully compared tables and their outcome, for the next attempt. A checkpoint
+// from another operation is stale, because the rows and possibly the stream direction have changed.
+type checkpoint struct {
+	Operation int64    `json:"operation"`
+	Recopies  uint32   `json:"recopies,omitempty"`
+	Tables    []string `json:"tables"`
+	outcome
+}
+
+// finding identifies a row that differs.
+type finding struct {
+	Table string `json:"table"`
+	Row   string `json:"row"`
+}
+
+// comparison is the state of a running diff.
+type comparison struct {
+	work                        *run.Work
+	operation                   int64
+	recopies                    uint32
+	recopy                      bool
+	differences, unverifiedRows []diff.Difference
+	saved                       time.Time
+	outcome
+	// done lists the fully compared tables. final is the outcome of those tables only.
+	done  []string
+	final outcome
+}
+
+// verify compares all tables. It fails if rows differ, which prevents a cutover.
+func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
+	if err := j.awaitRecopies(ctx, w); err != nil {
+		return err
+	}
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil || w.Dry() {
+		return err
+	}
+	standalone := !recopy // not part of a cutover
+	if move.Materializes(m) {
+		recopy = true // materialize has no cutover that would recopy them
+	}
+	current, _, err := j.Topo.Workflow(ctx, w.ID())
+	if err != nil {
+		return err
+	}
+	c := &comparison{work: w, operation: int64(current.GetOperation().GetNumber()), recopy: recopy, saved: time.Now()}
+	c.recopies = m.GetRecopies()
+	if !c.resume(w.Facts(), w.Attempt()) {
+		if err := errors.Join(c.setFacts(), w.Save(ctx)); err != nil {
+			return err
+		}
+	}
+	var incomplete error
+	if standalone {
+		incomplete = j.checkCopyComplete(ctx, w, m)
+	}
+	s, err := j.openSessions(ctx, m, true)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	if len(c.done) == 0 { // otherwise an earlier attempt has already marked them
+		if err := s.MarkConflicts(ctx); err != nil {
+			return err
+		}
+	}
+	var tables []*move.Table
+	if len(m.GetTables()) > 0 {
+		if tables, err = diff.Tables(ctx, s.Sources[0], m.GetSources()[0].GetDatabase(), TableNames(m)); err != nil {
+			return err
+		}
+	}
+	for _, t := range tables {
+		if slices.Contains(c.done, t.Name) {
+			continue
+		}
+		err := c.compareTable(ctx, s, t)
+		for round := 0; round < maxRecopyRounds && err == nil && recopy; round++ {
+			rows := c.rowsToRecopy(round)
+			if len(rows) == 0 {
+				break
+			}
+			c.outcome, c.differences, c.unverifiedRows = c.final, nil, nil
+			if err = s.Recopy(ctx, t, s.Movement.GetTables()[tableIndex(s.Movement, t)], rows); err == nil {
+				err = c.compareTable(ctx, s, t)
+			}
+		}
+		if err == nil && recopy && !t.HasKey() && len(c.differences) > 0 && m.GetAdapts() &&
+			!slices.Contains(j.recopiedKeyless, t.Name) {
+			s.Close()
+			if err := j.recopyKeyless(ctx, w, t.Name); err != nil {
+				return err
+			}
+			return j.verify(ctx, w, !standalone)
+		}
+		if c.differences, c.unverifiedRows = nil, nil; err != nil {
+			c.outcome = c.final
+			return errors.Join(err, c.setFacts())
+		}
+		c.done, c.final = append(c.done, t.Name), c.outcome
+	}
+	if err := cmp.Or(c.setFacts(), s.checkCurrent(ctx)); err != nil {
+		return err
+	}
+	w.Explain(c.result(j.ID))
+	if c.Wrong > 0 {
+		if run.IsPermanent(incomplete) { // differences are expected while the copy is incomplete
+			return incomplete
+		}
+		return run.Permanent(errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("%d of %d rows differ; `pelorus workflow show %s` lists the first ones",
+				c.Wrong, c.Rows, j.ID)))
+	}
+	if c.Unverified > 0 && standalone {
+		return run.Permanent(errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("%d of %d rows changed too fast to be compared, and the others are equal; verify again, if "+
+				"necessary under less write load", c.Unverified, c.Rows)))
+	}
+	if c.Unverified > 0 { // the identifiable ones were recopied, but keep the conflict keys
+		return nil
+	}
+	if err := s.ClearMarkedConflicts(ctx); err != nil {
+		return err
+	}
+	return errors.Join(w.Set(factEqual, workflow.Number(int64(m.GetGeneration()))),
+		w.Set(factEqualAfter, workflow.Number(int64(m.GetRecopies()))))
+}
+
+// rowsToRecopy returns the rows of a table to recopy, or nil if recopying cannot fix the table. The
+// first round includes unverified rows. A hot row with a wrong value in a column that is never
+// updated appears as unverified, and a stream with a backlog may write only the changed columns.
+func (c *comparison) rowsToRecopy(round int) []diff.Difference {
+	switch {
+	case len(c.differences) > maxRecopyRows, len(c.differences) > 0 && len(c.differences[0].Row) == 0:
+		return nil
+	case round == 0:
+		return slices.Concat(c.differences, c.unverifiedRows)
+	}
+	return c.differences
+}
+
+// resume restores the checkpoint of an earlier attempt of the same operation. It reports whether
+// there was one.
+func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
+	var saved checkpoint
+	data, _ := facts.Data(factCheckpoint)
+	if json.Unmarshal(data, &saved) != nil || saved.Operation != c.operation || saved.Recopies != c.recopies ||
+		attempt == 1 {
+		return false
+	}
+	c.done, c.outcome, c.final = saved.Tables, saved.outcome, saved.outcome
+	return true
+}
+
+// tableIndex returns the index of a table in a movement.
+func tableIndex(m *reshardv1.Movement, t *move.Table) int {
+	return slices.IndexFunc(m.GetTables(), func(m *reshardv1.MovedTable) bool { return m.GetName() == t.Name })
+}
+
+func (c *comparison) compareTable(ctx context.Context, s *Sessions, t *move.Table) error {
+	if !t.HasKey() {
+		return c.compareKeyless(ctx, s, t)
+	}
+	return c.compareRows(ctx, s, t)
+}
+
+// compareRows compares a sharded table across all servers at once and checks that each row is on
+// the correct target. If every target holds the whole table, it compares each target separately.
+func (c *comparison) compareRows(ctx context.Context, s *Sessions, t *move.Table) error {
+	t, err := s.Comparable(t)
+	if err != nil {
+		return err
+	}
+	spec := s.Movement.GetTables()[tableIndex(s.Movement, t)]
+	placement, ranges, err := s.TargetPlacement(t, spec)
+	if err != nil {
+		return err
+	}
+	step := len(s.Targets)
+	if spec.GetOnTargets() == nil {
+		step = 1
+	}
+	for first := 0; first < len(s.Targets); first += step {
+		pair := func(s *Sessions) *diff.Pair {
+			from := s.Sources
+			if spec.GetOnSources() == nil {
+				from = from[:1]
+			}
+			return &diff.Pair{
+				Source: diffSessions(from...), Target: diffSessions(s.Targets[first : first+step]...),
+				Placement: placement, Ranges: ranges,
+				TargetTable: func(t *move.Table) *move.Table {
+					return t.WithName(s.Movement.GetTargets()[0].GetDatabase(), spec.GetInto())
+				},
+				WaitCaughtUp: func(ctx context.Context) error {
+					ctx, cancel := context.WithTimeout(ctx, CatchUpTimeout)
+					defer cancel()
+					return s.WaitCaughtUp(ctx)
+				},
+			}
+		}
+		var others []*diff.Pair
+		if t.HasKey() { // otherwise there is only one chunk
+			others = append(others, pair(s.Second))
+		}
+		if err := pair(s).Compare(ctx, t, nil, func(p diff.Progress) error { return c.record(ctx, t, p) },
+			others...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *comparison) record(ctx context.Context, t *move.Table, p diff.Progress) error {
+	if len(c.differences) <= maxRecopyRows {
+		c.differences = append(c.differences, p.Differences...)
+	}
+	c.unverifiedRows = append(c.unverifiedRows,
+		p.UnverifiedRows[:min(len(p.UnverifiedRows), maxRecopyRows-len(c.unverifiedRows))]...)
+	c.Rows, c.Unverified, c.Wrong = c.Rows+int64(p.Rows), c.Unverified+int64(p.Unverified),
+		c.Wrong+int64(len(p.Differences))
+	for _, d := range p.Differences {
+		if len(c.Found) < maxListedDifferences {
+			text := fmt.Sprintf("(%s) is %s on the target shards", d.Row.Printable(), d.Kind)
+			if !t.HasKey() {
+				text = "has no key, and some of its rows differ; a switch copies it again"
+			}
+			c.Found = append(c.Found, finding{t.Name, text})
+		}
+	}
+	if time.Since(c.saved) < checkpointInterval {
+		return nil
+	}
+	c.saved = time.Now()
+	return errors.Join(c.setFacts(), c.work.Save(ctx))
+}
+
+func (c *comparison) checkpoint() (*workflowv1.Value, error) {
+	data, err := json.Marshal(checkpoint{c.operation, c.recopies, c.done, c.final})
+	return workflow.Data(data), err
+}
+
+func (c *comparison) setFacts() error {
+	at, err := c.checkpoint()
+	if err != nil {
+		return err
+	}
+	return errors.Join(c.work.Set(FactRows, workflow.Number(c.Rows)), c.work.Set(FactWrong, workflow.Number(c.Wrong)),
+		c.work.Set(FactUnverified, workflow.Number(c.Unverified)),
+		c.work.Set(factCheckpoint, at))
+}
+
+// result summarizes the diff for the operator.
+func (c *comparison) result(id string) *workflowv1.Evidence {
+	e := &workflowv1.Evidence{Problem: proto.String("no_difference"), Scope: &id}
+	for _, f := range c.Found {
+		e.Observations = append(e.Observations, &workflowv1.Observation{
+			Fact: proto.String("table " + f.Table), Value: &f.Row,
+		})
+	}
+	summary := fmt.Sprintf("%s compared, and source and target are the same",
+		english.Plural(int(c.Rows), "row was", "rows were"))
+	if c.Unverified > 0 {
+		e.Problem = proto.String(ProblemNotAllCompared)
+		summary = fmt.Sprintf("%d rows were checked, and no difference was found", c.Rows)
+	}
+	if c.Wrong > 0 {
+		e.Problem = proto.String(ProblemRowsDiffer)
+		summary = fmt.Sprintf("%d rows were compared, and %d differ", c.Rows, c.Wrong)
+	}
+	if c.Unverified > 0 {
+		summary += fmt.Sprintf("; %d changed too fast to be compared", c.Unverified)
+	}
+	e.Decision = &summary
+	return e
+}

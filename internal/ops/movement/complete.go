@@ -1,0 +1,309 @@
+package movement
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+	"unicode/utf8"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/ddl"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+)
+
+// completeSteps returns the steps that make a cutover permanent.
+func (j *Job) completeSteps() []run.Step {
+	steps := []run.Step{j.switchReadsStep(readTypes, false), {
+		Step: workflow.Step{Name: "stop streams", Changes: "stops reverse replication", Tries: maxStepAttempts},
+		Do:   j.stopForGood, Undo: j.startStreams,
+	}}
+	if !j.Completing.GetKeepData() {
+		steps = append(steps, run.Step{
+			Step: workflow.Step{
+				Name: "drop tables", Changes: "drops the moved tables on the old shards",
+				NoReturn: "traffic cannot be reversed without the old tables",
+			},
+			Do: j.dropOldTables, Done: j.oldTablesRemoved,
+		})
+	}
+	if j.Completing.GetRenameTables() {
+		steps = append(slices.Insert(steps, 1, run.Step{
+			Step: workflow.Step{
+				Name: "check names", Changes: "checks that the tables on the old shards can be renamed",
+				ReadOnly: true, Tries: maxStepAttempts,
+			},
+			Do: j.checkRetiredNames,
+		}), run.Step{
+			Step: workflow.Step{
+				Name: "rename tables", Changes: "renames the tables on the old shards to " + move.RetiredName("NAME"),
+				NoReturn: "traffic cannot be reversed without the old tables",
+			},
+			Do: j.renameOldTables, Done: j.oldTablesRemoved,
+		})
+	}
+	return append(steps, run.Step{
+		Step: workflow.Step{
+			Name: "remove movement", Changes: "removes the streams and their positions",
+			NoReturn: "the old shards lack the writes made since reverse replication stopped",
+		},
+		Do: j.removeStreamsAndMovement, Done: j.movementRemoved,
+	})
+}
+
+// stopForGood stops reverse replication. Old tables that keep their names get their triggers back.
+func (j *Job) stopForGood(ctx context.Context, w *run.Work) error {
+	if err := j.stop(ctx, w); err != nil || !j.Completing.GetKeepData() || j.Completing.GetRenameTables() {
+		return err
+	}
+	return j.restoreTriggers(ctx, w)
+}
+
+// dropOldTables drops the moved tables on the shards that no longer serve them.
+func (j *Job) dropOldTables(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	if err := j.dropObjects(ctx, w, leftBehind); err != nil {
+		return err
+	}
+	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that were moved",
+		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
+			return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m), nil)
+		})
+}
+
+// maxTableNameLength is the server's limit for table names, in characters.
+const maxTableNameLength = 64
+
+// checkRetiredNames checks in advance that renameOldTables can rename every table.
+func (j *Job) checkRetiredNames(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	return j.Cleanup(ctx, w, m.GetTargets(), "check that the new table names are available",
+		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			for _, table := range TableNames(m) {
+				name := move.RetiredName(table)
+				if utf8.RuneCountInString(name) > maxTableNameLength {
+					return run.Permanent(errcode.New(errcode.RefusedByState,
+						name+" is too long for a table name; use --keep-data instead"))
+				}
+				exists, err := applier.TableExists(ctx, conn, m.GetTargets()[at].GetDatabase(), name)
+				if err != nil {
+					return err
+				}
+				if exists {
+					return TableExistsError(p, name)
+				}
+			}
+			return nil
+		})
+}
+
+// renameOldTables renames the moved tables on the shards that no longer serve them. Tables on
+// unreachable shards keep their names.
+func (j *Job) renameOldTables(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	if err := j.dropObjects(ctx, w, leftBehind); err != nil {
+		return err
+	}
+	return j.Cleanup(ctx, w, m.GetTargets(), "rename the tables that were moved",
+		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
+			return applier.RetireTables(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m))
+		})
+}
+
+// oldTablesRemoved always returns Unknown, because a list of table names cannot prove that nothing
+// was dropped. The step is safe to repeat.
+func (j *Job) oldTablesRemoved(context.Context, *run.Work) fact.Truth { return fact.Unknown }
+
+// removeStreamsAndMovement removes the forward and reverse streams and then the movement.
+func (j *Job) removeStreamsAndMovement(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	drop := func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+		return forEachStream(ctx, conn, m, applier.DropStream)
+	}
+	if err := j.Each(ctx, w, m.GetSources(), "remove streams", drop); err != nil {
+		return err
+	}
+	if err := j.Cleanup(ctx, w, m.GetTargets(), "remove streams", drop); err != nil {
+		return err
+	}
+	return j.finishMovement(ctx, w)
+}
+
+func (j *Job) movementRemoved(ctx context.Context, _ *run.Work) fact.Truth {
+	m, _, err := j.Movement(ctx)
+	if err != nil {
+		return fact.Unknown
+	}
+	return fact.Of(m == nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING)
+}
+
+// indexBuildTimeout is the progress timeout for building the indexes of one table, which is a
+// single statement.
+const indexBuildTimeout = 6 * time.Hour
+
+// cancelSteps returns the steps that undo createSteps. The movement record goes last, so that
+// everything else can still be found.
+func (j *Job) cancelSteps(keepData bool) []run.Step {
+	steps := []run.Step{j.switchReadsStep(readTypes, false), {
+		Step: workflow.Step{Name: "stop streams", Changes: "stops copying and replication"},
+		Do:   j.stopAndDropStreams,
+	}}
+	if keepData {
+		steps = append(steps, run.Step{
+			Step: workflow.Step{
+				Name: "build indexes", Changes: "builds the missing indexes of the tables kept on the targets",
+			},
+			Do: j.buildDeferredIndexes, ProgressTimeout: indexBuildTimeout,
+		})
+	} else {
+		steps = append(steps, run.Step{
+			Step: workflow.Step{
+				Name: "drop tables", Changes: "drops only the target tables that this workflow created",
+			},
+			Do: j.dropCreatedTables,
+		})
+	}
+	return append(steps, run.Step{
+		Step: workflow.Step{Name: "remove movement", Changes: "removes the movement from the topology"},
+		Do:   j.finishMovement,
+	})
+}
+
+func (j *Job) stopAndDropStreams(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	if err := j.setState(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_STOPPED); err != nil {
+		return err
+	}
+	return j.Cleanup(ctx, w, m.GetTargets(),
+		"remove streams", func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+			return errors.Join(forEachStream(ctx, conn, m, applier.DropStream), ddl.Kill(ctx, j.ID, conn))
+		})
+}
+
+// buildDeferredIndexes builds the indexes that the streams deferred. A cancel must finish, so it
+// skips an index that the server keeps rejecting.
+func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil || w.Dry() || j.EarlyIndexes {
+		return err
+	}
+	return j.Cleanup(ctx, w, m.GetTargets(),
+		"build indexes", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			created := without(createdTables(w, m, p.Shard.GetName()), m.GetJoinedTables()...)
+			targetDB := m.GetTargets()[at].GetDatabase()
+			keys, unknown := move.RecordedIndexes(m, created)
+			plan, err := ddl.PlanIndexes(ctx, conn, targetDB, keys)
+			if err != nil {
+				return err
+			}
+			if len(unknown) > 0 {
+				more, err := j.planIndexesFromSource(ctx, m, conn, targetDB, unknown)
+				if err != nil {
+					w.Note(p.Shard.GetName(), fmt.Sprintf("indexes may be missing: %v", err))
+				}
+				plan = append(plan, more...)
+			}
+			for _, alter := range plan {
+				w.Progress()
+				err := ddl.BuildIndexes(ctx, j.ID, conn, []string{alter})
+				_, refused := errors.AsType[*wire.MySQLError](err)
+				if refused && w.Attempt() >= maxStepAttempts {
+					if _, writableErr := ExecutedPosition(ctx, conn, true); writableErr == nil {
+						// A read-only server rejects everything, so keep retrying there.
+						w.Note(p.Shard.GetName(), fmt.Sprintf("indexes are missing: %v", err))
+						continue
+					}
+				}
+				if err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+}
+
+// planIndexesFromSource plans indexes from the current definitions on the first source. It is used
+// for tables whose indexes are not in the movement record.
+func (j *Job) planIndexesFromSource(
+	ctx context.Context, m *reshardv1.Movement, conn *client.Conn, targetDB string, tables []string,
+) ([]string, error) {
+	e := m.GetSources()[0]
+	source, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
+	if err != nil {
+		return nil, err
+	}
+	from, err := Dial(ctx, source.Tablet, j.Login)
+	if err != nil {
+		return nil, fmt.Errorf("read index definitions from %s: %w", source.Path(), err)
+	}
+	defer from.Close()
+	return ddl.PlanIndexesFromSource(ctx, from, e.GetDatabase(), conn, targetDB, tables)
+}
+
+// finishMovement deletes the movement. If some targets were unreachable, it instead records a
+// pending cleanup for each, which lists what the operation would have done there.
+func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
+	unreachable, _ := w.Facts().Texts(factUnreachable)
+	if len(unreachable) == 0 {
+		return j.deleteMovement(ctx, w)
+	}
+	m, rev, err := j.Movement(ctx)
+	if m == nil || err != nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+		return err
+	}
+	cancel := new(reshardv1.CancelArgs)
+	if _, err := w.CancelArgs(cancel); err != nil {
+		return err
+	}
+	m.State, m.PendingCleanups = reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING.Enum(), nil
+	for _, e := range m.GetTargets() {
+		if !slices.Contains(unreachable, shardPath(e.GetKeyspace(), e.GetShard())) {
+			continue
+		}
+		d := &reshardv1.PendingCleanup{
+			Keyspace: e.Keyspace, Shard: e.Shard, Database: e.Database, Since: timestamppb.Now(),
+		}
+		switch {
+		case j.Completing != nil && !j.Completing.GetKeepData():
+			d.Drop = TableNames(m)
+		case j.Completing == nil && !cancel.GetKeepData():
+			d.Drop = createdTables(w, m, e.GetShard())
+			d.Empty, _ = w.Facts().Texts(factPreexisting + e.GetShard())
+		case j.Completing == nil && !j.EarlyIndexes:
+			d.Index, _ = w.Facts().Texts(factCreated + e.GetShard())
+		}
+		if j.ExtraCleanupTables != nil {
+			d.Drop = append(d.Drop, j.ExtraCleanupTables(w, m, e.GetShard(), cancel.GetKeepData())...)
+		}
+		m.PendingCleanups = append(m.PendingCleanups, d)
+	}
+	return w.Act(ctx, j.ID, "leave the remaining cleanup to the agents", func(ctx context.Context) error {
+		_, err := j.Topo.PutMovement(ctx, m, rev, w.Fence()...)
+		return err
+	})
+}

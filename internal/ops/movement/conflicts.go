@@ -1,0 +1,398 @@
+package movement
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+const (
+	// maxDeadlockAttempts limits the attempts of a statement that deadlocks with a stream
+	// (errDeadlock).
+	maxDeadlockAttempts, errDeadlock = 20, 1213
+	// conflictPageSize is the number of conflict keys processed at a time.
+	conflictPageSize = 500
+	// maxCutoverConflicts limits the conflict keys that may remain when writes are stopped, because
+	// writes wait while those rows are recopied. Below targetCutoverConflicts, another pass is not
+	// worthwhile.
+	maxCutoverConflicts, targetCutoverConflicts = 5000, 50
+	// maxConflictPasses limits the passes of ReduceConflicts, since applications keep causing new
+	// conflicts.
+	maxConflictPasses = 10
+)
+
+// eachStream calls do for each stream into a target.
+func (s *Sessions) eachStream(do func(at int, stream string) error) error {
+	for at := range s.Targets {
+		for _, source := range s.sourcesOf[at] {
+			if err := do(at, move.StreamID(s.Movement, source)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// execRetryingDeadlocks runs a statement on a target and retries it if it deadlocks with a stream.
+func execRetryingDeadlocks(ctx context.Context, c *client.Conn, sql string) (affected uint64, err error) {
+	for attempt := 1; ; attempt++ {
+		ok, err := c.Exec(ctx, sql)
+		if mysqlErr, is := errors.AsType[*wire.MySQLError](err); !is || mysqlErr.Errno != errDeadlock ||
+			attempt == maxDeadlockAttempts {
+			return ok.Affected, err
+		}
+	}
+}
+
+// updateConflicts applies a statement to all conflict keys of a stream, in batches.
+func updateConflicts(ctx context.Context, c *client.Conn, stream string, change func(move.ConflictRange) string) error {
+	for r := (move.ConflictRange{Stream: stream}); ; r.After, r.Upto = r.Upto, nil {
+		_, rows, err := c.QueryAll(ctx, r.NextBoundSQL())
+		if err != nil {
+			return err
+		}
+		if len(rows) > 0 {
+			r.Upto = rows[0][0]
+		}
+		if _, err := execRetryingDeadlocks(ctx, c, change(r)); err != nil || r.Upto == nil {
+			return err
+		}
+	}
+}
+
+// MarkConflicts marks the existing conflict keys as old, to distinguish them from later ones.
+func (s *Sessions) MarkConflicts(ctx context.Context) error {
+	return s.eachStream(func(at int, stream string) error {
+		return updateConflicts(ctx, s.Targets[at], stream, move.ConflictRange.MarkOldSQL)
+	})
+}
+
+// ClearMarkedConflicts deletes the marked conflict keys. Call it only if all rows were found equal
+// since MarkConflicts.
+func (s *Sessions) ClearMarkedConflicts(ctx context.Context) error {
+	return s.eachStream(func(at int, stream string) error {
+		return updateConflicts(ctx, s.Targets[at], stream, move.ConflictRange.DeleteOldSQL)
+	})
+}
+
+// forEachConflictPage calls visit for the conflict keys of a target. Each page belongs to a single
+// stream.
+func (s *Sessions) forEachConflictPage(
+	ctx context.Context, at int, visit func(stream string, page []move.ConflictKey) error,
+) error {
+	return s.eachStream(func(to int, stream string) error {
+		if to != at {
+			return nil
+		}
+		for last := (*move.ConflictKey)(nil); ; {
+			_, rows, err := s.Targets[at].QueryAll(ctx, move.ReadConflictsSQL(stream, last, conflictPageSize))
+			if err != nil || len(rows) == 0 {
+				return err
+			}
+			page := make([]move.ConflictKey, len(rows))
+			for i, r := range rows {
+				if page[i], err = move.ParseConflictKey(client.Raw(r)); err != nil {
+					return run.Permanent(err)
+				}
+			}
+			if err := visit(stream, page); err != nil {
+				return err
+			}
+			last = &page[len(page)-1]
+		}
+	})
+}
+
+// ReduceConflicts resolves conflict keys while applications keep writing, so that few remain for
+// the cutover. Most of the rows are already correct, and it recopies the others.
+func (s *Sessions) ReduceConflicts(ctx context.Context) error {
+	for at := range s.Targets {
+		if len(s.sourcesOf[at]) < 2 {
+			continue
+		}
+		remaining := 0
+		for pass := 0; pass == 0 || remaining > targetCutoverConflicts && pass < maxConflictPasses; pass++ {
+			if err := s.MarkConflicts(ctx); err != nil {
+				return err
+			}
+			remaining = 0
+			if err := s.forEachConflictPage(ctx, at, func(stream string, page []move.ConflictKey) error {
+				unresolved, err := s.resolvePage(ctx, at, stream, page)
+				remaining += unresolved
+				return err
+			}); err != nil {
+				return err
+			}
+		}
+		if remaining > maxCutoverConflicts {
+			return errcode.New(errcode.RefusedByState,
+				fmt.Sprintf("%d rows still have conflicting changes because applications keep moving rows between "+
+					"shards; retry when there are fewer such writes", remaining))
+		}
+	}
+	return nil
+}
+
+// resolvePage deletes the conflict keys whose rows match the sources. It recopies the other rows
+// and returns their number. Their conflict keys remain, because a change may have raced with the
+// recopy.
+func (s *Sessions) resolvePage(
+	ctx context.Context, at int, stream string, page []move.ConflictKey,
+) (unresolved int, err error) {
+	matching, err := s.matchingConflicts(ctx, at, page)
+	if err != nil {
+		return 0, err
+	}
+	if len(matching) > 0 {
+		if _, err := execRetryingDeadlocks(ctx, s.Targets[at], move.ResolveConflictsSQL(stream, matching)); err != nil {
+			return 0, err
+		}
+	}
+	resolved := map[string]bool{}
+	for _, d := range matching {
+		resolved[d.Table+d.Key.String()] = true
+	}
+	keys := map[string][]move.Key{}
+	for _, d := range page {
+		if !resolved[d.Table+d.Key.String()] {
+			keys[d.Table] = append(keys[d.Table], d.Key)
+			unresolved++
+		}
+	}
+	return unresolved, s.recopyKeys(ctx, at, keys, "INSERT IGNORE")
+}
+
+// matchingConflicts returns the conflict keys whose rows on the caught-up target equal those read
+// from the sources both before and after.
+func (s *Sessions) matchingConflicts(
+	ctx context.Context, at int, page []move.ConflictKey,
+) (out []move.ConflictKey, err error) {
+	for _, spec := range s.Movement.GetTables() {
+		conflicts := slices.DeleteFunc(slices.Clone(page), func(d move.ConflictKey) bool {
+			return d.Table != cmp.Or(spec.GetInto(), spec.GetName())
+		})
+		if len(conflicts) == 0 {
+			continue
+		}
+		t, err := s.loadTablePair(ctx, spec, at)
+		if err != nil {
+			return nil, err
+		}
+		keys := make([]move.Key, len(conflicts))
+		for i, d := range conflicts {
+			keys[i] = d.Key
+		}
+		before, err := t.readSources(ctx, s.Sources, keys)
+		if err != nil {
+			return nil, err
+		}
+		waitCtx, cancel := context.WithTimeout(ctx, CatchUpTimeout)
+		err = s.WaitCaughtUp(waitCtx)
+		cancel()
+		if err != nil {
+			return nil, err
+		}
+		onTarget, err := t.readTarget(ctx, s.Targets[at], keys)
+		if err != nil {
+			return nil, err
+		}
+		after, err := t.readSources(ctx, s.Sources, keys)
+		if err != nil {
+			return nil, err
+		}
+		a, b, c := rowTextsByKey(before), rowTextsByKey(onTarget), rowTextsByKey(after)
+		for _, d := range conflicts {
+			if key := d.Key.String(); a[key] == b[key] && b[key] == c[key] {
+				out = append(out, d)
+			}
+		}
+	}
+	return out, nil
+}
+
+// rowTextsByKey maps row keys to encoded rows.
+func rowTextsByKey(rows []move.Row) map[string]string {
+	out := make(map[string]string, len(rows))
+	for _, r := range rows {
+		out[r.Key().String()] += r.Text()
+	}
+	return out
+}
+
+// resolveConflicts recopies all rows with conflict keys to a target. Writes on the sources must be
+// stopped and the streams caught up. It calls open only if there are conflict keys.
+func resolveConflicts(
+	ctx context.Context, conn *client.Conn, m *reshardv1.Movement, at int,
+	open func(context.Context) (*Sessions, error),
+) error {
+	into, err := move.StreamsInto(m)
+	if err != nil || len(into[at]) < 2 {
+		return err
+	}
+	found := &Sessions{Movement: m, Targets: make([]*client.Conn, len(m.GetTargets())), sourcesOf: into}
+	found.Targets[at] = conn
+	keys := map[string][]move.Key{}
+	if err := found.forEachConflictPage(ctx, at, func(_ string, page []move.ConflictKey) error {
+		for _, d := range page {
+			keys[d.Table] = append(keys[d.Table], d.Key)
+		}
+		return nil
+	}); err != nil || len(keys) == 0 {
+		return err
+	}
+	s, err := open(ctx)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	return s.recopyKeys(ctx, at, keys, "INSERT")
+}
+
+// recopyKeys recopies rows to one target. keys is indexed by target table name. See
+// move.Table.RecopySQL for verb.
+func (s *Sessions) recopyKeys(ctx context.Context, at int, keys map[string][]move.Key, verb string) error {
+	for _, spec := range s.Movement.GetTables() {
+		conflicts := keys[cmp.Or(spec.GetInto(), spec.GetName())]
+		if len(conflicts) == 0 {
+			continue
+		}
+		if err := s.recopyTableKeys(ctx, spec, at, conflicts, verb); err != nil {
+			return fmt.Errorf("recopy %d rows of %s: %w", len(conflicts), spec.GetName(), err)
+		}
+	}
+	return nil
+}
+
+func (s *Sessions) recopyTableKeys(
+	ctx context.Context, spec *reshardv1.MovedTable, at int, conflicts []move.Key, verb string,
+) error {
+	t, err := s.loadTablePair(ctx, spec, at)
+	if err != nil {
+		return err
+	}
+	slices.SortFunc(conflicts, slices.Compare)
+	conflicts = slices.CompactFunc(conflicts, slices.Equal)
+	rows, err := t.readSources(ctx, s.Sources, conflicts)
+	if err != nil {
+		return err
+	}
+	c := s.Targets[at]
+	for _, sql := range applier.SessionSQL() {
+		if _, err := c.Exec(ctx, sql); err != nil {
+			return err
+		}
+	}
+	for attempt := 1; ; attempt++ {
+		err := execInTxn(ctx, c, t.target.RecopySQL(verb, conflicts, rows, recopyStatementBytes))
+		if mysqlErr, is := errors.AsType[*wire.MySQLError](err); !is || mysqlErr.Errno != errDeadlock ||
+			attempt == maxDeadlockAttempts {
+			return err
+		}
+	}
+}
+
+// execInTxn runs statements in one transaction.
+func execInTxn(ctx context.Context, c *client.Conn, statements iter.Seq[string]) error {
+	if _, err := c.Exec(ctx, "BEGIN"); err != nil {
+		return err
+	}
+	for sql := range statements {
+		if _, err := c.Exec(ctx, sql); err != nil {
+			_, rollbackErr := c.Exec(ctx, "ROLLBACK")
+			return errors.Join(err, rollbackErr)
+		}
+	}
+	_, err := c.Exec(ctx, "COMMIT")
+	return err
+}
+
+// targetTableKey identifies a table on one target.
+type targetTableKey struct {
+	target int
+	name   string
+}
+
+// tablePair describes a table on the sources and on one target.
+type tablePair struct {
+	*move.Table
+	target    *move.Table
+	placement *move.Placement
+	keyRange  vindex.KeyRange
+}
+
+func (s *Sessions) loadTablePair(ctx context.Context, spec *reshardv1.MovedTable, at int) (*tablePair, error) {
+	key := targetTableKey{at, spec.GetName()}
+	if t := s.tables[key]; t != nil {
+		return t, nil
+	}
+	tables, err := diff.Tables(ctx, s.Sources[0], s.Movement.GetSources()[0].GetDatabase(), []string{spec.GetName()})
+	if err != nil {
+		return nil, err
+	}
+	to := s.Movement.GetTargets()[at]
+	out := &tablePair{Table: tables[0], target: tables[0].WithName(to.GetDatabase(), spec.GetInto())}
+	if out.placement, err = out.PlacementFromProto(spec.GetOnTargets()); err != nil {
+		return nil, err
+	}
+	if out.keyRange, err = vindex.ParseShardName(to.GetShard()); err != nil {
+		return nil, err
+	}
+	if s.tables == nil {
+		s.tables = map[targetTableKey]*tablePair{}
+	}
+	s.tables[key] = out
+	return out, nil
+}
+
+// readSources returns the source rows that have the given keys and belong to the target's key
+// range.
+func (t *tablePair) readSources(ctx context.Context, from []*client.Conn, at []move.Key) (out []move.Row, err error) {
+	for _, c := range from {
+		for page := range slices.Chunk(at, conflictPageSize) {
+			query := t.SelectKeysSQL(page...)
+			if t.placement != nil {
+				query = t.placement.SelectKeysSQL(page...)
+			}
+			_, found, err := c.QueryAll(ctx, query)
+			if err != nil {
+				return nil, err
+			}
+			for _, r := range found {
+				values := client.Raw(r)
+				if t.placement != nil {
+					id, ok, err := t.placement.KeyspaceIDFromText(values, make([]byte, 0, 64))
+					if err != nil {
+						return nil, err
+					}
+					if !ok || !t.keyRange.Contains(id) {
+						continue
+					}
+				}
+				out = append(out, t.RowFromText(values[:len(t.WritableColumns())]))
+			}
+		}
+	}
+	return out, nil
+}
+
+// readTarget returns the target rows that have the given keys.
+func (t *tablePair) readTarget(ctx context.Context, c *client.Conn, at []move.Key) (out []move.Row, err error) {
+	_, found, err := c.QueryAll(ctx, t.target.SelectKeysSQL(at...))
+	for _, r := range found {
+		out = append(out, t.RowFromText(client.Raw(r)))
+	}
+	return out, err
+}

@@ -1,0 +1,582 @@
+package movement
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/ddl"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+)
+
+// factCreated and factPreexisting, followed by a target shard name, list the tables that the
+// workflow created there and those that already existed and were empty.
+const factCreated, factPreexisting = "created ", "preexisting "
+
+// createSteps returns the steps that start moving rows.
+func (j *Job) createSteps() []run.Step {
+	return []run.Step{
+		{
+			Step: workflow.Step{
+				Name: "check", Changes: "checks that the tables can be moved", ReadOnly: true, Tries: 2,
+			},
+			Do: j.check,
+		},
+		{
+			Step: workflow.Step{
+				Name: "register movement", Changes: "registers the movement in the topology, with its streams stopped",
+				Tries: maxStepAttempts,
+			},
+			Do: j.registerMovement, Undo: j.finishMovement,
+		},
+		{
+			Step: workflow.Step{
+				Name: "create tables", Changes: "creates empty tables on the targets", Tries: maxStepAttempts,
+			},
+			Do: j.createSchema, Undo: j.dropCreatedTables,
+		},
+		{
+			Step: workflow.Step{
+				Name: "create streams", Changes: "creates the streams on the targets at the sources' current positions",
+				Tries: maxStepAttempts,
+			},
+			Do: j.createStreams, Undo: j.dropStreams,
+		},
+		{
+			Step: workflow.Step{
+				Name: "start", Changes: "starts copying rows and replicating changes", Tries: maxStepAttempts,
+			},
+			Do: j.start, Undo: j.stop,
+		},
+	}
+}
+
+// check validates the plan and the DDL policy.
+func (j *Job) check(ctx context.Context, w *run.Work) error {
+	m, err := j.Planned(ctx, w)
+	if err != nil {
+		return err
+	}
+	return j.checkDDLPolicy(ctx, m, m.GetOnDdl())
+}
+
+// registerMovement stores the movement in the topology before any stream exists, so that its
+// streams never look orphaned.
+func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
+	m, err := j.Planned(ctx, w)
+	if err != nil {
+		return err
+	}
+	m.Adapts = new(j.canAdapt(ctx, m))
+	since, err := j.Topo.LastMovementRevision(ctx)
+	if err != nil {
+		return err
+	}
+	all, err := j.Topo.Movements(ctx)
+	if err != nil {
+		return err
+	}
+	for _, other := range all {
+		if conflict := move.Conflict(m, other); conflict != "" && other.GetWorkflow() != j.ID &&
+			other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+			return run.Permanent(errcode.New(errcode.RefusedByState,
+				fmt.Sprintf("workflow %s is using the %s; wait for it to finish or cancel it",
+					other.GetWorkflow(), conflict)))
+		}
+		for _, d := range other.GetPendingCleanups() {
+			if len(d.GetIndex()) > 0 && other.GetWorkflow() != j.ID {
+				continue // a pending index build drops no tables
+			}
+			if slices.ContainsFunc(slices.Concat(m.GetSources(), m.GetTargets()), func(e *reshardv1.MovementEnd) bool {
+				return isCleanupFor(e, d)
+			}) || other.GetWorkflow() == j.ID {
+				return errcode.New(errcode.RefusedByState,
+					fmt.Sprintf("%s/%s has a pending cleanup from workflow %s, which its agent performs once it is "+
+						"running; see `pelorus workflow doctor`",
+						d.GetKeyspace(), d.GetShard(), other.GetWorkflow()))
+			}
+		}
+	}
+	if err := j.checkSchemaChanges(ctx, m); err != nil {
+		return err
+	}
+	old, _, err := j.Movement(ctx)
+	if err != nil {
+		return err
+	}
+	if old != nil {
+		if old.GetGeneration() != 1 || !slices.Equal(ShardNames(old.GetSources()), ShardNames(m.GetSources())) ||
+			!slices.Equal(ShardNames(old.GetTargets()), ShardNames(m.GetTargets())) {
+			return run.Permanent(errcode.New(errcode.RefusedByState,
+				"another movement with this name still exists in the topology; see `pelorus workflow doctor`"))
+		}
+		return nil // created by an earlier attempt, since names are unique
+	}
+	return w.Act(ctx, j.ID, fmt.Sprintf("register the movement (tables: %d, source shards: %d, target shards: %d)",
+		len(m.GetTables()), len(m.GetSources()), len(m.GetTargets())), func(ctx context.Context) error {
+		return j.Topo.CreateMovement(ctx, m, since, w.Fence()...)
+	})
+}
+
+// isCleanupFor reports whether a pending cleanup applies to a shard.
+func isCleanupFor(e *reshardv1.MovementEnd, d *reshardv1.PendingCleanup) bool {
+	return e.GetKeyspace() == d.GetKeyspace() && e.GetShard() == d.GetShard()
+}
+
+// deleteMovement removes the movement from the topology. It is the last action of a workflow.
+func (j *Job) deleteMovement(ctx context.Context, w *run.Work) error {
+	m, rev, err := j.Movement(ctx)
+	if m == nil || err != nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+		// Left by an earlier workflow with this name.
+		return err
+	}
+	return w.Act(ctx, j.ID, "delete the movement", func(ctx context.Context) error {
+		return j.Topo.DeleteMovement(ctx, j.ID, rev, w.Fence()...)
+	})
+}
+
+// start marks the movement as running and records which tables have deferred indexes.
+func (j *Job) start(ctx context.Context, w *run.Work) error {
+	facts := w.Facts()
+	return w.Act(ctx, j.ID, "start the streams", func(ctx context.Context) error {
+		return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
+			for _, e := range m.GetTargets() {
+				if !j.EarlyIndexes {
+					e.CreatedTables, _ = facts.Texts(factCreated + e.GetShard())
+				}
+			}
+			m.State = reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum()
+			return true, nil
+		}, w.Fence()...)
+	})
+}
+
+func (j *Job) startStreams(ctx context.Context, w *run.Work) error {
+	return j.setState(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_RUNNING)
+}
+
+// setState sets the state of the movement, which the agents act on. Stopping a deleted movement
+// succeeds.
+func (j *Job) setState(ctx context.Context, w *run.Work, state reshardv1.MovementState) error {
+	detail := "stop the streams"
+	if state == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
+		detail = "start the streams"
+	}
+	if state == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
+		if err := j.dropTargetTriggers(ctx, w); err != nil {
+			return err
+		}
+	}
+	return w.Act(ctx, j.ID, detail, func(ctx context.Context) error {
+		err := j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
+			if m.GetState() == state {
+				return false, nil
+			}
+			m.State = state.Enum()
+			return true, nil
+		}, w.Fence()...)
+		if errors.Is(err, topo.ErrNotFound) && state == reshardv1.MovementState_MOVEMENT_STATE_STOPPED {
+			return nil
+		}
+		return err
+	})
+}
+
+// createTables creates the missing tables on each target. It saves their names first, so that a
+// rollback or cancel can find them.
+func (j *Job) createTables(ctx context.Context, w *run.Work) error {
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil || len(m.GetTables()) == 0 {
+		return err
+	}
+	source, err := FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
+	if err != nil {
+		return err
+	}
+	from, err := Dial(ctx, source.Tablet, j.Login)
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	tables, err := diff.Tables(ctx, from, m.GetSources()[0].GetDatabase(), TableNames(m))
+	if err != nil {
+		return err
+	}
+	onTarget := make([]*move.Table, len(tables)) // under their target names
+	for i, t := range tables {
+		onTarget[i] = t.WithName("", m.GetTables()[tableIndex(m, t)].GetInto())
+	}
+	toCreate := map[string][]string{}
+	for _, e := range m.GetTargets() {
+		if toCreate[e.GetShard()], err = j.missingTables(ctx, w, e, from, tables, onTarget); err != nil {
+			return err
+		}
+	}
+	if w.Dry() {
+		for shard, list := range toCreate {
+			w.Note(shard, fmt.Sprintf("create %d tables", len(list)))
+		}
+		return nil
+	}
+	if err := w.Save(ctx); err != nil {
+		return err
+	}
+	if err := w.Point("tables recorded"); err != nil {
+		return err
+	}
+	definitions, keys, err := j.definitions(ctx, from, tables, onTarget)
+	if err != nil {
+		return err
+	}
+	if err := j.recordIndexes(ctx, w, keys); err != nil {
+		return err
+	}
+	return j.Each(ctx, w, m.GetTargets(),
+		"create tables", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			if err := prepareForDDL(ctx, conn, m.GetTargets()[at].GetDatabase()); err != nil {
+				return err
+			}
+			for _, name := range toCreate[p.Shard.GetName()] {
+				w.Progress()
+				if _, err := conn.Exec(ctx, definitions[name]); err != nil {
+					return fmt.Errorf("create table %s: %w", name, err)
+				}
+				// The server chooses which keys to hash, and it may be older than the source.
+				if err := checkHashedKeys(ctx, conn, m.GetTargets()[at].GetDatabase(), []string{name}); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+}
+
+// definitions returns the CREATE TABLE statements by target table name, and the deferred indexes by
+// source table name.
+func (j *Job) definitions(
+	ctx context.Context, from *client.Conn, tables, onTarget []*move.Table,
+) (definitions, keys map[string]string, err error) {
+	definitions, keys = map[string]string{}, map[string]string{}
+	for i, t := range tables {
+		text, err := ddl.ReadDefinition(ctx, from, t.Database, t.Name)
+		if err != nil {
+			return nil, nil, err
+		}
+		text = strings.Replace(ddl.WithExplicitCollations(text), value.Ident(t.Name), value.Ident(onTarget[i].Name), 1)
+		if onTarget[i].Name != t.Name { // a staging table needs no constraints
+			text = ddl.StripConstraints(text)
+		}
+		if !j.EarlyIndexes {
+			keys[t.Name] = ddl.DeferredIndexes(text)
+			text = ddl.StripDeferredIndexes(text)
+		}
+		definitions[onTarget[i].Name] = text
+	}
+	return definitions, keys, nil
+}
+
+// TableNames returns the names of the moved tables.
+func TableNames(m *reshardv1.Movement) []string {
+	out := make([]string, len(m.GetTables()))
+	for i, t := range m.GetTables() {
+		out[i] = t.GetName()
+	}
+	return out
+}
+
+// missingTables returns the tables in want that a target lacks. Tables that already exist must be
+// empty and match the source.
+func (j *Job) missingTables(
+	ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, from *client.Conn, tables, want []*move.Table,
+) (missing []string, err error) {
+	err = j.OnPrimary(ctx, e, func(p *Primary, conn *client.Conn) error {
+		onTarget, err := diff.Tables(ctx, conn, e.GetDatabase(), nil)
+		if err != nil {
+			return err
+		}
+		created, _ := w.Facts().Texts(factCreated + e.GetShard())
+		var preexisting []string
+		for at, t := range want {
+			i := slices.IndexFunc(onTarget, func(o *move.Table) bool { return o.Name == t.Name })
+			switch {
+			case i < 0:
+				missing = append(missing, t.Name)
+			case slices.Contains(created, t.Name): // created by an earlier attempt, or concurrently by another client
+				err := checkReusableTable(ctx, conn, p.Path(), onTarget[i], t)
+				if run.IsPermanent(err) { // not this workflow's table, so a cancel must keep it
+					created = slices.DeleteFunc(created, func(n string) bool { return n == t.Name })
+					err = errors.Join(err, w.Set(factCreated+e.GetShard(), workflow.Texts(created)))
+				}
+				if err != nil {
+					return err
+				}
+			case j.RequireNewTables:
+				return TableExistsError(p, t.Name)
+			default:
+				if err := checkReusableTable(ctx, conn, p.Path(), onTarget[i], t); err != nil {
+					return err
+				}
+				if err := checkSameMembers(ctx, from, tables[at], conn, onTarget[i]); err != nil {
+					return fmt.Errorf("%s: %w", p.Path(), err)
+				}
+				preexisting = append(preexisting, t.Name)
+			}
+		}
+		for _, name := range missing {
+			if !slices.Contains(created, name) {
+				created = append(created, name)
+			}
+		}
+		return errors.Join(w.Set(factCreated+e.GetShard(), workflow.Texts(created)),
+			w.Set(factPreexisting+e.GetShard(), workflow.Texts(preexisting)))
+	})
+	return missing, err
+}
+
+// checkSameMembers rejects a target table whose ENUM or SET members print like the source's but
+// differ. See package ddl.
+func checkSameMembers(
+	ctx context.Context, from *client.Conn, t *move.Table, to *client.Conn, onTarget *move.Table,
+) error {
+	want, err := ddl.ExactMembers(ctx, from, t.Database, t.Name)
+	if err != nil {
+		return err
+	}
+	got, err := ddl.ExactMembers(ctx, to, onTarget.Database, onTarget.Name)
+	if err != nil || slices.Equal(got, want) {
+		return err
+	}
+	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+		"table %s already exists with different ENUM or SET members, which the server prints as ?: %s on the target "+
+			"and %s on the sources; drop the table on the target", onTarget.Name, got, want)))
+}
+
+// TableExistsError returns the permanent error for a target that already has a table.
+func TableExistsError(p *Primary, name string) error {
+	return run.Permanent(errcode.New(errcode.RefusedByState,
+		fmt.Sprintf("%s already has a table %s; drop it or rename one of the two", p.Path(), name)))
+}
+
+// checkReusableTable rejects an existing target table that differs from the source's or is not
+// empty.
+func checkReusableTable(ctx context.Context, conn *client.Conn, where string, onTarget, want *move.Table) error {
+	if err := TableObstacles(ctx, conn, onTarget.Database, []string{onTarget.Name}); err != nil {
+		return fmt.Errorf("%s already has table %s: %w", where, want.Name, err)
+	}
+	if !onTarget.SameSchema(want) {
+		return run.Permanent(errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("%s has a table %s whose definition differs from the sources; drop it there",
+				where, want.Name)))
+	}
+	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+onTarget.String()+" LIMIT 1")
+	if err != nil {
+		return err
+	}
+	if len(rows) > 0 {
+		return run.Permanent(errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("table %s on %s already has rows; a target must be empty", want.Name, where)))
+	}
+	return nil
+}
+
+// maxRecordedIndexBytes limits the index definitions in a movement record. Tables that do not fit
+// get the indexes that the source has at build time.
+const maxRecordedIndexBytes = 256 << 10
+
+// recordIndexes stores the deferred indexes in the movement, because the source tables may be
+// altered or dropped before the indexes are built.
+func (j *Job) recordIndexes(ctx context.Context, w *run.Work, keys map[string]string) error {
+	if len(keys) == 0 {
+		return nil
+	}
+	return w.Act(ctx, j.ID, "record the deferred indexes", func(ctx context.Context) error {
+		return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
+			remaining := maxRecordedIndexBytes
+			for _, t := range m.GetTables() {
+				t.Keys = nil
+				if text, ok := keys[t.GetName()]; ok && len(text) <= remaining {
+					t.Keys = &text
+					remaining -= len(text)
+				}
+			}
+			return true, nil
+		}, w.Fence()...)
+	})
+}
+
+// dropCreatedTables drops the tables that this workflow created and truncates those that it found
+// empty.
+func (j *Job) dropCreatedTables(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	if err := j.dropObjects(ctx, w, createdByWorkflow); err != nil {
+		return err
+	}
+	return j.Cleanup(ctx, w, m.GetTargets(), "drop the created tables",
+		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			created := createdTables(w, m, p.Shard.GetName())
+			preexisting, _ := w.Facts().Texts(factPreexisting + p.Shard.GetName())
+			return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(), created, preexisting)
+		})
+}
+
+// createStreams creates the streams on each target. They start at the sources' current positions,
+// since no rows have been copied yet.
+func (j *Job) createStreams(ctx context.Context, w *run.Work) error {
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil || w.Dry() {
+		return err
+	}
+	positions := make([]gtid.Position, len(m.GetSources()))
+	err = j.Each(ctx, w, m.GetSources(), "read the GTID position",
+		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) (err error) {
+			if _, err = ExecutedPosition(ctx, conn, true); err == nil {
+				positions[at], err = tailer.Position(ctx, conn)
+			}
+			return err
+		})
+	if err != nil {
+		return err
+	}
+	return j.insertStreams(ctx, w, m, positions, "")
+}
+
+// insertStreams inserts the stream rows of a movement. Existing rows are unchanged.
+func (j *Job) insertStreams(
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, positions []gtid.Position, progress string,
+) error {
+	into, err := move.StreamsInto(m)
+	if err != nil {
+		return err
+	}
+	return j.Each(ctx, w, m.GetTargets(),
+		"create streams", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			// Replicas with older agents do not have these tables yet. They get them through
+			// replication.
+			for _, table := range []string{
+				move.StreamTable + " (" + move.StreamTableDefinition + ")",
+				move.ConflictTable + " (" + move.ConflictTableDefinition + ")",
+			} {
+				if _, err := j.AdminQuery(ctx, p, "CREATE TABLE IF NOT EXISTS "+table); err != nil {
+					return err
+				}
+			}
+			for _, source := range into[at] {
+				if _, err := conn.Exec(ctx,
+					move.CreateStreamSQL(move.StreamID(m, source), 0, positions[source].String(),
+						progress)); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+}
+
+// MaxAdminRows limits the rows that AdminQuery returns. Use PagedAdminQuery to read more.
+const MaxAdminRows = 1000
+
+// AdminQuery runs a statement through the agent of a primary, for statements that the stream
+// account is not allowed to run.
+func (j *Job) AdminQuery(ctx context.Context, p *Primary, sql string) ([][]string, error) {
+	resp, err := j.Agents.Agent(p.Tablet).ExecuteSql(ctx,
+		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, MaxRows: proto.Uint32(MaxAdminRows)}))
+	if err != nil {
+		return nil, err
+	}
+	out := make([][]string, len(resp.Msg.GetRows()))
+	for i, r := range resp.Msg.GetRows() {
+		for _, v := range r.GetValues() {
+			out[i] = append(out[i], string(v.GetText()))
+		}
+	}
+	return out, nil
+}
+
+// PagedAdminQuery returns a function that runs AdminQuery page by page. The query must end with an
+// ORDER BY that defines a total order.
+func (j *Job) PagedAdminQuery(ctx context.Context, p *Primary) func(query string) ([][]string, error) {
+	return func(query string) (out [][]string, err error) {
+		for {
+			rows, err := j.AdminQuery(ctx, p, fmt.Sprintf("%s LIMIT %d, %d", query, len(out), MaxAdminRows))
+			if out = append(out, rows...); err != nil || len(rows) < MaxAdminRows {
+				return out, err
+			}
+		}
+	}
+}
+
+// stop marks the movement as stopped and then fences its streams on the targets, which stops agents
+// that have not seen the change.
+func (j *Job) stop(ctx context.Context, w *run.Work) error {
+	if err := j.setState(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_STOPPED); err != nil {
+		return err
+	}
+	return j.onStreams(ctx, w, "fence streams", applier.StopStream)
+}
+
+func (j *Job) stopStreams(ctx context.Context, w *run.Work) error {
+	if err := j.setState(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_STOPPED); err != nil {
+		return err
+	}
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	return j.Each(ctx, w, m.GetTargets(),
+		"fence streams", func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+			return forEachStream(ctx, conn, m, applier.StopStream)
+		})
+}
+
+// dropStreams removes the stream state from the targets.
+func (j *Job) dropStreams(ctx context.Context, w *run.Work) error {
+	return j.onStreams(ctx, w, "remove streams", applier.DropStream)
+}
+
+func (j *Job) onStreams(
+	ctx context.Context, w *run.Work, detail string, do func(ctx context.Context, conn *client.Conn, id string) error,
+) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	return j.Cleanup(ctx, w, m.GetTargets(),
+		detail, func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+			return forEachStream(ctx, conn, m, do)
+		})
+}
+
+// forEachStream calls do for each of the movement's streams into a server, of any generation.
+func forEachStream(
+	ctx context.Context, conn *client.Conn, m *reshardv1.Movement,
+	do func(ctx context.Context, conn *client.Conn, id string) error,
+) error {
+	_, rows, err := conn.QueryAll(ctx, move.ListWorkflowStreamsSQL(m.GetWorkflow()))
+	if err != nil {
+		return err
+	}
+	for _, r := range rows {
+		if err := do(ctx, conn, r[0].String()); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,366 @@
+package movement
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// Keys of the facts that a cutover records. Keys that end in a space are followed by a shard name.
+const (
+	// factGeneration is the stream generation before the cutover.
+	factGeneration = "generation"
+	// factEnd is the final position of a source after writes stopped. factStart is the position of
+	// a target before it took its first write.
+	factEnd, factStart = "end ", "start "
+	// factReverseAbandoned records that the operator gave up on reverse replication to the
+	// previously serving shards.
+	factReverseAbandoned = "reverse_abandoned"
+)
+
+const (
+	// stopWritesTimeout and finalCatchUpTimeout bound how long writes are buffered before the
+	// cutover is rolled back. Stopping writes is attempted stopWritesAttempts times, because a
+	// cross-shard commit may be in flight.
+	stopWritesTimeout, finalCatchUpTimeout, stopWritesAttempts = 3 * time.Second, 3 * time.Second, 4
+	// PerShardTimeout is added to the timeout for stopping writes, once for each shard involved.
+	PerShardTimeout = 50 * time.Millisecond
+	// writeStopValidity is how long writes are assumed to stay stopped, measured from the start of
+	// stopWrites. Agents resume writes on their own, but not within 7 s.
+	writeStopValidity = 5 * time.Second
+	// resumeWritesTimeout limits the attempts to resume writes on unreachable sources. Their agents
+	// resume writes later on their own.
+	resumeWritesTimeout = time.Second
+	// writableTimeout is how long the newly serving shards may take to accept writes before an
+	// error is reported.
+	writableTimeout = 10 * time.Second
+)
+
+func (j *Job) precheckStep() run.Step {
+	return run.Step{
+		Step: workflow.Step{
+			Name: "precheck", Changes: "checks that the copy is complete and waits for low stream lag",
+			ReadOnly: true, Tries: 2,
+		},
+		Do: j.whileStreaming(j.precheck), ProgressTimeout: ProgressTimeout + j.maxLag(),
+	}
+}
+
+// cutoverSteps returns the steps that switch write traffic.
+func (j *Job) cutoverSteps() []run.Step {
+	locks := j.Switcher.Locks()
+	stopTimeout := stopWritesTimeout + time.Duration(len(locks))*PerShardTimeout
+	steps := []run.Step{j.precheckStep()}
+	if !j.Switching.GetUnverified() {
+		steps = append(steps, j.verifyStep(true))
+	}
+	return append(steps,
+		run.Step{
+			Step: workflow.Step{
+				Name: "reduce lag", Changes: "recopies rows with conflict keys and waits for the streams to catch up",
+				ReadOnly: true, Tries: maxStepAttempts,
+			},
+			Do: j.whileStreaming(j.reduceLag), ProgressTimeout: ProgressTimeout + j.maxLag(),
+		},
+		run.Step{
+			Step: workflow.Step{
+				Name: "stop writes", Changes: "stops writes on the serving shards; gateways buffer statements",
+				Urgent: true,
+				Tries:  stopWritesAttempts,
+			},
+			Do: j.stopWrites, Undo: j.undoStopWrites, Locks: locks,
+			Timeout: stopTimeout,
+		},
+		run.Step{
+			Step: workflow.Step{
+				Name: "catch up", Changes: "applies the remaining changes to the new shards", Urgent: true,
+				ReadOnly: true,
+			},
+			Do: j.catchUp, Locks: locks, Timeout: finalCatchUpTimeout,
+		},
+		run.Step{
+			Step: workflow.Step{
+				Name: "switch writes", Changes: "switches traffic to the new shards in one topology transaction",
+				Urgent:   true,
+				NoReturn: "applications already write to the new shards; reverse traffic instead",
+			},
+			Do: j.switchWrites, Done: j.writesSwitched, Write: j.cutoverChange, Locks: locks,
+			Timeout: 2 * (stopTimeout + finalCatchUpTimeout), // it may have to repeat both steps
+		},
+		run.Step{
+			Step: workflow.Step{
+				Name: "allow writes", Changes: "enables application writes on the new shards", Urgent: true,
+			},
+			Do: j.waitWritable,
+		},
+		run.Step{
+			Step: workflow.Step{
+				Name: "reverse streams", Changes: "starts reverse replication to the previously serving shards",
+			},
+			Do: j.afterCutover,
+		},
+	)
+}
+
+// RecordFinalPosition records the position of a source after its writes have stopped.
+func RecordFinalPosition(w *run.Work, shard, position string) error {
+	return w.Set(factEnd+shard, workflow.Text(position))
+}
+
+// stopWrites stops writes on all sources. If that fails, it resumes them.
+func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil {
+		return err
+	}
+	if err := j.restartStreams(ctx, w); err != nil { // an earlier attempt may have stopped them
+		return err
+	}
+	start := time.Now()
+	if !w.Dry() { // an agent that removes a write block changes the revision
+		if _, j.stopRevision, err = j.Movement(ctx); err != nil {
+			return err
+		}
+	}
+	if err := j.Switcher.StopWrites(ctx, w, m); err != nil {
+		if w.Dry() {
+			return err
+		}
+		return errors.Join(err, j.resumeWrites(ctx, w, m))
+	}
+	j.writesStoppedAt = start
+	return nil
+}
+
+// writesStopped reports whether writes are known to be stopped, which requires that this node
+// stopped them recently. After a takeover or a pause, they may have been resumed in the meantime.
+func (j *Job) writesStopped() bool {
+	return !j.writesStoppedAt.IsZero() && time.Since(j.writesStoppedAt) < writeStopValidity
+}
+
+// undoStopWrites resumes writes on the sources during a rollback.
+func (j *Job) undoStopWrites(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	if err := j.resumeWrites(ctx, w, m); err != nil && ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	// Unreachable sources resume on their own once no cutover is running.
+	return j.restartAfterRollback(ctx, w)
+}
+
+func (j *Job) resumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	j.writesStoppedAt = time.Time{}
+	// The caller's deadline may already have expired.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resumeWritesTimeout)
+	defer cancel()
+	return j.Switcher.ResumeWrites(ctx, w, m)
+}
+
+// CheckOwnership returns a permanent error if this node no longer owns the workflow. A node that
+// was paused could otherwise resume writes that the new owner has stopped.
+func (j *Job) CheckOwnership(ctx context.Context, w *run.Work) error {
+	err := j.Topo.CheckLocksHeld(ctx, w.Fence())
+	if errors.Is(err, topo.ErrConflict) {
+		return run.Permanent(fmt.Errorf("cannot resume writes: another control node now owns the workflow: %w", err))
+	}
+	return err
+}
+
+// catchUp waits until the targets reach the sources' final positions. It then records the targets'
+// own positions, from which reverse replication starts.
+func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
+	if !j.writesStopped() && !w.Dry() {
+		if err := j.stopWrites(ctx, w); err != nil {
+			return err
+		}
+	}
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil || w.Dry() {
+		return err
+	}
+	into, err := move.StreamsInto(m)
+	if err != nil {
+		return err
+	}
+	ends := make([]gtid.Position, len(m.GetSources()))
+	for i, e := range m.GetSources() {
+		text, ok := w.Facts().Text(factEnd + e.GetShard())
+		if !ok {
+			return run.Permanent(fmt.Errorf("the final position of shard %s was not recorded", e.GetShard()))
+		}
+		if ends[i], err = ParsePosition(text); err != nil {
+			return err
+		}
+	}
+	return j.catchUpAndInstall(ctx, w, m, func() error { return j.applyRemaining(ctx, w, m, into, ends) })
+}
+
+// applyRemaining is the part of catchUp that concerns rows. into is the result of move.StreamsInto.
+func (j *Job) applyRemaining(
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, into [][]int, ends []gtid.Position,
+) error {
+	return j.Each(ctx, w, m.GetTargets(), "apply the remaining changes",
+		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			if err := waitForStreams(ctx, conn, m, into[at], ends); err != nil {
+				return err
+			}
+			if err := checkCurrent(ctx, conn, m, into[at]); err != nil {
+				return err
+			}
+			if err := resolveConflicts(ctx, conn, m, at, func(ctx context.Context) (*Sessions, error) {
+				return j.openSessions(ctx, m, false)
+			}); err != nil {
+				return err
+			}
+			position, err := tailer.Position(ctx, conn)
+			if err != nil {
+				return err
+			}
+			return w.Set(factStart+p.Shard.GetName(), workflow.Text(position.String()))
+		})
+}
+
+// switchWrites commits the cutover in the topology.
+func (j *Job) switchWrites(ctx context.Context, w *run.Work) error {
+	if !w.Dry() && (w.Attempt() > 1 || !j.writesStopped()) { // writes may have been resumed in the meantime
+		if err := j.stopWrites(ctx, w); err != nil {
+			return err
+		}
+		if err := j.catchUp(ctx, w); err != nil {
+			return err
+		}
+	}
+	change, err := j.cutoverChange(ctx, w)
+	if err != nil {
+		return err
+	}
+	return w.Act(ctx, j.ID, "switch traffic", func(ctx context.Context) error {
+		_, err := j.Topo.Txn(ctx, append(change.If, w.Fence()...), change.Do)
+		return err
+	})
+}
+
+// cutoverChange returns one topology transaction that changes the routing and reverses the
+// movement.
+func (j *Job) cutoverChange(ctx context.Context, w *run.Work) (topo.Change, error) {
+	m, rev, err := j.Movement(ctx)
+	switch {
+	case err != nil:
+		return topo.Change{}, err
+	case m == nil && w.Dry():
+		return topo.Change{}, nil
+	case m == nil:
+		return topo.Change{},
+			run.Permanent(fmt.Errorf("the movement of workflow %s is missing from the topology", j.ID))
+	case (!j.writesStopped() || rev != j.stopRevision) && !w.Dry():
+		return topo.Change{}, errors.New("writes may have been resumed on the sources")
+	}
+	routing, err := j.Switcher.RoutingChange(ctx, w, m, j.types, true)
+	if err != nil {
+		return topo.Change{}, err
+	}
+	move.Reverse(m)
+	m.State = reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum()
+	out, err := topo.MovementChange(m, rev)
+	out.If, out.Do = append(out.If, routing.If...), append(out.Do, routing.Do...)
+	return out, err
+}
+
+// writesSwitched reports whether the cutover has been committed.
+func (j *Job) writesSwitched(ctx context.Context, w *run.Work) fact.Truth {
+	m, _, err := j.Movement(ctx)
+	before, known := w.Facts().Number(factGeneration)
+	if err != nil || m == nil || !known {
+		return fact.Unknown
+	}
+	return fact.Of(int64(m.GetGeneration()) > before)
+}
+
+// waitWritable waits until the newly serving shards accept writes.
+func (j *Job) waitWritable(ctx context.Context, w *run.Work) error {
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil || w.Dry() {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, writableTimeout)
+	defer cancel()
+	return j.Switcher.WaitWritable(ctx, w, m)
+}
+
+// reverseStreams starts reverse replication. It removes the streams of the old direction first,
+// because they would otherwise send the reverse streams' writes back.
+func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil || w.Dry() || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
+		return err
+	}
+	if err := j.Each(ctx, w, m.GetSources(), "remove incoming streams",
+		func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+			return forEachStream(ctx, conn, m, applier.DropStream)
+		}); err != nil {
+		return err
+	}
+	starts := make([]gtid.Position, len(m.GetSources()))
+	for i, e := range m.GetSources() {
+		text, ok := w.Facts().Text(factStart + e.GetShard())
+		if !ok {
+			return run.Permanent(fmt.Errorf("the position at which shard %s started serving was not recorded",
+				e.GetShard()))
+		}
+		if starts[i], err = ParsePosition(text); err != nil {
+			return err
+		}
+	}
+	progress := copier.CopiedProgress
+	if !move.AcrossKeyspaces(m) {
+		_, revision, err := j.Movement(ctx)
+		if err != nil {
+			return err
+		}
+		progress = copier.SuccessorProgress(j.Topo.Epoch() + revision)
+	}
+	if err := j.insertStreams(ctx, w, m, starts, progress); err != nil {
+		return j.abandonReverseReplication(ctx, w, err)
+	}
+	if err := j.startStreams(ctx, w); err != nil {
+		return j.abandonReverseReplication(ctx, w, err)
+	}
+	return nil
+}
+
+// abandonReverseReplication finishes a cutover without reverse replication if the operator passed
+// --force-unreachable. cause is why it could not be started. The step is still retried for long
+// enough to outlast a failover.
+func (j *Job) abandonReverseReplication(ctx context.Context, w *run.Work, cause error) error {
+	args := new(reshardv1.SwitchArgs)
+	if err := w.Args(args); err != nil {
+		return err
+	}
+	if !args.GetForceUnreachable() || w.Attempt() < maxStepAttempts || ctx.Err() != nil {
+		return fmt.Errorf("cannot start reverse replication; if the previously serving shards are permanently lost, "+
+			"repeat the command with --force-unreachable to finish without it, after which traffic cannot be "+
+			"reversed: %w", cause)
+	}
+	if err := j.switchReadsStep(readTypes, false).Do(ctx, w); err != nil {
+		// Reads on the old shards would become increasingly stale.
+		return err
+	}
+	w.Note(j.ID, "reverse replication was abandoned: the previously serving shards will not receive new writes")
+	return w.Set(factReverseAbandoned, workflow.Flag(true))
+}

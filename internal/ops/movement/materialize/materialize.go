@@ -1,0 +1,338 @@
+// Package materialize implements the workflow that maintains the result of a query on one table of
+// another keyspace, until it is canceled. The query can include grouped sums and counts. The common
+// steps are in package migrate.
+//
+// The source rows are copied and replicated unchanged into a staging table on the target. Triggers
+// on that table update the result in the same transaction, so the result stays consistent through
+// crashes. The workflow never writes to the source.
+package materialize
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
+)
+
+// Kind is the name of the workflow kind.
+const Kind = "materialize"
+
+// Kinds returns the materialize workflow kind.
+func Kinds(d movement.Deps) []run.Kind { return []run.Kind{kind{d}} }
+
+type kind struct{ movement.Deps }
+
+// Name implements run.Kind.
+func (kind) Name() string { return Kind }
+
+// Operation implements run.Kind.
+func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
+	spec := new(reshardv1.MaterializeSpec)
+	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
+		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the spec of "+w.GetId()+" cannot be read")
+	}
+	switch name {
+	case movement.Switch, movement.Reverse, movement.Complete:
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+			"a materialize workflow has no traffic to switch; end it with `cancel`, adding --keep-data to "+
+				"keep the table")
+	}
+	v, err := parseView(spec.GetQuery())
+	if err != nil {
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, err.Error())
+	}
+	if spec.GetSource() == spec.GetTarget() || len(spec.GetSourceShards()) == 0 || len(spec.GetTargetShards()) == 0 {
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
+			"source and target must be different keyspaces with serving shards")
+	}
+	if err := topo.ValidateKeyspaceName(spec.GetInto()); err != nil {
+		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "invalid table name: "+err.Error())
+	}
+	return k.newJob(w, spec, v).Operation(w, name, args)
+}
+
+// job holds the state of one operation.
+type job struct {
+	*movement.Job
+	spec *reshardv1.MaterializeSpec
+	view *view
+}
+
+func refused(format string, args ...any) error {
+	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
+}
+
+// Plan implements movement.TrafficSwitcher.
+func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
+	sources, err := j.Primaries(ctx, j.spec.GetSource(), j.spec.GetSourceShards(), true)
+	if err != nil {
+		return nil, err
+	}
+	targets, err := j.Primaries(ctx, j.spec.GetTarget(), j.spec.GetTargetShards(), true)
+	if err != nil {
+		return nil, err
+	}
+	if err := j.CheckTablets(ctx, sources, targets, []string{j.view.table}); err != nil {
+		return nil, err
+	}
+	m := &reshardv1.Movement{
+		Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
+		NoThrottle: j.spec.NoThrottle, Priority: j.spec.Priority,
+	}
+	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
+		return nil, err
+	}
+	if m.Targets, err = j.MovementEnds(ctx, targets); err != nil {
+		return nil, err
+	}
+	moved, err := j.movedTable(ctx, sources[0], m)
+	m.Tables = []*reshardv1.MovedTable{moved}
+	return m, err
+}
+
+// movedTable validates the query against the source table and both vschemas. source is the primary
+// of the movement's first source.
+func (j *job) movedTable(
+	ctx context.Context, source *movement.Primary, m *reshardv1.Movement,
+) (*reshardv1.MovedTable, error) {
+	from, err := j.VSchemaDocument(ctx, j.spec.GetSource())
+	if err != nil {
+		return nil, err
+	}
+	to, err := j.VSchemaDocument(ctx, j.spec.GetTarget())
+	if err != nil {
+		return nil, err
+	}
+	t, err := j.sourceTable(ctx, source, m.GetSources()[0].GetDatabase())
+	if err != nil {
+		return nil, err
+	}
+	if err := j.checkKeysUnique(ctx, source, m, t, from); err != nil {
+		return nil, err
+	}
+	if !t.Copyable() {
+		return nil, refused("table %s: %v", t.Name, copier.ErrNoKey)
+	}
+	moved := &reshardv1.MovedTable{Name: &t.Name, Into: proto.String(move.StagingTablePrefix + j.spec.GetInto())}
+	if moved.OnSources, err = movement.Placement(t, j.spec.GetSource(), from); err == nil {
+		moved.OnTargets, err = movement.PlacementAs(t, j.spec.GetInto(), j.view.sourceColumn, j.spec.GetTarget(), to)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return moved, nil
+}
+
+// sourceTable loads the table that the query selects from and validates the query against it.
+func (j *job) sourceTable(ctx context.Context, p *movement.Primary, database string) (*move.Table, error) {
+	conn, err := movement.Dial(ctx, p.Tablet, j.Login)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	list, err := diff.Tables(ctx, conn, database, []string{j.view.table})
+	if errors.Is(err, diff.ErrNoTable) {
+		return nil, refused("%v", err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := movement.Report(movement.CheckWithoutParents(ctx, conn, database, j.view.table)); err != nil {
+		return nil, err
+	}
+	if err = j.view.check(list[0]); err == nil {
+		_, err = j.view.createTableSQL("t", "t", list[0].KeyColumns())
+	}
+	if err != nil {
+		return nil, refused("%v", err)
+	}
+	return list[0], nil
+}
+
+// checkKeysUnique rejects a table for which several source shards can generate the same key. The
+// staging table could hold only one of those rows.
+func (j *job) checkKeysUnique(
+	ctx context.Context, p *movement.Primary, m *reshardv1.Movement, t *move.Table, doc *vschema.Document,
+) error {
+	database := m.GetSources()[0].GetDatabase()
+	if len(m.GetSources()) < 2 || doc.Tables[t.Name].AutoIncrement != nil ||
+		doc.Tables[t.Name].Type == vschema.TypeReference || !doc.IsShardLocal(t.Name, vschema.AutoIncrement) {
+		return nil
+	}
+	conn, err := movement.Dial(ctx, p.Tablet, j.Login)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	columns, err := movement.AutoIncrementColumns(ctx, conn, database)
+	if key := t.KeyColumns(); len(key) == 1 && strings.EqualFold(key[0], columns[t.Name]) {
+		return movement.CheckLocalCounter(ctx, conn, database, t.Name, key[0], nil)
+	}
+	return err
+}
+
+// extraCleanupTables returns the tables that a cancel drops on a target, in addition to those that
+// package migrate drops.
+func (j *job) extraCleanupTables(w *run.Work, m *reshardv1.Movement, shard string, keepData bool) []string {
+	var out []string
+	if m.GetTables()[0].GetRecopy().GetRebuilds() {
+		out = []string{j.rebuiltResult(), j.replacedResult()}
+	}
+	if keepData {
+		return append(out, move.StagingTablePrefix+j.spec.GetInto())
+	}
+	// In later generations, a reshard may have moved the result to this shard.
+	if _, created := w.Facts().Text(factResultCreated + shard); created || m.GetGeneration() > 1 {
+		return append(out, j.spec.GetInto())
+	}
+	return out
+}
+
+// Locks implements movement.TrafficSwitcher.
+func (*job) Locks() []string { return nil }
+
+// errNoCutover is returned by the cutover methods, which this workflow never uses.
+var errNoCutover = run.Permanent(errors.New("a materialize workflow cannot switch traffic"))
+
+// Precheck implements movement.TrafficSwitcher.
+func (*job) Precheck(context.Context, *run.Work, *reshardv1.Movement) error { return errNoCutover }
+
+// StopWrites implements movement.TrafficSwitcher.
+func (*job) StopWrites(context.Context, *run.Work, *reshardv1.Movement) error { return errNoCutover }
+
+// ResumeWrites implements movement.TrafficSwitcher.
+func (*job) ResumeWrites(context.Context, *run.Work, *reshardv1.Movement) error { return errNoCutover }
+
+// WaitWritable implements movement.TrafficSwitcher.
+func (*job) WaitWritable(context.Context, *run.Work, *reshardv1.Movement) error { return errNoCutover }
+
+// RoutingChange implements movement.TrafficSwitcher. Routing never changes.
+func (*job) RoutingChange(
+	context.Context, *run.Work, *reshardv1.Movement, []topov1.TabletType, bool,
+) (topo.Change, error) {
+	return topo.Change{}, nil
+}
+
+// Extend implements movement.TrafficSwitcher.
+func (j *job) Extend(operation string, steps []run.Step) []run.Step {
+	switch operation {
+	case run.FirstOperation:
+		at := slices.IndexFunc(steps, func(s run.Step) bool { return s.Name == "create streams" })
+		return slices.Insert(steps, at, run.Step{
+			Step: workflow.Step{
+				Name: "create result", Changes: "creates the empty result table and its triggers on the targets",
+				Tries: 3,
+			},
+			Do: j.createResult, Undo: j.dropResult,
+		})
+	case run.CancelOperation:
+		return slices.Insert(steps, len(steps)-1, run.Step{
+			Step: workflow.Step{
+				Name:    "drop result",
+				Changes: "drops the result table on the targets, or the staging table if the result is kept",
+			}, Do: j.cleanUpOnCancel,
+		})
+	}
+	return steps
+}
+
+// factResultCreated, followed by a shard name, records that this workflow created the result table
+// on that shard.
+const factResultCreated = "result "
+
+// createResult creates the result table and its triggers on each target.
+func (j *job) createResult(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if err != nil || m == nil {
+		return err // a dry run
+	}
+	source, err := movement.FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
+	if err != nil {
+		return err
+	}
+	t, err := j.sourceTable(ctx, source, m.GetSources()[0].GetDatabase())
+	if err != nil {
+		return err
+	}
+	name := m.GetTables()[0].GetInto()
+	return j.Each(ctx, w, m.GetTargets(), "create the result table",
+		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+			database := m.GetTargets()[at].GetDatabase()
+			result := value.Ident(database) + "." + value.Ident(j.spec.GetInto())
+			if _, created := w.Facts().Text(factResultCreated + p.Shard.GetName()); !created {
+				existing, err := diff.Tables(ctx, conn, database, nil)
+				if err != nil {
+					return err
+				}
+				if slices.ContainsFunc(existing, func(t *move.Table) bool { return t.Name == j.spec.GetInto() }) {
+					return refused("%s already has a table %s; choose another name", p.Path(), j.spec.GetInto())
+				}
+				if err := errors.Join(w.Set(factResultCreated+p.Shard.GetName(), workflow.Text("made")),
+					w.Save(ctx)); err != nil {
+					return err
+				}
+			}
+			createSQL, err := j.view.createTableSQL(result, value.Ident(database)+"."+value.Ident(name), t.KeyColumns())
+			if err != nil {
+				return refused("%v", err)
+			}
+			// Recreate anything left by an earlier attempt. No rows have been copied yet.
+			statements := []string{"DROP TABLE IF EXISTS " + result, createSQL}
+			for _, s := range j.view.triggers(database, name, j.spec.GetInto(), t.KeyColumns()) {
+				statements = append(statements, "DROP TRIGGER IF EXISTS "+triggerName(s), s)
+			}
+			for _, s := range statements {
+				if _, err := conn.Exec(ctx, s); err != nil {
+					return fmt.Errorf("%.200s: %w", s, err)
+				}
+			}
+			return nil
+		})
+}
+
+// dropResult drops the result table where this workflow created it. The triggers are dropped with
+// the staging table.
+func (j *job) dropResult(ctx context.Context, w *run.Work) error {
+	return j.dropOnTargets(ctx, w, false)
+}
+
+// cleanUpOnCancel drops the result table or, with keep_data, only the staging table.
+func (j *job) cleanUpOnCancel(ctx context.Context, w *run.Work) error {
+	cancel := new(reshardv1.CancelArgs)
+	if _, err := w.CancelArgs(cancel); err != nil {
+		return err
+	}
+	return j.dropOnTargets(ctx, w, cancel.GetKeepData())
+}
+
+func (j *job) dropOnTargets(ctx context.Context, w *run.Work, keepData bool) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that are not kept",
+		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+			return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(),
+				j.extraCleanupTables(w, m, p.Shard.GetName(), keepData), nil)
+		})
+}

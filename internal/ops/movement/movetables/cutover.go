@@ -1,0 +1,430 @@
+package movetables
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/holders"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	// drainTimeout is how long an open transaction may run before its connection is killed.
+	drainTimeout = holders.MinAge
+	// maxConcurrentTables is how many tables of a server are blocked or unblocked at once.
+	// Concurrent DDL statements share disk flushes.
+	maxConcurrentTables = 16
+	// perTableTimeout is the time allowed for the three DDL statements that block or unblock a
+	// table. resumeWritesTimeout limits the wait for unreachable sources, as in package migrate.
+	perTableTimeout, resumeWritesTimeout = 80 * time.Millisecond, time.Second
+	// crossShardCommitTimeout limits the wait for cross-shard commits that are in flight when the
+	// tables are blocked.
+	crossShardCommitTimeout = 2 * time.Second
+	// errTriggerExists is the server error for a table that is already blocked.
+	errTriggerExists = 1359
+)
+
+// tabletTypes maps tablet types to their names in routing rules.
+var tabletTypes = map[topov1.TabletType]string{
+	topov1.TabletType_TABLET_TYPE_PRIMARY: vschema.Primary, topov1.TabletType_TABLET_TYPE_REPLICA: vschema.Replica,
+	topov1.TabletType_TABLET_TYPE_RDONLY: vschema.ReadOnly,
+}
+
+// rules returns the current routing rules and their revision.
+func (j *job) rules(ctx context.Context) (*vschema.Rules, int64, error) {
+	rec, rev, err := j.Topo.RoutingRules(ctx)
+	if err != nil {
+		return nil, 0, err
+	}
+	rules, err := vschema.ParseRules(rec.GetJson())
+	if err != nil {
+		return nil, 0, refused("cannot parse the routing rules: %v", err)
+	}
+	return rules, rev, nil
+}
+
+// reroute applies change to the rules for each table of a movement and returns the topology change.
+// The result is empty if the rules are unchanged.
+func (j *job) reroute(
+	ctx context.Context, m *reshardv1.Movement, change func(rules *vschema.Rules, table string),
+) (topo.Change, error) {
+	rules, rev, err := j.rules(ctx)
+	if err != nil {
+		return topo.Change{}, err
+	}
+	before := rules.Encode()
+	routed, unrouted := objectRuleNames(m)
+	for _, name := range append(movement.TableNames(m), routed...) {
+		change(rules, name)
+	}
+	for _, name := range unrouted {
+		removeRules(rules, j.spec.GetSource(), j.spec.GetTarget(), name)
+	}
+	text := rules.Encode()
+	if text == before {
+		return topo.Change{}, nil
+	}
+	return topo.RoutingRulesChange(&topov1.RoutingRules{Json: &text}, rev)
+}
+
+// RoutingChange implements movement.TrafficSwitcher with routing rules.
+func (j *job) RoutingChange(
+	ctx context.Context, _ *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool,
+) (topo.Change, error) {
+	to := m.GetSources()[0].GetKeyspace()
+	if targets {
+		to = m.GetTargets()[0].GetKeyspace()
+	}
+	return j.reroute(ctx, m, func(rules *vschema.Rules, table string) {
+		where := routesOf(rules, j.spec.GetSource(), table)
+		// A new view or routine has no rule yet.
+		if !slices.Contains(movement.TableNames(m), table) && len(m.GetTables()) > 0 {
+			where = routesOf(rules, j.spec.GetSource(), m.GetTables()[0].GetName())
+		}
+		for _, t := range types {
+			where[tabletTypes[t]] = to
+		}
+		setRules(rules, j.spec.GetSource(), j.spec.GetTarget(), table, where)
+	})
+}
+
+// commitRules writes a change of the rules to the topology.
+func (j *job) commitRules(ctx context.Context, w *run.Work, detail string, change topo.Change) error {
+	if len(change.Do) == 0 {
+		return nil
+	}
+	return w.Act(ctx, "routing rules", detail, func(ctx context.Context) error {
+		_, err := j.Topo.Txn(ctx, append(change.If, w.Fence()...), change.Do)
+		return err
+	})
+}
+
+// factRules holds the rules that the tables had before the workflow.
+const factRules = "rules"
+
+// routeToSource routes all queries for the tables to the source. It runs before the tables are
+// created on the target.
+func (j *job) routeToSource(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil && err == nil {
+		m, err = j.Planned(ctx, w)
+	}
+	if err != nil {
+		return err
+	}
+	source, target := j.spec.GetSource(), j.spec.GetTarget()
+	var before vschema.Rules
+	change, err := j.reroute(ctx, m, func(rules *vschema.Rules, table string) {
+		before.Rules = append(before.Rules, removeRules(rules, source, target, table)...)
+		setRules(rules, source, target, table, routes{
+			vschema.Primary: source, vschema.Replica: source, vschema.ReadOnly: source,
+		})
+	})
+	if err != nil {
+		return err
+	}
+	if _, known := w.Facts().Text(factRules); !known { // an earlier attempt may have changed them already
+		if err := errors.Join(w.Set(factRules, workflow.Text(before.Encode())), w.Save(ctx)); err != nil {
+			return err
+		}
+	}
+	return j.commitRules(ctx, w, "route queries for these tables to "+source, change)
+}
+
+// restoreRules restores the rules from before the workflow.
+func (j *job) restoreRules(ctx context.Context, w *run.Work) error {
+	text, known := w.Facts().Text(factRules)
+	if !known { // nothing was changed yet
+		return nil
+	}
+	before, err := vschema.ParseRules(text)
+	if err != nil {
+		return run.Permanent(fmt.Errorf("parse the saved routing rules: %w", err))
+	}
+	return j.replaceRules(ctx, w, before)
+}
+
+// replaceRules replaces the workflow's rules with the matching rules from others.
+func (j *job) replaceRules(ctx context.Context, w *run.Work, others *vschema.Rules) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	change, err := j.reroute(ctx, m, func(rules *vschema.Rules, table string) {
+		removeRules(rules, j.spec.GetSource(), j.spec.GetTarget(), table)
+		for _, r := range others.Rules {
+			if isRuleFor(r, j.spec.GetSource(), j.spec.GetTarget(), table) {
+				rules.Rules = append(rules.Rules, r)
+			}
+		}
+	})
+	if err != nil {
+		return err
+	}
+	return j.commitRules(ctx, w, "remove the workflow's routing rules", change)
+}
+
+// removeBlocksAndRules removes the write blocks on the non-serving tables and, unless they are
+// kept, the routing rules.
+func (j *job) removeBlocksAndRules(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	err = j.Cleanup(ctx, w, m.GetTargets(), "remove the remaining write blocks",
+		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+			return j.unblockTables(ctx, w, p, conn, m.GetTargets()[at].GetDatabase(), movement.TableNames(m), false)
+		})
+	if err != nil {
+		return err
+	}
+	switch keep, cancels, err := j.keepsRules(w); {
+	case err != nil || keep:
+		return err
+	case cancels:
+		return j.restoreRules(ctx, w)
+	}
+	return j.replaceRules(ctx, w, &vschema.Rules{})
+}
+
+// keepsRules reports whether the routing rules outlive the workflow, and whether it is being
+// canceled.
+func (j *job) keepsRules(w *run.Work) (keep, cancels bool, err error) {
+	cancel := new(reshardv1.CancelArgs)
+	if canceling, err := w.CancelArgs(cancel); canceling || err != nil {
+		return cancel.GetKeepRoutingRules(), true, err
+	}
+	complete := new(reshardv1.CompleteArgs)
+	if err := w.Args(complete); err != nil {
+		return false, false, err
+	}
+	if complete.KeepRoutingRules != nil {
+		return complete.GetKeepRoutingRules(), false, nil
+	}
+	return complete.GetKeepData() && (!complete.GetRenameTables() || complete.GetForceUnreachable()), false, nil
+}
+
+// blocksRemoved always returns Unknown, because a table may have been blocked in the meantime. The
+// step is safe to repeat.
+func (j *job) blocksRemoved(context.Context, *run.Work) fact.Truth { return fact.Unknown }
+
+// Precheck implements movement.TrafficSwitcher.
+func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	if w.Dry() {
+		return nil
+	}
+	if len(j.spec.GetTables()) == 0 && m.GetSources()[0].GetKeyspace() == j.spec.GetSource() {
+		err := j.Each(ctx, w, m.GetSources()[:1], "check for new tables",
+			func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+				others, err := movement.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
+				if err != nil {
+					return err
+				}
+				if others, err = j.excludeSequences(ctx, p.Shard.GetKeyspace(), others); err != nil ||
+					len(others) == 0 {
+					return err
+				}
+				return refused("%s has new tables that have not joined %s: %s; retry when they have, or drop them",
+					p.Path(), j.ID, strings.Join(movement.DescribeObstacles(m, others), ", "))
+			})
+		if err != nil {
+			return err
+		}
+	}
+	if err := movement.Report(j.checkLookupVindexes(ctx, m), j.recheckSchema(ctx, m)); err != nil {
+		return err
+	}
+	return j.advanceSequences(ctx, w, m, false)
+}
+
+// recheckSchema repeats the checks of create that a later change to the schema or the vschema can
+// break. Streams ignore foreign keys, so a child table outside the workflow would get orphans on
+// either side.
+func (j *job) recheckSchema(ctx context.Context, m *reshardv1.Movement) error {
+	from, err := j.VSchemaDocument(ctx, j.spec.GetSource())
+	if err != nil {
+		return err
+	}
+	to, err := j.VSchemaDocument(ctx, j.spec.GetTarget())
+	if err != nil {
+		return err
+	}
+	source, target := m.GetSources()[0], m.GetTargets()[0]
+	return errors.Join(j.OnPrimary(ctx, source, func(p *movement.Primary, conn *client.Conn) error {
+		if !j.isForward(m) {
+			return movement.CheckForeignKeys(j.PagedAdminQuery(ctx, p), source.GetDatabase(), m.GetTables(), nil)
+		}
+		return errors.Join(j.checkAutoIncrement(ctx, conn, source.GetDatabase(), m.GetTables(), from, to),
+			movement.CheckForeignKeys(j.PagedAdminQuery(ctx, p), source.GetDatabase(), m.GetTables(), to))
+	}), j.OnPrimary(ctx, target, func(p *movement.Primary, _ *client.Conn) error {
+		return movement.CheckForeignKeys(j.PagedAdminQuery(ctx, p), target.GetDatabase(), m.GetTables(), nil)
+	}))
+}
+
+func (j *job) excludeSequences(ctx context.Context, keyspace string, names []string) ([]string, error) {
+	doc, err := j.VSchemaDocument(ctx, keyspace)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(names, func(n string) bool { return doc.Tables[n].Type == vschema.TypeSequence }), nil
+}
+
+// StopWrites implements movement.TrafficSwitcher. Triggers on the source servers reject writes to
+// the tables.
+func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	err := j.Each(ctx, w, m.GetSources(), "block writes to these tables",
+		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+			if err := j.blockTables(ctx, p, m.GetSources()[at].GetDatabase(), movement.TableNames(m)); err != nil {
+				return err
+			}
+			if err := applier.WaitForCrossShardCommits(ctx, conn, crossShardCommitTimeout); err != nil {
+				return err
+			}
+			position, err := tailer.Position(ctx, conn)
+			if err != nil {
+				return err
+			}
+			return movement.RecordFinalPosition(w, p.Shard.GetName(), position.String())
+		})
+	if err != nil || w.Dry() {
+		return err
+	}
+	return j.advanceSequences(ctx, w, m, true)
+}
+
+// blockTables blocks writes to tables on one server.
+func (j *job) blockTables(ctx context.Context, p *movement.Primary, database string, names []string) error {
+	d := &drain{job: j, primary: p, database: database, tables: names}
+	return d.explain(d.run(ctx, func(ctx context.Context, conn *client.Conn, name string) error {
+		return blockTable(ctx, conn, database, name, j.deps.Trusted)
+	}))
+}
+
+// eachTable calls fn for tables of a server concurrently, each in its own session.
+func (j *job) eachTable(
+	ctx context.Context, p *movement.Primary, names []string,
+	fn func(ctx context.Context, conn *client.Conn, name string) error,
+) error {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(maxConcurrentTables)
+	for _, name := range names {
+		g.Go(func() error {
+			conn, err := movement.Dial(ctx, p.Tablet, j.Login)
+			if err != nil {
+				return err
+			}
+			defer conn.Close()
+			return fn(ctx, conn, name)
+		})
+	}
+	return g.Wait()
+}
+
+// lockTable locks a table exclusively until the session ends.
+func lockTable(ctx context.Context, conn *client.Conn, database, name string) error {
+	// If this host disappears, the server holds the lock until wait_timeout expires.
+	for _, sql := range []string{
+		"SET SESSION lock_wait_timeout = 2, wait_timeout = 5",
+		"LOCK TABLES " + value.Ident(database) + "." + value.Ident(name) + " WRITE",
+	} {
+		if _, err := conn.Exec(ctx, sql); err != nil {
+			return fmt.Errorf("lock table %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+// blockTable blocks writes to one table. It takes the table lock once for all triggers.
+func blockTable(ctx context.Context, conn *client.Conn, database, name string, trusted []string) error {
+	if err := lockTable(ctx, conn, database, name); err != nil {
+		return err
+	}
+	unblockSQL := move.UnblockWritesSQL(database, name)
+	for i, sql := range move.BlockWritesSQL(database, name, trusted...) {
+		_, err := conn.Exec(ctx, sql)
+		if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && mysqlErr.Errno == errTriggerExists {
+			// Recreate the trigger to reset its age, because agents remove old write blocks.
+			if _, err = conn.Exec(ctx, unblockSQL[i]); err == nil {
+				_, err = conn.Exec(ctx, sql)
+			}
+		}
+		if err != nil {
+			return fmt.Errorf("block writes to table %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+// ResumeWrites implements movement.TrafficSwitcher. Its timeout grows with the number of tables.
+func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx),
+		resumeWritesTimeout+time.Duration(len(m.GetTables()))*perTableTimeout/maxConcurrentTables)
+	defer cancel()
+	return j.unblockSources(ctx, w, m)
+}
+
+// WaitWritable implements movement.TrafficSwitcher. It removes write blocks that an earlier cutover
+// left on the newly serving tables.
+func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	return j.unblockSources(ctx, w, m)
+}
+
+func (j *job) unblockSources(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	return j.Each(ctx, w, m.GetSources(), "unblock writes to these tables",
+		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+			return movement.Await(ctx, func() error {
+				return j.unblockTables(ctx, w, p, conn, m.GetSources()[at].GetDatabase(), movement.TableNames(m), true)
+			})
+		})
+}
+
+// unblockTables removes the write blocks of the given tables. If urgent is true, it kills sessions
+// that delay it.
+func (j *job) unblockTables(
+	ctx context.Context, w *run.Work, p *movement.Primary, conn *client.Conn, database string,
+	names []string, urgent bool,
+) error {
+	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksSQL())
+	if err != nil {
+		return err
+	}
+	var blocked []string
+	for _, r := range rows {
+		if r[0].String() == database && slices.Contains(names, r[1].String()) {
+			blocked = append(blocked, r[1].String())
+		}
+	}
+	unblock := func(ctx context.Context, conn *client.Conn, name string) error {
+		if err := lockTable(ctx, conn, database, name); err != nil {
+			return err
+		}
+		if err := j.CheckOwnership(ctx, w); err != nil { // a later owner must wait for this lock to block the table
+			return err
+		}
+		return applier.UnblockWrites(ctx, conn, database, name)
+	}
+	if !urgent {
+		return j.eachTable(ctx, p, blocked, unblock)
+	}
+	d := &drain{job: j, primary: p, database: database, tables: blocked, killSuspects: true}
+	return d.run(ctx, unblock)
+}

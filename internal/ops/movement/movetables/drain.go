@@ -1,0 +1,83 @@
+package movetables
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/move/holders"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+)
+
+// errLockWaitTimeout is the server error for a lock that was not granted in time.
+const errLockWaitTimeout = 1205
+
+// drain runs an action that needs exclusive locks on tables of one server. It kills the connections
+// that are known to hold one of the tables for longer than drainTimeout.
+type drain struct {
+	*job
+	primary  *movement.Primary
+	database string
+	tables   []string
+	// killSuspects also kills idle transactions in the database if no holder is known. It is for
+	// removing a write block, where giving up would leave the tables unwritable.
+	killSuspects bool
+
+	// pending holds the tables whose action is in progress.
+	pending sync.Map
+	// blocked lists the tables that were pending after drainTimeout, and sessions the possible
+	// causes.
+	blocked  []string
+	sessions []holders.Session
+}
+
+// run calls fn for each table, like eachTable.
+func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *client.Conn, name string) error) error {
+	done := make(chan error, 1)
+	go func() {
+		done <- d.eachTable(ctx, d.primary, d.tables, func(ctx context.Context, conn *client.Conn, name string) error {
+			d.pending.Store(name, true)
+			defer d.pending.Delete(name)
+			return fn(ctx, conn, name)
+		})
+	}()
+	timer := time.NewTimer(drainTimeout)
+	defer timer.Stop()
+	select {
+	case err := <-done:
+		return err
+	case <-timer.C:
+	}
+	for _, name := range d.tables {
+		if _, ok := d.pending.Load(name); ok {
+			d.blocked = append(d.blocked, name)
+		}
+	}
+	query := func(ctx context.Context, sql string) ([][]string, error) { return d.AdminQuery(ctx, d.primary, sql) }
+	sessions, findErr := holders.Find(ctx, query, d.database, d.tables)
+	suspectDatabase := ""
+	if d.killSuspects {
+		suspectDatabase = d.database
+	}
+	d.sessions = holders.Kill(ctx, query, sessions, suspectDatabase, d.deps.Trusted)
+	if err := <-done; err != nil {
+		return errors.Join(err, findErr)
+	}
+	return nil
+}
+
+// explain turns a lock timeout of run into a refusal that names the tables and connections. The
+// refusal is permanent, because every further attempt would stall the other writers again.
+func (d *drain) explain(err error) error {
+	e, ok := errors.AsType[*wire.MySQLError](err)
+	timedOut := ok && e.Errno == errLockWaitTimeout || errors.Is(err, context.DeadlineExceeded) && len(d.sessions) > 0
+	if !timedOut || len(d.blocked) == 0 {
+		return err
+	}
+	tables, cause := holders.Describe(d.sessions, d.blocked)
+	return refused("cannot lock table %s on %s: %s; end the transaction or KILL its connection on that server, then "+
+		"switch traffic again", tables, d.primary.Tablet.GetAlias(), cause)
+}

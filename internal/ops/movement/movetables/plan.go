@@ -1,0 +1,326 @@
+package movetables
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"google.golang.org/protobuf/proto"
+)
+
+func refused(format string, args ...any) error {
+	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
+}
+
+// Plan implements movement.TrafficSwitcher. Its errors are permanent, except those caused by an
+// unreachable component.
+func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
+	sources, err := j.Primaries(ctx, j.spec.GetSource(), j.spec.GetSourceShards(), true)
+	if err != nil {
+		return nil, err
+	}
+	targets, err := j.Primaries(ctx, j.spec.GetTarget(), j.spec.GetTargetShards(), true)
+	if err != nil {
+		return nil, err
+	}
+	found := []error{j.CheckTablets(ctx, sources, targets, j.spec.GetTables())}
+	m := &reshardv1.Movement{
+		Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
+		NoThrottle: j.spec.NoThrottle,
+	}
+	m.OnDdl, m.Priority = j.spec.OnDdl, j.spec.Priority
+	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
+		return nil, err
+	}
+	if m.Targets, err = j.MovementEnds(ctx, targets); err != nil {
+		return nil, err
+	}
+	from, err := j.VSchemaDocument(ctx, j.spec.GetSource())
+	if err != nil {
+		return nil, err
+	}
+	to, err := j.VSchemaDocument(ctx, j.spec.GetTarget())
+	if err != nil {
+		return nil, err
+	}
+	for i, p := range sources {
+		list, err := j.tables(ctx, p, m.GetSources()[i].GetDatabase(), from, to)
+		if found = append(found, err); i == 0 {
+			m.Tables = list
+		} else {
+			found = append(found, movement.CheckSameTables(m.GetTables(), list, sources[0], p))
+		}
+	}
+	switch n := len(m.GetTables()); {
+	case n == 0:
+		return nil, cmp.Or(movement.Report(found...), refused("keyspace %s has no tables to move", j.spec.GetSource()))
+	case n > MaxTables:
+		found = append(found, movement.Obstacle("workflow "+j.ID, fmt.Sprintf("it cannot switch %d tables at once", n),
+			fmt.Sprintf("list at most %d with --tables and move the others afterward", MaxTables)))
+	}
+	found = append(found, j.PlanSchema(ctx, m), j.checkRoutingRules(ctx, m), j.checkLookupVindexes(ctx, m),
+		j.checkTargetTablesAbsent(ctx, targets, m))
+	return m, movement.Report(found...)
+}
+
+// checkTargetTablesAbsent rejects targets that already have tables with these names, because the
+// routing rules would hide them.
+func (j *job) checkTargetTablesAbsent(ctx context.Context, targets []*movement.Primary, m *reshardv1.Movement) error {
+	var errs []error
+	for i, p := range targets {
+		conn, err := movement.Dial(ctx, p.Tablet, j.Login)
+		if err != nil {
+			return err
+		}
+		existing, err := diff.Tables(ctx, conn, m.GetTargets()[i].GetDatabase(), nil)
+		if err := errors.Join(err, conn.Close()); err != nil {
+			return err
+		}
+		for _, t := range existing {
+			if slices.Contains(movement.TableNames(m), t.Name) {
+				errs = append(errs, movement.Obstacle("table "+t.Name,
+					"keyspace "+j.spec.GetTarget()+" already has a table "+t.Name, "drop it or rename one of the two"))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkLookupVindexes rejects active lookup vindexes owned by the tables in the keyspace that will
+// serve them. Their lookup tables lack the moved rows, so gateways would not find those rows.
+func (j *job) checkLookupVindexes(ctx context.Context, m *reshardv1.Movement) error {
+	compiled, err := j.deps.VSchema(ctx)
+	if err != nil {
+		return err
+	}
+	keyspace := m.GetTargets()[0].GetKeyspace()
+	k := compiled.Keyspace(keyspace)
+	if k == nil {
+		return fmt.Errorf("keyspace %s no longer exists", keyspace)
+	}
+	errs := []error{checkVSchemaReferences(compiled, m)}
+	for _, name := range movement.TableNames(m) {
+		t := k.Table(name)
+		if t == nil {
+			continue
+		}
+		for _, cv := range t.ColumnVindexes {
+			if lookup, ok := cv.Vindex.(vindex.Lookup); ok && cv.Owned && !lookup.Table().WriteOnly {
+				errs = append(errs,
+					movement.Obstacle(fmt.Sprintf("lookup vindex %s of table %s.%s", cv.Name, keyspace, name),
+						"it has no entries for the moved rows",
+						fmt.Sprintf("empty its table %s, set the parameter write_only, and run "+
+							"`pelorus backfill %s.%s` "+
+							"after switching traffic", lookup.Table().Name, keyspace, cv.Name)))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkRoutingRules rejects tables that have conflicting routing rules.
+func (j *job) checkRoutingRules(ctx context.Context, m *reshardv1.Movement) error {
+	rules, _, err := j.rules(ctx)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, name := range movement.TableNames(m) {
+		if rule := conflictingRule(rules, j.spec.GetSource(), j.spec.GetTarget(), name); rule != "" {
+			errs = append(errs, movement.Obstacle("the routing rule from "+rule, "it conflicts with moving table "+name,
+				"remove it with `pelorus routing-rules apply`"))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// tables returns the tables to move from a source, with their primary vindexes in both keyspaces.
+func (j *job) tables(
+	ctx context.Context, p *movement.Primary, database string, from, to *vschema.Document,
+) ([]*reshardv1.MovedTable, error) {
+	conn, err := movement.Dial(ctx, p.Tablet, j.Login)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	list, err := diff.Tables(ctx, conn, database, j.spec.GetTables())
+	if errors.Is(err, diff.ErrNoTable) {
+		return nil, run.Permanent(errcode.Wrap(errcode.RefusedByState, err))
+	}
+	if err != nil {
+		return nil, err
+	}
+	sequence := func(t *move.Table) bool {
+		return from.Tables[t.Name].Type == vschema.TypeSequence
+	}
+	var out []*reshardv1.MovedTable
+	var names []string
+	var errs []error
+	for _, t := range list {
+		if move.IsHelperTable(t.Name) {
+			continue
+		}
+		if sequence(t) {
+			if len(j.spec.GetTables()) > 0 {
+				errs = append(errs,
+					movement.Obstacle("table "+t.Name, "it is a sequence and cannot be moved", "omit it"))
+			}
+			continue
+		}
+		onSources, sourceErr := movement.Placement(t, j.spec.GetSource(), from)
+		onTargets, err := movement.Placement(t, j.spec.GetTarget(), to)
+		out, names, errs = append(out, &reshardv1.MovedTable{
+			Name: &t.Name, OnSources: onSources, OnTargets: onTargets,
+		}), append(names, t.Name), append(errs, sourceErr, err)
+	}
+	if len(names) == 0 {
+		return nil, errors.Join(errs...)
+	}
+	// PlanSchema checks the objects of the database itself.
+	inDatabase := func(object []string) bool { return object[1] == database }
+	return out, errors.Join(append(errs, movement.TableObstacles(ctx, conn, database, names),
+		j.checkDependents(ctx, p, database, names, inDatabase),
+		j.checkAutoIncrement(ctx, conn, database, out, from, to),
+		movement.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, to))...)
+}
+
+// checkVSchemaReferences rejects tables that gateways access in a fixed keyspace: lookup tables and
+// the sources of reference tables.
+func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) error {
+	from, names := m.GetSources()[0].GetKeyspace(), movement.TableNames(m)
+	moved := func(t *vschema.Table) bool {
+		return t != nil && t.Keyspace.Name == from && slices.Contains(names, t.Name)
+	}
+	var errs []error
+	for _, k := range compiled.Keyspaces() {
+		for _, t := range k.Tables() {
+			if moved(t.Source) {
+				errs = append(errs, movement.Obstacle("table "+t.Source.String(),
+					"it is the source of reference table "+t.String(),
+					"first remove its `source` from the vschema of "+k.Name))
+			}
+			for _, cv := range t.ColumnVindexes {
+				if moved(cv.Lookup) {
+					errs = append(errs, movement.Obstacle("table "+cv.Lookup.String(),
+						"it backs the lookup vindex "+cv.Name+" of "+t.String()+" and cannot be moved", "omit it"))
+				}
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkDependents rejects tables that a view, routine, event or trigger in any database of the
+// server refers to. It passes over the objects for which skip is true (see dependsOn).
+func (j *job) checkDependents(
+	ctx context.Context, p *movement.Primary, database string, names []string, skip func(object []string) bool,
+) error {
+	const all = "SELECT 'view' AS kind, table_schema AS home, table_name AS name, view_definition AS text FROM " +
+		"information_schema.views" +
+		" UNION ALL SELECT LOWER(routine_type), routine_schema, routine_name, COALESCE(routine_definition, '') FROM " +
+		"information_schema.routines" +
+		" UNION ALL SELECT 'event', event_schema, event_name, event_definition FROM information_schema.events" +
+		" UNION ALL SELECT 'trigger', trigger_schema, trigger_name, action_statement FROM " +
+		"information_schema.triggers WHERE trigger_name NOT LIKE '" + move.WriteBlockPrefix + "%'"
+	rows, err := j.PagedAdminQuery(ctx, p)("SELECT * FROM (" + all +
+		") o WHERE home NOT IN ('sys', 'mysql', 'information_schema', 'performance_schema') ORDER BY 1, 2, 3")
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, r := range rows {
+		if table := dependsOn(r, database, names); table != "" && !skip(r) {
+			errs = append(errs, movement.Obstacle(fmt.Sprintf("%s %s.%s of %s", r[0], r[1], r[2], p.Path()),
+				"it uses table "+table+" and would break", "drop it and recreate it in the table's new keyspace"))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkNewDependents prevents dropping tables that have gained dependent objects since the workflow
+// started.
+func (j *job) checkNewDependents(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	if force, err := j.Force(w); force || err != nil { // some shards are unreachable
+		return err
+	}
+	return j.Cleanup(ctx, w, m.GetTargets(), "check that nothing uses these tables",
+		func(ctx context.Context, at int, p *movement.Primary, _ *client.Conn) error {
+			database := m.GetTargets()[at].GetDatabase()
+			others, err := j.RemainingDependents(ctx, m, m.GetTargets()[at])
+			if err != nil {
+				return err
+			}
+			return movement.Report(j.checkDependents(ctx, p, database, movement.TableNames(m), func(o []string) bool {
+				return m.GetMovesObjects() && o[1] == database && !slices.Contains(others, o[0]+" "+o[2])
+			}), movement.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, m.GetTables(), nil))
+		})
+}
+
+// dependsOn returns the first of the tables that an object mentions, or "". The object is a row of
+// kind, database, name and text. An object in another database must also mention database.
+func dependsOn(object []string, database string, names []string) string {
+	if object[1] != database && !move.Mentions(object[3], database) {
+		return ""
+	}
+	for _, name := range names {
+		if move.Mentions(object[3], name) {
+			return name
+		}
+	}
+	return ""
+}
+
+// checkAutoIncrement rejects tables whose new rows would get no ID or conflicting IDs on the
+// target.
+func (j *job) checkAutoIncrement(
+	ctx context.Context, conn *client.Conn, database string, list []*reshardv1.MovedTable, from, to *vschema.Document,
+) error {
+	autoIncColumns, err := movement.AutoIncrementColumns(ctx, conn, database)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, t := range list {
+		name := t.GetName()
+		errs = append(errs, checkTableAutoIncrement(name, autoIncColumns[name], from.Tables[name], to.Tables[name],
+			func() error {
+				if len(j.spec.GetTargetShards()) == 1 || !to.IsShardLocal(name, vschema.AutoIncrement) {
+					return nil
+				}
+				return movement.CheckLocalCounter(ctx, conn, database, name, autoIncColumns[name],
+					t.GetOnTargets().GetColumns())
+			}))
+	}
+	return errors.Join(errs...)
+}
+
+// checkTableAutoIncrement checks one table. column is its AUTO_INCREMENT column, or "". It calls
+// checkCounter if the table is split among the targets and has no sequence there.
+func checkTableAutoIncrement(name, column string, from, to vschema.TableDoc, checkCounter func() error) error {
+	switch {
+	case to.AutoIncrement != nil:
+	case column != "" && to.Type != vschema.TypeReference && to.Pinned == "":
+		return checkCounter()
+	case column == "" && from.AutoIncrement != nil:
+		return movement.Obstacle("table "+name,
+			"it takes "+from.AutoIncrement.Column+" from a sequence but has none on the target",
+			"give the table an `auto_increment` in the target vschema")
+	}
+	return nil
+}

@@ -1,0 +1,231 @@
+package movement
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
+)
+
+const (
+	primaryType = topov1.TabletType_TABLET_TYPE_PRIMARY
+	// routingPropagationDelay lets gateways see a routing change and finish running queries before
+	// the tables they read are removed. Propagation itself takes milliseconds.
+	routingPropagationDelay = 500 * time.Millisecond
+)
+
+// readTypes lists the read-only tablet types.
+var readTypes = []topov1.TabletType{topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY}
+
+// tabletTypeNames maps the names used on the command line to tablet types.
+var tabletTypeNames = map[string]topov1.TabletType{
+	"primary": primaryType, "replica": readTypes[0], "rdonly": readTypes[1],
+}
+
+// parseTabletTypes parses a list of tablet types. An empty list means all types.
+func parseTabletTypes(names []string) ([]topov1.TabletType, error) {
+	if len(names) == 0 {
+		return append([]topov1.TabletType{primaryType}, readTypes...), nil
+	}
+	var out []topov1.TabletType
+	for _, w := range names {
+		t, ok := tabletTypeNames[w]
+		if !ok {
+			return nil, errcode.New(errcode.WorkflowInvalid,
+				fmt.Sprintf("unknown tablet type %q; use primary, replica or rdonly", w))
+		}
+		out = append(out, t)
+	}
+	return out, nil
+}
+
+// ProgressTimeout is the default for run.Step.ProgressTimeout in workflows that move or compare
+// rows. It is twice the server's default row lock timeout, rounded up.
+const ProgressTimeout = 2 * time.Minute
+
+// WithProgressTimeouts sets ProgressTimeout on the steps that have no progress timeout of their
+// own, and returns steps.
+func WithProgressTimeouts(steps []run.Step) []run.Step {
+	for i := range steps {
+		if steps[i].ProgressTimeout == 0 {
+			steps[i].ProgressTimeout = ProgressTimeout
+		}
+	}
+	return steps
+}
+
+// Operation builds an operation of a workflow.
+func (j *Job) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
+	op, err := j.buildOperation(w, name, args)
+	op.Steps = WithProgressTimeouts(op.Steps)
+	return op, err
+}
+
+func (j *Job) buildOperation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
+	refuse := func(reason string) (run.Operation, error) {
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(),
+			workflow.StateName(w.GetState()), reason)
+	}
+	stage := w.GetStage()
+	switch name {
+	case run.FirstOperation:
+		return run.Operation{Steps: j.Switcher.Extend(name, j.createSteps()), NextStage: Running}, nil
+	case Verify:
+		return run.Operation{Steps: []run.Step{j.verifyStep(false)}, NextStage: stage}, nil
+	case Pause:
+		return run.Operation{Steps: []run.Step{{
+			Step: workflow.Step{
+				Name: "stop streams", Changes: "stops copying and replication until the streams are resumed",
+				Tries: maxStepAttempts,
+			},
+			Do: j.stopStreams, Undo: j.startStreams,
+		}}, NextStage: stage}, nil
+	case Resume:
+		resume := new(reshardv1.ResumeArgs)
+		if err := unmarshalArgs(args, resume); err != nil {
+			return run.Operation{}, err
+		}
+		return run.Operation{Steps: j.resumeSteps(resume), NextStage: stage}, nil
+	case Switch, Reverse:
+		return j.switchOperation(name, stage, args, refuse)
+	case Complete:
+		if stage != Switched {
+			return refuse("its sources are still serving; run `switch-traffic` first, or `cancel`")
+		}
+		j.Completing = new(reshardv1.CompleteArgs)
+		if err := unmarshalArgs(args, j.Completing); err != nil {
+			return run.Operation{}, err
+		}
+		if j.Completing.GetRenameTables() && !j.Completing.GetKeepData() {
+			return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "renaming tables requires keep_data")
+		}
+		return run.Operation{
+			Steps:      j.Switcher.Extend(name, j.completeSteps()),
+			CancelHint: "wait for it to finish; the targets are serving",
+		}, nil
+	case run.CancelOperation:
+		if stage == Switched {
+			return run.Operation{}, errcode.New(errcode.WorkflowNoReturn, w.GetId(), "its targets are serving",
+				"run `reverse-traffic` and then cancel, or `complete` the workflow")
+		}
+		cancel := new(reshardv1.CancelArgs)
+		if err := unmarshalArgs(args, cancel); err != nil {
+			return run.Operation{}, err
+		}
+		return run.Operation{Steps: j.Switcher.Extend(name, j.cancelSteps(cancel.GetKeepData())), Cancels: true}, nil
+	}
+	return refuse("it has no operation " + name)
+}
+
+// switchOperation builds the operation that switches or reverses traffic for all or some tablet
+// types.
+func (j *Job) switchOperation(
+	name, stage string, args *anypb.Any, refuse func(string) (run.Operation, error),
+) (run.Operation, error) {
+	j.Switching = new(reshardv1.SwitchArgs)
+	if err := unmarshalArgs(args, j.Switching); err != nil {
+		return run.Operation{}, err
+	}
+	var err error
+	if j.types, err = parseTabletTypes(j.Switching.GetTypes()); err != nil {
+		return run.Operation{}, err
+	}
+	nextStage := map[string]string{Switch: Switched, Reverse: Running}[name]
+	switch {
+	case !slices.Contains(j.types, primaryType):
+		// The shards that take writes have all rows. Reads can move to the others only after the
+		// copy is complete.
+		if stage == nextStage {
+			return run.Operation{Steps: []run.Step{j.switchReadsStep(j.types, false)}, NextStage: stage}, nil
+		}
+		return run.Operation{
+			Steps: []run.Step{j.precheckStep(), j.switchReadsStep(j.types, true)}, NextStage: stage,
+		}, nil
+	case stage == nextStage && nextStage == Switched:
+		return refuse("its targets are already serving")
+	case stage == nextStage:
+		return refuse("its sources are already serving")
+	}
+	return run.Operation{
+		Steps: j.cutoverSteps(), NextStage: nextStage,
+		CancelHint: "wait for it to finish and then reverse traffic; if the previously serving shards are " +
+			"permanently lost, repeat the command with --force-unreachable",
+	}, nil
+}
+
+// unmarshalArgs decodes the arguments of an operation, if it has any.
+func unmarshalArgs(args *anypb.Any, into proto.Message) error {
+	if args == nil {
+		return nil
+	}
+	if err := args.UnmarshalTo(into); err != nil {
+		return errcode.Wrap(errcode.WorkflowInvalid, err, "the arguments cannot be read")
+	}
+	return nil
+}
+
+// switchReadsStep returns a step that routes the given read-only tablet types. They go to the
+// movement's current targets if toTargets is true, and otherwise to the shards that take writes.
+func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Step {
+	to := func(toTargets bool) func(context.Context, *run.Work) error {
+		return func(ctx context.Context, w *run.Work) error {
+			m, rev, err := j.Movement(ctx)
+			if m == nil || err != nil {
+				return err
+			}
+			if toTargets && m.GetMovesObjects() {
+				if err := j.copyObjects(ctx, w); err != nil {
+					return err
+				}
+				if m, _, err = j.Movement(ctx); m == nil || err != nil {
+					return err
+				}
+			}
+			change, err := j.Switcher.RoutingChange(ctx, w, m, types, toTargets)
+			if err != nil || len(change.Do) == 0 {
+				return err
+			}
+			if m.ReadsRestored != nil {
+				m.ReadsRestored = nil
+				record, err := topo.MovementChange(m, rev)
+				if err != nil {
+					return err
+				}
+				change.If, change.Do = append(change.If, record.If...), append(change.Do, record.Do...)
+			}
+			return w.Act(ctx, j.ID, "switch read traffic", func(ctx context.Context) error {
+				_, err := j.Topo.Txn(ctx, append(change.If, w.Fence()...), change.Do)
+				if err == nil && !toTargets {
+					_ = retry.Sleep(ctx, routingPropagationDelay)
+				}
+				return err
+			})
+		}
+	}
+	changes := "routes replica reads to the shards that take writes"
+	if toTargets {
+		changes = "routes replica reads to the shards that receive the streams"
+	}
+	undo := to(!toTargets)
+	if !toTargets {
+		// The shards that take writes are always safe to read.
+		undo = func(context.Context, *run.Work) error { return nil }
+	}
+	return run.Step{
+		Step: workflow.Step{Name: "switch reads", Changes: changes, Tries: maxStepAttempts},
+		Do:   to(toTargets), Undo: undo,
+	}
+}

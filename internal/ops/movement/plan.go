@@ -1,0 +1,352 @@
+package movement
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+)
+
+// streamsCapability is required of all source and target agents. It covers streams and non-serving
+// shards.
+const streamsCapability = "streams_1"
+
+// diskSpaceFactor is the free space that the targets need, relative to the data size on the
+// sources. It allows for indexes that grow in a different order, and for logs.
+const diskSpaceFactor = 1.3
+
+// mergeDiskSpaceFactor applies if rows from several sources are interleaved, which leaves pages
+// two-thirds full.
+const mergeDiskSpaceFactor = 2
+
+// Primaries returns the primaries of the named shards. It fails unless every shard has the given
+// serving state.
+func (d Deps) Primaries(ctx context.Context, keyspace string, names []string, serving bool) ([]*Primary, error) {
+	var out []*Primary
+	for _, n := range names {
+		p, err := FindPrimary(ctx, d.Topo, keyspace, n)
+		if err != nil {
+			return nil, err
+		}
+		if p.Shard.GetServing() != serving {
+			problem := "is not serving"
+			if !serving {
+				problem = "is already serving"
+			}
+			return nil, run.Permanent(errcode.New(errcode.RefusedByState, p.Path()+" "+problem))
+		}
+		out = append(out, p)
+	}
+	return out, nil
+}
+
+// Database returns the name of a keyspace's database on its servers.
+func (d Deps) Database(ctx context.Context, keyspace string) (string, error) {
+	rec, _, err := d.Topo.Keyspace(ctx, keyspace)
+	return cmp.Or(rec.GetDbName(), keyspace), err
+}
+
+// MovementEnds converts the shards of one keyspace into sources or targets of a movement.
+func (d Deps) MovementEnds(ctx context.Context, primaries []*Primary) ([]*reshardv1.MovementEnd, error) {
+	database, err := d.Database(ctx, primaries[0].Shard.GetKeyspace())
+	return movementEnds(primaries, database), err
+}
+
+func movementEnds(primaries []*Primary, database string) []*reshardv1.MovementEnd {
+	out := make([]*reshardv1.MovementEnd, len(primaries))
+	for i, p := range primaries {
+		out[i] = &reshardv1.MovementEnd{Keyspace: p.Shard.Keyspace, Shard: p.Shard.Name, Database: &database}
+	}
+	return out
+}
+
+// CheckTablets checks that all agents support streams and that the targets have disk space for the
+// tables (all tables if the list is empty). It skips unreachable replicas, but primaries must
+// respond.
+func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, tables []string) error {
+	var used uint64
+	var free []*uint64 // of the targets' primaries
+	for i, p := range slices.Concat(sources, targets) {
+		tablets, err := d.Topo.Tablets(ctx, p.Shard.GetKeyspace(), p.Shard.GetName())
+		if err != nil {
+			return err
+		}
+		for _, t := range tablets {
+			isPrimary := t.GetAlias() == p.Tablet.GetAlias()
+			resp, err := d.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+			if err != nil {
+				if isPrimary {
+					return fmt.Errorf("read status of %s, the primary of %s: %w", t.GetAlias(), p.Path(), err)
+				}
+				continue
+			}
+			status := resp.Msg.GetStatus()
+			if !slices.Contains(status.GetCapabilities().GetNames(), streamsCapability) {
+				return Obstacle("tablet "+t.GetAlias(),
+					"its agent runs release "+status.GetAgentVersion()+", which does not support streams",
+					"upgrade it first")
+			}
+			if isPrimary && i >= len(sources) {
+				free = append(free, freeBytes(status))
+			}
+		}
+		if i >= len(sources) {
+			continue
+		}
+		schema, err := d.Agents.Agent(p.Tablet).GetSchema(ctx,
+			connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: tables}))
+		if err != nil {
+			return fmt.Errorf("read schema of %s: %w", p.Path(), err)
+		}
+		for _, t := range schema.Msg.GetTables() {
+			used += t.GetDataBytes()
+		}
+	}
+	factor, err := diskFactorFor(sources, targets)
+	if err != nil {
+		return err
+	}
+	return checkDiskSpace(used, factor, free)
+}
+
+// diskFactorFor returns mergeDiskSpaceFactor if any target has several sources, and diskSpaceFactor
+// otherwise.
+func diskFactorFor(sources, targets []*Primary) (float64, error) {
+	into, err := move.StreamsInto(&reshardv1.Movement{
+		Sources: movementEnds(sources, ""), Targets: movementEnds(targets, ""),
+	})
+	if slices.ContainsFunc(into, func(from []int) bool { return len(from) > 1 }) {
+		return mergeDiskSpaceFactor, err
+	}
+	return diskSpaceFactor, err
+}
+
+func freeBytes(s *tabletv1.FullStatus) *uint64 {
+	if s.GetServer() == nil {
+		return nil
+	}
+	return s.Server.DiskFreeBytes
+}
+
+// checkDiskSpace fails if the targets together have less than factor times used bytes free. It
+// passes if the free space of any target is unknown (nil).
+func checkDiskSpace(used uint64, factor float64, free []*uint64) error {
+	var sum uint64
+	for _, f := range free {
+		if f == nil {
+			return nil
+		}
+		sum += *f
+	}
+	needed := uint64(factor * float64(used))
+	if sum >= needed {
+		return nil
+	}
+	return Obstacle("the target shards", fmt.Sprintf("not enough disk space: the rows use %s on the source shards, so "+
+		"the target shards need %s, but they have %s free", humanize.IBytes(used), humanize.IBytes(needed),
+		humanize.IBytes(sum)), "free or add disk space")
+}
+
+// VSchemaDocument returns the uncompiled vschema of a keyspace, or an empty one if it has none.
+func (d Deps) VSchemaDocument(ctx context.Context, keyspace string) (*vschema.Document, error) {
+	rec, _, err := d.Topo.VSchema(ctx, keyspace)
+	if err != nil && !errors.Is(err, topo.ErrNotFound) {
+		return nil, err
+	}
+	doc, err := vschema.Parse(rec.GetJson())
+	if err != nil {
+		return nil, run.Permanent(fmt.Errorf("parse vschema of %s: %w", keyspace, err))
+	}
+	return doc, nil
+}
+
+// AutoIncrementColumns returns the AUTO_INCREMENT columns of a database, by table name.
+func AutoIncrementColumns(ctx context.Context, conn *client.Conn, database string) (map[string]string, error) {
+	_, rows, err := conn.QueryAll(ctx,
+		"SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = "+value.String(database)+
+			" AND extra LIKE '%auto_increment%'")
+	out := map[string]string{}
+	for _, r := range rows {
+		out[r[0].String()] = r[1].String()
+	}
+	return out, err
+}
+
+// CheckLocalCounter rejects a table whose rows could not be merged if each shard numbers its own.
+// column is the table's AUTO_INCREMENT column. The rows stay distinct if each unique key with that
+// column also has all sharding columns.
+func CheckLocalCounter(
+	ctx context.Context, conn *client.Conn, database, table, column string, sharding []string,
+) error {
+	_, rows, err := conn.QueryAll(ctx, "SELECT index_name, LOWER(column_name) FROM information_schema.statistics "+
+		"WHERE table_schema = "+value.String(database)+" AND table_name = "+value.String(table)+
+		" AND non_unique = 0 AND sub_part IS NULL ORDER BY 1")
+	keys := map[string][]string{}
+	for _, r := range rows {
+		keys[r[0].String()] = append(keys[r[0].String()], r[1].String())
+	}
+	for _, name := range sortedNames(keys) {
+		lacks := func(c string) bool { return !slices.Contains(keys[name], strings.ToLower(c)) }
+		if !lacks(column) && (len(sharding) == 0 || slices.ContainsFunc(sharding, lacks)) {
+			return Obstacle("column "+column+" of table "+table,
+				"it is AUTO_INCREMENT, and each shard would generate values independently",
+				"add "+cmp.Or(strings.Join(sharding, " and "), "the sharding column")+" to key "+name+
+					", or remove auto_increment from shard_local in the vschema")
+		}
+	}
+	return err
+}
+
+// Placement returns the vindex and columns that shard a table in a keyspace, or an error if the
+// table cannot be moved. It returns nil if every shard holds all rows.
+func Placement(t *move.Table, keyspace string, doc *vschema.Document) (*reshardv1.Placement, error) {
+	return PlacementAs(t, t.Name, func(column string) string { return column }, keyspace, doc)
+}
+
+// PlacementAs is like Placement for rows that go into a table named as. from maps a column of that
+// table to a column of t, or to "" if there is none.
+func PlacementAs(
+	t *move.Table, as string, from func(column string) string, keyspace string, doc *vschema.Document,
+) (*reshardv1.Placement, error) {
+	refuse := func(problem, fix string) (*reshardv1.Placement, error) {
+		return nil, Obstacle("table "+as, problem, fix)
+	}
+	if !t.Streamable() {
+		return refuse("its key has a generated column, so it cannot be copied online",
+			"add a unique key on NOT NULL columns that are not generated")
+	}
+	if !doc.Sharded {
+		return nil, nil
+	}
+	var known *vschema.TableDoc
+	for name, d := range doc.Tables {
+		if name == as {
+			known = &d
+		} else if strings.EqualFold(name, as) {
+			return refuse("it is spelled "+name+" in the vschema of "+keyspace,
+				"use the same case so that gateways can find it")
+		}
+	}
+	switch {
+	case known == nil:
+		return refuse("it is not in the vschema of "+keyspace+", so its rows cannot be routed",
+			"add it with `pelorus vschema apply`; `pelorus vschema suggest` proposes an entry")
+	case known.Type == vschema.TypeReference:
+		return nil, nil
+	case known.Pinned != "":
+		return move.Pinned(known.Pinned), nil
+	case len(known.ColumnVindexes) == 0:
+		return refuse("it has no primary vindex in the vschema of "+keyspace, "add one with `pelorus vschema apply`")
+	}
+	out := PrimaryVindex(doc, as)
+	for i, c := range out.Columns {
+		if out.Columns[i] = from(c); out.Columns[i] == "" {
+			return refuse("its sharding column "+c+" in the vschema of "+keyspace+
+				" must be an unmodified column of table "+t.Name, "choose another column")
+		}
+	}
+	placement, err := t.PlacementFromProto(out)
+	if err == nil {
+		err = placement.CheckStreamable()
+	}
+	if err != nil {
+		problem, fix, _ := strings.Cut(strings.TrimPrefix(err.Error(), "table "+t.String()+": "), "; ")
+		return refuse(problem, cmp.Or(fix, "correct its primary vindex in the vschema of "+keyspace))
+	}
+	return out, nil
+}
+
+// PrimaryVindex returns the primary vindex of a table in a vschema, or nil if it has none.
+func PrimaryVindex(doc *vschema.Document, table string) *reshardv1.Placement {
+	list := doc.Tables[table].ColumnVindexes
+	if len(list) == 0 {
+		return nil
+	}
+	v := doc.Vindexes[list[0].Name]
+	out := &reshardv1.Placement{Vindex: &v.Type, Params: v.Params, Columns: slices.Clone(list[0].Columns)}
+	if list[0].Column != "" {
+		out.Columns = []string{list[0].Column}
+	}
+	return out
+}
+
+// checkVindexesUnchanged rejects a cutover if a primary vindex has changed, because the rows were
+// distributed by the old one.
+func (j *Job) checkVindexesUnchanged(ctx context.Context, m *reshardv1.Movement) error {
+	from, to := m.GetSources()[0], m.GetTargets()[0]
+	sourceDoc, err := j.VSchemaDocument(ctx, from.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	targetDoc, err := j.VSchemaDocument(ctx, to.GetKeyspace())
+	if err != nil || len(m.GetTables()) == 0 {
+		return err
+	}
+	return j.OnPrimary(ctx, from, func(_ *Primary, conn *client.Conn) error {
+		list, err := diff.Tables(ctx, conn, from.GetDatabase(), TableNames(m))
+		if err != nil {
+			return err
+		}
+		for _, t := range list {
+			at := tableIndex(m, t)
+			for _, side := range []struct {
+				keyspace string
+				doc      *vschema.Document
+				planned  *reshardv1.Placement
+			}{
+				{from.GetKeyspace(), sourceDoc, m.GetTables()[at].GetOnSources()},
+				{to.GetKeyspace(), targetDoc, m.GetTables()[at].GetOnTargets()},
+			} {
+				current, err := Placement(t, side.keyspace, side.doc)
+				if err == nil && proto.Equal(current, side.planned) {
+					continue
+				}
+				cause := ""
+				if err != nil {
+					cause = fmt.Sprintf(" (%v)", err)
+				}
+				return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+					"the vschema of %s has changed since %s started, and rows of table %s now belong elsewhere%s; "+
+						"restore the vindex, or cancel and recreate the workflow",
+					side.keyspace, j.ID, t.Name, cause)))
+			}
+		}
+		return nil
+	})
+}
+
+// UnmovedTables returns the tables of a database that are not part of a movement, such as those
+// created after it started.
+func UnmovedTables(ctx context.Context, conn *client.Conn, database string, m *reshardv1.Movement) ([]string, error) {
+	_, rows, err := conn.QueryAll(ctx, "SELECT table_name FROM information_schema.tables WHERE table_schema = "+
+		value.String(database)+" AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')")
+	if err != nil {
+		return nil, err
+	}
+	known := TableNames(m)
+	var out []string
+	for _, r := range rows {
+		if !slices.Contains(known, r[0].String()) && !move.IsHelperTable(r[0].String()) {
+			out = append(out, r[0].String())
+		}
+	}
+	return out, nil
+}

@@ -1,0 +1,239 @@
+package movement
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+)
+
+// wholeSchemaCapability covers stored objects, cascades, pinned tables and tables without a key.
+const wholeSchemaCapability = "whole_schema_1"
+
+// Planned is like TrafficSwitcher.Plan. The steps of a dry run share one result.
+func (j *Job) Planned(ctx context.Context, w *run.Work) (m *reshardv1.Movement, err error) {
+	if !w.Dry() {
+		return j.Switcher.Plan(ctx)
+	}
+	if j.dryPlan == nil {
+		if j.dryPlan, err = j.Switcher.Plan(ctx); err != nil {
+			j.dryPlan = nil
+		}
+	}
+	return proto.CloneOf(j.dryPlan), err
+}
+
+// PlanSchema completes a movement that has its tables. It puts them in the order of their foreign
+// keys, and adds the views, routines, triggers and events. Pass the result to Report.
+func (j *Job) PlanSchema(ctx context.Context, m *reshardv1.Movement) error {
+	outdated, err := j.outdatedAgent(ctx, m)
+	if err != nil {
+		return err
+	}
+	source := m.GetSources()[0]
+	return j.OnPrimary(ctx, source, func(p *Primary, conn *client.Conn) error {
+		if outdated != "" {
+			return j.checkPlainTables(ctx, m, p, conn, outdated)
+		}
+		keys, err := diff.CascadingKeys(ctx, conn, source.GetDatabase())
+		if err != nil {
+			return err
+		}
+		order := move.ParentsFirst(TableNames(m), keys)
+		slices.SortFunc(m.Tables, func(a, b *reshardv1.MovedTable) int {
+			return slices.Index(order, a.GetName()) - slices.Index(order, b.GetName())
+		})
+		m.MovesObjects = new(true)
+		plan, err := j.planObjects(ctx, m)
+		if err != nil {
+			return err
+		}
+		errs := []error{j.checkObjects(ctx, m, plan)}
+		if len(plan.Objects)+len(keys) > 0 {
+			errs = append(errs, j.checkOnTargets(ctx, m, p))
+		}
+		return errors.Join(errs...)
+	})
+}
+
+// outdatedAgent returns the alias of a tablet whose agent can move only plain tables, or "".
+func (j *Job) outdatedAgent(ctx context.Context, m *reshardv1.Movement) (string, error) {
+	for _, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
+		tablets, err := j.Topo.Tablets(ctx, e.GetKeyspace(), e.GetShard())
+		if err != nil {
+			return "", err
+		}
+		for _, t := range tablets {
+			limited, cancel := context.WithTimeout(ctx, agentCallTimeout)
+			resp, err := j.Agents.Agent(t).GetFullStatus(limited, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+			cancel()
+			// CheckTablets requires the primaries to respond.
+			if err == nil &&
+				!slices.Contains(resp.Msg.GetStatus().GetCapabilities().GetNames(), wholeSchemaCapability) {
+				return t.GetAlias(), nil
+			}
+		}
+	}
+	return "", nil
+}
+
+// checkPlainTables reports everything that an outdated agent cannot move.
+func (j *Job) checkPlainTables(
+	ctx context.Context, m *reshardv1.Movement, p *Primary, conn *client.Conn, alias string,
+) error {
+	database, names := m.GetSources()[0].GetDatabase(), TableNames(m)
+	tables, err := diff.Tables(ctx, conn, database, names)
+	if err != nil {
+		return err
+	}
+	keys, err := diff.CascadingKeys(ctx, conn, database)
+	if err != nil {
+		return err
+	}
+	var found []string
+	for _, t := range tables {
+		spec := m.GetTables()[tableIndex(m, t)]
+		if !t.HasKey() || move.IsPinned(spec.GetOnSources()) || move.IsPinned(spec.GetOnTargets()) ||
+			slices.ContainsFunc(keys, func(k move.ForeignKey) bool { return k.Child == t.Name }) {
+			found = append(found, "table "+t.Name)
+		}
+	}
+	in := " = " + value.String(database)
+	rows, err := j.PagedAdminQuery(ctx, p)("SELECT 'view', table_name, view_definition FROM information_schema.views " +
+		"WHERE table_schema" + in + " UNION ALL SELECT LOWER(routine_type), routine_name, routine_definition FROM " +
+		"information_schema.routines WHERE routine_schema" + in + " UNION ALL SELECT 'event', event_name, " +
+		"event_definition FROM information_schema.events WHERE event_schema" + in + " UNION ALL SELECT 'trigger', " +
+		"trigger_name, CONCAT(event_object_table, ' ', action_statement) FROM information_schema.triggers WHERE " +
+		"trigger_name NOT LIKE '" + move.WriteBlockPrefix + "%' AND trigger_schema" + in + " UNION ALL SELECT " +
+		"'sequence', table_name, '' FROM information_schema.tables WHERE table_type = 'SEQUENCE' AND table_schema" +
+		in + " ORDER BY 1, 2")
+	for _, r := range rows {
+		if j.objectScope(m).Everything ||
+			slices.ContainsFunc(names, func(t string) bool { return move.Mentions(r[2], t) }) {
+			found = append(found, r[0]+" "+r[1])
+		}
+	}
+	if err != nil || len(found) == 0 {
+		return err
+	}
+	return Obstacle("tablet "+alias, "its agent runs an older release, which cannot move "+strings.Join(found, ", "),
+		"upgrade all agents of the source and target shards")
+}
+
+// checkOnTargets reports invalid views, which cannot be created. It also reports the cascades and
+// stored code that would not work under the vschema of the targets, and that gateways would refuse.
+func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source *Primary) error {
+	if j.Compile == nil {
+		return nil
+	}
+	vschemas, err := j.Compile(ctx)
+	keyspace := m.GetTargets()[0].GetKeyspace()
+	if err != nil {
+		return err
+	}
+	shard, err := j.movedSchema(ctx, m, source)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, t := range shard.Tables {
+		if t.View != nil && len(t.Columns) == 0 {
+			errs = append(errs, Obstacle("view "+t.Name, "it uses something that does not exist", "repair or drop it"))
+		}
+	}
+	schema := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, catalog.Merge(keyspace, shard))}
+	for _, f := range schema.Faults(keyspace) {
+		// Other checks report missing vschema entries, and keys that link different shards.
+		if f.Deferred && !strings.Contains(f.Reason, "may need") ||
+			strings.HasPrefix(f.Object, "foreign key") && !strings.HasPrefix(f.Reason, "with ON") {
+			continue
+		}
+		fix := f.Fix
+		if f.OptOut != "" {
+			fix += ", or accept that with " + f.OptOut
+			if strings.Contains(f.OptOut, string(vschema.AutoIncrement)) {
+				fix += " and add the sharding column to its primary key"
+			}
+		}
+		errs = append(errs, Obstacle(strings.Replace(f.Object, " "+keyspace+".", " ", 1),
+			"it cannot work on the shards of "+keyspace+": "+f.Reason, fix))
+	}
+	return errors.Join(errs...)
+}
+
+// movedSchema reads the part of a source's schema that moves.
+func (j *Job) movedSchema(ctx context.Context, m *reshardv1.Movement, source *Primary) (*catalog.Shard, error) {
+	r := infoschema.Reader{DBName: m.GetSources()[0].GetDatabase(), Query: func(sql string, row func([]string)) error {
+		query := j.PagedAdminQuery(ctx, source)
+		if !strings.HasPrefix(sql, "SELECT") {
+			query = func(sql string) ([][]string, error) { return j.AdminQuery(ctx, source, sql) }
+		}
+		rows, err := query(sql)
+		for _, fields := range rows {
+			row(fields)
+		}
+		return err
+	}}
+	shard, err := r.Shard(source.Shard.GetName())
+	if err != nil {
+		return nil, fmt.Errorf("read the schema of %s: %w", source.Path(), err)
+	}
+	events, err := r.Events()
+	moved := stored.Index(m.GetObjects())
+	shard.Routines = slices.DeleteFunc(append(shard.Routines, events...), func(r *catalog.Routine) bool {
+		return moved[stored.ID{Kind: r.Kind, Name: strings.ToLower(r.Name)}] == nil
+	})
+	for name := range shard.Tables {
+		if !slices.Contains(TableNames(m), name) && moved[stored.ID{Kind: stored.View, Name: name}] == nil {
+			delete(shard.Tables, name)
+		}
+	}
+	return shard, err
+}
+
+// checkNewObjects rejects a switch if the objects that were created or changed since the workflow
+// started have obstacles. Reverse traffic is not checked against the vschema.
+func (j *Job) checkNewObjects(ctx context.Context, m *reshardv1.Movement) error {
+	if !m.GetMovesObjects() {
+		return nil
+	}
+	plan, err := j.planObjects(ctx, m)
+	if err != nil {
+		return err
+	}
+	m = proto.CloneOf(m)
+	if err := j.checkObjects(ctx, m, plan); len(plan.Objects) == 0 || isReverse(m) || err != nil {
+		return Report(err)
+	}
+	source, err := FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
+	if err != nil {
+		return err
+	}
+	return Report(j.checkOnTargets(ctx, m, source))
+}
+
+// CheckSameTables returns an Obstacle if two sources have different tables.
+func CheckSameTables(a, b []*reshardv1.MovedTable, first, second *Primary) error {
+	if slices.EqualFunc(a, b, func(x, y *reshardv1.MovedTable) bool { return x.GetName() == y.GetName() }) {
+		return nil
+	}
+	return Obstacle("shard "+second.Path(), "it and "+first.Path()+" have different tables",
+		"apply the schema to all shards first")
+}

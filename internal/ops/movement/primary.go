@@ -1,0 +1,95 @@
+package movement
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+)
+
+// Dial opens a session on a tablet's server, initialized with move.SessionSQL.
+func Dial(ctx context.Context, t *topov1.Tablet, login credentials.Login) (*client.Conn, error) {
+	return client.Dial(ctx, client.Config{
+		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: login.User,
+		Password: login.Secret(), InitSQL: move.SessionSQL(),
+	})
+}
+
+// Primary is the primary of a shard, as read from the topology.
+type Primary struct {
+	Shard  *topov1.Shard
+	Tablet *topov1.Tablet
+	// Revision is the revision of the shard record.
+	Revision int64
+}
+
+// Path returns KEYSPACE/SHARD.
+func (p *Primary) Path() string { return p.Shard.GetKeyspace() + "/" + p.Shard.GetName() }
+
+// FindPrimary reads the primary of a shard from the topology. It returns errcode.NoPrimary if there
+// is none.
+func FindPrimary(ctx context.Context, t *topo.Topo, keyspace, shard string) (*Primary, error) {
+	rec, rev, err := t.Shard(ctx, keyspace, shard)
+	if errors.Is(err, topo.ErrNotFound) {
+		return nil, errcode.Wrap(errcode.RecordMissing, err, "shard", keyspace+"/"+shard)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if rec.GetPrimary() == "" {
+		return nil, errcode.New(errcode.NoPrimary, keyspace+"/"+shard)
+	}
+	tablet, _, err := t.Tablet(ctx, keyspace, shard, rec.GetPrimary())
+	if err != nil {
+		return nil, fmt.Errorf("read the primary tablet of %s/%s: %w", keyspace, shard, err)
+	}
+	return &Primary{Shard: rec, Tablet: tablet, Revision: rev}, nil
+}
+
+// errReadOnly indicates that a primary is read-only. It may have been demoted, in which case its
+// position is stale.
+var errReadOnly = errors.New("the primary is read-only")
+
+// ServerState returns the flavor and state of a server.
+func ServerState(ctx context.Context, conn *client.Conn) (*flavor.Flavor, flavor.State, error) {
+	fl, _, err := flavor.Detect(conn.ServerVersion())
+	if err != nil {
+		return nil, flavor.State{}, err
+	}
+	columns, rows, err := conn.QueryAll(ctx, fl.StateQuery())
+	if err != nil {
+		return fl, flavor.State{}, fmt.Errorf("read a server's state: %w", err)
+	}
+	state := map[string]string{}
+	for i, c := range columns {
+		if len(rows) == 1 && !rows[0][i].IsNull() {
+			state[c.Name] = rows[0][i].String()
+		}
+	}
+	return fl, fl.ParseState(state), nil
+}
+
+// ExecutedPosition returns the executed GTID position of a server. If requireWritable is true, it
+// returns errReadOnly for a read-only server.
+func ExecutedPosition(ctx context.Context, conn *client.Conn, requireWritable bool) (gtid.Position, error) {
+	fl, st, err := ServerState(ctx, conn)
+	switch {
+	case err != nil:
+		return gtid.Position{}, err
+	case requireWritable && st.ReadOnly != nil && *st.ReadOnly:
+		return gtid.Position{}, errReadOnly
+	case st.Executed == nil:
+		return gtid.Position{}, errcode.New(errcode.EvidenceMissing, "which GTID position the server has executed")
+	}
+	return gtid.Parse(fl.Kind(), *st.Executed)
+}

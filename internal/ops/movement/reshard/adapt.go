@@ -1,0 +1,63 @@
+package reshard
+
+import (
+	"context"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// Job implements movement.AdaptingKind.
+func (k kind) Job(w *workflowv1.Workflow) (*movement.Job, error) {
+	spec := new(reshardv1.ReshardSpec)
+	err := w.GetSpec().UnmarshalTo(spec)
+	return k.newJob(w, spec).Job, err
+}
+
+func (k kind) newJob(w *workflowv1.Workflow, spec *reshardv1.ReshardSpec) *job {
+	j := &job{Job: &movement.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: movement.EarlyIndexes(spec)}, spec: spec}
+	j.Switcher, j.Adapter = j, movement.TableAdapter{Job: j.Job, Rules: j}
+	return j
+}
+
+// Joins implements movement.TableRules. A reshard moves all tables.
+func (*job) Joins(_ context.Context, _ *reshardv1.Movement, tables []string) ([]string, error) {
+	return tables, nil
+}
+
+// Admit implements movement.TableRules.
+func (j *job) Admit(
+	ctx context.Context, m *reshardv1.Movement, conn *client.Conn, t *reshardv1.MovedTable, _ bool,
+) error {
+	from := m.GetSources()[0]
+	p, err := movement.FindPrimary(ctx, j.Topo, from.GetKeyspace(), from.GetShard())
+	if err != nil {
+		return err
+	}
+	doc, err := j.VSchemaDocument(ctx, from.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	splitBy := doc
+	if len(m.GetTargets()) == 1 {
+		splitBy = nil
+	}
+	query := movement.ForeignKeysOf(t.GetName(), j.PagedAdminQuery(ctx, p))
+	if err := movement.CheckForeignKeys(query, from.GetDatabase(), m.GetTables(), splitBy); err != nil {
+		return err
+	}
+	return j.checkAutoIncrement(ctx, conn, from.GetDatabase(), []*reshardv1.MovedTable{t}, doc)
+}
+
+// RouteToSources implements movement.TableRules.
+func (j *job) RouteToSources(ctx context.Context, m *reshardv1.Movement, _ []string) (topo.Change, error) {
+	return j.RoutingChange(ctx, nil, m,
+		[]topov1.TabletType{topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY}, false)
+}
+
+// Protect implements movement.TableRules. Applications cannot log in to the targets' primaries.
+func (*job) Protect(context.Context, *reshardv1.Movement, int, string) error { return nil }

@@ -1,0 +1,304 @@
+package reshard
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+)
+
+// factTerm and factIdle, followed by a shard name, hold the primary term in which the shard was
+// fenced and the sessions that were idle at that time.
+const factTerm, factIdle = "term ", "idle "
+
+const (
+	// drainTimeout is how long an open transaction may run before its connection is killed.
+	drainTimeout = time.Second
+	// agentCallTimeout limits an agent RPC, in addition to drainTimeout.
+	agentCallTimeout = time.Second
+)
+
+// Precheck implements movement.TrafficSwitcher. It rejects new tables that could not join the
+// movement.
+func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	if w.Dry() {
+		return nil
+	}
+	if err := j.checkNoNewTables(ctx, w, m); err != nil {
+		return err
+	}
+	if err := movement.Report(j.recheckCounters(ctx, m)); err != nil {
+		return err
+	}
+	if err := materialize.AwaitFollowers(ctx, j.Deps, m.GetTargets()); err != nil {
+		return err
+	}
+	if err := j.waitForCommits(ctx, w, m, precheckCommitTimeout); err != nil {
+		return err
+	}
+	return j.resumeCrossShardCommits(ctx, w, m.GetTargets())
+}
+
+// recheckCounters repeats checkAutoIncrement before a forward switch, because the vschema or a key
+// may have changed.
+func (j *job) recheckCounters(ctx context.Context, m *reshardv1.Movement) error {
+	from := m.GetSources()[0]
+	if !slices.Contains(j.spec.GetSourceShards(), from.GetShard()) {
+		return nil
+	}
+	doc, err := j.VSchemaDocument(ctx, from.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	return j.OnPrimary(ctx, from, func(_ *movement.Primary, conn *client.Conn) error {
+		return j.checkAutoIncrement(ctx, conn, from.GetDatabase(), m.GetTables(), doc)
+	})
+}
+
+// checkNoNewTables rejects a cutover that would leave behind tables that are not part of the
+// movement.
+func (j *job) checkNoNewTables(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	return j.Each(ctx, w, m.GetSources(), "check for new tables",
+		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+			others, err := movement.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
+			if err == nil && len(others) > 0 {
+				err = run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+					"%s has new tables that have not joined %s: %s; retry when they have, or drop them",
+					p.Path(), j.ID, strings.Join(movement.DescribeObstacles(m, others), ", "))))
+			}
+			return err
+		})
+}
+
+// StopWrites implements movement.TrafficSwitcher. It fences the serving primaries as a planned
+// reparent does.
+func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	if !w.Dry() {
+		if err := j.pauseCrossShardCommits(ctx, w, m); err != nil {
+			return err
+		}
+	}
+	err := w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{},
+		"stop writes", func(ctx context.Context, shard string) error {
+			p, err := movement.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
+			if err != nil {
+				return err
+			}
+			ctx, cancel := context.WithTimeout(ctx, drainTimeout+agentCallTimeout)
+			defer cancel()
+			resp, err := j.Agents.Agent(p.Tablet).Demote(ctx,
+				connect.NewRequest(&tabletv1.DemoteRequest{Term: p.Shard.Term, Drain: durationpb.New(drainTimeout)}))
+			if err != nil {
+				return err
+			}
+			if resp.Msg.Position == nil {
+				return errors.New("the agent did not report a final position")
+			}
+			if n := resp.Msg.GetPreparedXa(); n > 0 {
+				return run.Permanent(errcode.New(errcode.RefusedByState,
+					fmt.Sprintf(
+						"the shard has %d prepared XA transactions; commit them or roll them back (see XA RECOVER)",
+						n)))
+			}
+			idle, err := proto.Marshal(&topov1.Switchover{Term: p.Shard.Term, Idle: resp.Msg.GetIdleSessions()})
+			if err != nil {
+				return err
+			}
+			return errors.Join(movement.RecordFinalPosition(w, shard, resp.Msg.GetPosition()),
+				w.Set(factTerm+shard, workflow.Number(int64(p.Shard.GetTerm()))),
+				w.Set(factIdle+shard, workflow.Data(idle)))
+		})
+	if err != nil || w.Dry() {
+		return err
+	}
+	if err := j.checkNoNewTables(ctx, w, m); err != nil {
+		return err
+	}
+	if err := j.copyCounters(ctx, w, m); err != nil {
+		return err
+	}
+	return j.waitForCommits(ctx, w, m, 0)
+}
+
+// ResumeWrites implements movement.TrafficSwitcher.
+func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	err := w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{},
+		"resume writes", func(ctx context.Context, shard string) error {
+			return movement.Await(ctx, func() error {
+				p, err := movement.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
+				if err != nil {
+					return err
+				}
+				if err := j.CheckOwnership(ctx, w); err != nil {
+					return err
+				}
+				_, err = j.Agents.Agent(p.Tablet).UndoDemote(ctx,
+					connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: p.Shard.Term}))
+				if connect.CodeOf(err) == connect.CodeFailedPrecondition {
+					return nil // a new primary term has started
+				}
+				return err
+			})
+		})
+	if err == nil && !w.Dry() {
+		_ = j.resumeCrossShardCommits(ctx, w, m.GetSources()) // on failure the pause expires after commitPauseDuration
+	}
+	return err
+}
+
+// RoutingChange implements movement.TrafficSwitcher by updating the source and target shard records.
+// w is used only if types includes PRIMARY.
+func (j *job) RoutingChange(
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool,
+) (topo.Change, error) {
+	switchesWrites := slices.Contains(types, topov1.TabletType_TABLET_TYPE_PRIMARY)
+	changes := make([]topo.Change, len(m.GetSources())+len(m.GetTargets()))
+	var g errgroup.Group
+	for i, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
+		g.Go(func() error {
+			rec, rev, err := j.Topo.Shard(ctx, e.GetKeyspace(), e.GetShard())
+			if errors.Is(err, topo.ErrNotFound) && !switchesWrites {
+				return nil // a deleted shard gets no traffic
+			}
+			if err != nil {
+				return err
+			}
+			before := proto.CloneOf(rec)
+			source := i < len(m.GetSources())
+			if switchesWrites && source {
+				if err := endServingTerm(rec, w.Facts()); err != nil && !w.Dry() {
+					return err
+				}
+			}
+			topo.SetServing(rec, source != targets, types...)
+			if !proto.Equal(before, rec) {
+				changes[i], err = topo.ShardChange(rec, rev)
+			}
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return topo.Change{}, err
+	}
+	var out topo.Change
+	for _, c := range changes {
+		out.If, out.Do = append(out.If, c.If...), append(out.Do, c.Do...)
+	}
+	return out, nil
+}
+
+// endServingTerm ends the primary term in which a shard served. The same tablet stays primary in
+// the next term, with the application account locked.
+func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
+	term, _ := facts.Number(factTerm + rec.GetName())
+	if uint64(term) != rec.GetTerm() {
+		return fmt.Errorf("%s/%s is in term %d but was fenced in term %d",
+			rec.GetKeyspace(), rec.GetName(), rec.GetTerm(), term)
+	}
+	data, ok := facts.Data(factIdle + rec.GetName())
+	if !ok {
+		return run.Permanent(errors.New("the result of fencing the primary was not recorded"))
+	}
+	rec.Switchover = new(topov1.Switchover)
+	if err := proto.Unmarshal(data, rec.Switchover); err != nil {
+		return run.Permanent(err)
+	}
+	rec.Term = proto.Uint64(rec.GetTerm() + 1)
+	return nil
+}
+
+// WaitWritable implements movement.TrafficSwitcher. The agents of the newly serving primaries enable
+// writes on their own.
+func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	return w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{}, "wait until writes are accepted",
+		func(ctx context.Context, shard string) error {
+			return movement.Await(ctx, func() error {
+				p, err := movement.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
+				if err != nil {
+					return err
+				}
+				resp, err := j.Agents.Agent(p.Tablet).GetFullStatus(ctx,
+					connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+				if err != nil {
+					return err
+				}
+				if !acceptsWrites(resp.Msg.GetStatus()) {
+					return fmt.Errorf("the primary of %s, %s, does not accept application writes yet",
+						p.Path(), p.Tablet.GetAlias())
+				}
+				return nil
+			})
+		})
+}
+
+// acceptsWrites reports whether the status confirms that applications can log in and write.
+func acceptsWrites(s *tabletv1.FullStatus) bool {
+	server := s.GetServer()
+	return s != nil && s.AppAccountLocked != nil && !s.GetAppAccountLocked() && server != nil &&
+		server.ReadOnly != nil && !server.GetReadOnly()
+}
+
+// removeShards stops the old shards' servers, which could not be managed afterward, and then
+// deletes their records. A shard whose servers cannot be stopped stays in the topology.
+func (j *job) removeShards(ctx context.Context, w *run.Work) error {
+	force, err := j.Force(w)
+	if err != nil {
+		return err
+	}
+	return w.Each(ctx, j.spec.GetSourceShards(), run.Quorum{}, "stop its servers and remove its records",
+		func(ctx context.Context, shard string) error {
+			rec, rev, err := j.Topo.Shard(ctx, j.spec.GetKeyspace(), shard)
+			if errors.Is(err, topo.ErrNotFound) {
+				return nil
+			}
+			if err != nil {
+				return err
+			}
+			if rec.GetServing() {
+				return run.Permanent(fmt.Errorf("cannot remove %s/%s: the shard is serving",
+					j.spec.GetKeyspace(), shard))
+			}
+			tablets, err := j.Topo.Tablets(ctx, j.spec.GetKeyspace(), shard)
+			if err != nil {
+				return err
+			}
+			for _, t := range tablets {
+				_, err := j.Agents.Agent(t).StopServer(ctx,
+					connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: proto.Bool(true)}))
+				if err != nil && (force || connect.CodeOf(err) == connect.CodeFailedPrecondition) {
+					w.Note(shard,
+						fmt.Sprintf("the shard stays in the topology because the server of %s could not be stopped: "+
+							"%v; stop it and run: pelorus shard delete %s/%s --recursive",
+							t.GetAlias(), err, j.spec.GetKeyspace(), shard))
+					return nil
+				}
+				if err != nil {
+					return fmt.Errorf("stop the server of %s: %w", t.GetAlias(), err)
+				}
+			}
+			for _, t := range tablets {
+				if err := j.Topo.DeleteTablet(ctx, t.GetAlias()); err != nil && !errors.Is(err, topo.ErrNotFound) {
+					return err
+				}
+			}
+			return j.Topo.DeleteShard(ctx, j.spec.GetKeyspace(), shard, rev)
+		})
+}

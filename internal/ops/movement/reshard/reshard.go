@@ -1,0 +1,91 @@
+// Package reshard implements the workflow that moves rows online from one set of shards to another
+// with the same key range. The common steps are in package migrate. This package validates the
+// shards and switches their serving state.
+//
+// Target shards are never removed from the topology, even if the workflow is canceled.
+package reshard
+
+import (
+	"fmt"
+	"slices"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"google.golang.org/protobuf/types/known/anypb"
+)
+
+// Kind is the name of the workflow kind.
+const Kind = "reshard"
+
+// MaxShards limits the total number of source and target shards, because their records change in
+// one topology transaction.
+const MaxShards = 80
+
+// Kinds returns the reshard workflow kind.
+func Kinds(d movement.Deps) []run.Kind { return []run.Kind{kind{d}} }
+
+type kind struct{ movement.Deps }
+
+// Name implements run.Kind.
+func (kind) Name() string { return Kind }
+
+// Operation implements run.Kind.
+func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
+	spec := new(reshardv1.ReshardSpec)
+	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
+		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the spec of "+w.GetId()+" cannot be read")
+	}
+	if n := len(spec.GetSourceShards()) + len(spec.GetTargetShards()); len(spec.GetSourceShards()) == 0 ||
+		len(spec.GetTargetShards()) == 0 || n > MaxShards {
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
+			fmt.Sprintf("specify source and target shards, at most %d in total", MaxShards))
+	}
+	return k.newJob(w, spec).Operation(w, name, args)
+}
+
+// job holds the state of one operation.
+type job struct {
+	*movement.Job
+	spec *reshardv1.ReshardSpec
+}
+
+// Locks implements movement.TrafficSwitcher.
+func (j *job) Locks() []string {
+	return j.locks(slices.Concat(j.spec.GetSourceShards(), j.spec.GetTargetShards()))
+}
+
+func (j *job) locks(shards []string) []string {
+	var out []string
+	for _, s := range shards {
+		out = append(out, topo.ShardLock(j.spec.GetKeyspace(), s))
+	}
+	return out
+}
+
+// Extend implements movement.TrafficSwitcher.
+func (j *job) Extend(operation string, steps []run.Step) []run.Step {
+	if operation != movement.Complete || !j.Completing.GetRemoveShards() {
+		return steps
+	}
+	return append(append([]run.Step{{
+		Step: workflow.Step{
+			Name: "check transactions",
+			Changes: "checks that no transaction on another shard needs a commit decision from " +
+				"the old shards",
+			ReadOnly: true, Tries: 3,
+		},
+		Do: j.checkNoDependentTransactions,
+	}}, steps...), run.Step{
+		Step: workflow.Step{
+			Name:    "remove shards",
+			Changes: "stops the old shards' servers and removes the shards and their tablets from the topology",
+		},
+		Do: j.removeShards, Locks: j.locks(j.spec.GetSourceShards()),
+	})
+}

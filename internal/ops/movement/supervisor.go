@@ -1,0 +1,191 @@
+package movement
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"connectrpc.com/connect"
+)
+
+const (
+	// recopyCapability is required of all agents of a movement that adapts.
+	recopyCapability = "recopy_1"
+	// superviseInterval is how often a movement is checked. After an error or an obstacle, the next
+	// check follows after blockedInterval.
+	superviseInterval, blockedInterval = time.Second, 4 * time.Second
+	// adaptTimeout limits one pass, during which operations of the workflow wait for its lock.
+	adaptTimeout, adaptLockTTL = time.Minute, 10 * time.Second
+)
+
+// Adapter keeps a movement in line with its sources. See docs/design/recopy.md.
+type Adapter interface {
+	// Outdated cheaply reports whether Adapt may have work other than suspended tables.
+	Outdated(ctx context.Context, m *reshardv1.Movement) (bool, error)
+	// Adapt changes the movement and its targets, and requests recopies. The caller holds the
+	// workflow's lock, and fence holds while it does. Adapt continues what an interrupted call
+	// began.
+	Adapt(ctx context.Context, fence []topo.Cmp) error
+}
+
+// AdaptingKind is a kind of workflow whose movements adapt.
+type AdaptingKind interface {
+	run.Kind
+	// Job returns a job for the workflow, outside any operation.
+	Job(w *workflowv1.Workflow) (*Job, error)
+}
+
+// Supervisor adapts the movements of idle workflows. An operation that depends on the streams does
+// this itself.
+type Supervisor struct {
+	Deps
+	// Kinds may include kinds that do not implement AdaptingKind.
+	Kinds []run.Kind
+	// Name identifies this node, and Owns reports whether it is responsible for a workflow.
+	Name string
+	Owns func(workflow string) bool
+	Log  *slog.Logger
+}
+
+// Run supervises the movements until ctx is done.
+func (s Supervisor) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	stops := map[string]context.CancelFunc{}
+	for list := range s.Topo.WatchMovements(ctx) {
+		for id, stop := range stops {
+			if !slices.ContainsFunc(list, func(m *reshardv1.Movement) bool { return m.GetWorkflow() == id }) {
+				stop()
+				delete(stops, id)
+			}
+		}
+		for _, m := range list {
+			if id := m.GetWorkflow(); stops[id] == nil {
+				ctx, stop := context.WithCancel(ctx)
+				stops[id] = stop
+				wg.Go(func() { s.supervise(ctx, id) })
+			}
+		}
+	}
+}
+
+// supervise checks one workflow until ctx is done.
+func (s Supervisor) supervise(ctx context.Context, id string) {
+	for delay, last := superviseInterval, ""; retry.Sleep(ctx, delay) == nil; {
+		if delay = superviseInterval; !s.Owns(id) {
+			continue
+		}
+		blocked, err := s.check(ctx, id)
+		if blocked || err != nil {
+			delay = blockedInterval
+		}
+		if err != nil && ctx.Err() == nil && err.Error() != last {
+			last = err.Error()
+			s.Log.LogAttrs(ctx, slog.LevelWarn, "movement_check_failed", slog.String("workflow", id), obs.Err(err))
+		}
+	}
+}
+
+// check adapts a workflow's movement if necessary. blocked is true if it had obstacles or cannot
+// adapt.
+func (s Supervisor) check(ctx context.Context, id string) (blocked bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, adaptTimeout)
+	defer cancel()
+	j, err := s.idleJob(ctx, id)
+	if j == nil || err != nil {
+		return false, err
+	}
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return false, err
+	}
+	if !m.GetAdapts() && !j.canAdapt(ctx, m) { // created while an agent ran an older release
+		return true, nil
+	}
+	if m.GetAdapts() && len(m.GetObstacles()) == 0 && !j.hasSuspendedTables(ctx, m) {
+		if outdated, err := j.Adapter.Outdated(ctx, m); err != nil || !outdated {
+			return false, err
+		}
+	}
+	lock, err := s.Topo.Lock(ctx, run.WorkflowLock(id), s.Name, adaptLockTTL)
+	if err != nil {
+		return false, err
+	}
+	defer lock.Unlock()
+	ctx, done := lock.Context(ctx)
+	defer done()
+	if j, err = s.idleJob(ctx, id); j == nil || err != nil {
+		return false, err
+	}
+	if !m.GetAdapts() {
+		return false, s.Topo.UpdateMovement(ctx, id, func(m *reshardv1.Movement) (bool, error) {
+			m.Adapts = new(true)
+			return true, nil
+		}, lock.Cmp())
+	}
+	return len(m.GetObstacles()) > 0, j.Adapter.Adapt(ctx, []topo.Cmp{lock.Cmp()})
+}
+
+// idleJob returns a job for a workflow, or nil if it is not idle or its kind does not adapt.
+func (s Supervisor) idleJob(ctx context.Context, id string) (*Job, error) {
+	w, _, err := s.Topo.Workflow(ctx, id)
+	if errors.Is(err, topo.ErrNotFound) {
+		return nil, nil
+	}
+	if err != nil || w.GetState() != workflowv1.State_STATE_RESTING || w.GetCancelling() != nil {
+		return nil, err
+	}
+	for _, k := range s.Kinds {
+		if k, ok := k.(AdaptingKind); ok && k.Name() == w.GetKind() {
+			return k.Job(w)
+		}
+	}
+	return nil, nil
+}
+
+// hasSuspendedTables reports whether a source's agent is known to wait for a request to copy a
+// table again.
+func (j *Job) hasSuspendedTables(ctx context.Context, m *reshardv1.Movement) bool {
+	return slices.ContainsFunc(m.GetSources(), func(e *reshardv1.MovementEnd) bool {
+		p, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
+		if err != nil {
+			return false
+		}
+		s, _ := StreamStatus(ctx, j.Agents.Agent(p.Tablet), m) // reported as the workflow's condition
+		return slices.ContainsFunc(s.GetRecopies().GetList(), (*tabletv1.TableRecopy).GetSuspended)
+	})
+}
+
+// canAdapt reports whether all agents that could stream a movement's rows support recopies. An
+// older agent would lose track of suspended tables. Like CheckTablets, it skips unreachable
+// replicas.
+func (j *Job) canAdapt(ctx context.Context, m *reshardv1.Movement) bool {
+	for _, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
+		shard, _, err := j.Topo.Shard(ctx, e.GetKeyspace(), e.GetShard())
+		tablets, listErr := j.Topo.Tablets(ctx, e.GetKeyspace(), e.GetShard())
+		if err != nil || listErr != nil {
+			return false
+		}
+		for _, t := range tablets {
+			ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
+			resp, err := j.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+			cancel()
+			if err != nil && t.GetAlias() == shard.GetPrimary() ||
+				err == nil && !slices.Contains(resp.Msg.GetStatus().GetCapabilities().GetNames(), recopyCapability) {
+				return false
+			}
+		}
+	}
+	return true
+}

@@ -1,0 +1,203 @@
+package movement
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+)
+
+// Triggers exist on the targets of a movement only while its streams are stopped. A cutover stops
+// the streams and then creates them. Everything that starts the streams drops them first. The
+// triggers of the serving side are never touched.
+
+const (
+	// eventPause separates the last execution of an event on the old side from the first on the new
+	// one. Schedules have whole seconds, so an execution could otherwise be repeated.
+	eventPause = 1100 * time.Millisecond
+	// restartTimeout limits the attempt of a rollback to restart the streams, because it holds the
+	// shard locks.
+	restartTimeout = 5 * time.Second
+	// writablePolls limits the wait for a primary that is not writable to about a second.
+	writablePolls = 20
+)
+
+func hasTriggers(m *reshardv1.Movement) bool {
+	return slices.ContainsFunc(m.GetObjects(), func(r *reshardv1.MovedObject) bool {
+		return r.GetKind() == stored.Trigger
+	})
+}
+
+// mayHaveTargetTriggers reports whether a movement's targets may have the triggers of its tables.
+func mayHaveTargetTriggers(m *reshardv1.Movement) bool {
+	return hasTriggers(m) && m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_STOPPED
+}
+
+// catchUpAndInstall runs catchUp, and reads the objects of the sources meanwhile. It then installs
+// them. Reverse replication ignores the statements that this adds to the targets' binlogs.
+func (j *Job) catchUpAndInstall(
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, catchUp func() error,
+) error {
+	if !m.GetMovesObjects() {
+		return catchUp()
+	}
+	var plan *objectPlan
+	var g errgroup.Group
+	g.Go(func() (err error) { plan, err = j.planObjects(ctx, m); return err })
+	if err := errors.Join(catchUp(), g.Wait()); err != nil {
+		return err
+	}
+	return j.installTriggers(ctx, w, m, plan)
+}
+
+// installTriggers prepares the targets for application writes. Writes on the sources must be
+// stopped, and the streams must have caught up. It also copies the other objects, if they have
+// changed since copyObjects.
+func (j *Job) installTriggers(ctx context.Context, w *run.Work, m *reshardv1.Movement, plan *objectPlan) error {
+	unchanged := j.copiedObjects != nil && slices.EqualFunc(j.copiedObjects.Objects, plan.Objects,
+		func(a, b *stored.Object) bool { return proto.Equal(a, b) }) && len(plan.Obstacles) == 0
+	if unchanged && !hasTriggers(m) {
+		return nil
+	}
+	if m = proto.CloneOf(m); !unchanged {
+		if err := Report(j.checkObjects(ctx, m, plan)); err != nil {
+			return err
+		}
+	}
+	if hasTriggers(m) {
+		m.State = reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum()
+	}
+	stoppedAt := j.writesStoppedAt
+	j.writesStoppedAt = time.Time{} // another attempt must start over, with the streams running
+	revision, err := j.saveObjects(ctx, w, m, j.stopRevision)
+	if err != nil {
+		return err
+	}
+	j.stopRevision = revision
+	write, err := j.objectWriter(ctx, m, revision, plan, func(kind string) bool {
+		return kind == stored.Trigger && hasTriggers(m) || kind != stored.Trigger && !unchanged
+	})
+	if err != nil {
+		return err
+	}
+	err = j.Each(ctx, w, m.GetTargets(), "stop the streams and create triggers",
+		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			if hasTriggers(m) {
+				if err := forEachStream(ctx, conn, m, applier.StopStream); err != nil {
+					return err
+				}
+			}
+			return write(ctx, at, p, conn)
+		})
+	if err != nil {
+		return err
+	}
+	j.writesStoppedAt = stoppedAt
+	return w.Point("triggers created")
+}
+
+// dropTargetTriggers must precede every start of the streams. It first rewrites the movement, which
+// makes the agents refuse delayed requests to create triggers.
+func (j *Job) dropTargetTriggers(ctx context.Context, w *run.Work) error {
+	m, revision, err := j.Movement(ctx)
+	if !mayHaveTargetTriggers(m) || err != nil || w.Dry() {
+		return err
+	}
+	if revision, err = j.Topo.PutMovement(ctx, m, revision, w.Fence()...); err != nil {
+		return err
+	}
+	req := &tabletv1.ApplyObjectsRequest{TriggerTables: TableNames(m)}
+	return j.Each(ctx, w, m.GetTargets(), "drop the triggers on the shards that receive the streams",
+		func(ctx context.Context, _ int, p *Primary, _ *client.Conn) error {
+			for attempt := 1; ; attempt++ { // a reshard's old primary is about to become writable
+				err := j.applyObjects(ctx, p, revision, req)
+				if connect.CodeOf(err) != connect.CodeUnavailable || attempt == writablePolls ||
+					retry.Sleep(ctx, 10*pollInterval) != nil {
+					return err
+				}
+			}
+		})
+}
+
+// restartStreams undoes installTriggers, if it has stopped the streams.
+func (j *Job) restartStreams(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if !mayHaveTargetTriggers(m) || err != nil || w.Dry() {
+		return err
+	}
+	return j.startStreams(ctx, w)
+}
+
+// restartAfterRollback is restartStreams for a rollback, which must not wait for a target. The
+// streams then stay stopped until they are resumed.
+func (j *Job) restartAfterRollback(ctx context.Context, w *run.Work) error {
+	limited, cancel := context.WithTimeout(ctx, restartTimeout)
+	defer cancel()
+	if err := j.restartStreams(limited, w); err != nil {
+		w.Note(j.ID, "the streams are stopped until they are resumed: "+err.Error())
+	}
+	return context.Cause(ctx)
+}
+
+// restoreTriggers gives the old tables their triggers back, for a complete that keeps them. The
+// streams must be stopped.
+func (j *Job) restoreTriggers(ctx context.Context, w *run.Work) error {
+	m, revision, err := j.Movement(ctx)
+	if !mayHaveTargetTriggers(m) || err != nil {
+		return err
+	}
+	plan, err := j.planObjects(ctx, m)
+	if err != nil {
+		return err
+	}
+	write, err := j.objectWriter(ctx, m, revision, plan, func(kind string) bool { return kind == stored.Trigger })
+	if err != nil {
+		return err
+	}
+	return j.Cleanup(ctx, w, m.GetTargets(), "restore the triggers of the old tables", write)
+}
+
+// afterCutover starts reverse replication and hands the events over. It disables them on the old
+// side before it enables them on the new one. An old side that cannot be reached does not hold that
+// up, because its tables reject writes.
+func (j *Job) afterCutover(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	events := recorded(m, func(r *reshardv1.MovedObject) bool { return r.GetKind() == stored.Event && !r.GetGone() })
+	if len(events) == 0 || err != nil || w.Dry() {
+		return errors.Join(err, j.reverseStreams(ctx, w))
+	}
+	setStatus := func(shards []*reshardv1.MovementEnd, detail string, list []*stored.Object) error {
+		_, revision, err := j.Movement(ctx)
+		if err != nil {
+			return err
+		}
+		return j.Each(ctx, w, shards, detail, func(ctx context.Context, _ int, p *Primary, _ *client.Conn) error {
+			return j.applyObjects(ctx, p, revision, &tabletv1.ApplyObjectsRequest{EventStatus: list})
+		})
+	}
+	var disabled []*stored.Object
+	for _, e := range events {
+		disabled = append(disabled, &stored.Object{Kind: e.Kind, Name: e.Name, Enabled: new(false)})
+	}
+	streamsErr := j.reverseStreams(ctx, w)
+	disableErr := setStatus(m.GetTargets(), "disable the events", disabled)
+	if abandoned, _ := w.Facts().Flag(factReverseAbandoned); abandoned {
+		disableErr = nil
+	}
+	if err := retry.Sleep(ctx, eventPause); err != nil {
+		return err
+	}
+	return errors.Join(streamsErr, disableErr, setStatus(m.GetSources(), "enable the events", events))
+}

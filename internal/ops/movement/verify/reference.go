@@ -1,0 +1,86 @@
+package verify
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// commitSkew is the time that a write gets to commit on all copies of a reference table.
+const commitSkew = 100 * time.Millisecond
+
+// compareCopy compares the primary's copy of a reference table with the table's source, or else
+// with the copy on the keyspace's first shard.
+func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *move.Table, after move.Key) error {
+	source := cmp.Or(known.Source, known)
+	if source.Primary() != nil || source.Pinned != nil {
+		source = known
+	}
+	k := source.Keyspace
+	if !v.shard.GetServing() || len(k.Shards) == 0 || source == known && k.Shards[0].Name == v.shard.GetName() {
+		return nil
+	}
+	record, _, err := v.Topo.Keyspace(ctx, k.Name)
+	if err != nil {
+		return err
+	}
+	p, err := movement.FindPrimary(ctx, v.Topo, k.Name, k.Shards[0].Name)
+	if err != nil {
+		return err
+	}
+	conn, err := movement.Dial(ctx, p.Tablet, v.Login)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	originals, err := diff.Tables(ctx, conn, cmp.Or(record.GetDbName(), k.Name), []string{source.Name})
+	if err == nil {
+		pair := diff.Pair{
+			Source: []diff.Session{conn}, Target: []diff.Session{v.primary},
+			TargetTable: func(original *move.Table) *move.Table {
+				renamed := *original
+				renamed.Database, renamed.Name = t.Database, t.Name
+				return &renamed
+			},
+			WaitCaughtUp: func(ctx context.Context) error { return retry.Sleep(ctx, commitSkew) },
+		}
+		err = pair.Compare(ctx, originals[0], after, func(progress diff.Progress) error {
+			var wrong []finding
+			for _, d := range progress.Differences {
+				wrong = append(wrong,
+					finding{v.path() + " " + t.Name, describe(d) + ", compared with " + p.Path(), v.shard.GetPrimary()})
+			}
+			return v.record(ctx, t, progress, wrong)
+		})
+	}
+	if errors.Is(err, diff.ErrNoTable) || errors.Is(err, diff.ErrTarget) && !v.primary.Broken() {
+		v.checkpoint.skip(v.path()+" "+t.Name, err)
+		return nil
+	}
+	return err
+}
+
+func describe(d diff.Difference) string {
+	if d.Row == nil {
+		return "the table is " + string(d.Kind)
+	}
+	return "(" + d.Row.Printable() + ") is " + string(d.Kind)
+}
+
+// checkEmpty reports the rows of a table that is pinned to another shard, as one finding.
+func (v *shardCheck) checkEmpty(ctx context.Context, t *move.Table) error {
+	_, rows, err := v.primary.QueryAll(ctx, "SELECT 1 FROM "+value.Ident(t.Database)+"."+value.Ident(t.Name)+" LIMIT 1")
+	if err != nil || len(rows) == 0 {
+		return err
+	}
+	return v.record(ctx, t, diff.Progress{Rows: 1},
+		[]finding{{v.path() + " " + t.Name, "the table has rows but is pinned to another shard", v.shard.GetPrimary()}})
+}

@@ -1,0 +1,265 @@
+package verify
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"slices"
+	"strings"
+	"time"
+
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+const (
+	// catchUpTimeout limits how long a replica may take to reach the primary's position.
+	catchUpTimeout = 30 * time.Second
+	// placementChunkRows is the chunk size of the scan for misplaced rows.
+	placementChunkRows = 20_000
+)
+
+// errNotCaughtUp indicates that a replica did not reach the primary's position in time.
+var errNotCaughtUp = errors.New("the replica did not catch up with its primary")
+
+// shardCheck verifies one shard.
+type shardCheck struct {
+	*job
+	work       *run.Work
+	checkpoint *checkpoint
+	shard      *topov1.Shard
+	keyspace   *vschema.Keyspace
+
+	primary *client.Conn
+	fl      *flavor.Flavor
+	tables  []*move.Table
+	// differs is true once a difference has been found on the current replica.
+	differs bool
+}
+
+func (v *shardCheck) path() string { return v.shard.GetKeyspace() + "/" + v.shard.GetName() }
+
+func (v *shardCheck) run(ctx context.Context) error {
+	if v.shard.GetPrimary() == "" {
+		return errcode.New(errcode.NoPrimary, v.path())
+	}
+	tablets, err := v.Topo.Tablets(ctx, v.shard.GetKeyspace(), v.shard.GetName())
+	if err != nil {
+		return err
+	}
+	slices.SortFunc(tablets, func(a, b *topov1.Tablet) int { return cmp.Compare(a.GetAlias(), b.GetAlias()) })
+	primaryIndex := slices.IndexFunc(tablets, func(t *topov1.Tablet) bool {
+		return t.GetAlias() == v.shard.GetPrimary()
+	})
+	if primaryIndex < 0 {
+		return fmt.Errorf("%s has no record of its primary tablet %s", v.path(), v.shard.GetPrimary())
+	}
+	if v.primary, err = movement.Dial(ctx, tablets[primaryIndex], v.Login); err != nil {
+		return fmt.Errorf("connect to the primary of %s: %w", v.path(), err)
+	}
+	defer v.primary.Close()
+	if v.fl, _, err = flavor.Detect(v.primary.ServerVersion()); err != nil {
+		return err
+	}
+	keyspace, _, err := v.Topo.Keyspace(ctx, v.shard.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	v.tables, err = diff.Tables(ctx, v.primary, cmp.Or(keyspace.GetDbName(), keyspace.GetName()), v.spec.GetTables())
+	if errors.Is(err, diff.ErrNoTable) {
+		if !v.shard.GetServing() && len(v.spec.GetShards()) == 0 {
+			return nil // it is empty before or after a reshard
+		}
+		return run.Permanent(err)
+	}
+	if err != nil {
+		return err
+	}
+	v.tables = slices.DeleteFunc(v.tables, func(t *move.Table) bool { // they come and go
+		return strings.HasPrefix(t.Name, infoschema.ShadowTablePrefix)
+	})
+	v.checkpoint.beginShard(v.path(), v.shard.GetPrimary(), tableNamesDigest(v.tables))
+	for _, t := range tablets {
+		if t.GetAlias() == v.shard.GetPrimary() {
+			err = v.checkPlacement(ctx, t.GetAlias())
+		} else {
+			err = v.verifyReplica(ctx, t)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// compareReplica compares the tables of a replica with those of the primary. It skips a replica
+// that is unreachable or does not catch up.
+func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error {
+	scope := v.path() + " " + t.GetAlias()
+	if v.checkpoint.passed(scope + " \xff") { // sorts after all of its tables
+		return nil
+	}
+	conn, err := movement.Dial(ctx, t, v.Login)
+	if err != nil {
+		if ctx.Err() == nil {
+			v.checkpoint.skip(scope, err)
+		}
+		return ctx.Err()
+	}
+	defer conn.Close()
+	pair := diff.Pair{
+		Source: []diff.Session{v.primary}, Target: []diff.Session{conn}, WaitCaughtUp: func(ctx context.Context) error {
+			return v.waitCaughtUp(ctx, conn)
+		},
+	}
+	for _, table := range v.tables {
+		after, todo := v.checkpoint.beginUnit(scope+" "+table.Name, table.KeyDigest())
+		if !todo {
+			continue
+		}
+		err := pair.Compare(ctx, table, after, func(p diff.Progress) error {
+			var wrong []finding
+			for _, d := range p.Differences {
+				v.markDiverged(ctx, t, d.Table.Name)
+				wrong = append(wrong, finding{v.path() + " " + d.Table.Name, describe(d), t.GetAlias()})
+			}
+			return v.record(ctx, table, p, wrong)
+		})
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case errors.Is(err, errNotCaughtUp), errors.Is(err, diff.ErrTarget) && conn.Broken():
+			v.checkpoint.skip(scope, err)
+			return nil
+		case errors.Is(err, diff.ErrTarget): // for example, a missing table
+			v.checkpoint.skip(scope+" "+table.Name, err)
+		case err != nil:
+			return err
+		}
+	}
+	return nil
+}
+
+// waitCaughtUp waits until a replica reaches the primary's current position.
+func (v *shardCheck) waitCaughtUp(ctx context.Context, replica *client.Conn) error {
+	current, err := movement.ExecutedPosition(ctx, v.primary, true)
+	if err != nil {
+		return fmt.Errorf("read position of the primary of %s: %w", v.path(), err)
+	}
+	_, rows, err := replica.QueryAll(ctx, v.fl.WaitPosition(current.String(), catchUpTimeout))
+	if err != nil {
+		return fmt.Errorf("%w: %w", diff.ErrTarget, err)
+	}
+	if reached, err := v.fl.ParseWaitResult(rows[0][0].String()); err != nil || !reached {
+		return errors.Join(errNotCaughtUp, err)
+	}
+	return nil
+}
+
+// checkPlacement checks that the primary's rows belong to this shard, and that its reference tables
+// equal the other copies.
+func (v *shardCheck) checkPlacement(ctx context.Context, alias string) error {
+	if v.keyspace == nil {
+		return nil
+	}
+	keyRange, err := vindex.ParseShardName(v.shard.GetName())
+	if err != nil || keyRange.IsComplete() && !v.keyspace.HasCopies {
+		return err
+	}
+	scope := v.path() + " " + alias
+	for _, t := range v.tables {
+		after, todo := v.checkpoint.beginUnit(scope+" "+t.Name, t.KeyDigest())
+		if !todo {
+			continue
+		}
+		switch known := v.keyspace.Table(t.Name); {
+		case known == nil:
+		case known.Reference:
+			err = v.compareCopy(ctx, known, t, after)
+		case known.Pinned != nil && !keyRange.Contains(known.Pinned):
+			err = v.checkEmpty(ctx, t)
+		case known.Primary() != nil && !keyRange.IsComplete():
+			p, unusable := t.Placement(known.Primary().Vindex, known.Primary().Columns)
+			if unusable != nil {
+				v.checkpoint.skip(scope, unusable)
+				continue
+			}
+			err = v.findMisplaced(ctx, t, p, keyRange, after, alias)
+		}
+		if err != nil {
+			return fmt.Errorf("check %s for misplaced rows: %w", t, err)
+		}
+	}
+	return nil
+}
+
+// findMisplaced scans a table in chunks for rows whose keyspace IDs are outside the shard's key
+// range.
+func (v *shardCheck) findMisplaced(
+	ctx context.Context, t *move.Table, p *move.Placement, keyRange vindex.KeyRange, after move.Key, alias string,
+) error {
+	for {
+		r := move.Range{After: after}
+		if t.HasKey() {
+			_, next, err := v.primary.QueryAll(ctx, t.ChunkEndSQL(after, placementChunkRows))
+			if err != nil {
+				return err
+			}
+			if len(next) > 0 {
+				r.Upto = t.KeyOf(client.Raw(next[0]))
+			}
+		}
+		n, wrong, err := diff.FindMisplaced(ctx, v.primary, t, p, keyRange, r)
+		if err != nil {
+			return err
+		}
+		var found []finding
+		for _, at := range wrong {
+			found = append(found, finding{
+				v.path() + " " + t.Name, fmt.Sprintf("(%s) belongs on another shard", at.Printable()), alias,
+			})
+		}
+		if err := v.record(ctx, t, diff.Progress{LastKey: r.Upto, Rows: n}, found); err != nil || r.Upto == nil {
+			return err
+		}
+		after = r.Upto
+	}
+}
+
+// record adds the results for a chunk. After the last chunk it checks that the table's key is
+// unchanged, because a new key order could have moved rows behind the cursor. The next attempt
+// restarts such a table.
+func (v *shardCheck) record(ctx context.Context, t *move.Table, p diff.Progress, wrong []finding) error {
+	if p.LastKey == nil && v.checkpoint.cursor.After != nil {
+		current, err := diff.Tables(ctx, v.primary, t.Database, []string{t.Name})
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(current, func(n *move.Table) bool {
+			return n.Name == t.Name && n.KeyDigest() == t.KeyDigest()
+		}) {
+			return fmt.Errorf("the key of %s was altered while its rows were compared", t)
+		}
+	}
+	return v.checkpoint.record(ctx, p.LastKey, p.Rows, p.Unverified, wrong)
+}
+
+// tableNamesDigest returns a digest of the table names.
+func tableNamesDigest(tables []*move.Table) string {
+	sum := fnv.New64a()
+	for _, t := range tables {
+		fmt.Fprintf(sum, "%q", t.Name)
+	}
+	return fmt.Sprint(sum.Sum64())
+}

@@ -1,0 +1,433 @@
+package onlineddl
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"connectrpc.com/connect"
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// factMethod is "instant" or "copy".
+const factMethod = "method"
+
+func (j *job) createSteps() []run.Step {
+	return []run.Step{{
+		Step: workflow.Step{
+			Name: "check", Changes: "checks that the table can be altered online", ReadOnly: true, Tries: 2,
+		},
+		Do: j.check,
+	}, {
+		Step: workflow.Step{Name: "register", Changes: "registers the change in the topology", Tries: maxAttempts},
+		Do:   j.register, Undo: j.remove,
+	}, {
+		Step: workflow.Step{
+			Name: "create shadow tables", Changes: "creates and alters an empty copy of the table on each shard",
+			Tries: manyAttempts,
+		},
+		Do: j.createShadows, Undo: undoneByRegister,
+	}, {
+		Step: workflow.Step{
+			Name: "copy", Changes: "waits until the agents have copied and verified all rows", ReadOnly: true,
+			Tries: manyAttempts,
+		},
+		Do: j.awaitReady,
+	}}
+}
+
+// undoneByRegister is the Undo of steps whose effects the rollback of "register" removes.
+func undoneByRegister(context.Context, *run.Work) error { return nil }
+
+// plan returns the record for the spec, without the fields that need a shadow table.
+func (j *job) plan(ctx context.Context) (shadow.Change, error) {
+	keyspace := j.spec.GetKeyspace()
+	c := shadow.Change{SchemaChange: &migrationv1.SchemaChange{
+		Workflow: &j.ID, Id: new(changeID(j.ID)), Keyspace: &keyspace, Sql: j.spec.Sql, NoThrottle: j.spec.NoThrottle,
+	}}
+	database, err := j.Database(ctx, keyspace)
+	if err != nil {
+		return c, err
+	}
+	if c.Shards, err = j.servingShards(ctx); err != nil {
+		return c, err
+	}
+	if len(c.Shards) == 0 {
+		return c, refused("keyspace %s has no serving shards", keyspace)
+	}
+	_, conn, err := j.deps.connect(ctx, keyspace, c.Shards[0])
+	if err != nil {
+		return c, err
+	}
+	defer conn.Close()
+	_, defaults, err := conn.QueryAll(ctx, "SELECT @@GLOBAL.sql_mode, @@GLOBAL.time_zone")
+	if err != nil {
+		return c, err
+	}
+	c.Database, c.SqlMode = &database, cmp.Or(j.spec.SqlMode, new(defaults[0][0].String()))
+	c.TimeZone = cmp.Or(j.spec.TimeZone, new(defaults[0][1].String()))
+	s, err := alter.Parse(c.GetSql(), alter.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
+	if err != nil {
+		return c, run.Permanent(err)
+	}
+	c.Table = &s.Table
+	return c, nil
+}
+
+func (j *job) servingShards(ctx context.Context) (names []string, _ error) {
+	shards, err := j.Topo.Shards(ctx, j.spec.GetKeyspace())
+	for _, s := range shards {
+		if s.Serving == nil || s.GetServing() {
+			names = append(names, s.GetName())
+		}
+	}
+	return names, err
+}
+
+// each runs fn on the primaries of all shards concurrently. It also does so in a dry run.
+func (d Deps) each(ctx context.Context, c shadow.Change, fn movement.Action) error {
+	return forEach(c.GetShards(), func(i int, shard string) error {
+		p, conn, err := d.connect(ctx, c.GetKeyspace(), shard)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		return onShard(shard, permanent(fn(ctx, i, p, conn)))
+	})
+}
+
+func (j *job) check(ctx context.Context, _ *run.Work) error {
+	c, err := j.plan(ctx)
+	if err != nil {
+		return err
+	}
+	if err := j.checkMovements(ctx, c); err != nil {
+		return err
+	}
+	if err := j.deps.each(ctx, c, func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
+		reasons, _, err := shadow.Obstacles(ctx, conn, c)
+		if err == nil && len(reasons) > 0 && !j.spec.GetPreferInstant() {
+			return shadow.ObstacleError(c, reasons)
+		}
+		return cmp.Or(err, j.checkAgents(ctx, p), shadow.CheckStatement(ctx, conn, c))
+	}); err != nil {
+		return err
+	}
+	return j.checkDDL(ctx, c)
+}
+
+// checkDDL applies the rules of a direct ALTER TABLE. An error with a code is their verdict.
+func (j *job) checkDDL(ctx context.Context, c shadow.Change) error {
+	err := j.deps.CheckDDL(ctx, c.GetKeyspace(), c.GetSql())
+	if e, coded := errcode.Of(err); coded && e.Code() != errcode.NoPrimary && e.Code() != errcode.EvidenceMissing {
+		return run.Permanent(err)
+	}
+	return err
+}
+
+// checkAgents refuses agents that could not continue the change after a failover. It skips
+// unreachable replicas.
+func (j *job) checkAgents(ctx context.Context, p *movement.Primary) error {
+	tablets, err := j.Topo.Tablets(ctx, p.Shard.GetKeyspace(), p.Shard.GetName())
+	for _, t := range tablets {
+		status, err := j.deps.status(ctx, t)
+		if err != nil && t.GetAlias() == p.Tablet.GetAlias() {
+			return err
+		}
+		if err == nil && !slices.Contains(status.GetCapabilities().GetNames(), Capability) {
+			return refused("the agent of %s runs release %s, which has no online schema changes; upgrade it first",
+				t.GetAlias(), status.GetAgentVersion())
+		}
+	}
+	return err
+}
+
+func (j *job) checkMovements(ctx context.Context, c shadow.Change) error {
+	all, err := j.Topo.Movements(ctx)
+	for _, m := range all {
+		if move.WritesTable(m, c.GetKeyspace(), c.GetTable()) {
+			return refused("workflow %s is moving the rows of table %s; wait for it to finish, or cancel it",
+				m.GetWorkflow(), c.GetTable())
+		}
+	}
+	return err
+}
+
+func (j *job) register(ctx context.Context, w *run.Work) error {
+	since, err := j.Topo.LastMovementRevision(ctx)
+	if err != nil {
+		return err
+	}
+	if _, err := j.change(ctx); !run.IsPermanent(err) {
+		return err // an earlier attempt has succeeded, or etcd is unreachable
+	}
+	c, err := j.plan(ctx)
+	if err == nil {
+		err = j.checkMovements(ctx, c)
+	}
+	if err != nil {
+		return err
+	}
+	return w.Act(ctx, j.ID, fmt.Sprintf("alter table %s (shards: %d)", c.GetTable(), len(c.GetShards())),
+		func(ctx context.Context) error {
+			return j.Topo.CreateSchemaChange(ctx, c.SchemaChange, since, w.Fence()...)
+		})
+}
+
+// probe is the result of creating a shard's shadow table.
+type probe struct {
+	shadow.Layout
+	parents []string
+	// noInstant says why the shard cannot use instant DDL, and noCopy why it cannot use a copy.
+	noInstant string
+	noCopy    error
+}
+
+// createShadows chooses one method for all shards, and starts the streams.
+func (j *job) createShadows(ctx context.Context, w *run.Work) error {
+	if w.Dry() {
+		w.Note(j.ID, "alter an empty copy of the table on each shard, and choose the method")
+		return nil
+	}
+	c, err := j.change(ctx)
+	if err != nil {
+		return err
+	}
+	if c.GetGeneration() == 0 {
+		if c, err = j.startStreams(ctx, w, c); err != nil {
+			return err
+		}
+	}
+	if c.InstantAlgorithm != nil {
+		return w.Set(factMethod, workflow.Text("instant"))
+	}
+	return w.Set(factMethod, workflow.Text("copy"))
+}
+
+func (j *job) startStreams(ctx context.Context, w *run.Work, c shadow.Change) (shadow.Change, error) {
+	probes, algorithms := make([]probe, len(c.GetShards())), make([]string, len(c.GetShards()))
+	if err := j.deps.each(ctx, c, func(ctx context.Context, i int, p *movement.Primary, conn *client.Conn) (err error) {
+		probes[i], algorithms[i], err = j.probeShard(ctx, c, p, conn)
+		return err
+	}); err != nil {
+		return c, err
+	}
+	first, instant := probes[0], true
+	for i, p := range probes {
+		if !proto.Equal(p.record(), first.record()) {
+			return c, refused("table %s differs between shards %s and %s; see `pelorus schema diff %s`", c.GetTable(),
+				c.GetShards()[0], c.GetShards()[i], c.GetKeyspace())
+		}
+		if instant = instant && p.noInstant == ""; p.noInstant != "" && j.spec.GetPreferInstant() {
+			w.Note(c.GetShards()[i], "the table is copied, because "+p.noInstant)
+		}
+	}
+	result := first.record()
+	for i, p := range probes {
+		if !instant && p.noCopy != nil {
+			return c, onShard(c.GetShards()[i], run.Permanent(p.noCopy))
+		}
+		if instant && p.noCopy != nil {
+			result.Irreversible = new(p.noCopy.Error())
+		}
+	}
+	if instant {
+		result.InstantAlgorithm = &algorithms[0]
+	}
+	if err := j.deps.each(ctx, c, func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
+		if !instant {
+			if err := j.checkDiskSpace(ctx, c, p); err != nil {
+				return err
+			}
+		}
+		return shadow.Start(ctx, conn, c, instant)
+	}); err != nil {
+		return c, err
+	}
+	result.Generation = new(uint32(1))
+	proto.Merge(c.SchemaChange, result)
+	return c, j.update(ctx, w, func(record *migrationv1.SchemaChange) error {
+		if record.GetGeneration() == 0 {
+			proto.Merge(record, result)
+		}
+		return nil
+	})
+}
+
+// record returns the fields that the probe contributes to the change's record.
+func (p probe) record() *migrationv1.SchemaChange {
+	return &migrationv1.SchemaChange{
+		Columns: p.Columns, OldForeignKeys: p.OldForeignKeys, NewForeignKeys: p.NewForeignKeys, Parents: p.parents,
+	}
+}
+
+func (j *job) probeShard(
+	ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn,
+) (out probe, algorithm string, err error) {
+	if algorithm, out.noInstant, err = j.instantAlgorithm(ctx, c, conn); err != nil {
+		return out, "", err
+	}
+	if _, out.parents, err = shadow.Obstacles(ctx, conn, c); err != nil {
+		return out, "", err
+	}
+	slices.Sort(out.parents)
+	out.parents = slices.DeleteFunc(out.parents, func(name string) bool { return name == c.GetTable() })
+	instant := false
+	if out.Layout, instant, err = shadow.CreateShadow(ctx, conn, c, algorithm); err != nil {
+		return out, "", err
+	}
+	if algorithm != "" && !instant {
+		out.noInstant = "the server cannot run this statement instantly"
+	}
+	if instant && !conn.IsMariaDB() {
+		if exhausted, err := j.rowVersionsExhausted(ctx, c, p, conn); err != nil {
+			return out, "", err
+		} else if exhausted {
+			out.noInstant = "it has used up its instant column changes"
+		}
+	}
+	out.noCopy = shadow.CheckCopy(ctx, conn, c, out.Layout, revertWindow(j.spec) > 0)
+	if !errcode.Has(out.noCopy, errcode.NotOnline) {
+		err = out.noCopy
+	}
+	return out, algorithm, err
+}
+
+// instantAlgorithm returns the ALGORITHM with which the statement may avoid a copy, or else a
+// reason.
+func (j *job) instantAlgorithm(
+	ctx context.Context, c shadow.Change, conn *client.Conn,
+) (algorithm, reason string, _ error) {
+	mode := alter.ModeOf(c.GetSqlMode(), conn.ServerVersion())
+	s, err := alter.Parse(c.GetSql(), mode)
+	switch {
+	case err != nil:
+		return "", "", run.Permanent(err)
+	case !j.spec.GetPreferInstant():
+		return "", "a copy was requested", nil
+	case len(s.Dropped) > 0 && revertWindow(j.spec) > 0:
+		return "", "a revert needs the values of the dropped columns", nil
+	case constraint.CheckReplicable([]byte(c.GetSql()), parse.Mode{MariaDB: true}) != nil:
+		return "", "each server would compute other default values", nil
+	case !s.OnlyDropsIndexes:
+		return "INSTANT", "", nil
+	}
+	// Dropping an index changes only metadata, unless the index stands in for the primary key.
+	indexes, err := diff.Indexes(ctx, conn, c.GetDatabase(), c.GetTable())
+	if slices.ContainsFunc(indexes, func(x move.Index) bool { return x.Name == "PRIMARY" }) {
+		return "INPLACE", "", err
+	}
+	return "INSTANT", "", err
+}
+
+// rowVersionsExhausted reports whether the statement needs a new row version, and the table has
+// none left. MySQL allows 64, and 255 since 9.1. Releases before 8.0.29 have no such column.
+func (j *job) rowVersionsExhausted(
+	ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn,
+) (bool, error) {
+	version := alter.ModeOf("", conn.ServerVersion()).Version
+	if version < 80029 {
+		return false, nil
+	}
+	versions := func(table string) string {
+		return "(SELECT COALESCE(MAX(total_row_versions), 0) FROM information_schema.innodb_tables WHERE " +
+			"SUBSTRING_INDEX(name, '#', 1) = " + value.String(c.GetDatabase()+"/"+table) + ")"
+	}
+	limit := 64
+	if version >= 90100 {
+		limit = 255
+	}
+	rows, err := j.AdminQuery(ctx, p,
+		"SELECT "+versions(c.Target())+" > 0 AND "+versions(c.GetTable())+" >= "+strconv.Itoa(limit))
+	return err == nil && rows[0][0] == "1", err
+}
+
+// checkDiskSpace requires room for a second copy of the table, and for the same rows in the binlog.
+// It passes if the free space is unknown.
+func (j *job) checkDiskSpace(ctx context.Context, c shadow.Change, p *movement.Primary) error {
+	status, err := j.deps.status(ctx, p.Tablet)
+	if err != nil || status.GetServer() == nil || status.Server.DiskFreeBytes == nil {
+		return err
+	}
+	schema, err := j.Agents.Agent(p.Tablet).GetSchema(ctx,
+		connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: []string{c.GetTable()}}))
+	if err != nil {
+		return err
+	}
+	for _, t := range schema.Msg.GetTables() {
+		if free := status.GetServer().GetDiskFreeBytes(); free < 2*t.GetDataBytes() {
+			return refused("not enough disk space: the copy and its binlog need %s, but %s has %s free",
+				humanize.IBytes(2*t.GetDataBytes()), p.Tablet.GetAlias(), humanize.IBytes(free))
+		}
+	}
+	return nil
+}
+
+func (j *job) removeStep(completes bool) run.Step {
+	s := run.Step{
+		Step: workflow.Step{
+			Name: "drop shadow tables", Changes: "stops the streams and drops the table that does not serve",
+			Tries: manyAttempts,
+		},
+		Do: j.remove,
+	}
+	if completes {
+		s.NoReturn = "the table that does not serve is being dropped"
+		s.Done = func(context.Context, *run.Work) fact.Truth { return fact.Unknown } // it is safe to repeat
+	}
+	return s
+}
+
+// remove deletes the record, which stops the streams, and then the helper tables. It leaves a shard
+// that keeps failing to its agent, which drops helper tables that have no record.
+func (j *job) remove(ctx context.Context, w *run.Work) error {
+	const attempts = 4
+	keyspace := j.spec.GetKeyspace()
+	database, err := j.Database(ctx, keyspace)
+	shards, shardsErr := j.servingShards(ctx)
+	if err = cmp.Or(err, shardsErr); err != nil && !errors.Is(err, topo.ErrNotFound) {
+		return err
+	}
+	if err := w.Act(ctx, j.ID, "stop the streams", func(ctx context.Context) error {
+		return j.Topo.DeleteSchemaChange(ctx, j.ID, w.Fence()...)
+	}); err != nil {
+		return err
+	}
+	c := shadow.Change{SchemaChange: &migrationv1.SchemaChange{
+		Id: new(changeID(j.ID)), Keyspace: &keyspace, Database: &database,
+	}}
+	return w.Each(ctx, shards, run.Quorum{}, "drop the helper tables", func(ctx context.Context, shard string) error {
+		server, _, err := j.lock(ctx, c, shard)
+		if err == nil {
+			defer server.Conn.Close()
+			err = server.Remove(ctx)
+		}
+		if err != nil && w.Attempt() >= attempts && ctx.Err() == nil {
+			w.Note(shard, "its agent will drop the helper tables: "+strings.ReplaceAll(err.Error(), "\n", "; "))
+			return nil
+		}
+		return err
+	})
+}

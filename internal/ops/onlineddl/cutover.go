@@ -1,0 +1,349 @@
+package onlineddl
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+const (
+	// attemptTimeout limits one attempt of a cutover, and unblockTimeout the cleanup after it.
+	attemptTimeout, unblockTimeout = 25 * time.Second, 15 * time.Second
+	// lagTimeout limits the wait for the streams before writes are blocked, and drainTimeout the
+	// wait while they are.
+	lagTimeout, drainTimeout = 5 * time.Second, 2 * time.Second
+	// announceTimeout limits the wait for the gateways. A dead one never answers.
+	announceTimeout = 500 * time.Millisecond
+	// transactionGrace lets short transactions finish after the gateways have begun to hold new
+	// ones.
+	transactionGrace = 20 * time.Millisecond
+	// maxSerialShards is the number of shards up to which they are always blocked one at a time.
+	maxSerialShards = 4
+	// factGeneration is the generation that the cutover ends.
+	factGeneration = "generation"
+)
+
+// requestSteps returns the steps that precede a cutover or revert on an operator's request.
+func (j *job) requestSteps(forward bool) []run.Step {
+	return []run.Step{{
+		Step: workflow.Step{Name: "request", Changes: "asks the agents to prepare the other table", Tries: maxAttempts},
+		Do:   func(ctx context.Context, w *run.Work) error { return j.request(ctx, w, forward) },
+		Undo: func(context.Context, *run.Work) error { return nil }, // a verification does no harm
+	}, {
+		Step: workflow.Step{
+			Name: "verify", Changes: "waits until the other table is current and verified", ReadOnly: true,
+			Tries: manyAttempts,
+		},
+		Do: j.awaitReady,
+	}}
+}
+
+func (j *job) request(ctx context.Context, w *run.Work, forward bool) error {
+	c, err := j.change(ctx)
+	switch {
+	case err != nil:
+		return err
+	case c.GetPaused():
+		return refused("%s is paused; resume it first", j.ID)
+	case !forward && c.Irreversible != nil:
+		return refused("this instant change cannot be reverted, because that needs a copy: %s", c.GetIrreversible())
+	case !forward && revertWindow(j.spec) == 0:
+		return refused("the migration has no revert window")
+	}
+	return w.Act(ctx, j.ID, "restart the streams", func(ctx context.Context) error {
+		return j.update(ctx, w, func(c *migrationv1.SchemaChange) error {
+			if c.Request = new(c.GetRequest() + 1); !j.args.GetUnverified() {
+				c.VerifyRequest = c.Request
+			}
+			return nil
+		})
+	})
+}
+
+func (j *job) cutoverSteps(forward bool) []run.Step {
+	return []run.Step{{
+		Step: workflow.Step{
+			Name: "check again", Changes: "checks the constraints across shards on the current rows", ReadOnly: true,
+			Tries: manyAttempts,
+		},
+		Do: func(ctx context.Context, w *run.Work) error { return j.recheck(ctx, w, forward) },
+	}, {
+		// The step is not urgent, because every attempt unblocks the table before it returns.
+		Step: workflow.Step{
+			Name: "cut over", Changes: "blocks writes briefly and swaps the tables on all shards", Tries: manyAttempts,
+			NoReturn: "the shards are swapping the tables",
+		},
+		Do: j.cutOver, Done: j.isCutOver,
+	}}
+}
+
+func (j *job) recheck(ctx context.Context, w *run.Work, forward bool) error {
+	if w.Dry() {
+		return nil
+	}
+	c, err := j.change(ctx)
+	if err == nil && forward {
+		err = j.checkDDL(ctx, c)
+	}
+	return cmp.Or(err, w.Set(factGeneration, workflow.Number(int64(c.GetGeneration()))))
+}
+
+// isCutOver is Unknown from the decision until all shards have swapped, so that the step cannot be
+// rolled back.
+func (j *job) isCutOver(ctx context.Context, w *run.Work) fact.Truth {
+	c, err := j.change(ctx)
+	before, known := w.Facts().Number(factGeneration)
+	if run.IsPermanent(err) {
+		return fact.False
+	}
+	if err != nil || !known || c.GetDecided() {
+		return fact.Unknown
+	}
+	return fact.Of(int64(c.GetGeneration()) > before)
+}
+
+// server is a shard's part in one attempt of a cutover.
+type server struct {
+	*shadow.Cutover
+	shard            string
+	swapped, instant bool
+	// notInstant is true if the server has refused the instant ALTER TABLE.
+	notInstant bool
+}
+
+func (j *job) cutOver(ctx context.Context, w *run.Work) error {
+	if w.Dry() {
+		w.Note(j.ID, "blocks writes briefly and swaps the tables on all shards")
+		return nil
+	}
+	if j.isCutOver(ctx, w).IsTrue() {
+		return nil
+	}
+	c, err := j.change(ctx)
+	if err = cmp.Or(err, w.Args(j.args)); err != nil { // the operator may have added --force
+		return err
+	}
+	// Canceling a statement closes its connection. The attempt would then leave the block to the
+	// agents, so it runs to its end.
+	attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
+	defer cancel()
+	servers := make([]*server, len(c.GetShards()))
+	defer func() {
+		for _, s := range servers {
+			if s != nil {
+				_ = s.Conn.Close() // releases the lock
+			}
+		}
+	}()
+	if err := forEach(c.GetShards(), func(i int, shard string) (err error) {
+		servers[i], err = j.prepare(attempt, c, shard)
+		return onShard(shard, err)
+	}); err != nil || ctx.Err() != nil {
+		return cmp.Or(err, context.Cause(ctx))
+	}
+	err = j.swap(attempt, w, c, servers)
+	if slices.ContainsFunc(servers, func(s *server) bool { return s.notInstant }) {
+		return j.fallBackToCopy(ctx, w, servers, err)
+	}
+	if err != nil {
+		return err
+	}
+	j.deps.ResetCounters(attempt, c.GetKeyspace(), c.GetDatabase(), c.GetSql())
+	return j.update(attempt, w, func(record *migrationv1.SchemaChange) error {
+		record.Generation, record.Decided = new(c.GetGeneration()+1), nil
+		return nil
+	})
+}
+
+// prepare locks the change on a shard and waits until its stream has caught up. It returns the
+// server even with an error, unless it could not be locked.
+func (j *job) prepare(ctx context.Context, c shadow.Change, shard string) (*server, error) {
+	cutover, p, err := j.lock(ctx, c, shard)
+	if err != nil {
+		return nil, err
+	}
+	s := &server{Cutover: cutover, shard: shard}
+	if s.swapped, s.instant, err = s.Swapped(ctx); err != nil || s.swapped && c.GetDecided() {
+		return s, err
+	}
+	// After the decision, the only way is forward. The operator must remove the cause.
+	fail := func(err error) (*server, error) {
+		if c.GetDecided() {
+			return s, errors.New(err.Error())
+		}
+		return s, run.Permanent(err)
+	}
+	state := j.deps.shardState(ctx, c, p, s.Conn)
+	switch {
+	case state.failure != nil:
+		return fail(state.failure)
+	case s.swapped:
+		return fail(fmt.Errorf("table %s or its shadow table was altered or dropped", c.GetTable()))
+	case c.GetPaused():
+		return s, errors.New("the migration is paused")
+	case !state.ready(c):
+		return s, errors.New("the other table is not ready: " + cmp.Or(state.detail, "rows are being copied"))
+	}
+	if !s.instant {
+		reasons, _, err := shadow.Obstacles(ctx, s.Conn, c)
+		if err != nil {
+			return s, err
+		}
+		if len(reasons) > 0 {
+			return fail(shadow.ObstacleError(c, reasons))
+		}
+		if err := s.Prepare(ctx); err != nil {
+			return s, err
+		}
+	}
+	return s, s.Drain(ctx, lagTimeout)
+}
+
+// swap blocks the table on all shards, records the decision and swaps the tables. It always
+// unblocks them again.
+func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []*server) (err error) {
+	pending := slices.DeleteFunc(slices.Clone(servers), func(s *server) bool { return s.swapped })
+	eachPending := func(fn func(*server) error) error {
+		return forEach(pending, func(_ int, s *server) error { return onShard(s.shard, fn(s)) })
+	}
+	j.announce(ctx, c, schemanotify.Hold, false)
+	start, decided := time.Now(), c.GetDecided()
+	defer func() {
+		held, unblockErr := j.unblock(ctx, c, servers, decided)
+		if err = cmp.Or(err, unblockErr); err == nil {
+			w.Note(j.ID, fmt.Sprintf("statements were held for %s", held.Sub(start).Round(time.Millisecond)))
+		}
+	}()
+	_ = retry.Sleep(ctx, transactionGrace) // the statements check ctx
+	// Locks that are requested on two shards at once can deadlock with cross-shard transactions.
+	if len(pending) <= maxSerialShards || w.Attempt()%2 == 0 {
+		for i := 0; i < len(pending) && err == nil; i++ {
+			err = onShard(pending[i].shard, pending[i].Block(ctx))
+		}
+	} else {
+		err = eachPending(func(s *server) error { return s.Block(ctx) })
+	}
+	if err != nil {
+		return fmt.Errorf("%w; end that transaction, or run `pelorus migration cutover %s --force`", err, j.ID)
+	}
+	if err := eachPending(func(s *server) error { return s.Drain(ctx, drainTimeout) }); err != nil {
+		return err
+	}
+	j.announce(ctx, c, schemanotify.Swap, false)
+	if err := w.Point("blocked"); err != nil {
+		return err
+	}
+	if err := j.update(ctx, w, func(record *migrationv1.SchemaChange) error {
+		if record.Decided = new(true); record.GetPaused() {
+			return errors.New("the migration is paused")
+		}
+		return nil
+	}); err != nil {
+		return err
+	}
+	decided = true
+	if err := w.Point("decided"); err != nil {
+		return err
+	}
+	return eachPending(func(s *server) error {
+		err := s.Swap(ctx, s.instant)
+		s.swapped, s.notInstant = err == nil, errors.Is(err, shadow.ErrNotInstant)
+		return err
+	})
+}
+
+// unblock removes the write blocks and lets the gateways continue. It returns when they did.
+func (j *job) unblock(
+	ctx context.Context, c shadow.Change, servers []*server, decided bool,
+) (released time.Time, _ error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unblockTimeout)
+	defer cancel()
+	var writable, announced sync.WaitGroup
+	writable.Add(len(servers))
+	announced.Go(func() {
+		writable.Wait()
+		j.announce(ctx, c, schemanotify.Release, decided)
+		released = time.Now()
+	})
+	err := forEach(servers, func(_ int, s *server) error {
+		s.Unblocked = sync.OnceFunc(writable.Done)
+		defer s.Unblocked()
+		return onShard(s.shard, s.Unblock(ctx))
+	})
+	announced.Wait()
+	return released, err
+}
+
+// announce tells the gateways about a phase of the cutover. The write block protects the data from
+// a gateway that does not hear it.
+func (j *job) announce(ctx context.Context, c shadow.Change, phase schemanotify.Phase, decided bool) {
+	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
+	defer cancel()
+	_ = schemanotify.Announce(ctx, j.Topo, schemanotify.Change{
+		Keyspace: c.GetKeyspace(), Verb: "ALTER", Object: "TABLE",
+		Names: append([]string{c.GetTable()}, c.GetParents()...),
+		Phase: phase, Succeeded: decided,
+	})
+}
+
+// fallBackToCopy starts a copy on the shards that have refused instant DDL. If no shard has
+// changed, it withdraws the decision and copies on all of them. It returns the error for this
+// attempt.
+func (j *job) fallBackToCopy(ctx context.Context, w *run.Work, servers []*server, cause error) error {
+	unchanged := !slices.ContainsFunc(servers, func(s *server) bool { return !s.notInstant })
+	if err := j.update(ctx, w, func(record *migrationv1.SchemaChange) error {
+		record.Decided = new(!unchanged)
+		return nil
+	}); err != nil {
+		return err
+	}
+	if err := forEach(servers, func(_ int, s *server) error {
+		if !s.notInstant {
+			return nil
+		}
+		layout, _, err := shadow.CreateShadow(ctx, s.Conn, s.Change, "")
+		if err == nil {
+			err = shadow.CheckCopy(ctx, s.Conn, s.Change, layout, false)
+		}
+		if err == nil {
+			err = shadow.Start(ctx, s.Conn, s.Change, false)
+		}
+		return onShard(s.shard, permanent(err))
+	}); err != nil {
+		return fmt.Errorf("%s, and a copy is not possible: %w", cause.Error(), err)
+	}
+	return cmp.Or(w.Set(factMethod, workflow.Text("copy")), fmt.Errorf("%w; it is being copied instead", cause))
+}
+
+// forEach calls fn concurrently and returns the first permanent error, or else the first error.
+func forEach[T any](items []T, fn func(int, T) error) error {
+	errs := make([]error, len(items))
+	var wg sync.WaitGroup
+	for i, item := range items {
+		wg.Go(func() { errs[i] = fn(i, item) })
+	}
+	wg.Wait()
+	if i := slices.IndexFunc(errs, run.IsPermanent); i >= 0 {
+		return errs[i]
+	}
+	return cmp.Or(errs...)
+}
+
+func onShard(shard string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("shard %s: %w", shard, err)
+}

@@ -1,0 +1,202 @@
+// Package onlineddl implements the workflow that alters a table online on all shards of a
+// keyspace. The agents fill and verify the shadow tables (see package shadow). The workflow checks
+// the request, waits for them, and swaps the tables of all shards after one decision in the
+// topology. See docs/design/schema-changes.md.
+package onlineddl
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// Kind is the name of the workflow kind. Capability is required of all agents of the keyspace.
+const Kind, Capability = "migration", "schema_change_1"
+
+// Stages of an idle workflow.
+const (
+	// Ready means that a postponed change waits for its cutover.
+	Ready = "ready"
+	// Switched and Reverted mean that the table has the new or the old definition, and that the
+	// other one is kept current until the revert window ends.
+	Switched, Reverted = "switched", "reverted"
+)
+
+// Operations on an idle workflow.
+const CutOver, Revert, Complete = "cutover", "revert", "complete"
+
+const (
+	// maxAttempts limits the attempts of steps that can fail during a reparent.
+	maxAttempts = 8
+	// manyAttempts is for steps that wait for a lock or a server. They last about eight hours.
+	manyAttempts = 1000
+)
+
+// Deps holds the dependencies of the steps.
+type Deps struct {
+	movement.Deps
+	// Trusted lists the server accounts that a cutover neither blocks nor kills.
+	Trusted []string
+	// CheckDDL refuses a statement that would break a constraint across shards or hide rows.
+	CheckDDL func(ctx context.Context, keyspace, sql string) error
+	// ResetCounters makes a sharded table's counter follow an AUTO_INCREMENT in the statement.
+	ResetCounters func(ctx context.Context, keyspace, database, sql string)
+}
+
+// Kinds returns the workflow kind.
+func Kinds(d Deps) []run.Kind { return []run.Kind{kind{d}} }
+
+type kind struct{ Deps }
+
+// Name implements run.Kind.
+func (kind) Name() string { return Kind }
+
+// job holds the state of one operation.
+type job struct {
+	*movement.Job
+	deps Deps
+	spec *migrationv1.Spec
+	args *migrationv1.CutoverArgs
+}
+
+// Operation implements run.Kind.
+func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
+	j := &job{
+		Job: &movement.Job{Deps: k.Deps.Deps, ID: w.GetId()}, deps: k.Deps, spec: new(migrationv1.Spec),
+		args: new(migrationv1.CutoverArgs),
+	}
+	err := w.GetSpec().UnmarshalTo(j.spec)
+	if err == nil && args != nil {
+		err = args.UnmarshalTo(j.args)
+	}
+	if err != nil {
+		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the request for "+j.ID+" cannot be read")
+	}
+	op, err := j.operation(w, name)
+	op.Steps = movement.WithProgressTimeouts(op.Steps)
+	return op, err
+}
+
+func (j *job) operation(w *workflowv1.Workflow, name string) (run.Operation, error) {
+	refuse := func(reason string) (run.Operation, error) {
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, j.ID, workflow.StateName(w.GetState()), reason)
+	}
+	command := func(verb string) string { return fmt.Sprintf("`pelorus migration %s %s`", verb, j.ID) }
+	revertHint := "wait for the cutover to finish, and run " + command("revert")
+	switch stage := w.GetStage(); {
+	case name == run.FirstOperation && j.spec.GetPostpone():
+		return run.Operation{Steps: j.createSteps(), NextStage: Ready}, nil
+	case name == run.FirstOperation:
+		return run.Operation{
+			Steps: append(j.createSteps(), j.cutoverSteps(true)...), NextStage: Switched, CancelHint: revertHint,
+		}, nil
+	case name == CutOver && stage == Switched:
+		return refuse("the table already has the new definition")
+	case name == CutOver:
+		return run.Operation{
+			Steps: append(j.requestSteps(true), j.cutoverSteps(true)...), NextStage: Switched, CancelHint: revertHint,
+		}, nil
+	case name == Revert && stage != Switched:
+		return refuse("the table has its old definition; to end the migration, run " + command("cancel"))
+	case name == Revert:
+		return run.Operation{
+			Steps: append(j.requestSteps(false), j.cutoverSteps(false)...), NextStage: Reverted,
+			CancelHint: "wait for the revert to finish",
+		}, nil
+	case name == Complete && stage == Ready:
+		return refuse("it has not been cut over; run " + command("cutover") + " or " + command("cancel"))
+	case name == run.CancelOperation && stage == Switched:
+		return run.Operation{}, errcode.New(errcode.WorkflowNoReturn, j.ID, "the table has the new definition",
+			"run "+command("revert")+" or "+command("complete"))
+	case name == Complete, name == run.CancelOperation:
+		return run.Operation{Steps: []run.Step{j.removeStep(name == Complete)}, Cancels: name != Complete}, nil
+	}
+	return refuse("it has no operation " + name)
+}
+
+// changeID returns the SchemaChange.id of a workflow.
+func changeID(workflowID string) string {
+	return fmt.Sprintf("%.4x", sha256.Sum256([]byte(workflowID)))
+}
+
+// revertWindow returns how long the table that no longer serves is kept current.
+func revertWindow(spec *migrationv1.Spec) time.Duration {
+	if spec.GetRevertWindow() == nil {
+		return alter.DefaultRevertWindow
+	}
+	return spec.GetRevertWindow().AsDuration()
+}
+
+// change reads the workflow's record.
+func (j *job) change(ctx context.Context) (shadow.Change, error) {
+	record, _, err := j.Topo.SchemaChange(ctx, j.ID)
+	if errors.Is(err, topo.ErrNotFound) {
+		err = run.Permanent(err)
+	}
+	return shadow.Change{SchemaChange: record}, err
+}
+
+// update changes the record while this node owns the workflow.
+func (j *job) update(ctx context.Context, w *run.Work, fn func(*migrationv1.SchemaChange) error) error {
+	return j.Topo.UpdateSchemaChange(ctx, j.ID, fn, w.Fence()...)
+}
+
+// connect opens a session on a shard's primary.
+func (d Deps) connect(ctx context.Context, keyspace, shard string) (*movement.Primary, *client.Conn, error) {
+	p, err := movement.FindPrimary(ctx, d.Topo, keyspace, shard)
+	if err != nil {
+		return nil, nil, err
+	}
+	conn, err := movement.Dial(ctx, p.Tablet, d.Login)
+	if err != nil {
+		return nil, nil, fmt.Errorf("connect to the primary of %s: %w", p.Path(), err)
+	}
+	return p, conn, nil
+}
+
+// lock opens a session on a shard's primary and takes the change's lock. It also returns the
+// primary. The caller must close the session.
+func (j *job) lock(ctx context.Context, c shadow.Change, shard string) (*shadow.Cutover, *movement.Primary, error) {
+	const agentTimeout = 5 * time.Second // an agent may be cleaning up
+	p, conn, err := j.deps.connect(ctx, c.GetKeyspace(), shard)
+	if err != nil {
+		return nil, nil, err
+	}
+	out := &shadow.Cutover{
+		Change: c, Conn: conn, Exempt: j.deps.Trusted, Force: j.args.GetForce(),
+		Admin: func(ctx context.Context, sql string) ([][]string, error) { return j.AdminQuery(ctx, p, sql) },
+	}
+	if err := out.Lock(ctx, agentTimeout); err != nil {
+		_ = conn.Close() // it has changed nothing
+		return nil, nil, err
+	}
+	return out, p, nil
+}
+
+// permanent marks the errors that another attempt cannot resolve.
+func permanent(err error) error {
+	if errcode.Has(err, errcode.NotOnline) || errcode.Has(err, errcode.RecordMissing) ||
+		errors.Is(err, shadow.ErrRejected) {
+		return run.Permanent(err)
+	}
+	return err
+}
+
+func refused(format string, args ...any) error {
+	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
+}

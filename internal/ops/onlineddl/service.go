@@ -1,0 +1,373 @@
+package onlineddl
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+const (
+	// maxStatementBytes limits the statement, which the journal stores.
+	maxStatementBytes = 32 << 10
+	// settleTimeout limits the wait for a short phase that a request must not interrupt.
+	settleTimeout = 8 * time.Second
+	// expiryInterval is how often the revert windows are checked.
+	expiryInterval = time.Second
+	// maxListed limits the finished migrations in a list.
+	maxListed = 200
+)
+
+// Service implements controlv1connect.MigrationServiceHandler.
+type Service struct {
+	Deps
+	Workflows *run.Runner
+	// Steps converts workflow steps to their API form.
+	Steps func([]*workflowv1.Step) []*controlv1.Step
+	Log   *slog.Logger
+}
+
+// Run completes migrations whose revert windows have ended, and serves the requests of gateways.
+// It returns when ctx is done. Every control node may run it.
+func (s *Service) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { schemanotify.Serve(ctx, s.Topo, s.serveGateway) })
+	updates, tick := s.Topo.WatchSchemaChanges(ctx), time.NewTicker(expiryInterval)
+	defer tick.Stop()
+	for records, ok := []*migrationv1.SchemaChange(nil), true; ok; {
+		select {
+		case records, ok = <-updates:
+		case <-tick.C:
+			for _, c := range records {
+				if err := s.expire(ctx, c.GetWorkflow()); err != nil && ctx.Err() == nil {
+					s.Log.Debug("migration_not_completed", "workflow", c.GetWorkflow(), "error", err)
+				}
+			}
+		}
+	}
+}
+
+// expire completes a migration after its revert window. It deletes a record that has no workflow,
+// which a restored topology can contain.
+func (s *Service) expire(ctx context.Context, id string) error {
+	w, _, err := s.Topo.Workflow(ctx, id)
+	if errors.Is(err, topo.ErrNotFound) {
+		return s.Topo.DeleteSchemaChange(ctx, id)
+	}
+	spec := new(migrationv1.Spec)
+	if err = cmp.Or(err, w.GetSpec().UnmarshalTo(spec)); err != nil {
+		return err
+	}
+	if end := windowEnd(w, spec); !end.IsZero() && time.Now().After(end) {
+		_, err = s.Workflows.Operate(ctx, id, Complete, nil, "the end of the revert window", 0)
+	}
+	return err
+}
+
+func (s *Service) serveGateway(ctx context.Context, r schemanotify.Request) (proto.Message, error) {
+	if r.Create == nil {
+		return s.list(ctx, "")
+	}
+	w, _, err := s.create(ctx, r.Create)
+	return &controlv1.CreateMigrationResponse{Workflow: &workflowv1.Workflow{Id: new(w.GetId())}}, err
+}
+
+// CreateMigration implements the API.
+func (s *Service) CreateMigration(
+	ctx context.Context, req *connect.Request[controlv1.CreateMigrationRequest],
+) (*connect.Response[controlv1.CreateMigrationResponse], error) {
+	w, steps, err := s.create(ctx, req.Msg)
+	return respond(&controlv1.CreateMigrationResponse{Workflow: w, Steps: s.Steps(steps)}, err)
+}
+
+// notInName matches the characters of a table name that a workflow name cannot have.
+var notInName = regexp.MustCompile(`[^A-Za-z0-9_]`)
+
+func (s *Service) create(
+	ctx context.Context, req *controlv1.CreateMigrationRequest,
+) (*workflowv1.Workflow, []*workflowv1.Step, error) {
+	spec := req.GetSpec()
+	keyspace := spec.GetKeyspace()
+	statement, err := alter.Parse(spec.GetSql(), alter.ModeOf(spec.GetSqlMode(), ""))
+	switch {
+	case errors.Is(err, alter.ErrDirect):
+		err = alter.Refuse("it rewrites no table, so run it with the direct strategy")
+	case err != nil:
+	case len(spec.GetSql()) > maxStatementBytes:
+		err = alter.Refuse(fmt.Sprintf("the statement is longer than %d bytes", maxStatementBytes))
+	case revertWindow(spec) < 0:
+		err = errcode.New(errcode.WorkflowInvalid, "the revert window is negative")
+	case statement.Schema != "" && statement.Schema != keyspace:
+		err = alter.Refuse("table " + statement.Schema + "." + statement.Table + " is not in keyspace " + keyspace)
+	case strings.HasPrefix(statement.Table, infoschema.ShadowTablePrefix):
+		err = alter.Refuse(statement.Table + " is a helper table")
+	default:
+		if _, _, err = s.Topo.Keyspace(ctx, keyspace); errors.Is(err, topo.ErrNotFound) {
+			err = errcode.Wrap(errcode.RecordMissing, err, "keyspace", keyspace)
+		}
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	request := run.Request{
+		ID: fmt.Sprintf("%s.%.30s-%.6s", keyspace, notInName.ReplaceAllString(statement.Table, "_"),
+			strings.ToLower(rand.Text())),
+		Kind: Kind, Spec: spec, By: req.GetBy(), Title: "alter table " + keyspace + "." + statement.Table + " online",
+		Claims: []string{topo.SchemaClaim(keyspace, statement.Table)},
+	}
+	previous, err := s.previous(ctx, request.Claims[0])
+	if err != nil {
+		return nil, nil, err
+	}
+	if req.GetDryRun() || previous != "" { // a rejected statement must not end the revert window
+		trial := request
+		if previous != "" {
+			trial.Claims = nil
+		}
+		if steps, err := s.Workflows.DryRun(ctx, trial); err != nil || req.GetDryRun() {
+			return nil, steps, err
+		}
+	}
+	if previous != "" {
+		// A concurrent request may have begun this. Begin reports a workflow that stays open.
+		_, _ = s.Workflows.Operate(ctx, previous, Complete, nil, request.ID, 0)
+		settle, cancel := context.WithTimeout(ctx, settleTimeout)
+		defer cancel()
+		_, _ = s.Workflows.Journal().Follow(settle, previous, func(*workflowv1.Workflow) bool { return false })
+	}
+	w, err := s.Workflows.Begin(ctx, request)
+	return w, nil, err
+}
+
+// previous returns the migration that holds a claim, if it has been cut over.
+func (s *Service) previous(ctx context.Context, claim string) (string, error) {
+	id, err := s.Topo.ClaimHolder(ctx, claim)
+	if id == "" || err != nil {
+		return "", err
+	}
+	w, err := s.get(ctx, id)
+	if err != nil || w.GetOperation().GetName() != Complete && windowEnd(w, nil).IsZero() {
+		return "", err
+	}
+	return id, nil
+}
+
+func (s *Service) get(ctx context.Context, id string) (*workflowv1.Workflow, error) {
+	w, err := s.Workflows.Journal().Get(ctx, id)
+	if errors.Is(err, topo.ErrNotFound) || err == nil && w.GetKind() != Kind {
+		return nil, errcode.New(errcode.RecordMissing, "migration", id)
+	}
+	return w, err
+}
+
+func (s *Service) list(ctx context.Context, keyspace string) (*controlv1.ListMigrationsResponse, error) {
+	all, err := s.Workflows.Journal().List(ctx, run.Filter{Keyspace: keyspace, Kind: Kind, Finished: true})
+	finished := 0
+	all = slices.DeleteFunc(all, func(w *workflowv1.Workflow) bool {
+		if workflow.Final(w.GetState()) {
+			finished++
+		}
+		return workflow.Final(w.GetState()) && finished > maxListed
+	})
+	out := &controlv1.ListMigrationsResponse{Migrations: make([]*controlv1.Migration, len(all))}
+	return out, cmp.Or(err, forEach(all, func(i int, w *workflowv1.Workflow) error {
+		out.Migrations[i], _ = s.Describe(ctx, w)
+		return nil
+	}))
+}
+
+// ListMigrations implements the API.
+func (s *Service) ListMigrations(
+	ctx context.Context, req *connect.Request[controlv1.ListMigrationsRequest],
+) (*connect.Response[controlv1.ListMigrationsResponse], error) {
+	return respond(s.list(ctx, req.Msg.GetKeyspace()))
+}
+
+// GetMigration implements the API.
+func (s *Service) GetMigration(
+	ctx context.Context, req *connect.Request[controlv1.GetMigrationRequest],
+) (*connect.Response[controlv1.GetMigrationResponse], error) {
+	w, err := s.get(ctx, req.Msg.GetId())
+	if err != nil {
+		return nil, err
+	}
+	m, condition := s.Describe(ctx, w)
+	w.Condition = condition
+	return respond(&controlv1.GetMigrationResponse{Migration: m, Workflow: w}, nil)
+}
+
+// request is any request that changes a migration.
+type request interface {
+	GetId() string
+	GetBy() string
+	GetDryRun() bool
+}
+
+// operate starts an operation. If the migration is already waiting for a lock in its cutover, it
+// passes the arguments on.
+func (s *Service) operate(
+	ctx context.Context, req request, name string, args *migrationv1.CutoverArgs,
+) (*workflowv1.Workflow, []*controlv1.Step, error) {
+	w, err := s.get(ctx, req.GetId())
+	if err != nil {
+		return nil, nil, err
+	}
+	if args == nil {
+		args = new(migrationv1.CutoverArgs)
+	}
+	if req.GetDryRun() {
+		steps, err := s.Workflows.DryOperate(ctx, req.GetId(), name, args)
+		return nil, s.Steps(steps), err
+	}
+	current := w.GetOperation().GetName()
+	if workflow.CurrentStep(w).GetName() == "cut over" && !workflow.Final(w.GetState()) &&
+		w.GetState() != workflowv1.State_STATE_RESTING && (name == current || name == CutOver) {
+		w, err = s.Workflows.Amend(ctx, req.GetId(), current, args)
+		return w, nil, err
+	}
+	w, err = s.Workflows.Operate(ctx, req.GetId(), name, args, req.GetBy(), 0)
+	return w, nil, err
+}
+
+// CutOverMigration implements the API.
+func (s *Service) CutOverMigration(
+	ctx context.Context, req *connect.Request[controlv1.CutOverMigrationRequest],
+) (*connect.Response[controlv1.CutOverMigrationResponse], error) {
+	w, steps, err := s.operate(ctx, req.Msg, CutOver, req.Msg.GetArgs())
+	return respond(&controlv1.CutOverMigrationResponse{Workflow: w, Steps: steps}, err)
+}
+
+// RevertMigration implements the API.
+func (s *Service) RevertMigration(
+	ctx context.Context, req *connect.Request[controlv1.RevertMigrationRequest],
+) (*connect.Response[controlv1.RevertMigrationResponse], error) {
+	w, steps, err := s.operate(ctx, req.Msg, Revert, req.Msg.GetArgs())
+	return respond(&controlv1.RevertMigrationResponse{Workflow: w, Steps: steps}, err)
+}
+
+// CompleteMigration implements the API.
+func (s *Service) CompleteMigration(
+	ctx context.Context, req *connect.Request[controlv1.CompleteMigrationRequest],
+) (*connect.Response[controlv1.CompleteMigrationResponse], error) {
+	w, steps, err := s.operate(ctx, req.Msg, Complete, nil)
+	return respond(&controlv1.CompleteMigrationResponse{Workflow: w, Steps: steps}, err)
+}
+
+// CancelMigration implements the API. It waits for the end of a cutover attempt, which may fail.
+func (s *Service) CancelMigration(
+	ctx context.Context, req *connect.Request[controlv1.CancelMigrationRequest],
+) (*connect.Response[controlv1.CancelMigrationResponse], error) {
+	id := req.Msg.GetId()
+	if _, err := s.get(ctx, id); err != nil {
+		return nil, err
+	}
+	if req.Msg.GetDryRun() {
+		steps, err := s.Workflows.DryCancel(ctx, id, nil)
+		return respond(&controlv1.CancelMigrationResponse{Steps: s.Steps(steps)}, err)
+	}
+	settle, cancel := context.WithTimeout(ctx, settleTimeout)
+	defer cancel()
+	_, _ = s.Workflows.Journal().Follow(settle, id, func(w *workflowv1.Workflow) bool { // Cancel reports the state
+		_, _, past := workflow.PastPointOfNoReturn(w)
+		return !past || w.GetState() == workflowv1.State_STATE_RESTING
+	})
+	w, err := s.Workflows.Cancel(ctx, id, nil, req.Msg.GetBy())
+	return respond(&controlv1.CancelMigrationResponse{Workflow: w}, err)
+}
+
+// setPaused stops or starts the streams. It waits for the record of a migration that has just
+// begun.
+func (s *Service) setPaused(
+	ctx context.Context, req request, paused bool,
+) (w *workflowv1.Workflow, steps []*controlv1.Step, err error) {
+	settle, cancel := context.WithTimeout(ctx, settleTimeout)
+	defer cancel()
+	var c shadow.Change
+	if err := retry.Poll(settle, 50*time.Millisecond, func() (bool, error) {
+		if w, err = s.get(ctx, req.GetId()); err != nil {
+			return false, err
+		}
+		if workflow.Final(w.GetState()) {
+			return false, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+				"it has ended")
+		}
+		if req.GetDryRun() {
+			return true, nil
+		}
+		err = s.Topo.UpdateSchemaChange(ctx, req.GetId(), func(record *migrationv1.SchemaChange) error {
+			if c.SchemaChange, record.Paused = record, &paused; paused && record.GetDecided() {
+				return errcode.New(errcode.WorkflowRefused, w.GetId(), "cutting over", "some shards may have swapped")
+			}
+			return nil
+		})
+		if errors.Is(err, topo.ErrNotFound) {
+			return false, nil
+		}
+		return true, err
+	}); err != nil {
+		return nil, nil, err
+	}
+	switch {
+	case req.GetDryRun() && paused:
+		steps = []*controlv1.Step{{Name: new("pause"), Detail: new("stops the streams on all shards")}}
+	case req.GetDryRun():
+		steps = []*controlv1.Step{{Name: new("resume"), Detail: new("starts the streams on all shards")}}
+	case paused: // an agent that cannot be fenced stops when it sees the record
+		_ = s.each(settle, c, func(ctx context.Context, _ int, _ *movement.Primary, conn *client.Conn) error {
+			return applier.StopStream(ctx, conn, c.StreamID())
+		})
+	case w.GetState() != workflowv1.State_STATE_RESTING:
+		w, err = s.Workflows.Resume(ctx, req.GetId())
+	}
+	return w, steps, err
+}
+
+// PauseMigration implements the API.
+func (s *Service) PauseMigration(
+	ctx context.Context, req *connect.Request[controlv1.PauseMigrationRequest],
+) (*connect.Response[controlv1.PauseMigrationResponse], error) {
+	w, steps, err := s.setPaused(ctx, req.Msg, true)
+	return respond(&controlv1.PauseMigrationResponse{Workflow: w, Steps: steps}, err)
+}
+
+// ResumeMigration implements the API.
+func (s *Service) ResumeMigration(
+	ctx context.Context, req *connect.Request[controlv1.ResumeMigrationRequest],
+) (*connect.Response[controlv1.ResumeMigrationResponse], error) {
+	w, steps, err := s.setPaused(ctx, req.Msg, false)
+	return respond(&controlv1.ResumeMigrationResponse{Workflow: w, Steps: steps}, err)
+}
+
+func respond[T any](m *T, err error) (*connect.Response[T], error) {
+	if err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(m), nil
+}

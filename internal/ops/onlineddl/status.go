@@ -1,0 +1,257 @@
+package onlineddl
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// statusTimeout limits reading the state of one shard.
+const statusTimeout = 3 * time.Second
+
+func (d Deps) status(ctx context.Context, t *topov1.Tablet) (*tabletv1.FullStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	resp, err := d.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	if err != nil {
+		return nil, fmt.Errorf("read the status of %s: %w", t.GetAlias(), err)
+	}
+	return resp.Msg.GetStatus(), nil
+}
+
+// shardState combines a stream's saved progress with its agent's report.
+type shardState struct {
+	// progress has no phase if it could not be read.
+	progress shadow.Progress
+	stream   *tabletv1.StreamStatus
+	// failure is the stream's permanent error. detail describes any problem or wait.
+	failure error
+	detail  string
+}
+
+// ready reports whether the stream has done all that the record asks of it.
+func (s shardState) ready(c shadow.Change) bool {
+	return s.stream != nil && s.stream.Error == nil && s.progress.Request == c.GetRequest() &&
+		(s.progress.Phase == shadow.Ready || s.progress.Phase == shadow.Standby)
+}
+
+func (d Deps) shardState(ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn) (s shardState) {
+	progress, err := shadow.ReadProgress(ctx, conn, c)
+	status, statusErr := d.status(ctx, p.Tablet)
+	s.progress = progress
+	for _, stream := range status.GetStreams().GetList() {
+		if stream.GetWorkflow() == c.GetWorkflow() && stream.GetGeneration() == c.GetGeneration() &&
+			stream.GetResumes() == c.GetRequest() {
+			s.stream = stream
+		}
+	}
+	switch err = cmp.Or(err, statusErr); {
+	case s.stream.GetErrorPermanent():
+		s.failure, s.detail = errors.New(s.stream.GetError()), s.stream.GetError()
+	case err != nil:
+		s.detail = err.Error()
+	case s.stream.GetError() != "":
+		s.detail = "retrying: " + s.stream.GetError()
+	case s.stream.GetWaitsFor() != "":
+		s.detail = "waiting for " + s.stream.GetWaitsFor()
+	}
+	return s
+}
+
+// shardStates reads the state of all shards.
+func (d Deps) shardStates(ctx context.Context, c shadow.Change) []shardState {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	out := make([]shardState, len(c.GetShards()))
+	_ = forEach(c.GetShards(), func(i int, shard string) error { // each state has its own error
+		p, conn, err := d.connect(ctx, c.GetKeyspace(), shard)
+		if err != nil {
+			out[i].detail = err.Error()
+			return nil
+		}
+		defer conn.Close()
+		out[i] = d.shardState(ctx, c, p, conn)
+		return nil
+	})
+	return out
+}
+
+// awaitReady waits until all streams are ready or one has failed. It outlasts failovers.
+func (j *job) awaitReady(ctx context.Context, w *run.Work) error {
+	if w.Dry() {
+		w.Note(j.ID, "wait until the agents have copied and verified the rows")
+		return nil
+	}
+	for backoff, polls := (retry.Backoff{Min: 50 * time.Millisecond, Max: time.Second / 2}), 1; ; polls++ {
+		c, err := j.change(ctx)
+		if err != nil {
+			return err
+		}
+		ready := !c.GetPaused()
+		for i, s := range j.deps.shardStates(ctx, c) {
+			if s.failure != nil {
+				return onShard(c.GetShards()[i], run.Permanent(s.failure))
+			}
+			ready = ready && s.ready(c)
+		}
+		if ready {
+			return nil
+		}
+		w.Progress() // Condition reports a stream that does not advance
+		if err := retry.Sleep(ctx, backoff.Delay(polls)); err != nil {
+			return err
+		}
+	}
+}
+
+// windowEnd returns when an idle workflow completes by itself, or the zero time.
+func windowEnd(w *workflowv1.Workflow, spec *migrationv1.Spec) time.Time {
+	if w.GetState() != workflowv1.State_STATE_RESTING || w.GetStage() == Ready {
+		return time.Time{}
+	}
+	return w.GetOperation().GetEndedAt().AsTime().Add(revertWindow(spec))
+}
+
+// lastSwap returns the name of the last operation that has swapped the tables successfully.
+func lastSwap(w *workflowv1.Workflow) string {
+	for _, ended := range slices.Backward(w.GetHistory()) {
+		if ended.GetEnd() == workflowv1.End_END_DONE && (ended.GetName() == CutOver || ended.GetName() == Revert) {
+			return ended.GetName()
+		}
+	}
+	return ""
+}
+
+// stateOf returns controlv1.Migration.state. copying is true if a shard is in its copy phase.
+func stateOf(w *workflowv1.Workflow, paused, copying bool) string {
+	op, step := w.GetOperation(), workflow.CurrentStep(w).GetName()
+	switch state := w.GetState(); {
+	case workflow.Final(state) && lastSwap(w) == Revert:
+		return Reverted
+	case state == workflowv1.State_STATE_DONE:
+		return "complete"
+	case workflow.Final(state):
+		return workflow.StateName(state)
+	case paused || state == workflowv1.State_STATE_PAUSED:
+		return "paused"
+	case state == workflowv1.State_STATE_RESTING:
+		return w.GetStage()
+	case op.GetBack() || op.GetCancels() || op.GetName() == Complete:
+		return "cleaning_up"
+	case op.GetName() == Revert:
+		return "reverting"
+	case step == "copy" && copying:
+		return "copying"
+	case step == "copy" || step == "verify":
+		return "verifying"
+	case step == "request" || step == "check again" || step == "cut over":
+		return "cutting_over"
+	}
+	return "preparing"
+}
+
+// Describe summarizes a workflow. It asks the servers if the workflow is open. The condition is nil
+// unless a stream keeps the change from proceeding.
+func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.Migration, *workflowv1.Condition) {
+	m := &controlv1.Migration{Id: w.Id, Spec: new(migrationv1.Spec), CreatedAt: w.GetCreatedAt()}
+	_ = w.GetSpec().UnmarshalTo(m.Spec) // it was validated when the workflow began
+	if s, err := alter.Parse(m.Spec.GetSql(), alter.ModeOf(m.Spec.GetSqlMode(), "")); err == nil {
+		m.Table = &s.Table
+	}
+	if method, ok := workflow.Facts(w.GetFacts()).Text(factMethod); ok {
+		m.Method = &method
+	}
+	if end := windowEnd(w, m.Spec); !end.IsZero() {
+		m.EndsAt = timestamppb.New(end)
+	}
+	var c shadow.Change
+	if !workflow.Final(w.GetState()) {
+		c.SchemaChange, _, _ = d.Topo.SchemaChange(ctx, w.GetId()) // it may not exist yet
+	}
+	var states []shardState
+	if c.GetGeneration() > 0 {
+		states = d.shardStates(ctx, c)
+	}
+	var condition *workflowv1.Condition
+	details := []string{w.GetWaitingFor()}
+	if step := workflow.CurrentStep(w); !workflow.Final(w.GetState()) &&
+		(step.GetFailures() > 1 || step.GetFailures() == 1 && step.GetName() == "cut over") {
+		details = append(details, step.GetLastError())
+	}
+	for i, s := range states {
+		m.Shards = append(m.Shards, s.describe(c.GetShards()[i]))
+		condition = workflow.Worse(condition, s.condition(w, c, c.GetShards()[i]))
+		if s.failure != nil && w.GetStage() == Switched {
+			details = append(details, "it cannot be reverted now: "+s.detail)
+		} else if s.detail != "" && !c.GetDecided() {
+			details = append(details, "shard "+c.GetShards()[i]+": "+s.detail)
+		}
+	}
+	copying := slices.ContainsFunc(states, func(s shardState) bool { return s.progress.Phase == shadow.Copy })
+	if m.State = new(stateOf(w, c.GetPaused(), copying)); condition.GetState() == workflow.Failed {
+		m.State = new(workflow.Failed)
+	}
+	if failure := w.GetOperation().GetError(); failure != "" && w.GetStage() != "" {
+		details = append(details, "the last "+w.GetOperation().GetName()+" command failed in "+failure)
+	}
+	if detail := cmp.Or(append(details, w.GetOperation().GetError())...); detail != "" {
+		m.Detail = &detail
+	}
+	return m, condition
+}
+
+func (s shardState) describe(shard string) *controlv1.MigrationShard {
+	out := &controlv1.MigrationShard{Shard: &shard}
+	if s.progress.Phase != "" {
+		out.Phase, out.Rows = new(strings.TrimSuffix(string(s.progress.Phase), "_extra")), &s.progress.Rows
+	}
+	if s.stream != nil {
+		out.TotalRows = s.stream.TotalRows
+	}
+	if s.detail != "" {
+		out.Detail = &s.detail
+	}
+	return out
+}
+
+// condition explains why a shard holds the change up. After a cutover, a failed stream only rules
+// out going back, which is normal once the application uses a wider column.
+func (s shardState) condition(w *workflowv1.Workflow, c shadow.Change, shard string) *workflowv1.Condition {
+	cancel := "`pelorus migration cancel " + w.GetId() + "`"
+	switch {
+	case c.GetPaused():
+		return workflow.NewCondition(workflow.Paused, "the migration is paused",
+			"run `pelorus migration resume "+w.GetId()+"`")
+	case c.GetDecided() || c.GetGeneration() > 1 && w.GetState() == workflowv1.State_STATE_RESTING:
+		return nil
+	case s.failure != nil:
+		return workflow.NewCondition(workflow.Failed, "shard "+shard+": "+s.detail, "remove the cause, or run "+cancel)
+	case s.progress.Phase == "" || s.stream == nil && s.detail != "":
+		return workflow.NewCondition(workflow.Unknown, "shard "+shard+": "+s.detail,
+			"check the shard's primary with `pelorus status`")
+	case s.stream.GetStalledFor().AsDuration() >= workflow.StalledAfter:
+		return workflow.NewCondition(workflow.Stalled, "shard "+shard+": "+s.detail,
+			"check the shard's primary, or run "+cancel)
+	}
+	return nil
+}
