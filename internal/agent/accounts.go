@@ -95,7 +95,8 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 		case <-time.After(wait):
 		}
 		rp, err := a.currentRepl()
-		if wait = accountsRetry; err != nil {
+		wait = accountsRetry
+		if err != nil {
 			continue
 		}
 		_, keyspace := a.shardView() // it may name the database
@@ -112,7 +113,8 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 			err = m.Unblock(pass)
 		}
 		cancel()
-		if wait = accountsInterval; more {
+		wait = accountsInterval
+		if more {
 			wait = 0
 		} else if err == nil && d.Users != nil {
 			a.accounts.fingerprint.Store(new(m.Fingerprint()))
@@ -130,7 +132,8 @@ func (a *Agent) recordAccountsResult(err error, failures int) int {
 		a.accounts.problem.Store(nil)
 		return 0
 	}
-	if failures++; failures >= accountsFailures {
+	failures++
+	if failures >= accountsFailures {
 		if a.accounts.problem.Swap(new(strings.ToValidUTF8(fmt.Sprintf("%.500s", err), "?"))) == nil {
 			a.log.Warn("accounts_failing", "error", err)
 		}
@@ -182,7 +185,8 @@ func (s *service) ReassignDefiners(
 	}
 	resp := &tabletv1.ReassignDefinersResponse{}
 	for _, o := range objects {
-		if resp.Objects = append(resp.Objects, o.String()); req.Msg.GetDryRun() {
+		resp.Objects = append(resp.Objects, o.String())
+		if req.Msg.GetDryRun() {
 			continue
 		}
 		if !a.isWritablePrimary() || !a.ownerExists() {

@@ -242,7 +242,8 @@ func (a *Agent) terminate(ctx context.Context, keepDown bool) (killed bool, pers
 	defer end()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), fastStopTimeout)
 	defer cancel()
-	if rp, err := a.currentRepl(); !a.srv.ShuttingDown() && !a.serverDown() {
+	if !a.srv.ShuttingDown() && !a.serverDown() {
+		rp, err := a.currentRepl()
 		if err == nil {
 			err = rp.PrepareShutdown(ctx)
 		}

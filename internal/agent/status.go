@@ -166,7 +166,8 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	if s.PrimaryAlias == nil {
 		s.Unknowns["primary_alias"] = "the topology has not been read, or the shard has no primary"
 	}
-	if s.Server.Stall = a.stall().Enum(); a.serverHung() {
+	s.Server.Stall = a.stall().Enum()
+	if a.serverHung() {
 		s.Server.Responding = proto.Bool(false)
 	}
 	if a.srv == nil {

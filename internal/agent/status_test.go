@@ -25,7 +25,8 @@ func TestHiddenFields(t *testing.T) {
 		!s.Server.GetRunning() {
 		t.Errorf("got %v for %v", got, s)
 	}
-	if a.hidden = nil; a.visibleStatus(s) != s {
+	a.hidden = nil
+	if a.visibleStatus(s) != s {
 		t.Error("the status was copied although no fields are hidden")
 	}
 }

@@ -59,7 +59,8 @@ func (a *Agent) checkTermCurrent(ctx context.Context, term uint64) (err error) {
 	c, restarted := &a.termCheck, false
 	c.update(func() { restarted = c.resumed == term })
 	defer c.update(func() {
-		if c.refusal = err; err == nil {
+		c.refusal = err
+		if err == nil {
 			c.resumed = 0
 		}
 	})

@@ -74,7 +74,8 @@ type Request struct {
 
 // apply returns the counter's value after the request.
 func (q Request) apply(last uint64) uint64 {
-	if last = max(last, q.Above); q.Count == 0 {
+	last = max(last, q.Above)
+	if q.Count == 0 {
 		return last
 	}
 	return sum(q.After(last), q.Count*q.Increment-1)
@@ -153,7 +154,8 @@ func (cs *Counters) Sync(ctx context.Context, t *Table) {
 	limited, cancel := context.WithTimeout(ctx, optionalTimeout)
 	defer cancel()
 	n, err := t.highest(limited)
-	if cs.Advance(ctx, t, n); err != nil {
+	cs.Advance(ctx, t, n)
+	if err != nil {
 		cs.Suspect(t)
 	}
 }
@@ -211,7 +213,8 @@ func (c *counter) serve(ctx context.Context, t *Table, own *waiter) {
 	}
 	last, err := c.reserve(ctx, t, total)
 	if err != nil {
-		if c.setStale(true); ctx.Err() != nil {
+		c.setStale(true)
+		if ctx.Err() != nil {
 			return // another waiter takes over
 		}
 	}
@@ -222,7 +225,8 @@ func (c *counter) serve(ctx context.Context, t *Table, own *waiter) {
 		if !batch[w] && (err == nil || own.Count == 0) {
 			return false
 		}
-		if w.err = err; w.Count > 0 {
+		w.err = err
+		if w.Count > 0 {
 			w.first, last = w.After(last), w.apply(last)
 		}
 		close(w.done)
@@ -250,7 +254,8 @@ func (c *counter) reserve(ctx context.Context, t *Table, q Request) (uint64, err
 			return 0, err
 		}
 		if ok {
-			if c.streak++; before != max(c.last, q.Above) || sent.Sub(c.updated) > leaseTime {
+			c.streak++
+			if before != max(c.last, q.Above) || sent.Sub(c.updated) > leaseTime {
 				c.streak = 0
 			}
 			c.last, c.updated = min(q.apply(before), t.Max), sent
@@ -323,7 +328,8 @@ func (c *counter) sync(ctx context.Context, t *Table) (uint64, error) {
 	if err != nil && required {
 		return 0, err
 	}
-	if c.layout, c.term, c.syncAt = max(c.layout, t.Layout), t.Term, time.Now().Add(syncInterval); err != nil {
+	c.layout, c.term, c.syncAt = max(c.layout, t.Layout), t.Term, time.Now().Add(syncInterval)
+	if err != nil {
 		c.syncAt = time.Now().Add(backoff)
 	}
 	return n, nil
@@ -352,7 +358,8 @@ func (t *Table) highest(ctx context.Context) (uint64, error) {
 				value.String(t.Database)+" AND TABLE_NAME = "+value.String(t.Name))
 			next, _ := strconv.ParseUint(res.Value, 10, 64) // NULL counts as 0
 			// MySQL's counter stops at the largest value, and NULL is reported for a locked table.
-			if values[i] = max(next, 1) - 1; err == nil && (next == t.Max || next == 0) {
+			values[i] = max(next, 1) - 1
+			if err == nil && (next == t.Max || next == 0) {
 				var stored uint64
 				stored, err = t.highestStored(ctx, shard)
 				values[i] = max(values[i], stored)

@@ -69,12 +69,14 @@ func TestCounters(t *testing.T) {
 		// Leases leave no gaps while there is one gateway.
 		last := uint64(0)
 		for last < 2000 || !strings.Contains(run("SELECT value FROM "+Store), " ") {
-			if last++; next(0) != last || last > 1e6 {
+			last++
+			if next(0) != last || last > 1e6 {
 				t.Fatalf("value %d was skipped, or no lease was taken", last)
 			}
 		}
 		run(fmt.Sprintf("INSERT INTO _pelorus.t VALUES (%d)", last+1))
-		if gateways[1].Advance(t.Context(), &tables[1], last+1); next(0) <= last+1 {
+		gateways[1].Advance(t.Context(), &tables[1], last+1)
+		if next(0) <= last+1 {
 			t.Error("a leased value was generated after another gateway had stored it")
 		}
 
@@ -105,7 +107,8 @@ func TestCounters(t *testing.T) {
 		// An asynchronous failover loses updates of the record, but another shard has the rows.
 		run("INSERT INTO _pelorus.t VALUES (5000000)")
 		run("UPDATE " + Store + " SET value = '3'")
-		if tables[0].Term++; next(0) != 5000001 {
+		tables[0].Term++
+		if next(0) != 5000001 {
 			t.Error("the counter was not recovered from the rows")
 		}
 

@@ -127,7 +127,8 @@ func (p *planner) omitEverywhere(ctx context.Context, s *backupv1.ShardRef, f Fo
 			text = withoutCounts(m.GetText())
 		}
 	}
-	if p.omit = append(p.omit, named); text == "" || len(named.txnIDs) > 0 {
+	p.omit = append(p.omit, named)
+	if text == "" || len(named.txnIDs) > 0 {
 		return t, nil
 	}
 	const maxCopies = 100_000

@@ -252,7 +252,8 @@ func chainsOf(names []string) (out []Chain) {
 			}
 			id, child = segments[id][0].Run.Parent, id
 		}
-		if slices.Reverse(c); len(c) > 0 {
+		slices.Reverse(c)
+		if len(c) > 0 {
 			out = append(out, c)
 		}
 	}

@@ -249,7 +249,8 @@ func (p *planner) load(ctx context.Context, period int, lo, target, slack int64)
 				if err != nil {
 					return nil, 0, err
 				}
-				if windows[path] = other; other == nil {
+				windows[path] = other
+				if other == nil {
 					p.notef("shard %s shares transactions with the restored shards, but its binlog is not archived",
 						path)
 					continue
@@ -279,7 +280,8 @@ func (c *Catalog) otherShard(ctx context.Context, path string, t int64) (w *wind
 		for _, chain := range inv.chains[shardDir(s)] {
 			for rest := chain; Path(s) == path && s.GetId() <= t && len(rest) > 0; {
 				part := rest.From(rest[0].Seq)
-				if rest = rest[len(part):]; (part[0].Origin || part[0].Time <= t) &&
+				rest = rest[len(part):]
+				if (part[0].Origin || part[0].Time <= t) &&
 					(w == nil || w.segments.Last().Time < t) {
 					w = &window{shard: s, segments: part}
 				}
@@ -357,7 +359,8 @@ func (p *planner) finish(
 		i = max(i-1, 0)
 		at := Found{Ref: w.segments[i], Index: w.End - w.firsts[i]}
 		c := &backupv1.Cut{Shard: w.shard, End: at.Location(), Restored: new(w.start != nil)}
-		if plan.Cuts = append(plan.Cuts, c); w.start == nil {
+		plan.Cuts = append(plan.Cuts, c)
+		if w.start == nil {
 			continue
 		}
 		if end := w.start.Base.GetEnd(); at.Ref.Seq < end.GetSeq() ||

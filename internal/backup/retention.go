@@ -22,7 +22,8 @@ func Retain(backups []Backup, keep int, since time.Time) (oldest int, ok bool) {
 		if !b.Usable() {
 			continue
 		}
-		if keep--; keep <= 0 && !b.GetFinishedAt().AsTime().After(since) {
+		keep--
+		if keep <= 0 && !b.GetFinishedAt().AsTime().After(since) {
 			return i, true
 		}
 	}

@@ -63,7 +63,8 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 			t.Keyspaces[k.GetName()] = k
 		case topo.ClassShard:
 			s := new(topov1.Shard)
-			if err = proto.Unmarshal(r.Value, s); (s.Serving == nil || s.GetServing()) && s.GetTerm() > 0 {
+			err = proto.Unmarshal(r.Value, s)
+			if (s.Serving == nil || s.GetServing()) && s.GetTerm() > 0 {
 				t.Serving[s.GetKeyspace()] = append(t.Serving[s.GetKeyspace()], s)
 			}
 		case topo.ClassTablet:
@@ -271,7 +272,8 @@ func (a Archive) readPeriods(ctx context.Context) ([]period, error) {
 	}
 	for i := 1; i < len(out); i++ {
 		previous := &out[i-1]
-		if previous.To = out[i].From; out[i].afterCutover {
+		previous.To = out[i].From
+		if out[i].afterCutover {
 			previous.To = max(until[i], previous.snapshots[len(previous.snapshots)-1].Time) - cutoverMargin
 			out[i].From += cutoverMargin
 		}

@@ -297,7 +297,8 @@ func (a *app) backupVerify() *cobra.Command {
 			"runs CHECK TABLE on every table. Its host needs\nfree disk space for that copy. Restores skip a backup " +
 			"that is found damaged.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if spec.Keyspace = &args[0]; strings.Contains(args[0], ".") {
+			spec.Keyspace = &args[0]
+			if strings.Contains(args[0], ".") {
 				spec.Keyspace, spec.Id = nil, &args[0]
 			}
 			res, err := call(cmd.Context(), a, a.control().Backups.VerifyBackup,
@@ -372,7 +373,8 @@ func (a *app) backupSchedule() *cobra.Command {
 			req := &controlv1.SetBackupScheduleRequest{Keyspace: &args[0], DryRun: &dryRun}
 			if every != "" {
 				d, err := parseDays("every", every)
-				if cron = "@every " + d.String(); err != nil {
+				cron = "@every " + d.String()
+				if err != nil {
 					return err
 				}
 			}

@@ -120,7 +120,8 @@ func (p *changePrinter) print(res *controlv1.WatchChangesResponse) error {
 	}
 	if res.Cursor != nil {
 		line := changeLine{Cursor: res.GetCursor()}
-		if p.snapshot = p.snapshot || res.GetSnapshotRunning(); res.GetSnapshotRunning() {
+		p.snapshot = p.snapshot || res.GetSnapshotRunning()
+		if res.GetSnapshotRunning() {
 			line.Snapshot = "running"
 		} else if p.snapshot {
 			line.Snapshot = "done"

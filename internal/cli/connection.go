@@ -52,7 +52,8 @@ func (a controlHTTP) credentials(u *url.URL) (*http.Client, string, error) {
 	ca, token := a.CA, cmp.Or(a.Token, envOr("PELORUS_TOKEN", ""))
 	if ca == "" {
 		if local, _ := devcluster.FindAccess(u.Host); local.TLSMode == transport.Required {
-			if ca = local.Certs.CA(); a.Cert == "" {
+			ca = local.Certs.CA()
+			if a.Cert == "" {
 				token = cmp.Or(token, local.AdminToken)
 			}
 		}

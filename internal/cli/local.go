@@ -412,7 +412,8 @@ func (a *app) addTabletCommand() *cobra.Command {
 			if err != nil {
 				return localError(err)
 			}
-			if fmt.Fprintln(a.Out, alias); fromBackup {
+			fmt.Fprintln(a.Out, alias)
+			if fromBackup {
 				return a.fillFromBackup(cmd, dir, alias)
 			}
 			return nil

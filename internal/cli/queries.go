@@ -43,7 +43,8 @@ func (a *app) queriesTop() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if a.warnOfMissing(res.GetGateways()); a.JSON {
+			a.warnOfMissing(res.GetGateways())
+			if a.JSON {
 				return a.printProto(res)
 			}
 			return a.printDigests(res.GetDigests(), true)
@@ -189,7 +190,8 @@ func (a *app) queriesSlow() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if a.warnOfMissing(res.GetGateways()); a.JSON {
+			a.warnOfMissing(res.GetGateways())
+			if a.JSON {
 				return a.printProto(res)
 			}
 			var rows [][]string

@@ -113,7 +113,8 @@ func (a *app) queryRuleList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if a.warnOfMissing(res.GetGateways()); a.JSON {
+			a.warnOfMissing(res.GetGateways())
+			if a.JSON {
 				return a.printProto(res)
 			}
 			var rows [][]string

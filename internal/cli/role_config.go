@@ -88,7 +88,8 @@ func setFromYAML(flag *pflag.Flag, node *yaml.Node) error {
 	if flag.Changed {
 		return nil
 	}
-	if flag.Changed = true; isList {
+	flag.Changed = true
+	if isList {
 		return list.Replace(values)
 	}
 	return flag.Value.Set(values[0])

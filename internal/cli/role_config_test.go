@@ -97,7 +97,8 @@ func FuzzConfig(f *testing.F) {
 		if err := flags.Set("alias", "kept"); err != nil {
 			t.Fatal(err)
 		}
-		if err := applyConfig(flags, text); flags.Lookup("alias").Value.String() != "kept" {
+		err := applyConfig(flags, text)
+		if flags.Lookup("alias").Value.String() != "kept" {
 			t.Errorf("the file overrode a flag (error: %v)", err)
 		}
 	})

@@ -215,7 +215,8 @@ func (a *app) query(ctx context.Context, conn *client.Conn, text string) error {
 			return err
 		}
 		err = a.printResults(rows, &results)
-		if closeErr := rows.Close(); err == nil {
+		closeErr := rows.Close()
+		if err == nil {
 			err = closeErr
 		}
 		if err != nil {

@@ -175,7 +175,8 @@ func (s *sqlTerminal) enter(keys, output string) {
 // expectExit checks the exit code and that the process restored the terminal.
 func (s *sqlTerminal) expectExit(want int) {
 	s.t.Helper()
-	if err := s.cmd.Wait(); s.cmd.ProcessState.ExitCode() != want {
+	err := s.cmd.Wait()
+	if s.cmd.ProcessState.ExitCode() != want {
 		s.t.Errorf("the process ended with %v, want exit code %d", err, want)
 	}
 	if mode := s.mode(); mode != s.initial {

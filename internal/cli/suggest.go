@@ -31,7 +31,8 @@ func (a *app) vschemaSuggest() *cobra.Command {
 			"  pelorus vschema suggest legacy --queries queries.sql --place orders=customer_id",
 		Args: exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if req.Keyspace = &args[0]; queries != "" {
+			req.Keyspace = &args[0]
+			if queries != "" {
 				text, err := a.readFile(queries)
 				if err != nil {
 					return err
@@ -138,7 +139,8 @@ func printReaches(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
 		if q.GetReach() == "one-shard" || q.GetReach() == "pinned-shard" || listed == listedQueries {
 			continue
 		}
-		if listed++; listed == 1 {
+		listed++
+		if listed == 1 {
 			fmt.Fprintln(w, "The most frequent statements that need more:")
 		}
 		line(q)

@@ -69,7 +69,8 @@ func (a *app) setUser(cmd *cobra.Command, req, extra *controlv1.SetUserRequest) 
 	if err != nil {
 		return err
 	}
-	if proto.Merge(req, extra); proto.Size(extra) > 0 && !list.GetSupportsAccounts() {
+	proto.Merge(req, extra)
+	if proto.Size(extra) > 0 && !list.GetSupportsAccounts() {
 		return errNoAccounts
 	}
 	exists := slices.ContainsFunc(list.GetUsers(), func(u *controlv1.UserInfo) bool {
@@ -85,7 +86,8 @@ func (a *app) setUser(cmd *cobra.Command, req, extra *controlv1.SetUserRequest) 
 	if err != nil {
 		return err
 	}
-	if a.warn(res.GetWarnings()...); *cmp.Or(res.Created, new(!exists)) {
+	a.warn(res.GetWarnings()...)
+	if *cmp.Or(res.Created, new(!exists)) {
 		return a.printOutcome(res, "user %s created", req.GetName())
 	}
 	return a.printOutcome(res, "user %s changed", req.GetName())
@@ -178,7 +180,8 @@ func (a *app) userConnections() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if a.warn(res.GetWarnings()...); a.JSON {
+		a.warn(res.GetWarnings()...)
+		if a.JSON {
 			return a.printProto(res)
 		}
 		var rows [][]string

@@ -36,13 +36,17 @@ func (s keyspaceService) reassignDefiners(
 			connect.NewRequest(&tabletv1.ReassignDefinersRequest{DryRun: m.DryRun}))
 		if err != nil {
 			result.Error, resp.Complete = new(err.Error()), new(false)
-		} else if resp.Statements = append(resp.Statements, r.Msg.GetObjects()...); !m.GetDryRun() {
-			result.StatementsDone = new(uint32(len(r.Msg.GetObjects())))
+		} else {
+			resp.Statements = append(resp.Statements, r.Msg.GetObjects()...)
+			if !m.GetDryRun() {
+				result.StatementsDone = new(uint32(len(r.Msg.GetObjects())))
+			}
 		}
 		result.Duration, resp.Results = durationpb.New(time.Since(began)), append(resp.Results, result)
 	}
 	slices.Sort(resp.Statements)
-	if resp.Statements = slices.Compact(resp.Statements); !m.GetDryRun() {
+	resp.Statements = slices.Compact(resp.Statements)
+	if !m.GetDryRun() {
 		s.announceSchemaChange(ctx, m.GetKeyspace())
 	}
 	return connect.NewResponse(resp), nil

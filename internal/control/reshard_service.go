@@ -32,7 +32,7 @@ import (
 )
 
 // ReshardService implements the API for moving rows between shards and keyspaces online. It records
-// requests as workflows and reports their progress. The packages under migrate do the work.
+// requests as workflows and reports their progress. The packages under ops/movement do the work.
 type ReshardService struct {
 	// Migrate holds the dependencies of the migration workflows.
 	Migrate   movement.Deps

@@ -63,7 +63,8 @@ func (s consoleService) GetSizes(
 		var bytes, rows uint64
 		for _, t := range size.tables {
 			bytes, rows = bytes+t.GetDataBytes(), rows+t.GetRowsEstimate()
-			if sum := totals[t.GetName()]; summed && t.DataBytes != nil { // a view has no size
+			sum := totals[t.GetName()]
+			if summed && t.DataBytes != nil { // a view has no size
 				totals[t.GetName()] = &controlv1.TableSize{
 					Name: t.Name, Bytes: proto.Uint64(sum.GetBytes() + t.GetDataBytes()),
 					Rows: proto.Uint64(sum.GetRows() + t.GetRowsEstimate()),

@@ -96,7 +96,8 @@ func (s ReshardService) FindOrphans(
 		msg := &controlv1.Orphan{Kind: &l.Kind, Location: &l.Where, Description: &l.What, Hint: &l.Hint, Kept: &l.Kept}
 		if req.Msg.GetRemove() && l.Remove != nil {
 			err := l.Remove(ctx)
-			if msg.Removed = proto.Bool(err == nil); err != nil {
+			msg.Removed = proto.Bool(err == nil)
+			if err != nil {
 				msg.Error = proto.String(err.Error())
 			}
 		}

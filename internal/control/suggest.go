@@ -279,7 +279,8 @@ func describeSuggestion(r *suggest.Result, out *controlv1.SuggestVSchemaResponse
 	for _, reach := range slices.Sorted(maps.Keys(byReach)) {
 		out.Reaches = append(out.Reaches, &controlv1.QueryReach{Calls: new(byReach[reach]), Reach: new(reach.String())})
 	}
-	if out.Calls, out.SkippedCalls = &calls, &r.Skipped; calls > 0 {
+	out.Calls, out.SkippedCalls = &calls, &r.Skipped
+	if calls > 0 {
 		out.OneShardShare = new(float64(byReach[suggest.OneShard]+byReach[suggest.PinnedShard]) / float64(calls))
 	}
 }

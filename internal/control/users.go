@@ -244,7 +244,8 @@ func (s userService) ChangeGrants(
 	case keyspace == "" || table == "":
 		return nil, errcode.New(errcode.BadAccountValue, "the object must be *.*, KEYSPACE.* or KEYSPACE.TABLE")
 	default:
-		if st.Object.Keyspace, granted = keyspace, []string{keyspace}; table != "*" {
+		st.Object.Keyspace, granted = keyspace, []string{keyspace}
+		if table != "*" {
 			st.Object.Table = table
 		}
 	}

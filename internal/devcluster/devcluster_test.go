@@ -60,7 +60,8 @@ func TestPlan(t *testing.T) {
 			if seen[port] {
 				t.Errorf("port %d is used twice", port)
 			}
-			if seen[port] = true; port >= 32768 {
+			seen[port] = true
+			if port >= 32768 {
 				t.Errorf("port %d is in the ephemeral range", port)
 			}
 		}

@@ -78,7 +78,8 @@ func planRestore(ctx context.Context, o Options, spec *Config) (*pendingRestore,
 			if t.GetKeyspace() != k.Name || t.GetShard() != c.GetShard().GetName() {
 				continue
 			}
-			if cells[t.GetCell()], tablets = true, tablets+1; t.GetType() == topov1.TabletType_TABLET_TYPE_RDONLY {
+			cells[t.GetCell()], tablets = true, tablets+1
+			if t.GetType() == topov1.TabletType_TABLET_TYPE_RDONLY {
 				rdonly++
 			}
 		}
@@ -93,7 +94,8 @@ func planRestore(ctx context.Context, o Options, spec *Config) (*pendingRestore,
 		}
 		spec.Flavor = c.GetFlavor()
 	}
-	if spec.Keyspaces = nil; len(o.Cells) == 0 && len(cells) > 0 {
+	spec.Keyspaces = nil
+	if len(o.Cells) == 0 && len(cells) > 0 {
 		spec.Cells = slices.Sorted(maps.Keys(cells))
 	}
 	for _, name := range slices.Sorted(maps.Keys(keyspaces)) {

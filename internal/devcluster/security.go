@@ -192,7 +192,8 @@ func (d *directory) createCredentials(stopped bool) error {
 		var token string
 		if err := access.EditFile(d.securityPath("access.yaml"), func(f *access.File) error {
 			f.Remove(t.name)
-			if token = f.Add(t.name, t.role, time.Time{}); console {
+			token = f.Add(t.name, t.role, time.Time{})
+			if console {
 				f.AllowLoopbackHTTP(t.name)
 			}
 			return nil

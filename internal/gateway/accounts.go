@@ -80,7 +80,8 @@ func (c *Config) restrictClientTLS(sc *wire.ServerConfig) error {
 	if sc.TLS == nil && (c.RequireTLS || c.TLSClientCA != "") {
 		return errcode.New(errcode.BadConfig, "require-tls and tls-client-ca need tls-cert or certs-dir")
 	}
-	if sc.RequireTLS = c.RequireTLS; c.TLSClientCA == "" {
+	sc.RequireTLS = c.RequireTLS
+	if c.TLSClientCA == "" {
 		return nil
 	}
 	base := sc.TLS.Clone()

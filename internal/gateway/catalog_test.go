@@ -208,7 +208,8 @@ func (b *fixture) catalogKeys(t *testing.T) {
 			for _, v := range x[2:] {
 				expect(t, c, fill("SELECT COUNT(*) FROM item WHERE k = "+v), "3")
 				expect(t, c, fill("SELECT COUNT(*) FROM item WHERE k IN ("+v+", "+v+")"), "3")
-				if count := 0; v[0] == '\'' {
+				count := 0
+				if v[0] == '\'' {
 					if err := prepared.QueryRow(fill(strings.Trim(v, "'"))).Scan(&count); err != nil || count != 3 {
 						t.Errorf("%s: parameter %s finds %d rows, %v", x[0], fill(v), count, err)
 					}

@@ -88,11 +88,13 @@ func (p *insertPair) answer(c *client.Conn, line string) string {
 	warnings := runLine(c, "SHOW WARNINGS")
 	if !strings.HasPrefix(out, "error") {
 		out += sortLines(warnings) + runLine(c, "SELECT LAST_INSERT_ID()")
-	} else if runLine(c, "DO LAST_INSERT_ID(0)"); !ownWordingRE.MatchString(out) &&
-		!strings.HasSuffix(line, changeTwoKeys) {
-		_, first, _ := strings.Cut(warnings, `"Error"|"`+strings.Fields(out)[1])
-		first, _, _ = strings.Cut(first, "\n")
-		out += errorPrefixRE.ReplaceAllString(first, "") + "\n"
+	} else {
+		runLine(c, "DO LAST_INSERT_ID(0)")
+		if !ownWordingRE.MatchString(out) && !strings.HasSuffix(line, changeTwoKeys) {
+			_, first, _ := strings.Cut(warnings, `"Error"|"`+strings.Fields(out)[1])
+			first, _, _ = strings.Cut(first, "\n")
+			out += errorPrefixRE.ReplaceAllString(first, "") + "\n"
+		}
 	}
 	return out + sortLines(runLine(c, "SELECT * FROM "+m[1]))
 }

@@ -326,11 +326,13 @@ func (b insightFixture) traces(t *testing.T) {
 		if s.GetStatus().GetCode() == otlp.Status_STATUS_CODE_ERROR {
 			line += " failed"
 		}
-		if got = append(got, line); !ok {
+		got = append(got, line)
+		if !ok {
 			t.Errorf("span %s has an unknown parent", line)
 		}
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		t.Errorf("spans:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 }

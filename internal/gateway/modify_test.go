@@ -123,7 +123,8 @@ func (b *fixture) modifyScript(t *testing.T, single, gw *client.Conn) {
 				}
 			}
 			ok := (refused || same(protocol+line)) && sameTables(t, gw, line, same)
-			if same("ROLLBACK"); !ok {
+			same("ROLLBACK")
+			if !ok {
 				break
 			}
 		}

@@ -61,7 +61,8 @@ func (g *gateway) checkLogins(ctx context.Context) {
 				if test == nil {
 					test = new(loginTest)
 				}
-				if tests[sh.Primary.Pool] = test; time.Now().After(test.due) {
+				tests[sh.Primary.Pool] = test
+				if time.Now().After(test.due) {
 					group.Go(func() error { g.logins.run(ctx, test, sh.Primary.Pool, ks.Name+"/"+sh.Name); return nil })
 				}
 			}
@@ -87,7 +88,8 @@ func (c *loginCheck) run(ctx context.Context, test *loginTest, p *pool.Pool, sha
 		errors.Is(err, client.ErrTLS) {
 		c.rejected.Store(true)
 	}
-	if test.failures++; test.failures > 1 { // one failure is normal during a reparent
+	test.failures++
+	if test.failures > 1 { // one failure is normal during a reparent
 		test.problem = fmt.Sprintf("cannot log in to the primary of %s: %.300v", shard, err)
 	}
 }

@@ -42,7 +42,8 @@ func (p *insertPair) races(t *testing.T) {
 					case 1062:
 						runLine(conn, "ROLLBACK")
 					case 1213: // detected, as among the writers of one value on a single server
-						if v--; !strings.HasPrefix(c.sql, "BEGIN") {
+						v--
+						if !strings.HasPrefix(c.sql, "BEGIN") {
 							t.Errorf("%s was not retried: %v", c.sql, err)
 						}
 					default:

@@ -92,7 +92,8 @@ func (t *Table) trackedColumn(k int) int {
 	if k < len(t.key) {
 		return t.key[k]
 	}
-	if k -= len(t.key); k < len(t.shardKey) {
+	k -= len(t.key)
+	if k < len(t.shardKey) {
 		return t.shardKey[k]
 	}
 	return t.secondary.columns[k-len(t.shardKey)]

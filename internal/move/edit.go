@@ -159,7 +159,8 @@ func (t *Table) updateSQL(rows []*Row) string {
 			b.WriteByte(',')
 			b.WriteString(r.edit.values[n])
 		}
-		if b.WriteByte(')'); t.Columns[at].class() == classOrdinal {
+		b.WriteByte(')')
+		if t.Columns[at].class() == classOrdinal {
 			// As a string, a member's number could match another member's name.
 			b.WriteString(" + 0")
 		}

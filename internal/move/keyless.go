@@ -47,7 +47,8 @@ func (b *Batch) count(r Row, delta int) {
 		c = &rowCount{values: r.unique, arrival: len(b.counts)}
 		b.counts[id] = c
 	}
-	if c.delta += delta; delta > 0 {
+	c.delta += delta
+	if delta > 0 {
 		c.text = r.text
 	}
 }

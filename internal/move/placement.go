@@ -112,7 +112,8 @@ func (p *Projection) expressions() []string {
 	out := make([]string, len(p.columns))
 	for i, at := range p.columns {
 		c := &p.table.Columns[at]
-		if out[i] = value.Ident(c.Name); c.class() == classText && !slices.Contains(utf8Charsets, c.Charset) {
+		out[i] = value.Ident(c.Name)
+		if c.class() == classText && !slices.Contains(utf8Charsets, c.Charset) {
 			out[i] = "CONVERT(" + out[i] + " USING utf8mb4)"
 		}
 	}

@@ -99,7 +99,8 @@ func (p *Placement) allInRange(list []byte, n uint64, keyRange vindex.KeyRange) 
 	for ; n > 0; n-- {
 		v, rest, complete := bytes.Cut(list, []byte(","))
 		var err error
-		if list = rest; isInteger {
+		list = rest
+		if isInteger {
 			row[0] = v
 		} else if row[0], err = hex.AppendDecode(row[0][:0], v); err != nil {
 			return false

@@ -121,7 +121,8 @@ func NewTable(database, name string, columns []Column, indexes []Index) (*Table,
 			}
 		}
 	}
-	if t.secondary = t.secondaryKeys(indexes); !t.HasKey() { // see keyless.go
+	t.secondary = t.secondaryKeys(indexes)
+	if !t.HasKey() { // see keyless.go
 		t.secondary.columns, t.secondary.keys = t.writable, nil
 	}
 	t.canEdit, t.mustEdit = t.editableColumns()

@@ -40,7 +40,8 @@ func (t *Table) secondaryKeys(indexes []Index) (u uniqueKeys) {
 				u.used = math.MaxUint64
 				continue
 			}
-			if u.used |= 1 << at; p.Prefix || x.Hashed || t.Columns[at].isLOB() {
+			u.used |= 1 << at
+			if p.Prefix || x.Hashed || t.Columns[at].isLOB() {
 				continue
 			}
 			if !slices.Contains(u.columns, at) {
@@ -167,7 +168,8 @@ func (t *Table) upserts(rows []*Row, maxBytes int, yield func(string, *Condition
 	set := make([]string, len(t.writable))
 	for i, at := range t.writable {
 		name := value.Ident(t.Columns[at].Name)
-		if set[i] = name + " = VALUES(" + name + ")"; t.Columns[at].class() == classOrdinal &&
+		set[i] = name + " = VALUES(" + name + ")"
+		if t.Columns[at].class() == classOrdinal &&
 			t.Columns[at].baseType() != "bit" {
 			// Assign by number, since member names can be ambiguous.
 			set[i] = name + " = CAST(VALUES(" + name + ") AS UNSIGNED)"

@@ -225,7 +225,8 @@ func (w *watcher) flushRefusal(ctx context.Context, wg *sync.WaitGroup, r *refus
 	if r.result != nil {
 		select {
 		case err := <-r.result:
-			if r.result = nil; err != nil && ctx.Err() == nil {
+			r.result = nil
+			if err != nil && ctx.Err() == nil {
 				r.writtenReason = ""
 				r.times = max(r.times, 1)
 				w.log.WarnContext(ctx, "failed to record a declined recovery; will retry", "workflow",

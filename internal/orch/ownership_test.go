@@ -180,7 +180,8 @@ func TestMembers(t *testing.T) {
 			_, delay := c.members[name].CheckOwner("shop/0")
 			waits = append(waits, delay)
 		}
-		if slices.Sort(waits); !slices.Equal(waits, []time.Duration{0, orch.TakeoverDelay, 2 * orch.TakeoverDelay}) {
+		slices.Sort(waits)
+		if !slices.Equal(waits, []time.Duration{0, orch.TakeoverDelay, 2 * orch.TakeoverDelay}) {
 			t.Errorf("takeover delays = %v", waits)
 		}
 		c.release = "2.0.0"

@@ -262,7 +262,8 @@ func TestFootprintOfThousandShards(t *testing.T) {
 	<-time.After(idle)
 	// On a busy machine an agent may report late. That produces a finding but no recovery.
 	n.await("all shards to be healthy", func() error { return n.checkHealthy(l, shards) })
-	if n.mu.Lock(); len(n.started) > 0 {
+	n.mu.Lock()
+	if len(n.started) > 0 {
 		t.Errorf("recoveries started in a healthy cluster: %v", n.started)
 	}
 	n.mu.Unlock()
@@ -276,7 +277,8 @@ func TestFootprintOfThousandShards(t *testing.T) {
 	}
 	n.kill(many...)
 	n.detected("a tenth of all primaries", many...)
-	if n.mu.Lock(); len(n.started) != len(many)+1 {
+	n.mu.Lock()
+	if len(n.started) != len(many)+1 {
 		t.Errorf("%d recoveries, want %d", len(n.started), len(many)+1)
 	}
 	n.mu.Unlock()

@@ -149,7 +149,8 @@ func (w *watcher) run(ctx context.Context) {
 func (w *watcher) step(ctx context.Context, wg *sync.WaitGroup, now time.Time) time.Time {
 	clocks := hostpause.Read()
 	suspended := clocks.PausedSince(w.clocks)
-	if w.clocks = clocks; suspended > evidence.MaxAge {
+	w.clocks = clocks
+	if suspended > evidence.MaxAge {
 		w.resumed = now
 	}
 	in := w.gather(now)

@@ -96,7 +96,8 @@ func (links Links) extend(grants grant.Set) grant.Set {
 			}
 		}
 		for _, l := range links {
-			if follow(l); l.from.Table != "" {
+			follow(l)
+			if l.from.Table != "" {
 				continue
 			}
 			for _, o := range out.Objects() {

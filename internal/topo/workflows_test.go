@@ -141,7 +141,8 @@ func TestWatchReleases(t *testing.T) {
 		if seen() {
 			t.Error("acquiring a lock was reported as a release")
 		}
-		if l.Unlock(); !seen() {
+		l.Unlock()
+		if !seen() {
 			t.Error("Unlock was not reported")
 		}
 		lease, err := tp.Grant(ctx, 2*time.Second)

@@ -179,7 +179,8 @@ func (e Begin) apply(m *machine) error {
 	if next.At.After(m.now) && !next.At.After(m.now.Add(next.MaxDelay)) {
 		return fmt.Errorf("the next attempt is not due before %s: %w", next.At.Format(time.RFC3339Nano), ErrSuperseded)
 	}
-	if m.advance(); m.active() {
+	m.advance()
+	if m.active() {
 		if i, ok := m.current(); ok && m.op.Steps[i].RetryAt != nil {
 			m.begin(i)
 		}

@@ -289,7 +289,8 @@ func (m *machine) advance() {
 			m.startRollback(m.timeoutMessage(m.op.Steps[i]), workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL)
 		}
 	}
-	if m.maybeFinish(); !m.active() || m.maybePause() {
+	m.maybeFinish()
+	if !m.active() || m.maybePause() {
 		return
 	}
 	if i, ok := m.current(); ok && !m.begun(i) && m.op.Steps[i].RetryAt == nil {

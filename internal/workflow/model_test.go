@@ -103,7 +103,8 @@ func (w *model) advance(now time.Time) {
 	if !w.back && !w.pastNoReturn() && w.at() >= 0 && !now.Before(w.deadline) {
 		w.startRollback()
 	}
-	if w.settle(); w.moving() {
+	w.settle()
+	if w.moving() {
 		w.tryPause()
 	}
 	if w.moving() && !w.active && w.retry.IsZero() {
@@ -224,7 +225,8 @@ func (w *simulation) apply(ev workflow.Event) error {
 
 // compare checks that the record matches the model and that the invariants hold.
 func (w *simulation) compare(after string) {
-	if got, want := viewOf(w.rec), w.model.view(); w.model.back {
+	got, want := viewOf(w.rec), w.model.view()
+	if w.model.back {
 		// The number of completed steps is irrelevant once a rollback has started.
 		var x int
 		if _, err := fmt.Sscanf(got[index(got, "done="):], "done=%d", &x); err == nil {
@@ -308,7 +310,8 @@ func (w *simulation) owner(succeed bool, class workflowv1.ErrorClass, halfway bo
 			w.t.Fatalf("begin: %v", err)
 		}
 		reached := !w.model.retry.IsZero()
-		if w.model.advance(w.now); w.model.moving() && reached && !w.model.retry.IsZero() {
+		w.model.advance(w.now)
+		if w.model.moving() && reached && !w.model.retry.IsZero() {
 			w.model.begin()
 		}
 		w.compare("begin")
@@ -441,11 +444,13 @@ func (w *simulation) request(command string) {
 		tw.tryPause()
 	case command == "resume" && (tw.state == "paused" || tw.state == "waiting for an operator"):
 		tw.deadline = w.now.Add(1_000_000 * time.Hour)
-		if tw.resume(w.now); w.token == 0 {
+		tw.resume(w.now)
+		if w.token == 0 {
 			tw.state = "pending"
 		}
 	case command == "resume" && tw.moving():
-		if tw.pausing = false; !tw.retry.IsZero() {
+		tw.pausing = false
+		if !tw.retry.IsZero() {
 			tw.retry = w.now
 		}
 	case command == "cancel":
@@ -453,7 +458,8 @@ func (w *simulation) request(command string) {
 		if tw.state == "paused" || tw.state == "waiting for an operator" {
 			tw.resume(w.now)
 		}
-		if tw.pausing = false; !tw.back {
+		tw.pausing = false
+		if !tw.back {
 			tw.startRollback()
 			tw.settle()
 		}

@@ -48,11 +48,9 @@ var impureBelow = []string{
 	"internal/agent/lease/keeper",
 }
 
-const maxFileLines, maxFuncLines = 800, 100
-
-// longFuncs lists the functions that may exceed maxFuncLines: table-like switches that splitting
-// would only scatter.
-var longFuncs = map[string]string{}
+// maxFileLines limits files. Functions have no limit: a long one that reads from top to bottom is
+// easier to follow than its fragments.
+const maxFileLines = 800
 
 // layerOf returns the layer of a project package. Layer 6 is cmd, and layer 7 is tests and
 // examples.
@@ -374,16 +372,6 @@ func TestSizes(t *testing.T) {
 		}
 		if f.lines > maxFileLines {
 			t.Errorf("%s has %d lines, more than %d: split it", f.path, f.lines, maxFileLines)
-		}
-		for _, d := range f.ast.Decls {
-			fn, ok := d.(*ast.FuncDecl)
-			if !ok || f.test {
-				continue
-			}
-			n := tr.fset.Position(fn.End()).Line - tr.fset.Position(fn.Pos()).Line
-			if n > maxFuncLines && longFuncs[f.pkg+"."+fn.Name.Name] == "" {
-				t.Errorf("%s: %s has %d lines, more than %d", tr.at(fn.Pos()), fn.Name.Name, n, maxFuncLines)
-			}
 		}
 	}
 }

@@ -219,12 +219,14 @@ func (b *fixture) initTargets(cfg *config) error {
 			case p.Role == devcluster.RoleGateway && t.user != benchUser:
 				t.port, t.proxy = p.Port, *p.Pid
 			case p.Role == devcluster.RoleMysqld && p.Keyspace == t.db:
-				if t.servers = append(t.servers, *p.Pid); t.user == benchUser {
+				t.servers = append(t.servers, *p.Pid)
+				if t.user == benchUser {
 					t.port = p.Port // startRouter replaces it for Router
 				}
 			}
 		}
-		if b.targets[t.name] = t; t.port == 0 || len(t.servers) == 0 {
+		b.targets[t.name] = t
+		if t.port == 0 || len(t.servers) == 0 {
 			return errors.New("the cluster lacks a gateway or a server")
 		}
 	}

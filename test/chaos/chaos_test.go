@@ -65,7 +65,8 @@ func check(t *testing.T, c *cluster.Cluster, faults *nemesis.Nemesis, load *bank
 	load.WaitProgress(c)
 	t.Logf("recovered %.1f s after the last fault ended", time.Since(began).Seconds())
 	defer load.Pause()()
-	if load.Audit(t, c); t.Failed() {
+	load.Audit(t, c)
+	if t.Failed() {
 		t.FailNow()
 	}
 	faults.WaitReplicasEqual("account", "log")

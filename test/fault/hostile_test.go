@@ -388,7 +388,8 @@ func oversizedCommand(g *gateway) (int, error) {
 		sent := 0
 		for seq := range 64 {
 			n, err := c.Write(append(header(len(piece), byte(seq)), piece...))
-			if sent += n; err != nil {
+			sent += n
+			if err != nil {
 				break
 			}
 		}

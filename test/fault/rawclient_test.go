@@ -85,7 +85,8 @@ func (c *rawClient) send(seq byte, payload []byte) error {
 		if _, err := c.Write(append(header(n, seq), payload[:n]...)); err != nil {
 			return err
 		}
-		if payload = payload[n:]; n < maxPayload {
+		payload = payload[n:]
+		if n < maxPayload {
 			return nil
 		}
 		seq++

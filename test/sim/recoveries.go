@@ -161,7 +161,8 @@ func (d *driver) statuses(rec *topov1.Shard) recovery.Shard {
 				}
 				return t.agent.status(), nil
 			})
-			if got.Status = st; err != nil {
+			got.Status = st
+			if err != nil {
 				got.Unreachable = err.Error()
 			}
 			s.Tablets[t.alias] = got

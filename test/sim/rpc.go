@@ -139,7 +139,8 @@ func (a *agent) stopReceiverCall(p *engine.Proc, term uint64) (progress, error) 
 	a.noteRevocation()
 	a.disk.revoked, a.disk.heldPlus1 = max(a.disk.revoked, term), term+1
 	err := a.command(p, term, func(s *server) error {
-		if s.stopReceiver(); a.w.bug(bugStopsApplierToo) {
+		s.stopReceiver()
+		if a.w.bug(bugStopsApplierToo) {
 			s.stopReplication()
 		}
 		out = progress{required: a.unmetPosition(), applied: s.position()}

@@ -362,7 +362,8 @@ func Shrink(s Script) Script {
 		func(c *Script) { c.Nodes = c.minNodes() }, func(c *Script) { c.Gateways = 1 },
 	} {
 		c := s
-		if simpler(&c); same(c) {
+		simpler(&c)
+		if same(c) {
 			s = c
 		}
 	}

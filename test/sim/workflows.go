@@ -111,7 +111,8 @@ func (n *node) run(*engine.Proc) {
 		for {
 			if n.view != nil {
 				for _, e := range n.view.open {
-					if id := e.Record.GetId(); n.shouldRun(e) {
+					id := e.Record.GetId()
+					if n.shouldRun(e) {
 						n.busy[id] = true
 						n.Spawn(func(p *engine.Proc) { n.drive(p, id, n.w.lockOf(e.Record)); delete(n.busy, id) })
 					}

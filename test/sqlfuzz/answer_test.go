@@ -114,7 +114,8 @@ func formatType(c wire.Column) string {
 func formatRow(row [][]byte) string {
 	parts := make([]string, len(row))
 	for i, v := range row {
-		if parts[i] = strconv.Quote(string(v)); v == nil {
+		parts[i] = strconv.Quote(string(v))
+		if v == nil {
 			parts[i] = "NULL"
 		}
 	}
@@ -186,7 +187,8 @@ func subtract(from, rows []string) (rest []string) {
 		counts[row]++
 	}
 	for _, row := range from {
-		if counts[row]--; counts[row] < 0 {
+		counts[row]--
+		if counts[row] < 0 {
 			rest = append(rest, row)
 		}
 	}

@@ -207,7 +207,8 @@ func (c *cluster) reset() {
 		for _, s := range append([]server{c.reference}, c.serversOf(t.Keyspace.Name)...) {
 			execute(c.t, s.conn, "DELETE FROM "+t.String())
 		}
-		if t.written = t.lookup; t.auto {
+		t.written = t.lookup
+		if t.auto {
 			execute(c.t, c.want.conn, "TRUNCATE "+t.String())
 			execute(c.t, c.got.conn, "TRUNCATE "+t.String())
 		}

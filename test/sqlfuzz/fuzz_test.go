@@ -96,7 +96,8 @@ func (f *fleet) replay(t *testing.T) {
 			if d := c.audit(); d != nil {
 				t.Error(d.detail)
 			}
-			if t.Log(c.stats); c.stats.refusals.total() > 0 {
+			t.Log(c.stats)
+			if c.stats.refusals.total() > 0 {
 				t.Error("the gateway refused statements")
 			}
 		})

@@ -67,7 +67,8 @@ func (c *cluster) dependsOnPlan(st script.Statement, d *difference, want, got an
 		return true
 	}
 	for _, a := range answers {
-		if a.types = got.types; compare(a, got, st.Ordered) == nil {
+		a.types = got.types
+		if compare(a, got, st.Ordered) == nil {
 			c.t.Logf("the reference server contradicts itself: %s", st.SQL)
 			c.stats.otherRows++
 			return true

@@ -111,7 +111,8 @@ func (m *Manager) Sync(ctx context.Context, fl *flavor.Flavor, d *Desired) (more
 	}
 	system := systemAccounts(fl, m.creds, d, m.cfg.Adopted)
 	for _, a := range system {
-		if a.keepGrants = d.Users == nil; a.User == m.creds.App.User && m.hasBodies {
+		a.keepGrants = d.Users == nil
+		if a.User == m.creds.App.User && m.hasBodies {
 			a.grants.execute(infoschema.BodiesProcedure)
 		}
 	}

@@ -94,7 +94,8 @@ func (a *account) grantChanges(have grants) (statements []string) {
 		}
 	}
 	for _, s := range a.grants.beyond(have) {
-		if s = "GRANT " + s + " TO " + a.sql(); a.internal && a.Role == flavor.RoleDBA {
+		s = "GRANT " + s + " TO " + a.sql()
+		if a.internal && a.Role == flavor.RoleDBA {
 			s += " WITH GRANT OPTION"
 		}
 		statements = append(statements, s)

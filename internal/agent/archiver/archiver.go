@@ -95,7 +95,8 @@ func (a *Archiver) Report(s *tabletv1.ArchiveStatus) {
 		s.Lag = durationpb.New(lag)
 	}
 	a.update(func() {
-		if s.Error = new(""); a.err != nil {
+		s.Error = new("")
+		if a.err != nil {
 			s.Error = new(a.err.Error())
 		}
 		if a.head.Run.Chain != 0 {
@@ -155,7 +156,8 @@ func (a *Archiver) Run(ctx context.Context) {
 		case ctx.Err() != nil, errors.Is(err, errDemoted):
 		case errors.Is(err, dump.ErrPurged), errors.Is(err, dump.ErrDiverged), errors.Is(err, errIncident):
 			unreadable = reached
-			if failures++; !reached.Empty() {
+			failures++
+			if !reached.Empty() {
 				a.cfg.Log.Error("archive_interrupted", "position", reached.String(), "error", err,
 					"effect", "later times are restorable only after the next backup")
 			}

@@ -219,7 +219,8 @@ func (r *reader) index(t *openTxn, e *event.Event) (last bool, _ error) {
 		if b.Table.Database == flavor.Sidecar {
 			return false, r.indexSidecar(t, b)
 		}
-		if t.changesData = true; b.Change == event.Insert {
+		t.changesData = true
+		if b.Change == event.Insert {
 			break
 		}
 		if t.summary == "" && b.Change == event.Delete {
@@ -259,7 +260,8 @@ func (r *reader) indexSidecar(t *openTxn, rows *event.Rows) error {
 		row := &namedRow{Row: rows.After()}
 		switch table := rows.Table.Name; {
 		case table == "heartbeat" && rows.Change != event.Delete:
-			if r.heartbeat = max(r.heartbeat, row.micros("ts")); t.time == 0 {
+			r.heartbeat = max(r.heartbeat, row.micros("ts"))
+			if t.time == 0 {
 				t.time = r.heartbeat
 			}
 		case table == "decision" && rows.Change == event.Insert && row.text("state") == string(redo.Commit):

@@ -148,7 +148,8 @@ func (u *uploader) publish(ctx context.Context, b batch) error {
 			return err
 		}
 		s.Stream, err = u.events.Close()
-		if u.events = nil; err != nil {
+		u.events = nil
+		if err != nil {
 			return err
 		}
 	}

@@ -127,7 +127,8 @@ func awaitArchived(ctx context.Context, log backup.Log, position gtid.Position, 
 		case err != nil || !ok || head == seen:
 			return false, nil
 		}
-		if seen, changed = head, time.Now(); head.Time < t || !position.Known() {
+		seen, changed = head, time.Now()
+		if head.Time < t || !position.Known() {
 			return head.Time >= t, nil
 		}
 		s, err := log.Read(ctx, head)
@@ -182,7 +183,8 @@ func (s *Service) watchProgress(ctx context.Context, cancel context.CancelCauseF
 	var modified int64
 	for idle := time.Duration(0); retry.Sleep(ctx, time.Second) == nil; {
 		b, m := measure()
-		if idle += time.Second; b != bytes || m != modified {
+		idle += time.Second
+		if b != bytes || m != modified {
 			bytes, modified, idle = b, m, 0
 		}
 		switch {

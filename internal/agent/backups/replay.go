@@ -160,7 +160,8 @@ func (s *scratchServer) apply(ctx context.Context, f relayFile) error {
 		if res, err = s.db.Query(ctx, busyAppliers); err != nil {
 			return err
 		}
-		if idle++; res.Text(0, 0) != "0" {
+		idle++
+		if res.Text(0, 0) != "0" {
 			idle = 0
 		}
 	}
@@ -211,7 +212,8 @@ func (w *relayWriter) run(ctx context.Context, files chan<- relayFile) error {
 		}
 		f := relayFile{path: w.file.Name(), end: w.position, segments: w.segments}
 		err := errors.Join(w.out.Flush(), w.file.Close())
-		if w.file = nil; err != nil {
+		w.file = nil
+		if err != nil {
 			return err
 		}
 		select {

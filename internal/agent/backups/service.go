@@ -157,7 +157,8 @@ func (s *Service) RunJob(
 	res := &tabletv1.RunJobResponse{Done: new(false)}
 	select {
 	case <-j.done:
-		if res.Done = new(true); j.err != nil {
+		res.Done = new(true)
+		if j.err != nil {
 			res.Error = new(j.err.Error())
 			j.abandon.Stop()
 			delete(s.jobs, req.Msg.GetId())

@@ -32,7 +32,8 @@ type countingWriter struct {
 
 func (w *countingWriter) Write(p []byte) (int, error) {
 	n, err := w.to.Write(p)
-	if total := w.bytes.Add(uint64(n)); w.report != nil {
+	total := w.bytes.Add(uint64(n))
+	if w.report != nil {
 		w.report(total)
 	}
 	return n, err

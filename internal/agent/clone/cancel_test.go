@@ -91,7 +91,8 @@ func TestCancelMySQLClone(t *testing.T) {
 	ended(c, "abandoned", false)
 
 	c = begin("0")
-	if <-c.stopped; c.currentPhase() != ready {
+	<-c.stopped
+	if c.currentPhase() != ready {
 		t.Fatalf("the next copy: %v", c.Status())
 	}
 	must(c.Abandon("x"))

@@ -135,7 +135,8 @@ func TestCrashAtEveryStep(t *testing.T) {
 				}
 				c, left := b.open(record{ID: "x", Phase: tt.phase, Dir: "copy-1", Starts: tt.starts}), point
 				c.cfg.failpoint = func() error {
-					if left--; left < 0 {
+					left--
+					if left < 0 {
 						return errCrashed
 					}
 					return nil
@@ -151,7 +152,8 @@ func TestCrashAtEveryStep(t *testing.T) {
 				} else if died {
 					asked, moved := b.releaseCalls, b.marker("data") != tt.data
 					c = b.open(c.current())
-					if err = run(c); moved && b.releaseCalls != asked {
+					err = run(c)
+					if moved && b.releaseCalls != asked {
 						t.Errorf("crash before change %d: Release was called after the data had been moved", point)
 					}
 				}
@@ -322,9 +324,11 @@ func TestOpenRemovesInterruptedClone(t *testing.T) {
 		if err := c.writeRecord(record{ID: "x", Phase: receiving, Dir: "copy-1"}); err != nil {
 			t.Fatal(err)
 		}
-		if changes := 0; !writes {
+		changes := 0
+		if !writes {
 			c.cfg.failpoint = func() error {
-				if changes++; changes > 1 { // the first change removes the clone
+				changes++
+				if changes > 1 { // the first change removes the clone
 					return unix.ENOSPC
 				}
 				return nil

@@ -62,7 +62,10 @@ func whileProgressing(
 			if now := scanTree(dir); now != last {
 				last, idle = now, 0
 				report(now.bytes)
-			} else if idle += measureInterval; idle >= StallTimeout {
+				continue
+			}
+			idle += measureInterval
+			if idle >= StallTimeout {
 				cancel(fmt.Errorf("the clone made %w for %s after %d bytes; look for blocked commits, DDL or a backup "+
 					"lock in SHOW PROCESSLIST on the donor", errStalled, StallTimeout, last.bytes))
 			}

@@ -46,7 +46,8 @@ func (fx fixture) reset(file string) {
 	list := []string{"SET foreign_key_checks = 0", "DROP DATABASE db", "CREATE DATABASE db", "USE db"}
 	for src := []byte(file); len(src) > 0; {
 		first, rest, err := parse.Split(src, fx.mode)
-		if fx.must(err); first.End > first.Start {
+		fx.must(err)
+		if first.End > first.Start {
 			list = append(list, string(first.Text(src)))
 		}
 		src = src[rest:]
@@ -157,7 +158,8 @@ func (fx fixture) cases() {
 		}
 		fx.T.Run(f[0], func(t *testing.T) {
 			fx := fx
-			if fx.T = t; i > 0 {
+			fx.T = t
+			if i > 0 {
 				testenv.Require(t, testenv.Full)
 			}
 			sql, destructive := fx.roundTrip(from, to)

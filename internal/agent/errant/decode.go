@@ -199,7 +199,8 @@ func (c *decodeStats) copy(to io.Writer, from io.Reader) error {
 			c.parseLine(piece[:min(len(piece), maxPrefix)])
 		}
 		atLineStart = err == nil
-		if c.bytes += int64(len(piece)); c.bytes > maxFileBytes {
+		c.bytes += int64(len(piece))
+		if c.bytes > maxFileBytes {
 			return fmt.Errorf("the decoded transactions exceed %d bytes; inspect them manually", int64(maxFileBytes))
 		}
 		if _, err := out.Write(piece); err != nil {

@@ -205,7 +205,8 @@ func (m *Manager) trace(ctx context.Context, events []*event, records map[string
 	}
 	out := make(map[event]status, len(events))
 	for i, t := range traces {
-		if older, _ := events[i].recorded(records[t.name.key()]); !t.done {
+		older, _ := events[i].recorded(records[t.name.key()])
+		if !t.done {
 			t.status = cmp.Or(older, t.status)
 		}
 		out[*events[i]] = t.status
@@ -220,7 +221,8 @@ func (m *Manager) restore(ctx context.Context, e *event, want status) error {
 		return nil
 	}
 	before := *e
-	if e.status = unknown; want == unknown {
+	e.status = unknown
+	if want == unknown {
 		return fmt.Errorf("it is unknown whether event %s was enabled on the previous primary; "+
 			"run ALTER EVENT with ENABLE or DISABLE", e.quoted)
 	}

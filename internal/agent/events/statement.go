@@ -35,7 +35,8 @@ func tokenize(text string) (out tokens) {
 		if m == nil {
 			break
 		}
-		if text = text[len(m[0]):]; m[1] != "" {
+		text = text[len(m[0]):]
+		if m[1] != "" {
 			out = append(out, m[1])
 		}
 	}
@@ -100,7 +101,8 @@ func parseStatement(info string) (s statement, ok bool) {
 	case !t.accept("ALTER"):
 		return statement{}, false
 	}
-	if t.skipDefiner(); !t.accept("EVENT") {
+	t.skipDefiner()
+	if !t.accept("EVENT") {
 		return statement{}, false
 	}
 	t.accept("IF", "EXISTS")

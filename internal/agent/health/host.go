@@ -152,7 +152,8 @@ func (m *HostMonitor) recordTick(gap time.Duration, now time.Time) {
 	if now.Sub(m.pausedUntil) > pauseRetention {
 		m.pausedFor, m.pausedUntil = 0, time.Time{}
 	}
-	if gap -= clockCheckInterval; gap > minPause && gap >= m.pausedFor {
+	gap -= clockCheckInterval
+	if gap > minPause && gap >= m.pausedFor {
 		m.pausedFor, m.pausedUntil = gap, now
 	}
 }
@@ -201,7 +202,8 @@ func (m *HostMonitor) watchClock(ctx context.Context, read func() hostpause.Read
 	for retry.Sleep(ctx, clockCheckInterval) == nil {
 		now := read()
 		suspended := now.PausedSince(last)
-		if m.recordTick(now.Now.Sub(last.Now)+suspended, now.Now); suspended > minPause {
+		m.recordTick(now.Now.Sub(last.Now)+suspended, now.Now)
+		if suspended > minPause {
 			resumed()
 		}
 		last = now

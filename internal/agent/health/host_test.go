@@ -79,7 +79,8 @@ func TestWatchClockDetectsSuspend(t *testing.T) {
 		defer cancel()
 		read := func() hostpause.Reading {
 			r := hostpause.Reading{Now: time.Now(), Suspended: time.Hour}
-			if readings++; readings > 3 {
+			readings++
+			if readings > 3 {
 				r.Suspended += time.Minute
 			}
 			return r

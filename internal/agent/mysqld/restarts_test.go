@@ -37,7 +37,8 @@ func TestRestartBackoffLastError(t *testing.T) {
 	if r.LastError() != "no room" || r.Next() != time.Unix(1001, 0) {
 		t.Errorf("%q, again at %v", r.LastError(), r.Next())
 	}
-	if r.RecordResult(nil); r.LastError() != "" {
+	r.RecordResult(nil)
+	if r.LastError() != "" {
 		t.Errorf("after a start: %q", r.LastError())
 	}
 }

@@ -57,7 +57,8 @@ func TestReport(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := &tabletv1.FullStatus{Unknowns: map[string]string{}}
-	if r.Report(s); s.Errant != nil || s.Unknowns["errant"] == "" {
+	r.Report(s)
+	if s.Errant != nil || s.Unknowns["errant"] == "" {
 		t.Errorf("an unreadable directory is reported as %v", s.Errant)
 	}
 }

@@ -16,7 +16,8 @@ func TestIdleBackoff(t *testing.T) {
 		{"0-1-1", minIdleBackoff}, {"0-1-1", 2 * minIdleBackoff}, {"0-1-1", 4 * minIdleBackoff},
 		{"0-1-2", minIdleBackoff}, {"0-1-2", 2 * minIdleBackoff},
 	} {
-		if p.record(step.received, now); p.next.Sub(now) != step.pause {
+		p.record(step.received, now)
+		if p.next.Sub(now) != step.pause {
 			t.Errorf("with %s: again after %v, want %v", step.received, p.next.Sub(now), step.pause)
 		}
 	}

@@ -101,7 +101,8 @@ func (m *Manager) Run(ctx context.Context, db *dba.DB, mariaDB bool, log *slog.L
 		if err == nil {
 			err = m.apply(ctx, db, mariaDB)
 		}
-		if _, down := errors.AsType[*net.OpError](err); err == nil {
+		_, down := errors.AsType[*net.OpError](err)
+		if err == nil {
 			applied = slices.Concat(ca, pair)
 			log.Info("the server has loaded its certificate")
 		} else if !down && logged != err.Error() {

@@ -64,7 +64,8 @@ func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, sour
 	}
 	cfg.Recovery, s.suspend, s.skipBinlog = r, nil, "" // if this run fails first, the cause recurs
 	for i, t := range m.GetTables() {
-		if c := t.GetRecopy(); s.moves(t) {
+		c := t.GetRecopy()
+		if s.moves(t) {
 			r.Requests[t.GetName()] = copier.Request{
 				Order: i, Number: c.GetNumber(), Preparing: c.GetPreparing(),
 				Definition: c.GetDefinitions()[from.GetShard()],
@@ -134,7 +135,8 @@ func recopies(m *reshardv1.Movement, p copier.Progress) (out []*tabletv1.TableRe
 		}
 		request := t.GetRecopy()
 		r := &tabletv1.TableRecopy{Table: t.Name, Reason: new(request.GetReason()), Rows: &state.Rows}
-		if r.Suspended = new(state.Suspended != "" && request.GetNumber() <= p.Request); r.GetSuspended() &&
+		r.Suspended = new(state.Suspended != "" && request.GetNumber() <= p.Request)
+		if r.GetSuspended() &&
 			!request.GetPreparing() {
 			r.Reason = &state.Suspended
 		}

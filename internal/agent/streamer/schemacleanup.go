@@ -64,7 +64,8 @@ func (m *Streamer) cleanUpSchemaChanges(
 		c := &shadow.Cutover{Change: t.Change, Conn: conn, Admin: m.adminQuery, Exempt: m.cfg.Trusted}
 		failure := c.Lock(ctx, 0)
 		if errors.Is(failure, shadow.ErrBusy) {
-			if failure = nil; time.Since(blockedSince[t.GetId()]) > maxCutoverDuration {
+			failure = nil
+			if time.Since(blockedSince[t.GetId()]) > maxCutoverDuration {
 				failure = c.BreakLock(ctx)
 			}
 		} else if failure == nil {
@@ -100,7 +101,8 @@ func (m *Streamer) recoverSchemaChange(ctx context.Context, c *shadow.Cutover, r
 	if record == nil {
 		return errors.Join(err, c.Unblock(ctx))
 	}
-	if c.SchemaChange = record; err == nil && record.GetDecided() {
+	c.SchemaChange = record
+	if err == nil && record.GetDecided() {
 		err = finishSwap(ctx, c)
 	}
 	m.cfg.Log.Info("cutover_recovered", "workflow", record.GetWorkflow(), "swapped", err == nil && record.GetDecided())

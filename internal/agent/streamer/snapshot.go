@@ -100,7 +100,8 @@ func (r *snapshotReader) step(ctx context.Context) error {
 		return err
 	}
 	// DDL that has made the query invalid is in the binlog.
-	if r.close(); copier.IsLockFailure(err) {
+	r.close()
+	if copier.IsLockFailure(err) {
 		r.notBefore = time.Now().Add(snapshotLockDelay)
 	} else if laterErr := r.catchUp(ctx, nil); laterErr != nil || !r.snapshot.Stale() {
 		return errors.Join(fmt.Errorf("read existing rows: %w", err), laterErr)
@@ -139,7 +140,8 @@ func (r *snapshotReader) tryStep(ctx context.Context) (err error) {
 	if err := r.catchUp(ctx, nil); err != nil || r.snapshot.Stale() {
 		return err
 	}
-	if r.chunkRows = firstChunkRows; current != "" {
+	r.chunkRows = firstChunkRows
+	if current != "" {
 		r.snapshot.EndTable()
 	} else {
 		r.snapshot.Start(t)
@@ -181,7 +183,8 @@ func (r *snapshotReader) sendChunk(ctx context.Context, t *move.Table) error {
 	if err != nil || r.snapshot.Stale() {
 		return err
 	}
-	if r.chunkRows = min(max(2*limit, firstChunkRows), maxChunkRows); c.Bytes > maxChunkBytes/2 {
+	r.chunkRows = min(max(2*limit, firstChunkRows), maxChunkRows)
+	if c.Bytes > maxChunkBytes/2 {
 		r.chunkRows = c.Read
 	}
 	r.snapshot.Advance(c, all && c.Read < limit)

@@ -64,7 +64,8 @@ func (t *streamStatus) setError(err error, remedy string) (changed, permanent bo
 	if t.err == nil {
 		t.failingSince, t.rejections = time.Now(), 0
 	}
-	if t.rejections++; remedy != move.RemedyFixServer {
+	t.rejections++
+	if remedy != move.RemedyFixServer {
 		t.rejections = 0
 	} else if t.rejections < rejectionsUntilPermanent {
 		remedy = ""

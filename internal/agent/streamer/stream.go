@@ -60,8 +60,9 @@ func (s *stream) runOnce(ctx context.Context) error {
 		PostCopy: func(ctx context.Context) error { return s.buildDeferredIndexes(ctx, source) },
 	}
 	throttler := &throttler{stream: s, conn: source}
-	if cfg.Throttle, cfg.ThrottleBacklog = throttler.throttleCopy,
-		throttler.throttleBacklog; s.movement.GetNoThrottle() {
+	cfg.Throttle, cfg.ThrottleBacklog = throttler.throttleCopy,
+		throttler.throttleBacklog
+	if s.movement.GetNoThrottle() {
 		cfg.Throttle, cfg.ThrottleBacklog = throttler.waitForHigherPriority, nil
 	}
 	defer func() {

@@ -66,7 +66,8 @@ func (j *job) holdReplay(ctx context.Context, c *client.Conn) (redo.Decision, er
 		rows, err := query(limited, observer, redo.SelectHolds([]string{j.header.txnID}))
 		return err == nil && rows[0][0] != "", err
 	})
-	if _ = observer.Close(); err != nil { // it has only read
+	_ = observer.Close()
+	if err != nil { // it has only read
 		return "", fmt.Errorf("hold the replay of %s: %w", j.header.txnID, err)
 	}
 	return j.endHold(ctx)

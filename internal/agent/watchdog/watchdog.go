@@ -121,7 +121,8 @@ func (w *Watchdog) queryLoop(ctx context.Context) {
 		w.mu.Unlock()
 		stuck, err := w.query(ctx, db, writes)
 		w.mu.Lock()
-		if w.commitStuck = stuck; !isSilence(err) {
+		w.commitStuck = stuck
+		if !isSilence(err) {
 			w.askedAt = time.Time{}
 		}
 		w.mu.Unlock()

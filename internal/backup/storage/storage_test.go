@@ -63,7 +63,8 @@ func TestStream(t *testing.T) {
 	// An intact chunk in the wrong place is damage, and so is a missing one.
 	must(t, os.Rename(filepath.Join(dir, chunkKey("a", s, 1)), filepath.Join(dir, chunkKey("a", s, 0))))
 	got.Reset()
-	if wantCode(t, r.Copy(t.Context(), &got, "a", s), errcode.BackupDamaged); got.Len() > 0 {
+	wantCode(t, r.Copy(t.Context(), &got, "a", s), errcode.BackupDamaged)
+	if got.Len() > 0 {
 		t.Error("bytes of a damaged chunk were written")
 	}
 	if _, err := r.get(t.Context(), chunkKey("a", s, 1), nil); !errors.Is(err, ErrNotFound) {
@@ -84,7 +85,8 @@ func TestLateFailure(t *testing.T) {
 		_, err = w.Write([]byte("only Close uploads this"))
 		must(t, err)
 		s, err := w.Close()
-		if wantCode(t, err, errcode.BackupUnavailable); s != nil {
+		wantCode(t, err, errcode.BackupUnavailable)
+		if s != nil {
 			t.Error("a stream with a failed chunk is described")
 		}
 	})
@@ -131,7 +133,8 @@ func TestUnmountedDirectory(t *testing.T) {
 	must(t, r.Create(t.Context(), "a/b", wrapperspb.String("first")))
 	must(t, r.Create(t.Context(), "a/b", wrapperspb.String("second")))
 	got := new(wrapperspb.StringValue)
-	if must(t, r.Get(t.Context(), "a/b", got)); got.GetValue() != "first" {
+	must(t, r.Get(t.Context(), "a/b", got))
+	if got.GetValue() != "first" {
 		t.Errorf("Create replaced an object with %q", got.GetValue())
 	}
 	must(t, os.Rename(dir, dir+".away"))
@@ -160,7 +163,8 @@ func TestPlainS3Requests(t *testing.T) {
 	defer server.Close()
 	s, err := OpenStore("s3://bucket/prefix?region=r&conditional=false&endpoint=" + server.URL)
 	must(t, err)
-	if must(t, s.Put(t.Context(), "key", make([]byte, ChunkBytes), false)); puts != 1 {
+	must(t, s.Put(t.Context(), "key", make([]byte, ChunkBytes), false))
+	if puts != 1 {
 		t.Errorf("an object took %d requests", puts)
 	}
 }

@@ -91,7 +91,8 @@ func (w *Writer) upload() {
 			w.stored.Add(uint64(n))
 			return err
 		})
-		if c.data = c.data[:0]; err == nil {
+		c.data = c.data[:0]
+		if err == nil {
 			w.free <- c
 		}
 		return err
@@ -143,7 +144,8 @@ func (r *Repository) Copy(ctx context.Context, w io.Writer, dir string, s *backu
 		if _, err := w.Write(res.data); err != nil {
 			return err
 		}
-		if total += uint64(len(res.data)); n+streamWorkers < s.GetChunks() {
+		total += uint64(len(res.data))
+		if n+streamWorkers < s.GetChunks() {
 			fetch(n+streamWorkers, res.data)
 		}
 		if ctx.Err() != nil {

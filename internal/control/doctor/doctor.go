@@ -77,7 +77,8 @@ func PartitionProblem(serving []string) string {
 		if string(start) != string(reached) {
 			return fmt.Sprintf("the key ranges have a gap or an overlap before shard %s", name)
 		}
-		if reached = end; len(end) == 0 && i < len(serving)-1 {
+		reached = end
+		if len(end) == 0 && i < len(serving)-1 {
 			return fmt.Sprintf("shard %s overlaps shard %s", name, serving[i+1])
 		}
 	}

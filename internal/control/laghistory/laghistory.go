@@ -50,7 +50,8 @@ func (h *History) Add(at time.Time, lags map[Replica]time.Duration) {
 	}
 	slot := h.count % capacity
 	for id, r := range h.replicas {
-		if r.seconds[slot] = unknown(); h.count-r.last >= capacity {
+		r.seconds[slot] = unknown()
+		if h.count-r.last >= capacity {
 			delete(h.replicas, id)
 		}
 	}

@@ -19,7 +19,8 @@ func (b *Backend) Commit() error {
 	var spans []tracing.ShardSpan
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() {
-			if span := b.Visits.Begin("commit", p.shard); b.Visits.Span != nil {
+			span := b.Visits.Begin("commit", p.shard)
+			if b.Visits.Span != nil {
 				spans = append(spans, span)
 			}
 		}

@@ -117,7 +117,8 @@ func (r *Statement) claimState(sh *discovery.Shard, write bool) error {
 		r.stateShards = map[string]string{}
 	}
 	first := cmp.Or(r.stateShards[sh.Keyspace.Name], sh.Name)
-	if r.stateShards[sh.Keyspace.Name] = first; first != sh.Name {
+	r.stateShards[sh.Keyspace.Name] = first
+	if first != sh.Name {
 		return errcode.New(errcode.Unsupported,
 			"assigning variables or LAST_INSERT_ID() on several shards, directly or in stored code",
 			"use one statement per shard")

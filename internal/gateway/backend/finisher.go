@@ -165,7 +165,8 @@ func (f *finisher) Final(
 	if err != nil {
 		return nil, err
 	}
-	if c.Dirty = c.Dirty || DirtiesConn(r.plan); f.owner != nil {
+	c.Dirty = c.Dirty || DirtiesConn(r.plan)
+	if f.owner != nil {
 		b.track(c, true)
 	}
 	q := exec.Query{SQL: sql}
@@ -215,7 +216,8 @@ func (f *finisher) Close(err error) error {
 		return f.r.handleTxnError(f.owner, fmt.Errorf("drop temporary tables: %v", cmp.Or(err, wire.ErrMalformed)),
 			false)
 	case f.owner != nil:
-		if b.noteFailure(f.owner, nil); err != nil && !isConnBroken(err) { // loading may have begun a transaction
+		b.noteFailure(f.owner, nil)
+		if err != nil && !isConnBroken(err) { // loading may have begun a transaction
 			err = f.r.handleTxnError(f.owner, err, false)
 		}
 	case clean:

@@ -30,7 +30,8 @@ func (r *Statement) CanSend() bool {
 // Send implements exec.Sender.
 func (r *Statement) Send(ctx context.Context, ref exec.ShardRef, q exec.Query) func() (exec.Rows, error) {
 	x := &shardQuery{r: r, ctx: ctx, q: q}
-	if x.visit(ref); x.err == nil {
+	x.visit(ref)
+	if x.err == nil {
 		x.err = x.send()
 	}
 	return x.receive

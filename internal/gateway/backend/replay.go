@@ -45,7 +45,8 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 		p.clearTxn()
 		return
 	}
-	if p.wrote = true; b.Tx.firstWriter == nil {
+	p.wrote = true
+	if b.Tx.firstWriter == nil {
 		b.Tx.firstWriter = p
 	}
 	if b.Tx.Mode != txn.Atomic {

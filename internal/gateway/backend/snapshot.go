@@ -109,7 +109,8 @@ func (b *Backend) trySnapshot() (keyspaces map[string]error, err error) {
 		err = b.cfg.Committer.Quiesce(b.WaitContext(), primariesOf(b.Route.Snapshot()), begin)
 	}
 	for _, p := range slices.Clone(b.Tx.shardSessions) {
-		if p.unused = true; keyspaces[p.shard.Keyspace.Name] != nil && !p.reserved() {
+		p.unused = true
+		if keyspaces[p.shard.Keyspace.Name] != nil && !p.reserved() {
 			b.Drop(p)
 		}
 	}

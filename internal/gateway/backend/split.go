@@ -51,7 +51,8 @@ func (b *Backend) replicaRequest(p *plan.Plan) (req split.Request, ok bool) {
 		return req, false
 	}
 	req = split.Request{MaxLag: b.Split.MaxLag, Seed: b.Route.ReplicaSeed}
-	if b.settleWrites(); b.Split.Mode == split.ReadYourWrites {
+	b.settleWrites()
+	if b.Split.Mode == split.ReadYourWrites {
 		req.After = b.Split.wroteAt
 	}
 	return req, true
@@ -89,7 +90,8 @@ func (r *Statement) Split(p *plan.Plan) { r.request, r.split = r.b.replicaReques
 
 // endpoint selects the shard's server for a query outside a transaction.
 func (r *Statement) endpoint(ctx context.Context, sh *discovery.Shard, write bool) (*discovery.Endpoint, error) {
-	if r.b.noteWrite(write); r.split && !write {
+	r.b.noteWrite(write)
+	if r.split && !write {
 		if ep := r.b.cfg.Replicas.Pick(ctx, sh, r.request); ep != nil {
 			r.usedReplica.Store(true)
 			return ep, nil

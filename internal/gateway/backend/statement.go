@@ -296,7 +296,8 @@ func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, erro
 	}
 	r.depth++
 	return func(err error) error {
-		if r.depth--; err == nil || b.abortErr != nil {
+		r.depth--
+		if err == nil || b.abortErr != nil {
 			return err
 		}
 		for _, p := range b.Tx.shardSessions {
@@ -330,7 +331,8 @@ func (r *Statement) Autonomous(ctx context.Context, ref exec.ShardRef, q exec.Qu
 
 func (r *Statement) autonomous(ctx context.Context, ref exec.ShardRef, q exec.Query, as identify) (exec.Rows, error) {
 	x := &shardQuery{r: r, ctx: ctx, q: q}
-	if x.visit(ref); x.err != nil {
+	x.visit(ref)
+	if x.err != nil {
 		return nil, x.err
 	}
 	return x.result(r.queryAs(ctx, x.shard, x.q, as))

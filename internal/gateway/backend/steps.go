@@ -49,7 +49,8 @@ func (r *Statement) Validate(ctx context.Context, ref exec.ShardRef, sql []byte)
 	if err == nil {
 		err = s.Close(ctx)
 	}
-	if b.track(p.Conn, false); err != nil {
+	b.track(p.Conn, false)
+	if err != nil {
 		return r.handleTxnError(p, err, false)
 	}
 	return nil

@@ -458,7 +458,8 @@ func (b *Backend) Autocommits(p *ShardSession, pl *plan.Plan) bool {
 // AfterStatement updates the transaction state from the status flags or error number of a
 // statement's response.
 func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, isErr bool, errno uint16) {
-	if p.Conn.ResetClock(); isErr {
+	p.Conn.ResetClock()
+	if isErr {
 		b.noteFailure(p, pl)
 	}
 	switch {
@@ -658,7 +659,8 @@ func (b *Backend) StartTxn(st *parse.TxnStmt) error {
 // AfterPlan is called after a plan succeeded outside the fast path. An autocommit statement on
 // tables consumes the pending transaction characteristics.
 func (b *Backend) AfterPlan(p *plan.Plan) {
-	if b.ReleaseIdleConns(); len(p.Tables) > 0 && !b.Tx.Open() {
+	b.ReleaseIdleConns()
+	if len(p.Tables) > 0 && !b.Tx.Open() {
 		b.Tx.next = nil
 	}
 }

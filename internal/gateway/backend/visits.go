@@ -41,7 +41,8 @@ func (v *Visits) Shards() []*discovery.Shard { return v.shards }
 // Reset forgets the shards and the span. No query may be running.
 func (v *Visits) Reset() {
 	clear(v.shards)
-	if v.Span, v.shards = nil, v.shards[:0]; v.seen != nil {
+	v.Span, v.shards = nil, v.shards[:0]
+	if v.seen != nil {
 		v.shards, v.seen = nil, nil
 	}
 }

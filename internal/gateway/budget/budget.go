@@ -90,7 +90,8 @@ func (a *Account) Reserve(n int) error {
 		return b.refuse()
 	}
 	b.enqueue(w)
-	if b.grant(); !slices.Contains(b.waiters, w) {
+	b.grant()
+	if !slices.Contains(b.waiters, w) {
 		b.mu.Unlock()
 		return nil
 	}

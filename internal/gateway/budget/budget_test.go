@@ -51,7 +51,8 @@ func TestReserveWaitsForMemory(t *testing.T) {
 		if err := <-done; err != nil {
 			t.Errorf("with room: %v", err)
 		}
-		if x.Close(); y.Reserved() != 20 {
+		x.Close()
+		if y.Reserved() != 20 {
 			t.Errorf("held %d, want 20", y.Reserved())
 		}
 		y.Close()

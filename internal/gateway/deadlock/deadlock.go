@@ -173,7 +173,8 @@ func (d *Detector) Run(ctx context.Context) {
 	for round := uint64(1); ctx.Err() == nil; round++ {
 		own := d.scan()
 		if len(own) == 0 {
-			if h = (history{}); time.Since(lastRound) > idleTime {
+			h = (history{})
+			if time.Since(lastRound) > idleTime {
 				d.disconnect(nil)
 			}
 			_ = retry.Sleep(ctx, scanInterval) // the loop checks ctx
@@ -214,7 +215,8 @@ func (d *Detector) round(ctx context.Context, round uint64, own []waiter, server
 	}
 	wg.Wait()
 	for i, server := range servers {
-		if delete(d.conns, server); conns[i] != nil && !conns[i].Broken() {
+		delete(d.conns, server)
+		if conns[i] != nil && !conns[i].Broken() {
 			d.conns[server] = conns[i]
 		}
 		if errs[i] != nil && !errors.Is(errs[i], errStale) && time.Since(d.warned) > warnInterval {

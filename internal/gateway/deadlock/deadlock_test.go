@@ -97,10 +97,12 @@ func TestAbortSparesTheNextCommand(t *testing.T) {
 	s.Begin()
 	d.abort([]uint64{first})
 	d.scan()
-	if d.abort([]uint64{first}); aborts != 0 {
+	d.abort([]uint64{first})
+	if aborts != 0 {
 		t.Fatal("the next command was aborted")
 	}
-	if d.abort([]uint64{d.scan()[0].ID}); aborts != 1 {
+	d.abort([]uint64{d.scan()[0].ID})
+	if aborts != 1 {
 		t.Errorf("%d aborts, want 1", aborts)
 	}
 }

@@ -79,7 +79,8 @@ func (h *history) servers(own []waiter) []string {
 	seen, servers := map[Conn]bool{}, map[string]bool{}
 	for len(todo) > 0 {
 		c := todo[len(todo)-1]
-		if todo = todo[:len(todo)-1]; !seen[c] {
+		todo = todo[:len(todo)-1]
+		if !seen[c] {
 			seen[c], servers[c.Server] = true, true
 			todo = append(append(todo, owners[c]...), edges[c]...)
 		}

@@ -135,7 +135,8 @@ func parseWaits(rows [][]client.Value, server string, self uint32, label string)
 		id, _ := strconv.ParseUint(row[2].String(), 10, 64) // 0 for a transaction without a connection
 		c := Conn{server, uint32(id)}
 		current = current || c.ID == self && strings.HasPrefix(row[5].String(), label)
-		if requesters[r] = append(requesters[r], c); row[4].String() != "0" || r.lock != "" {
+		requesters[r] = append(requesters[r], c)
+		if row[4].String() != "0" || r.lock != "" {
 			holders[r.trx] = append(holders[r.trx], c)
 		}
 	}

@@ -194,7 +194,8 @@ func (r *Recorder) insert(st *stripe, k key, at int64) *entry {
 			if weight := e.total.Seconds() / (1 + idle.Minutes()); seen == 0 || weight < lowest {
 				victim, lowest = candidate, weight
 			}
-			if seen++; seen == evictionSample {
+			seen++
+			if seen == evictionSample {
 				break
 			}
 		}

@@ -64,7 +64,8 @@ func (r *run) autoIncrement(t *vschema.Table, rows int) *autoValues {
 		run: r, table: t, column: column, rows: rows, def: r.env.Catalog.Table(t.Keyspace.Name, t.Name).Column(column),
 		series: autoinc.Series{Increment: 1, Offset: 1},
 	}
-	if s := r.env.Conversion; t.AutoIncrement == nil {
+	s := r.env.Conversion
+	if t.AutoIncrement == nil {
 		a.series = autoinc.Series{Increment: max(s.Increment, 1), Offset: max(s.Offset, 1)}
 	}
 	return a

@@ -105,7 +105,8 @@ func (n *inserter) resolve(ctx context.Context, row *insertRow) error {
 	row.shard = existing.shard
 	n.keepCopiedID(row)
 	before, duplicates := n.affected, n.duplicates
-	if _, err = n.send(ctx, []*insertRow{row}); n.affected == before+1 { // CLIENT_FOUND_ROWS
+	_, err = n.send(ctx, []*insertRow{row})
+	if n.affected == before+1 { // CLIENT_FOUND_ROWS
 		n.duplicates = duplicates + 1
 	}
 	if c := n.def.AutoIncrement(); c != nil && n.op.Upsert != nil && !n.single && n.affected != before+2 {
@@ -148,7 +149,8 @@ func (n *inserter) replace(ctx context.Context, row *insertRow, conflicts []conf
 	rows, most := []*insertRow{row}, n.affected+uint64(len(conflicts))+1
 	var replaced []*storedRow
 	for _, c := range conflicts {
-		if replaced = append(replaced, c.storedRow); c.shard == row.shard {
+		replaced = append(replaced, c.storedRow)
+		if c.shard == row.shard {
 			continue // its server deletes it
 		}
 		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s", value.Ident(n.table.Name), c.where)
@@ -202,7 +204,8 @@ func (n *inserter) update(ctx context.Context, row *insertRow, existing conflict
 	if !row.staged {
 		columns := n.columns
 		staged, err := n.stageValues(ctx, []*insertRow{row})
-		if n.columns = columns; err != nil {
+		n.columns = columns
+		if err != nil {
 			return err
 		}
 		if row.generated != 0 {
@@ -221,7 +224,8 @@ func (n *inserter) update(ctx context.Context, row *insertRow, existing conflict
 	}
 	changed := ok.Affected > 0 && !strings.Contains(ok.Info, "Changed: 0")
 	n.records, n.affected, n.warnings = n.records+1, n.affected+ok.Affected, n.warnings+int(ok.Warnings)
-	if n.lastID = ok.InsertID; changed {
+	n.lastID = ok.InsertID
+	if changed {
 		n.affected++
 	}
 	if n.op.Ignore && !changed || !n.op.Ignore && ok.Affected > 0 {
@@ -260,7 +264,8 @@ func (n *inserter) warnIgnored(ctx context.Context, sql []byte) error {
 }
 
 func (n *inserter) updateSQL(row *insertRow, existing conflict) (sql []byte, err error) {
-	if sql = []byte("UPDATE "); n.op.Ignore {
+	sql = []byte("UPDATE ")
+	if n.op.Ignore {
 		sql = append(sql, "IGNORE "...)
 	}
 	sql = append(sql, qualifiedName(n.table)+" SET "...)
@@ -297,7 +302,8 @@ func (r *run) runStatement(ctx context.Context, sql []byte) (wire.OK, error) {
 		}
 		part := &run{in: Input{Src: sql}, env: &env, s: r.s, mem: memTracker{limits: r.s.Limits()}}
 		ok, err := part.execRoot(ctx, p, nil)
-		if r.lastUpdated = part.lastUpdated; env.Unbound || !errors.Is(err, ErrNeedsScatter) {
+		r.lastUpdated = part.lastUpdated
+		if env.Unbound || !errors.Is(err, ErrNeedsScatter) {
 			return ok, err
 		}
 	}

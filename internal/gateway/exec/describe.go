@@ -36,7 +36,8 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) (s
 		if !c.Nullable {
 			sql += " NOT"
 		}
-		if definitions[i] = sql + " NULL"; len(op.Origins) != len(columns) {
+		definitions[i] = sql + " NULL"
+		if len(op.Origins) != len(columns) {
 			continue
 		}
 		o := op.Origins[i]

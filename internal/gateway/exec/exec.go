@@ -283,7 +283,8 @@ func (r *run) openOperator(ctx context.Context, op plan.Op) (stream, error) {
 // sendRows sends all rows of st to sink and closes st.
 func sendRows(st stream, sink Sink) (ok wire.OK, err error) {
 	defer func() {
-		if cerr := st.Close(); err == nil {
+		cerr := st.Close()
+		if err == nil {
 			err = cerr
 		}
 		if err == nil {

@@ -280,7 +280,8 @@ type disconnectingSink struct {
 var errGone = errors.New("client is gone")
 
 func (s *disconnectingSink) RawRow(raw []byte) error {
-	if s.after--; s.after < 0 {
+	s.after--
+	if s.after < 0 {
 		return errGone
 	}
 	return s.result.RawRow(raw)

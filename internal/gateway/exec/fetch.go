@@ -66,7 +66,8 @@ func (r *run) fetch(
 					break
 				}
 				rows, err := r.s.Query(ctx, s.shard, Query{SQL: sql, Lock: route.Lock})
-				if f.failed(err); err == nil {
+				f.failed(err)
+				if err == nil {
 					f.read(rows, func(row [][]byte) error { return add(i, row) })
 				}
 			}

@@ -186,7 +186,8 @@ func (r *connClosingRows) Close() error {
 		return nil
 	}
 	err := r.Rows.Close()
-	if cerr := r.conn.Close(); err == nil {
+	cerr := r.conn.Close()
+	if err == nil {
 		err = cerr
 	}
 	r.conn = nil

@@ -242,7 +242,8 @@ func (g *gathering) stream(
 			return errcode.New(errcode.InternalFault, "a shard returned fewer columns than the plan needs")
 		}
 		n := gather.Size(row)
-		if size.Add(int64(n)); n > largest[i]+unreservedBytes && g.mem.limits.Reserve != nil {
+		size.Add(int64(n))
+		if n > largest[i]+unreservedBytes && g.mem.limits.Reserve != nil {
 			if err := g.mem.limits.Reserve(n - largest[i]); err != nil {
 				return err
 			}

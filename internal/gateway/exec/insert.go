@@ -60,7 +60,8 @@ func (r *run) insert(ctx context.Context, op *plan.Insert, sink Sink) (_ wire.OK
 		}
 		return n.writeValues(ctx, op.Rows)
 	})
-	if n.auto.finish(ctx, err); err != nil {
+	n.auto.finish(ctx, err)
+	if err != nil {
 		return wire.OK{}, err
 	}
 	if op.Upsert != nil && op.Upsert.SetsCounter && n.duplicates > 0 || n.counterStale {
@@ -102,7 +103,8 @@ func (n *inserter) writeBulk(ctx context.Context) error {
 		for _, span := range n.op.Bulk {
 			rows, err := plan.BulkRows(n.in.Src, span, n.s.Mode())
 			for _, row := range rows {
-				if count++; len(row) != len(n.listed) {
+				count++
+				if len(row) != len(n.listed) {
 					return errcode.New(errcode.ColumnCount, count)
 				}
 			}

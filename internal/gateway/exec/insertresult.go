@@ -112,7 +112,8 @@ func (n *inserter) receive(part *shardInsert, result Rows) error {
 		}
 		part.returned = append(part.returned, row)
 	}
-	if part.ok = result.OK(); len(n.cols) > 0 {
+	part.ok = result.OK()
+	if len(n.cols) > 0 {
 		part.ok.Affected = uint64(len(part.returned))
 	}
 	err := closeWithError(result, result.Err())
@@ -208,7 +209,8 @@ func (n *inserter) add(parts []*shardInsert) (allNew bool) {
 		n.warnings += int(p.ok.Warnings)
 		for _, w := range p.warnings {
 			row := 0
-			if w.Text, row = renumber(w.Text, p.rows); n.repeats(w, p) {
+			w.Text, row = renumber(w.Text, p.rows)
+			if n.repeats(w, p) {
 				n.warnings--
 			} else if concernsText(w) {
 				warnings = append(warnings, numbered[Warning]{0, w})
@@ -296,7 +298,8 @@ func renumber(message string, rows []*insertRow) (_ string, number int) {
 	}
 	entry, _, _ := strings.Cut(duplicateValue(message), "-")
 	for _, row := range slices.Backward(rows) {
-		if number = row.number; slices.ContainsFunc(row.values, func(v []byte) bool { return string(v) == entry }) {
+		number = row.number
+		if slices.ContainsFunc(row.values, func(v []byte) bool { return string(v) == entry }) {
 			break
 		}
 	}

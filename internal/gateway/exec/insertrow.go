@@ -140,7 +140,8 @@ func (n *inserter) mapRows(ctx context.Context, rows []*insertRow) (err error) {
 	cv := n.table.Primary()
 	columns, groups := n.positions(cv.Columns), make([][]vindex.Value, len(rows))
 	for i, row := range rows {
-		if groups[i] = pick(row.inputs, columns); !cv.Vindex.NeedsLookup() && err == nil {
+		groups[i] = pick(row.inputs, columns)
+		if !cv.Vindex.NeedsLookup() && err == nil {
 			row.id, err = n.keyspaceID(cv, groups[i])
 		}
 	}
@@ -182,7 +183,8 @@ func (n *inserter) statement(t *vschema.Table, rows []*insertRow) []byte {
 		if u.Alias != "" {
 			sql = value.AppendIdent(append(sql, "AS "...), u.Alias)
 		}
-		if aliases := slices.Clone(u.ColumnAliases); u.Alias != "" {
+		aliases := slices.Clone(u.ColumnAliases)
+		if u.Alias != "" {
 			if aliases == nil {
 				aliases = slices.Clone(n.listed)
 			}

@@ -40,7 +40,8 @@ func (r *run) openMerge(ctx context.Context, m *plan.Merge) (stream, error) {
 			r.measure(m.Input, measurement{queries: len(targets)})
 			return r.timed(m.Input, began, &mergeStream{rows: rows, keys: keys}), nil
 		}
-		if cerr := closeAll(rows); err == nil {
+		cerr := closeAll(rows)
+		if err == nil {
 			err = cerr
 		}
 		if err != nil {

@@ -50,7 +50,8 @@ func (r *run) modify(ctx context.Context, op *plan.Modify, sink Sink) (ok wire.O
 	r.ordered = true
 	err = r.atomic(ctx, true, func() error {
 		err := m.execute(ctx)
-		if ok = m.response(); !errors.Is(err, errTooManyRows) {
+		ok = m.response()
+		if !errors.Is(err, errTooManyRows) {
 			return err
 		}
 		if op.Direct == nil || !op.Direct.CountOnce {
@@ -85,7 +86,8 @@ func (m *modification) execute(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if m.home = check[0].shard; !m.op.Simple {
+	m.home = check[0].shard
+	if !m.op.Simple {
 		if err := m.validate(ctx, check[0].sql); err != nil {
 			return err
 		}

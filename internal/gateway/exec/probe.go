@@ -160,7 +160,8 @@ func (r *run) sources(ctx context.Context, route *plan.Route, probes []*keyList)
 	var filter []byte
 	var err error
 	for i, k := range probes {
-		if r.measure(route, measurement{keys: len(k.ends)}); i == lead {
+		r.measure(route, measurement{keys: len(k.ends)})
+		if i == lead {
 			continue
 		}
 		ranges = min(ranges*len(k.ends), probeBatch+1) // lists on the columns of one index multiply

@@ -79,7 +79,8 @@ type timedStream struct {
 func (t *timedStream) Next() bool {
 	began := time.Now()
 	ok := t.stream.Next()
-	if t.m.time += time.Since(began); ok {
+	t.m.time += time.Since(began)
+	if ok {
 		t.m.rows++
 	}
 	return ok

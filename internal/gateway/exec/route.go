@@ -73,7 +73,8 @@ func (r *run) keyspaceTargets(route *plan.Route, numericKeys uint64) ([]target, 
 			Src: r.in.Src, Slots: r.in.Slots, NumericKeys: numericKeys, Keyspace: ks, SystemSchemas: len(out) == 0,
 		}
 		if restricted && !visibility.MaySee(ks) {
-			if f.Keyspace = ""; !f.SystemSchemas {
+			f.Keyspace = ""
+			if !f.SystemSchemas {
 				continue
 			}
 		}

@@ -211,7 +211,8 @@ func (w *rowWriter) trackOrIgnore(ctx context.Context, b *keyBatch) error {
 		return err
 	}
 	w.m.totals = before
-	if w.m.matched++; w.m.session.CountsMatchedRows() {
+	w.m.matched++
+	if w.m.session.CountsMatchedRows() {
 		w.m.affected++
 	}
 	if !w.s.MariaDB() {
@@ -378,7 +379,8 @@ func (w *rowWriter) statement(b *keyBatch, settings []string) (head string, tail
 	if w.m.op.Ignore {
 		ignore = " IGNORE "
 	}
-	if head = "DELETE" + ignore + "FROM "; !w.m.op.Delete {
+	head = "DELETE" + ignore + "FROM "
+	if !w.m.op.Delete {
 		head, tail = w.verbWith("UPDATE", settings...)+ignore, w.op.Set.Fill([]byte(" SET "), fill)
 	}
 	for _, i := range w.op.Assigned {

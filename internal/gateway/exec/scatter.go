@@ -238,7 +238,8 @@ func finishWrite(rows Rows, sink Sink) (wire.OK, error) {
 	for rows.Next() {
 	}
 	ok, err := rows.OK(), rows.Err()
-	if cerr := rows.Close(); err == nil {
+	cerr := rows.Close()
+	if err == nil {
 		err = cerr
 	}
 	return ok, err

@@ -33,10 +33,12 @@ func (r *run) openSpill(ctx context.Context, s *plan.Spill) (stream, error) {
 		return err
 	}
 	rows, err := r.readAll(attempt, s.Input, &r.mem)
-	if r.mem = outer; err == nil {
+	r.mem = outer
+	if err == nil {
 		return &reservedStream{rows, account.Close}, nil
 	}
-	if account.Close(); isOutOfMemory(err) {
+	account.Close()
+	if isOutOfMemory(err) {
 		r.calcFound = false
 		return r.open(ctx, s.Fallback)
 	}

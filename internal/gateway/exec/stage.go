@@ -81,7 +81,8 @@ func (n *inserter) stage(ctx context.Context, rows []*insertRow, use func(contex
 			return s.g.close(err)
 		}
 		for _, row := range page {
-			if count++; rows == nil {
+			count++
+			if rows == nil {
 				row.number = count
 			} else {
 				row.number = rows[count-1].number
@@ -159,7 +160,8 @@ func (s *staging) define(ctx context.Context) (*gather.Table, error) {
 		}
 		switch {
 		case c.AutoIncrement || n.isAuto(c.Name) || strings.HasPrefix(c.Generated, "ROW "):
-			if out.Nullable = true; c.AutoIncrement && !n.env.Conversion.KeepsZero {
+			out.Nullable = true
+			if c.AutoIncrement && !n.env.Conversion.KeepsZero {
 				out.Attributes = " DEFAULT 0"
 			}
 		case c.Generated != "":
@@ -218,7 +220,8 @@ func (s *staging) fill(ctx context.Context, t *gather.Table) (err error) {
 		return err
 	}
 	ok, err := finishWrite(result, nil)
-	if n.warnings += int(ok.Warnings) + int(s.g.warnings); ok.Affected > stagingRows {
+	n.warnings += int(ok.Warnings) + int(s.g.warnings)
+	if ok.Affected > stagingRows {
 		space.Retire()
 	}
 	return err
@@ -309,7 +312,8 @@ func (s *staging) decode(row *insertRow, cols []wire.Column, values [][]byte) (e
 	row.values, row.staged = values[:next], true
 	for _, at := range n.op.Needed {
 		c := &n.def.Columns[at]
-		if row.inputs[at] = vindexInput(&c.Type, &cols[next], values[next]); n.isAuto(c.Name) {
+		row.inputs[at] = vindexInput(&c.Type, &cols[next], values[next])
+		if n.isAuto(c.Name) {
 			row.requested = row.inputs[at]
 		}
 		next++

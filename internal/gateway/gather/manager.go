@@ -154,7 +154,8 @@ func (m *Manager) Types(key []byte, describe func() ([]Column, error)) ([]Column
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.columns += len(columns); m.columns > maxCachedColumns {
+	m.columns += len(columns)
+	if m.columns > maxCachedColumns {
 		clear(m.types)
 		m.columns = len(columns)
 	}

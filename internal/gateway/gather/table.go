@@ -67,7 +67,8 @@ func (t *Table) createSQL(indexed bool) []byte {
 		default:
 			sql += " NOT NULL"
 		}
-		if sql += c.Attributes; c.JSONText {
+		sql += c.Attributes
+		if c.JSONText {
 			sql += " CHECK (JSON_VALID(" + value.Ident(c.Name) + "))"
 		}
 		parts = append(parts, sql)

@@ -113,7 +113,8 @@ func (w *Workspace) forgetEngines() {
 // submit queues a statement and sends the queue if it is full.
 func (w *Workspace) submit(ctx context.Context, s statement) error {
 	w.queue = append(w.queue, s)
-	if w.queued += len(s.sql); w.queued >= batchBytes || len(w.queue) >= maxQueued {
+	w.queued += len(s.sql)
+	if w.queued >= batchBytes || len(w.queue) >= maxQueued {
 		return w.flush(ctx)
 	}
 	return w.err

@@ -55,7 +55,8 @@ func (w *Writer) Add(ctx context.Context, row [][]byte) (err error) {
 	if len(w.batch.sql) == 0 {
 		sql = fmt.Appendf(sql[:0], "INSERT INTO %s (%s) VALUES (", value.Ident(w.table.Name), w.table.columnList())
 	}
-	if w.next++; w.numbered {
+	w.next++
+	if w.numbered {
 		sql = append(strconv.AppendInt(sql, w.next, 10), ',')
 	}
 	for i := range w.table.Columns {

@@ -88,7 +88,8 @@ func Insert(rows *Reader, t Target, insert func(Batch) error) (assign []byte, er
 		if err != nil {
 			return assign, ignoreEOF(err)
 		}
-		if b.Rows++; b.Rows > 1 {
+		b.Rows++
+		if b.Rows > 1 {
 			b.SQL = append(b.SQL, ',')
 		}
 		b.SQL, assign = t.appendRow(b.SQL, fields), t.assignVariables(assign[:0], fields)

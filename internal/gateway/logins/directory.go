@@ -56,7 +56,8 @@ func NewDirectory(maxConnections int) *Directory {
 func newEntry(a users.Account, old *entry) *entry {
 	e := &entry{Account: a, connections: new(atomic.Int64), cached: new(atomic.Pointer[[]byte])}
 	if old != nil && old.ID == a.ID {
-		if e.connections = old.connections; proto.Equal(old.Password, a.Password) {
+		e.connections = old.connections
+		if proto.Equal(old.Password, a.Password) {
 			e.cached = old.cached
 		}
 	}

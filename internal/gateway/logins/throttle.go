@@ -112,7 +112,8 @@ func (t *throttle) acquire(key sourceKey) *source {
 		s = &source{key: key, turn: make(chan struct{}, 1)}
 		t.sources[key] = s
 	}
-	if s.refs++; time.Since(s.lastFailure) > forgetAfter {
+	s.refs++
+	if time.Since(s.lastFailure) > forgetAfter {
 		s.failures = 0
 	}
 	return s
@@ -123,7 +124,8 @@ func (t *throttle) acquire(key sourceKey) *source {
 func (t *throttle) release(s *source) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if s.refs--; s.refs == 0 && s.failures == 0 && !s.succeeded {
+	s.refs--
+	if s.refs == 0 && s.failures == 0 && !s.succeeded {
 		delete(t.sources, s.key)
 		return
 	}

@@ -369,7 +369,8 @@ func (p *Pool) Put(c *Conn) {
 		return
 	}
 	defer p.shares.release(c.takeShare())
-	if c.ResetClock(); c.Broken() || c.KillPending || c.refreshed || c.invalidated.Load() {
+	c.ResetClock()
+	if c.Broken() || c.KillPending || c.refreshed || c.invalidated.Load() {
 		c.Discard()
 		return
 	}

@@ -32,7 +32,8 @@ func TestOneUserCannotTakeThePool(t *testing.T) {
 		}
 		c.Release()
 	}
-	if p.Reap(time.Now()); len(p.shares.users) != 1 || len(p.stacks) > 2 {
+	p.Reap(time.Now())
+	if len(p.shares.users) != 1 || len(p.stacks) > 2 {
 		t.Errorf("the pool remembers %d users and %d stacks", len(p.shares.users), len(p.stacks))
 	}
 }
@@ -43,7 +44,8 @@ func TestFreeConnectionGoesToSmallestShare(t *testing.T) {
 	s.acquire("busy")
 	_, first := s.acquire("busy")
 	quiet, second := s.acquire("quiet")
-	if s.release(busy); quiet.held != 1 || busy.held != 1 {
+	s.release(busy)
+	if quiet.held != 1 || busy.held != 1 {
 		t.Errorf("busy holds %d and quiet %d, want one each", busy.held, quiet.held)
 	}
 	s.cancel(second) // already admitted, so its connection passes on

@@ -25,7 +25,8 @@ func TestProgressIsNeverAStall(t *testing.T) {
 		d := &stallDetector{tick: time.Second, timeout: 10 * time.Second}
 		for i := range 100 {
 			d.advance(false)
-			if step(d, i); d.suspected() {
+			step(d, i)
+			if d.suspected() {
 				t.Fatalf("%s: suspected after %d ticks", name, i)
 			}
 		}

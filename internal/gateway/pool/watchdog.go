@@ -56,7 +56,8 @@ func (w *watchdog) run() {
 		case <-ticker.C:
 			slow, alive := p.age()
 			if !slow && !probing && d.silent == 0 && d.blocked == 0 {
-				if idle++; idle == probeIdleTicks {
+				idle++
+				if idle == probeIdleTicks {
 					w.disconnect()
 				}
 				continue

@@ -91,7 +91,8 @@ const maxRetainedValues = 2048
 func (st *Statement) DropLong() int {
 	n := st.longN
 	st.long, st.longN, st.longErr = nil, 0, nil
-	if clear(st.values); cap(st.values) > maxRetainedValues {
+	clear(st.values)
+	if cap(st.values) > maxRetainedValues {
 		st.values, st.texts = nil, nil
 	}
 	return n

@@ -112,7 +112,8 @@ func TestNamedMemory(t *testing.T) {
 			t.Fatalf("reserved %d bytes: %v", a.Reserved(), err)
 		}
 	}
-	if s.Clear(); a.Reserved() != 0 {
+	s.Clear()
+	if a.Reserved() != 0 {
 		t.Errorf("%d bytes remain reserved", a.Reserved())
 	}
 }

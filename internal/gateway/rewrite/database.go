@@ -82,11 +82,13 @@ func (t *translation) markTables(tables ...parse.TableName) {
 func (t *translation) classify(n parse.Node) bool {
 	switch x := n.(type) {
 	case *parse.TableRef:
-		if t.markTables(x.Table); strings.EqualFold(x.Table.Schema.Name, "information_schema") {
+		t.markTables(x.Table)
+		if strings.EqualFold(x.Table.Schema.Name, "information_schema") {
 			t.metadata = append(t.metadata, x)
 		}
 	case *parse.ColumnRef:
-		if t.markTables(x.Table); strings.EqualFold(x.Table.Schema.Name, "information_schema") {
+		t.markTables(x.Table)
+		if strings.EqualFold(x.Table.Schema.Name, "information_schema") {
 			t.replace(x.Table.Span, Ident(x.Table.Name.Name))
 		}
 	case *parse.DeleteStmt:
@@ -99,7 +101,8 @@ func (t *translation) classify(n parse.Node) bool {
 		t.markTables(x.Table, parse.TableName{Schema: x.DB})
 	case *parse.DDLStmt:
 		t.markTables(x.Name, x.Like)
-		if t.markTables(x.Tables...); x.Object == "DATABASE" && len(x.Tables) > 0 {
+		t.markTables(x.Tables...)
+		if x.Object == "DATABASE" && len(x.Tables) > 0 {
 			t.isDatabase[x.Tables[0].Start] = true
 		}
 	}
@@ -156,7 +159,8 @@ func (t *translation) replaceMetadata(ref *parse.TableRef, columns []string) {
 	items, where := make([]string, len(columns)), ""
 	for i, name := range columns {
 		c := Ident(name)
-		if items[i] = c; strings.HasSuffix(name, "_SCHEMA") || name == "SCHEMA_NAME" {
+		items[i] = c
+		if strings.HasSuffix(name, "_SCHEMA") || name == "SCHEMA_NAME" {
 			items[i] = "IF(" + c + " = " + String(t.Name) + ", " + String(t.Keyspace) + ", " + c + ") AS " + c
 			if where == "" {
 				where = " WHERE " + c + " <> " + String(t.Keyspace)

@@ -157,7 +157,8 @@ func (r *Router) Buffer(
 		var done func()
 		writable, isProber, done = ep.WatchWritable()
 		defer done()
-		if delay = promotionRetryDelay; isProber {
+		delay = promotionRetryDelay
+		if isProber {
 			delay = probeRetryDelay
 		}
 	}

@@ -59,7 +59,8 @@ func (s *Set) Load(records []*topov1.QueryRule, log *slog.Logger) {
 		}
 		r := old[rec.GetName()]
 		if r == nil || !proto.Equal(r.QueryRule, rec) {
-			if r = (&rule{QueryRule: rec}); rec.GetMaxConcurrency() > 0 {
+			r = (&rule{QueryRule: rec})
+			if rec.GetMaxConcurrency() > 0 {
 				r.running = make(chan struct{}, rec.GetMaxConcurrency())
 			}
 		}

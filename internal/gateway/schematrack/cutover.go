@@ -55,7 +55,8 @@ func (c *Cutovers) handle(change schemanotify.Change, k *catalog.Keyspace) {
 		next.epoch, next.tables = current.epoch, maps.Clone(current.tables)
 	}
 	x := next.tables[key]
-	if x.names, x.parents = dependents(k, key[1]), change.Names[1:]; x.expiry != nil {
+	x.names, x.parents = dependents(k, key[1]), change.Names[1:]
+	if x.expiry != nil {
 		x.expiry.Stop()
 	}
 	if change.Phase == schemanotify.Release {

@@ -232,7 +232,8 @@ func (t *Tracker) Load(ctx context.Context, name string, timeout time.Duration) 
 		if k == nil {
 			return t.targets.Current().Keyspaces[name] == nil
 		}
-		if t.merge(k); k.merged != nil {
+		t.merge(k)
+		if k.merged != nil {
 			err = nil
 			return true
 		}

@@ -126,7 +126,8 @@ func (s *source) refresh(ctx context.Context, target *discovery.Shard, w work) (
 	if s.server != nil && target.Primary != nil && s.server.pool != target.Primary.Pool &&
 		(w.announced() || time.Since(s.primaryTried) > primaryRetry) {
 		err := s.connect(ctx, target, target.Primary)
-		if s.primaryTried = time.Now(); err == nil {
+		s.primaryTried = time.Now()
+		if err == nil {
 			return s.server.schema, nil
 		}
 	}

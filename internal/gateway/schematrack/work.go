@@ -53,7 +53,8 @@ func withDependents(schema *catalog.Shard, names []string) []string {
 		}
 	}
 	for _, name := range names {
-		if add(name); schema.FoldNames {
+		add(name)
+		if schema.FoldNames {
 			add(strings.ToLower(name))
 		}
 	}

@@ -50,7 +50,8 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte, more bo
 	}
 	err = s.withTopo(grant.CreateUser, func(ctx context.Context) error { return s.changeAccounts(ctx, st) })
 	if o := st.Object; err == nil && st.Verb == grant.VerbGrant && o.Keyspace != "" {
-		if k := snap.Catalog.Keyspace(o.Keyspace); snap.Keyspaces[o.Keyspace] == nil {
+		k := snap.Catalog.Keyspace(o.Keyspace)
+		if snap.Keyspaces[o.Keyspace] == nil {
 			s.addConditions("Warning", errcode.New(errcode.NoSuchKeyspace, o.Keyspace))
 		} else if k != nil && o.Table != "" && k.Table(o.Table) == nil {
 			s.addConditions("Warning", errcode.New(errcode.NoSuchTable, o.Keyspace, o.Table))

@@ -29,8 +29,9 @@ func (s *Session) endAudit(failure *wire.MySQLError) {
 	switch {
 	case failure == nil:
 	case slices.Contains(deniedErrnos, failure.Errno):
-		if result, reason = audit.Denied,
-			fmt.Sprint("; error ", failure.Errno, " ", failure.Message); s.audited == nil {
+		result, reason = audit.Denied,
+			fmt.Sprint("; error ", failure.Errno, " ", failure.Message)
+		if s.audited == nil {
 			s.beginAudit("STATEMENT", s.back.Route.Scope.Keyspace, "")
 		}
 	case s.audited != nil:

@@ -44,7 +44,8 @@ func (s *Session) buildPlan(sql []byte, slots []parse.Slot, stmt parse.Statement
 		needs = plan.NeedsOf(stmt, env)
 	}
 	if _, set := stmt.(*parse.SetStmt); set && liftsReadOnly(stmt) {
-		if p.NoCache = true; s.readOnly {
+		p.NoCache = true
+		if s.readOnly {
 			return nil, errcode.New(errcode.PrivilegeNeeded, "write")
 		}
 	}

@@ -63,7 +63,8 @@ func (s *Session) offset(p *plan.Plan, sql []byte, slots []parse.Slot) (n uint64
 	switch v := p.Offset; {
 	case v == nil || v.Const != nil:
 	case v.Param >= 0 && v.Param < len(s.ex.Params):
-		if n, _ = s.ex.Params[v.Param].Int(); s.ex.Params[v.Param].IsBytes() {
+		n, _ = s.ex.Params[v.Param].Int()
+		if s.ex.Params[v.Param].IsBytes() {
 			n = parseUint(s.ex.Params[v.Param].Raw)
 		}
 	case v.Slot >= 0 && v.Slot < len(slots):

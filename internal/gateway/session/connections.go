@@ -25,7 +25,8 @@ func (s *Session) checkKill(id uint64, owner string) error {
 	if owner == s.login.User {
 		return nil
 	}
-	if s.beginAudit("KILL", owner, fmt.Sprint("connection ", id)); !s.global.Has(grant.ConnectionAdmin) {
+	s.beginAudit("KILL", owner, fmt.Sprint("connection ", id))
+	if !s.global.Has(grant.ConnectionAdmin) {
 		return errcode.New(errcode.NotThreadOwner, id)
 	}
 	return nil

@@ -105,8 +105,10 @@ func (h *headerPatcher) patch(chunk []byte) []byte {
 		}
 		packet, end := in[:header+size], schemaAt+1+len(from)
 		in = in[len(packet):]
-		if h.left--; h.left < 0 {
-			if h.left = 0; size > 0 && size <= 3 && packet[header] != 0xff { // longer packets are not a count
+		h.left--
+		if h.left < 0 {
+			h.left = 0
+			if size > 0 && size <= 3 && packet[header] != 0xff { // longer packets are not a count
 				n, _ := wire.LenencInt(packet[header:])
 				h.left = int(n)
 			}

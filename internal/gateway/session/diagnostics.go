@@ -60,7 +60,8 @@ func (s *Session) getDiagnostics(sql []byte, more bool) error {
 		}
 		w := s.warnings[n-1]
 		items = map[string]string{"MYSQL_ERRNO": strconv.Itoa(int(w.Code)), "MESSAGE_TEXT": rewrite.String(w.Text)}
-		if tokens = tokens[1:]; w.State != "" {
+		tokens = tokens[1:]
+		if w.State != "" {
 			items["RETURNED_SQLSTATE"] = rewrite.String(w.State)
 		}
 	}

@@ -49,7 +49,8 @@ func (s *Session) admit(shape *digests.Shape, sql []byte, slots []parse.Slot) er
 	if s.back.Visits.Span == nil {
 		s.back.Visits.Span = s.shared.Tracer.Start(sql, slots)
 	}
-	if s.ticket.Release(); shape.Exempt {
+	s.ticket.Release()
+	if shape.Exempt {
 		return nil
 	}
 	err := s.shared.Rules.Admit(s.back.WaitContext(), &s.ticket, shape.ID, s.login.User, st.Keyspace)

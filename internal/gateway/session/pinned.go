@@ -141,7 +141,8 @@ func (s *Session) queryPinned(
 		return ok, err
 	}
 	err = backend.CopyResults(rows, out)
-	if cerr := rows.Close(); err == nil {
+	cerr := rows.Close()
+	if err == nil {
 		err = cerr
 	}
 	if err != nil {
@@ -190,7 +191,8 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 	if _, err = s.runPlan(r, b.plan, b.sql, b.slots, sink); err != nil {
 		return s.back.HandleError(err)
 	}
-	if s.back.AfterPlan(b.plan); len(b.plan.Tables) > 0 {
+	s.back.AfterPlan(b.plan)
+	if len(b.plan.Tables) > 0 {
 		s.warnings = s.warnings[:0]
 	}
 	s.AddWarnings(r.Warnings)

@@ -72,7 +72,8 @@ func (s *Session) multiQuery(sql, raw []byte) error {
 func (s *Session) query(sql, raw []byte, more bool) error {
 	for {
 		err := s.queryOnce(sql, raw, more)
-		if s.finishAudit(err); !errors.Is(err, route.ErrMoved) {
+		s.finishAudit(err)
+		if !errors.Is(err, route.ErrMoved) {
 			return err
 		}
 	}
@@ -317,7 +318,8 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 		}
 		return out.Finish(ok, more)
 	}
-	if s.rowCount = int64(ok.Affected); p.Class == plan.Read { // SELECT ... INTO
+	s.rowCount = int64(ok.Affected)
+	if p.Class == plan.Read { // SELECT ... INTO
 		s.foundRows = ok.Affected
 	}
 	if r.InsertID != 0 {

@@ -243,7 +243,8 @@ func (c *responseWriter) textResult(t *textResult, binary, more bool) error {
 	values := make([][]byte, len(t.Names))
 	for _, r := range t.Rows {
 		for i, cell := range r {
-			if values[i] = []byte(cell.Text); cell.Null {
+			values[i] = []byte(cell.Text)
+			if cell.Null {
 				values[i] = nil
 			}
 		}

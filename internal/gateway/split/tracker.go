@@ -97,7 +97,8 @@ func (t *tracker) pick(req Request, now time.Time) (_ *discovery.Endpoint, best 
 	suitable := make([]*discovery.Endpoint, 0, 16)
 	for _, r := range t.replicas {
 		result := t.classify(r, req, now)
-		if best = max(best, result); result == selected {
+		best = max(best, result)
+		if result == selected {
 			suitable = append(suitable, r.endpoint)
 		} else if result != unfit && !r.slow && !t.failing {
 			changed = t.changed

@@ -104,7 +104,8 @@ func (g *gate) join(primaries Primaries) *round {
 func (g *gate) leave(r *round) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if r.members--; r.members == 0 && r.started {
+	r.members--
+	if r.members == 0 && r.started {
 		close(r.left)
 	}
 	return !r.over
@@ -239,7 +240,8 @@ func (s *gatedShard) drain(ctx context.Context, decided, gated map[string]bool) 
 		if err != nil && !hasErrno(err, errnoLockWait) {
 			_ = s.conn.Close() // a deadlock has released the locks, so unlock must fail
 		}
-		if s.stuck = ids[0]; len(rows) > 0 {
+		s.stuck = ids[0]
+		if len(rows) > 0 {
 			s.stuck = rows[0][0].String()
 		}
 	}

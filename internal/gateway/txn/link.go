@@ -113,7 +113,8 @@ func (ls *links) close() {
 func (l *link) run(ctx context.Context, p *pool.Pool) error {
 	login, cancel := context.WithTimeout(ctx, linkTimeout)
 	c, err := p.DialUnpooled(login, "DO 0")
-	if cancel(); err != nil {
+	cancel()
+	if err != nil {
 		return err
 	}
 	defer c.Close()

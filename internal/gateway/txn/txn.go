@@ -286,7 +286,8 @@ func (c *Committer) finish(ctx context.Context, id string, parts []Participant) 
 		abandon(parts)
 	}
 	for i, err := range end(ctx, id, parts, redo.Commit) {
-		if p := &parts[i]; err != nil {
+		p := &parts[i]
+		if err != nil {
 			c.log.Warn("participant failed to commit after the commit decision; leaving it to recovery", "txn", id,
 				"shard", p.name(), "error", err)
 			_ = p.Conn.Kill() // recovery cannot replay a transaction that is still open

@@ -52,7 +52,10 @@ func (v *SystemVars) conversion() shardkey.Session {
 	connection = cmp.Or(connection, unquote(v.Value("character_set_connection")), names)
 	if connection != s.Charset && !(strings.HasPrefix(connection, "utf8") && strings.HasPrefix(s.Charset, "utf8")) {
 		s.Charset += " to " + connection // not a character set, so only ASCII is converted
-	} else if s.Charset = connection; connection == "utf8mb4" || connection == "default" {
+		return s
+	}
+	s.Charset = connection
+	if connection == "utf8mb4" || connection == "default" {
 		s.Charset = ""
 	}
 	return s

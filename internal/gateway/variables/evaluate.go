@@ -160,7 +160,8 @@ func (o *singleValueSink) Columns(cols []wire.Column) error {
 
 // Row keeps the first row.
 func (o *singleValueSink) Row(values [][]byte) error {
-	if o.rows++; o.rows == 1 && len(values) > 0 {
+	o.rows++
+	if o.rows == 1 && len(values) > 0 {
 		o.text = rewrite.Literal(o.col, values[0])
 	}
 	return nil

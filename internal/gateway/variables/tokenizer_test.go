@@ -170,7 +170,8 @@ func TestTokenizerAgreesWithServer(t *testing.T) {
 					for range 1500 {
 						items := []byte("1 "[:random.IntN(3)])
 						for range 1 + random.IntN(8) {
-							if items = append(items, fragments[random.IntN(len(fragments))]...); random.IntN(10) == 0 {
+							items = append(items, fragments[random.IntN(len(fragments))]...)
+							if random.IntN(10) == 0 {
 								items = append(items, byte(0x7f+random.IntN(0x81)))
 							}
 						}
@@ -178,7 +179,8 @@ func TestTokenizerAgreesWithServer(t *testing.T) {
 					}
 				}
 			}
-			if t.Logf("compared %d statements in %d character sets", o.compared, len(o.charsets)); o.compared < 50_000 {
+			t.Logf("compared %d statements in %d character sets", o.compared, len(o.charsets))
+			if o.compared < 50_000 {
 				t.Error("too few statements were valid")
 			}
 		})

@@ -83,11 +83,13 @@ func decodeUser(col wire.Column, fields [][]byte) userValue {
 	value := userValue{literal: rewrite.Literal(col, fields[0])}
 	switch col.Type {
 	case wire.TypeDouble, wire.TypeFloat:
-		if value.typed = value.literal + " * 1e0"; fields[0] != nil && !strings.Contains(value.literal, "e") {
+		value.typed = value.literal + " * 1e0"
+		if fields[0] != nil && !strings.Contains(value.literal, "e") {
 			value = userValue{literal: value.literal + "e0"}
 		}
 	case wire.TypeLongLong, wire.TypeLong:
-		if value.typed = "CAST(" + value.literal + " AS SIGNED)"; col.Unsigned() {
+		value.typed = "CAST(" + value.literal + " AS SIGNED)"
+		if col.Unsigned() {
 			value.typed = "CAST(" + value.literal + " AS UNSIGNED)"
 		}
 	case wire.TypeNewDecimal:

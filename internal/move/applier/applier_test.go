@@ -199,7 +199,8 @@ func TestExactlyOnce(t *testing.T) {
 				}
 				left := 20 + testenv.Rand(t, "kill", epoch).IntN(60)
 				err := b.stream(t.Context(), conn, epoch, func() gtid.Position {
-					if left--; left == 0 {
+					left--
+					if left == 0 {
 						if err := b.target.Kill(); err != nil {
 							t.Error(err)
 						}

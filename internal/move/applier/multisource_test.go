@@ -177,7 +177,8 @@ func (s *sources) merge(t *testing.T, r *rand.Rand, to *client.Conn, round int) 
 		}
 	}
 	for _, id := range s.differingIDs(t, to) {
-		if wrong++; keys[s.row(item{id: id}).Key().String()] == nil {
+		wrong++
+		if keys[s.row(item{id: id}).Key().String()] == nil {
 			t.Fatalf("round %d: row %q is wrong but has no conflict key", round, id)
 		}
 	}

@@ -31,7 +31,8 @@ func TestWriteAll(t *testing.T) {
 				batch := pair.NewBatch()
 				for _, r := range rows {
 					row := pair.RowFromText([][]byte{[]byte(strconv.Itoa(r[0])), []byte(strconv.Itoa(r[1]))})
-					if batch.AddChange(row, row); r[1] < 0 {
+					batch.AddChange(row, row)
+					if r[1] < 0 {
 						batch.AddChange(row, move.Row{})
 					}
 				}

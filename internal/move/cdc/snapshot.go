@@ -114,7 +114,8 @@ func (s *Snapshot) Start(t *move.Table) {
 	}
 	p.Passed, p.Table, p.After, p.KeyDigest = new(max(p.GetPassed(), t.Name)), nil, nil, nil
 	p.Skip = slices.DeleteFunc(p.Skip, func(name string) bool { return name <= p.GetPassed() })
-	if p.setAwaits(t.Name, false); t.HasKey() {
+	p.setAwaits(t.Name, false)
+	if t.HasKey() {
 		p.Table = &t.Name
 	}
 }
@@ -144,7 +145,8 @@ func (s *Snapshot) Statement(database, text string) {
 				p.setAwaits(to, !wanted(list[0]) || p.awaits(from))
 			}
 			if wanted(list[0]) && p.GetTable() == from {
-				if p.Table = &to; !wanted(list[1]) {
+				p.Table = &to
+				if !wanted(list[1]) {
 					p.Table, p.After, p.KeyDigest = nil, nil, nil
 				}
 			}
@@ -165,7 +167,8 @@ func (s *Snapshot) Admit(list []*changev1.Rows) (out []*changev1.Rows, _ error) 
 		if len(rows.GetChanges()) == 0 {
 			continue
 		}
-		if out = append(out, rows); s.chunk != nil && s.chunk.table.Name == rows.GetTable() {
+		out = append(out, rows)
+		if s.chunk != nil && s.chunk.table.Name == rows.GetTable() {
 			for _, c := range rows.GetChanges() {
 				s.chunk.changed(rows.GetColumns(), c.GetBefore())
 				s.chunk.changed(rows.GetColumns(), c.GetAfter())
@@ -313,7 +316,8 @@ func (s *Snapshot) NewChunk(t *move.Table, n int) (_ *Chunk, err error) {
 			return nil, fmt.Errorf("%w: malformed cursor: %w", ErrFilter, err)
 		}
 	}
-	if c.SQL = t.SelectTextSQL(names, after, n); t.HasKey() {
+	c.SQL = t.SelectTextSQL(names, after, n)
+	if t.HasKey() {
 		s.chunk = c
 	}
 	return c, nil
@@ -346,7 +350,8 @@ func (c *Chunk) Add(values [][]byte) error {
 func rowKey(columns []*changev1.Column, row *changev1.Row) string {
 	var key []byte
 	for i, c := range columns {
-		if text := row.GetValues()[i].GetText(); c.GetKey() {
+		text := row.GetValues()[i].GetText()
+		if c.GetKey() {
 			key = append(binary.AppendUvarint(key, uint64(len(text))), text...)
 		}
 	}
@@ -376,7 +381,8 @@ func (c *Chunk) Take() []*changev1.Rows {
 // Advance completes a step by moving past a chunk of the current table. last is true if the table
 // has no further rows.
 func (s *Snapshot) Advance(c *Chunk, last bool) {
-	if s.chunk = nil; last {
+	s.chunk = nil
+	if last {
 		s.EndTable()
 		return
 	}

@@ -90,7 +90,8 @@ func TestMergedShards(t *testing.T) {
 	s := testSnapshot(t, &changev1.SnapshotProgress{KeyRange: new("80-")})
 	got := admit(t, s, "t", "1", "2") + "|" + admit(t, s, "t", "4", "6") + "|" + admit(t, s, "t", "1", "4")
 	s.Start(keyed("t"))
-	if got += "|" + text(read(t, s, "1", "4").Take()); got != "1>2||1>|>4" {
+	got += "|" + text(read(t, s, "1", "4").Take())
+	if got != "1>2||1>|>4" {
 		t.Errorf("got %s", got)
 	}
 }
@@ -103,7 +104,8 @@ func TestRenameKeepsProgress(t *testing.T) {
 	tables := []*move.Table{keyed("a"), keyed("c"), keyed("d"), keyed("n"), keyed("x"), keyed("y")}
 	for s.Running() {
 		next := s.Next(tables)
-		if s.Start(next); next != nil {
+		s.Start(next)
+		if next != nil {
 			got += next.Name
 		}
 	}

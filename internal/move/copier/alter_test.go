@@ -72,7 +72,8 @@ func (b *fixture) checkSameDefinition() {
 		if err != nil {
 			b.t.Fatal(err)
 		}
-		if got := rows[0][1].String(); i == 0 {
+		got := rows[0][1].String()
+		if i == 0 {
 			want = got
 		} else if got != want {
 			b.t.Errorf("target %d has\n%s\nand the source\n%s", i-1, got, want)

@@ -124,7 +124,8 @@ func (f *fetcher) fetch(l *link, key move.Key, changed move.ColumnSet, depth int
 		at := slices.IndexFunc(f.Tables, func(o Table) bool { return o.Name == t.Name })
 		err := f.source.Query(t.SelectWhereSQL(t.Placement, where), func(values [][]byte) (err error) {
 			c := Change{Table: at, After: t.RowFromText(values[:len(t.WritableColumns())])}
-			if f.bytes += c.size(); f.bytes > maxBufferedChangeBytes {
+			f.bytes += c.size()
+			if f.bytes > maxBufferedChangeBytes {
 				return errTooManyChildren
 			}
 			c.To, err = f.router.routeText(t, values, scratch)

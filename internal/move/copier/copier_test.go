@@ -176,7 +176,8 @@ func (b *fixture) copy(epoch uint64, until func(copier.Progress) bool) (last cop
 		Dial:    func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.SessionSQL()) },
 		Readers: 3, ServerID: 99, Tables: b.tables, Epoch: epoch, Cascades: b.cascades,
 		OnProgress: func(p copier.Progress) error {
-			if last = p; until(p) {
+			last = p
+			if until(p) {
 				return errStop
 			}
 			return nil

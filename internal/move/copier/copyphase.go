@@ -84,7 +84,8 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 		}
 		var progress Progress
 		progress, table = c.progressAfter(p, time.Since(start))
-		if start = time.Now(); !progress.Copied {
+		start = time.Now()
+		if !progress.Copied {
 			next = r.startBatch(ctx, table, progress.LastKey, c.batchRows)
 		}
 		c.addCopied(p, batches)

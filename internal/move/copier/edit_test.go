@@ -91,7 +91,8 @@ func TestEdits(t *testing.T) {
 				b.run(b.from, slices.Concat([]string{"BEGIN", ballast}, statements, []string{"COMMIT"})...)
 				epoch++
 				updates, tables := b.catchUp(epoch)
-				if b.checkEqual(tables); t.Failed() || (updates > 0) != update {
+				b.checkEqual(tables)
+				if t.Failed() || (updates > 0) != update {
 					t.Fatalf("%s: %d UPDATEs", what, updates)
 				}
 			}
@@ -137,14 +138,16 @@ func TestEdits(t *testing.T) {
 			epoch++
 			tried, tables := b.catchUp(epoch)
 			b.run(to, "ALTER TABLE wide.odd RENAME KEY other TO one") // the checksum query names the index
-			if b.checkEqual(tables); tried == 0 {
+			b.checkEqual(tables)
+			if tried == 0 {
 				t.Error("no UPDATE was attempted while the index had another name on the target")
 			}
 
 			b.run(to, "UPDATE wide.stamped SET b = 999 WHERE id = 7")
 			b.run(b.from, "UPDATE stamped SET a = a + 1")
 			updates, tables := b.catchUp(epoch + 1)
-			if b.checkEqual(tables); updates > 0 {
+			b.checkEqual(tables)
+			if updates > 0 {
 				t.Errorf("a stream without backlog used %d UPDATEs, which cannot repair a row", updates)
 			}
 		})

@@ -95,7 +95,8 @@ func (c *copier) copyKeyless(ctx context.Context, table int) error {
 func (c *copier) sendChunk(ctx context.Context, ch *chunk) error {
 	batches, next := c.newBatches(), c.progress
 	(&chunkBatch{chunks: []*chunk{ch}}).addTo(batches)
-	if n := uint64(len(ch.rows)); !next.Copied {
+	n := uint64(len(ch.rows))
+	if !next.Copied {
 		next.Rows, next.TableRows, next.Bytes = next.Rows+n, next.TableRows+n, next.Bytes+uint64(ch.bytes)
 	}
 	return c.send(ctx, batches, next)

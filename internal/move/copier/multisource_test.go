@@ -173,7 +173,8 @@ func TestMergeKeepsPagesFull(t *testing.T) {
 				}
 			}
 			rows, pages := size(into)
-			if t.Logf("%s: %d pages, %d at best", into, pages, minPages); rows != all || pages > 2*minPages {
+			t.Logf("%s: %d pages, %d at best", into, pages, minPages)
+			if rows != all || pages > 2*minPages {
 				t.Errorf("%s: %s of %s rows are on %d pages", into, rows, all, pages)
 			}
 		}

@@ -37,7 +37,8 @@ func (b *fixture) copyWide(
 	cfg := copier.Config{
 		Dial: b.dialObserved, Readers: 4, ServerID: 99, Epoch: epoch, Targets: []copier.Target{to},
 		OnProgress: func(p copier.Progress) error {
-			if last = p; until(p) {
+			last = p
+			if until(p) {
 				return errStop
 			}
 			return nil
@@ -139,7 +140,8 @@ func TestManyTables(t *testing.T) {
 	b.copyWide(1, func(p copier.Progress) bool { return p.Batches >= 3 })
 	seenTables := map[string]bool{}
 	p, tables := b.copyWide(2, func(p copier.Progress) bool { seenTables[p.Table] = true; return p.Done })
-	if b.checkEqual(tables); p.Rows != uint64(all+920) || p.Bytes < 66e6 || len(seenTables) > len(tables)/2 {
+	b.checkEqual(tables)
+	if p.Rows != uint64(all+920) || p.Bytes < 66e6 || len(seenTables) > len(tables)/2 {
 		t.Errorf("copied %d rows and %d bytes, with chunk batches ending in %d of %d tables; want %d rows",
 			p.Rows, p.Bytes, len(seenTables), len(tables), all+920)
 	}
@@ -232,7 +234,8 @@ func TestChunkBoundaries(t *testing.T) {
 				}
 			}
 			p, tables := b.copyWide(1, func(p copier.Progress) bool { return p.Done })
-			if b.checkEqual(tables); p.Rows != uint64(2*initialRows+each*len(keys)) {
+			b.checkEqual(tables)
+			if p.Rows != uint64(2*initialRows+each*len(keys)) {
 				t.Errorf("%d rows were copied, want %d", p.Rows, 2*initialRows+each*len(keys))
 			}
 		})
@@ -251,7 +254,8 @@ func TestResumeAfterScanOrderChange(t *testing.T) {
 	b.run(b.dial(b.source), "SET sql_log_bin = 0",
 		"ALTER TABLE wide.a DROP PRIMARY KEY, ADD PRIMARY KEY (k, n DESC), ALGORITHM = COPY")
 	p, tables := b.copyWide(2, func(p copier.Progress) bool { return p.Done })
-	if b.checkEqual(tables); p.Rows != initialRows || tables[0].Descending() == 0 {
+	b.checkEqual(tables)
+	if p.Rows != initialRows || tables[0].Descending() == 0 {
 		t.Errorf("%d rows were copied, in the order %b", p.Rows, tables[0].Descending())
 	}
 }
@@ -269,7 +273,8 @@ func TestDiverged(t *testing.T) {
 	b.runOnBoth("CREATE DATABASE wide", "CREATE TABLE wide.a (id INT PRIMARY KEY)")
 	b.run(b.from, "INSERT INTO wide.a SELECT id FROM shop.item")
 	p, tables := b.copyWide(1, func(p copier.Progress) bool { return p.Done })
-	if b.checkEqual(tables); len(p.Position.String()) < 100_000 {
+	b.checkEqual(tables)
+	if len(p.Position.String()) < 100_000 {
 		t.Errorf("the position has %d bytes", len(p.Position.String()))
 	}
 	for _, s := range b.targets {

@@ -130,7 +130,8 @@ func (r *reader) planChunks(
 			if err != nil {
 				return fmt.Errorf("copy %s: %w", t, err)
 			}
-			if ch.limit *= 2; len(end) > 0 { // allow for concurrent inserts
+			ch.limit *= 2
+			if len(end) > 0 { // allow for concurrent inserts
 				ch.Upto = t.KeyOf(client.Raw(end[0]))
 			}
 		}

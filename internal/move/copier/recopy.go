@@ -176,7 +176,8 @@ func (c *copier) recopy(ctx context.Context, table int, state StaleTable) error 
 	for size := initialBatchRows(t); ; {
 		began := time.Now()
 		p := r.startBatch(ctx, table, state.LastKey, size)
-		if <-p.done; p.err != nil { // the table may have been altered
+		<-p.done
+		if p.err != nil { // the table may have been altered
 			return cmp.Or(c.catchUp(ctx), p.err)
 		}
 		batches := c.newBatches()
@@ -196,7 +197,8 @@ func (c *copier) recopy(ctx context.Context, table int, state StaleTable) error 
 			rows, state.LastKey = rows+len(ch.rows), ch.end()
 		}
 		c.addCopied(p, batches)
-		if state.Rows += uint64(rows); state.LastKey == nil {
+		state.Rows += uint64(rows)
+		if state.LastKey == nil {
 			return c.send(ctx, batches, c.progress.withStale(t.Name, nil))
 		}
 		size = nextBatchRows(t, rows, int(p.bytes.Load()), time.Since(began))

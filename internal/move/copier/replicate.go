@@ -142,7 +142,8 @@ func (c *copier) splitGroups(txns []tailer.Txn[[]Change]) [][]tailer.Txn[[]Chang
 	var out [][]tailer.Txn[[]Change]
 	for size, i := 0, 0; splittable && n > 1 && i < len(txns)-1; {
 		size += len(txns[i].Rows)
-		if i++; size >= left/n {
+		i++
+		if size >= left/n {
 			out, txns = append(out, txns[:i]), txns[i:]
 			left, n, size, i = left-size, n-1, 0, 0
 		}

@@ -65,7 +65,8 @@ func parseRotation(x *parse.DDLStmt, text string) (r rotation, ok bool) {
 	}
 	clause := stripComments(text)[x.Tables[0].End:]
 	if found := removesPartitions.FindStringSubmatch(clause); found != nil {
-		if r.ifExists = found[2] != ""; strings.EqualFold(found[1], "DROP") {
+		r.ifExists = found[2] != ""
+		if strings.EqualFold(found[1], "DROP") {
 			r.kind = removal
 		}
 		if !strings.EqualFold(found[3], "ALL") {
@@ -210,7 +211,8 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 		}
 	}
 	progress.Emptied = maps.Collect(maps.All(progress.Emptied))
-	if delete(progress.Emptied, table.Name); len(emptied) > 0 {
+	delete(progress.Emptied, table.Name)
+	if len(emptied) > 0 {
 		progress.Emptied[table.Name] = emptied
 	}
 	return c.saveProgress(ctx, at, after, progress)
@@ -268,7 +270,8 @@ func (c *copier) checkNoOwnRows(ctx context.Context, conn *client.Conn, table, t
 		if len(rows) > 0 {
 			return errOtherPartitions
 		}
-		if after = next; err != nil || next == nil {
+		after = next
+		if err != nil || next == nil {
 			return err
 		}
 	}

@@ -92,7 +92,8 @@ func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size 
 		if c.To, err = r.routeRow(t, after); err != nil {
 			return nil, 0, err
 		}
-		if c.From = c.To; before == nil || after == nil ||
+		c.From = c.To
+		if before == nil || after == nil ||
 			t.Placement != nil && !t.Placement.SameShardingKey(before, after) {
 			if c.From, err = r.routeRow(t, before); err != nil {
 				return nil, 0, err

@@ -103,7 +103,8 @@ func statementReason(text string) string {
 // as a batch, so that a resumed run prefers the progress of a target that has not saved it.
 func (p Progress) withStale(table string, state *StaleTable) Progress {
 	p.Batches, p.Stale = p.Batches+1, maps.Collect(maps.All(p.Stale))
-	if delete(p.Stale, table); state != nil {
+	delete(p.Stale, table)
+	if state != nil {
 		p.Stale[table] = *state
 	}
 	return p
@@ -158,7 +159,8 @@ func (c *copier) applyRecovery(ctx context.Context, source *client.Conn, from gt
 			return from, err
 		}
 	}
-	if c.progress = next; len(next.Stale) == 0 || c.OnProgress == nil {
+	c.progress = next
+	if len(next.Stale) == 0 || c.OnProgress == nil {
 		return from, nil
 	}
 	return from, c.OnProgress(next)
@@ -238,7 +240,8 @@ func (c *copier) acceptRequests(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if next = next.withStale(name, &StaleTable{}); ddl.Digest(definition) != request.Definition {
+		next = next.withStale(name, &StaleTable{})
+		if ddl.Digest(definition) != request.Definition {
 			next = next.withSuspended(name, "its definition changed on the source")
 		}
 		for i := range c.ddlStates { // all streams start counting again

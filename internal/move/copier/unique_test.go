@@ -151,7 +151,8 @@ func TestUpsertedValues(t *testing.T) {
 				b.run(b.from, "SET SESSION binlog_row_image = MINIMAL", "DELETE FROM many ORDER BY id DESC LIMIT 1",
 					"SET SESSION binlog_row_image = FULL")
 				_, tables := b.copyWide(uint64(round+2), reached(b.position()))
-				if b.checkEqual(tables); b.queryString(b.from, numbers) != b.queryString(b.dial(b.targets[0]),
+				b.checkEqual(tables)
+				if b.queryString(b.from, numbers) != b.queryString(b.dial(b.targets[0]),
 					numbers) {
 					t.Fatalf("round %d: ENUM or SET values differ numerically", round)
 				}

@@ -225,7 +225,8 @@ func (b *fixture) checkSameRows(table copier.Table) {
 	wrong := 0
 	for row, n := range counts {
 		if n != 0 {
-			if wrong++; wrong < 5 {
+			wrong++
+			if wrong < 5 {
 				b.t.Errorf("the source has %d more of %s in %s", n, row, table)
 			}
 		}

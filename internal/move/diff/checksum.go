@@ -80,7 +80,8 @@ func combineChecksums(
 	}
 	all := new(big.Int)
 	for _, s := range results {
-		if out.rows += s.rows; t.HasKey() {
+		out.rows += s.rows
+		if t.HasKey() {
 			all.Xor(all, s.digest)
 		} else {
 			all.Add(all, s.digest)

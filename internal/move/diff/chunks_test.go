@@ -129,7 +129,8 @@ func TestSkew(t *testing.T) {
 	pair.SetChunkRows(chunkRows)
 	err := pair.Compare(t.Context(), w.table("a"), nil, func(p diff.Progress) error {
 		pair.SetChunkRows(chunkRows)
-		if rows += p.Rows; p.Rows > 2*chunkRows || p.Differences != nil {
+		rows += p.Rows
+		if p.Rows > 2*chunkRows || p.Differences != nil {
 			t.Errorf("chunk of %d rows up to (%s), with %v", p.Rows, p.LastKey, p.Differences)
 		}
 		return nil

@@ -39,7 +39,8 @@ func newFixture(t *testing.T, flavorKind string) *fixture {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { conn.Close() })
-		if *c = conn; i == 0 {
+		*c = conn
+		if i == 0 {
 			w.socket = s.Socket
 		}
 	}

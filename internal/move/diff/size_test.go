@@ -32,7 +32,8 @@ func TestChunkSizer(t *testing.T) {
 		for range chunks {
 			n := s.next()
 			equal := rnd.Float64() < math.Pow(1-c.inFlight, float64(n))
-			if rows += n; !equal {
+			rows += n
+			if !equal {
 				reread += n
 			}
 			s.observe(n, sample{rows: uint64(n), elapsed: time.Duration(n) * c.perRow, equal: equal})

@@ -144,7 +144,8 @@ func (s *stream) collect(ctx context.Context, b *batch, e entry) (err error) {
 	}
 	for _, k := range keys {
 		id := k.String()
-		if delete(s.suspects, id); !b.seen[id] {
+		delete(s.suspects, id)
+		if !b.seen[id] {
 			if b.seen == nil {
 				b.seen = map[string]bool{}
 			}

@@ -212,7 +212,8 @@ func texts(ctx context.Context, conn *client.Conn, sql string) (out [][]string, 
 	for _, r := range rows {
 		var row []string
 		for _, v := range r {
-			if row = append(row, v.String()); v.IsNull() {
+			row = append(row, v.String())
+			if v.IsNull() {
 				row[len(row)-1] = `\N`
 			}
 		}

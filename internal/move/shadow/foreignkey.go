@@ -41,7 +41,8 @@ func loadForeignKeys(ctx context.Context, conn *client.Conn, database string) (o
 		"information_schema.key_column_usage WHERE table_schema = "+value.String(database)+
 		" AND referenced_table_name IS NOT NULL ORDER BY BINARY table_name, constraint_name, ordinal_position")
 	for _, r := range rows {
-		if child, name := r[0].String(), r[1].String(); r[6].String() == "1" {
+		child, name := r[0].String(), r[1].String()
+		if r[6].String() == "1" {
 			out = append(out, foreignKey{
 				name: name, child: child, parent: r[3].String(), foreign: r[2].String() != database,
 				acts: acts[[2]string{child, name}],
@@ -68,7 +69,8 @@ func ancestors(keys []foreignKey, table string) (names []string, chained bool) {
 			if k.child != names[i] || !k.acts {
 				continue
 			}
-			if chained = chained || acting[k.child]; !slices.Contains(names, k.parent) {
+			chained = chained || acting[k.child]
+			if !slices.Contains(names, k.parent) {
 				names = append(names, k.parent)
 			}
 		}
@@ -130,7 +132,8 @@ func decodeParentRows(all []entry, parents []*parent, rows *event.Rows) ([]entry
 			if slices.Equal(before, after) {
 				continue
 			}
-			if all = append(all, entry{key: before, parent: x}); after != nil {
+			all = append(all, entry{key: before, parent: x})
+			if after != nil {
 				all = append(all, entry{key: after, parent: x, updated: true})
 			}
 		}

@@ -113,7 +113,8 @@ func (p Progress) lastKey() (key move.Key) {
 
 // advance records that rows up to key were processed. A nil key starts the next phase.
 func (p *Progress) advance(key move.Key, rows uint64, next Phase) {
-	if p.LastKey, p.Rows = nil, p.Rows+rows; key == nil {
+	p.LastKey, p.Rows = nil, p.Rows+rows
+	if key == nil {
 		p.enter(next)
 	}
 	for _, literal := range key {
@@ -122,7 +123,8 @@ func (p *Progress) advance(key move.Key, rows uint64, next Phase) {
 }
 
 func (p *Progress) enter(phase Phase) {
-	if p.Phase, p.LastKey = phase, nil; phase != Ready {
+	p.Phase, p.LastKey = phase, nil
+	if phase != Ready {
 		p.Rows = 0
 	}
 }

@@ -133,7 +133,8 @@ func (a alteration) check(t *testing.T, s *servers.Server) {
 	}
 	must(t, f.begin(a.clauses))
 	err := f.settle()
-	if f.both(a.later); err == nil {
+	f.both(a.later)
+	if err == nil {
 		err = f.settle()
 	}
 	if a.row == "" {
@@ -324,7 +325,8 @@ func TestEventsDuringTheCopy(t *testing.T) {
 		})
 		t.Run("the table is altered", func(t *testing.T) {
 			f := start(t, "")
-			if f.in("online", "CREATE INDEX v ON t (v)"); !errors.Is(f.settle(), ErrAltered) {
+			f.in("online", "CREATE INDEX v ON t (v)")
+			if !errors.Is(f.settle(), ErrAltered) {
 				t.Error("the cutover would drop the new index")
 			}
 		})

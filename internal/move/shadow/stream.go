@@ -202,7 +202,8 @@ func (s *stream) step(ctx context.Context) error {
 	for more, reads := true, 0; more && reads < 4; reads++ {
 		s.tailer.Wake()
 		n, err := s.applyNext(ctx)
-		if more = n > 0; err != nil {
+		more = n > 0
+		if err != nil {
 			return err
 		}
 	}

@@ -100,7 +100,8 @@ func (d Destination) Translate(o *Object, definer string) *Object {
 		afterDot := i > 0 && tokens[i-1].Word == "."
 		switch {
 		case inHeader && (x.Word == "ENABLE" || x.Word == "DISABLE"):
-			if inHeader = false; i+2 < len(tokens) && tokens[i+1].Word == "ON" { // ON REPLICA
+			inHeader = false
+			if i+2 < len(tokens) && tokens[i+1].Word == "ON" { // ON REPLICA
 				x.End = tokens[i+2].End
 			}
 			replace(x, "DISABLE")

@@ -350,7 +350,8 @@ func TestIrrelevantXA(t *testing.T) {
 					t.Fatal(err)
 				}
 				for _, txn := range txns {
-					if got, s.pendingXA = append(got, txn.Rows...), txn.PendingXA; !txn.More {
+					got, s.pendingXA = append(got, txn.Rows...), txn.PendingXA
+					if !txn.More {
 						tracker.Add(txn.ID)
 					}
 				}

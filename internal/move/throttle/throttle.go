@@ -100,8 +100,10 @@ func (t *Throttler) pauseRatio() float64 {
 func (t *Throttler) RecordPause(elapsed time.Duration, statements uint64) {
 	// Accumulate small samples until they are significant, unless the workload has changed.
 	weight, expected := decay, t.baseline.perSecond()*elapsed.Seconds()
-	if n := float64(statements); t.baseline.statements < minSampleStatements {
-		if weight = 1; math.Abs(n-expected) > noiseSigmas*math.Sqrt(max(n, expected)) {
+	n := float64(statements)
+	if t.baseline.statements < minSampleStatements {
+		weight = 1
+		if math.Abs(n-expected) > noiseSigmas*math.Sqrt(max(n, expected)) {
 			weight = 0
 		}
 	}

@@ -118,7 +118,8 @@ func (r *reader) next() (event, error) {
 	if e.size < headerSize {
 		return event{}, fmt.Errorf("invalid event size %d at offset %d: %w", e.size, r.offset, ErrFormat)
 	}
-	if r.events++; r.events == 1 && e.kind != typeFormat {
+	r.events++
+	if r.events == 1 && e.kind != typeFormat {
 		return event{}, fmt.Errorf("first event has unexpected type %d: %w", e.kind, ErrFormat)
 	}
 	if e.kind == typeEncryption {

@@ -115,7 +115,8 @@ func testLogins(t *testing.T, e *env) {
 		for _, network := range []string{"tcp", "tcp", "unix"} { // full, then fast authentication
 			cfg := e.config()
 			cfg.User, cfg.Password = user, "pässword"
-			if cfg.Network = network; network == "unix" {
+			cfg.Network = network
+			if network == "unix" {
 				exec(t, root, "FLUSH PRIVILEGES") // clears the password cache
 				cfg.Addr = e.s.Socket
 			}

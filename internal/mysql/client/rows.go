@@ -49,7 +49,8 @@ func (c *Conn) QueryBytes(ctx context.Context, sql []byte) (*Rows, error) {
 func (k *call) rows(binary, cursor bool) (*Rows, error) {
 	r := &Rows{k: k, binary: binary, cursor: cursor}
 	k.c.busy = true
-	if r.readHeader(); r.err != nil {
+	r.readHeader()
+	if r.err != nil {
 		return nil, r.err
 	}
 	return r, nil

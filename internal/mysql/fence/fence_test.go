@@ -55,7 +55,8 @@ type session struct {
 
 func (s *server) session(_ context.Context, f func(fence.Conn) error) error {
 	s.mu.Lock()
-	if s.sessions++; s.settingReadOnly == nil {
+	s.sessions++
+	if s.settingReadOnly == nil {
 		s.settingReadOnly, s.killed = make(map[uint32]bool), make(map[uint32]bool)
 	}
 	c := session{s, s.sessions, new(bool)}
@@ -109,7 +110,8 @@ func (c session) States(_ context.Context, query string) (map[string]string, err
 	for i := range c.s.waiting + c.s.orphaned {
 		out[strconv.Itoa(100+i)] = "Commit"
 	}
-	if leader := "Waiting for semi-sync ACK from slave"; c.s.heartbeatWaiting {
+	leader := "Waiting for semi-sync ACK from slave"
+	if c.s.heartbeatWaiting {
 		out["99"] = leader
 	} else if c.s.waiting+c.s.orphaned > 0 {
 		out["100"] = leader
@@ -145,7 +147,8 @@ func (s *server) apply(sql string) error {
 			delete(s.settingReadOnly, uint32(n))
 		}
 	case strings.Contains(sql, "master_enabled=OFF"):
-		if s.falseOKs += s.waiting; s.heartbeatWaiting && !s.killed[99] {
+		s.falseOKs += s.waiting
+		if s.heartbeatWaiting && !s.killed[99] {
 			s.falseOKs++
 		}
 		s.waiting, s.orphaned, s.heartbeatWaiting = 0, 0, false
@@ -164,7 +167,8 @@ func (s *server) wait(ctx context.Context, id uint32) error {
 		}
 		waits = s.waiting+s.orphaned > 0 || s.stuck || s.heartbeatWaiting
 		s.readOnly = s.readOnly || !waits
-		if s.settingReadOnly[id] = waits; !waits {
+		s.settingReadOnly[id] = waits
+		if !waits {
 			delete(s.settingReadOnly, id)
 		}
 		s.mu.Unlock()

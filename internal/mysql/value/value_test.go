@@ -42,7 +42,8 @@ func unquote(t *rapid.T, lit string, noBackslash bool) string {
 	for i := 0; i < len(in); i++ {
 		switch {
 		case in[i] == '\'':
-			if i++; i >= len(in) || in[i] != '\'' {
+			i++
+			if i >= len(in) || in[i] != '\'' {
 				t.Fatalf("%q ends early", lit)
 			}
 			out = append(out, '\'')

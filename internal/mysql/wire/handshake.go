@@ -134,7 +134,8 @@ func ParseHandshakeResponse(payload []byte, offered Capability) (h *HandshakeRes
 	sent := Capability(r.u32())
 	h = &HandshakeResponse{MaxPacket: r.u32(), Charset: r.u8()}
 	r.bytes(19)
-	if ext := r.u32(); !sent.Has(ClientMySQL) && !offered.Has(ClientMySQL) {
+	ext := r.u32()
+	if !sent.Has(ClientMySQL) && !offered.Has(ClientMySQL) {
 		sent |= Capability(ext) << 32
 	}
 	if r.bad || !sent.Has(ClientProtocol41) {

@@ -33,7 +33,8 @@ func (c *Conn) SetMeter(m Meter) {
 
 // growBig grows the large-packet buffer to size bytes.
 func (c *Conn) growBig(size, announced int) error {
-	if want := max(size, announced); c.meter != nil && size > maxUnmeteredBytes && size > c.metered {
+	want := max(size, announced)
+	if c.meter != nil && size > maxUnmeteredBytes && size > c.metered {
 		if err := c.meter.Reserve(want - c.metered); err != nil {
 			c.dropBig()
 			return err

@@ -177,7 +177,8 @@ func (s *Scanner) packet() error {
 	case scanFirst:
 		return s.first(head)
 	case scanColumns:
-		if s.cols--; s.cols == 0 {
+		s.cols--
+		if s.cols == 0 {
 			s.columnsDone()
 		}
 	case scanColumnsEOF:
@@ -352,7 +353,8 @@ func (s *Scanner) prepared(head []byte) error {
 	classic := !s.caps.Has(ClientDeprecateEOF)
 	switch s.state {
 	case scanParams:
-		if s.cols--; s.cols > 0 {
+		s.cols--
+		if s.cols > 0 {
 			return nil
 		}
 		if classic {
@@ -361,7 +363,8 @@ func (s *Scanner) prepared(head []byte) error {
 			s.prepareColumns()
 		}
 	case scanPrepColumns:
-		if s.cols--; s.cols > 0 {
+		s.cols--
+		if s.cols > 0 {
 			return nil
 		}
 		s.state = scanDone

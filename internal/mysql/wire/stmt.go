@@ -104,7 +104,8 @@ func (e *Execute) Parse(payload []byte, nparams int, types []ParamType, long [][
 	}
 	bitmap := r.bytes(bitmapLen(n, 0))
 	if bound := r.u8(); bound != 0 {
-		if e.readTypes(&r, n, attrs); r.bad {
+		e.readTypes(&r, n, attrs)
+		if r.bad {
 			return malformed("execute: types of the parameters")
 		}
 		e.NewTypes = e.types[:nparams]

@@ -118,7 +118,8 @@ func (m *Manager) copyShards(ctx context.Context, w *run.Work, spec *backupv1.Ba
 		if err != nil {
 			return fmt.Errorf("shard %s: %w", shard, err)
 		}
-		if sources[shard] = c.Tablet; w.Dry() {
+		sources[shard] = c.Tablet
+		if w.Dry() {
 			w.Note(shard, "copy "+c.GetAlias()+" to "+a.Repo.URL())
 		}
 	}
@@ -170,7 +171,8 @@ func (m *Manager) publish(ctx context.Context, w *run.Work, spec *backupv1.Backu
 			return refusef("the copy of shard %s is not in %s; give agents and control nodes the same storage",
 				b.GetShard().GetName(), a.Repo.URL())
 		}
-		if manifest.Bases[i] = base; w.Attempt() == 1 {
+		manifest.Bases[i] = base
+		if w.Attempt() == 1 {
 			if err := a.DeleteAttempts(ctx, spec.GetId(), base); err != nil {
 				return err
 			}

@@ -183,7 +183,8 @@ func (m *Manager) Collect(ch chan<- prometheus.Metric) {
 		}
 		ok := s.err == nil && len(s.unrestorable) == 0
 		for _, a := range m.shardArchives(view) {
-			if ok = ok && a.Lag != nil; a.Lag != nil {
+			ok = ok && a.Lag != nil
+			if a.Lag != nil {
 				gauge(lag, a.GetLag().AsDuration().Seconds(), name, a.GetShard())
 			}
 		}

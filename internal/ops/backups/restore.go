@@ -213,7 +213,8 @@ func (r *restore) awaitTablets(ctx context.Context) error {
 			return false, err
 		}
 		if err != nil && ctx.Err() == nil && (missing == nil || missing.Error() != err.Error()) {
-			if missing = err; r.work.Set(FactProgress, workflow.Text(err.Error())) == nil {
+			missing = err
+			if r.work.Set(FactProgress, workflow.Text(err.Error())) == nil {
 				_ = r.work.Save(ctx) // only for display
 			}
 		}

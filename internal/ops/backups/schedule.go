@@ -72,7 +72,8 @@ func nextBackup(s *topov1.BackupSchedule, newest backup.Backup, now time.Time) (
 	if err != nil {
 		return due, overdue
 	}
-	if due = now; newest.Manifest != nil {
+	due = now
+	if newest.Manifest != nil {
 		due = times.Next(newest.GetStartedAt().AsTime())
 	}
 	// Allow for a backup that takes twice as long as the last one.

@@ -61,7 +61,8 @@ func List(ctx context.Context, a backup.Archive, only string, extra ...string) (
 	if err != nil {
 		return nil, err
 	}
-	if names = slices.Compact(slices.Sorted(slices.Values(append(names, extra...)))); only != "" {
+	names = slices.Compact(slices.Sorted(slices.Values(append(names, extra...))))
+	if only != "" {
 		if !slices.Contains(names, only) {
 			return nil, errcode.New(errcode.RecordMissing, "keyspace", only)
 		}

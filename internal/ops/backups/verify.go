@@ -91,7 +91,8 @@ func (m *Manager) verify(ctx context.Context, w *run.Work, spec *backupv1.Verify
 	shards := map[string]*backupv1.ShardRef{}
 	for _, b := range manifest.GetBases() {
 		name := b.GetShard().GetName()
-		if shards[name] = b.GetShard(); w.Dry() {
+		shards[name] = b.GetShard()
+		if w.Dry() {
 			w.Note(name, "restore into a scratch server on the host of "+tablets[name].GetAlias())
 		}
 	}

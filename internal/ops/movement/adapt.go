@@ -365,7 +365,8 @@ func (a TableAdapter) prepare(
 		var drops, creates []*tableChange
 		for _, c := range changes {
 			if slices.Contains(c.outdated, at) {
-				if drops = append(drops, c); c.Table != nil {
+				drops = append(drops, c)
+				if c.Table != nil {
 					creates = append(creates, c)
 				}
 			}

@@ -184,7 +184,8 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 			}
 			return j.verify(ctx, w, !standalone)
 		}
-		if c.differences, c.unverifiedRows = nil, nil; err != nil {
+		c.differences, c.unverifiedRows = nil, nil
+		if err != nil {
 			c.outcome = c.final
 			return errors.Join(err, c.setFacts())
 		}

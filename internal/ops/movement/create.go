@@ -516,7 +516,8 @@ func (j *Job) PagedAdminQuery(ctx context.Context, p *Primary) func(query string
 	return func(query string) (out [][]string, err error) {
 		for {
 			rows, err := j.AdminQuery(ctx, p, fmt.Sprintf("%s LIMIT %d, %d", query, len(out), MaxAdminRows))
-			if out = append(out, rows...); err != nil || len(rows) < MaxAdminRows {
+			out = append(out, rows...)
+			if err != nil || len(rows) < MaxAdminRows {
 				return out, err
 			}
 		}

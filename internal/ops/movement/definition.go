@@ -96,7 +96,8 @@ func (s *Sessions) OutdatedTargets(
 				return nil, err
 			}
 			const constraint = "\n  CONSTRAINT "
-			if want = []string{printed}; strings.Count(have, constraint) == strings.Count(d.CreateSQL, constraint) {
+			want = []string{printed}
+			if strings.Count(have, constraint) == strings.Count(d.CreateSQL, constraint) {
 				have = ddl.StripConstraints(have)
 			}
 		}

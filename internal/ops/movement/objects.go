@@ -166,7 +166,8 @@ func recordObjects(m *reshardv1.Movement, plan *objectPlan, existing map[stored.
 			r = &reshardv1.MovedObject{Kind: o.Kind, Name: o.Name, Preexisting: new(existing[id] && !isReverse(m))}
 			m.Objects = append(m.Objects, r)
 		}
-		if r.Shared = new(plan.Shared[id]); !isReverse(m) {
+		r.Shared = new(plan.Shared[id])
+		if !isReverse(m) {
 			r.OriginalDefiner = o.Definer
 		}
 		if o.Enabled != nil {
@@ -294,7 +295,8 @@ func (j *Job) copyObjects(ctx context.Context, w *run.Work) error {
 			return err
 		}
 	}
-	if j.copiedObjects = plan; len(m.GetObjects()) == 0 {
+	j.copiedObjects = plan
+	if len(m.GetObjects()) == 0 {
 		return nil
 	}
 	write, err := j.objectWriter(ctx, m, revision, plan, isNotTrigger)

@@ -74,7 +74,8 @@ func Report(results ...error) error {
 			failed = cmp.Or(failed, err)
 		}
 	}
-	if add(errors.Join(results...)); failed != nil || len(report.GetObstacles()) == 0 {
+	add(errors.Join(results...))
+	if failed != nil || len(report.GetObstacles()) == 0 {
 		return failed
 	}
 	text := english.Plural(len(report.GetObstacles()), "obstacle prevents", "obstacles prevent") + " the move:\n"

@@ -48,7 +48,8 @@ func StreamCondition(
 	if cause == "" {
 		cause = "it is waiting for " + s.GetWaitsFor()
 	}
-	if stream += " is stalled"; stalledFor >= time.Second {
+	stream += " is stalled"
+	if stalledFor >= time.Second {
 		stream += fmt.Sprintf(" (for %s)", stalledFor.Round(time.Second))
 	}
 	c := workflow.NewCondition(workflow.Stalled, stream+": "+cause,

@@ -83,7 +83,8 @@ func (s Supervisor) Run(ctx context.Context) {
 // supervise checks one workflow until ctx is done.
 func (s Supervisor) supervise(ctx context.Context, id string) {
 	for delay, last := superviseInterval, ""; retry.Sleep(ctx, delay) == nil; {
-		if delay = superviseInterval; !s.Owns(id) {
+		delay = superviseInterval
+		if !s.Owns(id) {
 			continue
 		}
 		blocked, err := s.check(ctx, id)

@@ -43,7 +43,8 @@ func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, where strin
 	// By table: TIMESTAMP columns, and columns derived from them.
 	timestamps, derived := map[string][]string{}, map[string][]string{}
 	for _, c := range columns {
-		if table := c[0].String(); c[4].String() == "" {
+		table := c[0].String()
+		if c[4].String() == "" {
 			timestamps[table] = append(timestamps[table], c[1].String())
 		}
 	}

@@ -71,7 +71,8 @@ func (j *Job) installTriggers(ctx context.Context, w *run.Work, m *reshardv1.Mov
 	if unchanged && !hasTriggers(m) {
 		return nil
 	}
-	if m = proto.CloneOf(m); !unchanged {
+	m = proto.CloneOf(m)
+	if !unchanged {
 		if err := Report(j.checkObjects(ctx, m, plan)); err != nil {
 			return err
 		}

@@ -240,7 +240,8 @@ func (j *job) startStreams(ctx context.Context, w *run.Work, c shadow.Change) (s
 			return c, refused("table %s differs between shards %s and %s; see `pelorus schema diff %s`", c.GetTable(),
 				c.GetShards()[0], c.GetShards()[i], c.GetKeyspace())
 		}
-		if instant = instant && p.noInstant == ""; p.noInstant != "" && j.spec.GetPreferInstant() {
+		instant = instant && p.noInstant == ""
+		if p.noInstant != "" && j.spec.GetPreferInstant() {
 			w.Note(c.GetShards()[i], "the table is copied, because "+p.noInstant)
 		}
 	}

@@ -64,7 +64,8 @@ func (j *job) request(ctx context.Context, w *run.Work, forward bool) error {
 	}
 	return w.Act(ctx, j.ID, "restart the streams", func(ctx context.Context) error {
 		return j.update(ctx, w, func(c *migrationv1.SchemaChange) error {
-			if c.Request = new(c.GetRequest() + 1); !j.args.GetUnverified() {
+			c.Request = new(c.GetRequest() + 1)
+			if !j.args.GetUnverified() {
 				c.VerifyRequest = c.Request
 			}
 			return nil
@@ -246,7 +247,8 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 		return err
 	}
 	if err := j.update(ctx, w, func(record *migrationv1.SchemaChange) error {
-		if record.Decided = new(true); record.GetPaused() {
+		record.Decided = new(true)
+		if record.GetPaused() {
 			return errors.New("the migration is paused")
 		}
 		return nil

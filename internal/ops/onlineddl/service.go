@@ -322,7 +322,8 @@ func (s *Service) setPaused(
 			return true, nil
 		}
 		err = s.Topo.UpdateSchemaChange(ctx, req.GetId(), func(record *migrationv1.SchemaChange) error {
-			if c.SchemaChange, record.Paused = record, &paused; paused && record.GetDecided() {
+			c.SchemaChange, record.Paused = record, &paused
+			if paused && record.GetDecided() {
 				return errcode.New(errcode.WorkflowRefused, w.GetId(), "cutting over", "some shards may have swapped")
 			}
 			return nil

@@ -208,7 +208,8 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 		}
 	}
 	copying := slices.ContainsFunc(states, func(s shardState) bool { return s.progress.Phase == shadow.Copy })
-	if m.State = new(stateOf(w, c.GetPaused(), copying)); condition.GetState() == workflow.Failed {
+	m.State = new(stateOf(w, c.GetPaused(), copying))
+	if condition.GetState() == workflow.Failed {
 		m.State = new(workflow.Failed)
 	}
 	if failure := w.GetOperation().GetError(); failure != "" && w.GetStage() != "" {

@@ -108,7 +108,8 @@ func TestErrantDetectedWhenSourceRejectsGTID(t *testing.T) {
 		p.BinlogState = p.Executed
 		st.ReignTerm, st.Server.Executed, st.Server.BinlogState = proto.Uint64(et.Term-1), proto.String("0-777-2"),
 			proto.String("0-777-2")
-		if r := st.Replication; rejected {
+		r := st.Replication
+		if rejected {
 			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("No"), proto.Uint32(1236),
 				proto.String("0-777-2, which is not in the master's binlog")
 		}

@@ -145,7 +145,8 @@ func (s *Server) FenceServer(
 			return connect.NewError(connect.CodeUnavailable, fmt.Errorf("no server listens there"))
 		}
 		resp.WasOpen = proto.Bool(!other.readOnly)
-		if resp.ReadOnly = proto.Bool(!other.blocked); other.blocked {
+		resp.ReadOnly = proto.Bool(!other.blocked)
+		if other.blocked {
 			return nil
 		}
 		other.readOnly = true

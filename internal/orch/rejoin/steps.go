@@ -369,7 +369,8 @@ func (a *attempt) waitForClone(ctx context.Context, cond func(*tabletv1.CloneSta
 				a.alias(), unreachableTimeout, err)
 			return true, nil
 		}
-		if last = err; err == nil {
+		last = err
+		if err == nil {
 			responded = time.Now()
 			st := cloneWithID(resp.Msg.GetStatus(), a.work.ID())
 			done, err := cond(st)

@@ -436,7 +436,8 @@ func (r *revocation) probeHost(ctx context.Context) (silent bool, update func())
 	silent = bounded.Err() != nil
 	alive := <-handshake
 	return silent, func() {
-		if r.termEnd.ServerAlive = alive; !alive && r.termEnd.AgentGone == fact.Unknown {
+		r.termEnd.ServerAlive = alive
+		if !alive && r.termEnd.AgentGone == fact.Unknown {
 			r.termEnd.AgentGone = fact.False
 		}
 	}

@@ -109,7 +109,8 @@ func TestTokensWithoutTLS(t *testing.T) {
 		req.RemoteAddr = c.peer
 		req.Header.Set("Authorization", "Bearer "+c.token)
 		w := httptest.NewRecorder()
-		if guard.ServeHTTP(w, req); w.Code != c.want {
+		guard.ServeHTTP(w, req)
+		if w.Code != c.want {
 			t.Errorf("case %d: status %d, want %d", i, w.Code, c.want)
 		}
 	}

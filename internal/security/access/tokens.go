@@ -45,7 +45,8 @@ func OpenTokens(accessFile, tokenFile string, log *slog.Logger) (*Tokens, error)
 			return nil, fmt.Errorf("%s: %w", accessFile, err)
 		}
 		ids := &identities{tokens: f.Tokens}
-		if token := bytes.TrimSpace(files[1]); tokenFile != "" {
+		token := bytes.TrimSpace(files[1])
+		if tokenFile != "" {
 			if len(token) < minTokenBytes || len(token) > maxTokenBytes {
 				return nil, fmt.Errorf("the token in %s must be %d to %d bytes long",
 					tokenFile, minTokenBytes, maxTokenBytes)

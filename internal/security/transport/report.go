@@ -33,7 +33,8 @@ func (n *Node) Report() Report {
 	r := Report{Mode: n.Mode()}
 	if r.Mode != Off {
 		m, err := n.files.Current()
-		if r.NotBefore, r.NotAfter = m.notBefore, m.notAfter; err != nil {
+		r.NotBefore, r.NotAfter = m.notBefore, m.notAfter
+		if err != nil {
 			r.ReloadError = err.Error()
 		}
 	}

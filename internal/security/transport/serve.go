@@ -93,7 +93,8 @@ func (n *Node) Serve(ctx context.Context, ln net.Listener, h http.Handler, grace
 			srv.Close()
 		}
 	})
-	if err := srv.Serve(ln); stop() {
+	err := srv.Serve(ln)
+	if stop() {
 		return fmt.Errorf("serve HTTP on %v: %w", ln.Addr(), err)
 	}
 	<-stopped
@@ -174,7 +175,8 @@ func (c *serverConn) negotiate(cfg *tls.Config) (net.Conn, error) {
 		if err == nil {
 			c.peer.Identity, err = certs.IdentityOf(chain[0])
 		}
-		if c.peer.Err = err; err == nil {
+		c.peer.Err = err
+		if err == nil {
 			c.peer.Cert = chain[0]
 			go c.closeWhenUntrusted(chain, m, first)
 		}

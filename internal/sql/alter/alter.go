@@ -151,11 +151,13 @@ func nesting(x token) int { return map[string]int{"(": 1, ")": -1}[x.Word] }
 func split(t tokens) (out []tokens) {
 	start, depth := 0, 0
 	for i := 0; i <= len(t); i++ {
-		if depth += nesting(t.at(i)); i < len(t) && (depth > 0 || !t.is(i, ",")) {
+		depth += nesting(t.at(i))
+		if i < len(t) && (depth > 0 || !t.is(i, ",")) {
 			continue
 		}
 		clause := t[start:i]
-		if start = i + 1; clause.skip("ALGORITHM") || clause.skip("LOCK") {
+		start = i + 1
+		if clause.skip("ALGORITHM") || clause.skip("LOCK") {
 			clause.skip("=")
 			clause = clause.from(1)
 		}

@@ -169,7 +169,8 @@ func (k *Keyspace) indexChildren() {
 	for _, table := range k.Tables() {
 		for _, t := range table.Versions() {
 			for i, key := range t.ForeignKeys {
-				if parent := k.fold(key.ParentTable); key.ParentDatabase == "" {
+				parent := k.fold(key.ParentTable)
+				if key.ParentDatabase == "" {
 					k.children[parent] = append(k.children[parent], Child{t.Name, &t.ForeignKeys[i]})
 				}
 			}

@@ -123,7 +123,8 @@ func (d *Drift) compare(base, t *Table) (first string) {
 			*flag, first = true, cmp.Or(first, what)
 		}
 	}
-	if note(&d.Whole, t == nil, "it is missing"); t == nil {
+	note(&d.Whole, t == nil, "it is missing")
+	if t == nil {
 		return first
 	}
 	note(&d.Whole, (t.View == nil) != (base.View == nil) ||

@@ -76,7 +76,8 @@ func (c *change) check(k *vschema.Keyspace, origins map[string]*origin) error {
 			continue
 		}
 		r := rowCheck{change: c, origin: o, table: t, old: c.before.Catalog.Table(k.Name, o.table)}
-		if r.placement(); def != r.old {
+		r.placement()
+		if def != r.old {
 			r.vindexColumns(def)
 			r.columns(def)
 			r.uniqueKeys(def)

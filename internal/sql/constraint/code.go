@@ -168,7 +168,8 @@ func (x *code) analyze(body, sqlMode string) {
 			}
 		}
 	}
-	if x.result.running = false; x.recursive && x.result.Key != nil {
+	x.result.running = false
+	if x.recursive && x.result.Key != nil {
 		x.unknown("a recursive call")
 	}
 }
@@ -453,7 +454,8 @@ func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *s
 	}
 	callee := x.routine(x.keyspace, r, x.everyShard && r.Kind == catalog.Procedure)
 	if callee.running {
-		if x.recursive = true; callee != x.result {
+		x.recursive = true
+		if callee != x.result {
 			x.unknown("a recursive call")
 		}
 		return

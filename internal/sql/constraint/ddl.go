@@ -119,7 +119,8 @@ func (d *draft) trigger(x *parse.DDLStmt, t *tokens) {
 	}
 	def := catalog.Trigger{Name: x.Name.Name.Name, Timing: t.at(0).Word, Event: t.at(1).Word, SQLMode: d.sqlMode()}
 	t.through("EACH")
-	if t.next(); t.is("FOLLOWS", "PRECEDES") {
+	t.next()
+	if t.is("FOLLOWS", "PRECEDES") {
 		t.take(2)
 	}
 	table := d.edit(x.Tables[0].Name.Name)
@@ -177,7 +178,8 @@ func (d *draft) table(x *parse.DDLStmt, t *tokens) {
 		if d.Tables[name] != nil {
 			d.alter(name, t)
 		}
-		if other := x.Tables[len(x.Tables)-1].Name.Name; exchanges {
+		other := x.Tables[len(x.Tables)-1].Name.Name
+		if exchanges {
 			d.origins[name], d.origins[other] = d.origins[other], d.origins[name]
 		} else {
 			d.rename(name, other)
@@ -189,7 +191,8 @@ func (d *draft) table(x *parse.DDLStmt, t *tokens) {
 		delete(d.origins, name)
 		d.Tables[name] = cmp.Or(d.Tables[x.Like.Name.Name], &catalog.Table{})
 		table, definitions := d.edit(name), t.group()
-		if table.ForeignKeys, table.Triggers = nil, nil; x.Like.Name.Name == "" {
+		table.ForeignKeys, table.Triggers = nil, nil
+		if x.Like.Name.Name == "" {
 			table.Collation = collation(t, d.Collation, d.Database)
 			for _, item := range definitions.items() {
 				d.add(table, item)
@@ -357,7 +360,8 @@ func (d *draft) column(table *catalog.Table, t *tokens) catalog.Column {
 		table.Indexes = append(table.Indexes, index)
 	}
 	c.Type = columnType(own, table.Collation, d.Database)
-	if own.until("AS", "DEFAULT"); own.accept("AS") {
+	own.until("AS", "DEFAULT")
+	if own.accept("AS") {
 		c.Generated = own.group().text()
 	} else {
 		c.Default = own.text()
@@ -409,7 +413,8 @@ var typeSynonyms = map[string]string{
 func columnType(t *tokens, inherited string, db catalog.Database) catalog.Type {
 	t.accept("NATIONAL")
 	sql := strings.ToLower(t.next().Name)
-	if sql = cmp.Or(typeSynonyms[sql], sql); t.accept("VARYING") {
+	sql = cmp.Or(typeSynonyms[sql], sql)
+	if t.accept("VARYING") {
 		sql = "varchar"
 	}
 	if t.is("(") {

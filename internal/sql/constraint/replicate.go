@@ -22,7 +22,8 @@ func CheckReplicable(sql []byte, mode parse.Mode) error {
 			columns = item.group().items()
 		}
 		for _, column := range columns {
-			if column.through("DEFAULT"); !column.empty() && varies(column.text(), mode) {
+			column.through("DEFAULT")
+			if !column.empty() && varies(column.text(), mode) {
 				return errcode.New(errcode.UnsafeDefault)
 			}
 		}

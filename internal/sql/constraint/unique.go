@@ -88,7 +88,8 @@ func (r *rowCheck) newValue(c *catalog.Column) string {
 		v = value.Ident(old.Name)
 	default:
 		t := tokenize([]byte(c.Default), r.before.Mode)
-		if t.accept("DEFAULT"); c.AutoIncrement || varies(c.Default, r.before.Mode) || t.is("NULL") ||
+		t.accept("DEFAULT")
+		if c.AutoIncrement || varies(c.Default, r.before.Mode) || t.is("NULL") ||
 			t.empty() && c.Nullable {
 			return ""
 		}
@@ -99,7 +100,8 @@ func (r *rowCheck) newValue(c *catalog.Column) string {
 	}
 	if c.Kind == value.KindString && c.Collation != old.Collation {
 		// A draft uses this suffix for any default collation.
-		if v = "CONVERT(" + v + " USING " + c.Charset + ")"; c.Charset == "utf8mb4" ||
+		v = "CONVERT(" + v + " USING " + c.Charset + ")"
+		if c.Charset == "utf8mb4" ||
 			!strings.HasSuffix(c.Collation, "_general_ci") {
 			v = "(" + v + " COLLATE " + c.Collation + ")"
 		}
@@ -152,7 +154,8 @@ func (r *rowCheck) findDuplicate(name string, parts []keyPart) {
 				fmt.Sprintf("%s LIKE '%s%%'", digest, suspect), SampleRows) {
 				for _, row := range rows {
 					full, text, _ := strings.Cut(row, " ")
-					if entry, _ := hex.DecodeString(text); seen[full] {
+					entry, _ := hex.DecodeString(text)
+					if seen[full] {
 						r.err = errcode.New(errcode.CrossShardDuplicate, string(entry), name)
 						return
 					}
@@ -180,7 +183,8 @@ func (r *rowCheck) repeatedDigests(digest string, pass, passes int) (repeated []
 	count := map[string]int{}
 	for _, rows := range shards {
 		for d := range strings.SplitSeq(strings.Join(rows, ","), ",") {
-			if count[d]++; count[d] == 2 && len(d) == digestChars {
+			count[d]++
+			if count[d] == 2 && len(d) == digestChars {
 				repeated = append(repeated, d)
 			}
 		}

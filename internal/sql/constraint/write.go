@@ -62,7 +62,8 @@ func writesOf(s *semantics.Statement) (out []Write) {
 		var assignments []parse.Assignment
 		switch x := s.Root.Node.(type) {
 		case *parse.InsertStmt:
-			if add(source, Insert, ""); x.Replace {
+			add(source, Insert, "")
+			if x.Replace {
 				add(source, Delete, "")
 			}
 			assignments = x.OnDuplicate
@@ -152,7 +153,8 @@ func (c *checker) children(w Write) (f *Fault) {
 
 // actionOf returns the change to a child that follows an event on its parent, or an empty rule.
 func actionOf(child *vschema.Table, key *catalog.ForeignKey, event string) (_ Write, rule string) {
-	if rule = key.OnUpdate; event == Delete {
+	rule = key.OnUpdate
+	if event == Delete {
 		rule = key.OnDelete
 	}
 	switch {

@@ -17,7 +17,8 @@ func TestNeedsPrimary(t *testing.T) {
 	} {
 		for _, body := range bodies {
 			var f Finder
-			if f.Routine(nil, &catalog.Routine{Body: body}); f.NeedsPrimary() != want {
+			f.Routine(nil, &catalog.Routine{Body: body})
+			if f.NeedsPrimary() != want {
 				t.Errorf("%q: want %t", body, want)
 			}
 		}

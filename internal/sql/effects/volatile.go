@@ -136,7 +136,8 @@ func (f *volatilityFinder) scanCode(t tokens, c *storedCode, called map[*catalog
 			called[routine] = true
 			f.scanCode(f.tokens(routine.Body, routine.SQLMode), c, called)
 		case events == nil && isWrite(x) && next != "(" && previous != "KEY" && previous != "FOR":
-			if events = []string{x.Word}; x.Word == "INSERT" || x.Word == "REPLACE" {
+			events = []string{x.Word}
+			if x.Word == "INSERT" || x.Word == "REPLACE" {
 				events = []string{"INSERT", "UPDATE", "DELETE"} // it may replace or update a row
 			}
 		case x.Word == ";", x.Word == "SET", x.Word == "WHERE":

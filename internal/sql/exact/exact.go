@@ -129,7 +129,8 @@ func isZero(number []byte) bool { return len(bytes.Trim(number, "0.")) == 0 }
 
 // appendDouble adds an exponent if there is none, so that the server does not read a DECIMAL.
 func appendDouble(dst, v []byte) []byte {
-	if dst = append(dst, v...); bytes.IndexByte(v, 'e') < 0 {
+	dst = append(dst, v...)
+	if bytes.IndexByte(v, 'e') < 0 {
 		dst = append(dst, "e0"...)
 	}
 	return dst

@@ -44,7 +44,8 @@ func network(host string) (netip.Prefix, bool) {
 	if err != nil || addr.Zone() != "" {
 		return netip.Prefix{}, false
 	}
-	if addr = addr.Unmap(); !hasMask {
+	addr = addr.Unmap()
+	if !hasMask {
 		return netip.PrefixFrom(addr, addr.BitLen()), true
 	}
 	mask, err := netip.ParseAddr(maskText)

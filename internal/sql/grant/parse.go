@@ -164,7 +164,8 @@ func (p *parser) targets(rest func(*Target)) {
 
 // optionalFor parses [FOR account].
 func (p *parser) optionalFor() {
-	if p.out.Targets = []Target{{Name: p.self}}; p.accept("FOR") {
+	p.out.Targets = []Target{{Name: p.self}}
+	if p.accept("FOR") {
 		p.out.Targets[0].Name = p.account()
 	}
 }
@@ -213,7 +214,8 @@ func (p *parser) statement() {
 		st.Verb = VerbShowGrants
 		p.optionalFor()
 	case p.accept("SHOW CREATE USER"):
-		if st.Verb, st.Targets = VerbShowCreate, []Target{{Name: p.self}}; len(p.tokens) > 0 && !p.startsWith(";") {
+		st.Verb, st.Targets = VerbShowCreate, []Target{{Name: p.self}}
+		if len(p.tokens) > 0 && !p.startsWith(";") {
 			st.Targets[0].Name = p.account()
 		}
 	case p.accept("CREATE ROLE", "CREATE OR REPLACE ROLE", "DROP ROLE"):
@@ -230,7 +232,8 @@ func (p *parser) setPassword() {
 	p.optionalFor()
 	p.expect("=")
 	c := new(Credential)
-	if p.out.Targets[0].Credential = c; !p.passwordCall(c) {
+	p.out.Targets[0].Credential = c
+	if !p.passwordCall(c) {
 		c.Secret = p.text()
 		if p.mariaDB && c.Secret != "" { // MariaDB takes a hash here
 			c.Plugin, c.Hashed = nativePlugin, true
@@ -260,7 +263,8 @@ func (p *parser) identified(t *Target) {
 		return
 	}
 	c := new(Credential)
-	if t.Credential = c; p.accept("WITH", "VIA") {
+	t.Credential = c
+	if p.accept("WITH", "VIA") {
 		c.Plugin = strings.ToLower(p.nameOrText())
 	}
 	switch {
@@ -293,7 +297,8 @@ func (p *parser) options() {
 		case p.accept("REQUIRE NONE"):
 			o.Require = new("")
 		case p.accept("REQUIRE"):
-			if o.Require = new(p.peek().Word); !p.accept("SSL", "X509") {
+			o.Require = new(p.peek().Word)
+			if !p.accept("SSL", "X509") {
 				p.fail("NONE, SSL or X509")
 			}
 		case p.accept("ACCOUNT LOCK"):
@@ -344,13 +349,17 @@ func (p *parser) object() {
 	if len(p.tokens) > 1 && p.tokens[1].Word != "." && p.accept("FUNCTION", "PROCEDURE") {
 		p.unsupported("a privilege on a single routine")
 	}
-	if p.accept("TABLE"); p.accept("* . *") {
+	p.accept("TABLE")
+	if p.accept("* . *") {
 		return
 	}
 	o := &p.out.Object
-	if o.Keyspace = p.keyspace; !p.accept("*") {
-		if o.Table = p.identifier(); p.accept(".") {
-			if o.Keyspace, o.Table = strings.ReplaceAll(o.Table, `\_`, "_"), ""; !p.accept("*") {
+	o.Keyspace = p.keyspace
+	if !p.accept("*") {
+		o.Table = p.identifier()
+		if p.accept(".") {
+			o.Keyspace, o.Table = strings.ReplaceAll(o.Table, `\_`, "_"), ""
+			if !p.accept("*") {
 				o.Table = p.identifier()
 			}
 		}

@@ -48,7 +48,8 @@ func (s Set) Without(o Object, p Privilege) Set { return s.replace(o, s[o]&^p) }
 func (s Set) replace(o Object, p Privilege) Set {
 	out := make(Set, len(s)+1)
 	maps.Copy(out, s)
-	if out[o] = p; p == 0 {
+	out[o] = p
+	if p == 0 {
 		delete(out, o)
 	}
 	return out
@@ -106,7 +107,8 @@ func (s Set) Within(keyspace string) Set {
 		out[Object{Keyspace: keyspace}] = whole
 	}
 	for o, p := range s {
-		if p &= TableLevel &^ whole; o.Keyspace == keyspace && p != 0 {
+		p &= TableLevel &^ whole
+		if o.Keyspace == keyspace && p != 0 {
 			out[o] = p
 		}
 	}

@@ -134,7 +134,8 @@ func (st *Statement) Summary(t Target) string {
 func (st *Statement) Users() []string {
 	var names []string
 	for _, t := range st.Targets {
-		if names = append(names, t.Name.User); st.Verb == VerbRename {
+		names = append(names, t.Name.User)
+		if st.Verb == VerbRename {
 			names = append(names, t.NewName.User)
 		}
 	}

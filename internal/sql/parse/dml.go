@@ -28,7 +28,8 @@ func (p *parser) insert() Statement {
 	s.Ignore = hasOption(s.Options, "IGNORE")
 	p.accept("INTO")
 	s.Table = p.tableName()
-	if at := p.start(); p.is("PARTITION") {
+	at := p.start()
+	if p.is("PARTITION") {
 		p.next()
 		p.skipParens()
 		s.Partition = p.from(at)
@@ -236,7 +237,8 @@ func (p *parser) load() Statement {
 	s := &LoadDataStmt{XML: p.next().word == "XML"}
 	s.FieldsTerminated, s.FieldsEscaped, s.LinesTerminated = "\t", "\\", "\n"
 	p.options("LOW_PRIORITY", "CONCURRENT")
-	if s.Local = p.accept("LOCAL"); !p.accept("INFILE") {
+	s.Local = p.accept("LOCAL")
+	if !p.accept("INFILE") {
 		return p.loadBulk(start)
 	}
 	s.FileSpan = Span{p.start(), int(p.tok().end)}

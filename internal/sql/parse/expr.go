@@ -192,7 +192,8 @@ func (p *parser) predicate(left Expr, start int) Expr {
 		if not || !p.isAhead(1, "OF") && !p.isAhead(1, "(") {
 			return nil
 		}
-		if op = "MEMBER OF"; p.isAhead(1, "OF") {
+		op = "MEMBER OF"
+		if p.isAhead(1, "OF") {
 			p.next()
 		}
 	default:

@@ -294,7 +294,8 @@ func exponent(src []byte, i int) int {
 	if i >= len(src) || src[i]|0x20 != 'e' {
 		return -1
 	}
-	if i++; i < len(src) && (src[i] == '+' || src[i] == '-') {
+	i++
+	if i < len(src) && (src[i] == '+' || src[i] == '-') {
 		i++
 	}
 	if end := skipDigits(src, i); end > i {
@@ -349,7 +350,8 @@ func dollarQuoted(src []byte, i int, m *Mode) int {
 // skipVariable returns the end of the @name, @'name' or @@ at i, or -1. It also matches the host
 // part of an account name.
 func skipVariable(src []byte, i int, m *Mode) int {
-	if i++; i == len(src) {
+	i++
+	if i == len(src) {
 		return i
 	}
 	switch c := src[i]; {

@@ -105,7 +105,8 @@ func acceptsMutations(t *testing.T, conn *sql.Conn, mode Mode) {
 		if !parses(t, conn, src) {
 			continue
 		}
-		if valid++; err != nil {
+		valid++
+		if err != nil {
 			t.Errorf("%s\n%v", src, err)
 		}
 	}

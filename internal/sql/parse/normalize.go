@@ -53,7 +53,8 @@ func Normalize(src []byte, mode Mode) (Normalized, bool) {
 	if len(n.text) > maxNormalText {
 		out.Text = out.Text[:maxNormalText] + " ..."
 	}
-	if out.Text = strings.ToValidUTF8(out.Text, "\uFFFD"); len(n.sample) <= maxNormalSample {
+	out.Text = strings.ToValidUTF8(out.Text, "\uFFFD")
+	if len(n.sample) <= maxNormalSample {
 		out.Sample = string(n.sample)
 	}
 	return out, true
@@ -230,7 +231,8 @@ func (n *normalizer) copyToken() {
 	case t.word == "(":
 		n.depth++
 	case t.word == ")":
-		if n.depth--; n.depth < n.byDepth {
+		n.depth--
+		if n.depth < n.byDepth {
 			n.byDepth = -1
 		}
 	case t.word == "BY" && (n.prev.word == "ORDER" || n.prev.word == "GROUP"):
@@ -274,7 +276,8 @@ func (n *normalizer) copyGroup(shorten bool) {
 	outer, commas := n.depth, 0
 	for n.copyToken(); n.depth > outer && n.tok.kind != kindEOF; {
 		if n.tok.word == "," && n.depth == outer+1 {
-			if commas++; shorten && commas == 2 {
+			commas++
+			if shorten && commas == 2 {
 				n.skipToClose()
 			}
 		}
@@ -307,7 +310,8 @@ func (n *normalizer) furtherRows() {
 	}
 	n.sampleOnly = false
 	for n.tok.word == "," && (n.peek().word == "(" || n.peek().word == "ROW") {
-		if n.advance(); n.tok.word == "ROW" {
+		n.advance()
+		if n.tok.word == "ROW" {
 			n.advance()
 		}
 		n.advance()

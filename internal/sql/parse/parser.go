@@ -123,7 +123,8 @@ func (p *parser) failWith(reason string) {
 // enter increments the nesting depth and returns false if it exceeds maxDepth. The caller must call
 // leave afterward.
 func (p *parser) enter() bool {
-	if p.depth++; p.depth > maxDepth {
+	p.depth++
+	if p.depth > maxDepth {
 		p.failWith("nested more than 500 levels deep")
 		return false
 	}
@@ -136,7 +137,8 @@ func (p *parser) leave() { p.depth-- }
 // the tree is too high. outer is the value of p.height that the caller saved before resetting it
 // for this chain.
 func (p *parser) chain(n, outer int) {
-	if p.height += n; p.height > maxChain {
+	p.height += n
+	if p.height > maxChain {
 		p.failWith("too many operations in a row")
 	}
 	p.height = max(p.height, outer)

@@ -85,7 +85,8 @@ func (p *parser) operand() Query {
 func (p *parser) queryAt(i int) bool {
 	j := i
 	for p.toks[j].word == "(" {
-		if j++; j-i > maxDepth {
+		j++
+		if j-i > maxDepth {
 			return false
 		}
 	}
@@ -121,7 +122,8 @@ func (p *parser) queryTail(q Query, with *With, start int) {
 	order, orderSpan := p.orderBy()
 	limit := p.limit()
 	var procedure Span
-	if at := p.start(); p.accept("PROCEDURE") {
+	at := p.start()
+	if p.accept("PROCEDURE") {
 		p.skipUntil("INTO", "FOR", "LOCK")
 		procedure = p.from(at)
 	}
@@ -205,7 +207,8 @@ func (p *parser) selectBlock() *SelectStmt {
 	s.Items = p.selectItems()
 	s.ItemsEnd = p.end()
 	s.Into = p.into()
-	if at := p.start(); p.accept("FROM") {
+	at := p.start()
+	if p.accept("FROM") {
 		if !p.accept("DUAL") {
 			s.From = p.tableRefs()
 		}
@@ -213,7 +216,8 @@ func (p *parser) selectBlock() *SelectStmt {
 	}
 	s.Where, s.WhereSpan = p.where()
 	p.groupBy(s)
-	if at := p.start(); p.accept("HAVING") {
+	at = p.start()
+	if p.accept("HAVING") {
 		s.Having = p.expr(0)
 		s.HavingSpan = p.from(at)
 	}

@@ -190,7 +190,8 @@ func (p *parser) namedTable(start int) *TableRef {
 		p.skipParens()
 	}
 	p.systemTime()
-	if extra := p.from(at); p.end() > at {
+	extra := p.from(at)
+	if p.end() > at {
 		t.Extra = extra
 	}
 	t.Alias = p.alias(false)
@@ -205,7 +206,8 @@ func (p *parser) namedTable(start int) *TableRef {
 		p.next()
 		p.skipParens()
 	}
-	if hints := p.from(at); p.end() > at {
+	hints := p.from(at)
+	if p.end() > at {
 		t.Hints = hints
 	}
 	t.Span = p.from(start)

@@ -151,7 +151,8 @@ func (c *comparisons) lookupColumn(s *semantics.Source) (name string, unique boo
 func indexRank(t *catalog.Table, column string) (rank int) {
 	for i := 0; t != nil && i < len(t.Indexes); i++ {
 		if index := &t.Indexes[i]; len(index.Parts) > 0 && strings.EqualFold(index.Parts[0].Column, column) {
-			if rank = 1; index.Unique && len(index.Parts) == 1 {
+			rank = 1
+			if index.Unique && len(index.Parts) == 1 {
 				return 2
 			}
 		}

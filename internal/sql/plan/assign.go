@@ -250,7 +250,8 @@ func (s *splitter) selectValue(e parse.Expr, precise bool) *Text {
 	case precise && class != semantics.Text && s.EffectOf(s.Unit, e) != logical.Serial:
 		v.Precise, s.items = v.At+1, append(s.items, text, wrap("", text, " * 1.000000000000000000"))
 	default:
-		if s.items = append(s.items, text); class == semantics.Unknown || class == semantics.Text {
+		s.items = append(s.items, text)
+		if class == semantics.Unknown || class == semantics.Text {
 			v.Bytes = -1 // the position is known when all items are
 		}
 	}

@@ -277,7 +277,8 @@ func (a *analysis) route() *routing {
 		return nil
 	}
 	v := a.routeTo(&s.Target)
-	if v.stages, v.reason = s.Stages, "the joined rows are co-located"; len(a.Sources) == 1 || a.Root.Block == nil {
+	v.stages, v.reason = s.Stages, "the joined rows are co-located"
+	if len(a.Sources) == 1 || a.Root.Block == nil {
 		v.reason = "the rows are on several shards"
 	}
 	return v
@@ -294,7 +295,8 @@ func (a *analysis) routeTo(t *logical.Target) *routing {
 	case t.Pinned != nil:
 		v.dest = Dest{Kind: DestPinned, ID: t.Pinned}
 	case t.Key != nil:
-		if v.dest = (Dest{Kind: DestValue, Vindex: t.Key.Reader(), Lookup: t.Lookup}); t.List {
+		v.dest = (Dest{Kind: DestValue, Vindex: t.Key.Reader(), Lookup: t.Lookup})
+		if t.List {
 			v.dest.Kind = DestIn
 		}
 		for _, e := range t.Values {

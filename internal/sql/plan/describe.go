@@ -45,7 +45,8 @@ func Describe(src []byte, env Env) (text []byte, keyspace string) {
 		}
 		done[s.Node], changed[[2]string{s.Schema, s.Name}] = true, true
 	}
-	if a.dropUnusedCTEs(ed); len(ed.edits) == 0 {
+	a.dropUnusedCTEs(ed)
+	if len(ed.edits) == 0 {
 		return nil, ""
 	}
 	ed.dropSchemas(stmt, func(t parse.TableName) bool { return changed[[2]string{t.Schema.Name, t.Name.Name}] })

@@ -50,7 +50,8 @@ func (b *builder) update(x *parse.UpdateStmt) (*Plan, error) {
 			continue
 		}
 		t := c.target(column.Source)
-		if t.set = append(t.set, assignment{column, s.Value}); !c.keepsValue(named, s.Value) {
+		t.set = append(t.set, assignment{column, s.Value})
+		if !c.keepsValue(named, s.Value) {
 			t.changed = append(t.changed, column.Name)
 		}
 	}
@@ -208,7 +209,8 @@ func (c *dmlPlanner) plan() (*Plan, error) {
 		if err := c.b.checkCopies(t.Table, c.verb); err != nil {
 			return nil, err
 		}
-		if byRow = byRow || c.tracks(t) || c.raisesCounter(t); hasCopies(t.Source) {
+		byRow = byRow || c.tracks(t) || c.raisesCounter(t)
+		if hasCopies(t.Source) {
 			copied = t
 		}
 	}

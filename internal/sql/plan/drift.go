@@ -108,7 +108,8 @@ func (u *schemaUse) collectView(name parse.TableName, keyspace string) {
 	if t == nil || t.View == nil || u.views[t] {
 		return
 	}
-	if u.views[t] = true; t.Drift != nil && t.Drift.Whole {
+	u.views[t] = true
+	if t.Drift != nil && t.Drift.Whole {
 		u.whole = t.Drift
 	}
 	mode := parse.Mode{MariaDB: u.env.Mode.MariaDB, Version: u.env.Mode.Version}

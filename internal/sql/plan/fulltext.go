@@ -66,7 +66,8 @@ func (a *analysis) checkFullText() error {
 func (g *gatherer) clone(t *tableBuilder, s *semantics.Source) {
 	t.Clone = s.Table.Name
 	for _, c := range s.Columns {
-		if g.names[c] = c.Name; c.Def.Generated == "" {
+		g.names[c] = c.Name
+		if c.Def.Generated == "" {
 			t.add(GatherColumn{Name: c.Name, Type: *c.Type, Origin: originOf(c)}, FixedText(columnName(c)))
 		}
 	}

@@ -75,7 +75,8 @@ func (g *gatherer) chooseServer() error {
 	}
 	g.Walk(g.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
 		if f, ok := n.(*parse.FuncCall); ok && isStored(f, g.b.env.Mode) {
-			if name := cmp.Or(f.Schema.Name, g.b.env.Keyspace); u.View != nil {
+			name := cmp.Or(f.Schema.Name, g.b.env.Keyspace)
+			if u.View != nil {
 				required[u.View.Table.Keyspace.Name] = true
 			} else if g.b.keyspace(name) != nil {
 				required[name] = true

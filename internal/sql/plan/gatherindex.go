@@ -110,7 +110,8 @@ func (g *gatherer) indexes(r *logical.Route, primary []*semantics.Column, tieBre
 	add := func(kind string, columns ...*semantics.Column) {
 		names := make([]string, len(columns))
 		for i, c := range columns {
-			if names[i] = quoteName(g.names[c]); !fitsKey(c) {
+			names[i] = quoteName(g.names[c])
+			if !fitsKey(c) {
 				names[i] += "(" + strconv.Itoa(keyPrefix) + ")"
 			}
 		}

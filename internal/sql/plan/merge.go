@@ -43,7 +43,8 @@ func (a *analysis) merge(v *routing, ed *editor) *Plan {
 		return nil
 	default:
 		m := &merger{analysis: a, block: q.Block, ed: ed, keys: map[semantics.Term]Key{}, partial: !v.stages.Groups}
-		if p.Root = m.operators(r, v.stages); m.inexact {
+		p.Root = m.operators(r, v.stages)
+		if m.inexact {
 			return nil
 		}
 		if p.Root != r {
@@ -115,7 +116,8 @@ func (m *merger) order() (keys []Key) {
 func (m *merger) limit(input Op) Op {
 	count, offset, ok := m.Bounds(m.block.Query)
 	m.require(ok)
-	if clause := m.block.Limit.Span; m.partial || m.CalcFound() {
+	clause := m.block.Limit.Span
+	if m.partial || m.CalcFound() {
 		m.ed.replace(clause, m.b.noLimit())
 	} else if offset > 0 {
 		m.ed.replace(clause, limitClause(uint64(count + offset))[1:])
@@ -295,7 +297,8 @@ func (m *merger) aggregate(f *parse.FuncCall, output int) Agg {
 	default:
 		m.Guard(semantics.Expr{Unit: m.Unit, Node: f})
 		m.require(m.TypeOf(f.Args[0]).Class == semantics.Exact)
-		if arg := m.ed.compile(f.Args[0].Range()); agg.Kind == AggAvg {
+		arg := m.ed.compile(f.Args[0].Range())
+		if agg.Kind == AggAvg {
 			agg.Sum, agg.Count = m.hide(wrap("SUM(", arg, ")")), m.hide(wrap("COUNT(", arg, ")"))
 		}
 	}

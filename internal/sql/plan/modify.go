@@ -254,7 +254,8 @@ func lockNested(ed *editor, root parse.Node) {
 			if n == root || x.Lock != nil || len(x.From) == 0 {
 				break
 			}
-			if ed.insert(x.End, " LOCK IN SHARE MODE"); arms[x] {
+			ed.insert(x.End, " LOCK IN SHARE MODE")
+			if arms[x] {
 				ed.insert(x.Start, "(")
 				ed.insert(x.End, ")")
 			}

@@ -245,7 +245,8 @@ func (n *needFinder) statement(stmt parse.Statement, sc needScope) {
 		}
 	case *parse.ExplainStmt:
 		n.table(x.Table, 0)
-		if n.explaining = true; x.Schema.Name != "" {
+		n.explaining = true
+		if x.Schema.Name != "" {
 			n.keyspace(x.Schema.Name, 0)
 		}
 	case *parse.OtherStmt:
@@ -366,7 +367,8 @@ func (p *Plan) forEachTarget(f func(*vschema.Table, grant.Privilege)) {
 	case *NextValue:
 		f(op.Sequence, grant.Insert)
 	case *Insert:
-		if f(op.Table, grant.Insert); op.Replace {
+		f(op.Table, grant.Insert)
+		if op.Replace {
 			f(op.Table, grant.Delete)
 		} else if op.Upsert != nil {
 			f(op.Table, grant.Update)

@@ -202,7 +202,8 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 		p.Env = env
 	}
 	p.UsesClock = (p.Fast == nil || p.Class == Write) && usesClock(p, stmt, env)
-	if p.ReadsServerFilled = readsServerFilled(p, stmt, env); p.Class == Write {
+	p.ReadsServerFilled = readsServerFilled(p, stmt, env)
+	if p.Class == Write {
 		p.Volatility = volatilityOf(p, stmt, env)
 	}
 	if err := checkDrift(p, stmt, env); err != nil {

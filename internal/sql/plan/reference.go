@@ -47,7 +47,8 @@ func (c *dmlPlanner) reference(t *dmlTarget, byRow bool) (*Plan, error) {
 	var direct *Route
 	if !byRow && len(c.Sources) == 1 && c.Effect == logical.Pure && c.Root.Limit == nil && len(c.returns) == 0 &&
 		!c.ignores() && UsesOf(c.Root.Node, c.b.env.Mode)&UsesSystemVars == 0 {
-		if direct = c.onAllCopies(t.Source); t.Def == nil || c.history {
+		direct = c.onAllCopies(t.Source)
+		if t.Def == nil || c.history {
 			return &Plan{Class: Write, Root: direct, Strategy: "write", Reason: reason}, nil
 		}
 	}
@@ -146,7 +147,8 @@ func (b *builder) hiddenSource(t *vschema.Table, depth int) *vschema.Table {
 // each server.
 func (b *builder) varies(k *catalog.Keyspace, body string) bool {
 	f := effects.Finder{Mode: b.env.Mode}
-	if f.Routine(k, &catalog.Routine{Body: body}); f.Result().Changes() {
+	f.Routine(k, &catalog.Routine{Body: body})
+	if f.Result().Changes() {
 		return true
 	}
 	seen := map[*catalog.Routine]bool{nil: true}

@@ -27,7 +27,8 @@ func (b *builder) followRoutineRules(stmt parse.Statement) (_ parse.Statement, e
 		if to == nil || to.Name == keyspace {
 			return
 		}
-		if home = to.Name; schema.Name != "" { // spaces keep the positions of the literals
+		home = to.Name
+		if schema.Name != "" { // spaces keep the positions of the literals
 			src, edited = slices.Clone(src), true
 			copy(src[schema.Start:], bytes.Repeat([]byte(" "), nameStart-schema.Start))
 		}
@@ -59,7 +60,8 @@ func (b *builder) followRoutineRules(stmt parse.Statement) (_ parse.Statement, e
 				"call the routine in a separate statement")
 		}
 	}
-	if b.env.Keyspace, b.src = home, src; edited {
+	b.env.Keyspace, b.src = home, src
+	if edited {
 		stmt, err = parse.Parse(src, b.env.Mode)
 	}
 	return stmt, edited, err

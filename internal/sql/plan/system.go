@@ -67,7 +67,8 @@ func (a *analysis) routeSystem(v *routing) (*routing, *editor) {
 	}
 	mixed := slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool { return s.Table != nil })
 	if ks := a.onlyKeyspace(tables); ks != "" && (!mixed || ks == v.keyspace) {
-		if a.b.recordTable(ks, "information_schema"); !mixed {
+		a.b.recordTable(ks, "information_schema")
+		if !mixed {
 			v = &routing{fast: a.b.anyShard(ks), reason: "the condition names the keyspace"}
 		}
 		return v, a.qualify()

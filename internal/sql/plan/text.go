@@ -62,7 +62,8 @@ func (t *Text) Fill(dst []byte, f Bindings) []byte {
 		case pieceTable:
 			dst = append(dst, f.Tables[p.slot]...)
 		case pieceFilter:
-			if dst = append(dst, f.Filter...); len(f.Filter) == 0 {
+			dst = append(dst, f.Filter...)
+			if len(f.Filter) == 0 {
 				dst = append(dst, "TRUE"...)
 			}
 		case pieceList:

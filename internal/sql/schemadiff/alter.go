@@ -48,7 +48,8 @@ func (a *alteration) columns() {
 		case c == nil && !was.generated:
 			a.warn("drops column %s", was.name)
 		case c != nil && c.virtual != was.virtual: // a server cannot convert it
-			if a.rebuilt = append(a.rebuilt, c.name); !was.generated || !c.generated {
+			a.rebuilt = append(a.rebuilt, c.name)
+			if !was.generated || !c.generated {
 				a.warn("replaces the values of column %s", c.name)
 			}
 		case c != nil:
@@ -96,7 +97,8 @@ func (a *alteration) columns() {
 func longestAscending(values []int) []bool {
 	length, previous, best := make([]int, len(values)), make([]int, len(values)), -1
 	for i, v := range values {
-		if previous[i] = -1; v < 0 {
+		previous[i] = -1
+		if v < 0 {
 			continue
 		}
 		for j := range i {
@@ -104,7 +106,8 @@ func longestAscending(values []int) []bool {
 				length[i], previous[i] = length[j], j
 			}
 		}
-		if length[i]++; best < 0 || length[i] > length[best] {
+		length[i]++
+		if best < 0 || length[i] > length[best] {
 			best = i
 		}
 	}

@@ -104,7 +104,8 @@ func statementEnd(src []byte, delimiter string, mode parse.Mode) (end, next int,
 	}
 	for text := string(src); ; end++ {
 		at := strings.Index(text[end:], delimiter)
-		if end += at; at < 0 {
+		end += at
+		if at < 0 {
 			if !parse.Tokenizes(src, mode) {
 				err = parse.ErrSyntax
 			}
@@ -158,7 +159,8 @@ func prepare(w words, mode parse.Mode, unqualify func(w words, end int) words) (
 	if w.starts("CREATE", "OR", "REPLACE") {
 		w = w.without(1, 2)
 	}
-	if s.Source = w.String(); s.Kind == Event { // it would write to the binlog
+	s.Source = w.String()
+	if s.Kind == Event { // it would write to the binlog
 		w, _ = withoutStatus(w)
 		at := min(w.find("COMMENT"), w.find("DO"))
 		s.SQL = slices.Concat(w.upto(at), words{keyword("DISABLE"), keyword("")}, w.from(at)).String()

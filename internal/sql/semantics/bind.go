@@ -260,7 +260,8 @@ func (b *binder) expr(e parse.Expr, sc *scope) {
 	parse.Walk(e, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case parse.Query:
-			if q := b.query(x, sc, nil); sc.result != nil {
+			q := b.query(x, sc, nil)
+			if sc.result != nil {
 				sc.result.Subqueries = append(sc.result.Subqueries, q)
 			}
 			return false

@@ -206,7 +206,8 @@ func (b *binder) named(ref *parse.TableRef, sc *scope) *Source {
 		}
 	}
 	if IsSystemSchema(keyspace) {
-		if s.Kind, s.Open = System, true; strings.EqualFold(name, maskingPolicies) {
+		s.Kind, s.Open = System, true
+		if strings.EqualFold(name, maskingPolicies) {
 			b.fail(errcode.New(errcode.NoSuchTable, "performance_schema", maskingPolicies))
 		}
 		return s

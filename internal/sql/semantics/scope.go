@@ -57,7 +57,8 @@ func (s *scope) with(w *parse.With) *scope {
 func (b *binder) unresolved(name string) { b.Unresolved[strings.ToLower(name)] = true }
 
 func (b *binder) record(c *parse.ColumnRef, sc *scope, ref Ref) Ref {
-	if sc.unit.Refs[c] = ref; ref == (Ref{}) {
+	sc.unit.Refs[c] = ref
+	if ref == (Ref{}) {
 		b.unresolved(c.Name.Name)
 	}
 	return ref
@@ -199,7 +200,8 @@ func (b *binder) resolve(c *parse.ColumnRef, sc *scope) Ref {
 	for s := sc; s != nil; s = s.parent {
 		switch {
 		case s.result != nil:
-			if ref, _ := lookupOutput(c, s.result.Outputs); len(s.result.Arms) == 2 {
+			ref, _ := lookupOutput(c, s.result.Outputs)
+			if len(s.result.Arms) == 2 {
 				return ref
 			}
 			return Ref{}

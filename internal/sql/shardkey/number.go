@@ -64,7 +64,8 @@ func parseNumber(text []byte) (n number, ok bool) {
 		if exponent, text = cutDigits(exponent); len(exponent) == 0 || len(exponent) > 2 {
 			return n, false
 		}
-		if n.exponent = atoi(exponent); negative {
+		n.exponent = atoi(exponent)
+		if negative {
 			n.exponent = -n.exponent
 		}
 	}
@@ -264,7 +265,8 @@ func (c *column) toFloat(v vindex.Value, buf []byte) (vindex.Value, bool) {
 // normalizeNumber removes ZEROFILL padding and the sign of a zero. For a vindex that takes
 // integers, it also removes a fraction of zeros.
 func (c *column) normalizeNumber(v vindex.Value) vindex.Value {
-	if v.Raw = trimZeros(v.Raw); c.Kind == value.KindInt || c.Kind == value.KindUint {
+	v.Raw = trimZeros(v.Raw)
+	if c.Kind == value.KindInt || c.Kind == value.KindUint {
 		return v
 	}
 	if !bytes.ContainsAny(v.Raw, "123456789") {

@@ -175,7 +175,8 @@ func (c conversionCase) check(t *testing.T, s *servers.Server, definition string
 		what := fmt.Sprintf("%s %s: %s (parameter: %t)", definition, c.set, inputs[i/2], i%2 == 1)
 		want, inserted := stored[strconv.Itoa(i)]
 		if key, ok := col.key(literal(inputs[i/2]), assignment, nil); ok && inserted {
-			if certain++; !bytes.Equal(key.Raw, want) {
+			certain++
+			if !bytes.Equal(key.Raw, want) {
 				t.Errorf("%s is stored as %q, predicted %q", what, want, key.Raw)
 			}
 		}

@@ -25,7 +25,8 @@ func zoneOffset(zone string, serverUTC bool) (seconds int, known bool) {
 	h, m, _ := strings.Cut(zone[1:], ":")
 	hours, errHours := strconv.Atoi(h)
 	minutes, errMinutes := strconv.Atoi(m)
-	if seconds = hours*3600 + minutes*60; zone[0] == '-' {
+	seconds = hours*3600 + minutes*60
+	if zone[0] == '-' {
 		seconds = -seconds
 	}
 	return seconds, errHours == nil && errMinutes == nil
@@ -80,7 +81,8 @@ func parseDateTime(v vindex.Value) (f [6]int, rest []byte, ok bool) {
 	default:
 		return f, nil, false
 	}
-	if f[0] = atoi(digits[:yearWidth]); yearWidth == 2 {
+	f[0] = atoi(digits[:yearWidth])
+	if yearWidth == 2 {
 		f[0] = fullYear(f[0])
 	}
 	return f, rest, fields == len(f) || fields >= 3 && len(rest) == 0
@@ -99,7 +101,8 @@ func (c *column) fraction(text []byte, u use) (time.Duration, bool) {
 	}
 	d, unit := time.Duration(0), time.Second
 	for i := 1; i <= 9; i++ {
-		if d = d*10 + time.Duration(n.digit(-i)-'0'); i <= c.Scale {
+		d = d*10 + time.Duration(n.digit(-i)-'0')
+		if i <= c.Scale {
 			unit /= 10
 		}
 	}

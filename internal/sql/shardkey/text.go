@@ -100,7 +100,8 @@ func toUTF8(text []byte, charset string) (out []byte, ok bool) {
 	for _, b := range text {
 		r := table.DecodeByte(b)
 		if r == utf8.RuneError {
-			if r = rune(b); charset != "latin1" {
+			r = rune(b)
+			if charset != "latin1" {
 				return nil, false
 			}
 		}
@@ -113,7 +114,8 @@ func (c *column) toString(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok
 	switch {
 	case isHexOrBits(v):
 		raw, err := v.Bytes()
-		if v = (vindex.Value{Kind: vindex.Binary, Raw: raw}); err != nil {
+		v = (vindex.Value{Kind: vindex.Binary, Raw: raw})
+		if err != nil {
 			return v, false
 		}
 	case !isString(v):
@@ -136,7 +138,8 @@ func (c *column) toString(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok
 			v.Raw = append(append(buf, v.Raw...), make([]byte, c.Length-len(v.Raw))...)
 		}
 	case "char", "varchar":
-		if v.Raw, ok = truncate(v.Raw, c.charsetOf(v), c.Length); c.Base == "char" {
+		v.Raw, ok = truncate(v.Raw, c.charsetOf(v), c.Length)
+		if c.Base == "char" {
 			v.Raw = bytes.TrimRight(v.Raw, " ")
 		}
 		return v, ok
@@ -273,7 +276,8 @@ func (c *column) toAddress(v vindex.Value, buf []byte) (vindex.Value, bool) {
 		if n := len(buf); n == 8 || n == 13 || n == 18 || n == 23 {
 			buf = append(buf, '-')
 		}
-		if buf = append(buf, b|0x20); strings.IndexByte("0123456789abcdefABCDEF", b) < 0 {
+		buf = append(buf, b|0x20)
+		if strings.IndexByte("0123456789abcdefABCDEF", b) < 0 {
 			return v, false
 		}
 	}

@@ -29,7 +29,8 @@ func (p *problem) explain(a assignment) (out []Table) {
 		var all, one uint64
 		for _, x := range t.terms {
 			if x.query != nil {
-				if all += x.query.Calls; p.judge(x, a).reach <= PinnedShard {
+				all += x.query.Calls
+				if p.judge(x, a).reach <= PinnedShard {
 					one += x.query.Calls
 				}
 			}
@@ -73,7 +74,8 @@ func (p *problem) requiredBy(a assignment, i int) (objects []string) {
 			continue
 		}
 		for o, alternative := range p.tables[i].options {
-			if other[i] = byte(o); alternative.placement != Sharded {
+			other[i] = byte(o)
+			if alternative.placement != Sharded {
 				continue
 			}
 			if f := p.judge(x, other).fault; f != nil && !slices.Contains(objects, f.Object) {

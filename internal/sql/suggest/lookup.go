@@ -72,7 +72,8 @@ func (p *problem) compare(t *table, d, next *design) (gain float64, improved uin
 			continue
 		}
 		saved := x.query.reach(before).cost() - x.query.reach(after).cost()
-		if gain += saved * float64(x.query.Calls) / float64(p.calls); saved > 0 {
+		gain += saved * float64(x.query.Calls) / float64(p.calls)
+		if saved > 0 {
 			improved += x.query.Calls
 		}
 	}

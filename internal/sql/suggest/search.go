@@ -37,7 +37,8 @@ func (p *problem) judge(x *term, a assignment) verdict {
 		key = append(key, a[i])
 	}
 	v, ok := x.known[string(key)]
-	if p.work++; ok {
+	p.work++
+	if ok {
 		return v
 	}
 	d := x.objects
@@ -130,7 +131,8 @@ func (p *problem) propagate(from assignment, first int, o byte, perFault float64
 					continue
 				}
 				asked[i] = true
-				if p.follow(a, i, settled, perFault); a[i] != from[i] {
+				p.follow(a, i, settled, perFault)
+				if a[i] != from[i] {
 					settled[i], queue = true, append(queue, i)
 				}
 			}

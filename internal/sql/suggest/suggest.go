@@ -88,7 +88,8 @@ func Suggest(in Input) (*Result, error) {
 		out.Obstacles, out.Unobstructed = p.obstacles(chosen, relaxed)
 	}
 	d := &design{doc: p.document(chosen, p.everyTable()), source: in.Catalog, tables: p.defs}
-	if out.Warnings = p.optOut(d); !in.NoLookups {
+	out.Warnings = p.optOut(d)
+	if !in.NoLookups {
 		out.Lookups = p.addLookups(d, chosen)
 	}
 	env := d.env(p.mode)

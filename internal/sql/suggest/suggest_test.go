@@ -270,7 +270,8 @@ func TestSearchIsNearTheOptimum(t *testing.T) {
 		r, _ := suggest(t, in)
 		checkAccepted(t, in, r)
 	}
-	if t.Logf("%d of %d missed", missed, rounds); missed > rounds/5 {
+	t.Logf("%d of %d missed", missed, rounds)
+	if missed > rounds/5 {
 		t.Error("the search misses the optimum too often")
 	}
 }

@@ -185,7 +185,8 @@ func UnknownParams(typ string, ps map[string]string) []string {
 		return nil
 	}
 	p, used := params(ps), map[string]bool{}
-	if p.only(typ, used); def.anyParams {
+	p.only(typ, used)
+	if def.anyParams {
 		used["column_count"], used["column_bytes"], used["column_vindex"] = true, true, true
 		for part := range strings.SplitSeq(p["column_vindex"], ",") {
 			p.only(strings.TrimSpace(part), used)

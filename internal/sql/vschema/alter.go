@@ -147,7 +147,8 @@ func (p *alterParser) statement() (a Alter) {
 	case p.accept("ADD"):
 		if p.accept("SEQUENCE") {
 			a.Op = AddSequence
-		} else if p.expect("TABLE"); p.err == nil {
+		} else {
+			p.expect("TABLE")
 			a.Op = AddTable
 		}
 		a.Keyspace, a.Table = p.qualified("a name")

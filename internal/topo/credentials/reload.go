@@ -106,7 +106,10 @@ func Watch(ctx context.Context, path string, log *slog.Logger) (Credentials, err
 					log.Error("cannot reload the credentials; keeping the previous passwords", "error", err)
 				}
 				problem = err.Error()
-			} else if problem = ""; next != *latest.Swap(&next) {
+				continue
+			}
+			problem = ""
+			if next != *latest.Swap(&next) {
 				log.Info("credentials_reloaded", "fingerprint", next.Fingerprint())
 			}
 		}

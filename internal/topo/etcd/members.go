@@ -261,7 +261,8 @@ func withFailover[T any](ctx context.Context, ms *memberMonitor, request func(co
 		cancel()
 		// Closing the connection to an unresponsive member aborts its requests. Retry that once.
 		broken := err != nil && !timedOut && !retriedBroken && isAmbiguous(err)
-		if retriedBroken = retriedBroken || broken; err == nil || !timedOut && !broken || ctx.Err() != nil {
+		retriedBroken = retriedBroken || broken
+		if err == nil || !timedOut && !broken || ctx.Err() != nil {
 			return out, err
 		}
 		ms.triggerProbe()

@@ -53,7 +53,8 @@ func (m *Member) publish(ctx context.Context, last *Info) error {
 		return nil
 	}
 	info := m.Describe()
-	if info.Name = m.Name; info == *last {
+	info.Name = m.Name
+	if info == *last {
 		return nil
 	}
 	value, err := json.Marshal(info)

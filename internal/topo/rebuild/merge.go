@@ -38,7 +38,8 @@ func (s *sources) cluster() string {
 	best, votes := s.header.Cluster, map[string]int{}
 	for _, alias := range slices.Sorted(maps.Keys(s.copies)) {
 		if id := s.copies[alias].Seen.Cluster; id != "" && s.header.Phase == lineage.Lost {
-			if votes[id]++; votes[id] > votes[best] {
+			votes[id]++
+			if votes[id] > votes[best] {
 				best = id
 			}
 		}
@@ -155,7 +156,8 @@ func (p *Plan) replaceRange(prefix string, r topo.Range) {
 			continue
 		}
 		verb := "taken from the tablets"
-		if p.records[key] = (topo.KV{Key: key, Value: value}); !has {
+		p.records[key] = (topo.KV{Key: key, Value: value})
+		if !has {
 			verb = "removed, because it was deleted later"
 			delete(p.records, key)
 		}

@@ -59,7 +59,8 @@ type failingStore struct {
 }
 
 func (s *failingStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
-	if s.left--; s.left < 0 {
+	s.left--
+	if s.left < 0 {
 		return 0, errors.New("interrupted")
 	}
 	return s.Store.Txn(ctx, cmps, ops)

@@ -25,7 +25,8 @@ func TestRequests(t *testing.T) {
 		var handled atomic.Int32
 		for range 2 {
 			go Serve(ctx, top, func(_ context.Context, r Request) (proto.Message, error) {
-				if handled.Add(1); r.Create == nil {
+				handled.Add(1)
+				if r.Create == nil {
 					return nil, errors.New("no list")
 				}
 				return &controlv1.Migration{Id: r.Create.By}, nil

@@ -76,7 +76,8 @@ func Announce(ctx context.Context, store topo.Store, c Change) error {
 	for _, kv := range gateways {
 		waiting[kv.Key] = true
 	}
-	if delete(waiting, gatewaysPrefix+c.Origin); len(waiting) == 0 {
+	delete(waiting, gatewaysPrefix+c.Origin)
+	if len(waiting) == 0 {
 		return nil
 	}
 	ctx, stop := context.WithTimeout(ctx, ackTimeout)

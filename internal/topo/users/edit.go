@@ -45,7 +45,8 @@ func (e *Edit) Find(name grant.Name) *Account {
 // Unlike in MySQL, CREATE USER gives no control over a user with privileges that the actor lacks.
 // The actor could otherwise obtain them by setting that user's password.
 func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
-	if o := st.Object; st.Verb == grant.VerbGrant || st.Verb == grant.VerbRevoke {
+	o := st.Object
+	if st.Verb == grant.VerbGrant || st.Verb == grant.VerbRevoke {
 		missing := (st.Privileges | grant.GrantOption) &^ actor.Grants.On(o.Keyspace, o.Table)
 		switch {
 		case missing == 0:
@@ -146,7 +147,8 @@ func (e *Edit) rename(a Account, to grant.Name) error {
 	if err := e.add(grant.VerbRename, a); err != nil {
 		return err
 	}
-	if e.remove(from); e.renamedFrom == nil {
+	e.remove(from)
+	if e.renamedFrom == nil {
 		e.renamedFrom = map[string]string{}
 	}
 	e.renamedFrom[to.User] = from.User

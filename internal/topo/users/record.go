@@ -97,7 +97,8 @@ func Encode(rec *topov1.User, accounts []Account) {
 		first.MaxConnections == 0 && (first.Password == nil || first.Unsalted()) && first.Grants.Covers(basic) {
 		p := first.Password
 		rec.NativeHash, rec.Sha2Hash, rec.Ed25519Key = p.GetNativeHash(), p.GetSha2Hash(), p.GetEd25519Key()
-		if rec.Keyspaces = keyspaces; maps.Equal(first.Grants, basic) {
+		rec.Keyspaces = keyspaces
+		if maps.Equal(first.Grants, basic) {
 			return
 		}
 	} else { // hashes without a known password, and a name that no keyspace can have

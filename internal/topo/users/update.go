@@ -69,7 +69,8 @@ func updateOnce(ctx context.Context, t *topo.Topo, names []string, change func(*
 		if err != nil {
 			return nil, errcode.Wrap(errcode.BadAccountValue, err)
 		}
-		if txn.If = append(txn.If, c.If...); rec != records[name] {
+		txn.If = append(txn.If, c.If...)
+		if rec != records[name] {
 			txn.Do = append(txn.Do, c.Do...)
 		}
 	}
@@ -93,9 +94,11 @@ func (e *Edit) record(name string, old map[string]*topov1.User) (*topov1.User, e
 			fmt.Sprintf("an account can have at most %d grants", maxGrants))
 	}
 	rec := proto.CloneOf(cmp.Or(old[name], old[e.renamedFrom[name]], new(topov1.User)))
-	if Encode(rec, accounts); old[name] != nil {
+	Encode(rec, accounts)
+	if old[name] != nil {
 		before := proto.CloneOf(old[name])
-		if Encode(before, Accounts(before)); proto.Equal(before, rec) {
+		Encode(before, Accounts(before))
+		if proto.Equal(before, rec) {
 			return old[name], nil
 		}
 	}

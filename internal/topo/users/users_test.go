@@ -145,7 +145,8 @@ func TestConcurrentGrantsAddUp(t *testing.T) {
 			}
 		})
 	}
-	if wg.Wait(); !maps.Equal(Accounts(record(t, top))[0].Grants, want) {
+	wg.Wait()
+	if !maps.Equal(Accounts(record(t, top))[0].Grants, want) {
 		t.Errorf("record %v", record(t, top))
 	}
 }

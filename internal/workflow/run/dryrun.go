@@ -119,7 +119,8 @@ func dryRun(ctx context.Context, w *workflowv1.Workflow, op Operation) ([]*workf
 			w.Facts = workflow.Facts{}
 		}
 		for name, v := range out.Facts {
-			if w.Facts[name] = v; v == nil {
+			w.Facts[name] = v
+			if v == nil {
 				delete(w.Facts, name)
 			}
 		}

@@ -202,7 +202,8 @@ func (j *Journal) Follow(
 				return last, err
 			}
 		}
-		if last = w; visit(w) || workflow.Final(w.GetState()) {
+		last = w
+		if visit(w) || workflow.Final(w.GetState()) {
 			return w, nil
 		}
 	}

@@ -109,7 +109,8 @@ func (w *Work) Set(name string, v *workflowv1.Value) error {
 		return Permanent(fmt.Errorf("set fact %q: %w", name, err))
 	}
 	w.set[name] = v
-	if w.facts[name] = v; v == nil {
+	w.facts[name] = v
+	if v == nil {
 		delete(w.facts, name)
 	}
 	return nil
@@ -216,9 +217,13 @@ func (w *Work) Each(
 	for done, succeeded := 0, 0; done < len(targets); {
 		select {
 		case err := <-results:
-			if done++; err != nil {
+			done++
+			if err != nil {
 				errs = append(errs, err)
-			} else if succeeded++; succeeded == need && done < len(targets) {
+				continue
+			}
+			succeeded++
+			if succeeded == need && done < len(targets) {
 				timer := time.NewTimer(quorum.Grace)
 				defer timer.Stop()
 				grace = timer.C

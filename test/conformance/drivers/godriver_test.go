@@ -160,7 +160,8 @@ func goTransactions(t *testing.T, db *sql.DB) {
 		if err := tx.Rollback(); err != nil {
 			t.Fatal(err)
 		}
-		if scan(t, db, &n, "SELECT COUNT(*) FROM item"); n != 0 {
+		scan(t, db, &n, "SELECT COUNT(*) FROM item")
+		if n != 0 {
 			t.Errorf("%d rows after a rollback", n)
 		}
 		tx = begin()
@@ -173,7 +174,8 @@ func goTransactions(t *testing.T, db *sql.DB) {
 		if err := tx.Commit(); err != nil {
 			t.Fatal(err)
 		}
-		if scan(t, db, &n, "SELECT COUNT(*) FROM item WHERE name = 'kept' AND id IN (?, ?)", ids...); n != 2 {
+		scan(t, db, &n, "SELECT COUNT(*) FROM item WHERE name = 'kept' AND id IN (?, ?)", ids...)
+		if n != 2 {
 			t.Errorf("%d rows after a commit, want 2", n)
 		}
 		execWrite(t, db, "DELETE FROM item")
@@ -228,11 +230,13 @@ func goIDs(t *testing.T, db *sql.DB) {
 		t.Fatal(err)
 	}
 	var got int64
-	if scan(t, conn, &got, "SELECT LAST_INSERT_ID()"); got != first {
+	scan(t, conn, &got, "SELECT LAST_INSERT_ID()")
+	if got != first {
 		t.Errorf("LAST_INSERT_ID() is %d, the driver's %d", got, first)
 	}
 	var txt string
-	if scan(t, conn, &txt, "SELECT txt FROM note WHERE id = ?", first+2); txt != "c" {
+	scan(t, conn, &txt, "SELECT txt FROM note WHERE id = ?", first+2)
+	if txt != "c" {
 		t.Errorf("the third row is %q", txt)
 	}
 	if n := execWrite(t, db, "DELETE FROM note"); n != 3 {
@@ -260,7 +264,8 @@ func goLargeValue(t *testing.T, db *sql.DB) {
 	blob := bytes.Repeat([]byte("\x00\xff'\\\"\n"), 5<<20/6)
 	execWrite(t, db, "INSERT INTO kinds (id, bin) VALUES (?, ?)", 4, blob)
 	var got []byte
-	if scan(t, db, &got, "SELECT bin FROM kinds WHERE id = ?", 4); !bytes.Equal(got, blob) {
+	scan(t, db, &got, "SELECT bin FROM kinds WHERE id = ?", 4)
+	if !bytes.Equal(got, blob) {
 		t.Errorf("the 5 MB value was read back with different content (%d bytes)", len(got))
 	}
 	execWrite(t, db, "DELETE FROM kinds")
@@ -283,7 +288,8 @@ func goPool(t *testing.T, db *sql.DB) {
 		t.Fatal(err)
 	}
 	var sum int
-	if scan(t, db, &sum, "SELECT SUM(n) FROM item"); sum != 199*200/2 {
+	scan(t, db, &sum, "SELECT SUM(n) FROM item")
+	if sum != 199*200/2 {
 		t.Errorf("the sum is %d", sum)
 	}
 	execWrite(t, db, "DELETE FROM item")

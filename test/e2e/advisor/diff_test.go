@@ -42,7 +42,8 @@ func TestSchemaDiff(t *testing.T) {
 			}
 			script := regexp.MustCompile(`(?m)^warning:.*`).ReplaceAllString(
 				c.Pelorus("schema", "diff", "shop", "--file", file), "")
-			if t.Log(script); !strings.Contains(script, "-- DESTRUCTIVE: column name becomes NOT NULL") {
+			t.Log(script)
+			if !strings.Contains(script, "-- DESTRUCTIVE: column name becomes NOT NULL") {
 				t.Error("the script lacks the warning")
 			}
 			c.Pelorus("schema", "apply", "shop", "--file", writeFile(t, script))

@@ -144,7 +144,8 @@ func moveAndMeasure(t *testing.T, c *cluster.Cluster) {
 			// An INSERT also uses the shard of its counter, and a lookup that of its table.
 			if text := q.GetText(); d.GetText() == text && !strings.Contains(text, "email") &&
 				!strings.HasPrefix(text, "INSERT") {
-				if compared++; (q.GetReach() == "one-shard") != (d.GetShards() == d.GetCalls()) {
+				compared++
+				if (q.GetReach() == "one-shard") != (d.GetShards() == d.GetCalls()) {
 					t.Errorf("%s is %s, but %d calls used %d shards", q.GetText(), q.GetReach(), d.GetCalls(),
 						d.GetShards())
 				}

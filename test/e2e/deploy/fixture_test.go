@@ -60,7 +60,8 @@ func newFixture(t *testing.T, flavor, bin string) *fixture {
 	t.Cleanup(func() {
 		logs, _ := filepath.Glob(fx.dir + "/*/*.log")
 		for _, name := range logs {
-			if text, _ := os.ReadFile(name); t.Failed() {
+			text, _ := os.ReadFile(name)
+			if t.Failed() {
 				t.Logf("%s:\n%s", name, text[max(0, len(text)-6000):])
 			}
 		}

@@ -173,7 +173,8 @@ func (r *rollout) check(step string) {
 	stuck := r.load.WaitProgress(workload.Rate, hangGuard)
 	now := time.Now()
 	stats := r.load.StatsSince(r.checked)
-	if r.checked = now; len(stats.Errors)+len(stats.Stale)+stats.Unknown > 0 {
+	r.checked = now
+	if len(stats.Errors)+len(stats.Stale)+stats.Unknown > 0 {
 		r.t.Errorf("clients noticed %s: %+v", step, stats)
 	}
 	must(r.t, stuck)

@@ -116,7 +116,8 @@ func (fx *fixture) waitRejoinStarted(before []string) (id string) {
 	fx.WaitFor("the replica's rejoin to start", func() error {
 		list, err := fx.recoveries(before)
 		for _, r := range list {
-			if id = r.GetId(); r.GetKind() == "rejoin" && r.GetState() != workflowv1.State_STATE_DECLINED {
+			id = r.GetId()
+			if r.GetKind() == "rejoin" && r.GetState() != workflowv1.State_STATE_DECLINED {
 				return err
 			}
 		}

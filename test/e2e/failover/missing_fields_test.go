@@ -186,7 +186,8 @@ func (o *observer) checkHiddenInAgents(hidden []presence.Path) {
 			o.t.Errorf("without %s: %v", name, err)
 			return nil
 		}
-		if left--; left > 0 {
+		left--
+		if left > 0 {
 			return fmt.Errorf("%d passes left", left)
 		}
 		return nil

@@ -1,4 +1,4 @@
-// Package schema tests online schema changes on real clusters. Writers count their acknowledged
+// Package onlineddl tests online schema changes on real clusters. Writers count their acknowledged
 // updates, and readers check that no result mixes two definitions.
 package onlineddl
 
@@ -136,7 +136,8 @@ type migration struct{ ID, State, Method, Detail string }
 func (f *fixture) migrate(args ...string) (migration, error) {
 	var res struct{ Migration migration }
 	out, err := f.Try(append(args, "--json")...)
-	if at := strings.Index(out, "{"); err == nil {
+	at := strings.Index(out, "{")
+	if err == nil {
 		err = json.NewDecoder(strings.NewReader(out[max(at, 0):])).Decode(&res)
 	}
 	if err != nil {
@@ -231,7 +232,8 @@ func (f *fixture) load() *load {
 				start := time.Now()
 				err := step()
 				l.mu.Lock()
-				if l.longest = max(l.longest, time.Since(start)); err != nil {
+				l.longest = max(l.longest, time.Since(start))
+				if err != nil {
 					l.errs = append(l.errs, err)
 				}
 				l.mu.Unlock()

@@ -53,7 +53,8 @@ func copyAndRevert(f *fixture) {
 func instantAndRevert(f *fixture) {
 	l := f.load()
 	m := f.want("switched", apply("auto", "ALTER TABLE t ADD extra int DEFAULT 7", "--wait")...)
-	if f.wantType("extra", "int"); m.Method != "instant" {
+	f.wantType("extra", "int")
+	if m.Method != "instant" {
 		f.t.Errorf("method %s", m.Method)
 	}
 	l.progress()

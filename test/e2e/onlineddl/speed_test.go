@@ -107,7 +107,8 @@ func underWrites(t *testing.T, db *sql.DB, rows int, fn func()) (took, longest t
 				start := time.Now()
 				_, err := db.Exec(fmt.Sprint("UPDATE t SET n = n + 1 WHERE id = ", 1+random.IntN(rows)))
 				mu.Lock()
-				if longest = max(longest, time.Since(start)); err != nil {
+				longest = max(longest, time.Since(start))
+				if err != nil {
 					errs = append(errs, err)
 				}
 				mu.Unlock()

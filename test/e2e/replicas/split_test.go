@@ -83,7 +83,8 @@ func testQueryRule(fx fixture) {
 	for _, test := range []struct{ before, query string }{
 		{"UPDATE item SET n = n", point + " FOR UPDATE"}, {"BEGIN", point}, {"DO 0", scattered},
 	} {
-		if c.exec(test.before); all[c.value(test.query)].replica {
+		c.exec(test.before)
+		if all[c.value(test.query)].replica {
 			fx.t.Errorf("%s; %s ran on a replica", test.before, test.query)
 		}
 	}
@@ -229,7 +230,8 @@ func testUnfit(fx fixture) {
 			if !s.replica || s.Shard != "-80" {
 				continue
 			}
-			if s.exec("SET GLOBAL " + variable + " = " + mode); mode == "STRICT" {
+			s.exec("SET GLOBAL " + variable + " = " + mode)
+			if mode == "STRICT" {
 				fx.Pelorus("tablet", "set", s.Tablet, "--clear-divergence")
 			}
 		}

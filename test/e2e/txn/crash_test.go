@@ -396,7 +396,8 @@ func (fx *fixture) discardOrphan() {
 	if err := participant.resolver.Discard(fx.t.Context(), list[0].TxnID); err != nil {
 		fx.t.Fatal(err)
 	}
-	if fx.waitResolved(); fx.checkAtomic("orphan") {
+	fx.waitResolved()
+	if fx.checkAtomic("orphan") {
 		fx.t.Error("the discarded transaction is committed")
 	}
 }

@@ -333,7 +333,8 @@ func (fx *fixture) checkClients(maxUnknown int, during string) {
 	fx.waitProgress()
 	now := time.Now()
 	p := fx.load.StatsSince(fx.lastCheck)
-	if fx.lastCheck = now; len(p.Errors)+len(p.Stale) > 0 || p.MaxUnknown > maxUnknown {
+	fx.lastCheck = now
+	if len(p.Errors)+len(p.Stale) > 0 || p.MaxUnknown > maxUnknown {
 		fx.t.Errorf("%v, %s: %d of unknown outcome, %q, errors %q, stale %q",
 			fx.mix, during, p.Unknown, p.UnknownErrors, p.Errors, p.Stale)
 	}

@@ -209,7 +209,8 @@ func (n *Nemesis) addPause(p mysqld.Process, delta int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	signal := syscall.SIGSTOP
-	if n.paused[p] += delta; n.paused[p] == 0 {
+	n.paused[p] += delta
+	if n.paused[p] == 0 {
 		signal = syscall.SIGCONT
 		delete(n.paused, p)
 	}

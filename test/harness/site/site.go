@@ -135,7 +135,8 @@ func Start(t testing.TB, o Options) *Cluster {
 		t: t, Flavor: o.Flavor, Dir: servers.TempDir(t), options: o, bin: cluster.Binary(t),
 		hosts: map[string]*lan.Host{}, tablets: map[string][]string{},
 	}
-	if c.Lan = lan.New(t); o.SharedNetwork {
+	c.Lan = lan.New(t)
+	if o.SharedNetwork {
 		c.Lan = lan.NewShared(t)
 	}
 	c.creds = credentials.Generate()

@@ -102,7 +102,8 @@ func (w *World) push(a *Actor, at time.Duration, do func()) {
 func (w *World) Run(end time.Duration, done func() bool) error {
 	defer w.close()
 	for len(w.queue) > 0 && w.now < end && !done() {
-		if w.events++; w.events > maxEvents {
+		w.events++
+		if w.events > maxEvents {
 			return fmt.Errorf("more than %d events by %v; possible livelock", maxEvents, w.now)
 		}
 		e := heap.Pop(&w.queue).(event)

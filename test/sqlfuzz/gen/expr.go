@@ -35,7 +35,8 @@ func scopeOf(t *table, qualifier string) *scope {
 	s := &scope{}
 	for _, c := range t.columns {
 		e := expr{qualifier + c.name, c.domain, c}
-		if s.columns = append(s.columns, e); t.primary == nil || slices.Contains(t.primary, c) {
+		s.columns = append(s.columns, e)
+		if t.primary == nil || slices.Contains(t.primary, c) {
 			s.identity = append(s.identity, e)
 		}
 	}

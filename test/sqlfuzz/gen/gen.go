@@ -87,7 +87,8 @@ func (g *Generator) statement(writes int) string {
 	case g.chance(2):
 		return prefix + g.invalid()
 	}
-	if g.reading = true; g.chance(20) {
+	g.reading = true
+	if g.chance(20) {
 		return prefix + g.fromTemplate()
 	}
 	return prefix + g.topQuery()

@@ -171,9 +171,12 @@ func (g *Generator) block(r request) query {
 	q := query{sql: "SELECT "}
 	if g.chance(32) || r.scalar && g.chance(60) {
 		sel = g.grouped(r, s)
-	} else if sel = g.ungrouped(r, s); g.chance(15) {
-		q.sql, r.distinct, sel.hidden = q.sql+script.Optional("DISTINCT "), true, nil
-		r.noOffset = g.mariaDB // it skips rows before it removes duplicates of constants
+	} else {
+		sel = g.ungrouped(r, s)
+		if g.chance(15) {
+			q.sql, r.distinct, sel.hidden = q.sql+script.Optional("DISTINCT "), true, nil
+			r.noOffset = g.mariaDB // it skips rows before it removes duplicates of constants
+		}
 	}
 	var items []string
 	var total []expr
@@ -195,7 +198,8 @@ func (g *Generator) block(r request) query {
 		q.columns, items, total = append(q.columns, c), append(items, item),
 			append(total, expr{sql: key, domain: e.domain})
 	}
-	if q.sql += strings.Join(items, ", ") + from + sel.grouping; !sel.single {
+	q.sql += strings.Join(items, ", ") + from + sel.grouping
+	if !sel.single {
 		q.sql += g.orderLimit(r, sel.hidden, total)
 	}
 	return q

@@ -62,7 +62,8 @@ func (g *Generator) createSchema() {
 		g.shard(g.createTable(fmt.Sprint("t", i+1), key), vindex, doc)
 	}
 	g.createTable("t4", key)
-	if doc.Tables["t4"] = (vschema.TableDoc{Type: vschema.TypeReference}); g.chance(20) {
+	doc.Tables["t4"] = (vschema.TableDoc{Type: vschema.TypeReference})
+	if g.chance(20) {
 		doc.Tables["t4"] = vschema.TableDoc{Pinned: "90"}
 	}
 	g.createViews()
@@ -91,7 +92,8 @@ func (g *Generator) createTable(name string, key *domain) *table {
 	for _, d := range some(g.shape, g.between(2, 4), g.domains) {
 		c := &column{name: d.name, domain: d, typ: g.oneOf(d.types...), notNull: g.chance(25)}
 		line := c.name + " " + c.typ + " NULL"
-		if c.optional = !c.notNull; c.notNull {
+		c.optional = !c.notNull
+		if c.notNull {
 			line = c.name + " " + c.typ + " NOT NULL"
 		}
 		if c.indexable() && g.chance(30) {
@@ -106,10 +108,11 @@ func (g *Generator) createTable(name string, key *domain) *table {
 	if t.primary != nil {
 		t.unique, lines = [][]*column{t.primary}, append(lines, "PRIMARY KEY ("+commas(t.primary, columnName)+")")
 	}
-	if key := some(g.shape, g.between(1, 2), filter(t.columns[1:], (*column).indexable)); g.chance(25) {
-		t.unique, lines = append(t.unique, key), append(lines, "UNIQUE KEY ("+commas(key, columnName)+")")
+	columns := some(g.shape, g.between(1, 2), filter(t.columns[1:], (*column).indexable))
+	if g.chance(25) {
+		t.unique, lines = append(t.unique, columns), append(lines, "UNIQUE KEY ("+commas(columns, columnName)+")")
 	} else if g.chance(40) {
-		lines = append(lines, "KEY ("+commas(key, columnName)+")")
+		lines = append(lines, "KEY ("+commas(columns, columnName)+")")
 	}
 	g.ddl("CREATE TABLE %s (%s)", name, strings.Join(lines, ", "))
 	g.tables = append(g.tables, t)
@@ -150,7 +153,8 @@ func (g *Generator) shard(t *table, vindex string, doc *vschema.Document) {
 		from = append(from, filter(t.primary, func(p *column) bool { return p != c })...)
 	}
 	name, keyspace := t.name+"_lookup", g.oneOf(script.Sharded, script.Unsharded)
-	if by := g.oneOf(c.vindexes...); keyspace == script.Sharded {
+	by := g.oneOf(c.vindexes...)
+	if keyspace == script.Sharded {
 		doc.Vindexes[by] = vschema.VindexDoc{Type: by}
 		doc.Tables[name] = vschema.TableDoc{ColumnVindexes: []vschema.ColumnVindexDoc{{Name: by, Column: c.name}}}
 	}

@@ -217,7 +217,8 @@ func (g *Generator) multiTable(t *table) string {
 		}
 	}
 	targets := "a"
-	if assign(t, "a.", readable); both {
+	assign(t, "a.", readable)
+	if both {
 		assign(o, "b.", b)
 		targets += script.Optional(", b")
 	}

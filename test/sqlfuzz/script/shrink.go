@@ -33,7 +33,8 @@ func cutMark(text string) (full, simpler, rest string) {
 		case c == markElse && depth == 1:
 			middle = i
 		case c == markEnd:
-			if depth--; depth == 0 && middle > 0 {
+			depth--
+			if depth == 0 && middle > 0 {
 				return text[1:middle], text[middle+1 : i], text[i+1:]
 			}
 		}
@@ -102,7 +103,8 @@ func reduce(text string, fails func(string) bool) string {
 		_, simpler, rest := cutMark(text[at:])
 		trial := strings.ReplaceAll(text, text[at:len(text)-len(rest)], simpler)
 		if sql := Unmarked(trial); !tried[sql] {
-			if tried[sql] = true; fails(trial) {
+			tried[sql] = true
+			if fails(trial) {
 				text, at = trial, at-1
 			}
 		}

@@ -126,7 +126,8 @@ func leader(ctx context.Context, t *testing.T, members []member) (lead int, ids 
 		for i, m := range members {
 			s, err := m.client.Status(ctx, m.endpoint)
 			must(t, err)
-			if ids = append(ids, s.Header.MemberId); s.Leader == s.Header.MemberId {
+			ids = append(ids, s.Header.MemberId)
+			if s.Leader == s.Header.MemberId {
 				lead = i
 			}
 		}

@@ -120,7 +120,8 @@ func (e *Encoder) topic(table string) string {
 func (e *Encoder) statement(text string, source Source, now time.Time) Message {
 	parsed, _ := parse.Parse([]byte(text), parse.Mode{})
 	if ddl, ok := parsed.(*parse.DDLStmt); ok && ddl.Object != "DATABASE" && len(ddl.Tables) > 0 {
-		if source.Table = ddl.Tables[0].Name.Name; ddl.Verb == "TRUNCATE" {
+		source.Table = ddl.Tables[0].Name.Name
+		if ddl.Verb == "TRUNCATE" {
 			return Message{e.topic(source.Table), nil, &Envelope{Source: source, Op: "t", TsMs: now.UnixMilli()}}
 		}
 	}

@@ -97,7 +97,8 @@ func instant(kind, text string, nullable bool) any {
 	}
 	t, err := time.Parse(layout, text)
 	if err != nil {
-		if t = time.Unix(0, 0).UTC(); nullable {
+		t = time.Unix(0, 0).UTC()
+		if nullable {
 			return nil
 		}
 	}

@@ -103,7 +103,8 @@ func (d *Decoder) readRows(c *cursor, change Change, v2, compressed bool) (Body,
 	if change == Update {
 		second = c.take((n + 7) / 8)
 	}
-	if r.remaining = c.rest(); c.bad {
+	r.remaining = c.rest()
+	if c.bad {
 		return nil, formatErrorf("rows event for %s.%s is truncated", t.Database, t.Name)
 	}
 	if change != Insert {

@@ -176,7 +176,8 @@ func (d *Decoder) readTable(data []byte) (*TableMap, error) {
 	if t := d.tables[id]; t != nil && bytes.Equal(t.raw, data) {
 		return &TableMap{Table: t}, nil
 	}
-	if d.tableBytes += len(data); d.tableBytes > maxTableMapBytes {
+	d.tableBytes += len(data)
+	if d.tableBytes > maxTableMapBytes {
 		return nil, formatErrorf("table maps of one statement exceed %d bytes", maxTableMapBytes)
 	}
 	c.u16()

@@ -223,7 +223,8 @@ func appendINET6(dst []byte, mem [16]byte) []byte {
 	for i := 0; i < len(groups); i++ {
 		if n > 0 && i == from {
 			dst = append(dst, ':')
-			if i += n - 1; i == len(groups)-1 {
+			i += n - 1
+			if i == len(groups)-1 {
 				dst = append(dst, ':')
 			}
 			continue

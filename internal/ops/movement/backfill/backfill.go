@@ -263,7 +263,8 @@ func (j *job) setWriteOnly(enabled bool) func(context.Context, *run.Work) error 
 		if (v.Params[WriteOnly] == "true") == enabled {
 			return nil
 		}
-		if delete(v.Params, WriteOnly); enabled {
+		delete(v.Params, WriteOnly)
+		if enabled {
 			v.Params[WriteOnly] = "true"
 		}
 		text := doc.Stored()

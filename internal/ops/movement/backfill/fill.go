@@ -139,7 +139,8 @@ func (j *job) fillAll(ctx context.Context, w *run.Work) error {
 		}
 		f := &filler{lookupSpec: s, job: j, work: w, rows: rows, saved: time.Now()}
 		err := f.run(ctx, p)
-		if rows = f.rows; err != nil {
+		rows = f.rows
+		if err != nil {
 			return fmt.Errorf("%s: %w", p.Path(), err)
 		}
 	}
@@ -208,7 +209,8 @@ func (f *filler) run(ctx context.Context, p *movement.Primary) (err error) {
 		if err != nil {
 			return err
 		}
-		if cp = cp.advance(next, f.added); next == nil {
+		cp = cp.advance(next, f.added)
+		if next == nil {
 			f.added = false
 		}
 		if err := f.saveCheckpoint(ctx, p.Shard.GetName(), cp); err != nil {

@@ -42,7 +42,8 @@ func TestCheckpointAdvance(t *testing.T) {
 			if n < chunkSize {
 				next = nil
 			}
-			if at = at.advance(next, added); next == nil {
+			at = at.advance(next, added)
+			if next == nil {
 				added = false
 			}
 			if seen < changes && next != nil && at.Passes == seen { // UPDATE t SET pk = -1 WHERE pk = 99

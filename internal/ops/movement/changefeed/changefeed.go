@@ -128,7 +128,8 @@ func (w *watch) startAtCurrent(ctx context.Context, keyspace string, keys vindex
 		if err != nil {
 			return err
 		}
-		if w.cursor.Shards = append(w.cursor.Shards, s); snapshot {
+		w.cursor.Shards = append(w.cursor.Shards, s)
+		if snapshot {
 			s.Snapshot = []*changev1.SnapshotProgress{{}}
 		}
 	}
@@ -243,7 +244,8 @@ func (w *watch) readWithRetry(
 		responses := 0
 		err := w.readOnce(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) {
 			done, err := handle(r)
-			if responses++; responses > 1 { // the first response is sent before any binlog is read
+			responses++
+			if responses > 1 { // the first response is sent before any binlog is read
 				lastResponse = time.Now()
 			}
 			return done, err

@@ -135,7 +135,8 @@ func inheritSnapshot(next, previous *changev1.ShardPosition) {
 			continue
 		}
 		p = proto.CloneOf(p)
-		if p.KeyRange = new(keys.Name()); keys.Covers(keyRangeOf(next)) {
+		p.KeyRange = new(keys.Name())
+		if keys.Covers(keyRangeOf(next)) {
 			p.KeyRange = nil
 		}
 		next.Snapshot = append(next.Snapshot, p)

@@ -289,7 +289,8 @@ func (j *job) swapResult(ctx context.Context, conn *client.Conn, database string
 		return err
 	}
 	var statements []string
-	if result, rebuilt := value.Ident(into), value.Ident(j.rebuiltResult()); pending {
+	result, rebuilt := value.Ident(into), value.Ident(j.rebuiltResult())
+	if pending {
 		statements = append(statements, "CREATE TABLE IF NOT EXISTS "+result+" LIKE "+rebuilt,
 			"RENAME TABLE "+result+" TO "+value.Ident(j.replacedResult())+", "+rebuilt+" TO "+result)
 	}

@@ -1,6 +1,6 @@
 // Package materialize implements the workflow that maintains the result of a query on one table of
 // another keyspace, until it is canceled. The query can include grouped sums and counts. The common
-// steps are in package migrate.
+// steps are in package movement.
 //
 // The source rows are copied and replicated unchanged into a staging table on the target. Triggers
 // on that table update the result in the same transaction, so the result stays consistent through
@@ -192,7 +192,7 @@ func (j *job) checkKeysUnique(
 }
 
 // extraCleanupTables returns the tables that a cancel drops on a target, in addition to those that
-// package migrate drops.
+// package movement drops.
 func (j *job) extraCleanupTables(w *run.Work, m *reshardv1.Movement, shard string, keepData bool) []string {
 	var out []string
 	if m.GetTables()[0].GetRecopy().GetRebuilds() {

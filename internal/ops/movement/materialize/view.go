@@ -299,7 +299,8 @@ func (v *view) createTableSQL(into, staging string, key []string) (string, error
 		switch c.kind {
 		case plainValue:
 			text = v.qualify(c.expr, "r")
-			if by = append(by, text); v.grouped {
+			by = append(by, text)
+			if v.grouped {
 				primary = append(primary, value.Ident(c.name))
 			}
 		case countValues:

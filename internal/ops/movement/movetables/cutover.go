@@ -34,7 +34,7 @@ const (
 	// Concurrent DDL statements share disk flushes.
 	maxConcurrentTables = 16
 	// perTableTimeout is the time allowed for the three DDL statements that block or unblock a
-	// table. resumeWritesTimeout limits the wait for unreachable sources, as in package migrate.
+	// table. resumeWritesTimeout limits the wait for unreachable sources, as in package movement.
 	perTableTimeout, resumeWritesTimeout = 80 * time.Millisecond, time.Second
 	// crossShardCommitTimeout limits the wait for cross-shard commits that are in flight when the
 	// tables are blocked.

@@ -1,5 +1,5 @@
 // Package movetables implements the workflow that moves tables online to another keyspace, which
-// can have different shards and vindexes. The common steps are in package migrate. This package
+// can have different shards and vindexes. The common steps are in package movement. This package
 // manages the routing rules and the write blocks of the moved tables, and leaves all other tables
 // alone.
 //

@@ -57,7 +57,8 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	}
 	for i, p := range sources {
 		list, err := j.tables(ctx, p, m.GetSources()[i].GetDatabase(), from, to)
-		if found = append(found, err); i == 0 {
+		found = append(found, err)
+		if i == 0 {
 			m.Tables = list
 		} else {
 			found = append(found, movement.CheckSameTables(m.GetTables(), list, sources[0], p))

@@ -20,7 +20,8 @@ func TestAcceptsWrites(t *testing.T) {
 	}
 	for _, path := range presence.Paths(open) {
 		less := proto.CloneOf(open)
-		if presence.Hide(less, path); !proto.Equal(less, open) && acceptsWrites(less) {
+		presence.Hide(less, path)
+		if !proto.Equal(less, open) && acceptsWrites(less) {
 			t.Errorf("reported as writable without %v", path)
 		}
 	}

@@ -59,7 +59,8 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	found = append(found, materialize.CheckReshard(ctx, j.Deps, j.spec.GetKeyspace()))
 	for i, p := range sources {
 		tables, err := j.tables(ctx, p, m.GetSources()[i].GetDatabase(), doc)
-		if found = append(found, err); i == 0 {
+		found = append(found, err)
+		if i == 0 {
 			m.Tables = tables
 		} else {
 			found = append(found, movement.CheckSameTables(m.GetTables(), tables, sources[0], p))

@@ -1,5 +1,5 @@
 // Package reshard implements the workflow that moves rows online from one set of shards to another
-// with the same key range. The common steps are in package migrate. This package validates the
+// with the same key range. The common steps are in package movement. This package validates the
 // shards and switches their serving state.
 //
 // Target shards are never removed from the topology, even if the workflow is canceled.

@@ -164,7 +164,8 @@ func (c *checkpoint) passed(unit string) bool { return unit < c.unit }
 
 // record adds the results for a chunk that ends at after.
 func (c *checkpoint) record(ctx context.Context, after move.Key, rows, unverified uint64, wrong []finding) error {
-	if c.cursor.After = after; after == nil { // the unit is finished
+	c.cursor.After = after
+	if after == nil { // the unit is finished
 		c.unit += "\x00"
 	}
 	c.rows, c.unverified = c.rows+int64(rows), c.unverified+int64(unverified)

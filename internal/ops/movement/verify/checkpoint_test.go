@@ -99,7 +99,8 @@ func TestReparentRestartsShard(t *testing.T) {
 	b.beginShard("shop/80-", "zone1-201", "a")
 	b.beginUnit("shop/80- zone1-201 a", 1)
 	at := b.unit
-	if b.beginShard("shop/-80", "zone1-103", "a"); b.unit != at {
+	b.beginShard("shop/-80", "zone1-103", "a")
+	if b.unit != at {
 		t.Errorf("a finished shard was restarted")
 	}
 }

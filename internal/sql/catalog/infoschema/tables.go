@@ -180,7 +180,8 @@ func (l *tableReader) foreignKeys() error {
 			}
 			key := &t.ForeignKeys[at]
 			key.Columns, key.ParentColumns = place(key.Columns, f[1], f[2]), place(key.ParentColumns, f[1], f[5])
-			if key.ParentTable = f[4]; f[3] != l.DBName {
+			key.ParentTable = f[4]
+			if f[3] != l.DBName {
 				key.ParentDatabase = f[3]
 			}
 		})

@@ -134,7 +134,8 @@ func (n *Node) run(task func(context.Context) error) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		if err := task(ctx); ctx.Err() == nil {
+		err := task(ctx)
+		if ctx.Err() == nil {
 			select {
 			case n.failed <- err:
 			default:

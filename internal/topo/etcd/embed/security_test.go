@@ -181,7 +181,8 @@ func TestThreeMembersRotateTheirCA(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			if err := embed.Run(ctx, cfg, slog.New(slog.NewTextHandler(&starts, nil))); ctx.Err() == nil {
+			err := embed.Run(ctx, cfg, slog.New(slog.NewTextHandler(&starts, nil)))
+			if ctx.Err() == nil {
 				t.Errorf("member %d: %v", i, err)
 			}
 		})
@@ -209,7 +210,8 @@ func TestThreeMembersRotateTheirCA(t *testing.T) {
 		resp, err := transport.Dialer{Node: node, Role: certs.Topo}.Client().Get(
 			fmt.Sprintf("http://127.0.0.1:%d/members", configs[0].PeerPort))
 		must(t, err)
-		if resp.Body.Close(); resp.StatusCode != want {
+		resp.Body.Close()
+		if resp.StatusCode != want {
 			t.Errorf("the peer port answers %d, want %d", resp.StatusCode, want)
 		}
 	}

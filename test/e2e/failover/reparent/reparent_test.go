@@ -273,7 +273,8 @@ func (fx *fixture) initShard() {
 	fx.await("shard initialization", func() bool {
 		resp, err := fx.shards.InitShard(ctx,
 			connect.NewRequest(&controlv1.InitShardRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}))
-		if last = err; err != nil {
+		last = err
+		if err != nil {
 			return false
 		}
 		steps = resp.Msg.GetSteps()

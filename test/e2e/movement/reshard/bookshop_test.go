@@ -208,7 +208,8 @@ func (b *bookshop) checkEvents(db *sql.DB) {
 		for rows.Next() {
 			var n, wrong int
 			must(b.test, rows.Scan(&n, &wrong))
-			if runs = append(runs, n); wrong != 0 || n > int(time.Since(b.began).Seconds())+2 {
+			runs = append(runs, n)
+			if wrong != 0 || n > int(time.Since(b.began).Seconds())+2 {
 				b.test.Fatalf("the events ran %d and %d times in %v", n, wrong, time.Since(b.began))
 			}
 		}
@@ -243,7 +244,8 @@ func rowsOf(t *testing.T, db *sql.DB, query string) (out []string) {
 		}
 		must(t, rows.Scan(values...))
 		for i, v := range values {
-			if texts[i] = "NULL"; v.(*sql.Null[string]).Valid {
+			texts[i] = "NULL"
+			if v.(*sql.Null[string]).Valid {
 				texts[i] = v.(*sql.Null[string]).V
 			}
 		}

@@ -108,7 +108,8 @@ func (m *mirror) read(ctx context.Context) (midTransaction bool, exitErr error) 
 		if err := json.Unmarshal(lines.Bytes(), &l); err != nil && ctx.Err() == nil {
 			m.fx.t.Errorf("%s: %v", lines.Bytes(), err)
 		}
-		if pending = append(pending, l); l.Cursor != "" {
+		pending = append(pending, l)
+		if l.Cursor != "" {
 			m.apply(pending)
 			pending = nil
 		}
@@ -140,7 +141,8 @@ func (m *mirror) apply(lines []feedEvent) {
 		if m.rows[id] != l.Before["n"] && !m.fx.t.Failed() {
 			m.fx.t.Errorf("the feed %q has %v, and the row had n = %v", m.args, l, m.rows[id])
 		}
-		if delete(m.rows, id); l.After != nil {
+		delete(m.rows, id)
+		if l.After != nil {
 			m.rows[id], m.last = l.After["n"], l
 		}
 	}
@@ -157,7 +159,8 @@ func (m *mirror) waitInSync(keys string) {
 	for _, row := range m.fx.sortedColumn("SELECT CONCAT(id, ' ', n) FROM item") {
 		id, n, _ := strings.Cut(row, " ")
 		to, err := v.(vindex.Functional).Map(vindex.Value{Kind: vindex.Uint, Raw: []byte(id)}, nil)
-		if must(m.fx.t, err); keyRange.Contains(to.ID) {
+		must(m.fx.t, err)
+		if keyRange.Contains(to.ID) {
 			want[id] = n
 		}
 	}

@@ -244,7 +244,8 @@ func (s *crashFixture) begin() {
 // create creates the workflow and waits until all rows are copied.
 func (s *crashFixture) create() {
 	s.t.Helper()
-	if s.begin(); s.waitIdle().GetState() != workflowv1.State_STATE_RESTING {
+	s.begin()
+	if s.waitIdle().GetState() != workflowv1.State_STATE_RESTING {
 		s.t.Fatalf("the workflow cannot be created again: %v", s.waitIdle())
 	}
 	s.WaitFor("all rows", func() error {

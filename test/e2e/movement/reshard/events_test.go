@@ -173,7 +173,8 @@ func (fx *eventFixture) causeEvents(prefix string) {
 		if e.firstOnly {
 			on = on[:1]
 		}
-		if fx.runOn(on, prefix+e.name, e.statements...); e.drops {
+		fx.runOn(on, prefix+e.name, e.statements...)
+		if e.drops {
 			continue
 		}
 		id := 70_000

@@ -448,7 +448,8 @@ func TestMoveTablesKeepOptions(t *testing.T) {
 			}
 			w.create()
 			w.mustOperate(run.CancelOperation, &reshardv1.CancelArgs{KeepRoutingRules: proto.Bool(true)})
-			if w.wantRows(lowShard, listTablesSQL, ""); !strings.Contains(rules(), "main.item") {
+			w.wantRows(lowShard, listTablesSQL, "")
+			if !strings.Contains(rules(), "main.item") {
 				t.Errorf("the rules are %s", rules())
 			}
 			w.create()

@@ -195,7 +195,8 @@ func (m *model) compare() {
 	defer rows.Close()
 	seen, wrong := make(map[uint64]bool, m.initialRows), 0
 	bad := func(format string, args ...any) {
-		if wrong++; wrong <= 10 {
+		wrong++
+		if wrong <= 10 {
 			m.t.Errorf(format, args...)
 		}
 	}

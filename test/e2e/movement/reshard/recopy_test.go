@@ -214,7 +214,8 @@ func TestRecopyHotRow(t *testing.T) {
 					return workflow.Next(w).Type == workflow.Nothing
 				})
 				must(t, err)
-				if t.Log(rec.GetEvidence().GetDecision()); !rec.GetOperation().GetBack() {
+				t.Log(rec.GetEvidence().GetDecision())
+				if !rec.GetOperation().GetBack() {
 					t.Errorf("verification did not fail: %v", rec.GetEvidence())
 				}
 			})

@@ -81,17 +81,20 @@ func (c *consumer) until(what string, stop func() bool) {
 		reached = stop()
 	}
 	cancel()
-	if err := cmd.Wait(); !reached {
+	err = cmd.Wait()
+	if !reached {
 		t.Fatalf("the feed %q ended before %s: %v: %s", c.args, what, err, stderr)
 	}
 }
 
 func (c *consumer) apply(l feedLine) {
-	if c.lines = append(c.lines, l); l.Table == "" {
+	c.lines = append(c.lines, l)
+	if l.Table == "" {
 		return
 	}
 	if l.Change == "snapshot" {
-		if c.read[l.Table]++; l.Table != "log" {
+		c.read[l.Table]++
+		if l.Table != "log" {
 			if id := fmt.Sprint(l.Table, " ", l.After["id"]); c.read[id] > 0 {
 				c.fx.t.Errorf("the snapshot has %s twice", id)
 			} else {
@@ -105,7 +108,8 @@ func (c *consumer) apply(l feedLine) {
 		case row == nil:
 		case l.Table == "log":
 			id += fmt.Sprint(" ", row["n"])
-			if c.copies[id] += 2*sign - 1; c.copies[id] < 0 {
+			c.copies[id] += 2*sign - 1
+			if c.copies[id] < 0 {
 				c.fx.t.Errorf("%s is deleted more often than it exists", id)
 			}
 		case sign == 0:
@@ -216,7 +220,8 @@ func TestFeedSnapshot(t *testing.T) {
 				part.until("the end of a key range", func() bool { return part.done })
 				parts = append(parts, part.contents()...)
 			}
-			if slices.Sort(parts); !slices.Equal(parts, want) {
+			slices.Sort(parts)
+			if !slices.Equal(parts, want) {
 				t.Errorf("two key ranges have %d rows instead of %d, or other values", len(parts), len(want))
 			}
 		})
@@ -245,7 +250,8 @@ func TestDebeziumFormat(t *testing.T) {
 			c.until("all events", func() bool { return len(c.lines) >= 7 })
 			var got []string
 			for _, l := range c.lines {
-				if got = append(got, fmt.Sprint(l.Topic, l.Key)); l.Value != nil {
+				got = append(got, fmt.Sprint(l.Topic, l.Key))
+				if l.Value != nil {
 					got[len(got)-1] += l.Value.Op + l.Value.DDL
 				}
 			}

@@ -147,7 +147,8 @@ func (w *jsonWriter) walk(kind byte, p []byte, visit func(i int, m member)) {
 		} else {
 			m.data = w.slice(p, LittleEndian(entry[1:]), uint64(size))
 		}
-		if w.spend(len(entry)); !w.bad {
+		w.spend(len(entry))
+		if !w.bad {
 			visit(i, m)
 		}
 	}
@@ -164,7 +165,8 @@ func (w *jsonWriter) slice(p []byte, from, to uint64) []byte {
 }
 
 func (w *jsonWriter) spend(n int) {
-	if w.budget -= n; w.budget < 0 {
+	w.budget -= n
+	if w.budget < 0 {
 		w.bad = true
 	}
 }
@@ -409,7 +411,8 @@ func (w *jsonSQL) value(kind byte, p []byte) {
 		}
 		w.dst = strconv.AppendFloat(w.dst, math.Float64frombits(LittleEndian(p[:8])), 'e', -1, 64)
 	case jsonOpaque:
-		if o := w.opaque(p); !w.bad {
+		o := w.opaque(p)
+		if !w.bad {
 			w.dst = o.appendSQL(w.dst)
 		}
 	default:
