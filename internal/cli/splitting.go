@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/gateway/split"
+	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 )
 
 // splitFlags holds the read/write splitting flags of "user set".
@@ -19,16 +19,16 @@ type splitFlags struct {
 }
 
 func (f *splitFlags) register(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.mode, "read-splitting", split.Off.String(),
+	cmd.Flags().StringVar(&f.mode, "read-splitting", replicaread.Off.String(),
 		"send reads to replicas: off, eventual or read-your-writes")
-	cmd.Flags().DurationVar(&f.maxLag, "max-replica-lag", split.DefaultMaxLag,
+	cmd.Flags().DurationVar(&f.maxLag, "max-replica-lag", replicaread.DefaultMaxLag,
 		"send no split reads to a replica that lags by more than this")
 }
 
 // apply copies the flags that were given into req.
 func (f *splitFlags) apply(cmd *cobra.Command, req *controlv1.SetUserRequest) error {
-	mode, err := split.ParseMode(f.mode)
-	if err = cmp.Or(err, split.CheckMaxLag(f.maxLag)); err != nil {
+	mode, err := replicaread.ParseMode(f.mode)
+	if err = cmp.Or(err, replicaread.CheckMaxLag(f.maxLag)); err != nil {
 		return usagef("%v", err)
 	}
 	req.ReadSplitting = flagIfSet(cmd, "read-splitting", mode.String())
@@ -48,8 +48,8 @@ func checkSplittingSaved(req *controlv1.SetUserRequest, saved *controlv1.UserInf
 
 // splittingText describes a user's read splitting for a table cell.
 func splittingText(u *controlv1.UserInfo) string {
-	p := split.UserPolicy(u.GetReadSplitting(), u.GetMaxReplicaLagSeconds())
-	if p.Mode == split.Off {
+	p := replicaread.UserPolicy(u.GetReadSplitting(), u.GetMaxReplicaLagSeconds())
+	if p.Mode == replicaread.Off {
 		return p.Mode.String()
 	}
 	return fmt.Sprintf("%s (%s)", p.Mode, p.MaxLag)

@@ -18,7 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/split"
+	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
@@ -130,13 +130,13 @@ func setUserStatement(m *controlv1.SetUserRequest) (*grant.Statement, error) {
 }
 
 func checkSplitting(m *controlv1.SetUserRequest) error {
-	if _, err := split.ParseMode(m.GetReadSplitting()); m.ReadSplitting != nil && err != nil {
+	if _, err := replicaread.ParseMode(m.GetReadSplitting()); m.ReadSplitting != nil && err != nil {
 		return err
 	}
 	if m.MaxReplicaLagSeconds == nil {
 		return nil
 	}
-	return split.CheckMaxLag(time.Duration(m.GetMaxReplicaLagSeconds()) * time.Second)
+	return replicaread.CheckMaxLag(time.Duration(m.GetMaxReplicaLagSeconds()) * time.Second)
 }
 
 // setGrants applies the shorthands of SetUser. They never widen grants that were made one by one.

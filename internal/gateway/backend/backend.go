@@ -23,8 +23,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/split"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -41,7 +41,7 @@ type Config struct {
 	Deadlocks     *deadlock.Detector // may be nil
 	Merge         exec.Limits        // memory limits for a multi-shard statement
 	Gather        *gather.Manager
-	Replicas      *split.Monitor
+	Replicas      *replicaread.Monitor
 	MaxRedoBytes  int // limit on one transaction's redo statements
 	Memory        *budget.Budget
 	BufferLimiter *route.BufferLimiter // failover buffer; nil means unlimited
@@ -62,15 +62,15 @@ type Config struct {
 // except for Kill and Abandon. The session owns the exported fields and changes them between
 // statements.
 type Backend struct {
-	Route    route.Router
-	Class    pool.Class
-	Settings *pool.Settings
-	Mode     parse.Mode
-	Tx       Txn
-	State    State
-	Split    Splitting
-	Visits   Visits
-	Memory   budget.Account // the session's memory reservations
+	Route        route.Router
+	Class        pool.Class
+	Settings     *pool.Settings
+	Mode         parse.Mode
+	Tx           Txn
+	State        State
+	ReplicaReads ReplicaReads
+	Visits       Visits
+	Memory       budget.Account // the session's memory reservations
 
 	cfg          *Config
 	id           uint32

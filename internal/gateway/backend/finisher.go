@@ -22,8 +22,8 @@ import (
 
 var _ exec.Gatherer = (*Statement)(nil)
 
-// HoldsConns reports whether the session keeps its connections after the statement's queries.
-func (r *Statement) HoldsConns() bool {
+// KeepsConns reports whether the session keeps its connections after the statement's queries.
+func (r *Statement) KeepsConns() bool {
 	r.b.txMu.Lock()
 	defer r.b.txMu.Unlock()
 	return r.b.Tx.Active()

@@ -160,7 +160,7 @@ func (r *Statement) runUndoable(ctx context.Context, p *plan.Plan, in exec.Input
 // each shard would release its locks before the others have been read.
 func (r *Statement) locksUntilEnd(p *plan.Plan) bool {
 	b := r.b
-	return p.Class == plan.Read && len(p.Tables) > 0 && !r.InTransaction() && !b.Tx.locked && !r.split &&
+	return p.Class == plan.Read && len(p.Tables) > 0 && !r.InTransaction() && !b.Tx.locked && !r.onReplicas &&
 		b.Route.Scope.Primary() && (p.Locks || b.isSerializable())
 }
 

@@ -12,9 +12,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/split"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -35,8 +35,8 @@ type Statement struct {
 	// stateShards maps keyspaces to the shard that may change connection state.
 	stateShards map[string]string
 	// split is true if queries may use a replica that satisfies request.
-	split       bool
-	request     split.Request
+	onReplicas  bool
+	request     replicaread.Request
 	usedReplica atomic.Bool
 	// depth is the number of open savepoints of the statement.
 	depth int

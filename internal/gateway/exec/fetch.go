@@ -39,7 +39,7 @@ type fetcher struct {
 // abandonable returns a context for queries, and a function that stops them if their connections
 // can be closed. Otherwise their remaining rows must be drained.
 func abandonable(ctx context.Context, s Gatherer) (context.Context, func()) {
-	if s.HoldsConns() {
+	if s.KeepsConns() {
 		return ctx, func() {}
 	}
 	return context.WithCancel(ctx)

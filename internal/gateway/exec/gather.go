@@ -30,9 +30,9 @@ type Gatherer interface {
 	Finisher(ctx context.Context, keyspace string, session bool) (Finisher, error)
 	// ColumnTypes is gather.Describe on a shard.
 	ColumnTypes(ctx context.Context, sh ShardRef, query []byte) ([]gather.Column, error)
-	// HoldsConns reports whether queries run on connections that the session must keep. Otherwise a
+	// KeepsConns reports whether queries run on connections that the session must keep. Otherwise a
 	// query can be abandoned by canceling its context, which closes its connection.
-	HoldsConns() bool
+	KeepsConns() bool
 	// Interrupted returns the reason why the statement was killed, or nil.
 	Interrupted() error
 	Catalog() *catalog.Catalog

@@ -39,7 +39,7 @@ func (f *serverSession) readCatalog(t *testing.T) {
 	f.catalog = catalog.New(1, keyspaces...)
 }
 
-func (f *serverSession) HoldsConns() bool          { return true }
+func (f *serverSession) KeepsConns() bool          { return true }
 func (f *serverSession) Interrupted() error        { return nil }
 func (f *serverSession) Catalog() *catalog.Catalog { return f.catalog }
 

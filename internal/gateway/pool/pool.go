@@ -376,7 +376,7 @@ func (p *Pool) Put(c *Conn) {
 	}
 	c.KillHard.Store(false)
 	p.mu.Lock()
-	c.usage.held, p.alive = 0, true
+	c.usage.ticks, p.alive = 0, true
 	if p.closed || c.invalidated.Load() {
 		p.mu.Unlock()
 		c.Discard()

@@ -14,13 +14,13 @@ type shares struct {
 	max int
 
 	mu    sync.Mutex
-	held  int
+	inUse int
 	users map[string]*share
 	queue []*shareWaiter // oldest first
 }
 
 // share counts the connections that one user holds or waits for.
-type share struct{ held, waiting int }
+type share struct{ inUse, waiting int }
 
 type shareWaiter struct {
 	share    *share
@@ -30,7 +30,7 @@ type shareWaiter struct {
 // admits reports whether u may take a connection. The caller must hold s.mu.
 func (s *shares) admits(u *share) bool {
 	reserve := s.max / 10
-	return s.held < s.max-reserve || s.held < s.max && u.held < max(1, reserve/4)
+	return s.inUse < s.max-reserve || s.inUse < s.max && u.inUse < max(1, reserve/4)
 }
 
 // acquire counts one connection for user. If it returns a waiter, that happens only when the waiter
@@ -44,8 +44,8 @@ func (s *shares) acquire(user string) (*share, *shareWaiter) {
 		s.users[user] = u
 	}
 	if s.admits(u) {
-		s.held++
-		u.held++
+		s.inUse++
+		u.inUse++
 		return u, nil
 	}
 	w := &shareWaiter{u, make(chan struct{})}
@@ -61,16 +61,16 @@ func (s *shares) release(u *share) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.held--
-	u.held--
+	s.inUse--
+	u.inUse--
 	if len(s.queue) == 0 {
 		return
 	}
-	w := slices.MinFunc(s.queue, func(a, b *shareWaiter) int { return a.share.held - b.share.held })
+	w := slices.MinFunc(s.queue, func(a, b *shareWaiter) int { return a.share.inUse - b.share.inUse })
 	if s.admits(w.share) {
 		s.dequeue(w)
-		s.held++
-		w.share.held++
+		s.inUse++
+		w.share.inUse++
 		close(w.admitted)
 	}
 }

@@ -45,12 +45,12 @@ func TestFreeConnectionGoesToSmallestShare(t *testing.T) {
 	_, first := s.acquire("busy")
 	quiet, second := s.acquire("quiet")
 	s.release(busy)
-	if quiet.held != 1 || busy.held != 1 {
-		t.Errorf("busy holds %d and quiet %d, want one each", busy.held, quiet.held)
+	if quiet.inUse != 1 || busy.inUse != 1 {
+		t.Errorf("busy holds %d and quiet %d, want one each", busy.inUse, quiet.inUse)
 	}
 	s.cancel(second) // already admitted, so its connection passes on
 	<-first.admitted
-	if s.held != 2 || s.waiting() != 0 {
-		t.Errorf("%d held and %d waiting", s.held, s.waiting())
+	if s.inUse != 2 || s.waiting() != 0 {
+		t.Errorf("%d held and %d waiting", s.inUse, s.waiting())
 	}
 }

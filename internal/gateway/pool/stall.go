@@ -85,7 +85,7 @@ func (p *Pool) AdmitWrite(ctx context.Context) error {
 
 // usage is the watchdog's record of one connection.
 type usage struct {
-	held    int // watchdog ticks since the connection was checked out; guarded by Pool.mu
+	ticks   int // watchdog ticks since the connection was checked out; guarded by Pool.mu
 	writing atomic.Bool
 }
 
@@ -133,13 +133,13 @@ func (d *stallDetector) suspected() bool { return max(d.silent, d.blocked) >= d.
 // maxGraceTimeouts limits the wait of a large transaction, as a multiple of the stall timeout.
 const maxGraceTimeouts = 6
 
-// aborts reports whether to close connection id, which has been checked out for held ticks.
-func (d *stallDetector) aborts(id uint32, held int, writing bool) bool {
+// aborts reports whether to close connection id, which has been checked out for that many ticks.
+func (d *stallDetector) aborts(id uint32, ticks int, writing bool) bool {
 	if d.hung() {
 		return true
 	}
 	wait, running := d.sample.Statements[id]
-	age := time.Duration(held) * d.tick
+	age := time.Duration(ticks) * d.tick
 	// If the connection was checked out after the sample, the sample shows another statement.
 	if !running || age <= d.elapsed+d.tick || !writing && wait == activity.Running {
 		return false

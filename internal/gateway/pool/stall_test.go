@@ -44,7 +44,7 @@ func TestBlockedCommitsAbortOnlyWrites(t *testing.T) {
 	}
 	for name, tt := range map[string]struct {
 		id            uint32
-		held          int
+		ticks         int
 		writing, want bool
 	}{
 		"commit":                  {1, 11, true, true},
@@ -54,7 +54,7 @@ func TestBlockedCommitsAbortOnlyWrites(t *testing.T) {
 		"reused since the sample": {1, 0, false, false},
 		"large transaction":       {1, 100, true, false},
 	} {
-		if got := d.aborts(tt.id, tt.held, tt.writing); got != tt.want {
+		if got := d.aborts(tt.id, tt.ticks, tt.writing); got != tt.want {
 			t.Errorf("%s: aborted = %v", name, got)
 		}
 	}

@@ -132,8 +132,8 @@ func (p *Pool) age() (slow, alive bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	count := func(u *usage) {
-		u.held++
-		slow = slow || u.held > 1
+		u.ticks++
+		slow = slow || u.ticks > 1
 	}
 	for c := range p.all {
 		count(&c.usage)
@@ -146,7 +146,7 @@ func (p *Pool) age() (slow, alive bool) {
 	}
 	for _, st := range p.stacks {
 		for _, c := range st.conns {
-			c.usage.held = 0
+			c.usage.ticks = 0
 		}
 	}
 	alive, p.alive = p.alive, false
@@ -161,13 +161,13 @@ func (p *Pool) abortStalled(d *stallDetector, err *StallError) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for c := range p.all {
-		if d.aborts(c.ConnectionID(), c.usage.held, c.usage.writing.Load()) {
+		if d.aborts(c.ConnectionID(), c.usage.ticks, c.usage.writing.Load()) {
 			c.invalidated.Store(true)
 			c.Wire().Abort(err)
 		}
 	}
 	for c, u := range p.overflow.busy {
-		if d.aborts(c.ConnectionID(), u.held, true) {
+		if d.aborts(c.ConnectionID(), u.ticks, true) {
 			c.Wire().Abort(err)
 		}
 	}

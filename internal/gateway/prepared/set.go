@@ -132,9 +132,9 @@ func (s *Set) DropLong(st *Statement) {
 	}
 }
 
-// HoldsLong reports whether long data holds a memory reservation that other sessions may be waiting
+// HasLongData reports whether long data holds a memory reservation that other sessions may be waiting
 // for.
-func (s *Set) HoldsLong() bool { return s.long.Reserved() > 0 }
+func (s *Set) HasLongData() bool { return s.long.Reserved() > 0 }
 
 // AddNamed validates and stores the text of PREPARE name FROM text.
 func (s *Set) AddNamed(name, text string, scope *route.Scope, mode parse.Mode) error {

@@ -71,16 +71,16 @@ func TestSetLongData(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.AddLong(st, wire.LongData{Param: 0, Data: make([]byte, unreservedBytes)})
-	if s.HoldsLong() {
+	if s.HasLongData() {
 		t.Error("small long data reserved memory")
 	}
 	s.AddLong(st, wire.LongData{Param: 0, Data: []byte("x")})
-	if !s.HoldsLong() || st.LongDataErr() != nil {
+	if !s.HasLongData() || st.LongDataErr() != nil {
 		t.Errorf("large long data reserved no memory: %v", st.LongDataErr())
 	}
 	s.AddLong(st, wire.LongData{Param: 0, Data: make([]byte, 1<<20)})
 	wantCode(t, "more than a packet", st.LongDataErr(), errcode.PacketTooLarge)
-	if s.HoldsLong() || a.Reserved() != 0 {
+	if s.HasLongData() || a.Reserved() != 0 {
 		t.Errorf("%d bytes are held for data that was refused", a.Reserved())
 	}
 	s.DropLong(st)

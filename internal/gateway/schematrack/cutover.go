@@ -14,9 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
 )
 
-// holdTimeout is how long statements are held after the last announcement of a cutover. It ends the
+// bufferTimeout is how long statements are held after the last announcement of a cutover. It ends the
 // hold if the control node dies.
-const holdTimeout = 5 * time.Second
+const bufferTimeout = 5 * time.Second
 
 // Cutovers tracks the cutovers of online schema changes. It holds new statements during one, so
 // that none sees some shards before and others after it. It rejects a transaction that is older
@@ -73,7 +73,7 @@ func (c *Cutovers) handle(change schemanotify.Change, k *catalog.Keyspace) {
 			x.released = make(chan struct{})
 		}
 		x.swapping, change.Phase = x.swapping || change.Phase == schemanotify.Swap, schemanotify.Release
-		x.expiry = time.AfterFunc(holdTimeout, func() { c.handle(change, k) })
+		x.expiry = time.AfterFunc(bufferTimeout, func() { c.handle(change, k) })
 	}
 	next.tables[key] = x
 	for _, x := range next.tables {

@@ -40,7 +40,7 @@ func TestCutovers(t *testing.T) {
 		announce(schemanotify.Hold)
 		announce(schemanotify.Swap)
 		want(0, true, &old, true, "shop", "UPDATE t")
-		want(holdTimeout, false, &fresh, false, "shop", "SELECT * FROM v") // the control node has died
+		want(bufferTimeout, false, &fresh, false, "shop", "SELECT * FROM v") // the control node has died
 		want(0, true, &old, true, "shop", "SELECT * FROM v")
 		want(0, false, &old, true, "shop", "COMMIT")
 		want(0, false, &fresh, true, "shop", "UPDATE t")

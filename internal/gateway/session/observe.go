@@ -54,7 +54,7 @@ func (s *Session) admit(shape *digests.Shape, sql []byte, slots []parse.Slot) er
 		return nil
 	}
 	err := s.shared.Rules.Admit(s.back.WaitContext(), &s.ticket, shape.ID, s.login.User, st.Keyspace)
-	s.back.Split.ByRule = s.ticket.Replicas
+	s.back.ReplicaReads.ByRule = s.ticket.Replicas
 	return err
 }
 
@@ -90,7 +90,7 @@ func (s *Session) noteError(errno uint16, err error) {
 // endStatement records the statement. err is the result of its handler.
 func (s *Session) endStatement(err error) {
 	s.ticket.Release()
-	s.back.Split.ByRule = false
+	s.back.ReplicaReads.ByRule = false
 	st := &s.current
 	if err != nil && st.Errno == 0 && !errors.Is(err, errQuit) {
 		st.Errno = errConnectionLost

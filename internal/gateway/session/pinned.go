@@ -21,7 +21,7 @@ func (s *Session) Values() *rewrite.Values {
 	v := &rewrite.Values{
 		User: s.login.User, Host: s.host, Keyspace: s.back.Route.Scope.Keyspace, Version: s.shared.Version,
 		ConnectionID: s.id, AccountHost: s.account.Name.Host, SystemTable: s.systemTables(),
-		ReadSplitting: s.back.Split.Mode.String(), MaxReplicaLag: s.back.Split.MaxLag,
+		ReadSplitting: s.back.ReplicaReads.Mode.String(), MaxReplicaLag: s.back.ReplicaReads.MaxLag,
 		LastInsertID: s.lastInsertID, FoundRows: s.foundRows, RowCount: s.rowCount, TxnMode: s.back.Tx.Mode.String(),
 		Warnings: len(s.warnings), UserVars: s.vars.User(), WaitTimeout: s.client.IdleTimeout(),
 		MaxPacket: s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
@@ -72,7 +72,7 @@ func (s *Session) readPinned(snap *discovery.Snapshot, b *bound, sink exec.Sink)
 	r := s.back.LockingStatement(snap, locks)
 	out, toClient := sink.(*rowWriter)
 	if toClient {
-		r.Split(p)
+		r.AllowReplicas(p)
 	}
 	ok, err := r.WithConn(sh, p, q, [][]byte{sql}, query)
 	if toClient && !out.Started() && r.RetryOnPrimary(err) {

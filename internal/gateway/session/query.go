@@ -275,7 +275,7 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 	if p.Fast == nil && p.ReplicaSafe { // it has no side effects
 		defer s.killOnHangUp()()
 	}
-	r.Split(p)
+	r.AllowReplicas(p)
 	ok, err := s.runClientPlan(r, p, sql, slots, out)
 	if !out.Started() && r.RetryOnPrimary(err) {
 		ok, err = s.runClientPlan(r, p, sql, slots, out)

@@ -23,8 +23,8 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
+	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
-	"github.com/pelorusdb/pelorus/internal/gateway/split"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/insight"
 
@@ -255,7 +255,7 @@ func (s *Session) applyLogin(login *wire.Login) error {
 func (s *Session) reset() {
 	s.back.Reset()
 	if a, err := s.auth.Current(); err == nil { // otherwise the next statement ends the session
-		s.back.Split.Reset(split.UserPolicy(
+		s.back.ReplicaReads.Reset(replicaread.UserPolicy(
 			*cmp.Or(a.ReadSplitting, new(string)), *cmp.Or(a.MaxReplicaLagSeconds, new(uint32))))
 	}
 	s.clearPrepared()
@@ -311,11 +311,11 @@ func (s *Session) Drain() {
 // loop reads commands until the client quits.
 func (s *Session) loop() error {
 	for {
-		if s.prepared.HoldsLong() {
+		if s.prepared.HasLongData() {
 			s.longDataIdleSince.Store(time.Now().UnixNano())
 		}
 		payload, raw, err := s.nextCommand()
-		if s.prepared.HoldsLong() {
+		if s.prepared.HasLongData() {
 			s.longDataIdleSince.Store(0)
 		}
 		if err != nil {

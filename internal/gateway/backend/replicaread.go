@@ -8,17 +8,17 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/split"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Splitting is a session's read/write splitting state.
-type Splitting struct {
-	split.Policy
-	Default split.Policy // the user's policy
-	ByRule  bool         // a query rule splits the running statement even if Mode is Off
+// ReplicaReads is a session's read/write splitting state.
+type ReplicaReads struct {
+	replicaread.Policy
+	Default replicaread.Policy // the user's policy
+	ByRule  bool               // a query rule splits the running statement even if Mode is Off
 
 	writing atomic.Bool // a write may have run since wroteAt
 	wroteAt time.Time   // all earlier writes were committed or rolled back before this time
@@ -26,19 +26,21 @@ type Splitting struct {
 
 // Reset applies the user's policy. It counts as a write, so that a client that reconnects sees the
 // writes of its previous connection.
-func (s *Splitting) Reset(user split.Policy) { s.Policy, s.Default, s.wroteAt = user, user, time.Now() }
+func (s *ReplicaReads) Reset(user replicaread.Policy) {
+	s.Policy, s.Default, s.wroteAt = user, user, time.Now()
+}
 
 // noteWrite records that the running statement may write. It is safe for concurrent use.
 func (b *Backend) noteWrite(write bool) {
 	if write {
-		b.Split.writing.Store(true)
+		b.ReplicaReads.writing.Store(true)
 	}
 }
 
 // settleWrites records the time if the session's writes have just ended. It must be called between
 // statements.
 func (b *Backend) settleWrites() {
-	if s := &b.Split; s.writing.Load() && !b.Tx.Active() {
+	if s := &b.ReplicaReads; s.writing.Load() && !b.Tx.Active() {
 		s.writing.Store(false)
 		s.wroteAt = time.Now()
 	}
@@ -46,14 +48,14 @@ func (b *Backend) settleWrites() {
 
 // replicaRequest returns the requirements on a replica that runs p. ok is false if the statement is
 // not split.
-func (b *Backend) replicaRequest(p *plan.Plan) (req split.Request, ok bool) {
-	if b.Split.Mode == split.Off && !b.Split.ByRule || !p.ReplicaSafe || b.Route.Scope.Type != "" || b.Tx.Active() {
+func (b *Backend) replicaRequest(p *plan.Plan) (req replicaread.Request, ok bool) {
+	if b.ReplicaReads.Mode == replicaread.Off && !b.ReplicaReads.ByRule || !p.ReplicaSafe || b.Route.Scope.Type != "" || b.Tx.Active() {
 		return req, false
 	}
-	req = split.Request{MaxLag: b.Split.MaxLag, Seed: b.Route.ReplicaSeed}
+	req = replicaread.Request{MaxLag: b.ReplicaReads.MaxLag, Seed: b.Route.ReplicaSeed}
 	b.settleWrites()
-	if b.Split.Mode == split.ReadYourWrites {
-		req.After = b.Split.wroteAt
+	if b.ReplicaReads.Mode == replicaread.ReadYourWrites {
+		req.After = b.ReplicaReads.wroteAt
 	}
 	return req, true
 }
@@ -84,14 +86,14 @@ func (b *Backend) Fallback(
 	return h.NextReplica(sh, ep)
 }
 
-// Split lets the statement read from replicas, if p and the session allow it. If the statement then
+// AllowReplicas lets the statement read from replicas, if p and the session allow it. If the statement then
 // fails, the caller should consult RetryOnPrimary.
-func (r *Statement) Split(p *plan.Plan) { r.request, r.split = r.b.replicaRequest(p) }
+func (r *Statement) AllowReplicas(p *plan.Plan) { r.request, r.onReplicas = r.b.replicaRequest(p) }
 
 // endpoint selects the shard's server for a query outside a transaction.
 func (r *Statement) endpoint(ctx context.Context, sh *discovery.Shard, write bool) (*discovery.Endpoint, error) {
 	r.b.noteWrite(write)
-	if r.split && !write {
+	if r.onReplicas && !write {
 		if ep := r.b.cfg.Replicas.Pick(ctx, sh, r.request); ep != nil {
 			r.usedReplica.Store(true)
 			return ep, nil
@@ -106,7 +108,7 @@ func (r *Statement) RetryOnPrimary(err error) bool {
 	if err == nil || !r.usedReplica.Swap(false) || r.b.Interrupted() != nil || !isServerFailure(err) {
 		return false
 	}
-	r.split, r.Warnings = false, nil
+	r.onReplicas, r.Warnings = false, nil
 	r.b.cfg.Replicas.CountRetry()
 	return true
 }

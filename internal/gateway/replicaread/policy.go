@@ -1,10 +1,10 @@
-// Package split selects replicas for read/write splitting.
+// Package replicaread selects replicas for read/write splitting.
 //
 // A Monitor samples the GTID position of a shard's primary. A replica that has applied the sample
 // taken at time t has every transaction committed before t. The latest such time is the replica's
 // watermark. It determines both the replica's lag and whether it has a session's writes. All times
 // come from the gateway's monotonic clock.
-package split
+package replicaread
 
 import (
 	"cmp"
