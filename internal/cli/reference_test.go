@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"flag"
 	"fmt"
 	"os"
 	"regexp"
@@ -10,12 +9,11 @@ import (
 	"strings"
 	"testing"
 
-	gocmp "github.com/google/go-cmp/cmp"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-)
 
-var rewrite = flag.Bool("rewrite", false, "regenerate docs/reference/cli.md")
+	"github.com/pelorusdb/pelorus/internal/testenv/golden"
+)
 
 const referencePath = "../../docs/reference/cli.md"
 
@@ -42,19 +40,7 @@ func TestReferenceIsCurrent(t *testing.T) {
 		}
 	}
 	t.Setenv("USER", "$USER")
-	want := renderReference(newRoot())
-	if *rewrite {
-		if err := os.WriteFile(referencePath, []byte(want), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	got, err := os.ReadFile(referencePath)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := gocmp.Diff(string(got), want); diff != "" {
-		t.Errorf("docs/reference/cli.md is stale; run `go test ./internal/cli -rewrite` (-file +help):\n%s", diff)
-	}
+	golden.Check(t, referencePath, renderReference(newRoot()))
 }
 
 func renderReference(root *cobra.Command) string {

@@ -2,16 +2,14 @@ package errcode
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"io"
-	"os"
 	"regexp"
 	"strings"
 	"testing"
-)
 
-var rewrite = flag.Bool("rewrite", false, "regenerate docs/errors.md from the registry")
+	"github.com/pelorusdb/pelorus/internal/testenv/golden"
+)
 
 var verb = regexp.MustCompile(`%[a-z]`)
 
@@ -113,16 +111,5 @@ func TestForceAndUnregistered(t *testing.T) {
 }
 
 func TestDocumentIsCurrent(t *testing.T) {
-	const path = "../../docs/errors.md"
-	want := Markdown()
-	if *rewrite {
-		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	got, err := os.ReadFile(path)
-	if err != nil || string(got) != want {
-		t.Errorf("%s differs from the registry (%v); run go test ./internal/errcode -rewrite and review the difference",
-			path, err)
-	}
+	golden.Check(t, "../../docs/errors.md", Markdown())
 }

@@ -1,17 +1,14 @@
 package move_test
 
 import (
-	"flag"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/testenv/golden"
 )
-
-var rewrite = flag.Bool("rewrite", false, "regenerate testdata/statements.golden")
 
 func index(name string, parts ...string) move.Index {
 	x := move.Index{Name: name, Unique: true}
@@ -92,15 +89,7 @@ func TestStatements(t *testing.T) {
 		t.Fatal(err)
 	}
 	add("placement", p.ValuesSQL(move.Range{After: from}))
-	const path = "testdata/statements.golden"
-	if *rewrite {
-		if err := os.WriteFile(path, []byte(b.String()), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if want, err := os.ReadFile(path); err != nil || string(want) != b.String() {
-		t.Errorf("%s differs (%v); run go test ./internal/move -rewrite and review it. Got:\n%s", path, err, b.String())
-	}
+	golden.Check(t, "testdata/statements.golden", b.String())
 }
 
 // TestPlacement checks that keyspace IDs are computed from row values and that invalid sharding

@@ -2,9 +2,7 @@ package flavor
 
 import (
 	"errors"
-	"flag"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -12,9 +10,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/testenv/golden"
 )
-
-var rewrite = flag.Bool("rewrite", false, "regenerate testdata/*.golden")
 
 // versions lists the greeting versions of the servers that have a golden file.
 var versions = []string{
@@ -63,17 +60,7 @@ func TestGolden(t *testing.T) {
 	for _, text := range versions {
 		f := mustDetect(t, text)
 		path := filepath.Join("testdata", strings.ReplaceAll(f.String(), " ", "-")+".golden")
-		got := describe(f)
-		if *rewrite {
-			if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		want, err := os.ReadFile(path)
-		if err != nil || string(want) != got {
-			t.Errorf("%s differs (%v); run go test ./internal/mysql/flavor -rewrite and review it. Got:\n%s",
-				path, err, got)
-		}
+		golden.Check(t, path, describe(f))
 	}
 }
 

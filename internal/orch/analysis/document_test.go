@@ -1,16 +1,13 @@
 package analysis_test
 
 import (
-	"flag"
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/testenv/golden"
 )
-
-var rewrite = flag.Bool("rewrite", false, "regenerate docs/reference/findings.md from the rules")
 
 const head = `# Findings
 
@@ -65,18 +62,5 @@ func document() string {
 }
 
 func TestDocument(t *testing.T) {
-	const path = "../../../docs/reference/findings.md"
-	want := document()
-	if *rewrite {
-		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	got, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if string(got) != want {
-		t.Errorf("%s is out of date; run go test ./internal/orch/analysis -rewrite", path)
-	}
+	golden.Check(t, "../../../docs/reference/findings.md", document())
 }

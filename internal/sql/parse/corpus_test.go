@@ -1,16 +1,15 @@
 package parse
 
 import (
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
-)
 
-var rewrite = flag.Bool("rewrite", false, "update the corpus with the parser's current output")
+	"github.com/pelorusdb/pelorus/internal/testenv/golden"
+)
 
 // The parser modes for the corpus. Statements in testdata/both apply to both.
 var (
@@ -76,12 +75,12 @@ func TestCorpus(t *testing.T) {
 			} else {
 				got = dump([]byte(e.src), stmt)
 			}
-			if got != e.want && !*rewrite {
+			if got != e.want && !golden.Rewriting() {
 				t.Errorf("%s: %s\n got %s\nwant %s", file, e.src, got, e.want)
 			}
 			fmt.Fprintf(&out, "%s\n----\n%s\n\n", e.src, got)
 		}
-		if *rewrite {
+		if golden.Rewriting() {
 			if err := os.WriteFile(file, []byte(out.String()), 0o644); err != nil {
 				t.Fatal(err)
 			}

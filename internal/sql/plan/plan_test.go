@@ -1,7 +1,6 @@
 package plan_test
 
 import (
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,14 +10,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
 
-	"github.com/google/go-cmp/cmp"
-
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/testenv/golden"
 )
-
-var rewrite = flag.Bool("rewrite", false, "regenerate the golden files")
 
 func testCluster(t testing.TB) *vschema.Cluster {
 	t.Helper()
@@ -87,15 +83,7 @@ func TestGolden(t *testing.T) {
 					out.WriteString(line + "\n")
 				}
 			}
-			if *rewrite {
-				if err := os.WriteFile(name, []byte(out.String()), 0o644); err != nil {
-					t.Fatal(err)
-				}
-				return
-			}
-			if d := cmp.Diff(string(old), out.String()); d != "" {
-				t.Errorf("plans differ from %s (-want +got; -rewrite accepts them):\n%s", name, d)
-			}
+			golden.Check(t, name, out.String())
 		})
 	}
 }

@@ -1,16 +1,15 @@
 package vschema
 
 import (
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
-)
 
-var rewrite = flag.Bool("rewrite", false, "regenerate the golden files")
+	"github.com/pelorusdb/pelorus/internal/testenv/golden"
+)
 
 func TestParseAlter(t *testing.T) {
 	tests := []struct {
@@ -119,15 +118,7 @@ func TestAlterScript(t *testing.T) {
 			doc = after
 			got.WriteString(doc + "\n")
 		}
-		if *rewrite {
-			if err := os.WriteFile(file, []byte(got.String()), 0o644); err != nil {
-				t.Fatal(err)
-			}
-			continue
-		}
-		if got.String() != string(want) {
-			t.Errorf("%s differs; got:\n%s", file, got.String())
-		}
+		golden.Check(t, file, got.String())
 	}
 }
 

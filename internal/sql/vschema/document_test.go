@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/testenv/golden"
 )
 
 // TestDocumentGolden checks the canonical form of a document that uses every field and both
@@ -18,20 +20,9 @@ func TestDocumentGolden(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const golden = "testdata/every-field.golden.json"
-	if *rewrite {
-		if err := os.WriteFile(golden, []byte(doc.Encode()), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(golden)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if doc.Encode() != string(want) {
-		t.Errorf("canonical form is\n%s\nwant\n%s", doc.Encode(), want)
-	}
-	again, err := Parse(string(want))
+	want := doc.Encode()
+	golden.Check(t, "testdata/every-field.golden.json", want)
+	again, err := Parse(want)
 	if err != nil || !reflect.DeepEqual(again, doc) {
 		t.Errorf("the canonical form reads back as %+v, %v; want %+v", again, err, doc)
 	}

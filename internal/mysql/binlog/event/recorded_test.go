@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -16,10 +15,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/testenv/golden"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
-
-var rewrite = flag.Bool("rewrite", false, "record new streams from real servers and regenerate the golden files")
 
 // tenColumnTable is a typical application table. The benchmark also uses it.
 const tenColumnTable = `CREATE TABLE ten (id BIGINT UNSIGNED PRIMARY KEY, account INT, name VARCHAR(40), mail VARCHAR(80), price DECIMAL(10,2), made DATETIME,
@@ -170,7 +168,7 @@ func describe(w *bufio.Writer, e *event.Event) {
 func TestRecorded(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			if *rewrite {
+			if golden.Rewriting() {
 				record(t, flavor, filepath.Join("testdata", flavor+".hex"))
 			}
 			var got bytes.Buffer
@@ -190,25 +188,7 @@ func TestRecorded(t *testing.T) {
 				}
 			}
 			w.Flush()
-			file := filepath.Join("testdata", flavor+".txt")
-			if *rewrite {
-				if err := os.WriteFile(file, got.Bytes(), 0o644); err != nil {
-					t.Fatal(err)
-				}
-			}
-			want, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
-			a, b := strings.Split(got.String(), "\n"), strings.Split(string(want), "\n")
-			for i := range min(len(a), len(b)) {
-				if a[i] != b[i] {
-					t.Fatalf("line %d: got\n%s\nwant\n%s", i+1, a[i], b[i])
-				}
-			}
-			if len(a) != len(b) {
-				t.Errorf("got %d lines, want %d", len(a), len(b))
-			}
+			golden.Check(t, filepath.Join("testdata", flavor+".txt"), got.String())
 		})
 	}
 }
