@@ -130,10 +130,10 @@ func (f *Finder) Statement(k *catalog.Keyspace, sql []byte, write, compound bool
 func (f *Finder) SetsInsertID() { f.set.InsertID, f.set.SetsInsertID = true, true }
 
 func (f *Finder) tokens(text, sqlMode string) tokens {
-	return parse.Lexemes([]byte(text), parse.Mode{
+	return []parse.Lexeme(parse.Lexemes([]byte(text), parse.Mode{
 		MariaDB: f.Mode.MariaDB, Version: f.Mode.Version, ANSIQuotes: strings.Contains(sqlMode, "ANSI_QUOTES"),
 		NoBackslashEscapes: strings.Contains(sqlMode, "NO_BACKSLASH_ESCAPES"),
-	})
+	}))
 }
 
 func (f *Finder) body(k *catalog.Keyspace, text, sqlMode string, params []catalog.Param) {

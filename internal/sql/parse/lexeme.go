@@ -10,8 +10,8 @@ type Lexeme struct {
 }
 
 // Lexemes splits src into tokens. It stops at the first invalid token.
-func Lexemes(src []byte, mode Mode) []Lexeme {
-	var out []Lexeme
+func Lexemes(src []byte, mode Mode) Cursor {
+	var out Cursor
 	l := lexer{src: src, mode: mode}
 	for t, ok := l.next(); ok && t.kind != kindEOF; t, ok = l.next() {
 		x, text := Lexeme{Span: t.span()}, src[t.start:t.end]
