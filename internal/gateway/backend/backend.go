@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/deadlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -471,7 +472,7 @@ func QueryAll(ctx context.Context, c *pool.Conn, sql string, limit int) ([]wire.
 }
 
 // Warning is one row of SHOW WARNINGS.
-type Warning = exec.Warning
+type Warning = dml.Warning
 
 // MaxWarnings is the number of warnings kept per statement, like max_error_count.
 const MaxWarnings = 1024

@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
-	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
@@ -234,11 +234,11 @@ func TestRetryReusesMemoizedValues(t *testing.T) {
 		}
 		r := b.Statement(&discovery.Snapshot{})
 		for _, n := range attempt.want {
-			if got, err := exec.Once(r, "s", next); err != nil || got != n {
+			if got, err := dml.Once(r, "s", next); err != nil || got != n {
 				t.Errorf("attempt %d: %d, %v; want %d", i+1, got, err, n)
 			}
 		}
-		if got, err := exec.Once(r, fmt.Sprint("other ", i), func() (int64, error) { return -1, nil }); err != nil ||
+		if got, err := dml.Once(r, fmt.Sprint("other ", i), func() (int64, error) { return -1, nil }); err != nil ||
 			got != -1 {
 			t.Errorf("attempt %d: unrelated side effect: %d, %v", i+1, got, err)
 		}

@@ -19,7 +19,7 @@ const resetTimeout = 10 * time.Second
 
 var counterSettings = &pool.Settings{SQL: autoinc.SessionSQL, Key: "counter"}
 
-// WithCounter implements exec.Counting.
+// WithCounter implements dml.Session.
 func (r *Statement) WithCounter(
 	ctx context.Context, t autoinc.Table, use func(context.Context, *autoinc.Counters, *autoinc.Table) error,
 ) error {

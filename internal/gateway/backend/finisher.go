@@ -20,8 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-var _ exec.Gatherer = (*Statement)(nil)
-
 // KeepsConns reports whether the session keeps its connections after the statement's queries.
 func (r *Statement) KeepsConns() bool {
 	r.b.txMu.Lock()

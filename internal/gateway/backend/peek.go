@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
@@ -19,8 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
-
-var _ exec.Peeker = (*Statement)(nil)
 
 // peekSQL limits the wait for a table, because DDL in the queue may wait for the session itself.
 const peekSQL = "SET " + exact.StoreSettings + ", autocommit = 1, lock_wait_timeout = 1, " +
@@ -32,10 +31,10 @@ var (
 	peekCommitted   = &pool.Settings{SQL: peekSQL + "'READ-COMMITTED'", Key: "peek committed"}
 )
 
-// Peek implements exec.Peeker. It uses a scratch connection, so that the shard does not join the
+// Peek implements dml.Session. It uses a scratch connection, so that the shard does not join the
 // transaction.
 func (r *Statement) Peek(
-	ctx context.Context, ref exec.ShardRef, sql []byte, mode exec.PeekMode, trusted bool,
+	ctx context.Context, ref exec.ShardRef, sql []byte, mode dml.PeekMode, trusted bool,
 ) (found bool, err error) {
 	b := r.b
 	sh, err := r.shard(ref)
@@ -44,9 +43,9 @@ func (r *Statement) Peek(
 	}
 	b.txMu.Lock()
 	p := b.Tx.find(sh)
-	own := p != nil && (p.tableLocks || mode == exec.PeekOwn && p.mayBeInTxn())
+	own := p != nil && (p.tableLocks || mode == dml.PeekOwn && p.mayBeInTxn())
 	b.txMu.Unlock()
-	if own || mode >= exec.PeekSettled {
+	if own || mode >= dml.PeekSettled {
 		sql = append(sql, " /*!80000 FOR SHARE */ /*M! LOCK IN SHARE MODE */ NOWAIT"...)
 	}
 	var rows exec.Rows
@@ -59,16 +58,16 @@ func (r *Statement) Peek(
 	const errnoLockTimeout, errnoNoWait = 1205, 3572
 	if my, ok := errors.AsType[*wire.MySQLError](err); ok &&
 		(my.Errno == errnoLockTimeout || my.Errno == errnoNoWait || !own && my.Errno == errnoDeadlock) {
-		return false, exec.ErrLocked
+		return false, dml.ErrLocked
 	}
 	return found && err == nil, err
 }
 
 func (r *Statement) peekScratch(
-	ctx context.Context, sh *discovery.Shard, sql []byte, mode exec.PeekMode, trusted bool,
+	ctx context.Context, sh *discovery.Shard, sql []byte, mode dml.PeekMode, trusted bool,
 ) (bool, error) {
 	b, settings := r.b, peekUncommitted
-	if mode == exec.PeekCommitted {
+	if mode == dml.PeekCommitted {
 		settings = peekCommitted
 	}
 	sql, err := b.ForServer(sh, sql)
@@ -111,7 +110,7 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 	earlier := len(r.b.effects.current)
 	for attempt := 1; ; attempt++ {
 		ok, err := r.runUndoable(ctx, p, in, sink)
-		contended, is := errors.AsType[*exec.ContendedError](err)
+		contended, is := errors.AsType[*dml.ContendedError](err)
 		if !is {
 			return ok, r.b.ExplainDenial(err)
 		}
@@ -133,7 +132,7 @@ func (r *Statement) runUndoable(ctx context.Context, p *plan.Plan, in exec.Input
 		if err != nil {
 			return wire.OK{}, err
 		}
-		ok, err := exec.Run(ctx, p, in, r, sink)
+		ok, err := dml.Run(ctx, p, in, r, sink)
 		return ok, exit(err)
 	}
 	if r.locksUntilEnd(p) {
@@ -141,16 +140,16 @@ func (r *Statement) runUndoable(ctx context.Context, p *plan.Plan, in exec.Input
 		if err != nil {
 			return wire.OK{}, err
 		}
-		ok, err := exec.Run(ctx, p, in, r, sink)
+		ok, err := dml.Run(ctx, p, in, r, sink)
 		return ok, exit(err)
 	}
 	autocommit := !r.b.Tx.Active()
-	ok, err := exec.Run(ctx, p, in, r, sink)
+	ok, err := dml.Run(ctx, p, in, r, sink)
 	// When a writer gives way, those that wait for its row on the same shard can deadlock.
 	if my, is := errors.AsType[*wire.MySQLError](err); is && my.Errno == errnoDeadlock && autocommit &&
 		!p.Effects.Changes() {
 		if op, is := p.Root.(*plan.Insert); is && (op.Searches || plan.DescribeKeys(op.Keys) != "") {
-			return ok, &exec.ContendedError{Key: op.Table.String()}
+			return ok, &dml.ContendedError{Key: op.Table.String()}
 		}
 	}
 	return ok, err
@@ -166,7 +165,7 @@ func (r *Statement) locksUntilEnd(p *plan.Plan) bool {
 
 // awaitKey waits until the other transaction has ended. The delays are random, because two writers
 // that see each other both give way.
-func (r *Statement) awaitKey(ctx context.Context, c *exec.ContendedError, began time.Time, attempt int) error {
+func (r *Statement) awaitKey(ctx context.Context, c *dml.ContendedError, began time.Time, attempt int) error {
 	b := r.b
 	holdsLocks := slices.ContainsFunc(b.Tx.shardSessions, func(p *ShardSession) bool { return p.wrote || p.rowLocks })
 	deadlock, timeout := deadlockWait+rand.N(deadlockWait), sync.OnceValues(b.lockWaitTimeout)

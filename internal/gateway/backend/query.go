@@ -15,19 +15,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-var _ exec.Sender = (*Statement)(nil)
-
 // Query runs one statement on one shard. Calls for different shards may be concurrent.
 func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) (exec.Rows, error) {
 	return r.Send(ctx, ref, q)()
 }
 
-// CanSend implements exec.Sender.
+// CanSend implements exec.Querier.
 func (r *Statement) CanSend() bool {
 	return r.plan != nil && !r.plan.UsesClock && r.plan.Effects == nil && !r.readsBinary()
 }
 
-// Send implements exec.Sender.
+// Send implements exec.Querier.
 func (r *Statement) Send(ctx context.Context, ref exec.ShardRef, q exec.Query) func() (exec.Rows, error) {
 	x := &shardQuery{r: r, ctx: ctx, q: q}
 	x.visit(ref)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
@@ -23,7 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// Statement is the execution state of one statement. It implements exec.Session.
+// Statement is the execution state of one statement. It implements dml.Session.
 type Statement struct {
 	b    *Backend
 	snap *discovery.Snapshot
@@ -68,7 +69,7 @@ func (b *Backend) LockingStatement(snap *discovery.Snapshot, locks rewrite.Locks
 	return &Statement{b: b, snap: snap, locks: locks}
 }
 
-var _ exec.Session = (*Statement)(nil)
+var _ dml.Session = (*Statement)(nil)
 
 func (r *Statement) shard(ref exec.ShardRef) (*discovery.Shard, error) {
 	ks := r.snap.Keyspaces[ref.Keyspace]
@@ -371,7 +372,7 @@ func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Que
 
 // Sequence reserves n values of a sequence.
 func (r *Statement) Sequence(ctx context.Context, seq *vschema.Table, n int64) (int64, error) {
-	return exec.Once(r, fmt.Sprint(seq, n), func() (int64, error) {
+	return dml.Once(r, fmt.Sprint(seq, n), func() (int64, error) {
 		return r.b.cfg.Sequences.Next(ctx, sequenceSession{r}, r.b.cfg.Targets.Current().Layout, seq, n)
 	})
 }

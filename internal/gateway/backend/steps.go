@@ -8,9 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 )
 
-var _ exec.Stepper = (*Statement)(nil)
-
-// EnterStep implements exec.Stepper.
+// EnterStep implements dml.Session.
 func (r *Statement) EnterStep(ctx context.Context) (func(error) error, error) {
 	exit, err := r.enterSavepoint(ctx)
 	warnings := len(r.Warnings)
@@ -30,7 +28,7 @@ func (r *Statement) savepointName() string {
 	return "pelorus_step" + strconv.Itoa(r.depth)
 }
 
-// Validate implements exec.Stepper.
+// Validate implements dml.Session.
 func (r *Statement) Validate(ctx context.Context, ref exec.ShardRef, sql []byte) error {
 	b := r.b
 	sh, err := r.shard(ref)
@@ -56,8 +54,11 @@ func (r *Statement) Validate(ctx context.Context, ref exec.ShardRef, sql []byte)
 	return nil
 }
 
-// Diagnostics implements exec.Stepper.
+// Diagnostics implements dml.Session.
 func (r *Statement) Diagnostics() *[]Warning { return &r.Warnings }
 
-// CountsMatchedRows implements exec.Stepper.
+// CountsMatchedRows implements dml.Session.
 func (r *Statement) CountsMatchedRows() bool { return r.b.Class&pool.FoundRows != 0 }
+
+// Prepared implements dml.Session.
+func (r *Statement) Prepared() bool { return r.binary }

@@ -14,7 +14,7 @@ import (
 
 // broadcast runs DDL on all shards in parallel. DDL commits immediately and cannot be rolled back
 // if other shards fail. The error therefore lists the shards that succeeded and those that failed.
-func (r *run) broadcast(ctx context.Context, b *plan.Broadcast) (wire.OK, error) {
+func (r *Executor) broadcast(ctx context.Context, b *plan.Broadcast) (wire.OK, error) {
 	shards, err := r.s.Shards(b.Keyspace)
 	if err != nil {
 		return wire.OK{}, err
@@ -22,7 +22,7 @@ func (r *run) broadcast(ctx context.Context, b *plan.Broadcast) (wire.OK, error)
 	sql := b.Text.Append(nil, r.in.Src, r.in.Slots)
 	oks, errs := make([]wire.OK, len(shards)), make([]error, len(shards))
 	var g errgroup.Group
-	g.SetLimit(maxParallel)
+	g.SetLimit(MaxParallel)
 	for i := range shards {
 		g.Go(func() error {
 			oks[i], errs[i] = r.writeOne(ctx, ShardRef{b.Keyspace, shards[i].Name}, sql)
@@ -71,10 +71,10 @@ func errorMessage(err error) string {
 }
 
 // writeOne runs a write on one shard.
-func (r *run) writeOne(ctx context.Context, shard ShardRef, sql []byte) (wire.OK, error) {
+func (r *Executor) writeOne(ctx context.Context, shard ShardRef, sql []byte) (wire.OK, error) {
 	rows, err := r.s.Query(ctx, shard, Query{SQL: sql, Write: true})
 	if err != nil {
 		return wire.OK{}, err
 	}
-	return finishWrite(rows, nil)
+	return FinishWrite(rows, nil)
 }

@@ -22,8 +22,8 @@ type keyCompare struct {
 	sortKey func(text []byte) [16]byte // set for types that do not sort as text
 }
 
-// typeOf returns the type used to compare the column's values.
-func typeOf(c *wire.Column) value.Type {
+// TypeOf returns the type used to compare the column's values.
+func TypeOf(c *wire.Column) value.Type {
 	return value.TypeOf(c.Type, c.Flags, c.Charset, c.Decimals, c.Length)
 }
 
@@ -90,7 +90,7 @@ func comparers(
 			return nil, 0, errcode.New(errcode.InternalFault,
 				"sort key refers to a column that the shards did not return")
 		}
-		c := keyCompare{col: at, typ: typeOf(&cols[at]), desc: k.Desc}
+		c := keyCompare{col: at, typ: TypeOf(&cols[at]), desc: k.Desc}
 		hasWeight := k.Weight != plan.NoColumn
 		switch kind := c.typ.Kind(); {
 		case kind == value.KindJSON && !equalityOnly:
@@ -101,7 +101,7 @@ func comparers(
 		case (kind == value.KindEnum || kind == value.KindSet) && !equalityOnly && hasWeight && k.Number >= 0:
 			numericKeys |= 1 << min(k.Number, 63)
 			c.col = columnIndex(k.Weight, len(cols))
-			c.typ = typeOf(&cols[c.col])
+			c.typ = TypeOf(&cols[c.col])
 		case kind == value.KindString && hasWeight:
 			c.col, c.weight = columnIndex(k.Weight, len(cols)), true
 		case !kind.Comparable():
@@ -216,3 +216,6 @@ func canonicalZero(v []byte) []byte {
 	}
 	return []byte{'0'}
 }
+
+// IsUUIDOrAddress reports whether a result column has MariaDB's type UUID, INET4 or INET6.
+func IsUUIDOrAddress(c *wire.Column) bool { return customSortKey(c) != nil }

@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // ShardRef names a shard.
@@ -45,73 +44,11 @@ type Limits struct {
 	Spill *budget.Budget
 }
 
-// Session gives the executor access to the client session's transaction, settings and connections.
-type Session interface {
-	// Shards returns the serving shards of a keyspace, sorted by range.
-	Shards(keyspace string) ([]vschema.ShardInfo, error)
-	// Query runs a statement in the session's open transaction, beginning it on the shard if
-	// necessary. Without a transaction it uses autocommit. Different shards may be queried
-	// concurrently. A shard may be queried again only after its previous Rows are closed.
-	Query(ctx context.Context, sh ShardRef, q Query) (Rows, error)
-	// EnterTxn makes the following queries atomic across shards, until exit is called with the
-	// outcome.
-	EnterTxn(ctx context.Context) (exit func(err error) error, err error)
-	// Sequence reserves n values and returns the first.
-	Sequence(ctx context.Context, seq *vschema.Table, n int64) (first int64, err error)
-	// InTransaction reports whether the statement runs in a client transaction.
-	InTransaction() bool
-	// Autonomous runs a statement outside the transaction, on a separate connection.
-	Autonomous(ctx context.Context, sh ShardRef, q Query) (Rows, error)
-	// Memoize stores the result of a side effect that survives the statement's failure. When the
-	// statement is retried, Memoized returns each stored result once.
-	Memoize(key string, result any)
-	Memoized(key string) (result any, ok bool)
-	// SetInsertID sets the value of LAST_INSERT_ID() after the statement.
-	SetInsertID(id uint64)
-	// Note adds a note to the statement's warnings.
-	Note(code uint16, text string)
-	Mode() parse.Mode
-	Limits() Limits
-	MariaDB() bool
-}
-
-// Once calls do and memoizes its result, or returns the result from an earlier attempt of the
-// statement. Use it for side effects that survive a rollback and for values that must not change on
-// retry.
-func Once[T any](s Session, key string, do func() (T, error)) (T, error) {
-	if result, ok := s.Memoized(key); ok {
-		return result.(T), nil
-	}
-	result, err := do()
-	if err == nil {
-		s.Memoize(key, result)
-	}
-	return result, err
-}
-
-// FoundRows is implemented by sessions that support FOUND_ROWS() after SQL_CALC_FOUND_ROWS.
-type FoundRows interface{ SetFoundRows(n uint64) }
-
-// Visibility is implemented by sessions whose users may not see every keyspace.
-type Visibility interface{ MaySee(keyspace string) bool }
-
-// Sender is a Session that can query several shards from one goroutine.
-type Sender interface {
-	// CanSend reports whether Send needs no round trip on an open connection.
-	CanSend() bool
-	// Send is like Query but does not wait for the response. The caller must call receive once.
-	Send(ctx context.Context, sh ShardRef, q Query) (receive func() (Rows, error))
-}
-
 // Rows is the result from one shard. It must be closed; Close drains any remaining rows.
 type Rows interface {
-	Columns() []wire.Column
-	Next() bool
-	Raw() []byte      // the undecoded row, valid until the next call to Next
-	Values() [][]byte // the row's values, nil for NULL, valid until the next call of Next
-	Err() error
-	OK() wire.OK // valid after the last row
-	Close() error
+	Stream
+	// Finished reports whether Close has no rows left to drain.
+	Finished() bool
 }
 
 // Sink receives the result for the client.
@@ -128,44 +65,49 @@ type Input struct {
 	Params []vindex.Value
 }
 
-// run is the state of one plan execution.
-type run struct {
-	in           Input
-	env          *plan.Env
-	s            Session
-	mem          memTracker
-	found        uint64     // row count before LIMIT, if calcFound is set
-	lastUpdated  *storedRow // the last row whose keys an UPDATE has changed
-	calcFound    bool
-	changesState bool                     // the plan may change connection state
-	ordered      bool                     // lock one shard at a time; see parallelism
-	measured     map[plan.Op]*measurement // nil unless the plan is being profiled
+// Executor is the state of one plan execution.
+type Executor struct {
+	in        Input
+	env       *plan.Env
+	s         Session
+	mem       Memory
+	found     uint64 // row count before LIMIT, if calcFound is set
+	calcFound bool
+	ordered   bool                     // lock one shard at a time; see Parallelism
+	measured  map[plan.Op]*measurement // nil unless the plan is being profiled
 }
 
-// Run executes a plan. For a statement that returns rows, the OK contains only status, warnings and
-// info. For a write it contains the totals across shards.
+// NewExecutor returns an executor for the operators of one statement.
+func NewExecutor(env *plan.Env, in Input, s Session) *Executor {
+	return &Executor{in: in, env: env, s: s, mem: Memory{limits: s.Limits()}}
+}
+
+// Memory returns the account of the rows that the statement keeps.
+func (r *Executor) Memory() *Memory { return &r.mem }
+
+// LockInOrder makes the locking reads that follow visit one shard at a time. See Parallelism.
+func (r *Executor) LockInOrder() { r.ordered = true }
+
+// Run executes a plan, unless it belongs to package dml. For a statement that returns rows, the OK
+// contains only status, warnings and info. For a write it contains the totals across shards.
 func Run(ctx context.Context, p *plan.Plan, in Input, s Session, sink Sink) (wire.OK, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r := &run{in: in, env: &p.Env, s: s, mem: memTracker{limits: s.Limits()}, changesState: p.Effects.Changes()}
+	r := NewExecutor(&p.Env, in, s)
 	ok, err := r.execRoot(ctx, p, sink)
-	if f, is := s.(FoundRows); is && err == nil && r.calcFound {
-		f.SetFoundRows(r.found)
+	if err == nil && r.calcFound {
+		s.SetFoundRows(r.found)
 	}
 	return ok, err
 }
 
 // execRoot executes the plan's root operator.
-func (r *run) execRoot(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, error) {
+func (r *Executor) execRoot(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, error) {
 	op := p.Root
 	if p.Fast != nil {
 		op = fastRoute(p)
 	}
 	switch x := op.(type) {
-	case *plan.Insert:
-		return r.insert(ctx, x, sink)
-	case *plan.Modify:
-		return r.modify(ctx, x, sink)
 	case *plan.Broadcast:
 		return r.broadcast(ctx, x)
 	case *plan.Profile:
@@ -179,12 +121,12 @@ func (r *run) execRoot(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, e
 		return r.nextValue(ctx, x, sink)
 	case *plan.Route:
 		if x.Write {
-			return r.write(ctx, x, sink)
+			return r.Write(ctx, x, sink)
 		}
 	case nil:
 		return wire.OK{}, errcode.New(errcode.InternalFault, "plan has neither a fast path nor an operator tree")
 	}
-	st, err := r.open(ctx, op)
+	st, err := r.Open(ctx, op)
 	if err != nil {
 		return wire.OK{}, err
 	}
@@ -227,8 +169,8 @@ func sendLines(l *plan.Lines, sink Sink) (wire.OK, error) {
 	return wire.OK{}, nil
 }
 
-// stream iterates over the rows that an operator produces.
-type stream interface {
+// Stream iterates over the rows that an operator produces.
+type Stream interface {
 	Columns() []wire.Column
 	Next() bool
 	Raw() []byte // nil if the row has no wire encoding yet
@@ -238,7 +180,7 @@ type stream interface {
 	Close() error
 }
 
-func (r *run) openOperator(ctx context.Context, op plan.Op) (stream, error) {
+func (r *Executor) openOperator(ctx context.Context, op plan.Op) (Stream, error) {
 	switch x := op.(type) {
 	case *plan.Route:
 		return r.openRoute(ctx, x, 0)
@@ -260,28 +202,28 @@ func (r *run) openOperator(ctx context.Context, op plan.Op) (stream, error) {
 		if x.Parameterized {
 			return nil, errcode.New(errcode.InternalFault, "LIMIT parameters were not bound before planning")
 		}
-		in, err := r.open(ctx, x.Input)
+		in, err := r.Open(ctx, x.Input)
 		if err != nil {
 			return nil, err
 		}
-		l := &limitStream{stream: in, skip: x.Offset, left: x.Count, drain: x.CalcFound}
+		l := &limitStream{Stream: in, skip: x.Offset, left: x.Count, drain: x.CalcFound}
 		if x.CalcFound || x.Offset > 0 { // FOUND_ROWS() includes the rows that OFFSET skips
 			l.found = &r.found
 			r.found, r.calcFound = 0, true
 		}
 		return l, nil
 	case *plan.Strip:
-		in, err := r.open(ctx, x.Input)
+		in, err := r.Open(ctx, x.Input)
 		if err != nil {
 			return nil, err
 		}
-		return &stripStream{stream: in, hidden: x.Hidden}, nil
+		return &stripStream{Stream: in, hidden: x.Hidden}, nil
 	}
 	return nil, errcode.New(errcode.InternalFault, "plan uses an operator that returns no rows as a row source")
 }
 
 // sendRows sends all rows of st to sink and closes st.
-func sendRows(st stream, sink Sink) (ok wire.OK, err error) {
+func sendRows(st Stream, sink Sink) (ok wire.OK, err error) {
 	defer func() {
 		cerr := st.Close()
 		if err == nil {
@@ -310,10 +252,10 @@ func sendRows(st stream, sink Sink) (ok wire.OK, err error) {
 	return wire.OK{}, st.Err()
 }
 
-// memTracker counts the rows and bytes that a statement keeps in memory.
-type memTracker struct {
+// Memory counts the rows and bytes that a statement keeps in memory.
+type Memory struct {
 	limits      Limits
-	rows, bytes int
+	Rows, Bytes int
 	reserved    int // bytes reserved through limits.Reserve
 }
 
@@ -324,21 +266,21 @@ const (
 	reserveStep     = 1 << 20
 )
 
-// copyRow copies a row and counts it against the limits.
-func (h *memTracker) copyRow(values [][]byte) ([][]byte, error) {
+// CopyRow copies a row and counts it against the limits.
+func (h *Memory) CopyRow(values [][]byte) ([][]byte, error) {
 	n := 0
 	for _, v := range values {
 		n += len(v)
 	}
 	// Each value also needs a 24-byte slice header.
-	if err := h.add(1, n+24*len(values)); err != nil {
+	if err := h.Add(1, n+24*len(values)); err != nil {
 		return nil, err
 	}
-	return cloneRow(values, n), nil
+	return CloneRow(values, n), nil
 }
 
-// cloneRow copies a row whose values have n bytes in total.
-func cloneRow(values [][]byte, n int) [][]byte {
+// CloneRow copies a row whose values have n bytes in total.
+func CloneRow(values [][]byte, n int) [][]byte {
 	buf := make([]byte, 0, n)
 	out := make([][]byte, len(values))
 	for i, v := range values {
@@ -352,16 +294,17 @@ func cloneRow(values [][]byte, n int) [][]byte {
 	return out
 }
 
-func (h *memTracker) add(rows, bytes int) error {
-	h.rows += rows
-	h.bytes += bytes
-	if h.limits.MaxRows > 0 && h.rows > h.limits.MaxRows {
+// Add counts rows and bytes against the limits.
+func (h *Memory) Add(rows, bytes int) error {
+	h.Rows += rows
+	h.Bytes += bytes
+	if h.limits.MaxRows > 0 && h.Rows > h.limits.MaxRows {
 		return errcode.New(errcode.RowLimit, h.limits.MaxRows)
 	}
-	if h.limits.MaxBytes > 0 && h.bytes > h.limits.MaxBytes {
+	if h.limits.MaxBytes > 0 && h.Bytes > h.limits.MaxBytes {
 		return errcode.New(errcode.ByteLimit, h.limits.MaxBytes)
 	}
-	if needed := h.bytes - h.reserved; needed > unreservedBytes && h.limits.Reserve != nil {
+	if needed := h.Bytes - h.reserved; needed > unreservedBytes && h.limits.Reserve != nil {
 		step := max(needed, reserveStep)
 		if err := h.limits.Reserve(step); err != nil {
 			return err

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -24,6 +25,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fake is a session whose shards return predefined rows for every statement.
 type fake struct {
+	dml.Session // nil; the tests call only the methods below
+
 	t        *testing.T
 	shards   []vschema.ShardInfo
 	rows     map[string][][]string // by shard
@@ -101,6 +104,9 @@ func (f *fake) Autonomous(_ context.Context, _ exec.ShardRef, q exec.Query) (exe
 func (f *fake) Memoize(string, any)         {}
 func (f *fake) Memoized(string) (any, bool) { return nil, false }
 
+func (f *fake) CanSend() bool       { return false }
+func (f *fake) Interrupted() error  { return nil }
+func (f *fake) SetFoundRows(uint64) {}
 func (f *fake) SetInsertID(uint64)  {}
 func (f *fake) Note(uint16, string) {}
 func (f *fake) Mode() parse.Mode    { return parse.Mode{} }
@@ -130,7 +136,8 @@ func (r *fakeRows) Next() bool {
 	r.at++
 	return true
 }
-func (r *fakeRows) Raw() []byte { return wire.AppendTextRow(nil, r.Values()) }
+func (r *fakeRows) Finished() bool { return r.closed }
+func (r *fakeRows) Raw() []byte    { return wire.AppendTextRow(nil, r.Values()) }
 func (r *fakeRows) Values() [][]byte {
 	out := make([][]byte, 0, 4)
 	for _, v := range r.rows[r.at-1] {

@@ -28,7 +28,7 @@ type fetched struct {
 
 // fetcher is the state of one call to fetch.
 type fetcher struct {
-	session Gatherer
+	session Session
 	abandon func()
 	failure atomic.Pointer[error] // the first error
 
@@ -38,7 +38,7 @@ type fetcher struct {
 
 // abandonable returns a context for queries, and a function that stops them if their connections
 // can be closed. Otherwise their remaining rows must be drained.
-func abandonable(ctx context.Context, s Gatherer) (context.Context, func()) {
+func abandonable(ctx context.Context, s Session) (context.Context, func()) {
 	if s.KeepsConns() {
 		return ctx, func() {}
 	}
@@ -47,17 +47,14 @@ func abandonable(ctx context.Context, s Gatherer) (context.Context, func()) {
 
 // fetch reads the sources concurrently and passes each row to add, with the index of its source. No
 // source holds a connection while it waits for another, so fetch cannot deadlock on the pools.
-func (r *run) fetch(
+func (r *Executor) fetch(
 	ctx context.Context, route *plan.Route, sources []source, add func(source int, row [][]byte) error,
 ) (_ fetched, err error) {
-	began, f := time.Now(), &fetcher{}
-	if f.session, err = r.gatherer(); err != nil {
-		return fetched{}, err
-	}
+	began, f := time.Now(), &fetcher{session: r.s}
 	ctx, f.abandon = abandonable(ctx, f.session)
 	defer f.abandon()
 	var g errgroup.Group
-	g.SetLimit(r.parallelism(route.Lock))
+	g.SetLimit(r.Parallelism(route.Lock))
 	for i, s := range sources {
 		r.measure(route, measurement{queries: len(s.queries)})
 		g.Go(func() error {
@@ -111,15 +108,15 @@ func (f *fetcher) read(rows Rows, add func([][]byte) error) {
 }
 
 // fetchAll is like fetch but returns the rows, in the order of their sources.
-func (r *run) fetchAll(
-	ctx context.Context, route *plan.Route, sources []source, mem *memTracker,
+func (r *Executor) fetchAll(
+	ctx context.Context, route *plan.Route, sources []source, mem *Memory,
 ) (fetched, [][][]byte, error) {
 	var mu sync.Mutex
 	rows := make([][][][]byte, len(sources))
 	got, err := r.fetch(ctx, route, sources, func(i int, row [][]byte) error {
 		mu.Lock()
 		defer mu.Unlock()
-		row, err := mem.copyRow(row)
+		row, err := mem.CopyRow(row)
 		rows[i] = append(rows[i], row)
 		return err
 	})

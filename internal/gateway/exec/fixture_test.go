@@ -9,6 +9,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -263,7 +264,7 @@ func (f *serverSession) run(ctx context.Context, sql string) (*result, *plan.Pla
 	}
 	a := &result{}
 	var err error
-	a.ok, err = exec.Run(ctx, p, exec.Input{Src: src, Slots: slots}, f, a)
+	a.ok, err = dml.Run(ctx, p, exec.Input{Src: src, Slots: slots}, f, a)
 	return a, p, err
 }
 

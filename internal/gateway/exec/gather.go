@@ -19,24 +19,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
-
-// Gatherer is implemented by sessions that can run a plan.Gather or a plan.Join.
-type Gatherer interface {
-	// Finisher returns a connection to a server of the keyspace for temporary tables. See
-	// plan.Gather.Session for session.
-	Finisher(ctx context.Context, keyspace string, session bool) (Finisher, error)
-	// ColumnTypes is gather.Describe on a shard.
-	ColumnTypes(ctx context.Context, sh ShardRef, query []byte) ([]gather.Column, error)
-	// KeepsConns reports whether queries run on connections that the session must keep. Otherwise a
-	// query can be abandoned by canceling its context, which closes its connection.
-	KeepsConns() bool
-	// Interrupted returns the reason why the statement was killed, or nil.
-	Interrupted() error
-	Catalog() *catalog.Catalog
-}
 
 // Finisher is the connection on which a Gather loads its tables and runs its final query.
 type Finisher interface {
@@ -52,11 +36,10 @@ type Finisher interface {
 // tablePrefix starts the name of every temporary table.
 const tablePrefix = "_pelorus_g"
 
-// gathering is the state of one Gather.
-type gathering struct {
-	*run
+// Gathering is the state of one Gather.
+type Gathering struct {
+	*Executor
 	op       *plan.Gather
-	session  Gatherer
 	finisher Finisher
 	names    []string                          // quoted
 	loaded   map[[sha256.Size]byte]loadedTable // by definition and queries
@@ -74,59 +57,56 @@ type loadedTable struct {
 // only as bytes.
 const maxKeptBytes = 32 << 10
 
-func (r *run) gatherer() (Gatherer, error) {
-	if s, ok := r.s.(Gatherer); ok {
-		return s, nil
-	}
-	return nil, errcode.New(errcode.InternalFault, "the session cannot gather rows")
-}
-
 // openGather loads the tables and starts the final query.
-func (r *run) openGather(ctx context.Context, op *plan.Gather) (stream, error) {
-	g, err := r.loadTables(ctx, op)
+func (r *Executor) openGather(ctx context.Context, op *plan.Gather) (Stream, error) {
+	g, err := r.LoadTables(ctx, op)
 	if err != nil {
 		return nil, err
 	}
-	return g.final(ctx, g.fill(op.Final))
+	return g.final(ctx, g.Fill(op.Final))
 }
 
-// loadTables creates and fills all tables. On success, the caller must call final or close.
-func (r *run) loadTables(ctx context.Context, op *plan.Gather) (*gathering, error) {
-	return r.buildTables(ctx, op, (*gathering).loadTable)
+// LoadTables creates and fills all tables. On success, the caller must call final or close.
+func (r *Executor) LoadTables(ctx context.Context, op *plan.Gather) (*Gathering, error) {
+	return r.buildTables(ctx, op, (*Gathering).loadTable)
 }
 
-func (r *run) buildTables(
-	ctx context.Context, op *plan.Gather, build func(*gathering, context.Context, int) error,
-) (_ *gathering, err error) {
-	g := &gathering{run: r, op: op, loaded: map[[sha256.Size]byte]loadedTable{}}
-	if g.session, err = r.gatherer(); err != nil {
-		return nil, err
-	}
+func (r *Executor) buildTables(
+	ctx context.Context, op *plan.Gather, build func(*Gathering, context.Context, int) error,
+) (_ *Gathering, err error) {
+	g := &Gathering{Executor: r, op: op, loaded: map[[sha256.Size]byte]loadedTable{}}
 	for i := range op.Tables {
 		g.names = append(g.names, value.Ident(tableName(i)))
 	}
-	if g.finisher, err = g.session.Finisher(ctx, op.Keyspace, op.Session); err != nil {
+	if g.finisher, err = g.s.Finisher(ctx, op.Keyspace, op.Session); err != nil {
 		return nil, err
 	}
 	for i := range op.Tables {
 		if err := build(g, ctx, i); err != nil {
-			return nil, g.close(err)
+			return nil, g.Close(err)
 		}
 	}
 	if err := g.finisher.Workspace().Ready(ctx); err != nil {
-		return nil, g.close(err)
+		return nil, g.Close(err)
 	}
 	return g, nil
 }
 
+// Finisher returns the connection that has the tables.
+func (g *Gathering) Finisher() Finisher { return g.finisher }
+
+// Warnings returns how many warnings the inputs have raised.
+func (g *Gathering) Warnings() int { return int(g.warnings) }
+
 func tableName(i int) string { return tablePrefix + strconv.Itoa(i+1) + "_" }
 
-func (g *gathering) fill(t *plan.Text) []byte {
+// Fill renders a text of the plan with the names of the temporary tables.
+func (g *Gathering) Fill(t *plan.Text) []byte {
 	return t.Fill(nil, plan.Bindings{Src: g.in.Src, Slots: g.in.Slots, Tables: g.names})
 }
 
-// rename replaces the names of temporary tables in a server's message.
-func (g *gathering) rename(text string) string {
+// Rename replaces the names of temporary tables in a server's message.
+func (g *Gathering) Rename(text string) string {
 	for i, t := range g.op.Tables {
 		text = strings.ReplaceAll(text, tableName(i), t.Label)
 	}
@@ -137,15 +117,16 @@ func (g *gathering) rename(text string) string {
 // column of a table that replaces a join.
 var joinedColumn = regexp.MustCompile("`_t[0-9]+`\\.`([^`.]+)\\.")
 
-func (g *gathering) close(err error) error {
+// Close drops the tables and returns the error to report for err, which may be nil.
+func (g *Gathering) Close(err error) error {
 	if my, ok := errors.AsType[*wire.MySQLError](err); ok {
-		my.Message = g.rename(my.Message)
+		my.Message = g.Rename(my.Message)
 	}
 	return g.finisher.Close(err)
 }
 
 // loadTable creates table i and streams its rows into it.
-func (g *gathering) loadTable(ctx context.Context, i int) error {
+func (g *Gathering) loadTable(ctx context.Context, i int) error {
 	began, op := time.Now(), g.op.Tables[i]
 	keys, err := g.readProbes(ctx, op)
 	if err != nil {
@@ -165,7 +146,7 @@ func (g *gathering) loadTable(ctx context.Context, i int) error {
 		for j, sql := range s.queries {
 			if op.Like != "" {
 				s.queries[j] = fmt.Appendf(nil, "SELECT %s FROM (%s\n) AS _pelorus_in%s",
-					selectList(table.Columns), sql, noLimit)
+					gather.SelectList(table.Columns), sql, NoLimit)
 			}
 			fmt.Fprintf(identity, "%v%d:%s", s.shard, len(sql), sql)
 		}
@@ -186,28 +167,19 @@ func (g *gathering) loadTable(ctx context.Context, i int) error {
 	return err
 }
 
-// noLimit overrides the session's sql_select_limit.
-const noLimit = " LIMIT 9223372036854775807"
+// NoLimit overrides the session's sql_select_limit.
+const NoLimit = " LIMIT 9223372036854775807"
 
-// selectList returns the select items that read the columns without loss.
-func selectList(columns []gather.Column) string {
-	items := make([]string, len(columns))
-	for i := range columns {
-		items[i] = exact.Select(value.Ident(columns[i].Name), &columns[i].Type)
-	}
-	return strings.Join(items, ", ")
-}
-
-func (g *gathering) define(ctx context.Context, i int, sh ShardRef) (*gather.Table, error) {
+func (g *Gathering) define(ctx context.Context, i int, sh ShardRef) (*gather.Table, error) {
 	columns, err := g.columns(ctx, g.op.Tables[i], sh)
 	op := g.op.Tables[i]
 	return &gather.Table{Name: tableName(i), Columns: columns, Indexes: op.Indexes, Clone: op.Clone}, err
 }
 
 // columns returns the definitions of a table's columns. It asks sh for those that the plan lacks.
-func (g *gathering) columns(ctx context.Context, op *plan.GatherTable, sh ShardRef) ([]gather.Column, error) {
+func (g *Gathering) columns(ctx context.Context, op *plan.GatherTable, sh ShardRef) ([]gather.Column, error) {
 	if op.Like != "" {
-		return g.session.ColumnTypes(ctx, sh, []byte(op.Like))
+		return g.s.ColumnTypes(ctx, sh, []byte(op.Like))
 	}
 	out := make([]gather.Column, len(op.Columns))
 	for i, c := range op.Columns {
@@ -215,7 +187,7 @@ func (g *gathering) columns(ctx context.Context, op *plan.GatherTable, sh ShardR
 		if c.Origin.OrgTable == "" || !gather.Incomplete(&c.Type, g.s.MariaDB()) {
 			continue
 		}
-		full, err := g.session.ColumnTypes(ctx, sh,
+		full, err := g.s.ColumnTypes(ctx, sh,
 			fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0",
 				value.Ident(c.Origin.OrgName), value.Ident(c.Origin.OrgTable)))
 		if err != nil {
@@ -227,7 +199,7 @@ func (g *gathering) columns(ctx context.Context, op *plan.GatherTable, sh ShardR
 }
 
 // stream copies the rows of all sources into table.
-func (g *gathering) stream(
+func (g *Gathering) stream(
 	ctx context.Context, route *plan.Route, sources []source, table *gather.Table,
 ) (loadedTable, error) {
 	space, quota := g.finisher.Workspace(), g.finisher.Quota()
@@ -253,7 +225,7 @@ func (g *gathering) stream(
 			return err
 		}
 		if keptSize.Add(int64(n+24*len(row))) <= maxKeptBytes {
-			kept[i] = append(kept[i], cloneRow(row, n))
+			kept[i] = append(kept[i], CloneRow(row, n))
 		}
 		return writers[i].Add(ctx, row)
 	}
@@ -276,20 +248,20 @@ func (g *gathering) stream(
 }
 
 // final starts the final query. Closing the stream ends the gathering.
-func (g *gathering) final(ctx context.Context, sql []byte) (stream, error) {
+func (g *Gathering) final(ctx context.Context, sql []byte) (Stream, error) {
 	var found *uint64
 	if g.op.CalcFound || mayHaveOffset(sql) { // FOUND_ROWS() includes the rows that OFFSET skips
 		found, g.calcFound = &g.found, true
 	}
-	rows, err := g.finisher.Final(ctx, sql, g.rename, found)
+	rows, err := g.finisher.Final(ctx, sql, g.Rename, found)
 	if err != nil {
-		return nil, g.close(err)
+		return nil, g.Close(err)
 	}
-	return &gatherStream{stream: rows, g: g, cols: g.resultColumns(rows.Columns())}, nil
+	return &gatherStream{Stream: rows, g: g, cols: g.resultColumns(rows.Columns())}, nil
 }
 
 // resultColumns returns the columns of the final query as the client must see them.
-func (g *gathering) resultColumns(cols []wire.Column) []wire.Column {
+func (g *Gathering) resultColumns(cols []wire.Column) []wire.Column {
 	cols = slices.Clone(cols)
 	for i := range cols {
 		var origin plan.Origin
@@ -308,12 +280,12 @@ func mayHaveOffset(sql []byte) bool {
 }
 
 // restoreOrigin makes a result column describe the original table instead of a temporary one.
-func (g *gathering) restoreOrigin(c *wire.Column, o plan.Origin) {
+func (g *Gathering) restoreOrigin(c *wire.Column, o plan.Origin) {
 	if o == (plan.Origin{}) {
-		c.Table, c.OrgTable = g.rename(c.Table), g.rename(c.OrgTable)
+		c.Table, c.OrgTable = g.Rename(c.Table), g.Rename(c.OrgTable)
 		return
 	}
-	table := g.session.Catalog().Table(o.Keyspace, o.OrgTable)
+	table := g.s.Catalog().Table(o.Keyspace, o.OrgTable)
 	if def := table.Column(o.OrgName); def != nil && table.View == nil {
 		c.Flags = c.Flags&^definitionFlags | flagsOf(table, def, g.s.MariaDB())
 	}
@@ -360,8 +332,8 @@ func flagsOf(t *catalog.Table, c *catalog.Column, mariaDB bool) (flags uint16) {
 
 // gatherStream is the result of the final query.
 type gatherStream struct {
-	stream
-	g      *gathering
+	Stream
+	g      *Gathering
 	cols   []wire.Column
 	closed bool
 	err    error
@@ -370,21 +342,21 @@ type gatherStream struct {
 func (s *gatherStream) Columns() []wire.Column { return s.cols }
 
 func (s *gatherStream) Err() error {
-	if err := s.stream.Err(); err != nil {
+	if err := s.Stream.Err(); err != nil {
 		return cmp.Or(s.Close(), err)
 	}
 	return nil
 }
 
 func (s *gatherStream) OK() wire.OK {
-	ok := s.stream.OK()
+	ok := s.Stream.OK()
 	ok.Warnings += s.g.warnings
 	return ok
 }
 
 func (s *gatherStream) Close() error {
 	if !s.closed {
-		s.closed, s.err = true, s.g.close(s.stream.Close())
+		s.closed, s.err = true, s.g.Close(s.Stream.Close())
 	}
 	return s.err
 }

@@ -8,6 +8,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pelorusdb/pelorus/internal/autoinc"
+	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -98,11 +100,26 @@ func (f *serverSession) EnterStep(ctx context.Context) (func(error) error, error
 }
 
 func (f *serverSession) Validate(context.Context, exec.ShardRef, []byte) error { return nil }
-func (f *serverSession) Diagnostics() *[]exec.Warning                          { return new([]exec.Warning) }
+func (f *serverSession) Diagnostics() *[]dml.Warning                           { return new([]dml.Warning) }
 func (f *serverSession) CountsMatchedRows() bool                               { return false }
 
 // Peek uses the session's own connection, because there is no other writer.
-func (f *serverSession) Peek(ctx context.Context, sh exec.ShardRef, sql []byte, _ exec.PeekMode, _ bool) (bool, error) {
+func (f *serverSession) Peek(ctx context.Context, sh exec.ShardRef, sql []byte, _ dml.PeekMode, _ bool) (bool, error) {
 	_, rows, err := f.conns[sh].QueryAll(ctx, string(sql))
 	return len(rows) > 0, err
+}
+
+func (f *serverSession) MaySee(string) bool  { return true }
+func (f *serverSession) Prepared() bool      { return false }
+func (f *serverSession) SetFoundRows(uint64) {}
+func (f *serverSession) CanSend() bool       { return false }
+
+func (f *serverSession) Send(ctx context.Context, sh exec.ShardRef, q exec.Query) func() (exec.Rows, error) {
+	return func() (exec.Rows, error) { return f.Query(ctx, sh, q) }
+}
+
+func (f *serverSession) WithCounter(
+	context.Context, autoinc.Table, func(context.Context, *autoinc.Counters, *autoinc.Table) error,
+) error {
+	return errors.New("the test tables use sequences")
 }

@@ -13,27 +13,27 @@ import (
 )
 
 // openGroup merges the partial groups from the shards.
-func (r *run) openGroup(ctx context.Context, g *plan.Group) (stream, error) {
+func (r *Executor) openGroup(ctx context.Context, g *plan.Group) (Stream, error) {
 	return r.openGroupFor(ctx, g, nil)
 }
 
 // openGroupFor is like openGroup but also fetches the sort keys for a parent Sort.
-func (r *run) openGroupFor(ctx context.Context, g *plan.Group, order []plan.Key) (stream, error) {
+func (r *Executor) openGroupFor(ctx context.Context, g *plan.Group, order []plan.Key) (Stream, error) {
 	in, err := r.openWithEnumOrder(ctx, g.Input, order)
 	if err != nil {
 		return nil, err
 	}
 	keys, _, err := comparers(g.Keys, in.Columns(), true)
 	if err != nil {
-		return nil, closeWithError(in, err)
+		return nil, CloseWithError(in, err)
 	}
 	gr := &grouping{run: r, op: g, cols: in.Columns(), keys: keys, groups: map[string]*group{}}
 	for in.Next() {
 		if err := gr.addRow(in.Values()); err != nil {
-			return nil, closeWithError(in, err)
+			return nil, CloseWithError(in, err)
 		}
 	}
-	if err := closeWithError(in, in.Err()); err != nil {
+	if err := CloseWithError(in, in.Err()); err != nil {
 		return nil, err
 	}
 	b := &memoryStream{cols: gr.cols, ok: in.OK()}
@@ -52,18 +52,18 @@ func (r *run) openGroupFor(ctx context.Context, g *plan.Group, order []plan.Key)
 
 // openWithEnumOrder opens op. If op is a route and a sort key turns out to be an ENUM or SET, it
 // runs the route again with numeric weights.
-func (r *run) openWithEnumOrder(ctx context.Context, op plan.Op, order []plan.Key) (stream, error) {
+func (r *Executor) openWithEnumOrder(ctx context.Context, op plan.Op, order []plan.Key) (Stream, error) {
 	route, ok := op.(*plan.Route)
 	if !ok {
-		return r.open(ctx, op)
+		return r.Open(ctx, op)
 	}
-	in, err := r.open(ctx, route)
+	in, err := r.Open(ctx, route)
 	if err != nil || len(order) == 0 {
 		return in, err
 	}
 	_, numericKeys, err := comparers(order, in.Columns(), false)
 	if err != nil {
-		return nil, closeWithError(in, err)
+		return nil, CloseWithError(in, err)
 	}
 	if numericKeys == 0 {
 		return in, nil
@@ -80,7 +80,7 @@ func (r *run) openWithEnumOrder(ctx context.Context, op plan.Op, order []plan.Ke
 
 // grouping collects the groups of one statement.
 type grouping struct {
-	run    *run
+	run    *Executor
 	op     *plan.Group
 	cols   []wire.Column
 	keys   []keyCompare
@@ -111,12 +111,12 @@ func (g *grouping) addRow(row [][]byte) error {
 	g.buf = appendGroupKey(g.buf[:0], row, g.keys)
 	x := g.groups[string(g.buf)]
 	if x == nil {
-		copied, err := g.run.mem.copyRow(row)
+		copied, err := g.run.mem.CopyRow(row)
 		if err != nil {
 			return err
 		}
 		// An accumulator takes about 150 bytes.
-		if err := g.run.mem.add(0, len(g.buf)+150*len(g.op.Aggs)); err != nil {
+		if err := g.run.mem.Add(0, len(g.buf)+150*len(g.op.Aggs)); err != nil {
 			return err
 		}
 		x = &group{row: copied, accs: make([]accumulator, len(g.op.Aggs))}
@@ -144,7 +144,7 @@ func (g *grouping) add(a *plan.Agg, acc *accumulator, row [][]byte) error {
 	v := row[g.col(a.Col)]
 	if a.Kind == plan.AggAvg {
 		if acc.avg == nil {
-			t := typeOf(&g.cols[g.col(a.Sum)])
+			t := TypeOf(&g.cols[g.col(a.Sum)])
 			acc.avg = value.NewAvg(&t)
 		}
 		return acc.avg.Add(row[g.col(a.Sum)], row[g.col(a.Count)])
@@ -190,7 +190,7 @@ func (acc *accumulator) addBits(kind plan.AggKind, n uint64) {
 // addMinMax keeps the minimum or maximum value. The first of equal values wins.
 func (g *grouping) addMinMax(a *plan.Agg, acc *accumulator, row [][]byte) error {
 	at := g.col(a.Col)
-	k := &keyCompare{typ: typeOf(&g.cols[at])}
+	k := &keyCompare{typ: TypeOf(&g.cols[at])}
 	v, w := row[at], row[at]
 	if k.typ.Kind() == value.KindJSON {
 		return errcode.New(errcode.AggregateScatter, "MIN() or MAX() of a JSON value")
@@ -218,7 +218,7 @@ func (g *grouping) addMinMax(a *plan.Agg, acc *accumulator, row [][]byte) error 
 // sum adds v to the running sum, which has the type of the aggregate's column.
 func (g *grouping) sum(a *plan.Agg, acc *accumulator, v []byte) error {
 	if acc.sum == nil {
-		t := typeOf(&g.cols[g.col(a.Col)])
+		t := TypeOf(&g.cols[g.col(a.Col)])
 		acc.sum = value.NewSum(&t)
 	}
 	return acc.sum.Add(v)
@@ -279,7 +279,7 @@ func (g *grouping) weightColumn(a *plan.Agg) int {
 	if a.Weight == plan.NoColumn {
 		return -1
 	}
-	if t := typeOf(&g.cols[g.col(a.Col)]); t.Kind() != value.KindString {
+	if t := TypeOf(&g.cols[g.col(a.Col)]); t.Kind() != value.KindString {
 		return -1
 	}
 	return g.col(a.Weight)

@@ -12,16 +12,16 @@ import (
 const maxJoinBytes = 2 << 20
 
 // openJoin reads both inputs of a join, or runs its fallback if they are too large.
-func (r *run) openJoin(ctx context.Context, j *plan.Join) (stream, error) {
+func (r *Executor) openJoin(ctx context.Context, j *plan.Join) (Stream, error) {
 	st, err := r.hashJoin(ctx, j)
 	if j.Fallback != nil && isOutOfMemory(err) {
-		return r.open(ctx, j.Fallback)
+		return r.Open(ctx, j.Fallback)
 	}
 	return st, err
 }
 
-func (r *run) hashJoin(ctx context.Context, j *plan.Join) (stream, error) {
-	mem := &memTracker{limits: r.mem.limits}
+func (r *Executor) hashJoin(ctx context.Context, j *plan.Join) (Stream, error) {
+	mem := &Memory{limits: r.mem.limits}
 	mem.limits.MaxBytes = maxJoinBytes
 	left, err := r.readAll(ctx, j.Left, mem)
 	if err != nil {
@@ -71,7 +71,7 @@ func (r *run) hashJoin(ctx context.Context, j *plan.Join) (stream, error) {
 }
 
 // readAll reads all rows of op into memory.
-func (r *run) readAll(ctx context.Context, op plan.Op, mem *memTracker) (*memoryStream, error) {
+func (r *Executor) readAll(ctx context.Context, op plan.Op, mem *Memory) (*memoryStream, error) {
 	if route, ok := op.(*plan.Route); ok {
 		sources, err := r.sources(ctx, route, nil)
 		if err != nil {
@@ -80,26 +80,22 @@ func (r *run) readAll(ctx context.Context, op plan.Op, mem *memTracker) (*memory
 		got, rows, err := r.fetchAll(ctx, route, sources, mem)
 		return &memoryStream{cols: got.cols, rows: rows, ok: got.ok}, err
 	}
-	session, err := r.gatherer()
-	if err != nil {
-		return nil, err
-	}
-	ctx, abandon := abandonable(ctx, session)
+	ctx, abandon := abandonable(ctx, r.s)
 	defer abandon()
-	in, err := r.open(ctx, op)
+	in, err := r.Open(ctx, op)
 	if err != nil {
 		return nil, err
 	}
 	out := &memoryStream{cols: slices.Clone(in.Columns())}
 	for in.Next() {
-		row, err := mem.copyRow(in.Values())
+		row, err := mem.CopyRow(in.Values())
 		if err != nil {
 			abandon()
-			return nil, closeWithError(in, err)
+			return nil, CloseWithError(in, err)
 		}
 		out.rows = append(out.rows, row)
 	}
-	err = closeWithError(in, in.Err())
+	err = CloseWithError(in, in.Err())
 	out.ok = in.OK()
 	return out, err
 }

@@ -23,11 +23,11 @@ type mergeStream struct {
 }
 
 // openMerge queries all shards and prepares the merge.
-func (r *run) openMerge(ctx context.Context, m *plan.Merge) (stream, error) {
+func (r *Executor) openMerge(ctx context.Context, m *plan.Merge) (Stream, error) {
 	var numericKeys uint64
 	began := time.Now()
 	for {
-		targets, err := r.targets(ctx, m.Input, numericKeys)
+		targets, err := r.Targets(ctx, m.Input, numericKeys)
 		if err != nil {
 			return nil, err
 		}
@@ -132,21 +132,21 @@ func (m *mergeStream) Pop() any {
 }
 
 // openSort reads all rows and sorts them.
-func (r *run) openSort(ctx context.Context, s *plan.Sort) (stream, error) {
+func (r *Executor) openSort(ctx context.Context, s *plan.Sort) (Stream, error) {
 	in, err := r.openSortInput(ctx, s.Input, s.Keys)
 	if err != nil {
 		return nil, err
 	}
 	keys, _, err := comparers(s.Keys, in.Columns(), false)
 	if err != nil {
-		return nil, closeWithError(in, err)
+		return nil, CloseWithError(in, err)
 	}
 	b := &memoryStream{cols: in.Columns()}
 	for in.Next() {
 		b.rows = append(b.rows, in.Values())
 	}
 	err = in.Err()
-	if err = closeWithError(in, err); err != nil {
+	if err = CloseWithError(in, err); err != nil {
 		return nil, err
 	}
 	b.ok = in.OK()
@@ -156,7 +156,7 @@ func (r *run) openSort(ctx context.Context, s *plan.Sort) (stream, error) {
 
 // openSortInput opens the input of a Sort and returns rows that the caller may retain. If the input
 // is a Group, ENUM and SET sort keys are fetched as numbers.
-func (r *run) openSortInput(ctx context.Context, op plan.Op, keys []plan.Key) (stream, error) {
+func (r *Executor) openSortInput(ctx context.Context, op plan.Op, keys []plan.Key) (Stream, error) {
 	if g, ok := op.(*plan.Group); ok {
 		began := time.Now()
 		in, err := r.openGroupFor(ctx, g, keys)
@@ -165,19 +165,19 @@ func (r *run) openSortInput(ctx context.Context, op plan.Op, keys []plan.Key) (s
 		}
 		return r.timed(g, began, in), nil
 	}
-	in, err := r.open(ctx, op)
+	in, err := r.Open(ctx, op)
 	if err != nil {
 		return nil, err
 	}
 	b := &memoryStream{cols: in.Columns()}
 	for in.Next() {
-		row, err := r.mem.copyRow(in.Values())
+		row, err := r.mem.CopyRow(in.Values())
 		if err != nil {
-			return nil, closeWithError(in, err)
+			return nil, CloseWithError(in, err)
 		}
 		b.rows = append(b.rows, row)
 	}
-	err = closeWithError(in, in.Err())
+	err = CloseWithError(in, in.Err())
 	b.ok = in.OK()
 	return b, err
 }

@@ -102,7 +102,7 @@ func (k *keyList) vindexValue(i int32) (_ vindex.Value, ok bool) {
 
 // readProbes reads the keys of a table's probes from the tables loaded so far. It leaves out the
 // probes that have too many keys.
-func (g *gathering) readProbes(ctx context.Context, t *plan.GatherTable) ([]*keyList, error) {
+func (g *Gathering) readProbes(ctx context.Context, t *plan.GatherTable) ([]*keyList, error) {
 	var out []*keyList
 	keysLeft, bytesLeft := maxProbeKeys, maxProbeBytes
 	for i := range t.Probes {
@@ -127,7 +127,7 @@ func (g *gathering) readProbes(ctx context.Context, t *plan.GatherTable) ([]*key
 }
 
 // scanKeys calls f for the keys of a probe. It may stop after limit keys.
-func (g *gathering) scanKeys(ctx context.Context, p *plan.Probe, limit int, f func(key []byte)) error {
+func (g *Gathering) scanKeys(ctx context.Context, p *plan.Probe, limit int, f func(key []byte)) error {
 	if p.Copied != "" {
 		from := g.tables[p.After[0]]
 		at := slices.IndexFunc(from.table.Columns, func(c gather.Column) bool { return c.Name == p.Copied })
@@ -142,13 +142,13 @@ func (g *gathering) scanKeys(ctx context.Context, p *plan.Probe, limit int, f fu
 			return nil
 		}
 	}
-	sql := fmt.Appendf(g.fill(p.Values), " LIMIT %d", limit)
+	sql := fmt.Appendf(g.Fill(p.Values), " LIMIT %d", limit)
 	return g.finisher.Workspace().Scan(ctx, sql, func(row [][]byte) { f(row[0]) })
 }
 
 // sources returns the queries that read the rows of a route that match all probes. It returns at
 // least one, so that a server checks the query and describes its columns.
-func (r *run) sources(ctx context.Context, route *plan.Route, probes []*keyList) ([]source, error) {
+func (r *Executor) sources(ctx context.Context, route *plan.Route, probes []*keyList) ([]source, error) {
 	// One probe is divided among shards and batches. The others are sent in full.
 	lead := slices.IndexFunc(probes, func(k *keyList) bool {
 		return len(k.ends) == 0 || k.Operator == "IN" && (k.Indexed || k.Vindex != nil)
@@ -170,14 +170,14 @@ func (r *run) sources(ctx context.Context, route *plan.Route, probes []*keyList)
 		}
 		filter = append(filter, " AND "...)
 	}
-	targets, err := r.targets(ctx, route, 0)
+	targets, err := r.Targets(ctx, route, 0)
 	if err != nil {
 		return nil, err
 	}
 	var out []source
 	if lead < 0 {
 		for _, t := range targets {
-			out = append(out, source{t.shard, [][]byte{t.filtered(route, bytes.TrimSuffix(filter, []byte(" AND ")))}})
+			out = append(out, source{t.Shard, [][]byte{t.filtered(route, bytes.TrimSuffix(filter, []byte(" AND ")))}})
 		}
 		return out, nil
 	}
@@ -191,7 +191,7 @@ func (r *run) sources(ctx context.Context, route *plan.Route, probes []*keyList)
 	}
 	total := 0
 	for i, t := range targets {
-		s := source{shard: t.shard}
+		s := source{shard: t.Shard}
 		for keys := range slices.Chunk(lists[i], batch) {
 			condition, err := k.appendCondition(filter, keys, len(keys))
 			if err != nil {
@@ -204,15 +204,15 @@ func (r *run) sources(ctx context.Context, route *plan.Route, probes []*keyList)
 		}
 	}
 	if len(out) == 0 {
-		out = []source{{targets[0].shard, [][]byte{targets[0].filtered(route, []byte("FALSE"))}}}
+		out = []source{{targets[0].Shard, [][]byte{targets[0].filtered(route, []byte("FALSE"))}}}
 	}
-	return out, r.mem.add(0, total)
+	return out, r.mem.Add(0, total)
 }
 
 // filtered returns the target's query with the condition of its probes.
-func (t *target) filtered(route *plan.Route, condition []byte) []byte {
+func (t *Target) filtered(route *plan.Route, condition []byte) []byte {
 	if len(condition) == 0 {
-		return t.sql
+		return t.SQL
 	}
 	f := t.bindings
 	f.Filter = condition
@@ -220,7 +220,7 @@ func (t *target) filtered(route *plan.Route, condition []byte) []byte {
 }
 
 // keysByTarget returns the keys that each of a route's n targets may have rows for.
-func (r *run) keysByTarget(ctx context.Context, route *plan.Route, k *keyList, n int) ([][]int32, error) {
+func (r *Executor) keysByTarget(ctx context.Context, route *plan.Route, k *keyList, n int) ([][]int32, error) {
 	all := k.all()
 	everywhere := slices.Repeat([][]int32{all}, n)
 	if k.Vindex == nil || route.Dest.Kind != plan.DestAll || n == 1 || k.Lookup != nil && len(all) > maxLookupKeys {
@@ -240,7 +240,7 @@ func (r *run) keysByTarget(ctx context.Context, route *plan.Route, k *keyList, n
 			}
 			groups[i] = []vindex.Value{v}
 		}
-		dests, err := r.mapValues(ctx, k.Vindex, k.Lookup, groups, route.Lock)
+		dests, err := r.MapValues(ctx, k.Vindex, k.Lookup, groups, route.Lock)
 		if err != nil {
 			return nil, err
 		}

@@ -35,7 +35,7 @@ func (m *measurement) String() string {
 }
 
 // measure adds to an operator's measurement if the plan is being profiled.
-func (r *run) measure(op plan.Op, add measurement) {
+func (r *Executor) measure(op plan.Op, add measurement) {
 	if r.measured == nil {
 		return
 	}
@@ -49,8 +49,8 @@ func (r *run) measure(op plan.Op, add measurement) {
 	}
 }
 
-// open starts an operator that returns rows.
-func (r *run) open(ctx context.Context, op plan.Op) (stream, error) {
+// Open starts an operator that returns rows.
+func (r *Executor) Open(ctx context.Context, op plan.Op) (Stream, error) {
 	if r.measured == nil {
 		return r.openOperator(ctx, op)
 	}
@@ -63,22 +63,22 @@ func (r *run) open(ctx context.Context, op plan.Op) (stream, error) {
 }
 
 // timed attributes the rows of st, and the time since began, to op.
-func (r *run) timed(op plan.Op, began time.Time, st stream) stream {
+func (r *Executor) timed(op plan.Op, began time.Time, st Stream) Stream {
 	if r.measured == nil {
 		return st
 	}
 	r.measure(op, measurement{time: time.Since(began)})
-	return &timedStream{stream: st, m: r.measured[op]}
+	return &timedStream{Stream: st, m: r.measured[op]}
 }
 
 type timedStream struct {
-	stream
+	Stream
 	m *measurement
 }
 
 func (t *timedStream) Next() bool {
 	began := time.Now()
-	ok := t.stream.Next()
+	ok := t.Stream.Next()
 	t.m.time += time.Since(began)
 	if ok {
 		t.m.rows++
@@ -87,19 +87,19 @@ func (t *timedStream) Next() bool {
 }
 
 // profile runs a query and sends its annotated plan instead of its rows.
-func (r *run) profile(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, error) {
+func (r *Executor) profile(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, error) {
 	root := p.Root
 	if p.Fast != nil {
 		root = fastRoute(p)
 	}
 	r.measured = map[plan.Op]*measurement{}
-	st, err := r.open(ctx, root)
+	st, err := r.Open(ctx, root)
 	if err != nil {
 		return wire.OK{}, err
 	}
 	for st.Next() {
 	}
-	if err := closeWithError(st, st.Err()); err != nil {
+	if err := CloseWithError(st, st.Err()); err != nil {
 		return wire.OK{}, err
 	}
 	r.calcFound = false

@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -15,7 +16,6 @@ import (
 // lookup table.
 type retrySession struct {
 	*fake
-	exec.Stepper
 	memo   map[string]any
 	lookup []string // statements sent to the lookup table
 }
@@ -37,7 +37,7 @@ func (*retrySession) EnterStep(context.Context) (func(error) error, error) {
 	return func(err error) error { return err }, nil
 }
 
-func (*retrySession) Diagnostics() *[]exec.Warning { return new([]exec.Warning) }
+func (*retrySession) Diagnostics() *[]dml.Warning { return new([]dml.Warning) }
 
 // TestRetriedInsertSkipsWrittenLookupRows checks that a retry does not insert the lookup rows of an
 // earlier attempt again, even if the lookup table was resharded in between.
@@ -64,12 +64,12 @@ func TestRetriedInsertSkipsWrittenLookupRows(t *testing.T) {
 			"shop": {"person (id bigint primary key, mail varchar(9))"},
 		})}))
 	s := &retrySession{fake: newFake(t, "-"), memo: map[string]any{}}
-	if _, err := exec.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &result{}); err != nil ||
+	if _, err := dml.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &result{}); err != nil ||
 		len(s.lookup) != 1 {
 		t.Fatalf("first attempt: %v, lookup statements %q", err, s.lookup)
 	}
 	s.shards = newFake(t, "-80", "80-").shards
-	if _, err := exec.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &result{}); err != nil ||
+	if _, err := dml.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &result{}); err != nil ||
 		len(s.lookup) != 1 {
 		t.Errorf("second attempt: %v, lookup statements %q", err, s.lookup)
 	}

@@ -18,16 +18,16 @@ import (
 // Nothing was sent. The caller must plan the statement again, as a scatter or row by row.
 var ErrNeedsScatter = errors.New("the value may be on any shard")
 
-// target is a statement for one shard.
-type target struct {
-	shard    ShardRef
-	sql      []byte
+// Target is a statement for one shard.
+type Target struct {
+	Shard    ShardRef
+	SQL      []byte
 	bindings plan.Bindings // from which sql was rendered, for a route
 }
 
-// targets returns the shards of a route with the SQL for each. It always returns at least one: if
+// Targets returns the shards of a route with the SQL for each. It always returns at least one: if
 // no row can match, an arbitrary shard produces the empty result.
-func (r *run) targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]target, error) {
+func (r *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
 	if route.Dest.Kind == plan.DestEachKeyspace {
 		return r.keyspaceTargets(route, numericKeys)
 	}
@@ -42,15 +42,15 @@ func (r *run) targets(ctx context.Context, route *plan.Route, numericKeys uint64
 	if err != nil {
 		return nil, err
 	}
-	out := make([]target, 0, len(chosen))
+	out := make([]Target, 0, len(chosen))
 	for i, n := range chosen {
-		t := target{shard: ShardRef{route.Keyspace, shards[n].Name}, sql: r.in.Src}
+		t := Target{Shard: ShardRef{route.Keyspace, shards[n].Name}, SQL: r.in.Src}
 		if route.Text != nil {
 			f := plan.Bindings{Src: r.in.Src, Slots: r.in.Slots, NumericKeys: numericKeys}
 			if route.Split && lists != nil {
 				f.List = lists[i]
 			}
-			t.sql, t.bindings = route.Text.Fill(nil, f), f
+			t.SQL, t.bindings = route.Text.Fill(nil, f), f
 		}
 		out = append(out, t)
 	}
@@ -59,9 +59,8 @@ func (r *run) targets(ctx context.Context, route *plan.Route, numericKeys uint64
 
 // keyspaceTargets returns one shard of each serving keyspace that the client may see. On success it
 // returns at least one.
-func (r *run) keyspaceTargets(route *plan.Route, numericKeys uint64) ([]target, error) {
-	var out []target
-	visibility, restricted := r.s.(Visibility)
+func (r *Executor) keyspaceTargets(route *plan.Route, numericKeys uint64) ([]Target, error) {
+	var out []Target
 	var failed error
 	for _, ks := range route.Dest.Keyspaces {
 		shards, err := r.s.Shards(ks)
@@ -72,13 +71,13 @@ func (r *run) keyspaceTargets(route *plan.Route, numericKeys uint64) ([]target, 
 		f := plan.Bindings{
 			Src: r.in.Src, Slots: r.in.Slots, NumericKeys: numericKeys, Keyspace: ks, SystemSchemas: len(out) == 0,
 		}
-		if restricted && !visibility.MaySee(ks) {
+		if !r.s.MaySee(ks) {
 			f.Keyspace = ""
 			if !f.SystemSchemas {
 				continue
 			}
 		}
-		out = append(out, target{shard: ShardRef{ks, shards[0].Name}, sql: route.Text.Fill(nil, f), bindings: f})
+		out = append(out, Target{Shard: ShardRef{ks, shards[0].Name}, SQL: route.Text.Fill(nil, f), bindings: f})
 	}
 	if len(out) == 0 {
 		return nil, failed
@@ -88,7 +87,7 @@ func (r *run) keyspaceTargets(route *plan.Route, numericKeys uint64) ([]target, 
 
 // chooseShards returns the sorted shard indexes and, for each shard, the indexes of the IN list
 // values that map to it.
-func (r *run) chooseShards(
+func (r *Executor) chooseShards(
 	ctx context.Context, route *plan.Route, shards []vschema.ShardInfo,
 ) (chosen []int, lists [][]int, err error) {
 	d := &route.Dest
@@ -117,7 +116,7 @@ func (r *run) chooseShards(
 }
 
 // shardsForValues maps the values of a route to shards.
-func (r *run) shardsForValues(
+func (r *Executor) shardsForValues(
 	ctx context.Context, route *plan.Route, shards []vschema.ShardInfo,
 ) ([]int, [][]int, error) {
 	d := &route.Dest
@@ -140,7 +139,7 @@ func (r *run) shardsForValues(
 			groups = append(groups, values[i:i+1])
 		}
 	}
-	dests, err := r.mapValues(ctx, d.Vindex, d.Lookup, groups, route.Write || route.Lock)
+	dests, err := r.MapValues(ctx, d.Vindex, d.Lookup, groups, route.Write || route.Lock)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -163,7 +162,7 @@ func (r *run) shardsForValues(
 	}
 	if len(members) == 0 {
 		if d.Strict {
-			return nil, nil, errcode.New(errcode.NoShardForValue, route.Keyspace, formatValues(values), d.Vindex.Name())
+			return nil, nil, errcode.New(errcode.NoShardForValue, route.Keyspace, vindex.Format(values), d.Vindex.Name())
 		}
 		return []int{0}, nil, nil
 	}
@@ -200,9 +199,9 @@ func shardsForDest(shards []vschema.ShardInfo, d vindex.Dest, keyspace string) (
 	return nil, nil
 }
 
-// mapValues maps each group of values (one per vindex column) to its destinations. A group that the
+// MapValues maps each group of values (one per vindex column) to its destinations. A group that the
 // vindex cannot map goes to all shards. Lookup vindexes read their table; see readLookup for lock.
-func (r *run) mapValues(
+func (r *Executor) MapValues(
 	ctx context.Context, v vindex.Vindex, table *vschema.Table, groups [][]vindex.Value, lock bool,
 ) ([][]vindex.Dest, error) {
 	out := make([][]vindex.Dest, len(groups))
@@ -210,7 +209,7 @@ func (r *run) mapValues(
 		return out, r.readLookup(ctx, lk, table, groups, lock, out)
 	}
 	for i, g := range groups {
-		d, err := mapFunctional(v, g)
+		d, err := vindex.Compute(v, g)
 		switch {
 		case err != nil:
 			out[i] = []vindex.Dest{{Kind: vindex.DestRange}}
@@ -223,34 +222,4 @@ func (r *run) mapValues(
 		}
 	}
 	return out, nil
-}
-
-// mapFunctional maps the values of a vindex that needs no table.
-func mapFunctional(v vindex.Vindex, values []vindex.Value) (vindex.Dest, error) {
-	switch x := v.(type) {
-	case vindex.MultiColumn:
-		return x.MapMulti(values, nil)
-	case vindex.Functional:
-		return x.Map(values[0], nil)
-	}
-	return vindex.Dest{}, fmt.Errorf("vindex %s of type %s cannot be computed", v.Name(), v.Type())
-}
-
-// formatValues formats values for an error message, truncating long ones.
-func formatValues(values []vindex.Value) string {
-	out := ""
-	for i, v := range values {
-		if i > 0 {
-			out += ", "
-		}
-		switch {
-		case v.Kind == vindex.Null:
-			out += "NULL"
-		case v.Kind == vindex.Text || v.Kind == vindex.Binary:
-			out += fmt.Sprintf("%.64q", v.Raw)
-		default:
-			out += string(v.Raw[:min(len(v.Raw), 64)])
-		}
-	}
-	return out
 }

@@ -15,27 +15,27 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// maxParallel limits the shards that one statement queries concurrently. It is high enough to hide
+// MaxParallel limits the shards that one statement queries concurrently. It is high enough to hide
 // slow shards, and low enough that one client cannot exhaust the pools when there are hundreds of
 // shards.
-const maxParallel = 32
+const MaxParallel = 32
 
 // maxInline is the number of shards up to which the session's goroutine sends all queries itself.
 // That saves CPU time, but it opens missing connections one after the other.
 const maxInline = 8
 
 // send starts the query of one of n targets. The caller must call receive once.
-func (r *run) send(ctx context.Context, t target, lock bool, n int) (receive func() (Rows, error)) {
-	q := Query{SQL: t.sql, Lock: lock}
-	if s, ok := r.s.(Sender); ok && n <= maxInline && s.CanSend() {
-		return s.Send(ctx, t.shard, q)
+func (r *Executor) send(ctx context.Context, t Target, lock bool, n int) (receive func() (Rows, error)) {
+	q := Query{SQL: t.SQL, Lock: lock}
+	if n <= maxInline && r.s.CanSend() {
+		return r.s.Send(ctx, t.Shard, q)
 	}
 	var rows Rows
 	var err error
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		rows, err = r.s.Query(ctx, t.shard, q)
+		rows, err = r.s.Query(ctx, t.Shard, q)
 	}()
 	return func() (Rows, error) {
 		<-done
@@ -45,8 +45,8 @@ func (r *run) send(ctx context.Context, t target, lock bool, n int) (receive fun
 
 // openRoute queries the shards of a route and returns their rows one shard at a time. The other
 // shards execute concurrently, and flow control on their connections applies backpressure.
-func (r *run) openRoute(ctx context.Context, route *plan.Route, numericKeys uint64) (stream, error) {
-	targets, err := r.targets(ctx, route, numericKeys)
+func (r *Executor) openRoute(ctx context.Context, route *plan.Route, numericKeys uint64) (Stream, error) {
+	targets, err := r.Targets(ctx, route, numericKeys)
 	if err != nil {
 		return nil, err
 	}
@@ -54,9 +54,9 @@ func (r *run) openRoute(ctx context.Context, route *plan.Route, numericKeys uint
 	return r.openTargets(ctx, targets, route.Lock)
 }
 
-func (r *run) openTargets(ctx context.Context, targets []target, lock bool) (_ stream, err error) {
+func (r *Executor) openTargets(ctx context.Context, targets []Target, lock bool) (_ Stream, err error) {
 	c := &concatStream{run: r, ctx: ctx, lock: lock, targets: targets, opened: make([]pendingQuery, len(targets))}
-	for i := range min(len(targets), r.parallelism(lock)) {
+	for i := range min(len(targets), r.Parallelism(lock)) {
 		c.start(i)
 	}
 	if c.cur, err = c.await(0); err != nil {
@@ -84,10 +84,10 @@ func (q *pendingQuery) await() (Rows, error) {
 
 // concatStream concatenates the results of several shards.
 type concatStream struct {
-	run     *run
+	run     *Executor
 	ctx     context.Context
 	lock    bool
-	targets []target
+	targets []Target
 	opened  []pendingQuery
 	next    int // index of the next shard
 	cur     Rows
@@ -105,7 +105,7 @@ func (c *concatStream) start(i int) {
 // await waits for the result of shard i, which becomes the current shard.
 func (c *concatStream) await(i int) (Rows, error) {
 	c.next = i + 1
-	if ahead := i + c.run.parallelism(c.lock); i > 0 && ahead-1 < len(c.targets) && !c.opened[ahead-1].sent {
+	if ahead := i + c.run.Parallelism(c.lock); i > 0 && ahead-1 < len(c.targets) && !c.opened[ahead-1].sent {
 		c.start(ahead - 1)
 	}
 	return c.opened[i].await()
@@ -159,10 +159,10 @@ func (c *concatStream) Close() error {
 
 // openAll queries all targets and returns once each has started to respond. On error it closes all
 // results.
-func (r *run) openAll(ctx context.Context, targets []target, lock bool) ([]Rows, error) {
+func (r *Executor) openAll(ctx context.Context, targets []Target, lock bool) ([]Rows, error) {
 	rows := make([]Rows, len(targets))
 	var err error
-	if len(targets) <= min(maxInline, r.parallelism(lock)) {
+	if len(targets) <= min(maxInline, r.Parallelism(lock)) {
 		receive := make([]func() (Rows, error), len(targets))
 		for i, t := range targets {
 			receive[i] = r.send(ctx, t, lock, len(targets))
@@ -174,10 +174,10 @@ func (r *run) openAll(ctx context.Context, targets []target, lock bool) ([]Rows,
 		}
 	} else {
 		var g errgroup.Group
-		g.SetLimit(r.parallelism(lock))
+		g.SetLimit(r.Parallelism(lock))
 		for i, t := range targets {
 			g.Go(func() (err error) {
-				rows[i], err = r.s.Query(ctx, t.shard, Query{SQL: t.sql, Lock: lock})
+				rows[i], err = r.s.Query(ctx, t.Shard, Query{SQL: t.SQL, Lock: lock})
 				return err
 			})
 		}
@@ -199,7 +199,7 @@ func closeAll(rows []Rows) error {
 	var g errgroup.Group
 	var err error
 	for _, x := range rows {
-		if read, ok := x.(interface{ Finished() bool }); ok && read.Finished() {
+		if x != nil && x.Finished() {
 			err = cmp.Or(err, x.Close())
 		} else if x != nil {
 			g.Go(x.Close)
@@ -210,28 +210,28 @@ func closeAll(rows []Rows) error {
 
 // execAll runs writes on several shards and returns their OK packets. Rows from RETURNING go to
 // sink.
-func (r *run) execAll(ctx context.Context, targets []target, sink Sink) ([]wire.OK, error) {
+func (r *Executor) execAll(ctx context.Context, targets []Target, sink Sink) ([]wire.OK, error) {
 	oks := make([]wire.OK, len(targets))
 	var mu sync.Mutex // sink is not safe for concurrent use
 	var g errgroup.Group
-	g.SetLimit(maxParallel)
+	g.SetLimit(MaxParallel)
 	for i, t := range targets {
 		g.Go(func() error {
-			rows, err := r.s.Query(ctx, t.shard, Query{SQL: t.sql, Write: true})
+			rows, err := r.s.Query(ctx, t.Shard, Query{SQL: t.SQL, Write: true})
 			if err != nil {
 				return err
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			oks[i], err = finishWrite(rows, sink)
+			oks[i], err = FinishWrite(rows, sink)
 			return err
 		})
 	}
 	return oks, g.Wait()
 }
 
-// finishWrite reads the response to a write.
-func finishWrite(rows Rows, sink Sink) (wire.OK, error) {
+// FinishWrite reads the response to a write.
+func FinishWrite(rows Rows, sink Sink) (wire.OK, error) {
 	if len(rows.Columns()) > 0 && sink != nil {
 		return sendRows(rows, sink)
 	}
@@ -290,4 +290,13 @@ func addInfo(a, b string) string {
 		}
 	}
 	return out.String()
+}
+
+// Parallelism returns how many shards a query may be sent to at once. Writes that lock the shards
+// in the same order wait for each other, instead of deadlocking where no server can detect it.
+func (r *Executor) Parallelism(lock bool) int {
+	if lock && r.ordered {
+		return 1
+	}
+	return MaxParallel
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// maxSequenceCount limits the sequence values that one statement may use. It matches the gateway's
+// MaxSequenceCount limits the sequence values that one statement may use. It matches the gateway's
 // row limit per statement.
-const maxSequenceCount = 1_000_000
+const MaxSequenceCount = 1_000_000
 
 // Sequences allocates sequence values from ranges that it reserves in the sequence tables. It is
 // safe for concurrent use. Values are unique but can have gaps, because the unused part of a range
@@ -45,8 +45,8 @@ func NewSequences() *Sequences { return &Sequences{ranges: map[string]*sequenceR
 // topology layout changes, because after rows have moved, the same values may have been allocated
 // elsewhere.
 func (q *Sequences) Next(ctx context.Context, s Session, layout uint64, seq *vschema.Table, n int64) (int64, error) {
-	if n < 1 || n > maxSequenceCount {
-		return 0, errcode.New(errcode.SequenceCount, n, maxSequenceCount)
+	if n < 1 || n > MaxSequenceCount {
+		return 0, errcode.New(errcode.SequenceCount, n, MaxSequenceCount)
 	}
 	q.mu.Lock()
 	r := q.ranges[seq.String()]
@@ -118,7 +118,7 @@ func (r *sequenceRange) reserve(ctx context.Context, s Session, seq *vschema.Tab
 		if err != nil {
 			return errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "cannot update the table")
 		}
-		ok, err := finishWrite(rows, nil)
+		ok, err := FinishWrite(rows, nil)
 		if err != nil {
 			return errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "cannot update the table")
 		}
@@ -149,7 +149,7 @@ func readSequence(
 		cache, err2 = strconv.ParseInt(string(v[1]), 10, 64)
 		found = err1 == nil && err2 == nil && next >= 0
 	}
-	if err := closeWithError(rows, rows.Err()); err != nil {
+	if err := CloseWithError(rows, rows.Err()); err != nil {
 		return 0, 0, errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "cannot read the table")
 	}
 	if !found {
@@ -159,9 +159,9 @@ func readSequence(
 }
 
 // nextValue executes SELECT NEXT n VALUES FROM seq.
-func (r *run) nextValue(ctx context.Context, n *plan.NextValue, sink Sink) (wire.OK, error) {
-	if n.Count < 1 || n.Count > maxSequenceCount {
-		return wire.OK{}, errcode.New(errcode.SequenceCount, n.Count, maxSequenceCount)
+func (r *Executor) nextValue(ctx context.Context, n *plan.NextValue, sink Sink) (wire.OK, error) {
+	if n.Count < 1 || n.Count > MaxSequenceCount {
+		return wire.OK{}, errcode.New(errcode.SequenceCount, n.Count, MaxSequenceCount)
 	}
 	first, err := r.s.Sequence(ctx, n.Sequence, n.Count)
 	if err != nil {

@@ -16,15 +16,11 @@ func isOutOfMemory(err error) bool {
 }
 
 // openSpill computes the whole result before it returns a row, so that it can still fall back.
-func (r *run) openSpill(ctx context.Context, s *plan.Spill) (stream, error) {
-	session, ok := r.s.(Gatherer)
-	if !ok {
-		return r.open(ctx, s.Input)
-	}
-	attempt, abandon := abandonable(ctx, session)
+func (r *Executor) openSpill(ctx context.Context, s *plan.Spill) (Stream, error) {
+	attempt, abandon := abandonable(ctx, r.s)
 	defer abandon()
 	outer, account := r.mem, r.mem.limits.Spill.Account()
-	r.mem = memTracker{limits: outer.limits}
+	r.mem = Memory{limits: outer.limits}
 	r.mem.limits.Reserve = func(n int) error {
 		err := account.TryReserve(n)
 		if err != nil {
@@ -40,7 +36,7 @@ func (r *run) openSpill(ctx context.Context, s *plan.Spill) (stream, error) {
 	account.Close()
 	if isOutOfMemory(err) {
 		r.calcFound = false
-		return r.open(ctx, s.Fallback)
+		return r.Open(ctx, s.Fallback)
 	}
 	return nil, err
 }

@@ -9,7 +9,7 @@ import (
 
 // limitStream applies OFFSET and LIMIT.
 type limitStream struct {
-	stream
+	Stream
 	skip, left int64   // left < 0: no limit
 	found      *uint64 // counts the rows read from the input, if set
 	drain      bool    // the rows after the limit are counted too
@@ -17,7 +17,7 @@ type limitStream struct {
 
 // nextInput advances to the next input row and counts it.
 func (l *limitStream) nextInput() bool {
-	ok := l.stream.Next()
+	ok := l.Stream.Next()
 	if ok && l.found != nil {
 		*l.found++
 	}
@@ -43,24 +43,24 @@ func (l *limitStream) Next() bool {
 
 // stripStream drops the hidden columns that were added for merging.
 type stripStream struct {
-	stream
+	Stream
 	hidden int
 }
 
 func (s *stripStream) Columns() []wire.Column {
-	cols := s.stream.Columns()
+	cols := s.Stream.Columns()
 	return cols[:max(0, len(cols)-s.hidden)]
 }
 
 func (s *stripStream) Raw() []byte {
-	if raw := s.stream.Raw(); raw != nil {
+	if raw := s.Stream.Raw(); raw != nil {
 		return wire.TextRowPrefix(raw, len(s.Columns()))
 	}
 	return nil
 }
 
 func (s *stripStream) Values() [][]byte {
-	v := s.stream.Values()
+	v := s.Stream.Values()
 	return v[:max(0, len(v)-s.hidden)]
 }
 
@@ -82,8 +82,8 @@ func (b *memoryStream) Close() error           { return nil }
 
 // dedupStream returns only the first of each set of equal rows.
 type dedupStream struct {
-	stream
-	run  *run
+	Stream
+	run  *Executor
 	keys []keyCompare
 	seen map[string]bool
 	buf  []byte
@@ -91,26 +91,26 @@ type dedupStream struct {
 }
 
 // openDedup opens a stream that removes duplicate rows.
-func (r *run) openDedup(ctx context.Context, d *plan.Dedup) (stream, error) {
-	in, err := r.open(ctx, d.Input)
+func (r *Executor) openDedup(ctx context.Context, d *plan.Dedup) (Stream, error) {
+	in, err := r.Open(ctx, d.Input)
 	if err != nil {
 		return nil, err
 	}
 	keys, _, err := comparers(d.Keys, in.Columns(), true)
 	if err != nil {
-		return nil, closeWithError(in, err)
+		return nil, CloseWithError(in, err)
 	}
-	return &dedupStream{stream: in, run: r, keys: keys, seen: map[string]bool{}}, nil
+	return &dedupStream{Stream: in, run: r, keys: keys, seen: map[string]bool{}}, nil
 }
 
 func (d *dedupStream) Next() bool {
-	for d.err == nil && d.stream.Next() {
-		d.buf = appendGroupKey(d.buf[:0], d.stream.Values(), d.keys)
+	for d.err == nil && d.Stream.Next() {
+		d.buf = appendGroupKey(d.buf[:0], d.Stream.Values(), d.keys)
 		if d.seen[string(d.buf)] {
 			continue
 		}
 		// A map entry costs about 48 bytes besides its key.
-		if d.err = d.run.mem.add(1, len(d.buf)+48); d.err != nil {
+		if d.err = d.run.mem.Add(1, len(d.buf)+48); d.err != nil {
 			return false
 		}
 		d.seen[string(d.buf)] = true
@@ -123,13 +123,18 @@ func (d *dedupStream) Err() error {
 	if d.err != nil {
 		return d.err
 	}
-	return d.stream.Err()
+	return d.Stream.Err()
 }
 
-// closeWithError closes st and returns err, or the error from Close if err is nil.
-func closeWithError(st stream, err error) error {
+// CloseWithError closes st and returns err, or the error from Close if err is nil.
+func CloseWithError(st Stream, err error) error {
 	if cerr := st.Close(); cerr != nil && err == nil {
 		return cerr
 	}
 	return err
+}
+
+// SendBuffered sends rows from memory to sink and returns ok.
+func SendBuffered(cols []wire.Column, rows [][][]byte, ok wire.OK, sink Sink) (wire.OK, error) {
+	return sendRows(&memoryStream{cols: cols, rows: rows, ok: ok}, sink)
 }

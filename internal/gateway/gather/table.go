@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 )
 
 // Column is a column of a temporary table.
@@ -136,4 +137,26 @@ func (t *Table) columnList() string {
 		names = append(names, value.Ident(t.Columns[i].Name))
 	}
 	return strings.Join(names, ",")
+}
+
+// SelectList returns the select items that read the columns without loss.
+func SelectList(columns []Column) string {
+	items := make([]string, len(columns))
+	for i := range columns {
+		items[i] = exact.Select(value.Ident(columns[i].Name), &columns[i].Type)
+	}
+	return strings.Join(items, ", ")
+}
+
+// DefaultClause returns the DEFAULT clause for a copy of a column, or a space if it has none.
+func DefaultClause(c *catalog.Column) string {
+	switch {
+	case c.AutoIncrement:
+		return " DEFAULT 0"
+	case c.DefaultIsExpr && !strings.HasPrefix(strings.ToUpper(c.Default), "CURRENT_TIMESTAMP"):
+		return " DEFAULT (" + c.Default + ")"
+	case c.Default != "":
+		return " DEFAULT " + c.Default
+	}
+	return " "
 }

@@ -8,7 +8,10 @@
 // It also does not convert between SQL types, which is the task of package shardkey.
 package vindex
 
-import "bytes"
+import (
+	"bytes"
+	"fmt"
+)
 
 // Dest is the result of mapping a value: a keyspace ID, a key range, or nothing.
 type Dest struct {
@@ -101,4 +104,15 @@ type MultiColumn interface {
 	// MapMulti is like Map for several columns, in vschema order. With fewer values than Columns,
 	// it returns DestRange if Partial is true and DestNone otherwise.
 	MapMulti(vs []Value, scratch []byte) (Dest, error)
+}
+
+// Compute maps the values of a vindex that needs no table.
+func Compute(v Vindex, values []Value) (Dest, error) {
+	switch x := v.(type) {
+	case MultiColumn:
+		return x.MapMulti(values, nil)
+	case Functional:
+		return x.Map(values[0], nil)
+	}
+	return Dest{}, fmt.Errorf("vindex %s of type %s cannot be computed", v.Name(), v.Type())
 }

@@ -1,4 +1,4 @@
-package exec
+package dml
 
 import (
 	"bytes"
@@ -148,10 +148,10 @@ func (n *inserter) mapRows(ctx context.Context, rows []*insertRow) (err error) {
 	if !cv.Vindex.NeedsLookup() {
 		return err
 	}
-	dests, err := n.mapValues(ctx, cv.Vindex, cv.Lookup, groups, true)
+	dests, err := n.executor.MapValues(ctx, cv.Vindex, cv.Lookup, groups, true)
 	for i := 0; err == nil && i < len(rows); i++ {
 		if len(dests[i]) != 1 || dests[i][0].Kind != vindex.DestID {
-			return errcode.New(errcode.NoShardForValue, n.table.Name, formatValues(groups[i]), cv.Columns[0])
+			return errcode.New(errcode.NoShardForValue, n.table.Name, vindex.Format(groups[i]), cv.Columns[0])
 		}
 		rows[i].id = dests[i][0].ID
 	}

@@ -1,4 +1,4 @@
-package exec
+package dml
 
 import (
 	"bytes"
@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -34,7 +35,7 @@ type storedTable struct {
 
 // storedRow is a row on a shard. Its slices have one element per column of the table.
 type storedRow struct {
-	shard  ShardRef
+	shard  exec.ShardRef
 	values [][]byte       // encoded by exact.Select
 	inputs []vindex.Value // set for vindex columns
 }
@@ -69,13 +70,13 @@ func (s *storedTable) positions(names []string) []int {
 }
 
 // read locks and returns the rows of a shard that satisfy where.
-func (s *storedTable) read(ctx context.Context, shard ShardRef, where []byte) ([]*storedRow, error) {
-	return s.readSome(ctx, shard, where, noLimit)
+func (s *storedTable) read(ctx context.Context, shard exec.ShardRef, where []byte) ([]*storedRow, error) {
+	return s.readSome(ctx, shard, where, exec.NoLimit)
 }
 
 // readSome is read with a LIMIT clause.
 func (s *storedTable) readSome(
-	ctx context.Context, shard ShardRef, where []byte, limit string,
+	ctx context.Context, shard exec.ShardRef, where []byte, limit string,
 ) (out []*storedRow, err error) {
 	columns := s.def.Columns
 	items := slices.Repeat([]string{"NULL"}, len(columns))
@@ -87,17 +88,17 @@ func (s *storedTable) readSome(
 	for _, i := range s.mapped {
 		items = append(items, plan.VindexItem(s.columnName(i), &columns[i].Type))
 	}
-	rows, err := s.s.Query(ctx, shard, Query{Lock: true, Internal: true, SQL: fmt.Appendf(nil,
+	rows, err := s.s.Query(ctx, shard, exec.Query{Lock: true, Internal: true, SQL: fmt.Appendf(nil,
 		"SELECT %s FROM %s WHERE %s%s FOR UPDATE", strings.Join(items, ", "), value.Ident(s.table.Name), where, limit)})
 	if err != nil {
 		return nil, err
 	}
 	// Callers drop the rows before they read more, so only the largest result counts.
-	defer func(bytes, rows int) { s.mem.bytes, s.mem.rows = bytes, rows }(s.mem.bytes, s.mem.rows)
-	for s.mem.rows = 0; rows.Next(); {
-		values, err := s.mem.copyRow(rows.Values())
+	defer func(bytes, rows int) { s.mem.Bytes, s.mem.Rows = bytes, rows }(s.mem.Bytes, s.mem.Rows)
+	for s.mem.Rows = 0; rows.Next(); {
+		values, err := s.mem.CopyRow(rows.Values())
 		if err != nil {
-			return nil, closeWithError(rows, err)
+			return nil, exec.CloseWithError(rows, err)
 		}
 		row := &storedRow{shard: shard, values: values[:len(columns)], inputs: make([]vindex.Value, len(columns))}
 		for n, i := range s.mapped {
@@ -105,7 +106,7 @@ func (s *storedTable) readSome(
 		}
 		out = append(out, row)
 	}
-	return out, closeWithError(rows, rows.Err())
+	return out, exec.CloseWithError(rows, rows.Err())
 }
 
 func (s *storedTable) columnName(i int) string { return value.Ident(s.def.Columns[i].Name) }
@@ -179,22 +180,23 @@ func (s *storedTable) keyspaceID(cv *vschema.ColumnVindex, values []vindex.Value
 	if s.mappers[cv] == nil {
 		s.mappers[cv] = s.env.Key(s.table, cv).Converted()
 	}
-	d, err := mapFunctional(s.mappers[cv], values)
+	d, err := vindex.Compute(s.mappers[cv], values)
 	if err != nil {
-		return nil, errcode.Wrap(errcode.VindexValue, err, formatValues(values), cv.Name)
+		return nil, errcode.Wrap(errcode.VindexValue, err, vindex.Format(values), cv.Name)
 	}
 	if d.Kind != vindex.DestID {
-		return nil, errcode.New(errcode.NoShardForValue, s.table.Name, formatValues(values), cv.Columns[0])
+		return nil, errcode.New(errcode.NoShardForValue, s.table.Name, vindex.Format(values), cv.Columns[0])
 	}
 	return d.ID, nil
 }
 
-func (s *storedTable) shardOf(id []byte) (ShardRef, error) {
-	at, err := shardsForDest(s.shards, vindex.Dest{Kind: vindex.DestID, ID: id}, s.table.Keyspace.Name)
-	if err != nil {
-		return ShardRef{}, err
+func (s *storedTable) shardOf(id []byte) (exec.ShardRef, error) {
+	at := vschema.Locate(s.shards, id)
+	if at < 0 {
+		return exec.ShardRef{}, errcode.New(errcode.KeyspaceIncomplete, s.table.Keyspace.Name,
+			fmt.Sprintf("keyspace id %x", id))
 	}
-	return ShardRef{s.table.Keyspace.Name, s.shards[at[0]].Name}, nil
+	return exec.ShardRef{Keyspace: s.table.Keyspace.Name, Shard: s.shards[at].Name}, nil
 }
 
 // entry returns the values of cv's columns in row, with the row's keyspace ID. It returns the zero
@@ -264,13 +266,43 @@ func (s *storedTable) maintain(ctx context.Context, cv *vschema.ColumnVindex, re
 		if row.values[0].Kind == vindex.Null {
 			continue
 		}
-		dests, err := s.mapValues(ctx, s.env.Key(s.table, cv).Writer(), cv.Lookup, [][]vindex.Value{row.values}, true)
+		dests, err := s.executor.MapValues(ctx, s.env.Key(s.table, cv).Writer(), cv.Lookup, [][]vindex.Value{row.values}, true)
 		if err != nil {
 			return err
 		}
 		if !slices.ContainsFunc(dests[0], func(d vindex.Dest) bool { return bytes.Equal(d.ID, row.id) }) {
-			return errcode.New(errcode.VindexValue, formatValues(row.values), cv.Name)
+			return errcode.New(errcode.VindexValue, vindex.Format(row.values), cv.Name)
 		}
 	}
 	return nil
+}
+
+func sameValues(a, b []vindex.Value) bool {
+	for i := range a {
+		if a[i].Kind != b[i].Kind || string(a[i].Raw) != string(b[i].Raw) {
+			return false
+		}
+	}
+	return true
+}
+
+// columnValue converts a result value into a vindex value.
+func columnValue(c *wire.Column, v []byte) vindex.Value {
+	if v == nil {
+		return vindex.Value{Kind: vindex.Null}
+	}
+	out := vindex.Value{Kind: vindex.Text, Raw: v}
+	switch t := exec.TypeOf(c); t.Kind() {
+	case value.KindInt, value.KindYear:
+		out.Kind = vindex.Int
+	case value.KindUint:
+		out.Kind = vindex.Uint
+	case value.KindDecimal:
+		out.Kind = vindex.Decimal
+	case value.KindFloat, value.KindDouble:
+		out.Kind = vindex.Float
+	case value.KindBytes, value.KindBit:
+		out.Kind = vindex.Binary
+	}
+	return out
 }

@@ -1,4 +1,4 @@
-package exec
+package dml
 
 import (
 	"bytes"
@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -42,7 +43,7 @@ type insertRow struct {
 }
 
 // insert routes each row to its shard and inserts it.
-func (r *run) insert(ctx context.Context, op *plan.Insert, sink Sink) (_ wire.OK, err error) {
+func (r *run) insert(ctx context.Context, op *plan.Insert, sink exec.Sink) (_ wire.OK, err error) {
 	n := &inserter{op: op, listed: op.Columns, single: len(op.Rows) == 1}
 	if err := n.openTable(ctx, r); err != nil {
 		return wire.OK{}, err
@@ -50,8 +51,8 @@ func (r *run) insert(ctx context.Context, op *plan.Insert, sink Sink) (_ wire.OK
 	if n.auto = r.autoIncrement(op.Table, len(op.Rows)); n.auto != nil {
 		n.auto.ignore = op.Ignore
 	}
-	r.ordered = true
-	err = r.atomic(ctx, op.Staged || op.Bulk != nil, func() error {
+	r.executor.LockInOrder()
+	err = r.executor.Atomic(ctx, op.Staged || op.Bulk != nil, func() error {
 		switch {
 		case op.Select:
 			return n.stage(ctx, nil, n.write)
@@ -94,7 +95,9 @@ func (n *inserter) openTable(ctx context.Context, r *run) (err error) {
 	return err
 }
 
-func (n *inserter) firstShard() ShardRef { return ShardRef{n.table.Keyspace.Name, n.shards[0].Name} }
+func (n *inserter) firstShard() exec.ShardRef {
+	return exec.ShardRef{Keyspace: n.table.Keyspace.Name, Shard: n.shards[0].Name}
+}
 
 // writeBulk inserts the rows of a large statement. Only one batch at a time is kept in parsed form.
 func (n *inserter) writeBulk(ctx context.Context) error {
@@ -145,7 +148,7 @@ func (n *inserter) writeValues(ctx context.Context, values [][]plan.InsertValue)
 	if certain && !n.op.Staged {
 		return n.write(ctx, rows)
 	}
-	return n.atomic(ctx, true, func() error {
+	return n.executor.Atomic(ctx, true, func() error {
 		staged, err := n.stageValues(ctx, rows)
 		if err == nil {
 			return n.write(ctx, staged)
@@ -187,7 +190,7 @@ func (n *inserter) write(ctx context.Context, rows []*insertRow) error {
 		}
 	}
 	n.auto.rewind(start)
-	return n.atomic(ctx, true, func() error { return n.writeInOrder(ctx, rows) })
+	return n.executor.Atomic(ctx, true, func() error { return n.writeInOrder(ctx, rows) })
 }
 
 // oneStatement reports whether the rows need nothing but one statement on one shard.
@@ -243,7 +246,7 @@ func (n *inserter) coveredRows(ctx context.Context, rows []*insertRow) (int, err
 func (n *inserter) writeInOrder(ctx context.Context, rows []*insertRow) error {
 	for len(rows) > 0 {
 		count, err := n.coveredRows(ctx, rows)
-		if err = cmp.Or(err, n.interrupted()); err == nil {
+		if err = cmp.Or(err, n.s.Interrupted()); err == nil {
 			err = n.writeOrDivide(ctx, rows[:count])
 		}
 		if err != nil {
@@ -276,13 +279,6 @@ func (n *inserter) writeOrDivide(ctx context.Context, rows []*insertRow) error {
 		if err := n.writeInOrder(ctx, part); err != nil {
 			return err
 		}
-	}
-	return nil
-}
-
-func (n *inserter) interrupted() error {
-	if s, ok := n.s.(Gatherer); ok {
-		return s.Interrupted()
 	}
 	return nil
 }

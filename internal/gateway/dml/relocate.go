@@ -1,4 +1,4 @@
-package exec
+package dml
 
 import (
 	"context"
@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -25,15 +25,6 @@ func (r *run) verbWith(verb string, settings ...string) string {
 		return "SET STATEMENT " + strings.Join(settings, ", ") + " FOR " + verb
 	}
 	return verb + " /*+ SET_VAR(" + strings.Join(settings, ") SET_VAR(") + ") */"
-}
-
-// writeInternal runs a write whose warnings the client must not see.
-func (r *run) writeInternal(ctx context.Context, shard ShardRef, sql []byte) (wire.OK, error) {
-	rows, err := r.s.Query(ctx, shard, Query{SQL: sql, Write: true, Internal: true})
-	if err != nil {
-		return wire.OK{}, err
-	}
-	return finishWrite(rows, nil)
 }
 
 // relocate moves a row to the shard of id, unless it is there already.
@@ -86,7 +77,7 @@ func (s *storedTable) checkMovable() error {
 }
 
 // reinsert deletes a row without cascading, and inserts it on a shard, which checks its keys.
-func (s *storedTable) reinsert(ctx context.Context, row *storedRow, to ShardRef) error {
+func (s *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.ShardRef) error {
 	if err := s.checkMovable(); err != nil {
 		return err
 	}
@@ -98,7 +89,7 @@ func (s *storedTable) reinsert(ctx context.Context, row *storedRow, to ShardRef)
 	if err != nil {
 		return s.cannotMove(err.Error())
 	}
-	ok, err := s.writeInternal(ctx, row.shard, fmt.Appendf(nil, "%s FROM %s WHERE %s LIMIT 1",
+	ok, err := exec.WriteInternal(ctx, s.s, row.shard, fmt.Appendf(nil, "%s FROM %s WHERE %s LIMIT 1",
 		s.verbWith("DELETE", noForeignKeyChecks), value.Ident(s.table.Name), where))
 	if err != nil {
 		return err
@@ -107,7 +98,7 @@ func (s *storedTable) reinsert(ctx context.Context, row *storedRow, to ShardRef)
 		return s.cannotMove("its key does not identify it")
 	}
 	row.shard = to
-	_, err = s.writeInternal(ctx, to, insert)
+	_, err = exec.WriteInternal(ctx, s.s, to, insert)
 	return err
 }
 
@@ -168,7 +159,7 @@ func (s *storedTable) forEachChild(
 
 // referring returns the rows whose foreign key has the given values.
 func (s *storedTable) referring(
-	ctx context.Context, shard ShardRef, columns []string, values [][]byte,
+	ctx context.Context, shard exec.ShardRef, columns []string, values [][]byte,
 ) (_ []*storedRow, err error) {
 	where := []byte("TRUE")
 	for i, name := range columns {

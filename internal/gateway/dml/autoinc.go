@@ -1,4 +1,4 @@
-package exec
+package dml
 
 import (
 	"cmp"
@@ -9,21 +9,13 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/autoinc"
-	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
-
-// Counting is implemented by sessions that have access to AUTO_INCREMENT counters.
-type Counting interface {
-	// WithCounter adds the location to t and calls use, with a context that KILL cancels.
-	WithCounter(
-		ctx context.Context, t autoinc.Table, use func(context.Context, *autoinc.Counters, *autoinc.Table) error,
-	) error
-}
 
 // autoValues assigns the AUTO_INCREMENT values of one statement. It reserves them in the same
 // portions as InnoDB, so that it also leaves the same gaps.
@@ -144,7 +136,7 @@ func (a *autoValues) reserve(ctx context.Context) (first uint64, err error) {
 	count := a.expected
 	switch {
 	case a.table.AutoIncrement != nil:
-		n := min(max(cmp.Or(a.missing, a.rows-a.row+1), 1), maxSequenceCount)
+		n := min(max(cmp.Or(a.missing, a.rows-a.row+1), 1), exec.MaxSequenceCount)
 		first, err := a.run.s.Sequence(ctx, a.table.AutoIncrement.Sequence, int64(n))
 		a.end = uint64(first) + uint64(n) - 1
 		return uint64(first), err
@@ -212,11 +204,7 @@ func (r *run) syncCounter(ctx context.Context, t *vschema.Table) {
 func (a *autoValues) withCounter(
 	ctx context.Context, use func(context.Context, *autoinc.Counters, *autoinc.Table) error,
 ) error {
-	s, ok := a.run.s.(Counting)
-	if !ok {
-		return errcode.New(errcode.CounterUnavailable, a.table.Name)
-	}
-	return s.WithCounter(ctx, autoinc.Table{
+	return a.run.s.WithCounter(ctx, autoinc.Table{
 		Keyspace: a.table.Keyspace.Name, Name: a.table.Name, Column: a.column, Max: largestValue(a.def),
 	}, use)
 }

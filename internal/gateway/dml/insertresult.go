@@ -1,4 +1,4 @@
-package exec
+package dml
 
 import (
 	"cmp"
@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -42,7 +43,7 @@ type shardInsert struct {
 // send writes rows to their shards and adds the responses to the totals. allNew is true if each row
 // was inserted without meeting another.
 func (n *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, err error) {
-	byShard := map[ShardRef]*shardInsert{}
+	byShard := map[exec.ShardRef]*shardInsert{}
 	for _, row := range rows {
 		if byShard[row.shard] == nil {
 			byShard[row.shard] = &shardInsert{}
@@ -54,13 +55,13 @@ func (n *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, er
 	contended := n.op.Resolves() || slices.ContainsFunc(n.op.Keys, func(k plan.UniqueKey) bool {
 		return k.Scope != plan.LocalKey
 	})
-	g.SetLimit(n.parallelism(contended))
+	g.SetLimit(n.executor.Parallelism(contended))
 	var parts []*shardInsert
-	for _, sh := range sortedShards(byShard) {
+	for _, sh := range exec.SortedShards(byShard) {
 		part := byShard[sh]
 		parts = append(parts, part)
 		g.Go(func() error {
-			result, err := n.s.Query(ctx, sh, Query{SQL: n.statement(n.table, part.rows), Write: true, Serial: true})
+			result, err := n.s.Query(ctx, sh, exec.Query{SQL: n.statement(n.table, part.rows), Write: true, Serial: true})
 			mu.Lock()
 			defer mu.Unlock()
 			if part.err = err; err == nil {
@@ -92,23 +93,18 @@ func (n *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, er
 }
 
 // warningList returns the statement's warnings.
-func (n *inserter) warningList() *[]Warning {
-	if s, ok := n.s.(Stepper); ok {
-		return s.Diagnostics()
-	}
-	return new([]Warning)
-}
+func (n *inserter) warningList() *[]Warning { return n.s.Diagnostics() }
 
 // receive reads a response. It buffers the rows of RETURNING, so that the client gets either
 // committed rows or an error.
-func (n *inserter) receive(part *shardInsert, result Rows) error {
+func (n *inserter) receive(part *shardInsert, result exec.Rows) error {
 	list := n.warningList()
 	before := len(*list)
 	n.cols = slices.Clone(result.Columns())
 	for result.Next() {
-		row, err := n.mem.copyRow(result.Values())
+		row, err := n.mem.CopyRow(result.Values())
 		if err != nil {
-			return closeWithError(result, err)
+			return exec.CloseWithError(result, err)
 		}
 		part.returned = append(part.returned, row)
 	}
@@ -116,7 +112,7 @@ func (n *inserter) receive(part *shardInsert, result Rows) error {
 	if len(n.cols) > 0 {
 		part.ok.Affected = uint64(len(part.returned))
 	}
-	err := closeWithError(result, result.Err())
+	err := exec.CloseWithError(result, result.Err())
 	part.warnings, *list = slices.Clone((*list)[before:]), (*list)[:before]
 	return err
 }
@@ -125,11 +121,11 @@ func (n *inserter) receive(part *shardInsert, result Rows) error {
 func (n *inserter) sendCopies(ctx context.Context, rows []*insertRow) error {
 	for _, t := range n.op.Copies {
 		sql := n.statement(t, rows)
-		if err := n.onShards(t, func(_ int, sh ShardRef) error {
+		if err := n.onShards(t, func(_ int, sh exec.ShardRef) error {
 			if t == n.table && sh == n.firstShard() {
 				return nil
 			}
-			return n.forEachQueryRow(ctx, sh, Query{SQL: sql, Write: true, Internal: true}, func([][]byte) error {
+			return exec.ForEachRow(ctx, n.s, sh, exec.Query{SQL: sql, Write: true, Internal: true}, func([][]byte) error {
 				return nil
 			})
 		}); err != nil {
@@ -149,7 +145,7 @@ func (n *inserter) onlyUpdated(rows uint64, ok wire.OK) bool {
 	if _, err := fmt.Sscanf(ok.Info, "Records: %d Duplicates: %d", &records, &duplicates); err != nil || n.op.Ignore {
 		return ok.Affected == 2*rows
 	}
-	if s, is := n.s.(Stepper); is && s.CountsMatchedRows() { // unchanged rows count as duplicates too
+	if n.s.CountsMatchedRows() { // unchanged rows count as duplicates too
 		return duplicates == records
 	}
 	return ok.Affected == 2*duplicates
@@ -250,9 +246,8 @@ func (n *inserter) counts(p *shardInsert) (records, duplicates int) {
 // foundUnchanged reports whether the one affected row of an upsert is an existing row, which
 // CLIENT_FOUND_ROWS counts. The insert ID then is not the new row's.
 func (n *inserter) foundUnchanged(p *shardInsert) bool {
-	s, ok := n.s.(Stepper)
 	id := p.rows[0].generated
-	return ok && n.op.Upsert != nil && len(n.cols) == 0 && s.CountsMatchedRows() && id != 0 && p.ok.InsertID != id &&
+	return n.op.Upsert != nil && len(n.cols) == 0 && n.s.CountsMatchedRows() && id != 0 && p.ok.InsertID != id &&
 		(p.ok.InsertID != 0 || n.def.AutoIncrement() != nil)
 }
 
@@ -307,7 +302,7 @@ func renumber(message string, rows []*insertRow) (_ string, number int) {
 }
 
 // respond sends the rows of RETURNING and returns the statement's OK packet.
-func (n *inserter) respond(sink Sink) (wire.OK, error) {
+func (n *inserter) respond(sink exec.Sink) (wire.OK, error) {
 	if u := n.op.Upsert; u != nil && (u.Remote || !n.sent) && !n.s.MariaDB() { // no server has seen the clause
 		n.warnings += u.ValuesCalls
 		*n.warningList() = append(slices.Repeat([]Warning{{Level: "Warning", Code: warnDeprecated,
@@ -315,13 +310,12 @@ func (n *inserter) respond(sink Sink) (wire.OK, error) {
 				"(INSERT INTO ... VALUES (...) AS alias) and replace VALUES(col) in the ON DUPLICATE KEY UPDATE " +
 				"clause with alias.col instead"}}, u.ValuesCalls), *n.warningList()...)
 	}
-	binary, is := sink.(interface{ Binary() bool })
 	list, seen := n.warningList(), map[string]bool{}
 	n.warnings -= len(*list)
 	*list = slices.DeleteFunc(*list, func(w Warning) bool {
 		again := seen[w.Text]
 		seen[w.Text] = true
-		return again && n.aboutOmitted(w) || w.Code == warnDeprecated && is && binary.Binary() // PREPARE gave it
+		return again && n.aboutOmitted(w) || w.Code == warnDeprecated && n.s.Prepared() // PREPARE gave it
 	})
 	n.warnings += len(*list)
 	ok := wire.OK{Affected: n.affected, InsertID: n.firstID, Warnings: uint16(min(n.warnings, math.MaxUint16))}
@@ -331,7 +325,7 @@ func (n *inserter) respond(sink Sink) (wire.OK, error) {
 		ok.InsertID = n.lastID
 	}
 	if len(n.cols) > 0 {
-		return sendRows(&memoryStream{cols: n.cols, rows: n.returned, ok: wire.OK{Warnings: ok.Warnings}}, sink)
+		return exec.SendBuffered(n.cols, n.returned, wire.OK{Warnings: ok.Warnings}, sink)
 	}
 	if !n.single {
 		ok.Info = fmt.Sprintf("Records: %d  Duplicates: %d  Warnings: %d",

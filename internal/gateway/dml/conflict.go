@@ -1,4 +1,4 @@
-package exec
+package dml
 
 import (
 	"bytes"
@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -27,10 +28,10 @@ type conflict struct {
 
 // locate returns the shards on which one of the rows may meet an existing value of a key. It takes
 // no locks, because locking a missing value would block the neighboring ones.
-func (n *inserter) locate(ctx context.Context, key *plan.UniqueKey, rows []*insertRow) ([]ShardRef, error) {
-	k, found := n.keySearch(n.table, key), make([]ShardRef, len(n.shards))
+func (n *inserter) locate(ctx context.Context, key *plan.UniqueKey, rows []*insertRow) ([]exec.ShardRef, error) {
+	k, found := n.keySearch(n.table, key), make([]exec.ShardRef, len(n.shards))
 	for batch := range k.batches(n.candidates(key, rows)) {
-		if err := n.onShards(n.table, func(i int, sh ShardRef) error {
+		if err := n.onShards(n.table, func(i int, sh exec.ShardRef) error {
 			here := slices.DeleteFunc(slices.Clone(batch), func(row storedRow) bool {
 				return k.Scope == plan.LocalKey && row.shard != sh
 			})
@@ -46,7 +47,7 @@ func (n *inserter) locate(ctx context.Context, key *plan.UniqueKey, rows []*inse
 			return nil, err
 		}
 	}
-	return slices.DeleteFunc(found, func(sh ShardRef) bool { return sh == ShardRef{} }), nil
+	return slices.DeleteFunc(found, func(sh exec.ShardRef) bool { return sh == exec.ShardRef{} }), nil
 }
 
 // conflicts locks and returns the rows that conflict with row, in the order of the keys. It stops
@@ -154,7 +155,7 @@ func (n *inserter) replace(ctx context.Context, row *insertRow, conflicts []conf
 			continue // its server deletes it
 		}
 		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s", value.Ident(n.table.Name), c.where)
-		if err := n.forEachQueryRow(ctx, c.shard, Query{SQL: sql, Write: true, Serial: true}, nil); err != nil {
+		if err := exec.ForEachRow(ctx, n.s, c.shard, exec.Query{SQL: sql, Write: true, Serial: true}, nil); err != nil {
 			return err
 		}
 		n.affected, n.duplicates = n.affected+1, n.duplicates+1
@@ -300,10 +301,15 @@ func (r *run) runStatement(ctx context.Context, sql []byte) (wire.OK, error) {
 		if err != nil {
 			return wire.OK{}, err
 		}
-		part := &run{in: Input{Src: sql}, env: &env, s: r.s, mem: memTracker{limits: r.s.Limits()}}
-		ok, err := part.execRoot(ctx, p, nil)
+		part := newRun(&env, exec.Input{Src: sql}, r.s)
+		var ok wire.OK
+		if writesRows(p) {
+			ok, err = part.execRoot(ctx, p, nil)
+		} else {
+			ok, err = exec.Run(ctx, p, part.in, r.s, nil)
+		}
 		r.lastUpdated = part.lastUpdated
-		if env.Unbound || !errors.Is(err, ErrNeedsScatter) {
+		if env.Unbound || !errors.Is(err, exec.ErrNeedsScatter) {
 			return ok, err
 		}
 	}

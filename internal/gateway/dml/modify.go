@@ -1,4 +1,4 @@
-package exec
+package dml
 
 import (
 	"cmp"
@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -18,11 +19,15 @@ import (
 type modification struct {
 	*run
 	op       *plan.Modify
-	session  Stepper
-	selected memoryStream // the result of op.Select
-	returned memoryStream // the rows of RETURNING, which are sent after the commit
+	selected resultSet // the result of op.Select
+	returned resultSet // the rows of RETURNING, which are sent after the commit
 	totals
-	home ShardRef // a shard that the statement uses, for questions about the session
+	home exec.ShardRef // a shard that the statement uses, for questions about the session
+}
+
+type resultSet struct {
+	cols []wire.Column
+	rows [][][]byte
 }
 
 // totals are the numbers in the response to a write.
@@ -39,16 +44,13 @@ const (
 var errTooManyRows = errors.New("too many rows to change by key")
 
 // modify runs an UPDATE or DELETE that the shards cannot run independently.
-func (r *run) modify(ctx context.Context, op *plan.Modify, sink Sink) (ok wire.OK, err error) {
+func (r *run) modify(ctx context.Context, op *plan.Modify, sink exec.Sink) (ok wire.OK, err error) {
 	if op.Direct != nil && !op.Direct.CountOnce && !r.s.InTransaction() {
-		return r.write(ctx, op.Direct, sink)
+		return r.executor.Write(ctx, op.Direct, sink)
 	}
 	m := &modification{run: r, op: op}
-	if m.session, err = r.stepper(); err != nil {
-		return ok, err
-	}
-	r.ordered = true
-	err = r.atomic(ctx, true, func() error {
+	r.executor.LockInOrder()
+	err = r.executor.Atomic(ctx, true, func() error {
 		err := m.execute(ctx)
 		ok = m.response()
 		if !errors.Is(err, errTooManyRows) {
@@ -57,10 +59,9 @@ func (r *run) modify(ctx context.Context, op *plan.Modify, sink Sink) (ok wire.O
 		if op.Direct == nil || !op.Direct.CountOnce {
 			return errcode.New(errcode.WriteRowLimit, len(m.selected.rows))
 		}
-		ok, err = r.write(ctx, op.Direct, nil)
+		ok, err = r.executor.Write(ctx, op.Direct, nil)
 		return err
 	})
-	r.calcFound = false
 	for _, t := range op.Targets {
 		if err == nil && t.Counted && m.updated > 0 {
 			r.syncCounter(ctx, t.Table)
@@ -69,8 +70,7 @@ func (r *run) modify(ctx context.Context, op *plan.Modify, sink Sink) (ok wire.O
 	if err != nil || m.returned.cols == nil || sink == nil {
 		return ok, err
 	}
-	m.returned.ok = wire.OK{Warnings: ok.Warnings}
-	return sendRows(&m.returned, sink)
+	return exec.SendBuffered(m.returned.cols, m.returned.rows, wire.OK{Warnings: ok.Warnings}, sink)
 }
 
 func (m *modification) response() wire.OK {
@@ -82,20 +82,20 @@ func (m *modification) response() wire.OK {
 }
 
 func (m *modification) execute(ctx context.Context) error {
-	check, err := m.targets(ctx, m.op.Check, 0)
+	check, err := m.executor.Targets(ctx, m.op.Check, 0)
 	if err != nil {
 		return err
 	}
-	m.home = check[0].shard
+	m.home = check[0].Shard
 	if !m.op.Simple {
-		if err := m.validate(ctx, check[0].sql); err != nil {
+		if err := m.validate(ctx, check[0].SQL); err != nil {
 			return err
 		}
 	}
 	if m.op.Select == nil {
-		if len(check[0].sql) > 0 { // MariaDB finds some errors only when it optimizes the statement
-			q := Query{SQL: append([]byte("EXPLAIN "), check[0].sql...), Lock: true, Internal: true}
-			err = m.forEachQueryRow(ctx, m.home, q, func([][]byte) error { return nil })
+		if len(check[0].SQL) > 0 { // MariaDB finds some errors only when it optimizes the statement
+			q := exec.Query{SQL: append([]byte("EXPLAIN "), check[0].SQL...), Lock: true, Internal: true}
+			err = exec.ForEachRow(ctx, m.s, m.home, q, func([][]byte) error { return nil })
 		}
 		return cmp.Or[error](err,
 			errcode.New(errcode.Unsupported, "changing this view or column", "write to its table"))
@@ -119,7 +119,7 @@ func (m *modification) execute(ctx context.Context) error {
 		return err
 	}
 	if m.op.Simple && len(m.selected.rows) == 0 {
-		if err := m.validate(ctx, check[0].sql); err != nil {
+		if err := m.validate(ctx, check[0].SQL); err != nil {
 			return err
 		}
 	}
@@ -149,7 +149,7 @@ func (m *modification) validate(ctx context.Context, sql []byte) error {
 	if len(sql) == 0 {
 		return nil
 	}
-	err := m.session.Validate(ctx, m.home, sql)
+	err := m.s.Validate(ctx, m.home, sql)
 	// The stand-ins for other keyspaces' tables lack their collations, indexes and functions. The
 	// server may also be at its limit of prepared statements.
 	if hasErrno(err, 1253, 1267, 1270, 1271, 1191, 1214, 1461) || hasErrno(err, 1305) && !m.op.Simple {
@@ -160,24 +160,24 @@ func (m *modification) validate(ctx context.Context, sql []byte) error {
 
 // selectRows runs op.Select and keeps its rows.
 func (m *modification) selectRows(ctx context.Context) error {
-	earlier := len(*m.session.Diagnostics())
-	in, err := m.open(ctx, m.op.Select.Root)
+	earlier := len(*m.s.Diagnostics())
+	in, err := m.executor.Open(ctx, m.op.Select.Root)
 	if err != nil {
 		return err
 	}
 	m.selected.cols = slices.Clone(in.Columns())
 	for in.Next() {
-		row, err := m.mem.copyRow(in.Values())
-		if err != nil || m.mem.add(0, batchOverhead*len(m.op.Targets)) != nil ||
+		row, err := m.mem.CopyRow(in.Values())
+		if err != nil || m.mem.Add(0, batchOverhead*len(m.op.Targets)) != nil ||
 			len(m.selected.rows) == maxCopiedRows && m.op.Direct != nil && m.op.Direct.CountOnce {
-			return closeWithError(in, errTooManyRows)
+			return exec.CloseWithError(in, errTooManyRows)
 		}
 		m.selected.rows = append(m.selected.rows, row)
 	}
-	if err := closeWithError(in, in.Err()); err != nil {
+	if err := exec.CloseWithError(in, in.Err()); err != nil {
 		return err
 	}
-	warnings := (*m.session.Diagnostics())[earlier:]
+	warnings := (*m.s.Diagnostics())[earlier:]
 	m.warnings = uint64(max(int(in.OK().Warnings), len(warnings)))
 	if m.op.Ignore || m.op.Delete && m.s.MariaDB() {
 		return nil
@@ -222,6 +222,6 @@ func (m *modification) applyStrictMode(ctx context.Context, warnings []Warning) 
 
 // failIf returns failure if a condition on the session's settings holds.
 func (m *modification) failIf(ctx context.Context, condition string, failure error) error {
-	q := Query{SQL: []byte("SELECT 1 FROM DUAL WHERE " + condition + " LIMIT 1"), Lock: true, Internal: true}
-	return m.forEachQueryRow(ctx, m.home, q, func([][]byte) error { return failure })
+	q := exec.Query{SQL: []byte("SELECT 1 FROM DUAL WHERE " + condition + " LIMIT 1"), Lock: true, Internal: true}
+	return exec.ForEachRow(ctx, m.s, m.home, q, func([][]byte) error { return failure })
 }

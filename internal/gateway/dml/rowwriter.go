@@ -1,4 +1,4 @@
-package exec
+package dml
 
 import (
 	"cmp"
@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
@@ -41,13 +42,13 @@ type rowWriter struct {
 
 // tableCopy is a reference table on one shard.
 type tableCopy struct {
-	shard ShardRef
+	shard exec.ShardRef
 	name  string
 }
 
 // keyBatch is rows of one shard that get the same assignments.
 type keyBatch struct {
-	shard ShardRef
+	shard exec.ShardRef
 	row   [][]byte // the first selected row, which supplies the values
 	keys  [][][]byte
 }
@@ -60,7 +61,7 @@ func (m *modification) newRowWriter(ctx context.Context, op *plan.ModifyTarget) 
 			return nil, err
 		}
 		for _, sh := range shards {
-			w.copies = append(w.copies, tableCopy{ShardRef{t.Keyspace.Name, sh.Name}, t.Name})
+			w.copies = append(w.copies, tableCopy{exec.ShardRef{Keyspace: t.Keyspace.Name, Shard: sh.Name}, t.Name})
 		}
 	}
 	w.copies = w.copies[min(1, len(w.copies)):]
@@ -123,7 +124,7 @@ func (w *rowWriter) collect(ctx context.Context) error {
 	return nil
 }
 
-func digest(shard ShardRef, values [][]byte) [sha256.Size]byte {
+func digest(shard exec.ShardRef, values [][]byte) [sha256.Size]byte {
 	text := []byte(shard.Shard)
 	for _, v := range values {
 		text = fmt.Appendf(text, " %t%d:%s", v == nil, len(v), v)
@@ -132,13 +133,13 @@ func digest(shard ShardRef, values [][]byte) [sha256.Size]byte {
 }
 
 // shardOfSelected returns the shard that holds the target's part of a selected row.
-func (w *rowWriter) shardOfSelected(row [][]byte) (ShardRef, error) {
+func (w *rowWriter) shardOfSelected(row [][]byte) (exec.ShardRef, error) {
 	primary := w.table.Primary()
 	switch {
 	case len(w.table.Pinned) > 0:
 		return w.shardOf(w.table.Pinned)
 	case primary == nil || !w.table.Keyspace.Sharded:
-		return ShardRef{w.table.Keyspace.Name, w.shards[0].Name}, nil
+		return exec.ShardRef{Keyspace: w.table.Keyspace.Name, Shard: w.shards[0].Name}, nil
 	}
 	values := make([]vindex.Value, len(primary.Columns))
 	for i := range values {
@@ -147,17 +148,17 @@ func (w *rowWriter) shardOfSelected(row [][]byte) (ShardRef, error) {
 	}
 	id, err := w.keyspaceID(primary, values)
 	if err != nil {
-		return ShardRef{}, err
+		return exec.ShardRef{}, err
 	}
 	return w.shardOf(id)
 }
 
 // multiplicity returns how many rows have a key. A join selects all identical rows or none.
-func (w *rowWriter) multiplicity(ctx context.Context, shard ShardRef, key [][]byte) (int, error) {
+func (w *rowWriter) multiplicity(ctx context.Context, shard exec.ShardRef, key [][]byte) (int, error) {
 	if w.unique {
 		return 1, nil
 	}
-	rows, err := w.readBatch(ctx, &keyBatch{shard: shard, keys: [][][]byte{key}}, w.key, noLimit)
+	rows, err := w.readBatch(ctx, &keyBatch{shard: shard, keys: [][][]byte{key}}, w.key, exec.NoLimit)
 	return len(rows), err
 }
 
@@ -176,7 +177,7 @@ func (w *rowWriter) writeAll(ctx context.Context) error {
 		items := w.op.Returning.Fill(nil, plan.Bindings{
 			Src: w.in.Src, Slots: w.in.Slots, Tables: slices.Repeat([]string{"NULL"}, len(w.op.Values)),
 		})
-		rows, err := w.s.Query(ctx, w.m.home, Query{
+		rows, err := w.s.Query(ctx, w.m.home, exec.Query{
 			SQL: fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", items, value.Ident(w.op.Table.Name)), Lock: true,
 		})
 		if err != nil {
@@ -185,7 +186,7 @@ func (w *rowWriter) writeAll(ctx context.Context) error {
 		return w.m.addResult(rows)
 	}
 	for _, b := range w.batches {
-		err := w.m.session.Interrupted()
+		err := w.m.s.Interrupted()
 		switch {
 		case err != nil:
 		case !w.op.Tracked:
@@ -212,12 +213,12 @@ func (w *rowWriter) trackOrIgnore(ctx context.Context, b *keyBatch) error {
 	}
 	w.m.totals = before
 	w.m.matched++
-	if w.m.session.CountsMatchedRows() {
+	if w.m.s.CountsMatchedRows() {
 		w.m.affected++
 	}
 	if !w.s.MariaDB() {
 		w.m.warnings++
-		list := w.m.session.Diagnostics()
+		list := w.m.s.Diagnostics()
 		*list = append(*list, Warning{Level: "Warning", Code: my.Errno, Text: my.Message})
 	}
 	return nil
@@ -276,7 +277,7 @@ func (w *rowWriter) sendMovable(
 	if !w.op.Moves || len(w.def.ForeignKeys) == 0 {
 		return nil, w.send(ctx, b)
 	}
-	start, warnings := w.m.totals, w.m.session.Diagnostics()
+	start, warnings := w.m.totals, w.m.s.Diagnostics()
 	earlier := len(*warnings)
 	if err = w.send(ctx, b); err == nil && w.m.op.Ignore && w.m.updated == start.updated {
 		err = w.ignoredOrphan(ctx, b)
@@ -304,7 +305,7 @@ func (w *rowWriter) ignoredOrphan(ctx context.Context, b *keyBatch) error {
 	}
 	undo := errors.New("undo")
 	err = w.attempt(ctx, func() error {
-		_, err := w.writeInternal(ctx, b.shard, append([]byte("UPDATE "+value.Ident(w.table.Name)), tail...))
+		_, err := exec.WriteInternal(ctx, w.s, b.shard, append([]byte("UPDATE "+value.Ident(w.table.Name)), tail...))
 		if my, ok := errors.AsType[*wire.MySQLError](err); err == nil ||
 			ok && my.Errno != errnoNoParent && (strings.HasPrefix(my.State, "2") || strictState(my.Errno) != "") {
 			return undo // IGNORE covers other errors about data and constraints
@@ -331,9 +332,9 @@ func (w *rowWriter) readBack(ctx context.Context, b *keyBatch, changes []rowChan
 		for _, i := range w.op.Assigned {
 			names = append(names, keyVariable(i))
 		}
-		q := Query{SQL: []byte("SELECT " + strings.Join(names, ", ") + " LIMIT 1"), Lock: true, Internal: true}
-		if err := w.forEachQueryRow(ctx, b.shard, q, func(row [][]byte) error {
-			key = append(key, cloneRow(row, 0)...)
+		q := exec.Query{SQL: []byte("SELECT " + strings.Join(names, ", ") + " LIMIT 1"), Lock: true, Internal: true}
+		if err := exec.ForEachRow(ctx, w.s, b.shard, q, func(row [][]byte) error {
+			key = append(key, exec.CloneRow(row, 0)...)
 			return nil
 		}); err != nil {
 			return err
@@ -403,8 +404,8 @@ func (w *rowWriter) send(ctx context.Context, b *keyBatch, settings ...string) e
 		return err
 	}
 	sql := func(table string) []byte { return append([]byte(head+value.Ident(table)), tail...) }
-	earlier, start := len(*w.m.session.Diagnostics()), w.m.totals
-	rows, err := w.s.Query(ctx, b.shard, Query{SQL: sql(cmp.Or(w.op.View, w.table.Name)), Write: true, Serial: true})
+	earlier, start := len(*w.m.s.Diagnostics()), w.m.totals
+	rows, err := w.s.Query(ctx, b.shard, exec.Query{SQL: sql(cmp.Or(w.op.View, w.table.Name)), Write: true, Serial: true})
 	if err != nil {
 		return err
 	}
@@ -414,10 +415,10 @@ func (w *rowWriter) send(ctx context.Context, b *keyBatch, settings ...string) e
 	raised := w.m.warnings - start.warnings
 	w.dropDeprecations(earlier)
 	var g errgroup.Group
-	g.SetLimit(maxParallel)
+	g.SetLimit(exec.MaxParallel)
 	for _, c := range w.copies {
 		g.Go(func() error {
-			ok, err := w.writeInternal(ctx, c.shard, sql(c.name))
+			ok, err := exec.WriteInternal(ctx, w.s, c.shard, sql(c.name))
 			if err == nil && w.m.op.Ignore &&
 				(ok.Affected != w.m.affected-start.affected || uint64(ok.Warnings) != raised) {
 				return errcode.New(errcode.CopiesDiffer, w.table.String(), "IGNORE skips a row on only some shards")
@@ -431,7 +432,7 @@ func (w *rowWriter) send(ctx context.Context, b *keyBatch, settings ...string) e
 // dropDeprecations removes the last statement's warnings about syntax that the gateway has added or
 // repeated. They follow the first earlier warnings.
 func (w *rowWriter) dropDeprecations(earlier int) {
-	list, added := w.m.session.Diagnostics(), len(w.op.Assigned)
+	list, added := w.m.s.Diagnostics(), len(w.op.Assigned)
 	kept := slices.DeleteFunc((*list)[earlier:], func(x Warning) bool {
 		if x.Code != errnoDeprecated || w.m.statements == 1 && added == 0 {
 			return false
@@ -444,21 +445,21 @@ func (w *rowWriter) dropDeprecations(earlier int) {
 }
 
 // addResult reads and closes the response to one statement, and adds it to the totals.
-func (m *modification) addResult(rows Rows) error {
+func (m *modification) addResult(rows exec.Rows) error {
 	if m.returned.cols == nil && len(rows.Columns()) > 0 {
 		m.returned.cols = slices.Clone(rows.Columns())
 	}
 	for rows.Next() {
-		m.mem.rows-- // the row was counted when it was selected
-		row, err := m.mem.copyRow(rows.Values())
+		m.mem.Rows-- // the row was counted when it was selected
+		row, err := m.mem.CopyRow(rows.Values())
 		if err != nil {
-			return closeWithError(rows, err)
+			return exec.CloseWithError(rows, err)
 		}
 		m.returned.rows = append(m.returned.rows, row)
 		m.updated++
 	}
 	ok := rows.OK()
-	if err := closeWithError(rows, rows.Err()); err != nil {
+	if err := exec.CloseWithError(rows, rows.Err()); err != nil {
 		return err
 	}
 	matched, updated := ok.Affected, ok.Affected

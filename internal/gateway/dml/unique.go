@@ -1,4 +1,4 @@
-package exec
+package dml
 
 import (
 	"cmp"
@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -20,10 +20,10 @@ import (
 // This file enforces unique keys across shards. A writer first writes its row and then probes the
 // other shards, so of two racing writers at least one sees the other. See docs/design/insert.md.
 
-// PeekMode selects the version of the rows that Peeker.Peek reads.
+// PeekMode selects the version of the rows that Session.Peek reads.
 type PeekMode uint8
 
-// Modes of Peeker.Peek.
+// Modes of Session.Peek.
 const (
 	PeekUncommitted PeekMode = iota // the latest version, even if it is uncommitted
 	PeekCommitted                   // the latest committed version
@@ -31,15 +31,7 @@ const (
 	PeekOwn                         // like PeekSettled, but the session's own locks are no obstacle
 )
 
-// Peeker is implemented by sessions that can enforce unique keys across shards.
-type Peeker interface {
-	// Peek reports whether a query returns a row on the shard's primary. It never waits for a row
-	// lock, and only PeekOwn can leave one. A trusted query may run without the user's SELECT
-	// privilege. It must fail on a view, and contain no expression that a user wrote.
-	Peek(ctx context.Context, sh ShardRef, sql []byte, mode PeekMode, trusted bool) (bool, error)
-}
-
-// ErrLocked is returned by Peeker.Peek.
+// ErrLocked is returned by Session.Peek.
 var ErrLocked = errors.New("the row is locked")
 
 // ContendedError means that the outcome of a write depends on another transaction that uses the
@@ -65,7 +57,7 @@ func (r *run) checkUnique(ctx context.Context, t *vschema.Table, keys []plan.Uni
 	for i := range keys {
 		k := r.keySearch(t, &keys[i])
 		for batch := range k.batches(rows) {
-			err := r.onShards(t, func(_ int, sh ShardRef) error {
+			err := r.onShards(t, func(_ int, sh exec.ShardRef) error {
 				return k.check(ctx, sh, slices.DeleteFunc(slices.Clone(batch), func(row storedRow) bool {
 					return row.shard == sh
 				}))
@@ -87,17 +79,17 @@ type takenError struct{ row storedRow }
 func (*takenError) Error() string { return "the key value exists on another shard" }
 
 // onShards calls f concurrently for the shards of t, and returns the error of the first in order.
-func (r *run) onShards(t *vschema.Table, f func(int, ShardRef) error) error {
+func (r *run) onShards(t *vschema.Table, f func(int, exec.ShardRef) error) error {
 	shards, err := r.s.Shards(t.Keyspace.Name)
 	if err != nil {
 		return err
 	}
 	errs := make([]error, len(shards))
 	var g errgroup.Group
-	g.SetLimit(maxParallel)
+	g.SetLimit(exec.MaxParallel)
 	for i := range shards {
 		g.Go(func() error {
-			errs[i] = f(i, ShardRef{t.Keyspace.Name, shards[i].Name})
+			errs[i] = f(i, exec.ShardRef{Keyspace: t.Keyspace.Name, Shard: shards[i].Name})
 			return nil
 		})
 	}
@@ -105,7 +97,7 @@ func (r *run) onShards(t *vschema.Table, f func(int, ShardRef) error) error {
 }
 
 // check probes one shard. Unless the shard has none of the values, it bisects the rows.
-func (k *keySearch) check(ctx context.Context, sh ShardRef, rows []storedRow) error {
+func (k *keySearch) check(ctx context.Context, sh exec.ShardRef, rows []storedRow) error {
 	if len(rows) == 0 {
 		return nil
 	}
@@ -149,7 +141,7 @@ func (k *keySearch) check(ctx context.Context, sh ShardRef, rows []storedRow) er
 
 // settle reports whether a shard has a value that some transaction has locked. It returns ErrLocked
 // if that depends on another transaction.
-func (k *keySearch) settle(ctx context.Context, sh ShardRef, row []storedRow) (bool, error) {
+func (k *keySearch) settle(ctx context.Context, sh exec.ShardRef, row []storedRow) (bool, error) {
 	for _, mode := range []PeekMode{PeekUncommitted, PeekCommitted} {
 		found, err := k.peek(ctx, sh, row, mode)
 		if err != nil && !errors.Is(err, ErrLocked) {
@@ -163,18 +155,14 @@ func (k *keySearch) settle(ctx context.Context, sh ShardRef, row []storedRow) (b
 }
 
 // peek reports whether a shard has the key value of any of the rows.
-func (k *keySearch) peek(ctx context.Context, sh ShardRef, rows []storedRow, mode PeekMode) (bool, error) {
-	s, ok := k.run.s.(Peeker)
-	if !ok {
-		return false, errcode.New(errcode.InternalFault, "the session cannot probe unique keys")
-	}
+func (k *keySearch) peek(ctx context.Context, sh exec.ShardRef, rows []storedRow, mode PeekMode) (bool, error) {
 	where, err := k.condition(rows)
 	if err != nil {
 		return false, err
 	}
 	plain := !slices.ContainsFunc(k.Parts, func(p catalog.IndexPart) bool { return p.Column == "" })
 	query := func(hint string) (bool, error) {
-		return s.Peek(ctx, sh, fmt.Appendf(nil, "SELECT 1 FROM %s%s WHERE %s LIMIT 1",
+		return k.run.s.Peek(ctx, sh, fmt.Appendf(nil, "SELECT 1 FROM %s%s WHERE %s LIMIT 1",
 			value.Ident(k.table.Name), hint, where), mode, plain && hint != "")
 	}
 	const errNoSuchIndex = 1176 // it is invisible, or the table has become a view

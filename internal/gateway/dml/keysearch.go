@@ -1,4 +1,4 @@
-package exec
+package dml
 
 import (
 	"bytes"
@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -156,8 +157,8 @@ func (k *keySearch) duplicate(ctx context.Context, row storedRow) error {
 		sql = fmt.Appendf(sql, "LEFT(%s, 200),", v)
 	}
 	var parts []string
-	q := Query{SQL: append(sql[:len(sql)-1], " LIMIT 1"...), Internal: true}
-	if err := k.run.forEachQueryRow(ctx, row.shard, q, func(values [][]byte) error {
+	q := exec.Query{SQL: append(sql[:len(sql)-1], " LIMIT 1"...), Internal: true}
+	if err := exec.ForEachRow(ctx, k.run.s, row.shard, q, func(values [][]byte) error {
 		for i, v := range values {
 			c := k.def.Column(k.Parts[i].Column)
 			parts = append(parts, printable(v, c != nil && c.Collation == ""))

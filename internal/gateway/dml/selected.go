@@ -1,9 +1,10 @@
-package exec
+package dml
 
 import (
 	"bytes"
 	"fmt"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -13,7 +14,7 @@ import (
 
 // selectedLiteral returns an expression with the value and type of v in row.
 func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) ([]byte, error) {
-	text, kind := row[v.At], typeOf(&cols[v.At]).Kind()
+	text, kind := row[v.At], exec.TypeOf(&cols[v.At]).Kind()
 	switch {
 	case text == nil:
 		return []byte("NULL"), nil
@@ -21,7 +22,7 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 		return exact.AppendLiteral(nil, text, v.Type)
 	case v.Precise != 0 && (kind == value.KindFloat || kind == value.KindDouble || kind == value.KindDecimal ||
 		kind == value.KindEnum || kind == value.KindSet):
-		text, kind = row[v.Precise], typeOf(&cols[v.Precise]).Kind()
+		text, kind = row[v.Precise], exec.TypeOf(&cols[v.Precise]).Kind()
 		if point := bytes.IndexByte(text, '.'); kind == value.KindDecimal && point >= 0 {
 			scale := int(cols[v.At].Decimals)
 			if v.Padded {
@@ -57,8 +58,8 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 func (r *run) stringLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) []byte {
 	c := &cols[v.At]
 	switch {
-	case v.Bytes == 0 || customSortKey(c) != nil:
-		return r.literal(nil, columnValue(c, row[v.At])) // the bytes of a MariaDB UUID or address are not its text
+	case v.Bytes == 0 || exec.IsUUIDOrAddress(c):
+		return columnValue(c, row[v.At]).AppendSQL(nil, r.s.Mode().NoBackslashEscapes)
 	case c.Type == wire.TypeJSON:
 		return fmt.Appendf(nil, "CAST(_utf8mb4 x'%x' AS JSON)", row[v.Bytes])
 	}

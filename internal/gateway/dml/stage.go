@@ -1,4 +1,4 @@
-package exec
+package dml
 
 import (
 	"cmp"
@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -31,7 +32,7 @@ const (
 // staging is the state of one staging table.
 type staging struct {
 	n       *inserter
-	g       *gathering
+	g       *exec.Gathering
 	rows    []*insertRow    // nil for a query
 	sources []gather.Column // see plan.Upsert.Sources
 }
@@ -40,14 +41,14 @@ type staging struct {
 func (n *inserter) stageValues(ctx context.Context, rows []*insertRow) (staged []*insertRow, err error) {
 	err = n.stage(ctx, rows, func(_ context.Context, page []*insertRow) error {
 		for _, row := range page {
-			if err := n.mem.add(0, 3*gather.Size(row.values)); err != nil {
+			if err := n.mem.Add(0, 3*gather.Size(row.values)); err != nil {
 				return err
 			}
 		}
 		staged = append(staged, page...)
 		return nil
 	})
-	n.mem.bytes = 0 // the previous batch is no longer needed
+	n.mem.Bytes = 0 // the previous batch is no longer needed
 	if err != nil || n.op.Bulk != nil || n.op.Source.Final != nil || len(n.table.Owned()) == 0 {
 		return staged, err
 	}
@@ -64,21 +65,21 @@ func (n *inserter) stage(ctx context.Context, rows []*insertRow, use func(contex
 	if err != nil {
 		return err
 	}
-	if s.g, err = n.loadTables(ctx, n.op.Source); err != nil {
+	if s.g, err = n.executor.LoadTables(ctx, n.op.Source); err != nil {
 		return err
 	}
 	if err := s.fill(ctx, table); err != nil {
 		if my, ok := errors.AsType[*wire.MySQLError](err); ok {
 			my.Message = s.rename(my.Message)
 		}
-		return s.g.close(err)
+		return s.g.Close(err)
 	}
 	n.setColumns(true)
 	count := 0
 	for after, limit := "0", 64; ; {
 		page, more, err := s.readPage(ctx, &after, limit)
 		if err != nil {
-			return s.g.close(err)
+			return s.g.Close(err)
 		}
 		for _, row := range page {
 			count++
@@ -90,12 +91,12 @@ func (n *inserter) stage(ctx context.Context, rows []*insertRow, use func(contex
 			}
 		}
 		if len(page) > 0 {
-			err = cmp.Or(n.interrupted(), use(ctx, page))
+			err = cmp.Or(n.s.Interrupted(), use(ctx, page))
 		} else if count == 0 {
 			err = n.sendNothing(ctx)
 		}
 		if err != nil || !more {
-			return cmp.Or(err, s.g.close(nil))
+			return cmp.Or(err, s.g.Close(nil))
 		}
 		if len(page) == limit {
 			limit = min(8*limit, stagingRows)
@@ -122,7 +123,7 @@ func (n *inserter) sendNothing(ctx context.Context) error {
 	}
 	sql := fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", n.render(nil, n.op.Returning)[len("RETURNING"):],
 		value.Ident(n.table.Name))
-	result, err := n.s.Query(ctx, n.firstShard(), Query{SQL: sql})
+	result, err := n.s.Query(ctx, n.firstShard(), exec.Query{SQL: sql})
 	if err != nil {
 		return err
 	}
@@ -134,11 +135,7 @@ func (n *inserter) sendNothing(ctx context.Context) error {
 func (n *inserter) stagesConstraints() bool { return n.def.Engine != "" && !n.triggerUses("SET") }
 
 func (n *inserter) columnTypes(ctx context.Context, items string) ([]gather.Column, error) {
-	session, err := n.gatherer()
-	if err != nil {
-		return nil, err
-	}
-	return session.ColumnTypes(ctx, n.firstShard(),
+	return n.s.ColumnTypes(ctx, n.firstShard(),
 		fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", items, value.Ident(n.table.Name)))
 }
 
@@ -167,7 +164,7 @@ func (s *staging) define(ctx context.Context) (*gather.Table, error) {
 		case c.Generated != "":
 			out.Generated = c.Generated
 		default:
-			out.Attributes = defaultClause(c)
+			out.Attributes = gather.DefaultClause(c)
 		}
 		t.Columns = append(t.Columns, out)
 	}
@@ -180,15 +177,15 @@ func (s *staging) define(ctx context.Context) (*gather.Table, error) {
 // rename makes a server's message refer to the target and to the client's rows.
 func (s *staging) rename(message string) string {
 	t := s.n.table
-	message, _ = renumber(s.g.rename(message), s.rows)
+	message, _ = renumber(s.g.Rename(message), s.rows)
 	return strings.NewReplacer(
-		value.Ident(s.g.op.Keyspace)+"."+value.Ident(stagingTable), qualifiedName(t), stagingTable, t.Name,
+		value.Ident(s.n.op.Source.Keyspace)+"."+value.Ident(stagingTable), qualifiedName(t), stagingTable, t.Name,
 	).Replace(message)
 }
 
 // fill creates the table and inserts the rows.
 func (s *staging) fill(ctx context.Context, t *gather.Table) (err error) {
-	n, space := s.n, s.g.finisher.Workspace()
+	n, space := s.n, s.g.Finisher().Workspace()
 	columns, source := slices.Clone(n.listed), s.source()
 	if err := s.describeSources(ctx, source); err != nil {
 		return err
@@ -214,13 +211,13 @@ func (s *staging) fill(ctx context.Context, t *gather.Table) (err error) {
 	if n.op.Ignore {
 		verb = "INSERT IGNORE INTO "
 	}
-	result, err := s.g.finisher.Final(ctx, append(appendNames([]byte(verb+stagingTable), columns), source...),
+	result, err := s.g.Finisher().Final(ctx, append(appendNames([]byte(verb+stagingTable), columns), source...),
 		s.rename, nil)
 	if err != nil {
 		return err
 	}
-	ok, err := finishWrite(result, nil)
-	n.warnings += int(ok.Warnings) + int(s.g.warnings)
+	ok, err := exec.FinishWrite(result, nil)
+	n.warnings += int(ok.Warnings) + s.g.Warnings()
 	if ok.Affected > stagingRows {
 		space.Retire()
 	}
@@ -233,8 +230,8 @@ func (s *staging) source() []byte {
 	if s.rows == nil {
 		sql = sql[:1]
 	}
-	if s.g.op.Final != nil {
-		return append(sql, s.g.fill(s.g.op.Final)...)
+	if s.n.op.Source.Final != nil {
+		return append(sql, s.g.Fill(s.n.op.Source.Final)...)
 	}
 	for _, row := range s.rows {
 		sql = fmt.Appendf(sql, "(%d", row.number)
@@ -256,7 +253,7 @@ func (s *staging) describeSources(ctx context.Context, query []byte) (err error)
 	for i := range len(s.n.listed) + u.Sources {
 		names = append(names, "_pelorus_c"+strconv.Itoa(i))
 	}
-	s.sources, err = s.g.finisher.Workspace().Describe(ctx, fmt.Appendf(appendNames([]byte("WITH _pelorus_in"), names),
+	s.sources, err = s.g.Finisher().Workspace().Describe(ctx, fmt.Appendf(appendNames([]byte("WITH _pelorus_in"), names),
 		" AS (%s\n) SELECT %s FROM _pelorus_in LIMIT 0", query, strings.Join(names[len(s.n.listed):], ", ")))
 	const errColumnList = 1353
 	if hasErrno(err, errColumnList) {
@@ -268,14 +265,14 @@ func (s *staging) describeSources(ctx context.Context, query []byte) (err error)
 // query runs a statement on the staging connection and discards its warnings.
 func (s *staging) query(ctx context.Context, sql string, f func([]wire.Column, [][]byte)) error {
 	defer func(before []Warning) { *s.n.warningList() = before }(*s.n.warningList())
-	result, err := s.g.finisher.Final(ctx, []byte(sql), s.rename, nil)
+	result, err := s.g.Finisher().Final(ctx, []byte(sql), s.rename, nil)
 	if err != nil {
 		return err
 	}
 	for result.Next() {
 		f(result.Columns(), result.Values())
 	}
-	return closeWithError(result, result.Err())
+	return exec.CloseWithError(result, result.Err())
 }
 
 // readPage returns up to limit rows that follow the one numbered *after, and advances that number.
@@ -289,7 +286,7 @@ func (s *staging) readPage(ctx context.Context, after *string, limit int) (page 
 		items = append(items, plan.VindexItem(n.columnName(at), &n.def.Columns[at].Type))
 	}
 	if len(s.sources) > 0 {
-		items = append(items, selectList(s.sources))
+		items = append(items, gather.SelectList(s.sources))
 	}
 	size := 0
 	failed := s.query(ctx,
@@ -298,7 +295,7 @@ func (s *staging) readPage(ctx context.Context, after *string, limit int) (page 
 		func(cols []wire.Column, values [][]byte) {
 			if err == nil && size < stagingBytes {
 				row := n.newRow(0)
-				err = s.decode(row, cols, cloneRow(values, gather.Size(values)))
+				err = s.decode(row, cols, exec.CloneRow(values, gather.Size(values)))
 				page, size, *after = append(page, row), size+gather.Size(values)+8*len(values),
 					string(values[len(values)-1])
 			}

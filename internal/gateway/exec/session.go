@@ -1,0 +1,64 @@
+package exec
+
+import (
+	"context"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Session gives the executor access to the client session's transaction, settings and connections.
+type Session interface {
+	Querier
+	Gatherer
+	// EnterTxn makes the following queries atomic across shards, until exit is called with the
+	// outcome.
+	EnterTxn(ctx context.Context) (exit func(err error) error, err error)
+	// InTransaction reports whether the statement runs in a client transaction.
+	InTransaction() bool
+	// Sequence reserves n values and returns the first.
+	Sequence(ctx context.Context, seq *vschema.Table, n int64) (first int64, err error)
+	// Interrupted returns the reason why the statement was killed, or nil.
+	Interrupted() error
+	// SetFoundRows sets the value of FOUND_ROWS() after the statement.
+	SetFoundRows(n uint64)
+	// Note adds a note to the statement's warnings.
+	Note(code uint16, text string)
+	// MaySee reports whether the session's user may see the tables of a keyspace.
+	MaySee(keyspace string) bool
+	Mode() parse.Mode
+	Limits() Limits
+	MariaDB() bool
+}
+
+// Querier is the part of a Session that sends statements to shards.
+type Querier interface {
+	// Shards returns the serving shards of a keyspace, sorted by range.
+	Shards(keyspace string) ([]vschema.ShardInfo, error)
+	// Query runs a statement in the session's open transaction, beginning it on the shard if
+	// necessary. Without a transaction it uses autocommit. Different shards may be queried
+	// concurrently. A shard may be queried again only after its previous Rows are closed.
+	Query(ctx context.Context, sh ShardRef, q Query) (Rows, error)
+	// CanSend reports whether Send needs no round trip on an open connection.
+	CanSend() bool
+	// Send is like Query but does not wait for the response, so that one goroutine can query
+	// several shards. The caller must call receive once.
+	Send(ctx context.Context, sh ShardRef, q Query) (receive func() (Rows, error))
+	// Autonomous runs a statement outside the transaction, on a separate connection.
+	Autonomous(ctx context.Context, sh ShardRef, q Query) (Rows, error)
+	// KeepsConns reports whether queries run on connections that the session must keep. Otherwise a
+	// query can be abandoned by canceling its context, which closes its connection.
+	KeepsConns() bool
+}
+
+// Gatherer is the part of a Session that a plan.Gather needs.
+type Gatherer interface {
+	// Finisher returns a connection to a server of the keyspace for temporary tables. See
+	// plan.Gather.Session for session.
+	Finisher(ctx context.Context, keyspace string, session bool) (Finisher, error)
+	// ColumnTypes is gather.Describe on a shard.
+	ColumnTypes(ctx context.Context, sh ShardRef, query []byte) ([]gather.Column, error)
+	Catalog() *catalog.Catalog
+}

@@ -1,0 +1,59 @@
+package vindex
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
+// Format formats values for an error message, truncating long ones.
+func Format(values []Value) string {
+	out := ""
+	for i, v := range values {
+		if i > 0 {
+			out += ", "
+		}
+		switch {
+		case v.Kind == Null:
+			out += "NULL"
+		case v.Kind == Text || v.Kind == Binary:
+			out += fmt.Sprintf("%.64q", v.Raw)
+		default:
+			out += string(v.Raw[:min(len(v.Raw), 64)])
+		}
+	}
+	return out
+}
+
+// Bind replaces the question marks in sql with values. Every question mark in sql must be a
+// placeholder.
+func Bind(sql string, values []Value, noBackslashEscapes bool) []byte {
+	out := make([]byte, 0, len(sql)+16*len(values))
+	for _, part := range strings.SplitAfter(sql, "?") {
+		if len(values) == 0 || !strings.HasSuffix(part, "?") {
+			out = append(out, part...)
+			continue
+		}
+		out = append(out, part[:len(part)-1]...)
+		out = values[0].AppendSQL(out, noBackslashEscapes)
+		values = values[1:]
+	}
+	return out
+}
+
+// AppendSQL appends v as an SQL literal.
+func (v Value) AppendSQL(dst []byte, noBackslashEscapes bool) []byte {
+	switch v.Kind {
+	case Null:
+		return append(dst, "NULL"...)
+	case Int, Uint, Decimal, Float:
+		return append(dst, v.Raw...)
+	case Binary:
+		return value.AppendBytes(dst, v.Raw)
+	}
+	if v.UTF8 {
+		dst = append(dst, "_utf8mb4"...)
+	}
+	return value.AppendString(dst, string(v.Raw), noBackslashEscapes)
+}
