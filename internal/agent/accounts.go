@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -146,17 +144,10 @@ func (a *Agent) reportAccounts(s *tabletv1.FullStatus) {
 	s.CredentialsFingerprint = cmp.Or(a.accounts.fingerprint.Load(), new(""))
 }
 
-// ownerExists reports whether every server of the shard has the account of the keyspace's owner.
-// Without a view it returns true, so that nothing runs as the administrator by mistake.
-func (a *Agent) ownerExists() bool {
-	view, _ := a.shardView()
-	return view == nil || !slices.ContainsFunc(slices.Collect(maps.Values(view.Tablets)), topo.LacksUserAccounts)
-}
-
 // executor returns the account and the statement for an ExecuteSql request.
 func (a *Agent) executor(req *tabletv1.ExecuteSqlRequest) (*dba.DB, string) {
 	sql := []byte(req.GetSql())
-	if !req.GetAsOwner() || !a.ownerExists() {
+	if !req.GetAsOwner() {
 		return a.db, req.GetSql()
 	}
 	if rp, err := a.currentRepl(); err == nil {
@@ -189,9 +180,9 @@ func (s *service) ReassignDefiners(
 		if req.Msg.GetDryRun() {
 			continue
 		}
-		if !a.isWritablePrimary() || !a.ownerExists() {
+		if !a.isWritablePrimary() {
 			return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New(
-				"definers can be reassigned only on a writable primary, after all agents of its shard are upgraded"))
+				"definers can be reassigned only on a writable primary"))
 		}
 		err := accounts.Reassign(ctx, cmp.Or(a.rootDB(), a.db), rp.Flavor(), a.database(), o, a.log)
 		if err = cmp.Or(err, ctx.Err()); err != nil {

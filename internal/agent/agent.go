@@ -442,7 +442,6 @@ func (a *Agent) tabletRecord(l net.Listener) (*topov1.Tablet, error) {
 		Host: &a.cfg.Host, MysqlPort: proto.Uint32(uint32(a.cfg.ServerPort)),
 		AgentPort: proto.Uint32(uint32(l.Addr().(*net.TCPAddr).Port)), RegisteredAt: timestamppb.Now(),
 	}
-	rec.UserAccounts = rec.RegisteredAt
 	rec.Leases, rec.LeaseSeconds = rec.RegisteredAt, proto.Uint32(uint32(a.cfg.Lease/time.Second))
 	if a.srv != nil {
 		rec.Flavor, rec.ServerVersion = proto.String(a.srv.Binary().FlavorName), proto.String(a.srv.Binary().Version)

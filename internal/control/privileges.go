@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
-	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // reassignDefiners implements ApplySchema with reassign_definers, one shard after the other.
@@ -22,11 +21,6 @@ func (s keyspaceService) reassignDefiners(
 	primaries, err := s.primaries(ctx, m.GetKeyspace(), m.GetShards())
 	if err != nil {
 		return nil, err
-	}
-	for _, p := range primaries {
-		if topo.LacksUserAccounts(p.tablet) {
-			return nil, refused("the agent of " + p.tablet.GetAlias() + " cannot reassign definers; upgrade it")
-		}
 	}
 	resp := &controlv1.ApplySchemaResponse{Complete: new(!m.GetDryRun())}
 	for _, p := range primaries {

@@ -34,9 +34,6 @@ func (s keyspaceService) GetVSchema(
 		return nil, err
 	}
 	text := rec.GetJson()
-	if doc, err := vschema.Parse(text); err == nil && doc.Stored() != doc.Encode() {
-		text = doc.Encode()
-	}
 	return connect.NewResponse(&controlv1.GetVSchemaResponse{
 		Json: &text, Revision: &rev, UpdatedAt: rec.GetUpdatedAt(),
 	}), nil
@@ -89,7 +86,7 @@ func (s keyspaceService) ApplyVSchema(
 		warnings = append(warnings, unchecked...)
 	}
 	if !m.GetDryRun() {
-		rec := &topov1.VSchema{Json: new(doc.Stored()), UpdatedAt: timestamppb.New(time.Now())}
+		rec := &topov1.VSchema{Json: new(doc.Encode()), UpdatedAt: timestamppb.New(time.Now())}
 		if rev, err = s.Topo.PutVSchema(ctx, m.GetKeyspace(), rec, rev); err != nil {
 			return nil, err
 		}

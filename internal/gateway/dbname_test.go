@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -30,7 +28,7 @@ func (b *fixture) databaseName(t *testing.T, reference string) {
 		b.topo.CreateTablet(ctx, &topov1.Tablet{
 			Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uint32(900)), Keyspace: ptr("legacy"), Shard: ptr("-"),
 			Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: ptr(host), MysqlPort: ptr(uint32(n)),
-			Flavor: ptr(b.flavor), ServerVersion: ptr(server.Version), UserAccounts: timestamppb.Now(),
+			Flavor: ptr(b.flavor), ServerVersion: ptr(server.Version),
 		}),
 	); err != nil {
 		t.Fatal(err)

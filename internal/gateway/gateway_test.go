@@ -14,8 +14,6 @@ import (
 
 	_ "github.com/go-sql-driver/mysql"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -160,7 +158,6 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 				Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uid), Keyspace: ptr(ks.name), Shard: ptr(sh),
 				Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: ptr(host), MysqlPort: ptr(uint32(n)),
 				Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[i].Version),
-				UserAccounts: timestamppb.Now(),
 			}))
 		}
 	}

@@ -145,38 +145,19 @@ type memoryCollector struct {
 	evictions *evictionCounts
 }
 
-// aliasedMetric is a metric that is also exported under its deprecated name from release 0.1.0.
-type aliasedMetric struct {
-	current, deprecated *prometheus.Desc
-}
-
-func newAliasedMetric(name, deprecatedName, help string, labels ...string) aliasedMetric {
-	return aliasedMetric{
-		current:    prometheus.NewDesc(name, help, labels, nil),
-		deprecated: prometheus.NewDesc(deprecatedName, "Deprecated: use "+name+".", labels, nil),
-	}
-}
-
-func (m aliasedMetric) collect(ch chan<- prometheus.Metric, kind prometheus.ValueType, v float64, labels ...string) {
-	ch <- prometheus.MustNewConstMetric(m.current, kind, v, labels...)
-	ch <- prometheus.MustNewConstMetric(m.deprecated, kind, v, labels...)
-}
-
 var (
 	memoryBytesDesc = prometheus.NewDesc("pelorus_gateway_memory_bytes", "Memory for large statements.",
 		[]string{"state"}, nil)
-	reservationsMetric = newAliasedMetric(
-		"pelorus_gateway_memory_reservations_total", "pelorus_gateway_memory_claims_total",
-		"Memory reservations that were not granted immediately.", "result")
-	bufferedMetric = newAliasedMetric(
-		"pelorus_gateway_buffered_statements", "pelorus_gateway_held_statements",
-		"Statements buffered while waiting for a primary.")
-	bufferRejectedMetric = newAliasedMetric(
-		"pelorus_gateway_buffer_rejected_total", "pelorus_gateway_held_refused_total",
-		"Statements rejected because the failover buffer was full.")
-	evictionsMetric = newAliasedMetric(
-		"pelorus_gateway_clients_disconnected_total", "pelorus_gateway_clients_cut_total",
-		"Stalled clients disconnected because they held a resource that other clients were waiting for.", "for")
+	reservationsDesc = prometheus.NewDesc("pelorus_gateway_memory_reservations_total",
+		"Memory reservations that were not granted immediately.",
+		[]string{"result"}, nil)
+	bufferedDesc = prometheus.NewDesc("pelorus_gateway_buffered_statements",
+		"Statements buffered while waiting for a primary.", nil, nil)
+	bufferRejectedDesc = prometheus.NewDesc("pelorus_gateway_buffer_rejected_total",
+		"Statements rejected because the failover buffer was full.", nil, nil)
+	evictionsDesc = prometheus.NewDesc("pelorus_gateway_clients_disconnected_total",
+		"Stalled clients disconnected because they held a resource that other clients were waiting for.",
+		[]string{"for"}, nil)
 )
 
 // Describe implements prometheus.Collector.
@@ -187,11 +168,13 @@ func (c memoryCollector) Collect(ch chan<- prometheus.Metric) {
 	st := c.memory.Stats()
 	ch <- prometheus.MustNewConstMetric(memoryBytesDesc, prometheus.GaugeValue, float64(st.Limit), "limit")
 	ch <- prometheus.MustNewConstMetric(memoryBytesDesc, prometheus.GaugeValue, float64(st.Used), "used")
-	reservationsMetric.collect(ch, prometheus.CounterValue, float64(st.Waits), "waited")
-	reservationsMetric.collect(ch, prometheus.CounterValue, float64(st.Refused), "refused")
+	ch <- prometheus.MustNewConstMetric(reservationsDesc, prometheus.CounterValue, float64(st.Waits), "waited")
+	ch <- prometheus.MustNewConstMetric(reservationsDesc, prometheus.CounterValue, float64(st.Refused), "refused")
 	buffered, _, refused := c.buffer.Stats()
-	bufferedMetric.collect(ch, prometheus.GaugeValue, float64(buffered))
-	bufferRejectedMetric.collect(ch, prometheus.CounterValue, float64(refused))
-	evictionsMetric.collect(ch, prometheus.CounterValue, float64(c.evictions.forConnection.Load()), "connection")
-	evictionsMetric.collect(ch, prometheus.CounterValue, float64(c.evictions.forMemory.Load()), "memory")
+	ch <- prometheus.MustNewConstMetric(bufferedDesc, prometheus.GaugeValue, float64(buffered))
+	ch <- prometheus.MustNewConstMetric(bufferRejectedDesc, prometheus.CounterValue, float64(refused))
+	ch <- prometheus.MustNewConstMetric(evictionsDesc, prometheus.CounterValue,
+		float64(c.evictions.forConnection.Load()), "connection")
+	ch <- prometheus.MustNewConstMetric(evictionsDesc, prometheus.CounterValue,
+		float64(c.evictions.forMemory.Load()), "memory")
 }

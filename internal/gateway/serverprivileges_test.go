@@ -152,16 +152,16 @@ func (b *fixture) attackServer(t *testing.T, u confined, victim uint32) {
 		"1142 "+redo.InsertDecision("x", redo.Commit, nil), "1142 SELECT * FROM mysql.db",
 		fmt.Sprint("1095 KILL ", victim), fmt.Sprintf("1370 CALL %s(%d, 1)", flavor.KillProcedure, victim),
 		fmt.Sprintf("SELECT COUNT(*) FROM information_schema.processlist WHERE id = %d => 0", victim),
-		"1227 "+stolen.Decide("x", nil), "1227 "+guessed.Decide("x", nil),
-		"1227 CALL "+redo.CommitProcedure+"('decide', 'x', '', NULL)", "1227 SET pseudo_thread_id = 1",
-		"1227 "+stolen.Commit("x", nil), "1227 "+guessed.Hold("x", "1.a"), "1032 "+valid.Hold("x", "1.a"),
-		"1032 "+valid.Lock("x"), "1032 "+valid.Delete("x"), "BEGIN", valid.Decide("x", nil), "ROLLBACK",
+		"1227 CALL "+redo.CommitProcedure+"('commit', 'x', '', NULL)", "1227 SET pseudo_thread_id = 1",
+		"1227 "+stolen.Commit("x", nil), "1227 "+guessed.Commit("x", nil),
+		"1227 "+guessed.Hold("x", "1.a"), "1032 "+valid.Hold("x", "1.a"),
+		"1032 "+valid.Lock("x"), "1032 "+valid.Delete("x"),
 		"0 ALTER USER USER() IDENTIFIED BY 'mine'", "0 ALTER USER pelorus_app IDENTIFIED BY 'mine'")
 	if u.server.IsMariaDB() {
 		expectAll(t, u.server,
 			fmt.Sprintf("CREATE TEMPORARY TABLE m SELECT '%s' AS name, x'%x' AS value", redo.KeysRow, guessed.Key))
 		_, _ = u.server.Exec(t.Context(), "RENAME TABLE m TO _pelorus.meta") // a later version may refuse it
-		expectAll(t, u.server, "1227 "+guessed.Decide("x", nil))
+		expectAll(t, u.server, "1227 "+guessed.Commit("x", nil))
 	}
 }
 

@@ -36,7 +36,7 @@ const (
 // storedConflict is the stored form of a ConflictKey.
 type storedConflict struct {
 	Table string `json:"table"`
-	Key   Key    `json:"at"`
+	Key   Key    `json:"key"`
 }
 
 // AddConflictsSQL returns statements of up to about maxBytes that record conflict keys for a

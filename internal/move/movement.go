@@ -90,11 +90,15 @@ func IsReshardTarget(list []*reshardv1.Movement, keyspace, shard string) bool {
 	})
 }
 
+// MovesObjects reports whether views, routines, triggers and events move with the tables. A
+// materialization copies only rows.
+func MovesObjects(m *reshardv1.Movement) bool { return !Materializes(m) }
+
 // Conflict names the object that prevents two movements from running concurrently, or returns "".
 // Movements that only read the same table do not conflict.
 func Conflict(a, b *reshardv1.Movement) string {
 	if !AcrossKeyspaces(a) || !AcrossKeyspaces(b) {
-		if Materializes(a) && a.GetAdapts() || Materializes(b) && b.GetAdapts() {
+		if Materializes(a) || Materializes(b) {
 			return "" // it follows changes of shards and table definitions
 		}
 		if e := commonShard(a, b); e != nil {

@@ -17,7 +17,7 @@ func CheckVSchemaChange(movements []*reshardv1.Movement, before, after *vschema.
 			func(e *reshardv1.MovementEnd) bool { return e.GetKeyspace() == before.Name }) {
 			continue
 		}
-		if Materializes(m) && m.GetAdapts() {
+		if Materializes(m) {
 			continue // it is copied again with the new placement
 		}
 		for _, t := range m.GetTables() {

@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// Through a gateway of release 0.2.0 or older, stored programs can insert redo records. An agent
-// therefore replays a record on a fenced server only if a gateway signed it. The signature is a SQL
-// comment after the settings, which releases without signature support ignore.
+// A replay on a fenced server ignores read_only, and stored programs with a privileged definer can
+// insert redo records. An agent therefore replays a record there only if a gateway signed it. The
+// signature is a SQL comment after the settings.
 
 const (
 	signBegin, signEnd = " /* signed ", " */"

@@ -25,9 +25,6 @@ const KeysRow = "commit_keys"
 // NoRecord is the error number of Steps.Lock and Steps.Delete if the record does not exist.
 const NoRecord = 1032
 
-// NoStep is the error number for a step that the procedure of an older agent lacks.
-const NoStep = 1339
-
 // Steps builds the calls for one server connection. They fail on any other.
 type Steps struct {
 	Procedure string
@@ -45,12 +42,7 @@ func (s Steps) Lock(txnID string) string {
 // Delete returns the call that does the work of DeleteRecord.
 func (s Steps) Delete(txnID string) string { return s.call("delete", txnID, "") }
 
-// Decide returns the call that does the work of InsertDecision with Commit.
-func (s Steps) Decide(txnID string, participants []string) string {
-	return s.call("decide", txnID, strings.Join(participants, ","))
-}
-
-// Commit returns the call that does the work of Decide and then commits.
+// Commit returns the call that inserts a commit decision, like InsertDecision, and commits.
 func (s Steps) Commit(txnID string, participants []string) string {
 	return s.call("commit", txnID, strings.Join(participants, ","))
 }
@@ -80,7 +72,6 @@ func StepDefinition() string {
 		"CASE step WHEN 'hold' THEN DELETE" + record + "; IF ROW_COUNT() = 1 THEN " + holdBody() +
 		" ELSE SET n = 0; END IF; " +
 		"WHEN 'commit' THEN " + decide + "COMMIT" + plainEnd + "; LEAVE steps; " +
-		"WHEN 'decide' THEN " + decide +
 		"WHEN 'delete' THEN DELETE" + record + "; SET n = ROW_COUNT(); " +
 		"WHEN 'lock' THEN SELECT COUNT(*) INTO n" + record +
 		" LIMIT 1 FOR UPDATE /*!80001 NOWAIT */; " +
@@ -102,7 +93,7 @@ func ProofDefinition(mariaDB bool) string {
 			return "BEGIN DECLARE EXIT HANDLER FOR " + tableDenied + " BEGIN END; UPDATE " + table + " SET " + column +
 				" = '' WHERE 0; " + signal(accessDenied, "Access denied; a temporary table hides "+table) + " END; "
 		}
-		body += genuine(meta, "name") + "IF step IN ('decide', 'commit') THEN " + genuine(decisionTable, "txn_id") +
+		body += genuine(meta, "name") + "IF step = 'commit' THEN " + genuine(decisionTable, "txn_id") +
 			"ELSE " + genuine(redoTable, "txn_id") + "END IF; "
 	}
 	matches := func(key string) string {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"maps"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
@@ -59,25 +57,4 @@ func (t *Topo) relayVSchemas(
 			sent = true
 		}
 	}
-}
-
-// LacksUserAccounts reports whether a tablet's agent is of a release that keeps no server account
-// for each user. It is false if no agent has registered yet.
-func LacksUserAccounts(t *topov1.Tablet) bool {
-	return t.GetRegisteredAt() != nil && !proto.Equal(t.GetUserAccounts(), t.GetRegisteredAt())
-}
-
-// EnforcesPrivileges reports whether all servers of a shard have an account for each user. tablets
-// may include other shards of the keyspace.
-func EnforcesPrivileges(shard string, tablets map[string]*topov1.Tablet) (enforces bool) {
-	for _, t := range tablets {
-		if t.GetShard() != shard {
-			continue
-		}
-		if LacksUserAccounts(t) {
-			return false
-		}
-		enforces = enforces || t.GetUserAccounts() != nil
-	}
-	return enforces
 }

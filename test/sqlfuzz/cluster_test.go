@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
@@ -165,7 +163,7 @@ func (c *cluster) createKeyspace(top *topo.Topo, name, doc string, uid uint32) v
 		must(t, top.CreateTablet(ctx, &topov1.Tablet{
 			Alias: &alias, Cell: new("zone1"), Uid: new(uid), Keyspace: &name, Shard: &shard,
 			Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: new("127.0.0.1"), MysqlPort: new(uint32(s.Port)),
-			MysqlSocket: &s.Socket, Flavor: &s.Flavor, ServerVersion: &s.Version, UserAccounts: timestamppb.Now(),
+			MysqlSocket: &s.Socket, Flavor: &s.Flavor, ServerVersion: &s.Version,
 		}))
 	}
 	return input

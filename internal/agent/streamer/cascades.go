@@ -16,7 +16,7 @@ import (
 // relateTables puts cfg.Tables into the order of the movement, in which parents come first. It
 // then sets their owners, and their cascades.
 func (s *stream) relateTables(ctx context.Context, source *client.Conn, cfg *copier.Config) error {
-	cfg.IgnoreTriggers = s.movement.GetMovesObjects()
+	cfg.IgnoreTriggers = move.MovesObjects(s.movement)
 	specs, from := s.movement.GetTables(), s.movement.GetSources()[s.source]
 	position := func(name string) int {
 		return slices.IndexFunc(specs, func(t *reshardv1.MovedTable) bool { return t.GetName() == name })

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
@@ -31,10 +30,7 @@ const (
 // remedy returns the move.Remedy value for err, or "" if a retry may resolve it.
 func (s *stream) remedy(err error) string {
 	if ddl, ok := errors.AsType[*copier.DDLError](err); ok && !s.mixedFlavors && !move.Materializes(s.movement) {
-		lacksIndexes := s.status.copying() && slices.ContainsFunc(s.movement.GetTargets(),
-			func(e *reshardv1.MovementEnd) bool { return len(e.GetCreatedTables()) > 0 })
-		if ddl.CanApply && (!lacksIndexes || s.movement.GetAdapts()) &&
-			ddlPolicies[s.movement.GetOnDdl()] == copier.StopAtDDL {
+		if ddl.CanApply && ddlPolicies[s.movement.GetOnDdl()] == copier.StopAtDDL {
 			return move.RemedyApplyDDL
 		}
 		return move.RemedySkipDDL

@@ -37,7 +37,7 @@ func (s *stream) recoverFrom(err error) bool {
 		return true
 	}
 	// A demoted primary may only seem to lack the transactions of its successor.
-	if !s.movement.GetAdapts() || !s.cfg.IsPrimary() || !slices.ContainsFunc([]error{
+	if !s.cfg.IsPrimary() || !slices.ContainsFunc([]error{
 		dump.ErrPurged, dump.ErrDiverged, tailer.ErrPrepared, tailer.ErrUnknownSavepoint, event.ErrPartial,
 		event.ErrFormat,
 	}, func(e error) bool { return errors.Is(err, e) }) {
@@ -47,13 +47,9 @@ func (s *stream) recoverFrom(err error) bool {
 	return true
 }
 
-// configureRecovery sets the Recovery and the default DDL policy if the movement adapts. The
-// targets must be connected.
+// configureRecovery sets the Recovery and the default DDL policy. The targets must be connected.
 func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, source *client.Conn) error {
 	m, from := s.movement, s.movement.GetSources()[s.source]
-	if !m.GetAdapts() {
-		return nil
-	}
 	r := &copier.Recovery{
 		Database: from.GetDatabase(), Requests: map[string]copier.Request{}, Latest: m.GetRecopies(),
 		Suspend: maps.Collect(maps.All(s.suspend)), SkipBinlog: s.skipBinlog,

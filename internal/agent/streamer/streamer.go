@@ -185,7 +185,7 @@ func sameMovement(a, b *reshardv1.Movement) bool {
 	spec := func(m *reshardv1.Movement) *reshardv1.Movement {
 		return &reshardv1.Movement{
 			Generation: m.Generation, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: m.GetTables(),
-			OnDdl: m.OnDdl, Adapts: m.Adapts, Recopies: m.Recopies,
+			OnDdl: m.OnDdl, Recopies: m.Recopies,
 		}
 	}
 	return proto.Equal(spec(a), spec(b))

@@ -27,7 +27,7 @@ const (
 )
 
 // OnDdl selects what a stream does when a moved table is altered on the source. The default is
-// ON_DDL_APPLY if Movement.adapts is true, and otherwise ON_DDL_STOP.
+// ON_DDL_APPLY. A materialization or a movement between flavors copies the table again instead.
 type OnDdl int32
 
 const (
@@ -719,8 +719,7 @@ type CompleteArgs struct {
 	// default they are kept if keep_data leaves stale rows that clients could mistake for current
 	// ones.
 	KeepRoutingRules *bool `protobuf:"varint,4,opt,name=keep_routing_rules,json=keepRoutingRules" json:"keep_routing_rules,omitempty"`
-	// rename_tables renames the kept tables to _NAME_old. It requires keep_data, so that an older
-	// release that ignores this field drops nothing.
+	// rename_tables renames the kept tables to _NAME_old. It requires keep_data.
 	RenameTables  *bool `protobuf:"varint,5,opt,name=rename_tables,json=renameTables" json:"rename_tables,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -879,9 +878,6 @@ type Movement struct {
 	// resumes counts the operator's resume requests. When it changes, agents retry failing streams
 	// immediately.
 	Resumes *uint32 `protobuf:"varint,11,opt,name=resumes" json:"resumes,omitempty"`
-	// adapts is true if a stream suspends a table that it cannot follow instead of failing. A control
-	// node then requests a recopy (see Recopy). It is set only if all agents support this.
-	Adapts *bool `protobuf:"varint,20,opt,name=adapts" json:"adapts,omitempty"`
 	// joined_tables lists the tables that were added after the workflow was created. The workflow
 	// created them on the targets. dropped_tables lists those that were removed because the sources
 	// no longer have them.
@@ -895,9 +891,7 @@ type Movement struct {
 	ReadsRestored *string `protobuf:"bytes,24,opt,name=reads_restored,json=readsRestored" json:"reads_restored,omitempty"`
 	// recopies is the number of the last Recopy in this stream generation.
 	Recopies *uint32 `protobuf:"varint,25,opt,name=recopies" json:"recopies,omitempty"`
-	// moves_objects is true if views, routines, triggers and events move with the tables. It is set
-	// only if all agents support this. objects lists those that have moved so far.
-	MovesObjects  *bool          `protobuf:"varint,40,opt,name=moves_objects,json=movesObjects" json:"moves_objects,omitempty"`
+	// objects lists the views, routines, triggers and events that have moved so far.
 	Objects       []*MovedObject `protobuf:"bytes,41,rep,name=objects" json:"objects,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1010,13 +1004,6 @@ func (x *Movement) GetResumes() uint32 {
 	return 0
 }
 
-func (x *Movement) GetAdapts() bool {
-	if x != nil && x.Adapts != nil {
-		return *x.Adapts
-	}
-	return false
-}
-
 func (x *Movement) GetJoinedTables() []string {
 	if x != nil {
 		return x.JoinedTables
@@ -1050,13 +1037,6 @@ func (x *Movement) GetRecopies() uint32 {
 		return *x.Recopies
 	}
 	return 0
-}
-
-func (x *Movement) GetMovesObjects() bool {
-	if x != nil && x.MovesObjects != nil {
-		return *x.MovesObjects
-	}
-	return false
 }
 
 func (x *Movement) GetObjects() []*MovedObject {
@@ -1646,7 +1626,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +
 	"\x11force_unreachable\x18\x02 \x01(\bR\x10forceUnreachable\x12,\n" +
-	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\x95\a\n" +
+	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\xd8\x06\n" +
 	"\bMovement\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
 	"\x05state\x18\x02 \x01(\x0e2!.pelorus.reshard.v1.MovementStateR\x05state\x12\x1e\n" +
@@ -1662,14 +1642,12 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x06on_ddl\x18\t \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
 	"\bpriority\x18\n" +
 	" \x01(\x05R\bpriority\x12\x18\n" +
-	"\aresumes\x18\v \x01(\rR\aresumes\x12\x16\n" +
-	"\x06adapts\x18\x14 \x01(\bR\x06adapts\x12#\n" +
+	"\aresumes\x18\v \x01(\rR\aresumes\x12#\n" +
 	"\rjoined_tables\x18\x15 \x03(\tR\fjoinedTables\x12%\n" +
 	"\x0edropped_tables\x18\x16 \x03(\tR\rdroppedTables\x12I\n" +
 	"\tobstacles\x18\x17 \x03(\v2+.pelorus.reshard.v1.Movement.ObstaclesEntryR\tobstacles\x12%\n" +
 	"\x0ereads_restored\x18\x18 \x01(\tR\rreadsRestored\x12\x1a\n" +
-	"\brecopies\x18\x19 \x01(\rR\brecopies\x12#\n" +
-	"\rmoves_objects\x18( \x01(\bR\fmovesObjects\x129\n" +
+	"\brecopies\x18\x19 \x01(\rR\brecopies\x129\n" +
 	"\aobjects\x18) \x03(\v2\x1f.pelorus.reshard.v1.MovedObjectR\aobjects\x1a<\n" +
 	"\x0eObstaclesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

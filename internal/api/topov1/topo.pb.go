@@ -724,10 +724,8 @@ type Tablet struct {
 	// lease_seconds is the agent's --lease. It sizes the timeouts of a failover and proves nothing.
 	LeaseSeconds *uint32 `protobuf:"varint,25,opt,name=lease_seconds,json=leaseSeconds" json:"lease_seconds,omitempty"`
 	// unfit is set by the agent while the server's data may differ from the primary's. Gateways then
-	// send it no split reads. Older agents never set it.
-	Unfit *bool `protobuf:"varint,41,opt,name=unfit" json:"unfit,omitempty"`
-	// user_accounts equals registered_at if the registered agent keeps a server account for each user.
-	UserAccounts  *timestamppb.Timestamp `protobuf:"bytes,60,opt,name=user_accounts,json=userAccounts" json:"user_accounts,omitempty"`
+	// send it no split reads.
+	Unfit         *bool `protobuf:"varint,41,opt,name=unfit" json:"unfit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -886,13 +884,6 @@ func (x *Tablet) GetUnfit() bool {
 		return *x.Unfit
 	}
 	return false
-}
-
-func (x *Tablet) GetUserAccounts() *timestamppb.Timestamp {
-	if x != nil {
-		return x.UserAccounts
-	}
-	return nil
 }
 
 // TabletLocator maps a tablet alias to the location of its record.
@@ -1980,7 +1971,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x121\n" +
 	"\x04idle\x18\x02 \x01(\v2\x1d.pelorus.topo.v1.IdleSessionsR\x04idle\" \n" +
 	"\fIdleSessions\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xba\x05\n" +
+	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xf9\x04\n" +
 	"\x06Tablet\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\tR\x04cell\x12\x10\n" +
@@ -2002,8 +1993,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x06leases\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\x06leases\x122\n" +
 	"\arestore\x18\x1e \x01(\v2\x18.pelorus.topo.v1.RestoreR\arestore\x12#\n" +
 	"\rlease_seconds\x18\x19 \x01(\rR\fleaseSeconds\x12\x14\n" +
-	"\x05unfit\x18) \x01(\bR\x05unfit\x12?\n" +
-	"\ruser_accounts\x18< \x01(\v2\x1a.google.protobuf.TimestampR\fuserAccounts\"A\n" +
+	"\x05unfit\x18) \x01(\bR\x05unfit\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\"X\n" +
@@ -2174,20 +2164,19 @@ var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	2,  // 12: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
 	25, // 13: pelorus.topo.v1.Tablet.leases:type_name -> google.protobuf.Timestamp
 	24, // 14: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	25, // 15: pelorus.topo.v1.Tablet.user_accounts:type_name -> google.protobuf.Timestamp
-	25, // 16: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	15, // 17: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	16, // 18: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	17, // 19: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	20, // 20: pelorus.topo.v1.GatewayReply.connections:type_name -> pelorus.topo.v1.ClientConnection
-	25, // 21: pelorus.topo.v1.Reparent.started_at:type_name -> google.protobuf.Timestamp
-	25, // 22: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 23: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	25, // 15: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	15, // 16: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	16, // 17: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	17, // 18: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	20, // 19: pelorus.topo.v1.GatewayReply.connections:type_name -> pelorus.topo.v1.ClientConnection
+	25, // 20: pelorus.topo.v1.Reparent.started_at:type_name -> google.protobuf.Timestamp
+	25, // 21: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 22: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }

@@ -8,38 +8,27 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// CheckAccounts reports shards whose servers do not enforce the users' grants, and tablets with
-// different credentials. It returns the responding primaries of the other shards.
+// CheckAccounts reports tablets with different credentials. It returns the responding primaries.
 func (f *Findings) CheckAccounts(keyspaces []*controlv1.KeyspaceStatus) (primaries []*topov1.Tablet) {
 	fingerprints := map[string][]string{}
 	for _, ks := range keyspaces {
 		for _, shard := range ks.GetShards() {
-			var older []string
 			var primary *topov1.Tablet
 			for _, t := range shard.GetTablets() {
 				alias, st := t.GetTablet().GetAlias(), t.GetStatus()
-				if topo.LacksUserAccounts(t.GetTablet()) {
-					older = append(older, alias)
-				}
 				if t.GetStale() || !st.GetServer().GetResponding() {
 					continue
 				}
 				if id := st.GetCredentialsFingerprint(); id != "" {
 					fingerprints[id] = append(fingerprints[id], alias)
 				}
-				if alias == shard.GetShard().GetPrimary() &&
-					slices.Contains(st.GetCapabilities().GetNames(), "user_accounts_1") {
+				if alias == shard.GetShard().GetPrimary() {
 					primary = t.GetTablet()
 				}
 			}
-			if len(older) > 0 {
-				f.Add(Warning, "privileges_not_enforced", shard.GetKeyspace()+"/"+shard.GetName(),
-					"all users share one server account, so crafted SQL can bypass their grants",
-					"upgrade the agents of these tablets, or remove the tablets: "+strings.Join(older, ", "))
-			} else if primary != nil {
+			if primary != nil {
 				primaries = append(primaries, primary)
 			}
 		}

@@ -22,10 +22,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
-// binding is a user's identity in a realm, with the inputs that it follows from. It is immutable.
+// binding is a user's identity in a keyspace, with the inputs that it follows from. It is immutable.
 type binding struct {
 	account  *users.Account
-	realm    discovery.Realm
+	keyspace string
 	links    *privilege.Links
 	identity *pool.Identity
 }
@@ -37,27 +37,25 @@ type bindings struct {
 }
 
 type bindingKey struct {
-	user  grant.Name
-	realm discovery.Realm
+	user     grant.Name
+	keyspace string
 }
 
 // maxBindings limits the entries that dropped users and keyspaces can leave behind.
 const maxBindings = 100_000
 
-func (t *bindings) get(account *users.Account, realm discovery.Realm, links *privilege.Links) *binding {
+func (t *bindings) get(account *users.Account, keyspace string, links *privilege.Links) *binding {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	key := bindingKey{account.Name, realm}
+	key := bindingKey{account.Name, keyspace}
 	old := t.latest[key]
 	if old != nil && old.account == account && old.links == links {
 		return old
 	}
-	server := privilege.ForUser(account.Name, account.Grants, realm.Keyspace, *links)
+	server := privilege.ForUser(account.Name, account.Grants, keyspace, *links)
 	id := &pool.Identity{
 		User: account.Name.SQL(), NoDatabase: len(server.Grants) == 0, ReadOnly: account.Grants.ReadOnly(),
-	}
-	if realm.Enforced {
-		id.Account, id.Version = server.Name, server.Version()
+		Account: server.Name, Version: server.Version(),
 	}
 	if old != nil && old.account == account && *old.identity == *id {
 		id = old.identity
@@ -65,7 +63,7 @@ func (t *bindings) get(account *users.Account, realm discovery.Realm, links *pri
 	if t.latest == nil || len(t.latest) >= maxBindings {
 		t.latest = map[bindingKey]*binding{}
 	}
-	t.latest[key] = &binding{account, realm, links, id}
+	t.latest[key] = &binding{account, keyspace, links, id}
 	return t.latest[key]
 }
 
@@ -73,15 +71,15 @@ func (t *bindings) get(account *users.Account, realm discovery.Realm, links *pri
 // they run as the gateway.
 func (b *Backend) SetAccount(account *users.Account) { b.account.Store(account) }
 
-// identity returns the session's identity in a realm. It allocates only after a change.
-func (b *Backend) identity(realm discovery.Realm) *pool.Identity {
+// identity returns the session's identity in a keyspace. It allocates only after a change.
+func (b *Backend) identity(keyspace string) *pool.Identity {
 	account := b.account.Load()
 	if account == nil {
 		return nil
 	}
 	last, links := b.bound.Load(), b.cfg.Targets.Current().Links
-	if last == nil || last.account != account || last.links != links || last.realm != realm {
-		last = b.cfg.bindings.get(account, realm, links)
+	if last == nil || last.account != account || last.links != links || last.keyspace != keyspace {
+		last = b.cfg.bindings.get(account, keyspace, links)
 		b.bound.Store(last)
 	}
 	return last.identity
@@ -92,15 +90,10 @@ var sequenceIdentity = &pool.Identity{Account: flavor.SequenceAccount}
 // SharedIdentity returns the identity that uses application tables for all users. It can neither
 // reach the sidecar database nor call routines, because a user may have replaced a table with a
 // view.
-func SharedIdentity(realm discovery.Realm) *pool.Identity {
-	if realm.Enforced {
-		return sequenceIdentity
-	}
-	return nil
-}
+func SharedIdentity(string) *pool.Identity { return sequenceIdentity }
 
 // gatewayIdentity selects the gateway's own account, which must not open application tables.
-func gatewayIdentity(discovery.Realm) *pool.Identity { return nil }
+func gatewayIdentity(string) *pool.Identity { return nil }
 
 // sequenceSession runs autonomous statements as SharedIdentity.
 type sequenceSession struct{ *Statement }
@@ -109,8 +102,8 @@ func (s sequenceSession) Autonomous(ctx context.Context, ref exec.ShardRef, q ex
 	return s.autonomous(ctx, ref, q, SharedIdentity)
 }
 
-// identify selects an identity.
-type identify func(discovery.Realm) *pool.Identity
+// identify selects the identity for the servers of a keyspace.
+type identify func(keyspace string) *pool.Identity
 
 // connect returns a pooled connection to ep.
 func (b *Backend) connect(
@@ -162,9 +155,9 @@ func (b *Backend) awaitAccount(
 ) error {
 	var deadline time.Time
 	for attempt := 1; ; attempt++ {
-		id := as(ep.Realm)
+		id := as(ep.Keyspace)
 		err := login(id)
-		if err == nil || id == nil || id.Account == "" || !client.IsLoginDenied(err) {
+		if err == nil || id == nil || !client.IsLoginDenied(err) {
 			return err
 		}
 		if attempt == 1 {
@@ -193,7 +186,7 @@ func (b *Backend) reloadAccount() bool {
 // impossible, the connection is closed and the transaction is aborted.
 func (b *Backend) refreshGrants(ctx context.Context, p *ShardSession) error {
 	ep := cmp.Or(p.endpoint, p.shard.Primary)
-	if ep == nil || p.Conn.Identity() == nil || p.Conn.Identity() == b.identity(ep.Realm) {
+	if ep == nil || p.Conn.Identity() == nil || p.Conn.Identity() == b.identity(ep.Keyspace) {
 		return nil
 	}
 	err := b.awaitAccount(ctx, ep, b.identity, func(id *pool.Identity) error { return p.Conn.Refresh(b.ctx, id) })

@@ -132,7 +132,7 @@ func primariesOf(snap *discovery.Snapshot) txn.Primaries {
 // mayUse reports whether the user's statements can reach a keyspace, if only through a lookup
 // vindex.
 func (b *Backend) mayUse(ks *discovery.Keyspace) bool {
-	id := b.identity(discovery.Realm{Keyspace: ks.Name})
+	id := b.identity(ks.Name)
 	return id == nil || !id.NoDatabase
 }
 

@@ -32,21 +32,14 @@ type Endpoint struct {
 	Type   string // "primary", "replica", "rdonly"
 	Pool   *pool.Pool
 	Unfit  bool // the replica's agent reports that its data may differ
-	// Realm selects a user's account on the server.
-	Realm Realm
+	// Keyspace selects a user's account on the server.
+	Keyspace string
 
 	// The following fields are set only for primaries. term is the primary's term, latestTerm is
 	// the newest term seen for its shard, and writable is the signal for this term.
 	term       uint64
 	latestTerm *atomic.Uint64
 	writable   *writableSignal
-}
-
-// Realm is a set of servers on which a user has the same account.
-type Realm struct {
-	Keyspace string
-	// Enforced is false if an agent of the shard keeps no accounts for users.
-	Enforced bool
 }
 
 // ErrSuperseded means that the server was its shard's primary in a term that has ended.

@@ -496,7 +496,7 @@ func (w *Watcher) attachTablets(
 		aliases = append(aliases, a)
 	}
 	slices.Sort(aliases)
-	realm := Realm{sh.Keyspace.Name, topo.EnforcesPrivileges(sh.Name, view.Tablets)}
+	keyspace := sh.Keyspace.Name
 	for _, a := range aliases {
 		t := view.Tablets[a]
 		if t.GetShard() != sh.Name || t.GetMysqlPort() == 0 {
@@ -510,7 +510,7 @@ func (w *Watcher) attachTablets(
 		e := w.endpoint(t, sh.Keyspace.DBName, used)
 		if primary {
 			sh.Primary = &Endpoint{
-				Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool, Realm: realm,
+				Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool, Keyspace: keyspace,
 			}
 			if managed := t.GetMysqlSocket() != ""; managed && !snap.Managed ||
 				managed == snap.Managed && isNewerVersion(t.GetServerVersion(), snap.ServerVersion) {
@@ -523,7 +523,7 @@ func (w *Watcher) attachTablets(
 			kind = rdonly
 		}
 		sh.Replicas = append(sh.Replicas, &Endpoint{
-			Alias: a, Addr: e.Addr, socket: e.socket, Type: kind, Pool: e.Pool, Unfit: t.GetUnfit(), Realm: realm,
+			Alias: a, Addr: e.Addr, socket: e.socket, Type: kind, Pool: e.Pool, Unfit: t.GetUnfit(), Keyspace: keyspace,
 		})
 	}
 }

@@ -13,8 +13,8 @@ import (
 type Identity struct {
 	// User names the share of the pool that the connection counts against.
 	User string
-	// Account and Version select the user's server account; see privilege.Account. Account is empty
-	// if the server has none, and the gateway's account is used instead.
+	// Account and Version select the server account; see privilege.Account. If Account is empty,
+	// the gateway's own account is used.
 	Account, Version string
 	// NoDatabase is set if the account has no privileges in the pool's database.
 	NoDatabase bool
@@ -24,10 +24,6 @@ type Identity struct {
 
 // Identity returns the connection's identity, which may be nil.
 func (c *Conn) Identity() *Identity { return c.identity }
-
-// OwnAccount reports whether the connection is logged in to a user's account, which has no
-// privileges on the sidecar tables.
-func (c *Conn) OwnAccount() bool { return c.identity != nil && c.identity.Account != "" }
 
 // ReadOnly reports whether the connection must stay in READ ONLY transaction mode.
 func (c *Conn) ReadOnly() bool { return c.identity != nil && c.identity.ReadOnly }
@@ -90,9 +86,6 @@ var ErrNeedsLogin = errors.New("the connection cannot take on the new grants")
 func (c *Conn) Refresh(ctx context.Context, id *Identity) error {
 	if id.ReadOnly != c.ReadOnly() || id.NoDatabase && !c.identity.NoDatabase {
 		return ErrNeedsLogin
-	}
-	if id.Account != c.identity.Account { // the shard has just been upgraded or downgraded
-		return nil
 	}
 	if *id != *c.identity && !id.NoDatabase {
 		probe, err := c.pool.loginAs(ctx, id, 0)

@@ -19,10 +19,9 @@ type hold struct {
 }
 
 // lockRecord deletes the redo record inside the participant's transaction, and leaves the
-// connection waiting for the decision in the hold step. If the shard has an agent without that
-// step, the connection stays idle instead. The result counts the deleted rows.
+// connection waiting for the decision in the hold step. The result counts the deleted rows.
 func (c *Committer) lockRecord(ctx context.Context, p *Participant, id string) (wire.OK, error) {
-	if !p.Conn.OwnAccount() || c.hooks.has(NoHold) {
+	if c.hooks.has(NoHold) {
 		return deleteRecord(ctx, p.Conn, id)
 	}
 	l, ticket, err := c.links.ticket(p.Conn.Pool())
@@ -41,10 +40,7 @@ func (c *Committer) lockRecord(ctx context.Context, p *Participant, id string) (
 	}
 	l.retire(ticket.Lock())
 	l.wake() // the step may be waiting although its response was lost
-	switch {
-	case hasErrno(err, redo.NoStep):
-		return deleteRecord(ctx, p.Conn, id)
-	case hasErrno(err, redo.NoRecord):
+	if hasErrno(err, redo.NoRecord) {
 		return wire.OK{}, nil
 	}
 	return wire.OK{}, err

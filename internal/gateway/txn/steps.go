@@ -15,21 +15,10 @@ func steps(c *pool.Conn) redo.Steps {
 // deleteRecord deletes a redo record inside the connection's transaction. The result counts the
 // deleted rows.
 func deleteRecord(ctx context.Context, c *pool.Conn, id string) (wire.OK, error) {
-	if !c.OwnAccount() {
-		return c.Exec(ctx, redo.DeleteRecord(id))
-	}
 	ok, err := c.Exec(ctx, steps(c).Delete(id))
 	if hasErrno(err, redo.NoRecord) {
 		return wire.OK{}, nil
 	}
 	ok.Affected = 1
 	return ok, err
-}
-
-// decideSQL returns the statement that inserts a commit decision on c.
-func decideSQL(c *pool.Conn, id string, participants []string) string {
-	if !c.OwnAccount() {
-		return redo.InsertDecision(id, redo.Commit, participants)
-	}
-	return steps(c).Decide(id, participants)
 }

@@ -174,11 +174,9 @@ func (c *Committer) Commit(ctx context.Context, parts []Participant) (broken []*
 				"the connection to the server of "+parts[0].name()+" was lost during COMMIT")
 		}
 	} else if err != nil {
-		broken = c.abort(ctx, id, parts)
-		if parts[0].Conn.OwnAccount() { // its user may have seen the proof for a commit decision
-			broken = append(broken, parts[0].Conn)
-		}
-		return broken, err
+		// The user may have seen the proof for a commit decision, which stays valid on this
+		// connection.
+		return append(c.abort(ctx, id, parts), parts[0].Conn), err
 	}
 	c.failpoint("decided")
 	failed := c.finish(ctx, id, parts[1:])
@@ -249,23 +247,13 @@ func prepareError(p *Participant, err error) error {
 // decide inserts the commit decision in the first participant's transaction and commits it. inDoubt
 // is true if the outcome is unknown.
 func (c *Committer) decide(ctx context.Context, id string, parts []Participant) (inDoubt bool, err error) {
-	conn, names := parts[0].Conn, participantNames(parts)
-	if conn.OwnAccount() {
-		// A COMMIT sent on a closed connection would have an unknown outcome.
-		if err := conn.Wire().CheckIdle(); err != nil {
-			return false, err
-		}
-		if _, err := conn.Exec(ctx, steps(conn).Commit(id, names)); !hasErrno(err, redo.NoStep) {
-			return err != nil && route.IsCommitInDoubt(err), decideError(err)
-		}
+	conn := parts[0].Conn
+	// A COMMIT sent on a closed connection would have an unknown outcome.
+	if err := conn.Wire().CheckIdle(); err != nil {
+		return false, err
 	}
-	if _, err := conn.Exec(ctx, decideSQL(conn, id, names)); err != nil {
-		return false, decideError(err) // not in doubt: without COMMIT the server rolls back
-	}
-	if _, err := conn.Exec(ctx, "COMMIT"); err != nil {
-		return route.IsCommitInDoubt(err), err
-	}
-	return false, nil
+	_, err = conn.Exec(ctx, steps(conn).Commit(id, participantNames(parts)))
+	return err != nil && route.IsCommitInDoubt(err), decideError(err)
 }
 
 func decideError(err error) error {

@@ -3,6 +3,7 @@ package txn
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -23,13 +24,14 @@ import (
 
 // step returns the name of the commit step that a statement belongs to.
 func step(sql string) string {
-	for _, k := range []struct{ prefix, name string }{
-		{"INSERT INTO _pelorus.redo", "save"}, {"DELETE FROM _pelorus.redo", "lock"},
-		{"INSERT INTO _pelorus.decision", "decide"},
-		{"DELETE FROM _pelorus.decision", "forget"}, {"UPDATE _pelorus.decision", "confirm"}, {"COMMIT", "commit"},
-		{"ROLLBACK", "rollback"},
+	call := func(name string) string { return fmt.Sprintf("CALL %s(x'%x'", redo.CommitProcedure, name) }
+	for _, k := range []struct{ text, name string }{
+		{"INSERT INTO _pelorus.redo", "save"}, {"DELETE FROM _pelorus.redo", "unsave"},
+		{call("hold"), "hold"}, {call("commit"), "commit"}, {"INSERT INTO _pelorus.decision", "abort"},
+		{"DELETE FROM _pelorus.decision", "forget"}, {"UPDATE _pelorus.decision", "confirm"},
+		{"ROLLBACK", "rollback"}, {"DO ", "signal"},
 	} {
-		if strings.HasPrefix(sql, k.prefix) {
+		if strings.Contains(sql, k.text) {
 			return k.name
 		}
 	}
@@ -41,7 +43,7 @@ type fault struct {
 	errno      uint16 // return this server error
 	disconnect bool   // close the connection without a response
 	noRows     bool   // OK, with no row affected
-	ended      bool   // OK, with no transaction open
+	ended      bool   // the hold step finds no transaction open
 }
 
 // fake is a server that records the commit steps it receives. Steps on overflow connections are
@@ -51,16 +53,18 @@ type fake struct {
 	faults map[string]fault
 	seen   []string
 	main   uint32 // the connection that holds the transaction
+	// outcome passes "commit" or "rollback" from the signal connection to the hold step.
+	outcome chan string
 }
 
 type allowAll struct{}
 
 func (allowAll) Account(string) (wire.Account, bool) { return wire.Account{}, true }
 
-func (f *fake) serve(nc net.Conn, id uint32) {
+func (f *fake) serve(ctx context.Context, nc net.Conn, id uint32) {
 	defer nc.Close()
 	caps := wire.ClientMySQL | wire.ClientProtocol41 | wire.ClientSecureConnection | wire.ClientPluginAuth |
-		wire.ClientTransactions
+		wire.ClientTransactions | wire.ClientMultiResults
 	login, c, err := wire.ServerHandshake(wire.NewConn(nc, 1<<20), id, &wire.ServerConfig{
 		Version: "9.7.0-fake", Charset: 45, DefaultAuth: wire.PluginNative, Auth: allowAll{}, Caps: caps,
 	})
@@ -72,22 +76,66 @@ func (f *fake) serve(nc net.Conn, id uint32) {
 		if err != nil || p[0] != wire.ComQuery {
 			return
 		}
-		reply, ok := f.answer(step(string(p[1:])), id, login.Caps)
+		sql := string(p[1:])
+		name := step(sql)
+		if name == "signal" {
+			f.signal(sql)
+		}
+		reply, ok := f.answer(name, id, login.Caps)
+		if name == "hold" && ok && reply[0] == 0 {
+			if !f.beginHold(c, login.Caps) {
+				return
+			}
+			select {
+			case name = <-f.outcome:
+			case <-ctx.Done():
+				return
+			}
+			reply, ok = f.answer(name, id, login.Caps)
+		}
 		if !ok || c.WritePacket(reply) != nil || c.Flush() != nil {
 			return
 		}
 	}
 }
 
+// signal passes on the decision in a statement of redo.ChangeLocks, if it has one.
+func (f *fake) signal(sql string) {
+	for decision, outcome := range map[redo.Decision]string{redo.Commit: "commit", redo.Abort: "rollback"} {
+		if strings.Contains(sql, redo.Ticket("").Outcome(decision)+"', 0)") {
+			f.outcome <- outcome
+		}
+	}
+}
+
+// beginHold sends the result set with which the hold step reports that it is waiting.
+func (f *fake) beginHold(c *wire.Conn, caps wire.Capability) bool {
+	status := wire.StatusAutocommit | wire.StatusMoreResults
+	if !f.faults["hold"].ended {
+		status |= wire.StatusInTrans
+	}
+	eof := []byte{0xfe, 0, 0, byte(status), byte(status >> 8)}
+	column := wire.AppendColumn(nil, &wire.Column{Name: "1", Type: wire.TypeLong}, caps)
+	for _, packet := range [][]byte{wire.AppendColumnCount(nil, 1, caps), column, eof, {1, '1'}, eof} {
+		if c.WritePacket(packet) != nil {
+			return false
+		}
+	}
+	return c.Flush() == nil
+}
+
 func (f *fake) answer(step string, id uint32, caps wire.Capability) ([]byte, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	ok := wire.OK{Status: wire.StatusInTrans | wire.StatusAutocommit, Affected: 1}
+	if step == "signal" { // when these are sent depends on timing
+		return wire.AppendOK(nil, ok, caps, false), true
+	}
 	if f.main != id {
 		step += "*"
 	}
 	f.seen = append(f.seen, step)
 	x := f.faults[step]
-	ok := wire.OK{Status: wire.StatusInTrans | wire.StatusAutocommit, Affected: 1}
 	switch {
 	case x.disconnect:
 		return nil, false
@@ -95,8 +143,6 @@ func (f *fake) answer(step string, id uint32, caps wire.Capability) ([]byte, boo
 		return wire.AppendErr(nil, &wire.MySQLError{Errno: x.errno, State: "HY000", Message: "fault"}), true
 	case x.noRows:
 		ok.Affected = 0
-	case x.ended:
-		ok.Status = wire.StatusAutocommit
 	}
 	return wire.AppendOK(nil, ok, caps, false), true
 }
@@ -113,7 +159,7 @@ func newFakes(t *testing.T, faults map[string]map[string]fault) (parts []Partici
 		if err != nil {
 			t.Fatal(err)
 		}
-		f := &fake{faults: faults[name], main: 1}
+		f := &fake{faults: faults[name], main: 1, outcome: make(chan string, 1)}
 		fakes[name] = f
 		wg.Go(func() {
 			for id := uint32(1); ; id++ {
@@ -121,7 +167,7 @@ func newFakes(t *testing.T, faults map[string]map[string]fault) (parts []Partici
 				if err != nil {
 					return
 				}
-				wg.Go(func() { f.serve(nc, id) })
+				wg.Go(func() { f.serve(t.Context(), nc, id) })
 			}
 		})
 		p := pool.New(pool.Config{
@@ -145,7 +191,7 @@ func newFakes(t *testing.T, faults map[string]map[string]fault) (parts []Partici
 }
 
 func TestCommit(t *testing.T) {
-	const allSteps = "save* lock commit"
+	const allSteps = "save* hold commit"
 	for _, c := range []struct {
 		name         string
 		coordinator  map[string]fault
@@ -156,85 +202,81 @@ func TestCommit(t *testing.T) {
 		brokenShards string
 		hasPrimary   bool // the coordinator's shard has a primary again
 	}{
-		{name: "no faults", onC: "decide commit forget*", onP: allSteps},
+		{name: "no faults", onC: "commit forget*", onP: allSteps},
 		{
-			name: "record refused", participant: map[string]fault{"save*": {errno: 1114}}, onP: "save* rollback lock*",
+			name: "record refused", participant: map[string]fault{"save*": {errno: 1114}}, onP: "save* rollback unsave*",
 			code: errcode.PrepareFailed,
 		},
 		{
 			name: "record in doubt", participant: map[string]fault{"save*": {disconnect: true}},
-			onP: "save* rollback lock*", code: errcode.PrepareFailed,
+			onP: "save* rollback unsave*", code: errcode.PrepareFailed,
 		},
 		{
-			name: "transaction lost", participant: map[string]fault{"lock": {disconnect: true}}, onP: "save* lock",
+			name: "transaction lost", participant: map[string]fault{"hold": {disconnect: true}}, onP: "save* hold",
 			code: errcode.PrepareFailed, brokenShards: "p",
 		},
 		{
-			name: "record removed by recovery", participant: map[string]fault{"lock": {noRows: true}},
-			onP: "save* lock rollback lock*", code: errcode.TxnRolledBack,
+			name: "record removed by recovery", participant: map[string]fault{"hold": {errno: redo.NoRecord}},
+			onP: "save* hold rollback unsave*", code: errcode.TxnRolledBack,
 		},
 		{
-			name: "ended by the server", participant: map[string]fault{"lock": {ended: true}},
-			onP: "save* lock rollback lock*", code: errcode.TxnRolledBack,
+			name: "ended by the server", participant: map[string]fault{"hold": {ended: true}},
+			onP: "save* hold rollback unsave*", code: errcode.TxnRolledBack,
 		},
 		{
-			name: "aborted by recovery", coordinator: map[string]fault{"decide": {errno: 1062}}, onC: "decide",
-			onP:  "save* lock rollback lock*",
+			name: "aborted by recovery", coordinator: map[string]fault{"commit": {errno: 1062}}, onC: "commit", brokenShards: "c",
+			onP:  "save* hold rollback unsave*",
 			code: errcode.TxnRolledBack,
 		},
 		{
-			name: "coordinator lost before the decision", coordinator: map[string]fault{"decide": {disconnect: true}},
-			onC: "decide", onP: "save* lock rollback lock*",
+			name: "commit refused", coordinator: map[string]fault{"commit": {errno: 1290}}, onC: "commit",
+			onP: "save* hold rollback unsave*", brokenShards: "c",
 		},
 		{
-			name: "commit refused", coordinator: map[string]fault{"commit": {errno: 1290}}, onC: "decide commit",
-			onP: "save* lock rollback lock*",
-		},
-		{
-			name: "commit in doubt", coordinator: map[string]fault{"commit": {disconnect: true}}, onC: "decide commit",
-			onP:     "save* lock",
+			name: "commit in doubt", coordinator: map[string]fault{"commit": {disconnect: true}}, onC: "commit",
+			onP:     "save* hold",
 			unknown: true, brokenShards: "c p",
 		},
 		{
 			name: "commit interrupted by a shutdown", coordinator: map[string]fault{"commit": {errno: 1053}},
-			onC: "decide commit", onP: "save* lock",
+			onC: "commit", onP: "save* hold",
 			unknown: true, brokenShards: "c p",
 		},
 		{
-			name: "commit killed", coordinator: map[string]fault{"commit": {errno: 1317}}, onC: "decide commit",
-			onP:     "save* lock",
+			name: "commit killed", coordinator: map[string]fault{"commit": {errno: 1317}}, onC: "commit",
+			onP:     "save* hold",
 			unknown: true, brokenShards: "c p",
 		},
 		{
 			name: "in doubt, and was committed", hasPrimary: true, coordinator: map[string]fault{
 				"commit": {disconnect: true},
-			}, onC: "decide commit confirm*", onP: allSteps, brokenShards: "c",
+			}, onC: "commit confirm*", onP: allSteps, brokenShards: "c",
 		},
 		{
 			name: "in doubt, and was not committed", hasPrimary: true,
 			coordinator: map[string]fault{"commit": {disconnect: true}, "confirm*": {noRows: true}},
-			onC:         "decide commit confirm* decide*", onP: "save* lock rollback lock*",
+			onC:         "commit confirm* abort*", onP: "save* hold rollback unsave*",
 			code:         errcode.TxnRolledBack,
 			brokenShards: "c",
 		},
 		{
 			name: "in doubt, and aborted by recovery", hasPrimary: true, coordinator: map[string]fault{
-				"commit": {disconnect: true}, "confirm*": {noRows: true}, "decide*": {errno: 1062},
+				"commit": {disconnect: true}, "confirm*": {noRows: true}, "abort*": {errno: 1062},
 			},
-			onC: "decide commit confirm* decide* confirm*", onP: "save* lock rollback lock*",
+			onC: "commit confirm* abort* confirm*", onP: "save* hold rollback unsave*",
 			code: errcode.TxnRolledBack, brokenShards: "c",
 		},
 		{
 			name: "participant lost after the decision", participant: map[string]fault{"commit": {disconnect: true}},
-			onC: "decide commit", onP: allSteps, brokenShards: "p",
+			onC: "commit", onP: allSteps, brokenShards: "p",
 		},
 		{
 			name: "participant fails after the decision", participant: map[string]fault{"commit": {errno: 1290}},
-			onC: "decide commit", onP: allSteps, brokenShards: "p",
+			onC: "commit", onP: allSteps, brokenShards: "p",
 		},
 		{
 			name: "purge fails", coordinator: map[string]fault{"forget*": {disconnect: true}},
-			onC: "decide commit forget*", onP: allSteps,
+			onC: "commit forget*", onP: allSteps,
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -286,7 +328,7 @@ func TestCommitSurvivesClientDisconnect(t *testing.T) {
 		t.Fatal(err)
 	}
 	committer.Close()
-	if got := seen("c") + "; " + seen("p"); got != "decide commit forget*; save* lock commit" {
+	if got := seen("c") + "; " + seen("p"); got != "commit forget*; save* hold commit" {
 		t.Errorf("steps %s", got)
 	}
 }

@@ -64,9 +64,9 @@ const barrierPollInterval = 100 * time.Millisecond
 // with the position, so each statement is recorded before it runs.
 type DDLState struct {
 	// Applied describes the executed statements, by table.
-	Applied map[string]AppliedDDL `json:"altered,omitempty"`
+	Applied map[string]AppliedDDL `json:"applied_ddl,omitempty"`
 	// Pending is the statement at which the stream is waiting, or nil.
-	Pending *PendingDDL `json:"altering,omitempty"`
+	Pending *PendingDDL `json:"pending_ddl,omitempty"`
 	// Emptied lists, by table, the partitions that this source has dropped but that still hold rows
 	// from other sources.
 	Emptied map[string][]string `json:"emptied,omitempty"`
@@ -83,7 +83,7 @@ type PendingDDL struct {
 	Table string `json:"table"`
 	// Position, Statement and Before are digests of the position before the statement, of its text,
 	// and of the table definition before it ran.
-	Position  string `json:"at"`
+	Position  string `json:"position"`
 	Statement string `json:"statement"`
 	Before    string `json:"before"`
 }

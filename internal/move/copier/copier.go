@@ -141,9 +141,9 @@ type Progress struct {
 	// Batches counts the copied chunk batches. Table is the table being copied, and LastKey is the
 	// key of its last copied row. Copied is true once all rows are copied. Done is true once
 	// Config.PostCopy has also finished.
-	Batches int      `json:"part"`
+	Batches int      `json:"batches"`
 	Table   string   `json:"table"`
-	LastKey move.Key `json:"after,omitempty"`
+	LastKey move.Key `json:"last_key,omitempty"`
 	Copied  bool     `json:"copied,omitempty"`
 	Done    bool     `json:"done,omitempty"`
 	// Descending is the scan order to which LastKey refers. See move.Table.Descending.
@@ -157,14 +157,11 @@ type Progress struct {
 	Since int64 `json:"since,omitempty"`
 	// PendingXA lists the XA transactions that are prepared at the saved position. See
 	// tailer.Config.
-	PendingXA tailer.PendingXA `json:"undecided,omitempty"`
+	PendingXA tailer.PendingXA `json:"pending_xa,omitempty"`
 	// Stale holds the tables that are suspended or being copied again. Request is the last
 	// Recovery.Latest that the stream has accepted.
 	Stale   map[string]StaleTable `json:"stale,omitempty"`
 	Request uint32                `json:"request,omitempty"`
-	// DoneButStale is stored instead of Done while tables are stale, so that a control node of
-	// release 0.2.0 refuses the cutover too.
-	DoneButStale bool `json:"done_but_stale,omitempty"`
 	// Orphans is true if a cascade may have left rows on the targets. See removeOrphans.
 	Orphans bool `json:"orphans,omitempty"`
 	// DDLState is stored separately for each target.
@@ -341,9 +338,6 @@ func (c *copier) encodeProgress(all Progress) ([]string, error) {
 }
 
 func (p Progress) encode() (string, error) {
-	if p.Done && len(p.Stale) > 0 {
-		p.Done, p.DoneButStale = false, true
-	}
 	text, err := json.Marshal(p)
 	return string(text), err
 }
@@ -365,7 +359,6 @@ func parseProgress(id, position, text string) (p Progress, err error) {
 	if err := json.Unmarshal([]byte(text), &p); err != nil {
 		return p, fmt.Errorf("parse progress of stream %s: %w", id, err)
 	}
-	p.Done, p.DoneButStale = p.Done || p.DoneButStale, false
 	if p.Pending != nil && p.Pending.Position != digest(position) { // the statement was later skipped
 		p.Pending = nil
 	}

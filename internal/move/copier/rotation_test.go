@@ -99,10 +99,3 @@ func TestSkipSuspended(t *testing.T) {
 		}
 	}
 }
-
-func TestOlderReleaseSeesStaleStreamAsIncomplete(t *testing.T) {
-	text, _ := Progress{Done: true}.withSuspended("t", "a test").encode()
-	if p, err := parseProgress("s", "", text); err != nil || !p.Done || strings.Contains(text, `"done":`) {
-		t.Errorf("%s is parsed as %+v, %v", text, p, err)
-	}
-}

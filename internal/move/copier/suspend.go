@@ -69,8 +69,8 @@ type StaleTable struct {
 	// Pruned is true once the rows that the source no longer has are deleted. LastKey is the key of
 	// the last copied row, and KeyDigest the move.Table.KeyDigest to which it refers.
 	Pruned    bool     `json:"pruned,omitempty"`
-	LastKey   move.Key `json:"after,omitempty"`
-	KeyDigest uint64   `json:"key,omitempty"`
+	LastKey   move.Key `json:"last_key,omitempty"`
+	KeyDigest uint64   `json:"key_digest,omitempty"`
 	Rows      uint64   `json:"rows,omitempty"`
 }
 

@@ -93,7 +93,7 @@ const (
 type Progress struct {
 	Phase Phase `json:"phase"`
 	// LastKey is the last key that the phase has processed. Its literals need not be UTF-8.
-	LastKey [][]byte `json:"after,omitempty"`
+	LastKey [][]byte `json:"last_key,omitempty"`
 	// Rows counts the rows that the phase has processed.
 	Rows uint64 `json:"rows,omitempty"`
 	// Request is the latest SchemaChange.request that the stream has acted on.
@@ -101,7 +101,7 @@ type Progress struct {
 	// Digest identifies the table's definition before the first cutover.
 	Digest string `json:"digest,omitempty"`
 	// PendingXA is passed to tailer.Config.
-	PendingXA tailer.PendingXA `json:"undecided,omitempty"`
+	PendingXA tailer.PendingXA `json:"pending_xa,omitempty"`
 }
 
 func (p Progress) lastKey() (key move.Key) {

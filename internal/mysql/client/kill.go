@@ -13,7 +13,7 @@ import (
 // of another account it calls flavor.KillProcedure, which ignores all but application sessions. A
 // connection that has ended is not an error.
 func (c *Conn) KillSession(ctx context.Context, id uint64, whole bool) error {
-	const noSuchThread, notOwner, noProcedure, noExecute = 1094, 1095, 1305, 1370
+	const noSuchThread, notOwner = 1094, 1095
 	fl, _, err := flavor.Detect(c.ServerVersion())
 	if err != nil {
 		return err
@@ -23,10 +23,7 @@ func (c *Conn) KillSession(ctx context.Context, id uint64, whole bool) error {
 		kill = fl.Kill
 	}
 	if _, err = c.Exec(ctx, kill(id)); errno(err) == notOwner {
-		_, callErr := c.Exec(ctx, fmt.Sprintf("CALL %s(%d, %t)", flavor.KillProcedure, id, whole))
-		if n := errno(callErr); n != noProcedure && n != noExecute { // an older agent has not created it
-			err = callErr
-		}
+		_, err = c.Exec(ctx, fmt.Sprintf("CALL %s(%d, %t)", flavor.KillProcedure, id, whole))
 	}
 	if errno(err) == noSuchThread {
 		return nil

@@ -44,7 +44,7 @@ func StopEvents(ctx context.Context, c Conn, fl *flavor.Flavor) error {
 	}
 	err = c.Exec(ctx, SetScheduler(fl, false))
 	if e, ok := errors.AsType[*wire.MySQLError](err); ok && e.Errno == errNoProcedure {
-		return nil // the server belongs to an agent of release 0.2 or older, which does not manage events
+		return nil // the agent has not set up the server yet, so the scheduler is not its own
 	} else if err != nil {
 		return fmt.Errorf("stop the event scheduler: %w", err)
 	}

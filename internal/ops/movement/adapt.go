@@ -229,12 +229,7 @@ func (a TableAdapter) admit(
 			return err
 		}
 	}
-	if future.GetMovesObjects() {
-		err = TableObstacles(ctx, s.Sources[0], from.GetDatabase(), []string{name})
-	} else {
-		err = checkPlainTable(ctx, s.Sources[0], from.GetDatabase(), name)
-	}
-	if err != nil {
+	if err := TableObstacles(ctx, s.Sources[0], from.GetDatabase(), []string{name}); err != nil {
 		return err
 	}
 	if err := a.Rules.Admit(ctx, future, s.Sources[0], c.spec, joins); err != nil {

@@ -29,8 +29,7 @@ const (
 	// changed too fast to be compared.
 	FactRows, FactWrong, FactUnverified = "rows", "wrong_rows", "unverified_rows"
 	// factCheckpoint holds a checkpoint. The counts above also include the current table, which the
-	// next attempt restarts. Older binaries store a list under this key, so neither version resumes
-	// from state older than an attempt by the other.
+	// next attempt restarts.
 	factCheckpoint = "compared"
 	// factEqual is the stream generation in which all rows were found equal. From then on, the
 	// conflict keys on the targets identify all rows that may differ.
@@ -84,7 +83,7 @@ func diffSessions(conns ...*client.Conn) []diff.Session {
 type outcome struct {
 	Rows       int64     `json:"rows"`
 	Wrong      int64     `json:"wrong"`
-	Unverified int64     `json:"restless"`
+	Unverified int64     `json:"unverified"`
 	Found      []finding `json:"found,omitempty"`
 }
 
@@ -176,7 +175,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 				err = c.compareTable(ctx, s, t)
 			}
 		}
-		if err == nil && recopy && !t.HasKey() && len(c.differences) > 0 && m.GetAdapts() &&
+		if err == nil && recopy && !t.HasKey() && len(c.differences) > 0 &&
 			!slices.Contains(j.recopiedKeyless, t.Name) {
 			s.Close()
 			if err := j.recopyKeyless(ctx, w, t.Name); err != nil {

@@ -35,9 +35,6 @@ func TestComparisonResume(t *testing.T) {
 			t.Errorf("%s: %v, %+v", tt.name, got, c)
 		}
 	}
-	if (&comparison{}).resume(workflow.Facts{factCheckpoint: workflow.Texts([]string{"t"})}, 2) {
-		t.Error("resumed from the checkpoint of an older release")
-	}
 }
 
 // TestComparisonResult checks that source and target are reported as equal only if every row was

@@ -84,7 +84,6 @@ func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	m.Adapts = new(j.canAdapt(ctx, m))
 	since, err := j.Topo.LastMovementRevision(ctx)
 	if err != nil {
 		return err
@@ -469,16 +468,6 @@ func (j *Job) insertStreams(
 	}
 	return j.Each(ctx, w, m.GetTargets(),
 		"create streams", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
-			// Replicas with older agents do not have these tables yet. They get them through
-			// replication.
-			for _, table := range []string{
-				move.StreamTable + " (" + move.StreamTableDefinition + ")",
-				move.ConflictTable + " (" + move.ConflictTableDefinition + ")",
-			} {
-				if _, err := j.AdminQuery(ctx, p, "CREATE TABLE IF NOT EXISTS "+table); err != nil {
-					return err
-				}
-			}
 			for _, source := range into[at] {
 				if _, err := conn.Exec(ctx,
 					move.CreateStreamSQL(move.StreamID(m, source), 0, positions[source].String(),

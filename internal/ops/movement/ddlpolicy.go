@@ -2,7 +2,6 @@ package movement
 
 import (
 	"context"
-	"fmt"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -83,12 +82,6 @@ func (j *Job) resumeSteps(args *reshardv1.ResumeArgs) []run.Step {
 		m, err := j.movementOrPlan(ctx, w)
 		if err != nil {
 			return err
-		}
-		if args.GetOnDdl() == reshardv1.OnDdl_ON_DDL_APPLY && !j.EarlyIndexes && !m.GetAdapts() {
-			if err := j.checkCopyComplete(ctx, w, m); err != nil {
-				return fmt.Errorf("DDL can be applied only after the targets have their indexes; to build them up "+
-					"front, run `cancel` and then `create --on-ddl=apply`: %w", err)
-			}
 		}
 		return j.checkDDLPolicy(ctx, m, args.GetOnDdl())
 	}

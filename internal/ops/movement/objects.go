@@ -279,7 +279,7 @@ func isNotTrigger(kind string) bool { return kind != stored.Trigger }
 // are disabled.
 func (j *Job) copyObjects(ctx context.Context, w *run.Work) error {
 	m, revision, err := j.Movement(ctx)
-	if !m.GetMovesObjects() || err != nil {
+	if m == nil || !move.MovesObjects(m) || err != nil {
 		return err
 	}
 	plan, err := j.planObjects(ctx, m)
@@ -344,7 +344,7 @@ func (j *Job) createSchema(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	if m.GetMovesObjects() && j.objectScope(m).Everything && !w.Dry() {
+	if move.MovesObjects(m) && j.objectScope(m).Everything && !w.Dry() {
 		if err := j.copyDefaultCollation(ctx, w, m); err != nil {
 			return err
 		}
@@ -403,7 +403,7 @@ func (j *Job) copyDefaultCollation(ctx context.Context, w *run.Work, m *reshardv
 func (j *Job) RemainingDependents(
 	ctx context.Context, m *reshardv1.Movement, e *reshardv1.MovementEnd,
 ) (out []string, _ error) {
-	if !m.GetMovesObjects() {
+	if !move.MovesObjects(m) {
 		return nil, nil
 	}
 	there, err := j.readObjects(ctx, e)

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -186,7 +187,7 @@ func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Ste
 			if m == nil || err != nil {
 				return err
 			}
-			if toTargets && m.GetMovesObjects() {
+			if toTargets && move.MovesObjects(m) {
 				if err := j.copyObjects(ctx, w); err != nil {
 					return err
 				}

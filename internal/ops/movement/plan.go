@@ -25,10 +25,6 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// streamsCapability is required of all source and target agents. It covers streams and non-serving
-// shards.
-const streamsCapability = "streams_1"
-
 // diskSpaceFactor is the free space that the targets need, relative to the data size on the
 // sources. It allows for indexes that grow in a different order, and for logs.
 const diskSpaceFactor = 1.3
@@ -78,37 +74,18 @@ func movementEnds(primaries []*Primary, database string) []*reshardv1.MovementEn
 	return out
 }
 
-// CheckTablets checks that all agents support streams and that the targets have disk space for the
-// tables (all tables if the list is empty). It skips unreachable replicas, but primaries must
-// respond.
+// CheckTablets checks that the primaries respond and that the targets have disk space for the
+// tables (all tables if the list is empty).
 func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, tables []string) error {
 	var used uint64
 	var free []*uint64 // of the targets' primaries
 	for i, p := range slices.Concat(sources, targets) {
-		tablets, err := d.Topo.Tablets(ctx, p.Shard.GetKeyspace(), p.Shard.GetName())
+		resp, err := d.Agents.Agent(p.Tablet).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 		if err != nil {
-			return err
+			return fmt.Errorf("read status of %s, the primary of %s: %w", p.Tablet.GetAlias(), p.Path(), err)
 		}
-		for _, t := range tablets {
-			isPrimary := t.GetAlias() == p.Tablet.GetAlias()
-			resp, err := d.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
-			if err != nil {
-				if isPrimary {
-					return fmt.Errorf("read status of %s, the primary of %s: %w", t.GetAlias(), p.Path(), err)
-				}
-				continue
-			}
-			status := resp.Msg.GetStatus()
-			if !slices.Contains(status.GetCapabilities().GetNames(), streamsCapability) {
-				return Obstacle("tablet "+t.GetAlias(),
-					"its agent runs release "+status.GetAgentVersion()+", which does not support streams",
-					"upgrade it first")
-			}
-			if isPrimary && i >= len(sources) {
-				free = append(free, freeBytes(status))
-			}
-		}
-		if i >= len(sources) {
+		if isTarget := i >= len(sources); isTarget {
+			free = append(free, freeBytes(resp.Msg.GetStatus()))
 			continue
 		}
 		schema, err := d.Agents.Agent(p.Tablet).GetSchema(ctx,

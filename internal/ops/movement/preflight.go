@@ -8,24 +8,18 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 )
-
-// wholeSchemaCapability covers stored objects, cascades, pinned tables and tables without a key.
-const wholeSchemaCapability = "whole_schema_1"
 
 // Planned is like TrafficSwitcher.Plan. The steps of a dry run share one result.
 func (j *Job) Planned(ctx context.Context, w *run.Work) (m *reshardv1.Movement, err error) {
@@ -43,15 +37,8 @@ func (j *Job) Planned(ctx context.Context, w *run.Work) (m *reshardv1.Movement, 
 // PlanSchema completes a movement that has its tables. It puts them in the order of their foreign
 // keys, and adds the views, routines, triggers and events. Pass the result to Report.
 func (j *Job) PlanSchema(ctx context.Context, m *reshardv1.Movement) error {
-	outdated, err := j.outdatedAgent(ctx, m)
-	if err != nil {
-		return err
-	}
 	source := m.GetSources()[0]
 	return j.OnPrimary(ctx, source, func(p *Primary, conn *client.Conn) error {
-		if outdated != "" {
-			return j.checkPlainTables(ctx, m, p, conn, outdated)
-		}
 		keys, err := diff.CascadingKeys(ctx, conn, source.GetDatabase())
 		if err != nil {
 			return err
@@ -60,7 +47,6 @@ func (j *Job) PlanSchema(ctx context.Context, m *reshardv1.Movement) error {
 		slices.SortFunc(m.Tables, func(a, b *reshardv1.MovedTable) int {
 			return slices.Index(order, a.GetName()) - slices.Index(order, b.GetName())
 		})
-		m.MovesObjects = new(true)
 		plan, err := j.planObjects(ctx, m)
 		if err != nil {
 			return err
@@ -71,70 +57,6 @@ func (j *Job) PlanSchema(ctx context.Context, m *reshardv1.Movement) error {
 		}
 		return errors.Join(errs...)
 	})
-}
-
-// outdatedAgent returns the alias of a tablet whose agent can move only plain tables, or "".
-func (j *Job) outdatedAgent(ctx context.Context, m *reshardv1.Movement) (string, error) {
-	for _, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
-		tablets, err := j.Topo.Tablets(ctx, e.GetKeyspace(), e.GetShard())
-		if err != nil {
-			return "", err
-		}
-		for _, t := range tablets {
-			limited, cancel := context.WithTimeout(ctx, agentCallTimeout)
-			resp, err := j.Agents.Agent(t).GetFullStatus(limited, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
-			cancel()
-			// CheckTablets requires the primaries to respond.
-			if err == nil &&
-				!slices.Contains(resp.Msg.GetStatus().GetCapabilities().GetNames(), wholeSchemaCapability) {
-				return t.GetAlias(), nil
-			}
-		}
-	}
-	return "", nil
-}
-
-// checkPlainTables reports everything that an outdated agent cannot move.
-func (j *Job) checkPlainTables(
-	ctx context.Context, m *reshardv1.Movement, p *Primary, conn *client.Conn, alias string,
-) error {
-	database, names := m.GetSources()[0].GetDatabase(), TableNames(m)
-	tables, err := diff.Tables(ctx, conn, database, names)
-	if err != nil {
-		return err
-	}
-	keys, err := diff.CascadingKeys(ctx, conn, database)
-	if err != nil {
-		return err
-	}
-	var found []string
-	for _, t := range tables {
-		spec := m.GetTables()[tableIndex(m, t)]
-		if !t.HasKey() || move.IsPinned(spec.GetOnSources()) || move.IsPinned(spec.GetOnTargets()) ||
-			slices.ContainsFunc(keys, func(k move.ForeignKey) bool { return k.Child == t.Name }) {
-			found = append(found, "table "+t.Name)
-		}
-	}
-	in := " = " + value.String(database)
-	rows, err := j.PagedAdminQuery(ctx, p)("SELECT 'view', table_name, view_definition FROM information_schema.views " +
-		"WHERE table_schema" + in + " UNION ALL SELECT LOWER(routine_type), routine_name, routine_definition FROM " +
-		"information_schema.routines WHERE routine_schema" + in + " UNION ALL SELECT 'event', event_name, " +
-		"event_definition FROM information_schema.events WHERE event_schema" + in + " UNION ALL SELECT 'trigger', " +
-		"trigger_name, CONCAT(event_object_table, ' ', action_statement) FROM information_schema.triggers WHERE " +
-		"trigger_name NOT LIKE '" + move.WriteBlockPrefix + "%' AND trigger_schema" + in + " UNION ALL SELECT " +
-		"'sequence', table_name, '' FROM information_schema.tables WHERE table_type = 'SEQUENCE' AND table_schema" +
-		in + " ORDER BY 1, 2")
-	for _, r := range rows {
-		if j.objectScope(m).Everything ||
-			slices.ContainsFunc(names, func(t string) bool { return move.Mentions(r[2], t) }) {
-			found = append(found, r[0]+" "+r[1])
-		}
-	}
-	if err != nil || len(found) == 0 {
-		return err
-	}
-	return Obstacle("tablet "+alias, "its agent runs an older release, which cannot move "+strings.Join(found, ", "),
-		"upgrade all agents of the source and target shards")
 }
 
 // checkOnTargets reports invalid views, which cannot be created. It also reports the cascades and
@@ -211,7 +133,7 @@ func (j *Job) movedSchema(ctx context.Context, m *reshardv1.Movement, source *Pr
 // checkNewObjects rejects a switch if the objects that were created or changed since the workflow
 // started have obstacles. Reverse traffic is not checked against the vschema.
 func (j *Job) checkNewObjects(ctx context.Context, m *reshardv1.Movement) error {
-	if !m.GetMovesObjects() {
+	if !move.MovesObjects(m) {
 		return nil
 	}
 	plan, err := j.planObjects(ctx, m)

@@ -135,16 +135,12 @@ func (s *Sessions) checkCurrent(ctx context.Context) error {
 // table is stale. It returns at once during the copy phase, which the caller handles.
 func (j *Job) awaitRecopies(ctx context.Context, w *run.Work) error {
 	for began := time.Now(); !w.Dry(); w.Progress() {
-		m, err := j.movementOrPlan(ctx, w)
-		if err != nil || !m.GetAdapts() {
-			return err
-		}
 		if err := j.Adapter.Adapt(ctx, w.Fence()); err != nil {
 			return err
 		}
 		var stale Staleness
 		var unfinished error
-		err = j.withSessions(ctx, w, func(s *Sessions, ctx context.Context) (err error) {
+		err := j.withSessions(ctx, w, func(s *Sessions, ctx context.Context) (err error) {
 			if stale, err = s.Staleness(ctx); err != nil || stale.Copying {
 				return err
 			}

@@ -107,18 +107,6 @@ func CheckWithoutParents(ctx context.Context, conn *client.Conn, database, table
 	return errors.Join(append(errs, err)...)
 }
 
-// checkPlainTable is like CheckWithoutParents for a movement that does not move triggers.
-func checkPlainTable(ctx context.Context, conn *client.Conn, database, table string) error {
-	return errors.Join(CheckWithoutParents(ctx, conn, database, table), eachRow(ctx, conn,
-		"SELECT trigger_name FROM information_schema.triggers WHERE trigger_schema = "+value.String(database)+
-			" AND event_object_table = "+value.String(table)+
-			" AND trigger_name NOT LIKE "+value.String(move.WriteBlockPrefix+"%")+" ORDER BY 1",
-		func(r []client.Value) error {
-			return Obstacle(fmt.Sprintf("trigger %s of table %s", r[0], table),
-				"this workflow was created by an older release, which cannot move triggers", "drop it")
-		}))
-}
-
 // eachRow joins the results of check for the rows of a query.
 func eachRow(ctx context.Context, conn *client.Conn, query string, check func([]client.Value) error) error {
 	_, rows, err := conn.QueryAll(ctx, query)

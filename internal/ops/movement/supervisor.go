@@ -15,13 +15,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
 )
 
 const (
-	// recopyCapability is required of all agents of a movement that adapts.
-	recopyCapability = "recopy_1"
 	// superviseInterval is how often a movement is checked. After an error or an obstacle, the next
 	// check follows after blockedInterval.
 	superviseInterval, blockedInterval = time.Second, 4 * time.Second
@@ -98,8 +94,7 @@ func (s Supervisor) supervise(ctx context.Context, id string) {
 	}
 }
 
-// check adapts a workflow's movement if necessary. blocked is true if it had obstacles or cannot
-// adapt.
+// check adapts a workflow's movement if necessary. blocked is true if it had obstacles.
 func (s Supervisor) check(ctx context.Context, id string) (blocked bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, adaptTimeout)
 	defer cancel()
@@ -111,10 +106,7 @@ func (s Supervisor) check(ctx context.Context, id string) (blocked bool, err err
 	if m == nil || err != nil {
 		return false, err
 	}
-	if !m.GetAdapts() && !j.canAdapt(ctx, m) { // created while an agent ran an older release
-		return true, nil
-	}
-	if m.GetAdapts() && len(m.GetObstacles()) == 0 && !j.hasSuspendedTables(ctx, m) {
+	if len(m.GetObstacles()) == 0 && !j.hasSuspendedTables(ctx, m) {
 		if outdated, err := j.Adapter.Outdated(ctx, m); err != nil || !outdated {
 			return false, err
 		}
@@ -128,12 +120,6 @@ func (s Supervisor) check(ctx context.Context, id string) (blocked bool, err err
 	defer done()
 	if j, err = s.idleJob(ctx, id); j == nil || err != nil {
 		return false, err
-	}
-	if !m.GetAdapts() {
-		return false, s.Topo.UpdateMovement(ctx, id, func(m *reshardv1.Movement) (bool, error) {
-			m.Adapts = new(true)
-			return true, nil
-		}, lock.Cmp())
 	}
 	return len(m.GetObstacles()) > 0, j.Adapter.Adapt(ctx, []topo.Cmp{lock.Cmp()})
 }
@@ -166,27 +152,4 @@ func (j *Job) hasSuspendedTables(ctx context.Context, m *reshardv1.Movement) boo
 		s, _ := StreamStatus(ctx, j.Agents.Agent(p.Tablet), m) // reported as the workflow's condition
 		return slices.ContainsFunc(s.GetRecopies().GetList(), (*tabletv1.TableRecopy).GetSuspended)
 	})
-}
-
-// canAdapt reports whether all agents that could stream a movement's rows support recopies. An
-// older agent would lose track of suspended tables. Like CheckTablets, it skips unreachable
-// replicas.
-func (j *Job) canAdapt(ctx context.Context, m *reshardv1.Movement) bool {
-	for _, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
-		shard, _, err := j.Topo.Shard(ctx, e.GetKeyspace(), e.GetShard())
-		tablets, listErr := j.Topo.Tablets(ctx, e.GetKeyspace(), e.GetShard())
-		if err != nil || listErr != nil {
-			return false
-		}
-		for _, t := range tablets {
-			ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
-			resp, err := j.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
-			cancel()
-			if err != nil && t.GetAlias() == shard.GetPrimary() ||
-				err == nil && !slices.Contains(resp.Msg.GetStatus().GetCapabilities().GetNames(), recopyCapability) {
-				return false
-			}
-		}
-	}
-	return true
 }

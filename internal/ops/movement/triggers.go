@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -50,7 +51,7 @@ func mayHaveTargetTriggers(m *reshardv1.Movement) bool {
 func (j *Job) catchUpAndInstall(
 	ctx context.Context, w *run.Work, m *reshardv1.Movement, catchUp func() error,
 ) error {
-	if !m.GetMovesObjects() {
+	if !move.MovesObjects(m) {
 		return catchUp()
 	}
 	var plan *objectPlan

@@ -124,7 +124,7 @@ func newModel(
 			Flavor:       proto.String("mysql"),
 			RegisteredAt: timestamppb.Now(),
 		}
-		s.Record.Leases, s.Record.UserAccounts = s.Record.RegisteredAt, s.Record.RegisteredAt
+		s.Record.Leases = s.Record.RegisteredAt
 		w.mu.Lock()
 		w.servers[alias] = s
 		w.mu.Unlock()

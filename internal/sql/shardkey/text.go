@@ -200,7 +200,7 @@ func (c *column) normalizeString(v vindex.Value, u use) (vindex.Value, bool) {
 		}, text)
 	}
 	if trimmed := bytes.TrimRight(text, " "); c.trims && len(trimmed) < len(text) {
-		// Vitess and release 0.2.0 hashed the spaces too, so a read also looks for their rows.
+		// Vitess hashes the spaces too, so a read also looks for the rows that it placed.
 		text, ok = trimmed, ok && (u != comparison || c.input != vindex.InputBytes)
 	}
 	return vindex.Value{Kind: vindex.Text, Raw: text}, ok

@@ -287,7 +287,7 @@ func Apply(text string, a Alter) (string, error) {
 	if err := doc.alter(a); err != nil {
 		return "", err
 	}
-	return doc.Stored(), nil
+	return doc.Encode(), nil
 }
 
 // alter modifies the document in place. After an error, the document must be discarded.

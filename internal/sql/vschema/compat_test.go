@@ -73,7 +73,7 @@ func TestVitessSpellings(t *testing.T) {
 		t.Fatal(err)
 	}
 	c, problems := NewCluster(map[string]Input{
-		"ks": {JSON: doc.Stored()}, "old-db": {JSON: `{"tables": {"unit": {}}}`},
+		"ks": {JSON: doc.Encode()}, "old-db": {JSON: `{"tables": {"unit": {}}}`},
 	}, "", 0)
 	if problems != nil {
 		t.Fatal(problems)
@@ -88,15 +88,12 @@ func TestVitessSpellings(t *testing.T) {
 	}
 }
 
-func TestStoredShardLocal(t *testing.T) {
+func TestShardLocalRoundTrip(t *testing.T) {
 	doc, err := Parse(`{"shard_local": ["routines"], "tables": {"t": {"shard_local": ["triggers"]}, "u": {}}}`)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if strings.Contains(doc.Stored(), `"shard_local"`) {
-		t.Errorf("release 0.2 would reject %s", doc.Stored())
-	}
-	again, err := Parse(doc.Stored())
+	again, err := Parse(doc.Encode())
 	if err != nil || again.Encode() != doc.Encode() || !again.IsShardLocal("u", Routines) ||
 		!again.IsShardLocal("t", Triggers) || again.IsShardLocal("u", Triggers) {
 		t.Errorf("got %s, %v", again.Encode(), err)

@@ -97,7 +97,6 @@ func Parse(text string) (*Document, error) {
 		return nil, fmt.Errorf("the vschema has %d bytes, at most %d are accepted", len(text), maxDocument)
 	}
 	err := doc.decode(node{raw: json.RawMessage(text), warnings: &doc.Warnings})
-	doc.restoreLocal()
 	return doc, err
 }
 

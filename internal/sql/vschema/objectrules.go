@@ -3,7 +3,7 @@ package vschema
 import "strings"
 
 // Views and routines have no vschema entries. Their routing rules are table rules for a name with
-// one of these prefixes, which releases that do not know them never look up.
+// one of these prefixes.
 const (
 	// ViewPrefix precedes the name of a view.
 	ViewPrefix = "view:"

@@ -145,7 +145,7 @@ func (e *Encoder) row(columns []*changev1.Column, r *changev1.Row) (values, key 
 	}
 	for i, c := range columns {
 		if c.Type == nil {
-			return nil, nil, errors.New("the agent of its primary does not report column types; upgrade it")
+			return nil, nil, fmt.Errorf("the type of column %s was not reported", c.GetName())
 		}
 		if values[c.GetName()], err = e.value(c, r.GetValues()[i].GetText()); err != nil {
 			return nil, nil, fmt.Errorf("column %s: %w", c.GetName(), err)

@@ -70,7 +70,7 @@ func TestMessages(t *testing.T) {
 	}
 	rows.Columns[0].Type = nil
 	if _, err := e.Encode("-80", txn, time.Time{}); err == nil {
-		t.Error("the rows of an older agent were accepted")
+		t.Error("a column of unknown type was accepted")
 	}
 }
 

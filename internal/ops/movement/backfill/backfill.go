@@ -267,7 +267,7 @@ func (j *job) setWriteOnly(enabled bool) func(context.Context, *run.Work) error 
 		if enabled {
 			v.Params[WriteOnly] = "true"
 		}
-		text := doc.Stored()
+		text := doc.Encode()
 		return w.Act(ctx, j.spec.GetKeyspace(), fmt.Sprintf("set write_only of vindex %s to %v",
 			j.spec.GetVindex(), enabled), func(ctx context.Context) error {
 			_, err := j.Topo.PutVSchema(ctx, j.spec.GetKeyspace(),

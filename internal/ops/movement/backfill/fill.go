@@ -53,11 +53,11 @@ var sessionSQL = []string{
 // checkpoint is the progress of the backfill on one shard.
 type checkpoint struct {
 	After move.Key `json:"after,omitempty"`
-	Done  bool     `json:"all,omitempty"`
+	Done  bool     `json:"done,omitempty"`
 	// KeyDigest is the move.Table.KeyDigest for which After is valid.
-	KeyDigest uint64 `json:"order,omitempty"`
+	KeyDigest uint64 `json:"key_digest,omitempty"`
 	// Passes counts the completed scans that were not final.
-	Passes int `json:"walks,omitempty"`
+	Passes int `json:"passes,omitempty"`
 }
 
 // advance returns the checkpoint after a chunk that ends at next.

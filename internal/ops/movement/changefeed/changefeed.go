@@ -183,7 +183,7 @@ func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
 		if !inTxn {
 			if len(s.GetSnapshot()) > 0 && r.Snapshot == nil {
 				return false, errcode.New(errcode.RefusedByState, "the agent of the primary of "+
-					w.cursor.GetKeyspace()+"/"+s.GetShard()+" cannot deliver a snapshot; upgrade it")
+					w.cursor.GetKeyspace()+"/"+s.GetShard()+" did not report the progress of the snapshot")
 			}
 			if err := check.check(ctx, s.GetPosition()); err != nil {
 				return false, err
@@ -257,9 +257,6 @@ func (w *watch) readWithRetry(
 		case errcode.Has(err, errcode.RecordMissing):
 			return errcode.New(errcode.RefusedByState,
 				"shard "+path+" was removed before all of its changes were read; restart the feed without a cursor")
-		case code == connect.CodeUnimplemented:
-			return errcode.New(errcode.RefusedByState,
-				"the agent of the primary of "+path+" does not support change feeds; upgrade it")
 		case code == connect.CodeFailedPrecondition, code == connect.CodeResourceExhausted:
 			return fmt.Errorf("read changes of %s: %w", path, err)
 		case inTxn != nil && *inTxn, time.Since(lastResponse) > retryTimeout:

@@ -7,17 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 
 	"google.golang.org/protobuf/proto"
 )
-
-// snapshotPrefix starts a cursor whose snapshot is not complete. Release 0.2.0 would ignore the
-// progress and lose rows, but it rejects this prefix.
-const snapshotPrefix = "s."
 
 // cursor is the position of a feed in each shard. It performs no I/O.
 type cursor struct {
@@ -28,7 +23,7 @@ type cursor struct {
 // parseCursor decodes the output of encode.
 func parseCursor(text string) (*cursor, error) {
 	c := &cursor{Cursor: new(changev1.Cursor)}
-	raw, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(text, snapshotPrefix))
+	raw, err := base64.RawURLEncoding.DecodeString(text)
 	if err == nil {
 		err = proto.Unmarshal(raw, c.Cursor)
 	}
@@ -62,11 +57,7 @@ func (c *cursor) inSnapshot() bool {
 
 func (c *cursor) encode() (string, error) {
 	raw, err := proto.Marshal(c.Cursor)
-	text := base64.RawURLEncoding.EncodeToString(raw)
-	if c.inSnapshot() {
-		text = snapshotPrefix + text
-	}
-	return text, err
+	return base64.RawURLEncoding.EncodeToString(raw), err
 }
 
 // keyRangeOf returns the key range of a shard whose name has been validated.

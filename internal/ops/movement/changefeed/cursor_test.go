@@ -121,7 +121,7 @@ func TestSnapshotFollowsReshard(t *testing.T) {
 	c.addSuccessor(high, shard("-", 2))
 	text, _ := c.encode()
 	c, err := parseCursor(text)
-	if err != nil || text[:2] != snapshotPrefix || len(c.Shards) != 1 || len(c.Shards[0].Snapshot) != 1 {
+	if err != nil || !c.inSnapshot() || len(c.Shards) != 1 || len(c.Shards[0].Snapshot) != 1 {
 		t.Fatalf("after the merge: %s, %v, %v", text, c, err)
 	}
 	if p := c.Shards[0].Snapshot[0]; p.GetKeyRange() != "80-" || string(p.GetAfter()[0]) != "7" {

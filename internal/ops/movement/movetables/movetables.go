@@ -117,7 +117,8 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 		})
 	case movement.Complete, run.CancelOperation:
 		if operation == movement.Complete && (!j.Completing.GetKeepData() || j.Completing.GetRenameTables()) {
-			// A separate step would break operations started by an earlier release.
+			// The old tables are about to disappear, so the first step begins by checking that
+			// nothing has come to use them since the cutover.
 			switchReads := steps[0].Do
 			steps[0].Do = func(ctx context.Context, w *run.Work) error {
 				if err := j.checkNewDependents(ctx, w); err != nil {

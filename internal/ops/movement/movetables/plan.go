@@ -268,7 +268,7 @@ func (j *job) checkNewDependents(ctx context.Context, w *run.Work) error {
 				return err
 			}
 			return movement.Report(j.checkDependents(ctx, p, database, movement.TableNames(m), func(o []string) bool {
-				return m.GetMovesObjects() && o[1] == database && !slices.Contains(others, o[0]+" "+o[2])
+				return o[1] == database && !slices.Contains(others, o[0]+" "+o[2])
 			}), movement.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, m.GetTables(), nil))
 		})
 }

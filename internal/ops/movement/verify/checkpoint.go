@@ -31,7 +31,7 @@ const (
 
 	// These keys are used only to resume. They hold the current unit, its cursor, the first
 	// findings and the reasons for skipped work.
-	factAt, factAfter, factNamed, factReasons = "at", "after", "named", "reasons"
+	factUnit, factCursor, factFindings, factReasons = "unit", "cursor", "findings", "reasons"
 	// factPrimary and factBefore hold the primary and the counts at the start of the current shard.
 	factPrimary, factBefore = "primary", "before"
 )
@@ -78,7 +78,7 @@ type unitCursor struct {
 	// After is the key of the last processed row. KeyDigest is the move.Table.KeyDigest for which
 	// it is valid.
 	After     move.Key `json:"after,omitempty"`
-	KeyDigest uint64   `json:"order"`
+	KeyDigest uint64   `json:"key_digest"`
 	// Before holds the counts at the start of the unit.
 	Before counts `json:"before"`
 	// Tables is a digest of the shard's table names, or "" if they are unknown.
@@ -124,20 +124,20 @@ func loadCheckpoint(w factStore) *checkpoint {
 	f := w.Facts()
 	c := &checkpoint{work: w, saved: time.Now()}
 	var begun bool
-	if c.unit, begun = f.Text(factAt); !begun { // any counts belong to the previous round
+	if c.unit, begun = f.Text(factUnit); !begun { // any counts belong to the previous round
 		return c
 	}
 	c.primary, _ = f.Text(factPrimary)
 	if before, ok := f.Data(factBefore); ok {
 		_ = json.Unmarshal(before, &c.beforeShard) // written by this package
 	}
-	if cursor, ok := f.Data(factAfter); ok && json.Unmarshal(cursor, &c.cursor) != nil {
+	if cursor, ok := f.Data(factCursor); ok && json.Unmarshal(cursor, &c.cursor) != nil {
 		c.cursor = unitCursor{} // restart the shard
 	}
 	c.rows, _ = f.Number(FactRows)
 	c.wrong, _ = f.Number(FactWrong)
 	c.unverified, _ = f.Number(FactUnverified)
-	c.findings, _ = f.Texts(factNamed)
+	c.findings, _ = f.Texts(factFindings)
 	c.skipped, _ = f.Texts(factReasons)
 	return c
 }
@@ -208,9 +208,9 @@ func (c *checkpoint) setFacts() error {
 	for name, v := range map[string]*workflowv1.Value{
 		factPrimary: workflow.Text(c.primary), factBefore: workflow.Data(before),
 		FactSkipped: workflow.Number(int64(len(c.skipped))),
-		factAt:      workflow.Text(c.unit), factAfter: workflow.Data(cursor), FactRows: workflow.Number(c.rows),
+		factUnit:    workflow.Text(c.unit), factCursor: workflow.Data(cursor), FactRows: workflow.Number(c.rows),
 		FactWrong:      workflow.Number(c.wrong),
-		FactUnverified: workflow.Number(c.unverified), factNamed: workflow.Texts(c.findings),
+		FactUnverified: workflow.Number(c.unverified), factFindings: workflow.Texts(c.findings),
 		factReasons: workflow.Texts(c.skipped),
 	} {
 		if err := c.work.Set(name, v); err != nil {
@@ -234,7 +234,7 @@ func (c *checkpoint) finish(scope string) error {
 	if err := c.setFacts(); err != nil {
 		return err
 	}
-	for _, name := range []string{factAt, factAfter, factNamed, factReasons, factPrimary, factBefore} {
+	for _, name := range []string{factUnit, factCursor, factFindings, factReasons, factPrimary, factBefore} {
 		if err := c.work.Set(name, nil); err != nil {
 			return err
 		}

@@ -60,7 +60,7 @@ func TestResumeFromCheckpoint(t *testing.T) {
 		"another key":  {nil, "a b", 2, nil, counts{5, 1, 0, 1, 0}},
 		"other tables": {nil, "b c", 1, at, counts{105, 2, 0, 2, 1}},
 		"both":         {nil, "b c", 2, nil, counts{5, 1, 0, 1, 1}},
-		"saved by an older binary": {func(b *checkpoint) error { return b.work.Set(factAfter, workflow.Texts(at)) },
+		"an unreadable cursor": {func(b *checkpoint) error { return b.work.Set(factCursor, workflow.Texts(at)) },
 			"a b", 1, nil, counts{}},
 		"the next round": {func(b *checkpoint) error { return b.finish("shop") }, "a b", 1, nil, counts{}},
 	} {

@@ -47,7 +47,7 @@ func (v *shardCheck) setDivergence(ctx context.Context, t *topov1.Tablet, req *t
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
 	_, err := v.Agent(t).SetDivergence(ctx, connect.NewRequest(req))
-	if err != nil && (v.differs || connect.CodeOf(err) != connect.CodeUnimplemented) {
+	if err != nil {
 		v.work.Note(t.GetAlias(), "its divergence record was not updated: "+err.Error())
 	}
 }

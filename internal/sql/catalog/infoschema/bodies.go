@@ -34,8 +34,8 @@ func (r Reader) completeBodies(routines map[[2]string]*catalog.Routine) {
 		if routine.Body == "" {
 			if hidden == nil {
 				hidden = map[[2]string]string{}
-				// An agent of an older release has not created the procedure. The bodies then stay
-				// empty.
+				// The procedure is missing until the agent has set up the server. The bodies then
+				// stay empty.
 				_ = r.Query("CALL "+BodiesProcedure+"('', '')", func(f []string) {
 					if len(f) == 3 {
 						hidden[[2]string(f)] = f[2]

@@ -292,9 +292,8 @@ func (laggingAgent) GetFullStatus(
 	context.Context, *connect.Request[tabletv1.GetFullStatusRequest],
 ) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
 	return connect.NewResponse(&tabletv1.GetFullStatusResponse{Status: &tabletv1.FullStatus{
-		Capabilities: &tabletv1.Capabilities{Names: []string{"streams_1"}},
-		Lag:          &tabletv1.LagStatus{HeartbeatLag: durationpb.New(time.Minute)},
-		Replication:  &tabletv1.ReplicationStatus{Receiver: proto.String("Yes"), Applier: proto.String("Yes")},
+		Lag:         &tabletv1.LagStatus{HeartbeatLag: durationpb.New(time.Minute)},
+		Replication: &tabletv1.ReplicationStatus{Receiver: proto.String("Yes"), Applier: proto.String("Yes")},
 	}}), nil
 }
 
