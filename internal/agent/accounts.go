@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/accounts"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -124,9 +125,8 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 // recordAccountsResult returns the new number of failures in a row. Other status fields report a
 // server that does not respond or is at its connection limit.
 func (a *Agent) recordAccountsResult(err error, failures int) int {
-	const errTooManyConnections = 1040
 	if last, _ := a.hub.Last(); err == nil || !last.GetServer().GetResponding() ||
-		errors.Is(err, context.DeadlineExceeded) || dba.Errno(err) == errTooManyConnections {
+		errors.Is(err, context.DeadlineExceeded) || errno.Is(err, errno.TooManyConnections) {
 		a.accounts.problem.Store(nil)
 		return 0
 	}

@@ -6,13 +6,12 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
-	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
@@ -292,7 +291,7 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 		if err == nil {
 			a.setupCheckedAt = time.Now()
 		}
-		if dba.Errno(err) == bootstrap.ErrAccessDenied { // the account was changed or the data was replaced
+		if errno.Is(err, errno.AccessDenied) { // the account was changed or the data was replaced
 			a.resetServerCache()
 		}
 		return err

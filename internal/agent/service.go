@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
@@ -586,7 +587,7 @@ func (s *service) ExecuteSql(
 // executeError distinguishes a statement that the server rejected from a failure to reach the
 // server.
 func executeError(err error) error {
-	if dba.Errno(err) != 0 {
+	if errno.Of(err) != 0 {
 		return connect.NewError(connect.CodeInvalidArgument, err)
 	}
 	return toRPCError(err)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -16,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 )
 
@@ -191,9 +190,7 @@ func checkShard(ctx context.Context, gateway, keyspace, shard string) error {
 // unlessRootRefused returns nil if a gateway refused root, which an administrator may have secured.
 // The refusal shows that the gateway is serving.
 func unlessRootRefused(err error) error {
-	const noKeyspace, denied, locked, lockedMariaDB = 1044, 1045, 3118, 4151
-	if my, ok := errors.AsType[*wire.MySQLError](err); ok &&
-		slices.Contains([]uint16{noKeyspace, denied, locked, lockedMariaDB}, my.Errno) {
+	if errno.Is(err, errno.DatabaseAccessDenied, errno.AccessDenied) || errno.IsAccountLocked(err) {
 		return nil
 	}
 	return err

@@ -1,5 +1,7 @@
 package errcode
 
+import "github.com/pelorusdb/pelorus/internal/mysql/errno"
+
 // Schema objects on shards.
 const (
 	NotShardLocal      Code = 1660 // object, reason, fix, opt-out
@@ -11,28 +13,28 @@ const (
 
 func constraintErrors() []Info {
 	return []Info{
-		{Code: NotShardLocal, Errno: 1235, State: "42000", RPC: FailedPrecondition,
+		{Code: NotShardLocal, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
 			Text: "%s cannot work on shards: %s; %s, or accept per-shard behavior with %s",
 			Args: []string{"object", "reason", "fix", "opt-out"},
 			Cause: "A server runs a foreign key, trigger, routine or event on its own shard only, and the object " +
 				"needs rows of other shards.",
 			Hint: "Change the object or the vschema as described in docs/guides/constraints.md."},
-		{Code: PlacementChange, Errno: 1235, State: "42000", RPC: FailedPrecondition,
+		{Code: PlacementChange, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
 			Text:  "table %s has rows that would be misplaced or inconsistent after %s; %s",
 			Args:  []string{"table", "change", "next step"},
 			Cause: "The change assigns existing rows to other shards, but does not move them.",
 			Hint:  "Copy the rows into a table with the new definition, or use pelorus movetables."},
-		{Code: ForeignKeysRefused, Errno: 1235, State: "42000", RPC: FailedPrecondition,
+		{Code: ForeignKeysRefused, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
 			Text:  "cannot create a foreign key in keyspace %s, whose foreign_key_mode is disallow",
 			Args:  []string{"keyspace"},
 			Cause: "The vschema forbids new foreign keys.",
 			Hint:  "Leave the foreign key out, or remove foreign_key_mode from the vschema."},
-		{Code: CounterUnavailable, Errno: 1467, State: "HY000", RPC: Unavailable,
+		{Code: CounterUnavailable, Errno: errno.AutoIncReadFailed, RPC: Unavailable,
 			Text: "cannot use the AUTO_INCREMENT counter of table %s", Args: []string{"table"},
 			Cause: "The keyspace's first shard stores the counter. It is down, or its agent runs release 0.2. " +
 				"A gateway's first use of a counter needs all shards.",
 			Hint: "Restore the shard or upgrade its agents, and repeat the statement."},
-		{Code: NoSuchProcedure, Errno: 1305, State: "42000", RPC: NotFound,
+		{Code: NoSuchProcedure, Errno: errno.NoSuchRoutine, RPC: NotFound,
 			Text: "PROCEDURE %s.%s does not exist", Args: []string{"keyspace", "procedure"},
 			Cause: "No shard of the keyspace has the procedure.", Hint: "Check the name, or create the procedure."},
 	}

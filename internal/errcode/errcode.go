@@ -53,7 +53,7 @@ const (
 type Info struct {
 	Code  Code
 	Errno uint16 // MySQL error number
-	State string // SQLSTATE, five characters
+	State string // SQLSTATE, five characters; an entry that omits it gets that of Errno
 	RPC   RPC
 	// Retry is true if the statement had no effect and a retry may succeed. Inside a transaction,
 	// the client must retry the whole transaction.

@@ -1,5 +1,7 @@
 package errcode
 
+import "github.com/pelorusdb/pelorus/internal/mysql/errno"
+
 // Inserts and unique keys across shards.
 const (
 	KeyDeadlock           Code = 1650 // key
@@ -13,35 +15,35 @@ const (
 
 func insertErrors() []Info {
 	return []Info{
-		{Code: KeyDeadlock, Errno: 1213, State: "40001", RPC: Aborted,
+		{Code: KeyDeadlock, Errno: errno.Deadlock, RPC: Aborted,
 			Text: "possible deadlock across shards on a value of key %s; try restarting transaction",
 			Args: []string{"key"},
 			Cause: "The transaction held row locks while it waited several seconds for another transaction that " +
 				"writes the same unique value on another shard. The gateway rolled it back.",
 			Hint: "Retry the transaction."},
-		{Code: KeyWaitTimeout, Errno: 1205, State: "HY000", RPC: DeadlineExceeded,
+		{Code: KeyWaitTimeout, Errno: errno.LockWaitTimeout, RPC: DeadlineExceeded,
 			Text: "Lock wait timeout exceeded for a value of key %s; try restarting transaction",
 			Args: []string{"key"},
 			Cause: "Another transaction writes the same unique value on another shard, and did not end within " +
 				"innodb_lock_wait_timeout.",
 			Hint: "Retry the statement."},
-		{Code: PartialLoad, Errno: 1105, State: "HY000", RPC: Aborted,
+		{Code: PartialLoad, Errno: errno.Unknown, RPC: Aborted,
 			Text: "LOAD DATA failed after it had committed the first %d rows: %s", Args: []string{"rows", "reason"},
 			Cause: "A file that is too large for one cross-shard transaction is committed in parts.",
 			Hint:  "Correct the cause, and skip the committed rows with IGNORE n LINES."},
-		{Code: InsertUnknownColumn, Errno: 1054, State: "42S22", RPC: InvalidArgument,
+		{Code: InsertUnknownColumn, Errno: errno.BadField, RPC: InvalidArgument,
 			Text: "Unknown column '%s' in 'field list'", Args: []string{"column"},
 			Cause: "The target of an INSERT lacks a column that the statement or the vschema names.",
 			Hint:  "Correct the name."},
-		{Code: InsertAmbiguousColumn, Errno: 1052, State: "23000", RPC: InvalidArgument,
+		{Code: InsertAmbiguousColumn, Errno: errno.AmbiguousName, RPC: InvalidArgument,
 			Text: "Column '%s' in field list is ambiguous", Args: []string{"column"},
 			Cause: "ON DUPLICATE KEY UPDATE reads a column that both the target and the query have.",
 			Hint:  "Qualify the column with its table."},
-		{Code: InsertReadsTarget, Errno: 1093, State: "HY000", RPC: InvalidArgument,
+		{Code: InsertReadsTarget, Errno: errno.TargetTableRead, RPC: InvalidArgument,
 			Text: "You can't specify target table '%s' for update in FROM clause", Args: []string{"table"},
 			Cause: "A subquery in the values of an INSERT reads the target, which MySQL does not allow.",
 			Hint:  "Use INSERT ... SELECT."},
-		{Code: NotInsertable, Errno: 1471, State: "HY000", RPC: InvalidArgument,
+		{Code: NotInsertable, Errno: errno.NotInsertable, RPC: InvalidArgument,
 			Text: "The target table %s of the INSERT is not insertable-into", Args: []string{"view"},
 			Cause: "The columns of the view are not distinct plain columns of a table.",
 			Hint:  "Insert into the table."},

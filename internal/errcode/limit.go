@@ -1,5 +1,7 @@
 package errcode
 
+import "github.com/pelorusdb/pelorus/internal/mysql/errno"
+
 // Limits that protect the gateway and the servers.
 const (
 	RowLimit       Code = 1501 // limit
@@ -16,50 +18,50 @@ const (
 
 func limitErrors() []Info {
 	return []Info{
-		{Code: RowLimit, Errno: 1104, State: "42000", RPC: ResourceExhausted,
+		{Code: RowLimit, Errno: errno.SelectTooBig, RPC: ResourceExhausted,
 			Text: "the statement needs more than %d rows in the gateway", Args: []string{"limit"},
 			Cause: "The gateway keeps rows in memory to sort, group or compare them across shards, up to a limit.",
 			Hint:  "Select fewer rows with WHERE or LIMIT, or raise the limit."},
-		{Code: ByteLimit, Errno: 1104, State: "42000", RPC: ResourceExhausted,
+		{Code: ByteLimit, Errno: errno.SelectTooBig, RPC: ResourceExhausted,
 			Text: "the statement needs more than %d bytes in the gateway", Args: []string{"limit"},
 			Cause: "The gateway keeps rows in memory to sort, group or compare them across shards, up to a limit.",
 			Hint:  "Select fewer rows, select fewer or smaller columns, or raise the limit."},
-		{Code: TimeLimit, Errno: 3024, State: "HY000", RPC: DeadlineExceeded,
+		{Code: TimeLimit, Errno: errno.QueryTimeout, RPC: DeadlineExceeded,
 			Text:  "query execution was interrupted, maximum statement execution time of %v exceeded",
 			Args:  []string{"duration"},
 			Cause: "The statement exceeded the session's max_execution_time or a time limit set in the gateway.",
 			Hint:  "Optimize the statement, or raise the time limit."},
-		{Code: StatementLimit, Errno: 1390, State: "HY000", RPC: ResourceExhausted,
+		{Code: StatementLimit, Errno: errno.TooManyPlaceholders, RPC: ResourceExhausted,
 			Text: "the statement has too many %s: the limit is %d", Args: []string{"elements", "limit"},
 			Cause: "Planning a statement of this size would use too much memory.",
 			Hint:  "Split the statement."},
-		{Code: MemoryLimit, Errno: 1041, State: "HY000", RPC: ResourceExhausted, Retry: true,
+		{Code: MemoryLimit, Errno: errno.OutOfResources, RPC: ResourceExhausted, Retry: true,
 			Text: "the gateway has reached its statement memory limit of %d bytes", Args: []string{"bytes"},
 			Cause: "The combined memory use of all running statements exceeds the gateway's limit.",
 			Hint:  "Retry, lower the concurrency, or raise the limit."},
-		{Code: WriteRowLimit, Errno: 1104, State: "42000", RPC: ResourceExhausted,
+		{Code: WriteRowLimit, Errno: errno.SelectTooBig, RPC: ResourceExhausted,
 			Text: "the statement would change more than %d rows through the gateway", Args: []string{"limit"},
 			Cause: "The rows of a cross-shard INSERT ... SELECT and of lookup vindex updates pass through the " +
 				"gateway, up to a limit.",
 			Hint: "Split the statement by key, or raise the limit."},
-		{Code: ClientStalled, Errno: 1161, State: "08S01", RPC: DeadlineExceeded, Closes: true,
+		{Code: ClientStalled, Errno: errno.NetWriteTimeout, RPC: DeadlineExceeded, Closes: true,
 			Text: "the client stalled for %v while other sessions waited for %s",
 			Args: []string{"duration", "a connection or memory"},
 			Cause: "The client stopped reading its results or did not finish sending a large command. It was using a " +
 				"pooled connection or memory that other sessions needed.",
 			Hint: "Find out what blocks the client. It should read results as they arrive and send each command " +
 				"without pausing."},
-		{Code: GatherLimit, Errno: 1104, State: "42000", RPC: ResourceExhausted,
+		{Code: GatherLimit, Errno: errno.SelectTooBig, RPC: ResourceExhausted,
 			Text: "the statement gathers more than %d %s from the shards (%s)", Args: []string{"limit", "unit", "flag"},
 			Cause: "No shard can answer the query alone, so the gateway copies the rows that it needs to one " +
 				"server, up to a limit.",
 			Hint: "Add filters, join on the sharding key, or raise the limit. EXPLAIN FORMAT=PELORUS shows what " +
 				"is copied."},
-		{Code: GatherBusy, Errno: 1041, State: "HY000", RPC: ResourceExhausted, Retry: true,
+		{Code: GatherBusy, Errno: errno.OutOfResources, RPC: ResourceExhausted, Retry: true,
 			Text: "%d other statements are already gathering rows from the shards", Args: []string{"limit"},
 			Cause: "The statement waited longer than --pool-wait for its turn.",
 			Hint:  "Retry, lower the concurrency, or raise --gather-concurrency."},
-		{Code: GatherValue, Errno: 1235, State: "42000", RPC: FailedPrecondition,
+		{Code: GatherValue, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
 			Text: "cannot copy a value between shards without changing it",
 			Cause: "The column's type has just changed, two shards have the same value of a unique key, or a " +
 				"JSON document contains a value taken from a BLOB or BIT column.",

@@ -1,5 +1,7 @@
 package errcode
 
+import "github.com/pelorusdb/pelorus/internal/mysql/errno"
+
 // Query statistics and query rules.
 const (
 	QueryBlocked      Code = 1540 // rule
@@ -11,23 +13,23 @@ const (
 
 func queryErrors() []Info {
 	return []Info{
-		{Code: QueryBlocked, Errno: 1148, State: "42000", RPC: FailedPrecondition,
+		{Code: QueryBlocked, Errno: errno.CommandNotAllowed, RPC: FailedPrecondition,
 			Text: "query rule %s blocks this statement", Args: []string{"rule"},
 			Cause: "An operator has blocked the statement's digest or its user.",
 			Hint:  "See the rule with `pelorus queries rule list`, and delete it if it is no longer needed."},
-		{Code: QueryThrottled, Errno: 1226, State: "42000", RPC: ResourceExhausted, Retry: true,
+		{Code: QueryThrottled, Errno: errno.UserLimitReached, RPC: ResourceExhausted, Retry: true,
 			Text: "query rule %s allows only %d such statements at once", Args: []string{"rule", "limit"},
 			Cause: "The statement waited a second for its turn on this gateway and was not run.",
 			Hint:  "Retry later, lower the concurrency, or raise the rule's limit."},
-		{Code: BadQueryRequest, Errno: 1210, State: "HY000", RPC: InvalidArgument,
+		{Code: BadQueryRequest, Errno: errno.WrongArguments, RPC: InvalidArgument,
 			Text: "%s", Args: []string{"detail"},
 			Cause: "A query rule, digest or statement in a request is not valid.",
 			Hint:  "Correct the value that the message names."},
-		{Code: NoSuchDigest, Errno: 1105, State: "HY000", RPC: NotFound,
+		{Code: NoSuchDigest, Errno: errno.Unknown, RPC: NotFound,
 			Text: "no gateway knows digest %s", Args: []string{"digest"},
 			Cause: "The statement has not run since the gateways started, or its digest was evicted.",
 			Hint:  "List the known digests with `pelorus queries top`."},
-		{Code: StatisticsMissing, Errno: 1105, State: "HY000", RPC: Unavailable,
+		{Code: StatisticsMissing, Errno: errno.Unknown, RPC: Unavailable,
 			Text: "cannot read the query statistics of a gateway (%s): %s", Args: []string{"gateway", "reason"},
 			Cause: "The gateway has just stopped, or its HTTP port is not reachable.",
 			Hint:  "Give each gateway an --http address that control nodes and other gateways can reach."},

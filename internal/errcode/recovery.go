@@ -1,5 +1,7 @@
 package errcode
 
+import "github.com/pelorusdb/pelorus/internal/mysql/errno"
+
 // Errors about orchestrator policy and recoveries.
 const (
 	HookRefused   Code = 2101 // hook, reason
@@ -8,11 +10,11 @@ const (
 
 func recoveryErrors() []Info {
 	return []Info{
-		{Code: HookRefused, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
+		{Code: HookRefused, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text: "hook %s does not allow the recovery: %s", Args: []string{"hook", "reason"},
 			Cause: "A \"before\" hook vetoed the recovery. The recovery did not start.",
 			Hint:  "Address the reason that the hook reported, or disable its veto in the --hooks file."},
-		{Code: PolicyInvalid, Errno: 1105, State: "HY000", RPC: InvalidArgument,
+		{Code: PolicyInvalid, Errno: errno.Unknown, RPC: InvalidArgument,
 			Text: "invalid orchestrator policy: %s", Args: []string{"detail"},
 			Cause: "A mode, maintenance window or recovery acknowledgement is incomplete or exceeds a limit.",
 			Hint:  "Correct the value named in the message. See docs/guides/orchestrator.md."},

@@ -1,6 +1,11 @@
 package errcode
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+)
 
 // area is a range of one hundred codes that are documented together.
 type area struct {
@@ -11,7 +16,7 @@ type area struct {
 
 // areas returns all entries grouped by area, in code order. Each area is defined in its own file.
 func areas() []area {
-	return []area{
+	all := []area{
 		{1000, "Statements that cannot run as written", statementErrors()},
 		{1100, "Names and vschemas", nameErrors()},
 		{1200, "Transactions and outcomes", txnErrors()},
@@ -27,6 +32,13 @@ func areas() []area {
 		{2100, "The orchestrator", recoveryErrors()},
 		{2300, "Backups", backupErrors()},
 	}
+	for _, a := range all {
+		for i := range a.entries {
+			in := &a.entries[i]
+			in.State = cmp.Or(in.State, errno.State(in.Errno))
+		}
+	}
+	return all
 }
 
 // registry contains all entries, sorted by code. It is never modified after initialization.

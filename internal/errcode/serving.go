@@ -1,5 +1,7 @@
 package errcode
 
+import "github.com/pelorusdb/pelorus/internal/mysql/errno"
+
 // Errors about shard availability and connections to servers.
 const (
 	NoPrimary          Code = 1301 // shard
@@ -17,47 +19,47 @@ const (
 
 func servingErrors() []Info {
 	return []Info{
-		{Code: NoPrimary, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
+		{Code: NoPrimary, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "shard %s has no serving primary", Args: []string{"shard"},
 			Cause: "The primary is down, a reparent is in progress, or the shard has never had a primary.",
 			Hint:  "Wait for the recovery to finish. Check \"pelorus status\" and \"pelorus recovery list\"."},
-		{Code: NoReplica, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
+		{Code: NoReplica, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "no healthy %s serves shard %s", Args: []string{"tablet type", "shard"},
 			Cause: "The shard has no tablets of this type, or all of them are down or lagging too far behind.",
 			Hint:  "See \"pelorus tablet list\", add replicas, or read from the primary."},
-		{Code: PoolExhausted, Errno: 1041, State: "HY000", RPC: ResourceExhausted, Retry: true,
+		{Code: PoolExhausted, Errno: errno.OutOfResources, RPC: ResourceExhausted, Retry: true,
 			Text: "no free connection to tablet %s in a pool of %d", Args: []string{"tablet", "size"},
 			Cause: "All connections in the gateway's pool for the server were busy or reserved for other users, " +
 				"and the statement timed out waiting for one.",
 			Hint: "Look for slow statements and long transactions (SHOW PROCESSLIST), or raise the pool size."},
-		{Code: ServerUnreachable, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
+		{Code: ServerUnreachable, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "cannot connect to the server at %s", Args: []string{"address"},
 			Cause: "The server is down or unreachable over the network.",
 			Hint:  "Check \"pelorus status\". Recovery of a dead primary starts automatically."},
-		{Code: BufferFull, Errno: 3168, State: "HY000", RPC: ResourceExhausted, Retry: true,
+		{Code: BufferFull, Errno: errno.ServerUnavailable, RPC: ResourceExhausted, Retry: true,
 			Text: "shard %s is being reparented and the failover buffer is full", Args: []string{"shard"},
 			Cause: "The gateway buffers a limited number of statements during a failover.",
 			Hint:  "Retry in a second."},
-		{Code: KeyspaceIncomplete, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
+		{Code: KeyspaceIncomplete, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "keyspace '%s' has no serving shard for %s", Args: []string{"keyspace", "key range"},
 			Cause: "The serving shards do not cover all keyspace ids.",
 			Hint:  "Check \"pelorus shard list KEYSPACE\" and mark the missing shard as serving."},
-		{Code: ServerLost, Errno: 3168, State: "HY000", RPC: Unavailable,
+		{Code: ServerLost, Errno: errno.ServerUnavailable, RPC: Unavailable,
 			Text: "lost connection to the server at %s during the query", Args: []string{"address"},
 			Cause: "The server went down or closed the connection during a read. The client may already have " +
 				"received some rows.",
 			Hint: "Retry the statement. No data was changed."},
-		{Code: NotReady, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
+		{Code: NotReady, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "the gateway is not ready: %s", Args: []string{"reason"},
 			Cause: "The gateway has not read the topology yet.",
 			Hint:  "Wait until the gateway's /healthz reports that it is ready. Check that etcd is reachable."},
-		{Code: ServerFull, Errno: 1041, State: "HY000", RPC: ResourceExhausted, Retry: true,
+		{Code: ServerFull, Errno: errno.OutOfResources, RPC: ResourceExhausted, Retry: true,
 			Text: "the server at %s has reached its connection limit", Args: []string{"address"},
 			Cause: "The server has reached max_connections or the account's connection limit. The statement timed " +
 				"out before the gateway could open a connection.",
 			Hint: "Run SHOW PROCESSLIST on the server to see which clients are connected. Keep the sum of all " +
 				"gateways' pool sizes below max_connections, or raise max_connections."},
-		{Code: ServerStalled, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
+		{Code: ServerStalled, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "the shard is unavailable and the statement had no effect: %s", Args: []string{"cause"},
 			Cause: "The server has not responded, or has completed no commit, for the gateway's --stall-timeout. " +
 				"While only commits are blocked, reads still work.",

@@ -1,5 +1,7 @@
 package errcode
 
+import "github.com/pelorusdb/pelorus/internal/mysql/errno"
+
 // Statements that the gateway cannot run as they are written.
 const (
 	Unsupported        Code = 1001 // feature, workaround
@@ -21,78 +23,78 @@ const (
 
 func statementErrors() []Info {
 	return []Info{
-		{Code: Unsupported, Errno: 1235, State: "42000", RPC: Unimplemented,
+		{Code: Unsupported, Errno: errno.NotSupportedYet, RPC: Unimplemented,
 			Text: "%s is not supported on a sharded keyspace; %s", Args: []string{"feature", "workaround"},
 			Cause: "The statement combines rows from several shards in a way that this release does not support.",
 			Hint: "Use the workaround in the message. Usually this means filtering on the sharding key or splitting " +
 				"the statement."},
-		{Code: SyntaxError, Errno: 1064, State: "42000", RPC: InvalidArgument,
+		{Code: SyntaxError, Errno: errno.Syntax, RPC: InvalidArgument,
 			Text: "syntax error: %s", Args: []string{"detail"},
 			Cause: "The gateway cannot parse the statement well enough to route it.",
 			Hint: "Correct the statement. On an unsharded keyspace, statements are forwarded without parsing, so " +
 				"the client sees the server's error instead."},
-		{Code: CrossShardSubquery, Errno: 1235, State: "42000", RPC: Unimplemented,
+		{Code: CrossShardSubquery, Errno: errno.NotSupportedYet, RPC: Unimplemented,
 			Text:  "the subquery %s needs rows from different shards than the outer statement",
 			Args:  []string{"location"},
 			Cause: "No equality between sharding keys ties the subquery and the outer statement to the same shard.",
 			Hint: "Correlate them on their primary vindex columns, or run the subquery first and substitute " +
 				"its results."},
-		{Code: CrossKeyspace, Errno: 1235, State: "42000", RPC: Unimplemented,
+		{Code: CrossKeyspace, Errno: errno.NotSupportedYet, RPC: Unimplemented,
 			Text:  "the statement uses tables from several keyspaces (%s), which are on different servers",
 			Args:  []string{"keyspaces"},
 			Cause: "Each keyspace has its own servers, so no single server has all the tables in the statement.",
 			Hint:  "Use tables from one keyspace, or make the smaller table a reference table in the other keyspace."},
-		{Code: EmptyQuery, Errno: 1065, State: "42000", RPC: InvalidArgument,
+		{Code: EmptyQuery, Errno: errno.EmptyQuery, RPC: InvalidArgument,
 			Text:  "the statement is empty",
 			Cause: "The client sent no statement, or only white space or a semicolon.",
 			Hint:  "Send a non-empty statement. The connection remains usable."},
-		{Code: NotOnReplica, Errno: 1290, State: "HY000", RPC: FailedPrecondition,
+		{Code: NotOnReplica, Errno: errno.OptionPrevents, RPC: FailedPrecondition,
 			Text:  "%s writes or locks, but the session reads from replicas (USE ...@replica)",
 			Args:  []string{"statement"},
 			Cause: "The session targets replicas, which do not accept writes or locking reads.",
 			Hint:  "USE the keyspace without @replica for this statement."},
-		{Code: BadParameterCount, Errno: 1210, State: "HY000", RPC: InvalidArgument,
+		{Code: BadParameterCount, Errno: errno.WrongArguments, RPC: InvalidArgument,
 			Text: "the statement takes %d parameters, %d were given", Args: []string{"expected", "given"},
 			Cause: "A prepared statement was executed with the wrong number of parameters.",
 			Hint:  "Bind one value per question mark."},
-		{Code: ColumnCount, Errno: 1136, State: "21S01", RPC: InvalidArgument,
+		{Code: ColumnCount, Errno: errno.ValueCount, RPC: InvalidArgument,
 			Text: "column count doesn't match value count at row %d", Args: []string{"row"},
 			Cause: "A row of an INSERT has more or fewer values than columns.",
 			Hint: "Give one value per column. If the statement names no columns, the vschema must list them " +
 				"all in order."},
-		{Code: UnsafeUpdate, Errno: 1175, State: "HY000", RPC: FailedPrecondition,
+		{Code: UnsafeUpdate, Errno: errno.UnsafeUpdate, RPC: FailedPrecondition,
 			Text: "safe update mode: the statement has no WHERE clause that uses a key column, and would touch " +
 				"every shard",
 			Cause: "sql_safe_updates is on in the session.",
 			Hint:  "Add a WHERE clause with a key, add a LIMIT, or SET sql_safe_updates = 0."},
-		{Code: AggregateScatter, Errno: 1235, State: "42000", RPC: Unimplemented,
+		{Code: AggregateScatter, Errno: errno.NotSupportedYet, RPC: Unimplemented,
 			Text: "%s across shards cannot be computed from partial results", Args: []string{"function"},
 			Cause: "The function needs all of its input rows on one server.",
 			Hint:  "Filter on the sharding key in the WHERE clause, or group by the sharding key."},
-		{Code: MultiStatementsOff, Errno: 1064, State: "42000", RPC: InvalidArgument,
+		{Code: MultiStatementsOff, Errno: errno.Syntax, RPC: InvalidArgument,
 			Text:  "the query contains several statements, but the client did not enable multi-statement support",
 			Cause: "The client connected without CLIENT_MULTI_STATEMENTS.",
 			Hint:  "Send one statement at a time, or turn multiple statements on in the driver."},
-		{Code: DatabaseManaged, Errno: 1044, State: "42000", RPC: PermissionDenied,
+		{Code: DatabaseManaged, Errno: errno.DatabaseAccessDenied, RPC: PermissionDenied,
 			Text: "%s DATABASE %s: databases are keyspaces and cannot be managed through SQL; use \"%s\"",
 			Args: []string{"verb", "name", "command"},
 			Cause: "Gateway clients can create and drop tables but not keyspaces, because a keyspace needs its " +
 				"own servers.",
 			Hint: "Run the command in the message. CREATE DATABASE IF NOT EXISTS succeeds for an existing keyspace, " +
 				"and DROP DATABASE IF EXISTS succeeds for a nonexistent one."},
-		{Code: AccountManaged, Errno: 1235, State: "42000", RPC: InvalidArgument,
+		{Code: AccountManaged, Errno: errno.NotSupportedYet, RPC: InvalidArgument,
 			Text: "%s is not supported for gateway accounts", Args: []string{"feature"},
 			Cause: "Gateway accounts are separate from server accounts. They have no roles, column or routine " +
 				"privileges, password policies or privileges that administer a server.",
 			Hint: "See the users guide for the supported statements and privileges."},
-		{Code: PartialDDL, Errno: 1105, State: "HY000", RPC: Aborted,
+		{Code: PartialDDL, Errno: errno.Unknown, RPC: Aborted,
 			Text: "the schema change succeeded on shards %s, but failed on %s; %s",
 			Args: []string{"shards", "shards with their errors", "next step"},
 			Cause: "Each shard applies and commits DDL independently. A failure on one shard does not roll back " +
 				"the others.",
 			Hint: "Fix the cause on the failed shards, then follow the instructions in the message. Until then, the " +
 				"schema differs between shards."},
-		{Code: UnsafeDefault, Errno: 1235, State: "42000", RPC: InvalidArgument,
+		{Code: UnsafeDefault, Errno: errno.NotSupportedYet, RPC: InvalidArgument,
 			Text: "cannot add a column whose default differs between servers; add it without the default, " +
 				"then use ALTER COLUMN ... SET DEFAULT and UPDATE",
 			Cause: "ALTER TABLE is logged as a statement. With a default such as UUID(), replicas and restores " +

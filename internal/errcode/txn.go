@@ -1,5 +1,7 @@
 package errcode
 
+import "github.com/pelorusdb/pelorus/internal/mysql/errno"
+
 // Errors about transactions and the outcome of writes.
 const (
 	MultiShardInSingle  Code = 1201 // open shard, other shard
@@ -19,13 +21,13 @@ const (
 
 func txnErrors() []Info {
 	return []Info{
-		{Code: MultiShardInSingle, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
+		{Code: MultiShardInSingle, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text:  "the transaction is on shard %s and would now write to %s, but transaction_mode is 'single'",
 			Args:  []string{"shard", "other shard"},
 			Cause: "The session allows transactions on one shard only.",
 			Hint: "SET transaction_mode = 'atomic', or keep the transaction to one sharding key. The transaction is " +
 				"still open."},
-		{Code: OutcomeUnknown, Errno: 1180, State: "HY000", RPC: Unknown,
+		{Code: OutcomeUnknown, Errno: errno.CommitFailed, RPC: Unknown,
 			Text: "the outcome of the COMMIT is not known: %s", Args: []string{"detail"}, Closes: true,
 			Cause: "The gateway lost its connection to a server after sending COMMIT, or the server reported a " +
 				"shutdown or a killed statement. The transaction may or may not have committed. If the message " +
@@ -34,40 +36,40 @@ func txnErrors() []Info {
 				"transaction is committed or rolled back on all shards within seconds."},
 		// Errno 2013 would fit best, but MariaDB's client library treats a server error in the
 		// range 2000 to 2999 as a malformed packet.
-		{Code: OutcomeUnknownClose, Errno: 1180, State: "HY000", RPC: Unknown,
+		{Code: OutcomeUnknownClose, Errno: errno.CommitFailed, RPC: Unknown,
 			Text:  "lost connection to the server during the query; whether it took effect is not known",
 			Cause: "The gateway lost its connection to a server during an autocommit write.", Closes: true,
 			Hint: "Reconnect and check whether the change is present before retrying."},
-		{Code: TxnRolledBack, Errno: 1213, State: "40001", RPC: Aborted, Retry: true,
+		{Code: TxnRolledBack, Errno: errno.Deadlock, RPC: Aborted, Retry: true,
 			Text: "the transaction was rolled back: %s", Args: []string{"reason"},
 			Cause: "A server aborted the transaction because of a deadlock, a reparent, or a lost connection " +
 				"before COMMIT.",
 			Hint: "Retry the whole transaction."},
-		{Code: PrepareFailed, Errno: 1180, State: "HY000", RPC: Aborted, Retry: true,
+		{Code: PrepareFailed, Errno: errno.CommitFailed, RPC: Aborted, Retry: true,
 			Text:  "shard %s could not prepare the transaction, so it was rolled back on all shards",
 			Args:  []string{"shard"},
 			Cause: "The prepare phase of a cross-shard commit failed on one shard. No shard committed.",
 			Hint:  "Retry the whole transaction. The server's error is appended to the message."},
-		{Code: XAForbidden, Errno: 1399, State: "XAE07", RPC: Unimplemented,
+		{Code: XAForbidden, Errno: errno.XAWrongState, RPC: Unimplemented,
 			Text: "XA statements are not accepted: a prepared XA transaction could bypass server fencing",
 			Cause: "MySQL and MariaDB allow XA transactions to commit on read-only servers, and may lose them " +
 				"in a crash.",
 			Hint: "Use ordinary transactions. They are atomic across shards."},
-		{Code: RedoTooLarge, Errno: 1197, State: "HY000", RPC: ResourceExhausted,
+		{Code: RedoTooLarge, Errno: errno.TransactionCacheFull, RPC: ResourceExhausted,
 			Text:  "the cross-shard transaction has %d bytes of statements, more than the limit of %d",
 			Args:  []string{"bytes", "limit"},
 			Cause: "Atomic commit stores the statements until all shards have committed, up to a size limit.",
 			Hint:  "Split the transaction, or raise the limit."},
-		{Code: PartialWrite, Errno: 1180, State: "HY000", RPC: Aborted,
+		{Code: PartialWrite, Errno: errno.CommitFailed, RPC: Aborted,
 			Text:  "the transaction was committed on %d of %d shards only (transaction_mode is 'multi')",
 			Args:  []string{"committed", "total"},
 			Cause: "In mode 'multi' shards commit one after another; one of them failed.",
 			Hint:  "Repair the data manually, and use transaction_mode = 'atomic'."},
-		{Code: TxnStateChange, Errno: 1568, State: "25001", RPC: FailedPrecondition,
+		{Code: TxnStateChange, Errno: errno.TransactionInProgress, RPC: FailedPrecondition,
 			Text:  "transaction characteristics can't be changed while a transaction is in progress",
 			Cause: "SET TRANSACTION and transaction_mode apply to transactions that begin later.",
 			Hint:  "COMMIT or ROLLBACK first."},
-		{Code: NotReplayable, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
+		{Code: NotReplayable, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text: "the transaction was rolled back: its statements are unsafe for replay on both %s (%s) and %s (%s)",
 			Args: []string{"shard", "reason", "other shard", "other reason"},
 			Cause: "Atomic commit stores the statements of a cross-shard transaction so that recovery can replay " +
@@ -76,18 +78,18 @@ func txnErrors() []Info {
 				"Only one shard of a transaction may run such statements.",
 			Hint: "Select nondeterministic values first and write them as constants, identify rows by key instead " +
 				"of with LIMIT, or give up atomicity with SET transaction_mode = 'multi'."},
-		{Code: SessionLost, Errno: 1053, State: "08S01", RPC: Aborted, Retry: true, Closes: true,
+		{Code: SessionLost, Errno: errno.ServerShutdown, RPC: Aborted, Retry: true, Closes: true,
 			Text: "this session's named locks, table locks or temporary tables were lost with their server; reconnect",
 			Cause: "This session state exists on a single server, which was fenced, has failed or is no longer the " +
 				"primary. Other sessions may have acquired the locks since. The statement that received this error " +
 				"did not run.",
 			Hint: "Reconnect, then reacquire the locks or recreate the temporary tables before continuing."},
-		{Code: Deadlock, Errno: 1213, State: "40001", RPC: Aborted, Retry: true,
+		{Code: Deadlock, Errno: errno.Deadlock, RPC: Aborted, Retry: true,
 			Text: "Deadlock found when trying to get lock across shards; try restarting transaction",
 			Cause: "Transactions waited for each other's row locks on different shards. The gateway rolled back " +
 				"the youngest one on all shards.",
 			Hint: "Retry the whole transaction. Lock rows in a consistent order to avoid deadlocks."},
-		{Code: NoSnapshot, Errno: 1105, State: "HY000", RPC: Unavailable, Retry: true,
+		{Code: NoSnapshot, Errno: errno.Unknown, RPC: Unavailable, Retry: true,
 			Text: "no consistent snapshot across shards: %s", Args: []string{"reason"},
 			Cause: "When the transaction started WITH CONSISTENT SNAPSHOT, a shard was unavailable or had not " +
 				"finished a committed cross-shard transaction.",

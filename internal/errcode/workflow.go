@@ -1,5 +1,7 @@
 package errcode
 
+import "github.com/pelorusdb/pelorus/internal/mysql/errno"
+
 // Workflows and their journal.
 const (
 	WorkflowInvalid      Code = 2001 // detail
@@ -14,40 +16,40 @@ const (
 
 func workflowErrors() []Info {
 	return []Info{
-		{Code: WorkflowInvalid, Errno: 1105, State: "HY000", RPC: InvalidArgument,
+		{Code: WorkflowInvalid, Errno: errno.Unknown, RPC: InvalidArgument,
 			Text: "invalid workflow: %s", Args: []string{"detail"},
 			Cause: "A name, step list or stored value of the workflow is empty, duplicated or too large.",
 			Hint:  "Correct the value named in the message. The limits are listed in docs/concepts/workflows.md."},
-		{Code: WorkflowRefused, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
+		{Code: WorkflowRefused, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text: "workflow %s is %s: %s", Args: []string{"id", "state", "reason"},
 			Cause: "The request is not valid in the workflow's current state.",
 			Hint: "Check \"pelorus workflow show\". Wait for the current operation to finish, or resume or cancel " +
 				"the workflow."},
-		{Code: WorkflowNoReturn, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
+		{Code: WorkflowNoReturn, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text:  "workflow %s can no longer be canceled: %s; next step: %s",
 			Args:  []string{"id", "reason", "next step"},
 			Cause: "The workflow has passed, or may have passed, its point of no return and cannot be rolled back.",
 			Hint:  "Take the next step given in the message."},
-		{Code: WorkflowConflict, Errno: 1205, State: "HY000", RPC: FailedPrecondition,
+		{Code: WorkflowConflict, Errno: errno.LockWaitTimeout, RPC: FailedPrecondition,
 			Text: "%s belongs to workflow %s, which has not finished", Args: []string{"resource", "id"},
 			Cause: "Two workflows on the same resource would interfere with each other.",
 			Hint: "Wait for that workflow to finish, or cancel it. \"pelorus workflow show\" reports what it is " +
 				"waiting for."},
-		{Code: WorkflowUnknownSteps, Errno: 1235, State: "42000", RPC: FailedPrecondition,
+		{Code: WorkflowUnknownSteps, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
 			Text: "this control node does not know the steps of workflow %s of kind %s", Args: []string{"id", "kind"},
 			Cause: "The workflow was started by a control node that runs a different release.",
 			Hint: "Use a control node of that release to finish the workflow. Any control node can pause " +
 				"or cancel it."},
-		{Code: NotOnline, Errno: 1846, State: "0A000", RPC: FailedPrecondition,
+		{Code: NotOnline, Errno: errno.AlterNotSupported, RPC: FailedPrecondition,
 			Text: "the schema change cannot run online: %s", Args: []string{"reason"},
 			Cause: "A shadow table cannot replace this table, or cannot carry out this statement.",
 			Hint: "Remove the obstacle, or use the direct strategy, which runs the server's own ALTER TABLE on " +
 				"each shard. See docs/guides/schema-changes.md."},
-		{Code: RowDoesNotFit, Errno: 1265, State: "01000", RPC: FailedPrecondition,
+		{Code: RowDoesNotFit, Errno: errno.DataTruncated, RPC: FailedPrecondition,
 			Text: "row (%s) of table %s does not fit the other definition: %s", Args: []string{"key", "table", "cause"},
 			Cause: "An online schema change or its revert would have to alter a value or drop a row.",
 			Hint:  "Correct or delete the row, and repeat the command. The table is unchanged."},
-		{Code: NoControlNode, Errno: 1105, State: "HY000", RPC: Unavailable, Retry: true,
+		{Code: NoControlNode, Errno: errno.Unknown, RPC: Unavailable, Retry: true,
 			Text:  "no control node has accepted the request; nothing was changed",
 			Cause: "Control nodes run online schema changes, and none of this release is running.",
 			Hint:  "Start or upgrade a control node, and repeat the statement."},

@@ -13,7 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
 	"github.com/pelorusdb/pelorus/internal/version"
@@ -24,7 +24,6 @@ const (
 	loginRetry, loginRecheck = 2 * time.Second, 30 * time.Second
 	loginTimeout             = 5 * time.Second
 	maxLoginTests            = 8
-	errAccessDenied          = 1045
 )
 
 // loginCheck is the result of testing the gateway's own login on the primaries.
@@ -84,7 +83,7 @@ func (c *loginCheck) run(ctx context.Context, test *loginTest, p *pool.Pool, sha
 		*test = loginTest{due: time.Now().Add(loginRecheck)}
 		return
 	}
-	if e, ok := errors.AsType[*wire.MySQLError](err); ok && e.Errno == errAccessDenied ||
+	if errno.Is(err, errno.AccessDenied) ||
 		errors.Is(err, client.ErrTLS) {
 		c.rejected.Store(true)
 	}

@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"hash/fnv"
 	"slices"
+	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
@@ -57,7 +59,8 @@ func NamedWriteBlockSQL(name, database, table string, exemptUsers []string) []st
 			" FOR EACH ROW IF (@_pelorus_bypass IS NULL OR "+flavor.HasPrefixSQL("USER()", flavor.UserAccountPrefix)+
 			") AND SUBSTRING_INDEX(USER(), '@', 1) NOT IN ("+
 			strings.Join(names, ", ")+
-			") THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1836, MESSAGE_TEXT = 'The table is read-only here: its "+
+			") THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = "+strconv.Itoa(errno.ReadOnlyMode)+
+			", MESSAGE_TEXT = 'The table is read-only here: its "+
 			"rows are being moved'; END IF")
 	}
 	return out
@@ -70,7 +73,8 @@ func PauseInsertsSQL(database, table string, until string) string {
 	return "CREATE TRIGGER " + writeBlockTrigger(database, table, "i") + " BEFORE INSERT ON " + value.Ident(database) +
 		"." + value.Ident(table) +
 		" FOR EACH ROW IF UTC_TIMESTAMP() < " + value.String(until) +
-		" THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1836, MESSAGE_TEXT = 'The table is read-only for a moment: " +
+		" THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = " + strconv.Itoa(errno.ReadOnlyMode) +
+		", MESSAGE_TEXT = 'The table is read-only for a moment: " +
 		"other servers take its rows'; END IF"
 }
 

@@ -158,12 +158,6 @@ func SelectRecord(txnID string) string {
 	return "SELECT db, settings, statement FROM " + redoTable + whereTxn(txnID) + " AND seq = 0"
 }
 
-// Error numbers for LockRecord when another session holds the lock.
-const (
-	NoWaitMySQL   = 3572
-	NoWaitMariaDB = 1205
-)
-
 // CountByCoordinators returns a query that counts the records awaiting a decision from the given
 // coordinators. The list must not be empty.
 func CountByCoordinators(coordinators []string) string {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -176,9 +177,9 @@ func testLocks(t *testing.T, srv *servers.Server) {
 	insert := func(id string) string {
 		return string(redo.InsertRecord(&redo.Record{TxnID: id, Statements: []redo.Statement{{SQL: []byte("x")}}}))
 	}
-	noWait := uint16(redo.NoWaitMySQL)
+	noWait := uint16(errno.LockNoWait)
 	if srv.Flavor == servers.MariaDB {
-		noWait = redo.NoWaitMariaDB
+		noWait = errno.LockWaitTimeout
 	}
 	for name, lock := range map[string]func(id string) string{"delete": redo.DeleteRecord, "select": redo.LockRecord} {
 		a.exec(insert("m"))

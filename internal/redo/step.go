@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // The accounts that run application statements have no privileges on the sidecar tables. They reach
@@ -23,7 +25,7 @@ const (
 const KeysRow = "commit_keys"
 
 // NoRecord is the error number of Steps.Lock and Steps.Delete if the record does not exist.
-const NoRecord = 1032
+const NoRecord = errno.KeyNotFound
 
 // Steps builds the calls for one server connection. They fail on any other.
 type Steps struct {
@@ -81,9 +83,8 @@ func StepDefinition() string {
 // ProofDefinition returns the parameter list and body of ProofProcedure. Its definer must lack the
 // UPDATE privilege.
 func ProofDefinition(mariaDB bool) string {
-	const accessDenied = 1227
-	const tableDenied = "1142, 1290" // by privileges or by read_only
-	deny := signal(accessDenied, "Access denied; the proof does not match the app password of this server")
+	tableDenied := fmt.Sprintf("%d, %d", errno.TableAccessDenied, errno.OptionPrevents) // by privileges or by read_only
+	deny := signal(errno.PrivilegeNeeded, "Access denied; the proof does not match the app password of this server")
 	body := "BEGIN DECLARE k varbinary(64); DECLARE message longblob DEFAULT " +
 		"CONCAT(CONNECTION_ID() & 4294967295, ':', HEX(step), ':', HEX(id), ':', HEX(shards)); "
 	if mariaDB {
@@ -91,7 +92,8 @@ func ProofDefinition(mariaDB bool) string {
 		// table lets the UPDATE pass.
 		genuine := func(table, column string) string {
 			return "BEGIN DECLARE EXIT HANDLER FOR " + tableDenied + " BEGIN END; UPDATE " + table + " SET " + column +
-				" = '' WHERE 0; " + signal(accessDenied, "Access denied; a temporary table hides "+table) + " END; "
+				" = '' WHERE 0; " +
+				signal(errno.PrivilegeNeeded, "Access denied; a temporary table hides "+table) + " END; "
 		}
 		body += genuine(meta, "name") + "IF step = 'commit' THEN " + genuine(decisionTable, "txn_id") +
 			"ELSE " + genuine(redoTable, "txn_id") + "END IF; "
@@ -105,6 +107,6 @@ func ProofDefinition(mariaDB bool) string {
 		" END IF; END IF; END"
 }
 
-func signal(errno int, text string) string {
-	return fmt.Sprintf("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = %d, MESSAGE_TEXT = '%s';", errno, text)
+func signal(number int, text string) string {
+	return fmt.Sprintf("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = %d, MESSAGE_TEXT = '%s';", number, text)
 }

@@ -15,8 +15,8 @@ import (
 // layers lists the packages under internal/ by layer, lowest first. A package may import its own
 // layer and lower ones. Every package must be assigned to a layer here.
 var layers = [][]string{
-	{"atomicfile", "audit", "errcode", "fact", "filelock", "hostpause", "obs", "retry", "testenv", "version"},
-	{"mysql"},
+	{"atomicfile", "audit", "fact", "filelock", "hostpause", "obs", "retry", "testenv", "version"},
+	{"mysql", "errcode"},
 	{"sql"},
 	{"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight"},
 	{"gateway", "agent", "orch", "ops"},
@@ -29,6 +29,7 @@ var roles = []string{"internal/gateway", "internal/agent", "internal/orch", "int
 // pure packages have no goroutine, clock, network, disk or global randomness.
 var pure = []string{
 	"internal/errcode", "internal/fact",
+	"internal/mysql/errno",
 	"internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
 	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",
 	"internal/sql/semantics", "internal/sql/logical", "internal/sql/effects", "internal/sql/constraint",

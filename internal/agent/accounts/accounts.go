@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -166,7 +166,7 @@ func (m *Manager) syncRoot(ctx context.Context) error {
 		r != nil && r.err == nil && slices.Equal(r.passwords, root.passwords) {
 		return nil
 	}
-	if client.IsLoginDenied(m.cfg.Root.Session(ctx, func(*dba.Conn) error { return nil })) {
+	if errno.IsLoginDenied(m.cfg.Root.Session(ctx, func(*dba.Conn) error { return nil })) {
 		m.records[root.Account] = &record{passwords: root.passwords}
 		return nil
 	}

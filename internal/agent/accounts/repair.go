@@ -12,16 +12,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-)
-
-// Server error numbers.
-const (
-	errNoSuchThread = 1094
-	errNoSuchTable  = 1146
-	errLockWait     = 1205
-	errOffline      = 3032
 )
 
 // writeTimeout bounds the time for which a repair keeps the server's role from changing.
@@ -59,7 +51,7 @@ func (m *Manager) repair(ctx context.Context, list []*account, found map[string]
 	err := m.session(ctx, m.cfg.DB, func(c *dba.Conn) error {
 		for _, a := range list {
 			switch ch, err := m.examine(ctx, c, a, found[a.User]); {
-			case err != nil && dba.Errno(err) == 0:
+			case err != nil && errno.Of(err) == 0:
 				return err
 			case err == nil && (ch.setPassword || ch.drop || len(ch.statements) > 0):
 				changes = append(changes, ch)
@@ -75,7 +67,8 @@ func (m *Manager) repair(ctx context.Context, list []*account, found map[string]
 	err = m.write(ctx, func(ctx context.Context, c *dba.Conn, locked bool) error {
 		for _, ch := range changes {
 			ch.err = m.apply(ctx, c, ch, locked)
-			if n := dba.Errno(ch.err); ch.err != nil && (n == 0 || n == errLockWait) { // the others would fail too
+			if n := errno.Of(ch.err); ch.err != nil && (n == 0 || n == errno.LockWaitTimeout) {
+				// The others would fail too.
 				return fmt.Errorf("update account %s: %w", ch.User, ch.err)
 			}
 		}
@@ -116,7 +109,7 @@ func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found au
 		ch.drop = a.retired && time.Since(r.since) > keepRetired
 		return ch, nil
 	}
-	if err = m.checkLogin(ctx, a, found); client.IsLoginDenied(err) || errors.Is(err, errOtherPassword) {
+	if err = m.checkLogin(ctx, a, found); errno.IsLoginDenied(err) || errors.Is(err, errOtherPassword) {
 		ch.setPassword, ch.disconnect, err = true, a.retired || found.overwritten(), nil
 	}
 	return ch, err
@@ -137,7 +130,7 @@ func (m *Manager) checkLogin(ctx context.Context, a *account, found authenticati
 	}
 	for _, password := range a.passwords {
 		err := dba.Open(m.cfg.DB.As(a.User, password)).Session(ctx, func(*dba.Conn) error { return nil })
-		if n := dba.Errno(err); err != nil && n != errOffline && !flavor.IsAccountLocked(n) {
+		if err != nil && !errno.Is(err, errno.OfflineMode) && !errno.IsAccountLocked(err) {
 			return err
 		}
 	}
@@ -171,7 +164,7 @@ func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked boo
 	}
 	for _, s := range ch.statements {
 		err := c.Exec(ctx, s)
-		if parts := grantPattern.FindStringSubmatch(s); dba.Errno(err) == errNoSuchTable && parts != nil {
+		if parts := grantPattern.FindStringSubmatch(s); errno.Is(err, errno.NoSuchTable) && parts != nil {
 			// A grant on a table that does not exist yet must include CREATE.
 			err = c.Exec(ctx, strings.Replace(s, "GRANT ", "GRANT CREATE, ", 1))
 			if err == nil && !slices.Contains(ch.grants[parts[2]], "CREATE") {
@@ -211,7 +204,7 @@ func (m *Manager) disconnect(ctx context.Context, c *dba.Conn, user string) erro
 		if err == nil {
 			err = c.Exec(ctx, m.fl.Kill(id))
 		}
-		if err != nil && dba.Errno(err) != errNoSuchThread {
+		if err != nil && !errno.Is(err, errno.NoSuchThread) {
 			return err
 		}
 	}
@@ -245,7 +238,7 @@ func (m *Manager) write(ctx context.Context, f func(ctx context.Context, c *dba.
 			return repl.WithoutSuperReadOnly(ctx, c, m.fl, func() error { return f(ctx, c, locked) })
 		}
 		if m.cfg.Root != nil {
-			if err := m.session(ctx, m.cfg.Root, run); !client.IsLoginDenied(err) {
+			if err := m.session(ctx, m.cfg.Root, run); !errno.IsLoginDenied(err) {
 				return err
 			}
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
@@ -119,7 +120,7 @@ func (l *AccountLock) apply(ctx context.Context, fl *flavor.Flavor, users []stri
 			if err != nil {
 				return fmt.Errorf("parse session ID: %w", err)
 			}
-			if err := c.Exec(ctx, fl.Kill(id)); err != nil && dba.Errno(err) != errNoSuchThread {
+			if err := c.Exec(ctx, fl.Kill(id)); err != nil && !errno.Is(err, errno.NoSuchThread) {
 				return fmt.Errorf("kill a session of %s: %w", l.user, err)
 			}
 		}
@@ -130,6 +131,4 @@ func (l *AccountLock) apply(ctx context.Context, fl *flavor.Flavor, users []stri
 const (
 	// maxSessions bounds a list of sessions.
 	maxSessions = 100_000
-	// errNoSuchThread is ER_NO_SUCH_THREAD, which KILL returns if the session has already ended.
-	errNoSuchThread = 1094
 )

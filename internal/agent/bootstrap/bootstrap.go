@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
@@ -21,10 +22,6 @@ const (
 	// excludes socket-authenticated accounts, which also have no password.
 	rootsWithoutPassword = "SELECT host FROM mysql.user WHERE user = 'root' AND authentication_string = '' AND " +
 		"plugin NOT IN ('unix_socket', 'auth_socket')"
-	// errTableAccessDenied is ER_TABLEACCESS_DENIED_ERROR.
-	errTableAccessDenied = 1142
-	// errCantOpenLibrary is ER_CANT_OPEN_LIBRARY: a plugin file cannot be loaded.
-	errCantOpenLibrary = 1126
 )
 
 // Detect returns the server's flavor. fresh is true if the initial setup is unfinished, meaning
@@ -34,13 +31,13 @@ func (p *Provisioner) Detect(ctx context.Context) (fl *flavor.Flavor, fresh bool
 	switch {
 	case p.adopted:
 		return fl, false, err
-	case dba.Errno(err) == ErrAccessDenied:
+	case errno.Is(err, errno.AccessDenied):
 		return nil, true, nil
 	case err != nil:
 		return nil, false, err
 	}
 	r, err := p.db.Query(ctx, rootsWithoutPassword)
-	if dba.Errno(err) != errTableAccessDenied && (err != nil || len(r.Rows) == 0) {
+	if !errno.Is(err, errno.TableAccessDenied) && (err != nil || len(r.Rows) == 0) {
 		// The DBA account may exist without its grants yet.
 		return fl, false, err
 	}

@@ -8,21 +8,19 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // versionTimeout bounds asking a server for its version.
 const versionTimeout = 5 * time.Second
-
-// ErrAccessDenied is ER_ACCESS_DENIED_ERROR: the user or password is wrong.
-const ErrAccessDenied = 1045
 
 // Provisioner installs the prerequisites of Pelorus on a server: accounts and grants, the sidecar
 // database and the semi-sync plugin.
@@ -236,9 +234,9 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 			}
 			for _, s := range fl.InstallSemiSync(vars.Pairs()) {
 				switch err := c.Exec(ctx, s.SQL); {
-				case p.adopted && dba.Errno(err) == errCantOpenLibrary:
+				case p.adopted && errno.Is(err, errno.CannotOpenLibrary):
 					return nil // not needed to move data; the status reports it, and roles that need it are refused
-				case err != nil && dba.Errno(err) != s.DoneErrno:
+				case err != nil && errno.Of(err) != s.DoneErrno:
 					return fmt.Errorf("install semi-sync: %w", err)
 				}
 			}

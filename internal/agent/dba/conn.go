@@ -2,12 +2,11 @@ package dba
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // pingAfterIdle is the idle time after which a connection is pinged before reuse.
@@ -24,7 +23,7 @@ func (d *DB) dial(ctx context.Context) (c *Conn, err error) {
 		return d.login(ctx, d.cfg.Password)
 	}
 	for _, password := range d.cfg.Passwords() {
-		if c, err = d.login(ctx, password); !client.IsLoginDenied(err) {
+		if c, err = d.login(ctx, password); !errno.IsLoginDenied(err) {
 			break
 		}
 	}
@@ -104,13 +103,4 @@ func copyRow(values [][]byte) []*string {
 
 func statementError(statement string, err error) error {
 	return fmt.Errorf("%s: %w", abbreviate(statement), err)
-}
-
-// Errno returns the MySQL error number of err, or 0 if err is not a server error.
-func Errno(err error) uint16 {
-	var e *wire.MySQLError
-	if errors.As(err, &e) {
-		return e.Errno
-	}
-	return 0
 }

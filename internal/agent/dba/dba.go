@@ -12,6 +12,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 const (
@@ -24,10 +26,6 @@ const (
 	// MaxRows bounds every result unless a caller sets a lower limit.
 	MaxRows = 10000
 )
-
-// errSpecificAccessDenied is ER_SPECIFIC_ACCESS_DENIED_ERROR: the statement requires a global
-// privilege.
-const errSpecificAccessDenied = 1227
 
 // Config holds the server's address and the login credentials.
 type Config struct {
@@ -182,7 +180,7 @@ func (d *DB) withConn(ctx context.Context, f func(*Conn) error) error {
 	err = f(c)
 	// A connection keeps the privileges it had at login, so one opened between CREATE USER and
 	// GRANT must not be reused.
-	if n := Errno(err); err == nil || (n != 0 && n != errSpecificAccessDenied) {
+	if n := errno.Of(err); err == nil || (n != 0 && n != errno.PrivilegeNeeded) {
 		d.put(c)
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -28,7 +29,7 @@ func TestDB(t *testing.T) {
 		checkSessionIsolation(t, db)
 		checkRecoveryAfterKill(t, db)
 		err = db.Exec(ctx, "CREATE USER u IDENTIFIED BY 'secret' nonsense")
-		if dba.Errno(err) != 1064 || strings.Contains(strings.SplitN(err.Error(), ":", 2)[0], "secret") {
+		if errno.Of(err) != 1064 || strings.Contains(strings.SplitN(err.Error(), ":", 2)[0], "secret") {
 			t.Errorf("the error must have its number and no password: %v", err)
 		}
 		short, cancel := context.WithTimeout(ctx, 50*time.Millisecond)

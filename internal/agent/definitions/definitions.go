@@ -20,6 +20,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -184,7 +185,7 @@ func load(ctx context.Context, c *dba.Conn, statements []schemadiff.Statement) e
 		var errs []error // any of them may cause the others
 		for _, s := range statements {
 			err := c.Exec(ctx, s.SQL)
-			if dba.Errno(err) == 0 {
+			if errno.Of(err) == 0 {
 				if err != nil {
 					return err
 				}

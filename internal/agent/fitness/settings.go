@@ -3,8 +3,10 @@ package fitness
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
@@ -62,9 +64,8 @@ var filterColumns = []string{
 	"Replicate_Ignore_Server_Ids", "Replicate_Do_Domain_Ids", "Replicate_Ignore_Domain_Ids",
 }
 
-// rowErrors are the applier errors that prove that rows differ from the source's: ER_KEY_NOT_FOUND,
-// ER_DUP_ENTRY, ER_ROW_IS_REFERENCED_2 and ER_NO_REFERENCED_ROW_2.
-var rowErrors = []string{"1032", "1062", "1451", "1452"}
+// rowErrors are the applier errors that prove that rows differ from the source's.
+var rowErrors = []int{errno.KeyNotFound, errno.DuplicateEntry, errno.RowIsReferenced, errno.NoParentRow}
 
 // assess returns the unsafe settings in effect, and the reason why the server's own data may differ
 // from now on. Either is "" if there is none.
@@ -92,8 +93,8 @@ func (o observation) assess(fl *flavor.Flavor) (settings, divergence string) {
 		if n := row["Skip_Counter"]; n != "" && n != "0" {
 			data = append(data, setting("skip_counter", n))
 		}
-		if errno := row["Last_SQL_Errno"]; slices.Contains(rowErrors, errno) {
-			divergence = fmt.Sprintf("its applier stopped with error %s (%s)", errno, clip(row["Last_SQL_Error"]))
+		if n, _ := strconv.Atoi(row["Last_SQL_Errno"]); slices.Contains(rowErrors, n) {
+			divergence = fmt.Sprintf("its applier stopped with error %d (%s)", n, clip(row["Last_SQL_Error"]))
 		}
 	}
 	if len(data) > 0 && len(o.channels) > 0 {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
@@ -31,15 +32,12 @@ func (r *Reader) killHeartbeats(ctx context.Context) (running int, err error) {
 			continue
 		}
 		running++
-		if err := r.db.Exec(ctx, "KILL "+session["Id"]); err != nil && dba.Errno(err) != errNoSuchThread {
+		if err := r.db.Exec(ctx, "KILL "+session["Id"]); err != nil && !errno.Is(err, errno.NoSuchThread) {
 			return running, fmt.Errorf("kill the heartbeat session: %w", err)
 		}
 	}
 	return running, nil
 }
-
-// errNoSuchThread is ER_NO_SUCH_THREAD, which KILL returns if the session has already ended.
-const errNoSuchThread = 1094
 
 // heartbeatGracePeriod is how long a running heartbeat gets to finish. heartbeatKillInterval is the
 // delay between kill attempts after that.
@@ -123,7 +121,5 @@ const fullDiskBytes = 32 << 20
 
 // isStorageError reports whether the server failed to write its binlog or its data.
 func isStorageError(err error) bool {
-	const errorOnWrite, engineError, errorDuringCommit, binlogImpossible = 1026, 1030, 1180, 1598
-	n := dba.Errno(err)
-	return n == errorOnWrite || n == engineError || n == errorDuringCommit || n == binlogImpossible
+	return errno.Is(err, errno.WriteFailed, errno.EngineError, errno.CommitFailed, errno.BinlogImpossible)
 }

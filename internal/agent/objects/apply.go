@@ -8,12 +8,13 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-
-	"golang.org/x/sync/errgroup"
 )
 
 const (
@@ -23,8 +24,6 @@ const (
 	// maxTriggerSessions is the number of sessions that create triggers, during which a cutover
 	// holds back writes. Concurrent DDL statements share disk flushes.
 	maxTriggerSessions = 4
-	// Server errors.
-	errLockWaitTimeout, errUnknownCharset, errUnknownCollation = 1205, 1115, 1273
 )
 
 // Apply makes the changes of a request. It is idempotent. It logs each trigger that it drops.
@@ -127,7 +126,7 @@ func (w *writer) create(ctx context.Context, o *stored.Object, sql string) error
 }
 
 func isUnknownCollation(err error) bool {
-	return dba.Errno(err) == errUnknownCollation || dba.Errno(err) == errUnknownCharset
+	return errno.Is(err, errno.UnknownCollation) || errno.Is(err, errno.UnknownCharset)
 }
 
 // useCollation changes the default collation of the database until restoreCollation. The variables

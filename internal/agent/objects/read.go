@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -91,7 +92,7 @@ func describe(ctx context.Context, c *dba.Conn, o *stored.Object) error {
 		return nil
 	}
 	r, err := c.Query(ctx, "SHOW CREATE "+o.GetKind()+" "+value.Ident(o.GetName()), 1)
-	if errno := dba.Errno(err); errno != 0 && errno != errLockWaitTimeout {
+	if n := errno.Of(err); n != 0 && n != errno.LockWaitTimeout {
 		o.Problem = new(strings.ToValidUTF8(err.Error(), "?"))
 		return nil
 	}

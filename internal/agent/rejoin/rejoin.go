@@ -30,6 +30,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -327,7 +328,7 @@ func (r *Rejoin) ensureClonePlugin(ctx context.Context, fl *flavor.Flavor) error
 	install, done := fl.ClonePlugin()
 	return r.cfg.DB.Session(ctx, func(c *dba.Conn) error {
 		return repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
-			if err := c.Exec(ctx, install); err != nil && dba.Errno(err) != done {
+			if err := c.Exec(ctx, install); err != nil && errno.Of(err) != done {
 				return fmt.Errorf("install the clone plugin: %w", err)
 			}
 			return nil

@@ -4,17 +4,15 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
 // hasBrokenMetadata reports whether err means that MySQL could not load its replication metadata. A
 // crash during RESET REPLICA or a source change leaves metadata that names a deleted relay log.
 func (r *Repl) hasBrokenMetadata(err error) bool {
-	const errNotConfigured, errConnectionMetadata, errApplierMetadata = 1794, 1871, 1872
-	errno := dba.Errno(err)
 	return !r.fl.IsMariaDB() &&
-		(errno == errNotConfigured || errno == errConnectionMetadata || errno == errApplierMetadata)
+		errno.Is(err, errno.ReplicaNotConfigured, errno.ConnectionMetadata, errno.ApplierMetadata)
 }
 
 // resetMetadata discards the replication metadata and the relay log, and connects to the primary
@@ -44,9 +42,8 @@ func (r *Repl) checkNoGlobalLock(ctx context.Context) error {
 	if !r.fl.IsMariaDB() {
 		return nil
 	}
-	const errLockWaitTimeout = 1205
 	_, err := r.db.Query(ctx, "SELECT 1 FROM "+flavor.Sidecar+".reign LIMIT 0 FOR UPDATE NOWAIT")
-	if dba.Errno(err) == errLockWaitTimeout {
+	if errno.Is(err, errno.LockWaitTimeout) {
 		return fmt.Errorf("cannot start replication while a session holds a global read lock; end that session: %w",
 			ErrRefused)
 	}

@@ -7,11 +7,10 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 const (
-	// errKillDenied is ER_KILL_DENIED_ERROR.
-	errKillDenied = 1095
 	// partialRollbackTimeout bounds the rollback of a partly received transaction. It is a sixth of
 	// the one-minute wait that the rollback avoids.
 	partialRollbackTimeout = 10 * time.Second
@@ -75,7 +74,7 @@ func (r *Repl) killSystemThread(ctx context.Context, threadID string) error {
 		return fmt.Errorf("parse thread ID: %w", err)
 	}
 	err = r.db.Exec(ctx, r.fl.Kill(id))
-	if dba.Errno(err) == errKillDenied && !r.adopted {
+	if errno.Is(err, errno.KillDenied) && !r.adopted {
 		root := dba.Open(r.db.As("root", r.dba.Secret()))
 		defer root.Close()
 		err = root.Exec(ctx, r.fl.Kill(id))

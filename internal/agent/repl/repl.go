@@ -21,6 +21,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -57,8 +58,6 @@ const (
 	// threadRetryInterval is the minimum time between attempts to restart a failed replication
 	// thread.
 	threadRetryInterval = 10 * time.Second
-	// errAccessDenied is ER_ACCESS_DENIED_ERROR: the user or password is wrong.
-	errAccessDenied = 1045
 )
 
 // Source is where a replica replicates from.
@@ -251,7 +250,7 @@ func (r *Repl) connect(ctx context.Context, src Source, restartReceiver bool) (c
 	}
 	target := flavor.Source{Host: src.Host, Port: int(src.Port), User: r.login.User, Password: r.login.Secret()}
 	// It may have an old password.
-	lockedOut := text(rs.Receiver) != "Yes" && num(rs.LastIOErrno) == errAccessDenied && r.allowThreadRetry()
+	lockedOut := text(rs.Receiver) != "Yes" && num(rs.LastIOErrno) == errno.AccessDenied && r.allowThreadRetry()
 	outdatedTLS, err := r.secure(ctx, &target, rs, src)
 	if err != nil {
 		return false, err

@@ -4,12 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 )
-
-// errNoSuchThread is ER_NO_SUCH_THREAD, which KILL returns if the session has already ended.
-const errNoSuchThread = 1094
 
 // HasAcker reports whether the server counts a connected semi-sync replica.
 func (r *Repl) HasAcker(ctx context.Context) (bool, error) {
@@ -59,7 +56,7 @@ func killSessions(ctx context.Context, c fence.Conn, query string, match func(st
 		if !match(state) {
 			continue
 		}
-		if err := c.Exec(ctx, "KILL CONNECTION "+id); err != nil && dba.Errno(err) != errNoSuchThread {
+		if err := c.Exec(ctx, "KILL CONNECTION "+id); err != nil && !errno.Is(err, errno.NoSuchThread) {
 			return err
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
@@ -132,7 +133,7 @@ func (r *Resolver) Discard(ctx context.Context, txnID string) error {
 	}
 	ok, err := c.Exec(ctx, redo.DeleteRecord(txnID))
 	switch {
-	case errno(err) == errLockWait:
+	case errno.Is(err, errno.LockWaitTimeout):
 		return ErrInUse
 	case err != nil:
 		return fmt.Errorf("discard %s: %w", txnID, err)

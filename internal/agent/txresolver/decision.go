@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -68,7 +69,7 @@ func (r *Resolver) dialShard(ctx context.Context, shard string) (c *client.Conn,
 		return nil, false, fmt.Errorf("find the primary of %s: %w", shard, err)
 	}
 	c, err = dial(ctx, "tcp", addr, r.cfg.App, coordinatorLockTimeout)
-	if err != nil && flavor.IsAccountLocked(errno(err)) {
+	if errno.IsAccountLocked(err) {
 		c, err = dial(ctx, "tcp", addr, r.cfg.Stream, coordinatorLockTimeout)
 		return c, true, err
 	}
@@ -86,8 +87,8 @@ func readDecision(ctx context.Context, c *client.Conn, txnID string) (redo.Decis
 // abort records an abort decision. If a decision was recorded concurrently, it returns that one.
 func abort(ctx context.Context, c *client.Conn, h *header) (redo.Decision, error) {
 	_, err := c.Exec(ctx, redo.InsertDecision(h.txnID, redo.Abort, []string{h.coordinator, h.participant}))
-	switch errno(err) {
-	case errDuplicate:
+	switch errno.Of(err) {
+	case errno.DuplicateEntry:
 		v, err := readDecision(ctx, c, h.txnID)
 		if err == nil && v == redo.Commit {
 			err = barrier(ctx, c)
@@ -96,7 +97,7 @@ func abort(ctx context.Context, c *client.Conn, h *header) (redo.Decision, error
 			err = errUndecided
 		}
 		return v, err
-	case errLockWait, errDeadlock:
+	case errno.LockWaitTimeout, errno.Deadlock:
 		return "", errUndecided
 	}
 	return redo.Abort, err

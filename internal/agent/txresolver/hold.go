@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -80,7 +81,7 @@ func (r *Resolver) ReleaseLocks(ctx context.Context, db *dba.DB) error {
 		return nil
 	}
 	records, err := r.listAsAdmin(ctx, db)
-	if n := dba.Errno(err); n == errNoTable || n == errNoDatabase { // the server has not been set up or cloned yet
+	if errno.IsMissingTable(err) { // the server has not been set up or cloned yet
 		return nil
 	}
 	for i := 0; err == nil && i < len(records); i++ {
@@ -96,7 +97,6 @@ func (r *Resolver) ReleaseLocks(ctx context.Context, db *dba.DB) error {
 // killHold kills the connection that is in a transaction's hold step, if any. The process list
 // cannot identify it, because it shows the procedure's definer.
 func killHold(ctx context.Context, db *dba.DB, txnID string) error {
-	const errNoSuchThread = 1094
 	res, err := db.Query(ctx, redo.SelectHolder(txnID)+", VERSION()")
 	if err != nil || res.Text(0, 0) == "" {
 		return err
@@ -106,7 +106,7 @@ func killHold(ctx context.Context, db *dba.DB, txnID string) error {
 	if err = errors.Join(err, idErr); err != nil {
 		return err
 	}
-	if err = db.Exec(ctx, fl.Kill(id)); dba.Errno(err) == errNoSuchThread {
+	if err = db.Exec(ctx, fl.Kill(id)); errno.Is(err, errno.NoSuchThread) {
 		return nil
 	}
 	return err

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -168,7 +169,7 @@ func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 	}
 	if v != redo.Abort {
 		if j.changed, err = replay(ctx, c, statements); err != nil {
-			j.deferred = errno(err) == errReadOnly
+			j.deferred = errno.Is(err, errno.OptionPrevents)
 			return v, err
 		}
 	}
@@ -313,10 +314,10 @@ func (j *job) begin(ctx context.Context, c *client.Conn, record []string) ([]red
 		return nil, fmt.Errorf("begin: %w", err)
 	}
 	_, err := c.Exec(ctx, j.steps(c).Lock(j.header.txnID))
-	if n := errno(err); n == redo.NoWaitMySQL || n == redo.NoWaitMariaDB {
+	if errno.Is(err, errno.LockNoWait, errno.LockWaitTimeout) {
 		return nil, errBusy
 	}
-	if errno(err) == redo.NoRecord {
+	if errno.Is(err, redo.NoRecord) {
 		return nil, nil
 	} else if err != nil {
 		return nil, err
@@ -334,7 +335,10 @@ func (j *job) begin(ctx context.Context, c *client.Conn, record []string) ([]red
 // transientErrnos lists the retryable errors: lock wait timeouts, deadlocks, and errors from a
 // server that is being fenced or shut down.
 func transientErrnos() []uint16 {
-	return []uint16{errLockWait, errDeadlock, errReadOnly, errOffline, errShutdown, errKilled}
+	return []uint16{
+		errno.LockWaitTimeout, errno.Deadlock, errno.OptionPrevents, errno.OfflineMode, errno.ServerShutdown,
+		errno.Interrupted,
+	}
 }
 
 // replay executes the statements. changed describes the first one that affected a different number
@@ -364,7 +368,7 @@ func replay(ctx context.Context, c *client.Conn, statements []redo.Statement) (c
 // classifyReplayError wraps err in a replayError unless it is transient.
 func classifyReplayError(sql string, err error) error {
 	err = fmt.Errorf("replay %q: %w", abbreviate(sql), err)
-	if n := errno(err); n == 0 || slices.Contains(transientErrnos(), n) {
+	if n := errno.Of(err); n == 0 || slices.Contains(transientErrnos(), n) {
 		return err
 	}
 	return &replayError{err}
@@ -403,7 +407,7 @@ func (j *job) commit(ctx context.Context, c *client.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
 	_, err := c.Exec(ctx, j.steps(c).Delete(j.header.txnID))
-	if err != nil && errno(err) != redo.NoRecord {
+	if err != nil && !errno.Is(err, redo.NoRecord) {
 		return fmt.Errorf("delete the redo record before the commit: %w", err)
 	}
 	if err != nil {
@@ -422,7 +426,7 @@ func (j *job) drop(ctx context.Context, c *client.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
 	for _, sql := range []string{"ROLLBACK", "SET autocommit = 1", j.steps(c).Delete(j.header.txnID)} {
-		if _, err := c.Exec(ctx, sql); err != nil && errno(err) != redo.NoRecord {
+		if _, err := c.Exec(ctx, sql); err != nil && !errno.Is(err, redo.NoRecord) {
 			return fmt.Errorf("delete the redo record: %w", err)
 		}
 	}

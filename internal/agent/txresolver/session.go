@@ -2,39 +2,16 @@ package txresolver
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
-
-// MySQL error numbers.
-const (
-	errDuplicate  = 1062
-	errNoDatabase = 1049
-	errNoTable    = 1146
-	errLockWait   = 1205
-	errDeadlock   = 1213
-	errKillDenied = 1095
-	errReadOnly   = 1290
-	errOffline    = 3032
-	errShutdown   = 1053
-	errKilled     = 1317
-)
-
-func errno(err error) uint16 {
-	var e *wire.MySQLError
-	if errors.As(err, &e) {
-		return e.Errno
-	}
-	return 0
-}
 
 // header is a redo record without its statements.
 type header struct {
@@ -176,7 +153,7 @@ func (r *Resolver) liveSessions(ctx context.Context, heads []header) (map[uint64
 // kill kills an application's connection. It ignores one that has ended or belongs to another
 // account.
 func kill(ctx context.Context, c *client.Conn, connID uint64) error {
-	if err := c.KillSession(ctx, connID, true); err != nil && errno(err) != errKillDenied {
+	if err := c.KillSession(ctx, connID, true); err != nil && !errno.Is(err, errno.KillDenied) {
 		return fmt.Errorf("kill connection %d: %w", connID, err)
 	}
 	return nil

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -187,7 +188,7 @@ func TestFailedProcedureLeavesNothingOpen(t *testing.T) {
 		errno        int
 		wantRollback bool
 	}{
-		{true, 1146, true}, {false, 1146, true}, {true, errnoDeadlock, true}, {false, errnoDeadlock, true},
+		{true, 1146, true}, {false, 1146, true}, {true, errno.Deadlock, true}, {false, errno.Deadlock, true},
 		{true, readOnly, true}, {false, readOnly, false},
 	} {
 		f := newFake(t)

@@ -3,6 +3,7 @@ package backend
 import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/deadlock"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
@@ -37,7 +38,7 @@ func (b *Backend) deadlockError() error {
 // RollbackIfVictim must be called before the client gets an error. It rolls back the transaction if
 // that is the error of a deadlock's victim.
 func (b *Backend) RollbackIfVictim(reported *wire.MySQLError) {
-	if reported.Errno == errnoDeadlock && b.deadlockError() != nil {
+	if reported.Errno == errno.Deadlock && b.deadlockError() != nil {
 		b.Rollback()
 	}
 }

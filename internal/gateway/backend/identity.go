@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/privilege"
@@ -130,10 +130,9 @@ func (b *Backend) connectScratch(
 // ExplainDenial adds the reason to a server's refusal of a query that the gateway derived from the
 // client's statement. It returns other errors unchanged.
 func (b *Backend) ExplainDenial(err error) error {
-	const errnoTableDenied, errnoColumnDenied = 1142, 1143
 	my, ok := errors.AsType[*wire.MySQLError](err)
 	account := b.account.Load()
-	if !ok || account == nil || my.Errno != errnoTableDenied && my.Errno != errnoColumnDenied {
+	if !ok || account == nil || my.Errno != errno.TableAccessDenied && my.Errno != errno.ColumnAccessDenied {
 		return err
 	}
 	for keyspace := range b.cfg.Targets.Current().Keyspaces {
@@ -157,7 +156,7 @@ func (b *Backend) awaitAccount(
 	for attempt := 1; ; attempt++ {
 		id := as(ep.Keyspace)
 		err := login(id)
-		if err == nil || id == nil || !client.IsLoginDenied(err) {
+		if err == nil || id == nil || !errno.IsLoginDenied(err) {
 			return err
 		}
 		if attempt == 1 {

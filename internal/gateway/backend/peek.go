@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
@@ -55,9 +56,7 @@ func (r *Statement) Peek(
 		found = rows.Next()
 		err = rows.Close()
 	}
-	const errnoLockTimeout, errnoNoWait = 1205, 3572
-	if my, ok := errors.AsType[*wire.MySQLError](err); ok &&
-		(my.Errno == errnoLockTimeout || my.Errno == errnoNoWait || !own && my.Errno == errnoDeadlock) {
+	if errno.Is(err, errno.LockWaitTimeout, errno.LockNoWait) || !own && errno.Is(err, errno.Deadlock) {
 		return false, dml.ErrLocked
 	}
 	return found && err == nil, err
@@ -146,7 +145,7 @@ func (r *Statement) runUndoable(ctx context.Context, p *plan.Plan, in exec.Input
 	autocommit := !r.b.Tx.Active()
 	ok, err := dml.Run(ctx, p, in, r, sink)
 	// When a writer gives way, those that wait for its row on the same shard can deadlock.
-	if my, is := errors.AsType[*wire.MySQLError](err); is && my.Errno == errnoDeadlock && autocommit &&
+	if errno.Is(err, errno.Deadlock) && autocommit &&
 		!p.Effects.Changes() {
 		if op, is := p.Root.(*plan.Insert); is && (op.Searches || plan.DescribeKeys(op.Keys) != "") {
 			return ok, &dml.ContendedError{Key: op.Table.String()}

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -457,13 +458,13 @@ func (b *Backend) Autocommits(p *ShardSession, pl *plan.Plan) bool {
 
 // AfterStatement updates the transaction state from the status flags or error number of a
 // statement's response.
-func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, isErr bool, errno uint16) {
+func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, isErr bool, number uint16) {
 	p.Conn.ResetClock()
 	if isErr {
 		b.noteFailure(p, pl)
 	}
 	switch {
-	case isErr && (b.endsTransaction(errno) || errno == errnoInterrupted && b.deadlockError() != nil):
+	case isErr && (b.endsTransaction(number) || number == errno.Interrupted && b.deadlockError() != nil):
 		b.Rollback() // on p too, as a procedure may have signaled the errno
 	case isErr:
 		b.ReleaseIdleConns()
@@ -511,20 +512,11 @@ func (b *Backend) endShardTxn(p *ShardSession) {
 	b.finishTxn()
 }
 
-// Server errors that indicate that the transaction was rolled back.
-const (
-	errnoDeadlock      = 1213
-	errnoCommitFailed  = 1180
-	errnoLockTableFull = 1206
-	errnoRecordChanged = 1020 // MariaDB with innodb_snapshot_isolation (default since 11.6.2)
-)
-
-const errnoInterrupted = 1317
-
-// endsTransaction reports whether errno means that the server rolled back the whole transaction.
-func (b *Backend) endsTransaction(errno uint16) bool {
-	return errno == errnoDeadlock || errno == errnoCommitFailed || errno == errnoLockTableFull ||
-		errno == errnoRecordChanged && b.cfg.MariaDB
+// endsTransaction reports whether number means that the server rolled back the whole transaction.
+func (b *Backend) endsTransaction(number uint16) bool {
+	return number == errno.Deadlock || number == errno.CommitFailed || number == errno.LockTableFull ||
+		// MariaDB with innodb_snapshot_isolation, the default since 11.6.2.
+		number == errno.RecordChanged && b.cfg.MariaDB
 }
 
 // Drop removes a shard session and discards its connection.

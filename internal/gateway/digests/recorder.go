@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -21,7 +22,6 @@ const (
 	stripes = 16
 	// evictionSample is the number of digests among which a full stripe evicts the least important.
 	evictionSample = 8
-	errSyntax      = 1064
 )
 
 // Config configures a Recorder.
@@ -61,7 +61,7 @@ type Statement struct {
 
 // Recorded returns the shape under which the statement is recorded.
 func (s *Statement) Recorded() *Shape {
-	if s.Errno == errSyntax {
+	if s.Errno == errno.Syntax {
 		return invalid
 	}
 	return s.Shape

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
@@ -216,18 +217,12 @@ func largestValue(c *catalog.Column) uint64 { return min(c.MaxInteger(), math.Ma
 func (a *autoValues) exhausted() error {
 	switch largest := largestValue(a.def); {
 	case largest > math.MaxInt64:
-		return &wire.MySQLError{
-			Errno: 1467, State: "HY000", Message: "Failed to read auto-increment value from storage engine",
-		}
+		return wire.Errorf(errno.AutoIncReadFailed, "Failed to read auto-increment value from storage engine")
 	case a.run.s.MariaDB():
-		return &wire.MySQLError{
-			Errno: 167, State: "22003", Message: fmt.Sprintf("Out of range value for column '%s' at row %d",
-				a.column, a.row),
-		}
+		return wire.Errorf(errno.AutoIncOutOfRange, "Out of range value for column '%s' at row %d",
+			a.column, a.row)
 	default:
-		return &wire.MySQLError{
-			Errno: 1062, State: "23000", Message: fmt.Sprintf("Duplicate entry '%d' for key '%s.PRIMARY'",
-				largest, a.table.Name),
-		}
+		return wire.Errorf(errno.DuplicateEntry, "Duplicate entry '%d' for key '%s.PRIMARY'",
+			largest, a.table.Name)
 	}
 }

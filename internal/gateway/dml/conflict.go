@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -165,7 +166,7 @@ func (n *inserter) replace(ctx context.Context, row *insertRow, conflicts []conf
 	case err == nil && n.affected > most && n.transactional():
 		return n.raced()
 	case err == nil && (inserted || n.op.Replace):
-		if err = n.complete(ctx, rows, replaced); hasErrno(err, errDuplicate) && len(n.table.Owned()) == 0 &&
+		if err = n.complete(ctx, rows, replaced); errno.Is(err, errno.DuplicateEntry) && len(n.table.Owned()) == 0 &&
 			n.transactional() {
 			return n.raced()
 		}
@@ -173,7 +174,7 @@ func (n *inserter) replace(ctx context.Context, row *insertRow, conflicts []conf
 		n.auto.skip()
 	}
 	// The duplicate is either a row that arrived after the search, or a real error.
-	if hasErrno(err, errDuplicate) && n.transactional() && n.restarts() < maxRestarts {
+	if errno.Is(err, errno.DuplicateEntry) && n.transactional() && n.restarts() < maxRestarts {
 		return n.raced()
 	}
 	return err
@@ -254,7 +255,7 @@ func (n *inserter) warnIgnored(ctx context.Context, sql []byte) error {
 		_, err := n.runStatement(ctx, sql)
 		return cmp.Or(err, errConflict) // always undo it
 	})
-	if my, ok := errors.AsType[*wire.MySQLError](err); ok && my.Errno == errDuplicate {
+	if my, ok := errors.AsType[*wire.MySQLError](err); ok && my.Errno == errno.DuplicateEntry {
 		n.warnings++
 		*n.warningList() = append(*n.warningList(), Warning{Level: "Warning", Code: my.Errno, Text: my.Message})
 	}

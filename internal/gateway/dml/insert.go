@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -167,10 +168,8 @@ func (n *inserter) writeValues(ctx context.Context, values [][]plan.InsertValue)
 
 // isRowError reports whether a server rejected the values of a row.
 func isRowError(err error) bool {
-	my, ok := errors.AsType[*wire.MySQLError](err)
-	const noDefault, incorrectValue = 1364, 1366
-	return ok && (hasErrno(err, noDefault, incorrectValue, errCheckMySQL) ||
-		slices.Contains([]string{"01", "22", "23", "45"}, my.State[:min(2, len(my.State))]))
+	return errno.Is(err, errno.NoDefault, errno.IncorrectValue, errno.CheckViolated) ||
+		errno.InClass(err, errno.ClassWarning, errno.ClassData, errno.ClassConstraint, errno.ClassSignal)
 }
 
 // write inserts one batch of rows. It begins a transaction unless one statement suffices.
@@ -317,7 +316,7 @@ func (n *inserter) writeRow(ctx context.Context, row *insertRow) error {
 // firstDuplicate returns err, unless the row also has a duplicate in an earlier key than the one
 // that err names.
 func (n *inserter) firstDuplicate(ctx context.Context, row []*insertRow, err error) error {
-	if !hasErrno(err, errDuplicate) {
+	if !errno.Is(err, errno.DuplicateEntry) {
 		return err
 	}
 	named := slices.IndexFunc(n.op.Keys, func(k plan.UniqueKey) bool {
@@ -325,8 +324,8 @@ func (n *inserter) firstDuplicate(ctx context.Context, row []*insertRow, err err
 	})
 	for i := range named {
 		if k := &n.op.Keys[i]; k.Scope != plan.LocalKey {
-			if first := n.checkUnique(ctx, n.table, n.op.Keys[i:i+1], n.candidates(k, row)); hasErrno(first,
-				errDuplicate) {
+			if first := n.checkUnique(ctx, n.table, n.op.Keys[i:i+1], n.candidates(k, row)); errno.Is(first,
+				errno.DuplicateEntry) {
 				return first
 			}
 		}
@@ -424,9 +423,6 @@ func formatLookup(row lookupRow) (out string) {
 	}
 	return out
 }
-
-// errDuplicate is MySQL's number for a duplicate key.
-const errDuplicate = 1062
 
 // duplicateValue extracts the value from "Duplicate entry 'x' for key 'y'".
 func duplicateValue(message string) string {

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -77,7 +78,7 @@ func (n *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, er
 	for _, part := range parts {
 		if my, ok := errors.AsType[*wire.MySQLError](part.err); ok {
 			my.Message, _ = renumber(my.Message, part.rows)
-			if my.Errno == errCheckMariaDB && len(part.rows) == 1 && n.op.Ignore && !n.single {
+			if my.Errno == errno.MariaDBCheckViolated && len(part.rows) == 1 && n.op.Ignore && !n.single {
 				// IGNORE skips it unless it is the only row.
 				part.err, part.ok.Warnings = nil, 1
 				part.warnings = []Warning{{Level: "Warning", Code: my.Errno, Text: my.Message}}
@@ -232,7 +233,8 @@ func (n *inserter) counts(p *shardInsert) (records, duplicates int) {
 	records, affected := len(p.rows), int(p.ok.Affected)
 	switch {
 	case affected == 0 && slices.ContainsFunc(p.warnings, func(w Warning) bool {
-		return w.Code == errCheckMySQL || w.Code == errCheckMariaDB || w.Code == errnoNoParent && !n.s.MariaDB()
+		return w.Code == errno.CheckViolated || w.Code == errno.MariaDBCheckViolated ||
+			w.Code == errno.NoParentRow && !n.s.MariaDB()
 	}):
 		return 0, 0
 	case affected == 1 && n.foundUnchanged(p):
@@ -251,35 +253,29 @@ func (n *inserter) foundUnchanged(p *shardInsert) bool {
 		(p.ok.InsertID != 0 || n.def.AutoIncrement() != nil)
 }
 
-// Server errors and warnings.
-const (
-	errCheckMySQL   = 3819
-	errCheckMariaDB = 4025
-	warnDeprecated  = 1287
-	warnNoDefault   = 1364
-)
-
 // concernsText reports whether a server gives w once per statement.
 func concernsText(w Warning) bool {
-	const deprecatedWithoutReplacement, delayedConverted = 1681, 3005
-	return slices.Contains([]uint16{warnDeprecated, warnNoDefault, deprecatedWithoutReplacement, delayedConverted},
-		w.Code)
+	return slices.Contains([]uint16{
+		errno.DeprecatedSyntax, errno.NoDefault, errno.DeprecatedFeature, errno.DelayedConverted,
+	}, w.Code)
 }
 
 // aboutOmitted reports whether w says that a column outside the column list has no default.
 func (n *inserter) aboutOmitted(w Warning) bool {
 	_, rest, _ := strings.Cut(w.Text, "'")
 	column, _, _ := strings.Cut(rest, "' ")
-	return w.Code == warnNoDefault && indexOfName(n.listed, column) < 0
+	return w.Code == errno.NoDefault && indexOfName(n.listed, column) < 0
 }
 
 // repeats reports whether an earlier step of the statement has given the same warning.
 func (n *inserter) repeats(w Warning, p *shardInsert) bool {
-	const outOfRange, truncated, incorrect = 1264, 1265, 1292 // for zero dates and invalid ENUM values
-	converts := w.Code == outOfRange || w.Code == truncated || w.Code == incorrect
-	inValues := w.Code == warnDeprecated && n.op.Upsert == nil || w.Code == warnNoDefault && !n.aboutOmitted(w)
+	// Zero dates and invalid ENUM values cause these.
+	converts := w.Code == errno.ColumnOutOfRange || w.Code == errno.DataTruncated || w.Code == errno.TruncatedValue
+	inValues := w.Code == errno.DeprecatedSyntax && n.op.Upsert == nil ||
+		w.Code == errno.NoDefault && !n.aboutOmitted(w)
 	return n.sent && concernsText(w) && !inValues || p.rows[0].staged &&
-		(w.Code == warnNoDefault && n.stagesConstraints() || converts && n.op.Upsert == nil && len(n.def.Triggers) == 0)
+		(w.Code == errno.NoDefault && n.stagesConstraints() ||
+			converts && n.op.Upsert == nil && len(n.def.Triggers) == 0)
 }
 
 // renumber translates the row number at the end of a server's message about rows. It also returns
@@ -305,7 +301,7 @@ func renumber(message string, rows []*insertRow) (_ string, number int) {
 func (n *inserter) respond(sink exec.Sink) (wire.OK, error) {
 	if u := n.op.Upsert; u != nil && (u.Remote || !n.sent) && !n.s.MariaDB() { // no server has seen the clause
 		n.warnings += u.ValuesCalls
-		*n.warningList() = append(slices.Repeat([]Warning{{Level: "Warning", Code: warnDeprecated,
+		*n.warningList() = append(slices.Repeat([]Warning{{Level: "Warning", Code: errno.DeprecatedSyntax,
 			Text: "'VALUES function' is deprecated and will be removed in a future release. Please use an alias " +
 				"(INSERT INTO ... VALUES (...) AS alias) and replace VALUES(col) in the ON DUPLICATE KEY UPDATE " +
 				"clause with alias.col instead"}}, u.ValuesCalls), *n.warningList()...)
@@ -315,7 +311,7 @@ func (n *inserter) respond(sink exec.Sink) (wire.OK, error) {
 	*list = slices.DeleteFunc(*list, func(w Warning) bool {
 		again := seen[w.Text]
 		seen[w.Text] = true
-		return again && n.aboutOmitted(w) || w.Code == warnDeprecated && n.s.Prepared() // PREPARE gave it
+		return again && n.aboutOmitted(w) || w.Code == errno.DeprecatedSyntax && n.s.Prepared() // PREPARE gave it
 	})
 	n.warnings += len(*list)
 	ok := wire.OK{Affected: n.affected, InsertID: n.firstID, Warnings: uint16(min(n.warnings, math.MaxUint16))}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -177,10 +178,8 @@ func (r *run) duplicateError(t *vschema.Table, name, entry string) error {
 	} else if utf8.RuneCountInString(entry) > maxEntry {
 		entry = fmt.Sprintf("%.*s...", maxEntry-3, entry)
 	}
-	return &wire.MySQLError{
-		Errno: errDuplicate, State: "23000", Message: fmt.Sprintf("Duplicate entry '%.*s' for key '%s'",
-			maxEntry, entry, name),
-	}
+	return wire.Errorf(errno.DuplicateEntry, "Duplicate entry '%.*s' for key '%s'",
+		maxEntry, entry, name)
 }
 
 // printable returns a value as servers print it in messages.
@@ -200,7 +199,7 @@ func printable(v []byte, binary bool) string {
 // columns. Without such a key it names the vindex.
 func (s *storedTable) lookupError(cv *vschema.ColumnVindex, err error) error {
 	my, ok := errors.AsType[*wire.MySQLError](err)
-	if !ok || my.Errno != errDuplicate {
+	if !ok || my.Errno != errno.DuplicateEntry {
 		return err
 	}
 	name := cv.Name

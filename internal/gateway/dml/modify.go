@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -111,8 +112,7 @@ func (m *modification) execute(ctx context.Context) error {
 			return err
 		}
 	}
-	const errnoSubqueryRows = 1242
-	if err := m.selectRows(ctx); m.op.Ignore && hasErrno(err, errnoSubqueryRows) {
+	if err := m.selectRows(ctx); m.op.Ignore && errno.Is(err, errno.SubqueryRows) {
 		return errcode.New(errcode.Unsupported, "IGNORE for a scalar subquery that returns several rows",
 			"make the subquery return one row")
 	} else if err != nil {
@@ -125,7 +125,8 @@ func (m *modification) execute(ctx context.Context) error {
 	}
 	if m.op.KeylessView {
 		m.warnings++
-		m.s.Note(1355, "View being updated does not have complete key of underlying table in it")
+		m.s.Note(errno.ViewWithoutKey,
+			"View being updated does not have complete key of underlying table in it")
 	}
 	// All rows are identified before any changes, because two targets can be the same table.
 	var writers []*rowWriter
@@ -152,7 +153,11 @@ func (m *modification) validate(ctx context.Context, sql []byte) error {
 	err := m.s.Validate(ctx, m.home, sql)
 	// The stand-ins for other keyspaces' tables lack their collations, indexes and functions. The
 	// server may also be at its limit of prepared statements.
-	if hasErrno(err, 1253, 1267, 1270, 1271, 1191, 1214, 1461) || hasErrno(err, 1305) && !m.op.Simple {
+	collation := errno.Is(err, errno.CollationMismatch, errno.MixOfTwoCollations, errno.MixOfThreeCollations,
+		errno.MixOfCollations)
+	index := errno.Is(err, errno.NoFulltextIndex, errno.FulltextUnsupported)
+	function := errno.Is(err, errno.NoSuchRoutine) && !m.op.Simple
+	if collation || index || function || errno.Is(err, errno.TooManyStatements) {
 		return nil
 	}
 	return err
@@ -188,17 +193,18 @@ func (m *modification) selectRows(ctx context.Context) error {
 // strictState returns the SQLSTATE of a warning that strict mode makes an error in a write, or "".
 func strictState(code uint16) string {
 	switch code {
-	case 1292, 1367, 1918: // incorrect value
+	case errno.TruncatedValue, errno.IllegalValue, errno.MariaDBBadData:
 		return "22007"
-	case 1365: // division by zero
+	case errno.DivisionByZero:
 		return "22012"
-	case 1441: // overflow in date arithmetic
+	case errno.DatetimeOverflow:
 		return "22008"
-	case 1264, 1916: // out of range
+	case errno.ColumnOutOfRange, errno.MariaDBDataOverflow:
 		return "22003"
-	case 3020: // invalid logarithm
+	case errno.InvalidLogarithm:
 		return "2201E"
-	case 1260, 1300, 1301, 1366, 1411, 1977: // truncated result, invalid string or argument
+	case errno.GroupConcatCut, errno.InvalidString, errno.ResultTooLarge, errno.IncorrectValue,
+		errno.WrongFunctionValue, errno.MariaDBCannotConvert:
 		return "HY000"
 	}
 	return ""

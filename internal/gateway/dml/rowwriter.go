@@ -14,6 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
@@ -23,13 +24,6 @@ import (
 
 // maxBatchRows limits the rows that one statement changes by key.
 const maxBatchRows = 250
-
-// Server errors and warnings.
-const (
-	errnoDuplicateKey = 1062
-	errnoDeprecated   = 1287
-	errnoNoParent     = 1452
-)
 
 // rowWriter changes the selected rows of one target of a plan.Modify.
 type rowWriter struct {
@@ -208,7 +202,7 @@ func (w *rowWriter) trackOrIgnore(ctx context.Context, b *keyBatch) error {
 	before := w.m.totals
 	err := w.attempt(ctx, func() error { return w.track(ctx, b) })
 	my, _ := errors.AsType[*wire.MySQLError](err)
-	if !hasErrno(err, errnoDuplicateKey, errnoNoParent) {
+	if !errno.Is(err, errno.DuplicateEntry, errno.NoParentRow) {
 		return err
 	}
 	w.m.totals = before
@@ -282,7 +276,7 @@ func (w *rowWriter) sendMovable(
 	if err = w.send(ctx, b); err == nil && w.m.op.Ignore && w.m.updated == start.updated {
 		err = w.ignoredOrphan(ctx, b)
 	}
-	if !hasErrno(err, errnoNoParent) {
+	if !errno.Is(err, errno.NoParentRow) {
 		return nil, err
 	}
 	*warnings = (*warnings)[:earlier]
@@ -307,7 +301,7 @@ func (w *rowWriter) ignoredOrphan(ctx context.Context, b *keyBatch) error {
 	err = w.attempt(ctx, func() error {
 		_, err := exec.WriteInternal(ctx, w.s, b.shard, append([]byte("UPDATE "+value.Ident(w.table.Name)), tail...))
 		if my, ok := errors.AsType[*wire.MySQLError](err); err == nil ||
-			ok && my.Errno != errnoNoParent && (strings.HasPrefix(my.State, "2") || strictState(my.Errno) != "") {
+			ok && my.Errno != errno.NoParentRow && (strings.HasPrefix(my.State, "2") || strictState(my.Errno) != "") {
 			return undo // IGNORE covers other errors about data and constraints
 		}
 		return err
@@ -434,7 +428,7 @@ func (w *rowWriter) send(ctx context.Context, b *keyBatch, settings ...string) e
 func (w *rowWriter) dropDeprecations(earlier int) {
 	list, added := w.m.s.Diagnostics(), len(w.op.Assigned)
 	kept := slices.DeleteFunc((*list)[earlier:], func(x Warning) bool {
-		if x.Code != errnoDeprecated || w.m.statements == 1 && added == 0 {
+		if x.Code != errno.DeprecatedSyntax || w.m.statements == 1 && added == 0 {
 			return false
 		}
 		added--

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -255,8 +256,7 @@ func (s *staging) describeSources(ctx context.Context, query []byte) (err error)
 	}
 	s.sources, err = s.g.Finisher().Workspace().Describe(ctx, fmt.Appendf(appendNames([]byte("WITH _pelorus_in"), names),
 		" AS (%s\n) SELECT %s FROM _pelorus_in LIMIT 0", query, strings.Join(names[len(s.n.listed):], ", ")))
-	const errColumnList = 1353
-	if hasErrno(err, errColumnList) {
+	if errno.Is(err, errno.ViewColumnCount) {
 		return errcode.New(errcode.ColumnCount, 1)
 	}
 	return err

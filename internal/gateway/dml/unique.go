@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -165,9 +165,8 @@ func (k *keySearch) peek(ctx context.Context, sh exec.ShardRef, rows []storedRow
 		return k.run.s.Peek(ctx, sh, fmt.Appendf(nil, "SELECT 1 FROM %s%s WHERE %s LIMIT 1",
 			value.Ident(k.table.Name), hint, where), mode, plain && hint != "")
 	}
-	const errNoSuchIndex = 1176 // it is invisible, or the table has become a view
 	found, err := query(" FORCE INDEX (" + value.Ident(k.Name) + ")")
-	if hasErrno(err, errNoSuchIndex) {
+	if errno.Is(err, errno.NoSuchIndex) { // it is invisible, or the table has become a view
 		return query("")
 	}
 	return found, err
@@ -175,10 +174,4 @@ func (k *keySearch) peek(ctx context.Context, sh exec.ShardRef, rows []storedRow
 
 func qualifiedName(t *vschema.Table) string {
 	return value.Ident(t.Keyspace.Name) + "." + value.Ident(t.Name)
-}
-
-// hasErrno reports whether a server returned err with one of the numbers.
-func hasErrno(err error, numbers ...uint16) bool {
-	my, ok := errors.AsType[*wire.MySQLError](err)
-	return ok && slices.Contains(numbers, my.Errno)
 }

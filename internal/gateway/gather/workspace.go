@@ -16,6 +16,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
@@ -157,7 +158,6 @@ func pipeline(c *client.Conn, statements []statement) (first error) {
 
 // check returns an error unless the response shows that the server stored all values unchanged.
 func (s *statement) check(packet []byte, caps wire.Capability) error {
-	const errnoDuplicate = 1062
 	if !wire.IsErr(packet) {
 		ok, err := wire.ParseOK(packet, caps)
 		if err == nil && int(ok.Warnings) > s.warnings {
@@ -169,7 +169,7 @@ func (s *statement) check(packet []byte, caps wire.Capability) error {
 	switch {
 	case err != nil:
 		return err
-	case my.Errno == errnoDuplicate:
+	case my.Errno == errno.DuplicateEntry:
 		return errcode.Wrap(errcode.GatherValue, errors.New("two shards returned the same value of a unique key"))
 	}
 	return my
@@ -252,8 +252,7 @@ func (w *Workspace) Close(ctx context.Context) (reusable bool) {
 	if w.shared {
 		w.endLoad()
 	}
-	const errnoReadOnlyTransaction = 1792 // it could not create the tables either
 	err := w.flush(ctx)
-	my, ok := errors.AsType[*wire.MySQLError](err)
-	return err == nil || ok && w.shared && my.Errno == errnoReadOnlyTransaction
+	// A read-only transaction could not create the tables either.
+	return err == nil || w.shared && errno.Is(err, errno.ReadOnlyTransaction)
 }

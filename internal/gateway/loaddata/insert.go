@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // Limits for one batch.
@@ -78,7 +79,6 @@ func Insert(rows *Reader, t Target, insert func(Batch) error) (assign []byte, er
 			return nil, ignoreEOF(err)
 		}
 	}
-	const tooFew, tooMany = 1261, 1262
 	b := Batch{SQL: []byte(t.head())}
 	for {
 		fields, err := rows.Next()
@@ -95,13 +95,13 @@ func Insert(rows *Reader, t Target, insert func(Batch) error) (assign []byte, er
 		b.SQL, assign = t.appendRow(b.SQL, fields), t.assignVariables(assign[:0], fields)
 		for i := len(fields); i < len(t.Columns); i++ {
 			if t.Variables[i] == "" {
-				b.warn(tooFew, "doesn't contain data for all columns")
+				b.warn(errno.TooFewFields, "doesn't contain data for all columns")
 			}
 		}
 		// A server ignores a terminator after the last field.
 		if extra := fields[min(len(t.Columns), len(fields)):]; len(extra) > 1 ||
 			len(extra) == 1 && len(extra[0].Data) > 0 {
-			b.warn(tooMany, "was truncated; it contained more data than there were input columns")
+			b.warn(errno.TooManyFields, "was truncated; it contained more data than there were input columns")
 		}
 		if b.Rows >= batchRows || len(b.SQL) >= batchBytes {
 			if err := insert(b); err != nil {

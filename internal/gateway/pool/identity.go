@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // Identity is the user for whom a connection runs statements. It is immutable, and a connection is
@@ -55,7 +56,7 @@ func (p *Pool) loginAs(ctx context.Context, id *Identity, class Class) (c *clien
 	cfg.SessionTrack = class&SessionTrack != 0
 	cfg.FoundRows = class&FoundRows != 0
 	for _, cfg.Password = range passwords {
-		if c, err = p.login(ctx, cfg); !client.IsLoginDenied(err) {
+		if c, err = p.login(ctx, cfg); !errno.IsLoginDenied(err) {
 			break
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
@@ -157,11 +158,10 @@ func (p *Pool) endProbe(w *waiter, failed bool) {
 // isTooManyConnections reports whether err is a connection limit error: max_connections, the global
 // max_user_connections, or an account's own limit.
 func isTooManyConnections(err error) bool {
-	const errnoTooManyConnections, errnoTooManyOfUser, errnoUserLimit = 1040, 1203, 1226
 	var my *wire.MySQLError
 	if !errors.As(err, &my) {
 		return false
 	}
-	return my.Errno == errnoTooManyConnections || my.Errno == errnoTooManyOfUser ||
-		my.Errno == errnoUserLimit && strings.Contains(my.Message, "max_user_connections")
+	return my.Errno == errno.TooManyConnections || my.Errno == errno.TooManyUserConnections ||
+		my.Errno == errno.UserLimitReached && strings.Contains(my.Message, "max_user_connections")
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -176,10 +177,8 @@ func isInteger(text []byte) bool {
 func (st *Statement) WithParams(ex *wire.Execute, mode parse.Mode, current *pool.Settings) ([]byte, error) {
 	if mode != st.Mode {
 		if slots, ok := parse.Slots(st.SQL, mode); !ok || !slices.Equal(slots, st.Slots) {
-			return nil, &wire.MySQLError{
-				Errno: 1615, State: "HY000",
-				Message: "Prepared statement needs to be re-prepared: a change of sql_mode has changed its meaning",
-			}
+			return nil, wire.Errorf(errno.NeedReprepare,
+				"Prepared statement needs to be re-prepared: a change of sql_mode has changed its meaning")
 		}
 	}
 	unicode := sendsUTF8(current)

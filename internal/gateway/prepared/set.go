@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -191,10 +192,7 @@ func (s *Set) DropNamed(name string) error {
 func CheckNotNested(stmt parse.Statement) error {
 	switch stmt.(type) {
 	case *parse.PrepareStmt, *parse.ExecuteStmt, *parse.DeallocateStmt:
-		return &wire.MySQLError{
-			Errno: 1295, State: "HY000",
-			Message: "This command is not supported in the prepared statement protocol yet",
-		}
+		return wire.Errorf(errno.NotPreparable, "This command is not supported in the prepared statement protocol yet")
 	}
 	return nil
 }

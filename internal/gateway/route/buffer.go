@@ -11,22 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-)
-
-// Server errors that can result from a reparent.
-const (
-	errnoOptionPrevents = 1290 // read_only among other options
-	errnoReadOnlyMode   = 1836
-	errnoOfflineMode    = 3032
-	errnoWriteFile      = 1026
-	errnoBinlog         = 1598 // the binlog cannot be written, or logging would be unsafe
-	errnoShutdown       = 1053
-	errnoKilled         = 1927 // MariaDB: the connection was killed
-	errnoSessionKilled  = 3169 // MySQL: the session was killed
-	errnoInactive       = 4031 // MySQL: idle timeout; an unrelated error in MariaDB
-	errnoInterrupted    = 1317
 )
 
 const (
@@ -45,11 +31,11 @@ const (
 // broken connection, the outcome of an in-flight write is unknown.
 func IsDisconnect(my *wire.MySQLError) bool {
 	switch my.Errno {
-	case errnoShutdown, errnoKilled, errnoSessionKilled:
+	case errno.ServerShutdown, errno.MariaDBConnectionKilled, errno.SessionKilled:
 		return true
-	case errnoInactive:
+	case errno.IdleTimeout: // MariaDB uses the number for an unrelated error
 		return strings.Contains(my.Message, "disconnected by the server")
-	case errnoBinlog: // binlog_error_action=ABORT_SERVER; crash recovery commits what was logged
+	case errno.BinlogImpossible: // binlog_error_action=ABORT_SERVER; crash recovery commits what was logged
 		return strings.Contains(strings.ToLower(my.Message), "abort")
 	}
 	return false
@@ -61,13 +47,13 @@ func IsDisconnect(my *wire.MySQLError) bool {
 //   - a file write failed, which can happen after the transaction reached the binlog.
 func IsCommitInDoubt(err error) bool {
 	var my *wire.MySQLError
-	return !errors.As(err, &my) || my.Errno == errnoInterrupted || my.Errno == errnoWriteFile || IsDisconnect(my)
+	return !errors.As(err, &my) || my.Errno == errno.Interrupted || my.Errno == errno.WriteFailed || IsDisconnect(my)
 }
 
 // IsReparentError reports whether a server error may be caused by a reparent rather than by the
 // statement.
 func IsReparentError(my *wire.MySQLError) bool {
-	return my.Errno == errnoOptionPrevents || my.Errno == errnoReadOnlyMode || IsDisconnect(my)
+	return my.Errno == errno.OptionPrevents || my.Errno == errno.ReadOnlyMode || IsDisconnect(my)
 }
 
 // BufferState tracks the failover buffering of one statement outside a transaction. The statement
@@ -107,14 +93,8 @@ func (h *BufferState) NextReplica(sh *discovery.Shard, ep *discovery.Endpoint) *
 
 // IsReadOnly reports whether the server rejected a write because it is read-only.
 func IsReadOnly(my *wire.MySQLError) bool {
-	return my.Errno == errnoReadOnlyMode || my.Errno == errnoOptionPrevents && strings.Contains(my.Message, "read-only")
-}
-
-// IsAccountLocked reports whether a login failed because the application account is locked, which
-// is the case while the shard is not serving.
-func IsAccountLocked(err error) bool {
-	my, ok := errors.AsType[*wire.MySQLError](err)
-	return ok && flavor.IsAccountLocked(my.Errno)
+	return my.Errno == errno.ReadOnlyMode ||
+		my.Errno == errno.OptionPrevents && strings.Contains(my.Message, "read-only")
 }
 
 // IsUnreachable reports whether a connection attempt failed because the server is down, shutting
@@ -122,7 +102,8 @@ func IsAccountLocked(err error) bool {
 func IsUnreachable(err error) bool {
 	var my *wire.MySQLError
 	if errors.As(err, &my) {
-		return my.Errno == errnoOfflineMode || IsDisconnect(my) || IsAccountLocked(err)
+		// The application account is locked while the shard is not serving.
+		return my.Errno == errno.OfflineMode || IsDisconnect(my) || errno.IsAccountLocked(err)
 	}
 	return !errors.Is(err, pool.ErrExhausted) && !errors.Is(err, pool.ErrFull) && !errors.Is(err, context.Canceled) &&
 		pool.StallCause(err) == nil

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 )
@@ -55,11 +56,11 @@ func (sh *Shared) accountError(err error) error {
 	switch {
 	case !sh.MariaDB:
 	case errcode.Has(err, errcode.AccountLocked):
-		my.Errno = 4151
+		my.Errno = errno.MariaDBAccountLocked
 	case errcode.Has(err, errcode.GrantToUnknown), errcode.Has(err, errcode.NoSuchAccount):
-		my.Errno, my.State = 1133, "28000"
+		my.Errno, my.State = errno.NoSuchAccount, "28000"
 	case errcode.Has(err, errcode.BadPasswordHash):
-		my.Errno = 1372
+		my.Errno = errno.PasswordHashLength
 	}
 	return my
 }

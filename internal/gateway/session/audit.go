@@ -9,12 +9,16 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // deniedErrnos are the errors by which a server or the gateway refuses for lack of a privilege.
-var deniedErrnos = []uint16{1044, 1045, 1095, 1142, 1143, 1227, 1345, 1370}
+var deniedErrnos = []uint16{
+	errno.DatabaseAccessDenied, errno.AccessDenied, errno.KillDenied, errno.TableAccessDenied,
+	errno.ColumnAccessDenied, errno.PrivilegeNeeded, errno.ExplainDenied, errno.RoutineAccessDenied,
+}
 
 // beginAudit notes an action of the running statement, which endAudit records.
 func (s *Session) beginAudit(action, object, detail string) {
@@ -63,7 +67,7 @@ func (s *Session) finishAudit(err error) {
 	case errors.Is(err, route.ErrMoved): // the statement runs again
 		s.audited = nil
 	case err != nil:
-		s.endAudit(&wire.MySQLError{Errno: errConnectionLost}) // the statement may have taken effect
+		s.endAudit(&wire.MySQLError{Errno: errno.ConnectionLost}) // the statement may have taken effect
 	default:
 		s.endAudit(nil)
 	}

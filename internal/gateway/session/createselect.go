@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -31,8 +32,8 @@ func (s *Session) createSelect(b *bound, op *plan.CreateSelect, more bool) error
 	if err != nil {
 		return s.fail(s.back.HandleError(err))
 	}
-	const noteTableExists = 1050
-	if at := slices.IndexFunc(r.Warnings, func(w backend.Warning) bool { return w.Code == noteTableExists }); at >= 0 {
+	at := slices.IndexFunc(r.Warnings, func(w backend.Warning) bool { return w.Code == errno.TableExists })
+	if at >= 0 {
 		s.warnings, s.rowCount = append(s.warnings[:0], r.Warnings[at]), 0
 		return s.resp.OK(wire.OK{Warnings: 1}, more)
 	}

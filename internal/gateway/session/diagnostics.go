@@ -1,13 +1,13 @@
 package session
 
 import (
-	"cmp"
 	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -55,7 +55,10 @@ func (s *Session) getDiagnostics(sql []byte, more bool) error {
 		n, err := strconv.Atoi(strings.Trim(number, `'"`))
 		if err != nil || n < 1 || n > len(s.warnings) {
 			s.warnings = append(s.warnings[:min(len(s.warnings), backend.MaxWarnings-1)],
-				backend.Warning{Level: "Error", Code: 1758, Text: "Invalid condition number", State: "35000"})
+				backend.Warning{
+					Level: "Error", Code: errno.InvalidConditionNumber, Text: "Invalid condition number",
+					State: errno.State(errno.InvalidConditionNumber),
+				})
 			return s.resp.OK(wire.OK{Warnings: 1}, more)
 		}
 		w := s.warnings[n-1]
@@ -93,8 +96,7 @@ func (s *Session) runReturning(
 	}
 	ok, err := s.runPlan(r, p, sql, slots, out)
 	if failed := onlyErrors(r.Warnings); err == nil && len(failed) > 0 {
-		state := map[uint16]string{1242: "21000", 1365: "22012", 1644: "45000", 1690: "22003"}[failed[0].Code]
-		err = &wire.MySQLError{Errno: failed[0].Code, State: cmp.Or(state, "HY000"), Message: failed[0].Text}
+		err = wire.Errorf(failed[0].Code, "%s", failed[0].Text)
 	}
 	return ok, leave(err)
 }

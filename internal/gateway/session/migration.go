@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/alter"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -156,7 +157,7 @@ var (
 // remoteError turns the text of a control node's error into one for the client. It keeps the error
 // number of a server that has rejected the statement or a row.
 func remoteError(text string) error {
-	out := &wire.MySQLError{Errno: 1105, State: "HY000", Message: text}
+	out := &wire.MySQLError{Errno: errno.Unknown, State: "HY000", Message: text}
 	if m := errorCode.FindStringSubmatch(text); m != nil {
 		code, _ := strconv.Atoi(m[1]) // four digits
 		if info, ok := errcode.Lookup(errcode.Code(code)); ok {
@@ -164,8 +165,8 @@ func remoteError(text string) error {
 		}
 	}
 	if m := serverErrno.FindStringSubmatch(text); m != nil {
-		errno, _ := strconv.Atoi(m[1]) // four digits
-		out.Errno = uint16(errno)
+		number, _ := strconv.Atoi(m[1]) // four digits
+		out.Errno = uint16(number)
 	}
 	return out
 }

@@ -10,13 +10,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
-
-// errConnectionLost is recorded for a statement whose session ended before it had a response.
-const errConnectionLost = 2013
 
 // statement runs a statement that the client sent as text, and records it.
 func (s *Session) statement(sql, raw []byte, more bool) error {
@@ -72,8 +70,8 @@ func (s *Session) beginPlan(p *plan.Plan) {
 }
 
 // noteError records the error that the client receives.
-func (s *Session) noteError(errno uint16, err error) {
-	s.current.Errno, s.current.Cause = errno, digests.ByStatement
+func (s *Session) noteError(number uint16, err error) {
+	s.current.Errno, s.current.Cause = number, digests.ByStatement
 	e, coded := errcode.Of(err)
 	if !coded {
 		return
@@ -93,7 +91,7 @@ func (s *Session) endStatement(err error) {
 	s.back.ReplicaReads.ByRule = false
 	st := &s.current
 	if err != nil && st.Errno == 0 && !errors.Is(err, errQuit) {
-		st.Errno = errConnectionLost
+		st.Errno = errno.ConnectionLost // the session ended before the statement had a response
 	}
 	st.User, st.Host, st.Connection, st.Mode = s.login.User, s.host, s.id, s.back.Mode
 	st.Returned, st.Affected, st.Shards = s.resp.returned, s.resp.affected, s.back.Visits.Shards()

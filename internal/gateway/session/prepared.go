@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -56,9 +57,7 @@ func (s *Session) prepareOnce(payload []byte) error {
 	fingerprint, _, ok := parse.Fingerprint(sql, s.back.Mode, s.slots[:0])
 	st.Shape = s.shapeOf(sql, fingerprint, ok)
 	if st.Params > math.MaxUint16 {
-		return s.fail(&wire.MySQLError{
-			Errno: 1390, State: "HY000", Message: "Prepared statement contains too many placeholders",
-		})
+		return s.fail(wire.Errorf(errno.TooManyPlaceholders, "Prepared statement contains too many placeholders"))
 	}
 	if s.isLocal(stmt) {
 		return s.registerPrepared(st, nil, nil)

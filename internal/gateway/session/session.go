@@ -19,37 +19,35 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-
 	"golang.org/x/time/rate"
 
-	"github.com/pelorusdb/pelorus/internal/gateway/digests"
-	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
-	"github.com/pelorusdb/pelorus/internal/gateway/rules"
-	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
-	"github.com/pelorusdb/pelorus/internal/insight"
-
 	"github.com/pelorusdb/pelorus/internal/audit"
-	"github.com/pelorusdb/pelorus/internal/gateway/logins"
-	"github.com/pelorusdb/pelorus/internal/sql/grant"
-	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/users"
-
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
+	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
+	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 // Limits holds the per-session limits.
@@ -549,8 +547,7 @@ func (s *Session) sendErr(err error) error {
 // withKillReason replaces the server's generic "query interrupted" error with the gateway's reason
 // for the kill, such as a timeout.
 func (s *Session) withKillReason(my *wire.MySQLError) *wire.MySQLError {
-	const interrupted = 1317
-	if my.Errno == interrupted {
+	if my.Errno == errno.Interrupted {
 		if reason := s.back.Interrupted(); reason != nil {
 			return toMySQLError(reason)
 		}

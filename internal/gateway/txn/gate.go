@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
@@ -21,7 +22,6 @@ const (
 	// gateRestFactor is how much longer than the previous round commits run before the next one.
 	// However many snapshots a gateway's clients request, commits keep most of the time.
 	gateRestFactor = 4
-	errnoLockWait  = 1205
 )
 
 // Primaries maps KEYSPACE/SHARD to the pool of the shard's primary.
@@ -237,7 +237,7 @@ func (s *gatedShard) drain(ctx context.Context, decided, gated map[string]bool) 
 		if _, rows, err = s.conn.QueryAll(ctx, redo.SelectRecords(ids, true)); err == nil && len(rows) == 0 {
 			return nil
 		}
-		if err != nil && !hasErrno(err, errnoLockWait) {
+		if err != nil && !errno.Is(err, errno.LockWaitTimeout) {
 			_ = s.conn.Close() // a deadlock has released the locks, so unlock must fail
 		}
 		s.stuck = ids[0]

@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
@@ -40,7 +41,7 @@ func (c *Committer) lockRecord(ctx context.Context, p *Participant, id string) (
 	}
 	l.retire(ticket.Lock())
 	l.wake() // the step may be waiting although its response was lost
-	if hasErrno(err, redo.NoRecord) {
+	if errno.Is(err, redo.NoRecord) {
 		return wire.OK{}, nil
 	}
 	return wire.OK{}, err
@@ -85,7 +86,7 @@ func end(ctx context.Context, id string, parts []Participant, v redo.Decision) [
 		errs[i] = p.hold.call.Close()
 		p.hold.link.retire(p.hold.ticket.Outcome(v))
 		p.hold = nil
-		if hasErrno(errs[i], errnoInterrupted) {
+		if errno.Is(errs[i], errno.Interrupted) {
 			// KILL QUERY leaves the transaction open. It may also have hit the commit, so the error
 			// stands.
 			_, err := p.Conn.Send(ctx, sql).Wait()
@@ -94,8 +95,6 @@ func end(ctx context.Context, id string, parts []Participant, v redo.Decision) [
 	}
 	return errs
 }
-
-const errnoInterrupted = 1317
 
 // signalByKey signals a decision on a new connection, until ctx is done. If that fails, the agent
 // signals it.

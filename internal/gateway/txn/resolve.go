@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
@@ -24,8 +25,6 @@ const (
 	// resolveRetryDelay is the delay between attempts. The shard record may name a primary that is
 	// already fenced or not yet writable.
 	resolveRetryDelay = 20 * time.Millisecond
-	// errnoDuplicate on inserting a decision means that one already exists.
-	errnoDuplicate = 1062
 )
 
 // errNoPrimaryLookup means that an in-doubt commit cannot be resolved because Participant.Primary
@@ -70,7 +69,7 @@ func resolveOnce(ctx context.Context, id string, coordinator *Participant, all [
 		return redo.Commit, err
 	}
 	_, err = primary.ExecOverflow(ctx, []byte(redo.InsertDecision(id, redo.Abort, all)))
-	if !hasErrno(err, errnoDuplicate) {
+	if !errno.Is(err, errno.DuplicateEntry) {
 		return redo.Abort, err
 	}
 	// A decision was recorded concurrently, and it is final.

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
@@ -16,7 +17,7 @@ func steps(c *pool.Conn) redo.Steps {
 // deleted rows.
 func deleteRecord(ctx context.Context, c *pool.Conn, id string) (wire.OK, error) {
 	ok, err := c.Exec(ctx, steps(c).Delete(id))
-	if hasErrno(err, redo.NoRecord) {
+	if errno.Is(err, redo.NoRecord) {
 		return wire.OK{}, nil
 	}
 	ok.Affected = 1

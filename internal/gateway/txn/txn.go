@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
@@ -257,15 +258,10 @@ func (c *Committer) decide(ctx context.Context, id string, parts []Participant) 
 }
 
 func decideError(err error) error {
-	if hasErrno(err, errnoDuplicate) {
+	if errno.Is(err, errno.DuplicateEntry) {
 		return errcode.New(errcode.TxnRolledBack, "recovery aborted it as abandoned")
 	}
 	return err
-}
-
-func hasErrno(err error, errno uint16) bool {
-	my, ok := errors.AsType[*wire.MySQLError](err)
-	return ok && my.Errno == errno
 }
 
 // finish commits the remaining participants and returns those that fail. Recovery completes them.

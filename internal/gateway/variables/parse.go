@@ -1,11 +1,11 @@
 package variables
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -60,15 +60,11 @@ func CheckClientCharset(charset string) error {
 		"tis620", "eucjpms", "euckr", "gb2312", "ujis":
 		return nil
 	case "big5", "cp932", "gb18030", "gbk", "sjis", "swe7", "ucs2", "utf16", "utf16le", "utf32":
-		return &wire.MySQLError{
-			Errno: 1231, State: "42000",
-			Message: "Variable 'character_set_client' can't be set to the value of '" + name +
-				"': the gateway cannot parse this character set safely; use utf8mb4 or a single-byte character set",
-		}
+		return wire.Errorf(errno.WrongVariableValue,
+			"Variable 'character_set_client' can't be set to the value of '%s': "+
+				"the gateway cannot parse this character set safely; use utf8mb4 or a single-byte character set", name)
 	default:
-		return &wire.MySQLError{
-			Errno: 1115, State: "42000", Message: fmt.Sprintf("Unknown character set: '%.64s'", name),
-		}
+		return wire.Errorf(errno.UnknownCharset, "Unknown character set: '%.64s'", name)
 	}
 }
 
@@ -151,9 +147,7 @@ func ParseBool(name, v string) (bool, error) {
 	case "0", "OFF", "FALSE":
 		return false, nil
 	}
-	return false, &wire.MySQLError{
-		Errno: 1231, State: "42000", Message: fmt.Sprintf("Variable '%s' can't be set to the value of '%s'", name, v),
-	}
+	return false, wire.Errorf(errno.WrongVariableValue, "Variable '%s' can't be set to the value of '%s'", name, v)
 }
 
 // ApplySQLMode returns mode with the parser flags set from a value of @@sql_mode.

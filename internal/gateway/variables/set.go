@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/alter"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -154,9 +154,7 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 		ch.changed = true
 	default:
 		if strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_.") != "" {
-			return &wire.MySQLError{
-				Errno: 1193, State: "HY000", Message: fmt.Sprintf("Unknown system variable '%.64s'", name),
-			}
+			return wire.Errorf(errno.UnknownVariable, "Unknown system variable '%.64s'", name)
 		}
 		ch.next.Set(name, value)
 		ch.changed = true
@@ -172,9 +170,7 @@ func parseWaitTimeout(value string, byDefault time.Duration) (time.Duration, err
 	}
 	n, err := strconv.ParseInt(value, 10, 64)
 	if err != nil {
-		return 0, &wire.MySQLError{
-			Errno: 1232, State: "42000", Message: "Incorrect argument type to variable 'wait_timeout'",
-		}
+		return 0, wire.Errorf(errno.WrongVariableType, "Incorrect argument type to variable 'wait_timeout'")
 	}
 	const year = 365 * 24 * 3600
 	return time.Duration(min(max(n, 1), year)) * time.Second, nil

@@ -2,12 +2,12 @@ package variables
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -30,10 +30,7 @@ func parseEnum(name, value string, members ...string) (string, error) {
 	if word := strings.ToUpper(value); slices.Contains(members, word) {
 		return word, nil
 	}
-	return "", &wire.MySQLError{
-		Errno: 1231, State: "42000",
-		Message: fmt.Sprintf("Variable '%s' can't be set to the value of '%s'", name, value),
-	}
+	return "", wire.Errorf(errno.WrongVariableValue, "Variable '%s' can't be set to the value of '%s'", name, value)
 }
 
 // addCharacteristic assigns the isolation level or access mode. With @@name and no scope,

@@ -11,17 +11,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-
-	"golang.org/x/sync/errgroup"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // maxStatementBytes is the approximate size limit of a statement. At this size the per-statement
@@ -32,14 +31,9 @@ const (
 	// minParallelRows is the minimum number of copied rows for which several sessions are used.
 	minParallelRows = 1000
 	// maxAttempts limits the attempts to write rows that contend with another session or stream.
-	// The server reports contention as errDeadlock, or as errDuplicate if a row that REPLACE found
-	// was deleted before it could be replaced.
-	maxAttempts, errDeadlock, errDuplicate = 10, 1213, 1062
-	// errNoTable and errNoDatabase are the server errors for a missing table or database.
-	errNoTable, errNoDatabase = 1146, 1049
-	// errNoKey reports a missing index, and errRange a generated value that is out of range.
-	// errCheck and errCheckMariaDB report a CHECK constraint violation.
-	errNoKey, errRange, errCheck, errCheckMariaDB = 1176, 1690, 3819, 4025
+	// The server reports contention as a deadlock, or as a duplicate entry if a row that REPLACE
+	// found was deleted before it could be replaced.
+	maxAttempts = 10
 )
 
 // ErrSuperseded indicates that the stream has a new owner or was removed.
@@ -146,8 +140,7 @@ func StopStream(ctx context.Context, conn *client.Conn, id string) error {
 func RemoveTables(ctx context.Context, conn *client.Conn, database string, drop, truncate []string) error {
 	for _, sql := range move.RemoveTablesSQL(database, drop, truncate) {
 		_, err := conn.Exec(ctx, sql)
-		if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok &&
-			(mysqlErr.Errno == errNoTable || mysqlErr.Errno == errNoDatabase) {
+		if errno.IsMissingTable(err) {
 			continue
 		}
 		if err != nil {
@@ -178,8 +171,7 @@ func RetireTables(ctx context.Context, conn *client.Conn, database string, table
 // TableExists reports whether a database has a table or view with the given name.
 func TableExists(ctx context.Context, conn *client.Conn, database, table string) (bool, error) {
 	_, err := conn.Exec(ctx, move.ProbeTableSQL(database, table))
-	if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok &&
-		(mysqlErr.Errno == errNoTable || mysqlErr.Errno == errNoDatabase) {
+	if errno.IsMissingTable(err) {
 		return false, nil
 	}
 	return err == nil, err
@@ -193,8 +185,7 @@ func UnblockWrites(ctx context.Context, conn *client.Conn, database, table strin
 	for _, sql := range append([]string{"SET SESSION lock_wait_timeout = 1"},
 		move.UnblockWritesSQL(database, table)...) {
 		_, err := conn.Exec(ctx, sql)
-		if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok &&
-			(mysqlErr.Errno == errNoTable || mysqlErr.Errno == errNoDatabase) {
+		if errno.IsMissingTable(err) {
 			continue
 		}
 		if err != nil {
@@ -335,8 +326,7 @@ func (w *Writer) runTxn(
 
 // isContention reports whether err was caused by a concurrent session.
 func isContention(err error) bool {
-	mysqlErr, ok := errors.AsType[*wire.MySQLError](err)
-	return ok && (mysqlErr.Errno == errDeadlock || mysqlErr.Errno == errDuplicate)
+	return errno.Is(err, errno.Deadlock, errno.DuplicateEntry)
 }
 
 // applyBatches performs one attempt of runTxn in an open transaction. It rolls back on error.
@@ -418,8 +408,8 @@ func execStatement(
 // isTargetMismatch reports whether a single statement was rolled back because the target's table or
 // row differs from the source's. Writing full rows may still succeed.
 func isTargetMismatch(err error) bool {
-	mysqlErr, ok := errors.AsType[*wire.MySQLError](err)
-	return ok && slices.Contains([]uint16{errDuplicate, errNoKey, errRange, errCheck, errCheckMariaDB}, mysqlErr.Errno)
+	return errno.Is(err, errno.DuplicateEntry, errno.NoSuchIndex, errno.ValueOutOfRange,
+		errno.CheckViolated, errno.MariaDBCheckViolated)
 }
 
 // handleConflicts finds the rows that a conditional write skipped, applies the most likely

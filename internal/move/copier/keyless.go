@@ -2,7 +2,6 @@ package copier
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync/atomic"
 	"time"
@@ -12,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -24,8 +23,6 @@ const (
 	// lockRetryDelay is the pause after the table could not be locked. Its writers wait for up to a
 	// second during each attempt.
 	lockRetryDelay = 5 * time.Second
-	// errLockWaitTimeout and errDeadlock are the server errors for a lock that was not granted.
-	errLockWaitTimeout, errDeadlock = 1205, 1213
 	// clearRows limits the rows that one statement deletes before a table is copied.
 	clearRows = "50000"
 )
@@ -141,8 +138,7 @@ func (c *copier) openSnapshot(ctx context.Context, t Table) (conn *client.Conn, 
 
 // IsLockFailure reports whether the server gave up waiting for a lock.
 func IsLockFailure(err error) bool {
-	e, ok := errors.AsType[*wire.MySQLError](err)
-	return ok && (e.Errno == errLockWaitTimeout || e.Errno == errDeadlock)
+	return errno.Is(err, errno.LockWaitTimeout, errno.Deadlock)
 }
 
 // BeginSnapshot starts a transaction on conn that sees exactly the changes to t before end. MySQL

@@ -9,16 +9,16 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/ddl"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-
-	"golang.org/x/sync/errgroup"
 )
 
 const (
@@ -356,14 +356,10 @@ func (c *copier) haltOrRecover(ctx context.Context, reason error) error {
 // isMismatch reports whether a server rejected a DDL statement because of its own version or the
 // table's definition.
 func isMismatch(err error) bool {
-	const (
-		unknownColumn, duplicateColumn, duplicateIndex, syntax, cannotDrop = 1054, 1060, 1061, 1064, 1091
-		unknownCollation, unknownPartition, notPartitioned                 = 1273, 1735, 1747
-		firstPartitionError, lastPartitionError                            = 1479, 1526
-	)
-	e, ok := errors.AsType[*wire.MySQLError](err)
-	return ok && (firstPartitionError <= e.Errno && e.Errno <= lastPartitionError || slices.Contains([]uint16{
-		unknownColumn, duplicateColumn, duplicateIndex, syntax, cannotDrop, unknownCollation, unknownPartition,
-		notPartitioned,
-	}, e.Errno))
+	// The errors about partitioning have consecutive numbers.
+	if n := errno.Of(err); errno.PartitionNeedsValues <= n && n <= errno.NoPartitionForValue {
+		return true
+	}
+	return errno.Is(err, errno.BadField, errno.DuplicateColumn, errno.DuplicateIndex, errno.Syntax,
+		errno.DropMissingColumnOrKey, errno.UnknownCollation, errno.UnknownPartition, errno.NotPartitioned)
 }

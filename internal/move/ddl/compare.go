@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // incidentalText matches the parts of a definition that can differ between equal tables, and skips
@@ -19,7 +21,7 @@ var incidentalText = regexp.MustCompile("(?s)" + quotedText + "|" + quotedName +
 // comparisons between servers of the same version. It returns "" if the table does not exist.
 func Normalized(ctx context.Context, c Conn, database, table string) (string, error) {
 	text, err := rawDefinition(ctx, c, database, table)
-	if mysqlErrno(err) == errNoTable {
+	if errno.Is(err, errno.NoSuchTable) {
 		return "", nil
 	}
 	return normalize(text), err

@@ -21,8 +21,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
 const (
@@ -31,8 +31,6 @@ const (
 	// probeTable is the name of the temporary table. probeKey is its primary key, because servers
 	// can be configured to require one.
 	probeTable, probeKey = "_pelorus_probe", "_pelorus_n"
-	// errNoColumn is the server error for a default or constraint that refers to a missing column.
-	errNoColumn = 1054
 )
 
 var (
@@ -155,7 +153,7 @@ func probeLiteral(
 	create := "CREATE TEMPORARY TABLE " + temporary + " (" + probeKey + " INT PRIMARY KEY) SELECT 0 AS " +
 		probeKey + ", "
 	_, err = conn.Exec(ctx, create+lit.column+" FROM "+table+" LIMIT 0")
-	if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && mysqlErr.Errno == errNoColumn {
+	if errno.Is(err, errno.BadField) {
 		var all string
 		if all, err = allColumns(ctx, conn, table); err == nil {
 			_, err = conn.Exec(ctx, create+all+" FROM "+table+" LIMIT 0")

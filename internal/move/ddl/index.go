@@ -2,7 +2,6 @@ package ddl
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"regexp"
@@ -10,17 +9,10 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-)
-
-const (
-	// errOnlineLogTooBig is the server error for concurrent writes that overflow the log of an
-	// online index build. errDuplicateKey means that the index already exists.
-	errOnlineLogTooBig, errDuplicateKey = 1799, 1061
-	// errNoTable is the server error for a missing table.
-	errNoTable = 1146
 )
 
 // Conn is a session on a server.
@@ -162,7 +154,7 @@ func PlanIndexes(ctx context.Context, to Conn, targetDB string, keys map[string]
 	var out []string
 	for _, name := range slices.Sorted(maps.Keys(keys)) {
 		have, err := rawDefinition(ctx, to, targetDB, name)
-		if mysqlErrno(err) == errNoTable {
+		if errno.Is(err, errno.NoSuchTable) {
 			continue
 		}
 		if err != nil {
@@ -179,10 +171,10 @@ func PlanIndexes(ctx context.Context, to Conn, targetDB string, keys map[string]
 func BuildIndexes(ctx context.Context, owner string, to Conn, plan []string) error {
 	for _, alter := range plan {
 		err := Exec(ctx, owner, to, alter)
-		if mysqlErrno(err) == errOnlineLogTooBig {
+		if errno.Is(err, errno.OnlineLogTooBig) {
 			err = Exec(ctx, owner, to, alter+", LOCK = SHARED")
 		}
-		if err != nil && mysqlErrno(err) != errDuplicateKey { // a crashed earlier attempt may have built the index
+		if err != nil && !errno.Is(err, errno.DuplicateIndex) { // a crashed earlier attempt may have built the index
 			return fmt.Errorf("build indexes (%.100s): %w", alter, err)
 		}
 	}
@@ -193,13 +185,6 @@ func BuildIndexes(ctx context.Context, owner string, to Conn, plan []string) err
 func Exec(ctx context.Context, owner string, to Conn, alter string) error {
 	_, err := to.Exec(ctx, ownerComment(owner)+alter)
 	return err
-}
-
-func mysqlErrno(err error) uint16 {
-	if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok {
-		return mysqlErr.Errno
-	}
-	return 0
 }
 
 func rawDefinition(ctx context.Context, c Conn, database, name string) (string, error) {
@@ -229,12 +214,9 @@ func Kill(ctx context.Context, owner string, c *client.Conn) error {
 		if _, err := fmt.Sscan(r[0].String(), &id); err != nil {
 			return fmt.Errorf("parse connection ID: %w", err)
 		}
-		if _, err := c.Exec(ctx, fl.Kill(id)); err != nil && mysqlErrno(err) != errNoSuchThread {
+		if _, err := c.Exec(ctx, fl.Kill(id)); err != nil && !errno.Is(err, errno.NoSuchThread) {
 			return fmt.Errorf("kill index build: %w", err)
 		}
 	}
 	return nil
 }
-
-// errNoSuchThread is the server error for a KILL of a session that has already ended.
-const errNoSuchThread = 1094

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/alter"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -173,9 +174,9 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
 		return s.restart(ctx)
 	case x.Verb == "ALTER" && rotation.MatchString(q.Text[x.Tables[0].End:]) && s.keepsPartitions():
 		// A run that crashed may have done this already.
-		const noPartition, duplicatePartition, notIncreasing, lastPartition = 1507, 1517, 1493, 1508
 		_, err := s.conn.Exec(ctx, s.tag()+"ALTER TABLE "+s.qualified(s.Target())+" "+q.Text[x.Tables[0].End:])
-		if slices.Contains([]uint16{noPartition, duplicatePartition, notIncreasing, lastPartition}, errno(err)) {
+		if errno.Is(err, errno.DropMissingPartition, errno.DuplicatePartition, errno.RangeNotIncreasing,
+			errno.DropLastPartition) {
 			return nil
 		}
 		return err

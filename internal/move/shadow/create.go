@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -166,8 +167,8 @@ func CheckStatement(ctx context.Context, conn *client.Conn, c Change) error {
 	if _, err = conn.Exec(ctx, "CREATE TEMPORARY TABLE "+probe+" LIKE "+c.qualified(c.GetTable())); err == nil {
 		err = runStatement(ctx, conn, c, "ALTER TABLE "+probe+" ", s.Clauses(nil))
 	}
-	// Unknown or duplicate columns and keys, syntax errors, invalid defaults and excessive lengths.
-	if slices.Contains([]uint16{1054, 1060, 1061, 1064, 1067, 1068, 1072, 1074, 1091}, errno(err)) {
+	if errno.Is(err, errno.BadField, errno.DuplicateColumn, errno.DuplicateIndex, errno.Syntax, errno.InvalidDefault,
+		errno.MultiplePrimaryKeys, errno.NoSuchKeyColumn, errno.ColumnTooLong, errno.DropMissingColumnOrKey) {
 		return c.rejection(err)
 	}
 	return nil
@@ -230,9 +231,8 @@ func CreateShadow(
 // rejection wraps a server's error in ErrRejected, unless a retry may succeed.
 func (c Change) rejection(err error) error {
 	e, ok := errors.AsType[*wire.MySQLError](err)
-	const readOnly, readOnlyMode, interrupted, shutdown, killed = 1290, 1836, 1317, 1053, 1927
-	if !ok || slices.Contains(
-		[]uint16{errLockWaitTimeout, errDeadlock, readOnly, readOnlyMode, interrupted, shutdown, killed}, e.Errno) {
+	if !ok || errno.Is(err, errno.LockWaitTimeout, errno.Deadlock, errno.OptionPrevents, errno.ReadOnlyMode,
+		errno.Interrupted, errno.ServerShutdown, errno.MariaDBConnectionKilled) {
 		return err
 	}
 	return fmt.Errorf("%w: %s (error %d)", ErrRejected, strings.ReplaceAll(e.Message, c.helper(newSide), c.GetTable()),

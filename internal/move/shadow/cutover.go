@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/ddl"
 	"github.com/pelorusdb/pelorus/internal/move/holders"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -150,7 +151,7 @@ func (c *Cutover) withTable(ctx context.Context, table string, kill bool, statem
 	}
 	var err error
 	for _, sql := range statements {
-		if _, err = c.Conn.Exec(ctx, sql); errno(err) == errTriggerExists {
+		if _, err = c.Conn.Exec(ctx, sql); errno.Is(err, errno.TriggerExists) {
 			err = nil
 		} else if err != nil {
 			break
@@ -167,7 +168,7 @@ func (c *Cutover) execLocking(ctx context.Context, sql string, kill bool, tables
 func (c *Cutover) retryLocking(ctx context.Context, kill bool, tables []string, try func() error) error {
 	for attempt := 1; ; attempt++ {
 		err := try()
-		if errno(err) != errLockWaitTimeout && errno(err) != errDeadlock {
+		if !errno.Is(err, errno.LockWaitTimeout, errno.Deadlock) {
 			return err
 		}
 		sessions, findErr := holders.Find(ctx, c.Admin, c.GetDatabase(), tables)
@@ -219,7 +220,7 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 				feedComment(c.GetSql())+c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
 					" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(nil))
 		})
-		if errno(err) != 0 && errors.Is(c.rejection(err), ErrRejected) {
+		if errno.Of(err) != 0 && errors.Is(c.rejection(err), ErrRejected) {
 			return fmt.Errorf("%w: %w", ErrNotInstant, err)
 		}
 		return err

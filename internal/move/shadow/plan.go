@@ -241,7 +241,8 @@ func (p *plan) guards() (out []guard) {
 }
 
 // insertSQL returns the statement that copies the source rows that satisfy a condition. It fails
-// with errOutOfRange if a guard holds. If stashed is true, unmapped columns come from the stash.
+// with errno.ValueOutOfRange if a guard holds. If stashed is true, unmapped columns come from the
+// stash.
 func (p *plan) insertSQL(condition string, stashed bool) string {
 	var names, values []string
 	for _, x := range p.copied {

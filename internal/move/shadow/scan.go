@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 const (
@@ -84,7 +85,7 @@ func (s *stream) copyChunks(ctx context.Context) error {
 			ch.rows = ok.Affected
 			return err
 		})
-		if isDataError(ch.err) || errno(ch.err) == errDeadlock {
+		if isDataError(ch.err) || errno.Is(ch.err, errno.Deadlock) {
 			return nil
 		}
 		return ch.err

@@ -12,7 +12,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"regexp"
 	"strconv"
@@ -23,7 +22,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 )
 
@@ -177,18 +175,4 @@ func execAll(ctx context.Context, conn *client.Conn, statements ...string) error
 		}
 	}
 	return nil
-}
-
-// Server error numbers.
-const (
-	errDuplicate, errLockWaitTimeout, errDeadlock = 1062, 1205, 1213
-	errTriggerExists, errOutOfRange               = 1359, 1690
-)
-
-// errno returns the number of a server's error, or 0.
-func errno(err error) uint16 {
-	if e, ok := errors.AsType[*wire.MySQLError](err); ok {
-		return e.Errno
-	}
-	return 0
 }

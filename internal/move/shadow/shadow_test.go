@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -337,7 +338,7 @@ func TestEventsDuringTheCopy(t *testing.T) {
 				execAll(ctx, reader, "USE online", "BEGIN", "DO (SELECT 1 FROM "+f.Target()+" LIMIT 1)")))
 			var wg sync.WaitGroup
 			wg.Go(func() {
-				if _, err := writer.Exec(ctx, "UPDATE online.t SET v = 9"); errno(err) != 1836 {
+				if _, err := writer.Exec(ctx, "UPDATE online.t SET v = 9"); errno.Of(err) != 1836 {
 					t.Errorf("a write during the swap: %v", err)
 				}
 			})

@@ -11,22 +11,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
 // isDataError reports whether a server rejected the values of a row.
 func isDataError(err error) bool {
-	e, ok := errors.AsType[*wire.MySQLError](err)
-	if !ok {
-		return false
-	}
-	// SQLSTATE classes 01, 22 and 23 are truncation, data and constraint errors. The numbers cover
-	// row size, character sets, partitions, functional indexes, SRIDs and CHECK constraints.
-	return slices.ContainsFunc([]string{"01", "22", "23"}, func(class string) bool {
-		return strings.HasPrefix(e.State, class)
-	}) || slices.Contains([]uint16{
-		1118, 1300, 1364, 1366, 1526, 1591, 1977, 3643, 3751, 3752, 3819, 3854, 3903, 3905, 3906, 3907, 3988,
-	}, e.Errno)
+	return errno.InClass(err, errno.ClassWarning, errno.ClassData, errno.ClassConstraint) ||
+		errno.Is(err, errno.RowTooLarge, errno.NoDefault, errno.IncorrectValue, errno.WrongSRID, errno.CheckViolated,
+			errno.InvalidString, errno.MariaDBCannotConvert, errno.CannotConvertString, errno.ImpossibleConversion,
+			errno.NoPartitionForValue, errno.NoPartitionForRow,
+			errno.IndexValueTruncated, errno.IndexValueOutOfRange, errno.IndexInvalidJSON, errno.IndexTooManyValues,
+			errno.IndexValuesTooLarge, errno.IndexValueTooLong)
 }
 
 // transact runs fn in a transaction that commits only while this run owns the stream.
@@ -93,7 +89,7 @@ func (s *stream) insert(ctx context.Context, keys []move.Key, copied string) err
 			return err
 		}
 		return s.insert(ctx, keys[len(keys)/2:], copied)
-	case errno(err) == errDuplicate:
+	case errno.Is(err, errno.DuplicateEntry):
 		return s.resolveDuplicate(ctx, keys[0], copied)
 	}
 	return s.misfit(ctx, keys[0], err)
@@ -107,7 +103,7 @@ func (s *stream) resolveDuplicate(ctx context.Context, key move.Key, copied stri
 	for range maxKeys {
 		condition := s.plan.inSource(keys) + " AND " + copied
 		_, err := s.conn.Exec(ctx, s.plan.insertSQL(condition, s.plan.keep))
-		if errno(err) != errDuplicate {
+		if !errno.Is(err, errno.DuplicateEntry) {
 			return s.findMisfit(ctx, keys, copied, err)
 		}
 		other, probeErr := s.probe(ctx, condition)
@@ -135,7 +131,7 @@ func (s *stream) resolveDuplicate(ctx context.Context, key move.Key, copied stri
 func (s *stream) findMisfit(ctx context.Context, keys []move.Key, copied string, cause error) error {
 	for i := 0; isDataError(cause) && i < len(keys); i++ {
 		_, err := s.conn.Exec(ctx, s.plan.insertSQL(s.plan.inSource(keys[i:i+1])+" AND "+copied, s.plan.keep))
-		if isDataError(err) && errno(err) != errDuplicate {
+		if isDataError(err) && !errno.Is(err, errno.DuplicateEntry) {
 			return s.misfit(ctx, keys[i], err)
 		}
 	}
@@ -160,7 +156,7 @@ func (s *stream) probe(ctx context.Context, condition string) (move.Key, error) 
 func (s *stream) misfit(ctx context.Context, key move.Key, cause error) error {
 	text := s.message(cause)
 	for _, g := range s.plan.guards() {
-		if errno(cause) != errOutOfRange {
+		if !errno.Is(cause, errno.ValueOutOfRange) {
 			break
 		}
 		_, rows, err := s.conn.QueryAll(ctx,

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
@@ -89,7 +90,7 @@ type prependedError struct{ err error }
 func (e prependedError) Error() string { return e.err.Error() }
 
 func (e prependedError) Unwrap() error {
-	if errno(e.err) != 0 {
+	if errno.Of(e.err) != 0 {
 		return nil
 	}
 	return e.err

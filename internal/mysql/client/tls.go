@@ -7,7 +7,7 @@ import (
 	"io"
 	"net"
 
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // ErrTLS means that a server responded but has no TLS or an unacceptable certificate.
@@ -45,11 +45,9 @@ func dialWithPolicy(ctx context.Context, cfg Config) (*Conn, error) {
 	}
 	config, use := policy(cfg.Addr)
 	if use == TLSIfDemanded {
-		// MariaDB reports ER_ACCESS_DENIED_ERROR where MySQL has ER_SECURE_TRANSPORT_REQUIRED.
-		const accessDenied, secureTransportRequired = 1045, 3159
 		c, err := dialAddr(ctx, cfg)
-		if e, ok := errors.AsType[*wire.MySQLError](err); !ok || e.Errno != accessDenied &&
-			e.Errno != secureTransportRequired {
+		// MariaDB denies access where MySQL says that TLS is required.
+		if !errno.Is(err, errno.AccessDenied, errno.TLSRequired) {
 			return c, err
 		}
 	}

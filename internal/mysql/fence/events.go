@@ -2,12 +2,11 @@ package fence
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -20,8 +19,6 @@ const (
 	// definer, and its command stays Connect.
 	eventThreads = " WHERE USER = 'event_scheduler' OR COMMAND = 'Connect' AND DB IS NOT NULL" +
 		" AND USER NOT IN ('system user', 'unauthenticated user')"
-	// errNoProcedure is ER_SP_DOES_NOT_EXIST.
-	errNoProcedure = 1305
 )
 
 // SetScheduler returns the statement that starts or stops the event scheduler. On MariaDB it never
@@ -43,7 +40,7 @@ func StopEvents(ctx context.Context, c Conn, fl *flavor.Flavor) error {
 		return err
 	}
 	err = c.Exec(ctx, SetScheduler(fl, false))
-	if e, ok := errors.AsType[*wire.MySQLError](err); ok && e.Errno == errNoProcedure {
+	if errno.Is(err, errno.NoSuchRoutine) {
 		return nil // the agent has not set up the server yet, so the scheduler is not its own
 	} else if err != nil {
 		return fmt.Errorf("stop the event scheduler: %w", err)

@@ -18,8 +18,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
 const (
@@ -39,8 +39,6 @@ const (
 	extraConnections = 4
 	// connectTimeout limits the time to connect to a remote server.
 	connectTimeout = time.Second
-	// errNoSuchThread is the server error for KILL of a connection that no longer exists.
-	errNoSuchThread = 1094
 )
 
 // ErrBlocked indicates that clients were disconnected but the server is not read-only, because
@@ -96,9 +94,7 @@ func (s Server) Fence(ctx context.Context) error {
 
 // isTooManyConnections reports whether err is the server's "Too many connections" error.
 func isTooManyConnections(err error) bool {
-	const errTooManyConnections = 1040
-	var mysqlErr *wire.MySQLError
-	return errors.As(err, &mysqlErr) && mysqlErr.Errno == errTooManyConnections
+	return errno.Is(err, errno.TooManyConnections)
 }
 
 func (s Server) runSteps(ctx context.Context, c1, c2 Conn) error {
@@ -183,7 +179,7 @@ func (r *AsyncStatement) Stop(
 	err = session(kill, func(c Conn) error {
 		// Not a commit, so KILL SOFT is unnecessary.
 		err := c.Exec(kill, "KILL "+strconv.FormatUint(uint64(r.conn.ID()), 10))
-		if mysqlErr := (*wire.MySQLError)(nil); errors.As(err, &mysqlErr) && mysqlErr.Errno == errNoSuchThread {
+		if errno.Is(err, errno.NoSuchThread) {
 			return nil
 		}
 		return err
@@ -335,7 +331,7 @@ func kill(ctx context.Context, c Conn, fl *flavor.Flavor, id string) error {
 		return fmt.Errorf("parse session ID: %w", err)
 	}
 	err = c.Exec(ctx, fl.Kill(n))
-	if mysqlErr := (*wire.MySQLError)(nil); errors.As(err, &mysqlErr) && mysqlErr.Errno == errNoSuchThread {
+	if errno.Is(err, errno.NoSuchThread) {
 		return nil
 	}
 	return err

@@ -153,15 +153,6 @@ func (f *Flavor) LockAccounts(lock bool, users ...string) string {
 	return "ALTER USER " + strings.Join(names, ", ") + " ACCOUNT UNLOCK"
 }
 
-// Error codes for a login to a locked account.
-const (
-	errLockedMySQL   = 3118
-	errLockedMariaDB = 4151
-)
-
-// IsAccountLocked reports whether a login error code means that the account is locked.
-func IsAccountLocked(errno uint16) bool { return errno == errLockedMySQL || errno == errLockedMariaDB }
-
 // LockWaitsTable returns the table of the Performance Schema that lists row lock waits. It returns
 // "" for servers that list them in information_schema.
 func (f *Flavor) LockWaitsTable() string {

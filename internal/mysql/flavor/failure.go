@@ -1,6 +1,10 @@
 package flavor
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+)
 
 // Failure classifies the error of a replication thread.
 type Failure uint8
@@ -37,19 +41,23 @@ func isConnectionRefused(text string) bool {
 }
 
 // ReceiverFailure classifies Last_IO_Errno and Last_IO_Error.
-func ReceiverFailure(errno uint32, text string) Failure {
-	switch errno {
+func ReceiverFailure(number uint32, text string) Failure {
+	switch number {
 	case 0:
 		return NoFailure
-	case 2003, 2002, 2005, 2006, 2013, 1159, 1160, 1161:
-		if errno == 2003 && isConnectionRefused(text) {
+	case errno.ConnectFailed, errno.SocketFailed, errno.UnknownHost, errno.ServerGone, errno.ConnectionLost,
+		errno.NetReadTimeout, errno.NetWriteFailed, errno.NetWriteTimeout:
+		if number == errno.ConnectFailed && isConnectionRefused(text) {
 			return Refused
 		}
 		return Unreachable
-	case 1040, 1045, 1129, 1130, 1203, 1226, 1227, 1251, 1698, 1862, 2026, 2059, 2061, 3032, 3159, 3955, 4150,
-		errLockedMySQL, errLockedMariaDB:
+	case errno.TooManyConnections, errno.AccessDenied, errno.HostBlocked, errno.HostNotAllowed,
+		errno.TooManyUserConnections, errno.UserLimitReached, errno.PrivilegeNeeded, errno.AuthModeUnsupported,
+		errno.AccessDeniedNoPassword, errno.PasswordExpired, errno.TLSFailed, errno.AuthPluginLoad,
+		errno.AuthPluginFailed, errno.OfflineMode, errno.TLSRequired, errno.AccountBlocked,
+		errno.MariaDBAccountBlocked, errno.AccountLocked, errno.MariaDBAccountLocked:
 		return Denied
-	case 1236, 13114:
+	case errno.BinlogReadFailed, errno.ReplicaBinlogReadFailed:
 		if strings.Contains(text, "diverged") || strings.Contains(text, "not in the master's binlog") ||
 			strings.Contains(text, "has more GTIDs than") || strings.Contains(text, "out-of-order") {
 			return Diverged
@@ -58,7 +66,7 @@ func ReceiverFailure(errno uint32, text string) Failure {
 			strings.Contains(text, "could not find") {
 			return Purged
 		}
-	case 1593, 13117:
+	case errno.ReplicaFatal, errno.ReplicaFatalLogged:
 		// If replica-side semi-sync is disabled while the receiver connects, the receiver expects a
 		// semi-sync header that it did not request, and stops. The server does not restart it.
 		if strings.Contains(text, "Failed to run '") {
@@ -68,22 +76,21 @@ func ReceiverFailure(errno uint32, text string) Failure {
 	return OtherFailure
 }
 
-// errGTIDOutOfOrder is MariaDB's applier error for a GTID whose sequence number is already in use.
-const errGTIDOutOfOrder = 1950
-
 // SkipsOnRestart reports whether restarting the applier after this error could skip a transaction,
 // so that it must stay stopped. MariaDB's parallel workers may already have applied transactions
 // after the failed one (observed in 1 of 89 runs). The applier would silently resume after them.
-func SkipsOnRestart(errno uint32) bool { return errno == errGTIDOutOfOrder }
+func SkipsOnRestart(number uint32) bool { return number == errno.MariaDBGTIDOutOfOrder }
 
 // ApplierFailure classifies Last_SQL_Errno.
-func ApplierFailure(errno uint32) Failure {
-	switch errno {
+func ApplierFailure(number uint32) Failure {
+	switch number {
 	case 0:
 		return NoFailure
-	case 1205, 1213, 1412, 3058, 1158, 1159:
+	case errno.LockWaitTimeout, errno.Deadlock, errno.TableDefinitionChanged, errno.UserLockDeadlock,
+		errno.NetReadFailed, errno.NetReadTimeout:
 		return Transient
-	case 1032, 1062, errGTIDOutOfOrder, 1397, 1837:
+	case errno.KeyNotFound, errno.DuplicateEntry, errno.MariaDBGTIDOutOfOrder, errno.UnknownXID,
+		errno.GTIDNextConsumed:
 		return Diverged
 	}
 	return OtherFailure

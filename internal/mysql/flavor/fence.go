@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
@@ -78,8 +79,9 @@ func (f *Flavor) DisconnectClients(users []string) []string {
 	for i, u := range users {
 		out[i] = "KILL SOFT USER " + value.String(u)
 	}
-	// Error 1094 means that the session has ended meanwhile.
-	return append(out, "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR 1094 BEGIN END; FOR s IN ("+
+	// The handler skips a session that has ended meanwhile.
+	return append(out, "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR "+strconv.Itoa(errno.NoSuchThread)+
+		" BEGIN END; FOR s IN ("+
 		f.SessionsQuery(users)+") DO KILL SOFT CONNECTION s.ID; END FOR; END")
 }
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
@@ -159,7 +160,7 @@ func (f *Flavor) TablespacesQuery() string {
 // ClonePlugin returns the statement that installs MySQL's clone plugin, and the error code that
 // means it is already installed.
 func (f *Flavor) ClonePlugin() (sql string, done uint16) {
-	return "INSTALL PLUGIN clone SONAME 'mysql_clone.so'", 1125
+	return "INSTALL PLUGIN clone SONAME 'mysql_clone.so'", errno.FunctionExists
 }
 
 // StartTimeQuery returns the MariaDB query for the server's start time in Unix seconds. The result

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // SemiSync builds statements for one variant of the semi-sync variable names. MySQL 8.0.26 and
@@ -22,10 +23,6 @@ type Statement struct {
 	DoneErrno uint16
 }
 
-// errPluginLoaded is MySQL's "function already exists" error, which INSTALL PLUGIN returns for an
-// installed plugin.
-const errPluginLoaded = 1125
-
 // InstallSemiSync returns the statements that install the semi-sync plugins, or nil if semi-sync is
 // built in. Run them only if DetectSemiSync returned nil. The server must still be writable,
 // because a fenced MySQL server cannot install plugins.
@@ -39,13 +36,13 @@ func (f *Flavor) InstallSemiSync(variables map[string]string) []Statement {
 		return nil
 	case f.mysqlAtLeast(8, 0, 26) && !master && !slave:
 		return []Statement{
-			{"INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'", errPluginLoaded},
-			{"INSTALL PLUGIN rpl_semi_sync_replica SONAME 'semisync_replica.so'", errPluginLoaded},
+			{"INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'", errno.FunctionExists},
+			{"INSTALL PLUGIN rpl_semi_sync_replica SONAME 'semisync_replica.so'", errno.FunctionExists},
 		}
 	}
 	return []Statement{
-		{"INSTALL PLUGIN rpl_semi_sync_master SONAME 'semisync_master.so'", errPluginLoaded},
-		{"INSTALL PLUGIN rpl_semi_sync_slave SONAME 'semisync_slave.so'", errPluginLoaded},
+		{"INSTALL PLUGIN rpl_semi_sync_master SONAME 'semisync_master.so'", errno.FunctionExists},
+		{"INSTALL PLUGIN rpl_semi_sync_slave SONAME 'semisync_slave.so'", errno.FunctionExists},
 	}
 }
 

@@ -3,7 +3,6 @@ package flavor
 import (
 	"crypto/sha1"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -152,14 +151,4 @@ func (f *Flavor) SetPasswords(a Account, passwords []string, o PasswordOptions) 
 		out = append(out, alter+" DISCARD OLD PASSWORD")
 	}
 	return out
-}
-
-// IsLoginDenied reports whether a login error code means that the account is missing, has another
-// or an expired password, or may not use the database. For an unknown account, a server imitates a
-// random authentication plugin, which may be disabled.
-func IsLoginDenied(errno uint16) bool {
-	const database, password, authMode, oldFormat, noPlugin, noPassword = 1044, 1045, 1251, 1275, 1524, 1698
-	const mustChange, expired = 1820, 1862
-	return slices.Contains(
-		[]uint16{database, password, authMode, oldFormat, noPlugin, noPassword, mustChange, expired}, errno)
 }

@@ -3,6 +3,8 @@ package wire
 import (
 	"errors"
 	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // Framing and codec errors. They are wrapped with context, so compare them with errors.Is. After
@@ -44,6 +46,17 @@ type MySQLError struct {
 	State   string // SQLSTATE, 5 characters; empty if the peer sent none
 	Message string
 }
+
+// Errorf returns an error as a server would send it, with the SQLSTATE that belongs to number.
+func Errorf(number uint16, format string, args ...any) *MySQLError {
+	return &MySQLError{Errno: number, State: errno.State(number), Message: fmt.Sprintf(format, args...)}
+}
+
+// ServerErrno implements errno.ServerError.
+func (e *MySQLError) ServerErrno() uint16 { return e.Errno }
+
+// ServerState implements errno.ServerError.
+func (e *MySQLError) ServerState() string { return e.State }
 
 // Error prints the error as the command line clients do.
 func (e *MySQLError) Error() string {

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // ServerConfig configures the server side of the handshake. Any number of connections may share it.
@@ -66,11 +68,6 @@ const (
 	// maxHandshakePacket limits the packet size before login. Names and the auth response need a
 	// few hundred bytes, and attributes at most 64 KiB.
 	maxHandshakePacket = 72 << 10
-
-	errnoHandshake    = 1043
-	errnoAccessDenied = 1045
-	errnoOldClient    = 1251
-	errnoNeedTLS      = 3159
 )
 
 // neverOffered is the set of capabilities that is removed from ServerConfig.Caps.
@@ -168,7 +165,7 @@ func handshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, error)
 	}
 	if cfg.RequireTLS && !isTLS {
 		cfg.Auth.Account(h.User) // tell Auth who was refused
-		return nil, c, c.refuse(&MySQLError{errnoNeedTLS, "HY000",
+		return nil, c, c.refuse(&MySQLError{errno.TLSRequired, "HY000",
 			"Connections using insecure transport are prohibited; connect with TLS."})
 	}
 	login := &Login{
@@ -298,7 +295,7 @@ func (x *authExchange) switchTo(plugin string) error {
 		if plugin == PluginNative {
 			return nil
 		}
-		return x.c.refuse(&MySQLError{errnoOldClient, "08004",
+		return x.c.refuse(&MySQLError{errno.AuthModeUnsupported, "08004",
 			"Client does not support authentication protocol requested by server; use a newer client."})
 	}
 	n := scrambleLen
@@ -412,7 +409,7 @@ func (x *authExchange) denied() *MySQLError {
 	if len(x.response) > 1 {
 		using = "YES"
 	}
-	return &MySQLError{errnoAccessDenied, "28000",
+	return &MySQLError{errno.AccessDenied, "28000",
 		fmt.Sprintf("Access denied for user '%s'@'%s' (using password: %s)", x.login.User, host, using)}
 }
 
@@ -436,7 +433,7 @@ func (c *Conn) refuse(e *MySQLError) error {
 // the client.
 func badHandshake(c *Conn, err error) error {
 	if errors.Is(err, ErrMalformed) || errors.Is(err, ErrSequence) || errors.Is(err, ErrPacketTooLarge) {
-		if e := c.send(AppendErr(nil, &MySQLError{errnoHandshake, "08S01", "Bad handshake"})); e != nil {
+		if e := c.send(AppendErr(nil, &MySQLError{errno.BadHandshake, "08S01", "Bad handshake"})); e != nil {
 			return fmt.Errorf("bad handshake: %w (sending the error to the client also failed: %w)", err, e)
 		}
 	}
@@ -451,5 +448,5 @@ func asMySQLError(err error) *MySQLError {
 	if errors.As(err, &e) {
 		return e
 	}
-	return &MySQLError{1105, "HY000", err.Error()}
+	return &MySQLError{errno.Unknown, "HY000", err.Error()}
 }

@@ -14,15 +14,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 const (
-	// maxDeadlockAttempts limits the attempts of a statement that deadlocks with a stream
-	// (errDeadlock).
-	maxDeadlockAttempts, errDeadlock = 20, 1213
+	// maxDeadlockAttempts limits the attempts of a statement that deadlocks with a stream.
+	maxDeadlockAttempts = 20
 	// conflictPageSize is the number of conflict keys processed at a time.
 	conflictPageSize = 500
 	// maxCutoverConflicts limits the conflict keys that may remain when writes are stopped, because
@@ -50,7 +49,7 @@ func (s *Sessions) eachStream(do func(at int, stream string) error) error {
 func execRetryingDeadlocks(ctx context.Context, c *client.Conn, sql string) (affected uint64, err error) {
 	for attempt := 1; ; attempt++ {
 		ok, err := c.Exec(ctx, sql)
-		if mysqlErr, is := errors.AsType[*wire.MySQLError](err); !is || mysqlErr.Errno != errDeadlock ||
+		if !errno.Is(err, errno.Deadlock) ||
 			attempt == maxDeadlockAttempts {
 			return ok.Affected, err
 		}
@@ -297,7 +296,7 @@ func (s *Sessions) recopyTableKeys(
 	}
 	for attempt := 1; ; attempt++ {
 		err := execInTxn(ctx, c, t.target.RecopySQL(verb, conflicts, rows, recopyStatementBytes))
-		if mysqlErr, is := errors.AsType[*wire.MySQLError](err); !is || mysqlErr.Errno != errDeadlock ||
+		if !errno.Is(err, errno.Deadlock) ||
 			attempt == maxDeadlockAttempts {
 			return err
 		}

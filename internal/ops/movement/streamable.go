@@ -10,9 +10,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
 // requiredBinlogSettings lists the variables needed for a binlog with complete row changes, and how
@@ -29,9 +29,6 @@ var requiredBinlogSettings = []struct{ name, want, hint string }{
 		"SET GLOBAL enforce_gtid_consistency = ON, then set gtid_mode to OFF_PERMISSIVE, ON_PERMISSIVE and ON " +
 			"in that order"},
 }
-
-// errXARecoverDenied is MySQL's error for XA RECOVER without the XA_RECOVER_ADMIN privilege.
-const errXARecoverDenied = 1401
 
 // checkBinlogSettings rejects a server whose binlog would not contain all row changes. This mainly
 // concerns servers that Pelorus did not start.
@@ -52,7 +49,7 @@ func checkBinlogSettings(ctx context.Context, conn *client.Conn) error {
 		}
 	}
 	_, rows, err = conn.QueryAll(ctx, "XA RECOVER")
-	if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && mysqlErr.Errno == errXARecoverDenied {
+	if errno.Is(err, errno.XAFailed) {
 		err = nil
 	}
 	if len(rows) > 0 {

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -148,7 +149,7 @@ func (b *builder) managed(stmt parse.Statement) (*Plan, error) {
 
 // database accepts CREATE DATABASE and DROP DATABASE only when they are no-ops.
 func (b *builder) database(x *parse.DDLStmt, name string) (*Plan, error) {
-	const exists, missing = 1007, 1008
+	const exists, missing = errno.DatabaseExists, errno.DropMissingDatabase
 	found := b.keyspace(name) != nil
 	note := func(code uint16, text string, affected uint64) (*Plan, error) {
 		return &Plan{

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
@@ -136,7 +137,7 @@ func TestDisaster(t *testing.T) {
 				}
 				if _, err := client.Dial(t.Context(), client.Config{
 					Addr: fmt.Sprint("127.0.0.1:", p.Port), User: login.User, Password: login.Secret(),
-				}); !client.IsLoginDenied(err) {
+				}); !errno.IsLoginDenied(err) {
 					t.Errorf("login to %s with the old password of %s: %v", p.Name, login.User, err)
 				}
 			}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -143,7 +144,7 @@ func (c *accountsCluster) ownPassword() {
 		c.t.Log(s, err)
 	}
 	name := privilege.ForUser(grant.Name{User: "writer", Host: "%"}, nil, "bank", nil).Name
-	if _, err := c.query(c.primary(), credentials.Login{User: name, Password: "mine"}, ""); !client.IsLoginDenied(err) {
+	if _, err := c.query(c.primary(), credentials.Login{User: name, Password: "mine"}, ""); !errno.IsLoginDenied(err) {
 		c.t.Errorf("login with the user's own password: %v", err)
 	}
 	if c.Flavor == servers.MariaDB {
@@ -253,7 +254,7 @@ func (c *accountsCluster) rotation() {
 	c.t.Log(c.Pelorus("credentials", "rotate", c.file(), "--timeout=2m"))
 	addr := c.primary()
 	for _, login := range []credentials.Login{old.App, old.DBA, old.Repl, old.Stream} {
-		if _, err := c.query(addr, login, ""); !client.IsLoginDenied(err) {
+		if _, err := c.query(addr, login, ""); !errno.IsLoginDenied(err) {
 			c.t.Errorf("login as %s with the old password: %v", login.User, err)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -233,7 +234,7 @@ func (n *node) killSessionsWhere(condition string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	for _, id := range strings.FieldsFunc(ids, func(r rune) bool { return r == ',' }) {
-		if err := n.db.Exec(ctx, "KILL "+id); err != nil && dba.Errno(err) == 0 {
+		if err := n.db.Exec(ctx, "KILL "+id); err != nil && errno.Of(err) == 0 {
 			return nil // the server is down, so its sessions are gone
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -20,8 +21,6 @@ const (
 	// transactions proceed in between, since they may be waiting for the backfill on another
 	// server.
 	maxLockAttempts, lockRetryDelay = 50, 50 * time.Millisecond
-	// errLockWait, errDeadlock and errNoWait are the server errors for a lock that was not granted.
-	errLockWait, errDeadlock, errNoWait = 1205, 1213, 3572
 	// maxRereads limits the attempts to find a row whose primary key changes each time before it
 	// can be locked.
 	maxRereads = 100
@@ -131,7 +130,7 @@ func (f *filler) fillRows(ctx context.Context, rows []ownerRow) ([]ownerRow, err
 		filled, err := f.tryFillRows(ctx, rows)
 		mysqlErr, ok := errors.AsType[*wire.MySQLError](err)
 		switch {
-		case !ok || !slices.Contains([]uint16{errLockWait, errDeadlock, errNoWait}, mysqlErr.Errno):
+		case !ok || !slices.Contains([]uint16{errno.LockWaitTimeout, errno.Deadlock, errno.LockNoWait}, mysqlErr.Errno):
 			return filled, err
 		case len(rows) > 1:
 			if filled, err = f.fillRows(ctx, rows[:len(rows)/2]); err != nil {

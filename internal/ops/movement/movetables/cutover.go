@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
@@ -16,15 +18,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/holders"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"golang.org/x/sync/errgroup"
 )
 
 const (
@@ -39,8 +39,6 @@ const (
 	// crossShardCommitTimeout limits the wait for cross-shard commits that are in flight when the
 	// tables are blocked.
 	crossShardCommitTimeout = 2 * time.Second
-	// errTriggerExists is the server error for a table that is already blocked.
-	errTriggerExists = 1359
 )
 
 // tabletTypes maps tablet types to their names in routing rules.
@@ -361,7 +359,7 @@ func blockTable(ctx context.Context, conn *client.Conn, database, name string, t
 	unblockSQL := move.UnblockWritesSQL(database, name)
 	for i, sql := range move.BlockWritesSQL(database, name, trusted...) {
 		_, err := conn.Exec(ctx, sql)
-		if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && mysqlErr.Errno == errTriggerExists {
+		if errno.Is(err, errno.TriggerExists) {
 			// Recreate the trigger to reset its age, because agents remove old write blocks.
 			if _, err = conn.Exec(ctx, unblockSQL[i]); err == nil {
 				_, err = conn.Exec(ctx, sql)

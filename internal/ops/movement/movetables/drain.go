@@ -8,12 +8,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move/holders"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 )
-
-// errLockWaitTimeout is the server error for a lock that was not granted in time.
-const errLockWaitTimeout = 1205
 
 // drain runs an action that needs exclusive locks on tables of one server. It kills the connections
 // that are known to hold one of the tables for longer than drainTimeout.
@@ -72,8 +69,8 @@ func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *clie
 // explain turns a lock timeout of run into a refusal that names the tables and connections. The
 // refusal is permanent, because every further attempt would stall the other writers again.
 func (d *drain) explain(err error) error {
-	e, ok := errors.AsType[*wire.MySQLError](err)
-	timedOut := ok && e.Errno == errLockWaitTimeout || errors.Is(err, context.DeadlineExceeded) && len(d.sessions) > 0
+	timedOut := errno.Is(err, errno.LockWaitTimeout) ||
+		errors.Is(err, context.DeadlineExceeded) && len(d.sessions) > 0
 	if !timedOut || len(d.blocked) == 0 {
 		return err
 	}

@@ -3,13 +3,14 @@ package evidencetest
 import (
 	"time"
 
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/fact"
-	"github.com/pelorusdb/pelorus/internal/orch/evidence"
-
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 )
 
 // refusedText is the receiver error of both flavors when the source refuses the connection.
@@ -35,7 +36,7 @@ func (s *Shard) Disconnect(how LossKind, aliases ...string) {
 		r.SilentFor, r.LastHeartbeatAt = durationpb.New(4*time.Second), nil
 		switch how {
 		case LostRefused:
-			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(2003),
+			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(errno.ConnectFailed),
 				proto.String(refusedText)
 		case LostSilent:
 			r.Receiver = proto.String("Connecting")
