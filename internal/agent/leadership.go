@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
-	"strconv"
 	"time"
 
 	"connectrpc.com/connect"
@@ -18,8 +16,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/lease/keeper"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -353,7 +351,7 @@ func (s *service) FenceServer(
 	}
 	ctx, cancel := context.WithDeadline(ctx, limit)
 	defer cancel()
-	addr := net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
+	addr := topo.ServerAddr(t)
 	open, err := fence.Remote(ctx, addr, fence.Account{User: a.creds.DBA.User, Password: a.creds.DBA.Secret()},
 		[]string{a.creds.App.User}, req.Msg.GetGracePeriod().AsDuration())
 	if err != nil && !errors.Is(err, fence.ErrBlocked) {

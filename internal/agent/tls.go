@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // openSecurity loads the certificates and opens the audit log.
@@ -69,7 +70,7 @@ func (a sourceSecurity) VerifySource(ctx context.Context, addr string) error {
 func (a *Agent) isAdoptedServer(addr string) bool {
 	if view, _ := a.shardView(); view != nil {
 		for _, t := range view.Tablets {
-			if net.JoinHostPort(t.GetHost(), fmt.Sprint(t.GetMysqlPort())) == addr {
+			if topo.ServerAddr(t) == addr {
 				return t.GetMysqlSocket() == ""
 			}
 		}

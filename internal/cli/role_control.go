@@ -7,11 +7,11 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/pelorusdb/pelorus/internal/control"
+	"github.com/pelorusdb/pelorus/internal/control/node"
 )
 
 func (a *app) controlCommand() *cobra.Command {
-	cfg := control.DefaultConfig()
+	cfg := node.DefaultConfig()
 	const short = "Run a control node (admin API, orchestrator and web console)"
 	const example = "  pelorus control --listen 10.0.0.5:15000 --access-file /etc/pelorus/access.yaml \\\n" +
 		"    --etcd https://etcd1:2379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
@@ -36,6 +36,6 @@ func (a *app) controlCommand() *cobra.Command {
 		backupFlags(f, &cfg.Backup)
 		f.StringVar(&cfg.AuditLog, "audit-log", "", auditLogHelp)
 	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
-		return control.Run(ctx, cfg, log)
+		return node.Run(ctx, cfg, log)
 	})
 }

@@ -7,15 +7,14 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/version"
-
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/version"
 )
 
 // clusterService implements ClusterService. See vschema.go for routing rules and doctor.go for
@@ -53,7 +52,7 @@ func (s *Server) status(ctx context.Context, only string) (*controlv1.GetStatusR
 	slices.Sort(names)
 	for _, name := range names {
 		if only == "" || only == name {
-			resp.Keyspaces = append(resp.Keyspaces, s.keyspaceStatus(ctx, views[name]))
+			resp.Keyspaces = append(resp.Keyspaces, s.health().Keyspace(ctx, views[name]))
 		}
 	}
 	s.addSuspension(resp)
@@ -61,21 +60,6 @@ func (s *Server) status(ctx context.Context, only string) (*controlv1.GetStatusR
 		return nil, errcode.New(errcode.RecordMissing, "keyspace", only)
 	}
 	return resp, nil
-}
-
-// shardNames returns the shards that have a record or a registered tablet, in key range order.
-func shardNames(v *topo.KeyspaceView) []string {
-	var names []string
-	for name := range v.Shards {
-		names = append(names, name)
-	}
-	for _, t := range v.Tablets {
-		if !slices.Contains(names, t.GetShard()) {
-			names = append(names, t.GetShard())
-		}
-	}
-	slices.SortFunc(names, topo.CompareShards)
-	return names
 }
 
 // GetVersion implements the API.

@@ -12,11 +12,11 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/control/laghistory"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
-	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/access"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/version"
 )
 
@@ -69,7 +69,7 @@ func summarizeShard(s *controlv1.ShardStatus) *controlv1.ShardSummary {
 	aliases := map[string]string{}
 	var waits *bool // whether the primary waits for ACKs
 	for _, t := range s.GetTablets() {
-		aliases[serverAddr(t.GetTablet())] = t.GetTablet().GetAlias()
+		aliases[topo.ServerAddr(t.GetTablet())] = t.GetTablet().GetAlias()
 		if semiSync := t.GetStatus().GetSemiSync(); t.GetTablet().GetAlias() == out.GetPrimary() && !t.GetStale() &&
 			semiSync != nil {
 			waits = semiSync.SourceEnabled
@@ -121,23 +121,6 @@ func summarizeTablet(t *controlv1.TabletStatus, primary string, aliases map[stri
 	return out
 }
 
-// sampleLag records the lag of all replicas until ctx is done.
-func (s *Server) sampleLag(ctx context.Context) {
-	for retry.Sleep(ctx, laghistory.Interval) == nil {
-		now, lags := time.Now(), map[laghistory.Replica]time.Duration{}
-		for _, view := range s.Fleet.Keyspaces() {
-			for alias, t := range view.Tablets {
-				o := s.Fleet.Observe(t)
-				if lag, ok := evidence.Lag(o.Status); ok && !o.Stale(now) &&
-					view.Shards[t.GetShard()].GetPrimary() != alias {
-					lags[laghistory.Replica{Keyspace: view.Name, Shard: t.GetShard(), Alias: alias}] = lag
-				}
-			}
-		}
-		s.lags.Add(now, lags)
-	}
-}
-
 // GetLagHistory implements the API.
 func (s consoleService) GetLagHistory(
 	_ context.Context, req *connect.Request[controlv1.GetLagHistoryRequest],
@@ -146,7 +129,7 @@ func (s consoleService) GetLagHistory(
 	if m.GetWindow() != nil {
 		window = m.GetWindow().AsDuration()
 	}
-	times, series := s.lags.Read(time.Now().Add(-window), func(r laghistory.Replica) string {
+	times, series := s.Lags.Read(time.Now().Add(-window), func(r laghistory.Replica) string {
 		switch {
 		case m.GetShard() == "":
 			return r.Keyspace
@@ -171,4 +154,11 @@ func (s consoleService) PlanCancel(
 ) (*connect.Response[controlv1.PlanCancelResponse], error) {
 	steps, err := s.Workflows.DryCancel(ctx, req.Msg.GetId(), nil)
 	return respond(&controlv1.PlanCancelResponse{Steps: apiSteps(steps)}, err)
+}
+
+// GetSizes implements the API.
+func (s consoleService) GetSizes(
+	ctx context.Context, req *connect.Request[controlv1.GetSizesRequest],
+) (*connect.Response[controlv1.GetSizesResponse], error) {
+	return connect.NewResponse(s.sizes.Get(ctx, s.Agents.Agent, s.Fleet.Keyspaces(), req.Msg.GetKeyspace())), nil
 }

@@ -6,18 +6,23 @@ import (
 	"slices"
 	"strings"
 
+	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 )
 
 // RunDoctor implements the API.
@@ -85,7 +90,7 @@ func (s clusterService) RunDoctor(
 
 // checkVSchemas compiles all vschemas as a gateway would and adds a finding for each problem.
 func (s *Server) checkVSchemas(ctx context.Context, f *doctor.Findings) error {
-	inputs, err := vschemaInputs(ctx, s.Topo)
+	inputs, err := s.Topo.VSchemaInputs(ctx)
 	if err != nil {
 		return err
 	}
@@ -177,4 +182,64 @@ func serverVersion(flavor, text string) string {
 		return text + "-" + flavor
 	}
 	return text
+}
+
+// checkSchemas compares the schemas of the reachable shards of each sharded keyspace.
+func (s *Server) checkSchemas(ctx context.Context, f *doctor.Findings, status *controlv1.GetStatusResponse) {
+	ctx, cancel := context.WithTimeout(ctx, schema.ReadTimeout)
+	defer cancel()
+	vschemas, err := s.Topo.CompileVSchemas(ctx)
+	if err != nil || status.Topology != nil {
+		return // other findings report the topology
+	}
+	var loaded []*catalog.Keyspace
+	for _, ks := range status.GetKeyspaces() {
+		var shards []string
+		for _, shard := range ks.GetShards() {
+			if shard.GetShard().GetServing() && !slices.Contains(
+				[]controlv1.Health{controlv1.Health_HEALTH_DOWN, controlv1.Health_HEALTH_UNKNOWN}, shard.GetHealth()) {
+				shards = append(shards, shard.GetName())
+			}
+		}
+		if !constraint.Applies(vschemas.Keyspace(ks.GetName())) || shards == nil {
+			continue
+		}
+		k, err := s.schemas().ReadCatalog(ctx, ks.GetName(), shards...)
+		if err != nil {
+			f.Add(doctor.Info, "schema_unchecked", ks.GetName(), err.Error(), "run SHOW PELORUS DRIFT on a gateway")
+			continue
+		}
+		loaded = append(loaded, k)
+	}
+	f.CheckSchemas(catalog.New(0, loaded...), vschemas)
+}
+
+// checkPrivileges reports where the servers do not confine users yet, or cannot. Other checks
+// report a primary that does not respond.
+func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspaces []*controlv1.KeyspaceStatus) {
+	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
+	defer cancel()
+	primaries := f.CheckAccounts(keyspaces)
+	objects, prepared := make([][]string, len(primaries)), make([]int, len(primaries))
+	var group errgroup.Group
+	group.SetLimit(maxParallelShards)
+	for i, t := range primaries {
+		group.Go(func() error {
+			r, err := s.Agents.Agent(t).ReassignDefiners(ctx,
+				connect.NewRequest(&tabletv1.ReassignDefinersRequest{DryRun: new(true)}))
+			if err == nil {
+				objects[i] = r.Msg.GetObjects()
+			}
+			if xa, err := s.Agents.Agent(t).ExecuteSql(ctx,
+				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new("XA RECOVER")})); err == nil {
+				prepared[i] = len(xa.Msg.GetRows())
+			}
+			return nil
+		})
+	}
+	_ = group.Wait() // the functions return nil
+	for i, t := range primaries {
+		f.CheckDefiners(t, objects[i])
+		f.CheckPreparedXA(t, prepared[i])
+	}
 }

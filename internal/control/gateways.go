@@ -8,7 +8,7 @@ import (
 )
 
 func (s *Server) registeredGateways(ctx context.Context) ([]gatewaybus.Info, error) {
-	ctx, cancel := context.WithTimeout(ctx, conditionsTimeout)
+	ctx, cancel := context.WithTimeout(ctx, workflowsTimeout)
 	defer cancel()
 	return gatewaybus.List(ctx, s.Topo)
 }

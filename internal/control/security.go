@@ -4,10 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/http"
-	"slices"
 	"strings"
 	"time"
 
@@ -16,7 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
@@ -33,21 +30,6 @@ type Security struct {
 	Tokens *access.Tokens
 	Audit  *audit.Log
 	Etcd   etcd.Config
-}
-
-func openSecurity(cfg Config, log *slog.Logger) (s Security, err error) {
-	if host, _, _ := net.SplitHostPort(cfg.Listen); host != "" {
-		cfg.Security.AllowedHosts = append(slices.Clip(cfg.Security.AllowedHosts), host)
-	}
-	if s.Tokens, err = access.OpenTokens(cfg.AccessFile, cfg.TokenFile, log); err != nil {
-		return s, errcode.Wrap(errcode.BadConfig, err, "API identities")
-	}
-	if s.Node, err = transport.Open(cfg.Security, certs.Control, log); err != nil {
-		return s, errcode.Wrap(errcode.BadConfig, err, "TLS")
-	}
-	s.Etcd = etcd.Config{Endpoints: cfg.Etcd, Prefix: cfg.Prefix, Logger: log, Auth: cfg.EtcdAuth, Node: s.Node}
-	s.Audit, err = audit.Open(cfg.AuditLog, log)
-	return s, err
 }
 
 // listAudit serves this node's recent audit entries as a JSON array, newest first.

@@ -1,3 +1,6 @@
+// Package control holds the handlers of the cluster's admin API. A handler validates an operator's
+// request, hands it to the topology, the agents, or a workflow of package ops or orch, and converts
+// the result. Package control/node runs the process that serves them.
 package control
 
 import (
@@ -8,13 +11,23 @@ import (
 	"strings"
 	"time"
 
+	"connectrpc.com/connect"
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/control/health"
 	"github.com/pelorusdb/pelorus/internal/control/laghistory"
+	"github.com/pelorusdb/pelorus/internal/control/sizes"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/ops/advisor"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/ops/condition"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
@@ -26,9 +39,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/rebuild"
 	"github.com/pelorusdb/pelorus/internal/web"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-	"github.com/prometheus/client_golang/prometheus"
 )
 
 const (
@@ -41,8 +51,8 @@ const (
 	// topoTimeout limits calls that only read the topology. An etcd election takes 3s and a long
 	// listing a few more. A longer wait means that etcd has lost quorum.
 	topoTimeout = 8 * time.Second
-	// stopTimeout is how long canceled calls have to finish at shutdown.
-	stopTimeout = 3 * time.Second
+	// maxParallelShards limits how many shards one call asks at once.
+	maxParallelShards = 32
 	// probeTimeout limits quick checks, such as the topology read for /healthz.
 	probeTimeout = time.Second
 	// catchUpTimeout is how long a replica may take to reach the primary's current position.
@@ -76,10 +86,11 @@ type Parts struct {
 // Server implements the control API.
 type Server struct {
 	Parts
+	// Lags is the history that the console charts. The owner of the Server runs its Sample.
+	Lags     laghistory.History
 	registry *prometheus.Registry
 	calls    *prometheus.HistogramVec
-	lags     laghistory.History
-	sizes    sizeCache
+	sizes    sizes.Cache
 }
 
 // New creates a Server.
@@ -91,7 +102,11 @@ func New(parts Parts) *Server {
 			Buckets: []float64{0.001, 0.01, 0.1, 1, 10, 100},
 		}, []string{"procedure", "code"}),
 	}
-	s.registry.MustRegister(s.calls, s.suspendedGauge(), newShardCollector(s), newWorkflowCollector(s))
+	// A scrape has no context of its own, but needs the TLS policy to reach servers.
+	scrape := s.Security.Node.WithServerPolicy(context.Background())
+	openWorkflows := func() ([]*workflowv1.Workflow, error) { return s.openWorkflows(scrape, "") }
+	s.registry.MustRegister(s.calls, s.suspendedGauge(), s.health().Collector(scrape),
+		condition.NewCollector(openWorkflows, s.Fleet.Keyspaces))
 	s.Security.Node.Register(s.registry)
 	if s.Hooks != nil {
 		s.registry.MustRegister(s.Hooks.Collector())
@@ -128,14 +143,16 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewUserServiceHandler(userService{s}, opts...))
 	gateways := insight.NewCluster(s.Topo, s.Security.Node, nil)
 	mount(controlv1connect.NewQueryServiceHandler(queryService{s, gateways}, opts...))
-	mount(controlv1connect.NewAdvisorServiceHandler(advisorService{keyspaceService{s}, gateways}, opts...))
+	mount(controlv1connect.NewAdvisorServiceHandler(advisorService{s, advisor.Advisor{
+		Client: s.schemas(), Definitions: s.Agents.Definitions, Gateways: gateways,
+	}}, opts...))
 	mount(controlv1connect.NewWorkflowServiceHandler(workflowService{s}, opts...))
 	mount(controlv1connect.NewOrchestratorServiceHandler(s.orchestratorService(), opts...))
 	mount(controlv1connect.NewReshardServiceHandler(ReshardService{
-		Migrate: s.migrateDeps(), Workflows: s.Workflows,
+		Movement: s.movementDeps(), Workflows: s.Workflows,
 		Steps: apiSteps, Changes: s.Agents.Changes, Log: s.Log,
 	}, opts...))
-	mount(controlv1connect.NewMigrationServiceHandler(s.migrations(), opts...))
+	mount(controlv1connect.NewMigrationServiceHandler(s.Migrations(), opts...))
 	if s.Backups != nil {
 		mount(controlv1connect.NewBackupServiceHandler(s.Backups, opts...))
 	}
@@ -148,6 +165,21 @@ func (s *Server) Handler() http.Handler {
 	mount("GET /audit", http.HandlerFunc(s.listAudit))
 	mount("GET /security", s.Security.Node.ReportHandler())
 	return access.NewGuard(s.Security.Node, access.ControlRules(), s.Security.Tokens, s.Security.Audit).Wrap(mux)
+}
+
+// Migrations returns the handler for MigrationService. The owner of the Server calls its Run.
+func (s *Server) Migrations() *onlineddl.Service {
+	return &onlineddl.Service{
+		Deps: onlineddl.Deps{Deps: s.movementDeps()}, Workflows: s.Workflows, Steps: apiSteps, Log: s.Log,
+	}
+}
+
+func (s *Server) movementDeps() movement.Deps {
+	return movement.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}
+}
+
+func (s *Server) health() health.Reporter {
+	return health.Reporter{Fleet: s.Fleet, Orchestrator: s.Orchestrator, DBA: s.DBA}
 }
 
 // orchestratorService returns the handler for OrchestratorService.

@@ -6,14 +6,14 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/topo"
-
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 const (
@@ -111,7 +111,7 @@ func (s shardService) ListShards(
 		}
 		resp.Shards = append(resp.Shards, shards...)
 		if view := s.Fleet.Keyspaces()[name]; view != nil {
-			for _, status := range s.keyspaceStatus(ctx, view).GetShards() {
+			for _, status := range s.health().Keyspace(ctx, view).GetShards() {
 				status.Shard, status.Tablets = nil, nil
 				resp.Statuses = append(resp.Statuses, status)
 			}
@@ -149,7 +149,7 @@ func (s shardService) GetShard(
 	}
 	resp := &controlv1.GetShardResponse{Shard: rec, Tablets: tablets}
 	if view := s.Fleet.Keyspaces()[req.Msg.GetKeyspace()]; view != nil {
-		status := s.shardStatus(ctx, view, req.Msg.GetName())
+		status := s.health().Shard(ctx, view, req.Msg.GetName())
 		resp.Health, resp.Reasons, resp.Advice = status.Health, status.Reasons, status.Advice
 	}
 	return connect.NewResponse(resp), nil

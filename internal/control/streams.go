@@ -5,23 +5,24 @@ import (
 	"fmt"
 	"strconv"
 
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/orphans"
-
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/ops/condition"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/orphans"
 )
 
 // ListStreams implements the API.
 func (s ReshardService) ListStreams(
 	ctx context.Context, req *connect.Request[controlv1.ListStreamsRequest],
 ) (*connect.Response[controlv1.ListStreamsResponse], error) {
-	list, err := s.Migrate.Topo.Movements(ctx)
+	list, err := s.Movement.Topo.Movements(ctx)
 	if id := req.Msg.GetWorkflow(); id != "" && err == nil {
-		if _, err = s.migrationWorkflow(ctx, id); err != nil {
+		if _, err = s.movementWorkflow(ctx, id); err != nil {
 			return nil, err
 		}
 	}
@@ -34,7 +35,7 @@ func (s ReshardService) ListStreams(
 		}
 		for i, e := range m.GetSources() {
 			stream := &controlv1.WorkflowStream{
-				Workflow: m.Workflow, Source: sourceStream(ctx, s.Migrate, m, e),
+				Workflow: m.Workflow, Source: condition.SourceStream(ctx, s.Movement, m, e),
 				Stopped: proto.Bool(m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING),
 			}
 			if selected {
@@ -57,11 +58,11 @@ func (s ReshardService) ListStreams(
 func (s ReshardService) targetStream(ctx context.Context, e *reshardv1.MovementEnd, id string) *controlv1.TargetStream {
 	out := &controlv1.TargetStream{Shard: proto.String(e.GetKeyspace() + "/" + e.GetShard())}
 	err := func() error {
-		p, err := movement.FindPrimary(ctx, s.Migrate.Topo, e.GetKeyspace(), e.GetShard())
+		p, err := movement.FindPrimary(ctx, s.Movement.Topo, e.GetKeyspace(), e.GetShard())
 		if err != nil {
 			return err
 		}
-		conn, err := movement.Dial(ctx, p.Tablet, s.Migrate.Login)
+		conn, err := movement.Dial(ctx, p.Tablet, s.Movement.Login)
 		if err != nil {
 			return err
 		}
@@ -87,7 +88,7 @@ func (s ReshardService) targetStream(ctx context.Context, e *reshardv1.MovementE
 func (s ReshardService) FindOrphans(
 	ctx context.Context, req *connect.Request[controlv1.FindOrphansRequest],
 ) (*connect.Response[controlv1.FindOrphansResponse], error) {
-	found, unknown, err := orphans.Find(ctx, s.Migrate)
+	found, unknown, err := orphans.Find(ctx, s.Movement)
 	if err != nil {
 		return nil, err
 	}

@@ -6,21 +6,18 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/orch/discovery"
-	"github.com/pelorusdb/pelorus/internal/orch/evidence"
-	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/durability"
-
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
+	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
 // serverTimeout limits starting and stopping a server. Crash recovery may take minutes.
@@ -54,7 +51,7 @@ func (s fleetService) ListTablets(
 		if m.GetCell() != "" && t.GetCell() != m.GetCell() {
 			continue
 		}
-		resp.Tablets = append(resp.Tablets, s.tabletStatus(t, s.shardOf(ctx, shards, t)))
+		resp.Tablets = append(resp.Tablets, s.health().Tablet(t, s.shardOf(ctx, shards, t)))
 	}
 	return connect.NewResponse(resp), nil
 }
@@ -75,35 +72,6 @@ func (s *Server) shardOf(ctx context.Context, known map[string]*topov1.Shard, t 
 	}
 	known[path] = rec
 	return rec
-}
-
-// tabletStatus combines a tablet's record, last report and health summary.
-func (s *Server) tabletStatus(t *topov1.Tablet, shard *topov1.Shard) *controlv1.TabletStatus {
-	o, now := s.Fleet.Observe(t), time.Now()
-	sum := evidence.TabletHealth(o, shard, now)
-	out := &controlv1.TabletStatus{
-		Tablet: t, Status: o.Status, Stale: proto.Bool(o.Stale(now)), Health: healthToProto(sum.Health),
-		Reasons: sum.Reasons,
-	}
-	if o.Status != nil {
-		out.ReceivedAt = timestamppb.New(o.ReceivedAt)
-	}
-	if o.Unreachable != "" {
-		out.Unreachable = &o.Unreachable
-	}
-	return out
-}
-
-func healthToProto(h evidence.Health) *controlv1.Health {
-	switch h {
-	case evidence.OK:
-		return controlv1.Health_HEALTH_OK.Enum()
-	case evidence.Degraded:
-		return controlv1.Health_HEALTH_DEGRADED.Enum()
-	case evidence.Down:
-		return controlv1.Health_HEALTH_DOWN.Enum()
-	}
-	return controlv1.Health_HEALTH_UNKNOWN.Enum()
 }
 
 // tablet reads the tablet record for a user-supplied alias, and its shard record, which may be nil.
@@ -130,7 +98,7 @@ func (s fleetService) GetTablet(
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&controlv1.GetTabletResponse{Tablet: s.tabletStatus(rec, shard)}), nil
+	return connect.NewResponse(&controlv1.GetTabletResponse{Tablet: s.health().Tablet(rec, shard)}), nil
 }
 
 // GetTabletStatus implements the API.

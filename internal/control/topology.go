@@ -3,7 +3,6 @@ package control
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"path"
 	"strings"
 	"time"
@@ -13,15 +12,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
-	"github.com/pelorusdb/pelorus/internal/topo/rebuild"
 )
 
 const (
@@ -33,26 +28,6 @@ const (
 	// maxListedReasons limits the reasons that a finding spells out.
 	maxListedReasons = 5
 )
-
-func newRebuilder(guard *lineage.Guard, agents *discovery.Dialer, name string, log *slog.Logger) *rebuild.Rebuilder {
-	return rebuild.New(rebuild.Config{
-		Guard: guard, Owner: name, Log: log,
-		Status: func(ctx context.Context, t *topov1.Tablet) (*tabletv1.FullStatus, error) {
-			// Unlike GetFullStatus, the stream responds even if the server hangs.
-			ctx, cancel := context.WithCancel(ctx)
-			defer cancel()
-			stream, err := agents.Agent(t).WatchStatus(ctx, connect.NewRequest(&tabletv1.WatchStatusRequest{}))
-			if err != nil {
-				return nil, err
-			}
-			defer func() { cancel(); _ = stream.Close() }()
-			if !stream.Receive() {
-				return nil, stream.Err()
-			}
-			return stream.Msg().GetStatus(), nil
-		},
-	})
-}
 
 // topologyPhase returns the cached phase of the topology.
 func (s *Server) topologyPhase() lineage.Phase {

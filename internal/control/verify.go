@@ -2,10 +2,16 @@ package control
 
 import (
 	"context"
-
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"fmt"
+	"time"
 
 	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // Verify implements the API.
@@ -20,4 +26,28 @@ func (s keyspaceService) Verify(
 		return nil, err
 	}
 	return connect.NewResponse(res), nil
+}
+
+// startVerify starts a workflow that compares the tables of a keyspace's replicas with their
+// primaries.
+func startVerify(
+	ctx context.Context, t *topo.Topo, workflows *run.Runner, m *controlv1.VerifyRequest,
+) (*controlv1.VerifyResponse, error) {
+	spec := &reshardv1.VerifySpec{Keyspace: m.Keyspace, Tables: m.GetTables(), Every: m.GetEvery()}
+	path := m.GetKeyspace()
+	if m.GetShard() != "" {
+		if _, _, err := t.Shard(ctx, m.GetKeyspace(), m.GetShard()); err != nil {
+			return nil, fmt.Errorf("shard %s/%s: %w", m.GetKeyspace(), m.GetShard(), err)
+		}
+		spec.Shards = []string{m.GetShard()}
+		path += "/" + m.GetShard()
+	}
+	w, err := workflows.Begin(ctx, run.Request{
+		ID: run.NewID(m.GetKeyspace(), verify.Kind, time.Now()), Kind: verify.Kind, Title: "verify " + path, Spec: spec,
+		Claims: []string{"comparison of " + path}, By: m.GetBy(),
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &controlv1.VerifyResponse{Workflow: w}, nil
 }

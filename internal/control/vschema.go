@@ -6,17 +6,18 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
-	"github.com/pelorusdb/pelorus/internal/sql/vindex"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/topo"
-
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // GetVSchema implements the API.
@@ -52,7 +53,7 @@ func (s keyspaceService) ApplyVSchema(
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
 	}
 	text := doc.Encode()
-	before, err := vschemaInputs(ctx, s.Topo)
+	before, err := s.Topo.VSchemaInputs(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +66,7 @@ func (s keyspaceService) ApplyVSchema(
 		after[name] = in
 	}
 	after[m.GetKeyspace()] = vschema.Input{JSON: text, Shards: before[m.GetKeyspace()].Shards}
-	warnings, err := checkVSchemaChange(before, after, rules.GetJson(), rules.GetJson(),
+	warnings, err := schema.CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(),
 		"keyspace "+m.GetKeyspace()+":")
 	if err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
@@ -79,7 +80,7 @@ func (s keyspaceService) ApplyVSchema(
 			m.GetKeyspace(), rev, m.GetRevision()))
 	}
 	if !m.GetForce() {
-		unchecked, err := s.checkVSchemaAgainstServers(ctx, m.GetKeyspace(), before, after)
+		unchecked, err := s.schemas().CheckPlacement(ctx, m.GetKeyspace(), before, after)
 		if err != nil {
 			return nil, err
 		}
@@ -136,11 +137,11 @@ func (s clusterService) ApplyRoutingRules(
 			fmt.Sprintf("workflow %s is moving table %s and manages its routing rules; leave them unchanged until it "+
 				"finishes (see `pelorus routing-rules show`)", owner, table))
 	}
-	inputs, err := vschemaInputs(ctx, s.Topo)
+	inputs, err := s.Topo.VSchemaInputs(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := checkVSchemaChange(inputs, inputs, old.GetJson(), text, "routing rules"); err != nil {
+	if _, err := schema.CheckVSchemaChange(inputs, inputs, old.GetJson(), text, "routing rules"); err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
 	if !m.GetDryRun() {

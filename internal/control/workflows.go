@@ -2,15 +2,20 @@ package control
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
-
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/workflow"
-	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/ops/condition"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // maxLongPoll limits how long GetWorkflow waits for a change, because proxies drop calls that are
@@ -53,7 +58,7 @@ func (s workflowService) GetWorkflow(
 		if err != nil {
 			return nil, err
 		}
-		return respond(&controlv1.GetWorkflowResponse{Workflow: w}, setConditions(ctx, s.migrateDeps(), w))
+		return respond(&controlv1.GetWorkflowResponse{Workflow: w}, condition.Set(ctx, s.movementDeps(), w))
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, min(m.GetWait().AsDuration(), maxLongPoll))
 	defer cancel()
@@ -66,7 +71,7 @@ func (s workflowService) GetWorkflow(
 	}
 	if workflow.Next(w).Type == workflow.Nothing { // the caller's last poll
 		w = proto.CloneOf(w) // the watch owns the record
-		if err := setConditions(ctx, s.migrateDeps(), w); err != nil {
+		if err := condition.Set(ctx, s.movementDeps(), w); err != nil {
 			return nil, err
 		}
 	}
@@ -105,3 +110,66 @@ func (s workflowService) CancelWorkflow(
 	}
 	return connect.NewResponse(&controlv1.CancelWorkflowResponse{Workflow: w}), nil
 }
+
+// openWorkflows is like listWorkflows for open workflows, but gives up quickly without etcd.
+func (s *Server) openWorkflows(ctx context.Context, keyspace string) ([]*workflowv1.Workflow, error) {
+	ctx, cancel := context.WithTimeout(ctx, workflowsTimeout)
+	defer cancel()
+	if err := s.ready(ctx); err != nil {
+		return nil, err
+	}
+	return s.listWorkflows(ctx, run.Filter{Keyspace: keyspace})
+}
+
+// addWorkflowStatus adds the workflows that have a condition to a status response.
+func (s *Server) addWorkflowStatus(ctx context.Context, keyspace string, resp *controlv1.GetStatusResponse) {
+	list, err := s.openWorkflows(ctx, keyspace)
+	if err != nil {
+		resp.WorkflowsUnknown = new(err.Error())
+	}
+	resp.Workflows = slices.DeleteFunc(list, func(w *workflowv1.Workflow) bool { return w.GetCondition() == nil })
+}
+
+// listWorkflows returns the matching workflows with their conditions, newest first. It includes
+// failed backfills that still need attention, although they have finished.
+func (s *Server) listWorkflows(ctx context.Context, f run.Filter) ([]*workflowv1.Workflow, error) {
+	list, err := s.Workflows.Journal().List(ctx, f)
+	if err != nil {
+		return nil, err
+	}
+	wantsBackfills := f.Kind == "" || f.Kind == backfill.Kind
+	for name, view := range s.Fleet.Keyspaces() {
+		selected := f.Keyspace == "" || f.Keyspace == name
+		// A failed backfill leaves its vindex write-only. This test spares most keyspaces a listing
+		// of their finished workflows.
+		mayHaveFailed := strings.Contains(view.VSchema, backfill.WriteOnly)
+		if !wantsBackfills || !selected || !mayHaveFailed {
+			continue
+		}
+		doc, err := vschema.Parse(view.VSchema)
+		if err != nil {
+			continue // reported as vschema_problem
+		}
+		history, err := s.Workflows.Journal().List(ctx, run.Filter{Keyspace: name, Kind: backfill.Kind, Finished: true})
+		if err != nil {
+			return nil, err
+		}
+		for _, w := range backfill.Unresolved(history, doc) {
+			list = append(slices.DeleteFunc(list, func(o *workflowv1.Workflow) bool { return o.GetId() == w.GetId() }),
+				w)
+		}
+	}
+	slices.SortStableFunc(list, func(a, b *workflowv1.Workflow) int {
+		return b.GetCreatedAt().AsTime().Compare(a.GetCreatedAt().AsTime())
+	})
+	if err := condition.Set(ctx, s.movementDeps(), list...); err != nil {
+		return nil, err
+	}
+	for _, w := range list {
+		trimForList(w)
+	}
+	return list, nil
+}
+
+// workflowsTimeout limits the listing of workflows in calls that must work without etcd.
+const workflowsTimeout = 4 * time.Second

@@ -4,19 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
-	"strconv"
 	"sync"
 	"syscall"
 	"time"
 
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -37,7 +36,7 @@ func (p Prober) Probe(ctx context.Context, t *topov1.Tablet) error {
 	if t.GetMysqlPort() == 0 {
 		return ErrNoAddress
 	}
-	addr := net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
+	addr := topo.ServerAddr(t)
 	conn, err := client.Dial(ctx, client.Config{
 		Addr: addr, User: p.Login.User, Password: p.Login.Secret(), ConnectTimeout: probeTimeout,
 	})

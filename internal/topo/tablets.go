@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"strconv"
 
 	"google.golang.org/protobuf/proto"
 
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
 // Tablets returns the tablets of a shard, sorted by alias. An empty shard selects the whole
@@ -205,4 +207,9 @@ func validateTablet(rec *topov1.Tablet) error {
 		return fmt.Errorf("tablet %s: %w", rec.GetAlias(), err)
 	}
 	return nil
+}
+
+// ServerAddr returns the HOST:PORT of a tablet's server.
+func ServerAddr(t *topov1.Tablet) string {
+	return net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
 }

@@ -6,16 +6,16 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -24,12 +24,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
-
-	"golang.org/x/sync/errgroup"
-
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 func cmpText(a, b string) int { return strings.Compare(a, b) }
@@ -336,7 +333,7 @@ func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.C
 	// pings idle sessions before the timeout expires.
 	session := append(applier.SessionSQL(), "SET SESSION wait_timeout = 60")
 	return client.Dial(ctx, client.Config{
-		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: s.cfg.Login.User,
+		Addr: topo.ServerAddr(t), User: s.cfg.Login.User,
 		Password:  s.cfg.Login.Secret(),
 		FoundRows: true, LocalFiles: true, InitSQL: session,
 	})

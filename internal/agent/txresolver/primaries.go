@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -34,5 +32,5 @@ func (p Primaries) Primary(ctx context.Context, shard string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return net.JoinHostPort(tablet.GetHost(), strconv.FormatUint(uint64(tablet.GetMysqlPort()), 10)), nil
+	return topo.ServerAddr(tablet), nil
 }

@@ -4,10 +4,8 @@ import (
 	"context"
 	"log/slog"
 	"maps"
-	"net"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -542,7 +540,7 @@ func endpointKey(e *Endpoint, db string) string { return e.Addr + "/" + db + "/"
 
 func (w *Watcher) endpoint(t *topov1.Tablet, db string, used map[string]bool) *Endpoint {
 	e := &Endpoint{
-		Alias: t.GetAlias(), Addr: net.JoinHostPort(t.GetHost(), strconv.Itoa(int(t.GetMysqlPort()))),
+		Alias: t.GetAlias(), Addr: topo.ServerAddr(t),
 		socket: localSocket(t),
 	}
 	key := endpointKey(e, db)

@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
-	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -27,6 +26,13 @@ const (
 	// checkTimeout bounds the storage requests of doctor.
 	checkTimeout = 5 * time.Second
 )
+
+// Findings receives the problems that Check finds.
+type Findings interface {
+	Add(severity controlv1.Severity, code, scope, message, hint string)
+}
+
+const warning, failure = controlv1.Severity_SEVERITY_WARNING, controlv1.Severity_SEVERITY_ERROR
 
 // archiveStatus returns the report of a shard's primary, or the reason why there is none.
 func (m *Manager) archiveStatus(s *topov1.Shard) (*tabletv1.ArchiveStatus, error) {
@@ -72,7 +78,7 @@ func stale(rec *topov1.Keyspace, s *keyspaceState, now time.Time) string {
 }
 
 // Check adds the findings about backups. only selects a keyspace, and "" all.
-func (m *Manager) Check(ctx context.Context, f *doctor.Findings, only string) {
+func (m *Manager) Check(ctx context.Context, f Findings, only string) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	m.mu.Lock()
@@ -86,7 +92,7 @@ func (m *Manager) Check(ctx context.Context, f *doctor.Findings, only string) {
 		}
 		if m.repo == nil {
 			if slices.ContainsFunc(m.candidates(name, ""), func(c candidate) bool { return c.checkStorage() == nil }) {
-				f.Add(doctor.Failure, "backup_storage_missing", name,
+				f.Add(failure, "backup_storage_missing", name,
 					"agents archive binlogs, but this control node has no backup storage",
 					"start every control node with the agents' --backup-url")
 			}
@@ -100,22 +106,22 @@ func (m *Manager) Check(ctx context.Context, f *doctor.Findings, only string) {
 		}
 	}
 	if m.repo != nil && !m.repo.Encrypted() {
-		f.Add(doctor.Warning, "backup_not_encrypted", "cluster",
+		f.Add(warning, "backup_not_encrypted", "cluster",
 			"readers of the backup storage can see all rows, password hashes and MySQL's replication password",
 			"restrict access to the storage, or start a new one with --backup-key-file")
 	}
 	if storageErr != nil {
-		f.Add(doctor.Failure, "backup_storage_unavailable", "cluster", storageErr.Error(),
+		f.Add(failure, "backup_storage_unavailable", "cluster", storageErr.Error(),
 			"repair the storage; servers keep their binlogs until they are archived")
 	}
 }
 
-func (m *Manager) checkArchives(f *doctor.Findings, view *topo.KeyspaceView) {
+func (m *Manager) checkArchives(f Findings, view *topo.KeyspaceView) {
 	keyspace := view.Record.GetName()
 	for _, a := range m.shardArchives(view) {
-		lag, severity := a.GetLag().AsDuration().Round(time.Second), doctor.Warning
+		lag, severity := a.GetLag().AsDuration().Round(time.Second), warning
 		if lag >= failLag {
-			severity = doctor.Failure
+			severity = failure
 		}
 		if a.Lag != nil && (a.Problem != nil || lag >= warnLag) {
 			f.Add(severity, "archive_lag", keyspace+"/"+a.GetShard(),
@@ -125,25 +131,25 @@ func (m *Manager) checkArchives(f *doctor.Findings, view *topo.KeyspaceView) {
 	}
 	for _, c := range m.candidates(keyspace, "") {
 		if err := c.checkStorage(); err != nil && c.status != nil {
-			f.Add(doctor.Warning, "archive_off", c.GetAlias(), err.Error(),
+			f.Add(warning, "archive_off", c.GetAlias(), err.Error(),
 				"the shard cannot be restored to the times at which this tablet is primary")
 		}
 	}
 }
 
-func checkBackups(f *doctor.Findings, rec *topov1.Keyspace, s *keyspaceState) {
+func checkBackups(f Findings, rec *topov1.Keyspace, s *keyspaceState) {
 	keyspace := rec.GetName()
 	create := "run: pelorus backup create " + keyspace
 	if len(s.unrestorable) > 0 {
-		f.Add(doctor.Failure, "not_restorable", keyspace,
+		f.Add(failure, "not_restorable", keyspace,
 			"no backup leads to the archived binlogs of shards "+strings.Join(s.unrestorable, ", "), create)
 	} else if why := stale(rec, s, time.Now()); why != "" {
-		f.Add(doctor.Warning, "backup_stale", keyspace, why,
+		f.Add(warning, "backup_stale", keyspace, why,
 			create+"; see \"pelorus backup schedule\" and, for failed backups, \"pelorus workflow list\"")
 	}
 	for i, b := range s.backups {
 		if err := b.Verification.GetError(); err != "" && (!b.Usable() || i == len(s.backups)-1) {
-			f.Add(doctor.Warning, "backup_verification_failed", b.GetId(), err,
+			f.Add(warning, "backup_verification_failed", b.GetId(), err,
 				create+"; then delete this one with \"pelorus backup delete\"")
 		}
 	}

@@ -22,12 +22,12 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -65,14 +65,27 @@ const (
 	maxAttempts              = 3
 )
 
+// Agents returns the clients for a tablet's agent.
+type Agents interface {
+	Agent(*topov1.Tablet) tabletv1connect.TabletServiceClient
+	Backups(*topov1.Tablet) tabletv1connect.BackupServiceClient
+}
+
+// Fleet is the control node's cache of the topology and of the agents' reports.
+type Fleet interface {
+	Keyspaces() map[string]*topo.KeyspaceView
+	// Status returns a tablet's current status, or nil if its agent has not reported lately.
+	Status(*topov1.Tablet) *tabletv1.FullStatus
+}
+
 // Deps holds the dependencies of a Manager.
 type Deps struct {
 	Storage storage.Config
 	// Cluster returns the cluster's ID, or "" until it is known.
 	Cluster func() string
 	Topo    *topo.Topo
-	Agents  *discovery.Dialer
-	Fleet   *discovery.Fleet
+	Agents  Agents
+	Fleet   Fleet
 	// Owns reports whether this node starts the scheduled work for a key.
 	Owns func(key string) bool
 	Log  *slog.Logger

@@ -33,11 +33,8 @@ func (m *Manager) candidates(keyspace, shard string) (out []candidate) {
 		if shard != "" && t.GetShard() != shard {
 			continue
 		}
-		c := candidate{Tablet: t, primary: view.Shards[t.GetShard()].GetPrimary() == t.GetAlias()}
-		if o := m.Fleet.Observe(t); !o.Stale(time.Now()) {
-			c.status = o.Status
-		}
-		out = append(out, c)
+		isPrimary := view.Shards[t.GetShard()].GetPrimary() == t.GetAlias()
+		out = append(out, candidate{Tablet: t, status: m.Fleet.Status(t), primary: isPrimary})
 	}
 	slices.SortFunc(out, func(a, b candidate) int { return cmp.Compare(a.GetAlias(), b.GetAlias()) })
 	return out

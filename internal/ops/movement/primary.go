@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"strconv"
 
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -20,7 +18,7 @@ import (
 // Dial opens a session on a tablet's server, initialized with move.SessionSQL.
 func Dial(ctx context.Context, t *topov1.Tablet, login credentials.Login) (*client.Conn, error) {
 	return client.Dial(ctx, client.Config{
-		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: login.User,
+		Addr: topo.ServerAddr(t), User: login.User,
 		Password: login.Secret(), InitSQL: move.SessionSQL(),
 	})
 }

@@ -22,18 +22,17 @@ import (
 	"syscall"
 	"time"
 
+	"connectrpc.com/connect"
+
 	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
-
-	"connectrpc.com/connect"
-
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -342,4 +341,13 @@ func (f *Fleet) Observe(t *topov1.Tablet) evidence.Observation {
 		Record: t, Status: r.status, ReceivedAt: r.at, Unreachable: r.unreachable, Refused: r.refused, Since: r.since,
 		TriedAt: r.triedAt, Rejected: r.rejected,
 	}
+}
+
+// Status returns a tablet's current status, or nil if its agent has not reported lately.
+func (f *Fleet) Status(t *topov1.Tablet) *tabletv1.FullStatus {
+	o := f.Observe(t)
+	if o.Stale(time.Now()) {
+		return nil
+	}
+	return o.Status
 }

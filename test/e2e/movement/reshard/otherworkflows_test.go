@@ -7,11 +7,12 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/control"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/changefeed"
@@ -23,8 +24,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/internal/workflow/workflowtest"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // otherWorkflowsVSchema has tables for materialized queries and a table with a write-only lookup
@@ -44,7 +43,7 @@ func TestSweepOtherWorkflows(t *testing.T) {
 			w.resetVSchema()
 			deps := movement.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream}
 			compiled := func(ctx context.Context) (*vschema.Cluster, error) {
-				return control.CompileVSchemas(ctx, w.topo)
+				return w.topo.CompileVSchemas(ctx)
 			}
 			sweep := func(
 				name string, prepare func(), start func(context.Context, *run.Runner) error,

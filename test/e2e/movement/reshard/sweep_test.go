@@ -16,13 +16,15 @@ import (
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/agent"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/control"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -39,9 +41,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/workflowtest"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -385,7 +384,7 @@ func (w *workflowEnv) kindOn(tp *topo.Topo) run.Kind {
 	return movetables.Kinds(movetables.Deps{
 		Deps: deps, Trusted: []string{w.creds.Stream.User, w.creds.DBA.User},
 		VSchema: func(ctx context.Context) (*vschema.Cluster, error) {
-			return control.CompileVSchemas(ctx, tp)
+			return tp.CompileVSchemas(ctx)
 		},
 	})[0]
 }

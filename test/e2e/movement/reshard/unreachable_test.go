@@ -10,9 +10,12 @@ import (
 	"testing"
 	"time"
 
-	controlv1 "github.com/pelorusdb/pelorus/internal/api/controlv1"
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/control"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/orphans"
@@ -20,9 +23,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 )
 
 // orphanReport returns the findings of `workflow doctor` as text.
@@ -142,7 +142,7 @@ func TestSourceLostAfterCutover(t *testing.T) {
 				return nil
 			}, func(ctx context.Context, r *run.Runner) {
 				service := control.ReshardService{
-					Migrate: movement.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream}, Workflows: r,
+					Movement: movement.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream}, Workflows: r,
 				}
 				switchTraffic := func(args *reshardv1.SwitchArgs) error {
 					_, err := service.SwitchTraffic(ctx,

@@ -16,7 +16,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/pelorusdb/pelorus/internal/control"
+	"github.com/pelorusdb/pelorus/internal/control/node"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/failpoint"
 )
@@ -33,7 +33,7 @@ func serve(args []string) error {
 	if len(args) == 0 || args[0] != "control" {
 		return fmt.Errorf("invalid arguments %q: the first must be control", args)
 	}
-	cfg := control.DefaultConfig()
+	cfg := node.DefaultConfig()
 	flags := flag.NewFlagSet("failpoint control", flag.ContinueOnError)
 	flags.Func("etcd", "etcd endpoint of the topology", func(s string) error { cfg.Etcd = []string{s}; return nil })
 	flags.StringVar(&cfg.Listen, "listen", cfg.Listen, "HOST:PORT")
@@ -58,5 +58,5 @@ func serve(args []string) error {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
-	return control.Run(ctx, cfg, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+	return node.Run(ctx, cfg, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 }

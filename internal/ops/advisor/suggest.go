@@ -1,4 +1,7 @@
-package control
+// Package advisor gathers what the schema tools need from a running keyspace: definitions, sizes and
+// observed queries. It suggests a vschema with package sql/suggest, and compares shards with one
+// another and with a schema file with package sql/schemadiff. It changes nothing.
+package advisor
 
 import (
 	"cmp"
@@ -14,8 +17,12 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/suggest"
@@ -29,29 +36,29 @@ const fromGateways, fromServers, fromFile, fromNone = "gateways", "servers", "fi
 // sampledRows is the number of rows per table and shard in which different values are counted.
 const sampledRows = 10_000
 
-// advisorService implements AdvisorService.
-type advisorService struct {
-	keyspaceService
-	cluster *insight.Cluster
+// Advisor answers the requests of the schema tools. The keyspace of a request must exist.
+type Advisor struct {
+	schema.Client
+	// Definitions returns the client that reads CREATE statements from a tablet's agent.
+	Definitions func(*topov1.Tablet) tabletv1connect.DefinitionServiceClient
+	// Gateways supplies the statement digests of all gateways.
+	Gateways *insight.Cluster
 }
 
-// SuggestVSchema implements the API.
-func (s advisorService) SuggestVSchema(
-	ctx context.Context, req *connect.Request[controlv1.SuggestVSchemaRequest],
-) (*connect.Response[controlv1.SuggestVSchemaResponse], error) {
-	m, name := req.Msg, req.Msg.GetKeyspace()
-	if _, err := s.keyspace(ctx, name); err != nil {
-		return nil, err
-	}
-	primaries, shards, err := s.servingPrimaries(ctx, name)
+// SuggestVSchema proposes a placement for each table, from its keys, its size and the queries.
+func (a Advisor) SuggestVSchema(
+	ctx context.Context, m *controlv1.SuggestVSchemaRequest,
+) (*controlv1.SuggestVSchemaResponse, error) {
+	name := m.GetKeyspace()
+	primaries, shards, err := a.servingPrimaries(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	in := suggest.Input{Fixed: m.GetPlacements(), NoLookups: m.GetNoLookups(), Sizes: map[string]suggest.Size{}}
-	if in.Catalog, err = s.readCatalog(ctx, name, shards...); err != nil {
+	if in.Catalog, err = a.ReadCatalog(ctx, name, shards...); err != nil {
 		return nil, err
 	}
-	current, _, err := s.Topo.VSchema(ctx, name)
+	current, _, err := a.Topo.VSchema(ctx, name)
 	if err != nil && !errors.Is(err, topo.ErrNotFound) {
 		return nil, err
 	}
@@ -59,12 +66,12 @@ func (s advisorService) SuggestVSchema(
 		return nil, err
 	}
 	out := new(controlv1.SuggestVSchemaResponse)
-	if in.Queries, err = s.observedQueries(ctx, m, in.Catalog, primaries, out); err != nil {
+	if in.Queries, err = a.observedQueries(ctx, m, in.Catalog, primaries, out); err != nil {
 		return nil, err
 	}
 	for _, p := range primaries {
-		if err := s.addSizes(ctx, p, in.Catalog, in.Sizes); err != nil {
-			return nil, fmt.Errorf("measure the tables of %s/%s: %w", name, p.shard, err)
+		if err := a.addSizes(ctx, p, in.Catalog, in.Sizes); err != nil {
+			return nil, fmt.Errorf("measure the tables of %s/%s: %w", name, p.Shard, err)
 		}
 	}
 	result, err := suggest.Suggest(in)
@@ -76,12 +83,12 @@ func (s advisorService) SuggestVSchema(
 			"move the tables there")
 	}
 	describeSuggestion(result, out)
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // servingPrimaries returns the primaries and names of a keyspace's serving shards.
-func (s advisorService) servingPrimaries(ctx context.Context, keyspace string) ([]shardPrimary, []string, error) {
-	shards, err := s.Topo.Shards(ctx, keyspace)
+func (a Advisor) servingPrimaries(ctx context.Context, keyspace string) ([]schema.Primary, []string, error) {
+	shards, err := a.Topo.Shards(ctx, keyspace)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -91,14 +98,14 @@ func (s advisorService) servingPrimaries(ctx context.Context, keyspace string) (
 			names = append(names, shard.GetName())
 		}
 	}
-	primaries, err := s.primaries(ctx, keyspace, names)
+	primaries, err := a.Primaries(ctx, keyspace, names)
 	return primaries, names, err
 }
 
 // observedQueries returns the queries of the requested source. It sets the source and warnings in
 // out.
-func (s advisorService) observedQueries(
-	ctx context.Context, m *controlv1.SuggestVSchemaRequest, k *catalog.Keyspace, primaries []shardPrimary,
+func (a Advisor) observedQueries(
+	ctx context.Context, m *controlv1.SuggestVSchemaRequest, k *catalog.Keyspace, primaries []schema.Primary,
 	out *controlv1.SuggestVSchemaResponse,
 ) ([]suggest.Query, error) {
 	out.Source = new(m.GetSource())
@@ -116,15 +123,15 @@ func (s advisorService) observedQueries(
 	case source == fromNone:
 		return nil, nil
 	case source == fromServers:
-		return s.serverDigests(ctx, k, primaries)
+		return a.serverDigests(ctx, k, primaries)
 	}
-	queries, err := s.gatewayDigests(ctx, k.Name, out)
+	queries, err := a.gatewayDigests(ctx, k.Name, out)
 	if err != nil || m.GetSource() == fromGateways {
 		return queries, err
 	}
 	// The servers also count what the gateways send them, so the two sources cannot be added.
 	out.Source = new(fromGateways)
-	direct, err := s.serverDigests(ctx, k, primaries)
+	direct, err := a.serverDigests(ctx, k, primaries)
 	switch seen := suggest.Calls(k, queries); {
 	case err != nil && seen == 0:
 		out.Warnings = append(out.Warnings, err.Error())
@@ -135,12 +142,12 @@ func (s advisorService) observedQueries(
 }
 
 // gatewayDigests returns the statements of sessions in the keyspace, and of others that name it.
-func (s advisorService) gatewayDigests(
+func (a Advisor) gatewayDigests(
 	ctx context.Context, keyspace string, out *controlv1.SuggestVSchemaResponse,
 ) (queries []suggest.Query, _ error) {
 	for i, filter := range []*controlv1.ListDigestsRequest{{Keyspace: &keyspace}, {Search: &keyspace}} {
 		filter.Order, filter.Limit = controlv1.DigestOrder_DIGEST_ORDER_CALLS.Enum(), new(uint32(insight.MaxListed))
-		res, err := s.cluster.Digests(ctx, filter, nil)
+		res, err := a.Gateways.Digests(ctx, filter, nil)
 		if err != nil {
 			return nil, err
 		}
@@ -160,26 +167,26 @@ func (s advisorService) gatewayDigests(
 }
 
 // serverDigests returns the statements that the primaries' performance_schema has counted.
-func (s advisorService) serverDigests(
-	ctx context.Context, k *catalog.Keyspace, primaries []shardPrimary,
+func (a Advisor) serverDigests(
+	ctx context.Context, k *catalog.Keyspace, primaries []schema.Primary,
 ) (queries []suggest.Query, _ error) {
 	sql := "SELECT DIGEST_TEXT, COUNT_STAR - SUM_ERRORS FROM performance_schema.events_statements_summary_by_digest " +
 		"WHERE SCHEMA_NAME = " + value.String(k.DBName) + " ORDER BY COUNT_STAR DESC, DIGEST"
 	for _, p := range primaries {
 		on := false
-		err := s.queryPages(ctx, p, "SELECT @@performance_schema AND @@performance_schema_digests_size <> 0",
+		err := a.QueryPages(ctx, p, "SELECT @@performance_schema AND @@performance_schema_digests_size <> 0",
 			func(row []string) { on = row[0] == "1" })
 		if err == nil && !on {
-			return nil, refused(fmt.Sprintf("performance_schema is off on %s, so it has no query digests; pass a "+
-				"file with --queries", p.tablet.GetAlias()))
+			return nil, errcode.New(errcode.RefusedByState, fmt.Sprintf("performance_schema is off on %s, so it has no query digests; pass a "+
+				"file with --queries", p.Tablet.GetAlias()))
 		}
 		if err == nil {
-			err = s.queryPages(ctx, p, sql, func(row []string) {
+			err = a.QueryPages(ctx, p, sql, func(row []string) {
 				queries = append(queries, suggest.Query{Text: row[0], Calls: uint64(number(row[1]))})
 			})
 		}
 		if err != nil {
-			return nil, fmt.Errorf("read the query digests of %s: %w", p.tablet.GetAlias(), err)
+			return nil, fmt.Errorf("read the query digests of %s: %w", p.Tablet.GetAlias(), err)
 		}
 	}
 	return queries, nil
@@ -193,21 +200,21 @@ func number(field string) int64 {
 
 // addSizes adds the estimates of one shard to sizes. The server's statistics can be out of date,
 // and the first rows of a table can be untypical. Each figure is the greater of the two.
-func (s advisorService) addSizes(
-	ctx context.Context, p shardPrimary, k *catalog.Keyspace, sizes map[string]suggest.Size,
+func (a Advisor) addSizes(
+	ctx context.Context, p schema.Primary, k *catalog.Keyspace, sizes map[string]suggest.Size,
 ) error {
-	agent := s.Agents.Agent(p.tablet)
-	schema, err := agent.GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{SizesOnly: new(true)}))
+	agent := a.Agents.Agent(p.Tablet)
+	tables, err := agent.GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{SizesOnly: new(true)}))
 	if err != nil {
 		return err
 	}
 	indexed := map[[2]string]int64{}
-	if err := s.queryPages(ctx, p, "SELECT TABLE_NAME, COLUMN_NAME, CARDINALITY FROM information_schema.STATISTICS "+
+	if err := a.QueryPages(ctx, p, "SELECT TABLE_NAME, COLUMN_NAME, CARDINALITY FROM information_schema.STATISTICS "+
 		"WHERE SEQ_IN_INDEX = 1 AND TABLE_SCHEMA = "+value.String(k.DBName)+" ORDER BY TABLE_NAME, INDEX_NAME",
 		func(row []string) { indexed[[2]string{row[0], row[1]}] = number(row[2]) }); err != nil {
 		return err
 	}
-	for _, t := range schema.Msg.GetTables() {
+	for _, t := range tables.Msg.GetTables() {
 		def := k.Table(t.GetName())
 		if def == nil || def.View != nil || def.Sequence || suggest.Hidden(def.Name) {
 			continue
@@ -223,7 +230,7 @@ func (s advisorService) addSizes(
 		// The prefix of the alias keeps this statement out of later proposals.
 		sql := fmt.Sprintf("SELECT CONCAT_WS(' ', %s) FROM (SELECT %s FROM %s LIMIT %d) _plr_sample", counts, items,
 			value.Ident(def.Name), sampledRows)
-		row, err := s.readColumn(ctx, p, k.DBName, sql, true)
+		row, err := a.ReadColumn(ctx, p, k.DBName, sql, true)
 		fields := strings.Fields(strings.Join(row, ""))
 		if err != nil || len(fields) != len(columns)+1 {
 			return fmt.Errorf("table %s: %w", def.Name, cmp.Or(err, errors.New("the server returned no counts")))

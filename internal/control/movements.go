@@ -10,13 +10,18 @@ import (
 	"strings"
 	"time"
 
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
+
 	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/ops/condition"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/changefeed"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
@@ -25,17 +30,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/anypb"
 )
 
 // ReshardService implements the API for moving rows between shards and keyspaces online. It records
 // requests as workflows and reports their progress. The packages under ops/movement do the work.
 type ReshardService struct {
-	// Migrate holds the dependencies of the migration workflows.
-	Migrate   movement.Deps
+	// Movement holds the dependencies of the movement workflows.
+	Movement  movement.Deps
 	Workflows *run.Runner
 	Log       *slog.Logger
 	// Changes returns a change feed client for a tablet's agent.
@@ -93,7 +94,7 @@ func (s ReshardService) WatchChanges(
 ) error {
 	log := s.Log.With("keyspace", req.Msg.GetKeyspace(), "peer", req.Peer().Addr)
 	log.InfoContext(ctx, "change_feed_begun")
-	err := changefeed.Deps{Migrate: s.Migrate, Agent: s.Changes}.Watch(ctx, req.Msg, out.Send)
+	err := changefeed.Deps{Migrate: s.Movement, Agent: s.Changes}.Watch(ctx, req.Msg, out.Send)
 	log.InfoContext(ctx, "change_feed_ended", obs.Err(err))
 	return apiError(err)
 }
@@ -144,10 +145,10 @@ func (s ReshardService) servingShards(
 		keyspace string
 		shards   *[]string
 	}{{source, &from}, {target, &to}} {
-		if _, _, err := s.Migrate.Topo.Keyspace(ctx, side.keyspace); err != nil {
+		if _, _, err := s.Movement.Topo.Keyspace(ctx, side.keyspace); err != nil {
 			return nil, nil, nil, fmt.Errorf("keyspace %s: %w", side.keyspace, err)
 		}
-		list, err := s.Migrate.Topo.Shards(ctx, side.keyspace)
+		list, err := s.Movement.Topo.Shards(ctx, side.keyspace)
 		if err != nil {
 			return nil, nil, nil, err
 		}
@@ -190,9 +191,9 @@ func (s ReshardService) CreateMaterialize(
 	return respond(&controlv1.CreateMaterializeResponse{Workflow: w}, err)
 }
 
-// migrationWorkflow returns the workflow with the given ID. It rejects kinds that do not support
-// the migration operations.
-func (s ReshardService) migrationWorkflow(ctx context.Context, id string) (*workflowv1.Workflow, error) {
+// movementWorkflow returns the workflow with the given ID. It rejects kinds that do not support
+// the operations of a movement.
+func (s ReshardService) movementWorkflow(ctx context.Context, id string) (*workflowv1.Workflow, error) {
 	w, err := s.Workflows.Journal().Get(ctx, id)
 	if err != nil {
 		return nil, err
@@ -208,7 +209,7 @@ func (s ReshardService) migrationWorkflow(ctx context.Context, id string) (*work
 func (s ReshardService) operate(
 	ctx context.Context, id, opName string, args proto.Message, dry bool, by string,
 ) (*workflowv1.Workflow, []*controlv1.Step, error) {
-	if _, err := s.migrationWorkflow(ctx, id); err != nil {
+	if _, err := s.movementWorkflow(ctx, id); err != nil {
 		return nil, nil, err
 	}
 	if dry {
@@ -227,7 +228,7 @@ func isIdle(w *workflowv1.Workflow) bool { return w.GetState() == workflowv1.Sta
 func (s ReshardService) PauseReshard(
 	ctx context.Context, req *connect.Request[controlv1.PauseReshardRequest],
 ) (*connect.Response[controlv1.PauseReshardResponse], error) {
-	w, err := s.migrationWorkflow(ctx, req.Msg.GetId())
+	w, err := s.movementWorkflow(ctx, req.Msg.GetId())
 	var steps []*controlv1.Step
 	switch {
 	case err != nil:
@@ -245,7 +246,7 @@ func (s ReshardService) PauseReshard(
 func (s ReshardService) ResumeReshard(
 	ctx context.Context, req *connect.Request[controlv1.ResumeReshardRequest],
 ) (*connect.Response[controlv1.ResumeReshardResponse], error) {
-	w, err := s.migrationWorkflow(ctx, req.Msg.GetId())
+	w, err := s.movementWorkflow(ctx, req.Msg.GetId())
 	var steps []*controlv1.Step
 	switch {
 	case err != nil:
@@ -291,7 +292,7 @@ func (s ReshardService) switchTraffic(ctx context.Context, opName string, m inte
 	GetDryRun() bool
 	GetBy() string
 }) (*workflowv1.Workflow, []*controlv1.Step, error) {
-	w, err := s.migrationWorkflow(ctx, m.GetId())
+	w, err := s.movementWorkflow(ctx, m.GetId())
 	if err != nil {
 		return nil, nil, err
 	}
@@ -334,7 +335,7 @@ func (s ReshardService) CompleteReshard(
 	ctx context.Context, req *connect.Request[controlv1.CompleteReshardRequest],
 ) (*connect.Response[controlv1.CompleteReshardResponse], error) {
 	m := req.Msg
-	w, err := s.migrationWorkflow(ctx, m.GetId())
+	w, err := s.movementWorkflow(ctx, m.GetId())
 	if err != nil {
 		return nil, err
 	}
@@ -366,7 +367,7 @@ func (s ReshardService) CancelReshard(
 	ctx context.Context, req *connect.Request[controlv1.CancelReshardRequest],
 ) (*connect.Response[controlv1.CancelReshardResponse], error) {
 	m := req.Msg
-	w, err := s.migrationWorkflow(ctx, m.GetId())
+	w, err := s.movementWorkflow(ctx, m.GetId())
 	if err != nil {
 		return nil, err
 	}
@@ -397,13 +398,13 @@ func respond[T any](msg *T, err error) (*connect.Response[T], error) {
 func (s ReshardService) GetReshard(
 	ctx context.Context, req *connect.Request[controlv1.GetReshardRequest],
 ) (*connect.Response[controlv1.GetReshardResponse], error) {
-	w, err := s.migrationWorkflow(ctx, req.Msg.GetId())
+	w, err := s.movementWorkflow(ctx, req.Msg.GetId())
 	if err != nil {
 		return nil, err
 	}
 	w.Condition = workflow.StepCondition(w, true, time.Now())
 	out := &controlv1.GetReshardResponse{Workflow: w}
-	m, _, err := s.Migrate.Topo.Movement(ctx, w.GetId())
+	m, _, err := s.Movement.Topo.Movement(ctx, w.GetId())
 	if errors.Is(err, topo.ErrNotFound) || err == nil && workflow.Final(w.GetState()) &&
 		m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 		return connect.NewResponse(out), nil
@@ -411,7 +412,7 @@ func (s ReshardService) GetReshard(
 	if err != nil {
 		return nil, err
 	}
-	out.Movement, out.Streams = m, sourceStreams(ctx, s.Migrate, m)[0]
-	addStreamConditions(w, out.GetStreams())
+	out.Movement, out.Streams = m, condition.SourceStreams(ctx, s.Movement, m)[0]
+	condition.AddStreams(w, out.GetStreams())
 	return connect.NewResponse(out), nil
 }

@@ -1,11 +1,9 @@
-// Package control implements the control node, which serves the cluster's admin API. It
-// authenticates and validates operator requests, carries them out through the topology and the
-// agents, and reports cluster status.
+// Package node assembles and runs a control node: the API of package control, the orchestrator
+// (package orch), which detects failures and chooses recovery actions, and the workflows of package
+// ops.
 //
-// A control node is stateless and is not in the query path, so any number of them can run. Each
-// node also hosts the orchestrator (package orch), which detects failures and chooses recovery
-// actions.
-package control
+// A control node is stateless and is not in the query path, so any number of them can run.
+package node
 
 import (
 	"context"
@@ -13,20 +11,34 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"sync"
+	"time"
 
+	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/control"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
+	"github.com/pelorusdb/pelorus/internal/security/access"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
+	"github.com/pelorusdb/pelorus/internal/topo/rebuild"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
+
+// stopTimeout is how long canceled calls have to finish at shutdown.
+const stopTimeout = 3 * time.Second
 
 // Config configures a control node. Start from DefaultConfig.
 type Config struct {
@@ -133,7 +145,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	}
 	dialer := discovery.NewDialer(security.Node)
 	defer dialer.Close()
-	o, err := newOrchestrator(cfg, node{
+	o, err := newOrchestrator(cfg, identity{
 		name: name, address: security.Node.Advertise(ln.Addr().String()), hooks: hooks.New(hookConfig, name, log),
 		accounts: creds, cluster: func() string { return guard.Header().Cluster },
 	}, tp, dialer, log)
@@ -151,17 +163,52 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	wg.Go(func() { rebuilder.Run(ctx) })
 	adopter := &reparent.Adopter{Topo: tp, Agents: dialer, Owner: name, Log: log}
 	wg.Go(func() { adopter.Run(ctx) })
-	srv := New(Parts{
+	srv := control.New(control.Parts{
 		Topo: tp, Fleet: o.fleet, Agents: dialer, Log: log, Security: security, Name: name, Workflows: o.workflows,
 		Hooks: o.hooks, Orchestrator: o.loop,
 		Streams: creds.Stream, DBA: creds.DBA, Guard: guard, Rebuilder: rebuilder, Backups: o.backups,
 	})
 	wg.Go(func() { o.run(ctx) }) // after New, which completes the backup workflows
-	wg.Go(func() { srv.sampleLag(ctx) })
-	wg.Go(func() { srv.migrations().Run(ctx) })
+	wg.Go(func() { srv.Lags.Sample(ctx, o.fleet) })
+	wg.Go(func() { srv.Migrations().Run(ctx) })
 	log.InfoContext(ctx, "control ready", "listen", ln.Addr().String(), "name", name)
 	if err := security.Node.Serve(ctx, ln, srv.Handler(), stopTimeout); err != nil {
 		return fmt.Errorf("control: serve on %s: %w", cfg.Listen, err)
 	}
 	return nil
+}
+
+func openSecurity(cfg Config, log *slog.Logger) (s control.Security, err error) {
+	if host, _, _ := net.SplitHostPort(cfg.Listen); host != "" {
+		cfg.Security.AllowedHosts = append(slices.Clip(cfg.Security.AllowedHosts), host)
+	}
+	if s.Tokens, err = access.OpenTokens(cfg.AccessFile, cfg.TokenFile, log); err != nil {
+		return s, errcode.Wrap(errcode.BadConfig, err, "API identities")
+	}
+	if s.Node, err = transport.Open(cfg.Security, certs.Control, log); err != nil {
+		return s, errcode.Wrap(errcode.BadConfig, err, "TLS")
+	}
+	s.Etcd = etcd.Config{Endpoints: cfg.Etcd, Prefix: cfg.Prefix, Logger: log, Auth: cfg.EtcdAuth, Node: s.Node}
+	s.Audit, err = audit.Open(cfg.AuditLog, log)
+	return s, err
+}
+
+func newRebuilder(guard *lineage.Guard, agents *discovery.Dialer, name string, log *slog.Logger) *rebuild.Rebuilder {
+	return rebuild.New(rebuild.Config{
+		Guard: guard, Owner: name, Log: log,
+		Status: func(ctx context.Context, t *topov1.Tablet) (*tabletv1.FullStatus, error) {
+			// Unlike GetFullStatus, the stream responds even if the server hangs.
+			ctx, cancel := context.WithCancel(ctx)
+			defer cancel()
+			stream, err := agents.Agent(t).WatchStatus(ctx, connect.NewRequest(&tabletv1.WatchStatusRequest{}))
+			if err != nil {
+				return nil, err
+			}
+			defer func() { cancel(); _ = stream.Close() }()
+			if !stream.Receive() {
+				return nil, stream.Err()
+			}
+			return stream.Msg().GetStatus(), nil
+		},
+	})
 }

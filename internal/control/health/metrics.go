@@ -1,4 +1,4 @@
-package control
+package health
 
 import (
 	"context"
@@ -11,13 +11,15 @@ import (
 
 // shardCollector counts shards and tablets by health at each scrape.
 type shardCollector struct {
-	server                *Server
+	reporter              Reporter
+	ctx                   context.Context
 	shards, tablets, down *prometheus.Desc
 }
 
-func newShardCollector(s *Server) *shardCollector {
+// Collector returns a collector of health metrics. ctx carries the TLS policy for servers.
+func (r Reporter) Collector(ctx context.Context) prometheus.Collector {
 	return &shardCollector{
-		server: s,
+		reporter: r, ctx: ctx,
 		down: prometheus.NewDesc("pelorus_control_shard_down", "1 if a serving shard is known to take no writes.",
 			[]string{"keyspace", "shard"}, nil),
 		shards: prometheus.NewDesc("pelorus_control_shards", "Number of shards by keyspace and health.",
@@ -37,10 +39,9 @@ func (c *shardCollector) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c *shardCollector) Collect(ch chan<- prometheus.Metric) {
 	healths := []evidence.Health{evidence.OK, evidence.Degraded, evidence.Down, evidence.Unknown}
-	for name, view := range c.server.Fleet.Keyspaces() {
+	for name, view := range c.reporter.Fleet.Keyspaces() {
 		shards, tablets := map[controlv1.Health]int{}, map[controlv1.Health]int{}
-		for _, shard := range c.server.keyspaceStatus(c.server.Security.Node.WithServerPolicy(context.Background()),
-			view).GetShards() {
+		for _, shard := range c.reporter.Keyspace(c.ctx, view).GetShards() {
 			for _, t := range shard.GetTablets() {
 				tablets[t.GetHealth()]++
 			}

@@ -1,18 +1,19 @@
-package control
+package node
 
 import (
 	"context"
 	"fmt"
 	"log/slog"
-	"net"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
-	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
@@ -23,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
@@ -30,15 +32,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/rejoin"
 	"github.com/pelorusdb/pelorus/internal/orch/repair"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // orchestrator groups the background components of a control node. They monitor all tablets, divide
@@ -54,8 +52,8 @@ type orchestrator struct {
 	observe   bool
 }
 
-// node holds the identity and settings of this control node.
-type node struct {
+// identity holds the identity and settings of this control node.
+type identity struct {
 	name, address string
 	hooks         *hooks.Hooks
 	accounts      credentials.Credentials
@@ -65,7 +63,7 @@ type node struct {
 
 // newOrchestrator creates an orchestrator without starting it.
 func newOrchestrator(
-	cfg Config, n node, tp *topo.Topo, dialer *discovery.Dialer, log *slog.Logger,
+	cfg Config, n identity, tp *topo.Topo, dialer *discovery.Dialer, log *slog.Logger,
 ) (*orchestrator, error) {
 	o := &orchestrator{fleet: discovery.NewFleet(tp, dialer, log), hooks: n.hooks, observe: cfg.Observe}
 	rec := &orchv1.ControlNode{
@@ -84,7 +82,7 @@ func newOrchestrator(
 	}); err != nil {
 		return nil, fmt.Errorf("control: %w", err)
 	}
-	kinds := workflowKinds(n, tp, dialer, o.fleet)
+	kinds := workflowKinds(n, tp, dialer, o.fleet, log)
 	o.movements = movement.Supervisor{
 		Deps:  movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream},
 		Kinds: kinds, Name: n.name, Owns: o.member.Owns, Log: log,
@@ -111,54 +109,56 @@ func newOrchestrator(
 }
 
 // workflowKinds returns the kinds of workflow that this node can run.
-func workflowKinds(n node, tp *topo.Topo, dialer *discovery.Dialer, fleet *discovery.Fleet) []run.Kind {
-	compiled := func(ctx context.Context) (*vschema.Cluster, error) { return CompileVSchemas(ctx, tp) }
-	migrateDeps := movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream, Compile: compiled}
+func workflowKinds(
+	n identity, tp *topo.Topo, dialer *discovery.Dialer, fleet *discovery.Fleet, log *slog.Logger,
+) []run.Kind {
+	compiled := tp.CompileVSchemas
+	schemas := schema.Client{Topo: tp, Agents: dialer, Log: log}
+	// A cutover must not block or kill the connections that carry it out.
+	trusted := []string{n.accounts.Stream.User, n.accounts.DBA.User}
+	movementDeps := movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream, Compile: compiled}
 	return slices.Concat(
 		repair.Kinds(repair.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version, Fence: n.fence()}),
 		reparent.Kinds(reparent.Deps{
 			Topo: tp, Agents: dialer, Fence: n.fence(), Unfence: n.reopen(), SettledPosition: fleet.SettledPosition,
 		}),
 		rejoin.Kinds(rejoin.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version}),
-		reshard.Kinds(migrateDeps),
-		materialize.Kinds(migrateDeps),
+		reshard.Kinds(movementDeps),
+		materialize.Kinds(movementDeps),
 		movetables.Kinds(movetables.Deps{
-			Deps: migrateDeps, Trusted: []string{n.accounts.Stream.User, n.accounts.DBA.User}, VSchema: compiled,
+			Deps: movementDeps, Trusted: trusted, VSchema: compiled,
 		}),
-		onlineddl.Kinds(schemaChangeDeps(migrateDeps, dialer,
-			[]string{n.accounts.Stream.User, n.accounts.DBA.User})),
-		backfill.Kinds(backfill.Deps{Deps: migrateDeps, VSchema: compiled}),
+		onlineddl.Kinds(onlineddl.Deps{
+			Deps: movementDeps, Trusted: trusted, CheckDDL: schemas.CheckDDL, ResetCounters: schemas.ResetCounters,
+		}),
+		backfill.Kinds(backfill.Deps{Deps: movementDeps, VSchema: compiled}),
 		verify.Kinds(verify.Deps{Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, VSchema: compiled}),
 	)
 }
 
 // fence returns a function that makes a server read-only directly, bypassing its agent. It returns
 // nil without DBA credentials.
-func (n node) fence() func(context.Context, *topov1.Tablet) (bool, error) {
+func (n identity) fence() func(context.Context, *topov1.Tablet) (bool, error) {
 	if n.accounts.DBA.User == "" {
 		return nil
 	}
 	return func(ctx context.Context, t *topov1.Tablet) (bool, error) {
-		return fence.Remote(ctx, serverAddr(t), n.admin(), []string{n.accounts.App.User}, 0)
+		return fence.Remote(ctx, topo.ServerAddr(t), n.admin(), []string{n.accounts.App.User}, 0)
 	}
 }
 
 // reopen returns a function that undoes fence, or nil without DBA credentials.
-func (n node) reopen() func(context.Context, *topov1.Tablet, time.Duration) error {
+func (n identity) reopen() func(context.Context, *topov1.Tablet, time.Duration) error {
 	if n.accounts.DBA.User == "" {
 		return nil
 	}
 	return func(ctx context.Context, t *topov1.Tablet, since time.Duration) error {
-		return fence.Reopen(ctx, serverAddr(t), n.admin(), since)
+		return fence.Reopen(ctx, topo.ServerAddr(t), n.admin(), since)
 	}
 }
 
-func (n node) admin() fence.Account {
+func (n identity) admin() fence.Account {
 	return fence.Account{User: n.accounts.DBA.User, Password: n.accounts.DBA.Secret()}
-}
-
-func serverAddr(t *topov1.Tablet) string {
-	return net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
 }
 
 // shouldTakeOver reports whether this node should take over a workflow that no node is running. It

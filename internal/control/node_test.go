@@ -11,25 +11,25 @@ import (
 	"strconv"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
-	"github.com/pelorusdb/pelorus/internal/control"
+	"github.com/pelorusdb/pelorus/internal/control/node"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
-
-	"google.golang.org/protobuf/proto"
 )
 
 func TestConfigValidate(t *testing.T) {
-	if err := control.DefaultConfig().Validate(); err != nil {
+	if err := node.DefaultConfig().Validate(); err != nil {
 		t.Fatalf("the default is invalid: %v", err)
 	}
-	for name, change := range map[string]func(*control.Config){
-		"no port":    func(c *control.Config) { c.Listen = "localhost" },
-		"no etcd":    func(c *control.Config) { c.Etcd = nil },
-		"bad prefix": func(c *control.Config) { c.Prefix = "pelorus" },
+	for name, change := range map[string]func(*node.Config){
+		"no port":    func(c *node.Config) { c.Listen = "localhost" },
+		"no etcd":    func(c *node.Config) { c.Etcd = nil },
+		"bad prefix": func(c *node.Config) { c.Prefix = "pelorus" },
 	} {
-		cfg := control.DefaultConfig()
+		cfg := node.DefaultConfig()
 		change(&cfg)
 		if cfg.Validate() == nil {
 			t.Errorf("%s: accepted", name)
@@ -44,16 +44,16 @@ func TestRun(t *testing.T) {
 	store := embed.DefaultConfig()
 	store.DataDir, store.ClientPort, store.PeerPort = filepath.Join(t.TempDir(), "topo"), servers.FreePort(t),
 		servers.FreePort(t)
-	node, err := embed.Start(t.Context(), store, log)
+	member, err := embed.Start(t.Context(), store, log)
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg := control.DefaultConfig()
+	cfg := node.DefaultConfig()
 	cfg.Listen = net.JoinHostPort("127.0.0.1", strconv.Itoa(servers.FreePort(t)))
 	cfg.Etcd = []string{store.Endpoint()}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- control.Run(ctx, cfg, log) }()
+	go func() { done <- node.Run(ctx, cfg, log) }()
 
 	client := &http.Client{Transport: &http.Transport{}}
 	defer client.CloseIdleConnections()
@@ -75,15 +75,15 @@ func TestRun(t *testing.T) {
 	seen := func() int { return len(call(t, cluster.GetStatus, &controlv1.GetStatusRequest{}).GetKeyspaces()) }
 	await(t, "the keyspace in the status", func() bool { return seen() == 1 })
 
-	node.Stop()
+	member.Stop()
 	await(t, "the node to report unhealthy", func() bool { return !healthy() })
 	if seen() != 1 {
 		t.Error("the status is unavailable while etcd is down")
 	}
-	if node, err = embed.Start(t.Context(), store, log); err != nil {
+	if member, err = embed.Start(t.Context(), store, log); err != nil {
 		t.Fatal(err)
 	}
-	defer node.Stop()
+	defer member.Stop()
 	await(t, "the node to recover", healthy)
 	cancel()
 	if err := <-done; err != nil {
@@ -96,9 +96,9 @@ func TestRunRejectsShortToken(t *testing.T) {
 	if err := os.WriteFile(file, []byte("short\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	cfg := control.DefaultConfig()
+	cfg := node.DefaultConfig()
 	cfg.TokenFile = file
-	if err := control.Run(t.Context(), cfg, slog.New(slog.DiscardHandler)); err == nil {
+	if err := node.Run(t.Context(), cfg, slog.New(slog.DiscardHandler)); err == nil {
 		t.Error("a token of five bytes was accepted")
 	}
 }

@@ -1,4 +1,4 @@
-package control
+package advisor
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 )
@@ -21,20 +22,17 @@ import (
 // equalShards is a group of shards with the same schema.
 type equalShards struct {
 	names   []string
-	primary shardPrimary // of the first shard
+	primary schema.Primary // of the first shard
 	schema  schemadiff.Schema
 	mode    parse.Mode
 }
 
-// DiffSchema implements the API.
-func (s advisorService) DiffSchema(
-	ctx context.Context, req *connect.Request[controlv1.DiffSchemaRequest],
-) (*connect.Response[controlv1.DiffSchemaResponse], error) {
-	m := req.Msg
-	if _, err := s.keyspace(ctx, m.GetKeyspace()); err != nil {
-		return nil, err
-	}
-	groups, err := s.groupShards(ctx, m.GetKeyspace())
+// DiffSchema returns the statements that make all shards equal to the chosen one, which by default
+// belongs to the largest group of equal shards, and those that turn it into the desired schema.
+func (a Advisor) DiffSchema(
+	ctx context.Context, m *controlv1.DiffSchemaRequest,
+) (*controlv1.DiffSchemaResponse, error) {
+	groups, err := a.groupShards(ctx, m.GetKeyspace())
 	if err != nil {
 		return nil, err
 	}
@@ -54,9 +52,9 @@ func (s advisorService) DiffSchema(
 		out.Drift = append(out.Drift, &controlv1.SchemaDrift{Shards: g.names, Statements: schemaChanges(changes)})
 	}
 	if m.Desired == nil {
-		return connect.NewResponse(out), nil
+		return out, nil
 	}
-	res, err := s.readDefinitions(ctx, m.GetKeyspace(), chosen.primary, m.Desired)
+	res, err := a.readDefinitions(ctx, m.GetKeyspace(), chosen.primary, m.Desired)
 	if err != nil {
 		return nil, err
 	}
@@ -68,28 +66,28 @@ func (s advisorService) DiffSchema(
 		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("compare with the schema file: %w", err))
 	}
 	out.Statements = schemaChanges(changes)
-	return connect.NewResponse(out), nil
+	return out, nil
 }
 
 // groupShards reads the schemas of the serving shards. It returns the largest group first.
-func (s advisorService) groupShards(ctx context.Context, keyspace string) (groups []*equalShards, _ error) {
-	primaries, _, err := s.servingPrimaries(ctx, keyspace)
+func (a Advisor) groupShards(ctx context.Context, keyspace string) (groups []*equalShards, _ error) {
+	primaries, _, err := a.servingPrimaries(ctx, keyspace)
 	if err != nil {
 		return nil, err
 	}
 	shards := make([]*equalShards, len(primaries))
 	reads, readCtx := errgroup.WithContext(ctx)
-	reads.SetLimit(maxParallelShards)
+	reads.SetLimit(schema.MaxParallelShards)
 	for i, p := range primaries {
 		reads.Go(func() error {
-			res, err := s.readDefinitions(readCtx, keyspace, p, nil)
+			res, err := a.readDefinitions(readCtx, keyspace, p, nil)
 			if err != nil {
 				return err
 			}
 			fl, _, err := flavor.Detect(res.GetServerVersion())
 			if err == nil {
 				shards[i] = &equalShards{
-					[]string{p.shard}, p, definedSchema(res.GetCurrent()),
+					[]string{p.Shard}, p, definedSchema(res.GetCurrent()),
 					parse.Mode{MariaDB: fl.IsMariaDB(), Version: fl.Version().Number()},
 				}
 			}
@@ -113,10 +111,10 @@ func (s advisorService) groupShards(ctx context.Context, keyspace string) (group
 	return groups, nil
 }
 
-func (s advisorService) readDefinitions(
-	ctx context.Context, keyspace string, p shardPrimary, file *string,
+func (a Advisor) readDefinitions(
+	ctx context.Context, keyspace string, p schema.Primary, file *string,
 ) (*tabletv1.ReadDefinitionsResponse, error) {
-	res, err := s.Agents.Definitions(p.tablet).ReadDefinitions(ctx,
+	res, err := a.Definitions(p.Tablet).ReadDefinitions(ctx,
 		connect.NewRequest(&tabletv1.ReadDefinitionsRequest{File: file}))
 	switch code := connect.CodeOf(err); {
 	case err == nil:
@@ -124,10 +122,10 @@ func (s advisorService) readDefinitions(
 	case code == connect.CodeInvalidArgument:
 		return nil, err
 	case code == connect.CodeUnimplemented || code == connect.CodePermissionDenied:
-		return nil, refused(fmt.Sprintf("the agent of %s does not serve schema definitions (%v); upgrade it",
-			p.tablet.GetAlias(), err))
+		return nil, errcode.New(errcode.RefusedByState, fmt.Sprintf("the agent of %s does not serve schema definitions (%v); upgrade it",
+			p.Tablet.GetAlias(), err))
 	}
-	return nil, fmt.Errorf("read the schema of %s/%s from %s: %w", keyspace, p.shard, p.tablet.GetAlias(), err)
+	return nil, fmt.Errorf("read the schema of %s/%s from %s: %w", keyspace, p.Shard, p.Tablet.GetAlias(), err)
 }
 
 func definedSchema(d *tabletv1.Definitions) schemadiff.Schema {

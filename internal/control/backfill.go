@@ -2,44 +2,17 @@ package control
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
-	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
 	"connectrpc.com/connect"
-)
 
-// startVerify starts a workflow that compares the tables of a keyspace's replicas with their
-// primaries.
-func startVerify(
-	ctx context.Context, t *topo.Topo, workflows *run.Runner, m *controlv1.VerifyRequest,
-) (*controlv1.VerifyResponse, error) {
-	spec := &reshardv1.VerifySpec{Keyspace: m.Keyspace, Tables: m.GetTables(), Every: m.GetEvery()}
-	path := m.GetKeyspace()
-	if m.GetShard() != "" {
-		if _, _, err := t.Shard(ctx, m.GetKeyspace(), m.GetShard()); err != nil {
-			return nil, fmt.Errorf("shard %s/%s: %w", m.GetKeyspace(), m.GetShard(), err)
-		}
-		spec.Shards = []string{m.GetShard()}
-		path += "/" + m.GetShard()
-	}
-	w, err := workflows.Begin(ctx, run.Request{
-		ID: run.NewID(m.GetKeyspace(), verify.Kind, time.Now()), Kind: verify.Kind, Title: "verify " + path, Spec: spec,
-		Claims: []string{"comparison of " + path}, By: m.GetBy(),
-	})
-	if err != nil {
-		return nil, err
-	}
-	return &controlv1.VerifyResponse{Workflow: w}, nil
-}
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
 
 // BackfillLookup implements the API.
 func (s ReshardService) BackfillLookup(
@@ -56,9 +29,9 @@ func (s ReshardService) BackfillLookup(
 		list, err := s.Workflows.DryRun(ctx, request)
 		return respond(&controlv1.BackfillLookupResponse{Steps: s.Steps(list)}, err)
 	}
-	// Claim the shards' rows to exclude migrations: rows that arrive through a stream get no lookup
+	// Claim the shards' rows to exclude movements: rows that arrive through a stream get no lookup
 	// rows.
-	doc, err := s.Migrate.VSchemaDocument(ctx, m.GetKeyspace())
+	doc, err := s.Movement.VSchemaDocument(ctx, m.GetKeyspace())
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,162 @@
+// Package health summarizes what a control node knows about tablets and shards. It is the only source
+// of their health for the API, the console and the metrics, so that these never disagree.
+package health
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/control/doctor"
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/mysql/activity"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/orch"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
+	"github.com/pelorusdb/pelorus/internal/orch/evidence"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+const (
+	// maxHealthProbes limits the servers that one status request queries at once.
+	maxHealthProbes = 32
+	// probeTimeout limits the query of a server whose agent is down.
+	probeTimeout = time.Second
+)
+
+// Reporter derives health from a control node's observations. It is safe for concurrent use.
+type Reporter struct {
+	Fleet *discovery.Fleet
+	// Orchestrator adds its findings and its contact with the servers. It may be nil.
+	Orchestrator *orch.Orchestrator
+	// DBA is the account with which a primary is inspected while its agent is down.
+	DBA credentials.Login
+}
+
+// Keyspace returns the status of a keyspace and of all its shards.
+func (r Reporter) Keyspace(ctx context.Context, v *topo.KeyspaceView) *controlv1.KeyspaceStatus {
+	names := shardNames(v)
+	out := &controlv1.KeyspaceStatus{
+		Name: &v.Name, Keyspace: v.Record, HasVschema: proto.Bool(v.VSchema != ""),
+		Shards: make([]*controlv1.ShardStatus, len(names)),
+	}
+	var g errgroup.Group
+	g.SetLimit(maxHealthProbes)
+	for i, name := range names {
+		g.Go(func() error {
+			out.Shards[i] = r.Shard(ctx, v, name)
+			return nil
+		})
+	}
+	_ = g.Wait() // nothing fails
+	return out
+}
+
+// Shard returns the status of a shard and of its tablets.
+func (r Reporter) Shard(ctx context.Context, v *topo.KeyspaceView, name string) *controlv1.ShardStatus {
+	rec, now := v.Shards[name], time.Now()
+	out := &controlv1.ShardStatus{Keyspace: &v.Name, Name: &name, Shard: rec}
+	observed := make(map[string]evidence.Observation)
+	for alias, t := range v.Tablets {
+		if t.GetShard() == name {
+			observed[alias] = r.Fleet.Observe(t)
+			out.Tablets = append(out.Tablets, r.Tablet(t, rec))
+		}
+	}
+	slices.SortFunc(out.Tablets, func(a, b *controlv1.TabletStatus) int {
+		return strings.Compare(a.GetTablet().GetAlias(), b.GetTablet().GetAlias())
+	})
+	var view orch.View
+	if r.Orchestrator != nil {
+		view, _ = r.Orchestrator.Shard(v.Name, name)
+	}
+	probe := evidence.Probe{Contact: view.Input.Evidence.Servers[rec.GetPrimary()]}
+	reachable := fact.Is(probe.Contact, func(c evidence.Contact) bool { return c.Reachability == evidence.Reachable })
+	// Gateways do not need the agent, so a primary whose agent is silent may still take writes.
+	o, registered := observed[rec.GetPrimary()]
+	agentSilent := registered && (o.Stale(now) || o.Unreachable != "")
+	if agentSilent && reachable.IsTrue() {
+		r.inspect(ctx, o.Record, &probe)
+	}
+	sum := evidence.ShardHealth(rec, v.Record, observed, probe, now)
+	if reasons := doctor.Degradations(view.Findings); sum.Health == evidence.OK && len(reasons) > 0 {
+		sum.Health, sum.Reasons = evidence.Degraded, reasons
+	}
+	out.Health, out.Reasons = healthToProto(sum.Health), sum.Reasons
+	if sum.Health == evidence.Down {
+		out.Advice = proto.String(doctor.Advice(out, sum.Outage, view.Findings, view.Input.History))
+	}
+	return out
+}
+
+// inspect asks a server without an agent whether it takes writes. If that fails, the answer in
+// probe stays unknown.
+func (r Reporter) inspect(ctx context.Context, t *topov1.Tablet, probe *evidence.Probe) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	conn, err := client.Dial(ctx, client.Config{Addr: topo.ServerAddr(t), User: r.DBA.User, Password: r.DBA.Secret()})
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+	sample, err := activity.Read(ctx, conn)
+	if err != nil {
+		return
+	}
+	probe.Writable, probe.HasReplicas = fact.Of(!sample.ReadOnly), fact.Of(sample.Replicas > 0)
+	if sample.CommitWait == activity.Ack {
+		probe.AckWait = sample.CommitAge
+	}
+}
+
+// Tablet combines a tablet's record, last report and health summary.
+func (r Reporter) Tablet(t *topov1.Tablet, shard *topov1.Shard) *controlv1.TabletStatus {
+	o, now := r.Fleet.Observe(t), time.Now()
+	sum := evidence.TabletHealth(o, shard, now)
+	out := &controlv1.TabletStatus{
+		Tablet: t, Status: o.Status, Stale: proto.Bool(o.Stale(now)), Health: healthToProto(sum.Health),
+		Reasons: sum.Reasons,
+	}
+	if o.Status != nil {
+		out.ReceivedAt = timestamppb.New(o.ReceivedAt)
+	}
+	if o.Unreachable != "" {
+		out.Unreachable = &o.Unreachable
+	}
+	return out
+}
+
+func healthToProto(h evidence.Health) *controlv1.Health {
+	switch h {
+	case evidence.OK:
+		return controlv1.Health_HEALTH_OK.Enum()
+	case evidence.Degraded:
+		return controlv1.Health_HEALTH_DEGRADED.Enum()
+	case evidence.Down:
+		return controlv1.Health_HEALTH_DOWN.Enum()
+	}
+	return controlv1.Health_HEALTH_UNKNOWN.Enum()
+}
+
+// shardNames returns the shards that have a record or a registered tablet, in key range order.
+func shardNames(v *topo.KeyspaceView) []string {
+	var names []string
+	for name := range v.Shards {
+		names = append(names, name)
+	}
+	for _, t := range v.Tablets {
+		if !slices.Contains(names, t.GetShard()) {
+			names = append(names, t.GetShard())
+		}
+	}
+	slices.SortFunc(names, topo.CompareShards)
+	return names
+}

@@ -1,0 +1,141 @@
+// Package sizes caches the table sizes that primaries estimate, so that any number of open consoles
+// cause at most one measurement of a shard per interval.
+package sizes
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+const (
+	// A shard is measured again after refreshInterval. Its size is unknown after maxAge.
+	refreshInterval, maxAge = 30 * time.Second, 10 * time.Minute
+	// timeout limits the measurements of one request, and maxParallel those that run at once.
+	timeout, maxParallel = 3 * time.Second, 32
+)
+
+type shardKey struct{ keyspace, shard string }
+
+// shardSize is the latest measurement of a shard.
+type shardSize struct {
+	tried, measured time.Time
+	tables          []*tabletv1.TableSchema // only names and sizes
+}
+
+// Cache has at most one entry for each existing shard. The zero value is empty. It is safe for
+// concurrent use.
+type Cache struct {
+	mu     sync.Mutex // held during a refresh, so that concurrent requests share it
+	shards map[shardKey]*shardSize
+}
+
+// Agent returns the client for a tablet's agent.
+type Agent func(*topov1.Tablet) tabletv1connect.TabletServiceClient
+
+// Get returns the known sizes of all shards. If only names a keyspace, it returns the sizes of that
+// keyspace's shards and of its tables.
+func (c *Cache) Get(
+	ctx context.Context, agent Agent, views map[string]*topo.KeyspaceView, only string,
+) *controlv1.GetSizesResponse {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.refresh(ctx, agent, views, only)
+
+	resp := new(controlv1.GetSizesResponse)
+	totals := map[string]*controlv1.TableSize{}
+	totalsComplete := true
+	for key, size := range c.shards {
+		if only != "" && key.keyspace != only {
+			continue
+		}
+		// The targets of a reshard hold a second copy of the rows.
+		inTotals := only != "" && views[key.keyspace].Shards[key.shard].GetServing()
+		if time.Since(size.measured) > maxAge {
+			totalsComplete = totalsComplete && !inTotals
+			continue
+		}
+		var bytes, rows uint64
+		for _, t := range size.tables {
+			bytes += t.GetDataBytes()
+			rows += t.GetRowsEstimate()
+			isView := t.DataBytes == nil
+			if inTotals && !isView {
+				sum := totals[t.GetName()]
+				totals[t.GetName()] = &controlv1.TableSize{
+					Name: t.Name, Bytes: new(sum.GetBytes() + t.GetDataBytes()),
+					Rows: new(sum.GetRows() + t.GetRowsEstimate()),
+				}
+			}
+		}
+		resp.Shards = append(resp.Shards,
+			&controlv1.ShardSize{Keyspace: &key.keyspace, Shard: &key.shard, Bytes: &bytes, Rows: &rows})
+	}
+	// A total that lacks a shard would look like a smaller table.
+	if totalsComplete {
+		for _, name := range slices.Sorted(maps.Keys(totals)) {
+			resp.Tables = append(resp.Tables, totals[name])
+		}
+	}
+	return resp
+}
+
+// refresh measures the shards that are due until ctx is done, and forgets deleted shards. The
+// caller holds the lock.
+func (c *Cache) refresh(ctx context.Context, agent Agent, views map[string]*topo.KeyspaceView, only string) {
+	type task struct {
+		size    *shardSize
+		primary *topov1.Tablet
+	}
+	var due []task
+	current := map[shardKey]*shardSize{}
+	for _, view := range views {
+		selected := only == "" || only == view.Name
+		for name, rec := range view.Shards {
+			key := shardKey{view.Name, name}
+			size := cmp.Or(c.shards[key], new(shardSize))
+			current[key] = size
+			primary := view.Tablets[rec.GetPrimary()]
+			if selected && primary != nil && time.Since(size.tried) > refreshInterval {
+				due = append(due, task{size, primary})
+			}
+		}
+	}
+	c.shards = current
+
+	// The time may not suffice for all shards. Those that were left out come first next time.
+	slices.SortFunc(due, func(a, b task) int { return a.size.tried.Compare(b.size.tried) })
+	var group errgroup.Group
+	group.SetLimit(maxParallel)
+	for _, t := range due {
+		group.Go(func() error {
+			if ctx.Err() != nil {
+				return nil
+			}
+			t.size.tried = time.Now()
+			resp, err := agent(t.primary).GetSchema(ctx,
+				connect.NewRequest(&tabletv1.GetSchemaRequest{SizesOnly: new(true)}))
+			if err != nil {
+				return nil // the shard's health reports an unreachable primary
+			}
+			t.size.measured = time.Now()
+			t.size.tables = resp.Msg.GetTables()
+			return nil
+		})
+	}
+	_ = group.Wait() // no task returns an error
+}

@@ -1,0 +1,196 @@
+package schema
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+)
+
+// maxStatements limits the number of statements in a schema change.
+const maxStatements = 1000
+
+// Apply runs DDL directly on the primaries of a keyspace, after it has checked what it can. Shards
+// succeed or fail independently; the response has the outcome on each. An error means that no
+// statement has run.
+func (c Client) Apply(
+	ctx context.Context, keyspace *topov1.Keyspace, m *controlv1.ApplySchemaRequest,
+) (*controlv1.ApplySchemaResponse, error) {
+	name := m.GetKeyspace()
+	statements, err := splitStatements(m.GetSql())
+	if err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, err)
+	}
+	primaries, err := c.Primaries(ctx, name, m.GetShards())
+	if err != nil {
+		return nil, err
+	}
+	if err := c.checkWritable(ctx, name, primaries); err != nil {
+		return nil, err
+	}
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return nil, err
+	}
+	// An operator names shards to repair a schema that differs between them. The checks assume one
+	// schema for the whole keyspace.
+	if len(m.GetShards()) == 0 {
+		if err := c.checkDDL(ctx, vschemas, name, statements); err != nil {
+			return nil, err
+		}
+	}
+	for _, text := range statements {
+		// The mode can be MariaDB's on both flavors: MySQL would refuse the same statements.
+		if err := constraint.CheckReplicable([]byte(text), parse.Mode{MariaDB: true}); err != nil {
+			return nil, err
+		}
+	}
+	resp := &controlv1.ApplySchemaResponse{Statements: statements, Complete: new(false)}
+	if m.GetDryRun() {
+		return resp, nil
+	}
+
+	database := cmp.Or(keyspace.GetDbName(), name)
+	resp.Results = make([]*controlv1.ShardSchemaResult, len(primaries))
+	var group errgroup.Group
+	group.SetLimit(MaxParallelShards)
+	for i, p := range primaries {
+		group.Go(func() error {
+			resp.Results[i] = c.applyTo(ctx, p, database, statements)
+			return nil
+		})
+	}
+	_ = group.Wait() // each result carries its own error
+
+	// The counters are on the first shard, so they follow the statements that ran there.
+	ran := statements[:resp.Results[0].GetStatementsDone()]
+	c.resetCounters(ctx, vschemas.Keyspace(name), database, primaries, ran)
+	// Gateways must also learn of a change that reached only some shards.
+	c.announce(ctx, name)
+	failed := slices.ContainsFunc(resp.Results, func(r *controlv1.ShardSchemaResult) bool { return r.Error != nil })
+	resp.Complete = new(!failed)
+	return resp, nil
+}
+
+// checkWritable checks before the first statement that every primary accepts writes. This avoids
+// partial schema changes with a foreseeable cause.
+func (c Client) checkWritable(ctx context.Context, keyspace string, primaries []Primary) error {
+	errs := make([]error, len(primaries))
+	var wg sync.WaitGroup
+	for i, p := range primaries {
+		wg.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+			defer cancel()
+			path := keyspace + "/" + p.Shard
+			resp, err := c.Agents.Agent(p.Tablet).GetFullStatus(ctx,
+				connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+			if err != nil {
+				errs[i] = errcode.Wrap(errcode.EvidenceMissing, err, "whether the primary of "+path+" accepts writes")
+				return
+			}
+			server := resp.Msg.GetStatus().GetServer()
+			switch {
+			case server == nil || server.Responding == nil || server.ReadOnly == nil:
+				errs[i] = errcode.New(errcode.EvidenceMissing, "whether the primary of "+path+" accepts writes")
+			case !server.GetResponding() || server.GetReadOnly():
+				errs[i] = refused(fmt.Sprintf("primary %s of %s does not accept writes", p.Tablet.GetAlias(), path))
+			}
+		})
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}
+
+// applyTo runs the statements on one primary and stops at the first error.
+func (c Client) applyTo(
+	ctx context.Context, p Primary, database string, statements []string,
+) *controlv1.ShardSchemaResult {
+	began := time.Now()
+	out := &controlv1.ShardSchemaResult{Shard: &p.Shard, Tablet: p.Tablet.Alias, StatementsDone: proto.Uint32(0)}
+	agent := c.Agents.Agent(p.Tablet)
+	for _, sql := range statements {
+		if _, err := agent.ExecuteSql(ctx,
+			connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &database,
+				AsOwner: new(true)})); err != nil {
+			out.Error = proto.String(err.Error())
+			break
+		}
+		*out.StatementsDone++
+	}
+	out.Duration = durationpb.New(time.Since(began))
+	return out
+}
+
+// splitStatements splits text into statements, dropping those that are empty or contain only
+// comments.
+func splitStatements(text string) ([]string, error) {
+	out, err := parse.Statements(text)
+	if err != nil {
+		return nil, err
+	}
+	if len(out) == 0 {
+		return nil, errors.New("no SQL statements given")
+	}
+	if len(out) > maxStatements {
+		return nil, fmt.Errorf("%d statements exceed the limit of %d per request", len(out), maxStatements)
+	}
+	return out, nil
+}
+
+// ReassignDefiners gives views and stored code a definer that the servers confine, one shard after
+// the other. The response names the objects, and has the outcome on each shard.
+func (c Client) ReassignDefiners(
+	ctx context.Context, m *controlv1.ApplySchemaRequest,
+) (*controlv1.ApplySchemaResponse, error) {
+	primaries, err := c.Primaries(ctx, m.GetKeyspace(), m.GetShards())
+	if err != nil {
+		return nil, err
+	}
+	resp := &controlv1.ApplySchemaResponse{Complete: new(!m.GetDryRun())}
+	for _, p := range primaries {
+		began := time.Now()
+		result := &controlv1.ShardSchemaResult{Shard: &p.Shard, Tablet: p.Tablet.Alias}
+		r, err := c.Agents.Agent(p.Tablet).ReassignDefiners(ctx,
+			connect.NewRequest(&tabletv1.ReassignDefinersRequest{DryRun: m.DryRun}))
+		if err != nil {
+			result.Error = new(err.Error())
+			resp.Complete = new(false)
+		} else {
+			resp.Statements = append(resp.Statements, r.Msg.GetObjects()...)
+			if !m.GetDryRun() {
+				result.StatementsDone = new(uint32(len(r.Msg.GetObjects())))
+			}
+		}
+		result.Duration = durationpb.New(time.Since(began))
+		resp.Results = append(resp.Results, result)
+	}
+	slices.Sort(resp.Statements)
+	resp.Statements = slices.Compact(resp.Statements)
+	if !m.GetDryRun() {
+		c.announce(ctx, m.GetKeyspace())
+	}
+	return resp, nil
+}
+
+// announce waits until the gateways have reloaded the schema of a keyspace.
+func (c Client) announce(ctx context.Context, keyspace string) {
+	if err := schemanotify.Announce(ctx, c.Topo, schemanotify.Change{Keyspace: keyspace}); err != nil {
+		c.Log.Warn("gateways will learn of a schema change by polling", "keyspace", keyspace, "error", err)
+	}
+}

@@ -1,0 +1,166 @@
+package schema
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/autoinc"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+func servingShardNames(k *vschema.Keyspace) (names []string) {
+	for _, shard := range k.Shards {
+		names = append(names, shard.Name)
+	}
+	return names
+}
+
+// CheckPlacement refuses a vschema that would break a constraint or hide rows. If the servers
+// cannot be read, a vschema that changes no table's placement is accepted with a warning.
+func (c Client) CheckPlacement(
+	ctx context.Context, keyspace string, from, to map[string]vschema.Input,
+) (warnings []string, _ error) {
+	before, _ := vschema.NewCluster(from, "", 0) // the caller has reported the problems
+	after, _ := vschema.NewCluster(to, "", 0)
+	old, next := before.Keyspace(keyspace), after.Keyspace(keyspace)
+	movements, err := c.Topo.Movements(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := move.CheckVSchemaChange(movements, old, next); err != nil {
+		return nil, err
+	}
+	if old == nil || !constraint.Applies(next) {
+		return nil, nil
+	}
+	shards, err := c.Topo.Shards(ctx, keyspace)
+	if err != nil {
+		return nil, err
+	}
+	// A keyspace that has never had a primary has no rows, and no server to ask.
+	if !slices.ContainsFunc(shards, func(shard *topov1.Shard) bool { return shard.GetTerm() > 0 }) {
+		return nil, nil
+	}
+
+	// The checks also need the keyspaces of reference sources and lookup tables.
+	related := map[*vschema.Keyspace]bool{next: true}
+	changesPlacement := false
+	for _, t := range next.Tables() {
+		previous := old.Table(t.Name)
+		if old.Sharded && previous != nil && !constraint.SamePlacement(previous, t) {
+			changesPlacement = true
+		}
+		related[cmp.Or(t.Source, t).Keyspace] = true
+		for _, cv := range t.ColumnVindexes {
+			related[cmp.Or(cv.Lookup, t).Keyspace] = true
+		}
+	}
+	var loaded []*catalog.Keyspace
+	for k := range related {
+		limited, cancel := context.WithTimeout(ctx, ReadTimeout)
+		schema, err := c.ReadCatalog(limited, k.Name, servingShardNames(k)...)
+		cancel()
+		switch {
+		case err == nil:
+			loaded = append(loaded, schema)
+		case k == next && changesPlacement:
+			// Existing rows would stay on shards where the new vschema does not look for them.
+			return nil, refused(fmt.Sprintf("cannot check that the tables whose placement changes are empty: %v; "+
+				"repeat the command later, or use --force", err))
+		default:
+			warnings = append(warnings, fmt.Sprintf("the tables of %s were not checked: %v", k.Name, err))
+		}
+	}
+	schema := constraint.Schema{VSchema: before, Catalog: catalog.New(0, loaded...)}
+	return warnings, schema.CheckVSchema(after, c.shardQuery(ctx, after))
+}
+
+// CheckDDL refuses a statement that would break a constraint across shards or hide rows.
+func (c Client) CheckDDL(ctx context.Context, keyspace, sql string) error {
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return err
+	}
+	return c.checkDDL(ctx, vschemas, keyspace, []string{sql})
+}
+
+// ResetCounters makes a sharded table's counter follow an AUTO_INCREMENT in a statement that has
+// run. It ignores failures, which only leave a gap in the generated values.
+func (c Client) ResetCounters(ctx context.Context, keyspace, database, sql string) {
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return
+	}
+	primaries, err := c.Primaries(ctx, keyspace, nil)
+	if err != nil {
+		return
+	}
+	c.resetCounters(ctx, vschemas.Keyspace(keyspace), database, primaries, []string{sql})
+}
+
+// checkDDL refuses statements that would break a constraint or hide rows.
+func (c Client) checkDDL(ctx context.Context, vschemas *vschema.Cluster, keyspace string, statements []string) error {
+	k := vschemas.Keyspace(keyspace)
+	if k == nil {
+		return nil
+	}
+	// Reading the catalog takes a request to every shard, so skip it if no rule can apply.
+	hasShardedTables := constraint.Applies(k) && len(k.Tables()) > 0
+	if !hasShardedTables && k.ForeignKeyMode != "disallow" {
+		return nil
+	}
+	current, err := c.ReadCatalog(ctx, keyspace, servingShardNames(k)...)
+	if err != nil {
+		return err
+	}
+	schema := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, current), Mode: constraint.ModeOf(current)}
+	return schema.CheckDDL(keyspace, statements, c.shardQuery(ctx, vschemas))
+}
+
+func (c Client) shardQuery(ctx context.Context, vschemas *vschema.Cluster) constraint.Query {
+	return func(keyspace, sql string) (map[string][]string, error) {
+		record, _, err := c.Topo.Keyspace(ctx, keyspace)
+		if err != nil {
+			return nil, err
+		}
+		primaries, err := c.Primaries(ctx, keyspace, servingShardNames(vschemas.Keyspace(keyspace)))
+		out := map[string][]string{}
+		for i := 0; err == nil && i < len(primaries); i++ {
+			out[primaries[i].Shard], err = c.ReadColumn(ctx, primaries[i], cmp.Or(record.GetDbName(), keyspace), sql,
+				true)
+		}
+		return out, err
+	}
+}
+
+// resetCounters restarts the AUTO_INCREMENT counters after DDL. A failure only leaves a gap.
+func (c Client) resetCounters(
+	ctx context.Context, k *vschema.Keyspace, database string, primaries []Primary, statements []string,
+) {
+	at := slices.IndexFunc(primaries, func(p Primary) bool {
+		return constraint.Applies(k) && len(k.Shards) > 0 && p.Shard == k.Shards[0].Name
+	})
+	first := func(ctx context.Context, sql string) (autoinc.Result, error) {
+		values, err := c.ReadColumn(ctx, primaries[at], database, sql, false)
+		return autoinc.Result{Value: strings.Join(values, "")}, err
+	}
+	for _, sql := range statements {
+		stmt, _ := parse.Parse([]byte(sql), parse.Mode{})
+		for _, table := range constraint.ResetTables([]byte(sql), stmt, parse.Mode{}) {
+			if at < 0 || k.Table(table) == nil {
+				continue
+			}
+			if err := autoinc.Reset(ctx, first, database, table); err != nil {
+				c.Log.Info("cannot reset an AUTO_INCREMENT counter", "keyspace", k.Name, "table", table, "error", err)
+			}
+		}
+	}
+}

@@ -1,0 +1,96 @@
+package schema
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+)
+
+// ReadCatalog reads the schema of a keyspace from the primaries of the given shards, or of all
+// shards that are not being filled by a reshard. It has no row estimates.
+func (c Client) ReadCatalog(ctx context.Context, keyspace string, only ...string) (*catalog.Keyspace, error) {
+	record, _, err := c.Topo.Keyspace(ctx, keyspace)
+	if err != nil {
+		return nil, err
+	}
+	primaries, err := c.Primaries(ctx, keyspace, only)
+	if err != nil {
+		return nil, err
+	}
+	shards := make([]*catalog.Shard, len(primaries))
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(MaxParallelShards)
+	for i, p := range primaries {
+		g.Go(func() (err error) {
+			r := infoschema.Reader{DBName: cmp.Or(record.GetDbName(), keyspace)}
+			r.Query = func(sql string, row func([]string)) error { return c.QueryPages(ctx, p, sql, row) }
+			if shards[i], err = r.Shard(p.Shard); err != nil {
+				return fmt.Errorf("schema of %s/%s: %w", keyspace, p.Shard, err)
+			}
+			events, err := r.Events()
+			shards[i].Routines = append(shards[i].Routines, events...)
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return nil, err
+	}
+	return catalog.Merge(keyspace, shards...), nil
+}
+
+// QueryPages runs a query through an agent, which returns a limited number of rows per request.
+func (c Client) QueryPages(ctx context.Context, p Primary, sql string, row func([]string)) error {
+	const pageRows = 10_000
+	for offset := 0; ; offset += pageRows {
+		page := sql
+		if strings.HasPrefix(sql, "SELECT") {
+			page += fmt.Sprintf(" LIMIT %d, %d", offset, pageRows)
+		}
+		resp, err := c.Agents.Agent(p.Tablet).ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{
+			Sql: &page, MaxRows: new(uint32(pageRows)),
+		}))
+		if err != nil {
+			return err
+		}
+		for _, r := range resp.Msg.GetRows() {
+			fields := make([]string, len(r.GetValues()))
+			for i, v := range r.GetValues() {
+				fields[i] = string(v.GetText())
+			}
+			row(fields)
+		}
+		if resp.Msg.GetTruncated() {
+			return errors.New("the agent truncated the result")
+		}
+		if len(resp.Msg.GetRows()) < pageRows || page == sql {
+			return nil
+		}
+	}
+}
+
+// ReadColumn runs a statement and returns the first column of its rows. A statement on
+// application tables must set asOwner, because a user may have replaced one with a view.
+func (c Client) ReadColumn(
+	ctx context.Context, p Primary, database, sql string, asOwner bool,
+) (values []string, _ error) {
+	resp, err := c.Agents.Agent(p.Tablet).ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{
+		Sql: &sql, Database: &database, MaxRows: new(uint32(constraint.SampleRows)), AsOwner: &asOwner,
+	}))
+	if err != nil {
+		return nil, fmt.Errorf("query shard %s: %w", p.Shard, err)
+	}
+	for _, row := range resp.Msg.GetRows() {
+		values = append(values, string(row.GetValues()[0].GetText()))
+	}
+	return values, nil
+}

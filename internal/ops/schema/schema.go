@@ -1,0 +1,80 @@
+// Package schema reads and changes the schema of a keyspace through the agents of its primaries. It
+// also checks a change of schema or vschema against the constraints that must hold across shards.
+package schema
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+const (
+	// ReadTimeout limits a check that reads the schema of a keyspace.
+	ReadTimeout = 15 * time.Second
+	// MaxParallelShards limits how many shards are read or changed at once.
+	MaxParallelShards = 32
+	// statusTimeout limits a request for a primary's status.
+	statusTimeout = 5 * time.Second
+)
+
+// Client reaches the primaries of keyspaces. It is safe for concurrent use.
+type Client struct {
+	Topo   *topo.Topo
+	Agents interface {
+		Agent(tablet *topov1.Tablet) tabletv1connect.TabletServiceClient
+	}
+	Log *slog.Logger
+}
+
+// Primary pairs a shard's name with its primary tablet.
+type Primary struct {
+	Shard  string
+	Tablet *topov1.Tablet
+}
+
+// Primaries returns the primaries of the shards in only, or else of all serving shards. It fails if
+// one of these shards does not exist or has no primary, or if there is none.
+func (c Client) Primaries(ctx context.Context, keyspace string, only []string) ([]Primary, error) {
+	shards, err := c.Topo.Shards(ctx, keyspace)
+	if err != nil {
+		return nil, err
+	}
+	var out []Primary
+	for _, rec := range shards {
+		// A shard that does not serve is empty, or a stream applies DDL to it in order with the row
+		// changes. It is therefore selected only by name.
+		selected := rec.GetServing()
+		if len(only) > 0 {
+			selected = slices.Contains(only, rec.GetName())
+		}
+		if !selected {
+			continue
+		}
+		if rec.GetPrimary() == "" {
+			return nil, errcode.New(errcode.NoPrimary, keyspace+"/"+rec.GetName())
+		}
+		t, _, err := c.Topo.Tablet(ctx, keyspace, rec.GetName(), rec.GetPrimary())
+		if err != nil {
+			return nil, fmt.Errorf("primary of %s/%s: %w", keyspace, rec.GetName(), err)
+		}
+		out = append(out, Primary{Shard: rec.GetName(), Tablet: t})
+	}
+	for _, name := range only {
+		if !slices.ContainsFunc(out, func(p Primary) bool { return p.Shard == name }) {
+			return nil, errcode.New(errcode.RecordMissing, "shard", keyspace+"/"+name)
+		}
+	}
+	if len(out) == 0 {
+		return nil, refused(fmt.Sprintf("keyspace %s has no serving shards", keyspace))
+	}
+	return out, nil
+}
+
+func refused(reason string) error { return errcode.New(errcode.RefusedByState, reason) }

@@ -1,0 +1,36 @@
+package schema
+
+import (
+	"errors"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// CheckVSchemaChange compiles the vschemas before and after a change. It returns all problems in
+// the changed part, whose messages start with changedPrefix, and any new problems elsewhere.
+// Existing problems elsewhere are ignored so that they cannot block a repair.
+//
+// A reference to a table that is not declared yet is only a warning, unless it breaks a working
+// table. Vschemas can thus be applied in any order.
+func CheckVSchemaChange(
+	before, after map[string]vschema.Input, rulesBefore, rulesAfter, changedPrefix string,
+) (warnings []string, _ error) {
+	known := make(map[string]bool)
+	old, problems := vschema.NewCluster(before, rulesBefore, 0)
+	for _, p := range problems {
+		known[p.Error()] = true
+	}
+	_, problems = vschema.NewCluster(after, rulesAfter, 0)
+	var errs []error
+	for _, p := range problems {
+		switch {
+		case known[p.Error()] && !strings.HasPrefix(p.Error(), changedPrefix):
+		case vschema.Deferrable(p, old):
+			warnings = append(warnings, p.Error()+"; the table cannot be used until this is resolved")
+		default:
+			errs = append(errs, p)
+		}
+	}
+	return warnings, errors.Join(errs...)
+}
