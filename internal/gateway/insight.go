@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -156,7 +157,7 @@ func (g *gateway) explain(text, keyspace string, mode parse.Mode) (*controlv1.Qu
 		return nil, err
 	}
 	snap := g.targets.Current()
-	p, err := plan.Build(sql, slots, stmt,
+	p, err := planner.Build(sql, slots, stmt,
 		plan.Env{VSchema: snap.VSchema, Catalog: snap.Catalog, Keyspace: keyspace, Mode: mode})
 	if err != nil {
 		return nil, err
@@ -165,7 +166,7 @@ func (g *gateway) explain(text, keyspace string, mode parse.Mode) (*controlv1.Qu
 	for _, table := range p.Tables {
 		out.Tables = append(out.Tables, *validText(table))
 	}
-	for _, a := range plan.Advise(p, sql, stmt) {
+	for _, a := range planner.Advise(p, sql, stmt) {
 		out.Advice = append(out.Advice,
 			&controlv1.VindexAdvice{Table: validText(a.Table), Column: validText(a.Column), Text: validText(a.Text)})
 	}

@@ -10,16 +10,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/effects"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // State is the part of a session that can be copied between server connections.
 type State interface {
 	// Push copies the state in e to c. It returns the SET statement that it ran, or "".
-	Push(ctx context.Context, c *pool.Conn, e *effects.Set) (string, error)
+	Push(ctx context.Context, c *pool.Conn, e *props.Effects) (string, error)
 	// Pull reads back the state that e may have changed.
-	Pull(ctx context.Context, c *pool.Conn, e *effects.Set) error
+	Pull(ctx context.Context, c *pool.Conn, e *props.Effects) error
 }
 
 // AdmitEffects must be called before a plan runs. It reserves the connection if stored code may

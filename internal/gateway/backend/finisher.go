@@ -17,7 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
-	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // KeepsConns reports whether the session keeps its connections after the statement's queries.
@@ -121,7 +121,7 @@ func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 	if account := r.b.account.Load(); account != nil && account.Grants.ReadOnly() {
 		readOnly = true
 	}
-	if r.b.Tx.Active() && !readOnly && r.plan != nil && r.plan.Uses&plan.CallsStored != 0 {
+	if r.b.Tx.Active() && !readOnly && r.plan != nil && r.plan.Uses&props.CallsStored != 0 {
 		return shards[0]
 	}
 	return nil

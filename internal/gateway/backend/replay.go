@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // A multi-shard transaction records its writes so that recovery can replay them. It also records
@@ -36,11 +37,11 @@ type WriteRecord struct {
 
 // RecordWrite records a write on p. It copies the SQL text.
 func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
-	if w.Plan != nil && w.Plan.Class == plan.DDL && w.Plan.Uses&plan.UsesTempTable == 0 {
+	if w.Plan != nil && w.Plan.Class == plan.DDL && w.Plan.Uses&props.UsesTempTable == 0 {
 		p.clearTxn() // DDL commits implicitly before and after it runs
 		return
 	}
-	p.tempTables = p.tempTables || w.Plan != nil && w.Plan.Uses&plan.CreatesTempTable != 0
+	p.tempTables = p.tempTables || w.Plan != nil && w.Plan.Uses&props.CreatesTempTable != 0
 	if w.Committed {
 		p.clearTxn()
 		return
@@ -155,7 +156,7 @@ func (b *Backend) NeedsPreEvaluation(p *plan.Plan) bool {
 // evaluates the calls, so the values are like those it would have generated. It returns nil if
 // there are too many calls.
 func (b *Backend) PreEvaluate(stmt parse.Statement, sql []byte) ([]byte, error) {
-	calls := plan.NondeterministicCalls(stmt)
+	calls := props.NondeterministicCalls(stmt)
 	if len(calls) == 0 || len(calls) > maxPreEvaluatedCalls {
 		return nil, nil
 	}

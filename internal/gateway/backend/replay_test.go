@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // TestCoordinatorFirst checks that the one shard that is unsafe for replay becomes the coordinator,
@@ -58,17 +59,17 @@ func TestCoordinatorFirst(t *testing.T) {
 func TestDDLIsNotReplayed(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		uses   plan.Uses
+		uses   props.Uses
 		wrote  bool
 		reason string
 	}{
 		{"table", 0, false, ""},
-		{"temporary table", plan.UsesTempTable, true, "ddl statement"},
+		{"temporary table", props.UsesTempTable, true, "ddl statement"},
 	} {
 		b := &Backend{cfg: &Config{MaxRedoBytes: 1 << 20}, Tx: Txn{Mode: txn.Atomic}}
 		p := &ShardSession{Conn: &pool.Conn{}, begun: true}
 		b.RecordWrite(p, WriteRecord{
-			Plan: &plan.Plan{Class: plan.DDL, Uses: c.uses}, SQL: []byte("ALTER TABLE t DISABLE KEYS"),
+			Plan: &plan.Plan{Class: plan.DDL, Properties: props.Properties{Uses: c.uses}}, SQL: []byte("ALTER TABLE t DISABLE KEYS"),
 		})
 		if p.wrote != c.wrote || p.unsafeReason != c.reason || len(p.redo) > 0 != c.wrote {
 			t.Errorf("%s: wrote %v, %d redo statements, unsafe reason %q", c.name, p.wrote, len(p.redo), p.unsafeReason)

@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // Triggers and column defaults can store values that a replay would not repeat. That is harmless
@@ -62,7 +63,7 @@ func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
 }
 
 // capture adds statements to the redo log that restore the volatile columns of an INSERT's rows.
-func (b *Backend) capture(p *ShardSession, c *plan.Capture, w *WriteRecord) bool {
+func (b *Backend) capture(p *ShardSession, c *props.Capture, w *WriteRecord) bool {
 	query, n := c.Query(w.SQL, b.Mode, w.OK.InsertID)
 	if query == "" {
 		return false
@@ -113,14 +114,14 @@ func (b *Backend) noteReads(p *ShardSession, pl *plan.Plan) {
 		return
 	}
 	tables, catalog := pl.Tables, b.cfg.Targets.Current().Catalog
-	if pl.Uses&plan.CallsStored != 0 || slices.ContainsFunc(tables, func(name string) bool {
+	if pl.Uses&props.CallsStored != 0 || slices.ContainsFunc(tables, func(name string) bool {
 		keyspace, table, _ := strings.Cut(name, ".")
 		t := catalog.Table(keyspace, table)
 		return t != nil && t.View != nil
 	}) {
 		tables = slices.Collect(maps.Keys(p.volatile))
 	}
-	if pl.Class != plan.Write || pl.Fast == nil && len(pl.Tables) > 1 || pl.Uses&plan.SetsUserVars != 0 {
+	if pl.Class != plan.Write || pl.Fast == nil && len(pl.Tables) > 1 || pl.Uses&props.SetsUserVars != 0 {
 		p.markRead(tables, pl.ReadsServerFilled)
 		return
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
 )
 
 // conflict is a locked row that has the same value of a unique key as a new row.
@@ -298,7 +299,7 @@ func (r *run) runStatement(ctx context.Context, sql []byte) (wire.OK, error) {
 		return wire.OK{}, errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
 	}
 	for env := *r.env; ; env.Unbound = true {
-		p, err := plan.Build(sql, nil, stmt, env)
+		p, err := planner.Build(sql, nil, stmt, env)
 		if err != nil {
 			return wire.OK{}, err
 		}

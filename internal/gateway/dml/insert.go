@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -105,7 +106,7 @@ func (n *inserter) writeBulk(ctx context.Context) error {
 	each := func(f func([][]plan.InsertValue) error) error {
 		count := 0
 		for _, span := range n.op.Bulk {
-			rows, err := plan.BulkRows(n.in.Src, span, n.s.Mode())
+			rows, err := planner.BulkRows(n.in.Src, span, n.s.Mode())
 			for _, row := range rows {
 				count++
 				if len(row) != len(n.listed) {

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -252,7 +253,7 @@ func (f *serverSession) run(ctx context.Context, sql string) (*result, *plan.Pla
 		if err != nil {
 			return nil, nil, err
 		}
-		p, err = plan.Build(src, slots, stmt, plan.Env{
+		p, err = planner.Build(src, slots, stmt, plan.Env{
 			VSchema: f.cluster, Catalog: f.catalog, Keyspace: "shop", Mode: f.mode,
 		})
 		if err != nil {

@@ -27,7 +27,7 @@ func (r *Executor) hashJoin(ctx context.Context, j *plan.Join) (Stream, error) {
 	if err != nil {
 		return nil, err
 	}
-	keys, seen := &keyList{Probe: &j.Probe}, map[string]bool{}
+	keys, seen := &keyList{KeyFilter: &j.KeyFilter}, map[string]bool{}
 	for _, row := range left.rows {
 		if v := row[j.LeftKeys[0]]; v != nil && !seen[string(v)] {
 			seen[string(v)] = true

@@ -27,7 +27,7 @@ const (
 
 // keyList holds the distinct values of a probe, as encoded by exact.Select.
 type keyList struct {
-	*plan.Probe
+	*plan.KeyFilter
 	data []byte
 	ends []int32
 }
@@ -105,9 +105,9 @@ func (k *keyList) vindexValue(i int32) (_ vindex.Value, ok bool) {
 func (g *Gathering) readProbes(ctx context.Context, t *plan.GatherTable) ([]*keyList, error) {
 	var out []*keyList
 	keysLeft, bytesLeft := maxProbeKeys, maxProbeBytes
-	for i := range t.Probes {
-		k, usable := &keyList{Probe: &t.Probes[i]}, true
-		err := g.scanKeys(ctx, k.Probe, keysLeft+1, func(v []byte) {
+	for i := range t.KeyFilters {
+		k, usable := &keyList{KeyFilter: &t.KeyFilters[i]}, true
+		err := g.scanKeys(ctx, k.KeyFilter, keysLeft+1, func(v []byte) {
 			usable = usable && len(k.ends) < keysLeft && len(k.data)+len(v) <= bytesLeft && exact.Comparable(v, &k.Type)
 			if usable && v != nil {
 				k.add(v)
@@ -127,7 +127,7 @@ func (g *Gathering) readProbes(ctx context.Context, t *plan.GatherTable) ([]*key
 }
 
 // scanKeys calls f for the keys of a probe. It may stop after limit keys.
-func (g *Gathering) scanKeys(ctx context.Context, p *plan.Probe, limit int, f func(key []byte)) error {
+func (g *Gathering) scanKeys(ctx context.Context, p *plan.KeyFilter, limit int, f func(key []byte)) error {
 	if p.Copied != "" {
 		from := g.tables[p.After[0]]
 		at := slices.IndexFunc(from.table.Columns, func(c gather.Column) bool { return c.Name == p.Copied })

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -59,7 +60,7 @@ func TestRetriedInsertSkipsWrittenLookupRows(t *testing.T) {
 	}
 	src := []byte("INSERT INTO person (id, mail) VALUES (1, 'a@x'), (2, 'b@x'), (3, 'c@x'), (4, 'd@x')")
 	_, slots, _ := parse.Fingerprint(src, parse.Mode{}, nil)
-	p := must(plan.Build(src, slots, must(parse.Parse(src, parse.Mode{})),
+	p := must(planner.Build(src, slots, must(parse.Parse(src, parse.Mode{})),
 		plan.Env{VSchema: cluster, Keyspace: "shop", Catalog: catalogtest.New(map[string][]string{
 			"shop": {"person (id bigint primary key, mail varchar(9))"},
 		})}))

@@ -47,7 +47,7 @@ func (r *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys u
 		t := Target{Shard: ShardRef{route.Keyspace, shards[n].Name}, SQL: r.in.Src}
 		if route.Text != nil {
 			f := plan.Bindings{Src: r.in.Src, Slots: r.in.Slots, NumericKeys: numericKeys}
-			if route.Split && lists != nil {
+			if route.PerShardList && lists != nil {
 				f.List = lists[i]
 			}
 			t.SQL, t.bindings = route.Text.Fill(nil, f), f

@@ -10,6 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // sees reports whether the user has a privilege in a keyspace.
@@ -31,7 +33,7 @@ func (s *Session) hiddenKeyspaces(snap *discovery.Snapshot) (hidden []string) {
 // buildPlan plans a statement that the user may run. It checks the named objects first, so that a
 // planning error reveals nothing about those that the user may not use.
 func (s *Session) buildPlan(sql []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
-	needs := plan.NeedsOf(stmt, env)
+	needs := planner.NeedsOf(stmt, env)
 	if err := s.checkNeeds(needs); err != nil {
 		return nil, err
 	}
@@ -41,7 +43,7 @@ func (s *Session) buildPlan(sql []byte, slots []parse.Slot, stmt parse.Statement
 	}
 	if current := s.shared.Targets.Current().Catalog; current != env.Catalog {
 		env.Catalog = current
-		needs = plan.NeedsOf(stmt, env)
+		needs = planner.NeedsOf(stmt, env)
 	}
 	if _, set := stmt.(*parse.SetStmt); set && liftsReadOnly(stmt) {
 		p.NoCache = true
@@ -49,7 +51,7 @@ func (s *Session) buildPlan(sql []byte, slots []parse.Slot, stmt parse.Statement
 			return nil, errcode.New(errcode.PrivilegeNeeded, "write")
 		}
 	}
-	p.Require(needs)
+	planner.Require(p, needs)
 	return p, s.authorize(p)
 }
 
@@ -67,7 +69,7 @@ func (s *Session) authorize(p *plan.Plan) error {
 	}
 	// The session's keyspace may have been revoked. Only plain expressions still work in it.
 	if f := p.Fast; f != nil && f.Keyspace != "" && len(p.Needs) == 0 &&
-		(p.Class != plan.Read || p.Uses&plan.CallsStored != 0) &&
+		(p.Class != plan.Read || p.Uses&props.CallsStored != 0) &&
 		!s.sees(f.Keyspace) && !route.SystemSchema(f.Keyspace) {
 		return errcode.New(errcode.KeyspaceDenied, s.login.User, f.Keyspace)
 	}
@@ -117,7 +119,7 @@ func (s *Session) authorizeLocal(snap *discovery.Snapshot, stmt parse.Statement)
 			return errcode.New(errcode.PrivilegeNeeded, "global "+missing.String())
 		}
 	case *parse.LoadDataStmt, *parse.LockTablesStmt, *parse.ExplainStmt:
-		return s.checkNeeds(plan.NeedsOf(stmt, s.env(snap)))
+		return s.checkNeeds(planner.NeedsOf(stmt, s.env(snap)))
 	case *parse.ShowStmt:
 		if slices.Contains([]string{"PELORUS POOLS", "PELORUS PLANS"}, showKind(st)) &&
 			s.back.Route.Visible != nil && !s.global.Has(grant.Process) {

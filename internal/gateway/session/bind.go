@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // bound is a planned statement into which the session's values have been substituted.
@@ -48,7 +49,7 @@ func (s *Session) bind(snap *discovery.Snapshot, stmt parse.Statement, sql []byt
 		slices.ContainsFunc(p.Tables, func(t string) bool { return strings.HasSuffix(t, ".information_schema") })
 	routed := needsValues || p.Fast == nil || p.Fast.Kind == plan.ByValue
 	switch {
-	case !routed, p.Effects.Changes() && p.Uses&plan.CallsStored != 0:
+	case !routed, p.Effects.Changes() && p.Uses&props.CallsStored != 0:
 		values.KeepVars = true
 	case p.Class == plan.Read && !needsValues:
 		values.KeyVarsOnly = true

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // resultNames replaces database names with keyspace names in a result.
@@ -24,7 +25,7 @@ func isReport(p *plan.Plan) bool { return p.Class == plan.Show || p.Class == pla
 
 // needsDecoding reports whether the response to a single-shard plan cannot be forwarded as it is.
 func needsDecoding(snap *discovery.Snapshot, p *plan.Plan) bool {
-	return p.Uses&plan.ReturnsExpression != 0 ||
+	return p.Uses&props.ReturnsExpression != 0 ||
 		isReport(p) && p.Fast != nil && renamed(snap.Keyspaces[p.Fast.Keyspace])
 }
 

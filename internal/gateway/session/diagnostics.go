@@ -11,12 +11,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // keepsWarnings reports whether a statement without warnings leaves the previous ones in place.
 // MariaDB clears them only if the statement uses a table.
 func (s *Session) keepsWarnings(p *plan.Plan) bool {
-	return s.shared.MariaDB && p != nil && p.Class == plan.Read && p.Uses&(plan.UsesTables|plan.CallsStored) == 0
+	return s.shared.MariaDB && p != nil && p.Class == plan.Read && p.Uses&(props.UsesTables|props.CallsStored) == 0
 }
 
 // showConditions runs SHOW WARNINGS and SHOW ERRORS, which do not change FOUND_ROWS().

@@ -11,6 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -60,10 +62,10 @@ func (s *Session) loadData(snap *discovery.Snapshot, st *parse.LoadDataStmt, sql
 	}
 	if len(ks.Shards) == 1 && !needsRouting(s.env(snap), table) || s.back.Route.Scope.Shard != "" {
 		p := &plan.Plan{
-			Class: plan.Write, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, Uses: plan.SetsUserVars,
-			ReplayUnsafeReason: "LOAD DATA",
+			Class: plan.Write, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded},
+			Properties: props.Properties{Uses: props.SetsUserVars, ReplayUnsafeReason: "LOAD DATA"},
 		}
-		p.Effects = plan.EffectsOf(p, sql, st, s.env(snap))
+		p.Effects = planner.EffectsOf(p, sql, st, s.env(snap))
 		sh, err := s.back.Route.Find(snap, p.Fast, sql, nil, nil)
 		if err != nil {
 			return s.fail(err)

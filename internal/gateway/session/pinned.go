@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // Values returns the session state that can be substituted into statements.
@@ -117,7 +118,7 @@ func (s *Session) pinnedShard(
 	}
 	lockShard, err := route.NamedLockShard(snap)
 	// A plan for one named shard lists no tables, but it has their privileges.
-	if err != nil || len(p.Tables)+len(p.Needs) == 0 && p.Class == plan.Read && p.Uses&plan.CallsStored == 0 {
+	if err != nil || len(p.Tables)+len(p.Needs) == 0 && p.Class == plan.Read && p.Uses&props.CallsStored == 0 {
 		return lockShard, err
 	}
 	sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)
@@ -152,7 +153,7 @@ func (s *Session) queryPinned(
 	if ok.Warnings > 0 {
 		s.warnings = s.back.Warnings(c, s.warnings[:0])
 	}
-	if p.Uses&plan.CalcsFoundRows != 0 {
+	if p.Uses&props.CalcsFoundRows != 0 {
 		s.pullFoundRows(c)
 	}
 	if len(rows.Columns()) > 0 {

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
 )
 
 // comPrepare handles COM_STMT_PREPARE. A server describes the parameters and columns, and the
@@ -92,7 +93,7 @@ func (s *Session) prepareOnce(payload []byte) error {
 		return s.registerPrepared(st, nil, cols)
 	}
 	if p.Fast == nil || p.Fast.Rewrite != nil {
-		if described, keyspace := plan.Describe(text, s.env(snap)); described != nil {
+		if described, keyspace := planner.Describe(text, s.env(snap)); described != nil {
 			text, p = described, &plan.Plan{Fast: &plan.Fast{Keyspace: keyspace}}
 		}
 	}
@@ -426,7 +427,7 @@ func (s *Session) checkPreparable(snap *discovery.Snapshot, sql []byte) error {
 		variables.CheckStatementSet(stmt) != nil || rewrite.Statement(stmt, sql, s.back.Mode, s.Values()).SQL != nil {
 		return nil
 	}
-	if err := s.checkNeeds(plan.NeedsOf(stmt, s.env(snap))); err != nil {
+	if err := s.checkNeeds(planner.NeedsOf(stmt, s.env(snap))); err != nil {
 		return err
 	}
 	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))

@@ -19,6 +19,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // comQuery handles COM_QUERY, which may contain several statements.
@@ -238,7 +240,7 @@ func (s *Session) runUnparsed(
 	s.beginAudit("UNPARSED STATEMENT", ks.Name, "") // it may be DDL
 	p := &plan.Plan{Class: plan.Other, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, NoCache: true}
 	s.beginPlan(p)
-	p.Effects = plan.EffectsOf(p, sql, nil, s.env(snap))
+	p.Effects = planner.EffectsOf(p, sql, nil, s.env(snap))
 	sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 	if err != nil {
 		return s.fail(err)
@@ -338,7 +340,7 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 func (s *Session) runClientPlan(
 	r *backend.Statement, p *plan.Plan, sql []byte, slots []parse.Slot, out *rowWriter,
 ) (wire.OK, error) {
-	if p.Uses&plan.ReturnsExpression != 0 {
+	if p.Uses&props.ReturnsExpression != 0 {
 		return s.runReturning(r, p, sql, slots, out)
 	}
 	if p.Fast == nil || p.Class != plan.Write {

@@ -15,6 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
 )
 
@@ -24,12 +26,12 @@ const (
 	catalogRetry   = 250 * time.Millisecond
 )
 
-// planWithCatalog is plan.Build with an up-to-date catalog. It waits for keyspaces that are not
+// planWithCatalog is planner.Build with an up-to-date catalog. It waits for keyspaces that are not
 // loaded yet, and has the servers checked for schema changes if the outcome could depend on one.
 func (s *Session) planWithCatalog(
 	sql []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env,
 ) (*plan.Plan, error) {
-	p, err := plan.Build(sql, slots, stmt, env)
+	p, err := planner.Build(sql, slots, stmt, env)
 	if s.shared.Schemas == nil || env.ForcedShard != "" {
 		return p, err
 	}
@@ -54,7 +56,7 @@ func (s *Session) planWithCatalog(
 	}
 	if current := s.shared.Targets.Current().Catalog; current != env.Catalog {
 		env.Catalog = current
-		return plan.Build(sql, slots, stmt, env)
+		return planner.Build(sql, slots, stmt, env)
 	}
 	return p, err
 }
@@ -70,7 +72,7 @@ func catalogUse(sql []byte, p *plan.Plan, env plan.Env) (keyspaces []string, mis
 		}
 		return keyspaces, false
 	}
-	if (p.Uses&plan.CallsStored != 0 || p.Class == plan.Other) && env.VSchema.Keyspace(env.Keyspace) != nil {
+	if (p.Uses&props.CallsStored != 0 || p.Class == plan.Other) && env.VSchema.Keyspace(env.Keyspace) != nil {
 		keyspaces = append(keyspaces, env.Keyspace)
 	}
 	for _, qualified := range p.Tables {

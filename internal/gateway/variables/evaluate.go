@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // Value returns the SQL text of a value. Constants are returned unchanged, and a server evaluates
@@ -39,7 +39,7 @@ func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte
 		return userValue{literal: text}, nil
 	}
 	q := "SELECT " + string(e.Range().Text(sql))
-	if _, uses := v.analyze(q); uses&plan.UsesLocks != 0 {
+	if _, uses := v.analyze(q); uses&props.UsesLocks != 0 {
 		text, err := v.Evaluate(snap, e, sql)
 		return userValue{literal: text}, err
 	}
@@ -52,7 +52,7 @@ func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte
 // Do evaluates an expression for its side effects and warnings.
 func (v *Variables) Do(snap *discovery.Snapshot, e parse.Expr, sql []byte) error {
 	q := "SELECT " + string(e.Range().Text(sql)) + " LIMIT 1"
-	if _, uses := v.analyze(q); uses&plan.UsesLocks != 0 {
+	if _, uses := v.analyze(q); uses&props.UsesLocks != 0 {
 		_, err := v.Evaluate(snap, e, sql)
 		return err
 	}
@@ -68,7 +68,7 @@ func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte)
 	}
 	q := "SELECT " + text + " LIMIT 1"
 	readsTables, uses := v.analyze(q)
-	if readsTables || uses.TaintsConnection() || uses&plan.SetsLastInsertID != 0 {
+	if readsTables || uses.TaintsConnection() || uses&props.SetsLastInsertID != 0 {
 		return v.evaluateRows(snap, "SELECT "+string(e.Range().Text(sql))+" LIMIT 1")
 	}
 	var out string
@@ -92,7 +92,7 @@ func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte)
 }
 
 // analyze reports whether any SELECT in q has a FROM clause, and the session features of q.
-func (v *Variables) analyze(q string) (readsTables bool, uses plan.Uses) {
+func (v *Variables) analyze(q string) (readsTables bool, uses props.Uses) {
 	stmt, err := parse.Parse([]byte(q), v.back.Mode)
 	if err != nil {
 		return false, 0 // let the server report the syntax error
@@ -103,7 +103,7 @@ func (v *Variables) analyze(q string) (readsTables bool, uses plan.Uses) {
 		readsTables = readsTables || table || ok && len(sel.From) > 0
 		return true
 	})
-	return readsTables, plan.UsesOf(stmt, v.back.Mode)
+	return readsTables, props.UsesOf(stmt, v.back.Mode)
 }
 
 // evaluateRows evaluates an expression that reads tables by planning and running it as a normal

@@ -15,12 +15,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/effects"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // Push implements backend.State.
-func (v *Variables) Push(ctx context.Context, c *pool.Conn, e *effects.Set) (string, error) {
+func (v *Variables) Push(ctx context.Context, c *pool.Conn, e *props.Effects) (string, error) {
 	v.before = readSettings(ctx, c, e.Settings)
 	names := e.Variables
 	if e.Dynamic || e.ReadsAll {
@@ -44,7 +44,7 @@ func (v *Variables) Push(ctx context.Context, c *pool.Conn, e *effects.Set) (str
 }
 
 // Pull implements backend.State. Changed system variables take effect in Settle.
-func (v *Variables) Pull(ctx context.Context, c *pool.Conn, e *effects.Set) error {
+func (v *Variables) Pull(ctx context.Context, c *pool.Conn, e *props.Effects) error {
 	names := e.Assigned
 	if e.Dynamic {
 		names = slices.AppendSeq(slices.Concat(e.Variables, v.listUser(ctx, c)), maps.Keys(v.user))

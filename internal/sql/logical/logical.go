@@ -2,7 +2,7 @@
 //
 // Build turns each query block into a tree of joins and derives the facts that hold for their rows.
 // The rules in placement.go use the facts to prove that a whole statement runs on one shard, or on
-// each shard independently. For any other statement, Split merges subtrees into routes and pushes
+// each shard independently. For any other statement, Decomposition merges subtrees into routes and pushes
 // filters, projections, partial aggregates and limits into them. Package plan generates the SQL.
 package logical
 
@@ -45,7 +45,7 @@ type Tree struct {
 	*semantics.Statement
 	Selects map[*semantics.Block]*Select
 	Effect  Effect // the strongest in the statement
-	// Whole lists the tables whose routes must return all rows. The caller sets it before Split.
+	// Whole lists the tables whose routes must return all rows. The caller sets it before Decomposition.
 	Whole []*semantics.Source
 
 	ctx  Context
@@ -58,7 +58,7 @@ type Tree struct {
 type Select struct {
 	*semantics.Block
 	Join *Join
-	// Merged is true if Split combined tables, so that FROM and WHERE must be generated from Join.
+	// Merged is true if Decomposition combined tables, so that FROM and WHERE must be generated from Join.
 	Merged bool
 
 	asSet  bool             // duplicate result rows do not matter, as in IN and EXISTS

@@ -51,7 +51,7 @@ func ignoresDuplicates(f *parse.FuncCall) bool {
 
 // pushGrouping has routes combine rows that the final query cannot tell apart. If the number of
 // such rows matters, only one route does so, and it computes partial aggregates.
-func (p *Split) pushGrouping(s *Select) {
+func (p *Decomposition) pushGrouping(s *Select) {
 	if len(p.Unresolved)+len(p.Whole) > 0 || p.Effect != Pure ||
 		!s.Grouped() && (len(s.Windows) > 0 || !s.asSet && !s.Distinct()) {
 		return
@@ -65,7 +65,7 @@ func (p *Split) pushGrouping(s *Select) {
 	}
 }
 
-func (p *Split) group(r *Route) bool {
+func (p *Decomposition) group(r *Route) bool {
 	s, trial := r.Select, *r
 	for _, call := range s.Calls {
 		f, _ := call.Node.(*parse.FuncCall)
@@ -99,7 +99,7 @@ func groupable(c *semantics.Column) bool {
 }
 
 // decomposes reports whether the final query can compute f from partial results of r.
-func (p *Split) decomposes(r *Route, f *parse.FuncCall) bool {
+func (p *Decomposition) decomposes(r *Route, f *parse.FuncCall) bool {
 	s := r.Select
 	direct := false
 	for _, e := range s.Exprs {
@@ -143,7 +143,7 @@ func (r *Route) drives() bool {
 }
 
 // completesGroups reports whether r's groups are those of its block, and r can evaluate HAVING.
-func (p *Split) completesGroups(r *Route) bool {
+func (p *Decomposition) completesGroups(r *Route) bool {
 	s := r.Select
 	if s.Having() == nil || len(s.Group) == 0 || !r.drives() || len(s.Join.Outer) > 0 {
 		return false
@@ -181,7 +181,7 @@ func (t *Tree) number(u *semantics.Unit, e parse.Expr) (int64, bool) {
 }
 
 // pushLimit has each shard return only the rows that can be within its block's LIMIT.
-func (p *Split) pushLimit(r *Route) {
+func (p *Decomposition) pushLimit(r *Route) {
 	s := r.Select
 	if r.Grouped && len(r.Columns)+len(r.Partials) == 0 {
 		r.Grouped, r.Limit = false, 1
@@ -210,7 +210,7 @@ func (p *Split) pushLimit(r *Route) {
 }
 
 // unionOrder translates the ORDER BY of a UNION ALL for one arm. A term is empty if that fails.
-func (p *Split) unionOrder(s *Select) (order []semantics.Term) {
+func (p *Decomposition) unionOrder(s *Select) (order []semantics.Term) {
 	for _, item := range s.union.OrderBy {
 		ref, _ := item.Expr.(*parse.ColumnRef)
 		i := slices.Index(s.union.Outputs, s.Refs[ref].Output)

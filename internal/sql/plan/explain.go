@@ -49,7 +49,7 @@ func (f *Fast) line() string {
 			out = "any shard"
 		}
 	case ByValue:
-		out = "shard of " + f.Keyspace + " by " + vindexName(f) + refNames(f.refs())
+		out = "shard of " + f.Keyspace + " by " + vindexName(f) + refNames(f.Refs())
 	case Pinned:
 		out = fmt.Sprintf("shard of %s with keyspace id %x", f.Keyspace, f.ID)
 	case OneShard:
@@ -116,7 +116,7 @@ func (r *Route) line() string {
 	for _, f := range []struct {
 		on   bool
 		name string
-	}{{r.Write, " write"}, {r.Lock, " lock"}, {r.Split, " split"}, {r.CountOnce, " same-on-each"}} {
+	}{{r.Write, " write"}, {r.Lock, " lock"}, {r.PerShardList, " split"}, {r.CountOnce, " same-on-each"}} {
 		if f.on {
 			flags += f.name
 		}
@@ -176,13 +176,13 @@ func (t *GatherTable) line() string {
 		names = append(names, c.Name)
 	}
 	out := fmt.Sprintf("Table %s for %s (%s)", tableLabel(t.Number), t.Label, cmp.Or(strings.Join(names, ", "), "*"))
-	for _, p := range t.Probes {
+	for _, p := range t.KeyFilters {
 		out += "; probe " + readable(p.Column+" "+p.Operator+" "+p.Source) + p.routing()
 	}
 	return out
 }
 
-func (p *Probe) routing() string {
+func (p *KeyFilter) routing() string {
 	if p.Vindex == nil {
 		return ""
 	}
@@ -194,7 +194,7 @@ func (j *Join) line() string {
 	if j.Outer {
 		kind = "LeftJoin"
 	}
-	return kind + " on " + readable(j.On) + j.Probe.routing()
+	return kind + " on " + readable(j.On) + j.KeyFilter.routing()
 }
 
 var quotedName = regexp.MustCompile("`[^`]*`")

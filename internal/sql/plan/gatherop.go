@@ -35,8 +35,8 @@ type GatherTable struct {
 	Clone   string // if set, the table of Gather.Keyspace whose definition is copied
 	// Indexes are definitions for CREATE TABLE. A primary key makes the server scan the rows in the
 	// order of the original table. ONLY_FULL_GROUP_BY needs the unique keys.
-	Indexes []string
-	Probes  []Probe // optional ways to fetch fewer rows, the most promising first
+	Indexes    []string
+	KeyFilters []KeyFilter // optional ways to fetch fewer rows, the most promising first
 }
 
 // GatherColumn is a column of a GatherTable.
@@ -48,11 +48,11 @@ type GatherColumn struct {
 	Origin     Origin // OrgTable and OrgName on the shards of Input; zero for an expression
 }
 
-// Probe restricts a route to the rows that can match values that were fetched earlier. The executor
+// KeyFilter restricts a route to the rows that can match values that were fetched earlier. The executor
 // passes the condition "Column Operator (values)" in Bindings.Filter. It may apply any subset of a
 // table's probes, joined by AND, and may split the values of one of them into batches. If there are
 // no values, no row matches.
-type Probe struct {
+type KeyFilter struct {
 	// Values is a query over earlier temporary tables. It returns one column of distinct values
 	// without NULL, as written by transferText. A LIMIT clause can be appended.
 	Values   *Text
@@ -73,10 +73,10 @@ type Probe struct {
 type Join struct {
 	Left                Op
 	Right               *Route
-	LeftKeys, RightKeys []int  // never ZEROFILL, so equal values have equal text; NULL matches nothing
-	Probe               Probe  // for the first key; Values and After are unset
-	Outer               bool   // LEFT JOIN
-	On                  string // the condition, for EXPLAIN
+	LeftKeys, RightKeys []int     // never ZEROFILL, so equal values have equal text; NULL matches nothing
+	KeyFilter           KeyFilter // for the first key; Values and After are unset
+	Outer               bool      // LEFT JOIN
+	On                  string    // the condition, for EXPLAIN
 	Columns             []JoinColumn
 	// Fallback returns the same rows. It runs instead if the inputs do not fit in memory. It is nil
 	// for a Join that is the Left of another.

@@ -48,14 +48,6 @@ type Insert struct {
 // Resolves reports whether a duplicate key is not an error.
 func (i *Insert) Resolves() bool { return i.Replace || i.Ignore || i.Upsert != nil }
 
-// adjustReplay accounts for the constants that shards receive instead of staged expressions.
-func (i *Insert) adjustReplay(p *Plan, stmt parse.Statement, env Env) {
-	if x, ok := stmt.(*parse.InsertStmt); ok && i.Staged {
-		p.OrderDependentKeys = false
-		p.ReplayUnsafeReason = replayUnsafeReason(&parse.InsertStmt{OnDuplicate: x.OnDuplicate}, env)
-	}
-}
-
 // Inputs implements Op.
 func (i *Insert) Inputs() []Op {
 	if i.Staged && i.Source.Final != nil {

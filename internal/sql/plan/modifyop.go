@@ -23,8 +23,6 @@ type Modify struct {
 	Unrestricted   bool // sql_safe_updates forbids the statement
 	KeylessView    bool // LIMIT applies to a view that hides the keys of its table
 	Sequential     bool // the plan is wrong under MariaDB's SIMULTANEOUS_ASSIGNMENT
-
-	unsafeReason string // see Plan.ReplayUnsafeReason
 }
 
 // ModifyTarget is a table whose rows a Modify changes.

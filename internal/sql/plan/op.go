@@ -42,15 +42,15 @@ type Dest struct {
 
 // Route runs a query on one or more shards and concatenates their rows.
 type Route struct {
-	Keyspace  string
-	Dest      Dest
-	Text      *Text
-	Split     bool // each shard receives only its own values from the IN list
-	Write     bool
-	Lock      bool     // takes row locks
-	Hidden    int      // columns appended for merging, at the end of each row
-	Copies    []*Route // the same write in other keyspaces, in the same transaction
-	CountOnce bool     // count affected rows once, not per shard (reference tables)
+	Keyspace     string
+	Dest         Dest
+	Text         *Text
+	PerShardList bool // each shard receives only its own values from the IN list
+	Write        bool
+	Lock         bool     // takes row locks
+	Hidden       int      // columns appended for merging, at the end of each row
+	Copies       []*Route // the same write in other keyspaces, in the same transaction
+	CountOnce    bool     // count affected rows once, not per shard (reference tables)
 }
 
 // Column is a column index. A negative index counts from the end of the row, where -1 is the last
@@ -203,3 +203,18 @@ type NextValue struct {
 
 // Inputs implements Op.
 func (*NextValue) Inputs() []Op { return nil }
+
+// CreateSelect is a CREATE TABLE ... SELECT that no shard can run alone. The session runs Create
+// and then Insert, and Drop if that fails.
+type CreateSelect struct {
+	Create, Insert, Drop string
+	// Columns is set if the table's servers lack a table of the query. It is the query without
+	// rows. The definitions of its columns belong at the offset ColumnsAt of Create.
+	Columns   *Gather
+	ColumnsAt int
+}
+
+// Inputs implements Op.
+func (*CreateSelect) Inputs() []Op { return nil }
+
+func (c *CreateSelect) line() string { return "Create the table, then " + c.Insert }

@@ -1,7 +1,8 @@
 package plan
 
 import (
-	"sort"
+	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -23,7 +24,7 @@ const (
 	pieceSchemas                  // the databases that the shard reports in information_schema
 	pieceWeight                   // hidden sort key: WEIGHT_STRING(expr), or expr+0 for a MariaDB ENUM
 	pieceTable                    // the name of a temporary table of a Gather
-	pieceFilter                   // the condition of a Probe
+	pieceFilter                   // the condition of a KeyFilter
 )
 
 type piece struct {
@@ -42,7 +43,7 @@ type Bindings struct {
 	SystemSchemas bool     // the shard also reports the system schemas
 	NumericKeys   uint64   // if bit n is set, hidden sort key n is rendered as expr+0
 	Tables        []string // quoted names of the temporary tables of a Gather
-	Filter        []byte   // condition built from Probes; empty means TRUE
+	Filter        []byte   // condition built from KeyFilters; empty means TRUE
 }
 
 // Append renders the template for a statement with the plan's fingerprint and appends it to dst.
@@ -69,9 +70,9 @@ func (t *Text) Fill(dst []byte, f Bindings) []byte {
 		case pieceList:
 			dst = p.appendList(dst, f)
 		case pieceSchemas:
-			dst = append(dst, quoteText(f.Keyspace)...)
+			dst = append(dst, QuoteText(f.Keyspace)...)
 			if f.SystemSchemas {
-				dst = append(dst, ", "+systemSchemas...)
+				dst = append(dst, ", "+SystemSchemas...)
 			}
 		case pieceWeight:
 			dst = p.appendWeight(dst, f)
@@ -114,9 +115,9 @@ func (p *piece) appendWeight(dst []byte, f Bindings) []byte {
 // true if e is known to have a NO PAD collation, which spares the server most of the work.
 func weightOf(e *Text, noPad bool) *Text {
 	if noPad {
-		return substitute("CONCAT(x'ff', WEIGHT_STRING(CONCAT(?)))", e)
+		return Substitute("CONCAT(x'ff', WEIGHT_STRING(CONCAT(?)))", e)
 	}
-	return substitute("CONCAT(IFNULL(WEIGHT_STRING(RPAD(LEFT(?, 0), LEFT(?, 0) = ' ', ' ')), x''), x'ff', "+
+	return Substitute("CONCAT(IFNULL(WEIGHT_STRING(RPAD(LEFT(?, 0), LEFT(?, 0) = ' ', ' ')), x''), x'ff', "+
 		"WEIGHT_STRING(IF(LEFT(?, 0) = ' ', RTRIM(?), CONCAT(?))))", e)
 }
 
@@ -145,80 +146,6 @@ func (t *Text) String() string {
 	return readable(string(out))
 }
 
-// edit replaces a span of the statement; an empty span inserts.
-type edit struct {
-	span  parse.Span
-	with  []piece
-	order int // orders edits at the same offset
-}
-
-// editor collects edits of one statement and compiles them to a Text.
-type editor struct {
-	b     *builder
-	edits []edit
-}
-
-// replace replaces the span with fixed text.
-func (e *editor) replace(s parse.Span, text string) {
-	e.put(s, piece{kind: pieceFixed, fixed: text})
-}
-
-// insert puts text before the byte at pos.
-func (e *editor) insert(pos int, text string) {
-	e.replace(parse.Span{Start: pos, End: pos}, text)
-}
-
-func (e *editor) put(s parse.Span, with ...piece) {
-	e.edits = append(e.edits, edit{span: s, with: with, order: len(e.edits)})
-}
-
-// compile returns the text of the span of the source with the edits applied. Edits outside the
-// span, and those inside a replaced span, are left out.
-func (e *editor) compile(within parse.Span) *Text {
-	edits := append([]edit(nil), e.edits...)
-	sort.SliceStable(edits, func(i, j int) bool {
-		if edits[i].span.Start != edits[j].span.Start {
-			return edits[i].span.Start < edits[j].span.Start
-		}
-		if x, y := edits[i].span.End == edits[i].span.Start, edits[j].span.End == edits[j].span.Start; x != y {
-			return x
-		}
-		return edits[i].order < edits[j].order
-	})
-	t := &Text{}
-	pos := within.Start
-	for _, ed := range edits {
-		if ed.span.Start < pos || ed.span.End > within.End {
-			continue
-		}
-		t.source(e.b, pos, ed.span.Start)
-		for _, p := range ed.with {
-			t.add(p)
-		}
-		pos = ed.span.End
-	}
-	t.source(e.b, pos, within.End)
-	return t
-}
-
-// source appends the bytes [from, to) of the planned statement, with a separate piece for each
-// slot.
-func (t *Text) source(b *builder, from, to int) {
-	i := sort.Search(len(b.slots), func(i int) bool { return int(b.slots[i].Start) >= from })
-	for ; i < len(b.slots) && int(b.slots[i].End) <= to; i++ {
-		slot, ok := b.clientSlot(i)
-		if !ok {
-			continue
-		}
-		t.add(piece{kind: pieceFixed, fixed: string(b.src[from:b.slots[i].Start])})
-		t.add(piece{kind: pieceSlot, slot: slot})
-		from = int(b.slots[i].End)
-	}
-	if from < to {
-		t.add(piece{kind: pieceFixed, fixed: string(b.src[from:to])})
-	}
-}
-
 // add appends a piece, merging adjacent fixed pieces.
 func (t *Text) add(p piece) {
 	if p.kind == pieceFixed {
@@ -243,17 +170,93 @@ func FixedText(s string) *Text {
 // Empty reports whether t has no pieces.
 func (t *Text) Empty() bool { return len(t.pieces) == 0 }
 
-// append adds all pieces of another text.
-func (t *Text) append(o *Text) {
+// SystemSchemas lists the system schemas, formatted for an IN list.
+const SystemSchemas = "'information_schema', 'mysql', 'performance_schema', 'sys'"
+
+// QuoteText writes a name as a string literal that means the same in every sql_mode.
+func QuoteText(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }
+
+// Substitute replaces each question mark in template with e.
+func Substitute(template string, e *Text) *Text {
+	parts := strings.Split(template, "?")
+	out := FixedText(parts[0])
+	for _, part := range parts[1:] {
+		out.Add(Wrap("", e, part))
+	}
+	return out
+}
+
+// AddFixed appends constant text to t, which must not be part of a plan yet.
+func (t *Text) AddFixed(s string) { t.add(piece{kind: pieceFixed, fixed: s}) }
+
+// AddSlot appends the text of a slot of the statement being executed.
+func (t *Text) AddSlot(slot int) { t.add(piece{kind: pieceSlot, slot: slot}) }
+
+// Add appends another text.
+func (t *Text) Add(o *Text) {
 	for _, p := range o.pieces {
 		t.add(p)
 	}
 }
 
-// wrap surrounds t with fixed text.
-func wrap(before string, t *Text, after string) *Text {
+// AddClause appends keyword and the separated items, unless there are none. It returns t.
+func (t *Text) AddClause(keyword, separator string, items []*Text) *Text {
+	for _, item := range items {
+		t.AddFixed(keyword)
+		t.Add(item)
+		keyword = separator
+	}
+	return t
+}
+
+// JoinTexts concatenates items with a separator between them.
+func JoinTexts(items []*Text, separator string) *Text {
+	return new(Text).AddClause("", separator, items)
+}
+
+// Wrap returns t surrounded with fixed text.
+func Wrap(before string, t *Text, after string) *Text {
 	out := FixedText(before)
-	out.append(t)
-	out.add(piece{kind: pieceFixed, fixed: after})
+	out.Add(t)
+	out.AddFixed(after)
 	return out
+}
+
+// ListText returns the members of an IN list, of which Bindings.List selects some.
+func ListText(members []*Text) *Text { return &Text{[]piece{{kind: pieceList, texts: members}}} }
+
+// SchemasText returns the list of databases that a shard reports in information_schema.
+func SchemasText() *Text { return &Text{[]piece{{kind: pieceSchemas}}} }
+
+// TableText returns a placeholder for Bindings.Tables[n].
+func TableText(n int) *Text { return &Text{[]piece{{kind: pieceTable, slot: n}}} }
+
+// FilterText returns a placeholder for Bindings.Filter.
+func FilterText() *Text { return &Text{[]piece{{kind: pieceFilter}}} }
+
+// WeightText returns the hidden sort key of the string e. number is the key's bit in
+// Bindings.NumericKeys. noPad is true if e is known to have a NO PAD collation.
+func WeightText(number int, e *Text, noPad bool) *Text {
+	return &Text{[]piece{{kind: pieceWeight, slot: number, texts: []*Text{e, weightOf(e, noPad)}}}}
+}
+
+// TrimPrefix returns t without a prefix of its leading fixed text.
+func (t *Text) TrimPrefix(prefix string) *Text {
+	out := &Text{slices.Clone(t.pieces)}
+	if !out.Empty() {
+		out.pieces[0].fixed = strings.TrimPrefix(out.pieces[0].fixed, prefix)
+	}
+	return out
+}
+
+// Trace renders the template like Append. It also returns the slot that was copied to each offset.
+func (t *Text) Trace(src []byte, slots []parse.Slot) (text []byte, origin map[int32]int) {
+	origin = map[int32]int{}
+	for i, p := range t.pieces {
+		if p.kind == pieceSlot {
+			origin[int32(len(text))] = p.slot
+		}
+		text = (&Text{t.pieces[i : i+1]}).Append(text, src, slots)
+	}
+	return text, origin
 }

@@ -47,6 +47,9 @@ func (p *Plan) Type() Type {
 	return MultiShard
 }
 
+// Scatters reports whether any operator uses all shards of a sharded keyspace.
+func (p *Plan) Scatters() bool { return p.scatters(p.Root) }
+
 // scatters reports whether o or an operator below it uses all shards.
 func (p *Plan) scatters(o Op) bool {
 	return o != nil && (p.usesAllShards(o) || slices.ContainsFunc(o.Inputs(), p.scatters))

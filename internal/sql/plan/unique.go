@@ -53,7 +53,7 @@ func (e Env) uniqueKey(t *vschema.Table, def *catalog.Table, index catalog.Index
 		if p.Column != "" {
 			k.Columns = append(k.Columns, def.ColumnIndex(p.Column))
 		}
-		k.Columns = append(k.Columns, columnsIn(def, p.Expression)...)
+		k.Columns = append(k.Columns, ColumnsIn(def, p.Expression)...)
 	}
 	slices.Sort(k.Columns)
 	k.Columns = slices.Compact(k.Columns)
@@ -92,8 +92,8 @@ func (k *UniqueKey) contains(columns []string) bool {
 	})
 }
 
-// columnsIn returns the positions of the columns that an expression of the catalog reads.
-func columnsIn(def *catalog.Table, expression string) (out []int) {
+// ColumnsIn returns the positions of the columns that an expression of the catalog reads.
+func ColumnsIn(def *catalog.Table, expression string) (out []int) {
 	for _, word := range parse.Lexemes([]byte(expression), parse.Mode{}) {
 		if at := def.ColumnIndex(word.Name); at >= 0 && word.Word == "" {
 			out = append(out, at)

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
 )
 
 // Reach classifies a statement by the shards that it needs. A greater value is worse.
@@ -36,7 +37,7 @@ func (r Reach) String() string {
 func (r Reach) cost() float64 { return [...]float64{0, 0.6, 0.25, 0.3, 0.7, 1, 1.5, 2, 5}[r] }
 
 func (s *statement) reach(env plan.Env) Reach {
-	p, err := plan.Build(s.sql, s.slots, s.tree, env)
+	p, err := planner.Build(s.sql, s.slots, s.tree, env)
 	if err != nil {
 		return Refused
 	}

@@ -1,0 +1,68 @@
+package plan
+
+import (
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Counted returns the AUTO_INCREMENT column of t if gateways fill it from a counter, or nil.
+func (e Env) Counted(t *vschema.Table) *catalog.Column { return constraint.Counted(e.Catalog, t) }
+
+// AutoColumn returns the column of t that gateways fill from a sequence or a counter, or "".
+func (e Env) AutoColumn(t *vschema.Table) string {
+	if t.Source != nil {
+		t = t.Source
+	}
+	if t.AutoIncrement != nil {
+		return t.AutoIncrement.Column
+	}
+	if c := e.Counted(t); c != nil {
+		return c.Name
+	}
+	return ""
+}
+
+// Env contains the planner's inputs other than the statement. Statements with the same fingerprint
+// can share a plan only if their Envs are equal.
+type Env struct {
+	VSchema     *vschema.Cluster
+	Catalog     *catalog.Catalog // table definitions; nil if unknown
+	Conversion  shardkey.Session // settings that affect how key values are converted
+	Keyspace    string           // the session's default keyspace; "" when none was chosen
+	Mode        parse.Mode
+	SelectLimit SelectLimit
+	ForcedShard string // the shard from USE ks:shard; receives every statement
+	Replica     bool   // reads go to replicas
+	TabletType  string // selects the routing rules; empty means vschema.Primary
+	Unbound     bool   // do not route by constants, because a vindex cannot map one of them
+	// Variables has the user variables as literals, by lower-case name. A plan that uses one is not
+	// cached.
+	Variables map[string]string
+
+	Hidden []string // keyspaces that information_schema must omit for this user
+}
+
+// Key returns one of t's column vindexes, bound to the types of its columns.
+func (e Env) Key(t *vschema.Table, cv *vschema.ColumnVindex) *shardkey.Key {
+	return shardkey.New(e.Catalog, t, cv, e.Conversion)
+}
+
+// SelectLimit is the session's sql_select_limit. The zero value means no limit.
+type SelectLimit struct {
+	Set  bool
+	Rows uint64
+}
+
+// Schema returns the inputs of package constraint.
+func (e Env) Schema() constraint.Schema {
+	return constraint.Schema{VSchema: e.VSchema, Catalog: e.Catalog, Mode: e.Mode, Session: e.Conversion}
+}
+
+// Props returns the inputs of package props.
+func (e Env) Props() props.Env {
+	return props.Env{Catalog: e.Catalog, Keyspace: e.Keyspace, Mode: e.Mode, BoundToShard: e.ForcedShard != ""}
+}

@@ -1,0 +1,116 @@
+package planner
+
+import (
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// statement plans a statement of any kind.
+func (b *builder) statement(stmt parse.Statement) (*plan.Plan, error) {
+	if p, err := b.managed(stmt); p != nil || err != nil {
+		return p, err
+	}
+	if b.env.ForcedShard != "" {
+		return b.targetedShardPlan(stmt), nil
+	}
+	switch x := stmt.(type) {
+	case parse.Query:
+		return b.query(x)
+	case *parse.InsertStmt:
+		return b.insert(x)
+	case *parse.UpdateStmt:
+		return b.update(x)
+	case *parse.DeleteStmt:
+		return b.delete(x)
+	case *parse.DDLStmt:
+		if err := b.checkNewColumns(x); err != nil {
+			return nil, err
+		}
+		return b.ddl(x)
+	case *parse.LoadDataStmt:
+		return b.load(x)
+	case *parse.ShowStmt:
+		return b.show(x)
+	case *parse.ExplainStmt:
+		return b.explain(x)
+	case *parse.OtherStmt:
+		return b.other(x)
+	case *parse.CallStmt:
+		return b.call(x)
+	case *parse.SetStmt:
+		if x.Body != nil {
+			return b.setStatement(x)
+		}
+	case *parse.DoStmt:
+		return b.do(x)
+	}
+	return b.anyShardPlan(plan.Other, "session statement"), nil
+}
+
+// targetedShardPlan sends the statement to the shard that the session selected with USE.
+func (b *builder) targetedShardPlan(stmt parse.Statement) *plan.Plan {
+	p := &plan.Plan{
+		Class: classOf(stmt), Strategy: "push", Reason: "the session is bound to one shard",
+		Fast: &plan.Fast{Keyspace: b.env.Keyspace, Kind: plan.OneShard, Shard: b.env.ForcedShard},
+	}
+	p.Locks = p.Class == plan.Read && props.TakesRowLocks(stmt)
+	return p
+}
+
+// classOf classifies a statement by its type, without analyzing it.
+func classOf(stmt parse.Statement) plan.Class {
+	switch x := stmt.(type) {
+	case parse.Query:
+		return plan.Read
+	case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt, *parse.LoadDataStmt:
+		return plan.Write
+	case *parse.DDLStmt:
+		return plan.DDL
+	case *parse.ShowStmt:
+		return plan.Show
+	case *parse.ExplainStmt:
+		if x.Stmt == nil || !x.Analyze {
+			return plan.Show
+		}
+		return classOf(x.Stmt)
+	}
+	return plan.Other
+}
+
+// anyShardPlan sends the statement to any shard of the session's keyspace, or of any keyspace if
+// none is selected.
+func (b *builder) anyShardPlan(c plan.Class, reason string) *plan.Plan {
+	return &plan.Plan{Class: c, Fast: b.anyShard(b.env.Keyspace), Strategy: "push", Reason: reason}
+}
+
+// push returns a plan that pushes the whole statement down to one shard.
+func (b *builder) push(c plan.Class, v *routing, rewrite *plan.Text) *plan.Plan {
+	f := *v.fast
+	f.Rewrite = rewrite
+	return &plan.Plan{Class: c, Fast: &f, Guards: b.guards, Strategy: "push", Reason: v.reason}
+}
+
+// rewrite compiles the edits for a whole statement. It returns nil if the original text can be sent
+// unchanged.
+func (e *editor) rewrite(within parse.Span) *plan.Text {
+	if len(e.edits) == 0 && e.b.subSpan.End == 0 {
+		return nil
+	}
+	return e.compile(within)
+}
+
+// statementSpan returns the span of the statement being planned.
+func (b *builder) statementSpan() parse.Span {
+	if b.subSpan.End > 0 {
+		return b.subSpan
+	}
+	return parse.Span{Start: 0, End: len(b.src)}
+}
+
+// quoteName quotes an identifier.
+func quoteName(name string) string {
+	return "`" + strings.ReplaceAll(name, "`", "``") + "`"
+}

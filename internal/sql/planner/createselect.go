@@ -1,0 +1,85 @@
+package planner
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// createSelect returns nil if each shard of ks can run the statement as it is.
+func (b *builder) createSelect(x *parse.DDLStmt, ks *vschema.Keyspace) (*plan.Plan, error) {
+	scratch := *b // the plan's tables are those that it changes
+	scratch.seen = nil
+	a, err := scratch.analyze(x.Query)
+	if err != nil && ks.Sharded {
+		return nil, err
+	}
+	foreign := err == nil && slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
+		return s.Table != nil && s.Table.Keyspace != ks
+	})
+	if !foreign && (!ks.Sharded || a.limitsToZero()) {
+		return nil, nil
+	}
+	if _, err := b.table(x.Tables[0]); err != nil {
+		return nil, err
+	}
+	query, name := x.Query.Range(), string(x.Tables[0].Text(b.src))
+	op, verb, end := &plan.CreateSelect{Drop: "DROP TABLE " + name}, "INSERT", query.Start
+	if x.Temporary {
+		op.Drop = "DROP TEMPORARY TABLE " + name
+	}
+	words := parse.Lexemes(b.src[:end], b.env.Mode)
+	for _, w := range slices.Backward(words) {
+		v, ok := map[string]string{"AS": verb, "IGNORE": "INSERT IGNORE", "REPLACE": "REPLACE"}[w.Word]
+		if !ok {
+			break
+		}
+		verb, end = v, w.Start
+	}
+	var columns []string
+	for i := 0; len(x.Columns) > 0 && i < len(a.Root.Outputs); i++ {
+		columns = append(columns, quoteName(a.Root.Outputs[i].Name))
+	}
+	op.Insert = verb + " INTO " + name + " (" + strings.Join(columns, ", ") + ") " + string(query.Text(b.src))
+	p := &plan.Plan{Class: plan.DDL, Root: op, NoCache: true, Strategy: "write", Reason: "the rows come from other shards"}
+	scratch.subSpan = query
+	empty := a.withoutRows()
+	if !foreign {
+		op.Create = string(empty.Append(slices.Clone(b.src[:query.Start]), b.src, b.slots))
+		return p, nil
+	}
+	if len(x.Columns) > 0 {
+		return nil, errcode.New(errcode.Unsupported,
+			"CREATE TABLE ... SELECT from another keyspace with column definitions",
+			"create the table, then INSERT ... SELECT")
+	}
+	at, closing := x.Tables[0].End, ") "
+	rest := at
+	if i := slices.IndexFunc(words, func(w parse.Lexeme) bool { return w.Start >= at }); i >= 0 &&
+		words[i].Word == "(" {
+		rest, closing = words[i].End, ", "
+	}
+	op.Create, op.ColumnsAt = string(b.src[:at])+"("+closing+string(b.src[rest:end]), at+1
+	op.Columns, err = b.gatherLocked(empty, ks.Name)
+	return p, err
+}
+
+func (a *analysis) limitsToZero() bool {
+	l := a.Root.Unparen().Limit
+	return l != nil && l.Count != nil && string(l.Count.Range().Text(a.b.src)) == "0"
+}
+
+// withoutRows returns the text of the query with LIMIT 0.
+func (a *analysis) withoutRows() *plan.Text {
+	limit, ed := a.Root.Unparen().Limit, &editor{b: a.b}
+	if limit == nil {
+		return a.withLimit(0)
+	}
+	ed.replace(limit.Span, limitClause(0)+" ")
+	return ed.compile(a.b.statementSpan())
+}

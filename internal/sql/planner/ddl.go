@@ -1,0 +1,178 @@
+package planner
+
+import (
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// ddl plans a schema change, which runs on every shard of its tables' keyspace.
+func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
+	if b.env.Replica {
+		return nil, errcode.New(errcode.NotOnReplica, x.Verb+" "+x.Object)
+	}
+	ks, err := b.ddlKeyspace(x)
+	if err != nil {
+		return nil, err
+	}
+	if x.Query != nil && x.Object == "VIEW" {
+		if err := b.checkView(x.Query, ks.Name); err != nil {
+			return nil, err
+		}
+	}
+	if x.Query != nil && x.Object == "TABLE" && (!x.Temporary || !ks.Sharded) {
+		if p, err := b.createSelect(x, ks); p != nil || err != nil {
+			return p, err
+		}
+	}
+	then := b.truncateDependents(x, ks)
+	if !ks.Sharded && then == nil {
+		return &plan.Plan{
+			Class: plan.DDL, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, Strategy: "push", Reason: "unsharded keyspace",
+		}, nil
+	}
+	if x.Temporary {
+		return nil, errcode.New(errcode.Unsupported, "CREATE TEMPORARY TABLE",
+			"choose one shard with USE `KEYSPACE:SHARD`, or use an unsharded keyspace")
+	}
+	text := (&editor{b: b}).compile(b.statementSpan())
+	switch x.Verb {
+	case "CHECKSUM":
+		return nil, errcode.New(errcode.Unsupported, "CHECKSUM TABLE",
+			"each shard has its own checksum, so choose one shard with USE `KEYSPACE:SHARD`")
+	case "ANALYZE", "OPTIMIZE", "CHECK", "REPAIR": // result columns: Table, Op, Msg_type, Msg_text
+		var keys []plan.Key
+		for c := range plan.Column(4) {
+			keys = append(keys, plan.Key{Col: c, Weight: plan.NoColumn, Number: -1})
+		}
+		r := &plan.Route{Keyspace: ks.Name, Dest: plan.Dest{Kind: plan.DestAll}, Text: text, Lock: true}
+		return &plan.Plan{
+			Class: plan.DDL, Root: &plan.Dedup{Input: r, Keys: keys}, NoCache: true, Strategy: "scatter",
+			Reason: "each shard reports on its part of the table",
+		}, nil
+	}
+	op := &plan.Broadcast{Keyspace: ks.Name, Text: text, RetryHint: ddlRetryHint(x), Then: then}
+	if len(x.Tables) > 0 && x.Verb == "ALTER" {
+		t := ks.Table(x.Tables[0].Name.Name)
+		op.Disjoint = t != nil && t.Primary() != nil
+	}
+	return &plan.Plan{
+		Class: plan.DDL, Root: op, NoCache: true, Strategy: "write", Reason: "a schema change applies to every shard",
+	}, nil
+}
+
+// ddlKeyspace returns the keyspace of a schema change. All tables must be in the same keyspace.
+func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
+	names := map[string]bool{}
+	for _, t := range x.Tables {
+		name := t.Schema.Name
+		switch {
+		case x.Object == "DATABASE":
+			name = t.Name.Name
+		case name == "" && b.env.Keyspace != "":
+			name = b.env.Keyspace
+		case name == "":
+			vt, err := b.table(t)
+			if err != nil {
+				return nil, errcode.New(errcode.NoKeyspace)
+			}
+			name = vt.Keyspace.Name
+		}
+		if b.keyspace(name) == nil {
+			return nil, errcode.New(errcode.NoSuchKeyspace, name)
+		}
+		if to := b.env.VSchema.RoutedTo(name, t.Name.Name); to != "" && x.Object != "DATABASE" {
+			return nil, errcode.New(errcode.Unsupported,
+				x.Verb+" of a table that a routing rule redirects to another keyspace", "refer to it as "+to)
+		}
+		names[name] = true
+		b.recordTable(name, t.Name.Name)
+	}
+	if name := x.Name.Schema.Name; name != "" { // a routine, trigger or event
+		names[name] = true
+		b.recordTable(name, "*")
+	}
+	if len(names) == 0 {
+		if b.env.Keyspace == "" {
+			return nil, errcode.New(errcode.NoKeyspace)
+		}
+		names[b.env.Keyspace] = true
+	}
+	var list []string
+	for n := range sortedKeys(names) {
+		list = append(list, n)
+	}
+	if len(list) > 1 {
+		return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
+	}
+	ks := b.keyspace(list[0])
+	if ks == nil {
+		return nil, errcode.New(errcode.NoSuchKeyspace, list[0])
+	}
+	return ks, nil
+}
+
+// ddlRetryHint returns instructions for completing a schema change that failed on some shards.
+func ddlRetryHint(x *parse.DDLStmt) string {
+	switch {
+	case x.IfExists || x.IfNotExists || x.OrReplace || x.Verb == "TRUNCATE":
+		return "repeat the statement: it is safe on the shards where it succeeded"
+	case x.Verb == "CREATE" && x.Object == "TABLE":
+		return "repeat the statement with IF NOT EXISTS"
+	case x.Verb == "DROP" && x.Object != "INDEX":
+		return "repeat the statement with IF EXISTS"
+	}
+	return "fix the cause and run the statement on the shards where it failed: USE `KEYSPACE:SHARD`"
+}
+
+// managed handles statements about databases and accounts, which the cluster manages instead of SQL
+// clients. It returns nil for other statements.
+func (b *builder) managed(stmt parse.Statement) (*plan.Plan, error) {
+	switch x := stmt.(type) {
+	case *parse.OtherStmt:
+		if len(x.Words) > 0 && (x.Words[0] == "GRANT" || x.Words[0] == "REVOKE") {
+			return nil, errcode.New(errcode.AccountManaged, x.Words[0])
+		}
+	case *parse.DDLStmt:
+		switch {
+		case x.Object == "USER" || x.Object == "ROLE":
+			return nil, errcode.New(errcode.AccountManaged, x.Verb+" "+x.Object)
+		case x.Object == "DATABASE" && len(x.Tables) > 0:
+			return b.database(x, x.Tables[0].Name.Name)
+		}
+	}
+	return nil, nil
+}
+
+// database accepts CREATE DATABASE and DROP DATABASE only when they are no-ops.
+func (b *builder) database(x *parse.DDLStmt, name string) (*plan.Plan, error) {
+	const exists, missing = errno.DatabaseExists, errno.DropMissingDatabase
+	found := b.keyspace(name) != nil
+	note := func(code uint16, text string, affected uint64) (*plan.Plan, error) {
+		return &plan.Plan{
+			Class: plan.DDL, Root: &plan.Note{Code: code, Text: text, Affected: affected}, NoCache: true, Strategy: "push",
+			Reason: "handled by the gateway",
+		}, nil
+	}
+	switch {
+	case x.Verb == "CREATE" && found && x.IfNotExists:
+		affected := uint64(1)
+		if b.env.Mode.MariaDB {
+			affected = 0
+		}
+		return note(exists, "Can't create database '"+name+"'; database exists", affected)
+	case x.Verb == "CREATE" && found && !x.OrReplace:
+		return nil, errcode.New(errcode.RecordExists, "keyspace", name)
+	case x.Verb == "CREATE":
+		return nil, errcode.New(errcode.DatabaseManaged, x.Verb, name, "pelorus keyspace create "+name)
+	case x.Verb == "DROP" && !found && x.IfExists:
+		return note(missing, "Can't drop database '"+name+"'; database doesn't exist", 0)
+	case x.Verb == "DROP":
+		return nil, errcode.New(errcode.DatabaseManaged, x.Verb, name, "pelorus keyspace delete "+name)
+	}
+	return nil, nil
+}

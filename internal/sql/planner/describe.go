@@ -1,0 +1,90 @@
+package planner
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+)
+
+// Describe returns a statement with the parameters and result columns of src that one server can
+// prepare, and that server's keyspace. Derived tables with similar types stand in for the tables of
+// other keyspaces. It returns nil if src needs no change or cannot be bound.
+func Describe(src []byte, env plan.Env) (text []byte, keyspace string) {
+	stmt, err := parse.Parse(src, env.Mode)
+	if err != nil || env.ForcedShard != "" {
+		return nil, ""
+	}
+	a, err := (&builder{src: src, env: env}).analyze(stmt)
+	if err != nil {
+		return nil, ""
+	}
+	if a.SpansKeyspaces() {
+		if text, keyspace = describeModify(src, stmt, env); text != nil {
+			return text, keyspace
+		}
+	}
+	tables := slices.DeleteFunc(slices.Clone(a.Sources), func(s *semantics.Source) bool {
+		return s.Table == nil || s.Block.View != nil
+	})
+	for _, s := range tables {
+		if keyspace == "" || s.Open {
+			keyspace = s.Table.Keyspace.Name
+		}
+	}
+	ed, done, changed := &editor{b: a.b}, map[parse.Node]bool{}, map[[2]string]bool{}
+	for _, s := range tables {
+		if s.Table.Keyspace.Name != keyspace && s.Node == s.Ref {
+			ed.replace(s.Ref.Span, standIn(s))
+		} else if done[s.Node] || !ed.qualifyTable(s) {
+			continue
+		}
+		done[s.Node], changed[[2]string{s.Schema, s.Name}] = true, true
+	}
+	a.dropUnusedCTEs(ed)
+	if len(ed.edits) == 0 {
+		return nil, ""
+	}
+	ed.dropSchemas(stmt, func(t parse.TableName) bool { return changed[[2]string{t.Schema.Name, t.Name.Name}] })
+	return ed.compile(a.b.statementSpan()).Append(nil, src, nil), keyspace
+}
+
+func standIn(s *semantics.Source) string {
+	var items []string
+	for i := 0; s.Def != nil && i < len(s.Def.Columns); i++ {
+		if c := &s.Def.Columns[i]; !c.Invisible {
+			item := "CAST(NULL AS " + castTarget(&c.Type) + ")"
+			if c.Collation != "" {
+				item = "CONVERT(" + item + " USING " + c.Charset + ") COLLATE " + c.Collation
+			}
+			items = append(items, item+" AS "+quoteName(c.Name))
+		}
+	}
+	return " (SELECT " + strings.Join(items, ", ") + ") AS " + quoteName(s.Name) + " "
+}
+
+// castTarget returns the closest type to t that CAST can produce.
+func castTarget(t *catalog.Type) string {
+	switch t.Kind {
+	case value.KindInt:
+		return "SIGNED"
+	case value.KindUint, value.KindYear:
+		return "UNSIGNED"
+	case value.KindDecimal:
+		return fmt.Sprintf("DECIMAL(%d,%d)", t.Length, t.Scale)
+	case value.KindFloat, value.KindDouble, value.KindDate, value.KindJSON:
+		return t.Base
+	case value.KindDateTime:
+		return fmt.Sprintf("DATETIME(%d)", t.Scale)
+	case value.KindTime:
+		return fmt.Sprintf("TIME(%d)", t.Scale)
+	case value.KindBytes, value.KindBit, value.KindGeometry, value.KindVector:
+		return "BINARY"
+	}
+	return fmt.Sprintf("CHAR(%d)", max(t.Length, 255))
+}

@@ -1,0 +1,77 @@
+// Package planner builds plans. For a parsed statement, it determines which query each shard runs
+// and how to combine their results into the result that a single server would return.
+//
+// The planner does not contact servers or evaluate SQL expressions. It builds shard queries by
+// applying small edits to the client's original text. See docs/design/planner.md.
+package planner
+
+import (
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// Build plans stmt, which was parsed from src. slots must come from the fingerprint of src. Errors
+// carry errcode codes. The plan keeps no reference to src.
+func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
+	b := &builder{src: src, slots: slots, env: env}
+	stmt, edited, err := b.followRoutineRules(stmt)
+	if err != nil {
+		return nil, err
+	}
+	p, err := b.statement(stmt)
+	if err != nil {
+		return nil, err
+	}
+	if edited && p.Fast != nil && p.Fast.Rewrite == nil {
+		p.Fast.Rewrite = (&editor{b: b}).compile(b.statementSpan())
+	}
+	if err := b.placeStoredCode(p, stmt); err != nil {
+		return nil, err
+	}
+	p.Tables = b.tableNames()
+	if err := checkDrift(p, stmt, b.env); err != nil {
+		return nil, err
+	}
+
+	// The operators are final, so the properties describe what the servers will run.
+	p.Properties = b.env.Props().Derive(b.describe(p, stmt))
+	p.Offset = b.offsetOf(stmt)
+	if p.Fast == nil {
+		p.Env = b.env
+		p.Env.Variables = nil // plans are shared between sessions
+	}
+	p.NoCache = p.NoCache || b.needsParamValues || b.private
+	if p.Fast == nil && !p.NoCache {
+		p.Guards = b.guards
+	}
+	return p, nil
+}
+
+// EffectsOf returns the connection state that a statement may use, or nil. It is for plans that do
+// not come from Build. stmt is nil if the parser does not support the statement.
+func EffectsOf(p *plan.Plan, src []byte, stmt parse.Statement, env plan.Env) *props.Effects {
+	b := &builder{src: src, env: env}
+	return env.Props().EffectsOf(b.describe(p, stmt), p.Uses)
+}
+
+// describe returns the facts about a planned statement from which its properties follow.
+func (b *builder) describe(p *plan.Plan, stmt parse.Statement) props.Statement {
+	s := props.Statement{
+		Src: b.src, Tree: stmt, Class: p.Class, Tables: p.Tables, Locks: p.Locks, ExactLimit: b.exactLimit,
+	}
+	if p.Fast != nil {
+		s.SingleShard = true
+		s.Keyspace = p.Fast.Keyspace
+	}
+	switch op := p.Root.(type) {
+	case *plan.Modify:
+		s.Form = props.ByKey
+		s.KeptCalls = b.keptCalls
+	case *plan.Insert:
+		if op.Staged {
+			s.Form = props.StagedRows
+		}
+	}
+	return s
+}

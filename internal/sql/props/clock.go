@@ -1,0 +1,86 @@
+package props
+
+import (
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// usesClock reports whether a statement may depend on its start time, also through views, column
+// defaults and stored code.
+func (e Env) usesClock(s Statement, uses Uses) bool {
+	if x, ok := s.Tree.(*parse.DDLStmt); ok {
+		// A new column gets its default, which may be NOW(), in the existing rows.
+		return x.Verb == "ALTER" && x.Object == "TABLE"
+	}
+	if uses&CallsStored != 0 || callsClock(s.Tree) {
+		return true
+	}
+	usesDefaults := contains(s.Tree, func(n parse.Node) bool {
+		switch n.(type) {
+		case *parse.InsertStmt, *parse.LoadDataStmt, *parse.Default:
+			return true
+		}
+		return false
+	})
+	_, deletes := s.Tree.(*parse.DeleteStmt)
+	storesRows := s.Class == Write && !deletes
+
+	for _, name := range s.Tables {
+		k, t := e.table(name)
+		if t == nil {
+			continue
+		}
+		if t.View != nil {
+			if e.viewUsesClock(k, t.View) {
+				return true
+			}
+			continue
+		}
+		// A versioned table records the time of each change. Any trigger may call NOW().
+		if s.Class == Write && (t.Versioned || len(t.Triggers) > 0) {
+			return true
+		}
+		for i := range t.Columns {
+			c := &t.Columns[i]
+			if usesDefaults && c.DefaultIsExpr {
+				return true
+			}
+			if storesRows && storesTime(c) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// storesTime reports whether a write may store the current time in c without using its default.
+func storesTime(c *catalog.Column) bool {
+	// Assigning NULL to a TIMESTAMP NOT NULL column can store the current time.
+	return c.OnUpdate != "" || c.Base == "timestamp" && !c.Nullable
+}
+
+// viewUsesClock assumes that the stored functions and views that a view names read the clock.
+func (e Env) viewUsesClock(k *catalog.Keyspace, view *catalog.View) bool {
+	for _, x := range parse.Lexemes([]byte(view.Definition), e.Mode) {
+		if Function(x.Word).Is(Clock) || k.Function(x.Name) != nil {
+			return true
+		}
+		if inner := k.Table(x.Name); inner != nil && inner.View != nil {
+			return true
+		}
+	}
+	return false
+}
+
+// callsClock reports whether the statement itself reads the current time.
+func callsClock(stmt parse.Statement) bool {
+	return contains(stmt, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.FuncCall:
+			return Call(x).Is(Clock)
+		case *parse.Variable:
+			return x.System && x.Name == "timestamp"
+		}
+		return false
+	})
+}

@@ -1,0 +1,129 @@
+package props
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// Effects is the connection state that a statement may use. Names are in lower case.
+type Effects struct {
+	Variables    []string // user variables that are read or assigned
+	Assigned     []string // user variables that are assigned
+	Settings     []string // system variables that are assigned; may include other names
+	InsertID     bool     // LAST_INSERT_ID() is read or changed
+	SetsInsertID bool     // it is changed in a way that the response does not show
+	Locks        bool     // stored code uses named locks
+	LockNames    []string // the locks that it acquires, as SQL literals; "" if not constant
+	TempTables   bool     // stored code creates temporary tables, or HANDLER opens a table
+	Dynamic      bool     // stored code is hidden or builds SQL, so it may use any user variable
+	ReadsAll     bool     // an XPath expression may read any user variable
+	// Unavailable describes a use of state that cannot be copied to a server, or is "".
+	Unavailable string
+}
+
+// Changes reports whether the statement may change state. s may be nil.
+func (s *Effects) Changes() bool {
+	if s == nil {
+		return false
+	}
+	assigns := len(s.Assigned) > 0 || len(s.Settings) > 0 || s.SetsInsertID
+	keepsResources := s.Locks || s.TempTables
+	return assigns || keepsResources || s.Dynamic
+}
+
+// EffectsOf returns Properties.Effects of a statement that has the given uses.
+func (e Env) EffectsOf(s Statement, uses Uses) *Effects {
+	// A definition does not run its body. Only CREATE TABLE ... SELECT runs a query.
+	if x, ok := s.Tree.(*parse.DDLStmt); ok && (x.Object != "TABLE" || x.Query == nil) {
+		return nil
+	}
+	f := finder{mode: e.Mode}
+	mayWrite := s.Class == Write || s.Class == Other
+	for _, name := range s.Tables {
+		k, t := e.table(name)
+		f.addTable(k, t, mayWrite)
+	}
+	if e.hidesInsertID(s, uses) {
+		f.setsInsertID()
+	}
+
+	// The tree of an ordinary read or write shows whether it names any state, and Tables is
+	// complete. Most statements therefore skip the scan of their tokens.
+	const namedState = UsesUserVars | SetsUserVars | UsesLastInsertID | SetsLastInsertID | CallsStored
+	partlyAnalyzed := s.Class == Other || s.Class == DDL || e.BoundToShard
+	if uses&namedState != 0 || partlyAnalyzed {
+		// A statement that the parser does not know may be a block of any other statements.
+		compound := s.Tree == nil || IsCompound(s.Tree)
+		f.addStatement(e.Catalog.Keyspace(cmp.Or(s.Keyspace, e.Keyspace)), s.Src, mayWrite, compound)
+	}
+	if uses&CallsStored != 0 { // the scan finds only the functions of the server's own keyspace
+		parse.Walk(s.Tree, func(n parse.Node) bool {
+			if call, ok := n.(*parse.FuncCall); ok {
+				f.addRoutine(e.function(call))
+			}
+			return true
+		})
+	}
+	return f.result()
+}
+
+// IsCompound reports whether stmt is a compound statement of MariaDB, such as BEGIN NOT ATOMIC. The
+// statements inside it have no syntax tree.
+func IsCompound(stmt parse.Statement) bool {
+	x, ok := stmt.(*parse.OtherStmt)
+	return ok && len(x.Words) > 0 &&
+		slices.Contains([]string{"BEGIN", "CASE", "FOR", "IF", "LOOP", "REPEAT", "WHILE"}, x.Words[0])
+}
+
+// ChangesState reports whether a call of a stored function may change connection state.
+func (e Env) ChangesState(call *parse.FuncCall) bool {
+	f := finder{mode: e.Mode}
+	f.addRoutine(e.function(call))
+	return f.result().Changes()
+}
+
+// hidesInsertID reports whether the response to a single-shard INSERT may not show the value that
+// LAST_INSERT_ID() has afterwards.
+func (e Env) hidesInsertID(s Statement, uses Uses) bool {
+	x, ok := s.Tree.(*parse.InsertStmt)
+	if !ok || !s.SingleShard {
+		return false
+	}
+	t := e.Catalog.Table(s.Keyspace, x.Table.Name.Name)
+	if t.AutoIncrement() == nil {
+		return false
+	}
+	// The response may contain the ID of a copied or updated row. A result set contains none.
+	reportsOtherRow := x.Query != nil || len(x.OnDuplicate) > 0 || len(x.Returning) > 0
+	return reportsOtherRow || uses&UsesUserVars != 0 || computesID(x, t)
+}
+
+// computesID reports whether the last row gives the AUTO_INCREMENT column of t as an expression.
+// The response then contains its value, which looks like a generated one.
+func computesID(x *parse.InsertStmt, t *catalog.Table) bool {
+	name := t.AutoIncrement().Name
+	at := slices.IndexFunc(x.Columns, func(c parse.Ident) bool { return strings.EqualFold(c.Name, name) })
+	if len(x.Columns) == 0 {
+		at = t.ColumnIndex(name)
+	}
+	var id parse.Expr
+	if len(x.Rows) > 0 && at >= 0 {
+		if last := x.Rows[len(x.Rows)-1].Values; at < len(last) {
+			id = last[at]
+		}
+	}
+	for _, a := range x.Set {
+		if strings.EqualFold(a.Column.Name.Name, name) {
+			id = a.Value
+		}
+	}
+	switch id.(type) {
+	case nil, *parse.Literal, *parse.Param, *parse.Default:
+		return false
+	}
+	return true
+}

@@ -1,0 +1,141 @@
+// Package props derives the properties of a statement: the connection state that it uses, whether
+// it reads the clock, whether a replay repeats it, and whether a replica may run it. They include
+// the views, triggers, routines and column defaults that the statement reaches.
+//
+// The client's statement is examined on its syntax tree. Stored code has none, so the analysis reads
+// its tokens and ignores control flow. Every property therefore errs on the safe side: it may report
+// a use that never happens, but must not miss one.
+package props
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// Properties holds what Derive finds. They are the same for all statements with one fingerprint.
+type Properties struct {
+	// Uses lists the session features that the statement itself names.
+	Uses Uses
+	// Effects is the connection state to copy to and from the server. It is nil for most statements.
+	Effects *Effects
+	// ReplicaSafe is true if the statement has no side effects and reads only replicated data, so
+	// that read/write splitting may send it to replicas.
+	ReplicaSafe bool
+	// UsesClock is true if several servers, or a write and its replay, must see the same NOW().
+	UsesClock bool
+
+	// The remaining properties matter to cross-shard transactions, whose writes may be replayed
+	// during recovery. See docs/design/atomic-commit.md.
+
+	// ReplayUnsafeReason names the construct in a write that could make a replay differ, or is "".
+	ReplayUnsafeReason string
+	// HasNondeterministicValues is true if the gateway can remove such constructs by evaluating the
+	// NondeterministicCalls in advance.
+	HasNondeterministicValues bool
+	// OrderDependentKeys is true if server-generated keys depend on the row order of a query.
+	OrderDependentKeys bool
+	// Volatility describes the values that a write stores through triggers and column defaults.
+	Volatility Volatility
+	// ReadsServerFilled is true if the statement may read a column with an expression as its
+	// default, an ON UPDATE clause or a generated value.
+	ReadsServerFilled bool
+}
+
+// Env contains the inputs other than the statement.
+type Env struct {
+	Catalog      *catalog.Catalog // may be nil
+	Keyspace     string           // the session's default keyspace; may be ""
+	Mode         parse.Mode
+	BoundToShard bool // the session selected one shard, so Statement.Tables is empty
+}
+
+// Class is a category of statements that a session handles in the same way.
+type Class uint8
+
+// Classes of statements.
+const (
+	Read Class = iota + 1
+	Write
+	DDL
+	Show
+	Other
+)
+
+// String returns the class name in lower case.
+func (c Class) String() string {
+	return [...]string{"unknown", "read", "write", "ddl", "show", "other"}[min(c, Other)]
+}
+
+// Form is the form in which a write reaches the shards, and thus the form that recovery replays.
+type Form uint8
+
+// Forms of writes.
+const (
+	Verbatim   Form = iota // as the client wrote it
+	StagedRows             // an INSERT whose rows have been evaluated to constants
+	ByKey                  // an UPDATE or DELETE of rows that a query has selected
+)
+
+// Statement is a statement together with the planner's decisions about it.
+type Statement struct {
+	Src    []byte
+	Tree   parse.Statement // nil if the parser does not support the statement
+	Class  Class
+	Tables []string // "keyspace.table", after routing rules
+	Locks  bool     // it is a locking read
+
+	SingleShard bool   // one server runs the whole statement
+	Keyspace    string // of that server; "" if any will do
+
+	Form       Form
+	ExactLimit bool              // the LIMIT of this UPDATE or DELETE always selects the same rows
+	KeptCalls  []*parse.FuncCall // ByKey: the calls of stored functions that the shards evaluate
+}
+
+// Derive returns the properties of a statement.
+func (e Env) Derive(s Statement) Properties {
+	uses := UsesOf(s.Tree, e.Mode)
+	effects := e.EffectsOf(s, uses)
+	p := Properties{
+		Uses:              uses,
+		Effects:           effects,
+		ReplicaSafe:       e.replicaSafe(s, uses, effects),
+		ReadsServerFilled: e.readsServerFilled(s, uses),
+	}
+	// A read on one server sees one clock by itself, and is never replayed.
+	if !s.SingleShard || s.Class == Write {
+		p.UsesClock = e.usesClock(s, uses)
+	}
+	if s.Class == Write {
+		p.ReplayUnsafeReason = e.replayedUnsafeReason(s)
+		p.HasNondeterministicValues = p.ReplayUnsafeReason != "" && len(NondeterministicCalls(s.Tree)) > 0
+		p.OrderDependentKeys = hasOrderDependentKeys(s)
+		p.Volatility = e.volatility(s, p.ReadsServerFilled)
+	}
+	return p
+}
+
+// table returns the definition of an entry of Statement.Tables, and its keyspace. Both may be nil.
+func (e Env) table(qualified string) (*catalog.Keyspace, *catalog.Table) {
+	keyspace, name, _ := strings.Cut(qualified, ".")
+	k := e.Catalog.Keyspace(keyspace)
+	return k, k.Table(name)
+}
+
+// function returns the stored function that a call names, and its keyspace. Both may be nil.
+func (e Env) function(call *parse.FuncCall) (*catalog.Keyspace, *catalog.Routine) {
+	k := e.Catalog.Keyspace(cmp.Or(call.Schema.Name, e.Keyspace))
+	return k, k.Function(call.Name)
+}
+
+// contains reports whether root or a node below it satisfies match.
+func contains(root parse.Node, match func(parse.Node) bool) (found bool) {
+	parse.Walk(root, func(n parse.Node) bool {
+		found = found || match(n)
+		return !found
+	})
+	return found
+}

@@ -1,0 +1,162 @@
+package props
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// replayedUnsafeReason returns Properties.ReplayUnsafeReason. Only what the shards evaluate counts.
+func (e Env) replayedUnsafeReason(s Statement) string {
+	if s.Form == ByKey {
+		// The query has chosen the rows and computed every other call that is not pure.
+		for _, call := range s.KeptCalls {
+			if !e.repeatable(call) {
+				return "the stored function " + call.Name
+			}
+		}
+		return ""
+	}
+	if insert, ok := s.Tree.(*parse.InsertStmt); ok && s.Form == StagedRows {
+		return e.ReplayUnsafeReason(&parse.InsertStmt{OnDuplicate: insert.OnDuplicate}, false)
+	}
+	return e.ReplayUnsafeReason(s.Tree, s.ExactLimit)
+}
+
+// ReplayUnsafeReason names the first construct that could make a verbatim replay of a write on the
+// same rows produce a different result. It returns "" if there is none. For exactLimit, see
+// Statement. Triggers and column defaults are the subject of Volatility.
+func (e Env) ReplayUnsafeReason(stmt parse.Statement, exactLimit bool) (reason string) {
+	parse.Walk(stmt, func(n parse.Node) bool {
+		// Without a total order, a server may choose other rows for LIMIT the next time.
+		limited := false
+		switch x := n.(type) {
+		case *parse.FuncCall:
+			if isNondeterministic(x) {
+				reason = cmp.Or(reason, callName(x))
+			} else if IsStored(x, e.Mode) && !e.repeatable(x) {
+				reason = cmp.Or(reason, "the stored function "+x.Name)
+			}
+		case *parse.UpdateStmt:
+			limited = x.Limit != nil && !exactLimit
+		case *parse.DeleteStmt:
+			limited = x.Limit != nil && !exactLimit
+		case *parse.SelectStmt:
+			limited = x.Limit != nil
+		}
+		if limited {
+			reason = cmp.Or(reason, "LIMIT")
+		}
+		return reason == ""
+	})
+	return reason
+}
+
+// callName names a call in a message.
+func callName(f *parse.FuncCall) string {
+	if strings.Contains(f.Name, " ") { // NEXT VALUE FOR has no parentheses
+		return f.Name + " a sequence"
+	}
+	return f.Name + "()"
+}
+
+func isNondeterministic(f *parse.FuncCall) bool {
+	seeded := f.Name == "RAND" && len(f.Args) > 0 // RAND(3) always returns the same sequence
+	return Call(f).Is(Nondeterministic) && !seeded
+}
+
+// repeatable reports whether a stored function provably depends only on its arguments, the session
+// and the statement's timestamp. Its DETERMINISTIC clause proves nothing, as no server checks it.
+func (e Env) repeatable(call *parse.FuncCall) bool {
+	k, routine := e.function(call)
+	if routine == nil || routine.Body == "" {
+		return false
+	}
+	for _, x := range parse.Lexemes([]byte(routine.Body), e.Mode) {
+		// A replay runs on another connection.
+		varies := Function(x.Word).Is(Nondeterministic | ConnectionID)
+		// The analysis does not follow other routines. After a dot may come another database.
+		callsCode := x.Word == "CALL" || x.Word == "." || k.Function(x.Name) != nil
+		if varies || callsCode || k.Table(x.Name) != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// hasOrderDependentKeys reports whether a shard numbers the rows of an INSERT ... SELECT in the
+// order in which its query returns them. Staged rows arrive as a list of constants instead.
+func hasOrderDependentKeys(s Statement) bool {
+	insert, ok := s.Tree.(*parse.InsertStmt)
+	return ok && insert.Query != nil && s.Form != StagedRows
+}
+
+// NondeterministicCalls returns the nondeterministic calls in the rows of an INSERT that can be
+// replaced by a precomputed value. Such a call has constant arguments and is evaluated exactly
+// once.
+func NondeterministicCalls(stmt parse.Statement) (calls []*parse.FuncCall) {
+	insert, ok := stmt.(*parse.InsertStmt)
+	if !ok {
+		return nil
+	}
+	visit := func(n parse.Node) bool {
+		switch x := n.(type) {
+		case parse.Query: // it may evaluate a call once for each of its rows
+			return false
+		case *parse.FuncCall:
+			if isNondeterministic(x) && Call(x).Is(Generator) && hasLiteralArgs(x) {
+				calls = append(calls, x)
+				return false
+			}
+		}
+		return true
+	}
+	for _, row := range insert.Rows {
+		for _, v := range row.Values {
+			parse.Walk(v, visit)
+		}
+	}
+	for _, a := range insert.Set {
+		parse.Walk(a.Value, visit)
+	}
+	return calls
+}
+
+func hasLiteralArgs(f *parse.FuncCall) bool {
+	for _, a := range f.Args {
+		if _, ok := a.(*parse.Literal); !ok {
+			return false
+		}
+	}
+	return true
+}
+
+// VariesByServer reports whether stored code, or a routine of k that it names, may give another
+// result on each server. k may be nil.
+func (e Env) VariesByServer(k *catalog.Keyspace, body string) bool {
+	// Code that keeps state, such as a counter in a user variable, depends on what its connection
+	// has run before.
+	f := finder{mode: e.Mode}
+	f.addRoutine(k, &catalog.Routine{Body: body})
+	if f.result().Changes() {
+		return true
+	}
+	seen := map[*catalog.Routine]bool{}
+	for queue := []string{body}; len(queue) > 0; queue = queue[1:] {
+		for _, x := range parse.Lexemes([]byte(queue[0]), e.Mode) {
+			isSetting := strings.HasPrefix(x.Word, "@@") // such as @@server_id
+			if isSetting || Function(x.Word).Is(Nondeterministic|ConnectionID) {
+				return true
+			}
+			for _, routine := range []*catalog.Routine{k.Function(x.Name), k.Procedure(x.Name)} {
+				if routine != nil && !seen[routine] {
+					seen[routine] = true
+					queue = append(queue, routine.Body)
+				}
+			}
+		}
+	}
+	return false
+}

@@ -1,0 +1,322 @@
+package props
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// finder accumulates the effects of the stored code that one statement reaches.
+type finder struct {
+	mode parse.Mode // of the session
+
+	effects  Effects
+	primary  bool // see needsPrimary
+	depth    int  // of nested stored code
+	seen     visited
+	literals []literal
+}
+
+// literal is a string in stored code, which dynamic SQL may execute.
+type literal struct {
+	keyspace *catalog.Keyspace
+	text     string
+}
+
+// visited ends the recursion through code that refers to itself.
+type visited map[any]bool
+
+// add records key, and reports whether it is new.
+func (v *visited) add(key any) bool {
+	if (*v)[key] {
+		return false
+	}
+	if *v == nil {
+		*v = visited{}
+	}
+	(*v)[key] = true
+	return true
+}
+
+// tokensOf splits stored code under the sql_mode with which it was created.
+func tokensOf(text, sqlMode string, session parse.Mode) parse.Cursor {
+	return parse.Lexemes([]byte(text), parse.Mode{
+		MariaDB: session.MariaDB, Version: session.Version, ANSIQuotes: strings.Contains(sqlMode, "ANSI_QUOTES"),
+		NoBackslashEscapes: strings.Contains(sqlMode, "NO_BACKSLASH_ESCAPES"),
+	})
+}
+
+// result returns the effects, or nil if there are none.
+func (f *finder) result() *Effects {
+	if f.effects.Dynamic {
+		// EXECUTE may run any string that the code contains. Scanning one can append more.
+		for i := 0; i < len(f.literals); i++ {
+			f.addBody(f.literals[i].keyspace, f.literals[i].text, "", nil)
+		}
+	}
+	readsState := f.effects.InsertID || len(f.effects.Variables) > 0 || f.effects.ReadsAll
+	if !readsState && !f.effects.Changes() && f.effects.Unavailable == "" {
+		return nil
+	}
+	out := f.effects
+	for _, list := range []*[]string{&out.Variables, &out.Assigned, &out.Settings, &out.LockNames} {
+		slices.Sort(*list)
+		*list = slices.Compact(*list)
+	}
+	return &out
+}
+
+// addTable adds a view's definition or, if write is set, a table's triggers and defaults. t may be
+// nil.
+func (f *finder) addTable(k *catalog.Keyspace, t *catalog.Table, write bool) {
+	if t == nil || t.View == nil && !write {
+		return
+	}
+	// A view that was first read may be written later, which reaches the triggers of its tables.
+	if !f.seen.add([2]any{t, write}) {
+		return
+	}
+	if t.View != nil {
+		f.scan(k, tokensOf(t.View.Definition, "", f.mode), write, true)
+		return
+	}
+	for _, trigger := range t.Triggers {
+		f.addBody(k, trigger.Body, trigger.SQLMode, nil)
+	}
+	for i := range t.Columns {
+		if c := &t.Columns[i]; c.DefaultIsExpr {
+			f.scan(k, tokensOf(c.Default, "", f.mode), false, true)
+		}
+	}
+}
+
+// addRoutine adds a function or procedure of k. r may be nil.
+func (f *finder) addRoutine(k *catalog.Keyspace, r *catalog.Routine) {
+	if r != nil && f.seen.add(r) {
+		f.addBody(k, r.Body, r.SQLMode, r.Params)
+	}
+}
+
+// addStatement adds the client's text, which runs in k. A compound statement counts as stored code.
+func (f *finder) addStatement(k *catalog.Keyspace, sql []byte, write, compound bool) {
+	code := parse.Lexemes(sql, f.mode)
+	if compound {
+		f.depth++
+		defer func() { f.depth-- }()
+		f.effects.Settings = append(f.effects.Settings, assignedSettings(code, nil)...)
+	}
+	f.scan(k, code, write, compound)
+
+	// HANDLER t OPEN and HANDLER db.t OPEN tie the session to its connection, as a temporary table
+	// does.
+	if code.Is("HANDLER") && (code.At(2).Word == "OPEN" || code.At(4).Word == "OPEN") {
+		f.effects.TempTables = true
+	}
+	for i, x := range code {
+		assignsID := code[i:].Starts("LAST_INSERT_ID", "(") && code.At(i+2).Word != ")"
+		// An INSERT inside a procedure or block changes the value for the caller too.
+		mayInsert := k != nil && (compound || x.Word == "CALL")
+		if assignsID || mayInsert {
+			f.setsInsertID()
+		}
+	}
+}
+
+// setsInsertID records that LAST_INSERT_ID() must be read from the server after the statement.
+func (f *finder) setsInsertID() {
+	f.effects.InsertID = true
+	f.effects.SetsInsertID = true
+}
+
+func (f *finder) addBody(k *catalog.Keyspace, text, sqlMode string, params []catalog.Param) {
+	if text == "" { // the server hides the body, so it may do anything
+		f.effects.Dynamic = true
+		f.effects.InsertID = true
+	}
+	code := tokensOf(text, sqlMode, f.mode)
+	if f.depth == 0 { // in nested code, the previous statement is the caller's and ran on the server
+		f.effects.Unavailable = cmp.Or(f.effects.Unavailable, readsCallerCount(code))
+	}
+	// The scan does not match tables with statements. One write makes all of them targets.
+	f.depth++
+	f.scan(k, code, slices.ContainsFunc(code, isWrite), true)
+	f.depth--
+	f.effects.Settings = append(f.effects.Settings, assignedSettings(code, params)...)
+}
+
+// scan adds the variables that code uses, and follows the tables and routines that it names. stored
+// is false for the client's own statement, whose locks and temporary tables the session tracks.
+func (f *finder) scan(k *catalog.Keyspace, code parse.Cursor, write, stored bool) {
+	e := &f.effects
+	inTargets := false // in an INTO list, or in arguments that may be OUT parameters
+	for i, x := range code {
+		previous, next := code.At(i-1).Word, code.At(i+1).Word
+		switch {
+		case x.Variable != "":
+			name := strings.ToLower(x.Variable)
+			e.Variables = append(e.Variables, name)
+			inTargets = inTargets || previous == "INTO"
+			// The gateway runs a client's own SET, so elsewhere in its text "@a = 1" compares.
+			setsIt := stored && isSetTarget(previous, next)
+			if inTargets || next == ":=" || setsIt {
+				e.Assigned = append(e.Assigned, name)
+			}
+		case x.Value != "":
+			f.literals = append(f.literals, literal{k, x.Value})
+		case x.Name != "":
+			// Any name may be a table. A column of the same name only adds unused effects.
+			f.addTable(k, k.Table(x.Name), write)
+			if next == "(" {
+				f.addRoutine(k, k.Function(x.Name))
+			}
+			if follows(code, i, "CALL") {
+				f.addRoutine(k, k.Procedure(x.Name))
+			}
+		}
+		switch x.Word {
+		case ";", "FROM":
+			inTargets = false
+		case "CALL", "DIAGNOSTICS", "INFILE", "EXECUTE":
+			inTargets = true
+		case "INTO": // the list may start with a local variable, as in INTO x, @a
+			inTargets = inTargets || code.At(i+2).Word == ","
+		case "EXTRACTVALUE", "UPDATEXML":
+			e.ReadsAll = true
+		case "LAST_INSERT_ID", "IDENTITY": // @@identity is a synonym of @@last_insert_id
+			e.InsertID = e.InsertID || next == "(" || follows(code, i, "@@")
+		}
+		if stored {
+			e.addResources(code, i)
+			f.primary = f.primary || tokenNeedsPrimary(k, code, i)
+		}
+	}
+}
+
+// follows reports whether the name at i comes after word, either directly or with a qualifier, as
+// in CALL shop.p or @@session.sql_mode.
+func follows(code parse.Cursor, i int, word string) bool {
+	previous := code.At(i - 1).Word
+	return previous == word || previous == "." && code.At(i-3).Word == word
+}
+
+// isSetTarget reports whether a name between these words may be assigned by SET a = 1, b = 2.
+func isSetTarget(previous, next string) bool {
+	return next == "=" && (previous == "SET" || previous == ",")
+}
+
+// precededInStatement reports whether word occurs between the last semicolon and token i.
+func precededInStatement(code parse.Cursor, i int, word string) bool {
+	for ; i >= 0 && code[i].Word != ";"; i-- {
+		if code[i].Word == word {
+			return true
+		}
+	}
+	return false
+}
+
+// addResources records state that cannot be copied between connections.
+func (s *Effects) addResources(code parse.Cursor, i int) {
+	word := code[i].Word
+	s.Locks = s.Locks || Function(word).Is(NamedLock)
+	switch word {
+	case "GET_LOCK":
+		// The name goes into a query, so it must mean the same in any sql_mode and character set.
+		name := code.At(i + 2).Value
+		isConstant := name != "" && code.At(i+3).Word == ","
+		needsEscape := strings.ContainsFunc(name, func(r rune) bool { return r == '\\' || r == '\'' || r > '~' })
+		if isConstant && !needsEscape {
+			s.LockNames = append(s.LockNames, "'"+name+"'")
+		} else {
+			s.LockNames = append(s.LockNames, "")
+		}
+	case "CONNECTION_ID":
+		// Storing the ID is harmless. A condition expects the same ID as an earlier statement,
+		// which may have run on another pooled connection.
+		if code.At(i+1).Word == "(" && precededInStatement(code, i, "WHERE") {
+			s.Unavailable = "selecting rows by CONNECTION_ID()"
+		}
+	case "TEMPORARY": // CREATE [OR REPLACE] TEMPORARY TABLE
+		previous := code.At(i - 1).Word
+		s.TempTables = s.TempTables || previous == "CREATE" || previous == "REPLACE"
+	case "EXECUTE":
+		s.Dynamic = true
+		s.InsertID = true
+	}
+}
+
+// readsCallerCount describes a call of ROW_COUNT() or FOUND_ROWS() in the first statement of a body,
+// which refers to the client's previous statement. It returns "" if there is none.
+func readsCallerCount(code parse.Cursor) string {
+	inDeclaration := false // declarations do not count as statements
+	for i, x := range code {
+		switch x.Word {
+		case "HANDLER": // its code runs after a statement of the body
+			return ""
+		case "DECLARE":
+			inDeclaration = true
+		case ";":
+			if !inDeclaration {
+				return ""
+			}
+			inDeclaration = false
+		case "ROW_COUNT", "FOUND_ROWS":
+			if code.At(i+1).Word == "(" {
+				return "reading the caller's " + x.Word + "()"
+			}
+		}
+	}
+	return ""
+}
+
+func isWrite(x parse.Lexeme) bool {
+	return slices.Contains([]string{"INSERT", "UPDATE", "DELETE", "REPLACE"}, x.Word)
+}
+
+// assignedSettings returns the targets of SET statements that are not local variables or parameters.
+func assignedSettings(code parse.Cursor, params []catalog.Param) (names []string) {
+	local := map[string]bool{}
+	for _, p := range params {
+		local[strings.ToLower(p.Name)] = true
+	}
+	verb := "" // the first word of the current statement that can introduce assignments
+	depth := 0 // of parentheses, inside which "a = 1" is a comparison
+	for i, x := range code {
+		previous, next := code.At(i-1).Word, code.At(i+1).Word
+		switch {
+		case x.Word == "(":
+			depth++
+		case x.Word == ")":
+			depth--
+		case depth > 0:
+		case x.Word == ";":
+			verb = ""
+		case x.Word == "DECLARE": // DECLARE a, b INT
+			for j := i; j == i || code.At(j).Word == ","; j += 2 {
+				local[strings.ToLower(code.At(j+1).Name)] = true
+			}
+		case verb == "":
+			// The SET of UPDATE t SET a = 1 or SIGNAL ... SET MESSAGE_TEXT = '' assigns no variable.
+			startsWrite := isWrite(x) && next != "("
+			if startsWrite || code[i:].Is("SET", "SIGNAL", "RESIGNAL") {
+				verb = x.Word
+			}
+		case verb != "SET":
+		case previous == "SET" && code[i:].Is("NAMES", "CHARACTER", "CHARSET"):
+			names = append(names, "character_set_client", "character_set_results", "collation_connection")
+		case x.Word == "TRANSACTION": // the variables have other names in some server versions
+			names = append(names, "transaction_isolation", "transaction_read_only", "tx_isolation", "tx_read_only")
+		case x.Name != "" && (next == "=" || next == ":="):
+			name := strings.ToLower(x.Name)
+			// A local variable hides a setting, unless the target has a scope.
+			hasScope := previous == "SESSION" || previous == "LOCAL" || follows(code, i, "@@")
+			startsItem := previous == "SET" || previous == ","
+			if hasScope || startsItem && !local[name] {
+				names = append(names, name)
+			}
+		}
+	}
+	return names
+}

@@ -1,0 +1,329 @@
+package props
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// Volatility describes the values that a write stores although its text does not show them, and
+// that would differ if it ran again on the same rows at the same time. Tables are named as in
+// Statement.Tables.
+type Volatility struct {
+	// Written lists the tables that the statement or its triggers may write.
+	Written []string
+	// Causes maps the tables that may get such values to their source.
+	Causes map[string]string
+	// Capture is set if the values in the table of an INSERT can be read and restored.
+	Capture *Capture
+	// Confined is true if such values, and the current time, can reach only the columns that the
+	// server fills itself; see isServerFilled.
+	Confined bool
+	// Returned is true if the statement has a RETURNING clause.
+	Returned bool
+}
+
+// tableWrite describes what a statement does to a table.
+type tableWrite struct {
+	table       string
+	events      []string                 // of the triggers that it fires; INSERT comes first
+	usesDefault func(column string) bool // whether it may store the column's default
+}
+
+func allEvents() []string    { return []string{"INSERT", "UPDATE", "DELETE"} }
+func allColumns(string) bool { return true }
+func noColumns(string) bool  { return false }
+
+// writeOf describes a client's write, without its table.
+func writeOf(stmt parse.Statement) tableWrite {
+	namesDefault := contains(stmt, func(n parse.Node) bool {
+		_, ok := n.(*parse.Default)
+		return ok
+	})
+	switch x := stmt.(type) {
+	case *parse.UpdateStmt:
+		return tableWrite{events: []string{"UPDATE"}, usesDefault: func(string) bool { return namesDefault }}
+	case *parse.DeleteStmt:
+		return tableWrite{events: []string{"DELETE"}, usesDefault: noColumns}
+	case *parse.InsertStmt:
+		w := tableWrite{events: []string{"INSERT"}}
+		w.usesDefault = func(column string) bool { return namesDefault || !givesColumn(x, column) }
+		if x.Replace || len(x.OnDuplicate) > 0 { // it may delete or update an existing row
+			w.events = allEvents()
+		}
+		return w
+	}
+	return tableWrite{events: allEvents(), usesDefault: allColumns}
+}
+
+// givesColumn reports whether an INSERT has a value for the column.
+func givesColumn(x *parse.InsertStmt, column string) bool {
+	if len(x.Columns) == 0 && len(x.Set) == 0 {
+		// Without a list, the rows have all columns, except in VALUES ().
+		return x.Query != nil || len(x.Rows) > 0 && len(x.Rows[0].Values) > 0
+	}
+	listed := func(c parse.Ident) bool { return strings.EqualFold(c.Name, column) }
+	assigned := func(a parse.Assignment) bool { return listed(a.Column.Name) }
+	return slices.ContainsFunc(x.Columns, listed) || slices.ContainsFunc(x.Set, assigned)
+}
+
+// volatility returns Properties.Volatility.
+func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
+	v := Volatility{Returned: len(returningOf(s.Tree)) > 0}
+	w := writeOf(s.Tree)
+	insert, _ := s.Tree.(*parse.InsertStmt)
+	hasTriggers := false
+	for _, name := range s.Tables {
+		k, t := e.table(name)
+		if t == nil {
+			continue
+		}
+		hasTriggers = hasTriggers || len(t.Triggers) > 0
+		// An INSERT only reads its other tables. Any table of an UPDATE or DELETE may be a target.
+		if insert != nil && !strings.EqualFold(t.Name, insert.Table.Name.Name) {
+			continue
+		}
+		keyspace, table, _ := strings.Cut(name, ".")
+		w.table = table
+		f := newVolatilityFinder(k, e.Mode)
+		columns := f.addWrite(w)
+		for _, written := range slices.Sorted(maps.Keys(f.written)) {
+			v.Written = append(v.Written, keyspace+"."+written)
+		}
+		for affected, cause := range f.causes {
+			if v.Causes == nil {
+				v.Causes = map[string]string{}
+			}
+			v.Causes[keyspace+"."+affected] = cause
+		}
+		// A trigger may have copied the values to another table, where they cannot be restored.
+		if insert != nil && len(columns) > 0 && len(f.written) == 1 {
+			v.Capture = newCapture(keyspace, t, columns)
+		}
+	}
+	// Each of these can put such a value in an ordinary column, as in SET note = created_at.
+	v.Confined = !readsServerFilled && !callsClock(s.Tree) && !hasTriggers
+	return v
+}
+
+// returningOf returns the RETURNING clause of a write.
+func returningOf(n parse.Node) []parse.SelectItem {
+	switch x := n.(type) {
+	case *parse.InsertStmt:
+		return x.Returning
+	case *parse.UpdateStmt:
+		return x.Returning
+	case *parse.DeleteStmt:
+		return x.Returning
+	}
+	return nil
+}
+
+// isServerFilled reports whether a server may store a value in c that no statement shows.
+func isServerFilled(c *catalog.Column) bool {
+	return c.DefaultIsExpr || c.Generated != "" || storesTime(c)
+}
+
+// readsServerFilled returns Properties.ReadsServerFilled. It matches columns by name alone.
+func (e Env) readsServerFilled(s Statement, uses Uses) bool {
+	// The tree does not show what a procedure or stored function reads.
+	analyzed := s.Class == Read || s.Class == Write
+	if !analyzed || uses&CallsStored != 0 {
+		return true
+	}
+	var filled []string
+	for _, name := range s.Tables {
+		// A view may rename such a column, and a versioned table has hidden timestamps.
+		_, t := e.table(name)
+		if t == nil || t.View != nil || t.Versioned {
+			return true
+		}
+		for i := range t.Columns {
+			if c := &t.Columns[i]; isServerFilled(c) {
+				filled = append(filled, c.Name)
+			}
+		}
+	}
+	if len(filled) == 0 {
+		return false
+	}
+	isStar := func(x parse.SelectItem) bool { return x.Star }
+	return contains(s.Tree, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.ColumnRef:
+			return indexFold(filled, x.Name.Name) >= 0
+		case *parse.SelectStmt:
+			return slices.ContainsFunc(x.Items, isStar)
+		case *parse.JoinExpr: // these compare columns without a ColumnRef
+			return len(x.Using) > 0 || strings.HasPrefix(x.Kind, "NATURAL")
+		case *parse.TableStmt:
+			return true
+		}
+		return slices.ContainsFunc(returningOf(n), isStar)
+	})
+}
+
+// volatilityFinder follows one write through the triggers, defaults and routines of a keyspace.
+type volatilityFinder struct {
+	keyspace *catalog.Keyspace
+	mode     parse.Mode
+	seen     visited
+	causes   map[string]string // by table
+	written  map[string]bool
+}
+
+func newVolatilityFinder(k *catalog.Keyspace, mode parse.Mode) *volatilityFinder {
+	return &volatilityFinder{keyspace: k, mode: mode, causes: map[string]string{}, written: map[string]bool{}}
+}
+
+// addWrite records the causes of a write and returns the columns of its table that they affect.
+func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
+	t := f.keyspace.Table(w.table)
+	if t == nil || !f.seen.add([2]any{t, strings.Join(w.events, ",")}) {
+		return nil
+	}
+	f.written[t.Name] = true
+	if t.View != nil {
+		// Any table that the view names may get the row, with defaults for the hidden columns.
+		for _, x := range tokensOf(t.View.Definition, "", f.mode) {
+			f.addWrite(tableWrite{x.Name, w.events, allColumns})
+		}
+		return nil
+	}
+	rowCause := "" // of volatile values in the written row itself
+	for i := range t.Columns {
+		c := &t.Columns[i]
+		if !c.DefaultIsExpr || !w.usesDefault(c.Name) {
+			continue
+		}
+		if source := f.summarize(tokensOf(c.Default, "", f.mode)).source; source != "" {
+			rowCause = source + " in the default of " + t.Name + "." + c.Name
+			columns = append(columns, c.Name)
+		}
+	}
+	// Each trigger can pass on the values of the row, and those of the triggers before it.
+	cause := rowCause
+	for _, timing := range []string{"BEFORE", "AFTER"} {
+		for _, trigger := range t.Triggers {
+			if trigger.Timing != timing || !slices.Contains(w.events, trigger.Event) {
+				continue
+			}
+			body := tokensOf(trigger.Body, trigger.SQLMode, f.mode)
+			summary := f.summarize(body)
+			if summary.source != "" {
+				cause = summary.source + " in trigger " + trigger.Name
+			}
+			// Only a BEFORE trigger can change the row.
+			if assigned := assignedColumns(body); cause != "" && timing == "BEFORE" && len(assigned) > 0 {
+				rowCause = cause
+				columns = append(columns, assigned...)
+			}
+			f.addNested(summary.writes, cause)
+		}
+	}
+	if rowCause != "" {
+		f.causes[t.Name] = rowCause
+	}
+	return columns
+}
+
+// addNested records the writes of a trigger. cause is the source of the values that it may pass on.
+func (f *volatilityFinder) addNested(writes []tableWrite, cause string) {
+	for _, w := range writes {
+		t := f.keyspace.Table(w.table)
+		f.addWrite(w)
+		// The response reports only the IDs of the client's own table, so a replay can fix no others.
+		if t.AutoIncrement() != nil && w.events[0] == "INSERT" {
+			f.causes[t.Name] = cmp.Or(f.causes[t.Name], "AUTO_INCREMENT values that a trigger generates in "+t.Name)
+		}
+		if cause != "" {
+			f.causes[t.Name] = cause
+		}
+	}
+}
+
+// codeSummary describes a body and the routines that it calls.
+type codeSummary struct {
+	source string // the first source of volatile values, or ""
+	writes []tableWrite
+}
+
+func (f *volatilityFinder) summarize(code parse.Cursor) (summary codeSummary) {
+	f.scan(code, &summary, map[*catalog.Routine]bool{})
+	return summary
+}
+
+func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[*catalog.Routine]bool) {
+	var events []string // of the write whose table comes next
+	for i, x := range code {
+		previous, next := code.At(i-1).Word, code.At(i+1).Word
+		var routine *catalog.Routine
+		if previous == "CALL" || previous == "." {
+			routine = f.keyspace.Procedure(x.Name)
+		}
+		if routine == nil && next == "(" {
+			routine = f.keyspace.Function(x.Name)
+		}
+		// A replay runs on another connection, which another user has opened.
+		const differsOnReplay = Generator | ServerFile | ConnectionID | ClientUser
+		callsVolatile := next == "(" && (Function(x.Word).Is(differsOnReplay) || namesSequence(x.Word))
+		readsOwnID := x.Word == "LAST_INSERT_ID" && len(out.writes) > 0
+		// INSERT() is a string function; ON DUPLICATE KEY UPDATE and FOR UPDATE start no statement.
+		isClause := next == "(" || previous == "KEY" || previous == "FOR"
+		switch {
+		case callsVolatile || readsOwnID:
+			out.source = cmp.Or(out.source, x.Word+"()")
+		case code[i:].Starts("VALUE", "FOR"):
+			out.source = cmp.Or(out.source, "a sequence")
+		case routine != nil && routine.Body == "":
+			out.source = cmp.Or(out.source, "the hidden routine "+routine.Name)
+		case routine != nil && !called[routine]:
+			called[routine] = true
+			f.scan(tokensOf(routine.Body, routine.SQLMode, f.mode), out, called)
+		case events == nil && isWrite(x) && !isClause:
+			events = []string{x.Word}
+			if x.Word == "INSERT" || x.Word == "REPLACE" {
+				events = allEvents() // it may replace or update a row
+			}
+		case code[i:].Is(";", "SET", "WHERE"): // the list of targets ends
+			events = nil
+		case events != nil && next != "." && f.keyspace.Table(x.Name) != nil:
+			if events[0] != "INSERT" {
+				out.writes = append(out.writes, tableWrite{x.Name, events, noColumns})
+				continue
+			}
+			// An INSERT has one target, and only reads the tables that follow.
+			out.writes = append(out.writes, tableWrite{x.Name, events, allColumns})
+			events = nil
+		}
+	}
+}
+
+// assignedColumns returns the columns of NEW that the body of a trigger may assign.
+func assignedColumns(body parse.Cursor) (columns []string) {
+	for i, x := range body {
+		if !strings.EqualFold(x.Name, "NEW") || body.At(i+1).Word != "." {
+			continue
+		}
+		previous, next := body.At(i-1).Word, body.At(i+3).Word
+		mayBeOutParameter := precededInStatement(body, i, "CALL")
+		if next == ":=" || isSetTarget(previous, next) || mayBeOutParameter {
+			columns = append(columns, body.At(i+2).Name)
+		}
+	}
+	return columns
+}
+
+// TriggerAssigns reports whether a BEFORE UPDATE trigger of t may assign the column.
+func (e Env) TriggerAssigns(t *catalog.Table, column string) bool {
+	return slices.ContainsFunc(t.Triggers, func(trigger catalog.Trigger) bool {
+		if trigger.Timing != "BEFORE" || trigger.Event != "UPDATE" {
+			return false
+		}
+		return indexFold(assignedColumns(tokensOf(trigger.Body, trigger.SQLMode, e.Mode)), column) >= 0
+	})
+}
