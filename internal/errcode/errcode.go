@@ -74,6 +74,7 @@ type Error struct {
 	text        string
 	err         error
 	causeInText bool // text already includes err's message
+	restored    bool // text is the whole message of another process
 }
 
 // New creates an error with the given code, formatting the registered text with args. An
@@ -84,6 +85,16 @@ func New(code Code, args ...any) error { return build(code, nil, args) }
 // the last argument if the caller omits that argument, and is appended otherwise. With a nil err,
 // Wrap is equivalent to New.
 func Wrap(code Code, err error, args ...any) error { return build(code, err, args) }
+
+// Restore rebuilds an error that another process has raised. text is its whole message, including
+// the code and the cause. It returns false if the code is not registered.
+func Restore(code Code, text string, cause error) (*Error, bool) {
+	info, ok := Lookup(code)
+	if !ok {
+		return nil, false
+	}
+	return &Error{info: info, text: text, err: cause, restored: true}, true
+}
 
 func build(code Code, err error, args []any) *Error {
 	info, ok := Lookup(code)
@@ -104,6 +115,9 @@ func build(code Code, err error, args []any) *Error {
 
 // Error returns the full message that a client sees: "PLR1001: ...", followed by the cause.
 func (e *Error) Error() string {
+	if e.restored {
+		return e.text
+	}
 	var b strings.Builder
 	b.WriteString(e.info.Code.String())
 	b.WriteString(": ")

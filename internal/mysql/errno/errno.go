@@ -30,6 +30,14 @@ func Of(err error) uint16 {
 	return 0
 }
 
+// StateOf returns the SQLSTATE of the first server error in err's chain, or "".
+func StateOf(err error) string {
+	if e, ok := errors.AsType[ServerError](err); ok {
+		return e.ServerState()
+	}
+	return ""
+}
+
 // Is reports whether err is or wraps a server error with one of the numbers.
 func Is(err error, numbers ...uint16) bool {
 	n := Of(err)
@@ -51,11 +59,8 @@ const (
 
 // InClass reports whether err is or wraps a server error whose SQLSTATE is in one of the classes.
 func InClass(err error, classes ...Class) bool {
-	e, ok := errors.AsType[ServerError](err)
-	if !ok || len(e.ServerState()) < 2 {
-		return false
-	}
-	return slices.Contains(classes, Class(e.ServerState()[:2]))
+	state := StateOf(err)
+	return len(state) >= 2 && slices.Contains(classes, Class(state[:2]))
 }
 
 // IsLockConflict reports whether a statement failed because another transaction holds a lock. A
