@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
@@ -29,13 +29,13 @@ type onlineFlags struct {
 
 func (f *onlineFlags) register(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.strategy, "strategy", alter.Direct, "how to run ALTER TABLE: direct (as it is, on each shard), "+
+	flags.StringVar(&f.strategy, "strategy", ddl.Direct, "how to run ALTER TABLE: direct (as it is, on each shard), "+
 		"online (with a shadow table) or auto (instant DDL if possible, otherwise online)")
 	flags.BoolVar(&f.wait, "wait", false, "wait until an online change has been cut over or, with --postpone, is ready")
 	flags.BoolVar(&f.postpone, "postpone", false,
 		"copy the table, but leave the cutover to `pelorus migration cutover`")
 	flags.BoolVar(&f.noThrottle, "no-throttle", false, "copy at full speed, even if that slows applications down")
-	flags.DurationVar(&f.revertWindow, "revert-window", alter.DefaultRevertWindow,
+	flags.DurationVar(&f.revertWindow, "revert-window", ddl.DefaultRevertWindow,
 		"how long an online change can be reverted after its cutover")
 	flags.StringVar(&f.timeZone, "time-zone", "",
 		"time zone in which an online change converts TIMESTAMP values (default: the servers')")
@@ -45,8 +45,8 @@ func (f *onlineFlags) register(cmd *cobra.Command) {
 func (f *onlineFlags) isOnline(cmd *cobra.Command) (bool, error) {
 	excluded := []string{"shards", "reassign-definers"}
 	switch f.strategy {
-	case alter.Auto, alter.Online:
-	case alter.Direct:
+	case ddl.Auto, ddl.Online:
+	case ddl.Direct:
 		excluded = []string{"postpone", "no-throttle", "revert-window", "time-zone"}
 	default:
 		return false, usagef("--strategy must be direct, auto or online")
@@ -56,7 +56,7 @@ func (f *onlineFlags) isOnline(cmd *cobra.Command) (bool, error) {
 			return false, usagef("--strategy %s excludes --%s", f.strategy, name)
 		}
 	}
-	return f.strategy != alter.Direct, nil
+	return f.strategy != ddl.Direct, nil
 }
 
 // applyOnline runs statements in order. Those that alter a table become migrations, and direct runs
@@ -70,8 +70,8 @@ func (a *app) applyOnline(
 	}
 	online := make([]bool, len(statements))
 	for i, sql := range statements {
-		_, err := alter.Parse(sql, parse.Mode{})
-		if online[i] = !errors.Is(err, alter.ErrDirect); online[i] && err != nil {
+		_, err := ddl.ParseAlter(sql, parse.Mode{})
+		if online[i] = !errors.Is(err, ddl.ErrDirect); online[i] && err != nil {
 			return &codedError{Code: exitRefused, Err: fmt.Errorf("statement %d: %w", i+1, err)}
 		}
 		if online[i] && i < len(statements)-1 && !dryRun && (!f.wait || f.postpone) {
@@ -95,7 +95,7 @@ func (a *app) applyOnline(
 func (a *app) createMigration(cmd *cobra.Command, keyspace, sql string, f *onlineFlags, dryRun bool) error {
 	res, err := call(cmd.Context(), a, a.control().Migrations.CreateMigration, &controlv1.CreateMigrationRequest{
 		By: new(currentUser()), DryRun: &dryRun, Spec: &migrationv1.Spec{
-			Keyspace: &keyspace, Sql: &sql, PreferInstant: new(f.strategy == alter.Auto), Postpone: &f.postpone,
+			Keyspace: &keyspace, Sql: &sql, PreferInstant: new(f.strategy == ddl.Auto), Postpone: &f.postpone,
 			NoThrottle: &f.noThrottle, RevertWindow: durationpb.New(f.revertWindow),
 			TimeZone: flagIfSet(cmd, "time-zone", f.timeZone),
 		},

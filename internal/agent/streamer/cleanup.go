@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/ddl"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/obs"
@@ -94,7 +94,7 @@ func (m *Streamer) killIndexBuilds(ctx context.Context, workflow string) error {
 		return err
 	}
 	defer conn.Close()
-	return ddl.Kill(ctx, workflow, conn)
+	return tabledef.Kill(ctx, workflow, conn)
 }
 
 // logIfChanged logs err unless its text equals lastMsg. It returns the lastMsg for the next call.
@@ -357,11 +357,11 @@ func (m *Streamer) runPendingCleanup(
 			"run `pelorus workflow doctor --fix`", newer)
 	}
 	keys, _ := move.RecordedIndexes(mv, d.GetIndex())
-	plan, err := ddl.PlanIndexes(ctx, conn, d.GetDatabase(), keys)
+	plan, err := tabledef.PlanIndexes(ctx, conn, d.GetDatabase(), keys)
 	if err != nil {
 		return err
 	}
-	if err := ddl.BuildIndexes(ctx, mv.GetWorkflow(), conn, plan); err != nil {
+	if err := tabledef.BuildIndexes(ctx, mv.GetWorkflow(), conn, plan); err != nil {
 		if ctx.Err() != nil {
 			err = errors.Join(err, m.killIndexBuilds(ctx, mv.GetWorkflow()))
 		}

@@ -20,8 +20,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/ddl"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -190,11 +190,11 @@ func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) 
 				return err
 			}
 			sourceMu.Lock()
-			clauses, err := ddl.PlanIndexesFromSource(ctx, source, s.movement.GetSources()[s.source].GetDatabase(),
+			clauses, err := tabledef.PlanIndexesFromSource(ctx, source, s.movement.GetSources()[s.source].GetDatabase(),
 				conn, to.GetDatabase(), to.GetCreatedTables())
 			sourceMu.Unlock()
 			if err == nil {
-				err = ddl.BuildIndexes(ctx, s.movement.GetWorkflow(), conn, clauses)
+				err = tabledef.BuildIndexes(ctx, s.movement.GetWorkflow(), conn, clauses)
 			}
 			if ctx.Err() != nil {
 				s.killIndexBuilds(ctx, to)
@@ -235,7 +235,7 @@ func (s *stream) killIndexBuilds(ctx context.Context, to *reshardv1.MovementEnd)
 	conn, err := s.dial(ctx, to)
 	if err == nil {
 		defer conn.Close()
-		err = ddl.Kill(ctx, s.movement.GetWorkflow(), conn)
+		err = tabledef.Kill(ctx, s.movement.GetWorkflow(), conn)
 	}
 	if err != nil {
 		s.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "index_build_kill_failed",

@@ -20,7 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -54,33 +54,33 @@ func (s *Session) awaitCutovers(sql []byte) error {
 
 // onlineStatement returns the analysis of a statement that ddl_strategy turns into an online schema
 // change, or nil.
-func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*alter.Statement, error) {
+func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*ddl.Alter, error) {
 	if s.vars.DDLStrategy().Name == "" {
 		return nil, nil
 	}
 	if set, ok := stmt.(*parse.SetStmt); ok && set.Special == "STATEMENT" && s.schemaChange(stmt, &plan.Plan{
 		Class: plan.DDL,
 	}) != nil {
-		return nil, alter.Refuse("SET STATEMENT cannot be combined with ddl_strategy")
+		return nil, ddl.Refuse("SET STATEMENT cannot be combined with ddl_strategy")
 	}
-	x, err := alter.Parse(string(sql), s.back.Mode)
+	x, err := ddl.ParseAlter(string(sql), s.back.Mode)
 	switch {
-	case errors.Is(err, alter.ErrDirect):
+	case errors.Is(err, ddl.ErrDirect):
 		return nil, nil
 	case err != nil:
 		return nil, err
 	case s.back.Route.Scope.Shard != "":
-		return nil, alter.Refuse("it applies to all shards, but the session has selected one")
+		return nil, ddl.Refuse("it applies to all shards, but the session has selected one")
 	case s.mayBeTemporary(grant.Object{Keyspace: cmp.Or(x.Schema, s.back.Route.Scope.Keyspace), Table: x.Table}):
 		return nil, nil
 	case s.back.Tx.Locked():
-		return nil, alter.Refuse("the session holds table locks")
+		return nil, ddl.Refuse("the session holds table locks")
 	}
 	return x, nil
 }
 
 // submitMigration starts an online schema change. The caller has authorized the statement.
-func (s *Session) submitMigration(x *alter.Statement, p *plan.Plan, sql []byte, more bool) error {
+func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte, more bool) error {
 	keyspace, _, _ := strings.Cut(cmp.Or(p.Tables...), ".")
 	strategy := s.vars.DDLStrategy()
 	if keyspace = cmp.Or(x.Schema, s.back.Route.Scope.Keyspace, keyspace); s.global&grant.Alter == 0 &&
@@ -94,13 +94,13 @@ func (s *Session) submitMigration(x *alter.Statement, p *plan.Plan, sql []byte, 
 		return s.fail(s.back.HandleError(err))
 	}
 	spec := &migrationv1.Spec{
-		Keyspace: &keyspace, Sql: new(string(sql)), PreferInstant: new(strategy.Name == alter.Auto),
+		Keyspace: &keyspace, Sql: new(string(sql)), PreferInstant: new(strategy.Name == ddl.Auto),
 		Postpone: &strategy.Postpone, NoThrottle: &strategy.NoThrottle,
 	}
 	for _, rows := range answers {
 		settings := append(strings.Split(cmp.Or(rows...), " "), "", "")
 		if !strings.HasPrefix(settings[0], "utf8") && utf8.RuneCount(sql) != len(sql) {
-			return s.fail(alter.Refuse("a statement with non-ASCII characters needs SET NAMES utf8mb4"))
+			return s.fail(ddl.Refuse("a statement with non-ASCII characters needs SET NAMES utf8mb4"))
 		}
 		spec.TimeZone, spec.SqlMode = &settings[1], &settings[2]
 	}

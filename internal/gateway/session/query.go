@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -233,9 +233,9 @@ func (s *Session) runUnparsed(
 		!s.global.Has(grant.KeyspaceLevel) || !parse.Tokenizes(sql, s.back.Mode) {
 		return s.fail(errcode.New(errcode.SyntaxError, parse.ErrorDetail(err)))
 	}
-	if _, err := alter.Parse(string(sql), s.back.Mode); s.vars.DDLStrategy().Name != "" &&
-		!errors.Is(err, alter.ErrDirect) {
-		return s.fail(alter.Refuse("the gateway cannot parse it"))
+	if _, err := ddl.ParseAlter(string(sql), s.back.Mode); s.vars.DDLStrategy().Name != "" &&
+		!errors.Is(err, ddl.ErrDirect) {
+		return s.fail(ddl.Refuse("the gateway cannot parse it"))
 	}
 	s.beginAudit("UNPARSED STATEMENT", ks.Name, "") // it may be DDL
 	p := &plan.Plan{Class: plan.Other, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, NoCache: true}

@@ -18,7 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -115,7 +115,7 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 		if strings.HasSuffix(value, "'") || strings.HasSuffix(value, `"`) {
 			value = rewrite.Unquote(value, v.back.Mode)
 		}
-		strategy, err := alter.ParseStrategy(value)
+		strategy, err := ddl.ParseStrategy(value)
 		ch.after = append(ch.after, func() error { v.strategy = strategy; return nil })
 		return err
 	case "transaction_mode":

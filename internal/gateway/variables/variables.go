@@ -17,7 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
 // Config is shared by all sessions of a gateway. It is immutable.
@@ -53,7 +53,7 @@ type Variables struct {
 	typed      map[string]string // see userValue
 	result     userValue         // of resultVariable
 	completion string            // completion_type; "" is the default
-	strategy   alter.Strategy    // ddl_strategy
+	strategy   ddl.Strategy      // ddl_strategy
 	before     map[string]string // system variables at the last Push
 	unsettled  []string          // assignments for Settle
 	bytes      budget.Retained   // memory used by user variables
@@ -79,7 +79,7 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 	}
 	v.user, v.typed, v.completion, v.unsettled = nil, nil, "", nil
 	v.client.SetIdleTimeout(v.cfg.IdleTimeout)
-	v.system, v.strategy = SystemVars{}, alter.Strategy{}
+	v.system, v.strategy = SystemVars{}, ddl.Strategy{}
 	v.system.SetNames(names)
 	v.back.Mode.Space = v.system.space()
 	if ignoreSpace {
@@ -89,7 +89,7 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 }
 
 // DDLStrategy returns the value of ddl_strategy.
-func (v *Variables) DDLStrategy() alter.Strategy { return v.strategy }
+func (v *Variables) DDLStrategy() ddl.Strategy { return v.strategy }
 
 // User returns a map from lower-case user variable names to SQL literals. It must not be modified
 // and is valid until the next change.

@@ -14,7 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/ddl"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -385,7 +385,7 @@ func (c *copier) execDDL(ctx context.Context, conn *client.Conn, stream string, 
 	if err := conn.InitDB(ctx, c.targetTables[a.table].Database); err != nil {
 		return err
 	}
-	return ddl.Exec(ctx, c.Owner, conn, a.text)
+	return tabledef.Exec(ctx, c.Owner, conn, a.text)
 }
 
 // autoIncrementOption matches the part of a table definition that changes when rows are inserted.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/ddl"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -199,7 +199,7 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 			if err := lockEmptyPartitions(ctx, conn, t.Stream, c.Epoch, table, droppable); err != nil {
 				return err
 			}
-			if err := ddl.Exec(ctx, c.Owner, conn, statement.text); err != nil {
+			if err := tabledef.Exec(ctx, c.Owner, conn, statement.text); err != nil {
 				return err
 			}
 			statement.text = ""

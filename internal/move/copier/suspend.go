@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/ddl"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -58,7 +58,7 @@ type Request struct {
 	Number uint32
 	// Preparing is true while the table must not be written on the targets.
 	Preparing bool
-	// Definition is the ddl.Digest of the source table for which the targets were prepared.
+	// Definition is the tabledef.Digest of the source table for which the targets were prepared.
 	Definition string
 }
 
@@ -236,12 +236,12 @@ func (c *copier) acceptRequests(ctx context.Context) error {
 		if request.Preparing || request.Number <= next.Request {
 			continue
 		}
-		definition, err := ddl.Normalized(ctx, source, r.Database, name)
+		definition, err := tabledef.Normalized(ctx, source, r.Database, name)
 		if err != nil {
 			return err
 		}
 		next = next.withStale(name, &StaleTable{})
-		if ddl.Digest(definition) != request.Definition {
+		if tabledef.Digest(definition) != request.Definition {
 			next = next.withSuspended(name, "its definition changed on the source")
 		}
 		for i := range c.ddlStates { // all streams start counting again

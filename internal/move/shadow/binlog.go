@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -187,6 +187,6 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
 // keepsPartitions reports whether the target exists and has the same partitions as the source.
 func (s *stream) keepsPartitions() bool {
 	return (s.progress.Phase != Standby || s.GetGeneration() > 1) && !slices.ContainsFunc(
-		parse.Lexemes([]byte(s.GetSql()), alter.ModeOf(s.GetSqlMode(), s.conn.ServerVersion())),
+		parse.Lexemes([]byte(s.GetSql()), ddl.ModeOf(s.GetSqlMode(), s.conn.ServerVersion())),
 		func(x parse.Lexeme) bool { return x.Word == "PARTITION" || x.Word == "PARTITIONING" })
 }

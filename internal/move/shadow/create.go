@@ -21,7 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
 // ErrRejected wraps a server's refusal of the submitted statement.
@@ -72,7 +72,7 @@ func Obstacles(ctx context.Context, conn *client.Conn, c Change) (reasons, paren
 
 // ObstacleError returns errcode.NotOnline for a result of Obstacles.
 func ObstacleError(c Change, reasons []string) error {
-	return alter.Refuse("a copy cannot replace table " + c.GetTable() + ": " + strings.Join(reasons, "; "))
+	return ddl.Refuse("a copy cannot replace table " + c.GetTable() + ": " + strings.Join(reasons, "; "))
 }
 
 // Layout describes how the two definitions of a table relate. See migrationv1.SchemaChange.
@@ -152,8 +152,8 @@ func runStatement(ctx context.Context, conn *client.Conn, c Change, begin, claus
 }
 
 // statement parses the submitted statement for a server.
-func (c Change) statement(conn *client.Conn) (*alter.Statement, error) {
-	return alter.Parse(c.GetSql(), alter.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
+func (c Change) statement(conn *client.Conn) (*ddl.Alter, error) {
+	return ddl.ParseAlter(c.GetSql(), ddl.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
 }
 
 // CheckStatement returns ErrRejected for common mistakes in the statement. It tries the statement
@@ -193,7 +193,7 @@ func CreateShadow(
 	begin, original := c.tag()+"ALTER TABLE "+c.qualified(shadow)+" ", map[string]string{}
 	for _, k := range slices.DeleteFunc(constraints, func(k constraint) bool { return !k.isForeignKey() }) {
 		if slices.Contains(s.Constraints, strings.ToLower(k.name)) {
-			return l, false, alter.Refuse("foreign key " + k.name + " needs a DROP FOREIGN KEY statement of its own")
+			return l, false, ddl.Refuse("foreign key " + k.name + " needs a DROP FOREIGN KEY statement of its own")
 		}
 		name := shadow + "_fk" + strconv.Itoa(len(original))
 		original[name], l.OldForeignKeys = k.name, append(l.OldForeignKeys, k.String())
@@ -261,7 +261,7 @@ func CheckCopy(ctx context.Context, conn *client.Conn, c Change, l Layout, rever
 		return err
 	}
 	if !strings.Contains(text, "\n) ENGINE=InnoDB") && !strings.Contains(text, "*/ ENGINE=InnoDB") {
-		return alter.Refuse("the new definition must use InnoDB")
+		return ddl.Refuse("the new definition must use InnoDB")
 	}
 	before, after, err := loadBoth(ctx, conn, c)
 	if err != nil {
@@ -272,13 +272,13 @@ func CheckCopy(ctx context.Context, conn *client.Conn, c Change, l Layout, rever
 		return err
 	}
 	if _, err := newPlan(after, before, l.Columns, false); err != nil && revertible {
-		return alter.Refuse("the old definition has no index for the new key, so the change could not be reverted; " +
+		return ddl.Refuse("the old definition has no index for the new key, so the change could not be reverted; " +
 			"set the revert window to 0")
 	}
 	_, zone, err := conn.QueryAll(ctx, "SELECT @@system_time_zone")
 	if err == nil && p.needsUTC() && p.dependsOnZone() && c.GetTimeZone() != "+00:00" && c.GetTimeZone() != "UTC" &&
 		(c.GetTimeZone() != "SYSTEM" || zone[0][0].String() != "UTC") {
-		return alter.Refuse("a table with a TIMESTAMP in its key is copied in UTC; submit the statement with " +
+		return ddl.Refuse("a table with a TIMESTAMP in its key is copied in UTC; submit the statement with " +
 			"time_zone = '+00:00'")
 	}
 	return err

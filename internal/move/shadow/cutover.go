@@ -15,14 +15,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/ddl"
 	"github.com/pelorusdb/pelorus/internal/move/holders"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 )
 
@@ -255,7 +255,7 @@ func (c *Cutover) revertSQL(ctx context.Context) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		_, body, _ := strings.Cut(ddl.StripConstraints(text), "\n")
+		_, body, _ := strings.Cut(tabledef.StripConstraints(text), "\n")
 		if i == 0 {
 			body = strings.NewReplacer(renames...).Replace(body)
 		}
@@ -269,7 +269,7 @@ func (c *Cutover) revertSQL(ctx context.Context) (string, error) {
 		statements = append(statements, begin+" "+strings.Join(clauses, ", "))
 	}
 	// Diff fails only for foreign keys, and the revert does not depend on its description.
-	changes, _ := schemadiff.Diff(schemas[0], schemas[1], alter.ModeOf("", c.Conn.ServerVersion()))
+	changes, _ := schemadiff.Diff(schemas[0], schemas[1], ddl.ModeOf("", c.Conn.ServerVersion()))
 	for _, change := range changes {
 		statements = append(statements, change.SQL)
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
 // foreignKey is a foreign key of a database.
@@ -105,7 +105,7 @@ func loadParents(ctx context.Context, conn *client.Conn, p *plan) (out []*parent
 		for _, name := range k.columns {
 			column, ok := p.pairOf(name)
 			if !ok {
-				return nil, alter.Refuse("foreign key " + k.name + " cascades into the generated column " + name)
+				return nil, ddl.Refuse("foreign key " + k.name + " cascades into the generated column " + name)
 			}
 			x.columns = append(x.columns, column)
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
 // plan builds the statements that copy rows from the serving table to a helper table. In them, the
@@ -33,7 +33,7 @@ type plan struct {
 }
 
 // mapColumns pairs the columns of the two definitions of a table.
-func mapColumns(s *alter.Statement, before, after *table) (out []*migrationv1.ColumnPair, _ error) {
+func mapColumns(s *ddl.Alter, before, after *table) (out []*migrationv1.ColumnPair, _ error) {
 	for _, c := range before.columns {
 		name := strings.ToLower(c.Name)
 		if slices.Contains(s.Dropped, name) {
@@ -44,7 +44,7 @@ func mapColumns(s *alter.Statement, before, after *table) (out []*migrationv1.Co
 		}
 		to := after.column(name)
 		if to == nil {
-			return nil, alter.Refuse("column " + c.Name + " disappears although the statement does not drop it")
+			return nil, ddl.Refuse("column " + c.Name + " disappears although the statement does not drop it")
 		}
 		out = append(out, &migrationv1.ColumnPair{OldName: new(c.Name), NewName: new(to.Name)})
 	}
@@ -79,7 +79,7 @@ func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward boo
 		case x.from == nil || x.to == nil:
 			return nil, fmt.Errorf("%w: column %s is missing", ErrAltered, from)
 		case !x.to.Generated && !x.isConvertible():
-			return nil, alter.Refuse(fmt.Sprintf("a copy does not convert column %s from %s to %s "+
+			return nil, ddl.Refuse(fmt.Sprintf("a copy does not convert column %s from %s to %s "+
 				"as ALTER TABLE does; convert it to VARCHAR first", from, x.from.base, x.to.base))
 		case !x.to.Generated:
 			p.copied = append(p.copied, x)
@@ -97,7 +97,7 @@ func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward boo
 		}
 	}
 	if p.sourceIndex == "" || !p.scanTarget.HasKey() {
-		return nil, alter.Refuse("both definitions need a primary key or a unique key on whole NOT NULL " +
+		return nil, ddl.Refuse("both definitions need a primary key or a unique key on whole NOT NULL " +
 			"columns other than FLOAT and DOUBLE, and the columns of one such key must stay indexed " +
 			"and keep their values")
 	}

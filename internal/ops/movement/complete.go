@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/ddl"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -201,7 +201,7 @@ func (j *Job) stopAndDropStreams(ctx context.Context, w *run.Work) error {
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(),
 		"remove streams", func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
-			return errors.Join(forEachStream(ctx, conn, m, applier.DropStream), ddl.Kill(ctx, j.ID, conn))
+			return errors.Join(forEachStream(ctx, conn, m, applier.DropStream), tabledef.Kill(ctx, j.ID, conn))
 		})
 }
 
@@ -217,7 +217,7 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 			created := without(createdTables(w, m, p.Shard.GetName()), m.GetJoinedTables()...)
 			targetDB := m.GetTargets()[at].GetDatabase()
 			keys, unknown := move.RecordedIndexes(m, created)
-			plan, err := ddl.PlanIndexes(ctx, conn, targetDB, keys)
+			plan, err := tabledef.PlanIndexes(ctx, conn, targetDB, keys)
 			if err != nil {
 				return err
 			}
@@ -230,7 +230,7 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 			}
 			for _, alter := range plan {
 				w.Progress()
-				err := ddl.BuildIndexes(ctx, j.ID, conn, []string{alter})
+				err := tabledef.BuildIndexes(ctx, j.ID, conn, []string{alter})
 				_, refused := errors.AsType[*wire.MySQLError](err)
 				if refused && w.Attempt() >= maxStepAttempts {
 					if _, writableErr := ExecutedPosition(ctx, conn, true); writableErr == nil {
@@ -262,7 +262,7 @@ func (j *Job) planIndexesFromSource(
 		return nil, fmt.Errorf("read index definitions from %s: %w", source.Path(), err)
 	}
 	defer from.Close()
-	return ddl.PlanIndexesFromSource(ctx, from, e.GetDatabase(), conn, targetDB, tables)
+	return tabledef.PlanIndexesFromSource(ctx, from, e.GetDatabase(), conn, targetDB, tables)
 }
 
 // finishMovement deletes the movement. If some targets were unreachable, it instead records a

@@ -12,8 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/ddl"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
@@ -273,17 +273,17 @@ func (j *Job) definitions(
 ) (definitions, keys map[string]string, err error) {
 	definitions, keys = map[string]string{}, map[string]string{}
 	for i, t := range tables {
-		text, err := ddl.ReadDefinition(ctx, from, t.Database, t.Name)
+		text, err := tabledef.ReadDefinition(ctx, from, t.Database, t.Name)
 		if err != nil {
 			return nil, nil, err
 		}
-		text = strings.Replace(ddl.WithExplicitCollations(text), value.Ident(t.Name), value.Ident(onTarget[i].Name), 1)
+		text = strings.Replace(tabledef.WithExplicitCollations(text), value.Ident(t.Name), value.Ident(onTarget[i].Name), 1)
 		if onTarget[i].Name != t.Name { // a staging table needs no constraints
-			text = ddl.StripConstraints(text)
+			text = tabledef.StripConstraints(text)
 		}
 		if !j.EarlyIndexes {
-			keys[t.Name] = ddl.DeferredIndexes(text)
-			text = ddl.StripDeferredIndexes(text)
+			keys[t.Name] = tabledef.DeferredIndexes(text)
+			text = tabledef.StripDeferredIndexes(text)
 		}
 		definitions[onTarget[i].Name] = text
 	}
@@ -353,11 +353,11 @@ func (j *Job) missingTables(
 func checkSameMembers(
 	ctx context.Context, from *client.Conn, t *move.Table, to *client.Conn, onTarget *move.Table,
 ) error {
-	want, err := ddl.ExactMembers(ctx, from, t.Database, t.Name)
+	want, err := tabledef.ExactMembers(ctx, from, t.Database, t.Name)
 	if err != nil {
 		return err
 	}
-	got, err := ddl.ExactMembers(ctx, to, onTarget.Database, onTarget.Name)
+	got, err := tabledef.ExactMembers(ctx, to, onTarget.Database, onTarget.Name)
 	if err != nil || slices.Equal(got, want) {
 		return err
 	}

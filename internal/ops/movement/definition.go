@@ -12,8 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/ddl"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -29,7 +29,7 @@ type Definition struct {
 	Digests map[string]string
 	// CreateSQL creates the table on a target, with all indexes.
 	CreateSQL string
-	// normalized holds the results of ddl.Normalized, by source.
+	// normalized holds the results of tabledef.Normalized, by source.
 	normalized []string
 }
 
@@ -45,10 +45,10 @@ func differentDefinitions(m *reshardv1.Movement, other int) error {
 func (j *Job) ReadDefinition(ctx context.Context, s *Sessions, spec *reshardv1.MovedTable) (*Definition, error) {
 	d, name := &Definition{Digests: map[string]string{}}, spec.GetName()
 	unpartitioned := func(at int) string {
-		return strings.TrimSuffix(strings.TrimSuffix(d.normalized[at], ddl.Partitioning(d.normalized[at])), "\n")
+		return strings.TrimSuffix(strings.TrimSuffix(d.normalized[at], tabledef.Partitioning(d.normalized[at])), "\n")
 	}
 	for i, e := range s.Movement.GetSources() {
-		text, err := ddl.Normalized(ctx, s.Sources[i], e.GetDatabase(), name)
+		text, err := tabledef.Normalized(ctx, s.Sources[i], e.GetDatabase(), name)
 		if err != nil {
 			return nil, err
 		}
@@ -58,7 +58,7 @@ func (j *Job) ReadDefinition(ctx context.Context, s *Sessions, spec *reshardv1.M
 		} else if err != nil {
 			return nil, err
 		}
-		d.normalized, d.Digests[e.GetShard()] = append(d.normalized, text), ddl.Digest(text)
+		d.normalized, d.Digests[e.GetShard()] = append(d.normalized, text), tabledef.Digest(text)
 		if i == 0 {
 			d.Table = found[0]
 		}
@@ -85,7 +85,7 @@ func (s *Sessions) OutdatedTargets(
 ) (outdated []int, err error) {
 	name := cmp.Or(spec.GetInto(), spec.GetName())
 	for at, e := range s.Movement.GetTargets() {
-		have, err := ddl.Normalized(ctx, s.Targets[at], e.GetDatabase(), name)
+		have, err := tabledef.Normalized(ctx, s.Targets[at], e.GetDatabase(), name)
 		if err != nil {
 			return nil, err
 		}
@@ -98,15 +98,15 @@ func (s *Sessions) OutdatedTargets(
 			const constraint = "\n  CONSTRAINT "
 			want = []string{printed}
 			if strings.Count(have, constraint) == strings.Count(d.CreateSQL, constraint) {
-				have = ddl.StripConstraints(have)
+				have = tabledef.StripConstraints(have)
 			}
 		}
 		if !slices.ContainsFunc(want, func(text string) bool {
 			switch {
 			case spec.GetInto() != "":
-				return ddl.StripDeferredIndexes(ddl.StripConstraints(text)) == ddl.StripDeferredIndexes(have)
+				return tabledef.StripDeferredIndexes(tabledef.StripConstraints(text)) == tabledef.StripDeferredIndexes(have)
 			case copying && slices.Contains(e.GetCreatedTables(), name):
-				return text == have || ddl.StripDeferredIndexes(text) == have
+				return text == have || tabledef.StripDeferredIndexes(text) == have
 			}
 			return text == have
 		}) {
@@ -136,11 +136,11 @@ func (s *Sessions) probeDefinition(ctx context.Context, at int, name string, d *
 	}
 	drop := "DROP TABLE IF EXISTS " + value.Ident(probe)
 	err := ExecAll(ctx, conn, drop,
-		strings.Replace(ddl.StripConstraints(d.CreateSQL), value.Ident(name), value.Ident(probe), 1))
+		strings.Replace(tabledef.StripConstraints(d.CreateSQL), value.Ident(name), value.Ident(probe), 1))
 	if IsRejected(err) {
 		return "", run.Permanent(fmt.Errorf("%s: %w", shardPath(e.GetKeyspace(), e.GetShard()), err))
 	}
-	text, readErr := ddl.Normalized(ctx, conn, e.GetDatabase(), probe)
+	text, readErr := tabledef.Normalized(ctx, conn, e.GetDatabase(), probe)
 	return text, cmp.Or(err, readErr, ExecAll(ctx, conn, drop))
 }
 

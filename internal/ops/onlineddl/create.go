@@ -23,8 +23,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -88,7 +88,7 @@ func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 	}
 	c.Database, c.SqlMode = &database, cmp.Or(j.spec.SqlMode, new(defaults[0][0].String()))
 	c.TimeZone = cmp.Or(j.spec.TimeZone, new(defaults[0][1].String()))
-	s, err := alter.Parse(c.GetSql(), alter.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
+	s, err := ddl.ParseAlter(c.GetSql(), ddl.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
 	if err != nil {
 		return c, run.Permanent(err)
 	}
@@ -321,8 +321,8 @@ func (j *job) probeShard(
 func (j *job) instantAlgorithm(
 	ctx context.Context, c shadow.Change, conn *client.Conn,
 ) (algorithm, reason string, _ error) {
-	mode := alter.ModeOf(c.GetSqlMode(), conn.ServerVersion())
-	s, err := alter.Parse(c.GetSql(), mode)
+	mode := ddl.ModeOf(c.GetSqlMode(), conn.ServerVersion())
+	s, err := ddl.ParseAlter(c.GetSql(), mode)
 	switch {
 	case err != nil:
 		return "", "", run.Permanent(err)
@@ -348,7 +348,7 @@ func (j *job) instantAlgorithm(
 func (j *job) rowVersionsExhausted(
 	ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn,
 ) (bool, error) {
-	version := alter.ModeOf("", conn.ServerVersion()).Version
+	version := ddl.ModeOf("", conn.ServerVersion()).Version
 	if version < 80029 {
 		return false, nil
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -137,7 +137,7 @@ func changeID(workflowID string) string {
 // revertWindow returns how long the table that no longer serves is kept current.
 func revertWindow(spec *migrationv1.Spec) time.Duration {
 	if spec.GetRevertWindow() == nil {
-		return alter.DefaultRevertWindow
+		return ddl.DefaultRevertWindow
 	}
 	return spec.GetRevertWindow().AsDuration()
 }

@@ -25,8 +25,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -115,19 +115,19 @@ func (s *Service) create(
 ) (*workflowv1.Workflow, []*workflowv1.Step, error) {
 	spec := req.GetSpec()
 	keyspace := spec.GetKeyspace()
-	statement, err := alter.Parse(spec.GetSql(), alter.ModeOf(spec.GetSqlMode(), ""))
+	statement, err := ddl.ParseAlter(spec.GetSql(), ddl.ModeOf(spec.GetSqlMode(), ""))
 	switch {
-	case errors.Is(err, alter.ErrDirect):
-		err = alter.Refuse("it rewrites no table, so run it with the direct strategy")
+	case errors.Is(err, ddl.ErrDirect):
+		err = ddl.Refuse("it rewrites no table, so run it with the direct strategy")
 	case err != nil:
 	case len(spec.GetSql()) > maxStatementBytes:
-		err = alter.Refuse(fmt.Sprintf("the statement is longer than %d bytes", maxStatementBytes))
+		err = ddl.Refuse(fmt.Sprintf("the statement is longer than %d bytes", maxStatementBytes))
 	case revertWindow(spec) < 0:
 		err = errcode.New(errcode.WorkflowInvalid, "the revert window is negative")
 	case statement.Schema != "" && statement.Schema != keyspace:
-		err = alter.Refuse("table " + statement.Schema + "." + statement.Table + " is not in keyspace " + keyspace)
+		err = ddl.Refuse("table " + statement.Schema + "." + statement.Table + " is not in keyspace " + keyspace)
 	case strings.HasPrefix(statement.Table, infoschema.ShadowTablePrefix):
-		err = alter.Refuse(statement.Table + " is a helper table")
+		err = ddl.Refuse(statement.Table + " is a helper table")
 	default:
 		if _, _, err = s.Topo.Keyspace(ctx, keyspace); errors.Is(err, topo.ErrNotFound) {
 			err = errcode.Wrap(errcode.RecordMissing, err, "keyspace", keyspace)

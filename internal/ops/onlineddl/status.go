@@ -21,7 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/sql/alter"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -175,7 +175,7 @@ func stateOf(w *workflowv1.Workflow, paused, copying bool) string {
 func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.Migration, *workflowv1.Condition) {
 	m := &controlv1.Migration{Id: w.Id, Spec: new(migrationv1.Spec), CreatedAt: w.GetCreatedAt()}
 	_ = w.GetSpec().UnmarshalTo(m.Spec) // it was validated when the workflow began
-	if s, err := alter.Parse(m.Spec.GetSql(), alter.ModeOf(m.Spec.GetSqlMode(), "")); err == nil {
+	if s, err := ddl.ParseAlter(m.Spec.GetSql(), ddl.ModeOf(m.Spec.GetSqlMode(), "")); err == nil {
 		m.Table = &s.Table
 	}
 	if method, ok := workflow.Facts(w.GetFacts()).Text(factMethod); ok {

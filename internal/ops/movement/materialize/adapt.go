@@ -12,8 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/ddl"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -245,11 +245,11 @@ func (j *job) createEmptyResult(ctx context.Context, conn *client.Conn, database
 		return err
 	}
 	// Keep the indexes that users have added, unless they no longer fit.
-	current, err := ddl.Normalized(ctx, conn, database, j.spec.GetInto())
+	current, err := tabledef.Normalized(ctx, conn, database, j.spec.GetInto())
 	if err != nil {
 		return err
 	}
-	for _, clause := range ddl.MissingIndexes(current, "") {
+	for _, clause := range tabledef.MissingIndexes(current, "") {
 		err := movement.ExecAll(ctx, conn, "ALTER TABLE "+value.Ident(j.rebuiltResult())+" "+clause)
 		if err != nil && !movement.IsRejected(err) {
 			return err

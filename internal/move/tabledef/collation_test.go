@@ -1,9 +1,9 @@
-package ddl_test
+package tabledef_test
 
 import (
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/move/ddl"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -16,10 +16,10 @@ func TestWithExplicitCollations(t *testing.T) {
 		"utf8mb4_general_ci DEFAULT 'it''s CHARSET=utf8mb4',\n  `b` varchar(9) CHARACTER SET utf8mb4 COLLATE " +
 		"utf8mb4_bin\n)" +
 		" DEFAULT CHARSET=utf8mb4 COLLATE utf8mb4_general_ci COMMENT='\\\\'"
-	if got := ddl.WithExplicitCollations(old); got != want {
+	if got := tabledef.WithExplicitCollations(old); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
-	if got, want := ddl.WithExplicitCollations(") DEFAULT CHARSET=utf8"),
+	if got, want := tabledef.WithExplicitCollations(") DEFAULT CHARSET=utf8"),
 		") DEFAULT CHARSET=utf8 COLLATE utf8_general_ci"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
@@ -43,7 +43,7 @@ func TestMySQL57CollationsPreserved(t *testing.T) {
 				"SET character_set_collations = "+
 					"'utf8mb3=utf8mb3_uca1400_ai_ci,ucs2=ucs2_uca1400_ai_ci,utf16=utf16_uca1400_ai_ci,utf32=utf32_uca1400_ai_ci'")
 		}
-		for _, sql := range []string{"CREATE DATABASE shop", "USE shop", ddl.WithExplicitCollations(old)} {
+		for _, sql := range []string{"CREATE DATABASE shop", "USE shop", tabledef.WithExplicitCollations(old)} {
 			if _, err := c.Exec(t.Context(), sql); err != nil {
 				t.Fatalf("%s: %v", sql, err)
 			}
@@ -85,7 +85,7 @@ func TestCurrentServersPrintCollations(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if created := rows[0][1].String(); ddl.WithExplicitCollations(created) != created {
+			if created := rows[0][1].String(); tabledef.WithExplicitCollations(created) != created {
 				t.Errorf("%s: the default is left out of\n%s", flavor, created)
 			}
 		}

@@ -1,7 +1,7 @@
-// Package alter analyzes the statements of online schema changes and parses ddl_strategy. It finds
+// Package ddl analyzes the statements of online schema changes and parses ddl_strategy. It finds
 // the table, the renamed and dropped columns, and the clauses that cannot run on a shadow table.
 // Servers validate everything else.
-package alter
+package ddl
 
 import (
 	"errors"
@@ -19,8 +19,8 @@ import (
 // ErrDirect means that a statement rewrites no rows, so that it runs directly under any strategy.
 var ErrDirect = errors.New("the statement does not alter the definition of one table")
 
-// Statement is an ALTER TABLE. CREATE INDEX and DROP INDEX are converted to it.
-type Statement struct {
+// Alter is an ALTER TABLE. CREATE INDEX and DROP INDEX are converted to it.
+type Alter struct {
 	// Schema is "" unless the table name is qualified.
 	Schema, Table string
 	// Renamed maps old column names to new ones. Dropped lists the dropped columns, and Constraints
@@ -77,9 +77,9 @@ func word(text string) token { return token{parse.Lexeme{Word: text}, text, true
 // Refuse returns the error for a statement that cannot run online.
 func Refuse(reason string) error { return errcode.New(errcode.NotOnline, reason) }
 
-// Parse analyzes one statement. It returns ErrDirect for statements such as CREATE TABLE and DROP
+// ParseAlter analyzes one statement. It returns ErrDirect for statements such as CREATE TABLE and DROP
 // PARTITION, and errcode.NotOnline for those that a shadow table cannot carry out.
-func Parse(sql string, mode parse.Mode) (*Statement, error) {
+func ParseAlter(sql string, mode parse.Mode) (*Alter, error) {
 	src := []byte(sql)
 	var t tokens
 	for _, x := range parse.Lexemes(src, mode) {
@@ -88,7 +88,7 @@ func Parse(sql string, mode parse.Mode) (*Statement, error) {
 	for t.is(len(t)-1, ";") {
 		t = t[:len(t)-1]
 	}
-	s, isAlter := &Statement{Renamed: map[string]string{}}, false
+	s, isAlter := &Alter{Renamed: map[string]string{}}, false
 	switch {
 	case t.skip("ALTER", "TABLE"), t.skip("ALTER", "ONLINE", "TABLE"):
 		t.skip("IF", "EXISTS")
@@ -113,7 +113,7 @@ func Parse(sql string, mode parse.Mode) (*Statement, error) {
 }
 
 // readTable consumes the table name and MariaDB's lock timeout.
-func (s *Statement) readTable(t tokens) tokens {
+func (s *Alter) readTable(t tokens) tokens {
 	s.Table, t = t.at(0).Name, t.from(1)
 	if t.skip(".") {
 		s.Schema, s.Table, t = s.Table, t.at(0).Name, t.from(1)
@@ -126,7 +126,7 @@ func (s *Statement) readTable(t tokens) tokens {
 }
 
 // readIndexStatement returns the ALTER TABLE clause for CREATE INDEX or DROP INDEX.
-func (s *Statement) readIndexStatement(t tokens) tokens {
+func (s *Alter) readIndexStatement(t tokens) tokens {
 	on := slices.IndexFunc(t, func(x token) bool { return x.Word == "ON" })
 	if on < 0 {
 		return nil
@@ -205,7 +205,7 @@ func usesSession(c tokens, i int) bool {
 		strings.HasPrefix(c[i].text, "@")
 }
 
-func (s *Statement) readClauses(clauses []tokens) error {
+func (s *Alter) readClauses(clauses []tokens) error {
 	if len(clauses) == 0 || clauses[0].is(1, "PARTITION") && directClause(clauses[0]) != "" ||
 		!slices.ContainsFunc(clauses, func(c tokens) bool { return directClause(c) == "" }) {
 		return ErrDirect
@@ -236,7 +236,7 @@ func (s *Statement) readClauses(clauses []tokens) error {
 }
 
 // readColumns notes a clause that drops or renames a column.
-func (s *Statement) readColumns(c tokens) {
+func (s *Alter) readColumns(c tokens) {
 	verb, rest := c.at(0).Word, c.from(1)
 	explicit := rest.skip("COLUMN")
 	rest.skip("IF", "EXISTS")
@@ -259,7 +259,7 @@ func namesConstraint(c tokens, i int) bool {
 
 // Clauses returns the text after the table name, without comments and without ALGORITHM and LOCK.
 // constraints maps lower-case constraint names to replacements, and may be nil.
-func (s *Statement) Clauses(constraints map[string]string) string {
+func (s *Alter) Clauses(constraints map[string]string) string {
 	var b strings.Builder
 	for n, c := range s.clauses {
 		if n > 0 {

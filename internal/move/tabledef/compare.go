@@ -1,4 +1,4 @@
-package ddl
+package tabledef
 
 import (
 	"context"

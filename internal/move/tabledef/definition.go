@@ -1,4 +1,4 @@
-// Package ddl reads and rewrites table definitions in order to recreate tables on a target.
+// Package tabledef reads and rewrites table definitions in order to recreate tables on a target.
 //
 // SHOW CREATE TABLE is lossy. Servers print ? for characters outside utf8mb3 in ENUM and SET
 // members, and MariaDB also does so in defaults. MariaDB prints binary defaults as raw bytes. Both
@@ -8,7 +8,7 @@
 //
 // The package also defers non-unique secondary indexes until the rows are copied. Building an index
 // once is cheaper than maintaining it for every row.
-package ddl
+package tabledef
 
 import (
 	"context"

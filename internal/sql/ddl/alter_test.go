@@ -1,4 +1,4 @@
-package alter
+package ddl
 
 import (
 	"errors"
@@ -47,7 +47,7 @@ var statements = map[string]string{
 
 func TestParse(t *testing.T) {
 	for sql, want := range statements {
-		s, err := Parse(sql, parse.Mode{})
+		s, err := ParseAlter(sql, parse.Mode{})
 		got := fmt.Sprint(err)
 		switch {
 		case errors.Is(err, ErrDirect):
@@ -70,7 +70,7 @@ func FuzzParse(f *testing.F) {
 		f.Add(sql)
 	}
 	f.Fuzz(func(t *testing.T, sql string) {
-		s, err := Parse(sql, parse.Mode{})
+		s, err := ParseAlter(sql, parse.Mode{})
 		if err != nil {
 			return
 		}

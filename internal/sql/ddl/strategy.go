@@ -1,4 +1,4 @@
-package alter
+package ddl
 
 import (
 	"fmt"
