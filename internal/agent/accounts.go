@@ -125,8 +125,9 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 // recordAccountsResult returns the new number of failures in a row. Other status fields report a
 // server that does not respond or is at its connection limit.
 func (a *Agent) recordAccountsResult(err error, failures int) int {
-	if last, _ := a.hub.Last(); err == nil || !last.GetServer().GetResponding() ||
-		errors.Is(err, context.DeadlineExceeded) || errno.Is(err, errno.TooManyConnections) {
+	last, _ := a.hub.Last()
+	unresponsive := !last.GetServer().GetResponding() || errors.Is(err, context.DeadlineExceeded)
+	if err == nil || unresponsive || errno.Is(err, errno.TooManyConnections) {
 		a.accounts.problem.Store(nil)
 		return 0
 	}

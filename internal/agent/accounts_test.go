@@ -74,7 +74,7 @@ func TestCheckDatabaseName(t *testing.T) {
 		{"old", nil, true}, {"old", &topov1.Keyspace{}, false}, {"shop", &topov1.Keyspace{}, true},
 		{"old", &topov1.Keyspace{DbName: new("old")}, true}, {"", &topov1.Keyspace{DbName: new("old")}, true},
 	} {
-		a := &Agent{cfg: Config{Keyspace: "shop", DBName: c.flag}, keyspace: c.keyspace}
+		a := &Agent{cfg: Config{Keyspace: "shop", DBName: c.flag}, role: roleState{keyspace: c.keyspace}}
 		if err := a.checkDatabaseName(); (err == nil) != c.ok {
 			t.Errorf("%+v: %v", c, err)
 		}

@@ -30,8 +30,11 @@ func (c *Config) checkBindAddresses(ctx context.Context) error {
 	}
 	check := func(flag, bind string) error {
 		ip := net.ParseIP(bind)
-		if ip == nil || ip.IsUnspecified() || slices.ContainsFunc(advertised, ip.Equal) ||
-			!ip.IsLoopback() && !net.ParseIP(c.Host).IsLoopback() {
+		if ip == nil || ip.IsUnspecified() || slices.ContainsFunc(advertised, ip.Equal) {
+			return nil
+		}
+		// Address translation can connect two different addresses, unless one is loopback.
+		if !ip.IsLoopback() && !net.ParseIP(c.Host).IsLoopback() {
 			return nil
 		}
 		return fmt.Errorf("other nodes connect to --host %s, but %s is %s; give both the same address",

@@ -6,13 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,29 +22,21 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/agent/accounts"
-	"github.com/pelorusdb/pelorus/internal/agent/archiver"
-	"github.com/pelorusdb/pelorus/internal/agent/backups"
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/definitions"
-	"github.com/pelorusdb/pelorus/internal/agent/events"
-	"github.com/pelorusdb/pelorus/internal/agent/fitness"
 	"github.com/pelorusdb/pelorus/internal/agent/health"
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
 	"github.com/pelorusdb/pelorus/internal/agent/lease/keeper"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/peers"
-	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/rewind"
 	"github.com/pelorusdb/pelorus/internal/agent/servertls"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
-	"github.com/pelorusdb/pelorus/internal/agent/streamer"
-	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
-	"github.com/pelorusdb/pelorus/internal/agent/watchdog"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -76,6 +66,10 @@ type Deps struct {
 
 // Agent manages one MySQL or MariaDB server.
 type Agent struct {
+	// role is the state that changes while the agent runs. services is fixed once it has started.
+	role roleState
+	services
+
 	cfg   Config
 	creds credentials.Credentials
 	log   *slog.Logger
@@ -109,33 +103,19 @@ type Agent struct {
 	// newTablet receives the result for isNewTablet and is then closed.
 	newTablet chan bool
 
-	lease  *keeper.Keeper
-	peers  *peers.Peers
-	rejoin *rejoin.Rejoin
 	// rewinder is nil for an adopted server. It is guarded by op.
 	rewinder *rewind.Rewinder
 	// fenceDB is a connection pool reserved for fencing after the lease lapses, so other work
 	// cannot delay the fence.
-	fenceDB  *dba.DB
-	redo     *txresolver.Resolver
-	streamer *streamer.Streamer
-	// definitions serves `schema diff`.
-	definitions *definitions.Service
-	backups     *backups.Service
-	// archiver is nil without backup storage.
-	archiver    *archiver.Archiver
-	reconnector *repl.Reconnector
-	reader      *health.Reader
-	hub         *health.Hub
-	metrics     *health.Metrics
-	registry    *prometheus.Registry
-	started     time.Time
-	hostMonitor *health.HostMonitor
-	fitness     *fitness.Monitor
-	events      *events.Manager
+	fenceDB *dba.DB
 	// applyingObjects is held during ApplyObjects.
 	applyingObjects chan struct{}
-	watchdog        *watchdog.Watchdog
+
+	reader   *health.Reader
+	hub      *health.Hub
+	metrics  *health.Metrics
+	registry *prometheus.Registry
+	started  time.Time
 	// hidden lists the status fields that are omitted from responses.
 	hidden []presence.Path
 
@@ -150,39 +130,6 @@ type Agent struct {
 	killedInTerm atomic.Uint64
 	// setupCheckedAt is when the server's setup was last verified. It is guarded by op.
 	setupCheckedAt time.Time
-
-	mu sync.Mutex
-	// voter tracks the lease grants that this tablet has given to the shard's primary.
-	voter *lease.Voter
-	// repl is nil until the server first responds.
-	repl *repl.Repl
-	// grantedDB is the database on which the accounts have been granted privileges.
-	grantedDB string
-	// reconciled is the desired state applied by the last successful reconcile pass.
-	reconciled desiredState
-	view       *topo.ShardView
-	keyspace   *topov1.Keyspace
-	// latestShard is the shard record that was fetched when a request carried a newer term than
-	// view.
-	latestShard *topov1.Shard
-	// ownType is the tablet type according to the agent itself.
-	ownType topov1.TabletType
-	// roleKnown is true once ownType and fenceReason are valid.
-	roleKnown bool
-	// fenceReason explains why the server is fenced. It is empty if the server is not fenced.
-	fenceReason string
-	// down is true if the server was asked to stay down for the lifetime of this agent process.
-	down    bool
-	primary string
-	// tempSource is the source that the server replicates from instead of the primary, or nil.
-	tempSource *tempSource
-	withheld   withheldAcks
-	// ready is true if the server has the role that the topology assigns to it.
-	ready     bool
-	lastError string
-	// heartbeatDone is closed when the latest heartbeat write finishes. It is nil before the first
-	// heartbeat.
-	heartbeatDone chan struct{}
 }
 
 // Run runs the agent until ctx is done or a fatal error occurs. It leaves the server untouched when
@@ -225,7 +172,8 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	runGuards := a.guardTopology(deps, log)
 	a.redo = a.newResolver()
 	defer a.redo.Close()
-	a.streamer, a.definitions = a.newStreamer(), definitions.New(a.db, a.cfg.Keyspace, a.database, a.log)
+	a.streamer = a.newStreamer()
+	a.definitions = definitions.New(a.db, a.cfg.Keyspace, a.database, a.log)
 	if err := a.setUpBackups(); err != nil {
 		return err
 	}
@@ -236,36 +184,22 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return a.serve(ctx, listener) })
 	empty := a.srv != nil && !a.srv.Initialized()
-	group.Go(func() error { a.detectNewTablet(ctx); return a.register(ctx, listener, empty) })
-	group.Go(func() error { runGuards(ctx, listener); return nil })
-	group.Go(func() error { a.watchTopology(ctx); return nil })
-	group.Go(func() error { a.lease.Run(ctx); return nil })
-	group.Go(func() error { a.peers.Run(ctx); return nil })
-	group.Go(func() error { a.reconcileLoop(ctx); return nil })
-	group.Go(func() error { a.statusLoop(ctx); return nil })
-	group.Go(func() error { a.heartbeatLoop(ctx); return nil })
-	group.Go(func() error { a.ackLoop(ctx); return nil })
-	group.Go(func() error { a.publishFitnessLoop(ctx); return nil })
-	group.Go(func() error { a.accountsLoop(ctx); return nil })
-	group.Go(func() error { a.events.Run(ctx); return nil })
-	group.Go(func() error { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate); return nil })
-	group.Go(func() error { a.watchdog.Run(ctx); return nil })
-	group.Go(func() error { a.redo.Run(ctx); return nil })
-	group.Go(func() error { a.rejoin.Run(ctx); return nil })
-	group.Go(func() error { a.reconnector.Run(ctx); return nil })
-	group.Go(func() error { a.streamer.Run(ctx); return nil })
-	group.Go(func() error { a.definitions.Run(ctx); return nil })
-	group.Go(func() error { a.backups.Run(ctx); return nil })
-	if a.archiver != nil {
-		group.Go(func() error { a.archiver.Run(ctx); return nil })
+	group.Go(func() error {
+		// Registration creates the record whose absence marks a new tablet.
+		a.detectNewTablet(ctx)
+		return a.register(ctx, listener, empty)
+	})
+	group.Go(func() error {
+		runGuards(ctx, listener)
+		return nil
+	})
+	for _, run := range a.backgroundTasks() {
+		group.Go(func() error {
+			run(ctx)
+			return nil
+		})
 	}
 	go a.checkDeployment(ctx) // it reads a file, and a stalled disk must not delay the exit
-	if a.srv != nil {
-		group.Go(func() error { a.hostMonitor.WatchDisk(ctx, a.cfg.Dir, a.log); return nil })
-		group.Go(func() error { a.restartHungServer(ctx); return nil })
-		group.Go(func() error { a.watchServer(ctx); return nil })
-		group.Go(func() error { a.serverTLS.Run(ctx, a.db, a.srv.Binary().Flavor.IsMariaDB(), a.log); return nil })
-	}
 	err = group.Wait()
 	if errors.Is(err, context.Canceled) {
 		return nil
@@ -323,9 +257,10 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		op:      make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1),
 		opened:    make(chan struct{}, 1),
 		newTablet: make(chan bool, 1), applyingObjects: make(chan struct{}, 1),
-		hub: health.NewHub(), registry: obs.NewRegistry("tablet"), hostMonitor: health.NewHostMonitor(),
-		hidden: hidden,
-		voter:  lease.NewVoter(keeper.Boottime()),
+		hub: health.NewHub(), registry: obs.NewRegistry("tablet"),
+		services: services{hostMonitor: health.NewHostMonitor()},
+		hidden:   hidden,
+		role:     roleState{voter: lease.NewVoter(keeper.Boottime())},
 	}
 	if err := a.openSecurity(); err != nil {
 		return nil, err
@@ -358,12 +293,13 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		Network: network, Addr: addr, User: creds.DBA.User, Passwords: a.accounts.password.Candidates,
 	}
 	a.db, a.fenceDB = dba.Open(dbConfig), dba.Open(dbConfig)
-	a.provisioner, a.accountLock = bootstrap.NewProvisioner(a.db, creds, a.srv == nil),
-		bootstrap.NewAccountLock(a.db, creds.App.User)
+	a.provisioner = bootstrap.NewProvisioner(a.db, creds, a.srv == nil)
+	a.accountLock = bootstrap.NewAccountLock(a.db, creds.App.User)
 	a.reconnector = repl.NewReconnector(creds.DBA, a.runUnlessReceiverHeld, a.log)
 	a.reader = health.NewReader(a.db, dir, creds.App.User)
 	a.watchdog = a.newWatchdog(dbConfig)
-	a.fitness, a.events = a.newFitness(), a.newEvents()
+	a.fitness = a.newFitness()
+	a.events = a.newEvents()
 	a.metrics = health.NewMetrics(a.registry, cfg.Alias, cfg.Keyspace, cfg.Shard)
 	return a, nil
 }
@@ -454,70 +390,6 @@ func (a *Agent) tabletRecord(l net.Listener) (*topov1.Tablet, error) {
 	return rec, nil
 }
 
-// watchTopology caches the latest shard view and keyspace record. The cached values stay in use
-// while the topology is unreachable.
-func (a *Agent) watchTopology(ctx context.Context) {
-	shards, keyspaces := a.topo.WatchShard(ctx, a.cfg.Keyspace, a.cfg.Shard),
-		a.topo.WatchKeyspaceRecord(ctx, a.cfg.Keyspace)
-	for shards != nil || keyspaces != nil {
-		select {
-		case view, ok := <-shards:
-			if !ok {
-				shards = nil
-				continue
-			}
-			a.updateShardView(ctx, view)
-		case rec, ok := <-keyspaces:
-			if !ok {
-				keyspaces = nil
-			}
-			a.updateKeyspace(rec)
-		}
-		if !a.isReconciled() {
-			a.triggerReconcile()
-		}
-	}
-}
-
-// isReconciled reports whether the last reconcile pass applied the current desired state.
-func (a *Agent) isReconciled() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.ready && a.view != nil && a.view.Tablets[a.cfg.Alias].GetType() == a.ownType &&
-		a.reconciled == computeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State()).WithTempSource(
-			a.tempSource, time.Now())
-}
-
-// updateShardView stores a new shard view. If the keyspace record is not cached yet, it first tries
-// to read it, so that the agent does not act without the keyspace's policy.
-func (a *Agent) updateShardView(ctx context.Context, view *topo.ShardView) {
-	if _, keyspace := a.shardView(); keyspace == nil {
-		read, cancel := context.WithTimeout(ctx, topoTimeout)
-		defer cancel()
-		if keyspace, _, err := a.topo.Keyspace(read, a.cfg.Keyspace); err == nil {
-			a.updateKeyspace(keyspace)
-		}
-	}
-	a.mu.Lock()
-	if a.view == nil {
-		a.termCheck.update(func() { a.termCheck.resumed = viewTerm(view) })
-	}
-	a.view = view
-	a.mu.Unlock()
-	others := peerTablets(a.cfg.Alias, view)
-	a.lease.SetPeers(slices.Sorted(maps.Keys(others)))
-	a.peers.Set(others)
-}
-
-// updateKeyspace stores the keyspace record unless it is nil.
-func (a *Agent) updateKeyspace(rec *topov1.Keyspace) {
-	if rec != nil {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		a.keyspace = rec
-	}
-}
-
 // triggerReconcile requests an immediate reconcile pass.
 func (a *Agent) triggerReconcile() {
 	select {
@@ -557,9 +429,9 @@ func (a *Agent) database() string {
 	if a.cfg.DBName != "" {
 		return a.cfg.DBName
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if name := a.keyspace.GetDbName(); name != "" {
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	if name := a.role.keyspace.GetDbName(); name != "" {
 		return name
 	}
 	return a.cfg.Keyspace
@@ -573,22 +445,4 @@ func (a *Agent) checkDatabaseName() error {
 			"the keyspace with \"pelorus keyspace create --db-name\"", a.database(), name)
 	}
 	return nil
-}
-
-func (a *Agent) currentRepl() (*repl.Repl, error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.repl == nil {
-		return nil, errors.New("the server has not responded yet")
-	}
-	return a.repl, nil
-}
-
-// setStopped records whether the server must stay down, and whether that persists across agent
-// restarts.
-func (a *Agent) setStopped(down, persist bool) error {
-	a.mu.Lock()
-	a.down = down
-	a.mu.Unlock()
-	return a.stateFile.Update(func(st *statefile.State) { st.Stopped = persist })
 }

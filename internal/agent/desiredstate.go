@@ -106,8 +106,11 @@ type tempSource struct {
 // WithTempSource returns d with its source replaced. It returns d unchanged unless d is a replica
 // and source is unexpired, belongs to the same term and is not the primary.
 func (d desiredState) WithTempSource(source *tempSource, now time.Time) desiredState {
-	if source == nil || d.Role != roleReplica || source.Term != d.Term || source.Source == d.Primary ||
-		now.After(source.Until) {
+	if source == nil || d.Role != roleReplica {
+		return d
+	}
+	obsolete := source.Term != d.Term || now.After(source.Until)
+	if obsolete || source.Source == d.Primary {
 		return d
 	}
 	d.Host, d.Port, d.Acks, d.TemporarySource = source.Host, source.Port, source.Acks, true

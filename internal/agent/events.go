@@ -7,7 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/events"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
@@ -24,21 +24,21 @@ func (a *Agent) newEvents() *events.Manager {
 // eventsMode derives the mode of the event scheduler from the tablet's role.
 func (a *Agent) eventsMode() (events.Mode, *flavor.Flavor) {
 	last, _ := a.hub.Last()
-	a.mu.Lock()
-	defer a.mu.Unlock()
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
 	switch {
-	case a.repl == nil || !a.roleKnown || !last.GetServer().GetResponding():
+	case a.role.repl == nil || !a.role.known || !last.GetServer().GetResponding():
 		return events.Ignore, nil
-	case a.fenceReason != "":
-		return events.Stop, a.repl.Flavor()
-	case a.ownType != topov1.TabletType_TABLET_TYPE_PRIMARY || a.view == nil:
+	case a.role.fenceReason != "":
+		return events.Stop, a.role.repl.Flavor()
+	case a.role.ownType != topov1.TabletType_TABLET_TYPE_PRIMARY || a.role.view == nil:
 		return events.Ignore, nil
-	case isNonServing(a.view.Shard):
-		return events.Stop, a.repl.Flavor()
-	case a.srv == nil && a.view.Shard.GetTerm() == 1: // adoption must not start dormant events
-		return events.Inherit, a.repl.Flavor()
+	case isNonServing(a.role.view.Shard):
+		return events.Stop, a.role.repl.Flavor()
+	case a.srv == nil && a.role.view.Shard.GetTerm() == 1: // adoption must not start dormant events
+		return events.Inherit, a.role.repl.Flavor()
 	}
-	return events.Run, a.repl.Flavor()
+	return events.Run, a.role.repl.Flavor()
 }
 
 // awaitEventWrites waits for the event manager's last write after the tablet has lost its role.

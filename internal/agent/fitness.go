@@ -12,7 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/fitness"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -130,17 +130,17 @@ func (s *service) SetDivergence(
 }
 
 func (a *Agent) ackState() withheldAcks {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.withheld
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	return a.role.withheld
 }
 
 // resumeAcks stops withholding ACKs. Call it before anything enables them on the server.
 func (a *Agent) resumeAcks() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.withheld.term != 0 {
-		a.withheld = withheldAcks{resumedAt: time.Now()}
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	if a.role.withheld.term != 0 {
+		a.role.withheld = withheldAcks{resumedAt: time.Now()}
 		a.log.Info("acks_resumed")
 		a.triggerReconcile()
 	}
@@ -148,22 +148,24 @@ func (a *Agent) resumeAcks() {
 
 // replicateFrom calls rp.ReplicateFrom, without ACKs while they are withheld.
 func (a *Agent) replicateFrom(ctx context.Context, rp *repl.Repl, source repl.Source) (changed bool, err error) {
-	a.mu.Lock()
-	if a.withheld.term != 0 && a.withheld.term != source.Term {
-		a.withheld = withheldAcks{}
+	a.role.mu.Lock()
+	if a.role.withheld.term != 0 && a.role.withheld.term != source.Term {
+		a.role.withheld = withheldAcks{}
 	}
-	before := a.withheld
-	a.mu.Unlock()
+	before := a.role.withheld
+	a.role.mu.Unlock()
 	source.Acks = source.Acks && before.term == 0
 	changed, err = rp.ReplicateFrom(ctx, source)
-	if before.term == 0 || !changed && (err != nil || before.acknowledged != nil) {
+	withholding := before.term != 0
+	positionMissing := err == nil && before.acknowledged == nil
+	if !withholding || (!changed && !positionMissing) {
 		return changed, err
 	}
 	position, cause := rp.AcknowledgedPosition(ctx)
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.withheld == before {
-		a.withheld.acknowledged = position
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	if a.role.withheld == before {
+		a.role.withheld.acknowledged = position
 	}
 	return changed, cmp.Or(err, cause)
 }
@@ -176,7 +178,8 @@ func (a *Agent) ackLoop(ctx context.Context) {
 		view, keyspace := a.shardView()
 		state := a.stateFile.State()
 		d := computeDesiredState(a.cfg.Alias, view, keyspace, state)
-		if own.GetFitness() == nil || d.Role != roleReplica || !d.Acks || state.ReceiverHeld(d.Term) {
+		shouldAcknowledge := d.Role == roleReplica && d.Acks
+		if own.GetFitness() == nil || !shouldAcknowledge || state.ReceiverHeld(d.Term) {
 			continue
 		}
 		switch w := a.ackState(); {
@@ -200,9 +203,9 @@ func (a *Agent) ackLoop(ctx context.Context) {
 }
 
 func (a *Agent) withholdAcks(term uint64) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.withheld = withheldAcks{term: term}
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	a.role.withheld = withheldAcks{term: term}
 	a.log.Info("acks_withheld", "term", term)
 	a.triggerReconcile()
 }

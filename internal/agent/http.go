@@ -54,9 +54,9 @@ func (a *Agent) measureCalls() connect.UnaryInterceptorFunc {
 
 // healthz reports success only if the server has its assigned role and enough free disk space.
 func (a *Agent) healthz(w http.ResponseWriter, _ *http.Request) {
-	a.mu.Lock()
-	ready, why := a.ready, a.lastError
-	a.mu.Unlock()
+	a.role.mu.Lock()
+	ready, why := a.role.ready, a.role.lastError
+	a.role.mu.Unlock()
 	if ready {
 		last, _ := a.hub.Last()
 		if s := last.GetServer(); s != nil && s.DiskFreeBytes != nil && s.GetDiskFreeBytes() < a.cfg.MinFreeBytes {

@@ -163,11 +163,11 @@ func (s *service) ConfirmLeadership(
 	if err := a.stateFile.Update(func(st *statefile.State) { st.ObserveTerm(term, "") }); err != nil {
 		return nil, internalError(err)
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
 	resp := &tabletv1.ConfirmLeadershipResponse{}
 	st := a.stateFile.State()
-	grant, refusal := a.voter.Grant(keeper.Boottime(), term, lease.TermState{Seen: st.Term, Revoked: st.RevokedTerm})
+	grant, refusal := a.role.voter.Grant(keeper.Boottime(), term, lease.TermState{Seen: st.Term, Revoked: st.RevokedTerm})
 	if refusal == "" {
 		resp.ConfirmedFor = durationpb.New(grant)
 	} else {
@@ -241,9 +241,9 @@ func viewTerm(view *topo.ShardView) uint64 {
 // so an unknown term is checked against it. While the topology is unreachable, the next term is
 // accepted unchecked, because a newly promoted primary may need this tablet's lease grant.
 func (a *Agent) validateTerm(ctx context.Context, term uint64) error {
-	a.mu.Lock()
-	known := max(a.stateFile.State().Term, viewTerm(a.view))
-	a.mu.Unlock()
+	a.role.mu.Lock()
+	known := max(a.stateFile.State().Term, viewTerm(a.role.view))
+	a.role.mu.Unlock()
 	if term <= known {
 		return nil
 	}
@@ -252,9 +252,9 @@ func (a *Agent) validateTerm(ctx context.Context, term uint64) error {
 	record, _, err := a.topo.Shard(ctx, a.cfg.Keyspace, a.cfg.Shard)
 	switch {
 	case err == nil && term <= record.GetTerm():
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		a.latestShard = record
+		a.role.mu.Lock()
+		defer a.role.mu.Unlock()
+		a.role.latestShard = record
 		return nil
 	case err == nil:
 		return connect.NewError(connect.CodeFailedPrecondition,
@@ -273,12 +273,12 @@ func (a *Agent) validateTerm(ctx context.Context, term uint64) error {
 // shouldLockAppAccount reports whether the application account must be locked on a server promoted
 // in term, according to the newest shard record that the agent has seen.
 func (a *Agent) shouldLockAppAccount(term uint64) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.latestShard.GetTerm() >= term && viewTerm(a.view) < term {
-		return isNonServing(a.latestShard)
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	if a.role.latestShard.GetTerm() >= term && viewTerm(a.role.view) < term {
+		return isNonServing(a.role.latestShard)
 	}
-	return a.view != nil && isNonServing(a.view.Shard)
+	return a.role.view != nil && isNonServing(a.role.view.Shard)
 }
 
 // resumeAfterAbandonedReparent undoes a demotion, a receiver hold or a revocation if no reparent is
@@ -286,9 +286,9 @@ func (a *Agent) shouldLockAppAccount(term uint64) bool {
 // rollback, or been unsure of the outcome. This is safe because the shard record still has the same
 // term, so no other tablet is primary, and a later reparent must contact this tablet again.
 func (a *Agent) resumeAfterAbandonedReparent(ctx context.Context) {
-	a.mu.Lock()
-	term := viewTerm(a.view)
-	a.mu.Unlock()
+	a.role.mu.Lock()
+	term := viewTerm(a.role.view)
+	a.role.mu.Unlock()
 	seen, last := a.stateFile.Revocations()
 	st := a.stateFile.State()
 	ended := st.ReceiverHeld(term) || st.Demoted(term) || st.RevokedTerm == term
@@ -313,15 +313,15 @@ func (a *Agent) resumeAfterAbandonedReparent(ctx context.Context) {
 
 // grantRemaining returns how long this tablet's earlier lease grants may remain valid.
 func (a *Agent) grantRemaining() time.Duration {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.voter.Remaining(keeper.Boottime())
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	return a.role.voter.Remaining(keeper.Boottime())
 }
 
 // reportLeaseGrants adds this tablet's lease grant and revoked term to the status. The caller must
-// hold a.mu.
+// hold a.role.mu.
 func (a *Agent) reportLeaseGrants(s *tabletv1.LeaseStatus) {
-	if term, left, ok := a.voter.ActiveGrant(keeper.Boottime()); ok {
+	if term, left, ok := a.role.voter.ActiveGrant(keeper.Boottime()); ok {
 		s.GrantedTerm, s.GrantedLeft = &term, durationpb.New(left)
 	}
 	if term := a.stateFile.State().RevokedTerm; term > 0 {

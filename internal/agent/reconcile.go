@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
@@ -52,10 +52,10 @@ func (a *Agent) recordReconcileResult(ctx context.Context, err error) {
 	if err != nil {
 		text = err.Error()
 	}
-	a.mu.Lock()
-	changed := a.lastError != text
-	a.lastError, a.ready = text, a.ready && err == nil
-	a.mu.Unlock()
+	a.role.mu.Lock()
+	changed := a.role.lastError != text
+	a.role.lastError, a.role.ready = text, a.role.ready && err == nil
+	a.role.mu.Unlock()
 	a.deployment.initializing.Store(false)
 	if changed && ctx.Err() == nil {
 		if err != nil {
@@ -73,12 +73,12 @@ func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) err
 	}
 	defer end()
 	a.resumeAfterAbandonedReparent(ctx)
-	a.mu.Lock()
+	a.role.mu.Lock()
 	state := a.stateFile.State()
-	d := computeDesiredState(a.cfg.Alias, a.view, a.keyspace, state).WithTempSource(a.tempSource, time.Now())
-	stopped, primaryID := state.Stopped || a.down, statefile.PrimaryID(a.cfg.Keyspace, a.cfg.Shard, d.Primary)
-	a.primary = d.Primary
-	a.mu.Unlock()
+	d := computeDesiredState(a.cfg.Alias, a.role.view, a.role.keyspace, state).WithTempSource(a.role.tempSource, time.Now())
+	stopped, primaryID := state.Stopped || a.role.down, statefile.PrimaryID(a.cfg.Keyspace, a.cfg.Shard, d.Primary)
+	a.role.primary = d.Primary
+	a.role.mu.Unlock()
 	if stopped {
 		if a.serverDown() { // clients may be connected until it exits
 			a.lease.Resign()
@@ -96,9 +96,9 @@ func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) err
 	go func() { persisted <- a.stateFile.TryRecordTerm(d.Term, primaryID) }()
 	err = errors.Join(a.fitness.Flush(), a.applyDesiredState(ctx, d, r))
 	if err = errors.Join(err, <-persisted); err == nil {
-		a.mu.Lock()
-		a.reconciled = d
-		a.mu.Unlock()
+		a.role.mu.Lock()
+		a.role.reconciled = d
+		a.role.mu.Unlock()
 	}
 	return err
 }
@@ -280,9 +280,9 @@ func (a *Agent) isNewTablet(ctx context.Context) bool {
 // that the setup is intact.
 func (a *Agent) ensureSetup(ctx context.Context) error {
 	database := a.database()
-	a.mu.Lock()
-	known, granted := a.repl, a.grantedDB
-	a.mu.Unlock()
+	a.role.mu.Lock()
+	known, granted := a.role.repl, a.role.grantedDB
+	a.role.mu.Unlock()
 	if known != nil && granted == database {
 		if time.Since(a.setupCheckedAt) < a.cfg.ReconcileInterval/2 { // checked recently; do not delay a role change
 			return nil
@@ -317,9 +317,9 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	if a.srv != nil {
 		rp.WithIdentity(a.srv).WithRelayLogFiles(a.srv)
 	}
-	a.mu.Lock()
-	a.repl, a.grantedDB = rp, database
-	a.mu.Unlock()
+	a.role.mu.Lock()
+	a.role.repl, a.role.grantedDB = rp, database
+	a.role.mu.Unlock()
 	a.reader.SetFlavor(fl)
 	return nil
 }
@@ -566,9 +566,9 @@ func (a *Agent) demoted(term uint64) bool {
 }
 
 func (a *Agent) setTempSource(source *tempSource) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.tempSource = source
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	a.role.tempSource = source
 }
 
 // markDemoted records that the server is no longer primary. This also applies to a server that is
@@ -598,35 +598,35 @@ func (a *Agent) signalOpened() {
 
 // markWritable records that the server is the writable primary.
 func (a *Agent) markWritable() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.fenceReason != "" {
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	if a.role.fenceReason != "" {
 		a.signalOpened()
 	}
-	a.fenceReason, a.ownType, a.roleKnown = "", topov1.TabletType_TABLET_TYPE_PRIMARY, true
+	a.role.fenceReason, a.role.ownType, a.role.known = "", topov1.TabletType_TABLET_TYPE_PRIMARY, true
 }
 
 func (a *Agent) setReady(ready bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.ready = ready
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	a.role.ready = ready
 }
 
 func (a *Agent) setFence(reason string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.fenceReason = reason
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	a.role.fenceReason = reason
 }
 
 func (a *Agent) setOwnType(t topov1.TabletType) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.ownType, a.roleKnown = t, true
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	a.role.ownType, a.role.known = t, true
 }
 
 // shardView returns the last view and the keyspace's record; both may be nil.
 func (a *Agent) shardView() (*topo.ShardView, *topov1.Keyspace) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.view, a.keyspace
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	return a.role.view, a.role.keyspace
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
 // cloneInstallTimeout bounds one attempt to replace the server's data with a clone, including the
@@ -43,9 +43,9 @@ func (t rejoinAdapter) PeerClient(p *topov1.Tablet) tabletv1connect.TabletServic
 
 func (t rejoinAdapter) ReplicationSource() (rejoin.Primary, error) {
 	a := t.agent
-	a.mu.Lock()
-	d := computeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State())
-	a.mu.Unlock()
+	a.role.mu.Lock()
+	d := computeDesiredState(a.cfg.Alias, a.role.view, a.role.keyspace, a.stateFile.State())
+	a.role.mu.Unlock()
 	if d.Role != roleReplica {
 		return rejoin.Primary{}, fmt.Errorf("the tablet has no primary to replicate from: %s", d.Describe())
 	}
@@ -70,7 +70,7 @@ func (a *Agent) resetServerCache() {
 	a.db.Reset()
 	a.accountLock.Invalidate()
 	a.fenceDB.Reset()
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.repl, a.grantedDB = nil, ""
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	a.role.repl, a.role.grantedDB = nil, ""
 }

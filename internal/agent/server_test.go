@@ -21,8 +21,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -476,7 +476,8 @@ func TestDemoteDownServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := &Agent{
-		cfg: Config{Alias: "zone1-101"}, srv: srv, ownType: topov1.TabletType_TABLET_TYPE_PRIMARY, roleKnown: true,
+		cfg: Config{Alias: "zone1-101"}, srv: srv,
+		role: roleState{ownType: topov1.TabletType_TABLET_TYPE_PRIMARY, known: true},
 	}
 	a.watchdog = a.newWatchdog(dba.Config{})
 	if a.stateFile, err = statefile.Open(t.TempDir()); err != nil {
@@ -487,10 +488,10 @@ func TestDemoteDownServer(t *testing.T) {
 	}
 	_, err = (&service{agent: a}).Demote(t.Context(),
 		connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(4)}))
-	if connect.CodeOf(err) != connect.CodeUnavailable || a.ownType != topov1.TabletType_TABLET_TYPE_SPARE ||
-		a.fenceReason == "" || !a.demoted(4) {
+	if connect.CodeOf(err) != connect.CodeUnavailable || a.role.ownType != topov1.TabletType_TABLET_TYPE_SPARE ||
+		a.role.fenceReason == "" || !a.demoted(4) {
 		t.Errorf("error %v, type %v, fence reason %q, persistent state %+v",
-			err, a.ownType, a.fenceReason, a.stateFile.State())
+			err, a.role.ownType, a.role.fenceReason, a.stateFile.State())
 	}
 }
 

@@ -15,8 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
@@ -226,9 +226,9 @@ func (s *service) StopServer(
 // isPrimary reports whether the tablet considers itself primary, whether or not its server is
 // writable.
 func (a *Agent) isPrimary() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.ownType == topov1.TabletType_TABLET_TYPE_PRIMARY
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	return a.role.ownType == topov1.TabletType_TABLET_TYPE_PRIMARY
 }
 
 // terminate asks the server to shut down and marks it as stopped. persistErr is set if the mark
@@ -512,8 +512,8 @@ func (s *service) SetSemiSync(
 	a, term, changed := s.agent, req.Msg.GetTerm(), false
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
 		view, _ := a.shardView()
-		isPrimary := view != nil && view.Shard.GetTerm() == term && view.Shard.GetPrimary() == a.cfg.Alias &&
-			!a.demoted(term)
+		elected := view != nil && view.Shard.GetTerm() == term && view.Shard.GetPrimary() == a.cfg.Alias
+		isPrimary := elected && !a.demoted(term)
 		switch {
 		case req.Msg.Source != nil && (!isPrimary || req.Msg.Replica != nil):
 			return fmt.Errorf("source-side semi-sync can be set only on the primary of term %d, and not together "+

@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/suspend"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/version"
@@ -134,32 +134,32 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	a.reportAccounts(s)
 	a.deployment.report(s)
 	s.EventsError = new(a.events.Problem())
-	a.mu.Lock()
+	a.role.mu.Lock()
 	a.reportLeaseGrants(s.Lease)
 	known := a.stateFile.State()
 	s.Term = &known.Term
-	s.WritesSuspended = proto.Bool(a.fenceReason == suspend.Reason)
+	s.WritesSuspended = proto.Bool(a.role.fenceReason == suspend.Reason)
 	if s.TermPrimary = known.PrimaryOf(a.cfg.Keyspace, a.cfg.Shard); s.TermPrimary == nil {
 		s.Unknowns["term_primary"] = "the shard record has not been read since this term began"
 	}
-	if a.roleKnown {
-		own := a.ownType
-		s.OwnType, s.Fenced, s.FenceReason = &own, proto.Bool(a.fenceReason != ""), proto.String(a.fenceReason)
+	if a.role.known {
+		own := a.role.ownType
+		s.OwnType, s.Fenced, s.FenceReason = &own, proto.Bool(a.role.fenceReason != ""), proto.String(a.role.fenceReason)
 	} else {
 		for _, f := range []string{"own_type", "fenced", "fence_reason"} {
 			s.Unknowns[f] = "the agent has not determined its role yet"
 		}
 	}
-	if a.view != nil {
-		if t, ok := a.view.Tablets[a.cfg.Alias]; ok && t.Type != nil {
+	if a.role.view != nil {
+		if t, ok := a.role.view.Tablets[a.cfg.Alias]; ok && t.Type != nil {
 			s.TopoType = t.Type
 		}
-		if p := a.view.Shard.GetPrimary(); p != "" {
+		if p := a.role.view.Shard.GetPrimary(); p != "" {
 			s.PrimaryAlias = proto.String(p)
 		}
 	}
-	s.Server.LastError = proto.String(a.lastError)
-	a.mu.Unlock()
+	s.Server.LastError = proto.String(a.role.lastError)
+	a.role.mu.Unlock()
 	if s.TopoType == nil {
 		s.Unknowns["topo_type"] = "the topology has not been read, or has no record of this tablet"
 	}
@@ -201,13 +201,13 @@ func (a *Agent) heartbeatLoop(ctx context.Context) {
 		case <-ticker.C:
 		}
 		isPrimary := a.isWritablePrimary()
-		a.mu.Lock()
+		a.role.mu.Lock()
 		term := a.stateFile.State().Term
 		ended := make(chan struct{})
 		if isPrimary {
-			a.heartbeatDone = ended
+			a.role.heartbeatDone = ended
 		}
-		a.mu.Unlock()
+		a.role.mu.Unlock()
 		if !isPrimary {
 			a.hostMonitor.ResetCommit()
 			continue
@@ -226,7 +226,7 @@ func (a *Agent) heartbeatLoop(ctx context.Context) {
 // lastHeartbeat returns a channel that is closed when the latest heartbeat write finishes, or nil
 // before the first heartbeat.
 func (a *Agent) lastHeartbeat() <-chan struct{} {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.heartbeatDone
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	return a.role.heartbeatDone
 }

@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"github.com/pelorusdb/pelorus/internal/agent/streamer"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
@@ -33,18 +33,18 @@ func (a *Agent) newStreamer() *streamer.Streamer {
 
 // isWritablePrimary reports whether the server is the primary and is not fenced.
 func (a *Agent) isWritablePrimary() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.ready && a.ownType == topov1.TabletType_TABLET_TYPE_PRIMARY && a.fenceReason == ""
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	return a.role.ready && a.role.ownType == topov1.TabletType_TABLET_TYPE_PRIMARY && a.role.fenceReason == ""
 }
 
 // isDemotedPrimary reports whether this tablet has been demoted and the next term has not started
 // yet.
 func (a *Agent) isDemotedPrimary() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.view != nil && a.view.Shard.GetPrimary() == a.cfg.Alias &&
-		a.stateFile.State().Demoted(a.view.Shard.GetTerm())
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	return a.role.view != nil && a.role.view.Shard.GetPrimary() == a.cfg.Alias &&
+		a.stateFile.State().Demoted(a.role.view.Shard.GetTerm())
 }
 
 // reportStreams adds the state of the account lock and of the data movement streams to the status.

@@ -15,9 +15,8 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
-
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/fitness"
@@ -27,8 +26,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -44,7 +43,8 @@ func newBareAgent(t *testing.T) (*Agent, *service, *partitionableStore) {
 	a := &Agent{
 		cfg: Config{Alias: "zone1-101", Keyspace: "shop", Shard: "-80", Dir: t.TempDir()},
 		log: slog.New(slog.NewTextHandler(io.Discard, nil)), topo: topo.New(topoStore),
-		op: make(chan struct{}, 1), wake: make(chan struct{}, 1), voter: lease.NewVoter(keeper.Boottime()),
+		op: make(chan struct{}, 1), wake: make(chan struct{}, 1),
+		role: roleState{voter: lease.NewVoter(keeper.Boottime())},
 	}
 	a.watchdog, a.fitness = a.newWatchdog(dba.Config{}), fitness.New(nil, a.cfg.Dir)
 	must := func(err error) {
@@ -203,7 +203,7 @@ func TestValidateTerm(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a, _, topoStore := newBareAgent(t)
 			if tt.seen > 0 {
-				a.view = &topo.ShardView{Shard: &topov1.Shard{Term: &tt.seen}}
+				a.role.view = &topo.ShardView{Shard: &topov1.Shard{Term: &tt.seen}}
 			}
 			if tt.gone {
 				a.cfg.Shard = "80-"
@@ -241,7 +241,7 @@ func TestReconcileDoesNotFenceDuringDemote(t *testing.T) {
 	a, _, _ := newBareAgent(t)
 	a.srv, a.registry = newServer(t, a.cfg.Dir), prometheus.NewRegistry()
 	a.rewinder = a.newRewinder()
-	a.view = &topo.ShardView{
+	a.role.view = &topo.ShardView{
 		Shard: &topov1.Shard{Term: proto.Uint64(5), Primary: &a.cfg.Alias},
 		Tablets: map[string]*topov1.Tablet{
 			a.cfg.Alias: {Alias: &a.cfg.Alias, Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum()},

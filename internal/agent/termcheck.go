@@ -65,7 +65,12 @@ func (a *Agent) checkTermCurrent(ctx context.Context, term uint64) (err error) {
 		}
 	})
 	view, keyspace := a.shardView()
-	if view == nil || a.guard.Checkpoint().Cluster == "" || a.lease.Holds(term) || !restarted && !a.lease.Lapsed(term) {
+	if view == nil || a.guard.Checkpoint().Cluster == "" {
+		return nil
+	}
+	// Another tablet can have become primary only while this one was not confirming its term.
+	interrupted := restarted || a.lease.Lapsed(term)
+	if a.lease.Holds(term) || !interrupted {
 		return nil
 	}
 	statuses := a.peerTerms(ctx, view)

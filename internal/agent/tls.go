@@ -43,7 +43,8 @@ type sourceSecurity struct{ *Agent }
 // SourceTLS implements repl.Security. Managed servers verify each other even on loopback.
 func (a sourceSecurity) SourceTLS(ctx context.Context, addr string) (encrypt bool, caFile string, _ error) {
 	managed := a.serverTLS != nil && !a.isAdoptedServer(addr)
-	if !a.node.VerifiesServer(addr) && (!managed || a.node.Mode() != transport.Required || a.node.ExemptsServer(addr)) {
+	verifiesPeer := managed && a.node.Mode() == transport.Required && !a.node.ExemptsServer(addr)
+	if !verifiesPeer && !a.node.VerifiesServer(addr) {
 		return managed, "", nil
 	}
 	if a.serverTLS != nil {
@@ -81,7 +82,8 @@ func (a *Agent) isAdoptedServer(addr string) bool {
 // reportServerTLS adds what a client of the server would see, and the state of replication.
 func (a *Agent) reportServerTLS(ctx context.Context, r *transport.Report) {
 	addr := a.ownServerAddr()
-	if r.Mode == transport.Off || a.srv == nil && transport.IsLoopback(addr) && !a.node.VerifiesServer(addr) {
+	adoptedAndLocal := a.srv == nil && transport.IsLoopback(addr)
+	if r.Mode == transport.Off || (adoptedAndLocal && !a.node.VerifiesServer(addr)) {
 		return
 	}
 	switch cert, err := servertls.Verify(ctx, a.node, addr, a.creds.DBA); {

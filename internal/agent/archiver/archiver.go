@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sort"
 	"sync"
 	"time"
@@ -140,8 +141,10 @@ func (a *Archiver) Run(ctx context.Context) {
 		shard, primary := a.cfg.Shard()
 		if !primary {
 			a.update(func() {
-				a.since, a.head, a.archived, a.err = time.Time{}, backup.SegmentRef{}, gtid.Position{},
-					nil
+				a.since = time.Time{}
+				a.head = backup.SegmentRef{}
+				a.archived = gtid.Position{}
+				a.err = nil
 			})
 			failures, unreadable = 0, gtid.Position{}
 			continue
@@ -252,6 +255,7 @@ func (u *uploader) resume(ctx context.Context, shard *topov1.Shard, unreadable g
 		if err != nil {
 			return err
 		}
+		// Continue the chain, unless an earlier session could not read the binlog from there.
 		if position.Known() && gtid.Compare(position, unreadable) != gtid.Equal {
 			run.Chain, run.Parent, run.Fork = last.Run.Chain, last.Run.ID, last != head
 			u.next, u.position = backup.SegmentRef{Run: run, Seq: last.Seq + 1, Time: last.Time}, position
@@ -259,6 +263,7 @@ func (u *uploader) resume(ctx context.Context, shard *topov1.Shard, unreadable g
 			return nil
 		}
 	}
+	// A new chain has a gap before it, and is restorable only from a later backup.
 	run.Chain = run.ID
 	u.next = backup.SegmentRef{Run: run}
 	if !exists && !unreadable.Known() && time.Since(shard.GetCreatedAt().AsTime()) < maxOriginAge {
@@ -318,16 +323,25 @@ func (u *uploader) history(ctx context.Context) (func(gtid.Position) bool, error
 		return nil, err
 	}
 	state, err := gtid.ParseTriples(rows[0][0].String())
-	return func(p gtid.Position) bool {
-		domains, ok := p.Domains()
-		found := 0
-		for _, t := range domains {
-			for _, s := range state {
-				if s.Domain == t.Domain && s.Server == t.Server && s.Seq >= t.Seq {
-					found++
-				}
-			}
+	return func(p gtid.Position) bool { return inBinlogState(state, p) }, err
+}
+
+// inBinlogState reports whether a MariaDB server with this gtid_binlog_state has the transactions
+// of a position.
+func inBinlogState(state []gtid.Triple, p gtid.Position) bool {
+	domains, ok := p.Domains()
+	if !ok {
+		return false
+	}
+	for _, last := range domains {
+		// The sequence number alone proves nothing. After a failover that lost commits, the new
+		// primary gives their numbers to other transactions, under its own server ID.
+		has := slices.ContainsFunc(state, func(s gtid.Triple) bool {
+			return s.Domain == last.Domain && s.Server == last.Server && s.Seq >= last.Seq
+		})
+		if !has {
+			return false
 		}
-		return ok && found == len(domains)
-	}, err
+	}
+	return true
 }

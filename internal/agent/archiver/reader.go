@@ -13,7 +13,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
-	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
@@ -50,9 +49,16 @@ type batch struct {
 	txns   []txn
 }
 
+// eventSource is a binlog stream. Raw and Coordinates describe the event that Next returned last.
+type eventSource interface {
+	Next() (*event.Event, error)
+	Raw() []byte
+	Coordinates() event.Coordinates
+}
+
 // reader divides a binlog stream into batches and indexes them.
 type reader struct {
-	stream *dump.Stream
+	stream eventSource
 	out    chan<- *batch
 	// urgent reports whether to flush without waiting for flushInterval.
 	urgent func() bool
@@ -76,8 +82,8 @@ type openTxn struct {
 	length uint64
 	// begun is true if the transaction ends with a commit and not with its first statement.
 	begun bool
-	// split is true if a piece has been sent.
-	split bool
+	// inPieces is true if a piece has been sent.
+	inPieces bool
 	// changesData is true if it changes a table outside the sidecar database.
 	changesData bool
 	// deletedRedo describes the redo records that it deletes.
@@ -144,7 +150,7 @@ func (r *reader) add(ctx context.Context, e *event.Event) error {
 	if err := r.flush(ctx); err != nil || len(r.batch.events) < maxBatchBytes {
 		return err
 	}
-	t.split = true
+	t.inPieces = true
 	return r.send(ctx, len(r.batch.events))
 }
 
@@ -177,9 +183,12 @@ func (r *reader) commit(ctx context.Context, t *openTxn) error {
 		r.oldest = now
 	}
 	t.end = r.stream.Coordinates()
-	r.batch.txns, r.complete, r.current = append(r.batch.txns, t.txn), len(r.batch.events), nil
-	if t.split || r.complete >= maxBatchBytes || len(r.batch.txns) >= maxBatchTxns ||
-		now.Sub(r.oldest) >= flushInterval {
+	r.batch.txns = append(r.batch.txns, t.txn)
+	r.complete = len(r.batch.events)
+	r.current = nil
+	full := r.complete >= maxBatchBytes || len(r.batch.txns) >= maxBatchTxns
+	// The earlier pieces of a large transaction are already in the next segment's stream.
+	if t.inPieces || full || now.Sub(r.oldest) >= flushInterval {
 		return r.flush(ctx)
 	}
 	return nil

@@ -41,15 +41,7 @@ func (r *Resolver) decide(ctx context.Context, h *header) (redo.Decision, error)
 		return "", err
 	}
 	defer c.Close()
-	v, err := readDecision(ctx, c, h.txnID)
-	if err != nil {
-		return "", fmt.Errorf("read the decision of %s on %s: %w", h.txnID, h.coordinator, err)
-	}
-	if v == "" {
-		v, err = abort(ctx, c, h)
-	} else if v == redo.Commit {
-		err = barrier(ctx, c)
-	}
+	v, err := settle(coordinatorLog{ctx, c, h})
 	if err == nil && v == redo.Abort && !accountLocked { // locking the account already killed the connection
 		err = killCoordinatorConn(ctx, c, h)
 	}
@@ -76,32 +68,28 @@ func (r *Resolver) dialShard(ctx context.Context, shard string) (c *client.Conn,
 	return c, false, err
 }
 
-func readDecision(ctx context.Context, c *client.Conn, txnID string) (redo.Decision, error) {
-	rows, err := query(ctx, c, redo.SelectDecision(txnID))
+// coordinatorLog is the decisionLog of one exchange with the coordinator's primary.
+type coordinatorLog struct {
+	ctx  context.Context
+	conn *client.Conn
+	txn  *header
+}
+
+func (l coordinatorLog) read() (redo.Decision, error) {
+	rows, err := query(l.ctx, l.conn, redo.SelectDecision(l.txn.txnID))
 	if err != nil || len(rows) == 0 {
 		return "", err
 	}
 	return redo.Decision(rows[0][0]), nil
 }
 
-// abort records an abort decision. If a decision was recorded concurrently, it returns that one.
-func abort(ctx context.Context, c *client.Conn, h *header) (redo.Decision, error) {
-	_, err := c.Exec(ctx, redo.InsertDecision(h.txnID, redo.Abort, []string{h.coordinator, h.participant}))
-	switch errno.Of(err) {
-	case errno.DuplicateEntry:
-		v, err := readDecision(ctx, c, h.txnID)
-		if err == nil && v == redo.Commit {
-			err = barrier(ctx, c)
-		}
-		if err == nil && v == "" {
-			err = errUndecided
-		}
-		return v, err
-	case errno.LockWaitTimeout, errno.Deadlock:
-		return "", errUndecided
-	}
-	return redo.Abort, err
+func (l coordinatorLog) insertAbort() error {
+	shards := []string{l.txn.coordinator, l.txn.participant}
+	_, err := l.conn.Exec(l.ctx, redo.InsertDecision(l.txn.txnID, redo.Abort, shards))
+	return err
 }
+
+func (l coordinatorLog) barrier() error { return barrier(l.ctx, l.conn) }
 
 // barrier waits until every commit that is visible on the server has received its semi-sync ACK.
 func barrier(ctx context.Context, c *client.Conn) error {

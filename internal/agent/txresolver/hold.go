@@ -23,11 +23,6 @@ import (
 // may be waiting for a semi-sync ACK.
 var errHoldRemains = errors.New("the transaction has not ended since it got its decision")
 
-// abandonedInHold reports whether the transaction waits for a gateway that is gone or too slow.
-func (h *header) abandonedInHold(t Timings) bool {
-	return h.hold == redo.HoldOrphaned || h.hold == redo.HoldWaiting && h.age >= t.KillAfter
-}
-
 // readHolds sets the hold state of the records.
 func (r *Resolver) readHolds(ctx context.Context, heads []header) error {
 	ids := make([]string, len(heads))

@@ -54,9 +54,11 @@ func (r *Resolver) startJob(h header, opening bool) *job {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	t := r.retries[h.txnID]
-	switch {
-	case r.jobs[h.txnID] != nil, t != nil && time.Now().Before(t.next), r.base.Err() != nil,
-		opening != (r.phase == phaseOpening), r.phase == phaseIdle:
+	backingOff := t != nil && time.Now().Before(t.next)
+	if r.jobs[h.txnID] != nil || backingOff {
+		return nil
+	}
+	if r.base.Err() != nil || !r.phase.allowsJob(opening) {
 		return nil
 	}
 	j := &job{
@@ -94,12 +96,7 @@ func (r *Resolver) finishJob(j *job, v redo.Decision, err error, canceled bool) 
 		if r.retries[id] != nil {
 			t = *r.retries[id]
 		}
-		var failed *replayError
-		t.attempts++
-		t.next, t.err, t.replayFailed = time.Now().Add(retryDelay(t.attempts)), err, errors.As(err, &failed)
-		if errors.Is(err, errBusy) {
-			t.attempts, t.next = 0, time.Now().Add(minRetryDelay)
-		}
+		t = t.after(err, time.Now())
 		r.retries[id] = &t
 	}
 	r.mu.Unlock()
@@ -169,6 +166,7 @@ func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 	}
 	if v != redo.Abort {
 		if j.changed, err = replay(ctx, c, statements); err != nil {
+			// The server is still read-only for this account.
 			j.deferred = errno.Is(err, errno.OptionPrevents)
 			return v, err
 		}
@@ -219,14 +217,15 @@ func (j *job) lock(ctx context.Context) (*client.Conn, []redo.Statement, error) 
 		if err == nil && statements != nil {
 			return c, statements, nil
 		}
-		if errors.Is(err, errBusy) && j.header.age >= j.r.cfg.Timings.KillAfter {
+		if errors.Is(err, errBusy) && j.header.overdue(j.r.cfg.Timings) {
 			j.r.cfg.Log.Warn("txn_given_up", "txn", j.header.txnID, "age", j.header.age.Round(time.Millisecond),
 				"conn", j.header.connID)
 			err = errors.Join(err, j.killHolder(ctx))
 		}
 		_ = c.Close() // nothing was done on it
-		if !j.opening || !errors.Is(err, errBusy) || time.Now().After(limit) ||
-			retry.Sleep(ctx, busyRetryDelay) != nil {
+		// Any other job is simply started again by a later poll.
+		mustWait := j.opening && errors.Is(err, errBusy)
+		if !mustWait || time.Now().After(limit) || retry.Sleep(ctx, busyRetryDelay) != nil {
 			return nil, nil, err
 		}
 	}
@@ -327,7 +326,7 @@ func (j *job) begin(ctx context.Context, c *client.Conn, record []string) ([]red
 		return nil, &replayError{fmt.Errorf("read the redo record of %s: %w", j.header.txnID, err)}
 	}
 	if statements == nil {
-		statements = []redo.Statement{}
+		statements = []redo.Statement{} // nil tells the caller that there is no record
 	}
 	return statements, nil
 }

@@ -21,7 +21,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -218,6 +217,7 @@ func (r *Resolver) State() State {
 		if t.replayFailed {
 			s.Failing++
 		}
+		// A failed replay needs an operator, so its error takes precedence.
 		if t.err != nil && (t.replayFailed || s.Error == "") {
 			s.Error = t.err.Error()
 		}
@@ -280,7 +280,7 @@ func (r *Resolver) poll(ctx context.Context) (int, error) {
 	}
 	r.pruneRetries(heads)
 	for _, h := range heads {
-		if chooseAction(h.age, alive[h.connID] && h.hold != redo.HoldOrphaned, r.cfg.Timings) != actionSkip {
+		if h.mayBeAbandoned(alive[h.connID], r.cfg.Timings) {
 			r.startJob(h, false)
 		}
 	}
@@ -290,7 +290,7 @@ func (r *Resolver) poll(ctx context.Context) (int, error) {
 // pruneRetries drops the retry state of transactions whose records no longer exist.
 func (r *Resolver) pruneRetries(heads []header) {
 	if len(heads) >= maxHeaders {
-		return
+		return // the list is incomplete
 	}
 	present := make(map[string]bool, len(heads))
 	for _, h := range heads {

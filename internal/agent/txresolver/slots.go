@@ -24,7 +24,9 @@ func (r *Resolver) admit(j *job) bool {
 	case j.opening:
 		return j.hasWaitSlot
 	case unreachable:
-		return j.hasWaitSlot || same == 0 && time.Since(lastAttempt) >= probeInterval
+		// Without such a job, the resolver would never learn that the shard is back.
+		probeIsDue := same == 0 && time.Since(lastAttempt) >= probeInterval
+		return j.hasWaitSlot || probeIsDue
 	}
 	return same < maxWaiting
 }
