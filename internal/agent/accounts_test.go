@@ -9,8 +9,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
+	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -41,7 +43,7 @@ func TestReplicaLacksAccount(t *testing.T) {
 }
 
 func (s *shard) runAsShortLivedUser(m *member, name, sql string) {
-	ctx, rec := s.t.Context(), &topov1.User{Name: &name}
+	ctx, rec := s.t.Context(), userstest.Record(name, "", grant.ForKeyspaces(nil, false))
 	revision, err := s.topo.PutUser(ctx, rec, 0)
 	if err != nil {
 		s.t.Fatal(err)

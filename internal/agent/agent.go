@@ -378,7 +378,7 @@ func (a *Agent) tabletRecord(l net.Listener) (*topov1.Tablet, error) {
 		Host: &a.cfg.Host, MysqlPort: proto.Uint32(uint32(a.cfg.ServerPort)),
 		AgentPort: proto.Uint32(uint32(l.Addr().(*net.TCPAddr).Port)), RegisteredAt: timestamppb.Now(),
 	}
-	rec.Leases, rec.LeaseSeconds = rec.RegisteredAt, proto.Uint32(uint32(a.cfg.Lease/time.Second))
+	rec.LeaseSeconds = proto.Uint32(uint32(a.cfg.Lease / time.Second))
 	if a.srv != nil {
 		rec.Flavor, rec.ServerVersion = proto.String(a.srv.Binary().FlavorName), proto.String(a.srv.Binary().Version)
 		rec.MysqlSocket = proto.String(a.srv.Socket())

@@ -47,7 +47,7 @@ func (a *Agent) setUpBackups() (err error) {
 		case repo == nil:
 			return backup.Archive{}, errcode.New(errcode.BackupsOff, "tablet "+a.cfg.Alias)
 		case cluster == "":
-			return backup.Archive{}, errors.New("the cluster has no ID until a control node of this release has run")
+			return backup.Archive{}, errors.New("the cluster has no ID until a control node has run")
 		}
 		return backup.Archive{Repo: repo, Cluster: cluster}, nil
 	}

@@ -117,8 +117,7 @@ func (d desiredState) WithTempSource(source *tempSource, now time.Time) desiredS
 	return d
 }
 
-// isNonServing reports whether a shard is not serving. Records from old releases lack the field and
-// count as serving.
+// isNonServing reports whether a shard is known not to serve.
 func isNonServing(shard *topov1.Shard) bool {
 	return shard != nil && shard.Serving != nil && !shard.GetServing()
 }

@@ -133,13 +133,12 @@ func (a *Agent) peer(alias string) (*topov1.Tablet, error) {
 
 func (a *Agent) requestLeaseGrant(
 	ctx context.Context, alias string, term uint64,
-) (resp *tabletv1.ConfirmLeadershipResponse, seen bool, err error) {
+) (*tabletv1.ConfirmLeadershipResponse, error) {
 	t, err := a.peer(alias)
 	if err != nil {
-		return nil, false, err
+		return nil, err
 	}
-	view, _ := a.shardView()
-	return a.peers.RequestGrant(ctx, t, a.cfg.Alias, view.Tablets[a.cfg.Alias], term)
+	return a.peers.RequestGrant(ctx, t, a.cfg.Alias, term)
 }
 
 // ConfirmLeadership gives the primary a time-limited lease grant. It refuses if this tablet knows

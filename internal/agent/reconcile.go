@@ -460,7 +460,7 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState
 		a.triggerReconcile() // finish in the next pass so callers are not delayed
 		return nil
 	}
-	a.armRewind(ctx, d.Term) // an older agent may have promoted the server
+	a.armRewind(ctx, d.Term) // in case that failed during the promotion
 	a.rejoin.OnPrimary(d.Term)
 	if err := rp.ResetSource(ctx); err != nil {
 		return err

@@ -44,7 +44,7 @@ func (a *Agent) relayLogDamage(state statefile.State, boot string, running bool)
 	switch {
 	case state.RelayLogSynced || a.srv.RelayLogClosed():
 	case state.BootID == "":
-		// Release 0.2.0 records no boot ID. It relies on the relay log on MySQL only.
+		// No boot was recorded: the state file is new, or the host reports none.
 		if stoppedMariaDB {
 			return "it is unknown whether the host has restarted since the server crashed"
 		}

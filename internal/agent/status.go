@@ -8,7 +8,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pelorusdb/pelorus/internal/agent/health"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/suspend"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
@@ -119,7 +118,7 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	s := &tabletv1.FullStatus{
 		Alias: &a.cfg.Alias, Keyspace: &a.cfg.Keyspace, Shard: &a.cfg.Shard,
 		AgentVersion: proto.String(version.Version),
-		Capabilities: &tabletv1.Capabilities{Names: health.Capabilities()}, AgentStartedAt: timestamppb.New(a.started),
+		Capabilities: &tabletv1.Capabilities{}, AgentStartedAt: timestamppb.New(a.started),
 		TakenAt: timestamppb.Now(), Unknowns: map[string]string{}, Server: &tabletv1.ServerStatus{},
 	}
 	a.hostMonitor.Fill(s, a.srv != nil, time.Now())

@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
-	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
 
 const (
@@ -142,8 +141,7 @@ func (a *Agent) controlWatchedTerm(ctx context.Context, shard *topov1.Shard) (wa
 	defer cancel()
 	nodes, err := a.topo.Nodes(ctx)
 	found := err == nil && slices.ContainsFunc(nodes, func(n *orchv1.ControlNode) bool {
-		return slices.Contains(n.GetCapabilities().GetNames(), lineage.Capability) &&
-			n.GetStartedAt().AsTime().Before(shard.GetPrimarySince().AsTime())
+		return n.GetStartedAt().AsTime().Before(shard.GetPrimarySince().AsTime())
 	})
 	c := &a.termCheck
 	c.update(func() {

@@ -14,8 +14,7 @@ import (
 )
 
 const (
-	// Store is the table of the counters. All releases create it, so older replicas can apply its
-	// changes.
+	// Store is the table of the counters.
 	Store = flavor.Sidecar + ".meta"
 	// IsCounter is the SQL condition that selects the counters in Store.
 	IsCounter = "name LIKE 'counter %'"

@@ -22,9 +22,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 )
 
-// Capability is announced by agents that serve the backup RPCs.
-const Capability = "backup_1"
-
 // Donor is the donor name with which a clone starts from the newest backup.
 const Donor = "backup"
 

@@ -102,9 +102,6 @@ type changePrinter struct {
 }
 
 func (p *changePrinter) print(res *controlv1.WatchChangesResponse) error {
-	if res.Cursor != nil && res.SnapshotRunning == nil && (p.snapshot || p.envelope != nil) {
-		return errors.New("the control node supports neither --snapshot nor --format debezium; upgrade it")
-	}
 	var lines []any
 	if p.envelope == nil {
 		lines = changeLines(res)

@@ -56,7 +56,6 @@ func (a *app) tabletClone() *cobra.Command {
 func (a *app) tabletErrant() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "errant ALIAS [NAME]", Short: "List or print a tablet's saved errant transactions", Args: aliasAndName,
-		Aliases: []string{"extra"},
 		Long: "List or print a tablet's saved errant transactions.\n\nErrant transactions exist on a tablet but not " +
 			"on its primary. Pelorus saves them to\na file before it removes them from the server. Without NAME, " +
 			"this command lists\nthose files. With NAME, it prints one file: the binlog events as " +

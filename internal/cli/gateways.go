@@ -6,7 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 )
 
-// printGateways prints the gateway section of `status`. An older control node reports none.
+// printGateways prints the gateway section of `status`.
 func (a *app) printGateways(res *controlv1.GetStatusResponse) error {
 	if why := res.GetGatewaysUnknown(); why != "" {
 		fmt.Fprintf(a.Out, "\nThe gateways cannot be listed: %s\n", why)

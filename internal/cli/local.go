@@ -99,8 +99,7 @@ func (a *app) upCommand(path string) *cobra.Command {
 	fl.StringArrayVar(&f.bins, "bin", nil,
 		"run a role (topo, control, gateway or tablet) from another pelorus binary, given as ROLE=PATH (repeatable)")
 	fl.StringVar(&f.tlsMode, "tls-mode", "",
-		"required, or permissive to admit older releases and anonymous callers (default: required unless "+
-			"--bin is older)")
+		"required, or permissive to admit anonymous callers (default required)")
 	fl.StringVar(&f.serverTLS, "server-tls", "",
 		"required makes the servers and all roles insist on verified TLS even on loopback (default auto)")
 	backupFlags(fl, &f.backup)

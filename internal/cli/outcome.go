@@ -172,12 +172,7 @@ func (a *app) reportResume(cmd *cobra.Command, opts operationFlags, res *control
 		w = now.GetWorkflow()
 		over := time.Since(began) >= resumeWatch
 		if c := w.GetCondition(); c != nil {
-			// An older agent may still report the error from before the resume.
-			current := !slices.ContainsFunc(now.GetStreams(), func(s *controlv1.ShardStream) bool {
-				st := s.GetStatus()
-				return st.GetErrorPermanent() && st.Resumes == nil
-			})
-			if over || c.GetCritical() && current {
+			if over || c.GetCritical() {
 				return true, conditionError(w)
 			}
 			return false, nil

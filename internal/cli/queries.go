@@ -67,7 +67,7 @@ func (a *app) warnOfMissing(c *controlv1.GatewayCoverage) {
 		fmt.Fprintf(a.Err, "warning: the figures omit gateway %s: %s\n", inert(g.GetName()), inert(g.GetReason()))
 	}
 	if len(c.GetAnswered())+len(c.GetMissing()) == 0 {
-		fmt.Fprintln(a.Err, "warning: no gateway is registered; gateways of release 0.2.0 have no query statistics")
+		fmt.Fprintln(a.Err, "warning: no gateway is registered")
 	}
 }
 

@@ -29,8 +29,7 @@ func (a *app) queryRuleSet() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create or replace a query rule", Args: exactArgs("NAME"),
 		Long: "Create or replace a query rule.\n\nA rule needs --digest or --user, and at least one action. It " +
-			"applies to the next\nstatement of every session. It does not stop running statements.\n\nGateways of " +
-			"release 0.2.0 ignore rules.",
+			"applies to the next\nstatement of every session. It does not stop running statements.",
 		Example: "  pelorus queries rule set bad-report --digest 5f0c2a9e41b7d3c8 --block --comment 'incident 412'\n" +
 			"  pelorus queries rule set analysts --user analyst --max-concurrency 4 --query-timeout 30s --use-replicas",
 		RunE: func(cmd *cobra.Command, args []string) error {

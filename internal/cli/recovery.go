@@ -167,7 +167,6 @@ func (a *app) printField(name, value string) {
 func (a *app) recoveryAllow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "acknowledge ID|KEYSPACE/SHARD", Short: "Acknowledge a failed recovery so that the next one can start",
-		Aliases: []string{"allow"},
 		Example: "  pelorus recovery acknowledge commerce/-80",
 		Args:    exactArgs("ID|KEYSPACE/SHARD"),
 		Long: "Acknowledge a failed recovery so that the next one can start.\n\nAfter an emergency reparent " +

@@ -78,21 +78,14 @@ func envName(role, flag string) string {
 }
 
 // fromEnvironment reads from the environment every flag that was not set on the command line.
-// The variable for a flag's former name has the lowest precedence.
 func fromEnvironment(cmd *cobra.Command, role string, lookup func(string) (string, bool)) error {
 	var errs []error
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		if f.Changed || isDeprecatedFlag(f.Name) {
+		if f.Changed {
 			return
 		}
 		variable := envName(role, f.Name)
 		value, ok := lookup(variable)
-		if former, renamed := formerFlagNames[f.Name]; renamed && !ok {
-			variable = envName(role, former)
-			if value, ok = lookup(variable); ok {
-				warnDeprecated(cmd, variable, envName(role, f.Name))
-			}
-		}
 		if !ok {
 			return
 		}

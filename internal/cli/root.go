@@ -105,6 +105,5 @@ func (a *app) root() *cobra.Command {
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
 	root.AddCommand(a.certsCommand(), a.tokenCommand(), a.auditCommand())
 	root.AddCommand(a.credentialsCommand(), a.versionCommand())
-	addDeprecatedFlags(root)
 	return root
 }

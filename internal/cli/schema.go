@@ -381,11 +381,6 @@ func (a *app) userDelete() *cobra.Command {
 		Example: "  pelorus user delete app",
 		Args:    exactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if cmd.Flags().Changed("host") {
-				if _, err := a.listAccounts(cmd.Context()); err != nil {
-					return err
-				}
-			}
 			res, err := call(cmd.Context(), a, a.control().Users.DeleteUser,
 				&controlv1.DeleteUserRequest{Name: &args[0], Host: flagIfSet(cmd, "host", host)})
 			if err != nil {

@@ -23,7 +23,7 @@ func (a *app) shardCommand() *cobra.Command {
 }
 
 func (a *app) shardTable(list []*topov1.Shard, statuses ...*controlv1.ShardStatus) error {
-	health := map[string]string{} // an older control node reports none
+	health := map[string]string{}
 	for _, s := range statuses {
 		if s.Health != nil {
 			health[s.GetKeyspace()+"/"+s.GetName()] = formatHealth(s.GetHealth())

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"time"
 
@@ -33,16 +32,6 @@ func (f *splitFlags) apply(cmd *cobra.Command, req *controlv1.SetUserRequest) er
 	}
 	req.ReadSplitting = flagIfSet(cmd, "read-splitting", mode.String())
 	req.MaxReplicaLagSeconds = flagIfSet(cmd, "max-replica-lag", uint32(f.maxLag.Seconds()))
-	return nil
-}
-
-// checkSplittingSaved returns an error if an older control node ignored the splitting options.
-func checkSplittingSaved(req *controlv1.SetUserRequest, saved *controlv1.UserInfo) error {
-	if (req.ReadSplitting != nil || req.MaxReplicaLagSeconds != nil) &&
-		saved.GetReadSplitting() == "" && saved.GetMaxReplicaLagSeconds() == 0 {
-		return errors.New("the user was saved without read splitting, which the control node does not support; " +
-			"upgrade it")
-	}
 	return nil
 }
 

@@ -368,11 +368,6 @@ func abbreviateList(names []string) string {
 // printUpgradePlan prints the releases in use, the next upgrade steps, and the analyses that are
 // limited until the upgrade is complete.
 func (a *app) printUpgradePlan(u *controlv1.Upgrade) {
-	if u == nil {
-		fmt.Fprintln(a.Out,
-			"unknown  next upgrade step: this control node runs an older release that does not report it")
-		return
-	}
 	releases := map[string]map[string]int{}
 	for _, p := range u.GetComponents() {
 		release := cmp.Or(p.GetRelease(), "unknown")

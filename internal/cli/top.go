@@ -177,8 +177,8 @@ func truncateLine(line string, columns int) string {
 	return line
 }
 
-// poll fetches a snapshot from the control node. Only the status is required; an older control node
-// may not provide the rest.
+// poll fetches a snapshot from the control node. Only the status is required, because the other
+// calls fail while etcd is unavailable.
 func (t *topRunner) poll(ctx context.Context) (*topSnapshot, error) {
 	c := t.control()
 	s := &topSnapshot{scope: t.scope, at: time.Now()}

@@ -108,11 +108,11 @@ shop.move reshard waiting for an operator 1m30s the disk is full`
 		uuid+"1-100")); !strings.Contains(strings.Join(got, "\n"), " 50 ") {
 		t.Errorf("rate of MySQL:\n%s", strings.Join(got, "\n"))
 	}
-	older := sampleSnapshot(noon, "mariadb", "0-1-1000")
-	older.findings, older.policy, older.workflows, older.missing = nil, nil, nil, "unimplemented"
-	if got := strings.Join(older.lines(nil), "\n"); !strings.Contains(got, "unimplemented") ||
+	partial := sampleSnapshot(noon, "mariadb", "0-1-1000")
+	partial.findings, partial.policy, partial.workflows, partial.missing = nil, nil, nil, "unavailable"
+	if got := strings.Join(partial.lines(nil), "\n"); !strings.Contains(got, "unavailable") ||
 		!strings.Contains(squeeze(got), "3 unknown unknown") {
-		t.Errorf("output with an older control node:\n%s", got)
+		t.Errorf("output with only the status:\n%s", got)
 	}
 }
 

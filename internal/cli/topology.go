@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -31,7 +30,7 @@ func (a *app) topoExportCommand() *cobra.Command {
 			}
 			res, err := call(cmd.Context(), a, a.control().Topology.ExportTopology, &controlv1.ExportTopologyRequest{})
 			if err != nil {
-				return topologyError(err)
+				return err
 			}
 			saved, err := archive.Decode(res.GetArchive())
 			if err != nil {
@@ -71,7 +70,7 @@ func (a *app) topoImportCommand() *cobra.Command {
 			res, err := call(cmd.Context(), a, a.control().Topology.ImportTopology,
 				&controlv1.ImportTopologyRequest{Archive: data, DryRun: &dryRun})
 			if err != nil {
-				return topologyError(err)
+				return err
 			}
 			verb := "imported"
 			if res.GetAlreadyImported() {
@@ -101,7 +100,7 @@ func (a *app) topoResumeCommand() *cobra.Command {
 			res, err := call(cmd.Context(), a, a.control().Topology.ResumeTopology,
 				&controlv1.ResumeTopologyRequest{Force: &force, DryRun: &dryRun})
 			if err != nil {
-				return topologyError(err)
+				return err
 			}
 			text := "the topology is in use"
 			if dryRun {
@@ -143,14 +142,4 @@ func withCorrections(text string, corrections []string) string {
 
 func describeSuspension(f *controlv1.Finding) string {
 	return fmt.Sprintf("critical: %s: %s\nnext: %s", f.GetCode(), f.GetMessage(), f.GetCure())
-}
-
-// topologyError explains the response of a control node that lacks TopologyService.
-func topologyError(err error) error {
-	if connect.CodeOf(err) == connect.CodeUnimplemented {
-		return &codedError{
-			Code: exitRefused, Err: errors.New("the control node's release lacks this command; upgrade the node first"),
-		}
-	}
-	return err
 }

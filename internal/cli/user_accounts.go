@@ -1,9 +1,6 @@
 package cli
 
 import (
-	"cmp"
-	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -19,18 +16,6 @@ func (a *app) warn(warnings ...string) {
 	for _, w := range warnings {
 		_, _ = fmt.Fprintln(a.Err, "pelorus: warning: "+w)
 	}
-}
-
-var errNoAccounts = errors.New("the control node is too old for hosts, grants and account options; upgrade it first")
-
-// listAccounts returns the users if the control node supports accounts. An older one would silently
-// ignore a restriction such as a host.
-func (a *app) listAccounts(ctx context.Context) ([]*controlv1.UserInfo, error) {
-	res, err := call(ctx, a, a.control().Users.ListUsers, &controlv1.ListUsersRequest{})
-	if err == nil && !res.GetSupportsAccounts() {
-		err = errNoAccounts
-	}
-	return res.GetUsers(), err
 }
 
 // hostFlag adds --host and returns its getter, which gives nil if the flag is absent.
@@ -70,9 +55,6 @@ func (a *app) setUser(cmd *cobra.Command, req, extra *controlv1.SetUserRequest) 
 		return err
 	}
 	proto.Merge(req, extra)
-	if proto.Size(extra) > 0 && !list.GetSupportsAccounts() {
-		return errNoAccounts
-	}
 	exists := slices.ContainsFunc(list.GetUsers(), func(u *controlv1.UserInfo) bool {
 		return u.GetName() == req.GetName()
 	})
@@ -80,14 +62,11 @@ func (a *app) setUser(cmd *cobra.Command, req, extra *controlv1.SetUserRequest) 
 		return usagef("user %s does not exist; to create it, pass --password-file or --no-password", req.GetName())
 	}
 	res, err := call(cmd.Context(), a, a.control().Users.SetUser, req)
-	if err == nil {
-		err = checkSplittingSaved(req, res.GetUser())
-	}
 	if err != nil {
 		return err
 	}
 	a.warn(res.GetWarnings()...)
-	if *cmp.Or(res.Created, new(!exists)) {
+	if res.GetCreated() {
 		return a.printOutcome(res, "user %s created", req.GetName())
 	}
 	return a.printOutcome(res, "user %s changed", req.GetName())
@@ -98,12 +77,12 @@ func (a *app) userShow() *cobra.Command {
 		Use: "show NAME", Short: "Show the grants of a user's accounts", Args: exactArgs("NAME"),
 		Example: "  pelorus user show app",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			all, err := a.listAccounts(cmd.Context())
+			list, err := call(cmd.Context(), a, a.control().Users.ListUsers, &controlv1.ListUsersRequest{})
 			if err != nil {
 				return err
 			}
 			res, lines := new(controlv1.ListUsersResponse), []string(nil)
-			for _, u := range all {
+			for _, u := range list.GetUsers() {
 				if u.GetName() == args[0] {
 					res.Users, lines = append(res.Users, u), append(lines, u.GetGrants()...)
 				}
@@ -127,9 +106,6 @@ func (a *app) userGrant(verb, short string) *cobra.Command {
 	}
 	host := hostFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if _, err := a.listAccounts(cmd.Context()); err != nil {
-			return err
-		}
 		res, err := call(cmd.Context(), a, a.control().Users.ChangeGrants, &controlv1.ChangeGrantsRequest{
 			Name: &args[0], Host: host(), Privileges: strings.Split(args[1], ","), Object: &args[2],
 			Revoke: new(verb == "revoke"),
@@ -152,9 +128,6 @@ func (a *app) userRename() *cobra.Command {
 	}
 	host, newHost := hostFlag(cmd), cmd.Flags().String("new-host", "", "new host part (default: unchanged)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if _, err := a.listAccounts(cmd.Context()); err != nil {
-			return err
-		}
 		res, err := call(cmd.Context(), a, a.control().Users.RenameUser, &controlv1.RenameUserRequest{
 			Name: &args[0], Host: host(), NewName: &args[1], NewHost: flagIfSet(cmd, "new-host", *newHost),
 		})

@@ -528,8 +528,11 @@ func TestUsers(t *testing.T) {
 		t.Errorf("user %v", u)
 	}
 	rec, _, err := a.topo.User(t.Context(), "root")
-	if err != nil || string(rec.GetNativeHash()) != string(wire.HashNative("secret")) ||
-		string(rec.GetSha2Hash()) != string(wire.HashSHA2("secret")) || len(rec.GetEd25519Key()) != 32 {
+	if err != nil {
+		t.Fatal(err)
+	}
+	if p := rec.GetAccounts()[0].GetPassword(); string(p.GetNativeHash()) != string(wire.HashNative("secret")) ||
+		string(p.GetSha2Hash()) != string(wire.HashSHA2("secret")) || len(p.GetEd25519Key()) != 32 {
 		t.Errorf("record %v, %v", rec, err)
 	}
 	if strings.Contains(rec.String(), "secret") {

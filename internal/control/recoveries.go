@@ -147,8 +147,7 @@ func summarizeRecovery(e topo.WorkflowEntry, spec *orchv1.RecoverySpec, orchPoli
 		r.Reason = &closed
 	}
 	if w.GetState() == workflowv1.State_STATE_FAILED {
-		r.Acknowledged = proto.Bool(policy.Acknowledged(orchPolicy, spec.GetKeyspace(), spec.GetShard(), e.Revision,
-			w.GetUpdatedAt().AsTime()))
+		r.Acknowledged = proto.Bool(policy.Acknowledged(orchPolicy, spec.GetKeyspace(), spec.GetShard(), e.Revision))
 	}
 	return r
 }
@@ -208,16 +207,13 @@ func (s OrchestratorService) AcknowledgeRecovery(
 		return nil, errcode.New(errcode.RefusedByState,
 			"no recovery of "+keyspace+"/"+shard+" has failed since the last acknowledgement")
 	}
-	now, newest := s.Now(), int64(0)
+	var newest int64
 	for _, r := range failed {
 		newest = max(newest, r.revision)
-		if ended := r.GetEndedAt().AsTime(); !now.After(ended) {
-			now = ended.Add(time.Millisecond) // older releases compare times, and the writer's clock is ahead
-		}
 	}
 	var cleared *orchv1.Acknowledgement
 	err = s.Topo.UpdatePolicy(ctx, func(p *orchv1.Policy) (err error) {
-		cleared, err = policy.Acknowledge(p, keyspace, shard, req.Msg.GetBy(), newest, now)
+		cleared, err = policy.Acknowledge(p, keyspace, shard, req.Msg.GetBy(), newest, s.Now())
 		return err
 	})
 	if err != nil {

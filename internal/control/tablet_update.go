@@ -9,7 +9,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 )
 
 // UpdateTablet implements the API.
@@ -44,12 +43,8 @@ func (s fleetService) clearDivergence(ctx context.Context, t *topov1.Tablet) err
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
 	_, err := s.Agents.Agent(t).SetDivergence(ctx, connect.NewRequest(&tabletv1.SetDivergenceRequest{}))
-	switch {
-	case err == nil:
-		return nil
-	case connect.CodeOf(err) == connect.CodeUnimplemented:
-		return errcode.New(errcode.RefusedByState,
-			"the agent of "+t.GetAlias()+" keeps no divergence record; upgrade it")
+	if err != nil {
+		return agentError(t, err)
 	}
-	return agentError(t, err)
+	return nil
 }

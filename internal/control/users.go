@@ -187,7 +187,7 @@ func (s userService) ListUsers(
 	if err != nil {
 		return nil, err
 	}
-	resp := &controlv1.ListUsersResponse{SupportsAccounts: new(true)}
+	resp := &controlv1.ListUsersResponse{}
 	for _, rec := range records {
 		for _, a := range users.Accounts(rec) {
 			resp.Users = append(resp.Users, userInfo(&a))
@@ -327,7 +327,7 @@ func (s *Server) checkUsers(ctx context.Context, f *doctor.Findings, status *con
 	if unsalted > 0 {
 		f.Add(doctor.Info, "user_password_unsalted", "cluster",
 			fmt.Sprint("accounts with unsalted password hashes: ", unsalted),
-			"once no gateway runs release 0.2.0, set their passwords with --auth-plugin caching_sha2_password")
+			"if their clients support it, set their passwords with --auth-plugin caching_sha2_password")
 	}
 }
 

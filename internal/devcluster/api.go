@@ -71,8 +71,8 @@ func (d *directory) agentStatus(ctx context.Context, p *process) (*tabletv1.Full
 	return res.Msg.GetStatus(), nil
 }
 
-// checkServer returns nil if the MySQL server responds to its agent. If the agent's release does
-// not report this, the agent's /healthz must pass instead.
+// checkServer returns nil if the MySQL server responds to its agent. If the agent does not report
+// this, the agent's /healthz must pass instead.
 func (d *directory) checkServer(ctx context.Context, p *process) error {
 	st, err := d.agentStatus(ctx, p)
 	switch server := st.GetServer(); {

@@ -43,8 +43,8 @@ func (d *directory) args(p *process) []string {
 	panic("no such role: " + p.Role)
 }
 
-// environment returns the settings for which older binaries (--bin) have no flag. They ignore
-// unknown environment variables.
+// environment returns the remaining settings. A new one belongs here, because an older binary
+// (--bin) rejects an unknown flag but ignores an unknown environment variable.
 func (d *directory) environment(p *process) []string {
 	env, prefix := d.access().Environment(p.Role), "PELORUS_"+strings.ToUpper(p.Role)
 	if p.Role == RoleControl {

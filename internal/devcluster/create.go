@@ -61,7 +61,7 @@ func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, ru
 	if err := alloc.reserveAll(d.state, running); err != nil {
 		return err
 	}
-	if err := d.secure(ctx, o, len(running) == 0); err != nil {
+	if err := d.secure(o, len(running) == 0); err != nil {
 		return err
 	}
 	d.state.Stopped = false

@@ -15,7 +15,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -172,9 +171,6 @@ func Restart(ctx context.Context, dir, name, bin string, w io.Writer) error {
 			}
 			if !isExecutable(path) {
 				return fmt.Errorf("%s is not executable", path)
-			}
-			if st.d.state.TLSMode == transport.Required && predatesTLS(ctx, path) {
-				return errPredatesTLS(path)
 			}
 			p.Binary = path
 			if err := st.d.save(); err != nil {

@@ -3,7 +3,6 @@ package devcluster
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -11,7 +10,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -35,8 +33,7 @@ const (
 type Access struct {
 	// Dir is the cluster's directory.
 	Dir, Control, Gateway string
-	// TLSMode is transport.Required or transport.Permissive. It is empty, like Certs, for a cluster
-	// that was started by release 0.2 or earlier.
+	// TLSMode is transport.Required or transport.Permissive.
 	TLSMode string
 	// Certs has a certificate for each process role and for role admin.
 	Certs certs.Dir
@@ -96,12 +93,9 @@ func (d *directory) certs() certs.Dir { return certs.Dir(d.securityPath("certs")
 func (d *directory) tokenFile(name string) string { return d.securityPath(name + ".token") }
 
 func (d *directory) access() Access {
-	a := Access{Dir: d.path, Control: d.state.control(), TLSMode: d.state.TLSMode}
+	a := Access{Dir: d.path, Control: d.state.control(), TLSMode: d.state.TLSMode, Certs: d.certs()}
 	if g := d.state.byRole(RoleGateway); len(g) > 0 {
 		a.Gateway = addr(g[0])
-	}
-	if a.TLSMode != "" {
-		a.Certs = d.certs()
 	}
 	if a.TLSMode == transport.Required {
 		token := func(name string) string {
@@ -125,34 +119,9 @@ func (a Access) Environment(role string) []string {
 	return env
 }
 
-// predatesTLS reports whether binary is a release without certificates.
-func predatesTLS(ctx context.Context, binary string) bool {
-	if binary == "" {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, roleStartTimeout)
-	defer cancel()
-	help, err := exec.CommandContext(ctx, binary, "help", RoleControl).Output()
-	return err == nil && !bytes.Contains(help, []byte("--certs-dir"))
-}
-
-func errPredatesTLS(binary string) error {
-	return fmt.Errorf("%s cannot join a cluster that requires TLS; first run `pelorus down` and `pelorus up "+
-		"--tls-mode permissive`: %w", binary, ErrConfigMismatch)
-}
-
 // secure chooses the TLS mode, which can change only while the cluster is stopped.
-func (d *directory) secure(ctx context.Context, o Options, stopped bool) error {
+func (d *directory) secure(o Options, stopped bool) error {
 	s, mode := d.state, cmp.Or(o.TLSMode, transport.Required)
-	for _, p := range s.Processes {
-		if mode == transport.Required && predatesTLS(ctx, p.Binary) {
-			// An old agent cannot undo the verification that its server's replication is set to.
-			if s.TLSMode == transport.Required || o.TLSMode == transport.Required {
-				return errPredatesTLS(p.Binary)
-			}
-			mode = transport.Permissive
-		}
-	}
 	if stopped {
 		s.TLSMode, s.ServerTLS = mode, cmp.Or(o.ServerTLS, s.ServerTLS)
 	} else if o.TLSMode != "" && o.TLSMode != s.TLSMode || o.ServerTLS != "" && o.ServerTLS != cmp.Or(s.ServerTLS,

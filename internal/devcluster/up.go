@@ -105,8 +105,7 @@ func Up(ctx context.Context, o Options, w io.Writer) (*Cluster, error) {
 	if s.TLSMode == transport.Required {
 		c.Console += "#token=" + d.access().ConsoleToken
 	} else {
-		st.logf("warning: the cluster accepts unauthenticated callers; once no process needs an older release, " +
-			"secure it with `pelorus down` and `pelorus up`")
+		st.logf("warning: the cluster accepts unauthenticated callers; secure it with `pelorus down` and `pelorus up`")
 	}
 	c.Shards, c.Servers = s.shards(), len(s.byRole(RoleTablet))
 	return c, nil

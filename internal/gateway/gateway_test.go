@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
 	"github.com/pelorusdb/pelorus/test/harness/orders"
 	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -161,7 +162,7 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 			}))
 		}
 	}
-	_, err := top.PutUser(ctx, &topov1.User{Name: ptr("root")}, 0)
+	_, err := top.PutUser(ctx, userstest.Root(), 0)
 	must(err)
 }
 

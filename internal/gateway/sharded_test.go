@@ -14,7 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -382,10 +384,9 @@ func (b *fixture) awaitSnapshot(t *testing.T, ok func() bool) {
 }
 
 func (b *fixture) shardedUsers(t *testing.T) {
-	acc := wire.NewAccount("secret")
 	for _, u := range []*topov1.User{
-		{Name: ptr("bound"), Keyspaces: []string{"main"}, NativeHash: acc.NativeHash, Sha2Hash: acc.SHA2Hash},
-		{Name: ptr("reader"), ReadOnly: ptr(true), NativeHash: acc.NativeHash, Sha2Hash: acc.SHA2Hash},
+		userstest.Record("bound", "secret", grant.ForKeyspaces([]string{"main"}, false)),
+		userstest.Record("reader", "secret", grant.ForKeyspaces(nil, true)),
 	} {
 		if _, err := b.gw.topo.PutUser(t.Context(), u, 0); err != nil {
 			t.Fatal(err)

@@ -26,9 +26,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
 )
 
-// Capability is announced by control nodes that serve QueryService.
-const Capability = "query_insight_1"
-
 const (
 	keyHeader = "Pelorus-Gateway-Key"
 	// callTimeout limits the wait for one gateway, or for the list of gateways.

@@ -116,7 +116,7 @@ var declineCases = map[string]struct {
 	"facts are missing but the primary is serving": {func(b *fixture) {
 		b.change(func(s *et.Shard) {
 			for _, alias := range et.Aliases() {
-				s.DowngradeAgent(alias)
+				s.OmitDetails(alias)
 				s.Status(alias).Server.Responding = nil
 			}
 		})

@@ -131,11 +131,6 @@ func newFixture(t *testing.T) *fixture {
 	b.must(b.topo.AcquireLease(ctx, "shop", "0", &topov1.Lease{
 		Alias: proto.String(et.Primary), Term: proto.Uint64(et.Term),
 	}, id))
-	for _, rec := range b.shard.Tablets {
-		b.change(func(s *et.Shard) {
-			s.Status(rec.GetAlias()).Capabilities.Names = []string{"full_status_1", "lease_1"}
-		})
-	}
 	return b
 }
 
@@ -150,7 +145,7 @@ func (b *fixture) must(err error) {
 func (b *fixture) start() {
 	var err error
 	b.loop, err = orch.New(orch.Config{
-		Name: "c1", Release: "0.2.0", Topo: b.topo, Fleet: b, Ownership: b, Workflows: b, Journal: b, Servers: b,
+		Name: "c1", Release: "0.3.0", Topo: b.topo, Fleet: b, Ownership: b, Workflows: b, Journal: b, Servers: b,
 		Hooks: b, Log: slog.New(slog.NewJSONHandler(&b.log, nil)),
 	})
 	b.must(err)

@@ -328,9 +328,8 @@ func TestOverloaded(t *testing.T) {
 	})
 }
 
-// TestOldAgent checks that a missing lease is no evidence of failure if the primary's agent does
-// not support leases.
-func TestOldAgent(t *testing.T) {
+// TestFailoverWaitsForLease checks that a silent primary is replaced only once its lease is gone.
+func TestFailoverWaitsForLease(t *testing.T) {
 	gone := func(s *et.Shard) { s.KillHost(et.Primary) }
 	endLease := func(b *fixture) {
 		_, rev, err := b.topo.Lease(t.Context(), "shop", "0")
@@ -347,13 +346,6 @@ func TestOldAgent(t *testing.T) {
 		b.wantNone(5 * time.Second)
 		endLease(b)
 		b.wantOne("emergency_reparent", time.Second)
-	})
-	runFixture(t, func(b *fixture) {
-		b.change(func(s *et.Shard) { s.Status(et.Primary).Capabilities.Names = []string{"full_status_1"} })
-		endLease(b)
-		b.advance(time.Second)
-		b.change(gone)
-		b.wantNone(time.Minute)
 	})
 }
 

@@ -69,7 +69,6 @@ func shardAt(i int) *et.Shard {
 	for _, name := range tabletsOf() {
 		st := s.Status(name)
 		st.Alias, st.PrimaryAlias = rename(st.Alias), rename(st.PrimaryAlias)
-		st.Capabilities.Names = append(st.Capabilities.Names, "lease_1")
 		st.Peers.List = slices.DeleteFunc(st.Peers.List, func(p *tabletv1.Peer) bool {
 			return p.GetAlias() == et.Reader
 		})
@@ -244,7 +243,7 @@ func TestFootprintOfThousandShards(t *testing.T) {
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	f := discovery.NewFleet(tp, dialer, log)
 	l, err := orch.New(orch.Config{
-		Name: "c1", Release: "0.2.0", Topo: tp, Fleet: f, Ownership: n, Workflows: n, Journal: n,
+		Name: "c1", Release: "0.3.0", Topo: tp, Fleet: f, Ownership: n, Workflows: n, Journal: n,
 		Servers: orch.Prober{}, Hooks: n, Log: log,
 	})
 	if err != nil {

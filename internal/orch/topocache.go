@@ -145,17 +145,17 @@ func (t *topoCache) confirmedAt() time.Time {
 	return t.confirmed
 }
 
-// lease returns a shard's primary lease. An absent lease is unknown unless the primary's agent is
-// known to hold leases.
-func (t *topoCache) lease(name string, holdsLeases bool) fact.Fact[evidence.Lease] {
+// lease returns a shard's primary lease. An absent lease is unknown unless the primary has a
+// tablet record, because only a registered agent holds one.
+func (t *topoCache) lease(name string, primaryRegistered bool) fact.Fact[evidence.Lease] {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	rec := t.leases[name]
 	switch {
 	case t.leases == nil || t.confirmed.IsZero():
 		return fact.Missing[evidence.Lease](fact.NeverReported, "the topology has not been read")
-	case rec == nil && !holdsLeases:
-		return fact.Missing[evidence.Lease](fact.NotApplicable, "the primary's agent is not known to hold leases")
+	case rec == nil && !primaryRegistered:
+		return fact.Missing[evidence.Lease](fact.NotApplicable, "the primary has no tablet record")
 	}
 	return evidence.LeaseOf(rec, t.confirmed)
 }

@@ -191,15 +191,11 @@ func (w *watcher) gather(now time.Time) decision.Input {
 	if in.Tablets == nil {
 		in.Tablets = []*topov1.Tablet{} // known to be empty; nil would mean unknown
 	}
-	holdsLeases := false
 	for _, t := range r.tablets {
-		o := l.cfg.Fleet.Observe(t)
-		in.Reports[t.GetAlias()] = o
-		if t.GetAlias() == r.shard.GetPrimary() {
-			holdsLeases = evidence.HoldsLeases(o)
-		}
+		in.Reports[t.GetAlias()] = l.cfg.Fleet.Observe(t)
 	}
-	in.Lease = l.cache.lease(w.name, holdsLeases)
+	_, primaryRegistered := in.Reports[r.shard.GetPrimary()]
+	in.Lease = l.cache.lease(w.name, primaryRegistered)
 	notOwner, takeoverDelay := l.cfg.Ownership.CheckOwner(w.name)
 	history := l.cache.shardHistory(w.keyspace, w.shard, w.resumed, now)
 	if notOwner != "" {

@@ -47,7 +47,7 @@ var classPrefixes = []struct {
 	class  Class
 }{
 	{MetaPrefix, ClassTransient}, {locksPrefix, ClassTransient}, {leasesPrefix, ClassTransient},
-	{leaseBlocksPrefix, ClassTransient}, {nodesPrefix, ClassTransient}, {reparentsPrefix, ClassTransient},
+	{leaseBlocksPrefix, ClassTransient}, {nodesPrefix, ClassTransient},
 	{GatewayBusPrefix, ClassTransient},
 	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {claimsPrefix, ClassIndex},
 	{usersPrefix, ClassUser}, {routingRulesKey, ClassRoutingRules}, {policyKey, ClassPolicy},
@@ -81,7 +81,6 @@ const (
 	LeasesRange       = leasesPrefix
 	LocatorsRange     = tabletsPrefix
 	LocksRange        = locksPrefix
-	ReparentsRange    = reparentsPrefix
 )
 
 // KeyspaceRange returns the prefix of a keyspace's record, vschema, shards and tablets.

@@ -201,15 +201,6 @@ func TestReparentInProgress(t *testing.T) {
 	lock, err := tp.Lock(ctx, topo.ShardLock("shop", "-80"), "control", time.Minute)
 	must(t, err)
 	want(true)
-	must(t,
-		tp.MarkReparent(ctx, &topov1.Reparent{
-			Keyspace: proto.String("shop"), Shard: proto.String("-80"), Term: proto.Uint64(1),
-		}, lock.Cmp()))
-	lock.Unlock()
-	want(true)
-	lock, err = tp.Lock(ctx, topo.ShardLock("shop", "-80"), "control", time.Minute)
-	must(t, err)
-	must(t, tp.UnmarkReparent(ctx, "shop", "-80", lock.Cmp()))
 	lock.Unlock()
 	want(false)
 	_, err = tp.CreateWorkflow(ctx, &workflowv1.Workflow{

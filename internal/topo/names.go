@@ -211,13 +211,11 @@ func allBytes(s string, ok func(byte) bool) bool {
 
 // Keys are paths without a leading slash. The Store prepends the cluster prefix.
 const (
-	cellsPrefix       = "cells/"
 	namesPrefix       = "names/"
 	keyspacesPrefix   = "keyspaces/"
 	tabletsPrefix     = "tablets/"
 	usersPrefix       = "users/"
 	locksPrefix       = "locks/"
-	reparentsPrefix   = "reparents/"
 	leasesPrefix      = "leases/"
 	leaseBlocksPrefix = "bars/"
 	movementsPrefix   = "movements/"
@@ -236,7 +234,6 @@ const (
 	recordSuffix    = "/record"
 )
 
-func cellKey(name string) string            { return cellsPrefix + name }
 func nameKey(keyspace string) string        { return namesPrefix + keyspace }
 func keyspacePrefix(keyspace string) string { return keyspacesPrefix + keyspace + "/" }
 func keyspaceKey(keyspace string) string    { return keyspacesPrefix + keyspace + recordSuffix }
@@ -262,9 +259,6 @@ func movementKey(workflow string) string     { return movementsPrefix + workflow
 func leaseKey(keyspace, shard string) string { return leasesPrefix + keyspace + "/" + shard }
 func leaseBlockKey(keyspace, shard string, term uint64) string {
 	return fmt.Sprintf("%s%s/%s/%d", leaseBlocksPrefix, keyspace, shard, term)
-}
-func reparentKey(keyspace, shard string) string {
-	return reparentsPrefix + keyspace + "/" + shard
 }
 
 // parseKeyspaceKey parses a key under keyspaces/. shard and alias are empty if they do not apply to

@@ -257,32 +257,6 @@ func (t *Topo) DeleteShard(ctx context.Context, keyspace, shard string, rev int6
 	return t.remove(ctx, "shard "+keyspace+"/"+shard, shardKey(keyspace, shard), rev)
 }
 
-// MarkReparent records that a shard's servers are about to be fenced or disconnected. It fails
-// unless the lock is still held.
-func (t *Topo) MarkReparent(ctx context.Context, rec *topov1.Reparent, held Cmp) error {
-	op, err := encode(reparentKey(rec.GetKeyspace(), rec.GetShard()), rec)
-	if err != nil {
-		return err
-	}
-	if _, err := t.Txn(ctx, []Cmp{held}, []Op{op}); err != nil {
-		return fmt.Errorf("write reparent marker of %s/%s: %w", rec.GetKeyspace(), rec.GetShard(), err)
-	}
-	return nil
-}
-
-// UnmarkReparent deletes the reparent marker. It fails unless the lock is still held.
-func (t *Topo) UnmarkReparent(ctx context.Context, keyspace, shard string, held Cmp) error {
-	if _, err := t.Txn(ctx, []Cmp{held}, []Op{{Key: reparentKey(keyspace, shard), Delete: true}}); err != nil {
-		return fmt.Errorf("delete reparent marker of %s/%s: %w", keyspace, shard, err)
-	}
-	return nil
-}
-
-// Reparents returns the markers of all running or interrupted reparents.
-func (t *Topo) Reparents(ctx context.Context) ([]*topov1.Reparent, error) {
-	return listRecords[topov1.Reparent](ctx, t, "reparents", reparentsPrefix)
-}
-
 // VSchema returns a keyspace's vschema and its revision.
 func (t *Topo) VSchema(ctx context.Context, keyspace string) (*topov1.VSchema, int64, error) {
 	rec := new(topov1.VSchema)
@@ -346,43 +320,15 @@ func (t *Topo) User(ctx context.Context, name string) (*topov1.User, int64, erro
 
 // PutUser writes a user if it is still at revision rev. A rev of 0 creates it.
 func (t *Topo) PutUser(ctx context.Context, rec *topov1.User, rev int64) (int64, error) {
-	if err := ValidateUserName(UserName(rec)); err != nil {
+	if err := ValidateUserName(rec.GetName()); err != nil {
 		return 0, err
 	}
-	return t.write(ctx, "user "+UserName(rec), userKey(UserName(rec)), rec, rev)
+	return t.write(ctx, "user "+rec.GetName(), userKey(rec.GetName()), rec, rev)
 }
 
 // DeleteUser deletes a user if it is still at revision rev.
 func (t *Topo) DeleteUser(ctx context.Context, name string, rev int64) error {
 	return t.remove(ctx, "user "+name, userKey(name), rev)
-}
-
-// Cells returns all cells, sorted by name.
-func (t *Topo) Cells(ctx context.Context) ([]*topov1.Cell, error) {
-	return listRecords[topov1.Cell](ctx, t, "cells", cellsPrefix)
-}
-
-// Cell returns a cell and its revision.
-func (t *Topo) Cell(ctx context.Context, name string) (*topov1.Cell, int64, error) {
-	rec := new(topov1.Cell)
-	rev, err := t.read(ctx, "cell "+name, cellKey(name), rec)
-	if err != nil {
-		return nil, 0, err
-	}
-	return rec, rev, nil
-}
-
-// PutCell writes a cell if it is still at revision rev. A rev of 0 creates it.
-func (t *Topo) PutCell(ctx context.Context, rec *topov1.Cell, rev int64) (int64, error) {
-	if err := ValidateCellName(rec.GetName()); err != nil {
-		return 0, err
-	}
-	return t.write(ctx, "cell "+rec.GetName(), cellKey(rec.GetName()), rec, rev)
-}
-
-// DeleteCell deletes a cell if it is still at revision rev.
-func (t *Topo) DeleteCell(ctx context.Context, name string, rev int64) error {
-	return t.remove(ctx, "cell "+name, cellKey(name), rev)
 }
 
 func listRecords[M any, P interface {

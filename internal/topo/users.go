@@ -1,17 +1,6 @@
 package topo
 
-import (
-	"strings"
-
-	"github.com/pelorusdb/pelorus/internal/api/topov1"
-)
-
-// ExtendedUserSuffix ends the name field of a user record that has accounts. It makes the name
-// invalid for release 0.2.0, which therefore refuses to rewrite a record that it cannot interpret.
-const ExtendedUserSuffix = "/managed-by-a-newer-release"
-
-// UserName returns the name of the user that rec describes.
-func UserName(rec *topov1.User) string { return strings.TrimSuffix(rec.GetName(), ExtendedUserSuffix) }
+import "github.com/pelorusdb/pelorus/internal/api/topov1"
 
 // UserChange returns a Change that writes a user if it is still at revision rev. A rev of 0 creates
 // the user, and a nil rec deletes it.

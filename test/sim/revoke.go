@@ -60,7 +60,7 @@ func (d *driver) revoke() error {
 		d.facts[recovery.FactUnneeded] = workflow.Text("the primary accepts writes again")
 		return permanentError{errors.New("no failover is needed")}
 	}
-	r.termination.UsesLeases, r.termination.Termination = true, leadership.Termination{
+	r.termination.Termination = leadership.Termination{
 		Primary: r.old.alias, Revocations: map[string]leadership.Revocation{},
 	}
 	for _, t := range d.n.w.tablets {

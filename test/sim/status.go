@@ -11,8 +11,6 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/orch/evidence"
-	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 
 	"google.golang.org/protobuf/proto"
@@ -99,10 +97,7 @@ func (a *agent) status() *tabletv1.FullStatus {
 	st := &tabletv1.FullStatus{
 		Alias: &a.tab.alias, Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName),
 		AgentVersion: proto.String(release),
-		Capabilities: &tabletv1.Capabilities{Names: []string{
-			"full_status_1", recovery.CapabilityTemporarySource, recovery.CapabilityClone, evidence.CapabilityWatchdog,
-		}},
-		Clone: a.disk.clone.status(), WritesSuspended: new(a.suspendedTerm == a.view.shard.GetTerm()),
+		Clone:        a.disk.clone.status(), WritesSuspended: new(a.suspendedTerm == a.view.shard.GetTerm()),
 		TakenAt:        timestamppb.New(wall),
 		AgentStartedAt: timestamppb.New(wall.Add(a.startedAt - a.w.Now())), Term: proto.Uint64(a.disk.term),
 		Fenced: a.fenced, FenceReason: &a.fenceReason,

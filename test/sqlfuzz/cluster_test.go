@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
 	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
@@ -62,7 +63,7 @@ func (f *fleet) take(t *testing.T, n int) []server {
 		execute(t, s.conn, bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, 1)...)
 		accounts := provision.New(f.t, s.Server, f.creds,
 			map[string]string{script.Sharded: script.Sharded, script.Unsharded: script.Unsharded})
-		must(t, accounts.Sync(t.Context(), map[string]*topov1.User{"root": {Name: new("root")}}, nil))
+		must(t, accounts.Sync(t.Context(), map[string]*topov1.User{"root": userstest.Root()}, nil))
 		execute(t, s.conn, "CREATE "+autoinc.ViewDefinition,
 			"GRANT SELECT, INSERT, UPDATE, DELETE ON "+autoinc.View+" TO "+f.creds.App.User)
 		f.servers = append(f.servers, s)
@@ -116,7 +117,7 @@ func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 	for i, keyspace := range []string{script.Unsharded, script.Sharded} {
 		inputs[keyspace] = c.createKeyspace(top, keyspace, s.VSchemas[keyspace], uint32(100*(i+1)))
 	}
-	_, err := top.PutUser(t.Context(), &topov1.User{Name: new("root")}, 0)
+	_, err := top.PutUser(t.Context(), userstest.Root(), 0)
 	must(t, err)
 	cfg, done := gateway.DefaultConfig(), make(chan error, 1)
 	c.addr = fmt.Sprint("127.0.0.1:", servers.FreePort(t))

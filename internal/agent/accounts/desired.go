@@ -59,7 +59,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 		return a
 	}
 	admin, app := internal(c.DBA, flavor.RoleDBA), internal(c.App, flavor.RoleApp)
-	if !adopted && !fl.IsMariaDB() { // older releases granted less
+	if !adopted && !fl.IsMariaDB() { // a later release may need more than the initial setup granted
 		admin.grants = parseGrants(admin.initial)
 	}
 	app.grants = parseGrants(app.initial)

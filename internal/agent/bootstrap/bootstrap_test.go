@@ -49,7 +49,6 @@ func TestInitialSetupResumes(t *testing.T) {
 			t.Errorf("missing: %q, %v", missing, err)
 		}
 		if err := db.Exec(ctx, "REVOKE CREATE TEMPORARY TABLES ON shop.* FROM "+creds.Stream.User); err != nil {
-			// The grants of release 0.1.0.
 			t.Fatal(err)
 		}
 		for _, want := range []string{"the stream account lacks privileges on shop", ""} {

@@ -12,7 +12,7 @@ import (
 )
 
 // TestApplicationReadsSchema checks that a gateway sees the objects that the administrator created,
-// on a server that an older release had set up.
+// after the agent has restored a missing procedure.
 func TestApplicationReadsSchema(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {

@@ -19,7 +19,7 @@ import (
 const SidecarDatabase = "_pelorus"
 
 // SidecarVersion is incremented with each change to the sidecar tables.
-const SidecarVersion = 3
+const SidecarVersion = 1
 
 // Table is the desired definition of a sidecar table.
 type Table struct {

@@ -22,8 +22,8 @@ func schemaOf(tables []Table, version int) SidecarSchema {
 	return e
 }
 
-// TestSidecarMatchesMoveTables checks the definitions of the two tables that package move creates
-// if an older agent has not.
+// TestSidecarMatchesMoveTables checks the definitions of the two tables that package move reads
+// and writes.
 func TestSidecarMatchesMoveTables(t *testing.T) {
 	definitions := map[string]string{
 		move.StreamTable: move.StreamTableDefinition, move.ConflictTable: move.ConflictTableDefinition,
@@ -36,7 +36,7 @@ func TestSidecarMatchesMoveTables(t *testing.T) {
 		delete(definitions, SidecarDatabase+"."+table.Name)
 		for _, c := range table.Columns {
 			if want := c.Name + " " + c.Definition; !strings.Contains(definition, want) {
-				t.Errorf("%s: package move creates it with %q, which lacks %q", table.Name, definition, want)
+				t.Errorf("%s: package move defines it as %q, which lacks %q", table.Name, definition, want)
 			}
 		}
 	}

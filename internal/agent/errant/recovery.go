@@ -45,10 +45,9 @@ const (
 	pendingPrefix    = "recovering-"
 	incompleteSuffix = ".new"
 	// binlogPattern matches the copies in such a directory. promotionFile holds the server's GTID
-	// state at its promotion. Agents of earlier releases skip that file because its name sorts
-	// before the binlogs.
+	// state at its promotion.
 	binlogPattern = "binlog.*"
-	promotionFile = "again.json"
+	promotionFile = "promotion.json"
 )
 
 // PreserveBinlogs copies the newest binlogs if the server did not close them cleanly. Call it

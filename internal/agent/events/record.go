@@ -28,7 +28,7 @@ type name struct{ database, event string }
 
 func newName(database, event string) name { return name{database, strings.ToLower(event)} }
 
-// The records are rows of the sidecar table meta, which replicas of every release have.
+// The records are rows of the sidecar table meta.
 const (
 	recordTable = flavor.Sidecar + ".meta"
 	keyPrefix   = "event:"

@@ -50,16 +50,3 @@ func (h *Hub) Wait(ctx context.Context, seen *tabletv1.FullStatus) (*tabletv1.Fu
 		}
 	}
 }
-
-// Capabilities lists the features of this agent release, for nodes that run other releases.
-func Capabilities() []string {
-	return []string{
-		"full_status_1", "full_status_2", "promote_1", "demote_1", "set_source_1", "receiver_hold_1", "wait_position_1",
-		"execute_sql_1", "get_schema_1",
-		"lease_1", "confirm_leadership_1", "fence_server_1", "set_source_2", "set_semi_sync_1", "save_errant_1",
-		"whole_schema_1",
-		"clone_1", "streams_1", "fitness_1", "topology_copy_1", "watchdog_1", "user_accounts_1", "backup_1",
-		"schema_change_1",
-		"recopy_1",
-	}
-}

@@ -78,16 +78,12 @@ type (
 		Deposed, Revoked bool
 		Reason           string
 	}
-	// Granted reports a lease grant that is valid until Sent plus For. Inferred means that the
-	// peer's agent is too old to give grants but was observed replicating from this server. An
-	// inferred grant only extends leadership that has had no gap, because during a gap a reparent
-	// may have concluded that the term is over.
+	// Granted reports a lease grant that is valid until Sent plus For.
 	Granted struct {
-		Term     uint64
-		Alias    string
-		Sent     Instant
-		For      time.Duration
-		Inferred bool
+		Term  uint64
+		Alias string
+		Sent  Instant
+		For   time.Duration
 	}
 	// Refused reports that a peer refused a grant or was unreachable. Newer is a newer term that
 	// the peer has seen, if any.
@@ -163,8 +159,6 @@ type Core struct {
 	reachable          *bool
 	nextGrantRequestAt Instant
 	deposed            bool
-	// hadGap is true if leadership was unconfirmed at some point in this term.
-	hadGap bool
 
 	// peers is nil until they are known.
 	peers    []string
@@ -231,7 +225,7 @@ func (c *Core) apply(now Instant, e Event) {
 			}
 		}
 	case Granted:
-		if c.phase != Idle && e.Term == c.term && (!e.Inferred || !c.hadGap && c.Holds(now, e.Term)) {
+		if c.phase != Idle && e.Term == c.term {
 			c.grants[e.Alias] = max(c.grants[e.Alias], e.Sent.Add(e.For))
 			delete(c.refusals, e.Alias)
 		}
@@ -251,7 +245,8 @@ func (c *Core) campaign(now Instant, e Campaign) {
 	}
 	c.resign()
 	c.phase, c.term, c.renewedAt, c.nextAttemptAt, c.nextGrantRequestAt = Acquiring, e.Term, now, now, now
-	c.deposed, c.hadGap, c.lapseReason = false, false, ""
+	c.deposed = false
+	c.lapseReason = ""
 	if e.Writable {
 		c.phase, c.until = Leading, now.Add(c.lease)
 	}
@@ -284,7 +279,6 @@ func (c *Core) extend(now, until Instant) {
 	if c.phase == Acquiring {
 		c.phase, c.until = Leading, until
 	}
-	c.hadGap = c.hadGap || now >= c.fenceAt()
 	c.until = max(c.until, until)
 }
 
@@ -356,7 +350,7 @@ func (c *Core) depose(reason string) {
 }
 
 func (c *Core) lapse(reason string) {
-	c.phase, c.hadGap, c.lapseReason = Acquiring, true, reason
+	c.phase, c.lapseReason = Acquiring, reason
 	c.out = append(c.out, Fence{Term: c.term, Reason: reason})
 }
 

@@ -143,34 +143,6 @@ func TestTopologyUnreachable(t *testing.T) {
 				lease.Acquiring,
 			},
 		),
-		"inferred grants extend leadership but do not restore it": append(outageSteps(),
-			step{
-				1510 * ms, lease.Granted{
-					Term: 7, Alias: "b", Sent: at(1500 * ms), For: 2 * time.Second, Inferred: true,
-				}, nil, lease.Leading,
-			},
-			step{2000 * ms, lease.Failed{Attempt: 2}, actions(grantRequest()), lease.Leading},
-			step{
-				2999 * ms, lease.Granted{
-					Term: 7, Alias: "b", Sent: at(2000 * ms), For: 2 * time.Second, Inferred: true,
-				}, actions(grantRequest(), lease.Renew{Attempt: 3}), lease.Leading,
-			},
-			step{3500 * ms, lease.Tick{}, actions(
-				lease.Fence{
-					Term: 7,
-					Reason: "the topology has not renewed the lease of term 7 for 3.5s, and fewer than 1 of 2 other " +
-						"tablets granted a lease",
-				}, grantRequest()), lease.Acquiring},
-			step{
-				3510 * ms, lease.Granted{
-					Term: 7, Alias: "b", Sent: at(3500 * ms), For: 2 * time.Second, Inferred: true,
-				}, nil, lease.Acquiring,
-			},
-			step{
-				3520 * ms, lease.Granted{Term: 7, Alias: "c", Sent: at(3500 * ms), For: 2 * time.Second}, nil,
-				lease.Leading,
-			},
-		),
 		"the shard record names another primary": append(outageSteps(),
 			step{1900 * ms, lease.Lost{Attempt: 2}, actions(lease.Acquire{Attempt: 3, Term: 7}), lease.Leading},
 			step{

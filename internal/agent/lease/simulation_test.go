@@ -29,13 +29,10 @@ type simulation struct {
 	topoUnreachable bool
 	partitioned     map[string]bool
 	// paused is when the primary's current pause ends.
-	paused lease.Instant
-	peers  []string
-	voters map[string]*lease.Voter
-	known  map[string]lease.TermState
-	// older holds the tablets whose release cannot give grants. The value is true if the tablet
-	// replicates from the primary.
-	older    map[string]bool
+	paused   lease.Instant
+	peers    []string
+	voters   map[string]*lease.Voter
+	known    map[string]lease.TermState
 	messages []message
 
 	ending leadership.Termination
@@ -74,14 +71,11 @@ func TestOldPrimaryNeverLeadsAfterReparent(t *testing.T) {
 func newSimulation(t *rapid.T) *simulation {
 	sim := &simulation{
 		t: t, now: start, core: lease.New(ttl), partitioned: map[string]bool{}, voters: map[string]*lease.Voter{},
-		known: map[string]lease.TermState{}, older: map[string]bool{}, grants: map[string][]lease.Instant{},
+		known: map[string]lease.TermState{}, grants: map[string][]lease.Instant{},
 	}
 	sim.peers = []string{"b", "c", "d", "e"}[:rapid.IntRange(1, 4).Draw(t, "peers")]
 	for _, p := range sim.peers {
 		sim.voters[p], sim.known[p] = lease.NewVoter(start.Add(-time.Hour)), lease.TermState{Seen: 7}
-		if rapid.IntRange(0, 2).Draw(t, "age of "+p) == 0 {
-			sim.older[p] = true
-		}
 	}
 	sim.ending = leadership.Termination{
 		Primary: "a", Tablets: append([]string{"a"}, sim.peers...), Revocations: map[string]leadership.Revocation{},
@@ -188,14 +182,7 @@ func (sim *simulation) requestGrant(p string, sent lease.Instant) {
 	if sim.partitioned[p] {
 		return
 	}
-	grant, refusal := leadership.GrantTTL, ""
-	replicates, older := sim.older[p]
-	switch {
-	case !older:
-		grant, refusal = sim.voters[p].Grant(sim.now, 7, sim.known[p])
-	case !replicates:
-		refusal = "it does not replicate from there"
-	}
+	grant, refusal := sim.voters[p].Grant(sim.now, 7, sim.known[p])
 	if refusal == "" {
 		sim.grants[p] = append(sim.grants[p], sent.Add(grant))
 	}
@@ -203,7 +190,7 @@ func (sim *simulation) requestGrant(p string, sent lease.Instant) {
 		if refusal != "" {
 			sim.step(lease.Refused{Term: 7, Alias: p, Reason: refusal})
 		} else {
-			sim.step(lease.Granted{Term: 7, Alias: p, Sent: sent, For: grant, Inferred: older})
+			sim.step(lease.Granted{Term: 7, Alias: p, Sent: sent, For: grant})
 		}
 	})
 }
@@ -230,18 +217,9 @@ func (sim *simulation) stepReparent() {
 		k.Revoked = 7
 		sim.known[p] = k
 		bound := sim.voters[p].Remaining(sim.now)
-		if _, older := sim.older[p]; older {
-			sim.older[p], bound = false, leadership.GrantTTL
-		}
 		sim.ending.Revocations[p] = leadership.Revocation{At: clock, GrantRemaining: &bound}
 	}
 	if at, _, ok := sim.ending.FencedAt(); ok && !clock.Before(at) {
-		// Until the record changes, an older agent that was given a temporary source may switch
-		// back to the recorded primary.
-		if _, older := sim.older[p]; older && rapid.Bool().Draw(sim.t, "goes back") {
-			sim.older[p] = true
-			return
-		}
 		sim.swapped = true
 	}
 }

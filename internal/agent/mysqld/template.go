@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// templateFormat is incremented to invalidate the templates created by older releases.
+	// templateFormat is incremented to invalidate cached templates when their contents change.
 	templateFormat = 2
 	// initTimeout bounds the initialization of a data directory, which takes 3 s on an idle 2-core
 	// machine.

@@ -158,8 +158,8 @@ func (r *Rejoin) runTask(ctx context.Context, w task) error {
 	var history errant.Primary
 	var err error
 	if w.primaryTerm > 0 {
-		// An agent of an earlier release records no state at promotion. It is then unknown which
-		// transactions were received again, so all truncated ones are saved.
+		// RecordPromotion keeps the state that was recorded at the promotion. If there is none, it
+		// is unknown which transactions were received again, so all truncated ones are saved.
 		for _, dir := range w.preserved {
 			if err := r.store.RecordPromotion(dir, w.primaryTerm, errant.Primary{}); err != nil {
 				return err

@@ -143,7 +143,7 @@ func (r *Repl) beginRelayScan(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case !configured || rs.Received != nil: // no relay log, or an earlier release resumed replication
+	case !configured || rs.Received != nil: // no relay log, or the receiver has run since the start
 		return r.positions.SetServerStartTime(instance)
 	case text(rs.Receiver) != "No" || text(rs.Applier) != "No" && isTrue(rs.AutoPosition):
 		return r.abandonRelayLog(ctx, errors.New("replication was started before the relay log was read"))

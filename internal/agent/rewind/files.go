@@ -124,7 +124,7 @@ func (r *Rewinder) errorLog(offset int64) ([]byte, error) {
 }
 
 // startInterrupted reports whether the last start in an error log did not finish. This detects
-// starts by an operator or an older agent, which do not call Disarm. The codes are those of
+// starts by an operator, which do not call Disarm. The codes are those of
 // "starting as process" and "ready for connections", which MySQL logs at every verbosity.
 func startInterrupted(log []byte) bool {
 	return bytes.LastIndex(log, []byte("[MY-010116]")) >

@@ -113,9 +113,6 @@ func load(dir string) (State, error) {
 			fmt.Errorf("read the agent's state: %s is corrupt; check the server's role before removing the file: %w",
 				path(dir), err)
 	}
-	if s.HeldPlus1 > 0 { // release 0.1 recorded only the stopped receiver when it ended a term
-		s.RevokedTerm = max(s.RevokedTerm, s.HeldPlus1-1)
-	}
 	return s, nil
 }
 

@@ -13,11 +13,10 @@ func TestState(t *testing.T) {
 	if s, err := load(dir); err != nil || s != (State{}) {
 		t.Fatalf("a new tablet: %+v, %v", s, err)
 	}
-	want := State{Term: 7, DemotedTerm: 7, HeldPlus1: 8, Stopped: true}
+	want := State{Term: 7, DemotedTerm: 7, HeldPlus1: 8, RevokedTerm: 7, Stopped: true}
 	if err := want.save(dir); err != nil {
 		t.Fatal(err)
 	}
-	want.RevokedTerm = 7 // release 0.1 does not record it
 	if got, err := load(dir); err != nil || got != want {
 		t.Fatalf("got %+v, %v", got, err)
 	}

@@ -4992,12 +4992,10 @@ func (*ListUsersRequest) Descriptor() ([]byte, []int) {
 }
 
 type ListUsersResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Users []*UserInfo            `protobuf:"bytes,1,rep,name=users" json:"users,omitempty"`
-	// supports_accounts is the capability for hosts, grants and connections.
-	SupportsAccounts *bool `protobuf:"varint,20,opt,name=supports_accounts,json=supportsAccounts" json:"supports_accounts,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Users         []*UserInfo            `protobuf:"bytes,1,rep,name=users" json:"users,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListUsersResponse) Reset() {
@@ -5035,13 +5033,6 @@ func (x *ListUsersResponse) GetUsers() []*UserInfo {
 		return x.Users
 	}
 	return nil
-}
-
-func (x *ListUsersResponse) GetSupportsAccounts() bool {
-	if x != nil && x.SupportsAccounts != nil {
-		return *x.SupportsAccounts
-	}
-	return false
 }
 
 type DeleteUserRequest struct {
@@ -7054,10 +7045,9 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\vauth_plugin\x18\x18 \x01(\tR\n" +
 	"authPlugin\x12\x16\n" +
 	"\x06grants\x18\x19 \x03(\tR\x06grants\"\x12\n" +
-	"\x10ListUsersRequest\"t\n" +
+	"\x10ListUsersRequest\"G\n" +
 	"\x11ListUsersResponse\x122\n" +
-	"\x05users\x18\x01 \x03(\v2\x1c.pelorus.control.v1.UserInfoR\x05users\x12+\n" +
-	"\x11supports_accounts\x18\x14 \x01(\bR\x10supportsAccounts\";\n" +
+	"\x05users\x18\x01 \x03(\v2\x1c.pelorus.control.v1.UserInfoR\x05users\";\n" +
 	"\x11DeleteUserRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04host\x18\x14 \x01(\tR\x04host\"0\n" +

@@ -447,8 +447,7 @@ type Acknowledgement struct {
 	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
 	Shard    *string                `protobuf:"bytes,2,opt,name=shard" json:"shard,omitempty"`
 	By       *string                `protobuf:"bytes,3,opt,name=by" json:"by,omitempty"`
-	// at is the time of the acknowledgement. Releases without the revision field treat all failures
-	// that ended before this time as acknowledged.
+	// at is the time of the acknowledgement.
 	At *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=at" json:"at,omitempty"`
 	// revision is the revision of the newest acknowledged failure. It covers that failure and all
 	// earlier ones, regardless of clock skew between nodes.
@@ -601,6 +600,7 @@ func (x *ControlNode) GetCapabilities() *Capabilities {
 	return nil
 }
 
+// Capabilities lists what a node is configured to do. "orchestrator_1" means that it can own shards.
 type Capabilities struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Names         []string               `protobuf:"bytes,1,rep,name=names" json:"names,omitempty"`

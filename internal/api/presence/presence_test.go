@@ -20,7 +20,7 @@ import (
 func TestEveryFieldHasPresence(t *testing.T) {
 	for _, m := range []proto.Message{
 		&tabletv1.FullStatus{}, &tabletv1.GetFullStatusResponse{}, &tabletv1.WatchStatusResponse{},
-		&topov1.Keyspace{}, &topov1.Shard{}, &topov1.Tablet{}, &topov1.Reparent{}, &topov1.Lease{},
+		&topov1.Keyspace{}, &topov1.Shard{}, &topov1.Tablet{}, &topov1.Lease{},
 		&orchv1.ControlNode{},
 		&tabletv1.ConfirmLeadershipResponse{}, &tabletv1.StopReceiverResponse{}, &tabletv1.FenceServerResponse{},
 		&tabletv1.DemoteResponse{},

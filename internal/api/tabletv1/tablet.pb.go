@@ -2363,6 +2363,8 @@ func (x *Peer) GetTerm() uint64 {
 	return 0
 }
 
+// Capabilities lists optional features that a caller must check for before it relies on them, such
+// as one that a patch release adds. There are none yet: the cluster version covers all features.
 type Capabilities struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Names         []string               `protobuf:"bytes,1,rep,name=names" json:"names,omitempty"`

@@ -372,8 +372,7 @@ type Shard struct {
 	// reads overrides serving for replica and rdonly traffic. It is set when reads are switched to
 	// other shards separately from writes.
 	Reads *Reads `protobuf:"bytes,9,opt,name=reads" json:"reads,omitempty"`
-	// promotion_position is the primary's promotion position. It is absent in a shard's first term and in
-	// terms started by an older release.
+	// promotion_position is the primary's promotion position. It is absent in a shard's first term.
 	PromotionPosition *PromotionPosition `protobuf:"bytes,10,opt,name=promotion_position,json=promotionPosition" json:"promotion_position,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -485,7 +484,7 @@ func (x *Shard) GetPromotionPosition() *PromotionPosition {
 type PromotionPosition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// term is the term that this promotion started. The message is valid only if it equals
-	// Shard.term, because an older release leaves it unchanged when starting a new term.
+	// Shard.term, because a rebuild of the topology can advance the term without knowing it.
 	Term *uint64 `protobuf:"varint,1,opt,name=term" json:"term,omitempty"`
 	// position is a GTID position in the format of the shard's flavor.
 	Position      *string `protobuf:"bytes,2,opt,name=position" json:"position,omitempty"`
@@ -716,9 +715,6 @@ type Tablet struct {
 	MysqlSocket *string `protobuf:"bytes,13,opt,name=mysql_socket,json=mysqlSocket" json:"mysql_socket,omitempty"`
 	// promotion is neutral unless set.
 	Promotion *Promotion `protobuf:"varint,14,opt,name=promotion,enum=pelorus.topo.v1.Promotion" json:"promotion,omitempty"`
-	// leases equals registered_at if the registered agent holds a lease while its tablet is primary.
-	// Older agents hold no lease and update only registered_at.
-	Leases *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=leases" json:"leases,omitempty"`
 	// restore is set by the workflow that clones the tablet. It is ignored unless type is RESTORE.
 	Restore *Restore `protobuf:"bytes,30,opt,name=restore" json:"restore,omitempty"`
 	// lease_seconds is the agent's --lease. It sizes the timeouts of a failover and proves nothing.
@@ -856,13 +852,6 @@ func (x *Tablet) GetPromotion() Promotion {
 		return *x.Promotion
 	}
 	return Promotion_PROMOTION_UNSPECIFIED
-}
-
-func (x *Tablet) GetLeases() *timestamppb.Timestamp {
-	if x != nil {
-		return x.Leases
-	}
-	return nil
 }
 
 func (x *Tablet) GetRestore() *Restore {
@@ -1037,28 +1026,12 @@ func (x *RoutingRules) GetJson() string {
 	return ""
 }
 
-// User is a gateway account. It stores only the data needed to verify a password.
+// User holds the gateway accounts with one user name.
 type User struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// native_hash is SHA1(SHA1(password)), 20 bytes; absent or empty for an empty password.
-	NativeHash []byte `protobuf:"bytes,2,opt,name=native_hash,json=nativeHash" json:"native_hash,omitempty"`
-	// sha2_hash is SHA256(SHA256(password)), 32 bytes.
-	Sha2Hash []byte `protobuf:"bytes,3,opt,name=sha2_hash,json=sha2Hash" json:"sha2_hash,omitempty"`
-	// ed25519_key is the public key, 32 bytes.
-	Ed25519Key []byte `protobuf:"bytes,4,opt,name=ed25519_key,json=ed25519Key" json:"ed25519_key,omitempty"`
-	// keyspaces lists the keyspaces that the user may access; empty means all.
-	Keyspaces []string `protobuf:"bytes,5,rep,name=keyspaces" json:"keyspaces,omitempty"`
-	ReadOnly  *bool    `protobuf:"varint,6,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
-	// read_splitting is "off", "eventual" or "read_your_writes". Any other value means "off".
-	ReadSplitting *string `protobuf:"bytes,7,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
-	// max_replica_lag_seconds is the lag limit for split reads. If absent, gateways use their default.
-	MaxReplicaLagSeconds *uint32 `protobuf:"varint,8,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
-	// accounts has one entry per host. If there are any, fields 2 to 6 serve only release 0.2.0 and
-	// name has a suffix; see docs/design/users.md. Otherwise those fields describe 'name'@'%'.
-	Accounts []*Account `protobuf:"bytes,20,rep,name=accounts" json:"accounts,omitempty"`
-	// account_id is Account.id for a record without accounts.
-	AccountId     *uint64 `protobuf:"fixed64,21,opt,name=account_id,json=accountId" json:"account_id,omitempty"`
+	// accounts has one entry per host.
+	Accounts      []*Account `protobuf:"bytes,20,rep,name=accounts" json:"accounts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1100,67 +1073,11 @@ func (x *User) GetName() string {
 	return ""
 }
 
-func (x *User) GetNativeHash() []byte {
-	if x != nil {
-		return x.NativeHash
-	}
-	return nil
-}
-
-func (x *User) GetSha2Hash() []byte {
-	if x != nil {
-		return x.Sha2Hash
-	}
-	return nil
-}
-
-func (x *User) GetEd25519Key() []byte {
-	if x != nil {
-		return x.Ed25519Key
-	}
-	return nil
-}
-
-func (x *User) GetKeyspaces() []string {
-	if x != nil {
-		return x.Keyspaces
-	}
-	return nil
-}
-
-func (x *User) GetReadOnly() bool {
-	if x != nil && x.ReadOnly != nil {
-		return *x.ReadOnly
-	}
-	return false
-}
-
-func (x *User) GetReadSplitting() string {
-	if x != nil && x.ReadSplitting != nil {
-		return *x.ReadSplitting
-	}
-	return ""
-}
-
-func (x *User) GetMaxReplicaLagSeconds() uint32 {
-	if x != nil && x.MaxReplicaLagSeconds != nil {
-		return *x.MaxReplicaLagSeconds
-	}
-	return 0
-}
-
 func (x *User) GetAccounts() []*Account {
 	if x != nil {
 		return x.Accounts
 	}
 	return nil
-}
-
-func (x *User) GetAccountId() uint64 {
-	if x != nil && x.AccountId != nil {
-		return *x.AccountId
-	}
-	return 0
 }
 
 // Account is one 'user'@'host'.
@@ -1177,8 +1094,9 @@ type Account struct {
 	Locked  *bool   `protobuf:"varint,6,opt,name=locked" json:"locked,omitempty"`
 	// max_connections applies to each gateway; 0 means the gateway's default.
 	MaxConnections *uint32 `protobuf:"varint,7,opt,name=max_connections,json=maxConnections" json:"max_connections,omitempty"`
-	// The next two fields are described in User.
-	ReadSplitting        *string `protobuf:"bytes,10,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
+	// read_splitting is "off", "eventual" or "read_your_writes". Any other value means "off".
+	ReadSplitting *string `protobuf:"bytes,10,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
+	// max_replica_lag_seconds is the lag limit for split reads. If absent, gateways use their default.
 	MaxReplicaLagSeconds *uint32 `protobuf:"varint,11,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
 	unknownFields        protoimpl.UnknownFields
 	sizeCache            protoimpl.SizeCache
@@ -1277,13 +1195,17 @@ func (x *Account) GetMaxReplicaLagSeconds() uint32 {
 	return 0
 }
 
-// Password holds either salted_hash or some of the unsalted hashes that User describes.
+// Password holds only the data needed to verify a password: either salted_hash or some of the
+// unsalted hashes.
 type Password struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// salted_hash is the authentication string of MySQL's caching_sha2_password, 70 bytes.
-	SaltedHash    []byte `protobuf:"bytes,1,opt,name=salted_hash,json=saltedHash" json:"salted_hash,omitempty"`
-	NativeHash    []byte `protobuf:"bytes,2,opt,name=native_hash,json=nativeHash" json:"native_hash,omitempty"`
-	Sha2Hash      []byte `protobuf:"bytes,3,opt,name=sha2_hash,json=sha2Hash" json:"sha2_hash,omitempty"`
+	SaltedHash []byte `protobuf:"bytes,1,opt,name=salted_hash,json=saltedHash" json:"salted_hash,omitempty"`
+	// native_hash is SHA1(SHA1(password)), 20 bytes.
+	NativeHash []byte `protobuf:"bytes,2,opt,name=native_hash,json=nativeHash" json:"native_hash,omitempty"`
+	// sha2_hash is SHA256(SHA256(password)), 32 bytes.
+	Sha2Hash []byte `protobuf:"bytes,3,opt,name=sha2_hash,json=sha2Hash" json:"sha2_hash,omitempty"`
+	// ed25519_key is the public key, 32 bytes.
 	Ed25519Key    []byte `protobuf:"bytes,4,opt,name=ed25519_key,json=ed25519Key" json:"ed25519_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1663,133 +1585,6 @@ func (x *ClientConnection) GetSeconds() int64 {
 	return 0
 }
 
-// Cell is a failure domain.
-type Cell struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Cell) Reset() {
-	*x = Cell{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Cell) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Cell) ProtoMessage() {}
-
-func (x *Cell) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Cell.ProtoReflect.Descriptor instead.
-func (*Cell) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *Cell) GetName() string {
-	if x != nil && x.Name != nil {
-		return *x.Name
-	}
-	return ""
-}
-
-// Reparent marks a shard whose servers are being fenced or disconnected for a reparent. It lets
-// another control node undo those changes if the first one crashes. Only the holder of the shard
-// lock writes this record.
-type Reparent struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
-	Shard    *string                `protobuf:"bytes,2,opt,name=shard" json:"shard,omitempty"`
-	// term is the primary term that the reparent was to end. If the shard record still has this term,
-	// the term continues.
-	Term *uint64 `protobuf:"varint,3,opt,name=term" json:"term,omitempty"`
-	// owner is the control node that started the reparent.
-	Owner         *string                `protobuf:"bytes,4,opt,name=owner" json:"owner,omitempty"`
-	StartedAt     *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=started_at,json=startedAt" json:"started_at,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Reparent) Reset() {
-	*x = Reparent{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Reparent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Reparent) ProtoMessage() {}
-
-func (x *Reparent) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Reparent.ProtoReflect.Descriptor instead.
-func (*Reparent) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *Reparent) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
-	}
-	return ""
-}
-
-func (x *Reparent) GetShard() string {
-	if x != nil && x.Shard != nil {
-		return *x.Shard
-	}
-	return ""
-}
-
-func (x *Reparent) GetTerm() uint64 {
-	if x != nil && x.Term != nil {
-		return *x.Term
-	}
-	return 0
-}
-
-func (x *Reparent) GetOwner() string {
-	if x != nil && x.Owner != nil {
-		return *x.Owner
-	}
-	return ""
-}
-
-func (x *Reparent) GetStartedAt() *timestamppb.Timestamp {
-	if x != nil {
-		return x.StartedAt
-	}
-	return nil
-}
-
 // Lease shows that a primary's agent is alive. The record is attached to an etcd lease and is
 // deleted when that expires. Only the agent of the primary named in the shard record writes it.
 type Lease struct {
@@ -1806,7 +1601,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1818,7 +1613,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1831,7 +1626,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Lease) GetAlias() string {
@@ -1877,7 +1672,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1889,7 +1684,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1902,7 +1697,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -1971,7 +1766,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x121\n" +
 	"\x04idle\x18\x02 \x01(\v2\x1d.pelorus.topo.v1.IdleSessionsR\x04idle\" \n" +
 	"\fIdleSessions\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xf9\x04\n" +
+	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xc5\x04\n" +
 	"\x06Tablet\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\tR\x04cell\x12\x10\n" +
@@ -1990,7 +1785,6 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\rregistered_at\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\fregisteredAt\x12!\n" +
 	"\fmysql_socket\x18\r \x01(\tR\vmysqlSocket\x128\n" +
 	"\tpromotion\x18\x0e \x01(\x0e2\x1a.pelorus.topo.v1.PromotionR\tpromotion\x122\n" +
-	"\x06leases\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\x06leases\x122\n" +
 	"\arestore\x18\x1e \x01(\v2\x18.pelorus.topo.v1.RestoreR\arestore\x12#\n" +
 	"\rlease_seconds\x18\x19 \x01(\rR\fleaseSeconds\x12\x14\n" +
 	"\x05unfit\x18) \x01(\bR\x05unfit\"A\n" +
@@ -2002,21 +1796,10 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
 	"updated_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\"\"\n" +
 	"\fRoutingRules\x12\x12\n" +
-	"\x04json\x18\x01 \x01(\tR\x04json\"\xe7\x02\n" +
+	"\x04json\x18\x01 \x01(\tR\x04json\"P\n" +
 	"\x04User\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
-	"\vnative_hash\x18\x02 \x01(\fR\n" +
-	"nativeHash\x12\x1b\n" +
-	"\tsha2_hash\x18\x03 \x01(\fR\bsha2Hash\x12\x1f\n" +
-	"\ved25519_key\x18\x04 \x01(\fR\n" +
-	"ed25519Key\x12\x1c\n" +
-	"\tkeyspaces\x18\x05 \x03(\tR\tkeyspaces\x12\x1b\n" +
-	"\tread_only\x18\x06 \x01(\bR\breadOnly\x12%\n" +
-	"\x0eread_splitting\x18\a \x01(\tR\rreadSplitting\x125\n" +
-	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\x124\n" +
-	"\baccounts\x18\x14 \x03(\v2\x18.pelorus.topo.v1.AccountR\baccounts\x12\x1d\n" +
-	"\n" +
-	"account_id\x18\x15 \x01(\x06R\taccountId\"\xcd\x02\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
+	"\baccounts\x18\x14 \x03(\v2\x18.pelorus.topo.v1.AccountR\baccounts\"\xcd\x02\n" +
 	"\aAccount\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x06R\x02id\x125\n" +
@@ -2062,16 +1845,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04host\x18\x04 \x01(\tR\x04host\x12\x1a\n" +
 	"\bkeyspace\x18\x05 \x01(\tR\bkeyspace\x12\x18\n" +
 	"\acommand\x18\x06 \x01(\tR\acommand\x12\x18\n" +
-	"\aseconds\x18\a \x01(\x03R\aseconds\"\x1a\n" +
-	"\x04Cell\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xa1\x01\n" +
-	"\bReparent\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
-	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x12\n" +
-	"\x04term\x18\x03 \x01(\x04R\x04term\x12\x14\n" +
-	"\x05owner\x18\x04 \x01(\tR\x05owner\x129\n" +
-	"\n" +
-	"started_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\tstartedAt\"\x90\x01\n" +
+	"\aseconds\x18\a \x01(\x03R\aseconds\"\x90\x01\n" +
 	"\x05Lease\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12 \n" +
@@ -2118,7 +1892,7 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
@@ -2141,42 +1915,38 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(*GatewayRequest)(nil),        // 18: pelorus.topo.v1.GatewayRequest
 	(*GatewayReply)(nil),          // 19: pelorus.topo.v1.GatewayReply
 	(*ClientConnection)(nil),      // 20: pelorus.topo.v1.ClientConnection
-	(*Cell)(nil),                  // 21: pelorus.topo.v1.Cell
-	(*Reparent)(nil),              // 22: pelorus.topo.v1.Reparent
-	(*Lease)(nil),                 // 23: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 24: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 25: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 26: google.protobuf.Duration
+	(*Lease)(nil),                 // 21: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 22: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 23: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 24: google.protobuf.Duration
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	25, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	23, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
 	4,  // 2: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	26, // 3: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	25, // 4: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	25, // 5: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	24, // 3: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	23, // 4: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	23, // 5: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
 	8,  // 6: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
 	7,  // 7: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
 	6,  // 8: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
 	9,  // 9: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
 	0,  // 10: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	25, // 11: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	23, // 11: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
 	2,  // 12: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	25, // 13: pelorus.topo.v1.Tablet.leases:type_name -> google.protobuf.Timestamp
-	24, // 14: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	25, // 15: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	15, // 16: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	16, // 17: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	17, // 18: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	20, // 19: pelorus.topo.v1.GatewayReply.connections:type_name -> pelorus.topo.v1.ClientConnection
-	25, // 20: pelorus.topo.v1.Reparent.started_at:type_name -> google.protobuf.Timestamp
-	25, // 21: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 22: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	22, // 13: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	23, // 14: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	15, // 15: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	16, // 16: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	17, // 17: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	20, // 18: pelorus.topo.v1.GatewayReply.connections:type_name -> pelorus.topo.v1.ClientConnection
+	23, // 19: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 20: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -2190,7 +1960,7 @@ func file_pelorus_topo_v1_topo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   22,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

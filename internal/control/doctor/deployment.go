@@ -35,7 +35,7 @@ func (f *Findings) CheckDeployment(status *controlv1.GetStatusResponse) {
 	}
 	if len(status.GetGateways()) == 0 && status.GatewaysUnknown == nil && len(local)+len(remote) > 0 {
 		f.Add(Info, "no_gateway_registered", "cluster", "no gateway has registered",
-			"start one, or check its log and --etcd; gateways of release 0.2.0 do not register and bypass grants")
+			"start one, or check its log and --etcd")
 	}
 }
 

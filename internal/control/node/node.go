@@ -25,7 +25,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
-	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
@@ -161,8 +160,6 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	rebuilder := newRebuilder(guard, dialer, name, log)
 	wg.Go(func() { guard.Run(ctx) })
 	wg.Go(func() { rebuilder.Run(ctx) })
-	adopter := &reparent.Adopter{Topo: tp, Agents: dialer, Owner: name, Log: log}
-	wg.Go(func() { adopter.Run(ctx) })
 	srv := control.New(control.Parts{
 		Topo: tp, Fleet: o.fleet, Agents: dialer, Log: log, Security: security, Name: name, Workflows: o.workflows,
 		Hooks: o.hooks, Orchestrator: o.loop,

@@ -14,7 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -34,7 +33,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -73,7 +71,6 @@ func newOrchestrator(
 	if !cfg.Observe {
 		rec.Capabilities.Names = []string{orch.CapabilityOrchestrator}
 	}
-	rec.Capabilities.Names = append(rec.Capabilities.Names, lineage.Capability, insight.Capability)
 	o.member = orch.NewMember(tp, rec, log)
 	var err error
 	if o.backups, err = backups.New(backups.Deps{

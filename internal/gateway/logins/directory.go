@@ -92,7 +92,7 @@ func (d *Directory) Load(records map[string]*topov1.User) {
 	for name, rec := range records {
 		if proto.Equal(rec, old.records[name]) {
 			next.entries[name] = old.entries[name]
-		} else if topo.UserName(rec) == name {
+		} else if rec.GetName() == name {
 			for _, a := range users.Accounts(rec) {
 				next.entries[name] = append(next.entries[name], newEntry(a, old.find(a.Name)))
 			}

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
 )
 
 func TestThrottle(t *testing.T) {
@@ -60,7 +61,7 @@ func TestThrottle(t *testing.T) {
 func TestPasswordChangeDuringLogin(t *testing.T) {
 	d := NewDirectory(0)
 	load := func(password string) {
-		d.Load(map[string]*topov1.User{"u": {Name: new("u"), NativeHash: wire.HashNative(password)}})
+		d.Load(map[string]*topov1.User{"u": userstest.Record("u", password, nil)})
 	}
 	load("old")
 	for _, password := range []string{"old", "new"} {

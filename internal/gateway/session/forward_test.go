@@ -33,8 +33,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
 )
 
 // testTimeout bounds the waits in these tests.
@@ -278,7 +280,8 @@ func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *
 	t.Cleanup(tracer.Close)
 	sh.Tracer = tracer
 	// The keyspace list makes the allocation tests cover the checks of grants.
-	sh.Accounts.Load(map[string]*topov1.User{"root": {Name: new("root"), Keyspaces: []string{"plain", "sharded"}}})
+	root := userstest.Record("root", "", grant.ForKeyspaces([]string{"plain", "sharded"}, false))
+	sh.Accounts.Load(map[string]*topov1.User{"root": root})
 	return listen(t, func(nc net.Conn) { Serve(ctx, ctx, nc, sh) }), top
 }
 

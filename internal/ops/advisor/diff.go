@@ -121,9 +121,6 @@ func (a Advisor) readDefinitions(
 		return res.Msg, nil
 	case code == connect.CodeInvalidArgument:
 		return nil, err
-	case code == connect.CodeUnimplemented || code == connect.CodePermissionDenied:
-		return nil, errcode.New(errcode.RefusedByState, fmt.Sprintf("the agent of %s does not serve schema definitions (%v); upgrade it",
-			p.Tablet.GetAlias(), err))
 	}
 	return nil, fmt.Errorf("read the schema of %s/%s from %s: %w", keyspace, p.Shard, p.Tablet.GetAlias(), err)
 }

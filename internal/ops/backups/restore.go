@@ -241,9 +241,6 @@ func (r *restore) checkTabletsReady(ctx context.Context) error {
 			switch {
 			case err != nil || !st.GetServer().GetResponding():
 				return fmt.Errorf("tablet %s does not respond yet; start it or delete it", t.GetAlias())
-			case !slices.Contains(st.GetCapabilities().GetNames(), backup.Capability):
-				return refusef("the agent of %s is from release %s, which cannot restore; upgrade it",
-					t.GetAlias(), st.GetAgentVersion())
 			}
 		}
 	}

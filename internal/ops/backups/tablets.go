@@ -9,7 +9,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -59,8 +58,6 @@ func (c candidate) checkStorage() error {
 	switch st := c.status; {
 	case st == nil:
 		return fmt.Errorf("the agent of %s does not report", c.GetAlias())
-	case !slices.Contains(st.GetCapabilities().GetNames(), backup.Capability):
-		return fmt.Errorf("the agent of %s is from release %s and must be upgraded", c.GetAlias(), st.GetAgentVersion())
 	case st.GetArchive().GetUrl() == "":
 		return fmt.Errorf("%s was adopted, or its agent has no --backup-url", c.GetAlias())
 	}

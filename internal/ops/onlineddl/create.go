@@ -131,7 +131,7 @@ func (j *job) check(ctx context.Context, _ *run.Work) error {
 		if err == nil && len(reasons) > 0 && !j.spec.GetPreferInstant() {
 			return shadow.ObstacleError(c, reasons)
 		}
-		return cmp.Or(err, j.checkAgents(ctx, p), shadow.CheckStatement(ctx, conn, c))
+		return cmp.Or(err, shadow.CheckStatement(ctx, conn, c))
 	}); err != nil {
 		return err
 	}
@@ -143,23 +143,6 @@ func (j *job) checkDDL(ctx context.Context, c shadow.Change) error {
 	err := j.deps.CheckDDL(ctx, c.GetKeyspace(), c.GetSql())
 	if e, coded := errcode.Of(err); coded && e.Code() != errcode.NoPrimary && e.Code() != errcode.EvidenceMissing {
 		return run.Permanent(err)
-	}
-	return err
-}
-
-// checkAgents refuses agents that could not continue the change after a failover. It skips
-// unreachable replicas.
-func (j *job) checkAgents(ctx context.Context, p *movement.Primary) error {
-	tablets, err := j.Topo.Tablets(ctx, p.Shard.GetKeyspace(), p.Shard.GetName())
-	for _, t := range tablets {
-		status, err := j.deps.status(ctx, t)
-		if err != nil && t.GetAlias() == p.Tablet.GetAlias() {
-			return err
-		}
-		if err == nil && !slices.Contains(status.GetCapabilities().GetNames(), Capability) {
-			return refused("the agent of %s runs release %s, which has no online schema changes; upgrade it first",
-				t.GetAlias(), status.GetAgentVersion())
-		}
 	}
 	return err
 }

@@ -25,8 +25,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// Kind is the name of the workflow kind. Capability is required of all agents of the keyspace.
-const Kind, Capability = "migration", "schema_change_1"
+// Kind is the name of the workflow kind.
+const Kind = "migration"
 
 // Stages of an idle workflow.
 const (

@@ -221,8 +221,8 @@ func TestEveryRuleHasExamples(t *testing.T) {
 	}
 }
 
-// TestHealthy checks that no problem is detected in a healthy shard, even with agents of the
-// previous release or without any status reports.
+// TestHealthy checks that no problem is detected in a healthy shard, even with incomplete
+// status reports or none.
 func TestHealthy(t *testing.T) {
 	for _, flavor := range []string{"mysql", "mariadb"} {
 		s := et.New(flavor)
@@ -230,11 +230,11 @@ func TestHealthy(t *testing.T) {
 			t.Errorf("%s: %v", flavor, got)
 		}
 		for _, alias := range et.Aliases() {
-			s.DowngradeAgent(alias)
+			s.OmitDetails(alias)
 		}
 		for _, f := range analysis.Analyze(s.Build()) {
 			if f.Status != analysis.Unknown {
-				t.Errorf("%s, older agents: %v", flavor, f)
+				t.Errorf("%s, incomplete reports: %v", flavor, f)
 			}
 		}
 		s.Reports = nil
@@ -246,8 +246,8 @@ func TestHealthy(t *testing.T) {
 	}
 }
 
-// TestOlderAgents checks that real failures are detected with agents of the previous release.
-func TestOlderAgents(t *testing.T) {
+// TestIncompleteReports checks that real failures are detected although details are missing.
+func TestIncompleteReports(t *testing.T) {
 	faults := map[analysis.Code]func(testShard){
 		analysis.PrimaryServerDead:    func(s testShard) { s.KillServer(et.Primary) },
 		analysis.PrimaryProcessesDead: func(s testShard) { s.KillProcesses(et.Primary) },
@@ -259,7 +259,7 @@ func TestOlderAgents(t *testing.T) {
 		s := et.New("mysql")
 		fault(s)
 		for _, alias := range et.Aliases() {
-			s.DowngradeAgent(alias)
+			s.OmitDetails(alias)
 		}
 		found := slices.ContainsFunc(analysis.Analyze(s.Build()), func(f analysis.Finding) bool {
 			return f.Code == code && f.Status == analysis.Repair

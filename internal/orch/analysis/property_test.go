@@ -172,7 +172,7 @@ func drawShard(t *rapid.T, all map[string]func(testShard), names []string) *et.S
 	if rapid.IntRange(0, 3).Draw(t, "mixed") == 0 {
 		for _, a := range et.Aliases() {
 			if rapid.Bool().Draw(t, "older") {
-				s.DowngradeAgent(a)
+				s.OmitDetails(a)
 			}
 		}
 	}

@@ -92,9 +92,6 @@ const (
 	// minCandidateFreeBytes is the free space that a replica needs to replace a primary whose disk
 	// is full.
 	minCandidateFreeBytes = 8 * fullDiskBytes
-	// diskStallThreshold is how long a small synced write must block before the disk counts as
-	// stalled, if the agent has no watchdog. Overloaded disks have been seen to take seconds.
-	diskStallThreshold = 15 * time.Second
 	// fullDiskStallThreshold is the equivalent for commits on a full disk. It is shorter because
 	// overload is not the cause there.
 	fullDiskStallThreshold = 3 * time.Second

@@ -1,8 +1,6 @@
 package analysis
 
 import (
-	"slices"
-
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
@@ -53,13 +51,7 @@ func fitnessRules() []rule {
 }
 
 // withholdsAcks reports whether the agent of t has disabled semi-sync ACKs because t is unfit for
-// promotion. Agents without the capability never do.
+// promotion.
 func (s *analyzer) withholdsAcks(t *evidence.Tablet) fact.Truth {
-	capable := fact.Is(t.Status.Capabilities, func(names []string) bool {
-		return slices.Contains(names, evidence.CapabilityFitness)
-	})
-	if capable.IsTrue() {
-		use(s, t.Alias, "fitness.acks_withheld", t.Status.Fitness.AcksWithheld)
-	}
-	return fact.And(capable, fact.Holds(t.Status.Fitness.AcksWithheld))
+	return fact.Holds(use(s, t.Alias, "fitness.acks_withheld", t.Status.Fitness.AcksWithheld))
 }

@@ -1,8 +1,6 @@
 package analysis
 
 import (
-	"slices"
-
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
@@ -37,8 +35,6 @@ func stalledPrimaryRules() []rule {
 				disk := use(s, p.Alias, "server.disk_blocked_for", sv.DiskBlockedFor)
 				return fact.Or(
 					fact.And(fact.Above(disk, MaxHealthyCommitTime), s.stalled(p, tabletv1.Stall_STALL_DISK)),
-					fact.And(s.hasWatchdog(p).Not(), fact.Above(disk, diskStallThreshold),
-						fact.Above(commit, diskStallThreshold)),
 					fact.And(s.hasPrimary(), s.diskFull(p), fact.Above(commit, fullDiskStallThreshold)))
 			},
 			action: EmergencyReparent,
@@ -64,15 +60,9 @@ func stalledPrimaryRules() []rule {
 	}
 }
 
-func (s *analyzer) hasWatchdog(t *evidence.Tablet) fact.Truth {
-	return fact.Is(use(s, t.Alias, "capabilities", t.Status.Capabilities), func(names []string) bool {
-		return slices.Contains(names, evidence.CapabilityWatchdog)
-	})
-}
-
 // stalled reports whether the watchdog of t's agent has reached the given verdict.
 func (s *analyzer) stalled(t *evidence.Tablet, verdict tabletv1.Stall) fact.Truth {
-	return fact.And(s.hasWatchdog(t), fact.EqualTo(use(s, t.Alias, "server.stall", t.Status.Server.Stall), verdict))
+	return fact.EqualTo(use(s, t.Alias, "server.stall", t.Status.Server.Stall), verdict)
 }
 
 // anyAcker reports whether the predicate holds for a tablet that may send semi-sync ACKs,

@@ -103,6 +103,7 @@ func failedPrimaryExamples() []example {
 		return func(s testShard) {
 			for _, a := range aliases {
 				s.Status(a).Server.DiskBlockedFor, s.Status(a).Server.CommitBlockedFor = disk, commit
+				s.Status(a).Server.Stall = tabletv1.Stall_STALL_DISK.Enum()
 			}
 		}
 	}
@@ -598,7 +599,6 @@ func stalledPrimaryExamples() []example {
 	verdict := func(v tabletv1.Stall) func(testShard) {
 		return func(s testShard) {
 			st := s.Status(et.Primary)
-			st.Capabilities.Names = append(st.Capabilities.Names, evidence.CapabilityWatchdog)
 			st.Server.Stall, st.Server.DiskBlockedFor, st.Server.CommitBlockedFor = &v, seconds(20), seconds(20)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
@@ -169,6 +170,7 @@ func TestDetection(t *testing.T) {
 			{15 * time.Second, func(s *et.Shard) {
 				sv := s.Status(et.Primary).Server
 				sv.DiskBlockedFor, sv.CommitBlockedFor = durationpb.New(16*time.Second), durationpb.New(16*time.Second)
+				sv.Stall = tabletv1.Stall_STALL_DISK.Enum()
 			}},
 		}, analysis.PrimaryDiskStalled, analysis.EmergencyReparent, 15 * time.Second, 15400 * ms},
 	}
@@ -450,7 +452,7 @@ func TestHidingFactsNeverStartsRecovery(t *testing.T) {
 		func(s *et.Shard, a string) { s.Status(a).Server = nil },
 		func(s *et.Shard, a string) { s.Status(a).Replication = nil },
 		func(s *et.Shard, a string) { s.Status(a).Term = nil },
-		func(s *et.Shard, a string) { delete(s.Servers, a) }, func(s *et.Shard, a string) { s.DowngradeAgent(a) },
+		func(s *et.Shard, a string) { delete(s.Servers, a) }, func(s *et.Shard, a string) { s.OmitDetails(a) },
 		func(s *et.Shard, _ string) { s.Lease = fact.Fact[evidence.Lease]{} },
 		func(s *et.Shard, a string) { s.Status(a).OwnType = nil },
 	}

@@ -2,10 +2,8 @@ package evidence_test
 
 import (
 	"testing"
-	"time"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
 
@@ -38,44 +36,5 @@ func TestSignificantChange(t *testing.T) {
 	if s := et.New("mysql").Status(et.Near); !evidence.SignificantChange(nil, s) || evidence.SignificantChange(s, s) ||
 		evidence.SignificantChange(nil, nil) {
 		t.Error("want the first report to be significant and an identical report not to be")
-	}
-}
-
-// TestHoldsLeases checks that the agent's reported capabilities take precedence. Without them, the
-// tablet record counts if the most recently registered agent set its lease field.
-func TestHoldsLeases(t *testing.T) {
-	now := timestamppb.New(time.Unix(1_800_000_000, 0))
-	earlier := timestamppb.New(time.Unix(1_700_000_000, 0))
-	capable := func(names ...string) *tabletv1.FullStatus {
-		return &tabletv1.FullStatus{Capabilities: &tabletv1.Capabilities{Names: names}}
-	}
-	for name, tt := range map[string]struct {
-		o    evidence.Observation
-		want bool
-	}{
-		"nothing is known": {evidence.Observation{Record: &topov1.Tablet{RegisteredAt: now}},
-			false},
-		"supported according to the record": {evidence.Observation{
-			Record: &topov1.Tablet{RegisteredAt: now, Leases: now},
-		}, true},
-		"an older agent registered later": {evidence.Observation{
-			Record: &topov1.Tablet{RegisteredAt: now, Leases: earlier},
-		}, false},
-		"supported according to the agent": {evidence.Observation{
-			Record: &topov1.Tablet{}, Status: capable("full_status_1", "lease_1"),
-		}, true},
-		"the agent does not support leases": {evidence.Observation{
-			Record: &topov1.Tablet{RegisteredAt: now, Leases: now}, Status: capable("full_status_1"),
-		}, false},
-		"no capabilities, set in the record": {evidence.Observation{
-			Record: &topov1.Tablet{RegisteredAt: now, Leases: now}, Status: &tabletv1.FullStatus{},
-		}, true},
-		"no capabilities, unset in the record": {evidence.Observation{
-			Record: &topov1.Tablet{RegisteredAt: now}, Status: &tabletv1.FullStatus{},
-		}, false},
-	} {
-		if got := evidence.HoldsLeases(tt.o); got != tt.want {
-			t.Errorf("%s: %v", name, got)
-		}
 	}
 }

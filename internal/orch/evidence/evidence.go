@@ -92,17 +92,6 @@ func LeaseOf(rec *topov1.Lease, at time.Time) fact.Fact[Lease] {
 	return fact.Known(Lease{Holder: rec.GetAlias(), Term: rec.GetTerm()}, at, "topology")
 }
 
-// HoldsLeases reports whether a tablet's agent is known, from its status or its record, to hold a
-// lease while it is primary. For other agents, the absence of a lease proves nothing.
-func HoldsLeases(o Observation) bool {
-	if slices.Contains(o.Status.GetCapabilities().GetNames(), "lease_1") {
-		return true
-	}
-	since := o.Record.GetLeases()
-	return o.Status.GetCapabilities() == nil && since != nil &&
-		since.AsTime().Equal(o.Record.GetRegisteredAt().AsTime())
-}
-
 // Input is the raw data that an observer has collected about one shard.
 type Input struct {
 	// Observer is the name of the observing control node. Release is the version of its binary.

@@ -6,9 +6,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 )
 
-// CapabilityFitness is advertised by agents that report FitnessStatus and serve SetDivergence.
-const CapabilityFitness = "fitness_1"
-
 // Fitness mirrors FitnessStatus with one fact per field.
 type Fitness struct {
 	Settings, Divergence fact.Fact[string]

@@ -175,8 +175,7 @@ func (t *Tablet) Errant(primary *Tablet, term fact.Fact[uint64]) fact.Fact[strin
 }
 
 // lastGTIDsByServer returns, for a MariaDB server, the last GTID from each originating server other
-// than exclude. It uses the position and, if known, gtid_binlog_state. Agents of release 0.1 do not
-// report the latter, but their replicas must still be repaired.
+// than exclude. It uses the position and, if known, gtid_binlog_state.
 func (t *Tablet) lastGTIDsByServer(position gtid.Position, exclude uint32) []gtid.Triple {
 	list, _ := position.Domains()
 	if more, err := gtid.ParseTriples(t.Status.Server.BinlogState.OrElse("")); err == nil {

@@ -2,9 +2,6 @@ package evidence
 
 import tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 
-// CapabilityWatchdog marks agents that report server.stall.
-const CapabilityWatchdog = "watchdog_1"
-
 // StallReason describes how a tablet's server is stalled. It returns "" if the agent reports no
 // stall.
 func StallReason(status *tabletv1.FullStatus) string {

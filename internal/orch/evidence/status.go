@@ -17,7 +17,6 @@ import (
 type Status struct {
 	Alias, Keyspace, Shard fact.Fact[string]
 	AgentVersion           fact.Fact[string]
-	Capabilities           fact.Fact[[]string]
 	AgentStartedAt         fact.Fact[time.Time]
 	TakenAt                fact.Fact[time.Time]
 	TopoType, OwnType      fact.Fact[topov1.TabletType]
@@ -240,11 +239,6 @@ func readStatus(r *reader, msg *tabletv1.FullStatus) Status {
 		PausedFor:     duration(r, "host.paused_for", orEmpty(m.Host).PausedFor),
 		PausedUntil:   timestamp(r, "host.paused_until", orEmpty(m.Host).PausedUntil),
 	}
-	var names *[]string
-	if len(m.GetCapabilities().GetNames()) > 0 { // every release has some
-		names = &m.Capabilities.Names
-	}
-	s.Capabilities = field(r, "capabilities", names)
 	redo := orEmpty(m.Redo)
 	s.Redo = Redo{
 		Undecided: field(r, "redo.undecided", redo.Undecided), Failing: field(r, "redo.failing", redo.Failing),

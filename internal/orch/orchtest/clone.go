@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -35,14 +34,8 @@ func (w *Model) Saved(alias string) []string {
 	return append([]string(nil), w.servers[alias].saved...)
 }
 
-// reportClone adds the capabilities and the clone status to st.
+// reportClone adds the clone status to st.
 func (s *Server) reportClone(st *tabletv1.FullStatus) {
-	st.Capabilities = &tabletv1.Capabilities{
-		Names: []string{recovery.CapabilityClone, recovery.CapabilityTemporarySource},
-	}
-	if s.Record.Leases != nil {
-		st.Capabilities.Names = append(st.Capabilities.Names, "lease_1")
-	}
 	if s.clone != nil {
 		st.Clone = proto.CloneOf(s.clone)
 	}

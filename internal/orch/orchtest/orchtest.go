@@ -124,7 +124,6 @@ func newModel(
 			Flavor:       proto.String("mysql"),
 			RegisteredAt: timestamppb.Now(),
 		}
-		s.Record.Leases = s.Record.RegisteredAt
 		w.mu.Lock()
 		w.servers[alias] = s
 		w.mu.Unlock()

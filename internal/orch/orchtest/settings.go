@@ -20,9 +20,8 @@ type settings struct {
 	// semiSyncSource makes local commits wait for an ACK. semiSyncReplica makes this server send
 	// ACKs.
 	semiSyncSource, semiSyncReplica bool
-	// held is true if the agent keeps the receiver stopped. oldRelease is true if the agent lacks
-	// SetSemiSync.
-	held, oldRelease bool
+	// held is true if the agent keeps the receiver stopped.
+	held bool
 	// storedTerm and storedPrimary are what the agent once read from the topology. recordPrimary is
 	// the primary that the shard record now names, if it differs.
 	storedTerm    uint64
@@ -65,9 +64,6 @@ func (s *Server) SendAcks(on bool) { s.semiSyncReplica = on }
 // HoldReceiver makes the agent keep the receiver stopped.
 func (s *Server) HoldReceiver() { s.receiver, s.held = false, true }
 
-// DowngradeAgent simulates an agent release without SetSemiSync.
-func (s *Server) DowngradeAgent() { s.oldRelease = true }
-
 // Settings formats a server's settings for comparison.
 func (w *Model) Settings(alias string) string {
 	w.mu.Lock()
@@ -89,9 +85,6 @@ func (s *Server) reportSettings(st *tabletv1.FullStatus) {
 	}
 	if s.recordPrimary != "" {
 		st.PrimaryAlias = proto.String(s.recordPrimary)
-	}
-	if s.oldRelease {
-		st.AgentVersion = proto.String("0.1.0")
 	}
 	r := st.Replication
 	r.LastIoErrno, r.LastIoError, r.LastSqlErrno, r.Held = proto.Uint32(0), proto.String(""), proto.Uint32(0),
@@ -117,9 +110,6 @@ func (s *Server) SetSemiSync(
 ) (*connect.Response[tabletv1.SetSemiSyncResponse], error) {
 	resp := &tabletv1.SetSemiSyncResponse{}
 	err := s.act(req.Msg.GetTerm(), func() error {
-		if s.oldRelease {
-			return connect.NewError(connect.CodeUnimplemented, fmt.Errorf("this release has no SetSemiSync"))
-		}
 		before := s.settings
 		if req.Msg.Source != nil {
 			s.semiSyncSource = req.Msg.GetSource()

@@ -146,17 +146,9 @@ func Acknowledge(
 }
 
 // Acknowledged reports whether the failure recorded at the given revision has been acknowledged.
-// The end time, on the writer's clock, is used only for acknowledgements from an older release,
-// which have no revision.
-func Acknowledged(p *orchv1.Policy, keyspace, shard string, revision int64, ended time.Time) bool {
+func Acknowledged(p *orchv1.Policy, keyspace, shard string, revision int64) bool {
 	return slices.ContainsFunc(p.GetAcknowledgements(), func(c *orchv1.Acknowledgement) bool {
-		if c.GetKeyspace() != keyspace || c.GetShard() != shard {
-			return false
-		}
-		if c.Revision != nil {
-			return revision <= c.GetRevision()
-		}
-		return c.GetAt().AsTime().After(ended)
+		return c.GetKeyspace() == keyspace && c.GetShard() == shard && revision <= c.GetRevision()
 	})
 }
 

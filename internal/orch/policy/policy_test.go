@@ -175,25 +175,15 @@ func TestAcknowledge(t *testing.T) {
 	if _, err := policy.Acknowledge(p, "shop", "-80", "ann", 17, now); err != nil {
 		t.Fatal(err)
 	}
-	older := proto.CloneOf(p)
-	older.Acknowledgements[0].Revision = nil
-	const skew = 10 * time.Minute
 	for _, tt := range []struct {
-		name     string
-		policy   *orchv1.Policy
-		shard    string
-		revision int64
-		ended    time.Time
-		want     bool
+		name, shard string
+		revision    int64
+		want        bool
 	}{
-		{"acknowledged", p, "-80", 17, now, true},
-		{"acknowledged, writer's clock is ahead", p, "-80", 17, now.Add(skew), true},
-		{"later failure, writer's clock is behind", p, "-80", 18, now.Add(-skew), false},
-		{"different shard", p, "80-", 17, now.Add(-skew), false},
-		{"older release, earlier failure", older, "-80", 18, now.Add(-skew), true},
-		{"older release, later failure", older, "-80", 17, now, false},
+		{"earlier failure", "-80", 16, true}, {"the same failure", "-80", 17, true},
+		{"later failure", "-80", 18, false}, {"different shard", "80-", 17, false},
 	} {
-		if got := policy.Acknowledged(tt.policy, "shop", tt.shard, tt.revision, tt.ended); got != tt.want {
+		if got := policy.Acknowledged(p, "shop", tt.shard, tt.revision); got != tt.want {
 			t.Errorf("%s: Acknowledged() = %v", tt.name, got)
 		}
 	}

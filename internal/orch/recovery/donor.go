@@ -116,13 +116,6 @@ func (s Shard) checkDonor(alias, to string) error {
 		typ == topov1.TabletType_TABLET_TYPE_BACKUP {
 		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s is of type %s", alias, TypeName(typ)))
 	}
-	can := fact.Unknown
-	if names := t.Status.GetCapabilities(); names != nil {
-		can = fact.Of(slices.Contains(names.GetNames(), CapabilityClone))
-	}
-	if err := require(can, "the agent of "+alias+" supports cloning", t); err != nil {
-		return err
-	}
 	if err := require(t.Responding(), "the server of "+alias+" responds", t); err != nil {
 		return err
 	}
@@ -147,10 +140,6 @@ func (s Shard) checkDonor(alias, to string) error {
 	}
 	return nil
 }
-
-// CapabilityClone is advertised by agents whose servers can be the donor or the recipient of a
-// clone.
-const CapabilityClone = "clone_1"
 
 // sameSeries rejects a clone across release series. A physical copy is readable only within the
 // series that wrote it.

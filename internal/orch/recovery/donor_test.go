@@ -3,7 +3,6 @@ package recovery_test
 import (
 	"testing"
 
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
@@ -28,9 +27,6 @@ func cloneShard(flavor string) recovery.Shard {
 		t.Record, t.Status = proto.CloneOf(t.Record), proto.CloneOf(t.Status)
 		t.Record.Alias, t.Record.Cell, t.Record.Type = &alias, proto.String(alias[:5]), typ.Enum()
 		s.Tablets[alias] = t
-	}
-	for _, t := range s.Tablets {
-		t.Status.Capabilities = &tabletv1.Capabilities{Names: []string{recovery.CapabilityClone}}
 	}
 	return s
 }
@@ -70,14 +66,6 @@ func TestChooseDonor(t *testing.T) {
 		{name: "different release series", requested: two, change: func(s recovery.Shard) {
 			s.Tablets[two].Status.Server.Version = proto.String("8.0.40")
 		}, code: errcode.RefusedByState},
-		{name: "older agent", requested: two, change: func(s recovery.Shard) {
-			s.Tablets[two].Status.Capabilities = &tabletv1.Capabilities{Names: []string{"lease_1"}}
-		}, code: errcode.RefusedByState},
-		{
-			name: "capabilities not reported", requested: two, change: func(s recovery.Shard) {
-				s.Tablets[two].Status.Capabilities = nil
-			}, code: errcode.EvidenceMissing,
-		},
 		{
 			name: "position not reported", requested: two, change: func(s recovery.Shard) {
 				s.Tablets[two].Status.Server.Executed = nil

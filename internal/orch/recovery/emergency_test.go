@@ -241,7 +241,7 @@ func TestPromotionPosition(t *testing.T) {
 			two: "0-102-7", change: func(s recovery.Shard) { s.Record.PromotionPosition.Term = proto.Uint64(6) },
 		},
 		{
-			name: "an older release has written none", flavor: "mariadb", one: "0-102-8", two: "0-102-7",
+			name: "the record has none", flavor: "mariadb", one: "0-102-8", two: "0-102-7",
 			change: func(s recovery.Shard) { s.Record.PromotionPosition = nil },
 		},
 		{

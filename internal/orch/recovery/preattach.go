@@ -12,14 +12,9 @@ import (
 // Heartbeats are written every second.
 const maxPreattachLag = 3 * time.Second
 
-// CapabilityTemporarySource is advertised by agents that can temporarily replicate from another
-// replica. Older agents stop the applier to change the source. MySQL then waits up to a minute for
-// the rest of a transaction that the still-writable primary has partially sent.
-const CapabilityTemporarySource = "set_source_2"
-
 // ChoosePreattach selects a replica to attach to the next primary before the promotion, so that it
-// can acknowledge the first commit. It returns the first replica, by alias, that will send ACKs,
-// replicates from the current primary without stalling, and supports a temporary source.
+// can acknowledge the first commit. It returns the first replica, by alias, that will send ACKs
+// and replicates from the current primary without stalling.
 //
 // It returns "" if no replica qualifies, one is already attached, or semi-sync is not used. It also
 // returns "" if the next primary is not sending ACKs now, because the current primary could then be
@@ -45,8 +40,7 @@ func ChoosePreattach(s Shard, next string) string {
 		if s.Tablets[alias].replicating(s.Tablets[next].Record) == fact.True {
 			return ""
 		}
-		supported := slices.Contains(s.Tablets[alias].Status.GetCapabilities().GetNames(), CapabilityTemporarySource)
-		if best == "" && alias != old && supported && eligible(alias) {
+		if best == "" && alias != old && eligible(alias) {
 			best = alias
 		}
 	}

@@ -35,10 +35,6 @@ func TestChoosePreattach(t *testing.T) {
 			s.Tablets[two].Record.Type = topov1.TabletType_TABLET_TYPE_RDONLY.Enum()
 		}, ""},
 		"its agent does not answer": {func(s recovery.Shard) { silence(s, two) }, ""},
-		"agent lacks the capability": {func(s recovery.Shard) {
-			s.Tablets[two].Status.Capabilities.Names = []string{"set_source_1"}
-		}, ""},
-		"capabilities not reported": {func(s recovery.Shard) { s.Tablets[two].Status.Capabilities = nil }, ""},
 		"its applier is stopped": {func(s recovery.Shard) {
 			s.Tablets[two].Status.Replication.Applier = proto.String("No")
 		}, ""},
@@ -63,9 +59,6 @@ func TestChoosePreattach(t *testing.T) {
 			s.Keyspace.Durability = topov1.Durability_DURABILITY_SEMI_SYNC.Enum()
 			for _, alias := range []string{one, two} {
 				s.Tablets[alias].Status.SemiSync = &tabletv1.SemiSyncStatus{ReplicaActive: proto.Bool(true)}
-				s.Tablets[alias].Status.Capabilities = &tabletv1.Capabilities{
-					Names: []string{recovery.CapabilityTemporarySource},
-				}
 				lag(s, alias, 0)
 			}
 			c.change(s)

@@ -42,8 +42,8 @@ func (c *selection) checkPromotionPosition(best string, force bool) error {
 }
 
 // pendingPrimaryPosition returns the received position of a primary that has not yet started its
-// term. The result is unknown if it has started or did not report one. Older agents omit these
-// transactions from the final position, and older control nodes omit them from the shard record.
+// term. The result is unknown if it has started or did not report one. The shard record may lack
+// this information, for example after a rebuild of the topology.
 func (s Shard) pendingPrimaryPosition() gtid.Position {
 	primary := s.Tablets[s.Record.GetPrimary()]
 	rep := primary.Status.GetReplication()

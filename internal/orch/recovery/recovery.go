@@ -269,8 +269,7 @@ const maxCandidateLag = 30 * time.Second
 func (t Tablet) delay() time.Duration { return t.Status.GetReplication().GetDelay().AsDuration() }
 
 // applierStalled reports whether a replica is known not to keep up with its relay log: its applier
-// has failed, waits for a lock, has a configured delay, or is far behind. Agents of release 0.1
-// report neither locks nor delays, but the lag reveals both.
+// has failed, waits for a lock, has a configured delay, or is far behind.
 func (t Tablet) applierStalled() bool {
 	if t.Status == nil {
 		return false

@@ -33,9 +33,6 @@ type TermEnd struct {
 	leadership.Termination
 	// Fenced and Dead are set when the proofs of the same names hold.
 	Fenced, Dead bool
-	// UsesLeases is true if the primary's agent is known to hold a lease and to fence its server
-	// when it loses it. Agents of release 0.1 do not, so a missing lease proves nothing for them.
-	UsesLeases bool
 	// AgentGone is true if the agent's port refuses connections, so that the agent cannot fence its
 	// server. RemotelyFenced is true if another process has fenced the server over SQL.
 	AgentGone      fact.Truth
@@ -63,9 +60,6 @@ func (e TermEnd) Prove() (proof Proof, at time.Time, why string) {
 		return Unproven, time.Time{},
 			fmt.Sprintf("the agent of %s is unreachable, and its server is running unfenced without semi-sync",
 				e.Primary)
-	case !e.UsesLeases && !(e.RemotelyFenced && e.AgentGone == fact.True):
-		return Unproven, time.Time{},
-			fmt.Sprintf("the agent of %s is not known to use leases and may remain primary without one", e.Primary)
 	}
 	at, missing, ok := e.Termination.FencedAt()
 	switch {

@@ -16,7 +16,7 @@ func TestTermEndProof(t *testing.T) {
 	gone, soon := time.Unix(100, 0), 700*time.Millisecond
 	none := time.Duration(0)
 	expired := func() recovery.TermEnd {
-		return recovery.TermEnd{UsesLeases: true, AgentGone: fact.False, Termination: leadership.Termination{
+		return recovery.TermEnd{AgentGone: fact.False, Termination: leadership.Termination{
 			Primary: old, Tablets: []string{old, one, two}, LeaseGoneAt: gone,
 			Revocations: map[string]leadership.Revocation{
 				one: {At: gone, GrantRemaining: &none}, two: {At: gone, GrantRemaining: &soon},
@@ -59,14 +59,6 @@ func TestTermEndProof(t *testing.T) {
 			time.Time{}, "running unfenced"},
 		{"agent silent, server fenced remotely", with(func(e *recovery.TermEnd) {
 			e.ServerAlive, e.RemotelyFenced = true, true
-		}), recovery.LeaseExpired, gone.Add(soon), ""},
-		{"agent without leases", with(func(e *recovery.TermEnd) { e.UsesLeases = false }), recovery.Unproven,
-			time.Time{}, "may remain primary without one"},
-		{"agent without leases may undo remote fencing", with(func(e *recovery.TermEnd) {
-			e.UsesLeases, e.RemotelyFenced = false, true
-		}), recovery.Unproven, time.Time{}, "may remain primary without one"},
-		{"agent without leases is down, fenced remotely", with(func(e *recovery.TermEnd) {
-			e.UsesLeases, e.RemotelyFenced, e.AgentGone = false, true, fact.True
 		}), recovery.LeaseExpired, gone.Add(soon), ""},
 		{"fenced remotely while the lease is held", with(func(e *recovery.TermEnd) {
 			e.RemotelyFenced, e.LeaseGoneAt = true, time.Time{}

@@ -99,12 +99,6 @@ func setSemiSync(ctx context.Context, r *attempt) error {
 	}
 	return r.work.Act(ctx, r.tablet, detail, func(ctx context.Context) error {
 		_, err := r.shard.Agent(r.tablet).SetSemiSync(ctx, connect.NewRequest(req))
-		if connect.CodeOf(err) == connect.CodeUnimplemented {
-			return run.Permanent(
-				fmt.Errorf(
-					"the agent of release %s cannot change semi-sync settings; upgrade it or change them manually: %w",
-					r.status().GetAgentVersion(), err))
-		}
 		return err
 	})
 }

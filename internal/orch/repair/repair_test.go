@@ -383,19 +383,6 @@ func TestRestoresOnlyWhatIsCertain(t *testing.T) {
 	}
 }
 
-// TestOlderAgent checks that the error for an unsupported RPC names the agent's release.
-func TestOlderAgent(t *testing.T) {
-	testenv.Bubble(t, func(t *testing.T) {
-		s := newFixture(t)
-		s.Do(b, func(s *orchtest.Server) { s.SendAcks(false); s.DowngradeAgent() })
-		w := s.perform(t, request(analysis.SetSemiSync, analysis.ReplicaSemiSyncOff, b))
-		if got := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED ||
-			!strings.Contains(got, "of release 0.1.0") || !strings.Contains(got, "upgrade it") {
-			t.Errorf("state %s: %s", workflow.StateName(w.GetState()), got)
-		}
-	})
-}
-
 // TestPreemptedByPrimaryFailure checks that a hanging repair ends as soon as the primary dies or
 // becomes unreachable.
 func TestPreemptedByPrimaryFailure(t *testing.T) {

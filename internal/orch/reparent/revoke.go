@@ -155,9 +155,6 @@ func (r *revocation) perform(ctx context.Context) (recovery.Plan, recovery.Proof
 		limit = leaseOf(r.primary) + forcedRevokeMargin
 	}
 	bounded, cancel := context.WithTimeout(ctx, limit)
-	// Deleting a primary's record requires force, so the operator has taken responsibility for that
-	// server.
-	r.termEnd.UsesLeases = r.primary == nil || r.usesLeases(r.old)
 	switch {
 	case evidence.StallReason(r.shard.Tablets[r.old].Status) != "": // its commits cannot finish
 	case r.shard.Tablets[r.old].Responding() == fact.True:
@@ -283,8 +280,7 @@ func (r *revocation) fenceAgentless(ctx context.Context) {
 // stopReceiver stops one replica's receiver.
 func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *string) {
 	var got recovery.ReportedPosition
-	// Assume the longest possible lease grant. Older agents issue none, but the primary keeps its
-	// leadership for the same time after it last saw them replicating.
+	// Assume the longest possible lease grant unless the agent reports what is left.
 	grantLeft := leadership.GrantTTL
 	err := r.w.Act(ctx, alias, stopDetail, func(ctx context.Context) error {
 		if demoted != nil {
@@ -325,23 +321,16 @@ func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *st
 	r.post(ctx, func() {
 		r.known.Tablets[alias] = known
 		r.ev.Stopped[alias] = got
-		if err == nil || requestPersisted(err) && r.usesLeases(alias) {
+		// An agent stops issuing lease grants once it is asked to stop its receiver, even if the
+		// stop fails.
+		if err == nil || requestPersisted(err) {
 			r.termEnd.Revocations[alias] = revoked
 		}
 	})
 }
 
-// usesLeases reports whether a tablet's agent is known to support leases. On a primary, such an
-// agent fences its server when it loses the lease. On a replica, it stops issuing lease grants once
-// it is asked to stop its receiver, even if the stop fails. For an older replica agent, the primary
-// instead relies on seeing that the server still replicates.
-func (r *revocation) usesLeases(alias string) bool {
-	t := r.shard.Tablets[alias]
-	return evidence.HoldsLeases(evidence.Observation{Record: t.Record, Status: t.Status})
-}
-
 // requestPersisted reports whether err is the agent's own response that it could not act on its
-// server. Agents of all releases persist the request first and honor it later. They do not make the
+// server. Agents persist the request first and honor it later. They do not make the
 // server writable again in this term, or confirm the primary's leadership.
 func requestPersisted(err error) bool {
 	code := connect.CodeOf(err)
@@ -592,7 +581,7 @@ func (r *revocation) fenceRemotely(
 }
 
 // wasWritable reports whether the server was writable before a failed FenceServer call, which may
-// have disconnected its clients or left it fenced. Older agents do not report this.
+// have disconnected its clients or left it fenced.
 func wasWritable(err error) bool {
 	failed := (*connect.Error)(nil)
 	if !errors.As(err, &failed) {

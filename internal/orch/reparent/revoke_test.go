@@ -87,59 +87,20 @@ func TestEmergencySilentPrimary(t *testing.T) {
 	})
 }
 
-// downgradeAgent simulates an agent of release 0.1, which supports neither leases nor lease grants.
-func (f *fixture) downgradeAgent(alias string) {
-	f.t.Helper()
-	f.Do(alias, func(s *orchtest.Server) { s.Record.Leases = nil })
-	must(f.t, f.topo.UpdateTablet(f.t.Context(), alias, func(rec *topov1.Tablet) error {
-		rec.Leases = nil
-		return nil
-	}))
-}
-
-// TestEmergencySilentOlderPrimary checks that replacing a silent primary without lease support
-// requires force.
-func TestEmergencySilentOlderPrimary(t *testing.T) {
+// TestEmergencyReceiverCannotStop covers a replica whose receiver cannot be stopped. Its agent has
+// persisted the request and issues no more lease grants, so a silent primary can be replaced.
+func TestEmergencyReceiverCannotStop(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
-		f.downgradeAgent(a)
+		f.readOnlyTablet(c)
+		f.Do(c, func(s *orchtest.Server) {
+			s.Fail("StopReceiver", connect.NewError(connect.CodeUnavailable, errors.New("its server is busy")))
+		})
 		f.Do(a, (*orchtest.Server).Mute)
 		_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
-			s.Timeout = durationpb.New(4 * time.Second)
+			s.Timeout = durationpb.New(6 * time.Second)
 		})
-		if err == nil {
-			t.Fatal("promoted a replica while the old primary may still be writable")
-		}
-		if rec := f.record(); rec.GetTerm() != 1 {
-			t.Errorf("the record was changed: %v", rec)
-		}
-		_, err = f.perform(reparent.Emergency, force)
 		must(t, err)
-		f.wantPrimary(b, 2, a)
-	})
-}
-
-// TestEmergencyReceiverOfOlderReplica covers a replica whose receiver cannot be stopped. A silent
-// primary may still count it as a voter, unless the replica's agent supports lease grants.
-func TestEmergencyReceiverOfOlderReplica(t *testing.T) {
-	testenv.Bubble(t, func(t *testing.T) {
-		for _, older := range []bool{false, true} {
-			f := newFixture(t, false)
-			f.readOnlyTablet(c)
-			if older {
-				f.downgradeAgent(c)
-			}
-			f.Do(c, func(s *orchtest.Server) {
-				s.Fail("StopReceiver", connect.NewError(connect.CodeUnavailable, errors.New("its server is busy")))
-			})
-			f.Do(a, (*orchtest.Server).Mute)
-			_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
-				s.Timeout = durationpb.New(6 * time.Second)
-			})
-			if (err != nil) != older {
-				t.Errorf("an older agent %v: %v", older, err)
-			}
-		}
 	})
 }
 

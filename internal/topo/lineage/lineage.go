@@ -19,9 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// Capability is advertised by control nodes that use a Guard and can rebuild the topology.
-const Capability = "topology_recovery_1"
-
 const (
 	prefix       = topo.MetaPrefix + "lineage/"
 	stateKey     = prefix + "state"

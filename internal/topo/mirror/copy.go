@@ -22,8 +22,6 @@ import (
 )
 
 const (
-	// Capability is advertised by agents that upload a Copy.
-	Capability = "topology_copy_1"
 	// FileName is the name of the copy in the tablet's directory. It contains password hashes.
 	FileName = "topology.json.gz"
 	// UploadsPrefix is followed by a tablet alias in the key of an uploaded Copy.

@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
-	"github.com/pelorusdb/pelorus/internal/topo/mirror"
 )
 
 // verifyKind is the only kind of workflow that changes no data, so an old journal of it can resume.
@@ -47,8 +46,8 @@ func (p *Plan) prove(statuses map[string]*tabletv1.FullStatus, now time.Time) {
 		}
 		silent := slices.DeleteFunc(slices.Clone(members[key]), func(alias string) bool {
 			c, uploaded := p.src.copies[alias]
-			return statuses[alias] != nil && (uploaded && (c.Seen.Cluster == cluster || c.Seen.Cluster == "") ||
-				!slices.Contains(statuses[alias].GetCapabilities().GetNames(), mirror.Capability))
+			sameCluster := c.Seen.Cluster == cluster || c.Seen.Cluster == ""
+			return statuses[alias] != nil && uploaded && sameCluster
 		})
 		switch {
 		case !termProven(rec, len(members[key]), silent, statuses[rec.GetPrimary()]):
@@ -87,7 +86,7 @@ func termProven(rec *topov1.Shard, tablets int, silent []string, primary *tablet
 }
 
 // advanceTerm applies the terms that agents persist before they act on them. A copy is saved
-// asynchronously, and agents of release 0.2.0 keep none.
+// asynchronously, so it can be behind.
 func (p *Plan) advanceTerm(
 	key string, rec *topov1.Shard, members []string, statuses map[string]*tabletv1.FullStatus, now time.Time,
 ) {

@@ -19,7 +19,7 @@ import (
 
 const (
 	// stagedPrefix is followed by CHECKSUM/NUMBER in the keys of an uploaded archive. No role reads
-	// them as records, so not even an older release can act on an unverified import.
+	// them as records, so no process can act on an unverified import.
 	stagedPrefix = topo.MetaPrefix + "archive/"
 	// batchOps and batchBytes keep a transaction within etcd's limits.
 	batchOps, batchBytes = 100, 512 << 10
@@ -129,7 +129,7 @@ func (p *Plan) publish(ctx context.Context, store topo.Store, held topo.Cmp) err
 	if err != nil {
 		return err
 	}
-	locks := slices.DeleteFunc(p.src.deletions(topo.LocksRange, topo.ReparentsRange),
+	locks := slices.DeleteFunc(p.src.deletions(topo.LocksRange),
 		func(op topo.Op) bool { return op.Key == held.Key })
 	h := p.src.header
 	epoch := max(time.Now().UnixMicro(), h.Epoch+1, p.src.base().Epoch+1)

@@ -4,14 +4,8 @@
 package users
 
 import (
-	"bytes"
-	"crypto/sha1"
-	"crypto/sha256"
-	"maps"
-
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
-	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // Account is the decoded form of one 'user'@'host'.
@@ -27,31 +21,14 @@ type Account struct {
 	Locked  bool
 	// MaxConnections limits the connections on each gateway; 0 means the gateway's default.
 	MaxConnections uint32
-	// The read/write splitting policy, as in topov1.User. Nil means the default.
+	// The read/write splitting policy, as in topov1.Account. Nil means the default.
 	ReadSplitting        *string
 	MaxReplicaLagSeconds *uint32
 }
 
-// Accounts decodes a user record of any release. A nil record has no accounts. Privileges that this
-// release does not know grant nothing.
+// Accounts decodes a user record. A nil record has no accounts. Privileges that this release does
+// not know grant nothing.
 func Accounts(rec *topov1.User) []Account {
-	if rec == nil {
-		return nil
-	}
-	user := topo.UserName(rec)
-	if len(rec.GetAccounts()) == 0 {
-		a := Account{
-			Name: grant.Name{User: user, Host: grant.AnyHost}, ID: rec.GetAccountId(),
-			Grants:        BasicGrants(user, rec.GetKeyspaces(), rec.GetReadOnly()),
-			ReadSplitting: rec.ReadSplitting, MaxReplicaLagSeconds: rec.MaxReplicaLagSeconds,
-		}
-		if len(rec.GetNativeHash())+len(rec.GetSha2Hash())+len(rec.GetEd25519Key()) > 0 {
-			a.Password = &topov1.Password{
-				NativeHash: rec.NativeHash, Sha2Hash: rec.Sha2Hash, Ed25519Key: rec.Ed25519Key,
-			}
-		}
-		return []Account{a}
-	}
 	var accounts []Account
 	for _, a := range rec.GetAccounts() {
 		grants := grant.Set{}
@@ -65,7 +42,8 @@ func Accounts(rec *topov1.User) []Account {
 			}
 		}
 		accounts = append(accounts, Account{
-			Name: grant.Name{User: user, Host: a.GetHost()}, ID: a.GetId(), Password: a.GetPassword(), Grants: grants,
+			Name: grant.Name{User: rec.GetName(), Host: a.GetHost()}, ID: a.GetId(),
+			Password: a.GetPassword(), Grants: grants,
 			Require: a.GetRequire(), Locked: a.GetLocked(), MaxConnections: a.GetMaxConnections(),
 			ReadSplitting: a.ReadSplitting, MaxReplicaLagSeconds: a.MaxReplicaLagSeconds,
 		})
@@ -83,29 +61,9 @@ func BasicGrants(user string, keyspaces []string, readOnly bool) grant.Set {
 }
 
 // Encode stores one or more accounts of the same user in rec and keeps its unrelated fields.
-//
-// Release 0.2.0 reads only the basic fields. They admit the user only if they can express all its
-// restrictions.
 func Encode(rec *topov1.User, accounts []Account) {
-	first := accounts[0]
-	keyspaces, _ := first.Grants.Keyspaces()
-	readOnly := first.Grants.ReadOnly()
-	basic := BasicGrants(first.Name.User, keyspaces, readOnly)
-	rec.Name, rec.Accounts, rec.AccountId, rec.ReadOnly = &first.Name.User, nil, &first.ID, &readOnly
-	rec.ReadSplitting, rec.MaxReplicaLagSeconds = first.ReadSplitting, first.MaxReplicaLagSeconds
-	if len(accounts) == 1 && first.Name.Host == grant.AnyHost && first.Require == "" && !first.Locked &&
-		first.MaxConnections == 0 && (first.Password == nil || first.Unsalted()) && first.Grants.Covers(basic) {
-		p := first.Password
-		rec.NativeHash, rec.Sha2Hash, rec.Ed25519Key = p.GetNativeHash(), p.GetSha2Hash(), p.GetEd25519Key()
-		rec.Keyspaces = keyspaces
-		if maps.Equal(first.Grants, basic) {
-			return
-		}
-	} else { // hashes without a known password, and a name that no keyspace can have
-		rec.NativeHash, rec.Sha2Hash = bytes.Repeat([]byte{'!'}, sha1.Size), bytes.Repeat([]byte{'!'}, sha256.Size)
-		rec.Ed25519Key, rec.Keyspaces, rec.ReadOnly = nil, []string{"-"}, new(true)
-	}
-	rec.Name, rec.AccountId = new(first.Name.User+topo.ExtendedUserSuffix), nil
+	rec.Name = new(accounts[0].Name.User)
+	rec.Accounts = nil
 	for _, a := range accounts {
 		out := &topov1.Account{
 			Host: &a.Name.Host, Id: &a.ID, Password: a.Password, Require: &a.Require, Locked: &a.Locked,

@@ -58,32 +58,6 @@ func record(t *testing.T, top *topo.Topo) *topov1.User {
 	return rec
 }
 
-func TestOlderReleaseNeverGetsMore(t *testing.T) {
-	const create = "CREATE USER u IDENTIFIED WITH mysql_native_password BY 'pw'; GRANT ALL ON k.* TO u;"
-	for change, want := range map[string]struct{ login, rewrite bool }{
-		"GRANT ALL ON j.* TO u":                                      {true, true},
-		"ALTER USER u IDENTIFIED BY 'pw'":                            {true, true},
-		"GRANT PROCESS ON *.* TO u":                                  {true, false},
-		"REVOKE ALL, GRANT OPTION FROM u":                            {},
-		"REVOKE DROP ON k.* FROM u":                                  {},
-		"GRANT SELECT ON j.t TO u":                                   {},
-		"ALTER USER u ACCOUNT LOCK":                                  {},
-		"ALTER USER u REQUIRE SSL":                                   {},
-		"ALTER USER u WITH MAX_USER_CONNECTIONS 1":                   {},
-		"RENAME USER u TO u@localhost":                               {},
-		"CREATE USER u@localhost":                                    {},
-		"ALTER USER u IDENTIFIED WITH caching_sha2_password BY 'pw'": {},
-	} {
-		rec := record(t, setUp(t, create+change))
-		old := wire.Account{NativeHash: rec.NativeHash, SHA2Hash: rec.Sha2Hash, Ed25519Key: rec.Ed25519Key}
-		login, rewrite := old.Matches([]byte("pw")), topo.ValidateUserName(rec.GetName()) == nil
-		if login != want.login || rewrite != want.rewrite || old.Matches(nil) ||
-			login && !Accounts(rec)[0].Grants.Covers(grant.ForKeyspaces(rec.Keyspaces, rec.GetReadOnly())) {
-			t.Errorf("%s: login %v, rewrite %v: %v", change, login, rewrite, rec)
-		}
-	}
-}
-
 func TestPasswordsAreSalted(t *testing.T) {
 	const create = "CREATE USER u IDENTIFIED BY 'hunter2'"
 	one, two := record(t, setUp(t, create)), record(t, setUp(t, create))

@@ -14,7 +14,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
-	"github.com/pelorusdb/pelorus/test/harness/release"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 )
@@ -25,13 +24,13 @@ type process struct {
 	host int
 }
 
-// rollingOrder lists the processes of the cluster. Release 0.2.0 embeds only one etcd member.
+// rollingOrder lists the processes of the cluster.
 var rollingOrder = []process{
 	{"tablet", 2}, {"tablet", 1}, {"tablet", 0}, {"control", 2}, {"control", 1}, {"gateway", 0}, {"gateway", 1},
 	{"topo", 2},
 }
 
-// rollout is a cluster under load whose processes are restarted with other binaries and flags.
+// rollout is a cluster under load whose processes are restarted with other flags.
 type rollout struct {
 	*fixture
 	gateways [2]*sql.DB
@@ -42,16 +41,14 @@ type rollout struct {
 }
 
 // TestSecureRunningCluster follows "Secure a running cluster" in docs/guides/tls.md, starting from
-// release 0.2.0. Clients must see no error, and no recovery may start.
+// --insecure. Clients must see no error, and no recovery may start.
 func TestSecureRunningCluster(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	all := release.All(t)
-	old := all[slices.IndexFunc(all, func(r release.Release) bool { return r.Version == "0.2.0" })].Binary(t)
 	bin := cluster.Binary(t)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			r := &rollout{fixture: newFixture(t, flavor, bin)}
-			r.startCluster(old)
+			r.startCluster(bin)
 			r.roll(bin, "--certs-dir ~/../db$N --tls-mode permissive")
 			r.run(r.workstation, "export PELORUS_CONTROL=10.0.0.2:15000 PELORUS_CA=~/ca/ca.pem")
 			r.awaitFinding("role_unsecured")
@@ -62,11 +59,11 @@ func TestSecureRunningCluster(t *testing.T) {
 			r.awaitNone("server_without_tls", "authentication_failed")
 			r.roll(bin, "--certs-dir ~/../db$N")
 			r.awaitNone("role_unsecured", "server_without_tls", "authentication_failed", "replication_unverified",
-				"privileges_not_enforced", "gateway_login_failed", "no_gateway_registered", "version_skew")
+				"gateway_login_failed", "no_gateway_registered", "version_skew")
 			r.run(r.workstation, "pelorus credentials rotate ../credentials.yaml --timeout 2m")
 			r.check("the password rotation")
 			r.reparent("zone1-103")
-			if out, err := r.try(r.workstation, old+" status"); err == nil {
+			if out, err := r.try(r.workstation, "PELORUS_CA= pelorus --control http://10.0.0.2:15000 status"); err == nil {
 				t.Errorf("the control node still answers in plaintext:\n%s", out)
 			}
 			r.load.Stop()
@@ -78,7 +75,7 @@ func TestSecureRunningCluster(t *testing.T) {
 	}
 }
 
-func (r *rollout) startCluster(old string) {
+func (r *rollout) startCluster(bin string) {
 	r.run(r.workstation, `umask 077
 		pelorus credentials init ../credentials.yaml
 		pelorus certs init --ca-dir ca
@@ -88,12 +85,12 @@ func (r *rollout) startCluster(old string) {
 		export PELORUS_CONTROL=http://10.0.0.2:15000 PELORUS_TOKEN=the-token-of-the-old-cluster
 		echo $PELORUS_TOKEN >../token`)
 	for _, p := range slices.Backward(rollingOrder) {
-		r.restart(p, old, "")
+		r.restart(p, bin, "--insecure")
 	}
 	r.run(r.workstation, `until pelorus status; do sleep 1; done
 		pelorus keyspace create commerce --shards=- --durability semi_sync
 		echo secret >password
-		`+old+` --control 10.0.0.2:15000 user set app --password-file password --keyspaces commerce`)
+		pelorus user set app --password-file password --keyspaces commerce`)
 	r.awaitServers()
 	r.run(r.workstation,
 		"pelorus shard init commerce/- --primary zone1-101; pelorus schema apply commerce --sql '"+workload.DDL+"'")

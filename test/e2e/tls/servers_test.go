@@ -14,7 +14,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -33,7 +32,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
-	"github.com/pelorusdb/pelorus/test/harness/release"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/site"
 )
@@ -165,12 +163,11 @@ func TestRotationUnderLoad(t *testing.T) {
 	})
 }
 
-func TestUpSecuresOlderDirectory(t *testing.T) {
+func TestUpChangesTLSMode(t *testing.T) {
 	forFlavors(t, func(t *testing.T, flavor string) {
-		all := release.All(t)
-		old := all[slices.IndexFunc(all, func(r release.Release) bool { return r.Version == "0.2.0" })].Binary(t)
-		fx := attach(t,
-			cluster.Start(t, cluster.Options{Flavor: flavor, Bin: old, Args: []string{"--shards=-", "--replicas=1"}}))
+		fx := attach(t, cluster.Start(t, cluster.Options{
+			Flavor: flavor, Args: []string{"--shards=-", "--replicas=1", "--tls-mode=permissive"},
+		}))
 		write := func(table string) {
 			fx.waitHealthy()
 			_, err := fx.DB("commerce").Exec("CREATE TABLE " + table + " (id INT PRIMARY KEY)")
@@ -183,11 +180,8 @@ func TestUpSecuresOlderDirectory(t *testing.T) {
 		write("b")
 		fx.checkAgentSQLIsRefused()
 		fx.wantNoRecovery()
-		if _, err := fx.Try("local", "restart", "topo", "--bin", old, "--dir", fx.Dir); err == nil {
-			t.Error("an older release was started in a secured cluster")
-		}
 		fx.Down()
-		fx.Pelorus("up", "--detach", "--dir", fx.Dir, "--tls-mode=permissive", "--bin=topo="+old, "--bin=control="+old)
+		fx.Pelorus("up", "--detach", "--dir", fx.Dir, "--tls-mode=permissive")
 		write("c")
 	})
 }

@@ -203,8 +203,6 @@ func (c *accountsCluster) definers() {
 	if got := c.as("writer", "bank:-80", "INSERT INTO n VALUES ('x')", "SELECT v FROM orphan"); got != "xé2" {
 		c.t.Errorf("the reassigned triggers stored %q", got)
 	}
-	// An agent of release 0.2.0 repeats this statement, although the account is a definer.
-	c.admin("SET sql_log_bin = 0", "CREATE USER IF NOT EXISTS pelorus_dba")
 }
 
 func (c *accountsCluster) repair() {

@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
 	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -154,7 +155,7 @@ func (n *node) setUp() {
 	n.exec(statements...)
 	creds := credentials.Generate()
 	creds.App, creds.DBA = app, admin
-	records := map[string]*topov1.User{"root": {Name: new("root")}}
+	records := map[string]*topov1.User{"root": userstest.Root()}
 	if err := provision.New(n.t, n.srv, creds, map[string]string{"bank": "bank"}).Sync(n.t.Context(), records,
 		nil); err != nil {
 		n.t.Fatal(err)

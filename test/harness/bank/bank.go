@@ -213,8 +213,7 @@ var errInDoubt = errors.New("commit outcome is unknown")
 func Transfer(ctx context.Context, db *sql.DB, id string, from, to, amount int) error {
 	ctx, cancel := context.WithTimeout(ctx, transferTimeout)
 	defer cancel()
-	// Lock the lower account first. Gateways of release 0.2.0 do not detect deadlocks that span
-	// shards.
+	// Lock the lower account first, so that transfers do not deadlock.
 	if from > to {
 		from, to, amount = to, from, -amount
 	}

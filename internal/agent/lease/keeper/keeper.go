@@ -47,11 +47,9 @@ type Config struct {
 	Lease time.Duration
 	// Topo is a dedicated topology connection, so that other requests cannot delay a renewal.
 	Topo *topo.Topo
-	// RequestGrant requests a lease grant for a term from another tablet. See lease.Granted for the
-	// meaning of inferred. It returns an error if the tablet is unreachable.
-	RequestGrant func(
-		ctx context.Context, alias string, term uint64,
-	) (resp *tabletv1.ConfirmLeadershipResponse, inferred bool, err error)
+	// RequestGrant requests a lease grant for a term from another tablet. It returns an error if
+	// the tablet is unreachable.
+	RequestGrant func(ctx context.Context, alias string, term uint64) (*tabletv1.ConfirmLeadershipResponse, error)
 	// CheckTerm, if set, is called before each attempt to acquire the lease. An error denies that
 	// attempt. The function must bound its own duration.
 	CheckTerm func(ctx context.Context, term uint64) error
@@ -244,16 +242,14 @@ func (k *Keeper) requestGrant(ctx context.Context, term uint64, alias string) {
 	sent := k.cfg.Now()
 	ctx, cancel := context.WithTimeout(ctx, grantRequestTimeout)
 	defer cancel()
-	resp, inferred, err := k.cfg.RequestGrant(ctx, alias, term)
+	resp, err := k.cfg.RequestGrant(ctx, alias, term)
 	switch {
 	case err != nil:
 		k.step(lease.Refused{Term: term, Alias: alias, Reason: err.Error()})
 	case resp.ConfirmedFor == nil:
 		k.step(lease.Refused{Term: term, Alias: alias, Newer: resp.GetNewerTerm(), Reason: resp.GetRefusal()})
 	default:
-		k.step(lease.Granted{
-			Term: term, Alias: alias, Sent: sent, For: resp.GetConfirmedFor().AsDuration(), Inferred: inferred,
-		})
+		k.step(lease.Granted{Term: term, Alias: alias, Sent: sent, For: resp.GetConfirmedFor().AsDuration()})
 	}
 }
 

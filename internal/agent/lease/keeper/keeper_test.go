@@ -66,13 +66,12 @@ func TestKeeper(t *testing.T) {
 			Now:     func() lease.Instant { return lease.Instant(time.Since(base)) },
 			Changed: func() {}, Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
 			Fence: func(context.Context, uint64, string) { fenced <- time.Since(base) },
-			RequestGrant: func(context.Context, string, uint64) (*tabletv1.ConfirmLeadershipResponse, bool, error) {
+			RequestGrant: func(context.Context, string, uint64) (*tabletv1.ConfirmLeadershipResponse, error) {
 				if !confirms.Load() {
-					return nil, false, errors.New("peer unreachable")
+					return nil, errors.New("peer unreachable")
 				}
 				lastGrant.Store(int64(time.Since(base)))
-				return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(leadership.GrantTTL)}, false,
-					nil
+				return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(leadership.GrantTTL)}, nil
 			},
 		})
 		done := make(chan struct{})

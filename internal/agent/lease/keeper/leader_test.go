@@ -197,8 +197,8 @@ func TestLeaseSurvivesEtcdLeaderChange(t *testing.T) {
 		Alias: "zone1-1", Keyspace: "shop", Shard: "-80", Lease: 2 * leadership.LeaseTTL, Topo: tp,
 		Changed: func() {}, Log: log,
 		Fence: func(_ context.Context, _ uint64, why string) { t.Errorf("fenced: %s", why) },
-		RequestGrant: func(context.Context, string, uint64) (*tabletv1.ConfirmLeadershipResponse, bool, error) {
-			return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(leadership.GrantTTL)}, false, nil
+		RequestGrant: func(context.Context, string, uint64) (*tabletv1.ConfirmLeadershipResponse, error) {
+			return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(leadership.GrantTTL)}, nil
 		},
 	})
 	done := make(chan struct{})

@@ -169,11 +169,10 @@ func (s *Shard) clearQueriedFields(st *tabletv1.FullStatus) {
 	st.Replication, st.SemiSync, st.Lag, st.Redo, st.ReignTerm = nil, nil, nil, nil, nil
 }
 
-// DowngradeAgent simulates an agent of the previous release by clearing the fields that this
-// release added.
-func (s *Shard) DowngradeAgent(alias string) {
+// OmitDetails clears the status fields that the detection of a dead primary can do without, as if
+// the agent had not reported them.
+func (s *Shard) OmitDetails(alias string) {
 	st := s.Status(alias)
-	st.AgentVersion = proto.String("0.1.0")
 	st.Host, st.Lease, st.Peers = nil, nil, nil
 	if sv := st.Server; sv != nil {
 		sv.Starting, sv.DiskReadOnly, sv.DiskBlockedFor, sv.CommitBlockedFor = nil, nil, nil, nil
