@@ -388,7 +388,7 @@ func (t *Table) deletes(
 func (t *Table) rowCondition(names []string, key, shardKey Key) string {
 	var b strings.Builder
 	exactly := func(c *Column, name, literal string) {
-		if c.class() == classText {
+		if c.class == classText {
 			name, literal = "CAST("+name+" AS BINARY)", "CAST("+literal+" AS BINARY)"
 		}
 		b.WriteString(" AND " + name + " <=> " + c.equalityOperand(literal))
@@ -399,7 +399,7 @@ func (t *Table) rowCondition(names []string, key, shardKey Key) string {
 		}
 		c := &t.Columns[t.key[i]]
 		b.WriteString(name + " = " + c.equalityOperand(key[i]))
-		if c.class() == classText {
+		if c.class == classText {
 			exactly(c, name, key[i])
 		}
 	}

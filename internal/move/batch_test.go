@@ -7,14 +7,21 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // TestMultiSourceStatements checks that a change from a source applies only while the row still
 // belongs to that source.
 func TestMultiSourceStatements(t *testing.T) {
-	tbl, err := move.NewTable("shop", "item", []move.Column{
-		{Name: "id", Type: "int"}, {Name: "owner", Type: "int", Nullable: true}, {Name: "n", Type: "int"},
-	}, []move.Index{index("PRIMARY", "id")})
+	tbl, err := move.NewTable("shop", &catalog.Table{
+		Name: "item",
+		Columns: []catalog.Column{
+			{Name: "id", Type: catalog.ParseType("int", "")},
+			{Name: "owner", Type: catalog.ParseType("int", ""), Nullable: true},
+			{Name: "n", Type: catalog.ParseType("int", "")},
+		},
+		Indexes: []catalog.Index{index("PRIMARY", "id")},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,8 +84,14 @@ func TestMultiSourceStatements(t *testing.T) {
 // size limit, because their cost is quadratic. It also checks that no row is omitted.
 func TestConditionsPerStatementLimit(t *testing.T) {
 	const n = 1234
-	tbl, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}, {Name: "owner", Type: "int"}},
-		[]move.Index{index("PRIMARY", "id")})
+	tbl, err := move.NewTable("shop", &catalog.Table{
+		Name: "item",
+		Columns: []catalog.Column{
+			{Name: "id", Type: catalog.ParseType("int", "")},
+			{Name: "owner", Type: catalog.ParseType("int", "")},
+		},
+		Indexes: []catalog.Index{index("PRIMARY", "id")},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -64,7 +64,7 @@ func (t *Table) WithoutFractions() *Table {
 	out := *t
 	out.Columns = slices.Clone(t.Columns)
 	for i := range out.Columns {
-		out.Columns[i].stripFractions = out.Columns[i].class() == classJSON
+		out.Columns[i].stripFractions = out.Columns[i].class == classJSON
 	}
 	return &out
 }
@@ -90,20 +90,20 @@ func (t *Table) hashExpr() string {
 	}
 	for i := range t.Columns {
 		c := &t.Columns[i]
-		if c.Generated {
+		if c.IsGenerated() {
 			continue
 		}
 		if c.Nullable {
 			nullFlags = append(nullFlags, "ISNULL("+value.Ident(c.Name)+")")
 		}
-		if !c.isLOB() && (c.class() == classText || c.class() == classBinary || c.memberCount() > 0) {
+		if !c.isLOB() && (c.class == classText || c.class == classBinary || c.memberCount() > 0) {
 			lengths = append(lengths, "LENGTH("+value.Ident(c.Name)+")")
 		}
 		values = append(values, c.comparableExpr(allUTF8))
-		if c.class() == classJSON && !c.ignoreJSONTypes {
+		if c.class == classJSON && !c.ignoreJSONTypes {
 			values = append(values, c.jsonTypesExpr())
 		}
-		if c.memberCount() > 0 && strings.Contains(c.Type, "''") { // an empty member name looks like no member
+		if c.memberCount() > 0 && strings.Contains(c.SQL, "''") { // an empty member name looks like no member
 			values = append(values, "CAST("+value.Ident(c.Name)+" AS UNSIGNED)")
 		}
 	}
@@ -132,11 +132,11 @@ func (c *Column) stringExpr(allUTF8 bool) string {
 	switch {
 	case c.stripFractions:
 		return "REPLACE(REPLACE(REPLACE(CONCAT(" + name + ", ','), '.0,', ','), '.0]', ']'), '.0}', '}')"
-	case c.class() == classSpatial:
+	case c.class == classSpatial:
 		return "HEX(" + name + ")"
-	case c.baseType() == "float": // FLOAT prints only six digits; + 0 would turn -0 into 0
+	case c.Base == "float": // FLOAT prints only six digits; + 0 would turn -0 into 0
 		return "(" + name + " * 1e0)"
-	case c.baseType() == "bit":
+	case c.Base == "bit":
 		return "(" + name + " + 0)"
 	case c.Charset != "" && !allUTF8: // avoid an illegal mix of collations
 		return "CAST(" + name + " AS BINARY)"

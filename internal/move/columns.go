@@ -121,7 +121,7 @@ func (s ColumnSet) Assign(v Key) string {
 		name := value.Ident(c.Name)
 		if i := slices.Index(s.columns, at); i >= 0 {
 			out = append(out, name+" = "+v[i])
-		} else if c.baseType() == "timestamp" || c.baseType() == "datetime" {
+		} else if c.Base == "timestamp" || c.Base == "datetime" {
 			out = append(out, name+" = "+name)
 		}
 	}

@@ -41,15 +41,15 @@ func (t *Table) editableColumns() (can, must uint64) {
 	}
 	for _, at := range t.writable {
 		c := &t.Columns[at]
-		isTimestamp := c.baseType() == "timestamp" || c.baseType() == "datetime"
+		isTimestamp := c.Base == "timestamp" || c.Base == "datetime"
 		switch {
 		case isTimestamp && at >= maxEditableColumns:
 			return 0, 0
 		case isTimestamp:
 			must |= 1 << at
 		case at == t.key[0]:
-		case c.isInteger(), c.class() == classText && !c.isLOB(),
-			slices.Contains([]string{"decimal", "enum", "date", "time"}, c.baseType()):
+		case c.isInteger(), c.class == classText && !c.isLOB(),
+			slices.Contains([]string{"decimal", "enum", "date", "time"}, c.Base):
 			can |= 1 << at
 		}
 	}
@@ -160,7 +160,7 @@ func (t *Table) updateSQL(rows []*Row) string {
 			b.WriteString(r.edit.values[n])
 		}
 		b.WriteByte(')')
-		if t.Columns[at].class() == classOrdinal {
+		if t.Columns[at].class == classOrdinal {
 			// As a string, a member's number could match another member's name.
 			b.WriteString(" + 0")
 		}

@@ -34,7 +34,7 @@ func (t *Table) ParseKey(values [][]byte) (Key, error) {
 	present := make([][]byte, len(values))
 	for i, at := range t.key {
 		present[i] = append([]byte{}, values[i]...) // an empty string is not NULL
-		if c := &t.Columns[at]; c.class() != classText && c.class() != classBinary && !plainValue.Match(values[i]) {
+		if c := &t.Columns[at]; c.class != classText && c.class != classBinary && !plainValue.Match(values[i]) {
 			return nil, fmt.Errorf("%.40q is not a value of column %s of table %s", values[i], c.Name, t)
 		}
 	}

@@ -1,31 +1,13 @@
 package move
 
-import "slices"
+import (
+	"slices"
 
-// Action is what a foreign key does to child rows when their parent changes.
-type Action uint8
-
-// Actions. InnoDB treats SET DEFAULT like RESTRICT.
-const (
-	NoAction Action = iota
-	Cascade
-	SetNull
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
-// ParseAction parses a rule in information_schema.REFERENTIAL_CONSTRAINTS.
-func ParseAction(rule string) Action {
-	return map[string]Action{"CASCADE": Cascade, "SET NULL": SetNull}[rule]
-}
-
-// ForeignKey is a foreign key between two tables of a database.
-type ForeignKey struct {
-	Name, Child, Parent    string
-	Columns, ParentColumns []string
-	OnDelete, OnUpdate     Action
-}
-
 // ParentsFirst reorders table names so that parents precede their children, except within cycles.
-func ParentsFirst(tables []string, keys []ForeignKey) (out []string) {
+func ParentsFirst(tables []string, keys []catalog.Reference) (out []string) {
 	seen := map[string]bool{}
 	var visit func(name string)
 	visit = func(name string) {
@@ -34,8 +16,8 @@ func ParentsFirst(tables []string, keys []ForeignKey) (out []string) {
 		}
 		seen[name] = true
 		for _, k := range keys {
-			if k.Child == name {
-				visit(k.Parent)
+			if k.ChildTable == name {
+				visit(k.ParentTable)
 			}
 		}
 		out = append(out, name)

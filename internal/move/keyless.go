@@ -85,21 +85,21 @@ func (c *Column) identicalTo(literal string) string {
 	switch {
 	case literal == "NULL":
 		return name + " IS NULL"
-	case c.class() == classText:
+	case c.class == classText:
 		converted := "CONVERT(" + literal + " USING " + c.portableCharset() + ")"
 		exact := "CAST(" + name + " AS BINARY) = CAST(" + converted + " AS BINARY)"
 		if c.isLOB() { // the target's column may be of type JSON
 			return exact
 		}
 		return name + " = " + literal + " AND " + exact
-	case c.class() == classJSON: // the text distinguishes 1 from 1.0, and the comparison "1" from a date
+	case c.class == classJSON: // the text distinguishes 1 from 1.0, and the comparison "1" from a date
 		document := "/*!50700 CAST( */ " + literal + " /*!50700 AS JSON) */"
 		return name + " = " + document + " AND CAST(" + name + " AS BINARY) = CAST(" + document + " AS BINARY)"
-	case c.class() == classSpatial:
+	case c.class == classSpatial:
 		return "HEX(" + name + ") = HEX(" + literal + ")"
-	case c.class() == classFloat: // as text, -0 differs from 0
+	case c.class == classFloat: // as text, -0 differs from 0
 		return "CONCAT(" + name + " * 1e0 * 1e0) = CONCAT(" + c.asStored(literal) + " * 1e0)"
-	case c.class() == classOrdinal:
+	case c.class == classOrdinal:
 		return "CAST(" + name + " AS UNSIGNED) = " + literal
 	}
 	return name + " = " + literal
@@ -107,7 +107,7 @@ func (c *Column) identicalTo(literal string) string {
 
 // asStored returns a floating-point literal as the column would hold it.
 func (c *Column) asStored(literal string) string {
-	if c.baseType() != "float" {
+	if c.Base != "float" {
 		return literal
 	}
 	v, err := strconv.ParseFloat(literal, 32)

@@ -27,8 +27,8 @@ var loadableCharsets = []string{"", "utf8mb4", "utf8mb3", "latin1", "ascii", "bi
 func (t *Table) WithLoadData() *Table {
 	for _, at := range t.writable {
 		c := &t.Columns[at]
-		if !slices.Contains(loadableClasses, c.class()) || !slices.Contains(loadableCharsets, c.Charset) ||
-			c.class() == classQuoted && !slices.Contains(temporalTypes, c.baseType()) {
+		if !slices.Contains(loadableClasses, c.class) || !slices.Contains(loadableCharsets, c.Charset) ||
+			c.class == classQuoted && !slices.Contains(temporalTypes, c.Base) {
 			return t
 		}
 	}

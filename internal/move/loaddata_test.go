@@ -6,16 +6,22 @@ import (
 	"testing/iotest"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // TestLoadData checks that copied rows use LOAD DATA if the column types allow it, and that changes
 // still use statements.
 func TestLoadData(t *testing.T) {
-	columns := []move.Column{
-		{Name: "id", Type: "int"}, {Name: "t", Type: "text", Charset: "utf8mb4", Nullable: true},
-		{Name: "g", Type: "int", Generated: true},
+	columns := []catalog.Column{
+		{Name: "id", Type: catalog.ParseType("int", "")},
+		{Name: "t", Type: catalog.ParseType("text", "utf8mb4_bin"), Nullable: true},
+		{Name: "g", Type: catalog.ParseType("int", ""), Generated: "id * 2"},
 	}
-	tbl, err := move.NewTable("shop", "item", columns, []move.Index{index("PRIMARY", "id")})
+	tbl, err := move.NewTable("shop", &catalog.Table{
+		Name:    "item",
+		Columns: columns,
+		Indexes: []catalog.Index{index("PRIMARY", "id")},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,8 +50,12 @@ func TestLoadData(t *testing.T) {
 			t.Errorf("%s", s)
 		}
 	}
-	columns[1].Type = "json"
-	if tbl, err = move.NewTable("shop", "item", columns, []move.Index{index("PRIMARY", "id")}); err != nil ||
+	columns[1].Type = catalog.ParseType("json", "")
+	if tbl, err = move.NewTable("shop", &catalog.Table{
+		Name:    "item",
+		Columns: columns,
+		Indexes: []catalog.Index{index("PRIMARY", "id")},
+	}); err != nil ||
 		tbl.WithLoadData() != tbl {
 		t.Errorf("a table with a JSON column uses LOAD DATA (%v)", err)
 	}

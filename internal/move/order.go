@@ -34,7 +34,7 @@ func (t *Table) KeyDigest() uint64 {
 	sum := fnv.New64a()
 	for part, at := range t.key {
 		c := &t.Columns[at]
-		fmt.Fprintf(sum, "%q %q %q %t,", c.Name, c.Type, c.Collation, t.descends(part))
+		fmt.Fprintf(sum, "%q %q %q %t,", c.Name, c.SQL, c.Collation, t.descends(part))
 	}
 	return sum.Sum64()
 }
@@ -113,7 +113,7 @@ func (t *Table) enumerableValues(part int) int {
 	c := &t.Columns[t.key[part]]
 	members := c.memberCount()
 	values := members + 1
-	if c.baseType() == "set" {
+	if c.Base == "set" {
 		values = 1 << min(members, 16)
 	}
 	if members == 0 || values > maxInListSize || part == len(t.key)-1 {
@@ -137,13 +137,13 @@ func (t *Table) nonCoveredColumn() string {
 // memberCount returns the number of members of an ENUM or SET, and 0 for other types. It overcounts
 // if ENUM members contain commas.
 func (c *Column) memberCount() int {
-	if c.class() != classOrdinal || c.baseType() == "bit" {
+	if c.class != classOrdinal || c.Base == "bit" {
 		return 0
 	}
-	return strings.Count(c.Type, ",") + 1
+	return strings.Count(c.SQL, ",") + 1
 }
 
-func (c *Column) isFullSet() bool { return c.memberCount() == maxSetMembers && c.baseType() == "set" }
+func (c *Column) isFullSet() bool { return c.memberCount() == maxSetMembers && c.Base == "set" }
 
 // equalityOperand returns the expression to compare the column with to test that it equals literal.
 func (c *Column) equalityOperand(literal string) string {

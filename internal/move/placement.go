@@ -61,7 +61,7 @@ func (t *Table) Placement(v vindex.Vindex, columns []string) (*Placement, error)
 	p := &Placement{Projection: *projection}
 	types := make([]catalog.Type, len(columns))
 	for i, at := range p.columns {
-		types[i] = catalog.ParseType(t.Columns[at].Type, t.Columns[at].Collation)
+		types[i] = t.Definition.Columns[at].Type
 	}
 	switch v := shardkey.ForRows(v, types).(type) {
 	case vindex.MultiColumn:
@@ -81,7 +81,7 @@ func (t *Table) Placement(v vindex.Vindex, columns []string) (*Placement, error)
 // contain strings in the column's own character set.
 func (p *Placement) CheckStreamable() error {
 	for _, at := range p.columns {
-		if c := &p.table.Columns[at]; c.class() == classText && !slices.Contains(utf8Charsets, c.Charset) {
+		if c := &p.table.Columns[at]; c.class == classText && !slices.Contains(utf8Charsets, c.Charset) {
 			return fmt.Errorf("table %s: sharding column %s uses character set %s, which cannot be decoded from the "+
 				"binlog; convert it to utf8mb4", p.table, c.Name, c.Charset)
 		}
@@ -113,7 +113,7 @@ func (p *Projection) expressions() []string {
 	for i, at := range p.columns {
 		c := &p.table.Columns[at]
 		out[i] = value.Ident(c.Name)
-		if c.class() == classText && !slices.Contains(utf8Charsets, c.Charset) {
+		if c.class == classText && !slices.Contains(utf8Charsets, c.Charset) {
 			out[i] = "CONVERT(" + out[i] + " USING utf8mb4)"
 		}
 	}
@@ -199,16 +199,16 @@ func (c *Column) vindexValue(v []byte) vindex.Value {
 }
 
 func (c *Column) vindexKind() vindex.ValueKind {
-	switch class := c.class(); {
-	case c.baseType() == "decimal":
+	switch class := c.class; {
+	case c.Base == "decimal":
 		return vindex.Decimal
-	case class == classNumber && strings.Contains(strings.ToLower(c.Type), "unsigned"):
+	case class == classNumber && c.Unsigned:
 		return vindex.Uint
 	case class == classNumber:
 		return vindex.Int
 	case class == classFloat:
 		return vindex.Float
-	case class == classBinary, class == classSpatial, c.baseType() == "bit":
+	case class == classBinary, class == classSpatial, c.Base == "bit":
 		return vindex.Binary
 	}
 	return vindex.Text

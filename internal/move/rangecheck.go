@@ -46,7 +46,7 @@ func (p *Placement) KeyRangeChecks(r Range, rows int, keyRanges []vindex.KeyRang
 	c := &p.table.Columns[p.columns[0]]
 	switch width, bounded := p.table.Width(r); {
 	case len(p.columns) > 1:
-	case bounded && p.columns[0] == p.table.key[0] && !c.zerofill && width <= maxBitmapKeysPerRow*uint64(rows) &&
+	case bounded && p.columns[0] == p.table.key[0] && !c.Zerofill && width <= maxBitmapKeysPerRow*uint64(rows) &&
 		len(keyRanges) <= maxBitmapServers:
 		after, _ := p.table.integerKey(r.After)
 		for i, bitmap := range p.membershipBitmaps(after, int(width), keyRanges) {
@@ -56,7 +56,7 @@ func (p *Placement) KeyRangeChecks(r Range, rows int, keyRanges []vindex.KeyRang
 				func(result []byte, _ uint64) bool { return string(result) == "1" },
 			}
 		}
-	case c.isInteger(), c.class() == classText, c.class() == classBinary:
+	case c.isInteger(), c.class == classText, c.class == classBinary:
 		listed := p.expressions()[0]
 		if !c.isInteger() {
 			listed = "HEX(" + listed + ")"

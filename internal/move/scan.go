@@ -57,14 +57,14 @@ func (t *Table) keySelect() string {
 	for i, at := range t.key {
 		c := &t.Columns[at]
 		out[i] = value.Ident(c.Name)
-		if c.class() == classOrdinal {
+		if c.class == classOrdinal {
 			out[i] = "CAST(" + out[i] + " AS UNSIGNED)"
 		}
 	}
 	return strings.Join(out, ", ")
 }
 
-// KeyOf decodes the key from the leading columns of a result row of ChunkEndSQL or RowDigestsSQL.
+// KeyOf decodes the key from the leading columns of a result row of NthKeySQL or RowDigestsSQL.
 func (t *Table) KeyOf(row [][]byte) Key {
 	out := make(Key, len(t.key))
 	for i, at := range t.key {
@@ -114,11 +114,11 @@ func (t *Table) selectRows() string {
 func (c *Column) selectExpr() string {
 	name := value.Ident(c.Name)
 	switch {
-	case c.class() == classOrdinal:
+	case c.class == classOrdinal:
 		return "CAST(" + name + " AS UNSIGNED)"
-	case c.baseType() == "float":
+	case c.Base == "float":
 		return "(" + name + " * 1e0)"
-	case c.class() == classJSON:
+	case c.class == classJSON:
 		return c.selectJSONExpr()
 	}
 	return name
@@ -159,15 +159,15 @@ func (c *Column) appendLiteral(dst, v []byte) []byte {
 	if v == nil {
 		return append(dst, "NULL"...)
 	}
-	switch c.class() {
+	switch c.class {
 	case classNumber, classOrdinal, classFloat:
-		if c.zerofill { // the binlog has no ZEROFILL padding
+		if c.Zerofill { // the binlog has no ZEROFILL padding
 			if v = bytes.TrimLeft(v, "0"); len(v) == 0 || v[0] == '.' {
 				v = append([]byte{'0'}, v...)
 			}
 		}
 		dst = append(dst, v...)
-		if c.class() == classFloat && bytes.IndexByte(v, 'e') < 0 {
+		if c.class == classFloat && bytes.IndexByte(v, 'e') < 0 {
 			dst = append(dst, "e0"...) // without an exponent, -0 would be the integer 0
 		}
 		return dst
@@ -181,10 +181,6 @@ func (c *Column) appendLiteral(dst, v []byte) []byte {
 		return value.AppendBinary(dst, v)
 	}
 }
-
-// ChunkEndSQL returns a query for the key of the nth row following after. It finds no row if fewer
-// remain.
-func (t *Table) ChunkEndSQL(after Key, n int) string { return t.NthKeySQL(Range{After: after}, n) }
 
 // NthKeySQL returns a query for the key of the nth row in a range. It finds no row if the range has
 // fewer.

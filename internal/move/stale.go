@@ -42,7 +42,7 @@ func (s KeyScan) selectFrom() string {
 	}
 	for _, at := range t.shardKey {
 		name := value.Ident(t.Columns[at].Name)
-		if t.Columns[at].class() == classOrdinal {
+		if t.Columns[at].class == classOrdinal {
 			name = "CAST(" + name + " AS UNSIGNED)"
 		}
 		list = append(list, name)

@@ -2,7 +2,7 @@
 // MySQL and MariaDB. It chooses the key by which rows are identified and scanned. It also builds
 // the statements that track streams and block writes during a cutover.
 //
-// The package executes no SQL; package diff loads the table definitions. Run the statements in
+// The package executes no SQL; package tabledef loads the table definitions. Run the statements in
 // sessions initialized with SessionSQL.
 package move
 
@@ -14,6 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -27,18 +28,12 @@ func SessionSQL() []string {
 	}
 }
 
-// Column is a column as information_schema.COLUMNS describes it.
+// Column is a column together with the way in which its values are encoded.
 type Column struct {
-	Name string // COLUMN_NAME
-	Type string // COLUMN_TYPE, such as "int unsigned"
-	// Charset is CHARACTER_SET_NAME and Collation COLLATION_NAME, "" if that is NULL.
-	Charset, Collation string
-	Nullable           bool
-	// Generated is true for generated columns, which each server computes itself.
-	Generated bool
-	// kind, zerofill and vindexValueKind are derived from Type by NewTable.
-	kind            typeClass
-	zerofill        bool
+	// Column is the definition. Its SQL and Charset are normalized, so that they are the same on
+	// all server versions.
+	catalog.Column
+	class           typeClass
 	vindexValueKind vindex.ValueKind
 	// stripFractions is true if JSON numbers are compared without a trailing ".0".
 	stripFractions bool
@@ -46,32 +41,13 @@ type Column struct {
 	ignoreJSONTypes bool
 }
 
-// Index is a key as information_schema.STATISTICS describes it.
-type Index struct {
-	Name   string
-	Unique bool
-	// Invisible is true if the server maintains and enforces the index but does not use it for
-	// queries.
-	Invisible bool
-	// Hashed is true if the index stores hashes of the values, as MariaDB does for long unique
-	// keys. Such an index is unordered.
-	Hashed bool
-	Parts  []IndexPart
-}
-
-// IndexPart is a column of an index.
-type IndexPart struct {
-	Column string
-	// Prefix is true if only a prefix of the column is indexed.
-	Prefix bool
-	// Descending is true for a DESC key part.
-	Descending bool
-}
-
-// Table describes a table. It is immutable.
+// Table adds the scan key and the encoding of rows to the definition of a table. It is immutable.
 type Table struct {
+	// Database and Name locate the table. WithName can make Name differ from Definition.Name.
 	Database, Name string
-	Columns        []Column
+	Definition     *catalog.Table
+	// Columns corresponds to Definition.Columns.
+	Columns []Column
 	// index names the index that identifies rows, or is "". key holds the positions of its columns.
 	index string
 	key   []int
@@ -95,64 +71,118 @@ type Table struct {
 // NewTable creates a Table and chooses the key that identifies its rows. It prefers the primary
 // key, then the unique key with the fewest columns. Keys with nullable, prefix or floating-point
 // columns do not qualify, so there may be none (see HasKey).
-func NewTable(database, name string, columns []Column, indexes []Index) (*Table, error) {
-	if len(columns) == 0 {
-		return nil, fmt.Errorf("table %s.%s has no columns", database, name)
+func NewTable(database string, definition *catalog.Table) (*Table, error) {
+	if len(definition.Columns) == 0 {
+		return nil, fmt.Errorf("table %s.%s has no columns", database, definition.Name)
 	}
-	t := &Table{Database: database, Name: name, Columns: slices.Clone(columns)}
-	for i := range t.Columns {
-		c := &t.Columns[i]
-		c.kind, c.zerofill = c.classOf(), strings.Contains(strings.ToLower(c.Type), "zerofill")
-		c.vindexValueKind = c.vindexKind()
-		if !c.Generated {
+	t := &Table{Database: database, Name: definition.Name, Definition: definition}
+	for i, c := range definition.Columns {
+		t.Columns = append(t.Columns, newColumn(c))
+		if c.Generated == "" {
 			t.writable = append(t.writable, i)
 		}
 	}
+	indexes := t.IndexesByName()
 	for _, x := range indexes {
-		key, ok := t.usableKey(x)
-		if !ok || t.index == "PRIMARY" || t.key != nil && x.Name != "PRIMARY" && len(key) >= len(t.key) {
+		key, usable := t.usableKey(x)
+		if !usable || t.index == "PRIMARY" {
 			continue
 		}
-		t.index, t.key, t.descending = x.Name, key, 0
-		ascends := slices.ContainsFunc(x.Parts, func(p IndexPart) bool { return !p.Descending })
-		for i, p := range x.Parts {
-			if p.Descending && ascends {
-				t.descending |= 1 << i
-			}
+		if t.key == nil || x.Name == "PRIMARY" || len(key) < len(t.key) {
+			t.setKey(x, key)
 		}
 	}
 	t.secondary = t.secondaryKeys(indexes)
-	if !t.HasKey() { // see keyless.go
-		t.secondary.columns, t.secondary.keys = t.writable, nil
+	if !t.HasKey() {
+		// Such a table is a multiset, whose rows are identified by all their values (keyless.go).
+		t.secondary.columns = t.writable
+		t.secondary.keys = nil
 	}
 	t.canEdit, t.mustEdit = t.editableColumns()
 	return t, nil
 }
 
+// IndexesByName returns the indexes sorted by name. The flavors list indexes in different orders,
+// but a source and its target must choose the same key.
+func (t *Table) IndexesByName() []catalog.Index {
+	return slices.SortedFunc(slices.Values(t.Definition.Indexes), func(a, b catalog.Index) int {
+		return strings.Compare(strings.ToUpper(a.Name), strings.ToUpper(b.Name))
+	})
+}
+
+// setKey makes x the scan key. columns holds the positions of its columns.
+func (t *Table) setKey(x catalog.Index, columns []int) {
+	t.index = x.Name
+	t.key = columns
+	t.descending = 0
+	// An index whose columns all descend is scanned backward, which yields ascending keys.
+	if !slices.ContainsFunc(x.Parts, func(p catalog.IndexPart) bool { return !p.Descending }) {
+		return
+	}
+	for i, p := range x.Parts {
+		if p.Descending {
+			t.descending |= 1 << i
+		}
+	}
+}
+
+// WithKey returns the table with x as its only index, so that x is the key if it qualifies.
+func (t *Table) WithKey(x catalog.Index) *Table {
+	definition := *t.Definition
+	definition.Name = t.Name
+	definition.Indexes = []catalog.Index{x}
+	out, _ := NewTable(t.Database, &definition) // t has columns
+	return out
+}
+
+func newColumn(definition catalog.Column) Column {
+	c := Column{Column: definition, class: cmp.Or(typeClasses[definition.Base], classQuoted)}
+	c.vindexValueKind = c.vindexKind()
+	// Newer servers omit the display width, which matters only with ZEROFILL.
+	if (c.isInteger() || c.Base == "year") && !c.Zerofill {
+		if _, attributes, hasWidth := strings.Cut(c.SQL, ")"); hasWidth {
+			c.SQL = c.Base + attributes
+		}
+	}
+	// Servers before MySQL 8.0.30 and MariaDB 10.6 name the collations of utf8mb3 after utf8.
+	if c.Charset == "utf8" {
+		c.Charset = "utf8mb3"
+	}
+	return c
+}
+
+// IsGenerated reports whether each server computes the column's values itself.
+func (c *Column) IsGenerated() bool { return c.Generated != "" }
+
 // SameSchema reports whether other has the same columns and key. It ignores collations, which
 // differ between flavors and versions.
 func (t *Table) SameSchema(other *Table) bool {
 	return slices.Equal(t.key, other.key) && slices.EqualFunc(t.Columns, other.Columns, func(a, b Column) bool {
-		a.Collation = b.Collation
-		return a == b
+		sameType := a.SQL == b.SQL && a.Charset == b.Charset && a.Nullable == b.Nullable
+		return a.Name == b.Name && sameType && a.IsGenerated() == b.IsGenerated()
 	})
 }
 
 // columnIndex returns the position of the named column, or -1.
-func (t *Table) columnIndex(name string) int {
-	return slices.IndexFunc(t.Columns, func(c Column) bool { return strings.EqualFold(c.Name, name) })
-}
+func (t *Table) columnIndex(name string) int { return t.Definition.ColumnIndex(name) }
 
 // usableKey returns the column positions of an index and reports whether it can identify and order
 // rows.
-func (t *Table) usableKey(x Index) (columns []int, ok bool) {
-	if !x.Unique || x.Invisible || x.Hashed || len(x.Parts) == 0 {
+func (t *Table) usableKey(x catalog.Index) (columns []int, ok bool) {
+	// FORCE INDEX cannot name an invisible index, and a hashed one has no order.
+	scannable := !x.Invisible && !t.Definition.IsHashed(x)
+	if !x.Unique || !scannable || len(x.Parts) == 0 {
 		return nil, false
 	}
 	for _, p := range x.Parts {
 		i := t.columnIndex(p.Column)
-		if i < 0 || p.Prefix || t.Columns[i].Nullable || t.Columns[i].class() == classFloat ||
-			t.Columns[i].class() == classSpatial {
+		if i < 0 || p.Prefix > 0 { // an expression or a prefix does not order whole values
+			return nil, false
+		}
+		// A unique key allows many rows with NULL. A literal may not equal the floating-point
+		// number that it was printed from, and geometries have no order.
+		c := &t.Columns[i]
+		if c.Nullable || c.class == classFloat || c.class == classSpatial {
 			return nil, false
 		}
 		columns = append(columns, i)
@@ -167,7 +197,7 @@ func (t *Table) HasKey() bool { return t.key != nil }
 // Copyable reports whether the table has a key without generated columns, so that the written
 // values identify a row.
 func (t *Table) Copyable() bool {
-	return t.HasKey() && !slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].Generated })
+	return t.HasKey() && !slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].IsGenerated() })
 }
 
 // hasIntegerKey reports whether the key is a single integer column.
@@ -177,7 +207,7 @@ func (t *Table) hasIntegerKey() bool { return len(t.key) == 1 && t.Columns[t.key
 func (t *Table) HasLargeValues() bool {
 	return slices.ContainsFunc(t.writable, func(at int) bool {
 		c := &t.Columns[at]
-		return c.isLOB() && c.baseType() != "text" && c.baseType() != "blob"
+		return c.isLOB() && c.Base != "text" && c.Base != "blob"
 	})
 }
 
@@ -187,10 +217,10 @@ func (t *Table) HasLargeValues() bool {
 func (t *Table) MultiSource(columns []string) *Table {
 	out, canConflict := *t, len(t.secondary.keys) > 0
 	for i, c := range t.Columns {
-		if !c.Generated && c.class() != classSpatial && slices.ContainsFunc(columns, func(name string) bool {
+		if !c.IsGenerated() && c.class != classSpatial && slices.ContainsFunc(columns, func(name string) bool {
 			return strings.EqualFold(c.Name, name)
 		}) {
-			out.shardKey, canConflict = append(out.shardKey, i), canConflict || c.class() == classText ||
+			out.shardKey, canConflict = append(out.shardKey, i), canConflict || c.class == classText ||
 				!slices.Contains(t.key, i)
 		}
 	}
@@ -232,7 +262,7 @@ func (t *Table) quotedKey() []string {
 	return out
 }
 
-// hashPrefix is the name prefix of the hidden columns in which MariaDB stores the hashes of Hashed
+// hashPrefix is the name prefix of the hidden columns in which MariaDB stores the hashes of hashed
 // keys. They follow all other columns and appear only in the binlog.
 const hashPrefix = "DB_ROW_HASH_"
 
@@ -240,7 +270,7 @@ const hashPrefix = "DB_ROW_HASH_"
 func (t *Table) Define(logged *event.Table) error {
 	var all []event.Definition
 	for _, c := range t.Columns {
-		all = append(all, event.Definition{Name: c.Name, Type: c.Type, Charset: c.Charset})
+		all = append(all, event.Definition{Name: c.Name, Type: c.SQL, Charset: c.Charset})
 	}
 	if t.matchesColumnCount(logged) {
 		for _, c := range logged.Columns[len(all):] {
@@ -274,15 +304,14 @@ func (t *Table) String() string { return value.Ident(t.Database) + "." + value.I
 type typeClass int
 
 const (
-	classUnset   typeClass = iota
-	classNumber            // the text form is a valid literal
-	classFloat             // FLOAT, whose text form loses digits, and DOUBLE
-	classOrdinal           // ENUM, SET and BIT, which are stored as numbers
-	classText              // character strings
-	classBinary            // binary strings
-	classQuoted            // temporal types and MariaDB's UUID and INET types
-	classJSON              // MySQL's JSON, which has no character set in information_schema
-	classSpatial           // geometries and vectors, which string functions reject
+	classNumber  typeClass = iota + 1 // the text form is a valid literal
+	classFloat                        // FLOAT, whose text form loses digits, and DOUBLE
+	classOrdinal                      // ENUM, SET and BIT, which are stored as numbers
+	classText                         // character strings
+	classBinary                       // binary strings
+	classQuoted                       // temporal types and MariaDB's UUID and INET types
+	classJSON                         // MySQL's JSON, which has no character set in information_schema
+	classSpatial                      // geometries and vectors, which string functions reject
 )
 
 // typeClasses maps type names to classes. Unlisted types are classQuoted.
@@ -301,40 +330,17 @@ var typeClasses = map[string]typeClass{
 	"geometrycollection": classSpatial, "geomcollection": classSpatial, "vector": classSpatial,
 }
 
-// baseType returns the type name without length or attributes.
-func (c *Column) baseType() string {
-	t := strings.ToLower(c.Type)
-	if i := strings.IndexAny(t, "( "); i >= 0 {
-		t = t[:i]
-	}
-	return t
-}
-
 // isInteger reports whether the column has an integer type. YEAR does not count.
 func (c *Column) isInteger() bool {
-	return c.class() == classNumber && strings.HasSuffix(c.baseType(), "int")
-}
-
-func (c *Column) class() typeClass {
-	if c.kind != classUnset {
-		return c.kind
-	}
-	return c.classOf()
-}
-
-func (c *Column) classOf() typeClass {
-	if k, ok := typeClasses[c.baseType()]; ok {
-		return k
-	}
-	return classQuoted
+	return c.class == classNumber && strings.HasSuffix(c.Base, "int")
 }
 
 // isLOB reports whether values can be so long that a concatenated row would exceed the server's
 // limit for strings.
 func (c *Column) isLOB() bool {
-	switch c.baseType() {
+	switch c.Base {
 	case "mediumtext", "longtext", "mediumblob", "longblob", "json", "text", "blob", "vector":
 		return true
 	}
-	return c.class() == classSpatial
+	return c.class == classSpatial
 }

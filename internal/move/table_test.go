@@ -6,30 +6,39 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/testenv/golden"
 )
 
-func index(name string, parts ...string) move.Index {
-	x := move.Index{Name: name, Unique: true}
+func index(name string, parts ...string) catalog.Index {
+	x := catalog.Index{Name: name, Unique: true}
 	for _, p := range parts {
 		column, cut := strings.CutSuffix(p, "(5)")
-		x.Parts = append(x.Parts, move.IndexPart{Column: column, Prefix: cut})
+		part := catalog.IndexPart{Column: column}
+		if cut {
+			part.Prefix = 5
+		}
+		x.Parts = append(x.Parts, part)
 	}
 	return x
 }
 
-var columns = []move.Column{
-	{Name: "id", Type: "bigint unsigned"}, {Name: "word", Type: "varchar(20)", Charset: "latin1"},
-	{Name: "maybe", Type: "int", Nullable: true},
-	{Name: "size", Type: "enum('s','m')", Charset: "utf8mb4"}, {Name: "ratio", Type: "float"},
-	{Name: "raw", Type: "varbinary(9)"}, {Name: "at", Type: "datetime(3)"},
-	{Name: "doc", Type: "json", Nullable: true}, {Name: "twice", Type: "int", Generated: true},
+var columns = []catalog.Column{
+	{Name: "id", Type: catalog.ParseType("bigint unsigned", "")},
+	{Name: "word", Type: catalog.ParseType("varchar(20)", "latin1_bin")},
+	{Name: "maybe", Type: catalog.ParseType("int", ""), Nullable: true},
+	{Name: "size", Type: catalog.ParseType("enum('s','m')", "utf8mb4_bin")},
+	{Name: "ratio", Type: catalog.ParseType("float", "")},
+	{Name: "raw", Type: catalog.ParseType("varbinary(9)", "")},
+	{Name: "at", Type: catalog.ParseType("datetime(3)", "")},
+	{Name: "doc", Type: catalog.ParseType("json", ""), Nullable: true},
+	{Name: "twice", Type: catalog.ParseType("int", ""), Generated: "id * 2"},
 }
 
-func table(t *testing.T, indexes ...move.Index) *move.Table {
+func table(t *testing.T, indexes ...catalog.Index) *move.Table {
 	t.Helper()
-	out, err := move.NewTable("shop", "it`s", columns, indexes)
+	out, err := move.NewTable("shop", &catalog.Table{Name: "it`s", Columns: columns, Indexes: indexes})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,25 +49,25 @@ func table(t *testing.T, indexes ...move.Index) *move.Table {
 // key.
 func TestKeySelection(t *testing.T) {
 	for _, c := range []struct {
-		indexes []move.Index
+		indexes []catalog.Index
 		want    string
 	}{
 		{nil, ""},
-		{[]move.Index{index("PRIMARY", "id")}, "id"},
-		{[]move.Index{index("a", "word"), index("PRIMARY", "word", "id")}, "word id"},
-		{[]move.Index{index("PRIMARY", "word", "id"), index("z", "id")}, "word id"},
-		{[]move.Index{index("a", "word", "raw"), index("b", "ID"), index("c", "raw")}, "id"},
-		{[]move.Index{
+		{[]catalog.Index{index("PRIMARY", "id")}, "id"},
+		{[]catalog.Index{index("a", "word"), index("PRIMARY", "word", "id")}, "word id"},
+		{[]catalog.Index{index("PRIMARY", "word", "id"), index("z", "id")}, "word id"},
+		{[]catalog.Index{index("a", "word", "raw"), index("b", "ID"), index("c", "raw")}, "id"},
+		{[]catalog.Index{
 			index("null", "maybe"), index("cut", "word(5)"), index("inexact", "ratio"), index("unknown", "gone"),
 		}, ""},
-		{[]move.Index{{Name: "plain", Parts: []move.IndexPart{{Column: "id"}}}}, ""},
+		{[]catalog.Index{{Name: "plain", Parts: []catalog.IndexPart{{Column: "id"}}}}, ""},
 	} {
 		got := table(t, c.indexes...)
 		if key := strings.Join(got.KeyColumns(), " "); key != c.want || got.HasKey() != (c.want != "") {
 			t.Errorf("%+v: key %q, want %q", c.indexes, key, c.want)
 		}
 	}
-	if _, err := move.NewTable("shop", "none", nil, nil); err == nil {
+	if _, err := move.NewTable("shop", &catalog.Table{Name: "none"}); err == nil {
 		t.Error("a table without columns was accepted")
 	}
 }
@@ -73,8 +82,8 @@ func TestStatements(t *testing.T) {
 	}
 	mixed := table(t, index("PRIMARY", "word", "size", "raw", "at"))
 	from := mixed.KeyOf([][]byte{[]byte("it's"), []byte("2"), {0, 255}, []byte("2026-01-02 03:04:05.678"), nil})
-	add("next, from the beginning", mixed.ChunkEndSQL(nil, 100))
-	add("next", mixed.ChunkEndSQL(from, 1))
+	add("next, from the beginning", mixed.NthKeySQL(move.Range{}, 100))
+	add("next", mixed.NthKeySQL(move.Range{After: from}, 1))
 	add("sum", mixed.ChecksumSQL(move.Range{After: from, Upto: from}, move.FoldNumber, move.KeyRangeCheck{}))
 	add("sum of bytes", mixed.ChecksumSQL(move.Range{}, move.FoldBytes, move.KeyRangeCheck{}))
 	add("sum of CRCs", mixed.ChecksumSQL(move.Range{}, move.FoldCRC, move.KeyRangeCheck{}))
@@ -125,8 +134,12 @@ func TestKeyDigest(t *testing.T) {
 	key := index("PRIMARY", "id", "size")
 	with := func(at int, kind string) *move.Table {
 		altered := slices.Clone(columns)
-		altered[at].Type = kind
-		out, err := move.NewTable("shop", "other", altered, []move.Index{key})
+		altered[at].Type = catalog.ParseType(kind, "")
+		out, err := move.NewTable("shop", &catalog.Table{
+			Name:    "other",
+			Columns: altered,
+			Indexes: []catalog.Index{key},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // uniqueKeys describes the unique keys of a table other than the one that identifies its rows.
@@ -19,29 +20,30 @@ type uniqueKeys struct {
 	keys    [][]int
 	// used is a bitmap of the columns on which one of the keys may depend.
 	used uint64
-	// hashed is the number of Hashed keys. The server does not lock their values as it does index
+	// hashed is the number of hashed keys. The server does not lock their values as it does index
 	// entries, so all rows are treated as conflicting.
 	hashed int
 }
 
 // secondaryKeys collects the other unique keys. t.index must already be set.
-func (t *Table) secondaryKeys(indexes []Index) (u uniqueKeys) {
+func (t *Table) secondaryKeys(indexes []catalog.Index) (u uniqueKeys) {
 	for _, x := range indexes {
 		if !x.Unique || x.Name == t.index {
 			continue
 		}
-		if x.Hashed {
+		hashed := t.Definition.IsHashed(x)
+		if hashed {
 			u.hashed++
 		}
 		var key []int
 		for _, p := range x.Parts {
 			at := t.columnIndex(p.Column)
-			if at < 0 || t.Columns[at].Generated {
+			if at < 0 || t.Columns[at].IsGenerated() {
 				u.used = math.MaxUint64
 				continue
 			}
 			u.used |= 1 << at
-			if p.Prefix || x.Hashed || t.Columns[at].isLOB() {
+			if p.Prefix > 0 || hashed || t.Columns[at].isLOB() {
 				continue
 			}
 			if !slices.Contains(u.columns, at) {
@@ -84,7 +86,7 @@ func (t *Table) appendKeyHashes(dst []keyHash, key, unique Key) []keyHash {
 
 // hasCollatedKey reports whether key values with different bytes can be equal.
 func (t *Table) hasCollatedKey() bool {
-	return slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].class() == classText })
+	return slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].class == classText })
 }
 
 // hashKey hashes a value of the nth key.
@@ -169,8 +171,8 @@ func (t *Table) upserts(rows []*Row, maxBytes int, yield func(string, *Condition
 	for i, at := range t.writable {
 		name := value.Ident(t.Columns[at].Name)
 		set[i] = name + " = VALUES(" + name + ")"
-		if t.Columns[at].class() == classOrdinal &&
-			t.Columns[at].baseType() != "bit" {
+		if t.Columns[at].class == classOrdinal &&
+			t.Columns[at].Base != "bit" {
 			// Assign by number, since member names can be ambiguous.
 			set[i] = name + " = CAST(VALUES(" + name + ") AS UNSIGNED)"
 		}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // parseBatch builds a batch for a table (id, word, n) from strings such as "1 a 5 > 1 b -". Each
@@ -32,13 +33,14 @@ func parseBatch(table *move.Table, list ...string) *move.Batch {
 	return b
 }
 
-func wordTable(t *testing.T, keys ...move.Index) *move.Table {
+func wordTable(t *testing.T, keys ...catalog.Index) *move.Table {
 	t.Helper()
-	columns := []move.Column{
-		{Name: "id", Type: "int"}, {Name: "word", Type: "varchar(9)", Charset: "utf8mb4"},
-		{Name: "n", Type: "int", Nullable: true},
+	columns := []catalog.Column{
+		{Name: "id", Type: catalog.ParseType("int", "")},
+		{Name: "word", Type: catalog.ParseType("varchar(9)", "utf8mb4_bin")},
+		{Name: "n", Type: catalog.ParseType("int", ""), Nullable: true},
 	}
-	table, err := move.NewTable("shop", "t", columns, keys)
+	table, err := move.NewTable("shop", &catalog.Table{Name: "t", Columns: columns, Indexes: keys})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,60 +54,60 @@ func TestSplitByDependency(t *testing.T) {
 	hidden := index("u", "n")
 	hidden.Invisible = true
 	for name, c := range map[string]struct {
-		keys           []move.Index
+		keys           []catalog.Index
 		shardKey       []string
 		earlier, later string
 		independent    bool
 	}{
 		"another row": {
-			keys: []move.Index{id}, earlier: "> 2 a 5", later: "> 1 a 5", independent: true,
+			keys: []catalog.Index{id}, earlier: "> 2 a 5", later: "> 1 a 5", independent: true,
 		},
-		"the same row": {keys: []move.Index{id}, earlier: "> 1 a 5", later: "1 a 5 >"},
+		"the same row": {keys: []catalog.Index{id}, earlier: "> 1 a 5", later: "1 a 5 >"},
 		"different string key": {
-			keys: []move.Index{byWord}, earlier: "1 a 5 >", later: "> 1 b 5", independent: true,
+			keys: []catalog.Index{byWord}, earlier: "1 a 5 >", later: "> 1 b 5", independent: true,
 		},
-		"string key differs in case": {keys: []move.Index{byWord}, earlier: "1 ä 5 >", later: "> 1 Ä_ 5"},
+		"string key differs in case": {keys: []catalog.Index{byWord}, earlier: "1 ä 5 >", later: "> 1 Ä_ 5"},
 		"other values": {
-			keys: []move.Index{id, index("u", "n"), index("w", "word")}, earlier: "2 b 6 > 2 c 7",
+			keys: []catalog.Index{id, index("u", "n"), index("w", "word")}, earlier: "2 b 6 > 2 c 7",
 			later: "1 a 5 > 1 d 8", independent: true,
 		},
 		"value released by an update": {
-			keys: []move.Index{id, index("u", "n")}, earlier: "2 b 6 > 2 b 7", later: "1 a 5 > 1 a 6",
+			keys: []catalog.Index{id, index("u", "n")}, earlier: "2 b 6 > 2 b 7", later: "1 a 5 > 1 a 6",
 		},
 		"value released by a delete": {
-			keys: []move.Index{id, index("u", "n")}, earlier: "2 b 6 >", later: "> 1 a 6",
+			keys: []catalog.Index{id, index("u", "n")}, earlier: "2 b 6 >", later: "> 1 a 6",
 		},
 		"value still in use": {
-			keys: []move.Index{id, index("u", "n")}, earlier: "2 b 6 > 2 c 6", later: "> 1 a 6",
+			keys: []catalog.Index{id, index("u", "n")}, earlier: "2 b 6 > 2 c 6", later: "> 1 a 6",
 		},
 		"value released later": {
-			keys: []move.Index{id, index("u", "n")}, earlier: "> 2 b 6", later: "1 a 6 >",
+			keys: []catalog.Index{id, index("u", "n")}, earlier: "> 2 b 6", later: "1 a 6 >",
 		},
 		"NULL never conflicts": {
-			keys: []move.Index{id, index("u", "word", "n")}, earlier: "> 2 a -", later: "> 1 a -", independent: true,
+			keys: []catalog.Index{id, index("u", "word", "n")}, earlier: "> 2 a -", later: "> 1 a -", independent: true,
 		},
 		"partial match of a composite key": {
-			keys: []move.Index{id, index("u", "word", "n")}, earlier: "2 a 6 >", later: "> 1 a 5", independent: true,
+			keys: []catalog.Index{id, index("u", "word", "n")}, earlier: "2 a 6 >", later: "> 1 a 5", independent: true,
 		},
 		"the value of another key": {
-			keys: []move.Index{byWord, index("i", "id"), index("u", "n")}, earlier: "5 b 6 >", later: "> 1 a 5",
+			keys: []catalog.Index{byWord, index("i", "id"), index("u", "n")}, earlier: "5 b 6 >", later: "> 1 a 5",
 			independent: true,
 		},
-		"invisible index": {keys: []move.Index{id, hidden}, earlier: "2 b 6 >", later: "> 1 a 6"},
+		"invisible index": {keys: []catalog.Index{id, hidden}, earlier: "2 b 6 >", later: "> 1 a 6"},
 		"prefix index": {
-			keys: []move.Index{id, index("u", "word(5)")}, earlier: "2 abcdef 6 >", later: "> 1 abcdeg 5",
+			keys: []catalog.Index{id, index("u", "word(5)")}, earlier: "2 abcdef 6 >", later: "> 1 abcdeg 5",
 		},
 		"functional index": {
-			keys: []move.Index{id, index("u", "")}, earlier: "2 b 6 >", later: "> 1 a 5",
+			keys: []catalog.Index{id, index("u", "")}, earlier: "2 b 6 >", later: "> 1 a 5",
 		},
 		"functional index with a plain column": {
-			keys: []move.Index{id, index("u", "", "n")}, earlier: "2 b 6 >", later: "> 1 a 5", independent: true,
+			keys: []catalog.Index{id, index("u", "", "n")}, earlier: "2 b 6 >", later: "> 1 a 5", independent: true,
 		},
 		"functional index, no earlier change": {
-			keys: []move.Index{id, index("u", "")}, earlier: ">", later: "> 1 a 5", independent: true,
+			keys: []catalog.Index{id, index("u", "")}, earlier: ">", later: "> 1 a 5", independent: true,
 		},
 		"several sources": {
-			keys: []move.Index{id}, shardKey: []string{"word"}, earlier: ">", later: "> 1 a 5",
+			keys: []catalog.Index{id}, shardKey: []string{"word"}, earlier: ">", later: "> 1 a 5",
 		},
 	} {
 		table := wordTable(t, c.keys...).MultiSource(c.shardKey)

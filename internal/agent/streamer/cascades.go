@@ -8,8 +8,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -37,7 +38,7 @@ func (s *stream) relateTables(ctx context.Context, source *client.Conn, cfg *cop
 		}
 		cfg.Tables[i].Owner = &copier.Owner{Placement: placement, Range: keyRange}
 	}
-	keys, err := diff.CascadingKeys(ctx, source, from.GetDatabase())
+	keys, err := tabledef.CascadingKeys(ctx, source, from.GetDatabase())
 	if err != nil || len(keys) == 0 {
 		return err
 	}
@@ -52,19 +53,19 @@ func (s *stream) relateTables(ctx context.Context, source *client.Conn, cfg *cop
 // referenceParents returns the parent tables that the first source supplies, if this is another
 // one. Its own copies of them cascade into its own rows.
 func (s *stream) referenceParents(
-	ctx context.Context, source *client.Conn, keys []move.ForeignKey,
+	ctx context.Context, source *client.Conn, keys []catalog.Reference,
 ) (out []copier.Table, _ error) {
 	var names []string
 	for _, t := range s.movement.GetTables() {
 		if s.source > 0 && t.GetOnSources() == nil && t.GetInto() == "" &&
-			slices.ContainsFunc(keys, func(k move.ForeignKey) bool { return k.Parent == t.GetName() }) {
+			slices.ContainsFunc(keys, func(k catalog.Reference) bool { return k.ParentTable == t.GetName() }) {
 			names = append(names, t.GetName())
 		}
 	}
 	if len(names) == 0 {
 		return nil, nil
 	}
-	list, err := diff.Tables(ctx, source, s.movement.GetSources()[s.source].GetDatabase(), names)
+	list, err := tabledef.Load(ctx, source, s.movement.GetSources()[s.source].GetDatabase(), names)
 	if err != nil {
 		return nil, fmt.Errorf("read the parents of foreign keys: %w", err)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/cdc"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -149,8 +149,8 @@ func (m *Streamer) describeTable(ctx context.Context, database, table string) (*
 		return nil, err
 	}
 	defer conn.Close()
-	list, err := diff.Tables(ctx, conn, database, []string{table})
-	if errors.Is(err, diff.ErrNoTable) {
+	list, err := tabledef.Load(ctx, conn, database, []string{table})
+	if errors.Is(err, tabledef.ErrNoTable) {
 		return nil, nil
 	}
 	if at := slices.IndexFunc(list, func(t *move.Table) bool { return t.Name == table }); at >= 0 {

@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -38,7 +38,7 @@ func (s *stream) remedy(err error) string {
 	if isPermanent(err) {
 		return move.RemedyNone
 	}
-	if errors.Is(err, diff.ErrNoTable) || applier.IsRejection(err) {
+	if errors.Is(err, tabledef.ErrNoTable) || applier.IsRejection(err) {
 		return move.RemedyFixServer
 	}
 	return ""

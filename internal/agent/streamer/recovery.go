@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -81,11 +81,11 @@ func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, sour
 // to write to the targets. The stream has yet to reach the statements that changed them.
 func (s *stream) suspendChangedTables(ctx context.Context, cfg *copier.Config, source *client.Conn) error {
 	r := cfg.Recovery
-	onSource, err := diff.Tables(ctx, source, r.Database, nil)
+	onSource, err := tabledef.Load(ctx, source, r.Database, nil)
 	if err != nil {
 		return err
 	}
-	onTarget, err := diff.Tables(ctx, cfg.Targets[0].Conn, cfg.TargetDatabase, nil)
+	onTarget, err := tabledef.Load(ctx, cfg.Targets[0].Conn, cfg.TargetDatabase, nil)
 	if err != nil {
 		return err
 	}

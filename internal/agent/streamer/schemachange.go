@@ -13,8 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/obs"
@@ -176,7 +176,7 @@ func (s *shadowStream) copyTable(ctx context.Context) error {
 		return err
 	}
 	defer conn.Close()
-	sizes, err := diff.EstimateRows(ctx, conn, s.change.GetDatabase())
+	sizes, err := tabledef.EstimateRows(ctx, conn, s.change.GetDatabase())
 	if err != nil {
 		return err
 	}

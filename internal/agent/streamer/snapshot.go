@@ -12,22 +12,29 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/cdc"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
-	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
 const (
-	// A chunk of a feed's snapshot has up to maxChunkRows rows and about maxChunkBytes. The first
-	// chunk of a table has firstChunkRows.
-	firstChunkRows, maxChunkRows, maxChunkBytes = 100, 2000, feedReadAheadBytes
+	// A chunk of a feed's snapshot has up to maxChunkRows rows. Reading stops at maxChunkBytes.
+	maxChunkRows, maxChunkBytes = 2000, feedReadAheadBytes
 	// snapshotLockDelay is the pause of a snapshot after a table could not be locked or opened.
 	// Changes are delivered meanwhile.
 	snapshotLockDelay = 3 * time.Second
 )
+
+// newSnapshotSizer returns the sizer for the chunks of one table.
+func newSnapshotSizer() *chunk.Sizer {
+	return chunk.NewSizer(chunk.Limits{
+		FirstRows: 100, MaxRows: maxChunkRows, UnseekableRows: 50_000, Growth: 2,
+		Bytes: maxChunkBytes * 3 / 4, // rows that are read beyond maxChunkBytes are discarded
+	})
+}
 
 // snapshotReader reads the existing rows for a feed, in the steps that cdc.Snapshot describes.
 type snapshotReader struct {
@@ -38,7 +45,7 @@ type snapshotReader struct {
 
 	conn      *client.Conn
 	tables    []*move.Table // nil if they must be loaded
-	chunkRows int
+	sizer     *chunk.Sizer
 	notBefore time.Time
 	// broken is set once changes may have been lost between the tailer and the client.
 	broken bool
@@ -66,26 +73,6 @@ func (r *snapshotReader) forward(ctx context.Context) error {
 	return err
 }
 
-// catchUp sends all changes up to end, or up to the current end of the binlog if that is nil.
-func (r *snapshotReader) catchUp(ctx context.Context, end *event.Coordinates) error {
-	if end == nil {
-		current, err := r.tailer.End(ctx)
-		if err != nil {
-			return err
-		}
-		end = &current
-	}
-	for {
-		more, err := r.tailer.More(ctx, *end)
-		if err != nil || !more && !r.inTxn {
-			return err
-		}
-		if err := r.forward(ctx); err != nil {
-			return err
-		}
-	}
-}
-
 // step begins a table, or reads and sends one chunk.
 func (r *snapshotReader) step(ctx context.Context) error {
 	if r.snapshot.Stale() {
@@ -103,7 +90,7 @@ func (r *snapshotReader) step(ctx context.Context) error {
 	r.close()
 	if copier.IsLockFailure(err) {
 		r.notBefore = time.Now().Add(snapshotLockDelay)
-	} else if laterErr := r.catchUp(ctx, nil); laterErr != nil || !r.snapshot.Stale() {
+	} else if laterErr := r.tailer.CatchUp(ctx, r.forward); laterErr != nil || !r.snapshot.Stale() {
 		return errors.Join(fmt.Errorf("read existing rows: %w", err), laterErr)
 	}
 	return nil
@@ -119,7 +106,7 @@ func (r *snapshotReader) tryStep(ctx context.Context) (err error) {
 		}
 	}
 	if r.tables == nil {
-		if r.tables, err = diff.Tables(ctx, r.conn, r.database, nil); err != nil {
+		if r.tables, err = tabledef.Load(ctx, r.conn, r.database, nil); err != nil {
 			return err
 		}
 	}
@@ -137,10 +124,10 @@ func (r *snapshotReader) tryStep(ctx context.Context) (err error) {
 	case t != nil && current != "":
 		return r.sendChunk(ctx, t)
 	}
-	if err := r.catchUp(ctx, nil); err != nil || r.snapshot.Stale() {
+	if err := r.tailer.CatchUp(ctx, r.forward); err != nil || r.snapshot.Stale() {
 		return err
 	}
-	r.chunkRows = firstChunkRows
+	r.sizer = newSnapshotSizer()
 	if current != "" {
 		r.snapshot.EndTable()
 	} else {
@@ -171,22 +158,22 @@ func (r *snapshotReader) query(ctx context.Context, c *cdc.Chunk, full func() (b
 }
 
 func (r *snapshotReader) sendChunk(ctx context.Context, t *move.Table) error {
-	limit := max(r.chunkRows, 1)
+	if r.sizer == nil { // the feed has resumed within a table
+		r.sizer = newSnapshotSizer()
+	}
+	limit := r.sizer.Rows()
 	c, err := r.snapshot.NewChunk(t, limit)
 	if err != nil {
 		return err
 	}
 	all, err := r.query(ctx, c, func() (bool, error) { return c.Bytes <= maxChunkBytes, nil })
 	if err == nil {
-		err = r.catchUp(ctx, nil)
+		err = r.tailer.CatchUp(ctx, r.forward)
 	}
 	if err != nil || r.snapshot.Stale() {
 		return err
 	}
-	r.chunkRows = min(max(2*limit, firstChunkRows), maxChunkRows)
-	if c.Bytes > maxChunkBytes/2 {
-		r.chunkRows = c.Read
-	}
+	r.sizer.Observe(t, chunk.Result{Rows: c.Read, Bytes: c.Bytes})
 	r.snapshot.Advance(c, all && c.Read < limit)
 	return r.sendRows(c.Take(), false)
 }
@@ -195,7 +182,7 @@ func (r *snapshotReader) sendChunk(ctx context.Context, t *move.Table) error {
 // changes, so they are read from a snapshot while the feed stands at the snapshot's position.
 func (r *snapshotReader) sendKeyless(ctx context.Context, t *move.Table) error {
 	defer r.close()
-	if err := r.catchUp(ctx, nil); err != nil || r.snapshot.Stale() {
+	if err := r.tailer.CatchUp(ctx, r.forward); err != nil || r.snapshot.Stale() {
 		return err
 	}
 	end, err := copier.BeginSnapshot(ctx, r.conn, t, r.dialSource, r.tailer.End)
@@ -204,7 +191,7 @@ func (r *snapshotReader) sendKeyless(ctx context.Context, t *move.Table) error {
 	}
 	r.tailer.StopAt(&end)
 	defer r.tailer.StopAt(nil)
-	if err := r.catchUp(ctx, &end); err != nil || r.snapshot.Stale() {
+	if err := r.tailer.CatchUpTo(ctx, end, r.forward); err != nil || r.snapshot.Stale() {
 		return err
 	}
 	c, err := r.snapshot.NewChunk(t, 0)

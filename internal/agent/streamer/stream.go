@@ -20,7 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/obs"
@@ -276,14 +275,14 @@ func (s *stream) loadTables(
 	if len(names) == 0 {
 		return nil, nil
 	}
-	list, err := diff.Tables(ctx, schemaConn, schemaDB, names)
-	if errors.Is(err, diff.ErrNoTable) && schemaConn == conn {
+	list, err := tabledef.Load(ctx, schemaConn, schemaDB, names)
+	if errors.Is(err, tabledef.ErrNoTable) && schemaConn == conn {
 		return nil, fmt.Errorf("%w: %w", errSourceTable, err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	sizes, err := diff.EstimateRows(ctx, conn, database)
+	sizes, err := tabledef.EstimateRows(ctx, conn, database)
 	if err != nil {
 		return nil, err
 	}

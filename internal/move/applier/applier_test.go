@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -69,7 +70,7 @@ func newFixture(t *testing.T, flavorKind string) *fixture {
 	}
 	run(t, b.to, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
 		"CREATE TABLE "+move.ConflictTable+" ("+move.ConflictTableDefinition+")")
-	tables, err := diff.Tables(t.Context(), b.from, "shop", nil)
+	tables, err := tabledef.Load(t.Context(), b.from, "shop", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -300,7 +301,7 @@ func TestPing(t *testing.T) {
 	run(t, to, "CREATE DATABASE shop", "CREATE TABLE shop.item (id INT PRIMARY KEY)", "CREATE DATABASE _pelorus",
 		"CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
 		move.CreateStreamSQL("s", 0, "", ""))
-	tables, err := diff.Tables(t.Context(), to, "shop", nil)
+	tables, err := tabledef.Load(t.Context(), to, "shop", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

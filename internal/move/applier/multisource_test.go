@@ -10,7 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -102,7 +102,7 @@ func TestSeveralSources(t *testing.T) {
 					"UNIQUE, n INT)",
 				"CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
 				"CREATE TABLE "+move.ConflictTable+" ("+move.ConflictTableDefinition+")")
-			tables, err := diff.Tables(t.Context(), to, "shop", nil)
+			tables, err := tabledef.Load(t.Context(), to, "shop", nil)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -21,7 +21,7 @@ func TestWriteAll(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			b := newFixture(t, flavor)
 			run(t, b.to, "CREATE TABLE shop.pair (id INT PRIMARY KEY, n INT)", "INSERT INTO shop.pair VALUES (1, 0)")
-			tables, err := diff.Tables(t.Context(), b.to, "shop", []string{"pair"})
+			tables, err := tabledef.Load(t.Context(), b.to, "shop", []string{"pair"})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -146,7 +146,7 @@ func TestAdjacentRowsDoNotBlock(t *testing.T) {
 			"CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
 			move.CreateStreamSQL("s", 0, "", ""))
 		run(t, dirty, "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED")
-		tables, err := diff.Tables(t.Context(), to, "shop", nil)
+		tables, err := tabledef.Load(t.Context(), to, "shop", nil)
 		if err != nil {
 			t.Fatal(err)
 		}

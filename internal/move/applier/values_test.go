@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -21,7 +21,7 @@ func TestEdgeCaseValues(t *testing.T) {
 				18446744073709551615, 9223372036854775807, -9223372036854775808, 1234567890123456.5e0, 1e14, -0e0, 1.234567890123456789e-10, 1.2345678901234567e-15)),
 			('2024-04-31', 3, 0.1, -1.5, NULL, JSON_OBJECT('ü*/', 2.20, 'none', NULL, 'deep', JSON_ARRAY(JSON_OBJECT(), JSON_ARRAY(), JSON_ARRAY('"1.10"', '\\\\', '*/', 'ä', 0.000000000000000000000000000001)))),
 			('2024-04-31', 4, 0, 0, NULL, JSON_ARRAY('1.10', '\\"', 7, 1.5)), ('2024-04-31', 5, 0, 0, NULL, '19.90'), ('2024-04-31', 6, 0, 0, NULL, NULL)`)
-		tables, err := diff.Tables(t.Context(), c, "shop", []string{"item"})
+		tables, err := tabledef.Load(t.Context(), c, "shop", []string{"item"})
 		if err != nil {
 			t.Fatal(err)
 		}

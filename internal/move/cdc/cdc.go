@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
@@ -231,13 +232,18 @@ var vindexTypes = map[value.Kind]string{
 
 // placement returns the Placement of a table, based on the columns in the binlog.
 func placement(t *event.Table, spec *changev1.TableFilter) (*move.Placement, error) {
-	columns := make([]move.Column, len(t.Columns))
+	columns := make([]catalog.Column, len(t.Columns))
 	for i, c := range t.Columns {
-		columns[i] = move.Column{Name: c.Name, Type: vindexTypes[c.Kind()], Charset: cmp.Or(c.Charset, "ascii")}
+		columns[i] = catalog.Column{Name: c.Name, Type: catalog.ParseType(vindexTypes[c.Kind()], "")}
 	}
-	logged, err := move.NewTable(t.Database, t.Name, columns, nil)
+	logged, err := move.NewTable(t.Database, &catalog.Table{Name: t.Name, Columns: columns})
 	if err != nil {
 		return nil, err
+	}
+	// The binlog has no collations, so the definition has no character sets. CheckStreamable needs
+	// them. A column without one, such as a date, is formatted in ASCII.
+	for i, c := range t.Columns {
+		logged.Columns[i].Charset = cmp.Or(c.Charset, "ascii")
 	}
 	place, err := logged.PlacementFromProto(spec.GetPlacement())
 	if err != nil {

@@ -9,7 +9,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // typeNames maps value kinds to the values of Column.type.
@@ -79,8 +78,7 @@ func loggedColumn(c *event.Column, key []string) *changev1.Column {
 }
 
 func definedColumn(c *move.Column, key []string) *changev1.Column {
-	t := catalog.ParseType(c.Type, c.Collation)
-	return columnType{t.Kind, c.Charset, t.Length, t.Base == "timestamp", c.Nullable}.column(c.Name, key)
+	return columnType{c.Kind, c.Charset, c.Length, c.Base == "timestamp", c.Nullable}.column(c.Name, key)
 }
 
 // loggedKey returns the columns that identify the rows of t. It uses the current key, like a

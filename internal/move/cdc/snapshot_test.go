@@ -9,11 +9,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 func keyed(name string) *move.Table {
-	t, _ := move.NewTable("db", name, []move.Column{{Name: "id", Type: "bigint unsigned"}},
-		[]move.Index{{Name: "PRIMARY", Unique: true, Parts: []move.IndexPart{{Column: "id"}}}})
+	t, _ := move.NewTable("db", &catalog.Table{
+		Name: name,
+		Columns: []catalog.Column{
+			{Name: "id", Type: catalog.ParseType("bigint unsigned", "")}},
+		Indexes: []catalog.Index{{Name: "PRIMARY", Unique: true, Parts: []catalog.IndexPart{{Column: "id"}}}},
+	})
 	return t
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -20,7 +20,7 @@ import (
 // reloadTables loads the current table definitions from a target.
 func (b *fixture) reloadTables(target int) {
 	b.t.Helper()
-	tables, err := diff.Tables(b.t.Context(), b.dial(b.targets[target]), "shop", nil)
+	tables, err := tabledef.Load(b.t.Context(), b.dial(b.targets[target]), "shop", nil)
 	if err != nil {
 		b.t.Fatal(err)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 const (
@@ -24,13 +25,13 @@ const (
 type Cascades struct {
 	links []*link
 	// keys and others are the arguments of NewCascades.
-	keys   []move.ForeignKey
+	keys   []catalog.Reference
 	others []Table
 }
 
 // link is a foreign key with its tables resolved.
 type link struct {
-	move.ForeignKey
+	catalog.Reference
 	parent *move.Table
 	// child is the table on the source, and target the same table on the targets.
 	child  Table
@@ -50,18 +51,18 @@ type link struct {
 // NewCascades resolves foreign keys. tables are those that the stream copies. others are those that
 // another source supplies, although this source has them too. Keys with any other table are
 // ignored.
-func NewCascades(keys []move.ForeignKey, tables, others []Table, targetDatabase string) *Cascades {
+func NewCascades(keys []catalog.Reference, tables, others []Table, targetDatabase string) *Cascades {
 	all, out := slices.Concat(tables, others), &Cascades{keys: keys, others: others}
 	find := func(name string) int {
 		return slices.IndexFunc(all, func(t Table) bool { return t.Name == name && t.TargetName == "" })
 	}
 	for _, k := range keys {
-		parent, child := find(k.Parent), find(k.Child)
+		parent, child := find(k.ParentTable), find(k.ChildTable)
 		if parent < 0 || child < 0 {
 			continue
 		}
 		l := &link{
-			ForeignKey: k, parent: all[parent].Table, child: all[child], foreign: child >= len(tables),
+			Reference: k, parent: all[parent].Table, child: all[child], foreign: child >= len(tables),
 			target: all[child].WithName(targetDatabase, ""), reach: map[string]bool{},
 		}
 		if all[parent].Owner == nil {
@@ -76,7 +77,7 @@ func NewCascades(keys []move.ForeignKey, tables, others []Table, targetDatabase 
 		out.links = append(out.links, l)
 	}
 	for _, l := range out.links {
-		l.below = out.from(l.Child)
+		l.below = out.from(l.ChildTable)
 	}
 	for _, l := range out.links {
 		l.addReach(l.reach)
@@ -94,8 +95,8 @@ func (c *Cascades) suspendDescendants(p Progress, moved map[string]Request) Prog
 	for again := c != nil; again; {
 		again = false
 		for _, k := range c.keys {
-			if _, ok := moved[k.Child]; ok && p.Stale[k.Parent].Suspended != "" && p.Stale[k.Child].Suspended == "" {
-				p, again = p.withSuspended(k.Child, "it has a cascading foreign key to table "+k.Parent), true
+			if _, ok := moved[k.ChildTable]; ok && p.Stale[k.ParentTable].Suspended != "" && p.Stale[k.ChildTable].Suspended == "" {
+				p, again = p.withSuspended(k.ChildTable, "it has a cascading foreign key to table "+k.ParentTable), true
 			}
 		}
 	}
@@ -111,8 +112,8 @@ func (c *Cascades) among(tables []Table, targetDatabase string) *Cascades {
 }
 
 func (l *link) addReach(reach map[string]bool) {
-	if !reach[l.Child] {
-		reach[l.Child] = true
+	if !reach[l.ChildTable] {
+		reach[l.ChildTable] = true
 		for _, next := range l.below {
 			next.addReach(reach)
 		}
@@ -122,7 +123,7 @@ func (l *link) addReach(reach map[string]bool) {
 // from returns the links that a change to a table can set off.
 func (c *Cascades) from(parent string) (out []*link) {
 	for i := 0; c != nil && i < len(c.links); i++ {
-		if c.links[i].Parent == parent {
+		if c.links[i].ParentTable == parent {
 			out = append(out, c.links[i])
 		}
 	}
@@ -131,7 +132,7 @@ func (c *Cascades) from(parent string) (out []*link) {
 
 // changes reports whether a cascade can change a table.
 func (c *Cascades) changes(table string) bool {
-	return c != nil && slices.ContainsFunc(c.links, func(l *link) bool { return l.Child == table })
+	return c != nil && slices.ContainsFunc(c.links, func(l *link) bool { return l.ChildTable == table })
 }
 
 // cascade is a change to parent rows that a link passes on.
@@ -172,8 +173,8 @@ func (c *Cascades) decoder(rows *event.Rows) *cascadeDecoder {
 func (d *cascadeDecoder) add(before, after *event.Row) error {
 	for i := 0; d != nil && i < len(d.links); i++ {
 		l := d.links[i]
-		if after == nil && l.OnDelete == move.NoAction ||
-			after != nil && (l.OnUpdate == move.NoAction || l.referenced.Unchanged(before, after)) {
+		if after == nil && !catalog.ChangesChildren(l.OnDelete) ||
+			after != nil && (!catalog.ChangesChildren(l.OnUpdate) || l.referenced.Unchanged(before, after)) {
 			continue
 		}
 		old, err := l.referenced.FromEvent(before)
@@ -215,7 +216,7 @@ func (d *cascadeDecoder) decodeOnly(decoded []Change, rows *event.Rows) (_ []Cha
 		var children []Table
 		for _, l := range d.links {
 			for _, o := range d.all.links {
-				if l.reach[o.Child] && !o.foreign {
+				if l.reach[o.ChildTable] && !o.foreign {
 					children = append(children, o.child)
 				}
 			}
@@ -253,9 +254,9 @@ func (x cascade) apply(s move.Session, depth int) error {
 // assigned returns the new value of the child's columns, or nil if the children are deleted.
 func (x cascade) assigned() move.Key {
 	switch {
-	case x.to == nil && x.OnDelete == move.Cascade:
+	case x.to == nil && x.OnDelete == catalog.Cascade:
 		return nil
-	case x.to != nil && x.OnUpdate == move.Cascade:
+	case x.to != nil && x.OnUpdate == catalog.Cascade:
 		return x.to
 	}
 	return slices.Repeat(move.Key{"NULL"}, x.columns.Len())
@@ -274,13 +275,13 @@ type recopyRule struct{ moved, rekeyed bool }
 // covers reports whether the rule selects the children of a link, whose given columns change.
 func (r recopyRule) covers(l *link, changed move.ColumnSet) bool {
 	p := l.child.Placement
-	return l.OnUpdate == move.Cascade && l.child.HasKey() && !l.foreign &&
+	return l.OnUpdate == catalog.Cascade && l.child.HasKey() && !l.foreign &&
 		(r.moved && p != nil && p.Columns().Overlaps(changed) || r.rekeyed && changed.OverlapsKey())
 }
 
 // reaches is like covers, but includes the descendants.
 func (r recopyRule) reaches(l *link, changed move.ColumnSet, depth int) bool {
-	return l.OnUpdate == move.Cascade && changed.Len() > 0 && depth < maxCascadeDepth &&
+	return l.OnUpdate == catalog.Cascade && changed.Len() > 0 && depth < maxCascadeDepth &&
 		(r.covers(l, changed) || slices.ContainsFunc(l.below, func(next *link) bool {
 			return r.reaches(next, next.referenced.Corresponding(changed, next.columns), depth+1)
 		}))
@@ -306,8 +307,8 @@ func (x cascade) applyWhere(s move.Session, where string, depth int) error {
 func (x cascade) descend(s move.Session, t *move.Table, where string, visit func(cascade) error) error {
 	v := x.assigned()
 	for _, l := range x.below {
-		if v == nil && l.OnDelete == move.NoAction ||
-			v != nil && (l.OnUpdate == move.NoAction || !l.referenced.Overlaps(x.columns)) {
+		if v == nil && !catalog.ChangesChildren(l.OnDelete) ||
+			v != nil && (!catalog.ChangesChildren(l.OnUpdate) || !l.referenced.Overlaps(x.columns)) {
 			continue
 		}
 		err := eachPage(s, l.referenced, t, where, func(keys []move.Key) (err error) {

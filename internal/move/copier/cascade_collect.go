@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // A target's list of batches starts with one open batch per table. A cascade must see all earlier
@@ -45,7 +46,7 @@ func hasCascade(t tailer.Txn[[]Change]) bool {
 // addCascade adds a cascade to the batches of one target.
 func (c *copier) addCascade(ctx context.Context, batches [][]*move.Batch, target int, x *cascade) error {
 	if err := c.prepareCascade(ctx, x); err != nil {
-		return fmt.Errorf("follow foreign key %s of table %s: %w", x.Name, x.Child, err)
+		return fmt.Errorf("follow foreign key %s of table %s: %w", x.Name, x.ChildTable, err)
 	}
 	list := batches[target]
 	for i, t := range c.Tables {
@@ -102,8 +103,8 @@ func (c *copier) prepareCascade(ctx context.Context, x *cascade) error {
 // another stream deletes the rows in between.
 func (l *link) mayMissRows(all *Cascades, copied bool) bool {
 	return slices.ContainsFunc(all.links, func(o *link) bool {
-		return (o == l || l.reach[o.Parent]) && o.OnDelete == move.Cascade && len(o.below) > 0 &&
-			(o.foreign || !copied && o.reach[o.Parent])
+		return (o == l || l.reach[o.ParentTable]) && o.OnDelete == catalog.Cascade && len(o.below) > 0 &&
+			(o.foreign || !copied && o.reach[o.ParentTable])
 	})
 }
 
@@ -167,9 +168,9 @@ func (c *copier) removeOrphans(ctx context.Context) error {
 	for i := 0; c.Cascades != nil && i < len(c.Cascades.links); i++ {
 		l := c.Cascades.links[i]
 		for target := range c.Targets {
-			for more := l.OnDelete != move.NoAction && !l.foreign; more; {
+			for more := catalog.ChangesChildren(l.OnDelete) && !l.foreign; more; {
 				if more, err = c.removeOrphansOf(ctx, applier.Session(ctx, conn), l, target); err != nil {
-					return fmt.Errorf("follow foreign key %s of table %s: %w", l.Name, l.Child, err)
+					return fmt.Errorf("follow foreign key %s of table %s: %w", l.Name, l.ChildTable, err)
 				}
 			}
 		}

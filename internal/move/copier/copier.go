@@ -24,6 +24,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -196,8 +197,8 @@ type copier struct {
 	startPendingXA tailer.PendingXA
 	// ddlStates holds the DDLState of each target.
 	ddlStates []DDLState
-	// batchRows is the planned row count of the next chunk batch.
-	batchRows int
+	// sizer chooses the row count of the next chunk batch.
+	sizer *chunk.Sizer
 	// nextReadAt is the earliest time at which to read the next changes.
 	nextReadAt time.Time
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -86,7 +86,7 @@ func newFixture(t *testing.T, flavorKind string) *fixture {
 	if b.ranges, err = vindex.SplitEven(2); err != nil {
 		t.Fatal(err)
 	}
-	tables, err := diff.Tables(t.Context(), b.from, "shop", nil)
+	tables, err := tabledef.Load(t.Context(), b.from, "shop", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,16 +6,13 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
 const (
-	// targetBatchDuration is how long one chunk batch should take.
-	targetBatchDuration = 300 * time.Millisecond
-	// The first chunk batch of a table is small, and has only initialLOBRows rows if they may be
-	// large. Batches then grow by a factor of at most maxBatchGrowth, up to maxBatchRows.
-	initialLOBRows, maxBatchRows, maxBatchGrowth = 4, 50_000, 16
+	maxBatchRows = 50_000
 	// targetBatchBytes is the desired size of a chunk batch. Reading stops at maxBatchBytes if the
 	// rows are much larger than earlier ones.
 	targetBatchBytes, maxBatchBytes = 8 << 20, 2 * targetBatchBytes
@@ -39,13 +36,13 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 			return err
 		}
 	}
-	if err := c.catchUp(ctx); err != nil {
+	if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	c.batchRows = initialBatchRows(c.Tables[table])
+	c.sizer = newBatchSizer(c.Tables[table])
 	r := &reader{Config: &c.Config, router: c.router, conns: make([]*client.Conn, max(1, c.Readers))}
-	next := r.startBatch(ctx, table, c.progress.LastKey, c.batchRows)
+	next := r.startBatch(ctx, table, c.progress.LastKey, c.sizer.Rows())
 	defer func() {
 		cancel()
 		<-next.done
@@ -55,7 +52,7 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 		<-next.done
 		p := next
 		if p.err != nil { // the table may have been altered
-			return cmp.Or(c.catchUp(ctx), p.err)
+			return cmp.Or(c.tailer.CatchUp(ctx, c.replicate), p.err)
 		}
 		if !c.Tables[table].HasKey() {
 			var err error
@@ -63,7 +60,7 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 			if table, err = c.copyKeylessAndAdvance(ctx, table); err != nil || c.progress.Copied {
 				return err
 			}
-			next, start = r.startBatch(ctx, table, nil, c.batchRows), time.Now()
+			next, start = r.startBatch(ctx, table, nil, c.sizer.Rows()), time.Now()
 			continue
 		}
 		batches := c.newBatches()
@@ -75,18 +72,18 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 			if err := c.send(ctx, batches, c.progress); err != nil {
 				return err
 			}
-			if err := c.catchUp(ctx); err != nil {
+			if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
 				return err
 			}
-			c.batchRows = max(1, c.batchRows/maxBatchGrowth)
-			next, start = r.startBatch(ctx, table, c.progress.LastKey, c.batchRows), time.Now()
+			c.sizer.Shrink()
+			next, start = r.startBatch(ctx, table, c.progress.LastKey, c.sizer.Rows()), time.Now()
 			continue
 		}
 		var progress Progress
 		progress, table = c.progressAfter(p, time.Since(start))
 		start = time.Now()
 		if !progress.Copied {
-			next = r.startBatch(ctx, table, progress.LastKey, c.batchRows)
+			next = r.startBatch(ctx, table, progress.LastKey, c.sizer.Rows())
 		}
 		c.addCopied(p, batches)
 		if err := c.send(ctx, batches, progress); err != nil {
@@ -102,26 +99,13 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 		start = start.Add(time.Since(pausedAt))
 		if time.Since(pausedAt) > maxBatchAge && !c.progress.Copied {
 			<-next.done
-			if err := c.catchUp(ctx); err != nil {
+			if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
 				return err
 			}
-			next, start = r.startBatch(ctx, table, c.progress.LastKey, c.batchRows), time.Now()
+			next, start = r.startBatch(ctx, table, c.progress.LastKey, c.sizer.Rows()), time.Now()
 		}
 	}
 	return nil
-}
-
-// catchUp replicates up to the current end of the binlog, in small steps.
-func (c *copier) catchUp(ctx context.Context) error {
-	end, err := c.tailer.End(ctx)
-	for err == nil {
-		var more bool
-		if more, err = c.tailer.More(ctx, end); err != nil || !more {
-			return err
-		}
-		err = c.replicate(ctx)
-	}
-	return err
 }
 
 // waitIdle waits until no read or write is in flight.
@@ -169,10 +153,11 @@ func (c *copier) progressAfter(p *chunkBatch, elapsed time.Duration) (next Progr
 		next.Bytes += uint64(ch.bytes)
 		switch {
 		case next.LastKey != nil:
-			c.batchRows = nextBatchRows(c.Tables[table], rows, bytes, elapsed)
+			c.sizer.Observe(c.Tables[table].Table, chunk.Result{Rows: rows, Bytes: bytes, Elapsed: elapsed})
 		case table+1 < len(c.Tables):
 			table, rows, bytes = table+1, 0, 0
-			next.Table, next.TableRows, c.batchRows = c.Tables[table].Name, 0, initialBatchRows(c.Tables[table])
+			next.Table, next.TableRows = c.Tables[table].Name, 0
+			c.sizer = newBatchSizer(c.Tables[table])
 		default:
 			next.Table, next.TableRows, next.Copied = "", 0, true
 		}
@@ -180,22 +165,14 @@ func (c *copier) progressAfter(p *chunkBatch, elapsed time.Duration) (next Progr
 	return next, table
 }
 
-// initialBatchRows returns the row count of a table's first chunk batch.
-func initialBatchRows(t Table) int {
+// newBatchSizer returns the sizer for the chunk batches of a table.
+func newBatchSizer(t Table) *chunk.Sizer {
+	limits := chunk.Limits{
+		FirstRows: minChunkRows, MinRows: minChunkRows, MaxRows: maxBatchRows, UnseekableRows: maxBatchRows,
+		Growth: 16, Duration: 300 * time.Millisecond, Bytes: targetBatchBytes,
+	}
 	if t.HasLargeValues() {
-		return initialLOBRows
+		limits.FirstRows = 4 // a few rows could exhaust memory
 	}
-	return minChunkRows
-}
-
-// nextBatchRows returns the row count of the next chunk batch, given the rows, bytes and duration
-// of the previous one. It ignores the duration if the table is not seekable, because smaller
-// batches would be no faster.
-func nextBatchRows(t Table, n, bytes int, elapsed time.Duration) int {
-	rows := float64(n) * min(maxBatchGrowth, targetBatchBytes/float64(max(bytes, 1)))
-	if t.Seekable() {
-		rows = min(rows,
-			max(minChunkRows, float64(n)*float64(targetBatchDuration)/float64(max(elapsed, time.Microsecond))))
-	}
-	return max(1, min(maxBatchRows, int(rows)))
+	return chunk.NewSizer(limits)
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -173,7 +173,7 @@ func TestEditsFallBackToFullRows(t *testing.T) {
 			"CREATE TRIGGER never BEFORE UPDATE ON other FOR EACH ROW SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'a "+
 				"row was updated'")...)
 	}
-	tables, err := diff.Tables(t.Context(), b.from, "wide", nil)
+	tables, err := tabledef.Load(t.Context(), b.from, "wide", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -41,7 +41,7 @@ func (c *copier) copyKeylessAndAdvance(ctx context.Context, table int) (int, err
 	if err := c.copyKeyless(ctx, table); err != nil {
 		return table, err
 	}
-	next, table := c.progressAfter(&chunkBatch{chunks: []*chunk{{table: table}}}, 0)
+	next, table := c.progressAfter(&chunkBatch{chunks: []*chunkRead{{table: table}}}, 0)
 	return table, c.send(ctx, c.newBatches(), next)
 }
 
@@ -66,13 +66,13 @@ func (c *copier) copyKeyless(ctx context.Context, table int) error {
 	if err := c.clearTable(ctx, table); err != nil {
 		return err
 	}
-	ch, scratch, encoder := &chunk{table: table}, make([]byte, 64), t.NewRowEncoder()
+	ch, scratch, encoder := &chunkRead{table: table}, make([]byte, 64), t.NewRowEncoder()
 	err = applier.Session(ctx, conn).Query(t.SelectAllSQL(t.Placement), func(values [][]byte) error {
 		row := encoder.Encode(values[:len(t.WritableColumns())])
 		to, err := c.router.routeText(t, values, scratch)
 		ch.rows, ch.bytes = append(ch.rows, routedRow{row, to}), ch.bytes+len(row.Text())
 		if err == nil && (len(ch.rows) == maxBatchRows || ch.bytes > targetBatchBytes) {
-			err, ch = c.sendChunk(ctx, ch), &chunk{table: table}
+			err, ch = c.sendChunk(ctx, ch), &chunkRead{table: table}
 			if err == nil && c.Throttle != nil {
 				err = c.Throttle(ctx, func() { _ = c.waitWritten(ctx) })
 			}
@@ -89,9 +89,9 @@ func (c *copier) copyKeyless(ctx context.Context, table int) error {
 }
 
 // sendChunk queues copied rows without moving the point from which the copy resumes.
-func (c *copier) sendChunk(ctx context.Context, ch *chunk) error {
+func (c *copier) sendChunk(ctx context.Context, ch *chunkRead) error {
 	batches, next := c.newBatches(), c.progress
-	(&chunkBatch{chunks: []*chunk{ch}}).addTo(batches)
+	(&chunkBatch{chunks: []*chunkRead{ch}}).addTo(batches)
 	n := uint64(len(ch.rows))
 	if !next.Copied {
 		next.Rows, next.TableRows, next.Bytes = next.Rows+n, next.TableRows+n, next.Bytes+uint64(ch.bytes)
@@ -114,7 +114,7 @@ func (r *Router) routeText(t Table, values [][]byte, scratch []byte) (int, error
 // openSnapshot returns a session whose transaction sees exactly the changes to t before end.
 func (c *copier) openSnapshot(ctx context.Context, t Table) (conn *client.Conn, end event.Coordinates, err error) {
 	for {
-		if err := c.catchUp(ctx); err != nil {
+		if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
 			return nil, end, err
 		}
 		if conn, err = c.Dial(ctx); err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -44,7 +44,7 @@ func TestLargeTransactionsDoNotDeadlockAcrossTargets(t *testing.T) {
 	copied := map[int]bool{}
 	work, ctx := errgroup.WithContext(t.Context())
 	for source := range b.targets {
-		tables, err := diff.Tables(t.Context(), b.from, fmt.Sprint("half", source), nil)
+		tables, err := tabledef.Load(t.Context(), b.from, fmt.Sprint("half", source), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -132,7 +132,7 @@ func TestMergeKeepsPagesFull(t *testing.T) {
 			return got[0][0].String(), pages
 		}
 		all, minPages := size("whole")
-		tables, err := diff.Tables(t.Context(), b.from, "shop", []string{"low", "high"})
+		tables, err := tabledef.Load(t.Context(), b.from, "shop", []string{"low", "high"})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -25,7 +25,7 @@ func (b *fixture) copyWide(
 	epoch uint64, until func(copier.Progress) bool,
 ) (last copier.Progress, tables []*move.Table) {
 	b.t.Helper()
-	tables, err := diff.Tables(b.t.Context(), b.from, "wide", nil)
+	tables, err := tabledef.Load(b.t.Context(), b.from, "wide", nil)
 	if err != nil {
 		b.t.Fatal(err)
 	}

@@ -6,12 +6,16 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // TestApplyDDLPolicy checks that applied statements are rewritten to name the target table.
 // Statements that would prevent streaming or that involve two tables must never be applied.
 func TestApplyDDLPolicy(t *testing.T) {
-	table, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}}, nil)
+	table, err := move.NewTable("shop", &catalog.Table{
+		Name:    "item",
+		Columns: []catalog.Column{{Name: "id", Type: catalog.ParseType("int", "")}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 
 	"golang.org/x/sync/errgroup"
@@ -20,7 +21,7 @@ const minChunkRows = 256
 // chunkBatch is a set of chunks that are read concurrently and written in one transaction. The
 // chunks are contiguous and may span tables, so a single key describes the progress of the copy.
 type chunkBatch struct {
-	chunks []*chunk
+	chunks []*chunkRead
 	// bytes is the running total for all chunks.
 	bytes atomic.Int64
 	err   error
@@ -28,8 +29,8 @@ type chunkBatch struct {
 	done chan struct{}
 }
 
-// chunk is the unit that one session reads: the first limit rows of a range.
-type chunk struct {
+// chunkRead is the unit that one session reads: the first limit rows of a range.
+type chunkRead struct {
 	table int
 	move.Range
 	limit int
@@ -46,7 +47,7 @@ type routedRow struct {
 }
 
 // end returns the key up to which the table was read, or nil if it was read to the end.
-func (ch *chunk) end() move.Key {
+func (ch *chunkRead) end() move.Key {
 	if ch.truncated {
 		return ch.rows[len(ch.rows)-1].row.Key()
 	}
@@ -96,7 +97,7 @@ func (r *reader) startBatch(ctx context.Context, table int, after move.Key, n in
 		var g errgroup.Group
 		p.err = r.planChunks(ctx, p, &g, table, after, n)
 		p.err = errors.Join(p.err, g.Wait())
-		if i := slices.IndexFunc(p.chunks, func(ch *chunk) bool { return ch.truncated }); i >= 0 {
+		if i := slices.IndexFunc(p.chunks, func(ch *chunkRead) bool { return ch.truncated }); i >= 0 {
 			p.chunks = p.chunks[:i+1] // chunks after a gap are read again
 		}
 	}()
@@ -124,16 +125,12 @@ func (r *reader) planChunks(
 		}
 		t := r.Tables[table]
 		last := i+1 == len(r.conns) || t.needsSerialRead()
-		ch := &chunk{table: table, Range: move.Range{After: after}, limit: size}
+		ch := &chunkRead{table: table, Range: move.Range{After: after}, limit: size}
 		if !last {
-			_, end, err := r.conns[i].QueryAll(ctx, t.ChunkEndSQL(after, size))
-			if err != nil {
+			if ch.Range, err = chunk.Find(ctx, r.conns[i], t.Table, after, size); err != nil {
 				return fmt.Errorf("copy %s: %w", t, err)
 			}
-			ch.limit *= 2
-			if len(end) > 0 { // allow for concurrent inserts
-				ch.Upto = t.KeyOf(client.Raw(end[0]))
-			}
+			ch.limit *= 2 // allow for concurrent inserts
 		}
 		p.chunks = append(p.chunks, ch)
 		g.Go(func() error {
@@ -156,7 +153,7 @@ func (r *reader) planChunks(
 }
 
 // readChunk reads a chunk in the given session. It stops early if the batch exceeds maxBatchBytes.
-func (r *reader) readChunk(ctx context.Context, session int, p *chunkBatch, ch *chunk) (err error) {
+func (r *reader) readChunk(ctx context.Context, session int, p *chunkBatch, ch *chunkRead) (err error) {
 	t := r.Tables[ch.table]
 	query := t.SelectRangeSQL(ch.Range, ch.limit)
 	if t.Placement != nil {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
@@ -24,7 +25,7 @@ func (c *copier) recopyAll(ctx context.Context) error {
 		if !stale {
 			continue
 		}
-		if err := c.catchUp(ctx); err != nil {
+		if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
 			return err
 		}
 		if !t.HasKey() {
@@ -83,7 +84,7 @@ func (c *copier) pruneSome(ctx context.Context, table, target int, after move.Ke
 			rows, err = c.missingRows(ctx, source, table, target, rows)
 		}
 		if err != nil { // the table may have been altered
-			return nil, false, cmp.Or(c.catchUp(ctx), fmt.Errorf("prune %s: %w", c.targetTables[table], err))
+			return nil, false, cmp.Or(c.tailer.CatchUp(ctx, c.replicate), fmt.Errorf("prune %s: %w", c.targetTables[table], err))
 		}
 		batches, began := c.newBatches(), time.Now()
 		for _, row := range rows {
@@ -173,12 +174,13 @@ func (c *copier) recopy(ctx context.Context, table int, state StaleTable) error 
 	cfg.Tables = cfg.Tables[:table+1] // a batch would otherwise continue with the next table
 	r := &reader{Config: &cfg, router: c.router, conns: make([]*client.Conn, max(1, c.Readers))}
 	defer r.closeFrom(0)
-	for size := initialBatchRows(t); ; {
+	sizer := newBatchSizer(t)
+	for {
 		began := time.Now()
-		p := r.startBatch(ctx, table, state.LastKey, size)
+		p := r.startBatch(ctx, table, state.LastKey, sizer.Rows())
 		<-p.done
 		if p.err != nil { // the table may have been altered
-			return cmp.Or(c.catchUp(ctx), p.err)
+			return cmp.Or(c.tailer.CatchUp(ctx, c.replicate), p.err)
 		}
 		batches := c.newBatches()
 		fits, err := c.collectConcurrentChanges(ctx, batches)
@@ -186,10 +188,10 @@ func (c *copier) recopy(ctx context.Context, table int, state StaleTable) error 
 			return c.flushBeforeDDL(ctx, batches, err)
 		}
 		if !fits {
-			if err := cmp.Or(c.send(ctx, batches, c.progress), c.catchUp(ctx)); err != nil {
+			if err := cmp.Or(c.send(ctx, batches, c.progress), c.tailer.CatchUp(ctx, c.replicate)); err != nil {
 				return err
 			}
-			size = max(1, size/maxBatchGrowth)
+			sizer.Shrink()
 			continue
 		}
 		rows := 0
@@ -201,7 +203,7 @@ func (c *copier) recopy(ctx context.Context, table int, state StaleTable) error 
 		if state.LastKey == nil {
 			return c.send(ctx, batches, c.progress.withStale(t.Name, nil))
 		}
-		size = nextBatchRows(t, rows, int(p.bytes.Load()), time.Since(began))
+		sizer.Observe(t.Table, chunk.Result{Rows: rows, Bytes: int(p.bytes.Load()), Elapsed: time.Since(began)})
 		if err := c.sendAndThrottle(ctx, batches, c.progress.withStale(t.Name, &state)); err != nil {
 			return err
 		}
@@ -221,5 +223,5 @@ func (c *copier) sendAndThrottle(ctx context.Context, batches [][]*move.Batch, n
 	if err != nil || time.Since(began) <= maxBatchAge {
 		return err
 	}
-	return c.catchUp(ctx)
+	return c.tailer.CatchUp(ctx, c.replicate)
 }

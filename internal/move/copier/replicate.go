@@ -54,7 +54,7 @@ func (c *copier) finishCopy(ctx context.Context) error {
 
 // reportCaughtUp applies the backlog and then calls Config.OnCaughtUp.
 func (c *copier) reportCaughtUp(ctx context.Context) error {
-	if err := c.catchUp(ctx); err != nil {
+	if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
 		return err
 	}
 	if err := c.waitWritten(ctx); err != nil {

@@ -6,14 +6,21 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // TestChangeSizeEstimate checks that Change.size approximates the memory that small rows use until
 // they are written.
 func TestChangeSizeEstimate(t *testing.T) {
-	columns := []move.Column{{Name: "id", Type: "bigint"}, {Name: "n", Type: "int"}}
-	item, err := move.NewTable("shop", "item", columns,
-		[]move.Index{{Name: "PRIMARY", Unique: true, Parts: []move.IndexPart{{Column: "id"}}}})
+	columns := []catalog.Column{
+		{Name: "id", Type: catalog.ParseType("bigint", "")},
+		{Name: "n", Type: catalog.ParseType("int", "")},
+	}
+	item, err := move.NewTable("shop", &catalog.Table{
+		Name:    "item",
+		Columns: columns,
+		Indexes: []catalog.Index{{Name: "PRIMARY", Unique: true, Parts: []catalog.IndexPart{{Column: "id"}}}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,12 +6,16 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // TestCheckStatement checks that a statement stops the copier if it changes a copied table or its
 // database, but not if it only mentions the table.
 func TestCheckStatement(t *testing.T) {
-	item, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}}, nil)
+	item, err := move.NewTable("shop", &catalog.Table{
+		Name:    "item",
+		Columns: []catalog.Column{{Name: "id", Type: catalog.ParseType("int", "")}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

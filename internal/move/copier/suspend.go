@@ -219,7 +219,7 @@ func (c *copier) acceptRequests(ctx context.Context) error {
 	if r == nil || r.Latest <= c.progress.Request {
 		return nil
 	}
-	err := c.catchUp(ctx)
+	err := c.tailer.CatchUp(ctx, c.replicate)
 	for err == nil && c.inTxn {
 		err = c.replicate(ctx)
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -166,8 +166,8 @@ func newRelatedFixture(t *testing.T, kind string, options []string) (*fixture, *
 	}
 	var err error
 	b.ranges, err = vindex.SplitEven(2)
-	tables, tablesErr := diff.Tables(t.Context(), b.from, "shop", nil)
-	keys, keysErr := diff.CascadingKeys(t.Context(), b.from, "shop")
+	tables, tablesErr := tabledef.Load(t.Context(), b.from, "shop", nil)
+	keys, keysErr := tabledef.CascadingKeys(t.Context(), b.from, "shop")
 	v, vindexErr := vindex.New("hash", "v", nil, vindex.Options{})
 	if err := errors.Join(err, tablesErr, keysErr, vindexErr); err != nil {
 		t.Fatal(err)

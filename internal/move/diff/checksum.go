@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 
@@ -100,11 +101,11 @@ func (p *Pair) checksum(ctx context.Context, side []Session, t *move.Table, r mo
 
 // targetChecksum returns the checksum of the target and records its misplaced rows. It scans the
 // rows a second time only if the key range check is inconclusive.
-func (p *Pair) targetChecksum(ctx context.Context, t *move.Table, c chunk) (sideChecksum, error) {
+func (p *Pair) targetChecksum(ctx context.Context, t *move.Table, c chunk.Chunk) (sideChecksum, error) {
 	if p.Placement == nil {
 		return p.checksum(ctx, p.Target, t, c.Range)
 	}
-	misplaced, checks := make([][]move.Key, len(p.Target)), p.Placement.KeyRangeChecks(c.Range, c.rows, p.Ranges)
+	misplaced, checks := make([][]move.Key, len(p.Target)), p.Placement.KeyRangeChecks(c.Range, c.Rows, p.Ranges)
 	out, err := combineChecksums(t, len(p.Target), func(i int) (serverChecksum, error) {
 		s := p.Target[i]
 		got, err := readChecksum(ctx, s, t.ChecksumSQL(c.Range, p.fold(s), checks[i]))
@@ -119,7 +120,7 @@ func (p *Pair) targetChecksum(ctx context.Context, t *move.Table, c chunk) (side
 
 // checksums computes the checksums of a chunk on both sides concurrently. An error on one side does
 // not cancel the other.
-func (p *Pair) checksums(ctx context.Context, t *move.Table, c chunk) (source, target sideChecksum, err error) {
+func (p *Pair) checksums(ctx context.Context, t *move.Table, c chunk.Chunk) (source, target sideChecksum, err error) {
 	var g errgroup.Group
 	var targetErr error
 	g.Go(func() (err error) { source, err = p.checksum(ctx, p.Source, t, c.Range); return err })

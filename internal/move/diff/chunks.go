@@ -4,16 +4,30 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
 
 	"golang.org/x/sync/errgroup"
 )
 
-// maxKeySpread is the largest number of possible keys per row at which the next chunk boundary is
-// computed instead of queried. It bounds the factor by which that chunk can be too large.
-const maxKeySpread = 8
+// unseekableChunkRows is the chunk size if the server must scan the table for every chunk.
+const unseekableChunkRows = 200_000
+
+// newSizer returns the sizer for checksums.
+func newSizer() *chunk.Sizer {
+	return chunk.NewSizer(chunk.Limits{
+		FirstRows: 2000, MinRows: 100, Growth: 2,
+		// Above this size the overhead of a statement is negligible, while reading a chunk again
+		// gets more expensive.
+		MaxRows: 40_000,
+		// A long read delays the purge of old row versions.
+		Duration:       300 * time.Millisecond,
+		UnseekableRows: unseekableChunkRows,
+		WorstCaseRows:  maxRowsComparedSingly,
+	})
+}
 
 // maxUnreportedChunks limits the chunks that are planned but not yet reported. Up to this limit,
 // other pairs continue while one chunk is slow.
@@ -25,9 +39,15 @@ const maxUnreportedChunks = 64
 func (p *Pair) Compare(
 	ctx context.Context, t *move.Table, after move.Key, report func(Progress) error, others ...*Pair,
 ) error {
+	if p.sizer == nil {
+		p.sizer = newSizer()
+	}
+	if !t.Seekable() {
+		defer func() { p.sizer = nil }() // its chunks would be far too large for the next table
+	}
 	sc := &scan{
-		table: t, sizer: &p.sizer, after: after, report: report, slots: make(chan struct{}, maxUnreportedChunks),
-		waiting: map[int]Progress{},
+		table: t, chunks: chunk.NewScan(t, after, p.sizer), report: report,
+		slots: make(chan struct{}, maxUnreportedChunks), waiting: map[int]Progress{},
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	for _, pair := range append([]*Pair{p}, others...) {
@@ -36,31 +56,26 @@ func (p *Pair) Compare(
 	return g.Wait()
 }
 
-// scan divides a table into chunks for one or more pairs.
+// scan distributes the chunks of a table to one or more pairs.
 type scan struct {
 	table  *move.Table
 	report func(Progress) error
 	// slots is a semaphore with one token per unreported chunk.
 	slots chan struct{}
 
-	mu    sync.Mutex
-	sizer *chunkSizer
-	// after is where the next chunk starts, unless finished is true. planned and reported count
-	// chunks.
-	after             move.Key
-	finished          bool
+	mu     sync.Mutex
+	chunks *chunk.Scan
+	// planned and reported count chunks. failed is true once report has returned an error.
 	planned, reported int
-	// spread is the number of possible keys per row in the last chunk. It is 0 if unknown or above
-	// maxKeySpread.
-	spread float64
+	failed            bool
 	// waiting holds the results that finished out of order, by chunk number.
 	waiting map[int]Progress
 }
 
-// chunk is a key range with its sequence number and planned row count.
-type chunk struct {
-	move.Range
-	number, rows int
+// numberedChunk is a chunk with its sequence number.
+type numberedChunk struct {
+	chunk.Chunk
+	number int
 }
 
 // run compares chunks on one pair until none remain.
@@ -79,11 +94,12 @@ func (sc *scan) run(ctx context.Context, p *Pair) error {
 			<-sc.slots
 			return nil
 		}
-		result, err := p.compareChunk(ctx, sc.table, next, func(l sample) { sc.observe(next, l) })
+		result, err := p.compareChunk(ctx, sc.table, next.Chunk, func(r chunk.Result) { sc.observe(next.Chunk, r) })
 		if err != nil {
 			return fmt.Errorf("compare %s: %w", sc.table, err)
 		}
-		result.LastKey, result.Differences = next.Upto, p.appendMisplaced(sc.table, result.Differences)
+		result.LastKey = next.Upto
+		result.Differences = p.appendMisplaced(sc.table, result.Differences)
 		if err := sc.done(next.number, result); err != nil {
 			return err
 		}
@@ -91,61 +107,29 @@ func (sc *scan) run(ctx context.Context, p *Pair) error {
 }
 
 // next plans the next chunk. ok is false at the end of the table.
-func (sc *scan) next(ctx context.Context, side []Session) (next chunk, ok bool, err error) {
+func (sc *scan) next(ctx context.Context, side []Session) (next numberedChunk, ok bool, err error) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	if sc.finished {
+	if sc.failed || sc.chunks.Done() {
 		return next, false, nil
 	}
-	next = chunk{Range: move.Range{After: sc.after}, number: sc.planned, rows: sc.sizer.next()}
-	if sc.planned > 0 && !sc.table.Seekable() { // a small chunk takes as long as a large one
-		next.rows = unseekableChunkRows
+	servers := make([]chunk.Server, len(side))
+	for i, s := range side {
+		servers[i] = s
 	}
-	if next.Upto, err = sc.chunkEnd(ctx, side, next.rows); err != nil {
+	if next.Chunk, err = sc.chunks.Next(ctx, servers...); err != nil {
 		return next, false, err
 	}
-	sc.after, sc.finished, sc.planned = next.Upto, next.Upto == nil, sc.planned+1
+	next.number = sc.planned
+	sc.planned++
 	return next, true, nil
 }
 
-// chunkEnd returns the last key of a chunk of about n rows, or nil at the end of the table. For
-// dense integer keys it computes the boundary. Only a server can order other keys, so it queries
-// the first server that has enough rows left. It shortens the chunk if another server has far more
-// rows in that range, such as all rows of one tenant.
-func (sc *scan) chunkEnd(ctx context.Context, side []Session, n int) (move.Key, error) {
-	t := sc.table
-	if !t.HasKey() {
-		return nil, nil
-	}
-	if sc.spread > 0 {
-		if end, ok := t.AdvanceKey(sc.after,
-			max(1, min(maxRowsComparedSingly/len(side), int(sc.spread*float64(n))))); ok {
-			// Every server may hold every key.
-			return end, nil
-		}
-	}
-	r, limit := move.Range{After: sc.after}, max(1, n/len(side))
-	for _, s := range side {
-		_, next, err := s.QueryAll(ctx, t.NthKeySQL(r, limit))
-		if err != nil {
-			return nil, err
-		}
-		if len(next) > 0 {
-			r.Upto, limit = t.KeyOf(client.Raw(next[0])), min(n, maxRowsComparedSingly/len(side))
-		}
-	}
-	return r.Upto, nil
-}
-
-// observe updates the chunk size and key spread from the first checksum of a chunk.
-func (sc *scan) observe(p chunk, l sample) {
+// observe adapts later chunks to the first checksum of a chunk.
+func (sc *scan) observe(c chunk.Chunk, r chunk.Result) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	sc.sizer.observe(p.rows, l)
-	sc.spread = 0
-	if width, ok := sc.table.Width(p.Range); ok && width <= maxKeySpread*l.rows {
-		sc.spread = float64(width) / float64(l.rows)
-	}
+	sc.chunks.Observe(c, r)
 }
 
 // done stores the result of a chunk and reports all results that are now in order.
@@ -160,7 +144,7 @@ func (sc *scan) done(number int, result Progress) error {
 		}
 		delete(sc.waiting, sc.reported)
 		if err := sc.report(result); err != nil { // the count is not advanced, so no later chunk is reported
-			sc.finished = true
+			sc.failed = true
 			return err
 		}
 		sc.reported++

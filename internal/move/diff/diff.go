@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -95,7 +96,7 @@ type Pair struct {
 	// misplaced holds the keys of the misplaced rows in the last chunk.
 	misplaced []move.Key
 	// sizer chooses the size of the next chunk. It carries over to the next table.
-	sizer chunkSizer
+	sizer *chunk.Sizer
 }
 
 func (p *Pair) targetTable(t *move.Table) *move.Table {
@@ -106,8 +107,10 @@ func (p *Pair) targetTable(t *move.Table) *move.Table {
 }
 
 // compareChunk compares checksums, retries after the target has caught up, and finally compares
-// rows. It passes the outcome of the first checksum to onFirstSample.
-func (p *Pair) compareChunk(ctx context.Context, t *move.Table, c chunk, onFirstSample func(sample)) (Progress, error) {
+// rows. It passes the outcome of the first checksum to observe.
+func (p *Pair) compareChunk(
+	ctx context.Context, t *move.Table, c chunk.Chunk, observe func(chunk.Result),
+) (Progress, error) {
 	var rowCount uint64
 	for attempt := range checksumAttempts {
 		if attempt > 0 {
@@ -118,7 +121,7 @@ func (p *Pair) compareChunk(ctx context.Context, t *move.Table, c chunk, onFirst
 		start := time.Now()
 		source, target, err := p.checksums(ctx, t, c)
 		if attempt == 0 && err == nil {
-			onFirstSample(sample{rows: source.rows, elapsed: time.Since(start), equal: source == target})
+			observe(chunk.Result{Rows: int(source.rows), Elapsed: time.Since(start), Contended: source != target})
 		}
 		if err != nil || source == target {
 			return Progress{Rows: source.rows}, err

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -65,7 +66,7 @@ func (w *fixture) runOnBoth(statements ...string) {
 
 func (w *fixture) table(name string) *move.Table {
 	w.t.Helper()
-	tables, err := diff.Tables(w.t.Context(), w.source, "shop", []string{name})
+	tables, err := tabledef.Load(w.t.Context(), w.source, "shop", []string{name})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -374,8 +375,8 @@ func TestUnusualTables(t *testing.T) {
 				t.Errorf("with a hidden key: %d rows, found %v", rows, found)
 			}
 			for _, name := range []string{"gone", "seen"} {
-				if _, err := diff.Tables(t.Context(), w.source, "shop", []string{name}); !errors.Is(err,
-					diff.ErrNoTable) {
+				if _, err := tabledef.Load(t.Context(), w.source, "shop", []string{name}); !errors.Is(err,
+					tabledef.ErrNoTable) {
 					t.Errorf("table %s: %v", name, err)
 				}
 			}

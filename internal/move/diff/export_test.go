@@ -1,4 +1,9 @@
 package diff
 
 // SetChunkRows sets the size of the next chunk.
-func (p *Pair) SetChunkRows(n int) { p.sizer = chunkSizer{rows: n} }
+func (p *Pair) SetChunkRows(n int) {
+	if p.sizer == nil {
+		p.sizer = newSizer()
+	}
+	p.sizer.SetRows(n)
+}

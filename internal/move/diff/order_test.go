@@ -127,7 +127,7 @@ func (w *fixture) checkScan(t *move.Table, slow bool) error {
 	deletes := t.NewBatch()
 	for rows := range slices.Chunk(all, chunkRows) {
 		r := move.Range{After: after, Upto: rows[len(rows)-1]}
-		steps = append(steps, expected{t.ChunkEndSQL(after, len(rows)), rows[len(rows)-1:]},
+		steps = append(steps, expected{t.NthKeySQL(move.Range{After: after}, len(rows)), rows[len(rows)-1:]},
 			expected{t.NthKeySQL(r, 1), rows[:1]},
 			expected{t.SelectRangeSQL(move.Range{After: after}, chunkRows), rows},
 			expected{t.SelectRangeSQL(r, 2*chunkRows), rows}, expected{t.RowDigestsSQL(r), rows})

@@ -28,7 +28,7 @@ func (c *column) kind() string {
 	case c.is("uuid", "inet4", "inet6"):
 		return "address"
 	}
-	return c.base
+	return c.Base
 }
 
 // convertible lists the kinds between which INSERT ... SELECT converts as ALTER TABLE does, in both
@@ -70,22 +70,22 @@ func (p pair) guards(alias string) (out []guard) {
 	if from.Nullable && !to.Nullable {
 		add(v+" IS NULL", "is NULL")
 	}
-	rounded := "would be rounded to fit " + to.Type
+	rounded := "would be rounded to fit " + to.SQL
 	switch {
 	case from.sameType(to):
-	case (to.isExactNumber() || to.is("bit")) && from.isExactNumber() && from.scale > max(to.scale, 0):
-		add(fmt.Sprintf("%s <> ROUND(%[1]s, %d)", v, max(to.scale, 0)), rounded)
+	case (to.isExactNumber() || to.is("bit")) && from.isExactNumber() && from.Scale > to.Scale:
+		add(fmt.Sprintf("%s <> ROUND(%[1]s, %d)", v, to.Scale), rounded)
 	case to.isExactNumber() && (from.is("float", "double") || from.isText()):
 		// The text form has the digits that clients see.
 		exact := "CAST(CONCAT(" + v + ") AS DECIMAL(65, 30))"
 		if from.isText() {
 			exact = "IF(" + v + " REGEXP '^ *[-+]?[0-9]*[.]?[0-9]+([eE][-+]?[0-9])? *$', " + exact + ", 0)"
 		}
-		add(fmt.Sprintf("%s <> ROUND(%[1]s, %d)", exact, to.scale), rounded)
+		add(fmt.Sprintf("%s <> ROUND(%[1]s, %d)", exact, to.Scale), rounded)
 	case to.is("date") && from.is("datetime", "timestamp"):
 		add("TIME("+v+") <> '00:00:00'", "has a time of day, which date cannot store")
 	case (to.isDate() || to.is("time")) && from.isText():
-		add(fmt.Sprintf("%s REGEXP ':[0-9]+[.][0-9]{%d}0*[1-9]'", v, max(to.scale, 0)), rounded)
+		add(fmt.Sprintf("%s REGEXP ':[0-9]+[.][0-9]{%d}0*[1-9]'", v, to.Scale), rounded)
 		if to.is("date") {
 			add(v+" REGEXP '[0-9][ T][0:.]*[1-9]'", "has a time of day, which date cannot store")
 		} else if to.is("time") {
@@ -95,24 +95,24 @@ func (p pair) guards(alias string) (out []guard) {
 		add(v+" <> ROUND("+v+")", rounded)
 	case to.is("enum", "set"): // a number that is not a label would select members by position
 		labels := []string{"''"}
-		for _, m := range numericMember.FindAllStringSubmatch(to.Type, -1) {
+		for _, m := range numericMember.FindAllStringSubmatch(to.SQL, -1) {
 			labels = append(labels, m[1])
 		}
 		add("CONCAT("+v+") REGEXP '^ *[0-9]+ *$' AND CONCAT("+v+") NOT IN ("+strings.Join(labels, ", ")+")",
-			"is not a member of "+to.Type)
-	case to.is("datetime", "timestamp", "time") && from.is("datetime", "timestamp", "time") && from.scale > to.scale:
-		add("MICROSECOND("+v+") % 1"+strings.Repeat("0", 6-int(to.scale))+" <> 0", rounded)
+			"is not a member of "+to.SQL)
+	case to.is("datetime", "timestamp", "time") && from.is("datetime", "timestamp", "time") && from.Scale > to.Scale:
+		add("MICROSECOND("+v+") % 1"+strings.Repeat("0", 6-to.Scale)+" <> 0", rounded)
 	case to.is("char", "varchar") && from.isText():
-		if from.chars > to.chars {
-			add(fmt.Sprintf("CHAR_LENGTH(%s) > %d", v, to.chars), "is too long for "+to.Type)
+		if from.maxChars() > to.maxChars() {
+			add(fmt.Sprintf("CHAR_LENGTH(%s) > %d", v, to.maxChars()), "is too long for "+to.SQL)
 		}
 		if to.is("char") && !from.is("char") {
-			add("LENGTH("+v+") > LENGTH(RTRIM("+v+"))", "has trailing spaces, which "+to.Type+" drops")
+			add("LENGTH("+v+") > LENGTH(RTRIM("+v+"))", "has trailing spaces, which "+to.SQL+" drops")
 		}
-	case to.isText() && from.isText() && (from.bytes > to.bytes || from.Charset != to.Charset):
-		add(fmt.Sprintf("LENGTH(CONVERT(%s USING %s)) > %d", v, to.Charset, to.bytes), "is too long for "+to.Type)
-	case to.isBytes() && from.bytes > to.bytes:
-		add(fmt.Sprintf("LENGTH(%s) > %d", v, to.bytes), "is too long for "+to.Type)
+	case to.isText() && from.isText() && (from.maxBytes() > to.maxBytes() || from.Charset != to.Charset):
+		add(fmt.Sprintf("LENGTH(CONVERT(%s USING %s)) > %d", v, to.Charset, to.maxBytes()), "is too long for "+to.SQL)
+	case to.isBytes() && from.maxBytes() > to.maxBytes():
+		add(fmt.Sprintf("LENGTH(%s) > %d", v, to.maxBytes()), "is too long for "+to.SQL)
 	}
 	return out
 }
@@ -126,7 +126,7 @@ func (p pair) keepsValues() bool {
 func (p pair) keepsKeys() bool {
 	return p.keepsValues() || p.from.is("varbinary", "binary") && p.to.is("varbinary") ||
 		p.from.is("enum") && p.to.is("enum") && p.from.Charset == p.to.Charset &&
-			strings.HasPrefix(p.to.Type, strings.TrimSuffix(p.from.Type, ")")+",")
+			strings.HasPrefix(p.to.SQL, strings.TrimSuffix(p.from.SQL, ")")+",")
 }
 
 // equal returns the condition that a value of column c equals an expression. Strings must have the

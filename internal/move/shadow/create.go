@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -51,16 +52,16 @@ func Obstacles(ctx context.Context, conn *client.Conn, c Change) (reasons, paren
 	for _, r := range triggers {
 		reasons = append(reasons, "trigger "+r[0].String()+" would stay with the old table")
 	}
-	keys, err := loadForeignKeys(ctx, conn, c.GetDatabase())
+	keys, err := tabledef.Reader(ctx, conn, c.GetDatabase()).ForeignKeys()
 	if err != nil {
 		return nil, nil, err
 	}
 	for _, k := range keys {
 		switch {
-		case k.parent == c.GetTable() && !k.foreign && !helperName.MatchString(k.child):
-			reasons = append(reasons, "foreign key "+k.name+" of table "+k.child+" would refer to the old table")
-		case k.child == c.GetTable() && k.foreign:
-			reasons = append(reasons, "foreign key "+k.name+" refers to another database")
+		case k.ParentTable == c.GetTable() && k.ParentDatabase == "" && !helperName.MatchString(k.ChildTable):
+			reasons = append(reasons, "foreign key "+k.Name+" of table "+k.ChildTable+" would refer to the old table")
+		case k.ChildTable == c.GetTable() && k.ParentDatabase != "":
+			reasons = append(reasons, "foreign key "+k.Name+" refers to another database")
 		}
 	}
 	parents, chained := ancestors(keys, c.GetTable())

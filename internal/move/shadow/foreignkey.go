@@ -8,70 +8,38 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
-// foreignKey is a foreign key of a database.
-type foreignKey struct {
-	name, child, parent    string
-	columns, parentColumns []string
-	// foreign is true if the parent is in another database. acts is true if the key has an action
-	// such as CASCADE or SET NULL.
-	foreign, acts bool
-}
-
-func loadForeignKeys(ctx context.Context, conn *client.Conn, database string) (out []foreignKey, _ error) {
-	_, rules, err := conn.QueryAll(ctx, "SELECT table_name, constraint_name, update_rule, delete_rule FROM "+
-		"information_schema.referential_constraints WHERE constraint_schema = "+value.String(database))
-	if err != nil || len(rules) == 0 {
-		return nil, err
-	}
-	acts := map[[2]string]bool{}
-	for _, r := range rules {
-		rule := r[2].String() + r[3].String()
-		acts[[2]string{r[0].String(), r[1].String()}] = strings.Contains(rule, "CASCADE") ||
-			strings.Contains(rule, "SET")
-	}
-	_, rows, err := conn.QueryAll(ctx, "SELECT table_name, constraint_name, referenced_table_schema, "+
-		"referenced_table_name, column_name, referenced_column_name, ordinal_position FROM "+
-		"information_schema.key_column_usage WHERE table_schema = "+value.String(database)+
-		" AND referenced_table_name IS NOT NULL ORDER BY BINARY table_name, constraint_name, ordinal_position")
-	for _, r := range rows {
-		child, name := r[0].String(), r[1].String()
-		if r[6].String() == "1" {
-			out = append(out, foreignKey{
-				name: name, child: child, parent: r[3].String(), foreign: r[2].String() != database,
-				acts: acts[[2]string{child, name}],
-			})
-		}
-		k := &out[len(out)-1]
-		k.columns, k.parentColumns = append(k.columns, r[4].String()), append(k.parentColumns, r[5].String())
-	}
-	return out, err
-}
-
 // ancestors returns the tables whose writes could violate the foreign keys of a table or cascade
 // into it. chained is true if a cascade can reach the table through another one.
-func ancestors(keys []foreignKey, table string) (names []string, chained bool) {
-	acting := map[string]bool{}
+func ancestors(keys []catalog.Reference, table string) (names []string, chained bool) {
+	cascadesIn := map[string]bool{} // the parents whose changes cascade into the table
 	for _, k := range keys {
-		if k.child == table && !slices.Contains(names, k.parent) {
-			names = append(names, k.parent)
+		if k.ChildTable != table {
+			continue
 		}
-		acting[k.parent] = acting[k.parent] || k.child == table && k.acts
+		if !slices.Contains(names, k.ParentTable) {
+			names = append(names, k.ParentTable)
+		}
+		if k.Cascades() {
+			cascadesIn[k.ParentTable] = true
+		}
 	}
+	// names grows during the loop, because a write to a grandparent can change a parent.
 	for i := 0; i < len(names); i++ {
 		for _, k := range keys {
-			if k.child != names[i] || !k.acts {
+			if k.ChildTable != names[i] || !k.Cascades() {
 				continue
 			}
-			chained = chained || acting[k.child]
-			if !slices.Contains(names, k.parent) {
-				names = append(names, k.parent)
+			chained = chained || cascadesIn[k.ChildTable]
+			if !slices.Contains(names, k.ParentTable) {
+				names = append(names, k.ParentTable)
 			}
 		}
 	}
@@ -88,24 +56,20 @@ type parent struct {
 }
 
 func loadParents(ctx context.Context, conn *client.Conn, p *plan) (out []*parent, _ error) {
-	keys, err := loadForeignKeys(ctx, conn, p.source.database)
-	if err != nil {
-		return nil, err
-	}
-	for _, k := range keys {
-		if k.child != p.source.name || !k.acts {
+	for _, k := range p.source.Definition.ForeignKeys {
+		dropped := len(k.Columns) == 0 // while the definition was read
+		if !k.Cascades() || dropped {
 			continue
 		}
-		t, err := loadTable(ctx, conn, p.source.database, k.parent)
+		t, err := tabledef.LoadOne(ctx, conn, p.source.Database, k.ParentTable)
 		if err != nil {
 			return nil, err
 		}
-		x := &parent{table: t.scanner()}
-		x.referenced = positions(x.table, k.parentColumns)
-		for _, name := range k.columns {
+		x := &parent{table: t, referenced: positions(t, k.ParentColumns)}
+		for _, name := range k.Columns {
 			column, ok := p.pairOf(name)
 			if !ok {
-				return nil, ddl.Refuse("foreign key " + k.name + " cascades into the generated column " + name)
+				return nil, ddl.Refuse("foreign key " + k.Name + " cascades into the generated column " + name)
 			}
 			x.columns = append(x.columns, column)
 		}
@@ -186,12 +150,16 @@ func (c Change) dropForeignKeysSQL(table string, constraints []constraint) strin
 // pinIndexes makes the indexes that foreign keys have created permanent. A server replaces such an
 // index when a foreign key is added, which would change its name and could rebuild it.
 func pinIndexes(ctx context.Context, conn *client.Conn, c Change, table string) error {
-	indexes, err := diff.Indexes(ctx, conn, c.GetDatabase(), table)
-	if indexes = slices.DeleteFunc(indexes, func(x move.Index) bool { return x.Unique }); len(indexes) == 0 {
+	t, err := tabledef.LoadOne(ctx, conn, c.GetDatabase(), table)
+	if err != nil {
 		return err
 	}
+	indexes := slices.DeleteFunc(t.IndexesByName(), func(x catalog.Index) bool { return x.Unique })
+	if len(indexes) == 0 {
+		return nil
+	}
 	return execAll(ctx, conn, c.tag()+"ALTER TABLE "+c.qualified(table)+" "+
-		join(indexes, ", ", func(_ int, x move.Index) string {
+		join(indexes, ", ", func(_ int, x catalog.Index) string {
 			return "RENAME INDEX " + value.Ident(x.Name) + " TO " + value.Ident(x.Name)
 		}))
 }

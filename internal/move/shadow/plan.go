@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
@@ -34,7 +35,7 @@ type plan struct {
 
 // mapColumns pairs the columns of the two definitions of a table.
 func mapColumns(s *ddl.Alter, before, after *table) (out []*migrationv1.ColumnPair, _ error) {
-	for _, c := range before.columns {
+	for _, c := range before.Columns {
 		name := strings.ToLower(c.Name)
 		if slices.Contains(s.Dropped, name) {
 			continue
@@ -69,7 +70,7 @@ func loadPlan(ctx context.Context, conn *client.Conn, c Change) (*plan, error) {
 
 // newPlan plans the copy into the new definition or, unless forward is true, into the old one.
 func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward bool) (*plan, error) {
-	p := &plan{source: source, target: target, scanTarget: target.scanner(target.indexes...)}
+	p := &plan{source: source, target: target, scanTarget: target.Table}
 	for _, n := range names {
 		from, to := n.GetOldName(), n.GetNewName()
 		if !forward {
@@ -78,20 +79,20 @@ func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward boo
 		switch x := (pair{source.column(from), target.column(to)}); {
 		case x.from == nil || x.to == nil:
 			return nil, fmt.Errorf("%w: column %s is missing", ErrAltered, from)
-		case !x.to.Generated && !x.isConvertible():
+		case x.to.Generated == "" && !x.isConvertible():
 			return nil, ddl.Refuse(fmt.Sprintf("a copy does not convert column %s from %s to %s "+
-				"as ALTER TABLE does; convert it to VARCHAR first", from, x.from.base, x.to.base))
-		case !x.to.Generated:
+				"as ALTER TABLE does; convert it to VARCHAR first", from, x.from.Base, x.to.Base))
+		case x.to.Generated == "":
 			p.copied = append(p.copied, x)
 		}
 	}
-	for i := range target.columns {
-		c := &target.columns[i]
-		if !c.Generated && !slices.ContainsFunc(p.copied, func(x pair) bool { return x.to == c }) {
+	for i := range target.Definition.Columns {
+		c := (*column)(&target.Definition.Columns[i])
+		if c.Generated == "" && !slices.ContainsFunc(p.copied, func(x pair) bool { return x.to == c }) {
 			p.unmapped = append(p.unmapped, c)
 		}
 	}
-	for _, x := range source.indexes {
+	for _, x := range source.IndexesByName() {
 		if p.sourceIndex == "" || x.Name == "PRIMARY" {
 			p.tryKey(x)
 		}
@@ -105,8 +106,8 @@ func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward boo
 }
 
 // tryKey selects a source index as the key if it can identify rows in both tables.
-func (p *plan) tryKey(x move.Index) {
-	scan := p.source.scanner(x)
+func (p *plan) tryKey(x catalog.Index) {
+	scan := p.source.WithKey(x)
 	if !scan.Copyable() {
 		return
 	}
@@ -142,7 +143,7 @@ func (p *plan) needsUTC() bool {
 // dependsOnZone reports whether the time zone can affect the stored values.
 func (p *plan) dependsOnZone() bool {
 	return slices.ContainsFunc(p.copied, func(x pair) bool { return x.from.is("timestamp") != x.to.is("timestamp") }) ||
-		slices.ContainsFunc(p.unmapped, func(c *column) bool { return c.isDate() && c.hasDefault })
+		slices.ContainsFunc(p.unmapped, func(c *column) bool { return c.isDate() && c.Default != "" })
 }
 
 // sessionSQL returns the statements that initialize a session that copies rows. The submitter's
@@ -172,7 +173,7 @@ func (p *plan) sessionSQL(c Change) []string {
 	}
 }
 
-func needsFill(c *column) bool { return !c.Nullable && !c.hasDefault && !c.autoIncrement }
+func needsFill(c *column) bool { return !c.Nullable && c.Default == "" && !c.AutoIncrement }
 
 func join[T any](items []T, separator string, format func(int, T) string) string {
 	parts := make([]string, len(items))
@@ -250,7 +251,7 @@ func (p *plan) insertSQL(condition string, stashed bool) string {
 	}
 	for _, c := range p.unmapped {
 		switch {
-		case stashed && c.autoIncrement:
+		case stashed && c.AutoIncrement:
 			values = append(values, "NULLIF("+c.in("z")+", 0)")
 		case stashed:
 			values = append(values, c.in("z"))
@@ -280,7 +281,7 @@ func (p *plan) insertSQL(condition string, stashed bool) string {
 const stashTable, convertedTable = "_plr_stash", "_plr_converted"
 
 func (p *plan) temporary(name string) string {
-	return value.Ident(p.target.database) + "." + value.Ident(name)
+	return value.Ident(p.target.Database) + "." + value.Ident(name)
 }
 
 func keyAlias(i int) string { return "_plr_key_" + strconv.Itoa(i) }

@@ -9,22 +9,30 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
-const (
-	// chunkDuration is how long a chunk should take. A replica applies each as one transaction.
-	chunkDuration = 300 * time.Millisecond
-	// The first chunk of a phase has minChunkRows, because its rows may be large.
-	minChunkRows, maxChunkRows, maxChunkGrowth = 16, 50_000, 8
-	// maxComparisons is how often a row that keeps differing is copied again before that is an
-	// error.
-	maxComparisons = 3
-)
+// maxComparisons is how often a row that keeps differing is copied again before that is an error.
+const maxComparisons = 3
 
-// chunk is a range of rows that one session processes.
-type chunk struct {
+// newSizer returns the sizer for one pass over a table.
+func newSizer(t *move.Table) *chunk.Sizer {
+	// The first chunk is small, because its rows may be large. A replica applies each chunk as one
+	// transaction, so chunks must be short.
+	limits := chunk.Limits{
+		FirstRows: 16, MinRows: 16, MaxRows: 50_000, UnseekableRows: 50_000, Growth: 8,
+		Duration: 300 * time.Millisecond,
+	}
+	if t.HasLargeValues() {
+		limits.UnseekableRows = 1000 // the rows stay on the server, so their size is not measured
+	}
+	return chunk.NewSizer(limits)
+}
+
+// chunkJob is a range of rows that one session processes.
+type chunkJob struct {
 	move.Range
 	rows uint64
 	// keys lists the rows that verification found to differ. err is the error of a copy.
@@ -34,33 +42,35 @@ type chunk struct {
 
 // forChunks calls fn concurrently for the next chunks of a table, one for each session.
 func (s *stream) forChunks(
-	ctx context.Context, t *move.Table, fn func(ctx context.Context, conn *client.Conn, ch *chunk) error,
-) (chunks []*chunk, err error) {
-	if s.progress.LastKey == nil || s.chunkRows == 0 {
-		s.chunkRows = minChunkRows
+	ctx context.Context, t *move.Table, fn func(ctx context.Context, conn *client.Conn, ch *chunkJob) error,
+) (jobs []*chunkJob, err error) {
+	if s.progress.LastKey == nil || s.sizer == nil {
+		s.sizer = newSizer(t)
 	}
+	// Each round starts from the progress, because a TRUNCATE in the binlog can reset it.
+	scan := chunk.NewScan(t, s.progress.lastKey(), s.sizer)
 	g, ctx := errgroup.WithContext(ctx)
-	start, after := time.Now(), s.progress.lastKey()
+	start := time.Now()
 	for _, conn := range s.conns {
-		_, end, err := conn.QueryAll(ctx, t.ChunkEndSQL(after, s.chunkRows))
+		if scan.Done() {
+			break
+		}
+		next, err := scan.Next(ctx, conn)
 		if err != nil {
-			g.Go(func() error { return err })
+			g.Go(func() error { return err }) // cancels the chunks that have started
 			break
 		}
-		ch := &chunk{Range: move.Range{After: after}}
-		if len(end) > 0 {
-			ch.Upto, ch.rows = t.KeyOf(client.Raw(end[0])), uint64(s.chunkRows)
+		job := &chunkJob{Range: next.Range}
+		if !scan.Done() { // the size of the last chunk is unknown
+			job.rows = uint64(next.Rows)
 		}
-		chunks = append(chunks, ch)
-		g.Go(func() error { return fn(ctx, conn, ch) })
-		if after = ch.Upto; after == nil {
-			break
-		}
+		jobs = append(jobs, job)
+		g.Go(func() error { return fn(ctx, conn, job) })
 	}
 	err = g.Wait()
-	growth := min(maxChunkGrowth, float64(chunkDuration)/float64(max(time.Since(start), time.Microsecond)))
-	s.chunkRows = min(max(int(float64(s.chunkRows)*growth), minChunkRows), maxChunkRows)
-	return chunks, err
+	// The chunks ran side by side, so each took about as long as all of them.
+	s.sizer.Observe(t, chunk.Result{Rows: s.sizer.Rows(), Elapsed: time.Since(start)})
+	return jobs, err
 }
 
 // copied returns the condition for the source rows that the copy phase has passed.
@@ -79,7 +89,7 @@ func (s *stream) copied() string {
 // since resolving a conflict can remove their rows.
 func (s *stream) copyChunks(ctx context.Context) error {
 	scan := s.plan.scan
-	chunks, err := s.forChunks(ctx, scan, func(ctx context.Context, conn *client.Conn, ch *chunk) error {
+	chunks, err := s.forChunks(ctx, scan, func(ctx context.Context, conn *client.Conn, ch *chunkJob) error {
 		ch.err = s.transact(ctx, conn, func() error {
 			ok, err := conn.Exec(ctx, s.plan.insertSQL(scan.RangeCondition("s", ch.Range), false))
 			ch.rows = ok.Affected
@@ -161,7 +171,7 @@ func (s *stream) verifyChunks(ctx context.Context) error {
 		t, alias, find, next = s.plan.scanTarget, "t", s.extra, Ready
 		inKeys = func(keys []move.Key) string { return s.plan.inTarget("t", keys) }
 	}
-	chunks, err := s.forChunks(ctx, t, func(ctx context.Context, conn *client.Conn, ch *chunk) (err error) {
+	chunks, err := s.forChunks(ctx, t, func(ctx context.Context, conn *client.Conn, ch *chunkJob) (err error) {
 		ch.keys, err = find(ctx, conn, t.RangeCondition(alias, ch.Range))
 		return err
 	})
@@ -212,6 +222,6 @@ func (s *stream) compareAgain(
 	for _, k := range left {
 		s.suspects[k.String()] = k
 	}
-	err := s.catchUp(ctx)
+	err := s.tailer.CatchUp(ctx, s.applyAndSave)
 	return slices.DeleteFunc(left, func(k move.Key) bool { return s.suspects[k.String()] == nil }), err
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -40,7 +41,7 @@ var (
 func IsPermanent(err error) bool {
 	return errcode.Has(err, errcode.RowDoesNotFit) || errcode.Has(err, errcode.NotOnline) ||
 		applier.IsRejection(err) && !isDataError(err) || slices.ContainsFunc([]error{
-		ErrAltered, ErrDiffers, diff.ErrNoTable, applier.ErrNoStream, tailer.ErrPrepared, tailer.ErrUnknownSavepoint,
+		ErrAltered, ErrDiffers, tabledef.ErrNoTable, applier.ErrNoStream, tailer.ErrPrepared, tailer.ErrUnknownSavepoint,
 		dump.ErrPurged, dump.ErrDiverged, event.ErrFormat,
 	}, func(e error) bool { return errors.Is(err, e) })
 }
@@ -73,11 +74,11 @@ type stream struct {
 	epoch    uint64
 	progress Progress
 	// plan is nil in standby.
-	plan      *plan
-	parents   []*parent
-	tailer    *tailer.Tailer[[]entry]
-	tracker   *tailer.Tracker
-	chunkRows int
+	plan    *plan
+	parents []*parent
+	tailer  *tailer.Tailer[[]entry]
+	tracker *tailer.Tracker
+	sizer   *chunk.Sizer
 	// suspects holds differing rows by key. A change to a row removes it.
 	suspects map[string]move.Key
 	// unsaved is true if the position has passed transactions of other sessions since savedAt.
@@ -179,7 +180,7 @@ func (s *stream) follow(ctx context.Context, from gtid.Position) (err error) {
 		return err
 	}
 	defer s.tailer.Close()
-	if err := s.catchUp(ctx); err != nil {
+	if err := s.tailer.CatchUp(ctx, s.applyAndSave); err != nil {
 		return err
 	}
 	s.progress.Request = s.GetRequest()
@@ -238,18 +239,12 @@ func (s *stream) awaitChanges(ctx context.Context) error {
 	return retry.Sleep(ctx, coalesceDelay)
 }
 
-// catchUp applies the changes up to the current end of the binlog.
-func (s *stream) catchUp(ctx context.Context) error {
-	end, err := s.tailer.End(ctx)
-	for more := true; err == nil; {
-		if more, err = s.tailer.More(ctx, end); err != nil || !more {
-			return err
-		}
-		if _, err = s.applyNext(ctx); err == nil && time.Since(s.savedAt) >= idleInterval {
-			err = s.save(ctx)
-		}
+// applyAndSave is one step of catching up, which can take long enough to be worth saving.
+func (s *stream) applyAndSave(ctx context.Context) error {
+	if _, err := s.applyNext(ctx); err != nil || time.Since(s.savedAt) < idleInterval {
+		return err
 	}
-	return err
+	return s.save(ctx)
 }
 
 // applyNext applies the available transactions and returns their number.

@@ -2,120 +2,96 @@ package shadow
 
 import (
 	"context"
-	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
-// column is a column with the properties that decide how it is converted.
-type column struct {
-	move.Column
-	// base is the type name without length or attributes.
-	base string
-	// chars and bytes are the maximum length of a string. scale is the number of fractional digits
-	// of a number or a time, or -1.
-	chars, bytes, scale       int64
-	hasDefault, autoIncrement bool
-}
+// column adds to a column definition the methods that decide how its values are converted.
+type column catalog.Column
 
-// table is the definition of a table.
-type table struct {
-	database, name string
-	columns        []column
-	indexes        []move.Index
-}
+// table adds to a table the lookups that a plan needs.
+type table struct{ *move.Table }
 
 func loadTable(ctx context.Context, conn *client.Conn, database, name string) (*table, error) {
-	_, rows, err := conn.QueryAll(ctx, "SELECT column_name, column_type, character_set_name, collation_name, "+
-		"is_nullable, generation_expression, data_type, COALESCE(character_maximum_length, 0), "+
-		"COALESCE(character_octet_length, 0), COALESCE(numeric_scale, datetime_precision, -1), "+
-		"column_default IS NOT NULL, extra FROM information_schema.columns WHERE table_schema = "+
-		value.String(database)+" AND table_name = "+value.String(name)+" ORDER BY ordinal_position")
-	if err != nil {
-		return nil, fmt.Errorf("read the columns of table %s: %w", name, err)
-	}
-	if len(rows) == 0 {
-		return nil, fmt.Errorf("%w: database %s has no %s", diff.ErrNoTable, database, name)
-	}
-	t := &table{database: database, name: name}
-	for _, r := range rows {
-		number := func(i int) int64 { n, _ := strconv.ParseFloat(r[i].String(), 64); return int64(n) }
-		t.columns = append(t.columns, column{
-			Column: move.Column{
-				Name: r[0].String(), Type: r[1].String(), Charset: r[2].String(), Collation: r[3].String(),
-				Nullable: r[4].String() == "YES", Generated: r[5].String() != "",
-			},
-			base: strings.ToLower(r[6].String()), chars: number(7), bytes: number(8), scale: number(9),
-			hasDefault: number(10) == 1, autoIncrement: strings.Contains(r[11].String(), "auto_increment"),
-		})
-	}
-	t.indexes, err = diff.Indexes(ctx, conn, database, name)
-	return t, err
+	t, err := tabledef.LoadOne(ctx, conn, database, name)
+	return &table{t}, err
 }
 
-func (t *table) String() string { return value.Ident(t.database) + "." + value.Ident(t.name) }
-
-// column returns the named column, or nil. Names are compared without case.
-func (t *table) column(name string) *column {
-	if i := slices.IndexFunc(t.columns, func(c column) bool { return strings.EqualFold(c.Name, name) }); i >= 0 {
-		return &t.columns[i]
-	}
-	return nil
-}
-
-// scanner returns the table for scans, with the best of the given indexes as its key.
-func (t *table) scanner(indexes ...move.Index) *move.Table {
-	columns := make([]move.Column, len(t.columns))
-	for i, c := range t.columns {
-		columns[i] = c.Column
-	}
-	out, _ := move.NewTable(t.database, t.name, columns, indexes) // t has columns
-	return out
-}
+// column returns the named column, or nil. Names are compared without case. The same column always
+// has the same address.
+func (t *table) column(name string) *column { return (*column)(t.Definition.Column(name)) }
 
 // indexFor returns the name of an index that finds a row by the given columns, or "". It must start
 // with all of them, in any order, or be a unique key on some.
 func (t *table) indexFor(columns []*column) string {
-	for _, x := range t.indexes {
-		n := min(len(x.Parts), len(columns))
-		if (x.Unique || n == len(columns)) && !x.Invisible && !x.Hashed &&
-			!slices.ContainsFunc(x.Parts[:n], func(p move.IndexPart) bool {
-				return !slices.Contains(columns, t.column(p.Column))
-			}) {
+	isOther := func(p catalog.IndexPart) bool { return !slices.Contains(columns, t.column(p.Column)) }
+	for _, x := range t.IndexesByName() {
+		if x.Invisible || t.Definition.IsHashed(x) {
+			continue
+		}
+		leading := x.Parts[:min(len(x.Parts), len(columns))]
+		findsOneRow := x.Unique || len(leading) == len(columns)
+		if findsOneRow && !slices.ContainsFunc(leading, isOther) {
 			return x.Name
 		}
 	}
 	return ""
 }
 
-func (c *column) is(bases ...string) bool { return slices.Contains(bases, c.base) }
+// maxChars returns an upper bound for the characters in a string column, and 0 for other types.
+func (c *column) maxChars() int64 {
+	switch c.Base {
+	case "char", "varchar", "binary", "varbinary":
+		return int64(c.Length)
+	case "tinytext", "tinyblob":
+		return 1<<8 - 1
+	case "text", "blob":
+		return 1<<16 - 1
+	case "mediumtext", "mediumblob":
+		return 1<<24 - 1
+	case "longtext", "longblob":
+		return 1<<32 - 1
+	}
+	return 0
+}
+
+// maxBytes is like maxChars for bytes. It is exact except for CHAR and VARCHAR, for which it assumes
+// the widest character set.
+func (c *column) maxBytes() int64 {
+	if c.is("char", "varchar") {
+		return 4 * c.maxChars()
+	}
+	return c.maxChars()
+}
+
+func (c *column) is(bases ...string) bool { return slices.Contains(bases, c.Base) }
 
 func (c *column) isExactNumber() bool {
 	return c.is("tinyint", "smallint", "mediumint", "int", "bigint", "decimal")
 }
 
-func (c *column) isText() bool { return c.is("char", "varchar") || strings.HasSuffix(c.base, "text") }
+func (c *column) isText() bool { return c.is("char", "varchar") || strings.HasSuffix(c.Base, "text") }
 
 func (c *column) isBytes() bool {
-	return c.is("binary", "varbinary") || strings.HasSuffix(c.base, "blob")
+	return c.is("binary", "varbinary") || strings.HasSuffix(c.Base, "blob")
 }
 
 func (c *column) isDate() bool { return c.is("date", "datetime", "timestamp") }
 
 func (c *column) isSpatial() bool {
-	return strings.HasPrefix(c.base, "geom") || strings.HasPrefix(c.base, "multi") ||
+	return strings.HasPrefix(c.Base, "geom") || strings.HasPrefix(c.Base, "multi") ||
 		c.is("point", "linestring", "polygon", "vector")
 }
 
 // sameType reports whether two columns store each value in the same way.
 func (c *column) sameType(other *column) bool {
-	return c.Type == other.Type && c.Charset == other.Charset
+	return c.SQL == other.SQL && c.Charset == other.Charset
 }
 
 // in returns the column's name, qualified by a table alias.

@@ -152,6 +152,8 @@ type Tailer[T any] struct {
 	// last poll.
 	committed     gtid.Position
 	committedMark event.Coordinates
+	// inTxn is true if the last delivered Txn is continued by another.
+	inTxn bool
 
 	mu          sync.Mutex
 	changed     *sync.Cond
@@ -282,6 +284,32 @@ func (tl *Tailer[T]) More(ctx context.Context, end event.Coordinates) (bool, err
 	return false, tl.err
 }
 
+// CatchUp calls consume until all transactions up to the current end of the binlog are delivered.
+// Each call of consume must call Next. CatchUp stops at the first error.
+func (tl *Tailer[T]) CatchUp(ctx context.Context, consume func(context.Context) error) error {
+	end, err := tl.End(ctx)
+	if err != nil {
+		return err
+	}
+	return tl.CatchUpTo(ctx, end, consume)
+}
+
+// CatchUpTo is like CatchUp for a given end. It never stops between the parts of a transaction.
+func (tl *Tailer[T]) CatchUpTo(ctx context.Context, end event.Coordinates, consume func(context.Context) error) error {
+	for {
+		more, err := tl.More(ctx, end)
+		if err != nil {
+			return err
+		}
+		if !more && !tl.inTxn {
+			return nil
+		}
+		if err := consume(ctx); err != nil {
+			return err
+		}
+	}
+}
+
 // waitForOne waits until the queue is not empty. It returns false if Wake was called first.
 func (tl *Tailer[T]) waitForOne() (bool, error) {
 	tl.mu.Lock()
@@ -312,6 +340,7 @@ func (tl *Tailer[T]) takeCommitted() []Txn[T] {
 	clear(tl.queue[:n]) // the backing array would keep them alive
 	tl.queue = tl.queue[n:]
 	if n > 0 {
+		tl.inTxn = out[n-1].More
 		tl.changed.Broadcast()
 	}
 	return out

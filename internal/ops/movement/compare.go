@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -156,7 +157,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 	}
 	var tables []*move.Table
 	if len(m.GetTables()) > 0 {
-		if tables, err = diff.Tables(ctx, s.Sources[0], m.GetSources()[0].GetDatabase(), TableNames(m)); err != nil {
+		if tables, err = tabledef.Load(ctx, s.Sources[0], m.GetSources()[0].GetDatabase(), TableNames(m)); err != nil {
 			return err
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -337,7 +337,7 @@ func (s *Sessions) loadTablePair(ctx context.Context, spec *reshardv1.MovedTable
 	if t := s.tables[key]; t != nil {
 		return t, nil
 	}
-	tables, err := diff.Tables(ctx, s.Sources[0], s.Movement.GetSources()[0].GetDatabase(), []string{spec.GetName()})
+	tables, err := tabledef.Load(ctx, s.Sources[0], s.Movement.GetSources()[0].GetDatabase(), []string{spec.GetName()})
 	if err != nil {
 		return nil, err
 	}

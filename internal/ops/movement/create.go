@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -214,7 +213,7 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	defer from.Close()
-	tables, err := diff.Tables(ctx, from, m.GetSources()[0].GetDatabase(), TableNames(m))
+	tables, err := tabledef.Load(ctx, from, m.GetSources()[0].GetDatabase(), TableNames(m))
 	if err != nil {
 		return err
 	}
@@ -305,7 +304,7 @@ func (j *Job) missingTables(
 	ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, from *client.Conn, tables, want []*move.Table,
 ) (missing []string, err error) {
 	err = j.OnPrimary(ctx, e, func(p *Primary, conn *client.Conn) error {
-		onTarget, err := diff.Tables(ctx, conn, e.GetDatabase(), nil)
+		onTarget, err := tabledef.Load(ctx, conn, e.GetDatabase(), nil)
 		if err != nil {
 			return err
 		}

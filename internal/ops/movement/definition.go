@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -52,8 +51,8 @@ func (j *Job) ReadDefinition(ctx context.Context, s *Sessions, spec *reshardv1.M
 		if err != nil {
 			return nil, err
 		}
-		found, err := diff.Tables(ctx, s.Sources[i], e.GetDatabase(), []string{name})
-		if errors.Is(err, diff.ErrNoTable) {
+		found, err := tabledef.Load(ctx, s.Sources[i], e.GetDatabase(), []string{name})
+		if errors.Is(err, tabledef.ErrNoTable) {
 			found, text = []*move.Table{nil}, ""
 		} else if err != nil {
 			return nil, err

@@ -14,7 +14,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -278,7 +278,7 @@ func (j *Job) checkVindexesUnchanged(ctx context.Context, m *reshardv1.Movement)
 		return err
 	}
 	return j.OnPrimary(ctx, from, func(_ *Primary, conn *client.Conn) error {
-		list, err := diff.Tables(ctx, conn, from.GetDatabase(), TableNames(m))
+		list, err := tabledef.Load(ctx, conn, from.GetDatabase(), TableNames(m))
 		if err != nil {
 			return err
 		}

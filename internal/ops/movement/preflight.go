@@ -9,8 +9,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
@@ -39,7 +39,7 @@ func (j *Job) Planned(ctx context.Context, w *run.Work) (m *reshardv1.Movement, 
 func (j *Job) PlanSchema(ctx context.Context, m *reshardv1.Movement) error {
 	source := m.GetSources()[0]
 	return j.OnPrimary(ctx, source, func(p *Primary, conn *client.Conn) error {
-		keys, err := diff.CascadingKeys(ctx, conn, source.GetDatabase())
+		keys, err := tabledef.CascadingKeys(ctx, conn, source.GetDatabase())
 		if err != nil {
 			return err
 		}

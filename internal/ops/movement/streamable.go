@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -93,10 +93,10 @@ func CheckWithoutParents(ctx context.Context, conn *client.Conn, database, table
 		errs = append(errs, Obstacle("table "+table, "it belongs to a materialize workflow",
 			"end that with `pelorus materialize cancel`"))
 	}
-	keys, err := diff.CascadingKeys(ctx, conn, database)
+	keys, err := tabledef.CascadingKeys(ctx, conn, database)
 	for _, k := range keys {
-		if k.Child == table {
-			errs = append(errs, Obstacle("foreign key "+k.Name+" of table "+k.Child,
+		if k.ChildTable == table {
+			errs = append(errs, Obstacle("foreign key "+k.Name+" of table "+k.ChildTable,
 				"this workflow does not copy the parent, and servers do not log the cascades of all sessions",
 				"change it to RESTRICT"))
 		}

@@ -18,8 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -319,11 +319,14 @@ func (j *job) instantAlgorithm(
 		return "INSTANT", "", nil
 	}
 	// Dropping an index changes only metadata, unless the index stands in for the primary key.
-	indexes, err := diff.Indexes(ctx, conn, c.GetDatabase(), c.GetTable())
-	if slices.ContainsFunc(indexes, func(x move.Index) bool { return x.Name == "PRIMARY" }) {
-		return "INPLACE", "", err
+	t, err := tabledef.LoadOne(ctx, conn, c.GetDatabase(), c.GetTable())
+	if err != nil {
+		return "", "", err
 	}
-	return "INSTANT", "", err
+	if t.Definition.PrimaryKey() != nil {
+		return "INPLACE", "", nil
+	}
+	return "INSTANT", "", nil
 }
 
 // rowVersionsExhausted reports whether the statement needs a new row version, and the table has

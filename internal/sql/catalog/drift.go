@@ -172,7 +172,11 @@ func indexSet(t *Table, unique bool) []string {
 	var out []string
 	for _, index := range t.Indexes {
 		if index.Unique == unique {
-			out = append(out, fmt.Sprint(index.Type, index.Parts))
+			parts := slices.Clone(index.Parts)
+			for i := range parts {
+				parts[i].Descending = false // older servers accept DESC and ignore it
+			}
+			out = append(out, fmt.Sprint(index.Type, parts))
 		}
 	}
 	slices.Sort(out)

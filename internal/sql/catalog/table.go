@@ -42,6 +42,9 @@ type Index struct {
 	Unique bool
 	Type   string // "BTREE", "HASH", "FULLTEXT" or "SPATIAL"
 	Parts  []IndexPart
+	// Invisible is true if the server maintains and enforces the index but does not use it for
+	// queries. MariaDB calls this IGNORED.
+	Invisible bool
 }
 
 // IndexPart is a column or an expression in an index.
@@ -49,6 +52,7 @@ type IndexPart struct {
 	Column     string // empty for an expression
 	Prefix     int    // length of the indexed prefix in characters; 0 for the whole value
 	Expression string
+	Descending bool
 }
 
 // ForeignKey is a foreign key, listed on the child table.
@@ -59,6 +63,25 @@ type ForeignKey struct {
 	ParentTable        string
 	ParentColumns      []string
 	OnUpdate, OnDelete string // "RESTRICT", "NO ACTION", "CASCADE", "SET NULL" or "SET DEFAULT"
+}
+
+// Cascade is the rule of a foreign key that deletes or updates child rows with their parent.
+const Cascade = "CASCADE"
+
+// ChangesChildren reports whether an ON UPDATE or ON DELETE rule changes child rows. InnoDB treats
+// SET DEFAULT like RESTRICT.
+func ChangesChildren(rule string) bool { return rule == Cascade || rule == "SET NULL" }
+
+// Cascades reports whether an update or a delete of a parent row can change child rows.
+func (k *ForeignKey) Cascades() bool {
+	return ChangesChildren(k.OnUpdate) || ChangesChildren(k.OnDelete)
+}
+
+// Reference is a foreign key together with the name of its child table.
+type Reference struct {
+	ForeignKey
+	ChildDatabase string // empty if the child is in the database that was read
+	ChildTable    string
 }
 
 // View holds the properties that only views have.
@@ -140,6 +163,13 @@ func (t *Table) PrimaryKey() *Index {
 		return nil
 	}
 	return &t.Indexes[0]
+}
+
+// IsHashed reports whether an index of t stores hashes of the values in a hidden column, as MariaDB
+// does for long unique keys. Such an index is unordered. The HASH indexes of a MEMORY table have no
+// hidden column.
+func (t *Table) IsHashed(x Index) bool {
+	return x.Type == "HASH" && x.Name != "PRIMARY" && t.Engine != "MEMORY"
 }
 
 // AutoIncrement returns the AUTO_INCREMENT column, or nil.

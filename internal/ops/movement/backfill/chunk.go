@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -40,28 +41,32 @@ type ownerRow struct {
 // uncommitted inserts, which never stop at the end of a busy table and which write their own lookup
 // rows. A row that is moving from another key is found under that key or by the next pass.
 func (f *filler) fillChunk(ctx context.Context, cp checkpoint) (move.Key, error) {
-	_, last, err := f.conn.QueryAll(ctx, f.ownerTable.ChunkEndSQL(cp.After, chunkRows))
+	if f.sizer == nil {
+		f.sizer = chunk.NewSizer(chunk.Fixed(chunkRows, unseekableChunkRows))
+	}
+	scan := chunk.NewScan(f.ownerTable, cp.After, f.sizer)
+	c, err := scan.Next(ctx, f.conn)
 	if err != nil {
 		return nil, err
 	}
-	r := move.Range{After: cp.After}
-	if len(last) > 0 {
-		r.Upto = f.ownerTable.KeyOf(client.Raw(last[0]))
-	}
-	rows, err := f.read(ctx, f.projection.ValuesSQL(r))
+	all, err := f.read(ctx, f.projection.ValuesSQL(c.Range))
 	if err != nil {
 		return nil, err
 	}
-	f.rows += int64(len(rows))
-	if cp.Passes > 0 {
-		if rows, err = f.possiblyMissing(ctx, rows); err != nil {
+	f.rows += int64(len(all))
+	scan.Observe(c, chunk.Result{Rows: len(all)})
+	// Even in the large chunks of an unseekable table, only chunkRows rows are locked at a time.
+	for rows := range slices.Chunk(all, chunkRows) {
+		if cp.Passes > 0 {
+			if rows, err = f.possiblyMissing(ctx, rows); err != nil {
+				return nil, err
+			}
+		}
+		if err := f.fillRange(ctx, c.Range, rows); err != nil {
 			return nil, err
 		}
 	}
-	if err := f.fillRange(ctx, r, rows); err != nil {
-		return nil, err
-	}
-	return r.Upto, f.checkPrimary(ctx, f.conn)
+	return c.Upto, f.checkPrimary(ctx, f.conn)
 }
 
 // possiblyMissing removes the rows whose lookup shard already has all expected entries. Gateways

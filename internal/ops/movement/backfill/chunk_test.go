@@ -8,7 +8,7 @@ import (
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -57,7 +57,7 @@ func newFixture(t *testing.T, s *servers.Server, more ...string) *fixture {
 	b.must(err)
 	hash, err := vindex.New("xxhash", "hash", nil, vindex.Options{})
 	b.must(err)
-	tables, err := diff.Tables(t.Context(), b.app, "shop", []string{"item"})
+	tables, err := tabledef.Load(t.Context(), b.app.Conn, "shop", []string{"item"})
 	b.must(err)
 	keyspace := &vschema.Keyspace{Name: "shop"}
 	owner := &vschema.Table{

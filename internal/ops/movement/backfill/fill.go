@@ -13,13 +13,13 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -32,6 +32,8 @@ const (
 	// chunkRows is the number of rows locked at a time, which takes some tens of milliseconds. The
 	// backfill then pauses for pauseRatio of that time.
 	chunkRows, pauseRatio = 500, 0.5
+	// unseekableChunkRows is the number of rows read at a time if that takes a scan of the table.
+	unseekableChunkRows = 10 * chunkRows
 	// checkpointInterval is how often the checkpoint is saved.
 	checkpointInterval = 5 * time.Second
 	// maxRejections is the attempt from which a schema or data error ends the backfill.
@@ -91,6 +93,7 @@ type filler struct {
 	job        *job
 	work       *run.Work
 	ownerTable *move.Table
+	sizer      *chunk.Sizer
 	placement  *move.Placement
 	projection *move.Projection
 	conn       *server
@@ -109,7 +112,7 @@ type filler struct {
 func (j *job) fill(ctx context.Context, w *run.Work) error {
 	for {
 		err := j.fillAll(ctx, w)
-		if (applier.IsRejection(err) || errors.Is(err, diff.ErrNoTable)) && w.Attempt() >= maxRejections {
+		if (applier.IsRejection(err) || errors.Is(err, tabledef.ErrNoTable)) && w.Attempt() >= maxRejections {
 			return refused("%v", err)
 		}
 		if !errors.Is(err, errPrimaryChanged) {
@@ -236,7 +239,7 @@ func (f *filler) open(ctx context.Context, p *movement.Primary) (err error) {
 	if err != nil {
 		return err
 	}
-	tables, err := diff.Tables(ctx, f.conn, database, []string{f.owner.Name})
+	tables, err := tabledef.Load(ctx, f.conn.Conn, database, []string{f.owner.Name})
 	if err != nil {
 		return err
 	}
@@ -275,18 +278,7 @@ func (f *filler) bindLookupKey(ctx context.Context) error {
 	if primary == nil || len(f.lookupShards) == 0 {
 		return nil
 	}
-	r := infoschema.Reader{DBName: f.database, Query: func(sql string, row func([]string)) error {
-		_, rows, err := f.lookupShards[0].QueryAll(ctx, sql)
-		for _, values := range rows {
-			fields := make([]string, len(values))
-			for i, v := range values {
-				fields[i] = string(v)
-			}
-			row(fields)
-		}
-		return err
-	}}
-	shard, err := r.Shard("")
+	shard, err := tabledef.Reader(ctx, f.lookupShards[0].Conn, f.database).Shard("")
 	if err != nil {
 		return err
 	}

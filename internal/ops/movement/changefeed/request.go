@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/cdc"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -133,8 +133,8 @@ func (d Deps) checkTablesExist(
 	}
 	defer conn.Close()
 	for _, t := range req.GetTables() {
-		list, err := diff.Tables(ctx, conn, req.GetDatabase(), []string{t.GetName()})
-		if err != nil && !errors.Is(err, diff.ErrNoTable) {
+		list, err := tabledef.Load(ctx, conn, req.GetDatabase(), []string{t.GetName()})
+		if err != nil && !errors.Is(err, tabledef.ErrNoTable) {
 			return err
 		}
 		at := slices.IndexFunc(list, func(o *move.Table) bool { return o.Name == t.GetName() })

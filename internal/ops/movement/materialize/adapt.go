@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -280,7 +279,7 @@ func (j *job) replaceResult(ctx context.Context, s *movement.Sessions, fence []t
 // swapResult performs replaceResult on one target. It is idempotent.
 func (j *job) swapResult(ctx context.Context, conn *client.Conn, database string) error {
 	staging, into := move.StagingTablePrefix+j.spec.GetInto(), j.spec.GetInto()
-	tables, err := diff.Tables(ctx, conn, database, []string{staging})
+	tables, err := tabledef.Load(ctx, conn, database, []string{staging})
 	if err != nil {
 		return err
 	}

@@ -21,7 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -150,8 +150,8 @@ func (j *job) sourceTable(ctx context.Context, p *movement.Primary, database str
 		return nil, err
 	}
 	defer conn.Close()
-	list, err := diff.Tables(ctx, conn, database, []string{j.view.table})
-	if errors.Is(err, diff.ErrNoTable) {
+	list, err := tabledef.Load(ctx, conn, database, []string{j.view.table})
+	if errors.Is(err, tabledef.ErrNoTable) {
 		return nil, refused("%v", err)
 	}
 	if err != nil {
@@ -280,7 +280,7 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 			database := m.GetTargets()[at].GetDatabase()
 			result := value.Ident(database) + "." + value.Ident(j.spec.GetInto())
 			if _, created := w.Facts().Text(factResultCreated + p.Shard.GetName()); !created {
-				existing, err := diff.Tables(ctx, conn, database, nil)
+				existing, err := tabledef.Load(ctx, conn, database, nil)
 				if err != nil {
 					return err
 				}

@@ -258,7 +258,7 @@ func (v *view) check(t *move.Table) error {
 				}
 			case *parse.ColumnRef:
 				col, ok := types[strings.ToLower(n.Name.Name)]
-				typ := strings.ToLower(col.Type)
+				typ := col.SQL
 				switch {
 				case !ok:
 					err = unsupported("table %s has no column %s", t.Name, n.Name.Name)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // TestParseView checks that queries that cannot be maintained incrementally are rejected.
@@ -60,10 +61,16 @@ func TestTriggers(t *testing.T) {
 // TestCheck checks that queries are rejected, with a suggested fix, if the column types prevent
 // materializing them.
 func TestCheck(t *testing.T) {
-	table, err := move.NewTable("shop", "item", []move.Column{
-		{Name: "id", Type: "int"}, {Name: "city", Type: "varchar(9)", Charset: "utf8mb4", Nullable: true},
-		{Name: "price", Type: "double"}, {Name: "at", Type: "timestamp"}, {Name: "n", Type: "int", Nullable: true},
-	}, nil)
+	table, err := move.NewTable("shop", &catalog.Table{
+		Name: "item",
+		Columns: []catalog.Column{
+			{Name: "id", Type: catalog.ParseType("int", "")},
+			{Name: "city", Type: catalog.ParseType("varchar(9)", "utf8mb4_bin"), Nullable: true},
+			{Name: "price", Type: catalog.ParseType("double", "")},
+			{Name: "at", Type: catalog.ParseType("timestamp", "")},
+			{Name: "n", Type: catalog.ParseType("int", ""), Nullable: true},
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

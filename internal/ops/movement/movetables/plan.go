@@ -10,7 +10,7 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -85,7 +85,7 @@ func (j *job) checkTargetTablesAbsent(ctx context.Context, targets []*movement.P
 		if err != nil {
 			return err
 		}
-		existing, err := diff.Tables(ctx, conn, m.GetTargets()[i].GetDatabase(), nil)
+		existing, err := tabledef.Load(ctx, conn, m.GetTargets()[i].GetDatabase(), nil)
 		if err := errors.Join(err, conn.Close()); err != nil {
 			return err
 		}
@@ -156,8 +156,8 @@ func (j *job) tables(
 		return nil, err
 	}
 	defer conn.Close()
-	list, err := diff.Tables(ctx, conn, database, j.spec.GetTables())
-	if errors.Is(err, diff.ErrNoTable) {
+	list, err := tabledef.Load(ctx, conn, database, j.spec.GetTables())
+	if errors.Is(err, tabledef.ErrNoTable) {
 		return nil, run.Permanent(errcode.Wrap(errcode.RefusedByState, err))
 	}
 	if err != nil {

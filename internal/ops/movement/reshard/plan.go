@@ -11,7 +11,7 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
@@ -127,7 +127,7 @@ func (j *job) tables(
 		return nil, err
 	}
 	defer conn.Close()
-	list, err := diff.Tables(ctx, conn, database, nil)
+	list, err := tabledef.Load(ctx, conn, database, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -41,7 +42,7 @@ func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *m
 		return err
 	}
 	defer conn.Close()
-	originals, err := diff.Tables(ctx, conn, cmp.Or(record.GetDbName(), k.Name), []string{source.Name})
+	originals, err := tabledef.Load(ctx, conn, cmp.Or(record.GetDbName(), k.Name), []string{source.Name})
 	if err == nil {
 		pair := diff.Pair{
 			Source: []diff.Session{conn}, Target: []diff.Session{v.primary},
@@ -61,7 +62,7 @@ func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *m
 			return v.record(ctx, t, progress, wrong)
 		})
 	}
-	if errors.Is(err, diff.ErrNoTable) || errors.Is(err, diff.ErrTarget) && !v.primary.Broken() {
+	if errors.Is(err, tabledef.ErrNoTable) || errors.Is(err, diff.ErrTarget) && !v.primary.Broken() {
 		v.checkpoint.skip(v.path()+" "+t.Name, err)
 		return nil
 	}

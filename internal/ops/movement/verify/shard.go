@@ -13,7 +13,9 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -26,8 +28,9 @@ import (
 const (
 	// catchUpTimeout limits how long a replica may take to reach the primary's position.
 	catchUpTimeout = 30 * time.Second
-	// placementChunkRows is the chunk size of the scan for misplaced rows.
-	placementChunkRows = 20_000
+	// placementChunkRows is the chunk size of the scan for misplaced rows. unseekableChunkRows
+	// applies if the server must scan the table for every chunk.
+	placementChunkRows, unseekableChunkRows = 20_000, 200_000
 )
 
 // errNotCaughtUp indicates that a replica did not reach the primary's position in time.
@@ -76,8 +79,8 @@ func (v *shardCheck) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	v.tables, err = diff.Tables(ctx, v.primary, cmp.Or(keyspace.GetDbName(), keyspace.GetName()), v.spec.GetTables())
-	if errors.Is(err, diff.ErrNoTable) {
+	v.tables, err = tabledef.Load(ctx, v.primary, cmp.Or(keyspace.GetDbName(), keyspace.GetName()), v.spec.GetTables())
+	if errors.Is(err, tabledef.ErrNoTable) {
 		if !v.shard.GetServing() && len(v.spec.GetShards()) == 0 {
 			return nil // it is empty before or after a reshard
 		}
@@ -209,32 +212,28 @@ func (v *shardCheck) checkPlacement(ctx context.Context, alias string) error {
 func (v *shardCheck) findMisplaced(
 	ctx context.Context, t *move.Table, p *move.Placement, keyRange vindex.KeyRange, after move.Key, alias string,
 ) error {
-	for {
-		r := move.Range{After: after}
-		if t.HasKey() {
-			_, next, err := v.primary.QueryAll(ctx, t.ChunkEndSQL(after, placementChunkRows))
-			if err != nil {
-				return err
-			}
-			if len(next) > 0 {
-				r.Upto = t.KeyOf(client.Raw(next[0]))
-			}
-		}
-		n, wrong, err := diff.FindMisplaced(ctx, v.primary, t, p, keyRange, r)
+	scan := chunk.NewScan(t, after, chunk.NewSizer(chunk.Fixed(placementChunkRows, unseekableChunkRows)))
+	for !scan.Done() {
+		c, err := scan.Next(ctx, v.primary)
 		if err != nil {
 			return err
 		}
+		n, wrong, err := diff.FindMisplaced(ctx, v.primary, t, p, keyRange, c.Range)
+		if err != nil {
+			return err
+		}
+		scan.Observe(c, chunk.Result{Rows: int(n)})
 		var found []finding
 		for _, at := range wrong {
 			found = append(found, finding{
 				v.path() + " " + t.Name, fmt.Sprintf("(%s) belongs on another shard", at.Printable()), alias,
 			})
 		}
-		if err := v.record(ctx, t, diff.Progress{LastKey: r.Upto, Rows: n}, found); err != nil || r.Upto == nil {
+		if err := v.record(ctx, t, diff.Progress{LastKey: c.Upto, Rows: n}, found); err != nil {
 			return err
 		}
-		after = r.Upto
 	}
+	return nil
 }
 
 // record adds the results for a chunk. After the last chunk it checks that the table's key is
@@ -242,7 +241,7 @@ func (v *shardCheck) findMisplaced(
 // restarts such a table.
 func (v *shardCheck) record(ctx context.Context, t *move.Table, p diff.Progress, wrong []finding) error {
 	if p.LastKey == nil && v.checkpoint.cursor.After != nil {
-		current, err := diff.Tables(ctx, v.primary, t.Database, []string{t.Name})
+		current, err := tabledef.Load(ctx, v.primary, t.Database, []string{t.Name})
 		if err != nil {
 			return err
 		}

@@ -128,38 +128,35 @@ func (r Reader) Routines() ([]*catalog.Routine, error) {
 }
 
 // Tables reads the named tables and views, or all if names is nil. It omits those that do not exist
-// and leaves Rows at 0. A table that the server cannot open, such as a locked one, has no columns.
+// and the helper tables of online schema changes, and leaves Rows at 0. A table that the server
+// cannot open, such as a locked one, has no columns.
 func (r Reader) Tables(f *flavor.Flavor, names []string) (map[string]*catalog.Table, error) {
-	l := tableReader{Reader: r, names: names, mariaDB: f.IsMariaDB(), tables: map[string]*catalog.Table{}}
-	var views, tables bool
-	err := r.scan("TABLE_NAME, TABLE_TYPE, ENGINE, TABLE_COLLATION", "TABLES",
-		r.where("TABLE_SCHEMA", "TABLE_NAME", names), func(f []string) {
-			if names != nil && !slices.Contains(names, f[0]) {
-				return // MariaDB matches a list of names without regard to case
-			}
-			if strings.HasPrefix(f[0], ShadowTablePrefix) {
-				return
-			}
-			t := &catalog.Table{
-				Name: f[0], Engine: f[2], Collation: f[3],
-				Sequence: f[1] == "SEQUENCE", Versioned: f[1] == "SYSTEM VERSIONED",
-			}
-			if f[1] == "VIEW" {
-				t.View = &catalog.View{}
-			}
-			l.tables[t.Name], views, tables = t, views || t.View != nil, tables || t.View == nil
-		})
-	for _, step := range []struct {
-		needed bool
-		read   func() error
-	}{
-		{views || tables, l.columns}, {views, l.views}, {tables, l.indexes}, {tables, l.foreignKeys},
-		{tables, l.triggers},
-	} {
-		if err == nil && step.needed {
-			err = step.read()
+	l := tableReader{Reader: r, names: names, mariaDB: f.IsMariaDB()}
+	err := l.definitions(func(name string) bool {
+		// MariaDB matches a list of names without regard to case.
+		requested := names == nil || slices.Contains(names, name)
+		return requested && !strings.HasPrefix(name, ShadowTablePrefix)
+	})
+	if err == nil && l.hasViews {
+		err = l.views()
+	}
+	if err == nil && l.hasTables {
+		err = l.triggers()
+	}
+	for _, t := range l.tables {
+		if err == nil && !l.mariaDB {
+			err = l.orderUniqueKeys(t)
 		}
 	}
+	return l.tables, err
+}
+
+// Definitions is like Tables, but reads only columns, indexes and foreign keys, with at most five
+// queries. It includes helper tables, and tables whose names the server matches without regard to
+// case. Unique keys are in no particular order.
+func (r Reader) Definitions(mariaDB bool, names []string) (map[string]*catalog.Table, error) {
+	l := tableReader{Reader: r, names: names, mariaDB: mariaDB}
+	err := l.definitions(func(string) bool { return true })
 	return l.tables, err
 }
 

@@ -17,16 +17,48 @@ type tableReader struct {
 	names   []string
 	mariaDB bool
 	tables  map[string]*catalog.Table
+	// hasViews and hasTables tell what tables contains, so that needless queries are skipped.
+	hasViews, hasTables bool
+}
+
+// definitions lists the tables that keep accepts, and reads their columns, indexes and foreign keys.
+func (l *tableReader) definitions(keep func(name string) bool) error {
+	l.tables = map[string]*catalog.Table{}
+	err := l.scan("TABLE_NAME, TABLE_TYPE, ENGINE, TABLE_COLLATION", "TABLES",
+		l.where("TABLE_SCHEMA", "TABLE_NAME", l.names), func(f []string) {
+			// Newer versions of MariaDB also list the temporary tables of the session.
+			if !keep(f[0]) || f[1] == "TEMPORARY" {
+				return
+			}
+			t := &catalog.Table{
+				Name: f[0], Engine: f[2], Collation: f[3],
+				Sequence: f[1] == "SEQUENCE", Versioned: f[1] == "SYSTEM VERSIONED",
+			}
+			if f[1] == "VIEW" {
+				t.View = &catalog.View{}
+				l.hasViews = true
+			} else {
+				l.hasTables = true
+			}
+			l.tables[t.Name] = t
+		})
+	if err != nil || len(l.tables) == 0 {
+		return err
+	}
+	if err := l.columns(); err != nil || !l.hasTables {
+		return err
+	}
+	if err := l.indexes(); err != nil {
+		return err
+	}
+	return l.foreignKeys()
 }
 
 // each is like scan for rows that belong to one of the tables. suffix follows the WHERE condition.
 func (l *tableReader) each(columns, from, suffix string, row func(*catalog.Table, []string)) error {
 	schema, name := "TABLE_SCHEMA", "TABLE_NAME"
-	switch from {
-	case "TRIGGERS":
+	if from == "TRIGGERS" {
 		schema, name = "EVENT_OBJECT_SCHEMA", "EVENT_OBJECT_TABLE"
-	case "REFERENTIAL_CONSTRAINTS":
-		schema = "CONSTRAINT_SCHEMA"
 	}
 	return l.scan(name+", "+columns, from, l.where(schema, name, l.names)+" "+suffix, func(f []string) {
 		if t := l.tables[f[0]]; t != nil {
@@ -118,25 +150,27 @@ func (l *tableReader) views() error {
 }
 
 func (l *tableReader) indexes() error {
-	err := l.each("INDEX_NAME, NON_UNIQUE, INDEX_TYPE, SEQ_IN_INDEX, COLUMN_NAME, SUB_PART /*!80013 , EXPRESSION */",
-		"STATISTICS", "", func(t *catalog.Table, f []string) {
-			at := slices.IndexFunc(t.Indexes, func(index catalog.Index) bool { return index.Name == f[0] })
-			if at < 0 {
-				at = len(t.Indexes)
-				for at > 0 && (f[0] == "PRIMARY" || f[1] == "0" && !t.Indexes[at-1].Unique) {
-					at--
-				}
-				t.Indexes = slices.Insert(t.Indexes, at, catalog.Index{Name: f[0], Unique: f[1] == "0", Type: f[2]})
+	// Older servers lack the columns in the executable comments.
+	const invisible = "/*!80000 IS_VISIBLE = 'NO' OR */ /*M!100600 IGNORED = 'YES' OR */ FALSE"
+	return l.each("INDEX_NAME, NON_UNIQUE, INDEX_TYPE, SEQ_IN_INDEX, COLUMN_NAME, SUB_PART, `COLLATION`, "+
+		invisible+" /*!80013 , EXPRESSION */", "STATISTICS", "", func(t *catalog.Table, f []string) {
+		at := slices.IndexFunc(t.Indexes, func(index catalog.Index) bool { return index.Name == f[0] })
+		if at < 0 {
+			index := catalog.Index{Name: f[0], Unique: f[1] == "0", Type: f[2], Invisible: f[7] == "1"}
+			// The primary key comes first, and unique keys precede the others.
+			precedes := func(other catalog.Index) bool {
+				return index.Name == "PRIMARY" || index.Unique && !other.Unique
 			}
-			part := catalog.IndexPart{Column: f[4], Prefix: number(f[5]), Expression: l.expression(f[6])}
-			t.Indexes[at].Parts = place(t.Indexes[at].Parts, f[3], part)
-		})
-	for _, t := range l.tables {
-		if err == nil && !l.mariaDB {
-			err = l.orderUniqueKeys(t)
+			at = len(t.Indexes)
+			for at > 0 && precedes(t.Indexes[at-1]) {
+				at--
+			}
+			t.Indexes = slices.Insert(t.Indexes, at, index)
 		}
-	}
-	return err
+		t.Indexes[at].Parts = place(t.Indexes[at].Parts, f[3], catalog.IndexPart{
+			Column: f[4], Prefix: number(f[5]), Descending: f[6] == "D", Expression: l.expression(f[8]),
+		})
+	})
 }
 
 // orderUniqueKeys restores the order in which MySQL checks the keys, and which selects the row that
@@ -162,29 +196,14 @@ func (l *tableReader) orderUniqueKeys(t *catalog.Table) error {
 }
 
 func (l *tableReader) foreignKeys() error {
-	found := false
-	err := l.each("CONSTRAINT_NAME, UPDATE_RULE, DELETE_RULE", "REFERENTIAL_CONSTRAINTS", "ORDER BY 2",
-		func(t *catalog.Table, f []string) {
-			t.ForeignKeys = append(t.ForeignKeys, catalog.ForeignKey{Name: f[0], OnUpdate: f[1], OnDelete: f[2]})
-			found = true
-		})
-	if err != nil || !found {
-		return err
+	keys, err := l.references(l.where("CONSTRAINT_SCHEMA", "TABLE_NAME", l.names),
+		l.where("TABLE_SCHEMA", "TABLE_NAME", l.names))
+	for _, key := range keys {
+		if t := l.tables[key.ChildTable]; t != nil {
+			t.ForeignKeys = append(t.ForeignKeys, key.ForeignKey)
+		}
 	}
-	return l.each("CONSTRAINT_NAME, ORDINAL_POSITION, COLUMN_NAME, REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME, "+
-		"REFERENCED_COLUMN_NAME", "KEY_COLUMN_USAGE", "AND REFERENCED_TABLE_NAME IS NOT NULL",
-		func(t *catalog.Table, f []string) {
-			at := slices.IndexFunc(t.ForeignKeys, func(key catalog.ForeignKey) bool { return key.Name == f[0] })
-			if at < 0 {
-				return
-			}
-			key := &t.ForeignKeys[at]
-			key.Columns, key.ParentColumns = place(key.Columns, f[1], f[2]), place(key.ParentColumns, f[1], f[5])
-			key.ParentTable = f[4]
-			if f[3] != l.DBName {
-				key.ParentDatabase = f[3]
-			}
-		})
+	return err
 }
 
 // ShadowTablePrefix starts the names of the helper tables of online schema changes.

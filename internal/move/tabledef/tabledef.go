@@ -1,0 +1,124 @@
+// Package tabledef loads the definitions of the tables whose rows are moved. It connects package
+// infoschema to a session that was initialized with move.SessionSQL.
+package tabledef
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+)
+
+// ErrNoTable indicates that a requested table does not exist.
+var ErrNoTable = errors.New("no such table")
+
+// Reader returns a reader of a database's schema that uses conn.
+func Reader(ctx context.Context, conn *client.Conn, database string) infoschema.Reader {
+	return infoschema.Reader{DBName: database, Query: func(sql string, row func([]string)) error {
+		_, rows, err := conn.QueryAll(ctx, sql)
+		for _, values := range rows {
+			fields := make([]string, len(values))
+			for i, v := range values {
+				fields[i] = string(v)
+			}
+			row(fields)
+		}
+		return err
+	}}
+}
+
+// Definitions returns the base tables of a database, sorted by name. If only is not empty, it reads
+// just those tables and omits the ones that do not exist.
+func Definitions(ctx context.Context, conn *client.Conn, database string, only []string) ([]*catalog.Table, error) {
+	if len(only) == 0 {
+		only = nil
+	}
+	found, err := Reader(ctx, conn, database).Definitions(conn.IsMariaDB(), only)
+	if err != nil {
+		return nil, err
+	}
+	var out []*catalog.Table
+	for _, name := range slices.Sorted(maps.Keys(found)) {
+		// With lower_case_table_names, the server reports another spelling than the requested one.
+		// But MariaDB also ignores case without that setting, so an exact match takes precedence.
+		requested := only == nil || slices.ContainsFunc(only, func(want string) bool {
+			return want == name || found[want] == nil && strings.EqualFold(want, name)
+		})
+		if t := found[name]; requested && t.View == nil && !t.Sequence {
+			out = append(out, t)
+		}
+	}
+	return out, nil
+}
+
+// Load returns the base tables of a database, sorted by name. If only is not empty, it reads just
+// those tables and fails with ErrNoTable if one is missing.
+func Load(ctx context.Context, conn *client.Conn, database string, only []string) ([]*move.Table, error) {
+	definitions, err := Definitions(ctx, conn, database, only)
+	if err != nil {
+		return nil, err
+	}
+	var out []*move.Table
+	for _, definition := range definitions {
+		t, err := move.NewTable(database, definition)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, t)
+	}
+	for _, want := range only {
+		if !slices.ContainsFunc(out, func(t *move.Table) bool { return strings.EqualFold(t.Name, want) }) {
+			return nil, fmt.Errorf("%w: database %s has no %s", ErrNoTable, database, want)
+		}
+	}
+	return out, nil
+}
+
+// LoadOne is Load for a single table.
+func LoadOne(ctx context.Context, conn *client.Conn, database, name string) (*move.Table, error) {
+	tables, err := Load(ctx, conn, database, []string{name})
+	if err != nil {
+		return nil, err
+	}
+	return tables[0], nil
+}
+
+// CascadingKeys returns the foreign keys within a database that change child rows, sorted by table
+// and name.
+func CascadingKeys(ctx context.Context, conn *client.Conn, database string) ([]catalog.Reference, error) {
+	keys, err := Reader(ctx, conn, database).ForeignKeys()
+	if err != nil {
+		return nil, err
+	}
+	keys = slices.DeleteFunc(keys, func(k catalog.Reference) bool { return !k.Cascades() || k.ParentDatabase != "" })
+	for _, k := range keys {
+		if len(k.Columns) == 0 {
+			return nil, fmt.Errorf("foreign key %s of table %s was dropped while it was read", k.Name, k.ChildTable)
+		}
+	}
+	return keys, nil
+}
+
+// EstimateRows returns the estimated row count of each table in a database.
+func EstimateRows(ctx context.Context, conn *client.Conn, database string) (map[string]uint64, error) {
+	if !conn.IsMariaDB() { // MariaDB does not cache these statistics
+		// The first assignment changes nothing. It keeps the statement valid on MySQL 5.7.
+		if _, err := conn.Exec(ctx, "SET SESSION group_concat_max_len = @@SESSION.group_concat_max_len "+
+			"/*!80003 , information_schema_stats_expiry = 0 */"); err != nil {
+			return nil, err
+		}
+	}
+	estimates, err := Reader(ctx, conn, database).RowEstimates(nil)
+	out := make(map[string]uint64, len(estimates))
+	for table, rows := range estimates {
+		out[table] = uint64(rows)
+	}
+	return out, err
+}
