@@ -4,13 +4,13 @@ import (
 	"context"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
-func (s *Server) registeredGateways(ctx context.Context) ([]gatewaybus.Info, error) {
+func (s *Server) registeredGateways(ctx context.Context) ([]bus.Gateway, error) {
 	ctx, cancel := context.WithTimeout(ctx, workflowsTimeout)
 	defer cancel()
-	return gatewaybus.List(ctx, s.Topo)
+	return bus.Gateways(ctx, s.Topo)
 }
 
 // gateways returns the registered gateways, or the reason why they are unknown.

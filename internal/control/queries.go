@@ -8,11 +8,11 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
-	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 // queryService implements QueryService.
@@ -126,12 +126,5 @@ func (s queryService) changeRules(
 	if err := change(writeCtx); err != nil {
 		return nil, err
 	}
-	res, err := gatewaybus.Ask(ctx, s.Topo, &topov1.GatewayRequest{ReloadQueryRules: new(true)})
-	if err != nil {
-		return []string{errcode.Wrap(errcode.GatewaysSilent, err, "all").Error()}, nil
-	}
-	for _, w := range res.Warnings {
-		warnings = append(warnings, w.Error())
-	}
-	return warnings, nil
+	return messages(bus.Notify(ctx, s.Topo, new(busv1.ReloadQueryRules))), nil
 }

@@ -14,14 +14,14 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
@@ -42,7 +42,7 @@ func (s userService) update(
 	if err != nil || s.topologyPhase() != lineage.Active {
 		return edit, nil, err
 	}
-	warnings := messages(gatewaybus.AwaitUsers(ctx, s.Topo, names))
+	warnings := messages(bus.Notify(ctx, s.Topo, &busv1.ReloadUsers{Names: names}))
 	for _, name := range keyspaces {
 		if _, _, err := s.Topo.Keyspace(ctx, name); errors.Is(err, topo.ErrNotFound) {
 			warnings = append(warnings, "keyspace "+name+" does not exist; the privileges apply once it is created")
@@ -268,12 +268,13 @@ func (s userService) ChangeGrants(
 func (s userService) ListConnections(
 	ctx context.Context, req *connect.Request[controlv1.ListConnectionsRequest],
 ) (*connect.Response[controlv1.ListConnectionsResponse], error) {
-	res, err := gatewaybus.Ask(ctx, s.Topo, &topov1.GatewayRequest{List: new(true), User: req.Msg.User})
+	res, err := bus.AskConnections(ctx, s.Topo,
+		&busv1.ListConnections{Filter: &busv1.ConnectionFilter{User: req.Msg.User}})
 	if err != nil {
 		return nil, err
 	}
 	return connect.NewResponse(&controlv1.ListConnectionsResponse{
-		Connections: res.Connections, Warnings: messages(res.Warnings),
+		Connections: res.List, Warnings: messages(res.Warnings),
 	}), nil
 }
 
@@ -282,24 +283,22 @@ func (s userService) KillConnections(
 	ctx context.Context, req *connect.Request[controlv1.KillConnectionsRequest],
 ) (*connect.Response[controlv1.KillConnectionsResponse], error) {
 	m := req.Msg
-	kill := &topov1.GatewayRequest{
-		Kill: new(!m.GetQueryOnly()), KillQuery: m.QueryOnly, ConnectionId: m.Id, User: m.User, Gateway: m.Gateway,
-	}
+	filter := &busv1.ConnectionFilter{Id: m.Id, User: m.User, Gateway: m.Gateway}
 	if m.Id != nil {
-		c, err := gatewaybus.Find(ctx, s.Topo, m.GetId(), m.GetGateway())
+		c, err := bus.FindConnection(ctx, s.Topo, m.GetId(), m.GetGateway())
 		if err != nil {
 			return nil, err
 		}
-		kill.Gateway = c.Gateway
+		filter.Gateway = c.Gateway
 	} else if m.GetUser() == "" {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a connection ID or a user is required"))
 	}
-	res, err := gatewaybus.Ask(ctx, s.Topo, kill)
+	res, err := bus.AskConnections(ctx, s.Topo, &busv1.KillConnections{Filter: filter, QueryOnly: m.QueryOnly})
 	if err != nil {
 		return nil, err
 	}
 	return connect.NewResponse(&controlv1.KillConnectionsResponse{
-		Connections: res.Connections, Warnings: messages(res.Warnings),
+		Connections: res.List, Warnings: messages(res.Warnings),
 	}), nil
 }
 

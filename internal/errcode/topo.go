@@ -16,6 +16,7 @@ const (
 	BadConfig        Code = 1713 // detail
 	OperationTimeout Code = 1714 // operation
 	RefusedByState   Code = 1716 // reason
+	UnknownRequest   Code = 1720 // type
 )
 
 func topoErrors() []Info {
@@ -70,6 +71,10 @@ func topoErrors() []Info {
 			Text: "refused: %s", Args: []string{"reason"},
 			Cause: "The cluster is not in the state that the command needs.",
 			Hint:  "Resolve the problem described in the message, then retry."},
+		{Code: UnknownRequest, Errno: errno.Unknown, RPC: Unimplemented,
+			Text: "the receiver's release does not know the request %s", Args: []string{"type"},
+			Cause: "A gateway or control node got a request from a later release, and did nothing.",
+			Hint:  "Upgrade the processes that `pelorus upgrade status` lists as old, then retry."},
 		{Code: AccountNotReady, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "the server of tablet %s does not accept the gateway's login as %s",
 			Args: []string{"tablet", "account"},

@@ -51,7 +51,7 @@ func workflowErrors() []Info {
 			Hint:  "Correct or delete the row, and repeat the command. The table is unchanged."},
 		{Code: NoControlNode, Errno: errno.Unknown, RPC: Unavailable, Retry: true,
 			Text:  "no control node has accepted the request; nothing was changed",
-			Cause: "Control nodes run online schema changes, and none of this release is running.",
-			Hint:  "Start or upgrade a control node, and repeat the statement."},
+			Cause: "Control nodes run online schema changes, and none is running or can reach etcd.",
+			Hint:  "Start a control node, and repeat the statement."},
 	}
 }

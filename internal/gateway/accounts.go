@@ -1,9 +1,11 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -11,10 +13,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 // The rate of account statements and cross-gateway KILLs for all users who are not administrators.
@@ -37,9 +41,13 @@ func gatewayName(listen net.Addr) string {
 func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Addr) {
 	waiting, joined := context.WithTimeout(ctx, 3*time.Second)
 	defer joined()
-	m := &gatewaybus.Member{
-		Topo: g.topo, Name: gatewayName(listen), Log: g.log, Handle: g.handleRequest,
-		Describe: func() gatewaybus.Info { return g.describe(listen) },
+	m := &bus.Member{
+		Topo: g.topo, Log: g.log,
+		Handlers: []bus.Handler{
+			bus.Handle(g.handleReloadUsers), bus.Handle(g.handleReloadRules), bus.Handle(g.handleList),
+			bus.Handle(g.handleKill), bus.HandleSchemaChanges(g.schemas.Receive),
+		},
+		Describe: func() bus.Gateway { return g.describe(listen) },
 		Joined: func(number uint32) {
 			g.shared.Clients.SetRange(number)
 			joined()
@@ -49,30 +57,43 @@ func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Ad
 	<-waiting.Done()
 }
 
-func (g *gateway) handleRequest(ctx context.Context, req *topov1.GatewayRequest) ([]*topov1.ClientConnection, error) {
-	if req.GetReloadQueryRules() {
-		return nil, g.reloadRules(ctx)
+func (g *gateway) handleReloadUsers(ctx context.Context, req *busv1.ReloadUsers) (*busv1.Done, error) {
+	return new(busv1.Done), g.accounts.Await(ctx, g.topo, req.GetNames()...)
+}
+
+func (g *gateway) handleReloadRules(ctx context.Context, _ *busv1.ReloadQueryRules) (*busv1.Done, error) {
+	return new(busv1.Done), g.reloadRules(ctx)
+}
+
+func (g *gateway) handleList(_ context.Context, req *busv1.ListConnections) (*busv1.Connections, error) {
+	return g.visitClients(req.GetFilter(), func(*clients.Client) {}), nil
+}
+
+func (g *gateway) handleKill(_ context.Context, req *busv1.KillConnections) (*busv1.Connections, error) {
+	if req.Filter == nil {
+		return nil, errors.New("a request to kill connections has no filter")
 	}
-	kill := req.GetKill() || req.GetKillQuery()
-	if !kill && !req.GetList() {
-		return nil, g.accounts.Await(ctx, g.topo, req.GetReloadUsers()...)
-	}
+	return g.visitClients(req.Filter, func(c *clients.Client) { c.Session().Kill(req.GetQueryOnly()) }), nil
+}
+
+// visitClients calls visit for each client that matches the filter, and describes those clients.
+func (g *gateway) visitClients(filter *busv1.ConnectionFilter, visit func(*clients.Client)) *busv1.Connections {
+	filter = cmp.Or(filter, new(busv1.ConnectionFilter))
 	var list []*topov1.ClientConnection
 	for _, c := range g.shared.Clients.List() {
 		info := c.Info()
-		if req.ConnectionId != nil && req.GetConnectionId() != info.ID ||
-			req.User != nil && req.GetUser() != info.User {
+		otherID := filter.Id != nil && filter.GetId() != info.ID
+		otherUser := filter.User != nil && filter.GetUser() != info.User
+		if otherID || otherUser {
 			continue
 		}
-		if kill {
-			c.Session().Kill(!req.GetKill())
-		}
+		visit(c)
 		list = append(list, &topov1.ClientConnection{
 			Id: &info.ID, User: &info.User, Host: &info.Host, Keyspace: new(strings.ToValidUTF8(info.Keyspace, "?")),
 			Command: &info.Command, Seconds: new(int64(info.Time.Seconds())),
 		})
 	}
-	return list, nil
+	return bus.ConnectionsReply(list)
 }
 
 // restrictClientTLS applies RequireTLS and TLSClientCA to the client listener.

@@ -102,7 +102,8 @@ func Serve(ctx context.Context, cfg Config, creds credentials.Credentials, t *to
 func newGateway(cfg Config, creds credentials.Credentials, t *topo.Topo, log *slog.Logger) *gateway {
 	reg := obs.NewRegistry("gateway")
 	return &gateway{
-		cfg: cfg, log: log, creds: creds, topo: t, reg: reg, started: time.Now(), insightKey: rand.Text(),
+		cfg: cfg, log: log, creds: creds, topo: t, reg: reg,
+		id: rand.Text(), started: time.Now(), insightKey: rand.Text(),
 		digests:  digests.New(digests.Config{MaxDigests: cfg.MaxDigests, SlowTime: cfg.SlowQueryTime, Log: log}, reg),
 		accounts: logins.NewDirectory(cfg.MaxUserConnections),
 		memory:   budget.New(int64(cfg.memory()/2), memoryWaitTimeout),
@@ -130,6 +131,7 @@ type gateway struct {
 	ready     atomic.Bool
 	draining  atomic.Bool // shutdown has started
 
+	id         string // see bus.Gateway.ID
 	started    time.Time
 	insightKey string // see package insight
 	digests    *digests.Recorder
@@ -157,7 +159,7 @@ func (g *gateway) run(ctx context.Context) error {
 	})
 	defer g.targets.Close()
 	wg.Go(func() { g.targets.Run(workCtx) })
-	g.schemas = schematrack.New(g.targets, g.topo, g.log)
+	g.schemas = schematrack.New(g.targets, g.topo, g.id, g.log)
 	g.schemas.Lazy = g.cfg.LazySchemaChecks
 	g.reg.MustRegister(g.schemas)
 	wg.Go(func() { g.schemas.Run(workCtx) })

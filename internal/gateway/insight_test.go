@@ -29,7 +29,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 // insightFixture has two gateways. Customer 1 is on shard -80 and customer 4 on 80-.
@@ -52,7 +52,7 @@ func TestInsight(t *testing.T) {
 			"KEY (email)); INSERT INTO sbtest1 VALUES (1, 1, 'secret1'), (4, 1, 'secret4')")
 		b.newUser(t, "app", "ALL ON shop.*")
 		awaitCatalog(t, "both registrations", func() bool {
-			list, _ := gatewaybus.List(t.Context(), b.topo)
+			list, _ := bus.Gateways(t.Context(), b.topo)
 			return len(list) == 2
 		})
 		t.Run("digests", b.digests)
@@ -368,9 +368,9 @@ func (b insightFixture) coverage(t *testing.T) {
 	if !strings.Contains(fmt.Sprint(err), "unauthenticated") {
 		t.Errorf("a call without the key: %v", err)
 	}
-	dead := &gatewaybus.Member{
-		Topo: b.topo, Name: "dead", Log: b.gw.log, Joined: func(uint32) {},
-		Describe: func() gatewaybus.Info { return gatewaybus.Info{HTTP: "127.0.0.1:1", InsightKey: "k"} },
+	dead := &bus.Member{
+		Topo: b.topo, Log: b.gw.log, Joined: func(uint32) {},
+		Describe: func() bus.Gateway { return bus.Gateway{Name: "dead", HTTP: "127.0.0.1:1", InsightKey: "k"} },
 	}
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)

@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/version"
 )
 
@@ -110,9 +110,9 @@ func summarizeLogins(tests map[*pool.Pool]*loginTest) string {
 }
 
 // describe returns the gateway's registration.
-func (g *gateway) describe(listen net.Addr) gatewaybus.Info {
-	info := gatewaybus.Info{
-		Release: version.Version, Cell: g.cfg.Cell, Security: g.node.Report(),
+func (g *gateway) describe(listen net.Addr) bus.Gateway {
+	info := bus.Gateway{
+		ID: g.id, Name: gatewayName(listen), Release: version.Version, Cell: g.cfg.Cell, Security: g.node.Report(),
 		Address: g.node.Advertise(listen.String()), HTTP: g.httpAddress(),
 		InsightKey: g.insightKey, Started: g.started,
 	}

@@ -23,7 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 const (
@@ -79,7 +79,7 @@ func (c *Cluster) survey(ctx context.Context) (*survey, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	s := new(survey)
-	registered, err := gatewaybus.List(ctx, c.topo)
+	registered, err := bus.Gateways(ctx, c.topo)
 	switch {
 	case err != nil && c.self == nil:
 		return nil, fmt.Errorf("list the gateways: %w", err)
@@ -103,7 +103,7 @@ func (c *Cluster) survey(ctx context.Context) (*survey, error) {
 	return s, nil
 }
 
-func (c *Cluster) dial(info gatewaybus.Info) Gateway {
+func (c *Cluster) dial(info bus.Gateway) Gateway {
 	addKey := connect.UnaryInterceptorFunc(func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 			req.Header().Set(keyHeader, info.InsightKey)

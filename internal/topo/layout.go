@@ -15,8 +15,8 @@ import (
 // all records, so a client that deletes the keys in order removes these first.
 const MetaPrefix = "_meta/"
 
-// GatewayBusPrefix holds the keys of package gatewaybus.
-const GatewayBusPrefix = "gatewaybus/"
+// BusPrefix holds the keys of package bus.
+const BusPrefix = "bus/"
 
 // Class is the type of record stored at a key. It serves code that copies records in encoded form.
 type Class uint8
@@ -48,7 +48,7 @@ var classPrefixes = []struct {
 }{
 	{MetaPrefix, ClassTransient}, {locksPrefix, ClassTransient}, {leasesPrefix, ClassTransient},
 	{leaseBlocksPrefix, ClassTransient}, {nodesPrefix, ClassTransient},
-	{GatewayBusPrefix, ClassTransient},
+	{BusPrefix, ClassTransient},
 	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {claimsPrefix, ClassIndex},
 	{usersPrefix, ClassUser}, {routingRulesKey, ClassRoutingRules}, {policyKey, ClassPolicy},
 	{movementsPrefix, ClassMovement}, {openPrefix, ClassOpenWorkflow}, {finishedPrefix, ClassFinishedWorkflow},

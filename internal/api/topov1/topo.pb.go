@@ -1331,166 +1331,6 @@ func (x *Grant) GetPrivileges() []string {
 	return nil
 }
 
-// GatewayRequest is a request to all running gateways. It is attached to an etcd lease.
-type GatewayRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// reload_users asks for a reply once the gateway enforces the current records of these users.
-	ReloadUsers []string `protobuf:"bytes,1,rep,name=reload_users,json=reloadUsers" json:"reload_users,omitempty"`
-	// list asks for the connections that match the filters below.
-	List *bool `protobuf:"varint,2,opt,name=list" json:"list,omitempty"`
-	// kill ends the matching connections, and kill_query only their running statements.
-	Kill      *bool `protobuf:"varint,3,opt,name=kill" json:"kill,omitempty"`
-	KillQuery *bool `protobuf:"varint,4,opt,name=kill_query,json=killQuery" json:"kill_query,omitempty"`
-	// The filters. An absent filter matches every connection.
-	ConnectionId *uint32 `protobuf:"varint,5,opt,name=connection_id,json=connectionId" json:"connection_id,omitempty"`
-	User         *string `protobuf:"bytes,6,opt,name=user" json:"user,omitempty"`
-	Gateway      *string `protobuf:"bytes,7,opt,name=gateway" json:"gateway,omitempty"`
-	// reload_query_rules asks for a reply once the gateway applies the current query rules.
-	ReloadQueryRules *bool `protobuf:"varint,20,opt,name=reload_query_rules,json=reloadQueryRules" json:"reload_query_rules,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
-}
-
-func (x *GatewayRequest) Reset() {
-	*x = GatewayRequest{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GatewayRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GatewayRequest) ProtoMessage() {}
-
-func (x *GatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GatewayRequest.ProtoReflect.Descriptor instead.
-func (*GatewayRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *GatewayRequest) GetReloadUsers() []string {
-	if x != nil {
-		return x.ReloadUsers
-	}
-	return nil
-}
-
-func (x *GatewayRequest) GetList() bool {
-	if x != nil && x.List != nil {
-		return *x.List
-	}
-	return false
-}
-
-func (x *GatewayRequest) GetKill() bool {
-	if x != nil && x.Kill != nil {
-		return *x.Kill
-	}
-	return false
-}
-
-func (x *GatewayRequest) GetKillQuery() bool {
-	if x != nil && x.KillQuery != nil {
-		return *x.KillQuery
-	}
-	return false
-}
-
-func (x *GatewayRequest) GetConnectionId() uint32 {
-	if x != nil && x.ConnectionId != nil {
-		return *x.ConnectionId
-	}
-	return 0
-}
-
-func (x *GatewayRequest) GetUser() string {
-	if x != nil && x.User != nil {
-		return *x.User
-	}
-	return ""
-}
-
-func (x *GatewayRequest) GetGateway() string {
-	if x != nil && x.Gateway != nil {
-		return *x.Gateway
-	}
-	return ""
-}
-
-func (x *GatewayRequest) GetReloadQueryRules() bool {
-	if x != nil && x.ReloadQueryRules != nil {
-		return *x.ReloadQueryRules
-	}
-	return false
-}
-
-// GatewayReply answers a GatewayRequest.
-type GatewayReply struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Connections []*ClientConnection    `protobuf:"bytes,1,rep,name=connections" json:"connections,omitempty"`
-	// omitted counts the matching connections that did not fit in the reply.
-	Omitted       *uint32 `protobuf:"varint,2,opt,name=omitted" json:"omitted,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GatewayReply) Reset() {
-	*x = GatewayReply{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GatewayReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GatewayReply) ProtoMessage() {}
-
-func (x *GatewayReply) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GatewayReply.ProtoReflect.Descriptor instead.
-func (*GatewayReply) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
-}
-
-func (x *GatewayReply) GetConnections() []*ClientConnection {
-	if x != nil {
-		return x.Connections
-	}
-	return nil
-}
-
-func (x *GatewayReply) GetOmitted() uint32 {
-	if x != nil && x.Omitted != nil {
-		return *x.Omitted
-	}
-	return 0
-}
-
 // ClientConnection describes a connection to a gateway. It has no SQL text, which may be sensitive.
 type ClientConnection struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1508,7 +1348,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1520,7 +1360,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1533,7 +1373,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -1601,7 +1441,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1613,7 +1453,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1626,7 +1466,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Lease) GetAlias() string {
@@ -1672,7 +1512,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1684,7 +1524,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1697,7 +1537,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -1824,20 +1664,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
 	"\n" +
 	"privileges\x18\x03 \x03(\tR\n" +
-	"privileges\"\xfb\x01\n" +
-	"\x0eGatewayRequest\x12!\n" +
-	"\freload_users\x18\x01 \x03(\tR\vreloadUsers\x12\x12\n" +
-	"\x04list\x18\x02 \x01(\bR\x04list\x12\x12\n" +
-	"\x04kill\x18\x03 \x01(\bR\x04kill\x12\x1d\n" +
-	"\n" +
-	"kill_query\x18\x04 \x01(\bR\tkillQuery\x12#\n" +
-	"\rconnection_id\x18\x05 \x01(\rR\fconnectionId\x12\x12\n" +
-	"\x04user\x18\x06 \x01(\tR\x04user\x12\x18\n" +
-	"\agateway\x18\a \x01(\tR\agateway\x12,\n" +
-	"\x12reload_query_rules\x18\x14 \x01(\bR\x10reloadQueryRules\"m\n" +
-	"\fGatewayReply\x12C\n" +
-	"\vconnections\x18\x01 \x03(\v2!.pelorus.topo.v1.ClientConnectionR\vconnections\x12\x18\n" +
-	"\aomitted\x18\x02 \x01(\rR\aomitted\"\xb4\x01\n" +
+	"privileges\"\xb4\x01\n" +
 	"\x10ClientConnection\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
 	"\agateway\x18\x02 \x01(\tR\agateway\x12\x12\n" +
@@ -1892,7 +1719,7 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
@@ -1912,41 +1739,38 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(*Account)(nil),               // 15: pelorus.topo.v1.Account
 	(*Password)(nil),              // 16: pelorus.topo.v1.Password
 	(*Grant)(nil),                 // 17: pelorus.topo.v1.Grant
-	(*GatewayRequest)(nil),        // 18: pelorus.topo.v1.GatewayRequest
-	(*GatewayReply)(nil),          // 19: pelorus.topo.v1.GatewayReply
-	(*ClientConnection)(nil),      // 20: pelorus.topo.v1.ClientConnection
-	(*Lease)(nil),                 // 21: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 22: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 23: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 24: google.protobuf.Duration
+	(*ClientConnection)(nil),      // 18: pelorus.topo.v1.ClientConnection
+	(*Lease)(nil),                 // 19: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 20: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 22: google.protobuf.Duration
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	23, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	21, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
 	4,  // 2: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	24, // 3: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	23, // 4: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	23, // 5: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	22, // 3: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	21, // 4: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	21, // 5: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
 	8,  // 6: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
 	7,  // 7: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
 	6,  // 8: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
 	9,  // 9: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
 	0,  // 10: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	23, // 11: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	21, // 11: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
 	2,  // 12: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	22, // 13: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	23, // 14: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	20, // 13: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	21, // 14: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
 	15, // 15: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
 	16, // 16: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
 	17, // 17: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	20, // 18: pelorus.topo.v1.GatewayReply.connections:type_name -> pelorus.topo.v1.ClientConnection
-	23, // 19: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 20: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	21, // 18: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 19: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -1960,7 +1784,7 @@ func file_pelorus_topo_v1_topo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   20,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 // bufferTimeout is how long statements are held after the last announcement of a cutover. It ends the
@@ -46,7 +46,7 @@ type cutover struct {
 }
 
 // handle applies an announced phase. k is the keyspace's schema, or nil.
-func (c *Cutovers) handle(change schemanotify.Change, k *catalog.Keyspace) {
+func (c *Cutovers) handle(change bus.SchemaChange, k *catalog.Keyspace) {
 	key := [2]string{change.Keyspace, change.Names[0]}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -59,7 +59,7 @@ func (c *Cutovers) handle(change schemanotify.Change, k *catalog.Keyspace) {
 	if x.expiry != nil {
 		x.expiry.Stop()
 	}
-	if change.Phase == schemanotify.Release {
+	if change.Phase == bus.Release {
 		if x.released != nil {
 			defer close(x.released)
 		}
@@ -72,7 +72,7 @@ func (c *Cutovers) handle(change schemanotify.Change, k *catalog.Keyspace) {
 		if x.released == nil {
 			x.released = make(chan struct{})
 		}
-		x.swapping, change.Phase = x.swapping || change.Phase == schemanotify.Swap, schemanotify.Release
+		x.swapping, change.Phase = x.swapping || change.Phase == bus.Swap, bus.Release
 		x.expiry = time.AfterFunc(bufferTimeout, func() { c.handle(change, k) })
 	}
 	next.tables[key] = x
@@ -147,9 +147,9 @@ func (c *Cutovers) Admit(
 	}
 }
 
-// receive handles an announcement. A cutover's hold lasts until the catalog has the new definition.
-func (t *Tracker) receive(ctx context.Context, c schemanotify.Change) {
-	if c.Phase == "" || c.Phase == schemanotify.Release && c.Succeeded {
+// Receive handles an announcement. A cutover's hold lasts until the catalog has the new definition.
+func (t *Tracker) Receive(ctx context.Context, c bus.SchemaChange) {
+	if c.Phase == "" || c.Phase == bus.Release && c.Succeeded {
 		reload := c
 		reload.Succeeded = c.Succeeded && c.Phase == "" // a cutover runs more than one statement
 		t.apply(ctx, reload)

@@ -8,7 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/testenv"
-	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 func TestCutovers(t *testing.T) {
@@ -17,8 +17,8 @@ func TestCutovers(t *testing.T) {
 		k := catalog.Merge("shop", &catalog.Shard{Tables: map[string]*catalog.Table{
 			"t": {Name: "t"}, "v": {Name: "v", View: &catalog.View{Definition: "select `a` from `shop`.`t`"}},
 		}})
-		announce := func(phase schemanotify.Phase) {
-			c.handle(schemanotify.Change{Keyspace: "shop", Names: []string{"t"}, Phase: phase}, k)
+		announce := func(phase bus.Phase) {
+			c.handle(bus.SchemaChange{Keyspace: "shop", Names: []string{"t"}, Phase: phase}, k)
 		}
 		want := func(wait time.Duration, fails bool, epoch *uint64, inTxn bool, keyspace, sql string) {
 			t.Helper()
@@ -29,16 +29,16 @@ func TestCutovers(t *testing.T) {
 			}
 		}
 		var old, fresh uint64
-		announce(schemanotify.Hold)
+		announce(bus.Buffer)
 		want(0, false, &old, true, "shop", "UPDATE t")
 		want(0, false, &fresh, false, "shop", "SELECT * FROM other")
 		want(0, false, &fresh, false, "elsewhere", "SELECT * FROM t")
-		time.AfterFunc(time.Second, func() { announce(schemanotify.Release) })
+		time.AfterFunc(time.Second, func() { announce(bus.Release) })
 		want(time.Second, false, &fresh, false, "elsewhere", "SELECT * FROM shop.t")
 		want(0, false, &old, true, "shop", "UPDATE t") // the attempt was abandoned
 
-		announce(schemanotify.Hold)
-		announce(schemanotify.Swap)
+		announce(bus.Buffer)
+		announce(bus.Swap)
 		want(0, true, &old, true, "shop", "UPDATE t")
 		want(bufferTimeout, false, &fresh, false, "shop", "SELECT * FROM v") // the control node has died
 		want(0, true, &old, true, "shop", "SELECT * FROM v")

@@ -8,7 +8,6 @@ package schematrack
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"log/slog"
 	"slices"
@@ -18,7 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 const (
@@ -36,7 +35,7 @@ type Tracker struct {
 	Lazy bool
 
 	targets *discovery.Watcher
-	store   topo.Store
+	store   *topo.Topo
 	log     *slog.Logger
 	id      string
 
@@ -58,10 +57,11 @@ type keyspace struct {
 	merged    *catalog.Keyspace
 }
 
-// New creates a Tracker. The caller must call Run.
-func New(targets *discovery.Watcher, store topo.Store, log *slog.Logger) *Tracker {
+// New creates a Tracker for the gateway with a bus.Gateway.ID. The caller must call Run, and pass
+// the announcements of other processes to Receive.
+func New(targets *discovery.Watcher, store *topo.Topo, id string, log *slog.Logger) *Tracker {
 	return &Tracker{
-		targets: targets, store: store, log: log, id: rand.Text(),
+		targets: targets, store: store, log: log, id: id,
 		keyspaces: map[string]*keyspace{}, progress: make(chan struct{}),
 	}
 }
@@ -70,7 +70,6 @@ func New(targets *discovery.Watcher, store topo.Store, log *slog.Logger) *Tracke
 func (t *Tracker) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { schemanotify.Subscribe(ctx, t.store, t.id, t.receive) })
 	for {
 		changed := t.targets.Changed()
 		t.follow(ctx, &wg, t.targets.Current())
@@ -125,7 +124,7 @@ func (t *Tracker) follow(ctx context.Context, wg *sync.WaitGroup, snap *discover
 
 // Changed reloads what a statement of this gateway may have changed, and has the other gateways do
 // the same. Call it before acknowledging the statement, even if it failed.
-func (t *Tracker) Changed(ctx context.Context, c schemanotify.Change) {
+func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	c.Origin = t.id
@@ -136,12 +135,12 @@ func (t *Tracker) Changed(ctx context.Context, c schemanotify.Change) {
 	if paused {
 		return
 	}
-	err := schemanotify.Announce(ctx, t.store, c)
+	err := bus.Announce(ctx, t.store, c)
 	if err == nil || ctx.Err() != nil {
 		return
 	}
 	t.log.Warn("other gateways will learn of a schema change by polling", "keyspace", c.Keyspace, "error", err)
-	if !errors.Is(err, schemanotify.ErrUnconfirmed) {
+	if !errors.Is(err, bus.ErrUnconfirmed) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		t.pausedUntil = time.Now().Add(announcePause)
@@ -149,7 +148,7 @@ func (t *Tracker) Changed(ctx context.Context, c schemanotify.Change) {
 }
 
 // apply reloads the objects of a change and publishes the result.
-func (t *Tracker) apply(ctx context.Context, c schemanotify.Change) {
+func (t *Tracker) apply(ctx context.Context, c bus.SchemaChange) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	k := t.keyspaces[c.Keyspace]

@@ -7,7 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 // maxNames is the number of objects above which the whole schema is reloaded.
@@ -25,7 +25,7 @@ type work struct {
 
 func (w *work) announced() bool { return w.all || w.routines || w.names != nil }
 
-func (w *work) add(c schemanotify.Change) {
+func (w *work) add(c bus.SchemaChange) {
 	switch c.Object {
 	case "TABLE", "INDEX", "VIEW", "SEQUENCE", "TRIGGER":
 	case "FUNCTION", "PROCEDURE", "PACKAGE":

@@ -4,11 +4,12 @@ import (
 	"context"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
-	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -79,7 +80,7 @@ func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error
 	}
 	s.endAudit(nil)
 	s.addConditions("Note", edit.Notes...)
-	s.addConditions("Warning", gatewaybus.AwaitUsers(ctx, t, names)...)
+	s.addConditions("Warning", bus.Notify(ctx, t, &busv1.ReloadUsers{Names: names})...)
 	return s.shared.Accounts.Await(ctx, t, names...)
 }
 

@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
-	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 // visibleClients returns the clients of this gateway that the user may see.
@@ -38,17 +38,17 @@ func (s *Session) killElsewhere(id uint64, queryOnly bool) error {
 		return errcode.New(errcode.NoSuchThread, id)
 	}
 	return s.withTopo(grant.ConnectionAdmin, func(ctx context.Context) error {
-		c, err := gatewaybus.Find(ctx, s.shared.Topo, uint32(id), "")
+		c, err := bus.FindConnection(ctx, s.shared.Topo, uint32(id), "")
 		if err != nil {
 			return err
 		}
 		if err := s.checkKill(id, c.GetUser()); err != nil {
 			return err
 		}
-		res, err := gatewaybus.Ask(ctx, s.shared.Topo, &topov1.GatewayRequest{
-			Kill: new(!queryOnly), KillQuery: &queryOnly, ConnectionId: c.Id, User: c.User, Gateway: c.Gateway,
+		res, err := bus.AskConnections(ctx, s.shared.Topo, &busv1.KillConnections{
+			Filter: &busv1.ConnectionFilter{Id: c.Id, User: c.User, Gateway: c.Gateway}, QueryOnly: &queryOnly,
 		})
-		if err == nil && len(res.Connections) == 0 {
+		if err == nil && len(res.List) == 0 {
 			err = append(res.Warnings, errcode.New(errcode.NoSuchThread, id))[0]
 		}
 		return err
@@ -57,19 +57,19 @@ func (s *Session) killElsewhere(id uint64, queryOnly bool) error {
 
 // showConnections runs SHOW PELORUS CONNECTIONS, the process list of all gateways.
 func (s *Session) showConnections(more bool) error {
-	req := &topov1.GatewayRequest{List: new(true)}
+	req := &busv1.ListConnections{Filter: new(busv1.ConnectionFilter)}
 	if !s.global.Has(grant.Process) {
-		req.User = &s.login.User
+		req.Filter.User = &s.login.User
 	}
-	var res *gatewaybus.Result
+	var res bus.Connections
 	if err := s.withTopo(grant.Process, func(ctx context.Context) (err error) {
-		res, err = gatewaybus.Ask(ctx, s.shared.Topo, req)
+		res, err = bus.AskConnections(ctx, s.shared.Topo, req)
 		return err
 	}); err != nil {
 		return s.fail(err)
 	}
 	var rows [][]string
-	for _, c := range res.Connections {
+	for _, c := range res.List {
 		rows = append(rows, []string{
 			fmt.Sprint(c.GetId()), c.GetGateway(), c.GetUser(), c.GetHost(), c.GetKeyspace(), c.GetCommand(),
 			fmt.Sprint(c.GetSeconds()),

@@ -24,7 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -110,10 +110,9 @@ func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte, more b
 	if err := s.back.Commit(); err != nil { // the query above may have begun a transaction
 		return s.fail(err)
 	}
+	request := &controlv1.CreateMigrationRequest{Spec: spec, By: new("SQL user " + s.login.User)}
 	created := new(controlv1.CreateMigrationResponse)
-	if err := s.askControl(schemanotify.Request{
-		Create: &controlv1.CreateMigrationRequest{Spec: spec, By: new("SQL user " + s.login.User)},
-	}, created); err != nil {
+	if err := s.askControl(request, created); err != nil {
 		return s.fail(err)
 	}
 	id := created.GetWorkflow().GetId()
@@ -171,12 +170,15 @@ func remoteError(text string) error {
 	return out
 }
 
-func (s *Session) askControl(r schemanotify.Request, out proto.Message) error {
+func (s *Session) askControl(request, response proto.Message) error {
 	var failure error
 	err := s.withTopo(grant.Process, func(ctx context.Context) error {
-		failure = schemanotify.Ask(ctx, s.shared.Topo, r, out)
+		failure = bus.Call(ctx, s.shared.Topo, request, response)
 		return nil
 	})
+	if errors.Is(failure, bus.ErrNoReply) {
+		failure = fmt.Errorf("%w; check `pelorus migration list`", failure)
+	}
 	if failure != nil && !errcode.Has(failure, errcode.NoControlNode) {
 		failure = remoteError(failure.Error())
 	}
@@ -190,7 +192,7 @@ func (s *Session) showMigrations(st *parse.ShowStmt, more bool) error {
 		return s.fail(errcode.New(errcode.Unsupported, "WHERE or LIMIT in SHOW PELORUS MIGRATIONS", "use LIKE"))
 	}
 	list := new(controlv1.ListMigrationsResponse)
-	if err := s.askControl(schemanotify.Request{}, list); err != nil {
+	if err := s.askControl(new(controlv1.ListMigrationsRequest), list); err != nil {
 		return s.fail(err)
 	}
 	var rows [][]string

@@ -17,7 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
-	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 const (
@@ -138,7 +138,7 @@ func (s *Session) loadKeyspace(name string, required bool) error {
 }
 
 // schemaChange describes what a statement may change in the catalog, or returns nil.
-func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *schemanotify.Change {
+func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaChange {
 	if p.Class == plan.Read || p.Class == plan.Write || s.shared.Schemas == nil {
 		return nil
 	}
@@ -154,7 +154,7 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *schemanotify
 		return nil
 	}
 	scope := s.back.Route.Scope
-	c := &schemanotify.Change{Keyspace: scope.Keyspace, Shard: scope.Shard, Verb: ddl.Verb, Object: ddl.Object}
+	c := &bus.SchemaChange{Keyspace: scope.Keyspace, Shard: scope.Shard, Verb: ddl.Verb, Object: ddl.Object}
 	if len(p.Tables) > 0 {
 		c.Keyspace, _, _ = strings.Cut(p.Tables[0], ".")
 	}

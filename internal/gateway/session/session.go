@@ -46,7 +46,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -136,10 +136,10 @@ type Session struct {
 	warnings     []backend.Warning
 	evaluated    []backend.Warning // from the expressions of the running SET or DO
 
-	fastPlan  *plan.Plan           // the plan of the current fast-path statement
-	fastShard *discovery.Shard     // the shard of the current fast-path statement
-	ddl       *schemanotify.Change // of the running statement; see publishDDL
-	counters  []*vschema.Table     // to reset if the running DDL succeeds
+	fastPlan  *plan.Plan        // the plan of the current fast-path statement
+	fastShard *discovery.Shard  // the shard of the current fast-path statement
+	ddl       *bus.SchemaChange // of the running statement; see publishDDL
+	counters  []*vschema.Table  // to reset if the running DDL succeeds
 	killed    atomic.Bool
 	drain     clients.DrainState
 

@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -219,7 +219,7 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 	eachPending := func(fn func(*server) error) error {
 		return forEach(pending, func(_ int, s *server) error { return onShard(s.shard, fn(s)) })
 	}
-	j.announce(ctx, c, schemanotify.Hold, false)
+	j.announce(ctx, c, bus.Buffer, false)
 	start, decided := time.Now(), c.GetDecided()
 	defer func() {
 		held, unblockErr := j.unblock(ctx, c, servers, decided)
@@ -242,7 +242,7 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 	if err := eachPending(func(s *server) error { return s.Drain(ctx, drainTimeout) }); err != nil {
 		return err
 	}
-	j.announce(ctx, c, schemanotify.Swap, false)
+	j.announce(ctx, c, bus.Swap, false)
 	if err := w.Point("blocked"); err != nil {
 		return err
 	}
@@ -276,7 +276,7 @@ func (j *job) unblock(
 	writable.Add(len(servers))
 	announced.Go(func() {
 		writable.Wait()
-		j.announce(ctx, c, schemanotify.Release, decided)
+		j.announce(ctx, c, bus.Release, decided)
 		released = time.Now()
 	})
 	err := forEach(servers, func(_ int, s *server) error {
@@ -290,10 +290,10 @@ func (j *job) unblock(
 
 // announce tells the gateways about a phase of the cutover. The write block protects the data from
 // a gateway that does not hear it.
-func (j *job) announce(ctx context.Context, c shadow.Change, phase schemanotify.Phase, decided bool) {
+func (j *job) announce(ctx context.Context, c shadow.Change, phase bus.Phase, decided bool) {
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
-	_ = schemanotify.Announce(ctx, j.Topo, schemanotify.Change{
+	_ = bus.Announce(ctx, j.Topo, bus.SchemaChange{
 		Keyspace: c.GetKeyspace(), Verb: "ALTER", Object: "TABLE",
 		Names: append([]string{c.GetTable()}, c.GetParents()...),
 		Phase: phase, Succeeded: decided,

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
@@ -28,7 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -58,7 +57,7 @@ type Service struct {
 func (s *Service) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { schemanotify.Serve(ctx, s.Topo, s.serveGateway) })
+	wg.Go(func() { bus.Serve(ctx, s.Topo, bus.Handle(s.createForGateway), bus.Handle(s.listForGateway)) })
 	updates, tick := s.Topo.WatchSchemaChanges(ctx), time.NewTicker(expiryInterval)
 	defer tick.Stop()
 	for records, ok := []*migrationv1.SchemaChange(nil), true; ok; {
@@ -91,11 +90,16 @@ func (s *Service) expire(ctx context.Context, id string) error {
 	return err
 }
 
-func (s *Service) serveGateway(ctx context.Context, r schemanotify.Request) (proto.Message, error) {
-	if r.Create == nil {
-		return s.list(ctx, "")
-	}
-	w, _, err := s.create(ctx, r.Create)
+func (s *Service) listForGateway(
+	ctx context.Context, req *controlv1.ListMigrationsRequest,
+) (*controlv1.ListMigrationsResponse, error) {
+	return s.list(ctx, req.GetKeyspace())
+}
+
+func (s *Service) createForGateway(
+	ctx context.Context, req *controlv1.CreateMigrationRequest,
+) (*controlv1.CreateMigrationResponse, error) {
+	w, _, err := s.create(ctx, req)
 	return &controlv1.CreateMigrationResponse{Workflow: &workflowv1.Workflow{Id: new(w.GetId())}}, err
 }
 

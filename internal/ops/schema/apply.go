@@ -20,7 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 // maxStatements limits the number of statements in a schema change.
@@ -190,7 +190,7 @@ func (c Client) ReassignDefiners(
 
 // announce waits until the gateways have reloaded the schema of a keyspace.
 func (c Client) announce(ctx context.Context, keyspace string) {
-	if err := schemanotify.Announce(ctx, c.Topo, schemanotify.Change{Keyspace: keyspace}); err != nil {
+	if err := bus.Announce(ctx, c.Topo, bus.SchemaChange{Keyspace: keyspace}); err != nil {
 		c.Log.Warn("gateways will learn of a schema change by polling", "keyspace", keyspace, "error", err)
 	}
 }

@@ -36,7 +36,7 @@ func (w Writer) Allows(op topo.Op, txn []topo.Op) bool {
 	case strings.HasPrefix(op.Key, lineage.StampsPrefix):
 		return !op.Delete && op.Lease == 0
 	case w.Role == certs.Gateway && w.HoldsLease(op.Key):
-		return true
+		return op.Delete || op.Lease != 0 // nothing would ever remove a key without a lease
 	case w.Role == certs.Tablet && strings.HasPrefix(op.Key, topo.LeasesRange):
 		return !op.Delete && op.Lease != 0 && w.mayAcquire(op)
 	case op.Lease != 0: // the end of the lease would delete a durable record
@@ -51,10 +51,7 @@ func (w Writer) Allows(op topo.Op, txn []topo.Op) bool {
 // HoldsLease reports whether the writer may renew or revoke the lease of a stored key.
 func (w Writer) HoldsLease(key string) bool {
 	if w.Role == certs.Gateway {
-		return slices.ContainsFunc([]string{
-			topo.MetaPrefix + "schema/", topo.MetaPrefix + "gateways/", topo.GatewayBusPrefix,
-		},
-			func(prefix string) bool { return strings.HasPrefix(key, prefix) })
+		return strings.HasPrefix(key, topo.BusPrefix)
 	}
 	return strings.HasPrefix(key, topo.LeasesRange) && w.owns(w.tablet(decode[topov1.Lease](w.Get(key)).GetAlias()))
 }

@@ -109,7 +109,7 @@ func TestWritesAreAuthorized(t *testing.T) {
 		"renewal":            second(other.KeepAlive(ctx, held)),
 		"revocation":         gateway.Revoke(ctx, held),
 		"attachment": second(gateway.Txn(ctx, nil,
-			[]topo.Op{{Key: topo.GatewayBusPrefix + "x", Lease: held}})),
+			[]topo.Op{{Key: topo.BusPrefix + "x", Lease: held}})),
 		"movement":              second(owner.PutMovement(ctx, movement, revision)),
 		"movement deletion":     owner.DeleteMovement(ctx, "k.w", revision),
 		"suspension by gateway": put(gateway, lineage.StateKey, `{"phase":"lost"}`),
@@ -119,7 +119,7 @@ func TestWritesAreAuthorized(t *testing.T) {
 	for _, key := range []string{
 		topo.ShardKey("k", "0"), topo.KeyspaceKey("k"), "routing_rules", "orchestrator_policy", "workflows/open/k.w",
 		topo.QueryRulesRange,
-		"locks/x", "nodes/x", "bars/k/0/1", "tablets/z-1", "_meta/copies/z-1", "new",
+		"bus/without-a-lease", "locks/x", "nodes/x", "bars/k/0/1", "tablets/z-1", "_meta/copies/z-1", "new",
 	} {
 		denied["agent "+key], denied["gateway "+key] = put(owner, key, "x"), put(gateway, key, "x")
 	}
@@ -158,7 +158,7 @@ func rawRequests(t *testing.T, dir certs.Dir, endpoint string) map[string]error 
 		"else":   second(c.Txn(ctx).Else(write).Commit()),
 		"nested": second(c.Txn(ctx).Then(clientv3.OpTxn(nil, []clientv3.Op{write}, nil)).Commit()),
 		"range": second(
-			c.Txn(ctx).Then(clientv3.OpDelete("/pelorus/gatewaybus/", clientv3.WithFromKey())).Commit()),
+			c.Txn(ctx).Then(clientv3.OpDelete("/pelorus/bus/", clientv3.WithFromKey())).Commit()),
 		"other prefix": second(c.Txn(ctx).Then(clientv3.OpPut("/other/users/x", "x")).Commit()),
 		"member":       second(c.MemberAdd(ctx, []string{"https://evil:1"})),
 	}

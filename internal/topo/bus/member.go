@@ -1,0 +1,241 @@
+package bus
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// MaxMembers is the number of gateways that can take part.
+const MaxMembers = 512
+
+const (
+	// registrationTTL limits how long a crashed gateway delays broadcasts.
+	registrationTTL = 10 * time.Second
+	// maxQueued limits the requests of one type that wait for their handler.
+	maxQueued = 1024
+)
+
+// Member is a gateway's end of the bus. It keeps the gateway registered and answers broadcasts.
+type Member struct {
+	Topo *topo.Topo
+	Log  *slog.Logger
+	// Describe returns the registration. Changes are published within four seconds.
+	Describe func() Gateway
+	// Joined receives the member's number, which is below MaxMembers and unique among the members.
+	// It is called again after each interruption, with the same number if that is still free.
+	Joined func(number uint32)
+	// Each handler receives its requests one at a time, in the order in which they were sent.
+	Handlers []Handler
+
+	number    uint32
+	lease     topo.LeaseID
+	published Gateway
+	// queues is keyed by Handler.kind.
+	queues map[protoreflect.FullName]chan received
+	// last is the position of the newest request that was queued.
+	last topo.Position
+}
+
+// received is a broadcast that waits for its handler.
+type received struct {
+	kv      topo.KV
+	request *busv1.Request
+	handler Handler
+	// number is the member's number when the request arrived.
+	number uint32
+}
+
+// Run answers requests until ctx ends.
+func (m *Member) Run(ctx context.Context) {
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	// One worker for each type keeps the phases of a cutover in order, and a slow reload of the
+	// schema from delaying a KILL. The zero Handler stands for all unknown types.
+	m.queues = map[protoreflect.FullName]chan received{}
+	for _, h := range append([]Handler{{}}, m.Handlers...) {
+		queue := make(chan received, maxQueued)
+		defer close(queue)
+		m.queues[h.kind] = queue
+		workers.Go(func() {
+			for r := range queue {
+				m.answer(ctx, r)
+			}
+		})
+	}
+
+	backoff := retry.Backoff{Min: 50 * time.Millisecond, Max: 2 * time.Second}
+	for attempt := 1; ctx.Err() == nil; attempt++ {
+		if err := m.join(ctx); err == nil {
+			attempt = 1
+			m.serve(ctx)
+		} else if attempt == 3 {
+			m.Log.Warn("cannot register the gateway, so it misses KILL and changes of accounts and schemas; retrying",
+				"error", err)
+		}
+		_ = retry.Sleep(ctx, backoff.Delay(attempt)) // the loop checks ctx
+	}
+	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	defer cancel()
+	_ = m.Topo.Revoke(leaving, m.lease) // otherwise it expires
+}
+
+// join registers the gateway under a free number and a new lease.
+func (m *Member) join(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, registrationTTL)
+	defer cancel()
+	registered, _, err := m.Topo.List(ctx, gatewaysPrefix)
+	if err != nil {
+		return err
+	}
+	lease, err := m.Topo.Grant(ctx, registrationTTL)
+	if err != nil {
+		return err
+	}
+	// The search starts at the previous number, which is part of the IDs of open connections.
+	for i := range uint32(MaxMembers) {
+		number := (m.number + i) % MaxMembers
+		free := topo.Cmp{Key: gatewayKey(number)}
+		if at := slices.IndexFunc(registered, func(kv topo.KV) bool { return kv.Key == free.Key }); at >= 0 {
+			if registered[at].Lease != m.lease {
+				continue
+			}
+			free.Revision = registered[at].ModRevision // our own registration outlived the interruption
+		}
+		err := m.publish(ctx, m.Describe(), number, lease, free)
+		if errors.Is(err, topo.ErrConflict) {
+			continue // another gateway was faster
+		}
+		if err != nil {
+			return err
+		}
+		m.number = number
+		m.lease = lease
+		m.Joined(number)
+		return nil
+	}
+	return fmt.Errorf("all %d gateway numbers are in use", MaxMembers)
+}
+
+func gatewayKey(number uint32) string { return gatewaysPrefix + strconv.Itoa(int(number)) }
+
+// publish writes the registration.
+func (m *Member) publish(ctx context.Context, g Gateway, number uint32, lease topo.LeaseID, conds ...topo.Cmp) error {
+	value, err := json.Marshal(g)
+	if err != nil {
+		return err
+	}
+	if _, err := m.Topo.Txn(ctx, conds, []topo.Op{{Key: gatewayKey(number), Value: value, Lease: lease}}); err != nil {
+		return err
+	}
+	m.published = g
+	return nil
+}
+
+// serve queues broadcasts until the lease or the watch is lost.
+func (m *Member) serve(ctx context.Context) {
+	var renewing sync.WaitGroup
+	defer renewing.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	renewing.Go(func() {
+		defer cancel() // Run joins again
+		_ = retry.Poll(ctx, registrationTTL/3, func() (bool, error) { return false, m.renew(ctx) })
+	})
+
+	// Requests that were sent during a short interruption are still there.
+	waiting, revision, err := m.Topo.List(ctx, broadcastsPrefix)
+	if err != nil {
+		return
+	}
+	events, err := m.Topo.Watch(ctx, broadcastsPrefix, revision)
+	if err != nil {
+		return
+	}
+	slices.SortFunc(waiting, func(a, b topo.KV) int { return cmp.Compare(a.ModRevision, b.ModRevision) })
+	for _, kv := range waiting {
+		m.enqueue(kv)
+	}
+	for batch := range events {
+		for _, e := range batch {
+			if !e.Deleted {
+				m.enqueue(e.KV)
+			}
+		}
+	}
+}
+
+// renew keeps the registration alive and current.
+func (m *Member) renew(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, registrationTTL)
+	defer cancel()
+	if _, err := m.Topo.KeepAlive(ctx, m.lease); err != nil {
+		return err
+	}
+	if g := m.Describe(); g != m.published {
+		_ = m.publish(ctx, g, m.number, m.lease) // the next renewal tries again
+	}
+	return nil
+}
+
+// enqueue passes a broadcast to its worker, if it is for this gateway.
+func (m *Member) enqueue(kv topo.KV) {
+	// After an interruption, serve also lists the requests that it has queued before.
+	at := topo.Position{Epoch: m.Topo.Epoch(), Revision: kv.ModRevision}
+	if !at.After(m.last) {
+		return
+	}
+	m.last = at
+	request := new(busv1.Request)
+	if proto.Unmarshal(kv.Value, request) != nil || !slices.Contains(request.GetRecipients(), m.number) {
+		return
+	}
+	handler := handlerFor(m.Handlers, request)
+	select {
+	case m.queues[handler.kind] <- received{kv: kv, request: request, handler: handler, number: m.number}:
+	default: // the sender reports the missing reply
+	}
+}
+
+// answer runs a request and writes the reply. If that fails, the sender reports the missing reply.
+func (m *Member) answer(ctx context.Context, r received) {
+	if ctx.Err() != nil {
+		return
+	}
+	handling := ctx
+	if !r.handler.late {
+		var cancel context.CancelFunc
+		handling, cancel = context.WithTimeout(ctx, replyTimeout)
+		defer cancel()
+		// A gateway that wakes from a pause must not run a KILL that was given up long ago.
+		if _, err := m.Topo.Get(handling, r.kv.Key); err != nil {
+			return
+		}
+	}
+	reply, err := r.handler.answer(handling, r.request)
+	if handling.Err() != nil {
+		return // "did not answer" describes this better than the handler's error
+	}
+	if err == nil {
+		writing, cancel := context.WithTimeout(ctx, replyTimeout)
+		defer cancel()
+		err = writeReply(writing, m.Topo, r.kv, strconv.Itoa(int(r.number)), reply)
+	}
+	if err != nil {
+		m.Log.Debug("cannot reply to a request", "error", err)
+	}
+}

@@ -1,0 +1,89 @@
+package bus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// confirmTimeout is how long Announce waits for the gateways to reload.
+const confirmTimeout = 5 * time.Second
+
+// SchemaChange describes the objects that a statement may have changed.
+type SchemaChange struct {
+	Keyspace string
+	Shard    string // empty for all shards
+	// Verb and Object are the statement's type, such as ALTER and TABLE. If Object is empty,
+	// anything may have changed.
+	Verb, Object string
+	Names        []string
+	// Succeeded is true if the statement is known to have run on each of the shards.
+	Succeeded bool
+	// Origin is the Gateway.ID of the announcing gateway, which is not notified. It may be empty.
+	Origin string
+	// Phase is set during the cutover of an online schema change. Names then starts with the table.
+	Phase Phase
+}
+
+// Phase is a phase of a cutover.
+type Phase string
+
+// The phases, in order.
+const (
+	// Buffer asks gateways to buffer statements on the tables, except in open transactions.
+	Buffer Phase = "buffer"
+	// Swap says that open transactions may no longer use the table.
+	Swap Phase = "swap"
+	// Release ends the buffering. Succeeded says whether a shard may have swapped the table.
+	Release Phase = "release"
+)
+
+// ErrUnconfirmed means that a change was announced, but a gateway did not confirm it in time.
+var ErrUnconfirmed = errors.New("a gateway did not confirm the schema change")
+
+// Announce returns once every registered gateway has processed c, or with an error. It waits up to
+// five seconds for the gateways. Delivery is best effort, so gateways must also poll the servers.
+func Announce(ctx context.Context, t *topo.Topo, c SchemaChange) error {
+	// Names are in the client's character set, and protobuf accepts only UTF-8. The replacement is
+	// not ASCII either, so the receiver still knows that it cannot trust the name.
+	valid := func(name string) string { return strings.ToValidUTF8(name, "\uFFFD") }
+	request := &busv1.SchemaChange{
+		Keyspace: new(valid(c.Keyspace)), Shard: &c.Shard, Verb: &c.Verb, Object: &c.Object,
+		Succeeded: &c.Succeeded, Phase: new(string(c.Phase)),
+	}
+	for _, name := range c.Names {
+		request.Names = append(request.Names, valid(name))
+	}
+	b := broadcast{request: request, listWait: listTimeout, replyWait: confirmTimeout}
+	if c.Origin != "" {
+		b.to = func(g Gateway) bool { return g.ID != c.Origin }
+	}
+	out, err := b.send(ctx, t)
+	if err != nil {
+		return err
+	}
+	if warnings := gather[*busv1.Done](out, nil); len(warnings) > 0 {
+		return fmt.Errorf("%w: %w", ErrUnconfirmed, warnings[0])
+	}
+	return nil
+}
+
+// HandleSchemaChanges returns the Handler that passes announcements to apply, in order. A change is
+// confirmed when apply returns.
+func HandleSchemaChanges(apply func(context.Context, SchemaChange)) Handler {
+	h := Handle(func(ctx context.Context, r *busv1.SchemaChange) (*busv1.Done, error) {
+		apply(ctx, SchemaChange{
+			Keyspace: r.GetKeyspace(), Shard: r.GetShard(), Verb: r.GetVerb(), Object: r.GetObject(),
+			Names: r.GetNames(), Succeeded: r.GetSucceeded(), Phase: Phase(r.GetPhase()),
+		})
+		return new(busv1.Done), nil
+	})
+	// The schema has changed, or the cutover has moved on, whether or not the sender still waits.
+	h.late = true
+	return h
+}
