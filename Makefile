@@ -3,8 +3,9 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := build
 
-# Never change go.mod or download another toolchain as a side effect.
-export GOFLAGS ?= -mod=readonly
+# Never change go.mod or download another toolchain as a side effect. With -trimpath, all checkouts
+# and the previous release share one build cache.
+export GOFLAGS ?= -mod=readonly -trimpath
 export GOTOOLCHAIN ?= local
 
 ifdef PELORUS_MYSQL_PREFIX
@@ -25,7 +26,7 @@ STATEMENTS ?= 200000
 
 .PHONY: help
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: build
 build: ## build bin/pelorus
@@ -102,6 +103,14 @@ lint: ## run gofmt, vet, staticcheck and the protobuf checks
 	@$(TOOL) staticcheck ./...
 	@$(TOOL) buf lint
 	@scripts/breaking.sh
+
+.PHONY: vulncheck
+vulncheck: ## look for known vulnerabilities in the code that the binary calls (needs the network)
+	go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./cmd/pelorus
+
+.PHONY: lint-workflows
+lint-workflows: ## check the files in .github/workflows (needs actionlint, which conda-forge has)
+	actionlint
 
 .PHONY: generate
 generate: ## regenerate the protobuf code and the reference pages

@@ -4,7 +4,7 @@
 # Runs one tier of tests with gotestsum and ends with the line "N passed, N failed, N skipped".
 # An area is one of the names below or a package pattern such as ./internal/topo/...
 # Each test declares its tier with internal/testenv. "test.sh packages [AREA...]" only lists the
-# packages of the areas.
+# packages of the areas, and "test.sh areas" their names.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -38,18 +38,27 @@ unit | gate) seed=1 timeout=20m ;;
 full) seed=$((RANDOM + 1)) timeout=90m ;;
 long) seed=$((RANDOM + 1)) timeout=12h ;;
 packages) ;;
+areas) printf '%s\n' "${!areas[@]}" rest | sort; exit ;;
 *) fail "usage: test.sh unit|gate|full|long [AREA...]" ;;
 esac
 shift
 
+# list PATTERN...: prints the packages that have tests.
+list() {
+  go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' "$@" | sed "s|^$(go list -m)|.|"
+}
+
 patterns=
 for area in "$@"; do
+  if [ "$area" = rest ]; then # the packages of no other area, so that the areas cover all tests
+    patterns+=" $(list ./... | grep -vxFf <(list ${areas[*]}))"
+    continue
+  fi
   [[ $area == ./* || -n ${areas[$area]:-} ]] ||
-    fail "unknown area \"$area\"; use a package pattern or one of: ${!areas[*]}"
+    fail "unknown area \"$area\"; use a package pattern or one of: ${!areas[*]} rest"
   patterns+=" ${areas[$area]:-$area}"
 done
-packages=$(go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ${patterns:-./...} |
-  sed "s|^$(go list -m)|.|")
+packages=$(list ${patterns:-./...})
 if [ "$tier" = packages ]; then
   echo "$packages"
   exit

@@ -1,14 +1,9 @@
 # The sample shop. Orders and items are stored on their customer's shard. Every shard has a copy of
-# the products. The sequences that generate IDs are in an unsharded keyspace.
+# the products.
 gateways: 1
 controls: 1
 cells: [zone1]
 keyspaces:
-  - name: shop_ids
-    shards: ["-"]
-    replicas: 0
-    schema: ids.sql
-    vschema: ids.json
   - name: shop
     shards: ["-80", "80-"]
     replicas: 2

@@ -7,8 +7,7 @@ import (
 	"time"
 )
 
-// Table sizes, 100,000 rows in total. The sequences in ids.sql start after the last customer and
-// order ID.
+// Table sizes, 100,000 rows in total.
 const (
 	customers = 5_000
 	orders    = 25_000

@@ -50,6 +50,7 @@ func TestAbandonment(t *testing.T) {
 type serverError uint16
 
 func (e serverError) Error() string       { return fmt.Sprint("server error ", uint16(e)) }
+func (e serverError) ServerState() string { return "" }
 func (e serverError) ServerErrno() uint16 { return uint16(e) }
 
 // scriptedLog stands for a coordinator's server. It returns prepared results and records the calls.

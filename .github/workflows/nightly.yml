@@ -1,0 +1,81 @@
+# The full tier with a new seed each night, the fuzzers, and a scan for known vulnerabilities.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  areas:
+    runs-on: ubuntu-latest
+    outputs:
+      list: ${{ steps.areas.outputs.list }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: areas
+        run: echo "list=$(scripts/test.sh areas | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  full:
+    needs: areas
+    strategy:
+      fail-fast: false
+      matrix:
+        area: ${{ fromJSON(needs.areas.outputs.list) }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    container:
+      image: golang:1.26-bookworm
+      options: --init --privileged # see gate.yml
+    env:
+      PELORUS_HISTORY: required
+      AREA: ${{ matrix.area }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$PWD"
+      - name: Install micromamba, which provides the S3 server
+        if: matrix.area == 'backup'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: make test-full AREA="$AREA"
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: test-results-${{ matrix.area }}
+          path: bin/test-results
+
+  fuzz:
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          check-latest: true
+      - run: scripts/fuzz.sh 45s
+        env:
+          PELORUS_TIER: unit
+      - name: Keep the failing input
+        if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: fuzz-inputs
+          path: "**/testdata/fuzz"
+
+  vulnerabilities:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          check-latest: true
+      - run: make vulncheck
