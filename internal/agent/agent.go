@@ -295,7 +295,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 	a.db, a.fenceDB = dba.Open(dbConfig), dba.Open(dbConfig)
 	a.provisioner = bootstrap.NewProvisioner(a.db, creds, a.srv == nil)
 	a.accountLock = bootstrap.NewAccountLock(a.db, creds.App.User)
-	a.reconnector = repl.NewReconnector(creds.DBA, a.runUnlessReceiverHeld, a.log)
+	a.reconnector = repl.NewReconnector(creds.DBA, a.runUnlessKeptStopped, a.log)
 	a.reader = health.NewReader(a.db, dir, creds.App.User)
 	a.watchdog = a.newWatchdog(dbConfig)
 	a.fitness = a.newFitness()
@@ -409,16 +409,16 @@ func (a *Agent) lockOperation(ctx context.Context) (end func(), err error) {
 	}
 }
 
-// runUnlessReceiverHeld runs f as a serialized operation, unless StopReceiver is keeping the
+// runUnlessKeptStopped runs f as a serialized operation, unless StopReceiver is keeping the
 // receiver stopped.
-func (a *Agent) runUnlessReceiverHeld(ctx context.Context, f func(context.Context, *repl.Repl) error) error {
+func (a *Agent) runUnlessKeptStopped(ctx context.Context, f func(context.Context, *repl.Repl) error) error {
 	end, err := a.lockOperation(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
 	rp, err := a.currentRepl()
-	if st := a.stateFile.State(); err != nil || st.ReceiverHeld(st.Term) {
+	if st := a.stateFile.State(); err != nil || st.KeepsReceiverStopped(st.Term) {
 		return err
 	}
 	return f(ctx, rp)

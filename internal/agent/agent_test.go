@@ -33,7 +33,7 @@ func TestShardLifecycle(t *testing.T) {
 			a, b, c := s.tablets[0], s.tablets[1], s.tablets[2]
 			for _, m := range s.tablets {
 				st := m.wait("a fenced server without a role", func(st *tabletv1.FullStatus) bool {
-					return st.GetServer().GetResponding() && st.GetServer().GetReadOnly() && st.ReignTerm == nil &&
+					return st.GetServer().GetResponding() && st.GetServer().GetReadOnly() && st.PrimaryTerm == nil &&
 						st.GetFenced()
 				})
 				if pos := st.GetServer().GetExecuted(); pos != "" {
@@ -274,7 +274,7 @@ func checkPlannedReparent(s *shard, from, to, third *member) {
 	st := to.wait("the new primary to become writable and reset replication", func(st *tabletv1.FullStatus) bool {
 		return writable(st) && !st.GetReplication().GetConfigured()
 	})
-	if st.GetReignTerm() != 2 {
+	if st.GetPrimaryTerm() != 2 {
 		s.t.Errorf("the new primary: %v", st)
 	}
 	if _, err := from.client.Promote(ctx,

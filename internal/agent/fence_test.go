@@ -9,9 +9,9 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// TestFenceErrorReportsWasOpen verifies that the caller learns whether the server was writable even
+// TestFenceErrorReportsWasWritable verifies that the caller learns whether the server was writable even
 // if fencing fails partway.
-func TestFenceErrorReportsWasOpen(t *testing.T) {
+func TestFenceErrorReportsWasWritable(t *testing.T) {
 	for _, open := range []bool{true, false} {
 		var failed *connect.Error
 		if err := fenceError(errors.New("the server went away"), open); !errors.As(err, &failed) ||
@@ -19,7 +19,7 @@ func TestFenceErrorReportsWasOpen(t *testing.T) {
 			t.Fatalf("got %v", err)
 		}
 		v, err := failed.Details()[0].Value()
-		if how, ok := v.(*tabletv1.FenceServerResponse); err != nil || !ok || how.GetWasOpen() != open ||
+		if how, ok := v.(*tabletv1.FenceServerResponse); err != nil || !ok || how.GetWasWritable() != open ||
 			how.GetReadOnly() {
 			t.Errorf("got %v, %v", v, err)
 		}

@@ -24,8 +24,8 @@ const (
 	fitnessTimeout = time.Second
 	// ackPollInterval is the time between such polls.
 	ackPollInterval = 500 * time.Millisecond
-	// ackHoldTime is how long an unfit replica keeps sending ACKs after it had to resume them.
-	ackHoldTime = 30 * time.Second
+	// ackWithholdTime is how long an unfit replica keeps sending ACKs after it had to resume them.
+	ackWithholdTime = 30 * time.Second
 )
 
 // withheldAcks is the state of an unfit replica that leaves semi-sync ACKs to other replicas. It is
@@ -179,11 +179,11 @@ func (a *Agent) ackLoop(ctx context.Context) {
 		state := a.stateFile.State()
 		d := computeDesiredState(a.cfg.Alias, view, keyspace, state)
 		shouldAcknowledge := d.Role == roleReplica && d.Acks
-		if own.GetFitness() == nil || !shouldAcknowledge || state.ReceiverHeld(d.Term) {
+		if own.GetFitness() == nil || !shouldAcknowledge || state.KeepsReceiverStopped(d.Term) {
 			continue
 		}
 		switch w := a.ackState(); {
-		case time.Since(w.resumedAt) < ackHoldTime:
+		case time.Since(w.resumedAt) < ackWithholdTime:
 			if a.pollAgents(ctx, view, []string{d.Primary})[0].GetSemiSync().GetWaitingForAck() {
 				a.acknowledgeReceived(ctx)
 			}
@@ -212,7 +212,7 @@ func (a *Agent) withholdAcks(term uint64) {
 
 // acknowledgeReceived releases the commits that this replica received while it withheld ACKs.
 func (a *Agent) acknowledgeReceived(ctx context.Context) {
-	err := a.runUnlessReceiverHeld(ctx, func(ctx context.Context, rp *repl.Repl) error {
+	err := a.runUnlessKeptStopped(ctx, func(ctx context.Context, rp *repl.Repl) error {
 		return rp.AcknowledgeReceived(ctx)
 	})
 	if err != nil && ctx.Err() == nil {

@@ -280,7 +280,7 @@ func (a *Agent) shouldLockAppAccount(term uint64) bool {
 	return a.role.view != nil && isNonServing(a.role.view.Shard)
 }
 
-// resumeAfterAbandonedReparent undoes a demotion, a receiver hold or a revocation if no reparent is
+// resumeAfterAbandonedReparent undoes a demotion, a stopped receiver or a revocation if no reparent is
 // running anymore. The control node may have crashed, failed to reach this tablet during its
 // rollback, or been unsure of the outcome. This is safe because the shard record still has the same
 // term, so no other tablet is primary, and a later reparent must contact this tablet again.
@@ -290,7 +290,7 @@ func (a *Agent) resumeAfterAbandonedReparent(ctx context.Context) {
 	a.role.mu.Unlock()
 	seen, last := a.stateFile.Revocations()
 	st := a.stateFile.State()
-	ended := st.ReceiverHeld(term) || st.Demoted(term) || st.RevokedTerm == term
+	ended := st.KeepsReceiverStopped(term) || st.Demoted(term) || st.RevokedTerm == term
 	if term == 0 || !ended || time.Since(last) < minRevocationDuration {
 		return
 	}
@@ -357,7 +357,7 @@ func (s *service) FenceServer(
 		return nil, fenceError(err, open)
 	}
 	a.log.Warn("server_fenced_remotely", "server_of", alias, "term", term, "read_only", err == nil)
-	return connect.NewResponse(&tabletv1.FenceServerResponse{ReadOnly: proto.Bool(err == nil), WasOpen: &open}), nil
+	return connect.NewResponse(&tabletv1.FenceServerResponse{ReadOnly: proto.Bool(err == nil), WasWritable: &open}), nil
 }
 
 // fenceError returns the RPC error for a fence that failed partway. Its details report whether the
@@ -367,7 +367,7 @@ func fenceError(err error, open bool) error {
 	if !errors.As(toRPCError(err), &failed) {
 		return err
 	}
-	detail, cause := connect.NewErrorDetail(&tabletv1.FenceServerResponse{ReadOnly: proto.Bool(false), WasOpen: &open})
+	detail, cause := connect.NewErrorDetail(&tabletv1.FenceServerResponse{ReadOnly: proto.Bool(false), WasWritable: &open})
 	if cause != nil {
 		return errors.Join(failed, cause)
 	}

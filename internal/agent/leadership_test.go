@@ -145,8 +145,8 @@ func checkLeaseRecord(s *shard) {
 	if err != nil || rec.GetAlias() != a.cfg.Alias || rec.GetTerm() != 1 || rec.GetIncarnation() == "" {
 		s.t.Errorf("lease %v, %v", rec, err)
 	}
-	if st := a.status(); st.GetReignTerm() != 1 {
-		s.t.Errorf("the last term recorded on the server is %d", st.GetReignTerm())
+	if st := a.status(); st.GetPrimaryTerm() != 1 {
+		s.t.Errorf("the last term recorded on the server is %d", st.GetPrimaryTerm())
 	}
 	if l := s.tablets[1].status().GetLease(); l.GetHeld() || l.Held == nil || l.TopologyReachable != nil ||
 		l.LeadershipLeft != nil || l.Term != nil {
@@ -280,17 +280,17 @@ func checkRemoteFence(s *shard) {
 	w := s.write(a)
 	a.kill()
 	r, err := fenceServer(1, a.cfg.Alias)
-	if err != nil || !r.Msg.GetReadOnly() || !r.Msg.GetWasOpen() {
+	if err != nil || !r.Msg.GetReadOnly() || !r.Msg.GetWasWritable() {
 		s.t.Fatalf("fence the server of a dead agent: %v, %v", r, err)
 	}
 	if err := <-w.done; err == nil {
 		s.t.Error("clients were not disconnected")
 	}
-	if r, err = fenceServer(1, a.cfg.Alias); err != nil || r.Msg.GetWasOpen() {
+	if r, err = fenceServer(1, a.cfg.Alias); err != nil || r.Msg.GetWasWritable() {
 		s.t.Errorf("fence it again: %v, %v", r, err)
 	}
 	checkReopen(s, a)
-	if r, err = fenceServer(1, a.cfg.Alias); err != nil || !r.Msg.GetWasOpen() {
+	if r, err = fenceServer(1, a.cfg.Alias); err != nil || !r.Msg.GetWasWritable() {
 		s.t.Errorf("fence it once more: %v, %v", r, err)
 	}
 	a.start() // it is still the shard's primary
@@ -400,9 +400,9 @@ func checkAbandonedRevocation(s *shard) {
 		connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(1)})); err != nil {
 		s.t.Fatal(err)
 	}
-	b.wait("the receiver to be held", func(st *tabletv1.FullStatus) bool { return st.GetReplication().GetHeld() })
+	b.wait("the receiver to be held", func(st *tabletv1.FullStatus) bool { return st.GetReplication().GetKeptStopped() })
 	b.wait("the receiver to run again", func(st *tabletv1.FullStatus) bool {
-		return st.GetReplication().GetReceiver() == "Yes" && !st.GetReplication().GetHeld() &&
+		return st.GetReplication().GetReceiver() == "Yes" && !st.GetReplication().GetKeptStopped() &&
 			st.GetLease().RevokedTerm == nil
 	})
 	r, err := b.client.ConfirmLeadership(s.t.Context(),

@@ -373,7 +373,7 @@ func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d desiredState
 		return err
 	}
 	source := repl.Source{
-		Host: d.Host, Port: d.Port, Term: d.Term, Acks: d.Acks, HoldReceiver: a.stateFile.State().ReceiverHeld(d.Term),
+		Host: d.Host, Port: d.Port, Term: d.Term, Acks: d.Acks, KeepReceiverStopped: a.stateFile.State().KeepsReceiverStopped(d.Term),
 		Temporary: d.TemporarySource,
 	}
 	changed, err := a.replicateFrom(ctx, rp, source)

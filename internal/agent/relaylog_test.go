@@ -21,7 +21,7 @@ func TestReceivedPositionAfterReboot(t *testing.T) {
 			s := startShard(t, flavor, 2)
 			a, b := s.tablets[0], s.tablets[1]
 			s.setPrimary(1, a.cfg.Alias)
-			b.wait("the term marker", func(st *tabletv1.FullStatus) bool { return st.GetReignTerm() == 1 })
+			b.wait("the term marker", func(st *tabletv1.FullStatus) bool { return st.GetPrimaryTerm() == 1 })
 			a.kill()
 			if err := a.server().Kill(); err != nil {
 				t.Fatal(err)

@@ -97,7 +97,7 @@ func checkAppPrivileges(s *shard, m *member) {
 		}
 	}
 	for _, sql := range []string{
-		"INSERT INTO _pelorus.reign VALUES (99, 'evil', NOW())", "UPDATE _pelorus.heartbeat SET term = 99",
+		"INSERT INTO _pelorus.term_marker VALUES (99, 'evil', NOW())", "UPDATE _pelorus.heartbeat SET term = 99",
 		"DELETE FROM _pelorus.meta", "INSERT INTO _pelorus.counters VALUES ('event:x', '')",
 		"DROP TABLE _pelorus.redo", "CREATE DATABASE other", "SET GLOBAL read_only = OFF",
 		"SET SESSION sql_log_bin = 0", "CREATE USER evil",
@@ -241,11 +241,11 @@ func checkSetupRestored(s *shard, p, r *member) {
 		s.t.Fatal(err)
 	}
 	p.wait("the term marker to be written again", func(st *tabletv1.FullStatus) bool {
-		return writable(st) && st.ReignTerm != nil && st.GetReignTerm() == st.GetTerm()
+		return writable(st) && st.PrimaryTerm != nil && st.GetPrimaryTerm() == st.GetTerm()
 	})
 	r.wait("the term marker to replicate, before a duplicate server_id makes the replica skip it",
 		func(st *tabletv1.FullStatus) bool {
-			return st.ReignTerm != nil && st.GetReignTerm() == st.GetTerm()
+			return st.PrimaryTerm != nil && st.GetPrimaryTerm() == st.GetTerm()
 		})
 	serverID := r.status().GetServer().GetServerId()
 	taken := fmt.Sprintf("SET GLOBAL server_id = %d", p.status().GetServer().GetServerId())
@@ -253,8 +253,8 @@ func checkSetupRestored(s *shard, p, r *member) {
 		s.t.Fatal(err)
 	}
 	r.wait("the replica to regain its server_id and replicate", func(st *tabletv1.FullStatus) bool {
-		return st.GetServer().GetServerId() == serverID && replicating(p, true)(st) && st.ReignTerm != nil &&
-			st.GetReignTerm() == st.GetTerm()
+		return st.GetServer().GetServerId() == serverID && replicating(p, true)(st) && st.PrimaryTerm != nil &&
+			st.GetPrimaryTerm() == st.GetTerm()
 	})
 }
 

@@ -428,7 +428,7 @@ func (s *service) SetSource(
 			}
 			source.Temporary = view.Shard.GetPrimary() != req.Msg.GetSourceAlias()
 		}
-		held := a.stateFile.State().ReceiverHeld(term)
+		held := a.stateFile.State().KeepsReceiverStopped(term)
 		if err := a.stateFile.UndoRevoke(revocations, func(st *statefile.State) {
 			st.ReleaseReceiver(term)
 		}); err != nil {
@@ -466,7 +466,7 @@ func (s *service) StopReceiver(
 	}
 	// Stop granting leases for this term first, regardless of the server's state.
 	if err := a.stateFile.Revoke(func(st *statefile.State) {
-		st.RevokedTerm, st.HeldPlus1 = max(st.RevokedTerm, term), max(st.HeldPlus1, term+1)
+		st.RevokedTerm, st.ReceiverStoppedPlus1 = max(st.RevokedTerm, term), max(st.ReceiverStoppedPlus1, term+1)
 	}); err != nil {
 		return nil, internalError(err)
 	}
@@ -498,7 +498,7 @@ func (s *service) StartReceiver(
 		return nil, err
 	}
 	a.setTempSource(nil)
-	if err := a.stateFile.UndoRevoke(revocations, func(st *statefile.State) { st.HeldPlus1 = 0 }); err != nil {
+	if err := a.stateFile.UndoRevoke(revocations, func(st *statefile.State) { st.ReceiverStoppedPlus1 = 0 }); err != nil {
 		return nil, internalError(err)
 	}
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) error { return rp.StartReceiver(ctx) })

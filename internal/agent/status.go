@@ -101,7 +101,7 @@ func (a *Agent) readStatus(ctx context.Context) *tabletv1.FullStatus {
 	s.Server.Stall = a.stall().Enum() // the read may have taken seconds
 	if s.Replication != nil {
 		st := a.stateFile.State()
-		s.Replication.Held = proto.Bool(st.ReceiverHeld(st.Term))
+		s.Replication.KeptStopped = proto.Bool(st.KeepsReceiverStopped(st.Term))
 		rp, _ := a.currentRepl() // nil until the server has been set up
 		repl.ReportRequiredPosition(a.stateFile, rp, s)
 		a.reconnector.Observe(s.Replication)

@@ -113,7 +113,7 @@ func TestStalledBinlogComparisonDoesNotBlockOperations(t *testing.T) {
 // server's binlog. The other is a FIFO, so reading it blocks.
 func createStalledBinlogCopies(t *testing.T, m *member) (dir, hung string) {
 	t.Helper()
-	dir = filepath.Join(m.cfg.Dir, "extra", "recovering-20261121T150405.000000")
+	dir = filepath.Join(m.cfg.Dir, "errant", "recovering-20261121T150405.000000")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}

@@ -126,7 +126,7 @@ func (a *app) reportMigration(cmd *cobra.Command, res migrationResponse, dryRun,
 		if w, err = a.follow(cmd, w); err == nil {
 			err = outcomeError(w, cancels)
 		}
-	case w.GetState() != workflowv1.State_STATE_RESTING:
+	case w.GetState() != workflowv1.State_STATE_IDLE:
 		err = a.awaitAccepted(cmd, w)
 	}
 	return cmp.Or(err, a.showMigration(cmd.Context(), w.GetId()))

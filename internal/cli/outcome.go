@@ -108,7 +108,7 @@ func outcomeError(w *workflowv1.Workflow, cancel bool) error {
 			Code: exitRefused,
 			Err:  fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateName(state), workflowReason(w)),
 		}
-	case cancel || !op.GetBack() && state != workflowv1.State_STATE_FAILED:
+	case cancel || !op.GetRollback() && state != workflowv1.State_STATE_FAILED:
 		return nil
 	case op.GetError() == "":
 		return fmt.Errorf("workflow %s was canceled", w.GetId())
@@ -142,7 +142,7 @@ func failureExitCode(w *workflowv1.Workflow) int {
 		}
 	}
 	if steps := op.GetSteps(); len(steps) > 0 && steps[0].GetFailed() && steps[0].GetReadOnly() &&
-		op.GetErrorClass() == workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS {
+		op.GetErrorClass() == workflowv1.ErrorClass_ERROR_CLASS_PERMANENT {
 		return exitRefused // the initial check rejected the request
 	}
 	return exitFailed

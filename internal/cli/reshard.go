@@ -506,7 +506,7 @@ func (a *app) verifyMigration(cmd *cobra.Command, id string, opts operationFlags
 			return nil
 		case res.GetWorkflow().GetCondition().GetCritical():
 			return conditionError(res.GetWorkflow())
-		case round == 0 || state == workflowv1.State_STATE_RESTING:
+		case round == 0 || state == workflowv1.State_STATE_IDLE:
 			if err := a.verifyRound(cmd, id); err != nil &&
 				(round == 0 || connect.CodeOf(err) != connect.CodeFailedPrecondition) {
 				return err

@@ -60,10 +60,10 @@ func TestWaitExitCodes(t *testing.T) {
 	running := sampleWorkflow(workflowv1.State_STATE_RUNNING, workflowv1.StepState_STEP_STATE_BEGUN)
 	paused := sampleWorkflow(workflowv1.State_STATE_PAUSED, workflowv1.StepState_STEP_STATE_BEGUN)
 	undoing := sampleWorkflow(workflowv1.State_STATE_PAUSED, workflowv1.StepState_STEP_STATE_UNDOING)
-	undoing.Operation.Back = proto.Bool(true)
-	idle := sampleWorkflow(workflowv1.State_STATE_RESTING, workflowv1.StepState_STEP_STATE_DONE)
-	differs := sampleWorkflow(workflowv1.State_STATE_RESTING, workflowv1.StepState_STEP_STATE_PENDING)
-	differs.Operation.Back, differs.Operation.Error = proto.Bool(true), proto.String("7 of 9 rows differ")
+	undoing.Operation.Rollback = proto.Bool(true)
+	idle := sampleWorkflow(workflowv1.State_STATE_IDLE, workflowv1.StepState_STEP_STATE_DONE)
+	differs := sampleWorkflow(workflowv1.State_STATE_IDLE, workflowv1.StepState_STEP_STATE_PENDING)
+	differs.Operation.Rollback, differs.Operation.Error = proto.Bool(true), proto.String("7 of 9 rows differ")
 	for _, tt := range []struct {
 		verb string
 		then *workflowv1.Workflow
@@ -90,8 +90,8 @@ func TestWaitExitCodes(t *testing.T) {
 // A refusal has the same exit code with and without --wait.
 func TestRefusalExitCode(t *testing.T) {
 	running := sampleWorkflow(workflowv1.State_STATE_RUNNING, workflowv1.StepState_STEP_STATE_BEGUN)
-	refused := sampleWorkflow(workflowv1.State_STATE_RESTING, workflowv1.StepState_STEP_STATE_PENDING)
-	refused.Operation.Back, refused.Operation.Error = proto.Bool(true), proto.String("PLR1716: refused: not now")
+	refused := sampleWorkflow(workflowv1.State_STATE_IDLE, workflowv1.StepState_STEP_STATE_PENDING)
+	refused.Operation.Rollback, refused.Operation.Error = proto.Bool(true), proto.String("PLR1716: refused: not now")
 	for _, verb := range []string{"pause", "resume", "verify"} {
 		for _, wait := range []string{"--wait=true", "--wait=false"} {
 			mux := http.NewServeMux()
@@ -113,13 +113,13 @@ func TestRefusalExitCode(t *testing.T) {
 // TestVerifyEvery checks that --every compares whenever the workflow is idle, until it finishes or
 // rows differ.
 func TestVerifyEvery(t *testing.T) {
-	const idle, runs = workflowv1.State_STATE_RESTING, workflowv1.State_STATE_RUNNING
+	const idle, runs = workflowv1.State_STATE_IDLE, workflowv1.State_STATE_RUNNING
 	for found, want := range map[string][2]int{
 		"": {0, 3}, movement.FactUnverified: {0, 3}, movement.FactWrong: {exitFailed, 1},
 	} {
 		then := sampleWorkflow(idle, workflowv1.StepState_STEP_STATE_DONE)
 		if found != "" {
-			then.Operation.Back, then.Operation.Error = proto.Bool(true),
+			then.Operation.Rollback, then.Operation.Error = proto.Bool(true),
 				proto.String("7 of 9 rows are not known to be equal")
 			then.Facts = workflow.Facts{found: workflow.Number(7)}
 		}

@@ -326,8 +326,8 @@ func (a *app) printDoctorReport(res *controlv1.RunDoctorResponse) error {
 			severity = "critical"
 		}
 		fmt.Fprintf(a.Out, "%-8s %s: %s\n", severity, abbreviateList(scopes), f.GetMessage())
-		if f.GetCure() != "" {
-			fmt.Fprintf(a.Out, "         %s\n", f.GetCure())
+		if f.GetHint() != "" {
+			fmt.Fprintf(a.Out, "         %s\n", f.GetHint())
 		}
 	}
 	a.printUpgradePlan(res.GetUpgrade())
@@ -345,7 +345,7 @@ func groupFindings(list []*controlv1.Finding) [][]*controlv1.Finding {
 	var out [][]*controlv1.Finding
 	at := map[groupKey]int{}
 	for _, f := range list {
-		key := groupKey{f.GetSeverity(), f.GetCode(), f.GetMessage(), f.GetCure()}
+		key := groupKey{f.GetSeverity(), f.GetCode(), f.GetMessage(), f.GetHint()}
 		if i, ok := at[key]; ok {
 			out[i] = append(out[i], f)
 			continue

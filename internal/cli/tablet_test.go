@@ -17,7 +17,7 @@ func TestDoctorGroupsIdenticalFindings(t *testing.T) {
 	finding := func(scope, message string) *controlv1.Finding {
 		return &controlv1.Finding{
 			Severity: controlv1.Severity_SEVERITY_INFO.Enum(), Code: proto.String("version_skew"), Scope: &scope,
-			Message: &message, Cure: proto.String("upgrade it"),
+			Message: &message, Hint: proto.String("upgrade it"),
 		}
 	}
 	res := &controlv1.RunDoctorResponse{Upgrade: &controlv1.Upgrade{}}

@@ -141,5 +141,5 @@ func withCorrections(text string, corrections []string) string {
 }
 
 func describeSuspension(f *controlv1.Finding) string {
-	return fmt.Sprintf("critical: %s: %s\nnext: %s", f.GetCode(), f.GetMessage(), f.GetCure())
+	return fmt.Sprintf("critical: %s: %s\nnext: %s", f.GetCode(), f.GetMessage(), f.GetHint())
 }

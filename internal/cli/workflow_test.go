@@ -97,7 +97,7 @@ func TestWorkflowCommands(t *testing.T) {
 	waiting := sampleWorkflow(workflowv1.State_STATE_WAITING, workflowv1.StepState_STEP_STATE_BEGUN)
 	waiting.WaitingFor = proto.String("the disk is full. Fix that, then resume")
 	cancelled := sampleWorkflow(workflowv1.State_STATE_CANCELLED, workflowv1.StepState_STEP_STATE_PENDING)
-	cancelled.Operation.Back = proto.Bool(true)
+	cancelled.Operation.Rollback = proto.Bool(true)
 	tests := []struct {
 		args    string
 		records []*workflowv1.Workflow

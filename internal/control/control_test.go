@@ -395,7 +395,7 @@ func TestStatusDoctorAndVersion(t *testing.T) {
 	doctor := func() []string {
 		var out []string
 		for _, f := range call(t, a.cluster.RunDoctor, &controlv1.RunDoctorRequest{}).GetFindings() {
-			if f.GetCure() == "" || f.GetMessage() == "" {
+			if f.GetHint() == "" || f.GetMessage() == "" {
 				t.Errorf("finding lacks an action or message: %v", f)
 			}
 			out = append(out, f.GetCode())

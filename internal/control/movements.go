@@ -222,7 +222,7 @@ func (s ReshardService) operate(
 
 // isIdle reports whether no operation is running. Pause and resume then apply to the workflow's
 // streams.
-func isIdle(w *workflowv1.Workflow) bool { return w.GetState() == workflowv1.State_STATE_RESTING }
+func isIdle(w *workflowv1.Workflow) bool { return w.GetState() == workflowv1.State_STATE_IDLE }
 
 // PauseReshard implements the API.
 func (s ReshardService) PauseReshard(

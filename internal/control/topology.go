@@ -65,7 +65,7 @@ func describeSuspension(phase lineage.Phase, reasons []string) *controlv1.Findin
 		}
 	}
 	return &controlv1.Finding{
-		Severity: doctor.Failure.Enum(), Code: &code, Scope: proto.String("cluster"), Cure: &next,
+		Severity: doctor.Failure.Enum(), Code: &code, Scope: proto.String("cluster"), Hint: &next,
 		Message: proto.String(cause + "; running primaries and gateways keep serving, but no failover can run"),
 	}
 }
@@ -103,7 +103,7 @@ func (s *Server) suspensionInterceptor() connect.UnaryInterceptorFunc {
 				cancel()
 			}
 			if f := s.suspension(); f != nil {
-				return nil, refused(f.GetMessage() + "; " + f.GetCure())
+				return nil, refused(f.GetMessage() + "; " + f.GetHint())
 			}
 			return next(ctx, req)
 		}

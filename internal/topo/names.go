@@ -217,10 +217,10 @@ const (
 	usersPrefix       = "users/"
 	locksPrefix       = "locks/"
 	leasesPrefix      = "leases/"
-	leaseBlocksPrefix = "bars/"
+	leaseBlocksPrefix = "lease_blocks/"
 	movementsPrefix   = "movements/"
 	// lastMovementKey is rewritten whenever a movement record is created.
-	lastMovementKey = "announced"
+	lastMovementKey = "last_movement"
 	nodesPrefix     = "nodes/"
 	policyKey       = "orchestrator_policy"
 	routingRulesKey = "routing_rules"

@@ -50,12 +50,12 @@ func TestDeadlineWithClockSkew(t *testing.T) {
 			at(taken, takeOver)
 			if tt.left > 0 {
 				at(taken.Add(tt.left-time.Second), outcome(w, ""))
-				if w.GetOperation().GetBack() {
+				if w.GetOperation().GetRollback() {
 					t.Fatalf("rolled back a second before the deadline: %s", w.GetOperation().GetError())
 				}
 				at(taken.Add(tt.left), outcome(w, ""))
 			}
-			if !w.GetOperation().GetBack() {
+			if !w.GetOperation().GetRollback() {
 				t.Errorf("state at the deadline is %s", workflow.StateName(w.GetState()))
 			}
 		})

@@ -60,7 +60,7 @@ func CurrentStep(w *workflowv1.Workflow) *workflowv1.Step {
 // operation is progressing, paused or over. attended reports whether a control node is running it.
 func StepCondition(w *workflowv1.Workflow, attended bool, now time.Time) *workflowv1.Condition {
 	stalled := func(critical bool, cause, hint string) *workflowv1.Condition {
-		if _, _, past := PastPointOfNoReturn(w); !past && !w.GetOperation().GetBack() {
+		if _, _, past := PastPointOfNoReturn(w); !past && !w.GetOperation().GetRollback() {
 			hint += ", or run `pelorus workflow cancel " + w.GetId() + "`"
 		}
 		c := NewCondition(Stalled, cause, hint)
@@ -69,7 +69,7 @@ func StepCondition(w *workflowv1.Workflow, attended bool, now time.Time) *workfl
 	}
 	s := CurrentStep(w)
 	step := fmt.Sprintf("step %q", s.GetName())
-	if w.GetOperation().GetBack() {
+	if w.GetOperation().GetRollback() {
 		step = "the rollback of " + step
 	}
 	unchanged, running := now.Sub(w.GetUpdatedAt().AsTime()), now.Sub(s.GetBeganAt().AsTime())

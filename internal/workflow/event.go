@@ -189,7 +189,7 @@ func (e Begin) apply(m *machine) error {
 }
 
 func (e Outcome) apply(m *machine) error {
-	if e.Run.Rollback != m.op.GetBack() {
+	if e.Run.Rollback != m.op.GetRollback() {
 		// An operator started a rollback in the meantime. Keep the facts, because the step's Undo
 		// needs them.
 		return Checkpoint{Run: e.Run, Facts: e.Facts}.apply(m)
@@ -229,7 +229,7 @@ func (e Pause) apply(m *machine) error {
 		m.w.Pausing = proto.Bool(true)
 		m.maybePause()
 	case workflowv1.State_STATE_PAUSED:
-	case workflowv1.State_STATE_RESTING:
+	case workflowv1.State_STATE_IDLE:
 		return m.refuseIdle("pause")
 	default:
 		return m.refuse("there is nothing to pause")
@@ -248,7 +248,7 @@ func (e Resume) apply(m *machine) error {
 	case workflowv1.State_STATE_PAUSED, workflowv1.State_STATE_WAITING:
 		m.op.GiveUpAt = nil // the operator now decides how long to wait
 		m.resume()
-	case workflowv1.State_STATE_RESTING:
+	case workflowv1.State_STATE_IDLE:
 		return m.refuseIdle("resume")
 	default:
 		return m.refuse("there is nothing to resume")
@@ -275,7 +275,7 @@ func (e Amend) apply(m *machine) error {
 func (e Cancel) apply(m *machine) error {
 	state := m.w.GetState()
 	switch {
-	case state == workflowv1.State_STATE_RESTING:
+	case state == workflowv1.State_STATE_IDLE:
 		if m.w.GetCancelling() != nil {
 			return nil // a cancel is already pending
 		}
@@ -299,7 +299,7 @@ func (e Cancel) apply(m *machine) error {
 		m.op.Steps[i].RetryAt = immediately() // the new arguments may let it succeed
 	}
 	m.w.Pausing = nil
-	if !m.op.GetCancels() && !m.op.GetBack() {
+	if !m.op.GetCancels() && !m.op.GetRollback() {
 		m.startRollback("", workflowv1.ErrorClass_ERROR_CLASS_UNSPECIFIED)
 		m.maybeFinish()
 	}
@@ -307,14 +307,14 @@ func (e Cancel) apply(m *machine) error {
 }
 
 func cancelHint(op *workflowv1.Operation) string {
-	if op.GetWayOut() != "" {
-		return op.GetWayOut()
+	if op.GetCancelHint() != "" {
+		return op.GetCancelHint()
 	}
 	return "let the workflow finish"
 }
 
 func (e Start) apply(m *machine) error {
-	if m.w.GetState() != workflowv1.State_STATE_RESTING {
+	if m.w.GetState() != workflowv1.State_STATE_IDLE {
 		return m.refuse(fmt.Sprintf("operation %s has not finished", m.op.GetName()))
 	}
 	op, err := e.Operation.record(m.op.GetNumber() + 1)

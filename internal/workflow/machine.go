@@ -73,7 +73,7 @@ func Next(w *workflowv1.Workflow) Action {
 	case workflowv1.State_STATE_PENDING:
 		return Action{Type: ToTakeOver}
 	case workflowv1.State_STATE_RUNNING, workflowv1.State_STATE_UNDOING:
-	case workflowv1.State_STATE_RESTING:
+	case workflowv1.State_STATE_IDLE:
 		if w.GetCancelling() != nil {
 			return Action{Type: ToCancel}
 		}
@@ -91,7 +91,7 @@ func Next(w *workflowv1.Workflow) Action {
 		return Action{Type: ToBegin}
 	}
 	return Action{Type: ToPerform, Run: Run{
-		Token: w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Rollback: m.op.GetBack(), Step: i,
+		Token: w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Rollback: m.op.GetRollback(), Step: i,
 		Attempt: m.op.Steps[i].GetAttempts(),
 	}}
 }
@@ -106,7 +106,7 @@ type machine struct {
 // current returns the index of the running or next step in the current direction. ok is false if no
 // step is left.
 func (m *machine) current() (i int, ok bool) {
-	if m.op.GetBack() {
+	if m.op.GetRollback() {
 		for i := len(m.op.GetSteps()) - 1; i >= 0; i-- {
 			if m.op.Steps[i].GetState() != workflowv1.StepState_STEP_STATE_PENDING {
 				return i, true
@@ -126,7 +126,7 @@ func (m *machine) current() (i int, ok bool) {
 func (m *machine) begun(i int) bool { return m.op.Steps[i].GetState() == m.activeStepState() }
 
 func (m *machine) activeStepState() workflowv1.StepState {
-	if m.op.GetBack() {
+	if m.op.GetRollback() {
 		return workflowv1.StepState_STEP_STATE_UNDOING
 	}
 	return workflowv1.StepState_STEP_STATE_BEGUN
@@ -143,7 +143,7 @@ func (m *machine) stepOf(r Run) (*workflowv1.Step, error) {
 	isCurrent := ok && m.begun(i) && (m.active() || m.w.GetState() == workflowv1.State_STATE_PAUSED) &&
 		m.op.Steps[i].RetryAt == nil &&
 		r == Run{
-			Token: m.w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Rollback: m.op.GetBack(), Step: i,
+			Token: m.w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Rollback: m.op.GetRollback(), Step: i,
 			Attempt: m.op.Steps[i].GetAttempts(),
 		}
 	if !isCurrent {
@@ -179,7 +179,7 @@ func (m *machine) begin(i int) {
 // succeeded marks a step as done or, during a rollback, as undone.
 func (m *machine) succeeded(s *workflowv1.Step) {
 	s.State = workflowv1.StepState_STEP_STATE_DONE.Enum()
-	if m.op.GetBack() {
+	if m.op.GetRollback() {
 		s.State = workflowv1.StepState_STEP_STATE_PENDING.Enum()
 	}
 }
@@ -188,7 +188,7 @@ func (m *machine) succeeded(s *workflowv1.Step) {
 func (m *machine) failed(s *workflowv1.Step, e Outcome) {
 	s.Failures, s.FailedAt = proto.Uint32(s.GetFailures()+1), timestamppb.New(m.now)
 	s.LastError, s.ErrorClass = proto.String(clip(e.Err, maxError)), e.Class.Enum()
-	forward := !m.op.GetBack()
+	forward := !m.op.GetRollback()
 	if forward && s.NoReturn != nil {
 		switch e.Happened {
 		case fact.True:
@@ -201,7 +201,7 @@ func (m *machine) failed(s *workflowv1.Step, e Outcome) {
 	// Retry an irreversible step with an unknown result even after a permanent error. Once the
 	// result is known, no operator is needed.
 	ambiguous := forward && s.NoReturn != nil && e.Happened == fact.Unknown
-	permanent := e.Class == workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS && !ambiguous
+	permanent := e.Class == workflowv1.ErrorClass_ERROR_CLASS_PERMANENT && !ambiguous
 	_, _, past := PastPointOfNoReturn(m.w)
 	exhausted := permanent || forward && !past && s.GetFailures() >= s.GetTries()
 	switch {
@@ -232,12 +232,12 @@ func retryDelay(s *workflowv1.Step) time.Duration {
 // waitForOperator stops the workflow until an operator resumes or cancels it.
 func (m *machine) waitForOperator(s *workflowv1.Step) {
 	doing := "step"
-	if m.op.GetBack() {
+	if m.op.GetRollback() {
 		doing = "rollback of step"
 	}
 	text := fmt.Sprintf("%s %q failed: %s. Fix the cause, then resume",
 		doing, s.GetName(), clip(s.GetLastError(), maxText))
-	if _, _, past := PastPointOfNoReturn(m.w); !past && !m.op.GetBack() {
+	if _, _, past := PastPointOfNoReturn(m.w); !past && !m.op.GetRollback() {
 		text += ", or cancel"
 	}
 	m.w.State, m.w.WaitingFor, m.w.Pausing = workflowv1.State_STATE_WAITING.Enum(), &text, nil
@@ -247,7 +247,7 @@ func (m *machine) waitForOperator(s *workflowv1.Step) {
 func (m *machine) resume() {
 	m.w.WaitingFor, m.w.Pausing = nil, nil
 	switch {
-	case m.op.GetBack():
+	case m.op.GetRollback():
 		m.w.State = workflowv1.State_STATE_UNDOING.Enum()
 	case m.op.BeganAt == nil:
 		m.w.State = workflowv1.State_STATE_PENDING.Enum()
@@ -265,7 +265,7 @@ func (m *machine) startRollback(reason string, class workflowv1.ErrorClass) {
 	if i, ok := m.current(); ok && reason != "" {
 		m.op.Steps[i].Failed = proto.Bool(true)
 	}
-	m.op.Back = proto.Bool(true)
+	m.op.Rollback = proto.Bool(true)
 	if reason != "" {
 		m.op.Error, m.op.ErrorClass = proto.String(clip(reason, maxError)), class.Enum()
 	}
@@ -283,10 +283,10 @@ func (m *machine) advance() {
 	if !m.active() {
 		return
 	}
-	if _, _, past := PastPointOfNoReturn(m.w); !m.op.GetBack() && !past && m.op.GetGiveUpAt() != nil &&
+	if _, _, past := PastPointOfNoReturn(m.w); !m.op.GetRollback() && !past && m.op.GetGiveUpAt() != nil &&
 		!m.now.Before(m.op.GetGiveUpAt().AsTime()) {
 		if i, ok := m.current(); ok {
-			m.startRollback(m.timeoutMessage(m.op.Steps[i]), workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL)
+			m.startRollback(m.timeoutMessage(m.op.Steps[i]), workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE)
 		}
 	}
 	m.maybeFinish()
@@ -311,7 +311,7 @@ func (m *machine) timeoutMessage(s *workflowv1.Step) string {
 // maybeFinish skips read-only steps during a rollback and finishes the operation if no step is
 // left.
 func (m *machine) maybeFinish() {
-	for m.op.GetBack() {
+	for m.op.GetRollback() {
 		i, ok := m.current()
 		if !ok || !m.op.Steps[i].GetReadOnly() {
 			break
@@ -353,9 +353,9 @@ func (m *machine) finish() {
 	}
 	state := workflowv1.State_STATE_DONE
 	switch {
-	case m.op.GetBack() && (m.op.Error == nil || m.w.GetCancelling() != nil):
+	case m.op.GetRollback() && (m.op.Error == nil || m.w.GetCancelling() != nil):
 		ended.End, state = workflowv1.End_END_CANCELLED.Enum(), workflowv1.State_STATE_CANCELLED
-	case m.op.GetBack():
+	case m.op.GetRollback():
 		ended.End, state = workflowv1.End_END_FAILED.Enum(), workflowv1.State_STATE_FAILED
 	case m.op.GetCancels():
 		state = workflowv1.State_STATE_CANCELLED
@@ -364,12 +364,12 @@ func (m *machine) finish() {
 	if n := len(m.w.History); n > maxHistory {
 		m.w.History = m.w.History[n-maxHistory:]
 	}
-	if !m.op.GetBack() {
+	if !m.op.GetRollback() {
 		m.w.Stage = m.op.Then
 	}
 	m.w.Pausing = nil
 	if m.w.GetStage() != "" {
-		m.w.State = workflowv1.State_STATE_RESTING.Enum()
+		m.w.State = workflowv1.State_STATE_IDLE.Enum()
 		return
 	}
 	m.w.State, m.w.Cancelling = state.Enum(), nil
@@ -406,7 +406,7 @@ func StateName(s workflowv1.State) string {
 		return "paused"
 	case workflowv1.State_STATE_WAITING:
 		return "waiting for an operator"
-	case workflowv1.State_STATE_RESTING:
+	case workflowv1.State_STATE_IDLE:
 		return "idle"
 	case workflowv1.State_STATE_DONE:
 		return "done"

@@ -264,7 +264,7 @@ func TestLargestRecordFits(t *testing.T) {
 			w = apply(t, w, workflow.Checkpoint{Run: workflow.Run{Token: 1, Operation: 1}, Facts: facts})
 		}
 	}
-	if w.GetState() != workflowv1.State_STATE_RESTING {
+	if w.GetState() != workflowv1.State_STATE_IDLE {
 		t.Fatalf("it is %s", workflow.StateName(w.GetState()))
 	}
 	size := proto.Size(w)

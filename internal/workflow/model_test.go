@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	permanent = workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS
-	retryable = workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL
+	permanent = workflowv1.ErrorClass_ERROR_CLASS_PERMANENT
+	retryable = workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE
 )
 
 // model is a naive reference implementation of the state machine. It keeps the steps that may have
@@ -140,7 +140,7 @@ func (w *model) fail(class workflowv1.ErrorClass, happened fact.Truth, now time.
 	}
 	stuck := w.back || w.pastNoReturn()
 	if !w.back && s.NoReturn != "" && happened == fact.Unknown {
-		class = workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL // the result is unknown
+		class = workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE // the result is unknown
 	}
 	switch {
 	case class != permanent && (stuck || w.failures < s.Tries):
@@ -184,8 +184,8 @@ func viewOf(rec *workflowv1.Workflow) string {
 		st := s.GetState()
 		// The current step is the first that is not done or, during a rollback, the last that is
 		// not pending.
-		if !op.GetBack() && at < 0 && st != workflowv1.StepState_STEP_STATE_DONE ||
-			op.GetBack() && st != workflowv1.StepState_STEP_STATE_PENDING {
+		if !op.GetRollback() && at < 0 && st != workflowv1.StepState_STEP_STATE_DONE ||
+			op.GetRollback() && st != workflowv1.StepState_STEP_STATE_PENDING {
 			at = i
 		}
 		if counting = counting && st == workflowv1.StepState_STEP_STATE_DONE; counting {
@@ -196,10 +196,10 @@ func viewOf(rec *workflowv1.Workflow) string {
 		s := op.GetSteps()[at]
 		retry = s.GetRetryAt() != nil
 		active = !retry && (s.GetState() == workflowv1.StepState_STEP_STATE_UNDOING ||
-			!op.GetBack() && s.GetState() == workflowv1.StepState_STEP_STATE_BEGUN)
+			!op.GetRollback() && s.GetState() == workflowv1.StepState_STEP_STATE_BEGUN)
 	}
 	return fmt.Sprintf("%s back=%v done=%d at=%d active=%v retry=%v pausing=%v",
-		workflow.StateName(rec.GetState()), op.GetBack(), done, at, active, retry, rec.GetPausing())
+		workflow.StateName(rec.GetState()), op.GetRollback(), done, at, active, retry, rec.GetPausing())
 }
 
 // simulation holds the real record, the model and the simulated effects of the steps.
@@ -359,7 +359,7 @@ func (w *simulation) report(out workflow.Outcome, succeed bool) {
 	tw.advance(w.now)
 	w.compare(fmt.Sprintf("outcome %v of step %d", succeed, out.Run.Step))
 	if err := w.apply(out); !errors.Is(err, workflow.ErrSuperseded) &&
-		w.rec.GetOperation().GetBack() == out.Run.Rollback {
+		w.rec.GetOperation().GetRollback() == out.Run.Rollback {
 		w.t.Fatalf("the same outcome counted twice: %v", err)
 	}
 	w.compare("the same outcome again")

@@ -95,13 +95,12 @@ var rejectedWords = map[string]string{
 	`bed|slaughter`:                  "fixture",
 	`deeds?`:                         "side effects",
 	`hoards?`:                        "retained memory",
+	`resting`:                        "idle",
 	`(no|some|any)body|whoever`:      "the name of the actor",
 }
 
-// keptNames matches released or stored names that contain a rejected word, and names from other
-// projects. The glossary explains the former.
-var keptNames = regexp.MustCompile("reign_term|ReignTerm|\\.reign\\b|[\"`]reign[\"`]|" +
-	"GetCure|\\bCure:|\\.Cure\\b|[\"`-]cure\\b|string cure|// cure |\"debt|`debt|MetricFamil|font-family")
+// keptNames matches names from other projects that contain a rejected word.
+var keptNames = regexp.MustCompile("MetricFamil|font-family")
 
 func TestStandardTerms(t *testing.T) {
 	var patterns []string

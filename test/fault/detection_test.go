@@ -247,7 +247,7 @@ func killWithReplicaPaused(s *siteFixture) (restore func()) {
 	if err := s.runJSON(&status, "tablet", "status", other); err != nil {
 		s.t.Fatal(err)
 	}
-	if r := status.GetReplication(); r.GetHeld() || r.GetReceiver() == "No" || s.Primary(s.shard()) != primary {
+	if r := status.GetReplication(); r.GetKeptStopped() || r.GetReceiver() == "No" || s.Primary(s.shard()) != primary {
 		s.t.Errorf("after the attempt the primary is %s and the replication status of %s is: %v",
 			s.Primary(s.shard()), other, r)
 	}

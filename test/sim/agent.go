@@ -44,7 +44,7 @@ var (
 
 // persistentState is the agent state that survives a restart.
 type persistentState struct {
-	term, demoted, heldPlus1, revoked uint64
+	term, demoted, receiverStoppedPlus1, revoked uint64
 	// armed is the term in which the server has been primary since it last started, or 0.
 	armed    uint64
 	required requiredPosition
@@ -52,8 +52,8 @@ type persistentState struct {
 }
 
 func (m persistentState) isDemoted(term uint64) bool { return m.demoted != 0 && m.demoted >= term }
-func (m persistentState) receiverHeld(term uint64) bool {
-	return m.heldPlus1 != 0 && m.heldPlus1 > term
+func (m persistentState) keepsReceiverStopped(term uint64) bool {
+	return m.receiverStoppedPlus1 != 0 && m.receiverStoppedPlus1 > term
 }
 
 // leaseMachine is the part of the state machine in package lease that the agent uses.
@@ -316,7 +316,7 @@ func (a *agent) noteRevocation() { a.revocations, a.revokedAt = a.revocations+1,
 // ending the term is no longer in progress. It mirrors package agent.
 func (a *agent) resumeAbandonedTerm(p *engine.Proc) {
 	term := a.view.shard.GetTerm()
-	if !a.disk.receiverHeld(term) && !a.disk.isDemoted(term) && a.disk.revoked != term ||
+	if !a.disk.keepsReceiverStopped(term) && !a.disk.isDemoted(term) && a.disk.revoked != term ||
 		a.w.Now()-a.revokedAt < minRevocationAge {
 		return
 	}
@@ -329,7 +329,7 @@ func (a *agent) resumeAbandonedTerm(p *engine.Proc) {
 		a.revocations != seen {
 		return
 	}
-	a.disk.heldPlus1, a.disk.demoted, a.disk.revoked = 0, 0, 0
+	a.disk.receiverStoppedPlus1, a.disk.demoted, a.disk.revoked = 0, 0, 0
 }
 
 func (a *agent) setFence(reason string) { a.fenced, a.fenceReason = proto.Bool(reason != ""), reason }
@@ -490,7 +490,7 @@ func (a *agent) becomeReplica(p *engine.Proc, v *snapshot, src *tablet, term uin
 	for _, alias := range durability.Ackers(v.keyspace, a.w.records(v), src.alias) {
 		acks = acks || alias == a.tab.alias
 	}
-	held := a.disk.receiverHeld(term)
+	held := a.disk.keepsReceiverStopped(term)
 	err := a.replicate(p, src, acks, held)
 	s := a.server()
 	if !held && s.usable() {

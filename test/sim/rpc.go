@@ -94,7 +94,7 @@ func (a *agent) promoteCall(p *engine.Proc, term uint64, semiSync bool) error {
 		if a.disk.isDemoted(term) {
 			return errRejected
 		}
-		a.disk.heldPlus1 = 0
+		a.disk.receiverStoppedPlus1 = 0
 		a.step(lease.Campaign{Term: term})
 		if err := a.promote(p, term, semiSync); err != nil {
 			return err
@@ -116,7 +116,7 @@ func (a *agent) setSourceCall(p *engine.Proc, term uint64, src *tablet, acks boo
 			!a.disk.isDemoted(term) {
 			return errRejected
 		}
-		a.disk.heldPlus1 = 0
+		a.disk.receiverStoppedPlus1 = 0
 		a.setFence("the shard's primary is " + src.alias)
 		return a.replicate(p, src, acks, false)
 	})
@@ -137,7 +137,7 @@ func (a *agent) stopReceiverCall(p *engine.Proc, term uint64) (progress, error) 
 		return out, err
 	}
 	a.noteRevocation()
-	a.disk.revoked, a.disk.heldPlus1 = max(a.disk.revoked, term), term+1
+	a.disk.revoked, a.disk.receiverStoppedPlus1 = max(a.disk.revoked, term), term+1
 	err := a.command(p, term, func(s *server) error {
 		s.stopReceiver()
 		if a.w.bug(bugStopsApplierToo) {
@@ -158,7 +158,7 @@ func (a *agent) startReceiverCall(p *engine.Proc, term uint64) error {
 	if err := a.checkTerm(term); err != nil {
 		return err
 	}
-	a.disk.heldPlus1 = 0
+	a.disk.receiverStoppedPlus1 = 0
 	return a.command(p, term, func(s *server) error {
 		if !s.replaying {
 			s.startReceiver()

@@ -137,7 +137,7 @@ func (a *agent) status() *tabletv1.FullStatus {
 // addServerStatus adds the status fields that require a responsive server.
 func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 	name, version := string(a.w.spec.Flavor), a.w.version()
-	st.ReignTerm = proto.Uint64(s.lastTerm())
+	st.PrimaryTerm = proto.Uint64(s.lastTerm())
 	st.Server.Flavor, st.Server.Version = &name, &version
 	st.Server.ServerId, st.Server.ServerUuid = new(s.id), proto.String(uuid(s.id))
 	st.Server.ReadOnly, st.Server.SuperReadOnly, st.Server.OfflineMode = proto.Bool(s.readOnly), proto.Bool(s.readOnly),
@@ -176,8 +176,8 @@ func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 		LastSqlErrno: new(s.applierErrno), LastSqlError: proto.String(""), Received: new(s.receivedText()),
 		Applied:      proto.String(s.position()),
 		AutoPosition: proto.Bool(true), HeartbeatPeriod: durationpb.New(heartbeat),
-		SilentFor: durationpb.New(a.w.Now() - r.lastEventAt),
-		Held:      proto.Bool(a.disk.receiverHeld(a.view.shard.GetTerm())),
+		SilentFor:   durationpb.New(a.w.Now() - r.lastEventAt),
+		KeptStopped: proto.Bool(a.disk.keepsReceiverStopped(a.view.shard.GetTerm())),
 	}
 	st.Lag = &tabletv1.LagStatus{SecondsBehind: proto.Uint64(0), HeartbeatLag: durationpb.New(0)}
 }

@@ -241,10 +241,10 @@ func (d *driver) perform(run workflow.Run) workflow.Outcome {
 	d.n.w.trigger(stepEnd(s.Name))
 	d.n.w.log("%s %s %s of %s: %v", d.n.Name, verb, s.Name, d.rec.GetId(), err)
 	if err != nil {
-		out.Err, out.Class = err.Error(), workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL
+		out.Err, out.Class = err.Error(), workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE
 		var permanent permanentError
 		if errors.As(err, &permanent) {
-			out.Class = workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS
+			out.Class = workflowv1.ErrorClass_ERROR_CLASS_PERMANENT
 		}
 		if s.NoReturn != "" && s.done != nil {
 			out.Happened = s.done(d)

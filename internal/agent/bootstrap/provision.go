@@ -151,7 +151,7 @@ func (p *Provisioner) CheckCanReplicate(ctx context.Context) error {
 	if !p.adopted {
 		return nil
 	}
-	r, err := p.db.Query(ctx, "SELECT @@GLOBAL.read_only, (SELECT COUNT(*) FROM "+SidecarDatabase+".reign)")
+	r, err := p.db.Query(ctx, "SELECT @@GLOBAL.read_only, (SELECT COUNT(*) FROM "+SidecarDatabase+".term_marker)")
 	if err == nil && writable(r.Text(0, 0)) && r.Text(0, 1) == "0" {
 		err = errors.New("the adopted server is writable but the shard already has another primary; adopt it into " +
 			"its own keyspace, or make it read-only")

@@ -57,7 +57,7 @@ func SidecarTables() []Table {
 			},
 		},
 		{ // term markers: the first transaction of each primary term
-			Name: "reign", Primary: []string{"term"},
+			Name: "term_marker", Primary: []string{"term"},
 			Columns: []Column{
 				{"term", "bigint unsigned NOT NULL"}, {"alias", "varbinary(128) NOT NULL"},
 				{"started_at", "datetime(6) NOT NULL"},

@@ -118,7 +118,7 @@ type record struct {
 	// Starts counts the failed attempts to start the server on the clone.
 	Starts int `json:"starts,omitempty"`
 	// NoOldData is set during a rollback if the server had no data before the clone.
-	NoOldData bool `json:"alone,omitempty"`
+	NoOldData bool `json:"no_old_data,omitempty"`
 }
 
 // Config configures a Cloner.

@@ -67,7 +67,7 @@ type Summary struct {
 // Open returns the store in a tablet's directory and lists its files. It creates nothing. It
 // removes incomplete binlog copies left by a crashed agent.
 func Open(dir string) *Store {
-	s := &Store{dir: filepath.Join(dir, "extra")}
+	s := &Store{dir: filepath.Join(dir, "errant")}
 	s.free = func() (int64, error) { return freeBytes(s.dir) }
 	s.removeIncomplete()
 	_, _ = s.Names() // Summary reports any error

@@ -230,7 +230,7 @@ func (s *Store) Pending() ([]string, error) {
 // originating server.
 type promotionRecord struct {
 	Term  uint64 `json:"term"`
-	GTIDs string `json:"has"`
+	GTIDs string `json:"gtids"`
 }
 
 // RecordPromotion stores the server's GTID state in a directory of copies as the baseline for their

@@ -104,14 +104,14 @@ func TestPreserveTailOnLowDiskSpace(t *testing.T) {
 func TestOpenRemovesIncompleteCopies(t *testing.T) {
 	dir := t.TempDir()
 	for _, name := range []string{"recovering-1.new", "recovering-2"} {
-		if err := os.MkdirAll(filepath.Join(dir, "extra", name), 0o700); err != nil {
+		if err := os.MkdirAll(filepath.Join(dir, "errant", name), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if dirs, err := Open(dir).Pending(); err != nil || len(dirs) != 1 {
 		t.Errorf("%v, %v", dirs, err)
 	}
-	if left, err := os.ReadDir(filepath.Join(dir, "extra")); err != nil || len(left) != 1 {
+	if left, err := os.ReadDir(filepath.Join(dir, "errant")); err != nil || len(left) != 1 {
 		t.Errorf("left: %v, %v", left, err)
 	}
 }

@@ -346,21 +346,21 @@ func (r *Reader) processes(ctx context.Context, g *statusBuilder) {
 func (r *Reader) sidecar(ctx context.Context, g *statusBuilder) {
 	// Younger ones are being committed.
 	const waiting = flavor.Sidecar + ".redo WHERE created_at < NOW(6) - INTERVAL 2 SECOND"
-	const query = "SELECT (SELECT MAX(term) FROM " + flavor.Sidecar + ".reign)," +
+	const query = "SELECT (SELECT MAX(term) FROM " + flavor.Sidecar + ".term_marker)," +
 		" (SELECT TIMESTAMPDIFF(MICROSECOND, ts, UTC_TIMESTAMP(6)) FROM " + flavor.Sidecar +
 		".heartbeat ORDER BY term DESC, ts DESC LIMIT 1)," +
 		" (SELECT COUNT(*) FROM " + waiting + ")," +
 		" (SELECT UNIX_TIMESTAMP(MIN(created_at)) FROM " + waiting + ")"
 	res, err := r.db.Query(ctx, query)
 	if err != nil {
-		for _, part := range []string{"reign_term", "lag.heartbeat_lag", "redo"} {
+		for _, part := range []string{"primary_term", "lag.heartbeat_lag", "redo"} {
 			g.unknown(part, err)
 		}
 		return
 	}
 	var term, undecided uint64
 	if _, err := fmt.Sscan(res.Text(0, 0), &term); err == nil {
-		g.out.ReignTerm = &term
+		g.out.PrimaryTerm = &term
 	}
 	var micros int64
 	if _, err := fmt.Sscan(res.Text(0, 1), &micros); err == nil {

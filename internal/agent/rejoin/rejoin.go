@@ -361,7 +361,7 @@ func (r *Rejoin) primaryHistory(ctx context.Context, p Primary) (out errant.Prim
 	addr := net.JoinHostPort(p.Host, strconv.FormatUint(uint64(p.Port), 10))
 	db := dba.Open(dba.Config{Network: "tcp", Addr: addr, User: r.cfg.DBA.User, Password: r.cfg.DBA.Secret()})
 	defer db.Close()
-	res, err := db.Query(ctx, "SELECT MAX(term) FROM "+flavor.Sidecar+".reign")
+	res, err := db.Query(ctx, "SELECT MAX(term) FROM "+flavor.Sidecar+".term_marker")
 	if err != nil {
 		return out, fmt.Errorf("read the term marker of %s: %w", p.Alias, err)
 	}

@@ -18,7 +18,7 @@ import (
 // and that listing the files refreshes the cache.
 func TestReport(t *testing.T) {
 	dir := t.TempDir()
-	files := filepath.Join(dir, "extra")
+	files := filepath.Join(dir, "errant")
 	if err := os.Mkdir(files, 0o700); err != nil {
 		t.Fatal(err)
 	}

@@ -42,7 +42,7 @@ func (r *Repl) checkNoGlobalLock(ctx context.Context) error {
 	if !r.fl.IsMariaDB() {
 		return nil
 	}
-	_, err := r.db.Query(ctx, "SELECT 1 FROM "+flavor.Sidecar+".reign LIMIT 0 FOR UPDATE NOWAIT")
+	_, err := r.db.Query(ctx, "SELECT 1 FROM "+flavor.Sidecar+".term_marker LIMIT 0 FOR UPDATE NOWAIT")
 	if errno.Is(err, errno.LockWaitTimeout) {
 		return fmt.Errorf("cannot start replication while a session holds a global read lock; end that session: %w",
 			ErrRefused)

@@ -62,7 +62,7 @@ func (r *Repl) IsPrimary(ctx context.Context, term uint64) (bool, error) {
 }
 
 func (r *Repl) lastTermMarker(ctx context.Context) (uint64, error) {
-	res, err := r.db.Query(ctx, "SELECT MAX(term) FROM "+flavor.Sidecar+".reign")
+	res, err := r.db.Query(ctx, "SELECT MAX(term) FROM "+flavor.Sidecar+".term_marker")
 	if err != nil {
 		return 0, fmt.Errorf("read the last term marker: %w", err)
 	}
@@ -240,7 +240,7 @@ func (r *Repl) writeTermMarker(ctx context.Context, promotion Promotion) error {
 		statements = append(statements, "SET GLOBAL super_read_only=OFF")
 	}
 	statements = append(statements,
-		fmt.Sprintf("REPLACE INTO %s.reign (term, alias, started_at) VALUES (%d, %s, UTC_TIMESTAMP(6))",
+		fmt.Sprintf("REPLACE INTO %s.term_marker (term, alias, started_at) VALUES (%d, %s, UTC_TIMESTAMP(6))",
 			flavor.Sidecar, promotion.Term, value.String(promotion.Alias)))
 	if err := r.db.Exec(ctx, statements...); err != nil {
 		return fmt.Errorf("write the term marker: %w", err)

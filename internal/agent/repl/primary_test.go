@@ -95,7 +95,7 @@ func TestTermMarkerDeleted(t *testing.T) {
 		s := newPrimary(t, flavorKind, true)
 		results := startBlockedCommits(t, s, 1)
 		err := s.db.Session(t.Context(), func(c *dba.Conn) error {
-			return c.Exec(t.Context(), s.fl.NoBinlog(), "DELETE FROM _pelorus.reign")
+			return c.Exec(t.Context(), s.fl.NoBinlog(), "DELETE FROM _pelorus.term_marker")
 		})
 		if err != nil {
 			t.Fatal(err)

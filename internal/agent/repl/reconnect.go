@@ -93,7 +93,7 @@ func NewReconnector(dba credentials.Login, operate Operate, log *slog.Logger) *R
 func (c *Reconnector) Observe(p *tabletv1.ReplicationStatus) {
 	silent := p.GetReceiver() == "Yes" && p.GetSilentFor().AsDuration() >= max(receiverIdleTimeout,
 		maxMissedHeartbeats*p.GetHeartbeatPeriod().AsDuration())
-	if p.GetHeld() || !silent && !awaitingRetry(p.GetReceiver(), p.GetLastIoErrno(), p.GetLastIoError()) ||
+	if p.GetKeptStopped() || !silent && !awaitingRetry(p.GetReceiver(), p.GetLastIoErrno(), p.GetLastIoError()) ||
 		p.SourceHost == nil || p.SourcePort == nil {
 		return
 	}

@@ -126,7 +126,7 @@ func TestReconnector(t *testing.T) {
 			s := status()
 			reconnector.Observe(&tabletv1.ReplicationStatus{
 				SourceHost: s.SourceHost, SourcePort: s.SourcePort, Receiver: s.Receiver, LastIoErrno: s.LastIOErrno,
-				LastIoError: s.LastIOError, Held: proto.Bool(false),
+				LastIoError: s.LastIOError, KeptStopped: proto.Bool(false),
 			})
 			return *s.Receiver == "Yes"
 		})

@@ -303,7 +303,7 @@ func (r *Repl) recoverBeforeConnecting(ctx context.Context, src Source) error {
 	if err != nil {
 		return err
 	}
-	mayDiscard := !src.HoldReceiver && !src.Temporary
+	mayDiscard := !src.KeepReceiverStopped && !src.Temporary
 	// After a failover, replayed transactions that the new primary lacks would be errant.
 	superseded := mayDiscard && configured && rs.Received == nil &&
 		(text(rs.SourceHost) != src.Host || num(rs.SourcePort) != src.Port) && r.sourceBeganTerm(ctx, src)

@@ -68,8 +68,8 @@ type Source struct {
 	Term uint64
 	// Acks is true if this replica sends semi-sync ACKs.
 	Acks bool
-	// HoldReceiver leaves a stopped receiver stopped.
-	HoldReceiver bool
+	// KeepReceiverStopped leaves a stopped receiver stopped.
+	KeepReceiverStopped bool
 	// Temporary is true if the source is not the shard's primary. The primary may hold the only
 	// other copy of transactions that this replica acknowledged, so no received transaction is
 	// discarded.
@@ -208,7 +208,7 @@ func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err
 	if err != nil {
 		return changed, err
 	}
-	if !toggled && !src.Acks && !src.HoldReceiver { // an earlier change may not have taken effect
+	if !toggled && !src.Acks && !src.KeepReceiverStopped { // an earlier change may not have taken effect
 		link, err := r.readReceiverState(ctx)
 		if err != nil {
 			return changed, err
@@ -222,7 +222,7 @@ func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err
 		return changed, err
 	}
 	reconfigured, err := r.connect(ctx, src, toggled)
-	if r.hasBrokenMetadata(err) && !src.HoldReceiver && !src.Temporary {
+	if r.hasBrokenMetadata(err) && !src.KeepReceiverStopped && !src.Temporary {
 		reconfigured, err = r.resetMetadata(ctx, src, err)
 	}
 	if err != nil {
@@ -233,7 +233,7 @@ func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err
 			return true, fmt.Errorf("allow client connections: %w", err)
 		}
 	}
-	if src.Acks && !src.HoldReceiver && !changed && !toggled && !reconfigured {
+	if src.Acks && !src.KeepReceiverStopped && !changed && !toggled && !reconfigured {
 		return r.restoreAcks(ctx)
 	}
 	return changed || toggled || reconfigured, nil
@@ -270,7 +270,7 @@ func (r *Repl) connect(ctx context.Context, src Source, restartReceiver bool) (c
 			return false, err
 		}
 		statements = []string{r.fl.RepointReceiver(target)}
-		if !src.HoldReceiver {
+		if !src.KeepReceiverStopped {
 			statements = append(statements, r.fl.StartReceiver())
 		}
 	} else {
@@ -278,7 +278,7 @@ func (r *Repl) connect(ctx context.Context, src Source, restartReceiver bool) (c
 			return false, err
 		}
 		statements = []string{r.fl.ChangeSource(target), r.fl.StartReplication()}
-		if src.HoldReceiver {
+		if src.KeepReceiverStopped {
 			statements[1] = r.fl.StartApplier()
 		}
 	}
@@ -342,7 +342,7 @@ func (r *Repl) ensureThreadsRunning(
 ) (changed bool, err error) {
 	receiver, applier := text(rs.Receiver) == "No", text(rs.Applier) == "No"
 	keepsRelayLog := r.fl.Has(flavor.KeepsRelayLog) || !applier || text(rs.Receiver) != "No"
-	if src.HoldReceiver {
+	if src.KeepReceiverStopped {
 		receiver, restartReceiver = false, false
 	}
 	stopReceiver := false
@@ -360,7 +360,7 @@ func (r *Repl) ensureThreadsRunning(
 		statements = append(statements, r.fl.StartReceiver())
 	}
 	start := applier && !stopReceiver && !flavor.SkipsOnRestart(num(rs.LastSQLErrno)) &&
-		!(src.HoldReceiver && r.startDiscardsRelayLog(rs))
+		!(src.KeepReceiverStopped && r.startDiscardsRelayLog(rs))
 	failing := receiver && num(rs.LastIOErrno) != 0 || applier && num(rs.LastSQLErrno) != 0
 	if (receiver && !r.blockedByPurge(rs) || start) && (!failing || r.allowThreadRetry()) {
 		if receiver {
@@ -379,7 +379,7 @@ func (r *Repl) ensureThreadsRunning(
 							"transactions: %w", err)
 			}
 		}
-		if err := r.persistReceived(rs, keepsRelayLog, src.HoldReceiver); err != nil {
+		if err := r.persistReceived(rs, keepsRelayLog, src.KeepReceiverStopped); err != nil {
 			return false, err
 		}
 	}
@@ -446,7 +446,7 @@ func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus,
 	}
 	rs, _, err := r.status(ctx)
 	if err == nil {
-		err = r.persistReceived(rs, false, src.HoldReceiver)
+		err = r.persistReceived(rs, false, src.KeepReceiverStopped)
 	}
 	if err != nil {
 		return err

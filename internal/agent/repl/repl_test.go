@@ -207,7 +207,7 @@ func TestReplicateFrom(t *testing.T) {
 		if _, _, err := r.rp.WaitPosition(ctx, "rubbish", time.Second); !errors.Is(err, repl.ErrInvalid) {
 			t.Errorf("rubbish: %v", err)
 		}
-		holdReceiver(t, p, r)
+		keepReceiverStopped(t, p, r)
 		swapRoles(t, p, r)
 	})
 }
@@ -464,7 +464,7 @@ func positionVariable(flavorKind string) string {
 	return "gtid_executed"
 }
 
-func holdReceiver(t *testing.T, p, r *testServer) {
+func keepReceiverStopped(t *testing.T, p, r *testServer) {
 	t.Helper()
 	ctx := t.Context()
 	got, err := r.rp.StopReceiver(ctx)
@@ -472,7 +472,7 @@ func holdReceiver(t *testing.T, p, r *testServer) {
 		t.Fatalf("stop the receiver: %+v, %v", got, err)
 	}
 	held := p.source()
-	held.HoldReceiver = true
+	held.KeepReceiverStopped = true
 	if changed, err := r.rp.ReplicateFrom(ctx, held); err != nil || changed {
 		t.Fatalf("a held receiver was started: %v, %v", changed, err)
 	}

@@ -204,7 +204,7 @@ func (r *Repl) detectRestart(ctx context.Context, rs flavor.ReplicaStatus) error
 // left that position unknown, it uses the primary's current position as an upper bound.
 func (r *Repl) UpdateRequiredPosition(ctx context.Context, src Source) error {
 	stored, term := r.requiredPosition()
-	if _, recovered := r.relayRecoveryState(); stored == "" || src.HoldReceiver || !recovered {
+	if _, recovered := r.relayRecoveryState(); stored == "" || src.KeepReceiverStopped || !recovered {
 		return nil
 	}
 	// The marker of a later term follows all surviving transactions of earlier terms.

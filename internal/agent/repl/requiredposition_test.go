@@ -84,7 +84,7 @@ func TestRequiredPositionLifecycle(t *testing.T) {
 		t.Fatal(err)
 	}
 	held := p.source()
-	held.HoldReceiver = true
+	held.KeepReceiverStopped = true
 	for range 2 {
 		if got, err := r.rp.StopReceiver(ctx); err != nil || got.Received == nil || *got.Received != has {
 			t.Fatalf("StopReceiver returned %+v, %v; want received %s", got, err, has)

@@ -62,7 +62,7 @@ func (r *Repl) ensureSafeServerID(ctx context.Context, src Source) error {
 	case configured && (text(rs.Receiver) != "No" || r.fl.IsMariaDB() && rs.Received != nil):
 		// A previous agent already started the receiver.
 	case last >= src.Term: // it has all earlier terms, including its own
-	case src.HoldReceiver:
+	case src.KeepReceiverStopped:
 		return nil
 	default:
 		if err := r.renumberIfNeeded(ctx, src, rs, configured); err != nil {

@@ -36,7 +36,7 @@ func (r *Repl) secure(
 	if target.TLS, target.CAFile, err = r.security.SourceTLS(ctx, addr); err != nil {
 		return false, err
 	}
-	if !target.TLS || rs.TLS && rs.VerifiedCA == target.CAFile || !hasSource(rs, src) || src.HoldReceiver ||
+	if !target.TLS || rs.TLS && rs.VerifiedCA == target.CAFile || !hasSource(rs, src) || src.KeepReceiverStopped ||
 		src.Temporary {
 		return false, nil
 	}

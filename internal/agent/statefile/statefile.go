@@ -21,7 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/filelock"
 )
 
-// State is the agent's persistent state. A demotion, a receiver hold and a revocation each apply to
+// State is the agent's persistent state. A demotion, a stopped receiver and a revocation each apply to
 // one term and are obsolete once a newer term exists.
 type State struct {
 	// Term is the newest term that the agent has seen.
@@ -31,22 +31,22 @@ type State struct {
 	Primary string `json:"primary,omitempty"`
 	// DemotedTerm is the term in which this tablet was demoted.
 	DemotedTerm uint64 `json:"demoted_term,omitempty"`
-	// HeldPlus1 is one more than the term in which the receiver must stay stopped, or 0 for none.
+	// ReceiverStoppedPlus1 is one more than the term in which the receiver must stay stopped, or 0 for none.
 	// The offset is needed because 0 is a valid term.
-	HeldPlus1 uint64 `json:"held_plus_1,omitempty"`
+	ReceiverStoppedPlus1 uint64 `json:"receiver_stopped_plus_1,omitempty"`
 	// RevokedTerm is the highest term that this tablet has helped to end. The tablet refuses lease
 	// grants for it unless the reparent is known to be abandoned.
 	RevokedTerm uint64 `json:"revoked_term,omitempty"`
 	// RequiredPosition is the position that the server received and may have lost, in the format of
 	// package repl. RequiredPositionTerm is the highest known term when it was recorded.
-	RequiredPosition     string `json:"debt,omitempty"`
-	RequiredPositionTerm uint64 `json:"debt_term,omitempty"`
+	RequiredPosition     string `json:"required_position,omitempty"`
+	RequiredPositionTerm uint64 `json:"required_position_term,omitempty"`
 	// DataLost is true if the required position results from the loss of the whole data directory.
 	// It is cleared with that position.
-	DataLost bool `json:"emptied,omitempty"`
+	DataLost bool `json:"data_lost,omitempty"`
 	// ServerStartTime is the last observed start time of an adopted server, by the server's clock.
 	// For a managed MariaDB server it identifies the last process whose relay log was recovered.
-	ServerStartTime string `json:"start,omitempty"`
+	ServerStartTime string `json:"server_start_time,omitempty"`
 	// BootID identifies the boot of the host in which the server last ran. RelayLogSynced is true
 	// if it ran with sync_relay_log=1.
 	BootID         string `json:"boot_id,omitempty"`
@@ -85,14 +85,16 @@ func (s *State) ObserveTerm(term uint64, primary string) {
 // Demoted reports whether the tablet was demoted in term or a later one.
 func (s State) Demoted(term uint64) bool { return s.DemotedTerm != 0 && s.DemotedTerm >= term }
 
-// ReceiverHeld reports whether the receiver must stay stopped in term.
-func (s State) ReceiverHeld(term uint64) bool { return s.HeldPlus1 != 0 && s.HeldPlus1 > term }
+// KeepsReceiverStopped reports whether the receiver must stay stopped in term.
+func (s State) KeepsReceiverStopped(term uint64) bool {
+	return s.ReceiverStoppedPlus1 != 0 && s.ReceiverStoppedPlus1 > term
+}
 
-// ReleaseReceiver allows the receiver to run in term. A hold from an older term has no effect and
+// ReleaseReceiver allows the receiver to run in term. A stop from an older term has no effect and
 // is left as it is.
 func (s *State) ReleaseReceiver(term uint64) {
-	if s.ReceiverHeld(term) {
-		s.HeldPlus1 = 0
+	if s.KeepsReceiverStopped(term) {
+		s.ReceiverStoppedPlus1 = 0
 	}
 }
 
@@ -269,9 +271,9 @@ func (m *Store) SetServerStartTime(at string) error {
 	return m.Update(func(s *State) { s.ServerStartTime = at })
 }
 
-// Resume clears the demotion, the receiver hold and the revoked term by calling UndoRevoke.
+// Resume clears the demotion, the stopped receiver and the revoked term by calling UndoRevoke.
 func (m *Store) Resume(revocations uint64) error {
-	return m.UndoRevoke(revocations, func(s *State) { s.HeldPlus1, s.DemotedTerm, s.RevokedTerm = 0, 0, 0 })
+	return m.UndoRevoke(revocations, func(s *State) { s.ReceiverStoppedPlus1, s.DemotedTerm, s.RevokedTerm = 0, 0, 0 })
 }
 
 // Update applies edit and writes the result to disk before it takes effect. edit may be called more

@@ -13,16 +13,16 @@ func TestState(t *testing.T) {
 	if s, err := load(dir); err != nil || s != (State{}) {
 		t.Fatalf("a new tablet: %+v, %v", s, err)
 	}
-	want := State{Term: 7, DemotedTerm: 7, HeldPlus1: 8, RevokedTerm: 7, Stopped: true}
+	want := State{Term: 7, DemotedTerm: 7, ReceiverStoppedPlus1: 8, RevokedTerm: 7, Stopped: true}
 	if err := want.save(dir); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := load(dir); err != nil || got != want {
 		t.Fatalf("got %+v, %v", got, err)
 	}
-	if !want.Demoted(7) || want.Demoted(8) || !want.ReceiverHeld(7) || want.ReceiverHeld(8) || (State{}).Demoted(0) ||
-		(State{}).ReceiverHeld(0) {
-		t.Error("a demotion or receiver hold must apply in its term and not in later ones")
+	if !want.Demoted(7) || want.Demoted(8) || !want.KeepsReceiverStopped(7) || want.KeepsReceiverStopped(8) || (State{}).Demoted(0) ||
+		(State{}).KeepsReceiverStopped(0) {
+		t.Error("a demotion or stopped receiver must apply in its term and not in later ones")
 	}
 }
 
@@ -72,7 +72,7 @@ func TestResume(t *testing.T) {
 	if n, last := m.Revocations(); n != 0 || last.IsZero() {
 		t.Errorf("at the start: %d revocations, the last at %v", n, last)
 	}
-	ended := State{Term: 3, HeldPlus1: 4, RevokedTerm: 3}
+	ended := State{Term: 3, ReceiverStoppedPlus1: 4, RevokedTerm: 3}
 	if err := m.Revoke(func(s *State) { *s = ended }); err != nil {
 		t.Fatal(err)
 	}

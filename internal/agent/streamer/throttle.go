@@ -177,7 +177,7 @@ func (p *throttler) workflowIdle(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, lagCheckTimeout)
 	defer cancel()
 	w, _, err := p.cfg.Topo.Workflow(ctx, p.movement.GetWorkflow())
-	return err == nil && w.GetState() == workflowv1.State_STATE_RESTING
+	return err == nil && w.GetState() == workflowv1.State_STATE_IDLE
 }
 
 // waitForReplicas waits while a replica of a target exceeds maxReplicaLag and mayWait returns true.

@@ -83,7 +83,7 @@ func (r *Resolver) collectDecisions(ctx context.Context) error {
 		deleted++
 	}
 	if deleted > 0 {
-		r.cfg.Log.Info("decisions_forgotten", "count", deleted)
+		r.cfg.Log.Info("decisions_purged", "count", deleted)
 	}
 	return nil
 }

@@ -101,7 +101,7 @@ func (r *Resolver) finishJob(j *job, v redo.Decision, err error, canceled bool) 
 	}
 	r.mu.Unlock()
 	log := r.cfg.Log.With("txn", id, "shard", j.header.participant, "coordinator", j.header.coordinator,
-		"verdict", string(v))
+		"decision", string(v))
 	switch {
 	case err == nil && v != "":
 		r.metrics.finished(v)
@@ -218,7 +218,7 @@ func (j *job) lock(ctx context.Context) (*client.Conn, []redo.Statement, error) 
 			return c, statements, nil
 		}
 		if errors.Is(err, errBusy) && j.header.overdue(j.r.cfg.Timings) {
-			j.r.cfg.Log.Warn("txn_given_up", "txn", j.header.txnID, "age", j.header.age.Round(time.Millisecond),
+			j.r.cfg.Log.Warn("txn_connection_killed", "txn", j.header.txnID, "age", j.header.age.Round(time.Millisecond),
 				"conn", j.header.connID)
 			err = errors.Join(err, j.killHolder(ctx))
 		}

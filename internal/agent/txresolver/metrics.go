@@ -21,7 +21,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Namespace: namespace, Subsystem: subsystem, Name: "resolved_total",
 			Help: "Cross-shard transactions resolved by recovery on this server, by commit decision.",
 		},
-			[]string{"verdict"}),
+			[]string{"decision"}),
 		failures: prometheus.NewCounter(prometheus.CounterOpts{
 			Namespace: namespace, Subsystem: subsystem, Name: "failures_total",
 			Help: "Failed attempts to resolve a cross-shard transaction.",

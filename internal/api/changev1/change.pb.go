@@ -127,7 +127,7 @@ type ReadChangesResponse struct {
 	// replaced it.
 	Successor *ShardPosition `protobuf:"bytes,3,opt,name=successor" json:"successor,omitempty"`
 	// snapshot is the progress at position. It is present in every response if the request has a
-	// snapshot, unless the agent is too old to deliver one.
+	// snapshot.
 	Snapshot      *Snapshot `protobuf:"bytes,4,opt,name=snapshot" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -558,8 +558,7 @@ type Column struct {
 	// numbers, temporal values and JSON, which are ASCII or UTF-8.
 	Charset *string `protobuf:"bytes,2,opt,name=charset" json:"charset,omitempty"`
 	// type is "integer", "decimal", "float", "double", "bit(N)", "date", "time", "datetime",
-	// "timestamp", "json", "geometry", "vector", "binary" or "text". Release 0.2.0 sends neither it
-	// nor the fields below.
+	// "timestamp", "json", "geometry", "vector", "binary" or "text".
 	Type     *string `protobuf:"bytes,3,opt,name=type" json:"type,omitempty"`
 	Nullable *bool   `protobuf:"varint,4,opt,name=nullable" json:"nullable,omitempty"`
 	// key is true for the columns that identify a row on its shard: those of the primary key, or else

@@ -202,7 +202,7 @@ type GetStatusResponse struct {
 	Workflows []*workflowv1.Workflow `protobuf:"bytes,11,rep,name=workflows" json:"workflows,omitempty"`
 	// workflows_unknown explains why the workflows could not be checked.
 	WorkflowsUnknown *string `protobuf:"bytes,12,opt,name=workflows_unknown,json=workflowsUnknown" json:"workflows_unknown,omitempty"`
-	// gateways lists the registered gateways. Those of release 0.2.0 and earlier do not register.
+	// gateways lists the registered gateways.
 	Gateways []*GatewayStatus `protobuf:"bytes,20,rep,name=gateways" json:"gateways,omitempty"`
 	// gateways_unknown explains why the gateways could not be listed.
 	GatewaysUnknown *string `protobuf:"bytes,21,opt,name=gateways_unknown,json=gatewaysUnknown" json:"gateways_unknown,omitempty"`
@@ -775,7 +775,7 @@ type Finding struct {
 	// scope is the affected object: "cluster", KEYSPACE, KEYSPACE/SHARD or a tablet alias.
 	Scope         *string `protobuf:"bytes,3,opt,name=scope" json:"scope,omitempty"`
 	Message       *string `protobuf:"bytes,4,opt,name=message" json:"message,omitempty"`
-	Cure          *string `protobuf:"bytes,5,opt,name=cure" json:"cure,omitempty"`
+	Hint          *string `protobuf:"bytes,5,opt,name=hint" json:"hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -838,9 +838,9 @@ func (x *Finding) GetMessage() string {
 	return ""
 }
 
-func (x *Finding) GetCure() string {
-	if x != nil && x.Cure != nil {
-		return *x.Cure
+func (x *Finding) GetHint() string {
+	if x != nil && x.Hint != nil {
+		return *x.Hint
 	}
 	return ""
 }
@@ -6773,7 +6773,7 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x04code\x18\x02 \x01(\tR\x04code\x12\x14\n" +
 	"\x05scope\x18\x03 \x01(\tR\x05scope\x12\x18\n" +
 	"\amessage\x18\x04 \x01(\tR\amessage\x12\x12\n" +
-	"\x04cure\x18\x05 \x01(\tR\x04cure\"-\n" +
+	"\x04hint\x18\x05 \x01(\tR\x04hint\"-\n" +
 	"\x11GetVersionRequest\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\bR\acluster\"\xc2\x01\n" +
 	"\x12GetVersionResponse\x12'\n" +

@@ -99,7 +99,7 @@ func (DigestOrder) EnumDescriptor() ([]byte, []int) {
 }
 
 // GatewayCoverage says which gateways contributed to a response. If missing is not empty, the
-// figures are too low. Gateways of release 0.2.0 do not register, so they appear in neither list.
+// figures are too low.
 type GatewayCoverage struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Answered      []string               `protobuf:"bytes,1,rep,name=answered" json:"answered,omitempty"`

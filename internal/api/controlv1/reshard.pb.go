@@ -38,7 +38,7 @@ type WatchChangesRequest struct {
 	// key_range has the syntax of a shard name; absent means all rows.
 	KeyRange *string `protobuf:"bytes,4,opt,name=key_range,json=keyRange" json:"key_range,omitempty"`
 	// snapshot also delivers the existing rows. It has no effect with a cursor, which has the progress
-	// of the snapshot. Release 0.2.0 ignores it, so check that the response has snapshot_running.
+	// of the snapshot.
 	Snapshot *bool `protobuf:"varint,5,opt,name=snapshot" json:"snapshot,omitempty"`
 	// require_keys refuses a selection of columns that lacks a key column or a sharding column. A
 	// snapshot implies it.

@@ -800,7 +800,7 @@ type FullStatus struct {
 	Alias    *string                `protobuf:"bytes,1,opt,name=alias" json:"alias,omitempty"`
 	Keyspace *string                `protobuf:"bytes,2,opt,name=keyspace" json:"keyspace,omitempty"`
 	Shard    *string                `protobuf:"bytes,3,opt,name=shard" json:"shard,omitempty"`
-	// agent_version is the agent's release, such as "0.1.0".
+	// agent_version is the agent's release, such as "0.3.0".
 	AgentVersion   *string                `protobuf:"bytes,4,opt,name=agent_version,json=agentVersion" json:"agent_version,omitempty"`
 	Capabilities   *Capabilities          `protobuf:"bytes,5,opt,name=capabilities" json:"capabilities,omitempty"`
 	AgentStartedAt *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=agent_started_at,json=agentStartedAt" json:"agent_started_at,omitempty"`
@@ -810,10 +810,10 @@ type FullStatus struct {
 	// that the agent considers itself to have.
 	TopoType *topov1.TabletType `protobuf:"varint,8,opt,name=topo_type,json=topoType,enum=pelorus.topo.v1.TabletType" json:"topo_type,omitempty"`
 	OwnType  *topov1.TabletType `protobuf:"varint,9,opt,name=own_type,json=ownType,enum=pelorus.topo.v1.TabletType" json:"own_type,omitempty"`
-	// term is the newest term that the agent has seen. reign_term is the primary term in the last row
-	// of _pelorus.reign.
+	// term is the newest term that the agent has seen. primary_term is the primary term in the last row
+	// of _pelorus.term_marker.
 	Term        *uint64            `protobuf:"varint,10,opt,name=term" json:"term,omitempty"`
-	ReignTerm   *uint64            `protobuf:"varint,11,opt,name=reign_term,json=reignTerm" json:"reign_term,omitempty"`
+	PrimaryTerm *uint64            `protobuf:"varint,11,opt,name=primary_term,json=primaryTerm" json:"primary_term,omitempty"`
 	Server      *ServerStatus      `protobuf:"bytes,12,opt,name=server" json:"server,omitempty"`
 	Replication *ReplicationStatus `protobuf:"bytes,13,opt,name=replication" json:"replication,omitempty"`
 	SemiSync    *SemiSyncStatus    `protobuf:"bytes,14,opt,name=semi_sync,json=semiSync" json:"semi_sync,omitempty"`
@@ -961,9 +961,9 @@ func (x *FullStatus) GetTerm() uint64 {
 	return 0
 }
 
-func (x *FullStatus) GetReignTerm() uint64 {
-	if x != nil && x.ReignTerm != nil {
-		return *x.ReignTerm
+func (x *FullStatus) GetPrimaryTerm() uint64 {
+	if x != nil && x.PrimaryTerm != nil {
+		return *x.PrimaryTerm
 	}
 	return 0
 }
@@ -2448,7 +2448,7 @@ type ServerStatus struct {
 	// this history. A position holds only the newest GTID, which does not reveal what an earlier
 	// primary wrote.
 	BinlogState *string `protobuf:"bytes,40,opt,name=binlog_state,json=binlogState" json:"binlog_state,omitempty"`
-	// stall is the verdict of the agent's watchdog. Agents with the capability watchdog_1 report it.
+	// stall is the verdict of the agent's watchdog.
 	Stall         *Stall `protobuf:"varint,55,opt,name=stall,enum=pelorus.tablet.v1.Stall" json:"stall,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2698,8 +2698,8 @@ type ReplicationStatus struct {
 	// silent_for is the time since the receiver last got a transaction or heartbeat, by the replica's
 	// clock.
 	SilentFor *durationpb.Duration `protobuf:"bytes,18,opt,name=silent_for,json=silentFor" json:"silent_for,omitempty"`
-	// held is true if the agent keeps the receiver stopped on request.
-	Held *bool `protobuf:"varint,19,opt,name=held" json:"held,omitempty"`
+	// kept_stopped is true if the agent keeps the receiver stopped on request.
+	KeptStopped *bool `protobuf:"varint,19,opt,name=kept_stopped,json=keptStopped" json:"kept_stopped,omitempty"`
 	// delay is the configured replication delay (SOURCE_DELAY or MASTER_DELAY), or 0.
 	Delay *durationpb.Duration `protobuf:"bytes,20,opt,name=delay" json:"delay,omitempty"`
 	// required_position is the required position: an upper bound on the transactions that the server received and
@@ -2872,9 +2872,9 @@ func (x *ReplicationStatus) GetSilentFor() *durationpb.Duration {
 	return nil
 }
 
-func (x *ReplicationStatus) GetHeld() bool {
-	if x != nil && x.Held != nil {
-		return *x.Held
+func (x *ReplicationStatus) GetKeptStopped() bool {
+	if x != nil && x.KeptStopped != nil {
+		return *x.KeptStopped
 	}
 	return false
 }
@@ -3430,7 +3430,7 @@ type PromoteResponse struct {
 	// server was already writable.
 	Position *string `protobuf:"bytes,1,opt,name=position" json:"position,omitempty"`
 	// open is true if the server accepts application writes in this term and its leadership is
-	// confirmed. Agents of release 0.1 do not set it.
+	// confirmed.
 	Open          *bool `protobuf:"varint,2,opt,name=open" json:"open,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3851,8 +3851,7 @@ type StopReceiverResponse struct {
 	// required_position is the required position in that case: an upper bound on the missing transactions. It is
 	// absent if unknown.
 	RequiredPosition *string `protobuf:"bytes,3,opt,name=required_position,json=requiredPosition" json:"required_position,omitempty"`
-	// incomplete is true if received is absent because of such a loss. Older agents do not set it,
-	// and they detect a loss only on MariaDB.
+	// incomplete is true if received is absent because of such a loss.
 	Incomplete *bool `protobuf:"varint,4,opt,name=incomplete" json:"incomplete,omitempty"`
 	// confirmed_for is the remaining time of this tablet's earlier lease grant for the term that this
 	// call revokes, or zero if there is none. The tablet gives no further grants for that term.
@@ -4206,14 +4205,14 @@ func (x *FenceServerRequest) GetGracePeriod() *durationpb.Duration {
 }
 
 // FenceServerResponse is also attached as an error detail if FenceServer fails partway. It is then
-// unknown whether clients were disconnected, and was_open reports the earlier state.
+// unknown whether clients were disconnected, and was_writable reports the earlier state.
 type FenceServerResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// read_only is true if the server is now read-only. If false, commits waiting for a semi-sync ACK
 	// are blocking the change. Their clients were still disconnected, and none received OK.
 	ReadOnly *bool `protobuf:"varint,1,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
-	// was_open is true if clients could write to the server before the call.
-	WasOpen       *bool `protobuf:"varint,2,opt,name=was_open,json=wasOpen" json:"was_open,omitempty"`
+	// was_writable is true if clients could write to the server before the call.
+	WasWritable   *bool `protobuf:"varint,2,opt,name=was_writable,json=wasWritable" json:"was_writable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4255,9 +4254,9 @@ func (x *FenceServerResponse) GetReadOnly() bool {
 	return false
 }
 
-func (x *FenceServerResponse) GetWasOpen() bool {
-	if x != nil && x.WasOpen != nil {
-		return *x.WasOpen
+func (x *FenceServerResponse) GetWasWritable() bool {
+	if x != nil && x.WasWritable != nil {
+		return *x.WasWritable
 	}
 	return false
 }
@@ -4880,7 +4879,7 @@ func (x *Value) GetText() []byte {
 type GetSchemaRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Tables []string               `protobuf:"bytes,1,rep,name=tables" json:"tables,omitempty"`
-	// sizes_only omits the definitions of the tables. Release 0.2.0 ignores it.
+	// sizes_only omits the definitions of the tables.
 	SizesOnly     *bool `protobuf:"varint,90,opt,name=sizes_only,json=sizesOnly" json:"sizes_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6068,7 +6067,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x14\n" +
 	"\x12WatchStatusRequest\"L\n" +
 	"\x13WatchStatusResponse\x125\n" +
-	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x97\x0e\n" +
+	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x9b\x0e\n" +
 	"\n" +
 	"FullStatus\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x1a\n" +
@@ -6081,9 +6080,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\ttopo_type\x18\b \x01(\x0e2\x1b.pelorus.topo.v1.TabletTypeR\btopoType\x126\n" +
 	"\bown_type\x18\t \x01(\x0e2\x1b.pelorus.topo.v1.TabletTypeR\aownType\x12\x12\n" +
 	"\x04term\x18\n" +
-	" \x01(\x04R\x04term\x12\x1d\n" +
-	"\n" +
-	"reign_term\x18\v \x01(\x04R\treignTerm\x127\n" +
+	" \x01(\x04R\x04term\x12!\n" +
+	"\fprimary_term\x18\v \x01(\x04R\vprimaryTerm\x127\n" +
 	"\x06server\x18\f \x01(\v2\x1f.pelorus.tablet.v1.ServerStatusR\x06server\x12F\n" +
 	"\vreplication\x18\r \x01(\v2$.pelorus.tablet.v1.ReplicationStatusR\vreplication\x12>\n" +
 	"\tsemi_sync\x18\x0e \x01(\v2!.pelorus.tablet.v1.SemiSyncStatusR\bsemiSync\x12G\n" +
@@ -6248,7 +6246,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x10disk_blocked_for\x18\x18 \x01(\v2\x19.google.protobuf.DurationR\x0ediskBlockedFor\x12G\n" +
 	"\x12commit_blocked_for\x18\x19 \x01(\v2\x19.google.protobuf.DurationR\x10commitBlockedFor\x12!\n" +
 	"\fbinlog_state\x18( \x01(\tR\vbinlogState\x12.\n" +
-	"\x05stall\x187 \x01(\x0e2\x18.pelorus.tablet.v1.StallR\x05stall\"\x85\a\n" +
+	"\x05stall\x187 \x01(\x0e2\x18.pelorus.tablet.v1.StallR\x05stall\"\x94\a\n" +
 	"\x11ReplicationStatus\x12\x1e\n" +
 	"\n" +
 	"configured\x18\x01 \x01(\bR\n" +
@@ -6276,8 +6274,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x11last_heartbeat_at\x18\x10 \x01(\v2\x1a.google.protobuf.TimestampR\x0flastHeartbeatAt\x12D\n" +
 	"\x10heartbeat_period\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\x0fheartbeatPeriod\x128\n" +
 	"\n" +
-	"silent_for\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\tsilentFor\x12\x12\n" +
-	"\x04held\x18\x13 \x01(\bR\x04held\x12/\n" +
+	"silent_for\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\tsilentFor\x12!\n" +
+	"\fkept_stopped\x18\x13 \x01(\bR\vkeptStopped\x12/\n" +
 	"\x05delay\x18\x14 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x12+\n" +
 	"\x11required_position\x18\x15 \x01(\tR\x10requiredPosition\x12'\n" +
 	"\x0fapplier_blocked\x18\x16 \x01(\bR\x0eapplierBlocked\x12\x1b\n" +
@@ -6371,10 +6369,10 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x12FenceServerRequest\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x14\n" +
 	"\x05alias\x18\x02 \x01(\tR\x05alias\x12<\n" +
-	"\fgrace_period\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vgracePeriod\"M\n" +
+	"\fgrace_period\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vgracePeriod\"U\n" +
 	"\x13FenceServerResponse\x12\x1b\n" +
-	"\tread_only\x18\x01 \x01(\bR\breadOnly\x12\x19\n" +
-	"\bwas_open\x18\x02 \x01(\bR\awasOpen\"Z\n" +
+	"\tread_only\x18\x01 \x01(\bR\breadOnly\x12!\n" +
+	"\fwas_writable\x18\x02 \x01(\bR\vwasWritable\"Z\n" +
 	"\x12SetSemiSyncRequest\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\bR\x06source\x12\x18\n" +

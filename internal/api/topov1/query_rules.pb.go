@@ -72,7 +72,7 @@ func (x *QueryRules) GetRules() []*QueryRule {
 
 // QueryRule changes how gateways run the statements that it matches. A statement must match every
 // condition that is set. A rule needs digest or user, and at least one action. All matching rules
-// apply; the shortest timeout wins. Gateways of release 0.2.0 ignore rules. No rule applies to
+// apply; the shortest timeout wins. No rule applies to
 // COMMIT, ROLLBACK, UNLOCK TABLES, KILL or SHOW PELORUS.
 type QueryRule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`

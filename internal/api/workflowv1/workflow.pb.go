@@ -44,7 +44,7 @@ const (
 	// The workflow needs manual intervention, described in waiting_for.
 	State_STATE_WAITING State = 5
 	// The workflow is idle: its last operation has ended and no other has been requested.
-	State_STATE_RESTING State = 6
+	State_STATE_IDLE State = 6
 	// The following four states are final. STATE_CANCELLED and STATE_FAILED mean that the workflow
 	// was rolled back, on request or after an error. STATE_DECLINED means that it never started, and
 	// the evidence gives the reason.
@@ -63,7 +63,7 @@ var (
 		3:  "STATE_UNDOING",
 		4:  "STATE_PAUSED",
 		5:  "STATE_WAITING",
-		6:  "STATE_RESTING",
+		6:  "STATE_IDLE",
 		7:  "STATE_DONE",
 		8:  "STATE_CANCELLED",
 		9:  "STATE_FAILED",
@@ -76,7 +76,7 @@ var (
 		"STATE_UNDOING":     3,
 		"STATE_PAUSED":      4,
 		"STATE_WAITING":     5,
-		"STATE_RESTING":     6,
+		"STATE_IDLE":        6,
 		"STATE_DONE":        7,
 		"STATE_CANCELLED":   8,
 		"STATE_FAILED":      9,
@@ -170,27 +170,26 @@ func (StepState) EnumDescriptor() ([]byte, []int) {
 	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{1}
 }
 
-// ErrorClass classifies an error as retryable (ERROR_CLASS_MAY_HEAL) or permanent
-// (ERROR_CLASS_NEVER_HEALS).
+// ErrorClass says whether repeating a failed step can succeed.
 type ErrorClass int32
 
 const (
 	ErrorClass_ERROR_CLASS_UNSPECIFIED ErrorClass = 0
-	ErrorClass_ERROR_CLASS_MAY_HEAL    ErrorClass = 1
-	ErrorClass_ERROR_CLASS_NEVER_HEALS ErrorClass = 2
+	ErrorClass_ERROR_CLASS_RETRYABLE   ErrorClass = 1
+	ErrorClass_ERROR_CLASS_PERMANENT   ErrorClass = 2
 )
 
 // Enum value maps for ErrorClass.
 var (
 	ErrorClass_name = map[int32]string{
 		0: "ERROR_CLASS_UNSPECIFIED",
-		1: "ERROR_CLASS_MAY_HEAL",
-		2: "ERROR_CLASS_NEVER_HEALS",
+		1: "ERROR_CLASS_RETRYABLE",
+		2: "ERROR_CLASS_PERMANENT",
 	}
 	ErrorClass_value = map[string]int32{
 		"ERROR_CLASS_UNSPECIFIED": 0,
-		"ERROR_CLASS_MAY_HEAL":    1,
-		"ERROR_CLASS_NEVER_HEALS": 2,
+		"ERROR_CLASS_RETRYABLE":   1,
+		"ERROR_CLASS_PERMANENT":   2,
 	}
 )
 
@@ -651,8 +650,8 @@ type Operation struct {
 	Then *string `protobuf:"bytes,4,opt,name=then" json:"then,omitempty"`
 	// cancels is true if completing this operation leads to STATE_CANCELLED instead of STATE_DONE.
 	Cancels *bool `protobuf:"varint,5,opt,name=cancels" json:"cancels,omitempty"`
-	// back is true if the operation is being rolled back or has been.
-	Back *bool `protobuf:"varint,6,opt,name=back" json:"back,omitempty"`
+	// rollback is true if the operation is being rolled back or has been.
+	Rollback *bool `protobuf:"varint,6,opt,name=rollback" json:"rollback,omitempty"`
 	// error is the cause of the rollback. It is absent if an operator requested the rollback.
 	Error      *string                `protobuf:"bytes,7,opt,name=error" json:"error,omitempty"`
 	ErrorClass *ErrorClass            `protobuf:"varint,8,opt,name=error_class,json=errorClass,enum=pelorus.workflow.v1.ErrorClass" json:"error_class,omitempty"`
@@ -662,8 +661,8 @@ type Operation struct {
 	// give_up_at is the deadline at which the operation is rolled back, unless it has passed a point
 	// of no return.
 	GiveUpAt *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=give_up_at,json=giveUpAt" json:"give_up_at,omitempty"`
-	// way_out describes what the operator can do instead of canceling after the point of no return.
-	WayOut *string `protobuf:"bytes,13,opt,name=way_out,json=wayOut" json:"way_out,omitempty"`
+	// cancel_hint describes what the operator can do instead of canceling after the point of no return.
+	CancelHint *string `protobuf:"bytes,13,opt,name=cancel_hint,json=cancelHint" json:"cancel_hint,omitempty"`
 	// by is the operator or component that requested the operation.
 	By            *string `protobuf:"bytes,14,opt,name=by" json:"by,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -735,9 +734,9 @@ func (x *Operation) GetCancels() bool {
 	return false
 }
 
-func (x *Operation) GetBack() bool {
-	if x != nil && x.Back != nil {
-		return *x.Back
+func (x *Operation) GetRollback() bool {
+	if x != nil && x.Rollback != nil {
+		return *x.Rollback
 	}
 	return false
 }
@@ -784,9 +783,9 @@ func (x *Operation) GetGiveUpAt() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *Operation) GetWayOut() string {
-	if x != nil && x.WayOut != nil {
-		return *x.WayOut
+func (x *Operation) GetCancelHint() string {
+	if x != nil && x.CancelHint != nil {
+		return *x.CancelHint
 	}
 	return ""
 }
@@ -1683,14 +1682,14 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"Cancelling\x12\x0e\n" +
 	"\x02by\x18\x01 \x01(\tR\x02by\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12(\n" +
-	"\x04args\x18\x03 \x01(\v2\x14.google.protobuf.AnyR\x04args\"\xfd\x03\n" +
+	"\x04args\x18\x03 \x01(\v2\x14.google.protobuf.AnyR\x04args\"\x8d\x04\n" +
 	"\tOperation\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12(\n" +
 	"\x04args\x18\x02 \x01(\v2\x14.google.protobuf.AnyR\x04args\x12\x16\n" +
 	"\x06number\x18\x03 \x01(\rR\x06number\x12\x12\n" +
 	"\x04then\x18\x04 \x01(\tR\x04then\x12\x18\n" +
-	"\acancels\x18\x05 \x01(\bR\acancels\x12\x12\n" +
-	"\x04back\x18\x06 \x01(\bR\x04back\x12\x14\n" +
+	"\acancels\x18\x05 \x01(\bR\acancels\x12\x1a\n" +
+	"\brollback\x18\x06 \x01(\bR\brollback\x12\x14\n" +
 	"\x05error\x18\a \x01(\tR\x05error\x12@\n" +
 	"\verror_class\x18\b \x01(\x0e2\x1f.pelorus.workflow.v1.ErrorClassR\n" +
 	"errorClass\x12/\n" +
@@ -1699,8 +1698,9 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\abeganAt\x125\n" +
 	"\bended_at\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\aendedAt\x128\n" +
 	"\n" +
-	"give_up_at\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\bgiveUpAt\x12\x17\n" +
-	"\away_out\x18\r \x01(\tR\x06wayOut\x12\x0e\n" +
+	"give_up_at\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\bgiveUpAt\x12\x1f\n" +
+	"\vcancel_hint\x18\r \x01(\tR\n" +
+	"cancelHint\x12\x0e\n" +
 	"\x02by\x18\x0e \x01(\tR\x02by\"\xc9\x05\n" +
 	"\x04Step\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -1766,15 +1766,16 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\x02at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\":\n" +
 	"\vAlternative\x12\x12\n" +
 	"\x04what\x18\x01 \x01(\tR\x04what\x12\x17\n" +
-	"\awhy_not\x18\x02 \x01(\tR\x06whyNot*\xda\x01\n" +
+	"\awhy_not\x18\x02 \x01(\tR\x06whyNot*\xd7\x01\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rSTATE_PENDING\x10\x01\x12\x11\n" +
 	"\rSTATE_RUNNING\x10\x02\x12\x11\n" +
 	"\rSTATE_UNDOING\x10\x03\x12\x10\n" +
 	"\fSTATE_PAUSED\x10\x04\x12\x11\n" +
-	"\rSTATE_WAITING\x10\x05\x12\x11\n" +
-	"\rSTATE_RESTING\x10\x06\x12\x0e\n" +
+	"\rSTATE_WAITING\x10\x05\x12\x0e\n" +
+	"\n" +
+	"STATE_IDLE\x10\x06\x12\x0e\n" +
 	"\n" +
 	"STATE_DONE\x10\a\x12\x13\n" +
 	"\x0fSTATE_CANCELLED\x10\b\x12\x10\n" +
@@ -1786,12 +1787,12 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\x12STEP_STATE_PENDING\x10\x01\x12\x14\n" +
 	"\x10STEP_STATE_BEGUN\x10\x02\x12\x13\n" +
 	"\x0fSTEP_STATE_DONE\x10\x03\x12\x16\n" +
-	"\x12STEP_STATE_UNDOING\x10\x04*`\n" +
+	"\x12STEP_STATE_UNDOING\x10\x04*_\n" +
 	"\n" +
 	"ErrorClass\x12\x1b\n" +
-	"\x17ERROR_CLASS_UNSPECIFIED\x10\x00\x12\x18\n" +
-	"\x14ERROR_CLASS_MAY_HEAL\x10\x01\x12\x1b\n" +
-	"\x17ERROR_CLASS_NEVER_HEALS\x10\x02*K\n" +
+	"\x17ERROR_CLASS_UNSPECIFIED\x10\x00\x12\x19\n" +
+	"\x15ERROR_CLASS_RETRYABLE\x10\x01\x12\x19\n" +
+	"\x15ERROR_CLASS_PERMANENT\x10\x02*K\n" +
 	"\x03End\x12\x13\n" +
 	"\x0fEND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bEND_DONE\x10\x01\x12\x11\n" +

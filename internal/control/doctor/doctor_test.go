@@ -63,7 +63,7 @@ func TestUnknownFindings(t *testing.T) {
 	unknown.Decision.BlockedBy = recovery.ByMissingFacts
 	f.AddOrchestratorFindings("shop/0", []decision.Decided{unknown})
 	if len(f.List) != 1 || f.List[0].GetSeverity() != doctor.Warning ||
-		!strings.Contains(f.List[0].GetCure(), "emergency_reparent not started: facts are missing") {
+		!strings.Contains(f.List[0].GetHint(), "emergency_reparent not started: facts are missing") {
 		t.Errorf("findings for a primary that may be dead: %v", f.List)
 	}
 }

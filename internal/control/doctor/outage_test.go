@@ -36,7 +36,7 @@ func TestFindingWithoutActionIsReported(t *testing.T) {
 	f.AddOrchestratorFindings("shop/0", []decision.Decided{{
 		Finding: analysis.Finding{Code: analysis.ReplicaDiverged, Status: analysis.Observed, Reason: "reclone it"},
 	}})
-	if len(f.List) != 1 || !strings.HasPrefix(f.List[0].GetCure(), "reclone it") {
+	if len(f.List) != 1 || !strings.HasPrefix(f.List[0].GetHint(), "reclone it") {
 		t.Errorf("findings: %v", f.List)
 	}
 }

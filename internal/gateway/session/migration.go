@@ -137,7 +137,7 @@ func (s *Session) followMigration(id string, toEnd bool) error {
 	defer s.killOnHangUp()()
 	w, _ := run.NewJournal(s.shared.Topo, s.shared.Log).Follow(ctx, id, func(w *workflowv1.Workflow) bool {
 		_, checked := workflow.Facts(w.GetFacts()).Text("method")
-		return len(w.GetHistory()) > 0 || !toEnd && checked && !w.GetOperation().GetBack()
+		return len(w.GetHistory()) > 0 || !toEnd && checked && !w.GetOperation().GetRollback()
 	})
 	switch history := w.GetHistory(); {
 	case len(history) > 0 && history[0].GetEnd() != workflowv1.End_END_DONE:

@@ -61,7 +61,7 @@ func AddStreams(w *workflowv1.Workflow, streams []*controlv1.ShardStream) {
 	for _, s := range streams {
 		c := s.GetCondition()
 		// An operation stops and starts streams as part of its work, so only a fault counts then.
-		idle := w.GetState() == workflowv1.State_STATE_RESTING
+		idle := w.GetState() == workflowv1.State_STATE_IDLE
 		faulty := c.GetState() == workflow.Failed || c.GetState() == workflow.Stalled
 		if idle || faulty {
 			w.Condition = workflow.Worse(w.GetCondition(), c)

@@ -130,7 +130,7 @@ func (s Supervisor) idleJob(ctx context.Context, id string) (*Job, error) {
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil, nil
 	}
-	if err != nil || w.GetState() != workflowv1.State_STATE_RESTING || w.GetCancelling() != nil {
+	if err != nil || w.GetState() != workflowv1.State_STATE_IDLE || w.GetCancelling() != nil {
 		return nil, err
 	}
 	for _, k := range s.Kinds {

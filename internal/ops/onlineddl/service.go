@@ -252,7 +252,7 @@ func (s *Service) operate(
 	}
 	current := w.GetOperation().GetName()
 	if workflow.CurrentStep(w).GetName() == "cut over" && !workflow.Final(w.GetState()) &&
-		w.GetState() != workflowv1.State_STATE_RESTING && (name == current || name == CutOver) {
+		w.GetState() != workflowv1.State_STATE_IDLE && (name == current || name == CutOver) {
 		w, err = s.Workflows.Amend(ctx, req.GetId(), current, args)
 		return w, nil, err
 	}
@@ -300,7 +300,7 @@ func (s *Service) CancelMigration(
 	defer cancel()
 	_, _ = s.Workflows.Journal().Follow(settle, id, func(w *workflowv1.Workflow) bool { // Cancel reports the state
 		_, _, past := workflow.PastPointOfNoReturn(w)
-		return !past || w.GetState() == workflowv1.State_STATE_RESTING
+		return !past || w.GetState() == workflowv1.State_STATE_IDLE
 	})
 	w, err := s.Workflows.Cancel(ctx, id, nil, req.Msg.GetBy())
 	return respond(&controlv1.CancelMigrationResponse{Workflow: w}, err)
@@ -348,7 +348,7 @@ func (s *Service) setPaused(
 		_ = s.each(settle, c, func(ctx context.Context, _ int, _ *movement.Primary, conn *client.Conn) error {
 			return applier.StopStream(ctx, conn, c.StreamID())
 		})
-	case w.GetState() != workflowv1.State_STATE_RESTING:
+	case w.GetState() != workflowv1.State_STATE_IDLE:
 		w, err = s.Workflows.Resume(ctx, req.GetId())
 	}
 	return w, steps, err

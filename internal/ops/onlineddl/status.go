@@ -126,7 +126,7 @@ func (j *job) awaitReady(ctx context.Context, w *run.Work) error {
 
 // windowEnd returns when an idle workflow completes by itself, or the zero time.
 func windowEnd(w *workflowv1.Workflow, spec *migrationv1.Spec) time.Time {
-	if w.GetState() != workflowv1.State_STATE_RESTING || w.GetStage() == Ready {
+	if w.GetState() != workflowv1.State_STATE_IDLE || w.GetStage() == Ready {
 		return time.Time{}
 	}
 	return w.GetOperation().GetEndedAt().AsTime().Add(revertWindow(spec))
@@ -154,9 +154,9 @@ func stateOf(w *workflowv1.Workflow, paused, copying bool) string {
 		return workflow.StateName(state)
 	case paused || state == workflowv1.State_STATE_PAUSED:
 		return "paused"
-	case state == workflowv1.State_STATE_RESTING:
+	case state == workflowv1.State_STATE_IDLE:
 		return w.GetStage()
-	case op.GetBack() || op.GetCancels() || op.GetName() == Complete:
+	case op.GetRollback() || op.GetCancels() || op.GetName() == Complete:
 		return "cleaning_up"
 	case op.GetName() == Revert:
 		return "reverting"
@@ -243,7 +243,7 @@ func (s shardState) condition(w *workflowv1.Workflow, c shadow.Change, shard str
 	case c.GetPaused():
 		return workflow.NewCondition(workflow.Paused, "the migration is paused",
 			"run `pelorus migration resume "+w.GetId()+"`")
-	case c.GetDecided() || c.GetGeneration() > 1 && w.GetState() == workflowv1.State_STATE_RESTING:
+	case c.GetDecided() || c.GetGeneration() > 1 && w.GetState() == workflowv1.State_STATE_IDLE:
 		return nil
 	case s.failure != nil:
 		return workflow.NewCondition(workflow.Failed, "shard "+shard+": "+s.detail, "remove the cause, or run "+cancel)

@@ -106,7 +106,7 @@ func TestErrantDetectedWhenSourceRejectsGTID(t *testing.T) {
 		s := et.New("mariadb")
 		p, st := s.Status(et.Primary).Server, s.Status(et.Near)
 		p.BinlogState = p.Executed
-		st.ReignTerm, st.Server.Executed, st.Server.BinlogState = proto.Uint64(et.Term-1), proto.String("0-777-2"),
+		st.PrimaryTerm, st.Server.Executed, st.Server.BinlogState = proto.Uint64(et.Term-1), proto.String("0-777-2"),
 			proto.String("0-777-2")
 		r := st.Replication
 		if rejected {

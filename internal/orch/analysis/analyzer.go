@@ -242,7 +242,7 @@ func (s *analyzer) promotable(t *evidence.Tablet) fact.Truth {
 // at the current primary, and cannot reach that primary's server.
 func (s *analyzer) stuckInPreviousTerm(t *evidence.Tablet) fact.Truth {
 	unreachable := s.cannotReachPrimary(t)
-	before := fact.Both(use(s, t.Alias, "reign_term", t.Status.PrimaryTerm), s.term(), func(own, now uint64) bool {
+	before := fact.Both(use(s, t.Alias, "primary_term", t.Status.PrimaryTerm), s.term(), func(own, now uint64) bool {
 		return own > 0 && own+1 == now
 	})
 	return fact.And(s.responding(t), s.replicatesFromPrimary(t).Not(), before, unreachable)
@@ -417,7 +417,7 @@ func (s *analyzer) errant(t *evidence.Tablet) fact.Fact[string] {
 // transaction is identified by server ID on MariaDB and by server UUID on MySQL.
 func (s *analyzer) traceErrant(t *evidence.Tablet) {
 	p := s.primary
-	use(s, p.Alias, "reign_term", p.Status.PrimaryTerm)
+	use(s, p.Alias, "primary_term", p.Status.PrimaryTerm)
 	s.traceFlavor(t)
 	s.traceFlavor(p)
 	use(s, t.Alias, "server.executed", t.Status.Server.Executed)
@@ -427,7 +427,7 @@ func (s *analyzer) traceErrant(t *evidence.Tablet) {
 		use(s, p.Alias, "server.server_id", p.Status.Server.ServerID)
 		use(s, p.Alias, "server.binlog_state", p.Status.Server.BinlogState)
 		use(s, t.Alias, "server.binlog_state", t.Status.Server.BinlogState)
-		use(s, t.Alias, "reign_term", t.Status.PrimaryTerm)
+		use(s, t.Alias, "primary_term", t.Status.PrimaryTerm)
 		s.replicatesFromPrimary(t)
 		s.receiverFails(t)
 		s.applierFails(t)
@@ -451,7 +451,7 @@ func (s *analyzer) canReplicate(t *evidence.Tablet) fact.Truth {
 func (s *analyzer) primaryReady() fact.Truth {
 	p := s.primary
 	return fact.And(s.require(s.responding(p), "the primary %s does not respond", p.Alias),
-		s.require(fact.Equal(use(s, p.Alias, "reign_term", p.Status.PrimaryTerm), s.term()),
+		s.require(fact.Equal(use(s, p.Alias, "primary_term", p.Status.PrimaryTerm), s.term()),
 			"the server of the primary %s is in term %v, but the shard is in term %v",
 			p.Alias, shown(p.Status.PrimaryTerm), shown(s.snapshot.Term)))
 }

@@ -303,7 +303,7 @@ func splitBrainRules() []rule {
 			// A newly adopted server may still serve its previous clients, so it is not fenced. Its
 			// agent reports why it does not replicate.
 			precondition: func(s *analyzer, t *evidence.Tablet) fact.Truth {
-				return s.require(fact.Above(use(s, t.Alias, "reign_term", t.Status.PrimaryTerm), 0),
+				return s.require(fact.Above(use(s, t.Alias, "primary_term", t.Status.PrimaryTerm), 0),
 					"%s has not been part of any primary term, so it may still serve other clients", t.Alias)
 			},
 			preconditionText: "the server has taken part in a primary term of this shard",

@@ -91,7 +91,7 @@ func replicationRules() []rule {
 			code: ReplicaStopped, scope: TabletScope, description: "replication is stopped without an error",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.shouldReplicate(t), s.configured(t),
-					fact.Holds(use(s, t.Alias, "replication.held", t.Status.Replication.Held)).Not(),
+					fact.Holds(use(s, t.Alias, "replication.kept_stopped", t.Status.Replication.KeptStopped)).Not(),
 					fact.Or(fact.And(s.receiver(t, "No"), s.receiverFails(t, flavor.NoFailure)),
 						fact.And(s.applier(t, "No"), s.applierFails(t, flavor.NoFailure))))
 			},

@@ -45,7 +45,7 @@ func healthy(testShard) {}
 func topologyDown(s testShard) { s.RecordsAt = time.Time{} }
 
 // termNotStarted simulates a primary that has not yet recorded its term in the sidecar database.
-func termNotStarted(s testShard) { s.Status(et.Primary).ReignTerm = proto.Uint64(et.Term - 1) }
+func termNotStarted(s testShard) { s.Status(et.Primary).PrimaryTerm = proto.Uint64(et.Term - 1) }
 
 // outdatedRecord resets the shard record to the previous term.
 func outdatedRecord(s testShard) {
@@ -159,12 +159,12 @@ func failedPrimaryExamples() []example {
 			no: func(s testShard) { // a new, empty tablet does not count
 				s.KillProcesses(et.Primary)
 				s.LeaveInPreviousTerm(et.Replicas()...)
-				s.Status(et.Near).ReignTerm = proto.Uint64(0)
+				s.Status(et.Near).PrimaryTerm = proto.Uint64(0)
 			},
 			unknown: func(s testShard) {
 				s.KillProcesses(et.Primary)
 				s.LeaveInPreviousTerm(et.Replicas()...)
-				s.Status(et.Near).ReignTerm = nil
+				s.Status(et.Near).PrimaryTerm = nil
 			},
 			unconfirmed: func(s testShard) { s.KillHost(et.Primary); s.LeaveInPreviousTerm(et.Replicas()...) },
 		},
@@ -232,7 +232,7 @@ func splitBrainExamples() []example {
 			},
 			unknown: func(s testShard) { s.Status(et.Near).Server.ReadOnly = nil },
 			unconfirmed: func(s testShard) {
-				s.Status(et.Near).Server.ReadOnly, s.Status(et.Near).ReignTerm = proto.Bool(false), nil
+				s.Status(et.Near).Server.ReadOnly, s.Status(et.Near).PrimaryTerm = proto.Bool(false), nil
 			},
 		},
 	}
@@ -424,8 +424,8 @@ func replicaExamples() []example {
 		},
 		{
 			code: analysis.ReplicaStopped, tablet: et.Near,
-			yes: stopped, no: func(s testShard) { stopped(s); s.Status(et.Near).Replication.Held = proto.Bool(true) },
-			unknown:     func(s testShard) { stopped(s); s.Status(et.Near).Replication.Held = nil },
+			yes: stopped, no: func(s testShard) { stopped(s); s.Status(et.Near).Replication.KeptStopped = proto.Bool(true) },
+			unknown:     func(s testShard) { stopped(s); s.Status(et.Near).Replication.KeptStopped = nil },
 			unconfirmed: all(stopped, termNotStarted),
 		},
 		{

@@ -26,11 +26,11 @@ type positionSample struct {
 // adds a sample, so the history stops when the primary fails.
 func (h positionHistory) with(s *tabletv1.FullStatus, now time.Time) positionHistory {
 	sv := s.GetServer()
-	if sv.GetExecuted() == "" || sv.ReadOnly == nil || sv.GetReadOnly() || s.ReignTerm == nil {
+	if sv.GetExecuted() == "" || sv.ReadOnly == nil || sv.GetReadOnly() || s.PrimaryTerm == nil {
 		return h
 	}
-	if h.term != s.GetReignTerm() {
-		h = positionHistory{term: s.GetReignTerm()}
+	if h.term != s.GetPrimaryTerm() {
+		h = positionHistory{term: s.GetPrimaryTerm()}
 	}
 	if n := len(h.samples); n > 0 &&
 		(now.Sub(h.samples[n-1].at) < sampleInterval || h.samples[n-1].position == sv.GetExecuted()) {

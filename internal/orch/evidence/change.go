@@ -18,7 +18,7 @@ func SignificantChange(before, now *tabletv1.FullStatus) bool {
 // which is safe because the comparison only triggers an analysis.
 type significantFields struct {
 	running, responding, starting, readOnly, fenced bool
-	configured, held                                bool
+	configured, keptStopped                         bool
 	receiver, applier                               string
 	ioErrno, sqlErrno                               uint32
 	pid                                             uint32
@@ -32,9 +32,9 @@ func significantFieldsOf(m *tabletv1.FullStatus) significantFields {
 	return significantFields{
 		running: s.GetRunning(), responding: s.GetResponding(), starting: s.GetStarting(), readOnly: s.GetReadOnly(),
 		fenced:     m.GetFenced(),
-		configured: r.GetConfigured(), held: r.GetHeld(), receiver: r.GetReceiver(), applier: r.GetApplier(),
+		configured: r.GetConfigured(), keptStopped: r.GetKeptStopped(), receiver: r.GetReceiver(), applier: r.GetApplier(),
 		ioErrno: r.GetLastIoErrno(), sqlErrno: r.GetLastSqlErrno(), pid: s.GetPid(), term: m.GetTerm(),
-		primaryTerm: m.GetReignTerm(),
+		primaryTerm: m.GetPrimaryTerm(),
 		stall:       s.GetStall(),
 		leaseHeld:   m.GetLease().GetHeld(),
 	}

@@ -367,7 +367,7 @@ func TestErrant(t *testing.T) {
 				st.Server.BinlogState = nil
 			}
 			if term > 0 {
-				st.ReignTerm = &term
+				st.PrimaryTerm = &term
 			}
 			return build(st, now).Tablets[0]
 		}

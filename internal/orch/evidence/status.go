@@ -83,7 +83,7 @@ type Replication struct {
 	HeartbeatPeriod           fact.Fact[time.Duration]
 	SilentFor                 fact.Fact[time.Duration]
 	Delay                     fact.Fact[time.Duration]
-	Held                      fact.Fact[bool]
+	KeptStopped               fact.Fact[bool]
 	RequiredPosition          fact.Fact[string]
 	ApplierBlocked, Emptied   fact.Fact[bool]
 }
@@ -226,7 +226,7 @@ func readStatus(r *reader, msg *tabletv1.FullStatus) Status {
 		AgentStartedAt: timestamp(r, "agent_started_at", m.AgentStartedAt),
 		TakenAt:        timestamp(r, "taken_at", m.TakenAt), TopoType: enum(r, "topo_type", m.TopoType),
 		OwnType: enum(r, "own_type", m.OwnType),
-		Term:    field(r, "term", m.Term), PrimaryTerm: field(r, "reign_term", m.ReignTerm),
+		Term:    field(r, "term", m.Term), PrimaryTerm: field(r, "primary_term", m.PrimaryTerm),
 		TermPrimary: field(r, "term_primary", m.TermPrimary), Fenced: field(r, "fenced", m.Fenced),
 		WritesSuspended: field(r, "writes_suspended", m.WritesSuspended),
 		FenceReason:     field(r, "fence_reason", m.FenceReason),
@@ -294,25 +294,26 @@ func readServer(r *reader, m *tabletv1.ServerStatus) Server {
 
 func readReplication(r *reader, m *tabletv1.ReplicationStatus) Replication {
 	return Replication{
-		Configured:      field(r, "replication.configured", m.Configured),
-		SourceHost:      field(r, "replication.source_host", m.SourceHost),
-		SourcePort:      field(r, "replication.source_port", m.SourcePort),
-		SourceUUID:      field(r, "replication.source_uuid", m.SourceUuid),
-		SourceServerID:  field(r, "replication.source_server_id", m.SourceServerId),
-		Receiver:        field(r, "replication.receiver", m.Receiver),
-		Applier:         field(r, "replication.applier", m.Applier),
-		LastIOErrno:     field(r, "replication.last_io_errno", m.LastIoErrno),
-		LastIOError:     field(r, "replication.last_io_error", m.LastIoError),
-		LastSQLErrno:    field(r, "replication.last_sql_errno", m.LastSqlErrno),
-		LastSQLError:    field(r, "replication.last_sql_error", m.LastSqlError),
-		Received:        field(r, "replication.received", m.Received),
-		Applied:         field(r, "replication.applied", m.Applied),
-		AutoPosition:    field(r, "replication.auto_position", m.AutoPosition),
-		Heartbeats:      field(r, "replication.heartbeats", m.Heartbeats),
-		LastHeartbeatAt: timestamp(r, "replication.last_heartbeat_at", m.LastHeartbeatAt),
-		HeartbeatPeriod: duration(r, "replication.heartbeat_period", m.HeartbeatPeriod),
-		SilentFor:       duration(r, "replication.silent_for", m.SilentFor),
-		Held:            field(r, "replication.held", m.Held), Delay: duration(r, "replication.delay", m.Delay),
+		Configured:       field(r, "replication.configured", m.Configured),
+		SourceHost:       field(r, "replication.source_host", m.SourceHost),
+		SourcePort:       field(r, "replication.source_port", m.SourcePort),
+		SourceUUID:       field(r, "replication.source_uuid", m.SourceUuid),
+		SourceServerID:   field(r, "replication.source_server_id", m.SourceServerId),
+		Receiver:         field(r, "replication.receiver", m.Receiver),
+		Applier:          field(r, "replication.applier", m.Applier),
+		LastIOErrno:      field(r, "replication.last_io_errno", m.LastIoErrno),
+		LastIOError:      field(r, "replication.last_io_error", m.LastIoError),
+		LastSQLErrno:     field(r, "replication.last_sql_errno", m.LastSqlErrno),
+		LastSQLError:     field(r, "replication.last_sql_error", m.LastSqlError),
+		Received:         field(r, "replication.received", m.Received),
+		Applied:          field(r, "replication.applied", m.Applied),
+		AutoPosition:     field(r, "replication.auto_position", m.AutoPosition),
+		Heartbeats:       field(r, "replication.heartbeats", m.Heartbeats),
+		LastHeartbeatAt:  timestamp(r, "replication.last_heartbeat_at", m.LastHeartbeatAt),
+		HeartbeatPeriod:  duration(r, "replication.heartbeat_period", m.HeartbeatPeriod),
+		SilentFor:        duration(r, "replication.silent_for", m.SilentFor),
+		KeptStopped:      field(r, "replication.kept_stopped", m.KeptStopped),
+		Delay:            duration(r, "replication.delay", m.Delay),
 		RequiredPosition: field(r, "replication.required_position", m.RequiredPosition),
 		ApplierBlocked:   field(r, "replication.applier_blocked", m.ApplierBlocked),
 		Emptied:          field(r, "replication.data_lost", m.DataLost),

@@ -20,8 +20,8 @@ type settings struct {
 	// semiSyncSource makes local commits wait for an ACK. semiSyncReplica makes this server send
 	// ACKs.
 	semiSyncSource, semiSyncReplica bool
-	// held is true if the agent keeps the receiver stopped.
-	held bool
+	// keptStopped is true if the agent keeps the receiver stopped.
+	keptStopped bool
 	// storedTerm and storedPrimary are what the agent once read from the topology. recordPrimary is
 	// the primary that the shard record now names, if it differs.
 	storedTerm    uint64
@@ -61,8 +61,8 @@ func (s *Server) RequireAcks(on bool) { s.semiSyncSource = on }
 // SendAcks sets whether the server sends semi-sync ACKs to its source.
 func (s *Server) SendAcks(on bool) { s.semiSyncReplica = on }
 
-// HoldReceiver makes the agent keep the receiver stopped.
-func (s *Server) HoldReceiver() { s.receiver, s.held = false, true }
+// KeepReceiverStopped makes the agent keep the receiver stopped.
+func (s *Server) KeepReceiverStopped() { s.receiver, s.keptStopped = false, true }
 
 // Settings formats a server's settings for comparison.
 func (w *Model) Settings(alias string) string {
@@ -79,7 +79,7 @@ func (s *Server) reportSettings(st *tabletv1.FullStatus) {
 	if s.isPrimary {
 		own = topov1.TabletType_TABLET_TYPE_PRIMARY
 	}
-	st.OwnType, st.ReignTerm = &own, proto.Uint64(s.primaryTerm)
+	st.OwnType, st.PrimaryTerm = &own, proto.Uint64(s.primaryTerm)
 	if s.storedTerm == s.term && s.storedPrimary != "" {
 		st.TermPrimary = proto.String(s.storedPrimary)
 	}
@@ -87,8 +87,8 @@ func (s *Server) reportSettings(st *tabletv1.FullStatus) {
 		st.PrimaryAlias = proto.String(s.recordPrimary)
 	}
 	r := st.Replication
-	r.LastIoErrno, r.LastIoError, r.LastSqlErrno, r.Held = proto.Uint32(0), proto.String(""), proto.Uint32(0),
-		proto.Bool(s.held)
+	r.LastIoErrno, r.LastIoError, r.LastSqlErrno, r.KeptStopped = proto.Uint32(0), proto.String(""), proto.Uint32(0),
+		proto.Bool(s.keptStopped)
 	source := s.model.servers[s.source]
 	var clients uint32
 	for _, other := range s.model.servers {
@@ -134,7 +134,7 @@ func (s *Server) FenceServer(
 		if other == nil || !other.alive {
 			return connect.NewError(connect.CodeUnavailable, fmt.Errorf("no server listens there"))
 		}
-		resp.WasOpen = proto.Bool(!other.readOnly)
+		resp.WasWritable = proto.Bool(!other.readOnly)
 		resp.ReadOnly = proto.Bool(!other.blocked)
 		if other.blocked {
 			return nil

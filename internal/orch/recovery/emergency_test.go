@@ -167,7 +167,7 @@ func TestPrimaryStillApplyingRelayLog(t *testing.T) {
 		applied, most, all := upTo+"5", upTo+"8", upTo+"9"
 		s := testShard(flavor, map[string]string{old: applied, one: applied, two: applied})
 		for _, tablet := range s.Tablets {
-			tablet.Status.ReignTerm = proto.Uint64(6)
+			tablet.Status.PrimaryTerm = proto.Uint64(6)
 		}
 		s.Tablets[old].Status.Replication = &tabletv1.ReplicationStatus{
 			Configured: proto.Bool(true), Received: &all, Applied: &applied,
@@ -199,7 +199,7 @@ func TestPrimaryStillApplyingRelayLog(t *testing.T) {
 // recorded promotion position.
 func TestPromotionPosition(t *testing.T) {
 	inCurrentTerm := func(alias string) func(recovery.Shard) {
-		return func(s recovery.Shard) { s.Tablets[alias].Status.ReignTerm = proto.Uint64(7) }
+		return func(s recovery.Shard) { s.Tablets[alias].Status.PrimaryTerm = proto.Uint64(7) }
 	}
 	logged := func(state string) func(recovery.Shard) {
 		return func(s recovery.Shard) { s.Tablets[one].Status.Server.BinlogState = &state }
@@ -255,7 +255,7 @@ func TestPromotionPosition(t *testing.T) {
 			s := testShard(tt.flavor, map[string]string{one: tt.one, two: tt.two})
 			s.Record.PromotionPosition = &topov1.PromotionPosition{Term: s.Record.Term, Position: &tt.promotion}
 			s.Tablets[old] = recovery.Tablet{Record: s.Tablets[old].Record}
-			s.Tablets[one].Status.ReignTerm, s.Tablets[two].Status.ReignTerm = proto.Uint64(6), proto.Uint64(6)
+			s.Tablets[one].Status.PrimaryTerm, s.Tablets[two].Status.PrimaryTerm = proto.Uint64(6), proto.Uint64(6)
 			if tt.change != nil {
 				tt.change(s)
 			}
@@ -290,7 +290,7 @@ func TestFormerPrimary(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := testShard("mysql", nil)
-			s.Tablets[two].Status.ReignTerm = &tt.reached
+			s.Tablets[two].Status.PrimaryTerm = &tt.reached
 			ev := recovery.Evidence{Stopped: map[string]recovery.ReportedPosition{
 				one: received(uOld+":1-9", uOld+":1-9,"+uOne+":1-50"),
 				two: received(uOld+":1-9", uOld+":1-9,"+uOne+":1-20"),

@@ -64,7 +64,7 @@ func (s Shard) reachedCurrentTerm(t Tablet) fact.Truth {
 	if t.Status == nil {
 		return fact.Unknown
 	}
-	return is(t.Status.ReignTerm, func(term uint64) bool { return term >= s.Record.GetTerm() })
+	return is(t.Status.PrimaryTerm, func(term uint64) bool { return term >= s.Record.GetTerm() })
 }
 
 // binlogState parses a server's gtid_binlog_state. It returns false if the state is unknown.

@@ -58,7 +58,7 @@ func TestMaskedErrant(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := testShard("mariadb", map[string]string{old: tt.oneAt, one: tt.oneAt, two: at})
 			for alias, state := range map[string]string{old: tt.primary, one: tt.one, two: tt.two} {
-				s.Tablets[alias].Status.ReignTerm = &tt.term
+				s.Tablets[alias].Status.PrimaryTerm = &tt.term
 				s.Tablets[alias].Status.Server.BinlogState = nil
 				if state != "" {
 					s.Tablets[alias].Status.Server.BinlogState = proto.String(state)

@@ -190,16 +190,16 @@ func TestIndependentFailureSkipsCooldown(t *testing.T) {
 		{"the server died again", analysis.PrimaryServerDead, recovery.Done, et.Term - 1, all, true},
 		{"server and agent died again", analysis.PrimaryProcessesDead, recovery.Done, et.Term - 1, all, true},
 		{"the primary does not report its term", analysis.PrimaryServerDead, recovery.Done, et.Term - 1,
-			func(s *et.Shard) { s.Status(et.Primary).ReignTerm = nil }, true},
+			func(s *et.Shard) { s.Status(et.Primary).PrimaryTerm = nil }, true},
 		{"overload may look like a dead host", analysis.PrimaryHostDead, recovery.Done, et.Term - 1, all, false},
 		{"the previous attempt failed", analysis.PrimaryServerDead, recovery.Failed, et.Term - 1, all, false},
 		{"the previous attempt was in this term", analysis.PrimaryServerDead, recovery.Done, et.Term, all, false},
 		{"a replica has not joined", analysis.PrimaryServerDead, recovery.Done, et.Term - 1,
-			func(s *et.Shard) { s.Status(et.Far).ReignTerm = proto.Uint64(et.Term - 1) }, false},
+			func(s *et.Shard) { s.Status(et.Far).PrimaryTerm = proto.Uint64(et.Term - 1) }, false},
 		{"a replica is down", analysis.PrimaryServerDead, recovery.Done, et.Term - 1,
 			func(s *et.Shard) { s.Status(et.Far).Server.Responding = proto.Bool(false) }, false},
 		{"a replica does not report its term", analysis.PrimaryServerDead, recovery.Done, et.Term - 1,
-			func(s *et.Shard) { s.Status(et.Near).ReignTerm = nil }, false},
+			func(s *et.Shard) { s.Status(et.Near).PrimaryTerm = nil }, false},
 	} {
 		s := et.New("mysql")
 		tt.change(s)

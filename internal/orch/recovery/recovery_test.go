@@ -42,7 +42,7 @@ func testShard(flavor string, executed map[string]string) recovery.Shard {
 			Host: proto.String("h"), MysqlPort: &uid, Flavor: &flavor,
 		}
 		st := &tabletv1.FullStatus{
-			Term: proto.Uint64(7), ReignTerm: proto.Uint64(7), Fenced: proto.Bool(false),
+			Term: proto.Uint64(7), PrimaryTerm: proto.Uint64(7), Fenced: proto.Bool(false),
 			Server: &tabletv1.ServerStatus{
 				Responding: proto.Bool(true), ReadOnly: proto.Bool(alias != old),
 				Executed: proto.String(executed[alias]),
@@ -189,7 +189,7 @@ func TestHidingFactsNeverElects(t *testing.T) {
 			at := rapid.SampledFrom(positions).Draw(t, "position of "+alias)
 			ev.Stopped[alias] = received(at, at)
 			reached := rapid.Uint64Range(6, 7).Draw(t, "term of "+alias)
-			full.Tablets[alias].Status.ReignTerm, hidden.Tablets[alias].Status.ReignTerm = &reached, &reached
+			full.Tablets[alias].Status.PrimaryTerm, hidden.Tablets[alias].Status.PrimaryTerm = &reached, &reached
 			rdonly := rapid.IntRange(0, 3).Draw(t, "type of "+alias) == 0
 			for _, s := range []recovery.Shard{full, hidden} {
 				s.Tablets[alias].Record.ServerVersion = proto.String(versions[flavor])
@@ -200,7 +200,7 @@ func TestHidingFactsNeverElects(t *testing.T) {
 			st := hidden.Tablets[alias].Status
 			switch rapid.IntRange(0, 5).Draw(t, "hide of "+alias) {
 			case 0:
-				st.ReignTerm = nil
+				st.PrimaryTerm = nil
 			case 1:
 				st.Server.ServerUuid, st.Server.ServerId = nil, nil
 			case 2:

@@ -56,7 +56,7 @@ func TestCloneDoesNotWaitForDeadReplica(t *testing.T) {
 	if err := recovery.CheckOutOfService(s, one); err != nil {
 		t.Error(err)
 	}
-	primary.Fenced, primary.WritesSuspended, primary.ReignTerm = proto.Bool(true), proto.Bool(true), s.Record.Term
+	primary.Fenced, primary.WritesSuspended, primary.PrimaryTerm = proto.Bool(true), proto.Bool(true), s.Record.Term
 	if err := recovery.CheckDiscardData(s, one); err != nil {
 		t.Error(err)
 	}

@@ -357,7 +357,7 @@ func TestTabletDeletedDuringClone(t *testing.T) {
 				s := newFixture(t)
 				var deleted atomic.Bool
 				w := s.performWith(t, request(analysis.Clone, "", nil), func(p run.Point) error {
-					if p.At == run.BeforeDo && p.Step == step && !p.Back && deleted.CompareAndSwap(false, true) {
+					if p.At == run.BeforeDo && p.Step == step && !p.Rollback && deleted.CompareAndSwap(false, true) {
 						if err := s.Topo.DeleteTablet(t.Context(), c); err != nil {
 							t.Error(err)
 						}

@@ -41,8 +41,8 @@ const (
 	factRemotelyFenced = "fenced_remotely"
 )
 
-// errHeld prevents a repair from restarting a receiver that a reparent has, or may have, stopped.
-var errHeld = errors.New("the receiver may be held stopped by an unfinished reparent")
+// errKeptStopped prevents a repair from restarting a receiver that a reparent has, or may have, stopped.
+var errKeptStopped = errors.New("the receiver may be kept stopped by an unfinished reparent")
 
 // errFenceFailed indicates that a server could not be fenced.
 var errFenceFailed = errors.New("all methods of fencing the server failed")
@@ -67,8 +67,8 @@ func promote(ctx context.Context, r *attempt) error {
 
 // setSource points a tablet at the primary and starts any stopped replication threads.
 func setSource(ctx context.Context, r *attempt) error {
-	if rep := r.status().GetReplication(); rep == nil || rep.Held == nil || rep.GetHeld() {
-		return run.Permanent(errHeld)
+	if rep := r.status().GetReplication(); rep == nil || rep.KeptStopped == nil || rep.GetKeptStopped() {
+		return run.Permanent(errKeptStopped)
 	}
 	term, primary := r.spec.GetTerm(), r.shard.Record.GetPrimary()
 	source := r.shard.Tablets[primary].Record

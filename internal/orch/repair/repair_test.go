@@ -314,7 +314,7 @@ func TestRefuses(t *testing.T) {
 		"the receiver is held": {
 			fault{
 				code: analysis.ReplicaWrongSource, action: analysis.SetSource, tablet: b,
-				inject: server(b, func(s *orchtest.Server) { s.Replicate(c); s.HoldReceiver() }),
+				inject: server(b, func(s *orchtest.Server) { s.Replicate(c); s.KeepReceiverStopped() }),
 			},
 			func(*testing.T, *fixture, *run.Request) {}, "held",
 		},
@@ -401,12 +401,12 @@ func TestPreemptedByPrimaryFailure(t *testing.T) {
 				s.Await(t, b, "SetSource")
 				s.Do(a, lose)
 				w, err := r.Journal().Follow(ctx, "shop.repair", func(w *workflowv1.Workflow) bool {
-					return w.GetOperation().GetBack()
+					return w.GetOperation().GetRollback()
 				})
 				if err != nil || !strings.Contains(w.GetOperation().GetError(), "primary") {
 					t.Errorf("the repair was not preempted: %v, %v", err, w)
 				}
-				if w.GetOperation().GetErrorClass() != workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS {
+				if w.GetOperation().GetErrorClass() != workflowv1.ErrorClass_ERROR_CLASS_PERMANENT {
 					t.Errorf("want a permanent error, got %v", w)
 				}
 			})
@@ -503,7 +503,7 @@ func TestTabletDeletedDuringCancel(t *testing.T) {
 		reached := make(chan struct{})
 		gone := make(chan struct{})
 		r := s.runnerWith(t, func(p run.Point) error {
-			if p.At == run.AfterDo && !p.Back {
+			if p.At == run.AfterDo && !p.Rollback {
 				close(reached)
 				<-gone
 			}

@@ -57,7 +57,7 @@ type faultyStore struct {
 func (s *faultyStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
 	write := func() (int64, error) { return s.Store.Txn(ctx, cmps, ops) }
 	if s.hangLeaseUnblock && slices.ContainsFunc(ops, func(op topo.Op) bool {
-		return op.Delete && strings.Contains(op.Key, "bars/")
+		return op.Delete && strings.Contains(op.Key, "lease_blocks/")
 	}) {
 		<-ctx.Done()
 		return 0, ctx.Err()

@@ -8,9 +8,9 @@ import (
 )
 
 const (
-	// maxSlotHold is how long a planned reparent may block the others: the drain timeout plus ten
+	// maxSlotTime is how long a planned reparent may block the others: the drain timeout plus ten
 	// times what the remaining work needs.
-	maxSlotHold = drainTimeout + time.Second
+	maxSlotTime = drainTimeout + time.Second
 	// maxSlotWait is how long a planned reparent waits for the slot before it proceeds without it.
 	maxSlotWait = 5 * time.Second
 )
@@ -29,7 +29,7 @@ func newPlannedQueue() plannedQueue { return plannedQueue{make(chan struct{}, 1)
 // hasWaiters reports whether other reparents are waiting for the slot.
 func (t plannedQueue) hasWaiters() bool { return t.waiting.Load() > 0 }
 
-// acquire waits for the slot, which is freed by the first call of release or after maxSlotHold. If
+// acquire waits for the slot, which is freed by the first call of release or after maxSlotTime. If
 // the wait times out, the caller proceeds without the slot.
 func (t plannedQueue) acquire(ctx context.Context) (release func()) {
 	t.waiting.Add(1)
@@ -44,7 +44,7 @@ func (t plannedQueue) acquire(ctx context.Context) (release func()) {
 		return func() {}
 	}
 	free := sync.OnceFunc(func() { <-t.slot })
-	expiry := time.AfterFunc(maxSlotHold, free)
+	expiry := time.AfterFunc(maxSlotTime, free)
 	return func() {
 		expiry.Stop()
 		free()

@@ -26,7 +26,7 @@ func TestPlannedQueue(t *testing.T) {
 		waited("the second, when the first has ended", 100*time.Millisecond)
 		first() // a second release has no effect
 		third := queue.acquire(t.Context())
-		waited("the third, when the second's slot has expired", maxSlotHold)
+		waited("the third, when the second's slot has expired", maxSlotTime)
 		second()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()

@@ -561,7 +561,7 @@ func (r *revocation) fenceRemotely(
 			r.recordRemoteFence(ctx, wasWritable(err))
 			return false
 		}
-		r.recordRemoteFence(ctx, resp.Msg.GetWasOpen())
+		r.recordRemoteFence(ctx, resp.Msg.GetWasWritable())
 		if !resp.Msg.GetReadOnly() && !r.shard.PartialFenceIsSafe() {
 			return false
 		}
@@ -590,7 +590,7 @@ func wasWritable(err error) bool {
 	for _, detail := range failed.Details() {
 		if v, err := detail.Value(); err == nil {
 			if resp, ok := v.(*tabletv1.FenceServerResponse); ok {
-				return resp.GetWasOpen()
+				return resp.GetWasWritable()
 			}
 		}
 	}

@@ -356,11 +356,11 @@ func TestEmergencyRollbackUnfences(t *testing.T) {
 	}{
 		"was writable": {want: true, note: "has unfenced the server"},
 		"fencing failed partway": {
-			readOnly: true, broken: &tabletv1.FenceServerResponse{WasOpen: proto.Bool(true)}, want: true,
+			readOnly: true, broken: &tabletv1.FenceServerResponse{WasWritable: proto.Bool(true)}, want: true,
 			note: "has unfenced the server",
 		},
 		"fencing failed, was read-only": {
-			readOnly: true, broken: &tabletv1.FenceServerResponse{WasOpen: proto.Bool(false)},
+			readOnly: true, broken: &tabletv1.FenceServerResponse{WasWritable: proto.Bool(false)},
 		},
 		"was already read-only": {readOnly: true},
 		"semi-sync disabled": {

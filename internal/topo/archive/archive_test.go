@@ -15,7 +15,7 @@ func sample(tb testing.TB) []byte {
 	tb.Helper()
 	store := mem.New()
 	var ops []topo.Op
-	for _, key := range []string{"users/app", "future/x", "locks/a", "leases/k/0", "nodes/n", "bars/k/0/1"} {
+	for _, key := range []string{"users/app", "future/x", "locks/a", "leases/k/0", "nodes/n", "lease_blocks/k/0/1"} {
 		ops = append(ops, topo.Op{Key: key, Value: []byte{0xff}})
 	}
 	_, txnErr := store.Txn(tb.Context(), nil, ops)

@@ -286,7 +286,7 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	work := newWork(d.entry.Record)
 	work.fence = d.lockCmps
 	work.point = func(name string) error {
-		return d.failpoint.hit(Point{At: Inside, Name: name, Step: step.Name, Back: run.Rollback})
+		return d.failpoint.hit(Point{At: Inside, Name: name, Step: step.Name, Rollback: run.Rollback})
 	}
 	at := d.entry // d.entry may change concurrently; write retries on conflict
 	work.save = func(ctx context.Context, facts workflow.Facts) error {
@@ -295,7 +295,7 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 		}, d.lockCmps...)
 		return err
 	}
-	if err := d.failpoint.hit(Point{At: BeforeDo, Step: step.Name, Back: run.Rollback}); err != nil {
+	if err := d.failpoint.hit(Point{At: BeforeDo, Step: step.Name, Rollback: run.Rollback}); err != nil {
 		return err
 	}
 	stepCtx, cancel := d.stepContext(ctx, step, run)
@@ -304,7 +304,7 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	locked, release, err := d.lockStep(stepCtx, step)
 	if err != nil && ctx.Err() == nil {
 		return d.write(ctx, workflow.Outcome{
-			Run: run, Err: err.Error(), Class: workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL, Took: time.Since(began),
+			Run: run, Err: err.Error(), Class: workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE, Took: time.Since(began),
 		})
 	}
 	if err != nil {
@@ -319,7 +319,7 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	out := d.await(result, run, stop)
 	out.Took = time.Since(began)
 	work.fillOutcome(&out)
-	if err := d.failpoint.hit(Point{At: AfterDo, Step: step.Name, Back: run.Rollback}); err != nil {
+	if err := d.failpoint.hit(Point{At: AfterDo, Step: step.Name, Rollback: run.Rollback}); err != nil {
 		return err
 	}
 	if out.Err != "" && ctx.Err() != nil {
@@ -441,7 +441,7 @@ func panicError(p any) error {
 // write records an event, with a failpoint before and after the write.
 func (d *driver) write(ctx context.Context, ev workflow.Event) error {
 	op := d.entry.Record.GetOperation()
-	point := Point{At: BeforeWrite, Back: op.GetBack(), Name: fmt.Sprintf("%T", ev)}
+	point := Point{At: BeforeWrite, Rollback: op.GetRollback(), Name: fmt.Sprintf("%T", ev)}
 	if next := workflow.Next(d.entry.Record); next.Type == workflow.ToPerform {
 		point.Step = d.op.Steps[next.Run.Step].Name
 	}
@@ -453,7 +453,7 @@ func (d *driver) write(ctx context.Context, ev workflow.Event) error {
 	var refused *errcode.Error
 	if out, ok := ev.(workflow.Outcome); ok && errors.As(err, &refused) && refused.Code() == errcode.WorkflowInvalid {
 		// The step's facts and results do not fit into the record. Record a failure without them.
-		out.Err, out.Class, out.Facts, out.Parts = err.Error(), workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS, nil, nil
+		out.Err, out.Class, out.Facts, out.Parts = err.Error(), workflowv1.ErrorClass_ERROR_CLASS_PERMANENT, nil, nil
 		at, err = d.r.journal.write(ctx, d.entry, func(*workflowv1.Workflow) (workflow.Event, error) {
 			return out, nil
 		}, d.lockCmps...)

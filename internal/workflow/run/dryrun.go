@@ -79,7 +79,7 @@ func (r *Runner) DryCancel(ctx context.Context, id string, args proto.Message) (
 	add := func(name, detail string) {
 		steps = append(steps, &workflowv1.Step{Name: &name, Parts: []*workflowv1.Part{{Target: &id, Detail: &detail}}})
 	}
-	if current := w.GetOperation(); !current.GetCancels() && w.GetState() != workflowv1.State_STATE_RESTING {
+	if current := w.GetOperation(); !current.GetCancels() && w.GetState() != workflowv1.State_STATE_IDLE {
 		add("stop", "stops the operation "+current.GetName())
 		for _, step := range slices.Backward(current.GetSteps()) {
 			if !step.GetReadOnly() && step.GetState() > workflowv1.StepState_STEP_STATE_PENDING {

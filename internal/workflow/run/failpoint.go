@@ -23,8 +23,8 @@ type Point struct {
 	Workflow string
 	At       At
 	// Step is the name of the running step, if any.
-	Step string
-	Back bool
+	Step     string
+	Rollback bool
 	// Name is the type of the event being written, or the name passed to Work.Point.
 	Name string
 }

@@ -111,9 +111,9 @@ func IsPermanent(err error) bool {
 // classOf classifies an error. Unmarked errors are retryable.
 func classOf(err error) workflowv1.ErrorClass {
 	if IsPermanent(err) {
-		return workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS
+		return workflowv1.ErrorClass_ERROR_CLASS_PERMANENT
 	}
-	return workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL
+	return workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE
 }
 
 // kinds maps names to the kinds registered with a runner.

@@ -152,7 +152,7 @@ const (
 	running  = workflowv1.State_STATE_RUNNING
 	paused   = workflowv1.State_STATE_PAUSED
 	waiting  = workflowv1.State_STATE_WAITING
-	idle     = workflowv1.State_STATE_RESTING
+	idle     = workflowv1.State_STATE_IDLE
 	done     = workflowv1.State_STATE_DONE
 	canceled = workflowv1.State_STATE_CANCELLED
 	failed   = workflowv1.State_STATE_FAILED

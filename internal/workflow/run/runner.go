@@ -369,7 +369,7 @@ func (r *Runner) Operate(
 		return nil, err
 	}
 	return r.change(ctx, id, func(w *workflowv1.Workflow) (workflow.Event, error) {
-		if w.GetState() != workflowv1.State_STATE_RESTING {
+		if w.GetState() != workflowv1.State_STATE_IDLE {
 			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()),
 				fmt.Sprintf("cannot start %s until operation %s has finished", name, w.GetOperation().GetName()))
 		}
@@ -424,7 +424,7 @@ func (r *Runner) Cancel(ctx context.Context, id string, args proto.Message, by s
 
 // cancelEvent returns the event that cancels w.
 func (r *Runner) cancelEvent(w *workflowv1.Workflow, packed *anypb.Any, by string) (workflow.Event, error) {
-	if w.GetState() == workflowv1.State_STATE_RESTING && w.GetCancelling() == nil {
+	if w.GetState() == workflowv1.State_STATE_IDLE && w.GetCancelling() == nil {
 		return r.start(w, CancelOperation, packed, by, 0)
 	}
 	if r.kinds[w.GetKind()] == nil {

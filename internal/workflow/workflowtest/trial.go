@@ -103,7 +103,7 @@ func (p *trialRun) point(ctx context.Context, n int, dead chan struct{}, point r
 		return run.ErrCrashed
 	}
 	p.mu.Lock()
-	sendCancel := point.At == run.BeforeDo && point.Step == p.scenario.cancelAt && !point.Back && !p.cancelSent
+	sendCancel := point.At == run.BeforeDo && point.Step == p.scenario.cancelAt && !point.Rollback && !p.cancelSent
 	p.cancelSent = p.cancelSent || sendCancel
 	p.failed = p.failed || p.injected && point.At == run.AfterWrite && point.Name == "workflow.Outcome"
 	r, id := p.runner, point.Workflow

@@ -150,7 +150,7 @@ type outcome struct {
 // endState returns the part of the result that crashes must not affect.
 func (o outcome) endState() string {
 	return fmt.Sprint(o.record.GetState(), o.record.GetStage(), o.record.GetOperation().GetName(),
-		o.record.GetOperation().GetBack(), o.after)
+		o.record.GetOperation().GetRollback(), o.after)
 }
 
 func (s *sweep) dryRun(t *testing.T, trial Trial) {
@@ -239,7 +239,7 @@ func (s *sweep) cancelAtStep(t *testing.T, step string, baseline outcome) {
 // done reports whether the operation completed all of its steps.
 func (s *sweep) done(out outcome) bool {
 	op := out.record.GetOperation()
-	return op.GetName() == s.operation && op.GetEndedAt() != nil && !op.GetBack()
+	return op.GetName() == s.operation && op.GetEndedAt() != nil && !op.GetRollback()
 }
 
 // random combines several faults per trial.
@@ -369,7 +369,7 @@ func (s *sweep) runner(t *testing.T, trial Trial, kind run.Kind, name string, fa
 
 func formatPoint(p run.Point) string {
 	direction := "forward"
-	if p.Back {
+	if p.Rollback {
 		direction = "during rollback"
 	}
 	return fmt.Sprintf("%s %q %s %s", p.At, p.Step, p.Name, direction)
@@ -382,7 +382,7 @@ type recordView struct{ *workflowv1.Workflow }
 func (r *recordView) String() string {
 	op := r.GetOperation()
 	return fmt.Sprintf("%s at %q, operation %s, back %v (%s)", workflow.StateName(r.GetState()), r.GetStage(),
-		op.GetName(), op.GetBack(), op.GetError())
+		op.GetName(), op.GetRollback(), op.GetError())
 }
 
 var errInjected = errors.New("injected fault")

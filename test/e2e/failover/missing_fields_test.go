@@ -109,7 +109,7 @@ func (o *observer) checkHiddenInAnalysis(in evidence.Input) {
 	}
 	// No other evidence can replace these fields.
 	for _, name := range []string{
-		"server", "server.responding", "server.read_only", "own_type", "reign_term", "replication",
+		"server", "server.responding", "server.read_only", "own_type", "primary_term", "replication",
 		"replication.configured", "server.executed",
 	} {
 		if !named[name] {

@@ -49,6 +49,6 @@ func Consume(file string, p run.Point) (t Trigger, fired bool) {
 	if err := json.Unmarshal(b, &t); err != nil {
 		return t, false
 	}
-	return t, strings.Contains(p.Workflow, t.Workflow) && p.Step == t.Step && p.At == t.At && !p.Back &&
+	return t, strings.Contains(p.Workflow, t.Workflow) && p.Step == t.Step && p.At == t.At && !p.Rollback &&
 		(t.Name == "" || t.Name == p.Name) && os.Remove(file) == nil
 }

@@ -141,7 +141,7 @@ function useProblems(map: GetClusterMapResponse) {
   const problems: Problem[] = [];
   for (const f of doctor.data?.findings ?? (map.topology ? [map.topology] : [])) {
     const tone = f.severity === Severity.ERROR ? "bad" : f.severity === Severity.WARNING ? "warn" : "info";
-    problems.push({ tone, scope: f.scope, message: f.message, hint: f.cure });
+    problems.push({ tone, scope: f.scope, message: f.message, hint: f.hint });
   }
   const reported = new Set(problems.filter((p) => p.tone !== "info").map((p) => p.scope));
   const links = new Map<string, string>();

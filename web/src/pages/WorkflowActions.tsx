@@ -161,7 +161,7 @@ export function WorkflowActions({
       </Action>
     );
   }
-  const busy = w.state !== State.RESTING && `The operation “${w.operation?.name}” has not finished`;
+  const busy = w.state !== State.IDLE && `The operation “${w.operation?.name}” has not finished`;
   const switched = w.stage === "switched";
   const stopped = busy
     ? [State.PAUSED, State.WAITING].includes(w.state)

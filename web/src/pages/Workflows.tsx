@@ -83,7 +83,7 @@ const conditionTone = (c: Condition): Tone => (c.state === "unknown" ? "unknown"
 
 function Status({ workflow: w }: { workflow: Workflow }) {
   if (w.condition) return <Tag tone={conditionTone(w.condition)}>{w.condition.state}</Tag>;
-  if (w.state !== State.RESTING || !movesRows(w)) return <StateTag state={w.state} />;
+  if (w.state !== State.IDLE || !movesRows(w)) return <StateTag state={w.state} />;
   return <Tag tone="info">{w.stage === "switched" ? "traffic switched" : "streaming"}</Tag>;
 }
 

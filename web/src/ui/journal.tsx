@@ -9,7 +9,7 @@ const states: Partial<Record<State, [Tone, string]>> = {
   [State.UNDOING]: ["warn", "rolling back"],
   [State.PAUSED]: ["warn", "paused"],
   [State.WAITING]: ["bad", "needs an operator"],
-  [State.RESTING]: ["info", "idle"],
+  [State.IDLE]: ["info", "idle"],
   [State.DONE]: ["ok", "done"],
   [State.CANCELLED]: ["plain", "canceled"],
   [State.FAILED]: ["bad", "failed"],

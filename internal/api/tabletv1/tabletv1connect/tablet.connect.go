@@ -132,7 +132,7 @@ type TabletServiceClient interface {
 	StartServer(context.Context, *connect.Request[tabletv1.StartServerRequest]) (*connect.Response[tabletv1.StartServerResponse], error)
 	StopServer(context.Context, *connect.Request[tabletv1.StopServerRequest]) (*connect.Response[tabletv1.StopServerResponse], error)
 	// Promote makes the server the primary for the given term. It applies the relay log, removes the
-	// replication source, records the term in _pelorus.reign, resolves redo records and enables
+	// replication source, records the term in _pelorus.term_marker, resolves redo records and enables
 	// writes. Committing redo records may need semi-sync ACKs from replicas. In that case the call
 	// returns before writes are enabled, and the agent finishes in the background.
 	Promote(context.Context, *connect.Request[tabletv1.PromoteRequest]) (*connect.Response[tabletv1.PromoteResponse], error)
@@ -162,10 +162,10 @@ type TabletServiceClient interface {
 	// ExecuteSql runs one statement as the dba (or app) account.
 	ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error)
 	// ReassignDefiners gives the keyspace's owner the stored objects whose definer is not limited to
-	// the keyspace or no longer exists. It needs the capability user_accounts_1.
+	// the keyspace or no longer exists.
 	ReassignDefiners(context.Context, *connect.Request[tabletv1.ReassignDefinersRequest]) (*connect.Response[tabletv1.ReassignDefinersResponse], error)
 	// ReadObjects and ApplyObjects read and write the views, routines, triggers and events of the
-	// keyspace's database for a workflow. They need the capability whole_schema_1.
+	// keyspace's database for a workflow.
 	ReadObjects(context.Context, *connect.Request[tabletv1.ReadObjectsRequest]) (*connect.Response[tabletv1.ReadObjectsResponse], error)
 	ApplyObjects(context.Context, *connect.Request[tabletv1.ApplyObjectsRequest]) (*connect.Response[tabletv1.ApplyObjectsResponse], error)
 	// GetSchema describes the tables of the keyspace's database.
@@ -199,7 +199,7 @@ type TabletServiceClient interface {
 	// used only for MariaDB; MySQL uses its clone plugin.
 	SendData(context.Context, *connect.Request[tabletv1.SendDataRequest]) (*connect.ServerStreamForClient[tabletv1.SendDataResponse], error)
 	// SetDivergence records or clears FitnessStatus.divergence. Clearing fails while a setting that
-	// causes divergence is in effect. It requires the capability fitness_1.
+	// causes divergence is in effect.
 	SetDivergence(context.Context, *connect.Request[tabletv1.SetDivergenceRequest]) (*connect.Response[tabletv1.SetDivergenceResponse], error)
 }
 
@@ -591,7 +591,7 @@ type TabletServiceHandler interface {
 	StartServer(context.Context, *connect.Request[tabletv1.StartServerRequest]) (*connect.Response[tabletv1.StartServerResponse], error)
 	StopServer(context.Context, *connect.Request[tabletv1.StopServerRequest]) (*connect.Response[tabletv1.StopServerResponse], error)
 	// Promote makes the server the primary for the given term. It applies the relay log, removes the
-	// replication source, records the term in _pelorus.reign, resolves redo records and enables
+	// replication source, records the term in _pelorus.term_marker, resolves redo records and enables
 	// writes. Committing redo records may need semi-sync ACKs from replicas. In that case the call
 	// returns before writes are enabled, and the agent finishes in the background.
 	Promote(context.Context, *connect.Request[tabletv1.PromoteRequest]) (*connect.Response[tabletv1.PromoteResponse], error)
@@ -621,10 +621,10 @@ type TabletServiceHandler interface {
 	// ExecuteSql runs one statement as the dba (or app) account.
 	ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error)
 	// ReassignDefiners gives the keyspace's owner the stored objects whose definer is not limited to
-	// the keyspace or no longer exists. It needs the capability user_accounts_1.
+	// the keyspace or no longer exists.
 	ReassignDefiners(context.Context, *connect.Request[tabletv1.ReassignDefinersRequest]) (*connect.Response[tabletv1.ReassignDefinersResponse], error)
 	// ReadObjects and ApplyObjects read and write the views, routines, triggers and events of the
-	// keyspace's database for a workflow. They need the capability whole_schema_1.
+	// keyspace's database for a workflow.
 	ReadObjects(context.Context, *connect.Request[tabletv1.ReadObjectsRequest]) (*connect.Response[tabletv1.ReadObjectsResponse], error)
 	ApplyObjects(context.Context, *connect.Request[tabletv1.ApplyObjectsRequest]) (*connect.Response[tabletv1.ApplyObjectsResponse], error)
 	// GetSchema describes the tables of the keyspace's database.
@@ -658,7 +658,7 @@ type TabletServiceHandler interface {
 	// used only for MariaDB; MySQL uses its clone plugin.
 	SendData(context.Context, *connect.Request[tabletv1.SendDataRequest], *connect.ServerStream[tabletv1.SendDataResponse]) error
 	// SetDivergence records or clears FitnessStatus.divergence. Clearing fails while a setting that
-	// causes divergence is in effect. It requires the capability fitness_1.
+	// causes divergence is in effect.
 	SetDivergence(context.Context, *connect.Request[tabletv1.SetDivergenceRequest]) (*connect.Response[tabletv1.SetDivergenceResponse], error)
 }
 

@@ -107,7 +107,7 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 		Alias: &alias, Keyspace: proto.String("shop"), Shard: proto.String("0"), AgentVersion: proto.String("0.3.0"),
 		AgentStartedAt: timestamppb.New(s.Now.Add(-time.Hour)),
 		TakenAt:        timestamppb.New(s.Now), TopoType: &typ, OwnType: &typ, Term: proto.Uint64(Term),
-		ReignTerm: proto.Uint64(Term), TermPrimary: proto.String(Primary),
+		PrimaryTerm: proto.Uint64(Term), TermPrimary: proto.String(Primary),
 		Fenced: proto.Bool(!primary), FenceReason: proto.String(""), PrimaryAlias: proto.String(Primary),
 		Server: &tabletv1.ServerStatus{
 			Running: proto.Bool(true), Pid: proto.Uint32(100 + id), Responding: proto.Bool(true),
@@ -151,7 +151,7 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 			LastSqlErrno: proto.Uint32(0), LastSqlError: proto.String(""), Received: &at, Applied: &at,
 			AutoPosition: proto.Bool(true), Heartbeats: proto.Uint64(9),
 			LastHeartbeatAt: timestamppb.New(s.Now), HeartbeatPeriod: durationpb.New(500 * time.Millisecond),
-			SilentFor: durationpb.New(100 * time.Millisecond), Held: proto.Bool(false),
+			SilentFor: durationpb.New(100 * time.Millisecond), KeptStopped: proto.Bool(false),
 			RequiredPosition: proto.String(""),
 			Delay:            durationpb.New(0), ApplierBlocked: proto.Bool(false),
 		}

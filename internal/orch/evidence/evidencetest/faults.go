@@ -84,7 +84,7 @@ func (s *Shard) Reconnect(aliases ...string) {
 func (s *Shard) LeaveInPreviousTerm(aliases ...string) {
 	for _, alias := range aliases {
 		if st := s.Status(alias); st.Replication != nil {
-			st.ReignTerm, st.Replication.SourcePort, st.Replication.Receiver = proto.Uint64(Term-1), proto.Uint32(1),
+			st.PrimaryTerm, st.Replication.SourcePort, st.Replication.Receiver = proto.Uint64(Term-1), proto.Uint32(1),
 				proto.String("No")
 		}
 	}
@@ -103,7 +103,7 @@ func (s *Shard) KillServer(alias string) {
 		DiskReadOnly: st.Server.DiskReadOnly, DiskBlockedFor: st.Server.DiskBlockedFor,
 		LastError: proto.String("the server died"),
 	}
-	st.Replication, st.SemiSync, st.Lag, st.Redo, st.ReignTerm, st.Lease = nil, nil, nil, nil, nil, lease
+	st.Replication, st.SemiSync, st.Lag, st.Redo, st.PrimaryTerm, st.Lease = nil, nil, nil, nil, nil, lease
 	s.Servers[alias] = s.contact(evidence.Refused)
 	if alias == Primary {
 		s.Disconnect(LostRefused, Replicas()...)
@@ -166,7 +166,7 @@ func (s *Shard) clearQueriedFields(st *tabletv1.FullStatus) {
 		DiskFreeBytes: st.Server.DiskFreeBytes, DiskTotalBytes: st.Server.DiskTotalBytes,
 		DiskReadOnly: st.Server.DiskReadOnly, DiskBlockedFor: st.Server.DiskBlockedFor,
 	}
-	st.Replication, st.SemiSync, st.Lag, st.Redo, st.ReignTerm = nil, nil, nil, nil, nil
+	st.Replication, st.SemiSync, st.Lag, st.Redo, st.PrimaryTerm = nil, nil, nil, nil, nil
 }
 
 // OmitDetails clears the status fields that the detection of a dead primary can do without, as if
@@ -178,7 +178,7 @@ func (s *Shard) OmitDetails(alias string) {
 		sv.Starting, sv.DiskReadOnly, sv.DiskBlockedFor, sv.CommitBlockedFor = nil, nil, nil, nil
 	}
 	if r := st.Replication; r != nil {
-		r.SilentFor, r.Held, r.Delay, r.ApplierBlocked = nil, nil, nil, nil
+		r.SilentFor, r.KeptStopped, r.Delay, r.ApplierBlocked = nil, nil, nil, nil
 	}
 	if ss := st.SemiSync; ss != nil {
 		ss.WaitNoReplica, ss.AckCount, ss.YesTx, ss.WaitingForAck = nil, nil, nil, nil

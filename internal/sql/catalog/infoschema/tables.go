@@ -210,7 +210,7 @@ func (l *tableReader) foreignKeys() error {
 const ShadowTablePrefix = "_plr_"
 
 // WriteBlockPrefix starts the names of the triggers with which a cutover blocks writes.
-const WriteBlockPrefix = "pelorus_closed_"
+const WriteBlockPrefix = "pelorus_block_"
 
 // triggers leaves out those with WriteBlockPrefix. They are not part of the
 // application's schema, and would appear as drift while they are created.

@@ -97,8 +97,8 @@ func (c *check) leaseKeys(id int64) (own, foreign int) {
 	return own, foreign
 }
 
-// verdict returns nil if the request may proceed, and audits a denial.
-func (c *check) verdict(allowed bool, action, object string) error {
+// authorize returns nil if the request may proceed, and audits a denial.
+func (c *check) authorize(allowed bool, action, object string) error {
 	if c.err != nil {
 		return status.Errorf(codes.Unavailable, "cannot authorize the request: %v", c.err)
 	}
@@ -132,10 +132,10 @@ func (e *enforcer) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, 
 	switch r := req.(type) {
 	case *pb.RangeRequest, *pb.LeaseTimeToLiveRequest:
 	case *pb.LeaseGrantRequest:
-		err = c.verdict(r.ID == 0, "LeaseGrant", "the ID of a lease")
+		err = c.authorize(r.ID == 0, "LeaseGrant", "the ID of a lease")
 	case *pb.LeaseRevokeRequest:
 		_, foreign := c.leaseKeys(r.ID)
-		err = c.verdict(foreign == 0, "LeaseRevoke", fmt.Sprintf("lease %x", r.ID))
+		err = c.authorize(foreign == 0, "LeaseRevoke", fmt.Sprintf("lease %x", r.ID))
 	case *pb.TxnRequest:
 		object, allowed := c.txn(r)
 		if !allowed && c.err == nil {
@@ -145,11 +145,11 @@ func (e *enforcer) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, 
 				return resp, err
 			}
 		}
-		if err = c.verdict(allowed, "Txn", object); err == nil {
+		if err = c.authorize(allowed, "Txn", object); err == nil {
 			return c.commit(r, next)
 		}
 	default:
-		err = c.verdict(false, fmt.Sprintf("%T", req), "etcd")
+		err = c.authorize(false, fmt.Sprintf("%T", req), "etcd")
 	}
 	if err != nil {
 		return nil, err
@@ -265,5 +265,5 @@ func (c *check) renewal(id int64) error {
 		c.holders[id] = access.Caller(c.ctx)
 		c.mu.Unlock()
 	}
-	return c.verdict(own > 0 || foreign == 0, "LeaseKeepAlive", fmt.Sprintf("lease %x", id))
+	return c.authorize(own > 0 || foreign == 0, "LeaseKeepAlive", fmt.Sprintf("lease %x", id))
 }

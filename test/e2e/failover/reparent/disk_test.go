@@ -103,7 +103,7 @@ func TestTabletReturnsWithEmptyDisk(t *testing.T) {
 			fx.killTablet(a)
 			fx.restartWithEmptyDisk(b) // it may have caught up from the new primary's binlogs
 			fx.await("an empty server", func() bool {
-				return fx.queryValue(b, fx.creds.DBA, "", "SELECT COUNT(*) FROM _pelorus.reign") == "0"
+				return fx.queryValue(b, fx.creds.DBA, "", "SELECT COUNT(*) FROM _pelorus.term_marker") == "0"
 			})
 			fx.stopAgent(b)
 			must(t, topo.New(fx.store).UpdateShard(t.Context(), "shop", "0", func(s *topov1.Shard) error {

@@ -53,7 +53,7 @@ func TestCancelAfterConcurrentDDL(t *testing.T) {
 				return nil
 			}, func(ctx context.Context, r *run.Runner) {
 				_, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
-				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 				w.stopAgent(highShard)
 				w.killServer(highShard)
 				_, err = r.Cancel(ctx, workflowID,

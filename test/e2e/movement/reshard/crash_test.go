@@ -245,7 +245,7 @@ func (s *crashFixture) begin() {
 func (s *crashFixture) create() {
 	s.t.Helper()
 	s.begin()
-	if s.waitIdle().GetState() != workflowv1.State_STATE_RESTING {
+	if s.waitIdle().GetState() != workflowv1.State_STATE_IDLE {
 		s.t.Fatalf("the workflow cannot be created again: %v", s.waitIdle())
 	}
 	s.WaitFor("all rows", func() error {

@@ -129,7 +129,7 @@ func TestCopyEdgeCaseTables(t *testing.T) {
 			must(t, err)
 			w.withRunner(func(ctx context.Context, r *run.Runner) {
 				_, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
-				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 			})
 			for _, tc := range cases {
 				must(t, w.sql(sourceShard, tc.churn(rows)...))
@@ -154,7 +154,7 @@ func TestCopyEdgeCaseTables(t *testing.T) {
 					return nil
 				})
 				_, err := r.Operate(ctx, workflowID, movement.Switch, skipVerify(), "", 0)
-				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 			})
 			for _, tc := range cases {
 				total := 0

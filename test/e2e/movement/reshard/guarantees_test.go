@@ -172,7 +172,7 @@ func (w *workflowEnv) concurrentCreates() {
 				rec, err := r.Journal().Follow(ctx, name, func(w *workflowv1.Workflow) bool {
 					return workflow.Next(w).Type == workflow.Nothing
 				})
-				if err == nil && rec.GetState() == workflowv1.State_STATE_RESTING {
+				if err == nil && rec.GetState() == workflowv1.State_STATE_IDLE {
 					won <- name
 				}
 			})
@@ -227,7 +227,7 @@ func (w *workflowEnv) cancelDuringCopy() {
 			req := w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard})
 			req.Spec.(*reshardv1.ReshardSpec).EarlyIndexes = proto.Bool(!keep)
 			_, err := r.Begin(ctx, req)
-			w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+			w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 			w.waitStream("rows are copied", func(s *tabletv1.StreamStatus) bool {
 				return s.GetTableRows() > 0 && s.GetBytes() > 0
 			})
@@ -310,7 +310,7 @@ func (w *workflowEnv) throttlesOnReplicaLag() {
 	alias := w.register(highShard, topov1.TabletType_TABLET_TYPE_REPLICA, port)
 	w.withRunner(func(ctx context.Context, r *run.Runner) {
 		_, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
-		w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+		w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 	})
 	w.waitStream("the copy waits", func(s *tabletv1.StreamStatus) bool {
 		return strings.Contains(s.GetWaitsFor(), alias) && s.GetRows() == 0

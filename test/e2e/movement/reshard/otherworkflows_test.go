@@ -80,7 +80,7 @@ func TestSweepOtherWorkflows(t *testing.T) {
 			sweep("materialize cancel", func() {
 				w.cancelIfActive(workflowID)
 				w.withRunner(func(ctx context.Context, r *run.Runner) {
-					w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING,
+					w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE,
 						begin(materializeRequest(workflowID, "names", 0))(ctx, r))
 				})
 			}, func(ctx context.Context, r *run.Runner) error {
@@ -249,7 +249,7 @@ func (w *workflowEnv) checkCopyPriority() {
 			materializeRequest(first, "names", 1), materializeRequest(second, "later", 0),
 		} {
 			_, err := r.Begin(ctx, req)
-			w.waitIdle(ctx, r, req.ID, workflowv1.State_STATE_RESTING, err)
+			w.waitIdle(ctx, r, req.ID, workflowv1.State_STATE_IDLE, err)
 		}
 		p, err := movement.FindPrimary(ctx, w.topo, mainKeyspace, sourceShard)
 		must(w.t, err)

@@ -99,7 +99,7 @@ func TestPausedControlDoesNotUnblockWrites(t *testing.T) {
 				t.Error("the first node unblocked writes that the second had blocked")
 			}
 			close(checked)
-			w.waitIdle(t.Context(), second, workflowID, workflowv1.State_STATE_RESTING, nil)
+			w.waitIdle(t.Context(), second, workflowID, workflowv1.State_STATE_IDLE, nil)
 		})
 	}
 }

@@ -63,7 +63,7 @@ func TestRecopyBeforeSwitch(t *testing.T) {
 					t.Errorf("%d rows reported as wrong, want at least 6: %v", n, evidence)
 				}
 				_, err := r.Operate(ctx, workflowID, movement.Switch, &reshardv1.SwitchArgs{}, "", 0)
-				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 			})
 			total := 0
 			for _, shard := range []string{lowShard, highShard} {
@@ -107,7 +107,7 @@ func TestMergeWithStaleStream(t *testing.T) {
 			w.create()
 			w.withRunner(func(ctx context.Context, r *run.Runner) {
 				_, err := r.Operate(ctx, workflowID, movement.Switch, skipVerify(), "", 0)
-				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 				// Both shards now stream to the old shard for reverse replication.
 				lowNames, err := w.rows(lowShard, "SELECT name FROM item ORDER BY id LIMIT 2")
 				must(t, err)
@@ -131,7 +131,7 @@ func TestMergeWithStaleStream(t *testing.T) {
 					w.moveRowAndReturn(attempt, key[0], highNames[0], lowNames[0], checkRow)
 				}
 				_, err = r.Operate(ctx, workflowID, movement.Reverse, skipVerify(), "", 0)
-				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 				must(t, checkRow())
 			})
 		})
@@ -215,13 +215,13 @@ func TestRecopyHotRow(t *testing.T) {
 				})
 				must(t, err)
 				t.Log(rec.GetEvidence().GetDecision())
-				if !rec.GetOperation().GetBack() {
+				if !rec.GetOperation().GetRollback() {
 					t.Errorf("verification did not fail: %v", rec.GetEvidence())
 				}
 			})
 			w.withRunner(func(ctx context.Context, r *run.Runner) {
 				_, err := r.Operate(ctx, workflowID, movement.Switch, &reshardv1.SwitchArgs{}, "", 0)
-				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 			})
 			if rows, err := w.rows(lowShard, "SELECT id FROM item WHERE name = 'wrong'"); err != nil || len(rows) != 0 {
 				t.Errorf("%v is still wrong (%v)", rows, err)

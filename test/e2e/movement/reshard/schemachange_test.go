@@ -54,7 +54,7 @@ func TestSweepSchemaChange(t *testing.T) {
 						if operation == onlineddl.Revert {
 							w.withRunner(func(ctx context.Context, r *run.Runner) {
 								_, err := begin(ctx, r)
-								w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+								w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 							})
 							trial.Start = func(ctx context.Context, r *run.Runner) (string, error) {
 								_, err := r.Operate(ctx, workflowID, operation, nil, "a test", 0)

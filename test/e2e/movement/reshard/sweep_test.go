@@ -453,7 +453,7 @@ func (w *workflowEnv) reset() {
 					return err
 				}
 				_, err := r.Operate(ctx, workflowID, movement.Reverse, skipVerify(), "", 0)
-				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 				return errors.New(rec.GetOperation().GetError())
 			})
 			_, err := r.Cancel(ctx, workflowID, nil, "a test")
@@ -469,7 +469,7 @@ func (w *workflowEnv) reset() {
 			return
 		}
 		_, err = r.Begin(ctx, w.request("shop.merge", []string{lowShard, highShard}, []string{sourceShard}))
-		w.waitIdle(ctx, r, "shop.merge", workflowv1.State_STATE_RESTING, err)
+		w.waitIdle(ctx, r, "shop.merge", workflowv1.State_STATE_IDLE, err)
 		w.await("the copy is complete", func() error {
 			m, _, err := w.topo.Movement(ctx, "shop.merge")
 			if err == nil {
@@ -502,7 +502,7 @@ func (w *workflowEnv) create() {
 	w.t.Helper()
 	w.withRunner(func(ctx context.Context, r *run.Runner) {
 		_, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
-		w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+		w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 	})
 	w.state(w.t)
 }
@@ -516,7 +516,7 @@ func (w *workflowEnv) switchOver() {
 				return err
 			}
 			_, err = r.Operate(ctx, workflowID, movement.Switch, skipVerify(), "", 0)
-			w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+			w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 			return errors.New("the switch was rolled back")
 		})
 	})

@@ -158,10 +158,10 @@ func TestSourceLostAfterCutover(t *testing.T) {
 					}
 					return err
 				})
-				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING,
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE,
 					switchTraffic(&reshardv1.SwitchArgs{ForceUnreachable: proto.Bool(true)}))
 				_, err := r.Operate(ctx, workflowID, movement.Reverse, skipVerify(), "", 0)
-				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 				rec, _, err := w.topo.Workflow(ctx, workflowID)
 				if err != nil || rec.GetStage() != movement.Switched ||
 					!strings.Contains(rec.GetOperation().GetError(), "reverse replication was abandoned") {
@@ -194,7 +194,7 @@ func TestCancelAfterReads(t *testing.T) {
 			w.withRunner(func(ctx context.Context, r *run.Runner) {
 				_, err := r.Operate(ctx, workflowID, movement.Switch,
 					&reshardv1.SwitchArgs{Types: []string{"replica", "rdonly"}}, "", 0)
-				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_IDLE, err)
 				rec, _, err := w.topo.Shard(ctx, "shop", lowShard)
 				if err != nil || !rec.GetReads().GetReplica() || rec.GetServing() {
 					t.Errorf("the record of a target is %v (%v)", rec, err)

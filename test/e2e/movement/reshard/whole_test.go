@@ -221,7 +221,7 @@ func (fx *wholeFixture) crashDuring(command, step string, at run.At) {
 	fx.WaitFor("the end of the cutover", func() (err error) {
 		fx.fetchWorkflow()
 		out, err = fx.Try("workflow", "show", words[2], "--json")
-		if err == nil && !strings.Contains(out, "STATE_RESTING") {
+		if err == nil && !strings.Contains(out, "STATE_IDLE") {
 			err = fmt.Errorf("got %s", out)
 		}
 		return err
