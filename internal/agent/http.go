@@ -11,13 +11,15 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 )
 
 // serve serves the agent's RPCs, /healthz and /metrics until ctx is done.
 func (a *Agent) serve(ctx context.Context, l net.Listener) error {
-	audited := connect.WithInterceptors(access.Interceptor{Object: a.cfg.Alias, Audit: a.audit}, a.measureCalls())
+	audited := connect.WithHandlerOptions(apierr.Typed(),
+		connect.WithInterceptors(access.Interceptor{Object: a.cfg.Alias, Audit: a.audit}, a.measureCalls()))
 	mux := http.NewServeMux()
 	mux.Handle(tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}, audited))
 	mux.Handle(tabletv1connect.NewBackupServiceHandler(a.backups, audited))

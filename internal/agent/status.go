@@ -159,6 +159,7 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	}
 	s.Server.LastError = proto.String(a.role.lastError)
 	a.role.mu.Unlock()
+	s.Server.AwaitsTopology = new(a.awaitsRebuild())
 	if s.TopoType == nil {
 		s.Unknowns["topo_type"] = "the topology has not been read, or has no record of this tablet"
 	}

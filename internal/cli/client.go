@@ -6,6 +6,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 )
 
@@ -43,19 +44,19 @@ func (a *app) control() *controlClient {
 	base := a.controlURL()
 	h := controlHTTP{a}
 	return &controlClient{
-		Cluster:      controlv1connect.NewClusterServiceClient(h, base),
-		Keyspaces:    controlv1connect.NewKeyspaceServiceClient(h, base),
-		Shards:       controlv1connect.NewShardServiceClient(h, base),
-		Fleet:        controlv1connect.NewFleetServiceClient(h, base),
-		Users:        controlv1connect.NewUserServiceClient(h, base),
-		Workflows:    controlv1connect.NewWorkflowServiceClient(h, base),
-		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base),
-		Queries:      controlv1connect.NewQueryServiceClient(h, base),
-		Advisor:      controlv1connect.NewAdvisorServiceClient(h, base),
-		Topology:     controlv1connect.NewTopologyServiceClient(h, base),
-		Backups:      controlv1connect.NewBackupServiceClient(h, base),
-		Migrations:   controlv1connect.NewMigrationServiceClient(h, base),
-		Reshards:     controlv1connect.NewReshardServiceClient(h, base),
+		Cluster:      controlv1connect.NewClusterServiceClient(h, base, apierr.Typed()),
+		Keyspaces:    controlv1connect.NewKeyspaceServiceClient(h, base, apierr.Typed()),
+		Shards:       controlv1connect.NewShardServiceClient(h, base, apierr.Typed()),
+		Fleet:        controlv1connect.NewFleetServiceClient(h, base, apierr.Typed()),
+		Users:        controlv1connect.NewUserServiceClient(h, base, apierr.Typed()),
+		Workflows:    controlv1connect.NewWorkflowServiceClient(h, base, apierr.Typed()),
+		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base, apierr.Typed()),
+		Queries:      controlv1connect.NewQueryServiceClient(h, base, apierr.Typed()),
+		Advisor:      controlv1connect.NewAdvisorServiceClient(h, base, apierr.Typed()),
+		Topology:     controlv1connect.NewTopologyServiceClient(h, base, apierr.Typed()),
+		Backups:      controlv1connect.NewBackupServiceClient(h, base, apierr.Typed()),
+		Migrations:   controlv1connect.NewMigrationServiceClient(h, base, apierr.Typed()),
+		Reshards:     controlv1connect.NewReshardServiceClient(h, base, apierr.Typed()),
 	}
 }
 

@@ -3,15 +3,14 @@ package cli
 import (
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
-	"strconv"
 	"time"
 
 	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -122,9 +121,6 @@ func outcomeError(w *workflowv1.Workflow, cancel bool) error {
 	}
 }
 
-// errorCodePattern finds the code in the text of an error, which is all that the journal stores.
-var errorCodePattern = regexp.MustCompile(`\bPLR(\d{4}): `)
-
 // failureExitCode returns the exit code for an operation that was rolled back after an error.
 func failureExitCode(w *workflowv1.Workflow) int {
 	op, problem := w.GetOperation(), w.GetEvidence().GetProblem()
@@ -132,14 +128,11 @@ func failureExitCode(w *workflowv1.Workflow) int {
 		(problem == movement.ProblemRowsDiffer || problem == movement.ProblemNotAllCompared) {
 		return exitFailed // the comparison ran, and this is its result
 	}
-	if m := errorCodePattern.FindStringSubmatch(op.GetError()); m != nil {
-		n, _ := strconv.ParseUint(m[1], 10, 16) // four digits
-		if errcode.Code(n) == errcode.NoPrimary {
-			return exitRefused
+	if e, ok := errcode.Of(apierr.From(op)); ok {
+		if e.Code() == errcode.NoPrimary {
+			return exitRefused // its API code is "unavailable", but the cluster's state is the cause
 		}
-		if info, ok := errcode.Lookup(errcode.Code(n)); ok {
-			return exitCode(connect.NewError(connect.Code(info.RPC), nil))
-		}
+		return exitCode(connect.NewError(connect.Code(e.RPC()), nil))
 	}
 	if steps := op.GetSteps(); len(steps) > 0 && steps[0].GetFailed() && steps[0].GetReadOnly() &&
 		op.GetErrorClass() == workflowv1.ErrorClass_ERROR_CLASS_PERMANENT {

@@ -10,10 +10,12 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
@@ -92,6 +94,7 @@ func TestRefusalExitCode(t *testing.T) {
 	running := sampleWorkflow(workflowv1.State_STATE_RUNNING, workflowv1.StepState_STEP_STATE_BEGUN)
 	refused := sampleWorkflow(workflowv1.State_STATE_IDLE, workflowv1.StepState_STEP_STATE_PENDING)
 	refused.Operation.Rollback, refused.Operation.Error = proto.Bool(true), proto.String("PLR1716: refused: not now")
+	refused.Operation.ErrorDetail = apierr.Detail(errcode.New(errcode.RefusedByState, "not now"))
 	for _, verb := range []string{"pause", "resume", "verify"} {
 		for _, wait := range []string{"--wait=true", "--wait=false"} {
 			mux := http.NewServeMux()

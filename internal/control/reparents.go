@@ -7,6 +7,11 @@ import (
 	"strings"
 	"time"
 
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -19,10 +24,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 // reparentGrace is the time allowed for rolling back or finishing, in addition to the requested
@@ -179,11 +180,10 @@ func reparentError(w *workflowv1.Workflow) error {
 	if workflow.Changed(op) {
 		outcome = "its changes were rolled back"
 	}
-	why := fmt.Errorf("%s (workflow %s; %s)", op.GetError(), w.GetId(), outcome)
-	code, known := facts.Number(reparent.ErrorCode)
-	switch info, registered := errcode.Lookup(errcode.Code(code)); {
-	case known && registered:
-		return connect.NewError(connect.Code(info.RPC), why)
+	why := fmt.Errorf("%w (workflow %s; %s)", apierr.Restore(op.GetError(), op.GetErrorDetail()), w.GetId(), outcome)
+	switch e, coded := errcode.Of(why); {
+	case coded:
+		return connect.NewError(connect.Code(e.RPC()), why)
 	case op.GetGiveUpAt() != nil && !op.GetEndedAt().AsTime().Before(op.GetGiveUpAt().AsTime()):
 		return errcode.Wrap(errcode.OperationTimeout, why, "the reparent",
 			op.GetGiveUpAt().AsTime().Sub(w.GetCreatedAt().AsTime()).Round(time.Millisecond))

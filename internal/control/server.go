@@ -14,6 +14,7 @@ import (
 	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -132,6 +133,7 @@ func (s *Server) initShard(ctx context.Context, keyspace, shard, primary string)
 func (s *Server) Handler() http.Handler {
 	mux := obs.NewMux(s.registry, s.ready)
 	opts := []connect.HandlerOption{
+		apierr.Typed(),
 		connect.WithInterceptors(access.Interceptor{Audit: s.Security.Audit}, s.interceptor(),
 			s.suspensionInterceptor()), connect.WithReadMaxBytes(maxRequestBytes),
 	}

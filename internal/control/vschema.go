@@ -66,8 +66,7 @@ func (s keyspaceService) ApplyVSchema(
 		after[name] = in
 	}
 	after[m.GetKeyspace()] = vschema.Input{JSON: text, Shards: before[m.GetKeyspace()].Shards}
-	warnings, err := schema.CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(),
-		"keyspace "+m.GetKeyspace()+":")
+	warnings, err := schema.CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(), m.GetKeyspace())
 	if err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
 	}
@@ -141,7 +140,7 @@ func (s clusterService) ApplyRoutingRules(
 	if err != nil {
 		return nil, err
 	}
-	if _, err := schema.CheckVSchemaChange(inputs, inputs, old.GetJson(), text, "routing rules"); err != nil {
+	if _, err := schema.CheckVSchemaChange(inputs, inputs, old.GetJson(), text, ""); err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
 	if !m.GetDryRun() {

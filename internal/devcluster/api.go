@@ -10,6 +10,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -38,13 +39,14 @@ func (d *directory) newControlClient(addr string) *controlClient {
 	base := "http://" + addr
 	c := adminClient{d, certs.Control}
 	return &controlClient{
-		base: base, cluster: controlv1connect.NewClusterServiceClient(c, base),
-		keyspaces: controlv1connect.NewKeyspaceServiceClient(c, base),
-		shards:    controlv1connect.NewShardServiceClient(c, base),
-		fleet:     controlv1connect.NewFleetServiceClient(c, base),
-		users:     controlv1connect.NewUserServiceClient(c, base),
-		workflows: controlv1connect.NewWorkflowServiceClient(c, base),
-		backups:   controlv1connect.NewBackupServiceClient(c, base),
+		base:      base,
+		cluster:   controlv1connect.NewClusterServiceClient(c, base, apierr.Typed()),
+		keyspaces: controlv1connect.NewKeyspaceServiceClient(c, base, apierr.Typed()),
+		shards:    controlv1connect.NewShardServiceClient(c, base, apierr.Typed()),
+		fleet:     controlv1connect.NewFleetServiceClient(c, base, apierr.Typed()),
+		users:     controlv1connect.NewUserServiceClient(c, base, apierr.Typed()),
+		workflows: controlv1connect.NewWorkflowServiceClient(c, base, apierr.Typed()),
+		backups:   controlv1connect.NewBackupServiceClient(c, base, apierr.Typed()),
 	}
 }
 
@@ -57,7 +59,7 @@ func (a *controlClient) ready(ctx context.Context) error {
 }
 
 func (d *directory) agentClient(p *process) tabletv1connect.TabletServiceClient {
-	return tabletv1connect.NewTabletServiceClient(adminClient{d, certs.Tablet}, "http://"+addr(p))
+	return tabletv1connect.NewTabletServiceClient(adminClient{d, certs.Tablet}, "http://"+addr(p), apierr.Typed())
 }
 
 // agentStatus fetches an agent's full status.

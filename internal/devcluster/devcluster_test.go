@@ -22,7 +22,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -324,14 +327,14 @@ func TestCheckSpace(t *testing.T) {
 }
 
 func TestAlreadyApplied(t *testing.T) {
-	for text, want := range map[string]bool{
-		"invalid_argument: CREATE TABLE t (id INT): mysql error 1050 (42S01): Table 't' already exists": true,
-		"invalid_argument: INSERT INTO t VALUES (1): mysql error 1062 (23000): Duplicate entry":         true,
-		"invalid_argument: CREATE TABL t: mysql error 1064 (42000): You have an error":                  false,
-		"unavailable: the agent does not answer; port 1050 ":                                            false,
+	for err, want := range map[error]bool{
+		wire.Errorf(errno.TableExists, "Table 't' already exists"):     true,
+		wire.Errorf(errno.DuplicateEntry, "Duplicate entry"):           true,
+		wire.Errorf(errno.Syntax, "near 'mysql error 1050 (42S01): '"): false,
+		errors.New("the agent does not answer; port 1050 "):            false,
 	} {
-		if alreadyApplied(text) != want {
-			t.Errorf("%s: want %v", text, want)
+		if alreadyApplied(apierr.FromProto(apierr.ToProto(err))) != want {
+			t.Errorf("%v: want %v", err, want)
 		}
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -14,8 +13,10 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -194,8 +195,9 @@ func (st *starter) loadSchema(ctx context.Context, api *controlClient, k Keyspac
 			return err
 		}
 		for _, r := range res.Msg.GetResults() {
-			if r.GetError() != "" && !(resuming && alreadyApplied(r.GetError())) {
-				return fmt.Errorf("statement %d on shard %s: %s", i+1, r.GetShard(), r.GetError())
+			err := apierr.From(r)
+			if err != nil && !(resuming && alreadyApplied(err)) {
+				return fmt.Errorf("statement %d on shard %s: %w", i+1, r.GetShard(), err)
 			}
 		}
 		resuming = false
@@ -203,13 +205,14 @@ func (st *starter) loadSchema(ctx context.Context, api *controlClient, k Keyspac
 	return nil
 }
 
-// alreadyAppliedErrors matches the server errors which show that a statement has already taken
-// effect: the database, table, column, key, row, routine, trigger, view or event to create exists,
-// or the one to drop does not. MySQL and MariaDB use the same numbers.
-var alreadyAppliedErrors = regexp.MustCompile(
-	`\bmysql error (1007|1008|1050|1051|1060|1061|1062|1091|1304|1305|1359|1360|1537|1539|1826) `)
-
-func alreadyApplied(text string) bool { return alreadyAppliedErrors.MatchString(text) }
+// alreadyApplied reports whether err shows that a statement has already taken effect: the object or
+// row to create exists, or the one to drop does not.
+func alreadyApplied(err error) bool {
+	return errno.Is(err, errno.DatabaseExists, errno.DropMissingDatabase, errno.TableExists, errno.DropMissingTable,
+		errno.DuplicateColumn, errno.DuplicateIndex, errno.DuplicateConstraint, errno.DropMissingColumnOrKey,
+		errno.DuplicateEntry, errno.RoutineExists, errno.NoSuchRoutine, errno.TriggerExists, errno.NoSuchTrigger,
+		errno.EventExists, errno.NoSuchEvent)
+}
 
 // healthyTimeout is how long `up` waits for replicas to connect and report.
 const healthyTimeout = 15 * time.Second

@@ -16,7 +16,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
-	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
 
 const (
@@ -294,8 +293,8 @@ func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
 			if err != nil {
 				return err
 			}
-			if why := s.GetServer().GetLastError(); strings.Contains(why, lineage.ErrSuspended.Error()) {
-				suspended.Do(func() { st.logf("%s: %s", p.Tablet, why) })
+			if s.GetServer().GetAwaitsTopology() {
+				suspended.Do(func() { st.logf("%s: %s", p.Tablet, s.GetServer().GetLastError()) })
 				if st.restarting {
 					return nil // the rebuild may be waiting for the next agent to be restarted
 				}

@@ -12,6 +12,7 @@ package errcode
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -72,6 +73,7 @@ type Info struct {
 type Error struct {
 	info        *Info
 	text        string
+	args        []any
 	err         error
 	causeInText bool // text already includes err's message
 	restored    bool // text is the whole message of another process
@@ -102,7 +104,7 @@ func build(code Code, err error, args []any) *Error {
 		info, _ = Lookup(InternalFault)
 		args = []any{fmt.Sprintf("error %v is not registered", code)}
 	}
-	e := &Error{info: info, text: info.Text, err: err}
+	e := &Error{info: info, text: info.Text, args: args, err: err}
 	if err != nil && len(args) == len(info.Args)-1 {
 		args = append(args[:len(args):len(args)], err.Error())
 		e.causeInText = true
@@ -165,6 +167,39 @@ func Of(err error) (*Error, bool) {
 	var e *Error
 	ok := errors.As(err, &e)
 	return e, ok
+}
+
+// Codes returns the distinct codes of err and of its causes, outermost first. It includes those of
+// all errors that errors.Join has combined.
+func Codes(err error) []Code {
+	var codes []Code
+	var visit func(error)
+	visit = func(err error) {
+		if e, ok := err.(*Error); ok && !slices.Contains(codes, e.Code()) {
+			codes = append(codes, e.Code())
+		}
+		switch wrapper := err.(type) {
+		case interface{ Unwrap() error }:
+			visit(wrapper.Unwrap())
+		case interface{ Unwrap() []error }:
+			for _, cause := range wrapper.Unwrap() {
+				visit(cause)
+			}
+		}
+	}
+	visit(err)
+	return codes
+}
+
+// Arg returns the argument with the given name (see Info.Args) of the outermost error with the code
+// in err's chain. It returns "" if there is none, or if the error came from another process.
+func Arg(err error, code Code, name string) string {
+	for e, ok := Of(err); ok; e, ok = Of(e.err) {
+		if i := slices.Index(e.info.Args, name); e.info.Code == code && 0 <= i && i < len(e.args) {
+			return fmt.Sprint(e.args[i])
+		}
+	}
+	return ""
 }
 
 // Has reports whether err's chain contains an error with the given code.

@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -44,7 +45,8 @@ func (g *gateway) serveHTTP() (stop func(), err error) {
 		}
 		_, _ = w.Write([]byte("ok\n"))
 	})
-	path, service := gatewayv1connect.NewInsightServiceHandler(insightService{g}, rpc.WithReadMaxBytes(1<<20))
+	path, service := gatewayv1connect.NewInsightServiceHandler(insightService{g}, apierr.Typed(),
+		rpc.WithReadMaxBytes(1<<20))
 	mux.Handle(path, insight.RequireKey(g.insightKey, service)) // the key is published once g.shared is set
 	if g.cfg.Profiling {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)

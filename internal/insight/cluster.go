@@ -18,6 +18,7 @@ import (
 	"connectrpc.com/connect"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
@@ -111,7 +112,7 @@ func (c *Cluster) dial(info bus.Gateway) Gateway {
 		}
 	})
 	g := Gateway{Name: info.Name, Service: gatewayv1connect.NewInsightServiceClient(c.client, "http://"+info.HTTP,
-		connect.WithInterceptors(addKey), connect.WithReadMaxBytes(maxResponseBytes))}
+		apierr.Typed(), connect.WithInterceptors(addKey), connect.WithReadMaxBytes(maxResponseBytes))}
 	if transport.IsLoopback(info.HTTP) {
 		g.hint = "; its --http address " + info.HTTP + " is reachable only from its own host"
 	}

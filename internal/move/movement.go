@@ -3,7 +3,6 @@ package move
 import (
 	"cmp"
 	"encoding/hex"
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -217,7 +216,7 @@ func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error
 	}
 	v, err := vindex.New(spec.GetVindex(), spec.GetVindex(), spec.GetParams(), vindex.Options{})
 	if err != nil {
-		return nil, fmt.Errorf("table %s: %w", t, err)
+		return nil, t.placementError(err)
 	}
 	return t.Placement(v, spec.GetColumns())
 }

@@ -2,6 +2,7 @@ package move
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -68,22 +69,47 @@ func (t *Table) Placement(v vindex.Vindex, columns []string) (*Placement, error)
 		p.multi = v
 	case vindex.Functional:
 		if len(columns) != 1 {
-			return nil, fmt.Errorf("table %s: the vindex takes one column, not %d", t, len(columns))
+			return nil, t.placementError(fmt.Errorf("the vindex takes one column, not %d", len(columns)))
 		}
 		p.single = v
 	default:
-		return nil, fmt.Errorf("table %s: the primary vindex must be a functional vindex", t)
+		return nil, t.placementError(errors.New("the primary vindex must be a functional vindex"))
 	}
 	return p, nil
 }
+
+// PlacementError explains why the rows of a table cannot be placed with a vindex.
+type PlacementError struct {
+	Table   string
+	Problem error
+	Fix     string // what the operator can do, unless that is to choose another vindex
+}
+
+func (t *Table) placementError(problem error) *PlacementError {
+	return &PlacementError{Table: t.String(), Problem: problem}
+}
+
+// Error implements the error interface.
+func (e *PlacementError) Error() string {
+	text := fmt.Sprintf("table %s: %v", e.Table, e.Problem)
+	if e.Fix != "" {
+		text += "; " + e.Fix
+	}
+	return text
+}
+
+// Unwrap returns Problem.
+func (e *PlacementError) Unwrap() error { return e.Problem }
 
 // CheckStreamable returns an error if keyspace IDs cannot be computed from binlog events, which
 // contain strings in the column's own character set.
 func (p *Placement) CheckStreamable() error {
 	for _, at := range p.columns {
 		if c := &p.table.Columns[at]; c.class == classText && !slices.Contains(utf8Charsets, c.Charset) {
-			return fmt.Errorf("table %s: sharding column %s uses character set %s, which cannot be decoded from the "+
-				"binlog; convert it to utf8mb4", p.table, c.Name, c.Charset)
+			err := p.table.placementError(fmt.Errorf(
+				"sharding column %s uses character set %s, which cannot be decoded from the binlog", c.Name, c.Charset))
+			err.Fix = "convert it to utf8mb4"
+			return err
 		}
 	}
 	return nil

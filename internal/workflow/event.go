@@ -5,7 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/api/errorv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 
@@ -58,8 +59,10 @@ type Begin struct{ Token int64 }
 type Outcome struct {
 	Run Run
 	// Err is empty if the step was performed or, during a rollback, undone.
-	Err   string
-	Class workflowv1.ErrorClass
+	Err string
+	// Detail holds the codes of Err, if it has any.
+	Detail *errorv1.Error
+	Class  workflowv1.ErrorClass
 	// Happened reports whether a failed irreversible step took effect anyway.
 	Happened fact.Truth
 	Took     time.Duration
@@ -300,7 +303,7 @@ func (e Cancel) apply(m *machine) error {
 	}
 	m.w.Pausing = nil
 	if !m.op.GetCancels() && !m.op.GetRollback() {
-		m.startRollback("", workflowv1.ErrorClass_ERROR_CLASS_UNSPECIFIED)
+		m.startRollback("", nil, workflowv1.ErrorClass_ERROR_CLASS_UNSPECIFIED)
 		m.maybeFinish()
 	}
 	return nil

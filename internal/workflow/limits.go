@@ -28,7 +28,7 @@ const (
 	maxClaimBytes = 256
 	// maxSpecBytes limits a spec. maxArgsBytes limits the arguments of an operation or a cancel.
 	maxSpecBytes     = 64 << 10
-	maxArgsBytes     = 16 << 10
+	maxArgsBytes     = 15 << 10
 	maxHistory       = 16
 	maxEvidenceBytes = 64 << 10
 	// maxFinalFactBytes is the size of the largest fact that a finished workflow keeps.
@@ -37,14 +37,16 @@ const (
 	maxName  = 64
 	maxText  = 256
 	maxError = 512
+	// Size of the codes, the server error number and the SQLSTATE of an error.
+	maxDetail = 32
 	// Size of a per-target result: target, detail and error, plus about 40 bytes of tags and
 	// duration.
 	maxPart = maxName + maxText/2 + maxError/4 + 40
 	// Size of a step: its strings and per-target results, plus about 100 bytes of tags, counters
 	// and times.
-	maxStep = maxName + 2*maxText + maxError + MaxParts*maxPart + 100
+	maxStep = maxName + 2*maxText + maxError + maxDetail + MaxParts*maxPart + 100
 	// Size of a history entry: its strings, plus about 40 bytes of tags and times.
-	maxEnded = 2*maxName + maxError + 40
+	maxEnded = 2*maxName + maxError + maxDetail + 40
 	// Size of the fields that occur once: IDs, names, title and the operation's strings.
 	maxRest = 8 << 10
 

@@ -6,7 +6,8 @@ import (
 	"slices"
 	"time"
 
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/api/errorv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 
@@ -187,7 +188,9 @@ func (m *machine) succeeded(s *workflowv1.Step) {
 // failed handles a step failure by retrying, rolling back or waiting for an operator.
 func (m *machine) failed(s *workflowv1.Step, e Outcome) {
 	s.Failures, s.FailedAt = proto.Uint32(s.GetFailures()+1), timestamppb.New(m.now)
-	s.LastError, s.ErrorClass = proto.String(clip(e.Err, maxError)), e.Class.Enum()
+	s.LastError = proto.String(clip(e.Err, maxError))
+	s.ErrorDetail = e.Detail
+	s.ErrorClass = e.Class.Enum()
 	forward := !m.op.GetRollback()
 	if forward && s.NoReturn != nil {
 		switch e.Happened {
@@ -208,7 +211,7 @@ func (m *machine) failed(s *workflowv1.Step, e Outcome) {
 	case !exhausted:
 		m.retry(s)
 	case forward && !past && !s.GetKeep():
-		m.startRollback(fmt.Sprintf("step %q: %s", s.GetName(), s.GetLastError()), e.Class)
+		m.startRollback(fmt.Sprintf("step %q: %s", s.GetName(), s.GetLastError()), e.Detail, e.Class)
 	default:
 		m.waitForOperator(s)
 	}
@@ -261,13 +264,15 @@ func (m *machine) resume() {
 }
 
 // startRollback reverses the operation. An empty reason means that an operator requested it.
-func (m *machine) startRollback(reason string, class workflowv1.ErrorClass) {
+func (m *machine) startRollback(reason string, detail *errorv1.Error, class workflowv1.ErrorClass) {
 	if i, ok := m.current(); ok && reason != "" {
 		m.op.Steps[i].Failed = proto.Bool(true)
 	}
 	m.op.Rollback = proto.Bool(true)
 	if reason != "" {
-		m.op.Error, m.op.ErrorClass = proto.String(clip(reason, maxError)), class.Enum()
+		m.op.Error = proto.String(clip(reason, maxError))
+		m.op.ErrorDetail = detail
+		m.op.ErrorClass = class.Enum()
 	}
 	for _, s := range m.op.GetSteps() {
 		s.ForwardAttempts, s.Attempts, s.Failures, s.RetryAt = s.Attempts, nil, nil, nil
@@ -286,7 +291,8 @@ func (m *machine) advance() {
 	if _, _, past := PastPointOfNoReturn(m.w); !m.op.GetRollback() && !past && m.op.GetGiveUpAt() != nil &&
 		!m.now.Before(m.op.GetGiveUpAt().AsTime()) {
 		if i, ok := m.current(); ok {
-			m.startRollback(m.timeoutMessage(m.op.Steps[i]), workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE)
+			text, detail := m.timeoutError(m.op.Steps[i])
+			m.startRollback(text, detail, workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE)
 		}
 	}
 	m.maybeFinish()
@@ -298,14 +304,15 @@ func (m *machine) advance() {
 	}
 }
 
-// timeoutMessage describes an operation that has exceeded its deadline.
-func (m *machine) timeoutMessage(s *workflowv1.Step) string {
+// timeoutError describes an operation that has exceeded its deadline. If the step kept failing, its
+// last error is the cause.
+func (m *machine) timeoutError(s *workflowv1.Step) (string, *errorv1.Error) {
 	text := fmt.Sprintf("timed out after %s in step %q",
 		m.op.GetGiveUpAt().AsTime().Sub(m.op.GetBeganAt().AsTime()).Round(time.Millisecond), s.GetName())
 	if s.LastError != nil && s.GetFailures() > 0 {
-		text += ": " + s.GetLastError()
+		return text + ": " + s.GetLastError(), s.GetErrorDetail()
 	}
-	return text
+	return text, nil
 }
 
 // maybeFinish skips read-only steps during a rollback and finishes the operation if no step is
@@ -349,7 +356,7 @@ func (m *machine) finish() {
 	m.op.EndedAt = timestamppb.New(m.now)
 	ended := &workflowv1.Ended{
 		Name: m.op.Name, BeganAt: m.op.BeganAt, EndedAt: m.op.EndedAt, By: m.op.By, Error: m.op.Error,
-		End: workflowv1.End_END_DONE.Enum(),
+		ErrorDetail: m.op.ErrorDetail, End: workflowv1.End_END_DONE.Enum(),
 	}
 	state := workflowv1.State_STATE_DONE
 	switch {

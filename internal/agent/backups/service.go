@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -159,7 +161,11 @@ func (s *Service) RunJob(
 	case <-j.done:
 		res.Done = new(true)
 		if j.err != nil {
-			res.Error = new(j.err.Error())
+			res.Error = apierr.ToProto(j.err)
+			// The backup's own objects are in its directory, and those of the log are elsewhere.
+			damaged := errcode.Arg(j.err, errcode.BackupDamaged, "object")
+			dir := archive.BackupDir(req.Msg.GetVerify().GetKeyspace(), req.Msg.GetBackup())
+			res.BackupDamaged = new(strings.HasPrefix(damaged, dir))
 			j.abandon.Stop()
 			delete(s.jobs, req.Msg.GetId())
 		}

@@ -28,7 +28,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
+	"github.com/pelorusdb/pelorus/internal/api/errorv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
@@ -108,6 +110,8 @@ type record struct {
 	Position string `json:"position,omitempty"`
 	State    string `json:"state,omitempty"`
 	Error    string `json:"error,omitempty"`
+	// ErrorDetail holds the codes of the error with which receiving the data failed.
+	ErrorDetail *errorv1.Error `json:"error_detail,omitempty"`
 	// Inherited describes the transactions that came with the installed clone, until the server
 	// replicates. It is a MySQL GTID set or a MariaDB binlog state.
 	Inherited string `json:"inherited,omitempty"`
@@ -294,6 +298,7 @@ func (c *Cloner) Status() *tabletv1.CloneStatus {
 	}
 	if r.Error != "" {
 		s.Error = &r.Error
+		s.ErrorDetail = r.ErrorDetail
 	}
 	if s.GetBytes() == 0 {
 		s.Bytes = nil // not measured by this agent process yet
@@ -487,7 +492,12 @@ func (c *Cloner) receive(ctx context.Context, rec record, src Source) {
 	}
 	c.cfg.Log.Warn("clone_failed", "id", rec.ID, "donor", rec.Donor, "error", err)
 	err = errors.Join(err, os.RemoveAll(c.siblingPath(rec.Dir)))
-	if err := c.updateRecord(func(r *record) { r.Phase, r.Error = failed, err.Error() }); err != nil {
+	fail := func(r *record) {
+		r.Phase = failed
+		r.Error = err.Error()
+		r.ErrorDetail = apierr.Detail(err)
+	}
+	if err := c.updateRecord(fail); err != nil {
 		c.cfg.Log.Error("failed to write the clone record", "error", err)
 	}
 }

@@ -24,6 +24,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -94,7 +95,7 @@ func New(dba Account, node *transport.Node) *Peers {
 func (p *Peers) Client(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
 	// Disable gzip: clones use this client and would be limited by the compression speed of one
 	// CPU.
-	return tabletv1connect.NewTabletServiceClient(p.http, "http://"+agentAddr(t),
+	return tabletv1connect.NewTabletServiceClient(p.http, "http://"+agentAddr(t), apierr.Typed(),
 		connect.WithAcceptCompression("gzip", nil, nil))
 }
 

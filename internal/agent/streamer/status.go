@@ -5,13 +5,14 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
-
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 // rateWindow is the period over which the copy rate is measured. The first estimate is available
@@ -125,7 +126,9 @@ func (t *streamStatus) reportStall(out *tabletv1.StreamStatus) {
 		out.Remedy = &t.remedy
 	}
 	if t.err != nil {
-		out.Error, out.StalledFor = proto.String(describe(t.err)), durationpb.New(time.Since(t.failingSince))
+		out.Error = proto.String(describe(t.err))
+		out.ErrorDetail = apierr.Detail(t.err)
+		out.StalledFor = durationpb.New(time.Since(t.failingSince))
 		return
 	}
 	if t.progress.Copied && !t.progress.Done {

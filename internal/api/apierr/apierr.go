@@ -43,8 +43,11 @@ func FromProto(m *errorv1.Error) error {
 // nil if err has neither a PLR code nor a server's error number.
 func Detail(err error) *errorv1.Error {
 	m := &errorv1.Error{}
-	for e, ok := errcode.Of(err); ok && len(m.Codes) < maxCodes; e, ok = errcode.Of(e.Unwrap()) {
-		m.Codes = append(m.Codes, uint32(e.Code()))
+	if codes := errcode.Codes(err); len(codes) > 0 {
+		m.Codes = &errorv1.Codes{}
+		for _, code := range codes[:min(len(codes), maxCodes)] {
+			m.Codes.List = append(m.Codes.List, uint32(code))
+		}
 	}
 	if number := errno.Of(err); number != 0 {
 		m.ServerErrno = new(uint32(number))
@@ -63,7 +66,7 @@ func Restore(text string, detail *errorv1.Error) error {
 	if number := detail.GetServerErrno(); number != 0 && number <= math.MaxUint16 {
 		cause = &serverError{text: text, number: uint16(number), state: detail.GetSqlState()}
 	}
-	codes := detail.GetCodes()
+	codes := detail.GetCodes().GetList()
 	for _, code := range slices.Backward(codes[:min(len(codes), maxCodes)]) {
 		if code > math.MaxUint16 {
 			continue
@@ -73,6 +76,21 @@ func Restore(text string, detail *errorv1.Error) error {
 		}
 	}
 	return &remoteError{text: text, cause: cause}
+}
+
+// Recorded is a message that has the text of an error in one field and its detail in another, such
+// as an operation in the workflow journal or the status of a stream.
+type Recorded interface {
+	GetError() string
+	GetErrorDetail() *errorv1.Error
+}
+
+// From returns the error that m records, or nil if it records none.
+func From(m Recorded) error {
+	if m.GetError() == "" {
+		return nil
+	}
+	return Restore(m.GetError(), m.GetErrorDetail())
 }
 
 type remoteError struct {

@@ -67,7 +67,8 @@ func TestProtoRoundTrip(t *testing.T) {
 }
 
 func TestUnknownCode(t *testing.T) {
-	err := Restore("from a newer release", &errorv1.Error{Codes: []uint32{9999, uint32(errcode.NoPrimary)}})
+	codes := &errorv1.Codes{List: []uint32{9999, uint32(errcode.NoPrimary)}}
+	err := Restore("from a newer release", &errorv1.Error{Codes: codes})
 	if e, ok := errcode.Of(err); !ok || e.Code() != errcode.NoPrimary || e.Error() != "from a newer release" {
 		t.Errorf("got %v", e)
 	}

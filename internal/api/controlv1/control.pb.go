@@ -15,6 +15,7 @@
 package controlv1
 
 import (
+	errorv1 "github.com/pelorusdb/pelorus/internal/api/errorv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -2244,7 +2245,9 @@ type ShardSchemaResult struct {
 	Tablet         *string                `protobuf:"bytes,2,opt,name=tablet" json:"tablet,omitempty"`
 	StatementsDone *uint32                `protobuf:"varint,3,opt,name=statements_done,json=statementsDone" json:"statements_done,omitempty"`
 	// error is the error of the first statement that did not complete. It is absent if all succeeded.
-	Error         *string              `protobuf:"bytes,4,opt,name=error" json:"error,omitempty"`
+	Error *string `protobuf:"bytes,4,opt,name=error" json:"error,omitempty"`
+	// error_detail classifies error. It is absent if that has no code and no server error number.
+	ErrorDetail   *errorv1.Error       `protobuf:"bytes,6,opt,name=error_detail,json=errorDetail" json:"error_detail,omitempty"`
 	Duration      *durationpb.Duration `protobuf:"bytes,5,opt,name=duration" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2306,6 +2309,13 @@ func (x *ShardSchemaResult) GetError() string {
 		return *x.Error
 	}
 	return ""
+}
+
+func (x *ShardSchemaResult) GetErrorDetail() *errorv1.Error {
+	if x != nil {
+		return x.ErrorDetail
+	}
+	return nil
 }
 
 func (x *ShardSchemaResult) GetDuration() *durationpb.Duration {
@@ -6717,7 +6727,7 @@ var File_pelorus_control_v1_control_proto protoreflect.FileDescriptor
 
 const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\n" +
-	" pelorus/control/v1/control.proto\x12\x12pelorus.control.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\x1apelorus/topo/v1/topo.proto\x1a\"pelorus/workflow/v1/workflow.proto\".\n" +
+	" pelorus/control/v1/control.proto\x12\x12pelorus.control.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\x1apelorus/topo/v1/topo.proto\x1a\"pelorus/workflow/v1/workflow.proto\".\n" +
 	"\x10GetStatusRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xc2\x03\n" +
 	"\x11GetStatusResponse\x12'\n" +
@@ -6866,12 +6876,13 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"statements\x18\x01 \x03(\tR\n" +
 	"statements\x12?\n" +
 	"\aresults\x18\x02 \x03(\v2%.pelorus.control.v1.ShardSchemaResultR\aresults\x12\x1a\n" +
-	"\bcomplete\x18\x03 \x01(\bR\bcomplete\"\xb7\x01\n" +
+	"\bcomplete\x18\x03 \x01(\bR\bcomplete\"\xf3\x01\n" +
 	"\x11ShardSchemaResult\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x02 \x01(\tR\x06tablet\x12'\n" +
 	"\x0fstatements_done\x18\x03 \x01(\rR\x0estatementsDone\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\x125\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\x12:\n" +
+	"\ferror_detail\x18\x06 \x01(\v2\x17.pelorus.error.v1.ErrorR\verrorDetail\x125\n" +
 	"\bduration\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\bduration\"\x82\x01\n" +
 	"\x12CreateShardRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
@@ -7363,12 +7374,13 @@ var file_pelorus_control_v1_control_proto_goTypes = []any{
 	(*tabletv1.FullStatus)(nil),        // 120: pelorus.tablet.v1.FullStatus
 	(topov1.Durability)(0),             // 121: pelorus.topo.v1.Durability
 	(*tabletv1.TableSchema)(nil),       // 122: pelorus.tablet.v1.TableSchema
-	(*durationpb.Duration)(nil),        // 123: google.protobuf.Duration
-	(*tabletv1.Transaction)(nil),       // 124: pelorus.tablet.v1.Transaction
-	(topov1.TabletType)(0),             // 125: pelorus.topo.v1.TabletType
-	(topov1.Promotion)(0),              // 126: pelorus.topo.v1.Promotion
-	(*topov1.ClientConnection)(nil),    // 127: pelorus.topo.v1.ClientConnection
-	(*tabletv1.ErrantFile)(nil),        // 128: pelorus.tablet.v1.ErrantFile
+	(*errorv1.Error)(nil),              // 123: pelorus.error.v1.Error
+	(*durationpb.Duration)(nil),        // 124: google.protobuf.Duration
+	(*tabletv1.Transaction)(nil),       // 125: pelorus.tablet.v1.Transaction
+	(topov1.TabletType)(0),             // 126: pelorus.topo.v1.TabletType
+	(topov1.Promotion)(0),              // 127: pelorus.topo.v1.Promotion
+	(*topov1.ClientConnection)(nil),    // 128: pelorus.topo.v1.ClientConnection
+	(*tabletv1.ErrantFile)(nil),        // 129: pelorus.tablet.v1.ErrantFile
 }
 var file_pelorus_control_v1_control_proto_depIdxs = []int32{
 	115, // 0: pelorus.control.v1.GetStatusResponse.taken_at:type_name -> google.protobuf.Timestamp
@@ -7401,157 +7413,158 @@ var file_pelorus_control_v1_control_proto_depIdxs = []int32{
 	115, // 27: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
 	122, // 28: pelorus.control.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
 	36,  // 29: pelorus.control.v1.ApplySchemaResponse.results:type_name -> pelorus.control.v1.ShardSchemaResult
-	123, // 30: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
-	118, // 31: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	118, // 32: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
-	6,   // 33: pelorus.control.v1.ListShardsResponse.statuses:type_name -> pelorus.control.v1.ShardStatus
-	118, // 34: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	119, // 35: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
-	0,   // 36: pelorus.control.v1.GetShardResponse.health:type_name -> pelorus.control.v1.Health
-	118, // 37: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	115, // 38: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
-	123, // 39: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
-	123, // 40: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
-	118, // 41: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	47,  // 42: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
-	123, // 43: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
-	116, // 44: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	123, // 45: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
-	118, // 46: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
-	47,  // 47: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
-	123, // 48: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
-	118, // 49: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
-	47,  // 50: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
-	124, // 51: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
-	7,   // 52: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
-	7,   // 53: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
-	120, // 54: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
-	125, // 55: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
-	119, // 56: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	126, // 57: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
-	119, // 58: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	79,  // 59: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
-	81,  // 60: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
-	81,  // 61: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
-	81,  // 62: pelorus.control.v1.ChangeGrantsResponse.user:type_name -> pelorus.control.v1.UserInfo
-	127, // 63: pelorus.control.v1.ListConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
-	127, // 64: pelorus.control.v1.KillConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
-	116, // 65: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
-	115, // 66: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
-	123, // 67: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
-	116, // 68: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	116, // 69: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	116, // 70: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	116, // 71: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	105, // 72: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
-	107, // 73: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
-	108, // 74: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
-	106, // 75: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
-	116, // 76: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	128, // 77: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
-	2,   // 78: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
-	8,   // 79: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
-	11,  // 80: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
-	14,  // 81: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
-	16,  // 82: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
-	18,  // 83: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
-	20,  // 84: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
-	22,  // 85: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
-	24,  // 86: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
-	26,  // 87: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
-	28,  // 88: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
-	30,  // 89: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
-	32,  // 90: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
-	34,  // 91: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
-	50,  // 92: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
-	37,  // 93: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
-	39,  // 94: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
-	41,  // 95: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
-	43,  // 96: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
-	45,  // 97: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
-	48,  // 98: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
-	52,  // 99: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
-	54,  // 100: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
-	56,  // 101: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
-	58,  // 102: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
-	60,  // 103: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
-	62,  // 104: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
-	64,  // 105: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
-	66,  // 106: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
-	68,  // 107: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
-	70,  // 108: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
-	72,  // 109: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
-	74,  // 110: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
-	76,  // 111: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
-	109, // 112: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
-	111, // 113: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
-	113, // 114: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
-	78,  // 115: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
-	82,  // 116: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
-	84,  // 117: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
-	86,  // 118: pelorus.control.v1.UserService.RenameUser:input_type -> pelorus.control.v1.RenameUserRequest
-	88,  // 119: pelorus.control.v1.UserService.ChangeGrants:input_type -> pelorus.control.v1.ChangeGrantsRequest
-	90,  // 120: pelorus.control.v1.UserService.ListConnections:input_type -> pelorus.control.v1.ListConnectionsRequest
-	92,  // 121: pelorus.control.v1.UserService.KillConnections:input_type -> pelorus.control.v1.KillConnectionsRequest
-	94,  // 122: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
-	96,  // 123: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
-	98,  // 124: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
-	100, // 125: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
-	102, // 126: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
-	3,   // 127: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
-	9,   // 128: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
-	12,  // 129: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
-	15,  // 130: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
-	17,  // 131: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
-	19,  // 132: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
-	21,  // 133: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
-	23,  // 134: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
-	25,  // 135: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
-	27,  // 136: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
-	29,  // 137: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
-	31,  // 138: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
-	33,  // 139: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
-	35,  // 140: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
-	51,  // 141: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
-	38,  // 142: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
-	40,  // 143: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
-	42,  // 144: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
-	44,  // 145: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
-	46,  // 146: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
-	49,  // 147: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
-	53,  // 148: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
-	55,  // 149: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
-	57,  // 150: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
-	59,  // 151: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
-	61,  // 152: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
-	63,  // 153: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
-	65,  // 154: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
-	67,  // 155: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
-	69,  // 156: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
-	71,  // 157: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
-	73,  // 158: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
-	75,  // 159: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
-	77,  // 160: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
-	110, // 161: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
-	112, // 162: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
-	114, // 163: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
-	80,  // 164: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
-	83,  // 165: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
-	85,  // 166: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
-	87,  // 167: pelorus.control.v1.UserService.RenameUser:output_type -> pelorus.control.v1.RenameUserResponse
-	89,  // 168: pelorus.control.v1.UserService.ChangeGrants:output_type -> pelorus.control.v1.ChangeGrantsResponse
-	91,  // 169: pelorus.control.v1.UserService.ListConnections:output_type -> pelorus.control.v1.ListConnectionsResponse
-	93,  // 170: pelorus.control.v1.UserService.KillConnections:output_type -> pelorus.control.v1.KillConnectionsResponse
-	95,  // 171: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
-	97,  // 172: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
-	99,  // 173: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
-	101, // 174: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
-	103, // 175: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
-	127, // [127:176] is the sub-list for method output_type
-	78,  // [78:127] is the sub-list for method input_type
-	78,  // [78:78] is the sub-list for extension type_name
-	78,  // [78:78] is the sub-list for extension extendee
-	0,   // [0:78] is the sub-list for field type_name
+	123, // 30: pelorus.control.v1.ShardSchemaResult.error_detail:type_name -> pelorus.error.v1.Error
+	124, // 31: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
+	118, // 32: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	118, // 33: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
+	6,   // 34: pelorus.control.v1.ListShardsResponse.statuses:type_name -> pelorus.control.v1.ShardStatus
+	118, // 35: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	119, // 36: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
+	0,   // 37: pelorus.control.v1.GetShardResponse.health:type_name -> pelorus.control.v1.Health
+	118, // 38: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	115, // 39: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
+	124, // 40: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
+	124, // 41: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
+	118, // 42: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 43: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
+	124, // 44: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
+	116, // 45: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	124, // 46: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
+	118, // 47: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 48: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
+	124, // 49: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
+	118, // 50: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 51: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
+	125, // 52: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
+	7,   // 53: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
+	7,   // 54: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
+	120, // 55: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
+	126, // 56: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
+	119, // 57: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	127, // 58: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
+	119, // 59: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	79,  // 60: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
+	81,  // 61: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
+	81,  // 62: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
+	81,  // 63: pelorus.control.v1.ChangeGrantsResponse.user:type_name -> pelorus.control.v1.UserInfo
+	128, // 64: pelorus.control.v1.ListConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
+	128, // 65: pelorus.control.v1.KillConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
+	116, // 66: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	115, // 67: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
+	124, // 68: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
+	116, // 69: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	116, // 70: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	116, // 71: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	116, // 72: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	105, // 73: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
+	107, // 74: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
+	108, // 75: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
+	106, // 76: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
+	116, // 77: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	129, // 78: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	2,   // 79: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
+	8,   // 80: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
+	11,  // 81: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
+	14,  // 82: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
+	16,  // 83: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
+	18,  // 84: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
+	20,  // 85: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
+	22,  // 86: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
+	24,  // 87: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
+	26,  // 88: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
+	28,  // 89: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
+	30,  // 90: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
+	32,  // 91: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
+	34,  // 92: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
+	50,  // 93: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
+	37,  // 94: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
+	39,  // 95: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
+	41,  // 96: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
+	43,  // 97: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
+	45,  // 98: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
+	48,  // 99: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
+	52,  // 100: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
+	54,  // 101: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
+	56,  // 102: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
+	58,  // 103: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
+	60,  // 104: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
+	62,  // 105: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
+	64,  // 106: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
+	66,  // 107: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
+	68,  // 108: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
+	70,  // 109: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
+	72,  // 110: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
+	74,  // 111: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
+	76,  // 112: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
+	109, // 113: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
+	111, // 114: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
+	113, // 115: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
+	78,  // 116: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
+	82,  // 117: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
+	84,  // 118: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
+	86,  // 119: pelorus.control.v1.UserService.RenameUser:input_type -> pelorus.control.v1.RenameUserRequest
+	88,  // 120: pelorus.control.v1.UserService.ChangeGrants:input_type -> pelorus.control.v1.ChangeGrantsRequest
+	90,  // 121: pelorus.control.v1.UserService.ListConnections:input_type -> pelorus.control.v1.ListConnectionsRequest
+	92,  // 122: pelorus.control.v1.UserService.KillConnections:input_type -> pelorus.control.v1.KillConnectionsRequest
+	94,  // 123: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
+	96,  // 124: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
+	98,  // 125: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
+	100, // 126: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
+	102, // 127: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
+	3,   // 128: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
+	9,   // 129: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
+	12,  // 130: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
+	15,  // 131: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
+	17,  // 132: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
+	19,  // 133: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
+	21,  // 134: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
+	23,  // 135: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
+	25,  // 136: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
+	27,  // 137: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
+	29,  // 138: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
+	31,  // 139: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
+	33,  // 140: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
+	35,  // 141: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
+	51,  // 142: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
+	38,  // 143: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
+	40,  // 144: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
+	42,  // 145: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
+	44,  // 146: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
+	46,  // 147: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
+	49,  // 148: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
+	53,  // 149: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
+	55,  // 150: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
+	57,  // 151: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
+	59,  // 152: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
+	61,  // 153: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
+	63,  // 154: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
+	65,  // 155: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
+	67,  // 156: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
+	69,  // 157: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
+	71,  // 158: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
+	73,  // 159: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
+	75,  // 160: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
+	77,  // 161: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
+	110, // 162: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
+	112, // 163: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
+	114, // 164: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
+	80,  // 165: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
+	83,  // 166: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
+	85,  // 167: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
+	87,  // 168: pelorus.control.v1.UserService.RenameUser:output_type -> pelorus.control.v1.RenameUserResponse
+	89,  // 169: pelorus.control.v1.UserService.ChangeGrants:output_type -> pelorus.control.v1.ChangeGrantsResponse
+	91,  // 170: pelorus.control.v1.UserService.ListConnections:output_type -> pelorus.control.v1.ListConnectionsResponse
+	93,  // 171: pelorus.control.v1.UserService.KillConnections:output_type -> pelorus.control.v1.KillConnectionsResponse
+	95,  // 172: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
+	97,  // 173: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
+	99,  // 174: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
+	101, // 175: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
+	103, // 176: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
+	128, // [128:177] is the sub-list for method output_type
+	79,  // [79:128] is the sub-list for method input_type
+	79,  // [79:79] is the sub-list for extension type_name
+	79,  // [79:79] is the sub-list for extension extendee
+	0,   // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_control_proto_init() }

@@ -31,7 +31,7 @@ type Error struct {
 	// detail of an RPC error, and in a field error_detail.
 	Message *string `protobuf:"bytes,1,opt,name=message" json:"message,omitempty"`
 	// codes lists the PLR codes of the error and of its causes, outermost first (see docs/errors.md).
-	Codes []uint32 `protobuf:"varint,2,rep,packed,name=codes" json:"codes,omitempty"`
+	Codes *Codes `protobuf:"bytes,2,opt,name=codes" json:"codes,omitempty"`
 	// server_errno is the number of the MySQL or MariaDB error that caused it, if any.
 	ServerErrno *uint32 `protobuf:"varint,3,opt,name=server_errno,json=serverErrno" json:"server_errno,omitempty"`
 	// sql_state is that server error's SQLSTATE.
@@ -77,7 +77,7 @@ func (x *Error) GetMessage() string {
 	return ""
 }
 
-func (x *Error) GetCodes() []uint32 {
+func (x *Error) GetCodes() *Codes {
 	if x != nil {
 		return x.Codes
 	}
@@ -98,16 +98,63 @@ func (x *Error) GetSqlState() string {
 	return ""
 }
 
+// Codes wraps a list, so that an absent one differs from an empty one.
+type Codes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	List          []uint32               `protobuf:"varint,1,rep,packed,name=list" json:"list,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Codes) Reset() {
+	*x = Codes{}
+	mi := &file_pelorus_error_v1_error_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Codes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Codes) ProtoMessage() {}
+
+func (x *Codes) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_error_v1_error_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Codes.ProtoReflect.Descriptor instead.
+func (*Codes) Descriptor() ([]byte, []int) {
+	return file_pelorus_error_v1_error_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Codes) GetList() []uint32 {
+	if x != nil {
+		return x.List
+	}
+	return nil
+}
+
 var File_pelorus_error_v1_error_proto protoreflect.FileDescriptor
 
 const file_pelorus_error_v1_error_proto_rawDesc = "" +
 	"\n" +
-	"\x1cpelorus/error/v1/error.proto\x12\x10pelorus.error.v1\"w\n" +
+	"\x1cpelorus/error/v1/error.proto\x12\x10pelorus.error.v1\"\x90\x01\n" +
 	"\x05Error\x12\x18\n" +
-	"\amessage\x18\x01 \x01(\tR\amessage\x12\x14\n" +
-	"\x05codes\x18\x02 \x03(\rR\x05codes\x12!\n" +
+	"\amessage\x18\x01 \x01(\tR\amessage\x12-\n" +
+	"\x05codes\x18\x02 \x01(\v2\x17.pelorus.error.v1.CodesR\x05codes\x12!\n" +
 	"\fserver_errno\x18\x03 \x01(\rR\vserverErrno\x12\x1b\n" +
-	"\tsql_state\x18\x04 \x01(\tR\bsqlStateB;Z9github.com/pelorusdb/pelorus/internal/api/errorv1;errorv1b\beditionsp\xe8\a"
+	"\tsql_state\x18\x04 \x01(\tR\bsqlState\"\x1b\n" +
+	"\x05Codes\x12\x12\n" +
+	"\x04list\x18\x01 \x03(\rR\x04listB;Z9github.com/pelorusdb/pelorus/internal/api/errorv1;errorv1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_error_v1_error_proto_rawDescOnce sync.Once
@@ -121,16 +168,18 @@ func file_pelorus_error_v1_error_proto_rawDescGZIP() []byte {
 	return file_pelorus_error_v1_error_proto_rawDescData
 }
 
-var file_pelorus_error_v1_error_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_pelorus_error_v1_error_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_pelorus_error_v1_error_proto_goTypes = []any{
 	(*Error)(nil), // 0: pelorus.error.v1.Error
+	(*Codes)(nil), // 1: pelorus.error.v1.Codes
 }
 var file_pelorus_error_v1_error_proto_depIdxs = []int32{
-	0, // [0:0] is the sub-list for method output_type
-	0, // [0:0] is the sub-list for method input_type
-	0, // [0:0] is the sub-list for extension type_name
-	0, // [0:0] is the sub-list for extension extendee
-	0, // [0:0] is the sub-list for field type_name
+	1, // 0: pelorus.error.v1.Error.codes:type_name -> pelorus.error.v1.Codes
+	1, // [1:1] is the sub-list for method output_type
+	1, // [1:1] is the sub-list for method input_type
+	1, // [1:1] is the sub-list for extension type_name
+	1, // [1:1] is the sub-list for extension extendee
+	0, // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_error_v1_error_proto_init() }
@@ -144,7 +193,7 @@ func file_pelorus_error_v1_error_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_error_v1_error_proto_rawDesc), len(file_pelorus_error_v1_error_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   1,
+			NumMessages:   2,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -10,6 +10,7 @@ package tabletv1
 
 import (
 	backupv1 "github.com/pelorusdb/pelorus/internal/api/backupv1"
+	errorv1 "github.com/pelorusdb/pelorus/internal/api/errorv1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -91,7 +92,10 @@ type RunJobResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Done  *bool                  `protobuf:"varint,1,opt,name=done" json:"done,omitempty"`
 	// error is the reason why the job failed, if it did.
-	Error *string `protobuf:"bytes,2,opt,name=error" json:"error,omitempty"`
+	Error *errorv1.Error `protobuf:"bytes,2,opt,name=error" json:"error,omitempty"`
+	// backup_damaged is true if error is about the verified backup itself, and not about the log that
+	// is replayed on it.
+	BackupDamaged *bool `protobuf:"varint,7,opt,name=backup_damaged,json=backupDamaged" json:"backup_damaged,omitempty"`
 	// bytes counts the processed bytes, out of an estimated total_bytes.
 	Bytes      *uint64 `protobuf:"varint,3,opt,name=bytes" json:"bytes,omitempty"`
 	TotalBytes *uint64 `protobuf:"varint,4,opt,name=total_bytes,json=totalBytes" json:"total_bytes,omitempty"`
@@ -139,11 +143,18 @@ func (x *RunJobResponse) GetDone() bool {
 	return false
 }
 
-func (x *RunJobResponse) GetError() string {
-	if x != nil && x.Error != nil {
-		return *x.Error
+func (x *RunJobResponse) GetError() *errorv1.Error {
+	if x != nil {
+		return x.Error
 	}
-	return ""
+	return nil
+}
+
+func (x *RunJobResponse) GetBackupDamaged() bool {
+	if x != nil && x.BackupDamaged != nil {
+		return *x.BackupDamaged
+	}
+	return false
 }
 
 func (x *RunJobResponse) GetBytes() uint64 {
@@ -524,14 +535,15 @@ var File_pelorus_tablet_v1_backup_proto protoreflect.FileDescriptor
 
 const file_pelorus_tablet_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x1epelorus/tablet/v1/backup.proto\x12\x11pelorus.tablet.v1\x1a\x1epelorus/backup/v1/backup.proto\"l\n" +
+	"\x1epelorus/tablet/v1/backup.proto\x12\x11pelorus.tablet.v1\x1a\x1epelorus/backup/v1/backup.proto\x1a\x1cpelorus/error/v1/error.proto\"l\n" +
 	"\rRunJobRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\x123\n" +
-	"\x06verify\x18\x03 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x06verify\"\x9d\x01\n" +
+	"\x06verify\x18\x03 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x06verify\"\xdd\x01\n" +
 	"\x0eRunJobResponse\x12\x12\n" +
-	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\x12\x14\n" +
+	"\x04done\x18\x01 \x01(\bR\x04done\x12-\n" +
+	"\x05error\x18\x02 \x01(\v2\x17.pelorus.error.v1.ErrorR\x05error\x12%\n" +
+	"\x0ebackup_damaged\x18\a \x01(\bR\rbackupDamaged\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x04 \x01(\x04R\n" +
 	"totalBytes\x12\x16\n" +
@@ -584,26 +596,28 @@ var file_pelorus_tablet_v1_backup_proto_goTypes = []any{
 	(*FinishRestoreRequest)(nil),   // 8: pelorus.tablet.v1.FinishRestoreRequest
 	(*FinishRestoreResponse)(nil),  // 9: pelorus.tablet.v1.FinishRestoreResponse
 	(*backupv1.ShardRef)(nil),      // 10: pelorus.backup.v1.ShardRef
-	(*backupv1.Plan)(nil),          // 11: pelorus.backup.v1.Plan
+	(*errorv1.Error)(nil),          // 11: pelorus.error.v1.Error
+	(*backupv1.Plan)(nil),          // 12: pelorus.backup.v1.Plan
 }
 var file_pelorus_tablet_v1_backup_proto_depIdxs = []int32{
 	10, // 0: pelorus.tablet.v1.RunJobRequest.verify:type_name -> pelorus.backup.v1.ShardRef
-	11, // 1: pelorus.tablet.v1.StageRestoreRequest.plan:type_name -> pelorus.backup.v1.Plan
-	0,  // 2: pelorus.tablet.v1.BackupService.RunJob:input_type -> pelorus.tablet.v1.RunJobRequest
-	2,  // 3: pelorus.tablet.v1.BackupService.CancelJob:input_type -> pelorus.tablet.v1.CancelJobRequest
-	4,  // 4: pelorus.tablet.v1.BackupService.StageRestore:input_type -> pelorus.tablet.v1.StageRestoreRequest
-	6,  // 5: pelorus.tablet.v1.BackupService.InstallRestore:input_type -> pelorus.tablet.v1.InstallRestoreRequest
-	8,  // 6: pelorus.tablet.v1.BackupService.FinishRestore:input_type -> pelorus.tablet.v1.FinishRestoreRequest
-	1,  // 7: pelorus.tablet.v1.BackupService.RunJob:output_type -> pelorus.tablet.v1.RunJobResponse
-	3,  // 8: pelorus.tablet.v1.BackupService.CancelJob:output_type -> pelorus.tablet.v1.CancelJobResponse
-	5,  // 9: pelorus.tablet.v1.BackupService.StageRestore:output_type -> pelorus.tablet.v1.StageRestoreResponse
-	7,  // 10: pelorus.tablet.v1.BackupService.InstallRestore:output_type -> pelorus.tablet.v1.InstallRestoreResponse
-	9,  // 11: pelorus.tablet.v1.BackupService.FinishRestore:output_type -> pelorus.tablet.v1.FinishRestoreResponse
-	7,  // [7:12] is the sub-list for method output_type
-	2,  // [2:7] is the sub-list for method input_type
-	2,  // [2:2] is the sub-list for extension type_name
-	2,  // [2:2] is the sub-list for extension extendee
-	0,  // [0:2] is the sub-list for field type_name
+	11, // 1: pelorus.tablet.v1.RunJobResponse.error:type_name -> pelorus.error.v1.Error
+	12, // 2: pelorus.tablet.v1.StageRestoreRequest.plan:type_name -> pelorus.backup.v1.Plan
+	0,  // 3: pelorus.tablet.v1.BackupService.RunJob:input_type -> pelorus.tablet.v1.RunJobRequest
+	2,  // 4: pelorus.tablet.v1.BackupService.CancelJob:input_type -> pelorus.tablet.v1.CancelJobRequest
+	4,  // 5: pelorus.tablet.v1.BackupService.StageRestore:input_type -> pelorus.tablet.v1.StageRestoreRequest
+	6,  // 6: pelorus.tablet.v1.BackupService.InstallRestore:input_type -> pelorus.tablet.v1.InstallRestoreRequest
+	8,  // 7: pelorus.tablet.v1.BackupService.FinishRestore:input_type -> pelorus.tablet.v1.FinishRestoreRequest
+	1,  // 8: pelorus.tablet.v1.BackupService.RunJob:output_type -> pelorus.tablet.v1.RunJobResponse
+	3,  // 9: pelorus.tablet.v1.BackupService.CancelJob:output_type -> pelorus.tablet.v1.CancelJobResponse
+	5,  // 10: pelorus.tablet.v1.BackupService.StageRestore:output_type -> pelorus.tablet.v1.StageRestoreResponse
+	7,  // 11: pelorus.tablet.v1.BackupService.InstallRestore:output_type -> pelorus.tablet.v1.InstallRestoreResponse
+	9,  // 12: pelorus.tablet.v1.BackupService.FinishRestore:output_type -> pelorus.tablet.v1.FinishRestoreResponse
+	8,  // [8:13] is the sub-list for method output_type
+	3,  // [3:8] is the sub-list for method input_type
+	3,  // [3:3] is the sub-list for extension type_name
+	3,  // [3:3] is the sub-list for extension extendee
+	0,  // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_tablet_v1_backup_proto_init() }

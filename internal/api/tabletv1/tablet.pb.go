@@ -10,6 +10,7 @@
 package tabletv1
 
 import (
+	errorv1 "github.com/pelorusdb/pelorus/internal/api/errorv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
@@ -1448,7 +1449,9 @@ type StreamStatus struct {
 	// permanent, so that retries cannot help.
 	Error          *string `protobuf:"bytes,8,opt,name=error" json:"error,omitempty"`
 	ErrorPermanent *bool   `protobuf:"varint,9,opt,name=error_permanent,json=errorPermanent" json:"error_permanent,omitempty"`
-	TotalRows      *uint64 `protobuf:"varint,10,opt,name=total_rows,json=totalRows" json:"total_rows,omitempty"`
+	// error_detail classifies error. It is absent if that has no code and no server error number.
+	ErrorDetail *errorv1.Error `protobuf:"bytes,31,opt,name=error_detail,json=errorDetail" json:"error_detail,omitempty"`
+	TotalRows   *uint64        `protobuf:"varint,10,opt,name=total_rows,json=totalRows" json:"total_rows,omitempty"`
 	// table_rows counts the copied rows of the current table, out of an estimated table_total_rows.
 	TableRows      *uint64  `protobuf:"varint,11,opt,name=table_rows,json=tableRows" json:"table_rows,omitempty"`
 	TableTotalRows *uint64  `protobuf:"varint,12,opt,name=table_total_rows,json=tableTotalRows" json:"table_total_rows,omitempty"`
@@ -1567,6 +1570,13 @@ func (x *StreamStatus) GetErrorPermanent() bool {
 		return *x.ErrorPermanent
 	}
 	return false
+}
+
+func (x *StreamStatus) GetErrorDetail() *errorv1.Error {
+	if x != nil {
+		return x.ErrorDetail
+	}
+	return nil
 }
 
 func (x *StreamStatus) GetTotalRows() uint64 {
@@ -1781,7 +1791,9 @@ type CloneStatus struct {
 	Bytes      *uint64 `protobuf:"varint,5,opt,name=bytes" json:"bytes,omitempty"`
 	TotalBytes *uint64 `protobuf:"varint,6,opt,name=total_bytes,json=totalBytes" json:"total_bytes,omitempty"`
 	// error is the reason the clone failed or is blocked.
-	Error         *string `protobuf:"bytes,7,opt,name=error" json:"error,omitempty"`
+	Error *string `protobuf:"bytes,7,opt,name=error" json:"error,omitempty"`
+	// error_detail classifies error. It is absent if that has no code and no server error number.
+	ErrorDetail   *errorv1.Error `protobuf:"bytes,8,opt,name=error_detail,json=errorDetail" json:"error_detail,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1863,6 +1875,13 @@ func (x *CloneStatus) GetError() string {
 		return *x.Error
 	}
 	return ""
+}
+
+func (x *CloneStatus) GetErrorDetail() *errorv1.Error {
+	if x != nil {
+		return x.ErrorDetail
+	}
+	return nil
 }
 
 // ErrantStatus summarizes the files of saved errant transactions.
@@ -2425,15 +2444,17 @@ type ServerStatus struct {
 	Executed *string `protobuf:"bytes,11,opt,name=executed" json:"executed,omitempty"`
 	Purged   *string `protobuf:"bytes,12,opt,name=purged" json:"purged,omitempty"`
 	// binlog_pos is @@gtid_binlog_pos on MariaDB.
-	BinlogPos        *string              `protobuf:"bytes,13,opt,name=binlog_pos,json=binlogPos" json:"binlog_pos,omitempty"`
-	ThreadsConnected *uint32              `protobuf:"varint,14,opt,name=threads_connected,json=threadsConnected" json:"threads_connected,omitempty"`
-	ThreadsRunning   *uint32              `protobuf:"varint,15,opt,name=threads_running,json=threadsRunning" json:"threads_running,omitempty"`
-	UptimeSeconds    *uint64              `protobuf:"varint,16,opt,name=uptime_seconds,json=uptimeSeconds" json:"uptime_seconds,omitempty"`
-	DiskFreeBytes    *uint64              `protobuf:"varint,17,opt,name=disk_free_bytes,json=diskFreeBytes" json:"disk_free_bytes,omitempty"`
-	DiskTotalBytes   *uint64              `protobuf:"varint,18,opt,name=disk_total_bytes,json=diskTotalBytes" json:"disk_total_bytes,omitempty"`
-	StuckCommits     *uint32              `protobuf:"varint,19,opt,name=stuck_commits,json=stuckCommits" json:"stuck_commits,omitempty"`
-	LastError        *string              `protobuf:"bytes,20,opt,name=last_error,json=lastError" json:"last_error,omitempty"`
-	ProbeDuration    *durationpb.Duration `protobuf:"bytes,21,opt,name=probe_duration,json=probeDuration" json:"probe_duration,omitempty"`
+	BinlogPos        *string `protobuf:"bytes,13,opt,name=binlog_pos,json=binlogPos" json:"binlog_pos,omitempty"`
+	ThreadsConnected *uint32 `protobuf:"varint,14,opt,name=threads_connected,json=threadsConnected" json:"threads_connected,omitempty"`
+	ThreadsRunning   *uint32 `protobuf:"varint,15,opt,name=threads_running,json=threadsRunning" json:"threads_running,omitempty"`
+	UptimeSeconds    *uint64 `protobuf:"varint,16,opt,name=uptime_seconds,json=uptimeSeconds" json:"uptime_seconds,omitempty"`
+	DiskFreeBytes    *uint64 `protobuf:"varint,17,opt,name=disk_free_bytes,json=diskFreeBytes" json:"disk_free_bytes,omitempty"`
+	DiskTotalBytes   *uint64 `protobuf:"varint,18,opt,name=disk_total_bytes,json=diskTotalBytes" json:"disk_total_bytes,omitempty"`
+	StuckCommits     *uint32 `protobuf:"varint,19,opt,name=stuck_commits,json=stuckCommits" json:"stuck_commits,omitempty"`
+	LastError        *string `protobuf:"bytes,20,opt,name=last_error,json=lastError" json:"last_error,omitempty"`
+	// awaits_topology is true if the server has no role yet, because the topology is suspended.
+	AwaitsTopology *bool                `protobuf:"varint,56,opt,name=awaits_topology,json=awaitsTopology" json:"awaits_topology,omitempty"`
+	ProbeDuration  *durationpb.Duration `protobuf:"bytes,21,opt,name=probe_duration,json=probeDuration" json:"probe_duration,omitempty"`
 	// starting is true if the process is running but has not responded since it started. Crash
 	// recovery can take minutes.
 	Starting *bool `protobuf:"varint,22,opt,name=starting" json:"starting,omitempty"`
@@ -2622,6 +2643,13 @@ func (x *ServerStatus) GetLastError() string {
 		return *x.LastError
 	}
 	return ""
+}
+
+func (x *ServerStatus) GetAwaitsTopology() bool {
+	if x != nil && x.AwaitsTopology != nil {
+		return *x.AwaitsTopology
+	}
+	return false
 }
 
 func (x *ServerStatus) GetProbeDuration() *durationpb.Duration {
@@ -6039,7 +6067,7 @@ var File_pelorus_tablet_v1_tablet_proto protoreflect.FileDescriptor
 
 const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\n" +
-	"\x1epelorus/tablet/v1/tablet.proto\x12\x11pelorus.tablet.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1fpelorus/tablet/v1/objects.proto\x1a\x1apelorus/topo/v1/topo.proto\"0\n" +
+	"\x1epelorus/tablet/v1/tablet.proto\x12\x11pelorus.tablet.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\x1a\x1fpelorus/tablet/v1/objects.proto\x1a\x1apelorus/topo/v1/topo.proto\"0\n" +
 	"\x17ListTransactionsRequest\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\"^\n" +
 	"\x18ListTransactionsResponse\x12B\n" +
@@ -6128,7 +6156,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"older_than\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\tolderThan\"\x17\n" +
 	"\x15SetDivergenceResponse\"D\n" +
 	"\rStreamsStatus\x123\n" +
-	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\xbf\x05\n" +
+	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\xfb\x05\n" +
 	"\fStreamStatus\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1e\n" +
 	"\n" +
@@ -6140,7 +6168,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\achanges\x18\x06 \x01(\x04R\achanges\x12+\n" +
 	"\x03lag\x18\a \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x14\n" +
 	"\x05error\x18\b \x01(\tR\x05error\x12'\n" +
-	"\x0ferror_permanent\x18\t \x01(\bR\x0eerrorPermanent\x12\x1d\n" +
+	"\x0ferror_permanent\x18\t \x01(\bR\x0eerrorPermanent\x12:\n" +
+	"\ferror_detail\x18\x1f \x01(\v2\x17.pelorus.error.v1.ErrorR\verrorDetail\x12\x1d\n" +
 	"\n" +
 	"total_rows\x18\n" +
 	" \x01(\x04R\ttotalRows\x12\x1d\n" +
@@ -6163,7 +6192,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1c\n" +
 	"\tsuspended\x18\x03 \x01(\bR\tsuspended\x12\x12\n" +
-	"\x04rows\x18\x04 \x01(\x04R\x04rows\"\xf0\x01\n" +
+	"\x04rows\x18\x04 \x01(\x04R\x04rows\"\xac\x02\n" +
 	"\vCloneStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05donor\x18\x02 \x01(\tR\x05donor\x123\n" +
@@ -6173,7 +6202,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x06 \x01(\x04R\n" +
 	"totalBytes\x12\x14\n" +
-	"\x05error\x18\a \x01(\tR\x05error\"<\n" +
+	"\x05error\x18\a \x01(\tR\x05error\x12:\n" +
+	"\ferror_detail\x18\b \x01(\v2\x17.pelorus.error.v1.ErrorR\verrorDetail\"<\n" +
 	"\fErrantStatus\x12\x14\n" +
 	"\x05files\x18\x01 \x01(\rR\x05files\x12\x16\n" +
 	"\x06newest\x18\x02 \x01(\tR\x06newest\"\x9e\x01\n" +
@@ -6212,7 +6242,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\fserver_since\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vserverSince\x12\x12\n" +
 	"\x04term\x18\x06 \x01(\x04R\x04term\"$\n" +
 	"\fCapabilities\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\xfd\a\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\xa6\b\n" +
 	"\fServerStatus\x12\x18\n" +
 	"\arunning\x18\x01 \x01(\bR\arunning\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\rR\x03pid\x12\x1e\n" +
@@ -6239,7 +6269,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x10disk_total_bytes\x18\x12 \x01(\x04R\x0ediskTotalBytes\x12#\n" +
 	"\rstuck_commits\x18\x13 \x01(\rR\fstuckCommits\x12\x1d\n" +
 	"\n" +
-	"last_error\x18\x14 \x01(\tR\tlastError\x12@\n" +
+	"last_error\x18\x14 \x01(\tR\tlastError\x12'\n" +
+	"\x0fawaits_topology\x188 \x01(\bR\x0eawaitsTopology\x12@\n" +
 	"\x0eprobe_duration\x18\x15 \x01(\v2\x19.google.protobuf.DurationR\rprobeDuration\x12\x1a\n" +
 	"\bstarting\x18\x16 \x01(\bR\bstarting\x12$\n" +
 	"\x0edisk_read_only\x18\x17 \x01(\bR\fdiskReadOnly\x12C\n" +
@@ -6663,12 +6694,13 @@ var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(*durationpb.Duration)(nil),        // 90: google.protobuf.Duration
 	(*timestamppb.Timestamp)(nil),      // 91: google.protobuf.Timestamp
 	(topov1.TabletType)(0),             // 92: pelorus.topo.v1.TabletType
-	(topov1.Durability)(0),             // 93: pelorus.topo.v1.Durability
-	(*topov1.IdleSessions)(nil),        // 94: pelorus.topo.v1.IdleSessions
-	(*ReadObjectsRequest)(nil),         // 95: pelorus.tablet.v1.ReadObjectsRequest
-	(*ApplyObjectsRequest)(nil),        // 96: pelorus.tablet.v1.ApplyObjectsRequest
-	(*ReadObjectsResponse)(nil),        // 97: pelorus.tablet.v1.ReadObjectsResponse
-	(*ApplyObjectsResponse)(nil),       // 98: pelorus.tablet.v1.ApplyObjectsResponse
+	(*errorv1.Error)(nil),              // 93: pelorus.error.v1.Error
+	(topov1.Durability)(0),             // 94: pelorus.topo.v1.Durability
+	(*topov1.IdleSessions)(nil),        // 95: pelorus.topo.v1.IdleSessions
+	(*ReadObjectsRequest)(nil),         // 96: pelorus.tablet.v1.ReadObjectsRequest
+	(*ApplyObjectsRequest)(nil),        // 97: pelorus.tablet.v1.ApplyObjectsRequest
+	(*ReadObjectsResponse)(nil),        // 98: pelorus.tablet.v1.ReadObjectsResponse
+	(*ApplyObjectsResponse)(nil),       // 99: pelorus.tablet.v1.ApplyObjectsResponse
 }
 var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	6,   // 0: pelorus.tablet.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
@@ -6699,120 +6731,122 @@ var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	90,  // 25: pelorus.tablet.v1.SetDivergenceRequest.older_than:type_name -> google.protobuf.Duration
 	21,  // 26: pelorus.tablet.v1.StreamsStatus.list:type_name -> pelorus.tablet.v1.StreamStatus
 	90,  // 27: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
-	90,  // 28: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
-	22,  // 29: pelorus.tablet.v1.StreamStatus.recopies:type_name -> pelorus.tablet.v1.TableRecopies
-	23,  // 30: pelorus.tablet.v1.TableRecopies.list:type_name -> pelorus.tablet.v1.TableRecopy
-	1,   // 31: pelorus.tablet.v1.CloneStatus.phase:type_name -> pelorus.tablet.v1.ClonePhase
-	91,  // 32: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
-	90,  // 33: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
-	91,  // 34: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
-	90,  // 35: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
-	90,  // 36: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
-	28,  // 37: pelorus.tablet.v1.LeaseStatus.confirmations:type_name -> pelorus.tablet.v1.Confirmations
-	90,  // 38: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
-	91,  // 39: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
-	29,  // 40: pelorus.tablet.v1.Confirmations.list:type_name -> pelorus.tablet.v1.Confirmation
-	90,  // 41: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
-	31,  // 42: pelorus.tablet.v1.Peers.list:type_name -> pelorus.tablet.v1.Peer
-	2,   // 43: pelorus.tablet.v1.Peer.agent:type_name -> pelorus.tablet.v1.Contact
-	2,   // 44: pelorus.tablet.v1.Peer.server:type_name -> pelorus.tablet.v1.Contact
-	90,  // 45: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
-	90,  // 46: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
-	90,  // 47: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
-	90,  // 48: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
-	90,  // 49: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
-	3,   // 50: pelorus.tablet.v1.ServerStatus.stall:type_name -> pelorus.tablet.v1.Stall
-	91,  // 51: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
-	90,  // 52: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
-	90,  // 53: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
-	90,  // 54: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
-	90,  // 55: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
-	91,  // 56: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
-	93,  // 57: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
-	90,  // 58: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
-	90,  // 59: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
-	94,  // 60: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
-	90,  // 61: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
-	17,  // 62: pelorus.tablet.v1.StopReceiverResponse.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
-	90,  // 63: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
-	90,  // 64: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
-	90,  // 65: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
-	66,  // 66: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
-	67,  // 67: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
-	68,  // 68: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
-	71,  // 69: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
-	72,  // 70: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
-	75,  // 71: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
-	91,  // 72: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
-	76,  // 73: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
-	75,  // 74: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
-	24,  // 75: pelorus.tablet.v1.CloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	24,  // 76: pelorus.tablet.v1.InstallCloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	11,  // 77: pelorus.tablet.v1.TabletService.GetFullStatus:input_type -> pelorus.tablet.v1.GetFullStatusRequest
-	13,  // 78: pelorus.tablet.v1.TabletService.WatchStatus:input_type -> pelorus.tablet.v1.WatchStatusRequest
-	38,  // 79: pelorus.tablet.v1.TabletService.StartServer:input_type -> pelorus.tablet.v1.StartServerRequest
-	40,  // 80: pelorus.tablet.v1.TabletService.StopServer:input_type -> pelorus.tablet.v1.StopServerRequest
-	42,  // 81: pelorus.tablet.v1.TabletService.Promote:input_type -> pelorus.tablet.v1.PromoteRequest
-	44,  // 82: pelorus.tablet.v1.TabletService.Demote:input_type -> pelorus.tablet.v1.DemoteRequest
-	46,  // 83: pelorus.tablet.v1.TabletService.UndoDemote:input_type -> pelorus.tablet.v1.UndoDemoteRequest
-	48,  // 84: pelorus.tablet.v1.TabletService.SetSource:input_type -> pelorus.tablet.v1.SetSourceRequest
-	50,  // 85: pelorus.tablet.v1.TabletService.StopReceiver:input_type -> pelorus.tablet.v1.StopReceiverRequest
-	52,  // 86: pelorus.tablet.v1.TabletService.StartReceiver:input_type -> pelorus.tablet.v1.StartReceiverRequest
-	54,  // 87: pelorus.tablet.v1.TabletService.ConfirmLeadership:input_type -> pelorus.tablet.v1.ConfirmLeadershipRequest
-	56,  // 88: pelorus.tablet.v1.TabletService.FenceServer:input_type -> pelorus.tablet.v1.FenceServerRequest
-	58,  // 89: pelorus.tablet.v1.TabletService.SetSemiSync:input_type -> pelorus.tablet.v1.SetSemiSyncRequest
-	60,  // 90: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
-	64,  // 91: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
-	62,  // 92: pelorus.tablet.v1.TabletService.ReassignDefiners:input_type -> pelorus.tablet.v1.ReassignDefinersRequest
-	95,  // 93: pelorus.tablet.v1.TabletService.ReadObjects:input_type -> pelorus.tablet.v1.ReadObjectsRequest
-	96,  // 94: pelorus.tablet.v1.TabletService.ApplyObjects:input_type -> pelorus.tablet.v1.ApplyObjectsRequest
-	69,  // 95: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
-	4,   // 96: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
-	7,   // 97: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
-	9,   // 98: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
-	73,  // 99: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
-	77,  // 100: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
-	79,  // 101: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
-	81,  // 102: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
-	83,  // 103: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
-	85,  // 104: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
-	87,  // 105: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
-	18,  // 106: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
-	12,  // 107: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
-	14,  // 108: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
-	39,  // 109: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
-	41,  // 110: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
-	43,  // 111: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
-	45,  // 112: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
-	47,  // 113: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
-	49,  // 114: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
-	51,  // 115: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
-	53,  // 116: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
-	55,  // 117: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
-	57,  // 118: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
-	59,  // 119: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
-	61,  // 120: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
-	65,  // 121: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
-	63,  // 122: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
-	97,  // 123: pelorus.tablet.v1.TabletService.ReadObjects:output_type -> pelorus.tablet.v1.ReadObjectsResponse
-	98,  // 124: pelorus.tablet.v1.TabletService.ApplyObjects:output_type -> pelorus.tablet.v1.ApplyObjectsResponse
-	70,  // 125: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
-	5,   // 126: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
-	8,   // 127: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
-	10,  // 128: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
-	74,  // 129: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
-	78,  // 130: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
-	80,  // 131: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
-	82,  // 132: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
-	84,  // 133: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
-	86,  // 134: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
-	88,  // 135: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
-	19,  // 136: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
-	107, // [107:137] is the sub-list for method output_type
-	77,  // [77:107] is the sub-list for method input_type
-	77,  // [77:77] is the sub-list for extension type_name
-	77,  // [77:77] is the sub-list for extension extendee
-	0,   // [0:77] is the sub-list for field type_name
+	93,  // 28: pelorus.tablet.v1.StreamStatus.error_detail:type_name -> pelorus.error.v1.Error
+	90,  // 29: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
+	22,  // 30: pelorus.tablet.v1.StreamStatus.recopies:type_name -> pelorus.tablet.v1.TableRecopies
+	23,  // 31: pelorus.tablet.v1.TableRecopies.list:type_name -> pelorus.tablet.v1.TableRecopy
+	1,   // 32: pelorus.tablet.v1.CloneStatus.phase:type_name -> pelorus.tablet.v1.ClonePhase
+	91,  // 33: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
+	93,  // 34: pelorus.tablet.v1.CloneStatus.error_detail:type_name -> pelorus.error.v1.Error
+	90,  // 35: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
+	91,  // 36: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
+	90,  // 37: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
+	90,  // 38: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
+	28,  // 39: pelorus.tablet.v1.LeaseStatus.confirmations:type_name -> pelorus.tablet.v1.Confirmations
+	90,  // 40: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
+	91,  // 41: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
+	29,  // 42: pelorus.tablet.v1.Confirmations.list:type_name -> pelorus.tablet.v1.Confirmation
+	90,  // 43: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
+	31,  // 44: pelorus.tablet.v1.Peers.list:type_name -> pelorus.tablet.v1.Peer
+	2,   // 45: pelorus.tablet.v1.Peer.agent:type_name -> pelorus.tablet.v1.Contact
+	2,   // 46: pelorus.tablet.v1.Peer.server:type_name -> pelorus.tablet.v1.Contact
+	90,  // 47: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
+	90,  // 48: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
+	90,  // 49: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
+	90,  // 50: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
+	90,  // 51: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
+	3,   // 52: pelorus.tablet.v1.ServerStatus.stall:type_name -> pelorus.tablet.v1.Stall
+	91,  // 53: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
+	90,  // 54: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
+	90,  // 55: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
+	90,  // 56: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
+	90,  // 57: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
+	91,  // 58: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
+	94,  // 59: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
+	90,  // 60: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
+	90,  // 61: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
+	95,  // 62: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
+	90,  // 63: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
+	17,  // 64: pelorus.tablet.v1.StopReceiverResponse.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
+	90,  // 65: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
+	90,  // 66: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
+	90,  // 67: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
+	66,  // 68: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
+	67,  // 69: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
+	68,  // 70: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
+	71,  // 71: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
+	72,  // 72: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
+	75,  // 73: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
+	91,  // 74: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
+	76,  // 75: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
+	75,  // 76: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	24,  // 77: pelorus.tablet.v1.CloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	24,  // 78: pelorus.tablet.v1.InstallCloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	11,  // 79: pelorus.tablet.v1.TabletService.GetFullStatus:input_type -> pelorus.tablet.v1.GetFullStatusRequest
+	13,  // 80: pelorus.tablet.v1.TabletService.WatchStatus:input_type -> pelorus.tablet.v1.WatchStatusRequest
+	38,  // 81: pelorus.tablet.v1.TabletService.StartServer:input_type -> pelorus.tablet.v1.StartServerRequest
+	40,  // 82: pelorus.tablet.v1.TabletService.StopServer:input_type -> pelorus.tablet.v1.StopServerRequest
+	42,  // 83: pelorus.tablet.v1.TabletService.Promote:input_type -> pelorus.tablet.v1.PromoteRequest
+	44,  // 84: pelorus.tablet.v1.TabletService.Demote:input_type -> pelorus.tablet.v1.DemoteRequest
+	46,  // 85: pelorus.tablet.v1.TabletService.UndoDemote:input_type -> pelorus.tablet.v1.UndoDemoteRequest
+	48,  // 86: pelorus.tablet.v1.TabletService.SetSource:input_type -> pelorus.tablet.v1.SetSourceRequest
+	50,  // 87: pelorus.tablet.v1.TabletService.StopReceiver:input_type -> pelorus.tablet.v1.StopReceiverRequest
+	52,  // 88: pelorus.tablet.v1.TabletService.StartReceiver:input_type -> pelorus.tablet.v1.StartReceiverRequest
+	54,  // 89: pelorus.tablet.v1.TabletService.ConfirmLeadership:input_type -> pelorus.tablet.v1.ConfirmLeadershipRequest
+	56,  // 90: pelorus.tablet.v1.TabletService.FenceServer:input_type -> pelorus.tablet.v1.FenceServerRequest
+	58,  // 91: pelorus.tablet.v1.TabletService.SetSemiSync:input_type -> pelorus.tablet.v1.SetSemiSyncRequest
+	60,  // 92: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
+	64,  // 93: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
+	62,  // 94: pelorus.tablet.v1.TabletService.ReassignDefiners:input_type -> pelorus.tablet.v1.ReassignDefinersRequest
+	96,  // 95: pelorus.tablet.v1.TabletService.ReadObjects:input_type -> pelorus.tablet.v1.ReadObjectsRequest
+	97,  // 96: pelorus.tablet.v1.TabletService.ApplyObjects:input_type -> pelorus.tablet.v1.ApplyObjectsRequest
+	69,  // 97: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
+	4,   // 98: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
+	7,   // 99: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
+	9,   // 100: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
+	73,  // 101: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
+	77,  // 102: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
+	79,  // 103: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
+	81,  // 104: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
+	83,  // 105: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
+	85,  // 106: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
+	87,  // 107: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
+	18,  // 108: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
+	12,  // 109: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
+	14,  // 110: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
+	39,  // 111: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
+	41,  // 112: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
+	43,  // 113: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
+	45,  // 114: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
+	47,  // 115: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
+	49,  // 116: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
+	51,  // 117: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
+	53,  // 118: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
+	55,  // 119: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
+	57,  // 120: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
+	59,  // 121: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
+	61,  // 122: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
+	65,  // 123: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
+	63,  // 124: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
+	98,  // 125: pelorus.tablet.v1.TabletService.ReadObjects:output_type -> pelorus.tablet.v1.ReadObjectsResponse
+	99,  // 126: pelorus.tablet.v1.TabletService.ApplyObjects:output_type -> pelorus.tablet.v1.ApplyObjectsResponse
+	70,  // 127: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
+	5,   // 128: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
+	8,   // 129: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
+	10,  // 130: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
+	74,  // 131: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
+	78,  // 132: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
+	80,  // 133: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
+	82,  // 134: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
+	84,  // 135: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
+	86,  // 136: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
+	88,  // 137: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
+	19,  // 138: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
+	109, // [109:139] is the sub-list for method output_type
+	79,  // [79:109] is the sub-list for method input_type
+	79,  // [79:79] is the sub-list for extension type_name
+	79,  // [79:79] is the sub-list for extension extendee
+	0,   // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_tablet_v1_tablet_proto_init() }

@@ -11,6 +11,7 @@
 package workflowv1
 
 import (
+	errorv1 "github.com/pelorusdb/pelorus/internal/api/errorv1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	anypb "google.golang.org/protobuf/types/known/anypb"
@@ -653,11 +654,13 @@ type Operation struct {
 	// rollback is true if the operation is being rolled back or has been.
 	Rollback *bool `protobuf:"varint,6,opt,name=rollback" json:"rollback,omitempty"`
 	// error is the cause of the rollback. It is absent if an operator requested the rollback.
-	Error      *string                `protobuf:"bytes,7,opt,name=error" json:"error,omitempty"`
-	ErrorClass *ErrorClass            `protobuf:"varint,8,opt,name=error_class,json=errorClass,enum=pelorus.workflow.v1.ErrorClass" json:"error_class,omitempty"`
-	Steps      []*Step                `protobuf:"bytes,9,rep,name=steps" json:"steps,omitempty"`
-	BeganAt    *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=began_at,json=beganAt" json:"began_at,omitempty"`
-	EndedAt    *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=ended_at,json=endedAt" json:"ended_at,omitempty"`
+	Error *string `protobuf:"bytes,7,opt,name=error" json:"error,omitempty"`
+	// error_detail classifies error. It is absent if that has no code and no server error number.
+	ErrorDetail *errorv1.Error         `protobuf:"bytes,15,opt,name=error_detail,json=errorDetail" json:"error_detail,omitempty"`
+	ErrorClass  *ErrorClass            `protobuf:"varint,8,opt,name=error_class,json=errorClass,enum=pelorus.workflow.v1.ErrorClass" json:"error_class,omitempty"`
+	Steps       []*Step                `protobuf:"bytes,9,rep,name=steps" json:"steps,omitempty"`
+	BeganAt     *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=began_at,json=beganAt" json:"began_at,omitempty"`
+	EndedAt     *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=ended_at,json=endedAt" json:"ended_at,omitempty"`
 	// give_up_at is the deadline at which the operation is rolled back, unless it has passed a point
 	// of no return.
 	GiveUpAt *timestamppb.Timestamp `protobuf:"bytes,12,opt,name=give_up_at,json=giveUpAt" json:"give_up_at,omitempty"`
@@ -748,6 +751,13 @@ func (x *Operation) GetError() string {
 	return ""
 }
 
+func (x *Operation) GetErrorDetail() *errorv1.Error {
+	if x != nil {
+		return x.ErrorDetail
+	}
+	return nil
+}
+
 func (x *Operation) GetErrorClass() ErrorClass {
 	if x != nil && x.ErrorClass != nil {
 		return *x.ErrorClass
@@ -824,8 +834,10 @@ type Step struct {
 	// took is the total duration of all attempts, including rollback.
 	Took *durationpb.Duration `protobuf:"bytes,12,opt,name=took" json:"took,omitempty"`
 	// last_error is the error of the most recent failed attempt.
-	LastError  *string     `protobuf:"bytes,13,opt,name=last_error,json=lastError" json:"last_error,omitempty"`
-	ErrorClass *ErrorClass `protobuf:"varint,14,opt,name=error_class,json=errorClass,enum=pelorus.workflow.v1.ErrorClass" json:"error_class,omitempty"`
+	LastError *string `protobuf:"bytes,13,opt,name=last_error,json=lastError" json:"last_error,omitempty"`
+	// error_detail classifies last_error. It is absent if that has no code and no server error number.
+	ErrorDetail *errorv1.Error `protobuf:"bytes,20,opt,name=error_detail,json=errorDetail" json:"error_detail,omitempty"`
+	ErrorClass  *ErrorClass    `protobuf:"varint,14,opt,name=error_class,json=errorClass,enum=pelorus.workflow.v1.ErrorClass" json:"error_class,omitempty"`
 	// retry_at is the time of the next attempt. It is absent unless a retry is scheduled.
 	RetryAt *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=retry_at,json=retryAt" json:"retry_at,omitempty"`
 	// parts lists the actions of the last attempt on individual targets.
@@ -961,6 +973,13 @@ func (x *Step) GetLastError() string {
 	return ""
 }
 
+func (x *Step) GetErrorDetail() *errorv1.Error {
+	if x != nil {
+		return x.ErrorDetail
+	}
+	return nil
+}
+
 func (x *Step) GetErrorClass() ErrorClass {
 	if x != nil && x.ErrorClass != nil {
 		return *x.ErrorClass
@@ -1075,10 +1094,12 @@ func (x *Part) GetError() string {
 
 // Ended summarizes a finished operation.
 type Ended struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	End           *End                   `protobuf:"varint,2,opt,name=end,enum=pelorus.workflow.v1.End" json:"end,omitempty"`
-	Error         *string                `protobuf:"bytes,3,opt,name=error" json:"error,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	End   *End                   `protobuf:"varint,2,opt,name=end,enum=pelorus.workflow.v1.End" json:"end,omitempty"`
+	Error *string                `protobuf:"bytes,3,opt,name=error" json:"error,omitempty"`
+	// error_detail classifies error. It is absent if that has no code and no server error number.
+	ErrorDetail   *errorv1.Error         `protobuf:"bytes,7,opt,name=error_detail,json=errorDetail" json:"error_detail,omitempty"`
 	BeganAt       *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=began_at,json=beganAt" json:"began_at,omitempty"`
 	EndedAt       *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=ended_at,json=endedAt" json:"ended_at,omitempty"`
 	By            *string                `protobuf:"bytes,6,opt,name=by" json:"by,omitempty"`
@@ -1135,6 +1156,13 @@ func (x *Ended) GetError() string {
 		return *x.Error
 	}
 	return ""
+}
+
+func (x *Ended) GetErrorDetail() *errorv1.Error {
+	if x != nil {
+		return x.ErrorDetail
+	}
+	return nil
 }
 
 func (x *Ended) GetBeganAt() *timestamppb.Timestamp {
@@ -1639,7 +1667,7 @@ var File_pelorus_workflow_v1_workflow_proto protoreflect.FileDescriptor
 
 const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\n" +
-	"\"pelorus/workflow/v1/workflow.proto\x12\x13pelorus.workflow.v1\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xde\a\n" +
+	"\"pelorus/workflow/v1/workflow.proto\x12\x13pelorus.workflow.v1\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xde\a\n" +
 	"\bWorkflow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x14\n" +
@@ -1682,7 +1710,7 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"Cancelling\x12\x0e\n" +
 	"\x02by\x18\x01 \x01(\tR\x02by\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12(\n" +
-	"\x04args\x18\x03 \x01(\v2\x14.google.protobuf.AnyR\x04args\"\x8d\x04\n" +
+	"\x04args\x18\x03 \x01(\v2\x14.google.protobuf.AnyR\x04args\"\xc9\x04\n" +
 	"\tOperation\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12(\n" +
 	"\x04args\x18\x02 \x01(\v2\x14.google.protobuf.AnyR\x04args\x12\x16\n" +
@@ -1690,7 +1718,8 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\x04then\x18\x04 \x01(\tR\x04then\x12\x18\n" +
 	"\acancels\x18\x05 \x01(\bR\acancels\x12\x1a\n" +
 	"\brollback\x18\x06 \x01(\bR\brollback\x12\x14\n" +
-	"\x05error\x18\a \x01(\tR\x05error\x12@\n" +
+	"\x05error\x18\a \x01(\tR\x05error\x12:\n" +
+	"\ferror_detail\x18\x0f \x01(\v2\x17.pelorus.error.v1.ErrorR\verrorDetail\x12@\n" +
 	"\verror_class\x18\b \x01(\x0e2\x1f.pelorus.workflow.v1.ErrorClassR\n" +
 	"errorClass\x12/\n" +
 	"\x05steps\x18\t \x03(\v2\x19.pelorus.workflow.v1.StepR\x05steps\x125\n" +
@@ -1701,7 +1730,7 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"give_up_at\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\bgiveUpAt\x12\x1f\n" +
 	"\vcancel_hint\x18\r \x01(\tR\n" +
 	"cancelHint\x12\x0e\n" +
-	"\x02by\x18\x0e \x01(\tR\x02by\"\xc9\x05\n" +
+	"\x02by\x18\x0e \x01(\tR\x02by\"\x85\x06\n" +
 	"\x04Step\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\achanges\x18\x02 \x01(\tR\achanges\x12\x1b\n" +
@@ -1717,7 +1746,8 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\bbegan_at\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\abeganAt\x12-\n" +
 	"\x04took\x18\f \x01(\v2\x19.google.protobuf.DurationR\x04took\x12\x1d\n" +
 	"\n" +
-	"last_error\x18\r \x01(\tR\tlastError\x12@\n" +
+	"last_error\x18\r \x01(\tR\tlastError\x12:\n" +
+	"\ferror_detail\x18\x14 \x01(\v2\x17.pelorus.error.v1.ErrorR\verrorDetail\x12@\n" +
 	"\verror_class\x18\x0e \x01(\x0e2\x1f.pelorus.workflow.v1.ErrorClassR\n" +
 	"errorClass\x125\n" +
 	"\bretry_at\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\aretryAt\x12/\n" +
@@ -1729,11 +1759,12 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12-\n" +
 	"\x04took\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04took\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"\xdb\x01\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"\x97\x02\n" +
 	"\x05Ended\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
 	"\x03end\x18\x02 \x01(\x0e2\x18.pelorus.workflow.v1.EndR\x03end\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\x125\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\x12:\n" +
+	"\ferror_detail\x18\a \x01(\v2\x17.pelorus.error.v1.ErrorR\verrorDetail\x125\n" +
 	"\bbegan_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\abeganAt\x125\n" +
 	"\bended_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\aendedAt\x12\x0e\n" +
 	"\x02by\x18\x06 \x01(\tR\x02by\"\x81\x01\n" +
@@ -1835,7 +1866,8 @@ var file_pelorus_workflow_v1_workflow_proto_goTypes = []any{
 	nil,                           // 17: pelorus.workflow.v1.Workflow.FactsEntry
 	(*anypb.Any)(nil),             // 18: google.protobuf.Any
 	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 20: google.protobuf.Duration
+	(*errorv1.Error)(nil),         // 20: pelorus.error.v1.Error
+	(*durationpb.Duration)(nil),   // 21: google.protobuf.Duration
 }
 var file_pelorus_workflow_v1_workflow_proto_depIdxs = []int32{
 	18, // 0: pelorus.workflow.v1.Workflow.spec:type_name -> google.protobuf.Any
@@ -1852,34 +1884,37 @@ var file_pelorus_workflow_v1_workflow_proto_depIdxs = []int32{
 	19, // 11: pelorus.workflow.v1.Cancelling.at:type_name -> google.protobuf.Timestamp
 	18, // 12: pelorus.workflow.v1.Cancelling.args:type_name -> google.protobuf.Any
 	18, // 13: pelorus.workflow.v1.Operation.args:type_name -> google.protobuf.Any
-	2,  // 14: pelorus.workflow.v1.Operation.error_class:type_name -> pelorus.workflow.v1.ErrorClass
-	8,  // 15: pelorus.workflow.v1.Operation.steps:type_name -> pelorus.workflow.v1.Step
-	19, // 16: pelorus.workflow.v1.Operation.began_at:type_name -> google.protobuf.Timestamp
-	19, // 17: pelorus.workflow.v1.Operation.ended_at:type_name -> google.protobuf.Timestamp
-	19, // 18: pelorus.workflow.v1.Operation.give_up_at:type_name -> google.protobuf.Timestamp
-	1,  // 19: pelorus.workflow.v1.Step.state:type_name -> pelorus.workflow.v1.StepState
-	19, // 20: pelorus.workflow.v1.Step.began_at:type_name -> google.protobuf.Timestamp
-	20, // 21: pelorus.workflow.v1.Step.took:type_name -> google.protobuf.Duration
-	2,  // 22: pelorus.workflow.v1.Step.error_class:type_name -> pelorus.workflow.v1.ErrorClass
-	19, // 23: pelorus.workflow.v1.Step.retry_at:type_name -> google.protobuf.Timestamp
-	9,  // 24: pelorus.workflow.v1.Step.parts:type_name -> pelorus.workflow.v1.Part
-	19, // 25: pelorus.workflow.v1.Step.failed_at:type_name -> google.protobuf.Timestamp
-	20, // 26: pelorus.workflow.v1.Part.took:type_name -> google.protobuf.Duration
-	3,  // 27: pelorus.workflow.v1.Ended.end:type_name -> pelorus.workflow.v1.End
-	19, // 28: pelorus.workflow.v1.Ended.began_at:type_name -> google.protobuf.Timestamp
-	19, // 29: pelorus.workflow.v1.Ended.ended_at:type_name -> google.protobuf.Timestamp
-	19, // 30: pelorus.workflow.v1.Owner.since:type_name -> google.protobuf.Timestamp
-	13, // 31: pelorus.workflow.v1.Value.texts:type_name -> pelorus.workflow.v1.TextList
-	19, // 32: pelorus.workflow.v1.Value.time:type_name -> google.protobuf.Timestamp
-	15, // 33: pelorus.workflow.v1.Evidence.observations:type_name -> pelorus.workflow.v1.Observation
-	16, // 34: pelorus.workflow.v1.Evidence.alternatives:type_name -> pelorus.workflow.v1.Alternative
-	19, // 35: pelorus.workflow.v1.Observation.at:type_name -> google.protobuf.Timestamp
-	12, // 36: pelorus.workflow.v1.Workflow.FactsEntry.value:type_name -> pelorus.workflow.v1.Value
-	37, // [37:37] is the sub-list for method output_type
-	37, // [37:37] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	20, // 14: pelorus.workflow.v1.Operation.error_detail:type_name -> pelorus.error.v1.Error
+	2,  // 15: pelorus.workflow.v1.Operation.error_class:type_name -> pelorus.workflow.v1.ErrorClass
+	8,  // 16: pelorus.workflow.v1.Operation.steps:type_name -> pelorus.workflow.v1.Step
+	19, // 17: pelorus.workflow.v1.Operation.began_at:type_name -> google.protobuf.Timestamp
+	19, // 18: pelorus.workflow.v1.Operation.ended_at:type_name -> google.protobuf.Timestamp
+	19, // 19: pelorus.workflow.v1.Operation.give_up_at:type_name -> google.protobuf.Timestamp
+	1,  // 20: pelorus.workflow.v1.Step.state:type_name -> pelorus.workflow.v1.StepState
+	19, // 21: pelorus.workflow.v1.Step.began_at:type_name -> google.protobuf.Timestamp
+	21, // 22: pelorus.workflow.v1.Step.took:type_name -> google.protobuf.Duration
+	20, // 23: pelorus.workflow.v1.Step.error_detail:type_name -> pelorus.error.v1.Error
+	2,  // 24: pelorus.workflow.v1.Step.error_class:type_name -> pelorus.workflow.v1.ErrorClass
+	19, // 25: pelorus.workflow.v1.Step.retry_at:type_name -> google.protobuf.Timestamp
+	9,  // 26: pelorus.workflow.v1.Step.parts:type_name -> pelorus.workflow.v1.Part
+	19, // 27: pelorus.workflow.v1.Step.failed_at:type_name -> google.protobuf.Timestamp
+	21, // 28: pelorus.workflow.v1.Part.took:type_name -> google.protobuf.Duration
+	3,  // 29: pelorus.workflow.v1.Ended.end:type_name -> pelorus.workflow.v1.End
+	20, // 30: pelorus.workflow.v1.Ended.error_detail:type_name -> pelorus.error.v1.Error
+	19, // 31: pelorus.workflow.v1.Ended.began_at:type_name -> google.protobuf.Timestamp
+	19, // 32: pelorus.workflow.v1.Ended.ended_at:type_name -> google.protobuf.Timestamp
+	19, // 33: pelorus.workflow.v1.Owner.since:type_name -> google.protobuf.Timestamp
+	13, // 34: pelorus.workflow.v1.Value.texts:type_name -> pelorus.workflow.v1.TextList
+	19, // 35: pelorus.workflow.v1.Value.time:type_name -> google.protobuf.Timestamp
+	15, // 36: pelorus.workflow.v1.Evidence.observations:type_name -> pelorus.workflow.v1.Observation
+	16, // 37: pelorus.workflow.v1.Evidence.alternatives:type_name -> pelorus.workflow.v1.Alternative
+	19, // 38: pelorus.workflow.v1.Observation.at:type_name -> google.protobuf.Timestamp
+	12, // 39: pelorus.workflow.v1.Workflow.FactsEntry.value:type_name -> pelorus.workflow.v1.Value
+	40, // [40:40] is the sub-list for method output_type
+	40, // [40:40] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_workflow_v1_workflow_proto_init() }

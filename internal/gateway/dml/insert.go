@@ -320,9 +320,7 @@ func (n *inserter) firstDuplicate(ctx context.Context, row []*insertRow, err err
 	if !errno.Is(err, errno.DuplicateEntry) {
 		return err
 	}
-	named := slices.IndexFunc(n.op.Keys, func(k plan.UniqueKey) bool {
-		return strings.HasSuffix(err.Error(), "'"+k.Name+"'") || strings.HasSuffix(err.Error(), "."+k.Name+"'")
-	})
+	named := slices.IndexFunc(n.op.Keys, func(k plan.UniqueKey) bool { return errno.NamesKey(err, k.Name) })
 	for i := range named {
 		if k := &n.op.Keys[i]; k.Scope != plan.LocalKey {
 			if first := n.checkUnique(ctx, n.table, n.op.Keys[i:i+1], n.candidates(k, row)); errno.Is(first,

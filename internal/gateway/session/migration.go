@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
-	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -14,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -141,31 +140,27 @@ func (s *Session) followMigration(id string, toEnd bool) error {
 	})
 	switch history := w.GetHistory(); {
 	case len(history) > 0 && history[0].GetEnd() != workflowv1.End_END_DONE:
-		return remoteError(fmt.Sprintf("migration %s: %s", id, cmp.Or(history[0].GetError(), "it was canceled")))
+		cause := cmp.Or(apierr.From(history[0]), errors.New("it was canceled"))
+		return remoteError(fmt.Errorf("migration %s: %w", id, cause))
 	case len(history) == 0 && (toEnd || s.back.Interrupted() != nil):
-		return cmp.Or(s.back.Interrupted(), remoteError("stopped waiting for migration "+id+", which continues"))
+		stopped := fmt.Errorf("stopped waiting for migration %s, which continues", id)
+		return cmp.Or(s.back.Interrupted(), remoteError(stopped))
 	}
 	return nil
 }
 
-var (
-	errorCode   = regexp.MustCompile(`\bPLR(\d{4}): `)
-	serverErrno = regexp.MustCompile(`\(error (\d{4})\)`)
-)
-
-// remoteError turns the text of a control node's error into one for the client. It keeps the error
-// number of a server that has rejected the statement or a row.
-func remoteError(text string) error {
-	out := &wire.MySQLError{Errno: errno.Unknown, State: "HY000", Message: text}
-	if m := errorCode.FindStringSubmatch(text); m != nil {
-		code, _ := strconv.Atoi(m[1]) // four digits
-		if info, ok := errcode.Lookup(errcode.Code(code)); ok {
-			out.Errno, out.State = info.Errno, info.State
-		}
+// remoteError returns a control node's error for the client, with its whole text.
+func remoteError(err error) error {
+	out := wire.Errorf(errno.Unknown, "%s", err)
+	if e, ok := errcode.Of(err); ok {
+		out.Errno, out.State = e.Errno(), e.State()
 	}
-	if m := serverErrno.FindStringSubmatch(text); m != nil {
-		number, _ := strconv.Atoi(m[1]) // four digits
-		out.Errno = uint16(number)
+	// If a server has rejected the statement or a row, the client gets the number that a direct
+	// ALTER TABLE gives. A problem of the control node's own connection says nothing about the
+	// client's.
+	ownConnection := errno.IsTransient(err) || errno.IsLoginDenied(err)
+	if number := errno.Of(err); number != 0 && !ownConnection {
+		out.Errno, out.State = number, cmp.Or(errno.StateOf(err), out.State)
 	}
 	return out
 }
@@ -180,7 +175,7 @@ func (s *Session) askControl(request, response proto.Message) error {
 		failure = fmt.Errorf("%w; check `pelorus migration list`", failure)
 	}
 	if failure != nil && !errcode.Has(failure, errcode.NoControlNode) {
-		failure = remoteError(failure.Error())
+		failure = remoteError(failure)
 	}
 	return cmp.Or(err, failure)
 }

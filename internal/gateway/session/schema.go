@@ -37,7 +37,7 @@ func (s *Session) planWithCatalog(
 	}
 	mentions := sql
 	if errcode.Has(err, errcode.MissingTable) { // a routing rule may have led to another keyspace
-		mentions = []byte(err.Error())
+		mentions = []byte(errcode.Arg(err, errcode.MissingTable, "keyspace"))
 	}
 	keyspaces, mismatch := catalogUse(mentions, p, env)
 	for _, name := range keyspaces {

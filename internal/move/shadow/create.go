@@ -232,13 +232,22 @@ func CreateShadow(
 // rejection wraps a server's error in ErrRejected, unless a retry may succeed.
 func (c Change) rejection(err error) error {
 	e, ok := errors.AsType[*wire.MySQLError](err)
-	if !ok || errno.Is(err, errno.LockWaitTimeout, errno.Deadlock, errno.OptionPrevents, errno.ReadOnlyMode,
-		errno.Interrupted, errno.ServerShutdown, errno.MariaDBConnectionKilled) {
+	if !ok || errno.IsTransient(err) {
 		return err
 	}
-	return fmt.Errorf("%w: %s (error %d)", ErrRejected, strings.ReplaceAll(e.Message, c.helper(newSide), c.GetTable()),
-		e.Errno)
+	text := strings.ReplaceAll(e.Message, c.helper(newSide), c.GetTable())
+	return fmt.Errorf("%w: %w", ErrRejected, &rewordedError{e, text})
 }
+
+// rewordedError is a server's error with a text that names the application's table, where the
+// server names a helper table.
+type rewordedError struct {
+	cause *wire.MySQLError
+	text  string
+}
+
+func (e *rewordedError) Error() string { return fmt.Sprintf("%s (error %d)", e.text, e.cause.Errno) }
+func (e *rewordedError) Unwrap() error { return e.cause }
 
 func loadBoth(ctx context.Context, conn *client.Conn, c Change) (before, after *table, err error) {
 	if before, err = loadTable(ctx, conn, c.GetDatabase(), c.GetTable()); err == nil {

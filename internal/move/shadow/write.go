@@ -120,7 +120,7 @@ func (s *stream) resolveDuplicate(ctx context.Context, key move.Key, copied stri
 			if slices.Equal(key, other) {
 				other = keys[len(keys)-1]
 			}
-			return s.rowError(key, fmt.Sprintf("%s; row (%s) has the same value", s.message(err), other.Printable()))
+			return s.rowError(key, fmt.Errorf("%w; row (%s) has the same value", s.reword(err), other.Printable()))
 		}
 	}
 	return fmt.Errorf("row (%s) keeps conflicting with other rows that are changing", key.Printable())
@@ -154,7 +154,6 @@ func (s *stream) probe(ctx context.Context, condition string) (move.Key, error) 
 
 // misfit returns the error for a row that the server has rejected.
 func (s *stream) misfit(ctx context.Context, key move.Key, cause error) error {
-	text := s.message(cause)
 	for _, g := range s.plan.guards() {
 		if !errno.Is(cause, errno.ValueOutOfRange) {
 			break
@@ -165,23 +164,23 @@ func (s *stream) misfit(ctx context.Context, key move.Key, cause error) error {
 			return err
 		}
 		if len(rows) > 0 {
-			return s.rowError(key, g.cause)
+			return s.rowError(key, errors.New(g.cause))
 		}
 	}
-	return s.rowError(key, text)
+	return s.rowError(key, s.reword(cause))
 }
 
-// message returns the text of a server's error in terms of the application's table.
-func (s *stream) message(err error) string {
+// reword returns a server's error in terms of the application's table.
+func (s *stream) reword(err error) error {
 	e, _ := errors.AsType[*wire.MySQLError](err)
 	text := strings.TrimSuffix(strings.ReplaceAll(e.Message, s.Target(), s.GetTable()), " at row 1")
-	return fmt.Sprintf("%s (error %d)", strings.ToValidUTF8(text, "?"), e.Errno)
+	return &rewordedError{e, strings.ToValidUTF8(text, "?")}
 }
 
-func (s *stream) rowError(key move.Key, cause string) error {
-	return errcode.New(errcode.RowDoesNotFit, join(s.plan.key, ", ", func(i int, k pair) string {
+func (s *stream) rowError(key move.Key, cause error) error {
+	return errcode.Wrap(errcode.RowDoesNotFit, cause, join(s.plan.key, ", ", func(i int, k pair) string {
 		return k.from.Name + " = " + key[i:i+1].Printable()
-	}), s.GetTable(), cause)
+	}), s.GetTable())
 }
 
 // queryKeys runs a query whose rows start with a source key.

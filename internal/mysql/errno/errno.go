@@ -11,6 +11,7 @@ package errno
 import (
 	"errors"
 	"slices"
+	"strings"
 )
 
 // ServerError is an error that a server sent, such as *wire.MySQLError.
@@ -67,6 +68,13 @@ func InClass(err error, classes ...Class) bool {
 // deadlock rolls back the whole transaction; the other errors only the statement.
 func IsLockConflict(err error) bool { return Is(err, LockWaitTimeout, Deadlock, LockNoWait) }
 
+// IsTransient reports whether a statement failed because of the server's state and not because of
+// what it says: it met a lock, the server is read-only or shutting down, or it was killed.
+func IsTransient(err error) bool {
+	return IsLockConflict(err) ||
+		Is(err, OptionPrevents, ReadOnlyMode, ServerShutdown, Interrupted, MariaDBConnectionKilled)
+}
+
 // IsMissingTable reports whether a table, or its whole database, does not exist.
 func IsMissingTable(err error) bool { return Is(err, NoSuchTable, NoSuchDatabase) }
 
@@ -80,4 +88,13 @@ func IsLoginDenied(err error) bool {
 		// For an unknown account, a server imitates a random authentication plugin, which may be
 		// disabled.
 		AuthModeUnsupported, OldPasswordFormat, PluginNotLoaded)
+}
+
+// NamesKey reports whether err is a DuplicateEntry for the index with the given name. Only the text
+// tells: it ends with "for key 'name'" in MariaDB and with "for key 'table.name'" in MySQL.
+func NamesKey(err error, name string) bool {
+	if !Is(err, DuplicateEntry) {
+		return false
+	}
+	return strings.HasSuffix(err.Error(), "'"+name+"'") || strings.HasSuffix(err.Error(), "."+name+"'")
 }

@@ -8,9 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -20,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
@@ -194,18 +193,14 @@ func withSpec[S any, P interface {
 	}
 }
 
-var backupCode = regexp.MustCompile(`\bPLR(23\d\d): `)
-
-// codeOf returns the backup error code in err, or 0. An agent reports its errors as text.
+// codeOf returns the outermost code in err that is about backups, or 0.
 func codeOf(err error) errcode.Code {
-	if err == nil {
-		return 0
+	for _, code := range errcode.Codes(err) {
+		if errcode.BackupsOff <= code && code <= errcode.BackupRefused {
+			return code
+		}
 	}
-	n := 0
-	if found := backupCode.FindStringSubmatch(err.Error()); found != nil {
-		n, _ = strconv.Atoi(found[1]) // four digits
-	}
-	return errcode.Code(n)
+	return 0
 }
 
 func refusef(format string, args ...any) error {
@@ -298,7 +293,8 @@ func pollAgent(ctx context.Context, poll func(context.Context) (done bool, _ err
 	})
 }
 
-// runJob runs a job on a tablet's agent to its end.
+// runJob runs a job on a tablet's agent to its end. It returns the agent's last response, if any,
+// with an error too.
 func (m *Manager) runJob(
 	ctx context.Context, t *topov1.Tablet, req *tabletv1.RunJobRequest, p *progress,
 ) (res *tabletv1.RunJobResponse, _ error) {
@@ -308,13 +304,13 @@ func (m *Manager) runJob(
 			return false, err
 		}
 		if res = resp.Msg; res.Error != nil {
-			return false, errors.New(res.GetError())
+			return false, apierr.FromProto(res.GetError())
 		}
 		p.update(ctx, req.GetId(), res.GetBytes(), res.GetTotalBytes())
 		return res.GetDone(), nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("tablet %s: %w", t.GetAlias(), err)
+		return res, fmt.Errorf("tablet %s: %w", t.GetAlias(), err)
 	}
 	return res, nil
 }

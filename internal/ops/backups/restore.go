@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -294,7 +295,7 @@ func (r *restore) stage(ctx context.Context) error {
 			case err != nil:
 				return false, err
 			case c == nil || c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED:
-				return false, errors.New(cmp.Or(c.GetError(), "the agent no longer reports the restore"))
+				return false, cmp.Or(apierr.From(c), errors.New("the agent no longer reports the restore"))
 			}
 			p.update(ctx, t.GetAlias(), c.GetBytes(), c.GetTotalBytes())
 			return c.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_RECEIVING, nil

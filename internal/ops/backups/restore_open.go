@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -190,9 +190,6 @@ func (r *restore) advanceSequences(ctx context.Context, archived *backup.Topolog
 	return nil
 }
 
-// noSuchObject matches the server's errors for an unknown table or column.
-var noSuchObject = regexp.MustCompile(`\bmysql error (1146|1054) `)
-
 // execute runs a statement on a primary and returns its first value. A table that did not exist at
 // the restore point gives "".
 func (r *restore) execute(ctx context.Context, keyspace, shard, database, statement string) (string, error) {
@@ -202,7 +199,7 @@ func (r *restore) execute(ctx context.Context, keyspace, shard, database, statem
 	}
 	res, err := r.Agents.Agent(t).ExecuteSql(ctx,
 		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &statement, Database: &database, AsOwner: new(true)}))
-	if err != nil && !noSuchObject.MatchString(err.Error()) {
+	if err != nil && !errno.Is(err, errno.NoSuchTable, errno.BadField) {
 		return "", err
 	}
 	if err != nil || len(res.Msg.GetRows()) == 0 {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -100,14 +99,21 @@ func (m *Manager) verify(ctx context.Context, w *run.Work, spec *backupv1.Verify
 		return err
 	}
 	var tables, rows atomic.Uint64
+	var damaged atomic.Bool
 	p := newProgress(w)
 	err = w.Each(ctx, slices.Sorted(maps.Keys(shards)), run.Quorum{}, "restore and check",
 		func(ctx context.Context, shard string) error {
 			res, err := m.runJob(ctx, tablets[shard],
 				&tabletv1.RunJobRequest{Id: jobID(w, shard), Backup: spec.Id, Verify: shards[shard]}, p)
+			if res.GetBackupDamaged() {
+				damaged.Store(true)
+			}
+			if err != nil {
+				return err
+			}
 			tables.Add(res.GetTables())
 			rows.Add(res.GetRows())
-			return err
+			return nil
 		})
 	if ctx.Err() != nil || codeOf(err) == errcode.BackupUnavailable {
 		return errors.Join(err, ctx.Err())
@@ -116,8 +122,7 @@ func (m *Manager) verify(ctx context.Context, w *run.Work, spec *backupv1.Verify
 	if err != nil {
 		// With a damaged log, the backup is still good for earlier times.
 		v.Error = new(err.Error())
-		v.Damaged = new(codeOf(err) == errcode.BackupDamaged &&
-			strings.Contains(err.Error(), a.BackupDir(spec.GetKeyspace(), spec.GetId())))
+		v.Damaged = new(damaged.Load())
 	} else {
 		err = w.Set(FactResult, workflow.Text(fmt.Sprintf(
 			"backup %s passed: it was restored, and %d tables with %d rows were checked",

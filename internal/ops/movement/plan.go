@@ -245,8 +245,11 @@ func PlacementAs(
 		err = placement.CheckStreamable()
 	}
 	if err != nil {
-		problem, fix, _ := strings.Cut(strings.TrimPrefix(err.Error(), "table "+t.String()+": "), "; ")
-		return refuse(problem, cmp.Or(fix, "correct its primary vindex in the vschema of "+keyspace))
+		fix := ""
+		if e, ok := errors.AsType[*move.PlacementError](err); ok {
+			err, fix = e.Problem, e.Fix // the refusal names the table itself
+		}
+		return refuse(err.Error(), cmp.Or(fix, "correct its primary vindex in the vschema of "+keyspace))
 	}
 	return out, nil
 }

@@ -3,7 +3,6 @@ package onlineddl
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -12,6 +11,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -67,7 +67,7 @@ func (d Deps) shardState(ctx context.Context, c shadow.Change, p *movement.Prima
 	}
 	switch err = cmp.Or(err, statusErr); {
 	case s.stream.GetErrorPermanent():
-		s.failure, s.detail = errors.New(s.stream.GetError()), s.stream.GetError()
+		s.failure, s.detail = apierr.Restore(s.stream.GetError(), s.stream.GetErrorDetail()), s.stream.GetError()
 	case err != nil:
 		s.detail = err.Error()
 	case s.stream.GetError() != "":

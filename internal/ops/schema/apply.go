@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -129,6 +130,7 @@ func (c Client) applyTo(
 			connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &database,
 				AsOwner: new(true)})); err != nil {
 			out.Error = proto.String(err.Error())
+			out.ErrorDetail = apierr.Detail(err)
 			break
 		}
 		*out.StatementsDone++

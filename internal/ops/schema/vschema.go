@@ -2,7 +2,6 @@ package schema
 
 import (
 	"errors"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -11,10 +10,12 @@ import (
 // the changed part, whose messages start with changedPrefix, and any new problems elsewhere.
 // Existing problems elsewhere are ignored so that they cannot block a repair.
 //
+// changed is the keyspace whose vschema changes, or "" for the routing rules.
+//
 // A reference to a table that is not declared yet is only a warning, unless it breaks a working
 // table. Vschemas can thus be applied in any order.
 func CheckVSchemaChange(
-	before, after map[string]vschema.Input, rulesBefore, rulesAfter, changedPrefix string,
+	before, after map[string]vschema.Input, rulesBefore, rulesAfter, changed string,
 ) (warnings []string, _ error) {
 	known := make(map[string]bool)
 	old, problems := vschema.NewCluster(before, rulesBefore, 0)
@@ -24,8 +25,10 @@ func CheckVSchemaChange(
 	_, problems = vschema.NewCluster(after, rulesAfter, 0)
 	var errs []error
 	for _, p := range problems {
+		problem, ok := errors.AsType[*vschema.Problem](p)
+		inChanged := ok && problem.Keyspace == changed
 		switch {
-		case known[p.Error()] && !strings.HasPrefix(p.Error(), changedPrefix):
+		case known[p.Error()] && !inChanged:
 		case vschema.Deferrable(p, old):
 			warnings = append(warnings, p.Error()+"; the table cannot be used until this is resolved")
 		default:

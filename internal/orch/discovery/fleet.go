@@ -24,6 +24,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
@@ -67,23 +68,24 @@ func NewDialer(node *transport.Node) *Dialer {
 func (d *Dialer) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
 	// Reports are small and frequent, so compression would cost more CPU than it saves bandwidth.
 	return tabletv1connect.NewTabletServiceClient(d.http, agentURL(t), connect.WithReadMaxBytes(maxStatusBytes),
-		connect.WithAcceptCompression("gzip", nil, nil))
+		connect.WithAcceptCompression("gzip", nil, nil), apierr.Typed())
 }
 
 // Backups returns a backup client for a tablet's agent.
 func (d *Dialer) Backups(t *topov1.Tablet) tabletv1connect.BackupServiceClient {
-	return tabletv1connect.NewBackupServiceClient(d.http, agentURL(t))
+	return tabletv1connect.NewBackupServiceClient(d.http, agentURL(t), apierr.Typed())
 }
 
 // Definitions returns a client for the schema definitions of a tablet's agent.
 func (d *Dialer) Definitions(t *topov1.Tablet) tabletv1connect.DefinitionServiceClient {
-	return tabletv1connect.NewDefinitionServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(256<<20))
+	return tabletv1connect.NewDefinitionServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(256<<20),
+		apierr.Typed())
 }
 
 // Changes returns a change feed client for a tablet's agent.
 func (d *Dialer) Changes(t *topov1.Tablet) changev1connect.ChangeServiceClient {
 	return changev1connect.NewChangeServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(maxChangeBytes),
-		connect.WithAcceptCompression("gzip", nil, nil))
+		connect.WithAcceptCompression("gzip", nil, nil), apierr.Typed())
 }
 
 // maxChangeBytes limits the size of a change feed response. It fits the before and after images of

@@ -11,6 +11,11 @@ import (
 	"testing"
 	"time"
 
+	"go.uber.org/goleak"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -21,10 +26,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"go.uber.org/goleak"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -170,8 +171,11 @@ func (f *fixture) perform(kind string, change func(*orchv1.RecoverySpec)) (*work
 	case workflowv1.State_STATE_DONE:
 		return w, nil
 	case workflowv1.State_STATE_FAILED:
-		code, _ := workflow.Facts(w.GetFacts()).Number(reparent.ErrorCode)
-		return w, failure{w.GetOperation().GetError(), errcode.Code(code)}
+		var code errcode.Code
+		if e, ok := errcode.Of(apierr.From(w.GetOperation())); ok {
+			code = e.Code()
+		}
+		return w, failure{w.GetOperation().GetError(), code}
 	}
 	return w, fmt.Errorf("it ended %s: %s", workflow.StateName(w.GetState()), w.GetWaitingFor())
 }

@@ -139,27 +139,12 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 	}
 	j := &job{Deps: k.deps, spec: spec, queue: k.queue, releaseSlot: func() {}}
 	steps := k.steps(j)
-	for i := range steps {
-		steps[i].Do = withCode(steps[i].Do)
-	}
+
 	return run.Operation{
 		Steps: steps, Locks: []string{topo.ShardLock(spec.GetKeyspace(), spec.GetShard())}, LockTTL: lockTTL,
 		Timeout:    limit,
 		CancelHint: "after it finishes, switch back with: pelorus reparent planned " + j.path(),
 	}, nil
-}
-
-// ErrorCode is the workflow fact in which a failed step stores its error code for the requester.
-const ErrorCode = "error_code"
-
-func withCode(do func(context.Context, *run.Work) error) func(context.Context, *run.Work) error {
-	return func(ctx context.Context, w *run.Work) error {
-		err := do(ctx, w)
-		if e, ok := errcode.Of(err); ok {
-			err = errors.Join(err, w.Set(ErrorCode, workflow.Number(int64(e.Code()))))
-		}
-		return err
-	}
 }
 
 // job is one reparent of one shard. Its in-memory state is only an optimization, because a node

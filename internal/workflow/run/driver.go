@@ -10,14 +10,15 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // Audit log events.
@@ -304,7 +305,8 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	locked, release, err := d.lockStep(stepCtx, step)
 	if err != nil && ctx.Err() == nil {
 		return d.write(ctx, workflow.Outcome{
-			Run: run, Err: err.Error(), Class: workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE, Took: time.Since(began),
+			Run: run, Err: err.Error(), Detail: apierr.Detail(err),
+			Class: workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE, Took: time.Since(began),
 		})
 	}
 	if err != nil {
@@ -392,7 +394,9 @@ func (d *driver) attempt(ctx, locked context.Context, step Step, run workflow.Ru
 	if cause := context.Cause(ctx); errors.Is(cause, errNoProgress) && !errors.Is(err, cause) {
 		err = fmt.Errorf("%w: %w", cause, err)
 	}
-	out.Err, out.Class = err.Error(), classOf(err)
+	out.Err = err.Error()
+	out.Detail = apierr.Detail(err)
+	out.Class = classOf(err)
 	if !run.Rollback && step.NoReturn != "" && locked.Err() == nil {
 		checkCtx, cancel := context.WithTimeout(locked, doneCheckTimeout)
 		defer cancel()
@@ -453,7 +457,10 @@ func (d *driver) write(ctx context.Context, ev workflow.Event) error {
 	var refused *errcode.Error
 	if out, ok := ev.(workflow.Outcome); ok && errors.As(err, &refused) && refused.Code() == errcode.WorkflowInvalid {
 		// The step's facts and results do not fit into the record. Record a failure without them.
-		out.Err, out.Class, out.Facts, out.Parts = err.Error(), workflowv1.ErrorClass_ERROR_CLASS_PERMANENT, nil, nil
+		out.Err = err.Error()
+		out.Detail = apierr.Detail(err)
+		out.Class = workflowv1.ErrorClass_ERROR_CLASS_PERMANENT
+		out.Facts, out.Parts = nil, nil
 		at, err = d.r.journal.write(ctx, d.entry, func(*workflowv1.Workflow) (workflow.Event, error) {
 			return out, nil
 		}, d.lockCmps...)
