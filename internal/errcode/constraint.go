@@ -31,9 +31,9 @@ func constraintErrors() []Info {
 			Hint:  "Leave the foreign key out, or remove foreign_key_mode from the vschema."},
 		{Code: CounterUnavailable, Errno: errno.AutoIncReadFailed, RPC: Unavailable,
 			Text: "cannot use the AUTO_INCREMENT counter of table %s", Args: []string{"table"},
-			Cause: "The keyspace's first shard stores the counter. It is down, or its agent runs release 0.2. " +
+			Cause: "The keyspace's first shard stores the counter. It is down. " +
 				"A gateway's first use of a counter needs all shards.",
-			Hint: "Restore the shard or upgrade its agents, and repeat the statement."},
+			Hint: "Restore the shard and repeat the statement."},
 		{Code: NoSuchProcedure, Errno: errno.NoSuchRoutine, RPC: NotFound,
 			Text: "PROCEDURE %s.%s does not exist", Args: []string{"keyspace", "procedure"},
 			Cause: "No shard of the keyspace has the procedure.", Hint: "Check the name, or create the procedure."},
