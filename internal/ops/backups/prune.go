@@ -84,35 +84,70 @@ func (m *Manager) selectPruned(ctx context.Context, w *run.Work, spec *backupv1.
 	if err != nil {
 		return err
 	}
-	for _, other := range open {
-		if other.GetKind() == KindRestore || other.GetKind() == KindVerify {
-			return refusef("workflow %s is reading the backups of %s; wait for it or cancel it",
-				other.GetId(), spec.GetKeyspace())
-		}
-		unfinished = slices.DeleteFunc(unfinished, func(id string) bool { return id == other.GetId() })
+	doomed, err := selectBackups(spec, backups, unfinished, open, time.Now())
+	if err != nil {
+		return err
 	}
-	var ids []string
-	if spec.Id != nil {
-		if ids, err = selectOne(backups, spec); err != nil {
+	if doomed.oldestKept != "" {
+		if err := w.Set(factOldest, workflow.Text(doomed.oldestKept)); err != nil {
 			return err
 		}
-	} else if oldest, ok := backup.Retain(backups, int(spec.GetKeep()),
-		time.Now().Add(-spec.GetKeepFor().AsDuration())); ok && (spec.Keep != nil || spec.KeepFor != nil) {
-		oldest = min(oldest, maxPruned)
-		for _, b := range backups[:oldest] {
-			ids = append(ids, b.GetId())
-		}
-		if backups[oldest].Usable() {
-			err = w.Set(factOldest, workflow.Text(backups[oldest].GetId()))
-		}
 	}
-	for _, id := range unfinished[:min(len(unfinished), maxPruned)] {
+	ids := doomed.finished
+	for _, id := range doomed.abandoned {
 		// The backup may have been published, and its workflow ended, since it was listed.
-		if _, err := a.Manifest(ctx, spec.GetKeyspace(), id); errors.Is(err, storage.ErrNotFound) && spec.Id == nil {
+		if _, err := a.Manifest(ctx, spec.GetKeyspace(), id); errors.Is(err, storage.ErrNotFound) {
 			ids = append(ids, id)
 		}
 	}
-	return errors.Join(err, w.Set(factDelete, workflow.Texts(ids)))
+	return w.Set(factDelete, workflow.Texts(ids))
+}
+
+// selection is what one prune deletes.
+type selection struct {
+	// finished lists backups that have a manifest, and abandoned those that never got one.
+	finished, abandoned []string
+	// oldestKept is the backup before which archived binlogs are deleted. If it is empty, all stay.
+	oldestKept string
+}
+
+// selectBackups decides what a prune deletes. backups are the keyspace's finished backups, oldest
+// first, unfinished the IDs of the others, and open its unfinished backup workflows.
+func selectBackups(
+	spec *backupv1.PruneSpec, backups []backup.Backup, unfinished []string, open []*workflowv1.Workflow, now time.Time,
+) (s selection, err error) {
+	running := map[string]bool{}
+	for _, other := range open {
+		if other.GetKind() == KindRestore || other.GetKind() == KindVerify {
+			return s, refusef("workflow %s is reading the backups of %s; wait for it or cancel it",
+				other.GetId(), spec.GetKeyspace())
+		}
+		running[other.GetId()] = true // a backup has the ID of its workflow
+	}
+	// Deleting one backup by name leaves the binlogs, which older backups may still need.
+	if spec.Id != nil {
+		s.finished, err = selectOne(backups, spec)
+		return s, err
+	}
+	for _, id := range unfinished {
+		if !running[id] && len(s.abandoned) < maxPruned {
+			s.abandoned = append(s.abandoned, id)
+		}
+	}
+	hasPolicy := spec.Keep != nil || spec.KeepFor != nil
+	oldest, ok := backup.Retain(backups, int(spec.GetKeep()), now.Add(-spec.GetKeepFor().AsDuration()))
+	if !hasPolicy || !ok {
+		return s, nil
+	}
+	oldest = min(oldest, maxPruned)
+	for _, b := range backups[:oldest] {
+		s.finished = append(s.finished, b.GetId())
+	}
+	// The limit may have stopped at a damaged backup, from which nothing can be restored.
+	if backups[oldest].Usable() {
+		s.oldestKept = backups[oldest].GetId()
+	}
+	return s, nil
 }
 
 // selectOne returns the backup that a spec names.
@@ -121,8 +156,9 @@ func selectOne(backups []backup.Backup, spec *backupv1.PruneSpec) ([]string, err
 	if i < 0 {
 		return nil, refusef("there is no backup %s; see \"pelorus backup list\"", spec.GetId())
 	}
-	if others := slices.Concat(backups[:i], backups[i+1:]); backups[i].Usable() && !spec.GetForce() &&
-		!slices.ContainsFunc(others, backup.Backup.Usable) {
+	others := slices.Concat(backups[:i], backups[i+1:])
+	lastUsable := backups[i].Usable() && !slices.ContainsFunc(others, backup.Backup.Usable)
+	if lastUsable && !spec.GetForce() {
 		return nil, refusef("%s is the only usable backup of %s; create another one first, or use --force",
 			spec.GetId(), spec.GetKeyspace())
 	}

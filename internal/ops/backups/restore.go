@@ -390,14 +390,21 @@ func (r *restore) createRecords(ctx context.Context) error {
 }
 
 // canAcknowledge reports whether every shard has the replica that the keyspace's durability needs.
+// Without it, the restored primary would block in its first commit.
 func (r *restore) canAcknowledge(rec *topov1.Keyspace, tablets map[string][]*topov1.Tablet) bool {
+	if rec.GetDurability() == topov1.Durability_DURABILITY_NONE {
+		return true
+	}
 	for path := range r.cuts {
-		list := tablets[path]
-		if !strings.HasPrefix(path, rec.GetName()+"/") || rec.GetDurability() == topov1.Durability_DURABILITY_NONE {
+		if !strings.HasPrefix(path, rec.GetName()+"/") {
 			continue
 		}
-		if len(list) < 2 || rec.GetDurability() == topov1.Durability_DURABILITY_CROSS_CELL &&
-			!slices.ContainsFunc(list, func(t *topov1.Tablet) bool { return t.GetCell() != list[0].GetCell() }) {
+		list := tablets[path]
+		if len(list) < 2 {
+			return false
+		}
+		spansCells := slices.ContainsFunc(list, func(t *topov1.Tablet) bool { return t.GetCell() != list[0].GetCell() })
+		if rec.GetDurability() == topov1.Durability_DURABILITY_CROSS_CELL && !spansCells {
 			return false
 		}
 	}

@@ -102,7 +102,8 @@ func (m *Manager) state(ctx context.Context, view *topo.KeyspaceView, maxAge tim
 	}
 	m.mu.Unlock()
 	a, err := m.archive()
-	if err == nil && (time.Since(s.listed) >= maxAge || s.err != nil && time.Since(s.listed) > callTimeout) {
+	retryIsDue := s.err != nil && time.Since(s.listed) > callTimeout
+	if err == nil && (time.Since(s.listed) >= maxAge || retryIsDue) {
 		var backups []backup.Backup
 		if backups, _, s.err = a.Backups(ctx, keyspace); s.err == nil {
 			s.backups = backups
@@ -119,7 +120,9 @@ func (m *Manager) state(ctx context.Context, view *topo.KeyspaceView, maxAge tim
 	for _, b := range s.backups {
 		key += fmt.Sprintln(b.GetId(), b.Usable())
 	}
-	if err == nil && s.err == nil && (key != s.key || time.Since(s.inventoried) >= inventoryInterval) {
+	// An inventory lists every archived segment, so it is repeated only when its inputs change.
+	outdated := key != s.key || time.Since(s.inventoried) >= inventoryInterval
+	if err == nil && s.err == nil && outdated {
 		var inv *backup.Inventory
 		if inv, s.err = a.LogCatalog().Inventory(ctx, keyspace); s.err == nil {
 			s.key, s.inventoried, s.unrestorable, s.withoutBase = key, time.Now(), nil, nil
@@ -155,6 +158,21 @@ type attempts struct {
 	busy bool
 }
 
+// backingOff reports whether it is too early for another attempt at a goal.
+func (t *attempts) backingOff(goal string, now time.Time) bool {
+	return goal == t.goal && now.Before(t.next)
+}
+
+// record counts an attempt. A goal that comes up again has failed, so its delay grows.
+func (t *attempts) record(goal string, now time.Time) {
+	if goal != t.goal {
+		t.goal = goal
+		t.count = 0
+	}
+	t.count++
+	t.next = now.Add(retry.Backoff{Min: 30 * time.Second, Max: 30 * time.Minute}.Delay(t.count))
+}
+
 // schedule starts the workflows that are due until ctx is done.
 func (m *Manager) schedule(ctx context.Context) {
 	tracked := map[string]*attempts{}
@@ -183,12 +201,15 @@ func (m *Manager) schedule(ctx context.Context) {
 func dueWork(rec *topov1.Keyspace, s *keyspaceState, pruned string, now time.Time) (req run.Request, goal string) {
 	schedule, newest, keyspace := rec.GetBackupSchedule(), s.newest(), rec.GetName()
 	due, _ := nextBackup(schedule, newest, now)
+	exists := newest.Manifest != nil
+	hasRetention := schedule.GetKeep() > 0 || schedule.GetKeepFor() != nil
+	// Older backups are deleted only in favor of one that has passed its verification.
 	failed := schedule.GetVerify() && newest.Verification.GetError() != ""
+	mayPrune := exists && hasRetention && !failed
 	switch {
-	case newest.Manifest != nil && schedule.GetVerify() && newest.Verification == nil:
+	case exists && schedule.GetVerify() && newest.Verification == nil:
 		req = verifyRequest(&backupv1.VerifySpec{Keyspace: &keyspace, Id: newest.Id}, scheduler)
-	case newest.Manifest != nil && (schedule.GetKeep() > 0 || schedule.GetKeepFor() != nil) && !failed &&
-		pruned != newest.GetId():
+	case mayPrune && pruned != newest.GetId():
 		req = pruneRequest(&backupv1.PruneSpec{Keyspace: &keyspace, Keep: schedule.Keep, KeepFor: schedule.KeepFor},
 			scheduler)
 	case !due.IsZero() && !due.After(now):
@@ -216,19 +237,17 @@ func (m *Manager) startDue(ctx context.Context, view *topo.KeyspaceView, t *atte
 		t.busy = true
 		return nil // doctor reports an unreachable topology
 	}
-	if !t.busy && goal == t.goal && time.Now().Before(t.next) {
+	if !t.busy && t.backingOff(goal, time.Now()) {
 		return nil
 	}
-	t.busy, s = false, m.state(ctx, view, 0) // another node may have done the work
+	// Another node, or the workflow that has just ended, may have done the work.
+	t.busy = false
+	s = m.state(ctx, view, 0)
 	req, goal := dueWork(view.Record, s, t.pruned, time.Now())
-	if goal == "" || s.err != nil || goal == t.goal && time.Now().Before(t.next) {
+	if goal == "" || s.err != nil || t.backingOff(goal, time.Now()) {
 		return nil
 	}
-	if goal != t.goal {
-		t.goal, t.count = goal, 0
-	}
-	t.count++
-	t.next = time.Now().Add(retry.Backoff{Min: 30 * time.Second, Max: 30 * time.Minute}.Delay(t.count))
+	t.record(goal, time.Now())
 	if _, err = m.Workflows.Begin(ctx, req); err == nil && req.Kind == KindPrune {
 		t.pruned = s.newest().GetId()
 	}

@@ -23,9 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -138,7 +136,7 @@ func (j *job) check(ctx context.Context, _ *run.Work) error {
 	return j.checkDDL(ctx, c)
 }
 
-// checkDDL applies the rules of a direct ALTER TABLE. An error with a code is their verdict.
+// checkDDL applies the rules of a direct ALTER TABLE. An error with a code is their refusal.
 func (j *job) checkDDL(ctx context.Context, c shadow.Change) error {
 	err := j.deps.CheckDDL(ctx, c.GetKeyspace(), c.GetSql())
 	if e, coded := errcode.Of(err); coded && e.Code() != errcode.NoPrimary && e.Code() != errcode.EvidenceMissing {
@@ -179,15 +177,6 @@ func (j *job) register(ctx context.Context, w *run.Work) error {
 		})
 }
 
-// probe is the result of creating a shard's shadow table.
-type probe struct {
-	shadow.Layout
-	parents []string
-	// noInstant says why the shard cannot use instant DDL, and noCopy why it cannot use a copy.
-	noInstant string
-	noCopy    error
-}
-
 // createShadows chooses one method for all shards, and starts the streams.
 func (j *job) createShadows(ctx context.Context, w *run.Work) error {
 	if w.Dry() {
@@ -210,36 +199,23 @@ func (j *job) createShadows(ctx context.Context, w *run.Work) error {
 }
 
 func (j *job) startStreams(ctx context.Context, w *run.Work, c shadow.Change) (shadow.Change, error) {
-	probes, algorithms := make([]probe, len(c.GetShards())), make([]string, len(c.GetShards()))
+	trials := make([]trial, len(c.GetShards()))
 	if err := j.deps.each(ctx, c, func(ctx context.Context, i int, p *movement.Primary, conn *client.Conn) (err error) {
-		probes[i], algorithms[i], err = j.probeShard(ctx, c, p, conn)
+		trials[i], err = j.runTrial(ctx, c, p, conn)
 		return err
 	}); err != nil {
 		return c, err
 	}
-	first, instant := probes[0], true
-	for i, p := range probes {
-		if !proto.Equal(p.record(), first.record()) {
-			return c, refused("table %s differs between shards %s and %s; see `pelorus schema diff %s`", c.GetTable(),
-				c.GetShards()[0], c.GetShards()[i], c.GetKeyspace())
-		}
-		instant = instant && p.noInstant == ""
-		if p.noInstant != "" && j.spec.GetPreferInstant() {
-			w.Note(c.GetShards()[i], "the table is copied, because "+p.noInstant)
+	for i, t := range trials {
+		if t.noInstant != "" && j.spec.GetPreferInstant() {
+			w.Note(c.GetShards()[i], "the table is copied, because "+t.noInstant)
 		}
 	}
-	result := first.record()
-	for i, p := range probes {
-		if !instant && p.noCopy != nil {
-			return c, onShard(c.GetShards()[i], run.Permanent(p.noCopy))
-		}
-		if instant && p.noCopy != nil {
-			result.Irreversible = new(p.noCopy.Error())
-		}
+	result, err := chooseMethod(c, trials)
+	if err != nil {
+		return c, err
 	}
-	if instant {
-		result.InstantAlgorithm = &algorithms[0]
-	}
+	instant := result.InstantAlgorithm != nil
 	if err := j.deps.each(ctx, c, func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
 		if !instant {
 			if err := j.checkDiskSpace(ctx, c, p); err != nil {
@@ -260,34 +236,29 @@ func (j *job) startStreams(ctx context.Context, w *run.Work, c shadow.Change) (s
 	})
 }
 
-// record returns the fields that the probe contributes to the change's record.
-func (p probe) record() *migrationv1.SchemaChange {
-	return &migrationv1.SchemaChange{
-		Columns: p.Columns, OldForeignKeys: p.OldForeignKeys, NewForeignKeys: p.NewForeignKeys, Parents: p.parents,
-	}
-}
-
-func (j *job) probeShard(
+// runTrial creates and alters the shadow table on one shard.
+func (j *job) runTrial(
 	ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn,
-) (out probe, algorithm string, err error) {
-	if algorithm, out.noInstant, err = j.instantAlgorithm(ctx, c, conn); err != nil {
-		return out, "", err
+) (out trial, err error) {
+	if out.algorithm, out.noInstant, err = j.instantAlgorithm(ctx, c, conn); err != nil {
+		return out, err
 	}
 	if _, out.parents, err = shadow.Obstacles(ctx, conn, c); err != nil {
-		return out, "", err
+		return out, err
 	}
 	slices.Sort(out.parents)
 	out.parents = slices.DeleteFunc(out.parents, func(name string) bool { return name == c.GetTable() })
 	instant := false
-	if out.Layout, instant, err = shadow.CreateShadow(ctx, conn, c, algorithm); err != nil {
-		return out, "", err
+	if out.Layout, instant, err = shadow.CreateShadow(ctx, conn, c, out.algorithm); err != nil {
+		return out, err
 	}
-	if algorithm != "" && !instant {
+	if out.algorithm != "" && !instant {
 		out.noInstant = "the server cannot run this statement instantly"
 	}
+	// The shadow table is new, so its trial cannot show that the real table has reached this limit.
 	if instant && !conn.IsMariaDB() {
 		if exhausted, err := j.rowVersionsExhausted(ctx, c, p, conn); err != nil {
-			return out, "", err
+			return out, err
 		} else if exhausted {
 			out.noInstant = "it has used up its instant column changes"
 		}
@@ -296,7 +267,7 @@ func (j *job) probeShard(
 	if !errcode.Has(out.noCopy, errcode.NotOnline) {
 		err = out.noCopy
 	}
-	return out, algorithm, err
+	return out, err
 }
 
 // instantAlgorithm returns the ALGORITHM with which the statement may avoid a copy, or else a
@@ -306,16 +277,13 @@ func (j *job) instantAlgorithm(
 ) (algorithm, reason string, _ error) {
 	mode := ddl.ModeOf(c.GetSqlMode(), conn.ServerVersion())
 	s, err := ddl.ParseAlter(c.GetSql(), mode)
-	switch {
-	case err != nil:
+	if err != nil {
 		return "", "", run.Permanent(err)
-	case !j.spec.GetPreferInstant():
-		return "", "a copy was requested", nil
-	case len(s.Dropped) > 0 && revertWindow(j.spec) > 0:
-		return "", "a revert needs the values of the dropped columns", nil
-	case constraint.CheckReplicable([]byte(c.GetSql()), parse.Mode{MariaDB: true}) != nil:
-		return "", "each server would compute other default values", nil
-	case !s.OnlyDropsIndexes:
+	}
+	if reason := whyNotInstant(j.spec, s); reason != "" {
+		return "", reason, nil
+	}
+	if !s.OnlyDropsIndexes {
 		return "INSTANT", "", nil
 	}
 	// Dropping an index changes only metadata, unless the index stands in for the primary key.

@@ -26,7 +26,7 @@ const (
 	lagTimeout, drainTimeout = 5 * time.Second, 2 * time.Second
 	// announceTimeout limits the wait for the gateways. A dead one never answers.
 	announceTimeout = 500 * time.Millisecond
-	// transactionGrace lets short transactions finish after the gateways have begun to hold new
+	// transactionGrace lets short transactions finish after the gateways have begun to buffer new
 	// ones.
 	transactionGrace = 20 * time.Millisecond
 	// maxSerialShards is the number of shards up to which they are always blocked one at a time.
@@ -52,15 +52,11 @@ func (j *job) requestSteps(forward bool) []run.Step {
 
 func (j *job) request(ctx context.Context, w *run.Work, forward bool) error {
 	c, err := j.change(ctx)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case c.GetPaused():
-		return refused("%s is paused; resume it first", j.ID)
-	case !forward && c.Irreversible != nil:
-		return refused("this instant change cannot be reverted, because that needs a copy: %s", c.GetIrreversible())
-	case !forward && revertWindow(j.spec) == 0:
-		return refused("the migration has no revert window")
+	}
+	if err := checkRequest(c, j.spec, forward); err != nil {
+		return err
 	}
 	return w.Act(ctx, j.ID, "restart the streams", func(ctx context.Context) error {
 		return j.update(ctx, w, func(c *migrationv1.SchemaChange) error {
@@ -101,18 +97,17 @@ func (j *job) recheck(ctx context.Context, w *run.Work, forward bool) error {
 	return cmp.Or(err, w.Set(factGeneration, workflow.Number(int64(c.GetGeneration()))))
 }
 
-// isCutOver is Unknown from the decision until all shards have swapped, so that the step cannot be
-// rolled back.
+// isCutOver reports whether the cutover step has taken effect.
 func (j *job) isCutOver(ctx context.Context, w *run.Work) fact.Truth {
 	c, err := j.change(ctx)
-	before, known := w.Facts().Number(factGeneration)
 	if run.IsPermanent(err) {
-		return fact.False
+		return fact.False // there is no record
 	}
-	if err != nil || !known || c.GetDecided() {
+	before, known := w.Facts().Number(factGeneration)
+	if err != nil || !known {
 		return fact.Unknown
 	}
-	return fact.Of(int64(c.GetGeneration()) > before)
+	return hasCutOver(c, before)
 }
 
 // server is a shard's part in one attempt of a cutover.
@@ -176,34 +171,23 @@ func (j *job) prepare(ctx context.Context, c shadow.Change, shard string) (*serv
 		return nil, err
 	}
 	s := &server{Cutover: cutover, shard: shard}
-	if s.swapped, s.instant, err = s.Swapped(ctx); err != nil || s.swapped && c.GetDecided() {
+	if s.swapped, s.instant, err = s.Swapped(ctx); err != nil {
 		return s, err
 	}
-	// After the decision, the only way is forward. The operator must remove the cause.
-	fail := func(err error) (*server, error) {
-		if c.GetDecided() {
-			return s, errors.New(err.Error())
-		}
-		return s, run.Permanent(err)
+	if s.swapped && c.GetDecided() {
+		return s, nil // an earlier attempt, or the shard's agent, has finished here
 	}
-	state := j.deps.shardState(ctx, c, p, s.Conn)
-	switch {
-	case state.failure != nil:
-		return fail(state.failure)
-	case s.swapped:
-		return fail(fmt.Errorf("table %s or its shadow table was altered or dropped", c.GetTable()))
-	case c.GetPaused():
-		return s, errors.New("the migration is paused")
-	case !state.ready(c):
-		return s, errors.New("the other table is not ready: " + cmp.Or(state.detail, "rows are being copied"))
+	if err := checkReady(c, j.deps.shardState(ctx, c, p, s.Conn), s.swapped); err != nil {
+		return s, err
 	}
 	if !s.instant {
+		// A trigger or a foreign key may have been added during the copy.
 		reasons, _, err := shadow.Obstacles(ctx, s.Conn, c)
 		if err != nil {
 			return s, err
 		}
 		if len(reasons) > 0 {
-			return fail(shadow.ObstacleError(c, reasons))
+			return s, cutoverFailure(c, shadow.ObstacleError(c, reasons))
 		}
 		if err := s.Prepare(ctx); err != nil {
 			return s, err
@@ -222,9 +206,9 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 	j.announce(ctx, c, bus.Buffer, false)
 	start, decided := time.Now(), c.GetDecided()
 	defer func() {
-		held, unblockErr := j.unblock(ctx, c, servers, decided)
+		released, unblockErr := j.unblock(ctx, c, servers, decided)
 		if err = cmp.Or(err, unblockErr); err == nil {
-			w.Note(j.ID, fmt.Sprintf("statements were held for %s", held.Sub(start).Round(time.Millisecond)))
+			w.Note(j.ID, fmt.Sprintf("statements were buffered for %s", released.Sub(start).Round(time.Millisecond)))
 		}
 	}()
 	_ = retry.Sleep(ctx, transactionGrace) // the statements check ctx
@@ -249,7 +233,7 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 	if err := j.update(ctx, w, func(record *migrationv1.SchemaChange) error {
 		record.Decided = new(true)
 		if record.GetPaused() {
-			return errors.New("the migration is paused")
+			return errPaused
 		}
 		return nil
 	}); err != nil {
@@ -261,7 +245,8 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 	}
 	return eachPending(func(s *server) error {
 		err := s.Swap(ctx, s.instant)
-		s.swapped, s.notInstant = err == nil, errors.Is(err, shadow.ErrNotInstant)
+		s.swapped = err == nil
+		s.notInstant = errors.Is(err, shadow.ErrNotInstant)
 		return err
 	})
 }

@@ -24,8 +24,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -119,25 +117,13 @@ func (s *Service) create(
 ) (*workflowv1.Workflow, []*workflowv1.Step, error) {
 	spec := req.GetSpec()
 	keyspace := spec.GetKeyspace()
-	statement, err := ddl.ParseAlter(spec.GetSql(), ddl.ModeOf(spec.GetSqlMode(), ""))
-	switch {
-	case errors.Is(err, ddl.ErrDirect):
-		err = ddl.Refuse("it rewrites no table, so run it with the direct strategy")
-	case err != nil:
-	case len(spec.GetSql()) > maxStatementBytes:
-		err = ddl.Refuse(fmt.Sprintf("the statement is longer than %d bytes", maxStatementBytes))
-	case revertWindow(spec) < 0:
-		err = errcode.New(errcode.WorkflowInvalid, "the revert window is negative")
-	case statement.Schema != "" && statement.Schema != keyspace:
-		err = ddl.Refuse("table " + statement.Schema + "." + statement.Table + " is not in keyspace " + keyspace)
-	case strings.HasPrefix(statement.Table, infoschema.ShadowTablePrefix):
-		err = ddl.Refuse(statement.Table + " is a helper table")
-	default:
-		if _, _, err = s.Topo.Keyspace(ctx, keyspace); errors.Is(err, topo.ErrNotFound) {
-			err = errcode.Wrap(errcode.RecordMissing, err, "keyspace", keyspace)
-		}
-	}
+	statement, err := checkSpec(spec)
 	if err != nil {
+		return nil, nil, err
+	}
+	if _, _, err := s.Topo.Keyspace(ctx, keyspace); errors.Is(err, topo.ErrNotFound) {
+		return nil, nil, errcode.Wrap(errcode.RecordMissing, err, "keyspace", keyspace)
+	} else if err != nil {
 		return nil, nil, err
 	}
 	request := run.Request{
@@ -151,11 +137,11 @@ func (s *Service) create(
 		return nil, nil, err
 	}
 	if req.GetDryRun() || previous != "" { // a rejected statement must not end the revert window
-		trial := request
+		check := request
 		if previous != "" {
-			trial.Claims = nil
+			check.Claims = nil
 		}
-		if steps, err := s.Workflows.DryRun(ctx, trial); err != nil || req.GetDryRun() {
+		if steps, err := s.Workflows.DryRun(ctx, check); err != nil || req.GetDryRun() {
 			return nil, steps, err
 		}
 	}
@@ -177,8 +163,12 @@ func (s *Service) previous(ctx context.Context, claim string) (string, error) {
 		return "", err
 	}
 	w, err := s.get(ctx, id)
-	if err != nil || w.GetOperation().GetName() != Complete && windowEnd(w, nil).IsZero() {
+	if err != nil {
 		return "", err
+	}
+	inRevertWindow := !windowEnd(w, nil).IsZero()
+	if !inRevertWindow && w.GetOperation().GetName() != Complete {
+		return "", nil
 	}
 	return id, nil
 }
@@ -251,8 +241,10 @@ func (s *Service) operate(
 		return nil, s.Steps(steps), err
 	}
 	current := w.GetOperation().GetName()
-	if workflow.CurrentStep(w).GetName() == "cut over" && !workflow.Final(w.GetState()) &&
-		w.GetState() != workflowv1.State_STATE_IDLE && (name == current || name == CutOver) {
+	running := !workflow.Final(w.GetState()) && !isIdle(w)
+	cuttingOver := running && workflow.CurrentStep(w).GetName() == "cut over"
+	// A migration that was not postponed cuts over within its first operation.
+	if cuttingOver && (name == current || name == CutOver) {
 		w, err = s.Workflows.Amend(ctx, req.GetId(), current, args)
 		return w, nil, err
 	}

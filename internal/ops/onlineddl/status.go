@@ -51,8 +51,11 @@ type shardState struct {
 
 // ready reports whether the stream has done all that the record asks of it.
 func (s shardState) ready(c shadow.Change) bool {
-	return s.stream != nil && s.stream.Error == nil && s.progress.Request == c.GetRequest() &&
-		(s.progress.Phase == shadow.Ready || s.progress.Phase == shadow.Standby)
+	healthy := s.stream != nil && s.stream.Error == nil
+	// The saved phase may belong to an earlier request, which asked for no new verification.
+	current := s.progress.Request == c.GetRequest()
+	done := s.progress.Phase == shadow.Ready || s.progress.Phase == shadow.Standby
+	return healthy && current && done
 }
 
 func (d Deps) shardState(ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn) (s shardState) {
@@ -194,8 +197,11 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 	}
 	var condition *workflowv1.Condition
 	details := []string{w.GetWaitingFor()}
-	if step := workflow.CurrentStep(w); !workflow.Final(w.GetState()) &&
-		(step.GetFailures() > 1 || step.GetFailures() == 1 && step.GetName() == "cut over") {
+	// One failure is usually a reparent and not worth showing. In a cutover, it names the
+	// transaction that is in the way.
+	step := workflow.CurrentStep(w)
+	struggling := step.GetFailures() > 1 || (step.GetFailures() == 1 && step.GetName() == "cut over")
+	if struggling && !workflow.Final(w.GetState()) {
 		details = append(details, step.GetLastError())
 	}
 	for i, s := range states {
@@ -235,7 +241,7 @@ func (s shardState) describe(shard string) *controlv1.MigrationShard {
 	return out
 }
 
-// condition explains why a shard holds the change up. After a cutover, a failed stream only rules
+// condition explains why a shard delays the change. After a cutover, a failed stream only rules
 // out going back, which is normal once the application uses a wider column.
 func (s shardState) condition(w *workflowv1.Workflow, c shadow.Change, shard string) *workflowv1.Condition {
 	cancel := "`pelorus migration cancel " + w.GetId() + "`"
@@ -243,11 +249,11 @@ func (s shardState) condition(w *workflowv1.Workflow, c shadow.Change, shard str
 	case c.GetPaused():
 		return workflow.NewCondition(workflow.Paused, "the migration is paused",
 			"run `pelorus migration resume "+w.GetId()+"`")
-	case c.GetDecided() || c.GetGeneration() > 1 && w.GetState() == workflowv1.State_STATE_IDLE:
+	case c.GetDecided(), c.GetGeneration() > 1 && isIdle(w):
 		return nil
 	case s.failure != nil:
 		return workflow.NewCondition(workflow.Failed, "shard "+shard+": "+s.detail, "remove the cause, or run "+cancel)
-	case s.progress.Phase == "" || s.stream == nil && s.detail != "":
+	case s.progress.Phase == "", s.stream == nil && s.detail != "":
 		return workflow.NewCondition(workflow.Unknown, "shard "+shard+": "+s.detail,
 			"check the shard's primary with `pelorus status`")
 	case s.stream.GetStalledFor().AsDuration() >= workflow.StalledAfter:
@@ -256,3 +262,6 @@ func (s shardState) condition(w *workflowv1.Workflow, c shadow.Change, shard str
 	}
 	return nil
 }
+
+// isIdle reports whether a workflow waits for its next command.
+func isIdle(w *workflowv1.Workflow) bool { return w.GetState() == workflowv1.State_STATE_IDLE }

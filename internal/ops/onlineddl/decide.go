@@ -1,0 +1,162 @@
+package onlineddl
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// This file has the decisions of the workflow. They do no I/O.
+
+// checkSpec returns the statement of a request, or the reason why it cannot run online.
+func checkSpec(spec *migrationv1.Spec) (*ddl.Alter, error) {
+	statement, err := ddl.ParseAlter(spec.GetSql(), ddl.ModeOf(spec.GetSqlMode(), ""))
+	switch {
+	case errors.Is(err, ddl.ErrDirect):
+		return nil, ddl.Refuse("it rewrites no table, so run it with the direct strategy")
+	case err != nil:
+		return nil, err
+	case len(spec.GetSql()) > maxStatementBytes:
+		return nil, ddl.Refuse(fmt.Sprintf("the statement is longer than %d bytes", maxStatementBytes))
+	case revertWindow(spec) < 0:
+		return nil, errcode.New(errcode.WorkflowInvalid, "the revert window is negative")
+	case statement.Schema != "" && statement.Schema != spec.GetKeyspace():
+		return nil, ddl.Refuse(fmt.Sprintf("table %s.%s is not in keyspace %s",
+			statement.Schema, statement.Table, spec.GetKeyspace()))
+	case strings.HasPrefix(statement.Table, infoschema.ShadowTablePrefix):
+		return nil, ddl.Refuse(statement.Table + " is a helper table")
+	}
+	return statement, nil
+}
+
+// whyNotInstant returns the reason why a statement must copy the table although a server might run
+// it instantly, or "".
+func whyNotInstant(spec *migrationv1.Spec, statement *ddl.Alter) string {
+	switch {
+	case !spec.GetPreferInstant():
+		return "a copy was requested"
+	case len(statement.Dropped) > 0 && revertWindow(spec) > 0:
+		return "a revert needs the values of the dropped columns"
+	case constraint.CheckReplicable([]byte(spec.GetSql()), parse.Mode{MariaDB: true}) != nil:
+		// Replicas run the statement again, whereas a copy sends them rows.
+		return "each server would compute other default values"
+	}
+	return ""
+}
+
+// trial is the result of altering an empty copy of the table on one shard.
+type trial struct {
+	shadow.Layout
+	// parents are the other tables that the table's foreign keys refer to, in order.
+	parents []string
+	// algorithm is the ALGORITHM clause that avoids a copy. It is valid if noInstant is empty.
+	algorithm string
+	// noInstant says why the shard cannot use instant DDL, and noCopy why it cannot use a copy.
+	noInstant string
+	noCopy    error
+}
+
+// record returns the fields that the trial contributes to the change's record.
+func (t trial) record() *migrationv1.SchemaChange {
+	return &migrationv1.SchemaChange{
+		Columns: t.Columns, OldForeignKeys: t.OldForeignKeys, NewForeignKeys: t.NewForeignKeys, Parents: t.parents,
+	}
+}
+
+// chooseMethod chooses instant DDL or a copy for all shards, from one trial per shard of c. It
+// returns the fields to add to the record, where InstantAlgorithm is set for instant DDL. Its errors
+// are permanent.
+func chooseMethod(c shadow.Change, trials []trial) (*migrationv1.SchemaChange, error) {
+	shards, result := c.GetShards(), trials[0].record()
+	for i, t := range trials {
+		// All agents map columns by the one record.
+		if !proto.Equal(t.record(), result) {
+			return nil, refused("table %s differs between shards %s and %s; see `pelorus schema diff %s`",
+				c.GetTable(), shards[0], shards[i], c.GetKeyspace())
+		}
+	}
+	instant := !slices.ContainsFunc(trials, func(t trial) bool { return t.noInstant != "" })
+	for i, t := range trials {
+		if t.noCopy == nil {
+			continue
+		}
+		if !instant {
+			return nil, onShard(shards[i], run.Permanent(t.noCopy))
+		}
+		// The change can proceed, but a revert would copy the rows back into the old definition.
+		result.Irreversible = new(t.noCopy.Error())
+	}
+	if instant {
+		result.InstantAlgorithm = &trials[0].algorithm
+	}
+	return result, nil
+}
+
+// checkRequest returns the reason why an operator cannot cut over (forward) or revert now.
+func checkRequest(c shadow.Change, spec *migrationv1.Spec, forward bool) error {
+	switch {
+	case c.GetPaused():
+		return refused("%s is paused; resume it first", c.GetWorkflow())
+	case forward:
+		return nil
+	case c.Irreversible != nil:
+		return refused("this instant change cannot be reverted, because that needs a copy: %s", c.GetIrreversible())
+	case revertWindow(spec) == 0:
+		return refused("the migration has no revert window")
+	}
+	return nil
+}
+
+// errPaused makes a cutover wait for the operator to resume the migration.
+var errPaused = errors.New("the migration is paused")
+
+// checkReady returns the reason why a shard cannot swap its tables in this attempt. swapped is true
+// if the shadow table no longer looks as it did before the cutover.
+func checkReady(c shadow.Change, state shardState, swapped bool) error {
+	switch {
+	case state.failure != nil:
+		return cutoverFailure(c, state.failure)
+	case swapped:
+		// No cutover was decided, so this was not done by an earlier attempt.
+		return cutoverFailure(c, fmt.Errorf("table %s or its shadow table was altered or dropped", c.GetTable()))
+	case c.GetPaused():
+		return errPaused
+	case !state.ready(c):
+		return errors.New("the other table is not ready: " + cmp.Or(state.detail, "rows are being copied"))
+	}
+	return nil
+}
+
+// cutoverFailure returns the error for a cause that will not go away by itself.
+func cutoverFailure(c shadow.Change, cause error) error {
+	// After the decision, other shards may have swapped, so the only way is forward. The step keeps
+	// trying until the operator has removed the cause. Flattening the error drops any mark that
+	// would make it permanent.
+	if c.GetDecided() {
+		return errors.New(cause.Error())
+	}
+	return run.Permanent(cause)
+}
+
+// hasCutOver tells whether all shards have swapped since the record had the generation before. It
+// is Unknown from the decision until then, so that the step cannot be rolled back.
+func hasCutOver(c shadow.Change, before int64) fact.Truth {
+	if c.GetDecided() {
+		return fact.Unknown
+	}
+	return fact.Of(int64(c.GetGeneration()) > before)
+}
