@@ -93,7 +93,10 @@ func (s *Session) prepareOnce(payload []byte) error {
 		return s.registerPrepared(st, nil, cols)
 	}
 	if p.Fast == nil || p.Fast.Rewrite != nil {
-		if described, keyspace := planner.Describe(text, s.env(snap)); described != nil {
+		if u.SQL != nil { // the tree belongs to the client's text
+			stmt, _ = parse.Parse(text, s.back.Mode) // the server reports an error
+		}
+		if described, keyspace := planner.Describe(text, stmt, s.env(snap)); described != nil {
 			text, p = described, &plan.Plan{Fast: &plan.Fast{Keyspace: keyspace}}
 		}
 	}

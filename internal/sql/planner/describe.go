@@ -15,9 +15,8 @@ import (
 // Describe returns a statement with the parameters and result columns of src that one server can
 // prepare, and that server's keyspace. Derived tables with similar types stand in for the tables of
 // other keyspaces. It returns nil if src needs no change or cannot be bound.
-func Describe(src []byte, env plan.Env) (text []byte, keyspace string) {
-	stmt, err := parse.Parse(src, env.Mode)
-	if err != nil || env.ForcedShard != "" {
+func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, keyspace string) {
+	if stmt == nil || env.ForcedShard != "" {
 		return nil, ""
 	}
 	a, err := (&builder{src: src, env: env}).analyze(stmt)

@@ -19,13 +19,13 @@ func (a *analysis) rankedSources() (out []*semantics.Source) {
 		if !ok {
 			return true
 		}
-		c, modifier := u.ColumnOf(x.Columns[0]), u.Src[x.Against.Range().End:x.End]
+		c, modifier := u.ColumnOf(x.Columns[0]), parse.Lexemes(u.Src[x.Against.Range().End:x.End], a.b.env.Mode)
 		if c == nil || c.Source.Kind != semantics.Sharded {
 			return true
 		}
 		// In natural language mode, MyISAM ignores words that occur in half of the rows.
-		if !truth[x] || containsWord(modifier, "EXPANSION") ||
-			isMyISAM(c.Source) && !containsWord(modifier, "BOOLEAN") {
+		if !truth[x] || modifier.Has("EXPANSION") ||
+			isMyISAM(c.Source) && !modifier.Has("BOOLEAN") {
 			out = append(out, c.Source)
 		}
 		return true
