@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"fmt"
 	"strings"
 	"time"
 
@@ -52,14 +51,6 @@ func formatDuration(d *durationpb.Duration) string {
 		return ""
 	}
 	return d.AsDuration().Round(time.Millisecond).String()
-}
-
-// pluralize formats a count and its noun, as in "1 shard" or "2 shards".
-func pluralize(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }
 
 // flagIfSet returns a pointer to v if the flag was given and nil otherwise. The API leaves unset

@@ -18,6 +18,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
@@ -270,8 +271,8 @@ func (a *app) printCluster(c *devcluster.Cluster) {
 		dir = " --dir " + c.Dir
 	}
 	fmt.Fprintf(a.Out, "\nReady after %.1f s: %s (%s), %s (%s, %s)\n\n",
-		c.Took.Seconds(), pluralize(len(c.Shards), "shard"), strings.Join(c.Shards, ", "),
-		pluralize(c.Servers, "server"), c.Flavor, c.Mysqld)
+		c.Took.Seconds(), prose.Count(len(c.Shards), "shard"), strings.Join(c.Shards, ", "),
+		prose.Count(c.Servers, "server"), c.Flavor, c.Mysqld)
 	for _, line := range [][2]string{
 		{"SQL", fmt.Sprintf("mysql -h %s -P %s -u root %s", host, port, keyspace)},
 		{"", fmt.Sprintf("%s sql --gateway %s --keyspace %s", a.Name, c.Gateway, keyspace)},

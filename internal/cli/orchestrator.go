@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 // scopeFlags selects a keyspace or shard, as an alternative to a positional argument.
@@ -220,7 +221,7 @@ func (a *app) printFindings(res *controlv1.ListFindingsResponse, all bool) error
 				key, strings.Join(slices.Compact(unknown[key]), ", "))
 		}
 	}
-	_, err := fmt.Fprintf(a.Out, "\n%s, as seen by %s\n", pluralize(len(res.GetShards()), "shard"), res.GetNode())
+	_, err := fmt.Fprintf(a.Out, "\n%s, as seen by %s\n", prose.Count(len(res.GetShards()), "shard"), res.GetNode())
 	return err
 }
 
@@ -260,9 +261,9 @@ func summarizeFindings(s *controlv1.ShardFindings) string {
 	case certain == 0 && unknown == 0:
 		return "no problems found"
 	case unknown == 0:
-		return pluralize(certain, "finding")
+		return prose.Count(certain, "finding")
 	}
-	return fmt.Sprintf("%s, plus %d unknown", pluralize(certain, "finding"), unknown)
+	return fmt.Sprintf("%s, plus %d unknown", prose.Count(certain, "finding"), unknown)
 }
 
 // printFinding prints a finding and the facts it is based on, missing facts first.

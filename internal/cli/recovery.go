@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -94,7 +95,7 @@ func recoveryReason(r *controlv1.Recovery) string {
 	if r.GetState() != workflowv1.State_STATE_DECLINED || !r.GetEndedAt().AsTime().After(r.GetBeganAt().AsTime()) {
 		return r.GetReason()
 	}
-	return fmt.Sprintf("%s (%s, last seen %s)", r.GetReason(), pluralize(int(r.GetDeclineCount()), "time"),
+	return fmt.Sprintf("%s (%s, last seen %s)", r.GetReason(), prose.Count(r.GetDeclineCount(), "time"),
 		formatTime(r.GetEndedAt()))
 }
 
@@ -189,7 +190,7 @@ func (a *app) recoveryAllow() *cobra.Command {
 			}
 			c := res.GetAcknowledgement()
 			return a.printOutcome(res, "recoveries of %s/%s are allowed again; acknowledged %s",
-				c.GetKeyspace(), c.GetShard(), pluralize(len(res.GetRecoveries()), "failure"))
+				c.GetKeyspace(), c.GetShard(), prose.Count(len(res.GetRecoveries()), "failure"))
 		},
 	}
 	a.jsonFlag(cmd)

@@ -18,6 +18,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -287,12 +288,12 @@ func formatValue(v []byte, c wire.Column) string {
 
 func (a *app) printResult(r sqlResult) error {
 	if len(r.Columns) == 0 {
-		line := pluralize(int(*r.AffectedRows), "row") + " affected"
+		line := prose.Count(*r.AffectedRows, "row") + " affected"
 		if r.LastInsertID != 0 {
 			line += fmt.Sprintf(", last insert id %d", r.LastInsertID)
 		}
 		if r.Warnings != 0 {
-			line += ", " + pluralize(int(r.Warnings), "warning")
+			line += ", " + prose.Count(r.Warnings, "warning")
 		}
 		_, err := fmt.Fprintln(a.Out, line)
 		return err
@@ -310,7 +311,7 @@ func (a *app) printResult(r sqlResult) error {
 	if err := a.printTable(r.Columns, rows); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(a.Out, "(%s)\n\n", pluralize(len(rows), "row"))
+	_, err := fmt.Fprintf(a.Out, "(%s)\n\n", prose.Count(len(rows), "row"))
 	return err
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 func (a *app) tabletCommand() *cobra.Command {
@@ -325,14 +326,14 @@ func (a *app) printDoctorReport(res *controlv1.RunDoctorResponse) error {
 		if f.GetSeverity() == controlv1.Severity_SEVERITY_ERROR {
 			severity = "critical"
 		}
-		fmt.Fprintf(a.Out, "%-8s %s: %s\n", severity, abbreviateList(scopes), f.GetMessage())
+		fmt.Fprintf(a.Out, "%-8s %s: %s\n", severity, prose.List(scopes, 8), f.GetMessage())
 		if f.GetHint() != "" {
 			fmt.Fprintf(a.Out, "         %s\n", f.GetHint())
 		}
 	}
 	a.printUpgradePlan(res.GetUpgrade())
-	_, err := fmt.Fprintf(a.Out, "checked %s and %s: %s\n", pluralize(int(res.GetShardsChecked()), "shard"),
-		pluralize(int(res.GetTabletsChecked()), "tablet"), pluralize(len(res.GetFindings()), "finding"))
+	_, err := fmt.Fprintf(a.Out, "checked %s and %s: %s\n", prose.Count(res.GetShardsChecked(), "shard"),
+		prose.Count(res.GetTabletsChecked(), "tablet"), prose.Count(len(res.GetFindings()), "finding"))
 	return err
 }
 
@@ -356,15 +357,6 @@ func groupFindings(list []*controlv1.Finding) [][]*controlv1.Finding {
 	return out
 }
 
-// abbreviateList joins names with commas and truncates a long list.
-func abbreviateList(names []string) string {
-	const maxNames = 8
-	if len(names) <= maxNames+1 {
-		return strings.Join(names, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
-}
-
 // printUpgradePlan prints the releases in use, the next upgrade steps, and the analyses that are
 // limited until the upgrade is complete.
 func (a *app) printUpgradePlan(u *controlv1.Upgrade) {
@@ -383,7 +375,7 @@ func (a *app) printUpgradePlan(u *controlv1.Upgrade) {
 			if kind == "control" {
 				word = "control node"
 			}
-			parts = append(parts, pluralize(releases[release][kind], word))
+			parts = append(parts, prose.Count(releases[release][kind], word))
 		}
 		fmt.Fprintf(a.Out, "release  %s: %s\n", release, strings.Join(parts, ", "))
 	}
@@ -416,6 +408,6 @@ func (a *app) printLimitedAnalyses(list []*controlv1.IncompleteAnalysis) {
 	}
 	for _, b := range order {
 		fmt.Fprintf(a.Out, "limited  %s: %s do not report %s\n",
-			strings.Join(codes[missingKey(b)], ", "), abbreviateList(b.GetTablets()), strings.Join(b.GetFacts(), ", "))
+			strings.Join(codes[missingKey(b)], ", "), prose.List(b.GetTablets(), 8), strings.Join(b.GetFacts(), ", "))
 	}
 }

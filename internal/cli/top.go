@@ -15,6 +15,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 const (
@@ -150,7 +151,7 @@ func (t *topRunner) show(s *topSnapshot, failure error, screen bool) error {
 	}
 	columns, rows := terminalSize(t.Out)
 	if len(lines) > rows {
-		lines = append(lines[:rows-1], fmt.Sprintf("... and %s more", pluralize(len(lines)-rows+1, "line")))
+		lines = append(lines[:rows-1], fmt.Sprintf("... and %s more", prose.Count(len(lines)-rows+1, "line")))
 	}
 	var b strings.Builder
 	b.WriteString(cursorHome)

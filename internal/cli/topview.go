@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -68,7 +69,7 @@ func (s *topSnapshot) headline() string {
 	for _, sh := range shards {
 		counts[sh.GetHealth()]++
 	}
-	line := fmt.Sprintf("pelorus %s  %s", s.at.UTC().Format(time.DateTime), pluralize(len(shards), "shard"))
+	line := fmt.Sprintf("pelorus %s  %s", s.at.UTC().Format(time.DateTime), prose.Count(len(shards), "shard"))
 	for _, h := range []controlv1.Health{
 		controlv1.Health_HEALTH_OK, controlv1.Health_HEALTH_DEGRADED, controlv1.Health_HEALTH_DOWN,
 		controlv1.Health_HEALTH_UNKNOWN,

@@ -2,19 +2,19 @@ package control
 
 import (
 	"context"
-	"fmt"
 	"time"
+
+	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/policy"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
 )
 
 // CloneTablet implements the API.
@@ -27,7 +27,7 @@ func (s fleetService) CloneTablet(
 		return nil, err
 	}
 	if shard.GetTerm() == 0 {
-		return nil, refused(fmt.Sprintf("%s/%s has no primary yet", rec.GetKeyspace(), rec.GetShard()))
+		return nil, errcode.Refused("%s/%s has no primary yet", rec.GetKeyspace(), rec.GetShard())
 	}
 	seen, err := discovery.Refresher{Topo: s.Topo, Agents: s.Agents}.Refresh(ctx, rec.GetKeyspace(), rec.GetShard())
 	if err != nil {

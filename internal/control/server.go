@@ -263,6 +263,3 @@ func isReadOnly(procedure string) bool {
 	return strings.HasPrefix(name, "Get") || strings.HasPrefix(name, "List") || strings.HasPrefix(name, "Run") ||
 		strings.HasPrefix(name, "Explain")
 }
-
-// refused returns an error for a request that the cluster's current state does not allow.
-func refused(reason string) error { return errcode.New(errcode.RefusedByState, reason) }

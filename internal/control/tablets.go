@@ -177,8 +177,8 @@ func (s *Server) checkTypeChange(ctx context.Context, t *topov1.Tablet, to topov
 		return err
 	}
 	if shard.GetPrimary() == t.GetAlias() {
-		return refused(fmt.Sprintf("%s is the primary of %s/%s; reparent first",
-			t.GetAlias(), t.GetKeyspace(), t.GetShard()))
+		return errcode.Refused("%s is the primary of %s/%s; reparent first",
+			t.GetAlias(), t.GetKeyspace(), t.GetShard())
 	}
 	ks, _, err := s.Topo.Keyspace(ctx, t.GetKeyspace())
 	if err != nil {
@@ -210,10 +210,9 @@ func (s *Server) checkTypeChange(ctx context.Context, t *topov1.Tablet, to topov
 	// it does not report this, assume that they do.
 	if explicit := ks.GetDurability() != topov1.Durability_DURABILITY_UNSPECIFIED; explicit ||
 		recovery.CommitsWait(ks, s.fetchStatus(ctx, records[shard.GetPrimary()])) {
-		return refused(
-			fmt.Sprintf(
-				"no replica would be left to acknowledge commits on %s/%s; change the keyspace's durability first",
-				t.GetKeyspace(), t.GetShard()))
+		return errcode.Refused(
+			"no replica would be left to acknowledge commits on %s/%s; change the keyspace's durability first",
+			t.GetKeyspace(), t.GetShard())
 	}
 	return nil
 }
@@ -259,8 +258,8 @@ func (s fleetService) StopTablet(
 		return nil, err
 	}
 	if shard.GetPrimary() == m.GetAlias() && !m.GetForce() {
-		return nil, refused(fmt.Sprintf("%s is the primary of %s/%s; reparent first, or stop it with --force",
-			m.GetAlias(), rec.GetKeyspace(), rec.GetShard()))
+		return nil, errcode.Refused("%s is the primary of %s/%s; reparent first, or stop it with --force",
+			m.GetAlias(), rec.GetKeyspace(), rec.GetShard())
 	}
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()

@@ -103,7 +103,7 @@ func (s *Server) suspensionInterceptor() connect.UnaryInterceptorFunc {
 				cancel()
 			}
 			if f := s.suspension(); f != nil {
-				return nil, refused(f.GetMessage() + "; " + f.GetHint())
+				return nil, errcode.New(errcode.RefusedByState, f.GetMessage()+"; "+f.GetHint())
 			}
 			return next(ctx, req)
 		}

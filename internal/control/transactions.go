@@ -2,13 +2,13 @@ package control
 
 import (
 	"context"
-	"fmt"
 
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 )
 
 // ListTransactions implements the API.
@@ -67,8 +67,8 @@ func (s *Server) primaryOf(ctx context.Context, keyspace, shard string) (*topov1
 		return nil, err
 	}
 	if rec.GetPrimary() == "" {
-		return nil, refused(fmt.Sprintf("cannot access the transactions of %s/%s: the shard has no primary",
-			keyspace, shard))
+		return nil, errcode.Refused("cannot access the transactions of %s/%s: the shard has no primary",
+			keyspace, shard)
 	}
 	tablet, _, err := s.tablet(ctx, rec.GetPrimary())
 	return tablet, err

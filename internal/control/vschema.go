@@ -132,9 +132,9 @@ func (s clusterService) ApplyRoutingRules(
 		return nil, err
 	}
 	if owner, table := movetables.Owner(moving, before, rules); owner != "" {
-		return nil, errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("workflow %s is moving table %s and manages its routing rules; leave them unchanged until it "+
-				"finishes (see `pelorus routing-rules show`)", owner, table))
+		return nil, errcode.Refused(
+			"workflow %s is moving table %s and manages its routing rules; leave them unchanged until it "+
+				"finishes (see `pelorus routing-rules show`)", owner, table)
 	}
 	inputs, err := s.Topo.VSchemaInputs(ctx)
 	if err != nil {

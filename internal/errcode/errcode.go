@@ -88,6 +88,11 @@ func New(code Code, args ...any) error { return build(code, nil, args) }
 // Wrap is equivalent to New.
 func Wrap(code Code, err error, args ...any) error { return build(code, err, args) }
 
+// Refused returns RefusedByState with a formatted reason.
+func Refused(format string, args ...any) error {
+	return New(RefusedByState, fmt.Sprintf(format, args...))
+}
+
 // Restore rebuilds an error that another process has raised. text is its whole message, including
 // the code and the cause. It returns false if the code is not registered.
 func Restore(code Code, text string, cause error) (*Error, bool) {

@@ -5,9 +5,10 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-
 	"google.golang.org/protobuf/proto"
+
+	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 // Record size limits. Their sum, maxTotal, stays below the topology's limit of 1 MiB per record.
@@ -57,24 +58,21 @@ const (
 // Compile-time assertion that the total does not exceed 1 MiB.
 const _ uint = 1<<20 - maxTotal
 
-// clip truncates s to at most n bytes on a rune boundary. It replaces control characters, which
-// could garble a terminal, with spaces.
-func clip(s string, n int) string {
-	s = strings.Map(func(r rune) rune {
+// clip shortens s to at most n bytes.
+func clip(s string, n int) string { return prose.Clip(printable(s), n) }
+
+// clipError shortens the text of an error to one line of at most n bytes. It keeps the end, where a
+// wrapped error and a tool's output have the cause.
+func clipError(s string, n int) string { return prose.ClipMiddle(printable(prose.OneLine(s)), n) }
+
+// printable replaces control characters, which could garble a terminal, with spaces.
+func printable(s string) string {
+	return strings.Map(func(r rune) rune {
 		if r < ' ' || r == utf8.RuneError {
 			return ' '
 		}
 		return r
 	}, s)
-	if len(s) <= n {
-		return s
-	}
-	const more = "..."
-	cut := n - len(more)
-	for cut > 0 && !utf8.RuneStart(s[cut]) {
-		cut--
-	}
-	return s[:cut] + more
 }
 
 // checkRecord returns an error if the record exceeds a limit.
@@ -161,7 +159,7 @@ func truncateParts(in []*workflowv1.Part) []*workflowv1.Part {
 			succeeded = append(succeeded, q)
 			continue
 		}
-		q.Error = proto.String(clip(p.GetError(), maxError/4))
+		q.Error = proto.String(clipError(p.GetError(), maxError/4))
 		failed = append(failed, q)
 	}
 	all := append(failed, succeeded...)

@@ -188,7 +188,7 @@ func (m *machine) succeeded(s *workflowv1.Step) {
 // failed handles a step failure by retrying, rolling back or waiting for an operator.
 func (m *machine) failed(s *workflowv1.Step, e Outcome) {
 	s.Failures, s.FailedAt = proto.Uint32(s.GetFailures()+1), timestamppb.New(m.now)
-	s.LastError = proto.String(clip(e.Err, maxError))
+	s.LastError = proto.String(clipError(e.Err, maxError))
 	s.ErrorDetail = e.Detail
 	s.ErrorClass = e.Class.Enum()
 	forward := !m.op.GetRollback()
@@ -239,7 +239,7 @@ func (m *machine) waitForOperator(s *workflowv1.Step) {
 		doing = "rollback of step"
 	}
 	text := fmt.Sprintf("%s %q failed: %s. Fix the cause, then resume",
-		doing, s.GetName(), clip(s.GetLastError(), maxText))
+		doing, s.GetName(), clipError(s.GetLastError(), maxText))
 	if _, _, past := PastPointOfNoReturn(m.w); !past && !m.op.GetRollback() {
 		text += ", or cancel"
 	}
@@ -270,7 +270,7 @@ func (m *machine) startRollback(reason string, detail *errorv1.Error, class work
 	}
 	m.op.Rollback = proto.Bool(true)
 	if reason != "" {
-		m.op.Error = proto.String(clip(reason, maxError))
+		m.op.Error = proto.String(clipError(reason, maxError))
 		m.op.ErrorDetail = detail
 		m.op.ErrorClass = class.Enum()
 	}

@@ -1,7 +1,6 @@
 package clone
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -21,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -199,7 +199,7 @@ func Unpack(ctx context.Context, b mysqld.Binary, dir string, fetch func(context
 		return fmt.Errorf("create the data directory: %w", err)
 	}
 	cmd := exec.CommandContext(ctx, tool, "-x", "-C", dir)
-	output := &tailBuffer{}
+	output := &prose.Tail{Limit: maxToolOutput}
 	cmd.Stdout, cmd.Stderr = output, output
 	in, err := cmd.StdinPipe()
 	if err == nil {
@@ -222,7 +222,7 @@ func Prepare(ctx context.Context, server *mysqld.Server, dir string) (position s
 	if err != nil {
 		return "", err
 	}
-	output := &tailBuffer{}
+	output := &prose.Tail{Limit: maxToolOutput}
 	cmd := exec.CommandContext(ctx, tool, "--no-defaults", "--prepare", "--target-dir="+dir)
 	cmd.Stdout, cmd.Stderr = output, output
 	if err := cmd.Run(); err != nil || !strings.Contains(output.String(), backupSuccessMarker) {
@@ -300,7 +300,7 @@ func (d *Donor) Send(ctx context.Context, to io.Writer) error {
 	if err := os.WriteFile(options, []byte(text), 0o600); err != nil {
 		return fmt.Errorf("write the backup option file: %w", err)
 	}
-	output := &tailBuffer{}
+	output := &prose.Tail{Limit: maxToolOutput}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	cmd := exec.CommandContext(ctx, tool, "--defaults-file="+options, "--backup", "--stream=xbstream",
@@ -314,16 +314,3 @@ func (d *Donor) Send(ctx context.Context, to io.Writer) error {
 	}
 	return nil
 }
-
-// tailBuffer keeps the last maxToolOutput bytes written to it.
-type tailBuffer struct{ b []byte }
-
-func (t *tailBuffer) Write(b []byte) (int, error) {
-	t.b = append(t.b, b...)
-	if n := len(t.b) - maxToolOutput; n > 0 {
-		t.b = append(t.b[:0], t.b[n:]...)
-	}
-	return len(b), nil
-}
-
-func (t *tailBuffer) String() string { return string(bytes.TrimSpace(t.b)) }

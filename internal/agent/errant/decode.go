@@ -16,6 +16,7 @@ import (
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 const (
@@ -93,8 +94,8 @@ func (l Binlogs) decode(ctx context.Context, args []string, out io.Writer) (*dec
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, l.Tool, args...)
-	var stderr bytes.Buffer
-	cmd.Stderr = &limitedWriter{&stderr, maxStderrBytes}
+	stderr := &prose.Tail{Limit: maxStderrBytes}
+	cmd.Stderr = stderr
 	pipe, err := cmd.StdoutPipe()
 	if err != nil {
 		return nil, fmt.Errorf("run %s: %w", l.Tool, err)
@@ -108,7 +109,7 @@ func (l Binlogs) decode(ctx context.Context, args []string, out io.Writer) (*dec
 		cancel()
 	}
 	if waitErr := cmd.Wait(); err == nil && waitErr != nil {
-		err = fmt.Errorf("%s: %w: %s", l.Tool, waitErr, bytes.TrimSpace(stderr.Bytes()))
+		err = fmt.Errorf("%s: %w: %s", l.Tool, waitErr, stderr)
 	}
 	return c, err
 }
@@ -154,17 +155,6 @@ func (p segment) extract(path string) (err error) {
 		}
 	}
 	return nil
-}
-
-// limitedWriter keeps the first limit bytes and discards the rest.
-type limitedWriter struct {
-	to    *bytes.Buffer
-	limit int
-}
-
-func (l *limitedWriter) Write(b []byte) (int, error) {
-	l.to.Write(b[:min(len(b), max(0, l.limit-l.to.Len()))])
-	return len(b), nil
 }
 
 // decodeStats holds the size, GTIDs and row counts parsed from the tool's output.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 // maxValueBytes limits the length of a reported setting or error.
@@ -94,7 +95,8 @@ func (o observation) assess(fl *flavor.Flavor) (settings, divergence string) {
 			data = append(data, setting("skip_counter", n))
 		}
 		if n, _ := strconv.Atoi(row["Last_SQL_Errno"]); slices.Contains(rowErrors, n) {
-			divergence = fmt.Sprintf("its applier stopped with error %d (%s)", n, clip(row["Last_SQL_Error"]))
+			divergence = fmt.Sprintf("its applier stopped with error %d (%s)", n,
+				prose.Clip(row["Last_SQL_Error"], maxValueBytes))
 		}
 	}
 	if len(data) > 0 && len(o.channels) > 0 {
@@ -112,11 +114,4 @@ func nonEmpty(row map[string]string, columns []string) (settings []string) {
 	return settings
 }
 
-func setting(name, value string) string { return name + "=" + clip(value) }
-
-func clip(s string) string {
-	if len(s) > maxValueBytes {
-		s = s[:maxValueBytes] + "..."
-	}
-	return strings.ToValidUTF8(s, "?")
-}
+func setting(name, value string) string { return name + "=" + prose.Clip(value, maxValueBytes) }

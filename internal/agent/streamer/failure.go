@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -64,7 +64,7 @@ func describe(err error) string {
 			return cause.Error()
 		}
 	}
-	return strings.ReplaceAll(err.Error(), "\n", "; ")
+	return prose.OneLine(err.Error())
 }
 
 // runUntilReparent is like runOnce but also ends when a target gets a new primary. A session on a

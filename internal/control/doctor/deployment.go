@@ -4,6 +4,7 @@ import (
 	"net/netip"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 // CheckDeployment reports gateways and tablets that are set up wrongly or incompletely.
@@ -24,7 +25,7 @@ func (f *Findings) CheckDeployment(status *controlv1.GetStatusResponse) {
 	}
 	if len(local) > 0 && len(remote) > 0 {
 		f.Add(Warning, "loopback_address", "cluster",
-			"other hosts cannot reach tablets that advertise a loopback address: "+abbreviateList(local),
+			"other hosts cannot reach tablets that advertise a loopback address: "+prose.List(local, 8),
 			"set --host, --bind and --server-bind, then restart their agents and servers")
 	}
 	for _, g := range status.GetGateways() {

@@ -8,11 +8,12 @@ import (
 	"strconv"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-
-	"google.golang.org/protobuf/proto"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 // Supported version skew in minor releases. A cluster is upgraded one minor release at a time, and
@@ -98,7 +99,7 @@ func PlanUpgrade(c Cluster) (*controlv1.Upgrade, []Skew) {
 		}
 	}
 	if len(unknown) > 0 {
-		out.UnknownReleases = append(out.UnknownReleases, "the agent releases of "+abbreviateList(unknown))
+		out.UnknownReleases = append(out.UnknownReleases, "the agent releases of "+prose.List(unknown, 8))
 	}
 	return out, append(c.skews(newest), c.serverSkews()...)
 }
@@ -289,15 +290,6 @@ func (c Cluster) serverSkews() []Skew {
 		}
 	}
 	return out
-}
-
-// abbreviateList joins names with commas and truncates a long list.
-func abbreviateList(names []string) string {
-	const limit = 8
-	if len(names) <= limit {
-		return strings.Join(names, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 }
 
 // limitedAnalyses lists the analyses that need facts which some agents do not report. For an agent

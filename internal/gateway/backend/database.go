@@ -3,6 +3,7 @@ package backend
 import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
 // DatabaseOf returns the names of a keyspace for clients and for servers.
@@ -24,7 +25,7 @@ func (b *Backend) ForServer(sh *discovery.Shard, sql []byte) ([]byte, error) {
 		}
 		defer b.release(c)
 		c.Dirty = c.Dirty || !b.Tx.Autocommit
-		cols, _, err := QueryAll(b.ctx, c, "SELECT * FROM information_schema."+rewrite.Ident(table)+" LIMIT 0", 0)
+		cols, _, err := QueryAll(b.ctx, c, "SELECT * FROM information_schema."+value.Ident(table)+" LIMIT 0", 0)
 		for i := range cols {
 			names = append(names, cols[i].Name)
 		}

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
@@ -21,7 +21,7 @@ func (b *Backend) Savepoint(name string) error {
 	if len(b.Tx.savepoints) >= maxSavepoints {
 		return errcode.New(errcode.StatementLimit, "savepoints", maxSavepoints)
 	}
-	q := rewrite.Ident(name)
+	q := value.Ident(name)
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() {
 			if _, err := p.Conn.Exec(b.ctx, "SAVEPOINT "+q); err != nil {
@@ -56,7 +56,7 @@ func (b *Backend) ReleaseSavepoint(name string) error {
 // onSavepoint runs a savepoint statement on every shard of the transaction and returns the
 // savepoint's index.
 func (b *Backend) onSavepoint(verb, name string) (int, error) {
-	q := rewrite.Ident(name)
+	q := value.Ident(name)
 	i := slices.IndexFunc(b.Tx.savepoints, func(o string) bool { return strings.EqualFold(o, q) })
 	if i < 0 {
 		return 0, errcode.New(errcode.NoSuchSavepoint, name)

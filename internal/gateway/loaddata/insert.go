@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
-	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
 // Limits for one batch.
@@ -168,7 +168,7 @@ func (t *Target) assignVariables(dst []byte, fields []Field) []byte {
 	separator := "DO @"
 	for i, name := range t.Variables {
 		if name != "" {
-			dst, separator = t.appendField(append(dst, separator+rewrite.Ident(name)+" := "...), fields, i), ", @"
+			dst, separator = t.appendField(append(dst, separator+value.Ident(name)+" := "...), fields, i), ", @"
 		}
 	}
 	return dst

@@ -52,7 +52,7 @@ func TargetOf(k *catalog.Keyspace, st *parse.LoadDataStmt, src []byte, mode pars
 			return to, errcode.New(errcode.InsertUnknownColumn, f.Column.Name)
 		}
 		if c != nil && c.Generated == "" && !assigned(st.Set, c.Name) {
-			column, missing = rewrite.Ident(c.Name), missingValue(c)
+			column, missing = value.Ident(c.Name), missingValue(c)
 		}
 		to.Columns, to.Missing = append(to.Columns, column), append(to.Missing, missing)
 		to.Variables = append(to.Variables, strings.ToLower(f.Var))
@@ -103,7 +103,7 @@ func (t *Target) addAssignments(set []parse.Assignment, src []byte, fields []par
 			return true
 		})
 		slices.SortFunc(uses, func(x, y *parse.Variable) int { return x.Start - y.Start })
-		out, from := Assignment{Column: rewrite.Ident(a.Column.Name.Name)}, a.Value.Range().Start
+		out, from := Assignment{Column: value.Ident(a.Column.Name.Name)}, a.Value.Range().Start
 		for _, v := range uses {
 			out.Text, from = append(out.Text, string(src[from:v.Start])), v.End
 			out.Fields = append(out.Fields, t.fieldOf(v.Name))

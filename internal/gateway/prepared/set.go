@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -205,7 +206,7 @@ func Bind(text string, mode parse.Mode, using []parse.Expr, values [][]byte) ([]
 		if _, call := stmt.(*parse.CallStmt); call { // a variable may be an OUT parameter
 			for i, e := range using {
 				if v, ok := e.(*parse.Variable); ok && !v.System {
-					values[i] = []byte("@" + rewrite.Ident(v.Name))
+					values[i] = []byte("@" + value.Ident(v.Name))
 				}
 			}
 		}

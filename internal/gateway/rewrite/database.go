@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -52,7 +53,7 @@ func (d Database) Translate(sql []byte, mode parse.Mode, columns func(table stri
 		case mode.MariaDB:
 			t.changed = append(t.changed, c.Span)
 		default:
-			t.edits.Insert(it.End, " AS "+Ident(strings.ToUpper(c.Name.Name)))
+			t.edits.Insert(it.End, " AS "+value.Ident(strings.ToUpper(c.Name.Name)))
 			items[i].Star = true // exempt from keepNames
 		}
 	}
@@ -89,7 +90,7 @@ func (t *translation) classify(n parse.Node) bool {
 	case *parse.ColumnRef:
 		t.markTables(x.Table)
 		if strings.EqualFold(x.Table.Schema.Name, "information_schema") {
-			t.replace(x.Table.Span, Ident(x.Table.Name.Name))
+			t.replace(x.Table.Span, value.Ident(x.Table.Name.Name))
 		}
 	case *parse.DeleteStmt:
 		t.markTables(x.Targets...)
@@ -133,7 +134,7 @@ func (t *translation) replaceNames(tokens []parse.Lexeme) {
 			database = !shadowed || word(i+3) == "." || word(i+3) == "(" || slices.Contains(beforeTable, word(i-1))
 		}
 		if database || word(i+1) == "." && slices.Contains([]string{"NEXTVAL", "LASTVAL", "SETVAL"}, word(i-2)) {
-			t.replace(x.Span, Ident(t.Name))
+			t.replace(x.Span, value.Ident(t.Name))
 		}
 	}
 }
@@ -144,7 +145,7 @@ func (t *translation) replaceInShow(tokens []parse.Lexeme) {
 	for _, x := range tokens {
 		switch {
 		case strings.EqualFold(x.Name, "Tables_in_"+t.Keyspace):
-			t.replace(x.Span, Ident("Tables_in_"+t.Name))
+			t.replace(x.Span, value.Ident("Tables_in_"+t.Name))
 		case x.Value == t.Keyspace && (column == "DB" || column == "DATABASE"):
 			t.replace(x.Span, String(t.Name))
 		case x.Name != "" && x.Word != "IN" && x.Word != "LIKE" && x.Word != "NOT":
@@ -158,7 +159,7 @@ func (t *translation) replaceInShow(tokens []parse.Lexeme) {
 func (t *translation) replaceMetadata(ref *parse.TableRef, columns []string) {
 	items, where := make([]string, len(columns)), ""
 	for i, name := range columns {
-		c := Ident(name)
+		c := value.Ident(name)
 		items[i] = c
 		if strings.HasSuffix(name, "_SCHEMA") || name == "SCHEMA_NAME" {
 			items[i] = "IF(" + c + " = " + String(t.Name) + ", " + String(t.Keyspace) + ", " + c + ") AS " + c
@@ -172,7 +173,7 @@ func (t *translation) replaceMetadata(ref *parse.TableRef, columns []string) {
 	}
 	text := "(SELECT " + strings.Join(items, ", ") + " FROM " + Table(ref.Table) + where + ")"
 	if ref.Alias.Name == "" {
-		text += " AS " + Ident(ref.Table.Name.Name)
+		text += " AS " + value.Ident(ref.Table.Name.Name)
 	}
 	t.replace(ref.Table.Span, text)
 }

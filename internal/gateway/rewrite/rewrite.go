@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -128,7 +129,7 @@ func keepNames(edits *parse.Edits, sql []byte, items []parse.SelectItem, changed
 	for _, it := range items {
 		inside := func(s parse.Span) bool { return it.Start <= s.Start && s.End <= it.End }
 		if !it.Star && it.End == it.Expr.Range().End && slices.ContainsFunc(changed, inside) {
-			edits.Insert(it.End, " AS "+Ident(parse.ColumnName(sql, it, mode)))
+			edits.Insert(it.End, " AS "+value.Ident(parse.ColumnName(sql, it, mode)))
 		}
 	}
 }

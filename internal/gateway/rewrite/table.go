@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -31,8 +32,8 @@ func (w *rewriter) systemTable(ref *parse.TableRef) (string, bool) {
 		if strings.HasPrefix(sqlType, "VARCHAR") {
 			sqlType += " CHARACTER SET utf8mb4"
 		}
-		columns[i] = fmt.Sprintf("%s %s PATH '$[%d]'", Ident(name), sqlType, i)
+		columns[i] = fmt.Sprintf("%s %s PATH '$[%d]'", value.Ident(name), sqlType, i)
 	}
 	return fmt.Sprintf("(SELECT * FROM JSON_TABLE(_utf8mb4 x'%x', '$[*]' COLUMNS (%s)) AS j) AS %s",
-		doc, strings.Join(columns, ", "), Ident(cmp.Or(ref.Alias.Name, ref.Table.Name.Name))), true
+		doc, strings.Join(columns, ", "), value.Ident(cmp.Or(ref.Alias.Name, ref.Table.Name.Name))), true
 }

@@ -7,19 +7,17 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Ident quotes an identifier with backticks.
-func Ident(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
-
 // Table returns the quoted table name, qualified with its schema if it has one.
 func Table(t parse.TableName) string {
 	if t.Schema.Name != "" {
-		return Ident(t.Schema.Name) + "." + Ident(t.Name.Name)
+		return value.Ident(t.Schema.Name) + "." + value.Ident(t.Name.Name)
 	}
-	return Ident(t.Name.Name)
+	return value.Ident(t.Name.Name)
 }
 
 // String returns a string literal that has the same meaning with and without NO_BACKSLASH_ESCAPES.

@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -59,7 +60,7 @@ func (n resultNames) columns(cols []wire.Column) []wire.Column {
 
 func (n resultNames) row(cols []wire.Column, values [][]byte) [][]byte {
 	d, values := n.databases[0], slices.Clone(values)
-	from, to := rewrite.Ident(d.Name), rewrite.Ident(d.Keyspace)
+	from, to := value.Ident(d.Name), value.Ident(d.Keyspace)
 	for i, v := range values {
 		switch name := cols[i].Name; {
 		case len(v) == 0:

@@ -9,7 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
-	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -224,7 +224,7 @@ func withLookupLocks(k *vschema.Keyspace, st *parse.LockTablesStmt, sql []byte) 
 				continue // another connection writes it
 			}
 			if t := cv.Lookup; t != nil && t.Keyspace == k && !locked[t.Name] {
-				added, locked[t.Name] = added+rewrite.Ident(t.Name)+mode, true
+				added, locked[t.Name] = added+value.Ident(t.Name)+mode, true
 			}
 		}
 	}

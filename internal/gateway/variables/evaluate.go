@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -45,7 +46,7 @@ func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte
 	}
 	v.result = userValue{literal: "NULL"}
 	defer func() { v.result = userValue{} }()
-	err := v.session.Read(snap, []byte(q+" INTO @"+rewrite.Ident(resultVariable)+" LIMIT 1"), &singleValueSink{})
+	err := v.session.Read(snap, []byte(q+" INTO @"+value.Ident(resultVariable)+" LIMIT 1"), &singleValueSink{})
 	return v.result, err
 }
 

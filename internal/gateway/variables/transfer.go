@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -29,7 +30,7 @@ func (v *Variables) Push(ctx context.Context, c *pool.Conn, e *props.Effects) (s
 	var sets []string
 	for _, name := range names {
 		if _, ok := v.user[name]; ok { // the others are not set on any of the connections
-			sets = append(sets, "@"+rewrite.Ident(name)+" = "+cmp.Or(v.typed[name], v.user[name]))
+			sets = append(sets, "@"+value.Ident(name)+" = "+cmp.Or(v.typed[name], v.user[name]))
 		}
 	}
 	if e.InsertID {
@@ -55,7 +56,7 @@ func (v *Variables) Pull(ctx context.Context, c *pool.Conn, e *props.Effects) er
 	items := []string{"LAST_INSERT_ID()"}
 	for _, name := range names {
 		items = append(items, fmt.Sprintf("%s, CAST(%[1]s AS BINARY), CAST(CHARSET(%[1]s) AS BINARY), "+
-			"CAST(COLLATION(%[1]s) AS BINARY)", "@"+rewrite.Ident(name)))
+			"CAST(COLLATION(%[1]s) AS BINARY)", "@"+value.Ident(name)))
 	}
 	cols, rows, err := backend.QueryAll(ctx, c, "SELECT "+strings.Join(items, ", ")+" LIMIT 1", 1)
 	if err != nil || len(rows) != 1 || len(cols) != 1+width*len(names) {
@@ -71,8 +72,8 @@ func (v *Variables) Pull(ctx context.Context, c *pool.Conn, e *props.Effects) er
 	}
 	after := readSettings(ctx, c, e.Settings)
 	for _, name := range e.Settings {
-		if value := after[name]; value != "" && value != v.before[name] {
-			v.unsettled = append(v.unsettled, "SESSION "+rewrite.Ident(name)+" = "+value)
+		if now := after[name]; now != "" && now != v.before[name] {
+			v.unsettled = append(v.unsettled, "SESSION "+value.Ident(name)+" = "+now)
 		}
 	}
 	return nil
@@ -130,7 +131,7 @@ func readSettings(ctx context.Context, c *pool.Conn, names []string) map[string]
 		if name == "timestamp" || name == "insert_id" || name == "last_insert_id" || name == "identity" {
 			continue
 		}
-		cols, rows, err := backend.QueryAll(ctx, c, "SELECT @@SESSION."+rewrite.Ident(name)+" LIMIT 1", 1)
+		cols, rows, err := backend.QueryAll(ctx, c, "SELECT @@SESSION."+value.Ident(name)+" LIMIT 1", 1)
 		if err == nil && len(rows) == 1 {
 			values[name] = rewrite.Literal(cols[0], rows[0][0])
 		}

@@ -88,7 +88,7 @@ func (c *copier) prepareCascade(ctx context.Context, x *cascade) error {
 	}
 	defer conn.Close()
 	f := &fetcher{copier: c, rule: rule, source: applier.Session(ctx, conn)}
-	if err = execAll(ctx, conn, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err == nil {
+	if err = conn.ExecAll(ctx, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err == nil {
 		err = f.fetch(x.link, x.to, changed, 0)
 	}
 	if errors.Is(err, errTooManyChildren) { // a diff finds the rows that an update leaves wrong

@@ -149,7 +149,7 @@ func BeginSnapshot(
 	binlogEnd func(context.Context) (event.Coordinates, error),
 ) (end event.Coordinates, err error) {
 	// The copy stops reading while it is throttled.
-	if err := execAll(ctx, conn, "SET SESSION net_write_timeout = 86400, wait_timeout = 86400",
+	if err := conn.ExecAll(ctx, "SET SESSION net_write_timeout = 86400, wait_timeout = 86400",
 		"SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ"); err != nil {
 		return end, err
 	}
@@ -161,25 +161,16 @@ func BeginSnapshot(
 		return end, err
 	}
 	defer locker.Close()
-	if err := execAll(ctx, locker, t.LockWritersSQL()...); err != nil {
+	if err := locker.ExecAll(ctx, t.LockWritersSQL()...); err != nil {
 		return end, err
 	}
-	if err := execAll(ctx, conn, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err != nil {
+	if err := conn.ExecAll(ctx, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err != nil {
 		return end, err
 	}
 	if end, err = binlogEnd(ctx); err != nil {
 		return end, err
 	}
-	return end, execAll(ctx, locker, "UNLOCK TABLES") // fails if the lock was lost
-}
-
-func execAll(ctx context.Context, conn *client.Conn, statements ...string) error {
-	for _, sql := range statements {
-		if _, err := conn.Exec(ctx, sql); err != nil {
-			return err
-		}
-	}
-	return nil
+	return end, locker.ExecAll(ctx, "UNLOCK TABLES") // fails if the lock was lost
 }
 
 // clearTable deletes this source's rows of a table on the targets.

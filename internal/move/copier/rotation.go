@@ -285,7 +285,7 @@ func lockEmptyPartitions(
 	if _, rows, err := conn.QueryAll(ctx, move.CheckStreamOwnerSQL(stream, epoch)); err != nil || len(rows) != 1 {
 		return cmp.Or(err, applier.ErrSuperseded)
 	}
-	if err := execAll(ctx, conn, "LOCK TABLES "+t.String()+" WRITE"); err != nil {
+	if err := conn.ExecAll(ctx, "LOCK TABLES "+t.String()+" WRITE"); err != nil {
 		return err
 	}
 	_, rows, err := conn.QueryAll(ctx,

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 const (
@@ -104,16 +105,16 @@ func Describe(sessions []Session, blocked []string) (tableList, cause string) {
 			connections = append(connections, fmt.Sprintf("connection %s (%s@%s)", s.id, s.user, s.host))
 		}
 	}
-	cause = "it is in use by " + abbreviate(connections)
+	cause = "it is in use by " + prose.List(connections, maxListed)
 	switch {
 	case len(connections) == 0:
 		tables, cause = blocked,
 			"it is held by LOCK TABLES, a prepared XA transaction or a rollback (see SHOW PROCESSLIST and XA RECOVER)"
 	case !known:
 		tables, cause = blocked, "the server does not show who uses it, but transactions are open on "+
-			abbreviate(connections)
+			prose.List(connections, maxListed)
 	}
-	return abbreviate(slices.Compact(slices.Sorted(slices.Values(tables)))), cause
+	return prose.List(slices.Compact(slices.Sorted(slices.Values(tables))), maxListed), cause
 }
 
 // tableLock is a lock of a connection on a table, which is named as `database`.`table`.
@@ -162,12 +163,4 @@ func parseInnoDBLocks(status string) map[tableLock]bool {
 		}
 	}
 	return locks
-}
-
-// abbreviate joins the first maxListed items.
-func abbreviate(items []string) string {
-	if len(items) <= maxListed {
-		return strings.Join(items, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(items[:maxListed], ", "), len(items)-maxListed)
 }

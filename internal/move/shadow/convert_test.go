@@ -52,7 +52,7 @@ func TestConversions(t *testing.T) {
 					continue
 				}
 				must(t, err)
-				must(t, execAll(ctx, writer, p.sessionSQL(Change{&migrationv1.SchemaChange{
+				must(t, writer.ExecAll(ctx, p.sessionSQL(Change{&migrationv1.SchemaChange{
 					SqlMode: new(strictMode), TimeZone: new(zone),
 				}})...))
 				for n, v := range values {

@@ -106,7 +106,7 @@ func checkName(name, table, helper string) string {
 func createHelper(
 	ctx context.Context, conn *client.Conn, c Change, helper string,
 ) (constraints []constraint, renamed map[string]string, err error) {
-	if err := execAll(ctx, conn, "USE "+value.Ident(c.GetDatabase()),
+	if err := conn.ExecAll(ctx, "USE "+value.Ident(c.GetDatabase()),
 		"SET SESSION lock_wait_timeout = 1, foreign_key_checks = 0",
 		"DROP TABLE IF EXISTS "+c.qualified(c.helper(oldSide))+", "+c.qualified(c.helper(newSide)),
 		c.tag()+"CREATE TABLE "+c.qualified(helper)+" LIKE "+c.qualified(c.GetTable())); err != nil {
@@ -137,7 +137,7 @@ func createHelper(
 			renamed[plain] = to
 		}
 	}
-	return constraints, renamed, execAll(ctx, conn,
+	return constraints, renamed, conn.ExecAll(ctx,
 		begin+join(generated, ", ", func(_ int, k constraint) string { return "DROP CHECK " + value.Ident(k.name) }),
 		begin+strings.Join(add, ", "))
 }
@@ -149,7 +149,7 @@ func runStatement(ctx context.Context, conn *client.Conn, c Change, begin, claus
 		return err
 	}
 	_, err := conn.Exec(ctx, begin+clauses)
-	return cmp.Or(err, execAll(ctx, conn, move.SessionSQL()...))
+	return cmp.Or(err, conn.ExecAll(ctx, move.SessionSQL()...))
 }
 
 // statement parses the submitted statement for a server.
@@ -314,6 +314,6 @@ func Start(ctx context.Context, conn *client.Conn, c Change, instant bool) error
 	if err := applier.StopStream(ctx, conn, c.StreamID()); err != nil {
 		return err
 	}
-	return execAll(ctx, conn, move.CreateStreamSQL(c.StreamID(), 0, position.String(), p.encode())+
+	return conn.ExecAll(ctx, move.CreateStreamSQL(c.StreamID(), 0, position.String(), p.encode())+
 		", position = VALUES(position), progress = VALUES(progress)")
 }

@@ -64,7 +64,7 @@ type Cutover struct {
 // Lock initializes the session and takes the named lock, or returns ErrBusy after wait.
 func (c *Cutover) Lock(ctx context.Context, wait time.Duration) error {
 	// A statement that waits for a metadata lock blocks all other users of the table.
-	if err := execAll(ctx, c.Conn, "USE "+value.Ident(c.GetDatabase()),
+	if err := c.Conn.ExecAll(ctx, "USE "+value.Ident(c.GetDatabase()),
 		"SET SESSION lock_wait_timeout = 1, wait_timeout = 10, foreign_key_checks = 0"); err != nil {
 		return err
 	}
@@ -157,12 +157,12 @@ func (c *Cutover) withTable(ctx context.Context, table string, kill bool, statem
 			break
 		}
 	}
-	return errors.Join(err, execAll(ctx, c.Conn, "UNLOCK TABLES"))
+	return errors.Join(err, c.Conn.ExecAll(ctx, "UNLOCK TABLES"))
 }
 
 // execLocking runs a statement that needs exclusive locks on tables.
 func (c *Cutover) execLocking(ctx context.Context, sql string, kill bool, tables ...string) error {
-	return c.retryLocking(ctx, kill, tables, func() error { return execAll(ctx, c.Conn, sql) })
+	return c.retryLocking(ctx, kill, tables, func() error { return c.Conn.ExecAll(ctx, sql) })
 }
 
 func (c *Cutover) retryLocking(ctx context.Context, kill bool, tables []string, try func() error) error {
@@ -187,7 +187,7 @@ func (c *Cutover) retryLocking(ctx context.Context, kill bool, tables []string, 
 // generation's stream row, which the stream completes when it reaches that insert in the binlog.
 func (c *Cutover) Drain(ctx context.Context, timeout time.Duration) error {
 	next := c.streamID(c.GetGeneration() + 1)
-	if err := execAll(ctx, c.Conn, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN",
+	if err := c.Conn.ExecAll(ctx, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN",
 		"DELETE FROM "+move.StreamTable+" WHERE id IN ("+value.String(next)+", "+
 			value.String(c.streamID(c.GetGeneration()-1))+")",
 		move.CreateStreamSQL(next, 1+rand.Uint64N(1<<62), "", ""), "COMMIT"); err != nil {
@@ -365,7 +365,7 @@ func (c *Cutover) moveForeignKeys(ctx context.Context) error {
 // Remove deletes the change's streams, write blocks and helper tables. The caller must hold the
 // lock.
 func (c *Cutover) Remove(ctx context.Context) error {
-	if err := execAll(ctx, c.Conn, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
+	if err := c.Conn.ExecAll(ctx, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
 		"DELETE FROM "+move.StreamTable+" WHERE "+flavor.HasPrefixSQL("id", c.streamPrefix())); err != nil {
 		return err
 	}

@@ -35,7 +35,7 @@ func forServers(t *testing.T, fn func(t *testing.T, s *servers.Server)) {
 			}
 			s := servers.Start(t, flavor)
 			f := &fixture{t: t, server: s}
-			must(t, execAll(t.Context(), f.dial("root"), "CREATE DATABASE _pelorus",
+			must(t, f.dial("root").ExecAll(t.Context(), "CREATE DATABASE _pelorus",
 				"CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
 				"CREATE USER app@'127.0.0.1'", "GRANT SELECT, INSERT, UPDATE, DELETE ON *.* TO app@'127.0.0.1'",
 				"CREATE TABLE _pelorus.redo (txn_id int PRIMARY KEY)"))
@@ -81,7 +81,7 @@ func newFixture(t *testing.T, s *servers.Server, setup string) *fixture {
 	t.Helper()
 	f := &fixture{t: t, server: s, stop: func() {}, throttle: func(context.Context) error { return nil }}
 	f.conn = f.dial("root")
-	must(t, execAll(t.Context(), f.conn, "DROP DATABASE IF EXISTS online", "DROP DATABASE IF EXISTS plain",
+	must(t, f.conn.ExecAll(t.Context(), "DROP DATABASE IF EXISTS online", "DROP DATABASE IF EXISTS plain",
 		"CREATE DATABASE online", "CREATE DATABASE plain", "DELETE FROM "+move.StreamTable))
 	f.both(setup)
 	t.Cleanup(func() { f.stop() })

@@ -158,7 +158,7 @@ func pinIndexes(ctx context.Context, conn *client.Conn, c Change, table string) 
 	if len(indexes) == 0 {
 		return nil
 	}
-	return execAll(ctx, conn, c.tag()+"ALTER TABLE "+c.qualified(table)+" "+
+	return conn.ExecAll(ctx, c.tag()+"ALTER TABLE "+c.qualified(table)+" "+
 		join(indexes, ", ", func(_ int, x catalog.Index) string {
 			return "RENAME INDEX " + value.Ident(x.Name) + " TO " + value.Ident(x.Name)
 		}))

@@ -138,7 +138,7 @@ func (s *stream) differing(ctx context.Context, conn *client.Conn, condition str
 	from := p.fromSource() + " LEFT JOIN " + p.aliasedTarget() + " ON " + p.findTarget(sourceRef)
 	if pairs, columns := p.converted(); len(pairs) > 0 {
 		// A value that does not fit is stored altered. Its row is pending, so it is copied again.
-		if err := execAll(ctx, conn, "DELETE FROM "+p.temporary(convertedTable),
+		if err := conn.ExecAll(ctx, "DELETE FROM "+p.temporary(convertedTable),
 			p.fillTemporary("INSERT IGNORE", convertedTable, columns)+
 				join(pairs, ", ", func(_ int, x pair) string { return x.value("s") })+p.fromSource()+
 				" WHERE "+condition); err != nil {

@@ -167,12 +167,3 @@ func Digest(ctx context.Context, conn *client.Conn, c Change) (string, error) {
 	text, err := showCreate(ctx, conn, c, c.GetTable())
 	return fmt.Sprintf("%.8x", sha256.Sum256([]byte(counterOption.ReplaceAllString(text, "$1")))), err
 }
-
-func execAll(ctx context.Context, conn *client.Conn, statements ...string) error {
-	for _, sql := range statements {
-		if _, err := conn.Exec(ctx, sql); err != nil {
-			return err
-		}
-	}
-	return nil
-}

@@ -312,7 +312,7 @@ func TestEventsDuringTheCopy(t *testing.T) {
 			}
 			var wg sync.WaitGroup
 			writer, control, errs := f.dial("root"), f.dial("root"), [2]error{}
-			wg.Go(func() { errs[0] = execAll(ctx, writer, "UPDATE online.t SET v = 9") })
+			wg.Go(func() { errs[0] = writer.ExecAll(ctx, "UPDATE online.t SET v = 9") })
 			await("1")
 			wg.Go(func() { errs[1] = Start(ctx, control, f.Change, false) })
 			await("2") // Start has read its position
@@ -335,7 +335,7 @@ func TestEventsDuringTheCopy(t *testing.T) {
 			f, ctx := start(t, ""), t.Context()
 			c, reader, writer := f.cutover(), f.dial("app"), f.dial("app")
 			must(t, errors.Join(c.Prepare(ctx), c.Block(ctx), c.Drain(ctx, longWait),
-				execAll(ctx, reader, "USE online", "BEGIN", "DO (SELECT 1 FROM "+f.Target()+" LIMIT 1)")))
+				reader.ExecAll(ctx, "USE online", "BEGIN", "DO (SELECT 1 FROM "+f.Target()+" LIMIT 1)")))
 			var wg sync.WaitGroup
 			wg.Go(func() {
 				if _, err := writer.Exec(ctx, "UPDATE online.t SET v = 9"); errno.Of(err) != 1836 {
@@ -378,7 +378,7 @@ func TestUniqueValuesMoveUnderLoad(t *testing.T) {
 					"WHERE id IN (%d, %d)) x "+
 					"SET a.v = s - a.v, b.v = s - b.v, a.n = a.n + 1 WHERE a.id = %[1]d AND b.id = %[2]d",
 					random.IntN(rows/2), rows/2+random.IntN(rows/2))
-				if err := execAll(t.Context(), conn, fmt.Sprintf(sql, "online"),
+				if err := conn.ExecAll(t.Context(), fmt.Sprintf(sql, "online"),
 					fmt.Sprintf(sql, "plain")); err != nil {
 					t.Error(err)
 					return

@@ -164,7 +164,7 @@ func (s *stream) prepare(ctx context.Context) (err error) {
 		statements = append(statements, s.plan.createTemporarySQL(convertedTable, columns))
 	}
 	for _, conn := range s.conns {
-		if err := execAll(ctx, conn, append(statements, s.plan.sessionSQL(s.Change)...)...); err != nil {
+		if err := conn.ExecAll(ctx, append(statements, s.plan.sessionSQL(s.Change)...)...); err != nil {
 			return fmt.Errorf("initialize a session: %w", err)
 		}
 	}

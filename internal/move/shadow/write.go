@@ -67,7 +67,7 @@ func (s *stream) replace(ctx context.Context, keys []move.Key, copied string) er
 	for batch := range slices.Chunk(keys, maxKeys) {
 		statements = append(statements, s.plan.removeSQL(batch)...)
 	}
-	if err := execAll(ctx, s.conn, statements...); err != nil {
+	if err := s.conn.ExecAll(ctx, statements...); err != nil {
 		return err
 	}
 	for batch := range slices.Chunk(keys, maxKeys) {
@@ -112,7 +112,7 @@ func (s *stream) resolveDuplicate(ctx context.Context, key move.Key, copied stri
 			return s.findMisfit(ctx, keys, copied, probeErr)
 		case other == nil: // the source has changed again
 		case !slices.ContainsFunc(keys, func(k move.Key) bool { return slices.Equal(k, other) }):
-			if err := execAll(ctx, s.conn, s.plan.removeSQL([]move.Key{other})...); err != nil {
+			if err := s.conn.ExecAll(ctx, s.plan.removeSQL([]move.Key{other})...); err != nil {
 				return err
 			}
 			keys = append(keys, other)
@@ -141,7 +141,7 @@ func (s *stream) findMisfit(ctx context.Context, keys []move.Key, copied string,
 // probe returns the key of a target row that conflicts with one of the selected rows, or nil.
 func (s *stream) probe(ctx context.Context, condition string) (move.Key, error) {
 	statements := s.plan.probeSQL(condition)
-	err := execAll(ctx, s.conn, "SAVEPOINT probe", statements[0], statements[1], "ROLLBACK TO SAVEPOINT probe")
+	err := s.conn.ExecAll(ctx, "SAVEPOINT probe", statements[0], statements[1], "ROLLBACK TO SAVEPOINT probe")
 	if err != nil {
 		return nil, err
 	}

@@ -308,3 +308,13 @@ func copyRow(values [][]byte) []Value {
 	}
 	return row
 }
+
+// ExecAll runs statements one after the other, and stops at the first error.
+func (c *Conn) ExecAll(ctx context.Context, statements ...string) error {
+	for _, sql := range statements {
+		if _, err := c.Exec(ctx, sql); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -75,7 +75,7 @@ type Server struct {
 func (s Server) Fence(ctx context.Context) error {
 	return s.Session(ctx, func(c1 Conn) error {
 		err := s.Session(ctx, func(c2 Conn) error { return s.runSteps(ctx, c1, c2) })
-		if !isTooManyConnections(err) {
+		if !errno.Is(err, errno.TooManyConnections) {
 			return err
 		}
 		// The server is at max_connections. Disconnecting clients frees their slots, except for
@@ -90,11 +90,6 @@ func (s Server) Fence(ctx context.Context) error {
 		defer func() { _ = c1.Exec(context.WithoutCancel(ctx), s.Flavor.AdjustMaxConnections(-extraConnections)) }()
 		return s.Session(ctx, func(c2 Conn) error { return s.runSteps(ctx, c1, c2) })
 	})
-}
-
-// isTooManyConnections reports whether err is the server's "Too many connections" error.
-func isTooManyConnections(err error) bool {
-	return errno.Is(err, errno.TooManyConnections)
 }
 
 func (s Server) runSteps(ctx context.Context, c1, c2 Conn) error {

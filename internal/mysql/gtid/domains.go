@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 // ErrDiverged indicates that two MariaDB positions have different transactions with the same
@@ -63,7 +64,7 @@ func ParseTriple(text string) (Triple, error) {
 	server, err2 := strconv.ParseUint(s, 10, 32)
 	seq, err3 := strconv.ParseUint(n, 10, 64)
 	if !ok1 || !ok2 || err1 != nil || err2 != nil || err3 != nil {
-		return Triple{}, fmt.Errorf("parse gtid %q: %w", clip(text), ErrSyntax)
+		return Triple{}, fmt.Errorf("parse gtid %q: %w", prose.Clip(text, 80), ErrSyntax)
 	}
 	return Triple{uint32(domain), uint32(server), seq}, nil
 }

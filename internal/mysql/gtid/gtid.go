@@ -10,6 +10,7 @@ import (
 	"fmt"
 
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 // Flavor identifies the GTID implementation. The zero value is NoFlavor.
@@ -95,7 +96,7 @@ func Parse(f Flavor, text string) (Position, error) {
 		d, err := ParseDomains(text)
 		return Position{flavor: MariaDB, list: d}, err
 	}
-	return Position{}, fmt.Errorf("parse position %q: %w", clip(text), ErrFlavorMismatch)
+	return Position{}, fmt.Errorf("parse position %q: %w", prose.Clip(text, 80), ErrFlavorMismatch)
 }
 
 // Flavor returns the flavor of the position, or NoFlavor if it is unknown.
@@ -214,12 +215,4 @@ func (d Difference) String() string {
 		b = r.append(b)
 	}
 	return string(b)
-}
-
-// clip shortens text for an error message.
-func clip(s string) string {
-	if len(s) > 80 {
-		return s[:77] + "..."
-	}
-	return s
 }

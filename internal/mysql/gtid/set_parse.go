@@ -1,6 +1,10 @@
 package gtid
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/prose"
+)
 
 // ParseSet parses a MySQL GTID set as leniently as the server does. It accepts UUIDs with or
 // without hyphens or braces, tags, unordered intervals, white space and empty elements. An interval
@@ -21,7 +25,8 @@ func ParseSet(text string) (Set, error) {
 		}
 		var ok bool
 		if entries, ok = p.server(entries); !ok {
-			return Set{}, fmt.Errorf("parse gtid set: %s at byte %d of %q: %w", p.errMsg, p.pos, clip(text), ErrSyntax)
+			return Set{},
+				fmt.Errorf("parse gtid set: %s at byte %d of %q: %w", p.errMsg, p.pos, prose.Clip(text, 80), ErrSyntax)
 		}
 	}
 	return canonical(entries), nil

@@ -177,8 +177,8 @@ func (a Advisor) serverDigests(
 		err := a.QueryPages(ctx, p, "SELECT @@performance_schema AND @@performance_schema_digests_size <> 0",
 			func(row []string) { on = row[0] == "1" })
 		if err == nil && !on {
-			return nil, errcode.New(errcode.RefusedByState, fmt.Sprintf("performance_schema is off on %s, so it has no query digests; pass a "+
-				"file with --queries", p.Tablet.GetAlias()))
+			return nil, errcode.Refused("performance_schema is off on %s, so it has no query digests; pass a "+
+				"file with --queries", p.Tablet.GetAlias())
 		}
 		if err == nil {
 			err = a.QueryPages(ctx, p, sql, func(row []string) {

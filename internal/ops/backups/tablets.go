@@ -93,14 +93,15 @@ func choose(all []candidate, wanted []string, load map[string]int, check func(ca
 	}); len(named) > 0 {
 		all = named
 	}
-	reasons := []error{errors.New("no tablet is usable")}
+	var reasons []error
 	usable := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool {
 		err := check(c)
 		reasons = append(reasons, err)
 		return err != nil
 	})
 	if len(usable) == 0 {
-		return candidate{}, errors.Join(reasons...)
+		why := cmp.Or(errors.Join(reasons...), errors.New("the shard has none"))
+		return candidate{}, fmt.Errorf("no tablet is usable: %w", why)
 	}
 	cost := func(c candidate) int {
 		switch {

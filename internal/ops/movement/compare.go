@@ -10,18 +10,16 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize/english"
+	"google.golang.org/protobuf/proto"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // Keys of the workflow facts that a diff records.
@@ -199,14 +197,14 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		if run.IsPermanent(incomplete) { // differences are expected while the copy is incomplete
 			return incomplete
 		}
-		return run.Permanent(errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("%d of %d rows differ; `pelorus workflow show %s` lists the first ones",
-				c.Wrong, c.Rows, j.ID)))
+		return run.Refused(
+			"%d of %d rows differ; `pelorus workflow show %s` lists the first ones",
+			c.Wrong, c.Rows, j.ID)
 	}
 	if c.Unverified > 0 && standalone {
-		return run.Permanent(errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("%d of %d rows changed too fast to be compared, and the others are equal; verify again, if "+
-				"necessary under less write load", c.Unverified, c.Rows)))
+		return run.Refused(
+			"%d of %d rows changed too fast to be compared, and the others are equal; verify again, if "+
+				"necessary under less write load", c.Unverified, c.Rows)
 	}
 	if c.Unverified > 0 { // the identifiable ones were recopied, but keep the conflict keys
 		return nil

@@ -137,9 +137,9 @@ func (s *Sessions) ReduceConflicts(ctx context.Context) error {
 			}
 		}
 		if remaining > maxCutoverConflicts {
-			return errcode.New(errcode.RefusedByState,
-				fmt.Sprintf("%d rows still have conflicting changes because applications keep moving rows between "+
-					"shards; retry when there are fewer such writes", remaining))
+			return errcode.Refused(
+				"%d rows still have conflicting changes because applications keep moving rows between "+
+					"shards; retry when there are fewer such writes", remaining)
 		}
 	}
 	return nil

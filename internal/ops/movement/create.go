@@ -94,9 +94,9 @@ func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
 	for _, other := range all {
 		if conflict := move.Conflict(m, other); conflict != "" && other.GetWorkflow() != j.ID &&
 			other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
-			return run.Permanent(errcode.New(errcode.RefusedByState,
-				fmt.Sprintf("workflow %s is using the %s; wait for it to finish or cancel it",
-					other.GetWorkflow(), conflict)))
+			return run.Refused(
+				"workflow %s is using the %s; wait for it to finish or cancel it",
+				other.GetWorkflow(), conflict)
 		}
 		for _, d := range other.GetPendingCleanups() {
 			if len(d.GetIndex()) > 0 && other.GetWorkflow() != j.ID {
@@ -105,10 +105,10 @@ func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
 			if slices.ContainsFunc(slices.Concat(m.GetSources(), m.GetTargets()), func(e *reshardv1.MovementEnd) bool {
 				return isCleanupFor(e, d)
 			}) || other.GetWorkflow() == j.ID {
-				return errcode.New(errcode.RefusedByState,
-					fmt.Sprintf("%s/%s has a pending cleanup from workflow %s, which its agent performs once it is "+
+				return errcode.Refused(
+					"%s/%s has a pending cleanup from workflow %s, which its agent performs once it is "+
 						"running; see `pelorus workflow doctor`",
-						d.GetKeyspace(), d.GetShard(), other.GetWorkflow()))
+					d.GetKeyspace(), d.GetShard(), other.GetWorkflow())
 			}
 		}
 	}
@@ -360,15 +360,15 @@ func checkSameMembers(
 	if err != nil || slices.Equal(got, want) {
 		return err
 	}
-	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+	return run.Refused(
 		"table %s already exists with different ENUM or SET members, which the server prints as ?: %s on the target "+
-			"and %s on the sources; drop the table on the target", onTarget.Name, got, want)))
+			"and %s on the sources; drop the table on the target", onTarget.Name, got, want)
 }
 
 // TableExistsError returns the permanent error for a target that already has a table.
 func TableExistsError(p *Primary, name string) error {
-	return run.Permanent(errcode.New(errcode.RefusedByState,
-		fmt.Sprintf("%s already has a table %s; drop it or rename one of the two", p.Path(), name)))
+	return run.Refused(
+		"%s already has a table %s; drop it or rename one of the two", p.Path(), name)
 }
 
 // checkReusableTable rejects an existing target table that differs from the source's or is not
@@ -378,17 +378,17 @@ func checkReusableTable(ctx context.Context, conn *client.Conn, where string, on
 		return fmt.Errorf("%s already has table %s: %w", where, want.Name, err)
 	}
 	if !onTarget.SameSchema(want) {
-		return run.Permanent(errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("%s has a table %s whose definition differs from the sources; drop it there",
-				where, want.Name)))
+		return run.Refused(
+			"%s has a table %s whose definition differs from the sources; drop it there",
+			where, want.Name)
 	}
 	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+onTarget.String()+" LIMIT 1")
 	if err != nil {
 		return err
 	}
 	if len(rows) > 0 {
-		return run.Permanent(errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("table %s on %s already has rows; a target must be empty", want.Name, where)))
+		return run.Refused(
+			"table %s on %s already has rows; a target must be empty", want.Name, where)
 	}
 	return nil
 }

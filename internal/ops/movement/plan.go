@@ -303,10 +303,10 @@ func (j *Job) checkVindexesUnchanged(ctx context.Context, m *reshardv1.Movement)
 				if err != nil {
 					cause = fmt.Sprintf(" (%v)", err)
 				}
-				return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+				return run.Refused(
 					"the vschema of %s has changed since %s started, and rows of table %s now belong elsewhere%s; "+
 						"restore the vindex, or cancel and recreate the workflow",
-					side.keyspace, j.ID, t.Name, cause)))
+					side.keyspace, j.ID, t.Name, cause)
 			}
 		}
 		return nil

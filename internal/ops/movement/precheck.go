@@ -132,10 +132,9 @@ func (j *Job) checkCopyComplete(ctx context.Context, w *run.Work, m *reshardv1.M
 					}
 				}
 				if !p.Done {
-					return run.Permanent(errcode.New(errcode.RefusedByState,
-						fmt.Sprintf(
-							"not all rows of %s are copied yet; check the progress with \"pelorus stream show %s\"",
-							m.GetSources()[source].GetShard(), j.ID)))
+					return run.Refused(
+						"not all rows of %s are copied yet; check the progress with \"pelorus stream show %s\"",
+						m.GetSources()[source].GetShard(), j.ID)
 				}
 			}
 			return nil

@@ -2,10 +2,8 @@ package movement
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -15,9 +13,9 @@ func (j *Job) checkSchemaChanges(ctx context.Context, m *reshardv1.Movement) err
 	changes, err := j.Topo.SchemaChanges(ctx)
 	for _, c := range changes {
 		if move.WritesTable(m, c.GetKeyspace(), c.GetTable()) {
-			return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("migration %s is altering table %s; "+
+			return run.Refused("migration %s is altering table %s; "+
 				"end it with `pelorus migration complete %[1]s` after its cutover, or cancel it", c.GetWorkflow(),
-				c.GetTable())))
+				c.GetTable())
 		}
 	}
 	return err

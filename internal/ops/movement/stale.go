@@ -81,9 +81,8 @@ func (s Staleness) err(m *reshardv1.Movement) error {
 	for _, t := range m.GetTables() {
 		if reason := cmp.Or(s.Suspended[t.GetName()], s.Recopying[t.GetName()]); reason != "" ||
 			t.GetRecopy().GetRebuilds() {
-			return errcode.New(errcode.RefusedByState, fmt.Sprintf(
-				"table %s is being copied again (%s); check the progress with %s and retry",
-				t.GetName(), cmp.Or(reason, t.GetRecopy().GetReason()), command(m, "show")))
+			return errcode.Refused("table %s is being copied again (%s); check the progress with %s and retry",
+				t.GetName(), cmp.Or(reason, t.GetRecopy().GetReason()), command(m, "show"))
 		}
 	}
 	return nil

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 
 	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize"
@@ -23,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -73,7 +73,7 @@ func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 		return c, err
 	}
 	if len(c.Shards) == 0 {
-		return c, refused("keyspace %s has no serving shards", keyspace)
+		return c, run.Refused("keyspace %s has no serving shards", keyspace)
 	}
 	_, conn, err := j.deps.connect(ctx, keyspace, c.Shards[0])
 	if err != nil {
@@ -149,7 +149,7 @@ func (j *job) checkMovements(ctx context.Context, c shadow.Change) error {
 	all, err := j.Topo.Movements(ctx)
 	for _, m := range all {
 		if move.WritesTable(m, c.GetKeyspace(), c.GetTable()) {
-			return refused("workflow %s is moving the rows of table %s; wait for it to finish, or cancel it",
+			return run.Refused("workflow %s is moving the rows of table %s; wait for it to finish, or cancel it",
 				m.GetWorkflow(), c.GetTable())
 		}
 	}
@@ -333,7 +333,7 @@ func (j *job) checkDiskSpace(ctx context.Context, c shadow.Change, p *movement.P
 	}
 	for _, t := range schema.Msg.GetTables() {
 		if free := status.GetServer().GetDiskFreeBytes(); free < 2*t.GetDataBytes() {
-			return refused("not enough disk space: the copy and its binlog need %s, but %s has %s free",
+			return run.Refused("not enough disk space: the copy and its binlog need %s, but %s has %s free",
 				humanize.IBytes(2*t.GetDataBytes()), p.Tablet.GetAlias(), humanize.IBytes(free))
 		}
 	}
@@ -380,7 +380,7 @@ func (j *job) remove(ctx context.Context, w *run.Work) error {
 			err = server.Remove(ctx)
 		}
 		if err != nil && w.Attempt() >= attempts && ctx.Err() == nil {
-			w.Note(shard, "its agent will drop the helper tables: "+strings.ReplaceAll(err.Error(), "\n", "; "))
+			w.Note(shard, "its agent will drop the helper tables: "+prose.OneLine(err.Error()))
 			return nil
 		}
 		return err

@@ -85,7 +85,7 @@ func chooseMethod(c shadow.Change, trials []trial) (*migrationv1.SchemaChange, e
 	for i, t := range trials {
 		// All agents map columns by the one record.
 		if !proto.Equal(t.record(), result) {
-			return nil, refused("table %s differs between shards %s and %s; see `pelorus schema diff %s`",
+			return nil, run.Refused("table %s differs between shards %s and %s; see `pelorus schema diff %s`",
 				c.GetTable(), shards[0], shards[i], c.GetKeyspace())
 		}
 	}
@@ -110,13 +110,13 @@ func chooseMethod(c shadow.Change, trials []trial) (*migrationv1.SchemaChange, e
 func checkRequest(c shadow.Change, spec *migrationv1.Spec, forward bool) error {
 	switch {
 	case c.GetPaused():
-		return refused("%s is paused; resume it first", c.GetWorkflow())
+		return run.Refused("%s is paused; resume it first", c.GetWorkflow())
 	case forward:
 		return nil
 	case c.Irreversible != nil:
-		return refused("this instant change cannot be reverted, because that needs a copy: %s", c.GetIrreversible())
+		return run.Refused("this instant change cannot be reverted, because that needs a copy: %s", c.GetIrreversible())
 	case revertWindow(spec) == 0:
-		return refused("the migration has no revert window")
+		return run.Refused("the migration has no revert window")
 	}
 	return nil
 }

@@ -196,7 +196,3 @@ func permanent(err error) error {
 	}
 	return err
 }
-
-func refused(format string, args ...any) error {
-	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
-}

@@ -110,7 +110,7 @@ func (c Client) checkWritable(ctx context.Context, keyspace string, primaries []
 			case server == nil || server.Responding == nil || server.ReadOnly == nil:
 				errs[i] = errcode.New(errcode.EvidenceMissing, "whether the primary of "+path+" accepts writes")
 			case !server.GetResponding() || server.GetReadOnly():
-				errs[i] = refused(fmt.Sprintf("primary %s of %s does not accept writes", p.Tablet.GetAlias(), path))
+				errs[i] = errcode.Refused("primary %s of %s does not accept writes", p.Tablet.GetAlias(), path)
 			}
 		})
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -73,8 +74,8 @@ func (c Client) CheckPlacement(
 			loaded = append(loaded, schema)
 		case k == next && changesPlacement:
 			// Existing rows would stay on shards where the new vschema does not look for them.
-			return nil, refused(fmt.Sprintf("cannot check that the tables whose placement changes are empty: %v; "+
-				"repeat the command later, or use --force", err))
+			return nil, errcode.Refused("cannot check that the tables whose placement changes are empty: %v; "+
+				"repeat the command later, or use --force", err)
 		default:
 			warnings = append(warnings, fmt.Sprintf("the tables of %s were not checked: %v", k.Name, err))
 		}

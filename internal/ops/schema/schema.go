@@ -72,9 +72,7 @@ func (c Client) Primaries(ctx context.Context, keyspace string, only []string) (
 		}
 	}
 	if len(out) == 0 {
-		return nil, refused(fmt.Sprintf("keyspace %s has no serving shards", keyspace))
+		return nil, errcode.Refused("keyspace %s has no serving shards", keyspace)
 	}
 	return out, nil
 }
-
-func refused(reason string) error { return errcode.New(errcode.RefusedByState, reason) }

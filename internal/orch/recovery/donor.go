@@ -47,19 +47,19 @@ func (s Shard) recipientOf(donor, except string) string {
 
 func (s Shard) bestDonor(alias, requested string) (string, error) {
 	if alias == s.Record.GetPrimary() {
-		return "", errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("cannot replace the data of %s: it is the primary of %s", alias, s.Path()))
+		return "", errcode.Refused(
+			"cannot replace the data of %s: it is the primary of %s", alias, s.Path())
 	}
 	if _, ok := s.Tablets[alias]; !ok {
-		return "", errcode.New(errcode.RefusedByState, fmt.Sprintf("tablet %s is not in shard %s", alias, s.Path()))
+		return "", errcode.Refused("tablet %s is not in shard %s", alias, s.Path())
 	}
 	if requested == FromBackup {
 		return requested, nil
 	}
 	if requested != "" {
 		if _, ok := s.Tablets[requested]; !ok || requested == alias {
-			return "", errcode.New(errcode.RefusedByState, fmt.Sprintf("donor %s must be another tablet of shard %s",
-				requested, s.Path()))
+			return "", errcode.Refused("donor %s must be another tablet of shard %s",
+				requested, s.Path())
 		}
 		return requested, s.checkDonor(requested, alias)
 	}
@@ -114,7 +114,7 @@ func (s Shard) checkDonor(alias, to string) error {
 	t, primary := s.Tablets[alias], s.Tablets[s.Record.GetPrimary()]
 	if typ := t.Record.GetType(); typ == topov1.TabletType_TABLET_TYPE_RESTORE ||
 		typ == topov1.TabletType_TABLET_TYPE_BACKUP {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s is of type %s", alias, TypeName(typ)))
+		return errcode.Refused("%s is of type %s", alias, TypeName(typ))
 	}
 	if err := require(t.Responding(), "the server of "+alias+" responds", t); err != nil {
 		return err
@@ -126,7 +126,7 @@ func (s Shard) checkDonor(alias, to string) error {
 		return nil
 	}
 	if u := t.diverged(nil); u.known() {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s cannot be a donor: %s", alias, u.cause))
+		return errcode.Refused("%s cannot be a donor: %s", alias, u.cause)
 	}
 	if err := require(t.replicating(primary.Record), alias+" replicates from the primary", t); err != nil {
 		return err
@@ -136,7 +136,7 @@ func (s Shard) checkDonor(alias, to string) error {
 		return errcode.Wrap(errcode.EvidenceMissing, err, "whether "+alias+" has errant transactions")
 	}
 	if !errant.Empty() {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s has errant transactions: %s", alias, errant))
+		return errcode.Refused("%s has errant transactions: %s", alias, errant)
 	}
 	return nil
 }
@@ -151,8 +151,8 @@ func (s Shard) sameSeries(from, to string) error {
 	}
 	va, vb := a.Version(), b.Version()
 	if a.Name() != b.Name() || va.Major != vb.Major || va.Minor != vb.Minor {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s (%s) and %s (%s) do not run the same release series",
-			from, a, to, b))
+		return errcode.Refused("%s (%s) and %s (%s) do not run the same release series",
+			from, a, to, b)
 	}
 	return nil
 }
@@ -175,9 +175,9 @@ func CheckOutOfService(s Shard, alias string) error {
 	if !needed && (len(others) == 0 || slices.ContainsFunc(others, responds) || s.starved()) {
 		return nil
 	}
-	return errcode.New(errcode.RefusedByState,
-		fmt.Sprintf("no other semi-sync replica of %s is available, so commits would block until %s is cloned; "+
-			"repair or add a replica first, or use --force", s.Path(), alias))
+	return errcode.Refused(
+		"no other semi-sync replica of %s is available, so commits would block until %s is cloned; "+
+			"repair or add a replica first, or use --force", s.Path(), alias)
 }
 
 // CommitsWait reports whether commits on a primary may be waiting for semi-sync ACKs, according to

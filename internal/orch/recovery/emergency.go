@@ -56,16 +56,16 @@ func (ev Evidence) Responded(alias string) bool {
 // reports become notes in the plan, and the best known candidate is selected.
 func PlanEmergency(s Shard, ev Evidence, requested string, force bool) (Plan, error) {
 	if s.Record.GetTerm() == 0 || s.Record.GetPrimary() == "" {
-		return Plan{}, errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("shard %s has no primary yet; initialize it with \"pelorus shard init\"", s.Path()))
+		return Plan{}, errcode.Refused(
+			"shard %s has no primary yet; initialize it with \"pelorus shard init\"", s.Path())
 	}
 	if requested != "" {
 		if err := s.checkRequested(requested); err != nil {
 			return Plan{}, err
 		}
 		if requested == s.Record.GetPrimary() {
-			return Plan{}, errcode.New(errcode.RefusedByState,
-				fmt.Sprintf("cannot promote %s: it is the primary that is being replaced", requested))
+			return Plan{}, errcode.Refused(
+				"cannot promote %s: it is the primary that is being replaced", requested)
 		}
 	}
 	c := newSelection(s, ev)
@@ -434,11 +434,11 @@ func (c *selection) choose(requested string, force bool) (next, from string, err
 	}
 	if requested != "" && requested != best {
 		if why := c.excluded[requested]; why != "" {
-			return "", "", errcode.New(errcode.RefusedByState,
-				fmt.Sprintf("%s cannot become primary: %s", requested, why))
+			return "", "", errcode.Refused(
+				"%s cannot become primary: %s", requested, why)
 		}
-		return "", "", errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("%s lacks transactions that %s has received; promote %s instead", requested, best, best))
+		return "", "", errcode.Refused(
+			"%s lacks transactions that %s has received; promote %s instead", requested, best, best)
 	}
 	mostAdvanced := best
 	if from = c.catchUpSource(best, force); from != "" {

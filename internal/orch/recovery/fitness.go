@@ -31,7 +31,7 @@ func (u unfitness) refusal(alias string) error {
 	if !u.known() {
 		return nil
 	}
-	return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s cannot become primary: %s", alias, u))
+	return errcode.Refused("%s cannot become primary: %s", alias, u)
 }
 
 // forcedNotes returns the plan's note about promoting the tablet anyway, or nil if it is fit.
@@ -128,9 +128,9 @@ func (c *selection) checkUnfitAhead(best, alias string, force bool) error {
 	case force:
 		c.notes = append(c.notes, "forced although "+problem)
 	default:
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s, and they may have been acknowledged; bring back "+
+		return errcode.Refused("%s, and they may have been acknowledged; bring back "+
 			"%s, lose them with --force, or promote the unfit tablet with --force --new-primary %s",
-			problem, c.shard.Record.GetPrimary(), alias))
+			problem, c.shard.Record.GetPrimary(), alias)
 	}
 	return nil
 }

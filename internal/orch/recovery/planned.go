@@ -20,16 +20,16 @@ import (
 func PlanSwitchover(s Shard, requested string, force bool) (Plan, error) {
 	old := s.Record.GetPrimary()
 	if s.Record.GetTerm() == 0 || old == "" {
-		return Plan{}, errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("shard %s has no primary yet; initialize it with \"pelorus shard init\"", s.Path()))
+		return Plan{}, errcode.Refused(
+			"shard %s has no primary yet; initialize it with \"pelorus shard init\"", s.Path())
 	}
 	if err := s.CheckRecordCurrent(); err != nil {
 		return Plan{}, err
 	}
 	primary, ok := s.Tablets[old]
 	if !ok {
-		return Plan{}, errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("the primary %s of shard %s is not registered; an emergency reparent is needed", old, s.Path()))
+		return Plan{}, errcode.Refused(
+			"the primary %s of shard %s is not registered; an emergency reparent is needed", old, s.Path())
 	}
 	if err := checkPrimary(s, primary); err != nil {
 		return Plan{}, err
@@ -40,8 +40,8 @@ func PlanSwitchover(s Shard, requested string, force bool) (Plan, error) {
 			return Plan{}, err
 		}
 		if requested == old {
-			return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("%s is already the primary of shard %s",
-				requested, s.Path()))
+			return Plan{}, errcode.Refused("%s is already the primary of shard %s",
+				requested, s.Path())
 		}
 		if u := cmp.Or(s.Tablets[next].unfit(), s.Tablets[next].lagging()); u.known() && !force {
 			return Plan{}, u.refusal(next)
@@ -77,9 +77,9 @@ func checkPrimary(s Shard, primary Tablet) error {
 		return err
 	}
 	if received := s.pendingPrimaryPosition(); received.Known() && covers(primary.Executed(), received) != fact.True {
-		return errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("the primary %s has not applied its whole relay log; \"pelorus status\" shows what blocks it",
-				alias))
+		return errcode.Refused(
+			"the primary %s has not applied its whole relay log; \"pelorus status\" shows what blocks it",
+			alias)
 	}
 	term := is(primary.Status.Term, func(v uint64) bool { return v <= s.Record.GetTerm() })
 	return require(term, fmt.Sprintf("%s is primary in term %d", alias, s.Record.GetTerm()), primary)
@@ -100,8 +100,8 @@ func checkSuccessor(s Shard, alias string) error {
 		return require(ok, fmt.Sprintf("all other replicas can replicate from %s: %s", alias, why), t)
 	}
 	if masked := s.maskedErrant(alias, []string{s.Record.GetPrimary()}); masked != "" {
-		return errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("%s has errant transactions masked by later replication: %s", alias, masked))
+		return errcode.Refused(
+			"%s has errant transactions masked by later replication: %s", alias, masked)
 	}
 	mine, theirs := t.Executed(), primary.Executed()
 	switch gtid.Compare(mine, theirs) {
@@ -115,7 +115,7 @@ func checkSuccessor(s Shard, alias string) error {
 		return errcode.New(errcode.EvidenceMissing,
 			fmt.Sprintf("which transactions %s has that the primary lacks (%v)", alias, err))
 	}
-	return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s has errant transactions: %s", alias, errant))
+	return errcode.Refused("%s has errant transactions: %s", alias, errant)
 }
 
 // AheadOfPrimary returns the replicas that have executed transactions from the primary which the
@@ -222,9 +222,9 @@ func checkAckers(s Shard, p Plan) error {
 		}
 	}
 	if available < durability.Acks {
-		return errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("cannot promote %s: no other replica of shard %s is available to acknowledge its commits",
-				p.New, s.Path()))
+		return errcode.Refused(
+			"cannot promote %s: no other replica of shard %s is available to acknowledge its commits",
+			p.New, s.Path())
 	}
 	return nil
 }
@@ -234,9 +234,9 @@ func checkAckers(s Shard, p Plan) error {
 // new primary must respond, and servers that differ stay detached until an operator restores them.
 func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 	if s.Record.GetTerm() != 0 || s.Record.GetPrimary() != "" {
-		return Plan{}, errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("shard %s is already initialized: %s is primary in term %d",
-				s.Path(), s.Record.GetPrimary(), s.Record.GetTerm()))
+		return Plan{}, errcode.Refused(
+			"shard %s is already initialized: %s is primary in term %d",
+			s.Path(), s.Record.GetPrimary(), s.Record.GetTerm())
 	}
 	next := requested
 	if requested != "" {
@@ -267,9 +267,9 @@ func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 			first)
 	}
 	if external == fact.True && !force {
-		return Plan{}, errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("%s replicates from %s, which is outside shard %s, and promotion would end that replication; "+
-				"stop it first, or use --force", next, source, s.Path()))
+		return Plan{}, errcode.Refused(
+			"%s replicates from %s, which is outside shard %s, and promotion would end that replication; "+
+				"stop it first, or use --force", next, source, s.Path())
 	}
 	p := s.plan(next, s.Tablets[next].diverged(nil).forcedNotes(next))
 	for _, t := range s.Tablets { // agents reject terms they have seen, even if the topology lost them

@@ -158,16 +158,16 @@ func (s Shard) versionsCompatible(next string, replicas []string) (fact.Truth, s
 func (s Shard) checkRequested(requested string) error {
 	t, ok := s.Tablets[requested]
 	if !ok {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("tablet %s is not in shard %s", requested, s.Path()))
+		return errcode.Refused("tablet %s is not in shard %s", requested, s.Path())
 	}
 	if t.Record.GetPromotion() == topov1.Promotion_PROMOTION_MUST_NOT {
-		return errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("the promotion rule of tablet %s does not allow it to become primary", requested))
+		return errcode.Refused(
+			"the promotion rule of tablet %s does not allow it to become primary", requested)
 	}
 	if !Promotable(t.Record) {
-		return errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("tablet %s is of type %s; only a replica can become primary",
-				requested, TypeName(t.Record.GetType())))
+		return errcode.Refused(
+			"tablet %s is of type %s; only a replica can become primary",
+			requested, TypeName(t.Record.GetType()))
 	}
 	return nil
 }
@@ -326,7 +326,7 @@ func require(cond fact.Truth, what string, t Tablet) error {
 	case fact.True:
 		return nil
 	case fact.False:
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("precondition not met: %s", what))
+		return errcode.Refused("precondition not met: %s", what)
 	}
 	if t.Status == nil && t.Unreachable != "" {
 		what += " (agent error: " + t.Unreachable + ")"
@@ -354,9 +354,9 @@ func (s Shard) CheckRecordCurrent() error {
 		return nil
 	}
 	st := s.Tablets[newer].Status
-	return errcode.New(errcode.RefusedByState, fmt.Sprintf(
+	return errcode.Refused(
 		"the record of shard %s has term %d, but %s reports that %s is primary in term %d; if the topology was "+
 			"restored from an old backup, repair the record first (see \"pelorus orchestrator analyse %s\"), or "+
 			"remove %s if it belongs to a deleted shard",
-		s.Path(), s.Record.GetTerm(), newer, st.GetTermPrimary(), st.GetTerm(), s.Path(), newer))
+		s.Path(), s.Record.GetTerm(), newer, st.GetTermPrimary(), st.GetTerm(), s.Path(), newer)
 }

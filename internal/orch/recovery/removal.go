@@ -1,7 +1,6 @@
 package recovery
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -20,9 +19,9 @@ func (s Shard) CheckRemovable(alias string) error {
 	}
 	primary := s.Tablets[old]
 	if fact.And(primary.Responding(), primary.writable()) != fact.True {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf(
+		return errcode.Refused(
 			"%s may have the only copy of the latest commits of %s, whose primary %s is not serving; restore a "+
-				"primary first, or delete the record with --force and accept the data loss", alias, s.Path(), old))
+				"primary first, or delete the record with --force and accept the data loss", alias, s.Path(), old)
 	}
 	has := func(other string) bool {
 		return other != alias && s.Tablets[other].Executed().Contains(primary.Executed()).IsTrue()
@@ -34,7 +33,7 @@ func (s Shard) CheckRemovable(alias string) error {
 		!slices.ContainsFunc(ackers, func(a string) bool { return a != alias }) || slices.ContainsFunc(ackers, has) {
 		return nil
 	}
-	return errcode.New(errcode.RefusedByState, fmt.Sprintf(
+	return errcode.Refused(
 		"%s may be the only replica that has all commits of %s, because no other semi-sync replica has caught up "+
-			"with the primary %s; wait for one to catch up, or delete the record with --force", alias, s.Path(), old))
+			"with the primary %s; wait for one to catch up, or delete the record with --force", alias, s.Path(), old)
 }

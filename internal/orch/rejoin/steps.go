@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"connectrpc.com/connect"
+
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -14,13 +16,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
+	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // Names of workflow facts in the journal.
@@ -180,7 +180,8 @@ func save(ctx context.Context, a *attempt) error {
 	}
 	a.work.Note(a.alias(), fmt.Sprintf("saved %d transactions to %s", f.GetTransactions(), f.GetName()))
 	return errors.Join(
-		a.work.Set(factFile, workflow.Text(f.GetPath())), a.work.Set(factErrant, workflow.Text(clip(f.GetGtids()))),
+		a.work.Set(factFile, workflow.Text(f.GetPath())),
+		a.work.Set(factErrant, workflow.Text(prose.Clip(f.GetGtids(), maxGTIDBytes))),
 		a.work.Set(factRows, workflow.Texts(rows[:min(len(rows), maxRows)])),
 	)
 }
@@ -190,13 +191,6 @@ const (
 	maxGTIDBytes = 4 << 10
 	maxRows      = 100
 )
-
-func clip(text string) string {
-	if len(text) > maxGTIDBytes {
-		return text[:maxGTIDBytes] + "..."
-	}
-	return text
-}
 
 // keepFile is the rollback of save. It leaves the file in place.
 func keepFile(context.Context, *attempt) error { return nil }

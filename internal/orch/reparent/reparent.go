@@ -186,9 +186,9 @@ func (j *job) records(ctx context.Context) (*discovery.Shard, error) {
 		return nil, err
 	}
 	if term := shard.Record.GetTerm(); term != j.spec.GetTerm() {
-		return nil, run.Permanent(errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("shard %s is now in term %d, but the reparent was requested in term %d",
-				j.path(), term, j.spec.GetTerm())))
+		return nil, run.Refused(
+			"shard %s is now in term %d, but the reparent was requested in term %d",
+			j.path(), term, j.spec.GetTerm())
 	}
 	return shard, nil
 }

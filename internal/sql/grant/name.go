@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"path"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
 // AnyHost is the host of an account that may connect from everywhere.
@@ -18,7 +20,7 @@ type Name struct{ User, Host string }
 func (n Name) String() string { return "'" + n.User + "'@'" + n.Host + "'" }
 
 // SQL returns the name with quoting that is valid in every SQL mode.
-func (n Name) SQL() string { return quote(n.User) + "@" + quote(n.Host) }
+func (n Name) SQL() string { return value.Ident(n.User) + "@" + value.Ident(n.Host) }
 
 // ValidHost reports whether a lower-case host is "localhost", an IP address, an address with a
 // prefix length or IPv4 netmask, or an address pattern with % and _. Host names are not valid,

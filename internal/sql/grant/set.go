@@ -4,7 +4,8 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
 // Object is what privileges are granted on. The zero value is *.*, and an empty Table is
@@ -28,12 +29,10 @@ func (o Object) String() string {
 		if name == "" {
 			return "*"
 		}
-		return quote(name)
+		return value.Ident(name)
 	}
 	return part(o.Keyspace) + "." + part(o.Table)
 }
-
-func quote(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
 
 // Set holds the grants of an account. It has no empty entries, and nil grants nothing. Treat it as
 // immutable: With and Without return copies.

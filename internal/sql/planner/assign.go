@@ -30,7 +30,7 @@ func (s *splitter) split() {
 	var set, returning []*plan.Text
 	s.known = map[*semantics.Column]parse.Expr{}
 	for _, a := range s.target.set {
-		set = append(set, plan.Wrap(quoteName(a.column.Name)+" = ", s.local(a.value, a.column), ""))
+		set = append(set, plan.Wrap(value.Ident(a.column.Name)+" = ", s.local(a.value, a.column), ""))
 		s.assigned, s.known[a.column] = append(s.assigned, a.column), nil
 		if x, ok := a.value.(*parse.Literal); ok && x.Kind == parse.LitInt &&
 			strings.HasSuffix(a.column.Type.Base, "int") &&
@@ -44,11 +44,11 @@ func (s *splitter) split() {
 			item = s.local(o.Expr, nil)
 			s.b.guard(o.Item.Span)
 		} else if c := baseColumn(o.Column); c != nil && c.Source == s.target.Source {
-			item = plan.FixedText(quoteName(c.Name))
+			item = plan.FixedText(value.Ident(c.Name))
 		} else {
 			s.refuse("RETURNING * of a view with computed columns")
 		}
-		returning = append(returning, plan.Wrap("", item, " AS "+quoteName(o.Name)))
+		returning = append(returning, plan.Wrap("", item, " AS "+value.Ident(o.Name)))
 	}
 	s.out.Set, s.out.Returning = plan.JoinTexts(set, ", "), plan.JoinTexts(returning, ", ")
 }
@@ -185,7 +185,7 @@ func (s *splitter) keep(ed *editor, node parse.Node, column *semantics.Column) {
 	switch x := node.(type) {
 	case *parse.ColumnRef:
 		if c := baseColumn(s.ColumnOf(x)); c != nil {
-			ed.substitute(x.Span, plan.FixedText(quoteName(c.Name)))
+			ed.substitute(x.Span, plan.FixedText(value.Ident(c.Name)))
 		} else {
 			s.refuse("a computed column of a view that uses a column that the same SET assigns")
 		}
@@ -198,7 +198,7 @@ func (s *splitter) keep(ed *editor, node parse.Node, column *semantics.Column) {
 				s.refuse("DEFAULT() of a column of another table or a view")
 				return
 			}
-			ed.replace(x.Span, "DEFAULT("+quoteName(column.Name)+")")
+			ed.replace(x.Span, "DEFAULT("+value.Ident(column.Name)+")")
 		}
 		if copied && column != nil && column.Def.DefaultIsExpr && s.b.env.Props().VariesByServer(nil, column.Def.Default) {
 			s.err = errcode.New(errcode.CopiesDiffer, s.target.Table.String(),

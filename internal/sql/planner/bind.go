@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -392,7 +393,7 @@ func (a *analysis) dropUnusedCTEs(ed *editor) {
 			return true
 		})
 		if foreign { // later definitions may refer to this one
-			ed.substitute(c.Span, plan.FixedText(quoteName(c.Name.Name)+" AS ("+body+")"))
+			ed.substitute(c.Span, plan.FixedText(value.Ident(c.Name.Name)+" AS ("+body+")"))
 		}
 	}
 }
@@ -401,7 +402,7 @@ func (a *analysis) dropUnusedCTEs(ed *editor) {
 func (e *editor) dropSchemas(root parse.Node, match func(parse.TableName) bool) {
 	drop := func(t parse.TableName) {
 		if t.Schema.Name != "" && match(t) {
-			e.replace(t.Span, quoteName(t.Name.Name))
+			e.replace(t.Span, value.Ident(t.Name.Name))
 		}
 	}
 	parse.Walk(root, func(n parse.Node) bool {
@@ -420,18 +421,18 @@ func (e *editor) dropSchemas(root parse.Node, match func(parse.TableName) bool) 
 // qualifyTable rewrites the name of one table if necessary, and reports whether it did.
 func (e *editor) qualifyTable(s *semantics.Source) bool {
 	if s.Kind == semantics.System && s.Ref.Table.Schema.Name == "" {
-		e.insert(s.Ref.Table.Start, quoteName(s.Schema)+".")
+		e.insert(s.Ref.Table.Start, value.Ident(s.Schema)+".")
 		return true
 	}
 	if s.Table == nil || s.Schema == s.Table.Keyspace.Name && s.Ref.Table.Name.Name == s.Table.Name {
 		return false
 	}
-	e.replace(s.Ref.Table.Span, quoteName(s.Table.Keyspace.Name)+"."+quoteName(s.Table.Name))
+	e.replace(s.Ref.Table.Span, value.Ident(s.Table.Keyspace.Name)+"."+value.Ident(s.Table.Name))
 	switch s.Block.Node.(type) {
 	case *parse.InsertStmt, *parse.TableStmt: // they allow no alias
 	default:
 		if s.Ref.Alias.Name == "" && s.Name != s.Table.Name {
-			e.insert(max(s.Ref.Table.End, s.Ref.Extra.End), " AS "+quoteName(s.Name))
+			e.insert(max(s.Ref.Table.End, s.Ref.Extra.End), " AS "+value.Ident(s.Name))
 		}
 	}
 	return true

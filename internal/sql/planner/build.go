@@ -1,8 +1,6 @@
 package planner
 
 import (
-	"strings"
-
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -108,9 +106,4 @@ func (b *builder) statementSpan() parse.Span {
 		return b.subSpan
 	}
 	return parse.Span{Start: 0, End: len(b.src)}
-}
-
-// quoteName quotes an identifier.
-func quoteName(name string) string {
-	return "`" + strings.ReplaceAll(name, "`", "``") + "`"
 }

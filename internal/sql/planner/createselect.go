@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -43,7 +44,7 @@ func (b *builder) createSelect(x *parse.DDLStmt, ks *vschema.Keyspace) (*plan.Pl
 	}
 	var columns []string
 	for i := 0; len(x.Columns) > 0 && i < len(a.Root.Outputs); i++ {
-		columns = append(columns, quoteName(a.Root.Outputs[i].Name))
+		columns = append(columns, value.Ident(a.Root.Outputs[i].Name))
 	}
 	op.Insert = verb + " INTO " + name + " (" + strings.Join(columns, ", ") + ") " + string(query.Text(b.src))
 	p := &plan.Plan{Class: plan.DDL, Root: op, NoCache: true, Strategy: "write", Reason: "the rows come from other shards"}

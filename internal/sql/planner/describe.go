@@ -61,10 +61,10 @@ func standIn(s *semantics.Source) string {
 			if c.Collation != "" {
 				item = "CONVERT(" + item + " USING " + c.Charset + ") COLLATE " + c.Collation
 			}
-			items = append(items, item+" AS "+quoteName(c.Name))
+			items = append(items, item+" AS "+value.Ident(c.Name))
 		}
 	}
-	return " (SELECT " + strings.Join(items, ", ") + ") AS " + quoteName(s.Name) + " "
+	return " (SELECT " + strings.Join(items, ", ") + ") AS " + value.Ident(s.Name) + " "
 }
 
 // castTarget returns the closest type to t that CAST can produce.

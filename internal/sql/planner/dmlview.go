@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -39,7 +40,7 @@ func (m *modifier) expose(c *semantics.Column) string {
 	for view := c.Source.Block.View; view != nil; view = view.Block.View {
 		alias := "_v" + strconv.Itoa(slices.Index(m.Sources, view)) + "_" + strconv.Itoa(len(m.exposed[view]))
 		m.exposed[view] = append(m.exposed[view], name+" AS "+alias)
-		name = quoteName(view.Name) + "." + alias
+		name = value.Ident(view.Name) + "." + alias
 	}
 	return name
 }
@@ -60,13 +61,13 @@ func (m *modifier) readTargets() {
 // targetText returns the replacement for a table in FROM, or nil.
 func (m *modifier) targetText(s *semantics.Source) *plan.Text {
 	if m.exposed[s] != nil {
-		return plan.Wrap("(", m.viewQuery(s), ") AS "+quoteName(s.Name))
+		return plan.Wrap("(", m.viewQuery(s), ") AS "+value.Ident(s.Name))
 	}
 	if !slices.ContainsFunc(m.targets, func(t *dmlTarget) bool { return t.Source == s && s.Table.Source != nil }) {
 		return nil
 	}
-	return plan.FixedText(quoteName(s.Table.Source.Keyspace.Name) + "." + quoteName(s.Table.Source.Name) + " " +
-		string(s.Ref.Extra.Text(s.Block.Src)) + " AS " + quoteName(s.Name))
+	return plan.FixedText(value.Ident(s.Table.Source.Keyspace.Name) + "." + value.Ident(s.Table.Source.Name) + " " +
+		string(s.Ref.Extra.Text(s.Block.Src)) + " AS " + value.Ident(s.Name))
 }
 
 // viewQuery returns the definition of a view as a locking read with the exposed columns.
@@ -80,7 +81,7 @@ func (m *modifier) viewQuery(view *semantics.Source) *plan.Text {
 	ed := &editor{b: m.owner(q.Unit)}
 	for i, o := range q.Outputs {
 		if o.Expr != nil {
-			ed.replace(parse.Span{Start: o.Expr.Range().End, End: o.Item.End}, " AS "+quoteName(view.Columns[i].Name))
+			ed.replace(parse.Span{Start: o.Expr.Range().End, End: o.Item.End}, " AS "+value.Ident(view.Columns[i].Name))
 		}
 	}
 	ed.insert(q.Block.Select.ItemsEnd, ", "+strings.Join(m.exposed[view], ", "))
@@ -91,7 +92,7 @@ func (m *modifier) viewQuery(view *semantics.Source) *plan.Text {
 		if text := m.targetText(s); text != nil {
 			ed.substitute(s.Ref.Span, text)
 		} else {
-			ed.replace(s.Ref.Table.Span, quoteName(view.Table.Keyspace.Name)+"."+quoteName(s.Ref.Table.Name.Name))
+			ed.replace(s.Ref.Table.Span, value.Ident(view.Table.Keyspace.Name)+"."+value.Ident(s.Ref.Table.Name.Name))
 		}
 	}
 	ed.dropSchemas(q.Node, func(parse.TableName) bool { return true })

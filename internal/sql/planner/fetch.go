@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -13,7 +14,7 @@ import (
 
 // columnName returns the name of c, qualified by its table.
 func columnName(c *semantics.Column) string {
-	return quoteName(c.Source.Name) + "." + quoteName(c.Name)
+	return value.Ident(c.Source.Name) + "." + value.Ident(c.Name)
 }
 
 // joinWriter writes a logical.Join, for the shards or for the final query.
@@ -124,7 +125,7 @@ func (g *gatherer) grouping(r *logical.Route) *plan.Text {
 func (g *gatherer) shardTable(s *semantics.Source) *plan.Text {
 	ed := &editor{b: g.owner(s.Block.Unit)}
 	if _, ok := s.Node.(*parse.TableStmt); ok && s.Table != nil {
-		return plan.FixedText(quoteName(s.Table.Name) + " AS " + quoteName(s.Name))
+		return plan.FixedText(value.Ident(s.Table.Name) + " AS " + value.Ident(s.Name))
 	}
 	if s.Kind == semantics.System {
 		ed.filterDatabases(s, plan.SchemasText())
@@ -187,7 +188,7 @@ func (g *gatherer) lockClause(r *logical.Route) (out string) {
 				named = named.Block.View
 			}
 			if slices.ContainsFunc(part.Of, func(t parse.TableName) bool { return t.Name.Name == named.Name }) {
-				names = append(names, quoteName(s.Name))
+				names = append(names, value.Ident(s.Name))
 			}
 		}
 		if len(part.Of) == 0 {

@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -123,11 +124,11 @@ func (g *gatherer) finalStar(ed *editor, s *logical.Select, item *parse.SelectIt
 		if o.Item != item {
 			continue
 		}
-		columns = append(columns, plan.FixedText(g.finalColumn(o.Column)+" AS "+quoteName(o.Name)))
+		columns = append(columns, plan.FixedText(g.finalColumn(o.Column)+" AS "+value.Ident(o.Name)))
 	}
 	for _, src := range s.Sources {
 		if r := g.split.RouteOf[src]; r != nil {
-			exact = exact && len(r.Matches)+len(r.Partials) == 0 && g.alias(r) == quoteName(src.Name) &&
+			exact = exact && len(r.Matches)+len(r.Partials) == 0 && g.alias(r) == value.Ident(src.Name) &&
 				!slices.ContainsFunc(src.Columns, func(c *semantics.Column) bool {
 					return g.names[c] != "" && c.Def.Invisible
 				})
@@ -136,7 +137,7 @@ func (g *gatherer) finalStar(ed *editor, s *logical.Select, item *parse.SelectIt
 	switch {
 	case exact || s.Open:
 		if item.Table.Schema.Name != "" {
-			ed.replace(item.Table.Span, quoteName(item.Table.Name.Name))
+			ed.replace(item.Table.Span, value.Ident(item.Table.Name.Name))
 		}
 	case s.IgnoresStars():
 		ed.substitute(item.Span, plan.FixedText("1"))
@@ -147,7 +148,7 @@ func (g *gatherer) finalStar(ed *editor, s *logical.Select, item *parse.SelectIt
 
 func (g *gatherer) finalColumn(c *semantics.Column) string {
 	if r := g.split.RouteOf[c.Source]; r != nil {
-		return g.alias(r) + "." + quoteName(cmp.Or(g.names[c], c.Name))
+		return g.alias(r) + "." + value.Ident(cmp.Or(g.names[c], c.Name))
 	}
 	return columnName(c)
 }
@@ -179,21 +180,21 @@ func (g *gatherer) keepNames(ed *editor, b *semantics.Block) {
 			// MySQL reports the columns of information_schema in upper case.
 			if c := b.Unit.Refs[x].Column; c != nil && databaseColumn(c.Source) != "" ||
 				c == nil && len(b.Sources) > 0 && databaseColumn(b.Sources[0]) != "" {
-				ed.insert(o.Item.End, " AS "+quoteName(strings.ToUpper(o.Name)))
+				ed.insert(o.Item.End, " AS "+value.Ident(strings.ToUpper(o.Name)))
 				continue
 			}
 		}
 		if slices.ContainsFunc(ed.edits, func(e edit) bool {
 			return e.span.Start >= o.Item.Start && e.span.End <= o.Item.End
 		}) {
-			ed.insert(o.Item.End, " AS "+quoteName(o.Name))
+			ed.insert(o.Item.End, " AS "+value.Ident(o.Name))
 			ed.b.guard(o.Item.Span)
 		}
 	}
 }
 
 func (g *gatherer) finalTable(s *semantics.Source) *plan.Text {
-	as := " AS " + quoteName(s.Name)
+	as := " AS " + value.Ident(s.Name)
 	switch r := g.split.RouteOf[s]; {
 	case r != nil:
 		return plan.Wrap("", g.tableName(r), " AS "+g.alias(r))
@@ -226,7 +227,7 @@ func (g *gatherer) finalView(s *semantics.Source) *plan.Text {
 	}
 	names := make([]string, len(s.Columns))
 	for i, c := range s.Columns {
-		names[i] = quoteName(c.Name)
+		names[i] = value.Ident(c.Name)
 	}
 	return plan.Wrap("WITH _view ("+strings.Join(names, ", ")+") AS (", text, ") SELECT * FROM _view")
 }
@@ -241,7 +242,7 @@ func (g *gatherer) cteName(s *semantics.Source) string {
 	})
 	first := slices.IndexFunc(g.Sources, func(o *semantics.Source) bool { return o.CTE == s.CTE })
 	if !gathers || g.Sources[first] == s {
-		return quoteName(s.CTE.Name.Name)
+		return value.Ident(s.CTE.Name.Name)
 	}
 	return "_cte" + strconv.Itoa(slices.Index(g.Sources, s)+1)
 }
@@ -251,7 +252,7 @@ func (g *gatherer) finalWith(q *semantics.Query) *plan.Text {
 	for i := range q.With.CTEs {
 		c, previous := &q.With.CTEs[i], ""
 		if len(q.Uses[c]) == 0 { // the server may lack its tables, but must still check its name
-			definitions = append(definitions, plan.FixedText(quoteName(c.Name.Name)+" AS (SELECT 1)"))
+			definitions = append(definitions, plan.FixedText(value.Ident(c.Name.Name)+" AS (SELECT 1)"))
 		}
 		for _, s := range q.Uses[c] {
 			name := g.cteName(s)

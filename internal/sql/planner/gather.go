@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -112,7 +113,7 @@ func (g *gatherer) alias(r *logical.Route) string {
 	}) {
 		return "`_t" + strconv.Itoa(slices.Index(g.split.Routes, r)+1) + "`"
 	}
-	return quoteName(s.Name)
+	return value.Ident(s.Name)
 }
 
 func (g *gatherer) tableName(r *logical.Route) *plan.Text {
@@ -148,7 +149,7 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 	}
 	t.Label = strings.Join(labels, ", ")
 	if s := r.Inputs[0]; s.Kind == semantics.System {
-		t.Like = "SELECT * FROM information_schema." + quoteName(s.Ref.Table.Name.Name) + " LIMIT 0"
+		t.Like = "SELECT * FROM information_schema." + value.Ident(s.Ref.Table.Name.Name) + " LIMIT 0"
 		t.Input = g.fetch(r, []*plan.Text{plan.FixedText("*")}, false)
 		return t.GatherTable
 	}
@@ -266,7 +267,7 @@ func (g *gatherer) probe(p logical.KeyFilter) plan.KeyFilter {
 	switch {
 	case p.From != nil:
 		out.Source, out.Copied = columnName(p.From), g.names[p.From]
-		values = plan.Wrap("DISTINCT "+quoteName(g.names[p.From])+" AS v FROM ", g.tableName(p.After[0]), "")
+		values = plan.Wrap("DISTINCT "+value.Ident(g.names[p.From])+" AS v FROM ", g.tableName(p.After[0]), "")
 	case p.Type != nil:
 		values = plan.Wrap("(", g.finalText(p.Query.Unit, p.Query.Node), ") AS v")
 	case p.Operator == ">=": // the final query compares the exact value

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -111,7 +112,7 @@ func (g *gatherer) indexes(r *logical.Route, primary []*semantics.Column, tieBre
 	add := func(kind string, columns ...*semantics.Column) {
 		names := make([]string, len(columns))
 		for i, c := range columns {
-			names[i] = quoteName(g.names[c])
+			names[i] = value.Ident(g.names[c])
 			if !fitsKey(c) {
 				names[i] += "(" + strconv.Itoa(keyPrefix) + ")"
 			}

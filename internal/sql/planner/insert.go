@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -137,7 +138,7 @@ func (n *insertPlanner) splitText() error {
 		if ref, ok := node.(*parse.ColumnRef); ok && (ref.Table.Name.Name != "" || n.target.IsView()) {
 			if c := n.ColumnOf(ref); c != nil && c.Source == n.target && n.renames(ref) {
 				n.ed.edits = slices.DeleteFunc(n.ed.edits, func(e edit) bool { return e.span == ref.Table.Span })
-				n.ed.replace(ref.Span, quoteName(n.tableColumn(c.Name)))
+				n.ed.replace(ref.Span, value.Ident(n.tableColumn(c.Name)))
 			}
 		}
 		_, isQuery := node.(parse.Query)

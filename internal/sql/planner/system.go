@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -140,7 +141,7 @@ func (a *analysis) onlyKeyspace(tables []*semantics.Source) string {
 // filterDatabases replaces a table with a derived table that is restricted to the databases in
 // list.
 func (e *editor) filterDatabases(s *semantics.Source, list *plan.Text) {
-	name := quoteName(s.Ref.Table.Name.Name)
+	name := value.Ident(s.Ref.Table.Name.Name)
 	head, tail := "(SELECT * FROM information_schema."+name+" WHERE "+databaseColumn(s)+" IN (", "))"
 	if s.Ref.Alias.Name == "" {
 		tail += " AS " + name
@@ -158,7 +159,7 @@ func (a *analysis) preserveColumnNames(e *editor) {
 	}
 	for _, it := range sel.Items {
 		if c, ok := it.Expr.(*parse.ColumnRef); ok && it.Alias.Name == "" {
-			e.insert(it.End, " AS "+quoteName(c.Name.Name))
+			e.insert(it.End, " AS "+value.Ident(c.Name.Name))
 		}
 	}
 }

@@ -3,6 +3,7 @@ package planner
 import (
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -16,7 +17,7 @@ func (b *builder) truncateDependents(x *parse.DDLStmt, k *vschema.Keyspace) (out
 	}
 	truncate := func(t *vschema.Table) {
 		out = append(out, &plan.Broadcast{
-			Keyspace: t.Keyspace.Name, Text: plan.FixedText("TRUNCATE " + quoteName(t.Name)),
+			Keyspace: t.Keyspace.Name, Text: plan.FixedText("TRUNCATE " + value.Ident(t.Name)),
 			RetryHint: "run TRUNCATE " + t.String(),
 		})
 	}

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
 // Lookup is a vindex whose mapping is stored in a table. The executor reads and writes that table.
@@ -198,8 +200,9 @@ func (t *LookupTable) FromValue(v Value) (Value, error) {
 // parameters are the n values. If lock is true, the query applies ReadLock.
 func (t *LookupTable) SelectSQL(n int, lock bool) string {
 	var b strings.Builder
-	b.WriteString("select " + quote(t.FromColumns[0]) + ", " + quote(t.ToColumn) + " from " + t.quoted() + " where " +
-		quote(t.FromColumns[0]))
+	b.WriteString("select " + value.Ident(t.FromColumns[0]) + ", " + value.Ident(t.ToColumn) + " from " + t.quoted() +
+		" where " +
+		value.Ident(t.FromColumns[0]))
 	if n == 1 {
 		b.WriteString(" = ?")
 	} else {
@@ -221,11 +224,13 @@ func (t *LookupTable) InsertSQL(n int, ignore bool) string {
 	if ignore {
 		b.WriteString("ignore ")
 	}
-	b.WriteString("into " + t.quoted() + " (" + quoteAll(t.FromColumns, ", ") + ", " + quote(t.ToColumn) + ") values ")
+	b.WriteString("into " + t.quoted() + " (" + quoteAll(t.FromColumns, ", ") + ", " + value.Ident(t.ToColumn) +
+		") values ")
 	row := "(" + placeholders(len(t.FromColumns)+1) + ")"
 	b.WriteString(strings.TrimSuffix(strings.Repeat(row+", ", n), ", "))
 	if t.Autocommit && !t.Unique && !ignore {
-		b.WriteString(" on duplicate key update " + quote(t.ToColumn) + " = values(" + quote(t.ToColumn) + ")")
+		b.WriteString(" on duplicate key update " + value.Ident(t.ToColumn) + " = values(" + value.Ident(t.ToColumn) +
+			")")
 	}
 	return b.String()
 }
@@ -233,7 +238,7 @@ func (t *LookupTable) InsertSQL(n int, ignore bool) string {
 // DeleteSQL returns a statement that deletes one lookup row. The parameters are the from columns
 // followed by the to column. Do not use it for Autocommit tables.
 func (t *LookupTable) DeleteSQL() string {
-	return "delete from " + t.quoted() + t.whereFrom() + " and " + quote(t.ToColumn) + " = ?"
+	return "delete from " + t.quoted() + t.whereFrom() + " and " + value.Ident(t.ToColumn) + " = ?"
 }
 
 func (t *LookupTable) whereFrom() string {
@@ -242,9 +247,9 @@ func (t *LookupTable) whereFrom() string {
 
 func (t *LookupTable) quoted() string {
 	if t.Keyspace == "" {
-		return quote(t.Name)
+		return value.Ident(t.Name)
 	}
-	return quote(t.Keyspace) + "." + quote(t.Name)
+	return value.Ident(t.Keyspace) + "." + value.Ident(t.Name)
 }
 
 func (l ReadLock) clause() string {
@@ -258,12 +263,10 @@ func (l ReadLock) clause() string {
 	}
 }
 
-func quote(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
-
 func quoteAll(names []string, sep string) string {
 	quoted := make([]string, len(names))
 	for i, n := range names {
-		quoted[i] = quote(n)
+		quoted[i] = value.Ident(n)
 	}
 	return strings.Join(quoted, sep)
 }

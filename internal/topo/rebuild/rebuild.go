@@ -8,7 +8,6 @@ package rebuild
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"strings"
 	"sync"
@@ -131,11 +130,12 @@ func checkImport(src *sources, a *archive.Archive) error {
 	h := src.header
 	switch {
 	case !h.Suspended() && src.hasKeyspace():
-		return refuse("the topology is in use and has keyspaces; import only after etcd has lost its data")
+		return errcode.Refused("the topology is in use and has keyspaces; import only after etcd has lost its data")
 	case (h.Phase == lineage.Restored || len(src.copies) > 0 && h.Phase == lineage.Lost) && src.cluster() != a.Cluster:
-		return refuse("the archive is from another cluster; use this cluster's export, or \"pelorus topo resume\"")
+		return errcode.Refused(
+			"the archive is from another cluster; use this cluster's export, or \"pelorus topo resume\"")
 	case h.Phase == lineage.Restored && src.base().After(a.At):
-		return refuse("etcd holds newer records than the archive; see \"pelorus doctor\"")
+		return errcode.Refused("etcd holds newer records than the archive; see \"pelorus doctor\"")
 	}
 	return nil
 }
@@ -149,7 +149,7 @@ func (r *Rebuilder) Resume(ctx context.Context, force, dryRun bool) (*Plan, erro
 		case p == nil || err != nil:
 			return nil, err
 		case len(p.Unproven) > 0 && !force:
-			return nil, refuse("%s; start the missing tablets, or use --force to lose what only they know",
+			return nil, errcode.Refused("%s; start the missing tablets, or use --force to lose what only they know",
 				strings.Join(p.Unproven, "; "))
 		case dryRun:
 			return p, nil
@@ -174,14 +174,16 @@ func (r *Rebuilder) InitShard(
 		rec = decode[topov1.Shard](p, p.records[key])
 		switch {
 		case len(p.Unproven) > 0:
-			return nil, refuse("%s; start the missing tablets, or run \"pelorus topo resume --force\"",
+			return nil, errcode.Refused("%s; start the missing tablets, or run \"pelorus topo resume --force\"",
 				strings.Join(p.Unproven, "; "))
 		case rec.GetTerm() == 0:
-			return nil, refuse("etcd lost its data, and no tablet knows a primary of %s/%s; run \"pelorus topo "+
-				"resume\" first", keyspace, shard)
+			return nil,
+				errcode.Refused("etcd lost its data, and no tablet knows a primary of %s/%s; run \"pelorus topo "+
+					"resume\" first", keyspace, shard)
 		case primary != "" && primary != rec.GetPrimary():
-			return nil, refuse("%s is primary in term %d and has the latest writes; omit --primary, and reparent "+
-				"afterward", rec.GetPrimary(), rec.GetTerm())
+			return nil,
+				errcode.Refused("%s is primary in term %d and has the latest writes; omit --primary, and reparent "+
+					"afterward", rec.GetPrimary(), rec.GetTerm())
 		case dryRun:
 			return p, nil
 		}
@@ -295,8 +297,4 @@ func (r *Rebuilder) locked(ctx context.Context, f func(context.Context, topo.Cmp
 	ctx, cancel := lock.Context(ctx)
 	defer cancel()
 	return f(ctx, lock.Cmp())
-}
-
-func refuse(format string, args ...any) error {
-	return errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...))
 }

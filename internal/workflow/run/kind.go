@@ -98,6 +98,11 @@ type Step struct {
 // Permanent marks err as an error that retrying cannot fix.
 func Permanent(err error) error { return &permanentError{err} }
 
+// Refused returns the permanent error of a step that the cluster's state does not allow.
+func Refused(format string, args ...any) error {
+	return Permanent(errcode.Refused(format, args...))
+}
+
 type permanentError struct{ error }
 
 func (e *permanentError) Unwrap() error { return e.error }

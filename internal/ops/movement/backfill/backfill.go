@@ -141,10 +141,6 @@ type lookupSpec struct {
 	table *vschema.Table
 }
 
-func refused(format string, args ...any) error {
-	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
-}
-
 // resolveVindex finds the vindex in the vschema and checks that it can be backfilled.
 func (j *job) resolveVindex(ctx context.Context) (*lookupSpec, error) {
 	compiled, err := j.VSchema(ctx)
@@ -155,7 +151,7 @@ func (j *job) resolveVindex(ctx context.Context) (*lookupSpec, error) {
 	keyspace := compiled.Keyspace(j.spec.GetKeyspace())
 	if keyspace == nil || keyspace.Vindex(name) == nil {
 		return nil,
-			refused("keyspace %s has no usable vindex %s; see `pelorus vschema show %[1]s` and `pelorus doctor`",
+			run.Refused("keyspace %s has no usable vindex %s; see `pelorus vschema show %[1]s` and `pelorus doctor`",
 				j.spec.GetKeyspace(), name)
 	}
 	for _, t := range keyspace.Tables() {
@@ -166,20 +162,20 @@ func (j *job) resolveVindex(ctx context.Context) (*lookupSpec, error) {
 			lookup, ok := cv.Vindex.(vindex.Lookup)
 			switch {
 			case !ok:
-				return nil, refused("vindex %s is not a lookup vindex and needs no backfill", name)
+				return nil, run.Refused("vindex %s is not a lookup vindex and needs no backfill", name)
 			case !lookup.Table().WriteOnly:
 				return nil,
-					refused("vindex %s is already used for reads; to backfill it, set the parameter write_only so "+
+					run.Refused("vindex %s is already used for reads; to backfill it, set the parameter write_only so "+
 						"that gateways maintain it without relying on it", name)
 			case cv.Lookup == nil:
-				return nil, refused("lookup table %s of vindex %s is not in any vschema", lookup.Table().Name, name)
+				return nil, run.Refused("lookup table %s of vindex %s is not in any vschema", lookup.Table().Name, name)
 			case t.Primary() == nil:
-				return nil, refused("table %s has no primary vindex", t)
+				return nil, run.Refused("table %s has no primary vindex", t)
 			}
 			return &lookupSpec{owner: t, from: cv.Columns, lookupVindex: lookup, table: cv.Lookup}, nil
 		}
 	}
-	return nil, refused("no table owns vindex %s; set its `owner` and add it to that table's column_vindexes", name)
+	return nil, run.Refused("no table owns vindex %s; set its `owner` and add it to that table's column_vindexes", name)
 }
 
 // servingPrimaries returns the primaries of the serving shards of a keyspace.
@@ -258,7 +254,7 @@ func (j *job) setWriteOnly(enabled bool) func(context.Context, *run.Work) error 
 		}
 		v, ok := doc.Vindexes[j.spec.GetVindex()]
 		if !ok {
-			return refused("vindex %s was removed from the vschema", j.spec.GetVindex())
+			return run.Refused("vindex %s was removed from the vschema", j.spec.GetVindex())
 		}
 		if (v.Params[WriteOnly] == "true") == enabled {
 			return nil

@@ -113,7 +113,7 @@ func (j *job) fill(ctx context.Context, w *run.Work) error {
 	for {
 		err := j.fillAll(ctx, w)
 		if (applier.IsRejection(err) || errors.Is(err, tabledef.ErrNoTable)) && w.Attempt() >= maxRejections {
-			return refused("%v", err)
+			return run.Refused("%v", err)
 		}
 		if !errors.Is(err, errPrimaryChanged) {
 			return err
@@ -203,7 +203,7 @@ func (f *filler) run(ctx context.Context, p *movement.Primary) (err error) {
 	}
 	for !cp.Done {
 		if cp.Passes == maxPasses {
-			return refused("%d passes over table %s each found rows without lookup rows: either primary keys are "+
+			return run.Refused("%d passes over table %s each found rows without lookup rows: either primary keys are "+
 				"updated constantly, or a gateway that cannot reach etcd is writing without the vindex; stop those "+
 				"writes and restart the backfill", maxPasses, f.owner)
 		}
@@ -245,7 +245,7 @@ func (f *filler) open(ctx context.Context, p *movement.Primary) (err error) {
 	}
 	f.ownerTable = tables[0]
 	if !f.ownerTable.HasKey() {
-		return refused("cannot scan table %s: it needs a primary key", f.owner)
+		return run.Refused("cannot scan table %s: it needs a primary key", f.owner)
 	}
 	primaryVindex := f.owner.Primary()
 	if f.placement, err = f.ownerTable.Placement(primaryVindex.Vindex, primaryVindex.Columns); err != nil {
@@ -469,7 +469,7 @@ func tuples(list []entry) string {
 }
 
 func (f *filler) duplicateError(values string) error {
-	return refused("the lookup table of vindex %s already has another row for %s = %s: either two rows of %s have "+
+	return run.Refused("the lookup table of vindex %s already has another row for %s = %s: either two rows of %s have "+
 		"this value, or the lookup row is stale and the lookup table must be emptied before the backfill",
 		f.lookupVindex.Name(), strings.Join(f.from, ", "), values, f.owner)
 }

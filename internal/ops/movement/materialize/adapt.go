@@ -237,7 +237,7 @@ func (j *job) createEmptyResult(ctx context.Context, conn *client.Conn, database
 	staging, key := move.StagingTablePrefix+j.spec.GetInto(), d.Table.KeyColumns()
 	createSQL, err := j.view.createTableSQL(value.Ident(j.rebuiltResult()), value.Ident(staging), key)
 	if err != nil {
-		return refused("%v", err)
+		return run.Refused("%v", err)
 	}
 	if err := cmp.Or(applier.RemoveTables(ctx, conn, database, j.helperTables(), nil),
 		movement.ExecAll(ctx, conn, d.CreateSQL, createSQL)); err != nil {

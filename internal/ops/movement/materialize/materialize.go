@@ -78,10 +78,6 @@ type job struct {
 	view *view
 }
 
-func refused(format string, args ...any) error {
-	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
-}
-
 // Plan implements movement.TrafficSwitcher.
 func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	sources, err := j.Primaries(ctx, j.spec.GetSource(), j.spec.GetSourceShards(), true)
@@ -131,7 +127,7 @@ func (j *job) movedTable(
 		return nil, err
 	}
 	if !t.Copyable() {
-		return nil, refused("table %s: %v", t.Name, copier.ErrNoKey)
+		return nil, run.Refused("table %s: %v", t.Name, copier.ErrNoKey)
 	}
 	moved := &reshardv1.MovedTable{Name: &t.Name, Into: proto.String(move.StagingTablePrefix + j.spec.GetInto())}
 	if moved.OnSources, err = movement.Placement(t, j.spec.GetSource(), from); err == nil {
@@ -152,7 +148,7 @@ func (j *job) sourceTable(ctx context.Context, p *movement.Primary, database str
 	defer conn.Close()
 	list, err := tabledef.Load(ctx, conn, database, []string{j.view.table})
 	if errors.Is(err, tabledef.ErrNoTable) {
-		return nil, refused("%v", err)
+		return nil, run.Refused("%v", err)
 	}
 	if err != nil {
 		return nil, err
@@ -164,7 +160,7 @@ func (j *job) sourceTable(ctx context.Context, p *movement.Primary, database str
 		_, err = j.view.createTableSQL("t", "t", list[0].KeyColumns())
 	}
 	if err != nil {
-		return nil, refused("%v", err)
+		return nil, run.Refused("%v", err)
 	}
 	return list[0], nil
 }
@@ -285,7 +281,7 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 					return err
 				}
 				if slices.ContainsFunc(existing, func(t *move.Table) bool { return t.Name == j.spec.GetInto() }) {
-					return refused("%s already has a table %s; choose another name", p.Path(), j.spec.GetInto())
+					return run.Refused("%s already has a table %s; choose another name", p.Path(), j.spec.GetInto())
 				}
 				if err := errors.Join(w.Set(factResultCreated+p.Shard.GetName(), workflow.Text("made")),
 					w.Save(ctx)); err != nil {
@@ -294,7 +290,7 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 			}
 			createSQL, err := j.view.createTableSQL(result, value.Ident(database)+"."+value.Ident(name), t.KeyColumns())
 			if err != nil {
-				return refused("%v", err)
+				return run.Refused("%v", err)
 			}
 			// Recreate anything left by an earlier attempt. No rows have been copied yet.
 			statements := []string{"DROP TABLE IF EXISTS " + result, createSQL}

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // Job implements movement.AdaptingKind.
@@ -53,7 +54,7 @@ func (j *job) Admit(
 ) error {
 	source, list := m.GetSources()[0], []*reshardv1.MovedTable{t}
 	if joins && len(m.GetTables()) > MaxTables {
-		return refused("a workflow can move at most %d tables", MaxTables)
+		return run.Refused("a workflow can move at most %d tables", MaxTables)
 	}
 	if joins {
 		if err := j.checkRoutingRules(ctx, &reshardv1.Movement{Tables: list}); err != nil {

@@ -55,7 +55,7 @@ func (j *job) rules(ctx context.Context) (*vschema.Rules, int64, error) {
 	}
 	rules, err := vschema.ParseRules(rec.GetJson())
 	if err != nil {
-		return nil, 0, refused("cannot parse the routing rules: %v", err)
+		return nil, 0, run.Refused("cannot parse the routing rules: %v", err)
 	}
 	return rules, rev, nil
 }
@@ -241,7 +241,7 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 					len(others) == 0 {
 					return err
 				}
-				return refused("%s has new tables that have not joined %s: %s; retry when they have, or drop them",
+				return run.Refused("%s has new tables that have not joined %s: %s; retry when they have, or drop them",
 					p.Path(), j.ID, strings.Join(movement.DescribeObstacles(m, others), ", "))
 			})
 		if err != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // drain runs an action that needs exclusive locks on tables of one server. It kills the connections
@@ -75,6 +76,7 @@ func (d *drain) explain(err error) error {
 		return err
 	}
 	tables, cause := holders.Describe(d.sessions, d.blocked)
-	return refused("cannot lock table %s on %s: %s; end the transaction or KILL its connection on that server, then "+
-		"switch traffic again", tables, d.primary.Tablet.GetAlias(), cause)
+	return run.Refused(
+		"cannot lock table %s on %s: %s; end the transaction or KILL its connection on that server, then "+
+			"switch traffic again", tables, d.primary.Tablet.GetAlias(), cause)
 }

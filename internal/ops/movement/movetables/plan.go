@@ -20,10 +20,6 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-func refused(format string, args ...any) error {
-	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
-}
-
 // Plan implements movement.TrafficSwitcher. Its errors are permanent, except those caused by an
 // unreachable component.
 func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
@@ -66,7 +62,8 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	}
 	switch n := len(m.GetTables()); {
 	case n == 0:
-		return nil, cmp.Or(movement.Report(found...), refused("keyspace %s has no tables to move", j.spec.GetSource()))
+		return nil,
+			cmp.Or(movement.Report(found...), run.Refused("keyspace %s has no tables to move", j.spec.GetSource()))
 	case n > MaxTables:
 		found = append(found, movement.Obstacle("workflow "+j.ID, fmt.Sprintf("it cannot switch %d tables at once", n),
 			fmt.Sprintf("list at most %d with --tables and move the others afterward", MaxTables)))

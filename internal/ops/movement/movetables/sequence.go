@@ -61,7 +61,7 @@ func (j *job) advanceSequences(ctx context.Context, w *run.Work, m *reshardv1.Mo
 			}
 			_, rows, err := conn.QueryAll(ctx, "SELECT next_id FROM "+table+" WHERE id = 0")
 			if err == nil && len(rows) != 1 {
-				err = refused("no row with id 0; run INSERT INTO %s (id, next_id, cache) VALUES (0, 1, 1000)",
+				err = run.Refused("no row with id 0; run INSERT INTO %s (id, next_id, cache) VALUES (0, 1, 1000)",
 					c.autoInc.Sequence)
 			}
 			return err

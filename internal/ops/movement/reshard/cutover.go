@@ -8,21 +8,20 @@ import (
 	"strings"
 	"time"
 
+	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 // factTerm and factIdle, followed by a shard name, hold the primary term in which the shard was
@@ -80,9 +79,8 @@ func (j *job) checkNoNewTables(ctx context.Context, w *run.Work, m *reshardv1.Mo
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
 			others, err := movement.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
 			if err == nil && len(others) > 0 {
-				err = run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-					"%s has new tables that have not joined %s: %s; retry when they have, or drop them",
-					p.Path(), j.ID, strings.Join(movement.DescribeObstacles(m, others), ", "))))
+				err = run.Refused("%s has new tables that have not joined %s: %s; retry when they have, or drop them",
+					p.Path(), j.ID, strings.Join(movement.DescribeObstacles(m, others), ", "))
 			}
 			return err
 		})
@@ -113,10 +111,9 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 				return errors.New("the agent did not report a final position")
 			}
 			if n := resp.Msg.GetPreparedXa(); n > 0 {
-				return run.Permanent(errcode.New(errcode.RefusedByState,
-					fmt.Sprintf(
-						"the shard has %d prepared XA transactions; commit them or roll them back (see XA RECOVER)",
-						n)))
+				return run.Refused(
+					"the shard has %d prepared XA transactions; commit them or roll them back (see XA RECOVER)",
+					n)
 			}
 			idle, err := proto.Marshal(&topov1.Switchover{Term: p.Shard.Term, Idle: resp.Msg.GetIdleSessions()})
 			if err != nil {

@@ -9,11 +9,12 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // Keys of the workflow facts that a verification records.
@@ -46,7 +47,9 @@ type finding struct{ table, row, tablet string }
 
 const separator = "\t"
 
-func (f finding) String() string { return f.table + separator + truncate(f.row) + separator + f.tablet }
+func (f finding) String() string {
+	return f.table + separator + prose.Clip(f.row, 200) + separator + f.tablet
+}
 
 // factStore is the part of run.Work that a checkpoint needs.
 type factStore interface {
@@ -183,17 +186,9 @@ func (c *checkpoint) record(ctx context.Context, after move.Key, rows, unverifie
 func (c *checkpoint) skip(scope string, cause error) {
 	c.skips++
 	line := fmt.Sprintf("%s: %v", scope, cause)
-	if len(c.skipped) < maxListedFindings && !slices.Contains(c.skipped, truncate(line)) {
-		c.skipped = append(c.skipped, truncate(line))
+	if len(c.skipped) < maxListedFindings && !slices.Contains(c.skipped, prose.Clip(line, 200)) {
+		c.skipped = append(c.skipped, prose.Clip(line, 200))
 	}
-}
-
-func truncate(s string) string {
-	const maxLen = 200
-	if len(s) > maxLen {
-		s = strings.ToValidUTF8(s[:maxLen], "") + "..."
-	}
-	return s
 }
 
 func (c *checkpoint) setFacts() error {
