@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 
@@ -12,6 +13,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 )
 
@@ -22,12 +24,44 @@ const maxSchemaTables = 5000
 // of them if only is empty. It fails if there are more than 5,000.
 func describeSchema(ctx context.Context, c *dba.Conn, database string, only []string) ([]*tabletv1.TableSchema, error) {
 	tables, err := listTables(ctx, c, database, only)
+	if err != nil || len(tables) == 0 {
+		return nil, err
+	}
+	fl, _, err := flavor.Detect(c.Version())
+	if err != nil {
+		return nil, err
+	}
+	reader := infoschema.Reader{DBName: database, Query: func(sql string, row func([]string)) error {
+		r, err := c.Query(ctx, sql, math.MaxInt32) // maxSchemaTables bounds the result
+		if err != nil {
+			return err
+		}
+		for i, values := range r.Rows {
+			fields := make([]string, len(values))
+			for k := range fields {
+				fields[k] = r.Text(i, k)
+			}
+			row(fields)
+		}
+		return nil
+	}}
+	if len(only) == 0 {
+		only = nil
+	}
+	definitions, err := reader.Definitions(fl.IsMariaDB(), only)
 	if err != nil {
 		return nil, err
 	}
 	for _, t := range tables {
-		if err := describeTable(ctx, c, database, t); err != nil {
-			return nil, err
+		name := value.Ident(database) + "." + value.Ident(t.GetName())
+		r, err := c.Query(ctx, "SHOW CREATE TABLE "+name, 1)
+		if err != nil {
+			return nil, fmt.Errorf("describe %s: %w", name, err)
+		}
+		// MariaDB prints the bytes of a binary default as they are.
+		t.CreateStatement = proto.String(strings.ToValidUTF8(r.Text(0, 1), "?"))
+		if definition := definitions[t.GetName()]; definition != nil { // it may have been replaced meanwhile
+			describeColumns(t, definition)
 		}
 	}
 	return tables, nil
@@ -83,38 +117,24 @@ func parseOptionalUint(s *string) *uint64 {
 	return &n
 }
 
-func describeTable(ctx context.Context, c *dba.Conn, database string, t *tabletv1.TableSchema) error {
-	name := value.Ident(database) + "." + value.Ident(t.GetName())
-	r, err := c.Query(ctx, "SHOW CREATE TABLE "+name, 1)
-	if err != nil {
-		return fmt.Errorf("describe %s: %w", name, err)
+// describeColumns adds the columns and the primary key to t.
+func describeColumns(t *tabletv1.TableSchema, definition *catalog.Table) {
+	for _, c := range definition.Columns {
+		column := &tabletv1.ColumnSchema{
+			Name: &c.Name, ColumnType: &c.SQL, Nullable: &c.Nullable, AutoIncrement: &c.AutoIncrement,
+		}
+		if c.Collation != "" {
+			column.Charset = &c.Charset
+			column.Collation = &c.Collation
+		}
+		if c.Generated != "" {
+			column.GenerationExpression = &c.Generated
+		}
+		t.Columns = append(t.Columns, column)
 	}
-	// MariaDB prints the bytes of a binary default as they are.
-	t.CreateStatement = proto.String(strings.ToValidUTF8(r.Text(0, 1), "?"))
-	where := " WHERE table_schema = " + value.String(database) + " AND table_name = " + value.String(t.GetName())
-	r, err = c.Query(ctx,
-		"SELECT column_name, column_type, character_set_name, collation_name, is_nullable, extra, "+
-			"generation_expression, column_key"+
-			" FROM information_schema.columns"+where+" ORDER BY ordinal_position", dba.MaxRows)
-	if err != nil {
-		return fmt.Errorf("describe the columns of %s: %w", name, err)
+	if key := definition.PrimaryKey(); key != nil {
+		for _, part := range key.Parts {
+			t.PrimaryKey = append(t.PrimaryKey, part.Column)
+		}
 	}
-	for i, row := range r.Rows {
-		t.Columns = append(t.Columns, &tabletv1.ColumnSchema{
-			Name: proto.String(r.Text(i, 0)), ColumnType: proto.String(r.Text(i, 1)), Charset: row[2],
-			Collation:            row[3],
-			Nullable:             proto.Bool(r.Text(i, 4) == "YES"),
-			AutoIncrement:        proto.Bool(strings.Contains(strings.ToLower(r.Text(i, 5)), "auto_increment")),
-			GenerationExpression: row[6],
-		})
-	}
-	r, err = c.Query(ctx, "SELECT column_name FROM information_schema.key_column_usage"+where+
-		" AND constraint_name = 'PRIMARY' ORDER BY ordinal_position", dba.MaxRows)
-	if err != nil {
-		return fmt.Errorf("describe the primary key of %s: %w", name, err)
-	}
-	for i := range r.Rows {
-		t.PrimaryKey = append(t.PrimaryKey, r.Text(i, 0))
-	}
-	return nil
 }

@@ -8,7 +8,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -25,7 +25,7 @@ func (s ReshardService) preflight(ctx context.Context, request run.Request, dry 
 		defer cancel()
 	}
 	steps, err := s.Workflows.DryRun(ctx, request)
-	if refusal, ok := errors.AsType[*movement.PreflightError](err); ok {
+	if refusal, ok := errors.AsType[*preflight.ReportError](err); ok {
 		out := connect.NewError(connect.CodeFailedPrecondition, err)
 		if detail, err := connect.NewErrorDetail(refusal.Report); err == nil {
 			out.AddDetail(detail)

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -229,7 +230,7 @@ func (a TableAdapter) admit(
 			return err
 		}
 	}
-	if err := TableObstacles(ctx, s.Sources[0], from.GetDatabase(), []string{name}); err != nil {
+	if err := preflight.CheckTables(ctx, s.Sources[0], from.GetDatabase(), []string{name}); err != nil {
 		return err
 	}
 	if err := a.Rules.Admit(ctx, future, s.Sources[0], c.spec, joins); err != nil {

@@ -17,6 +17,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -257,7 +259,7 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 					return fmt.Errorf("create table %s: %w", name, err)
 				}
 				// The server chooses which keys to hash, and it may be older than the source.
-				if err := checkHashedKeys(ctx, conn, m.GetTargets()[at].GetDatabase(), []string{name}); err != nil {
+				if err := preflight.CheckTarget(ctx, conn, m.GetTargets()[at].GetDatabase(), []string{name}); err != nil {
 					return err
 				}
 			}
@@ -374,7 +376,7 @@ func TableExistsError(p *Primary, name string) error {
 // checkReusableTable rejects an existing target table that differs from the source's or is not
 // empty.
 func checkReusableTable(ctx context.Context, conn *client.Conn, where string, onTarget, want *move.Table) error {
-	if err := TableObstacles(ctx, conn, onTarget.Database, []string{onTarget.Name}); err != nil {
+	if err := preflight.CheckTables(ctx, conn, onTarget.Database, []string{onTarget.Name}); err != nil {
 		return fmt.Errorf("%s already has table %s: %w", where, want.Name, err)
 	}
 	if !onTarget.SameSchema(want) {
@@ -510,6 +512,22 @@ func (j *Job) PagedAdminQuery(ctx context.Context, p *Primary) func(query string
 			}
 		}
 	}
+}
+
+// AdminSchema returns a reader of a database's schema that uses AdminQuery. Unlike the stream
+// account, it sees other databases and the bodies of stored code.
+func (j *Job) AdminSchema(ctx context.Context, p *Primary, database string) infoschema.Reader {
+	return infoschema.Reader{DBName: database, Query: func(sql string, row func([]string)) error {
+		query := j.PagedAdminQuery(ctx, p)
+		if !strings.HasPrefix(sql, "SELECT") { // SHOW and CALL have no LIMIT
+			query = func(sql string) ([][]string, error) { return j.AdminQuery(ctx, p, sql) }
+		}
+		rows, err := query(sql)
+		for _, fields := range rows {
+			row(fields)
+		}
+		return err
+	}}
 }
 
 // stop marks the movement as stopped and then fences its streams on the targets, which stops agents

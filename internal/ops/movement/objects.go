@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
@@ -69,16 +70,16 @@ func (j *Job) objectScope(m *reshardv1.Movement) stored.Scope {
 // checkObjects returns the obstacles of a plan, including those on the other shards. It adds the
 // objects to m.
 func (j *Job) checkObjects(ctx context.Context, m *reshardv1.Movement, plan *objectPlan) error {
-	errs := []error{obstacleErrors(plan.Obstacles)}
+	errs := []error{preflight.Join(plan.Obstacles)}
 	if len(plan.Objects) > maxObjects {
-		errs = append(errs, Obstacle("workflow "+j.ID,
+		errs = append(errs, preflight.Obstacle("workflow "+j.ID,
 			fmt.Sprintf("it would move %d views, routines, triggers and events, and the limit is %d",
 				len(plan.Objects), maxObjects), "move fewer tables at once"))
 	}
 	if slices.ContainsFunc(plan.Objects, func(o *stored.Object) bool {
 		return slices.Contains(plan.source.GetProtectedDefiners(), o.GetDefiner())
 	}) {
-		errs = append(errs, Obstacle("the agent's account",
+		errs = append(errs, preflight.Obstacle("the agent's account",
 			"it cannot drop or restore the objects of definers that have SYSTEM_USER, such as root",
 			"run GRANT SYSTEM_USER ON *.* TO the dba account of the credentials file on the source server"))
 	}
@@ -110,7 +111,7 @@ func checkSameObjects(a, b []*stored.Object, first, second *reshardv1.MovementEn
 	for _, o := range slices.Concat(a, b) {
 		x, y := inA[stored.IDOf(o)], inB[stored.IDOf(o)]
 		if x == nil || y == nil || o.GetKind() != stored.Event && !stored.SameCode(x, y) {
-			errs = append(errs, Obstacle(stored.Describe(o),
+			errs = append(errs, preflight.Obstacle(stored.Describe(o),
 				"it differs between shards "+first.GetShard()+" and "+second.GetShard(),
 				"create it in the same way on all shards"))
 		}
@@ -133,7 +134,7 @@ func checkNamesFree(
 		if id := stored.IDOf(o); creating && o.GetKind() == stored.Trigger && known[id] == nil &&
 			planned[id] == nil && slices.Contains(TableNames(m), o.GetTable()) {
 			errs = append(errs,
-				Obstacle(stored.Describe(o), "only shard "+e.GetShard()+" has it, and streams would fire it",
+				preflight.Obstacle(stored.Describe(o), "only shard "+e.GetShard()+" has it, and streams would fire it",
 					"drop it there"))
 		}
 	}
@@ -148,7 +149,7 @@ func checkNamesFree(
 			existing[id] = true
 		default:
 			errs = append(errs,
-				Obstacle(stored.Describe(o), "keyspace "+e.GetKeyspace()+" has another one with that name",
+				preflight.Obstacle(stored.Describe(o), "keyspace "+e.GetKeyspace()+" has another one with that name",
 					"drop or rename one of the two"))
 		}
 	}
@@ -287,7 +288,7 @@ func (j *Job) copyObjects(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	before := proto.CloneOf(m)
-	if err := Report(j.checkObjects(ctx, m, plan)); err != nil || w.Dry() {
+	if err := preflight.Report(j.checkObjects(ctx, m, plan)); err != nil || w.Dry() {
 		return err
 	}
 	if !proto.Equal(m, before) {

@@ -17,6 +17,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -137,7 +139,7 @@ func checkDiskSpace(used uint64, factor float64, free []*uint64) error {
 	if sum >= needed {
 		return nil
 	}
-	return Obstacle("the target shards", fmt.Sprintf("not enough disk space: the rows use %s on the source shards, so "+
+	return preflight.Obstacle("the target shards", fmt.Sprintf("not enough disk space: the rows use %s on the source shards, so "+
 		"the target shards need %s, but they have %s free", humanize.IBytes(used), humanize.IBytes(needed),
 		humanize.IBytes(sum)), "free or add disk space")
 }
@@ -155,41 +157,19 @@ func (d Deps) VSchemaDocument(ctx context.Context, keyspace string) (*vschema.Do
 	return doc, nil
 }
 
-// AutoIncrementColumns returns the AUTO_INCREMENT columns of a database, by table name.
-func AutoIncrementColumns(ctx context.Context, conn *client.Conn, database string) (map[string]string, error) {
-	_, rows, err := conn.QueryAll(ctx,
-		"SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = "+value.String(database)+
-			" AND extra LIKE '%auto_increment%'")
-	out := map[string]string{}
-	for _, r := range rows {
-		out[r[0].String()] = r[1].String()
-	}
-	return out, err
-}
-
-// CheckLocalCounter rejects a table whose rows could not be merged if each shard numbers its own.
-// column is the table's AUTO_INCREMENT column. The rows stay distinct if each unique key with that
-// column also has all sharding columns.
-func CheckLocalCounter(
-	ctx context.Context, conn *client.Conn, database, table, column string, sharding []string,
-) error {
-	_, rows, err := conn.QueryAll(ctx, "SELECT index_name, LOWER(column_name) FROM information_schema.statistics "+
-		"WHERE table_schema = "+value.String(database)+" AND table_name = "+value.String(table)+
-		" AND non_unique = 0 AND sub_part IS NULL ORDER BY 1")
-	keys := map[string][]string{}
-	for _, r := range rows {
-		keys[r[0].String()] = append(keys[r[0].String()], r[1].String())
-	}
-	for _, name := range sortedNames(keys) {
-		lacks := func(c string) bool { return !slices.Contains(keys[name], strings.ToLower(c)) }
-		if !lacks(column) && (len(sharding) == 0 || slices.ContainsFunc(sharding, lacks)) {
-			return Obstacle("column "+column+" of table "+table,
-				"it is AUTO_INCREMENT, and each shard would generate values independently",
-				"add "+cmp.Or(strings.Join(sharding, " and "), "the sharding column")+" to key "+name+
-					", or remove auto_increment from shard_local in the vschema")
+// AutoIncrementTables returns the definitions of those tables that have an AUTO_INCREMENT column,
+// by name.
+func AutoIncrementTables(
+	ctx context.Context, conn *client.Conn, database string, tables []*reshardv1.MovedTable,
+) (map[string]*catalog.Table, error) {
+	definitions, err := tabledef.Definitions(ctx, conn, database, TableNames(&reshardv1.Movement{Tables: tables}))
+	out := map[string]*catalog.Table{}
+	for _, t := range definitions {
+		if t.AutoIncrement() != nil {
+			out[t.Name] = t
 		}
 	}
-	return err
+	return out, err
 }
 
 // Placement returns the vindex and columns that shard a table in a keyspace, or an error if the
@@ -204,7 +184,7 @@ func PlacementAs(
 	t *move.Table, as string, from func(column string) string, keyspace string, doc *vschema.Document,
 ) (*reshardv1.Placement, error) {
 	refuse := func(problem, fix string) (*reshardv1.Placement, error) {
-		return nil, Obstacle("table "+as, problem, fix)
+		return nil, preflight.Obstacle("table "+as, problem, fix)
 	}
 	if !t.Streamable() {
 		return refuse("its key has a generated column, so it cannot be copied online",

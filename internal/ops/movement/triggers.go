@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
@@ -74,7 +75,7 @@ func (j *Job) installTriggers(ctx context.Context, w *run.Work, m *reshardv1.Mov
 	}
 	m = proto.CloneOf(m)
 	if !unchanged {
-		if err := Report(j.checkObjects(ctx, m, plan)); err != nil {
+		if err := preflight.Report(j.checkObjects(ctx, m, plan)); err != nil {
 			return err
 		}
 	}

@@ -12,7 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -25,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -123,7 +123,7 @@ func (j *job) movedTable(
 	if err != nil {
 		return nil, err
 	}
-	if err := j.checkKeysUnique(ctx, source, m, t, from); err != nil {
+	if err := checkKeysUnique(m, t, from); err != nil {
 		return nil, err
 	}
 	if !t.Copyable() {
@@ -153,7 +153,7 @@ func (j *job) sourceTable(ctx context.Context, p *movement.Primary, database str
 	if err != nil {
 		return nil, err
 	}
-	if err := movement.Report(movement.CheckWithoutParents(ctx, conn, database, j.view.table)); err != nil {
+	if err := preflight.Report(preflight.CheckWithoutParents(ctx, conn, database, j.view.table)); err != nil {
 		return nil, err
 	}
 	if err = j.view.check(list[0]); err == nil {
@@ -167,24 +167,17 @@ func (j *job) sourceTable(ctx context.Context, p *movement.Primary, database str
 
 // checkKeysUnique rejects a table for which several source shards can generate the same key. The
 // staging table could hold only one of those rows.
-func (j *job) checkKeysUnique(
-	ctx context.Context, p *movement.Primary, m *reshardv1.Movement, t *move.Table, doc *vschema.Document,
-) error {
-	database := m.GetSources()[0].GetDatabase()
-	if len(m.GetSources()) < 2 || doc.Tables[t.Name].AutoIncrement != nil ||
-		doc.Tables[t.Name].Type == vschema.TypeReference || !doc.IsShardLocal(t.Name, vschema.AutoIncrement) {
+func checkKeysUnique(m *reshardv1.Movement, t *move.Table, doc *vschema.Document) error {
+	known := doc.Tables[t.Name]
+	severalShards := len(m.GetSources()) > 1 && known.Type != vschema.TypeReference
+	localCounter := known.AutoIncrement == nil && doc.IsShardLocal(t.Name, vschema.AutoIncrement)
+	if !severalShards || !localCounter {
 		return nil
 	}
-	conn, err := movement.Dial(ctx, p.Tablet, j.Login)
-	if err != nil {
-		return err
+	if key := t.KeyColumns(); len(key) == 1 && t.Definition.Column(key[0]).AutoIncrement {
+		return preflight.CheckLocalCounter(t.Definition, nil)
 	}
-	defer conn.Close()
-	columns, err := movement.AutoIncrementColumns(ctx, conn, database)
-	if key := t.KeyColumns(); len(key) == 1 && strings.EqualFold(key[0], columns[t.Name]) {
-		return movement.CheckLocalCounter(ctx, conn, database, t.Name, key[0], nil)
-	}
-	return err
+	return nil
 }
 
 // extraCleanupTables returns the tables that a cancel drops on a target, in addition to those that

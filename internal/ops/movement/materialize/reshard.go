@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -41,7 +42,7 @@ func CheckReshard(ctx context.Context, d movement.Deps, keyspace string) error {
 			return err
 		}
 		if _, err := j.movedTable(ctx, source, m); run.IsPermanent(err) {
-			return movement.Obstacle("materialization "+j.ID, "it could not follow the reshard: "+movement.Cause(err),
+			return preflight.Obstacle("materialization "+j.ID, "it could not follow the reshard: "+movement.Cause(err),
 				"cancel it, or change the vschema")
 		} else if err != nil {
 			return fmt.Errorf("check materialization %s: %w", j.ID, err)

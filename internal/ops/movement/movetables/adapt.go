@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -79,8 +80,7 @@ func (j *job) Admit(
 	if err := j.checkAutoIncrement(ctx, conn, source.GetDatabase(), list, from, to); err != nil {
 		return err
 	}
-	return movement.CheckForeignKeys(movement.ForeignKeysOf(t.GetName(), j.PagedAdminQuery(ctx, p)), source.GetDatabase(),
-		m.GetTables(), to)
+	return preflight.CheckForeignKeysOf(t.GetName(), j.AdminSchema(ctx, p, source.GetDatabase()), m.GetTables(), to)
 }
 
 // RouteToSources implements movement.TableRules.

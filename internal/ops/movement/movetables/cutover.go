@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -248,7 +249,7 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 			return err
 		}
 	}
-	if err := movement.Report(j.checkLookupVindexes(ctx, m), j.recheckSchema(ctx, m)); err != nil {
+	if err := preflight.Report(j.checkLookupVindexes(ctx, m), j.recheckSchema(ctx, m)); err != nil {
 		return err
 	}
 	return j.advanceSequences(ctx, w, m, false)
@@ -269,12 +270,12 @@ func (j *job) recheckSchema(ctx context.Context, m *reshardv1.Movement) error {
 	source, target := m.GetSources()[0], m.GetTargets()[0]
 	return errors.Join(j.OnPrimary(ctx, source, func(p *movement.Primary, conn *client.Conn) error {
 		if !j.isForward(m) {
-			return movement.CheckForeignKeys(j.PagedAdminQuery(ctx, p), source.GetDatabase(), m.GetTables(), nil)
+			return preflight.CheckForeignKeys(j.AdminSchema(ctx, p, source.GetDatabase()), m.GetTables(), nil)
 		}
 		return errors.Join(j.checkAutoIncrement(ctx, conn, source.GetDatabase(), m.GetTables(), from, to),
-			movement.CheckForeignKeys(j.PagedAdminQuery(ctx, p), source.GetDatabase(), m.GetTables(), to))
+			preflight.CheckForeignKeys(j.AdminSchema(ctx, p, source.GetDatabase()), m.GetTables(), to))
 	}), j.OnPrimary(ctx, target, func(p *movement.Primary, _ *client.Conn) error {
-		return movement.CheckForeignKeys(j.PagedAdminQuery(ctx, p), target.GetDatabase(), m.GetTables(), nil)
+		return preflight.CheckForeignKeys(j.AdminSchema(ctx, p, target.GetDatabase()), m.GetTables(), nil)
 	}))
 }
 

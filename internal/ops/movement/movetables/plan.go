@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -63,14 +64,14 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	switch n := len(m.GetTables()); {
 	case n == 0:
 		return nil,
-			cmp.Or(movement.Report(found...), run.Refused("keyspace %s has no tables to move", j.spec.GetSource()))
+			cmp.Or(preflight.Report(found...), run.Refused("keyspace %s has no tables to move", j.spec.GetSource()))
 	case n > MaxTables:
-		found = append(found, movement.Obstacle("workflow "+j.ID, fmt.Sprintf("it cannot switch %d tables at once", n),
+		found = append(found, preflight.Obstacle("workflow "+j.ID, fmt.Sprintf("it cannot switch %d tables at once", n),
 			fmt.Sprintf("list at most %d with --tables and move the others afterward", MaxTables)))
 	}
 	found = append(found, j.PlanSchema(ctx, m), j.checkRoutingRules(ctx, m), j.checkLookupVindexes(ctx, m),
 		j.checkTargetTablesAbsent(ctx, targets, m))
-	return m, movement.Report(found...)
+	return m, preflight.Report(found...)
 }
 
 // checkTargetTablesAbsent rejects targets that already have tables with these names, because the
@@ -88,7 +89,7 @@ func (j *job) checkTargetTablesAbsent(ctx context.Context, targets []*movement.P
 		}
 		for _, t := range existing {
 			if slices.Contains(movement.TableNames(m), t.Name) {
-				errs = append(errs, movement.Obstacle("table "+t.Name,
+				errs = append(errs, preflight.Obstacle("table "+t.Name,
 					"keyspace "+j.spec.GetTarget()+" already has a table "+t.Name, "drop it or rename one of the two"))
 			}
 		}
@@ -117,7 +118,7 @@ func (j *job) checkLookupVindexes(ctx context.Context, m *reshardv1.Movement) er
 		for _, cv := range t.ColumnVindexes {
 			if lookup, ok := cv.Vindex.(vindex.Lookup); ok && cv.Owned && !lookup.Table().WriteOnly {
 				errs = append(errs,
-					movement.Obstacle(fmt.Sprintf("lookup vindex %s of table %s.%s", cv.Name, keyspace, name),
+					preflight.Obstacle(fmt.Sprintf("lookup vindex %s of table %s.%s", cv.Name, keyspace, name),
 						"it has no entries for the moved rows",
 						fmt.Sprintf("empty its table %s, set the parameter write_only, and run "+
 							"`pelorus backfill %s.%s` "+
@@ -137,7 +138,7 @@ func (j *job) checkRoutingRules(ctx context.Context, m *reshardv1.Movement) erro
 	var errs []error
 	for _, name := range movement.TableNames(m) {
 		if rule := conflictingRule(rules, j.spec.GetSource(), j.spec.GetTarget(), name); rule != "" {
-			errs = append(errs, movement.Obstacle("the routing rule from "+rule, "it conflicts with moving table "+name,
+			errs = append(errs, preflight.Obstacle("the routing rule from "+rule, "it conflicts with moving table "+name,
 				"remove it with `pelorus routing-rules apply`"))
 		}
 	}
@@ -173,7 +174,7 @@ func (j *job) tables(
 		if sequence(t) {
 			if len(j.spec.GetTables()) > 0 {
 				errs = append(errs,
-					movement.Obstacle("table "+t.Name, "it is a sequence and cannot be moved", "omit it"))
+					preflight.Obstacle("table "+t.Name, "it is a sequence and cannot be moved", "omit it"))
 			}
 			continue
 		}
@@ -188,10 +189,10 @@ func (j *job) tables(
 	}
 	// PlanSchema checks the objects of the database itself.
 	inDatabase := func(object []string) bool { return object[1] == database }
-	return out, errors.Join(append(errs, movement.TableObstacles(ctx, conn, database, names),
+	return out, errors.Join(append(errs, preflight.CheckTables(ctx, conn, database, names),
 		j.checkDependents(ctx, p, database, names, inDatabase),
 		j.checkAutoIncrement(ctx, conn, database, out, from, to),
-		movement.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, to))...)
+		preflight.CheckForeignKeys(j.AdminSchema(ctx, p, database), out, to))...)
 }
 
 // checkVSchemaReferences rejects tables that gateways access in a fixed keyspace: lookup tables and
@@ -205,13 +206,13 @@ func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) er
 	for _, k := range compiled.Keyspaces() {
 		for _, t := range k.Tables() {
 			if moved(t.Source) {
-				errs = append(errs, movement.Obstacle("table "+t.Source.String(),
+				errs = append(errs, preflight.Obstacle("table "+t.Source.String(),
 					"it is the source of reference table "+t.String(),
 					"first remove its `source` from the vschema of "+k.Name))
 			}
 			for _, cv := range t.ColumnVindexes {
 				if moved(cv.Lookup) {
-					errs = append(errs, movement.Obstacle("table "+cv.Lookup.String(),
+					errs = append(errs, preflight.Obstacle("table "+cv.Lookup.String(),
 						"it backs the lookup vindex "+cv.Name+" of "+t.String()+" and cannot be moved", "omit it"))
 				}
 			}
@@ -240,7 +241,7 @@ func (j *job) checkDependents(
 	var errs []error
 	for _, r := range rows {
 		if table := dependsOn(r, database, names); table != "" && !skip(r) {
-			errs = append(errs, movement.Obstacle(fmt.Sprintf("%s %s.%s of %s", r[0], r[1], r[2], p.Path()),
+			errs = append(errs, preflight.Obstacle(fmt.Sprintf("%s %s.%s of %s", r[0], r[1], r[2], p.Path()),
 				"it uses table "+table+" and would break", "drop it and recreate it in the table's new keyspace"))
 		}
 	}
@@ -264,9 +265,9 @@ func (j *job) checkNewDependents(ctx context.Context, w *run.Work) error {
 			if err != nil {
 				return err
 			}
-			return movement.Report(j.checkDependents(ctx, p, database, movement.TableNames(m), func(o []string) bool {
+			return preflight.Report(j.checkDependents(ctx, p, database, movement.TableNames(m), func(o []string) bool {
 				return o[1] == database && !slices.Contains(others, o[0]+" "+o[2])
-			}), movement.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, m.GetTables(), nil))
+			}), preflight.CheckForeignKeys(j.AdminSchema(ctx, p, database), m.GetTables(), nil))
 		})
 }
 
@@ -289,20 +290,23 @@ func dependsOn(object []string, database string, names []string) string {
 func (j *job) checkAutoIncrement(
 	ctx context.Context, conn *client.Conn, database string, list []*reshardv1.MovedTable, from, to *vschema.Document,
 ) error {
-	autoIncColumns, err := movement.AutoIncrementColumns(ctx, conn, database)
+	definitions, err := movement.AutoIncrementTables(ctx, conn, database, list)
 	if err != nil {
 		return err
 	}
 	var errs []error
 	for _, t := range list {
 		name := t.GetName()
-		errs = append(errs, checkTableAutoIncrement(name, autoIncColumns[name], from.Tables[name], to.Tables[name],
+		column := ""
+		if c := definitions[name].AutoIncrement(); c != nil {
+			column = c.Name
+		}
+		errs = append(errs, checkTableAutoIncrement(name, column, from.Tables[name], to.Tables[name],
 			func() error {
 				if len(j.spec.GetTargetShards()) == 1 || !to.IsShardLocal(name, vschema.AutoIncrement) {
 					return nil
 				}
-				return movement.CheckLocalCounter(ctx, conn, database, name, autoIncColumns[name],
-					t.GetOnTargets().GetColumns())
+				return preflight.CheckLocalCounter(definitions[name], t.GetOnTargets().GetColumns())
 			}))
 	}
 	return errors.Join(errs...)
@@ -316,7 +320,7 @@ func checkTableAutoIncrement(name, column string, from, to vschema.TableDoc, che
 	case column != "" && to.Type != vschema.TypeReference && to.Pinned == "":
 		return checkCounter()
 	case column == "" && from.AutoIncrement != nil:
-		return movement.Obstacle("table "+name,
+		return preflight.Obstacle("table "+name,
 			"it takes "+from.AutoIncrement.Column+" from a sequence but has none on the target",
 			"give the table an `auto_increment` in the target vschema")
 	}

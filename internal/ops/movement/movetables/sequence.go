@@ -128,7 +128,7 @@ func (j *job) readMaxIDs(
 			if err != nil {
 				return err
 			}
-			columns, err := movement.AutoIncrementColumns(ctx, conn, database)
+			definitions, err := movement.AutoIncrementTables(ctx, conn, database, m.GetTables())
 			if err != nil {
 				return err
 			}
@@ -142,7 +142,8 @@ func (j *job) readMaxIDs(
 				if err != nil {
 					return fmt.Errorf("parse the highest %s of table %s: %w", c.autoInc.Column, c.name, err)
 				}
-				if strings.EqualFold(columns[c.name], c.autoInc.Column) {
+				// The counter of the server is ahead of the rows if the newest ones were deleted.
+				if column := definitions[c.name].Column(c.autoInc.Column); column != nil && column.AutoIncrement {
 					n = max(n, last[c.name])
 				}
 				mu.Lock()

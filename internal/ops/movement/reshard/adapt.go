@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -46,8 +47,8 @@ func (j *job) Admit(
 	if len(m.GetTargets()) == 1 {
 		splitBy = nil
 	}
-	query := movement.ForeignKeysOf(t.GetName(), j.PagedAdminQuery(ctx, p))
-	if err := movement.CheckForeignKeys(query, from.GetDatabase(), m.GetTables(), splitBy); err != nil {
+	schema := j.AdminSchema(ctx, p, from.GetDatabase())
+	if err := preflight.CheckForeignKeysOf(t.GetName(), schema, m.GetTables(), splitBy); err != nil {
 		return err
 	}
 	return j.checkAutoIncrement(ctx, conn, from.GetDatabase(), []*reshardv1.MovedTable{t}, doc)

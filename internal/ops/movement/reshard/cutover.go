@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -44,7 +45,7 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	if err := j.checkNoNewTables(ctx, w, m); err != nil {
 		return err
 	}
-	if err := movement.Report(j.recheckCounters(ctx, m)); err != nil {
+	if err := preflight.Report(j.recheckCounters(ctx, m)); err != nil {
 		return err
 	}
 	if err := materialize.AwaitFollowers(ctx, j.Deps, m.GetTargets()); err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -53,7 +54,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 		return nil, err
 	}
 	if !doc.Sharded {
-		found = append(found, movement.Obstacle("the vschema of "+j.spec.GetKeyspace(), "it is not sharded",
+		found = append(found, preflight.Obstacle("the vschema of "+j.spec.GetKeyspace(), "it is not sharded",
 			"set `sharded` and a vindex for each table with `pelorus vschema apply`"))
 	}
 	found = append(found, materialize.CheckReshard(ctx, j.Deps, j.spec.GetKeyspace()))
@@ -66,7 +67,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 			found = append(found, movement.CheckSameTables(m.GetTables(), tables, sources[0], p))
 		}
 	}
-	return m, movement.Report(append(found, j.PlanSchema(ctx, m))...)
+	return m, preflight.Report(append(found, j.PlanSchema(ctx, m))...)
 }
 
 // Check verifies that the source and target shards cover the same key range without gaps or
@@ -132,7 +133,7 @@ func (j *job) tables(
 		return nil, err
 	}
 	var out []*reshardv1.MovedTable
-	errs := []error{movement.TableObstacles(ctx, conn, database, nil)}
+	errs := []error{preflight.CheckTables(ctx, conn, database, nil)}
 	for _, t := range list {
 		if move.IsHelperTable(t.Name) {
 			continue
@@ -145,7 +146,7 @@ func (j *job) tables(
 	if len(j.spec.GetTargetShards()) == 1 {
 		splitBy = nil
 	}
-	return out, errors.Join(append(errs, movement.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, splitBy),
+	return out, errors.Join(append(errs, preflight.CheckForeignKeys(j.AdminSchema(ctx, p, database), out, splitBy),
 		j.checkAutoIncrement(ctx, conn, database, out, doc))...)
 }
 
@@ -159,20 +160,25 @@ func (j *job) checkAutoIncrement(
 	if len(j.spec.GetSourceShards()) == 1 && len(j.spec.GetTargetShards()) == 1 {
 		return nil
 	}
-	autoIncColumns, err := movement.AutoIncrementColumns(ctx, conn, database)
+	definitions, err := movement.AutoIncrementTables(ctx, conn, database, list)
 	if err != nil {
 		return err
 	}
 	var errs []error
 	for _, t := range list {
-		column, hasAutoInc := autoIncColumns[t.GetName()]
-		isShardingColumn := slices.ContainsFunc(t.GetOnSources().GetColumns(), func(c string) bool {
-			return strings.EqualFold(c, column)
+		definition := definitions[t.GetName()]
+		onSeveralShards := t.GetOnSources() != nil && !move.IsPinned(t.GetOnSources())
+		if definition == nil || !onSeveralShards {
+			continue
+		}
+		sharding := t.GetOnSources().GetColumns()
+		isShardingColumn := slices.ContainsFunc(sharding, func(c string) bool {
+			return strings.EqualFold(c, definition.AutoIncrement().Name)
 		})
-		if hasAutoInc && !isShardingColumn && t.GetOnSources() != nil && doc.Tables[t.GetName()].AutoIncrement == nil &&
-			!move.IsPinned(t.GetOnSources()) && doc.IsShardLocal(t.GetName(), vschema.AutoIncrement) {
-			errs = append(errs, movement.CheckLocalCounter(ctx, conn, database, t.GetName(), column,
-				t.GetOnSources().GetColumns()))
+		localCounter := doc.Tables[t.GetName()].AutoIncrement == nil &&
+			doc.IsShardLocal(t.GetName(), vschema.AutoIncrement)
+		if localCounter && !isShardingColumn {
+			errs = append(errs, preflight.CheckLocalCounter(definition, sharding))
 		}
 	}
 	return errors.Join(errs...)

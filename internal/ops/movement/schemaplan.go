@@ -12,8 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -77,7 +77,7 @@ func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source 
 	var errs []error
 	for _, t := range shard.Tables {
 		if t.View != nil && len(t.Columns) == 0 {
-			errs = append(errs, Obstacle("view "+t.Name, "it uses something that does not exist", "repair or drop it"))
+			errs = append(errs, preflight.Obstacle("view "+t.Name, "it uses something that does not exist", "repair or drop it"))
 		}
 	}
 	schema := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, catalog.Merge(keyspace, shard))}
@@ -94,7 +94,7 @@ func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source 
 				fix += " and add the sharding column to its primary key"
 			}
 		}
-		errs = append(errs, Obstacle(strings.Replace(f.Object, " "+keyspace+".", " ", 1),
+		errs = append(errs, preflight.Obstacle(strings.Replace(f.Object, " "+keyspace+".", " ", 1),
 			"it cannot work on the shards of "+keyspace+": "+f.Reason, fix))
 	}
 	return errors.Join(errs...)
@@ -102,17 +102,7 @@ func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source 
 
 // movedSchema reads the part of a source's schema that moves.
 func (j *Job) movedSchema(ctx context.Context, m *reshardv1.Movement, source *Primary) (*catalog.Shard, error) {
-	r := infoschema.Reader{DBName: m.GetSources()[0].GetDatabase(), Query: func(sql string, row func([]string)) error {
-		query := j.PagedAdminQuery(ctx, source)
-		if !strings.HasPrefix(sql, "SELECT") {
-			query = func(sql string) ([][]string, error) { return j.AdminQuery(ctx, source, sql) }
-		}
-		rows, err := query(sql)
-		for _, fields := range rows {
-			row(fields)
-		}
-		return err
-	}}
+	r := j.AdminSchema(ctx, source, m.GetSources()[0].GetDatabase())
 	shard, err := r.Shard(source.Shard.GetName())
 	if err != nil {
 		return nil, fmt.Errorf("read the schema of %s: %w", source.Path(), err)
@@ -142,13 +132,13 @@ func (j *Job) checkNewObjects(ctx context.Context, m *reshardv1.Movement) error 
 	}
 	m = proto.CloneOf(m)
 	if err := j.checkObjects(ctx, m, plan); len(plan.Objects) == 0 || isReverse(m) || err != nil {
-		return Report(err)
+		return preflight.Report(err)
 	}
 	source, err := FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
 	if err != nil {
 		return err
 	}
-	return Report(j.checkOnTargets(ctx, m, source))
+	return preflight.Report(j.checkOnTargets(ctx, m, source))
 }
 
 // CheckSameTables returns an Obstacle if two sources have different tables.
@@ -156,6 +146,6 @@ func CheckSameTables(a, b []*reshardv1.MovedTable, first, second *Primary) error
 	if slices.EqualFunc(a, b, func(x, y *reshardv1.MovedTable) bool { return x.GetName() == y.GetName() }) {
 		return nil
 	}
-	return Obstacle("shard "+second.Path(), "it and "+first.Path()+" have different tables",
+	return preflight.Obstacle("shard "+second.Path(), "it and "+first.Path()+" have different tables",
 		"apply the schema to all shards first")
 }

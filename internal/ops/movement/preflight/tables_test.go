@@ -1,4 +1,4 @@
-package movement_test
+package preflight_test
 
 import (
 	"strings"
@@ -6,13 +6,13 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestTableObstacles checks that tables are rejected if they would lose their history or depend on
+// TestCheckTables checks that tables are rejected if they would lose their history or depend on
 // a time zone, and that all tables are rejected while an XA transaction is prepared.
-func TestTableObstacles(t *testing.T) {
+func TestCheckTables(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		dial := func(user string) *client.Conn {
 			t.Helper()
@@ -36,7 +36,7 @@ func TestTableObstacles(t *testing.T) {
 		}
 		try := func(c *client.Conn, want string, tables ...string) {
 			t.Helper()
-			err := movement.TableObstacles(t.Context(), c, "shop", tables)
+			err := preflight.CheckTables(t.Context(), c, "shop", tables)
 			if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 				t.Errorf("%q: %v, want %q", tables, err, want)
 			}
@@ -122,7 +122,7 @@ func TestCheckHashedKeys(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		if err := movement.TableObstacles(t.Context(), c, "shop", nil); refused != (err != nil) ||
+		if err := preflight.CheckTables(t.Context(), c, "shop", nil); refused != (err != nil) ||
 			refused && !strings.Contains(err.Error(), "key url of table page") {
 			t.Errorf("%s: %v", release, err)
 		}

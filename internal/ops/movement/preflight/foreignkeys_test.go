@@ -1,12 +1,13 @@
-package movement_test
+package preflight_test
 
 import (
 	"strings"
 	"testing"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
@@ -34,21 +35,11 @@ func TestCheckForeignKeys(t *testing.T) {
 				t.Fatalf("%s: %v", sql, err)
 			}
 		}
-		query := func(sql string) (out [][]string, err error) {
-			_, rows, err := c.QueryAll(t.Context(), sql)
-			for _, r := range rows {
-				texts := make([]string, len(r))
-				for i, v := range r {
-					texts[i] = v.String()
-				}
-				out = append(out, texts)
-			}
-			return out, err
-		}
+		schema := tabledef.Reader(t.Context(), c, "shop")
 		strict := &vschema.Document{}
 		try := func(want string, target *vschema.Document, list ...*reshardv1.MovedTable) {
 			t.Helper()
-			if err := movement.CheckForeignKeys(query, "shop", list, target); want == "" && err != nil ||
+			if err := preflight.CheckForeignKeys(schema, list, target); want == "" && err != nil ||
 				want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 				t.Errorf("%v: %v, want %q", list, err, want)
 			}

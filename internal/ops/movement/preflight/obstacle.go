@@ -1,4 +1,7 @@
-package movement
+// Package preflight finds what would keep a movement from copying rows faithfully: server settings,
+// table definitions, foreign keys and counters. A check returns an Obstacle for each finding instead
+// of stopping at the first, so that an operator can fix them all from one Report.
+package preflight
 
 import (
 	"cmp"
@@ -34,7 +37,8 @@ func Obstacle(object, problem, fix string) error {
 	}
 }
 
-func obstacleErrors(list []*reshardv1.Obstacle) error {
+// Join returns the obstacles that an agent or an earlier report has listed as one error.
+func Join(list []*reshardv1.Obstacle) error {
 	var errs []error
 	for _, o := range list {
 		errs = append(errs, Obstacle(o.GetObject(), o.GetProblem(), o.GetFix()))
@@ -42,30 +46,32 @@ func obstacleErrors(list []*reshardv1.Obstacle) error {
 	return errors.Join(errs...)
 }
 
-// PreflightError lists everything that prevents a workflow. It is permanent.
-type PreflightError struct {
+// ReportError lists everything that prevents a workflow. It is permanent.
+type ReportError struct {
 	error
 	Report *reshardv1.PreflightReport
 }
 
 // Unwrap returns the permanent error with its code.
-func (e *PreflightError) Unwrap() error { return e.error }
+func (e *ReportError) Unwrap() error { return e.error }
 
 // Report combines the results of checks. If one of them could not finish, it returns that error.
-// Otherwise it returns a *PreflightError with each distinct obstacle, or nil if there is none.
+// Otherwise it returns a *ReportError with each distinct obstacle, or nil if there is none.
 func Report(results ...error) error {
-	report, failed := new(reshardv1.PreflightReport), error(nil)
+	report := new(reshardv1.PreflightReport)
+	var failed error
 	var add func(err error)
 	add = func(err error) {
 		switch e := err.(type) { //nolint:errorlint // a wrapped list would lose its context
 		case nil:
 		case *obstacleError:
+			// Every source shard reports the same obstacles of the schema.
 			if !slices.ContainsFunc(report.Obstacles,
 				func(o *reshardv1.Obstacle) bool { return proto.Equal(o, e.Obstacle) }) {
 				report.Obstacles = append(report.Obstacles, e.Obstacle)
 			}
-		case *PreflightError:
-			add(obstacleErrors(e.Report.GetObstacles()))
+		case *ReportError:
+			add(Join(e.Report.GetObstacles()))
 		case interface{ Unwrap() []error }:
 			for _, part := range e.Unwrap() {
 				add(part)
@@ -83,5 +89,5 @@ func Report(results ...error) error {
 		text += fmt.Sprintf("\n%d. %s: %s.\n   Fix: %s.", i+1, o.GetObject(), o.GetProblem(),
 			strings.TrimSuffix(o.GetFix(), "."))
 	}
-	return &PreflightError{run.Permanent(errcode.New(errcode.RefusedByState, text)), report}
+	return &ReportError{run.Permanent(errcode.New(errcode.RefusedByState, text)), report}
 }

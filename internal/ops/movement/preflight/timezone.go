@@ -1,4 +1,4 @@
-package movement
+package preflight
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // checkTimeZoneDependence rejects tables that store or index a value derived from a TIMESTAMP, such
@@ -17,64 +18,56 @@ import (
 // change in transit, and a diff would not notice because it skips generated columns.
 //
 // It also rejects CHECK constraints that depend on the local form of a TIMESTAMP. A stream would
-// stall on a row that was valid on the source. where selects the tables and must start with
-// table_schema.
-func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, where string) error {
-	_, columns, err := conn.QueryAll(ctx,
-		"SELECT table_name, column_name, data_type = 'timestamp', extra LIKE '%VIRTUAL%', generation_expression FROM "+
-			"information_schema.columns WHERE "+where+
-			" AND (data_type = 'timestamp' OR generation_expression <> '') ORDER BY table_name, ordinal_position")
-	if err != nil {
-		return err
-	}
-	_, keys, err := conn.QueryAll(ctx,
-		"SELECT table_name, index_name, column_name /*!80013 , expression */ FROM information_schema.statistics WHERE "+
-			where)
+// stall on a row that was valid on the source.
+func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, database string, tables []*catalog.Table) error {
+	_, checks, err := conn.QueryAll(ctx, enforcedChecksSQL(conn.IsMariaDB(), database))
 	if err != nil {
 		return err
 	}
 	var errs []error
-	refuse := func(object string, table client.Value) {
-		errs = append(errs, Obstacle(object+" of table "+table.String(),
-			"it stores a value derived from a TIMESTAMP in the writer's time zone, which would change because rows "+
-				"are moved in UTC",
-			"convert the TIMESTAMP to DATETIME, or make the generated column VIRTUAL and remove it from all keys"))
-	}
-	// By table: TIMESTAMP columns, and columns derived from them.
-	timestamps, derived := map[string][]string{}, map[string][]string{}
-	for _, c := range columns {
-		table := c[0].String()
-		if c[4].String() == "" {
-			timestamps[table] = append(timestamps[table], c[1].String())
+	for _, t := range tables {
+		refuse := func(object string) {
+			errs = append(errs, Obstacle(object+" of table "+t.Name,
+				"it stores a value derived from a TIMESTAMP in the writer's time zone, which would change because "+
+					"rows are moved in UTC",
+				"convert the TIMESTAMP to DATETIME, or make the generated column VIRTUAL and remove it from all keys"))
 		}
-	}
-	for _, c := range columns {
-		table, expression := c[0].String(), c[4].String()
-		if expression == "" || c[2].String() != "1" && !dependsOnTimeZone(expression, timestamps[table],
-			derived[table]) {
-			continue
+		var timestamps []string
+		for _, c := range t.Columns {
+			if c.Base == "timestamp" && c.Generated == "" {
+				timestamps = append(timestamps, c.Name)
+			}
 		}
-		if c[3].String() != "1" {
-			refuse("column "+c[1].String(), c[0])
+		// A generated column can use only the generated columns before it, so one pass finds all.
+		var derived []string
+		for _, c := range t.Columns {
+			if c.Generated == "" {
+				continue
+			}
+			// A generated TIMESTAMP is converted from the session's time zone, whatever it is made of.
+			if c.Base != "timestamp" && !dependsOnTimeZone(c.Generated, timestamps, derived) {
+				continue
+			}
+			derived = append(derived, c.Name)
+			if c.Stored {
+				refuse("column " + c.Name)
+			}
 		}
-		derived[table] = append(derived[table], c[1].String())
-	}
-	for _, k := range keys {
-		table := k[0].String()
-		if slices.Contains(derived[table], k[2].String()) ||
-			len(k) > 3 && dependsOnTimeZone(k[3].String(), timestamps[table], derived[table]) {
-			refuse("key "+k[1].String(), k[0])
+		// An index stores the values of a virtual column.
+		isDerived := func(p catalog.IndexPart) bool {
+			return slices.Contains(derived, p.Column) || dependsOnTimeZone(p.Expression, timestamps, derived)
 		}
-	}
-	_, checks, err := conn.QueryAll(ctx, enforcedChecksSQL(conn.IsMariaDB(), where))
-	if err != nil {
-		return err
-	}
-	for _, c := range checks {
-		if table := c[0].String(); constraintDependsOnTimeZone(c[2].String(), timestamps[table], derived[table]) {
-			errs = append(errs, Obstacle(fmt.Sprintf("CHECK constraint %s of table %s", c[1], table),
-				"it evaluates a TIMESTAMP in the writer's time zone and could reject rows, which are moved in UTC",
-				"convert the TIMESTAMP to DATETIME or drop the constraint"))
+		for _, x := range t.Indexes {
+			if slices.ContainsFunc(x.Parts, isDerived) {
+				refuse("key " + x.Name)
+			}
+		}
+		for _, check := range checks {
+			if check[0].String() == t.Name && constraintDependsOnTimeZone(check[2].String(), timestamps, derived) {
+				errs = append(errs, Obstacle(fmt.Sprintf("CHECK constraint %s of table %s", check[1], t.Name),
+					"it evaluates a TIMESTAMP in the writer's time zone and could reject rows, which are moved in UTC",
+					"convert the TIMESTAMP to DATETIME or drop the constraint"))
+			}
 		}
 	}
 	return errors.Join(errs...)
@@ -82,15 +75,15 @@ func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, where strin
 
 // enforcedChecksSQL returns a query for the table, name and expression of each enforced CHECK
 // constraint. MySQL supports them since 8.0.16.
-func enforcedChecksSQL(mariaDB bool, where string) string {
+func enforcedChecksSQL(mariaDB bool, database string) string {
 	if mariaDB {
 		return "SELECT table_name, constraint_name, check_clause FROM information_schema.check_constraints WHERE " +
-			strings.Replace(where, "table_schema", "constraint_schema", 1)
+			"constraint_schema = " + value.String(database)
 	}
 	return "SELECT '', '', '' FROM DUAL WHERE FALSE /*!80016 UNION ALL SELECT table_name, constraint_name, " +
 		"check_clause FROM information_schema.table_constraints " +
 		"JOIN information_schema.check_constraints USING (constraint_schema, constraint_name) WHERE enforced " +
-		"= 'YES' AND " + where + " */"
+		"= 'YES' AND table_schema = " + value.String(database) + " */"
 }
 
 // columnComparison matches a plain comparison of two columns, as the server prints it.

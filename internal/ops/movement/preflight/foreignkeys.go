@@ -1,0 +1,85 @@
+package preflight
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// CheckForeignKeys rejects foreign keys between a moved table and one that is not moved. It also
+// rejects those whose parent and child rows can be on different shards, unless the target vschema
+// is nil or opts out. schema must see all databases, which the stream account cannot.
+func CheckForeignKeys(schema infoschema.Reader, moved []*reshardv1.MovedTable, target *vschema.Document) error {
+	return CheckForeignKeysOf("", schema, moved, target)
+}
+
+// CheckForeignKeysOf is like CheckForeignKeys for the keys from and to one table, or for all keys
+// if table is "".
+func CheckForeignKeysOf(
+	table string, schema infoschema.Reader, moved []*reshardv1.MovedTable, target *vschema.Document,
+) error {
+	keys, err := schema.AllForeignKeys()
+	if err != nil {
+		return err
+	}
+	find := func(otherDatabase, name string) *reshardv1.MovedTable {
+		at := slices.IndexFunc(moved, func(t *reshardv1.MovedTable) bool { return t.GetName() == name })
+		if at < 0 || otherDatabase != "" {
+			return nil
+		}
+		return moved[at]
+	}
+	placed := func(table string) bool {
+		_, ok := target.Tables[table]
+		return ok || !target.Sharded
+	}
+	var errs []error
+	for _, k := range keys {
+		if table != "" && k.ChildTable != table && k.ParentTable != table {
+			continue
+		}
+		child := find(k.ChildDatabase, k.ChildTable)
+		parent := find(k.ParentDatabase, k.ParentTable)
+		switch {
+		case (child == nil) != (parent == nil):
+			errs = append(errs, Obstacle("foreign key "+k.Name,
+				fmt.Sprintf("it links table %s.%s to %s.%s", cmp.Or(k.ChildDatabase, schema.DBName), k.ChildTable,
+					cmp.Or(k.ParentDatabase, schema.DBName), k.ParentTable),
+				"move both tables or drop the key"))
+		case child == nil, target == nil: // both stay, or both move to one shard
+		case !placed(k.ChildTable), !placed(k.ParentTable): // the caller reports what the vschema lacks
+		case target.IsShardLocal(k.ChildTable, vschema.ForeignKeys):
+		case !colocated(child.GetOnTargets(), parent.GetOnTargets(), k.ForeignKey):
+			errs = append(errs, Obstacle("foreign key "+k.Name,
+				fmt.Sprintf("it links table %s to %s, and the vschema places their rows on different shards",
+					k.ChildTable, k.ParentTable),
+				"give both the same vindex on the key's columns, drop the key, or give the child "+
+					`"shard_local": ["foreign_keys"] in the vschema`))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// colocated reports whether child rows are on the same shard as their parents.
+func colocated(child, parent *reshardv1.Placement, key catalog.ForeignKey) bool {
+	if parent == nil {
+		return true // every shard has all parent rows
+	}
+	if child == nil {
+		return false // every shard has all child rows, but only some of their parents
+	}
+	sameVindex := child.GetVindex() == parent.GetVindex() && maps.Equal(child.GetParams(), parent.GetParams())
+	refersTo := func(childColumn, parentColumn string) bool {
+		at := slices.IndexFunc(key.Columns, func(c string) bool { return strings.EqualFold(c, childColumn) })
+		return at >= 0 && strings.EqualFold(key.ParentColumns[at], parentColumn)
+	}
+	return sameVindex && slices.EqualFunc(child.GetColumns(), parent.GetColumns(), refersTo)
+}

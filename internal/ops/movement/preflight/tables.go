@@ -1,0 +1,200 @@
+package preflight
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// requiredBinlogSettings lists the variables needed for a binlog with complete row changes, and how
+// to set each. A server that does not have a variable already behaves as required.
+var requiredBinlogSettings = []struct{ name, want, hint string }{
+	{"log_bin", "ON", "start the server with log_bin"},
+	{"binlog_format", "ROW", "SET GLOBAL binlog_format = 'ROW' and reconnect applications"},
+	{"binlog_row_image", "FULL", "SET GLOBAL binlog_row_image = 'FULL' and reconnect applications"},
+	{"log_bin_trust_function_creators", "ON",
+		"SET GLOBAL log_bin_trust_function_creators = ON, so that Pelorus can create write block triggers"},
+	{"binlog_row_value_options", "", "SET GLOBAL binlog_row_value_options = '' and reconnect applications"},
+	{"binlog_alter_two_phase", "OFF", "SET GLOBAL binlog_alter_two_phase = OFF and reconnect applications"},
+	{"gtid_mode", "ON",
+		"SET GLOBAL enforce_gtid_consistency = ON, then set gtid_mode to OFF_PERMISSIVE, ON_PERMISSIVE and ON " +
+			"in that order"},
+}
+
+// checkBinlogSettings rejects a server whose binlog would not contain all row changes. This mainly
+// concerns servers that Pelorus did not start.
+func checkBinlogSettings(ctx context.Context, conn *client.Conn) error {
+	_, rows, err := conn.QueryAll(ctx,
+		"SHOW GLOBAL VARIABLES WHERE Variable_name IN ('log_bin', 'binlog_format', 'binlog_row_image', "+
+			"'binlog_row_value_options', 'binlog_alter_two_phase', 'gtid_mode', 'log_bin_trust_function_creators')")
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, v := range requiredBinlogSettings {
+		for _, r := range rows {
+			if strings.EqualFold(r[0].String(), v.name) && !strings.EqualFold(r[1].String(), v.want) {
+				errs = append(errs, Obstacle("the server", fmt.Sprintf("its %s is %s, but streaming requires %s",
+					v.name, r[1], cmp.Or(v.want, "an empty value")), v.hint))
+			}
+		}
+	}
+	_, rows, err = conn.QueryAll(ctx, "XA RECOVER")
+	if errno.Is(err, errno.XAFailed) {
+		err = nil // MySQL requires XA_RECOVER_ADMIN, which the account of an external server may lack
+	}
+	if len(rows) > 0 {
+		err = Obstacle("the server",
+			fmt.Sprintf("it has %d prepared XA transactions, whose rows would be missed if they commit later",
+				len(rows)),
+			"list them with XA RECOVER and end them with XA COMMIT or XA ROLLBACK")
+	}
+	return errors.Join(append(errs, err)...)
+}
+
+// CheckTables returns an Obstacle for each reason why the rows of the named tables would not reach
+// a target unchanged. It checks the whole database if names is empty.
+func CheckTables(ctx context.Context, conn *client.Conn, database string, names []string) error {
+	tables, err := tabledef.Definitions(ctx, conn, database, names)
+	if err != nil {
+		return err
+	}
+	if len(names) == 0 {
+		tables = slices.DeleteFunc(tables, func(t *catalog.Table) bool {
+			return strings.HasPrefix(t.Name, move.HelperTablePrefix) ||
+				strings.HasPrefix(t.Name, move.StagingTablePrefix)
+		})
+	}
+	return errors.Join(checkBinlogSettings(ctx, conn), checkVersioning(tables),
+		checkTransactional(ctx, conn, tables), checkPeriodKeys(ctx, conn, database, tables),
+		checkHashedKeys(conn.ServerVersion(), tables), checkSequenceDefaults(tables),
+		checkTimeZoneDependence(ctx, conn, database, tables))
+}
+
+// CheckTarget returns an Obstacle if the server of a target cannot apply changes to the named
+// tables, which must have been created on it.
+func CheckTarget(ctx context.Context, conn *client.Conn, database string, names []string) error {
+	tables, err := tabledef.Definitions(ctx, conn, database, names)
+	if err != nil {
+		return err
+	}
+	return checkHashedKeys(conn.ServerVersion(), tables)
+}
+
+// CheckWithoutParents is like CheckTables for a stream that copies a table apart from its
+// parents. It also rejects cascades, and the tables of a materialization.
+func CheckWithoutParents(ctx context.Context, conn *client.Conn, database, table string) error {
+	errs := []error{CheckTables(ctx, conn, database, []string{table})}
+	if strings.HasPrefix(table, move.StagingTablePrefix) {
+		errs = append(errs, Obstacle("table "+table, "it belongs to a materialize workflow",
+			"end that with `pelorus materialize cancel`"))
+	}
+	keys, err := tabledef.CascadingKeys(ctx, conn, database)
+	for _, k := range keys {
+		if k.ChildTable == table {
+			errs = append(errs, Obstacle("foreign key "+k.Name+" of table "+k.ChildTable,
+				"this workflow does not copy the parent, and servers do not log the cascades of all sessions",
+				"change it to RESTRICT"))
+		}
+	}
+	return errors.Join(append(errs, err)...)
+}
+
+// checkVersioning rejects MariaDB's system-versioned tables.
+func checkVersioning(tables []*catalog.Table) error {
+	var errs []error
+	for _, t := range tables {
+		if t.Versioned {
+			errs = append(errs, Obstacle("table "+t.Name, "it is system-versioned, and its row history would be lost",
+				"save the history if you need it, then run ALTER TABLE "+value.Ident(t.Name)+" DROP SYSTEM VERSIONING"))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkTransactional rejects tables that cannot be committed atomically with the stream position.
+func checkTransactional(ctx context.Context, conn *client.Conn, tables []*catalog.Table) error {
+	_, engines, err := conn.QueryAll(ctx, "SELECT engine FROM information_schema.engines WHERE transactions = 'NO'")
+	errs := []error{err}
+	for _, t := range tables {
+		isEngine := func(row []client.Value) bool { return strings.EqualFold(row[0].String(), t.Engine) }
+		if slices.ContainsFunc(engines, isEngine) {
+			errs = append(errs, Obstacle("table "+t.Name, "its engine "+t.Engine+" is nontransactional",
+				"run ALTER TABLE "+value.Ident(t.Name)+" ENGINE = InnoDB"))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkPeriodKeys rejects MariaDB tables with a WITHOUT OVERLAPS key, which do not support REPLACE.
+func checkPeriodKeys(ctx context.Context, conn *client.Conn, database string, tables []*catalog.Table) error {
+	if !conn.IsMariaDB() {
+		return nil
+	}
+	// Only SHOW CREATE TABLE reveals such a key. It has at least three parts: one column and the
+	// two ends of the period.
+	mayHavePeriod := func(x catalog.Index) bool { return x.Unique && len(x.Parts) >= 3 }
+	var errs []error
+	for _, t := range tables {
+		if !slices.ContainsFunc(t.Indexes, mayHavePeriod) {
+			continue
+		}
+		_, rows, err := conn.QueryAll(ctx, "SHOW CREATE TABLE "+value.Ident(database)+"."+value.Ident(t.Name))
+		if err != nil {
+			return err
+		}
+		if strings.Contains(rows[0][1].String(), "` WITHOUT OVERLAPS)") {
+			errs = append(errs, Obstacle("table "+t.Name, "it has a key WITHOUT OVERLAPS, which streams do not support",
+				"until the rows are moved, replace it with a key on the same columns and the start of the period"))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkHashedKeys rejects tables with a hashed unique key on MariaDB versions whose REPLACE
+// mishandles such keys. Sources must pass too, because reverse replication writes to them.
+func checkHashedKeys(serverVersion string, tables []*catalog.Table) error {
+	fl, _, err := flavor.Detect(serverVersion)
+	if err != nil || !fl.IsMariaDB() || fl.Has(flavor.ReplacesHashed) {
+		return err
+	}
+	var errs []error
+	for _, t := range tables {
+		for _, x := range t.Indexes {
+			if x.Unique && t.IsHashed(x) {
+				errs = append(errs, Obstacle("key "+x.Name+" of table "+t.Name,
+					"it is UNIQUE USING HASH, which REPLACE mishandles in this MariaDB version",
+					"upgrade to 10.5.25, 10.6.18, 10.11.8, 11.4.2 or later, or drop the key until the rows are moved"))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkSequenceDefaults rejects tables with a default from a MariaDB sequence, because sequences
+// are not moved.
+func checkSequenceDefaults(tables []*catalog.Table) error {
+	var errs []error
+	for _, t := range tables {
+		for _, c := range t.Columns {
+			// The server prints NEXT VALUE FOR s in this form, too.
+			if c.DefaultIsExpr && strings.Contains(c.Default, "nextval(`") {
+				errs = append(errs, Obstacle("column "+c.Name+" of table "+t.Name,
+					"it takes its default from a sequence on the server, which is not moved",
+					"drop the default and give the table an `auto_increment` in the vschema"))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
