@@ -17,13 +17,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
 const (
-	// binlogMagic starts a binlog or relay log file.
-	binlogMagic = "\xfebin"
 	// maxRelayBytes is the size after which a relay log file is closed and applied.
 	maxRelayBytes = 128 << 20
 	// applyPollInterval is how often a running applier is checked for errors. After maxIdlePolls
@@ -309,7 +308,7 @@ func (w *relayWriter) open(s *backupv1.Segment) (err error) {
 		return err
 	}
 	w.out, w.source, w.bytes = bufio.NewWriterSize(w.file, copyBufferBytes), s.GetFile(), 0
-	_, err = w.out.WriteString(binlogMagic + string(s.GetFormat()))
+	_, err = w.out.WriteString(binlog.Magic + string(s.GetFormat()))
 	return err
 }
 

@@ -16,6 +16,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/errant"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -243,13 +245,17 @@ func TestCrashRecovery(t *testing.T) {
 }
 
 func FuzzFindTail(f *testing.F) {
-	encode := func(kind byte, body string) string {
-		header := make([]byte, headerSize)
-		header[typeOffset], header[sizeOffset] = kind, byte(headerSize+len(body))
-		return string(header) + body
+	encode := func(kind event.Type, body string) string {
+		return string(event.Header{Type: kind, Size: uint32(event.HeaderSize + len(body))}.Append(nil)) + body
 	}
-	f.Add([]byte("\xfebin" + encode(typeGTID, strings.Repeat("\x01", 25)) +
-		encode(typeQuery, strings.Repeat("\x00", 14)+"BEGIN") + encode(16, "12345678")))
+	// Version 4, an empty server version and time, the header size, and no checksums.
+	format := "\x04" + strings.Repeat("\x00", 55) + "\x13" + strings.Repeat("\x00", 25)
+	seed := []byte(binlog.Magic + encode(event.TypeFormat, format) + encode(event.TypeGTID, strings.Repeat("\x01", 25)) +
+		encode(event.TypeQuery, strings.Repeat("\x00", 14)+"BEGIN") + encode(event.TypeXID, "12345678"))
+	if got, err := findTail(bytes.NewReader(seed), int64(len(seed)), gtid.Set{}); err != nil || got.gtids.Empty() {
+		f.Fatalf("the seed has the tail %+v, %v", got, err)
+	}
+	f.Add(seed)
 	f.Fuzz(func(t *testing.T, file []byte) {
 		got, err := findTail(bytes.NewReader(file), int64(len(file)), gtid.Set{})
 		if err != nil || got.gtids.Empty() {

@@ -1,23 +1,13 @@
 package rewind
 
 import (
-	"bufio"
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"io"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-)
-
-// The layout of a MySQL binlog file, from dev.mysql.com/doc/dev/mysql-server (namespace
-// mysql::binlog::event). Sizes and offsets are in bytes.
-const (
-	magicSize, headerSize  = 4, 19
-	typeOffset, sizeOffset = 4, 9
-
-	typeQuery, typeFormat, typeGTID, typeAnonymousGTID, typePreviousGTIDs, typeTaggedGTID = 2, 15, 33, 34, 35, 42
 )
 
 // maxTailBytes limits the size of a tail, and thus the memory for one event.
@@ -34,41 +24,40 @@ type tail struct {
 // findTail returns the transactions in a MySQL binlog of size bytes that are not in keep. It fails
 // unless they are the last ones in the file and a rollback by InnoDB would undo all their changes.
 func findTail(file io.ReaderAt, size int64, keep gtid.Set) (tail, error) {
-	in := bufio.NewReaderSize(io.NewSectionReader(file, magicSize, size-magicSize), 256<<10)
+	in, err := binlog.NewReader(io.NewSectionReader(file, 0, size))
+	if err != nil {
+		return tail{}, refuse(unreadable, "%v", err)
+	}
 	s := scanner{keep: keep, decoder: event.NewDecoder(), sessions: map[uint32]bool{}}
-	for offset := int64(magicSize); offset+headerSize <= size; {
-		header, err := in.Peek(headerSize)
-		if err != nil {
-			return tail{}, err
-		}
-		length := int64(binary.LittleEndian.Uint32(header[sizeOffset:]))
+	for {
+		e, err := in.Next()
+		inTail := s.tail.start > 0
 		switch {
-		case length < headerSize:
-			err = refuse(unreadable, "invalid event size %d at binlog offset %d", length, offset)
-		case offset+length > size: // the crash interrupted the write
+		case errors.Is(err, binlog.ErrFormat), errors.Is(err, binlog.ErrEncrypted):
+			err = refuse(unreadable, "%v", err)
+		case errors.Is(err, io.EOF), e.EndOffset() > size: // the crash may have interrupted a write
 			return s.tail, nil
-		case s.tail.start == 0 && !isMetadata(header[typeOffset]):
-			_, err = in.Discard(int(length))
-		case length > maxTailBytes, s.tail.start > 0 && size-s.tail.start > maxTailBytes:
+		case err != nil:
+		case !inTail && !isMetadata(e.Type):
+			err = in.Skip(e)
+		case e.Size > maxTailBytes, inTail && size-s.tail.start > maxTailBytes:
 			err = refuse(unsupported, "the transactions exceed %d bytes", maxTailBytes)
 		default:
-			raw := make([]byte, length)
-			if _, err = io.ReadFull(in, raw); err == nil {
-				err = s.scan(raw, offset)
+			var raw []byte
+			if raw, err = in.Read(e); err == nil {
+				err = s.scan(e, raw)
 			}
 		}
 		if err != nil {
 			return tail{}, err
 		}
-		offset += length
 	}
-	return s.tail, nil
 }
 
 // isMetadata reports whether an event of this type is needed to find the start of the tail.
-func isMetadata(kind byte) bool {
+func isMetadata(kind event.Type) bool {
 	switch kind {
-	case typeFormat, typeGTID, typeAnonymousGTID, typePreviousGTIDs, typeTaggedGTID:
+	case event.TypeFormat, event.TypeGTID, event.TypeAnonymousGTID, event.TypePreviousGTIDs, event.TypeTaggedGTID:
 		return true
 	}
 	return false
@@ -86,8 +75,8 @@ type scanner struct {
 	sessions map[uint32]bool
 }
 
-// scan checks the raw event at offset, or all events in it if it is a compressed transaction.
-func (s *scanner) scan(raw []byte, offset int64) error {
+// scan checks an event of the file, or all events in it if it is a compressed transaction.
+func (s *scanner) scan(at binlog.Entry, raw []byte) error {
 	s.decoder.Feed(raw)
 	for {
 		e, err := s.decoder.Next()
@@ -106,13 +95,15 @@ func (s *scanner) scan(raw []byte, offset int64) error {
 				err = refuse(committed, "the transactions %s are in an earlier binlog", earlier)
 			}
 		case *event.GTID:
-			err = s.begin(body, offset)
+			err = s.begin(body, at.Start)
 		case *event.Query:
-			err = s.statement(body.Text, raw)
+			err = s.statement(body, at.Type != event.TypeQuery)
 		case *event.XID:
-			s.tail.gtids, s.tail.end, s.open = s.tail.gtids.Union(s.open), offset+int64(len(raw)), gtid.Set{}
+			s.tail.gtids = s.tail.gtids.Union(s.open)
+			s.tail.end = at.EndOffset()
+			s.open = gtid.Set{}
 		default:
-			err = refuse(unsupported, "the binlog has an event of type %d at offset %d", e.Type, offset)
+			err = refuse(unsupported, "the binlog has an event of type %d at offset %d", e.Type, at.Start)
 		}
 		if err != nil {
 			return err
@@ -139,17 +130,16 @@ func (s *scanner) begin(id *event.GTID, offset int64) error {
 
 // statement checks a query event. Changes to nontransactional tables end with a COMMIT or ROLLBACK
 // statement instead of an XID event, so they are refused here together with DDL and XA.
-func (s *scanner) statement(text, raw []byte) error {
+func (s *scanner) statement(q *event.Query, compressed bool) error {
 	switch {
-	case bytes.HasPrefix(text, []byte("SAVEPOINT ")):
-	case string(text) != "BEGIN":
+	case bytes.HasPrefix(q.Text, []byte("SAVEPOINT ")):
+	case string(q.Text) != "BEGIN":
 		return refuse(unsupported, "transaction %s has DDL, XA or other changes than InnoDB row changes", s.open)
-	case raw[typeOffset] == typeQuery:
-		session := binary.LittleEndian.Uint32(raw[headerSize:])
-		if s.sessions[session] {
-			return refuse(committed, "connection %d committed a transaction before it began %s", session, s.open)
+	case !compressed:
+		if s.sessions[q.Thread] {
+			return refuse(committed, "connection %d committed a transaction before it began %s", q.Thread, s.open)
 		}
-		s.sessions[session] = true
+		s.sessions[q.Thread] = true
 	}
 	return nil
 }

@@ -1,20 +1,12 @@
 package binlog
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-)
-
-// Event types that can end a transaction in a MariaDB relay log.
-const (
-	relayQuery           = 2
-	relayXID             = 16
-	relayXAPrepare       = 38
-	relayQueryCompressed = 165
 )
 
 // maxCommitEventSize exceeds the size in bytes of any COMMIT or ROLLBACK query event, whose status
@@ -59,14 +51,16 @@ type relayTransaction struct {
 // Read scans the next file, which has size bytes. It returns ErrEncrypted, or ErrFormat for damage
 // that a crash of the server cannot explain. The results are invalid after an error.
 func (s *RelayScan) Read(name string, file io.Reader, size int64) error {
-	r, err := newReader(file)
+	r, err := NewReader(file)
 	if err != nil {
 		return err
 	}
 	for r.offset < size {
 		at := RelayOffset{name, r.offset}
-		e, err := r.next()
-		if size-at.Offset < headerSize || err == nil && e.end() > size {
+		e, err := r.Next()
+		tornHeader := size-at.Offset < event.HeaderSize
+		tornBody := err == nil && e.EndOffset() > size
+		if tornHeader || tornBody {
 			s.Torn = append(s.Torn, at)
 			return nil
 		}
@@ -80,54 +74,42 @@ func (s *RelayScan) Read(name string, file io.Reader, size int64) error {
 	return nil
 }
 
-func (s *RelayScan) readEvent(r *reader, e event, at RelayOffset) error {
-	switch e.kind {
-	case typeFormat:
-		_, err := r.body(e)
-		return err
-	case typeStop, typeRotate, typeCheckpoint, typeGTIDList:
-		return r.skip(e)
-	}
+func (s *RelayScan) readEvent(r *Reader, e Entry, at RelayOffset) error {
+	isQuery := e.Type == event.TypeQuery || e.Type == event.TypeMariaQueryCompressed
 	switch {
+	case e.Type == event.TypeFormat:
+		_, err := r.decode(e)
+		return err
+	case isBetweenTransactions(e.Type):
 	case len(s.Torn) > 0:
 		return fmt.Errorf("transactions continue after the truncated file %s: %w", s.Torn[0].File, ErrFormat)
-	case e.kind == typeGTID:
-		return s.begin(r, e, at)
+	case e.Type == event.TypeMariaGTID:
+		body, err := r.decode(e)
+		if id, ok := body.(*event.MariaDBGTID); ok {
+			// This abandons an unfinished transaction, as the applier does.
+			s.open = &relayTransaction{id: id.GTID, start: at, standalone: id.Standalone}
+		}
+		return err
 	case s.open == nil: // the transaction began in a file that was purged
-	case e.kind == relayXID, e.kind == relayXAPrepare,
-		s.open.standalone && (e.kind == relayQuery || e.kind == relayQueryCompressed):
+	case e.Type == event.TypeXID, e.Type == event.TypeXAPrepare, isQuery && s.open.standalone:
 		s.commit()
-	case e.kind == relayQuery && e.size <= maxCommitEventSize:
-		body, err := r.body(e)
-		if err == nil && isFinalQuery(body) {
+	case e.Type == event.TypeQuery && e.Size <= maxCommitEventSize:
+		// Changes to nontransactional tables end with a statement instead of an XID event.
+		body, err := r.decode(e)
+		if q, ok := body.(*event.Query); ok && (string(q.Text) == "COMMIT" || string(q.Text) == "ROLLBACK") {
 			s.commit()
 		}
 		return err
 	}
-	return r.skip(e)
-}
-
-// begin reads a GTID event: sequence number (8 bytes), domain (4) and flags (1). It abandons an
-// unfinished transaction, as the applier does.
-func (s *RelayScan) begin(r *reader, e event, at RelayOffset) error {
-	body, err := r.body(e)
-	if err != nil {
-		return err
-	}
-	if len(body) < 13 {
-		return fmt.Errorf("GTID event is too short (%d bytes): %w", len(body), ErrFormat)
-	}
-	s.open = &relayTransaction{start: at, standalone: body[12]&1 != 0, id: gtid.Triple{
-		Domain: binary.LittleEndian.Uint32(body[8:]), Server: e.server, Seq: binary.LittleEndian.Uint64(body),
-	}}
-	return nil
+	return r.Skip(e)
 }
 
 func (s *RelayScan) commit() {
 	t := s.open
 	applied, _ := s.Applied.Last(t.id.Domain)
 	previous, follows := s.seen.Last(t.id.Domain)
-	s.open, s.seen = nil, s.seen.Add(t.id)
+	s.open = nil
+	s.seen = s.seen.Add(t.id)
 	if pending, _ := s.Pending.Last(t.id.Domain); t.id.Seq <= max(applied.Seq, pending.Seq) {
 		s.Discontinuous = s.Discontinuous || len(s.Pending) > 0
 		return
@@ -142,32 +124,21 @@ func (s *RelayScan) commit() {
 	s.Pending = s.Pending.Add(t.id)
 }
 
-// isFinalQuery reports whether a query event is COMMIT or ROLLBACK. Its 13 fixed bytes hold the
-// lengths of the database name (at 8) and of the status variables (at 11). The variables, the name
-// and a zero byte precede the statement.
-func isFinalQuery(body []byte) bool {
-	const fixed = 13
-	if len(body) < fixed {
-		return false
-	}
-	start := fixed + int(binary.LittleEndian.Uint16(body[11:])) + int(body[8]) + 1
-	statement := string(body[min(start, len(body)):])
-	return statement == "COMMIT" || statement == "ROLLBACK"
-}
-
 // EndsWithStop reports whether a log file of size bytes ends with a Stop event. Both flavors write
 // that event and flush the file when they close a relay log at shutdown.
 func EndsWithStop(file io.ReaderAt, size int64) (bool, error) {
-	for _, length := range []int64{headerSize + checksumSize, headerSize} {
+	for _, length := range []int64{event.HeaderSize + event.ChecksumSize, event.HeaderSize} {
 		if size < length {
 			continue
 		}
-		var b [headerSize]byte
+		var b [event.HeaderSize]byte
 		if _, err := file.ReadAt(b[:], size-length); err != nil && !errors.Is(err, io.EOF) {
 			return false, err
 		}
-		if b[4] == typeStop && int64(binary.LittleEndian.Uint32(b[9:])) == length &&
-			binary.LittleEndian.Uint32(b[13:]) == uint32(size) {
+		// The last bytes of any other event could look like a header, but not with the right size
+		// and offset.
+		h := event.ParseHeader(b[:])
+		if h.Type == event.TypeStop && int64(h.Size) == length && h.End == uint32(size) {
 			return true, nil
 		}
 	}

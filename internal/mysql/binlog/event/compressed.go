@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"compress/flate"
 	"compress/zlib"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -147,15 +146,15 @@ func (z *decompressor) transaction(c *cursor, end uint32) (*transaction, error) 
 
 // next returns the next event, or nil after the last one. The bytes are valid until the next call.
 func (t *transaction) next() ([]byte, error) {
-	t.buf = append(t.buf[:0], make([]byte, headerSize)...)
+	t.buf = append(t.buf[:0], make([]byte, HeaderSize)...)
 	if _, err := io.ReadFull(t.r, t.buf); err != nil {
 		if errors.Is(err, io.EOF) {
 			return nil, nil
 		}
 		return nil, fmt.Errorf("decompress a transaction: %w: %w", ErrFormat, err)
 	}
-	size := int(binary.LittleEndian.Uint32(t.buf[9:]))
-	if size < headerSize || size > maxEventSize {
+	size := int(ParseHeader(t.buf).Size)
+	if size < HeaderSize || size > maxEventSize {
 		return nil, formatErrorf("invalid event size %d in a compressed transaction", size)
 	}
 	// Grow the buffer as data arrives instead of trusting the declared size.

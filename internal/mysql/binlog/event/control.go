@@ -12,41 +12,41 @@ type Type byte
 
 // Event types that are decoded or known to be safe to skip.
 const (
-	typeQuery                Type = 2
-	typeStop                 Type = 3
-	typeRotate               Type = 4
+	TypeQuery                Type = 2
+	TypeStop                 Type = 3
+	TypeRotate               Type = 4
 	typeIntvar               Type = 5
 	typeRand                 Type = 13
 	typeUserVar              Type = 14
-	typeFormat               Type = 15
-	typeXID                  Type = 16
+	TypeFormat               Type = 15
+	TypeXID                  Type = 16
 	typeTableMap             Type = 19
 	typeHeartbeat            Type = 27
 	typeRowsQuery            Type = 29
-	typeGTID                 Type = 33
-	typeAnonymousGTID        Type = 34
-	typePreviousGTIDs        Type = 35
+	TypeGTID                 Type = 33
+	TypeAnonymousGTID        Type = 34
+	TypePreviousGTIDs        Type = 35
 	typeContext              Type = 36
 	typeViewChange           Type = 37
-	typeXAPrepare            Type = 38
+	TypeXAPrepare            Type = 38
 	typePartialRows          Type = 39
 	typeTransaction          Type = 40
 	typeHeartbeat2           Type = 41
-	typeTaggedGTID           Type = 42
+	TypeTaggedGTID           Type = 42
 	typeMariaAnnotate        Type = 160
-	typeMariaCheckpoint      Type = 161
-	typeMariaGTID            Type = 162
-	typeMariaGTIDList        Type = 163
-	typeMariaEncryption      Type = 164
-	typeMariaQueryCompressed Type = 165
+	TypeMariaCheckpoint      Type = 161
+	TypeMariaGTID            Type = 162
+	TypeMariaGTIDList        Type = 163
+	TypeMariaEncryption      Type = 164
+	TypeMariaQueryCompressed Type = 165
 )
 
 // isSkippable reports whether events of type t change no data by themselves. INTVAR, RAND and
 // USER_VAR only provide context for the Query that follows.
 func isSkippable(t Type) bool {
 	switch t {
-	case typeStop, typeIntvar, typeRand, typeUserVar, typeContext, typeViewChange, typeMariaCheckpoint,
-		typeMariaEncryption:
+	case TypeStop, typeIntvar, typeRand, typeUserVar, typeContext, typeViewChange, TypeMariaCheckpoint,
+		TypeMariaEncryption:
 		return true
 	}
 	return false
@@ -126,7 +126,7 @@ func (d *Decoder) readFormat(e *Event, c *cursor) error {
 	c.u32()
 	header := c.u8()
 	rest := c.rest()
-	if c.bad || version != 4 || header != headerSize || len(rest) < int(typeXID) {
+	if c.bad || version != 4 || header != HeaderSize || len(rest) < int(TypeXID) {
 		return formatErrorf("unsupported binlog format version %d with header length %d", version, header)
 	}
 	alg := rest[len(rest)-1]

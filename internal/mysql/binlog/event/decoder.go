@@ -35,8 +35,6 @@ var (
 )
 
 const (
-	headerSize   = 19
-	checksumSize = 4
 	// maxEventSize limits the uncompressed size of an event, in bytes. It allows for the before and
 	// after images of a 1 GiB row, the upper limit of max_allowed_packet.
 	maxEventSize = 2<<30 + 1<<20
@@ -45,34 +43,12 @@ const (
 	maxTableMapBytes = 64 << 20
 )
 
-// Event header flags.
-const (
-	flagInUse      = 0x1
-	flagArtificial = 0x20
-	flagIgnorable  = 0x80
-)
-
 // Event is a decoded binlog event. The event, its Body and the bytes they reference are valid until
 // the next call to Next or Feed. A *Table remains valid.
 type Event struct {
-	Type Type
-	// Time is the Unix time in seconds on the originating server, or 0 for an artificial event.
-	Time uint32
-	// Server is the server ID of the originating server.
-	Server uint32
-	// Size is the size of the event in bytes as received. Inside a compressed transaction it is the
-	// decompressed size.
-	Size uint32
-	// End is the low 32 bits of the event's end offset in the binlog file, or 0 if the event is not
-	// in a file. Events in a compressed transaction all have the transaction's end offset.
-	End   uint32
-	Flags uint16
-	Body  Body
+	Header
+	Body Body
 }
-
-// Artificial reports whether the server generated the event for this stream instead of reading it
-// from a file.
-func (e *Event) Artificial() bool { return e.Flags&flagArtificial != 0 || e.Time == 0 }
 
 // Body is the type-specific content of an event, such as *Query, *Rows or *Rotate.
 type Body interface{ body() }
@@ -132,19 +108,15 @@ func (d *Decoder) Next() (*Event, error) {
 // decode decodes one event. inner is true inside a compressed transaction, where events have no
 // checksums.
 func (d *Decoder) decode(raw []byte, inner bool) (*Event, error) {
-	if len(raw) < headerSize || uint64(len(raw)) > maxEventSize {
+	if len(raw) < HeaderSize || uint64(len(raw)) > maxEventSize {
 		return nil, formatErrorf("invalid event size %d", len(raw))
 	}
 	e := &d.event
-	*e = Event{
-		Time: binary.LittleEndian.Uint32(raw), Type: Type(raw[4]), Server: binary.LittleEndian.Uint32(raw[5:]),
-		Size: binary.LittleEndian.Uint32(raw[9:]), End: binary.LittleEndian.Uint32(raw[13:]),
-		Flags: binary.LittleEndian.Uint16(raw[17:]),
-	}
+	*e = Event{Header: ParseHeader(raw)}
 	if int64(e.Size) != int64(len(raw)) {
 		return nil, formatErrorf("event of type %d has %d bytes, but its header declares %d", e.Type, len(raw), e.Size)
 	}
-	data := raw[headerSize:]
+	data := raw[HeaderSize:]
 	if inner {
 		e.End = d.inner.end
 	} else {
@@ -166,43 +138,52 @@ func (d *Decoder) decode(raw []byte, inner bool) (*Event, error) {
 // verifyChecksum verifies the checksum, if present, and returns the bytes between the header and
 // the checksum.
 func (d *Decoder) verifyChecksum(e *Event, raw []byte) ([]byte, error) {
-	n := len(raw) - checksumSize
+	n := len(raw) - ChecksumSize
 	hasChecksum := d.hasChecksums
 	switch {
-	case n < headerSize:
-		if hasChecksum || e.Type == typeFormat {
+	case n < HeaderSize:
+		if hasChecksum || e.Type == TypeFormat {
 			return nil, formatErrorf("event of type %d is too short for a checksum", e.Type)
 		}
-		return raw[headerSize:], nil
-	case e.Type == typeFormat:
+		return raw[HeaderSize:], nil
+	case e.Type == TypeFormat:
 		// The format description event always has a checksum field. The byte before it indicates
 		// whether checksums are enabled.
 		if hasChecksum = raw[n-1] == 1; !hasChecksum {
-			return raw[headerSize:n], nil
+			return raw[HeaderSize:n], nil
 		}
-	case !d.formatKnown || e.Type == typeRotate && e.Time == 0:
+	case !d.formatKnown || e.Type == TypeRotate && e.Time == 0:
 		// Before a file's format description, the presence of a checksum depends on what the client
 		// requested.
 		if crc32.ChecksumIEEE(raw[:n]) == binary.LittleEndian.Uint32(raw[n:]) {
-			return raw[headerSize:n], nil
+			return raw[HeaderSize:n], nil
 		}
-		return raw[headerSize:], nil
+		return raw[HeaderSize:], nil
 	}
 	if !hasChecksum {
-		return raw[headerSize:], nil
+		return raw[HeaderSize:], nil
 	}
 	sum := crc32.ChecksumIEEE(raw[:n])
-	if e.Type == typeFormat && e.Flags&flagInUse != 0 {
+	if e.Type == TypeFormat && e.InUse() {
 		// The server sets and clears this flag in the file without recomputing the checksum.
-		head := [headerSize]byte(raw)
+		head := [HeaderSize]byte(raw)
 		head[17] &^= flagInUse
-		sum = crc32.Update(crc32.ChecksumIEEE(head[:]), crc32.IEEETable, raw[headerSize:n])
+		sum = crc32.Update(crc32.ChecksumIEEE(head[:]), crc32.IEEETable, raw[HeaderSize:n])
 	}
 	if want := binary.LittleEndian.Uint32(raw[n:]); sum != want {
 		return nil, formatErrorf("event of type %d ending at offset %d has checksum %08x, expected %08x",
 			e.Type, e.End, sum, want)
 	}
-	return raw[headerSize:n], nil
+	return raw[HeaderSize:n], nil
+}
+
+// ParseBody decodes the bytes between the header and the checksum of an event that needs no earlier
+// events, such as a GTID or a query. Use a Decoder for row events and to verify checksums. The
+// result may refer to data.
+func ParseBody(h Header, data []byte) (Body, error) {
+	e := Event{Header: h}
+	err := NewDecoder().readBody(&e, data, true)
+	return e.Body, err
 }
 
 // readBody sets e.Body. For a compressed transaction it leaves Body nil, and Next returns the
@@ -210,32 +191,32 @@ func (d *Decoder) verifyChecksum(e *Event, raw []byte) ([]byte, error) {
 func (d *Decoder) readBody(e *Event, data []byte, inner bool) (err error) {
 	c := cursor{p: data}
 	switch e.Type {
-	case typeRotate:
+	case TypeRotate:
 		e.Body = &Rotate{Position: c.u64(), File: string(c.rest())}
-	case typeFormat:
+	case TypeFormat:
 		err = d.readFormat(e, &c)
-	case typePreviousGTIDs:
+	case TypePreviousGTIDs:
 		b := &PreviousGTIDs{}
 		if b.Set, err = gtid.ParseBinary(data); err != nil {
 			return fmt.Errorf("%w: %w", ErrFormat, err)
 		}
 		e.Body = b
-	case typeGTID, typeAnonymousGTID:
-		e.Body = readGTID(&c, e.Type == typeAnonymousGTID)
-	case typeTaggedGTID:
+	case TypeGTID, TypeAnonymousGTID:
+		e.Body = readGTID(&c, e.Type == TypeAnonymousGTID)
+	case TypeTaggedGTID:
 		e.Body = readTagged(&c)
-	case typeMariaGTID:
+	case TypeMariaGTID:
 		e.Body = readMariaGTID(&c, e.Server)
-	case typeMariaGTIDList:
+	case TypeMariaGTIDList:
 		e.Body = readGTIDList(&c)
-	case typeQuery, typeMariaQueryCompressed:
-		e.Body, err = d.readQuery(&c, e.Type == typeMariaQueryCompressed)
+	case TypeQuery, TypeMariaQueryCompressed:
+		e.Body, err = d.readQuery(&c, e.Type == TypeMariaQueryCompressed)
 	case typeTableMap:
 		e.Body, err = d.readTable(data)
 		return err
-	case typeXID:
+	case TypeXID:
 		e.Body = &XID{ID: c.u64()}
-	case typeXAPrepare:
+	case TypeXAPrepare:
 		e.Body = readXAPrepare(&c)
 	case typeHeartbeat:
 		e.Body = &Heartbeat{File: string(c.rest()), Position: uint64(e.End)}

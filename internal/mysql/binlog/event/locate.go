@@ -2,7 +2,6 @@ package event
 
 import (
 	"cmp"
-	"encoding/binary"
 	"math"
 )
 
@@ -51,14 +50,12 @@ func (l *Locator) Coordinates() Coordinates { return l.at }
 // Advance moves past one raw event, given in the same form as for Decoder.Feed. Errors wrap
 // ErrFormat.
 func (l *Locator) Advance(raw []byte) (Origin, error) {
-	if len(raw) < headerSize {
+	if len(raw) < HeaderSize {
 		return OriginArtificial, formatErrorf("invalid event size %d", len(raw))
 	}
-	e := &Event{
-		Time: binary.LittleEndian.Uint32(raw), Type: Type(raw[4]), End: binary.LittleEndian.Uint32(raw[13:]),
-		Flags: binary.LittleEndian.Uint16(raw[17:]),
-	}
-	if e.Type == typeRotate || e.Type == typeFormat || e.Type == typeHeartbeat || e.Type == typeHeartbeat2 {
+	e := &Event{Header: ParseHeader(raw)}
+	switch e.Type {
+	case TypeRotate, TypeFormat, typeHeartbeat, typeHeartbeat2:
 		var err error
 		if e, err = l.decoder.decode(raw, false); err != nil {
 			return OriginArtificial, err
@@ -78,7 +75,7 @@ func (l *Locator) Advance(raw []byte) (Origin, error) {
 		return OriginHeartbeat, nil
 	}
 	switch {
-	case e.Artificial(), e.End == 0 && (e.Type == typeFormat || e.Type == typeMariaEncryption):
+	case e.Artificial(), e.End == 0 && (e.Type == TypeFormat || e.Type == TypeMariaEncryption):
 		return OriginArtificial, nil
 	case e.End == 0: // MariaDB 11.4 and later omit the offset inside transactions
 		l.at.Offset += uint64(len(raw))

@@ -31,13 +31,13 @@ func TestLocatorAdvance(t *testing.T) {
 		origin     Origin
 		want       uint64
 	}{
-		"the next event":                     {100, typeXID, 130, 0, OriginBinlog, 130},
-		"after skipped events":               {100, typeXID, 900, 0, OriginBinlog, 900},
-		"no end offset":                      {100, typeXID, 0, 0, OriginBinlog, 130},
-		"crosses 4 GiB":                      {large - 10, typeXID, 20, 0, OriginBinlog, large + 20},
-		"past 4 GiB":                         {large + 20, typeXID, 50, 0, OriginBinlog, large + 50},
-		"artificial event":                   {100, typeMariaGTIDList, 900, flagArtificial, OriginArtificial, 100},
-		"encryption event of a resumed file": {100, typeMariaEncryption, 0, 0, OriginArtificial, 100},
+		"the next event":                     {100, TypeXID, 130, 0, OriginBinlog, 130},
+		"after skipped events":               {100, TypeXID, 900, 0, OriginBinlog, 900},
+		"no end offset":                      {100, TypeXID, 0, 0, OriginBinlog, 130},
+		"crosses 4 GiB":                      {large - 10, TypeXID, 20, 0, OriginBinlog, large + 20},
+		"past 4 GiB":                         {large + 20, TypeXID, 50, 0, OriginBinlog, large + 50},
+		"artificial event":                   {100, TypeMariaGTIDList, 900, flagArtificial, OriginArtificial, 100},
+		"encryption event of a resumed file": {100, TypeMariaEncryption, 0, 0, OriginArtificial, 100},
 	} {
 		raw := make([]byte, 30)
 		raw[0], raw[4], raw[17] = 1, byte(tt.kind), byte(tt.flags)

@@ -5,6 +5,8 @@ import "bytes"
 // Query (QUERY) is a logged statement: BEGIN, COMMIT, ROLLBACK, SAVEPOINT, XA, DDL, or DML under
 // statement-based logging.
 type Query struct {
+	// Thread is the connection ID of the session on the originating server.
+	Thread uint32
 	// Database is the session's default database. It may be empty.
 	Database []byte
 	Text     []byte
@@ -30,8 +32,8 @@ func (*Query) body() {}
 // (1), error code (2), status variables length (2), status variables, NUL-terminated database name
 // and statement text.
 func (d *Decoder) readQuery(c *cursor, compressed bool) (*Query, error) {
-	b := &Query{}
-	c.take(8)
+	b := &Query{Thread: c.u32()}
+	c.take(4)
 	name := c.u8()
 	b.Error = c.u16()
 	vars := cursor{p: c.take(uint64(c.u16()))}
