@@ -32,7 +32,6 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 )
 
 // The processes that a trial can kill.
@@ -192,14 +191,20 @@ func (s *crashFixture) startControls() {
 
 // fetchWorkflow switches to a control node that responds and returns the workflow, or nil if it
 // does not exist.
-func (s *crashFixture) fetchWorkflow() (w *workflowv1.Workflow) {
+func (s *crashFixture) fetchWorkflow() *workflowv1.Workflow {
+	s.t.Helper()
+	return s.fetchWorkflowByID(workflowID)
+}
+
+// fetchWorkflowByID is like fetchWorkflow for any workflow.
+func (s *crashFixture) fetchWorkflowByID(id string) (w *workflowv1.Workflow) {
 	s.t.Helper()
 	s.WaitFor("a control node", func() (err error) {
 		for _, s.Control = range s.controls {
 			var res *connect.Response[controlv1.GetWorkflowResponse]
 			res, err = controlv1connect.NewWorkflowServiceClient(s.HTTP(certs.Control),
 				"http://"+s.Control).GetWorkflow(
-				s.t.Context(), connect.NewRequest(&controlv1.GetWorkflowRequest{Id: proto.String(workflowID)}))
+				s.t.Context(), connect.NewRequest(&controlv1.GetWorkflowRequest{Id: &id}))
 			if err == nil {
 				w = res.Msg.GetWorkflow()
 			}

@@ -1,6 +1,7 @@
 package reshard
 
 import (
+	"context"
 	"database/sql"
 	"encoding/json"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
@@ -161,11 +163,11 @@ func (fx *wholeFixture) checkImport() {
 	fx.expect(0, "movetables verify shop.import --wait", "no_difference")
 
 	fx.alter(fx.source, "DROP PROCEDURE short_lived")
-	fx.crashDuring("movetables switch-traffic shop.import", "catch up", run.AfterDo)
+	fx.crashBeforeSwitch("movetables switch-traffic shop.import", "books:-")
 	fx.checkServing("shop:-80", "shop:80-")
 	fx.expect(0, "movetables verify shop.import --wait", "no_difference")
 	fx.alter(fx.DB("shop"), "CREATE VIEW late AS SELECT id FROM customer")
-	fx.crashDuring("movetables reverse-traffic shop.import", "reverse streams", run.BeforeDo)
+	fx.crashAfterSwitch("movetables reverse-traffic shop.import")
 	fx.checkServing("books:-")
 	execOn(fx.t, fx.source, "SELECT * FROM late LIMIT 1")
 	before := definitions(fx.t, fx.source)
@@ -188,7 +190,7 @@ func (fx *wholeFixture) checkImport() {
 func (fx *wholeFixture) checkReshard() {
 	fx.expect(0, "reshard create shop.merge --source-shards=-80,80- --target-shards=- --wait")
 	fx.expect(0, "reshard verify shop.merge --wait", "no_difference")
-	fx.crashDuring("reshard switch-traffic shop.merge", "catch up", run.AfterDo)
+	fx.crashBeforeSwitch("reshard switch-traffic shop.merge", "shop:-80", "shop:80-")
 	fx.checkServing("shop:-")
 	fx.expect(0, "reshard verify shop.merge --wait", "no_difference")
 	fx.expect(0, "reshard reverse-traffic shop.merge --wait")
@@ -203,13 +205,13 @@ func (fx *wholeFixture) checkReshard() {
 	fx.expect(0, "workflow doctor", "kept_tables +table customer")
 }
 
-// crashDuring kills the control node at a step of a cutover, and waits until the other node has
-// finished the cutover. That node rolls back if it cannot catch up in time, which happens on a busy
-// machine. crashDuring then repeats the command.
-func (fx *wholeFixture) crashDuring(command, step string, at run.At) {
+// crashDuring kills the control node at a step of a cutover. It returns the operation once the
+// other node has ended it.
+func (fx *wholeFixture) crashDuring(command, step string, at run.At) *workflowv1.Operation {
 	fx.t.Helper()
 	words := strings.Fields(command)
-	must(fx.t, failpoint.Trigger{Workflow: words[2], Step: step, At: at}.Arm(fx.triggerFile))
+	id := words[2]
+	must(fx.t, failpoint.Trigger{Workflow: id, Step: step, At: at}.Arm(fx.triggerFile))
 	_, _ = fx.Try(words...) // its node may die before it answers
 	fx.WaitFor("the crash", func() error {
 		if _, err := os.Stat(fx.triggerFile); err == nil {
@@ -217,19 +219,62 @@ func (fx *wholeFixture) crashDuring(command, step string, at run.At) {
 		}
 		return nil
 	})
-	var out string
-	fx.WaitFor("the end of the cutover", func() (err error) {
-		fx.fetchWorkflow()
-		out, err = fx.Try("workflow", "show", words[2], "--json")
-		if err == nil && !strings.Contains(out, "STATE_IDLE") {
-			err = fmt.Errorf("got %s", out)
+	var w *workflowv1.Workflow
+	fx.WaitFor("the end of the cutover", func() error {
+		if w = fx.fetchWorkflowByID(id); w.GetState() != workflowv1.State_STATE_IDLE {
+			return fmt.Errorf("state %v, operation %v", w.GetState(), w.GetOperation())
 		}
-		return err
+		return nil
 	})
-	if step == "catch up" && strings.Contains(out, "deadline exceeded") {
-		fx.t.Logf("the cutover was rolled back: %s", out)
-		fx.expect(0, command+" --wait")
+	return w.GetOperation()
+}
+
+// crashAfterSwitch crashes a cutover that has passed its point of no return. The other node must
+// finish it.
+func (fx *wholeFixture) crashAfterSwitch(command string) {
+	fx.t.Helper()
+	fx.checkFinished(fx.crashDuring(command, "reverse streams", run.BeforeDo))
+}
+
+// checkFinished checks that all steps of an operation are done.
+func (fx *wholeFixture) checkFinished(op *workflowv1.Operation) {
+	fx.t.Helper()
+	unfinished := func(s *workflowv1.Step) bool { return s.GetState() != workflowv1.StepState_STEP_STATE_DONE }
+	if op.GetRollback() || slices.ContainsFunc(op.GetSteps(), unfinished) {
+		fx.t.Fatalf("the cutover was not finished: %v", op)
 	}
+}
+
+// crashBeforeSwitch crashes a cutover when the targets have their triggers but no traffic, and
+// returns when traffic has been switched. serving lists the shards that serve before.
+//
+// Two outcomes are right. The other node cannot know that writes are still stopped. It must drop
+// the triggers, restart the streams, stop writes, catch up and create the triggers again, all within
+// the timeout of the step "catch up". That timeout bounds how long clients wait, so a machine that
+// is too slow must roll back instead. No other cause of a rollback is acceptable.
+func (fx *wholeFixture) crashBeforeSwitch(command string, serving ...string) {
+	fx.t.Helper()
+	op := fx.crashDuring(command, "catch up", run.AfterDo)
+	if !op.GetRollback() {
+		fx.checkFinished(op)
+		return
+	}
+	fx.t.Logf("the cutover was rolled back: %s", op.GetError())
+	for _, s := range op.GetSteps() {
+		timedOut := strings.Contains(s.GetLastError(), context.DeadlineExceeded.Error())
+		if s.GetName() == "catch up" && !timedOut {
+			fx.t.Fatalf("the step did not time out: %v", op)
+		}
+		if s.GetName() == "switch writes" && s.GetState() != workflowv1.StepState_STEP_STATE_PENDING {
+			fx.t.Fatalf("the switch was attempted: %v", op)
+		}
+	}
+	// The old shards take writes again and alone run triggers and events. The streams run, and
+	// have neither lost nor repeated a change.
+	fx.checkServing(serving...)
+	words := strings.Fields(command)
+	fx.expect(0, words[0]+" verify "+words[2]+" --wait", "no_difference")
+	fx.expect(0, command+" --wait")
 }
 
 // server returns a direct connection to the primary of KEYSPACE:SHARD.
