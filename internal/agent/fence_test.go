@@ -9,8 +9,8 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// TestFenceErrorReportsWasWritable verifies that the caller learns whether the server was writable even
-// if fencing fails partway.
+// TestFenceErrorReportsWasWritable verifies that the caller learns whether the server was writable
+// even if fencing fails partway.
 func TestFenceErrorReportsWasWritable(t *testing.T) {
 	for _, open := range []bool{true, false} {
 		var failed *connect.Error

@@ -166,7 +166,8 @@ func (s *service) ConfirmLeadership(
 	defer a.role.mu.Unlock()
 	resp := &tabletv1.ConfirmLeadershipResponse{}
 	st := a.stateFile.State()
-	grant, refusal := a.role.voter.Grant(keeper.Boottime(), term, lease.TermState{Seen: st.Term, Revoked: st.RevokedTerm})
+	grant, refusal := a.role.voter.Grant(keeper.Boottime(), term,
+		lease.TermState{Seen: st.Term, Revoked: st.RevokedTerm})
 	if refusal == "" {
 		resp.ConfirmedFor = durationpb.New(grant)
 	} else {
@@ -280,8 +281,8 @@ func (a *Agent) shouldLockAppAccount(term uint64) bool {
 	return a.role.view != nil && isNonServing(a.role.view.Shard)
 }
 
-// resumeAfterAbandonedReparent undoes a demotion, a stopped receiver or a revocation if no reparent is
-// running anymore. The control node may have crashed, failed to reach this tablet during its
+// resumeAfterAbandonedReparent undoes a demotion, a stopped receiver or a revocation if no reparent
+// is running anymore. The control node may have crashed, failed to reach this tablet during its
 // rollback, or been unsure of the outcome. This is safe because the shard record still has the same
 // term, so no other tablet is primary, and a later reparent must contact this tablet again.
 func (a *Agent) resumeAfterAbandonedReparent(ctx context.Context) {
@@ -367,7 +368,8 @@ func fenceError(err error, open bool) error {
 	if !errors.As(toRPCError(err), &failed) {
 		return err
 	}
-	detail, cause := connect.NewErrorDetail(&tabletv1.FenceServerResponse{ReadOnly: proto.Bool(false), WasWritable: &open})
+	detail, cause := connect.NewErrorDetail(&tabletv1.FenceServerResponse{ReadOnly: proto.Bool(false),
+		WasWritable: &open})
 	if cause != nil {
 		return errors.Join(failed, cause)
 	}

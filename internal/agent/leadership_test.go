@@ -400,7 +400,8 @@ func checkAbandonedRevocation(s *shard) {
 		connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(1)})); err != nil {
 		s.t.Fatal(err)
 	}
-	b.wait("the receiver to be held", func(st *tabletv1.FullStatus) bool { return st.GetReplication().GetKeptStopped() })
+	b.wait("the receiver to be held",
+		func(st *tabletv1.FullStatus) bool { return st.GetReplication().GetKeptStopped() })
 	b.wait("the receiver to run again", func(st *tabletv1.FullStatus) bool {
 		return st.GetReplication().GetReceiver() == "Yes" && !st.GetReplication().GetKeptStopped() &&
 			st.GetLease().RevokedTerm == nil

@@ -75,7 +75,8 @@ func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) err
 	a.resumeAfterAbandonedReparent(ctx)
 	a.role.mu.Lock()
 	state := a.stateFile.State()
-	d := computeDesiredState(a.cfg.Alias, a.role.view, a.role.keyspace, state).WithTempSource(a.role.tempSource, time.Now())
+	d := computeDesiredState(a.cfg.Alias, a.role.view, a.role.keyspace, state).WithTempSource(a.role.tempSource,
+		time.Now())
 	stopped, primaryID := state.Stopped || a.role.down, statefile.PrimaryID(a.cfg.Keyspace, a.cfg.Shard, d.Primary)
 	a.role.primary = d.Primary
 	a.role.mu.Unlock()
@@ -373,8 +374,9 @@ func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d desiredState
 		return err
 	}
 	source := repl.Source{
-		Host: d.Host, Port: d.Port, Term: d.Term, Acks: d.Acks, KeepReceiverStopped: a.stateFile.State().KeepsReceiverStopped(d.Term),
-		Temporary: d.TemporarySource,
+		Host: d.Host, Port: d.Port, Term: d.Term, Acks: d.Acks,
+		KeepReceiverStopped: a.stateFile.State().KeepsReceiverStopped(d.Term),
+		Temporary:           d.TemporarySource,
 	}
 	changed, err := a.replicateFrom(ctx, rp, source)
 	if err = errors.Join(err, rp.UpdateRequiredPosition(ctx, source)); err != nil {

@@ -498,7 +498,8 @@ func (s *service) StartReceiver(
 		return nil, err
 	}
 	a.setTempSource(nil)
-	if err := a.stateFile.UndoRevoke(revocations, func(st *statefile.State) { st.ReceiverStoppedPlus1 = 0 }); err != nil {
+	if err := a.stateFile.UndoRevoke(revocations,
+		func(st *statefile.State) { st.ReceiverStoppedPlus1 = 0 }); err != nil {
 		return nil, internalError(err)
 	}
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) error { return rp.StartReceiver(ctx) })

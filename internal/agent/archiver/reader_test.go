@@ -58,16 +58,28 @@ func TestBatches(t *testing.T) {
 		want       string
 		err        error
 	}{
-		{"transactions share a batch", small, []event.Body{mysql, begin, commit, mysql, begin, commit, idle}, "6/2", io.EOF},
-		{"an open transaction stays back", small, []event.Body{mysql, begin, commit, mysql, begin, idle}, "3/1", io.EOF},
-		{"DDL ends its transaction", small, []event.Body{mysql, query("DROP TABLE t"), idle}, "2/1 DROP TABLE t", io.EOF},
+		{
+			"transactions share a batch", small, []event.Body{mysql, begin, commit, mysql, begin, commit, idle}, "6/2",
+			io.EOF,
+		},
+		{
+			"an open transaction stays back", small, []event.Body{mysql, begin, commit, mysql, begin, idle}, "3/1",
+			io.EOF,
+		},
+		{
+			"DDL ends its transaction", small, []event.Body{mysql, query("DROP TABLE t"), idle}, "2/1 DROP TABLE t",
+			io.EOF,
+		},
 		{
 			"a savepoint is not DDL", small,
 			[]event.Body{&event.MariaDBGTID{}, query("SAVEPOINT a"), query("ROLLBACK TO a"), query("COMMIT"), idle},
 			"4/1", io.EOF,
 		},
 		{"a large transaction goes in pieces", half, []event.Body{mysql, begin, commit}, "2/0 1/1", io.EOF},
-		{"an incident follows the complete transactions", small, []event.Body{mysql, begin, commit, &event.Unknown{}}, "3/1", errIncident},
+		{
+			"an incident follows the complete transactions", small,
+			[]event.Body{mysql, begin, commit, &event.Unknown{}}, "3/1", errIncident,
+		},
 		{"a transaction without an end", small, []event.Body{mysql, begin, mysql}, "", errIncident},
 	} {
 		got, err := batchesOf(t, c.eventBytes, c.events...)

@@ -218,7 +218,8 @@ func (j *job) lock(ctx context.Context) (*client.Conn, []redo.Statement, error) 
 			return c, statements, nil
 		}
 		if errors.Is(err, errBusy) && j.header.overdue(j.r.cfg.Timings) {
-			j.r.cfg.Log.Warn("txn_connection_killed", "txn", j.header.txnID, "age", j.header.age.Round(time.Millisecond),
+			j.r.cfg.Log.Warn("txn_connection_killed", "txn", j.header.txnID, "age",
+				j.header.age.Round(time.Millisecond),
 				"conn", j.header.connID)
 			err = errors.Join(err, j.killHolder(ctx))
 		}

@@ -18,7 +18,8 @@ func (h *header) mayBeAbandoned(connected bool, t Timings) bool {
 	// A connection in the hold step outlives its gateway.
 	gatewayGone := !connected || h.hold == redo.HoldOrphaned
 	// The connection is only a hint, because connections are reused and their IDs restart with the
-	// server. Only the lock on the record proves that the transaction is active, and a job tests it.
+	// server. Only the lock on the record proves that the transaction is active, and a job tests
+	// it.
 	return gatewayGone || h.age >= t.Grace
 }
 

@@ -36,7 +36,10 @@ func TestAbandonment(t *testing.T) {
 			name: "waits for a hung gateway", record: header{hold: redo.HoldWaiting, age: 30 * time.Second},
 			connected: true, job: true, signal: true, kill: true,
 		},
-		{name: "waits for a dead gateway", record: header{hold: redo.HoldOrphaned}, connected: true, job: true, signal: true},
+		{
+			name: "waits for a dead gateway", record: header{hold: redo.HoldOrphaned}, connected: true, job: true,
+			signal: true,
+		},
 	} {
 		h := c.record
 		got := [3]bool{h.mayBeAbandoned(c.connected, times), h.abandonedInHold(times), h.overdue(times)}
@@ -107,8 +110,14 @@ func TestSettle(t *testing.T) {
 			"the gateway is committing", scriptedLog{reads: reads(""), insertErr: serverError(errno.LockWaitTimeout)},
 			"", errUndecided, "read insert",
 		},
-		{"a demoted primary cannot abort", scriptedLog{reads: reads(""), insertErr: readOnly}, "", readOnly, "read insert"},
-		{"an unacknowledged commit", scriptedLog{reads: reads(redo.Commit), barrierErr: down}, "", down, "read barrier"},
+		{
+			"a demoted primary cannot abort", scriptedLog{reads: reads(""), insertErr: readOnly}, "", readOnly,
+			"read insert",
+		},
+		{
+			"an unacknowledged commit", scriptedLog{reads: reads(redo.Commit), barrierErr: down}, "", down,
+			"read barrier",
+		},
 		{"a failed read is not an absent decision", scriptedLog{reads: reads(""), readErr: down}, "", down, "read"},
 	} {
 		got, err := settle(&c.log)

@@ -1,5 +1,5 @@
-// Package health summarizes what a control node knows about tablets and shards. It is the only source
-// of their health for the API, the console and the metrics, so that these never disagree.
+// Package health summarizes what a control node knows about tablets and shards. It is the only
+// source of their health for the API, the console and the metrics, so that these never disagree.
 package health
 
 import (

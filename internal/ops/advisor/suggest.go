@@ -1,6 +1,6 @@
-// Package advisor gathers what the schema tools need from a running keyspace: definitions, sizes and
-// observed queries. It suggests a vschema with package sql/suggest, and compares shards with one
-// another and with a schema file with package sql/schemadiff. It changes nothing.
+// Package advisor gathers what the schema tools need from a running keyspace: definitions, sizes
+// and observed queries. It suggests a vschema with package sql/suggest, and compares shards with
+// one another and with a schema file with package sql/schemadiff. It changes nothing.
 package advisor
 
 import (

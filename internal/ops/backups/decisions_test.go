@@ -49,7 +49,10 @@ func TestSelectBackups(t *testing.T) {
 		{"fewer than wanted", "ab", keep(3), nil, "/xy/"},
 		{"the last usable one always stays", "abC", keep(0), nil, "a/xy/b"},
 		{"nothing is usable", "AB", keep(1), nil, "/xy/"},
-		{"the period needs a backup before it", "abcd", &backupv1.PruneSpec{KeepFor: durationpb.New(36 * time.Hour)}, nil, "a/xy/b"},
+		{
+			"the period needs a backup before it", "abcd", &backupv1.PruneSpec{KeepFor: durationpb.New(36 * time.Hour)},
+			nil, "a/xy/b",
+		},
 		{"no policy", "abcd", &backupv1.PruneSpec{}, nil, "/xy/"},
 		{"a running backup stays", "ab", keep(1), open("y", KindBackup), "a/x/b"},
 		{"during a restore", "ab", keep(1), open("r", KindRestore), "refused"},
@@ -163,7 +166,8 @@ func TestRestoreKeepsDurabilityOnlyIfPossible(t *testing.T) {
 		{topov1.Durability_DURABILITY_CROSS_CELL, "ab", "aa", false},
 	} {
 		tablets := map[string][]*topov1.Tablet{"shop/-80": in(c.first), "shop/80-": in(c.second)}
-		if got := r.canAcknowledge(&topov1.Keyspace{Name: new("shop"), Durability: &c.durability}, tablets); got != c.want {
+		if got := r.canAcknowledge(&topov1.Keyspace{Name: new("shop"), Durability: &c.durability},
+			tablets); got != c.want {
 			t.Errorf("%v with tablets in %s and %s: got %v", c.durability, c.first, c.second, got)
 		}
 	}
@@ -226,9 +230,15 @@ func TestBackupFindings(t *testing.T) {
 		{"healthy", keyspaceState{backups: []backup.Backup{good}}, ""},
 		{"no backup", keyspaceState{}, "WARNING backup_stale"},
 		{"a gap in the archive", keyspaceState{unrestorable: []string{"-80"}}, "ERROR not_restorable"},
-		{"the newest failed", keyspaceState{backups: []backup.Backup{good, badLog}}, "WARNING backup_verification_failed"},
+		{
+			"the newest failed", keyspaceState{backups: []backup.Backup{good, badLog}},
+			"WARNING backup_verification_failed",
+		},
 		{"a newer backup covers the damaged log", keyspaceState{backups: []backup.Backup{badLog, good}}, ""},
-		{"a damaged backup is kept", keyspaceState{backups: []backup.Backup{damaged, good}}, "WARNING backup_verification_failed"},
+		{
+			"a damaged backup is kept", keyspaceState{backups: []backup.Backup{damaged, good}},
+			"WARNING backup_verification_failed",
+		},
 	} {
 		var found findingList
 		checkBackups(&found, &topov1.Keyspace{}, &c.state)

@@ -78,8 +78,8 @@ func (t trial) record() *migrationv1.SchemaChange {
 }
 
 // chooseMethod chooses instant DDL or a copy for all shards, from one trial per shard of c. It
-// returns the fields to add to the record, where InstantAlgorithm is set for instant DDL. Its errors
-// are permanent.
+// returns the fields to add to the record, where InstantAlgorithm is set for instant DDL. Its
+// errors are permanent.
 func chooseMethod(c shadow.Change, trials []trial) (*migrationv1.SchemaChange, error) {
 	shards, result := c.GetShards(), trials[0].record()
 	for i, t := range trials {

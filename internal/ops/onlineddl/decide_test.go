@@ -71,7 +71,10 @@ func TestWhyNotInstant(t *testing.T) {
 		{addColumn, false, time.Hour, "a copy was requested"},
 		{drop, true, time.Hour, "a revert needs the values of the dropped columns"},
 		{drop, true, 0, ""},
-		{"ALTER TABLE orders ADD u CHAR(36) DEFAULT (UUID())", true, 0, "each server would compute other default values"},
+		{
+			"ALTER TABLE orders ADD u CHAR(36) DEFAULT (UUID())", true, 0,
+			"each server would compute other default values",
+		},
 		{"ALTER TABLE orders ADD uuid CHAR(36) DEFAULT 'UUID()'", true, 0, ""},
 	} {
 		spec := &migrationv1.Spec{Sql: &c.sql, PreferInstant: &c.prefer, RevertWindow: durationpb.New(c.window)}
@@ -97,9 +100,15 @@ func TestChooseMethod(t *testing.T) {
 	}{
 		{name: "instant everywhere", trials: []trial{instant, instant}, algorithm: "INSTANT"},
 		{name: "one shard must copy", trials: []trial{instant, slow}},
-		{name: "instant without a revert", trials: []trial{instant, instantOnly}, algorithm: "INSTANT", irreversible: noKey.Error()},
+		{
+			name: "instant without a revert", trials: []trial{instant, instantOnly}, algorithm: "INSTANT",
+			irreversible: noKey.Error(),
+		},
 		{name: "no method suits both", trials: []trial{slow, instantOnly}, err: "shard 80-: the table has no key"},
-		{name: "the shards differ", trials: []trial{instant, {parents: []string{"customer"}}}, err: "differs between shards -80 and 80-"},
+		{
+			name: "the shards differ", trials: []trial{instant, {parents: []string{"customer"}}},
+			err: "differs between shards -80 and 80-",
+		},
 	} {
 		got, err := chooseMethod(change(nil), c.trials)
 		if !matches(err, c.err) || (err != nil && !run.IsPermanent(err)) {
@@ -150,7 +159,10 @@ func TestCheckReady(t *testing.T) {
 		{name: "the agent reports no stream", state: in(shadow.Ready, 2, nil), err: "not ready"},
 		{name: "retrying", state: in(shadow.Ready, 2, &tabletv1.StreamStatus{Error: new("EOF")}), err: "not ready"},
 		{name: "paused", state: in(shadow.Ready, 2, running), paused: true, err: "paused"},
-		{name: "failed", state: shardState{failure: run.Permanent(errors.New("too long"))}, err: "too long", permanent: true},
+		{
+			name: "failed", state: shardState{failure: run.Permanent(errors.New("too long"))}, err: "too long",
+			permanent: true,
+		},
 		{name: "altered by hand", state: in(shadow.Ready, 2, running), swapped: true, err: "altered", permanent: true},
 	} {
 		for _, decided := range []bool{false, true} {
