@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -42,9 +43,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
+	"github.com/pelorusdb/pelorus/internal/version"
 )
 
 const (
@@ -75,7 +78,9 @@ type Agent struct {
 	log   *slog.Logger
 	topo  *topo.Topo
 	guard *lineage.Guard
-	deps  Deps
+	// clusterVersion gates new features.
+	clusterVersion *clusterversion.Tracker
+	deps           Deps
 
 	termCheck  termCheck
 	deployment deploymentState
@@ -181,14 +186,27 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	if err != nil {
 		return fmt.Errorf("listen for agent RPCs: %w", err)
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { return a.serve(ctx, listener) })
 	empty := a.srv != nil && !a.srv.Initialized()
-	group.Go(func() error {
-		// Registration creates the record whose absence marks a new tablet.
-		a.detectNewTablet(ctx)
-		return a.register(ctx, listener, empty)
-	})
+	// Nothing may change the server until this binary is known to be fit for the cluster.
+	if err := a.clusterVersion.Join(ctx, func() <-chan struct{} {
+		registered := make(chan struct{})
+		group.Go(func() error {
+			// Registration creates the record whose absence marks a new tablet.
+			a.detectNewTablet(ctx)
+			return a.register(ctx, listener, empty, sync.OnceFunc(func() { close(registered) }))
+		})
+		return registered
+	}); err != nil {
+		cancel()
+		_ = group.Wait()     // the refusal matters more
+		_ = listener.Close() // nothing was served
+		return err
+	}
+	group.Go(func() error { return a.clusterVersion.Run(ctx) })
+	group.Go(func() error { return a.serve(ctx, listener) })
 	group.Go(func() error {
 		runGuards(ctx, listener)
 		return nil
@@ -328,7 +346,7 @@ func (a *Agent) detectNewTablet(ctx context.Context) {
 
 // register writes the tablet record to the topology, retrying until it succeeds. It fails if
 // etcd refuses a tablet that is empty. An agent with data keeps running to manage its server.
-func (a *Agent) register(ctx context.Context, l net.Listener, empty bool) error {
+func (a *Agent) register(ctx context.Context, l net.Listener, empty bool, registered func()) error {
 	rec, err := a.tabletRecord(l)
 	if err != nil {
 		a.log.Error("cannot register the tablet", "error", err)
@@ -340,6 +358,7 @@ func (a *Agent) register(ctx context.Context, l net.Listener, empty bool) error 
 		cancel()
 		if err == nil {
 			a.log.Info("tablet_registered", "keyspace", a.cfg.Keyspace, "shard", a.cfg.Shard)
+			registered()
 			if rec.ServerVersion != nil {
 				return nil
 			}
@@ -377,6 +396,7 @@ func (a *Agent) tabletRecord(l net.Listener) (*topov1.Tablet, error) {
 		Alias: &a.cfg.Alias, Cell: &cell, Uid: &uid, Keyspace: &a.cfg.Keyspace, Shard: &a.cfg.Shard, Type: &typ,
 		Host: &a.cfg.Host, MysqlPort: proto.Uint32(uint32(a.cfg.ServerPort)),
 		AgentPort: proto.Uint32(uint32(l.Addr().(*net.TCPAddr).Port)), RegisteredAt: timestamppb.Now(),
+		Release: new(version.Version),
 	}
 	rec.LeaseSeconds = proto.Uint32(uint32(a.cfg.Lease / time.Second))
 	if a.srv != nil {

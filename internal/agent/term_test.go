@@ -287,7 +287,7 @@ func TestRemovedTabletDoesNotRegister(t *testing.T) {
 			t.Fatal(err)
 		}
 		done := make(chan struct{})
-		go func() { defer close(done); _ = a.register(t.Context(), l, false) }()
+		go func() { defer close(done); _ = a.register(t.Context(), l, false, func() {}) }()
 		first := <-logged
 		if _, _, err := a.topo.TabletByAlias(t.Context(), a.cfg.Alias); errors.Is(err, topo.ErrNotFound) != stopped ||
 			strings.Contains(first, "a stopped tablet is not registered") != stopped {

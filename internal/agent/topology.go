@@ -8,8 +8,10 @@ import (
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/topo/mirror"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // guardTopology connects the agent and its lease keeper to the stores through guards that start
@@ -23,6 +25,9 @@ func (a *Agent) guardTopology(deps Deps, log *slog.Logger) func(context.Context,
 	a.guard = lineage.NewGuard(deps.Store, lineage.Config{Seen: last.Seen, Log: a.log})
 	leaseGuard := lineage.NewGuard(deps.LeaseStore, lineage.Config{Seen: last.Seen, Log: slog.New(slog.DiscardHandler)})
 	a.topo = topo.New(a.guard).WithLogger(log)
+	// The copy stops an old binary that is started while etcd is down.
+	saved := last.Ranges[topo.ClusterVersionKey].Records[topo.ClusterVersionKey]
+	a.clusterVersion = clusterversion.NewTracker(a.topo, upgrade.Own(), saved, a.log)
 	a.lease = a.newKeeper(topo.New(leaseGuard).WithLogger(log))
 	return func(ctx context.Context, l net.Listener) {
 		var wg sync.WaitGroup

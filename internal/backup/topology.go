@@ -16,8 +16,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // cutoverMargin is the time on both sides of a cutover that a restore avoids, in microseconds. It
@@ -37,6 +39,8 @@ type Topology struct {
 	Movements []string
 	// SchemaChanges holds the online schema changes. A restore keeps only the serving tables.
 	SchemaChanges []*migrationv1.SchemaChange
+	// ClusterVersion is not among Global, because a restore must check it.
+	ClusterVersion fact.Fact[upgrade.Version]
 	// Global holds the records that belong to no keyspace, such as users and routing rules.
 	Global []archive.Record
 }
@@ -87,7 +91,9 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 			err = proto.Unmarshal(r.Value, rules)
 			t.Rules, t.Global = rules.GetJson(), append(t.Global, r)
 		default:
-			if Archived(r.Key) {
+			if r.Key == topo.ClusterVersionKey {
+				t.ClusterVersion = upgrade.Parse(string(r.Value))
+			} else if Archived(r.Key) {
 				t.Global = append(t.Global, r)
 			}
 		}

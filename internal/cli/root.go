@@ -104,6 +104,6 @@ func (a *app) root() *cobra.Command {
 	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.queriesCommand(), a.vindexCommand())
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
 	root.AddCommand(a.certsCommand(), a.tokenCommand(), a.auditCommand())
-	root.AddCommand(a.credentialsCommand(), a.versionCommand())
+	root.AddCommand(a.credentialsCommand(), a.versionCommand(), a.upgradeCommand())
 	return root
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
@@ -26,7 +27,7 @@ func (a *app) versionCommand() *cobra.Command {
 	}
 	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&cluster, "cluster", false,
-		"show the versions of the control node and of all gateways, agents and MySQL servers")
+		"show the cluster version and the versions of the control node, gateways, agents and servers")
 	return cmd
 }
 
@@ -39,7 +40,10 @@ func (a *app) clusterVersion(cmd *cobra.Command) error {
 	if a.JSON {
 		return a.printProto(res)
 	}
-	rows := [][]string{{"control", res.GetControlVersion(), "", ""}}
+	rows := [][]string{
+		{"cluster version", cmp.Or(res.GetClusterVersion(), "unknown"), "", ""},
+		{"control", res.GetControlVersion(), "", ""},
+	}
 	for _, c := range res.GetComponents() {
 		rows = append(rows, []string{c.GetTablet(), c.GetAgentVersion(), c.GetFlavor(), c.GetServerVersion()})
 	}

@@ -66,7 +66,9 @@ func (s *Server) status(ctx context.Context, only string) (*controlv1.GetStatusR
 func (s clusterService) GetVersion(
 	ctx context.Context, req *connect.Request[controlv1.GetVersionRequest],
 ) (*connect.Response[controlv1.GetVersionResponse], error) {
-	resp := &controlv1.GetVersionResponse{ControlVersion: proto.String(version.Version)}
+	resp := &controlv1.GetVersionResponse{
+		ControlVersion: proto.String(version.Version), ClusterVersion: apiVersion(s.ClusterVersion.Version()),
+	}
 	if !req.Msg.GetCluster() {
 		return connect.NewResponse(resp), nil
 	}

@@ -74,6 +74,10 @@ func (s clusterService) RunDoctor(
 			"restart it with --credentials")
 	}
 	resp.Upgrade = s.checkReleases(ctx, f, status)
+	seesAllProcesses := req.Msg.GetKeyspace() == "" && status.Topology == nil && status.GatewaysUnknown == nil
+	if seesAllProcesses {
+		s.checkClusterVersion(ctx, f, resp.Upgrade)
+	}
 	s.checkUsers(topoCtx, f, status)
 	s.checkSchemas(ctx, f, status)
 	s.checkSecurity(ctx, f, status)

@@ -10,6 +10,8 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -49,6 +51,11 @@ func (s keyspaceService) CreateKeyspace(
 	}
 	if m.GetDbName() != "" {
 		rec.DbName = m.DbName
+	}
+	// The node also does this when it starts, but etcd may have been slow, and the first keyspace
+	// ends the chance.
+	if err := clusterversion.Create(ctx, s.Topo, upgrade.Own()); err != nil {
+		return nil, err
 	}
 	err := s.Topo.CreateKeyspace(ctx, rec)
 	if err != nil && (!errors.Is(err, topo.ErrExists) || !m.GetIfNotExists()) {

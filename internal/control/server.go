@@ -35,9 +35,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/topo/rebuild"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/web"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -74,6 +76,8 @@ type Parts struct {
 	// Guard is the store of Topo. It and Rebuilder are either both set or both nil.
 	Guard     *lineage.Guard
 	Rebuilder *rebuild.Rebuilder
+	// ClusterVersion gates new features. If it is nil, none is active.
+	ClusterVersion *clusterversion.Tracker
 	// Hooks, Orchestrator and Backups may be nil.
 	Backups      *backups.Manager
 	Hooks        *hooks.Hooks
@@ -96,6 +100,9 @@ type Server struct {
 
 // New creates a Server.
 func New(parts Parts) *Server {
+	if parts.ClusterVersion == nil {
+		parts.ClusterVersion = clusterversion.NewTracker(parts.Topo, upgrade.Own(), nil, parts.Log)
+	}
 	s := &Server{
 		Parts: parts, registry: obs.NewRegistry("control"), calls: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "pelorus_control_call_seconds",
@@ -142,6 +149,7 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewKeyspaceServiceHandler(keyspaceService{s}, opts...))
 	mount(controlv1connect.NewShardServiceHandler(shardService{s}, opts...))
 	mount(controlv1connect.NewFleetServiceHandler(fleetService{s}, opts...))
+	mount(controlv1connect.NewUpgradeServiceHandler(upgradeService{s}, opts...))
 	mount(controlv1connect.NewUserServiceHandler(userService{s}, opts...))
 	gateways := insight.NewCluster(s.Topo, s.Security.Node, nil)
 	mount(controlv1connect.NewQueryServiceHandler(queryService{s, gateways}, opts...))

@@ -17,6 +17,10 @@ const (
 	OperationTimeout Code = 1714 // operation
 	RefusedByState   Code = 1716 // reason
 	UnknownRequest   Code = 1720 // type
+	BinaryTooOld     Code = 1721 // binary, cluster
+	BinaryTooNew     Code = 1722 // binary, cluster
+	NotFinalized     Code = 1723 // feature, needed, cluster
+	FinalizeRefused  Code = 1724 // version, processes
 )
 
 func topoErrors() []Info {
@@ -75,6 +79,29 @@ func topoErrors() []Info {
 			Text: "the receiver's release does not know the request %s", Args: []string{"type"},
 			Cause: "A gateway or control node got a request from a later release, and did nothing.",
 			Hint:  "Upgrade the processes that `pelorus upgrade status` lists as old, then retry."},
+		{Code: BinaryTooOld, Errno: errno.Unknown, RPC: FailedPrecondition,
+			Text: "this binary is from release %v and cannot join a cluster of version %v; start the newer release",
+			Args: []string{"binary", "cluster"},
+			Cause: "`pelorus upgrade finalize` has raised the cluster version, so the cluster may use formats that " +
+				"this binary cannot read.",
+			Hint: "Start the process with the release of the cluster version. A finalized upgrade cannot be undone."},
+		{Code: BinaryTooNew, Errno: errno.Unknown, RPC: FailedPrecondition,
+			Text: "this binary is from release %v and cannot run in a cluster of version %v; upgrade one minor " +
+				"release at a time, and run `pelorus upgrade finalize` after each",
+			Args:  []string{"binary", "cluster"},
+			Cause: "A release knows only its own formats and those of the minor release before it.",
+			Hint:  "Start the process with the release that follows the cluster version."},
+		{Code: NotFinalized, Errno: errno.Unknown, RPC: FailedPrecondition,
+			Text: "%s needs cluster version %v, but the cluster version is %s; upgrade all processes, then run " +
+				"`pelorus upgrade finalize`",
+			Args:  []string{"feature", "needed", "cluster"},
+			Cause: "Until an upgrade is finalized, the cluster uses nothing that would prevent a rollback.",
+			Hint:  "`pelorus upgrade status` shows the remaining steps."},
+		{Code: FinalizeRefused, Errno: errno.Unknown, RPC: FailedPrecondition,
+			Text:  "cannot raise the cluster version to %v while these processes are old or unknown:%s",
+			Args:  []string{"version", "processes"},
+			Cause: "A process runs an older release, or a tablet's agent did not answer. Nothing was changed.",
+			Hint:  "Take the step given for each process. A gateway that crashed stays listed for ten seconds."},
 		{Code: AccountNotReady, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "the server of tablet %s does not accept the gateway's login as %s",
 			Args: []string{"tablet", "account"},

@@ -11,7 +11,6 @@ import (
 	"os"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -36,11 +35,11 @@ func gatewayName(listen net.Addr) string {
 	return host + "/" + listen.String()
 }
 
-// joinBus starts to answer the requests of other gateways and control nodes. It waits briefly for
-// the gateway's range of connection IDs.
-func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Addr) {
-	waiting, joined := context.WithTimeout(ctx, 3*time.Second)
-	defer joined()
+// joinBus registers the gateway and starts to answer the requests of other gateways and control
+// nodes. The channel is closed once the gateway is registered.
+func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Addr) <-chan struct{} {
+	registered := make(chan struct{})
+	joined := sync.OnceFunc(func() { close(registered) })
 	m := &bus.Member{
 		Topo: g.topo, Log: g.log,
 		Handlers: []bus.Handler{
@@ -54,7 +53,7 @@ func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Ad
 		},
 	}
 	wg.Go(func() { m.Run(ctx) })
-	<-waiting.Done()
+	return registered
 }
 
 func (g *gateway) handleReloadUsers(ctx context.Context, req *busv1.ReloadUsers) (*busv1.Done, error) {

@@ -5,6 +5,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/rsa"
@@ -52,9 +53,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // Run serves clients until ctx is done. It then waits up to Config.DrainTime for running statements
@@ -104,10 +107,11 @@ func newGateway(cfg Config, creds credentials.Credentials, t *topo.Topo, log *sl
 	return &gateway{
 		cfg: cfg, log: log, creds: creds, topo: t, reg: reg,
 		id: rand.Text(), started: time.Now(), insightKey: rand.Text(),
-		digests:  digests.New(digests.Config{MaxDigests: cfg.MaxDigests, SlowTime: cfg.SlowQueryTime, Log: log}, reg),
-		accounts: logins.NewDirectory(cfg.MaxUserConnections),
-		memory:   budget.New(int64(cfg.memory()/2), memoryWaitTimeout),
-		buffer:   route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes),
+		clusterVersion: clusterversion.NewTracker(t, upgrade.Own(), nil, log),
+		digests:        digests.New(digests.Config{MaxDigests: cfg.MaxDigests, SlowTime: cfg.SlowQueryTime, Log: log}, reg),
+		accounts:       logins.NewDirectory(cfg.MaxUserConnections),
+		memory:         budget.New(int64(cfg.memory()/2), memoryWaitTimeout),
+		buffer:         route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes),
 	}
 }
 
@@ -131,12 +135,13 @@ type gateway struct {
 	ready     atomic.Bool
 	draining  atomic.Bool // shutdown has started
 
-	id         string // see bus.Gateway.ID
-	started    time.Time
-	insightKey string // see package insight
-	digests    *digests.Recorder
-	rules      rules.Set
-	rulesMu    sync.Mutex // serializes reloadRules
+	id             string // see bus.Gateway.ID
+	clusterVersion *clusterversion.Tracker
+	started        time.Time
+	insightKey     string // see package insight
+	digests        *digests.Recorder
+	rules          rules.Set
+	rulesMu        sync.Mutex // serializes reloadRules
 }
 
 func (g *gateway) run(ctx context.Context) error {
@@ -190,10 +195,19 @@ func (g *gateway) run(ctx context.Context) error {
 	wg.Go(func() { g.shared.Backend.Deadlocks.Run(workCtx) })
 	wg.Go(func() { g.evictionLoop(workCtx) })
 	wg.Go(func() { g.checkLogins(workCtx) })
-	g.joinBus(workCtx, &wg, lis.Addr())
+	// Joining the bus also gives the gateway its range of connection IDs.
+	register := func() <-chan struct{} { return g.joinBus(workCtx, &wg, lis.Addr()) }
+	if err := g.clusterVersion.Join(ctx, register); err != nil {
+		return err
+	}
 	g.ready.Store(true)
 	g.log.Info("gateway is serving", "listen", lis.Addr().String(), "version", g.shared.Version)
 	acceptCtx, stopAccepting := context.WithCancel(ctx)
+	wg.Go(func() {
+		if g.clusterVersion.Run(workCtx) != nil {
+			stopAccepting()
+		}
+	})
 	stop := context.AfterFunc(acceptCtx, func() {
 		g.draining.Store(true)
 		_ = lis.Close()
@@ -209,7 +223,7 @@ func (g *gateway) run(ctx context.Context) error {
 	})
 	stopAccepting()
 	g.drain(&sessions, cancelWork)
-	return err
+	return cmp.Or(g.clusterVersion.Refusal(), err)
 }
 
 // drain waits for the sessions to finish after shutdown has started. It disconnects those that
@@ -337,7 +351,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout,
 			QueryTimeout: g.cfg.QueryTimeout, IdleTransaction: g.cfg.IdleTransactionTimeout,
 		},
-		Cell: g.cfg.Cell, MariaDB: mariaDB, Version: version, Log: g.log,
+		ClusterVersion: g.clusterVersion, Cell: g.cfg.Cell, MariaDB: mariaDB, Version: version, Log: g.log,
 	}
 	return nil
 }

@@ -35,6 +35,8 @@ type Member struct {
 	log    *slog.Logger
 	// Changed, if set before Run, is called after the set of nodes changes.
 	Changed func()
+	// registered is closed by the first successful registration.
+	registered chan struct{}
 
 	mu sync.Mutex
 	// nodes lists the names of the nodes that can own shards, and releases holds their versions.
@@ -48,8 +50,11 @@ type Member struct {
 
 // NewMember creates a Member that is not yet registered.
 func NewMember(t *topo.Topo, record *orchv1.ControlNode, log *slog.Logger) *Member {
-	return &Member{topo: t, record: record, log: log}
+	return &Member{topo: t, record: record, log: log, registered: make(chan struct{})}
 }
+
+// Registered returns a channel that is closed once Run has first written the node's record.
+func (m *Member) Registered() <-chan struct{} { return m.registered }
 
 // Run keeps the node registered and watches the other nodes until ctx is done. It then deregisters
 // so that they take over immediately.
@@ -77,6 +82,7 @@ func (m *Member) Run(ctx context.Context) {
 // keepRegistered registers the node under a lease and renews the lease until ctx is done.
 func (m *Member) keepRegistered(ctx context.Context) {
 	var lease topo.LeaseID
+	signalRegistered := sync.OnceFunc(func() { close(m.registered) })
 	tick := time.NewTicker(renewInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {
@@ -88,6 +94,7 @@ func (m *Member) keepRegistered(ctx context.Context) {
 		switch {
 		case err == nil:
 			m.setValidUntil(sent.Add(RegistrationTTL - registrationMargin))
+			signalRegistered()
 		case errors.Is(err, topo.ErrNotFound):
 			m.setValidUntil(time.Time{}) // expired; other nodes may have taken over
 			continue

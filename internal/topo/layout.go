@@ -18,6 +18,9 @@ const MetaPrefix = "_meta/"
 // BusPrefix holds the keys of package bus.
 const BusPrefix = "bus/"
 
+// ClusterVersionKey holds the cluster version; see package clusterversion.
+const ClusterVersionKey = "cluster_version"
+
 // Class is the type of record stored at a key. It serves code that copies records in encoded form.
 type Class uint8
 

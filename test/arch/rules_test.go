@@ -16,7 +16,7 @@ import (
 // layer and lower ones. Every package must be assigned to a layer here.
 var layers = [][]string{
 	{"atomicfile", "audit", "fact", "filelock", "hostpause", "obs", "prose", "retry", "testenv", "version"},
-	{"mysql", "errcode"},
+	{"mysql", "errcode", "upgrade"},
 	{"sql"},
 	{"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight"},
 	{"gateway", "agent", "orch", "ops"},
@@ -28,7 +28,7 @@ var roles = []string{"internal/gateway", "internal/agent", "internal/orch", "int
 
 // pure packages have no goroutine, clock, network, disk or global randomness.
 var pure = []string{
-	"internal/errcode", "internal/fact", "internal/prose",
+	"internal/errcode", "internal/fact", "internal/prose", "internal/upgrade",
 	"internal/mysql/errno",
 	"internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
 	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",

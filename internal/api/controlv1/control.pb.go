@@ -896,6 +896,8 @@ type GetVersionResponse struct {
 	ControlVersion *string                `protobuf:"bytes,1,opt,name=control_version,json=controlVersion" json:"control_version,omitempty"`
 	Components     []*ComponentVersion    `protobuf:"bytes,2,rep,name=components" json:"components,omitempty"`
 	Gateways       []*GatewayStatus       `protobuf:"bytes,3,rep,name=gateways" json:"gateways,omitempty"`
+	// cluster_version is the last MAJOR.MINOR that this node has read. It is absent if unknown.
+	ClusterVersion *string `protobuf:"bytes,4,opt,name=cluster_version,json=clusterVersion" json:"cluster_version,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -949,6 +951,13 @@ func (x *GetVersionResponse) GetGateways() []*GatewayStatus {
 		return x.Gateways
 	}
 	return nil
+}
+
+func (x *GetVersionResponse) GetClusterVersion() string {
+	if x != nil && x.ClusterVersion != nil {
+		return *x.ClusterVersion
+	}
+	return ""
 }
 
 // ComponentVersion holds the versions running on one tablet. An absent version is unknown.
@@ -6785,13 +6794,14 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\amessage\x18\x04 \x01(\tR\amessage\x12\x12\n" +
 	"\x04hint\x18\x05 \x01(\tR\x04hint\"-\n" +
 	"\x11GetVersionRequest\x12\x18\n" +
-	"\acluster\x18\x01 \x01(\bR\acluster\"\xc2\x01\n" +
+	"\acluster\x18\x01 \x01(\bR\acluster\"\xeb\x01\n" +
 	"\x12GetVersionResponse\x12'\n" +
 	"\x0fcontrol_version\x18\x01 \x01(\tR\x0econtrolVersion\x12D\n" +
 	"\n" +
 	"components\x18\x02 \x03(\v2$.pelorus.control.v1.ComponentVersionR\n" +
 	"components\x12=\n" +
-	"\bgateways\x18\x03 \x03(\v2!.pelorus.control.v1.GatewayStatusR\bgateways\"\x8e\x01\n" +
+	"\bgateways\x18\x03 \x03(\v2!.pelorus.control.v1.GatewayStatusR\bgateways\x12'\n" +
+	"\x0fcluster_version\x18\x04 \x01(\tR\x0eclusterVersion\"\x8e\x01\n" +
 	"\x10ComponentVersion\x12\x16\n" +
 	"\x06tablet\x18\x01 \x01(\tR\x06tablet\x12#\n" +
 	"\ragent_version\x18\x02 \x01(\tR\fagentVersion\x12\x16\n" +

@@ -721,7 +721,9 @@ type Tablet struct {
 	LeaseSeconds *uint32 `protobuf:"varint,25,opt,name=lease_seconds,json=leaseSeconds" json:"lease_seconds,omitempty"`
 	// unfit is set by the agent while the server's data may differ from the primary's. Gateways then
 	// send it no split reads.
-	Unfit         *bool `protobuf:"varint,41,opt,name=unfit" json:"unfit,omitempty"`
+	Unfit *bool `protobuf:"varint,41,opt,name=unfit" json:"unfit,omitempty"`
+	// release is the version of the agent that registered last.
+	Release       *string `protobuf:"bytes,16,opt,name=release" json:"release,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -873,6 +875,13 @@ func (x *Tablet) GetUnfit() bool {
 		return *x.Unfit
 	}
 	return false
+}
+
+func (x *Tablet) GetRelease() string {
+	if x != nil && x.Release != nil {
+		return *x.Release
+	}
+	return ""
 }
 
 // TabletLocator maps a tablet alias to the location of its record.
@@ -1606,7 +1615,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x121\n" +
 	"\x04idle\x18\x02 \x01(\v2\x1d.pelorus.topo.v1.IdleSessionsR\x04idle\" \n" +
 	"\fIdleSessions\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xc5\x04\n" +
+	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xdf\x04\n" +
 	"\x06Tablet\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\tR\x04cell\x12\x10\n" +
@@ -1627,7 +1636,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\tpromotion\x18\x0e \x01(\x0e2\x1a.pelorus.topo.v1.PromotionR\tpromotion\x122\n" +
 	"\arestore\x18\x1e \x01(\v2\x18.pelorus.topo.v1.RestoreR\arestore\x12#\n" +
 	"\rlease_seconds\x18\x19 \x01(\rR\fleaseSeconds\x12\x14\n" +
-	"\x05unfit\x18) \x01(\bR\x05unfit\"A\n" +
+	"\x05unfit\x18) \x01(\bR\x05unfit\x12\x18\n" +
+	"\arelease\x18\x10 \x01(\tR\arelease\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\"X\n" +

@@ -14,22 +14,28 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
-// Supported version skew in minor releases. A cluster is upgraded one minor release at a time, and
-// agents may lag by one more.
-const (
-	maxControlBehind = 1
-	maxAgentBehind   = 2
-)
+// maxBehind is the supported version skew in minor releases. Only a cluster whose version is
+// unknown admits more.
+const maxBehind = 1
 
-// Component kinds.
-const (
-	KindControl = "control"
-	KindGateway = "gateway"
-	KindAgent   = "agent"
-	KindServer  = "server"
-)
+// CheckClusterVersion reports an upgrade that only lacks its last step, and a lost record.
+func (f *Findings) CheckClusterVersion(s upgrade.Status) {
+	switch {
+	case !s.Cluster.IsKnown():
+		f.Add(Warning, "cluster_version_unknown", "cluster",
+			"the record of the cluster version is missing or unreadable, so a process that starts refuses the "+
+				"newest features and any release can join",
+			"run `pelorus upgrade finalize` once all processes run the release that you mean to keep")
+	case !s.Finalized() && s.Check() == nil:
+		f.Add(Info, "upgrade_not_finalized", "cluster",
+			fmt.Sprintf("all processes run release %s, but the cluster version is %s, so new features are refused",
+				s.Target, upgrade.Describe(s.Cluster)),
+			"run `pelorus upgrade finalize` once you no longer need to roll back")
+	}
+}
 
 // Node is a control node or gateway that is registered in the topology.
 type Node struct {
@@ -84,9 +90,6 @@ func PlanUpgrade(c Cluster) (*controlv1.Upgrade, []Skew) {
 		Newest: proto.String(newest), Components: c.components(), Next: c.nextSteps(newest),
 		IncompleteAnalyses: c.limitedAnalyses(newest),
 	}
-	out.UnknownReleases = append(out.UnknownReleases,
-		"whether gateways before 0.3.0 or control nodes of 0.1.0 are running; they do not register, "+
-			"and such gateways bypass grants")
 	for _, n := range c.Nodes {
 		if parseRelease(n.Release) == nil {
 			out.UnknownReleases = append(out.UnknownReleases, "the release of control node "+n.Name)
@@ -128,14 +131,14 @@ func isOlder(a, b string) bool {
 }
 
 // releasesBehind returns how many minor releases a is behind b. A different major release counts as
-// limit+1.
-func releasesBehind(a, b string, limit int) (int, bool) {
+// maxBehind+1.
+func releasesBehind(a, b string) (int, bool) {
 	x, y := parseRelease(a), parseRelease(b)
 	switch {
 	case x == nil || y == nil:
 		return 0, false
 	case x[0] != y[0]:
-		return limit + 1, true
+		return maxBehind + 1, true
 	}
 	return y[1] - x[1], true
 }
@@ -169,13 +172,13 @@ func (c Cluster) components() []*controlv1.UpgradeComponent {
 		out = append(out, p)
 	}
 	for _, n := range c.Nodes {
-		add(KindControl, n.Name, n.Release, n.Capabilities)
+		add(upgrade.Control, n.Name, n.Release, n.Capabilities)
 	}
 	for _, g := range c.Gateways {
-		add(KindGateway, g.Name, g.Release, nil)
+		add(upgrade.Gateway, g.Name, g.Release, nil)
 	}
 	for _, t := range c.Tablets {
-		add(KindAgent, t.Alias, t.release(), t.Status.GetCapabilities().GetNames())
+		add(upgrade.Agent, t.Alias, t.release(), t.Status.GetCapabilities().GetNames())
 	}
 	return out
 }
@@ -211,18 +214,18 @@ func (c Cluster) nextSteps(newest string) []*controlv1.UpgradeStep {
 			gateways = append(gateways, g.Name)
 		}
 	}
-	add(KindAgent, unhealthy,
+	add(upgrade.Agent, unhealthy,
 		"repair these tablets or their shards first: restarting an agent in an unhealthy shard discards evidence "+
 			"that recovery needs")
-	add(KindAgent, replicas,
+	add(upgrade.Agent, replicas,
 		"restart the agents of these replicas with release "+newest+
 			", one per shard at a time, waiting until `pelorus status` shows the shard as ok; their MySQL servers "+
 			"keep running")
-	add(KindAgent, primaries, "restart the agents of these primaries with release "+newest+
+	add(upgrade.Agent, primaries, "restart the agents of these primaries with release "+newest+
 		", one at a time, starting each as soon as the old one has exited; queries keep running")
-	add(KindGateway, gateways,
+	add(upgrade.Gateway, gateways,
 		"restart these gateways with release "+newest+", one at a time, behind your load balancer")
-	add(KindControl, nodes,
+	add(upgrade.Control, nodes,
 		"restart these control nodes with release "+newest+", one at a time, after all agents and gateways")
 	return out
 }
@@ -231,11 +234,11 @@ func (c Cluster) nextSteps(newest string) []*controlv1.UpgradeStep {
 // supported skew.
 func (c Cluster) skews(newest string) []Skew {
 	var out []Skew
-	check := func(kind, name, release string, limit int) {
-		n, ok := releasesBehind(release, newest, limit)
+	check := func(kind, name, release string) {
+		n, ok := releasesBehind(release, newest)
 		switch {
 		case !ok || n == 0 && !isOlder(release, newest):
-		case n > limit:
+		case n > maxBehind:
 			out = append(out, Skew{
 				name,
 				fmt.Sprintf(
@@ -251,13 +254,13 @@ func (c Cluster) skews(newest string) []Skew {
 		}
 	}
 	for _, n := range c.Nodes {
-		check("control node", n.Name, n.Release, maxControlBehind)
+		check("control node", n.Name, n.Release)
 	}
 	for _, g := range c.Gateways {
-		check("gateway", g.Name, g.Release, maxControlBehind)
+		check("gateway", g.Name, g.Release)
 	}
 	for _, t := range c.Tablets {
-		check("agent", t.Alias, t.release(), maxAgentBehind)
+		check("agent", t.Alias, t.release())
 	}
 	return out
 }

@@ -9,6 +9,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -60,9 +61,7 @@ func TestUpgradeOrder(t *testing.T) {
 			[]string{"agent zone1-102", "agent zone1-103"}, []string{"zone1-102", "zone1-103"}},
 		{"patches", nodes("0.2.1"), []string{"0.2.0", "0.2.1"}, nil, "0.2.1", []string{"agent zone1-101"},
 			[]string{"zone1-101"}},
-		{"an agent two behind", nodes("0.4.0"), []string{"0.2.0"}, nil, "0.4.0", []string{"agent zone1-101"},
-			[]string{"zone1-101"}},
-		{"an agent three behind", nodes("0.4.0"), []string{"0.1.0"}, nil, "0.4.0", []string{"agent zone1-101"},
+		{"an agent two behind", nodes("0.5.0"), []string{"0.3.0"}, nil, "0.5.0", []string{"agent zone1-101"},
 			[]string{"!zone1-101"}},
 		{"a control node two behind", nodes("0.4.0", "0.2.0"), []string{"0.4.0"}, nil, "0.4.0", []string{"control c2"},
 			[]string{"!c2"}},
@@ -102,6 +101,27 @@ func TestUpgradeOrder(t *testing.T) {
 	}
 }
 
+func TestClusterVersionFindings(t *testing.T) {
+	for _, c := range []struct{ cluster, agent, want string }{
+		{"0.4", "0.4.0", ""},
+		{"0.3", "0.3.0", ""},
+		{"0.3", "", ""},
+		{"0.3", "0.4.0", "upgrade_not_finalized"},
+		{"", "0.4.0", "cluster_version_unknown"},
+	} {
+		f := new(doctor.Findings)
+		f.CheckClusterVersion(upgrade.Assess(upgrade.Parse(c.cluster),
+			[]upgrade.Process{{Kind: upgrade.Control, Release: "0.4.0"}, {Kind: upgrade.Agent, Release: c.agent}}))
+		got := ""
+		for _, finding := range f.List {
+			got += finding.GetCode()
+		}
+		if got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}
+
 func TestUnknownReleases(t *testing.T) {
 	c := doctor.Cluster{Nodes: nodes("0.2.0", "")}
 	for i := range 10 {
@@ -110,7 +130,7 @@ func TestUnknownReleases(t *testing.T) {
 	got, _ := doctor.PlanUpgrade(c)
 	text := strings.Join(got.GetUnknownReleases(), "\n")
 	for _, want := range []string{
-		"they do not register", "control node c2", "zone1-100, ", "and 2 more",
+		"control node c2", "zone1-100, ", "and 2 more",
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q is not in\n%s", want, text)

@@ -15,24 +15,23 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
-
-	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/control"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/topo/rebuild"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -157,12 +156,26 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	rebuilder := newRebuilder(guard, dialer, name, log)
 	wg.Go(func() { guard.Run(ctx) })
+	clusterVersion := clusterversion.NewTracker(tp, upgrade.Own(), nil, log)
+	if err := clusterVersion.Join(ctx, func() <-chan struct{} {
+		wg.Go(func() { o.member.Run(ctx) })
+		return o.member.Registered()
+	}); err != nil {
+		_ = ln.Close() // nothing was served
+		return err
+	}
+	wg.Go(func() {
+		if clusterVersion.Run(ctx) != nil {
+			cancel()
+		}
+	})
+	wg.Go(func() { createClusterVersion(ctx, tp) })
+	rebuilder := rebuild.New(rebuild.Config{Guard: guard, Status: dialer.LatestStatus, Owner: name, Log: log})
 	wg.Go(func() { rebuilder.Run(ctx) })
 	srv := control.New(control.Parts{
 		Topo: tp, Fleet: o.fleet, Agents: dialer, Log: log, Security: security, Name: name, Workflows: o.workflows,
-		Hooks: o.hooks, Orchestrator: o.loop,
+		Hooks: o.hooks, Orchestrator: o.loop, ClusterVersion: clusterVersion,
 		Streams: creds.Stream, DBA: creds.DBA, Guard: guard, Rebuilder: rebuilder, Backups: o.backups,
 	})
 	wg.Go(func() { o.run(ctx) }) // after New, which completes the backup workflows
@@ -172,7 +185,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	if err := security.Node.Serve(ctx, ln, srv.Handler(), stopTimeout); err != nil {
 		return fmt.Errorf("control: serve on %s: %w", cfg.Listen, err)
 	}
-	return nil
+	return clusterVersion.Refusal()
 }
 
 func openSecurity(cfg Config, log *slog.Logger) (s control.Security, err error) {
@@ -190,22 +203,11 @@ func openSecurity(cfg Config, log *slog.Logger) (s control.Security, err error) 
 	return s, err
 }
 
-func newRebuilder(guard *lineage.Guard, agents *discovery.Dialer, name string, log *slog.Logger) *rebuild.Rebuilder {
-	return rebuild.New(rebuild.Config{
-		Guard: guard, Owner: name, Log: log,
-		Status: func(ctx context.Context, t *topov1.Tablet) (*tabletv1.FullStatus, error) {
-			// Unlike GetFullStatus, the stream responds even if the server hangs.
-			ctx, cancel := context.WithCancel(ctx)
-			defer cancel()
-			stream, err := agents.Agent(t).WatchStatus(ctx, connect.NewRequest(&tabletv1.WatchStatusRequest{}))
-			if err != nil {
-				return nil, err
-			}
-			defer func() { cancel(); _ = stream.Close() }()
-			if !stream.Receive() {
-				return nil, stream.Err()
-			}
-			return stream.Msg().GetStatus(), nil
-		},
+// createClusterVersion gives a new cluster its version. It retries until etcd answers.
+func createClusterVersion(ctx context.Context, tp *topo.Topo) {
+	_ = retry.Poll(ctx, time.Second, func() (bool, error) { // it fails only when ctx ends
+		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
+		return clusterversion.Create(attempt, tp, upgrade.Own()) == nil, nil
 	})
 }

@@ -176,7 +176,6 @@ func (o *orchestrator) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { o.fleet.Run(ctx) })
-	wg.Go(func() { o.member.Run(ctx) })
 	wg.Go(func() { o.workflows.Run(ctx) })
 	wg.Go(func() { o.backups.Run(ctx) })
 	wg.Go(func() { o.movements.Run(ctx) })

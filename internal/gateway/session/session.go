@@ -47,6 +47,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -76,15 +77,17 @@ type Shared struct {
 	Audit     *audit.Log
 	Topo      *topo.Topo    // for account statements and requests to other gateways
 	TopoRate  *rate.Limiter // see withTopo
-	Digests   *digests.Recorder
-	Rules     *rules.Set
-	Insight   *insight.Cluster
-	Tracer    *tracing.Tracer // nil if tracing is off
-	Limits    Limits
-	Cell      string
-	MariaDB   bool   // announced flavor
-	Version   string // announced version, such as 9.7.4-pelorus
-	Log       *slog.Logger
+	// ClusterVersion gates new features.
+	ClusterVersion *clusterversion.Tracker
+	Digests        *digests.Recorder
+	Rules          *rules.Set
+	Insight        *insight.Cluster
+	Tracer         *tracing.Tracer // nil if tracing is off
+	Limits         Limits
+	Cell           string
+	MariaDB        bool   // announced flavor
+	Version        string // announced version, such as 9.7.4-pelorus
+	Log            *slog.Logger
 
 	FingerprintSeed uint64 // random; see parse.Mode
 }

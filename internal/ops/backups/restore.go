@@ -23,6 +23,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -160,12 +162,33 @@ func (r *restore) check(ctx context.Context) error {
 	if err := r.checkTarget(ctx, r.spec); err != nil {
 		return err
 	}
+	archived, err := r.topology(ctx)
+	if err != nil {
+		return err
+	}
+	if _, err := r.restoredVersion(ctx, archived); err != nil {
+		return err
+	}
 	for _, path := range r.shards() {
 		c := r.cuts[path]
 		r.work.Note(path, fmt.Sprintf("start from %s and replay to position %s",
 			cmp.Or(c.GetBackup(), "an empty server"), c.GetPosition()))
 	}
 	return r.work.Set(factCreated, workflow.Time(time.Now()))
+}
+
+// restoredVersion returns the cluster version that a restore of the whole cluster sets. It fails if
+// the backup may hold formats that some process cannot read.
+func (r *restore) restoredVersion(ctx context.Context, archived *backup.Topology) (upgrade.Version, error) {
+	current, err := clusterversion.Read(ctx, r.Topo)
+	if err != nil {
+		return upgrade.Version{}, err
+	}
+	v, err := upgrade.Restore(upgrade.Own(), current, archived.ClusterVersion, r.spec.Into == nil)
+	if err != nil {
+		return v, run.Permanent(err)
+	}
+	return v, nil
 }
 
 // tablets returns the registered tablets of each restored shard.
@@ -379,6 +402,14 @@ func (r *restore) createRecords(ctx context.Context) error {
 		return nil
 	}
 	return r.work.Act(ctx, "cluster", "restore the users and routing rules", func(ctx context.Context) error {
+		// The empty cluster got the version of its binary. Keeping that would finalize an upgrade.
+		version, err := r.restoredVersion(ctx, archived)
+		if err != nil {
+			return err
+		}
+		if _, err := r.Topo.Txn(ctx, r.work.Fence(), []topo.Op{clusterversion.Put(version)}); err != nil {
+			return fmt.Errorf("write the cluster version: %w", err)
+		}
 		for _, record := range archived.Global {
 			if _, err := r.Topo.Txn(ctx, r.work.Fence(),
 				[]topo.Op{{Key: record.Key, Value: record.Value}}); err != nil {

@@ -71,6 +71,25 @@ func (d *Dialer) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
 		connect.WithAcceptCompression("gzip", nil, nil), apierr.Typed())
 }
 
+// LatestStatus returns the status that a tablet's agent last collected. Unlike GetFullStatus, it
+// succeeds even if the server hangs.
+func (d *Dialer) LatestStatus(ctx context.Context, t *topov1.Tablet) (*tabletv1.FullStatus, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := d.Agent(t).WatchStatus(ctx, connect.NewRequest(&tabletv1.WatchStatusRequest{}))
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		cancel() // otherwise Close reads the stream to its end
+		_ = stream.Close()
+	}()
+	if !stream.Receive() {
+		return nil, stream.Err()
+	}
+	return stream.Msg().GetStatus(), nil
+}
+
 // Backups returns a backup client for a tablet's agent.
 func (d *Dialer) Backups(t *topov1.Tablet) tabletv1connect.BackupServiceClient {
 	return tabletv1connect.NewBackupServiceClient(d.http, agentURL(t), apierr.Typed())

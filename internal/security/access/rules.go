@@ -116,6 +116,10 @@ func ControlRules() Rules {
 		viewer:   "ListDigests GetTraffic ListSlowQueries ExplainQuery ListQueryRules",
 		operator: "SetQueryRule DeleteQueryRule",
 	}, {
+		service: "Upgrade",
+		viewer:  "GetUpgradeStatus",
+		admin:   "FinalizeUpgrade",
+	}, {
 		service: "Topology",
 		admin:   "ExportTopology ImportTopology ResumeTopology",
 	}} {

@@ -60,7 +60,10 @@ func (c Copy) Mirrors(prefix string) bool {
 
 // globalRanges lists the ranges that every agent mirrors as they are.
 func globalRanges() []string {
-	return []string{topo.NamesRange, topo.RoutingRulesRange, topo.UsersRange, topo.PolicyRange, topo.QueryRulesRange}
+	return []string{
+		topo.NamesRange, topo.RoutingRulesRange, topo.UsersRange, topo.PolicyRange, topo.QueryRulesRange,
+		topo.ClusterVersionKey,
+	}
 }
 
 // Encode returns the encoded form of c.

@@ -98,6 +98,11 @@ func merge(src *sources) *Plan {
 			p.records[key] = kv
 		}
 	}
+	if src.header.Phase != lineage.Restored {
+		// A control node that starts on an empty store takes it for a new cluster, and writes its own
+		// version. Keeping that would finalize an upgrade.
+		delete(p.records, topo.ClusterVersionKey)
+	}
 	if src.archive != nil {
 		for _, r := range src.archive.Records {
 			p.records[r.Key] = topo.KV{Key: r.Key, Value: r.Value, ModRevision: r.Revision}

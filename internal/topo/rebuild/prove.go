@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // verifyKind is the only kind of workflow that changes no data, so an old journal of it can resume.
@@ -24,6 +25,11 @@ const verifyKind = "verify"
 // prove advances each shard to the newest term that its tablets report, and lists what remains
 // uncertain. statuses holds the responses by alias. It does no I/O.
 func (p *Plan) prove(statuses map[string]*tabletv1.FullStatus, now time.Time) {
+	// Publishing such a version would stop this node, and every process of its release.
+	version := upgrade.Parse(string(p.records[topo.ClusterVersionKey].Value))
+	if err := upgrade.Admit(upgrade.Own(), version); err != nil {
+		p.unproven("the records are for another release: %v", err)
+	}
 	shards, members := decodeAll[topov1.Shard](p, topo.ClassShard), map[string][]string{}
 	for _, t := range decodeAll[topov1.Tablet](p, topo.ClassTablet) {
 		key := topo.ShardKey(t.GetKeyspace(), t.GetShard())

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -20,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/topo/mirror"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 func must(t *testing.T, errs ...error) {
@@ -178,6 +180,45 @@ func TestForgedLoss(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// TestClusterVersionSurvives checks that only an archive or the tablets supply the cluster version
+// after a loss, and never the control node that found the store empty.
+func TestClusterVersionSurvives(t *testing.T) {
+	const key = topo.ClusterVersionKey
+	current, previous := upgrade.Own().String(), upgrade.Own().Oldest().String()
+	for _, c := range []struct {
+		name, archived, copied, want string
+		phase                        lineage.Phase
+		refused                      bool
+	}{
+		{name: "nothing is left", phase: lineage.Lost},
+		{name: "from the tablets", phase: lineage.Lost, copied: previous, want: previous},
+		{name: "from an archive", phase: lineage.Imported, archived: previous, want: previous},
+		{name: "finalized after the export", phase: lineage.Imported, archived: previous, copied: current, want: current},
+		{name: "an etcd snapshot", phase: lineage.Restored, want: current},
+		{name: "a later release", phase: lineage.Imported, archived: "99.0", want: "99.0", refused: true},
+	} {
+		src := &sources{
+			header: lineage.Header{State: lineage.State{Cluster: "c", Phase: c.phase}},
+			stored: map[string]topo.KV{key: {Key: key, Value: []byte(current)}},
+		}
+		if c.archived != "" {
+			src.archive = &archive.Archive{Cluster: "c", Records: []archive.Record{{Key: key, Value: []byte(c.archived)}}}
+		}
+		if c.copied != "" {
+			copied := topo.Range{At: topo.Position{Revision: 9}, Records: map[string][]byte{key: []byte(c.copied)}}
+			src.copies = map[string]mirror.Copy{
+				"z-1": {Seen: lineage.Checkpoint{Cluster: "c"}, Ranges: map[string]topo.Range{key: copied}},
+			}
+		}
+		p := merge(src)
+		p.prove(nil, time.Now())
+		refused := strings.Contains(fmt.Sprint(p.Unproven), "another release")
+		if got := string(p.records[key].Value); got != c.want || refused != c.refused {
+			t.Errorf("%s: version %q, want %q; unproven: %q", c.name, got, c.want, p.Unproven)
+		}
 	}
 }
 

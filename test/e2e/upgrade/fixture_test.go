@@ -17,7 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -186,7 +185,7 @@ func (fx *fixture) checkDoctorAdvice() {
 		}
 		var next, limited []string
 		for _, step := range res.GetUpgrade().GetNext() {
-			if step.GetKind() == doctor.KindAgent {
+			if step.GetKind() == "agent" {
 				next = append(next, step.GetNames()...)
 			}
 		}
