@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Checks that proto/ is backward compatible with every release in RELEASES. A release that is
-# missing from the Git history is skipped, or is an error if PELORUS_HISTORY is "required".
+# Checks that proto/ is backward compatible with every release in RELEASES, which may be empty. A
+# release that is missing from the Git history is skipped, or is an error if PELORUS_HISTORY is
+# "required".
 set -euo pipefail
 cd "$(dirname "$0")/.."
 while read -r version commit _; do

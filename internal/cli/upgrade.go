@@ -18,7 +18,8 @@ func (a *app) upgradeCommand() *cobra.Command {
 	}
 	status := &cobra.Command{
 		Use: "status", Short: "Show the cluster version and the release of each process", Args: noArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return a.upgradeStatus(cmd) },
+		Example: "  pelorus upgrade status",
+		RunE:    func(cmd *cobra.Command, _ []string) error { return a.upgradeStatus(cmd) },
 	}
 	a.jsonFlag(status)
 	var dryRun bool

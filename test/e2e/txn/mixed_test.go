@@ -13,8 +13,7 @@ import (
 // through the new one.
 func TestMixedReleases(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	releases := release.Supported(t)
-	old := releases[len(releases)-1].Binary(t)
+	old := release.Previous(t).Binary(t)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		c := bank.StartCluster(t, bank.Options{Flavor: flavor, Gateways: 2, Bin: old})
 		restart := func(name, bin string) { c.Pelorus("local", "restart", name, "--bin", bin, "--dir", c.Dir) }

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/release"
@@ -43,7 +44,7 @@ keyspaces:
 type binaryVersion int
 
 const (
-	older binaryVersion = iota // a release from RELEASES
+	older binaryVersion = iota // the last release in RELEASES
 	newer                      // this tree
 )
 
@@ -67,7 +68,6 @@ func (m versionMix) String() string {
 type fixture struct {
 	t *testing.T
 	*cluster.Cluster
-	old      release.Release
 	binaries [2]string
 	versions map[string]binaryVersion // by process name
 	mix      versionMix
@@ -88,9 +88,9 @@ type gatewayConn struct {
 }
 
 // newFixture starts a cluster with the old release's own `up` command.
-func newFixture(t *testing.T, old release.Release, flavor string, replicas int) *fixture {
-	binaries := [2]string{older: old.Binary(t), newer: cluster.Binary(t)}
-	fx := &fixture{t: t, old: old, binaries: binaries, versions: map[string]binaryVersion{}}
+func newFixture(t *testing.T, flavor string, replicas int) *fixture {
+	binaries := [2]string{older: release.Previous(t).Binary(t), newer: cluster.Binary(t)}
+	fx := &fixture{t: t, binaries: binaries, versions: map[string]binaryVersion{}}
 	fx.Cluster = cluster.Start(t, cluster.Options{
 		Flavor: flavor, Config: fmt.Sprintf(config, replicas), Bin: fx.binaries[older],
 	})
@@ -113,12 +113,6 @@ func newFixture(t *testing.T, old release.Release, flavor string, replicas int) 
 	return fx
 }
 
-// isFirstRelease reports whether v is release 0.1.0. That release has no leases, no workflows and
-// no automatic recovery, and its agents report fewer status fields.
-func (fx *fixture) isFirstRelease(v binaryVersion) bool {
-	return v == older && fx.old.Version == "0.1.0"
-}
-
 // open returns a connection pool to a gateway or server. It is closed when the test ends.
 func (fx *fixture) open(port int, user, password, database string) *sql.DB {
 	fx.t.Helper()
@@ -135,19 +129,28 @@ func (fx *fixture) open(port int, user, password, database string) *sql.DB {
 	return db
 }
 
-// applyMix moves the cluster to another version mix with a rolling restart under load. The
-// primary's agent restarts last, and a gateway restarts only after its clients have moved to the
-// other one. The load then continues for observeDuration. The cluster is healthy throughout, so no
-// workflow may start.
+// applyMix moves the cluster to another version mix and observes it there.
 func (fx *fixture) applyMix(m versionMix) {
 	fx.t.Helper()
-	fx.t.Logf("-- %v", m)
 	before := fx.shard().GetShard()
+	fx.roll(m)
+	fx.waitHealthy()
+	fx.checkDoctorAdvice()
+	<-time.After(observeDuration())
+	fx.wantUndisturbed(before)
+}
+
+// roll moves the cluster to another version mix with a rolling restart under load. The primary's
+// agent restarts last, and a gateway restarts only after its clients have moved to the other one.
+func (fx *fixture) roll(m versionMix) {
+	fx.t.Helper()
+	fx.t.Logf("-- %v", m)
+	primary := fx.shard().GetShard().GetPrimary()
 	var last []devcluster.Process
 	for _, p := range fx.Processes() {
 		switch want := fx.wantedVersion(m, p); {
 		case want == nil || *want == fx.versions[p.Name]:
-		case p.Tablet == before.GetPrimary():
+		case p.Tablet == primary:
 			last = append(last, p)
 		default:
 			fx.restartWith(p, *want)
@@ -157,14 +160,17 @@ func (fx *fixture) applyMix(m versionMix) {
 		fx.restartWith(p, *fx.wantedVersion(m, p))
 	}
 	fx.mix = m
-	fx.waitHealthy()
-	fx.checkDoctorAdvice()
-	<-time.After(observeDuration())
+}
+
+// wantUndisturbed checks that restarts have started no workflow, changed no primary and caused no
+// client error.
+func (fx *fixture) wantUndisturbed(before *topov1.Shard) {
+	fx.t.Helper()
 	fx.wantNoWorkflows(fx.newWorkflows(), "during and after the rolling restart")
 	if now := fx.shard().GetShard(); now.GetTerm() != before.GetTerm() || now.GetPrimary() != before.GetPrimary() {
 		fx.t.Errorf("%v: the shard was %v and is %v", fx.mix, before, now)
 	}
-	fx.checkClients(0, "during and after the rolling restart")
+	fx.checkClients("during and after the rolling restart")
 }
 
 // checkDoctorAdvice checks that doctor lists the old agents as the next to upgrade and reports the
@@ -185,7 +191,7 @@ func (fx *fixture) checkDoctorAdvice() {
 		}
 		var next, limited []string
 		for _, step := range res.GetUpgrade().GetNext() {
-			if step.GetKind() == "agent" {
+			if step.GetKind() == upgrade.Agent {
 				next = append(next, step.GetNames()...)
 			}
 		}
@@ -193,12 +199,8 @@ func (fx *fixture) checkDoctorAdvice() {
 			limited = append(limited, analysis.GetTablets()...)
 		}
 		slices.Sort(next)
-		slices.Sort(limited)
-		// Only old agents may lack facts that an analysis needs. Agents of 0.1.0 always do.
+		// Only old agents may lack facts that an analysis needs.
 		limitedOK := !slices.ContainsFunc(limited, func(alias string) bool { return !slices.Contains(old, alias) })
-		if fx.isFirstRelease(older) {
-			limitedOK = slices.Equal(slices.Compact(limited), old)
-		}
 		if !slices.Equal(next, old) || !limitedOK {
 			return fmt.Errorf("%v: the agents of %v are old, but doctor reports: %v", fx.mix, old, res.GetUpgrade())
 		}
@@ -226,13 +228,26 @@ func (fx *fixture) restartWith(p devcluster.Process, to binaryVersion) {
 		fx.load.SwitchDB(fx.gateways[1-at].db)
 	}
 	began := time.Now()
-	fx.Pelorus("local", "restart", p.Name, "--bin", fx.binaries[to], "--dir", fx.Dir)
+	if err := fx.tryRestart(p.Name, to); err != nil {
+		fx.t.Fatalf("restart %s: %v", p.Name, err)
+	}
 	fx.versions[p.Name] = to
 	if at >= 0 {
 		fx.WaitFor(p.Name, fx.gateways[at].db.Ping)
 		fx.load.SwitchDB(fx.gateways[at].db)
 	}
 	fx.t.Logf("%s is %v after %.1f s", p.Name, to, time.Since(began).Seconds())
+}
+
+func (fx *fixture) tryRestart(name string, to binaryVersion) error {
+	_, err := fx.Try("local", "restart", name, "--bin", fx.binaries[to], "--dir", fx.Dir)
+	return err
+}
+
+// process returns the process with a name.
+func (fx *fixture) process(name string) devcluster.Process {
+	list := fx.Processes()
+	return list[slices.IndexFunc(list, func(p devcluster.Process) bool { return p.Name == name })]
 }
 
 // shard returns the status of the only shard.
@@ -325,15 +340,15 @@ func (fx *fixture) waitProgress() {
 	}
 }
 
-// checkClients checks that clients saw no errors or stale reads since the last check. Each client
-// may have up to maxUnknown writes with unknown outcome.
-func (fx *fixture) checkClients(maxUnknown int, during string) {
+// checkClients checks that clients saw no errors, unknown outcomes or stale reads since the last
+// check.
+func (fx *fixture) checkClients(during string) {
 	fx.t.Helper()
 	fx.waitProgress()
 	now := time.Now()
 	p := fx.load.StatsSince(fx.lastCheck)
 	fx.lastCheck = now
-	if len(p.Errors)+len(p.Stale) > 0 || p.MaxUnknown > maxUnknown {
+	if len(p.Errors)+len(p.Stale) > 0 || p.Unknown > 0 {
 		fx.t.Errorf("%v, %s: %d of unknown outcome, %q, errors %q, stale %q",
 			fx.mix, during, p.Unknown, p.UnknownErrors, p.Errors, p.Stale)
 	}
@@ -355,20 +370,14 @@ func (fx *fixture) wantNoWorkflows(started []string, during string) {
 
 // switchPrimary runs a planned reparent to the first tablet, or to the last if the first is already
 // primary. With mixed agents, this crosses versions. No other workflow may start.
-//
-// If a 0.1.0 component takes part, each client may see one unknown outcome. Proving that an
-// interrupted statement did not run requires a later agent, control node and gateway.
 func (fx *fixture) switchPrimary() {
 	fx.t.Helper()
-	first, next, maxUnknown := fx.shard().GetShard().GetPrimary(), fx.tablets[0], 0
-	if first == next {
+	next := fx.tablets[0]
+	if next == fx.shard().GetShard().GetPrimary() {
 		next = fx.tablets[len(fx.tablets)-1]
 	}
-	if fx.isFirstRelease(min(fx.versions["tablet-"+first], fx.mix.controls[0], fx.mix.gateways)) {
-		maxUnknown = 1
-	}
 	began := time.Now()
-	fx.reparent(next)
+	fx.Pelorus("reparent", "planned", shard, "--new-primary", next)
 	took := time.Since(began)
 	fx.WaitFor("the promotion of "+next, func() error { // the control node's view lags briefly
 		s, err := fx.tryShard()
@@ -380,34 +389,17 @@ func (fx *fixture) switchPrimary() {
 	fx.waitHealthy()
 	started := fx.newWorkflows()
 	requested := slices.IndexFunc(started, func(w string) bool { return strings.HasPrefix(w, reparent.Planned+" ") })
-	if !fx.isFirstRelease(fx.mix.controls[0]) && requested >= 0 {
+	if requested >= 0 {
 		started = slices.Delete(started, requested, requested+1)
 	}
 	fx.wantNoWorkflows(started, "planned reparent to "+next)
-	fx.checkClients(maxUnknown, fmt.Sprintf("planned reparent to %s (%v) in %.2f s",
+	fx.checkClients(fmt.Sprintf("planned reparent to %s (%v) in %.2f s",
 		next, fx.versions["tablet-"+next], took.Seconds()))
-}
-
-// reparent requests a planned reparent. A 0.1.0 control node sometimes refuses while commits await
-// a semi-sync ACK, because replicas then appear to be ahead of the primary. Only in that case is
-// the request retried, as an operator would. The matched message is that of 0.1.0.
-func (fx *fixture) reparent(next string) {
-	fx.t.Helper()
-	fx.WaitFor("the planned reparent to "+next, func() error {
-		_, err := fx.Try("reparent", "planned", shard, "--new-primary", next)
-		retry := fx.isFirstRelease(fx.mix.controls[0]) && err != nil && strings.Contains(err.Error(),
-			"has transactions that the primary lacks")
-		if err != nil && !retry {
-			fx.wantNoWorkflows(fx.newWorkflows(), "a failed planned reparent")
-			fx.t.Fatalf("%v: reparent planned: %v", fx.mix, err)
-		}
-		return err
-	})
 }
 
 // killPrimary kills the primary's server, optionally after its agent, and waits for an automatic
 // failover. The old primary returns as a replica. No write is in flight at the kill: package fault
-// covers that case, and 0.1.0 cannot rejoin a server with unacknowledged commits.
+// covers that case.
 func (fx *fixture) killPrimary(mode killMode) {
 	fx.t.Helper()
 	first := fx.shard().GetShard().GetPrimary()
@@ -429,13 +421,13 @@ func (fx *fixture) killPrimary(mode killMode) {
 		return err
 	})
 	if mode == killServerAndAgent {
-		fx.Pelorus("local", "restart", "tablet-"+first, "--dir", fx.Dir)
+		fx.restartWith(fx.process("tablet-"+first), fx.versions["tablet-"+first])
 	}
 	fx.waitHealthy()
 	if testenv.AtLeast(testenv.Full) {
 		<-time.After(observeDuration()) // allow for delayed repairs of the old primary
 	}
-	fx.checkClients(0, fmt.Sprintf("failover from %s (%v) to %s (%v)",
+	fx.checkClients(fmt.Sprintf("failover from %s (%v) to %s (%v)",
 		first, fx.versions["tablet-"+first], next, fx.versions["tablet-"+next]))
 	fx.WaitFor("the emergency reparent to finish", func() error {
 		all := fx.workflows()
@@ -459,11 +451,7 @@ func (fx *fixture) waitAgentSessionsClosed(alias string) {
 	if err != nil {
 		fx.t.Fatal(err)
 	}
-	list := fx.Processes()
-	at := slices.IndexFunc(list, func(p devcluster.Process) bool {
-		return p.Role == devcluster.RoleMysqld && p.Tablet == alias
-	})
-	db := fx.open(list[at].Port, creds.DBA.User, creds.DBA.Password, "")
+	db := fx.open(fx.process("mysqld-"+alias).Port, creds.DBA.User, creds.DBA.Password, "")
 	fx.WaitFor("the agent sessions on "+alias+" to end", func() error {
 		var n int
 		err := db.QueryRow("SELECT COUNT(*) FROM information_schema.processlist WHERE user = ? AND host = 'localhost'",

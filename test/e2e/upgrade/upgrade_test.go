@@ -1,233 +1,144 @@
 package upgrade
 
 import (
+	"errors"
 	"fmt"
+	"os/exec"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protojson"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/testenv"
-	"github.com/pelorusdb/pelorus/test/harness/release"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-func long() bool { return testenv.AtLeast(testenv.Long) }
+// hiddenFields are the fields of FullStatus from which failures are detected: primary_term,
+// replication, semi_sync, lag, host, lease and peers. Read as zero, they describe a broken shard.
+const hiddenFields = "11,13,14,18,21,22,23"
 
-// observeDuration returns how long a mix is observed after its last restart. A repair starts once
-// its finding has persisted for 3 s, or 10 s for some findings.
-func observeDuration() time.Duration {
-	if long() {
-		return 15 * time.Second
-	}
-	return 5 * time.Second
-}
-
-// upgradeStep is one version mix on an upgrade path, and the failure to inject there. The failure
-// is omitted if no control node in the mix supports automatic failover.
-type upgradeStep struct {
-	versionMix
-	kill killMode
-}
-
-// killMode selects which of the primary's processes to kill.
-type killMode int
-
-const (
-	killNone killMode = iota
-	killServer
-	killServerAndAgent
-)
-
-// shortPath upgrades the control nodes and gateways, then the agents, and ends with a failover.
-// Both mixes are supported even if the old release is two minor releases behind.
-func shortPath() []upgradeStep {
-	const o, n = older, newer
-	return []upgradeStep{
-		{versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{o, o, o}}, killNone},
-		{versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, n, n}}, killServerAndAgent},
-	}
-}
-
-// recommendedOrder upgrades agents, then gateways, then control nodes. The downgrade that follows
-// changes the control nodes last.
-func recommendedOrder() []upgradeStep {
-	const o, n = older, newer
-	return []upgradeStep{
-		{versionMix{[2]binaryVersion{o, o}, o, [3]binaryVersion{n, o, o}}, killServerAndAgent},
-		{versionMix{[2]binaryVersion{o, o}, o, [3]binaryVersion{n, n, n}}, killNone},
-		{versionMix{[2]binaryVersion{o, o}, n, [3]binaryVersion{n, n, n}}, killNone},
-		{versionMix{[2]binaryVersion{o, n}, n, [3]binaryVersion{n, n, n}}, killServerAndAgent},
-		{versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, n, n}}, killNone},
-		{versionMix{[2]binaryVersion{n, n}, o, [3]binaryVersion{n, n, n}}, killNone},
-		{versionMix{[2]binaryVersion{n, n}, o, [3]binaryVersion{n, o, o}}, killServerAndAgent},
-		{versionMix{[2]binaryVersion{n, n}, o, [3]binaryVersion{o, o, o}}, killServerAndAgent},
-		{versionMix{[2]binaryVersion{o, n}, n, [3]binaryVersion{o, o, o}}, killNone},
-		{versionMix{[2]binaryVersion{o, o}, o, [3]binaryVersion{o, o, o}}, killNone},
-	}
-}
-
-// reverseOrder upgrades in the opposite order. The downgrade that follows changes the control nodes
-// first.
-func reverseOrder() []upgradeStep {
-	const o, n = older, newer
-	return []upgradeStep{
-		{versionMix{[2]binaryVersion{n, o}, o, [3]binaryVersion{o, o, o}}, killServerAndAgent},
-		{versionMix{[2]binaryVersion{n, n}, o, [3]binaryVersion{o, o, o}}, killServerAndAgent},
-		{versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{o, o, o}}, killServerAndAgent},
-		{versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, o, o}}, killServerAndAgent},
-		{versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, n, n}}, killServer},
-		{versionMix{[2]binaryVersion{o, o}, n, [3]binaryVersion{n, n, n}}, killNone},
-		{versionMix{[2]binaryVersion{o, o}, n, [3]binaryVersion{n, o, o}}, killNone},
-		{versionMix{[2]binaryVersion{o, o}, n, [3]binaryVersion{o, o, o}}, killNone},
-		{versionMix{[2]binaryVersion{o, o}, o, [3]binaryVersion{o, o, o}}, killNone},
-	}
-}
-
-// pairs returns the pairs of components that interact in a mix, with their versions. Both the first
-// and the last tablet count as primary, because each step includes a planned reparent.
-func (m versionMix) pairs() []string {
-	var out []string
-	add := func(one string, a binaryVersion, other string, b binaryVersion) {
-		out = append(out, fmt.Sprintf("%v %s, %v %s", a, one, b, other))
-	}
-	add("control", min(m.controls[0], m.controls[1]), "peer control", max(m.controls[0], m.controls[1]))
-	for _, c := range m.controls {
-		add("control", c, "gateway", m.gateways)
-	}
-	for _, primaryIndex := range []int{0, len(m.agents) - 1} {
-		primary := m.agents[primaryIndex]
-		add("gateway", m.gateways, "primary's agent", primary)
-		for i, replica := range m.agents {
-			for _, c := range m.controls {
-				add("control", c, "primary's agent", primary)
-				if i != primaryIndex {
-					add("control", c, "replica's agent", replica)
-				}
-			}
-			if i != primaryIndex {
-				add("gateway", m.gateways, "replica's agent", replica)
-				add("primary's agent", primary, "replica's agent", replica)
-			}
-		}
-	}
-	return out
-}
-
-// TestUpgradeCoversAllVersionPairs checks that the default upgrade path covers every pair of
-// components in every combination of versions. The failover steps must cover all pairs without an
-// old control node.
-func TestUpgradeCoversAllVersionPairs(t *testing.T) {
-	want := []string{"old control, old peer control", "old control, new peer control", "new control, new peer control"}
-	for _, p := range [][2]string{
-		{"control", "gateway"}, {"control", "primary's agent"}, {"control", "replica's agent"},
-		{"gateway", "primary's agent"}, {"gateway", "replica's agent"}, {"primary's agent", "replica's agent"},
-	} {
-		for _, a := range []binaryVersion{older, newer} {
-			for _, b := range []binaryVersion{older, newer} {
-				want = append(want, fmt.Sprintf("%v %s, %v %s", a, p[0], b, p[1]))
-			}
-		}
-	}
-	covered, coveredByFailover := map[string]bool{}, map[string]bool{}
-	for _, s := range recommendedOrder() {
-		for _, p := range s.pairs() {
-			covered[p] = true
-		}
-	}
-	for _, s := range append(recommendedOrder(), reverseOrder()...) {
-		if s.kill != killNone && s.controls == [2]binaryVersion{newer, newer} {
-			for _, p := range s.pairs() {
-				coveredByFailover[p] = true
-			}
-		}
-	}
-	for _, p := range want {
-		if !covered[p] {
-			t.Errorf("the upgrade path does not cover: %s", p)
-		}
-		if !coveredByFailover[p] && !strings.HasPrefix(p, "old control") {
-			t.Errorf("no failover with only new control nodes covers: %s", p)
-		}
-	}
-	if len(covered) != len(want) {
-		t.Errorf("%d pairs are covered, want %d", len(covered), len(want))
-	}
-}
-
-// TestShortUpgrade runs the short upgrade path on both flavors.
-func TestShortUpgrade(t *testing.T) {
+// TestUpgrade takes a cluster under load from the last release to this tree, as the guide does.
+func TestUpgrade(t *testing.T) {
 	testenv.Require(t, testenv.Gate)
-	var paths []upgradePath
-	for _, flavor := range servers.Flavors() {
-		paths = append(paths, upgradePath{name: flavor, flavor: flavor, replicas: 2, steps: shortPath()})
-	}
-	runPaths(t, paths)
-}
-
-// TestUpgradeAndDowngrade upgrades and downgrades clusters in both orders.
-func TestUpgradeAndDowngrade(t *testing.T) {
-	testenv.Require(t, testenv.Full)
-	var paths []upgradePath
-	for _, flavor := range servers.Flavors() {
-		steps := recommendedOrder()
-		if long() {
-			steps = append(steps, reverseOrder()...)
-		}
-		paths = append(paths, upgradePath{name: flavor, flavor: flavor, replicas: 2, steps: steps})
-	}
-	// This cluster is too small for semi-sync, so it gets no failovers.
-	steps := reverseOrder()
-	for i := range steps {
-		steps[i].kill = killNone
-	}
-	runPaths(t, append(paths, upgradePath{name: "reverse", flavor: servers.MariaDB, replicas: 1, steps: steps}))
-}
-
-// upgradePath describes a cluster and the version mixes that it passes through.
-type upgradePath struct {
-	name, flavor string
-	replicas     int
-	steps        []upgradeStep
-}
-
-// runPaths runs all paths for each supported release. The gate uses only the newest one.
-func runPaths(t *testing.T, paths []upgradePath) {
-	// Clients must see no errors, even if a reparent is slow on a busy machine.
-	t.Setenv("PELORUS_GATEWAY_BUFFER_TIMEOUT", "1m")
-	t.Setenv("PELORUS_GATEWAY_WAIT_PRIMARY", "1m") // the same setting in 0.1.0
-	releases := release.Supported(t)
-	if !testenv.AtLeast(testenv.Full) {
-		releases = releases[len(releases)-1:]
-	}
-	for _, old := range releases {
-		t.Run(old.Version, func(t *testing.T) {
-			old.Binary(t) // build it once, before the clusters start
-			// The clusters are mostly idle, so run them all concurrently. t.Parallel would limit
-			// them to the number of CPUs.
-			var wg sync.WaitGroup
-			for _, p := range paths {
-				wg.Go(func() { t.Run(p.name, func(t *testing.T) { p.run(t, old) }) })
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+		t.Run(flavor, func(t *testing.T) {
+			const o, n = older, newer
+			fx := newFixture(t, flavor, 2)
+			before := fx.shard().GetShard()
+			if before.GetPrimary() != fx.tablets[0] {
+				t.Fatalf("the first primary is %s", before.GetPrimary())
 			}
-			wg.Wait()
+			primary, replica := "tablet-"+fx.tablets[0], "tablet-"+fx.tablets[1]
+
+			// The last release may happen to report all that this tree needs, so its agents are made
+			// to report less. New control nodes must not take the missing facts for failures.
+			fx.Env = []string{"PELORUS_TABLET_HIDE_STATUS_FIELDS=" + hiddenFields}
+			fx.restartWith(fx.process(replica), o)
+			fx.restartWith(fx.process(primary), o)
+			fx.Env = nil
+			fx.roll(versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{o, o, n}})
+			<-time.After(observeDuration())
+			fx.wantUndisturbed(before)
+			fx.wantFinalizeRefused("agent "+fx.tablets[0]+" runs", "agent "+fx.tablets[1]+" runs")
+
+			// Each role can go back. The first control node, which answers, is then old itself.
+			fx.roll(versionMix{[2]binaryVersion{o, n}, o, [3]binaryVersion{o, o, o}})
+			fx.wantFinalizeRefused("agent ", "agent ", "agent ", "gateway ", "gateway ", "control ")
+
+			fx.roll(versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, n, n}})
+			fx.Kill(replica)
+			fx.wantFinalizeRefused("agent " + fx.tablets[1] + " has not reported")
+			fx.restartWith(fx.process(replica), n)
+			fx.waitHealthy()
+			fx.waitForOutput("upgrade_not_finalized", "doctor", "--json")
+			fx.Pelorus("upgrade", "finalize", "--dry-run")
+			if status := fx.upgradeStatus(); !status.GetReady() {
+				t.Fatalf("after a dry run: %v", status)
+			}
+
+			fx.Pelorus("upgrade", "finalize")
+			if status := fx.upgradeStatus(); !status.GetFinalized() || status.GetClusterVersion() != upgrade.Own().String() {
+				t.Fatalf("after finalizing: %v", status)
+			}
+			fx.waitForOutput("FinalizeUpgrade", "audit", "list", "--json")
+
+			server := fx.Running()["mysqld-"+fx.tablets[1]]
+			fx.load.SwitchDB(fx.gateways[0].db)
+			for _, name := range []string{fx.gateways[1].name, fx.controls[1], replica} {
+				fx.wantOldBinaryRefused(name)
+				fx.restartWith(fx.process(name), n)
+			}
+			if now := fx.Running()["mysqld-"+fx.tablets[1]]; now != server {
+				t.Errorf("the server of %s had PID %d and now has %d", replica, server, now)
+			}
+			fx.waitHealthy()
+			fx.wantUndisturbed(before)
+			fx.checkHistory()
+
+			if testenv.AtLeast(testenv.Full) {
+				fx.Kill("topo")
+				fx.wantOldBinaryRefused(replica) // by its own copy of the topology
+			}
 		})
 	}
 }
 
-// run starts a cluster of the old release and applies the steps. At each version mix, no recovery
-// may start on the healthy shard, and a planned reparent must work.
-func (p upgradePath) run(t *testing.T, old release.Release) {
-	fx := newFixture(t, old, p.flavor, p.replicas)
-	for _, s := range p.steps {
-		fx.applyMix(s.versionMix)
-		fx.switchPrimary()
-		if long() {
-			fx.switchPrimary()
-		}
-		canFailOver := !fx.isFirstRelease(s.controls[0]) || !fx.isFirstRelease(s.controls[1])
-		if s.kill != killNone && canFailOver {
-			fx.killPrimary(s.kill)
+func (fx *fixture) upgradeStatus() *controlv1.GetUpgradeStatusResponse {
+	fx.t.Helper()
+	res := new(controlv1.GetUpgradeStatusResponse)
+	if err := protojson.Unmarshal([]byte(fx.Pelorus("upgrade", "status", "--json")), res); err != nil {
+		fx.t.Fatalf("upgrade status --json: %v", err)
+	}
+	return res
+}
+
+// wantRefused runs a command that the cluster's state must refuse, and returns its message.
+func (fx *fixture) wantRefused(code errcode.Code, args ...string) string {
+	fx.t.Helper()
+	out, err := fx.Try(args...)
+	exit, exited := errors.AsType[*exec.ExitError](err)
+	if !exited || exit.ExitCode() != 3 || !strings.Contains(err.Error(), code.String()) {
+		fx.t.Fatalf("%v: %q gives %q and %v, want exit code 3 and %v", fx.mix, args, out, err, code)
+	}
+	return err.Error()
+}
+
+// wantFinalizeRefused checks that the refusal has one line for each prefix, in order.
+func (fx *fixture) wantFinalizeRefused(prefixes ...string) {
+	fx.t.Helper()
+	message := fx.wantRefused(errcode.FinalizeRefused, "upgrade", "finalize")
+	fx.t.Log(message)
+	lines := strings.Split(message, "\n  ")[1:]
+	if len(lines) != len(prefixes) {
+		fx.t.Fatalf("%v: the refusal names %d processes, want %d", fx.mix, len(lines), len(prefixes))
+	}
+	for i, prefix := range prefixes {
+		if !strings.HasPrefix(lines[i], prefix) {
+			fx.t.Errorf("%v: the refusal has %q, want %q", fx.mix, lines[i], prefix)
 		}
 	}
-	fx.checkHistory()
+}
+
+// wantOldBinaryRefused restarts a process with the last release, which must exit at once.
+func (fx *fixture) wantOldBinaryRefused(name string) {
+	fx.t.Helper()
+	text := fmt.Sprint(fx.tryRestart(name, older))
+	if !strings.Contains(text, "exited during startup") || !strings.Contains(text, errcode.BinaryTooOld.String()) {
+		fx.t.Fatalf("%s with the old binary: %s", name, text)
+	}
+}
+
+// waitForOutput waits until a command prints want, whatever its exit code.
+func (fx *fixture) waitForOutput(want string, args ...string) {
+	fx.t.Helper()
+	fx.WaitFor(want, func() error {
+		if out, err := fx.Try(args...); !strings.Contains(out, want) {
+			return fmt.Errorf("%q prints %s (%v)", args, out, err)
+		}
+		return nil
+	})
 }

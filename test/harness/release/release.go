@@ -8,7 +8,6 @@ package release
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -38,9 +37,6 @@ func parse(text string) ([]Release, error) {
 		}
 		out = append(out, Release{Version: m[1], Commit: m[2], Date: m[3]})
 	}
-	if len(out) == 0 {
-		return nil, errors.New("RELEASES names no release")
-	}
 	return out, nil
 }
 
@@ -58,16 +54,18 @@ func All(t testing.TB) []Release {
 	return all
 }
 
-// Supported returns the last two releases, oldest first. This tree must work in a cluster with
-// either of them, because agents may lag by two minor releases.
-func Supported(t testing.TB) []Release {
+// Previous returns the last release, which is the only one that this tree can share a cluster with.
+// It skips the test if nothing has been released.
+func Previous(t testing.TB) Release {
 	t.Helper()
 	all := All(t)
-	return all[max(0, len(all)-2):]
+	if len(all) == 0 {
+		t.Skip("RELEASES names no release to upgrade from")
+	}
+	return all[len(all)-1]
 }
 
-// Binary returns the path of the release's pelorus binary. If it is not cached, building it takes
-// about a minute.
+// Binary returns the path of the release's pelorus binary, which it builds unless it is cached.
 func (r Release) Binary(t testing.TB) string {
 	t.Helper()
 	r.requireHistory(t)
@@ -75,7 +73,7 @@ func (r Release) Binary(t testing.TB) string {
 	if _, err := os.Stat(path); err == nil {
 		return path
 	}
-	if err := r.build(moduleRoot(t), path); err != nil {
+	if err := r.build(moduleRoot(t), t.TempDir(), path); err != nil {
 		t.Fatalf("build release %s: %v", r.Version, err)
 	}
 	return path
@@ -106,66 +104,30 @@ func (r Release) requireHistory(t testing.TB) {
 	t.Skip(reason)
 }
 
-// build builds the release. It installs the binary atomically, because other tests may be looking
-// for it.
-func (r Release) build(root, path string) error {
-	source, err := r.unpack(root)
-	if err != nil {
-		return fmt.Errorf("unpack the source: %w", err)
-	}
-	tmp, err := tempDirBeside(path)
+// build builds the release in the empty directory source. It installs the binary atomically,
+// because other tests may be looking for it.
+func (r Release) build(root, source, path string) error {
+	archive, err := git(root, "archive", r.Commit)
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(tmp)
-	binary := filepath.Join(tmp, "pelorus")
-	cmd := exec.Command("go", "build", "-buildvcs=false", "-o", binary, "./cmd/pelorus")
+	tar := exec.Command("tar", "-x", "-C", source)
+	tar.Stdin = bytes.NewReader(archive)
+	if out, err := tar.CombinedOutput(); err != nil {
+		return fmt.Errorf("unpack the source: %w\n%s", err, out)
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		return err
+	}
+	unfinished := fmt.Sprintf("%s.%d", path, os.Getpid())
+	// The compiler flags come from GOFLAGS, as for this tree, so that both share the build cache.
+	// The Makefile sets -trimpath there, which keeps the directory out of the cache's keys.
+	cmd := exec.Command("go", "build", "-buildvcs=false", "-o", unfinished, "./cmd/pelorus")
 	cmd.Dir = source
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build in %s: %w\n%s", source, err, out)
 	}
-	return os.Rename(binary, path)
-}
-
-// unpack returns a directory in the user's cache that contains the release's source. The path is
-// the same for all runs and checkouts, because it is part of the keys of Go's build cache. Building
-// with -trimpath instead would compile all dependencies a second time.
-func (r Release) unpack(root string) (string, error) {
-	cache, err := os.UserCacheDir()
-	if err != nil {
-		return "", err
-	}
-	source := filepath.Join(cache, "pelorus", "releases", r.Commit)
-	if _, err := os.Stat(source); err == nil {
-		return source, nil
-	}
-	archive, err := git(root, "archive", r.Commit)
-	if err != nil {
-		return "", err
-	}
-	tmp, err := tempDirBeside(source)
-	if err != nil {
-		return "", err
-	}
-	defer os.RemoveAll(tmp) // no effect after a successful rename
-	tar := exec.Command("tar", "-x", "-C", tmp)
-	tar.Stdin = bytes.NewReader(archive)
-	if out, err := tar.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("tar: %w\n%s", err, out)
-	}
-	// A concurrent test may have unpacked the same commit.
-	if err := os.Rename(tmp, source); err != nil && !errors.Is(err, os.ErrExist) {
-		return "", err
-	}
-	return source, nil
-}
-
-// tempDirBeside creates a temporary directory on the same file system as path.
-func tempDirBeside(path string) (string, error) {
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return "", err
-	}
-	return os.MkdirTemp(filepath.Dir(path), ".release-")
+	return os.Rename(unfinished, path)
 }
 
 func git(root string, args ...string) ([]byte, error) {

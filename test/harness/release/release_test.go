@@ -6,21 +6,22 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/version"
 )
 
 func TestParse(t *testing.T) {
 	const commit = "0123456789012345678901234567890123456789"
 	for _, bad := range []string{
-		"", "0.1 " + commit + " 2026-01-02\n", "0.1.0 " + commit[1:] + " 2026-01-02\n", "0.1.0 " + commit + "\n",
-		"0.1.0 " + commit + " 2026-01-02\n\n",
+		"0.3 " + commit + " 2026-01-02\n", "0.3.0 " + commit[1:] + " 2026-01-02\n", "0.3.0 " + commit + "\n",
+		"0.3.0 " + commit + " 2026-01-02\n\n",
 	} {
 		if got, err := parse(bad); err == nil {
 			t.Errorf("%q is read as %v", bad, got)
 		}
 	}
-	got, err := parse("0.1.0 " + commit + " 2026-01-02\n0.2.0 " + commit + " 2026-02-03\n")
-	want := []Release{{"0.1.0", commit, "2026-01-02"}, {"0.2.0", commit, "2026-02-03"}}
+	got, err := parse("0.3.0 " + commit + " 2026-01-02\n0.4.0 " + commit + " 2026-02-03\n")
+	want := []Release{{"0.3.0", commit, "2026-01-02"}, {"0.4.0", commit, "2026-02-03"}}
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("%v, %v, want %v", got, err, want)
 	}
@@ -42,6 +43,9 @@ func TestReleases(t *testing.T) {
 	}
 	if sortKey(version.Version) <= sortKey(last) {
 		t.Errorf("this tree has version %s, but %s is already released", version.Version, last)
+	}
+	if err := upgrade.Admit(upgrade.Own(), upgrade.OfRelease(last)); err != nil {
+		t.Errorf("a cluster of the last release cannot be upgraded to this tree: %v", err)
 	}
 }
 
