@@ -119,6 +119,7 @@ func (w *watcher) decline(
 	active := map[string]bool{}
 	for _, f := range findings {
 		reason, why := w.reason(in, f, now)
+		// Every node analyzes every shard, but only the one that would act records the refusal.
 		if reason == notDeclined || in.NotOwnerReason != "" && !f.Takeover {
 			continue
 		}
@@ -138,7 +139,10 @@ func (w *watcher) decline(
 	for key, r := range d.refusals {
 		r.active = active[key]
 		w.flushRefusal(ctx, wg, r, now)
-		if !r.active && r.times == 0 && r.result == nil && now.Sub(r.lastWrite) > minRewriteInterval {
+		flushed := r.times == 0 && r.result == nil
+		// The entry outlives its finding, so that a flapping finding does not bypass the rate
+		// limit.
+		if !r.active && flushed && now.Sub(r.lastWrite) > minRewriteInterval {
 			delete(d.refusals, key)
 		}
 	}
@@ -237,7 +241,10 @@ func (w *watcher) flushRefusal(ctx context.Context, wg *sync.WaitGroup, r *refus
 		}
 	}
 	changed := r.times > 0 || r.active && r.why != r.writtenReason
-	due := changed && now.Sub(r.lastWrite) >= minRewriteInterval || r.active && now.Sub(r.lastWrite) >= refreshInterval
+	rewriteDue := changed && now.Sub(r.lastWrite) >= minRewriteInterval
+	refreshDue := r.active && now.Sub(r.lastWrite) >= refreshInterval
+	due := rewriteDue || refreshDue
+	// Separate budgets keep a flood of declined repairs from hiding a declined failover.
 	bucket := w.orch.rewrites
 	switch {
 	case r.writtenReason == "" && r.emergency:

@@ -20,6 +20,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -116,8 +117,11 @@ const maxConcurrentPolls = 256
 
 // New creates an Orchestrator. It returns an error if cfg is incomplete.
 func New(cfg Config) (*Orchestrator, error) {
-	if cfg.Name == "" || cfg.Topo == nil || cfg.Fleet == nil || cfg.Ownership == nil || cfg.Workflows == nil ||
-		cfg.Journal == nil || cfg.Servers == nil || cfg.Hooks == nil || cfg.Log == nil {
+	required := []bool{
+		cfg.Name != "", cfg.Topo != nil, cfg.Fleet != nil, cfg.Ownership != nil, cfg.Workflows != nil,
+		cfg.Journal != nil, cfg.Servers != nil, cfg.Hooks != nil, cfg.Log != nil,
+	}
+	if slices.Contains(required, false) {
 		return nil,
 			errors.New("orchestrator: name, topology, fleet, ownership, workflows, journal, servers, hooks and " +
 				"logger are required")

@@ -3,6 +3,7 @@ package orch_test
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"testing"
@@ -128,7 +129,7 @@ func TestFailedEmergencyBacksOff(t *testing.T) {
 		}
 		b.setPolicy(&orchv1.Policy{
 			Acknowledgements: []*orchv1.Acknowledgement{
-				{Keyspace: proto.String("shop"), Shard: proto.String("0"), At: timestamppb.Now()},
+				{Keyspace: proto.String("shop"), Shard: proto.String("0"), Revision: proto.Int64(math.MaxInt64)},
 			},
 		})
 		b.wantOne("emergency_reparent", time.Second)

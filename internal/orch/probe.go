@@ -126,10 +126,11 @@ func (w *watcher) probeOnce(ctx context.Context, t *topov1.Tablet) (evidence.Con
 	cancel()
 	now := time.Now()
 	c := evidence.Contact{Reachability: reachabilityOf(err), Since: now}
-	// If the probe far exceeded its timeout, this node was paused, and the result is no evidence
-	// about the server. Neither is a rejected certificate.
-	return c, ctx.Err() == nil && now.Sub(began) < 2*probeTimeout && !errors.Is(err, ErrNoAddress) &&
-		!transport.Rejected(err)
+	// If the probe far exceeded its timeout, this node was paused.
+	interrupted := ctx.Err() != nil || now.Sub(began) >= 2*probeTimeout
+	// A missing address or a rejected certificate is no evidence about the server either.
+	misconfigured := errors.Is(err, ErrNoAddress) || transport.Rejected(err)
+	return c, !interrupted && !misconfigured
 }
 
 // reachabilityOf converts the result of a probe to a reachability.

@@ -58,7 +58,8 @@ func (l *Lock) acquire(ctx context.Context, name, owner string) error {
 			return nil
 		}
 		conflict := errors.Is(err, ErrConflict)
-		if !conflict && (ambiguous || errors.Is(err, ErrNotFound) || errors.Is(err, ErrInvalid)) {
+		rejected := errors.Is(err, ErrNotFound) || errors.Is(err, ErrInvalid)
+		if !conflict && (ambiguous || rejected) {
 			return fmt.Errorf("lock %s: %w", name, err)
 		}
 		// Tolerate one lost response. A delayed write cannot acquire the lock after it was
@@ -71,6 +72,7 @@ func (l *Lock) acquire(ctx context.Context, name, owner string) error {
 		if holder == nil {
 			continue
 		}
+		// The write whose response was lost has succeeded.
 		if holder.Lease == l.lease {
 			l.token = holder.ModRevision
 			return nil

@@ -145,7 +145,8 @@ func ParseAlias(alias string) (cell string, uid uint32, err error) {
 func ValidateWorkflowID(id string) error {
 	keyspace, name, found := strings.Cut(id, ".")
 	ok := func(c byte) bool { return isWordByte(c) || c == '-' }
-	if !found || name == "" || len(name) > maxWorkflowName || !allBytes(name, ok) {
+	validName := name != "" && len(name) <= maxWorkflowName && allBytes(name, ok)
+	if !found || !validName {
 		return fmt.Errorf("workflow %.80q: expected KEYSPACE.NAME with a name of 1 to %d letters, digits, "+
 			"underscores or hyphens: %w", id, maxWorkflowName, ErrInvalid)
 	}
@@ -197,7 +198,11 @@ func validateNodeName(name string) error {
 }
 
 func isWordByte(c byte) bool {
-	return c == '_' || '0' <= c && c <= '9' || 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z'
+	digit := '0' <= c && c <= '9'
+	lower := 'a' <= c && c <= 'z'
+	upper := 'A' <= c && c <= 'Z'
+	letter := lower || upper
+	return c == '_' || digit || letter
 }
 
 func allBytes(s string, ok func(byte) bool) bool {

@@ -87,7 +87,12 @@ func StepCondition(w *workflowv1.Workflow, attended bool, now time.Time) *workfl
 			fmt.Sprintf("no control node has run %s for %s", step, unchanged.Round(time.Second)),
 			"check whether another workflow holds its locks and whether a control node knows its steps")
 	case isFailing(w, s, now) && (overdue || s.GetFailures() >= stalledFailures):
-		return stalled(s.GetUrgent() && overdue || !s.GetUrgent() && s.GetFailures() >= criticalFailures,
+		critical := s.GetFailures() >= criticalFailures
+		if s.GetUrgent() {
+			// It blocks writes and is retried every second, so time matters and not the count.
+			critical = overdue
+		}
+		return stalled(critical,
 			fmt.Sprintf("%s is being retried (failures: %d): %s", step, s.GetFailures(), s.GetLastError()),
 			"fix the cause")
 	case s.GetUrgent() && overdue:

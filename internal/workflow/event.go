@@ -120,6 +120,7 @@ func Apply(w *workflowv1.Workflow, ev Event, now time.Time) (*workflowv1.Workflo
 }
 
 func (e TakeOver) apply(m *machine) error {
+	// Tokens come from the locks and only grow, which fences a node that has lost its locks.
 	if e.Token <= m.w.GetOwner().GetToken() {
 		return fmt.Errorf("token %d of %s is not newer than %d of %s: %w", e.Token, e.Owner, m.w.GetOwner().GetToken(),
 			m.w.GetOwner().GetName(), ErrSuperseded)
@@ -179,6 +180,7 @@ func (e Begin) apply(m *machine) error {
 	if next.Type != ToBegin || e.Token != m.w.GetOwner().GetToken() {
 		return fmt.Errorf("there is nothing to begin: %w", ErrSuperseded)
 	}
+	// A retry time beyond MaxDelay means that the clock was set back, and is treated as due.
 	if next.At.After(m.now) && !next.At.After(m.now.Add(next.MaxDelay)) {
 		return fmt.Errorf("the next attempt is not due before %s: %w", next.At.Format(time.RFC3339Nano), ErrSuperseded)
 	}
@@ -217,6 +219,8 @@ func (e Outcome) apply(m *machine) error {
 }
 
 func (e Checkpoint) apply(m *machine) error {
+	// The attempt need not be current. A step that was interrupted still reports what it has
+	// changed.
 	if e.Run.Token != m.w.GetOwner().GetToken() || e.Run.Operation != m.op.GetNumber() || m.op.EndedAt != nil {
 		return fmt.Errorf("stale checkpoint for workflow %s: %w", m.w.GetId(), ErrSuperseded)
 	}
@@ -283,6 +287,7 @@ func (e Cancel) apply(m *machine) error {
 			return nil // a cancel is already pending
 		}
 		return m.refuse("an idle workflow is canceled by starting its cancel operation")
+		// A cancel operation is not rolled back. Repeating the request only replaces its arguments.
 	case m.op.GetCancels():
 		if e.Args != nil {
 			m.op.Args = e.Args
@@ -324,7 +329,9 @@ func (e Start) apply(m *machine) error {
 	if err != nil {
 		return err
 	}
-	m.w.Operation, m.w.State, m.w.Pausing = op, workflowv1.State_STATE_PENDING.Enum(), nil
+	m.w.Operation = op
+	m.w.State = workflowv1.State_STATE_PENDING.Enum()
+	m.w.Pausing = nil
 	m.w.Evidence = nil // it describes an earlier operation
 	if op.GetCancels() {
 		m.w.Cancelling = nil

@@ -141,12 +141,14 @@ func (m *machine) active() bool {
 // stepOf returns the step of r, or ErrSuperseded if r is no longer the current attempt.
 func (m *machine) stepOf(r Run) (*workflowv1.Step, error) {
 	i, ok := m.current()
-	isCurrent := ok && m.begun(i) && (m.active() || m.w.GetState() == workflowv1.State_STATE_PAUSED) &&
-		m.op.Steps[i].RetryAt == nil &&
-		r == Run{
-			Token: m.w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Rollback: m.op.GetRollback(), Step: i,
-			Attempt: m.op.Steps[i].GetAttempts(),
-		}
+	// A pause does not interrupt a step, so its outcome is still recorded.
+	acceptsOutcome := m.active() || m.w.GetState() == workflowv1.State_STATE_PAUSED
+	running := ok && m.begun(i) && m.op.Steps[i].RetryAt == nil
+	// The token changes with the owner, which rejects the late outcome of a former one.
+	isCurrent := acceptsOutcome && running && r == Run{
+		Token: m.w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Rollback: m.op.GetRollback(), Step: i,
+		Attempt: m.op.Steps[i].GetAttempts(),
+	}
 	if !isCurrent {
 		return nil, fmt.Errorf("workflow %s: attempt %d of step %d is no longer current: %w",
 			m.w.GetId(), r.Attempt, r.Step, ErrSuperseded)
@@ -193,6 +195,8 @@ func (m *machine) failed(s *workflowv1.Step, e Outcome) {
 	s.ErrorClass = e.Class.Enum()
 	forward := !m.op.GetRollback()
 	if forward && s.NoReturn != nil {
+		// The error does not show whether an irreversible step took effect: its response may have
+		// been lost. The step itself has checked.
 		switch e.Happened {
 		case fact.True:
 			m.succeeded(s)
@@ -206,11 +210,14 @@ func (m *machine) failed(s *workflowv1.Step, e Outcome) {
 	ambiguous := forward && s.NoReturn != nil && e.Happened == fact.Unknown
 	permanent := e.Class == workflowv1.ErrorClass_ERROR_CLASS_PERMANENT && !ambiguous
 	_, _, past := PastPointOfNoReturn(m.w)
-	exhausted := permanent || forward && !past && s.GetFailures() >= s.GetTries()
+	canRollBack := forward && !past
+	// A rollback, or a step beyond the point of no return, has no alternative, so it is retried
+	// without limit.
+	exhausted := permanent || canRollBack && s.GetFailures() >= s.GetTries()
 	switch {
 	case !exhausted:
 		m.retry(s)
-	case forward && !past && !s.GetKeep():
+	case canRollBack && !s.GetKeep():
 		m.startRollback(fmt.Sprintf("step %q: %s", s.GetName(), s.GetLastError()), e.Detail, e.Class)
 	default:
 		m.waitForOperator(s)
@@ -243,7 +250,9 @@ func (m *machine) waitForOperator(s *workflowv1.Step) {
 	if _, _, past := PastPointOfNoReturn(m.w); !past && !m.op.GetRollback() {
 		text += ", or cancel"
 	}
-	m.w.State, m.w.WaitingFor, m.w.Pausing = workflowv1.State_STATE_WAITING.Enum(), &text, nil
+	m.w.State = workflowv1.State_STATE_WAITING.Enum()
+	m.w.WaitingFor = &text
+	m.w.Pausing = nil
 }
 
 // resume leaves the paused or waiting state. The owner retries any step that had begun.
@@ -252,6 +261,7 @@ func (m *machine) resume() {
 	switch {
 	case m.op.GetRollback():
 		m.w.State = workflowv1.State_STATE_UNDOING.Enum()
+		// It was paused before any node took it over.
 	case m.op.BeganAt == nil:
 		m.w.State = workflowv1.State_STATE_PENDING.Enum()
 		return
@@ -275,7 +285,9 @@ func (m *machine) startRollback(reason string, detail *errorv1.Error, class work
 		m.op.ErrorClass = class.Enum()
 	}
 	for _, s := range m.op.GetSteps() {
-		s.ForwardAttempts, s.Attempts, s.Failures, s.RetryAt = s.Attempts, nil, nil, nil
+		// The rollback of a step counts its own attempts.
+		s.ForwardAttempts = s.Attempts
+		s.Attempts, s.Failures, s.RetryAt = nil, nil, nil
 	}
 	if m.w.GetState() != workflowv1.State_STATE_PAUSED {
 		m.w.State = workflowv1.State_STATE_UNDOING.Enum()
@@ -288,8 +300,10 @@ func (m *machine) advance() {
 	if !m.active() {
 		return
 	}
-	if _, _, past := PastPointOfNoReturn(m.w); !m.op.GetRollback() && !past && m.op.GetGiveUpAt() != nil &&
-		!m.now.Before(m.op.GetGiveUpAt().AsTime()) {
+	_, _, past := PastPointOfNoReturn(m.w)
+	canRollBack := !m.op.GetRollback() && !past
+	overdue := m.op.GetGiveUpAt() != nil && !m.now.Before(m.op.GetGiveUpAt().AsTime())
+	if canRollBack && overdue {
 		if i, ok := m.current(); ok {
 			text, detail := m.timeoutError(m.op.Steps[i])
 			m.startRollback(text, detail, workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE)
@@ -334,6 +348,7 @@ func (m *machine) maybeFinish() {
 // it paused.
 func (m *machine) maybePause() bool {
 	i, ok := m.current()
+	// Urgent steps block writes, which a pause would leave blocked.
 	if !ok || !m.w.GetPausing() || m.inUrgentSection(i) {
 		return false
 	}
@@ -360,6 +375,7 @@ func (m *machine) finish() {
 	}
 	state := workflowv1.State_STATE_DONE
 	switch {
+	// A rollback without an error was requested by an operator.
 	case m.op.GetRollback() && (m.op.Error == nil || m.w.GetCancelling() != nil):
 		ended.End, state = workflowv1.End_END_CANCELLED.Enum(), workflowv1.State_STATE_CANCELLED
 	case m.op.GetRollback():
@@ -371,6 +387,7 @@ func (m *machine) finish() {
 	if n := len(m.w.History); n > maxHistory {
 		m.w.History = m.w.History[n-maxHistory:]
 	}
+	// An operation that was rolled back leaves the workflow in its earlier stage.
 	if !m.op.GetRollback() {
 		m.w.Stage = m.op.Then
 	}

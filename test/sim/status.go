@@ -159,7 +159,7 @@ func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 	st.Replication = &tabletv1.ReplicationStatus{
 		Configured: proto.Bool(s.source != nil), RequiredPosition: a.unmetPosition(),
 	}
-	st.Fitness = &tabletv1.FitnessStatus{Settings: new(""), Divergence: new("")}
+	st.Fitness = &tabletv1.FitnessStatus{Settings: new(""), Divergence: new(""), AcksWithheld: new(false)}
 	if s.source == nil {
 		return
 	}

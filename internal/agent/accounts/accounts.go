@@ -162,8 +162,9 @@ func (m *Manager) scheduleAudit() {
 func (m *Manager) syncRoot(ctx context.Context) error {
 	root := newAccount(m.fl, m.creds.DBA)
 	root.Account, root.internal = flavor.Account{User: "root", Host: "localhost"}, true
-	if r := m.records[root.Account]; m.cfg.Root == nil ||
-		r != nil && r.err == nil && slices.Equal(r.passwords, root.passwords) {
+	r := m.records[root.Account]
+	upToDate := r != nil && r.err == nil && slices.Equal(r.passwords, root.passwords)
+	if m.cfg.Root == nil || upToDate {
 		return nil
 	}
 	if errno.IsLoginDenied(m.cfg.Root.Session(ctx, func(*dba.Conn) error { return nil })) {

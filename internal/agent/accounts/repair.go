@@ -52,11 +52,14 @@ func (m *Manager) repair(ctx context.Context, list []*account, found map[string]
 		for _, a := range list {
 			switch ch, err := m.examine(ctx, c, a, found[a.User]); {
 			case err != nil && errno.Of(err) == 0:
-				return err
-			case err == nil && (ch.setPassword || ch.drop || len(ch.statements) > 0):
+				return err // the connection has failed
+			case err != nil:
+				// The server has refused this account only, which must not delay the others.
+				m.remember(a, found[a.User], err)
+			case ch.setPassword || ch.drop || len(ch.statements) > 0:
 				changes = append(changes, ch)
 			default:
-				m.remember(a, found[a.User], err)
+				m.remember(a, found[a.User], nil)
 			}
 		}
 		return nil
@@ -105,7 +108,9 @@ func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found au
 	}
 	ch := &change{account: a, statements: a.grantChanges(parseGrants(rows))}
 	r := m.records[a.Account]
-	if r != nil && r.err == nil && r.found == found && slices.Equal(r.passwords, a.passwords) {
+	verified := r != nil && r.err == nil
+	// The login is tested again only if the stored or the desired password has changed.
+	if verified && r.found == found && slices.Equal(r.passwords, a.passwords) {
 		ch.drop = a.retired && time.Since(r.since) > keepRetired
 		return ch, nil
 	}

@@ -296,7 +296,10 @@ func (w *relayWriter) add(ctx context.Context, ref backup.SegmentRef, s *backupv
 func sameOrigin(a, b *backupv1.Transaction) bool {
 	x, errX := gtid.ParseTriple(a.GetGtid())
 	y, errY := gtid.ParseTriple(b.GetGtid())
-	return errX == nil && errY == nil && x.Domain == y.Domain && x.Server == y.Server
+	if errX != nil || errY != nil {
+		return false
+	}
+	return x.Domain == y.Domain && x.Server == y.Server
 }
 
 // open starts a file for a segment's events unless one is open.

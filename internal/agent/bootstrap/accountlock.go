@@ -52,7 +52,8 @@ func (l *AccountLock) Locked() (locked, known bool) {
 // account's sessions.
 func (l *AccountLock) Set(ctx context.Context, fl *flavor.Flavor, locked bool) (changed bool, err error) {
 	l.mu.Lock()
-	current := l.known && l.locked == locked && (locked || time.Since(l.checkedAt) < recheckInterval)
+	fresh := locked || time.Since(l.checkedAt) < recheckInterval
+	current := l.known && l.locked == locked && fresh
 	l.mu.Unlock()
 	if current {
 		return false, nil

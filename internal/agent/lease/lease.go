@@ -183,6 +183,8 @@ func (c *Core) Step(now Instant, e Event) []Action {
 	c.out = nil
 	c.apply(now, e)
 	if c.phase != Idle {
+		// Grants are counted before the expiry check, so that one that has just arrived prevents a
+		// fence.
 		c.countGrants(now)
 		if c.phase == Leading && now >= c.fenceAt() {
 			c.lapse(c.expiryReason(now))
@@ -203,7 +205,11 @@ func (c *Core) apply(now Instant, e Event) {
 		c.peers = append([]string{}, e.Aliases...)
 	case Renewed:
 		if c.acceptResponse(e.Attempt, true) {
-			c.leased, c.renewedAt, c.nextAttemptAt = true, e.Sent, e.Sent.Add(c.lease/3)
+			// etcd restarted the TTL at some time after the request was sent. Counting from then
+			// ends leadership no later than the lease.
+			c.leased = true
+			c.renewedAt = e.Sent
+			c.nextAttemptAt = e.Sent.Add(c.lease / 3)
 			c.extend(now, e.Sent.Add(c.lease))
 		}
 	case Failed:
@@ -220,12 +226,15 @@ func (c *Core) apply(now Instant, e Event) {
 			switch {
 			case e.Deposed:
 				c.depose(e.Reason)
+				// Unlike a deposed primary, this one may lead again: a rollback of the reparent
+				// lifts the block.
 			case e.Revoked && c.phase == Leading:
 				c.lapse(e.Reason)
 			}
 		}
 	case Granted:
 		if c.phase != Idle && e.Term == c.term {
+			// Responses can arrive out of order.
 			c.grants[e.Alias] = max(c.grants[e.Alias], e.Sent.Add(e.For))
 			delete(c.refusals, e.Alias)
 		}
@@ -244,7 +253,9 @@ func (c *Core) campaign(now Instant, e Campaign) {
 		return
 	}
 	c.resign()
-	c.phase, c.term, c.renewedAt, c.nextAttemptAt, c.nextGrantRequestAt = Acquiring, e.Term, now, now, now
+	c.phase = Acquiring
+	c.term = e.Term
+	c.renewedAt, c.nextAttemptAt, c.nextGrantRequestAt = now, now, now
 	c.deposed = false
 	c.lapseReason = ""
 	if e.Writable {
@@ -253,10 +264,13 @@ func (c *Core) campaign(now Instant, e Campaign) {
 }
 
 func (c *Core) resign() {
+	// A request in flight may yet acquire the lease.
 	if c.phase != Idle && (c.leased || c.inFlight) {
 		c.out = append(c.out, Release{})
 	}
-	c.phase, c.leased, c.inFlight, c.reachable = Idle, false, false, nil
+	c.phase = Idle
+	c.leased, c.inFlight = false, false
+	c.reachable = nil
 	clear(c.grants)
 	clear(c.refusals)
 }
@@ -284,9 +298,11 @@ func (c *Core) extend(now, until Instant) {
 
 // countGrants extends leadership for as long as a quorum of grants is valid.
 func (c *Core) countGrants(now Instant) {
+	// While the peers are unknown, so is the size of a majority.
 	if c.peers == nil {
 		return
 	}
+	// The primary votes for itself.
 	need := leadership.Quorum(len(c.peers)+1) - 1
 	if need == 0 {
 		if c.needsGrants(now) {
@@ -304,6 +320,7 @@ func (c *Core) countGrants(now Instant) {
 		return
 	}
 	slices.Sort(ends)
+	// The majority lasts until fewer than need grants remain.
 	c.extend(now, ends[len(ends)-need])
 }
 
@@ -313,6 +330,7 @@ func (c *Core) needsGrants(now Instant) bool {
 	if c.deposed {
 		return false
 	}
+	// If etcd responds, its refusal is final. Grants replace the lease only while it does not.
 	if c.phase == Acquiring {
 		return c.reachable != nil && !*c.reachable
 	}

@@ -71,9 +71,9 @@ func Inspect(ctx context.Context, path string) (Binary, error) {
 // parseVersion finds VERSION in "... Ver VERSION for Linux on ...".
 func parseVersion(out string) string {
 	f := strings.Fields(out)
-	for i := range f {
-		if f[i] == "Ver" && i+1 < len(f) && f[i+1] != "" && f[i+1][0] >= '0' && f[i+1][0] <= '9' {
-			return f[i+1]
+	for i := 1; i < len(f); i++ {
+		if f[i-1] == "Ver" && f[i][0] >= '0' && f[i][0] <= '9' {
+			return f[i]
 		}
 	}
 	return ""

@@ -18,9 +18,10 @@ func (s *Server) PendingOptions() []string {
 	for _, line := range slices.Concat(started, wanted) {
 		name, _, _ := strings.Cut(line, "=")
 		name = strings.TrimSpace(name)
+		isOption := name != "" && name[0] != '#'
+		differs := slices.Contains(started, line) != slices.Contains(wanted, line)
 		// The agent changes the server ID at run time.
-		if name != "" && name[0] != '#' && name != "server-id" &&
-			slices.Contains(started, line) != slices.Contains(wanted, line) {
+		if isOption && differs && name != "server-id" {
 			names = append(names, name)
 		}
 	}

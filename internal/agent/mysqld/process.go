@@ -104,8 +104,8 @@ func (s *Server) matchProcess(pid int) (Process, bool) {
 	for _, arg := range bytes.Split(cmdline, []byte{0}) {
 		program := filepath.Base(string(arg))
 		ours = ours || bytes.Equal(arg, want)
-		isServer = isServer || strings.HasPrefix(program, "mysqld") || strings.HasPrefix(program, "mariadbd") ||
-			program == filepath.Base(s.Binary().Path)
+		usualName := strings.HasPrefix(program, "mysqld") || strings.HasPrefix(program, "mariadbd")
+		isServer = isServer || usualName || program == filepath.Base(s.Binary().Path)
 	}
 	return Process{Pid: pid, start: start}, ours && isServer
 }

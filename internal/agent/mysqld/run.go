@@ -140,7 +140,12 @@ func (s *Server) Responds(ctx context.Context) bool {
 	}
 	var head [5]byte
 	n, err := c.Read(head[:])
-	return err == nil && n == len(head) && (head[4] == 10 || head[4] == 0xff)
+	if err != nil || n != len(head) {
+		return false
+	}
+	// The payload follows a header of four bytes.
+	const protocolVersion, errorPacket = 10, 0xff
+	return head[4] == protocolVersion || head[4] == errorPacket
 }
 
 // Terminate sends SIGTERM to the server without waiting for it to exit, or returns ErrNotRunning.

@@ -200,10 +200,11 @@ func (p *Peers) probeLoop(ctx context.Context, c *contact, probe func(context.Co
 		err := probe(attempt)
 		cancel()
 		now := time.Now()
-		// Discard a probe that far exceeded its timeout: this agent was paused, so the result does
-		// not reflect the peer. Neither does a rejected certificate.
-		if ctx.Err() == nil && now.Sub(begin) < 2*probeTimeout && !errors.Is(err, errNoAddress) &&
-			!transport.Rejected(err) {
+		// If the probe far exceeded its timeout, this agent was paused.
+		interrupted := ctx.Err() != nil || now.Sub(begin) >= 2*probeTimeout
+		// A missing address or a rejected certificate is no evidence about the peer either.
+		misconfigured := errors.Is(err, errNoAddress) || transport.Rejected(err)
+		if !interrupted && !misconfigured {
 			p.mu.Lock()
 			if p.generation == generation {
 				c.record(reachability(err), now)

@@ -36,11 +36,12 @@ func (r *Rejoin) Run(ctx context.Context) {
 			begin := time.Now()
 			err := r.runTask(ctx, w)
 			prevErr := r.recordResult(err, time.Since(begin))
+			newError := err != nil && (prevErr == nil || prevErr.Error() != err.Error())
 			switch {
 			case ctx.Err() != nil:
 			case err == nil && prevErr != nil:
 				r.cfg.Tablet.TriggerReconcile() // clear the error from the status
-			case err != nil && w.primaryTerm > 0 && (prevErr == nil || prevErr.Error() != err.Error()):
+			case newError && w.primaryTerm > 0:
 				r.cfg.Log.Warn("truncated_transactions_not_saved", "term", w.primaryTerm, "error", err,
 					"next", "the agent will retry")
 			}

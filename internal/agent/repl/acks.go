@@ -17,7 +17,9 @@ func (r *Repl) AcknowledgedPosition(ctx context.Context) (*string, error) {
 	var p Progress
 	state, err := r.readReceiverState(ctx)
 	required, _ := r.requiredPosition()
-	if err == nil && required == "" && state.acks != nil && !*state.acks {
+	sendsNoAcks := err == nil && state.acks != nil && !*state.acks
+	// A replica with a required position may have acknowledged more than it has now.
+	if sendsNoAcks && required == "" {
 		p, err = r.progress(ctx)
 	}
 	return p.Received, err

@@ -7,7 +7,7 @@ import (
 // passwordRotated returns true once after a rotation has switched the replication password. The
 // replica must then store the new one, or it could not reconnect after the old one is retired.
 func (r *Repl) passwordRotated(rs flavor.ReplicaStatus, src Source) bool {
-	if src.KeepReceiverStopped || src.Temporary || text(rs.Receiver) != "Yes" || text(rs.Applier) != "Yes" {
+	if src.KeepReceiverStopped || src.Temporary || !threadsRun(rs) {
 		return false
 	}
 	login := r.login.Current()

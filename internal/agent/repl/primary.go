@@ -57,6 +57,7 @@ func (r *Repl) IsPrimary(ctx context.Context, term uint64) (bool, error) {
 	if rs, configured, err := r.status(ctx); err != nil || configured && text(rs.Receiver) != "No" {
 		return false, err
 	}
+	// A writable server may still be the primary of an earlier term.
 	last, err := r.lastTermMarker(ctx)
 	return last == term, err
 }
@@ -99,6 +100,7 @@ func (r *Repl) Promote(ctx context.Context, promotion Promotion) (position strin
 	if err := r.checkHasData(ctx, promotion.Term); err != nil {
 		return "", err
 	}
+	// Without semi-sync, losing the last transactions is accepted, but losing all data is not.
 	if promotion.SemiSync || r.dataLost() {
 		if err := r.checkRequiredPosition(ctx); err != nil {
 			return "", err
@@ -116,6 +118,8 @@ func (r *Repl) Promote(ctx context.Context, promotion Promotion) (position strin
 			return "", err
 		}
 	}
+	// If MySQL starts waiting for ACKs with no replica connected, it notices the first one up to a
+	// second late.
 	if promotion.SemiSync && !isTrue(semiSync.SourceEnabled) {
 		if err := r.awaitAcker(ctx, semiSync.plugin); err != nil {
 			return "", err
@@ -303,7 +307,9 @@ func (r *Repl) Fence(ctx context.Context) error {
 func (r *Repl) FenceOnLeaseLoss(ctx context.Context, db *dba.DB) error {
 	own := &Repl{db: db, fl: r.fl, apps: r.apps, log: r.log}
 	st, err := own.state(ctx)
-	if err == nil && isReadOnly(st) && (r.fl.IsMariaDB() || isTrue(st.OfflineMode)) {
+	// MariaDB has no offline_mode, so read_only is all that can be checked.
+	keepsClientsOut := r.fl.IsMariaDB() || isTrue(st.OfflineMode)
+	if err == nil && isReadOnly(st) && keepsClientsOut {
 		return nil
 	}
 	return own.fence(ctx, false)
@@ -343,13 +349,15 @@ func (r *Repl) Demote(ctx context.Context, drain time.Duration) (DemoteResult, e
 	if err != nil {
 		return out, fmt.Errorf("list prepared XA transactions: %w", err)
 	}
+	// The position is final only now that no client can commit.
 	if st, err = r.state(ctx); err != nil {
 		return out, err
 	}
 	if st.Executed == nil {
 		return out, errors.New("the server does not report its GTID position")
 	}
-	out.Position, out.PreparedXA = r.withRequiredPosition(*st.Executed), len(xa.Rows)
+	out.Position = r.withRequiredPosition(*st.Executed)
+	out.PreparedXA = len(xa.Rows)
 	if !open { // a writable server has applied everything, and buffered writes are waiting
 		out.Position, err = r.withReceived(ctx, out.Position)
 	}
@@ -402,11 +410,14 @@ func (r *Repl) drain(ctx context.Context, limit time.Duration) error {
 		still := make(map[string]openTrx, len(res.Rows))
 		for i := range res.Rows {
 			session, now := res.Text(i, 0), openTrx{started: res.Text(i, 1), id: res.Text(i, 2)}
+			// The first poll fixes the transactions to wait for. Later polls only remove from that
+			// set.
 			if before, known := open[session]; open == nil || known && before.same(now) {
 				still[session] = now
 			}
 		}
-		if open = still; len(open) == 0 || retry.Sleep(ctx, trxPollInterval) != nil {
+		open = still
+		if len(open) == 0 || retry.Sleep(ctx, trxPollInterval) != nil {
 			return nil
 		}
 	}
@@ -424,7 +435,8 @@ type openTrx struct{ started, id string }
 // written yet has no real ID: it shows 0 or a value derived from a memory address.
 func (t openTrx) same(now openTrx) bool {
 	const minAddressDigits = 15 // real transaction IDs count up from 1
-	return t.started == now.started && (t.id == now.id || t.id == "0" || len(t.id) >= minAddressDigits)
+	hadNoID := t.id == "0" || len(t.id) >= minAddressDigits
+	return t.started == now.started && (t.id == now.id || hadNoID)
 }
 
 // fence fences the server. If unblockWaiters is true, it releases commits that block the fence

@@ -93,8 +93,11 @@ func NewReconnector(dba credentials.Login, operate Operate, log *slog.Logger) *R
 func (c *Reconnector) Observe(p *tabletv1.ReplicationStatus) {
 	silent := p.GetReceiver() == "Yes" && p.GetSilentFor().AsDuration() >= max(receiverIdleTimeout,
 		maxMissedHeartbeats*p.GetHeartbeatPeriod().AsDuration())
-	if p.GetKeptStopped() || !silent && !awaitingRetry(p.GetReceiver(), p.GetLastIoErrno(), p.GetLastIoError()) ||
-		p.SourceHost == nil || p.SourcePort == nil {
+	lost := silent || awaitingRetry(p.GetReceiver(), p.GetLastIoErrno(), p.GetLastIoError())
+	if !lost || p.GetKeptStopped() {
+		return
+	}
+	if p.SourceHost == nil || p.SourcePort == nil {
 		return
 	}
 	select {
@@ -128,7 +131,10 @@ func (c *Reconnector) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case s := <-c.lost:
-			if s.silent && time.Now().Before(backoff.next) || !s.silent && !c.waitReachable(ctx, s.addr) {
+			if s.silent && time.Now().Before(backoff.next) {
+				continue
+			}
+			if !s.silent && !c.waitReachable(ctx, s.addr) {
 				continue
 			}
 			done, err := c.reconnect(ctx, s)
@@ -189,8 +195,13 @@ func (c *Reconnector) reconnect(ctx context.Context, s lostSource) (done bool, e
 // could lose unapplied transactions.
 func (r *Repl) Reconnect(ctx context.Context, addr string, silent bool) (changed bool, err error) {
 	rs, configured, err := r.status(ctx)
-	if err != nil || !configured || !r.canReconnect(rs) || address(text(rs.SourceHost), num(rs.SourcePort)) != addr {
+	if err != nil || !configured {
 		return false, err
+	}
+	// A reparent may have changed the source since the loss was observed.
+	sameSource := address(text(rs.SourceHost), num(rs.SourcePort)) == addr
+	if !r.canReconnect(rs) || !sameSource {
+		return false, nil
 	}
 	due := awaitingRetry(text(rs.Receiver), num(rs.LastIOErrno), text(rs.LastIOError))
 	if silent {

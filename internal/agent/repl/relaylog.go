@@ -304,12 +304,19 @@ func (r *Repl) recoverBeforeConnecting(ctx context.Context, src Source) error {
 		return err
 	}
 	mayDiscard := !src.KeepReceiverStopped && !src.Temporary
+	restarted := configured && rs.Received == nil
+	otherSource := text(rs.SourceHost) != src.Host || num(rs.SourcePort) != src.Port
+	missedReparent := restarted && otherSource
 	// After a failover, replayed transactions that the new primary lacks would be errant.
-	superseded := mayDiscard && configured && rs.Received == nil &&
-		(text(rs.SourceHost) != src.Host || num(rs.SourcePort) != src.Port) && r.sourceBeganTerm(ctx, src)
+	superseded := mayDiscard && missedReparent && r.sourceBeganTerm(ctx, src)
 	err = r.advanceRelayRecovery(ctx, time.After(relayRecoveryTurn), !superseded)
-	if (errors.Is(err, ErrTimeout) || errors.Is(err, ErrRefused)) && mayDiscard &&
-		(!src.Acks || r.sourceBeganTerm(ctx, src)) {
+	stuck := errors.Is(err, ErrTimeout) || errors.Is(err, ErrRefused)
+	if !stuck || !mayDiscard {
+		return err
+	}
+	// Otherwise the relay log may have the only copy of a transaction that this replica
+	// acknowledged.
+	if !src.Acks || r.sourceBeganTerm(ctx, src) {
 		return r.abandonRelayLog(ctx, err)
 	}
 	return err

@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
@@ -198,6 +197,7 @@ func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err
 	if err != nil {
 		return false, err
 	}
+	// A former primary is fenced first, so that no client commits once semi-sync is off.
 	if !isReadOnly(st) {
 		if err := r.fence(ctx, true); err != nil {
 			return false, err
@@ -233,10 +233,12 @@ func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err
 			return true, fmt.Errorf("allow client connections: %w", err)
 		}
 	}
-	if src.Acks && !src.KeepReceiverStopped && !changed && !toggled && !reconfigured {
+	changed = changed || toggled || reconfigured
+	// A receiver that has just been started has had no time to send ACKs.
+	if src.Acks && !src.KeepReceiverStopped && !changed {
 		return r.restoreAcks(ctx)
 	}
-	return changed || toggled || reconfigured, nil
+	return changed, nil
 }
 
 // connect points replication to the source and keeps it running.
@@ -255,17 +257,23 @@ func (r *Repl) connect(ctx context.Context, src Source, restartReceiver bool) (c
 	if err != nil {
 		return false, err
 	}
-	if rotated := r.passwordRotated(rs, src); configured && hasSource(rs, src) && !lockedOut && !rotated &&
-		!outdatedTLS {
+	rotated := r.passwordRotated(rs, src)
+	// The password and the TLS settings can be replaced only by setting the source again.
+	outdatedLogin := lockedOut || rotated || outdatedTLS
+	if configured && hasSource(rs, src) && !outdatedLogin {
 		hasGap, err := r.hasPersistentGap(rs)
-		if err == nil && hasGap && text(rs.Receiver) == "Yes" && text(rs.Applier) == "Yes" && r.allowThreadRetry() {
+		mustRefetch := err == nil && hasGap && threadsRun(rs)
+		if mustRefetch && r.allowThreadRetry() {
 			return r.refetchGap(ctx, target)
 		}
 		changed, running := r.ensureThreadsRunning(ctx, rs, src, restartReceiver)
 		return changed, errors.Join(err, running)
 	}
 	var statements []string
-	if configured && r.fl.Has(flavor.KeepsRelayLog) && isTrue(rs.AutoPosition) && text(rs.Applier) == "Yes" {
+	applying := configured && isTrue(rs.AutoPosition) && text(rs.Applier) == "Yes"
+	// MySQL can change the source while the applier runs, so ACKs resume without waiting for the
+	// backlog. MariaDB must stop both threads, which discards its relay log.
+	if applying && r.fl.Has(flavor.KeepsRelayLog) {
 		if err := r.stopReceiverAndCheck(ctx, rs, src); err != nil {
 			return false, err
 		}
@@ -291,6 +299,11 @@ func (r *Repl) connect(ctx context.Context, src Source, restartReceiver bool) (c
 // hasSource reports whether a replica is configured for src with GTID auto-positioning.
 func hasSource(rs flavor.ReplicaStatus, src Source) bool {
 	return text(rs.SourceHost) == src.Host && num(rs.SourcePort) == src.Port && isTrue(rs.AutoPosition)
+}
+
+// threadsRun reports whether the receiver is connected and the applier is running.
+func threadsRun(rs flavor.ReplicaStatus) bool {
+	return text(rs.Receiver) == "Yes" && text(rs.Applier) == "Yes"
 }
 
 // checkTempSource verifies that a temporary source responds before the replica leaves a working
@@ -340,33 +353,41 @@ func (r *Repl) stopReceiverAndCheck(ctx context.Context, rs flavor.ReplicaStatus
 func (r *Repl) ensureThreadsRunning(
 	ctx context.Context, rs flavor.ReplicaStatus, src Source, restartReceiver bool,
 ) (changed bool, err error) {
-	receiver, applier := text(rs.Receiver) == "No", text(rs.Applier) == "No"
-	keepsRelayLog := r.fl.Has(flavor.KeepsRelayLog) || !applier || text(rs.Receiver) != "No"
+	startReceiver, applierStopped := text(rs.Receiver) == "No", text(rs.Applier) == "No"
+	keepsRelayLog := r.fl.Has(flavor.KeepsRelayLog) || !applierStopped || text(rs.Receiver) != "No"
 	if src.KeepReceiverStopped {
-		receiver, restartReceiver = false, false
+		startReceiver, restartReceiver = false, false
 	}
 	stopReceiver := false
-	if applier && !r.fl.Has(flavor.KeepsRelayLog) {
+	if applierStopped && !r.fl.Has(flavor.KeepsRelayLog) {
 		// Restarting the receiver would discard the relay log, so restoreAcks does it later. A
 		// receiver that must stop sending ACKs is stopped now. The next pass restarts it if the
 		// source has the unapplied transactions.
-		stopReceiver, restartReceiver = restartReceiver && !receiver && !src.Acks, false
+		stopReceiver = restartReceiver && !startReceiver && !src.Acks
+		restartReceiver = false
 	}
 	var statements []string
-	if stopReceiver || restartReceiver && !receiver {
+	if stopReceiver || restartReceiver && !startReceiver {
 		statements = append(statements, r.fl.StopReceiver())
 	}
-	if restartReceiver && !receiver {
+	if restartReceiver && !startReceiver {
 		statements = append(statements, r.fl.StartReceiver())
 	}
-	start := applier && !stopReceiver && !flavor.SkipsOnRestart(num(rs.LastSQLErrno)) &&
-		!(src.KeepReceiverStopped && r.startDiscardsRelayLog(rs))
-	failing := receiver && num(rs.LastIOErrno) != 0 || applier && num(rs.LastSQLErrno) != 0
-	if (receiver && !r.blockedByPurge(rs) || start) && (!failing || r.allowThreadRetry()) {
-		if receiver {
+	// After some errors, a restarted applier would skip the failed transaction.
+	wouldSkip := flavor.SkipsOnRestart(num(rs.LastSQLErrno))
+	// During a failover, the relay log may have the only copy of an acknowledged transaction.
+	wouldDiscard := src.KeepReceiverStopped && r.startDiscardsRelayLog(rs)
+	safeToStart := !wouldSkip && !wouldDiscard
+	startApplier := applierStopped && !stopReceiver && safeToStart
+	receiverFailed := startReceiver && num(rs.LastIOErrno) != 0
+	applierFailed := applierStopped && num(rs.LastSQLErrno) != 0
+	failing := receiverFailed || applierFailed
+	wanted := startApplier || startReceiver && !r.blockedByPurge(rs)
+	if wanted && (!failing || r.allowThreadRetry()) {
+		if startReceiver {
 			statements = append(statements, r.fl.StartReceiver())
 		}
-		if start {
+		if startApplier {
 			statements = append(statements, r.fl.StartApplier())
 		}
 	}
@@ -387,10 +408,10 @@ func (r *Repl) ensureThreadsRunning(
 		return true, fmt.Errorf("start replication: %w", err)
 	}
 	switch {
-	case applier && num(rs.LastSQLErrno) != 0:
+	case applierFailed:
 		return len(statements) > 0, fmt.Errorf("the applier stopped with error %d: %s",
 			num(rs.LastSQLErrno), text(rs.LastSQLError))
-	case receiver && num(rs.LastIOErrno) != 0:
+	case receiverFailed:
 		return len(statements) > 0, fmt.Errorf("the receiver stopped with error %d: %s",
 			num(rs.LastIOErrno), text(rs.LastIOError))
 	}
@@ -435,6 +456,7 @@ func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus,
 	if applies {
 		waitCtx, cancel := context.WithTimeout(ctx, applyTimeout)
 		defer cancel()
+		// A temporary source may lack the unapplied transactions, so they must not be discarded.
 		if err := r.waitApplied(waitCtx, nil); err != nil && (src.Temporary || ctx.Err() != nil) {
 			return err
 		} else if err != nil {
@@ -472,107 +494,6 @@ func (r *Repl) checkApplierNotBlocked(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// checkExecuted calls checkHistory with the server's executed position.
-func (r *Repl) checkExecuted(ctx context.Context, src Source) error {
-	st, err := r.state(ctx)
-	if err != nil {
-		return err
-	}
-	return r.checkHistory(ctx, text(st.Executed), src)
-}
-
-// checkReceived calls checkHistory with the server's received position, or with its executed
-// position if the former is unknown.
-func (r *Repl) checkReceived(ctx context.Context, src Source) error {
-	current, err := r.progress(ctx)
-	if err != nil || current.Received == nil {
-		return errors.Join(err, r.checkExecuted(ctx, src))
-	}
-	return r.checkHistory(ctx, *current.Received, src)
-}
-
-// checkHistory fails if the given position has transactions that the source lacks. It retries for
-// up to historyCheckTimeout, because a new primary may still be applying its relay log.
-func (r *Repl) checkHistory(ctx context.Context, current string, src Source) error {
-	localPos, err := gtid.Parse(r.fl.Kind(), current)
-	if err != nil {
-		return fmt.Errorf("read the server's position: %w", err)
-	}
-	if localPos.Empty() {
-		return nil
-	}
-	source, addr := r.dialSource(src)
-	defer source.Close()
-	ctx, cancel := context.WithTimeout(ctx, historyCheckTimeout)
-	defer cancel()
-	backoff := retry.Backoff{Min: minSourcePollDelay, Max: maxSourcePollDelay}
-	for attempt := 1; ; attempt++ {
-		missingGTIDs, err := r.missingOnSource(ctx, localPos, source)
-		if err != nil {
-			return fmt.Errorf("compare the server's history with that of its new source: %w", err)
-		}
-		if missingGTIDs == "" {
-			return nil
-		}
-		// Stop before the deadline can interrupt a query, so that the error names the missing
-		// transactions.
-		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*remoteQueryBudget ||
-			retry.Sleep(ctx, backoff.Delay(attempt)) != nil {
-			return r.missingOnSourceError(ctx, source, addr, localPos, missingGTIDs)
-		}
-	}
-}
-
-// missingOnSourceError returns the error for a source that has not executed missingGTIDs. It
-// advises rebuilding this server only if the source is known not to have received them either.
-func (r *Repl) missingOnSourceError(
-	ctx context.Context, source *dba.DB, addr string, localPos gtid.Position, missingGTIDs string,
-) error {
-	sourceReceived := fact.Unknown
-	if current, err := (&Repl{db: source, fl: r.fl}).progress(ctx); err == nil && current.Received != nil {
-		if received, err := gtid.Parse(r.fl.Kind(), *current.Received); err == nil {
-			sourceReceived = received.Contains(localPos)
-		}
-	}
-	switch sourceReceived {
-	case fact.True:
-		return fmt.Errorf("%s has received but not yet applied %s; no action is needed, replication starts once they "+
-			"are applied: %w", addr, missingGTIDs, ErrRefused)
-	case fact.False:
-		return fmt.Errorf("the server has errant transactions that %s lacks: %s; save them if needed, then rebuild "+
-			"the server from a clone: %w", addr, missingGTIDs, ErrRefused)
-	}
-	return fmt.Errorf("%s has not executed %s and does not report whether it received them; keep this server's data, "+
-		"which may be needed, until that server is primary: %w", addr, missingGTIDs, ErrRefused)
-}
-
-// missingOnSource returns the GTIDs in localPos that the source lacks, or "" if there are none.
-func (r *Repl) missingOnSource(ctx context.Context, localPos gtid.Position, source *dba.DB) (string, error) {
-	st, err := ReadState(ctx, source, r.fl)
-	if err != nil {
-		return "", err
-	}
-	sourcePos, err := gtid.Parse(r.fl.Kind(), text(st.Executed))
-	if err != nil {
-		return "", fmt.Errorf("read the position of the source: %w", err)
-	}
-	diff, err := localPos.Subtract(sourcePos)
-	if err == nil && !diff.Empty() && !r.fl.IsMariaDB() {
-		waiting, cause := r.ownedGTIDs(ctx, source)
-		if cause == nil {
-			sourcePos, cause = sourcePos.Union(waiting)
-		}
-		if cause != nil {
-			return "", cause
-		}
-		diff, err = localPos.Subtract(sourcePos)
-	}
-	if err != nil || diff.Empty() {
-		return "", err
-	}
-	return diff.String(), nil
 }
 
 // waitApplied waits until all received transactions are applied. The receiver must be stopped. It
@@ -632,7 +553,7 @@ func (r *Repl) allApplied(rs flavor.ReplicaStatus) (bool, error) {
 // IsReplicating reports whether the server has a source and both replication threads are running.
 func (r *Repl) IsReplicating(ctx context.Context) (bool, error) {
 	rs, configured, err := r.status(ctx)
-	return err == nil && configured && text(rs.Receiver) == "Yes" && text(rs.Applier) == "Yes", err
+	return err == nil && configured && threadsRun(rs), err
 }
 
 // StopReceiver stops the receiver, leaves the applier running and returns the replica's positions.
@@ -709,9 +630,11 @@ func (r *Repl) StartReceiver(ctx context.Context) error {
 		return nil // ReplicateFrom starts it after the recovery
 	}
 	rs, configured, err := r.defaultChannel(ctx)
-	if err != nil || !configured || text(rs.Receiver) != "No" || r.startDiscardsRelayLog(rs) || !r.serverIDVerified() {
-		// ReplicateFrom starts it after checking the source.
+	if err != nil || !configured || text(rs.Receiver) != "No" {
 		return err
+	}
+	if r.startDiscardsRelayLog(rs) || !r.serverIDVerified() {
+		return nil // ReplicateFrom starts it after checking the source
 	}
 	if err := r.persistReceived(rs, text(rs.Applier) != "No", false); err != nil {
 		return err
@@ -769,6 +692,7 @@ func WithoutSuperReadOnly(ctx context.Context, c *dba.Conn, fl *flavor.Flavor, f
 		return fmt.Errorf("disable super_read_only: %w", err)
 	}
 	err = f()
+	// The setting must be restored even if ctx has ended.
 	restoreErr := c.Exec(context.WithoutCancel(ctx), "SET GLOBAL super_read_only=ON")
 	if restoreErr != nil {
 		restoreErr = fmt.Errorf("restore super_read_only: %w", restoreErr)

@@ -80,6 +80,7 @@ func (r *Repl) setRequiredPosition(stored string) error {
 func UnmetPosition(stored string, current Progress) *string {
 	bound, resumed := strings.CutPrefix(stored, unknownMarker)
 	switch {
+	// Without a received position, only an exact stored one bounds what the replica acknowledged.
 	case stored == unknownMarker, current.Received == nil && (stored == "" || resumed):
 		return nil
 	case stored == "", covers(current.Received, bound), covers(current.Applied, bound):
@@ -99,7 +100,8 @@ func ReportRequiredPosition(store PositionStore, r *Repl, s *tabletv1.FullStatus
 	if s.Replication.Configured != nil && !s.Replication.GetConfigured() {
 		current = Progress{Received: s.Server.Executed, Applied: s.Server.Executed}
 	}
-	if s.Replication.RequiredPosition = UnmetPosition(stored, current); s.Replication.RequiredPosition == nil {
+	s.Replication.RequiredPosition = UnmetPosition(stored, current)
+	if s.Replication.RequiredPosition == nil {
 		s.Unknowns["replication.required_position"] = "the previously received position is unknown because the " +
 			"server was restarted or has a new data directory"
 	}
@@ -145,23 +147,30 @@ func (r *Repl) finalizeProgress(p Progress) (Progress, error) {
 	case p.Received == nil: // restarted after applying everything
 		p.Received = p.Applied
 	}
+	// The receiver is now stopped, and the failover relies on this position. MariaDB would forget
+	// it in a restart, so it is persisted before it is reported.
 	return p, r.setRequiredPosition(text(p.Received))
 }
 
 // startDiscardsRelayLog reports whether starting a replication thread would discard transactions
 // that are known to be received but not applied.
 func (r *Repl) startDiscardsRelayLog(rs flavor.ReplicaStatus) bool {
-	return !r.fl.Has(flavor.KeepsRelayLog) && text(rs.Receiver) == "No" && text(rs.Applier) == "No" &&
-		rs.Received != nil && !covers(rs.Applied, *rs.Received)
+	bothStopped := text(rs.Receiver) == "No" && text(rs.Applier) == "No"
+	if r.fl.Has(flavor.KeepsRelayLog) || !bothStopped {
+		return false
+	}
+	return rs.Received != nil && !covers(rs.Applied, *rs.Received)
 }
 
 // persistReceived updates the required position before the receiver resumes or the relay log is
 // discarded. keepsRelayLog is true if the relay log survives. A resumed receiver advances beyond
-// the stored position, so that position is flagged as inexact. If held is true the receiver stays
-// stopped, and an already stored position remains valid.
-func (r *Repl) persistReceived(rs flavor.ReplicaStatus, keepsRelayLog, held bool) error {
+// the stored position, so that position is flagged as inexact. If staysStopped is true the receiver
+// does not resume, and an already stored position remains valid.
+func (r *Repl) persistReceived(rs flavor.ReplicaStatus, keepsRelayLog, staysStopped bool) error {
 	stored, _ := r.requiredPosition()
-	if r.fl.Has(flavor.KeepsRelayLog) || stored == "" && keepsRelayLog || stored != "" && held {
+	nothingAtRisk := stored == "" && keepsRelayLog
+	stillValid := stored != "" && staysStopped
+	if r.fl.Has(flavor.KeepsRelayLog) || nothingAtRisk || stillValid {
 		return nil
 	}
 	rs.Received = cmp.Or(rs.Received, r.receivedAfterRestart(text(rs.Applier), rs.Applied))
@@ -172,7 +181,9 @@ func (r *Repl) persistReceived(rs flavor.ReplicaStatus, keepsRelayLog, held bool
 	case rs.Received != nil && (stored == "" || covers(rs.Received, bound)):
 		bound = *rs.Received
 	}
-	if keepsRelayLog && !r.dataLost() && covers(rs.Received, bound) || covers(rs.Applied, bound) {
+	// After a loss of data, receiving is not enough: a restart could lose nearly everything again.
+	safelyReceived := keepsRelayLog && !r.dataLost() && covers(rs.Received, bound)
+	if safelyReceived || covers(rs.Applied, bound) {
 		return r.setRequiredPosition("")
 	}
 	return r.setRequiredPosition(unknownMarker + bound)
@@ -218,7 +229,9 @@ func (r *Repl) UpdateRequiredPosition(ctx context.Context, src Source) error {
 		// If the receiver is not connected, the source may be down and querying it would block
 		// other operations. A later pass retries.
 		rs, _, err := r.status(ctx)
-		if err != nil || src.Temporary || text(rs.Receiver) != "Yes" && !sourcePurged(rs) {
+		sourceResponds := text(rs.Receiver) == "Yes" || sourcePurged(rs)
+		// A temporary source may lack transactions of the primary, so its position is no bound.
+		if err != nil || src.Temporary || !sourceResponds {
 			return err
 		}
 		if text(rs.Receiver) == "No" { // the receiver cannot advance
@@ -233,7 +246,10 @@ func (r *Repl) UpdateRequiredPosition(ctx context.Context, src Source) error {
 		if r.fl.IsMariaDB() { // unlogged transactions, such as those from before adoption, never replicate
 			at = st.BinlogPos
 		}
-		if err != nil || at == nil || *at == "" && src.Term > 1 { // an empty source has lost its data too
+		if err != nil || at == nil {
+			return nil // a later pass retries
+		}
+		if *at == "" && src.Term > 1 { // an empty source has lost its data too
 			return nil
 		}
 		bound = *at
@@ -256,7 +272,8 @@ func (r *Repl) UpdateRequiredPosition(ctx context.Context, src Source) error {
 // the source has purged. Each attempt would make the required position unknown for a while.
 func (r *Repl) blockedByPurge(rs flavor.ReplicaStatus) bool {
 	stored, _ := r.requiredPosition()
-	return stored != "" && !strings.HasPrefix(stored, unknownMarker) && rs.Received == nil && sourcePurged(rs)
+	exact := stored != "" && !strings.HasPrefix(stored, unknownMarker)
+	return exact && rs.Received == nil && sourcePurged(rs)
 }
 
 func sourcePurged(rs flavor.ReplicaStatus) bool {

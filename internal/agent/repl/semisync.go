@@ -175,9 +175,15 @@ func (r *Repl) SetAcks(ctx context.Context, acks bool) (changed bool, err error)
 		return false, err
 	}
 	state, err := r.readReceiverState(ctx)
-	if err != nil || !toggled && (!state.running || state.acks == nil || *state.acks == acks) ||
-		!state.running && !state.connecting {
+	if err != nil {
 		return toggled, err
+	}
+	// The receiver reads the setting only when it connects.
+	outdated := state.running && state.acks != nil && *state.acks != acks
+	active := state.running || state.connecting
+	needsRestart := active && (toggled || outdated)
+	if !needsRestart {
+		return toggled, nil
 	}
 	if !state.safeToReconnect {
 		return toggled,
@@ -192,8 +198,12 @@ func (r *Repl) SetAcks(ctx context.Context, acks bool) (changed bool, err error)
 // because semi-sync may be disabled on the source on purpose.
 func (r *Repl) restoreAcks(ctx context.Context) (changed bool, err error) {
 	state, err := r.readReceiverState(ctx)
-	if err != nil || !state.running || !state.safeToReconnect || state.acks == nil || !r.ackRetryDue(*state.acks) {
+	if err != nil {
 		return false, err
+	}
+	canRestart := state.running && state.safeToReconnect
+	if !canRestart || state.acks == nil || !r.ackRetryDue(*state.acks) {
+		return false, nil
 	}
 	return true, r.reconnect(ctx)
 }

@@ -56,10 +56,13 @@ func (r *Repl) ensureSafeServerID(ctx context.Context, src Source) error {
 	}
 	rs, configured, err := r.status(ctx)
 	last, cause := r.lastTermMarker(ctx)
-	switch err = errors.Join(err, cause); {
-	case err != nil:
+	if err := errors.Join(err, cause); err != nil {
 		return err
-	case configured && (text(rs.Receiver) != "No" || r.fl.IsMariaDB() && rs.Received != nil):
+	}
+	// MariaDB has a received position only if the receiver has run since the server started.
+	receiverHasRun := text(rs.Receiver) != "No" || r.fl.IsMariaDB() && rs.Received != nil
+	switch {
+	case configured && receiverHasRun:
 		// A previous agent already started the receiver.
 	case last >= src.Term: // it has all earlier terms, including its own
 	case src.KeepReceiverStopped:
@@ -80,8 +83,9 @@ func (r *Repl) renumberIfNeeded(ctx context.Context, src Source, rs flavor.Repli
 		return err
 	}
 	lacks, begun, err := r.mayLackOwnTransactions(ctx, src, local)
+	sameSource := configured && hasSource(rs, src)
 	switch {
-	case err != nil && (!configured || !hasSource(rs, src) || lastGTIDIsLocal(local)):
+	case err != nil && (!sameSource || lastGTIDIsLocal(local)):
 		return fmt.Errorf("check the source for transactions with this server's server_id: %w", err)
 	case err != nil: // start the receiver anyway; failure detection relies on its status
 		err = r.renumber(ctx, configured,

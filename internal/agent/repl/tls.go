@@ -36,11 +36,13 @@ func (r *Repl) secure(
 	if target.TLS, target.CAFile, err = r.security.SourceTLS(ctx, addr); err != nil {
 		return false, err
 	}
-	if !target.TLS || rs.TLS && rs.VerifiedCA == target.CAFile || !hasSource(rs, src) || src.KeepReceiverStopped ||
-		src.Temporary {
+	upToDate := !target.TLS || rs.TLS && rs.VerifiedCA == target.CAFile
+	// A change of source applies the settings anyway, and a reparent must not be disturbed.
+	inReparent := src.KeepReceiverStopped || src.Temporary
+	if upToDate || !hasSource(rs, src) || inReparent {
 		return false, nil
 	}
-	working := text(rs.Receiver) == "Yes" && text(rs.Applier) == "Yes"
+	working := threadsRun(rs)
 	denied := flavor.ReceiverFailure(num(rs.LastIOErrno), text(rs.LastIOError)) == flavor.Denied
 	if !working && !denied || time.Since(r.securedAt) < threadRetryInterval {
 		return false, nil
@@ -53,7 +55,8 @@ func (r *Repl) secure(
 // although it should. It may overlap other operations.
 func (r *Repl) UnverifiedSource(ctx context.Context) string {
 	rs, configured, err := r.status(ctx)
-	if err != nil || !configured || rs.VerifiedCA != "" || r.security == nil {
+	unverified := err == nil && configured && rs.VerifiedCA == ""
+	if !unverified || r.security == nil {
 		return ""
 	}
 	addr := net.JoinHostPort(text(rs.SourceHost), fmt.Sprint(num(rs.SourcePort)))

@@ -83,7 +83,8 @@ func (d *detector) step(s sample, elapsed time.Duration) tabletv1.Stall {
 	wrote := s.written >= minWriteBytes
 	d.query.advance(elapsed, s.query, wrote || s.pagedIn, s.runnable)
 	d.disk.advance(elapsed, s.disk, wrote || s.deviceWrote, false)
-	d.commit.advance(elapsed, s.commit, wrote || s.pagedIn || s.inIO && s.deviceWrote, s.runnable || !s.known)
+	waitsForBusyDevice := s.inIO && s.deviceWrote
+	d.commit.advance(elapsed, s.commit, wrote || s.pagedIn || waitsForBusyDevice, s.runnable || !s.known)
 	switch {
 	case d.disk.expired(d.timeout):
 		return tabletv1.Stall_STALL_DISK

@@ -260,7 +260,9 @@ func versionRules() []rule {
 				}
 				return fact.Is(use(s, t.Alias, "agent_version", t.Status.AgentVersion), func(v string) bool {
 					theirs, ok := parseRelease(v)
-					return ok && (theirs[0] != ours[0] || theirs[1] > ours[1]+2 || theirs[1]+2 < ours[1])
+					otherMajor := theirs[0] != ours[0]
+					minorTooFar := theirs[1] > ours[1]+2 || theirs[1]+2 < ours[1]
+					return ok && (otherMajor || minorTooFar)
 				})
 			},
 			advice: "upgrade the older component one release at a time",

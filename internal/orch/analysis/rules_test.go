@@ -424,7 +424,8 @@ func replicaExamples() []example {
 		},
 		{
 			code: analysis.ReplicaStopped, tablet: et.Near,
-			yes: stopped, no: func(s testShard) { stopped(s); s.Status(et.Near).Replication.KeptStopped = proto.Bool(true) },
+			yes:         stopped,
+			no:          func(s testShard) { stopped(s); s.Status(et.Near).Replication.KeptStopped = proto.Bool(true) },
 			unknown:     func(s testShard) { stopped(s); s.Status(et.Near).Replication.KeptStopped = nil },
 			unconfirmed: all(stopped, termNotStarted),
 		},
@@ -570,7 +571,7 @@ func otherExamples() []example {
 		},
 		{
 			code: analysis.AgentVersionUnsupported, tablet: et.Near,
-			yes: agent("1.0.0"), no: agent("0.0.9"), unknown: func(s testShard) {
+			yes: agent("1.0.0"), no: agent("0.1.9"), unknown: func(s testShard) {
 				s.Status(et.Near).AgentVersion = nil
 			},
 		},

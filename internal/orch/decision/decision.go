@@ -138,14 +138,21 @@ func Step(s State, in Input, now time.Time) (State, Actions) {
 		probed: map[string]time.Time{},
 	}
 	n.startedAt, n.startedKey, n.cloneTarget = s.startedAt, s.startedKey, s.cloneTarget
-	if gap := now.Sub(s.last) + in.Suspended; s.last.IsZero() || gap > maxGap || gap < 0 {
-		n.resumed, s.since, s.due = now, nil, nil
+	// After a pause or a clock step, the node cannot know that a finding persisted in between, so
+	// grace periods and takeover delays start again.
+	gap := now.Sub(s.last) + in.Suspended
+	if s.last.IsZero() || gap > maxGap || gap < 0 {
+		n.resumed = now
+		s.since, s.due = nil, nil
 	}
 	in.Evidence.Resumed = n.resumed
 	w := evidence.Build(in.Evidence, now)
 	findings := analysis.Analyze(w)
 	if in.NotOwnerReason != "" && len(findings) > 0 {
-		if n.activity = activityKey(w, in.History); n.activity != s.activity {
+		// A recovery that starts or ends shows that the owner is working, which restarts the
+		// takeover delays.
+		n.activity = activityKey(w, in.History)
+		if n.activity != s.activity {
 			s.due = nil
 		}
 	}
@@ -188,6 +195,7 @@ func (n *State) decide(s State, f analysis.Finding, w *evidence.Snapshot, in Inp
 		d.Decision = recovery.Decision{
 			Reason: "this node has just started or resumed and is still collecting status", Until: ready,
 		}
+		// The history does not show the recovery that this node has just requested yet.
 	case !n.startedAt.IsZero() && n.last.Before(n.startedAt.Add(startTimeout)):
 		d.Decision = recovery.Decision{
 			Reason: "another recovery is starting on the shard", Until: n.startedAt.Add(startTimeout),
@@ -202,7 +210,7 @@ func (n *State) decide(s State, f analysis.Finding, w *evidence.Snapshot, in Inp
 
 // flagUnknownPrimaryHealth flags the first unknown emergency finding if there is no evidence that
 // the primary is serving. This shows the operator which missing facts prevent a failover. Nothing
-// is flagged for a serving primary, even if older agents omit some facts.
+// is flagged for a serving primary, even if agents omit some facts.
 func flagUnknownPrimaryHealth(ds []Decided, w *evidence.Snapshot) {
 	primary, known := w.Primary.Get()
 	t := w.Tablet(primary)
@@ -233,6 +241,7 @@ func (n *State) decideTakeover(s State, d Decided, in Input) (recovery.Decision,
 		due = n.last
 	}
 	n.due[d.Key()] = due
+	// The owner is not idle but was told to wait, and a takeover would bypass its hook.
 	if vetoed := in.History.Vetoed[d.Key()].Add(vetoTTL); n.last.Before(vetoed) {
 		return recovery.Decision{
 			Reason: in.NotOwnerReason + ", and a hook there vetoes the recovery", Until: vetoed,
@@ -299,7 +308,9 @@ func (n *State) selectRecovery(ds []Decided, w *evidence.Snapshot) *StartRequest
 		if !ds[i].Decision.Run {
 			continue
 		}
-		n.startedAt, n.startedKey, n.cloneTarget = n.last, ds[i].Key(), ""
+		n.startedAt = n.last
+		n.startedKey = ds[i].Key()
+		n.cloneTarget = ""
 		if ds[i].Action.MayClone() {
 			n.cloneTarget = ds[i].Tablet
 		}
@@ -349,6 +360,7 @@ func (n *State) selectPolls(s State, ds []Decided, w *evidence.Snapshot) []strin
 	if n.suspectedAt.IsZero() {
 		n.suspectedAt = n.last
 	}
+	// If the replicas do not confirm the death within the window, their regular reports suffice.
 	if n.last.Sub(n.suspectedAt) > pollWindow || n.last.Sub(n.polledAt) < pollInterval {
 		return nil
 	}
@@ -366,7 +378,7 @@ func (n *State) selectPolls(s State, ds []Decided, w *evidence.Snapshot) []strin
 func (n *State) next(ds []Decided) time.Time {
 	pause := IdleInterval
 	// Stepping more often does not resolve unknown findings, such as those caused by facts that
-	// older agents never report.
+	// an agent never reports.
 	if slices.ContainsFunc(ds, func(d Decided) bool { return d.Status != analysis.Unknown }) {
 		pause = AlertInterval
 	}

@@ -26,7 +26,8 @@ type positionSample struct {
 // adds a sample, so the history stops when the primary fails.
 func (h positionHistory) with(s *tabletv1.FullStatus, now time.Time) positionHistory {
 	sv := s.GetServer()
-	if sv.GetExecuted() == "" || sv.ReadOnly == nil || sv.GetReadOnly() || s.PrimaryTerm == nil {
+	writable := sv != nil && sv.ReadOnly != nil && !sv.GetReadOnly()
+	if !writable || sv.GetExecuted() == "" || s.PrimaryTerm == nil {
 		return h
 	}
 	if h.term != s.GetPrimaryTerm() {
@@ -37,6 +38,7 @@ func (h positionHistory) with(s *tabletv1.FullStatus, now time.Time) positionHis
 		return h
 	}
 	h.samples = append(h.samples, positionSample{now, sv.GetExecuted()})
+	// Keep exactly one sample that is at least MaxLag old. A failover compares candidates with it.
 	for len(h.samples) > 1 && now.Sub(h.samples[1].at) >= evidence.MaxLag {
 		h.samples = h.samples[1:]
 	}

@@ -191,8 +191,9 @@ func (s *Summary) primary(status *tabletv1.FullStatus) {
 // It returns "" unless the tablet is known to be read-only and still applying its relay log.
 func PromotionWaitReason(status *tabletv1.FullStatus) string {
 	rep, flavor := status.GetReplication(), flavorsByName[status.GetServer().GetFlavor()]
-	if !status.GetServer().GetReadOnly() || rep.GetReceiver() != "No" || rep.GetApplier() != "Yes" ||
-		rep.Received == nil || rep.Applied == nil {
+	// A promotion stops the receiver and leaves the applier running.
+	draining := status.GetServer().GetReadOnly() && rep.GetReceiver() == "No" && rep.GetApplier() == "Yes"
+	if !draining || rep.Received == nil || rep.Applied == nil {
 		return ""
 	}
 	if status.GetOwnType() == topov1.TabletType_TABLET_TYPE_SPARE { // it was demoted

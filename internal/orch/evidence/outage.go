@@ -85,9 +85,12 @@ func commitOutage(status *tabletv1.FullStatus) (Outage, string) {
 	server, semi := orEmpty(status.GetServer()), orEmpty(status.GetSemiSync())
 	blocked := server.GetCommitBlockedFor().AsDuration().Truncate(time.Second)
 	sinceCommit := max(blocked, status.GetLag().GetHeartbeatLag().AsDuration()) // it may fail instead of blocking
+	waitsForAcks := semi.GetSourceEnabled() && semi.GetWaitNoReplica()
+	tooFewReplicas := semi.Clients != nil && semi.GetClients() < durability.Acks
+	// A known cause is reported after outageThreshold. Without one, commits may only be slow, so
+	// the longer threshold applies.
 	switch {
-	case semi.GetSourceEnabled() && semi.GetWaitNoReplica() && semi.Clients != nil &&
-		semi.GetClients() < durability.Acks:
+	case waitsForAcks && tooFewReplicas:
 		return NoAcks, noAckerText
 	case sinceCommit >= outageThreshold && server.DiskFreeBytes != nil && server.GetDiskFreeBytes() < noSpaceBytes:
 		return DiskFailed, "the primary cannot commit because its disk is full"
@@ -139,7 +142,9 @@ func askWitnesses(rec *topov1.Shard, tablets map[string]Observation, now time.Ti
 		receiving := fact.And(attached, t.Receiving())
 		connects := fact.Is(t.viewOf(primary.Alias).Server, func(c Contact) bool { return c.Reachability == Reachable })
 		lost := fact.And(attached, t.LostSource())
-		w.reached = w.reached || receiving.IsTrue() || connects.IsTrue() && !lost.IsTrue()
+		// A server can accept TCP connections although it sends its replicas nothing.
+		answers := connects.IsTrue() && !lost.IsTrue()
+		w.reached = w.reached || receiving.IsTrue() || answers
 		w.missed = w.missed || fact.Or(lost, connects.Not()).IsTrue()
 		w.committing = w.committing || fact.And(receiving, fact.AtMost(t.Status.HeartbeatLag, outageThreshold)).IsTrue()
 		w.mayAck = w.mayAck || !fact.And(fact.Holds(t.Status.Server.Responding), attached, lost.Not(),
@@ -159,12 +164,15 @@ func (w witnesses) judge(reported Summary, primary Observation, probe Probe, sem
 	}
 	// An agent whose heartbeat is not blocked has a slow server, not a hung one.
 	beat := primary.Status.GetServer().GetCommitBlockedFor()
-	stopped := absence != "" || (beat == nil || beat.AsDuration() > time.Second) &&
-		now.Sub(contact.Since) >= outageThreshold
+	mayBeBlocked := beat == nil || beat.AsDuration() > time.Second
+	longSilent := now.Sub(contact.Since) >= outageThreshold
+	stopped := absence != "" || mayBeBlocked && longSilent
+	// Silence toward this node alone may be a network fault, so the replicas must agree.
+	silentToAll := contact.Reachability == Silent && w.missed && !w.reached
 	switch {
 	case probed && contact.Reachability == Refused && !w.reached:
 		return down(PrimaryFailed, "the primary's server refuses connections"+agent)
-	case probed && contact.Reachability == Silent && w.missed && !w.reached && stopped:
+	case probed && silentToAll && stopped:
 		return down(PrimaryFailed, "the primary's server answers neither this control node nor its replicas"+agent)
 	case absence == "":
 		return reported

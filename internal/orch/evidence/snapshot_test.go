@@ -85,8 +85,10 @@ func TestEveryFieldIsAFact(t *testing.T) {
 		lost := all - facts(hidden)
 		switch {
 		case p.String() == "15": // the unknowns map
+		case p.String() == "5" || p.String() == "5.1":
+			// No rule depends on a capability.
 		case p.String() == "24" || strings.HasPrefix(p.String(), "25"):
-			// Closed and streams are used only by migrations.
+			// The account lock and the streams matter only to movements.
 		case slices.Contains([]string{"60", "61", "80", "81", "82"}, p.String()):
 			// Account and setup problems are only shown to operators.
 		case strings.HasPrefix(p.String(), "100"):

@@ -16,3 +16,12 @@ func StallReason(status *tabletv1.FullStatus) string {
 		return ""
 	}
 }
+
+// ServerDown reports whether a tablet's server is known to be stopped or still starting. A server
+// that runs but does not respond is not down, because it may still commit.
+func ServerDown(status *tabletv1.FullStatus) bool {
+	sv := orEmpty(status.GetServer())
+	unresponsive := sv.Responding != nil && !sv.GetResponding()
+	stopped := sv.Running != nil && !sv.GetRunning()
+	return unresponsive && (stopped || sv.GetStarting())
+}

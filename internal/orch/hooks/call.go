@@ -60,7 +60,8 @@ func (c *caller) deliver(ctx context.Context, e Event) error {
 	for n := 1; ; n++ {
 		err := c.attemptWithTimeout(ctx, e)
 		permanent, veto := new(permanentError), new(vetoError)
-		if err == nil || n == limit || errors.As(err, &permanent) || errors.As(err, &veto) {
+		final := errors.As(err, &permanent) || errors.As(err, &veto)
+		if err == nil || final || n == limit {
 			return err
 		}
 		if retry.Sleep(ctx, backoff.Delay(n)) != nil {

@@ -158,10 +158,12 @@ func (h *Hook) complete() error {
 }
 
 func (h *Hook) completeTarget() error {
+	hasCommand := len(h.Command) > 0
+	hasURL := h.URL != ""
 	switch {
-	case len(h.Command) == 0 && h.URL == "" || len(h.Command) > 0 && h.URL != "":
+	case hasCommand == hasURL:
 		return errors.New("set either a command or a url")
-	case len(h.Command) > 0:
+	case hasCommand:
 		if !filepath.IsAbs(h.Command[0]) {
 			return fmt.Errorf("the command %q must be an absolute path", h.Command[0])
 		}
@@ -171,7 +173,8 @@ func (h *Hook) completeTarget() error {
 		return nil
 	}
 	u, err := url.Parse(h.URL)
-	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	if !isHTTP || u.Host == "" {
 		return fmt.Errorf("the url %q is not of the form https://HOST/PATH", h.URL)
 	}
 	if h.SecretFile == "" {
@@ -181,7 +184,8 @@ func (h *Hook) completeTarget() error {
 	if err != nil {
 		return fmt.Errorf("read the secret: %w", err)
 	}
-	if h.secret = bytes.TrimSpace(b); len(h.secret) < 16 {
+	h.secret = bytes.TrimSpace(b)
+	if len(h.secret) < 16 {
 		return fmt.Errorf("the secret in %s must have 16 bytes or more", h.SecretFile)
 	}
 	return nil

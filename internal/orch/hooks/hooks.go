@@ -107,7 +107,10 @@ func (h *Hooks) Run(ctx context.Context) {
 // Fire queues an event without blocking. It skips a finding that was already sent with the same
 // status within dedupWindow.
 func (h *Hooks) Fire(ctx context.Context, e Event) {
-	if h == nil || len(h.all) == 0 || e.Moment == Detected && h.repeated(e) {
+	if h == nil || len(h.all) == 0 {
+		return
+	}
+	if e.Moment == Detected && h.repeated(e) {
 		return
 	}
 	e = h.stamp(e)
@@ -116,6 +119,7 @@ func (h *Hooks) Fire(ctx context.Context, e Event) {
 			continue
 		}
 		select {
+		// A slow hook loses events rather than delay a recovery.
 		case c.queue <- e:
 		default:
 			h.calls.WithLabelValues(c.Name, string(e.Moment), "dropped").Inc()

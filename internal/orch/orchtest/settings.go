@@ -86,21 +86,24 @@ func (s *Server) reportSettings(st *tabletv1.FullStatus) {
 	if s.recordPrimary != "" {
 		st.PrimaryAlias = proto.String(s.recordPrimary)
 	}
+	st.Fitness = &tabletv1.FitnessStatus{AcksWithheld: new(false)}
 	r := st.Replication
 	r.LastIoErrno, r.LastIoError, r.LastSqlErrno, r.KeptStopped = proto.Uint32(0), proto.String(""), proto.Uint32(0),
 		proto.Bool(s.keptStopped)
 	source := s.model.servers[s.source]
 	var clients uint32
 	for _, other := range s.model.servers {
-		if other.source == s.Record.GetAlias() && other.alive && other.receiver && other.semiSyncReplica {
+		connected := other.source == s.Record.GetAlias() && other.alive && other.receiver
+		if connected && other.semiSyncReplica {
 			clients++
 		}
 	}
+	sourceWaits := source != nil && source.semiSyncSource
 	st.SemiSync = &tabletv1.SemiSyncStatus{
 		Available: proto.Bool(true), SourceEnabled: proto.Bool(s.semiSyncSource), WaitPoint: proto.String("AFTER_SYNC"),
 		TimeoutMs: proto.Uint64(1 << 62),
 		Clients:   &clients, WaitNoReplica: proto.Bool(true), ReplicaEnabled: proto.Bool(s.semiSyncReplica),
-		ReplicaActive: proto.Bool(s.semiSyncReplica && s.receiver && source != nil && source.semiSyncSource),
+		ReplicaActive: proto.Bool(s.semiSyncReplica && s.receiver && sourceWaits),
 	}
 }
 

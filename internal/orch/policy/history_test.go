@@ -89,8 +89,8 @@ func TestHistory(t *testing.T) {
 		t.Errorf("a repair claims %v", got)
 	}
 	rec := &orchv1.Policy{Acknowledgements: []*orchv1.Acknowledgement{
-		{Keyspace: proto.String("shop"), Shard: proto.String("0"), At: timestamppb.New(at(15))},
-		{Keyspace: proto.String("shop"), Shard: proto.String("-80"), At: timestamppb.New(at(99))},
+		{Keyspace: proto.String("shop"), Shard: proto.String("0"), Revision: proto.Int64(1)},
+		{Keyspace: proto.String("shop"), Shard: proto.String("-80"), Revision: proto.Int64(99)},
 	}}
 	past := func(code, action string, seconds int, o recovery.Outcome, acknowledged bool) recovery.Attempt {
 		return recovery.Attempt{

@@ -125,6 +125,7 @@ func (s Shard) checkDonor(alias, to string) error {
 	if alias == s.Record.GetPrimary() {
 		return nil
 	}
+	// A clone would inherit the divergence, and below, the errant transactions.
 	if u := t.diverged(nil); u.known() {
 		return errcode.Refused("%s cannot be a donor: %s", alias, u.cause)
 	}
@@ -172,7 +173,8 @@ func CheckOutOfService(s Shard, alias string) error {
 	others := slices.DeleteFunc(slices.Clone(ackers), func(other string) bool { return other == alias })
 	needed := slices.Contains(ackers, alias) && acks(alias) && !slices.ContainsFunc(others, acks)
 	responds := func(other string) bool { return s.Tablets[other].Responding().IsTrue() }
-	if !needed && (len(others) == 0 || slices.ContainsFunc(others, responds) || s.starved()) {
+	mayDiscardLater := len(others) == 0 || slices.ContainsFunc(others, responds) || s.starved()
+	if !needed && mayDiscardLater {
 		return nil
 	}
 	return errcode.Refused(

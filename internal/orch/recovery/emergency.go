@@ -69,6 +69,9 @@ func PlanEmergency(s Shard, ev Evidence, requested string, force bool) (Plan, er
 		}
 	}
 	c := newSelection(s, ev)
+	// Candidates are excluded before positions are compared, because errant transactions would make
+	// a replica look most advanced. An excluded replica keeps its position, since it may still have
+	// the only copy of an acknowledged transaction.
 	c.dropErrant(force)
 	c.dropTooNew(force)
 	c.dropUnfit(requested, force)
@@ -123,10 +126,15 @@ func newSelection(s Shard, ev Evidence) *selection {
 		}
 		t, r := s.Tablets[alias], ev.Stopped[alias]
 		combined := t.CombinedPosition(r)
-		if applied := t.position(r.Applied); r.Err == "" && !combined.Known() && r.Received == nil &&
-			(r.Incomplete || applied.Flavor() == gtid.MariaDB) {
-			combined, c.incomplete[alias], c.required[alias] = applied,
-				"it lost received transactions through a restart or a new data directory", t.position(r.Required)
+		applied := t.position(r.Applied)
+		omitsReceived := r.Err == "" && r.Received == nil
+		// MariaDB reports no received position after a restart, which discards its relay log.
+		mayHaveLost := r.Incomplete || applied.Flavor() == gtid.MariaDB
+		if omitsReceived && mayHaveLost && !combined.Known() {
+			// What it has applied is a lower bound, so it can still be compared and promoted.
+			combined = applied
+			c.incomplete[alias] = "it lost received transactions through a restart or a new data directory"
+			c.required[alias] = t.position(r.Required)
 		}
 		switch {
 		case r.Err != "":
@@ -184,8 +192,10 @@ func (c *selection) unaccountedAckers(best string) []string {
 	}
 	var unaccounted []string
 	for _, alias := range durability.Ackers(s.Keyspace, s.records(), s.Record.GetPrimary()) {
-		if _, ok := c.all[alias]; !ok || c.incomplete[alias] != "" &&
-			covers(c.all[best], c.required[alias]) != fact.True {
+		_, responded := c.all[alias]
+		// The required position bounds what the replica acknowledged before it lost transactions.
+		mayLackAcked := c.incomplete[alias] != "" && covers(c.all[best], c.required[alias]) != fact.True
+		if !responded || mayLackAcked {
 			unaccounted = append(unaccounted, alias+" ("+cmp.Or(c.incomplete[alias], c.excluded[alias])+")")
 		}
 	}
@@ -204,10 +214,12 @@ func (c *selection) checkEvidence(best string, force bool) error {
 	if err := c.checkRestorePositions(best, force); err != nil {
 		return err
 	}
+	// The final position of a fenced primary contains every commit, so the replicas do not matter.
+	hasFinal := c.demoted.Known() && covers(c.all[best], c.demoted) == fact.True
 	// An empty final position proves nothing about an incomplete replica, because the primary may
 	// have lost its data too.
-	if c.demoted.Known() && covers(c.all[best], c.demoted) == fact.True &&
-		(c.incomplete[best] == "" || !c.demoted.Empty()) {
+	bothMayBeEmpty := c.incomplete[best] != "" && c.demoted.Empty()
+	if hasFinal && !bothMayBeEmpty {
 		return nil
 	}
 	// This applies under any durability policy, because more than the latest commits would be lost.
@@ -300,6 +312,8 @@ func (c *selection) errantGTIDs(alias string) (certain, possible string) {
 	if err != nil {
 		return "", ""
 	}
+	// Only a server that is known to be in the current term can prove a transaction errant. One
+	// that did not report its term can still clear a transaction by having it.
 	if len(known) > 0 {
 		least, err := without(rest, maybe...)
 		if err != nil {
@@ -413,7 +427,7 @@ func (c *selection) choose(requested string, force bool) (next, from string, err
 	best := ""
 	cell := c.shard.Tablets[c.shard.Record.GetPrimary()].Record.GetCell()
 	for _, alias := range c.shard.aliases() {
-		if c.all[alias].Known() && c.excluded[alias] == "" && (best == "" || c.prefer(alias, best, requested, cell)) {
+		if c.isCandidate(alias) && (best == "" || c.prefer(alias, best, requested, cell)) {
 			best = alias
 		}
 	}
@@ -426,13 +440,16 @@ func (c *selection) choose(requested string, force bool) (next, from string, err
 		}
 		return "", "", noCandidate(c.shard, reasons)
 	}
-	if requested != "" && requested != best && force && c.all[requested].Known() && c.excluded[requested] == "" {
+	// prefer gives ties to the requested tablet, so if it lost, it is excluded or lacks
+	// transactions.
+	overridesBest := requested != "" && requested != best
+	if overridesBest && force && c.isCandidate(requested) {
 		if err := c.checkEvidence(requested, force); err != nil {
 			return "", "", err
 		}
 		return requested, "", c.checkComplete(requested, force)
 	}
-	if requested != "" && requested != best {
+	if overridesBest {
 		if why := c.excluded[requested]; why != "" {
 			return "", "", errcode.Refused(
 				"%s cannot become primary: %s", requested, why)
@@ -446,6 +463,8 @@ func (c *selection) choose(requested string, force bool) (next, from string, err
 		c.notes = append(c.notes,
 			fmt.Sprintf("%s lacks transactions that %s has received and will fetch them before promotion", best, from))
 	}
+	// The new primary starts its term at the position of mostAdvanced, so that is what must contain
+	// the acknowledged transactions.
 	if err := c.checkEvidence(mostAdvanced, force); err != nil {
 		return "", "", err
 	}
@@ -460,6 +479,11 @@ func (c *selection) choose(requested string, force bool) (next, from string, err
 	return best, from, c.checkComplete(mostAdvanced, force)
 }
 
+// isCandidate reports whether a replica has reported its position and is not excluded.
+func (c *selection) isCandidate(alias string) bool {
+	return c.all[alias].Known() && c.excluded[alias] == ""
+}
+
 // catchUpSource returns the most advanced non-promotable replica that is ahead of best and that
 // best can replicate from, or "" if there is none.
 func (c *selection) catchUpSource(best string, force bool) string {
@@ -467,8 +491,15 @@ func (c *selection) catchUpSource(best string, force bool) string {
 	for _, alias := range c.responders() {
 		p := c.all[alias]
 		certain, possible := c.errantGTIDs(alias)
-		if alias == best || certain != "" || possible != "" && !force || gtid.Compare(p, furthest) != gtid.Ahead ||
-			c.shard.maskedErrant(alias, c.responders()) != "" || c.unfit(alias).known() {
+		if alias == best || gtid.Compare(p, furthest) != gtid.Ahead {
+			continue
+		}
+		// The new primary would fetch the errant transactions too, and pass them to the whole
+		// shard.
+		errant := certain != "" || c.shard.maskedErrant(alias, c.responders()) != ""
+		mayBeErrant := possible != "" && !force
+		// The binlog of an unfit replica lacks what that replica skipped.
+		if errant || mayBeErrant || c.unfit(alias).known() {
 			continue
 		}
 		if can, _ := c.shard.versionsCompatible(alias, []string{best}); can == fact.True {
@@ -553,7 +584,9 @@ func (c *selection) checkComplete(best string, force bool) error {
 			continue
 		}
 		p := c.withoutErrant(alias)
-		if covers(c.all[best], p) == fact.True || c.hasErrant(alias) && !c.acknowledges(alias) {
+		// No client was told of a commit because of a replica that sends no ACKs.
+		dispensable := c.hasErrant(alias) && !c.acknowledges(alias)
+		if covers(c.all[best], p) == fact.True || dispensable {
 			continue
 		}
 		if c.unfit(alias).known() {

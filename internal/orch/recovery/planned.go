@@ -76,6 +76,8 @@ func checkPrimary(s Shard, primary Tablet) error {
 		primary); err != nil {
 		return err
 	}
+	// A primary that is still applying its relay log may have the only copy of acknowledged
+	// transactions, which its successor could not fetch yet.
 	if received := s.pendingPrimaryPosition(); received.Known() && covers(primary.Executed(), received) != fact.True {
 		return errcode.Refused(
 			"the primary %s has not applied its whole relay log; \"pelorus status\" shows what blocks it",
@@ -105,6 +107,7 @@ func checkSuccessor(s Shard, alias string) error {
 	}
 	mine, theirs := t.Executed(), primary.Executed()
 	switch gtid.Compare(mine, theirs) {
+	// Being behind is no obstacle: the successor catches up before and after the demotion.
 	case gtid.Equal, gtid.Behind:
 		return nil
 	case gtid.Unknown:
@@ -216,6 +219,7 @@ func checkAckers(s Shard, p Plan) error {
 	}
 	available := 0
 	for _, alias := range durability.Ackers(s.Keyspace, s.records(), p.New) {
+		// A replica that is too old to replicate from the new primary cannot acknowledge either.
 		if ok, _ := s.versionsCompatible(p.New, []string{alias}); ok == fact.True &&
 			s.Tablets[alias].Responding() == fact.True {
 			available++
@@ -245,8 +249,9 @@ func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 		}
 	} else {
 		for _, alias := range s.aliases() {
-			if t := s.Tablets[alias]; t.Record.GetType() == topov1.TabletType_TABLET_TYPE_REPLICA &&
-				Promotable(t.Record) && (next == "" || betterFirst(t, s.Tablets[next])) {
+			t := s.Tablets[alias]
+			eligible := t.Record.GetType() == topov1.TabletType_TABLET_TYPE_REPLICA && Promotable(t.Record)
+			if eligible && (next == "" || betterFirst(t, s.Tablets[next])) {
 				next = alias
 			}
 		}

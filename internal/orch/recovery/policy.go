@@ -39,7 +39,9 @@ const (
 type Scope struct{ Keyspace, Shard string }
 
 func (s Scope) covers(keyspace, shard string) bool {
-	return (s.Keyspace == "" || s.Keyspace == keyspace) && (s.Shard == "" || s.Shard == shard)
+	coversKeyspace := s.Keyspace == "" || s.Keyspace == keyspace
+	coversShard := s.Shard == "" || s.Shard == shard
+	return coversKeyspace && coversShard
 }
 
 // String formats the scope for display.
@@ -185,7 +187,11 @@ const (
 // Persistent reports whether the block comes from operator policy or an earlier recovery, and so
 // does not clear within seconds.
 func (r BlockReason) Persistent() bool {
-	return r == ByMode || r == ByWindow || r == ByFailure || r == ByCooldown
+	switch r {
+	case ByMode, ByWindow, ByFailure, ByCooldown:
+		return true
+	}
+	return false
 }
 
 // Decide returns the policy decision for a finding that has had its current status since the given
@@ -202,6 +208,8 @@ func Decide(f analysis.Finding, since time.Time, w *evidence.Snapshot, l History
 			return r
 		}
 	}
+	// The grace period comes last, so that the operator sees a lasting obstacle at once. Agents
+	// correct most settings by themselves during that period.
 	if due := since.Add(f.After); w.Now.Before(due) {
 		return Decision{Reason: fmt.Sprintf("the condition must persist for %s first", f.After), Until: due}
 	}
@@ -223,9 +231,11 @@ func checkOperatorPolicy(f analysis.Finding, _ time.Time, w *evidence.Snapshot, 
 	}
 	for _, win := range p.Windows {
 		switch {
+		// The skew keeps a node whose clock is ahead from ending the window early.
 		case !win.covers(w.Keyspace, w.Shard) || !w.Now.Before(win.Until.Add(l.Skew)):
 		case win.Freeze:
 			return Decision{Reason: win.describe("frozen"), Until: win.Until, BlockedBy: ByWindow}, true
+			// Maintenance suspends repairs, but a failed primary is still replaced.
 		case f.Action != analysis.EmergencyReparent:
 			return Decision{Reason: win.describe("under maintenance"), Until: win.Until, BlockedBy: ByWindow}, true
 		}
@@ -301,7 +311,10 @@ func checkFailures(
 	}
 	now := Statements(w)
 	failures := consecutive(past, f, func(p Attempt) bool {
-		return p.Outcome == Failed && !p.Acknowledged && p.Term == term && since.Sub(p.ObservedEnd) <= failureTTL
+		unreviewed := p.Outcome == Failed && !p.Acknowledged
+		// A failure in an earlier term concerned another primary.
+		sameIncident := p.Term == term && since.Sub(p.ObservedEnd) <= failureTTL
+		return unreviewed && sameIncident
 	})
 	// A primary that has lost only its agent still accepts writes, and each attempt would fence it
 	// temporarily.
@@ -334,6 +347,8 @@ func checkFailures(
 
 // checkCooldown enforces the cooldown between recoveries for the same cause.
 func checkCooldown(f analysis.Finding, w *evidence.Snapshot, past []Attempt, term uint64) (Decision, bool) {
+	// A reparent that found the primary writable again replaced nothing, so it must not delay a
+	// real one.
 	past = slices.DeleteFunc(slices.Clone(past), func(p Attempt) bool { return p.Outcome == Unneeded })
 	last, ok := latest(past, f)
 	if !ok || last.Acknowledged || independentFailure(last, f, w).IsTrue() {
@@ -352,7 +367,8 @@ func checkCooldown(f analysis.Finding, w *evidence.Snapshot, past []Attempt, ter
 		// not needed again so soon. Clones in earlier terms do not, because a tablet that has been
 		// primary since may need a new one.
 		for range len(consecutive(past, f, func(p Attempt) bool {
-			return p.Outcome == Failed || f.Action.MayClone() && p.Outcome == Done && p.Term == term
+			clonedInTerm := f.Action.MayClone() && p.Outcome == Done && p.Term == term
+			return p.Outcome == Failed || clonedInTerm
 		})) - 1 {
 			cooldown = min(2*cooldown, maxCooldown)
 		}

@@ -29,8 +29,10 @@ func ChoosePreattach(s Shard, next string) string {
 	eligible := func(alias string) bool {
 		t := s.Tablets[alias]
 		lag := t.Status.GetLag().GetHeartbeatLag()
-		return t.replicating(source.Record) == fact.True && !t.applierStalled() && lag != nil &&
-			lag.AsDuration() < maxPreattachLag && !t.unfit().known()
+		replicates := t.replicating(source.Record) == fact.True && !t.applierStalled()
+		// Unknown lag disqualifies, because the reparent also works without this step.
+		current := lag != nil && lag.AsDuration() < maxPreattachLag
+		return replicates && current && !t.unfit().known()
 	}
 	if !eligible(next) || !s.Tablets[next].Status.GetSemiSync().GetReplicaActive() {
 		return ""

@@ -281,8 +281,8 @@ func (t Tablet) applierStalled() bool {
 		}
 	}
 	lag := t.Status.GetLag().GetHeartbeatLag()
-	return t.Status.GetReplication().GetApplierBlocked() || t.delay() > 0 ||
-		lag != nil && lag.AsDuration() > maxCandidateLag
+	farBehind := lag != nil && lag.AsDuration() > maxCandidateLag
+	return t.Status.GetReplication().GetApplierBlocked() || t.delay() > 0 || farBehind
 }
 
 // replicating reports whether both replication threads are running and the source is src.

@@ -57,8 +57,9 @@ func (c *selection) checkRestorePositions(best string, force bool) error {
 func (s Shard) starved() bool {
 	status := s.Tablets[s.Record.GetPrimary()].Status
 	ss := status.GetSemiSync()
-	return status.GetWritesSuspended() || ss.GetWaitingForAck() ||
-		ss.GetSourceEnabled() && ss.Clients != nil && ss.GetClients() < durability.Acks
+	// An unreported number of replicas is not zero.
+	lacksReplicas := ss.GetSourceEnabled() && ss.Clients != nil && ss.GetClients() < durability.Acks
+	return status.GetWritesSuspended() || ss.GetWaitingForAck() || lacksReplicas
 }
 
 // suspended reports whether the primary has suspended writes in the current term to donate a clone.

@@ -51,11 +51,14 @@ func (e TermEnd) Prove() (proof Proof, at time.Time, why string) {
 		return Fenced, time.Time{}, ""
 	case e.Dead:
 		return Dead, time.Time{}, ""
+		// The expiry of a lease proves something only if an agent is alive to fence its server, or
+		// if another process has done that.
 	case e.AgentGone == fact.Unknown && !e.RemotelyFenced:
 		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s has not been contacted yet", e.Primary)
 	case e.AgentGone == fact.True && !e.RemotelyFenced:
 		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s is down and its server has not been fenced",
 			e.Primary)
+		// The agent may be paused. Without semi-sync, stopping the receivers does not stop commits.
 	case e.ServerAlive && !e.RemotelyFenced:
 		return Unproven, time.Time{},
 			fmt.Sprintf("the agent of %s is unreachable, and its server is running unfenced without semi-sync",
@@ -78,6 +81,7 @@ func (e TermEnd) OnlyLeaseRemains() bool {
 	if !e.LeaseGoneAt.IsZero() {
 		return false
 	}
+	// e is a copy, so this only asks whether there would be a proof without the lease.
 	e.LeaseGoneAt = time.Unix(0, 0)
 	proof, _, _ := e.Prove()
 	return proof == LeaseExpired

@@ -99,7 +99,8 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
 		return run.Operation{}, fmt.Errorf("workflow %s: cannot decode the spec: %w", w.GetId(), err)
 	}
-	if spec.GetKeyspace() == "" || spec.GetShard() == "" || spec.GetTerm() == 0 || spec.GetTablet() == "" {
+	namesShard := spec.GetKeyspace() != "" && spec.GetShard() != ""
+	if !namesShard || spec.GetTerm() == 0 || spec.GetTablet() == "" {
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
 			"the spec must name a keyspace, shard, term and tablet")
 	}

@@ -41,7 +41,8 @@ const (
 	factRemotelyFenced = "fenced_remotely"
 )
 
-// errKeptStopped prevents a repair from restarting a receiver that a reparent has, or may have, stopped.
+// errKeptStopped prevents a repair from restarting a receiver that a reparent has, or may have,
+// stopped.
 var errKeptStopped = errors.New("the receiver may be kept stopped by an unfinished reparent")
 
 // errFenceFailed indicates that a server could not be fenced.
@@ -52,9 +53,11 @@ var errFenceFailed = errors.New("all methods of fencing the server failed")
 func promote(ctx context.Context, r *attempt) error {
 	ks, term := r.shard.Keyspace, r.spec.GetTerm()
 	semiSync := r.status().GetSemiSync()
-	waits := durability.SemiSync(ks, r.records(), r.tablet) ||
-		ks.GetDurability() != topov1.Durability_DURABILITY_NONE &&
-			(semiSync == nil || semiSync.SourceEnabled == nil || semiSync.GetSourceEnabled())
+	// An unreported setting counts as enabled, because disabling it would release commits that no
+	// replica has acknowledged.
+	mayBeEnabled := semiSync == nil || semiSync.SourceEnabled == nil || semiSync.GetSourceEnabled()
+	staysEnabled := ks.GetDurability() != topov1.Durability_DURABILITY_NONE && mayBeEnabled
+	waits := durability.SemiSync(ks, r.records(), r.tablet) || staysEnabled
 	return r.work.Act(ctx, r.tablet, fmt.Sprintf("make it the writable primary of term %d and remove its source", term),
 		func(ctx context.Context) error {
 			_, err := r.shard.Agent(r.tablet).Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{

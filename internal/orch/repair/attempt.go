@@ -98,7 +98,8 @@ func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
 // this action.
 func (r *attempt) pick(list []analysis.Finding) *analysis.Finding {
 	matching := slices.DeleteFunc(list, func(f analysis.Finding) bool {
-		return f.Tablet != r.tablet || f.Action != r.name || r.code != "" && f.Code != r.code
+		otherCause := r.code != "" && f.Code != r.code
+		return f.Tablet != r.tablet || f.Action != r.name || otherCause
 	})
 	repairable := func(f analysis.Finding) bool { return f.Status == analysis.Repair }
 	switch i := slices.IndexFunc(matching, repairable); {
@@ -146,17 +147,10 @@ func (r *attempt) whilePrimaryAlive(ctx context.Context) (context.Context, func(
 			return
 		}
 		defer stream.Close()
-		for stream.Receive() && !serverDown(stream.Msg().GetStatus()) {
+		for stream.Receive() && !evidence.ServerDown(stream.Msg().GetStatus()) {
 			idle.Reset(evidence.AgentSilenceTimeout)
 		}
 		cancel(errPreempted)
 	}()
 	return ctx, func() { cancel(nil); <-done }
-}
-
-// serverDown reports whether the server is known to be stopped or still starting.
-func serverDown(s *tabletv1.FullStatus) bool {
-	is := func(p *bool, want bool) bool { return p != nil && *p == want }
-	sv := s.GetServer()
-	return sv != nil && is(sv.Responding, false) && (is(sv.Running, false) || is(sv.Starting, true))
 }

@@ -170,7 +170,9 @@ func (k kind) do(ctx context.Context, w *run.Work) error {
 	case f == nil:
 		w.Note(r.tablet, "the finding has cleared; nothing to do")
 		return nil
-	case f.Status != analysis.Repair && !(f.Status == analysis.Unknown && k.ignoresPrimary && r.agentUnreachable()):
+	case f.Status == analysis.Unknown && k.ignoresPrimary && r.agentUnreachable():
+	// Without the agent the finding stays unknown, but the server can be fenced remotely.
+	case f.Status != analysis.Repair:
 		return fmt.Errorf("%s: %s: %s", f.Code, f.Status, f.Reason)
 	}
 	r.code = f.Code

@@ -311,12 +311,12 @@ func TestRefuses(t *testing.T) {
 		"the tablet is gone": {stopped, func(t *testing.T, _ *fixture, req *run.Request) {
 			*req = request(stopped.action, stopped.code, "zone1-999")
 		}, "no longer has tablet zone1-999"},
-		"the receiver is held": {
+		"the receiver is kept stopped": {
 			fault{
 				code: analysis.ReplicaWrongSource, action: analysis.SetSource, tablet: b,
 				inject: server(b, func(s *orchtest.Server) { s.Replicate(c); s.KeepReceiverStopped() }),
 			},
-			func(*testing.T, *fixture, *run.Request) {}, "held",
+			func(*testing.T, *fixture, *run.Request) {}, "kept stopped",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -60,6 +60,7 @@ func (j *job) checkEmergency(ctx context.Context, _ *run.Work) error {
 	if err != nil {
 		return err
 	}
+	// PlanEmergency refuses both cases before it reads any evidence, and words the error.
 	if shard.Record.GetTerm() == 0 || j.spec.GetNewPrimary() != "" &&
 		j.spec.GetNewPrimary() == shard.Record.GetPrimary() {
 		_, err = recovery.PlanEmergency(shard.Shard, recovery.Evidence{}, j.spec.GetNewPrimary(), j.spec.GetForce())
@@ -93,6 +94,8 @@ func (j *job) revoke(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return errors.Join(err, w.Set(recovery.FactUnresponsive, workflow.Texts(r.unresponsive())))
 	}
+	// These two proofs last only while the old primary does not acquire its lease again, so the
+	// update of the shard record is conditional on the lease. Revision 0 means no lease.
 	var leaseRevision *int64
 	switch proof {
 	case recovery.Dead:
@@ -135,6 +138,7 @@ func (j *job) revokeAgain(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	// The earlier steps prepared the first candidate, and a rollback must undo them on that one.
 	if now != before {
 		return errors.Join(fmt.Errorf("%s was selected for promotion, but the best candidate is now %s", before, now),
 			w.Set(factNew, workflow.Text(before)))
@@ -197,6 +201,8 @@ func (j *job) apply(ctx context.Context, w *run.Work, shard *discovery.Shard, ne
 					"\"pelorus tablet show %s\"), or promote another with \"pelorus reparent emergency --force "+
 					"--new-primary\" and lose the transactions that only it has", next, why, next))
 		}
+		// The call is idempotent and returns the current positions. They show whether a restart has
+		// lost the relay log in the meantime.
 		resp, err := shard.Agent(next).StopReceiver(ctx,
 			connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
 		if err != nil {
@@ -286,6 +292,7 @@ func (j *job) fetch(ctx context.Context, shard *discovery.Shard, next, from stri
 	if !combined.Known() {
 		return errcode.New(errcode.EvidenceMissing, "which transactions "+from+" has received")
 	}
+	// A replica passes on only what it has applied, because only that is in its binlog.
 	if err := waitForPosition(ctx, shard, from, combined.String()); err != nil {
 		return err
 	}

@@ -112,8 +112,11 @@ func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, int64
 		return nil, 0, err
 	}
 	record := proto.Clone(shard.Record).(*topov1.Shard)
-	record.Term, record.Primary, record.PrimarySince, record.Switchover = proto.Uint64(j.newTerm(w)), &next,
-		timestamppb.Now(), sessions
+	record.Term = proto.Uint64(j.newTerm(w))
+	record.Primary = &next
+	record.PrimarySince = timestamppb.Now()
+	// The values of the previous term must not survive, even if this one has none.
+	record.Switchover = sessions
 	record.PromotionPosition = nil
 	if position, ok := w.Facts().Text(factPromotionPosition); ok {
 		record.PromotionPosition = &topov1.PromotionPosition{Term: record.Term, Position: &position}
@@ -183,6 +186,7 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	term := j.newTerm(w)
+	// Another reparent has followed, and the servers must apply its record instead.
 	if !w.Dry() && (shard.Record.GetTerm() != term || shard.Record.GetPrimary() != next) {
 		w.Note(j.path(), fmt.Sprintf("%s is now primary in term %d", shard.Record.GetPrimary(), shard.Record.GetTerm()))
 		return nil
@@ -207,6 +211,7 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 		// it.
 		_ = j.setType(ctx, w, next, topov1.TabletType_TABLET_TYPE_PRIMARY)
 	}
+	// A slow or dead replica must not prolong the reparent. Its agent reads the record itself.
 	timer := time.AfterFunc(j.RepointTimeout, func() { cancelRepoint(errLeftToAgent) })
 	wg.Wait()
 	timer.Stop()
@@ -214,6 +219,8 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 		return context.Cause(ctx)
 	}
 	if err != nil {
+		// The step succeeds nevertheless. Retrying would keep the shard locked against the recovery
+		// that may have to replace this primary.
 		why := cmp.Or(promotionWaitReason(ctx, shard, next), err.Error())
 		return w.Set(recovery.FactNotWritable,
 			workflow.Text(
@@ -284,6 +291,7 @@ func (j *job) promote(ctx context.Context, w *run.Work, shard *discovery.Shard, 
 					// Waiting would delay the next failover.
 					return fmt.Errorf("the new primary's server and agent refuse connections: %w", err)
 				}
+				// Retry unless the agent has refused the promotion.
 				if err == nil || connect.CodeOf(err) == connect.CodeFailedPrecondition ||
 					retry.Sleep(ctx, retryDelay) != nil {
 					return err
@@ -306,6 +314,7 @@ func waitWritable(ctx context.Context, shard *discovery.Shard, alias string, ter
 	if err != nil {
 		return err
 	}
+	// The server is usually writable by now, which saves opening a stream.
 	if recovery.WritableInTerm(resp.Msg.GetStatus(), term).IsTrue() {
 		return nil
 	}

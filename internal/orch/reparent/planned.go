@@ -111,6 +111,8 @@ func waitForPendingCommits(ctx context.Context, shard *discovery.Shard) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+		// Only the primary is read again. Under load, fresh positions of the replicas would be
+		// ahead again.
 		shard.PollOne(ctx, discovery.StatusTimeout, shard.Record.GetPrimary())
 	}
 	return ctx.Err()
@@ -165,6 +167,7 @@ func (j *job) preattach(ctx context.Context, w *run.Work) error {
 		return ctx.Err()
 	}
 	j.preattached = j.setSource(bounded, w, shard, alias, next, j.spec.GetTerm()) == nil
+	// A call that timed out may still have moved the replica.
 	if !j.preattached && ctx.Err() == nil {
 		j.pointBack(ctx, w, shard, []string{alias})
 	}
@@ -183,6 +186,7 @@ func (j *job) undoPreattach(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	old := shard.Record.GetPrimary()
+	// The journal does not record which replica was moved, so all that qualify are pointed back.
 	j.pointBack(ctx, w, shard, slices.DeleteFunc(durability.Ackers(shard.Keyspace, records(shard), next),
 		func(alias string) bool { return alias == old }))
 	return ctx.Err()
@@ -233,6 +237,7 @@ func (j *job) demote(ctx context.Context, w *run.Work) error {
 // saveIdleSessions stores the sessions that were idle at the demotion, for inclusion in the next
 // shard record.
 func (j *job) saveIdleSessions(w *run.Work, idle *topov1.IdleSessions) error {
+	// Clear the list of an earlier attempt. The primary may have accepted writes since.
 	if len(idle.GetIds()) == 0 {
 		return w.Set(factIdleSessions, nil)
 	}

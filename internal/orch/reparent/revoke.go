@@ -165,10 +165,13 @@ func (r *revocation) perform(ctx context.Context) (recovery.Plan, recovery.Proof
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+	// gather may change r.ev while the goroutines run.
 	demoted := r.ev.Demoted
 	for _, alias := range r.replicas {
 		wg.Go(func() { r.stopReceiver(bounded, alias, demoted) })
 	}
+	// Any one proof ends the term, and it is unknown which will come first, so all are sought at
+	// once.
 	if !r.termEnd.Fenced {
 		wg.Go(func() { r.fence(bounded) })
 		wg.Go(func() { r.watchLease(bounded) })
@@ -240,6 +243,7 @@ func (r *revocation) onTimeout(plan recovery.Plan, refused error, why string) (r
 		why = "the lease or a lease grant has not expired yet"
 	}
 	switch {
+	// decide has already applied force, so its refusal stands.
 	case refused != nil:
 		return plan, recovery.Unproven, refused
 	case r.spec.GetForce():
@@ -270,9 +274,15 @@ func (r *revocation) demoteGracefully(ctx context.Context) {
 // fenceAgentless remotely fences a writable server whose agent is dead. It runs while the replicas
 // still send ACKs, so that no client is left with an unknown commit outcome.
 func (r *revocation) fenceAgentless(ctx context.Context) {
+	if r.primary == nil {
+		return // without a record, its address is unknown
+	}
 	ctx, cancel := context.WithTimeout(ctx, gracefulTimeout)
 	defer cancel()
-	for i := 0; i < len(r.replicas) && r.primary != nil && !r.termEnd.RemotelyFenced && ctx.Err() == nil; i++ {
+	for i := range r.replicas {
+		if r.termEnd.RemotelyFenced || ctx.Err() != nil {
+			return
+		}
 		r.termEnd.RemotelyFenced = r.fenceRemotely(ctx, r.primary, i, remoteDrainTimeout)
 	}
 }
@@ -405,7 +415,8 @@ func (r *revocation) pollStatus(ctx context.Context) {
 // The result is false on a retry, when the finding may be stale. It is also false without
 // semi-sync, where the replicas should first receive the remaining transactions.
 func (r *revocation) hostKnownDead() bool {
-	return r.primary != nil && !r.async && r.w.Attempt() == 1 && r.spec.GetCause() == string(analysis.PrimaryHostDead)
+	justFound := r.w.Attempt() == 1 && r.spec.GetCause() == string(analysis.PrimaryHostDead)
+	return justFound && r.primary != nil && !r.async
 }
 
 // probeHost connects to the old primary's agent port and reports whether the host is silent.
@@ -456,6 +467,8 @@ func (r *revocation) fence(ctx context.Context) {
 	}
 	remotelyFenced := r.termEnd.RemotelyFenced
 	for i := 0; ; i++ {
+		// The revision is read before the attempt. If the agent restarts afterwards and acquires
+		// the lease, the update of the shard record then fails.
 		_, revision, leaseErr := r.Topo.Lease(ctx, r.spec.GetKeyspace(), r.spec.GetShard())
 		result, position := r.fenceOnce(ctx, primary.Record)
 		if result == processesDown && (leaseErr != nil && !errors.Is(leaseErr, topo.ErrNotFound)) {
@@ -505,6 +518,7 @@ func (r *revocation) fenceOnce(ctx context.Context, primary *topov1.Tablet) (fen
 	case err == nil:
 		r.w.Note(r.old, "its agent has fenced it")
 		return fenced, &position
+		// The agent has accepted the request, but a running server is not fenced by that alone.
 	case requestPersisted(err) && !r.serverDown(ctx):
 		return fencePending, nil
 	case requestPersisted(err):
@@ -512,6 +526,7 @@ func (r *revocation) fenceOnce(ctx context.Context, primary *topov1.Tablet) (fen
 		return fenced, nil
 	case connect.IsWireError(err) && r.serverDown(ctx):
 		return downUnpersisted, nil
+		// Only a refused connection shows that no process listens. A timeout may be a partition.
 	case !errors.Is(err, syscall.ECONNREFUSED):
 		return agentSilent, nil
 	case r.serverRefuses(ctx, primary):
@@ -538,9 +553,7 @@ func (r *revocation) serverDown(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	sv := resp.Msg.GetStatus().GetServer()
-	return sv != nil && sv.Responding != nil && !sv.GetResponding() &&
-		(sv.Running != nil && !sv.GetRunning() || sv.GetStarting())
+	return evidence.ServerDown(resp.Msg.GetStatus())
 }
 
 // fenceRemotely fences the old primary's server over SQL and reports whether it succeeded.

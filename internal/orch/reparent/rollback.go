@@ -80,8 +80,10 @@ func (j *job) rollBackTablets(ctx context.Context, w *run.Work, shard *discovery
 		func(ctx context.Context, alias string) error {
 			for {
 				err := rollBackTablet(ctx, shard, alias)
-				if at, wasFenced := w.Facts().Time(factFencedAt); wasFenced && alias == old && err != nil &&
-					!connect.IsWireError(err) {
+				at, wasFenced := w.Facts().Time(factFencedAt)
+				// A server that was fenced remotely has no agent to make it writable again.
+				agentUnreachable := err != nil && !connect.IsWireError(err)
+				if alias == old && wasFenced && agentUnreachable {
 					err = j.unfence(ctx, w, shard, at)
 				}
 				if err == nil || retry.Sleep(ctx, retryDelay) != nil {

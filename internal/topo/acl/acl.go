@@ -43,7 +43,9 @@ func (w Writer) Allows(op topo.Op, txn []topo.Op) bool {
 		return false
 	case w.Role == certs.Gateway:
 		class := topo.Classify(op.Key)
-		return !w.Restricted && (class == topo.ClassUser || class == topo.ClassVSchema && !op.Delete)
+		// Gateways run account statements and ALTER VSCHEMA. Only the former can delete a record.
+		changesVSchema := class == topo.ClassVSchema && !op.Delete
+		return !w.Restricted && (class == topo.ClassUser || changesVSchema)
 	}
 	return w.Role == certs.Tablet && w.agentAllows(op, txn)
 }
@@ -70,8 +72,9 @@ func (w Writer) agentAllows(op topo.Op, txn []topo.Op) bool {
 		return onlyRemovesCleanups(decode[reshardv1.Movement](w.Get(op.Key)), op)
 	case op.Key == lineage.StateKey: // an agent that notices lost records suspends the topology
 		was, next := state(w.Get(op.Key)), state(op.Value)
-		return (next.Phase == lineage.Lost || next.Phase == lineage.Restored) && was.Phase == lineage.Active &&
-			next.Epoch == was.Epoch && next.Archive == ""
+		suspends := was.Phase == lineage.Active && (next.Phase == lineage.Lost || next.Phase == lineage.Restored)
+		// Only a control node starts an epoch or imports an archive.
+		return suspends && next.Epoch == was.Epoch && next.Archive == ""
 	case strings.HasPrefix(op.Key, mirror.UploadsPrefix):
 		t := w.tablet(strings.TrimPrefix(op.Key, mirror.UploadsPrefix))
 		return state(w.Get(lineage.StateKey)).Phase != lineage.Active && (t == nil || w.owns(t))

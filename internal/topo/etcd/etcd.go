@@ -217,7 +217,9 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 		}
 	}
 	resp, err := s.commit(ctx, ifs, thens)
-	if err != nil && isAmbiguous(err) && ctx.Err() == nil && s.members != nil && appliesAtMostOnce(cmps, ops) {
+	outcomeUnknown := err != nil && isAmbiguous(err)
+	canRetry := ctx.Err() == nil && s.members != nil
+	if outcomeUnknown && canRetry && appliesAtMostOnce(cmps, ops) {
 		retryCtx, cancel := context.WithTimeout(ctx, txnRetryTimeout)
 		// A failed comparison is inconclusive, because the first attempt may have succeeded. The
 		// outcome then remains unknown.

@@ -259,11 +259,16 @@ func withFailover[T any](ctx context.Context, ms *memberMonitor, request func(co
 		out, err := request(attempt)
 		timedOut := attempt.Err() != nil
 		cancel()
-		// Closing the connection to an unresponsive member aborts its requests. Retry that once.
-		broken := err != nil && !timedOut && !retriedBroken && isAmbiguous(err)
-		retriedBroken = retriedBroken || broken
-		if err == nil || !timedOut && !broken || ctx.Err() != nil {
+		if err == nil || ctx.Err() != nil {
 			return out, err
+		}
+		if !timedOut {
+			// Closing the connection to an unresponsive member aborts its requests. Retry that
+			// once.
+			if retriedBroken || !isAmbiguous(err) {
+				return out, err
+			}
+			retriedBroken = true
 		}
 		ms.triggerProbe()
 	}

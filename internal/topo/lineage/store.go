@@ -164,7 +164,14 @@ func (g *Guard) forward(ctx context.Context, s *session, in <-chan []topo.Event,
 		deletes := slices.ContainsFunc(batch, func(e topo.Event) bool {
 			return e.Deleted && topo.Classify(e.KV.Key) != topo.ClassTransient
 		})
-		if len(batch) == 0 || deletes && g.confirm(ctx, s) != nil || !g.observe(s, batch[0].KV.ModRevision, "") {
+		if len(batch) == 0 {
+			return
+		}
+		// A deletion may be part of a loss of data, on which watchers must not act.
+		if deletes && g.confirm(ctx, s) != nil {
+			return
+		}
+		if !g.observe(s, batch[0].KV.ModRevision, "") {
 			return
 		}
 		select {

@@ -157,7 +157,8 @@ func (p *Plan) replaceRange(prefix string, r topo.Range) {
 	for _, key := range slices.Compact(keys) {
 		old, had := p.records[key]
 		value, has := r.Records[key]
-		if had && (has && bytes.Equal(old.Value, value) || p.supersedes(old, r.At)) {
+		unchanged := has && bytes.Equal(old.Value, value)
+		if had && (unchanged || p.supersedes(old, r.At)) {
 			continue
 		}
 		verb := "taken from the tablets"

@@ -106,8 +106,12 @@ func (r *Rebuilder) Import(ctx context.Context, data []byte, dryRun bool) (*Plan
 	return r.locked(ctx, func(ctx context.Context, held topo.Cmp) (*Plan, error) {
 		for { // load fails when ctx is done
 			src, err := load(ctx, r.store)
-			if err != nil || !src.header.Suspended() && src.header.Archive == a.Checksum && src.hasKeyspace() {
+			if err != nil {
 				return nil, err
+			}
+			inEffect := !src.header.Suspended() && src.header.Archive == a.Checksum && src.hasKeyspace()
+			if inEffect {
+				return nil, nil
 			}
 			if err := checkImport(src, a); err != nil {
 				return nil, err
@@ -128,10 +132,13 @@ func (r *Rebuilder) Import(ctx context.Context, data []byte, dryRun bool) (*Plan
 // checkImport refuses an import that would replace better records.
 func checkImport(src *sources, a *archive.Archive) error {
 	h := src.header
+	// A restored store has its cluster's ID. After a loss, only the tablets' copies have it.
+	hasCopies := h.Phase == lineage.Lost && len(src.copies) > 0
+	clusterKnown := h.Phase == lineage.Restored || hasCopies
 	switch {
 	case !h.Suspended() && src.hasKeyspace():
 		return errcode.Refused("the topology is in use and has keyspaces; import only after etcd has lost its data")
-	case (h.Phase == lineage.Restored || len(src.copies) > 0 && h.Phase == lineage.Lost) && src.cluster() != a.Cluster:
+	case clusterKnown && src.cluster() != a.Cluster:
 		return errcode.Refused(
 			"the archive is from another cluster; use this cluster's export, or \"pelorus topo resume\"")
 	case h.Phase == lineage.Restored && src.base().After(a.At):
@@ -203,8 +210,10 @@ func (r *Rebuilder) advance(ctx context.Context, held topo.Cmp) (*Plan, error) {
 		return nil, err
 	}
 	r.setWaitingFor(p.Unproven)
-	if phase := p.src.header.Phase; len(p.Unproven) == 0 &&
-		(phase == lineage.Restored || phase == lineage.Imported || phase == lineage.Lost && p.recreated()) {
+	phase := p.src.header.Phase
+	hasBase := phase == lineage.Restored || phase == lineage.Imported
+	recreated := phase == lineage.Lost && p.recreated()
+	if len(p.Unproven) == 0 && (hasBase || recreated) {
 		err = r.publish(ctx, p, held)
 	}
 	return p, err

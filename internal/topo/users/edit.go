@@ -58,10 +58,13 @@ func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
 		}
 		return errcode.New(errcode.AccountDenied, actor.Name, "it lacks "+missing.String()+" on *.*")
 	}
-	if t := st.Targets[0]; len(st.Targets) == 1 && t.Name == actor.Name && st.Options == (grant.Options{}) &&
-		(st.Verb == grant.VerbSetPassword ||
-			st.Verb == grant.VerbAlter && t.Credential != nil && t.Credential.Plugin == "") {
-		return nil // the actor's own password
+	t := st.Targets[0]
+	onlySelf := len(st.Targets) == 1 && t.Name == actor.Name
+	// Options and the plugin are restrictions that an administrator has set.
+	altersPassword := st.Verb == grant.VerbAlter && t.Credential != nil && t.Credential.Plugin == ""
+	onlyPassword := st.Options == (grant.Options{}) && (st.Verb == grant.VerbSetPassword || altersPassword)
+	if onlySelf && onlyPassword {
+		return nil
 	}
 	if !actor.Grants.Global().Has(grant.CreateUser) {
 		if st.Verb == grant.VerbSetPassword {
@@ -208,8 +211,8 @@ func checkObject(o grant.Object) error {
 	}
 	err := topo.ValidateKeyspaceName(o.Keyspace)
 	invalid := func(r rune) bool { return r >= utf8.RuneError || unicode.IsControl(r) }
-	if utf8.RuneCountInString(o.Table) > maxTableName || strings.ContainsFunc(o.Table, invalid) ||
-		strings.HasSuffix(o.Table, " ") || strings.HasPrefix(o.Table, "#") {
+	badEnds := strings.HasSuffix(o.Table, " ") || strings.HasPrefix(o.Table, "#")
+	if utf8.RuneCountInString(o.Table) > maxTableName || strings.ContainsFunc(o.Table, invalid) || badEnds {
 		err = errors.Join(err, fmt.Errorf("%.80q is not a valid table name", o.Table))
 	}
 	if err != nil {

@@ -18,7 +18,8 @@ import (
 // which resolves the ambiguity.
 func (d *driver) combineWithNext(ctx context.Context, run workflow.Run, out workflow.Outcome) (bool, error) {
 	i := run.Step + 1
-	if out.Err != "" || run.Rollback || i >= len(d.op.Steps) || d.op.Steps[i].Write == nil {
+	advances := out.Err == "" && !run.Rollback
+	if !advances || i >= len(d.op.Steps) || d.op.Steps[i].Write == nil {
 		return false, nil
 	}
 	step := d.op.Steps[i]

@@ -127,6 +127,7 @@ func (d *driver) lockStep(ctx context.Context, step Step) (context.Context, cont
 	wait, cancel := context.WithTimeout(ctx, lockWait)
 	defer cancel()
 	for _, name := range slices.Sorted(slices.Values(step.Locks)) {
+		// Keep a lock of the previous step, unless it was lost.
 		if l := d.stepLocks[name]; l != nil {
 			select {
 			case <-l.Done():
@@ -144,7 +145,8 @@ func (d *driver) lockStep(ctx context.Context, step Step) (context.Context, cont
 	var ends []context.CancelFunc
 	for _, l := range d.stepLocks {
 		inner, end := l.Context(ctx)
-		ctx, ends = inner, append(ends, end)
+		ctx = inner
+		ends = append(ends, end)
 	}
 	return ctx, func() {
 		for _, end := range slices.Backward(ends) {
@@ -184,7 +186,9 @@ func (r *Runner) lock(ctx context.Context, op Operation) (context.Context, []*to
 			return nil, nil, nil, err
 		}
 		inner, done := l.Context(lockCtx)
-		lockCtx, locks, undo = inner, append(locks, l), append(undo, l.Unlock, done)
+		lockCtx = inner
+		locks = append(locks, l)
+		undo = append(undo, l.Unlock, done)
 	}
 	return lockCtx, locks, unlock, nil
 }
@@ -211,8 +215,8 @@ func (d *driver) work(ctx context.Context) error {
 	}
 	for ctx.Err() == nil {
 		next := workflow.Next(d.entry.Record)
-		if d.entry.Record.GetOperation().GetNumber() != number || next.Type != workflow.ToBegin &&
-			next.Type != workflow.ToPerform {
+		hasWork := next.Type == workflow.ToBegin || next.Type == workflow.ToPerform
+		if !hasWork || d.entry.Record.GetOperation().GetNumber() != number {
 			d.reportStopped(ctx)
 			return nil
 		}
@@ -222,6 +226,8 @@ func (d *driver) work(ctx context.Context) error {
 		} else {
 			err = d.perform(ctx, next.Run)
 		}
+		// Operators pause and cancel without taking the locks, so the record can change at any
+		// time.
 		if errors.Is(err, workflow.ErrSuperseded) {
 			err = d.refresh(ctx)
 		}
@@ -303,6 +309,7 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	defer cancel()
 	began := time.Now()
 	locked, release, err := d.lockStep(stepCtx, step)
+	// A busy lock counts as a failed attempt, so that it gets a backoff and shows in the status.
 	if err != nil && ctx.Err() == nil {
 		return d.write(ctx, workflow.Outcome{
 			Run: run, Err: err.Error(), Detail: apierr.Detail(err),
@@ -328,6 +335,8 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 		return context.Cause(ctx) // lost locks or shutdown, not a step failure
 	}
 	d.logOutcome(ctx, step, out)
+	// An operator's interruption is no failure. The facts are kept, because a retry or Undo needs
+	// them.
 	if out.Err != "" && context.Cause(stoppable) == errStopped {
 		if len(out.Facts) == 0 {
 			return nil
@@ -397,6 +406,8 @@ func (d *driver) attempt(ctx, locked context.Context, step Step, run workflow.Ru
 	out.Err = err.Error()
 	out.Detail = apierr.Detail(err)
 	out.Class = classOf(err)
+	// The step may have taken effect although it failed. Its own context may have expired, so the
+	// check uses that of the locks.
 	if !run.Rollback && step.NoReturn != "" && locked.Err() == nil {
 		checkCtx, cancel := context.WithTimeout(locked, doneCheckTimeout)
 		defer cancel()
@@ -417,6 +428,7 @@ func (d *driver) call(ctx context.Context, step Step, run workflow.Run, work *Wo
 		return nil
 	case run.Rollback:
 		return step.Undo(ctx, work)
+		// An earlier attempt may have succeeded without its outcome being recorded.
 	case run.Attempt > 1 && d.checkDone(ctx, step, work).IsTrue():
 		return nil
 	}

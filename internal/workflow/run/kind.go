@@ -170,12 +170,13 @@ func (o Operation) validateFuncs() error {
 	passed := false
 	for _, s := range o.Steps {
 		passed = passed || s.NoReturn != ""
+		needsUndo := !s.ReadOnly && !passed && !o.Cancels
 		switch {
 		case s.Do == nil:
 			return fmt.Errorf("step %q has no Do function", s.Name)
 		case s.NoReturn != "" && s.Done == nil:
 			return fmt.Errorf("step %q is a point of no return and needs a Done function", s.Name)
-		case s.Undo == nil && !s.ReadOnly && !passed && !o.Cancels:
+		case needsUndo && s.Undo == nil:
 			return fmt.Errorf("step %q has no Undo function and is neither ReadOnly nor NoReturn", s.Name)
 		}
 	}

@@ -103,9 +103,11 @@ func (p *trialRun) point(ctx context.Context, n int, dead chan struct{}, point r
 		return run.ErrCrashed
 	}
 	p.mu.Lock()
-	sendCancel := point.At == run.BeforeDo && point.Step == p.scenario.cancelAt && !point.Rollback && !p.cancelSent
+	atCancelStep := point.At == run.BeforeDo && point.Step == p.scenario.cancelAt && !point.Rollback
+	sendCancel := atCancelStep && !p.cancelSent
 	p.cancelSent = p.cancelSent || sendCancel
-	p.failed = p.failed || p.injected && point.At == run.AfterWrite && point.Name == "workflow.Outcome"
+	outcomeWritten := point.At == run.AfterWrite && point.Name == "workflow.Outcome"
+	p.failed = p.failed || p.injected && outcomeWritten
 	r, id := p.runner, point.Workflow
 	if n == 1 {
 		p.out.points = append(p.out.points, point)

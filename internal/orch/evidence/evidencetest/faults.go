@@ -100,7 +100,7 @@ func (s *Shard) KillServer(alias string) {
 	st.Server = &tabletv1.ServerStatus{
 		Running: proto.Bool(false), Responding: proto.Bool(false), Starting: proto.Bool(false),
 		DiskFreeBytes: st.Server.DiskFreeBytes, DiskTotalBytes: st.Server.DiskTotalBytes,
-		DiskReadOnly: st.Server.DiskReadOnly, DiskBlockedFor: st.Server.DiskBlockedFor,
+		DiskReadOnly: st.Server.DiskReadOnly, DiskBlockedFor: st.Server.DiskBlockedFor, Stall: st.Server.Stall,
 		LastError: proto.String("the server died"),
 	}
 	st.Replication, st.SemiSync, st.Lag, st.Redo, st.PrimaryTerm, st.Lease = nil, nil, nil, nil, nil, lease
@@ -164,7 +164,7 @@ func (s *Shard) clearQueriedFields(st *tabletv1.FullStatus) {
 	st.Server = &tabletv1.ServerStatus{
 		Running: st.Server.Running, Pid: st.Server.Pid, Starting: st.Server.Starting,
 		DiskFreeBytes: st.Server.DiskFreeBytes, DiskTotalBytes: st.Server.DiskTotalBytes,
-		DiskReadOnly: st.Server.DiskReadOnly, DiskBlockedFor: st.Server.DiskBlockedFor,
+		DiskReadOnly: st.Server.DiskReadOnly, DiskBlockedFor: st.Server.DiskBlockedFor, Stall: st.Server.Stall,
 	}
 	st.Replication, st.SemiSync, st.Lag, st.Redo, st.PrimaryTerm = nil, nil, nil, nil, nil
 }
