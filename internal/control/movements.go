@@ -94,7 +94,7 @@ func (s ReshardService) WatchChanges(
 ) error {
 	log := s.Log.With("keyspace", req.Msg.GetKeyspace(), "peer", req.Peer().Addr)
 	log.InfoContext(ctx, "change_feed_begun")
-	err := changefeed.Deps{Migrate: s.Movement, Agent: s.Changes}.Watch(ctx, req.Msg, out.Send)
+	err := changefeed.Deps{Movement: s.Movement, Agent: s.Changes}.Watch(ctx, req.Msg, out.Send)
 	log.InfoContext(ctx, "change_feed_ended", obs.Err(err))
 	return apiError(err)
 }

@@ -267,8 +267,8 @@ func (b *Batch) AddCopied(r Row) {
 	b.copied = append(b.copied, r.text)
 }
 
-// SplitCopied removes the copied rows from b and divides them evenly among up to n new batches.
-func (b *Batch) SplitCopied(n int) []*Batch {
+// DivideCopied removes the copied rows from b and divides them evenly among up to n new batches.
+func (b *Batch) DivideCopied(n int) []*Batch {
 	out := make([]*Batch, 0, n)
 	for rows := range slices.Chunk(b.copied, (len(b.copied)+n-1)/n+1) {
 		out = append(out, &Batch{Interleaved: b.Interleaved, table: b.table, copied: rows})

@@ -18,9 +18,9 @@ func IsHelperTable(name string) bool {
 	return strings.HasPrefix(name, HelperTablePrefix) || strings.HasPrefix(name, StagingTablePrefix)
 }
 
-// HoldsStreams reports whether a running movement's streams must wait while a control node replaces
+// PausesStreams reports whether a running movement's streams must wait while a control node replaces
 // the result of a materialization.
-func HoldsStreams(m *reshardv1.Movement) bool {
+func PausesStreams(m *reshardv1.Movement) bool {
 	return slices.ContainsFunc(m.GetTables(),
 		func(t *reshardv1.MovedTable) bool { return t.GetRecopy().GetReplacing() })
 }

@@ -115,8 +115,8 @@ func RetireTableSQL(database, table string) string {
 		value.Ident(RetiredName(table))
 }
 
-// ProbeTableSQL returns a no-op statement that fails if the table does not exist.
-func ProbeTableSQL(database, table string) string {
+// CheckTableExistsSQL returns a no-op statement that fails if the table does not exist.
+func CheckTableExistsSQL(database, table string) string {
 	return "DO (SELECT 1 FROM " + value.Ident(database) + "." + value.Ident(table) + " LIMIT 0)"
 }
 

@@ -133,11 +133,11 @@ func (t *Table) writeSet(batches []*Batch) map[keyHash]bool {
 	return out
 }
 
-// SplitByDependency divides the changes into those that are independent of the earlier batches and
+// DivideByDependency divides the changes into those that are independent of the earlier batches and
 // those that must be applied after them. A change is dependent if it shares a row or an old or new
 // unique key value with an earlier batch. In a MultiSource table all changes are dependent. b is
 // not modified.
-func (b *Batch) SplitByDependency(earlier []*Batch) (independent, dependent *Batch) {
+func (b *Batch) DivideByDependency(earlier []*Batch) (independent, dependent *Batch) {
 	t := b.table
 	independent, dependent = t.NewBatch(), &Batch{table: t, copied: b.copied, counts: b.counts}
 	if t.shardKey != nil || slices.ContainsFunc(earlier, func(e *Batch) bool { return len(e.copied) > 0 }) {

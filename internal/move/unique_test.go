@@ -47,9 +47,9 @@ func wordTable(t *testing.T, keys ...catalog.Index) *move.Table {
 	return table
 }
 
-// TestSplitByDependency checks that a change depends on an earlier one only if they share a row or
+// TestDivideByDependency checks that a change depends on an earlier one only if they share a row or
 // an old or new unique key value.
-func TestSplitByDependency(t *testing.T) {
+func TestDivideByDependency(t *testing.T) {
 	id, byWord := index("PRIMARY", "id"), index("PRIMARY", "word")
 	hidden := index("u", "n")
 	hidden.Invisible = true
@@ -117,7 +117,7 @@ func TestSplitByDependency(t *testing.T) {
 			}
 			return false
 		}
-		independent, dependent := parseBatch(table, c.later).SplitByDependency([]*move.Batch{
+		independent, dependent := parseBatch(table, c.later).DivideByDependency([]*move.Batch{
 			parseBatch(table), parseBatch(table, c.earlier),
 		})
 		if writes(independent) != c.independent || writes(dependent) == c.independent {

@@ -46,7 +46,7 @@ var pure = []string{
 var impureBelow = []string{
 	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/tailer", "internal/move/copier",
 	"internal/move/tabledef", "internal/move/chunk",
-	"internal/move/applier", "internal/move/diff", "internal/move/holders", "internal/move/shadow",
+	"internal/move/applier", "internal/move/diff", "internal/move/blockers", "internal/move/shadow",
 	"internal/agent/lease/keeper",
 }
 

@@ -342,7 +342,7 @@ func (m *Streamer) runPendingCleanup(
 	if move.AcrossKeyspaces(mv) {
 		// Applications have been using this shard throughout. A table created since belongs to
 		// them, and a pre-existing table may hold their rows.
-		if drop, newer, err = splitByCreateTime(ctx, conn, d); err != nil {
+		if drop, newer, err = divideByCreateTime(ctx, conn, d); err != nil {
 			return err
 		}
 		empty = nil
@@ -375,9 +375,9 @@ func (m *Streamer) runPendingCleanup(
 	return nil
 }
 
-// splitByCreateTime divides the tables to drop into those that existed when the cleanup was
+// divideByCreateTime divides the tables to drop into those that existed when the cleanup was
 // recorded and those created later, according to information_schema.
-func splitByCreateTime(
+func divideByCreateTime(
 	ctx context.Context, conn *client.Conn, d *reshardv1.PendingCleanup,
 ) (older, newer []string, err error) {
 	_, rows, err := conn.QueryAll(ctx,

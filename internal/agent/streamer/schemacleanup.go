@@ -129,7 +129,7 @@ func finishSwap(ctx context.Context, c *shadow.Cutover) error {
 	return c.Swap(ctx, instant)
 }
 
-// adminQuery implements holders.Query.
+// adminQuery implements blockers.Query.
 func (m *Streamer) adminQuery(ctx context.Context, sql string) (out [][]string, _ error) {
 	conn, err := m.dialSource(ctx)
 	if err != nil {

@@ -154,7 +154,7 @@ func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*re
 		for _, mv := range list {
 			source := slices.IndexFunc(mv.GetSources(), m.isLocalShard)
 			if source >= 0 && mv.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING &&
-				!move.HoldsStreams(mv) {
+				!move.PausesStreams(mv) {
 				wanted[move.StreamID(mv, source)] = &stream{Streamer: m, movement: mv, source: source}
 			}
 		}

@@ -170,7 +170,7 @@ func RetireTables(ctx context.Context, conn *client.Conn, database string, table
 
 // TableExists reports whether a database has a table or view with the given name.
 func TableExists(ctx context.Context, conn *client.Conn, database, table string) (bool, error) {
-	_, err := conn.Exec(ctx, move.ProbeTableSQL(database, table))
+	_, err := conn.Exec(ctx, move.CheckTableExistsSQL(database, table))
 	if errno.IsMissingTable(err) {
 		return false, nil
 	}
@@ -289,7 +289,7 @@ func (w *Writer) writeCopiedRows(ctx context.Context, batches []*move.Batch) err
 	conns := append([]*client.Conn{w.conn}, w.ExtraConns...)
 	shares := make([][]*move.Batch, len(conns))
 	for _, b := range batches {
-		for i, s := range b.SplitCopied(len(conns)) {
+		for i, s := range b.DivideCopied(len(conns)) {
 			shares[i] = append(shares[i], s)
 		}
 	}

@@ -30,7 +30,7 @@ type TxnGroup struct {
 
 // WriteAll writes consecutive groups, at most one per session. It must not be called in a
 // transaction opened by WritePartial. Independent changes are applied concurrently (see
-// move.Batch.SplitByDependency). The groups commit in order, each with its position, so the target
+// move.Batch.DivideByDependency). The groups commit in order, each with its position, so the target
 // always matches some past state of the source. The caller must close the sessions after an error.
 func (w *Writer) WriteAll(ctx context.Context, groups []TxnGroup) error {
 	if len(groups) > 1+len(w.ExtraConns) || w.inTxn {
@@ -119,7 +119,7 @@ func (w *Writer) writeIndependent(
 		for i, e := range earlier {
 			others[i] = e.Batches[table]
 		}
-		independent, dependent := b.SplitByDependency(others)
+		independent, dependent := b.DivideByDependency(others)
 		for sql, write := range independent.Statements(maxStatementBytes) {
 			if _, err := execStatement(ctx, conn, sql, write); err != nil {
 				// Rows of MultiSource tables are never independent.

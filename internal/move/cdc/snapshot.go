@@ -160,7 +160,7 @@ func (s *Snapshot) Admit(list []*changev1.Rows) (out []*changev1.Rows, _ error) 
 		return list, nil
 	}
 	for _, rows := range list {
-		rows, err := s.withhold(rows)
+		rows, err := s.dropUnreached(rows)
 		if err != nil {
 			return nil, err
 		}
@@ -178,8 +178,8 @@ func (s *Snapshot) Admit(list []*changev1.Rows) (out []*changev1.Rows, _ error) 
 	return out, nil
 }
 
-// withhold removes the row images whose turn has yet to come.
-func (s *Snapshot) withhold(rows *changev1.Rows) (*changev1.Rows, error) {
+// dropUnreached removes the row images whose turn has yet to come.
+func (s *Snapshot) dropUnreached(rows *changev1.Rows) (*changev1.Rows, error) {
 	var ranges []vindex.KeyRange
 	for _, p := range s.parts {
 		if p.awaits(rows.GetTable()) {

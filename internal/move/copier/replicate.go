@@ -87,7 +87,7 @@ func (c *copier) replicate(ctx context.Context) error {
 		return err
 	}
 	job := c.newJob()
-	for _, group := range c.splitGroups(txns) {
+	for _, group := range c.divideIntoGroups(txns) {
 		batches := c.newBatches()
 		if err := c.collect(ctx, group, batches, backlog && c.progress.Copied); err != nil {
 			return c.flushBeforeDDL(ctx, batches, err)
@@ -128,9 +128,9 @@ func isSmall(txns []tailer.Txn[[]Change]) bool {
 // each, they take ten times as long as the extra commit.
 const minGroupChanges = 500
 
-// splitGroups divides transactions into groups with similar numbers of changes, at most one per
+// divideIntoGroups divides transactions into groups with similar numbers of changes, at most one per
 // target session. It returns a single group if there are statements or partial transactions.
-func (c *copier) splitGroups(txns []tailer.Txn[[]Change]) [][]tailer.Txn[[]Change] {
+func (c *copier) divideIntoGroups(txns []tailer.Txn[[]Change]) [][]tailer.Txn[[]Change] {
 	left, splittable := 0, !c.inTxn
 	for _, t := range txns {
 		left, splittable = left+len(t.Rows), splittable && !t.More && len(t.Statements) == 0 && !hasCascade(t)

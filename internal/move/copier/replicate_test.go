@@ -8,9 +8,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
-// TestSplitGroups checks that a backlog is divided among sessions at transaction boundaries, unless
+// TestDivideIntoGroups checks that a backlog is divided among sessions at transaction boundaries, unless
 // it is small or contains statements or partial transactions.
-func TestSplitGroups(t *testing.T) {
+func TestDivideIntoGroups(t *testing.T) {
 	for name, c := range map[string]struct {
 		changes    []int
 		extraConns int
@@ -55,7 +55,7 @@ func TestSplitGroups(t *testing.T) {
 			c.change(cp, &txns[len(txns)-1])
 		}
 		var got []int
-		for _, group := range cp.splitGroups(txns) {
+		for _, group := range cp.divideIntoGroups(txns) {
 			got = append(got, len(group))
 		}
 		if fmt.Sprint(got) != c.want {

@@ -164,9 +164,9 @@ func CheckStatement(ctx context.Context, conn *client.Conn, c Change) error {
 	if err != nil || len(s.Constraints) > 0 {
 		return err
 	}
-	probe := c.qualified(c.helper(newSide))
-	if _, err = conn.Exec(ctx, "CREATE TEMPORARY TABLE "+probe+" LIKE "+c.qualified(c.GetTable())); err == nil {
-		err = runStatement(ctx, conn, c, "ALTER TABLE "+probe+" ", s.Clauses(nil))
+	trial := c.qualified(c.helper(newSide))
+	if _, err = conn.Exec(ctx, "CREATE TEMPORARY TABLE "+trial+" LIKE "+c.qualified(c.GetTable())); err == nil {
+		err = runStatement(ctx, conn, c, "ALTER TABLE "+trial+" ", s.Clauses(nil))
 	}
 	if errno.Is(err, errno.BadField, errno.DuplicateColumn, errno.DuplicateIndex, errno.Syntax, errno.InvalidDefault,
 		errno.MultiplePrimaryKeys, errno.NoSuchKeyColumn, errno.ColumnTooLong, errno.DropMissingColumnOrKey) {

@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/holders"
+	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -51,7 +51,7 @@ type Cutover struct {
 	Conn *client.Conn
 	// Admin finds and kills sessions. Exempt lists the accounts that are neither killed nor
 	// blocked.
-	Admin  holders.Query
+	Admin  blockers.Query
 	Exempt []string
 	// Force kills the sessions that keep Block waiting.
 	Force bool
@@ -171,15 +171,15 @@ func (c *Cutover) retryLocking(ctx context.Context, kill bool, tables []string, 
 		if !errno.Is(err, errno.LockWaitTimeout, errno.Deadlock) {
 			return err
 		}
-		sessions, findErr := holders.Find(ctx, c.Admin, c.GetDatabase(), tables)
+		sessions, findErr := blockers.Find(ctx, c.Admin, c.GetDatabase(), tables)
 		if findErr != nil {
 			return errors.Join(err, findErr)
 		}
 		if !kill || attempt == maxLockAttempts {
-			names, cause := holders.Describe(sessions, tables)
+			names, cause := blockers.Describe(sessions, tables)
 			return fmt.Errorf("cannot lock table %s: %s", names, cause)
 		}
-		holders.Kill(ctx, c.Admin, sessions, c.GetDatabase(), c.Exempt)
+		blockers.Kill(ctx, c.Admin, sessions, c.GetDatabase(), c.Exempt)
 	}
 }
 

@@ -106,10 +106,10 @@ func (s *stream) resolveDuplicate(ctx context.Context, key move.Key, copied stri
 		if !errno.Is(err, errno.DuplicateEntry) {
 			return s.findMisfit(ctx, keys, copied, err)
 		}
-		other, probeErr := s.probe(ctx, condition)
+		other, findErr := s.findConflict(ctx, condition)
 		switch {
-		case probeErr != nil:
-			return s.findMisfit(ctx, keys, copied, probeErr)
+		case findErr != nil:
+			return s.findMisfit(ctx, keys, copied, findErr)
 		case other == nil: // the source has changed again
 		case !slices.ContainsFunc(keys, func(k move.Key) bool { return slices.Equal(k, other) }):
 			if err := s.conn.ExecAll(ctx, s.plan.removeSQL([]move.Key{other})...); err != nil {
@@ -138,10 +138,10 @@ func (s *stream) findMisfit(ctx context.Context, keys []move.Key, copied string,
 	return cause
 }
 
-// probe returns the key of a target row that conflicts with one of the selected rows, or nil.
-func (s *stream) probe(ctx context.Context, condition string) (move.Key, error) {
-	statements := s.plan.probeSQL(condition)
-	err := s.conn.ExecAll(ctx, "SAVEPOINT probe", statements[0], statements[1], "ROLLBACK TO SAVEPOINT probe")
+// findConflict returns the key of a target row that conflicts with one of the selected rows, or nil.
+func (s *stream) findConflict(ctx context.Context, condition string) (move.Key, error) {
+	statements := s.plan.findConflictSQL(condition)
+	err := s.conn.ExecAll(ctx, "SAVEPOINT conflict", statements[0], statements[1], "ROLLBACK TO SAVEPOINT conflict")
 	if err != nil {
 		return nil, err
 	}

@@ -1,13 +1,3 @@
-// Package tabledef reads and rewrites table definitions in order to recreate tables on a target.
-//
-// SHOW CREATE TABLE is lossy. Servers print ? for characters outside utf8mb3 in ENUM and SET
-// members, and MariaDB also does so in defaults. MariaDB prints binary defaults as raw bytes. Both
-// flavors print only six digits of a FLOAT, and both convert to Unicode, which is ambiguous for
-// character sets with two codes for one character. ReadDefinition queries such values individually,
-// without changing anything outside its session.
-//
-// The package also defers non-unique secondary indexes until the rows are copied. Building an index
-// once is cheaper than maintaining it for every row.
 package tabledef
 
 import (
@@ -28,9 +18,9 @@ import (
 const (
 	quotedName = "`(?:[^`]|``)*`"
 	quotedText = `'(?:[^'\\]|\\.|'')*'`
-	// probeTable is the name of the temporary table. probeKey is its primary key, because servers
+	// trialTable is the name of the temporary table. trialKey is its primary key, because servers
 	// can be configured to require one.
-	probeTable, probeKey = "_pelorus_probe", "_pelorus_n"
+	trialTable, trialKey = "_pelorus_trial", "_pelorus_n"
 )
 
 var (
@@ -102,9 +92,9 @@ func ReadDefinition(ctx context.Context, conn *client.Conn, database, table stri
 	for _, lit := range slices.Backward(findLossyLiterals(text)) {
 		var exact string
 		if lit.float {
-			exact, err = probeFloatDefault(ctx, conn, name, lit.column, text[lit.from:lit.to])
+			exact, err = floatDefaultByTrial(ctx, conn, name, lit.column, text[lit.from:lit.to])
 		} else {
-			exact, err = probeLiteral(ctx, conn, value.Ident(database)+"."+probeTable, name, lit)
+			exact, err = literalByTrial(ctx, conn, value.Ident(database)+"."+trialTable, name, lit)
 		}
 		if err != nil {
 			return "", fmt.Errorf("read exact value of %q in column %s of %s: %w",
@@ -126,7 +116,7 @@ func ExactMembers(ctx context.Context, conn *client.Conn, database, table string
 		if lit.number == "DEFAULT" || !strings.Contains(text[lit.from:lit.to], "?") {
 			continue
 		}
-		exact, err := probeLiteral(ctx, conn, value.Ident(database)+"."+probeTable, name, lit)
+		exact, err := literalByTrial(ctx, conn, value.Ident(database)+"."+trialTable, name, lit)
 		if err != nil {
 			return nil, fmt.Errorf("read members of column %s of %s: %w", lit.column, name, err)
 		}
@@ -145,13 +135,13 @@ func showCreateTable(ctx context.Context, conn *client.Conn, database, table str
 	return name, rows[0][1].String(), nil
 }
 
-// probeLiteral returns the exact literal for a value by inserting it into a temporary table with
+// literalByTrial returns the exact literal for a value by inserting it into a temporary table with
 // the same column.
-func probeLiteral(
+func literalByTrial(
 	ctx context.Context, conn *client.Conn, temporary, table string, lit lossyLiteral,
 ) (literal string, err error) {
-	create := "CREATE TEMPORARY TABLE " + temporary + " (" + probeKey + " INT PRIMARY KEY) SELECT 0 AS " +
-		probeKey + ", "
+	create := "CREATE TEMPORARY TABLE " + temporary + " (" + trialKey + " INT PRIMARY KEY) SELECT 0 AS " +
+		trialKey + ", "
 	_, err = conn.Exec(ctx, create+lit.column+" FROM "+table+" LIMIT 0")
 	if errno.Is(err, errno.BadField) {
 		var all string
@@ -168,7 +158,7 @@ func probeLiteral(
 	}()
 	const unchecked = "/*M! SET STATEMENT check_constraint_checks = 0 FOR */ " // only MariaDB copies column constraints
 	if _, err := conn.Exec(ctx,
-		unchecked+"INSERT INTO "+temporary+" ("+probeKey+", "+lit.column+") VALUES (0, "+lit.number+")"); err != nil {
+		unchecked+"INSERT INTO "+temporary+" ("+trialKey+", "+lit.column+") VALUES (0, "+lit.number+")"); err != nil {
 		return "", err
 	}
 	_, rows, err := conn.QueryAll(ctx, "SELECT HEX("+lit.column+") FROM "+temporary)
@@ -191,9 +181,9 @@ func allColumns(ctx context.Context, conn *client.Conn, table string) (string, e
 	return strings.Join(names, ", "), err
 }
 
-// probeFloatDefault returns a FLOAT default with full precision, which a temporary table would not
+// floatDefaultByTrial returns a FLOAT default with full precision, which a temporary table would not
 // preserve. DEFAULT() needs a row, so for an empty table it returns printed.
-func probeFloatDefault(
+func floatDefaultByTrial(
 	ctx context.Context, conn *client.Conn, table, column, printed string,
 ) (literal string, err error) {
 	_, rows, err := conn.QueryAll(ctx, "SELECT DEFAULT("+column+") * 1e0 FROM "+table+" LIMIT 1")

@@ -1,5 +1,15 @@
-// Package tabledef loads the definitions of the tables whose rows are moved. It connects package
-// infoschema to a session that was initialized with move.SessionSQL.
+// Package tabledef reads the definitions of tables whose rows are moved, and recreates them on a
+// target. Its sessions must be initialized with move.SessionSQL.
+//
+// Load returns the structure of tables, which package infoschema reads. ReadDefinition returns the
+// statement that creates one. SHOW CREATE TABLE alone is lossy. Servers print ? for characters
+// outside utf8mb3 in ENUM and SET members, and MariaDB also does so in defaults. MariaDB prints
+// binary defaults as raw bytes. Both flavors print only six digits of a FLOAT, and both convert to
+// Unicode, which is ambiguous for character sets with two codes for one character. ReadDefinition
+// queries such values individually, without changing anything outside its session.
+//
+// The package also defers non-unique secondary indexes until the rows are copied. Building an index
+// once is cheaper than maintaining it for every row.
 package tabledef
 
 import (

@@ -226,8 +226,8 @@ func (tl *Tailer[T]) fail(err error) {
 	tl.changed.Broadcast()
 }
 
-// StopAt withholds the transactions after end, until it is called with nil. Call Next only while
-// More reports transactions up to end.
+// StopAt pauses the delivery of transactions after end, until it is called with nil. Call Next only
+// while More reports transactions up to end.
 func (tl *Tailer[T]) StopAt(end *event.Coordinates) { tl.stopAt = end }
 
 // Wake causes the current or next call of Next to return even if no transaction is available.

@@ -13,16 +13,16 @@ import (
 const (
 	// TargetShare is the fraction of its baseline throughput that the other workload should keep.
 	TargetShare = 0.85
-	// probeInterval is the longest time between pauses. steadyProbeInterval applies instead while
-	// the workload does not exceed its baseline. probePause is the length of a pause taken only to
+	// sampleInterval is the longest time between pauses. steadySampleInterval applies instead while
+	// the workload does not exceed its baseline. samplePause is the length of a pause taken only to
 	// measure.
-	probeInterval, steadyProbeInterval, probePause = 5 * time.Second, 20 * time.Second, 100 * time.Millisecond
+	sampleInterval, steadySampleInterval, samplePause = 5 * time.Second, 20 * time.Second, 100 * time.Millisecond
 	// noiseSigmas is the number of standard deviations by which a statement count may vary by
 	// chance. For independent arrivals, one standard deviation is the square root of the count.
 	noiseSigmas = 2
-	// minSampleStatements is the count that determines a rate to within 10%. uncertainProbeInterval
+	// minSampleStatements is the count that determines a rate to within 10%. uncertainSampleInterval
 	// is the time between pauses while it is unclear whether the workload is affected.
-	minSampleStatements, uncertainProbeInterval = 400, 2 * time.Second
+	minSampleStatements, uncertainSampleInterval = 400, 2 * time.Second
 	// minPause and maxPause bound the length of a pause.
 	minPause, maxPause = 100 * time.Millisecond, 3 * time.Second
 	// maxPauseFraction limits the fraction of time spent paused, so that the copy eventually
@@ -73,13 +73,13 @@ func (t *Throttler) RecordWork(elapsed time.Duration, statements uint64) time.Du
 	case pause >= minPause:
 		return min(pause, maxPause)
 	case t.baseline.seconds == 0: // measure the baseline first
-		return probePause
-	case t.sincePause >= uncertainProbeInterval && t.baseline.perSecond() >= minMeasurableRate &&
+		return samplePause
+	case t.sincePause >= uncertainSampleInterval && t.baseline.perSecond() >= minMeasurableRate &&
 		t.loaded.perSecond() < TargetShare*t.baseline.perSecond():
-		return probePause
-	case t.sincePause >= steadyProbeInterval, t.sincePause >= probeInterval &&
+		return samplePause
+	case t.sincePause >= steadySampleInterval, t.sincePause >= sampleInterval &&
 		t.loaded.perSecond() > max(minMeasurableRate, t.baseline.perSecond()+t.baseline.errorMargin()):
-		return probePause
+		return samplePause
 	}
 	return 0
 }

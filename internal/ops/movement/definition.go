@@ -90,7 +90,7 @@ func (s *Sessions) OutdatedTargets(
 		}
 		want := d.normalized
 		if s.Targets[at].ServerVersion() != s.Sources[0].ServerVersion() {
-			printed, err := s.probeDefinition(ctx, at, name, d)
+			printed, err := s.trialDefinition(ctx, at, name, d)
 			if err != nil {
 				return nil, err
 			}
@@ -126,20 +126,20 @@ func HelperName(purpose, workflow string) string {
 	return fmt.Sprintf("%s%s_%.6x", move.HelperTablePrefix, purpose, sha256.Sum256([]byte(workflow)))
 }
 
-// probeDefinition returns a definition without its constraints, as a target of another version
+// trialDefinition returns a definition without its constraints, as a target of another version
 // prints it. This also shows that the target accepts it, before anything is dropped.
-func (s *Sessions) probeDefinition(ctx context.Context, at int, name string, d *Definition) (string, error) {
-	conn, e, probe := s.Targets[at], s.Movement.GetTargets()[at], HelperName("probe", s.Movement.GetWorkflow())
+func (s *Sessions) trialDefinition(ctx context.Context, at int, name string, d *Definition) (string, error) {
+	conn, e, trial := s.Targets[at], s.Movement.GetTargets()[at], HelperName("trial", s.Movement.GetWorkflow())
 	if err := prepareForDDL(ctx, conn, e.GetDatabase()); err != nil {
 		return "", err
 	}
-	drop := "DROP TABLE IF EXISTS " + value.Ident(probe)
+	drop := "DROP TABLE IF EXISTS " + value.Ident(trial)
 	err := ExecAll(ctx, conn, drop,
-		strings.Replace(tabledef.StripConstraints(d.CreateSQL), value.Ident(name), value.Ident(probe), 1))
+		strings.Replace(tabledef.StripConstraints(d.CreateSQL), value.Ident(name), value.Ident(trial), 1))
 	if IsRejected(err) {
 		return "", run.Permanent(fmt.Errorf("%s: %w", shardPath(e.GetKeyspace(), e.GetShard()), err))
 	}
-	text, readErr := tabledef.Normalized(ctx, conn, e.GetDatabase(), probe)
+	text, readErr := tabledef.Normalized(ctx, conn, e.GetDatabase(), trial)
 	return text, cmp.Or(err, readErr, ExecAll(ctx, conn, drop))
 }
 

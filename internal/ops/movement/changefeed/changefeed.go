@@ -46,7 +46,7 @@ const (
 
 // Deps holds the dependencies of change feeds.
 type Deps struct {
-	Migrate movement.Deps
+	Movement movement.Deps
 	// Agent returns a client for a tablet's agent.
 	Agent func(*topov1.Tablet) changev1connect.ChangeServiceClient
 }
@@ -83,7 +83,7 @@ func (d Deps) Watch(
 	if w.agentReq, err = d.agentRequest(ctx, req, keys); err != nil {
 		return err
 	}
-	if w.sharding.doc, err = d.Migrate.VSchemaDocument(ctx, req.GetKeyspace()); err != nil {
+	if w.sharding.doc, err = d.Movement.VSchemaDocument(ctx, req.GetKeyspace()); err != nil {
 		return err
 	}
 	if req.Cursor == nil {
@@ -153,7 +153,7 @@ func (w *watch) currentPosition(ctx context.Context, shard string) (*changev1.Sh
 
 // servingShards returns the serving shards that overlap a key range. It fails if there are none.
 func (d Deps) servingShards(ctx context.Context, keyspace string, keys vindex.KeyRange) (names []string, err error) {
-	list, err := d.Migrate.Topo.Shards(ctx, keyspace)
+	list, err := d.Movement.Topo.Shards(ctx, keyspace)
 	for _, s := range list {
 		if shardRange, err := vindex.ParseShardName(s.GetName()); err == nil && s.GetServing() &&
 			shardRange.Intersects(keys) {
@@ -277,7 +277,7 @@ func (w *watch) readOnce(
 	defer cancel()
 	timer := time.AfterFunc(firstResponseTimeout, cancel)
 	defer timer.Stop()
-	p, err := movement.FindPrimary(ctx, w.Migrate.Topo, w.cursor.GetKeyspace(), s.GetShard())
+	p, err := movement.FindPrimary(ctx, w.Movement.Topo, w.cursor.GetKeyspace(), s.GetShard())
 	if err != nil {
 		return err
 	}

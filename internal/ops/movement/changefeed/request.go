@@ -26,7 +26,7 @@ import (
 func (d Deps) agentRequest(
 	ctx context.Context, req *controlv1.WatchChangesRequest, keys vindex.KeyRange,
 ) (*changev1.ReadChangesRequest, error) {
-	database, err := d.Migrate.Database(ctx, req.GetKeyspace())
+	database, err := d.Movement.Database(ctx, req.GetKeyspace())
 	if err != nil {
 		return nil, fmt.Errorf("keyspace %s: %w", req.GetKeyspace(), err)
 	}
@@ -60,7 +60,7 @@ func (d Deps) agentRequest(
 func (d Deps) addPlacements(
 	ctx context.Context, keyspace string, req *changev1.ReadChangesRequest,
 ) (sharded bool, _ error) {
-	doc, err := d.Migrate.VSchemaDocument(ctx, keyspace)
+	doc, err := d.Movement.VSchemaDocument(ctx, keyspace)
 	if err != nil {
 		return false, err
 	}
@@ -93,7 +93,7 @@ func (w *watch) markShardingColumns(ctx context.Context, list []*changev1.Transa
 		for _, rows := range t.GetRows() {
 			if cache.lacks(rows.GetTable()) && time.Since(cache.loadedAt) > time.Second {
 				limited, cancel := context.WithTimeout(ctx, idleTimeout)
-				if doc, err := w.Migrate.VSchemaDocument(limited, w.cursor.GetKeyspace()); err == nil {
+				if doc, err := w.Movement.VSchemaDocument(limited, w.cursor.GetKeyspace()); err == nil {
 					cache.doc = doc // a feed continues while etcd is down
 				}
 				cancel()
@@ -123,11 +123,11 @@ func (d Deps) checkTablesExist(
 	if err != nil {
 		return err
 	}
-	p, err := movement.FindPrimary(ctx, d.Migrate.Topo, keyspace, names[0])
+	p, err := movement.FindPrimary(ctx, d.Movement.Topo, keyspace, names[0])
 	if err != nil {
 		return err
 	}
-	conn, err := movement.Dial(ctx, p.Tablet, d.Migrate.Login)
+	conn, err := movement.Dial(ctx, p.Tablet, d.Movement.Login)
 	if err != nil {
 		return fmt.Errorf("connect to the primary of %s: %w", p.Path(), err)
 	}

@@ -55,15 +55,15 @@ func (e *successorCheck) check(ctx context.Context, position string) error {
 func (e *successorCheck) stoppedServing(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if rec, _, err := e.Migrate.Topo.Shard(ctx, e.cursor.GetKeyspace(), e.shard); err != nil || rec.GetServing() {
+	if rec, _, err := e.Movement.Topo.Shard(ctx, e.cursor.GetKeyspace(), e.shard); err != nil || rec.GetServing() {
 		return false
 	}
-	all, err := e.Migrate.Topo.Movements(ctx)
+	all, err := e.Movement.Topo.Movements(ctx)
 	for _, m := range all {
 		if !move.IsReshardTarget([]*reshardv1.Movement{m}, e.cursor.GetKeyspace(), e.shard) {
 			continue
 		}
-		if w, _, err := e.Migrate.Topo.Workflow(ctx, m.GetWorkflow()); !errors.Is(err, topo.ErrNotFound) &&
+		if w, _, err := e.Movement.Topo.Workflow(ctx, m.GetWorkflow()); !errors.Is(err, topo.ErrNotFound) &&
 			(err != nil || w.GetOperation().GetEndedAt() == nil) {
 			return false
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/holders"
+	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -30,7 +30,7 @@ import (
 
 const (
 	// drainTimeout is how long an open transaction may run before its connection is killed.
-	drainTimeout = holders.MinAge
+	drainTimeout = blockers.MinAge
 	// maxConcurrentTables is how many tables of a server are blocked or unblocked at once.
 	// Concurrent DDL statements share disk flushes.
 	maxConcurrentTables = 16

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/move/holders"
+	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -29,7 +29,7 @@ type drain struct {
 	// blocked lists the tables that were pending after drainTimeout, and sessions the possible
 	// causes.
 	blocked  []string
-	sessions []holders.Session
+	sessions []blockers.Session
 }
 
 // run calls fn for each table, like eachTable.
@@ -55,12 +55,12 @@ func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *clie
 		}
 	}
 	query := func(ctx context.Context, sql string) ([][]string, error) { return d.AdminQuery(ctx, d.primary, sql) }
-	sessions, findErr := holders.Find(ctx, query, d.database, d.tables)
+	sessions, findErr := blockers.Find(ctx, query, d.database, d.tables)
 	suspectDatabase := ""
 	if d.killSuspects {
 		suspectDatabase = d.database
 	}
-	d.sessions = holders.Kill(ctx, query, sessions, suspectDatabase, d.deps.Trusted)
+	d.sessions = blockers.Kill(ctx, query, sessions, suspectDatabase, d.deps.Trusted)
 	if err := <-done; err != nil {
 		return errors.Join(err, findErr)
 	}
@@ -75,7 +75,7 @@ func (d *drain) explain(err error) error {
 	if !timedOut || len(d.blocked) == 0 {
 		return err
 	}
-	tables, cause := holders.Describe(d.sessions, d.blocked)
+	tables, cause := blockers.Describe(d.sessions, d.blocked)
 	return run.Refused(
 		"cannot lock table %s on %s: %s; end the transaction or KILL its connection on that server, then "+
 			"switch traffic again", tables, d.primary.Tablet.GetAlias(), cause)

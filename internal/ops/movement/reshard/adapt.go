@@ -43,12 +43,12 @@ func (j *job) Admit(
 	if err != nil {
 		return err
 	}
-	splitBy := doc
+	targetVSchema := doc
 	if len(m.GetTargets()) == 1 {
-		splitBy = nil
+		targetVSchema = nil
 	}
 	schema := j.AdminSchema(ctx, p, from.GetDatabase())
-	if err := preflight.CheckForeignKeysOf(t.GetName(), schema, m.GetTables(), splitBy); err != nil {
+	if err := preflight.CheckForeignKeysOf(t.GetName(), schema, m.GetTables(), targetVSchema); err != nil {
 		return err
 	}
 	return j.checkAutoIncrement(ctx, conn, from.GetDatabase(), []*reshardv1.MovedTable{t}, doc)

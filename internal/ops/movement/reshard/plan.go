@@ -142,11 +142,11 @@ func (j *job) tables(
 		out, errs = append(out, &reshardv1.MovedTable{Name: &t.Name, OnSources: placement, OnTargets: placement}),
 			append(errs, err)
 	}
-	splitBy := doc
+	targetVSchema := doc
 	if len(j.spec.GetTargetShards()) == 1 {
-		splitBy = nil
+		targetVSchema = nil
 	}
-	return out, errors.Join(append(errs, preflight.CheckForeignKeys(j.AdminSchema(ctx, p, database), out, splitBy),
+	return out, errors.Join(append(errs, preflight.CheckForeignKeys(j.AdminSchema(ctx, p, database), out, targetVSchema),
 		j.checkAutoIncrement(ctx, conn, database, out, doc))...)
 }
 

@@ -119,7 +119,7 @@ func TestSweepOtherWorkflows(t *testing.T) {
 			t.Run("a feed ends when its shard stops serving without a cutover", func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 				defer cancel()
-				err := changefeed.Deps{Migrate: deps, Agent: w.dialer.Changes}.Watch(ctx,
+				err := changefeed.Deps{Movement: deps, Agent: w.dialer.Changes}.Watch(ctx,
 					&controlv1.WatchChangesRequest{Keyspace: proto.String(mainKeyspace)},
 					func(*controlv1.WatchChangesResponse) error {
 						return w.topo.UpdateShard(ctx, mainKeyspace, sourceShard, func(s *topov1.Shard) error {

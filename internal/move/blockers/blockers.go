@@ -1,5 +1,5 @@
-// Package holders finds and kills the connections that keep a cutover from locking tables.
-package holders
+// Package blockers finds and kills the connections that keep a cutover from locking tables.
+package blockers
 
 import (
 	"context"
@@ -33,13 +33,13 @@ type Query func(ctx context.Context, sql string) ([][]string, error)
 type Session struct {
 	id, user, host, database, statement string
 	idle, inTransaction                 bool
-	// holds lists the tables that the session is known to use.
-	holds []string
+	// tables lists the tables that the session is known to use.
+	tables []string
 }
 
-func (s Session) isHolder() bool { return len(s.holds) > 0 }
+func (s Session) isBlocker() bool { return len(s.tables) > 0 }
 
-// Find returns the known holders of the tables and the other old transactions. It omits sessions
+// Find returns the known blockers of the tables and the other old transactions. It omits sessions
 // that wait for a table, because the cutover itself blocks them.
 func Find(ctx context.Context, query Query, database string, tables []string) (out []Session, _ error) {
 	seconds := strconv.Itoa(int(MinAge.Seconds()))
@@ -67,25 +67,25 @@ func Find(ctx context.Context, query Query, database string, tables []string) (o
 		for _, name := range tables {
 			if locks[tableLock{s.id, value.Ident(database) + "." + value.Ident(name)}] ||
 				s.inTransaction && inDatabase && move.Mentions(s.statement, name) {
-				s.holds = append(s.holds, name)
+				s.tables = append(s.tables, name)
 			}
 		}
-		if s.inTransaction || s.isHolder() {
+		if s.inTransaction || s.isBlocker() {
 			out = append(out, s)
 		}
 	}
 	return out, nil
 }
 
-// Kill kills the holders among sessions and returns the other sessions. If no holder is known, it
+// Kill kills the blockers among sessions and returns the other sessions. If no blocker is known, it
 // kills the idle transactions in suspectDatabase, unless that is "". It spares the exempt users.
 func Kill(ctx context.Context, query Query, sessions []Session, suspectDatabase string, exempt []string) []Session {
-	suspects := suspectDatabase != "" && !slices.ContainsFunc(sessions, Session.isHolder)
+	suspects := suspectDatabase != "" && !slices.ContainsFunc(sessions, Session.isBlocker)
 	// A prepared cross-shard transaction runs under the definer of the commit procedure. It must
 	// keep its row locks until it commits.
 	exempt = append([]string{"system user", "event_scheduler", flavor.CommitAccount}, exempt...)
 	return slices.DeleteFunc(sessions, func(s Session) bool {
-		blocks := s.isHolder() || suspects && s.idle && s.database == suspectDatabase
+		blocks := s.isBlocker() || suspects && s.idle && s.database == suspectDatabase
 		if !blocks || slices.Contains(exempt, s.user) {
 			return false
 		}
@@ -97,11 +97,11 @@ func Kill(ctx context.Context, query Query, sessions []Session, suspectDatabase 
 // Describe names the locked tables and says who holds them. blocked lists the tables whose locks
 // were not granted.
 func Describe(sessions []Session, blocked []string) (tableList, cause string) {
-	known := slices.ContainsFunc(sessions, Session.isHolder)
+	known := slices.ContainsFunc(sessions, Session.isBlocker)
 	var tables, connections []string
 	for _, s := range sessions {
-		if s.isHolder() == known {
-			tables = append(tables, s.holds...)
+		if s.isBlocker() == known {
+			tables = append(tables, s.tables...)
 			connections = append(connections, fmt.Sprintf("connection %s (%s@%s)", s.id, s.user, s.host))
 		}
 	}
