@@ -90,9 +90,15 @@ func (a *app) backupRestore() *cobra.Command {
 				fmt.Fprintln(a.Err, "note:", note)
 			}
 			if !opts.dryRun && spec.Into != nil {
-				if err := a.addLocalTablets(cmd, spec, res.GetPlan(), replicas); err != nil {
+				err := a.addLocalTablets(cmd, spec, res.GetPlan(), replicas)
+				id := res.GetWorkflow().GetId()
+				if errors.Is(err, devcluster.ErrTimeout) {
+					return fmt.Errorf("%w\nthe restore continues when its tablets are ready: follow it with "+
+						"`pelorus workflow show %s --wait`", localError(err), id)
+				}
+				if err != nil {
 					return fmt.Errorf("workflow %s is waiting for tablets, which could not be started: %w; "+
-						"cancel it with `pelorus workflow cancel`", res.GetWorkflow().GetId(), localError(err))
+						"cancel it with `pelorus workflow cancel %[1]s`", id, localError(err))
 				}
 			}
 			return a.reportBackupWork(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "restore")
@@ -126,7 +132,7 @@ func (a *app) addLocalTablets(cmd *cobra.Command, spec *backupv1.RestoreSpec, pl
 		shards[i] = strings.TrimPrefix(shards[i], spec.GetInto()+"/")
 	}
 	return devcluster.AddRestoreTablets(cmd.Context(), local.Dir, spec.GetKeyspaces()[0], spec.GetInto(), shards,
-		replicas, a.Err)
+		replicas, a.waiting(cmd, a.Err))
 }
 
 func (a *app) backupFind() *cobra.Command {

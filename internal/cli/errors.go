@@ -64,21 +64,26 @@ func exitCode(err error) int {
 // formatError formats err for the user. The cause is on the first line, followed by any details
 // from the server.
 func formatError(err error) string {
-	var remote *connect.Error
-	if errors.As(err, &remote) && err == error(remote) {
-		text := remote.Message()
-		if remote.Code() == connect.CodeUnauthenticated {
-			text = "the control node refused the credentials: " + text +
-				"; pass a valid token with --token or PELORUS_TOKEN, and the CA with --control-ca or PELORUS_CA " +
-				"(`pelorus local env` prints both for a local cluster)"
-		} else if errors.Is(err, transport.ErrHandshake) {
-			text += "; check --control and --control-ca or PELORUS_CA"
-		} else if remote.Code() == connect.CodeUnavailable && !connect.IsWireError(err) {
-			// A wire error means that the node responded.
-			text = "cannot reach the control node: " + text +
-				"; check that it is running and that --control or PELORUS_CONTROL is correct"
-		}
-		return "pelorus: " + strings.TrimSpace(text)
+	// A command that wraps the error has added its own advice.
+	remote, ok := errors.AsType[*connect.Error](err)
+	if !ok || err != error(remote) {
+		return "pelorus: " + strings.TrimSpace(err.Error())
 	}
-	return "pelorus: " + strings.TrimSpace(err.Error())
+	text := remote.Message()
+	responded := connect.IsWireError(err)
+	switch {
+	case remote.Code() == connect.CodeUnauthenticated:
+		text = "the control node refused the credentials: " + text +
+			"; pass a valid token with --token or PELORUS_TOKEN, and the CA with --control-ca or PELORUS_CA " +
+			"(`pelorus local env` prints both for a local cluster)"
+	case errors.Is(err, transport.ErrHandshake):
+		text += "; check --control and --control-ca or PELORUS_CA"
+	case remote.Code() == connect.CodeUnavailable && !responded:
+		text = "cannot reach the control node: " + text +
+			"; check that it is running and that --control or PELORUS_CONTROL is correct"
+	case remote.Code() == connect.CodeDeadlineExceeded && !responded:
+		text = "the control node did not respond in time, and may still carry out the request; " +
+			"check with `pelorus status`, or wait longer with --timeout"
+	}
+	return "pelorus: " + strings.TrimSpace(text)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 // durabilityAuto is displayed for a keyspace that has no explicit durability policy.
@@ -70,7 +71,8 @@ func (a *app) keyspaceCreate() *cobra.Command {
 			if problem := doctor.PartitionProblem(names); problem != "" && len(shards) > 0 {
 				a.warn(problem + "; rows in a gap cannot be stored until pelorus shard create fills it")
 			}
-			return a.printOutcome(res, "keyspace %s created with %d shards", args[0], len(res.GetShards()))
+			return a.printOutcome(res, "keyspace %s created with %s", args[0],
+				prose.Count(len(res.GetShards()), "shard"))
 		},
 	}
 	a.jsonFlag(cmd)

@@ -77,7 +77,7 @@ func (a *app) upCommand(path string) *cobra.Command {
 			if err != nil {
 				return &codedError{Code: exitUsage, Err: err}
 			}
-			return a.up(cmd.Context(), o, f.detach)
+			return a.up(cmd.Context(), o, a.waiting(cmd, a.Out), f.detach)
 		},
 	}
 	fl := cmd.Flags()
@@ -231,13 +231,13 @@ func (f *upFlags) applySpec(changed func(string) bool, o *devcluster.Options) er
 	return nil
 }
 
-func (a *app) up(ctx context.Context, o devcluster.Options, detach bool) error {
+func (a *app) up(ctx context.Context, o devcluster.Options, w devcluster.Waiting, detach bool) error {
 	// The reader of stdout may exit first. Catch SIGPIPE so that this process survives to shut the
 	// cluster down cleanly.
 	pipe := make(chan os.Signal, 1)
 	signal.Notify(pipe, syscall.SIGPIPE)
 	defer signal.Stop(pipe)
-	c, err := devcluster.Up(ctx, o, a.Out)
+	c, err := devcluster.Up(ctx, o, w)
 	if err != nil {
 		return localError(err)
 	}
@@ -341,9 +341,9 @@ func (a *app) psCommand() *cobra.Command {
 			}
 			if dead > 0 {
 				fmt.Fprintf(a.Err,
-					"%d of %d processes are not running: start all with `pelorus up --detach --dir %s`, or one with "+
+					"%d of %d processes %s not running: start all with `pelorus up --detach --dir %s`, or one with "+
 						"`pelorus local restart NAME --dir %s`\n",
-					dead, len(list), dir, dir)
+					dead, len(list), prose.Pick(dead, "is", "are"), dir, dir)
 			}
 			return nil
 		},
@@ -367,7 +367,7 @@ func (a *app) addShardsCommand() *cobra.Command {
 					return &codedError{Code: exitUsage, Err: err}
 				}
 			}
-			return localError(devcluster.AddShards(cmd.Context(), dir, args[0], names, replicas, a.Out))
+			return localError(devcluster.AddShards(cmd.Context(), dir, args[0], names, replicas, a.waiting(cmd, a.Out)))
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
@@ -385,7 +385,7 @@ func (a *app) removeKeyspaceCommand() *cobra.Command {
 			if !force {
 				return usagef("this deletes the data of keyspace %s; confirm with --force", args[0])
 			}
-			return localError(devcluster.RemoveKeyspace(cmd.Context(), dir, args[0], a.Out))
+			return localError(devcluster.RemoveKeyspace(cmd.Context(), dir, args[0], a.waiting(cmd, a.Out)))
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
@@ -408,7 +408,7 @@ func (a *app) addTabletCommand() *cobra.Command {
 			if !slices.Contains([]string{"replica", "rdonly", "spare", "drained"}, typ) {
 				return usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", typ)
 			}
-			alias, err := devcluster.AddTablet(cmd.Context(), dir, keyspace, shard, typ, cell, a.Out)
+			alias, err := devcluster.AddTablet(cmd.Context(), dir, keyspace, shard, typ, cell, a.waiting(cmd, a.Out))
 			if err != nil {
 				return localError(err)
 			}
@@ -434,12 +434,22 @@ func (a *app) restartCommand() *cobra.Command {
 		Example: "  pelorus local restart gateway-1",
 		Args:    exactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return localError(devcluster.Restart(cmd.Context(), dir, args[0], bin, a.Out))
+			return localError(devcluster.Restart(cmd.Context(), dir, args[0], bin, a.waiting(cmd, a.Out)))
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
 	cmd.Flags().StringVar(&bin, "bin", "", "pelorus binary to use for this process from now on")
 	return cmd
+}
+
+// waiting returns how cmd waits for local processes. The default of --timeout is meant for one
+// request and too short for starting a server, so only an explicit value applies.
+func (a *app) waiting(cmd *cobra.Command, progress io.Writer) devcluster.Waiting {
+	w := devcluster.Waiting{Progress: progress}
+	if cmd.Flags().Changed("timeout") {
+		w.Timeout = a.Timeout
+	}
+	return w
 }
 
 // localError attaches an exit code to a devcluster error.
@@ -452,6 +462,8 @@ func localError(err error) error {
 		return &codedError{Code: exitRefused, Err: err}
 	case errors.Is(err, devcluster.ErrNotFound), errors.Is(err, devcluster.ErrWrongServer):
 		return &codedError{Code: exitUsage, Err: err}
+	case errors.Is(err, devcluster.ErrTimeout):
+		return &codedError{Code: exitTimeout, Err: err}
 	}
 	return err
 }

@@ -33,7 +33,7 @@ func (f *onlineFlags) register(cmd *cobra.Command) {
 		"online (with a shadow table) or auto (instant DDL if possible, otherwise online)")
 	flags.BoolVar(&f.wait, "wait", false, "wait until an online change has been cut over or, with --postpone, is ready")
 	flags.BoolVar(&f.postpone, "postpone", false,
-		"copy the table, but leave the cutover to `pelorus migration cutover`")
+		"copy the table, but leave the cutover to \"pelorus migration cutover\"")
 	flags.BoolVar(&f.noThrottle, "no-throttle", false, "copy at full speed, even if that slows applications down")
 	flags.DurationVar(&f.revertWindow, "revert-window", ddl.DefaultRevertWindow,
 		"how long an online change can be reverted after its cutover")

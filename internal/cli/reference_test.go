@@ -32,6 +32,22 @@ func descendants(cmd *cobra.Command) []*cobra.Command {
 // isGroup reports whether cmd only groups subcommands. `pelorus tablet` also runs an agent.
 func isGroup(cmd *cobra.Command) bool { return cmd.HasSubCommands() && !cmd.HasAvailableLocalFlags() }
 
+// pflag takes a word in backticks for the name of the flag's value, and prints it after the flag.
+func TestNoBackticksInFlagUsage(t *testing.T) {
+	root, checked := newRoot(), 0
+	for _, cmd := range append(descendants(root), root) {
+		cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
+			checked++
+			if strings.Contains(f.Usage, "`") {
+				t.Errorf("%s --%s: use double quotes in %q", cmd.CommandPath(), f.Name, f.Usage)
+			}
+		})
+	}
+	if checked < 100 {
+		t.Errorf("only %d flags were checked", checked)
+	}
+}
+
 func TestReferenceIsCurrent(t *testing.T) {
 	// Some flags take their default from the environment.
 	for _, entry := range os.Environ() {

@@ -14,7 +14,7 @@ func (a *app) controlCommand() *cobra.Command {
 	cfg := node.DefaultConfig()
 	const short = "Run a control node (admin API, orchestrator and web console)"
 	const example = "  pelorus control --listen 10.0.0.5:15000 --access-file /etc/pelorus/access.yaml \\\n" +
-		"    --etcd https://etcd1:2379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
+		"    --etcd https://etcd1:15379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
 	return a.roleCommand("control", short, example, func(f *pflag.FlagSet) {
 		f.StringVar(&cfg.Listen, "listen", cfg.Listen,
 			"HOST:PORT to serve the API (gRPC, Connect, JSON) and the web console on")

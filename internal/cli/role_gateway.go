@@ -15,7 +15,7 @@ func (a *app) gatewayCommand() *cobra.Command {
 	cfg := gateway.DefaultConfig()
 	const short = "Run a gateway, the MySQL endpoint for applications"
 	const example = "  pelorus gateway --listen 0.0.0.0:15306 --cell zone1 --memory 4GiB \\\n" +
-		"    --etcd https://etcd1:2379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
+		"    --etcd https://etcd1:15379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
 	cmd := a.roleCommand("gateway", short, example, func(f *pflag.FlagSet) {
 		f.StringVar(&cfg.Listen, "listen", cfg.Listen, "HOST:PORT to accept MySQL connections on")
 		f.StringVar(&cfg.HTTP, "http", cfg.HTTP,

@@ -67,7 +67,7 @@ func (a *app) tabletRole() *cobra.Command {
 	bind, port := "127.0.0.1", 15100
 	const example = "  pelorus tablet --alias zone1-101 --keyspace commerce --shard=-80 \\\n" +
 		"    --dir /var/lib/pelorus/zone1-101 --server-binary /usr/sbin/mysqld --buffer-pool-bytes 8GiB \\\n" +
-		"    --etcd https://etcd1:2379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
+		"    --etcd https://etcd1:15379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
 	cmd := a.roleCommand("tablet", "Run a tablet agent (with --alias or --config), or manage tablets", example,
 		a.tabletRoleFlags(&cfg, &bind, &port),
 		func() error {

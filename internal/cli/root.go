@@ -88,7 +88,7 @@ func (a *app) root() *cobra.Command {
 		"client certificate to use instead of a token (env PELORUS_CERT)")
 	flags.StringVar(&a.Key, "control-key", envOr("PELORUS_KEY", ""), "private key of --control-cert (env PELORUS_KEY)")
 	flags.DurationVar(&a.Timeout, "timeout", defaultTimeout,
-		"maximum time to wait for a response from the control node")
+		"maximum time to wait for a response from the control node; if given, also for a local process to start")
 	// These are shortcuts for `local up` and `local down`.
 	up, down := a.upCommand("pelorus up"), a.downCommand("pelorus down")
 	up.GroupID, down.GroupID = groupLocal, groupLocal

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -39,7 +40,7 @@ func streamLines(streams []*controlv1.ShardStream) []string {
 				max(rows, st.GetTableTotalRows()), st.GetTable()))
 		}
 		for _, r := range s.GetStatus().GetRecopies().GetList() {
-			state := fmt.Sprintf("is being copied again, %d rows so far", r.GetRows())
+			state := fmt.Sprintf("is being copied again, %s so far", prose.Count(r.GetRows(), "row"))
 			if r.GetSuspended() {
 				state = "is suspended until it is copied again"
 			}
@@ -91,19 +92,19 @@ func formatStream(s *controlv1.ShardStream) string {
 	case st.GetCopied() && st.GetWaitsFor() != "":
 		return "waiting for " + st.GetWaitsFor()
 	case st.GetCopied() && st.Lag == nil:
-		return fmt.Sprintf("replicating, %d changes so far", st.GetChanges())
+		return fmt.Sprintf("replicating, %s so far", prose.Count(st.GetChanges(), "change"))
 	case st.GetCopied():
-		return fmt.Sprintf("replicating, lag %s, %d changes so far", st.GetLag().AsDuration().Round(time.Millisecond),
-			st.GetChanges())
+		return fmt.Sprintf("replicating, lag %s, %s so far", st.GetLag().AsDuration().Round(time.Millisecond),
+			prose.Count(st.GetChanges(), "change"))
 	case st.GetIndexing():
-		return progressBar(100) + fmt.Sprintf("  %d rows; building indexes on the targets", st.GetRows())
+		return progressBar(100) + fmt.Sprintf("  %s; building indexes on the targets", prose.Count(st.GetRows(), "row"))
 	}
 	return formatCopyProgress(st)
 }
 
 func formatCopyProgress(st *tabletv1.StreamStatus) string {
 	total := max(st.GetTotalRows(), st.GetRows())
-	out := progressBar(copyPercent(st)) + fmt.Sprintf("  %d of about %d rows", st.GetRows(), total)
+	out := progressBar(copyPercent(st)) + fmt.Sprintf("  %d of about %s", st.GetRows(), prose.Count(total, "row"))
 	if st.Bytes != nil {
 		out += " (" + humanize.IBytes(st.GetBytes()) + ")"
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 const (
@@ -93,7 +94,7 @@ func placementText(t *controlv1.SuggestedTable) string {
 
 func printSuggestion(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
 	for _, t := range res.GetTables() {
-		fmt.Fprintf(w, "%s (about %d rows): %s\n", t.GetName(), t.GetRows(), placementText(t))
+		fmt.Fprintf(w, "%s (about %s): %s\n", t.GetName(), prose.Count(t.GetRows(), "row"), placementText(t))
 		for _, reason := range t.GetReasons() {
 			fmt.Fprintln(w, "  "+reason)
 		}
@@ -118,7 +119,8 @@ func printSuggestion(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
 
 func printReaches(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
 	if res.GetSkippedCalls() > 0 {
-		defer fmt.Fprintf(w, "Another %d calls could not be planned and are not counted.\n", res.GetSkippedCalls())
+		defer fmt.Fprintf(w, "Another %s could not be planned and %s not counted.\n",
+			prose.Count(res.GetSkippedCalls(), "call"), prose.Pick(res.GetSkippedCalls(), "is", "are"))
 	}
 	if res.OneShardShare == nil {
 		fmt.Fprintln(w, "\nNo queries were observed, so the proposal rests on keys and sizes alone.\n"+
@@ -129,8 +131,8 @@ func printReaches(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
 		fmt.Fprintln(w, strings.TrimRight(fmt.Sprintf("  %5.1f%%  %-16s  %.200s",
 			100*float64(q.GetCalls())/float64(res.GetCalls()), q.GetReach(), q.GetText()), " "))
 	}
-	fmt.Fprintf(w, "\n%.1f%% of %d observed calls would reach one shard (source: %s).\n", 100*res.GetOneShardShare(),
-		res.GetCalls(), res.GetSource())
+	fmt.Fprintf(w, "\n%.1f%% of %s would reach one shard (source: %s).\n", 100*res.GetOneShardShare(),
+		prose.Count(res.GetCalls(), "observed call"), res.GetSource())
 	for _, sum := range res.GetReaches() {
 		line(sum)
 	}

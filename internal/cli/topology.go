@@ -111,7 +111,8 @@ func (a *app) topoResumeCommand() *cobra.Command {
 	}
 	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&force, "force", false,
-		"proceed without missing tablets; writes after a failover or cutover that only they know of are lost")
+		"do not wait for tablets that do not respond; if only they know of a failover or cutover, the "+
+			"writes made since then are lost")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show the corrections without changing anything")
 	return cmd
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -82,15 +83,17 @@ func (a *app) printVerified(w *workflowv1.Workflow) error {
 	}
 	facts := workflow.Facts(w.GetFacts())
 	if n, _ := facts.Number(verify.FactWrong); n > 0 {
-		err = errors.Join(err, fmt.Errorf("%d rows differ or are misplaced", n))
+		err = errors.Join(err, fmt.Errorf("%s %s", prose.Count(n, "row"),
+			prose.Pick(n, "differs or is misplaced", "differ or are misplaced")))
 	}
 	if n, _ := facts.Number(verify.FactSkipped); n > 0 {
-		err = errors.Join(err, fmt.Errorf("%d tablets or tables could not be compared", n))
+		err = errors.Join(err, fmt.Errorf("%d %s could not be compared", n,
+			prose.Pick(n, "tablet or table", "tablets or tables")))
 	}
 	if n, _ := facts.Number(verify.FactUnverified); n > 0 {
 		err = errors.Join(err,
-			fmt.Errorf("%d rows changed too fast to be compared; verify again, if necessary under a lower write load",
-				n))
+			fmt.Errorf("%s changed too fast to be compared; verify again, if necessary under a lower write load",
+				prose.Count(n, "row")))
 	}
 	return err
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
@@ -270,7 +271,7 @@ func progressLine(w *workflowv1.Workflow) string {
 	}
 	if n, ok := workflow.Facts(w.GetFacts()).Number(verify.FactRows); ok &&
 		(s.GetName() == "verify" || s.GetName() == "compare") {
-		line += fmt.Sprintf("; %d rows so far", n)
+		line += fmt.Sprintf("; %s so far", prose.Count(n, "row"))
 	}
 	if text, ok := workflow.Facts(w.GetFacts()).Text(backups.FactProgress); ok {
 		line += "; " + text

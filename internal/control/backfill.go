@@ -20,7 +20,7 @@ func (s ReshardService) BackfillLookup(
 ) (*connect.Response[controlv1.BackfillLookupResponse], error) {
 	m := req.Msg
 	request := run.Request{
-		ID: run.NewID(m.GetKeyspace(), backfill.Kind, time.Now()), Kind: backfill.Kind,
+		ID: backfill.WorkflowID(m.GetKeyspace(), m.GetVindex(), time.Now()), Kind: backfill.Kind,
 		Title:  "backfill the " + m.GetVindex() + " lookup vindex",
 		Spec:   &reshardv1.BackfillSpec{Keyspace: m.Keyspace, Vindex: m.Vindex},
 		Claims: []string{"vindex " + m.GetKeyspace() + "." + m.GetVindex()}, By: m.GetBy(),

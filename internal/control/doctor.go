@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -155,8 +156,8 @@ func (s *Server) checkReleases(
 			hint = "upgrade these agents"
 		}
 		f.Add(doctor.Info, "analyses_limited", "cluster",
-			fmt.Sprintf("%d of %d analyses are limited because some agents do not report the facts they need",
-				n, len(cluster.Needs)),
+			fmt.Sprintf("%d of %d analyses %s limited because some agents do not report the facts they need",
+				n, len(cluster.Needs), prose.Pick(n, "is", "are")),
 			hint+"; the orchestrator does not act on missing facts")
 	}
 	return advice

@@ -6,16 +6,18 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // keyspaceService implements KeyspaceService. The schema methods are in schema.go and vschema.go.
@@ -168,7 +170,8 @@ func (s keyspaceService) DeleteKeyspace(
 	}
 	if len(shards)+len(tablets) > 0 && !m.GetRecursive() {
 		return nil, errcode.New(errcode.RecordInUse, "keyspace", m.GetName(),
-			fmt.Sprintf("%d shards and %d tablets; --recursive deletes their records too", len(shards), len(tablets)))
+			fmt.Sprintf("%s and %s; --recursive deletes their records too",
+				prose.Count(len(shards), "shard"), prose.Count(len(tablets), "tablet")))
 	}
 	if err := s.deleteShards(ctx, shards, true, m.GetForce()); err != nil {
 		return nil, err

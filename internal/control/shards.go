@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -298,7 +299,8 @@ func (s *Server) checkDeletable(
 		return shardDeletion{}, err
 	}
 	if len(tablets) > 0 && !recursive {
-		return refuse(fmt.Sprintf("%d tablets; --recursive deletes their records too", len(tablets)))
+		return refuse(fmt.Sprintf("%s; --recursive deletes %s too", prose.Count(len(tablets), "tablet"),
+			prose.Pick(len(tablets), "its record", "their records")))
 	}
 	return shardDeletion{rec: rec, rev: rev, tablets: tablets}, nil
 }

@@ -20,6 +20,7 @@ import (
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
@@ -27,6 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
@@ -254,6 +256,32 @@ func TestStartFailureShowsTheLog(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "the disk is full") {
 		t.Errorf("got error %v, want an immediate failure that includes the log", err)
 	}
+}
+
+func TestTimeoutMessage(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		st := newStarter(Waiting{Progress: io.Discard, Timeout: 10 * time.Minute})
+		st.d = &directory{path: "/d"}
+		answers := []error{errors.New("crash recovery is running")}
+		check := func(context.Context, *process) error {
+			answers = append(answers, connect.NewError(connect.CodeDeadlineExceeded, context.DeadlineExceeded))
+			return answers[len(answers)-2]
+		}
+		err := st.await(t.Context(), time.Minute, []*process{{Name: "tablet-1"}}, "the server is ready", check)
+		text := st.explainTimeout(err).Error()
+		for _, want := range []string{
+			"tablet-1",
+			"timed out after 10m0s waiting until the server is ready (last check: crash recovery is running)",
+			"may still become ready", "pelorus status", "--dir /d --timeout",
+		} {
+			if !strings.Contains(text, want) {
+				t.Errorf("%q is missing from %q", want, text)
+			}
+		}
+		if !errors.Is(err, ErrTimeout) || strings.Contains(text, "deadline") {
+			t.Errorf("got %q", text)
+		}
+	})
 }
 
 func TestServerOf(t *testing.T) {
@@ -496,11 +524,13 @@ func TestGrowRequiresOwnControlNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.close()
-	if err := AddShards(t.Context(), d.path, "commerce", []string{"-40", "40-80"}, 0, io.Discard); err == nil ||
+	if err := AddShards(t.Context(), d.path, "commerce", []string{"-40", "40-80"}, 0,
+		Waiting{Progress: io.Discard}); err == nil ||
 		!strings.Contains(err.Error(), "pelorus up") {
 		t.Errorf("add shards: %v", err)
 	}
-	if _, err := AddTablet(t.Context(), d.path, "commerce", "-80", "replica", "", io.Discard); err == nil ||
+	if _, err := AddTablet(t.Context(), d.path, "commerce", "-80", "replica", "",
+		Waiting{Progress: io.Discard}); err == nil ||
 		!strings.Contains(err.Error(), "pelorus up") {
 		t.Errorf("add a tablet: %v", err)
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 )
@@ -61,7 +62,7 @@ func (d *directory) down(ctx context.Context, purge bool, w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(w, "%d processes stopped in %.1fs\n", n, time.Since(began).Seconds())
+	fmt.Fprintf(w, "%s stopped in %.1fs\n", prose.Count(n, "process"), time.Since(began).Seconds())
 	if !purge {
 		return nil
 	}

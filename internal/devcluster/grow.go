@@ -4,17 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -23,7 +22,7 @@ import (
 var ErrNotFound = errors.New("not found in this cluster")
 
 // withCluster locks a cluster's directory and calls f with a starter for it.
-func withCluster(ctx context.Context, dir string, w io.Writer, f func(*starter) error) error {
+func withCluster(ctx context.Context, dir string, w Waiting, f func(*starter) error) error {
 	d, err := openDir(dir, false)
 	if err != nil {
 		return err
@@ -32,11 +31,9 @@ func withCluster(ctx context.Context, dir string, w io.Writer, f func(*starter) 
 	if d.state == nil {
 		return fmt.Errorf("%s: %w", d.path, ErrNoCluster)
 	}
-	st := &starter{d: d, began: time.Now()}
-	st.logf = func(format string, args ...any) {
-		fmt.Fprintf(w, "%6.1fs  %s\n", time.Since(st.began).Seconds(), fmt.Sprintf(format, args...))
-	}
-	return f(st)
+	st := newStarter(w)
+	st.d = d
+	return st.explainTimeout(f(st))
 }
 
 // checkControlRunning returns an error unless this cluster's control node is running. Otherwise
@@ -51,7 +48,7 @@ func (st *starter) checkControlRunning() error {
 
 // AddShards adds shards and their tablets to a keyspace as targets for a reshard. Each shard gets a
 // primary, but receives no traffic while serving shards cover its key range.
-func AddShards(ctx context.Context, dir, keyspace string, shards []string, replicas int, w io.Writer) error {
+func AddShards(ctx context.Context, dir, keyspace string, shards []string, replicas int, w Waiting) error {
 	for _, name := range shards {
 		if _, err := vindex.ParseShardName(name); err != nil {
 			return err
@@ -112,13 +109,13 @@ func (st *starter) startNew(ctx context.Context, first int) error {
 	if err := st.awaitServers(ctx, added); err != nil {
 		return err
 	}
-	st.logf("%d servers running", len(added))
+	st.logf("%s running", prose.Count(len(added), "server"))
 	return nil
 }
 
 // AddTablet adds a tablet to a shard. An empty cell selects the first cell. The new server gets its
 // data through replication.
-func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w io.Writer) (alias string, err error) {
+func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w Waiting) (alias string, err error) {
 	err = withCluster(ctx, dir, w, func(st *starter) error {
 		s := st.d.state
 		if !slices.Contains(s.shards(), keyspace+"/"+shard) {
@@ -154,7 +151,7 @@ func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w io
 
 // Restart restarts a process, using the binary bin if it is set. name is a name from `local ps`, or
 // a tablet alias for that tablet's agent. A MySQL server is restarted through its agent.
-func Restart(ctx context.Context, dir, name, bin string, w io.Writer) error {
+func Restart(ctx context.Context, dir, name, bin string, w Waiting) error {
 	return withCluster(ctx, dir, w, func(st *starter) error {
 		if roleOf(name) == RoleMysqld {
 			return st.restartServer(ctx, name, bin)

@@ -1,6 +1,7 @@
 package devcluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +24,8 @@ import (
 const (
 	// initTimeout limits electing a shard's first primary and attaching its replicas.
 	initTimeout = time.Minute
+	// initRetryDelay slows the attempts, each of which records a workflow.
+	initRetryDelay = 150 * time.Millisecond
 	// primaryTimeout limits the wait for an existing primary to become writable again. readyTimeout
 	// limits the wait for the gateways to serve the shards.
 	primaryTimeout, readyTimeout = 2 * time.Minute, time.Minute
@@ -50,10 +53,14 @@ func (st *starter) ensurePrimaries(ctx context.Context, api *controlClient) erro
 		keyspace, shard, _ := strings.Cut(name, "/")
 		g.Go(func() error {
 			term, err := api.term(ctx, keyspace, shard)
-			if !slices.ContainsFunc(st.d.state.Spec.Keyspaces,
-				func(k KeyspaceConfig) bool { return k.Name == keyspace }) &&
-				(term == 0 && err == nil || connect.CodeOf(err) == connect.CodeNotFound) {
-				return nil // a restore elects the primary, or its keyspace has been deleted
+			configured := slices.ContainsFunc(st.d.state.Spec.Keyspaces,
+				func(k KeyspaceConfig) bool { return k.Name == keyspace })
+			// A restore has added the tablets of any other keyspace. It elects their primaries
+			// itself, and the keyspace may have been deleted since.
+			hasNoPrimary := err == nil && term == 0
+			isDeleted := connect.CodeOf(err) == connect.CodeNotFound
+			if !configured && (hasNoPrimary || isDeleted) {
+				return nil
 			}
 			if err != nil {
 				return err
@@ -72,24 +79,22 @@ func (st *starter) ensurePrimaries(ctx context.Context, api *controlClient) erro
 func (st *starter) initShard(ctx context.Context, api *controlClient, keyspace, shard string) error {
 	req := &controlv1.InitShardRequest{
 		Keyspace: &keyspace, Name: &shard, Primary: proto.String(st.d.state.firstTablet(keyspace, shard)),
-		Timeout: durationpb.New(initTimeout),
+		Timeout: durationpb.New(cmp.Or(st.timeout, initTimeout)),
 	}
-	// The control node may not have discovered every agent yet, so retry when it rejects the
-	// request.
-	wait, cancel := context.WithTimeout(ctx, initTimeout)
-	defer cancel()
-	var last error
-	err := retry.Poll(wait, 4*requestPollInterval, func() (bool, error) {
-		_, last = api.shards.InitShard(wait, connect.NewRequest(req))
-		code := connect.CodeOf(last)
-		if last == nil || code == connect.CodeFailedPrecondition || code == connect.CodeUnavailable ||
-			code == connect.CodeNotFound {
-			return last == nil, nil
+	err := st.poll(ctx, initTimeout, "its election has finished", func(ctx context.Context) (fatal bool, _ error) {
+		_, err := api.shards.InitShard(ctx, connect.NewRequest(req))
+		// The control node may not have discovered every agent yet, so retry when it rejects the
+		// request.
+		rejected := slices.Contains([]connect.Code{
+			connect.CodeFailedPrecondition, connect.CodeUnavailable, connect.CodeNotFound,
+		}, connect.CodeOf(err))
+		if rejected {
+			_ = retry.Sleep(ctx, initRetryDelay) // poll checks ctx
 		}
-		return false, last
+		return !rejected, err
 	})
 	if err != nil {
-		return fmt.Errorf("elect the first primary of %s/%s: %w", keyspace, shard, errors.Join(err, last))
+		return fmt.Errorf("the first primary of %s/%s: %w", keyspace, shard, err)
 	}
 	st.logf("%s/%s has a primary", keyspace, shard)
 	return nil
@@ -107,24 +112,23 @@ func (s *state) firstTablet(keyspace, shard string) string {
 
 // awaitPrimary waits until the shard has a writable primary again after a restart.
 func (st *starter) awaitPrimary(ctx context.Context, keyspace, shard string) error {
-	wait, cancel := context.WithTimeout(ctx, primaryTimeout)
-	defer cancel()
-	err := retry.Poll(wait, 2*requestPollInterval, func() (bool, error) {
+	what := fmt.Sprintf("the primary of %s/%s is writable", keyspace, shard)
+	err := st.poll(ctx, primaryTimeout, what, func(ctx context.Context) (fatal bool, _ error) {
 		for _, p := range st.d.state.byRole(RoleTablet) {
 			if p.Keyspace != keyspace || p.Shard != shard {
 				continue
 			}
-			if s, err := st.d.agentStatus(wait, p); err == nil && s.GetPrimaryAlias() == p.Tablet && s.Fenced != nil &&
-				!s.GetFenced() {
-				return true, nil
+			s, err := st.d.agentStatus(ctx, p)
+			isPrimary := err == nil && s.GetPrimaryAlias() == p.Tablet
+			// A fence that the agent does not report is unknown, not lifted.
+			if isPrimary && s.Fenced != nil && !s.GetFenced() {
+				return false, nil
 			}
 		}
-		return false, nil
+		return false, errors.New("no tablet reports that it is the primary and not fenced")
 	})
 	if err != nil {
-		return fmt.Errorf(
-			"wait for the primary of %s/%s to become writable: %w; see `pelorus tablet list` and the logs in %s",
-			keyspace, shard, err, st.d.path)
+		return fmt.Errorf("%w; the logs are in %s", err, st.d.path)
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package devcluster
 import (
 	"context"
 	"fmt"
-	"io"
 	"maps"
 	"os"
 	"slices"
@@ -16,7 +15,7 @@ import (
 
 // RemoveKeyspace deletes a restored keyspace with its tablets and their data. It refuses a keyspace
 // of the cluster's configuration. An interrupted call can be repeated.
-func RemoveKeyspace(ctx context.Context, dir, keyspace string, w io.Writer) error {
+func RemoveKeyspace(ctx context.Context, dir, keyspace string, w Waiting) error {
 	return withCluster(ctx, dir, w, func(st *starter) error {
 		s := st.d.state
 		inKeyspace := func(p *process) bool { return p.Role == RoleTablet && p.Keyspace == keyspace }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -191,7 +190,7 @@ const busyTimeout = 5 * time.Minute
 // create. A negative replicas selects the number that the keyspace original has. It keeps tablets
 // that an earlier attempt has added.
 func AddRestoreTablets(
-	ctx context.Context, dir, original, keyspace string, shards []string, replicas int, w io.Writer,
+	ctx context.Context, dir, original, keyspace string, shards []string, replicas int, w Waiting,
 ) error {
 	add := func(st *starter) error {
 		s := st.d.state

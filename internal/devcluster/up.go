@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 )
 
@@ -54,11 +54,20 @@ type child struct {
 	done <-chan struct{}
 }
 
+// Waiting sets how a command waits for the processes that it starts.
+type Waiting struct {
+	// Progress receives a line for each thing that has become ready.
+	Progress io.Writer
+	// Timeout replaces the limit of each wait, unless it is zero.
+	Timeout time.Duration
+}
+
 // starter brings a cluster up.
 type starter struct {
-	d     *directory
-	logf  func(format string, args ...any)
-	began time.Time
+	timeout time.Duration // Waiting.Timeout
+	d       *directory
+	logf    func(format string, args ...any)
+	began   time.Time
 
 	// wasStopped is true if no process of the cluster was running initially.
 	wasStopped bool
@@ -69,18 +78,23 @@ type starter struct {
 	children []child
 }
 
-// Up creates the cluster if necessary, starts the processes that are not running, and returns when
-// every shard is reachable through the gateway. It writes progress to w. If it fails or ctx is
-// canceled and the cluster was stopped before, it stops the processes it started. The data is kept
-// for another attempt or for Down.
-func Up(ctx context.Context, o Options, w io.Writer) (*Cluster, error) {
-	st := &starter{began: time.Now()}
-	var logMu sync.Mutex
+func newStarter(w Waiting) *starter {
+	st := &starter{began: time.Now(), timeout: w.Timeout}
+	var mu sync.Mutex
 	st.logf = func(format string, args ...any) {
-		logMu.Lock()
-		defer logMu.Unlock()
-		fmt.Fprintf(w, "%6.1fs  %s\n", time.Since(st.began).Seconds(), fmt.Sprintf(format, args...))
+		mu.Lock()
+		defer mu.Unlock()
+		fmt.Fprintf(w.Progress, "%6.1fs  %s\n", time.Since(st.began).Seconds(), fmt.Sprintf(format, args...))
 	}
+	return st
+}
+
+// Up creates the cluster if necessary, starts the processes that are not running, and returns when
+// every shard is reachable through the gateway. If it fails or ctx is canceled and the cluster was
+// stopped before, it stops the processes it started. The data is kept for another attempt or for
+// Down.
+func Up(ctx context.Context, o Options, w Waiting) (*Cluster, error) {
+	st := newStarter(w)
 	d, err := openDir(o.Dir, true)
 	if err != nil {
 		return nil, err
@@ -122,8 +136,9 @@ func (st *starter) cleanUpFailedStart(ctx context.Context, cause error) error {
 	if _, err := os.Stat(st.d.statePath()); errors.Is(err, fs.ErrNotExist) {
 		return errors.Join(cause, st.d.discard())
 	}
+	// A failed `up` must not stop a cluster that was serving before.
 	if !st.wasStopped || len(st.children) == 0 {
-		return cause
+		return st.explainTimeout(cause)
 	}
 	st.logf("stopping the started processes")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
@@ -131,8 +146,12 @@ func (st *starter) cleanUpFailedStart(ctx context.Context, cause error) error {
 	if _, err := st.d.stopAll(stopCtx); err != nil {
 		return errors.Join(cause, err)
 	}
-	return fmt.Errorf("%w\nthe data is kept in %s: resume with `pelorus up` or delete it with `pelorus down --purge` "+
-		"(pass the same --dir)", cause, st.d.path)
+	resume := "pelorus up"
+	if errors.Is(cause, ErrTimeout) {
+		resume += " --timeout " + longerTimeout
+	}
+	return fmt.Errorf("%w\nthe data is kept in %s: resume with `%s` or delete it with `pelorus down --purge` "+
+		"(pass the same --dir)", cause, st.d.path, resume)
 }
 
 func (st *starter) up(ctx context.Context, o Options) error {
@@ -177,7 +196,7 @@ func (st *starter) up(ctx context.Context, o Options) error {
 	if err := st.awaitServers(ctx, s.byRole(RoleTablet)); err != nil {
 		return err
 	}
-	st.logf("%d servers running (%s)", len(s.byRole(RoleTablet)), s.Flavor)
+	st.logf("%s running (%s)", prose.Count(len(s.byRole(RoleTablet)), "server"), s.Flavor)
 	if err := st.startRole(RoleGateway, running); err != nil {
 		return err
 	}
@@ -255,29 +274,20 @@ func (st *starter) hasExited(name string) bool {
 func (st *starter) await(
 	ctx context.Context, limit time.Duration, all []*process, what string, cond func(context.Context, *process) error,
 ) error {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	for _, p := range all {
 		g.Go(func() error {
-			var last error
-			err := retry.Poll(ctx, requestPollInterval, func() (bool, error) {
+			err := st.poll(ctx, limit, what, func(ctx context.Context) (fatal bool, _ error) {
 				if st.hasExited(p.Name) {
-					return false, fmt.Errorf("%s exited during startup; last lines of %s:\n%s",
-						p.Name, st.d.log(p), st.d.tail(p))
+					return true,
+						fmt.Errorf("it exited during startup; the last lines of its log are:\n%s", st.d.tail(p))
 				}
-				if err := cond(ctx, p); err != nil {
-					if ctx.Err() == nil {
-						last = err
-					}
-					return false, nil
-				}
-				return true, nil
+				return false, cond(ctx, p)
 			})
-			if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-				return fmt.Errorf("%s: waiting until %s: %w (%v); see %s", p.Name, what, err, last, st.d.log(p))
+			if err != nil {
+				return fmt.Errorf("%s (log: %s): %w", p.Name, st.d.log(p), err)
 			}
-			return err
+			return nil
 		})
 	}
 	return g.Wait()

@@ -117,6 +117,13 @@ func checkCall(t *testing.T, fset *token.FileSet, names map[string]Code, call *a
 	if fn == "Wrap" {
 		given--
 	}
+	if code == Unsupported && len(call.Args) > 1 {
+		// The registered text continues with "is not supported on a sharded keyspace".
+		feature, _ := call.Args[1].(*ast.BasicLit)
+		if feature != nil && strings.Contains(feature.Value, "sharded keyspace") {
+			t.Errorf("%s: the message would mention the sharded keyspace twice", at)
+		}
+	}
 	in, ok := Lookup(code)
 	if !ok {
 		t.Errorf("%s: errcode.%s has no registry entry", at, name)

@@ -58,7 +58,7 @@ func limitErrors() []Info {
 			Hint: "Add filters, join on the sharding key, or raise the limit. EXPLAIN FORMAT=PELORUS shows what " +
 				"is copied."},
 		{Code: GatherBusy, Errno: errno.OutOfResources, RPC: ResourceExhausted, Retry: true,
-			Text: "%d other statements are already gathering rows from the shards", Args: []string{"limit"},
+			Text: "too many statements are gathering rows from the shards; the limit is %d", Args: []string{"limit"},
 			Cause: "The statement waited longer than --pool-wait for its turn.",
 			Hint:  "Retry, lower the concurrency, or raise --gather-concurrency."},
 		{Code: GatherValue, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,

@@ -18,7 +18,7 @@ func queryErrors() []Info {
 			Cause: "An operator has blocked the statement's digest or its user.",
 			Hint:  "See the rule with `pelorus queries rule list`, and delete it if it is no longer needed."},
 		{Code: QueryThrottled, Errno: errno.UserLimitReached, RPC: ResourceExhausted, Retry: true,
-			Text: "query rule %s allows only %d such statements at once", Args: []string{"rule", "limit"},
+			Text: "query rule %s limits such statements to %d at once", Args: []string{"rule", "limit"},
 			Cause: "The statement waited a second for its turn on this gateway and was not run.",
 			Hint:  "Retry later, lower the concurrency, or raise the rule's limit."},
 		{Code: BadQueryRequest, Errno: errno.WrongArguments, RPC: InvalidArgument,

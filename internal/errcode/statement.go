@@ -54,7 +54,7 @@ func statementErrors() []Info {
 			Cause: "The session targets replicas, which do not accept writes or locking reads.",
 			Hint:  "USE the keyspace without @replica for this statement."},
 		{Code: BadParameterCount, Errno: errno.WrongArguments, RPC: InvalidArgument,
-			Text: "the statement takes %d parameters, %d were given", Args: []string{"expected", "given"},
+			Text: "wrong number of parameters: expected %d, got %d", Args: []string{"expected", "given"},
 			Cause: "A prepared statement was executed with the wrong number of parameters.",
 			Hint:  "Bind one value per question mark."},
 		{Code: ColumnCount, Errno: errno.ValueCount, RPC: InvalidArgument,

@@ -31,7 +31,7 @@ func workflowErrors() []Info {
 			Cause: "The workflow has passed, or may have passed, its point of no return and cannot be rolled back.",
 			Hint:  "Take the next step given in the message."},
 		{Code: WorkflowConflict, Errno: errno.LockWaitTimeout, RPC: FailedPrecondition,
-			Text: "%s belongs to workflow %s, which has not finished", Args: []string{"resource", "id"},
+			Text: "cannot claim %s until workflow %s has finished", Args: []string{"resource", "id"},
 			Cause: "Two workflows on the same resource would interfere with each other.",
 			Hint: "Wait for that workflow to finish, or cancel it. \"pelorus workflow show\" reports what it is " +
 				"waiting for."},

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/version"
@@ -106,7 +107,8 @@ func summarizeLogins(tests map[*pool.Pool]*loginTest) string {
 	case 1:
 		return problems[0]
 	}
-	return fmt.Sprintf("%s (%d shards are affected)", slices.Min(problems), len(problems))
+	return fmt.Sprintf("%s (%s %s affected)", slices.Min(problems), prose.Count(len(problems), "shard"),
+		prose.Pick(len(problems), "is", "are"))
 }
 
 // describe returns the gateway's registration.

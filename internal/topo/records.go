@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 var (
@@ -251,8 +252,8 @@ func (t *Topo) DeleteShard(ctx context.Context, keyspace, shard string, rev int6
 		return fmt.Errorf("delete shard %s/%s: %w", keyspace, shard, err)
 	}
 	if len(kvs) > 0 {
-		return fmt.Errorf("delete shard %s/%s: %d tablets are registered in it: %w",
-			keyspace, shard, len(kvs), ErrNotEmpty)
+		return fmt.Errorf("delete shard %s/%s: %s %s registered in it: %w",
+			keyspace, shard, prose.Count(len(kvs), "tablet"), prose.Pick(len(kvs), "is", "are"), ErrNotEmpty)
 	}
 	return t.remove(ctx, "shard "+keyspace+"/"+shard, shardKey(keyspace, shard), rev)
 }

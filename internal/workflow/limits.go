@@ -142,7 +142,8 @@ func truncateEvidence(e *workflowv1.Evidence) *workflowv1.Evidence {
 		e.Observations = e.Observations[:len(e.Observations)*3/4]
 	}
 	if left := all - len(e.Observations) - len(e.Unknown) - len(e.Alternatives); left > 0 {
-		e.Unknown = append(e.Unknown, fmt.Sprintf("%d entries omitted because of the size limit", left))
+		e.Unknown = append(e.Unknown, fmt.Sprintf("%d %s omitted because of the size limit", left,
+			prose.Pick(left, "entry", "entries")))
 	}
 	return e
 }

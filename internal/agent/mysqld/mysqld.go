@@ -82,8 +82,13 @@ func (c *Config) Validate() error {
 		return fmt.Errorf("bind address %q is not an IP address", c.Bind)
 	case c.ServerID == 0:
 		return errors.New("server id must not be 0")
-	case c.BufferPoolBytes < 0 || c.RedoLogBytes < 0 || c.MaxConnections < 0:
-		return errors.New("sizes and limits of the server must not be negative")
+	case c.BufferPoolBytes < 0:
+		return fmt.Errorf("the buffer pool size (--buffer-pool-bytes) is %d and must not be negative",
+			c.BufferPoolBytes)
+	case c.RedoLogBytes < 0:
+		return fmt.Errorf("the redo log size is %d and must not be negative", c.RedoLogBytes)
+	case c.MaxConnections < 0:
+		return fmt.Errorf("the server's max_connections is %d and must not be negative", c.MaxConnections)
 	}
 	for _, line := range c.Extra {
 		if strings.ContainsAny(line, "\r\n") {

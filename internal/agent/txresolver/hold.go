@@ -19,8 +19,9 @@ import (
 // A transaction that waits in the hold step has survived its gateway, with its rows and locks. The
 // resolver signals the decision to it and replays nothing.
 
-// errHoldRemains means that a transaction has not ended after its decision was signaled. Its commit
-// may be waiting for a semi-sync ACK.
+// errHoldRemains means that the resolver has signaled the decision to a transaction in the hold
+// step, but the transaction was still open when the resolver stopped waiting. For example, its
+// commit waits for a semi-sync ACK.
 var errHoldRemains = errors.New("the transaction has not ended since it got its decision")
 
 // readHolds sets the hold state of the records.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
@@ -57,7 +58,7 @@ func (r *Resolver) BeforeOpen(ctx context.Context, db *dba.DB) error {
 	}
 	unlocked := r.takeLocks(ctx, heads)
 	if unlocked > 0 && ctx.Err() != nil {
-		return fmt.Errorf("take the row locks of %d cross-shard transactions: %w", unlocked, ctx.Err())
+		return fmt.Errorf("take the row locks of %s: %w", prose.Count(unlocked, "cross-shard transaction"), ctx.Err())
 	}
 	if unlocked > 0 || len(heads) == maxHeaders {
 		r.cfg.Log.Error("opened_without_locks", "transactions", unlocked,

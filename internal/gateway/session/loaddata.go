@@ -78,13 +78,13 @@ func (s *Session) loadData(snap *discovery.Snapshot, st *parse.LoadDataStmt, sql
 // loadSharded parses the client's file and inserts the rows in batches.
 func (s *Session) loadSharded(st *parse.LoadDataStmt, sql []byte, keyspace string) error {
 	if st.XML {
-		return s.fail(errcode.New(errcode.Unsupported, "LOAD XML into a sharded table",
+		return s.fail(errcode.New(errcode.Unsupported, "LOAD XML",
 			"load into an unsharded table and INSERT .. SELECT from it"))
 	}
 	in := loaddata.NewFile(s.resp.Conn)
 	rows, err := loaddata.NewReader(in, loaddata.FormatOf(st))
 	if err != nil {
-		return s.fail(errcode.New(errcode.Unsupported, err.Error()+" into a sharded table",
+		return s.fail(errcode.New(errcode.Unsupported, err.Error(),
 			"load into an unsharded table and INSERT .. SELECT from it"))
 	}
 	rows.Reserve = s.back.TryReserveMemory

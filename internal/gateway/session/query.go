@@ -193,7 +193,7 @@ func (s *Session) planAndRun(
 	}
 	if rewrite.IsTemporaryDDL(stmt) {
 		if p.Fast == nil {
-			return s.fail(errcode.New(errcode.Unsupported, "a temporary table in a sharded keyspace",
+			return s.fail(errcode.New(errcode.Unsupported, "a temporary table",
 				"create it in an unsharded keyspace, or USE keyspace:shard"))
 		}
 		s.back.ReserveConn()

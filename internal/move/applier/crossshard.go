@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -33,8 +34,9 @@ func WaitForCrossShardCommits(ctx context.Context, conn *client.Conn, timeout ti
 			return err
 		}
 		if time.Now().After(deadline) || retry.Sleep(ctx, commitPollInterval) != nil {
-			return fmt.Errorf("%d cross-shard transactions are still committing, including %s; `pelorus transaction "+
-				"list` shows those that are stuck", len(rows), rows[0][0])
+			return fmt.Errorf("%s %s; `pelorus transaction list` shows those that are stuck",
+				prose.Count(len(rows), "cross-shard transaction")+
+					prose.Pick(len(rows), " is still committing:", " are still committing, including"), rows[0][0])
 		}
 	}
 }

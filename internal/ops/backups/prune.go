@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -203,12 +204,13 @@ func (m *Manager) prune(ctx context.Context, w *run.Work, spec *backupv1.PruneSp
 	}
 	segments := 0
 	for _, t := range trims {
-		if err := w.Act(ctx, backup.Path(t.Shard), fmt.Sprintf("delete %d binlog segments", t.Segments),
+		if err := w.Act(ctx, backup.Path(t.Shard), fmt.Sprintf("delete %s", prose.Count(t.Segments, "binlog segment")),
 			func(ctx context.Context) error { return a.Trim(ctx, t) }); err != nil {
 			return err
 		}
 		segments += t.Segments
 	}
 	return w.Set(FactResult,
-		workflow.Text(fmt.Sprintf("deleted %d backups and %d binlog segments", len(ids), segments)))
+		workflow.Text(fmt.Sprintf("deleted %s and %s", prose.Count(len(ids), "backup"),
+			prose.Count(segments, "binlog segment"))))
 }

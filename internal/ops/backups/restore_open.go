@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -114,12 +115,13 @@ func (r *restore) finishTransactions(ctx context.Context) error {
 				return err
 			}
 			if n := len(res.Msg.GetObjects()); n > 0 {
-				r.work.Note(keyspace+"/"+shard, fmt.Sprintf("%d stored objects now run as the keyspace's owner", n))
+				r.work.Note(keyspace+"/"+shard, fmt.Sprintf("%s now %s as the keyspace's owner",
+					prose.Count(n, "stored object"), prose.Pick(n, "runs", "run")))
 			}
 		}
 		res, err := r.Agents.Backups(t).FinishRestore(ctx, connect.NewRequest(&tabletv1.FinishRestoreRequest{}))
 		if err == nil && res.Msg.GetCommitted() > 0 {
-			r.work.Note(keyspace+"/"+shard, fmt.Sprintf("committed %d transactions", res.Msg.GetCommitted()))
+			r.work.Note(keyspace+"/"+shard, "committed "+prose.Count(res.Msg.GetCommitted(), "transaction"))
 		}
 		return err
 	}); err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -125,8 +126,9 @@ func (m *Manager) verify(ctx context.Context, w *run.Work, spec *backupv1.Verify
 		v.Damaged = new(damaged.Load())
 	} else {
 		err = w.Set(FactResult, workflow.Text(fmt.Sprintf(
-			"backup %s passed: it was restored, and %d tables with %d rows were checked",
-			spec.GetId(), v.GetTables(), v.GetRows())))
+			"backup %s passed: it was restored, and %s with %s %s checked", spec.GetId(),
+			prose.Count(v.GetTables(), "table"), prose.Count(v.GetRows(), "row"),
+			prose.Pick(v.GetTables(), "was", "were"))))
 	}
 	defer m.invalidate(spec.GetKeyspace())
 	return errors.Join(err, a.PutVerification(ctx, spec.GetKeyspace(), spec.GetId(), v), w.Set(FactProgress, nil))

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -198,8 +199,8 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 			return incomplete
 		}
 		return run.Refused(
-			"%d of %d rows differ; `pelorus workflow show %s` lists the first ones",
-			c.Wrong, c.Rows, j.ID)
+			"%d of %s %s; `pelorus workflow show %s` lists the first ones",
+			c.Wrong, prose.Count(c.Rows, "row"), prose.Pick(c.Wrong, "differs", "differ"), j.ID)
 	}
 	if c.Unverified > 0 && standalone {
 		return run.Refused(
@@ -352,11 +353,13 @@ func (c *comparison) result(id string) *workflowv1.Evidence {
 		english.Plural(int(c.Rows), "row was", "rows were"))
 	if c.Unverified > 0 {
 		e.Problem = proto.String(ProblemNotAllCompared)
-		summary = fmt.Sprintf("%d rows were checked, and no difference was found", c.Rows)
+		summary = fmt.Sprintf("%s %s checked, and no difference was found", prose.Count(c.Rows, "row"),
+			prose.Pick(c.Rows, "was", "were"))
 	}
 	if c.Wrong > 0 {
 		e.Problem = proto.String(ProblemRowsDiffer)
-		summary = fmt.Sprintf("%d rows were compared, and %d differ", c.Rows, c.Wrong)
+		summary = fmt.Sprintf("%s %s compared, and %d %s", prose.Count(c.Rows, "row"),
+			prose.Pick(c.Rows, "was", "were"), c.Wrong, prose.Pick(c.Wrong, "differs", "differ"))
 	}
 	if c.Unverified > 0 {
 		summary += fmt.Sprintf("; %d changed too fast to be compared", c.Unverified)

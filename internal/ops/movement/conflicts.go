@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -269,7 +270,7 @@ func (s *Sessions) recopyKeys(ctx context.Context, at int, keys map[string][]mov
 			continue
 		}
 		if err := s.recopyTableKeys(ctx, spec, at, conflicts, verb); err != nil {
-			return fmt.Errorf("recopy %d rows of %s: %w", len(conflicts), spec.GetName(), err)
+			return fmt.Errorf("recopy %s of %s: %w", prose.Count(len(conflicts), "row"), spec.GetName(), err)
 		}
 	}
 	return nil

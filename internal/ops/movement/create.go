@@ -7,6 +7,9 @@ import (
 	"slices"
 	"strings"
 
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -18,13 +21,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 )
 
 // factCreated and factPreexisting, followed by a target shard name, list the tables that the
@@ -231,7 +232,7 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 	}
 	if w.Dry() {
 		for shard, list := range toCreate {
-			w.Note(shard, fmt.Sprintf("create %d tables", len(list)))
+			w.Note(shard, "create "+prose.Count(len(list), "table"))
 		}
 		return nil
 	}

@@ -8,6 +8,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
@@ -155,11 +156,12 @@ func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 	}
 	s.fitness(o, shard.GetPrimary())
 	if n := o.Status.GetRedo().GetUndecided(); n > 0 {
-		s.add(Degraded, "%d cross-shard transactions are waiting for a commit decision", n)
+		s.add(Degraded, "%s %s waiting for a commit decision", prose.Count(n, "cross-shard transaction"),
+			prose.Pick(n, "is", "are"))
 	}
 	if redo := o.Status.GetRedo(); redo.GetFailing() > 0 {
-		s.add(Degraded, "%d committed cross-shard transactions cannot be replayed on this tablet%s",
-			redo.GetFailing(), detail(redo.GetLastError()))
+		s.add(Degraded, "%s cannot be replayed on this tablet%s",
+			prose.Count(redo.GetFailing(), "committed cross-shard transaction"), detail(redo.GetLastError()))
 	}
 	if why := server.GetLastError(); why != "" && len(s.Reasons) == 0 {
 		s.add(Degraded, "the agent cannot reconcile the server: %s", why)
@@ -177,7 +179,8 @@ func (s *Summary) primary(status *tabletv1.FullStatus) {
 	if server.StuckCommits == nil {
 		s.add(Unknown, "the number of commits waiting for a semi-sync ACK is not reported")
 	} else if n := server.GetStuckCommits(); n > 0 && slow {
-		s.add(Degraded, "%d commits have been waiting for more than a second", n)
+		s.add(Degraded, "%s %s been waiting for more than a second", prose.Count(n, "commit"),
+			prose.Pick(n, "has", "have"))
 	}
 	switch truth(status.GetReplication(), func(v *tabletv1.ReplicationStatus) *bool { return v.Configured }) {
 	case fact.True:

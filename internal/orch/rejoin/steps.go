@@ -178,7 +178,7 @@ func save(ctx context.Context, a *attempt) error {
 		rows = append(rows, fmt.Sprintf("%s: %d inserted, %d updated, %d deleted",
 			t.GetName(), t.GetInserted(), t.GetUpdated(), t.GetDeleted()))
 	}
-	a.work.Note(a.alias(), fmt.Sprintf("saved %d transactions to %s", f.GetTransactions(), f.GetName()))
+	a.work.Note(a.alias(), fmt.Sprintf("saved %s to %s", prose.Count(f.GetTransactions(), "transaction"), f.GetName()))
 	return errors.Join(
 		a.work.Set(factFile, workflow.Text(f.GetPath())),
 		a.work.Set(factErrant, workflow.Text(prose.Clip(f.GetGtids(), maxGTIDBytes))),

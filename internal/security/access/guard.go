@@ -15,6 +15,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 )
@@ -163,7 +164,8 @@ func (g *Guard) recordDenial(e audit.Entry, caller certs.Identity, err *connect.
 	}
 	e.Result, e.Detail = audit.Denied, err.Message()
 	if n := g.omitted.Swap(0); n > 0 {
-		e.Detail += fmt.Sprintf(" (%d earlier anonymous denials were not logged)", n)
+		e.Detail += fmt.Sprintf(" (%s %s not logged)", prose.Count(n, "earlier anonymous denial"),
+			prose.Pick(n, "was", "were"))
 	}
 	g.audit.Record(e)
 }

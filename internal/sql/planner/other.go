@@ -33,7 +33,7 @@ func (b *builder) load(x *parse.LoadDataStmt) (*plan.Plan, error) {
 	case semantics.Pinned:
 		f.Kind, f.ID = plan.Pinned, i.Table.Pinned
 	default:
-		return nil, errcode.New(errcode.Unsupported, "LOAD DATA of a file into a sharded table",
+		return nil, errcode.New(errcode.Unsupported, "LOAD DATA of a file on the server",
 			"use LOAD DATA LOCAL or INSERT")
 	}
 	return &plan.Plan{
@@ -150,7 +150,7 @@ func (b *builder) explainAny(x *parse.ExplainStmt) (*plan.Plan, error) {
 // other plans a statement of which only the first words and the tables are known.
 func (b *builder) other(x *parse.OtherStmt) (*plan.Plan, error) {
 	if k := b.keyspace(b.env.Keyspace); k != nil && k.Sharded && props.IsCompound(x) {
-		return nil, errcode.New(errcode.Unsupported, "a compound statement in a sharded keyspace",
+		return nil, errcode.New(errcode.Unsupported, "a compound statement",
 			"choose one shard with USE `KEYSPACE:SHARD`")
 	}
 	if len(x.Tables) == 0 {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -37,7 +38,8 @@ func (p *problem) explain(a assignment) (out []Table) {
 		}
 		if all > 0 {
 			entry.Reasons = append(entry.Reasons,
-				fmt.Sprintf("%d of the %d calls that use it reach one shard without a lookup vindex.", one, all))
+				fmt.Sprintf("%d of the %s that %s it %s one shard without a lookup vindex.", one,
+					prose.Count(all, "call"), prose.Pick(all, "uses", "use"), prose.Pick(one, "reaches", "reach")))
 		}
 		out = append(out, entry)
 	}

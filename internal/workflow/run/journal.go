@@ -122,7 +122,7 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 		case err == nil || errors.Is(err, topo.ErrInvalid):
 			return err
 		case errors.As(err, &claimed):
-			return errcode.Wrap(errcode.WorkflowConflict, err, claimed.Claim, claimed.Holder)
+			return errcode.New(errcode.WorkflowConflict, claimed.Claim, claimed.Holder)
 		case errors.Is(err, topo.ErrConflict):
 			if now, readErr := j.Get(ctx, w.GetId()); ambiguous && readErr == nil &&
 				now.GetCreatedAt().AsTime().Equal(w.GetCreatedAt().AsTime()) {

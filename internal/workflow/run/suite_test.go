@@ -124,8 +124,7 @@ func testClaimsExclude(t *testing.T, store topo.Store) {
 	}
 	_, err = r.Begin(t.Context(), run.Request{ID: "shop.other", Kind: "script", Claims: []string{"shard shop/80-"}})
 	if !errcode.Has(err, errcode.WorkflowConflict) ||
-		err.Error() != "PLR2004: shard shop/80- belongs to workflow shop.w, which has not finished: create workflow "+
-			"shop.other: shard shop/80- is claimed by workflow shop.w" {
+		err.Error() != "PLR2004: cannot claim shard shop/80- until workflow shop.w has finished" {
 		t.Errorf("conflicting claim: %v", err)
 	}
 	close(release)

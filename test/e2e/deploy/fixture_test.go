@@ -44,7 +44,9 @@ func newFixture(t *testing.T, flavor, bin string) *fixture {
 	network := lan.New(t)
 	fx.hosts = []*lan.Host{network.Host("db1"), network.Host("db2"), network.Host("db3")}
 	fx.workstation = network.Host("workstation")
-	fx.localize = strings.NewReplacer("10.0.0.", strings.TrimSuffix(fx.hosts[0].Addr().String(), "1"),
+	fx.localize = strings.NewReplacer(
+		"$POOL", "128MiB", // the hosts share one machine's memory
+		"10.0.0.", strings.TrimSuffix(fx.hosts[0].Addr().String(), "1"),
 		"/usr/sbin/mysqld", servers.Binary(t, flavor))
 	for _, h := range network.Others() {
 		must(t, os.MkdirAll(fx.home(h)+"/.disk", 0o700))

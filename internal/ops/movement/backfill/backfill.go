@@ -12,21 +12,20 @@ import (
 	"fmt"
 	"time"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/sql/vindex"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/workflow"
-	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // Kind is the name of the workflow kind.
@@ -50,6 +49,15 @@ type Deps struct {
 	movement.Deps
 	// VSchema compiles the current vschema of all keyspaces.
 	VSchema func(ctx context.Context) (*vschema.Cluster, error)
+}
+
+// WorkflowID returns the ID of a vindex's backfill: KEYSPACE.VINDEX, as the operator has typed it.
+// A vindex whose name is not valid for a workflow gets a generated ID.
+func WorkflowID(keyspace, vindex string, now time.Time) string {
+	if id := keyspace + "." + vindex; topo.ValidateWorkflowID(id) == nil {
+		return id
+	}
+	return run.NewID(keyspace, Kind, now)
 }
 
 // Kinds returns the backfill workflow kind.

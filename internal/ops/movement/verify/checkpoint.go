@@ -241,10 +241,11 @@ func (c *checkpoint) finish(scope string) error {
 // result summarizes the verification for the operator.
 func (c *checkpoint) result(scope string) *workflowv1.Evidence {
 	e := &workflowv1.Evidence{Problem: proto.String("no_difference"), Scope: &scope, Unknown: c.skipped}
-	summary := fmt.Sprintf("%d rows were compared, and all are correct", c.rows)
+	rowsWere := prose.Count(c.rows, "row") + prose.Pick(c.rows, " was", " were")
+	summary := rowsWere + " compared, and " + prose.Pick(c.rows, "it is", "all are") + " correct"
 	if c.unverified > 0 {
 		e.Problem = proto.String("not_all_compared")
-		summary = fmt.Sprintf("%d rows were checked, and no difference was found", c.rows)
+		summary = rowsWere + " checked, and no difference was found"
 	}
 	if len(c.skipped) > 0 {
 		e.Problem = proto.String("not_all_compared")
@@ -252,9 +253,11 @@ func (c *checkpoint) result(scope string) *workflowv1.Evidence {
 	}
 	if c.wrong > 0 {
 		e.Problem = proto.String("rows_differ")
-		summary = fmt.Sprintf("%d rows were compared, and %d differ or are misplaced", c.rows, c.wrong)
+		summary = fmt.Sprintf("%s compared, and %d %s", rowsWere, c.wrong,
+			prose.Pick(c.wrong, "differs or is misplaced", "differ or are misplaced"))
 		if int(c.wrong) > len(c.findings) {
-			summary += fmt.Sprintf(", of which the first %d are listed", len(c.findings))
+			summary += fmt.Sprintf(", of which the first %s listed",
+				prose.Pick(len(c.findings), "is", fmt.Sprint(len(c.findings), " are")))
 		}
 	}
 	if c.unverified > 0 {

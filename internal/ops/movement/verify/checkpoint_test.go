@@ -119,7 +119,7 @@ func TestResult(t *testing.T) {
 	f := finding{table: "shop/-80 item", row: "(1) is missing", tablet: "zone1-102"}
 	b.wrong, b.unverified, b.findings = 2, 3, []string{f.String()}
 	e := b.result("shop")
-	const want = "10 rows were compared, and 2 differ or are misplaced, of which the first 1 are listed; 3 changed " +
+	const want = "10 rows were compared, and 2 differ or are misplaced, of which the first is listed; 3 changed " +
 		"too fast to be compared"
 	if o := e.GetObservations(); e.GetDecision() != want || len(o) != 1 || o[0].GetFact() != f.table ||
 		o[0].GetValue() != f.row || o[0].GetSource() != f.tablet {

@@ -179,6 +179,7 @@ func TestFailedBackfillIsReported(t *testing.T) {
 				"from=name, to=keyspace_id, write_only=true", "ALTER VSCHEMA ON item ADD VINDEX by_name(name)")
 		fx.expect(3, "backfill shop.by_name --wait", "item_name")
 		fx.expect(0, "workflow list", "backfill +failed")
+		fx.expect(0, "workflow show shop.by_name", "failed")
 		fx.expect(1, "doctor", "pelorus backfill shop.by_name")
 		fx.exec("CREATE TABLE item_name (name VARCHAR(50), keyspace_id VARBINARY(128), PRIMARY KEY (name, " +
 			"keyspace_id))")
