@@ -75,6 +75,7 @@ func (t *Table) buildRow(
 		}
 	}
 	buf = append(buf, ')')
+	// The literals are substrings of the text, so they need no memory of their own.
 	text, literals := string(buf), make(Key, len(bounds))
 	for k, b := range bounds {
 		literals[k] = text[b[0]:b[1]]
@@ -242,6 +243,8 @@ func (b *Batch) AddChange(before, after Row) {
 		s.existed, s.latest = true, after
 		return
 	}
+	// An update is a delete and an insert, which also covers a change of the key. Only the first
+	// before image describes the row that the target has.
 	if !before.IsZero() {
 		s := b.stateFor(before.key)
 		if !s.existed {
@@ -320,8 +323,11 @@ func (b *Batch) Statements(maxBytes int) iter.Seq2[string, *ConditionalWrite] {
 		return cmp.Or(cmp.Compare(len(a.key[0]), len(b.key[0])), slices.Compare(a.key, b.key))
 	})
 	for _, s := range b.order {
+		// Writing a row normally replaces its old version. In a MultiSource table it must not
+		// replace anything, so the version of this source is deleted first.
+		replacesOld := !s.latest.IsZero() && (!multiSource || s.inserted)
 		switch {
-		case !s.existed || !s.latest.IsZero() && (!multiSource || s.inserted):
+		case !s.existed, replacesOld:
 		case useInList:
 			deleted = append(deleted, s.key[0])
 		default:
@@ -340,6 +346,8 @@ func (b *Batch) Statements(maxBytes int) iter.Seq2[string, *ConditionalWrite] {
 	}
 	live, edited := groupEdits(live)
 	var upserted []*Row
+	// With several unique keys, REPLACE would make concurrent sessions block each other (see
+	// upserts).
 	if len(b.table.secondary.keys) > 0 {
 		live, upserted = nil, live
 	}
@@ -349,11 +357,21 @@ func (b *Batch) Statements(maxBytes int) iter.Seq2[string, *ConditionalWrite] {
 	}
 	return func(yield func(string, *ConditionalWrite) bool) {
 		plain := func(sql string, _, _ int) bool { return yield(sql, nil) }
-		_ = b.multisetStatements(maxBytes, plain) &&
-			b.table.deletes(deleted, useInList, maxBytes, plain) && b.table.upserts(upserted, maxBytes, yield) &&
-			packStatements(b.table.InsertPrefix("REPLACE"), replaced, ", ", maxBytes, plain) &&
-			b.table.updates(edited, maxBytes, yield) && b.table.conditionalInserts(inserted, true, maxBytes, yield) &&
-			b.table.conditionalInserts(changed, false, maxBytes, yield)
+		t := b.table
+		// Deletes come first, so that the unique values of deleted rows are free again.
+		for _, emit := range []func() bool{
+			func() bool { return b.multisetStatements(maxBytes, plain) },
+			func() bool { return t.deletes(deleted, useInList, maxBytes, plain) },
+			func() bool { return t.upserts(upserted, maxBytes, yield) },
+			func() bool { return packStatements(t.InsertPrefix("REPLACE"), replaced, ", ", maxBytes, plain) },
+			func() bool { return t.updates(edited, maxBytes, yield) },
+			func() bool { return t.conditionalInserts(inserted, true, maxBytes, yield) },
+			func() bool { return t.conditionalInserts(changed, false, maxBytes, yield) },
+		} {
+			if !emit() {
+				return
+			}
+		}
 	}
 }
 
@@ -400,6 +418,7 @@ func (t *Table) rowCondition(names []string, key, shardKey Key) string {
 		c := &t.Columns[t.key[i]]
 		b.WriteString(name + " = " + c.equalityOperand(key[i]))
 		if c.class == classText {
+			// The comparison above can use the index. This one excludes other spellings.
 			exactly(c, name, key[i])
 		}
 	}

@@ -96,7 +96,9 @@ func (t *Table) hashExpr() string {
 		if c.Nullable {
 			nullFlags = append(nullFlags, "ISNULL("+value.Ident(c.Name)+")")
 		}
-		if !c.isLOB() && (c.class == classText || c.class == classBinary || c.memberCount() > 0) {
+		// A large value is replaced by its hash, which has a fixed length.
+		isString := c.class == classText || c.class == classBinary || c.memberCount() > 0
+		if isString && !c.isLOB() {
 			lengths = append(lengths, "LENGTH("+value.Ident(c.Name)+")")
 		}
 		values = append(values, c.comparableExpr(allUTF8))

@@ -27,8 +27,10 @@ var loadableCharsets = []string{"", "utf8mb4", "utf8mb3", "latin1", "ascii", "bi
 func (t *Table) WithLoadData() *Table {
 	for _, at := range t.writable {
 		c := &t.Columns[at]
-		if !slices.Contains(loadableClasses, c.class) || !slices.Contains(loadableCharsets, c.Charset) ||
-			c.class == classQuoted && !slices.Contains(temporalTypes, c.Base) {
+		loadable := slices.Contains(loadableClasses, c.class) && slices.Contains(loadableCharsets, c.Charset)
+		// classQuoted also covers unknown types and MariaDB's UUID and INET types.
+		quotedButNotTemporal := c.class == classQuoted && !slices.Contains(temporalTypes, c.Base)
+		if !loadable || quotedButNotTemporal {
 			return t
 		}
 	}

@@ -20,6 +20,8 @@ func Mentions(text, name string) bool {
 
 func endsInWord(s string) bool     { return s != "" && inWord(s[len(s)-1]) }
 func beginsWithWord(s string) bool { return s != "" && inWord(s[0]) }
+
+// inWord reports whether a byte of lower-case text can be part of an unquoted name.
 func inWord(b byte) bool {
-	return b == '_' || b == '$' || b >= '0' && b <= '9' || b >= 'a' && b <= 'z' || b >= 0x80
+	return b >= 0x80 || strings.IndexByte("abcdefghijklmnopqrstuvwxyz0123456789_$", b) >= 0
 }

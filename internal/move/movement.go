@@ -151,19 +151,33 @@ func tablesOf(m *reshardv1.Movement) (writes, reads []string) {
 // RequiresWriteBlock reports whether a table on a shard must reject writes because another keyspace
 // now serves it.
 func RequiresWriteBlock(list []*reshardv1.Movement, keyspace, shard, database, table string) bool {
-	return slices.ContainsFunc(list, func(m *reshardv1.Movement) bool {
-		if slices.ContainsFunc(m.GetPendingCleanups(), func(d *reshardv1.PendingCleanup) bool {
-			return d.GetKeyspace() == keyspace && d.GetShard() == shard && d.GetDatabase() == database &&
-				slices.Contains(d.GetDrop(), table)
-		}) {
-			return true // the table is about to be dropped
+	isHere := func(e interface {
+		GetKeyspace() string
+		GetShard() string
+		GetDatabase() string
+	}) bool {
+		return e.GetKeyspace() == keyspace && e.GetShard() == shard && e.GetDatabase() == database
+	}
+	for _, m := range list {
+		for _, d := range m.GetPendingCleanups() {
+			if isHere(d) && slices.Contains(d.GetDrop(), table) {
+				return true // the table is about to be dropped
+			}
 		}
-		return AcrossKeyspaces(m) && !Materializes(m) && m.GetGeneration() > 1 &&
-			m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING &&
-			slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool {
-				return e.GetKeyspace() == keyspace && e.GetShard() == shard && e.GetDatabase() == database
-			}) && slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetName() == table })
-	})
+		movesTables := AcrossKeyspaces(m) && !Materializes(m)
+		// Each cutover starts a generation, and makes the side that has served the target.
+		switched := m.GetGeneration() > 1
+		ended := m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING
+		if !movesTables || !switched || ended {
+			continue
+		}
+		isTarget := slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool { return isHere(e) })
+		isMoved := slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetName() == table })
+		if isTarget && isMoved {
+			return true
+		}
+	}
+	return false
 }
 
 // Reverse swaps the sources and targets of a movement and increments its stream generation.

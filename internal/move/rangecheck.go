@@ -44,10 +44,14 @@ func (p *Placement) KeyRangeChecks(r Range, rows int, keyRanges []vindex.KeyRang
 		return out
 	}
 	c := &p.table.Columns[p.columns[0]]
-	switch width, bounded := p.table.Width(r); {
+	// A bitmap has one byte for each possible key, so it needs a sharding column that is the table's
+	// integer key, and a range with few gaps.
+	width, bounded := p.table.Width(r)
+	shardedByKey := bounded && p.columns[0] == p.table.key[0] && !c.Zerofill
+	smallBitmaps := width <= maxBitmapKeysPerRow*uint64(rows) && len(keyRanges) <= maxBitmapServers
+	switch {
 	case len(p.columns) > 1:
-	case bounded && p.columns[0] == p.table.key[0] && !c.Zerofill && width <= maxBitmapKeysPerRow*uint64(rows) &&
-		len(keyRanges) <= maxBitmapServers:
+	case shardedByKey && smallBitmaps:
 		after, _ := p.table.integerKey(r.After)
 		for i, bitmap := range p.membershipBitmaps(after, int(width), keyRanges) {
 			out[i] = KeyRangeCheck{
@@ -98,6 +102,9 @@ func (p *Placement) allInRange(list []byte, n uint64, keyRange vindex.KeyRange) 
 	scratch, row, isInteger := make([]byte, 64), [][]byte{{}}, p.table.Columns[p.columns[0]].isInteger()
 	for ; n > 0; n-- {
 		v, rest, complete := bytes.Cut(list, []byte(","))
+		if !complete {
+			return false
+		}
 		var err error
 		list = rest
 		if isInteger {
@@ -105,7 +112,7 @@ func (p *Placement) allInRange(list []byte, n uint64, keyRange vindex.KeyRange) 
 		} else if row[0], err = hex.AppendDecode(row[0][:0], v); err != nil {
 			return false
 		}
-		if id, ok, err := p.keyspaceID(row, scratch); !complete || err != nil || !ok || !keyRange.Contains(id) {
+		if id, ok, err := p.keyspaceID(row, scratch); err != nil || !ok || !keyRange.Contains(id) {
 			return false
 		}
 	}

@@ -287,8 +287,10 @@ func (t *Table) Define(logged *event.Table) error {
 // loaded from a target.
 func (t *Table) matchesColumnCount(logged *event.Table) bool {
 	extra := len(logged.Columns) - len(t.Columns)
-	return extra == 0 || extra == t.secondary.hashed ||
-		extra > 0 && t.IsInternalColumn(logged.Columns[len(t.Columns)].Name)
+	if extra == 0 || extra == t.secondary.hashed {
+		return true
+	}
+	return extra > 0 && t.IsInternalColumn(logged.Columns[len(t.Columns)].Name)
 }
 
 // IsInternalColumn reports whether a binlog column is a hidden column of the server. t may be nil

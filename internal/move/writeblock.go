@@ -88,8 +88,12 @@ func ResumeInsertsSQL(database, table string) string {
 func IsWriteBlockStatement(statement string) bool {
 	before, _, found := strings.Cut(statement, "`"+WriteBlockPrefix)
 	words := strings.Fields(strings.ToUpper(before))
-	return found && len(words) > 1 && (words[0] == "CREATE" || words[0] == "DROP") &&
-		slices.Contains(words[1:min(len(words), 4)], "TRIGGER")
+	if !found || len(words) < 2 {
+		return false
+	}
+	// The server adds a DEFINER clause to the statement that it logs.
+	namesTrigger := slices.Contains(words[1:min(len(words), 4)], "TRIGGER")
+	return namesTrigger && (words[0] == "CREATE" || words[0] == "DROP")
 }
 
 // UnblockWritesSQL returns idempotent statements that undo BlockWritesSQL.

@@ -55,10 +55,14 @@ func (s *stream) relateTables(ctx context.Context, source *client.Conn, cfg *cop
 func (s *stream) referenceParents(
 	ctx context.Context, source *client.Conn, keys []catalog.Reference,
 ) (out []copier.Table, _ error) {
+	if s.source == 0 {
+		return nil, nil
+	}
 	var names []string
 	for _, t := range s.movement.GetTables() {
-		if s.source > 0 && t.GetOnSources() == nil && t.GetInto() == "" &&
-			slices.ContainsFunc(keys, func(k catalog.Reference) bool { return k.ParentTable == t.GetName() }) {
+		onEverySource := t.GetOnSources() == nil && t.GetInto() == ""
+		isParent := slices.ContainsFunc(keys, func(k catalog.Reference) bool { return k.ParentTable == t.GetName() })
+		if onEverySource && isParent {
 			names = append(names, t.GetName())
 		}
 	}

@@ -103,8 +103,10 @@ func (m *Streamer) reconcileShadows(ctx context.Context, wg *sync.WaitGroup, lis
 
 // runs reports whether the stream is the one that a record asks for.
 func (s *shadowStream) runs(c *migrationv1.SchemaChange) bool {
-	return c != nil && !c.GetPaused() && c.GetGeneration() == s.change.GetGeneration() &&
-		c.GetRequest() == s.change.GetRequest()
+	if c == nil || c.GetPaused() {
+		return false
+	}
+	return c.GetGeneration() == s.change.GetGeneration() && c.GetRequest() == s.change.GetRequest()
 }
 
 func (s *shadowStream) run(ctx context.Context) {
@@ -142,10 +144,14 @@ func (s *shadowStream) checkAllowed(ctx context.Context) error {
 		return err
 	}
 	w, _, err := s.cfg.Topo.Workflow(ctx, s.change.GetWorkflow())
-	if err == nil && (!s.runs(current) || w.GetState() == workflowv1.State_STATE_PAUSED && !current.GetDecided()) {
+	if err != nil {
+		return err
+	}
+	paused := w.GetState() == workflowv1.State_STATE_PAUSED && !current.GetDecided()
+	if paused || !s.runs(current) {
 		return errStopped
 	}
-	return err
+	return nil
 }
 
 func (s *shadowStream) runUntilPaused(ctx context.Context) error {

@@ -29,7 +29,11 @@ func (m *Streamer) schemaCleanupLoop(ctx context.Context) {
 	lastMsg, last, blockedSince := "", time.Time{}, map[string]time.Time{}
 	for retry.Sleep(ctx, writeBlockCheckInterval) == nil {
 		watched := m.schemaChanges.Load()
-		if !m.cfg.IsPrimary() || watched == nil || len(*watched) == 0 && time.Since(last) < cleanupInterval {
+		if !m.cfg.IsPrimary() || watched == nil {
+			continue
+		}
+		// Without a record there can only be leftovers, which can wait for the longer interval.
+		if len(*watched) == 0 && time.Since(last) < cleanupInterval {
 			continue
 		}
 		last = time.Now()

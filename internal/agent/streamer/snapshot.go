@@ -101,6 +101,7 @@ func (r *snapshotReader) tryStep(ctx context.Context) (err error) {
 		if r.conn, err = r.dialSource(ctx); err != nil {
 			return err
 		}
+		// The feed delivers no changes while this session waits for a table.
 		if _, err := r.conn.Exec(ctx, "SET SESSION lock_wait_timeout = 2"); err != nil {
 			return err
 		}
@@ -170,6 +171,7 @@ func (r *snapshotReader) sendChunk(ctx context.Context, t *move.Table) error {
 	if err == nil {
 		err = r.tailer.CatchUp(ctx, r.forward)
 	}
+	// DDL during the read may have invalidated the chunk. The next step reads it again.
 	if err != nil || r.snapshot.Stale() {
 		return err
 	}
@@ -189,6 +191,7 @@ func (r *snapshotReader) sendKeyless(ctx context.Context, t *move.Table) error {
 	if err != nil {
 		return err
 	}
+	// Later changes are not in the snapshot, so they must follow its rows.
 	r.tailer.StopAt(&end)
 	defer r.tailer.StopAt(nil)
 	if err := r.tailer.CatchUpTo(ctx, end, r.forward); err != nil || r.snapshot.Stale() {

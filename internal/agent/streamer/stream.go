@@ -8,7 +8,6 @@ import (
 	"maps"
 	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -27,8 +26,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
-
-func cmpText(a, b string) int { return strings.Compare(a, b) }
 
 const (
 	// minSessions and maxSessions bound the result of sessionCount.
@@ -89,6 +86,8 @@ func (s *stream) runOnce(ctx context.Context) error {
 	if err := s.configureRecovery(ctx, &cfg, source); err != nil {
 		return err
 	}
+	// A stream that follows DDL needs the definitions at its own position. The targets have those,
+	// while the source may be ahead.
 	schemaConn, database := source, s.movement.GetSources()[s.source].GetDatabase()
 	if cfg.OnDDL != copier.StopAtDDL {
 		schemaConn, database = cfg.Targets[0].Conn, cfg.TargetDatabase
@@ -105,6 +104,7 @@ func (s *stream) runOnce(ctx context.Context) error {
 		return err
 	}
 	err = copier.Run(ctx, cfg)
+	// A stopped stream must not leave its ALTER TABLE running on a target.
 	if ctx.Err() != nil && cfg.OnDDL == copier.ApplyDDL {
 		for _, i := range targetIndexes {
 			s.killIndexBuilds(ctx, s.movement.GetTargets()[i])
@@ -154,6 +154,7 @@ func (s *stream) connectTarget(
 	if err != nil {
 		return false, err
 	}
+	// One epoch must supersede the owners on all targets.
 	cfg.Epoch = max(cfg.Epoch, epoch+1)
 	for !grouped && 1+len(t.ExtraConns) < sessions/len(into[targetIndex]) {
 		// Sessions that update the same groups would contend.
@@ -185,9 +186,11 @@ func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) 
 				return fmt.Errorf("connect to target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
 			}
 			defer conn.Close()
+			// An index that exists during a copy must be maintained for every row.
 			if err := s.waitForOtherSources(ctx, conn, into[i][1:]); err != nil {
 				return err
 			}
+			// The goroutines of all targets share the session on the source.
 			sourceMu.Lock()
 			clauses, err := tabledef.PlanIndexesFromSource(ctx, source, s.movement.GetSources()[s.source].GetDatabase(),
 				conn, to.GetDatabase(), to.GetCreatedTables())
@@ -276,6 +279,7 @@ func (s *stream) loadTables(
 		return nil, nil
 	}
 	list, err := tabledef.Load(ctx, schemaConn, schemaDB, names)
+	// An operator can restore a table that a target lacks, but not one that the source has dropped.
 	if errors.Is(err, tabledef.ErrNoTable) && schemaConn == conn {
 		return nil, fmt.Errorf("%w: %w", errSourceTable, err)
 	}
@@ -295,6 +299,7 @@ func (s *stream) loadTables(
 		if err != nil {
 			return nil, err
 		}
+		// A row can move between sources, whose streams then race for it on the target.
 		if own := specs[t.Name].GetOnSources(); own != nil && len(s.movement.GetSources()) > 1 {
 			t = t.MultiSource(own.GetColumns())
 		}

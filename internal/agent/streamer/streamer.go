@@ -12,6 +12,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -137,6 +138,7 @@ func (m *Streamer) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+		// Before the first update, an empty list would mean that there are no movements.
 		if known {
 			m.reconcile(ctx, &wg, list)
 		}
@@ -206,7 +208,7 @@ func (m *Streamer) Report() *tabletv1.StreamsStatus {
 		out.List = append(out.List, s.status.report(s.movement))
 	}
 	slices.SortFunc(out.List, func(a, b *tabletv1.StreamStatus) int {
-		return cmpText(a.GetWorkflow(), b.GetWorkflow())
+		return strings.Compare(a.GetWorkflow(), b.GetWorkflow())
 	})
 	return out
 }
@@ -247,6 +249,7 @@ func (s *stream) run(ctx context.Context) {
 			log.Info("stream_ended")
 			return
 		}
+		// This is no failure. The run has ended so that the next one loads the new definitions.
 		if errors.Is(err, copier.ErrRestart) {
 			log.Info("stream_altered_table", obs.Err(err))
 			continue
@@ -259,6 +262,7 @@ func (s *stream) run(ctx context.Context) {
 		if rolledBack, ok := errors.AsType[*tailer.RollbackError](err); ok {
 			s.rolledBack = append(s.rolledBack, rolledBack.Ranges...)
 		}
+		// A run that has lasted this long has made progress, so its error is a new one.
 		if time.Since(start) > maxRetryDelay {
 			backoff.Min, failures = minRetryDelay, 0
 		}
@@ -269,6 +273,7 @@ func (s *stream) run(ctx context.Context) {
 		}
 		failures++
 		delay := backoff.Delay(failures)
+		// The same event would fail again until an operator changes the workflow.
 		if remedy != "" && remedy != move.RemedyFixServer {
 			delay = permanentErrorDelay
 			backoff.Min = maxRetryDelay // retry slowly until the stream recovers

@@ -156,7 +156,8 @@ func (p *throttler) isCopying(ctx context.Context, m *reshardv1.Movement, source
 	resp, err := p.cfg.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	return err == nil && slices.ContainsFunc(resp.Msg.GetStatus().GetStreams().GetList(),
 		func(s *tabletv1.StreamStatus) bool {
-			return s.GetWorkflow() == m.GetWorkflow() && s.Copied != nil && !s.GetCopied() && s.GetError() == ""
+			knownIncomplete := s.Copied != nil && !s.GetCopied()
+			return s.GetWorkflow() == m.GetWorkflow() && knownIncomplete && s.GetError() == ""
 		})
 }
 

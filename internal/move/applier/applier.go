@@ -106,6 +106,7 @@ func Acquire(
 	if err != nil {
 		return nil, "", "", fmt.Errorf("read position of stream %s: %w", id, err)
 	}
+	// Another run can acquire the stream between the two statements.
 	if len(rows) != 1 || rows[0][0].String() != strconv.FormatUint(epoch, 10) {
 		return nil, "", "", fmt.Errorf("read position of stream %s: %w", id, ErrSuperseded)
 	}
@@ -234,6 +235,7 @@ func (w *Writer) write(ctx context.Context, batches []*move.Batch, position, pro
 	if err == nil {
 		err = w.runTxn(ctx, w.conn, batches, partial, w.advanceFunc(ctx, w.conn, position, progress))
 	}
+	// The large transaction has committed, so other streams may start theirs.
 	if err == nil && w.inTxn && !partial {
 		_, err = w.conn.Exec(ctx, move.UnlockStreamsSQL(w.id))
 	}
@@ -317,8 +319,8 @@ func (w *Writer) runTxn(
 				return err
 			}
 		}
-		if err := w.applyBatches(ctx, conn, batches, partial, checkOwner); !isContention(err) ||
-			attempt == maxAttempts || w.inTxn {
+		err := w.applyBatches(ctx, conn, batches, partial, checkOwner)
+		if !isContention(err) || attempt == maxAttempts || w.inTxn {
 			return err
 		}
 	}
@@ -341,6 +343,7 @@ func (w *Writer) applyBatches(
 			err = errors.Join(err, rollbackErr)
 		}
 	}()
+	// This comes first, so that a superseded writer changes and locks no rows.
 	if ok, err := checkOwner(); err != nil || !ok {
 		return cmp.Or(err, ErrSuperseded)
 	}
@@ -366,6 +369,7 @@ func (w *Writer) applyBatches(
 			}
 		}
 	}
+	// The keys commit with the rows, so that a cutover knows every row that it must read again.
 	inserts, err := move.AddConflictsSQL(w.id, conflicts, maxStatementBytes)
 	if err != nil {
 		return err
@@ -390,6 +394,8 @@ func execStatement(
 	if write == nil || err == nil && ok.Affected >= uint64(write.Rows()) {
 		return nil, err
 	}
+	// The statement has failed or has missed rows. An edit or an upsert falls back to full rows. A
+	// write to a MultiSource table has met a row of another source.
 	fallback, hasFallback := write.FallbackSQL(maxStatementBytes)
 	if err != nil && !(hasFallback && isTargetMismatch(err)) {
 		return nil, err

@@ -80,6 +80,8 @@ func (w *Writer) writeConcurrently(
 	ctx context.Context, conn *client.Conn, group TxnGroup, earlier []TxnGroup, prevCommitted <-chan struct{},
 ) error {
 	start, checkOwner := time.Now(), w.advanceFunc(ctx, conn, group.Position, group.Progress)
+	// The position is saved only after the previous group has committed, because that locks the row
+	// of the stream.
 	dependent, err := w.writeIndependent(ctx, conn, group, earlier)
 	if err != nil && !isContention(err) {
 		return err
@@ -91,6 +93,7 @@ func (w *Writer) writeConcurrently(
 				return err
 			}
 		case <-w.after(max(commitOrderTimeout, 2*time.Since(start))):
+			// The previous group may be waiting for a lock of this one. Roll back to release it.
 			w.lastOrderTimeout.Store(new(time.Now()))
 		case <-ctx.Done():
 		}

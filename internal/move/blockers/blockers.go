@@ -65,8 +65,10 @@ func Find(ctx context.Context, query Query, database string, tables []string) (o
 		}
 		inDatabase := s.database == database || move.Mentions(s.statement, database)
 		for _, name := range tables {
-			if locks[tableLock{s.id, value.Ident(database) + "." + value.Ident(name)}] ||
-				s.inTransaction && inDatabase && move.Mentions(s.statement, name) {
+			locked := locks[tableLock{s.id, value.Ident(database) + "." + value.Ident(name)}]
+			// The server may reveal no locks. The running statement is then the only evidence.
+			named := s.inTransaction && inDatabase && move.Mentions(s.statement, name)
+			if locked || named {
 				s.tables = append(s.tables, name)
 			}
 		}
@@ -85,7 +87,8 @@ func Kill(ctx context.Context, query Query, sessions []Session, suspectDatabase 
 	// keep its row locks until it commits.
 	exempt = append([]string{"system user", "event_scheduler", flavor.CommitAccount}, exempt...)
 	return slices.DeleteFunc(sessions, func(s Session) bool {
-		blocks := s.isBlocker() || suspects && s.idle && s.database == suspectDatabase
+		suspected := suspects && s.idle && s.database == suspectDatabase
+		blocks := s.isBlocker() || suspected
 		if !blocks || slices.Contains(exempt, s.user) {
 			return false
 		}

@@ -65,6 +65,8 @@ func NewCascades(keys []catalog.Reference, tables, others []Table, targetDatabas
 			Reference: k, parent: all[parent].Table, child: all[child], foreign: child >= len(tables),
 			target: all[child].WithName(targetDatabase, ""), reach: map[string]bool{},
 		}
+		// Each source has its own copy of such a parent, and applies its cascades only to its own
+		// rows.
 		if all[parent].Owner == nil {
 			l.owner = l.child.Owner
 		}
@@ -95,7 +97,8 @@ func (c *Cascades) suspendDescendants(p Progress, moved map[string]Request) Prog
 	for again := c != nil; again; {
 		again = false
 		for _, k := range c.keys {
-			if _, ok := moved[k.ChildTable]; ok && p.Stale[k.ParentTable].Suspended != "" && p.Stale[k.ChildTable].Suspended == "" {
+			_, isMoved := moved[k.ChildTable]
+			if isMoved && p.Stale[k.ParentTable].Suspended != "" && p.Stale[k.ChildTable].Suspended == "" {
 				p, again = p.withSuspended(k.ChildTable, "it has a cascading foreign key to table "+k.ParentTable), true
 			}
 		}
@@ -159,6 +162,8 @@ type cascadeDecoder struct {
 
 // decoder returns a decoder for an event, or nil if the event causes no cascade.
 func (c *Cascades) decoder(rows *event.Rows) *cascadeDecoder {
+	// With foreign_key_checks = 0 the server does not cascade. If it logs the cascaded rows, they
+	// arrive as ordinary changes.
 	if rows.Change == event.Insert || rows.NoForeignKeyChecks || rows.LogsCascades {
 		return nil
 	}
@@ -173,17 +178,23 @@ func (c *Cascades) decoder(rows *event.Rows) *cascadeDecoder {
 func (d *cascadeDecoder) add(before, after *event.Row) error {
 	for i := 0; d != nil && i < len(d.links); i++ {
 		l := d.links[i]
-		if after == nil && !catalog.ChangesChildren(l.OnDelete) ||
-			after != nil && (!catalog.ChangesChildren(l.OnUpdate) || l.referenced.Unchanged(before, after)) {
+		cascades := catalog.ChangesChildren(l.OnDelete)
+		if after != nil {
+			cascades = catalog.ChangesChildren(l.OnUpdate) && !l.referenced.Unchanged(before, after)
+		}
+		if !cascades {
 			continue
 		}
 		old, err := l.referenced.FromEvent(before)
 		if err != nil {
 			return err
 		}
+		// No child refers to a key that contains NULL.
 		if old.HasNull() {
 			continue
 		}
+		// The deletes of one event share a cascade, and thus its statements. Each update needs its
+		// own.
 		x := d.deleted[l]
 		if x == nil {
 			x = &cascade{link: l}
@@ -274,20 +285,30 @@ type recopyRule struct{ moved, rekeyed bool }
 
 // covers reports whether the rule selects the children of a link, whose given columns change.
 func (r recopyRule) covers(l *link, changed move.ColumnSet) bool {
+	// Only rows that this stream writes and can identify are copied again.
+	if l.OnUpdate != catalog.Cascade || !l.child.HasKey() || l.foreign {
+		return false
+	}
 	p := l.child.Placement
-	return l.OnUpdate == catalog.Cascade && l.child.HasKey() && !l.foreign &&
-		(r.moved && p != nil && p.Columns().Overlaps(changed) || r.rekeyed && changed.OverlapsKey())
+	mayChangeTarget := p != nil && p.Columns().Overlaps(changed)
+	if r.moved && mayChangeTarget {
+		return true
+	}
+	return r.rekeyed && changed.OverlapsKey()
 }
 
 // reaches is like covers, but includes the descendants.
 func (r recopyRule) reaches(l *link, changed move.ColumnSet, depth int) bool {
-	return l.OnUpdate == catalog.Cascade && changed.Len() > 0 && depth < maxCascadeDepth &&
-		(r.covers(l, changed) || slices.ContainsFunc(l.below, func(next *link) bool {
-			return r.reaches(next, next.referenced.Corresponding(changed, next.columns), depth+1)
-		}))
+	if l.OnUpdate != catalog.Cascade || changed.Len() == 0 || depth >= maxCascadeDepth {
+		return false
+	}
+	return r.covers(l, changed) || slices.ContainsFunc(l.below, func(next *link) bool {
+		return r.reaches(next, next.referenced.Corresponding(changed, next.columns), depth+1)
+	})
 }
 
 func (x cascade) applyWhere(s move.Session, where string, depth int) error {
+	// Descendants come first, because they are found through the rows that are about to change.
 	if err := x.descend(s, x.target, where, func(next cascade) error { return next.apply(s, depth+1) }); err != nil {
 		return err
 	}
@@ -307,8 +328,11 @@ func (x cascade) applyWhere(s move.Session, where string, depth int) error {
 func (x cascade) descend(s move.Session, t *move.Table, where string, visit func(cascade) error) error {
 	v := x.assigned()
 	for _, l := range x.below {
-		if v == nil && !catalog.ChangesChildren(l.OnDelete) ||
-			v != nil && (!catalog.ChangesChildren(l.OnUpdate) || !l.referenced.Overlaps(x.columns)) {
+		cascades := catalog.ChangesChildren(l.OnDelete)
+		if v != nil { // the rows are updated, which SET NULL also does for a deleted parent
+			cascades = catalog.ChangesChildren(l.OnUpdate) && l.referenced.Overlaps(x.columns)
+		}
+		if !cascades {
 			continue
 		}
 		err := eachPage(s, l.referenced, t, where, func(keys []move.Key) (err error) {

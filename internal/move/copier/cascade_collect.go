@@ -50,6 +50,7 @@ func (c *copier) addCascade(ctx context.Context, batches [][]*move.Batch, target
 	}
 	list := batches[target]
 	for i, t := range c.Tables {
+		// The cascade must see the earlier changes to this table, and not the later ones.
 		if x.reach[t.Name] && list[i].HasChanges() {
 			list = append(list, list[i])
 			list[i] = c.targetTables[i].NewBatch()
@@ -78,6 +79,7 @@ func (c *copier) prepareCascade(ctx context.Context, x *cascade) error {
 		c.progress.Orphans = c.progress.Orphans || x.mayMissRows(c.Cascades, complete)
 		return nil
 	}
+	// During a copy, a new key can put a child behind the scan, which would then never read it.
 	rule, changed := recopyRule{moved: true, rekeyed: !complete}, x.columns.Changed(x.old[0], x.to)
 	if x.to.HasNull() || !rule.reaches(x.link, changed, 0) {
 		return nil
@@ -103,8 +105,13 @@ func (c *copier) prepareCascade(ctx context.Context, x *cascade) error {
 // another stream deletes the rows in between.
 func (l *link) mayMissRows(all *Cascades, copied bool) bool {
 	return slices.ContainsFunc(all.links, func(o *link) bool {
-		return (o == l || l.reach[o.ParentTable]) && o.OnDelete == catalog.Cascade && len(o.below) > 0 &&
-			(o.foreign || !copied && o.reach[o.ParentTable])
+		reached := o == l || l.reach[o.ParentTable]
+		deletesParents := o.OnDelete == catalog.Cascade && len(o.below) > 0
+		if !reached || !deletesParents {
+			return false
+		}
+		inCycle := o.reach[o.ParentTable]
+		return o.foreign || inCycle && !copied
 	})
 }
 
@@ -157,7 +164,11 @@ func (f *fetcher) fetch(l *link, key move.Key, changed move.ColumnSet, depth int
 // removeOrphans finishes the cascades that may have missed rows. It looks for children without a
 // parent on the targets, and treats the parent as deleted unless the source has such children too.
 func (c *copier) removeOrphans(ctx context.Context) error {
-	if !c.progress.Orphans || !c.progress.Copied || c.inTxn || c.recopying() {
+	if !c.progress.Orphans {
+		return nil
+	}
+	// Until all rows have arrived, a child can lack its parent without being an orphan.
+	if !c.progress.Copied || c.inTxn || c.recopying() {
 		return nil
 	}
 	conn, err := c.Dial(ctx)
@@ -182,7 +193,10 @@ func (c *copier) removeOrphans(ctx context.Context) error {
 
 // recopying reports whether a table that is not suspended has yet to be copied again.
 func (c *copier) recopying() bool {
-	return slices.ContainsFunc(c.Tables, func(t Table) bool { _, stale := c.progress.Stale[t.Name]; return stale })
+	return slices.ContainsFunc(c.Tables, func(t Table) bool {
+		_, stale := c.progress.Stale[t.Name]
+		return stale
+	})
 }
 
 // removeOrphansOf runs one pass for a link on a target. It reports whether another is needed.

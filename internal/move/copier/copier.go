@@ -226,6 +226,8 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
+	// A workflow changes the topology before it fences a stream. Checking after the acquisition
+	// therefore sees every stop that the acquisition has overridden.
 	if cfg.CheckAllowed != nil {
 		if err := cfg.CheckAllowed(ctx); err != nil {
 			return err
@@ -272,6 +274,7 @@ func Run(ctx context.Context, cfg Config) error {
 		g.Go(func() error { return keepAlive(ctx, w) })
 	}
 	g.Go(func() error {
+		// Each phase returns at once if the saved progress is past it.
 		err := c.acceptRequests(ctx)
 		if err == nil {
 			err = c.copyAll(ctx, at)
@@ -407,6 +410,7 @@ func (c *copier) acquireStreams(ctx context.Context, source *client.Conn) (from 
 		if err != nil {
 			return from, err
 		}
+		// Copying rows twice is harmless, so all targets resume where the slowest one stopped.
 		if i == 0 || p.Batches < c.progress.Batches {
 			c.progress = p
 		}

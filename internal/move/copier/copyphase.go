@@ -64,10 +64,13 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 			continue
 		}
 		batches := c.newBatches()
+		// A row that changed during the read takes its value from the binlog.
 		fits, err := c.collectConcurrentChanges(ctx, batches)
 		if err != nil {
 			return c.flushBeforeDDL(ctx, batches, err)
 		}
+		// The rows cannot be written without all changes since their read. Discard them, and read
+		// fewer the next time.
 		if !fits {
 			if err := c.send(ctx, batches, c.progress); err != nil {
 				return err
@@ -96,7 +99,10 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 		if err := c.Throttle(ctx, func() { c.waitIdle(ctx, next) }); err != nil {
 			return err
 		}
+		// A pause must not make the batch seem slow.
 		start = start.Add(time.Since(pausedAt))
+		// All changes during the pause would have to stay in memory with the batch that was read
+		// before it.
 		if time.Since(pausedAt) > maxBatchAge && !c.progress.Copied {
 			<-next.done
 			if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {

@@ -124,6 +124,8 @@ func (r *reader) planChunks(
 			}
 		}
 		t := r.Tables[table]
+		// The last chunk needs no query for its end. It is read with LIMIT, and its last row marks
+		// the progress.
 		last := i+1 == len(r.conns) || t.needsSerialRead()
 		ch := &chunkRead{table: table, Range: move.Range{After: after}, limit: size}
 		if !last {
@@ -139,8 +141,10 @@ func (r *reader) planChunks(
 			}
 			return nil
 		})
-		if after, left = ch.Upto, left-1; after == nil && table+1 < len(r.Tables) &&
-			!r.startsBatch(table+1) {
+		after = ch.Upto
+		left--
+		if after == nil && table+1 < len(r.Tables) && !r.startsBatch(table+1) {
+			// Small tables share a batch, and thus a commit on the targets.
 			table, left, size = table+1, 1, minChunkRows
 		} else if after == nil {
 			left = 0

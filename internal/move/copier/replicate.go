@@ -27,7 +27,7 @@ func (c *copier) finishCopy(ctx context.Context) error {
 		done := make(chan error, 1)
 		go func() {
 			done <- c.PostCopy(ctx)
-			c.tailer.Wake()
+			c.tailer.Wake() // replicate would otherwise wait for the next transaction
 		}()
 		var err error
 		for finished := false; !finished && err == nil; {
@@ -131,9 +131,14 @@ const minGroupChanges = 500
 // divideIntoGroups divides transactions into groups with similar numbers of changes, at most one per
 // target session. It returns a single group if there are statements or partial transactions.
 func (c *copier) divideIntoGroups(txns []tailer.Txn[[]Change]) [][]tailer.Txn[[]Change] {
-	left, splittable := 0, !c.inTxn
+	left := 0
+	splittable := !c.inTxn
 	for _, t := range txns {
-		left, splittable = left+len(t.Rows), splittable && !t.More && len(t.Statements) == 0 && !hasCascade(t)
+		left += len(t.Rows)
+		// Groups are applied concurrently, and only row changes reveal on what they depend.
+		if t.More || len(t.Statements) > 0 || hasCascade(t) {
+			splittable = false
+		}
 	}
 	n := left / minGroupChanges
 	for _, t := range c.Targets {
@@ -201,6 +206,7 @@ func (c *copier) collect(
 					}
 					continue
 				}
+				// A row that changes its target is a delete on one and an insert on the other.
 				var before, after move.Row
 				if change.From == i || change.From == allTargets {
 					before = change.Before
@@ -214,7 +220,9 @@ func (c *copier) collect(
 				batches[i][change.Table].AddChange(before, after)
 			}
 		}
-		if c.inTxn = txn.More; !c.inTxn {
+		// The position must not include a transaction until its last part is in the batches.
+		c.inTxn = txn.More
+		if !c.inTxn {
 			c.tracker.Add(txn.ID)
 		}
 		c.progress.Changes += uint64(len(txn.Rows))

@@ -158,10 +158,13 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 	// The triggers of a staging table must see each deleted row.
 	byRow := c.isShared(r.table, at) || c.Tables[r.table].TargetName != ""
 	named := common(r.named, have)
-	if r.kind != layout && len(named) < len(r.named) && !r.ifExists && (byRow || r.kind == truncation) {
+	lacksPartition := len(named) < len(r.named) && !r.ifExists
+	deletesByRow := byRow && r.kind != layout
+	// A plain DROP PARTITION may find its partition gone, because an earlier attempt dropped it.
+	if lacksPartition && (deletesByRow || r.kind == truncation) {
 		return errOtherPartitions
 	}
-	if byRow && r.kind != layout && !table.HasKey() {
+	if deletesByRow && !table.HasKey() {
 		return &DDLError{error: fmt.Errorf("%w: the table has no key", ErrAltered)}
 	}
 	if emptied := common(progress.Emptied[table.Name], have); len(emptied) > 0 && len(named) > 0 {
@@ -169,7 +172,8 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 			return err
 		}
 	}
-	if byRow && r.kind != layout && (len(named) > 0 || len(r.named) == 0) {
+	wholeTable := len(r.named) == 0
+	if deletesByRow && (wholeTable || len(named) > 0) {
 		if err := c.deleteOwnRows(ctx, conn, r.table, at, named, before, progress); err != nil {
 			return err
 		}
@@ -187,6 +191,7 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 	case r.kind == layout && r.isApplied(have), r.kind == truncation && byRow:
 		statement.text = ""
 	case r.kind == removal:
+		// A partition is shared by all sources, so the last one that empties it drops it.
 		droppable, err := c.emptiedByOthers(ctx, conn, r.table, at, named)
 		if err != nil {
 			return err

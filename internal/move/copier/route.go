@@ -83,7 +83,10 @@ func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size 
 		return cascades.decodeOnly(decoded, rows)
 	}
 	t, changes := r.tables[at], r.changes[:0]
-	defer func() { clear(changes); r.changes = changes }()
+	defer func() {
+		clear(changes) // the scratch space must not keep rows alive
+		r.changes = changes
+	}()
 	for rows.Next() {
 		c, before, after := Change{Table: at}, rows.Before(), rows.After()
 		if c.Before, c.After, err = r.encoders[at].EncodeChange(before, after); err != nil {
@@ -93,8 +96,10 @@ func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size 
 			return nil, 0, err
 		}
 		c.From = c.To
-		if before == nil || after == nil ||
-			t.Placement != nil && !t.Placement.SameShardingKey(before, after) {
+		// An update that keeps the sharding key needs no second evaluation of the vindex.
+		isUpdate := before != nil && after != nil
+		sameTarget := isUpdate && (t.Placement == nil || t.Placement.SameShardingKey(before, after))
+		if !sameTarget {
 			if c.From, err = r.routeRow(t, before); err != nil {
 				return nil, 0, err
 			}

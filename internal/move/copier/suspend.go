@@ -124,6 +124,7 @@ func (c *copier) applyRecovery(ctx context.Context, source *client.Conn, from gt
 	if r == nil {
 		return from, nil
 	}
+	// Forget the tables that are no longer moved.
 	for name := range next.Stale {
 		if _, ok := r.Requests[name]; !ok {
 			next = next.withStale(name, nil)
@@ -152,6 +153,8 @@ func (c *copier) applyRecovery(ctx context.Context, source *client.Conn, from gt
 			if from, err = tailer.Position(ctx, source); err != nil {
 				return from, err
 			}
+			// All tables are suspended and will be copied again, so the skipped changes are not
+			// needed.
 			c.startPositions = slices.Repeat([]gtid.Position{from}, len(c.writers))
 			next.PendingXA, c.startPendingXA = nil, nil
 		}
@@ -219,11 +222,7 @@ func (c *copier) acceptRequests(ctx context.Context) error {
 	if r == nil || r.Latest <= c.progress.Request {
 		return nil
 	}
-	err := c.tailer.CatchUp(ctx, c.replicate)
-	for err == nil && c.inTxn {
-		err = c.replicate(ctx)
-	}
-	if err != nil {
+	if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
 		return err
 	}
 	source, err := c.Dial(ctx)
@@ -273,8 +272,9 @@ func (c *copier) decode(decoded []Change, rows *event.Rows) (all []Change, size 
 		return all, size, err
 	}
 	_, altered := errors.AsType[*DDLError](err)
-	if altered && !c.Recovery.StopAtAlter && c.OnDDL != IgnoreDDL || errors.Is(err, move.ErrRowMismatch) ||
-		errors.Is(err, event.ErrUndefined) {
+	followsAlter := !c.Recovery.StopAtAlter && c.OnDDL != IgnoreDDL
+	undecodable := errors.Is(err, move.ErrRowMismatch) || errors.Is(err, event.ErrUndefined)
+	if altered && followsAlter || undecodable {
 		err = &SuspendError{Tables: map[string]string{rows.Table.Name: err.Error()}}
 	}
 	return nil, 0, err
@@ -347,7 +347,9 @@ func (c *copier) haltOrRecover(ctx context.Context, reason error) error {
 			return fmt.Errorf("%w: %.200s", ErrRestart, r.text)
 		}
 	}
-	if _, diverged := errors.AsType[*DDLError](err); isDDL && c.Recovery != nil && (diverged || isMismatch(err)) {
+	_, diverged := errors.AsType[*DDLError](err)
+	targetCannotApply := diverged || isMismatch(err)
+	if isDDL && targetCannotApply && c.Recovery != nil {
 		return suspend(statementReason(a.query.Text), c.Tables[a.table])
 	}
 	return err

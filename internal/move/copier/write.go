@@ -50,6 +50,7 @@ func (c *copier) addGroup(job *writeJob, batches [][]*move.Batch, next Progress)
 		return err
 	}
 	next.Position = current
+	// A target that was ahead at the start keeps its own position until the stream reaches it.
 	for i, at := range c.startPositions {
 		if at.Known() && gtid.Compare(current, at) != gtid.Behind {
 			c.startPositions[i] = gtid.Position{}
@@ -76,6 +77,7 @@ func (c *copier) addGroup(job *writeJob, batches [][]*move.Batch, next Progress)
 // enqueue queues a job for all targets. Targets write independently, and each can have one job
 // waiting while it writes another.
 func (c *copier) enqueue(ctx context.Context, job *writeJob) error {
+	// The first part of a large transaction opens one on every target.
 	if job.partial && (c.lastJob == nil || !c.lastJob.partial) {
 		if err := c.lockStreams(ctx); err != nil {
 			return err
@@ -95,6 +97,7 @@ func (c *copier) enqueue(ctx context.Context, job *writeJob) error {
 // write writes one target's part of the job.
 func (job *writeJob) write(ctx context.Context, at int, w *applier.Writer) error {
 	groups := job.groups[at]
+	// A slow target keeps the job alive, but not the rows of the others.
 	job.groups[at] = nil
 	switch first := groups[0]; {
 	case len(groups) > 1:

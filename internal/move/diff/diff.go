@@ -113,6 +113,7 @@ func (p *Pair) compareChunk(
 ) (Progress, error) {
 	var rowCount uint64
 	for attempt := range checksumAttempts {
+		// The difference may be a change that has yet to reach the target.
 		if attempt > 0 {
 			if err := p.WaitCaughtUp(ctx); err != nil {
 				return Progress{}, err
@@ -120,6 +121,7 @@ func (p *Pair) compareChunk(
 		}
 		start := time.Now()
 		source, target, err := p.checksums(ctx, t, c)
+		// Only the first attempt shows how often chunks of this size meet such a change.
 		if attempt == 0 && err == nil {
 			observe(chunk.Result{Rows: int(source.rows), Elapsed: time.Since(start), Contended: source != target})
 		}
@@ -131,6 +133,7 @@ func (p *Pair) compareChunk(
 	if t.HasKey() && rowCount <= maxRowsComparedSingly {
 		return p.compareRows(ctx, t, c.Range)
 	}
+	// The rows cannot be compared singly, so wait for a moment without changes.
 	for range maxPasses {
 		if err := p.WaitCaughtUp(ctx); err != nil {
 			return Progress{}, err

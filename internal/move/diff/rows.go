@@ -95,14 +95,14 @@ func (q *rowComparison) runPass(ctx context.Context, r move.Range, first bool) (
 		return 0, err
 	}
 	for key := range q.keys {
-		a, b, c := before[key], target[key], after[key]
-		switch s, suspected := q.suspects[key]; {
-		case b == a || b == c:
+		s, suspected := q.suspects[key]
+		switch {
+		case target[key] == before[key], target[key] == after[key]:
 			delete(q.suspects, key)
 		case !first && !suspected: // matched in an earlier pass, or inserted since the first
-		case a == c:
-			q.suspects[key] = suspect{confirmations: s.confirmations + 1, kind: kindOf(a, b)}
-		default:
+		case before[key] == after[key]:
+			q.suspects[key] = suspect{confirmations: s.confirmations + 1, kind: kindOf(before[key], target[key])}
+		default: // the row has changed on the source, so this pass proves nothing
 			q.suspects[key] = suspect{}
 		}
 	}
@@ -136,7 +136,8 @@ func (q *rowComparison) watchHotRows(ctx context.Context) error {
 			return targetError(err)
 		}
 		for key, states := range seen {
-			if states[source[key]] = true; states[target[key]] && target[key] != "" {
+			states[source[key]] = true
+			if states[target[key]] && target[key] != "" {
 				delete(seen, key)
 				delete(q.suspects, key)
 			}

@@ -71,9 +71,12 @@ func (p pair) guards(alias string) (out []guard) {
 		add(v+" IS NULL", "is NULL")
 	}
 	rounded := "would be rounded to fit " + to.SQL
+	toExact := to.isExactNumber() || to.is("bit")
+	// The limit of a TEXT column is in bytes, and another character set can need more of them.
+	mayNeedMoreBytes := from.maxBytes() > to.maxBytes() || from.Charset != to.Charset
 	switch {
 	case from.sameType(to):
-	case (to.isExactNumber() || to.is("bit")) && from.isExactNumber() && from.Scale > to.Scale:
+	case toExact && from.isExactNumber() && from.Scale > to.Scale:
 		add(fmt.Sprintf("%s <> ROUND(%[1]s, %d)", v, to.Scale), rounded)
 	case to.isExactNumber() && (from.is("float", "double") || from.isText()):
 		// The text form has the digits that clients see.
@@ -109,7 +112,7 @@ func (p pair) guards(alias string) (out []guard) {
 		if to.is("char") && !from.is("char") {
 			add("LENGTH("+v+") > LENGTH(RTRIM("+v+"))", "has trailing spaces, which "+to.SQL+" drops")
 		}
-	case to.isText() && from.isText() && (from.maxBytes() > to.maxBytes() || from.Charset != to.Charset):
+	case to.isText() && from.isText() && mayNeedMoreBytes:
 		add(fmt.Sprintf("LENGTH(CONVERT(%s USING %s)) > %d", v, to.Charset, to.maxBytes()), "is too long for "+to.SQL)
 	case to.isBytes() && from.maxBytes() > to.maxBytes():
 		add(fmt.Sprintf("LENGTH(%s) > %d", v, to.maxBytes()), "is too long for "+to.SQL)
@@ -119,14 +122,24 @@ func (p pair) guards(alias string) (out []guard) {
 
 // keepsValues reports whether the converted value can be compared with the original.
 func (p pair) keepsValues() bool {
-	return p.from.sameType(p.to) || p.from.isExactNumber() && p.to.isExactNumber() || p.from.isText() && p.to.isText()
+	bothExact := p.from.isExactNumber() && p.to.isExactNumber()
+	bothText := p.from.isText() && p.to.isText()
+	return p.from.sameType(p.to) || bothExact || bothText
 }
 
 // keepsKeys reports whether a key literal of the source identifies the converted value.
 func (p pair) keepsKeys() bool {
-	return p.keepsValues() || p.from.is("varbinary", "binary") && p.to.is("varbinary") ||
-		p.from.is("enum") && p.to.is("enum") && p.from.Charset == p.to.Charset &&
-			strings.HasPrefix(p.to.SQL, strings.TrimSuffix(p.from.SQL, ")")+",")
+	switch {
+	case p.keepsValues():
+		return true
+	case p.from.is("varbinary", "binary"):
+		return p.to.is("varbinary") // BINARY would pad the value
+	case p.from.is("enum") && p.to.is("enum"):
+		// The literal is the member's position, which stays only if members are appended.
+		appended := strings.HasPrefix(p.to.SQL, strings.TrimSuffix(p.from.SQL, ")")+",")
+		return appended && p.from.Charset == p.to.Charset
+	}
+	return false
 }
 
 // equal returns the condition that a value of column c equals an expression. Strings must have the

@@ -286,12 +286,19 @@ func CheckCopy(ctx context.Context, conn *client.Conn, c Change, l Layout, rever
 			"set the revert window to 0")
 	}
 	_, zone, err := conn.QueryAll(ctx, "SELECT @@system_time_zone")
-	if err == nil && p.needsUTC() && p.dependsOnZone() && c.GetTimeZone() != "+00:00" && c.GetTimeZone() != "UTC" &&
-		(c.GetTimeZone() != "SYSTEM" || zone[0][0].String() != "UTC") {
+	if err != nil {
+		return err
+	}
+	submitted := c.GetTimeZone()
+	if submitted == "SYSTEM" {
+		submitted = zone[0][0].String()
+	}
+	inUTC := submitted == "+00:00" || submitted == "UTC"
+	if p.needsUTC() && p.dependsOnZone() && !inUTC {
 		return ddl.Refuse("a table with a TIMESTAMP in its key is copied in UTC; submit the statement with " +
 			"time_zone = '+00:00'")
 	}
-	return err
+	return nil
 }
 
 // Start creates the first stream. For an instant change, it replaces the shadow table with an empty

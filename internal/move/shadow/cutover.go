@@ -93,6 +93,7 @@ func (c *Cutover) Swapped(ctx context.Context) (swapped, instant bool, _ error) 
 	if err != nil {
 		return false, false, err
 	}
+	// An instant change renames nothing, so only the definition shows that it has run.
 	if p.Phase == Standby && c.GetGeneration() == 1 {
 		current, err := Digest(ctx, c.Conn, c.Change)
 		return current != p.Digest, true, err
@@ -151,6 +152,7 @@ func (c *Cutover) withTable(ctx context.Context, table string, kill bool, statem
 	}
 	var err error
 	for _, sql := range statements {
+		// An earlier attempt may have created the trigger.
 		if _, err = c.Conn.Exec(ctx, sql); errno.Is(err, errno.TriggerExists) {
 			err = nil
 		} else if err != nil {
@@ -225,6 +227,7 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 		}
 		return err
 	}
+	// Otherwise the new table could hand out the IDs of deleted rows again.
 	if err := c.carryCounter(ctx); err != nil {
 		return err
 	}
@@ -344,10 +347,13 @@ func (c *Cutover) moveForeignKeys(ctx context.Context) error {
 	} else if !exists {
 		helper, wanted = c.helper(oldSide), c.GetNewForeignKeys()
 	}
+	// The serving table still has its keys if there was no swap, or if an earlier attempt has moved
+	// them.
 	current, err := loadConstraints(ctx, c.Conn, c.Change, c.GetTable())
 	if err != nil || slices.ContainsFunc(current, constraint.isForeignKey) {
 		return err
 	}
+	// The names of foreign keys are unique in a database, so the old table must give them up first.
 	stale, err := loadConstraints(ctx, c.Conn, c.Change, helper)
 	if err != nil {
 		return err

@@ -39,10 +39,17 @@ var (
 
 // IsPermanent reports whether a stream will fail with err again unless the data changes.
 func IsPermanent(err error) bool {
-	return errcode.Has(err, errcode.RowDoesNotFit) || errcode.Has(err, errcode.NotOnline) ||
-		applier.IsRejection(err) && !isDataError(err) || slices.ContainsFunc([]error{
-		ErrAltered, ErrDiffers, tabledef.ErrNoTable, applier.ErrNoStream, tailer.ErrPrepared, tailer.ErrUnknownSavepoint,
-		dump.ErrPurged, dump.ErrDiverged, event.ErrFormat,
+	if errcode.Has(err, errcode.RowDoesNotFit) || errcode.Has(err, errcode.NotOnline) {
+		return true
+	}
+	// A row that really does not fit is reported as RowDoesNotFit. Other data errors can come from
+	// rows that were changing.
+	if applier.IsRejection(err) && !isDataError(err) {
+		return true
+	}
+	return slices.ContainsFunc([]error{
+		ErrAltered, ErrDiffers, tabledef.ErrNoTable, applier.ErrNoStream, tailer.ErrPrepared,
+		tailer.ErrUnknownSavepoint, dump.ErrPurged, dump.ErrDiverged, event.ErrFormat,
 	}, func(e error) bool { return errors.Is(err, e) })
 }
 
@@ -265,8 +272,12 @@ func (s *stream) applyNext(ctx context.Context) (int, error) {
 				return 0, err
 			}
 		}
+		// Saving the position writes to the binlog. If that counted, an idle stream would save
+		// forever.
 		s.unsaved = s.unsaved || !slices.ContainsFunc(txn.Rows, func(e entry) bool { return e.bookkeeping })
 	}
+	// The binlog only tells which rows have changed. Their current values come from the table, so
+	// that the server converts them.
 	if len(b.keys) > 0 {
 		if err := s.recopy(ctx, b.keys, s.copied()); err != nil {
 			return 0, err

@@ -117,6 +117,7 @@ func (s *stream) resolveDuplicate(ctx context.Context, key move.Key, copied stri
 			}
 			keys = append(keys, other)
 		default:
+			// Both rows came from the same statement, so the source really has the duplicate.
 			if slices.Equal(key, other) {
 				other = keys[len(keys)-1]
 			}
@@ -155,6 +156,7 @@ func (s *stream) findConflict(ctx context.Context, condition string) (move.Key, 
 // misfit returns the error for a row that the server has rejected.
 func (s *stream) misfit(ctx context.Context, key move.Key, cause error) error {
 	for _, g := range s.plan.guards() {
+		// insertSQL turns every guard into this error, which does not tell which one has held.
 		if !errno.Is(cause, errno.ValueOutOfRange) {
 			break
 		}

@@ -179,6 +179,7 @@ func Open[T any](ctx context.Context, cfg Config[T]) (*Tailer[T], error) {
 	if cfg.ReadAhead == 0 {
 		cfg.ReadAhead = defaultReadAhead
 	}
+	// A connection that streams the binlog cannot run queries, so polling needs another.
 	pollConn, err := cfg.Dial(ctx)
 	if err != nil {
 		return nil, err
@@ -251,6 +252,8 @@ func (tl *Tailer[T]) Next(ctx context.Context) ([]Txn[T], error) {
 		if out := tl.takeCommitted(); len(out) > 0 {
 			return out, nil
 		}
+		// The server sends a transaction before it commits, so the last poll may predate the
+		// commit.
 		if err := tl.pollCommitted(ctx); err != nil {
 			return nil, fmt.Errorf("read committed position: %w", err)
 		}
@@ -331,9 +334,14 @@ func (tl *Tailer[T]) takeCommitted() []Txn[T] {
 	tl.mu.Lock()
 	defer tl.mu.Unlock()
 	n := 0
-	for n < len(tl.queue) && tl.isCommitted(&tl.queue[n]) && (n == 0 || tl.queue[n].continued || !tl.queue[n].More) &&
-		(tl.stopAt == nil || !tl.stopAt.Before(tl.queue[n].end)) {
-		tl.queuedBytes -= tl.queue[n].Size
+	for n < len(tl.queue) {
+		t := &tl.queue[n]
+		beginsLargeTxn := n > 0 && t.More && !t.continued
+		paused := tl.stopAt != nil && tl.stopAt.Before(t.end)
+		if !tl.isCommitted(t) || beginsLargeTxn || paused {
+			break
+		}
+		tl.queuedBytes -= t.Size
 		n++
 	}
 	out := slices.Clone(tl.queue[:n])
@@ -347,6 +355,7 @@ func (tl *Tailer[T]) takeCommitted() []Txn[T] {
 }
 
 func (tl *Tailer[T]) isCommitted(t *Txn[T]) bool {
+	// Only MySQL transactions have a number. See pollCommitted for MariaDB.
 	if t.ID.Number == 0 {
 		return !tl.committedMark.Before(t.end)
 	}
@@ -434,6 +443,7 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 		end := false
 		switch b := e.Body.(type) {
 		case *event.Heartbeat:
+			// Within a transaction, the mark must not pass events that are not queued yet.
 			if txn.ID == (ID{}) {
 				tl.setReadMark(at)
 			}
@@ -448,6 +458,7 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 			if err := tl.addRows(&txn, b); err != nil {
 				return err
 			}
+			// A transaction that does not fit in memory is delivered in parts.
 			if txn.Size > tl.cfg.ReadAhead {
 				part := txn
 				part.More, part.Time, part.end = true, time.Unix(int64(e.Time), 0), at
@@ -480,6 +491,8 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 			continue
 		}
 		if txn.needsReread {
+			// The consumer has already received events that were rolled back. Only now are all such
+			// ranges known.
 			return &RollbackError{txn.rolledBack}
 		}
 		txn.Time, txn.end = time.Unix(int64(e.Time), 0), at
@@ -559,9 +572,11 @@ func (t *Txn[T]) addStatement(q *event.Query) (end bool, err error) {
 		return t.rollback(rest)
 	}
 	t.relevance = "it is logged as statements"
+	// The bytes of an event are valid only until the next one is read.
 	session := *q
 	session.Database, session.Text, session.TimeZone = nil, nil, slices.Clone(q.TimeZone)
 	t.Statements = append(t.Statements, Statement{Database: string(q.Database), Text: text, Session: session})
+	// A statement outside BEGIN and COMMIT, such as DDL, is a transaction of its own.
 	return !t.open, nil
 }
 

@@ -69,16 +69,18 @@ func (t *Throttler) RecordWork(elapsed time.Duration, statements uint64) time.Du
 	t.loaded.add(elapsed, statements, decay)
 	t.sincePause += elapsed
 	pause := time.Duration(float64(t.sincePause) * t.pauseRatio())
+	baseline, loaded := t.baseline.perSecond(), t.loaded.perSecond()
+	// The workload looks slower, but by so little that it may be chance.
+	mayBeAffected := baseline >= minMeasurableRate && loaded < TargetShare*baseline
+	// A workload cannot be faster with the copy than without it, so it has grown since the baseline.
+	baselineOutdated := loaded > max(minMeasurableRate, baseline+t.baseline.errorMargin())
 	switch {
 	case pause >= minPause:
 		return min(pause, maxPause)
-	case t.baseline.seconds == 0: // measure the baseline first
-		return samplePause
-	case t.sincePause >= uncertainSampleInterval && t.baseline.perSecond() >= minMeasurableRate &&
-		t.loaded.perSecond() < TargetShare*t.baseline.perSecond():
-		return samplePause
-	case t.sincePause >= steadySampleInterval, t.sincePause >= sampleInterval &&
-		t.loaded.perSecond() > max(minMeasurableRate, t.baseline.perSecond()+t.baseline.errorMargin()):
+	case t.baseline.seconds == 0, // measure the baseline first
+		mayBeAffected && t.sincePause >= uncertainSampleInterval,
+		baselineOutdated && t.sincePause >= sampleInterval,
+		t.sincePause >= steadySampleInterval:
 		return samplePause
 	}
 	return 0

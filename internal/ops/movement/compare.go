@@ -170,13 +170,16 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 			if len(rows) == 0 {
 				break
 			}
+			// The table is compared again, so its counts start over.
 			c.outcome, c.differences, c.unverifiedRows = c.final, nil, nil
 			if err = s.Recopy(ctx, t, s.Movement.GetTables()[tableIndex(s.Movement, t)], rows); err == nil {
 				err = c.compareTable(ctx, s, t)
 			}
 		}
-		if err == nil && recopy && !t.HasKey() && len(c.differences) > 0 &&
-			!slices.Contains(j.recopiedKeyless, t.Name) {
+		// Without a key, the differing rows are unknown and the whole table must be copied again.
+		// That is tried once for each table.
+		needsWholeCopy := err == nil && !t.HasKey() && len(c.differences) > 0
+		if recopy && needsWholeCopy && !slices.Contains(j.recopiedKeyless, t.Name) {
 			s.Close()
 			if err := j.recopyKeyless(ctx, w, t.Name); err != nil {
 				return err
@@ -213,6 +216,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 	if err := s.ClearMarkedConflicts(ctx); err != nil {
 		return err
 	}
+	// A later cutover of a merge relies on this record (see checkMergeVerified).
 	return errors.Join(w.Set(factEqual, workflow.Number(int64(m.GetGeneration()))),
 		w.Set(factEqualAfter, workflow.Number(int64(m.GetRecopies()))))
 }
@@ -235,8 +239,11 @@ func (c *comparison) rowsToRecopy(round int) []diff.Difference {
 func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
 	var saved checkpoint
 	data, _ := facts.Data(factCheckpoint)
-	if json.Unmarshal(data, &saved) != nil || saved.Operation != c.operation || saved.Recopies != c.recopies ||
-		attempt == 1 {
+	if attempt == 1 || json.Unmarshal(data, &saved) != nil {
+		return false
+	}
+	// A table that was copied again since the checkpoint must be compared again.
+	if saved.Operation != c.operation || saved.Recopies != c.recopies {
 		return false
 	}
 	c.done, c.outcome, c.final = saved.Tables, saved.outcome, saved.outcome

@@ -209,8 +209,11 @@ func (j *Job) stopAndDropStreams(ctx context.Context, w *run.Work) error {
 // skips an index that the server keeps rejecting.
 func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
-	if m == nil || err != nil || w.Dry() || j.EarlyIndexes {
+	if m == nil || err != nil {
 		return err
+	}
+	if w.Dry() || j.EarlyIndexes {
+		return nil
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(),
 		"build indexes", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {

@@ -185,6 +185,7 @@ func (j *Job) CheckOwnership(ctx context.Context, w *run.Work) error {
 // catchUp waits until the targets reach the sources' final positions. It then records the targets'
 // own positions, from which reverse replication starts.
 func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
+	// After a takeover or a pause, the sources may have taken writes beyond the recorded positions.
 	if !j.writesStopped() && !w.Dry() {
 		if err := j.stopWrites(ctx, w); err != nil {
 			return err
@@ -223,6 +224,7 @@ func (j *Job) applyRemaining(
 			if err := checkCurrent(ctx, conn, m, into[at]); err != nil {
 				return err
 			}
+			// Only now do the sources have a final state from which contested rows can be read.
 			if err := resolveConflicts(ctx, conn, m, at, func(ctx context.Context) (*Sessions, error) {
 				return j.openSessions(ctx, m, false)
 			}); err != nil {
@@ -269,6 +271,8 @@ func (j *Job) cutoverChange(ctx context.Context, w *run.Work) (topo.Change, erro
 		return topo.Change{},
 			run.Permanent(fmt.Errorf("the movement of workflow %s is missing from the topology", j.ID))
 	case (!j.writesStopped() || rev != j.stopRevision) && !w.Dry():
+		// An agent that removes a write block changes the revision, so the transaction fails if one
+		// does so later.
 		return topo.Change{}, errors.New("writes may have been resumed on the sources")
 	}
 	routing, err := j.Switcher.RoutingChange(ctx, w, m, j.types, true)
@@ -276,6 +280,7 @@ func (j *Job) cutoverChange(ctx context.Context, w *run.Work) (topo.Change, erro
 		return topo.Change{}, err
 	}
 	move.Reverse(m)
+	// The reverse streams must not start before reverseStreams has removed the old ones.
 	m.State = reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum()
 	out, err := topo.MovementChange(m, rev)
 	out.If, out.Do = append(out.If, routing.If...), append(out.Do, routing.Do...)
@@ -328,6 +333,7 @@ func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 		}
 	}
 	progress := copier.CopiedProgress
+	// Change feeds on the old shards find the place to continue in this progress.
 	if !move.AcrossKeyspaces(m) {
 		_, revision, err := j.Movement(ctx)
 		if err != nil {

@@ -61,8 +61,13 @@ func (j *Job) ReadDefinition(ctx context.Context, s *Sessions, spec *reshardv1.M
 		if i == 0 {
 			d.Table = found[0]
 		}
-		if (found[0] == nil) != (d.Table == nil) || d.Table != nil && !d.Table.SameSchema(found[0]) ||
-			s.Sources[i].ServerVersion() == s.Sources[0].ServerVersion() && unpartitioned(i) != unpartitioned(0) {
+		sameStructure := found[0] == nil && d.Table == nil
+		if found[0] != nil && d.Table != nil {
+			sameStructure = d.Table.SameSchema(found[0])
+		}
+		// Different versions print the same definition differently.
+		sameVersion := s.Sources[i].ServerVersion() == s.Sources[0].ServerVersion()
+		if !sameStructure || sameVersion && unpartitioned(i) != unpartitioned(0) {
 			return nil, differentDefinitions(s.Movement, i)
 		}
 	}

@@ -110,7 +110,8 @@ func checkSameObjects(a, b []*stored.Object, first, second *reshardv1.MovementEn
 	inA, inB := stored.Index(a), stored.Index(b)
 	for _, o := range slices.Concat(a, b) {
 		x, y := inA[stored.IDOf(o)], inB[stored.IDOf(o)]
-		if x == nil || y == nil || o.GetKind() != stored.Event && !stored.SameCode(x, y) {
+		missing := x == nil || y == nil
+		if missing || o.GetKind() != stored.Event && !stored.SameCode(x, y) {
 			errs = append(errs, preflight.Obstacle(stored.Describe(o),
 				"it differs between shards "+first.GetShard()+" and "+second.GetShard(),
 				"create it in the same way on all shards"))
@@ -131,8 +132,10 @@ func checkNamesFree(
 		Names: stored.Names(plan.source)}
 	planned, creating := stored.Index(plan.Objects), m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_STOPPED
 	for _, o := range target.GetObjects() {
-		if id := stored.IDOf(o); creating && o.GetKind() == stored.Trigger && known[id] == nil &&
-			planned[id] == nil && slices.Contains(TableNames(m), o.GetTable()) {
+		id := stored.IDOf(o)
+		firesOnMovedTable := o.GetKind() == stored.Trigger && slices.Contains(TableNames(m), o.GetTable())
+		onlyOnTarget := known[id] == nil && planned[id] == nil
+		if creating && firesOnMovedTable && onlyOnTarget {
 			errs = append(errs,
 				preflight.Obstacle(stored.Describe(o), "only shard "+e.GetShard()+" has it, and streams would fire it",
 					"drop it there"))
@@ -140,12 +143,16 @@ func checkNamesFree(
 	}
 	for _, o := range plan.Objects {
 		id := stored.IDOf(o)
-		switch other := there[id]; {
-		case known[id] != nil:
-		case other == nil && (o.GetKind() != stored.View || !slices.Contains(target.GetTables(), o.GetName())):
+		other := there[id]
+		// Views and tables share their names.
+		takenByTable := o.GetKind() == stored.View && slices.Contains(target.GetTables(), o.GetName())
+		switch {
+		case known[id] != nil: // the movement has created or accepted it earlier
+		case other == nil && !takenByTable:
 		case other != nil && o.GetKind() == stored.Trigger && slices.Contains(TableNames(m), other.GetTable()):
-		case other != nil && (!move.AcrossKeyspaces(m) ||
-			o.GetKind() != stored.Event && stored.SameCode(to.Translate(o, o.GetDefiner()), other)):
+			// The movement replaces all triggers of its tables.
+		case other != nil && !move.AcrossKeyspaces(m),
+			other != nil && o.GetKind() != stored.Event && stored.SameCode(to.Translate(o, o.GetDefiner()), other):
 			existing[id] = true
 		default:
 			errs = append(errs,
@@ -238,8 +245,11 @@ func (j *Job) objectWriter(
 			// The original source keeps using a shared object, as does a keyspace that had it
 			// before.
 			r := known[stored.IDOf(o)]
-			own := move.AcrossKeyspaces(m) && r.GetShared() && (isReverse(m) && r.GetOriginalDefiner() != "" ||
-				!isReverse(m) && r.GetPreexisting())
+			hadItBefore := r.GetPreexisting()
+			if isReverse(m) {
+				hadItBefore = r.GetOriginalDefiner() != ""
+			}
+			own := move.AcrossKeyspaces(m) && r.GetShared() && hadItBefore
 			if want(o.GetKind()) && !own {
 				req.Create = append(req.Create, to.Translate(o, definer(o)))
 			}

@@ -103,8 +103,9 @@ func StreamStatus(ctx context.Context, agent interface {
 		return nil, err
 	}
 	for _, s := range resp.Msg.GetStatus().GetStreams().GetList() {
-		if s.GetWorkflow() == m.GetWorkflow() && s.GetGeneration() == m.GetGeneration() &&
-			(s.Resumes == nil || s.GetResumes() >= m.GetResumes()) {
+		sameStream := s.GetWorkflow() == m.GetWorkflow() && s.GetGeneration() == m.GetGeneration()
+		predatesResume := s.Resumes != nil && s.GetResumes() < m.GetResumes()
+		if sameStream && !predatesResume {
 			return s, nil
 		}
 	}
@@ -190,10 +191,15 @@ func Await(ctx context.Context, ok func() error) error {
 // missing unnoticed.
 func (j *Job) checkMergeVerified(w *run.Work, m *reshardv1.Movement) error {
 	into, err := move.StreamsInto(m)
-	compares := slices.Contains(j.types, primaryType) && !j.Switching.GetUnverified()
-	if err != nil || compares || m.GetGeneration() > 1 && m.GetRecopies() == 0 ||
-		!slices.ContainsFunc(into, func(sources []int) bool { return len(sources) > 1 }) {
+	if err != nil {
 		return err
+	}
+	merges := slices.ContainsFunc(into, func(sources []int) bool { return len(sources) > 1 })
+	verifiesNow := slices.Contains(j.types, primaryType) && !j.Switching.GetUnverified()
+	// Later generations only replicate changes, unless a table was copied again.
+	hasCopied := m.GetGeneration() <= 1 || m.GetRecopies() > 0
+	if !merges || verifiesNow || !hasCopied {
+		return nil
 	}
 	recopies, _ := w.Facts().Number(factEqualAfter)
 	if generation, _ := w.Facts().Number(factEqual); generation == int64(m.GetGeneration()) &&

@@ -83,8 +83,9 @@ func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source 
 	schema := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, catalog.Merge(keyspace, shard))}
 	for _, f := range schema.Faults(keyspace) {
 		// Other checks report missing vschema entries, and keys that link different shards.
-		if f.Deferred && !strings.Contains(f.Reason, "may need") ||
-			strings.HasPrefix(f.Object, "foreign key") && !strings.HasPrefix(f.Reason, "with ON") {
+		lacksEntry := f.Deferred && !strings.Contains(f.Reason, "may need")
+		linksShards := strings.HasPrefix(f.Object, "foreign key") && !strings.HasPrefix(f.Reason, "with ON")
+		if lacksEntry || linksShards {
 			continue
 		}
 		fix := f.Fix

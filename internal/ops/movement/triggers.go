@@ -57,7 +57,10 @@ func (j *Job) catchUpAndInstall(
 	}
 	var plan *objectPlan
 	var g errgroup.Group
-	g.Go(func() (err error) { plan, err = j.planObjects(ctx, m); return err })
+	g.Go(func() (err error) {
+		plan, err = j.planObjects(ctx, m)
+		return err
+	})
 	if err := errors.Join(catchUp(), g.Wait()); err != nil {
 		return err
 	}
@@ -80,6 +83,7 @@ func (j *Job) installTriggers(ctx context.Context, w *run.Work, m *reshardv1.Mov
 		}
 	}
 	if hasTriggers(m) {
+		// A stream would fire the triggers for rows that already include their effects.
 		m.State = reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum()
 	}
 	stoppedAt := j.writesStoppedAt
@@ -90,7 +94,10 @@ func (j *Job) installTriggers(ctx context.Context, w *run.Work, m *reshardv1.Mov
 	}
 	j.stopRevision = revision
 	write, err := j.objectWriter(ctx, m, revision, plan, func(kind string) bool {
-		return kind == stored.Trigger && hasTriggers(m) || kind != stored.Trigger && !unchanged
+		if kind == stored.Trigger {
+			return hasTriggers(m)
+		}
+		return !unchanged
 	})
 	if err != nil {
 		return err

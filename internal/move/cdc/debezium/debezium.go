@@ -11,6 +11,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
@@ -106,11 +107,13 @@ func (e *Encoder) Encode(shard string, t *changev1.Transaction, now time.Time) (
 	return out, nil
 }
 
+const topicCharacters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
+
 // topic replaces the characters that Kafka does not allow with underscores.
 func (e *Encoder) topic(table string) string {
 	name := []rune(e.Prefix + "." + e.Keyspace + "." + table)
 	for i, r := range name {
-		if !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || r == '.' || r == '-') {
+		if !strings.ContainsRune(topicCharacters, r) {
 			name[i] = '_'
 		}
 	}

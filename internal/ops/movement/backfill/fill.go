@@ -169,8 +169,8 @@ func (f *filler) dial(ctx context.Context, p *movement.Primary) (*server, error)
 func (f *filler) checkPrimary(ctx context.Context, s *server) error {
 	keyspace, name := s.primary.Shard.GetKeyspace(), s.primary.Shard.GetName()
 	current, _, err := f.job.Topo.Shard(ctx, keyspace, name)
-	if errors.Is(err, topo.ErrNotFound) ||
-		err == nil && (!current.GetServing() || current.GetTerm() != s.primary.Shard.GetTerm()) {
+	replaced := err == nil && (!current.GetServing() || current.GetTerm() != s.primary.Shard.GetTerm())
+	if replaced || errors.Is(err, topo.ErrNotFound) {
 		return fmt.Errorf("%s: %w", s.primary.Path(), errPrimaryChanged)
 	}
 	return err

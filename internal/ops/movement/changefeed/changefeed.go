@@ -190,7 +190,9 @@ func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
 			}
 			w.mu.Lock()
 		}
-		if inTxn = r.Position == nil; !inTxn {
+		// The lock is kept between the parts of a transaction, so that no other shard interrupts it.
+		inTxn = r.Position == nil
+		if !inTxn {
 			defer w.mu.Unlock()
 		}
 		if ctx.Err() != nil { // another shard's transaction may be incomplete
@@ -203,11 +205,13 @@ func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
 		}
 		snapshotEnded := len(s.GetSnapshot()) > 0 && len(r.GetSnapshot().GetRemaining()) == 0
 		s.Position, s.Snapshot = r.Position, r.GetSnapshot().GetRemaining()
-		if done = r.Successor != nil && w.cursor.addSuccessor(s, r.GetSuccessor()); done {
+		done = r.Successor != nil && w.cursor.addSuccessor(s, r.GetSuccessor())
+		if done {
 			delete(w.reading, s)
 			w.startReaders(ctx)
 		}
-		if len(out.Transactions) == 0 && !done && !snapshotEnded && time.Since(w.lastSent) < idleCursorInterval {
+		hasNews := len(out.Transactions) > 0 || done || snapshotEnded
+		if !hasNews && time.Since(w.lastSent) < idleCursorInterval {
 			return false, nil
 		}
 		return done, w.sendWithCursor(out)

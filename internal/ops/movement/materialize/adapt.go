@@ -92,8 +92,9 @@ func (j *job) resharded(ctx context.Context, m *reshardv1.Movement) (*reshardv1.
 func (j *job) Outdated(ctx context.Context, m *reshardv1.Movement) (bool, error) {
 	next, err := j.resharded(ctx, m)
 	recopy := m.GetTables()[0].GetRecopy()
-	return next != nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING &&
-		(recopy.GetPreparing() || recopy.GetRebuilds()), err
+	running := m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING
+	recopying := recopy.GetPreparing() || recopy.GetRebuilds()
+	return next != nil || running && recopying, err
 }
 
 // Adapt implements movement.Adapter. The result stays readable throughout.

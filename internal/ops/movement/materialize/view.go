@@ -62,8 +62,8 @@ func parseView(query string) (*view, error) {
 	switch {
 	case !ok:
 		return nil, unsupported("expected a single SELECT")
-	case q.With != nil || q.Distinct || q.Having != nil || q.OrderBy != nil || q.Limit != nil || q.Into != nil ||
-		q.Lock != nil || q.Windows != nil || q.Qualify != nil || q.Rollup:
+	case q.With != nil, q.Distinct, q.Having != nil, q.OrderBy != nil, q.Limit != nil, q.Into != nil,
+		q.Lock != nil, q.Windows != nil, q.Qualify != nil, q.Rollup:
 		return nil,
 			unsupported("only WHERE and GROUP BY are supported: no DISTINCT, HAVING, ORDER BY, LIMIT or other clauses")
 	case len(q.From) != 1:
@@ -103,7 +103,7 @@ func (v *view) parseColumn(item parse.SelectItem) (column, error) {
 	}
 	if f, ok := item.Expr.(*parse.FuncCall); ok && isAggregate(f.Name) {
 		switch {
-		case f.Distinct || f.Over != nil || len(f.Args) != 1 && !f.Star:
+		case f.Distinct, f.Over != nil, len(f.Args) != 1 && !f.Star:
 			return c, unsupported("%s must have one argument and neither DISTINCT nor OVER", f.Name)
 		case f.Name == "COUNT" && f.Star:
 			c.kind, c.expr = countRows, nil
@@ -258,19 +258,19 @@ func (v *view) check(t *move.Table) error {
 				}
 			case *parse.ColumnRef:
 				col, ok := types[strings.ToLower(n.Name.Name)]
-				typ := col.SQL
+				isGroupingColumn := c.kind == plainValue && v.grouped
 				switch {
 				case !ok:
 					err = unsupported("table %s has no column %s", t.Name, n.Name.Name)
-				case c.kind == sumValues && (strings.HasPrefix(typ, "float") || strings.HasPrefix(typ, "double")):
+				case c.kind == sumValues && (col.Base == "float" || col.Base == "double"):
 					err = unsupported("a sum of %s, which is a %s, is not exact; use SUM(CAST(%s AS DECIMAL(30, 10)))",
-						col.Name, typ, col.Name)
-				case c.source == "" && strings.HasPrefix(typ, "timestamp"):
+						col.Name, col.SQL, col.Name)
+				case c.source == "" && col.Base == "timestamp":
 					err = unsupported("expressions on TIMESTAMP column %s depend on the time zone; select it "+
 						"unchanged or convert it to DATETIME", col.Name)
 				case col.Nullable && c.kind == sumValues && !coalesced(c.expr):
 					err = unsupported("column %s is nullable; use SUM(COALESCE(%[1]s, 0)) AS %s", col.Name, c.name)
-				case col.Nullable && c.kind == plainValue && v.grouped && !coalesced(c.expr):
+				case col.Nullable && isGroupingColumn && !coalesced(c.expr):
 					err = unsupported("cannot group by nullable column %s; use COALESCE(%[1]s, ...) AS %s",
 						col.Name, c.name)
 				}

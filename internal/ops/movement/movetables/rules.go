@@ -109,8 +109,11 @@ func conflictingRule(rules *vschema.Rules, source, target, table string) string 
 	for _, r := range rules.Rules {
 		toSource := slices.Equal(r.ToTables, []string{source + "." + table})
 		forTable := isRuleFor(r, source, target, table)
+		contradicts := forTable && !toSource
+		// Under another name, the table would stay reachable on the side that does not serve.
+		bypasses := !forTable && (toSource || slices.Contains(r.ToTables, target+"."+table))
 		switch {
-		case forTable && !toSource || !forTable && (toSource || slices.Contains(r.ToTables, target+"."+table)):
+		case contradicts, bypasses:
 			return r.FromTable
 		case r.FromKeyspace != "" && (r.ToKeyspace == source || r.ToKeyspace == target):
 			return r.FromKeyspace

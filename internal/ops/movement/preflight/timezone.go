@@ -98,8 +98,8 @@ func constraintDependsOnTimeZone(expression string, timestamps, derived []string
 	for _, all := range strings.Split(expression, " or ") {
 		for _, term := range strings.Split(all, " and ") {
 			operands := columnComparison.FindStringSubmatch(strings.Trim(term, "()"))
-			if (operands == nil || !isTime(operands[1]) || !isTime(operands[2])) &&
-				dependsOnTimeZone(term, timestamps, derived) {
+			comparesTimestamps := operands != nil && isTime(operands[1]) && isTime(operands[2])
+			if !comparesTimestamps && dependsOnTimeZone(term, timestamps, derived) {
 				return true
 			}
 		}

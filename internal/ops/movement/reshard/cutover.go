@@ -250,8 +250,12 @@ func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 // acceptsWrites reports whether the status confirms that applications can log in and write.
 func acceptsWrites(s *tabletv1.FullStatus) bool {
 	server := s.GetServer()
-	return s != nil && s.AppAccountLocked != nil && !s.GetAppAccountLocked() && server != nil &&
-		server.ReadOnly != nil && !server.GetReadOnly()
+	if server == nil { // also if s is nil
+		return false
+	}
+	knownUnlocked := s.AppAccountLocked != nil && !s.GetAppAccountLocked()
+	knownWritable := server.ReadOnly != nil && !server.GetReadOnly()
+	return knownUnlocked && knownWritable
 }
 
 // removeShards stops the old shards' servers, which could not be managed afterward, and then

@@ -23,7 +23,8 @@ func (v *shardCheck) verifyReplica(ctx context.Context, t *topov1.Tablet) error 
 	unverified, skips := c.unverified, c.skips
 	v.differs = false
 	err := v.compareReplica(ctx, t)
-	if err == nil && complete && !v.differs && c.unverified == unverified && c.skips == skips {
+	comparedAll := complete && c.unverified == unverified && c.skips == skips
+	if err == nil && comparedAll && !v.differs {
 		v.setDivergence(ctx, t, &tabletv1.SetDivergenceRequest{OlderThan: durationpb.New(time.Since(begin))})
 	}
 	return err

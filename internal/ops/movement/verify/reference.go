@@ -26,8 +26,11 @@ func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *m
 		source = known
 	}
 	k := source.Keyspace
-	if !v.shard.GetServing() || len(k.Shards) == 0 || source == known && k.Shards[0].Name == v.shard.GetName() {
+	if !v.shard.GetServing() || len(k.Shards) == 0 {
 		return nil
+	}
+	if source == known && k.Shards[0].Name == v.shard.GetName() {
+		return nil // the other copies are compared with this one
 	}
 	record, _, err := v.Topo.Keyspace(ctx, k.Name)
 	if err != nil {
@@ -46,11 +49,7 @@ func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *m
 	if err == nil {
 		pair := diff.Pair{
 			Source: []diff.Session{conn}, Target: []diff.Session{v.primary},
-			TargetTable: func(original *move.Table) *move.Table {
-				renamed := *original
-				renamed.Database, renamed.Name = t.Database, t.Name
-				return &renamed
-			},
+			TargetTable:  func(original *move.Table) *move.Table { return original.WithName(t.Database, t.Name) },
 			WaitCaughtUp: func(ctx context.Context) error { return retry.Sleep(ctx, commitSkew) },
 		}
 		err = pair.Compare(ctx, originals[0], after, func(progress diff.Progress) error {

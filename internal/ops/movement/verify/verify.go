@@ -100,7 +100,9 @@ func (j *job) compare(ctx context.Context, w *run.Work) error {
 	for {
 		err := j.runRound(ctx, w)
 		every := j.spec.GetEvery().AsDuration()
-		if wrong, _ := w.Facts().Number(FactWrong); err != nil || every <= 0 || wrong > 0 || w.Dry() {
+		repeats := every > 0 && !w.Dry()
+		wrong, _ := w.Facts().Number(FactWrong)
+		if err != nil || !repeats || wrong > 0 {
 			return err
 		}
 		rounds, _ := w.Facts().Number(FactRounds)
