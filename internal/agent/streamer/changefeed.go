@@ -56,6 +56,7 @@ func (m *Streamer) ReadChanges(
 			fmt.Errorf("this tablet has reached its limit of %d open change feeds", maxFeeds))
 	}
 	err := m.readChanges(ctx, req.Msg, out.Send)
+	// The client resumes with a new request, which must skip these events.
 	if rollbackErr, ok := errors.AsType[*tailer.RollbackError](err); ok {
 		m.mu.Lock()
 		defer m.mu.Unlock()
@@ -95,6 +96,7 @@ func (m *Streamer) readChanges(
 		return err
 	}
 	defer f.Close()
+	// Next would block while nothing is written, and the client takes silence for a failure.
 	heartbeat := time.AfterFunc(feedHeartbeatInterval, f.Wake)
 	defer heartbeat.Stop()
 	s := &feedSender{filter: filter, tracker: tailer.NewTracker(from)}
@@ -188,6 +190,8 @@ func (s *feedSender) sendTxns(txns []tailer.Txn[cdc.Changes]) error {
 		if next.Rows, err = s.snapshot.Admit(next.Rows); err != nil {
 			return err
 		}
+		// The last part of a transaction is sent even if it is empty, because it tells the client
+		// of the end.
 		if s.inTxn || len(next.Rows)+len(next.Statements) > 0 {
 			out.Transactions, s.inTxn = append(out.Transactions, next), t.More
 		}
@@ -208,6 +212,7 @@ func (s *feedSender) sendTxns(txns []tailer.Txn[cdc.Changes]) error {
 }
 
 func (s *feedSender) flush(out *changev1.ReadChangesResponse) error {
+	// A client cannot resume within a transaction, so it gets no position there.
 	if !s.inTxn {
 		current, err := s.tracker.Position()
 		if err != nil {

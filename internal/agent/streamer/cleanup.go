@@ -223,6 +223,7 @@ func (m *Streamer) unblockTable(
 				time.Duration(seconds)*time.Second < writeBlockGracePeriod {
 				return false, err
 			}
+			// A stalled cutover could otherwise commit after writes have resumed.
 			if blocked, err := m.invalidateCutovers(ctx, list, database, table); blocked || err != nil {
 				return false, err
 			}
@@ -255,6 +256,7 @@ func (m *Streamer) dropOrphanedStreams(ctx context.Context, conn *client.Conn) e
 		if err != nil && !errors.Is(err, topo.ErrNotFound) {
 			return err
 		}
+		// Only the streams of earlier generations are left over from a cutover.
 		if err == nil && current.GetGeneration() <= generation {
 			continue
 		}

@@ -108,6 +108,7 @@ func (a TableAdapter) Adapt(ctx context.Context, fence []topo.Cmp) error {
 	for _, c := range changes {
 		staleReason = cmp.Or(staleReason, "table "+c.spec.GetName()+" must be copied")
 	}
+	// First take the streams and the reads away from the tables, because prepare drops them.
 	if staleReason != "" {
 		if m, err = a.update(ctx, fence, staleReason, nil, func(m *reshardv1.Movement) {
 			for _, c := range changes {
@@ -127,6 +128,7 @@ func (a TableAdapter) Adapt(ctx context.Context, fence []topo.Cmp) error {
 			dropped = append(dropped, c.spec.GetName())
 		}
 	}
+	// The tables are ready, so the streams may copy them.
 	_, err = a.update(ctx, fence, staleReason, dropped, func(m *reshardv1.Movement) {
 		SetObstacles(m, obstacles)
 		for _, c := range changes {
@@ -205,6 +207,7 @@ func (a TableAdapter) describe(ctx context.Context, s *Sessions, c *tableChange,
 		if err != nil {
 			return run.Permanent(err)
 		}
+		// The rows of a table that is already moved were placed by its recorded vindex.
 		if joins {
 			*side.placement = placement
 		}
@@ -335,6 +338,7 @@ func (a TableAdapter) update(
 			return nil, err
 		}
 	}
+	// Record for the operator that reads had been switched, and why they are back.
 	if len(reads.Do) > 0 {
 		m.ReadsRestored = &staleReason
 	}
@@ -345,6 +349,7 @@ func (a TableAdapter) update(
 	if err == nil {
 		_, err = a.Job.Topo.Txn(ctx, slices.Concat(record.If, routing.If, fence), slices.Concat(record.Do, routing.Do))
 	}
+	// Gateways must have seen the new routing before a table is dropped.
 	if err == nil && len(routing.Do) > 0 {
 		err = retry.Sleep(ctx, routingPropagationDelay)
 	}

@@ -142,6 +142,7 @@ func (j *Job) removeStreamsAndMovement(ctx context.Context, w *run.Work) error {
 	drop := func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
 		return forEachStream(ctx, conn, m, applier.DropStream)
 	}
+	// The serving shards must answer. The old ones may be gone, and then clean up when they return.
 	if err := j.Each(ctx, w, m.GetSources(), "remove streams", drop); err != nil {
 		return err
 	}

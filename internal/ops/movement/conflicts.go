@@ -50,8 +50,7 @@ func (s *Sessions) eachStream(do func(at int, stream string) error) error {
 func execRetryingDeadlocks(ctx context.Context, c *client.Conn, sql string) (affected uint64, err error) {
 	for attempt := 1; ; attempt++ {
 		ok, err := c.Exec(ctx, sql)
-		if !errno.Is(err, errno.Deadlock) ||
-			attempt == maxDeadlockAttempts {
+		if !errno.Is(err, errno.Deadlock) || attempt == maxDeadlockAttempts {
 			return ok.Affected, err
 		}
 	}
@@ -120,6 +119,7 @@ func (s *Sessions) forEachConflictPage(
 // the cutover. Most of the rows are already correct, and it recopies the others.
 func (s *Sessions) ReduceConflicts(ctx context.Context) error {
 	for at := range s.Targets {
+		// Conflicts arise only between the streams of several sources.
 		if len(s.sourcesOf[at]) < 2 {
 			continue
 		}
@@ -137,6 +137,7 @@ func (s *Sessions) ReduceConflicts(ctx context.Context) error {
 				return err
 			}
 		}
+		// Writes would wait too long while the cutover copies these rows.
 		if remaining > maxCutoverConflicts {
 			return errcode.Refused(
 				"%d rows still have conflicting changes because applications keep moving rows between "+
@@ -213,9 +214,10 @@ func (s *Sessions) matchingConflicts(
 		if err != nil {
 			return nil, err
 		}
-		a, b, c := rowTextsByKey(before), rowTextsByKey(onTarget), rowTextsByKey(after)
+		// A row that has changed on the sources in between may match by chance.
+		first, target, second := rowTextsByKey(before), rowTextsByKey(onTarget), rowTextsByKey(after)
 		for _, d := range conflicts {
-			if key := d.Key.String(); a[key] == b[key] && b[key] == c[key] {
+			if key := d.Key.String(); target[key] == first[key] && target[key] == second[key] {
 				out = append(out, d)
 			}
 		}
@@ -227,6 +229,7 @@ func (s *Sessions) matchingConflicts(
 func rowTextsByKey(rows []move.Row) map[string]string {
 	out := make(map[string]string, len(rows))
 	for _, r := range rows {
+		// If two sources have the key, the concatenation matches no single row.
 		out[r.Key().String()] += r.Text()
 	}
 	return out
@@ -283,6 +286,7 @@ func (s *Sessions) recopyTableKeys(
 	if err != nil {
 		return err
 	}
+	// Several streams can have recorded the same key.
 	slices.SortFunc(conflicts, slices.Compare)
 	conflicts = slices.CompactFunc(conflicts, slices.Equal)
 	rows, err := t.readSources(ctx, s.Sources, conflicts)
@@ -297,8 +301,7 @@ func (s *Sessions) recopyTableKeys(
 	}
 	for attempt := 1; ; attempt++ {
 		err := execInTxn(ctx, c, t.target.RecopySQL(verb, conflicts, rows, recopyStatementBytes))
-		if !errno.Is(err, errno.Deadlock) ||
-			attempt == maxDeadlockAttempts {
+		if !errno.Is(err, errno.Deadlock) || attempt == maxDeadlockAttempts {
 			return err
 		}
 	}
@@ -338,12 +341,12 @@ func (s *Sessions) loadTablePair(ctx context.Context, spec *reshardv1.MovedTable
 	if t := s.tables[key]; t != nil {
 		return t, nil
 	}
-	tables, err := tabledef.Load(ctx, s.Sources[0], s.Movement.GetSources()[0].GetDatabase(), []string{spec.GetName()})
+	t, err := tabledef.LoadOne(ctx, s.Sources[0], s.Movement.GetSources()[0].GetDatabase(), spec.GetName())
 	if err != nil {
 		return nil, err
 	}
 	to := s.Movement.GetTargets()[at]
-	out := &tablePair{Table: tables[0], target: tables[0].WithName(to.GetDatabase(), spec.GetInto())}
+	out := &tablePair{Table: t, target: t.WithName(to.GetDatabase(), spec.GetInto())}
 	if out.placement, err = out.PlacementFromProto(spec.GetOnTargets()); err != nil {
 		return nil, err
 	}

@@ -86,6 +86,8 @@ func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	// CreateMovement fails if a movement is created after this revision, which the checks below
+	// would miss.
 	since, err := j.Topo.LastMovementRevision(ctx)
 	if err != nil {
 		return err
@@ -95,19 +97,20 @@ func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	for _, other := range all {
-		if conflict := move.Conflict(m, other); conflict != "" && other.GetWorkflow() != j.ID &&
-			other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+		sameName := other.GetWorkflow() == j.ID
+		ended := other.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING
+		if conflict := move.Conflict(m, other); conflict != "" && !sameName && !ended {
 			return run.Refused(
 				"workflow %s is using the %s; wait for it to finish or cancel it",
 				other.GetWorkflow(), conflict)
 		}
 		for _, d := range other.GetPendingCleanups() {
-			if len(d.GetIndex()) > 0 && other.GetWorkflow() != j.ID {
+			if len(d.GetIndex()) > 0 && !sameName {
 				continue // a pending index build drops no tables
 			}
-			if slices.ContainsFunc(slices.Concat(m.GetSources(), m.GetTargets()), func(e *reshardv1.MovementEnd) bool {
-				return isCleanupFor(e, d)
-			}) || other.GetWorkflow() == j.ID {
+			// The cleanup could drop the tables of the new movement, or occupies its record.
+			isOnShard := func(e *reshardv1.MovementEnd) bool { return isCleanupFor(e, d) }
+			if sameName || slices.ContainsFunc(slices.Concat(m.GetSources(), m.GetTargets()), isOnShard) {
 				return errcode.Refused(
 					"%s/%s has a pending cleanup from workflow %s, which its agent performs once it is "+
 						"running; see `pelorus workflow doctor`",
@@ -179,8 +182,7 @@ func (j *Job) setState(ctx context.Context, w *run.Work, state reshardv1.Movemen
 	detail := "stop the streams"
 	if state == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
 		detail = "start the streams"
-	}
-	if state == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
+		// A stream would fire the triggers that an unfinished cutover has left on the targets.
 		if err := j.dropTargetTriggers(ctx, w); err != nil {
 			return err
 		}
@@ -236,6 +238,7 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 		}
 		return nil
 	}
+	// After a crash, a table that is not on record could not be told from one of the application.
 	if err := w.Save(ctx); err != nil {
 		return err
 	}
@@ -279,6 +282,7 @@ func (j *Job) definitions(
 		if err != nil {
 			return nil, nil, err
 		}
+		// The target may have other default collations than the source.
 		text = strings.Replace(tabledef.WithExplicitCollations(text), value.Ident(t.Name), value.Ident(onTarget[i].Name), 1)
 		if onTarget[i].Name != t.Name { // a staging table needs no constraints
 			text = tabledef.StripConstraints(text)
@@ -351,7 +355,7 @@ func (j *Job) missingTables(
 }
 
 // checkSameMembers rejects a target table whose ENUM or SET members print like the source's but
-// differ. See package ddl.
+// differ. See package tabledef.
 func checkSameMembers(
 	ctx context.Context, from *client.Conn, t *move.Table, to *client.Conn, onTarget *move.Table,
 ) error {
@@ -449,6 +453,7 @@ func (j *Job) createStreams(ctx context.Context, w *run.Work) error {
 	positions := make([]gtid.Position, len(m.GetSources()))
 	err = j.Each(ctx, w, m.GetSources(), "read the GTID position",
 		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) (err error) {
+			// This fails unless the server is writable, and thus still the primary.
 			if _, err = ExecutedPosition(ctx, conn, true); err == nil {
 				positions[at], err = tailer.Position(ctx, conn)
 			}

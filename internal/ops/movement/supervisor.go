@@ -106,6 +106,7 @@ func (s Supervisor) check(ctx context.Context, id string) (blocked bool, err err
 	if m == nil || err != nil {
 		return false, err
 	}
+	// Operations wait for the lock, so take it only if there is work.
 	if len(m.GetObstacles()) == 0 && !j.hasSuspendedTables(ctx, m) {
 		if outdated, err := j.Adapter.Outdated(ctx, m); err != nil || !outdated {
 			return false, err
@@ -118,6 +119,7 @@ func (s Supervisor) check(ctx context.Context, id string) (blocked bool, err err
 	defer lock.Unlock()
 	ctx, done := lock.Context(ctx)
 	defer done()
+	// An operation may have started before the lock was granted.
 	if j, err = s.idleJob(ctx, id); j == nil || err != nil {
 		return false, err
 	}

@@ -198,6 +198,7 @@ func (f *filler) run(ctx context.Context, p *movement.Primary) (err error) {
 		return err
 	}
 	f.added = cp.After != nil // an earlier attempt may have added rows in this pass
+	// The saved key has no meaning in another key order, so the pass starts again.
 	if cp.KeyDigest != f.ownerTable.KeyDigest() {
 		cp.After = nil
 	}
@@ -239,11 +240,9 @@ func (f *filler) open(ctx context.Context, p *movement.Primary) (err error) {
 	if err != nil {
 		return err
 	}
-	tables, err := tabledef.Load(ctx, f.conn.Conn, database, []string{f.owner.Name})
-	if err != nil {
+	if f.ownerTable, err = tabledef.LoadOne(ctx, f.conn.Conn, database, f.owner.Name); err != nil {
 		return err
 	}
-	f.ownerTable = tables[0]
 	if !f.ownerTable.HasKey() {
 		return run.Refused("cannot scan table %s: it needs a primary key", f.owner)
 	}

@@ -219,6 +219,8 @@ func (j *job) keepsRules(w *run.Work) (keep, cancels bool, err error) {
 	if complete.KeepRoutingRules != nil {
 		return complete.GetKeepRoutingRules(), false, nil
 	}
+	// By default the rules stay while the old tables may keep their names, so that no query reads
+	// them.
 	return complete.GetKeepData() && (!complete.GetRenameTables() || complete.GetForceUnreachable()), false, nil
 }
 
@@ -231,6 +233,7 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	if w.Dry() {
 		return nil
 	}
+	// Only a workflow that moves all tables promises to leave none behind.
 	if len(j.spec.GetTables()) == 0 && m.GetSources()[0].GetKeyspace() == j.spec.GetSource() {
 		err := j.Each(ctx, w, m.GetSources()[:1], "check for new tables",
 			func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
@@ -295,6 +298,8 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 			if err := j.blockTables(ctx, p, m.GetSources()[at].GetDatabase(), movement.TableNames(m)); err != nil {
 				return err
 			}
+			// The replay of a cross-shard commit bypasses the block, so it must precede the final
+			// position.
 			if err := applier.WaitForCrossShardCommits(ctx, conn, crossShardCommitTimeout); err != nil {
 				return err
 			}

@@ -85,6 +85,9 @@ func CheckTables(ctx context.Context, conn *client.Conn, database string, names 
 // CheckTarget returns an Obstacle if the server of a target cannot apply changes to the named
 // tables, which must have been created on it.
 func CheckTarget(ctx context.Context, conn *client.Conn, database string, names []string) error {
+	if !conn.IsMariaDB() { // only MariaDB has hashed keys
+		return nil
+	}
 	tables, err := tabledef.Definitions(ctx, conn, database, names)
 	if err != nil {
 		return err

@@ -111,6 +111,8 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 			if resp.Msg.Position == nil {
 				return errors.New("the agent did not report a final position")
 			}
+			// They could commit after the final position, and the targets would never get their
+			// rows.
 			if n := resp.Msg.GetPreparedXa(); n > 0 {
 				return run.Refused(
 					"the shard has %d prepared XA transactions; commit them or roll them back (see XA RECOVER)",
@@ -127,9 +129,11 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 	if err != nil || w.Dry() {
 		return err
 	}
+	// A table may have been created since the precheck.
 	if err := j.checkNoNewTables(ctx, w, m); err != nil {
 		return err
 	}
+	// Only now are the counters final.
 	if err := j.copyCounters(ctx, w, m); err != nil {
 		return err
 	}
@@ -186,6 +190,7 @@ func (j *job) RoutingChange(
 					return err
 				}
 			}
+			// A source serves if traffic is not to go to the targets, and a target if it is.
 			topo.SetServing(rec, source != targets, types...)
 			if !proto.Equal(before, rec) {
 				changes[i], err = topo.ShardChange(rec, rev)
@@ -207,6 +212,7 @@ func (j *job) RoutingChange(
 // the next term, with the application account locked.
 func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
 	term, _ := facts.Number(factTerm + rec.GetName())
+	// After a reparent, the new primary may have taken writes beyond the final position.
 	if uint64(term) != rec.GetTerm() {
 		return fmt.Errorf("%s/%s is in term %d but was fenced in term %d",
 			rec.GetKeyspace(), rec.GetName(), rec.GetTerm(), term)
