@@ -248,7 +248,9 @@ func (b *Batch) AddChange(before, after Row) {
 	if !before.IsZero() {
 		s := b.stateFor(before.key)
 		if !s.existed {
-			s.existed, s.shardKey, s.unique = true, before.shardKey, before.unique
+			s.existed = true
+			s.shardKey = before.shardKey
+			s.unique = before.unique
 		}
 		s.latest = Row{}
 	}
@@ -385,9 +387,15 @@ const maxDeleteConditions = 200
 func (t *Table) deletes(
 	deleted []string, useInList bool, maxBytes int, yield func(sql string, from, to int) bool,
 ) bool {
-	begin, separator, end, n := "DELETE FROM "+t.String()+" WHERE ", " OR ", "", maxDeleteConditions
+	begin := "DELETE FROM " + t.String() + " WHERE "
+	separator := " OR "
+	end := ""
+	n := maxDeleteConditions
 	if useInList {
-		begin, separator, end, n = begin+t.quotedKey()[0]+" IN (", ", ", ")", maxInListSize
+		begin += t.quotedKey()[0] + " IN ("
+		separator = ", "
+		end = ")"
+		n = maxInListSize
 	}
 	for chunk := range slices.Chunk(deleted, n) {
 		if !packStatements(begin, chunk, separator, maxBytes, func(sql string, from, to int) bool {
@@ -407,7 +415,8 @@ func (t *Table) rowCondition(names []string, key, shardKey Key) string {
 	var b strings.Builder
 	exactly := func(c *Column, name, literal string) {
 		if c.class == classText {
-			name, literal = "CAST("+name+" AS BINARY)", "CAST("+literal+" AS BINARY)"
+			name = "CAST(" + name + " AS BINARY)"
+			literal = "CAST(" + literal + " AS BINARY)"
 		}
 		b.WriteString(" AND " + name + " <=> " + c.equalityOperand(literal))
 	}

@@ -47,7 +47,8 @@ func (c *ConditionalWrite) Rows() int { return len(c.rows) + len(c.attempted) }
 // SelectWrittenSQL returns a query for those rows that exist on the target and belong to this
 // source. Pass its result to Rejected.
 func (c *ConditionalWrite) SelectWrittenSQL() string {
-	names, conditions := c.table.quotedKey(), make([]string, len(c.rows))
+	names := c.table.quotedKey()
+	conditions := make([]string, len(c.rows))
 	for i, r := range c.rows {
 		conditions[i] = c.table.rowCondition(names, r.key, r.shardKey)
 	}
@@ -101,7 +102,9 @@ func (c *ConditionalWrite) ConflictKeys() []ConflictKey {
 // RecopySQL returns statements that delete the given keys and then insert rows. Run them in one
 // transaction. verb is INSERT, which fails on a duplicate key, or INSERT IGNORE.
 func (t *Table) RecopySQL(verb string, keys []Key, rows []Row, maxBytes int) iter.Seq[string] {
-	names, conditions, texts := t.quotedKey(), make([]string, len(keys)), make([]string, len(rows))
+	names := t.quotedKey()
+	conditions := make([]string, len(keys))
+	texts := make([]string, len(rows))
 	for i, p := range keys {
 		conditions[i] = t.rowCondition(names, p, nil)
 	}

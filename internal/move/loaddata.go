@@ -49,7 +49,8 @@ func (t *Table) loadDataLine(buf []byte, values [][]byte) (Row, []byte) {
 		buf = appendField(buf, values[n])
 	}
 	buf = append(buf, '\n')
-	text, literals := string(buf), make(Key, 0, len(t.key)+len(t.shardKey))
+	text := string(buf)
+	literals := make(Key, 0, len(t.key)+len(t.shardKey))
 	for _, at := range append(t.key[:len(t.key):len(t.key)], t.shardKey...) {
 		buf = t.Columns[at].appendLiteral(buf[:0], values[slices.Index(t.writable, at)])
 		literals = append(literals, string(buf))

@@ -140,7 +140,8 @@ func tablesOf(m *reshardv1.Movement) (writes, reads []string) {
 	for _, t := range m.GetTables() {
 		from := m.GetSources()[0].GetKeyspace() + "." + t.GetName()
 		if t.GetInto() != "" {
-			reads, writes = append(reads, from), append(writes, m.GetTargets()[0].GetKeyspace()+"."+t.GetInto())
+			reads = append(reads, from)
+			writes = append(writes, m.GetTargets()[0].GetKeyspace()+"."+t.GetInto())
 			continue
 		}
 		writes = append(writes, from, m.GetTargets()[0].GetKeyspace()+"."+t.GetName())

@@ -92,7 +92,9 @@ func (t *Table) boundCondition(p Key, part int, after bool) string {
 		}
 		return "(" + name + op + " " + p[part] + ")"
 	}
-	beyond, at, rest := name+op+" "+p[part], name+" = "+p[part], t.boundCondition(p, part+1, after)
+	beyond := name + op + " " + p[part]
+	at := name + " = " + p[part]
+	rest := t.boundCondition(p, part+1, after)
 	if n, err := strconv.Atoi(p[part]); err == nil && 0 <= n && n < t.enumerableValues(part) {
 		from, to := 0, n
 		if greater {

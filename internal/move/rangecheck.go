@@ -99,7 +99,9 @@ func (p *Placement) membershipBitmaps(after int64, width int, keyRanges []vindex
 // allInRange reports whether list holds n values that all map into keyRange. The list can be short,
 // because GROUP_CONCAT omits NULLs and truncates long results.
 func (p *Placement) allInRange(list []byte, n uint64, keyRange vindex.KeyRange) bool {
-	scratch, row, isInteger := make([]byte, 64), [][]byte{{}}, p.table.Columns[p.columns[0]].isInteger()
+	scratch := make([]byte, 64)
+	row := [][]byte{{}}
+	isInteger := p.table.Columns[p.columns[0]].isInteger()
 	for ; n > 0; n-- {
 		v, rest, complete := bytes.Cut(list, []byte(","))
 		if !complete {

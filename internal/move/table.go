@@ -220,7 +220,8 @@ func (t *Table) MultiSource(columns []string) *Table {
 		if !c.IsGenerated() && c.class != classSpatial && slices.ContainsFunc(columns, func(name string) bool {
 			return strings.EqualFold(c.Name, name)
 		}) {
-			out.shardKey, canConflict = append(out.shardKey, i), canConflict || c.class == classText ||
+			out.shardKey = append(out.shardKey, i)
+			canConflict = canConflict || c.class == classText ||
 				!slices.Contains(t.key, i)
 		}
 	}

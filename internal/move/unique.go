@@ -139,7 +139,8 @@ func (t *Table) writeSet(batches []*Batch) map[keyHash]bool {
 // not modified.
 func (b *Batch) DivideByDependency(earlier []*Batch) (independent, dependent *Batch) {
 	t := b.table
-	independent, dependent = t.NewBatch(), &Batch{table: t, copied: b.copied, counts: b.counts}
+	independent = t.NewBatch()
+	dependent = &Batch{table: t, copied: b.copied, counts: b.counts}
 	if t.shardKey != nil || slices.ContainsFunc(earlier, func(e *Batch) bool { return len(e.copied) > 0 }) {
 		dependent.order = slices.Clone(b.order)
 		return independent, dependent

@@ -18,7 +18,8 @@ import (
 // then sets their owners, and their cascades.
 func (s *stream) relateTables(ctx context.Context, source *client.Conn, cfg *copier.Config) error {
 	cfg.IgnoreTriggers = move.MovesObjects(s.movement)
-	specs, from := s.movement.GetTables(), s.movement.GetSources()[s.source]
+	specs := s.movement.GetTables()
+	from := s.movement.GetSources()[s.source]
 	position := func(name string) int {
 		return slices.IndexFunc(specs, func(t *reshardv1.MovedTable) bool { return t.GetName() == name })
 	}

@@ -193,7 +193,8 @@ func (s *feedSender) sendTxns(txns []tailer.Txn[cdc.Changes]) error {
 		// The last part of a transaction is sent even if it is empty, because it tells the client
 		// of the end.
 		if s.inTxn || len(next.Rows)+len(next.Statements) > 0 {
-			out.Transactions, s.inTxn = append(out.Transactions, next), t.More
+			out.Transactions = append(out.Transactions, next)
+			s.inTxn = t.More
 		}
 		if !t.More {
 			s.tracker.Add(t.ID)

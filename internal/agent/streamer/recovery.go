@@ -94,7 +94,8 @@ func (s *stream) suspendChangedTables(ctx context.Context, cfg *copier.Config, s
 		if !s.moves(spec) || skips(r, name) {
 			continue
 		}
-		from, to := findTable(onSource, name), findTable(onTarget, cmp.Or(spec.GetInto(), name))
+		from := findTable(onSource, name)
+		to := findTable(onTarget, cmp.Or(spec.GetInto(), name))
 		switch {
 		case from == nil:
 			r.Suspend[name] = "it was dropped or renamed on the source"

@@ -26,7 +26,9 @@ const (
 // tables that have no record. It runs until ctx is done.
 func (m *Streamer) schemaCleanupLoop(ctx context.Context) {
 	// blockedSince holds the time when each change's write block was first seen.
-	lastMsg, last, blockedSince := "", time.Time{}, map[string]time.Time{}
+	lastMsg := ""
+	last := time.Time{}
+	blockedSince := map[string]time.Time{}
 	for retry.Sleep(ctx, writeBlockCheckInterval) == nil {
 		watched := m.schemaChanges.Load()
 		if !m.cfg.IsPrimary() || watched == nil {

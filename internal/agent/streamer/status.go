@@ -54,7 +54,11 @@ type streamStatus struct {
 func (t *streamStatus) start(sizes map[string]uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.sizes, t.windowStart, t.rate, t.pastFirstWindow, t.waitingFor = sizes, time.Time{}, 0, false, ""
+	t.sizes = sizes
+	t.windowStart = time.Time{}
+	t.rate = 0
+	t.pastFirstWindow = false
+	t.waitingFor = ""
 }
 
 // setError records why the stream is stalled. It reports whether the error differs from the
@@ -159,7 +163,9 @@ func (t *streamStatus) setProgress(p copier.Progress) error {
 	case elapsed >= rateWindow, !t.pastFirstWindow && elapsed >= firstRateDelay:
 		t.rate = float64(p.Rows-t.windowRows) / elapsed.Seconds()
 		if elapsed >= rateWindow {
-			t.windowRows, t.windowStart, t.pastFirstWindow = p.Rows, now, true
+			t.windowRows = p.Rows
+			t.windowStart = now
+			t.pastFirstWindow = true
 		}
 	}
 	return nil
@@ -201,7 +207,9 @@ func (t *streamStatus) report(m *reshardv1.Movement) *tabletv1.StreamStatus {
 		for n := range maps.Values(t.sizes) {
 			total += n
 		}
-		out.TotalRows, out.RowsPerSecond, out.Indexing = &total, &t.rate, &p.Copied
+		out.TotalRows = &total
+		out.RowsPerSecond = &t.rate
+		out.Indexing = &p.Copied
 		if p.Table != "" {
 			out.Table, out.TableRows, out.TableTotalRows = &p.Table, &p.TableRows, proto.Uint64(t.sizes[p.Table])
 		}

@@ -53,10 +53,11 @@ func (s *stream) runOnce(ctx context.Context) error {
 		PostCopy: func(ctx context.Context) error { return s.buildDeferredIndexes(ctx, source) },
 	}
 	throttler := &throttler{stream: s, conn: source}
-	cfg.Throttle, cfg.ThrottleBacklog = throttler.throttleCopy,
-		throttler.throttleBacklog
+	cfg.Throttle = throttler.throttleCopy
+	cfg.ThrottleBacklog = throttler.throttleBacklog
 	if s.movement.GetNoThrottle() {
-		cfg.Throttle, cfg.ThrottleBacklog = throttler.waitForHigherPriority, nil
+		cfg.Throttle = throttler.waitForHigherPriority
+		cfg.ThrottleBacklog = nil
 	}
 	defer func() {
 		for _, t := range cfg.Targets {
@@ -88,7 +89,8 @@ func (s *stream) runOnce(ctx context.Context) error {
 	}
 	// A stream that follows DDL needs the definitions at its own position. The targets have those,
 	// while the source may be ahead.
-	schemaConn, database := source, s.movement.GetSources()[s.source].GetDatabase()
+	schemaConn := source
+	database := s.movement.GetSources()[s.source].GetDatabase()
 	if cfg.OnDDL != copier.StopAtDDL {
 		schemaConn, database = cfg.Targets[0].Conn, cfg.TargetDatabase
 	}

@@ -241,7 +241,8 @@ var errStopped = errors.New("the stream was stopped")
 func (s *stream) run(ctx context.Context) {
 	log := s.cfg.Log.With("workflow", s.movement.GetWorkflow(), "generation", s.movement.GetGeneration())
 	log.Info("stream_started", "targets", len(s.movement.GetTargets()))
-	backoff, failures := retry.Backoff{Min: minRetryDelay, Max: maxRetryDelay}, 0
+	backoff := retry.Backoff{Min: minRetryDelay, Max: maxRetryDelay}
+	failures := 0
 	for {
 		start := time.Now()
 		err := s.runUntilReparent(ctx)

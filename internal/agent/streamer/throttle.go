@@ -68,7 +68,8 @@ func (p *throttler) sample(ctx context.Context) (elapsed time.Duration, statemen
 		return 0, 0, err
 	}
 	now := time.Now()
-	elapsed, statements = now.Sub(p.lastSample), n-min(p.lastCount, n)
+	elapsed = now.Sub(p.lastSample)
+	statements = n - min(p.lastCount, n)
 	p.lastSample, p.lastCount = now, n
 	return elapsed, statements, nil
 }

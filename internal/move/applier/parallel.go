@@ -79,7 +79,8 @@ func (w *Writer) WriteAll(ctx context.Context, groups []TxnGroup) error {
 func (w *Writer) writeConcurrently(
 	ctx context.Context, conn *client.Conn, group TxnGroup, earlier []TxnGroup, prevCommitted <-chan struct{},
 ) error {
-	start, checkOwner := time.Now(), w.advanceFunc(ctx, conn, group.Position, group.Progress)
+	start := time.Now()
+	checkOwner := w.advanceFunc(ctx, conn, group.Position, group.Progress)
 	// The position is saved only after the previous group has committed, because that locks the row
 	// of the stream.
 	dependent, err := w.writeIndependent(ctx, conn, group, earlier)

@@ -111,10 +111,11 @@ func Describe(sessions []Session, blocked []string) (tableList, cause string) {
 	cause = "it is in use by " + prose.List(connections, maxListed)
 	switch {
 	case len(connections) == 0:
-		tables, cause = blocked,
-			"it is held by LOCK TABLES, a prepared XA transaction or a rollback (see SHOW PROCESSLIST and XA RECOVER)"
+		tables = blocked
+		cause = "it is held by LOCK TABLES, a prepared XA transaction or a rollback (see SHOW PROCESSLIST and XA RECOVER)"
 	case !known:
-		tables, cause = blocked, "the server does not show who uses it, but transactions are open on "+
+		tables = blocked
+		cause = "the server does not show who uses it, but transactions are open on " +
 			prose.List(connections, maxListed)
 	}
 	return prose.List(slices.Compact(slices.Sorted(slices.Values(tables))), maxListed), cause

@@ -155,7 +155,8 @@ func (f *Filter) row(v *tableView, r *event.Row) (out *changev1.Row, size int, e
 			return nil, 0, err
 		}
 	}
-	out, size = &changev1.Row{Values: make([]*changev1.Value, len(v.positions))}, valueOverheadBytes
+	out = &changev1.Row{Values: make([]*changev1.Value, len(v.positions))}
+	size = valueOverheadBytes
 	for i, at := range v.positions {
 		val := &changev1.Value{}
 		if !r.Has(at) {

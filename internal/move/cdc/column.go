@@ -52,7 +52,8 @@ func (t columnType) column(name string, key []string) *changev1.Column {
 	out := &changev1.Column{Name: &name, Type: new(typeNames[t.kind]), Nullable: &t.nullable}
 	switch t.kind {
 	case value.KindBit:
-		out.Type, out.Charset = new(fmt.Sprintf("bit(%d)", t.bits)), new("binary")
+		out.Type = new(fmt.Sprintf("bit(%d)", t.bits))
+		out.Charset = new("binary")
 	case value.KindBytes, value.KindGeometry, value.KindVector:
 		out.Charset = new("binary")
 	case value.KindString, value.KindEnum, value.KindSet:

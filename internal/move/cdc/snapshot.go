@@ -76,7 +76,8 @@ func (p *part) awaits(table string) bool {
 
 func (p *part) setAwaits(table string, awaits bool) {
 	is := func(name string) bool { return name == table }
-	p.Again, p.Skip = slices.DeleteFunc(p.Again, is), slices.DeleteFunc(p.Skip, is)
+	p.Again = slices.DeleteFunc(p.Again, is)
+	p.Skip = slices.DeleteFunc(p.Skip, is)
 	if later := table > p.GetPassed(); awaits && !later {
 		p.Again = append(p.Again, table)
 	} else if !awaits && later {
@@ -112,7 +113,10 @@ func (s *Snapshot) Start(t *move.Table) {
 		s.parts = s.parts[1:]
 		return
 	}
-	p.Passed, p.Table, p.After, p.KeyDigest = new(max(p.GetPassed(), t.Name)), nil, nil, nil
+	p.Passed = new(max(p.GetPassed(), t.Name))
+	p.Table = nil
+	p.After = nil
+	p.KeyDigest = nil
 	p.Skip = slices.DeleteFunc(p.Skip, func(name string) bool { return name <= p.GetPassed() })
 	p.setAwaits(t.Name, false)
 	if t.HasKey() {
@@ -330,9 +334,11 @@ func (c *Chunk) Add(values [][]byte) error {
 	for i := range width {
 		c.lastKey[i] = bytes.Clone(values[i])
 	}
-	row, size := &changev1.Row{Values: make([]*changev1.Value, len(c.columns))}, valueOverheadBytes
+	row := &changev1.Row{Values: make([]*changev1.Value, len(c.columns))}
+	size := valueOverheadBytes
 	for i, v := range values[width:] {
-		row.Values[i], size = &changev1.Value{Text: bytes.Clone(v)}, size+valueOverheadBytes+len(v)
+		row.Values[i] = &changev1.Value{Text: bytes.Clone(v)}
+		size += valueOverheadBytes + len(v)
 	}
 	if c.locate != nil {
 		id, err := c.locate(row)
@@ -343,7 +349,8 @@ func (c *Chunk) Add(values [][]byte) error {
 	if width > 0 {
 		c.byKey[rowKey(c.columns, row)] = len(c.rows)
 	}
-	c.rows, c.Bytes = append(c.rows, &changev1.Change{After: row}), c.Bytes+size
+	c.rows = append(c.rows, &changev1.Change{After: row})
+	c.Bytes += size
 	return nil
 }
 

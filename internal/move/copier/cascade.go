@@ -52,7 +52,8 @@ type link struct {
 // another source supplies, although this source has them too. Keys with any other table are
 // ignored.
 func NewCascades(keys []catalog.Reference, tables, others []Table, targetDatabase string) *Cascades {
-	all, out := slices.Concat(tables, others), &Cascades{keys: keys, others: others}
+	all := slices.Concat(tables, others)
+	out := &Cascades{keys: keys, others: others}
 	find := func(name string) int {
 		return slices.IndexFunc(all, func(t Table) bool { return t.Name == name && t.TargetName == "" })
 	}
@@ -99,7 +100,8 @@ func (c *Cascades) suspendDescendants(p Progress, moved map[string]Request) Prog
 		for _, k := range c.keys {
 			_, isMoved := moved[k.ChildTable]
 			if isMoved && p.Stale[k.ParentTable].Suspended != "" && p.Stale[k.ChildTable].Suspended == "" {
-				p, again = p.withSuspended(k.ChildTable, "it has a cascading foreign key to table "+k.ParentTable), true
+				p = p.withSuspended(k.ChildTable, "it has a cascading foreign key to table "+k.ParentTable)
+				again = true
 			}
 		}
 	}

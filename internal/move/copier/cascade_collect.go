@@ -80,7 +80,8 @@ func (c *copier) prepareCascade(ctx context.Context, x *cascade) error {
 		return nil
 	}
 	// During a copy, a new key can put a child behind the scan, which would then never read it.
-	rule, changed := recopyRule{moved: true, rekeyed: !complete}, x.columns.Changed(x.old[0], x.to)
+	rule := recopyRule{moved: true, rekeyed: !complete}
+	changed := x.columns.Changed(x.old[0], x.to)
 	if x.to.HasNull() || !rule.reaches(x.link, changed, 0) {
 		return nil
 	}

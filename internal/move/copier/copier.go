@@ -371,7 +371,10 @@ func parseProgress(id, position, text string) (p Progress, err error) {
 
 // restartTable returns the progress from which the current table is copied again from the start.
 func (p Progress) restartTable() Progress {
-	p.Batches, p.LastKey, p.Rows, p.TableRows = p.Batches+1, nil, p.Rows-p.TableRows, 0
+	p.Batches++
+	p.LastKey = nil
+	p.Rows -= p.TableRows
+	p.TableRows = 0
 	return p
 }
 
@@ -420,8 +423,10 @@ func (c *copier) acquireStreams(ctx context.Context, source *client.Conn) (from 
 		if i == 0 || gtid.Compare(at, from) == gtid.Behind {
 			from = at
 		}
-		w.ExtraConns, w.SkipConflictKeys = t.ExtraConns, t.SkipConflictKeys
-		c.writers, c.startPositions = append(c.writers, w), append(c.startPositions, at)
+		w.ExtraConns = t.ExtraConns
+		w.SkipConflictKeys = t.SkipConflictKeys
+		c.writers = append(c.writers, w)
+		c.startPositions = append(c.startPositions, at)
 		c.ddlStates = append(c.ddlStates, p.DDLState)
 	}
 	return from, nil

@@ -60,7 +60,8 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 			if table, err = c.copyKeylessAndAdvance(ctx, table); err != nil || c.progress.Copied {
 				return err
 			}
-			next, start = r.startBatch(ctx, table, nil, c.sizer.Rows()), time.Now()
+			next = r.startBatch(ctx, table, nil, c.sizer.Rows())
+			start = time.Now()
 			continue
 		}
 		batches := c.newBatches()
@@ -79,7 +80,8 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 				return err
 			}
 			c.sizer.Shrink()
-			next, start = r.startBatch(ctx, table, c.progress.LastKey, c.sizer.Rows()), time.Now()
+			next = r.startBatch(ctx, table, c.progress.LastKey, c.sizer.Rows())
+			start = time.Now()
 			continue
 		}
 		var progress Progress
@@ -108,7 +110,8 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 			if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
 				return err
 			}
-			next, start = r.startBatch(ctx, table, c.progress.LastKey, c.sizer.Rows()), time.Now()
+			next = r.startBatch(ctx, table, c.progress.LastKey, c.sizer.Rows())
+			start = time.Now()
 		}
 	}
 	return nil
@@ -155,7 +158,8 @@ func (c *copier) progressAfter(p *chunkBatch, elapsed time.Duration) (next Progr
 	for _, ch := range p.chunks {
 		table, rows, bytes = ch.table, rows+len(ch.rows), bytes+ch.bytes
 		next.Table, next.LastKey, next.Descending = c.Tables[table].Name, ch.end(), c.Tables[table].Descending()
-		next.Rows, next.TableRows = next.Rows+uint64(len(ch.rows)), next.TableRows+uint64(len(ch.rows))
+		next.Rows += uint64(len(ch.rows))
+		next.TableRows += uint64(len(ch.rows))
 		next.Bytes += uint64(ch.bytes)
 		switch {
 		case next.LastKey != nil:

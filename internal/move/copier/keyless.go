@@ -66,7 +66,9 @@ func (c *copier) copyKeyless(ctx context.Context, table int) error {
 	if err := c.clearTable(ctx, table); err != nil {
 		return err
 	}
-	ch, scratch, encoder := &chunkRead{table: table}, make([]byte, 64), t.NewRowEncoder()
+	ch := &chunkRead{table: table}
+	scratch := make([]byte, 64)
+	encoder := t.NewRowEncoder()
 	err = applier.Session(ctx, conn).Query(t.SelectAllSQL(t.Placement), func(values [][]byte) error {
 		row := encoder.Encode(values[:len(t.WritableColumns())])
 		to, err := c.router.routeText(t, values, scratch)
@@ -94,7 +96,9 @@ func (c *copier) sendChunk(ctx context.Context, ch *chunkRead) error {
 	(&chunkBatch{chunks: []*chunkRead{ch}}).addTo(batches)
 	n := uint64(len(ch.rows))
 	if !next.Copied {
-		next.Rows, next.TableRows, next.Bytes = next.Rows+n, next.TableRows+n, next.Bytes+uint64(ch.bytes)
+		next.Rows += n
+		next.TableRows += n
+		next.Bytes += uint64(ch.bytes)
 	}
 	return c.send(ctx, batches, next)
 }

@@ -24,7 +24,9 @@ func (o *Owner) conditions(s move.Session, t *move.Table, where string) (out []s
 	if o == nil {
 		return []string{where}, false, nil
 	}
-	columns, seen, scratch := o.Placement.Columns(), map[string]bool{}, make([]byte, 64)
+	columns := o.Placement.Columns()
+	seen := map[string]bool{}
+	scratch := make([]byte, 64)
 	if columns.Len() == 0 { // the table is pinned to one source
 		id, _, err := o.Placement.KeyspaceIDFromText(nil, scratch)
 		if err != nil || !o.Range.Contains(id) {

@@ -147,7 +147,9 @@ func (c *copier) isShared(table, target int) bool {
 func (c *copier) missingRows(
 	ctx context.Context, source *client.Conn, table, target int, rows []move.Row,
 ) ([]move.Row, error) {
-	t, present, scratch := c.Tables[table], map[string]bool{}, make([]byte, 64)
+	t := c.Tables[table]
+	present := map[string]bool{}
+	scratch := make([]byte, 64)
 	for _, query := range (move.KeyScan{Table: t.Table, Placement: t.Placement}).LookupSQL(rows) {
 		_, found, err := source.QueryAll(ctx, query)
 		if err != nil {

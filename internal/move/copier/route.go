@@ -88,7 +88,9 @@ func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size 
 		r.changes = changes
 	}()
 	for rows.Next() {
-		c, before, after := Change{Table: at}, rows.Before(), rows.After()
+		c := Change{Table: at}
+		before := rows.Before()
+		after := rows.After()
 		if c.Before, c.After, err = r.encoders[at].EncodeChange(before, after); err != nil {
 			return nil, 0, err
 		}

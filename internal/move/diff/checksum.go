@@ -105,7 +105,8 @@ func (p *Pair) targetChecksum(ctx context.Context, t *move.Table, c chunk.Chunk)
 	if p.Placement == nil {
 		return p.checksum(ctx, p.Target, t, c.Range)
 	}
-	misplaced, checks := make([][]move.Key, len(p.Target)), p.Placement.KeyRangeChecks(c.Range, c.Rows, p.Ranges)
+	misplaced := make([][]move.Key, len(p.Target))
+	checks := p.Placement.KeyRangeChecks(c.Range, c.Rows, p.Ranges)
 	out, err := combineChecksums(t, len(p.Target), func(i int) (serverChecksum, error) {
 		s := p.Target[i]
 		got, err := readChecksum(ctx, s, t.ChecksumSQL(c.Range, p.fold(s), checks[i]))

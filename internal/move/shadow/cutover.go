@@ -249,7 +249,8 @@ func (c *Cutover) revertSQL(ctx context.Context) (string, error) {
 	var renames, clauses, statements []string
 	for _, p := range c.GetColumns() {
 		if from, to := value.Ident(p.GetNewName()), value.Ident(p.GetOldName()); from != to {
-			renames, clauses = append(renames, from, to), append(clauses, "RENAME COLUMN "+from+" TO "+to)
+			renames = append(renames, from, to)
+			clauses = append(clauses, "RENAME COLUMN "+from+" TO "+to)
 		}
 	}
 	var schemas [2]schemadiff.Schema

@@ -121,7 +121,10 @@ func (p *plan) tryKey(x catalog.Index) {
 		key, targetColumns = append(key, k), append(targetColumns, k.to)
 	}
 	if index := p.target.indexFor(targetColumns); index != "" {
-		p.scan, p.key, p.sourceIndex, p.targetIndex = scan, key, x.Name, index
+		p.scan = scan
+		p.key = key
+		p.sourceIndex = x.Name
+		p.targetIndex = index
 	}
 }
 
@@ -247,7 +250,8 @@ func (p *plan) guards() (out []guard) {
 func (p *plan) insertSQL(condition string, stashed bool) string {
 	var names, values []string
 	for _, x := range p.copied {
-		names, values = append(names, value.Ident(x.to.Name)), append(values, x.value("s"))
+		names = append(names, value.Ident(x.to.Name))
+		values = append(values, x.value("s"))
 	}
 	for _, c := range p.unmapped {
 		switch {

@@ -166,7 +166,11 @@ func (s *stream) extra(ctx context.Context, conn *client.Conn, condition string)
 // verifyChunks compares the next chunks. Rows differ if their changes are still pending, or if a
 // write bypassed the binlog. Either way they are copied again, and must then match.
 func (s *stream) verifyChunks(ctx context.Context) error {
-	t, alias, find, inKeys, next := s.plan.scan, "s", s.differing, s.plan.inSource, VerifyExtra
+	t := s.plan.scan
+	alias := "s"
+	find := s.differing
+	inKeys := s.plan.inSource
+	next := VerifyExtra
 	if s.progress.Phase == VerifyExtra {
 		t, alias, find, next = s.plan.scanTarget, "t", s.extra, Ready
 		inKeys = func(keys []move.Key) string { return s.plan.inTarget("t", keys) }

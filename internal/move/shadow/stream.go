@@ -362,6 +362,7 @@ func (s *stream) restartAfterPurge(ctx context.Context, cause error) error {
 			return err
 		}
 	}
-	s.tracker, s.progress.PendingXA = tailer.NewTracker(position), nil
+	s.tracker = tailer.NewTracker(position)
+	s.progress.PendingXA = nil
 	return cmp.Or(s.save(ctx), errRestarted)
 }

@@ -20,7 +20,8 @@ func Position(ctx context.Context, conn *client.Conn) (gtid.Position, error) {
 		if err != nil {
 			return gtid.Position{}, err
 		}
-		flavor, query = gtid.MariaDB, fmt.Sprintf("SELECT BINLOG_GTID_POS('%s', %d)", at.File, at.Offset)
+		flavor = gtid.MariaDB
+		query = fmt.Sprintf("SELECT BINLOG_GTID_POS('%s', %d)", at.File, at.Offset)
 	}
 	_, rows, err := conn.QueryAll(ctx, query)
 	if err != nil {

@@ -461,7 +461,9 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 			// A transaction that does not fit in memory is delivered in parts.
 			if txn.Size > tl.cfg.ReadAhead {
 				part := txn
-				part.More, part.Time, part.end = true, time.Unix(int64(e.Time), 0), at
+				part.More = true
+				part.Time = time.Unix(int64(e.Time), 0)
+				part.end = at
 				if txn = txn.nextPart(); txn.needsReread {
 					continue
 				}
@@ -574,7 +576,9 @@ func (t *Txn[T]) addStatement(q *event.Query) (end bool, err error) {
 	t.relevance = "it is logged as statements"
 	// The bytes of an event are valid only until the next one is read.
 	session := *q
-	session.Database, session.Text, session.TimeZone = nil, nil, slices.Clone(q.TimeZone)
+	session.Database = nil
+	session.Text = nil
+	session.TimeZone = slices.Clone(q.TimeZone)
 	t.Statements = append(t.Statements, Statement{Database: string(q.Database), Text: text, Session: session})
 	// A statement outside BEGIN and COMMIT, such as DDL, is a transaction of its own.
 	return !t.open, nil
@@ -608,6 +612,7 @@ func (t *Txn[T]) rollbackTo(s savepoint[T]) {
 		t.rolledBack = slices.DeleteFunc(slices.Clone(t.rolledBack), func(u RolledBackRange) bool {
 			return u.From >= s.events
 		})
-		t.rolledBack, t.needsReread = append(t.rolledBack, RolledBackRange{t.ID, s.events, t.events}), true
+		t.rolledBack = append(t.rolledBack, RolledBackRange{t.ID, s.events, t.events})
+		t.needsReread = true
 	}
 }

@@ -101,7 +101,8 @@ func (t *Throttler) pauseRatio() float64 {
 // RecordPause records a pause and the number of statements executed in it.
 func (t *Throttler) RecordPause(elapsed time.Duration, statements uint64) {
 	// Accumulate small samples until they are significant, unless the workload has changed.
-	weight, expected := decay, t.baseline.perSecond()*elapsed.Seconds()
+	weight := decay
+	expected := t.baseline.perSecond() * elapsed.Seconds()
 	n := float64(statements)
 	if t.baseline.statements < minSampleStatements {
 		weight = 1

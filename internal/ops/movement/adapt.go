@@ -156,9 +156,11 @@ func (a TableAdapter) plan(
 	if err != nil {
 		return nil, nil, err
 	}
-	reasons, future := maps.Clone(stale.Suspended), proto.CloneOf(s.Movement)
+	reasons := maps.Clone(stale.Suspended)
+	future := proto.CloneOf(s.Movement)
 	for _, name := range joining {
-		reasons[name], future.Tables = "it is new on the source", append(future.Tables,
+		reasons[name] = "it is new on the source"
+		future.Tables = append(future.Tables,
 			&reshardv1.MovedTable{Name: &name})
 	}
 	obstacles = map[string]string{}
@@ -282,13 +284,16 @@ func (c *tableChange) begin(m *reshardv1.Movement) {
 	name := c.spec.GetName()
 	at := slices.Index(TableNames(m), name)
 	if at < 0 {
-		at, m.Tables = len(m.Tables), append(m.Tables, proto.CloneOf(c.spec))
-		m.JoinedTables, m.DroppedTables = append(without(m.JoinedTables, name), name), without(m.DroppedTables, name)
+		at = len(m.Tables)
+		m.Tables = append(m.Tables, proto.CloneOf(c.spec))
+		m.JoinedTables = append(without(m.JoinedTables, name), name)
+		m.DroppedTables = without(m.DroppedTables, name)
 	}
 	t := m.GetTables()[at]
 	t.Recopy = &reshardv1.Recopy{Number: new(t.GetRecopy().GetNumber()), Reason: &c.reason, Preparing: new(true)}
 	for _, at := range c.outdated { // the table gets its indexes at once
-		m.Targets[at].CreatedTables, t.Keys = without(m.Targets[at].CreatedTables, name), new("")
+		m.Targets[at].CreatedTables = without(m.Targets[at].CreatedTables, name)
+		t.Keys = new("")
 	}
 }
 
@@ -300,7 +305,8 @@ func (c *tableChange) finish(m *reshardv1.Movement) {
 		RequestRecopy(m, m.GetTables()[at], c.Definition)
 		return
 	}
-	m.Tables, m.JoinedTables = slices.Delete(m.Tables, at, at+1), without(m.JoinedTables, name)
+	m.Tables = slices.Delete(m.Tables, at, at+1)
+	m.JoinedTables = without(m.JoinedTables, name)
 	m.DroppedTables = append(m.DroppedTables, name)
 	m.DroppedTables = m.DroppedTables[max(0, len(m.DroppedTables)-maxDroppedTables):]
 }
@@ -311,7 +317,9 @@ const maxDroppedTables = 1000
 // RequestRecopy ends the preparation of a table and asks the streams to copy it.
 func RequestRecopy(m *reshardv1.Movement, t *reshardv1.MovedTable, d *Definition) {
 	m.Recopies = new(m.GetRecopies() + 1)
-	t.Recopy.Number, t.Recopy.Preparing, t.Recopy.Definitions = new(m.GetRecopies()), nil, d.Digests
+	t.Recopy.Number = new(m.GetRecopies())
+	t.Recopy.Preparing = nil
+	t.Recopy.Definitions = d.Digests
 }
 
 func without(names []string, others ...string) []string {

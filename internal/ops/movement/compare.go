@@ -246,7 +246,9 @@ func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
 	if saved.Operation != c.operation || saved.Recopies != c.recopies {
 		return false
 	}
-	c.done, c.outcome, c.final = saved.Tables, saved.outcome, saved.outcome
+	c.done = saved.Tables
+	c.outcome = saved.outcome
+	c.final = saved.outcome
 	return true
 }
 
@@ -315,8 +317,9 @@ func (c *comparison) record(ctx context.Context, t *move.Table, p diff.Progress)
 	}
 	c.unverifiedRows = append(c.unverifiedRows,
 		p.UnverifiedRows[:min(len(p.UnverifiedRows), maxRecopyRows-len(c.unverifiedRows))]...)
-	c.Rows, c.Unverified, c.Wrong = c.Rows+int64(p.Rows), c.Unverified+int64(p.Unverified),
-		c.Wrong+int64(len(p.Differences))
+	c.Rows += int64(p.Rows)
+	c.Unverified += int64(p.Unverified)
+	c.Wrong += int64(len(p.Differences))
 	for _, d := range p.Differences {
 		if len(c.Found) < maxListedDifferences {
 			text := fmt.Sprintf("(%s) is %s on the target shards", d.Row.Printable(), d.Kind)

@@ -284,7 +284,8 @@ func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
 	if _, err := w.CancelArgs(cancel); err != nil {
 		return err
 	}
-	m.State, m.PendingCleanups = reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING.Enum(), nil
+	m.State = reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING.Enum()
+	m.PendingCleanups = nil
 	for _, e := range m.GetTargets() {
 		if !slices.Contains(unreachable, shardPath(e.GetKeyspace(), e.GetShard())) {
 			continue

@@ -215,7 +215,9 @@ func (s *Sessions) matchingConflicts(
 			return nil, err
 		}
 		// A row that has changed on the sources in between may match by chance.
-		first, target, second := rowTextsByKey(before), rowTextsByKey(onTarget), rowTextsByKey(after)
+		first := rowTextsByKey(before)
+		target := rowTextsByKey(onTarget)
+		second := rowTextsByKey(after)
 		for _, d := range conflicts {
 			if key := d.Key.String(); target[key] == first[key] && target[key] == second[key] {
 				out = append(out, d)

@@ -283,7 +283,8 @@ func (j *Job) cutoverChange(ctx context.Context, w *run.Work) (topo.Change, erro
 	// The reverse streams must not start before reverseStreams has removed the old ones.
 	m.State = reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum()
 	out, err := topo.MovementChange(m, rev)
-	out.If, out.Do = append(out.If, routing.If...), append(out.Do, routing.Do...)
+	out.If = append(out.If, routing.If...)
+	out.Do = append(out.Do, routing.Do...)
 	return out, err
 }
 

@@ -57,7 +57,8 @@ func (j *Job) resumeSteps(args *reshardv1.ResumeArgs) []run.Step {
 		},
 		Undo: j.stopStreams,
 	}
-	setsPolicy, detail := args.GetOnDdl() != reshardv1.OnDdl_ON_DDL_UNSPECIFIED, "start the streams"
+	setsPolicy := args.GetOnDdl() != reshardv1.OnDdl_ON_DDL_UNSPECIFIED
+	detail := "start the streams"
 	if setsPolicy {
 		detail += " with " + args.GetOnDdl().String()
 	}

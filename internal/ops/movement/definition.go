@@ -42,7 +42,8 @@ func differentDefinitions(m *reshardv1.Movement, other int) error {
 // ReadDefinition reads a table's definition from the sources. It returns a permanent error if they
 // differ in more than their partitions.
 func (j *Job) ReadDefinition(ctx context.Context, s *Sessions, spec *reshardv1.MovedTable) (*Definition, error) {
-	d, name := &Definition{Digests: map[string]string{}}, spec.GetName()
+	d := &Definition{Digests: map[string]string{}}
+	name := spec.GetName()
 	unpartitioned := func(at int) string {
 		return strings.TrimSuffix(strings.TrimSuffix(d.normalized[at], tabledef.Partitioning(d.normalized[at])), "\n")
 	}
@@ -134,7 +135,9 @@ func HelperName(purpose, workflow string) string {
 // trialDefinition returns a definition without its constraints, as a target of another version
 // prints it. This also shows that the target accepts it, before anything is dropped.
 func (s *Sessions) trialDefinition(ctx context.Context, at int, name string, d *Definition) (string, error) {
-	conn, e, trial := s.Targets[at], s.Movement.GetTargets()[at], HelperName("trial", s.Movement.GetWorkflow())
+	conn := s.Targets[at]
+	e := s.Movement.GetTargets()[at]
+	trial := HelperName("trial", s.Movement.GetWorkflow())
 	if err := prepareForDDL(ctx, conn, e.GetDatabase()); err != nil {
 		return "", err
 	}

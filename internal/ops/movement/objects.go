@@ -127,10 +127,12 @@ func checkNamesFree(
 	existing map[stored.ID]bool,
 ) error {
 	var errs []error
-	there, known := stored.Index(target.GetObjects()), stored.Index(m.GetObjects())
+	there := stored.Index(target.GetObjects())
+	known := stored.Index(m.GetObjects())
 	to := stored.Destination{From: m.GetSources()[0].GetDatabase(), To: e.GetDatabase(),
 		Names: stored.Names(plan.source)}
-	planned, creating := stored.Index(plan.Objects), m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_STOPPED
+	planned := stored.Index(plan.Objects)
+	creating := m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_STOPPED
 	for _, o := range target.GetObjects() {
 		id := stored.IDOf(o)
 		firesOnMovedTable := o.GetKind() == stored.Trigger && slices.Contains(TableNames(m), o.GetTable())
@@ -166,7 +168,8 @@ func checkNamesFree(
 // recordObjects makes m.Objects match a plan. Objects that no longer move stay in the list, so that
 // their copies are dropped. existing holds the objects that the targets already have.
 func recordObjects(m *reshardv1.Movement, plan *objectPlan, existing map[stored.ID]bool) {
-	known, planned := stored.Index(m.GetObjects()), stored.Index(plan.Objects)
+	known := stored.Index(m.GetObjects())
+	planned := stored.Index(plan.Objects)
 	for _, o := range plan.Objects {
 		id := stored.IDOf(o)
 		r := known[id]
@@ -192,7 +195,8 @@ func recordObjects(m *reshardv1.Movement, plan *objectPlan, existing map[stored.
 // those objects, and the original source gets its own definers back.
 func (j *Job) definerMap(ctx context.Context, m *reshardv1.Movement) (func(*stored.Object) string, error) {
 	const owner = flavor.OwnerAccount + "@%"
-	accounts, known := map[string]string{}, stored.Index(m.GetObjects())
+	accounts := map[string]string{}
+	known := stored.Index(m.GetObjects())
 	if move.AcrossKeyspaces(m) { // a user has one account per keyspace
 		list, err := j.Topo.Users(ctx)
 		if err != nil {
@@ -230,7 +234,8 @@ func (j *Job) objectWriter(
 	if err != nil {
 		return nil, err
 	}
-	known, names := stored.Index(m.GetObjects()), stored.Names(plan.source)
+	known := stored.Index(m.GetObjects())
+	names := stored.Names(plan.source)
 	return func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
 		fl, _, err := flavor.Detect(conn.ServerVersion())
 		if err != nil {
@@ -324,7 +329,8 @@ func (j *Job) saveObjects(ctx context.Context, w *run.Work, m *reshardv1.Movemen
 	if err == nil && move.AcrossKeyspaces(m) {
 		var routing topo.Change
 		routing, err = j.Switcher.RoutingChange(ctx, w, m, nil, false)
-		change.If, change.Do = append(change.If, routing.If...), append(change.Do, routing.Do...)
+		change.If = append(change.If, routing.If...)
+		change.Do = append(change.Do, routing.Do...)
 	}
 	if err != nil {
 		return 0, err

@@ -205,7 +205,8 @@ func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Ste
 				if err != nil {
 					return err
 				}
-				change.If, change.Do = append(change.If, record.If...), append(change.Do, record.Do...)
+				change.If = append(change.If, record.If...)
+				change.Do = append(change.Do, record.Do...)
 			}
 			return w.Act(ctx, j.ID, "switch read traffic", func(ctx context.Context) error {
 				_, err := j.Topo.Txn(ctx, append(change.If, w.Fence()...), change.Do)

@@ -35,7 +35,8 @@ type Staleness struct {
 // add adds the state of the streams from the given sources into one target.
 func (s *Staleness) add(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, sources []int) error {
 	if s.Suspended == nil {
-		s.Suspended, s.Recopying = map[string]string{}, map[string]string{}
+		s.Suspended = map[string]string{}
+		s.Recopying = map[string]string{}
 	}
 	for _, source := range sources {
 		p, err := copier.ReadProgress(ctx, conn, move.StreamID(m, source))

@@ -88,10 +88,12 @@ func (f *filler) possiblyMissing(ctx context.Context, rows []ownerRow) ([]ownerR
 
 // groupByShard returns the distinct lookup rows for each lookup shard.
 func (f *filler) groupByShard(rows []ownerRow) [][]entry {
-	lists, listed := make([][]entry, len(f.lookupShards)), make(map[entry]bool, len(rows))
+	lists := make([][]entry, len(f.lookupShards))
+	listed := make(map[entry]bool, len(rows))
 	for _, row := range rows {
 		if !listed[row.entry] {
-			lists[row.shard], listed[row.entry] = append(lists[row.shard], row.entry), true
+			lists[row.shard] = append(lists[row.shard], row.entry)
+			listed[row.entry] = true
 		}
 	}
 	return lists

@@ -167,7 +167,8 @@ func (f *filler) dial(ctx context.Context, p *movement.Primary) (*server, error)
 // server accepts writes only after the topology names it, so until then the rows locked on s cannot
 // change.
 func (f *filler) checkPrimary(ctx context.Context, s *server) error {
-	keyspace, name := s.primary.Shard.GetKeyspace(), s.primary.Shard.GetName()
+	keyspace := s.primary.Shard.GetKeyspace()
+	name := s.primary.Shard.GetName()
 	current, _, err := f.job.Topo.Shard(ctx, keyspace, name)
 	replaced := err == nil && (!current.GetServing() || current.GetTerm() != s.primary.Shard.GetTerm())
 	if replaced || errors.Is(err, topo.ErrNotFound) {
@@ -339,7 +340,8 @@ func (f *filler) entry(row [][]byte) (e entry, shard int, err error) {
 	for i := range conditions {
 		conditions[i] += " = " + all[i]
 	}
-	e.all, e.where = "("+strings.Join(all, ", ")+")", strings.Join(conditions, " AND ")
+	e.all = "(" + strings.Join(all, ", ") + ")"
+	e.where = strings.Join(conditions, " AND ")
 	return e, shard, nil
 }
 

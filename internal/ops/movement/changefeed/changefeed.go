@@ -178,7 +178,8 @@ func (w *watch) startReaders(ctx context.Context) {
 
 // streamShard forwards the changes of a shard until its successors take over or the feed fails.
 func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
-	inTxn, check := false, &successorCheck{watch: w, shard: s.GetShard(), lastCheck: time.Now()}
+	inTxn := false
+	check := &successorCheck{watch: w, shard: s.GetShard(), lastCheck: time.Now()}
 	err := w.readWithRetry(ctx, s, func(r *changev1.ReadChangesResponse) (done bool, err error) {
 		if !inTxn {
 			if len(s.GetSnapshot()) > 0 && r.Snapshot == nil {
@@ -243,7 +244,8 @@ func (w *watch) readWithRetry(
 	ctx context.Context, s *changev1.ShardPosition, handle func(*changev1.ReadChangesResponse) (done bool, err error),
 	inTxn *bool,
 ) error {
-	path, lastResponse := w.cursor.GetKeyspace()+"/"+s.GetShard(), time.Now()
+	path := w.cursor.GetKeyspace() + "/" + s.GetShard()
+	lastResponse := time.Now()
 	for {
 		responses := 0
 		err := w.readOnce(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) {

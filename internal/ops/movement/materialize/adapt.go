@@ -76,7 +76,9 @@ func (j *job) resharded(ctx context.Context, m *reshardv1.Movement) (*reshardv1.
 	if err != nil || sameShards(sources, m.GetSources()) && sameShards(targets, m.GetTargets()) {
 		return nil, err
 	}
-	next, keyspace, newTargets := proto.CloneOf(m), j.spec.GetSource(), !sameShards(targets, m.GetTargets())
+	next := proto.CloneOf(m)
+	keyspace := j.spec.GetSource()
+	newTargets := !sameShards(targets, m.GetTargets())
 	if newTargets {
 		keyspace = j.spec.GetTarget()
 	}
@@ -235,7 +237,8 @@ func (j *job) requestRecopy(ctx context.Context, s *movement.Sessions, fence []t
 
 // createEmptyResult recreates the staging table and connects it to a second, empty result table.
 func (j *job) createEmptyResult(ctx context.Context, conn *client.Conn, database string, d *movement.Definition) error {
-	staging, key := move.StagingTablePrefix+j.spec.GetInto(), d.Table.KeyColumns()
+	staging := move.StagingTablePrefix + j.spec.GetInto()
+	key := d.Table.KeyColumns()
 	createSQL, err := j.view.createTableSQL(value.Ident(j.rebuiltResult()), value.Ident(staging), key)
 	if err != nil {
 		return run.Refused("%v", err)
@@ -279,7 +282,8 @@ func (j *job) replaceResult(ctx context.Context, s *movement.Sessions, fence []t
 
 // swapResult performs replaceResult on one target. It is idempotent.
 func (j *job) swapResult(ctx context.Context, conn *client.Conn, database string) error {
-	staging, into := move.StagingTablePrefix+j.spec.GetInto(), j.spec.GetInto()
+	staging := move.StagingTablePrefix + j.spec.GetInto()
+	into := j.spec.GetInto()
 	tables, err := tabledef.Load(ctx, conn, database, []string{staging})
 	if err != nil {
 		return err
@@ -289,7 +293,8 @@ func (j *job) swapResult(ctx context.Context, conn *client.Conn, database string
 		return err
 	}
 	var statements []string
-	result, rebuilt := value.Ident(into), value.Ident(j.rebuiltResult())
+	result := value.Ident(into)
+	rebuilt := value.Ident(j.rebuiltResult())
 	if pending {
 		statements = append(statements, "CREATE TABLE IF NOT EXISTS "+result+" LIKE "+rebuilt,
 			"RENAME TABLE "+result+" TO "+value.Ident(j.replacedResult())+", "+rebuilt+" TO "+result)

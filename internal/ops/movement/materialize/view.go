@@ -346,7 +346,8 @@ func (v *view) addRowSQL(into string) string {
 	}
 	head, tail := "REPLACE INTO ", ""
 	if v.grouped {
-		head, tail = "INSERT INTO ", " ON DUPLICATE KEY UPDATE "+strings.Join(increments, ", ")
+		head = "INSERT INTO "
+		tail = " ON DUPLICATE KEY UPDATE " + strings.Join(increments, ", ")
 	}
 	return v.ifSelected("NEW",
 		head+into+" ("+strings.Join(names, ", ")+") VALUES ("+strings.Join(values, ", ")+")"+tail+";")
@@ -388,7 +389,8 @@ func (v *view) ifSelected(row, body string) string {
 // triggers returns the statements that create the triggers on the staging table. They update the
 // result in the transaction that writes the rows.
 func (v *view) triggers(database, staging, into string, key []string) []string {
-	at, result := value.Ident(database)+"."+value.Ident(staging), value.Ident(database)+"."+value.Ident(into)
+	at := value.Ident(database) + "." + value.Ident(staging)
+	result := value.Ident(database) + "." + value.Ident(into)
 	add, remove := v.addRowSQL(result), v.removeRowSQL(result, key)
 	var out []string
 	for _, t := range []struct{ event, body string }{

@@ -85,7 +85,9 @@ func (j *job) Admit(
 
 // RouteToSources implements movement.TableRules.
 func (j *job) RouteToSources(ctx context.Context, m *reshardv1.Movement, dropped []string) (topo.Change, error) {
-	source, target, to := j.spec.GetSource(), j.spec.GetTarget(), m.GetSources()[0].GetKeyspace()
+	source := j.spec.GetSource()
+	target := j.spec.GetTarget()
+	to := m.GetSources()[0].GetKeyspace()
 	all := &reshardv1.Movement{Tables: slices.Clone(m.GetTables()), Objects: m.GetObjects()}
 	for _, name := range dropped {
 		all.Tables = append(all.Tables, &reshardv1.MovedTable{Name: &name})

@@ -132,7 +132,8 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 			Do:   j.removeBlocksAndRules,
 		}
 		if operation == movement.Complete {
-			lift.NoReturn, lift.Done = "the old tables can accept writes again", j.blocksRemoved
+			lift.NoReturn = "the old tables can accept writes again"
+			lift.Done = j.blocksRemoved
 		}
 		return slices.Insert(steps, len(steps)-1, lift)
 	}

@@ -180,9 +180,11 @@ func (j *job) tables(
 		}
 		onSources, sourceErr := movement.Placement(t, j.spec.GetSource(), from)
 		onTargets, err := movement.Placement(t, j.spec.GetTarget(), to)
-		out, names, errs = append(out, &reshardv1.MovedTable{
+		out = append(out, &reshardv1.MovedTable{
 			Name: &t.Name, OnSources: onSources, OnTargets: onTargets,
-		}), append(names, t.Name), append(errs, sourceErr, err)
+		})
+		names = append(names, t.Name)
+		errs = append(errs, sourceErr, err)
 	}
 	if len(names) == 0 {
 		return nil, errors.Join(errs...)
@@ -198,7 +200,8 @@ func (j *job) tables(
 // checkVSchemaReferences rejects tables that gateways access in a fixed keyspace: lookup tables and
 // the sources of reference tables.
 func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) error {
-	from, names := m.GetSources()[0].GetKeyspace(), movement.TableNames(m)
+	from := m.GetSources()[0].GetKeyspace()
+	names := movement.TableNames(m)
 	moved := func(t *vschema.Table) bool {
 		return t != nil && t.Keyspace.Name == from && slices.Contains(names, t.Name)
 	}

@@ -296,7 +296,8 @@ func (f *finder) checkKeptTables(ctx context.Context, p *movement.Primary, conn 
 			return e.GetKeyspace() == p.Shard.GetKeyspace() && e.GetShard() == p.Shard.GetName()
 		})
 	})
-	serves, only := p.Shard.GetServing(), " AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')"
+	serves := p.Shard.GetServing()
+	only := " AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')"
 	if !serves && (owned || p.Shard.GetReads() != nil) {
 		return nil
 	}
@@ -364,7 +365,8 @@ func (f *finder) checkRoutingRules(ctx context.Context, keyspaces []string) erro
 		if len(r.ToTables) != 1 {
 			continue // a keyspace rule, or a rule that denies a table
 		}
-		from, to := strings.ReplaceAll(r.FromTable, "`", ""), strings.ReplaceAll(r.ToTables[0], "`", "")
+		from := strings.ReplaceAll(r.FromTable, "`", "")
+		to := strings.ReplaceAll(r.ToTables[0], "`", "")
 		keyspace, table, _ := strings.Cut(to, ".")
 		if moved(table) {
 			continue

@@ -139,8 +139,8 @@ func (j *job) tables(
 			continue
 		}
 		placement, err := movement.Placement(t, j.spec.GetKeyspace(), doc)
-		out, errs = append(out, &reshardv1.MovedTable{Name: &t.Name, OnSources: placement, OnTargets: placement}),
-			append(errs, err)
+		out = append(out, &reshardv1.MovedTable{Name: &t.Name, OnSources: placement, OnTargets: placement})
+		errs = append(errs, err)
 	}
 	targetVSchema := doc
 	if len(j.spec.GetTargetShards()) == 1 {

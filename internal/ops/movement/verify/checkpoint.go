@@ -97,8 +97,11 @@ func (c *checkpoint) counts() counts {
 
 // restoreCounts discards the results recorded since saved was taken.
 func (c *checkpoint) restoreCounts(saved counts) {
-	c.rows, c.wrong, c.unverified, c.findings, c.skipped = saved[0], saved[1], saved[2], c.findings[:saved[3]],
-		c.skipped[:saved[4]]
+	c.rows = saved[0]
+	c.wrong = saved[1]
+	c.unverified = saved[2]
+	c.findings = c.findings[:saved[3]]
+	c.skipped = c.skipped[:saved[4]]
 }
 
 // beginShard starts or resumes a shard. It restarts the shard if the primary has changed, because
@@ -171,7 +174,8 @@ func (c *checkpoint) record(ctx context.Context, after move.Key, rows, unverifie
 	if after == nil { // the unit is finished
 		c.unit += "\x00"
 	}
-	c.rows, c.unverified = c.rows+int64(rows), c.unverified+int64(unverified)
+	c.rows += int64(rows)
+	c.unverified += int64(unverified)
 	c.wrong += int64(len(wrong))
 	for _, f := range wrong[:min(max(0, maxListedFindings-len(c.findings)), len(wrong))] {
 		c.findings = append(c.findings, f.String())
