@@ -173,7 +173,9 @@ func RequiresWriteBlock(list []*reshardv1.Movement, keyspace, shard, database, t
 			continue
 		}
 		isTarget := slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool { return isHere(e) })
-		isMoved := slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetName() == table })
+		isMoved := slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool {
+			return t.GetName() == table
+		})
 		if isTarget && isMoved {
 			return true
 		}

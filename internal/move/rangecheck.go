@@ -44,8 +44,8 @@ func (p *Placement) KeyRangeChecks(r Range, rows int, keyRanges []vindex.KeyRang
 		return out
 	}
 	c := &p.table.Columns[p.columns[0]]
-	// A bitmap has one byte for each possible key, so it needs a sharding column that is the table's
-	// integer key, and a range with few gaps.
+	// A bitmap has one byte for each possible key, so it needs a sharding column that is the
+	// table's integer key, and a range with few gaps.
 	width, bounded := p.table.Width(r)
 	shardedByKey := bounded && p.columns[0] == p.table.key[0] && !c.Zerofill
 	smallBitmaps := width <= maxBitmapKeysPerRow*uint64(rows) && len(keyRanges) <= maxBitmapServers

@@ -18,8 +18,8 @@ func IsHelperTable(name string) bool {
 	return strings.HasPrefix(name, HelperTablePrefix) || strings.HasPrefix(name, StagingTablePrefix)
 }
 
-// PausesStreams reports whether a running movement's streams must wait while a control node replaces
-// the result of a materialization.
+// PausesStreams reports whether a running movement's streams must wait while a control node
+// replaces the result of a materialization.
 func PausesStreams(m *reshardv1.Movement) bool {
 	return slices.ContainsFunc(m.GetTables(),
 		func(t *reshardv1.MovedTable) bool { return t.GetRecopy().GetReplacing() })

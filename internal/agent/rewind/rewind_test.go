@@ -250,7 +250,8 @@ func FuzzFindTail(f *testing.F) {
 	}
 	// Version 4, an empty server version and time, the header size, and no checksums.
 	format := "\x04" + strings.Repeat("\x00", 55) + "\x13" + strings.Repeat("\x00", 25)
-	seed := []byte(binlog.Magic + encode(event.TypeFormat, format) + encode(event.TypeGTID, strings.Repeat("\x01", 25)) +
+	seed := []byte(binlog.Magic + encode(event.TypeFormat, format) +
+		encode(event.TypeGTID, strings.Repeat("\x01", 25)) +
 		encode(event.TypeQuery, strings.Repeat("\x00", 14)+"BEGIN") + encode(event.TypeXID, "12345678"))
 	if got, err := findTail(bytes.NewReader(seed), int64(len(seed)), gtid.Set{}); err != nil || got.gtids.Empty() {
 		f.Fatalf("the seed has the tail %+v, %v", got, err)

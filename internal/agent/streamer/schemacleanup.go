@@ -34,7 +34,7 @@ func (m *Streamer) schemaCleanupLoop(ctx context.Context) {
 		if !m.cfg.IsPrimary() || watched == nil {
 			continue
 		}
-		// Without a record there can only be leftovers, which can wait for the longer interval.
+		// Without a record there can only be orphans, which can wait for the longer interval.
 		if len(*watched) == 0 && time.Since(last) < cleanupInterval {
 			continue
 		}

@@ -112,7 +112,8 @@ func Describe(sessions []Session, blocked []string) (tableList, cause string) {
 	switch {
 	case len(connections) == 0:
 		tables = blocked
-		cause = "it is held by LOCK TABLES, a prepared XA transaction or a rollback (see SHOW PROCESSLIST and XA RECOVER)"
+		cause = "it is held by LOCK TABLES, a prepared XA transaction or a rollback " +
+			"(see SHOW PROCESSLIST and XA RECOVER)"
 	case !known:
 		tables = blocked
 		cause = "the server does not show who uses it, but transactions are open on " +

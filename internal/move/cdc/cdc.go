@@ -262,20 +262,28 @@ var accountStatement = regexp.MustCompile(
 func (f *Filter) MatchesStatement(database, text string) bool {
 	parsed, _ := parse.Parse([]byte(text), parse.Mode{})
 	if x, ok := parsed.(*parse.DDLStmt); ok {
-		return !x.Temporary && slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE"}, x.Verb) &&
-			slices.ContainsFunc(x.Tables, func(t parse.TableName) bool {
-				_, wanted := f.tableFilter(cmp.Or(t.Schema.Name, database), t.Name.Name)
-				return wanted && (x.Object == "TABLE" || x.Object == "INDEX") ||
-					x.Object == "DATABASE" && t.Name.Name == f.req.GetDatabase()
-			})
+		if x.Temporary || !slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE"}, x.Verb) {
+			return false
+		}
+		return slices.ContainsFunc(x.Tables, func(t parse.TableName) bool {
+			if x.Object == "DATABASE" {
+				return t.Name.Name == f.req.GetDatabase()
+			}
+			_, wanted := f.tableFilter(cmp.Or(t.Schema.Name, database), t.Name.Name)
+			return wanted && (x.Object == "TABLE" || x.Object == "INDEX")
+		})
 	}
+	// Anything else is a write that was logged as text, or DDL that the parser does not know. To be
+	// safe, it matches if it contains the right words.
 	verbs := []string{"INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "TABLE"}
 	if !slices.ContainsFunc(verbs, func(w string) bool { return move.Mentions(text, w) }) ||
 		accountStatement.MatchString(text) || move.IsWriteBlockStatement(text) {
 		return false
 	}
-	return (database == f.req.GetDatabase() || move.Mentions(text, f.req.GetDatabase())) &&
-		(f.req.GetAllTables() || slices.ContainsFunc(f.req.GetTables(), func(t *changev1.TableFilter) bool {
-			return move.Mentions(text, t.GetName())
-		}))
+	if database != f.req.GetDatabase() && !move.Mentions(text, f.req.GetDatabase()) {
+		return false
+	}
+	return f.req.GetAllTables() || slices.ContainsFunc(f.req.GetTables(), func(t *changev1.TableFilter) bool {
+		return move.Mentions(text, t.GetName())
+	})
 }

@@ -135,7 +135,12 @@ func (s *Snapshot) Statement(database, text string) {
 	s.stale = true
 	parsed, _ := parse.Parse([]byte(text), parse.Mode{})
 	ddl, ok := parsed.(*parse.DDLStmt)
-	if !ok || ddl.Object != "TABLE" || ddl.Verb != "RENAME" && (ddl.Verb != "ALTER" || !move.Mentions(text, "RENAME")) {
+	if !ok || ddl.Object != "TABLE" {
+		return
+	}
+	// An ALTER TABLE also names a second table if it exchanges a partition.
+	renames := ddl.Verb == "RENAME" || ddl.Verb == "ALTER" && move.Mentions(text, "RENAME")
+	if !renames {
 		return
 	}
 	wanted := func(t parse.TableName) bool {

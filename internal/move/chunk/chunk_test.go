@@ -134,7 +134,8 @@ func TestRanges(t *testing.T) {
 			queries += s.queries
 		}
 		if !slices.Equal(sizes, c.rows) || queries != c.queries {
-			t.Errorf("%s: chunks of %v rows with %d queries, want %v with %d", c.name, sizes, queries, c.rows, c.queries)
+			t.Errorf("%s: chunks of %v rows with %d queries, want %v with %d",
+				c.name, sizes, queries, c.rows, c.queries)
 		}
 	}
 }

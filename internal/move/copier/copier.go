@@ -90,8 +90,8 @@ type Config struct {
 	// OnDDL is the policy for altered tables. Unless it is StopAtDDL, Tables must hold the
 	// definitions from the targets, because the source may be ahead.
 	OnDDL OnDDL
-	// Owner tags DDL statements so that tabledef.Kill can find them. OnWait, if set, is called with a
-	// description of what such a statement is waiting for.
+	// Owner tags DDL statements so that tabledef.Kill can find them. OnWait, if set, is called with
+	// a description of what such a statement is waiting for.
 	Owner  string
 	OnWait func(reason string)
 	// Tables lists the tables in copy order. A resumed run must pass the same tables in the same

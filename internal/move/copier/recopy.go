@@ -84,7 +84,8 @@ func (c *copier) pruneSome(ctx context.Context, table, target int, after move.Ke
 			rows, err = c.missingRows(ctx, source, table, target, rows)
 		}
 		if err != nil { // the table may have been altered
-			return nil, false, cmp.Or(c.tailer.CatchUp(ctx, c.replicate), fmt.Errorf("prune %s: %w", c.targetTables[table], err))
+			err = fmt.Errorf("prune %s: %w", c.targetTables[table], err)
+			return nil, false, cmp.Or(c.tailer.CatchUp(ctx, c.replicate), err)
 		}
 		batches, began := c.newBatches(), time.Now()
 		for _, row := range rows {

@@ -128,8 +128,8 @@ func isSmall(txns []tailer.Txn[[]Change]) bool {
 // each, they take ten times as long as the extra commit.
 const minGroupChanges = 500
 
-// divideIntoGroups divides transactions into groups with similar numbers of changes, at most one per
-// target session. It returns a single group if there are statements or partial transactions.
+// divideIntoGroups divides transactions into groups with similar numbers of changes, at most one
+// per target session. It returns a single group if there are statements or partial transactions.
 func (c *copier) divideIntoGroups(txns []tailer.Txn[[]Change]) [][]tailer.Txn[[]Change] {
 	left := 0
 	splittable := !c.inTxn

@@ -8,8 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
-// TestDivideIntoGroups checks that a backlog is divided among sessions at transaction boundaries, unless
-// it is small or contains statements or partial transactions.
+// TestDivideIntoGroups checks that a backlog is divided among sessions at transaction boundaries,
+// unless it is small or contains statements or partial transactions.
 func TestDivideIntoGroups(t *testing.T) {
 	for name, c := range map[string]struct {
 		changes    []int

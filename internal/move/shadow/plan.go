@@ -327,8 +327,8 @@ func (p *plan) removeSQL(keys []move.Key) (out []string) {
 	return append(out, "DELETE FROM "+p.target.String()+" WHERE "+p.inTarget(p.target.String(), keys))
 }
 
-// findConflictSQL returns the statements that find a target row with which a source row conflicts. The
-// last one returns its key, or NULL. The caller must roll back their effects.
+// findConflictSQL returns the statements that find a target row with which a source row conflicts.
+// The last one returns its key, or NULL. The caller must roll back their effects.
 func (p *plan) findConflictSQL(condition string) []string {
 	variable := func(i int, _ pair) string { return "@" + keyAlias(i) }
 	first := p.key[0].to.in(p.target.String())

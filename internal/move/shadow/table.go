@@ -61,8 +61,8 @@ func (c *column) maxChars() int64 {
 	return 0
 }
 
-// maxBytes is like maxChars for bytes. It is exact except for CHAR and VARCHAR, for which it assumes
-// the widest character set.
+// maxBytes is like maxChars for bytes. It is exact except for CHAR and VARCHAR, for which it
+// assumes the widest character set.
 func (c *column) maxBytes() int64 {
 	if c.is("char", "varchar") {
 		return 4 * c.maxChars()

@@ -139,7 +139,8 @@ func (s *stream) findMisfit(ctx context.Context, keys []move.Key, copied string,
 	return cause
 }
 
-// findConflict returns the key of a target row that conflicts with one of the selected rows, or nil.
+// findConflict returns the key of a target row that conflicts with one of the selected rows, or
+// nil.
 func (s *stream) findConflict(ctx context.Context, condition string) (move.Key, error) {
 	statements := s.plan.findConflictSQL(condition)
 	err := s.conn.ExecAll(ctx, "SAVEPOINT conflict", statements[0], statements[1], "ROLLBACK TO SAVEPOINT conflict")

@@ -44,12 +44,14 @@ func usesOf(o *Object, database string) (u uses) {
 	inTables := []bool{false} // by parenthesis depth
 	for i, x := range tokens {
 		top, before := len(inTables)-1, word(i-1)
-		atTable := inTables[top] && (before == "," || before == "(" || slices.Contains(tableKeywords, before) ||
-			slices.Contains(tableModifiers, before))
+		afterKeyword := slices.Contains(tableKeywords, before) || slices.Contains(tableModifiers, before)
+		beginsItem := afterKeyword || before == "," || before == "("
+		atTable := inTables[top] && beginsItem
 		switch {
 		case before == ".":
 		case x.Word == "(":
-			isCall := before == "INSERT" || before == "REPLACE" || before == "TRUNCATE" || before == "USING"
+			// Before a parenthesis, these keywords are functions or begin the columns of a join.
+			isCall := slices.Contains([]string{"INSERT", "REPLACE", "TRUNCATE", "USING"}, before)
 			inTables = append(inTables, atTable && !isCall)
 		case x.Word == ")":
 			inTables = inTables[:max(1, top)]
@@ -62,8 +64,10 @@ func usesOf(o *Object, database string) (u uses) {
 			if word(next) == "." && next+1 < len(tokens) {
 				name, next = tokens[next+1].Name, next+2
 			}
-			switch called := before == "CALL" || word(next) == "("; {
-			case next > i+1 && x.Name != database && (atTable || called):
+			called := before == "CALL" || word(next) == "("
+			qualifiedByOther := next > i+1 && x.Name != database
+			switch {
+			case qualifiedByOther && (atTable || called):
 				u.qualifiers = append(u.qualifiers, x.Name)
 			case atTable:
 				u.tables = append(u.tables, strings.ToLower(name))
@@ -115,6 +119,7 @@ func (u uses) mentions(o *Object) bool {
 	case Trigger, Event:
 		return false
 	}
-	return slices.Contains(u.calls, strings.ToLower(o.GetName())) || u.mentionsDynamically(o.GetName()) ||
-		o.GetKind() == "PACKAGE" && slices.Contains(u.qualifiers, o.GetName())
+	// A call of a package's routine looks like one that is qualified by a database.
+	callsPackage := o.GetKind() == "PACKAGE" && slices.Contains(u.qualifiers, o.GetName())
+	return callsPackage || slices.Contains(u.calls, strings.ToLower(o.GetName())) || u.mentionsDynamically(o.GetName())
 }

@@ -181,8 +181,8 @@ func allColumns(ctx context.Context, conn *client.Conn, table string) (string, e
 	return strings.Join(names, ", "), err
 }
 
-// floatDefaultByTrial returns a FLOAT default with full precision, which a temporary table would not
-// preserve. DEFAULT() needs a row, so for an empty table it returns printed.
+// floatDefaultByTrial returns a FLOAT default with full precision, which a temporary table would
+// not preserve. DEFAULT() needs a row, so for an empty table it returns printed.
 func floatDefaultByTrial(
 	ctx context.Context, conn *client.Conn, table, column, printed string,
 ) (literal string, err error) {

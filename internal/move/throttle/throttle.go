@@ -20,8 +20,9 @@ const (
 	// noiseSigmas is the number of standard deviations by which a statement count may vary by
 	// chance. For independent arrivals, one standard deviation is the square root of the count.
 	noiseSigmas = 2
-	// minSampleStatements is the count that determines a rate to within 10%. uncertainSampleInterval
-	// is the time between pauses while it is unclear whether the workload is affected.
+	// minSampleStatements is the count that determines a rate to within 10%.
+	// uncertainSampleInterval is the time between pauses while it is unclear whether the workload
+	// is affected.
 	minSampleStatements, uncertainSampleInterval = 400, 2 * time.Second
 	// minPause and maxPause bound the length of a pause.
 	minPause, maxPause = 100 * time.Millisecond, 3 * time.Second
@@ -72,7 +73,8 @@ func (t *Throttler) RecordWork(elapsed time.Duration, statements uint64) time.Du
 	baseline, loaded := t.baseline.perSecond(), t.loaded.perSecond()
 	// The workload looks slower, but by so little that it may be chance.
 	mayBeAffected := baseline >= minMeasurableRate && loaded < TargetShare*baseline
-	// A workload cannot be faster with the copy than without it, so it has grown since the baseline.
+	// A workload cannot be faster with the copy than without it, so it has grown since the
+	// baseline.
 	baselineOutdated := loaded > max(minMeasurableRate, baseline+t.baseline.errorMargin())
 	switch {
 	case pause >= minPause:

@@ -263,7 +263,8 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 					return fmt.Errorf("create table %s: %w", name, err)
 				}
 				// The server chooses which keys to hash, and it may be older than the source.
-				if err := preflight.CheckTarget(ctx, conn, m.GetTargets()[at].GetDatabase(), []string{name}); err != nil {
+				err := preflight.CheckTarget(ctx, conn, m.GetTargets()[at].GetDatabase(), []string{name})
+				if err != nil {
 					return err
 				}
 			}

@@ -139,9 +139,11 @@ func checkDiskSpace(used uint64, factor float64, free []*uint64) error {
 	if sum >= needed {
 		return nil
 	}
-	return preflight.Obstacle("the target shards", fmt.Sprintf("not enough disk space: the rows use %s on the source shards, so "+
-		"the target shards need %s, but they have %s free", humanize.IBytes(used), humanize.IBytes(needed),
-		humanize.IBytes(sum)), "free or add disk space")
+	return preflight.Obstacle("the target shards",
+		fmt.Sprintf("not enough disk space: the rows use %s on the source shards, so "+
+			"the target shards need %s, but they have %s free",
+			humanize.IBytes(used), humanize.IBytes(needed), humanize.IBytes(sum)),
+		"free or add disk space")
 }
 
 // VSchemaDocument returns the uncompiled vschema of a keyspace, or an empty one if it has none.

@@ -77,7 +77,8 @@ func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source 
 	var errs []error
 	for _, t := range shard.Tables {
 		if t.View != nil && len(t.Columns) == 0 {
-			errs = append(errs, preflight.Obstacle("view "+t.Name, "it uses something that does not exist", "repair or drop it"))
+			errs = append(errs,
+				preflight.Obstacle("view "+t.Name, "it uses something that does not exist", "repair or drop it"))
 		}
 	}
 	schema := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, catalog.Merge(keyspace, shard))}

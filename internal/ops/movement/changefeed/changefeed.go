@@ -191,7 +191,8 @@ func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
 			}
 			w.mu.Lock()
 		}
-		// The lock is kept between the parts of a transaction, so that no other shard interrupts it.
+		// The lock is kept between the parts of a transaction, so that no other shard interrupts
+		// it.
 		inTxn = r.Position == nil
 		if !inTxn {
 			defer w.mu.Unlock()

@@ -35,7 +35,8 @@ func (k kind) Job(w *workflowv1.Workflow) (*movement.Job, error) {
 
 func (k kind) newJob(w *workflowv1.Workflow, spec *reshardv1.MaterializeSpec, v *view) *job {
 	j := &job{
-		Job: &movement.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: true, RequireNewTables: true}, spec: spec, view: v,
+		Job:  &movement.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: true, RequireNewTables: true},
+		spec: spec, view: v,
 	}
 	j.Switcher, j.Adapter, j.ExtraCleanupTables = j, j, j.extraCleanupTables
 	return j

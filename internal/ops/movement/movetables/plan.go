@@ -138,7 +138,8 @@ func (j *job) checkRoutingRules(ctx context.Context, m *reshardv1.Movement) erro
 	var errs []error
 	for _, name := range movement.TableNames(m) {
 		if rule := conflictingRule(rules, j.spec.GetSource(), j.spec.GetTarget(), name); rule != "" {
-			errs = append(errs, preflight.Obstacle("the routing rule from "+rule, "it conflicts with moving table "+name,
+			errs = append(errs, preflight.Obstacle("the routing rule from "+rule,
+				"it conflicts with moving table "+name,
 				"remove it with `pelorus routing-rules apply`"))
 		}
 	}

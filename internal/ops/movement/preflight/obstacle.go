@@ -1,6 +1,6 @@
 // Package preflight finds what would keep a movement from copying rows faithfully: server settings,
-// table definitions, foreign keys and counters. A check returns an Obstacle for each finding instead
-// of stopping at the first, so that an operator can fix them all from one Report.
+// table definitions, foreign keys and counters. A check returns an Obstacle for each finding
+// instead of stopping at the first, so that an operator can fix them all from one Report.
 package preflight
 
 import (

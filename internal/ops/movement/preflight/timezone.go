@@ -44,7 +44,8 @@ func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, database st
 			if c.Generated == "" {
 				continue
 			}
-			// A generated TIMESTAMP is converted from the session's time zone, whatever it is made of.
+			// A generated TIMESTAMP is converted from the session's time zone, whatever it is made
+			// of.
 			if c.Base != "timestamp" && !dependsOnTimeZone(c.Generated, timestamps, derived) {
 				continue
 			}

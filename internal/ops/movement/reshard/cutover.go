@@ -166,8 +166,8 @@ func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 	return err
 }
 
-// RoutingChange implements movement.TrafficSwitcher by updating the source and target shard records.
-// w is used only if types includes PRIMARY.
+// RoutingChange implements movement.TrafficSwitcher by updating the source and target shard
+// records. w is used only if types includes PRIMARY.
 func (j *job) RoutingChange(
 	ctx context.Context, w *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool,
 ) (topo.Change, error) {
@@ -229,8 +229,8 @@ func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
 	return nil
 }
 
-// WaitWritable implements movement.TrafficSwitcher. The agents of the newly serving primaries enable
-// writes on their own.
+// WaitWritable implements movement.TrafficSwitcher. The agents of the newly serving primaries
+// enable writes on their own.
 func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	return w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{}, "wait until writes are accepted",
 		func(ctx context.Context, shard string) error {

@@ -146,7 +146,8 @@ func (j *job) tables(
 	if len(j.spec.GetTargetShards()) == 1 {
 		targetVSchema = nil
 	}
-	return out, errors.Join(append(errs, preflight.CheckForeignKeys(j.AdminSchema(ctx, p, database), out, targetVSchema),
+	return out, errors.Join(append(errs,
+		preflight.CheckForeignKeys(j.AdminSchema(ctx, p, database), out, targetVSchema),
 		j.checkAutoIncrement(ctx, conn, database, out, doc))...)
 }
 

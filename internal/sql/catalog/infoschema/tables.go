@@ -21,7 +21,8 @@ type tableReader struct {
 	hasViews, hasTables bool
 }
 
-// definitions lists the tables that keep accepts, and reads their columns, indexes and foreign keys.
+// definitions lists the tables that keep accepts, and reads their columns, indexes and foreign
+// keys.
 func (l *tableReader) definitions(keep func(name string) bool) error {
 	l.tables = map[string]*catalog.Table{}
 	err := l.scan("TABLE_NAME, TABLE_TYPE, ENGINE, TABLE_COLLATION", "TABLES",

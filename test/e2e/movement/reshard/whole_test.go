@@ -249,9 +249,9 @@ func (fx *wholeFixture) checkFinished(op *workflowv1.Operation) {
 // returns when traffic has been switched. serving lists the shards that serve before.
 //
 // Two outcomes are right. The other node cannot know that writes are still stopped. It must drop
-// the triggers, restart the streams, stop writes, catch up and create the triggers again, all within
-// the timeout of the step "catch up". That timeout bounds how long clients wait, so a machine that
-// is too slow must roll back instead. No other cause of a rollback is acceptable.
+// the triggers, restart the streams, stop writes, catch up and create the triggers again, all
+// within the timeout of the step "catch up". That timeout bounds how long clients wait, so a
+// machine that is too slow must roll back instead. No other cause of a rollback is acceptable.
 func (fx *wholeFixture) crashBeforeSwitch(command string, serving ...string) {
 	fx.t.Helper()
 	op := fx.crashDuring(command, "catch up", run.AfterDo)
