@@ -3,7 +3,6 @@ package move
 import (
 	"fmt"
 	"hash/fnv"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -11,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // WriteBlockPrefix is the name prefix of write block triggers. A write block rejects application
@@ -86,14 +86,8 @@ func ResumeInsertsSQL(database, table string) string {
 // IsWriteBlockStatement reports whether a binlog statement creates or drops a write block trigger.
 // Such a statement changes no rows.
 func IsWriteBlockStatement(statement string) bool {
-	before, _, found := strings.Cut(statement, "`"+WriteBlockPrefix)
-	words := strings.Fields(strings.ToUpper(before))
-	if !found || len(words) < 2 {
-		return false
-	}
-	// The server adds a DEFINER clause to the statement that it logs.
-	namesTrigger := slices.Contains(words[1:min(len(words), 4)], "TRIGGER")
-	return namesTrigger && (words[0] == "CREATE" || words[0] == "DROP")
+	x := parse.ParseHeader([]byte(statement), parse.Mode{ANSIQuotes: true})
+	return x != nil && x.Object == "TRIGGER" && strings.HasPrefix(x.Name.Name.Name, WriteBlockPrefix)
 }
 
 // UnblockWritesSQL returns idempotent statements that undo BlockWritesSQL.

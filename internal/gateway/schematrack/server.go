@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
-	"regexp"
 	"slices"
 	"strconv"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 const (
@@ -109,12 +109,20 @@ func (s *server) readCounters(ctx context.Context) (c counters, err error) {
 	return c, nil
 }
 
-var (
-	// ddlText matches a statement that starts with a DDL verb, possibly after comments or SET
-	// STATEMENT. A false match only causes a needless reload.
-	ddlText       = regexp.MustCompile(`(?i)(^|\*/|\n|/\*M?!\d*|\sFOR)\s*(ALTER|CREATE|DROP|RENAME)\b`)
-	temporaryText = regexp.MustCompile(`(?i)\bTEMPORARY\s+TABLE`)
-)
+// isDDL reports whether a statement from the process list, which may be cut off, changes a
+// definition that other sessions see.
+func isDDL(text string, mariaDB bool) bool {
+	words := parse.Lexemes([]byte(text), parse.Mode{MariaDB: mariaDB, Version: parse.AnyVersion})
+	if words.Accept("SET", "STATEMENT") {
+		words.Through("FOR")
+	}
+	if !words.Is("ALTER", "CREATE", "DROP", "RENAME") {
+		return false
+	}
+	words.Next()
+	words.Accept("OR", "REPLACE")
+	return !words.Is("TEMPORARY")
+}
 
 // detect adds unannounced changes to w. A server counts a statement when it starts, so detect also
 // remembers the DDL in the process list and reloads when it ends.
@@ -128,8 +136,8 @@ func (s *server) detect(ctx context.Context, r infoschema.Reader, now counters, 
 	err := s.query(ctx, "SELECT UNIX_TIMESTAMP(), ID, LEFT(INFO, 4096) FROM information_schema.PROCESSLIST "+
 		"WHERE INFO IS NOT NULL", func(f []string) {
 		clock, _ = strconv.ParseInt(f[0], 10, 64) // 0 makes all tables look recent
-		if key := f[1] + " " + f[2]; ddlText.MatchString(f[2]) && !temporaryText.MatchString(f[2]) &&
-			(counted || slices.Contains(s.running, key)) {
+		key := f[1] + " " + f[2]
+		if isDDL(f[2], s.conn.IsMariaDB()) && (counted || slices.Contains(s.running, key)) {
 			running = append(running, key)
 		}
 	})

@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -18,8 +19,8 @@ func (s *Session) admitDDL(snap *discovery.Snapshot, p *plan.Plan, stmt parse.St
 	if err := s.checkConstraints(snap, p, stmt, sql); err != nil {
 		return err
 	}
-	if x, ok := stmt.(*parse.DDLStmt); ok && x.Verb == "ALTER" && x.Object == "TABLE" {
-		return constraint.CheckReplicable(sql, s.back.Mode)
+	if s.back.Mode.MariaDB {
+		return ddl.CheckReplicable(stmt)
 	}
 	return nil
 }
@@ -52,7 +53,7 @@ func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt 
 			return s.back.HandleError(err)
 		}
 	}
-	for _, table := range constraint.ResetTables(sql, stmt, s.back.Mode) {
+	for _, table := range ddl.ResetTables(stmt) {
 		t := cmp.Or(k.Table(table), &vschema.Table{Keyspace: k, Name: table})
 		s.counters = append(s.counters, cmp.Or(t.Source, t))
 	}

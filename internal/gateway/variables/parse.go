@@ -1,7 +1,6 @@
 package variables
 
 import (
-	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -148,18 +147,6 @@ func ParseBool(name, v string) (bool, error) {
 		return false, nil
 	}
 	return false, wire.Errorf(errno.WrongVariableValue, "Variable '%s' can't be set to the value of '%s'", name, v)
-}
-
-// ApplySQLMode returns mode with the parser flags set from a value of @@sql_mode.
-func ApplySQLMode(mode parse.Mode, sqlMode string) parse.Mode {
-	words := strings.Split(strings.ToUpper(sqlMode), ",")
-	has := func(m string) bool { return slices.Contains(words, m) }
-	mode.ANSIQuotes = has("ANSI_QUOTES")
-	mode.NoBackslashEscapes = has("NO_BACKSLASH_ESCAPES")
-	mode.PipesAsConcat = has("PIPES_AS_CONCAT")
-	mode.IgnoreSpace = has("IGNORE_SPACE")
-	mode.HighNotPrecedence = has("HIGH_NOT_PRECEDENCE")
-	return mode
 }
 
 // SetTransaction applies the characteristics of SET SESSION TRANSACTION to the variables.

@@ -205,7 +205,7 @@ func (v *Variables) applySettings(next *SystemVars) error {
 		return err
 	}
 	if modeChanged {
-		v.back.Mode = ApplySQLMode(v.back.Mode, sqlMode)
+		v.back.Mode = v.back.Mode.WithSQLMode(sqlMode)
 		if next.Value("sql_mode") != "" {
 			if !v.cfg.MariaDB {
 				sqlMode = portableSQLMode(sqlMode)

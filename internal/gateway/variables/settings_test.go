@@ -150,10 +150,10 @@ func TestParseBool(t *testing.T) {
 	}
 }
 
-func TestApplySQLMode(t *testing.T) {
+func TestWithSQLMode(t *testing.T) {
 	before := parse.Mode{MariaDB: true, Version: 101119, IgnoreSpace: true}
 	want := parse.Mode{MariaDB: true, Version: 101119, ANSIQuotes: true, NoBackslashEscapes: true}
-	if got := ApplySQLMode(before, "STRICT_TRANS_TABLES,ansi_quotes,NO_BACKSLASH_ESCAPES"); got != want {
+	if got := before.WithSQLMode("STRICT_TRANS_TABLES,ansi_quotes,NO_BACKSLASH_ESCAPES"); got != want {
 		t.Errorf("%+v, want %+v", got, want)
 	}
 }

@@ -70,7 +70,7 @@ func values(c *client.Conn, sql string) (all []string, err error) {
 func (o *tokenOracle) use(t testing.TB, charset, sqlMode string) {
 	var vars SystemVars
 	vars.SetNames("NAMES '" + charset + "'")
-	o.setting, o.mode = charset+" "+sqlMode, ApplySQLMode(o.mode, sqlMode)
+	o.setting, o.mode = charset+" "+sqlMode, o.mode.WithSQLMode(sqlMode)
 	o.mode.Space = vars.space()
 	for c, mode := range map[*client.Conn]string{o.original: sqlMode, o.rebuilt: "NO_BACKSLASH_ESCAPES"} {
 		if _, err := values(c, vars.SQL()+", sql_mode = '"+mode+"'"); err != nil {

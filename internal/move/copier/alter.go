@@ -7,9 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -18,11 +16,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 
 	"golang.org/x/sync/errgroup"
-
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // OnDDL is the policy for a statement that alters or truncates a single copied table. Any other
@@ -106,11 +104,12 @@ func (a *ddlEvent) Unwrap() error { return ErrAltered }
 // skip the statement, a *ddlEvent to apply it, or stopErr, wrapped in a *DDLError if another policy
 // can resolve it.
 func (c *copier) applyDDLPolicy(txn *tailer.Txn[[]Change], q tailer.Statement, stopErr error) error {
-	mode := parseMode(q)
-	parsed, _ := parse.Parse([]byte(q.Text), mode)
+	parsed, _ := parse.Parse([]byte(q.Text), q.Mode())
 	x, ok := parsed.(*parse.DDLStmt)
-	if !ok || len(x.Tables) != 1 || len(txn.Rows) > 0 ||
-		!slices.Contains([]string{"ALTER TABLE", "TRUNCATE TABLE", "CREATE INDEX", "DROP INDEX"}, x.Verb+" "+x.Object) {
+	if !ok || len(x.Tables) != 1 || len(txn.Rows) > 0 {
+		return stopErr
+	}
+	if !ddl.AltersTable(x) && x.Verb != "TRUNCATE" {
 		return stopErr
 	}
 	name := x.Tables[0]
@@ -126,7 +125,8 @@ func (c *copier) applyDDLPolicy(txn *tailer.Txn[[]Change], q tailer.Statement, s
 	merges := !c.Tables[at].SingleSource && slices.ContainsFunc(c.Targets, func(t Target) bool {
 		return len(t.OtherStreams) > 0
 	})
-	if reason := unsupportedReason(q.Text, mode, c.Tables[at].ShardingColumns, merges); reason != "" {
+	stream := ddl.Stream{ShardingColumns: c.Tables[at].ShardingColumns, Merges: merges}
+	if reason := ddl.StreamObstacle([]byte(q.Text), x, stream); reason != "" {
 		return &DDLError{error: fmt.Errorf("%w (it cannot be applied to the targets because it %s)", stopErr, reason)}
 	}
 	if c.OnDDL == StopAtDDL {
@@ -136,41 +136,6 @@ func (c *copier) applyDDLPolicy(txn *tailer.Txn[[]Change], q tailer.Statement, s
 		id: txn.ID, at: txn.Time, query: q, table: at,
 		text: q.Text[:name.Start] + c.targetTables[at].String() + q.Text[name.End:],
 	}
-}
-
-var (
-	quotedName   = regexp.MustCompile("`[^`]*`|\"[^\"]*\"")
-	primaryIndex = regexp.MustCompile("(?i)\\b(INDEX|KEY)\\s*[`\"]PRIMARY[`\"]")
-	// unsupportedKeywords matches clauses that prevent a table from being streamed or have a
-	// different effect on each server.
-	unsupportedKeywords = regexp.MustCompile(
-		`(?i)\b(?:(?:PRIMARY|REFERENCES|AUTO_INCREMENT|SERIAL|VERSIONING|TABLESPACE|IGNORE|CONVERT|(?:DROP|TRUNCATE)\s+PARTITION|NEXT\s+VALUE)\b|` +
-			`(?:UUID\w*|SYS_GUID|RAND\w*|SYSDATE|NEXTVAL|\w*USER|CONNECTION_ID|DATABASE)\s*\(|ENGINE\b\s*=?\s*\w*)`)
-	// addsCurrentTimeColumn matches a new column that may be filled with the current time.
-	addsCurrentTimeColumn = regexp.MustCompile(`(?is)\bADD\b.*\bDEFAULT\b.*\b(?:CURRENT_(?:TIME|DATE)|LOCALTIME|UTC_(?:TIME|DATE)|(?:NOW|CURDATE|CURTIME|UNIX_TIMESTAMP)\s*\()`)
-	// changedColumn captures the names of the columns that a statement changes.
-	changedColumn = regexp.MustCompile("(?i)\\b(?:CHANGE|MODIFY|DROP|RENAME)\\b\\s*(?:COLUMN\\b\\s*)?(?:IF\\s+EXISTS\\b\\s*)?(?:[`\"]?[^`\"\\s,.]*[`\"]?\\s*\\.\\s*)*[`\"]?([^`\"\\s,.]+)")
-)
-
-// unsupportedReason returns why a statement cannot be applied, or "". shardingColumns must not be
-// changed. merges is true if a target has several sources.
-func unsupportedReason(text string, mode parse.Mode, shardingColumns []string, merges bool) string {
-	text = blankOut(text, mode, parse.SlotComment, parse.SlotString)
-	words := quotedName.ReplaceAllString(primaryIndex.ReplaceAllString(text, "PRIMARY"), " ")
-	if merges && addsCurrentTimeColumn.MatchString(words) {
-		return "fills rows with the current time, which differs between sources"
-	}
-	for _, word := range unsupportedKeywords.FindAllString(words, -1) {
-		if !strings.HasSuffix(strings.ToUpper(word), "INNODB") {
-			return "contains " + strings.TrimSpace(word)
-		}
-	}
-	for _, found := range changedColumn.FindAllStringSubmatch(text, -1) {
-		if slices.ContainsFunc(shardingColumns, func(name string) bool { return strings.EqualFold(name, found[1]) }) {
-			return "changes column " + found[1] + ", which is part of the sharding key"
-		}
-	}
-	return ""
 }
 
 // halt stops the copier for the given reason. If a table was altered, it first flushes all queued
@@ -232,9 +197,11 @@ func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, a
 		if err != nil {
 			return err
 		}
+		rewritten := a.query
+		rewritten.Text = a.text
 		progress.Pending = &PendingDDL{
 			Table: table.Name, Position: digest(before),
-			Statement: digest(strings.Join(strings.Fields(stripComments(a.text)), " ")), Before: digestBefore,
+			Statement: digest(plainText(rewritten)), Before: digestBefore,
 		}
 		if err := c.saveProgress(ctx, at, before, progress); err != nil {
 			return err
@@ -388,16 +355,13 @@ func (c *copier) execDDL(ctx context.Context, conn *client.Conn, stream string, 
 	return tabledef.Exec(ctx, c.Owner, conn, a.text)
 }
 
-// autoIncrementOption matches the part of a table definition that changes when rows are inserted.
-var autoIncrementOption = regexp.MustCompile(` AUTO_INCREMENT=\d+`)
-
 // definitionDigest returns the digest of a table's definition.
 func definitionDigest(ctx context.Context, conn *client.Conn, t *move.Table) (string, error) {
 	_, rows, err := conn.QueryAll(ctx, "SHOW CREATE TABLE "+t.String())
 	if err != nil {
 		return "", err
 	}
-	return digest(autoIncrementOption.ReplaceAllString(rows[0][1].String(), "")), nil
+	return digest(tabledef.StripCounter(rows[0][1].String())), nil
 }
 
 func digest(text string) string { return fmt.Sprintf("%.12x", sha256.Sum256([]byte(text))) }

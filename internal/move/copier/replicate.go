@@ -1,7 +1,6 @@
 package copier
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -13,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -231,126 +231,40 @@ func (c *copier) collect(
 	return nil
 }
 
-// Statements with one of ignoredVerbs change neither rows nor table definitions. The same holds for
-// statements on ignoredObjects, whatever the object's name.
-var (
-	ignoredVerbs   = []string{"ANALYZE", "CHECK", "OPTIMIZE", "GRANT", "REVOKE", "FLUSH"}
-	ignoredObjects = []string{
-		"VIEW", "USER", "ROLE", "EVENT", "PROCEDURE", "FUNCTION", "PACKAGE", "LIBRARY", "SERVER", "TABLESPACE",
-		"LOGFILE GROUP", "RESOURCE GROUP", "INSTANCE", "SPATIAL REFERENCE SYSTEM",
-	}
-)
-
 // checkStatement returns ErrAltered for a statement that may affect a copied table.
 func (c *copier) checkStatement(q tailer.Statement) error {
-	if kind := storedKind(q.Text); kind != "" && (kind != "TRIGGER" || c.IgnoreTriggers) {
+	scope := ddl.ScopeOf([]byte(q.Text), q.Mode())
+	if scope.Trigger && (c.IgnoreTriggers || move.IsWriteBlockStatement(q.Text)) {
 		return nil
 	}
-	q.Text = stripComments(q.Text)
-	words := strings.Fields(strings.ToUpper(q.Text))
-	if len(words) == 0 || slices.Contains(ignoredVerbs, words[0]) || move.IsWriteBlockStatement(q.Text) ||
-		isHarmlessAlter(words) || isAccountSet(words) {
-		return nil
-	}
-	if ddl, err := parse.Parse([]byte(q.Text), parse.Mode{}); err == nil {
-		if x, ok := ddl.(*parse.DDLStmt); ok && (x.Temporary || isHarmlessDDL(x)) {
-			return nil
-		} else if ok && slices.Contains([]string{"TABLE", "INDEX", "TRIGGER"}, x.Object) && len(x.Tables) > 0 {
-			return c.checkTables(q, x.Tables)
-		}
-	}
-	if len(words) > 2 && words[1] == "OR" && words[2] == "REPLACE" {
-		words = slices.Delete(words, 1, 3)
-	}
-	isDatabaseDDL, text := len(words) > 1 && (words[1] == "DATABASE" || words[1] == "SCHEMA"), q.Text
-	if words[0] == "CREATE" {
-		text = createTarget(q.Text)
+	text := q.Text
+	if scope.Unknown {
+		text = plainText(q) // a comment may mention any table
 	}
 	for _, t := range c.Tables {
-		namesDatabase := move.Mentions(text, t.Database)
-		if isDatabaseDDL && namesDatabase || !isDatabaseDDL && (namesDatabase || q.Database == t.Database) &&
-			move.Mentions(text, t.Name) {
-			return fmt.Errorf("%w: %.200s", ErrAltered, q.Text)
+		// Servers with lower_case_table_names accept any spelling of a name.
+		isNamed := slices.ContainsFunc(scope.Tables, func(n parse.TableName) bool {
+			return strings.EqualFold(n.Name.Name, t.Name) && strings.EqualFold(cmp.Or(n.Schema.Name, q.Database), t.Database)
+		})
+		if isNamed || strings.EqualFold(scope.Database, t.Database) {
+			return fmt.Errorf("%w: %.200s", ErrAltered, plainText(q))
+		}
+		if !scope.Unknown {
+			continue
+		}
+		inDatabase := q.Database == t.Database || move.Mentions(text, t.Database)
+		if inDatabase && move.Mentions(text, t.Name) {
+			return fmt.Errorf("%w: %.200s", ErrAltered, text)
 		}
 	}
 	return nil
 }
 
-// stripComments removes comments from a statement, except for executable comments.
-func stripComments(text string) string { return blankOut(text, parse.Mode{}, parse.SlotComment) }
-
-// blankOut replaces the given kinds of comments or literals with spaces.
-func blankOut(text string, mode parse.Mode, kinds ...parse.SlotKind) string {
-	_, slots, ok := parse.Fingerprint([]byte(text), mode, nil)
-	if !ok {
-		return text
+// plainText returns a statement without comments and with single spaces between its tokens.
+func plainText(q tailer.Statement) string {
+	src := []byte(q.Text)
+	if !parse.Tokenizes(src, q.Mode()) {
+		return q.Text
 	}
-	out := []byte(text)
-	for _, s := range slots {
-		if slices.Contains(kinds, s.Kind) {
-			copy(out[s.Start:s.End], bytes.Repeat([]byte(" "), int(s.End-s.Start)))
-		}
-	}
-	return string(out)
-}
-
-// isHarmlessDDL reports whether a statement leaves all existing tables and databases unchanged.
-func isHarmlessDDL(x *parse.DDLStmt) bool {
-	return x.Verb == "CREATE" && x.IfNotExists && !x.OrReplace && (x.Object == "TABLE" || x.Object == "DATABASE") ||
-		x.Verb == "ALTER" && x.Object == "DATABASE" || slices.Contains(ignoredObjects, x.Object)
-}
-
-// isAccountSet reports whether a statement is SET PASSWORD or SET DEFAULT ROLE. Other SET
-// statements are not safe, because MariaDB's SET STATEMENT ... FOR can wrap any statement.
-func isAccountSet(words []string) bool {
-	return len(words) > 1 && words[0] == "SET" && (words[1] == "PASSWORD" || words[1] == "DEFAULT")
-}
-
-// isHarmlessAlter reports whether a statement is an ALTER TABLE that can be ignored. A cutover runs
-// ALTER TABLE name AUTO_INCREMENT = number. mysqldump wraps rows in /*!40000 ALTER TABLE name
-// DISABLE KEYS */ and ENABLE KEYS, which have no effect on a table that can be copied.
-func isHarmlessAlter(words []string) bool {
-	words = slices.DeleteFunc(slices.Clone(words), func(w string) bool { return w == "/*!40000" || w == "*/" })
-	if len(words) < 4 || words[0] != "ALTER" || words[1] != "TABLE" {
-		return false
-	}
-	clause := strings.Join(words[3:], " ")
-	number, is := strings.CutPrefix(strings.ReplaceAll(clause, " ", ""), "AUTO_INCREMENT=")
-	return is && strings.Trim(number, "0123456789") == "" || clause == "DISABLE KEYS" || clause == "ENABLE KEYS"
-}
-
-// checkTables returns ErrAltered if tables includes a copied table.
-func (c *copier) checkTables(q tailer.Statement, tables []parse.TableName) error {
-	for _, t := range c.Tables {
-		for _, other := range tables {
-			if strings.EqualFold(other.Name.Name, t.Name) &&
-				strings.EqualFold(cmp.Or(other.Schema.Name, q.Database), t.Database) {
-				return fmt.Errorf("%w: %.200s", ErrAltered, q.Text)
-			}
-		}
-	}
-	return nil
-}
-
-// createTarget returns the part of a CREATE statement that can name an affected table. For a table
-// this is its name, because of OR REPLACE. For objects unrelated to tables it is "". For anything
-// else, such as an index or a trigger, it is the whole text.
-func createTarget(text string) string {
-	words := strings.Fields(text)
-	for i, w := range words {
-		switch strings.ToUpper(w) {
-		case "VIEW", "FUNCTION", "PROCEDURE", "EVENT", "USER", "ROLE", "SEQUENCE":
-			return ""
-		case "INDEX", "TRIGGER":
-			return text
-		case "TABLE":
-			for _, name := range words[i+1:] {
-				if !slices.Contains([]string{"IF", "NOT", "EXISTS"}, strings.ToUpper(name)) {
-					name, _, _ = strings.Cut(name, "(")
-					return name
-				}
-			}
-		}
-	}
-	return text
+	return parse.Lexemes(src, q.Mode()).Text(src)
 }

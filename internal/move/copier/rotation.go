@@ -6,99 +6,33 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 
 	"golang.org/x/sync/errgroup"
 )
 
-// rotationKind describes the effect of a rotation.
-type rotationKind uint8
-
-const (
-	truncation  rotationKind = iota // removes the rows of the table or of some partitions
-	removal                         // removes partitions with their rows
-	layout                          // adds or reorganizes partitions and keeps all rows
-	maintenance                     // changes neither rows nor the definition
-)
-
-// rotation is a TRUNCATE statement, or one that adds, drops, truncates or reorganizes partitions.
-// Unlike other DDL, it concerns only the rows of its own source, so a stream applies it without
-// waiting for the other sources. It implements error for the same reason as ddlEvent.
+// rotation is a ddl.Rotation in the binlog. Unlike other DDL, it concerns only the rows of its own
+// source, so a stream applies it without waiting for the other sources. It implements error for the
+// same reason as ddlEvent.
 type rotation struct {
 	ddlEvent
-	kind rotationKind
-	// named lists the existing partitions that the statement names, and created the partitions that
-	// it defines. All names are in lower case. A truncation without names affects the whole table.
-	named, created []string
-	ifExists       bool
-}
-
-const partitionName = "(?:`(?:[^`]|``)+`|\"[^\"]+\"|[\\w$[:^ascii:]]+)"
-
-var (
-	partitionNames    = regexp.MustCompile(partitionName)
-	removesPartitions = regexp.MustCompile(`(?i)^\s*(DROP|TRUNCATE)\s+PARTITION\b\s*(IF\s+EXISTS\b)?\s*(` +
-		partitionName + `(?:\s*,\s*` + partitionName + `)*)[\s;]*$`)
-	definesPartitions = regexp.MustCompile(`(?is)^\s*(?:ADD\s+PARTITION(?:\s+IF\s+NOT\s+EXISTS)?|` +
-		`REORGANIZE\s+PARTITION\b(.+?)\bINTO)\s*(\(.*)`)
-	partitionDefinition = regexp.MustCompile(`(?i)[(,]\s*PARTITION\b\s*(` + partitionName + `)`)
-	maintainsPartitions = regexp.MustCompile(`(?i)^\s*(?:ANALYZE|CHECK|OPTIMIZE|REBUILD)\s+PARTITION\b`)
-)
-
-// parseRotation reports whether a statement on a single table is a rotation.
-func parseRotation(x *parse.DDLStmt, text string) (r rotation, ok bool) {
-	if x.Verb == "TRUNCATE" {
-		return r, true
-	}
-	if x.Verb != "ALTER" || x.Object != "TABLE" {
-		return r, false
-	}
-	clause := stripComments(text)[x.Tables[0].End:]
-	if found := removesPartitions.FindStringSubmatch(clause); found != nil {
-		r.ifExists = found[2] != ""
-		if strings.EqualFold(found[1], "DROP") {
-			r.kind = removal
-		}
-		if !strings.EqualFold(found[3], "ALL") {
-			r.named = unquoteNames(partitionNames.FindAllString(found[3], -1))
-		}
-		return r, true
-	}
-	if found := definesPartitions.FindStringSubmatch(clause); found != nil {
-		r.kind, r.named = layout, unquoteNames(partitionNames.FindAllString(found[1], -1))
-		for _, d := range partitionDefinition.FindAllStringSubmatch(found[2], -1) {
-			r.created = append(r.created, unquoteNames(d[1:])...)
-		}
-		return r, len(r.created) > 0
-	}
-	r.kind = maintenance
-	return r, maintainsPartitions.MatchString(clause)
-}
-
-func unquoteNames(names []string) (out []string) {
-	for _, name := range names {
-		if name[0] == '`' || name[0] == '"' {
-			name = strings.ReplaceAll(name[1:len(name)-1], "``", "`")
-		}
-		out = append(out, strings.ToLower(name))
-	}
-	return out
+	ddl.Rotation
 }
 
 // isApplied reports whether a table with the given partitions already has the result of a layout
 // statement. A statement that keeps all names is safe to repeat.
 func (r *rotation) isApplied(have []string) bool {
-	added, removed := without(r.created, r.named), without(r.named, r.created)
+	added, removed := without(r.Created, r.Named), without(r.Named, r.Created)
 	return len(added)+len(removed) > 0 && len(without(added, have)) == 0 && len(common(removed, have)) == 0
 }
 
@@ -125,7 +59,7 @@ func (c *copier) rotate(ctx context.Context, r *rotation) error {
 	// The targets may be of the other flavor, and only the time zone affects partition bounds.
 	session := r.query.Session
 	r.query.Session = event.Query{
-		TimeZone: session.TimeZone, SQLMode: session.SQLMode & (ansiQuotes | noBackslashEscapes), HasMode: true,
+		TimeZone: session.TimeZone, SQLMode: session.SQLMode & tailer.QuotingModes, HasMode: true,
 	}
 	var work errgroup.Group // a failure does not cancel the other targets
 	for i := range c.Targets {
@@ -157,11 +91,11 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 	}
 	// The triggers of a staging table must see each deleted row.
 	byRow := c.isShared(r.table, at) || c.Tables[r.table].TargetName != ""
-	named := common(r.named, have)
-	lacksPartition := len(named) < len(r.named) && !r.ifExists
-	deletesByRow := byRow && r.kind != layout
+	named := common(r.Named, have)
+	lacksPartition := len(named) < len(r.Named) && !r.IfExists
+	deletesByRow := byRow && r.Kind != ddl.Layout
 	// A plain DROP PARTITION may find its partition gone, because an earlier attempt dropped it.
-	if lacksPartition && (deletesByRow || r.kind == truncation) {
+	if lacksPartition && (deletesByRow || r.Kind == ddl.Truncation) {
 		return errOtherPartitions
 	}
 	if deletesByRow && !table.HasKey() {
@@ -172,7 +106,7 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 			return err
 		}
 	}
-	wholeTable := len(r.named) == 0
+	wholeTable := len(r.Named) == 0
 	if deletesByRow && (wholeTable || len(named) > 0) {
 		if err := c.deleteOwnRows(ctx, conn, r.table, at, named, before, progress); err != nil {
 			return err
@@ -186,11 +120,11 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 	}
 	statement, emptied := r.ddlEvent, common(progress.Emptied[table.Name], have)
 	switch {
-	case r.kind == layout && len(common(r.created, emptied)) > 0:
+	case r.Kind == ddl.Layout && len(common(r.Created, emptied)) > 0:
 		return errOtherPartitions // the name was reused before the other sources dropped the partition
-	case r.kind == layout && r.isApplied(have), r.kind == truncation && byRow:
+	case r.Kind == ddl.Layout && r.isApplied(have), r.Kind == ddl.Truncation && byRow:
 		statement.text = ""
-	case r.kind == removal:
+	case r.Kind == ddl.Removal:
 		// A partition is shared by all sources, so the last one that empties it drops it.
 		droppable, err := c.emptiedByOthers(ctx, conn, r.table, at, named)
 		if err != nil {

@@ -1,61 +1,12 @@
 package copier
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
-
-func describeRotation(text string) string {
-	parsed, _ := parse.Parse([]byte(text), parse.Mode{})
-	x, ok := parsed.(*parse.DDLStmt)
-	if !ok || len(x.Tables) != 1 {
-		return "other"
-	}
-	r, ok := parseRotation(x, text)
-	if !ok {
-		return "other"
-	}
-	return fmt.Sprint([]string{"truncation", "removal", "layout", "maintenance"}[r.kind], r.named, r.created,
-		r.ifExists)
-}
-
-var rotationCases = map[string]string{
-	"TRUNCATE t":                                                      "truncation[] [] false",
-	"ALTER TABLE d.t TRUNCATE PARTITION ALL":                          "truncation[] [] false",
-	"ALTER TABLE t TRUNCATE PARTITION `all`":                          "truncation[all] [] false",
-	"/* a */ alter table `t` /* b */ drop partition P0 ,`a``b,c`":     "removal[p0 a`b,c] [] false",
-	"ALTER TABLE t DROP PARTITION IF EXISTS p0":                       "removal[p0] [] true",
-	"ALTER TABLE t DROP PARTITION été":                                "removal[été] [] false",
-	"ALTER TABLE t ADD PARTITION(PARTITION p3 VALUES LESS THAN (30))": "layout[] [p3] false",
-	"ALTER TABLE t REORGANIZE PARTITION a, `into` INTO (PARTITION c VALUES IN (1,2),PARTITION `b` VALUES IN (3))": "" +
-		"layout[a into] [c b] false",
-	"ALTER TABLE t OPTIMIZE PARTITION p0":                   "maintenance[] [] false",
-	"ALTER TABLE t ADD PARTITION PARTITIONS 2":              "other",
-	"ALTER TABLE t COALESCE PARTITION 2":                    "other",
-	"ALTER TABLE t DROP partition_key":                      "other",
-	"ALTER TABLE t EXCHANGE PARTITION p0 WITH TABLE u":      "other",
-	"ALTER TABLE t COMMENT 'DROP PARTITION p0'":             "other",
-	"ALTER TABLE t PARTITION BY HASH (id) (PARTITION only)": "other",
-}
-
-func TestParseRotation(t *testing.T) {
-	for text, want := range rotationCases {
-		if got := describeRotation(text); got != want {
-			t.Errorf("%s: got %s, want %s", text, got, want)
-		}
-	}
-}
-
-func FuzzParseRotation(f *testing.F) {
-	for text := range rotationCases {
-		f.Add(text)
-	}
-	f.Fuzz(func(_ *testing.T, text string) { describeRotation(text) })
-}
 
 func TestLayoutIsApplied(t *testing.T) {
 	for _, tt := range []struct {
@@ -67,7 +18,7 @@ func TestLayoutIsApplied(t *testing.T) {
 		{"a b", "b", "a b", false}, {"a b", "b", "b", true},
 		{"a", "a", "a", false},
 	} {
-		r := rotation{named: strings.Fields(tt.named), created: strings.Fields(tt.created)}
+		r := rotation{Rotation: ddl.Rotation{Named: strings.Fields(tt.named), Created: strings.Fields(tt.created)}}
 		if got := r.isApplied(strings.Fields(tt.have)); got != tt.want {
 			t.Errorf("%+v: got %v", tt, got)
 		}

@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
@@ -18,7 +16,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+
+	"golang.org/x/sync/errgroup"
 )
 
 const (
@@ -95,9 +96,7 @@ func suspend(reason string, tables ...Table) *SuspendError {
 }
 
 // statementReason returns the reason for suspending a table at a statement.
-func statementReason(text string) string {
-	return "the source ran " + strings.Join(strings.Fields(stripComments(text)), " ")
-}
+func statementReason(q tailer.Statement) string { return "the source ran " + plainText(q) }
 
 // withStale returns p with the state of one table replaced, or removed if state is nil. It counts
 // as a batch, so that a resumed run prefers the progress of a target that has not saved it.
@@ -293,8 +292,8 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 			affected, at = append(affected, t), i
 		}
 	}
-	suspension := suspend(statementReason(q.Text), affected...)
-	parsed, _ := parse.Parse([]byte(q.Text), parseMode(q))
+	suspension := suspend(statementReason(q), affected...)
+	parsed, _ := parse.Parse([]byte(q.Text), q.Mode())
 	x, ok := parsed.(*parse.DDLStmt)
 	if !ok || len(x.Tables) != 1 || len(affected) != 1 || len(txn.Rows) > 0 {
 		return suspension
@@ -302,11 +301,12 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	if x.Object == "TRIGGER" && affected[0].TargetName != "" {
 		return nil // the binlog has the rows that a trigger writes
 	}
-	if r, ok := parseRotation(x, q.Text); ok && c.OnDDL != IgnoreDDL {
-		if r.kind == maintenance {
+	if found, ok := ddl.RotationOf(x); ok && c.OnDDL != IgnoreDDL {
+		if found.Kind == ddl.Maintenance {
 			return nil
 		}
 		name := x.Tables[0]
+		r := rotation{Rotation: found}
 		r.ddlEvent = ddlEvent{
 			id: txn.ID, at: txn.Time, query: q, table: at,
 			text: q.Text[:name.Start] + c.targetTables[at].String() + q.Text[name.End:],
@@ -326,16 +326,6 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	return suspension
 }
 
-// These sql_mode bits are the same in MySQL and MariaDB.
-const ansiQuotes, noBackslashEscapes = 1 << 2, 1 << 20
-
-// parseMode returns the mode in which the source parsed a statement.
-func parseMode(q tailer.Statement) parse.Mode {
-	return parse.Mode{
-		ANSIQuotes: q.Session.SQLMode&ansiQuotes != 0, NoBackslashEscapes: q.Session.SQLMode&noBackslashEscapes != 0,
-	}
-}
-
 // haltOrRecover is like halt. With a Recovery it also applies a rotation, and suspends the table if
 // the targets cannot run a statement.
 func (c *copier) haltOrRecover(ctx context.Context, reason error) error {
@@ -350,7 +340,7 @@ func (c *copier) haltOrRecover(ctx context.Context, reason error) error {
 	_, diverged := errors.AsType[*DDLError](err)
 	targetCannotApply := diverged || isMismatch(err)
 	if isDDL && targetCannotApply && c.Recovery != nil {
-		return suspend(statementReason(a.query.Text), c.Tables[a.table])
+		return suspend(statementReason(a.query), c.Tables[a.table])
 	}
 	return err
 }

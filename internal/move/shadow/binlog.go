@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -156,8 +155,11 @@ func (s *stream) collect(ctx context.Context, b *batch, e entry) (err error) {
 	return err
 }
 
-// rotation matches the clause of an ALTER TABLE that adds or removes partitions or their rows.
-var rotation = regexp.MustCompile(`(?i)^\s*(?:ADD|DROP|TRUNCATE|REORGANIZE)\s+PARTITION\b`)
+// rotates reports whether a statement adds or removes partitions or their rows.
+func rotates(x *parse.DDLStmt) bool {
+	c := ddl.PartitionClauseOf(x)
+	return c != nil && slices.Contains([]string{"ADD", "DROP", "TRUNCATE", "REORGANIZE"}, c.Verb)
+}
 
 // applyStatement handles a statement from the binlog. It repeats TRUNCATE and partition rotation on
 // the target. Any other change of the definition is an error, because a cutover would undo it.
@@ -165,14 +167,14 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
 	if strings.Contains(q.Text, s.tag()) || !copier.Affects(q, s.GetDatabase(), s.GetTable()) {
 		return nil
 	}
-	stmt, _ := parse.Parse([]byte(q.Text), parse.Mode{MariaDB: s.conn.IsMariaDB()})
+	stmt, _ := parse.Parse([]byte(q.Text), q.Mode())
 	switch x, _ := stmt.(*parse.DDLStmt); {
 	case x == nil || len(x.Tables) != 1:
 	case x.Verb == "TRUNCATE" && s.progress.Phase == Standby:
 		return nil
 	case x.Verb == "TRUNCATE":
 		return s.restart(ctx)
-	case x.Verb == "ALTER" && rotation.MatchString(q.Text[x.Tables[0].End:]) && s.keepsPartitions():
+	case rotates(x) && s.keepsPartitions():
 		// A run that crashed may have done this already.
 		_, err := s.conn.Exec(ctx, s.tag()+"ALTER TABLE "+s.qualified(s.Target())+" "+q.Text[x.Tables[0].End:])
 		if errno.Is(err, errno.DropMissingPartition, errno.DuplicatePartition, errno.RangeNotIncreasing,
@@ -186,7 +188,7 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
 
 // keepsPartitions reports whether the target exists and has the same partitions as the source.
 func (s *stream) keepsPartitions() bool {
-	return (s.progress.Phase != Standby || s.GetGeneration() > 1) && !slices.ContainsFunc(
-		parse.Lexemes([]byte(s.GetSql()), ddl.ModeOf(s.GetSqlMode(), s.conn.ServerVersion())),
-		func(x parse.Lexeme) bool { return x.Word == "PARTITION" || x.Word == "PARTITIONING" })
+	targetExists := s.progress.Phase != Standby || s.GetGeneration() > 1
+	statement, err := s.statement(s.conn)
+	return targetExists && err == nil && !statement.Repartitions
 }

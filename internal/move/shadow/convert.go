@@ -2,7 +2,6 @@ package shadow
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 )
@@ -54,9 +53,6 @@ func (p pair) value(alias string) string {
 	return p.from.in(alias)
 }
 
-// numericMember matches the ENUM and SET members that look like positions.
-var numericMember = regexp.MustCompile(`[(,]('\d+')`)
-
 // guard is a condition on a source row whose value the server would alter without an error.
 type guard struct{ condition, cause string }
 
@@ -98,8 +94,10 @@ func (p pair) guards(alias string) (out []guard) {
 		add(v+" <> ROUND("+v+")", rounded)
 	case to.is("enum", "set"): // a number that is not a label would select members by position
 		labels := []string{"''"}
-		for _, m := range numericMember.FindAllStringSubmatch(to.SQL, -1) {
-			labels = append(labels, m[1])
+		for _, member := range to.Values {
+			if member != "" && strings.Trim(member, "0123456789") == "" {
+				labels = append(labels, "'"+member+"'")
+			}
 		}
 		add("CONCAT("+v+") REGEXP '^ *[0-9]+ *$' AND CONCAT("+v+") NOT IN ("+strings.Join(labels, ", ")+")",
 			"is not a member of "+to.SQL)

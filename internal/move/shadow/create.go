@@ -128,7 +128,7 @@ func createHelper(
 	for _, k := range constraints {
 		if !k.isForeignKey() {
 			name := checkName(k.name, c.GetTable(), helper)
-			renamed[strings.ToLower(k.name)], add = name, append(add, "ADD "+constraint{name, k.body}.String())
+			renamed[strings.ToLower(k.name)], add = name, append(add, "ADD "+k.named(name).String())
 		}
 	}
 	begin := c.tag() + "ALTER TABLE " + c.qualified(helper) + " "
@@ -198,7 +198,7 @@ func CreateShadow(
 		}
 		name := shadow + "_fk" + strconv.Itoa(len(original))
 		original[name], l.OldForeignKeys = k.name, append(l.OldForeignKeys, k.String())
-		if _, err := conn.Exec(ctx, begin+"ADD "+constraint{name, k.body}.String()); err != nil {
+		if _, err := conn.Exec(ctx, begin+"ADD "+k.named(name).String()); err != nil {
 			return l, false, fmt.Errorf("copy foreign key %s: %w", k.name, err)
 		}
 	}
@@ -214,7 +214,7 @@ func CreateShadow(
 	}
 	for _, k := range constraints {
 		if k.isForeignKey() {
-			l.NewForeignKeys = append(l.NewForeignKeys, constraint{original[k.name], k.body}.String())
+			l.NewForeignKeys = append(l.NewForeignKeys, k.named(original[k.name]).String())
 		}
 	}
 	if sql := c.dropForeignKeysSQL(shadow, constraints); sql != "" {
@@ -266,11 +266,11 @@ func CheckCopy(ctx context.Context, conn *client.Conn, c Change, l Layout, rever
 	if len(reasons) > 0 {
 		return ObstacleError(c, reasons)
 	}
-	text, err := showCreate(ctx, conn, c, c.helper(newSide))
+	d, err := readDefinition(ctx, conn, c, c.helper(newSide))
 	if err != nil {
 		return err
 	}
-	if !strings.Contains(text, "\n) ENGINE=InnoDB") && !strings.Contains(text, "*/ ENGINE=InnoDB") {
+	if d.Options.Value("ENGINE") != "InnoDB" {
 		return ddl.Refuse("the new definition must use InnoDB")
 	}
 	before, after, err := loadBoth(ctx, conn, c)

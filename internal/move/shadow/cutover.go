@@ -246,33 +246,33 @@ func feedComment(statement string) string {
 // revertSQL returns the statements that a revert amounts to, separated by semicolons. They omit
 // constraints.
 func (c *Cutover) revertSQL(ctx context.Context) (string, error) {
-	var renames, clauses, statements []string
+	var clauses, statements []string
+	oldNames := map[string]string{}
 	for _, p := range c.GetColumns() {
-		if from, to := value.Ident(p.GetNewName()), value.Ident(p.GetOldName()); from != to {
-			renames = append(renames, from, to)
-			clauses = append(clauses, "RENAME COLUMN "+from+" TO "+to)
+		if from, to := p.GetNewName(), p.GetOldName(); from != to {
+			oldNames[from] = to
+			clauses = append(clauses, "RENAME COLUMN "+value.Ident(from)+" TO "+value.Ident(to))
 		}
 	}
 	var schemas [2]schemadiff.Schema
 	for i, table := range []string{c.GetTable(), c.Target()} {
-		text, err := showCreate(ctx, c.Conn, c.Change, table)
+		d, err := readDefinition(ctx, c.Conn, c.Change, table)
 		if err != nil {
 			return "", err
 		}
-		_, body, _ := strings.Cut(tabledef.StripConstraints(text), "\n")
-		if i == 0 {
-			body = strings.NewReplacer(renames...).Replace(body)
+		text := d.Text
+		if i == 0 { // Diff would take a renamed column for a dropped and a new one
+			text = d.WithColumnsRenamed(oldNames)
 		}
 		schemas[i].Objects = []schemadiff.Object{{
-			Kind: schemadiff.Table, Name: c.GetTable(),
-			Create: "CREATE TABLE " + value.Ident(c.GetTable()) + " (\n" + body,
+			Kind: schemadiff.Table, Name: c.GetTable(), Create: tabledef.StripConstraints(text),
 		}}
 	}
 	begin := "ALTER TABLE " + value.Ident(c.GetTable())
 	if len(clauses) > 0 {
 		statements = append(statements, begin+" "+strings.Join(clauses, ", "))
 	}
-	// Diff fails only for foreign keys, and the revert does not depend on its description.
+	// Diff fails only for foreign keys and unknown syntax, and the revert does not depend on its description.
 	changes, _ := schemadiff.Diff(schemas[0], schemas[1], ddl.ModeOf("", c.Conn.ServerVersion()))
 	for _, change := range changes {
 		statements = append(statements, change.SQL)
@@ -285,13 +285,11 @@ func (c *Cutover) revertSQL(ctx context.Context) (string, error) {
 func (c *Cutover) carryCounter(ctx context.Context) error {
 	var counters [2]uint64
 	for i, table := range []string{c.GetTable(), c.Target()} {
-		text, err := showCreate(ctx, c.Conn, c.Change, table)
+		d, err := readDefinition(ctx, c.Conn, c.Change, table)
 		if err != nil {
 			return err
 		}
-		if m := counterOption.FindStringSubmatch(text); m != nil {
-			counters[i], _ = strconv.ParseUint(m[2], 10, 64) // the server's counter has 64 bits
-		}
+		counters[i] = d.Counter()
 	}
 	if counters[0] <= counters[1] {
 		return nil

@@ -3,9 +3,7 @@ package shadow
 import (
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
@@ -14,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // ancestors returns the tables whose writes could violate the foreign keys of a table or cascade
@@ -120,21 +119,36 @@ func (x *parent) childrenSQL(p *plan, e entry) string {
 type constraint struct {
 	// body follows the name.
 	name, body string
+	foreignKey bool
 }
 
-func (k constraint) isForeignKey() bool { return strings.HasPrefix(k.body, "FOREIGN KEY") }
+// named returns the same constraint with another name.
+func (k constraint) named(name string) constraint {
+	k.name = name
+	return k
+}
+
+func (k constraint) isForeignKey() bool { return k.foreignKey }
 
 func (k constraint) String() string { return "CONSTRAINT " + value.Ident(k.name) + " " + k.body }
 
-// constraintLine matches a table constraint. Line breaks in quoted text are escaped.
-var constraintLine = regexp.MustCompile("(?m)^  CONSTRAINT `((?:[^`]|``)+)` (.+?),?$")
-
 func loadConstraints(ctx context.Context, conn *client.Conn, c Change, table string) (out []constraint, _ error) {
-	text, err := showCreate(ctx, conn, c, table)
-	for _, m := range constraintLine.FindAllStringSubmatch(text, -1) {
-		out = append(out, constraint{strings.ReplaceAll(m[1], "``", "`"), m[2]})
+	d, err := readDefinition(ctx, conn, c, table)
+	if err != nil {
+		return nil, err
 	}
-	return out, err
+	for _, e := range d.Elements {
+		switch e := e.(type) {
+		case *parse.ForeignKeyDef:
+			out = append(out, constraint{name: e.Name.Name, body: d.Through(e.Definition), foreignKey: true})
+		case *parse.CheckDef:
+			out = append(out, constraint{name: e.Name.Name, body: d.Through(e.Definition)})
+		case *parse.Opaque:
+			// It may be a constraint, which the new table would silently lack.
+			return nil, ddl.Refuse(fmt.Sprintf("table %s has the unknown syntax %.60q", table, d.Through(e)))
+		}
+	}
+	return out, nil
 }
 
 // dropForeignKeysSQL returns the statement that drops the foreign keys among constraints, or "".

@@ -19,10 +19,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
 // Change derives names from the record of a schema change.
@@ -151,9 +153,6 @@ func ReadProgress(ctx context.Context, conn *client.Conn, c Change) (Progress, e
 	return parseProgress(rows[0][2].String())
 }
 
-// counterOption matches the AUTO_INCREMENT table option in SHOW CREATE TABLE.
-var counterOption = regexp.MustCompile(`(?m)^(\) ENGINE=\w+) AUTO_INCREMENT=(\d+)`)
-
 func showCreate(ctx context.Context, conn *client.Conn, c Change, table string) (string, error) {
 	_, rows, err := conn.QueryAll(ctx, "SHOW CREATE TABLE "+c.qualified(table))
 	if err != nil {
@@ -162,8 +161,16 @@ func showCreate(ctx context.Context, conn *client.Conn, c Change, table string) 
 	return rows[0][1].String(), nil
 }
 
+func readDefinition(ctx context.Context, conn *client.Conn, c Change, table string) (*ddl.Definition, error) {
+	text, err := showCreate(ctx, conn, c, table)
+	if err != nil {
+		return nil, err
+	}
+	return ddl.ParseDefinition(text)
+}
+
 // Digest identifies the current definition of the changed table.
 func Digest(ctx context.Context, conn *client.Conn, c Change) (string, error) {
 	text, err := showCreate(ctx, conn, c, c.GetTable())
-	return fmt.Sprintf("%.8x", sha256.Sum256([]byte(counterOption.ReplaceAllString(text, "$1")))), err
+	return fmt.Sprintf("%.8x", sha256.Sum256([]byte(tabledef.StripCounter(text)))), err
 }

@@ -58,15 +58,9 @@ func Index[T Named](list []T) map[ID]T {
 }
 
 // modeOf returns the mode in which to read a definition.
-func modeOf(o *Object) parse.Mode {
-	modes := strings.Split(o.GetSqlMode(), ",")
-	return parse.Mode{
-		ANSIQuotes:         slices.Contains(modes, "ANSI_QUOTES"),
-		NoBackslashEscapes: slices.Contains(modes, "NO_BACKSLASH_ESCAPES"),
-	}
-}
+func modeOf(o *Object) parse.Mode { return parse.Mode{}.WithSQLMode(o.GetSqlMode()) }
 
-func lexemes(o *Object) []parse.Lexeme { return parse.Lexemes(o.GetSql(), modeOf(o)) }
+func lexemes(o *Object) parse.Cursor { return parse.Lexemes(o.GetSql(), modeOf(o)) }
 
 // Destination describes how the objects of a database change when they move.
 type Destination struct {
@@ -90,27 +84,21 @@ var removedModes = []string{
 // becomes disabled.
 func (d Destination) Translate(o *Object, definer string) *Object {
 	out := proto.CloneOf(o)
-	out.Sql = nil
-	tokens, done := lexemes(o), 0
-	replace := func(x parse.Lexeme, text string) {
-		out.Sql, done = append(append(out.Sql, o.GetSql()[done:x.Start]...), text...), int(x.End)
+	var edits parse.Edits
+	// SHOW CREATE EVENT always has a status.
+	if x := parse.ParseHeader(o.GetSql(), modeOf(o)); x != nil && x.Stored != nil && x.Stored.Status != "" {
+		edits.Replace(x.Stored.StatusSpan, "DISABLE")
 	}
-	inHeader := o.GetKind() == Event
+	// Bodies have no syntax tree, so a database is recognized by the name that follows it.
+	tokens := lexemes(o)
 	for i, x := range tokens {
-		afterDot := i > 0 && tokens[i-1].Word == "."
-		switch {
-		case inHeader && (x.Word == "ENABLE" || x.Word == "DISABLE"):
-			inHeader = false
-			if i+2 < len(tokens) && tokens[i+1].Word == "ON" { // ON REPLICA
-				x.End = tokens[i+2].End
-			}
-			replace(x, "DISABLE")
-		case d.From != d.To && x.Name == d.From && !afterDot && i+2 < len(tokens) && tokens[i+1].Word == "." &&
-			d.Names[strings.ToLower(tokens[i+2].Name)]:
-			replace(x, value.Ident(d.To))
+		isQualifier := tokens.At(i-1).Word != "." && tokens.At(i+1).Word == "."
+		namesSource := isQualifier && x.Name == d.From && d.Names[strings.ToLower(tokens.At(i+2).Name)]
+		if namesSource && d.From != d.To {
+			edits.Replace(x.Span, value.Ident(d.To))
 		}
 	}
-	out.Sql = append(out.Sql, o.GetSql()[done:]...)
+	out.Sql = edits.Apply(nil, o.GetSql())
 	if clause, ok := privilege.FindDefiner(out.GetSql(), modeOf(o)); ok && definer != o.GetDefiner() {
 		out.Sql, out.Definer = clause.Replace(out.GetSql(), DefinerSQL(definer)), &definer
 	}

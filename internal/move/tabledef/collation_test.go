@@ -19,8 +19,8 @@ func TestWithExplicitCollations(t *testing.T) {
 	if got := tabledef.WithExplicitCollations(old); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
-	if got, want := tabledef.WithExplicitCollations(") DEFAULT CHARSET=utf8"),
-		") DEFAULT CHARSET=utf8 COLLATE utf8_general_ci"; got != want {
+	if got, want := tabledef.WithExplicitCollations("CREATE TABLE `t` (`a` int) DEFAULT CHARSET=utf8"),
+		"CREATE TABLE `t` (`a` int) DEFAULT CHARSET=utf8 COLLATE utf8_general_ci"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }

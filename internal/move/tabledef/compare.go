@@ -4,18 +4,11 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"regexp"
-	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
-
-// incidentalText matches the parts of a definition that can differ between equal tables, and skips
-// quoted text. They are the next AUTO_INCREMENT value and a character set that the following
-// collation implies, which MySQL prints only if the original statement named either.
-var incidentalText = regexp.MustCompile("(?s)" + quotedText + "|" + quotedName +
-	`| AUTO_INCREMENT=\d+| CHARACTER SET \w+ COLLATE`)
 
 // Normalized returns the definition of a table without its name and other incidental text, for
 // comparisons between servers of the same version. It returns "" if the table does not exist.
@@ -24,32 +17,32 @@ func Normalized(ctx context.Context, c Conn, database, table string) (string, er
 	if errno.Is(err, errno.NoSuchTable) {
 		return "", nil
 	}
-	return normalize(text), err
+	return edit(text, (*ddl.Definition).Normalized), err
 }
 
-func normalize(definition string) string {
-	lines := splitLines(definition)
-	lines[0] = "CREATE TABLE ("
-	return incidentalText.ReplaceAllStringFunc(strings.Join(lines, "\n"), func(found string) string {
-		switch {
-		case strings.HasPrefix(found, " AUTO_INCREMENT"):
-			return ""
-		case strings.HasPrefix(found, " CHARACTER SET"):
-			return " COLLATE"
-		}
-		return found
-	})
+// edit returns the result of change, or the text itself if it is not a table's definition.
+func edit(definition string, change func(*ddl.Definition) string) string {
+	d, err := ddl.ParseDefinition(definition)
+	if err != nil { // SHOW CREATE TABLE also describes views
+		return definition
+	}
+	return change(d)
 }
 
 // Digest returns a short hash of a result of Normalized.
 func Digest(normalized string) string { return fmt.Sprintf("%.12x", sha256.Sum256([]byte(normalized))) }
 
-// Partitioning returns the partition clause of a definition, or "".
-func Partitioning(definition string) string {
-	lines := splitLines(definition)
-	end := slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, ")") })
-	if end < 0 {
-		return ""
-	}
-	return strings.Join(lines[end+1:], "\n")
+// StripPartitioning removes the partition clause from a table definition.
+func StripPartitioning(definition string) string {
+	return edit(definition, (*ddl.Definition).WithoutPartitioning)
+}
+
+// StripCounter removes the next AUTO_INCREMENT value from a table definition.
+func StripCounter(definition string) string {
+	return edit(definition, (*ddl.Definition).WithoutCounter)
+}
+
+// Rename gives a table definition another name.
+func Rename(definition, name string) string {
+	return edit(definition, func(d *ddl.Definition) string { return d.Renamed(value.Ident(name)) })
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,28 +12,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 const (
-	quotedName = "`(?:[^`]|``)*`"
-	quotedText = `'(?:[^'\\]|\\.|'')*'`
 	// trialTable is the name of the temporary table. trialKey is its primary key, because servers
 	// can be configured to require one.
 	trialTable, trialKey = "_pelorus_trial", "_pelorus_n"
 )
 
-var (
-	// columnPattern matches columns that can have lossy literals. It captures the name, type,
-	// members and a literal default, and skips all other quoted text.
-	columnPattern = regexp.MustCompile(`(?s)\n  (` + quotedName +
-		`) (enum|set|float|(?:var)?char|(?:var)?binary)(?:\(((?:` + quotedText + `|[^')])*)\))?` +
-		`(?:[^'\n` + "`" + `]* DEFAULT (` + quotedText + `|-?[0-9][0-9.e+-]*))?|` + quotedName + `|` + quotedText)
-	memberPattern = regexp.MustCompile(`(?s)x?` + quotedText)
-	// ambiguousCharset matches character sets whose bytes may not survive a round trip through
-	// Unicode.
-	ambiguousCharset = regexp.MustCompile(
-		`(CHARACTER SET |CHARSET=)(cp932|sjis|ujis|eucjpms|big5|gb|euckr|armscii8|tis620)`)
-)
+// ambiguousCharsets lists the character sets whose bytes may not survive a round trip through
+// Unicode.
+var ambiguousCharsets = []string{
+	"cp932", "sjis", "ujis", "eucjpms", "big5", "gb2312", "gbk", "gb18030", "euckr", "armscii8", "tis620",
+}
 
 // lossyLiteral is a literal in a definition that may not represent its exact value.
 type lossyLiteral struct {
@@ -47,35 +39,48 @@ type lossyLiteral struct {
 }
 
 // findLossyLiterals returns the lossy literals of a definition, in order.
-func findLossyLiterals(definition string) (out []lossyLiteral) {
-	ambiguous := ambiguousCharset.MatchString(definition)
-	add := func(lit lossyLiteral) {
-		literal := definition[lit.from:lit.to]
-		lossy := strings.Contains(literal, "?") || !utf8.ValidString(literal) ||
-			ambiguous && utf8.RuneCountInString(literal) < len(literal)
-		if lit.float {
-			lossy = strings.ContainsAny(literal, "123456789")
+func findLossyLiterals(d *ddl.Definition) (out []lossyLiteral) {
+	ambiguous := slices.ContainsFunc(d.OptionLists(), func(options parse.Options) bool {
+		return slices.Contains(ambiguousCharsets, options.Value("CHARSET"))
+	})
+	isLossyString := func(e parse.Expr) bool {
+		literal, ok := e.(*parse.Literal)
+		if !ok || literal.Kind != parse.LitString || literal.Introducer != "" {
+			return false
 		}
-		if lossy {
-			out = append(out, lit)
-		}
+		text := d.Text[literal.Start:literal.End]
+		isASCII := utf8.RuneCountInString(text) == len(text)
+		isDamaged := strings.Contains(text, "?") || !utf8.ValidString(text)
+		return isDamaged || ambiguous && !isASCII
 	}
-	for _, at := range columnPattern.FindAllStringSubmatchIndex(definition, -1) {
-		if at[2] < 0 {
-			continue
-		}
-		column, kind, list := definition[at[2]:at[3]], definition[at[4]:at[5]], max(0, at[6])
-		for i, m := range memberPattern.FindAllStringIndex(definition[list:max(0, at[7])], -1) {
-			number := uint64(i + 1)
-			if kind == "set" {
-				number = 1 << i
-			}
-			add(lossyLiteral{
-				from: list + m[0], to: list + m[1], column: column, number: strconv.FormatUint(number, 10),
+	for _, c := range parse.ElementsOf[*parse.ColumnDef](d.Elements) {
+		add := func(n parse.Node, number string) {
+			out = append(out, lossyLiteral{
+				from: n.Range().Start, to: n.Range().End, column: value.Ident(c.Name.Name), number: number,
+				float: c.Type.Name == "FLOAT",
 			})
 		}
-		if at[8] >= 0 {
-			add(lossyLiteral{from: at[8], to: at[9], column: column, number: "DEFAULT", float: kind == "float"})
+		switch c.Type.Name {
+		case "FLOAT":
+			switch e := c.Default.(type) {
+			case *parse.Literal, *parse.Unary: // MySQL quotes the number, and MariaDB does not
+				if strings.ContainsAny(d.Text[e.Range().Start:e.Range().End], "123456789") {
+					add(e, "DEFAULT")
+				}
+			}
+		case "ENUM", "SET", "CHAR", "VARCHAR", "BINARY", "VARBINARY":
+			for i, member := range c.Type.Args {
+				number := uint64(i + 1)
+				if c.Type.Name == "SET" {
+					number = 1 << i
+				}
+				if isLossyString(member) {
+					add(member, strconv.FormatUint(number, 10))
+				}
+			}
+			if isLossyString(c.Default) {
+				add(c.Default, "DEFAULT")
+			}
 		}
 	}
 	return out
@@ -85,11 +90,12 @@ func findLossyLiterals(definition string) (out []lossyLiteral) {
 // initialized with move.SessionSQL and must not be in a transaction. If the definition has lossy
 // literals, the account needs CREATE TEMPORARY TABLES on the database.
 func ReadDefinition(ctx context.Context, conn *client.Conn, database, table string) (string, error) {
-	name, text, err := showCreateTable(ctx, conn, database, table)
+	name, d, err := showCreateTable(ctx, conn, database, table)
 	if err != nil {
 		return "", err
 	}
-	for _, lit := range slices.Backward(findLossyLiterals(text)) {
+	text := d.Text
+	for _, lit := range slices.Backward(findLossyLiterals(d)) {
 		var exact string
 		if lit.float {
 			exact, err = floatDefaultByTrial(ctx, conn, name, lit.column, text[lit.from:lit.to])
@@ -108,12 +114,12 @@ func ReadDefinition(ctx context.Context, conn *client.Conn, database, table stri
 // ExactMembers returns exact literals, in order, for the ENUM and SET members that the server
 // prints with a question mark. It has the same session requirements as ReadDefinition.
 func ExactMembers(ctx context.Context, conn *client.Conn, database, table string) (out []string, err error) {
-	name, text, err := showCreateTable(ctx, conn, database, table)
+	name, d, err := showCreateTable(ctx, conn, database, table)
 	if err != nil {
 		return nil, err
 	}
-	for _, lit := range findLossyLiterals(text) {
-		if lit.number == "DEFAULT" || !strings.Contains(text[lit.from:lit.to], "?") {
+	for _, lit := range findLossyLiterals(d) {
+		if lit.number == "DEFAULT" || !strings.Contains(d.Text[lit.from:lit.to], "?") {
 			continue
 		}
 		exact, err := literalByTrial(ctx, conn, value.Ident(database)+"."+trialTable, name, lit)
@@ -126,13 +132,16 @@ func ExactMembers(ctx context.Context, conn *client.Conn, database, table string
 }
 
 // showCreateTable returns the quoted name of a table and the output of SHOW CREATE TABLE.
-func showCreateTable(ctx context.Context, conn *client.Conn, database, table string) (name, text string, err error) {
+func showCreateTable(
+	ctx context.Context, conn *client.Conn, database, table string,
+) (name string, d *ddl.Definition, err error) {
 	name = value.Ident(database) + "." + value.Ident(table)
 	_, rows, err := conn.QueryAll(ctx, "SHOW CREATE TABLE "+name)
 	if err != nil {
-		return "", "", fmt.Errorf("read the definition of %s: %w", name, err)
+		return "", nil, fmt.Errorf("read the definition of %s: %w", name, err)
 	}
-	return name, rows[0][1].String(), nil
+	d, err = ddl.ParseDefinition(rows[0][1].String())
+	return name, d, err
 }
 
 // literalByTrial returns the exact literal for a value by inserting it into a temporary table with

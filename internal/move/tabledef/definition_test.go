@@ -7,6 +7,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -75,10 +77,14 @@ func TestReadDefinition(t *testing.T) {
 func FuzzFindLossyLiterals(f *testing.F) {
 	f.Add("CREATE TABLE `t` (\n  `e` enum('?',x'ff','a''?') DEFAULT '?',\n  `b` binary(2) DEFAULT '\xff\\0'\n)")
 	f.Fuzz(func(t *testing.T, definition string) {
+		d, err := ddl.ParseDefinition(definition)
+		if err != nil {
+			return
+		}
 		end := 0
-		for _, g := range findLossyLiterals(definition) {
-			if literal := strings.TrimPrefix(definition[g.from:g.to], "x"); g.from < end ||
-				!g.float && (len(literal) < 2 || literal[0] != '\'' || !strings.HasSuffix(literal, "'")) {
+		for _, g := range findLossyLiterals(d) {
+			tokens := parse.Lexemes([]byte(definition[g.from:g.to]), parse.Mode{})
+			if g.from < end || !g.float && (len(tokens) != 1 || tokens[0].End != g.to-g.from) {
 				t.Fatalf("%+v after offset %d", g, end)
 			}
 			end = g.to

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -13,6 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // Conn is a session on a server.
@@ -21,115 +22,95 @@ type Conn interface {
 	QueryAll(ctx context.Context, sql string) ([]wire.Column, [][]client.Value, error)
 }
 
-// lineBreaks matches line breaks and skips quoted text, which can also contain them.
-var lineBreaks = regexp.MustCompile("(?s)'(?:[^'\\\\]|\\\\.)*'|`[^`]*`|\n")
-
-// splitLines splits a definition into one line per column, key and constraint.
-func splitLines(definition string) (lines []string) {
-	from := 0
-	for _, at := range lineBreaks.FindAllStringIndex(definition, -1) {
-		if definition[at[0]] == '\n' {
-			lines, from = append(lines, definition[from:at[0]]), at[1]
-		}
-	}
-	return append(lines, definition[from:])
-}
-
-// StripDeferredIndexes removes the non-unique secondary indexes from a table definition. It keeps
-// all indexes if the table has foreign keys or its AUTO_INCREMENT column would be left without a
-// key. It also keeps them if there is no unique key, because streams then need them to find rows.
+// StripDeferredIndexes removes the non-unique secondary indexes from a table definition, unless the
+// table needs them while its rows are copied.
 func StripDeferredIndexes(definition string) string {
-	lines := splitLines(definition)
-	end := slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, ")") })
-	if end < 1 || strings.Contains(definition, "\n  CONSTRAINT ") && strings.Contains(definition, " FOREIGN KEY ") ||
-		!keepsAutoIncrementKey(lines[1:end]) || !slices.ContainsFunc(lines, isUniqueKey) {
-		return definition
-	}
-	var rest []string
-	for _, l := range lines[1:end] {
-		if !isDeferrable(l) {
-			rest = append(rest, strings.TrimSuffix(l, ","))
+	return edit(definition, func(d *ddl.Definition) string {
+		if needsAllIndexes(d) {
+			return definition
 		}
-	}
-	return lines[0] + "\n" + strings.Join(rest, ",\n") + "\n" + strings.Join(lines[end:], "\n")
-}
-
-// unicodeCharset matches a Unicode character set and a following COLLATE keyword, and skips quoted
-// text.
-var unicodeCharset = regexp.MustCompile("'(?:[^'\\\\]|\\\\.)*'|`[^`]*`|(?:CHARACTER SET " +
-	"|CHARSET=)(utf8mb4|utf8mb3|utf8|ucs2|utf16|utf32)\\b(?: COLLATE)?")
-
-// WithExplicitCollations adds the collation wherever a definition names only a Unicode character
-// set. Older servers omit their default collation, and defaults have changed. MySQL 5.7 and MariaDB
-// releases before late 2022 had a different default for utf8mb4 than the servers that read the
-// definition. MariaDB 11.5 changed the default for all Unicode character sets.
-func WithExplicitCollations(definition string) string {
-	return unicodeCharset.ReplaceAllStringFunc(definition, func(found string) string {
-		set := unicodeCharset.FindStringSubmatch(found)[1]
-		if set == "" || !strings.HasSuffix(found, set) {
-			return found
-		}
-		return found + " COLLATE " + set + "_general_ci"
+		return d.Filter(func(e parse.TableElement) bool { return !isDeferrable(e) })
 	})
 }
 
-// StripConstraints removes the constraints from a table definition.
+func needsAllIndexes(d *ddl.Definition) bool {
+	var uniqueStarts []string // the first column of each primary or unique key
+	autoIncrement := ""
+	for _, e := range d.Elements {
+		switch e := e.(type) {
+		case *parse.ForeignKeyDef, *parse.Opaque:
+			// A server would replace the index of a foreign key with one of its own.
+			return true
+		case *parse.ColumnDef:
+			if e.AutoIncrement {
+				autoIncrement = e.Name.Name
+			}
+		case *parse.IndexDef:
+			if e.Unique() {
+				uniqueStarts = append(uniqueStarts, e.Parts[0].Column.Name)
+			}
+		}
+	}
+	// Without a unique key, streams use the other indexes to find rows. And a server requires an
+	// index that starts with the AUTO_INCREMENT column.
+	return len(uniqueStarts) == 0 || autoIncrement != "" && !slices.Contains(uniqueStarts, autoIncrement)
+}
+
+func isDeferrable(e parse.TableElement) bool {
+	index, ok := e.(*parse.IndexDef)
+	return ok && index.Kind == ""
+}
+
+// WithExplicitCollations is ddl.Definition.WithExplicitCollations for the text of a definition.
+func WithExplicitCollations(definition string) string {
+	return edit(definition, (*ddl.Definition).WithExplicitCollations)
+}
+
+// StripConstraints removes the foreign keys and table-level checks from a table definition.
 func StripConstraints(definition string) string {
-	lines := splitLines(definition)
-	end := slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, ")") })
-	if end < 1 {
-		return definition
-	}
-	var rest []string
-	for _, l := range lines[1:end] {
-		if !strings.HasPrefix(l, "  CONSTRAINT ") {
-			rest = append(rest, strings.TrimSuffix(l, ","))
-		}
-	}
-	return lines[0] + "\n" + strings.Join(rest, ",\n") + "\n" + strings.Join(lines[end:], "\n")
-}
-
-// DeferredIndexes returns the lines that StripDeferredIndexes removes from a definition.
-func DeferredIndexes(definition string) string {
-	lines := splitLines(definition)
-	return strings.Join(slices.DeleteFunc(lines, func(l string) bool { return !isDeferrable(l) }), "\n")
-}
-
-func isUniqueKey(line string) bool {
-	return strings.HasPrefix(line, "  PRIMARY KEY") || strings.HasPrefix(line, "  UNIQUE KEY")
-}
-
-func isDeferrable(line string) bool { return strings.HasPrefix(line, "  KEY ") }
-
-// keepsAutoIncrementKey reports whether the AUTO_INCREMENT column, if any, is the first column of a
-// primary or unique key.
-func keepsAutoIncrementKey(lines []string) bool {
-	for _, l := range lines {
-		if !strings.HasPrefix(l, "  `") || !strings.Contains(l, " AUTO_INCREMENT") {
-			continue
-		}
-		name := l[2 : 3+strings.Index(l[3:], "`")+1]
-		return slices.ContainsFunc(lines, func(k string) bool {
-			return isUniqueKey(k) && strings.Contains(k, "("+name)
+	return edit(definition, func(d *ddl.Definition) string {
+		return d.Filter(func(e parse.TableElement) bool {
+			_, isForeignKey := e.(*parse.ForeignKeyDef)
+			_, isCheck := e.(*parse.CheckDef)
+			return !isForeignKey && !isCheck
 		})
+	})
+}
+
+// deferrableIndexes returns the text of each non-unique secondary index.
+func deferrableIndexes(definition string) (indexes []string) {
+	d, err := ddl.ParseDefinition(definition)
+	if err != nil {
+		return nil
 	}
-	return true
+	for _, e := range d.Elements {
+		if isDeferrable(e) {
+			indexes = append(indexes, d.Through(e))
+		}
+	}
+	return indexes
+}
+
+// DeferredIndexes reduces a definition to the indexes that StripDeferredIndexes may remove, for a
+// later call of MissingIndexes. It returns "" if there are none.
+func DeferredIndexes(definition string) string {
+	indexes := deferrableIndexes(definition)
+	if len(indexes) == 0 {
+		return ""
+	}
+	return "CREATE TABLE t (" + strings.Join(indexes, ", ") + ")"
 }
 
 // MissingIndexes returns ALTER TABLE clauses that add the deferrable indexes of want that have
-// lacks.
-func MissingIndexes(want, have string) []string {
-	existing := splitLines(have)
-	for i := range existing {
-		existing[i] = strings.TrimSuffix(existing[i], ",")
-	}
-	var out []string
-	for _, l := range splitLines(want) {
-		if l = strings.TrimSuffix(l, ","); isDeferrable(l) && !slices.Contains(existing, l) {
-			out = append(out, "ADD "+strings.TrimSpace(l))
+// lacks. Either definition may be "".
+func MissingIndexes(want, have string) (clauses []string) {
+	existing := deferrableIndexes(have)
+	for _, index := range deferrableIndexes(want) {
+		if !slices.Contains(existing, index) {
+			clauses = append(clauses, "ADD "+index)
 		}
 	}
-	return out
+	return clauses
 }
 
 // PlanIndexesFromSource returns the statements that add the indexes of the source tables to the

@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 const (
@@ -113,6 +114,23 @@ type Statement struct {
 	// Session holds the session settings logged with the statement. Its Database and Text are
 	// cleared.
 	Session event.Query
+	MariaDB bool // the flavor of the server
+}
+
+// These sql_mode bits are the same in MySQL and MariaDB.
+const (
+	ansiQuotes         = 1 << 2
+	noBackslashEscapes = 1 << 20
+	// QuotingModes has the bits of Session.SQLMode that decide how a statement is tokenized.
+	QuotingModes = ansiQuotes | noBackslashEscapes
+)
+
+// Mode returns the mode in which the server parsed the statement.
+func (s Statement) Mode() parse.Mode {
+	return parse.Mode{
+		MariaDB: s.MariaDB, Version: parse.AnyVersion,
+		ANSIQuotes: s.Session.SQLMode&ansiQuotes != 0, NoBackslashEscapes: s.Session.SQLMode&noBackslashEscapes != 0,
+	}
 }
 
 // Config configures a Tailer.
@@ -579,7 +597,9 @@ func (t *Txn[T]) addStatement(q *event.Query) (end bool, err error) {
 	session.Database = nil
 	session.Text = nil
 	session.TimeZone = slices.Clone(q.TimeZone)
-	t.Statements = append(t.Statements, Statement{Database: string(q.Database), Text: text, Session: session})
+	t.Statements = append(t.Statements, Statement{
+		Database: string(q.Database), Text: text, Session: session, MariaDB: t.ID.Number == 0,
+	})
 	// A statement outside BEGIN and COMMIT, such as DDL, is a transaction of its own.
 	return !t.open, nil
 }

@@ -7,9 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
-
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -19,13 +16,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 )
 
 // factCreated and factPreexisting, followed by a target shard name, list the tables that the
@@ -284,7 +283,7 @@ func (j *Job) definitions(
 			return nil, nil, err
 		}
 		// The target may have other default collations than the source.
-		text = strings.Replace(tabledef.WithExplicitCollations(text), value.Ident(t.Name), value.Ident(onTarget[i].Name), 1)
+		text = tabledef.Rename(tabledef.WithExplicitCollations(text), onTarget[i].Name)
 		if onTarget[i].Name != t.Name { // a staging table needs no constraints
 			text = tabledef.StripConstraints(text)
 		}

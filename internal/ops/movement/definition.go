@@ -45,7 +45,7 @@ func (j *Job) ReadDefinition(ctx context.Context, s *Sessions, spec *reshardv1.M
 	d := &Definition{Digests: map[string]string{}}
 	name := spec.GetName()
 	unpartitioned := func(at int) string {
-		return strings.TrimSuffix(strings.TrimSuffix(d.normalized[at], tabledef.Partitioning(d.normalized[at])), "\n")
+		return tabledef.StripPartitioning(d.normalized[at])
 	}
 	for i, e := range s.Movement.GetSources() {
 		text, err := tabledef.Normalized(ctx, s.Sources[i], e.GetDatabase(), name)
@@ -143,7 +143,7 @@ func (s *Sessions) trialDefinition(ctx context.Context, at int, name string, d *
 	}
 	drop := "DROP TABLE IF EXISTS " + value.Ident(trial)
 	err := ExecAll(ctx, conn, drop,
-		strings.Replace(tabledef.StripConstraints(d.CreateSQL), value.Ident(name), value.Ident(trial), 1))
+		tabledef.Rename(tabledef.StripConstraints(d.CreateSQL), trial))
 	if IsRejected(err) {
 		return "", run.Permanent(fmt.Errorf("%s: %w", shardPath(e.GetKeyspace(), e.GetShard()), err))
 	}

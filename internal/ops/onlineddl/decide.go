@@ -7,17 +7,15 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
-	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"google.golang.org/protobuf/proto"
 )
 
 // This file has the decisions of the workflow. They do no I/O.
@@ -51,7 +49,7 @@ func whyNotInstant(spec *migrationv1.Spec, statement *ddl.Alter) string {
 		return "a copy was requested"
 	case len(statement.Dropped) > 0 && revertWindow(spec) > 0:
 		return "a revert needs the values of the dropped columns"
-	case constraint.CheckReplicable([]byte(spec.GetSql()), parse.Mode{MariaDB: true}) != nil:
+	case ddl.CheckReplicable(statement.Stmt) != nil:
 		// Replicas run the statement again, whereas a copy sends them rows.
 		return "each server would compute other default values"
 	}

@@ -9,19 +9,19 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
-
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+
+	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 // maxStatements limits the number of statements in a schema change.
@@ -58,7 +58,8 @@ func (c Client) Apply(
 	}
 	for _, text := range statements {
 		// The mode can be MariaDB's on both flavors: MySQL would refuse the same statements.
-		if err := constraint.CheckReplicable([]byte(text), parse.Mode{MariaDB: true}); err != nil {
+		stmt, _ := parse.Parse([]byte(text), parse.Mode{MariaDB: true}) // the servers report syntax errors
+		if err := ddl.CheckReplicable(stmt); err != nil {
 			return nil, err
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -155,7 +156,7 @@ func (c Client) resetCounters(
 	}
 	for _, sql := range statements {
 		stmt, _ := parse.Parse([]byte(sql), parse.Mode{})
-		for _, table := range constraint.ResetTables([]byte(sql), stmt, parse.Mode{}) {
+		for _, table := range ddl.ResetTables(stmt) {
 			if at < 0 || k.Table(table) == nil {
 				continue
 			}

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -33,26 +34,32 @@ type change struct {
 // CheckDDL returns an error if running the statements on all shards of a keyspace would create a
 // Fault or hide rows. It ignores statements that are not DDL or do not parse.
 func (s Schema) CheckDDL(keyspace string, statements []string, query Query) error {
-	k, current := s.VSchema.Keyspace(keyspace), s.Catalog.Keyspace(keyspace)
-	if k == nil || current == nil || !Applies(k) && k.ForeignKeyMode != "disallow" {
+	k := s.VSchema.Keyspace(keyspace)
+	current := s.Catalog.Keyspace(keyspace)
+	if k == nil || current == nil {
 		return nil
 	}
-	d := newDraft(current, s.Mode)
+	forbidsForeignKeys := k.ForeignKeyMode == "disallow"
+	if !Applies(k) && !forbidsForeignKeys {
+		return nil
+	}
+	d := ddl.NewDraft(current, s.Mode)
 	for _, text := range statements {
-		stmt, err := parse.Parse([]byte(text), s.Mode)
-		if x, ok := stmt.(*parse.DDLStmt); ok && err == nil {
-			d.apply([]byte(text), x)
-			s.Session.Lenient = s.Session.Lenient || tokenize([]byte(text), s.Mode).take(3).has("IGNORE")
+		stmt, _ := parse.Parse([]byte(text), s.Mode)
+		if x, ok := stmt.(*parse.DDLStmt); ok {
+			d.Apply([]byte(text), x)
+			// ALTER IGNORE truncates values even under a strict sql_mode.
+			s.Session.Lenient = s.Session.Lenient || x.Ignore
 		}
 	}
-	if d.addsKey && k.ForeignKeyMode == "disallow" {
+	if d.AddsForeignKey && forbidsForeignKeys {
 		return errcode.New(errcode.ForeignKeysRefused, keyspace)
 	}
 	c := change{
 		s, s, query, "copy the rows into a new table, or run the statement on each shard with USE `KEYSPACE:SHARD`",
 	}
 	c.after.Catalog = catalog.New(0, append(s.Catalog.Keyspaces(), catalog.Merge(keyspace, &d.Shard))...)
-	return c.check(k, d.origins)
+	return c.check(k, d.Origins)
 }
 
 // CheckVSchema is like CheckDDL for new vschemas. It checks the keyspaces that the catalog has.
@@ -61,7 +68,7 @@ func (s Schema) CheckVSchema(next *vschema.Cluster, query Query) error {
 	c.after.VSchema = next
 	for _, current := range s.Catalog.Keyspaces() {
 		if k := next.Keyspace(current.Name); k != nil && s.VSchema.Keyspace(k.Name) != nil {
-			if err := c.check(k, newDraft(current, s.Mode).origins); err != nil {
+			if err := c.check(k, ddl.NewDraft(current, s.Mode).Origins); err != nil {
 				return err
 			}
 		}
@@ -69,15 +76,17 @@ func (s Schema) CheckVSchema(next *vschema.Cluster, query Query) error {
 	return nil
 }
 
-func (c *change) check(k *vschema.Keyspace, origins map[string]*origin) error {
+func (c *change) check(k *vschema.Keyspace, origins map[string]*ddl.Origin) error {
 	for _, t := range k.Tables() {
-		o, def := origins[t.Name], c.after.def(t)
-		if o == nil || def == nil || def.View != nil || t.Err() != nil || !k.Sharded {
+		o := origins[t.Name]
+		def := c.after.def(t)
+		mayHaveRows := o != nil && def != nil && def.View == nil
+		if !mayHaveRows || t.Err() != nil || !k.Sharded {
 			continue
 		}
-		r := rowCheck{change: c, origin: o, table: t, old: c.before.Catalog.Table(k.Name, o.table)}
+		r := rowCheck{change: c, origin: o, table: t, old: c.before.Catalog.Table(k.Name, o.Table)}
 		r.placement()
-		if def != r.old {
+		if def != r.old { // the draft copies each table that a statement touches
 			r.vindexColumns(def)
 			r.columns(def)
 			r.uniqueKeys(def)
@@ -86,6 +95,7 @@ func (c *change) check(k *vschema.Keyspace, origins map[string]*origin) error {
 			return r.err
 		}
 	}
+	// An object that was already faulty must not block other changes, such as its own repair.
 	known := map[string]bool{}
 	for _, f := range c.before.Faults(k.Name) {
 		known[f.Object] = !f.Deferred
@@ -101,7 +111,7 @@ func (c *change) check(k *vschema.Keyspace, origins map[string]*origin) error {
 // rowCheck tests the existing rows of one table. Its methods do nothing after a failure.
 type rowCheck struct {
 	*change
-	origin *origin
+	origin *ddl.Origin
 	table  *vschema.Table // after the change
 	old    *catalog.Table
 	err    error
@@ -143,29 +153,35 @@ func (r *rowCheck) refuseRows(where, what string) {
 }
 
 // SamePlacement reports whether two vschema entries give every row the same keyspace ID.
-func SamePlacement(a, b *vschema.Table) bool { return (&origin{}).samePlacement(a, b) }
+func SamePlacement(a, b *vschema.Table) bool { return samePlacement(a, b, &ddl.Origin{}) }
 
-func (o *origin) samePlacement(old, t *vschema.Table) bool {
+// samePlacement is like SamePlacement for a table whose columns may have been renamed.
+func samePlacement(old, t *vschema.Table, o *ddl.Origin) bool {
 	if old.Primary() != nil && t.Primary() != nil {
-		return o.sameVindex(old.Primary(), t.Primary())
+		return sameVindex(old.Primary(), t.Primary(), o)
 	}
 	return old.Primary() == t.Primary() && old.Reference == t.Reference && slices.Equal(old.Pinned, t.Pinned)
 }
 
-func (o *origin) sameVindex(old, cv *vschema.ColumnVindex) bool {
+func sameVindex(old, cv *vschema.ColumnVindex, o *ddl.Origin) bool {
 	return old.Mapping == cv.Mapping &&
-		slices.EqualFunc(old.Columns, cv.Columns, func(a, b string) bool { return strings.EqualFold(a, o.column(b)) })
+		slices.EqualFunc(old.Columns, cv.Columns, func(a, b string) bool { return strings.EqualFold(a, o.Column(b)) })
 }
 
+// placement checks that the vschema entry after the change still finds the existing rows.
 func (r *rowCheck) placement() {
-	t, k := r.table, r.before.VSchema.Keyspace(r.table.Keyspace.Name)
+	t := r.table
+	k := r.before.VSchema.Keyspace(t.Keyspace.Name)
 	old := declared(k, r.old.Name)
 	missing := func(name string) bool { return r.old.Column(name) == nil }
+	// An entry that names a missing column has not placed the rows. The column was renamed on each
+	// shard, and the vschema now follows.
+	wasPlaced := old != nil && (old.Primary() == nil || !slices.ContainsFunc(old.Primary().Columns, missing))
 	switch {
-	case old != nil && r.origin.samePlacement(old, t):
-	case old != nil && k.Sharded && (old.Primary() == nil || !slices.ContainsFunc(old.Primary().Columns, missing)):
+	case old != nil && samePlacement(old, t, r.origin):
+	case wasPlaced && k.Sharded:
 		r.refuseRows("TRUE", "a change of its primary vindex or type")
-	case !k.Sharded:
+	case !k.Sharded: // all rows are on its only shard
 	case t.Primary() != nil:
 		r.sample(t.Primary())
 	default:
@@ -176,12 +192,12 @@ func (r *rowCheck) placement() {
 		lookup, isLookup := cv.Vindex.(vindex.Lookup)
 		switch {
 		case old != nil && slices.ContainsFunc(old.ColumnVindexes, func(o vschema.ColumnVindex) bool {
-			return r.origin.sameVindex(&o, cv)
+			return sameVindex(&o, cv, r.origin)
 		}):
 		case !isLookup:
 			r.sample(cv)
-		case lookup.Table().WriteOnly || r.before.def(cv.Lookup) == nil || missing(r.origin.column(cv.Columns[0])):
-		case hasRows(r.rows("1", value.Ident(r.origin.column(cv.Columns[0]))+" IS NOT NULL", 1)) &&
+		case lookup.Table().WriteOnly || r.before.def(cv.Lookup) == nil || missing(r.origin.Column(cv.Columns[0])):
+		case hasRows(r.rows("1", value.Ident(r.origin.Column(cv.Columns[0]))+" IS NOT NULL", 1)) &&
 			!hasRows(r.read(cv.Lookup.Keyspace.Name, cv.Lookup.Name, "1", "TRUE", 1)):
 			r.advice = `set its parameter "write_only" to "true" and backfill it`
 			r.refuse("adding the empty lookup vindex " + cv.Name)
@@ -193,15 +209,16 @@ func (r *rowCheck) placement() {
 func (r *rowCheck) sampleWhole() {
 	count := -1
 	for shard, rows := range r.rows("1", "TRUE", SampleRows) {
-		if r.table.Reference && count >= 0 && count != len(rows) ||
-			!r.table.Reference && len(rows) > 0 && !holds(shard, r.table.Pinned) {
+		copiesDiffer := r.table.Reference && count >= 0 && count != len(rows)
+		isMisplaced := !r.table.Reference && len(rows) > 0 && !shardContains(shard, r.table.Pinned)
+		if copiesDiffer || isMisplaced {
 			r.refuse("becoming a reference or pinned table")
 		}
 		count = len(rows)
 	}
 }
 
-func holds(shard string, id []byte) bool {
+func shardContains(shard string, id []byte) bool {
 	keys, err := vindex.ParseShardName(shard)
 	return err != nil || keys.Contains(id)
 }
@@ -211,7 +228,7 @@ func (r *rowCheck) sample(cv *vschema.ColumnVindex) {
 	var items []string
 	var types []catalog.Type
 	for _, name := range cv.Columns {
-		c := r.old.Column(r.origin.column(name))
+		c := r.old.Column(r.origin.Column(name))
 		if c == nil || c.Base == "timestamp" { // its text depends on the time zone
 			return
 		}
@@ -219,12 +236,14 @@ func (r *rowCheck) sample(cv *vschema.ColumnVindex) {
 		if c.Kind != value.KindBytes && c.Kind != value.KindBit {
 			item = "CONVERT(" + item + " USING utf8mb4)"
 		}
-		items, types = append(items, "HEX(CAST("+item+" AS BINARY))"), append(types, c.Type)
+		items = append(items, "HEX(CAST("+item+" AS BINARY))")
+		types = append(types, c.Type)
 	}
-	v, item := shardkey.ForRows(cv.Vindex, types), "CONCAT("+strings.Join(items, ", ',', ")+")"
+	v := shardkey.ForRows(cv.Vindex, types)
+	item := "CONCAT(" + strings.Join(items, ", ',', ") + ")"
 	for shard, rows := range r.rows(item, item+" IS NOT NULL", SampleRows) {
 		for _, row := range rows {
-			if d := mapRow(v, types, row); d.Kind == vindex.DestID && !holds(shard, d.ID) {
+			if d := mapRow(v, types, row); d.Kind == vindex.DestID && !shardContains(shard, d.ID) {
 				r.refuse("getting vindex " + cv.Name + ", which assigns them to other shards")
 			}
 		}
@@ -258,6 +277,9 @@ func mapRow(v vindex.Vindex, types []catalog.Type, row string) (d vindex.Dest) {
 func (r *rowCheck) vindexColumns(def *catalog.Table) {
 	for _, cv := range r.table.ColumnVindexes {
 		for _, name := range cv.Columns {
+			if indexFold(r.origin.Uncertain, name) >= 0 {
+				r.refuseRows("TRUE", "a clause of unknown syntax that names vindex column "+name)
+			}
 			if r.old.Column(name) != nil && def.Column(name) == nil && hasRows(r.rows("1", "TRUE", 1)) {
 				r.err = errcode.New(errcode.Unsupported,
 					fmt.Sprintf("dropping or renaming column %s.%s, which vindex %s uses,", r.table, name, cv.Name),
@@ -271,17 +293,22 @@ func (r *rowCheck) vindexColumns(def *catalog.Table) {
 func (r *rowCheck) columns(def *catalog.Table) {
 	for i := range def.Columns {
 		c := &def.Columns[i]
-		old, cv := r.old.Column(r.origin.column(c.Name)), vindexOn(r.table, c.Name)
-		numbered := c.AutoIncrement && r.table.Primary() != nil &&
-			(cv != nil || !r.table.ShardLocal(vschema.AutoIncrement))
+		old := r.old.Column(r.origin.Column(c.Name))
+		cv := vindexOn(r.table, c.Name)
+		// Each shard would number its rows from 1.
+		needsCounter := cv != nil || !r.table.ShardLocal(vschema.AutoIncrement)
+		numbered := c.AutoIncrement && r.table.Primary() != nil && needsCounter
 		if old == nil {
-			if numbered || cv != nil && (cv == r.table.Primary() || c.Default+c.Generated != "") ||
-				r.table.Reference && varies(c.Default, r.before.Mode) {
+			// A secondary vindex ignores NULL, but any other value needs an entry or a certain shard.
+			getsValue := c.Default != "" || c.Generated != ""
+			bypassesVindex := cv != nil && (cv == r.table.Primary() || getsValue)
+			copiesDiffer := r.table.Reference && varies(c.Default, r.before.Mode)
+			if numbered || bypassesVindex || copiesDiffer {
 				r.refuseRows("TRUE", "each shard fills column "+c.Name)
 			}
 			continue
 		}
-		if numbered && !old.AutoIncrement {
+		if numbered && !old.AutoIncrement { // a server renumbers only NULL and 0
 			r.refuseRows("COALESCE("+value.Ident(old.Name)+", 0) = 0", "each shard fills column "+c.Name)
 		}
 		if where := keyChanges(old, c, r.before.Session.Lenient); cv != nil && where != "" {
@@ -305,41 +332,31 @@ func keyChanges(from, to *catalog.Column, lenient bool) string {
 			conditions = append(conditions, fmt.Sprintf(format, args...))
 		}
 	}
+	// A vindex maps an exact number and its plain decimal text to the same key.
+	fromNumeral := exact(from) || from.Kind == value.KindString
+	printsPlainly := exact(from) && !from.Zerofill || from.Kind == value.KindEnum
 	switch {
 	case to.Generated != "" && to.Generated != from.Generated:
 		return "TRUE"
 	case from.Definition() == to.Definition():
-	case exact(to) && (exact(from) || from.Kind == value.KindString) && from.Scale == to.Scale:
+	case exact(to) && fromNumeral && from.Scale == to.Scale:
 		when(!exact(from), "%s NOT REGEXP '^(0|-?[1-9][0-9]*)$'", name)
 		when(lenient && to.Kind == value.KindDecimal, "ABS(%s) >= 1e%d", name, cmp.Or(to.Length, 10)-to.Scale)
 		when(lenient && to.Kind != value.KindDecimal, "ABS(%s) > %d", name, to.MaxInteger())
 		when(lenient && to.Unsigned, "%s < 0", name)
-	case text(to) && (text(from) || exact(from) && !from.Zerofill || from.Kind == value.KindEnum):
+	case text(to) && (text(from) || printsPlainly):
+		// BINARY pads with zero bytes, and even a strict server cuts off trailing spaces.
 		when(to.Base == "binary", "LENGTH(%s) <> %d", name, to.Length)
 		when(trims(from) != trims(to) || to.Length < from.Length && !trims(to), "%s LIKE '%% '", name)
 		when(lenient && to.Length > 0, "CHAR_LENGTH(%s) > %d", name, to.Length)
-		recoded := from.Kind != to.Kind && !strings.HasPrefix(from.Charset+to.Charset, "utf8") ||
-			lenient && from.Charset != to.Charset && to.Charset != "utf8mb4"
-		when(recoded, "HEX(%s) NOT REGEXP '^([0-7].)*$'", name)
+		// ASCII has the same bytes in all these cases, so only other characters matter.
+		reinterpreted := from.Kind != to.Kind && !strings.HasPrefix(from.Charset+to.Charset, "utf8")
+		replaced := lenient && from.Charset != to.Charset && to.Charset != "utf8mb4"
+		when(reinterpreted || replaced, "HEX(%s) NOT REGEXP '^([0-7].)*$'", name)
 	case from.Kind == value.KindEnum && to.Kind == from.Kind &&
 		!slices.ContainsFunc(from.Values, func(v string) bool { return !slices.Contains(to.Values, v) }):
 	default:
 		return name + " IS NOT NULL"
 	}
 	return strings.Join(conditions, " OR ")
-}
-
-// ResetTables returns the tables whose AUTO_INCREMENT counters a statement resets.
-func ResetTables(src []byte, stmt parse.Statement, mode parse.Mode) (names []string) {
-	x, ok := stmt.(*parse.DDLStmt)
-	if !ok || x.Object != "TABLE" || x.Temporary || x.IfNotExists {
-		return nil
-	}
-	if slices.Contains([]string{"CREATE", "DROP", "TRUNCATE", "RENAME"}, x.Verb) ||
-		x.Verb == "ALTER" && (len(x.Tables) > 1 || tokenize(src, mode).has("AUTO_INCREMENT")) {
-		for _, t := range x.Tables {
-			names = append(names, strings.Clone(t.Name.Name))
-		}
-	}
-	return names
 }

@@ -72,12 +72,13 @@ func (c *checker) trigger(t *vschema.Table, def *catalog.Trigger) *Fault {
 	if f, done := c.triggers[def]; done || t.ShardLocal(vschema.Triggers) {
 		return f
 	}
-	c.triggers[def] = nil
+	c.triggers[def] = nil // ends the recursion if the trigger's writes lead back to it
 	x := &code{
 		checker: c, result: &Routine{Pinned: t.Pinned}, keyspace: t.Keyspace, table: t,
 		object: "trigger " + t.Keyspace.Name + "." + def.Name,
 	}
 	x.analyze(def.Body, def.SQLMode)
+	// Assigning NEW.column is an update of the row that no gateway sees.
 	w := Write{Table: t, Event: Update}
 	for _, name := range slices.Sorted(maps.Keys(x.assigned)) {
 		if column, ok := strings.CutPrefix(name, "new."); ok {
@@ -85,12 +86,15 @@ func (c *checker) trigger(t *vschema.Table, def *catalog.Trigger) *Fault {
 		}
 	}
 	x.fail(t, c.unmaintained(w))
-	if auto := Counted(c.Catalog, t); auto != nil && def.Timing == "BEFORE" && def.Event == Insert &&
-		readsNew(tokenize([]byte(def.Body), x.mode), auto.Name) {
+	// A single server generates the value after its BEFORE triggers, but a gateway does so first.
+	precedesInsert := def.Timing == "BEFORE" && def.Event == Insert
+	auto := Counted(c.Catalog, t)
+	if auto != nil && precedesInsert && readsNew(parse.Lexemes([]byte(def.Body), x.mode), auto.Name) {
 		x.fail(t, &Fault{
 			Reason: "NEW." + auto.Name + " would be the generated value instead of 0", Fix: "use AFTER INSERT",
 		})
 	}
+	// Each shard runs the trigger on its own copy of a reference table.
 	if t.Reference && t.Keyspace.Sharded && x.result.varies {
 		x.fail(t, oneCopy(t))
 	}
@@ -98,9 +102,9 @@ func (c *checker) trigger(t *vschema.Table, def *catalog.Trigger) *Fault {
 	return x.result.Fault
 }
 
-func readsNew(t *tokens, column string) bool {
-	for !t.empty() {
-		if variableName(t) == "new."+strings.ToLower(column) {
+func readsNew(t parse.Cursor, column string) bool {
+	for !t.Empty() {
+		if variableName(&t) == "new."+strings.ToLower(column) {
 			return true
 		}
 	}
@@ -123,7 +127,9 @@ func (x *code) fail(t *vschema.Table, f *Fault) {
 	case t != nil:
 		hint = optOut(vschema.Routines, "table "+t.Name)
 	}
-	f.Object, f.OptOut = cmp.Or(f.Object, x.object), cmp.Or(f.OptOut, hint)
+	f.Object = cmp.Or(f.Object, x.object)
+	f.OptOut = cmp.Or(f.OptOut, hint)
+	// The first fault is reported, unless it would let the object be created and a later one not.
 	if old := x.result.Fault; old == nil || old.Deferred && !f.Deferred {
 		x.result.Fault = f
 	}
@@ -138,15 +144,13 @@ func (x *code) unknown(what string) {
 
 func (x *code) analyze(body, sqlMode string) {
 	k := x.Catalog.Keyspace(x.keyspace.Name)
-	x.mode = parse.Mode{
-		MariaDB: k.Flavor.IsMariaDB(), Version: ModeOf(k).Version, ANSIQuotes: strings.Contains(sqlMode, "ANSI_QUOTES"),
-		NoBackslashEscapes: strings.Contains(sqlMode, "NO_BACKSLASH_ESCAPES"),
-		PipesAsConcat:      strings.Contains(sqlMode, "PIPES_AS_CONCAT"),
-	}
-	x.program, x.result.varies = parseProgram(body, x.mode), varies(body, x.mode)
+	x.mode = ModeOf(k).WithSQLMode(sqlMode)
+	x.program = parseProgram(body, x.mode)
+	x.result.varies = varies(body, x.mode)
 	if body == "" {
 		x.unknown("its body, which the server hides,")
 	}
+	// All statements are resolved first, because a later CALL can assign an earlier one's variable.
 	parsed := make([]parse.Statement, len(x.statements))
 	for i, text := range x.statements {
 		if stmt, err := parse.Parse([]byte(text), x.mode); err == nil {
@@ -163,12 +167,15 @@ func (x *code) analyze(body, sqlMode string) {
 		case parse.Query, *parse.DoStmt, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
 			x.statement(x.statements[i], stmt)
 		default:
-			if ddl, ok := stmt.(*parse.DDLStmt); !ok || !x.everyShard || ddl.Query != nil {
+			// An event runs on every shard, as DDL must. A query in it would see only local rows.
+			def, isDDL := stmt.(*parse.DDLStmt)
+			if !isDDL || !x.everyShard || def.Query != nil {
 				x.unknown(fmt.Sprintf("the statement %.40q", x.statements[i]))
 			}
 		}
 	}
 	x.result.running = false
+	// The recursive call was skipped, so its arguments may select another shard.
 	if x.recursive && x.result.Key != nil {
 		x.unknown("a recursive call")
 	}
@@ -202,11 +209,14 @@ func (x *code) resolve(stmt parse.Statement, k *catalog.Keyspace) {
 			assigns(n.OnDuplicate)
 		case *parse.ColumnRef:
 			rename(&n.Table)
-			switch row, name := strings.ToLower(n.Table.Name.Name), strings.ToLower(n.Name.Name); {
-			case targets[n]:
-			case row == "" && (x.locals[name] || x.param(name) >= 0):
+			row := strings.ToLower(n.Table.Name.Name)
+			name := strings.ToLower(n.Name.Name)
+			isTriggerRow := x.table != nil && (row == "new" || row == "old")
+			switch {
+			case targets[n]: // the left side of SET is always a column
+			case row == "" && (x.locals[name] || x.param(name) >= 0): // a variable hides a column
 				n.Name.Name = variableMark + name
-			case x.locals[row] || x.table != nil && (row == "new" || row == "old"):
+			case x.locals[row] || isTriggerRow:
 				n.Name.Name = variableMark + row + "." + name
 			}
 		}
@@ -241,7 +251,9 @@ func (x *code) Key(t *vschema.Table, cv *vschema.ColumnVindex) *shardkey.Key { r
 func (x *code) Routable(e semantics.Expr) bool {
 	name := variable(e.Node)
 	row, column, _ := strings.Cut(name, ".")
-	if name == "" || x.assigned[name] || x.locals[row] || x.everyShard {
+	// Only a value that the code received, and never changes, is known before the code runs.
+	isInput := name != "" && !x.assigned[name] && !x.locals[row]
+	if !isInput || x.everyShard {
 		return false
 	}
 	if x.table != nil {
@@ -280,18 +292,23 @@ func (x *code) here(key *shardkey.Key, values []parse.Expr) bool {
 	var params []int
 	var types []catalog.Type
 	for _, name := range names {
-		params, types = append(params, x.param(name)), append(types, x.params[x.param(name)].Type)
+		params = append(params, x.param(name))
+		types = append(types, x.params[x.param(name)].Type)
 	}
 	r := x.result
 	if r.Key == nil && r.Pinned == nil && !key.Writer().NeedsLookup() {
-		r.Key, r.Params = key.ForVariables(types), params
+		r.Key = key.ForVariables(types)
+		r.Params = params
 	}
 	return r.Key != nil && slices.Equal(r.Params, params) && shardkey.Colocated(r.Key, key)
 }
 
 // pinnedHere is like here for a keyspace ID.
 func (x *code) pinnedHere(id []byte) bool {
-	if r := x.result; x.table == nil && !x.everyShard && r.Key == nil && r.Pinned == nil {
+	r := x.result
+	// A trigger runs where its row is, and an event everywhere.
+	choosesShard := x.table == nil && !x.everyShard
+	if choosesShard && r.Key == nil && r.Pinned == nil {
 		r.Pinned = id
 	}
 	return slices.Equal(x.result.Pinned, id)
@@ -325,7 +342,8 @@ func (x *code) statement(text string, stmt parse.Statement) {
 	}
 	tree := logical.Build(bound, x)
 	for _, s := range bound.Sources {
-		if s.Stored() && x.keyspace.Sharded && !x.divides(tree) && !x.local(tree, s) {
+		isSpread := s.Stored() && x.keyspace.Sharded
+		if isSpread && !x.divides(tree) && !x.local(tree, s) {
 			f := x.elsewhere("its use of table " + s.Table.Name)
 			f.Deferred = s.Open || x.lacksKey(s.Table)
 			x.fail(s.Table, f)
@@ -349,6 +367,7 @@ func (x *code) statement(text string, stmt parse.Statement) {
 func (x *code) divides(tree *logical.Tree) bool {
 	switch tree.Root.Node.(type) {
 	case *parse.UpdateStmt, *parse.DeleteStmt:
+		// Each shard would apply a LIMIT on its own.
 		return x.everyShard && tree.Root.Limit == nil && tree.Scatter() != nil
 	}
 	return false
@@ -365,7 +384,7 @@ func (x *code) local(tree *logical.Tree, s *semantics.Source) bool {
 		return x.pinnedHere(s.Table.Pinned)
 	}
 	insert, _ := tree.Root.Node.(*parse.InsertStmt)
-	if s != tree.Sources[0] {
+	if s != tree.Sources[0] { // a table in the query of INSERT .. SELECT
 		insert = nil
 	}
 	key := s.Table.Primary()
@@ -393,8 +412,10 @@ func inserted(tree *logical.Tree, insert *parse.InsertStmt, row int, column stri
 		names = append(names, c.Name)
 	}
 	for _, a := range insert.Set {
-		names, values = append(names, a.Column.Name.Name), append(values, a.Value)
+		names = append(names, a.Column.Name.Name)
+		values = append(values, a.Value)
 	}
+	// Without a column list, the values belong to the visible columns.
 	if def := tree.Sources[0].Def; names == nil && def != nil {
 		for _, c := range def.Columns {
 			if !c.Invisible {
@@ -420,8 +441,10 @@ func inserted(tree *logical.Tree, insert *parse.InsertStmt, row int, column stri
 func (x *code) write(w Write) {
 	t := w.Table
 	x.result.Writes = true
-	// A trigger of a reference table runs on every shard of its keyspace.
-	if hasCopies(t) && (x.table == nil || !x.table.Reference || t.Source != nil || len(t.ReferencedBy) > 0) {
+	// A trigger of a reference table runs on every shard of its keyspace, but in no other keyspace.
+	runsOnEveryShard := x.table != nil && x.table.Reference
+	hasForeignCopies := t.Source != nil || len(t.ReferencedBy) > 0
+	if hasCopies(t) && (!runsOnEveryShard || hasForeignCopies) {
 		x.fail(t, oneCopy(t))
 	}
 	if def := x.def(t); w.Event == Insert && def != nil {
@@ -432,8 +455,10 @@ func (x *code) write(w Write) {
 			column = t.AutoIncrement.Column
 		}
 		// A trigger copies its row's key, but an argument can be NULL.
-		if f, isKey := generates(t), vindexOn(t, column) != nil; column != "" && (x.table == nil || !isKey) {
-			if isKey {
+		isKey := vindexOn(t, column) != nil
+		if column != "" && (x.table == nil || !isKey) {
+			f := generates(t)
+			if isKey { // Counted ignores the opt-out for a vindex column
 				f.OptOut = ""
 			}
 			x.fail(t, f)
@@ -462,11 +487,16 @@ func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *s
 	}
 	x.fail(nil, callee.Fault)
 	own := x.result
-	own.Writes, own.varies = own.Writes || callee.Writes, own.varies || callee.varies
+	own.Writes = own.Writes || callee.Writes
+	own.varies = own.varies || callee.varies
 	own.Unproven = own.Unproven || callee.Unproven
-	values := callee.Arguments(args)
-	if callee.Pinned != nil && !x.pinnedHere(callee.Pinned) ||
-		values != nil && (u == nil || !x.IsKey(callee.Key, u, values)) && !x.here(callee.Key, values) {
+	onThisShard := callee.Pinned == nil || x.pinnedHere(callee.Pinned)
+	if values := callee.Arguments(args); onThisShard && values != nil {
+		// A function that gets the sharding key of the current row needs the shard of that row.
+		followsRow := u != nil && x.IsKey(callee.Key, u, values)
+		onThisShard = followsRow || x.here(callee.Key, values)
+	}
+	if !onThisShard {
 		x.fail(nil, x.elsewhere("its call of "+r.Name))
 	}
 }

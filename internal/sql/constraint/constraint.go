@@ -14,7 +14,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -119,12 +121,16 @@ func (s Schema) Faults(keyspace string) (out []*Fault) {
 func (s Schema) unmaintained(w Write) *Fault {
 	t, def := w.Table, s.def(w.Table)
 	for i, cv := range t.ColumnVindexes {
-		switch changed := w.assigns(def, cv.Columns...); {
+		changed := w.assigns(def, cv.Columns...)
+		// A gateway creates or verifies the vindex entry of each new row, but deletes only owned ones.
+		needsEntry := changed || w.Event == Insert
+		leavesEntry := w.Event == Delete && cv.Owned
+		switch {
 		case i == 0 && changed:
 			return &Fault{
 				Reason: "it changes the sharding key of table " + t.Name, Fix: "set that column in the application",
 			}
-		case i > 0 && (changed || w.Event == Insert || w.Event == Delete && cv.Owned):
+		case i > 0 && (needsEntry || leavesEntry):
 			return &Fault{
 				Reason: "it changes table " + t.Name + " without maintaining vindex " + cv.Name,
 				Fix:    "make that change in the application",
@@ -169,10 +175,13 @@ func (s Schema) spansShards(t *vschema.Table, index catalog.Index) bool {
 			return p.Prefix == 0 && strings.EqualFold(p.Column, column)
 		})
 	}
-	if c := s.def(t).AutoIncrement(); !index.Unique || c != nil && !lacks(c.Name) &&
-		t.ShardLocal(vschema.AutoIncrement) {
+	c := s.def(t).AutoIncrement()
+	// With that opt-out, the user answers for the uniqueness of the generated values.
+	isOptedOut := c != nil && !lacks(c.Name) && t.ShardLocal(vschema.AutoIncrement)
+	if !index.Unique || isOptedOut {
 		return false
 	}
+	// Equal keys are on one shard only if the vindex maps all equal values to the same ID.
 	return slices.ContainsFunc(t.Primary().Columns, lacks) || !s.key(t, t.Primary()).Exact()
 }
 
@@ -190,12 +199,12 @@ func indexFold(names []string, name string) int {
 	return slices.IndexFunc(names, func(n string) bool { return strings.EqualFold(n, name) })
 }
 
-// varies reports whether SQL text uses something whose value differs between servers.
+// varies reports whether stored code, or an expression of the catalog, uses something whose value
+// differs between servers.
 func varies(sql string, mode parse.Mode) bool {
-	t := tokenize([]byte(sql), mode)
-	for ; !t.empty(); t.next() {
-		if t.at(1).Word == "(" && t.is("RAND", "RANDOM_BYTES", "SYSDATE", "SYS_GUID", "UUID", "UUID_SHORT", "UUID_V4",
-			"UUID_V7", "CONNECTION_ID", "NEXTVAL") || t.is("SERVER_ID", "SERVER_UUID") {
+	for t := parse.Lexemes([]byte(sql), mode); !t.Empty(); t.Next() {
+		isCall := t.At(1).Word == "("
+		if isCall && props.Function(t.At(0).Word).Is(ddl.VariesBetweenServers) || t.Is("SERVER_ID", "SERVER_UUID") {
 			return true
 		}
 	}

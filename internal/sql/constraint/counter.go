@@ -13,6 +13,7 @@ func Counted(c *catalog.Catalog, t *vschema.Table) *catalog.Column {
 	case column == nil || t.AutoIncrement != nil:
 		return nil
 	case hasCopies(t) || vindexOn(t, column.Name) != nil:
+		// No opt-out applies: the copies must get the same value, and a vindex needs it for routing.
 		return column
 	case t.Primary() == nil || t.ShardLocal(vschema.AutoIncrement):
 		return nil
@@ -22,7 +23,8 @@ func Counted(c *catalog.Catalog, t *vschema.Table) *catalog.Column {
 
 // hasCopies reports whether several shards store the same rows of t.
 func hasCopies(t *vschema.Table) bool {
-	return t.Reference && t.Keyspace.Sharded || t.Source != nil || len(t.ReferencedBy) > 0
+	inOtherKeyspaces := t.Source != nil || len(t.ReferencedBy) > 0
+	return inOtherKeyspaces || t.Reference && t.Keyspace.Sharded
 }
 
 // vindexOn returns the first vindex of t that maps the column, or nil.

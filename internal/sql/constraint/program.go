@@ -9,6 +9,7 @@ import (
 // program is the body of a trigger, routine or event without its control flow. Names are in lower
 // case, and a column of a trigger's row is "new.name" or "old.name".
 type program struct {
+	src        []byte
 	statements []string // an expression is wrapped in DO
 	locals     map[string]bool
 	assigned   map[string]bool
@@ -16,111 +17,117 @@ type program struct {
 
 // parseProgram flattens a body. Syntax that it does not know ends up in an unparsable statement.
 func parseProgram(body string, mode parse.Mode) *program {
-	p := &program{locals: map[string]bool{}, assigned: map[string]bool{}}
-	for t := tokenize([]byte(body), mode); !t.empty(); {
-		p.step(t)
+	p := &program{src: []byte(body), locals: map[string]bool{}, assigned: map[string]bool{}}
+	for t := parse.Lexemes(p.src, mode); !t.Empty(); {
+		p.step(&t)
 	}
 	return p
 }
 
-func (p *program) step(t *tokens) {
+// step consumes one statement, or one piece of the control flow around statements.
+func (p *program) step(t *parse.Cursor) {
 	switch {
-	case t.at(1).Word == ":": // a label
-		t.take(2)
-	case t.accept("BEGIN", "NOT", "ATOMIC"):
-	case t.is(";", "BEGIN", "LOOP", "REPEAT", "ELSE"):
-		t.next()
-	case t.is("END", "LEAVE", "ITERATE", "CLOSE", "SIGNAL", "RESIGNAL"):
-		t.until(";")
-	case t.accept("IF"), t.accept("ELSEIF"), t.accept("WHEN"):
-		p.expression(t.through("THEN"))
-	case t.accept("CASE"):
-		p.expression(t.until("WHEN"))
-	case t.accept("WHILE"):
-		p.expression(t.through("DO"))
-	case t.accept("UNTIL"):
-		p.expression(t.until("END"))
-	case t.accept("RETURN"):
-		p.expression(t.until(";"))
-	case t.accept("FOR"):
-		p.declare(t.through("IN"))
-		if over := t.through("DO"); over.has("(") {
+	case t.At(1).Word == ":": // a label
+		t.Take(2)
+	case t.Accept("BEGIN", "NOT", "ATOMIC"):
+	case t.Is(";", "BEGIN", "LOOP", "REPEAT", "ELSE"):
+		t.Next()
+	case t.Is("END", "LEAVE", "ITERATE", "CLOSE", "SIGNAL", "RESIGNAL"):
+		t.Until(";")
+	case t.Accept("IF"), t.Accept("ELSEIF"), t.Accept("WHEN"):
+		p.expression(t.Through("THEN"))
+	case t.Accept("CASE"):
+		p.expression(t.Until("WHEN"))
+	case t.Accept("WHILE"):
+		p.expression(t.Through("DO"))
+	case t.Accept("UNTIL"):
+		p.expression(t.Until("END"))
+	case t.Accept("RETURN"):
+		p.expression(t.Until(";"))
+	case t.Accept("FOR"):
+		p.declare(t.Through("IN"))
+		// The loop runs over a query in parentheses, a cursor or a range of numbers.
+		if over := t.Through("DO"); over.Has("(") {
 			p.expression(over)
 		}
-	case t.accept("OPEN"):
-		t.next()
-		p.expression(t.group())
-	case t.is("FETCH", "GET"):
-		for rest := t.until(";"); !rest.empty(); {
-			p.assigned[variableName(rest)] = true
+	case t.Accept("OPEN"):
+		t.Next()
+		p.expression(t.Group())
+	case t.Is("FETCH", "GET"):
+		// Counting every name as assigned can only make a variable unusable for routing.
+		for rest := t.Until(";"); !rest.Empty(); {
+			p.assigned[variableName(&rest)] = true
 		}
-	case t.accept("DECLARE"):
+	case t.Accept("DECLARE"):
 		p.declaration(t)
-	case t.accept("SET", "STATEMENT"):
-		t.through("FOR")
-	case t.accept("SET"):
-		for _, item := range t.until(";").items() {
-			p.assigned[variableName(item.through("=", ":="))] = true
-			if item.has("(", "FOR") {
+	case t.Accept("SET", "STATEMENT"):
+		t.Through("FOR")
+	case t.Accept("SET"):
+		for _, item := range t.Until(";").Items() {
+			target := item.Through("=", ":=")
+			p.assigned[variableName(&target)] = true
+			// Only a subquery, a call or NEXT VALUE FOR can reach beyond the row.
+			if item.Has("(", "FOR") {
 				p.expression(item)
 			}
 		}
 	default:
-		p.statement(t.until(";"))
+		p.statement(t.Until(";"))
 	}
 }
 
-func variableName(t *tokens) string {
-	name := t.next().Name
-	if t.accept(".") {
-		name += "." + t.next().Name
+func variableName(t *parse.Cursor) string {
+	name := t.Next().Name
+	if t.Accept(".") {
+		name += "." + t.Next().Name
 	}
 	return strings.ToLower(name)
 }
 
-func (p *program) expression(t *tokens) {
-	if !t.empty() {
-		p.statements = append(p.statements, "DO "+t.text())
+func (p *program) expression(t parse.Cursor) {
+	if !t.Empty() {
+		p.statements = append(p.statements, "DO "+t.Text(p.src))
 	}
 }
 
-func (p *program) statement(t *tokens) {
-	p.statements = append(p.statements, t.text())
-	if t.is("INSERT", "REPLACE") {
+func (p *program) statement(t parse.Cursor) {
+	p.statements = append(p.statements, t.Text(p.src))
+	if t.Is("INSERT", "REPLACE") { // their INTO names a table, not variables
 		return
 	}
-	for !t.empty() {
-		for more := t.next().Word == "INTO"; more; more = t.accept(",") {
-			p.assigned[variableName(t)] = true
+	for !t.Empty() {
+		for more := t.Next().Word == "INTO"; more; more = t.Accept(",") {
+			p.assigned[variableName(&t)] = true
 		}
 	}
 }
 
 // declare adds the first name of each item as a local variable.
-func (p *program) declare(list *tokens) {
-	for _, item := range list.items() {
-		if item.is("IN") {
-			item.next()
+func (p *program) declare(list parse.Cursor) {
+	for _, item := range list.Items() {
+		if item.Is("IN") {
+			item.Next()
 		}
-		p.locals[variableName(item)] = true
+		p.locals[variableName(&item)] = true
 	}
 }
 
-func (p *program) declaration(t *tokens) {
-	switch t.at(1).Word {
+func (p *program) declaration(t *parse.Cursor) {
+	switch t.At(1).Word {
 	case "HANDLER":
-		t.through("FOR")
-		for more := true; more; more = t.accept(",") {
-			_ = t.accept("SQLSTATE", "VALUE") || t.accept("SQLSTATE") || t.accept("NOT")
-			t.next()
+		// Skip only the conditions. The handler's statement is the next step.
+		t.Through("FOR")
+		for more := true; more; more = t.Accept(",") {
+			_ = t.Accept("SQLSTATE", "VALUE") || t.Accept("SQLSTATE") || t.Accept("NOT")
+			t.Next()
 		}
 	case "CURSOR":
-		t.take(2)
-		p.declare(t.group())
-		t.accept("FOR")
+		t.Take(2)
+		p.declare(t.Group())
+		t.Accept("FOR")
 	default:
-		rest := t.until(";")
-		p.declare(rest.through("DEFAULT"))
+		rest := t.Until(";")
+		p.declare(rest.Through("DEFAULT"))
 		p.expression(rest)
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -27,17 +29,18 @@ func (r *rowCheck) uniqueKeys(def *catalog.Table) {
 	if r.table.Primary() == nil || r.table.ShardLocal(vschema.UniqueKeys) {
 		return
 	}
-	unchanged := rowCheck{change: r.change, origin: &origin{}, old: r.old}
+	unchanged := rowCheck{change: r.change, origin: &ddl.Origin{}, old: r.old}
 	for _, index := range def.Indexes {
 		if !r.after.spansShards(r.table, index) {
 			continue
 		}
 		parts := r.keyParts(def, index)
-		if len(parts) > 0 && !slices.ContainsFunc(r.old.Indexes, func(o catalog.Index) bool { // o implies index
-			return o.Unique && !slices.ContainsFunc(unchanged.keyParts(r.old, o), func(p keyPart) bool {
-				return !slices.Contains(parts, p)
-			})
-		}) {
+		// An old unique key on some of the same values already keeps the rows apart.
+		implies := func(old catalog.Index) bool {
+			isExtra := func(p keyPart) bool { return !slices.Contains(parts, p) }
+			return old.Unique && !slices.ContainsFunc(unchanged.keyParts(r.old, old), isExtra)
+		}
+		if len(parts) > 0 && !slices.ContainsFunc(r.old.Indexes, implies) {
 			r.findDuplicate(index.Name, parts)
 		}
 	}
@@ -51,9 +54,6 @@ type keyPart struct{ value, weight string }
 func (r *rowCheck) keyParts(def *catalog.Table, index catalog.Index) (parts []keyPart) {
 	for _, p := range index.Parts {
 		c, v := def.Column(p.Column), p.Expression
-		if c == nil && v == "" && r.old.Column(p.Column) != nil {
-			continue // the column is dropped
-		}
 		if c != nil {
 			v = r.newValue(c)
 		}
@@ -66,10 +66,11 @@ func (r *rowCheck) keyParts(def *catalog.Table, index catalog.Index) (parts []ke
 		weight := "CAST(" + v + " AS BINARY)"
 		switch {
 		case c == nil || c.Kind == value.KindString:
+			// The empty string equals a space only in a collation that ignores trailing spaces.
 			weight = fmt.Sprintf("WEIGHT_STRING(IF(LEFT(%s, 0) = ' ', RTRIM(%[1]s), CONCAT(%[1]s)))", v)
 		case c.Kind == value.KindFloat:
 			weight = "CAST(" + v + " AS DOUBLE)"
-		case c.Base == "timestamp":
+		case c.Base == "timestamp": // its text is ambiguous when clocks go back
 			weight = "UNIX_TIMESTAMP(" + v + ")"
 		}
 		parts = append(parts, keyPart{v, weight})
@@ -80,38 +81,39 @@ func (r *rowCheck) keyParts(def *catalog.Table, index catalog.Index) (parts []ke
 // newValue returns an expression over the old table for a column of the new one. It returns "" if
 // the column is filled with NULL or with distinct values.
 func (r *rowCheck) newValue(c *catalog.Column) string {
-	old, v := r.old.Column(r.origin.column(c.Name)), "("+c.Generated+")"
+	old := r.old.Column(r.origin.Column(c.Name))
+	v := "(" + c.Generated + ")"
 	switch {
 	case c.Generated != "" && (old == nil || old.Generated != c.Generated):
 		old = &catalog.Column{}
 	case old != nil:
 		v = value.Ident(old.Name)
 	default:
-		t := tokenize([]byte(c.Default), r.before.Mode)
-		t.accept("DEFAULT")
-		if c.AutoIncrement || varies(c.Default, r.before.Mode) || t.is("NULL") ||
-			t.empty() && c.Nullable {
+		isDistinct := c.AutoIncrement || varies(c.Default, r.before.Mode)
+		isNull := c.Default == "" && c.Nullable
+		if isDistinct || isNull {
 			return ""
 		}
-		if t.is("(") {
-			return "(" + t.group().text() + ")"
+		if parse.Lexemes([]byte(c.Default), r.before.Mode).Is("(") { // it may use other columns
+			return c.Default
 		}
 		return "''" // the same constant in all rows
 	}
 	if c.Kind == value.KindString && c.Collation != old.Collation {
-		// A draft uses this suffix for any default collation.
 		v = "CONVERT(" + v + " USING " + c.Charset + ")"
-		if c.Charset == "utf8mb4" ||
-			!strings.HasSuffix(c.Collation, "_general_ci") {
+		// A draft uses this suffix for any default collation, which CONVERT has already applied.
+		if c.Charset == "utf8mb4" || !strings.HasSuffix(c.Collation, "_general_ci") {
 			v = "(" + v + " COLLATE " + c.Collation + ")"
 		}
 	}
 	exactNumber := func(k value.Kind) bool {
 		return k == value.KindInt || k == value.KindUint || k == value.KindDecimal
 	}
+	isString := c.Kind == value.KindString || c.Kind == value.KindBytes
+	isShortened := c.Length > 0 && c.Length < old.Length
+	// Truncation and rounding can make different values equal.
 	switch {
-	case (c.Kind == value.KindString || c.Kind == value.KindBytes) && c.Length > 0 && c.Length < old.Length &&
-		r.before.Session.Lenient:
+	case isString && isShortened && r.before.Session.Lenient: // a strict server fails instead
 		return fmt.Sprintf("LEFT(%s, %d)", v, c.Length)
 	case exactNumber(c.Kind) && (!exactNumber(old.Kind) || c.Scale < old.Scale):
 		return fmt.Sprintf("CAST(%s AS DECIMAL(65, %d))", v, c.Scale)
@@ -126,16 +128,17 @@ func (r *rowCheck) newValue(c *catalog.Column) string {
 func (r *rowCheck) findDuplicate(name string, parts []keyPart) {
 	var values, weights []string
 	for _, p := range parts {
-		values, weights = append(values, "CONVERT("+p.value+" USING utf8mb4)"),
-			append(weights, "SHA2("+p.weight+", 256)")
+		values = append(values, "CONVERT("+p.value+" USING utf8mb4)")
+		weights = append(weights, "SHA2("+p.weight+", 256)")
 	}
 	digest := "SHA2(CONCAT(" + strings.Join(weights, ", ") + "), 256)" // NULL if a part is
-	total, counts := 0, r.rows("COUNT(*)", "TRUE", 1)
+	counts := r.rows("COUNT(*)", "TRUE", 1)
+	total := 0
 	for _, rows := range counts {
 		n, _ := strconv.Atoi(cmp.Or(rows...))
 		total += n
 	}
-	if len(counts) < 2 {
+	if len(counts) < 2 { // a single server finds its own duplicates
 		return
 	}
 	passes := (total + passRows - 1) / passRows
@@ -143,11 +146,12 @@ func (r *rowCheck) findDuplicate(name string, parts []keyPart) {
 		r.err = errcode.New(errcode.Unsupported, fmt.Sprintf("checking unique key %s on %d rows", name, total),
 			"check the values yourself, and run the statement on each shard with USE `KEYSPACE:SHARD`")
 	}
-	if !r.before.Mode.MariaDB {
+	if !r.before.Mode.MariaDB { // as in MySQL's own error 1062
 		name = r.table.Name + "." + name
 	}
 	for pass := 0; pass < passes && r.err == nil; pass++ {
 		for _, suspect := range r.repeatedDigests(digest, pass, passes) {
+			// Shortened digests can collide, so compare the full ones.
 			seen := map[string]bool{}
 			for _, rows := range r.rows(fmt.Sprintf("CONCAT(%s, ' ', HEX(LEFT(CONCAT_WS('-', %s), 64)))",
 				digest, strings.Join(values, ", ")),

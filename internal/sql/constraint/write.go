@@ -29,6 +29,7 @@ type Write struct {
 func (w Write) assigns(def *catalog.Table, columns ...string) bool {
 	changed := slices.Clip(w.Columns)
 	isChanged := func(name string) bool { return indexFold(changed, name) >= 0 }
+	// One pass is enough, because a generated column can use only earlier generated columns.
 	for i := 0; def != nil && len(changed) > 0 && i < len(def.Columns); i++ {
 		if c := &def.Columns[i]; slices.ContainsFunc(mentioned(c.Generated), isChanged) {
 			changed = append(changed, c.Name)
@@ -98,6 +99,7 @@ func (s Schema) Reacts(keyspace, table string) bool {
 func (s Schema) CheckWrites(stmt *semantics.Statement) *Fault {
 	c := s.checker()
 	for _, w := range writesOf(stmt) {
+		// A write to a reference table runs on its source and on every copy.
 		source := cmp.Or(w.Table.Source, w.Table)
 		for _, w.Table = range append([]*vschema.Table{source}, source.ReferencedBy...) {
 			if f := c.reactions(w); f != nil {
@@ -136,9 +138,11 @@ type cascade struct {
 // children checks the foreign keys that refer to the changed rows, and follows their cascades.
 func (c *checker) children(w Write) (f *Fault) {
 	for _, ref := range c.Catalog.Keyspace(w.Table.Keyspace.Name).Children(w.Table.Name) {
-		child, step := declared(w.Table.Keyspace, ref.Table), cascade{ref.Key, w.Event}
-		if child == nil || c.cascades[step] ||
-			w.Event != Delete && !w.assigns(c.def(w.Table), ref.Key.ParentColumns...) {
+		child := declared(w.Table.Keyspace, ref.Table)
+		step := cascade{ref.Key, w.Event}
+		affectsChildren := w.Event == Delete || w.assigns(c.def(w.Table), ref.Key.ParentColumns...)
+		// Foreign keys can form cycles, so each step is followed once.
+		if child == nil || c.cascades[step] || !affectsChildren {
 			continue
 		}
 		c.cascades[step] = true
@@ -146,7 +150,7 @@ func (c *checker) children(w Write) (f *Fault) {
 		if next, rule := actionOf(child, ref.Key, w.Event); rule != "" {
 			f = cmp.Or(f, c.children(next))
 		}
-		c.cascades[step] = f == nil
+		c.cascades[step] = f == nil // another object that reaches this step must get the fault too
 	}
 	return f
 }
@@ -185,13 +189,14 @@ func (c *checker) foreignKey(child *vschema.Table, key *catalog.ForeignKey) *Fau
 	switch parent := declared(child.Keyspace, key.ParentTable); {
 	case !child.Keyspace.Sharded:
 		return nil
-	case key.ParentDatabase != "":
+	case key.ParentDatabase != "": // another keyspace has other shards
 	case parent == nil:
 		f = undeclared(key.ParentTable)
 	case parent.Reference, parent.Pinned != nil && slices.Equal(parent.Pinned, child.Pinned),
 		c.follows(child, parent, key):
 		return nil
 	case len(key.ParentColumns) == 0, c.lacksKey(child), c.lacksKey(parent):
+		// The parent has yet to be created, or the vschema has yet to follow a column's new name.
 		f.Deferred = true
 	}
 	return keyFault(child, key, f)
@@ -219,8 +224,9 @@ func (c *checker) action(child *vschema.Table, key *catalog.ForeignKey, event st
 	if rule == "" {
 		return nil
 	}
-	if parent := declared(child.Keyspace, key.ParentTable); rule == "CASCADE" && parent != nil &&
-		c.follows(child, parent, key) && !child.Primary().Vindex.NeedsLookup() {
+	parent := declared(child.Keyspace, key.ParentTable)
+	copiesParentKey := rule == "CASCADE" && parent != nil && c.follows(child, parent, key)
+	if copiesParentKey && !child.Primary().Vindex.NeedsLookup() {
 		// The children get the parent's key, and a parent with children cannot leave its shard.
 		w.Columns = slices.DeleteFunc(slices.Clone(w.Columns), func(name string) bool {
 			return child.Primary().Index(name) >= 0 && len(child.ColumnVindexes) == 1
@@ -231,7 +237,8 @@ func (c *checker) action(child *vschema.Table, key *catalog.ForeignKey, event st
 		f = oneCopy(child)
 	}
 	if f != nil {
-		f.Reason, f.Fix = "with ON "+event+" "+rule+", "+f.Reason, "use RESTRICT and change the children first"
+		f.Reason = "with ON " + event + " " + rule + ", " + f.Reason
+		f.Fix = "use RESTRICT and change the children first"
 	}
 	return keyFault(child, key, f)
 }

@@ -608,42 +608,6 @@ type LockTablesStmt struct {
 	Tables []TableName
 }
 
-// DDLStmt is CREATE, ALTER, DROP, RENAME or TRUNCATE of any object, or a table maintenance
-// statement.
-type DDLStmt struct {
-	Span
-	// "CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE", "REPAIR", "CHECK",
-	// "CHECKSUM".
-	Verb string
-	// "TABLE", "DATABASE", "INDEX", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "USER",
-	// "ROLE", "SEQUENCE", "VSCHEMA", ...
-	Object      string
-	Temporary   bool
-	IfExists    bool
-	IfNotExists bool
-	OrReplace   bool
-	Name        TableName // of the procedure, function, trigger, event or package
-	// Tables, views, sequences, or the database (in Name), named as targets; old and new names for
-	// renames.
-	Tables  []TableName
-	Like    TableName   // CREATE TABLE .. LIKE
-	Query   Query       // CREATE TABLE .. SELECT, CREATE VIEW .. AS
-	Columns []ColumnDef // CREATE TABLE; partially parsed
-	Create  *TableOptions
-}
-
-// ColumnDef is the part of a column definition that routing needs.
-type ColumnDef struct {
-	Span
-	Name    Ident
-	Type    string // upper case, without length
-	AutoInc bool
-	Primary bool
-}
-
-// TableOptions contains the table-level properties of CREATE TABLE that routing needs.
-type TableOptions struct{ PrimaryKey []string }
-
 // PrepareStmt is the SQL-level PREPARE name FROM text.
 type PrepareStmt struct {
 	Span

@@ -130,3 +130,21 @@ func (c Cursor) Items() (items []Cursor) {
 	}
 	return items
 }
+
+// Source is a statement's text with its tokens. It gives the text of a node without the comments
+// and delimiters of executable comments that Span.Text would include.
+type Source struct {
+	Bytes  []byte
+	Tokens Cursor
+}
+
+// NewSource tokenizes src. It keeps a reference to it.
+func NewSource(src []byte, mode Mode) Source { return Source{Bytes: src, Tokens: Lexemes(src, mode)} }
+
+// Text returns the tokens of a node as Cursor.Text does, or "" for nil.
+func (s Source) Text(n Node) string {
+	if n == nil {
+		return ""
+	}
+	return s.Tokens.Within(n.Range()).Text(s.Bytes)
+}

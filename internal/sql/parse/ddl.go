@@ -1,376 +1,442 @@
 package parse
 
 import (
-	"slices"
+	"strconv"
 	"strings"
 )
+
+// maxHeaderTokens is how many tokens ParseHeader reads.
+const maxHeaderTokens = 1024
+
+// ParseHeader parses the start of a CREATE, ALTER or DROP statement, and returns nil for any other
+// text. It never fails: the result has the fields that precede the first error. It serves callers
+// that do not know the sql_mode or character set under which the body of stored code was written,
+// or that have only the start of a statement. StoredDef.Body may end early.
+func ParseHeader(src []byte, mode Mode) *DDLStmt {
+	p := &parser{src: src[:min(len(src), maxSource)], mode: mode, headerOnly: true}
+	p.tokenize(0)
+	if !p.oneOf("CREATE", "ALTER", "DROP") {
+		return nil
+	}
+	d, _ := p.ddl(p.tok()).(*DDLStmt)
+	return d
+}
 
 // ddl parses a DDL or table maintenance statement. It returns nil if t does not start one.
 func (p *parser) ddl(t *token) Statement {
 	start := int(t.start)
 	d := &DDLStmt{Verb: t.word}
 	switch t.word {
-	case "CREATE", "ALTER", "DROP":
+	case "CREATE", "ALTER", "DROP", "RENAME":
 		if t.word == "ALTER" && p.isAhead(1, "VSCHEMA") {
 			p.skipUntil()
 			return &VSchemaStmt{Span: p.from(start)}
 		}
 		p.next()
 		p.object(d)
-	case "RENAME":
-		p.next()
-		p.object(d)
-		if d.Object == "TABLE" {
-			p.renames(d)
-		}
 	case "TRUNCATE":
 		p.next()
 		d.Object = "TABLE"
 		p.accept("TABLE")
-		d.Tables = []TableName{p.tableName()}
+		d.Tables = []TableName{p.objectName()}
 	case "ANALYZE", "OPTIMIZE", "REPAIR", "CHECK", "CHECKSUM":
 		p.next()
 		p.options("NO_WRITE_TO_BINLOG", "LOCAL")
 		d.Object = "TABLE"
 		switch {
 		case p.accept("TABLE"), p.accept("TABLES"):
-		case p.is("VIEW"):
-			p.next()
+		case p.accept("VIEW"):
 			d.Object = "VIEW"
 		default:
 			p.fail()
 		}
-		d.Tables = p.tableNames()
+		d.Tables = p.objectNames()
 	default:
 		return nil
 	}
-	if p.compound(d) {
+	// What remains has no tree: the options of the maintenance statements, and the definitions of
+	// accounts, tablespaces, packages and the like.
+	if isOneOf(d.Object, "PACKAGE", "LIBRARY") && d.Verb != "DROP" {
 		p.skipBody()
 	} else {
 		p.skipUntil()
 	}
+	d.Opaque = p.opaque
 	d.Span = p.from(start)
 	return d
 }
 
-// compound reports whether the definition can contain nested statements.
-func (p *parser) compound(d *DDLStmt) bool {
-	return isOneOf(d.Object, "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "PACKAGE", "LIBRARY") && d.Verb != "DROP"
-}
-
-// skipBody skips to the end of the text, stopping before a trailing semicolon.
-func (p *parser) skipBody() {
-	if p.err != nil {
-		return
-	}
-	p.i = len(p.toks) - 1
-	if p.i > 0 && p.toks[p.i-1].word == ";" {
-		p.i--
-	}
-}
-
-// object consumes the keywords through the object type and then parses the rest according to that
-// type.
+// object parses a statement from the word after its verb.
 func (p *parser) object(d *DDLStmt) {
+	var viewOptions Options
+	kindAt := p.i // where the words of "UNIQUE INDEX" start
 	for d.Object == "" {
-		t := p.tok()
-		switch t.word {
-		case "TEMPORARY":
-			d.Temporary = true
-		case "OR":
-			d.OrReplace = p.isAhead(1, "REPLACE")
-		case "TABLE", "TABLES":
-			d.Object = "TABLE"
-		case "SCHEMA", "DATABASE":
-			d.Object = "DATABASE"
-		case "INDEX", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "USER", "ROLE", "SEQUENCE", "SERVER",
-			"TABLESPACE", "PACKAGE", "INSTANCE":
-			d.Object = t.word
-		case "LOGFILE", "RESOURCE":
-			if p.isAhead(1, "GROUP") {
-				d.Object = t.word + " GROUP"
-				p.next()
-			}
-		case "SPATIAL":
-			if p.isAhead(1, "REFERENCE") {
-				d.Object = "SPATIAL REFERENCE SYSTEM"
-				p.i += 2
-			}
-		default:
-			if p.wordIs(t, "LIBRARY") {
-				d.Object = "LIBRARY"
-			}
-		}
-		if t.kind == kindEOF || t.word == ";" {
+		start := p.start()
+		switch {
+		case p.atStatementEnd():
 			p.fail()
 			return
+		case p.words("OR", "REPLACE"):
+			d.OrReplace = true
+			d.Conditions = append(d.Conditions, p.from(start))
+			kindAt = p.i
+		case p.words("TEMPORARY"):
+			d.Temporary = true
+		case p.words("IGNORE"):
+			d.Ignore = true
+		case d.Definer == nil && p.atWords("DEFINER", "="):
+			d.Definer = p.definer()
+		case p.words("ALGORITHM"):
+			viewOptions = append(viewOptions, p.optionValue(start, "ALGORITHM"))
+		case p.words("SQL", "SECURITY"):
+			viewOptions = append(viewOptions, p.optionValue(start, "SQL SECURITY"))
+		case p.words("TABLE"), p.words("TABLES"):
+			d.Object = "TABLE"
+		case p.words("SCHEMA"):
+			d.Object = "DATABASE"
+		default:
+			d.Object = p.phrase("DATABASE", "INDEX", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "USER", "ROLE",
+				"SEQUENCE", "SERVER", "TABLESPACE", "PACKAGE", "INSTANCE", "LIBRARY", "LOGFILE GROUP",
+				"RESOURCE GROUP", "SPATIAL REFERENCE SYSTEM")
+			if d.Object == "" { // a modifier such as ONLINE, UNIQUE, AGGREGATE or UNDO
+				p.skipOne()
+			}
 		}
-		p.skipOne()
 	}
-	p.named(d)
-}
-
-// named parses the text after the object type.
-func (p *parser) named(d *DDLStmt) {
+	if d.Object == "PACKAGE" {
+		p.accept("BODY")
+	}
+	start := p.start()
 	d.IfExists, d.IfNotExists = p.ifExists()
+	if d.IfExists || d.IfNotExists {
+		d.Conditions = append(d.Conditions, p.from(start))
+	}
+
+	defines := d.Verb == "CREATE" || d.Verb == "ALTER"
 	switch d.Object {
 	case "TABLE":
-		p.tableObject(d)
+		p.tableStatement(d)
+	case "INDEX":
+		p.indexStatement(d, kindAt)
 	case "VIEW":
-		p.view(d)
+		d.Tables = p.objectNames()
+		if defines {
+			p.view(d, viewOptions)
+		}
 	case "DATABASE":
-		if nameAt(p.tok()) {
+		// ALTER DATABASE may leave out the name and mean the default database.
+		unnamed := d.Verb == "ALTER" && (p.atWords("CHARACTER", "SET") || p.isAhead(1, "="))
+		if nameAt(p.tok()) && !unnamed {
 			id := p.ident()
 			d.Tables = []TableName{{Span: id.Span, Name: id}}
 		}
-	case "INDEX":
-		if t := p.tok(); nameAt(t) || t.word == "PRIMARY" {
-			p.next()
-			p.skipUntil("ON")
-		}
-		if p.accept("ON") {
-			d.Tables = []TableName{p.tableName()}
+		for defines && !p.atStatementEnd() {
+			d.Options = append(d.Options, p.optionOrOpaque(p.tableOption))
 		}
 	case "SEQUENCE":
-		d.Tables = p.tableNames()
-	case "TRIGGER":
-		d.Name = p.tableName()
-		if d.Verb == "CREATE" {
-			p.skipUntil("ON")
-			p.expect("ON")
-			d.Tables = []TableName{p.tableName()}
+		d.Tables = p.objectNames()
+		for defines && !p.atStatementEnd() {
+			d.Options = append(d.Options, p.optionOrOpaque(p.sequenceOption))
 		}
-	case "PROCEDURE", "FUNCTION", "EVENT", "LIBRARY":
-		d.Name = p.tableName()
-	case "PACKAGE":
-		p.accept("BODY")
-		d.Name = p.tableName()
+	case "TRIGGER", "PROCEDURE", "FUNCTION", "EVENT":
+		d.Name = p.objectName()
+		if defines {
+			p.storedCode(d)
+		}
+	case "PACKAGE", "LIBRARY":
+		d.Name = p.objectName()
 	}
 }
 
-// tableObject parses CREATE, ALTER or DROP TABLE, starting at the table name.
-func (p *parser) tableObject(d *DDLStmt) {
+// tableStatement parses CREATE, ALTER, DROP or RENAME TABLE from the first name.
+func (p *parser) tableStatement(d *DDLStmt) {
 	switch d.Verb {
-	case "RENAME":
 	case "DROP":
-		d.Tables = p.tableNames()
+		d.Tables = p.objectNames()
+	case "RENAME":
+		for more := true; more; more = p.accept(",") {
+			d.Tables = append(d.Tables, p.objectName())
+			p.lockWait()
+			p.expect("TO")
+			d.Tables = append(d.Tables, p.objectName())
+		}
 	case "ALTER":
-		d.Tables = []TableName{p.tableName()}
+		d.Tables = []TableName{p.objectName()}
 		p.alterTable(d)
 	default:
-		d.Tables = []TableName{p.tableName()}
+		d.Tables = []TableName{p.objectName()}
 		p.createTable(d)
 	}
 }
 
-// renames parses a TO b, c TO d.
-func (p *parser) renames(d *DDLStmt) {
-	for {
-		d.Tables = append(d.Tables, p.tableName())
-		if p.is("WAIT") || p.is("NOWAIT") {
-			p.skipUntil("TO")
+// lockWait skips MariaDB's WAIT n or NOWAIT.
+func (p *parser) lockWait() {
+	if p.is("WAIT") && !p.isAhead(1, "=") {
+		p.next()
+		p.accept("+")
+		p.next()
+	} else {
+		p.accept("NOWAIT")
+	}
+}
+
+// The DDL grammar has hundreds of words that are keywords in one position only. The functions below
+// compare the spelling of tokens, so that those words need not be in the keyword table.
+
+// spells reports whether t is an operator or an unquoted word, which is given in upper case.
+func (p *parser) spells(t *token, word string) bool {
+	if t.word != "" {
+		return t.word == word
+	}
+	// A word next to a dot is a name, as in ADD key.t.c, and the lexer has cleared its keyword.
+	touchesDot := int(t.end)+1 < len(p.src) && p.src[t.end] == '.' && identByte[p.src[t.end+1]]
+	return t.kind == kindIdent && int(t.end-t.start) == len(word) && !touchesDot && p.wordIs(t, word)
+}
+
+// atWords reports whether a sequence of words comes next.
+func (p *parser) atWords(sequence ...string) bool {
+	for i, word := range sequence {
+		if !p.spells(p.ahead(i), word) {
+			return false
 		}
-		p.expect("TO")
-		d.Tables = append(d.Tables, p.tableName())
-		if !p.accept(",") {
-			return
+	}
+	return true
+}
+
+// words consumes a sequence of words if all of it comes next.
+func (p *parser) words(sequence ...string) bool {
+	if !p.atWords(sequence...) {
+		return false
+	}
+	p.i += len(sequence)
+	return true
+}
+
+func (p *parser) expectWords(sequence ...string) {
+	if !p.words(sequence...) {
+		p.fail()
+	}
+}
+
+// phrase consumes and returns the first of the phrases that comes next, or returns "". Single
+// spaces separate the words of a phrase.
+func (p *parser) phrase(phrases ...string) string {
+	for _, phrase := range phrases {
+		first, _, _ := strings.Cut(phrase, " ")
+		if p.atWords(first) && p.words(strings.Split(phrase, " ")...) {
+			return phrase
+		}
+	}
+	return ""
+}
+
+func (p *parser) expectPhrase(phrases ...string) string {
+	phrase := p.phrase(phrases...)
+	if phrase == "" {
+		p.fail()
+	}
+	return phrase
+}
+
+func (p *parser) atStatementEnd() bool { return p.atEnd() || p.is(";") }
+
+// atItemEnd reports whether the current item of a comma-separated list has ended.
+func (p *parser) atItemEnd() bool { return p.atStatementEnd() || p.is(",") || p.is(")") }
+
+// unreserve lets the words that only one flavor reserves be names, from the current token up to
+// token end. Some readers of DDL do not know the flavor, and only queries need those words.
+func (p *parser) unreserve(end int) {
+	for i := p.i; i < min(end, len(p.toks)); i++ {
+		if t := &p.toks[i]; t.flags&(reservedMySQL|reservedMariaDB) != 0 {
+			t.flags &^= reserved
 		}
 	}
 }
 
-// alterTable scans the ALTER TABLE options for references to other tables.
-func (p *parser) alterTable(d *DDLStmt) {
-	for p.err == nil && !p.atEnd() && !p.is(";") {
-		switch {
-		case p.is("RENAME"):
-			p.next()
-			switch {
-			case p.accept("TO"), p.accept("AS"), p.accept("="):
-			case p.oneOf("COLUMN", "INDEX", "KEY", "CONSTRAINT"):
-				continue
-			}
-			d.Tables = append(d.Tables, p.tableName())
-		case p.is("WITH") && p.isAhead(1, "TABLE"):
-			p.i += 2
-			d.Tables = append(d.Tables, p.tableName())
-		case p.is("."): // a keyword after a dot is an identifier
-			p.next()
-			p.next()
-		default:
-			p.skipOne()
-		}
-	}
+// objectName parses [schema.]name for either flavor.
+func (p *parser) objectName() TableName {
+	p.unreserve(p.i + 1)
+	return p.tableName()
 }
 
-// createTable parses the definition of a table as far as routing needs it.
-func (p *parser) createTable(d *DDLStmt) {
-	d.Create = &TableOptions{}
-	switch {
-	case p.accept("LIKE"):
-		d.Like = p.tableName()
-		return
-	case p.is("(") && p.isAhead(1, "LIKE"):
-		p.i += 2
-		d.Like = p.tableName()
-		p.expect(")")
-		return
-	case p.is("(") && !p.queryAt(p.i):
-		p.definitions(d)
+func (p *parser) objectNames() (list []TableName) {
+	for more := true; more; more = p.accept(",") {
+		list = append(list, p.objectName())
 	}
-	for p.err == nil && !p.atEnd() && !p.is(";") {
-		switch {
-		case p.is("SELECT"), p.is("WITH") && !p.isAhead(1, "SYSTEM"), p.is("(") && p.queryAt(p.i),
-			p.is("VALUES") && !p.isAhead(1, "LESS") && !p.isAhead(1, "IN"), p.is("TABLE") && nameAt(p.ahead(1)):
-			d.Query = p.query()
-			return
-		}
-		p.skipOne()
-	}
+	return list
 }
 
-// definitions parses the columns and keys in parentheses.
-func (p *parser) definitions(d *DDLStmt) {
-	end := int(p.tok().aux)
+// nameList parses (a, b, c), in which any word is a name.
+func (p *parser) nameList() (list []Ident) {
 	p.expect("(")
-	if end < 0 {
-		p.fail()
-	}
-	for p.err == nil && p.i < end {
-		switch {
-		case p.oneOf("PRIMARY", "KEY", "INDEX", "UNIQUE", "FULLTEXT", "SPATIAL", "CONSTRAINT", "FOREIGN", "CHECK"),
-			p.is("PERIOD") && p.isAhead(1, "FOR"), p.is("VECTOR") && (p.isAhead(1, "KEY") || p.isAhead(1, "INDEX")):
-			p.key(d)
-		default:
-			d.Columns = append(d.Columns, p.columnDef())
-		}
-		p.skipUntil(",")
-		if !p.accept(",") {
-			break
-		}
-	}
-	if len(d.Create.PrimaryKey) == 0 {
-		for _, c := range d.Columns {
-			if c.Primary {
-				d.Create.PrimaryKey = []string{c.Name.Name}
-			}
-		}
+	for more := true; more; more = p.accept(",") {
+		list = append(list, p.identAfterDot())
 	}
 	p.expect(")")
+	return list
 }
 
-// key parses a primary key; the rest of any other key is skipped by the caller.
-func (p *parser) key(d *DDLStmt) {
-	if p.accept("CONSTRAINT") {
-		if !p.oneOf("PRIMARY", "UNIQUE", "FOREIGN", "CHECK") {
-			p.next()
-		}
+// count parses a small number such as a length. A server also accepts 0x10 and truncates 1.5.
+func (p *parser) count() int {
+	t := p.tok()
+	digits, _, _ := strings.Cut(string(p.text(t)), ".")
+	base := 10
+	if t.kind == kindHex {
+		base = 0
 	}
-	if !p.accept2("PRIMARY", "KEY") {
-		return
-	}
-	p.skipWords("(")
-	if !p.accept("(") {
+	n, err := strconv.ParseInt(digits, base, 32)
+	if err != nil {
 		p.fail()
-		return
 	}
-	for p.err == nil && !p.is(")") {
-		id := p.ident()
-		d.Create.PrimaryKey = append(d.Create.PrimaryKey, id.Name)
-		for i := range d.Columns {
-			if upperASCII(d.Columns[i].Name.Name) == upperASCII(id.Name) {
-				d.Columns[i].Primary = true
-			}
-		}
-		p.skipUntil(",")
-		if !p.accept(",") {
-			break
-		}
-	}
-	p.expect(")")
+	p.next()
+	return int(n)
 }
 
-// skipWords skips tokens up to the word, which may be a parenthesis.
-func (p *parser) skipWords(word string) {
-	for !p.atEnd() && !p.is(word) && !p.is(")") {
+// attempt runs parse and reports whether it succeeded. Otherwise it undoes the error and returns to
+// the token at which parse started.
+func (p *parser) attempt(parse func()) bool {
+	if p.err != nil {
+		return false
+	}
+	at := p.i
+	known := len(p.opaque)
+	// A syntax error counts the lines before it, which a statement with many unknown words would
+	// repeat for each of them. No caller sees the error of an attempt.
+	p.attempts++
+	parse()
+	p.attempts--
+	if p.err == nil {
+		return true
+	}
+	p.err = nil
+	p.i = at
+	p.opaque = p.opaque[:known]
+	return false
+}
+
+// markOpaque records the tokens consumed since start as unrecognized, and returns their span.
+func (p *parser) markOpaque(start int) Span {
+	span := p.from(start)
+	p.opaque = append(p.opaque, span)
+	return span
+}
+
+// opaqueItem consumes the rest of an item in a comma-separated list. A server refuses an empty
+// item, so the parser may do so too.
+func (p *parser) opaqueItem() *Opaque {
+	if p.atItemEnd() {
+		p.fail()
+	}
+	start := p.start()
+	p.skipUntil(",")
+	return &Opaque{p.markOpaque(start)}
+}
+
+// optionOrOpaque returns the result of parse, or else one token or group as an opaque option.
+func (p *parser) optionOrOpaque(parse func() Option) (o Option) {
+	if p.attempt(func() { o = parse() }) {
+		return o
+	}
+	return p.opaqueOption()
+}
+
+func (p *parser) opaqueOption() Option {
+	start := p.start()
+	p.skipOne()
+	return Option{Span: p.markOpaque(start)}
+}
+
+// optionValue parses [=] value for an option whose name started at start.
+func (p *parser) optionValue(start int, name string) Option {
+	p.accept("=")
+	valueStart := p.start()
+	o := Option{Name: name}
+	if !p.accept("-") {
+		p.accept("+")
+	}
+	switch t := p.tok(); {
+	case t.word == "(":
+		p.skipParens()
+	case t.kind == kindEOF, t.kind == kindPunct:
+		p.fail()
+	case t.kind == kindString:
+		o.Value = p.value(p.next())
+	case t.kind == kindQuoted:
+		o.Value = p.makeIdent(p.next()).Name
+	default:
 		p.next()
 	}
+	o.ValueSpan = p.from(valueStart)
+	if last := p.toks[max(p.i-1, 0)].kind; last != kindString && last != kindQuoted {
+		o.Value = string(o.ValueSpan.Text(p.src))
+	}
+	o.Span = p.from(start)
+	return o
 }
 
-// columnDef parses name, type and attributes of a column.
-func (p *parser) columnDef() ColumnDef {
+// namedOption parses one of the flags, or one of the names with its value, or any name = value.
+// MariaDB's storage engines define options of their own, which take that last form.
+func (p *parser) namedOption(flags, names []string) Option {
 	start := p.start()
-	c := ColumnDef{Name: p.identAfterDot()}
-	if t := p.tok(); t.kind == kindIdent {
-		c.Type = p.upper(t)
-		c.AutoInc = c.Type == "SERIAL"
+	if p.isAhead(1, "=") {
+		return p.optionValue(start, upperASCII(p.identAfterDot().Name))
 	}
-	for p.err == nil && !p.atEnd() && !p.is(")") && !p.is(",") {
-		switch p.tok().word {
-		case "AUTO_INCREMENT":
-			c.AutoInc = true
-		case "PRIMARY":
-			c.Primary = true
-		case "KEY":
-			c.Primary = c.Primary || !isOneOf(p.toks[p.i-1].word, "UNIQUE", "FOREIGN")
-		case "COMMENT", "REFERENCES":
-			p.next()
-		}
-		p.skipOne()
+	if flag := p.phrase(flags...); flag != "" {
+		return Option{Span: p.from(start), Name: flag}
 	}
-	c.Span = p.from(start)
-	return c
+	return p.optionValue(start, p.expectPhrase(names...))
 }
 
-// view parses CREATE, ALTER or DROP VIEW, starting at the view name.
-func (p *parser) view(d *DDLStmt) {
-	if d.Verb == "DROP" {
-		d.Tables = p.tableNames()
-		return
-	}
-	d.Tables = []TableName{p.tableName()}
-	if p.is("(") {
-		p.names()
-	}
-	p.expect("AS")
-	d.Query = p.query()
-}
+// charsetWords consumes a spelling of CHARACTER SET.
+func (p *parser) charsetWords() bool { return p.phrase("CHARSET", "CHARACTER SET", "CHAR SET") != "" }
 
-// otherVerbList lists the leading keywords of statements that are parsed as OtherStmt.
-var otherVerbList = strings.Fields(
-	"HANDLER XA FLUSH GRANT REVOKE RESET PURGE CHANGE STOP START BINLOG CACHE CLONE HELP INSTALL UNINSTALL SIGNAL " +
-		"RESIGNAL GET IMPORT SHUTDOWN RESTART BACKUP LOAD LOCK UNLOCK BEGIN IF WHILE LOOP CASE REPEAT FOR " +
-		"DECLARE OPEN " +
-		"CLOSE FETCH RETURN LEAVE ITERATE")
+var (
+	tableFlags = []string{
+		"WITH SYSTEM VERSIONING", "START TRANSACTION", "UPGRADE DATA DIRECTORY NAME", "WITH VALIDATION",
+		"WITHOUT VALIDATION",
+	}
+	// tableOptions lists the options of tables, partitions and databases that need no "=".
+	tableOptions = []string{
+		"ENGINE", "COMMENT", "COLLATE", "AUTO_INCREMENT", "AUTOEXTEND_SIZE", "AVG_ROW_LENGTH", "CHECKSUM",
+		"COMPRESSION", "CONNECTION", "DATA DIRECTORY", "DELAY_KEY_WRITE", "ENCRYPTION", "ENGINE_ATTRIBUTE",
+		"INDEX DIRECTORY", "INSERT_METHOD", "KEY_BLOCK_SIZE", "MAX_ROWS", "MIN_ROWS", "NODEGROUP", "PACK_KEYS",
+		"PAGE_CHECKSUM", "PASSWORD", "READ ONLY", "ROW_FORMAT", "SECONDARY_ENGINE", "SECONDARY_ENGINE_ATTRIBUTE",
+		"SEQUENCE", "STATS_AUTO_RECALC", "STATS_PERSISTENT", "STATS_SAMPLE_PAGES", "STORAGE", "TABLE_CHECKSUM",
+		"TABLESPACE", "TRANSACTIONAL", "UNION",
+	}
+	sequenceFlags = []string{
+		"NOMINVALUE", "NO MINVALUE", "NOMAXVALUE", "NO MAXVALUE", "NOCACHE", "CYCLE", "NOCYCLE", "UNSIGNED", "SIGNED",
+	}
+)
 
-// other parses an OtherStmt, recording its leading keywords and recognizable table names.
-func (p *parser) other() Statement {
+// tableOption parses an option of a table, partition or database.
+func (p *parser) tableOption() Option {
 	start := p.start()
-	s := &OtherStmt{}
-	first := p.tok().word
-	if first == "" || !slices.Contains(otherVerbList, first) {
-		p.fail()
-		return s
+	p.accept("DEFAULT")
+	if p.charsetWords() {
+		return p.optionValue(start, "CHARSET")
 	}
-	for i := 0; i < 3 && p.ahead(i).kind == kindIdent; i++ {
-		s.Words = append(s.Words, p.upper(p.ahead(i)))
+	if p.words("STORAGE", "ENGINE") { // in a partition
+		return p.optionValue(start, "ENGINE")
 	}
-	compound := isOneOf(first, "BEGIN", "IF", "WHILE", "LOOP", "CASE", "REPEAT", "FOR")
-	if first == "HANDLER" {
-		p.next()
-		s.Tables = []TableName{p.tableName()}
+	o := p.namedOption(tableFlags, tableOptions)
+	o.Start = start
+	return o
+}
+
+// sequenceOption parses an option of a MariaDB sequence, which is also a table.
+func (p *parser) sequenceOption() Option {
+	start := p.start()
+	if flag := p.phrase(sequenceFlags...); flag != "" {
+		return Option{Span: p.from(start), Name: flag}
 	}
-	for !compound && p.err == nil && !p.atEnd() && !p.is(";") {
-		// Not ON db.*.
-		seen := (p.is("TABLE") || p.is("TABLES") || p.is("ON")) && nameAt(p.ahead(1)) && !p.isAhead(3, "*") &&
-			!isOneOf(p.ahead(1).word, "FUNCTION", "PACKAGE")
-		p.skipOne()
-		if seen {
-			s.Tables = append(s.Tables, p.tableNames()...)
-		}
+	name := p.phrase("START", "RESTART", "INCREMENT", "MINVALUE", "MAXVALUE", "CACHE", "AS")
+	if name == "" {
+		return p.tableOption()
 	}
-	if compound {
-		p.skipBody()
+	p.phrase("WITH", "BY")
+	if name == "RESTART" && (p.atStatementEnd() || p.tok().kind == kindIdent) {
+		return Option{Span: p.from(start), Name: name}
 	}
-	s.Span = p.from(start)
-	return s
+	return p.optionValue(start, name)
 }

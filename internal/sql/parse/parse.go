@@ -7,7 +7,11 @@
 // format trees. To rewrite a statement, edit its original text at the spans in the tree.
 package parse
 
-import "errors"
+import (
+	"errors"
+	"slices"
+	"strings"
+)
 
 // Mode contains the session settings that affect parsing.
 type Mode struct {
@@ -25,6 +29,22 @@ type Mode struct {
 	// Seed keys the digests of Fingerprint, so that a client cannot construct a collision.
 	Seed uint64
 }
+
+// WithSQLMode returns m with the flags of a value of @@sql_mode, such as "ANSI_QUOTES,ANSI".
+func (m Mode) WithSQLMode(sqlMode string) Mode {
+	flags := strings.Split(strings.ToUpper(sqlMode), ",")
+	m.ANSIQuotes = slices.Contains(flags, "ANSI_QUOTES")
+	m.NoBackslashEscapes = slices.Contains(flags, "NO_BACKSLASH_ESCAPES")
+	m.PipesAsConcat = slices.Contains(flags, "PIPES_AS_CONCAT")
+	m.IgnoreSpace = slices.Contains(flags, "IGNORE_SPACE")
+	m.HighNotPrecedence = slices.Contains(flags, "HIGH_NOT_PRECEDENCE")
+	return m
+}
+
+// AnyVersion is a Mode.Version under which every versioned comment of the flavor is code. It suits
+// text that a server has produced, such as SHOW CREATE or the binlog, because a server passes on
+// only the versioned comments that it has executed.
+const AnyVersion = 999999
 
 // ErrSyntax is wrapped by every Parse error that is caused by an invalid statement.
 var ErrSyntax = errors.New("syntax error")

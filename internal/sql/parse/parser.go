@@ -48,6 +48,12 @@ type parser struct {
 	lits   []Literal
 	err    *SyntaxError
 
+	opaque   []Span // see DDLStmt.Opaque
+	attempts int    // depth of the calls of attempt
+
+	// headerOnly makes the tokenizer stop without an error at invalid text. See ParseHeader.
+	headerOnly bool
+
 	mayBulk bool   // the tokenizer may skip the rows of an INSERT
 	bulk    []Span // batches of skipped rows, including the first row
 	bulkAt  int    // index of the token after VALUES
@@ -66,7 +72,9 @@ func (p *parser) tokenize(from int) bool {
 	params := int32(0)
 	for {
 		t, ok := l.next()
-		if !ok {
+		if p.headerOnly && (!ok || len(p.toks) == maxHeaderTokens) {
+			t = token{kind: kindEOF, start: t.start, end: t.start, slot: -1}
+		} else if !ok {
 			p.err = syntaxError(p.src, int(t.start))
 			return false
 		}
@@ -113,7 +121,11 @@ func (p *parser) rowsFollow(t *token) bool {
 func (p *parser) fail() { p.failWith("") }
 
 func (p *parser) failWith(reason string) {
-	if p.err == nil {
+	switch {
+	case p.err != nil:
+	case p.attempts > 0:
+		p.err = &SyntaxError{}
+	default:
 		p.err = syntaxError(p.src, int(p.tok().start))
 		p.err.Reason = reason
 	}

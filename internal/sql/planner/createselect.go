@@ -30,20 +30,14 @@ func (b *builder) createSelect(x *parse.DDLStmt, ks *vschema.Keyspace) (*plan.Pl
 		return nil, err
 	}
 	query, name := x.Query.Range(), string(x.Tables[0].Text(b.src))
-	op, verb, end := &plan.CreateSelect{Drop: "DROP TABLE " + name}, "INSERT", query.Start
+	op := &plan.CreateSelect{Drop: "DROP TABLE " + name}
 	if x.Temporary {
 		op.Drop = "DROP TEMPORARY TABLE " + name
 	}
-	words := parse.Lexemes(b.src[:end], b.env.Mode)
-	for _, w := range slices.Backward(words) {
-		v, ok := map[string]string{"AS": verb, "IGNORE": "INSERT IGNORE", "REPLACE": "REPLACE"}[w.Word]
-		if !ok {
-			break
-		}
-		verb, end = v, w.Start
-	}
+	verb := map[string]string{"": "INSERT", "IGNORE": "INSERT IGNORE", "REPLACE": "REPLACE"}[x.Table.Duplicates]
+	definesColumns := len(parse.ElementsOf[*parse.ColumnDef](x.Table.Elements)) > 0
 	var columns []string
-	for i := 0; len(x.Columns) > 0 && i < len(a.Root.Outputs); i++ {
+	for i := 0; definesColumns && i < len(a.Root.Outputs); i++ {
 		columns = append(columns, value.Ident(a.Root.Outputs[i].Name))
 	}
 	op.Insert = verb + " INTO " + name + " (" + strings.Join(columns, ", ") + ") " + string(query.Text(b.src))
@@ -54,18 +48,17 @@ func (b *builder) createSelect(x *parse.DDLStmt, ks *vschema.Keyspace) (*plan.Pl
 		op.Create = string(empty.Append(slices.Clone(b.src[:query.Start]), b.src, b.slots))
 		return p, nil
 	}
-	if len(x.Columns) > 0 {
+	if definesColumns {
 		return nil, errcode.New(errcode.Unsupported,
 			"CREATE TABLE ... SELECT from another keyspace with column definitions",
 			"create the table, then INSERT ... SELECT")
 	}
 	at, closing := x.Tables[0].End, ") "
 	rest := at
-	if i := slices.IndexFunc(words, func(w parse.Lexeme) bool { return w.Start >= at }); i >= 0 &&
-		words[i].Word == "(" {
-		rest, closing = words[i].End, ", "
+	if len(x.Table.Elements) > 0 { // the statement's keys follow the columns
+		rest, closing = x.Table.ElementsSpan.Start+len("("), ", "
 	}
-	op.Create, op.ColumnsAt = string(b.src[:at])+"("+closing+string(b.src[rest:end]), at+1
+	op.Create, op.ColumnsAt = string(b.src[:at])+"("+closing+string(b.src[rest:x.Table.QueryIntro.Start]), at+1
 	op.Columns, err = b.gatherLocked(empty, ks.Name)
 	return p, err
 }

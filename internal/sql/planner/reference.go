@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -62,12 +63,8 @@ func (b *builder) checkNewColumns(x *parse.DDLStmt) error {
 	if t == nil || plan.Copies(t) == nil {
 		return nil
 	}
-	words, adds := parse.Lexemes(b.src, b.env.Mode), false
-	for i := 1; i < len(words); i++ {
-		adds = adds || words[i].Word == "ADD"
-		if listed := props.Function(words[i-1].Word).Is(props.Nondeterministic); adds && listed && words[i].Word == "(" {
-			return errcode.New(errcode.CopiesDiffer, t.String(), "the default of a new column is nondeterministic")
-		}
+	if ddl.FindImpure(ddl.FillExprs(x), props.Nondeterministic) != nil {
+		return errcode.New(errcode.CopiesDiffer, t.String(), "the default of a new column is nondeterministic")
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // alteration is the difference between two versions of a table, apart from its foreign keys.
@@ -45,7 +46,7 @@ func (a *alteration) warn(format string, args ...any) {
 func (a *alteration) columns() {
 	for _, was := range a.old.columns {
 		switch c := a.next.column(was.name); {
-		case c == nil && !was.generated:
+		case c == nil && !was.generated: // a generated column has no data of its own
 			a.warn("drops column %s", was.name)
 		case c != nil && c.virtual != was.virtual: // a server cannot convert it
 			a.rebuilt = append(a.rebuilt, c.name)
@@ -63,10 +64,12 @@ func (a *alteration) columns() {
 		}
 		return a.old.column(c.name)
 	}
+	// The columns whose old order is kept need no AFTER. Choosing as many as possible moves the fewest.
 	var positions []int
-	last := -1
+	last := -1 // the last column that exists already; ADD appends the later ones in order
 	for i, c := range a.next.columns {
-		if positions = append(positions, slices.Index(a.old.columns, source(c))); positions[i] >= 0 {
+		positions = append(positions, slices.Index(a.old.columns, source(c)))
+		if positions[i] >= 0 {
 			last = i
 		}
 	}
@@ -82,7 +85,7 @@ func (a *alteration) columns() {
 		case was == nil:
 			a.add("ADD COLUMN %s%s", c.text, place)
 			continue
-		case was.name != c.name:
+		case was.name != c.name: // they differ only in case
 			a.add("CHANGE COLUMN %s %s%s", value.Ident(was.name), c.text, place)
 		case was.key != c.key || place != "":
 			a.add("MODIFY COLUMN %s%s", c.text, place)
@@ -120,8 +123,19 @@ func longestAscending(values []int) []bool {
 
 // mustRenew reports whether an index must be dropped and added even if its definition stays.
 func (a *alteration) mustRenew(e *element) bool {
-	inside, _ := e.text.group()
-	return slices.ContainsFunc(a.rebuilt, inside.mentions) ||
+	// Dropping a column removes it from its indexes, and adding it again does not put it back.
+	isRebuilt := func(name string) bool {
+		return slices.ContainsFunc(a.rebuilt, func(column string) bool { return strings.EqualFold(column, name) })
+	}
+	usesRebuilt := slices.ContainsFunc(e.columns(), isRebuilt)
+	for _, part := range e.index().Parts {
+		parse.Walk(part.Expr, func(n parse.Node) bool {
+			column, ok := n.(*parse.ColumnRef)
+			usesRebuilt = usesRebuilt || ok && isRebuilt(column.Name.Name)
+			return true
+		})
+	}
+	return usesRebuilt ||
 		slices.ContainsFunc(a.renewed, func(x *element) bool { return x.key == e.key })
 }
 
@@ -139,16 +153,18 @@ func (a *alteration) indexes() {
 		renamed := slices.IndexFunc(add, func(e *element) bool {
 			return e.key == was.key && named(a.old.indexes, e.name) == nil
 		})
-		visible := func(e *element) string { return e.text.drop(0, "INVISIBLE").drop(0, "IGNORED").key() }
+		hidden := func(e *element) []parse.Span { return spansOf(e.index().Options, "INVISIBLE", "IGNORED") }
+		onlyVisibility := now != nil &&
+			a.next.create.key(now.node, hidden(now)...) == a.old.create.key(was.node, hidden(was)...)
 		switch {
 		case was.name == "PRIMARY":
 			a.add("DROP PRIMARY KEY")
-		case now != nil && visible(now) == visible(was) && !a.mustRenew(was):
+		case onlyVisibility && !a.mustRenew(was):
 			states := []string{"VISIBLE", "INVISIBLE"}
 			if a.mariaDB {
 				states = []string{"NOT IGNORED", "IGNORED"}
 			}
-			if now.text.has(states[1]) {
+			if hidden(now) != nil {
 				states = states[1:]
 			}
 			a.add("ALTER INDEX %s %s", value.Ident(was.name), states[0])
@@ -174,14 +190,22 @@ func dropCheck(e *element, mariaDB bool) string {
 
 // addConstraint returns the clause that adds e. If the server named e, and another constraint has
 // or had that name, the clause takes a free one.
-func addConstraint(e *element, old, next []*element) string {
+func (t *table) addConstraint(e *element, old, next []*element) string {
 	if !generatedName.MatchString(e.name) || named(old, e.name) == nil {
-		return "ADD " + e.text.String()
+		return "ADD " + e.text
 	}
+	var definition parse.Span
+	switch node := e.node.(type) {
+	case *parse.ForeignKeyDef:
+		definition = node.Definition
+	case *parse.CheckDef:
+		definition = node.Definition
+	}
+	// Each constraint searches its own residue class, so two of them never take the same number.
 	stem := strings.TrimRight(e.name, "0123456789")
 	for n, step := 1+slices.Index(next, e), len(next); ; n += max(step, 1) {
 		if name := fmt.Sprint(stem, n); named(old, name) == nil && named(next, name) == nil {
-			return "ADD CONSTRAINT " + value.Ident(name) + " " + e.text.from(2).String()
+			return "ADD CONSTRAINT " + value.Ident(name) + " " + t.create.textOf(definition)
 		}
 	}
 }
@@ -192,7 +216,8 @@ func (a *alteration) constraints() {
 	add = slices.DeleteFunc(add, func(e *element) bool {
 		before := len(drop)
 		drop = slices.DeleteFunc(drop, func(o *element) bool {
-			return !a.mariaDB && o.key == e.key && (o.name == "_"+e.name || "_"+o.name == e.name)
+			differsByUnderscore := o.name == "_"+e.name || "_"+o.name == e.name
+			return !a.mariaDB && o.key == e.key && differsByUnderscore
 		})
 		return len(drop) < before
 	})
@@ -200,11 +225,11 @@ func (a *alteration) constraints() {
 		a.add("%s", dropCheck(e, a.mariaDB))
 	}
 	for _, e := range add {
-		a.add("%s", addConstraint(e, a.old.checks, a.next.checks))
+		a.add("%s", a.next.addConstraint(e, a.old.checks, a.next.checks))
 	}
 	drop, add = match(a.old.periods, a.next.periods)
 	for _, e := range drop {
-		a.add("DROP %s", e.text.upto(3))
+		a.add("DROP PERIOD FOR %s", a.old.create.textOf(e.node.(*parse.PeriodDef).Name))
 	}
 	for _, e := range add {
 		a.add("ADD %s", e.text)
@@ -228,30 +253,36 @@ func defaultOption(name string) string {
 
 func (a *alteration) tableOptions() {
 	differs := func(name string) bool {
-		was, now := named(a.old.options, name), named(a.next.options, name)
+		was := named(a.old.options, name)
+		now := named(a.next.options, name)
 		return (was == nil) != (now == nil) || was != nil && was.key != now.key
 	}
 	var list []string
 	for _, e := range a.next.options {
-		isCharset := e.name == "DEFAULT CHARSET" || e.name == "COLLATE" // each resets the other
+		// Each of these resets the other, so they are set together.
+		isCharset := e.name == "CHARSET" || e.name == "COLLATE"
+		charsetDiffers := differs("CHARSET") || differs("COLLATE")
+		changed := differs(e.name) || isCharset && charsetDiffers
 		switch {
-		case e.name == "AUTO_INCREMENT", !differs(e.name) && !(isCharset && (differs("DEFAULT CHARSET") ||
-			differs("COLLATE"))):
-		case e.name == "VERSIONING":
+		case e.name == "AUTO_INCREMENT", !changed:
+		case e.name == "WITH SYSTEM VERSIONING":
 			a.add("ADD SYSTEM VERSIONING")
 		default:
-			list = append(list, e.text.String())
-			if engine := e.text.at(2); e.name == "ENGINE" && (engine.Word == "BLACKHOLE" || engine.Word == "MEMORY") {
-				a.warn("engine %s does not keep rows", engine.Name)
+			list = append(list, e.text)
+			engine := e.option().Value
+			if e.name == "ENGINE" && (strings.EqualFold(engine, "BLACKHOLE") || strings.EqualFold(engine, "MEMORY")) {
+				a.warn("engine %s does not keep rows", engine)
 			}
 		}
 	}
 	for _, e := range a.old.options {
 		switch {
-		case named(a.next.options, e.name) != nil, e.name == "AUTO_INCREMENT", e.name == "COLLATE",
-			strings.HasSuffix(e.name, " DIRECTORY"), e.name == "PAGE_CHECKSUM",
-			e.name == "TABLESPACE" && e.text.mentions("innodb_file_per_table"):
-		case e.name == "VERSIONING":
+		case named(a.next.options, e.name) != nil, e.name == "AUTO_INCREMENT":
+		case e.name == "COLLATE": // setting the character set has reset it
+		case strings.HasSuffix(e.name, " DIRECTORY"): // ALTER TABLE ignores these
+		case e.name == "PAGE_CHECKSUM":
+		case e.name == "TABLESPACE" && strings.EqualFold(e.option().Value, defaultOption(e.name)):
+		case e.name == "WITH SYSTEM VERSIONING":
 			a.add("DROP SYSTEM VERSIONING")
 			a.warn("drops the history of the rows")
 		default:

@@ -1,11 +1,13 @@
 package schemadiff
 
 import (
+	"bytes"
 	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -33,19 +35,14 @@ func ParseFile(text string, mode parse.Mode, databases ...string) (out []Stateme
 	}
 	declared := map[string]bool{}
 	for _, p := range pieces {
-		if w := p.words.drop(0, "IF", "NOT", "EXISTS"); w.starts("CREATE") {
-			name := w.from(kindAt(w) + 1)
-			if name.at(1).Word == "." {
-				name = name.from(2)
-			}
-			declared[name.at(0).Name] = true
+		if p.tree.Verb == "CREATE" {
+			declared[nameOf(p.tree)] = true
 		}
 	}
 	for _, p := range pieces {
-		s, err := prepare(p.words, mode, func(w words, end int) words {
-			return w.unqualified(end, databases, func(name string) bool { return declared[name] })
-		})
-		switch s.Line = p.line; {
+		s, err := prepare(p.withoutDefiner().unqualified(databases, func(name string) bool { return declared[name] }))
+		s.Line = p.line
+		switch {
 		case err != nil:
 			return nil, fmt.Errorf("line %d: %w", p.line, err)
 		case len(out) == maxFileStatements:
@@ -57,11 +54,20 @@ func ParseFile(text string, mode parse.Mode, databases ...string) (out []Stateme
 	return out, nil
 }
 
-type piece struct {
-	line  int
-	words words
+// nameOf returns the name of the object that a CREATE statement defines, or "" for an index.
+func nameOf(x *parse.DDLStmt) string {
+	if x.Name.Name.Name == "" && x.Object != "INDEX" && len(x.Tables) > 0 {
+		return x.Tables[0].Name.Name
+	}
+	return x.Name.Name.Name
 }
 
+type piece struct {
+	line int
+	statement
+}
+
+// delimiterLine matches a command of the mysql client, which is not SQL.
 var delimiterLine = regexp.MustCompile(`(?im)^[ \t]*DELIMITER[ \t]+(\S+)[ \t\r]*$`)
 
 // split returns the statements of a file, which may use the DELIMITER command of the mysql client.
@@ -80,14 +86,12 @@ func split(text string, mode parse.Mode) (out []piece, _ error) {
 			if err != nil {
 				return nil, fmt.Errorf("after line %d: %w", line, err)
 			}
-			w := tokenize(string(src[:end]), mode)
-			for w.at(len(w)-1).Word == ";" {
-				w = w[:len(w)-1]
+			if s := newStatement(string(src[:end]), mode); s.text != "" {
+				first := parse.Lexemes(src[:end], mode).At(0)
+				out = append(out, piece{line + bytes.Count(src[:first.Start], []byte("\n")), s})
 			}
-			if len(w) > 0 {
-				out = append(out, piece{line + strings.Count(string(src[:w[0].Start]), "\n"), w})
-			}
-			line, src = line+strings.Count(string(src[:after]), "\n"), src[after:]
+			line += bytes.Count(src[:after], []byte("\n"))
+			src = src[after:]
 		}
 		text, delimiter = rest, next
 	}
@@ -112,96 +116,79 @@ func statementEnd(src []byte, delimiter string, mode parse.Mode) (end, next int,
 			return len(src), len(src), err
 		}
 		// A word at this place is a token unless it is in a string or comment.
-		probe := parse.Lexemes([]byte(text[:end]+" x"), mode)
-		if len(probe) > 0 && probe[len(probe)-1].Start == end+1 {
+		tokens := parse.Lexemes([]byte(text[:end]+" x"), mode)
+		if len(tokens) > 0 && tokens[len(tokens)-1].Start == end+1 {
 			return end, end + len(delimiter), nil
 		}
 	}
 }
 
 // prepare checks one statement. It returns no SQL for one that is skipped.
-func prepare(w words, mode parse.Mode, unqualify func(w words, end int) words) (s Statement, _ error) {
-	if slices.Contains([]string{"SET", "USE", "LOCK", "UNLOCK", "INSERT", "REPLACE", "START", "BEGIN", "COMMIT"},
-		w[0].Word) || slices.Contains([]string{"DATABASE", "SCHEMA"}, w.at(1).Word) || w.starts("DO", "SETVAL") ||
-		w.starts("SELECT", "SETVAL") {
-		return s, nil
+func prepare(s statement) (Statement, error) {
+	x := s.tree
+	setsUp := s.tokens.Is("SET", "USE", "LOCK", "UNLOCK", "START", "BEGIN", "COMMIT") || x.Object == "DATABASE"
+	// mariadb-dump restores the position of a sequence with SETVAL.
+	setsSequence := s.tokens.Starts("DO", "SETVAL") || s.tokens.Starts("SELECT", "SETVAL")
+	if setsUp || setsSequence || s.tokens.Is("INSERT", "REPLACE") {
+		return Statement{}, nil
 	}
-	w = w.withoutDefiner()
-	kind := w.at(kindAt(w)).Word
-	allowed := []string{
-		"CREATE", "DROP", "ALTER", "OR", "REPLACE", "UNIQUE", "FULLTEXT", "SPATIAL", "VECTOR", "ALGORITHM", "=",
-		"UNDEFINED", "MERGE", "TEMPTABLE", "SQL", "SECURITY", "DEFINER", "INVOKER", "AGGREGATE",
+	hasCode := slices.Contains([]string{"VIEW", "FUNCTION", "PROCEDURE", "TRIGGER", "EVENT"}, x.Object)
+	isSchemaObject := hasCode || slices.Contains([]string{"TABLE", "INDEX", "SEQUENCE"}, x.Object)
+	altersTable := x.Verb == "ALTER" && x.Object == "TABLE" && !x.Ignore
+	defines := x.Verb == "CREATE" || x.Verb == "DROP" || altersTable
+	if !defines || !isSchemaObject || x.Temporary {
+		return Statement{}, fmt.Errorf("%.60q does not define a table, view, routine, trigger or event", s.text)
 	}
-	if !(w.starts("CREATE") || w.starts("DROP") || w.starts("ALTER", "TABLE")) || kind == "" ||
-		slices.ContainsFunc(w.upto(kindAt(w)), func(x word) bool { return !slices.Contains(allowed, x.Word) }) {
-		return s, fmt.Errorf("%.60q does not define a table, view, routine, trigger or event", w.String())
-	}
-	// A body is kept as it is written, because the server does not resolve its names yet.
-	header := len(w)
-	if end, ok := map[string]string{"FUNCTION": "(", "PROCEDURE": "(", "TRIGGER": "FOR", "EVENT": "ON"}[kind]; ok {
-		header = w.find(end)
-	}
-	w = unqualify(w, header)
-	if kind == "TABLE" {
-		if err := checkTable(w, mode); err != nil {
-			return s, err
+	if x.Object == "TABLE" {
+		if err := checkTable(s); err != nil {
+			return Statement{}, err
 		}
 	}
-	s.SQL = w.String()
-	if !w.starts("CREATE") || kind == "TABLE" || kind == "INDEX" || kind == "SEQUENCE" {
-		return s, nil
+	if x.Verb != "CREATE" || !hasCode {
+		return Statement{SQL: s.text}, nil
 	}
-	at := kindAt(w)
-	if w.from(at+1).starts("IF", "NOT", "EXISTS") {
-		w = w.without(at+1, 3)
+	plain := s.without(x.Conditions...)
+	out := Statement{SQL: s.text, Kind: strings.ToLower(x.Object), Name: nameOf(x), Source: plain.text}
+	if out.Kind != Event {
+		return out, nil
 	}
-	s.Kind, s.Name = strings.ToLower(kind), w.at(at+1).Name
-	if w.starts("CREATE", "OR", "REPLACE") {
-		w = w.without(1, 2)
+	// A running event would write to the binlog. Without its header, the status has no known place.
+	if len(x.Opaque) > 0 || plain.stored().Schedule == nil {
+		return Statement{}, fmt.Errorf("%.60q: %w in the schedule or options of the event", s.text, parse.ErrSyntax)
 	}
-	s.Source = w.String()
-	if s.Kind == Event { // it would write to the binlog
-		w, _ = withoutStatus(w)
-		at := min(w.find("COMMENT"), w.find("DO"))
-		s.SQL = slices.Concat(w.upto(at), words{keyword("DISABLE"), keyword("")}, w.from(at)).String()
-	}
-	return s, nil
+	var edits parse.Edits
+	edits.Replace(plain.stored().StatusSpan, " DISABLE ")
+	out.SQL = plain.edited(&edits).text
+	return out, nil
 }
 
 // checkTable refuses a table that would read data or depend on something outside the file.
-func checkTable(w words, mode parse.Mode) error {
-	tree, _ := parse.Parse([]byte(w.String()), mode)
-	if ddl, ok := tree.(*parse.DDLStmt); ok && ddl.Query != nil || w.has("SELECT") {
-		return fmt.Errorf("%.60q has a query; list its columns instead", w.String())
+func checkTable(s statement) error {
+	x := s.tree
+	if s.err != nil {
+		return s.err
 	}
-	for i, x := range w {
-		switch {
-		case x.Word == "REFERENCES" && w.at(i+2).Word == ".":
-			return fmt.Errorf("a foreign key refers to database %s, which is not the keyspace", w.at(i+1).Name)
-		case x.Word == "DIRECTORY" && (w.at(i-1).Word == "DATA" || w.at(i-1).Word == "INDEX") &&
-			w.at(i+1).Word != "(":
-			return fmt.Errorf("%s DIRECTORY would create files outside the scratch database; omit it", w[i-1].Word)
-		case x.Word == "ENGINE" || x.Word == "=" && w.at(i-1).Word == "ENGINE":
-			engine := strings.ToUpper(w.at(i+1).Name + w.at(i+1).Value)
-			if slices.Contains([]string{"FEDERATED", "CONNECT", "SPIDER", "SPHINX", "S3"}, engine) {
-				return fmt.Errorf("engine %s uses data outside the server", engine)
-			}
+	if x.Query != nil {
+		return fmt.Errorf("%.60q has a query; list its columns instead", s.text)
+	}
+	// The server reports other mistakes, but these words would escape the checks below.
+	for _, span := range x.Opaque {
+		if s.tokens.Within(span).Has("SELECT", "REFERENCES", "DIRECTORY", "ENGINE") {
+			return fmt.Errorf("%w near %.60q", parse.ErrSyntax, s.textOf(span))
+		}
+	}
+	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](x.Elements()) {
+		if database := key.Parent.Schema.Name; database != "" {
+			return fmt.Errorf("a foreign key refers to database %s, which is not the keyspace", database)
+		}
+	}
+	for _, o := range ddl.StorageOptions(x) {
+		switch engine := strings.ToUpper(o.Value); {
+		case o.Name == "DATA DIRECTORY", o.Name == "INDEX DIRECTORY":
+			return fmt.Errorf("%s would create files outside the scratch database; omit it", o.Name)
+		case o.Name == "ENGINE" && slices.Contains([]string{"FEDERATED", "CONNECT", "SPIDER", "SPHINX", "S3"}, engine):
+			return fmt.Errorf("engine %s uses data outside the server", engine)
 		}
 	}
 	return nil
-}
-
-// withoutStatus removes ENABLE or DISABLE from the header of an event. status is "ENABLE",
-// "DISABLE", or "" if the event is disabled only because the server is or was a replica.
-func withoutStatus(w words) (_ words, status string) {
-	start := w.find("ON", "SCHEDULE")
-	header := w.upto(start + w.from(start).find("DO"))
-	at := start + min(header.from(start).find("ENABLE"), header.from(start).find("DISABLE"))
-	switch {
-	case at >= len(header):
-		return w, "ENABLE"
-	case w.at(at+1).Word == "ON":
-		return w.without(at, 3), ""
-	}
-	return w.without(at, 1), w[at].Word
 }

@@ -18,12 +18,11 @@ func losses(was, c *column) (out []string) {
 		return out
 	}
 	a, b := &was.kind, &c.kind
-	switch removed := slices.DeleteFunc(slices.Clone(a.Values), func(v string) bool {
-		return slices.Contains(b.Values, v)
-	}); {
+	removed := slices.DeleteFunc(slices.Clone(a.Values), func(v string) bool { return slices.Contains(b.Values, v) })
+	switch {
 	case a.Base == b.Base && len(removed) > 0:
 		out = append(out, fmt.Sprintf("loses the %s members %q", strings.ToUpper(a.Base), removed))
-	case !holds(b, a):
+	case !keepsValues(b, a):
 		out = append(out, fmt.Sprintf("changes from %s to %s, which may not hold its values", a.SQL, b.SQL))
 	}
 	if a.Charset != b.Charset && a.Charset != "" && b.Charset != "" {
@@ -32,28 +31,32 @@ func losses(was, c *column) (out []string) {
 	if was.nullable && !c.nullable {
 		out = append(out, "becomes NOT NULL")
 	}
-	if c.text.has("AUTO_INCREMENT") && !was.text.has("AUTO_INCREMENT") {
+	if c.autoIncrement && !was.autoIncrement {
 		out = append(out, "becomes AUTO_INCREMENT, which renumbers the value 0")
 	}
 	return out
 }
 
-// holds reports whether a type is known to keep every value of another type unchanged.
-func holds(b, a *catalog.Type) bool {
+// keepsValues reports whether a type is known to keep every value of another type unchanged.
+func keepsValues(b, a *catalog.Type) bool {
 	bitsA, bitsB := integerBits(a), integerBits(b)
 	keepsSign := a.Unsigned || !b.Unsigned
+	keepsDigits := b.Scale >= a.Scale && b.Length-b.Scale >= a.Length-a.Scale
+	isFloating := a.Base == "float" || a.Base == "double"
 	switch {
 	case a.SQL == b.SQL:
 		return true
 	case bitsA > 0 && bitsB > 0:
-		return keepsSign && (bitsB > bitsA || bitsB == bitsA && a.Unsigned == b.Unsigned)
+		sameRange := bitsB == bitsA && a.Unsigned == b.Unsigned
+		return sameRange || keepsSign && bitsB > bitsA
 	case bitsA > 0 && b.Base == "decimal":
 		return keepsSign && float64(b.Length-b.Scale) >= float64(bitsA)*math.Log10(2)
 	case a.Base == "decimal" && b.Base == "decimal":
-		return keepsSign && b.Scale >= a.Scale && b.Length-b.Scale >= a.Length-a.Scale
-	case (a.Base == "float" || a.Base == "double") && (b.Base == "double" || b.Base == a.Base):
-		return keepsSign &&
-			(b.Length == 0 || a.Length > 0 && b.Scale >= a.Scale && b.Length-b.Scale >= a.Length-a.Scale)
+		return keepsSign && keepsDigits
+	case isFloating && (b.Base == "double" || b.Base == a.Base):
+		// FLOAT(m, d) rounds its values. A type without a length does not.
+		roundsNothing := b.Length == 0 || a.Length > 0 && keepsDigits
+		return keepsSign && roundsNothing
 	case a.Base == b.Base && (a.Base == "enum" || a.Base == "set"):
 		return true // losses compares the members
 	case a.Base == b.Base && slices.Contains([]string{"time", "datetime", "timestamp"}, a.Base),

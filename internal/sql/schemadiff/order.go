@@ -32,7 +32,11 @@ func diffTables(old, next objects, mode parse.Mode) ([]Change, error) {
 	all := steps{}
 	var kept, dropped []*step
 	for _, o := range next[Table] {
-		all[o.Name] = &step{next: parseTable(o)}
+		t, err := parseTable(o)
+		if err != nil {
+			return nil, err
+		}
+		all[o.Name] = &step{next: t}
 		kept = append(kept, all[o.Name])
 	}
 	for _, o := range old[Table] {
@@ -40,7 +44,16 @@ func diffTables(old, next objects, mode parse.Mode) ([]Change, error) {
 			all[o.Name] = new(step)
 			dropped = append(dropped, all[o.Name])
 		}
-		all[o.Name].old = parseTable(o)
+		t, err := parseTable(o)
+		if err != nil {
+			return nil, err
+		}
+		s := all[o.Name]
+		s.old = t
+		if s.next != nil && !slices.Equal(s.old.opaque, s.next.opaque) {
+			return nil, fmt.Errorf("table %s differs in syntax that Pelorus does not know (%q and %q); alter it by hand",
+				o.Name, s.old.opaque, s.next.opaque)
+		}
 	}
 	for _, s := range slices.Concat(kept, dropped) {
 		if err := all.matchKeys(s); err != nil {
@@ -61,7 +74,7 @@ func diffTables(old, next objects, mode parse.Mode) ([]Change, error) {
 		if s.addLate != nil {
 			var clauses []string
 			for _, x := range s.endangered(s.addLate) {
-				clauses = append(clauses, "DROP INDEX "+value.Ident(x.name), "ADD "+x.text.String())
+				clauses = append(clauses, "DROP INDEX "+value.Ident(x.name), "ADD "+x.text)
 			}
 			late = append(late, s.next.change(alterSQL(s.next.Name, append(clauses, s.addClauses(s.addLate)...), "")))
 		}
@@ -101,16 +114,23 @@ func (all steps) matchKeys(s *step) error {
 // changesColumns reports whether a column on either side of an existing key is redefined.
 func (all steps) changesColumns(child *step, key *element) bool {
 	name, columns := parent(key)
-	return child.redefines(key.text.names()) || all[name].redefines(columns)
+	return child.redefines(key.columns()) || all[name].redefines(columns)
 }
 
-// redefines reports whether one of the columns exists before and after the step, with another type
-// or nullability. s may be nil.
+// isAltered reports whether the table exists before and after the step. s may be nil.
+func (s *step) isAltered() bool { return s != nil && s.old != nil && s.next != nil }
+
+// redefines reports whether one of the columns exists before and after the step, and changes in a
+// way that a server refuses while a foreign key uses it. s may be nil.
 func (s *step) redefines(columns []string) bool {
-	return s != nil && s.old != nil && s.next != nil && slices.ContainsFunc(columns, func(name string) bool {
+	return s.isAltered() && slices.ContainsFunc(columns, func(name string) bool {
 		a, b := s.old.column(name), s.next.column(name)
-		return a != nil && b != nil && (a.kind.Definition() != b.kind.Definition() || a.nullable != b.nullable ||
-			a.name != b.name || a.virtual != b.virtual || a.text.has("AUTO_INCREMENT") != b.text.has("AUTO_INCREMENT"))
+		if a == nil || b == nil {
+			return false
+		}
+		sameType := a.kind.Definition() == b.kind.Definition() && a.nullable == b.nullable
+		sameSource := a.virtual == b.virtual && a.autoIncrement == b.autoIncrement
+		return !sameType || !sameSource || a.name != b.name
 	})
 }
 
@@ -118,12 +138,13 @@ func (s *step) redefines(columns []string) bool {
 func (all steps) affected(key *element) *step {
 	name, columns := parent(key)
 	s := all[name]
-	if s == nil || s.old == nil || s.next == nil || s.redefines(columns) || s.changesStorage() {
+	if !s.isAltered() || s.redefines(columns) || s.changesStorage() {
 		return s
 	}
+	// The key needs an index of the parent that starts with its columns.
 	indexes := func(t *table) (keys []string) {
 		for _, x := range t.indexes {
-			if first := x.text.names(); len(first) > 0 && len(columns) > 0 && strings.EqualFold(first[0], columns[0]) {
+			if len(columns) > 0 && strings.EqualFold(x.columns()[0], columns[0]) {
 				keys = append(keys, x.key)
 			}
 		}
@@ -137,11 +158,13 @@ func (all steps) affected(key *element) *step {
 
 // changesStorage reports whether the table gains or loses the ability to have foreign keys.
 func (s *step) changesStorage() bool {
-	if s.old == nil || s.next == nil {
+	if !s.isAltered() {
 		return false
 	}
 	a, b := named(s.old.options, "ENGINE"), named(s.next.options, "ENGINE")
-	return a != nil && b != nil && a.key != b.key || (len(s.old.partitioning) == 0) != (len(s.next.partitioning) == 0)
+	changesEngine := a != nil && b != nil && a.key != b.key
+	// InnoDB has no foreign keys on partitioned tables.
+	return changesEngine || (s.old.partitioning == nil) != (s.next.partitioning == nil)
 }
 
 // sort puts a parent before the children that gain a key to it, and after those that lose one.
@@ -167,10 +190,12 @@ func (all steps) sort(list []*step) []*step {
 
 // separate moves the foreign keys that cannot be part of the table's own statement.
 func (all steps) separate(s *step) {
-	altered := s.old != nil && s.next != nil
+	// One ALTER TABLE cannot change both a key to its own table and what that key needs.
+	changesOwnParent := func(parent *step) bool { return parent == s && s.isAltered() }
 	s.drop = slices.DeleteFunc(s.drop, func(key *element) bool {
 		p := all.affected(key)
-		early := p != nil && (p.position < s.position || p == s && altered) || s.changesStorage() ||
+		parentGoesFirst := p != nil && (p.position < s.position || changesOwnParent(p))
+		early := parentGoesFirst || s.changesStorage() ||
 			all.reusesName(s, key, func(t *table) []*element { return t.foreignKeys })
 		if early {
 			s.dropEarly = append(s.dropEarly, key)
@@ -179,7 +204,8 @@ func (all steps) separate(s *step) {
 	})
 	s.add = slices.DeleteFunc(s.add, func(key *element) bool {
 		p := all.affected(key)
-		late := p != nil && (p.position > s.position || p == s && altered) || s.changesStorage()
+		parentGoesLast := p != nil && (p.position > s.position || changesOwnParent(p))
+		late := parentGoesLast || s.changesStorage()
 		if late {
 			s.addLate = append(s.addLate, key)
 		}
@@ -191,8 +217,9 @@ func (all steps) separate(s *step) {
 // Such names are unique in a database, and one statement cannot both drop and add a foreign key's.
 func (all steps) reusesName(s *step, e *element, list func(*table) []*element) bool {
 	for _, other := range all {
-		if other.next != nil && named(list(other.next), e.name) != nil &&
-			(other != s || !generatedName.MatchString(e.name)) {
+		// addConstraint replaces a generated name of the same table with a free one.
+		isRenumbered := other == s && generatedName.MatchString(e.name)
+		if other.next != nil && named(list(other.next), e.name) != nil && !isRenumbered {
 			return true
 		}
 	}
@@ -201,6 +228,7 @@ func (all steps) reusesName(s *step, e *element, list func(*table) []*element) b
 
 func (all steps) earlyClauses(s *step, mariaDB bool) []string {
 	clauses := dropClauses(s.dropEarly)
+	// In MySQL the names of checks are unique in a database, and dropped tables go last.
 	for _, check := range s.table().checks {
 		if s.next == nil && !mariaDB && all.reusesName(s, check, func(t *table) []*element { return t.checks }) {
 			clauses = append(clauses, dropCheck(check, mariaDB))
@@ -221,14 +249,14 @@ func dropClauses(keys []*element) (out []string) {
 // the new key. Declaring the index again prevents that.
 func (s *step) endangered(keys []*element) (out []*element) {
 	for _, x := range s.next.indexes {
-		columns := x.text.names()
-		if s.old != nil && x.text.starts("KEY") &&
-			slices.ContainsFunc(s.old.indexes, func(o *element) bool { return o.key == x.key }) &&
-			slices.ContainsFunc(keys, func(key *element) bool {
-				own := key.text.names()
-				return (key.name != x.name || generatedName.MatchString(key.name)) && len(own) >= len(columns) &&
-					slices.Equal(own[:len(columns)], columns)
-			}) {
+		columns := x.columns()
+		existed := s.old != nil && slices.ContainsFunc(s.old.indexes, func(o *element) bool { return o.key == x.key })
+		replaces := func(key *element) bool {
+			own := key.columns()
+			keepsName := key.name == x.name && !generatedName.MatchString(key.name)
+			return !keepsName && len(own) >= len(columns) && slices.Equal(own[:len(columns)], columns)
+		}
+		if existed && x.index().Kind == "" && slices.ContainsFunc(keys, replaces) {
 			out = append(out, x)
 		}
 	}
@@ -243,7 +271,7 @@ func (s *step) addClauses(keys []*element) (out []string) {
 		})
 	}
 	for _, key := range keys {
-		out = append(out, addConstraint(key, taken, s.next.foreignKeys))
+		out = append(out, s.next.addConstraint(key, taken, s.next.foreignKeys))
 	}
 	return out
 }
@@ -256,7 +284,8 @@ func (s *step) statements(mariaDB bool) []Change {
 		return []Change{s.old.change(s.old.dropSQL(), "drops table "+s.old.Name)}
 	}
 	a := alter(s.old, s.next, s.endangered(s.add), mariaDB)
-	out, clauses := a.before, slices.Concat(dropClauses(s.drop), a.clauses, s.addClauses(s.add))
+	out := a.before
+	clauses := slices.Concat(dropClauses(s.drop), a.clauses, s.addClauses(s.add))
 	if clauses != nil || a.repartition != "" {
 		out = append(out, s.next.change(alterSQL(s.next.Name, clauses, a.repartition), a.destructive...))
 	}

@@ -11,36 +11,51 @@ import (
 // partition is one element of a RANGE or LIST partitioning.
 type partition struct {
 	element
-	values words
+	bound     string   // the key of its VALUES clause
+	values    []string // the keys of the items of a list
+	isDefault bool
 }
 
-// partitionList returns the method of a RANGE or LIST partitioning, and its partitions.
-func partitionList(w words) (method string, list []partition) {
-	at := w.find("(", "PARTITION")
-	if kind := w.at(2).Word; kind != "RANGE" && kind != "LIST" {
+// partitionList returns the key of the method of a RANGE or LIST partitioning, and its partitions.
+func (t *table) partitionList() (method string, list []partition) {
+	p := t.partitioning
+	if p == nil || p.By.Kind != "RANGE" && p.By.Kind != "LIST" {
 		return "", nil
 	}
-	inside, _ := w.from(at).group()
-	for _, p := range inside.items() {
-		end := min(p.find("ENGINE"), p.find("COMMENT"), p.find("(", "SUBPARTITION"))
-		list = append(list, partition{element{p.at(1).Name, p, p.key()}, p.upto(end).from(2)})
+	s := t.create
+	for _, def := range p.Partitions {
+		x := partition{
+			element: element{name: def.Name.Name, text: s.textOf(def), key: s.key(def)},
+			bound:   s.key(def.ValuesSpan), isDefault: def.Default,
+		}
+		for _, v := range def.Values {
+			x.values = append(x.values, s.key(v))
+		}
+		list = append(list, x)
 	}
-	return w.upto(at).key(), list
+	return s.key(p.MethodsSpan), list
+}
+
+func (t *table) partitioningKey() string {
+	if t.partitioning == nil {
+		return ""
+	}
+	return t.create.key(t.partitioning)
 }
 
 // partitions prefers the statements that touch only the partitions that differ. Otherwise it
 // partitions the table again, which keeps all rows or fails.
 func (a *alteration) partitions() {
 	switch {
-	case a.old.partitioning.key() == a.next.partitioning.key():
+	case a.old.partitioningKey() == a.next.partitioningKey():
 		return
-	case len(a.next.partitioning) == 0:
+	case a.next.partitioning == nil:
 		a.repartition = "REMOVE PARTITIONING"
 		return
 	}
-	oldMethod, old := partitionList(a.old.partitioning)
-	method, next := partitionList(a.next.partitioning)
-	isRange := a.next.partitioning.at(2).Word == "RANGE"
+	oldMethod, old := a.old.partitionList()
+	method, next := a.next.partitionList()
+	isRange := a.next.partitioning.By.Kind == "RANGE"
 	dropped, old := droppedPartitions(old, next, isRange)
 	same := 0
 	for same < min(len(old), len(next)) && old[same].key == next[same].key {
@@ -58,13 +73,17 @@ func (a *alteration) partitions() {
 	}
 	var definitions []string
 	for _, p := range next[same:] {
-		definitions = append(definitions, p.text.String())
+		definitions = append(definitions, p.text)
 	}
 	added := "(" + strings.Join(definitions, ", ") + ")"
+	sameMethod := method == oldMethod && len(old) > 0 && len(next) > 0
+	// REORGANIZE must keep the total range of the partitions that it replaces.
+	canReorganize := func() bool {
+		return isRange && same < len(next) && old[len(old)-1].bound == next[len(next)-1].bound
+	}
 	switch {
-	case method != oldMethod || len(old) == 0 || len(next) == 0 || same < len(old) &&
-		(!isRange || same == len(next) || old[len(old)-1].values.key() != next[len(next)-1].values.key()):
-		a.repartition = a.next.partitioning.String()
+	case !sameMethod, same < len(old) && !canReorganize():
+		a.repartition = a.next.create.textOf(a.next.partitioning)
 		return
 	case same < len(old):
 		a.after = statement("REORGANIZE PARTITION " + names(old[same:]) + " INTO " + added)
@@ -88,18 +107,12 @@ func droppedPartitions(old, next []partition, isRange bool) (dropped, rest []par
 		}
 		return old[:at], old[at:]
 	}
-	values := func(p partition) (keys []string) {
-		list, _ := p.values.group()
-		for _, item := range list.items() {
-			keys = append(keys, item.key())
-		}
-		return keys
-	}
 	for _, p := range old {
-		if p.values.has("DEFAULT") || slices.ContainsFunc(next, func(q partition) bool {
-			return q.name == p.name || q.values.has("DEFAULT") ||
-				slices.ContainsFunc(values(p), func(v string) bool { return slices.Contains(values(q), v) })
-		}) {
+		mayTakeRows := func(q partition) bool {
+			sharesValue := slices.ContainsFunc(p.values, func(v string) bool { return slices.Contains(q.values, v) })
+			return q.name == p.name || q.isDefault || sharesValue
+		}
+		if p.isDefault || slices.ContainsFunc(next, mayTakeRows) {
 			rest = append(rest, p)
 		} else {
 			dropped = append(dropped, p)

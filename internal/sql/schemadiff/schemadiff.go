@@ -53,28 +53,22 @@ type Change struct {
 // object is an Object without its definer and database.
 type object struct {
 	Object
-	create, source words
+	create, source statement
 }
 
 // objects holds the objects of a schema by kind.
 type objects map[string][]*object
 
 func read(s Schema, mode parse.Mode) objects {
-	names, out := map[string]bool{}, objects{}
+	names := map[string]bool{}
 	for _, o := range s.Objects {
 		names[o.Name] = true
 	}
+	isObject := func(name string) bool { return names[name] }
+	out := objects{}
 	for _, o := range s.Objects {
-		w := tokenize(o.Create, mode)
-		if o.Kind != Table {
-			w = w.withoutDefiner()
-		}
-		end := len(w)
-		if o.Kind != Table && o.Kind != View {
-			end = min(w.find("("), w.find("FOR"), w.find("ON", "SCHEDULE"))
-		}
-		w = w.unqualified(end, []string{s.Database}, func(name string) bool { return names[name] })
-		out[o.Kind] = append(out[o.Kind], &object{o, w, tokenize(o.Source, mode)})
+		create := newStatement(o.Create, mode).withoutDefiner().unqualified([]string{s.Database}, isObject)
+		out[o.Kind] = append(out[o.Kind], &object{o, create, newStatement(o.Source, mode)})
 	}
 	return out
 }
@@ -99,7 +93,8 @@ func (o *object) dropSQL() string {
 }
 
 // Diff returns the statements that turn from into to, in an order in which a server accepts them
-// with foreign_key_checks on. It fails if a foreign key of to that must be added has no parent.
+// with foreign_key_checks on. It fails if a foreign key of to that must be added has no parent,
+// or if two versions of a table differ in a table option or element of unknown syntax.
 func Diff(from, to Schema, mode parse.Mode) ([]Change, error) {
 	old, next := read(from, mode), read(to, mode)
 	dropped := func(kinds ...string) (out []Change) {
@@ -116,19 +111,30 @@ func Diff(from, to Schema, mode parse.Mode) ([]Change, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Tables can use sequences, and views can use functions. Other stored code is not checked until it
+	// runs. Dropping views first frees their names for tables.
 	return slices.Concat(dropped(Event, Trigger, View, Procedure, Function), diffSequences(old, next), tables,
 		dropped(Sequence), diffRoutines(old, next, Function), diffViews(old, next), diffRoutines(old, next, Procedure),
 		diffTriggers(old, next), diffEvents(old, next)), nil
 }
 
 func diffSequences(old, next objects) (out []Change) {
+	// ALTER SEQUENCE takes no table options, which SHOW CREATE prints from ENGINE on.
+	options := func(o *object) (span parse.Span) {
+		for _, option := range o.create.tree.Options {
+			if option.Name == "ENGINE" {
+				break
+			}
+			span = parse.Span{Start: cmp.Or(span.Start, option.Start), End: option.End}
+		}
+		return span
+	}
 	for _, o := range next[Sequence] {
-		options := func(o *object) words { return o.create.upto(o.create.find("ENGINE")).from(3) }
 		switch was := old.get(Sequence, o.Name); {
 		case was == nil:
-			out = append(out, o.change(o.create.String()))
-		case options(was).key() != options(o).key():
-			out = append(out, o.change("ALTER SEQUENCE "+value.Ident(o.Name)+" "+options(o).String()))
+			out = append(out, o.change(o.create.text))
+		case was.create.key(options(was)) != o.create.key(options(o)):
+			out = append(out, o.change("ALTER SEQUENCE "+value.Ident(o.Name)+" "+o.create.textOf(options(o))))
 		}
 	}
 	return out
@@ -158,7 +164,7 @@ func ordered[T comparable](items []T, needs func(T) []T) (out []T) {
 func byMention(list []*object) []*object {
 	return ordered(list, func(o *object) []*object {
 		return slices.DeleteFunc(slices.Clone(list), func(other *object) bool {
-			return !slices.ContainsFunc(o.create, func(x word) bool { return x.Name == other.Name })
+			return !slices.ContainsFunc(o.create.tokens, func(x parse.Lexeme) bool { return x.Name == other.Name })
 		})
 	})
 }
@@ -166,14 +172,14 @@ func byMention(list []*object) []*object {
 func diffViews(old, next objects) (out []Change) {
 	changed := slices.DeleteFunc(slices.Clone(next[View]), func(o *object) bool {
 		was := old.get(View, o.Name)
-		return was != nil && was.create.key() == o.create.key()
+		return was != nil && was.create.key(was.create.all()) == o.create.key(o.create.all())
 	})
 	for _, o := range byMention(changed) {
 		verb := "CREATE "
 		if old.get(View, o.Name) != nil {
 			verb = "CREATE OR REPLACE "
 		}
-		out = append(out, o.change(verb+cmp.Or(o.source.from(1).String(), o.create.from(1).String())))
+		out = append(out, o.change(verb+cmp.Or(o.source.afterVerb(), o.create.afterVerb())))
 	}
 	return out
 }
@@ -189,32 +195,28 @@ func replace(was, o *object, sql string) (out []Change) {
 func diffRoutines(old, next objects, kind string) (out []Change) {
 	for _, o := range byMention(next[kind]) {
 		if was := old.get(kind, o.Name); was == nil || was.create.codeKey() != o.create.codeKey() {
-			out = append(out, replace(was, o, o.create.String())...)
+			out = append(out, replace(was, o, o.create.text)...)
 		}
 	}
 	return out
 }
 
 // triggerParts returns what fires a trigger, and its definition without its place among the others.
-func triggerParts(o *object) (when string, definition words) {
-	w := o.create
-	if w.starts("CREATE", "OR", "REPLACE") {
-		w = w.without(1, 2)
+func triggerParts(o *object) (when string, definition statement) {
+	tree, header := o.create.tree, o.create.stored()
+	when = fmt.Sprint(header.Timing, header.Events)
+	for _, t := range tree.Tables {
+		when += t.Name.Name
 	}
-	if w.from(2).starts("IF", "NOT", "EXISTS") {
-		w = w.without(2, 3)
-	}
-	end := w.find("FOR", "EACH", "ROW") + 3
-	if order := w.at(end).Word; order == "FOLLOWS" || order == "PRECEDES" {
-		w = w.without(end, 2)
-	}
-	return w.upto(end).from(3).codeKey(), w
+	// MariaDB keeps OR REPLACE and IF NOT EXISTS in the stored text.
+	return when, o.create.without(append(slices.Clone(tree.Conditions), header.Order)...)
 }
 
 // diffTriggers keeps the leading triggers of each table and event that are unchanged. It creates
 // the others again, because a new trigger runs after the existing ones.
 func diffTriggers(old, next objects) []Change {
-	remaining, kept := map[string][]*object{}, map[*object]bool{}
+	remaining := map[string][]*object{} // the unchanged old triggers, by what fires them
+	kept := map[*object]bool{}
 	for _, o := range old[Trigger] {
 		if now := next.get(Trigger, o.Name); now != nil {
 			when, was := triggerParts(o)
@@ -227,10 +229,12 @@ func diffTriggers(old, next objects) []Change {
 	for _, o := range next[Trigger] {
 		when, definition := triggerParts(o)
 		if list := remaining[when]; len(list) > 0 && list[0].Name == o.Name {
-			kept[list[0]], remaining[when] = true, list[1:]
+			kept[list[0]] = true
+			remaining[when] = list[1:]
 			continue
 		}
-		remaining[when], creates = nil, append(creates, o.change(definition.String()))
+		remaining[when] = nil
+		creates = append(creates, o.change(definition.text))
 	}
 	for _, o := range old[Trigger] {
 		if !kept[o] && next.get(Trigger, o.Name) != nil {
@@ -245,7 +249,7 @@ func diffEvents(old, next objects) (out []Change) {
 	for _, o := range next[Event] {
 		was := old.get(Event, o.Name)
 		if was == nil || !sameEvent(was, o) {
-			out = append(out, replace(was, o, cmp.Or(o.source.String(), o.create.String()))...)
+			out = append(out, replace(was, o, cmp.Or(o.source.text, o.create.text))...)
 		}
 	}
 	return out
@@ -254,22 +258,31 @@ func diffEvents(old, next objects) (out []Change) {
 // sameEvent compares the times of two events only if the file gives them as literals. A server
 // computes other times when it creates the event.
 func sameEvent(was, o *object) bool {
-	a, oldStatus := withoutStatus(was.create)
-	b, status := withoutStatus(o.create)
-	if o.source != nil {
-		_, status = withoutStatus(o.source)
-	}
-	for _, clause := range []string{"AT", "STARTS", "ENDS"} {
-		header := o.source.upto(o.source.find("DO"))
-		if at := header.find(clause); header.at(at+1).Value != "" && !slices.Contains([]string{"+", "-"},
-			header.at(at+2).Word) {
-			continue
+	times := func(s statement) (list [3]parse.Expr) {
+		if schedule := s.stored().Schedule; schedule != nil {
+			list = [3]parse.Expr{schedule.At, schedule.Starts, schedule.Ends}
 		}
-		for _, w := range []*words{&a, &b} {
-			if at := w.find(clause); at < w.find("DO") {
-				*w = w.without(at+1, 1)
+		return list
+	}
+	key := func(s statement) string {
+		omit := []parse.Span{s.stored().StatusSpan}
+		for i, time := range times(s) {
+			literal, isLiteral := times(o.source)[i].(*parse.Literal)
+			if isGiven := isLiteral && literal.Kind == parse.LitString; time != nil && !isGiven {
+				omit = append(omit, time.Range())
 			}
 		}
+		return s.codeKey(omit...)
 	}
-	return a.codeKey() == b.codeKey() && (status == oldStatus || status == "" || oldStatus == "")
+	// The scratch database has every event disabled, so the file has the intended status.
+	wanted := o.create
+	if o.Source != "" {
+		wanted = o.source
+	}
+	oldStatus := cmp.Or(was.create.stored().Status, "ENABLE")
+	status := cmp.Or(wanted.stored().Status, "ENABLE")
+	// This status says only that the server is or was a replica.
+	const unknown = "DISABLE ON REPLICA"
+	sameStatus := status == oldStatus || status == unknown || oldStatus == unknown
+	return sameStatus && key(was.create) == key(o.create)
 }

@@ -1,11 +1,14 @@
 package schemadiff
 
 import (
+	"cmp"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // table is the output of SHOW CREATE TABLE in parts.
@@ -13,22 +16,39 @@ type table struct {
 	*object
 	columns                               []*column
 	indexes, foreignKeys, checks, periods []*element
-	options                               []*element // named by their upper-case keywords
-	partitioning                          words
+	options                               []*element // named as in parse.Option
+	partitioning                          *parse.Partitioning
+	opaque                                []string // the keys of the elements and options of unknown syntax
 }
 
 // element is a named part of a table.
 type element struct {
 	name string
-	text words
+	text string
 	key  string // equal for equal definitions; omits the name
+	node parse.Node
+}
+
+func (e *element) index() *parse.IndexDef           { return e.node.(*parse.IndexDef) }
+func (e *element) foreignKey() *parse.ForeignKeyDef { return e.node.(*parse.ForeignKeyDef) }
+func (e *element) option() parse.Option             { return e.node.(parse.Option) }
+
+// columns returns the columns of an index or foreign key. An expression counts as "".
+func (e *element) columns() (names []string) {
+	if key, ok := e.node.(*parse.ForeignKeyDef); ok {
+		return parse.NamesOf(key.Columns)
+	}
+	for _, part := range e.index().Parts {
+		names = append(names, part.Column.Name)
+	}
+	return names
 }
 
 type column struct {
 	element
-	kind               catalog.Type
-	nullable           bool
-	generated, virtual bool
+	kind                    catalog.Type
+	nullable, autoIncrement bool
+	generated, virtual      bool
 }
 
 // named returns the element with a name, ignoring case, or nil.
@@ -46,80 +66,75 @@ func (t *table) column(name string) *column {
 	return nil
 }
 
-func parseTable(o *object) *table {
-	t := &table{object: o}
-	body, rest := o.create.group()
-	for _, w := range body.items() {
-		switch nameAt := w.find("KEY") + 1; {
-		case w.at(0).Word == "":
-			t.columns = append(t.columns, parseColumn(w, o.Collations[w.at(0).Name]))
-		case w.starts("CONSTRAINT") && w.at(2).Word == "FOREIGN":
-			t.foreignKeys = append(t.foreignKeys, &element{w.at(1).Name, w, foreignKeyKey(w.from(2))})
-		case w.starts("CONSTRAINT"):
-			t.checks = append(t.checks, &element{w.at(1).Name, w, w.from(2).key()})
-		case w.starts("PERIOD"):
-			t.periods = append(t.periods, &element{w.at(2).Name, w, w.key()})
-		case w.starts("PRIMARY"):
-			t.indexes = append(t.indexes, &element{"PRIMARY", w, w.key()})
+func parseTable(o *object) (*table, error) {
+	s := o.create
+	def := s.tree.Table
+	if s.err != nil || def == nil {
+		return nil, fmt.Errorf("parse the definition of table %s: %w", o.Name, cmp.Or(s.err, parse.ErrSyntax))
+	}
+	t := &table{object: o, partitioning: def.Partitioning}
+	for _, e := range def.Elements {
+		add := func(list *[]*element, name, key string) {
+			*list = append(*list, &element{name: name, text: s.textOf(e), key: key, node: e})
+		}
+		switch e := e.(type) {
+		case *parse.ColumnDef:
+			t.columns = append(t.columns, parseColumn(s, e, o.Collations[e.Name.Name]))
+		case *parse.ForeignKeyDef:
+			add(&t.foreignKeys, e.Name.Name, foreignKeyKey(e))
+		case *parse.CheckDef:
+			add(&t.checks, e.Name.Name, s.key(e.Definition))
+		case *parse.PeriodDef:
+			add(&t.periods, e.Name.Name, s.key(e))
+		case *parse.IndexDef:
+			add(&t.indexes, catalog.IndexOf(parse.Source{}, e).Name, s.key(e, e.Name.Span))
 		default:
-			t.indexes = append(t.indexes, &element{w.at(nameAt).Name, w, w.without(nameAt, 1).key()})
+			t.opaque = append(t.opaque, s.key(e))
 		}
 	}
-	at := rest.find("PARTITION", "BY")
-	t.partitioning = rest.from(at)
-	for w := rest.upto(at); len(w) > 0; {
-		n := min(w.find("=")+2, len(w))
-		name := w.upto(n - 2).codeKey()
-		switch {
-		case w.starts("WITH", "SYSTEM", "VERSIONING"):
-			n, name = 3, "VERSIONING"
-		case w.starts("TABLESPACE"), w.starts("STORAGE"):
-			n, name = 2, w[0].Word
-		case w.at(n-1).Word == "(": // the tables of a MERGE table
-			_, after := w.group()
-			n = len(w) - len(after)
+	for _, o := range def.Options {
+		if o.Name == "" {
+			t.opaque = append(t.opaque, s.key(o))
+			continue
 		}
-		name = strings.TrimSpace(strings.ReplaceAll(name, "\x00", " "))
-		t.options, w = append(t.options, &element{name, w.upto(n), w.upto(n).key()}), w.from(n)
+		t.options = append(t.options, &element{name: o.Name, text: s.textOf(o), key: s.key(o), node: o})
 	}
-	return t
+	return t, nil
 }
 
 // foreignKeyKey omits the actions that are the default. InnoDB treats both names alike.
-func foreignKeyKey(w words) string {
-	for _, event := range []string{"DELETE", "UPDATE"} {
-		w = w.drop(0, "ON", event, "RESTRICT").drop(0, "ON", event, "NO", "ACTION")
+func foreignKeyKey(key *parse.ForeignKeyDef) string {
+	action := func(rule string) string {
+		if rule == "RESTRICT" || rule == "NO ACTION" {
+			return ""
+		}
+		return rule
 	}
-	return w.key()
+	return fmt.Sprintf("%q %q.%q %q %q %q", parse.NamesOf(key.Columns), key.Parent.Schema.Name, key.Parent.Name.Name,
+		parse.NamesOf(key.ParentColumns), action(key.OnDelete), action(key.OnUpdate))
 }
 
 // parseColumn takes the collation from information_schema, because SHOW CREATE TABLE prints it
 // depending on the table's default and on how it was declared.
-func parseColumn(w words, collation string) *column {
-	end := 2
-	if w.at(end).Word == "(" {
-		_, after := w.group()
-		end = len(w) - len(after)
-	}
-	for w.at(end).Word == "UNSIGNED" || w.at(end).Word == "ZEROFILL" {
-		end++
-	}
-	attributes := w.from(end)
+func parseColumn(s statement, def *parse.ColumnDef, collation string) *column {
+	key := s.key(def, append(spansOf(def.Options, "CHARSET", "COLLATE"), def.Name.Span)...) + collation
 	return &column{
-		element: element{w.at(0).Name, w, w.from(1).drop(1, "CHARACTER", "SET").drop(1, "COLLATE").key() + collation},
-		kind:    catalog.ParseType(w.upto(end).from(1).String(), collation), nullable: !attributes.has("NOT", "NULL"),
-		generated: attributes.has("GENERATED"), virtual: attributes.has("VIRTUAL"),
+		element:  element{name: def.Name.Name, text: s.textOf(def), key: key, node: def},
+		kind:     catalog.ParseType(s.textOf(def.Type), collation),
+		nullable: !def.NotNull, autoIncrement: def.AutoIncrement,
+		generated: def.Generated != nil || def.Options.Get("AS ROW") != nil,
+		virtual:   def.Generated != nil && !def.Stored,
 	}
 }
 
 // parent returns the table and columns that a foreign key refers to. The table is "" if it is in
 // another database.
-func parent(key *element) (table string, columns []string) {
-	w := key.text.from(key.text.find("REFERENCES") + 1)
-	if w.at(1).Word == "." {
+func parent(e *element) (table string, columns []string) {
+	key := e.foreignKey()
+	if key.Parent.Schema.Name != "" {
 		return "", nil
 	}
-	return w.at(0).Name, w.names()
+	return key.Parent.Name.Name, parse.NamesOf(key.ParentColumns)
 }
 
 // generatedName matches the names that servers give to constraints without one.
@@ -136,6 +151,7 @@ func match(old, next []*element) (drop, add []*element) {
 		}
 		return at >= 0
 	}
+	// Exact matches come first, so that a generated name does not take a constraint that has one.
 	add = slices.DeleteFunc(slices.Clone(next), func(e *element) bool { return take(e, false) })
 	add = slices.DeleteFunc(add, func(e *element) bool { return generatedName.MatchString(e.name) && take(e, true) })
 	return drop, add
@@ -143,12 +159,13 @@ func match(old, next []*element) (drop, add []*element) {
 
 // createSQL returns the definition of t without some of its foreign keys.
 func (t *table) createSQL(omit []*element) string {
-	body, rest := t.create.group()
+	s := t.create
 	var lines []string
-	for _, w := range body.items() {
-		if !w.starts("CONSTRAINT") || w.at(2).Word != "FOREIGN" || named(omit, w.at(1).Name) == nil {
-			lines = append(lines, w.String())
+	for _, e := range s.tree.Table.Elements {
+		if !slices.ContainsFunc(omit, func(key *element) bool { return key.node == e }) {
+			lines = append(lines, s.textOf(e))
 		}
 	}
-	return t.create.upto(t.create.find("(")).String() + " (\n  " + strings.Join(lines, ",\n  ") + "\n) " + rest.String()
+	list := s.tree.Table.ElementsSpan
+	return s.text[:list.Start] + "(\n  " + strings.Join(lines, ",\n  ") + "\n)" + s.text[list.End:]
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -61,13 +62,14 @@ func ParseAlter(sql string) (Alter, error) {
 	if !utf8.ValidString(sql) {
 		return Alter{}, errors.New("ALTER VSCHEMA: the statement is not valid UTF-8")
 	}
-	p := &alterParser{lexer: lexer{src: sql}}
-	p.next()
-	a := p.statement()
-	if p.err == nil && p.tok.is(";") {
-		p.next()
+	src := []byte(sql)
+	if !parse.Tokenizes(src, parse.Mode{}) {
+		return Alter{}, errors.New("ALTER VSCHEMA: a quote or comment is not closed, or a character is not valid in SQL")
 	}
-	if p.err == nil && p.tok.kind != tokEnd {
+	p := &alterParser{src: src, tokens: parse.Lexemes(src, parse.Mode{})}
+	a := p.statement()
+	p.accept(";")
+	if !p.tokens.Empty() {
 		p.fail("the end of the statement")
 	}
 	if p.err != nil {
@@ -82,32 +84,35 @@ const maxAlter = 1 << 20
 
 // alterParser is a recursive descent parser. After the first error, all of its methods fail.
 type alterParser struct {
-	lexer
-	tok token
-	err error
+	src    []byte
+	tokens parse.Cursor
+	err    error
 }
 
-func (p *alterParser) next() {
-	if p.err != nil {
-		return
+// text returns the next token without its quotes.
+func (p *alterParser) text() string {
+	switch x := p.tokens.At(0); x.Kind {
+	case parse.LexName:
+		return x.Name
+	case parse.LexString:
+		return x.Value
+	default:
+		return string(x.Text(p.src))
 	}
-	p.tok, p.err = p.token()
 }
 
 func (p *alterParser) fail(want string) {
-	if p.err == nil {
-		p.err = fmt.Errorf("want %s at %s", want, p.tok.describe())
+	switch {
+	case p.err != nil:
+	case p.tokens.Empty():
+		p.err = fmt.Errorf("want %s at the end", want)
+	default:
+		p.err = fmt.Errorf("want %s at %.40q", want, p.text())
 	}
 }
 
-// accept consumes the keyword or punctuation if it is the current token.
-func (p *alterParser) accept(word string) bool {
-	if p.err != nil || !p.tok.is(word) {
-		return false
-	}
-	p.next()
-	return true
-}
+// accept consumes the keyword or punctuation if it comes next.
+func (p *alterParser) accept(word string) bool { return p.err == nil && p.tokens.Accept(word) }
 
 func (p *alterParser) expect(word string) {
 	if !p.accept(word) {
@@ -116,15 +121,10 @@ func (p *alterParser) expect(word string) {
 }
 
 func (p *alterParser) name(what string) string {
-	if p.err != nil || p.tok.kind != tokWord && p.tok.kind != tokQuoted {
-		p.fail(what)
-		return ""
-	}
-	name := p.tok.text
-	if err := checkName(name); err != nil {
+	name := p.atom(what)
+	if err := checkName(name); err != nil && p.err == nil {
 		p.err = fmt.Errorf("%s: %w", what, err)
 	}
-	p.next()
 	return name
 }
 
@@ -248,25 +248,25 @@ func (p *alterParser) define(a *Alter) {
 
 // value reads a parameter's value: a string in quotes, or words and numbers joined by dots.
 func (p *alterParser) value() string {
-	if p.err == nil && p.tok.kind == tokString {
-		text := p.tok.text
-		p.next()
-		return text
+	if p.err == nil && p.tokens.At(0).Kind == parse.LexString {
+		return p.tokens.Next().Value
 	}
-	value := p.atom()
+	value := p.atom("a value")
 	for p.accept(".") {
-		value += "." + p.atom()
+		value += "." + p.atom("a value")
 	}
 	return value
 }
 
-func (p *alterParser) atom() string {
-	if p.err != nil || p.tok.kind != tokWord && p.tok.kind != tokQuoted {
-		p.fail("a value")
+// atom reads a word, a quoted name or a number.
+func (p *alterParser) atom(what string) string {
+	kind := p.tokens.At(0).Kind
+	if p.err != nil || kind != parse.LexName && kind != parse.LexNumber {
+		p.fail(what)
 		return ""
 	}
-	text := p.tok.text
-	p.next()
+	text := p.text()
+	p.tokens.Next()
 	return text
 }
 
@@ -390,6 +390,8 @@ func (d *Document) dropVindex(name string) error {
 
 func (d *Document) addTableVindex(a Alter) error {
 	have, ok := d.Vindexes[a.Vindex]
+	// Several tables can share a vindex, and each statement may repeat its definition.
+	isSame := have.Type == a.Type && have.Owner == a.Owner && maps.Equal(have.Params, a.Params)
 	switch {
 	case !ok && !a.Define:
 		return fmt.Errorf("the vschema has no vindex %s: add USING type, or create it first", a.Vindex)
@@ -397,7 +399,7 @@ func (d *Document) addTableVindex(a Alter) error {
 		if err := d.defineVindex(a); err != nil {
 			return err
 		}
-	case a.Define && (have.Type != a.Type || have.Owner != a.Owner || !maps.Equal(have.Params, a.Params)):
+	case a.Define && !isSame:
 		return fmt.Errorf("vindex %s is already in the vschema, with another type, owner or parameters", a.Vindex)
 	}
 	t := d.Tables[a.Table]
@@ -428,7 +430,7 @@ func (d *Document) dropTableVindex(a Alter) error {
 	switch {
 	case i < 0:
 		return fmt.Errorf("table %s has no vindex %s", a.Table, a.Vindex)
-	case i == 0 && len(t.ColumnVindexes) > 1:
+	case i == 0 && len(t.ColumnVindexes) > 1: // the next vindex would silently take over the placement
 		return fmt.Errorf("vindex %s is the primary vindex of table %s: drop the other vindexes first",
 			a.Vindex, a.Table)
 	}

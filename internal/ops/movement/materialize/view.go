@@ -402,8 +402,8 @@ func (v *view) triggers(database, staging, into string, key []string) []string {
 	return out
 }
 
-// triggerName extracts the name from a CREATE TRIGGER statement.
+// triggerName returns the name in a CREATE TRIGGER statement, as it is written.
 func triggerName(create string) string {
-	name, _, _ := strings.Cut(strings.TrimPrefix(create, "CREATE TRIGGER "), " AFTER ")
-	return name
+	name := parse.ParseHeader([]byte(create), parse.Mode{}).Name
+	return create[name.Start:name.End]
 }

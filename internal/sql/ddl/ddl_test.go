@@ -1,4 +1,4 @@
-package constraint
+package ddl
 
 import (
 	"testing"
@@ -18,7 +18,8 @@ func TestCheckReplicable(t *testing.T) {
 		"CREATE TABLE t (u CHAR(36) DEFAULT UUID())":                        false,
 		"ALTER": false,
 	} {
-		if err := CheckReplicable([]byte(sql), parse.Mode{MariaDB: true}); (err != nil) != refused {
+		stmt, _ := parse.Parse([]byte(sql), parse.Mode{MariaDB: true})
+		if err := CheckReplicable(stmt); (err != nil) != refused {
 			t.Errorf("%s: %v", sql, err)
 		}
 	}

@@ -1,0 +1,180 @@
+package ddl
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// Definition is the output of SHOW CREATE TABLE in the default sql_mode, from either flavor. Its
+// methods edit the server's text, so that opaque syntax and executable comments stay as they are.
+type Definition struct {
+	*parse.TableDef
+	Name parse.TableName
+	Text string
+
+	tokens parse.Cursor
+}
+
+// ParseDefinition returns an error unless text is a CREATE TABLE statement with columns.
+func ParseDefinition(text string) (*Definition, error) {
+	src := []byte(text)
+	mode := parse.Mode{Version: parse.AnyVersion}
+	stmt, err := parse.Parse(src, mode)
+	if err != nil {
+		return nil, fmt.Errorf("parse the table definition %.60q: %w", text, err)
+	}
+	x, ok := stmt.(*parse.DDLStmt)
+	if !ok || x.Table == nil || len(x.Table.Elements) == 0 {
+		return nil, fmt.Errorf("%.60q is not a table definition", text)
+	}
+	return &Definition{TableDef: x.Table, Name: x.Tables[0], Text: text, tokens: parse.Lexemes(src, mode)}, nil
+}
+
+// gapBefore returns the offset at which the white space and comments before an offset start.
+func (d *Definition) gapBefore(offset int) int {
+	before := d.tokens.Within(parse.Span{End: offset})
+	return before.At(len(before) - 1).End
+}
+
+// Through returns the text from the start of n to the end of its element. The span of an element
+// ends with its last token, but KEY k (a) /*!80000 INVISIBLE */ needs the end of the comment too.
+func (d *Definition) Through(n parse.Node) string {
+	span := n.Range()
+	separator := d.tokens.Within(parse.Span{Start: span.End, End: len(d.Text)}).At(0)
+	return strings.TrimSpace(d.Text[span.Start:separator.Start])
+}
+
+// Filter returns the definition with only the elements that keep accepts, in the server's layout.
+func (d *Definition) Filter(keep func(parse.TableElement) bool) string {
+	var lines []string
+	for _, e := range d.Elements {
+		if keep(e) {
+			lines = append(lines, d.Through(e))
+		}
+	}
+	head := d.Text[:d.ElementsSpan.Start]
+	return head + "(\n  " + strings.Join(lines, ",\n  ") + "\n)" + d.Text[d.ElementsSpan.End:]
+}
+
+// Counter returns the next AUTO_INCREMENT value, or 0 if the definition has none.
+func (d *Definition) Counter() uint64 {
+	n, _ := strconv.ParseUint(d.Options.Value("AUTO_INCREMENT"), 10, 64)
+	return n
+}
+
+// remove adds an edit that deletes an option, which may be nil, and the space before it.
+func (d *Definition) remove(edits *parse.Edits, o *parse.Option) {
+	if o != nil {
+		edits.Replace(parse.Span{Start: len(strings.TrimRight(d.Text[:o.Start], " ")), End: o.End}, "")
+	}
+}
+
+func (d *Definition) apply(edits *parse.Edits) string {
+	return string(edits.Apply(nil, []byte(d.Text)))
+}
+
+// WithoutCounter returns the definition without the only part that inserting rows changes.
+func (d *Definition) WithoutCounter() string {
+	var edits parse.Edits
+	d.remove(&edits, d.Options.Get("AUTO_INCREMENT"))
+	return d.apply(&edits)
+}
+
+// WithoutPartitioning returns the definition without its PARTITION BY clause.
+func (d *Definition) WithoutPartitioning() string {
+	if d.Partitioning == nil {
+		return d.Text
+	}
+	// Both flavors start the clause on a new line. MySQL puts it in an executable comment, and the
+	// line before may end with another one.
+	gap := d.gapBefore(d.Partitioning.Start)
+	line := strings.IndexByte(d.Text[gap:d.Partitioning.Start], '\n')
+	return d.Text[:gap+max(line, 0)]
+}
+
+// Renamed returns the definition for a table with another name, which is given as SQL.
+func (d *Definition) Renamed(name string) string {
+	return d.Text[:d.Name.Start] + name + d.Text[d.Name.End:]
+}
+
+// WithColumnsRenamed returns the definition as it would be after columns got the new names to
+// which renames maps them. It leaves foreign keys as they are.
+func (d *Definition) WithColumnsRenamed(renames map[string]string) string {
+	var edits parse.Edits
+	rename := func(name parse.Ident) {
+		if to, ok := renames[name.Name]; ok {
+			edits.Replace(name.Span, value.Ident(to))
+		}
+	}
+	for _, e := range d.Elements {
+		switch e := e.(type) {
+		case *parse.ColumnDef:
+			rename(e.Name)
+		case *parse.IndexDef:
+			for _, part := range e.Parts {
+				rename(part.Column)
+			}
+		}
+	}
+	exprs := (&parse.DDLStmt{Table: d.TableDef}).Exprs()
+	if p := d.Partitioning; p != nil {
+		exprs = append(exprs, p.By.Exprs...)
+		if p.SubBy != nil {
+			exprs = append(exprs, p.SubBy.Exprs...)
+		}
+	}
+	for _, e := range exprs {
+		parse.Walk(e, func(n parse.Node) bool {
+			if column, ok := n.(*parse.ColumnRef); ok {
+				rename(column.Name)
+			}
+			return true
+		})
+	}
+	return d.apply(&edits)
+}
+
+// Normalized returns text that is equal for equal tables on servers of the same version. It has a
+// fixed name and no counter. It also lacks a column's character set if a collation implies it,
+// because MySQL prints it only if the original statement named either.
+func (d *Definition) Normalized() string {
+	var edits parse.Edits
+	edits.Replace(d.Name.Span, "`t`")
+	d.remove(&edits, d.Options.Get("AUTO_INCREMENT"))
+	for _, c := range parse.ElementsOf[*parse.ColumnDef](d.Elements) {
+		if c.Options.Get("COLLATE") != nil {
+			d.remove(&edits, c.Options.Get("CHARSET"))
+		}
+	}
+	return d.apply(&edits)
+}
+
+// OptionLists returns the options of the table and those of each column.
+func (d *Definition) OptionLists() []parse.Options {
+	lists := []parse.Options{d.Options}
+	for _, c := range parse.ElementsOf[*parse.ColumnDef](d.Elements) {
+		lists = append(lists, c.Options)
+	}
+	return lists
+}
+
+// WithExplicitCollations adds the collation wherever the definition names only a Unicode character
+// set. Older servers omit their default collation, and defaults have changed. MySQL 5.7 and MariaDB
+// releases before late 2022 had a different default for utf8mb4 than the servers that read the
+// definition. MariaDB 11.5 changed the default for all Unicode character sets.
+func (d *Definition) WithExplicitCollations() string {
+	unicode := []string{"utf8mb4", "utf8mb3", "utf8", "ucs2", "utf16", "utf32"}
+	var edits parse.Edits
+	for _, options := range d.OptionLists() {
+		charset := options.Get("CHARSET")
+		if charset != nil && slices.Contains(unicode, charset.Value) && options.Get("COLLATE") == nil {
+			edits.Insert(charset.End, " COLLATE "+charset.Value+"_general_ci")
+		}
+	}
+	return d.apply(&edits)
+}
