@@ -107,11 +107,12 @@ func newGateway(cfg Config, creds credentials.Credentials, t *topo.Topo, log *sl
 	return &gateway{
 		cfg: cfg, log: log, creds: creds, topo: t, reg: reg,
 		id: rand.Text(), started: time.Now(), insightKey: rand.Text(),
+		digests:  digests.New(digests.Config{MaxDigests: cfg.MaxDigests, SlowTime: cfg.SlowQueryTime, Log: log}, reg),
+		accounts: logins.NewDirectory(cfg.MaxUserConnections),
+		memory:   budget.New(int64(cfg.memory()/2), memoryWaitTimeout),
+		buffer:   route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes),
+
 		clusterVersion: clusterversion.NewTracker(t, upgrade.Own(), nil, log),
-		digests:        digests.New(digests.Config{MaxDigests: cfg.MaxDigests, SlowTime: cfg.SlowQueryTime, Log: log}, reg),
-		accounts:       logins.NewDirectory(cfg.MaxUserConnections),
-		memory:         budget.New(int64(cfg.memory()/2), memoryWaitTimeout),
-		buffer:         route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes),
 	}
 }
 

@@ -81,7 +81,7 @@ func TestFinalize(t *testing.T) {
 		{"an old control node answers", "0.3", [3]string{"0.3.0", "0.3.0", "0.4.0"}, "0.4", false,
 			[]string{"control c runs 0.3.0", "gateway g runs 0.3.0"}},
 		{"a tablet is down", "0.3", [3]string{"0.4.0", "0.4.0", ""}, "0.4", false,
-			[]string{"agent a has not reported its release (it last registered 0.4.0): start its agent with release 0.4"}},
+			[]string{"agent a has not reported its release (it last registered 0.4.0): start its agent"}},
 		{"an unreadable release", "0.3", [3]string{"0.4.0", "next", "0.4.0"}, "0.4", false,
 			[]string{"gateway g runs next"}},
 		{"a lost record", "", [3]string{"0.3.0", "0.3.0", "0.3.0"}, "0.3", false, nil},

@@ -121,10 +121,14 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	defer store.Close()
 	guard := lineage.NewGuard(store, lineage.Config{AssignID: true, Log: log})
 	tp := topo.New(guard).WithLogger(log)
+	clusterVersion := clusterversion.NewTracker(tp, upgrade.Own(), nil, log)
+	if security.Tokens, err = access.OpenTokens(cfg.AccessFile, cfg.TokenFile, log); err != nil {
+		return clusterVersion.Explain(ctx, errcode.Wrap(errcode.BadConfig, err, "API identities"))
+	}
 	var hookConfig hooks.Config
 	if cfg.HooksFile != "" {
 		if hookConfig, err = hooks.Load(cfg.HooksFile); err != nil {
-			return err
+			return clusterVersion.Explain(ctx, err)
 		}
 	}
 
@@ -157,7 +161,6 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	defer wg.Wait()
 	defer cancel()
 	wg.Go(func() { guard.Run(ctx) })
-	clusterVersion := clusterversion.NewTracker(tp, upgrade.Own(), nil, log)
 	if err := clusterVersion.Join(ctx, func() <-chan struct{} {
 		wg.Go(func() { o.member.Run(ctx) })
 		return o.member.Registered()
@@ -191,9 +194,6 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 func openSecurity(cfg Config, log *slog.Logger) (s control.Security, err error) {
 	if host, _, _ := net.SplitHostPort(cfg.Listen); host != "" {
 		cfg.Security.AllowedHosts = append(slices.Clip(cfg.Security.AllowedHosts), host)
-	}
-	if s.Tokens, err = access.OpenTokens(cfg.AccessFile, cfg.TokenFile, log); err != nil {
-		return s, errcode.Wrap(errcode.BadConfig, err, "API identities")
 	}
 	if s.Node, err = transport.Open(cfg.Security, certs.Control, log); err != nil {
 		return s, errcode.Wrap(errcode.BadConfig, err, "TLS")

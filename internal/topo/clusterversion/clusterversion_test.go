@@ -122,6 +122,13 @@ func TestFinalize(t *testing.T) {
 		if !errcode.Has(err, errcode.BinaryTooOld) {
 			t.Errorf("an old binary that starts: %v", err)
 		}
+		unreadable := errors.New("unknown field")
+		if err := newTracker(top, older, "").Explain(ctx, unreadable); !errcode.Has(err, errcode.BinaryTooOld) {
+			t.Errorf("an old binary with a new file: %v", err)
+		}
+		if err := newTracker(top, newer, "").Explain(ctx, unreadable); !errors.Is(err, unreadable) {
+			t.Errorf("a new binary with a bad file: %v", err)
+		}
 
 		_, err = top.Txn(ctx, nil, []topo.Op{{Key: topo.ClusterVersionKey, Value: []byte("damaged")}})
 		must(t, err)
@@ -140,7 +147,7 @@ func TestJoinRacesWithFinalize(t *testing.T) {
 	const steps = 10 // five of each side
 	outcomes := map[[2]bool]bool{}
 	for schedule := range 1 << steps {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.Bubble(t, func(t *testing.T) {
 			top := oldCluster(t)
 			turns := [2]chan struct{}{make(chan struct{}), make(chan struct{})}
 			side := func(i int) hookedStore {

@@ -1,6 +1,7 @@
 package clusterversion
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -64,6 +65,15 @@ func (t *Tracker) Join(ctx context.Context, register func() <-chan struct{}) err
 	case <-ctx.Done():
 	}
 	return t.check(ctx) // see Finalize for the race that this closes
+}
+
+// Explain is for a process that fails before Join, because it cannot read one of its files. A later
+// release may have written that file. So Explain returns the refusal if there is one, and otherwise
+// failure. It waits up to three seconds for etcd.
+func (t *Tracker) Explain(ctx context.Context, failure error) error {
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	defer cancel()
+	return cmp.Or(t.check(ctx), failure)
 }
 
 // check reads the version, if etcd answers, and returns the refusal.

@@ -99,8 +99,8 @@ func merge(src *sources) *Plan {
 		}
 	}
 	if src.header.Phase != lineage.Restored {
-		// A control node that starts on an empty store takes it for a new cluster, and writes its own
-		// version. Keeping that would finalize an upgrade.
+		// A control node that starts on an empty store takes it for a new cluster, and writes
+		// its own version. Keeping that would finalize an upgrade.
 		delete(p.records, topo.ClusterVersionKey)
 	}
 	if src.archive != nil {

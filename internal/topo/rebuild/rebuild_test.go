@@ -196,7 +196,7 @@ func TestClusterVersionSurvives(t *testing.T) {
 		{name: "nothing is left", phase: lineage.Lost},
 		{name: "from the tablets", phase: lineage.Lost, copied: previous, want: previous},
 		{name: "from an archive", phase: lineage.Imported, archived: previous, want: previous},
-		{name: "finalized after the export", phase: lineage.Imported, archived: previous, copied: current, want: current},
+		{name: "finalized later", phase: lineage.Imported, archived: previous, copied: current, want: current},
 		{name: "an etcd snapshot", phase: lineage.Restored, want: current},
 		{name: "a later release", phase: lineage.Imported, archived: "99.0", want: "99.0", refused: true},
 	} {
@@ -205,7 +205,8 @@ func TestClusterVersionSurvives(t *testing.T) {
 			stored: map[string]topo.KV{key: {Key: key, Value: []byte(current)}},
 		}
 		if c.archived != "" {
-			src.archive = &archive.Archive{Cluster: "c", Records: []archive.Record{{Key: key, Value: []byte(c.archived)}}}
+			record := archive.Record{Key: key, Value: []byte(c.archived)}
+			src.archive = &archive.Archive{Cluster: "c", Records: []archive.Record{record}}
 		}
 		if c.copied != "" {
 			copied := topo.Range{At: topo.Position{Revision: 9}, Records: map[string][]byte{key: []byte(c.copied)}}

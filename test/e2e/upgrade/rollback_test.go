@@ -170,8 +170,8 @@ type upgradePath struct {
 	steps        []upgradeStep
 }
 
-// runPaths runs all paths at once, because the clusters are mostly idle. t.Parallel would limit them
-// to the number of CPUs.
+// runPaths runs all paths at once, because the clusters are mostly idle. t.Parallel would limit
+// them to the number of CPUs.
 func runPaths(t *testing.T, paths []upgradePath) {
 	// Clients must see no errors, even if a reparent is slow on a busy machine.
 	t.Setenv("PELORUS_GATEWAY_BUFFER_TIMEOUT", "1m")

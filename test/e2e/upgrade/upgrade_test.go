@@ -34,8 +34,8 @@ func TestUpgrade(t *testing.T) {
 			}
 			primary, replica := "tablet-"+fx.tablets[0], "tablet-"+fx.tablets[1]
 
-			// The last release may happen to report all that this tree needs, so its agents are made
-			// to report less. New control nodes must not take the missing facts for failures.
+			// The last release may happen to report all that this tree needs, so its agents are
+			// made to report less. New control nodes must not take the missing facts for failures.
 			fx.Env = []string{"PELORUS_TABLET_HIDE_STATUS_FIELDS=" + hiddenFields}
 			fx.restartWith(fx.process(replica), o)
 			fx.restartWith(fx.process(primary), o)
@@ -61,7 +61,8 @@ func TestUpgrade(t *testing.T) {
 			}
 
 			fx.Pelorus("upgrade", "finalize")
-			if status := fx.upgradeStatus(); !status.GetFinalized() || status.GetClusterVersion() != upgrade.Own().String() {
+			status := fx.upgradeStatus()
+			if !status.GetFinalized() || status.GetClusterVersion() != upgrade.Own().String() {
 				t.Fatalf("after finalizing: %v", status)
 			}
 			fx.waitForOutput("FinalizeUpgrade", "audit", "list", "--json")

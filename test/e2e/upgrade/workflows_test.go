@@ -15,9 +15,9 @@ import (
 const shardedVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}},
  "tables": {"workload": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`
 
-// TestWorkflowsInMixedCluster runs an online schema change and a reshard under load. Each is started
-// by control nodes of one release and finished by those of the other, next to old and new agents
-// and gateways. Package txn covers cross-shard transactions in TestMixedReleases.
+// TestWorkflowsInMixedCluster runs an online schema change and a reshard under load. Each is
+// started by control nodes of one release and finished by those of the other, next to old and new
+// agents and gateways. Package txn covers cross-shard transactions in TestMixedReleases.
 func TestWorkflowsInMixedCluster(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	t.Setenv("PELORUS_GATEWAY_BUFFER_TIMEOUT", "1m")
@@ -61,8 +61,8 @@ func TestWorkflowsInMixedCluster(t *testing.T) {
 	}
 }
 
-// wantColumnType waits until each gateway sees the type of the workload's time column, and no helper
-// table has a copy of it.
+// wantColumnType waits until each gateway sees the type of the workload's time column, and no
+// helper table has a copy of it.
 func (fx *fixture) wantColumnType(want string) {
 	fx.t.Helper()
 	for _, g := range fx.gateways {
