@@ -14,19 +14,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-// oldControl is a control node that knows nothing of accounts.
-type oldControl struct {
+// emptyControl has no users and creates any keyspace.
+type emptyControl struct {
 	controlv1connect.UnimplementedUserServiceHandler
 	controlv1connect.UnimplementedKeyspaceServiceHandler
 }
 
-func (oldControl) ListUsers(
+func (emptyControl) ListUsers(
 	context.Context, *connect.Request[controlv1.ListUsersRequest],
 ) (*connect.Response[controlv1.ListUsersResponse], error) {
 	return connect.NewResponse(&controlv1.ListUsersResponse{}), nil
 }
 
-func (oldControl) CreateKeyspace(
+func (emptyControl) CreateKeyspace(
 	_ context.Context, req *connect.Request[controlv1.CreateKeyspaceRequest],
 ) (*connect.Response[controlv1.CreateKeyspaceResponse], error) {
 	res := new(controlv1.CreateKeyspaceResponse)
@@ -36,18 +36,16 @@ func (oldControl) CreateKeyspace(
 	return connect.NewResponse(res), nil
 }
 
-func TestChecksThatNeedNoCurrentControlNode(t *testing.T) {
+func TestChecksInTheClient(t *testing.T) {
 	mux := http.NewServeMux()
-	mux.Handle(controlv1connect.NewUserServiceHandler(oldControl{}))
-	mux.Handle(controlv1connect.NewKeyspaceServiceHandler(oldControl{}))
+	mux.Handle(controlv1connect.NewUserServiceHandler(emptyControl{}))
+	mux.Handle(controlv1connect.NewKeyspaceServiceHandler(emptyControl{}))
 	srv := httptest.NewServer(mux)
 	defer srv.Close()
 	for command, want := range map[string]string{
-		"user set a --no-password --host localhost": "too old",
-		"user delete a --host localhost":            "too old",
-		"user set a --read-only":                    "--no-password",
-		"keyspace create k --shards=-40,80-":        "warning: the key ranges have a gap",
-		"keyspace create k --shards=-80,80-":        "",
+		"user set a --read-only":             "--no-password",
+		"keyspace create k --shards=-40,80-": "warning: the key ranges have a gap",
+		"keyspace create k --shards=-80,80-": "",
 	} {
 		_, _, got := runAgainst(t.Context(), t, srv.Listener.Addr().String(), strings.Fields(command)...)
 		if !strings.Contains(got, want) || want == "" && got != "" {

@@ -96,7 +96,7 @@ func (c *Cluster) survey(ctx context.Context) (*survey, error) {
 		case i > 0 && info.Name == registered[i-1].Name && info.Started.Before(registered[i-1].Started):
 			// A gateway that crashed stays registered beside its successor for a few seconds.
 		case info.InsightKey == "":
-			s.miss(info.Name, "its release has no query statistics")
+			s.miss(info.Name, "it has not registered a key for its statistics")
 		default:
 			s.gateways = append(s.gateways, c.dial(info))
 		}

@@ -136,7 +136,8 @@ func (o Operation) record(number uint32) (*workflowv1.Operation, error) {
 		return nil, err
 	}
 	out := &workflowv1.Operation{
-		Name: &o.Name, Args: o.Args, Number: &number, Then: &o.NextStage, Cancels: &o.Cancels, Rollback: proto.Bool(false),
+		Name: &o.Name, Args: o.Args, Number: &number, Then: &o.NextStage, Cancels: &o.Cancels,
+		Rollback:   proto.Bool(false),
 		CancelHint: proto.String(clip(o.CancelHint, maxText)), By: proto.String(clip(o.By, maxName)),
 	}
 	if !o.Deadline.IsZero() {

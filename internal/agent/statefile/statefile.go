@@ -21,8 +21,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/filelock"
 )
 
-// State is the agent's persistent state. A demotion, a stopped receiver and a revocation each apply to
-// one term and are obsolete once a newer term exists.
+// State is the agent's persistent state. A demotion, a stopped receiver and a revocation each apply
+// to one term and are obsolete once a newer term exists.
 type State struct {
 	// Term is the newest term that the agent has seen.
 	Term uint64 `json:"term"`
@@ -31,8 +31,8 @@ type State struct {
 	Primary string `json:"primary,omitempty"`
 	// DemotedTerm is the term in which this tablet was demoted.
 	DemotedTerm uint64 `json:"demoted_term,omitempty"`
-	// ReceiverStoppedPlus1 is one more than the term in which the receiver must stay stopped, or 0 for none.
-	// The offset is needed because 0 is a valid term.
+	// ReceiverStoppedPlus1 is one more than the term in which the receiver must stay stopped, or 0
+	// for none. The offset is needed because 0 is a valid term.
 	ReceiverStoppedPlus1 uint64 `json:"receiver_stopped_plus_1,omitempty"`
 	// RevokedTerm is the highest term that this tablet has helped to end. The tablet refuses lease
 	// grants for it unless the reparent is known to be abandoned.

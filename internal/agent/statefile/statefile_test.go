@@ -20,8 +20,8 @@ func TestState(t *testing.T) {
 	if got, err := load(dir); err != nil || got != want {
 		t.Fatalf("got %+v, %v", got, err)
 	}
-	if !want.Demoted(7) || want.Demoted(8) || !want.KeepsReceiverStopped(7) || want.KeepsReceiverStopped(8) || (State{}).Demoted(0) ||
-		(State{}).KeepsReceiverStopped(0) {
+	if !want.Demoted(7) || want.Demoted(8) || !want.KeepsReceiverStopped(7) || want.KeepsReceiverStopped(8) ||
+		(State{}).Demoted(0) || (State{}).KeepsReceiverStopped(0) {
 		t.Error("a demotion or stopped receiver must apply in its term and not in later ones")
 	}
 }

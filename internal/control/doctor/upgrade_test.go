@@ -103,15 +103,15 @@ func TestUpgradeOrder(t *testing.T) {
 
 func TestClusterVersionFindings(t *testing.T) {
 	for _, c := range []struct{ cluster, agent, want string }{
-		{"0.4", "0.4.0", ""},
-		{"0.3", "0.3.0", ""},
-		{"0.3", "", ""},
-		{"0.3", "0.4.0", "upgrade_not_finalized"},
-		{"", "0.4.0", "cluster_version_unknown"},
+		{"0.6", "0.6.0", ""},
+		{"0.5", "0.5.0", ""},
+		{"0.5", "", ""},
+		{"0.5", "0.6.0", "upgrade_not_finalized"},
+		{"", "0.6.0", "cluster_version_unknown"},
 	} {
 		f := new(doctor.Findings)
 		f.CheckClusterVersion(upgrade.Assess(upgrade.Parse(c.cluster),
-			[]upgrade.Process{{Kind: upgrade.Control, Release: "0.4.0"}, {Kind: upgrade.Agent, Release: c.agent}}))
+			[]upgrade.Process{{Kind: upgrade.Control, Release: "0.6.0"}, {Kind: upgrade.Agent, Release: c.agent}}))
 		got := ""
 		for _, finding := range f.List {
 			got += finding.GetCode()

@@ -22,7 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
-// binding is a user's identity in a keyspace, with the inputs that it follows from. It is immutable.
+// binding is a user's identity in a keyspace, with the inputs that determine it. It is immutable.
 type binding struct {
 	account  *users.Account
 	keyspace string

@@ -258,8 +258,8 @@ func TestPlannedReparentIdleSessions(t *testing.T) {
 		t.Errorf("demoted primary after a tablet change is %+v", got)
 	}
 	for name, next := range map[string]*Shard{
-		"stale field left by an older control node": reparent(a, 4, 2),
-		"previous term not observed":                reparent(b, 6, 5),
+		"stale field from an earlier term": reparent(a, 4, 2),
+		"previous term not observed":       reparent(b, 6, 5),
 	} {
 		if next.demoted != nil {
 			t.Errorf("%s: %+v", name, next.demoted)

@@ -204,8 +204,8 @@ func TestCommit(t *testing.T) {
 	}{
 		{name: "no faults", onC: "commit forget*", onP: allSteps},
 		{
-			name: "record refused", participant: map[string]fault{"save*": {errno: 1114}}, onP: "save* rollback unsave*",
-			code: errcode.PrepareFailed,
+			name: "record refused", participant: map[string]fault{"save*": {errno: 1114}},
+			onP: "save* rollback unsave*", code: errcode.PrepareFailed,
 		},
 		{
 			name: "record in doubt", participant: map[string]fault{"save*": {disconnect: true}},
@@ -224,8 +224,8 @@ func TestCommit(t *testing.T) {
 			onP: "save* hold rollback unsave*", code: errcode.TxnRolledBack,
 		},
 		{
-			name: "aborted by recovery", coordinator: map[string]fault{"commit": {errno: 1062}}, onC: "commit", brokenShards: "c",
-			onP:  "save* hold rollback unsave*",
+			name: "aborted by recovery", coordinator: map[string]fault{"commit": {errno: 1062}},
+			onC: "commit", brokenShards: "c", onP: "save* hold rollback unsave*",
 			code: errcode.TxnRolledBack,
 		},
 		{

@@ -14,7 +14,9 @@ func TestSettledPosition(t *testing.T) {
 	for second := range int64(300) {
 		h = h.with(&tabletv1.FullStatus{
 			PrimaryTerm: new(uint64(7)),
-			Server:      &tabletv1.ServerStatus{ReadOnly: new(false), Executed: new(fmt.Sprint("0-1-", min(second, 90)))},
+			Server: &tabletv1.ServerStatus{
+				ReadOnly: new(false), Executed: new(fmt.Sprint("0-1-", min(second, 90))),
+			},
 		}, time.Unix(second, 0))
 		if known := h.settled(7) != nil; known != (second >= 30) {
 			t.Fatalf("after %d s: known is %v", second, known)

@@ -32,7 +32,8 @@ func significantFieldsOf(m *tabletv1.FullStatus) significantFields {
 	return significantFields{
 		running: s.GetRunning(), responding: s.GetResponding(), starting: s.GetStarting(), readOnly: s.GetReadOnly(),
 		fenced:     m.GetFenced(),
-		configured: r.GetConfigured(), keptStopped: r.GetKeptStopped(), receiver: r.GetReceiver(), applier: r.GetApplier(),
+		configured: r.GetConfigured(), keptStopped: r.GetKeptStopped(),
+		receiver: r.GetReceiver(), applier: r.GetApplier(),
 		ioErrno: r.GetLastIoErrno(), sqlErrno: r.GetLastSqlErrno(), pid: s.GetPid(), term: m.GetTerm(),
 		primaryTerm: m.GetPrimaryTerm(),
 		stall:       s.GetStall(),

@@ -28,7 +28,8 @@ func fill(m protoreflect.Message) {
 		case f.IsList() && f.Message() != nil:
 			fill(m.Mutable(f).List().AppendMutable().Message())
 		case f.IsList():
-			m.Mutable(f).List().Append(protoreflect.ValueOfString("x"))
+			list := m.Mutable(f).List()
+			list.Append(list.NewElement())
 		case f.Message() != nil:
 			fill(m.Mutable(f).Message())
 		case f.Enum() != nil:

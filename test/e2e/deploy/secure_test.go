@@ -63,7 +63,8 @@ func TestSecureRunningCluster(t *testing.T) {
 			r.run(r.workstation, "pelorus credentials rotate ../credentials.yaml --timeout 2m")
 			r.check("the password rotation")
 			r.reparent("zone1-103")
-			if out, err := r.try(r.workstation, "PELORUS_CA= pelorus --control http://10.0.0.2:15000 status"); err == nil {
+			const plaintext = "PELORUS_CA= pelorus --control http://10.0.0.2:15000 status"
+			if out, err := r.try(r.workstation, plaintext); err == nil {
 				t.Errorf("the control node still answers in plaintext:\n%s", out)
 			}
 			r.load.Stop()
