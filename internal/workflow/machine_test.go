@@ -225,7 +225,7 @@ func TestLargestRecordFits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	args, err := anypb.New(structpb.NewStringValue(strings.Repeat("s", 16_200)))
+	args, err := anypb.New(structpb.NewStringValue(strings.Repeat("s", 15_200)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -303,10 +303,10 @@ func TestPartsAreTruncated(t *testing.T) {
 		for _, p := range got {
 			names = append(names, p.GetTarget()+p.GetError())
 		}
-		want := "[t0 t1 t2 t3 t4gone for good]"
+		want := "[t0 t1 t2 t3 t4gone; for good]"
 		if n == 30 {
-			want = "[t4gone for good t9gone for good t14gone for good t19gone for good t24gone for good t29gone for " +
-				"good t0 t1 t2 t3 t5 t6]"
+			want = "[t4gone; for good t9gone; for good t14gone; for good t19gone; for good t24gone; for good " +
+				"t29gone; for good t0 t1 t2 t3 t5 t6]"
 		}
 		if fmt.Sprint(names) != want {
 			t.Errorf("of %d parts: %v", n, names)

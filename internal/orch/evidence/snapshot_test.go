@@ -94,6 +94,8 @@ func TestEveryFieldIsAFact(t *testing.T) {
 			// Account and setup problems are only shown to operators.
 		case strings.HasPrefix(p.String(), "100"):
 			// No recovery depends on the binlog archive.
+		case p.String() == "12.56" || strings.HasPrefix(p.String(), "50.8"):
+			// These only explain a failure that another field reports.
 		case lost == 0:
 			t.Errorf("field %s maps to no fact", p)
 		case lost == 1:

@@ -158,7 +158,7 @@ func TestEmergencyChoice(t *testing.T) {
 }
 
 // TestPrimaryStillApplyingRelayLog checks that a primary that is still applying its relay log is
-// replaced only by a tablet that has those transactions. This holds even though an older agent
+// replaced only by a tablet that has those transactions. This holds even if its agent
 // reports only the applied position as final.
 func TestPrimaryStillApplyingRelayLog(t *testing.T) {
 	for flavor, upTo := range map[string]string{
