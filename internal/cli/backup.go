@@ -367,7 +367,13 @@ func (a *app) backupSchedule() *cobra.Command {
 			"keyspace without a backup gets its first one\nat once. Without --keep or --keep-for, nothing is " +
 			"deleted. `pelorus backup list`\nshows the schedule.",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if (every != "") == (cron != "") && !off || off && every+cron != "" {
+			given := 0
+			for _, set := range []bool{every != "", cron != "", off} {
+				if set {
+					given++
+				}
+			}
+			if given != 1 {
 				return usagef("specify one of --every, --cron and --off; `pelorus backup list` shows the schedule")
 			}
 			req := &controlv1.SetBackupScheduleRequest{Keyspace: &args[0], DryRun: &dryRun}

@@ -71,12 +71,15 @@ func (a *app) backupRestore() *cobra.Command {
 		Args: rangeArgs(0, 1, "at most one KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			spec, err := f.spec()
+			oneKeyspace := len(args) == 1 && into != "" && !all
+			wholeCluster := len(args) == 0 && into == "" && all
 			switch {
 			case err != nil:
 				return err
-			case len(args) == 1 && into != "" && !all && len(f.keyspaces) == 0:
-				spec.Keyspaces, spec.Into = args, &into
-			case len(args) > 0 || into != "" || !all:
+			case oneKeyspace && len(f.keyspaces) == 0:
+				spec.Keyspaces = args
+				spec.Into = &into
+			case !wholeCluster:
 				return usagef("specify either KEYSPACE and --into NEW_KEYSPACE, or --all; see `%s --help`",
 					cmd.CommandPath())
 			}

@@ -34,7 +34,9 @@ func (a *app) changesCommand() *cobra.Command {
 			"To resume, pass the last cursor you\nprocessed to --cursor. Changes printed after that cursor are " +
 			"delivered again.\n\nSee docs/guides/change-feed.md for the output format and the delivery guarantees.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if format != "json" && format != "debezium" || decimals != "precise" && decimals != "string" {
+			knownFormat := format == "json" || format == "debezium"
+			knownDecimals := decimals == "precise" || decimals == "string"
+			if !knownFormat || !knownDecimals {
 				return usagef("--format must be json or debezium, and --decimals precise or string")
 			}
 			envelope.Keyspace, envelope.DecimalStrings = args[0], decimals == "string"

@@ -68,13 +68,16 @@ func (a *app) applyOnline(
 	if err != nil || len(statements) == 0 {
 		return usagef("%v", cmp.Or(err, errors.New("no SQL statements given")))
 	}
+	// Check all statements first, so that a refusal leaves none of them applied.
 	online := make([]bool, len(statements))
 	for i, sql := range statements {
 		_, err := ddl.ParseAlter(sql, parse.Mode{})
-		if online[i] = !errors.Is(err, ddl.ErrDirect); online[i] && err != nil {
+		online[i] = !errors.Is(err, ddl.ErrDirect)
+		if online[i] && err != nil {
 			return &codedError{Code: exitRefused, Err: fmt.Errorf("statement %d: %w", i+1, err)}
 		}
-		if online[i] && i < len(statements)-1 && !dryRun && (!f.wait || f.postpone) {
+		unfinished := !dryRun && (!f.wait || f.postpone)
+		if online[i] && unfinished && i < len(statements)-1 {
 			return usagef("statement %d runs in the background, and the next may depend on it; add --wait and leave "+
 				"out --postpone, or apply the statements one at a time", i+1)
 		}
@@ -255,7 +258,9 @@ func (a *app) migrationVerb(
 				return err
 			}
 			// The workflow's record shows neither a pause nor, if it is idle, a resume.
-			if !dryRun && (name == "pause" || name == "resume" && (!wait || res.GetWorkflow().GetStage() != "")) {
+			idle := res.GetWorkflow().GetStage() != ""
+			unfollowedResume := name == "resume" && (!wait || idle)
+			if !dryRun && (name == "pause" || unfollowedResume) {
 				return a.showMigration(cmd.Context(), args[0])
 			}
 			return a.reportMigration(cmd, res, dryRun, wait)

@@ -57,6 +57,7 @@ func (a *app) awaitAccepted(cmd *cobra.Command, w *workflowv1.Workflow) error {
 	defer cancel()
 	cancels := isCanceling(w)
 	for checking := time.Now(); workflow.Next(w).Type != workflow.Nothing; {
+		// The grace period starts when the checks end.
 		if !pastChecks(w) {
 			checking = time.Now()
 		} else if time.Since(checking) >= acceptGrace {
@@ -74,6 +75,7 @@ func (a *app) awaitAccepted(cmd *cobra.Command, w *workflowv1.Workflow) error {
 		}
 		w = res.GetWorkflow()
 	}
+	// The request was accepted, although outcomeError reports a pause as a refusal.
 	if w.GetState() == workflowv1.State_STATE_PAUSED {
 		return nil
 	}
@@ -91,10 +93,18 @@ func pastChecks(w *workflowv1.Workflow) bool {
 	if _, _, past := workflow.PastPointOfNoReturn(w); past || isCanceling(w) {
 		return true
 	}
-	step := workflow.CurrentStep(w)
-	return w.GetState() == workflowv1.State_STATE_RUNNING && (slices.Contains(
-		[]string{"verify", "compare", "wait", "fill", "clone", "copy", "restore", "cut over"}, step.GetName()) ||
-		step.GetName() == "create shadow tables" && step.GetFailures() > 0)
+	if w.GetState() != workflowv1.State_STATE_RUNNING {
+		return false
+	}
+	switch step := workflow.CurrentStep(w); step.GetName() {
+	case "verify", "compare", "wait", "fill", "clone", "copy", "restore", "cut over":
+		return true
+	case "create shadow tables":
+		// A server can still reject the statement here. Only a step that is being retried may take
+		// long.
+		return step.GetFailures() > 0
+	}
+	return false
 }
 
 // outcomeError returns an error if the workflow's operation, or its cancellation if cancel is set,
@@ -134,8 +144,9 @@ func failureExitCode(w *workflowv1.Workflow) int {
 		}
 		return exitCode(connect.NewError(connect.Code(e.RPC()), nil))
 	}
-	if steps := op.GetSteps(); len(steps) > 0 && steps[0].GetFailed() && steps[0].GetReadOnly() &&
-		op.GetErrorClass() == workflowv1.ErrorClass_ERROR_CLASS_PERMANENT {
+	steps := op.GetSteps()
+	checkFailed := len(steps) > 0 && steps[0].GetFailed() && steps[0].GetReadOnly()
+	if checkFailed && op.GetErrorClass() == workflowv1.ErrorClass_ERROR_CLASS_PERMANENT {
 		return exitRefused // the initial check rejected the request
 	}
 	return exitFailed

@@ -33,7 +33,7 @@ func (a *app) reshardCommand() *cobra.Command {
 			"KEYSPACE.NAME, with a NAME of your choice.\nSee docs/guides/resharding.md for a walkthrough.",
 	}
 	cmd.AddCommand(a.reshardCreate())
-	cmd.AddCommand(a.migrationCommands(reshardHelp)...)
+	cmd.AddCommand(a.movementCommands(reshardHelp)...)
 	return cmd
 }
 
@@ -51,7 +51,7 @@ func (a *app) moveTablesCommand() *cobra.Command {
 			"docs/guides/resharding.md for a walkthrough.",
 	}
 	cmd.AddCommand(a.moveTablesCreate())
-	cmd.AddCommand(a.migrationCommands(moveTablesHelp)...)
+	cmd.AddCommand(a.movementCommands(moveTablesHelp)...)
 	return cmd
 }
 
@@ -64,9 +64,9 @@ func (a *app) materializeCommand() *cobra.Command {
 			"stops the workflow and drops the table. With --keep-data, the table is kept\nbut no longer updated.",
 	}
 	h := materializeHelp
-	cmd.AddCommand(a.materializeCreate(), a.migrationShow(), a.migrationPause(h), a.migrationResume(h),
-		a.migrationVerify(h),
-		a.migrationCancel(h))
+	cmd.AddCommand(a.materializeCreate(), a.movementShow(), a.movementPause(h), a.movementResume(h),
+		a.movementVerify(h),
+		a.movementCancel(h))
 	return cmd
 }
 
@@ -105,8 +105,8 @@ func (a *app) materializeCreate() *cobra.Command {
 	return cmd
 }
 
-// migrationHelp adapts the help of the shared subcommands to reshard, movetables or materialize.
-type migrationHelp struct {
+// movementHelp adapts the help of the shared subcommands to reshard, movetables or materialize.
+type movementHelp struct {
 	command, exampleID string
 	source, target     string
 	cancel             string   // summary of the cancel command
@@ -114,29 +114,29 @@ type migrationHelp struct {
 }
 
 var (
-	reshardHelp = migrationHelp{
+	reshardHelp = movementHelp{
 		command: "reshard", exampleID: "commerce.split", source: "source shards", target: "target shards",
 		cancel:      "Roll back the workflow and remove the copied data from the target shards",
 		unusedFlags: []string{"keep-routing-rules"},
 	}
-	moveTablesHelp = migrationHelp{
+	moveTablesHelp = movementHelp{
 		command: "movetables", exampleID: "sales.move", source: "source keyspace", target: "target keyspace",
 		cancel:      "Roll back the workflow and remove the copied data from the target keyspace",
 		unusedFlags: []string{"remove-shards"},
 	}
-	materializeHelp = migrationHelp{
+	materializeHelp = movementHelp{
 		command: "materialize", exampleID: "reports.totals", source: "source table", target: "materialized table",
 		cancel:      "Stop the workflow and drop the materialized table",
 		unusedFlags: []string{"keep-routing-rules"},
 	}
 )
 
-func (h migrationHelp) example(subcommand string, flags ...string) string {
+func (h movementHelp) example(subcommand string, flags ...string) string {
 	return "  " + strings.Join(append([]string{"pelorus", h.command, subcommand, h.exampleID}, flags...), " ")
 }
 
 // hideFlags omits the unused flags from the help. The command still accepts them.
-func (h migrationHelp) hideFlags(cmd *cobra.Command) {
+func (h movementHelp) hideFlags(cmd *cobra.Command) {
 	for _, name := range h.unusedFlags {
 		if f := cmd.Flags().Lookup(name); f != nil {
 			f.Hidden = true
@@ -144,12 +144,12 @@ func (h migrationHelp) hideFlags(cmd *cobra.Command) {
 	}
 }
 
-// migrationCommands returns the subcommands shared by reshard and movetables.
-func (a *app) migrationCommands(h migrationHelp) []*cobra.Command {
+// movementCommands returns the subcommands shared by reshard and movetables.
+func (a *app) movementCommands(h movementHelp) []*cobra.Command {
 	return []*cobra.Command{
-		a.migrationShow(), a.migrationPause(h), a.migrationResume(h), a.migrationVerify(h), a.migrationSwitch(h),
-		a.migrationReverse(h),
-		a.migrationComplete(h), a.migrationCancel(h),
+		a.movementShow(), a.movementPause(h), a.movementResume(h), a.movementVerify(h), a.movementSwitch(h),
+		a.movementReverse(h),
+		a.movementComplete(h), a.movementCancel(h),
 	}
 }
 
@@ -329,10 +329,12 @@ func (a *app) awaitCopy(cmd *cobra.Command, id string) error {
 			return false, conditionError(res.GetWorkflow())
 		}
 		for _, s := range res.GetStreams() {
-			if !s.GetStatus().GetCopied() || s.GetStatus().GetError() != "" ||
-				slices.ContainsFunc(s.GetStatus().GetRecopies().GetList(), func(r *tabletv1.TableRecopy) bool {
-					return res.GetMovement().GetObstacles()[r.GetTable()] == ""
-				}) {
+			status := s.GetStatus()
+			// A table with an obstacle waits for an operator, so its recopy would never end.
+			recopying := slices.ContainsFunc(status.GetRecopies().GetList(), func(r *tabletv1.TableRecopy) bool {
+				return res.GetMovement().GetObstacles()[r.GetTable()] == ""
+			})
+			if !status.GetCopied() || status.GetError() != "" || recopying {
 				return false, nil
 			}
 		}
@@ -362,6 +364,8 @@ func (a *app) watchStreams(
 			result = err
 			return true, nil
 		case ctx.Err() == nil:
+			// The control node may be restarting. The workflow does not depend on it, so keep
+			// watching.
 			view.show([]string{formatError(err)}, err.Error())
 		}
 		return false, nil
@@ -372,7 +376,7 @@ func (a *app) watchStreams(
 	return result
 }
 
-func (a *app) migrationShow() *cobra.Command {
+func (a *app) movementShow() *cobra.Command {
 	var watch bool
 	cmd := &cobra.Command{
 		Use: "show KEYSPACE.NAME", Short: "Show the progress of a workflow and its streams",
@@ -420,7 +424,7 @@ func (a *app) migrationShow() *cobra.Command {
 	return cmd
 }
 
-func (a *app) migrationPause(h migrationHelp) *cobra.Command {
+func (a *app) movementPause(h movementHelp) *cobra.Command {
 	var opts operationFlags
 	cmd := &cobra.Command{
 		Use: "pause KEYSPACE.NAME", Short: "Pause the streams, or the running operation at its next safe point",
@@ -447,7 +451,7 @@ func (a *app) migrationPause(h migrationHelp) *cobra.Command {
 	return cmd
 }
 
-func (a *app) migrationResume(h migrationHelp) *cobra.Command {
+func (a *app) movementResume(h movementHelp) *cobra.Command {
 	var policy onDDL
 	var opts operationFlags
 	cmd := &cobra.Command{
@@ -473,14 +477,14 @@ func (a *app) migrationResume(h migrationHelp) *cobra.Command {
 	return cmd
 }
 
-func (a *app) migrationVerify(h migrationHelp) *cobra.Command {
+func (a *app) movementVerify(h movementHelp) *cobra.Command {
 	var opts operationFlags
 	var every time.Duration
 	cmd := &cobra.Command{
 		Use: "verify KEYSPACE.NAME", Short: "Compare all rows between source and target (like VDiff in Vitess)",
 		Example: h.example("verify", "--wait"),
 		Args:    exactArgs("KEYSPACE.NAME"),
-		RunE:    func(cmd *cobra.Command, args []string) error { return a.verifyMigration(cmd, args[0], opts, every) },
+		RunE:    func(cmd *cobra.Command, args []string) error { return a.verifyMovement(cmd, args[0], opts, every) },
 	}
 	a.jsonFlag(cmd)
 	opts.register(cmd, "wait until the comparison has finished")
@@ -489,9 +493,9 @@ func (a *app) migrationVerify(h migrationHelp) *cobra.Command {
 	return cmd
 }
 
-// verifyMigration compares the source and target of a migration, repeatedly if every is positive.
+// verifyMovement compares the source and target of a movement, repeatedly if every is positive.
 // The workflow is idle between rounds, so traffic can still be switched.
-func (a *app) verifyMigration(cmd *cobra.Command, id string, opts operationFlags, every time.Duration) error {
+func (a *app) verifyMovement(cmd *cobra.Command, id string, opts operationFlags, every time.Duration) error {
 	if every <= 0 || opts.dryRun {
 		return a.verifyOnce(cmd, id, opts)
 	}
@@ -507,8 +511,11 @@ func (a *app) verifyMigration(cmd *cobra.Command, id string, opts operationFlags
 		case res.GetWorkflow().GetCondition().GetCritical():
 			return conditionError(res.GetWorkflow())
 		case round == 0 || state == workflowv1.State_STATE_IDLE:
-			if err := a.verifyRound(cmd, id); err != nil &&
-				(round == 0 || connect.CodeOf(err) != connect.CodeFailedPrecondition) {
+			err := a.verifyRound(cmd, id)
+			// Another operation, such as a switch, may have begun since the state was read. That only
+			// skips a later round.
+			skipped := round > 0 && connect.CodeOf(err) == connect.CodeFailedPrecondition
+			if err != nil && !skipped {
 				return err
 			}
 		}
@@ -569,7 +576,7 @@ func switchFlags(cmd *cobra.Command, opts *operationFlags) func() *reshardv1.Swi
 	}
 }
 
-func (a *app) migrationSwitch(h migrationHelp) *cobra.Command {
+func (a *app) movementSwitch(h movementHelp) *cobra.Command {
 	var opts operationFlags
 	cmd := &cobra.Command{
 		Use:   "switch-traffic KEYSPACE.NAME",
@@ -598,7 +605,7 @@ func (a *app) migrationSwitch(h migrationHelp) *cobra.Command {
 	return cmd
 }
 
-func (a *app) migrationReverse(h migrationHelp) *cobra.Command {
+func (a *app) movementReverse(h movementHelp) *cobra.Command {
 	var opts operationFlags
 	cmd := &cobra.Command{
 		Use: "reverse-traffic KEYSPACE.NAME", Short: "Switch reads and writes back to the " + h.source,
@@ -621,7 +628,7 @@ func (a *app) migrationReverse(h migrationHelp) *cobra.Command {
 	return cmd
 }
 
-func (a *app) migrationComplete(h migrationHelp) *cobra.Command {
+func (a *app) movementComplete(h movementHelp) *cobra.Command {
 	var opts operationFlags
 	var keep, rename, remove, force, rules bool
 	cmd := &cobra.Command{
@@ -635,6 +642,7 @@ func (a *app) migrationComplete(h migrationHelp) *cobra.Command {
 				KeepRoutingRules: flagIfSet(cmd, "keep-routing-rules", rules),
 			}, DryRun: &opts.dryRun, By: proto.String(currentUser())}
 			if rename {
+				// Renamed tables keep their data.
 				req.Args.KeepData, req.Args.RenameTables = &rename, &rename
 			}
 			res, err := call(cmd.Context(), a, a.control().Reshards.CompleteReshard, req)
@@ -659,7 +667,7 @@ func (a *app) migrationComplete(h migrationHelp) *cobra.Command {
 	return cmd
 }
 
-func (a *app) migrationCancel(h migrationHelp) *cobra.Command {
+func (a *app) movementCancel(h movementHelp) *cobra.Command {
 	var opts operationFlags
 	var keep, force, rules bool
 	cmd := &cobra.Command{

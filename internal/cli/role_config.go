@@ -55,8 +55,9 @@ func applyConfig(flags *pflag.FlagSet, text []byte) error {
 	for pairs := doc.Content[0].Content; len(pairs) >= 2; pairs = pairs[2:] {
 		key, line := pairs[0].Value, pairs[0].Line
 		flag := flags.Lookup(key)
+		commandLineOnly := key == "config" || key == "help"
 		switch {
-		case flag == nil || flag.Hidden || key == "config" || key == "help":
+		case flag == nil || flag.Hidden || commandLineOnly:
 			return fmt.Errorf("line %d: unknown key %q", line, key)
 		case seen[key]:
 			return fmt.Errorf("line %d: key %q is repeated", line, key)

@@ -349,8 +349,9 @@ func (a *app) operationTimeout() time.Duration { return a.Timeout - a.Timeout/10
 // noteUnknownOutcome adds a note to err that the operation may still be running. It returns err
 // unchanged if the control node responded or the request never reached it.
 func noteUnknownOutcome(err error, shard string, dryRun bool) error {
-	var dial *net.OpError
-	if dryRun || connect.IsWireError(err) || errors.As(err, &dial) && dial.Op == "dial" {
+	op, isNetwork := errors.AsType[*net.OpError](err)
+	neverSent := isNetwork && op.Op == "dial"
+	if dryRun || connect.IsWireError(err) || neverSent {
 		return err
 	}
 	return fmt.Errorf("%w; the operation may still be running: check `pelorus recovery list %s`", err, shard)

@@ -28,7 +28,8 @@ func sqlPrompt(firstLine bool) string {
 // canEditLines reports whether liner can be used. It needs the process's own standard input and
 // output, on a terminal that has cursor control and a known width.
 func (a *app) canEditLines() bool {
-	if a.In != os.Stdin || a.Out != os.Stdout || !isTerminal(os.Stdin) || !liner.TerminalSupported() {
+	redirected := a.In != os.Stdin || a.Out != os.Stdout
+	if redirected || !isTerminal(os.Stdin) || !liner.TerminalSupported() {
 		return false
 	}
 	size, err := unix.IoctlGetWinsize(unix.Stdout, unix.TIOCGWINSZ)

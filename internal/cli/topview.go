@@ -137,8 +137,9 @@ func largestLag(sh *controlv1.ShardStatus) string {
 		}
 		replicas++
 		lag := t.GetStatus().GetLag()
+		reported := lag != nil && (lag.HeartbeatLag != nil || lag.SecondsBehind != nil)
 		switch {
-		case t.GetStale() || lag == nil || lag.HeartbeatLag == nil && lag.SecondsBehind == nil:
+		case t.GetStale() || !reported:
 			known = false
 		case lag.HeartbeatLag != nil:
 			maxLag = max(maxLag, lag.GetHeartbeatLag().AsDuration())
@@ -173,7 +174,9 @@ func commitRate(sh *controlv1.ShardStatus, primary *controlv1.TabletStatus, befo
 			from, ok := transactionCount(t)
 			to, ok2 := transactionCount(primary)
 			took := primary.GetStatus().GetTakenAt().AsTime().Sub(t.GetStatus().GetTakenAt().AsTime())
-			if ok && ok2 && to >= from && took > 0 {
+			// A status that the control node has not refreshed has the same time, and gives no rate.
+			counted := ok && ok2 && to >= from
+			if counted && took > 0 {
 				return fmt.Sprintf("%.0f", float64(to-from)/took.Seconds())
 			}
 		}

@@ -36,7 +36,7 @@ func (a *app) verifyCommand() *cobra.Command {
 			"See docs/guides/verify.md for details.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.Contains(args[0], ".") {
-				return a.verifyMigration(cmd, args[0], operationFlags{wait: wait}, every)
+				return a.verifyMovement(cmd, args[0], operationFlags{wait: wait}, every)
 			}
 			keyspace, shard, hasShard := strings.Cut(args[0], "/")
 			req := &controlv1.VerifyRequest{Keyspace: &keyspace, Tables: tables, By: proto.String(currentUser())}

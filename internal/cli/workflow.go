@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -72,6 +71,7 @@ func (a *app) workflowList() *cobra.Command {
 
 // workflowState returns a workflow's condition or, if it has none, its lifecycle state.
 func workflowState(w *workflowv1.Workflow) string {
+	// A waiting workflow also has a condition, but its state says more: an operator must act.
 	if c := w.GetCondition(); c != nil && w.GetState() != workflowv1.State_STATE_WAITING {
 		return c.GetState()
 	}
@@ -245,7 +245,7 @@ func (a *app) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Wo
 		switch {
 		case ctx.Err() != nil:
 			return w, fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w",
-				w.GetId(), errors.Join(ctx.Err(), err))
+				w.GetId(), ctx.Err())
 		case err == nil:
 			w = res.GetWorkflow()
 			continue
@@ -318,6 +318,7 @@ func stepRows(steps []*workflowv1.Step) [][]string {
 	var rows [][]string
 	for _, s := range steps {
 		failure := ""
+		// A resume or a rollback resets the failures and leaves the last error in the record.
 		if s.GetFailures() > 0 || s.GetFailed() {
 			failure = s.GetLastError()
 		}
@@ -338,9 +339,11 @@ func stepRows(steps []*workflowv1.Step) [][]string {
 // stepState describes a step. The journal resets a step to pending when it has been rolled back.
 func stepState(s *workflowv1.Step) string {
 	pending := s.GetState() == workflowv1.StepState_STEP_STATE_PENDING
+	// A step stays begun between its attempts.
+	begun := s.GetState() == workflowv1.StepState_STEP_STATE_BEGUN
+	allAttemptsFailed := s.GetFailures() >= max(1, s.GetAttempts())
 	switch {
-	case pending && s.GetFailed(), s.GetState() == workflowv1.StepState_STEP_STATE_BEGUN && s.GetFailures() >= max(1,
-		s.GetAttempts()):
+	case pending && s.GetFailed(), begun && allAttemptsFailed:
 		return "failed"
 	case pending && s.GetForwardAttempts() > 0:
 		return "undone"

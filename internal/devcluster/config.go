@@ -209,8 +209,8 @@ func sameLayout(a, b Config) bool {
 		return false
 	}
 	return slices.EqualFunc(a.Keyspaces, b.Keyspaces, func(x, y KeyspaceConfig) bool {
-		return x.Name == y.Name && slices.Equal(x.Shards, y.Shards) && x.ReplicaCount() == y.ReplicaCount() &&
-			x.Rdonly == y.Rdonly
+		sameTablets := x.ReplicaCount() == y.ReplicaCount() && x.Rdonly == y.Rdonly
+		return x.Name == y.Name && slices.Equal(x.Shards, y.Shards) && sameTablets
 	})
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -158,8 +159,8 @@ func (d *directory) checkUnused() error {
 func checkSpace(dir string, free uint64, tablets int) error {
 	if need := uint64(topoBytes + tablets*tabletBytes); free < need {
 		return fmt.Errorf(
-			"%s has %s free, but %d servers need at least %s; choose another --dir or fewer --replicas",
-			dir, humanize.IBytes(free), tablets, humanize.IBytes(need))
+			"%s has %s free, but a cluster with %s needs at least %s; choose another --dir or fewer --replicas",
+			dir, humanize.IBytes(free), prose.Count(tablets, "server"), humanize.IBytes(need))
 	}
 	return nil
 }

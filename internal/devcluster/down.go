@@ -107,9 +107,11 @@ func (d *directory) stopAll(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	n := len(running)
+	// The control nodes go first. They would take the stopping primaries for failures.
 	if err := d.stopRoles(ctx, running, termTimeout, RoleGateway, RoleControl); err != nil {
 		return 0, err
 	}
+	// The servers stop through their agents, which would restart a server that was only signaled.
 	d.stopServers(ctx, running)
 	if err := d.stopRoles(ctx, running, termTimeout, RoleTablet); err != nil {
 		return 0, err

@@ -159,7 +159,8 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 				st.logf("warning: vschema of %s: %s", k.Name, w)
 			}
 		}
-		s.Loaded, s.Loading = append(s.Loaded, k.Name), nil
+		s.Loaded = append(s.Loaded, k.Name)
+		s.Loading = nil
 		if err := st.d.save(); err != nil {
 			return err
 		}
@@ -175,6 +176,7 @@ func (st *starter) loadSchema(ctx context.Context, api *controlClient, k Keyspac
 	if err != nil {
 		return err
 	}
+	// A dry run returns the statements of the file one by one.
 	res, err := api.keyspaces.ApplySchema(ctx,
 		connect.NewRequest(&controlv1.ApplySchemaRequest{Keyspace: &k.Name, Sql: &text, DryRun: proto.Bool(true)}))
 	if err != nil {

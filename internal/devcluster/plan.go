@@ -251,7 +251,9 @@ func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running p
 	if err := adaptBackup(o.Backup, s, running); err != nil {
 		return err
 	}
-	if o.Spec != nil && !sameLayout(*o.Spec, s.Spec) || len(o.Cells) > 0 && !slices.Equal(o.Cells, s.Spec.Cells) {
+	otherLayout := o.Spec != nil && !sameLayout(*o.Spec, s.Spec)
+	otherCells := len(o.Cells) > 0 && !slices.Equal(o.Cells, s.Spec.Cells)
+	if otherLayout || otherCells {
 		return fmt.Errorf("%s contains a cluster with a different layout (see `pelorus local ps`); start it without "+
 			"layout options, extend it with `pelorus local add-shards`, or delete it with `pelorus down --purge`: %w",
 			o.Dir, ErrConfigMismatch)

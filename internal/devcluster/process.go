@@ -114,6 +114,7 @@ func serverOf(args [][]byte, dir string) string {
 			rest, ok := bytes.CutPrefix(a, []byte(option+filepath.Join(dir, tabletsDir)+"/"))
 			if ok && server {
 				alias, path, _ := strings.Cut(string(rest), "/")
+				// A scratch server runs beside the tablet's own, so it needs another name.
 				if strings.Contains(path, "/"+mysqld.ScratchDir+"/") {
 					alias += "-" + mysqld.ScratchDir
 				}

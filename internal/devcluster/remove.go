@@ -57,6 +57,7 @@ func (st *starter) removeTablet(ctx context.Context, api *controlClient, p *proc
 			return err
 		}
 		maps.DeleteFunc(running, func(name string, _ int) bool {
+			// The hyphen selects the tablet's scratch server too, but not a longer alias.
 			return !strings.HasPrefix(name+"-", role+"-"+p.Tablet+"-")
 		})
 		if err := st.d.stopRoles(ctx, running, termTimeout, role); err != nil {

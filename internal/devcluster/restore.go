@@ -40,6 +40,7 @@ func (p *pendingRestore) checkSame(spec *backupv1.RestoreSpec) error {
 		return err
 	}
 	if spec.GetSource().GetCluster() == "" {
+		// planRestore has filled in the cluster that the first request left open.
 		pending.Source.Cluster = new("")
 	}
 	if !proto.Equal(pending, spec) {
@@ -72,18 +73,22 @@ func planRestore(ctx context.Context, o Options, spec *Config) (*pendingRestore,
 		if name := c.GetShard().GetKeyspace(); keyspaces[name] == nil {
 			keyspaces[name] = &KeyspaceConfig{Name: name, Replicas: new(0)}
 		}
-		k, tablets, rdonly := keyspaces[c.GetShard().GetKeyspace()], 0, 0
+		k := keyspaces[c.GetShard().GetKeyspace()]
+		tablets, rdonly := 0, 0
 		for _, t := range archived.Tablets {
 			if t.GetKeyspace() != k.Name || t.GetShard() != c.GetShard().GetName() {
 				continue
 			}
-			cells[t.GetCell()], tablets = true, tablets+1
+			cells[t.GetCell()] = true
+			tablets++
 			if t.GetType() == topov1.TabletType_TABLET_TYPE_RDONLY {
 				rdonly++
 			}
 		}
 		k.Shards = append(k.Shards, c.GetShard().GetName())
 		slices.Sort(k.Shards)
+		// A local keyspace has one layout for all its shards, so the largest shard decides. One of
+		// its tablets is the primary.
 		if k.Replicas, k.Rdonly = new(max(*k.Replicas, tablets-rdonly-1)), max(k.Rdonly, rdonly); o.Replicas != nil {
 			k.Replicas, k.Rdonly = o.Replicas, 0
 		}
@@ -199,7 +204,8 @@ func AddRestoreTablets(
 				replicas = k.ReplicaCount()
 			}
 		}
-		if replicas = max(replicas, 0); replicas >= MaxTabletsPerShard {
+		replicas = max(replicas, 0)
+		if replicas >= MaxTabletsPerShard {
 			return errors.New("too many replicas for a local cluster")
 		}
 		before := len(s.Processes)

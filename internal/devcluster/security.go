@@ -121,11 +121,15 @@ func (a Access) Environment(role string) []string {
 
 // secure chooses the TLS mode, which can change only while the cluster is stopped.
 func (d *directory) secure(o Options, stopped bool) error {
-	s, mode := d.state, cmp.Or(o.TLSMode, transport.Required)
+	s := d.state
 	if stopped {
-		s.TLSMode, s.ServerTLS = mode, cmp.Or(o.ServerTLS, s.ServerTLS)
-	} else if o.TLSMode != "" && o.TLSMode != s.TLSMode || o.ServerTLS != "" && o.ServerTLS != cmp.Or(s.ServerTLS,
-		transport.Auto) {
+		s.TLSMode = cmp.Or(o.TLSMode, transport.Required)
+		s.ServerTLS = cmp.Or(o.ServerTLS, s.ServerTLS)
+		return nil
+	}
+	changesMode := o.TLSMode != "" && o.TLSMode != s.TLSMode
+	changesServerTLS := o.ServerTLS != "" && o.ServerTLS != cmp.Or(s.ServerTLS, transport.Auto)
+	if changesMode || changesServerTLS {
 		return fmt.Errorf("the TLS settings of a running cluster cannot change; run `pelorus down` first: %w",
 			ErrConfigMismatch)
 	}

@@ -66,14 +66,16 @@ func (p *restartBackoff) markExited(now time.Time) bool {
 	}
 	p.exits++
 	p.delay = retry.Backoff{Min: minRestartDelay, Max: maxRestartDelay}.Delay(p.exits)
-	p.down, p.restartAt = true, now.Add(p.delay)
+	p.down = true
+	p.restartAt = now.Add(p.delay)
 	return true
 }
 
 // markRunning records that the process is running.
 func (p *restartBackoff) markRunning(now time.Time) {
 	if p.down {
-		p.down, p.startedAt = false, now
+		p.down = false
+		p.startedAt = now
 	}
 }
 
@@ -115,6 +117,7 @@ func restartIfDown(dir, name string) (started bool, err error) {
 		return false, err
 	}
 	defer d.close()
+	// The caller looked without the lock, so `down` or `local restart` may have run since.
 	if d.state == nil || d.state.Stopped {
 		return false, nil
 	}

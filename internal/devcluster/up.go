@@ -141,6 +141,7 @@ func (st *starter) cleanUpFailedStart(ctx context.Context, cause error) error {
 		return st.explainTimeout(cause)
 	}
 	st.logf("stopping the started processes")
+	// An interrupt may be what has ended the start, and must not end the cleanup too.
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	if _, err := st.d.stopAll(stopCtx); err != nil {
@@ -182,6 +183,8 @@ func (st *starter) up(ctx context.Context, o Options) error {
 		return err
 	}
 	st.logf("control ready")
+	// A restore of the whole cluster needs one without keyspaces, so it comes before they are
+	// created.
 	if s.Restore != nil {
 		if err := st.awaitServers(ctx, s.byRole(RoleTablet)); err != nil {
 			return err
@@ -309,6 +312,7 @@ func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
 					return nil // the rebuild may be waiting for the next agent to be restarted
 				}
 			}
+			// Only a server that is known to be stopped is started.
 			if srv := s.GetServer(); srv != nil && srv.Running != nil && !srv.GetRunning() {
 				if err := st.d.startServer(ctx, p); err != nil {
 					return err

@@ -59,7 +59,9 @@ func Read(ctx context.Context, c *client.Conn) (Sample, error) {
 	s := Sample{Statements: map[uint32]Wait{}}
 	if err := forEachRow(ctx, c, fl.StateQuery(), func(row map[string]string) {
 		st := fl.ParseState(row)
-		s.ReadOnly = st.ReadOnly != nil && *st.ReadOnly || st.OfflineMode != nil && *st.OfflineMode
+		readOnly := st.ReadOnly != nil && *st.ReadOnly
+		offline := st.OfflineMode != nil && *st.OfflineMode
+		s.ReadOnly = readOnly || offline
 		if st.Executed != nil {
 			s.Position = *st.Executed
 		}

@@ -125,10 +125,13 @@ func (a *auth) handleMoreData(data []byte) error {
 	case a.plugin != wire.PluginSHA2 || len(data) != 1:
 		return fmt.Errorf("authentication with %s: %w", a.plugin, wire.ErrMalformed)
 	case data[0] == sha2Fast:
+		// The OK packet follows without a reply.
 		return nil
 	case data[0] != sha2Full:
 		return fmt.Errorf("authentication with %s: %w", a.plugin, wire.ErrMalformed)
 	case a.clearAllowed():
+		// The server has not cached the password and needs it in full. Without a secure transport,
+		// the cases below encrypt it with RSA.
 		return a.c.send([]byte(a.password + "\x00"))
 	case a.c.cfg.ServerKey != nil:
 		enc, err := wire.EncryptPassword(a.password, a.nonce, a.c.cfg.ServerKey)

@@ -53,6 +53,8 @@ func (c *Conn) Broken() bool { return c.broken }
 
 // Close sends COM_QUIT and closes the connection.
 func (c *Conn) Close() error {
+	// COM_QUIT keeps the server from counting an aborted client. In the middle of a response, the
+	// server would not read it.
 	if !c.broken && !c.busy {
 		c.w.SetSeq(0)
 		// Ignore errors, because the socket is about to be closed.
@@ -91,6 +93,8 @@ func (c *Conn) begin(ctx context.Context, command byte, body ...[]byte) (*call, 
 		return nil, err
 	}
 	k := &call{c: c, ctx: ctx}
+	// The protocol cannot abandon a command, so cancellation closes the connection. That also ends
+	// any blocked read or write.
 	if ctx.Done() != nil {
 		w := c.w
 		k.stop = context.AfterFunc(ctx, func() { w.Close() })
@@ -120,6 +124,7 @@ func (k *call) end() error {
 func (k *call) fail(err error) error {
 	k.c.broken = true
 	k.c.w.Close()
+	// If cancellation closed the connection, err is only its symptom.
 	if cause := k.end(); cause != nil {
 		return fmt.Errorf("%w (%w)", cause, err)
 	}
@@ -159,6 +164,7 @@ func (k *call) read() ([]byte, error) {
 // usable.
 func (k *call) done(err error) error {
 	var e *wire.MySQLError
+	// After any other error, it is unknown how much of the response is still unread.
 	if err != nil && !errors.As(err, &e) {
 		return k.fail(err)
 	}
@@ -187,6 +193,7 @@ func (k *call) ok() (wire.OK, error) {
 	if err != nil {
 		return wire.OK{}, err
 	}
+	// State points into the read buffer, which is released when the exchange ends.
 	ok.State = append([]byte(nil), ok.State...)
 	k.c.status = ok.Status
 	return ok, nil
@@ -226,6 +233,8 @@ func (c *Conn) ChangeUser(ctx context.Context, user, password, database string) 
 		Caps: c.caps, Charset: c.cfg.Charset, User: user, Database: database, Attrs: c.cfg.Attrs,
 	}
 	var err error
+	// COM_CHANGE_USER gives the response a one-byte length. If the server wants another plugin, it
+	// sends an auth switch request.
 	if h.Auth, err = a.response(); err != nil || len(h.Auth) > 250 {
 		a.plugin = wire.PluginNative
 		h.Auth, _ = a.response()

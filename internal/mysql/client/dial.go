@@ -143,6 +143,7 @@ func NewConn(ctx context.Context, nc net.Conn, cfg Config) (*Conn, error) {
 	err := c.login(ctx)
 	if err == nil {
 		for _, sql := range cfg.InitSQL {
+			// The AfterFunc above already applies ctx.
 			if _, err = c.Exec(context.Background(), sql); err != nil {
 				err = fmt.Errorf("initial statement %q: %w", sql, err)
 				break
@@ -195,6 +196,7 @@ func (c *Conn) login(ctx context.Context) error {
 		c.w, c.tls = w, true
 	}
 	a := auth{c: c, password: c.cfg.Password, nonce: g.Nonce}
+	// A server without pluggable authentication names none.
 	if h.Plugin == "" {
 		h.Plugin = wire.PluginNative
 	}
@@ -213,6 +215,7 @@ func (c *Conn) login(ctx context.Context) error {
 		return err
 	}
 	if c.caps.Has(wire.ClientCompress) {
+		// Compression starts after the OK packet of the login.
 		c.w = c.w.Compressed()
 	}
 	return nil
@@ -242,5 +245,6 @@ func (c *Conn) send(payload []byte) error {
 
 // isMariaDB reports whether the greeting came from a MariaDB server.
 func isMariaDB(g *wire.Greeting) bool {
+	// The version string can be configured, but MariaDB also clears this capability.
 	return strings.Contains(g.Version, "MariaDB") || !g.Caps.Has(wire.ClientMySQL)
 }

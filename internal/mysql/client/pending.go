@@ -75,6 +75,7 @@ func (k *call) readPrepended() error {
 	n, seq := k.ahead, k.c.w.Seq()
 	k.ahead = 0
 	for range n {
+		// Each command starts its own sequence at 0, so each response starts at 1.
 		k.c.w.SetSeq(1)
 		if _, err := k.read(); err != nil {
 			return prependedError{err}

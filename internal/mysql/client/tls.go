@@ -62,6 +62,6 @@ func IsTLSRefusal(err error) bool {
 		return op.Op == "remote error" // an alert
 	}
 	_, system := errors.AsType[net.Error](err)
-	return !system && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) &&
-		!errors.Is(err, context.Canceled)
+	closed := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	return !system && !closed && !errors.Is(err, context.Canceled)
 }

@@ -1,6 +1,7 @@
 package flavor
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -40,6 +41,10 @@ func isConnectionRefused(text string) bool {
 	return strings.Contains(text, "(111)") || strings.Contains(text, "(111 ")
 }
 
+func mentions(text string, phrases ...string) bool {
+	return slices.ContainsFunc(phrases, func(phrase string) bool { return strings.Contains(text, phrase) })
+}
+
 // ReceiverFailure classifies Last_IO_Errno and Last_IO_Error.
 func ReceiverFailure(number uint32, text string) Failure {
 	switch number {
@@ -58,12 +63,11 @@ func ReceiverFailure(number uint32, text string) Failure {
 		errno.MariaDBAccountBlocked, errno.AccountLocked, errno.MariaDBAccountLocked:
 		return Denied
 	case errno.BinlogReadFailed, errno.ReplicaBinlogReadFailed:
-		if strings.Contains(text, "diverged") || strings.Contains(text, "not in the master's binlog") ||
-			strings.Contains(text, "has more GTIDs than") || strings.Contains(text, "out-of-order") {
+		// One number covers every reason why the source cannot send its binlog. Only the text differs.
+		if mentions(text, "diverged", "not in the master's binlog", "has more GTIDs than", "out-of-order") {
 			return Diverged
 		}
-		if strings.Contains(text, "purged") || strings.Contains(text, "Could not find") ||
-			strings.Contains(text, "could not find") {
+		if mentions(text, "purged", "Could not find", "could not find") {
 			return Purged
 		}
 	case errno.ReplicaFatal, errno.ReplicaFatalLogged:

@@ -230,7 +230,8 @@ func (f *Flavor) Has(c Capability) bool {
 	case ReplacesHashed: // the May 2024 releases fixed MDEV-32837 and MDEV-30046
 		patch, fixed := map[[2]int]int{{10, 5}: 25, {10, 6}: 18, {10, 11}: 8, {11, 0}: 6, {11, 1}: 5,
 			{11, 2}: 4}[[2]int{f.version.Major, f.version.Minor}]
-		return f.mariaDBAtLeast(11, 4, 2) || !mysql && fixed && f.version.Patch >= patch
+		backported := !mysql && fixed && f.version.Patch >= patch
+		return f.mariaDBAtLeast(11, 4, 2) || backported
 	case CRC32C:
 		return f.mariaDBAtLeast(10, 8, 0)
 	case GTIDTags:

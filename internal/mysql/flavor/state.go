@@ -72,8 +72,11 @@ func (f *Flavor) IsStuckCommit(state string) bool {
 // table lock. MariaDB's appliers pause for FLUSH TABLES WITH READ LOCK before they reach the lock
 // itself.
 func (f *Flavor) IsBlockedApplier(user, state string) bool {
-	return user == "system user" && (f.IsWaitingForGlobalLock(state) || state == "Waiting for table metadata lock" ||
-		state == "Waiting due to global read lock")
+	if user != "system user" {
+		return false
+	}
+	return f.IsWaitingForGlobalLock(state) || state == "Waiting for table metadata lock" ||
+		state == "Waiting due to global read lock"
 }
 
 // AwaitsAck reports whether a process list state belongs to a commit that is itself waiting for a

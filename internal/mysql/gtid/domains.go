@@ -58,12 +58,13 @@ func (r Run) String() string { return string(r.append(nil)) }
 
 // ParseTriple parses one MariaDB GTID.
 func ParseTriple(text string) (Triple, error) {
-	d, rest, ok1 := strings.Cut(text, "-")
-	s, n, ok2 := strings.Cut(rest, "-")
+	// A missing hyphen leaves a part empty, which is not a number.
+	d, rest, _ := strings.Cut(text, "-")
+	s, n, _ := strings.Cut(rest, "-")
 	domain, err1 := strconv.ParseUint(d, 10, 32)
 	server, err2 := strconv.ParseUint(s, 10, 32)
 	seq, err3 := strconv.ParseUint(n, 10, 64)
-	if !ok1 || !ok2 || err1 != nil || err2 != nil || err3 != nil {
+	if err1 != nil || err2 != nil || err3 != nil {
 		return Triple{}, fmt.Errorf("parse gtid %q: %w", prose.Clip(text, 80), ErrSyntax)
 	}
 	return Triple{uint32(domain), uint32(server), seq}, nil
@@ -168,6 +169,8 @@ func (d Domains) Compare(e Domains) Order {
 	})
 	switch {
 	case diverged || behind && ahead:
+		// Ahead in one domain and behind in another, each side has transactions that the other
+		// lacks.
 		return Diverged
 	case behind:
 		return Behind
@@ -187,9 +190,13 @@ func (d Domains) Contains(e Domains) fact.Truth {
 	d.pair(e, func(a, b *Triple) {
 		switch {
 		case b == nil:
-		case a == nil || a.Seq < b.Seq || a.Seq == b.Seq && a.Server != b.Server:
+		case a == nil || a.Seq < b.Seq:
 			out = fact.False
+		case a.Seq == b.Seq && a.Server != b.Server:
+			out = fact.False // two servers wrote different transactions at this point
 		case a.Server != b.Server:
+			// A position names only the last transaction. d may have continued after b, or have branched
+			// off before it.
 			out = fact.And(out, fact.Unknown)
 		}
 	})
@@ -226,6 +233,7 @@ func (d Domains) Subtract(e Domains) []Run {
 		switch {
 		case a == nil:
 		case b == nil:
+			// The whole domain is missing. min keeps First <= Last for sequence number 0.
 			out = append(out, Run{a.Domain, a.Server, min(1, a.Seq), a.Seq})
 		case a.Seq > b.Seq:
 			out = append(out, Run{a.Domain, a.Server, b.Seq + 1, a.Seq})

@@ -2,6 +2,7 @@ package gtid
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -54,11 +55,11 @@ func (s Set) Count() uint64 {
 	var n uint64
 	for _, l := range s.entries {
 		for _, iv := range l.intervals {
-			if d := uint64(iv.Last-iv.First) + 1; n+d >= n {
-				n += d
-			} else {
-				return 1<<64 - 1
+			sum := n + uint64(iv.Last-iv.First) + 1
+			if sum < n {
+				return math.MaxUint64
 			}
+			n = sum
 		}
 	}
 	return n
@@ -121,6 +122,7 @@ func (s Set) Equal(t Set) bool {
 
 // Contains reports whether all transactions of t are in s.
 func (s Set) Contains(t Set) bool {
+	// Every entry has a transaction, so t has one of a SID that s lacks.
 	if len(t.entries) > len(s.entries) {
 		return false
 	}
@@ -142,6 +144,7 @@ func covers(a, b []Interval) bool {
 		for i < len(a) && a[i].Last < iv.First {
 			i++
 		}
+		// The intervals of a are not adjacent, so iv must lie within a single one.
 		if i == len(a) || a[i].First > iv.First || a[i].Last < iv.Last {
 			return false
 		}
@@ -151,13 +154,14 @@ func covers(a, b []Interval) bool {
 
 // Compare returns the order of s relative to t. It never returns Unknown.
 func (s Set) Compare(t Set) Order {
-	has, lacks := s.Contains(t), t.Contains(s)
+	superset := s.Contains(t)
+	subset := t.Contains(s)
 	switch {
-	case has && lacks:
+	case superset && subset:
 		return Equal
-	case has:
+	case superset:
 		return Ahead
-	case lacks:
+	case subset:
 		return Behind
 	}
 	return Diverged
@@ -175,6 +179,7 @@ func (s Set) Union(t Set) Set {
 	s.pair(t, func(sid SID, a, b []Interval) {
 		switch {
 		case len(b) == 0:
+			// Sets are immutable, so they can share intervals.
 			out = append(out, sidEntry{sid, a})
 		case len(a) == 0:
 			out = append(out, sidEntry{sid, b})
@@ -263,6 +268,7 @@ func mergeIntervals(a, b []Interval) []Interval {
 // extend appends iv, merging it into the last interval if they overlap or are adjacent. iv must not
 // start before the last interval.
 func extend(list []Interval, iv Interval) []Interval {
+	// Last+1 cannot overflow, because Last is at most MaxNumber.
 	if n := len(list); n > 0 && iv.First <= list[n-1].Last+1 {
 		list[n-1].Last = max(list[n-1].Last, iv.Last)
 		return list
@@ -277,6 +283,7 @@ func subtract(a, b []Interval) []Interval {
 		for len(b) > 0 && b[0].Last < iv.First {
 			b = b[1:]
 		}
+		// An interval of b can also overlap the next one of a, so b does not advance here.
 		rest := b
 		for len(rest) > 0 && rest[0].First <= iv.Last {
 			if rest[0].First > iv.First {
@@ -305,6 +312,7 @@ func (s Set) AppendText(dst []byte) []byte {
 		case l.sid.UUID != s.entries[i-1].sid.UUID:
 			dst = appendUUID(append(dst, ','), l.sid.UUID)
 		}
+		// A tag applies to all intervals after it, which is why the untagged ones sort first.
 		if l.sid.Tag != "" {
 			dst = append(append(dst, ':'), l.sid.Tag...)
 		}
@@ -318,10 +326,14 @@ func (s Set) AppendText(dst []byte) []byte {
 	return dst
 }
 
+// followsHyphen reports whether byte i of a UUID starts a group other than the first. The groups
+// have 4, 2, 2, 2 and 6 bytes.
+func followsHyphen(i int) bool { return 4 <= i && i <= 10 && i%2 == 0 }
+
 func appendUUID(dst []byte, u [16]byte) []byte {
 	const hex = "0123456789abcdef"
 	for i, c := range u {
-		if i == 4 || i == 6 || i == 8 || i == 10 {
+		if followsHyphen(i) {
 			dst = append(dst, '-')
 		}
 		dst = append(dst, hex[c>>4], hex[c&15])

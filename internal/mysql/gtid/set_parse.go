@@ -104,7 +104,7 @@ func (p *setParser) uuid(out *[16]byte) bool {
 	brace := p.take('{')
 	hyphens := len(p.in) > p.pos+8 && p.in[p.pos+8] == '-'
 	for i := range out {
-		if hyphens && (i == 4 || i == 6 || i == 8 || i == 10) && !p.take('-') {
+		if hyphens && followsHyphen(i) && !p.take('-') {
 			return false
 		}
 		if p.pos+2 > len(p.in) {
@@ -155,7 +155,13 @@ func (p *setParser) tag() (string, bool) {
 }
 
 func tagByte(c byte, first bool) bool {
-	return c == '_' || 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || !first && '0' <= c && c <= '9'
+	switch {
+	case c == '_', 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z':
+		return true
+	case '0' <= c && c <= '9':
+		return !first // a leading digit starts an interval
+	}
+	return false
 }
 
 func (p *setParser) interval() (iv Interval, ok bool) {

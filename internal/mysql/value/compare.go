@@ -22,6 +22,7 @@ func Compare(a, b []byte, t *Type) int {
 	}
 	switch t.Kind() {
 	case KindInt, KindUint, KindYear, KindDecimal:
+		// A DECIMAL has up to 65 digits, so these are compared as text and not converted.
 		return CompareNumbers(a, b)
 	case KindFloat, KindDouble:
 		x, err1 := strconv.ParseFloat(string(a), 64)
@@ -30,6 +31,7 @@ func Compare(a, b []byte, t *Type) int {
 			return cmp.Compare(x, y)
 		}
 	case KindTime:
+		// A TIME can be negative and have three digits of hours, so its text does not sort.
 		x, ok1 := parseTime(a)
 		y, ok2 := parseTime(b)
 		if ok1 && ok2 {
@@ -38,6 +40,7 @@ func Compare(a, b []byte, t *Type) int {
 	case KindDate, KindDateTime:
 		return compareDateTimes(a, b)
 	case KindBit:
+		// The text protocol sends BIT as big-endian bytes.
 		return compareMagnitudes(bytes.TrimLeft(a, "\x00"), bytes.TrimLeft(b, "\x00"))
 	}
 	return bytes.Compare(a, b)
@@ -103,6 +106,7 @@ func splitNumber(s []byte) (n number, ok bool) {
 	if point < len(s) {
 		n.frac = bytes.TrimRight(s[point+1:], "0")
 	}
+	// -0.00 equals 0.
 	if len(n.whole) == 0 && len(n.frac) == 0 {
 		n.neg = false
 	}
@@ -113,6 +117,7 @@ func splitNumber(s []byte) (n number, ok bool) {
 // Missing trailing components count as zero.
 func compareDateTimes(a, b []byte) int {
 	n := min(len(a), len(b))
+	// All components have a fixed width and the most significant comes first, so the text sorts.
 	if c := bytes.Compare(a[:n], b[:n]); c != 0 {
 		return c
 	}

@@ -131,7 +131,11 @@ func (t Type) Kind() Kind {
 
 // Numeric reports whether values of this kind are numbers.
 func (k Kind) Numeric() bool {
-	return k == KindInt || k == KindUint || k == KindDecimal || k == KindFloat || k == KindDouble || k == KindYear
+	switch k {
+	case KindInt, KindUint, KindDecimal, KindFloat, KindDouble, KindYear:
+		return true
+	}
+	return false
 }
 
 // Comparable reports whether Compare orders values of this kind as the server does. Strings need

@@ -35,7 +35,8 @@ type Accounts interface {
 }
 
 func (a *Account) empty() bool {
-	return len(a.NativeHash) == 0 && len(a.SHA2Hash) == 0 && len(a.Ed25519Key) == 0 && a.Verify == nil
+	hasHash := len(a.NativeHash) > 0 || len(a.SHA2Hash) > 0 || len(a.Ed25519Key) > 0
+	return !hasHash && a.Verify == nil
 }
 
 // supportsPlugin reports whether plugin can authenticate this account without the cleartext

@@ -70,6 +70,13 @@ const (
 	maxHandshakePacket = 72 << 10
 )
 
+// The status bytes of caching_sha2_password.
+const (
+	sha2RequestKey = 2 // the client asks for the server's RSA key
+	sha2FastAuthOK = 3
+	sha2FullAuth   = 4 // the server asks for the password itself
+)
+
 // neverOffered is the set of capabilities that is removed from ServerConfig.Caps.
 const neverOffered = ClientZstd | ClientMultiFactor | ClientCapabilityExtension |
 	ClientSSL | ClientVerifyServerCert
@@ -81,6 +88,8 @@ func (cfg *ServerConfig) caps() Capability {
 		caps |= ClientSSL
 	}
 	if caps.Has(ClientMySQL) {
+		// The upper half holds MariaDB's capabilities, which clients read only if ClientMySQL is
+		// clear.
 		caps &= 1<<32 - 1
 	}
 	return caps
@@ -117,6 +126,7 @@ func ServerHandshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, 
 	if err := nc.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return nil, c, err
 	}
+	// A client that has not logged in must not make this process allocate a large packet.
 	c.SetMaxPacket(maxHandshakePacket)
 	login, c, err := handshake(c, connID, cfg)
 	c.SetMaxPacket(limit)
@@ -125,6 +135,7 @@ func ServerHandshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, 
 	}
 	c.Release()
 	if login.Caps.Has(ClientCompress) {
+		// Compression starts after the OK packet.
 		c = c.Compressed()
 	}
 	return login, c, nc.SetDeadline(time.Time{})
@@ -148,6 +159,7 @@ func handshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, error)
 	h, partial, err := ParseHandshakeResponse(payload, offered)
 	isTLS := false
 	_, unix := c.NetConn().(*net.UnixConn)
+	// A partial response asks for TLS. The client then sends the whole response encrypted.
 	if err == nil && partial {
 		if c, err = c.startTLS(cfg.TLS); err != nil {
 			return nil, c, fmt.Errorf("tls handshake with client: %w", err)
@@ -165,8 +177,8 @@ func handshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, error)
 	}
 	if cfg.RequireTLS && !isTLS {
 		cfg.Auth.Account(h.User) // tell Auth who was refused
-		return nil, c, c.refuse(&MySQLError{errno.TLSRequired, "HY000",
-			"Connections using insecure transport are prohibited; connect with TLS."})
+		return nil, c, c.refuse(Errorf(errno.TLSRequired,
+			"Connections using insecure transport are prohibited; connect with TLS."))
 	}
 	login := &Login{
 		User: h.User, Database: h.Database, Caps: h.Caps, Charset: h.Charset,
@@ -234,6 +246,7 @@ func (x *authExchange) run() error {
 		// response. It waits for an auth switch request for that plugin.
 		x.stale = true
 	}
+	// ed25519 signs a longer nonce than the greeting carries, so it always needs a switch.
 	if plugin != x.offered || x.stale || plugin == PluginEd25519 {
 		if err := x.switchTo(plugin); err != nil {
 			return err
@@ -244,6 +257,7 @@ func (x *authExchange) run() error {
 	if err != nil {
 		return err
 	}
+	// An unknown user gets the same error as a wrong password.
 	if !ok || !known {
 		return x.c.refuse(x.denied())
 	}
@@ -265,7 +279,8 @@ func (x *authExchange) choosePlugin(a *Account) string {
 	}
 	// The account has no hash for the client's plugin, but a cleartext password can be checked
 	// against any hash.
-	if x.offered == PluginSHA2 && (x.secure() || x.cfg.RSAKey != nil && x.lacksNative()) {
+	canSendPassword := x.secure() || x.cfg.RSAKey != nil && x.lacksNative()
+	if x.offered == PluginSHA2 && canSendPassword {
 		return PluginSHA2
 	}
 	for _, p := range [...]string{x.cfg.plugin(), PluginSHA2, PluginNative, PluginEd25519} {
@@ -292,11 +307,12 @@ func (x *authExchange) secure() bool {
 
 func (x *authExchange) switchTo(plugin string) error {
 	if !x.login.Caps.Has(ClientPluginAuth) {
+		// A client without plugins has already answered with the only method that it knows.
 		if plugin == PluginNative {
 			return nil
 		}
-		return x.c.refuse(&MySQLError{errno.AuthModeUnsupported, "08004",
-			"Client does not support authentication protocol requested by server; use a newer client."})
+		return x.c.refuse(Errorf(errno.AuthModeUnsupported,
+			"Client does not support authentication protocol requested by server; use a newer client."))
 	}
 	n := scrambleLen
 	if plugin == PluginEd25519 {
@@ -336,6 +352,7 @@ func (x *authExchange) verify(a *Account, plugin string) (bool, error) {
 	case PluginEd25519:
 		return x.check(func() bool { return checkEd25519(x.response, x.nonce, a.Ed25519Key) })
 	case PluginSHA2:
+		// Without this hash, the scramble cannot be checked, but the password itself can.
 		if len(a.SHA2Hash) == 0 {
 			return x.fullAuth(a)
 		}
@@ -346,7 +363,7 @@ func (x *authExchange) verify(a *Account, plugin string) (bool, error) {
 		if !ok {
 			return false, err
 		}
-		return true, x.c.send([]byte{packetMore, 3})
+		return true, x.c.send([]byte{packetMore, sha2FastAuthOK})
 	}
 	return false, nil
 }
@@ -365,7 +382,7 @@ func (x *authExchange) check(compare func() bool) (ok bool, err error) {
 // fullAuth performs caching_sha2_password full authentication. The client sends its password over
 // TLS, over a Unix socket, or encrypted with the server's RSA key.
 func (x *authExchange) fullAuth(a *Account) (bool, error) {
-	if err := x.c.send([]byte{packetMore, 4}); err != nil {
+	if err := x.c.send([]byte{packetMore, sha2FullAuth}); err != nil {
 		return false, err
 	}
 	if err := x.read(); err != nil {
@@ -381,7 +398,7 @@ func (x *authExchange) fullAuth(a *Account) (bool, error) {
 	if x.cfg.RSAKey == nil {
 		return false, nil
 	}
-	if len(x.response) == 1 && x.response[0] == 2 {
+	if len(x.response) == 1 && x.response[0] == sha2RequestKey {
 		key, err := marshalPublicKey(x.cfg.RSAKey)
 		if err != nil {
 			return false, err
@@ -409,8 +426,8 @@ func (x *authExchange) denied() *MySQLError {
 	if len(x.response) > 1 {
 		using = "YES"
 	}
-	return &MySQLError{errno.AccessDenied, "28000",
-		fmt.Sprintf("Access denied for user '%s'@'%s' (using password: %s)", x.login.User, host, using)}
+	return Errorf(errno.AccessDenied, "Access denied for user '%s'@'%s' (using password: %s)",
+		x.login.User, host, using)
 }
 
 // send writes one packet and flushes it.
@@ -433,7 +450,7 @@ func (c *Conn) refuse(e *MySQLError) error {
 // the client.
 func badHandshake(c *Conn, err error) error {
 	if errors.Is(err, ErrMalformed) || errors.Is(err, ErrSequence) || errors.Is(err, ErrPacketTooLarge) {
-		if e := c.send(AppendErr(nil, &MySQLError{errno.BadHandshake, "08S01", "Bad handshake"})); e != nil {
+		if e := c.send(AppendErr(nil, Errorf(errno.BadHandshake, "Bad handshake"))); e != nil {
 			return fmt.Errorf("bad handshake: %w (sending the error to the client also failed: %w)", err, e)
 		}
 	}
@@ -448,5 +465,5 @@ func asMySQLError(err error) *MySQLError {
 	if errors.As(err, &e) {
 		return e
 	}
-	return &MySQLError{errno.Unknown, "HY000", err.Error()}
+	return Errorf(errno.Unknown, "%v", err)
 }

@@ -1,6 +1,9 @@
 package wire
 
-import "strings"
+import (
+	"encoding/binary"
+	"strings"
+)
 
 // OK is the content of an OK packet, and of the EOF packets that end a result.
 type OK struct {
@@ -141,7 +144,7 @@ func AfterOutParams(columns uint16) uint16 {
 // IsProgress reports whether payload is a MariaDB progress report, which uses the ERR packet
 // header.
 func IsProgress(payload []byte) bool {
-	return len(payload) >= 3 && payload[0] == packetErr && payload[1] == 0xff && payload[2] == 0xff
+	return len(payload) >= 3 && payload[0] == packetErr && binary.LittleEndian.Uint16(payload[1:]) == errnoProgress
 }
 
 // Types of session state entries.

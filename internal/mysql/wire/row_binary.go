@@ -398,7 +398,8 @@ func parseInt(v []byte, unsigned bool) (uint64, bool) {
 // digits parses a number at the start of v.
 func digits(v []byte) (n uint32, rest []byte, ok bool) {
 	i := 0
-	for i < len(v) && i < 9 && v[i] >= '0' && v[i] <= '9' {
+	end := min(len(v), 9) // ten digits could overflow
+	for i < end && v[i] >= '0' && v[i] <= '9' {
 		n = n*10 + uint32(v[i]-'0')
 		i++
 	}
@@ -452,7 +453,7 @@ func parseDatetime(v []byte) (m temporal, ok bool) {
 		}
 	}
 	m.micros, ok = fraction(v)
-	return m, ok && m.year < 1e4 && m.month < 100 && m.day < 100 && m.hour < 100 && m.minute < 100 && m.second < 100
+	return m, ok && m.year < 1e4 && max(m.month, m.day, m.hour, m.minute, m.second) < 100
 }
 
 func parseTime(v []byte) (m temporal, ok bool) {
@@ -464,7 +465,7 @@ func parseTime(v []byte) (m temporal, ok bool) {
 		return m, false
 	}
 	m.micros, ok = fraction(v)
-	return m, ok && m.hour < 1e4 && m.minute < 100 && m.second < 100
+	return m, ok && m.hour < 1e4 && max(m.minute, m.second) < 100
 }
 
 // appendBinary appends a date or datetime in the shortest of its four forms.

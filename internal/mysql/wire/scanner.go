@@ -101,6 +101,8 @@ func (s *Scanner) Reset(kind ResponseKind, caps Capability) {
 func (s *Scanner) Feed(p []byte) (n int, done bool, err error) {
 	i := 0
 	for s.state != scanDone {
+		// Most bytes of a large response are rows. Between packets, they can be skipped without
+		// copying their heads.
 		if s.state == scanRows && s.hdrN == 0 && !s.cont {
 			i += s.skipRows(p[i:])
 		}
@@ -125,7 +127,11 @@ func (s *Scanner) skipRows(p []byte) int {
 	for len(p)-i > headerLen {
 		size := int(p[i]) | int(p[i+1])<<8 | int(p[i+2])<<16
 		first := p[i+headerLen]
-		if first >= packetEOF || size == maxChunk || size == 0 || size > len(p)-i-headerLen {
+		// The general path handles a possible EOF or ERR, and a packet that is empty, continues in
+		// another chunk, or is not completely in p.
+		mayEnd := first >= packetEOF
+		unusualSize := size == maxChunk || size == 0
+		if mayEnd || unusualSize || size > len(p)-i-headerLen {
 			break
 		}
 		i += headerLen + size
@@ -158,6 +164,7 @@ func (s *Scanner) chunk(p []byte) (n int, complete bool) {
 	if s.left > 0 {
 		return n, false
 	}
+	// A chunk of the maximum length is always followed by another, which may be empty.
 	s.cont = s.hdr[0] == 0xff && s.hdr[1] == 0xff && s.hdr[2] == 0xff
 	s.hdrN = 0
 	return n, true
@@ -186,10 +193,13 @@ func (s *Scanner) packet() error {
 			return err
 		}
 		s.state = scanRows
+		// The rows of a cursor come only in response to COM_STMT_FETCH.
 		if s.kind == ResponseCursor && s.Status&StatusCursorExists != 0 {
 			s.resultDone()
 		}
 	case scanRows:
+		// A row also starts with the EOF marker if its first value has 16 MiB or more. Its first
+		// chunk is then full, which that of a terminator never is.
 		if head[0] != packetEOF || s.size == maxChunk {
 			s.Rows++
 			return nil
@@ -212,12 +222,14 @@ func (s *Scanner) err(head []byte) error {
 	if len(head) < 3 {
 		return malformed("ERR packet")
 	}
-	errno := binary.LittleEndian.Uint16(head[1:])
-	if errno == errnoProgress {
-		return nil
+	number := binary.LittleEndian.Uint16(head[1:])
+	if number == errnoProgress {
+		return nil // a progress report of MariaDB; the response follows
 	}
-	s.IsErr, s.Errno = true, errno
+	s.IsErr = true
+	s.Errno = number
 	s.State = [5]byte{'H', 'Y', '0', '0', '0'}
+	// The SQLSTATE is optional.
 	if len(head) >= 9 && head[3] == '#' {
 		copy(s.State[:], head[4:9])
 	}
@@ -255,6 +267,7 @@ func (s *Scanner) first(head []byte) error {
 		return malformed("column count")
 	}
 	s.cols, s.state, s.HadResultSet = n, scanColumns, true
+	// With these capabilities, a byte after the count says whether the column definitions follow.
 	if s.caps&(ClientOptionalMetadata|MariaDBCacheMetadata) != 0 {
 		if len(head) <= size {
 			return malformed("column count")
@@ -275,6 +288,8 @@ func (s *Scanner) columnsDone() {
 
 // end parses a result set terminator, or the single packet of a ResponseOK.
 func (s *Scanner) end(head []byte) error {
+	// With ClientDeprecateEOF, the terminator is an OK packet with the EOF marker. It has at least
+	// 7 bytes, and a real EOF packet has 5.
 	if head[0] == packetEOF && (s.size == 5 || !s.caps.Has(ClientDeprecateEOF)) {
 		return s.eof(head)
 	}
@@ -327,6 +342,7 @@ func (s *Scanner) prepareOK(head []byte) error {
 		s.Warnings = binary.LittleEndian.Uint16(head[10:])
 	}
 	s.Results++
+	// The server says that no definitions follow.
 	if s.caps.Has(ClientOptionalMetadata) && len(head) >= 13 && head[12] == 0 {
 		s.state = scanDone
 		return nil

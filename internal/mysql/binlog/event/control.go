@@ -126,7 +126,8 @@ func (d *Decoder) readFormat(e *Event, c *cursor) error {
 	c.u32()
 	header := c.u8()
 	rest := c.rest()
-	if c.bad || version != 4 || header != HeaderSize || len(rest) < int(TypeXID) {
+	truncated := c.bad || len(rest) < int(TypeXID)
+	if truncated || version != 4 || header != HeaderSize {
 		return formatErrorf("unsupported binlog format version %d with header length %d", version, header)
 	}
 	alg := rest[len(rest)-1]

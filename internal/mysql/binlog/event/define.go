@@ -21,7 +21,9 @@ type Definition struct {
 func (t *Table) Defined() bool {
 	for i := range t.Columns {
 		c := &t.Columns[i]
-		if c.op == opInt && !c.signKnown || c.isText() && c.Charset == "" {
+		lacksSign := c.op == opInt && !c.signKnown
+		lacksCharset := c.isText() && c.Charset == ""
+		if lacksSign || lacksCharset {
 			return false
 		}
 	}
@@ -76,8 +78,11 @@ func (c *Column) define(d *Definition) bool {
 			c.Names = parseNames(args)
 		}
 	}
-	if digits, err := strconv.Atoi(args); err == nil && digits > 0 && digits <= maxFractionDigits &&
-		c.isLegacyTemporal() {
+	digits, err := strconv.Atoi(args)
+	hasFraction := err == nil && digits > 0 && digits <= maxFractionDigits
+	// MariaDB's old format with fractional seconds has the type code of the one without, so only the
+	// definition reveals the width.
+	if hasFraction && c.isLegacyTemporal() {
 		time, datetime, timestamp := packed.HiresSizes(digits)
 		c.scale = digits
 		switch c.op {
@@ -177,12 +182,21 @@ func (c *Column) matchesType(typeName string) bool {
 	case opJSON:
 		return typeName == "json"
 	case opFixed, opUUID, opINET6, opINET4:
-		return typeName == "char" || typeName == "binary" || typeName == "uuid" && c.size == 16 ||
-			typeName == "inet6" && c.size == 16 || typeName == "inet4" && c.size == 4
+		// The binlog describes MariaDB's UUID and address types as BINARY of their size.
+		switch typeName {
+		case "uuid", "inet6":
+			return c.size == 16
+		case "inet4":
+			return c.size == 4
+		}
+		return typeName == "char" || typeName == "binary"
 	case opString, opCompressed:
+		switch typeName {
+		case "varbinary", "json", "vector":
+			return true
+		}
 		return strings.HasSuffix(typeName, "char") || strings.HasSuffix(typeName, "text") ||
-			strings.HasSuffix(typeName, "blob") || typeName == "varbinary" || typeName == "json" ||
-			typeName == "vector"
+			strings.HasSuffix(typeName, "blob")
 	}
 	return true
 }

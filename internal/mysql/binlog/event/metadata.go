@@ -82,7 +82,11 @@ func (t *Table) readMetadata(c *cursor) error {
 // hasSignednessBit reports whether the column appears in the signedness bitmap. YEAR does, although
 // its bit is meaningless.
 func hasSignednessBit(c *Column) bool {
-	return c.op == opInt || c.op == opFloat || c.op == opDouble || c.op == opDecimal || c.op == opYear
+	switch c.op {
+	case opInt, opFloat, opDouble, opDecimal, opYear:
+		return true
+	}
+	return false
 }
 
 // isText reports whether the column has a character set. It excludes ENUM and SET, which have

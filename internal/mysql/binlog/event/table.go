@@ -241,7 +241,7 @@ func (c *Column) read(code byte, p *cursor) error {
 		c.width = uint8(packed.DecimalSize(c.size-c.scale) + packed.DecimalSize(c.scale))
 	case codeBit:
 		bits, bytes := p.u8(), p.u8()
-		if bits > 7 || bytes > 8 || bits > 0 && bytes > 7 {
+		if bits > 7 || 8*int(bytes)+int(bits) > 64 {
 			return formatErrorf("invalid BIT column of %d bytes and %d bits", bytes, bits)
 		}
 		c.op, c.width, c.bits = opBit, bytes+(bits+7)/8, 8*bytes+bits

@@ -232,7 +232,10 @@ func appendINET6(dst []byte, mem [16]byte) []byte {
 		if i > 0 {
 			dst = append(dst, ':')
 		}
-		if i == 6 && from == 0 && (n == 6 || n == 5 && groups[5] == 0xffff) {
+		// IPv4-compatible and IPv4-mapped addresses end in dotted notation: ::a.b.c.d and
+		// ::ffff:a.b.c.d.
+		ipv4Prefix := n == 6 || n == 5 && groups[5] == 0xffff
+		if i == 6 && from == 0 && ipv4Prefix {
 			return netip.AddrFrom4([4]byte(mem[12:])).AppendTo(dst)
 		}
 		dst = strconv.AppendUint(dst, uint64(groups[i]), 16)

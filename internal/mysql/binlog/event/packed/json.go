@@ -293,8 +293,13 @@ func (w *jsonWriter) opaque(p []byte) opaque {
 	o := opaque{p[0], w.text(p[1:])}
 	switch o.code {
 	case codeDecimal:
-		if len(o.data) < 2 || o.data[0] > MaxDecimal || o.data[0] == 0 || o.data[1] > o.data[0] ||
-			len(o.data) != 2+DecimalSize(int(o.data[0]-o.data[1]))+DecimalSize(int(o.data[1])) {
+		if len(o.data) < 2 {
+			w.bad = true
+			break
+		}
+		precision, scale := int(o.data[0]), int(o.data[1])
+		validType := 0 < precision && precision <= MaxDecimal && scale <= precision
+		if !validType || len(o.data) != 2+DecimalSize(precision-scale)+DecimalSize(scale) {
 			w.bad = true
 		}
 	case codeDate, codeTime, codeDateTime, codeTimestamp:

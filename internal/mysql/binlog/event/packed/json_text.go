@@ -59,8 +59,9 @@ func hasDecimal(text []byte) bool {
 func isDecimal(number []byte) bool {
 	whole, fraction, point := bytes.Cut(number, []byte{'.'})
 	digits := len(bytes.TrimPrefix(whole, []byte{'-'}))
-	if !point && digits <= maxSafeIntDigits || bytes.IndexByte(number, 'e') >= 0 || digits+len(fraction) > MaxDecimal ||
-		len(fraction) > maxScale {
+	smallInteger := !point && digits <= maxSafeIntDigits
+	exceedsDecimal := digits+len(fraction) > MaxDecimal || len(fraction) > maxScale
+	if smallInteger || exceedsDecimal || bytes.IndexByte(number, 'e') >= 0 {
 		return false
 	}
 	if !point {

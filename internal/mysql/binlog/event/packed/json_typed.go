@@ -176,7 +176,8 @@ func appendTypedString(dst []byte, digit byte, s string) ([]byte, error) {
 		switch code {
 		case codeDecimal, codeDate, codeTime, codeDateTime, codeTimestamp: // never printed in this form
 		default:
-			if codeErr == nil && err == nil && (code != codeBit || len(data) <= 8) {
+			tooManyBits := code == codeBit && len(data) > 8
+			if codeErr == nil && err == nil && !tooManyBits {
 				return (&opaque{byte(code), data}).appendSQL(dst), nil
 			}
 		}

@@ -47,7 +47,9 @@ func appendInComment(dst, s []byte, charset string) []byte {
 // comment.
 func isCommentSafe(s []byte) bool {
 	for _, b := range s {
-		if b < ' ' || b > '~' || b == '\'' || b == '\\' || b == '*' {
+		printable := ' ' <= b && b <= '~'
+		needsEscape := b == '\'' || b == '\\'
+		if !printable || needsEscape || b == '*' {
 			return false
 		}
 	}
