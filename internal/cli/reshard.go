@@ -512,8 +512,8 @@ func (a *app) verifyMovement(cmd *cobra.Command, id string, opts operationFlags,
 			return conditionError(res.GetWorkflow())
 		case round == 0 || state == workflowv1.State_STATE_IDLE:
 			err := a.verifyRound(cmd, id)
-			// Another operation, such as a switch, may have begun since the state was read. That only
-			// skips a later round.
+			// Another operation, such as a switch, may have begun since the state was read. That
+			// only skips a later round.
 			skipped := round > 0 && connect.CodeOf(err) == connect.CodeFailedPrecondition
 			if err != nil && !skipped {
 				return err

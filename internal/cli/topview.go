@@ -174,7 +174,8 @@ func commitRate(sh *controlv1.ShardStatus, primary *controlv1.TabletStatus, befo
 			from, ok := transactionCount(t)
 			to, ok2 := transactionCount(primary)
 			took := primary.GetStatus().GetTakenAt().AsTime().Sub(t.GetStatus().GetTakenAt().AsTime())
-			// A status that the control node has not refreshed has the same time, and gives no rate.
+			// A status that the control node has not refreshed has the same time, and gives no
+			// rate.
 			counted := ok && ok2 && to >= from
 			if counted && took > 0 {
 				return fmt.Sprintf("%.0f", float64(to-from)/took.Seconds())

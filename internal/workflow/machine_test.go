@@ -9,12 +9,16 @@ import (
 	"time"
 	"unicode/utf8"
 
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/workflow"
-
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/structpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
+	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
 var epoch = time.Unix(1_700_000_000, 0).UTC()
@@ -242,6 +246,10 @@ func TestLargestRecordFits(t *testing.T) {
 		t.Fatal(err)
 	}
 	w = apply(t, w, take(1))
+	var deepest error = wire.Errorf(errno.ReplicaFatalLogged, "")
+	for code := errcode.BackupsOff; code <= errcode.BackupRefused; code++ {
+		deepest, _ = errcode.Restore(code, "", deepest)
+	}
 	var parts []*workflowv1.Part
 	for range 40 {
 		parts = append(parts, &workflowv1.Part{Target: &long, Detail: &long, Error: &long})
@@ -252,6 +260,7 @@ func TestLargestRecordFits(t *testing.T) {
 			out := workflow.Outcome{Run: workflow.Next(w).Run, Parts: parts, Took: time.Hour}
 			if out.Run.Attempt == 1 {
 				out.Err, out.Class = long, retryable
+				out.Detail = apierr.Detail(deepest)
 			}
 			w = apply(t, w, out)
 			if at := workflow.Next(w).At; !at.IsZero() {

@@ -56,8 +56,8 @@ func (s Server) Drain(ctx context.Context, c Conn) ([]uint32, error) {
 			}
 		}
 		drained := len(commands) == 0 || !busy && now.After(settled)
-		// Few polls mean that the host was paused, and the statements with it. They get more time, up to
-		// three times the timeout.
+		// Few polls mean that the host was paused, and the statements with it. They get more time,
+		// up to three times the timeout.
 		polledEnough := polls >= minDrainPolls || now.After(end.Add(2*drainTimeout))
 		if drained || now.After(end) && polledEnough {
 			return slices.Sorted(maps.Keys(idle)), nil

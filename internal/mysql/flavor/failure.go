@@ -63,7 +63,8 @@ func ReceiverFailure(number uint32, text string) Failure {
 		errno.MariaDBAccountBlocked, errno.AccountLocked, errno.MariaDBAccountLocked:
 		return Denied
 	case errno.BinlogReadFailed, errno.ReplicaBinlogReadFailed:
-		// One number covers every reason why the source cannot send its binlog. Only the text differs.
+		// One number covers every reason why the source cannot send its binlog. Only the text
+		// differs.
 		if mentions(text, "diverged", "not in the master's binlog", "has more GTIDs than", "out-of-order") {
 			return Diverged
 		}

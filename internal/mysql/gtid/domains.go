@@ -195,8 +195,8 @@ func (d Domains) Contains(e Domains) fact.Truth {
 		case a.Seq == b.Seq && a.Server != b.Server:
 			out = fact.False // two servers wrote different transactions at this point
 		case a.Server != b.Server:
-			// A position names only the last transaction. d may have continued after b, or have branched
-			// off before it.
+			// A position names only the last transaction. d may have continued after b, or have
+			// branched off before it.
 			out = fact.And(out, fact.Unknown)
 		}
 	})

@@ -80,8 +80,8 @@ func (c *Column) define(d *Definition) bool {
 	}
 	digits, err := strconv.Atoi(args)
 	hasFraction := err == nil && digits > 0 && digits <= maxFractionDigits
-	// MariaDB's old format with fractional seconds has the type code of the one without, so only the
-	// definition reveals the width.
+	// MariaDB's old format with fractional seconds has the type code of the one without, so only
+	// the definition reveals the width.
 	if hasFraction && c.isLegacyTemporal() {
 		time, datetime, timestamp := packed.HiresSizes(digits)
 		c.scale = digits
