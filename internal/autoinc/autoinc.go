@@ -61,10 +61,11 @@ func (s Series) After(n uint64) uint64 {
 	if n < s.Offset {
 		return s.Offset
 	}
-	return sum(n-(n-s.Offset)%s.Increment, s.Increment)
+	atOrBelow := n - (n-s.Offset)%s.Increment
+	return saturatingAdd(atOrBelow, s.Increment)
 }
 
-func sum(a, b uint64) uint64 { return a + min(b, math.MaxUint64-a) }
+func saturatingAdd(a, b uint64) uint64 { return a + min(b, math.MaxUint64-a) }
 
 // Request asks for Count consecutive values of a series, all greater than Above.
 type Request struct {
@@ -78,7 +79,8 @@ func (q Request) apply(last uint64) uint64 {
 	if q.Count == 0 {
 		return last
 	}
-	return sum(q.After(last), q.Count*q.Increment-1)
+	// As in InnoDB, the counter moves to just before the next value of the series.
+	return saturatingAdd(q.After(last), q.Count*q.Increment-1)
 }
 
 // Counters holds a gateway's state of all counters. The zero value is ready for concurrent use.
@@ -135,15 +137,22 @@ func (cs *Counters) Next(ctx context.Context, t *Table, q Request) (uint64, erro
 func (cs *Counters) Advance(ctx context.Context, t *Table, n uint64) {
 	c := cs.get(t)
 	c.mu.Lock()
+	// A value below the counter needs no round trip. The floor expires, because DDL can reset the
+	// counter.
 	covered := n <= c.floor && time.Now().Before(c.floorUntil)
-	c.stale = c.stale || covered && c.floor == math.MaxUint64
+	// The highest floor means that the record is missing or unreachable, not that it has passed n.
+	if covered && c.floor == math.MaxUint64 {
+		c.stale = true
+	}
 	c.mu.Unlock()
 	if covered {
 		return
 	}
+	// The row is stored, so the counter should follow even if the client has gone.
 	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), optionalTimeout)
 	defer cancel()
 	if _, err := c.submit(limited, t, Request{Above: n}); err != nil {
+		// Inserts with their own values must not each wait for a shard that they do not need.
 		c.setFloor(math.MaxUint64, time.Now().Add(backoff))
 		c.setStale(true)
 	}
@@ -153,6 +162,7 @@ func (cs *Counters) Advance(ctx context.Context, t *Table, n uint64) {
 func (cs *Counters) Sync(ctx context.Context, t *Table) {
 	limited, cancel := context.WithTimeout(ctx, optionalTimeout)
 	defer cancel()
+	// Even after an error, n covers the shards that have answered.
 	n, err := t.highest(limited)
 	cs.Advance(ctx, t, n)
 	if err != nil {
@@ -166,13 +176,15 @@ func (cs *Counters) Suspect(t *Table) { cs.get(t).setStale(true) }
 func (c *counter) setFloor(n uint64, until time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.floor, c.floorUntil = n, until
+	c.floor = n
+	c.floorUntil = until
 }
 
 func (c *counter) setStale(stale bool) (was bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	was, c.stale = c.stale, stale
+	was = c.stale
+	c.stale = stale
 	return was
 }
 
@@ -182,6 +194,8 @@ func (c *counter) submit(ctx context.Context, t *Table, q Request) (uint64, erro
 	c.mu.Lock()
 	c.queue = append(c.queue, w)
 	c.mu.Unlock()
+	// Whichever waiter gets the turn serves all. Requests that arrive during its round trip form
+	// the next batch, so the first shard sees one update at a time from each gateway.
 	for ctx.Err() == nil {
 		select {
 		case <-w.done:
@@ -200,80 +214,111 @@ func (c *counter) submit(ctx context.Context, t *Table, q Request) (uint64, erro
 // serve answers own and the queued requests for the same series with one update, and ends the turn.
 func (c *counter) serve(ctx context.Context, t *Table, own *waiter) {
 	defer func() { <-c.turn }()
-	batch, total := map[*waiter]bool{}, Request{Series: own.Series}
+	batch := map[*waiter]bool{}
+	total := Request{Series: own.Series}
 	c.mu.Lock()
 	for _, w := range c.queue {
+		// Counts add up only within one series. A request that only advances fits any.
 		if w.Count == 0 || w.Series == own.Series {
-			batch[w], total.Count, total.Above = true, total.Count+w.Count, max(total.Above, w.Above)
+			batch[w] = true
+			total.Count += w.Count
+			total.Above = max(total.Above, w.Above)
 		}
 	}
 	c.mu.Unlock()
-	if !batch[own] {
+	if !batch[own] { // the previous turn has answered it
 		return
 	}
 	last, err := c.reserve(ctx, t, total)
 	if err != nil {
-		c.setStale(true)
+		c.setStale(true) // the batch's Above may be lost
 		if ctx.Err() != nil {
-			return // another waiter takes over
+			return // only this statement was canceled, so another waiter takes over
 		}
 	}
+
+	// Later arrivals share a failure, so that they do not each wait for a primary in turn. They do
+	// not share that of Advance, which gives up much sooner than they would.
+	failAll := err != nil && own.Count > 0
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.queue = slices.DeleteFunc(c.queue, func(w *waiter) bool {
-		// Later arrivals share a failure, so that they do not each wait for a primary in turn.
-		if !batch[w] && (err == nil || own.Count == 0) {
-			return false
+	var remaining []*waiter
+	for _, w := range c.queue {
+		if !batch[w] && !failAll {
+			remaining = append(remaining, w)
+			continue
 		}
+		// The waiters get consecutive parts of the range, in the order of their arrival.
 		w.err = err
 		if w.Count > 0 {
-			w.first, last = w.After(last), w.apply(last)
+			w.first = w.After(last)
+			last = w.apply(last)
 		}
 		close(w.done)
-		return true
-	})
+	}
+	c.queue = remaining
 }
 
 // reserve applies q to the counter and returns the value before q.Count was added.
 func (c *counter) reserve(ctx context.Context, t *Table, q Request) (uint64, error) {
 	r := recordOf(t.Records, t.Database, t.Name)
 	for range maxAttempts {
+		// Rows can reach the shards without passing the counter, for example during an import.
 		if q.Count > 0 {
-			n, err := c.sync(ctx, t)
+			highest, err := c.sync(ctx, t)
 			if err != nil {
 				return 0, err
 			}
-			q.Above = max(q.Above, n)
+			q.Above = max(q.Above, highest)
 		}
-		if before, ok, err := c.useLease(ctx, r, q, t.Max); ok || err != nil {
+		before, ok, err := c.useLease(ctx, r, q, t.Max)
+		if ok || err != nil {
 			return before, err
 		}
+
+		// What the response says is valid from when the request was sent, not from when it arrives.
 		sent := time.Now()
-		before, ok, err := r.add(ctx, q, t.Max)
+		before, ok, err = r.add(ctx, q, t.Max)
 		if err != nil {
 			return 0, err
 		}
 		if ok {
-			c.streak++
-			if before != max(c.last, q.Above) || sent.Sub(c.updated) > leaseTime {
+			// If the record is where this gateway left it, no other has used it since.
+			soleUser := before == max(c.last, q.Above)
+			busy := sent.Sub(c.updated) <= leaseTime
+			if soleUser && busy {
+				c.streak++
+			} else {
 				c.streak = 0
 			}
-			c.last, c.updated = min(q.apply(before), t.Max), sent
+			c.last = min(q.apply(before), t.Max)
+			c.updated = sent
 			c.setFloor(c.last, sent.Add(leaseTime))
 			return before, nil
 		}
+
+		// The update has changed no row. The record's value shows why.
 		text, err := r.read(ctx)
-		switch n, invalid := strconv.ParseUint(text, 10, 64); {
-		case err != nil:
-		case invalid == nil && (n >= t.Max || q.apply(n) == n):
-			c.setFloor(n, sent.Add(leaseTime))
-			return n, nil
+		if err != nil {
+			return 0, err
+		}
+		current, shared := sharedValue(text)
+		switch {
+		case shared && (current >= t.Max || q.apply(current) == current):
+			// The counter is exhausted, or already past q.Above.
+			c.setFloor(current, sent.Add(leaseTime))
+			return current, nil
+		case shared:
+			// A lease has ended between the two statements. Try again.
 		case text == "" && q.Count == 0:
+			// A table that gets only explicit values needs no record. Whichever gateway creates one
+			// later starts from the shards' values.
 			c.setFloor(math.MaxUint64, sent.Add(leaseTime))
 			return 0, nil
 		case text == "":
 			err = t.create(ctx, r)
-		case invalid != nil:
+		default:
+			// The record is leased, or new. The shards may have received values while this waited.
 			err = r.revoke(ctx)
 			c.setStale(true)
 		}
@@ -284,30 +329,54 @@ func (c *counter) reserve(ctx context.Context, t *Table, q Request) (uint64, err
 	return 0, errors.New("the counter is invalid, or other gateways changed it during every attempt")
 }
 
-// useLease serves q from a lease, which it takes, renews or returns as needed. ok is false if the
-// shared record must be used.
-func (c *counter) useLease(ctx context.Context, r record, q Request, limit uint64) (before uint64, ok bool, err error) {
-	before, after, now := max(c.last, q.Above), min(q.apply(c.last), limit), time.Now()
-	from, age := c.lease, now.Sub(c.updated)
-	switch {
-	case from != "" && age < leaseTime && after <= c.limit:
-		c.last = after
-		return before, true, nil
-	case from == "" && c.streak < leaseAfter:
-		return 0, false, nil
-	case from == "":
-		from, c.base = strconv.FormatUint(c.last, 10), c.last
+// useLease serves q from a lease, which it takes, renews or returns as needed. largest is the
+// column's largest value. ok is false if the shared record must be used.
+func (c *counter) useLease(
+	ctx context.Context, r record, q Request, largest uint64,
+) (before uint64, ok bool, err error) {
+	before = max(c.last, q.Above)
+	after := min(q.apply(c.last), largest)
+	now := time.Now()
+	age := now.Sub(c.updated)
+
+	expected := c.lease // the record's value, unless another gateway has changed it
+	if c.lease != "" {
+		// A gateway that revokes the lease waits longer than this before it generates values.
+		if age < leaseTime && after <= c.limit {
+			c.last = after
+			return before, true, nil
+		}
+	} else {
+		// A lease makes other gateways wait, so only the sole user of a busy counter takes one.
+		if c.streak < leaseAfter {
+			return 0, false, nil
+		}
+		expected = strconv.FormatUint(c.last, 10)
+		c.base = c.last
 	}
-	// A revoked lease wastes its spare values, which small column types cannot afford.
-	spare := min(2*min(after-c.base, maxSpare)+leaseAfter, maxSpare, (limit-after)>>16)
-	to, lease := strconv.FormatUint(after, 10), ""
+
+	// The next lease reserves about twice what the last one used. A revoked lease wastes its spare
+	// values, so it gets only a tiny share of those left, and none for a small column type.
+	used := min(after-c.base, maxSpare)
+	spare := min(2*used+leaseAfter, maxSpare, (largest-after)>>16)
+	// If the counter is no longer busy, the record becomes shared again, without a gap.
+	next := strconv.FormatUint(after, 10)
+	lease := ""
 	if spare > 0 && age < 2*leaseTime {
-		to = fmt.Sprint(after+spare, " ", rand.Text())
-		lease = to
+		// The random owner makes the swap fail for any gateway that has an older lease.
+		lease = fmt.Sprint(after+spare, " ", rand.Text())
+		next = lease
 	}
-	c.lease, c.streak = "", 0
-	if ok, err = r.swap(ctx, from, to); ok {
-		c.lease, c.last, c.base, c.limit, c.updated = lease, after, after, after+spare, now
+	// Whether the swap fails or its outcome is unknown, the old lease must not be used again.
+	c.lease = ""
+	c.streak = 0
+	ok, err = r.swap(ctx, expected, next)
+	if ok {
+		c.lease = lease
+		c.last = after
+		c.base = after
+		c.limit = after + spare
+		c.updated = now
 		c.setFloor(after, now.Add(leaseTime))
 	}
 	return before, ok, err
@@ -315,34 +384,45 @@ func (c *counter) useLease(ctx context.Context, r record, q Request, limit uint6
 
 // sync returns the highest value on the shards if a comparison is due, and otherwise 0.
 func (c *counter) sync(ctx context.Context, t *Table) (uint64, error) {
+	// At first use, and after rows have moved, the record may be far behind the rows.
 	required := c.syncAt.IsZero() || t.Layout > c.layout
-	if !c.setStale(false) && !required && t.Term == c.term && time.Now().Before(c.syncAt) {
+	stale := c.setStale(false)
+	// A failover under durability "none" can lose updates of the record.
+	failedOver := t.Term != c.term
+	due := stale || failedOver || !time.Now().Before(c.syncAt)
+	if !required && !due {
 		return 0, nil
 	}
+	// The other comparisons are precautions. One unavailable shard must not stop inserts into the
+	// rest, so they have a timeout and their failure is tolerated.
 	if !required {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, optionalTimeout)
 		defer cancel()
 	}
-	n, err := t.highest(ctx)
+	highest, err := t.highest(ctx)
 	if err != nil && required {
 		return 0, err
 	}
-	c.layout, c.term, c.syncAt = max(c.layout, t.Layout), t.Term, time.Now().Add(syncInterval)
+	c.layout = max(c.layout, t.Layout) // a statement can have an older view than the one before it
+	c.term = t.Term
+	c.syncAt = time.Now().Add(syncInterval)
 	if err != nil {
 		c.syncAt = time.Now().Add(backoff)
 	}
-	return n, nil
+	return highest, nil
 }
 
-// create adds the record. It starts as a revoked lease, because gateways that saw no record skip
-// Advance for leaseTime.
+// create adds the record, starting from the shards' values.
 func (t *Table) create(ctx context.Context, r record) error {
-	n, err := t.highest(ctx)
-	if err == nil {
-		_, err = r.server(ctx, fmt.Sprintf("INSERT IGNORE INTO %s (name, value) VALUES (%s, '%d %s!')",
-			View, r.name, n, rand.Text()))
+	highest, err := t.highest(ctx)
+	if err != nil {
+		return err
 	}
+	// It starts as a revoked lease, which makes its first user wait. Gateways that saw no record
+	// skip Advance for leaseTime. IGNORE lets another gateway be first.
+	_, err = r.server(ctx, fmt.Sprintf("INSERT IGNORE INTO %s (name, value) VALUES (%s, '%d %s!')",
+		View, r.name, highest, rand.Text()))
 	return err
 }
 
@@ -356,14 +436,18 @@ func (t *Table) highest(ctx context.Context) (uint64, error) {
 		g.Go(func() error {
 			res, err := shard(ctx, "SELECT AUTO_INCREMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = "+
 				value.String(t.Database)+" AND TABLE_NAME = "+value.String(t.Name))
-			next, _ := strconv.ParseUint(res.Value, 10, 64) // NULL counts as 0
-			// MySQL's counter stops at the largest value, and NULL is reported for a locked table.
-			values[i] = max(next, 1) - 1
-			if err == nil && (next == t.Max || next == 0) {
-				var stored uint64
-				stored, err = t.highestStored(ctx, shard)
-				values[i] = max(values[i], stored)
+			if err != nil {
+				return err
 			}
+			next, _ := strconv.ParseUint(res.Value, 10, 64) // NULL counts as 0
+			values[i] = max(next, 1) - 1
+			// MySQL's counter stops at the largest value, so that one may or may not be in use.
+			// NULL is reported for a locked table. In both cases only the rows can tell.
+			if next != t.Max && next != 0 {
+				return nil
+			}
+			stored, err := t.highestStored(ctx, shard)
+			values[i] = max(values[i], stored)
 			return err
 		})
 	}

@@ -47,8 +47,16 @@ type record struct {
 }
 
 func recordOf(server Server, database, table string) record {
+	// A digest has a fixed length, and does not depend on the collation of the name column.
 	sum := sha256.Sum256([]byte(database + "\x00" + table))
 	return record{server, fmt.Sprintf("'counter %x'", sum[:20])}
+}
+
+// sharedValue returns the number in a record's value. ok is false if the record is missing or
+// leased.
+func sharedValue(text string) (n uint64, ok bool) {
+	n, err := strconv.ParseUint(text, 10, 64)
+	return n, err == nil
 }
 
 // read returns the value, or "" if there is no row.
@@ -61,6 +69,7 @@ func (r record) update(ctx context.Context, to, condition string) (Result, error
 	return r.server(ctx, "UPDATE "+View+" SET value = "+to+" WHERE name = "+r.name+" AND "+condition)
 }
 
+// swap replaces the value if it is still from.
 func (r record) swap(ctx context.Context, from, to string) (bool, error) {
 	res, err := r.update(ctx, value.String(to), "value = "+value.String(from))
 	return res.Affected == 1, err
@@ -68,16 +77,23 @@ func (r record) swap(ctx context.Context, from, to string) (bool, error) {
 
 // revoke ends the current lease, if any. The unused values of the lease are skipped.
 func (r record) revoke(ctx context.Context) error {
+	// The mark makes the owner's next renewal fail.
 	if _, err := r.update(ctx, "CONCAT(value, '!')", "value LIKE '% %' AND value NOT LIKE '%!'"); err != nil {
 		return err
 	}
 	text, err := r.read(ctx)
-	if err != nil || !strings.HasSuffix(text, "!") {
+	if err != nil {
 		return err
 	}
+	if !strings.HasSuffix(text, "!") { // the lease was returned, or another gateway has ended it
+		return nil
+	}
+	// The owner allocates from memory until the lease expires. Its values would still be unique,
+	// but lower than ones that were generated before them.
 	if err := retry.Sleep(ctx, leaseWait); err != nil {
 		return err
 	}
+	// If the swap fails, another gateway has done the same.
 	number, _, _ := strings.Cut(text, " ")
 	_, err = r.swap(ctx, text, number)
 	return err
@@ -86,13 +102,15 @@ func (r record) revoke(ctx context.Context) error {
 // add applies q to a shared record and returns the value before q.Count was added. ok is false if
 // the record is missing, leased or unchanged.
 func (r record) add(ctx context.Context, q Request, limit uint64) (before uint64, ok bool, err error) {
-	// DECIMAL arithmetic cannot overflow.
+	// LAST_INSERT_ID(x) returns the old value in the OK packet, so one statement both reads and
+	// writes. DECIMAL arithmetic cannot overflow.
 	to := fmt.Sprintf("CAST(LAST_INSERT_ID(GREATEST(CAST(value AS UNSIGNED), CAST(%d AS UNSIGNED))) AS DECIMAL(30))",
 		q.Above)
-	if q.Count > 0 {
+	if q.Count > 0 { // this is Request.apply in SQL
 		to = fmt.Sprintf("(FLOOR(GREATEST(%s + %[2]d.000000 - %[3]d, 0) / %[2]d) + %[4]d) * %[2]d + %[3]d - 1",
 			to, q.Increment, q.Offset, q.Count)
 	}
+	// IF keeps the server from converting a leased value, which is not a number.
 	res, err := r.update(ctx, fmt.Sprintf("CAST(LEAST(%s, %d) AS DECIMAL(30))", to, limit),
 		fmt.Sprintf("IF(value LIKE '%% %%', FALSE, CAST(value AS UNSIGNED) < %d)", limit))
 	return res.InsertID, res.Affected == 1, err
@@ -104,14 +122,22 @@ func (r record) add(ctx context.Context, q Request, limit uint64) (before uint64
 func Reset(ctx context.Context, first Server, database, table string) error {
 	r := recordOf(first, database, table)
 	text, err := r.read(ctx)
-	if strings.Contains(text, " ") {
-		if err = r.revoke(ctx); err == nil {
-			text, err = r.read(ctx)
-		}
-	}
-	if _, invalid := strconv.ParseUint(text, 10, 64); err != nil || invalid != nil {
+	if err != nil {
 		return err
 	}
+	if leased := strings.Contains(text, " "); leased {
+		if err := r.revoke(ctx); err != nil {
+			return err
+		}
+		text, err = r.read(ctx)
+		if err != nil {
+			return err
+		}
+	}
+	if _, shared := sharedValue(text); !shared { // there is no record, or it was leased again
+		return nil
+	}
+	// The record is deleted only if it has not changed during this wait.
 	if err := retry.Sleep(ctx, leaseWait); err != nil {
 		return err
 	}
