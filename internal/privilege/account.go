@@ -17,9 +17,9 @@ import (
 // DML holds the privileges on rows.
 const DML = grant.Select | grant.Insert | grant.Update | grant.Delete
 
-// ProbeTable is the temporary table from which the gateway reads the column types of a query.
+// DescribeTable is the temporary table from which the gateway reads the column types of a query.
 // MySQL's SHOW COLUMNS omits the columns of a temporary table unless a grant covers its name.
-const ProbeTable = "_pelorus_probe"
+const DescribeTable = "_pelorus_describe"
 
 // Account is an account on the servers of one keyspace.
 type Account struct {
@@ -38,7 +38,7 @@ func ForUser(user grant.Name, grants grant.Set, keyspace string, links Links) Ac
 	if here&(grant.Select|grant.Insert) != 0 {
 		within = within.With(whole, grant.CreateTemporaryTables)
 		if !within[whole].Has(grant.Select) {
-			within = within.With(grant.Object{Keyspace: keyspace, Table: ProbeTable}, grant.Select)
+			within = within.With(grant.Object{Keyspace: keyspace, Table: DescribeTable}, grant.Select)
 		}
 	}
 	// A write across shards reads all joined tables FOR UPDATE, for which MySQL wants more than

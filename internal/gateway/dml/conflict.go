@@ -1,26 +1,24 @@
 package dml
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/sql/planner"
 )
+
+// This file runs REPLACE, INSERT IGNORE and upserts whose conflicting row can be on another shard
+// than the new one.
 
 // conflict is a locked row that has the same value of a unique key as a new row.
 type conflict struct {
@@ -30,153 +28,214 @@ type conflict struct {
 
 // locate returns the shards on which one of the rows may meet an existing value of a key. It takes
 // no locks, because locking a missing value would block the neighboring ones.
-func (n *inserter) locate(ctx context.Context, key *plan.UniqueKey, rows []*insertRow) ([]exec.ShardRef, error) {
-	k, found := n.keySearch(n.table, key), make([]exec.ShardRef, len(n.shards))
-	for batch := range k.batches(n.candidates(key, rows)) {
-		if err := n.onShards(n.table, func(i int, sh exec.ShardRef) error {
-			here := slices.DeleteFunc(slices.Clone(batch), func(row storedRow) bool {
-				return k.Scope == plan.LocalKey && row.shard != sh
+func (ins *inserter) locate(ctx context.Context, key *plan.UniqueKey, rows []*insertRow) ([]exec.ShardRef, error) {
+	search := ins.keySearch(key)
+	found := make([]exec.ShardRef, len(ins.shards)) // one element for each goroutine
+	for batch := range search.batches(ins.candidates(key, rows)) {
+		err := ins.onShards(ins.table, func(i int, shard exec.ShardRef) error {
+			// A local key conflicts only on the row's own shard.
+			relevant := slices.DeleteFunc(slices.Clone(batch), func(row storedRow) bool {
+				return key.Scope == plan.LocalKey && row.shard != shard
 			})
-			if len(here) == 0 {
+			if len(relevant) == 0 {
 				return nil
 			}
-			exists, err := k.peek(ctx, sh, here, PeekUncommitted)
+			// An uncommitted row counts, and so does a locked table. The locking read that follows
+			// waits for the other transaction, as a single server would.
+			exists, err := search.peek(ctx, shard, relevant, PeekUncommitted)
 			if exists || errors.Is(err, ErrLocked) {
-				found[i], err = sh, nil
+				found[i] = shard
+				return nil
 			}
 			return err
-		}); err != nil {
-			return nil, err
-		}
-	}
-	return slices.DeleteFunc(found, func(sh exec.ShardRef) bool { return sh == exec.ShardRef{} }), nil
-}
-
-// conflicts locks and returns the rows that conflict with row, in the order of the keys. It stops
-// at the first unless the statement is a REPLACE.
-func (n *inserter) conflicts(ctx context.Context, row *insertRow) (out []conflict, err error) {
-	for i := 0; i < len(n.op.Keys) && (len(out) == 0 || n.op.Replace); i++ {
-		shards, err := n.locate(ctx, &n.op.Keys[i], []*insertRow{row})
+		})
 		if err != nil {
 			return nil, err
 		}
-		for _, sh := range shards {
-			where, err := n.keySearch(n.table, &n.op.Keys[i]).condition([]storedRow{row.storedRow})
+	}
+	return slices.DeleteFunc(found, func(shard exec.ShardRef) bool { return shard == exec.ShardRef{} }), nil
+}
+
+// lockConflicts locks and returns the rows that conflict with row, in the order of the keys.
+func (ins *inserter) lockConflicts(ctx context.Context, row *insertRow) (conflicts []conflict, err error) {
+	for i := range ins.op.Keys {
+		// REPLACE deletes every conflicting row. IGNORE and upserts act on the first.
+		if len(conflicts) > 0 && !ins.op.Replace {
+			break
+		}
+		key := &ins.op.Keys[i]
+		shards, err := ins.locate(ctx, key, []*insertRow{row})
+		if err != nil {
+			return nil, err
+		}
+		for _, shard := range shards {
+			where, err := ins.keySearch(key).condition([]storedRow{row.storedRow})
 			if err != nil {
 				return nil, err
 			}
-			rows, err := n.read(ctx, sh, where)
+			rows, err := ins.lockRows(ctx, shard, where, exec.NoLimit)
 			if err != nil {
 				return nil, err
 			}
-			if len(rows) == 0 && n.transactional() { // start again without the gap lock
-				return nil, n.raced()
+			if len(rows) == 0 {
+				// The row has vanished, and the read has locked the gap in its place. Two writers
+				// that both have this lock would deadlock when they insert.
+				if ins.transactional() {
+					return nil, ins.restart()
+				}
+				continue
 			}
-			if len(rows) > 0 && !slices.ContainsFunc(out, func(c conflict) bool {
-				return c.shard == sh && reflect.DeepEqual(c.values, rows[0].values)
-			}) {
-				out = append(out, conflict{rows[0], where})
+			// One existing row can match in several keys.
+			known := slices.ContainsFunc(conflicts, func(c conflict) bool {
+				return c.shard == shard && slices.EqualFunc(c.values, rows[0].values, sameValue)
+			})
+			if !known {
+				conflicts = append(conflicts, conflict{rows[0], where})
 			}
 		}
 	}
-	return out, nil
+	return conflicts, nil
 }
 
-// raced returns the error that restarts the statement.
-func (n *inserter) raced() error { return &ContendedError{Key: n.table.String()} }
+// restart returns the error that makes the session undo the statement and run it again.
+func (ins *inserter) restart() error { return &ContendedError{Key: ins.table.String()} }
 
 // resolve writes one placed row of a REPLACE, INSERT IGNORE or upsert.
-func (n *inserter) resolve(ctx context.Context, row *insertRow) error {
-	conflicts, err := n.conflicts(ctx, row)
+func (ins *inserter) resolve(ctx context.Context, row *insertRow) error {
+	// A server would find these rows itself if they were all on its shard.
+	conflicts, err := ins.lockConflicts(ctx, row)
 	if err != nil {
 		return err
 	}
-	if len(conflicts) == 0 || n.op.Replace {
-		return n.replace(ctx, row, conflicts)
+	if len(conflicts) == 0 || ins.op.Replace {
+		return ins.replace(ctx, row, conflicts)
 	}
 	existing := conflicts[0]
-	n.auto.skip()
-	if u := n.op.Upsert; u != nil && (u.Remote || u.Changes || slices.ContainsFunc(u.Copied, func(i int) bool {
-		return !reflect.DeepEqual(row.values[i], existing.values[i])
-	})) {
-		return n.update(ctx, row, existing)
+	ins.auto.skip()
+	if ins.needsUpdate(row, existing) {
+		return ins.update(ctx, row, existing)
 	}
-	if existing.shard != row.shard && n.triggerUses("SELECT", "INSERT", "REPLACE", "UPDATE", "DELETE", "CALL") {
-		return n.triggerError()
+
+	// The statement goes to the shard of the existing row. Its server finds the locked row and does
+	// not insert the new one, but it fires BEFORE INSERT triggers, which must not use the tables of
+	// the wrong shard.
+	if existing.shard != row.shard && ins.triggerUses("SELECT", "INSERT", "REPLACE", "UPDATE", "DELETE", "CALL") {
+		return ins.triggerError()
 	}
-	// The server finds the locked row and does not insert the new one.
 	row.shard = existing.shard
-	n.keepCopiedID(row)
-	before, duplicates := n.affected, n.duplicates
-	_, err = n.send(ctx, []*insertRow{row})
-	if n.affected == before+1 { // CLIENT_FOUND_ROWS
-		n.duplicates = duplicates + 1
+	ins.keepCopiedID(row)
+	before := ins.insertTotals
+	if _, err := ins.send(ctx, []*insertRow{row}); err != nil {
+		return err
 	}
-	if c := n.def.AutoIncrement(); c != nil && n.op.Upsert != nil && !n.single && n.affected != before+2 {
-		n.lastID = parseID(existing.values[n.def.ColumnIndex(c.Name)])
+	affected := ins.affected - before.affected
+	if affected == 1 {
+		// CLIENT_FOUND_ROWS has counted an unchanged row, which send takes for an inserted one.
+		ins.duplicates = before.duplicates + 1
 	}
-	return err
+	// The shard reports no insert ID for an unchanged row. In a statement of several rows, a single
+	// server reports that of the existing row.
+	unchanged := ins.op.Upsert != nil && affected != 2
+	if column := ins.def.AutoIncrement(); column != nil && unchanged && !ins.singleRow {
+		ins.lastID = parseID(existing.values[ins.def.ColumnIndex(column.Name)])
+	}
+	return nil
+}
+
+// needsUpdate reports whether the shard of the existing row cannot run an upsert by itself.
+func (ins *inserter) needsUpdate(row *insertRow, existing conflict) bool {
+	upsert := ins.op.Upsert
+	if upsert == nil {
+		return false
+	}
+	if upsert.Remote || upsert.Changes {
+		return true
+	}
+	// The common k = VALUES(k) changes no key if both rows have the same k.
+	return slices.ContainsFunc(upsert.Copied, func(at int) bool {
+		return !sameValue(row.values[at], existing.values[at])
+	})
 }
 
 // keepCopiedID prevents the reuse of a duplicate row's generated value if a shard runs an upsert
-// that copies the value into the existing row.
-func (n *inserter) keepCopiedID(row *insertRow) {
-	u := n.op.Upsert
-	if row.generated == 0 || u == nil || !u.SetsCounter {
+// that copies the value into the existing row, as in id = VALUES(id).
+func (ins *inserter) keepCopiedID(row *insertRow) {
+	upsert := ins.op.Upsert
+	if row.generated == 0 || upsert == nil || !upsert.SetsCounter {
 		return
 	}
-	at := n.def.ColumnIndex(n.auto.column)
-	if slices.ContainsFunc(u.Parts, func(p plan.UpsertPart) bool { return p.Inserted == at }) {
-		n.auto.assigned(row.generated)
+	at := ins.def.ColumnIndex(ins.auto.column)
+	if slices.ContainsFunc(upsert.Parts, func(part plan.UpsertPart) bool { return part.Inserted == at }) {
+		ins.auto.assigned(row.generated)
 	}
 }
 
 // triggerUses reports whether a BEFORE INSERT trigger contains one of the keywords.
-func (n *inserter) triggerUses(words ...string) bool {
-	return slices.ContainsFunc(n.def.Triggers, func(t catalog.Trigger) bool {
-		return t.Timing == "BEFORE" && t.Event == "INSERT" &&
-			slices.ContainsFunc(parse.Lexemes([]byte(t.Body), n.s.Mode()), func(x parse.Lexeme) bool {
-				return slices.Contains(words, x.Word)
-			})
-	})
+func (ins *inserter) triggerUses(keywords ...string) bool {
+	for _, trigger := range ins.def.Triggers {
+		// Only these fire for a row that turns out to be a duplicate.
+		if trigger.Timing != "BEFORE" || trigger.Event != "INSERT" {
+			continue
+		}
+		for _, token := range parse.Lexemes([]byte(trigger.Body), ins.session.Mode()) {
+			if slices.Contains(keywords, token.Word) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
-func (n *inserter) triggerError() error {
+func (ins *inserter) triggerError() error {
 	return errcode.New(errcode.Unsupported,
-		"resolving a duplicate key across shards in "+n.table.String()+", which has a BEFORE INSERT trigger,",
+		"resolving a duplicate key across shards in "+ins.table.String()+", which has a BEFORE INSERT trigger,",
 		"use separate INSERT and UPDATE statements")
 }
 
 // replace inserts row in place of the conflicts, of which there may be none.
-func (n *inserter) replace(ctx context.Context, row *insertRow, conflicts []conflict) error {
-	rows, most := []*insertRow{row}, n.affected+uint64(len(conflicts))+1
+func (ins *inserter) replace(ctx context.Context, row *insertRow, conflicts []conflict) error {
+	// Each deleted row, and the new one, counts as one affected row.
+	expectedAffected := ins.affected + uint64(len(conflicts)) + 1
 	var replaced []*storedRow
 	for _, c := range conflicts {
 		replaced = append(replaced, c.storedRow)
 		if c.shard == row.shard {
-			continue // its server deletes it
+			continue // the REPLACE itself deletes it
 		}
-		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s", value.Ident(n.table.Name), c.where)
-		if err := exec.ForEachRow(ctx, n.s, c.shard, exec.Query{SQL: sql, Write: true, Serial: true}, nil); err != nil {
+		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s", value.Ident(ins.table.Name), c.where)
+		query := exec.Query{SQL: sql, Write: true, Serial: true}
+		if err := exec.ForEachRow(ctx, ins.session, c.shard, query, discardRow); err != nil {
 			return err
 		}
-		n.affected, n.duplicates = n.affected+1, n.duplicates+1
+		ins.affected++
+		ins.duplicates++
 	}
-	inserted, err := n.send(ctx, rows)
+
+	// The search took no locks, so another row can have arrived since. A restart finds that row,
+	// but is possible only if the writes so far can be undone.
+	canRestart := ins.transactional()
+	rows := []*insertRow{row}
+	inserted, err := ins.send(ctx, rows)
 	switch {
-	case err == nil && n.affected > most && n.transactional():
-		return n.raced()
-	case err == nil && (inserted || n.op.Replace):
-		if err = n.complete(ctx, rows, replaced); errno.Is(err, errno.DuplicateEntry) && len(n.table.Owned()) == 0 &&
-			n.transactional() {
-			return n.raced()
+	case err != nil:
+	case ins.affected > expectedAffected && canRestart:
+		// The shard has replaced or updated such a row, without the gateway's part of the work.
+		return ins.restart()
+	case inserted || ins.op.Replace:
+		err = ins.complete(ctx, rows, replaced)
+		// Without lookup tables, the error comes from the uniqueness check, and so from a row that
+		// the next search will find.
+		arrivedElsewhere := errno.Is(err, errno.DuplicateEntry) && len(ins.table.Owned()) == 0
+		if arrivedElsewhere && canRestart {
+			return ins.restart()
 		}
-	case err == nil:
-		n.auto.skip()
+	default: // the shard has skipped the row
+		ins.auto.skip()
 	}
-	// The duplicate is either a row that arrived after the search, or a real error.
-	if errno.Is(err, errno.DuplicateEntry) && n.transactional() && n.restarts() < maxRestarts {
-		return n.raced()
+	// Any other duplicate is either such a race or a real error, for example from a trigger or an
+	// orphaned lookup row. Only a real error persists.
+	if errno.Is(err, errno.DuplicateEntry) && canRestart && ins.countRestart() < maxRestarts {
+		return ins.restart()
 	}
 	return err
 }
@@ -184,135 +243,141 @@ func (n *inserter) replace(ctx context.Context, row *insertRow, conflicts []conf
 // maxRestarts limits how often a duplicate key is attributed to a race.
 const maxRestarts = 8
 
-// restarts returns how many earlier attempts of the statement have called it.
-func (n *inserter) restarts() (count int) {
-	for ; ; count++ {
-		if _, ok := n.s.Memoized("restart"); !ok {
-			n.s.Memoize("restart", nil)
-			return count
+// countRestart records a restart and returns the number of earlier ones.
+func (ins *inserter) countRestart() (earlier int) {
+	// Only memoized results outlive an attempt. Each attempt has left one, which is returned once.
+	for {
+		if _, ok := ins.session.Memoized("restart"); !ok {
+			ins.session.Memoize("restart", nil)
+			return earlier
 		}
+		earlier++
 	}
 }
 
 // update runs the assignments of an upsert as an UPDATE of the existing row. The UPDATE moves the
 // row, maintains its lookup rows and checks its keys.
-func (n *inserter) update(ctx context.Context, row *insertRow, existing conflict) error {
-	if n.triggerUses("SET", "SIGNAL", "INSERT", "REPLACE", "UPDATE", "DELETE", "CALL") {
-		return n.triggerError()
+func (ins *inserter) update(ctx context.Context, row *insertRow, existing conflict) error {
+	// A single server fires BEFORE INSERT triggers before it finds the duplicate. No INSERT runs
+	// here, so their effects would be lost.
+	if ins.triggerUses("SET", "SIGNAL", "INSERT", "REPLACE", "UPDATE", "DELETE", "CALL") {
+		return ins.triggerError()
 	}
-	if !n.op.Returning.Empty() {
+	if !ins.op.Returning.Empty() {
 		return errcode.New(errcode.Unsupported, "RETURNING in an upsert that changes a key or reads other shards",
 			"select the row afterwards")
 	}
+	// VALUES(c) can name any column, but only the keys of an unstaged row are known.
 	if !row.staged {
-		columns := n.columns
-		staged, err := n.stageValues(ctx, []*insertRow{row})
-		n.columns = columns
+		columns := ins.columns
+		staged, err := ins.stageValues(ctx, []*insertRow{row})
+		ins.columns = columns // the rest of the batch is still unstaged
 		if err != nil {
 			return err
 		}
-		if row.generated != 0 {
-			at := n.def.ColumnIndex(n.auto.column)
+		if row.generated != 0 { // the staging table generates no values
+			at := ins.def.ColumnIndex(ins.auto.column)
 			staged[0].values[at] = row.values[at]
 		}
 		row = staged[0]
 	}
-	sql, err := n.updateSQL(row, existing)
+
+	clauses, err := ins.updateClauses(row, existing)
 	if err != nil {
 		return err
 	}
-	ok, err := n.runStatement(ctx, sql)
+	verb := "UPDATE "
+	if ins.op.Ignore {
+		verb = "UPDATE IGNORE "
+	}
+	response, updated, err := ins.runNested(ctx, append([]byte(verb), clauses...))
 	if err != nil {
 		return err
 	}
-	changed := ok.Affected > 0 && !strings.Contains(ok.Info, "Changed: 0")
-	n.records, n.affected, n.warnings = n.records+1, n.affected+ok.Affected, n.warnings+int(ok.Warnings)
-	n.lastID = ok.InsertID
-	if changed {
-		n.affected++
+
+	_, changedRows := updateCounts(response)
+	changed := response.Affected > 0 && changedRows > 0
+	ins.records++
+	ins.warnings += int(response.Warnings)
+	ins.affected += response.Affected
+	if changed { // an upsert counts a changed row twice
+		ins.affected++
 	}
-	if n.op.Ignore && !changed || !n.op.Ignore && ok.Affected > 0 {
-		n.duplicates++
+	// Duplicates counts the updated rows, but under IGNORE the rows that were left alone.
+	isDuplicate := response.Affected > 0
+	if ins.op.Ignore {
+		isDuplicate = !changed
 	}
-	if c := n.def.AutoIncrement(); c != nil && (changed || !n.single) {
-		at := n.def.ColumnIndex(c.Name)
+	if isDuplicate {
+		ins.duplicates++
+	}
+
+	// The insert ID is the argument of LAST_INSERT_ID(x) if there is one, and otherwise the ID of
+	// the existing row. A statement of one row that changes nothing reports none.
+	ins.lastID = response.InsertID
+	if column := ins.def.AutoIncrement(); column != nil && (changed || !ins.singleRow) {
+		at := ins.def.ColumnIndex(column.Name)
 		id := parseID(existing.values[at])
-		if changed && n.lastUpdated != nil && n.lastUpdated.values[at] != nil {
-			id = parseID(n.lastUpdated.values[at])
-			n.auto.assigned(id)
+		if changed && updated != nil && updated.values[at] != nil { // the assignments may have set it
+			id = parseID(updated.values[at])
+			ins.auto.assigned(id)
 		}
-		n.lastID = cmp.Or(n.lastID, id)
+		ins.lastID = cmp.Or(ins.lastID, id)
 	}
-	if n.op.Ignore && !changed && n.s.MariaDB() && !n.changesState && n.transactional() {
-		return n.warnIgnored(ctx, bytes.Replace(sql, []byte("IGNORE "), nil, 1))
+
+	// MariaDB warns about a duplicate key that IGNORE skips in an upsert, but not in an UPDATE.
+	// Finding the warning takes a second run, which must leave no trace.
+	mayHaveSkipped := ins.op.Ignore && !changed
+	repeatable := !ins.changesState && ins.transactional()
+	if mayHaveSkipped && repeatable && ins.session.MariaDB() {
+		return ins.warnIfDuplicate(ctx, append([]byte("UPDATE "), clauses...))
 	}
 	return nil
 }
 
-// warnIgnored adds the warning for a duplicate key that MariaDB gives in an upsert, but not in
-// UPDATE IGNORE. sql is the UPDATE without IGNORE.
-func (n *inserter) warnIgnored(ctx context.Context, sql []byte) error {
-	err := n.attempt(ctx, func() error {
-		_, err := n.runStatement(ctx, sql)
-		return cmp.Or(err, errConflict) // always undo it
+// warnIfDuplicate tries an UPDATE and undoes it. A duplicate key becomes a warning.
+func (ins *inserter) warnIfDuplicate(ctx context.Context, sql []byte) error {
+	err := ins.attempt(ctx, func() error {
+		_, _, err := ins.runNested(ctx, sql)
+		return cmp.Or(err, errUndo)
 	})
-	if my, ok := errors.AsType[*wire.MySQLError](err); ok && my.Errno == errno.DuplicateEntry {
-		n.warnings++
-		*n.warningList() = append(*n.warningList(), Warning{Level: "Warning", Code: my.Errno, Text: my.Message})
+	if server, ok := errors.AsType[*wire.MySQLError](err); ok && server.Errno == errno.DuplicateEntry {
+		ins.warnings++
+		ins.warn(server)
 	}
-	if isRowError(err) || errors.Is(err, errConflict) {
+	// The run with IGNORE has already dealt with any other fault of the row.
+	if isRowError(err) || errors.Is(err, errUndo) {
 		return nil
 	}
 	return err
 }
 
-func (n *inserter) updateSQL(row *insertRow, existing conflict) (sql []byte, err error) {
-	sql = []byte("UPDATE ")
-	if n.op.Ignore {
-		sql = append(sql, "IGNORE "...)
-	}
-	sql = append(sql, qualifiedName(n.table)+" SET "...)
-	for _, part := range n.op.Upsert.Parts {
-		if at := part.Inserted; at < 0 {
-			sql = n.appendPart(sql, part, row)
-		} else if sql, err = exact.AppendOperand(append(sql, ' '), row.values[at],
-			&n.def.Columns[at].Type); err != nil {
+// updateClauses returns what follows the verb in the UPDATE that stands for an upsert.
+func (ins *inserter) updateClauses(row *insertRow, existing conflict) (sql []byte, err error) {
+	sql = []byte(qualifiedName(ins.table) + " SET ")
+	for _, part := range ins.op.Upsert.Parts {
+		at := part.Inserted
+		if at < 0 {
+			sql = ins.appendUpsertPart(sql, part, row)
+			continue
+		}
+		// VALUES(c) and new.c mean nothing in an UPDATE, so they become the new row's value.
+		sql, err = exact.AppendOperand(append(sql, ' '), row.values[at], &ins.def.Columns[at].Type)
+		if err != nil {
 			return nil, err
 		}
 	}
-	sql = append(append(sql, " WHERE "...), existing.where...)
-	if cv := n.table.Primary(); cv != nil { // for routing
-		for _, at := range n.positions(cv.Columns) {
-			if sql, err = appendEquals(append(sql, " AND "...), &n.def.Columns[at], existing.values[at],
-				false); err != nil {
+	sql = append(sql, " WHERE "...)
+	sql = append(sql, existing.where...)
+
+	// The unique key identifies the row. The sharding key keeps the planner from using all shards.
+	if primary := ins.table.Primary(); primary != nil {
+		for _, at := range ins.positions(primary.Columns) {
+			sql, err = appendEquals(append(sql, " AND "...), &ins.def.Columns[at], existing.values[at], false)
+			if err != nil {
 				return nil, err
 			}
 		}
 	}
 	return sql, nil
-}
-
-// runStatement plans and runs a write as a part of the current statement.
-func (r *run) runStatement(ctx context.Context, sql []byte) (wire.OK, error) {
-	stmt, err := parse.Parse(sql, r.env.Mode)
-	if err != nil {
-		return wire.OK{}, errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
-	}
-	for env := *r.env; ; env.Unbound = true {
-		p, err := planner.Build(sql, nil, stmt, env)
-		if err != nil {
-			return wire.OK{}, err
-		}
-		part := newRun(&env, exec.Input{Src: sql}, r.s)
-		var ok wire.OK
-		if writesRows(p) {
-			ok, err = part.execRoot(ctx, p, nil)
-		} else {
-			ok, err = exec.Run(ctx, p, part.in, r.s, nil)
-		}
-		r.lastUpdated = part.lastUpdated
-		if env.Unbound || !errors.Is(err, exec.ErrNeedsScatter) {
-			return ok, err
-		}
-	}
 }

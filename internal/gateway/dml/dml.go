@@ -9,11 +9,16 @@ package dml
 
 import (
 	"context"
+	"errors"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/autoinc"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
 )
 
 // Session is what a write needs from the client's session, in addition to what a read needs.
@@ -73,17 +78,17 @@ func Once[T any](s Session, key string, do func() (T, error)) (T, error) {
 // run is the state of one write.
 type run struct {
 	executor     *exec.Executor
-	in           exec.Input
+	session      Session
+	input        exec.Input
 	env          *plan.Env
-	s            Session
-	mem          *exec.Memory
-	changesState bool       // the plan may change connection state
+	memory       *exec.Memory
+	changesState bool       // the plan may change connection state, such as a user variable
 	lastUpdated  *storedRow // the last row whose keys an UPDATE has changed
 }
 
 func newRun(env *plan.Env, in exec.Input, s Session) *run {
-	e := exec.NewExecutor(env, in, s)
-	return &run{executor: e, in: in, env: env, s: s, mem: e.Memory()}
+	executor := exec.NewExecutor(env, in, s)
+	return &run{executor: executor, session: s, input: in, env: env, memory: executor.Memory()}
 }
 
 // Run executes any plan. It passes those that are neither an Insert nor a Modify to exec.Run.
@@ -93,7 +98,7 @@ func Run(ctx context.Context, p *plan.Plan, in exec.Input, s Session, sink exec.
 	}
 	r := newRun(&p.Env, in, s)
 	r.changesState = p.Effects.Changes()
-	return r.execRoot(ctx, p, sink)
+	return r.execute(ctx, p, sink)
 }
 
 // writesRows reports whether the gateway, and not a shard, decides what happens to each row.
@@ -105,8 +110,8 @@ func writesRows(p *plan.Plan) bool {
 	return false
 }
 
-// execRoot executes a plan for which writesRows is true.
-func (r *run) execRoot(ctx context.Context, p *plan.Plan, sink exec.Sink) (wire.OK, error) {
+// execute runs a plan for which writesRows is true.
+func (r *run) execute(ctx context.Context, p *plan.Plan, sink exec.Sink) (wire.OK, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if op, ok := p.Root.(*plan.Insert); ok {
@@ -115,11 +120,68 @@ func (r *run) execRoot(ctx context.Context, p *plan.Plan, sink exec.Sink) (wire.
 	return r.modify(ctx, p.Root.(*plan.Modify), sink)
 }
 
-// attempt runs f within r.atomic, and rolls back its writes on all shards if it fails.
+// runNested plans and runs a write as a part of the current statement. It also returns the last row
+// whose keys the write has changed, or nil.
+func (r *run) runNested(ctx context.Context, sql []byte) (wire.OK, *storedRow, error) {
+	stmt, err := parse.Parse(sql, r.env.Mode)
+	if err != nil {
+		return wire.OK{}, nil, errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
+	}
+	env := *r.env
+	input := exec.Input{Src: sql}
+	for {
+		p, err := planner.Build(sql, nil, stmt, env)
+		if err != nil {
+			return wire.OK{}, nil, err
+		}
+		nested := newRun(&env, input, r.session)
+		var ok wire.OK
+		if writesRows(p) {
+			ok, err = nested.execute(ctx, p, nil)
+		} else {
+			ok, err = exec.Run(ctx, p, input, r.session, nil)
+		}
+		if env.Unbound || !errors.Is(err, exec.ErrNeedsScatter) {
+			return ok, nested.lastUpdated, err
+		}
+		// A vindex could not map a literal, and nothing was sent. The second plan does not route by
+		// the literals.
+		env.Unbound = true
+	}
+}
+
+// attempt runs f within exec.Executor.Atomic, and rolls back its writes on all shards if it fails.
 func (r *run) attempt(ctx context.Context, f func() error) error {
-	exit, err := r.s.EnterStep(ctx)
+	exit, err := r.session.EnterStep(ctx)
 	if err != nil {
 		return err
 	}
 	return exit(f())
 }
+
+// errUndo makes attempt roll back a statement that ran only to see whether it fails.
+var errUndo = errors.New("the statement was only a trial")
+
+// warn appends a server's error to the statement's warnings, as IGNORE does.
+func (r *run) warn(cause *wire.MySQLError) {
+	list := r.session.Diagnostics()
+	*list = append(*list, warningOf(cause))
+}
+
+func warningOf(cause *wire.MySQLError) Warning {
+	return Warning{Level: "Warning", Code: cause.Errno, Text: cause.Message}
+}
+
+// verbWith returns the first word of a statement, with settings that last only for that statement.
+func (r *run) verbWith(verb string, settings ...string) string {
+	switch {
+	case len(settings) == 0:
+		return verb
+	case r.session.MariaDB(): // it has no SET_VAR hint
+		return "SET STATEMENT " + strings.Join(settings, ", ") + " FOR " + verb
+	}
+	return verb + " /*+ SET_VAR(" + strings.Join(settings, ") SET_VAR(") + ") */"
+}
+
+// discardRow is the callback for a statement whose rows do not matter.
+func discardRow([][]byte) error { return nil }

@@ -1,13 +1,10 @@
 package dml
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
@@ -20,14 +17,17 @@ import (
 )
 
 // inserter is the execution state of one Insert. See docs/design/insert.md.
+//
+// A row passes through these steps: predict or stage finds its values, place finds its shard, send
+// writes it, and complete checks its keys and writes its lookup rows.
 type inserter struct {
 	*storedTable
 	op     *plan.Insert
 	listed []string    // the columns for which the statement has values
 	auto   *autoValues // nil if the gateway generates no values
 	// columns are those of the current batch: listed, and the ones that the gateway fills.
-	columns []string
-	single  bool // the statement has one row and no query
+	columns   []string
+	singleRow bool // the statement has one row and no query
 	insertTotals
 }
 
@@ -35,106 +35,132 @@ type inserter struct {
 // columns if the row is staged.
 type insertRow struct {
 	storedRow
-	number    int      // in the statement, from 1
-	texts     [][]byte // SQL for each of inserter.columns
-	staged    bool
-	id        []byte       // keyspace ID
-	sources   [][]byte     // SQL for each of the plan's Upsert.Sources
-	requested vindex.Value // the client's value for the AUTO_INCREMENT column
-	generated uint64       // 0 if the client's value is used
+	number     int      // in the statement, from 1
+	texts      [][]byte // SQL for each of inserter.columns
+	staged     bool
+	keyspaceID []byte
+	sources    [][]byte     // SQL for each of the plan's Upsert.Sources
+	requested  vindex.Value // the client's value for the AUTO_INCREMENT column
+	generated  uint64       // 0 if the client's value is used
 }
 
+const (
+	// insertFanout is the number of parts into which a batch with a duplicate is divided.
+	insertFanout = 16
+	// maxSerialRows is the largest batch that goes row by row into a table without transactions.
+	maxSerialRows = 256
+)
+
+// errConflict reports that a row met an existing row which the gateway had not expected.
+var errConflict = errors.New("a row has a duplicate key")
+
 // insert routes each row to its shard and inserts it.
-func (r *run) insert(ctx context.Context, op *plan.Insert, sink exec.Sink) (_ wire.OK, err error) {
-	n := &inserter{op: op, listed: op.Columns, single: len(op.Rows) == 1}
-	if err := n.openTable(ctx, r); err != nil {
+func (r *run) insert(ctx context.Context, op *plan.Insert, sink exec.Sink) (wire.OK, error) {
+	ins := &inserter{op: op, listed: op.Columns, singleRow: len(op.Rows) == 1}
+	if err := ins.openTable(ctx, r); err != nil {
 		return wire.OK{}, err
 	}
-	if n.auto = r.autoIncrement(op.Table, len(op.Rows)); n.auto != nil {
-		n.auto.ignore = op.Ignore
+	ins.auto = r.autoIncrement(op.Table, len(op.Rows))
+	if ins.auto != nil {
+		ins.auto.ignore = op.Ignore
 	}
 	r.executor.LockInOrder()
-	err = r.executor.Atomic(ctx, op.Staged || op.Bulk != nil, func() error {
+
+	// These statements are known to need several queries. For any other, write begins a transaction
+	// only after it has seen the rows, so that a row for one shard costs one round trip.
+	severalQueries := op.Staged || op.Bulk != nil
+	err := r.executor.Atomic(ctx, severalQueries, func() error {
 		switch {
 		case op.Select:
-			return n.stage(ctx, nil, n.write)
+			return ins.stage(ctx, nil, ins.write)
 		case op.Bulk != nil:
-			return n.writeBulk(ctx)
+			return ins.writeBulk(ctx)
 		}
-		return n.writeValues(ctx, op.Rows)
+		return ins.writeValues(ctx, op.Rows)
 	})
-	n.auto.finish(ctx, err)
+	ins.auto.finish(ctx, err)
 	if err != nil {
 		return wire.OK{}, err
 	}
-	if op.Upsert != nil && op.Upsert.SetsCounter && n.duplicates > 0 || n.counterStale {
+
+	// After ON DUPLICATE KEY UPDATE id = id + 100, only the shard knows the highest value.
+	assignedCounter := op.Upsert != nil && op.Upsert.SetsCounter && ins.duplicates > 0
+	if assignedCounter || ins.counterStale {
 		r.syncCounter(ctx, op.Table)
 	}
-	return n.respond(sink)
+	return ins.respond(sink)
 }
 
 // openTable reads the table's definition from the catalog, or for a temporary table from a server.
-func (n *inserter) openTable(ctx context.Context, r *run) (err error) {
-	t := n.op.Table
-	if t.Keyspace.Sharded || r.env.Catalog.Table(t.Keyspace.Name, t.Name) != nil {
-		n.storedTable, err = r.storedTable(t)
+func (ins *inserter) openTable(ctx context.Context, r *run) (err error) {
+	table := ins.op.Table
+	// The catalog lacks a session's temporary tables, which only an unsharded keyspace can have.
+	temporary := !table.Keyspace.Sharded && r.env.Catalog.Table(table.Keyspace.Name, table.Name) == nil
+	if !temporary {
+		ins.storedTable, err = r.storedTable(table)
 		return err
 	}
-	if n.op.Searches {
+	// The search for conflicting rows needs the table's keys, which only the catalog has.
+	if ins.op.Searches {
 		return errcode.New(errcode.CrossShardSubquery, "in an upsert of a temporary table")
 	}
-	n.storedTable = &storedTable{run: r, table: t, def: &catalog.Table{Name: t.Name}}
-	if n.shards, err = r.s.Shards(t.Keyspace.Name); err != nil {
+	ins.storedTable = &storedTable{run: r, table: table, def: &catalog.Table{Name: table.Name}}
+	ins.shards, err = r.session.Shards(table.Keyspace.Name)
+	if err != nil {
 		return err
 	}
-	columns, err := n.columnTypes(ctx, "*")
+	columns, err := ins.columnTypes(ctx, "*")
 	for _, c := range columns {
-		n.def.Columns = append(n.def.Columns, catalog.Column{Name: c.Name, Type: c.Type, Nullable: true})
-		if n.op.Columns == nil {
-			n.listed = append(n.listed, c.Name)
+		// The defaults are unknown, so NOT NULL is left for the table itself to enforce.
+		ins.def.Columns = append(ins.def.Columns, catalog.Column{Name: c.Name, Type: c.Type, Nullable: true})
+		if ins.op.Columns == nil {
+			ins.listed = append(ins.listed, c.Name)
 		}
 	}
 	return err
 }
 
-func (n *inserter) firstShard() exec.ShardRef {
-	return exec.ShardRef{Keyspace: n.table.Keyspace.Name, Shard: n.shards[0].Name}
-}
-
 // writeBulk inserts the rows of a large statement. Only one batch at a time is kept in parsed form.
-func (n *inserter) writeBulk(ctx context.Context) error {
-	each := func(f func([][]plan.InsertValue) error) error {
-		count := 0
-		for _, span := range n.op.Bulk {
-			rows, err := planner.BulkRows(n.in.Src, span, n.s.Mode())
-			for _, row := range rows {
-				count++
-				if len(row) != len(n.listed) {
-					return errcode.New(errcode.ColumnCount, count)
-				}
-			}
-			if err == nil {
-				err = f(rows)
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	if n.auto != nil { // clients assume that generated values are consecutive
-		if err := each(func(values [][]plan.InsertValue) error {
-			rows, _ := n.predict(values)
-			n.auto.rows, n.auto.missing = n.auto.rows+len(rows), n.auto.missing+countMissing(rows)
+func (ins *inserter) writeBulk(ctx context.Context) error {
+	// Clients assume that the generated values of one statement are consecutive. A first pass
+	// counts the rows, so that one reservation covers all batches.
+	if ins.auto != nil {
+		err := ins.forEachBulkBatch(func(values [][]plan.InsertValue) error {
+			rows, _ := ins.predict(values)
+			ins.auto.totalRows += len(rows)
+			ins.auto.missing += countMissing(rows)
 			return nil
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}
-	return each(func(values [][]plan.InsertValue) error { return n.writeValues(ctx, values) })
+	return ins.forEachBulkBatch(func(values [][]plan.InsertValue) error { return ins.writeValues(ctx, values) })
 }
 
-// countMissing returns how many rows ask for a generated value.
+// forEachBulkBatch parses each batch of the plan's Bulk and passes its rows to f.
+func (ins *inserter) forEachBulkBatch(f func([][]plan.InsertValue) error) error {
+	number := 0
+	for _, span := range ins.op.Bulk {
+		rows, err := planner.BulkRows(ins.input.Src, span, ins.session.Mode())
+		if err != nil {
+			return err
+		}
+		// The planner has not parsed these rows, so it could not check their length.
+		for _, row := range rows {
+			number++
+			if len(row) != len(ins.listed) {
+				return errcode.New(errcode.ColumnCount, number)
+			}
+		}
+		if err := f(rows); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// countMissing returns how many rows ask for a generated value, with NULL or 0.
 func countMissing(rows []*insertRow) (count int) {
 	for _, row := range rows {
 		if row.requested.Kind == vindex.Null || string(row.requested.Raw) == "0" {
@@ -145,292 +171,362 @@ func countMissing(rows []*insertRow) (count int) {
 }
 
 // writeValues inserts rows of the VALUES clause.
-func (n *inserter) writeValues(ctx context.Context, values [][]plan.InsertValue) error {
-	rows, certain := n.predict(values)
-	if certain && !n.op.Staged {
-		return n.write(ctx, rows)
+func (ins *inserter) writeValues(ctx context.Context, values [][]plan.InsertValue) error {
+	rows, certain := ins.predict(values)
+	if certain && !ins.op.Staged {
+		return ins.write(ctx, rows)
 	}
-	return n.executor.Atomic(ctx, true, func() error {
-		staged, err := n.stageValues(ctx, rows)
+	// A key such as 1 + 1 or 'too long' has no shard until a server has evaluated and converted it.
+	return ins.executor.Atomic(ctx, true, func() error {
+		staged, err := ins.stageValues(ctx, rows)
 		if err == nil {
-			return n.write(ctx, staged)
+			return ins.write(ctx, staged)
 		}
-		// A single server would have met a duplicate key in an earlier row first.
-		if half := len(values) / 2; half > 0 && isRowError(err) && n.op.Source.Final == nil &&
-			!n.env.Conversion.Lenient {
-			if err := n.writeValues(ctx, values[:half]); err != nil {
-				return err
-			}
-			return n.writeValues(ctx, values[half:])
+		// Staging rejected a row, but a single server would first have met any duplicate key in an
+		// earlier row. Writing the halves in turn finds the first error. Rows with subqueries are
+		// one text that cannot be divided. Without strict mode, a row that is alone can fail where
+		// it would only have caused a warning.
+		divisible := len(values) > 1 && ins.op.Source.Final == nil && !ins.env.Conversion.Lenient
+		if !divisible || !isRowError(err) {
+			return err
 		}
-		return err
+		half := len(values) / 2
+		if err := ins.writeValues(ctx, values[:half]); err != nil {
+			return err
+		}
+		return ins.writeValues(ctx, values[half:])
 	})
 }
 
-// isRowError reports whether a server rejected the values of a row.
+// isRowError reports whether a server rejected the values of a row. Such an error undoes only the
+// statement, so the transaction can go on.
 func isRowError(err error) bool {
+	// MySQL gives these three the general SQLSTATE HY000.
 	return errno.Is(err, errno.NoDefault, errno.IncorrectValue, errno.CheckViolated) ||
 		errno.InClass(err, errno.ClassWarning, errno.ClassData, errno.ClassConstraint, errno.ClassSignal)
 }
 
 // write inserts one batch of rows. It begins a transaction unless one statement suffices.
-func (n *inserter) write(ctx context.Context, rows []*insertRow) error {
-	if n.auto != nil && n.op.Bulk == nil {
-		n.auto.missing = countMissing(rows)
+func (ins *inserter) write(ctx context.Context, rows []*insertRow) error {
+	if ins.auto != nil && ins.op.Bulk == nil { // writeBulk has counted them over all batches
+		ins.auto.missing = countMissing(rows)
 	}
-	start := n.auto.mark()
-	if count, err := n.coveredRows(ctx, rows); err != nil {
+	start := ins.auto.mark()
+	covered, err := ins.coveredRows(ctx, rows)
+	if err != nil {
 		return err
-	} else if count == len(rows) {
-		if err := n.place(ctx, rows); err != nil {
+	}
+	// The shards are known only after the values have been generated, because the AUTO_INCREMENT
+	// column can be the sharding key.
+	if covered == len(rows) {
+		if err := ins.place(ctx, rows); err != nil {
 			return err
 		}
-		if n.oneStatement(rows) {
-			return n.writePlaced(ctx, rows)
+		if ins.oneStatement(rows) {
+			return ins.writePlaced(ctx, rows)
 		}
 	}
-	n.auto.rewind(start)
-	return n.executor.Atomic(ctx, true, func() error { return n.writeInOrder(ctx, rows) })
+	// writeInOrder generates the values again, because a skipped row passes its value to the next.
+	ins.auto.rewind(start)
+	return ins.executor.Atomic(ctx, true, func() error { return ins.writeInOrder(ctx, rows) })
 }
 
-// oneStatement reports whether the rows need nothing but one statement on one shard.
-func (n *inserter) oneStatement(rows []*insertRow) bool {
-	if n.op.Searches || n.op.Copies != nil || len(n.table.ColumnVindexes) > 1 ||
-		len(rows) > 1 && n.tracksOutcomes(rows) {
+// oneStatement reports whether the placed rows need nothing but one statement on one shard.
+func (ins *inserter) oneStatement(rows []*insertRow) bool {
+	writesElsewhere := ins.op.Copies != nil || len(ins.table.ColumnVindexes) > 1
+	if ins.op.Searches || writesElsewhere {
 		return false
 	}
-	return !slices.ContainsFunc(rows, func(row *insertRow) bool { return row.shard != rows[0].shard }) &&
-		!slices.ContainsFunc(n.op.Keys, func(k plan.UniqueKey) bool {
-			return k.Scope == plan.GlobalKey && len(n.shards) > 1 && len(n.candidates(&k, rows)) > 0
-		})
+	// The response would not show which rows were duplicates, so the batch may have to be undone.
+	if len(rows) > 1 && ins.tracksOutcomes(rows) {
+		return false
+	}
+	if slices.ContainsFunc(rows, func(row *insertRow) bool { return row.shard != rows[0].shard }) {
+		return false
+	}
+	// A uniqueness check follows the write, and its failure must undo it.
+	checksOtherShards := len(ins.shards) > 1 && slices.ContainsFunc(ins.op.Keys, func(key plan.UniqueKey) bool {
+		return key.Scope == plan.GlobalKey && len(ins.candidates(&key, rows)) > 0
+	})
+	return !checksOtherShards
 }
 
 // tracksOutcomes reports whether the gateway must know which of the rows are duplicates.
-func (n *inserter) tracksOutcomes(rows []*insertRow) bool {
-	op := n.op
-	return op.Searches || op.Upsert != nil && op.Upsert.Sources > 0 || op.Ignore && !op.Returning.Empty() ||
-		op.Resolves() && !op.Replace && slices.ContainsFunc(rows, func(row *insertRow) bool {
-			return row.generated != 0
-		})
+func (ins *inserter) tracksOutcomes(rows []*insertRow) bool {
+	op := ins.op
+	switch {
+	case op.Searches:
+		return true
+	case op.Upsert != nil && op.Upsert.Sources > 0:
+		// The assignments contain values of the query's row, so they differ for each duplicate.
+		return true
+	case op.Ignore && !op.Returning.Empty():
+		// The returned rows are matched to the sent rows by position, which a skipped row shifts.
+		return true
+	case op.Resolves() && !op.Replace:
+		// A duplicate does not use up its generated value: the next row gets it. REPLACE inserts
+		// every row.
+		return slices.ContainsFunc(rows, func(row *insertRow) bool { return row.generated != 0 })
+	}
+	return false
 }
-
-// errConflict reports that a row met an existing row which the gateway had not expected.
-var errConflict = errors.New("a row has a duplicate key")
-
-const (
-	// insertFanout is the number of parts into which a batch with a duplicate is divided.
-	insertFanout = 16
-	// maxSerialRows is the largest batch that goes row by row into a table without transactions.
-	maxSerialRows = 256
-)
 
 // coveredRows returns how many of the rows, at least one, need no AUTO_INCREMENT reservation but
 // that of the first. A later one would leave a different gap if an earlier row is not inserted.
-func (n *inserter) coveredRows(ctx context.Context, rows []*insertRow) (int, error) {
-	if n.auto == nil || n.table.AutoIncrement != nil {
+func (ins *inserter) coveredRows(ctx context.Context, rows []*insertRow) (int, error) {
+	// A sequence makes no promise about its gaps.
+	if ins.auto == nil || ins.table.AutoIncrement != nil {
 		return len(rows), nil
 	}
-	defer n.auto.rewind(n.auto.mark())
+	// This is a dry run. It keeps only the reservation of the first row, which place will use.
+	start := ins.auto.mark()
+	defer ins.auto.rewind(start)
 	for i, row := range rows {
-		if _, _, err := n.auto.next(ctx, row.requested); err != nil && i == 0 {
+		_, _, err := ins.auto.next(ctx, row.requested)
+		if err != nil && i == 0 {
 			return 0, err
-		} else if err != nil {
-			return i, nil //nolint:nilerr // the row reports it in its turn
 		}
-		n.auto.frozen = true
+		if err != nil {
+			return i, nil //nolint:nilerr // the row reserves, or reports its error, when it is the first
+		}
+		ins.auto.frozen = true
 	}
 	return len(rows), nil
 }
 
-// writeInOrder has the effect of inserting the rows one after another.
-func (n *inserter) writeInOrder(ctx context.Context, rows []*insertRow) error {
+// writeInOrder has the effect of inserting the rows one after another. It must run in a
+// transaction.
+func (ins *inserter) writeInOrder(ctx context.Context, rows []*insertRow) error {
 	for len(rows) > 0 {
-		count, err := n.coveredRows(ctx, rows)
-		if err = cmp.Or(err, n.s.Interrupted()); err == nil {
-			err = n.writeOrDivide(ctx, rows[:count])
-		}
+		covered, err := ins.coveredRows(ctx, rows)
 		if err != nil {
 			return err
 		}
-		rows = rows[count:]
+		// KILL QUERY can arrive between two queries, when there is none to kill.
+		if err := ins.session.Interrupted(); err != nil {
+			return err
+		}
+		if err := ins.writeOrDivide(ctx, rows[:covered]); err != nil {
+			return err
+		}
+		rows = rows[covered:]
 	}
 	return nil
 }
 
 // writeOrDivide first tries to write the rows together. If the outcome depends on their order, it
 // undoes that and divides them.
-func (n *inserter) writeOrDivide(ctx context.Context, rows []*insertRow) error {
+func (ins *inserter) writeOrDivide(ctx context.Context, rows []*insertRow) error {
 	if len(rows) == 1 {
-		return n.writeRow(ctx, rows[0])
+		return ins.writeRow(ctx, rows[0])
 	}
-	undoable := n.transactional()
-	// The response to RETURNING does not show which rows were duplicates.
-	if !n.changesState && (!n.op.Searches || n.op.Returning.Empty()) &&
-		(undoable || len(rows) > maxSerialRows && !n.op.Resolves() && len(n.env.GlobalKeys(n.table)) == 0) {
-		start, totals := n.auto.mark(), n.insertTotals
-		err := n.attempt(ctx, func() error { return n.writeTogether(ctx, rows) })
-		if !undoable || !isRowError(err) && !errors.Is(err, errConflict) {
+	undoable := ins.transactional()
+	// RETURNING does not show which rows of a batch were duplicates.
+	needsOutcomes := ins.op.Searches && !ins.op.Returning.Empty()
+	// A batch that cannot be undone must not contain conflicts that the gateway handles. If a row
+	// fails, later rows may already be on other shards, which only a large batch is worth.
+	noConflicts := !ins.op.Resolves() && len(ins.env.GlobalKeys(ins.table)) == 0
+	canBatch := undoable || (noConflicts && len(rows) > maxSerialRows)
+	// In VALUES (1, @v := 5), (4, @v := @v + 1), each row must see the effect of the one before.
+	if canBatch && !needsOutcomes && !ins.changesState {
+		start := ins.auto.mark()
+		totals := ins.insertTotals
+		err := ins.attempt(ctx, func() error { return ins.writeTogether(ctx, rows) })
+		// The shards ran their parts independently, so the error need not be that of the first row
+		// that fails.
+		dependsOnOrder := isRowError(err) || errors.Is(err, errConflict)
+		if !undoable || !dependsOnOrder {
 			return err
 		}
-		n.auto.rewind(start)
-		n.insertTotals = totals
+		ins.auto.rewind(start)
+		ins.insertTotals = totals
 	}
-	for part := range slices.Chunk(rows, (len(rows)+insertFanout-1)/insertFanout) {
-		if err := n.writeInOrder(ctx, part); err != nil {
+	// Parts without a duplicate succeed at once, so a few duplicates cost few round trips.
+	partSize := (len(rows) + insertFanout - 1) / insertFanout
+	for part := range slices.Chunk(rows, partSize) {
+		if err := ins.writeInOrder(ctx, part); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// transactional reports whether a write to the table can be undone.
-func (n *inserter) transactional() bool { return n.def.Engine == "" || n.def.Engine == "InnoDB" }
+// transactional reports whether a write to the table can be undone. The engine of a temporary table
+// is unknown, and is taken to be InnoDB.
+func (ins *inserter) transactional() bool { return ins.def.Engine == "" || ins.def.Engine == "InnoDB" }
 
-func (n *inserter) writeTogether(ctx context.Context, rows []*insertRow) error {
-	if err := n.place(ctx, rows); err != nil {
+// writeTogether writes rows with one statement per shard. It fails with errConflict if one of them
+// is a duplicate that the gateway must handle.
+func (ins *inserter) writeTogether(ctx context.Context, rows []*insertRow) error {
+	if err := ins.place(ctx, rows); err != nil {
 		return err
 	}
-	for i := 0; n.op.Searches && i < len(n.op.Keys); i++ {
-		if shards, err := n.locate(ctx, &n.op.Keys[i], rows); err != nil || len(shards) > 0 {
-			return cmp.Or(err, errConflict)
+	if ins.op.Searches {
+		// A row's own shard would not notice an existing row on another shard.
+		for i := range ins.op.Keys {
+			shards, err := ins.locate(ctx, &ins.op.Keys[i], rows)
+			if err != nil {
+				return err
+			}
+			if len(shards) > 0 {
+				return errConflict
+			}
 		}
 	}
-	return n.writePlaced(ctx, rows)
+	return ins.writePlaced(ctx, rows)
 }
 
-func (n *inserter) writeRow(ctx context.Context, row *insertRow) error {
+// writeRow writes one row, and handles a duplicate as a single server would.
+func (ins *inserter) writeRow(ctx context.Context, row *insertRow) error {
 	rows := []*insertRow{row}
-	if err := n.place(ctx, rows); err != nil {
+	if err := ins.place(ctx, rows); err != nil {
 		return err
 	}
-	if n.op.Searches {
-		return n.resolve(ctx, row)
+	if ins.op.Searches {
+		return ins.resolve(ctx, row)
 	}
-	if !n.transactional() {
-		if err := n.checkKeys(ctx, rows); err != nil {
+	// The usual check follows the write, which is too late if the write cannot be undone.
+	if !ins.transactional() {
+		if err := ins.checkGlobalKeys(ctx, rows); err != nil {
 			return err
 		}
 	}
-	return n.firstDuplicate(ctx, rows, n.writePlaced(ctx, rows))
-}
-
-// firstDuplicate returns err, unless the row also has a duplicate in an earlier key than the one
-// that err names.
-func (n *inserter) firstDuplicate(ctx context.Context, row []*insertRow, err error) error {
-	if !errno.Is(err, errno.DuplicateEntry) {
-		return err
-	}
-	named := slices.IndexFunc(n.op.Keys, func(k plan.UniqueKey) bool { return errno.NamesKey(err, k.Name) })
-	for i := range named {
-		if k := &n.op.Keys[i]; k.Scope != plan.LocalKey {
-			if first := n.checkUnique(ctx, n.table, n.op.Keys[i:i+1], n.candidates(k, row)); errno.Is(first,
-				errno.DuplicateEntry) {
-				return first
-			}
-		}
+	err := ins.writePlaced(ctx, rows)
+	if server, ok := errors.AsType[*wire.MySQLError](err); ok && server.Errno == errno.DuplicateEntry {
+		// A single server names the first key that the row violates. The row's shard could not see
+		// a duplicate of an earlier key on another shard.
+		return cmp.Or(ins.earlierDuplicate(ctx, row, parseDuplicate(server.Message)), err)
 	}
 	return err
 }
 
+// earlierDuplicate returns error 1062 if row has a duplicate on another shard, in a key that a
+// server checks before the reported one. Otherwise it returns nil.
+func (ins *inserter) earlierDuplicate(ctx context.Context, row *insertRow, reported duplicateEntry) error {
+	position := slices.IndexFunc(ins.op.Keys, func(key plan.UniqueKey) bool { return reported.names(key.Name) })
+	for i := range position {
+		key := &ins.op.Keys[i]
+		if key.Scope == plan.LocalKey { // the row's shard has checked it
+			continue
+		}
+		// The statement fails in any case, so a check that cannot decide is not worth reporting.
+		err := ins.checkUnique(ctx, key, ins.candidates(key, []*insertRow{row}))
+		if errno.Is(err, errno.DuplicateEntry) {
+			return err
+		}
+	}
+	return nil
+}
+
 // writePlaced sends rows to their shards, checks their keys and writes their lookup rows.
-func (n *inserter) writePlaced(ctx context.Context, rows []*insertRow) error {
-	allNew, err := n.send(ctx, rows)
-	switch {
-	case err != nil:
+func (ins *inserter) writePlaced(ctx context.Context, rows []*insertRow) error {
+	allNew, err := ins.send(ctx, rows)
+	if err != nil {
 		return err
-	case allNew || n.op.Replace && !n.op.Searches:
-		return n.complete(ctx, rows, nil)
-	case n.op.Searches || len(rows) > 1 && n.tracksOutcomes(rows):
+	}
+	// Without Searches, each row that REPLACE deletes is on the new row's shard and has no lookup
+	// rows, so its server has done all that is needed.
+	replacedLocally := ins.op.Replace && !ins.op.Searches
+	if allNew || replacedLocally {
+		return ins.complete(ctx, rows, nil)
+	}
+
+	// From here on, a shard has met a duplicate.
+	needsOutcomes := len(rows) > 1 && ins.tracksOutcomes(rows)
+	switch {
+	case ins.op.Searches || needsOutcomes:
 		return errConflict
 	case len(rows) == 1:
-		n.auto.skip()
-		n.keepCopiedID(rows[0])
-	case n.auto != nil: // only the shards know which explicit values they have stored
-		n.counterStale, n.auto.hasExplicit = true, false
+		ins.auto.skip()
+		ins.keepCopiedID(rows[0])
+	case ins.auto != nil:
+		// Only the shards know which explicit values they have stored. The counter must not pass
+		// one that they skipped.
+		ins.counterStale = true
+		ins.auto.hasExplicit = false
 	}
-	return n.updateVindexes(ctx, rows, nil)
+	return ins.updateVindexes(ctx, rows, nil)
 }
 
 // complete does what remains after the shards have inserted the rows and deleted replaced.
-func (n *inserter) complete(ctx context.Context, rows []*insertRow, replaced []*storedRow) error {
-	if err := n.checkKeys(ctx, rows); err != nil {
+func (ins *inserter) complete(ctx context.Context, rows []*insertRow, replaced []*storedRow) error {
+	if err := ins.checkGlobalKeys(ctx, rows); err != nil {
 		return err
 	}
+	// LAST_INSERT_ID() is the first generated value of a row that was really inserted.
 	for _, row := range rows {
-		n.firstID = cmp.Or(n.firstID, row.generated)
+		ins.firstID = cmp.Or(ins.firstID, row.generated)
 	}
-	return n.updateVindexes(ctx, rows, replaced)
+	return ins.updateVindexes(ctx, rows, replaced)
 }
 
 // candidates returns the rows whose value of a key may exist already.
-func (n *inserter) candidates(k *plan.UniqueKey, rows []*insertRow) (out []storedRow) {
-	search := n.keySearch(n.table, k)
-	hasCounter := n.auto != nil && slices.Contains(k.Columns, n.def.ColumnIndex(n.auto.column)) &&
-		(n.single || n.op.Upsert == nil || !n.op.Upsert.SetsCounter)
+func (ins *inserter) candidates(key *plan.UniqueKey, rows []*insertRow) (out []storedRow) {
+	// A key that contains a freshly generated value is new, so the common INSERT checks no shard.
+	generatedIsNew := ins.auto != nil && slices.Contains(key.Columns, ins.def.ColumnIndex(ins.auto.column))
+	if upsert := ins.op.Upsert; upsert != nil && upsert.SetsCounter && !ins.singleRow {
+		// An earlier row's assignment, such as id = id + 3, may have taken the value.
+		generatedIsNew = false
+	}
+	if key.Scope == plan.LocalKey && ins.table.AutoIncrement != nil {
+		// A sequence does not advance past the values that clients supply, so the shard may have
+		// it.
+		generatedIsNew = false
+	}
+	search := ins.keySearch(key)
 	for _, row := range rows {
-		if (!hasCounter || row.generated == 0 || k.Scope == plan.LocalKey && n.table.AutoIncrement != nil) &&
-			!search.hasNull(row.storedRow) {
+		isNew := generatedIsNew && row.generated != 0
+		if !isNew && !search.hasNull(row.storedRow) {
 			out = append(out, row.storedRow)
 		}
 	}
 	return out
 }
 
-func (n *inserter) checkKeys(ctx context.Context, rows []*insertRow) error {
-	for i := range n.op.Keys {
-		if k := &n.op.Keys[i]; k.Scope == plan.GlobalKey {
-			if err := n.checkUnique(ctx, n.table, n.op.Keys[i:i+1], n.candidates(k, rows)); err != nil {
-				return err
-			}
+// checkGlobalKeys runs the uniqueness check for the keys that neither a shard nor a lookup table
+// enforces.
+func (ins *inserter) checkGlobalKeys(ctx context.Context, rows []*insertRow) error {
+	for i := range ins.op.Keys {
+		key := &ins.op.Keys[i]
+		if key.Scope != plan.GlobalKey {
+			continue
 		}
-	}
-	return nil
-}
-
-// updateVindexes maintains the owned lookup vindexes and verifies the other functional ones.
-func (n *inserter) updateVindexes(ctx context.Context, rows []*insertRow, replaced []*storedRow) error {
-	for i := 1; i < len(n.table.ColumnVindexes); i++ {
-		cv := &n.table.ColumnVindexes[i]
-		if cv.Vindex.NeedsLookup() && !cv.Owned {
-			continue // the owner's row may follow later
-		}
-		var removed, added []lookupRow
-		for _, row := range rows {
-			added = append(added, lookupRow{values: pick(row.inputs, n.positions(cv.Columns)), id: row.id})
-		}
-		for _, row := range replaced {
-			old, err := n.entry(cv, row)
-			if err != nil {
-				return err
-			}
-			if len(added) == 1 && bytes.Equal(old.id, added[0].id) && formatLookup(old) == formatLookup(added[0]) {
-				added = nil
-			} else {
-				removed = append(removed, old)
-			}
-		}
-		if err := n.maintain(ctx, cv, removed, added); err != nil {
+		if err := ins.checkUnique(ctx, key, ins.candidates(key, rows)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func formatLookup(row lookupRow) (out string) {
-	for _, v := range row.values {
-		out += fmt.Sprintf("%t%q", v.Kind == vindex.Null, v.Raw)
+// updateVindexes maintains the owned lookup vindexes and verifies the other functional ones.
+func (ins *inserter) updateVindexes(ctx context.Context, rows []*insertRow, replaced []*storedRow) error {
+	// The first vindex is the primary one, which has placed the rows.
+	for i := 1; i < len(ins.table.ColumnVindexes); i++ {
+		cv := &ins.table.ColumnVindexes[i]
+		if cv.Vindex.NeedsLookup() && !cv.Owned {
+			continue // the owner's row, and with it the lookup row, may follow later
+		}
+		columns := ins.positions(cv.Columns)
+		var removed, added []lookupRow
+		for _, row := range rows {
+			added = append(added, lookupRow{values: pick(row.inputs, columns), keyspaceID: row.keyspaceID})
+		}
+		for _, row := range replaced {
+			old, err := ins.lookupRowOf(cv, row)
+			if err != nil {
+				return err
+			}
+			// A REPLACE that keeps the value and the shard leaves the lookup row alone. Autocommit
+			// lookup rows are never deleted, so inserting it again would be a duplicate.
+			if len(added) == 1 && old.equal(added[0]) {
+				added = nil
+			} else {
+				removed = append(removed, old)
+			}
+		}
+		if err := ins.maintain(ctx, cv, removed, added); err != nil {
+			return err
+		}
 	}
-	return out
-}
-
-// duplicateValue extracts the value from "Duplicate entry 'x' for key 'y'".
-func duplicateValue(message string) string {
-	_, rest, ok := strings.Cut(message, "'")
-	if !ok {
-		return message
-	}
-	if at := strings.LastIndex(rest, "' for key"); at >= 0 {
-		return rest[:at]
-	}
-	return rest
+	return nil
 }

@@ -8,7 +8,6 @@ import (
 	"math"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
@@ -26,10 +25,9 @@ type insertTotals struct {
 	affected                      uint64
 	firstID                       uint64 // the first generated value of a row that was inserted
 	lastID                        uint64 // the insert ID if none was generated
-	counterStale                  bool
-	sent                          bool // a shard has reported the warnings about the statement's text
-	cols                          []wire.Column
-	returned                      [][][]byte // rows of RETURNING
+	counterStale                  bool   // the shards may have stored values above the counter
+	sent                          bool   // a shard has reported the warnings about the statement's text
+	returned                      resultSet
 }
 
 // shardInsert is the statement for one shard, and its response.
@@ -38,12 +36,12 @@ type shardInsert struct {
 	ok       wire.OK
 	err      error
 	warnings []Warning
-	returned [][][]byte
+	returned [][][]byte // rows of RETURNING
 }
 
 // send writes rows to their shards and adds the responses to the totals. allNew is true if each row
 // was inserted without meeting another.
-func (n *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, err error) {
+func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, err error) {
 	byShard := map[exec.ShardRef]*shardInsert{}
 	for _, row := range rows {
 		if byShard[row.shard] == nil {
@@ -51,37 +49,45 @@ func (n *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, er
 		}
 		byShard[row.shard].rows = append(byShard[row.shard].rows, row)
 	}
-	var mu sync.Mutex // guards the warnings and the memory tracker
-	var g errgroup.Group
-	contended := n.op.Resolves() || slices.ContainsFunc(n.op.Keys, func(k plan.UniqueKey) bool {
-		return k.Scope != plan.LocalKey
-	})
-	g.SetLimit(n.executor.Parallelism(contended))
+
+	// Statements that can wait for each other's rows visit the shards one at a time, so that they
+	// do not deadlock across shards. Plain inserts write all shards at once.
+	spansShards := slices.ContainsFunc(ins.op.Keys, func(key plan.UniqueKey) bool { return key.Scope != plan.LocalKey })
+	var group errgroup.Group
+	group.SetLimit(ins.executor.Parallelism(ins.op.Resolves() || spansShards))
+	var mu sync.Mutex // guards the warnings and the memory account
 	var parts []*shardInsert
-	for _, sh := range exec.SortedShards(byShard) {
-		part := byShard[sh]
+	for _, shard := range exec.SortedShards(byShard) {
+		part := byShard[shard]
 		parts = append(parts, part)
-		g.Go(func() error {
-			result, err := n.s.Query(ctx, sh, exec.Query{SQL: n.statement(n.table, part.rows), Write: true, Serial: true})
+		group.Go(func() error {
+			query := exec.Query{SQL: ins.insertSQL(ins.table, part.rows), Write: true, Serial: true}
+			result, err := ins.session.Query(ctx, shard, query)
 			mu.Lock()
 			defer mu.Unlock()
-			if part.err = err; err == nil {
-				part.err = n.receive(part, result)
+			if err == nil {
+				err = ins.receive(part, result)
 			}
-			if isRowError(part.err) { // other errors may have ended the transaction, and take precedence
+			part.err = err
+			// Any other error may have ended the transaction, so it takes precedence.
+			if isRowError(err) {
 				return nil
 			}
-			return part.err
+			return err
 		})
 	}
-	err = g.Wait()
+	err = group.Wait()
+
 	for _, part := range parts {
-		if my, ok := errors.AsType[*wire.MySQLError](part.err); ok {
-			my.Message, _ = renumber(my.Message, part.rows)
-			if my.Errno == errno.MariaDBCheckViolated && len(part.rows) == 1 && n.op.Ignore && !n.single {
-				// IGNORE skips it unless it is the only row.
-				part.err, part.ok.Warnings = nil, 1
-				part.warnings = []Warning{{Level: "Warning", Code: my.Errno, Text: my.Message}}
+		if server, ok := errors.AsType[*wire.MySQLError](part.err); ok {
+			server.Message, _ = renumber(server.Message, part.rows)
+			// MariaDB's IGNORE skips a row that violates CHECK, unless it is the statement's only
+			// row. Here it was alone only because the others went elsewhere.
+			leftAlone := len(part.rows) == 1 && !ins.singleRow
+			if server.Errno == errno.MariaDBCheckViolated && ins.op.Ignore && leftAlone {
+				part.err = nil
+				part.ok.Warnings = 1
+				part.warnings = []Warning{warningOf(server)}
 			}
 		}
 		err = cmp.Or(err, part.err)
@@ -89,89 +95,98 @@ func (n *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, er
 	if err != nil {
 		return false, err
 	}
-	n.noteInsertID(rows, byShard[rows[len(rows)-1].shard].ok)
-	return n.add(parts), n.sendCopies(ctx, rows)
+	lastRow := rows[len(rows)-1]
+	ins.noteInsertID(rows, byShard[lastRow.shard].ok)
+	allNew = ins.addResponses(parts)
+	return allNew, ins.sendCopies(ctx, rows)
 }
 
-// warningList returns the statement's warnings.
-func (n *inserter) warningList() *[]Warning { return n.s.Diagnostics() }
-
-// receive reads a response. It buffers the rows of RETURNING, so that the client gets either
-// committed rows or an error.
-func (n *inserter) receive(part *shardInsert, result exec.Rows) error {
-	list := n.warningList()
-	before := len(*list)
-	n.cols = slices.Clone(result.Columns())
+// receive reads a response into part. It buffers the rows of RETURNING, so that the client gets
+// either committed rows or an error.
+func (ins *inserter) receive(part *shardInsert, result exec.Rows) error {
+	list := ins.session.Diagnostics()
+	earlier := len(*list)
+	ins.returned.cols = slices.Clone(result.Columns())
 	for result.Next() {
-		row, err := n.mem.CopyRow(result.Values())
+		row, err := ins.memory.CopyRow(result.Values())
 		if err != nil {
 			return exec.CloseWithError(result, err)
 		}
 		part.returned = append(part.returned, row)
 	}
 	part.ok = result.OK()
-	if len(n.cols) > 0 {
+	// A result set ends without a count of affected rows.
+	if len(ins.returned.cols) > 0 {
 		part.ok.Affected = uint64(len(part.returned))
 	}
+	// Closing the result appends the shard's warnings to the statement's. They are taken out again,
+	// because addResponses must first renumber and sort them.
 	err := exec.CloseWithError(result, result.Err())
-	part.warnings, *list = slices.Clone((*list)[before:]), (*list)[:before]
+	part.warnings = slices.Clone((*list)[earlier:])
+	*list = (*list)[:earlier]
 	return err
 }
 
 // sendCopies repeats the statement on the other copies of a reference table.
-func (n *inserter) sendCopies(ctx context.Context, rows []*insertRow) error {
-	for _, t := range n.op.Copies {
-		sql := n.statement(t, rows)
-		if err := n.onShards(t, func(_ int, sh exec.ShardRef) error {
-			if t == n.table && sh == n.firstShard() {
+func (ins *inserter) sendCopies(ctx context.Context, rows []*insertRow) error {
+	for _, table := range ins.op.Copies {
+		// The client sees the counts and warnings of the first copy only.
+		query := exec.Query{SQL: ins.insertSQL(table, rows), Write: true, Internal: true}
+		err := ins.onShards(table, func(_ int, shard exec.ShardRef) error {
+			if table == ins.table && shard == ins.firstShard() { // send has written it
 				return nil
 			}
-			return exec.ForEachRow(ctx, n.s, sh, exec.Query{SQL: sql, Write: true, Internal: true}, func([][]byte) error {
-				return nil
-			})
-		}); err != nil {
+			return exec.ForEachRow(ctx, ins.session, shard, query, discardRow)
+		})
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// onlyUpdated reports whether an upsert of the given number of rows inserted none. The insert ID in
-// its response then belongs to an existing row.
-func (n *inserter) onlyUpdated(rows uint64, ok wire.OK) bool {
-	if n.op.Upsert == nil {
-		return false
-	}
-	var records, duplicates uint64
-	if _, err := fmt.Sscanf(ok.Info, "Records: %d Duplicates: %d", &records, &duplicates); err != nil || n.op.Ignore {
-		return ok.Affected == 2*rows
-	}
-	if n.s.CountsMatchedRows() { // unchanged rows count as duplicates too
-		return duplicates == records
-	}
-	return ok.Affected == 2*duplicates
-}
-
-// noteInsertID records the insert ID in ok, which is the response for the last of rows.
-func (n *inserter) noteInsertID(rows []*insertRow, ok wire.OK) {
-	n.lastID = ok.InsertID
-	c := n.def.AutoIncrement()
-	if c == nil {
+// noteInsertID records the insert ID in response, which is that for the last of rows.
+func (ins *inserter) noteInsertID(rows []*insertRow, response wire.OK) {
+	ins.lastID = response.InsertID
+	column := ins.def.AutoIncrement()
+	if column == nil {
 		return
 	}
-	at := n.def.ColumnIndex(c.Name)
-	if n.auto == nil && slices.ContainsFunc(rows, func(row *insertRow) bool { // the server generates the values
+	at := ins.def.ColumnIndex(column.Name)
+	// In an unsharded or shard_local table the server generates the values, not the gateway.
+	serverGenerates := ins.auto == nil && slices.ContainsFunc(rows, func(row *insertRow) bool {
 		return row.values[at] == nil || string(row.values[at]) == "0"
-	}) && !n.onlyUpdated(uint64(len(rows)), ok) {
-		n.firstID = cmp.Or(n.firstID, ok.InsertID)
+	})
+	if serverGenerates && !ins.onlyUpdated(uint64(len(rows)), response) {
+		ins.firstID = cmp.Or(ins.firstID, response.InsertID)
 	}
-	if ok.InsertID == 0 && !n.single {
-		n.lastID = parseID(rows[len(rows)-1].values[at])
+	// A shard that skipped all its rows reports 0. A single server that has inserted any row of the
+	// statement reports the value of the last, even if it skipped that one.
+	if response.InsertID == 0 && !ins.singleRow {
+		ins.lastID = parseID(rows[len(rows)-1].values[at])
 	}
+}
+
+// onlyUpdated reports whether an upsert of the given number of rows inserted none. The insert ID in
+// its response then belongs to an existing row.
+func (ins *inserter) onlyUpdated(rows uint64, response wire.OK) bool {
+	if ins.op.Upsert == nil {
+		return false
+	}
+	// An inserted row counts as one affected row, and a changed row as two.
+	records, duplicates, hasInfo := infoCounts(response.Info)
+	switch {
+	case !hasInfo || ins.op.Ignore: // under IGNORE, Duplicates counts the skipped rows instead
+		return response.Affected == 2*rows
+	case ins.session.CountsMatchedRows(): // unchanged rows count as duplicates too
+		return duplicates == records
+	}
+	return response.Affected == 2*duplicates
 }
 
 // parseID returns an AUTO_INCREMENT value as the protocol reports it, or 0.
 func parseID(v []byte) uint64 {
+	// The field is unsigned, so a negative value appears as its two's complement.
 	if id, err := strconv.ParseInt(string(v), 10, 64); err == nil {
 		return uint64(id)
 	}
@@ -193,139 +208,198 @@ func appendInOrder[T any](dst []T, items []numbered[T]) []T {
 	return dst
 }
 
-// add adds the responses to the totals, and reports whether all rows were new.
-func (n *inserter) add(parts []*shardInsert) (allNew bool) {
+// addResponses adds the responses to the totals, and reports whether all rows were new.
+func (ins *inserter) addResponses(parts []*shardInsert) (allNew bool) {
 	var warnings []numbered[Warning]
 	var returned []numbered[[][]byte]
 	allNew = true
-	for _, p := range parts {
-		records, duplicates := n.counts(p)
-		n.rejected += len(p.rows) - records
-		allNew = allNew && (!n.op.Resolves() || duplicates == 0 && int(p.ok.Affected) == len(p.rows))
-		n.records, n.duplicates, n.affected = n.records+len(p.rows), n.duplicates+duplicates, n.affected+p.ok.Affected
-		n.warnings += int(p.ok.Warnings)
-		for _, w := range p.warnings {
-			row := 0
-			w.Text, row = renumber(w.Text, p.rows)
-			if n.repeats(w, p) {
-				n.warnings--
-			} else if concernsText(w) {
-				warnings = append(warnings, numbered[Warning]{0, w})
-			} else {
-				warnings = append(warnings, numbered[Warning]{row, w})
+	for _, part := range parts {
+		records, duplicates := ins.counts(part)
+		ins.records += len(part.rows)
+		ins.rejected += len(part.rows) - records
+		ins.duplicates += duplicates
+		ins.affected += part.ok.Affected
+		// A plain INSERT would have failed. The count of duplicates omits an upsert that changes
+		// nothing, which shows only as a missing affected row.
+		metRow := duplicates > 0 || int(part.ok.Affected) != len(part.rows)
+		if ins.op.Resolves() && metRow {
+			allNew = false
+		}
+
+		ins.warnings += int(part.ok.Warnings)
+		for _, w := range part.warnings {
+			var row int
+			w.Text, row = renumber(w.Text, part.rows)
+			if ins.repeats(w, part) {
+				ins.warnings--
+				continue
 			}
+			if concernsText(w) { // a server gives these before it reads the first row
+				row = 0
+			}
+			warnings = append(warnings, numbered[Warning]{row, w})
 		}
-		for i, row := range p.returned {
-			returned = append(returned, numbered[[][]byte]{p.rows[min(i, len(p.rows)-1)].number, row})
+		for i, values := range part.returned {
+			cause := part.rows[min(i, len(part.rows)-1)]
+			returned = append(returned, numbered[[][]byte]{cause.number, values})
 		}
-		n.sent = true
+		ins.sent = true
 	}
-	n.returned = appendInOrder(n.returned, returned)
-	*n.warningList() = appendInOrder(*n.warningList(), warnings)
+	// The parts are in the order of the shards, but the client expects that of its rows.
+	ins.returned.rows = appendInOrder(ins.returned.rows, returned)
+	list := ins.session.Diagnostics()
+	*list = appendInOrder(*list, warnings)
 	return allNew
 }
 
-// counts returns the numbers of the info string. The response to a single row has none.
-func (n *inserter) counts(p *shardInsert) (records, duplicates int) {
-	if _, err := fmt.Sscanf(p.ok.Info, "Records: %d Duplicates: %d", &records, &duplicates); err == nil {
-		return records, duplicates
+// counts returns a part's share of Records and Duplicates in the statement's info string.
+func (ins *inserter) counts(part *shardInsert) (records, duplicates int) {
+	if records, duplicates, ok := infoCounts(part.ok.Info); ok {
+		return int(records), int(duplicates)
 	}
-	records, affected := len(p.rows), int(p.ok.Affected)
+	// The response to a single row, or to RETURNING, has no info string. The numbers follow from
+	// the affected rows.
+	records = len(part.rows)
+	affected := int(part.ok.Affected)
 	switch {
-	case affected == 0 && slices.ContainsFunc(p.warnings, func(w Warning) bool {
-		return w.Code == errno.CheckViolated || w.Code == errno.MariaDBCheckViolated ||
-			w.Code == errno.NoParentRow && !n.s.MariaDB()
-	}):
+	case affected == 0 && slices.ContainsFunc(part.warnings, ins.rejectsRow):
 		return 0, 0
-	case affected == 1 && n.foundUnchanged(p):
+	case affected == 1 && ins.foundUnchanged(part):
 		return records, 1
-	case n.op.Ignore:
+	case ins.op.Ignore: // a skipped row is not affected
 		return records, max(records-affected, 0)
 	}
+	// A replaced or updated row is affected twice.
 	return records, max(affected-records, 0)
 }
 
-// foundUnchanged reports whether the one affected row of an upsert is an existing row, which
-// CLIENT_FOUND_ROWS counts. The insert ID then is not the new row's.
-func (n *inserter) foundUnchanged(p *shardInsert) bool {
-	id := p.rows[0].generated
-	return n.op.Upsert != nil && len(n.cols) == 0 && n.s.CountsMatchedRows() && id != 0 && p.ok.InsertID != id &&
-		(p.ok.InsertID != 0 || n.def.AutoIncrement() != nil)
+// rejectsRow reports whether w is about a row that IGNORE skips without counting it as a record.
+func (ins *inserter) rejectsRow(w Warning) bool {
+	switch w.Code {
+	case errno.CheckViolated, errno.MariaDBCheckViolated:
+		return true
+	case errno.NoParentRow: // MariaDB counts such a row as a duplicate
+		return !ins.session.MariaDB()
+	}
+	return false
 }
 
-// concernsText reports whether a server gives w once per statement.
+// foundUnchanged reports whether the one affected row of an upsert is an existing row, which
+// CLIENT_FOUND_ROWS counts although it did not change.
+func (ins *inserter) foundUnchanged(part *shardInsert) bool {
+	if ins.op.Upsert == nil || !ins.session.CountsMatchedRows() {
+		return false
+	}
+	// An inserted row is also one affected row. Only the insert ID tells them apart, which a
+	// response to RETURNING lacks.
+	generated := part.rows[0].generated
+	if generated == 0 || len(ins.returned.cols) > 0 {
+		return false
+	}
+	// A table with a sequence need not have AUTO_INCREMENT, and then always reports 0.
+	reportsID := part.ok.InsertID != 0 || ins.def.AutoIncrement() != nil
+	return reportsID && part.ok.InsertID != generated
+}
+
+// concernsText reports whether a server gives w once per statement, and not for each row.
 func concernsText(w Warning) bool {
-	return slices.Contains([]uint16{
-		errno.DeprecatedSyntax, errno.NoDefault, errno.DeprecatedFeature, errno.DelayedConverted,
-	}, w.Code)
+	switch w.Code {
+	case errno.DeprecatedSyntax, errno.NoDefault, errno.DeprecatedFeature, errno.DelayedConverted:
+		return true
+	}
+	return false
 }
 
 // aboutOmitted reports whether w says that a column outside the column list has no default.
-func (n *inserter) aboutOmitted(w Warning) bool {
-	_, rest, _ := strings.Cut(w.Text, "'")
-	column, _, _ := strings.Cut(rest, "' ")
-	return w.Code == errno.NoDefault && indexOfName(n.listed, column) < 0
+func (ins *inserter) aboutOmitted(w Warning) bool {
+	return w.Code == errno.NoDefault && indexOfName(ins.listed, columnOf(w)) < 0
 }
 
 // repeats reports whether an earlier step of the statement has given the same warning.
-func (n *inserter) repeats(w Warning, p *shardInsert) bool {
-	// Zero dates and invalid ENUM values cause these.
-	converts := w.Code == errno.ColumnOutOfRange || w.Code == errno.DataTruncated || w.Code == errno.TruncatedValue
-	inValues := w.Code == errno.DeprecatedSyntax && n.op.Upsert == nil ||
-		w.Code == errno.NoDefault && !n.aboutOmitted(w)
-	return n.sent && concernsText(w) && !inValues || p.rows[0].staged &&
-		(w.Code == errno.NoDefault && n.stagesConstraints() ||
-			converts && n.op.Upsert == nil && len(n.def.Triggers) == 0)
+func (ins *inserter) repeats(w Warning, part *shardInsert) bool {
+	// Every shard parses the same text around its rows. Deprecated syntax outside an upsert, and
+	// the keyword DEFAULT, are in the rows themselves, which only one shard sees.
+	deprecatedInRow := w.Code == errno.DeprecatedSyntax && ins.op.Upsert == nil
+	defaultInRow := w.Code == errno.NoDefault && !ins.aboutOmitted(w)
+	inRow := deprecatedInRow || defaultInRow
+	if ins.sent && concernsText(w) && !inRow {
+		return true
+	}
+	if !part.rows[0].staged {
+		return false
+	}
+	// The staging server has already warned about the values of a staged row.
+	switch w.Code {
+	case errno.NoDefault:
+		return ins.stagesConstraints()
+	case errno.ColumnOutOfRange, errno.DataTruncated, errno.TruncatedValue:
+		// The shard warns again when it stores a zero date or the error value of an ENUM. With an
+		// assignment or a trigger, the warning can be about a new value instead.
+		return ins.op.Upsert == nil && len(ins.def.Triggers) == 0
+	}
+	return false
 }
 
-// renumber translates the row number at the end of a server's message about rows. It also returns
-// the number, or for a message without one its best guess.
-func renumber(message string, rows []*insertRow) (_ string, number int) {
-	const marker = " at row "
-	if at := strings.LastIndex(message, marker); at >= 0 {
-		if i, err := strconv.Atoi(message[at+len(marker):]); err == nil && i >= 1 && i <= len(rows) {
-			return message[:at] + marker + strconv.Itoa(rows[i-1].number), rows[i-1].number
+// valuesDeprecated is the text of MySQL's warning about each VALUES() in an upsert.
+const valuesDeprecated = "'VALUES function' is deprecated and will be removed in a future release. Please use an " +
+	"alias (INSERT INTO ... VALUES (...) AS alias) and replace VALUES(col) in the ON DUPLICATE KEY UPDATE " +
+	"clause with alias.col instead"
+
+// finishWarnings makes the warnings of all steps those of one statement.
+func (ins *inserter) finishWarnings() {
+	list := ins.session.Diagnostics()
+	mysql := !ins.session.MariaDB()
+	if upsert := ins.op.Upsert; upsert != nil && mysql {
+		// No server has seen the clause if it is remote, or if each row became an UPDATE.
+		if upsert.Remote || !ins.sent {
+			w := Warning{Level: "Warning", Code: errno.DeprecatedSyntax, Text: valuesDeprecated}
+			*list = append(slices.Repeat([]Warning{w}, upsert.ValuesCalls), *list...)
+			ins.warnings += upsert.ValuesCalls
 		}
 	}
-	entry, _, _ := strings.Cut(duplicateValue(message), "-")
-	for _, row := range slices.Backward(rows) {
-		number = row.number
-		if slices.ContainsFunc(row.values, func(v []byte) bool { return string(v) == entry }) {
-			break
+
+	listed := len(*list)
+	seen := map[Warning]bool{}
+	*list = slices.DeleteFunc(*list, func(w Warning) bool {
+		// The client got these in the response to COM_STMT_PREPARE.
+		if w.Code == errno.DeprecatedSyntax && ins.session.Prepared() {
+			return true
 		}
-	}
-	return message, number
+		// A server names an omitted column once. MySQL also warns only once for each NOT NULL
+		// column, however many rows have NULL in it.
+		oncePerColumn := ins.aboutOmitted(w) || (mysql && w.Code == errno.BadNull)
+		repeated := seen[w]
+		seen[w] = true
+		return oncePerColumn && repeated
+	})
+	// The count can exceed the list, which max_error_count limits.
+	ins.warnings -= listed - len(*list)
 }
 
 // respond sends the rows of RETURNING and returns the statement's OK packet.
-func (n *inserter) respond(sink exec.Sink) (wire.OK, error) {
-	if u := n.op.Upsert; u != nil && (u.Remote || !n.sent) && !n.s.MariaDB() { // no server has seen the clause
-		n.warnings += u.ValuesCalls
-		*n.warningList() = append(slices.Repeat([]Warning{{Level: "Warning", Code: errno.DeprecatedSyntax,
-			Text: "'VALUES function' is deprecated and will be removed in a future release. Please use an alias " +
-				"(INSERT INTO ... VALUES (...) AS alias) and replace VALUES(col) in the ON DUPLICATE KEY UPDATE " +
-				"clause with alias.col instead"}}, u.ValuesCalls), *n.warningList()...)
+func (ins *inserter) respond(sink exec.Sink) (wire.OK, error) {
+	ins.finishWarnings()
+	ok := wire.OK{Affected: ins.affected, Warnings: uint16(min(ins.warnings, math.MaxUint16))}
+
+	// As on a server, the insert ID is the first generated value. Failing that, it is the argument
+	// of LAST_INSERT_ID(x), or the column's value in the last row if any row was written. Only a
+	// generated value changes LAST_INSERT_ID() here.
+	selectsIntoUpsert := ins.op.Select && ins.op.Upsert != nil
+	reportsLastRow := ins.affected > 0 && !selectsIntoUpsert
+	switch {
+	case ins.firstID != 0:
+		ok.InsertID = ins.firstID
+		ins.session.SetInsertID(ins.firstID)
+	case reportsLastRow || ins.changesState:
+		ok.InsertID = ins.lastID
 	}
-	list, seen := n.warningList(), map[string]bool{}
-	n.warnings -= len(*list)
-	*list = slices.DeleteFunc(*list, func(w Warning) bool {
-		again := seen[w.Text]
-		seen[w.Text] = true
-		return again && n.aboutOmitted(w) || w.Code == errno.DeprecatedSyntax && n.s.Prepared() // PREPARE gave it
-	})
-	n.warnings += len(*list)
-	ok := wire.OK{Affected: n.affected, InsertID: n.firstID, Warnings: uint16(min(n.warnings, math.MaxUint16))}
-	if n.firstID != 0 {
-		n.s.SetInsertID(n.firstID)
-	} else if n.affected > 0 && (!n.op.Select || n.op.Upsert == nil) || n.changesState {
-		ok.InsertID = n.lastID
+
+	if len(ins.returned.cols) > 0 {
+		return ins.returned.send(ok.Warnings, sink)
 	}
-	if len(n.cols) > 0 {
-		return exec.SendBuffered(n.cols, n.returned, wire.OK{Warnings: ok.Warnings}, sink)
-	}
-	if !n.single {
+	if !ins.singleRow { // a server sends no info string for one row
 		ok.Info = fmt.Sprintf("Records: %d  Duplicates: %d  Warnings: %d",
-			n.records-n.rejected, n.duplicates, n.warnings)
+			ins.records-ins.rejected, ins.duplicates, ins.warnings)
 	}
 	return ok, nil
 }

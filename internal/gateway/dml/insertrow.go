@@ -15,147 +15,211 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
+// indexOfName returns the position of a column name, whose case does not matter, or -1.
 func indexOfName(names []string, name string) int {
 	return slices.IndexFunc(names, func(s string) bool { return strings.EqualFold(s, name) })
 }
 
-func (n *inserter) isAuto(name string) bool {
-	return n.auto != nil && strings.EqualFold(name, n.auto.column)
+// generates reports whether the gateway generates the values of a column.
+func (ins *inserter) generates(column string) bool {
+	return ins.auto != nil && strings.EqualFold(column, ins.auto.column)
 }
 
-// setColumns sets the columns of the next batch. Staged rows also supply the computed defaults.
-func (n *inserter) setColumns(staged bool) {
-	n.columns = slices.Clone(n.listed)
-	for i := range n.def.Columns {
-		c := &n.def.Columns[i]
-		if (n.isAuto(c.Name) || staged && c.DefaultIsExpr) && indexOfName(n.listed, c.Name) < 0 {
-			n.columns = append(n.columns, c.Name)
+// setColumns sets the columns of the next batch.
+func (ins *inserter) setColumns(staged bool) {
+	ins.columns = slices.Clone(ins.listed)
+	for i := range ins.def.Columns {
+		column := &ins.def.Columns[i]
+		// With DEFAULT (UUID()), the shard would compute another value than the staging server.
+		gatewayFills := ins.generates(column.Name) || (staged && column.DefaultIsExpr)
+		if gatewayFills && indexOfName(ins.listed, column.Name) < 0 {
+			ins.columns = append(ins.columns, column.Name)
 		}
 	}
 }
 
-func (n *inserter) newRow(number int) *insertRow {
-	width := len(n.def.Columns)
+// newRow returns a row that has DEFAULT in each column of the current batch.
+func (ins *inserter) newRow(number int) *insertRow {
+	width := len(ins.def.Columns)
 	return &insertRow{
-		number: number, texts: slices.Repeat([][]byte{[]byte("DEFAULT")}, len(n.columns)),
+		number:    number,
+		texts:     slices.Repeat([][]byte{[]byte("DEFAULT")}, len(ins.columns)),
 		storedRow: storedRow{values: make([][]byte, width), inputs: make([]vindex.Value, width)},
 	}
 }
 
-func (n *inserter) render(dst []byte, t *plan.Text) []byte {
-	return t.Append(dst, n.in.Src, n.in.Slots)
+// render appends a text of the plan, with the literals of this execution.
+func (ins *inserter) render(dst []byte, text *plan.Text) []byte {
+	return text.Append(dst, ins.input.Src, ins.input.Slots)
 }
 
 // predict returns the next rows. certain is false if only a server can tell what they store in the
 // Needed columns.
-func (n *inserter) predict(values [][]plan.InsertValue) (rows []*insertRow, certain bool) {
-	n.setColumns(false)
+func (ins *inserter) predict(values [][]plan.InsertValue) (rows []*insertRow, certain bool) {
+	ins.setColumns(false)
+	// Without strict mode, NULL in a NOT NULL column is an error only in a statement of one row.
+	// A row that is alone on its shard would fail, so staging must replace the NULL first.
+	nullIsWarning := ins.env.Conversion.Lenient && !ins.singleRow && !ins.op.Ignore
 	certain = true
 	for i, given := range values {
-		row := n.newRow(n.records + i + 1)
+		row := ins.newRow(ins.records + i + 1)
 		for j, v := range given {
-			if !v.Default {
-				row.texts[j] = n.render(nil, v.Text)
+			if v.Default {
+				continue
 			}
-			// Without strict mode, NULL is an error only if it is in the statement's only row.
-			if n.env.Conversion.Lenient && !n.single && !n.op.Ignore && !n.isAuto(n.listed[j]) && mayBeNull(v) {
-				c := n.def.Column(n.listed[j])
-				certain = certain && (c == nil || c.Nullable)
+			row.texts[j] = ins.render(nil, v.Text)
+			if nullIsWarning && mayBeNull(v) && ins.rejectsNull(ins.listed[j]) {
+				certain = false
 			}
 		}
-		for _, at := range n.op.Needed {
-			certain = n.predictColumn(row, at, given) && certain
+		// The remaining columns are predicted even so, because writeBulk counts the rows that ask
+		// for a generated value.
+		for _, at := range ins.op.Needed {
+			if !ins.predictColumn(row, at, given) {
+				certain = false
+			}
 		}
 		rows = append(rows, row)
 	}
 	return rows, certain
 }
 
+// mayBeNull reports whether a value is NULL, or is an expression that the gateway cannot evaluate.
 func mayBeNull(v plan.InsertValue) bool {
-	return !v.Default && (!v.Known || v.Value.Const != nil && v.Value.Const.Kind == vindex.Null)
+	if !v.Known {
+		return true
+	}
+	return v.Value.Const != nil && v.Value.Const.Kind == vindex.Null
 }
 
-func (n *inserter) predictColumn(row *insertRow, at int, given []plan.InsertValue) bool {
-	c := &n.def.Columns[at]
-	ref, known := n.op.Defaults[at]
-	if j := indexOfName(n.listed, c.Name); j >= 0 && !given[j].Default {
-		ref, known = given[j].Value, given[j].Known && c.Generated == ""
-	} else if n.isAuto(c.Name) || c.AutoIncrement {
-		return true
+// rejectsNull reports whether a column is NOT NULL, and NULL does not ask for a generated value.
+func (ins *inserter) rejectsNull(name string) bool {
+	column := ins.def.Column(name)
+	return column != nil && !column.Nullable && !ins.generates(name)
+}
+
+// predictColumn sets the value of the column at a position of the catalog, and reports whether a
+// server is certain to store that value.
+func (ins *inserter) predictColumn(row *insertRow, at int, given []plan.InsertValue) (certain bool) {
+	column := &ins.def.Columns[at]
+	var ref plan.ValueRef
+	var known bool
+	listedAt := indexOfName(ins.listed, column.Name)
+	switch {
+	case listedAt >= 0 && !given[listedAt].Default:
+		ref = given[listedAt].Value
+		// A generated column does not store the value that it is given.
+		known = given[listedAt].Known && column.Generated == ""
+	case ins.generates(column.Name) || column.AutoIncrement:
+		return true // the value stays NULL, which asks for a generated one
+	default:
+		ref, known = ins.op.Defaults[at]
 	}
 	if !known {
 		return false
 	}
-	v, err := ref.Resolve(n.in.Src, n.in.Slots, n.in.Params)
-	if n.isAuto(c.Name) {
+
+	v, err := ref.Resolve(ins.input.Src, ins.input.Slots, ins.input.Params)
+	if ins.generates(column.Name) {
 		row.requested = v
 	}
-	if err != nil || v.Kind == vindex.Null {
-		return err == nil && (c.Nullable || n.isAuto(c.Name))
+	if err != nil {
+		return false
 	}
-	v, known = shardkey.Predict(c, v, n.env.Conversion, n.s.MariaDB())
-	row.inputs[at], row.values[at] = v, append([]byte{}, v.Raw...)
-	return known
+	if v.Kind == vindex.Null {
+		// In a NOT NULL column, IGNORE or the SQL mode can turn it into 0 or ''.
+		return column.Nullable || ins.generates(column.Name)
+	}
+	stored, certain := shardkey.Predict(column, v, ins.env.Conversion, ins.session.MariaDB())
+	row.inputs[at] = stored
+	row.values[at] = append([]byte{}, stored.Raw...) // never nil, which would mean NULL
+	return certain
 }
 
 // place generates the AUTO_INCREMENT values of rows and finds their shards.
-func (n *inserter) place(ctx context.Context, rows []*insertRow) (err error) {
+func (ins *inserter) place(ctx context.Context, rows []*insertRow) error {
 	for _, row := range rows {
-		if err := n.generate(ctx, row); err != nil {
+		if err := ins.generate(ctx, row); err != nil {
 			return err
 		}
-		row.shard, row.id = n.firstShard(), n.table.Pinned
+		row.shard = ins.firstShard()
+		row.keyspaceID = ins.table.Pinned
 	}
-	if !n.table.Keyspace.Sharded || n.op.Copies != nil {
+	// A reference table gets all rows on its first shard. sendCopies repeats them on the others.
+	if !ins.table.Keyspace.Sharded || ins.op.Copies != nil {
 		return nil
 	}
-	if n.table.Pinned == nil {
-		err = n.mapRows(ctx, rows)
+	if ins.table.Pinned == nil {
+		if err := ins.mapRows(ctx, rows); err != nil {
+			return err
+		}
 	}
-	for i := 0; err == nil && i < len(rows); i++ {
-		rows[i].shard, err = n.shardOf(rows[i].id)
+	for _, row := range rows {
+		shard, err := ins.shardOf(row.keyspaceID)
+		if err != nil {
+			return err
+		}
+		row.shard = shard
 	}
-	return err
+	return nil
 }
 
-func (n *inserter) generate(ctx context.Context, row *insertRow) error {
-	if n.auto == nil {
+// generate gives row its AUTO_INCREMENT value, unless the client has supplied one.
+func (ins *inserter) generate(ctx context.Context, row *insertRow) error {
+	if ins.auto == nil {
 		return nil
 	}
-	at := n.def.ColumnIndex(n.auto.column)
+	// The vschema names the column of a sequence, which the table may lack.
+	at := ins.def.ColumnIndex(ins.auto.column)
 	if at < 0 {
-		return errcode.New(errcode.InsertUnknownColumn, n.auto.column)
+		return errcode.New(errcode.InsertUnknownColumn, ins.auto.column)
 	}
-	v, generated, err := n.auto.next(ctx, row.requested)
+	v, generated, err := ins.auto.next(ctx, row.requested)
 	if err != nil || !generated {
 		return err
 	}
-	row.inputs[at], row.values[at], row.texts[indexOfName(n.columns, n.auto.column)] = v, v.Raw, v.Raw
+	// The shard receives it as an explicit value. row.requested stays, because the row gets another
+	// value if its batch is undone.
+	row.inputs[at] = v
+	row.values[at] = v.Raw
+	row.texts[indexOfName(ins.columns, ins.auto.column)] = v.Raw
 	row.generated, err = strconv.ParseUint(string(v.Raw), 10, 64)
 	return err
 }
 
-// mapRows sets the keyspace IDs of rows.
-func (n *inserter) mapRows(ctx context.Context, rows []*insertRow) (err error) {
-	cv := n.table.Primary()
-	columns, groups := n.positions(cv.Columns), make([][]vindex.Value, len(rows))
-	for i, row := range rows {
-		groups[i] = pick(row.inputs, columns)
-		if !cv.Vindex.NeedsLookup() && err == nil {
-			row.id, err = n.keyspaceID(cv, groups[i])
+// mapRows sets the keyspace IDs of rows from the table's primary vindex.
+func (ins *inserter) mapRows(ctx context.Context, rows []*insertRow) error {
+	primary := ins.table.Primary()
+	columns := ins.positions(primary.Columns)
+	if !primary.Vindex.NeedsLookup() {
+		for _, row := range rows {
+			id, err := ins.computeKeyspaceID(primary, pick(row.inputs, columns))
+			if err != nil {
+				return err
+			}
+			row.keyspaceID = id
 		}
+		return nil
 	}
-	if !cv.Vindex.NeedsLookup() {
+
+	// The lookup rows are read together, and locked so that the owner's row cannot move away before
+	// these rows are committed next to it.
+	keys := make([][]vindex.Value, len(rows))
+	for i, row := range rows {
+		keys[i] = pick(row.inputs, columns)
+	}
+	dests, err := ins.executor.MapValues(ctx, primary.Vindex, primary.Lookup, keys, true)
+	if err != nil {
 		return err
 	}
-	dests, err := n.executor.MapValues(ctx, cv.Vindex, cv.Lookup, groups, true)
-	for i := 0; err == nil && i < len(rows); i++ {
+	for i, row := range rows {
+		// A read can try several shards, but a row needs exactly one.
 		if len(dests[i]) != 1 || dests[i][0].Kind != vindex.DestID {
-			return errcode.New(errcode.NoShardForValue, n.table.Name, vindex.Format(groups[i]), cv.Columns[0])
+			return errcode.New(errcode.NoShardForValue, ins.table.Name, vindex.Format(keys[i]), primary.Columns[0])
 		}
-		rows[i].id = dests[i][0].ID
+		row.keyspaceID = dests[i][0].ID
 	}
-	return err
+	return nil
 }
 
 // appendNames appends a parenthesized list of identifiers.
@@ -170,42 +234,65 @@ func appendNames(dst []byte, names []string) []byte {
 	return append(dst, ')')
 }
 
-// statement returns the client's statement for the given rows of t, which may be a copy.
-func (n *inserter) statement(t *vschema.Table, rows []*insertRow) []byte {
-	op := n.op
-	sql := value.AppendIdent(n.render(nil, op.Head), t.Name)
-	sql = append(appendNames(n.render(sql, op.Partition), n.columns), " VALUES "...)
-	for _, row := range rows {
-		sql = append(append(append(sql, '('), bytes.Join(row.texts, []byte(", "))...), "),"...)
+// insertSQL returns the client's statement for the given rows of table, which may be a copy.
+func (ins *inserter) insertSQL(table *vschema.Table, rows []*insertRow) []byte {
+	sql := ins.render(nil, ins.op.Head)
+	sql = value.AppendIdent(sql, table.Name)
+	sql = ins.render(sql, ins.op.Partition)
+	sql = appendNames(sql, ins.columns)
+	sql = append(sql, " VALUES "...)
+	for i, row := range rows {
+		if i > 0 {
+			sql = append(sql, ',')
+		}
+		sql = append(sql, '(')
+		sql = append(sql, bytes.Join(row.texts, []byte(", "))...)
+		sql = append(sql, ')')
 	}
-	sql[len(sql)-1] = ' '
-	if u := op.Upsert; u != nil && !u.Remote {
-		if u.Alias != "" {
-			sql = value.AppendIdent(append(sql, "AS "...), u.Alias)
-		}
-		aliases := slices.Clone(u.ColumnAliases)
-		if u.Alias != "" {
-			if aliases == nil {
-				aliases = slices.Clone(n.listed)
-			}
-			for i := range len(n.columns) - len(n.listed) { // their own names would become ambiguous
-				aliases = append(aliases, "_added"+strconv.Itoa(i))
-			}
-			if len(aliases) > 0 {
-				sql = appendNames(sql, aliases)
-			}
-		}
+	sql = append(sql, ' ')
+
+	// A shard cannot evaluate remote assignments. It gets a plain INSERT, and only of rows for
+	// which the gateway has found no conflict.
+	if upsert := ins.op.Upsert; upsert != nil && !upsert.Remote {
+		sql = ins.appendRowAlias(sql, upsert)
 		sql = append(sql, " ON DUPLICATE KEY UPDATE "...)
-		for _, part := range u.Parts {
-			sql = n.appendPart(sql, part, rows[0])
+		// The assignments can contain the first row's sources. That is harmless in a batch, which
+		// is undone if any row is a duplicate. See tracksOutcomes.
+		for _, part := range upsert.Parts {
+			sql = ins.appendUpsertPart(sql, part, rows[0])
 		}
 	}
-	return n.render(append(sql, ' '), op.Returning)
+	sql = append(sql, ' ')
+	return ins.render(sql, ins.op.Returning)
 }
 
-func (n *inserter) appendPart(sql []byte, part plan.UpsertPart, row *insertRow) []byte {
-	if part.Source >= 0 {
-		return append(append(sql, ' '), row.sources[part.Source]...)
+// appendRowAlias appends the "AS new (a, b)" of an upsert, if it has one.
+func (ins *inserter) appendRowAlias(sql []byte, upsert *plan.Upsert) []byte {
+	if upsert.Alias == "" {
+		return sql
 	}
-	return n.render(sql, part.Text)
+	sql = append(sql, "AS "...)
+	sql = value.AppendIdent(sql, upsert.Alias)
+	aliases := slices.Clone(upsert.ColumnAliases)
+	if aliases == nil {
+		aliases = slices.Clone(ins.listed)
+	}
+	// The columns that the gateway has added get other names. In "AS new ON DUPLICATE KEY UPDATE
+	// n = id", an added column id would be ambiguous.
+	for i := range len(ins.columns) - len(ins.listed) {
+		aliases = append(aliases, "_added"+strconv.Itoa(i))
+	}
+	if len(aliases) == 0 {
+		return sql
+	}
+	return appendNames(sql, aliases)
+}
+
+func (ins *inserter) appendUpsertPart(sql []byte, part plan.UpsertPart, row *insertRow) []byte {
+	// The shard has no table for a column of the query, so it gets the row's value.
+	if part.Source >= 0 {
+		sql = append(sql, ' ')
+		return append(sql, row.sources[part.Source]...)
+	}
+	return ins.render(sql, part.Text)
 }

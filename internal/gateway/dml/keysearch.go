@@ -3,7 +3,6 @@ package dml
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"slices"
@@ -22,28 +21,35 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// keySearch writes the SQL that finds rows by the value of a unique key.
+// keySearch finds rows by the value of a unique key.
 type keySearch struct {
 	*plan.UniqueKey
-	run   *run
-	table *vschema.Table
-	def   *catalog.Table
+	session Session
+	table   *vschema.Table
+	def     *catalog.Table
 }
 
-func (r *run) keySearch(t *vschema.Table, k *plan.UniqueKey) *keySearch {
-	return &keySearch{UniqueKey: k, run: r, table: t, def: r.env.Catalog.Table(t.Keyspace.Name, t.Name)}
+func (t *storedTable) keySearch(key *plan.UniqueKey) *keySearch {
+	return &keySearch{UniqueKey: key, session: t.session, table: t.table, def: t.def}
 }
 
 // pointLookup reports whether a search visits only the index entries that match.
 func (k *keySearch) pointLookup() bool {
-	return k.Type != "HASH" &&
-		!slices.ContainsFunc(k.Parts, func(p catalog.IndexPart) bool { return p.Column == "" || p.Prefix > 0 })
+	// MariaDB enforces UNIQUE on a long column with a hash, which queries cannot use.
+	if k.Type == "HASH" {
+		return false
+	}
+	// A prefix needs a range, and a server may not match an expression to its index.
+	return !slices.ContainsFunc(k.Parts, func(part catalog.IndexPart) bool {
+		return part.Column == "" || part.Prefix > 0
+	})
 }
 
 // hasNull reports whether a part of the row's key is NULL, so that the row conflicts with no other.
 func (k *keySearch) hasNull(row storedRow) bool {
-	return slices.ContainsFunc(k.Parts, func(p catalog.IndexPart) bool {
-		return p.Column != "" && row.values[k.def.ColumnIndex(p.Column)] == nil
+	return slices.ContainsFunc(k.Parts, func(part catalog.IndexPart) bool {
+		// The value of an expression is unknown here. If it is NULL, the search finds nothing.
+		return part.Column != "" && row.values[k.def.ColumnIndex(part.Column)] == nil
 	})
 }
 
@@ -52,134 +58,178 @@ func (k *keySearch) batches(rows []storedRow) iter.Seq[[]storedRow] {
 	return func(yield func([]storedRow) bool) {
 		var batch []storedRow
 		size := 0
-		for i, row := range rows {
-			if !k.hasNull(row) {
-				batch = append(batch, row)
-				for _, c := range k.Columns {
-					size += len(row.values[c])
-				}
+		for _, row := range rows {
+			if k.hasNull(row) {
+				continue
 			}
-			if len(batch) == uniqueBatchRows || size > uniqueBatchBytes || i == len(rows)-1 && len(batch) > 0 {
-				if !yield(batch) {
-					return
-				}
-				batch, size = nil, 0
+			batch = append(batch, row)
+			for _, at := range k.Columns {
+				size += len(row.values[at])
 			}
+			if len(batch) < uniqueBatchRows && size <= uniqueBatchBytes {
+				continue
+			}
+			if !yield(batch) {
+				return
+			}
+			batch = nil
+			size = 0
+		}
+		if len(batch) > 0 {
+			yield(batch)
 		}
 	}
 }
 
 // condition matches the rows that have the same key value as any of rows.
-func (k *keySearch) condition(rows []storedRow) (out []byte, err error) {
-	if len(k.Parts) == 1 && k.pointLookup() &&
-		!slices.ContainsFunc(rows, func(row storedRow) bool { return k.invalidDate(row, k.Columns[0]) }) {
-		c := &k.def.Columns[k.Columns[0]]
-		out = append(value.AppendIdent(out, c.Name), " IN ("...)
-		for _, row := range rows {
-			if out, err = exact.AppendLiteral(out, row.values[k.Columns[0]], &c.Type); err != nil {
+func (k *keySearch) condition(rows []storedRow) (sql []byte, err error) {
+	// Most keys are one whole column, for which a list is shorter than a chain of OR.
+	wholeColumn := len(k.Parts) == 1 && k.pointLookup()
+	if wholeColumn && !slices.ContainsFunc(rows, func(row storedRow) bool { return k.invalidDate(row, k.Columns[0]) }) {
+		at := k.Columns[0]
+		column := &k.def.Columns[at]
+		sql = []byte(value.Ident(column.Name) + " IN (")
+		for i, row := range rows {
+			if i > 0 {
+				sql = append(sql, ',')
+			}
+			sql, err = exact.AppendLiteral(sql, row.values[at], &column.Type)
+			if err != nil {
 				return nil, err
 			}
-			out = append(out, ',')
 		}
-		return append(out[:len(out)-1], ')'), nil
+		return append(sql, ')'), nil
 	}
+
+	// The result is a = 1 AND b = 2 OR a = 3 AND b = 4.
 	separator := ""
 	for _, row := range rows {
-		for _, p := range k.Parts {
-			if out, err = k.appendEquality(append(out, separator...), p, row); err != nil {
+		for _, part := range k.Parts {
+			sql, err = k.appendEquality(append(sql, separator...), part, row)
+			if err != nil {
 				return nil, err
 			}
 			separator = " AND "
 		}
 		separator = " OR "
 	}
-	return out, nil
+	return sql, nil
 }
 
 // invalidDate reports whether sql_mode can forbid a comparison with the literal of a value.
-func (k *keySearch) invalidDate(row storedRow, column int) bool {
-	v, t := row.values[column], &k.def.Columns[column].Type
-	return !exact.Comparable(v, t) && (t.Base != "timestamp" || len(bytes.Trim(v, "0.")) == 0)
+func (k *keySearch) invalidDate(row storedRow, at int) bool {
+	v := row.values[at]
+	typ := &k.def.Columns[at].Type
+	// A TIMESTAMP is encoded as seconds since the epoch, of which only zero is special.
+	if typ.Base == "timestamp" && len(bytes.Trim(v, "0.")) > 0 {
+		return false
+	}
+	return !exact.Comparable(v, typ)
 }
 
-func (k *keySearch) appendEquality(dst []byte, p catalog.IndexPart, row storedRow) ([]byte, error) {
-	name := value.Ident(p.Column)
-	if at := k.def.ColumnIndex(p.Column); at >= 0 && k.invalidDate(row, at) {
-		if len(bytes.Trim(row.values[at], "0-:. ")) == 0 {
+// appendEquality appends the condition that one part of the key has the same value as in row.
+func (k *keySearch) appendEquality(dst []byte, part catalog.IndexPart, row storedRow) ([]byte, error) {
+	name := value.Ident(part.Column)
+	if at := k.def.ColumnIndex(part.Column); at >= 0 {
+		column := &k.def.Columns[at]
+		v := row.values[at]
+		invalid := k.invalidDate(row, at)
+		switch {
+		case invalid && len(bytes.Trim(v, "0-:. ")) == 0:
+			// Every SQL mode accepts the number 0 for the zero date.
 			return append(dst, name+" = 0"...), nil
+		case invalid:
+			return appendEquals(dst, column, v, false)
+		case part.Prefix == 0:
+			return exact.AppendLiteral(append(dst, name+" = "...), v, &column.Type)
 		}
-		return appendEquals(dst, &k.def.Columns[at], row.values[at], false)
-	} else if at >= 0 && p.Prefix == 0 {
-		return exact.AppendLiteral(append(dst, name+" = "...), row.values[at], &k.def.Columns[at].Type)
 	}
-	v, err := k.partValue(p, row)
-	if p.Column == "" {
-		return fmt.Appendf(dst, "(%s) = %s", p.Expression, v), err
+	v, err := k.partValue(part, row)
+	if err != nil {
+		return nil, err
 	}
-	// The first comparison decides. The others let the server use the index.
+	if part.Column == "" {
+		return fmt.Appendf(dst, "(%s) = %s", part.Expression, v), nil
+	}
+	// The first comparison decides. The others let the server use the index: a value with this
+	// prefix either equals it or starts with it. The pattern may match more, so it needs no escapes
+	// but for the escape character itself, which becomes a wildcard.
 	return fmt.Appendf(dst, "LEFT(%[1]s, %[3]d) = %[2]s AND (%[1]s = %[2]s OR "+
-		"%[1]s LIKE CONCAT(REPLACE(RPAD(%[2]s, %[3]d, ' '), '|', '_'), '%%') ESCAPE '|')", name, v, p.Prefix), err
+		"%[1]s LIKE CONCAT(REPLACE(RPAD(%[2]s, %[3]d, ' '), '|', '_'), '%%') ESCAPE '|')", name, v, part.Prefix), nil
 }
 
 // partValue returns an expression for the value that a row has in one part of the key.
-func (k *keySearch) partValue(p catalog.IndexPart, row storedRow) ([]byte, error) {
-	if at := k.def.ColumnIndex(p.Column); at >= 0 {
+func (k *keySearch) partValue(part catalog.IndexPart, row storedRow) ([]byte, error) {
+	if at := k.def.ColumnIndex(part.Column); at >= 0 {
 		v, err := exact.AppendOperand(nil, row.values[at], &k.def.Columns[at].Type)
-		if p.Prefix > 0 {
-			v = fmt.Appendf(nil, "LEFT(%s, %d)", v, p.Prefix)
+		if part.Prefix > 0 {
+			v = fmt.Appendf(nil, "LEFT(%s, %d)", v, part.Prefix)
 		}
 		return v, err
 	}
-	if strings.HasSuffix(p.Expression, " array)") {
-		return nil, errcode.New(errcode.Unsupported, "enforcing the multi-valued unique key "+k.Name+" across shards",
-			`add the sharding key to it, or set "shard_local": ["unique_keys"] in the table's vschema`)
-	}
+
+	// The gateway cannot evaluate a functional key part. It puts the row's values in place of the
+	// columns, so LOWER(a) becomes LOWER('Ab').
 	var edits parse.Edits
-	for _, word := range parse.Lexemes([]byte(p.Expression), parse.Mode{}) {
-		if word.Word == "" && k.def.Column(word.Name) != nil {
-			v, err := k.partValue(catalog.IndexPart{Column: word.Name}, row)
-			if err != nil {
-				return nil, err
-			}
-			edits.Replace(word.Span, string(v))
+	for _, token := range parse.Lexemes([]byte(part.Expression), parse.Mode{}) {
+		// CAST(... AS type ARRAY) gives a row several index entries, and is valid only in an index.
+		if token.Word == "ARRAY" {
+			return nil, errcode.New(errcode.Unsupported,
+				"enforcing the multi-valued unique key "+k.Name+" across shards",
+				`add the sharding key to it, or set "shard_local": ["unique_keys"] in the table's vschema`)
 		}
+		// A server quotes every column in an expression that it prints.
+		isColumn := token.Word == "" && k.def.Column(token.Name) != nil
+		if !isColumn {
+			continue
+		}
+		v, err := k.partValue(catalog.IndexPart{Column: token.Name}, row)
+		if err != nil {
+			return nil, err
+		}
+		edits.Replace(token.Span, string(v))
 	}
-	return append(edits.Apply([]byte("("), []byte(p.Expression)), ')'), nil
+	return append(edits.Apply([]byte("("), []byte(part.Expression)), ')'), nil
 }
 
-// duplicate returns the error that a single server reports for the row. A server prints the value.
+// duplicate returns the error that a single server reports for the row.
 func (k *keySearch) duplicate(ctx context.Context, row storedRow) error {
-	sql := []byte("SELECT ")
-	for _, p := range k.Parts {
-		v, err := k.partValue(p, row)
+	// The message shows each part as text. The gateway has only encoded values, such as the number
+	// of an ENUM, so it lets a server print them.
+	var items []string
+	for _, part := range k.Parts {
+		v, err := k.partValue(part, row)
 		if err != nil {
 			return err
 		}
-		sql = fmt.Appendf(sql, "LEFT(%s, 200),", v)
+		items = append(items, fmt.Sprintf("LEFT(%s, 200)", v))
 	}
-	var parts []string
-	q := exec.Query{SQL: append(sql[:len(sql)-1], " LIMIT 1"...), Internal: true}
-	if err := exec.ForEachRow(ctx, k.run.s, row.shard, q, func(values [][]byte) error {
+	var printed []string
+	query := exec.Query{SQL: []byte("SELECT " + strings.Join(items, ",") + " LIMIT 1"), Internal: true}
+	err := exec.ForEachRow(ctx, k.session, row.shard, query, func(values [][]byte) error {
 		for i, v := range values {
-			c := k.def.Column(k.Parts[i].Column)
-			parts = append(parts, printable(v, c != nil && c.Collation == ""))
+			column := k.def.Column(k.Parts[i].Column)
+			binary := column != nil && column.Collation == ""
+			printed = append(printed, printable(v, binary))
 		}
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	return k.run.duplicateError(k.table, k.Name, strings.Join(parts, "-"))
+	return duplicateError(k.table, k.Name, strings.Join(printed, "-"), k.session.MariaDB())
 }
 
-func (r *run) duplicateError(t *vschema.Table, name, entry string) error {
+// duplicateError returns error 1062 as a server words it.
+func duplicateError(table *vschema.Table, key, entry string, mariaDB bool) error {
+	// Both flavors cut the value, but only MariaDB marks that. Only MySQL names the table.
 	const maxEntry = 64 // characters
-	if !r.s.MariaDB() {
-		name = t.Name + "." + name
+	if !mariaDB {
+		key = table.Name + "." + key
 	} else if utf8.RuneCountInString(entry) > maxEntry {
 		entry = fmt.Sprintf("%.*s...", maxEntry-3, entry)
 	}
-	return wire.Errorf(errno.DuplicateEntry, "Duplicate entry '%.*s' for key '%s'",
-		maxEntry, entry, name)
+	return wire.Errorf(errno.DuplicateEntry, "Duplicate entry '%.*s' for key '%s'", maxEntry, entry, key)
 }
 
 // printable returns a value as servers print it in messages.
@@ -193,20 +243,4 @@ func printable(v []byte, binary bool) string {
 		}
 	}
 	return string(out)
-}
-
-// lookupError reports a duplicate in the lookup table of cv as one of the owner's key on the same
-// columns. Without such a key it names the vindex.
-func (s *storedTable) lookupError(cv *vschema.ColumnVindex, err error) error {
-	my, ok := errors.AsType[*wire.MySQLError](err)
-	if !ok || my.Errno != errno.DuplicateEntry {
-		return err
-	}
-	name := cv.Name
-	for _, k := range slices.Backward(s.env.UniqueKeys(s.table)) {
-		if slices.Equal(k.Columns, slices.Sorted(slices.Values(s.positions(cv.Columns)))) {
-			name = k.Name
-		}
-	}
-	return s.duplicateError(s.table, name, duplicateValue(my.Message))
 }

@@ -1,141 +1,162 @@
 package dml
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
-	"sort"
+	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// lookupRow is one row of a lookup table: the values of its from columns, and the keyspace id.
+// lookupRow is one row of a lookup table.
 type lookupRow struct {
-	values []vindex.Value
-	id     []byte
+	values     []vindex.Value // of the from columns
+	keyspaceID []byte
 }
 
-// lookupWriter writes rows of one lookup table.
+// equal reports whether both rows have the same bytes. It ignores the kinds of the values, because
+// the gateway may have predicted one row and read the other from a server.
+func (r lookupRow) equal(other lookupRow) bool {
+	sameBytes := func(a, b vindex.Value) bool {
+		return (a.Kind == vindex.Null) == (b.Kind == vindex.Null) && bytes.Equal(a.Raw, b.Raw)
+	}
+	return bytes.Equal(r.keyspaceID, other.keyspaceID) && slices.EqualFunc(r.values, other.values, sameBytes)
+}
+
+// lookupWriter writes the rows of one lookup table for its owner.
 type lookupWriter struct {
-	run   *run
-	lk    vindex.Lookup
-	table *vschema.Table
+	owner  *storedTable
+	vindex *vschema.ColumnVindex
+	table  *vindex.LookupTable
 }
 
-// params returns the statement parameters for a lookup row. ok is false if no lookup row is needed
-// because a value is NULL. No search uses the lookup table to find such a row.
-func (c *lookupWriter) params(row lookupRow) (params []vindex.Value, ok bool, err error) {
-	t := c.lk.Table()
+// params returns the statement parameters for a lookup row: the from columns, and then the to
+// column. It returns nil if no lookup row is needed.
+func (w *lookupWriter) params(row lookupRow) (params []vindex.Value, err error) {
+	name := w.vindex.Vindex.Name()
 	for _, v := range row.values {
+		// NULL equals nothing, so no search uses the lookup table to find such a row.
 		if v.Kind == vindex.Null {
-			return nil, false, nil
+			return nil, nil
 		}
-		from, err := t.FromValue(v)
+		from, err := w.table.FromValue(v)
 		if err != nil {
-			return nil, false, errcode.Wrap(errcode.VindexValue, err, vindex.Format(row.values), c.lk.Name())
+			return nil, errcode.Wrap(errcode.VindexValue, err, vindex.Format(row.values), name)
 		}
 		params = append(params, from)
 	}
-	to, err := t.EncodeID(row.id)
+	to, err := w.table.EncodeID(row.keyspaceID)
 	if err != nil {
-		return nil, false, errcode.Wrap(errcode.VindexValue, err, fmt.Sprintf("%x", row.id), c.lk.Name())
+		return nil, errcode.Wrap(errcode.VindexValue, err, fmt.Sprintf("%x", row.keyspaceID), name)
 	}
-	return append(params, to), true, nil
+	return append(params, to), nil
 }
 
-// insert writes new lookup rows, sorted by value so that concurrent transactions lock them in the
-// same order.
-func (c *lookupWriter) insert(ctx context.Context, rows []lookupRow) error {
+// insert writes new lookup rows.
+func (w *lookupWriter) insert(ctx context.Context, rows []lookupRow) error {
+	session := w.owner.session
 	// Autocommitted lookup rows survive a failed statement and would cause duplicate key errors on
 	// retry. They are memoized per row, because the lookup table may be resharded before the retry,
 	// which changes the batches.
-	memoize := c.lk.Table().Autocommit && c.lk.Table().Unique
+	memoize := w.table.Autocommit && w.table.Unique
 	byShard := map[exec.ShardRef][][]vindex.Value{}
 	for _, row := range rows {
-		params, ok, err := c.params(row)
+		params, err := w.params(row)
 		if err != nil {
 			return err
 		}
-		if ok && memoize {
-			_, written := c.run.s.Memoized(c.memoKey(params))
-			ok = !written
-		}
-		if !ok {
+		if params == nil {
 			continue
 		}
-		shards, err := c.run.executor.LookupShards(c.table, params[0], (*shardkey.Key).Writer)
+		if memoize {
+			if _, written := session.Memoized(w.memoKey(params)); written {
+				continue
+			}
+		}
+		// The owner has stored the value, so it is final even if it is a date like 2024-00-00.
+		shards, err := w.owner.executor.LookupShards(w.vindex.Lookup, params[0], (*shardkey.Key).Converted)
 		if err != nil {
 			return err
 		}
 		if len(shards) != 1 {
-			return errcode.New(errcode.LookupTable, c.lk.Name(), "a value does not map to exactly one shard")
+			return errcode.New(errcode.LookupTable, w.vindex.Vindex.Name(), "a value does not map to exactly one shard")
 		}
 		byShard[shards[0]] = append(byShard[shards[0]], params)
 	}
+
+	// Concurrent transactions lock the shards, and the rows on each, in the same order. They then
+	// wait for each other instead of deadlocking.
 	for _, shard := range exec.SortedShards(byShard) {
 		list := byShard[shard]
-		sort.SliceStable(list, func(i, j int) bool { return string(list[i][0].Raw) < string(list[j][0].Raw) })
-		for len(list) > 0 {
-			n := min(len(list), exec.LookupBatch)
-			var flat []vindex.Value
-			for _, p := range list[:n] {
-				flat = append(flat, p...)
-			}
-			if err := c.exec(ctx, shard, c.lk.Table().InsertSQL(n, false), flat); err != nil {
+		slices.SortStableFunc(list, func(a, b []vindex.Value) int { return bytes.Compare(a[0].Raw, b[0].Raw) })
+		for batch := range slices.Chunk(list, exec.LookupBatch) {
+			if err := w.write(ctx, shard, w.table.InsertSQL(len(batch), false), batch...); err != nil {
 				return err
 			}
-			for i := 0; memoize && i < n; i++ {
-				c.run.s.Memoize(c.memoKey(list[i]), nil)
+			if memoize {
+				for _, params := range batch {
+					session.Memoize(w.memoKey(params), nil)
+				}
 			}
-			list = list[n:]
 		}
 	}
 	return nil
 }
 
 // memoKey returns a string that uniquely identifies a lookup row.
-func (c *lookupWriter) memoKey(params []vindex.Value) string {
-	out := []byte(c.table.String())
+func (w *lookupWriter) memoKey(params []vindex.Value) string {
+	key := []byte(w.vindex.Lookup.String())
 	for _, p := range params {
-		out = p.AppendSQL(append(out, ' '), false)
+		key = p.AppendSQL(append(key, ' '), false)
 	}
-	return string(out)
+	return string(key)
 }
 
 // delete removes the lookup rows of deleted or changed rows.
-func (c *lookupWriter) delete(ctx context.Context, rows []lookupRow) error {
-	if c.lk.Table().Autocommit {
-		return nil // autocommit lookup rows are never deleted; orphans are harmless
+func (w *lookupWriter) delete(ctx context.Context, rows []lookupRow) error {
+	// An autocommitted delete would outlast a rollback and hide the owner's row. An orphaned lookup
+	// row only costs a query that finds nothing.
+	if w.table.Autocommit {
+		return nil
+	}
+	// A write_only table is being filled, and the backfill may not have written the row yet.
+	// Deleting a missing row would lock its gap, and two such transactions would deadlock when they
+	// insert their new values. So the row is inserted first, which needs its exact shard.
+	mayBeMissing := w.table.WriteOnly
+	mapping := (*shardkey.Key).Reader
+	if mayBeMissing {
+		mapping = (*shardkey.Key).Converted
 	}
 	for _, row := range rows {
-		params, ok, err := c.params(row)
+		params, err := w.params(row)
 		if err != nil {
 			return err
 		}
-		if !ok {
+		if params == nil {
 			continue
 		}
-		shards, err := c.run.executor.LookupShards(c.table, params[0], (*shardkey.Key).Reader)
+		shards, err := w.owner.executor.LookupShards(w.vindex.Lookup, params[0], mapping)
 		if err != nil {
 			return err
 		}
-		// A backfill may not have written the row yet. Deleting a missing row would lock its gap,
-		// and two such transactions would deadlock when they insert their new values.
-		if c.lk.Table().WriteOnly {
-			if shards, err = c.run.executor.LookupShards(c.table, params[0], (*shardkey.Key).Writer); err != nil {
-				return err
-			}
-		}
 		for _, shard := range shards {
-			if c.lk.Table().WriteOnly {
-				if err := c.exec(ctx, shard, c.lk.Table().InsertSQL(1, true), params); err != nil {
+			if mayBeMissing {
+				if err := w.write(ctx, shard, w.table.InsertSQL(1, true), params); err != nil {
 					return err
 				}
 			}
-			if err := c.exec(ctx, shard, c.lk.Table().DeleteSQL(), params); err != nil {
+			if err := w.write(ctx, shard, w.table.DeleteSQL(), params); err != nil {
 				return err
 			}
 		}
@@ -143,18 +164,68 @@ func (c *lookupWriter) delete(ctx context.Context, rows []lookupRow) error {
 	return nil
 }
 
-// exec runs one write on the lookup table. It uses the transaction unless the vindex has autocommit
-// set.
-func (c *lookupWriter) exec(ctx context.Context, shard exec.ShardRef, sql string, params []vindex.Value) error {
-	query := c.run.s.Query
-	if c.lk.Table().Autocommit {
-		query = c.run.s.Autonomous
+// write runs a statement on the lookup table, with the parameters of one or more rows.
+func (w *lookupWriter) write(ctx context.Context, shard exec.ShardRef, sql string, rows ...[]vindex.Value) error {
+	session := w.owner.session
+	if mode := w.requiredMode(rows); mode != "" {
+		verb, rest, _ := strings.Cut(sql, " ")
+		sql = w.owner.verbWith(verb, "sql_mode = '"+mode+"'") + " " + rest
 	}
-	bound := vindex.Bind(sql, params, c.run.s.Mode().NoBackslashEscapes)
-	rows, err := query(ctx, shard, exec.Query{SQL: bound, Write: true, Internal: true})
+	query := exec.Query{
+		SQL:      vindex.Bind(sql, slices.Concat(rows...), session.Mode().NoBackslashEscapes),
+		Write:    true,
+		Internal: true,
+	}
+	send := session.Query
+	if w.table.Autocommit { // outside the transaction
+		send = session.Autonomous
+	}
+	result, err := send(ctx, shard, query)
 	if err != nil {
 		return err
 	}
-	_, err = exec.FinishWrite(rows, nil)
+	_, err = exec.FinishWrite(result, nil)
 	return err
+}
+
+// requiredMode returns the sql_mode that a statement on the rows needs, or "" if the session's will
+// do. The owner can have values that the session's mode rejects, because IGNORE or another mode has
+// stored them. INSERT IGNORE of NULL into DATETIME NOT NULL stores the zero date, for example.
+func (w *lookupWriter) requiredMode(rows [][]vindex.Value) (mode string) {
+	for i, at := range w.owner.positions(w.vindex.Columns) {
+		typ := &w.owner.def.Columns[at].Type
+		for _, params := range rows {
+			v := params[i].Raw
+			switch {
+			case typ.Kind == value.KindEnum && len(v) == 0:
+				// No strict mode stores the error value of an ENUM.
+				return "ALLOW_INVALID_DATES"
+			case !exact.Comparable(v, typ):
+				// Strict mode stays, so that a lookup column that is too short truncates nothing.
+				mode = "ALLOW_INVALID_DATES,STRICT_ALL_TABLES"
+			}
+		}
+	}
+	return mode
+}
+
+// asOwnerError reports a duplicate in the lookup table as one of the owner's key on the same
+// columns, because the client knows nothing of the lookup table. It returns other errors unchanged.
+func (w *lookupWriter) asOwnerError(err error) error {
+	server, ok := errors.AsType[*wire.MySQLError](err)
+	if !ok || server.Errno != errno.DuplicateEntry {
+		return err
+	}
+	owner := w.owner
+	columns := owner.positions(w.vindex.Columns)
+	slices.Sort(columns)
+	// A unique vindex rejects duplicates even if the table has no such key.
+	name := w.vindex.Name
+	for _, key := range owner.env.UniqueKeys(owner.table) {
+		if slices.Equal(key.Columns, columns) {
+			name = key.Name
+			break
+		}
+	}
+	return duplicateError(owner.table, name, parseDuplicate(server.Message).value, owner.session.MariaDB())
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
@@ -16,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// modification is the state of one plan.Modify.
+// modification is the state of one plan.Modify. See docs/design/writes.md.
 type modification struct {
 	*run
 	op       *plan.Modify
@@ -26,13 +25,22 @@ type modification struct {
 	home exec.ShardRef // a shard that the statement uses, for questions about the session
 }
 
+// resultSet is a result that is kept in memory.
 type resultSet struct {
 	cols []wire.Column
 	rows [][][]byte
 }
 
+func (r *resultSet) send(warnings uint16, sink exec.Sink) (wire.OK, error) {
+	return exec.SendBuffered(r.cols, r.rows, wire.OK{Warnings: warnings}, sink)
+}
+
 // totals are the numbers in the response to a write.
-type totals struct{ affected, matched, updated, warnings, insertID, statements uint64 }
+type totals struct {
+	affected, matched, changed, warnings uint64
+	insertID                             uint64 // the last argument of LAST_INSERT_ID(x)
+	statements                           uint64 // writes that shards have answered
+}
 
 const (
 	// batchOverhead estimates the bytes that a rowWriter needs for each selected row.
@@ -46,92 +54,112 @@ var errTooManyRows = errors.New("too many rows to change by key")
 
 // modify runs an UPDATE or DELETE that the shards cannot run independently.
 func (r *run) modify(ctx context.Context, op *plan.Modify, sink exec.Sink) (ok wire.OK, err error) {
-	if op.Direct != nil && !op.Direct.CountOnce && !r.s.InTransaction() {
+	m := &modification{run: r, op: op}
+	// A statement such as SET a = RAND() is a Modify only because a client's transaction must be
+	// able to replay it. Outside one, the shards can run it as it is.
+	if op.Direct != nil && !m.canWriteCopiesDirectly() && !r.session.InTransaction() {
 		return r.executor.Write(ctx, op.Direct, sink)
 	}
-	m := &modification{run: r, op: op}
 	r.executor.LockInOrder()
 	err = r.executor.Atomic(ctx, true, func() error {
-		err := m.execute(ctx)
+		err := m.selectAndWrite(ctx)
 		ok = m.response()
 		if !errors.Is(err, errTooManyRows) {
 			return err
 		}
-		if op.Direct == nil || !op.Direct.CountOnce {
+		if !m.canWriteCopiesDirectly() {
 			return errcode.New(errcode.WriteRowLimit, len(m.selected.rows))
 		}
+		// Nothing has been written yet, because all rows are selected first.
 		ok, err = r.executor.Write(ctx, op.Direct, nil)
 		return err
 	})
-	for _, t := range op.Targets {
-		if err == nil && t.Counted && m.updated > 0 {
-			r.syncCounter(ctx, t.Table)
-		}
-	}
-	if err != nil || m.returned.cols == nil || sink == nil {
+	if err != nil {
 		return ok, err
 	}
-	return exec.SendBuffered(m.returned.cols, m.returned.rows, wire.OK{Warnings: ok.Warnings}, sink)
+	// After SET id = id + 100, no gateway may generate the new values.
+	for _, target := range op.Targets {
+		if target.Counted && m.changed > 0 {
+			r.syncCounter(ctx, target.Table)
+		}
+	}
+	if m.returned.cols == nil || sink == nil {
+		return ok, nil
+	}
+	return m.returned.send(ok.Warnings, sink)
+}
+
+// canWriteCopiesDirectly reports whether the target is a reference table, on each copy of which the
+// original statement can run.
+func (m *modification) canWriteCopiesDirectly() bool {
+	return m.op.Direct != nil && m.op.Direct.CountOnce
 }
 
 func (m *modification) response() wire.OK {
 	ok := wire.OK{Affected: m.affected, InsertID: m.insertID, Warnings: uint16(min(m.warnings, math.MaxUint16))}
-	if !m.op.Delete {
-		ok.Info = fmt.Sprintf("Rows matched: %d  Changed: %d  Warnings: %d", m.matched, m.updated, m.warnings)
+	if !m.op.Delete { // a server sends no info string for DELETE
+		ok.Info = fmt.Sprintf("Rows matched: %d  Changed: %d  Warnings: %d", m.matched, m.changed, m.warnings)
 	}
 	return ok
 }
 
-func (m *modification) execute(ctx context.Context) error {
+// selectAndWrite validates the statement, selects its rows and changes them by key.
+func (m *modification) selectAndWrite(ctx context.Context) error {
 	check, err := m.executor.Targets(ctx, m.op.Check, 0)
 	if err != nil {
 		return err
 	}
 	m.home = check[0].Shard
+	original := check[0].SQL
+	// No shard runs the original statement, so none would report an error such as 1093. The writes
+	// by key reveal the errors of a simple statement, which saves this round trip.
 	if !m.op.Simple {
-		if err := m.validate(ctx, check[0].SQL); err != nil {
+		if err := m.validate(ctx, original); err != nil {
 			return err
 		}
 	}
 	if m.op.Select == nil {
-		if len(check[0].SQL) > 0 { // MariaDB finds some errors only when it optimizes the statement
-			q := exec.Query{SQL: append([]byte("EXPLAIN "), check[0].SQL...), Lock: true, Internal: true}
-			err = exec.ForEachRow(ctx, m.s, m.home, q, func([][]byte) error { return nil })
-		}
-		return cmp.Or[error](err,
-			errcode.New(errcode.Unsupported, "changing this view or column", "write to its table"))
+		return m.explainInvalid(ctx, original)
 	}
+	// Each write by key would pass a server's own test for sql_safe_updates.
 	if m.op.Unrestricted {
 		if err := m.failIf(ctx, "@@sql_safe_updates", errcode.New(errcode.UnsafeUpdate)); err != nil {
 			return err
 		}
 	}
+	// The plan assumes that b gets the new a in SET a = 1, b = a.
 	if m.op.Sequential {
-		if err := m.failIf(ctx, "LOCATE('SIMULTANEOUS', @@sql_mode)", errcode.New(errcode.Unsupported,
-			"this UPDATE under SIMULTANEOUS_ASSIGNMENT", "remove that mode from sql_mode")); err != nil {
+		unsupported := errcode.New(errcode.Unsupported,
+			"this UPDATE under SIMULTANEOUS_ASSIGNMENT", "remove that mode from sql_mode")
+		if err := m.failIf(ctx, "LOCATE('SIMULTANEOUS', @@sql_mode)", unsupported); err != nil {
 			return err
 		}
 	}
-	if err := m.selectRows(ctx); m.op.Ignore && errno.Is(err, errno.SubqueryRows) {
+
+	err = m.selectRows(ctx)
+	// IGNORE would make this error a warning, but a SELECT has no IGNORE.
+	if m.op.Ignore && errno.Is(err, errno.SubqueryRows) {
 		return errcode.New(errcode.Unsupported, "IGNORE for a scalar subquery that returns several rows",
 			"make the subquery return one row")
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
+	// Without rows there is no write that could report an error in the assignments.
 	if m.op.Simple && len(m.selected.rows) == 0 {
-		if err := m.validate(ctx, check[0].SQL); err != nil {
+		if err := m.validate(ctx, original); err != nil {
 			return err
 		}
 	}
-	if m.op.KeylessView {
+	if m.op.KeylessView { // a single server gives this note
 		m.warnings++
-		m.s.Note(errno.ViewWithoutKey,
-			"View being updated does not have complete key of underlying table in it")
+		m.session.Note(errno.ViewWithoutKey, "View being updated does not have complete key of underlying table in it")
 	}
+
 	// All rows are identified before any changes, because two targets can be the same table.
 	var writers []*rowWriter
-	for _, t := range m.op.Targets {
-		w, err := m.newRowWriter(ctx, t)
+	for _, target := range m.op.Targets {
+		w, err := m.newRowWriter(ctx, target)
 		if err != nil {
 			return err
 		}
@@ -145,49 +173,85 @@ func (m *modification) execute(ctx context.Context) error {
 	return nil
 }
 
-// validate returns the error that a single server would report before it reads any row.
+// validate returns the error that a single server would report before it reads any row. sql is
+// empty if the planner has no statement that one shard could prepare.
 func (m *modification) validate(ctx context.Context, sql []byte) error {
 	if len(sql) == 0 {
 		return nil
 	}
-	err := m.s.Validate(ctx, m.home, sql)
-	// The stand-ins for other keyspaces' tables lack their collations, indexes and functions. The
-	// server may also be at its limit of prepared statements.
+	err := m.session.Validate(ctx, m.home, sql)
+	// Derived tables stand in for the tables of other keyspaces. They lack the collations, indexes
+	// and functions of the originals, so errors about those say nothing about the statement.
 	collation := errno.Is(err, errno.CollationMismatch, errno.MixOfTwoCollations, errno.MixOfThreeCollations,
 		errno.MixOfCollations)
 	index := errno.Is(err, errno.NoFulltextIndex, errno.FulltextUnsupported)
 	function := errno.Is(err, errno.NoSuchRoutine) && !m.op.Simple
-	if collation || index || function || errno.Is(err, errno.TooManyStatements) {
+	causedByStandIn := collation || index || function
+	// The client prepared nothing, so it must not fail at max_prepared_stmt_count.
+	if causedByStandIn || errno.Is(err, errno.TooManyStatements) {
 		return nil
 	}
 	return err
 }
 
-// selectRows runs op.Select and keeps its rows.
+// explainInvalid returns the error for a statement that the planner finds invalid, although a
+// server has prepared it.
+func (m *modification) explainInvalid(ctx context.Context, sql []byte) error {
+	// MariaDB finds some errors only when it optimizes the statement.
+	if len(sql) > 0 {
+		query := exec.Query{SQL: append([]byte("EXPLAIN "), sql...), Lock: true, Internal: true}
+		if err := exec.ForEachRow(ctx, m.session, m.home, query, discardRow); err != nil {
+			return err
+		}
+	}
+	return errcode.New(errcode.Unsupported, "changing this view or column", "write to its table")
+}
+
+// selectRows runs op.Select and keeps its rows. It fails with errTooManyRows if they do not fit.
 func (m *modification) selectRows(ctx context.Context) error {
-	earlier := len(*m.s.Diagnostics())
-	in, err := m.executor.Open(ctx, m.op.Select.Root)
+	earlier := len(*m.session.Diagnostics())
+	result, err := m.executor.Open(ctx, m.op.Select.Root)
 	if err != nil {
 		return err
 	}
-	m.selected.cols = slices.Clone(in.Columns())
-	for in.Next() {
-		row, err := m.mem.CopyRow(in.Values())
-		if err != nil || m.mem.Add(0, batchOverhead*len(m.op.Targets)) != nil ||
-			len(m.selected.rows) == maxCopiedRows && m.op.Direct != nil && m.op.Direct.CountOnce {
-			return exec.CloseWithError(in, errTooManyRows)
+	m.selected.cols = slices.Clone(result.Columns())
+	for result.Next() {
+		row, err := m.memory.CopyRow(result.Values())
+		if err == nil {
+			err = m.memory.Add(0, batchOverhead*len(m.op.Targets))
+		}
+		tooManyCopies := m.canWriteCopiesDirectly() && len(m.selected.rows) == maxCopiedRows
+		if err != nil || tooManyCopies {
+			return exec.CloseWithError(result, errTooManyRows)
 		}
 		m.selected.rows = append(m.selected.rows, row)
 	}
-	if err := exec.CloseWithError(in, in.Err()); err != nil {
+	if err := exec.CloseWithError(result, result.Err()); err != nil {
 		return err
 	}
-	warnings := (*m.s.Diagnostics())[earlier:]
-	m.warnings = uint64(max(int(in.OK().Warnings), len(warnings)))
-	if m.op.Ignore || m.op.Delete && m.s.MariaDB() {
+	warnings := (*m.session.Diagnostics())[earlier:]
+	// The list can be shorter than the count, because max_error_count limits it.
+	m.warnings = uint64(max(int(result.OK().Warnings), len(warnings)))
+	// Strict mode yields to IGNORE, and MariaDB does not apply it to DELETE.
+	if m.op.Ignore || (m.op.Delete && m.session.MariaDB()) {
 		return nil
 	}
 	return m.applyStrictMode(ctx, warnings)
+}
+
+// applyStrictMode returns the error that the warnings of a query would have been in a write. For
+// example, WHERE n = 'x' is a warning in a SELECT, but error 1292 in an UPDATE.
+func (m *modification) applyStrictMode(ctx context.Context, warnings []Warning) error {
+	for _, w := range warnings {
+		state := strictState(w.Code)
+		if w.Level != "Warning" || state == "" || concernsPartialAggregate(w) {
+			continue
+		}
+		// Asking only now spares the usual statement a round trip.
+		return m.failIf(ctx, "LOCATE('STRICT_', @@sql_mode)",
+			&wire.MySQLError{Errno: w.Code, State: state, Message: w.Text})
+	}
+	return nil
 }
 
 // strictState returns the SQLSTATE of a warning that strict mode makes an error in a write, or "".
@@ -210,24 +274,38 @@ func strictState(code uint16) string {
 	return ""
 }
 
-// applyStrictMode returns the error that the warnings of a query would have been in a write.
-func (m *modification) applyStrictMode(ctx context.Context, warnings []Warning) error {
-	at := slices.IndexFunc(warnings, func(w Warning) bool {
-		// MySQL warns about a zero date when an aggregate starts with NULL.
-		partial := strings.Contains(w.Text, " 'MIN(`") || strings.Contains(w.Text, " 'MAX(`") ||
-			strings.Contains(w.Text, "'0000-00-00") && strings.Contains(w.Text, "' for column ")
-		return w.Level == "Warning" && strictState(w.Code) != "" && !partial
-	})
-	if at < 0 {
-		return nil
-	}
-	w := warnings[at]
-	return m.failIf(ctx, "LOCATE('STRICT_', @@sql_mode)",
-		&wire.MySQLError{Errno: w.Code, State: strictState(w.Code), Message: w.Text})
-}
-
 // failIf returns failure if a condition on the session's settings holds.
 func (m *modification) failIf(ctx context.Context, condition string, failure error) error {
-	q := exec.Query{SQL: []byte("SELECT 1 FROM DUAL WHERE " + condition + " LIMIT 1"), Lock: true, Internal: true}
-	return exec.ForEachRow(ctx, m.s, m.home, q, func([][]byte) error { return failure })
+	// The LIMIT overrides sql_select_limit, which could be 0.
+	sql := "SELECT 1 FROM DUAL WHERE " + condition + " LIMIT 1"
+	query := exec.Query{SQL: []byte(sql), Lock: true, Internal: true}
+	return exec.ForEachRow(ctx, m.session, m.home, query, func([][]byte) error { return failure })
+}
+
+// addResult reads and closes the response to one statement, and adds it to the totals.
+func (m *modification) addResult(result exec.Rows) error {
+	if m.returned.cols == nil && len(result.Columns()) > 0 {
+		m.returned.cols = slices.Clone(result.Columns())
+	}
+	for result.Next() {
+		m.memory.Rows-- // the row was counted when it was selected
+		row, err := m.memory.CopyRow(result.Values())
+		if err != nil {
+			return exec.CloseWithError(result, err)
+		}
+		m.returned.rows = append(m.returned.rows, row)
+		m.changed++ // the response to RETURNING has no counts
+	}
+	ok := result.OK()
+	if err := exec.CloseWithError(result, result.Err()); err != nil {
+		return err
+	}
+	matched, changed := updateCounts(ok)
+	m.affected += ok.Affected
+	m.matched += matched
+	m.changed += changed
+	m.warnings += uint64(ok.Warnings)
+	m.insertID = cmp.Or(ok.InsertID, m.insertID)
+	m.statements++
+	return nil
 }

@@ -1,6 +1,7 @@
 package dml
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"slices"
@@ -16,159 +17,172 @@ import (
 
 const noForeignKeyChecks = "foreign_key_checks = OFF"
 
-// verbWith returns the first word of a statement, with settings that last only for that statement.
-func (r *run) verbWith(verb string, settings ...string) string {
-	switch {
-	case len(settings) == 0:
-		return verb
-	case r.s.MariaDB():
-		return "SET STATEMENT " + strings.Join(settings, ", ") + " FOR " + verb
-	}
-	return verb + " /*+ SET_VAR(" + strings.Join(settings, ") SET_VAR(") + ") */"
-}
-
-// relocate moves a row to the shard of id, unless it is there already.
-func (s *storedTable) relocate(ctx context.Context, row *storedRow, id []byte) error {
-	to, err := s.shardOf(id)
+// relocate moves an updated row to the shard of keyspaceID, unless it is there already.
+func (t *storedTable) relocate(ctx context.Context, row *storedRow, keyspaceID []byte) error {
+	to, err := t.shardOf(keyspaceID)
 	if err != nil || to == row.shard {
 		return err
 	}
-	from := *row
-	if err := s.reinsert(ctx, row, to); err != nil {
+	// The parent goes first, because the new shard checks the foreign keys of its children.
+	onOldShard := *row
+	if err := t.reinsert(ctx, row, to); err != nil {
 		return err
 	}
 	// ON UPDATE CASCADE has given the children the new key, but has left them on the old shard.
-	return s.forEachChild(ctx, &from, func(child *storedTable, row *storedRow) error {
-		if child.table.Primary() != nil && len(child.table.Owned()) == 0 {
-			if e, err := child.entry(child.table.Primary(), row); err == nil && slices.Equal(e.id, id) {
-				return child.relocate(ctx, row, id)
-			}
+	return t.forEachChild(ctx, &onOldShard, func(childTable *storedTable, child *storedRow) error {
+		if !childTable.canFollow(child, keyspaceID) {
+			return t.cannotMove("rows of " + childTable.table.Name + " refer to it")
 		}
-		return s.cannotMove("rows of " + child.table.Name + " refer to it")
+		return childTable.relocate(ctx, child, keyspaceID)
 	})
 }
 
-func (s *storedTable) cannotMove(reason string) error {
-	return errcode.New(errcode.RowMove, s.table.String(), reason)
+// canFollow reports whether a child row can move with a parent that now has keyspaceID.
+func (t *storedTable) canFollow(child *storedRow, keyspaceID []byte) bool {
+	// The cascade has overwritten the old values, without which lookup rows cannot be found.
+	primary := t.table.Primary()
+	if primary == nil || len(t.table.Owned()) > 0 {
+		return false
+	}
+	// If the cascade has not changed the child's sharding key, the child belongs on the old shard.
+	mapped, err := t.lookupRowOf(primary, child)
+	return err == nil && bytes.Equal(mapped.keyspaceID, keyspaceID)
+}
+
+func (t *storedTable) cannotMove(reason string) error {
+	return errcode.New(errcode.RowMove, t.table.String(), reason)
 }
 
 // checkMovable refuses to move a row if DELETE and INSERT would have effects that UPDATE lacks.
-func (s *storedTable) checkMovable() error {
+func (t *storedTable) checkMovable() error {
 	switch {
-	case s.narrow:
-		return s.cannotMove("stored code changed its sharding key")
-	case s.def.Versioned:
-		return s.cannotMove("the table is system-versioned")
-	case s.def.Drift != nil:
-		return s.cannotMove("the shards disagree about the table's definition")
+	case t.keysOnly: // the planner expected no move, so the other columns were not read
+		return t.cannotMove("stored code changed its sharding key")
+	case t.def.Versioned: // the row's history would stay behind
+		return t.cannotMove("the table is system-versioned")
+	case t.def.Drift != nil: // a column that the catalog lacks would lose its value
+		return t.cannotMove("the shards disagree about the table's definition")
 	}
-	k := s.env.Catalog.Keyspace(s.table.Keyspace.Name)
-	for _, t := range s.def.Triggers {
-		if t.Event != "UPDATE" {
-			return s.cannotMove("that would fire " + t.Event + " trigger " + t.Name)
+	keyspace := t.env.Catalog.Keyspace(t.table.Keyspace.Name)
+	for _, trigger := range t.def.Triggers {
+		if trigger.Event != "UPDATE" {
+			return t.cannotMove("that would fire " + trigger.Event + " trigger " + trigger.Name)
 		}
-		if slices.ContainsFunc(parse.Lexemes([]byte(t.Body), s.s.Mode()), func(x parse.Lexeme) bool {
-			return k.Table(x.Name) != nil || k.Function(x.Name) != nil || x.Word == "CALL"
-		}) {
-			return s.cannotMove("trigger " + t.Name + " may use tables on the row's old shard")
+		// An UPDATE trigger has fired on the old shard. A row that it wrote with the new key, such
+		// as an audit entry, would be misplaced there.
+		for _, token := range parse.Lexemes([]byte(trigger.Body), t.session.Mode()) {
+			callsCode := keyspace.Function(token.Name) != nil || token.Word == "CALL"
+			if callsCode || keyspace.Table(token.Name) != nil {
+				return t.cannotMove("trigger " + trigger.Name + " may use tables on the row's old shard")
+			}
 		}
 	}
 	return nil
 }
 
-// reinsert deletes a row without cascading, and inserts it on a shard, which checks its keys.
-func (s *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.ShardRef) error {
-	if err := s.checkMovable(); err != nil {
+// reinsert deletes a row from its shard and inserts it on another, which checks its keys.
+func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.ShardRef) error {
+	if err := t.checkMovable(); err != nil {
 		return err
 	}
-	where, err := s.match(s.key, pick(row.values, s.key))
+	where, err := t.match(t.rowKey, pick(row.values, t.rowKey))
 	if err != nil {
 		return err
 	}
-	insert, err := s.insertSQL(row)
+	insert, err := t.copySQL(row)
 	if err != nil {
-		return s.cannotMove(err.Error())
+		return t.cannotMove(err.Error())
 	}
-	ok, err := exec.WriteInternal(ctx, s.s, row.shard, fmt.Appendf(nil, "%s FROM %s WHERE %s LIMIT 1",
-		s.verbWith("DELETE", noForeignKeyChecks), value.Ident(s.table.Name), where))
+	// The row lives on, so ON DELETE actions must not run. Without a unique key, identical rows
+	// match too, and only one of them moves.
+	remove := fmt.Appendf(nil, "%s FROM %s WHERE %s LIMIT 1",
+		t.verbWith("DELETE", noForeignKeyChecks), value.Ident(t.table.Name), where)
+	ok, err := exec.WriteInternal(ctx, t.session, row.shard, remove)
 	if err != nil {
 		return err
 	}
-	if ok.Affected != 1 {
-		return s.cannotMove("its key does not identify it")
+	if ok.Affected != 1 { // the row would end up on both shards
+		return t.cannotMove("its key does not identify it")
 	}
 	row.shard = to
-	_, err = exec.WriteInternal(ctx, s.s, to, insert)
+	_, err = exec.WriteInternal(ctx, t.session, to, insert)
 	return err
 }
 
-// insertSQL returns an INSERT that stores a row unchanged, even if the session's sql_mode would
-// reject it.
-func (s *storedTable) insertSQL(row *storedRow) ([]byte, error) {
+// copySQL returns an INSERT that stores a row unchanged.
+func (t *storedTable) copySQL(row *storedRow) ([]byte, error) {
+	// The session's mode may reject a stored zero date, or generate a value in place of 0.
 	settings := []string{"sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO'"}
-	// A generated column may depend on the session's time zone.
-	utc := !slices.ContainsFunc(s.def.Columns, func(c catalog.Column) bool { return c.Generated != "" })
-	if utc {
+	// UTC has no repeated hour that would make a TIMESTAMP ambiguous. But a generated column may
+	// depend on the session's time zone.
+	hasGenerated := slices.ContainsFunc(t.def.Columns, func(c catalog.Column) bool { return c.Generated != "" })
+	if !hasGenerated {
 		settings = append(settings, "time_zone = '+00:00'")
 	}
-	var names []string
-	var values []byte
-	for i := range s.def.Columns {
-		c := &s.def.Columns[i]
-		if c.Generated != "" {
+	var names, values []string
+	for at := range t.def.Columns {
+		column := &t.def.Columns[at]
+		if column.Generated != "" { // the new shard computes it, and rejects a value
 			continue
 		}
-		var err error
-		if values, err = exact.AppendLiteral(append(values, ','), row.values[i], &c.Type); err != nil {
+		literal, err := exact.AppendLiteral(nil, row.values[at], &column.Type)
+		if err != nil {
 			return nil, err
 		}
-		names = append(names, value.Ident(c.Name))
+		names = append(names, value.Ident(column.Name))
+		values = append(values, string(literal))
 	}
-	return fmt.Appendf(nil, "%s INTO %s (%s) VALUES (%s)",
-		s.verbWith("INSERT", settings...), value.Ident(s.table.Name), strings.Join(names, ","), values[1:]), nil
+	return fmt.Appendf(nil, "%s INTO %s (%s) VALUES (%s)", t.verbWith("INSERT", settings...),
+		value.Ident(t.table.Name), strings.Join(names, ","), strings.Join(values, ",")), nil
 }
 
 // forEachChild calls f for the rows on parent's shard that refer to it through a foreign key.
-func (s *storedTable) forEachChild(
+func (t *storedTable) forEachChild(
 	ctx context.Context, parent *storedRow, f func(*storedTable, *storedRow) error,
 ) error {
-	for _, def := range s.env.Catalog.Keyspace(s.table.Keyspace.Name).Tables() {
+	// The catalog lists a foreign key only at its child table.
+	for _, def := range t.env.Catalog.Keyspace(t.table.Keyspace.Name).Tables() {
 		for _, fk := range def.ForeignKeys {
-			if fk.ParentDatabase != "" || fk.ParentTable != s.def.Name {
+			if fk.ParentDatabase != "" || fk.ParentTable != t.def.Name {
 				continue
 			}
-			t, columns := s.table.Keyspace.Table(def.Name), s.positions(fk.ParentColumns)
-			if t == nil || slices.Contains(columns, -1) {
-				return s.cannotMove("rows of " + def.Name + " may refer to it")
+			table := t.table.Keyspace.Table(def.Name)
+			parentColumns := t.positions(fk.ParentColumns)
+			// If the children cannot be read, there may be some, and a move would orphan them.
+			if table == nil || slices.Contains(parentColumns, -1) {
+				return t.cannotMove("rows of " + def.Name + " may refer to it")
 			}
-			child, err := s.storedTable(t)
+			childTable, err := t.storedTable(table)
 			if err != nil {
 				return err
 			}
-			rows, err := child.referring(ctx, parent.shard, fk.Columns, pick(parent.values, columns))
-			for i := 0; err == nil && i < len(rows); i++ {
-				err = f(child, rows[i])
-			}
+			children, err := childTable.lockReferring(ctx, parent.shard, fk.Columns, pick(parent.values, parentColumns))
 			if err != nil {
 				return err
+			}
+			for _, child := range children {
+				if err := f(childTable, child); err != nil {
+					return err
+				}
 			}
 		}
 	}
 	return nil
 }
 
-// referring returns the rows whose foreign key has the given values.
-func (s *storedTable) referring(
+// lockReferring locks and returns the rows whose foreign key has the given values.
+func (t *storedTable) lockReferring(
 	ctx context.Context, shard exec.ShardRef, columns []string, values [][]byte,
 ) (_ []*storedRow, err error) {
 	where := []byte("TRUE")
 	for i, name := range columns {
-		if values[i] == nil {
+		if values[i] == nil { // a foreign key that contains NULL refers to no row
 			return nil, nil
 		}
-		if where, err = appendEquals(append(where, " AND "...), s.def.Column(name), values[i], false); err != nil {
+		where, err = appendEquals(append(where, " AND "...), t.def.Column(name), values[i], false)
+		if err != nil {
 			return nil, err
 		}
 	}
-	return s.read(ctx, shard, where)
+	return t.lockRows(ctx, shard, where, exec.NoLimit)
 }

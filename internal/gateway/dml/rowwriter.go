@@ -28,8 +28,8 @@ const maxBatchRows = 250
 // rowWriter changes the selected rows of one target of a plan.Modify.
 type rowWriter struct {
 	*storedTable
-	m       *modification
-	op      *plan.ModifyTarget
+	modify  *modification
+	target  *plan.ModifyTarget
 	copies  []tableCopy // of a reference table, except the first
 	batches []*keyBatch
 }
@@ -47,148 +47,176 @@ type keyBatch struct {
 	keys  [][][]byte
 }
 
-func (m *modification) newRowWriter(ctx context.Context, op *plan.ModifyTarget) (_ *rowWriter, err error) {
-	w := &rowWriter{m: m, op: op}
-	for _, t := range plan.Copies(op.Table) {
-		shards, err := m.s.Shards(t.Keyspace.Name)
-		if err != nil {
-			return nil, err
-		}
-		for _, sh := range shards {
-			w.copies = append(w.copies, tableCopy{exec.ShardRef{Keyspace: t.Keyspace.Name, Shard: sh.Name}, t.Name})
-		}
-	}
-	w.copies = w.copies[min(1, len(w.copies)):]
-	if w.storedTable, err = m.storedTable(op.Table); err != nil {
-		return nil, err
-	}
-	if source := op.Table.Source; source != nil {
-		w.table = source
-		if w.shards, err = m.s.Shards(source.Keyspace.Name); err != nil {
-			return nil, err
-		}
-	}
-	w.narrow = !op.Moves && len(op.Unique) == 0
-	return w, w.collect(ctx)
-}
+// limit returns the LIMIT clause for the batch. Without a unique key, one key matches all identical
+// rows, of which the client's own LIMIT may have selected only some.
+func (b *keyBatch) limit() string { return " LIMIT " + strconv.Itoa(len(b.keys)) }
 
-// collect divides the selected rows into batches.
-func (w *rowWriter) collect(ctx context.Context) error {
-	seen, open := map[[sha256.Size]byte]bool{}, map[[sha256.Size]byte]*keyBatch{}
-	for _, row := range w.m.selected.rows {
-		key := row[w.op.At:][:len(w.key)]
-		null := !slices.ContainsFunc(key, func(v []byte) bool { return v != nil })
-		if null && w.unique {
-			continue // an outer join found no row
-		}
-		shard, err := w.shardOfSelected(row)
-		if err != nil && null {
-			continue
-		} else if err != nil {
-			return err
-		}
-		count := 1
-		if w.m.op.Joined {
-			id := digest(shard, key)
-			if seen[id] {
-				continue
-			}
-			seen[id] = true
-			if count, err = w.multiplicity(ctx, shard, key); err != nil {
-				return err
-			}
-		}
-		if null && count > 0 && w.op.Ambiguous {
-			return errcode.New(errcode.Unsupported, "changing a row of NULLs through an outer join across shards",
-				"give "+w.table.String()+" a primary key")
-		}
-		var values [][]byte
-		for _, v := range w.op.Values {
-			values = append(values, row[v.At], row[cmp.Or(v.Precise, v.Bytes, v.At)])
-		}
-		id := digest(shard, values)
-		for range count {
-			if b := open[id]; b == nil || w.op.Stepwise || len(b.keys) == maxBatchRows {
-				open[id] = &keyBatch{shard: shard, row: row}
-				w.batches = append(w.batches, open[id])
-			}
-			open[id].keys = append(open[id].keys, key)
-		}
-	}
-	return nil
-}
+// rowDigest identifies a list of values on one shard.
+type rowDigest [sha256.Size]byte
 
-func digest(shard exec.ShardRef, values [][]byte) [sha256.Size]byte {
+func digest(shard exec.ShardRef, values [][]byte) rowDigest {
 	text := []byte(shard.Shard)
 	for _, v := range values {
+		// The flag separates NULL from '', and the length ('a', 'bc') from ('ab', 'c').
 		text = fmt.Appendf(text, " %t%d:%s", v == nil, len(v), v)
 	}
 	return sha256.Sum256(text)
 }
 
-// shardOfSelected returns the shard that holds the target's part of a selected row.
+// newRowWriter returns a writer that has the batches of all selected rows.
+func (m *modification) newRowWriter(ctx context.Context, target *plan.ModifyTarget) (_ *rowWriter, err error) {
+	w := &rowWriter{modify: m, target: target}
+	for _, table := range plan.Copies(target.Table) {
+		shards, err := m.session.Shards(table.Keyspace.Name)
+		if err != nil {
+			return nil, err
+		}
+		for _, shard := range shards {
+			ref := exec.ShardRef{Keyspace: table.Keyspace.Name, Shard: shard.Name}
+			w.copies = append(w.copies, tableCopy{ref, table.Name})
+		}
+	}
+	if len(w.copies) > 0 { // the batches themselves go to the first
+		w.copies = w.copies[1:]
+	}
+	w.storedTable, err = m.storedTable(target.Table)
+	if err != nil {
+		return nil, err
+	}
+	// Whichever copy the client names, the source is written first. Its locks put concurrent
+	// writers in one order.
+	if source := target.Table.Source; source != nil {
+		w.table = source
+		w.shards, err = m.session.Shards(source.Keyspace.Name)
+		if err != nil {
+			return nil, err
+		}
+	}
+	// Only a move and a uniqueness check need the other columns, which can be large.
+	w.keysOnly = !target.Moves && len(target.Unique) == 0
+	return w, w.collect(ctx)
+}
+
+// collect divides the selected rows into batches.
+func (w *rowWriter) collect(ctx context.Context) error {
+	seen := map[rowDigest]bool{}         // by key
+	filling := map[rowDigest]*keyBatch{} // by assigned values
+	for _, row := range w.modify.selected.rows {
+		key := row[w.target.At:][:len(w.rowKey)]
+		// An outer join that finds no row gives NULLs. They are certain not to be a stored row if
+		// the key is NOT NULL, or if no shard could have such a row.
+		allNull := !slices.ContainsFunc(key, func(v []byte) bool { return v != nil })
+		if allNull && w.rowKeyUnique {
+			continue
+		}
+		shard, err := w.shardOfSelected(row)
+		if err != nil && allNull {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+
+		count := 1
+		if w.modify.op.Joined {
+			// A join returns a row once for each partner, but a server changes it only once.
+			id := digest(shard, key)
+			if seen[id] {
+				continue
+			}
+			seen[id] = true
+			count, err = w.countIdentical(ctx, shard, key)
+			if err != nil {
+				return err
+			}
+		}
+		// The table has a row of NULLs, and nothing shows whether the join has matched it.
+		if allNull && count > 0 && w.target.Ambiguous {
+			return errcode.New(errcode.Unsupported, "changing a row of NULLs through an outer join across shards",
+				"give "+w.table.String()+" a primary key")
+		}
+
+		// Rows can share a statement if it has the same literals. Two values can have the same text
+		// and still differ in their digits or bytes.
+		var assigned [][]byte
+		for _, v := range w.target.Values {
+			assigned = append(assigned, row[v.At], row[cmp.Or(v.Precise, v.Bytes, v.At)])
+		}
+		id := digest(shard, assigned)
+		// Each identical row adds its key again, which raises the batch's LIMIT.
+		for range count {
+			batch := filling[id]
+			if batch == nil || w.target.Stepwise || len(batch.keys) == maxBatchRows {
+				batch = &keyBatch{shard: shard, row: row}
+				filling[id] = batch
+				w.batches = append(w.batches, batch)
+			}
+			batch.keys = append(batch.keys, key)
+		}
+	}
+	return nil
+}
+
+// shardOfSelected returns the shard that has the target's part of a selected row.
 func (w *rowWriter) shardOfSelected(row [][]byte) (exec.ShardRef, error) {
 	primary := w.table.Primary()
 	switch {
 	case len(w.table.Pinned) > 0:
 		return w.shardOf(w.table.Pinned)
-	case primary == nil || !w.table.Keyspace.Sharded:
-		return exec.ShardRef{Keyspace: w.table.Keyspace.Name, Shard: w.shards[0].Name}, nil
+	case primary == nil || !w.table.Keyspace.Sharded: // a reference table starts at its first copy
+		return w.firstShard(), nil
 	}
+	// A merged or gathered row no longer shows where it came from. The query therefore returns the
+	// sharding key, after the row key.
 	values := make([]vindex.Value, len(primary.Columns))
 	for i := range values {
-		at := w.op.At + len(w.key) + i
-		values[i] = vindexInput(&w.def.Columns[w.mapped[i]].Type, &w.m.selected.cols[at], row[at])
+		at := w.target.At + len(w.rowKey) + i
+		typ := &w.def.Columns[w.vindexColumns[i]].Type
+		values[i] = vindexInput(typ, &w.modify.selected.cols[at], row[at])
 	}
-	id, err := w.keyspaceID(primary, values)
+	keyspaceID, err := w.computeKeyspaceID(primary, values)
 	if err != nil {
 		return exec.ShardRef{}, err
 	}
-	return w.shardOf(id)
+	return w.shardOf(keyspaceID)
 }
 
-// multiplicity returns how many rows have a key. A join selects all identical rows or none.
-func (w *rowWriter) multiplicity(ctx context.Context, shard exec.ShardRef, key [][]byte) (int, error) {
-	if w.unique {
+// countIdentical returns how many rows have a key. A join selects all identical rows or none.
+func (w *rowWriter) countIdentical(ctx context.Context, shard exec.ShardRef, key [][]byte) (int, error) {
+	if w.rowKeyUnique {
 		return 1, nil
 	}
-	rows, err := w.readBatch(ctx, &keyBatch{shard: shard, keys: [][][]byte{key}}, w.key, exec.NoLimit)
+	rows, err := w.lockBatch(ctx, &keyBatch{shard: shard, keys: [][][]byte{key}}, w.rowKey, exec.NoLimit)
 	return len(rows), err
 }
 
-func (w *rowWriter) readBatch(ctx context.Context, b *keyBatch, columns []int, limit string) ([]*storedRow, error) {
-	where, err := w.match(columns, b.keys...)
+// lockBatch locks and returns the rows whose columns have the batch's keys.
+func (w *rowWriter) lockBatch(ctx context.Context, batch *keyBatch, columns []int, limit string) ([]*storedRow, error) {
+	where, err := w.match(columns, batch.keys...)
 	if err != nil {
 		return nil, err
 	}
-	return w.readSome(ctx, b.shard, where, limit)
+	return w.lockRows(ctx, batch.shard, where, limit)
 }
 
-func (b *keyBatch) limit() string { return " LIMIT " + strconv.Itoa(len(b.keys)) }
-
+// writeAll writes the batches in order.
 func (w *rowWriter) writeAll(ctx context.Context) error {
-	if len(w.batches) == 0 && !w.op.Returning.Empty() { // the client still needs the columns
-		items := w.op.Returning.Fill(nil, plan.Bindings{
-			Src: w.in.Src, Slots: w.in.Slots, Tables: slices.Repeat([]string{"NULL"}, len(w.op.Values)),
-		})
-		rows, err := w.s.Query(ctx, w.m.home, exec.Query{
-			SQL: fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", items, value.Ident(w.op.Table.Name)), Lock: true,
-		})
-		if err != nil {
+	if len(w.batches) == 0 && !w.target.Returning.Empty() {
+		return w.describeReturning(ctx)
+	}
+	for _, batch := range w.batches {
+		// KILL QUERY can arrive between two queries, when there is none to kill.
+		if err := w.session.Interrupted(); err != nil {
 			return err
 		}
-		return w.m.addResult(rows)
-	}
-	for _, b := range w.batches {
-		err := w.m.s.Interrupted()
+		var err error
 		switch {
-		case err != nil:
-		case !w.op.Tracked:
-			err = w.send(ctx, b)
-		case w.m.op.Ignore && !w.m.op.Delete:
-			err = w.trackOrIgnore(ctx, b)
+		case !w.target.Tracked:
+			err = w.send(ctx, batch)
+		case w.modify.op.Ignore && !w.modify.op.Delete: // a DELETE cannot cause a conflict elsewhere
+			err = w.trackOrSkip(ctx, batch)
 		default:
-			err = w.track(ctx, b)
+			err = w.track(ctx, batch)
 		}
 		if err != nil {
 			return err
@@ -197,64 +225,90 @@ func (w *rowWriter) writeAll(ctx context.Context) error {
 	return nil
 }
 
-// trackOrIgnore is track for one row of UPDATE IGNORE. A conflict on another shard skips the row.
-func (w *rowWriter) trackOrIgnore(ctx context.Context, b *keyBatch) error {
-	before := w.m.totals
-	err := w.attempt(ctx, func() error { return w.track(ctx, b) })
-	my, _ := errors.AsType[*wire.MySQLError](err)
+// describeReturning gets the columns of RETURNING, which the client needs even if no row matches.
+func (w *rowWriter) describeReturning(ctx context.Context) error {
+	// There is no row to supply the values that the query computes.
+	nulls := slices.Repeat([]string{"NULL"}, len(w.target.Values))
+	items := w.target.Returning.Fill(nil, plan.Bindings{Src: w.input.Src, Slots: w.input.Slots, Tables: nulls})
+	sql := fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", items, value.Ident(w.target.Table.Name))
+	result, err := w.session.Query(ctx, w.modify.home, exec.Query{SQL: sql, Lock: true})
+	if err != nil {
+		return err
+	}
+	return w.modify.addResult(result)
+}
+
+// trackOrSkip is track for one row of UPDATE IGNORE. A conflict on another shard skips the row.
+func (w *rowWriter) trackOrSkip(ctx context.Context, batch *keyBatch) error {
+	// The row's own shard has accepted the change by the time the conflict shows, so it must be
+	// possible to undo it.
+	before := w.modify.totals
+	err := w.attempt(ctx, func() error { return w.track(ctx, batch) })
 	if !errno.Is(err, errno.DuplicateEntry, errno.NoParentRow) {
 		return err
 	}
-	w.m.totals = before
-	w.m.matched++
-	if w.m.s.CountsMatchedRows() {
-		w.m.affected++
+	// A skipped row counts as matched, but not as changed.
+	w.modify.totals = before
+	w.modify.matched++
+	if w.session.CountsMatchedRows() {
+		w.modify.affected++
 	}
-	if !w.s.MariaDB() {
-		w.m.warnings++
-		list := w.m.s.Diagnostics()
-		*list = append(*list, Warning{Level: "Warning", Code: my.Errno, Text: my.Message})
+	// MariaDB skips it silently.
+	if server, ok := errors.AsType[*wire.MySQLError](err); ok && !w.session.MariaDB() {
+		w.modify.warnings++
+		w.warn(server)
 	}
 	return nil
 }
 
 // track changes a batch, and then updates what depends on its rows' old and new values.
-func (w *rowWriter) track(ctx context.Context, b *keyBatch) error {
-	before, err := w.readBatch(ctx, b, w.key, b.limit())
+func (w *rowWriter) track(ctx context.Context, batch *keyBatch) error {
+	oldRows, err := w.lockBatch(ctx, batch, w.rowKey, batch.limit())
 	if err != nil {
 		return err
 	}
-	if len(before) == 0 && w.op.Moves {
+	// The query has locked the row, so no other session can have removed it.
+	if len(oldRows) == 0 && w.target.Moves {
 		return w.cannotMove("the statement changes it twice, or it is not on its key's shard")
 	}
-	start := w.m.totals
-	orphaned, err := w.sendMovable(ctx, b, before)
-	if err != nil || w.m.updated == start.updated {
+	changedBefore := w.modify.changed
+	missingParent, err := w.sendMovable(ctx, batch, oldRows)
+	if err != nil {
 		return err
 	}
-	changes := make([]rowChange, len(before))
-	for i := range before {
-		changes[i].before = before[i]
+	if w.modify.changed == changedBefore { // the values were the same, or IGNORE skipped the rows
+		return nil
 	}
-	if !w.m.op.Delete {
-		if err := w.readBack(ctx, b, changes); err != nil {
+
+	changes := make([]rowChange, len(oldRows))
+	for i := range oldRows {
+		changes[i].before = oldRows[i]
+	}
+	// Only the server knows the new values, after conversions, triggers and generated columns.
+	if !w.modify.op.Delete {
+		if err := w.readNewRows(ctx, batch, changes); err != nil {
 			return err
 		}
 	}
-	if err := w.changed(ctx, changes); err != nil {
+	if err := w.followChanges(ctx, changes); err != nil {
 		return err
 	}
-	if orphaned != nil && changes[0].after.shard == b.shard {
-		return orphaned
+	// The row has stayed on the shard that lacks its parent, so the error was real.
+	if missingParent != nil && changes[0].after.shard == batch.shard {
+		return missingParent
 	}
-	for _, c := range changes {
-		w.lastUpdated = c.after
-		keys := slices.DeleteFunc(slices.Clone(w.op.Unique), func(k plan.UniqueKey) bool {
-			return digest(b.shard, pick(c.before.values, k.Columns)) ==
-				digest(c.after.shard, pick(c.after.values, k.Columns))
-		})
-		if len(keys) > 0 {
-			if err := w.checkUnique(ctx, w.table, keys, []storedRow{*c.after}); err != nil {
+
+	for _, change := range changes {
+		w.lastUpdated = change.after
+		for i := range w.target.Unique {
+			key := &w.target.Unique[i]
+			// A value that the row already had on this shard is known to be unique.
+			oldValue := digest(batch.shard, pick(change.before.values, key.Columns))
+			newValue := digest(change.after.shard, pick(change.after.values, key.Columns))
+			if oldValue == newValue {
+				continue
+			}
+			if err := w.checkUnique(ctx, key, []storedRow{*change.after}); err != nil {
 				return err
 			}
 		}
@@ -263,50 +317,62 @@ func (w *rowWriter) track(ctx context.Context, b *keyBatch) error {
 }
 
 // sendMovable is send for rows that may move. If the old shard lacks a row's new parent, it repeats
-// the statement without foreign key checks and returns that error as orphaned. The new shard checks
-// the keys when it receives the row.
+// the statement without foreign key checks and returns that error as missingParent. The new shard
+// checks the keys when it receives the row.
 func (w *rowWriter) sendMovable(
-	ctx context.Context, b *keyBatch, before []*storedRow,
-) (orphaned *wire.MySQLError, err error) {
-	if !w.op.Moves || len(w.def.ForeignKeys) == 0 {
-		return nil, w.send(ctx, b)
+	ctx context.Context, batch *keyBatch, oldRows []*storedRow,
+) (missingParent *wire.MySQLError, err error) {
+	if !w.target.Moves || len(w.def.ForeignKeys) == 0 {
+		return nil, w.send(ctx, batch)
 	}
-	start, warnings := w.m.totals, w.m.s.Diagnostics()
+	before := w.modify.totals
+	warnings := w.session.Diagnostics()
 	earlier := len(*warnings)
-	if err = w.send(ctx, b); err == nil && w.m.op.Ignore && w.m.updated == start.updated {
-		err = w.ignoredOrphan(ctx, b)
+	err = w.send(ctx, batch)
+	// IGNORE hides the error, and would skip a row whose parent exists on its new shard.
+	mayHaveSkipped := w.modify.op.Ignore && w.modify.changed == before.changed
+	if err == nil && mayHaveSkipped {
+		err = w.findMissingParent(ctx, batch)
 	}
 	if !errno.Is(err, errno.NoParentRow) {
 		return nil, err
 	}
+	missingParent, _ = errors.AsType[*wire.MySQLError](err)
 	*warnings = (*warnings)[:earlier]
-	orphaned, _ = errors.AsType[*wire.MySQLError](err)
-	if err := w.forEachChild(ctx, before[0], func(child *storedTable, _ *storedRow) error {
+
+	// Turning the checks off also turns off ON UPDATE CASCADE, which children would need.
+	err = w.forEachChild(ctx, oldRows[0], func(child *storedTable, _ *storedRow) error {
 		return w.cannotMove("its shard lacks the new parent, and rows of " + child.table.Name + " refer to it")
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
-	w.m.totals = start
-	return orphaned, w.send(ctx, b, noForeignKeyChecks)
+	w.modify.totals = before
+	return missingParent, w.send(ctx, batch, noForeignKeyChecks)
 }
 
-// ignoredOrphan returns the error about a missing parent that IGNORE has suppressed, or nil. It
+// findMissingParent returns the error about a missing parent that IGNORE has suppressed, or nil. It
 // tries the statement without IGNORE and undoes it, because MariaDB gives no warning.
-func (w *rowWriter) ignoredOrphan(ctx context.Context, b *keyBatch) error {
-	_, tail, err := w.statement(b, nil)
+func (w *rowWriter) findMissingParent(ctx context.Context, batch *keyBatch) error {
+	clauses, err := w.clauses(batch)
 	if err != nil {
 		return err
 	}
-	undo := errors.New("undo")
+	sql := append([]byte("UPDATE "+value.Ident(w.table.Name)), clauses...)
 	err = w.attempt(ctx, func() error {
-		_, err := exec.WriteInternal(ctx, w.s, b.shard, append([]byte("UPDATE "+value.Ident(w.table.Name)), tail...))
-		if my, ok := errors.AsType[*wire.MySQLError](err); err == nil ||
-			ok && my.Errno != errno.NoParentRow && (strings.HasPrefix(my.State, "2") || strictState(my.Errno) != "") {
-			return undo // IGNORE covers other errors about data and constraints
+		_, err := exec.WriteInternal(ctx, w.session, batch.shard, sql)
+		if errno.Is(err, errno.NoParentRow) {
+			return err
+		}
+		// IGNORE has rightly covered any other error about data or constraints.
+		ignorable := errno.InClass(err, errno.ClassCardinality, errno.ClassData, errno.ClassConstraint) ||
+			strictState(errno.Of(err)) != ""
+		if err == nil || ignorable {
+			return errUndo
 		}
 		return err
 	})
-	if errors.Is(err, undo) {
+	if errors.Is(err, errUndo) {
 		return nil
 	}
 	return err
@@ -315,157 +381,171 @@ func (w *rowWriter) ignoredOrphan(ctx context.Context, b *keyBatch) error {
 // keyVariable names the user variable in which an UPDATE leaves the new value of a key column.
 func keyVariable(column int) string { return "@_pelorus_key" + strconv.Itoa(column) }
 
-// readBack sets the new rows of the changes.
-func (w *rowWriter) readBack(ctx context.Context, b *keyBatch, changes []rowChange) error {
-	if !w.op.Stepwise { // the keys are unchanged
-		return w.pair(ctx, b, changes)
+// readNewRows sets the rows after the changes.
+func (w *rowWriter) readNewRows(ctx context.Context, batch *keyBatch, changes []rowChange) error {
+	if !w.target.Stepwise {
+		return w.readByOldKeys(ctx, batch, changes)
 	}
-	key := pick(changes[0].before.values, w.op.Kept)
-	if len(w.op.Assigned) > 0 {
-		var names []string
-		for _, i := range w.op.Assigned {
-			names = append(names, keyVariable(i))
+	// The batch has one row, whose key may have changed. The statement has left the new values of
+	// the assigned key columns in user variables.
+	key := pick(changes[0].before.values, w.target.Kept)
+	if len(w.target.Assigned) > 0 {
+		var variables []string
+		for _, at := range w.target.Assigned {
+			variables = append(variables, keyVariable(at))
 		}
-		q := exec.Query{SQL: []byte("SELECT " + strings.Join(names, ", ") + " LIMIT 1"), Lock: true, Internal: true}
-		if err := exec.ForEachRow(ctx, w.s, b.shard, q, func(row [][]byte) error {
-			key = append(key, exec.CloneRow(row, 0)...)
+		sql := "SELECT " + strings.Join(variables, ", ") + " LIMIT 1"
+		query := exec.Query{SQL: []byte(sql), Lock: true, Internal: true}
+		err := exec.ForEachRow(ctx, w.session, batch.shard, query, func(row [][]byte) error {
+			key = append(key, exec.CloneRow(row)...)
 			return nil
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}
-	rows, err := w.readBatch(ctx, &keyBatch{shard: b.shard, keys: [][][]byte{key}},
-		slices.Concat(w.op.Kept, w.op.Assigned), " LIMIT 2")
+	columns := slices.Concat(w.target.Kept, w.target.Assigned)
+	rows, err := w.lockBatch(ctx, &keyBatch{shard: batch.shard, keys: [][][]byte{key}}, columns, " LIMIT 2")
 	if err != nil {
 		return err
 	}
-	if len(rows) == 0 || len(rows) > 1 && len(key) < len(w.key) {
+	// Rows that agree in the whole row key are interchangeable. Those that agree in a part are not.
+	ambiguous := len(rows) > 1 && len(key) < len(w.rowKey)
+	if len(rows) == 0 || ambiguous {
 		return w.cannotMove("the server computes a part of the key that identifies it")
 	}
 	changes[0].after = rows[0]
 	return nil
 }
 
-func (w *rowWriter) pair(ctx context.Context, b *keyBatch, changes []rowChange) error {
-	rows, err := w.readBatch(ctx, b, w.key, b.limit())
-	byKey := map[[sha256.Size]byte]*storedRow{}
-	for _, row := range rows {
-		byKey[digest(b.shard, pick(row.values, w.key))] = row
+// readByOldKeys is readNewRows for a statement that assigns no column of the row key.
+func (w *rowWriter) readByOldKeys(ctx context.Context, batch *keyBatch, changes []rowChange) error {
+	rows, err := w.lockBatch(ctx, batch, w.rowKey, batch.limit())
+	if err != nil {
+		return err
 	}
-	for i, c := range changes {
-		if changes[i].after = byKey[digest(b.shard, pick(c.before.values, w.key))]; changes[i].after == nil {
-			return cmp.Or(err, w.cannotMove("its primary key has changed"))
+	// The two reads need not return the rows in the same order.
+	byKey := map[rowDigest]*storedRow{}
+	for _, row := range rows {
+		byKey[digest(batch.shard, pick(row.values, w.rowKey))] = row
+	}
+	for i := range changes {
+		change := &changes[i]
+		change.after = byKey[digest(batch.shard, pick(change.before.values, w.rowKey))]
+		if change.after == nil { // in a way that the planner could not see
+			return w.cannotMove("its primary key has changed")
 		}
 	}
-	return err
+	return nil
 }
 
-// statement returns the text before and after the table's name in the statement for a batch.
-func (w *rowWriter) statement(b *keyBatch, settings []string) (head string, tail []byte, err error) {
-	fill := plan.Bindings{Src: w.in.Src, Slots: w.in.Slots}
-	for _, v := range w.op.Values {
-		literal, err := w.selectedLiteral(v, w.m.selected.cols, b.row)
-		if err != nil {
-			return "", nil, errcode.Wrap(errcode.GatherValue, err)
-		}
-		fill.Tables = append(fill.Tables, string(literal))
-	}
+// verb returns the text before the table's name in the statement for a batch.
+func (w *rowWriter) verb(settings []string) string {
 	ignore := " "
-	if w.m.op.Ignore {
+	if w.modify.op.Ignore {
 		ignore = " IGNORE "
 	}
-	head = "DELETE" + ignore + "FROM "
-	if !w.m.op.Delete {
-		head, tail = w.verbWith("UPDATE", settings...)+ignore, w.op.Set.Fill([]byte(" SET "), fill)
+	if w.modify.op.Delete {
+		return "DELETE" + ignore + "FROM "
 	}
-	for _, i := range w.op.Assigned {
-		name := w.columnName(i)
-		tail = fmt.Appendf(tail, ", %s = IF((%s := %s) <=> NULL, %[1]s, %[1]s)",
-			name, keyVariable(i), exact.Select(name, &w.def.Columns[i].Type))
+	return w.verbWith("UPDATE", settings...) + ignore
+}
+
+// clauses returns the text after the table's name in the statement for a batch.
+func (w *rowWriter) clauses(batch *keyBatch) (sql []byte, err error) {
+	// What the shard cannot compute goes in as literals. Every copy, and a replay after a failover,
+	// then stores the same values.
+	bindings := plan.Bindings{Src: w.input.Src, Slots: w.input.Slots}
+	for _, v := range w.target.Values {
+		literal, err := w.selectedLiteral(v, w.modify.selected.cols, batch.row)
+		if err != nil {
+			return nil, errcode.Wrap(errcode.GatherValue, err)
+		}
+		bindings.Tables = append(bindings.Tables, string(literal))
 	}
-	where, err := w.match(w.key, b.keys...)
-	tail = fmt.Appendf(tail, " WHERE %s%s", where, b.limit())
-	if !w.op.Returning.Empty() {
-		tail = append(tail, " RETURNING "...)
+	if !w.modify.op.Delete {
+		sql = w.target.Set.Fill([]byte(" SET "), bindings)
 	}
-	return head, w.op.Returning.Fill(tail, fill), err
+	// An UPDATE cannot return the new key. Assignments run from left to right, so one more at the
+	// end can copy it into a variable, while it assigns the column to itself.
+	for _, at := range w.target.Assigned {
+		name := w.quotedColumn(at)
+		sql = fmt.Appendf(sql, ", %s = IF((%s := %s) <=> NULL, %[1]s, %[1]s)",
+			name, keyVariable(at), exact.Select(name, &w.def.Columns[at].Type))
+	}
+	where, err := w.match(w.rowKey, batch.keys...)
+	if err != nil {
+		return nil, err
+	}
+	sql = fmt.Appendf(sql, " WHERE %s%s", where, batch.limit())
+	if !w.target.Returning.Empty() {
+		sql = append(sql, " RETURNING "...)
+	}
+	return w.target.Returning.Fill(sql, bindings), nil
 }
 
 // send runs the statement for a batch on its shard, and then on the other copies of the table.
-func (w *rowWriter) send(ctx context.Context, b *keyBatch, settings ...string) error {
-	head, tail, err := w.statement(b, settings)
+func (w *rowWriter) send(ctx context.Context, batch *keyBatch, settings ...string) error {
+	clauses, err := w.clauses(batch)
 	if err != nil {
 		return err
 	}
-	sql := func(table string) []byte { return append([]byte(head+value.Ident(table)), tail...) }
-	earlier, start := len(*w.m.s.Diagnostics()), w.m.totals
-	rows, err := w.s.Query(ctx, b.shard, exec.Query{SQL: sql(cmp.Or(w.op.View, w.table.Name)), Write: true, Serial: true})
+	verb := w.verb(settings)
+	statementFor := func(table string) []byte { return append([]byte(verb+value.Ident(table)), clauses...) }
+
+	earlierWarnings := len(*w.session.Diagnostics())
+	before := w.modify.totals
+	// Writing through the view makes the server enforce its CHECK OPTION.
+	query := exec.Query{SQL: statementFor(cmp.Or(w.target.View, w.table.Name)), Write: true, Serial: true}
+	result, err := w.session.Query(ctx, batch.shard, query)
 	if err != nil {
 		return err
 	}
-	if err := w.m.addResult(rows); err != nil {
+	if err := w.modify.addResult(result); err != nil {
 		return err
 	}
-	raised := w.m.warnings - start.warnings
-	w.dropDeprecations(earlier)
-	var g errgroup.Group
-	g.SetLimit(exec.MaxParallel)
-	for _, c := range w.copies {
-		g.Go(func() error {
-			ok, err := exec.WriteInternal(ctx, w.s, c.shard, sql(c.name))
-			if err == nil && w.m.op.Ignore &&
-				(ok.Affected != w.m.affected-start.affected || uint64(ok.Warnings) != raised) {
+	affected := w.modify.affected - before.affected
+	warnings := w.modify.warnings - before.warnings
+	w.dropDeprecations(earlierWarnings)
+
+	// The locks on the first copy keep other writers out, so the rest can be written at once.
+	var group errgroup.Group
+	group.SetLimit(exec.MaxParallel)
+	for _, other := range w.copies {
+		group.Go(func() error {
+			ok, err := exec.WriteInternal(ctx, w.session, other.shard, statementFor(other.name))
+			if err != nil {
+				return err
+			}
+			// A foreign key can protect a row only on the shard that has its children. IGNORE would
+			// hide that error and let the copies drift apart.
+			sameOutcome := ok.Affected == affected && uint64(ok.Warnings) == warnings
+			if w.modify.op.Ignore && !sameOutcome {
 				return errcode.New(errcode.CopiesDiffer, w.table.String(), "IGNORE skips a row on only some shards")
 			}
-			return err
+			return nil
 		})
 	}
-	return g.Wait()
+	return group.Wait()
 }
 
 // dropDeprecations removes the last statement's warnings about syntax that the gateway has added or
-// repeated. They follow the first earlier warnings.
+// repeated. earlier is the number of warnings before that statement.
 func (w *rowWriter) dropDeprecations(earlier int) {
-	list, added := w.m.s.Diagnostics(), len(w.op.Assigned)
-	kept := slices.DeleteFunc((*list)[earlier:], func(x Warning) bool {
-		if x.Code != errno.DeprecatedSyntax || w.m.statements == 1 && added == 0 {
-			return false
+	// MySQL warns about each ":=" that clauses has added. The client's own syntax causes the same
+	// warnings in every batch, of which those of the first are kept.
+	added := len(w.target.Assigned)
+	firstBatch := w.modify.statements == 1
+	list := w.session.Diagnostics()
+	kept := (*list)[:earlier]
+	for _, warning := range (*list)[earlier:] {
+		unwanted := warning.Code == errno.DeprecatedSyntax && (!firstBatch || added > 0)
+		if !unwanted {
+			kept = append(kept, warning)
+			continue
 		}
 		added--
-		w.m.warnings--
-		return true
-	})
-	*list = (*list)[:earlier+len(kept)]
-}
-
-// addResult reads and closes the response to one statement, and adds it to the totals.
-func (m *modification) addResult(rows exec.Rows) error {
-	if m.returned.cols == nil && len(rows.Columns()) > 0 {
-		m.returned.cols = slices.Clone(rows.Columns())
+		w.modify.warnings--
 	}
-	for rows.Next() {
-		m.mem.Rows-- // the row was counted when it was selected
-		row, err := m.mem.CopyRow(rows.Values())
-		if err != nil {
-			return exec.CloseWithError(rows, err)
-		}
-		m.returned.rows = append(m.returned.rows, row)
-		m.updated++
-	}
-	ok := rows.OK()
-	if err := exec.CloseWithError(rows, rows.Err()); err != nil {
-		return err
-	}
-	matched, updated := ok.Affected, ok.Affected
-	// "Rows matched: 1  Changed: 1  Warnings: 0", in the language of lc_messages
-	if numbers := strings.FieldsFunc(ok.Info, func(c rune) bool { return c < '0' || c > '9' }); len(numbers) >= 3 {
-		matched, _ = strconv.ParseUint(numbers[0], 10, 64) // they have only digits
-		updated, _ = strconv.ParseUint(numbers[1], 10, 64)
-	}
-	m.totals = totals{
-		affected: m.affected + ok.Affected, matched: m.matched + matched, updated: m.updated + updated,
-		warnings: m.warnings + uint64(ok.Warnings), insertID: cmp.Or(ok.InsertID, m.insertID),
-		statements: m.statements + 1,
-	}
-	return nil
+	*list = kept
 }

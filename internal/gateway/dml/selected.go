@@ -12,31 +12,37 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// selectedLiteral returns an expression with the value and type of v in row.
+// selectedLiteral returns an expression with the value and type of v in a row of a Modify's query.
+// The type matters because the literal can be an operand, as in SET a = a + other.b.
 func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) ([]byte, error) {
-	text, kind := row[v.At], exec.TypeOf(&cols[v.At]).Kind()
-	switch {
-	case text == nil:
+	text := row[v.At]
+	if text == nil {
 		return []byte("NULL"), nil
-	case v.Type != nil:
+	}
+	if v.Type != nil { // the planner knew the type, and has selected an exact encoding
 		return exact.AppendLiteral(nil, text, v.Type)
-	case v.Precise != 0 && (kind == value.KindFloat || kind == value.KindDouble || kind == value.KindDecimal ||
-		kind == value.KindEnum || kind == value.KindSet):
-		text, kind = row[v.Precise], exec.TypeOf(&cols[v.Precise]).Kind()
-		if point := bytes.IndexByte(text, '.'); kind == value.KindDecimal && point >= 0 {
-			scale := int(cols[v.At].Decimals)
-			if v.Padded {
-				scale = (scale + 8) / 9 * 9
+	}
+
+	kind := exec.TypeOf(&cols[v.At]).Kind()
+	switch kind {
+	case value.KindFloat, value.KindDouble, value.KindDecimal, value.KindEnum, value.KindSet:
+		// The text of these omits something that a server would use: 1 / 3 prints as 0.3333, and an
+		// ENUM as its label.
+		if v.Precise != 0 {
+			text = row[v.Precise]
+			kind = exec.TypeOf(&cols[v.Precise]).Kind()
+			if kind == value.KindDecimal {
+				text = trimDecimal(text, int(cols[v.At].Decimals), v.Padded)
 			}
-			text = text[:min(len(text), max(len(bytes.TrimRight(text, "0")), point+1+scale))]
 		}
 	}
-	t := &catalog.Type{Kind: kind}
-	format := "(%s)"
+
+	var format string
 	switch kind {
 	case value.KindInt, value.KindDecimal, value.KindFloat, value.KindDouble, value.KindYear:
+		format = "(%s)" // a sign must not combine with the operator before it
 	case value.KindUint:
-		format = "CAST(%s AS UNSIGNED)"
+		format = "CAST(%s AS UNSIGNED)" // a small literal would be signed
 	case value.KindDate:
 		format = "DATE%s"
 	case value.KindDateTime:
@@ -44,24 +50,46 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	case value.KindTime:
 		format = "TIME%s"
 	case value.KindBit:
+		// Like a BIT value, this form acts as a number or as bytes, depending on its context.
 		return fmt.Appendf(nil, "0x%x", text), nil
 	default:
 		return r.stringLiteral(v, cols, row), nil
 	}
-	if !exact.Comparable(text, t) { // a typed literal cannot hold an invalid date
+	typ := &catalog.Type{Kind: kind}
+	if !exact.Comparable(text, typ) { // a typed literal cannot hold an invalid date
 		format = "%s"
 	}
-	literal, err := exact.AppendLiteral(nil, text, t)
+	literal, err := exact.AppendLiteral(nil, text, typ)
 	return fmt.Appendf(nil, format, literal), err
 }
 
-func (r *run) stringLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) []byte {
-	c := &cols[v.At]
-	switch {
-	case v.Bytes == 0 || exec.IsUUIDOrAddress(c):
-		return columnValue(c, row[v.At]).AppendSQL(nil, r.s.Mode().NoBackslashEscapes)
-	case c.Type == wire.TypeJSON:
-		return fmt.Appendf(nil, "CAST(_utf8mb4 x'%x' AS JSON)", row[v.Bytes])
+// trimDecimal removes the zeros at the end of a precise value that go beyond the scale of the
+// original expression. They would show if the value is stored as text.
+func trimDecimal(text []byte, scale int, padded bool) []byte {
+	point := bytes.IndexByte(text, '.')
+	if point < 0 {
+		return text
 	}
-	return fmt.Appendf(nil, "_%s x'%x'", row[v.Bytes+1], row[v.Bytes])
+	if padded { // a server computes a quotient in groups of nine digits
+		scale = (scale + 8) / 9 * 9
+	}
+	significant := len(bytes.TrimRight(text, "0"))
+	length := max(significant, point+1+scale)
+	return text[:min(length, len(text))]
+}
+
+func (r *run) stringLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) []byte {
+	column := &cols[v.At]
+	// The bytes of a MariaDB UUID or address are not its text.
+	if v.Bytes == 0 || exec.IsUUIDOrAddress(column) {
+		return columnValue(column, row[v.At]).AppendSQL(nil, r.session.Mode().NoBackslashEscapes)
+	}
+	// The text was converted to character_set_results, which can lose characters. The bytes were
+	// not.
+	stored := row[v.Bytes]
+	if column.Type == wire.TypeJSON {
+		return fmt.Appendf(nil, "CAST(_utf8mb4 x'%x' AS JSON)", stored)
+	}
+	charset := row[v.Bytes+1]
+	return fmt.Appendf(nil, "_%s x'%x'", charset, stored)
 }

@@ -24,81 +24,102 @@ import (
 // keys. Inserting into it makes a server evaluate, convert and complete the rows.
 const (
 	stagingTable  = "_pelorus_stage"
-	stagingNumber = "_pelorus_n"
+	stagingNumber = "_pelorus_n" // the primary key, which keeps the order of the rows
 	// The rows are read back in pages of at most this size.
 	stagingRows  = 2000
 	stagingBytes = 512 << 10
+	// firstPageRows is small, because nothing is known about the size of the rows yet.
+	firstPageRows = 64
 )
 
 // staging is the state of one staging table.
 type staging struct {
-	n       *inserter
-	g       *exec.Gathering
-	rows    []*insertRow    // nil for a query
-	sources []gather.Column // see plan.Upsert.Sources
+	ins      *inserter
+	gathered *exec.Gathering // the tables that the rows read, on the same connection
+	rows     []*insertRow    // nil for a query
+	sources  []gather.Column // see plan.Upsert.Sources
+	lastRead string          // stagingNumber of the last row that readPage has returned
 }
 
 // stageValues returns rows of the VALUES clause as a server evaluates them.
-func (n *inserter) stageValues(ctx context.Context, rows []*insertRow) (staged []*insertRow, err error) {
-	err = n.stage(ctx, rows, func(_ context.Context, page []*insertRow) error {
+func (ins *inserter) stageValues(ctx context.Context, rows []*insertRow) (staged []*insertRow, err error) {
+	err = ins.stage(ctx, rows, func(_ context.Context, page []*insertRow) error {
 		for _, row := range page {
-			if err := n.mem.Add(0, 3*gather.Size(row.values)); err != nil {
+			// A value is kept once as bytes, and once as a literal of up to twice the size.
+			if err := ins.memory.Add(0, 3*gather.Size(row.values)); err != nil {
 				return err
 			}
 		}
 		staged = append(staged, page...)
 		return nil
 	})
-	n.mem.Bytes = 0 // the previous batch is no longer needed
-	if err != nil || n.op.Bulk != nil || n.op.Source.Final != nil || len(n.table.Owned()) == 0 {
-		return staged, err
+	ins.memory.Bytes = 0 // a batch is dropped before the next is staged, so they do not add up
+	if err != nil {
+		return nil, err
 	}
-	// A retry must have the same values, because it may find the lookup rows of this attempt.
-	return Once(n.s, fmt.Sprint("stage ", rows[0].number, len(rows)), func() ([]*insertRow, error) {
+	// A retry may find the autocommitted lookup rows of this attempt, so a value such as UUID()
+	// must stay the same. A bulk statement is too large to keep, and a subquery must be read again.
+	keepable := ins.op.Bulk == nil && ins.op.Source.Final == nil
+	if !keepable || len(ins.table.Owned()) == 0 {
 		return staged, nil
-	})
+	}
+	key := fmt.Sprint("stage ", rows[0].number, len(rows))
+	return Once(ins.session, key, func() ([]*insertRow, error) { return staged, nil })
 }
 
-// stage evaluates rows, or the statement's query, and passes the results to use in pages.
-func (n *inserter) stage(ctx context.Context, rows []*insertRow, use func(context.Context, []*insertRow) error) error {
-	s := &staging{n: n, rows: rows}
+// stage evaluates rows, or if they are nil the statement's query, and passes the results to use in
+// pages. All rows are evaluated before the first page, so the query can read the target.
+func (ins *inserter) stage(
+	ctx context.Context, rows []*insertRow, use func(context.Context, []*insertRow) error,
+) error {
+	s := &staging{ins: ins, rows: rows, lastRead: "0"}
 	table, err := s.define(ctx)
 	if err != nil {
 		return err
 	}
-	if s.g, err = n.executor.LoadTables(ctx, n.op.Source); err != nil {
+	s.gathered, err = ins.executor.LoadTables(ctx, ins.op.Source)
+	if err != nil {
 		return err
 	}
 	if err := s.fill(ctx, table); err != nil {
-		if my, ok := errors.AsType[*wire.MySQLError](err); ok {
-			my.Message = s.rename(my.Message)
+		if server, ok := errors.AsType[*wire.MySQLError](err); ok {
+			server.Message = s.rename(server.Message)
 		}
-		return s.g.Close(err)
+		return s.gathered.Close(err)
 	}
-	n.setColumns(true)
+
+	ins.setColumns(true)
 	count := 0
-	for after, limit := "0", 64; ; {
-		page, more, err := s.readPage(ctx, &after, limit)
+	limit := firstPageRows
+	for {
+		page, more, err := s.readPage(ctx, limit)
 		if err != nil {
-			return s.g.Close(err)
+			return s.gathered.Close(err)
 		}
 		for _, row := range page {
-			count++
 			if rows == nil {
-				row.number = count
-			} else {
-				row.number = rows[count-1].number
-				n.restoreGenerated(row, rows[count-1])
+				row.number = count + 1
+			} else { // the rows can be a later batch of the statement
+				row.number = rows[count].number
+				ins.restoreGenerated(row, rows[count])
 			}
+			count++
 		}
-		if len(page) > 0 {
-			err = cmp.Or(n.s.Interrupted(), use(ctx, page))
-		} else if count == 0 {
-			err = n.sendNothing(ctx)
+		switch {
+		case len(page) > 0:
+			err = ins.session.Interrupted()
+			if err == nil {
+				err = use(ctx, page)
+			}
+		case count == 0:
+			err = ins.describeReturning(ctx)
 		}
+		// These errors come from other connections, so Close must not interpret them.
 		if err != nil || !more {
-			return cmp.Or(err, s.g.Close(nil))
+			return cmp.Or(err, s.gathered.Close(nil))
 		}
+		// Pages grow until they reach stagingBytes. Rows beyond that are fetched and dropped, so
+		// the next page asks for about as many as did fit.
 		if len(page) == limit {
 			limit = min(8*limit, stagingRows)
 		} else {
@@ -107,155 +128,199 @@ func (n *inserter) stage(ctx context.Context, rows []*insertRow, use func(contex
 	}
 }
 
-// restoreGenerated keeps the values that the client gave to generated columns. MariaDB does not
-// object to them in a temporary table.
-func (n *inserter) restoreGenerated(staged, original *insertRow) {
-	for i, name := range n.listed {
-		if n.def.Column(name).Generated != "" {
+// restoreGenerated keeps the values that the client gave to generated columns, so that the shard
+// reports them. MariaDB does not object to them in a temporary table.
+func (ins *inserter) restoreGenerated(staged, original *insertRow) {
+	for i, name := range ins.listed {
+		if ins.def.Column(name).Generated != "" {
 			staged.texts[i] = original.texts[i]
 		}
 	}
 }
 
-// sendNothing gets the columns of RETURNING for a query without rows.
-func (n *inserter) sendNothing(ctx context.Context) error {
-	if n.op.Returning.Empty() {
+// describeReturning gets the columns of RETURNING, which the client needs even if the query has no
+// rows.
+func (ins *inserter) describeReturning(ctx context.Context) error {
+	if ins.op.Returning.Empty() {
 		return nil
 	}
-	sql := fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", n.render(nil, n.op.Returning)[len("RETURNING"):],
-		value.Ident(n.table.Name))
-	result, err := n.s.Query(ctx, n.firstShard(), exec.Query{SQL: sql})
+	// The plan's text starts with the keyword.
+	items := ins.render(nil, ins.op.Returning)[len("RETURNING"):]
+	sql := fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", items, value.Ident(ins.table.Name))
+	result, err := ins.session.Query(ctx, ins.firstShard(), exec.Query{SQL: sql})
 	if err != nil {
 		return err
 	}
-	return n.receive(&shardInsert{}, result)
+	return ins.receive(&shardInsert{}, result)
 }
 
-// stagesConstraints reports whether the staging table can enforce NOT NULL. It cannot if a trigger
-// may supply the value, or if the catalog lacks the defaults.
-func (n *inserter) stagesConstraints() bool { return n.def.Engine != "" && !n.triggerUses("SET") }
-
-func (n *inserter) columnTypes(ctx context.Context, items string) ([]gather.Column, error) {
-	return n.s.ColumnTypes(ctx, n.firstShard(),
-		fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", items, value.Ident(n.table.Name)))
+// stagesConstraints reports whether the staging table can enforce NOT NULL.
+func (ins *inserter) stagesConstraints() bool {
+	// The defaults of a temporary table are unknown, and a trigger can replace a NULL.
+	inCatalog := ins.def.Engine != ""
+	return inCatalog && !ins.triggerUses("SET")
 }
 
+// columnTypes asks a server for the types of select items over the table.
+func (ins *inserter) columnTypes(ctx context.Context, items string) ([]gather.Column, error) {
+	sql := fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", items, value.Ident(ins.table.Name))
+	return ins.session.ColumnTypes(ctx, ins.firstShard(), sql)
+}
+
+// define returns the definition of the staging table.
 func (s *staging) define(ctx context.Context) (*gather.Table, error) {
-	n := s.n
-	t := &gather.Table{Name: stagingTable, Indexes: []string{"PRIMARY KEY (" + stagingNumber + ")"}}
-	for i := range n.def.Columns {
-		c := &n.def.Columns[i]
-		out := gather.Column{
-			Name: c.Name, Type: c.Type, Attributes: " ",
-			Nullable: c.Nullable || !n.stagesConstraints() && !slices.Contains(n.op.Needed, i),
+	ins := s.ins
+	primaryKey := catalog.Index{Name: "PRIMARY", Unique: true, Parts: []catalog.IndexPart{{Column: stagingNumber}}}
+	table := &gather.Table{Name: stagingTable, Indexes: []catalog.Index{primaryKey}}
+	stagesConstraints := ins.stagesConstraints()
+	for at := range ins.def.Columns {
+		column := &ins.def.Columns[at]
+		// A key column always keeps NOT NULL, because its final value decides the shard.
+		leftToShard := !stagesConstraints && !slices.Contains(ins.op.Needed, at)
+		staged := gather.Column{
+			Name:     column.Name,
+			Type:     column.Type,
+			Nullable: column.Nullable || leftToShard,
+			KeepType: true, // a value that is too long for the target must be too long here
 		}
-		if gather.Incomplete(&c.Type, false) {
-			full, err := n.columnTypes(ctx, value.Ident(c.Name))
+		// With the members from information_schema, an ENUM could reject a valid value.
+		if gather.Incomplete(&column.Type, false) {
+			described, err := ins.columnTypes(ctx, value.Ident(column.Name))
 			if err != nil {
 				return nil, err
 			}
-			out.Type = full[0].Type
+			staged.Type = described[0].Type
 		}
+		isPeriod := column.Generated == "ROW START" || column.Generated == "ROW END"
 		switch {
-		case c.AutoIncrement || n.isAuto(c.Name) || strings.HasPrefix(c.Generated, "ROW "):
-			out.Nullable = true
-			if c.AutoIncrement && !n.env.Conversion.KeepsZero {
-				out.Attributes = " DEFAULT 0"
+		case column.AutoIncrement || ins.generates(column.Name) || isPeriod:
+			// These get their values later, so NULL must pass. An expression that reads an
+			// AUTO_INCREMENT column sees 0, unless 0 would then be stored.
+			staged.Nullable = true
+			if column.AutoIncrement && !ins.env.Conversion.KeepsZero {
+				staged.Default = "0"
 			}
-		case c.Generated != "":
-			out.Generated = c.Generated
+		case column.Generated != "": // it can be the sharding key, or part of a unique key
+			staged.Generated = column.Generated
 		default:
-			out.Attributes = gather.DefaultClause(c)
+			staged.Default = column.DefaultSQL()
 		}
-		t.Columns = append(t.Columns, out)
+		table.Columns = append(table.Columns, staged)
 	}
-	t.Columns = append(t.Columns, gather.Column{
-		Name: stagingNumber, Type: catalog.ParseType("bigint", ""), Attributes: " AUTO_INCREMENT",
+	// The rows of a query are numbered as they arrive.
+	table.Columns = append(table.Columns, gather.Column{
+		Name: stagingNumber, Type: catalog.ParseType("bigint", ""), AutoIncrement: true,
 	})
-	return t, nil
+	return table, nil
 }
 
 // rename makes a server's message refer to the target and to the client's rows.
 func (s *staging) rename(message string) string {
-	t := s.n.table
-	message, _ = renumber(s.g.Rename(message), s.rows)
-	return strings.NewReplacer(
-		value.Ident(s.n.op.Source.Keyspace)+"."+value.Ident(stagingTable), qualifiedName(t), stagingTable, t.Name,
-	).Replace(message)
+	message, _ = renumber(s.gathered.Rename(message), s.rows)
+	// The staging server can belong to another keyspace than the target.
+	qualified := value.Ident(s.ins.op.Source.Keyspace) + "." + value.Ident(stagingTable)
+	target := s.ins.table
+	return strings.NewReplacer(qualified, qualifiedName(target), stagingTable, target.Name).Replace(message)
 }
 
 // fill creates the table and inserts the rows.
-func (s *staging) fill(ctx context.Context, t *gather.Table) (err error) {
-	n, space := s.n, s.g.Finisher().Workspace()
-	columns, source := slices.Clone(n.listed), s.source()
+func (s *staging) fill(ctx context.Context, table *gather.Table) (err error) {
+	ins := s.ins
+	finisher := s.gathered.Finisher()
+	workspace := finisher.Workspace()
+	source := s.source()
 	if err := s.describeSources(ctx, source); err != nil {
 		return err
 	}
+	columns := slices.Clone(ins.listed)
 	for _, c := range s.sources {
-		t.Columns, columns = append(t.Columns, c), append(columns, c.Name)
+		table.Columns = append(table.Columns, c)
+		columns = append(columns, c.Name)
 	}
-	if err := cmp.Or(space.Writer(t, 0, 1).Close(ctx, 0), space.Ready(ctx)); err != nil {
+	if err := workspace.Create(ctx, table); err != nil {
 		return err
 	}
+	// The rows must be evaluated and converted under the session's own sql_mode and time zone.
+	if err := workspace.Ready(ctx); err != nil {
+		return err
+	}
+
 	if s.rows != nil {
 		columns = slices.Insert(columns, 0, stagingNumber)
-	} else if n.changesState { // the generated row numbers must not become LAST_INSERT_ID()
+	} else if ins.changesState {
+		// The session takes over this connection's LAST_INSERT_ID(), which the generated row
+		// numbers must not change.
 		var id string
-		if err := s.query(ctx, "SELECT CAST(LAST_INSERT_ID() AS BINARY) LIMIT 1", func(_ []wire.Column, row [][]byte) {
+		err = s.query(ctx, "SELECT CAST(LAST_INSERT_ID() AS BINARY) LIMIT 1", func(_ []wire.Column, row [][]byte) {
 			id = string(row[0])
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 		defer func() { err = cmp.Or(err, s.query(ctx, "DO LAST_INSERT_ID("+id+")", nil)) }()
 	}
+
+	// IGNORE also turns conversion errors into warnings, and those happen here.
 	verb := "INSERT INTO "
-	if n.op.Ignore {
+	if ins.op.Ignore {
 		verb = "INSERT IGNORE INTO "
 	}
-	result, err := s.g.Finisher().Final(ctx, append(appendNames([]byte(verb+stagingTable), columns), source...),
-		s.rename, nil)
+	sql := appendNames([]byte(verb+stagingTable), columns)
+	result, err := finisher.Final(ctx, append(sql, source...), s.rename, nil)
 	if err != nil {
 		return err
 	}
 	ok, err := exec.FinishWrite(result, nil)
-	n.warnings += int(ok.Warnings) + s.g.Warnings()
+	ins.warnings += int(ok.Warnings) + s.gathered.Warnings()
+	// The workspace counts only the bytes that it sends, not the rows that a query produces.
 	if ok.Affected > stagingRows {
-		space.Retire()
+		workspace.Retire()
 	}
 	return err
 }
 
 // source returns the VALUES clause or the query.
 func (s *staging) source() []byte {
-	sql := []byte(" VALUES ")
+	final := s.ins.op.Source.Final
 	if s.rows == nil {
-		sql = sql[:1]
+		return append([]byte(" "), s.gathered.Fill(final)...)
 	}
-	if s.n.op.Source.Final != nil {
-		return append(sql, s.g.Fill(s.n.op.Source.Final)...)
+	sql := []byte(" VALUES ")
+	// The planner has rewritten rows with subqueries, so that they read the gathered tables.
+	if final != nil {
+		return append(sql, s.gathered.Fill(final)...)
 	}
-	for _, row := range s.rows {
-		sql = fmt.Appendf(sql, "(%d", row.number)
-		for _, text := range row.texts[:len(s.n.listed)] {
-			sql = append(append(sql, ", "...), text...)
+	for i, row := range s.rows {
+		if i > 0 {
+			sql = append(sql, ',')
 		}
-		sql = append(sql, "),"...)
+		sql = fmt.Appendf(sql, "(%d", row.number)
+		for _, text := range row.texts[:len(s.ins.listed)] {
+			sql = append(sql, ", "...)
+			sql = append(sql, text...)
+		}
+		sql = append(sql, ')')
 	}
-	return sql[:len(sql)-1]
+	return sql
 }
 
 // describeSources finds the types of the columns that the planner has added to the query.
 func (s *staging) describeSources(ctx context.Context, query []byte) (err error) {
-	u := s.n.op.Upsert
-	if u == nil || u.Sources == 0 {
+	upsert := s.ins.op.Upsert
+	if upsert == nil || upsert.Sources == 0 {
 		return nil
 	}
+	// The query's own column names can repeat. A common table expression renames them by position.
+	listed := len(s.ins.listed)
 	var names []string
-	for i := range len(s.n.listed) + u.Sources {
+	for i := range listed + upsert.Sources {
 		names = append(names, "_pelorus_c"+strconv.Itoa(i))
 	}
-	s.sources, err = s.g.Finisher().Workspace().Describe(ctx, fmt.Appendf(appendNames([]byte("WITH _pelorus_in"), names),
-		" AS (%s\n) SELECT %s FROM _pelorus_in LIMIT 0", query, strings.Join(names[len(s.n.listed):], ", ")))
+	sql := appendNames([]byte("WITH _pelorus_in"), names)
+	// The line break ends a comment at the end of the query.
+	sql = fmt.Appendf(sql, " AS (%s\n) SELECT %s FROM _pelorus_in LIMIT 0", query, strings.Join(names[listed:], ", "))
+	s.sources, err = s.gathered.Finisher().Workspace().Describe(ctx, sql)
+	// The client's mistake is a query with more or fewer columns than the INSERT lists.
 	if errno.Is(err, errno.ViewColumnCount) {
 		return errcode.New(errcode.ColumnCount, 1)
 	}
@@ -264,8 +329,10 @@ func (s *staging) describeSources(ctx context.Context, query []byte) (err error)
 
 // query runs a statement on the staging connection and discards its warnings.
 func (s *staging) query(ctx context.Context, sql string, f func([]wire.Column, [][]byte)) error {
-	defer func(before []Warning) { *s.n.warningList() = before }(*s.n.warningList())
-	result, err := s.g.Finisher().Final(ctx, []byte(sql), s.rename, nil)
+	warnings := s.ins.session.Diagnostics()
+	before := *warnings
+	defer func() { *warnings = before }()
+	result, err := s.gathered.Finisher().Final(ctx, []byte(sql), s.rename, nil)
 	if err != nil {
 		return err
 	}
@@ -275,70 +342,93 @@ func (s *staging) query(ctx context.Context, sql string, f func([]wire.Column, [
 	return exec.CloseWithError(result, result.Err())
 }
 
-// readPage returns up to limit rows that follow the one numbered *after, and advances that number.
-func (s *staging) readPage(ctx context.Context, after *string, limit int) (page []*insertRow, more bool, err error) {
-	n := s.n
+// readPage returns up to limit rows that follow the previous page.
+func (s *staging) readPage(ctx context.Context, limit int) (page []*insertRow, more bool, err error) {
+	ins := s.ins
+	// decode expects all columns, then the vindex inputs, then the sources.
 	var items []string
-	for i := range n.def.Columns {
-		items = append(items, exact.Select(n.columnName(i), &n.def.Columns[i].Type))
+	for at := range ins.def.Columns {
+		items = append(items, exact.Select(ins.quotedColumn(at), &ins.def.Columns[at].Type))
 	}
-	for _, at := range n.op.Needed {
-		items = append(items, plan.VindexItem(n.columnName(at), &n.def.Columns[at].Type))
+	for _, at := range ins.op.Needed {
+		items = append(items, plan.VindexItem(ins.quotedColumn(at), &ins.def.Columns[at].Type))
 	}
 	if len(s.sources) > 0 {
 		items = append(items, gather.SelectList(s.sources))
 	}
+	// As a binary string, the row number is not converted to character_set_results.
+	sql := fmt.Sprintf("SELECT %s, CAST(%s AS BINARY) FROM %s WHERE %[2]s > %[4]s ORDER BY %[2]s LIMIT %[5]d",
+		strings.Join(items, ", "), stagingNumber, stagingTable, s.lastRead, limit)
+
 	size := 0
-	failed := s.query(ctx,
-		fmt.Sprintf("SELECT %s, CAST(%s AS BINARY) FROM %s WHERE %[2]s > %[4]s ORDER BY %[2]s LIMIT %[5]d",
-			strings.Join(items, ", "), stagingNumber, stagingTable, *after, limit),
-		func(cols []wire.Column, values [][]byte) {
-			if err == nil && size < stagingBytes {
-				row := n.newRow(0)
-				err = s.decode(row, cols, exec.CloneRow(values, gather.Size(values)))
-				page, size, *after = append(page, row), size+gather.Size(values)+8*len(values),
-					string(values[len(values)-1])
-			}
-		})
-	return page, len(page) == limit || size >= stagingBytes, cmp.Or(failed, err)
+	var decodeErr error
+	err = s.query(ctx, sql, func(cols []wire.Column, values [][]byte) {
+		// The rest of the result is drained. The next page reads those rows again.
+		if decodeErr != nil || size >= stagingBytes {
+			return
+		}
+		row := ins.newRow(0)
+		decodeErr = s.decode(row, cols, exec.CloneRow(values))
+		page = append(page, row)
+		size += gather.Size(values) + 8*len(values) // even an empty value takes room in a statement
+		s.lastRead = string(values[len(values)-1])
+	})
+	more = len(page) == limit || size >= stagingBytes
+	return page, more, cmp.Or(err, decodeErr)
 }
 
 // decode fills row from a result row of readPage.
 func (s *staging) decode(row *insertRow, cols []wire.Column, values [][]byte) (err error) {
-	n, next := s.n, len(s.n.def.Columns)
-	row.values, row.staged = values[:next], true
-	for _, at := range n.op.Needed {
-		c := &n.def.Columns[at]
-		row.inputs[at] = vindexInput(&c.Type, &cols[next], values[next])
-		if n.isAuto(c.Name) {
+	ins := s.ins
+	next := len(ins.def.Columns) // position in values
+	row.values = values[:next]
+	row.staged = true
+	for _, at := range ins.op.Needed {
+		column := &ins.def.Columns[at]
+		row.inputs[at] = vindexInput(&column.Type, &cols[next], values[next])
+		if ins.generates(column.Name) {
 			row.requested = row.inputs[at]
 		}
 		next++
 	}
+	// A source replaces a column inside an expression, so it needs its type and collation.
 	row.sources = make([][]byte, len(s.sources))
-	for i := 0; i < len(s.sources) && err == nil; i++ {
+	for i := range s.sources {
 		row.sources[i], err = exact.AppendOperand(nil, values[next+i], &s.sources[i].Type)
-	}
-	for i := 0; i < len(n.columns) && err == nil; i++ {
-		if at := n.def.ColumnIndex(n.columns[i]); at < 0 {
-			return errcode.New(errcode.InsertUnknownColumn, n.columns[i])
-		} else if c := &n.def.Columns[at]; c.Generated == "" {
-			row.texts[i], err = compactLiteral(values[at], &c.Type)
-		} else if s.rows == nil {
-			row.texts[i] = []byte("0") // see restoreGenerated
+		if err != nil {
+			return errcode.Wrap(errcode.GatherValue, err)
 		}
 	}
-	if err != nil {
-		return errcode.Wrap(errcode.GatherValue, err)
+	for i, name := range ins.columns {
+		at := ins.def.ColumnIndex(name)
+		if at < 0 {
+			return errcode.New(errcode.InsertUnknownColumn, name)
+		}
+		column := &ins.def.Columns[at]
+		switch {
+		case column.Generated == "":
+			row.texts[i], err = compactLiteral(values[at], &column.Type)
+			if err != nil {
+				return errcode.Wrap(errcode.GatherValue, err)
+			}
+		case s.rows == nil:
+			// The query gave a generated column a value. Any value makes the shard object to that.
+			row.texts[i] = []byte("0")
+		}
 	}
 	return nil
 }
 
-// compactLiteral is exact.AppendLiteral, but does not double the size of plain text.
-func compactLiteral(v []byte, t *catalog.Type) ([]byte, error) {
-	if len(v) > 0 && exact.IsBytes(t) &&
-		!slices.ContainsFunc(v, func(b byte) bool { return b < ' ' || b > '~' || b == '\'' || b == '\\' }) {
-		return fmt.Appendf(nil, "_%s'%s'", cmp.Or(t.Charset, "binary"), v), nil
+// compactLiteral is exact.AppendLiteral, but does not double the size of plain text with
+// hexadecimal digits. The statements count against the size of the redo record.
+func compactLiteral(v []byte, typ *catalog.Type) ([]byte, error) {
+	// Printable ASCII without quotes and backslashes reads the same in every SQL mode.
+	needsEscape := func(b byte) bool {
+		printable := b >= ' ' && b <= '~'
+		return !printable || b == '\'' || b == '\\'
 	}
-	return exact.AppendLiteral(nil, v, t)
+	if len(v) > 0 && exact.IsBytes(typ) && !slices.ContainsFunc(v, needsEscape) {
+		return fmt.Appendf(nil, "_%s'%s'", cmp.Or(typ.Charset, "binary"), v), nil
+	}
+	return exact.AppendLiteral(nil, v, typ)
 }

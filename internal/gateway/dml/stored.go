@@ -22,15 +22,15 @@ import (
 // storedTable reads and identifies the individual rows of a table.
 type storedTable struct {
 	*run
-	table   *vschema.Table
-	def     *catalog.Table
-	shards  []vschema.ShardInfo
-	key     []int // see plan.RowKey
-	unique  bool
-	mapped  []int // positions of the vindex columns
-	mappers map[*vschema.ColumnVindex]vindex.Vindex
-	// narrow makes read skip the columns outside key. Such rows cannot be moved.
-	narrow bool
+	table         *vschema.Table
+	def           *catalog.Table
+	shards        []vschema.ShardInfo
+	rowKey        []int // see plan.RowKey
+	rowKeyUnique  bool
+	vindexColumns []int // positions of the columns of all vindexes, the primary vindex first
+	mappers       map[*vschema.ColumnVindex]vindex.Vindex
+	// keysOnly makes lockRows skip the columns outside rowKey. Such rows cannot be moved.
+	keysOnly bool
 }
 
 // storedRow is a row on a shard. Its slices have one element per column of the table.
@@ -40,250 +40,102 @@ type storedRow struct {
 	inputs []vindex.Value // set for vindex columns
 }
 
-// rowChange is a change that a server has made. before is nil for an inserted row, and after is nil
-// for a deleted row.
+// rowChange is a change that a server has made. after is nil for a deleted row.
 type rowChange struct{ before, after *storedRow }
 
-func (r *run) storedTable(t *vschema.Table) (_ *storedTable, err error) {
-	s := &storedTable{run: r, table: t, def: r.env.Catalog.Table(t.Keyspace.Name, t.Name)}
-	if s.def == nil {
-		return nil, errcode.New(errcode.MissingTable, t.Keyspace.Name, t.Name)
+func (r *run) storedTable(table *vschema.Table) (_ *storedTable, err error) {
+	t := &storedTable{
+		run:     r,
+		table:   table,
+		def:     r.env.Catalog.Table(table.Keyspace.Name, table.Name),
+		mappers: map[*vschema.ColumnVindex]vindex.Vindex{},
 	}
-	s.key, s.unique = plan.RowKey(s.def)
-	s.mappers = map[*vschema.ColumnVindex]vindex.Vindex{}
-	for _, cv := range t.ColumnVindexes {
-		if s.mapped = append(s.mapped, s.positions(cv.Columns)...); slices.Contains(s.mapped, -1) {
+	if t.def == nil {
+		return nil, errcode.New(errcode.MissingTable, table.Keyspace.Name, table.Name)
+	}
+	t.rowKey, t.rowKeyUnique = plan.RowKey(t.def)
+	for _, cv := range table.ColumnVindexes {
+		// The vschema and the table are changed separately, so they can disagree.
+		columns := t.positions(cv.Columns)
+		if slices.Contains(columns, -1) {
 			return nil, errcode.New(errcode.Unsupported,
-				"changing "+t.String()+", which lacks a column of vindex "+cv.Name+",", "correct the vschema")
+				"changing "+table.String()+", which lacks a column of vindex "+cv.Name+",", "correct the vschema")
 		}
+		t.vindexColumns = append(t.vindexColumns, columns...)
 	}
-	s.shards, err = r.s.Shards(t.Keyspace.Name)
-	return s, err
+	t.shards, err = r.session.Shards(table.Keyspace.Name)
+	return t, err
 }
 
-func (s *storedTable) positions(names []string) []int {
+// positions returns where the named columns are in the table, with -1 for a missing one.
+func (t *storedTable) positions(names []string) []int {
 	out := make([]int, len(names))
 	for i, name := range names {
-		out[i] = s.def.ColumnIndex(name)
+		out[i] = t.def.ColumnIndex(name)
 	}
 	return out
 }
 
-// read locks and returns the rows of a shard that satisfy where.
-func (s *storedTable) read(ctx context.Context, shard exec.ShardRef, where []byte) ([]*storedRow, error) {
-	return s.readSome(ctx, shard, where, exec.NoLimit)
+func (t *storedTable) quotedColumn(at int) string { return value.Ident(t.def.Columns[at].Name) }
+
+func (t *storedTable) firstShard() exec.ShardRef {
+	return exec.ShardRef{Keyspace: t.table.Keyspace.Name, Shard: t.shards[0].Name}
 }
 
-// readSome is read with a LIMIT clause.
-func (s *storedTable) readSome(
+// lockRows locks and returns the rows of a shard that satisfy where. limit is a LIMIT clause.
+func (t *storedTable) lockRows(
 	ctx context.Context, shard exec.ShardRef, where []byte, limit string,
 ) (out []*storedRow, err error) {
-	columns := s.def.Columns
+	// A skipped column is selected as NULL, so that the others keep their positions.
+	columns := t.def.Columns
 	items := slices.Repeat([]string{"NULL"}, len(columns))
-	for i := range columns {
-		if !s.narrow || slices.Contains(s.key, i) {
-			items[i] = exact.Select(s.columnName(i), &columns[i].Type)
+	for at := range columns {
+		if !t.keysOnly || slices.Contains(t.rowKey, at) {
+			items[at] = exact.Select(t.quotedColumn(at), &columns[at].Type)
 		}
 	}
-	for _, i := range s.mapped {
-		items = append(items, plan.VindexItem(s.columnName(i), &columns[i].Type))
+	// Vindex columns are read twice. A vindex needs text in UTF-8, not in its stored form.
+	for _, at := range t.vindexColumns {
+		items = append(items, plan.VindexItem(t.quotedColumn(at), &columns[at].Type))
 	}
-	rows, err := s.s.Query(ctx, shard, exec.Query{Lock: true, Internal: true, SQL: fmt.Appendf(nil,
-		"SELECT %s FROM %s WHERE %s%s FOR UPDATE", strings.Join(items, ", "), value.Ident(s.table.Name), where, limit)})
+	sql := fmt.Appendf(nil, "SELECT %s FROM %s WHERE %s%s FOR UPDATE",
+		strings.Join(items, ", "), value.Ident(t.table.Name), where, limit)
+	result, err := t.session.Query(ctx, shard, exec.Query{SQL: sql, Lock: true, Internal: true})
 	if err != nil {
 		return nil, err
 	}
-	// Callers drop the rows before they read more, so only the largest result counts.
-	defer func(bytes, rows int) { s.mem.Bytes, s.mem.Rows = bytes, rows }(s.mem.Bytes, s.mem.Rows)
-	for s.mem.Rows = 0; rows.Next(); {
-		values, err := s.mem.CopyRow(rows.Values())
+
+	// Callers drop the rows before they read more, so the results do not add up. Nor do the rows
+	// count a second time, after they were counted when they were selected.
+	rowsBefore, bytesBefore := t.memory.Rows, t.memory.Bytes
+	defer func() {
+		t.memory.Rows = rowsBefore
+		t.memory.Bytes = bytesBefore
+	}()
+	t.memory.Rows = 0
+	for result.Next() {
+		values, err := t.memory.CopyRow(result.Values())
 		if err != nil {
-			return nil, exec.CloseWithError(rows, err)
+			return nil, exec.CloseWithError(result, err)
 		}
 		row := &storedRow{shard: shard, values: values[:len(columns)], inputs: make([]vindex.Value, len(columns))}
-		for n, i := range s.mapped {
-			row.inputs[i] = vindexInput(&columns[i].Type, &rows.Columns()[len(columns)+n], values[len(columns)+n])
+		for i, at := range t.vindexColumns {
+			item := len(columns) + i
+			row.inputs[at] = vindexInput(&columns[at].Type, &result.Columns()[item], values[item])
 		}
 		out = append(out, row)
 	}
-	return out, exec.CloseWithError(rows, rows.Err())
+	return out, exec.CloseWithError(result, result.Err())
 }
 
-func (s *storedTable) columnName(i int) string { return value.Ident(s.def.Columns[i].Name) }
-
-// vindexInput converts the result of plan.VindexItem.
-func vindexInput(t *catalog.Type, c *wire.Column, v []byte) vindex.Value {
-	if v != nil && t.Collation != "" {
+// vindexInput converts the result of plan.VindexItem for a column of type typ.
+func vindexInput(typ *catalog.Type, result *wire.Column, v []byte) vindex.Value {
+	// Text arrives as a binary string, so only the catalog shows what it is. ASCII is left
+	// unmarked, because it reads the same in the session's character set.
+	if v != nil && typ.Collation != "" {
 		return vindex.Value{Kind: vindex.Text, Raw: v, UTF8: utf8.RuneCount(v) < len(v)}
 	}
-	return columnValue(c, v)
-}
-
-func pick[T any](values []T, positions []int) []T {
-	out := make([]T, len(positions))
-	for n, i := range positions {
-		out[n] = values[i]
-	}
-	return out
-}
-
-// match returns the condition that the columns have the values of one of the tuples.
-func (s *storedTable) match(columns []int, tuples ...[][]byte) (sql []byte, err error) {
-	for n, tuple := range tuples {
-		if n > 0 {
-			sql = append(sql, " OR "...)
-		}
-		if len(columns) == 0 {
-			sql = append(sql, "TRUE"...)
-		}
-		for k, i := range columns {
-			if k > 0 {
-				sql = append(sql, " AND "...)
-			}
-			if sql, err = appendEquals(sql, &s.def.Columns[i], tuple[k], !s.unique); err != nil {
-				return nil, err
-			}
-		}
-	}
-	return sql, nil
-}
-
-// appendEquals appends the condition that c has the value v from exact.Select. It can use an index
-// wherever the type allows that. If identical is set, it also distinguishes strings that the
-// collation treats as equal.
-func appendEquals(dst []byte, c *catalog.Column, v []byte, identical bool) (_ []byte, err error) {
-	name := value.Ident(c.Name)
-	encoded := exact.Select(name, &c.Type)
-	switch {
-	case v == nil:
-		return append(dst, name+" <=> NULL"...), nil
-	case c.Base == "timestamp":
-		// The local time can occur twice. The range serves only to use an index.
-		v, err = exact.Scalar(v)
-		if whole, _, _ := bytes.Cut(v, []byte(".")); len(whole) == 10 && string(whole) < "2147000000" {
-			dst = fmt.Appendf(dst, "%s BETWEEN FROM_UNIXTIME(%s - 7200) AND FROM_UNIXTIME(%[2]s + 7200) AND ", name, v)
-		}
-		return fmt.Appendf(dst, "%s = %s", encoded, v), err
-	case c.Kind == value.KindJSON || c.Kind == value.KindGeometry || c.Kind == value.KindVector ||
-		!exact.Comparable(v, &c.Type):
-		return fmt.Appendf(dst, "CAST(%s AS BINARY) = x'%x'", encoded, v), nil
-	case c.Kind == value.KindString && identical:
-		dst = fmt.Appendf(dst, "%s = x'%x' AND ", encoded, v)
-	case c.Kind == value.KindFloat || c.Kind == value.KindSet:
-		name = encoded
-	}
-	return exact.AppendLiteral(append(dst, name+" = "...), v, &c.Type)
-}
-
-// keyspaceID maps the values of a functional vindex's columns.
-func (s *storedTable) keyspaceID(cv *vschema.ColumnVindex, values []vindex.Value) ([]byte, error) {
-	if s.mappers[cv] == nil {
-		s.mappers[cv] = s.env.Key(s.table, cv).Converted()
-	}
-	d, err := vindex.Compute(s.mappers[cv], values)
-	if err != nil {
-		return nil, errcode.Wrap(errcode.VindexValue, err, vindex.Format(values), cv.Name)
-	}
-	if d.Kind != vindex.DestID {
-		return nil, errcode.New(errcode.NoShardForValue, s.table.Name, vindex.Format(values), cv.Columns[0])
-	}
-	return d.ID, nil
-}
-
-func (s *storedTable) shardOf(id []byte) (exec.ShardRef, error) {
-	at := vschema.Locate(s.shards, id)
-	if at < 0 {
-		return exec.ShardRef{}, errcode.New(errcode.KeyspaceIncomplete, s.table.Keyspace.Name,
-			fmt.Sprintf("keyspace id %x", id))
-	}
-	return exec.ShardRef{Keyspace: s.table.Keyspace.Name, Shard: s.shards[at].Name}, nil
-}
-
-// entry returns the values of cv's columns in row, with the row's keyspace ID. It returns the zero
-// value for a nil row.
-func (s *storedTable) entry(cv *vschema.ColumnVindex, row *storedRow) (lookupRow, error) {
-	if row == nil {
-		return lookupRow{}, nil
-	}
-	primary := s.table.Primary()
-	id, err := s.keyspaceID(primary, pick(row.inputs, s.positions(primary.Columns)))
-	return lookupRow{values: pick(row.inputs, s.positions(cv.Columns)), id: id}, err
-}
-
-// changed completes changes that servers have made in place. It moves rows to their shards,
-// maintains owned lookup vindexes, and checks that the other vindexes still lead to the rows. It
-// must run in a transaction.
-func (s *storedTable) changed(ctx context.Context, changes []rowChange) error {
-	for i := range s.table.ColumnVindexes {
-		cv := &s.table.ColumnVindexes[i]
-		var removed, added []lookupRow
-		for _, c := range changes {
-			before, err := s.entry(cv, c.before)
-			if err != nil {
-				return err
-			}
-			after, err := s.entry(cv, c.after)
-			if err != nil {
-				return err
-			}
-			if c.before != nil && c.after != nil && bytes.Equal(before.id, after.id) &&
-				sameValues(before.values, after.values) {
-				continue
-			}
-			if c.before != nil {
-				removed = append(removed, before)
-			}
-			if c.after != nil {
-				added = append(added, after)
-			}
-			if c.after != nil && i == 0 {
-				if err := s.relocate(ctx, c.after, after.id); err != nil {
-					return err
-				}
-			}
-		}
-		if err := s.maintain(ctx, cv, removed, added); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (s *storedTable) maintain(ctx context.Context, cv *vschema.ColumnVindex, removed, added []lookupRow) error {
-	lk, isLookup := cv.Vindex.(vindex.Lookup)
-	if isLookup && cv.Owned {
-		w := &lookupWriter{run: s.run, lk: lk, table: cv.Lookup}
-		if err := w.delete(ctx, removed); err != nil {
-			return err
-		}
-		return s.lookupError(cv, w.insert(ctx, added))
-	}
-	if cv == s.table.Primary() || isLookup && (lk.Table().WriteOnly || cv.Lookup == nil) ||
-		!isLookup && !cv.Vindex.Unique() {
-		return nil
-	}
-	for _, row := range added {
-		if row.values[0].Kind == vindex.Null {
-			continue
-		}
-		dests, err := s.executor.MapValues(ctx, s.env.Key(s.table, cv).Writer(), cv.Lookup, [][]vindex.Value{row.values}, true)
-		if err != nil {
-			return err
-		}
-		if !slices.ContainsFunc(dests[0], func(d vindex.Dest) bool { return bytes.Equal(d.ID, row.id) }) {
-			return errcode.New(errcode.VindexValue, vindex.Format(row.values), cv.Name)
-		}
-	}
-	return nil
-}
-
-func sameValues(a, b []vindex.Value) bool {
-	for i := range a {
-		if a[i].Kind != b[i].Kind || string(a[i].Raw) != string(b[i].Raw) {
-			return false
-		}
-	}
-	return true
+	return columnValue(result, v)
 }
 
 // columnValue converts a result value into a vindex value.
@@ -291,8 +143,9 @@ func columnValue(c *wire.Column, v []byte) vindex.Value {
 	if v == nil {
 		return vindex.Value{Kind: vindex.Null}
 	}
-	out := vindex.Value{Kind: vindex.Text, Raw: v}
-	switch t := exec.TypeOf(c); t.Kind() {
+	out := vindex.Value{Kind: vindex.Text, Raw: v} // also for dates, times, ENUM and SET
+	typ := exec.TypeOf(c)
+	switch typ.Kind() {
 	case value.KindInt, value.KindYear:
 		out.Kind = vindex.Int
 	case value.KindUint:
@@ -305,4 +158,186 @@ func columnValue(c *wire.Column, v []byte) vindex.Value {
 		out.Kind = vindex.Binary
 	}
 	return out
+}
+
+// pick returns the values at the given positions.
+func pick[T any](values []T, positions []int) []T {
+	out := make([]T, len(positions))
+	for i, at := range positions {
+		out[i] = values[at]
+	}
+	return out
+}
+
+// sameValue is bytes.Equal, but distinguishes NULL from the empty string.
+func sameValue(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }
+
+// match returns the condition that the columns have the values of one of the tuples.
+func (t *storedTable) match(columns []int, tuples ...[][]byte) (sql []byte, err error) {
+	// Without a unique key, a table can have one row with 'a' and another with 'A'.
+	identical := !t.rowKeyUnique
+	for n, tuple := range tuples {
+		if n > 0 {
+			sql = append(sql, " OR "...)
+		}
+		// The server computes the whole key, so nothing narrows the search.
+		if len(columns) == 0 {
+			sql = append(sql, "TRUE"...)
+		}
+		for i, at := range columns {
+			if i > 0 {
+				sql = append(sql, " AND "...)
+			}
+			sql, err = appendEquals(sql, &t.def.Columns[at], tuple[i], identical)
+			if err != nil {
+				return nil, err
+			}
+		}
+	}
+	return sql, nil
+}
+
+// appendEquals appends the condition that c has the value v from exact.Select. It can use an index
+// wherever the type allows that. If identical is set, it also distinguishes strings that the
+// collation treats as equal.
+func appendEquals(dst []byte, c *catalog.Column, v []byte, identical bool) ([]byte, error) {
+	name := value.Ident(c.Name)
+	encoded := exact.Select(name, &c.Type)
+	opaque := c.Kind == value.KindJSON || c.Kind == value.KindGeometry || c.Kind == value.KindVector
+	switch {
+	case v == nil:
+		return append(dst, name+" <=> NULL"...), nil
+	case c.Base == "timestamp":
+		// A local time occurs twice when daylight saving time ends, so seconds since the epoch are
+		// compared. The range of two hours serves only to use an index. It is left out near the
+		// ends of the type's range, where FROM_UNIXTIME can return NULL.
+		seconds, err := exact.Scalar(v)
+		whole, _, _ := bytes.Cut(seconds, []byte("."))
+		if len(whole) == 10 && string(whole) < "2147000000" {
+			dst = fmt.Appendf(dst, "%s BETWEEN FROM_UNIXTIME(%s - 7200) AND FROM_UNIXTIME(%[2]s + 7200) AND ",
+				name, seconds)
+		}
+		return fmt.Appendf(dst, "%s = %s", encoded, seconds), err
+	case opaque || !exact.Comparable(v, &c.Type):
+		// No literal is certain to equal these values, or sql_mode may reject it, as for a zero
+		// date. Their encodings can always be compared.
+		return fmt.Appendf(dst, "CAST(%s AS BINARY) = x'%x'", encoded, v), nil
+	case c.Kind == value.KindString && identical:
+		// The bytes decide. The comparison under the collation follows, for the index.
+		dst = fmt.Appendf(dst, "%s = x'%x' AND ", encoded, v)
+	case c.Kind == value.KindFloat || c.Kind == value.KindSet:
+		// The literal is a DOUBLE or a number, so the column is converted in the same way.
+		name = encoded
+	}
+	return exact.AppendLiteral(append(dst, name+" = "...), v, &c.Type)
+}
+
+// computeKeyspaceID maps the stored values of a functional vindex's columns.
+func (t *storedTable) computeKeyspaceID(cv *vschema.ColumnVindex, values []vindex.Value) ([]byte, error) {
+	if t.mappers[cv] == nil { // built once, because this runs for each row
+		t.mappers[cv] = t.env.Key(t.table, cv).Converted()
+	}
+	dest, err := vindex.Compute(t.mappers[cv], values)
+	if err != nil {
+		return nil, errcode.Wrap(errcode.VindexValue, err, vindex.Format(values), cv.Name)
+	}
+	// A read can use a range of shards, or none. A row needs exactly one.
+	if dest.Kind != vindex.DestID {
+		return nil, errcode.New(errcode.NoShardForValue, t.table.Name, vindex.Format(values), cv.Columns[0])
+	}
+	return dest.ID, nil
+}
+
+func (t *storedTable) shardOf(keyspaceID []byte) (exec.ShardRef, error) {
+	keyspace := t.table.Keyspace.Name
+	at := vschema.Locate(t.shards, keyspaceID)
+	if at < 0 { // the serving shards do not cover the whole key range
+		missing := fmt.Sprintf("keyspace id %x", keyspaceID)
+		return exec.ShardRef{}, errcode.New(errcode.KeyspaceIncomplete, keyspace, missing)
+	}
+	return exec.ShardRef{Keyspace: keyspace, Shard: t.shards[at].Name}, nil
+}
+
+// lookupRowOf returns the values of cv's columns in row, with the row's keyspace ID.
+func (t *storedTable) lookupRowOf(cv *vschema.ColumnVindex, row *storedRow) (lookupRow, error) {
+	primary := t.table.Primary()
+	id, err := t.computeKeyspaceID(primary, pick(row.inputs, t.positions(primary.Columns)))
+	return lookupRow{values: pick(row.inputs, t.positions(cv.Columns)), keyspaceID: id}, err
+}
+
+// followChanges completes changes that servers have made in place. It moves rows to their shards,
+// maintains owned lookup vindexes, and checks that the other vindexes still lead to the rows. It
+// must run in a transaction.
+func (t *storedTable) followChanges(ctx context.Context, changes []rowChange) error {
+	for i := range t.table.ColumnVindexes {
+		cv := &t.table.ColumnVindexes[i]
+		var removed, added []lookupRow
+		for _, change := range changes {
+			before, err := t.lookupRowOf(cv, change.before)
+			if err != nil {
+				return err
+			}
+			if change.after == nil {
+				removed = append(removed, before)
+				continue
+			}
+			after, err := t.lookupRowOf(cv, change.after)
+			if err != nil {
+				return err
+			}
+			// A lookup row also changes if its values stay, but the sharding key does not.
+			if before.equal(after) {
+				continue
+			}
+			removed = append(removed, before)
+			added = append(added, after)
+			if i == 0 { // the primary vindex decides the shard
+				if err := t.relocate(ctx, change.after, after.keyspaceID); err != nil {
+					return err
+				}
+			}
+		}
+		if err := t.maintain(ctx, cv, removed, added); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// maintain writes the lookup table of a vindex that the table owns. For any other vindex, it
+// verifies that the added values lead to their rows.
+func (t *storedTable) maintain(ctx context.Context, cv *vschema.ColumnVindex, removed, added []lookupRow) error {
+	lookup, isLookup := cv.Vindex.(vindex.Lookup)
+	if isLookup && cv.Owned {
+		// Deleting comes first, because a row that moves keeps its value in a unique table.
+		writer := &lookupWriter{owner: t, vindex: cv, table: lookup.Table()}
+		if err := writer.delete(ctx, removed); err != nil {
+			return err
+		}
+		return writer.asOwnerError(writer.insert(ctx, added))
+	}
+
+	switch {
+	case cv == t.table.Primary(): // the keyspace IDs were computed from it
+		return nil
+	case isLookup && (lookup.Table().WriteOnly || cv.Lookup == nil): // no query is routed by it
+		return nil
+	case !isLookup && !cv.Vindex.Unique(): // it gives a range, not a keyspace ID to compare
+		return nil
+	}
+	// If the vindex led to another shard, WHERE column = value would never find the row.
+	for _, row := range added {
+		if row.values[0].Kind == vindex.Null {
+			continue
+		}
+		mapper := t.env.Key(t.table, cv).Writer()
+		dests, err := t.executor.MapValues(ctx, mapper, cv.Lookup, [][]vindex.Value{row.values}, true)
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(dests[0], func(d vindex.Dest) bool { return bytes.Equal(d.ID, row.keyspaceID) }) {
+			return errcode.New(errcode.VindexValue, vindex.Format(row.values), cv.Name)
+		}
+	}
+	return nil
 }

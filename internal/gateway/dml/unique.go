@@ -17,7 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// This file enforces unique keys across shards. A writer first writes its row and then probes the
+// This file enforces unique keys across shards. A writer first writes its row and then checks the
 // other shards, so of two racing writers at least one sees the other. See docs/design/insert.md.
 
 // PeekMode selects the version of the rows that Session.Peek reads.
@@ -45,29 +45,30 @@ type ContendedError struct {
 
 func (e *ContendedError) Error() string { return "another transaction is writing key " + e.Key }
 
-// Limits of one probe.
+// Limits of one query of a uniqueness check.
 const (
 	uniqueBatchRows  = 500
 	uniqueBatchBytes = 512 << 10
 )
 
-// checkUnique returns error 1062 if a row has the same value of one of the keys as a row on another
-// shard, or a *ContendedError if that is undecided. It reads only the keys' columns of the rows.
-func (r *run) checkUnique(ctx context.Context, t *vschema.Table, keys []plan.UniqueKey, rows []storedRow) error {
-	for i := range keys {
-		k := r.keySearch(t, &keys[i])
-		for batch := range k.batches(rows) {
-			err := r.onShards(t, func(_ int, sh exec.ShardRef) error {
-				return k.check(ctx, sh, slices.DeleteFunc(slices.Clone(batch), func(row storedRow) bool {
-					return row.shard == sh
-				}))
+// checkUnique returns error 1062 if a row has the same value of a key as a row on another shard, or
+// a *ContendedError if that is undecided. It reads only the key's columns of the rows.
+func (t *storedTable) checkUnique(ctx context.Context, key *plan.UniqueKey, rows []storedRow) error {
+	search := t.keySearch(key)
+	for batch := range search.batches(rows) {
+		err := t.onShards(t.table, func(_ int, shard exec.ShardRef) error {
+			// A row's own shard has enforced the key, and would now find the row itself.
+			fromElsewhere := slices.DeleteFunc(slices.Clone(batch), func(row storedRow) bool {
+				return row.shard == shard
 			})
-			if taken, ok := errors.AsType[*takenError](err); ok {
-				return k.duplicate(ctx, taken.row)
-			}
-			if err != nil {
-				return err
-			}
+			return search.check(ctx, shard, fromElsewhere)
+		})
+		// The message needs a query, which must wait until the concurrent checks have ended.
+		if taken, ok := errors.AsType[*takenError](err); ok {
+			return search.duplicate(ctx, taken.row)
+		}
+		if err != nil {
+			return err
 		}
 	}
 	return nil
@@ -78,100 +79,122 @@ type takenError struct{ row storedRow }
 
 func (*takenError) Error() string { return "the key value exists on another shard" }
 
-// onShards calls f concurrently for the shards of t, and returns the error of the first in order.
-func (r *run) onShards(t *vschema.Table, f func(int, exec.ShardRef) error) error {
-	shards, err := r.s.Shards(t.Keyspace.Name)
+// onShards calls f concurrently for the shards of table. It returns the error of the first shard
+// in key range order, so that the result does not depend on timing.
+func (r *run) onShards(table *vschema.Table, f func(int, exec.ShardRef) error) error {
+	shards, err := r.session.Shards(table.Keyspace.Name)
 	if err != nil {
 		return err
 	}
 	errs := make([]error, len(shards))
-	var g errgroup.Group
-	g.SetLimit(exec.MaxParallel)
+	var group errgroup.Group
+	group.SetLimit(exec.MaxParallel)
 	for i := range shards {
-		g.Go(func() error {
-			errs[i] = f(i, exec.ShardRef{Keyspace: t.Keyspace.Name, Shard: shards[i].Name})
+		group.Go(func() error {
+			errs[i] = f(i, exec.ShardRef{Keyspace: table.Keyspace.Name, Shard: shards[i].Name})
 			return nil
 		})
 	}
-	return cmp.Or(g.Wait(), cmp.Or(errs...))
+	_ = group.Wait() // the errors are in errs
+	return cmp.Or(errs...)
 }
 
-// check probes one shard. Unless the shard has none of the values, it bisects the rows.
-func (k *keySearch) check(ctx context.Context, sh exec.ShardRef, rows []storedRow) error {
+// check returns nil if a shard has none of the rows' key values. For the first row whose value it
+// has, or may have, check returns a *takenError or a *ContendedError.
+func (k *keySearch) check(ctx context.Context, shard exec.ShardRef, rows []storedRow) error {
 	if len(rows) == 0 {
 		return nil
 	}
-	found, err := k.peek(ctx, sh, rows, PeekSettled)
+	// In the common case, this one query shows that no value exists or is being written.
+	found, err := k.peek(ctx, shard, rows, PeekSettled)
 	locked := errors.Is(err, ErrLocked)
 	if !found && !locked {
 		return err
 	}
-	if locked && !k.pointLookup() { // a scan also meets the locks of other values
-		if found, err = k.peek(ctx, sh, rows, PeekUncommitted); err == nil && !found {
-			found, err = k.peek(ctx, sh, rows, PeekCommitted)
+	// A scan also meets the locks of other values. They do not matter if the values are in neither
+	// the latest nor the committed version of the table.
+	if locked && !k.pointLookup() {
+		found, err = k.peek(ctx, shard, rows, PeekUncommitted)
+		if err == nil && !found {
+			found, err = k.peek(ctx, shard, rows, PeekCommitted)
 		}
 		if !found && !errors.Is(err, ErrLocked) {
 			return err
 		}
 	}
+	// The answer does not say which row it concerns, and only a server can compare the values under
+	// their collation. Bisection finds the first.
 	if half := len(rows) / 2; half > 0 {
-		if err := k.check(ctx, sh, rows[:half]); err != nil {
+		if err := k.check(ctx, shard, rows[:half]); err != nil {
 			return err
 		}
-		return k.check(ctx, sh, rows[half:])
+		return k.check(ctx, shard, rows[half:])
 	}
 	if locked {
-		found, err = k.settle(ctx, sh, rows)
+		found, err = k.settle(ctx, shard, rows)
 	}
 	switch {
 	case errors.Is(err, ErrLocked):
-		return &ContendedError{Key: k.table.String() + "." + k.Name, Pending: func(ctx context.Context) (bool, error) {
-			err := k.check(ctx, sh, rows)
-			_, taken := errors.AsType[*takenError](err)
-			if _, pending := errors.AsType[*ContendedError](err); pending || taken {
-				return pending, nil
-			}
-			return false, err
-		}}
+		return k.contended(shard, rows)
 	case found:
 		return &takenError{rows[0]}
 	}
 	return err
 }
 
+// contended returns the error for a row whose key value another transaction is writing.
+func (k *keySearch) contended(shard exec.ShardRef, row []storedRow) error {
+	pending := func(ctx context.Context) (bool, error) {
+		err := k.check(ctx, shard, row)
+		if _, contended := errors.AsType[*ContendedError](err); contended {
+			return true, nil
+		}
+		// The other transaction has committed. The next attempt reports or resolves the duplicate.
+		if _, taken := errors.AsType[*takenError](err); taken {
+			return false, nil
+		}
+		return false, err
+	}
+	return &ContendedError{Key: k.table.String() + "." + k.Name, Pending: pending}
+}
+
 // settle reports whether a shard has a value that some transaction has locked. It returns ErrLocked
 // if that depends on another transaction.
-func (k *keySearch) settle(ctx context.Context, sh exec.ShardRef, row []storedRow) (bool, error) {
+func (k *keySearch) settle(ctx context.Context, shard exec.ShardRef, row []storedRow) (bool, error) {
 	for _, mode := range []PeekMode{PeekUncommitted, PeekCommitted} {
-		found, err := k.peek(ctx, sh, row, mode)
+		found, err := k.peek(ctx, shard, row, mode)
 		if err != nil && !errors.Is(err, ErrLocked) {
 			return false, err
 		}
+		// A transaction is inserting or deleting the value. If it is the session's own, the answer
+		// is certain, and a read inside it succeeds.
 		if !found {
-			return k.peek(ctx, sh, row, PeekOwn)
+			return k.peek(ctx, shard, row, PeekOwn)
 		}
 	}
-	return true, nil // whether the holder commits or rolls back
+	// Both versions have the value, so it exists whether the lock's owner commits or rolls back.
+	return true, nil
 }
 
 // peek reports whether a shard has the key value of any of the rows.
-func (k *keySearch) peek(ctx context.Context, sh exec.ShardRef, rows []storedRow, mode PeekMode) (bool, error) {
+func (k *keySearch) peek(ctx context.Context, shard exec.ShardRef, rows []storedRow, mode PeekMode) (bool, error) {
 	where, err := k.condition(rows)
 	if err != nil {
 		return false, err
 	}
-	plain := !slices.ContainsFunc(k.Parts, func(p catalog.IndexPart) bool { return p.Column == "" })
-	query := func(hint string) (bool, error) {
-		return k.run.s.Peek(ctx, sh, fmt.Appendf(nil, "SELECT 1 FROM %s%s WHERE %s LIMIT 1",
-			value.Ident(k.table.Name), hint, where), mode, plain && hint != "")
+	query := func(hint string) []byte {
+		return fmt.Appendf(nil, "SELECT 1 FROM %s%s WHERE %s LIMIT 1", value.Ident(k.table.Name), hint, where)
 	}
-	found, err := query(" FORCE INDEX (" + value.Ident(k.Name) + ")")
+	// A user who may insert need not have SELECT, so the query runs with more privileges if that is
+	// safe. The index hint makes it fail on a view, but a functional key part is a user's code.
+	trusted := !slices.ContainsFunc(k.Parts, func(part catalog.IndexPart) bool { return part.Column == "" })
+	found, err := k.session.Peek(ctx, shard, query(" FORCE INDEX ("+value.Ident(k.Name)+")"), mode, trusted)
 	if errno.Is(err, errno.NoSuchIndex) { // it is invisible, or the table has become a view
-		return query("")
+		return k.session.Peek(ctx, shard, query(""), mode, false)
 	}
 	return found, err
 }
 
-func qualifiedName(t *vschema.Table) string {
-	return value.Ident(t.Keyspace.Name) + "." + value.Ident(t.Name)
+func qualifiedName(table *vschema.Table) string {
+	return value.Ident(table.Keyspace.Name) + "." + value.Ident(table.Name)
 }

@@ -10,71 +10,73 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // broadcast runs DDL on all shards in parallel. DDL commits immediately and cannot be rolled back
 // if other shards fail. The error therefore lists the shards that succeeded and those that failed.
-func (r *Executor) broadcast(ctx context.Context, b *plan.Broadcast) (wire.OK, error) {
-	shards, err := r.s.Shards(b.Keyspace)
+func (e *Executor) broadcast(ctx context.Context, op *plan.Broadcast) (wire.OK, error) {
+	shards, err := e.session.Shards(op.Keyspace)
 	if err != nil {
 		return wire.OK{}, err
 	}
-	sql := b.Text.Append(nil, r.in.Src, r.in.Slots)
-	oks, errs := make([]wire.OK, len(shards)), make([]error, len(shards))
-	var g errgroup.Group
-	g.SetLimit(MaxParallel)
+	query := Query{SQL: op.Text.Append(nil, e.input.Src, e.input.Slots), Write: true}
+	oks := make([]wire.OK, len(shards))
+	errs := make([]error, len(shards))
+	// A failure does not cancel the other shards, because their outcome would then be unknown.
+	var group errgroup.Group
+	group.SetLimit(MaxParallel)
 	for i := range shards {
-		g.Go(func() error {
-			oks[i], errs[i] = r.writeOne(ctx, ShardRef{b.Keyspace, shards[i].Name}, sql)
+		group.Go(func() error {
+			oks[i], errs[i] = writeShard(ctx, e.session, ShardRef{op.Keyspace, shards[i].Name}, query)
 			return errs[i]
 		})
 	}
-	if g.Wait() == nil {
-		for _, next := range b.Then {
-			if _, err := r.broadcast(ctx, next); err != nil {
-				return wire.OK{}, errcode.New(errcode.PartialDDL, b.Keyspace, next.Keyspace+" ("+errorMessage(err)+")",
-					next.RetryHint)
-			}
-		}
-		if b.Disjoint {
-			sum := sumOK(oks)
-			oks[0].Affected, oks[0].Info = sum.Affected, sum.Info
-		}
-		return oks[0], nil
+	if group.Wait() != nil {
+		return wire.OK{}, broadcastError(op, shards, errs)
 	}
+
+	for _, next := range op.Then {
+		// Even if it fails on all its shards, the statement has taken effect in this keyspace.
+		if _, err := e.broadcast(ctx, next); err != nil {
+			failed := next.Keyspace + " (" + errorMessage(err) + ")"
+			return wire.OK{}, errcode.New(errcode.PartialDDL, op.Keyspace, failed, next.RetryHint)
+		}
+	}
+	// The shards give the same warnings, so one response stands for all. Only the rows that ALTER
+	// TABLE has copied add up.
+	response := oks[0]
+	if op.Disjoint {
+		sum := sumOK(oks)
+		response.Affected = sum.Affected
+		response.Info = sum.Info
+	}
+	return response, nil
+}
+
+// broadcastError returns the error for DDL that has failed on some shards. errs has one element per
+// shard.
+func broadcastError(op *plan.Broadcast, shards []vschema.ShardInfo, errs []error) error {
 	var done, failed []string
-	var first error
 	for i, err := range errs {
 		if err == nil {
 			done = append(done, shards[i].Name)
-			continue
+		} else {
+			failed = append(failed, shards[i].Name+" ("+errorMessage(err)+")")
 		}
-		if first == nil {
-			first = err
-		}
-		failed = append(failed, shards[i].Name+" ("+errorMessage(err)+")")
 	}
+	// Nothing has changed, so the client gets the server's own error, such as 1050.
 	if len(done) == 0 {
-		return wire.OK{}, first
+		return errs[0]
 	}
 	// Do not wrap the cause: failover buffering must not retry this statement.
-	return wire.OK{}, errcode.New(errcode.PartialDDL, strings.Join(done, ", "), strings.Join(failed, "; "), b.RetryHint)
+	return errcode.New(errcode.PartialDDL, strings.Join(done, ", "), strings.Join(failed, "; "), op.RetryHint)
 }
 
 // errorMessage returns the message of a server error, or the text of any other error.
 func errorMessage(err error) string {
-	var my *wire.MySQLError
-	if errors.As(err, &my) {
-		return my.Message
+	if server, ok := errors.AsType[*wire.MySQLError](err); ok {
+		return server.Message
 	}
 	return err.Error()
-}
-
-// writeOne runs a write on one shard.
-func (r *Executor) writeOne(ctx context.Context, shard ShardRef, sql []byte) (wire.OK, error) {
-	rows, err := r.s.Query(ctx, shard, Query{SQL: sql, Write: true})
-	if err != nil {
-		return wire.OK{}, err
-	}
-	return FinishWrite(rows, nil)
 }

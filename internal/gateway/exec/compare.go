@@ -27,47 +27,56 @@ func TypeOf(c *wire.Column) value.Type {
 	return value.TypeOf(c.Type, c.Flags, c.Charset, c.Decimals, c.Length)
 }
 
+// Lengths of the text of MariaDB's UUID, INET4 and INET6 types, in characters.
+const (
+	uuidLength  = 36
+	inet4Length = 15
+	inet6Length = 39
+)
+
 // customSortKey returns the sort key function for MariaDB's UUID, INET4 and INET6 types, which do
-// not sort like their text. It returns nil for other types. In the protocol these columns are
-// strings of 36, 15 and 39 characters, at one to four bytes per character. They are the only
-// strings with the UNSIGNED flag.
+// not sort like their text. It returns nil for other types.
 func customSortKey(c *wire.Column) func(text []byte) [16]byte {
+	// The protocol has no type codes for them. They are the only strings with the UNSIGNED flag.
 	if c.Type != wire.TypeString || c.Flags&wire.FlagUnsigned == 0 {
 		return nil
 	}
-	is := func(n uint32) bool { return c.Length%n == 0 && c.Length/n <= 4 }
+	// The length is in bytes, of which character_set_results needs one to four per character.
+	hasLength := func(characters uint32) bool { return c.Length%characters == 0 && c.Length/characters <= 4 }
 	switch {
-	case is(uuidLength):
+	case hasLength(uuidLength):
 		return uuidSortKey
-	case is(15), is(39):
+	case hasLength(inet4Length), hasLength(inet6Length):
 		return addressSortKey
 	}
 	return nil
 }
 
-const uuidLength = 36
-
-// uuidSortKey converts a UUID to bytes that sort in MariaDB's order: node, clock sequence, then the
-// time fields from high to low. This groups UUIDs by host and time. Versions 6 and later, and
-// values that are not RFC 9562 UUIDs, sort as written (observed on 10.11.14).
-func uuidSortKey(text []byte) (out [16]byte) {
-	var b [16]byte
+// uuidSortKey converts a UUID to bytes that sort in MariaDB's order.
+func uuidSortKey(text []byte) (key [16]byte) {
+	var uuid [16]byte
 	digits := bytes.ReplaceAll(text, []byte("-"), nil)
-	if len(digits) != 2*len(b) {
-		return out
+	// A server prints only valid UUIDs. Anything else gets the zero key and sorts first.
+	if len(digits) != 2*len(uuid) {
+		return key
 	}
-	if _, err := hex.Decode(b[:], digits); err != nil {
-		return out
+	if _, err := hex.Decode(uuid[:], digits); err != nil {
+		return key
 	}
-	if b[8]&0x80 == 0 || b[6]>>4 >= 6 {
-		return b
+	// Versions 6 and later, and values that are not RFC 9562 UUIDs, sort as written (observed on
+	// 10.11.14).
+	isRFC := uuid[8]&0x80 != 0
+	version := uuid[6] >> 4
+	if !isRFC || version >= 6 {
+		return uuid
 	}
-	copy(out[:], b[10:])
-	copy(out[6:], b[8:10])
-	copy(out[8:], b[6:8])
-	copy(out[10:], b[4:6])
-	copy(out[12:], b[:4])
-	return out
+	// The others sort by their five fields in reverse, which groups them by host and time.
+	copy(key[0:], uuid[10:])  // node
+	copy(key[6:], uuid[8:10]) // clock sequence
+	copy(key[8:], uuid[6:8])  // time, from high to low
+	copy(key[10:], uuid[4:6])
+	copy(key[12:], uuid[:4])
+	return key
 }
 
 // addressSortKey converts an IP address to its binary form.
@@ -78,105 +87,129 @@ func addressSortKey(text []byte) (out [16]byte) {
 	return out
 }
 
-// comparers resolves keys against the result columns. numericKeys has a bit set for each key that
-// sorts an ENUM or SET, whose weight must be requested as a number. If equalityOnly is set,
-// comparing the labels is sufficient.
-func comparers(
-	keys []plan.Key, cols []wire.Column, equalityOnly bool,
-) (out []keyCompare, numericKeys uint64, err error) {
-	for _, k := range keys {
-		at := columnIndex(k.Col, len(cols))
-		if at < 0 {
-			return nil, 0, errcode.New(errcode.InternalFault,
-				"sort key refers to a column that the shards did not return")
-		}
-		c := keyCompare{col: at, typ: TypeOf(&cols[at]), desc: k.Desc}
-		hasWeight := k.Weight != plan.NoColumn
-		switch kind := c.typ.Kind(); {
-		case kind == value.KindJSON && !equalityOnly:
+// orderKeys resolves sort keys against the result columns. numericKeys has a bit set for each key
+// that turns out to be an ENUM or SET. The query must be run with that plan.Bindings.NumericKeys
+// before the keys are usable.
+func orderKeys(keys []plan.Key, cols []wire.Column) (out []keyCompare, numericKeys uint64, err error) {
+	out, err = equalityKeys(keys, cols)
+	if err != nil {
+		return nil, 0, err
+	}
+	for i, key := range keys {
+		column := &cols[columnIndex(key.Col, len(cols))]
+		switch TypeOf(column).Kind() {
+		case value.KindJSON:
+			// JSON sorts by type and value, of which the text shows neither: 10 comes after 9.
 			return nil, 0, errcode.New(errcode.Unsupported, "ORDER BY a JSON value over several shards",
 				"order by a value extracted from it")
-		case customSortKey(&cols[at]) != nil:
-			c.sortKey = customSortKey(&cols[at])
-		case (kind == value.KindEnum || kind == value.KindSet) && !equalityOnly && hasWeight && k.Number >= 0:
-			numericKeys |= 1 << min(k.Number, 63)
-			c.col = columnIndex(k.Weight, len(cols))
-			c.typ = TypeOf(&cols[c.col])
-		case kind == value.KindString && hasWeight:
-			c.col, c.weight = columnIndex(k.Weight, len(cols)), true
+		case value.KindEnum, value.KindSet:
+			// These sort by position, not by label. The weight column then has the position.
+			if key.Weight != plan.NoColumn && key.Number >= 0 {
+				numericKeys |= 1 << min(key.Number, 63)
+				at := columnIndex(key.Weight, len(cols))
+				out[i] = keyCompare{col: at, typ: TypeOf(&cols[at]), desc: key.Desc}
+			}
+		}
+	}
+	return out, numericKeys, nil
+}
+
+// equalityKeys resolves the keys of GROUP BY or DISTINCT against the result columns.
+func equalityKeys(keys []plan.Key, cols []wire.Column) (out []keyCompare, err error) {
+	for _, key := range keys {
+		at := columnIndex(key.Col, len(cols))
+		if at < 0 {
+			return nil, errcode.New(errcode.InternalFault, "sort key refers to a column that the shards did not return")
+		}
+		// The planner does not know the type of every expression, so the result's metadata decides.
+		c := keyCompare{col: at, typ: TypeOf(&cols[at]), desc: key.Desc, sortKey: customSortKey(&cols[at])}
+		kind := c.typ.Kind()
+		switch {
+		case c.sortKey != nil:
+		case kind == value.KindString && key.Weight != plan.NoColumn:
+			// The gateway has no collations. The shards return WEIGHT_STRING() next to the value.
+			c.col = columnIndex(key.Weight, len(cols))
+			c.weight = true
 		case !kind.Comparable():
 			c.raw = true
 		}
 		out = append(out, c)
 	}
-	return out, numericKeys, nil
+	return out, nil
 }
 
 // columnIndex converts c to a column index, or -1 if it is out of range.
 func columnIndex(c plan.Column, width int) int {
-	n := int(c)
-	if n < 0 {
-		n += width
+	// A negative column counts from the end, because the planner may not know how wide * is.
+	at := int(c)
+	if at < 0 {
+		at += width
 	}
-	if n < 0 || n >= width {
+	if at < 0 || at >= width {
 		return -1
 	}
-	return n
+	return at
 }
 
-// compareRows compares two rows. NULL sorts first.
+// compareRows compares two rows as ORDER BY does.
 func compareRows(a, b [][]byte, keys []keyCompare) int {
 	for i := range keys {
-		k := &keys[i]
-		c := compareValues(a[k.col], b[k.col], k)
-		if c == 0 {
+		key := &keys[i]
+		order := compareValues(a[key.col], b[key.col], key)
+		// A later key matters only for a tie. DESC also reverses the place of NULL, as on a server.
+		if order == 0 {
 			continue
 		}
-		if k.desc {
-			return -c
+		if key.desc {
+			return -order
 		}
-		return c
+		return order
 	}
 	return 0
 }
 
 // compareValues compares two values of one key.
-func compareValues(a, b []byte, k *keyCompare) int {
-	if k.sortKey != nil && a != nil && b != nil {
-		x, y := k.sortKey(a), k.sortKey(b)
+func compareValues(a, b []byte, key *keyCompare) int {
+	switch {
+	case a == nil || b == nil: // value.Compare sorts NULL first, whatever the type
+	case key.sortKey != nil:
+		x, y := key.sortKey(a), key.sortKey(b)
 		return bytes.Compare(x[:], y[:])
-	}
-	if k.weight && a != nil && b != nil {
+	case key.weight:
 		return compareWeights(a, b)
-	}
-	if k.raw && a != nil && b != nil {
+	case key.raw:
 		return bytes.Compare(a, b)
 	}
-	return value.Compare(a, b, &k.typ)
+	return value.Compare(a, b, &key.typ)
 }
 
 // splitWeight decodes the weight column of a plan.Key. It returns the weight of the collation's
 // padding, which is empty for NO PAD, and the string's weights without trailing padding.
 func splitWeight(v []byte) (pad, weights []byte) {
 	pad, weights, _ = bytes.Cut(v, []byte{0xff})
+	// Under PAD SPACE, 'a' and 'a ' are equal.
 	for len(pad) > 0 && bytes.HasSuffix(weights, pad) {
 		weights = weights[:len(weights)-len(pad)]
 	}
 	return pad, weights
 }
 
-// compareWeights pads the shorter string as the server does. With PAD SPACE, "a\t" sorts before
-// "a".
+// compareWeights compares two weight columns as the server compares their strings.
 func compareWeights(a, b []byte) int {
 	pad, a := splitWeight(a)
 	_, b = splitWeight(b)
-	n := min(len(a), len(b))
-	if len(pad) == 0 || len(a) == len(b) || !bytes.Equal(a[:n], b[:n]) {
+	common := min(len(a), len(b))
+	oneIsPrefix := len(a) != len(b) && bytes.Equal(a[:common], b[:common])
+	if len(pad) == 0 || !oneIsPrefix {
 		return bytes.Compare(a, b)
 	}
-	rest, sign := a[n:], 1
+	// The server pads the shorter string with spaces, so it is not always the smaller one: "a\t"
+	// sorts before "a". The first character of the rest that is not a space decides.
+	rest := a[common:]
+	sign := 1
 	if len(rest) == 0 {
-		rest, sign = b[n:], -1
+		rest = b[common:]
+		sign = -1
 	}
 	for bytes.HasPrefix(rest, pad) {
 		rest = rest[len(pad):]
@@ -188,17 +221,20 @@ func compareWeights(a, b []byte) int {
 // if their keys are equal.
 func appendGroupKey(dst []byte, row [][]byte, keys []keyCompare) []byte {
 	for i := range keys {
-		v := row[keys[i].col]
-		if v == nil {
+		key := &keys[i]
+		v := row[key.col]
+		if v == nil { // all NULLs form one group
 			dst = append(dst, 0)
 			continue
 		}
-		if kind := keys[i].typ.Kind(); !keys[i].raw && kind.Numeric() {
+		// Numbers of one column have one spelling each, except that -0 equals 0.
+		if !key.raw && key.typ.Kind().Numeric() {
 			v = canonicalZero(v)
 		}
-		if keys[i].weight {
+		if key.weight {
 			_, v = splitWeight(v)
 		}
+		// The length keeps ('a', 'bc') apart from ('ab', 'c').
 		dst = append(dst, 1)
 		dst = strconv.AppendInt(dst, int64(len(v)), 10)
 		dst = append(dst, ':')

@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -13,11 +12,11 @@ import (
 // Describe returns the result columns of a Gather whose statement may contain placeholders. It
 // prepares the final query over empty tables and reads no rows.
 func Describe(ctx context.Context, op *plan.Gather, in Input, s Session) ([]wire.Column, error) {
-	r := NewExecutor(nil, in, s)
-	g, err := r.buildTables(ctx, op, (*Gathering).createEmpty)
+	g, err := NewExecutor(nil, in, s).buildTables(ctx, op, (*Gathering).createEmpty)
 	if err != nil {
 		return nil, err
 	}
+	// The final query decides the types, so only a server can tell them.
 	cols, err := g.finisher.Workspace().ResultColumns(ctx, g.Fill(op.Final))
 	return g.resultColumns(cols), g.Close(err)
 }
@@ -31,30 +30,38 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) (s
 	}
 	columns, err := g.finisher.Workspace().Describe(ctx, g.Fill(op.Final))
 	definitions := make([]string, len(columns))
-	for i, c := range columns {
-		sql := value.Ident(c.Name) + " " + c.Definition()
-		if !c.Nullable {
-			sql += " NOT"
+	for i, column := range columns {
+		// NULL is spelled out, because a TIMESTAMP can be NOT NULL by default.
+		nullability := " NOT NULL"
+		if column.Nullable {
+			nullability = " NULL"
 		}
-		definitions[i] = sql + " NULL"
-		if len(op.Origins) != len(columns) {
-			continue
-		}
-		o := op.Origins[i]
-		if def := g.s.Catalog().Table(o.Keyspace, o.OrgTable).Column(o.OrgName); def != nil {
-			definitions[i] += gather.DefaultClause(def)
+		definitions[i] = value.Ident(column.Name) + " " + column.Definition() + nullability
+		// A server gives a copied column the default of its original, which Describe does not
+		// report.
+		origin := g.originOf(i, len(columns))
+		original := s.Catalog().Table(origin.Keyspace, origin.OrgTable).Column(origin.OrgName)
+		switch {
+		case original == nil:
+		case original.AutoIncrement: // the copy generates no values
+			definitions[i] += " DEFAULT 0"
+		case original.Default != "":
+			definitions[i] += " DEFAULT " + original.DefaultSQL()
 		}
 	}
 	return strings.Join(definitions, ", "), g.Close(err)
 }
 
+// createEmpty creates table i without reading its rows.
 func (g *Gathering) createEmpty(ctx context.Context, i int) error {
+	// The route's values may be placeholders, so it is not routed. Any shard knows the types.
 	route := g.op.Tables[i].Input
 	keyspace := route.Keyspace
+	// A route over information_schema has several keyspaces, whose servers have the same columns.
 	if route.Dest.Kind == plan.DestEachKeyspace {
 		keyspace = route.Dest.Keyspaces[0]
 	}
-	shards, err := g.s.Shards(keyspace)
+	shards, err := g.session.Shards(keyspace)
 	if err != nil {
 		return err
 	}
@@ -62,5 +69,5 @@ func (g *Gathering) createEmpty(ctx context.Context, i int) error {
 	if err != nil {
 		return err
 	}
-	return g.finisher.Workspace().Writer(table, 0, 1).Close(ctx, 0)
+	return g.finisher.Workspace().Create(ctx, table)
 }

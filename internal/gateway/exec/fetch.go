@@ -36,9 +36,13 @@ type fetcher struct {
 	fetched
 }
 
-// abandonable returns a context for queries, and a function that stops them if their connections
-// can be closed. Otherwise their remaining rows must be drained.
-func abandonable(ctx context.Context, s Session) (context.Context, func()) {
+// interruptInterval is the number of rows after which a fetch checks whether it was killed.
+const interruptInterval = 1024
+
+// abandonable returns a context for queries, and a function that stops them early if it can.
+func abandonable(ctx context.Context, s Querier) (context.Context, func()) {
+	// Canceling a query closes its connection. If that has the session's transaction or temporary
+	// tables, the remaining rows must be drained instead.
 	if s.KeepsConns() {
 		return ctx, func() {}
 	}
@@ -47,78 +51,117 @@ func abandonable(ctx context.Context, s Session) (context.Context, func()) {
 
 // fetch reads the sources concurrently and passes each row to add, with the index of its source. No
 // source holds a connection while it waits for another, so fetch cannot deadlock on the pools.
-func (r *Executor) fetch(
+func (e *Executor) fetch(
 	ctx context.Context, route *plan.Route, sources []source, add func(source int, row [][]byte) error,
-) (_ fetched, err error) {
-	began, f := time.Now(), &fetcher{session: r.s}
-	ctx, f.abandon = abandonable(ctx, f.session)
-	defer f.abandon()
-	var g errgroup.Group
-	g.SetLimit(r.Parallelism(route.Lock))
-	for i, s := range sources {
-		r.measure(route, measurement{queries: len(s.queries)})
-		g.Go(func() error {
-			for _, sql := range s.queries {
-				if f.failed(f.session.Interrupted()) {
+) (fetched, error) {
+	began := time.Now()
+	ctx, abandon := abandonable(ctx, e.session)
+	defer abandon()
+	f := &fetcher{session: e.session, abandon: abandon}
+	var group errgroup.Group
+	group.SetLimit(e.Parallelism(route.Lock))
+	for i, src := range sources {
+		e.measure(route, measurement{queries: len(src.queries)})
+		group.Go(func() error {
+			// The queries of one shard run in turn, because a transaction has one connection to it.
+			for _, sql := range src.queries {
+				// KILL QUERY can arrive between two queries, when there is none to kill.
+				f.fail(e.session.Interrupted())
+				if f.failed() {
 					break
 				}
-				rows, err := r.s.Query(ctx, s.shard, Query{SQL: sql, Lock: route.Lock})
-				f.failed(err)
-				if err == nil {
-					f.read(rows, func(row [][]byte) error { return add(i, row) })
+				rows, err := e.session.Query(ctx, src.shard, Query{SQL: sql, Lock: route.Lock})
+				if err != nil {
+					f.fail(err)
+					break
 				}
+				f.read(rows, func(row [][]byte) error { return add(i, row) })
 			}
 			return nil
 		})
 	}
-	if f.failed(g.Wait()) {
+	_ = group.Wait() // the error is in f.failure
+	if f.failed() {
 		return fetched{}, *f.failure.Load()
 	}
-	r.measure(route, measurement{rows: f.rows, time: time.Since(began)})
+	e.measure(route, measurement{rows: f.rows, time: time.Since(began)})
 	return f.fetched, nil
 }
 
-// failed records err, if any, and reports whether any source has failed.
-func (f *fetcher) failed(err error) bool {
-	if err != nil && f.failure.CompareAndSwap(nil, new(err)) {
+// fail records err, unless it is nil, and stops the other sources.
+func (f *fetcher) fail(err error) {
+	if err == nil {
+		return
+	}
+	// Later errors are mostly the effect of abandoning, and would hide the cause.
+	if first := f.failure.CompareAndSwap(nil, new(err)); first {
 		f.abandon()
 	}
-	return f.failure.Load() != nil
 }
+
+func (f *fetcher) failed() bool { return f.failure.Load() != nil }
 
 // read consumes and closes one result.
 func (f *fetcher) read(rows Rows, add func([][]byte) error) {
+	// Whichever shard answers first supplies the columns, and the others must agree.
 	f.mu.Lock()
 	if f.cols == nil {
 		f.cols = slices.Clone(rows.Columns())
 	}
-	err := sameShape(f.cols, rows.Columns())
+	f.fail(sameShape(f.cols, rows.Columns()))
 	f.mu.Unlock()
-	var n int64
-	for !f.failed(err) && rows.Next() {
-		n++
-		if err = add(rows.Values()); err == nil && n%1024 == 0 {
-			err = f.session.Interrupted()
+
+	var count int64
+	for !f.failed() && rows.Next() {
+		count++
+		f.fail(add(rows.Values()))
+		// A shard that has already sent its rows has nothing left to kill.
+		if count%interruptInterval == 0 {
+			f.fail(f.session.Interrupted())
 		}
 	}
-	f.failed(rows.Close())
+	// Close also reports an error that the server sent in place of a row.
+	f.fail(rows.Close())
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.rows, f.ok = f.rows+n, addOK(f.ok, rows.OK())
+	f.rows += count
+	f.ok = addOK(f.ok, rows.OK())
 }
 
-// fetchAll is like fetch but returns the rows, in the order of their sources.
-func (r *Executor) fetchAll(
-	ctx context.Context, route *plan.Route, sources []source, mem *Memory,
+// fetchAll is like fetch but returns the rows.
+func (e *Executor) fetchAll(
+	ctx context.Context, route *plan.Route, sources []source, memory *Memory,
 ) (fetched, [][][]byte, error) {
-	var mu sync.Mutex
-	rows := make([][][][]byte, len(sources))
-	got, err := r.fetch(ctx, route, sources, func(i int, row [][]byte) error {
+	var mu sync.Mutex // guards memory
+	// One list per source keeps the order independent of which shard answers first.
+	bySource := make([][][][]byte, len(sources))
+	summary, err := e.fetch(ctx, route, sources, func(i int, row [][]byte) error {
 		mu.Lock()
 		defer mu.Unlock()
-		row, err := mem.CopyRow(row)
-		rows[i] = append(rows[i], row)
+		row, err := memory.CopyRow(row)
+		bySource[i] = append(bySource[i], row)
 		return err
 	})
-	return got, slices.Concat(rows...), err
+	return summary, slices.Concat(bySource...), err
+}
+
+// readAll reads all rows of op into memory. It stops as early as it can if they do not fit.
+func (e *Executor) readAll(ctx context.Context, op plan.Op, memory *Memory) (*memoryStream, error) {
+	// All rows are needed, so the shards of a route are read at once instead of in turn.
+	if route, ok := op.(*plan.Route); ok {
+		sources, err := e.sources(ctx, route, nil)
+		if err != nil {
+			return nil, err
+		}
+		summary, rows, err := e.fetchAll(ctx, route, sources, memory)
+		return &memoryStream{cols: summary.cols, rows: rows, ok: summary.ok}, err
+	}
+	ctx, abandon := abandonable(ctx, e.session)
+	defer abandon()
+	input, err := e.Open(ctx, op)
+	if err != nil {
+		return nil, err
+	}
+	return buffer(input, memory, abandon)
 }

@@ -1,7 +1,6 @@
 package exec
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -33,59 +32,83 @@ type Finisher interface {
 	Close(err error) error
 }
 
+// NoLimit is a LIMIT clause that overrides the session's sql_select_limit.
+const NoLimit = " LIMIT 9223372036854775807"
+
 // tablePrefix starts the name of every temporary table.
 const tablePrefix = "_pelorus_g"
 
-// Gathering is the state of one Gather.
+// tableName returns the name of temporary table i. The last character keeps Rename from finding
+// table 1 in the name of table 10.
+func tableName(i int) string { return tablePrefix + strconv.Itoa(i+1) + "_" }
+
+// Gathering is the temporary tables of one plan.Gather. See docs/design/gather.md.
 type Gathering struct {
-	*Executor
+	executor *Executor
+	session  Session
 	op       *plan.Gather
 	finisher Finisher
-	names    []string                          // quoted
-	loaded   map[[sha256.Size]byte]loadedTable // by definition and queries
+	names    []string                          // of the tables, quoted
 	tables   []loadedTable                     // by position
+	byInput  map[[sha256.Size]byte]loadedTable // see inputDigest
 	warnings uint16                            // of the inputs
 }
 
 type loadedTable struct {
 	table       *gather.Table
 	rows, bytes int64
-	kept        [][][]byte // all rows of a small table, from which probes get keys without a round trip
+	kept        [][][]byte // all rows of a small table, from which key filters get their keys
 }
 
 // maxKeptBytes limits loadedTable.kept. Its keys must fit in one batch, because they are distinct
-// only as bytes.
+// only as bytes: 'a' and 'A' in two batches would fetch the same row twice.
 const maxKeptBytes = 32 << 10
 
-// openGather loads the tables and starts the final query.
-func (r *Executor) openGather(ctx context.Context, op *plan.Gather) (Stream, error) {
-	g, err := r.LoadTables(ctx, op)
+// openGather loads the tables and starts the final query. Closing the stream drops the tables.
+func (e *Executor) openGather(ctx context.Context, op *plan.Gather) (Stream, error) {
+	g, err := e.LoadTables(ctx, op)
 	if err != nil {
 		return nil, err
 	}
-	return g.final(ctx, g.Fill(op.Final))
+	// Reading FOUND_ROWS() from the server costs a round trip. It is needed only if the value is
+	// not the number of rows sent, and it includes the rows that OFFSET skips.
+	var foundRows *uint64
+	if op.CalcFound || op.HasOffset {
+		e.countsFound = true
+		foundRows = &e.foundRows
+	}
+	rows, err := g.finisher.Final(ctx, g.Fill(op.Final), g.Rename, foundRows)
+	if err != nil {
+		return nil, g.Close(err)
+	}
+	return &gatherStream{Stream: rows, gathering: g, cols: g.resultColumns(rows.Columns())}, nil
 }
 
-// LoadTables creates and fills all tables. On success, the caller must call final or close.
-func (r *Executor) LoadTables(ctx context.Context, op *plan.Gather) (*Gathering, error) {
-	return r.buildTables(ctx, op, (*Gathering).loadTable)
+// LoadTables creates and fills all tables of op. On success, the caller must close the result.
+func (e *Executor) LoadTables(ctx context.Context, op *plan.Gather) (*Gathering, error) {
+	return e.buildTables(ctx, op, (*Gathering).loadTable)
 }
 
-func (r *Executor) buildTables(
+// buildTables takes a connection and calls build with the position of each table.
+func (e *Executor) buildTables(
 	ctx context.Context, op *plan.Gather, build func(*Gathering, context.Context, int) error,
 ) (_ *Gathering, err error) {
-	g := &Gathering{Executor: r, op: op, loaded: map[[sha256.Size]byte]loadedTable{}}
+	g := &Gathering{executor: e, session: e.session, op: op, byInput: map[[sha256.Size]byte]loadedTable{}}
 	for i := range op.Tables {
 		g.names = append(g.names, value.Ident(tableName(i)))
 	}
-	if g.finisher, err = g.s.Finisher(ctx, op.Keyspace, op.Session); err != nil {
+	// The connection is taken before any input is read, so that rows can stream into it.
+	g.finisher, err = e.session.Finisher(ctx, op.Keyspace, op.Session)
+	if err != nil {
 		return nil, err
 	}
+	// One table at a time, because its key filters read the tables before it.
 	for i := range op.Tables {
 		if err := build(g, ctx, i); err != nil {
 			return nil, g.Close(err)
 		}
 	}
+	// The statements for small tables are still queued, and go out in one round trip.
 	if err := g.finisher.Workspace().Ready(ctx); err != nil {
 		return nil, g.Close(err)
 	}
@@ -98,17 +121,16 @@ func (g *Gathering) Finisher() Finisher { return g.finisher }
 // Warnings returns how many warnings the inputs have raised.
 func (g *Gathering) Warnings() int { return int(g.warnings) }
 
-func tableName(i int) string { return tablePrefix + strconv.Itoa(i+1) + "_" }
-
 // Fill renders a text of the plan with the names of the temporary tables.
-func (g *Gathering) Fill(t *plan.Text) []byte {
-	return t.Fill(nil, plan.Bindings{Src: g.in.Src, Slots: g.in.Slots, Tables: g.names})
+func (g *Gathering) Fill(text *plan.Text) []byte {
+	input := &g.executor.input
+	return text.Fill(nil, plan.Bindings{Src: input.Src, Slots: input.Slots, Tables: g.names})
 }
 
-// Rename replaces the names of temporary tables in a server's message.
+// Rename replaces the names of temporary tables in a server's message with the client's names.
 func (g *Gathering) Rename(text string) string {
-	for i, t := range g.op.Tables {
-		text = strings.ReplaceAll(text, tableName(i), t.Label)
+	for i, table := range g.op.Tables {
+		text = strings.ReplaceAll(text, tableName(i), table.Label)
 	}
 	return joinedColumn.ReplaceAllString(text, "`$1`.`")
 }
@@ -119,20 +141,21 @@ var joinedColumn = regexp.MustCompile("`_t[0-9]+`\\.`([^`.]+)\\.")
 
 // Close drops the tables and returns the error to report for err, which may be nil.
 func (g *Gathering) Close(err error) error {
-	if my, ok := errors.AsType[*wire.MySQLError](err); ok {
-		my.Message = g.Rename(my.Message)
+	if server, ok := errors.AsType[*wire.MySQLError](err); ok {
+		server.Message = g.Rename(server.Message)
 	}
 	return g.finisher.Close(err)
 }
 
 // loadTable creates table i and streams its rows into it.
 func (g *Gathering) loadTable(ctx context.Context, i int) error {
-	began, op := time.Now(), g.op.Tables[i]
-	keys, err := g.readProbes(ctx, op)
+	began := time.Now()
+	op := g.op.Tables[i]
+	filters, err := g.readKeyFilters(ctx, op)
 	if err != nil {
 		return err
 	}
-	sources, err := g.sources(ctx, op.Input, keys)
+	sources, err := g.executor.sources(ctx, op.Input, filters)
 	if err != nil {
 		return err
 	}
@@ -140,156 +163,202 @@ func (g *Gathering) loadTable(ctx context.Context, i int) error {
 	if err != nil {
 		return err
 	}
-	identity := sha256.New()
-	fmt.Fprint(identity, table.Shape())
-	for _, s := range sources {
-		for j, sql := range s.queries {
-			if op.Like != "" {
-				s.queries[j] = fmt.Appendf(nil, "SELECT %s FROM (%s\n) AS _pelorus_in%s",
-					gather.SelectList(table.Columns), sql, NoLimit)
-			}
-			fmt.Fprintf(identity, "%v%d:%s", s.shard, len(sql), sql)
-		}
-	}
-	id := [sha256.Size]byte(identity.Sum(nil))
-	done, ok := g.loaded[id]
-	if !ok {
-		done, err = g.stream(ctx, op.Input, sources, table)
-		g.loaded[id] = done
-	} else if err = g.finisher.Quota().Add(done.rows, done.bytes); err == nil {
-		err = g.finisher.Workspace().Copy(ctx, table, done.table, done.rows)
-	}
-	if err == nil && g.finisher.Workspace().Shared() { // the next input needs the session's settings
-		err = g.finisher.Workspace().Ready(ctx)
-	}
-	g.tables = append(g.tables, loadedTable{table, done.rows, done.bytes, done.kept})
-	g.measure(op, measurement{rows: done.rows, bytes: done.bytes, time: time.Since(began)})
-	return err
-}
-
-// NoLimit overrides the session's sql_select_limit.
-const NoLimit = " LIMIT 9223372036854775807"
-
-func (g *Gathering) define(ctx context.Context, i int, sh ShardRef) (*gather.Table, error) {
-	columns, err := g.columns(ctx, g.op.Tables[i], sh)
-	op := g.op.Tables[i]
-	return &gather.Table{Name: tableName(i), Columns: columns, Indexes: op.Indexes, Clone: op.Clone}, err
-}
-
-// columns returns the definitions of a table's columns. It asks sh for those that the plan lacks.
-func (g *Gathering) columns(ctx context.Context, op *plan.GatherTable, sh ShardRef) ([]gather.Column, error) {
+	// The digest is of the queries as planned. Their wrapping below depends only on them.
+	digest := inputDigest(table, sources)
+	// The planner did not know the types of these columns, so its query does not encode the values.
 	if op.Like != "" {
-		return g.s.ColumnTypes(ctx, sh, []byte(op.Like))
-	}
-	out := make([]gather.Column, len(op.Columns))
-	for i, c := range op.Columns {
-		out[i] = gather.Column{Name: c.Name, Type: c.Type, Nullable: c.Nullable, Attributes: c.Attributes}
-		if c.Origin.OrgTable == "" || !gather.Incomplete(&c.Type, g.s.MariaDB()) {
-			continue
+		items := gather.SelectList(table.Columns)
+		for _, src := range sources {
+			for j, sql := range src.queries {
+				// The line break ends a comment at the end of the query.
+				src.queries[j] = fmt.Appendf(nil, "SELECT %s FROM (%s\n) AS _pelorus_in%s", items, sql, NoLimit)
+			}
 		}
-		full, err := g.s.ColumnTypes(ctx, sh,
-			fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0",
-				value.Ident(c.Origin.OrgName), value.Ident(c.Origin.OrgTable)))
+	}
+
+	// MySQL cannot open a temporary table twice in one statement, so a self-join needs two tables.
+	// The second is filled on the server, without reading the shards again.
+	workspace := g.finisher.Workspace()
+	loaded, fetchedBefore := g.byInput[digest]
+	if fetchedBefore {
+		// The copy takes as much room on the server as the original.
+		if err := g.finisher.Quota().Add(loaded.rows, loaded.bytes); err != nil {
+			return err
+		}
+		if err := workspace.Copy(ctx, table, loaded.table, loaded.rows); err != nil {
+			return err
+		}
+		loaded.table = table
+	} else {
+		loaded, err = g.copyRows(ctx, op.Input, sources, table)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		out[i].Type, out[i].JSONText = full[0].Type, full[0].JSONText
+		g.byInput[digest] = loaded
 	}
-	return out, nil
+	// The next input may be read on this same connection, and needs the session's settings.
+	if workspace.Shared() {
+		if err := workspace.Ready(ctx); err != nil {
+			return err
+		}
+	}
+	g.tables = append(g.tables, loaded)
+	g.executor.measure(op, measurement{rows: loaded.rows, bytes: loaded.bytes, time: time.Since(began)})
+	return nil
 }
 
-// stream copies the rows of all sources into table.
-func (g *Gathering) stream(
-	ctx context.Context, route *plan.Route, sources []source, table *gather.Table,
-) (loadedTable, error) {
-	space, quota := g.finisher.Workspace(), g.finisher.Quota()
-	writers, largest := make([]*gather.Writer, len(sources)), make([]int, len(sources))
-	for i := range writers {
-		writers[i] = space.Writer(table, i, len(sources))
+// inputDigest returns a value that is equal for two tables that get the same rows.
+func inputDigest(table *gather.Table, sources []source) [sha256.Size]byte {
+	hash := sha256.New()
+	// The names of the table and its columns do not matter, because Copy goes by position.
+	fmt.Fprint(hash, table.Shape())
+	for _, src := range sources {
+		for _, sql := range src.queries {
+			// The queries include the key filters, so aliases with different filters stay apart.
+			fmt.Fprintf(hash, "%v%d:%s", src.shard, len(sql), sql)
+		}
 	}
-	var size, keptSize atomic.Int64
+	return [sha256.Size]byte(hash.Sum(nil))
+}
+
+// define returns the definition of table i. It asks shard for the types that the plan lacks.
+func (g *Gathering) define(ctx context.Context, i int, shard ShardRef) (_ *gather.Table, err error) {
+	op := g.op.Tables[i]
+	table := &gather.Table{Name: tableName(i), Indexes: op.Indexes, Clone: op.Clone}
+	// Only a server can derive the type of an expression.
+	if op.Like != "" {
+		table.Columns, err = g.session.ColumnTypes(ctx, shard, []byte(op.Like))
+		return table, err
+	}
+	for _, planned := range op.Columns {
+		column := gather.Column{
+			Name: planned.Name, Type: planned.Type, Nullable: planned.Nullable,
+			Default: planned.Default, Invisible: planned.Invisible,
+		}
+		// The plan's types come from information_schema, which loses some details.
+		origin := planned.Origin
+		if origin.OrgTable != "" && gather.Incomplete(&planned.Type, g.session.MariaDB()) {
+			sql := fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0",
+				value.Ident(origin.OrgName), value.Ident(origin.OrgTable))
+			described, err := g.session.ColumnTypes(ctx, shard, sql)
+			if err != nil {
+				return nil, err
+			}
+			column.Type = described[0].Type
+			column.JSONText = described[0].JSONText
+		}
+		table.Columns = append(table.Columns, column)
+	}
+	return table, nil
+}
+
+// copyRows copies the rows of all sources into table.
+func (g *Gathering) copyRows(
+	ctx context.Context, route *plan.Route, sources []source, table *gather.Table,
+) (_ loadedTable, err error) {
+	workspace := g.finisher.Workspace()
+	quota := g.finisher.Quota()
+	reserve := g.executor.memory.limits.Reserve
+	// The sources call add concurrently, so each has its own element of these slices.
+	writers := make([]*gather.Writer, len(sources))
+	largestRow := make([]int, len(sources))
 	kept := make([][][][]byte, len(sources))
+	for i := range writers {
+		writers[i] = workspace.Writer(table, i, len(sources))
+	}
+	var totalBytes, keptBytes atomic.Int64
 	add := func(i int, row [][]byte) error {
+		// The writer indexes the row by the table's columns.
 		if len(row) < len(table.Columns) {
 			return errcode.New(errcode.InternalFault, "a shard returned fewer columns than the plan needs")
 		}
-		n := gather.Size(row)
-		size.Add(int64(n))
-		if n > largest[i]+unreservedBytes && g.mem.limits.Reserve != nil {
-			if err := g.mem.limits.Reserve(n - largest[i]); err != nil {
+		size := gather.Size(row)
+		totalBytes.Add(int64(size))
+		// Rows only pass through, so a source needs memory for its largest row and not for their
+		// sum.
+		if size > largestRow[i]+unreservedBytes && reserve != nil {
+			if err := reserve(size - largestRow[i]); err != nil {
 				return err
 			}
-			largest[i] = n
+			largestRow[i] = size
 		}
-		if err := quota.Add(1, int64(n)); err != nil {
+		// Counting before writing stops a runaway query before it fills the server's disk.
+		if err := quota.Add(1, int64(size)); err != nil {
 			return err
 		}
-		if keptSize.Add(int64(n+24*len(row))) <= maxKeptBytes {
-			kept[i] = append(kept[i], CloneRow(row, n))
+		// Once a row is left out, the others are useless. scanKeys notices that by their number.
+		keptSoFar := keptBytes.Add(int64(footprint(row)))
+		if keptSoFar <= maxKeptBytes {
+			kept[i] = append(kept[i], CloneRow(row))
 		}
 		return writers[i].Add(ctx, row)
 	}
-	var got fetched
-	var err error
-	if space.Shared() { // the connection cannot load rows while it is sending them
+
+	var summary fetched
+	if workspace.Shared() {
+		// The connection may be one of the sources, and cannot load rows while it is sending them.
 		var rows [][][]byte
-		got, rows, err = g.fetchAll(ctx, route, sources, &g.mem)
-		for i := 0; err == nil && i < len(rows); i++ {
-			err = add(0, rows[i])
+		summary, rows, err = g.executor.fetchAll(ctx, route, sources, &g.executor.memory)
+		if err != nil {
+			return loadedTable{}, err
+		}
+		for _, row := range rows {
+			if err := add(0, row); err != nil {
+				return loadedTable{}, err
+			}
 		}
 	} else {
-		got, err = g.fetch(ctx, route, sources, add)
+		summary, err = g.executor.fetch(ctx, route, sources, add)
+		if err != nil {
+			return loadedTable{}, err
+		}
 	}
-	for i := 0; err == nil && i < len(writers); i++ {
-		err = writers[i].Close(ctx, got.rows)
+	// Only now is the size known, which decides whether a small table gets its indexes.
+	for _, writer := range writers {
+		if err := writer.Close(ctx, summary.rows); err != nil {
+			return loadedTable{}, err
+		}
 	}
-	g.warnings += got.ok.Warnings
-	return loadedTable{table, got.rows, size.Load(), slices.Concat(kept...)}, err
+	g.warnings += summary.ok.Warnings
+	return loadedTable{table: table, rows: summary.rows, bytes: totalBytes.Load(), kept: slices.Concat(kept...)}, nil
 }
 
-// final starts the final query. Closing the stream ends the gathering.
-func (g *Gathering) final(ctx context.Context, sql []byte) (Stream, error) {
-	var found *uint64
-	if g.op.CalcFound || mayHaveOffset(sql) { // FOUND_ROWS() includes the rows that OFFSET skips
-		found, g.calcFound = &g.found, true
+// originOf returns the table column behind result column i, which is one of count. It returns the
+// zero value for an expression.
+func (g *Gathering) originOf(i, count int) plan.Origin {
+	// The planner cannot expand * for a table that the catalog lacks.
+	if len(g.op.Origins) != count {
+		return plan.Origin{}
 	}
-	rows, err := g.finisher.Final(ctx, sql, g.Rename, found)
-	if err != nil {
-		return nil, g.Close(err)
-	}
-	return &gatherStream{Stream: rows, g: g, cols: g.resultColumns(rows.Columns())}, nil
+	return g.op.Origins[i]
 }
 
-// resultColumns returns the columns of the final query as the client must see them.
+// resultColumns returns the columns of the final query as the client must see them. Drivers use the
+// table names and key flags, for example to update a result set, so these must describe the
+// original tables and not the temporary ones.
 func (g *Gathering) resultColumns(cols []wire.Column) []wire.Column {
 	cols = slices.Clone(cols)
 	for i := range cols {
-		var origin plan.Origin
-		if len(g.op.Origins) == len(cols) {
-			origin = g.op.Origins[i]
+		column := &cols[i]
+		origin := g.originOf(i, len(cols))
+		// A computed column has no original, but a server can still name the table that it came
+		// from.
+		if origin == (plan.Origin{}) {
+			column.Table = g.Rename(column.Table)
+			column.OrgTable = g.Rename(column.OrgTable)
+			continue
 		}
-		g.restoreOrigin(&cols[i], origin)
+		column.Schema = origin.Keyspace
+		column.Table = origin.Table
+		column.OrgTable = origin.OrgTable
+		column.OrgName = origin.OrgName
+		// The catalog has no keys for a view.
+		table := g.session.Catalog().Table(origin.Keyspace, origin.OrgTable)
+		if def := table.Column(origin.OrgName); def != nil && table.View == nil {
+			column.Flags = column.Flags&^definitionFlags | flagsOf(table, def, g.session.MariaDB())
+		}
 	}
 	return cols
-}
-
-func mayHaveOffset(sql []byte) bool {
-	sql = bytes.ToUpper(sql)
-	limit := bytes.LastIndex(sql, []byte("LIMIT"))
-	return bytes.Contains(sql, []byte("OFFSET")) || limit >= 0 && bytes.IndexByte(sql[limit:], ',') >= 0
-}
-
-// restoreOrigin makes a result column describe the original table instead of a temporary one.
-func (g *Gathering) restoreOrigin(c *wire.Column, o plan.Origin) {
-	if o == (plan.Origin{}) {
-		c.Table, c.OrgTable = g.Rename(c.Table), g.Rename(c.OrgTable)
-		return
-	}
-	table := g.s.Catalog().Table(o.Keyspace, o.OrgTable)
-	if def := table.Column(o.OrgName); def != nil && table.View == nil {
-		c.Flags = c.Flags&^definitionFlags | flagsOf(table, def, g.s.MariaDB())
-	}
-	c.Schema, c.Table, c.OrgTable, c.OrgName = o.Keyspace, o.Table, o.OrgTable, o.OrgName
 }
 
 const (
@@ -300,12 +369,16 @@ const (
 )
 
 // flagsOf returns the definitionFlags that a server reports for a column.
-func flagsOf(t *catalog.Table, c *catalog.Column, mariaDB bool) (flags uint16) {
-	for _, index := range t.Indexes {
-		at := slices.IndexFunc(index.Parts, func(p catalog.IndexPart) bool { return p.Column == c.Name })
-		switch {
-		case at < 0:
+func flagsOf(table *catalog.Table, column *catalog.Column, mariaDB bool) (flags uint16) {
+	for _, index := range table.Indexes {
+		at := slices.IndexFunc(index.Parts, func(part catalog.IndexPart) bool { return part.Column == column.Name })
+		if at < 0 {
 			continue
+		}
+		flags |= flagPartOfKey
+		// These are PRI, UNI and MUL in SHOW COLUMNS. A unique key of several columns does not make
+		// any of them unique, and only the first column of an index counts as indexed.
+		switch {
 		case index.Name == "PRIMARY":
 			flags |= wire.FlagPrimaryKey
 		case index.Unique && len(index.Parts) == 1:
@@ -313,17 +386,20 @@ func flagsOf(t *catalog.Table, c *catalog.Column, mariaDB bool) (flags uint16) {
 		case at == 0:
 			flags |= wire.FlagMultipleKey
 		}
-		flags |= flagPartOfKey
 	}
-	if c.AutoIncrement {
+
+	// An INSERT that omits such a column fails in strict mode.
+	requiresValue := !column.Nullable && column.Default == "" && column.Generated == ""
+	if column.AutoIncrement {
 		flags |= wire.FlagAutoIncrement
-	} else if !c.Nullable && c.Default == "" && c.Generated == "" {
+	} else if requiresValue {
 		flags |= wire.FlagNoDefault
 	}
-	if c.Base == "timestamp" || mariaDB && c.Base == "datetime" {
-		if c.OnUpdate != "" {
+	// The TIMESTAMP flag marks a column that the clock fills. Only MariaDB sets it for DATETIME.
+	if column.Base == "timestamp" || (mariaDB && column.Base == "datetime") {
+		if column.OnUpdate != "" {
 			flags |= wire.FlagOnUpdateNow | wire.FlagTimestamp
-		} else if c.DefaultIsExpr {
+		} else if column.DefaultIsExpr {
 			flags |= wire.FlagTimestamp
 		}
 	}
@@ -333,30 +409,33 @@ func flagsOf(t *catalog.Table, c *catalog.Column, mariaDB bool) (flags uint16) {
 // gatherStream is the result of the final query.
 type gatherStream struct {
 	Stream
-	g      *Gathering
-	cols   []wire.Column
-	closed bool
-	err    error
+	gathering *Gathering
+	cols      []wire.Column
+	closed    bool
+	closeErr  error
 }
 
 func (s *gatherStream) Columns() []wire.Column { return s.cols }
 
 func (s *gatherStream) Err() error {
-	if err := s.Stream.Err(); err != nil {
-		return cmp.Or(s.Close(), err)
+	err := s.Stream.Err()
+	if err == nil {
+		return nil
 	}
-	return nil
+	// Close returns the same error as the client must see it, without the temporary names.
+	return cmp.Or(s.Close(), err)
 }
 
 func (s *gatherStream) OK() wire.OK {
 	ok := s.Stream.OK()
-	ok.Warnings += s.g.warnings
+	ok.Warnings += s.gathering.warnings // the inputs have evaluated parts of the client's query
 	return ok
 }
 
 func (s *gatherStream) Close() error {
 	if !s.closed {
-		s.closed, s.err = true, s.g.Close(s.Stream.Close())
+		s.closed = true
+		s.closeErr = s.gathering.Close(s.Stream.Close())
 	}
-	return s.err
+	return s.closeErr
 }

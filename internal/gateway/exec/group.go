@@ -3,6 +3,7 @@ package exec
 import (
 	"bytes"
 	"context"
+	"math"
 	"strconv"
 	"time"
 
@@ -13,86 +14,96 @@ import (
 )
 
 // openGroup merges the partial groups from the shards.
-func (r *Executor) openGroup(ctx context.Context, g *plan.Group) (Stream, error) {
-	return r.openGroupFor(ctx, g, nil)
+func (e *Executor) openGroup(ctx context.Context, op *plan.Group) (Stream, error) {
+	groups, err := e.readGroups(ctx, op, nil)
+	if err != nil {
+		return nil, err
+	}
+	return groups, nil
 }
 
-// openGroupFor is like openGroup but also fetches the sort keys for a parent Sort.
-func (r *Executor) openGroupFor(ctx context.Context, g *plan.Group, order []plan.Key) (Stream, error) {
-	in, err := r.openWithEnumOrder(ctx, g.Input, order)
+// readGroups returns one row for each group. order has the keys of a Sort above the Group, if any.
+func (e *Executor) readGroups(ctx context.Context, op *plan.Group, order []plan.Key) (*memoryStream, error) {
+	input, err := e.openWithEnumOrder(ctx, op.Input, order)
 	if err != nil {
 		return nil, err
 	}
-	keys, _, err := comparers(g.Keys, in.Columns(), true)
+	keys, err := equalityKeys(op.Keys, input.Columns())
 	if err != nil {
-		return nil, CloseWithError(in, err)
+		return nil, CloseWithError(input, err)
 	}
-	gr := &grouping{run: r, op: g, cols: in.Columns(), keys: keys, groups: map[string]*group{}}
-	for in.Next() {
-		if err := gr.addRow(in.Values()); err != nil {
-			return nil, CloseWithError(in, err)
+	// The input is unsorted, so no group is complete before the last shard has been read.
+	g := &grouping{memory: &e.memory, op: op, cols: input.Columns(), keys: keys, byKey: map[string]*group{}}
+	for input.Next() {
+		if err := g.addRow(input.Values()); err != nil {
+			return nil, CloseWithError(input, err)
 		}
 	}
-	if err := CloseWithError(in, in.Err()); err != nil {
+	if err := CloseWithError(input, input.Err()); err != nil {
 		return nil, err
 	}
-	b := &memoryStream{cols: gr.cols, ok: in.OK()}
-	if g.Scalar && len(gr.order) == 0 {
-		gr.addEmptyGroup()
+	// An aggregate query without GROUP BY has one row even if there is no input.
+	if op.Scalar && len(g.groups) == 0 {
+		g.newGroup(make([][]byte, len(g.cols)))
 	}
-	for _, x := range gr.order {
-		row, err := gr.finish(x)
+	// The shards' rows already have the columns of the result. Only their values are partial.
+	out := &memoryStream{cols: g.cols, ok: input.OK()}
+	for _, group := range g.groups {
+		row, err := g.finish(group)
 		if err != nil {
 			return nil, err
 		}
-		b.rows = append(b.rows, row)
+		out.rows = append(out.rows, row)
 	}
-	return b, nil
+	return out, nil
 }
 
-// openWithEnumOrder opens op. If op is a route and a sort key turns out to be an ENUM or SET, it
-// runs the route again with numeric weights.
-func (r *Executor) openWithEnumOrder(ctx context.Context, op plan.Op, order []plan.Key) (Stream, error) {
-	route, ok := op.(*plan.Route)
-	if !ok {
-		return r.Open(ctx, op)
-	}
-	in, err := r.Open(ctx, route)
-	if err != nil || len(order) == 0 {
-		return in, err
-	}
-	_, numericKeys, err := comparers(order, in.Columns(), false)
+// openWithEnumOrder opens op, such that its rows can be sorted by order.
+func (e *Executor) openWithEnumOrder(ctx context.Context, op plan.Op, order []plan.Key) (Stream, error) {
+	input, err := e.Open(ctx, op)
 	if err != nil {
-		return nil, CloseWithError(in, err)
+		return nil, err
+	}
+	// Only a route can be asked again for other weights.
+	route, isRoute := op.(*plan.Route)
+	if !isRoute || len(order) == 0 {
+		return input, nil
+	}
+	_, numericKeys, err := orderKeys(order, input.Columns())
+	if err != nil {
+		return nil, CloseWithError(input, err)
 	}
 	if numericKeys == 0 {
-		return in, nil
+		return input, nil
 	}
-	if err := in.Close(); err != nil {
+	// Only the result has shown that a key is an ENUM or SET, which sorts by position and not by
+	// label. Ask again, for the positions.
+	if err := input.Close(); err != nil {
 		return nil, err
 	}
 	began := time.Now()
-	if in, err = r.openRoute(ctx, route, numericKeys); err != nil {
+	input, err = e.openRoute(ctx, route, numericKeys)
+	if err != nil {
 		return nil, err
 	}
-	return r.timed(route, began, in), nil
+	return e.timed(route, began, input), nil
 }
 
 // grouping collects the groups of one statement.
 type grouping struct {
-	run    *Executor
+	memory *Memory
 	op     *plan.Group
 	cols   []wire.Column
 	keys   []keyCompare
-	groups map[string]*group
-	order  []*group
-	buf    []byte
+	byKey  map[string]*group
+	groups []*group // in the order of their first rows
+	key    []byte   // of the current row
 }
 
-// group holds a group's first row and the state of its aggregates.
+// group has a group's first row and the state of its aggregates.
 type group struct {
-	row  [][]byte
-	accs []accumulator
+	row          [][]byte
+	accumulators []accumulator
 }
 
 // accumulator is the state of one aggregate in one group.
@@ -101,186 +112,185 @@ type accumulator struct {
 	bits     uint64
 	sum      *value.Sum
 	avg      *value.Avg
-	hasValue bool // a non-NULL value was seen
-	weight   []byte
-	best     []byte
+	hasValue bool   // a value other than NULL was seen
+	best     []byte // of MIN or MAX
+	weight   []byte // by which best is compared
 }
 
-// addRow adds a shard's row to its group.
+// accumulatorBytes estimates the memory of an accumulator, with its sum.
+const accumulatorBytes = 150
+
+func (g *grouping) newGroup(row [][]byte) *group {
+	created := &group{row: row, accumulators: make([]accumulator, len(g.op.Aggs))}
+	g.groups = append(g.groups, created)
+	return created
+}
+
+func (g *grouping) index(c plan.Column) int { return columnIndex(c, len(g.cols)) }
+
+func (g *grouping) typeOf(c plan.Column) value.Type { return TypeOf(&g.cols[g.index(c)]) }
+
+// addRow adds a shard's row, which has the partial aggregates of one group.
 func (g *grouping) addRow(row [][]byte) error {
-	g.buf = appendGroupKey(g.buf[:0], row, g.keys)
-	x := g.groups[string(g.buf)]
-	if x == nil {
-		copied, err := g.run.mem.CopyRow(row)
+	g.key = appendGroupKey(g.key[:0], row, g.keys)
+	group := g.byKey[string(g.key)]
+	if group == nil {
+		// The first row supplies the columns that are not aggregates. SQL allows any row's.
+		first, err := g.memory.CopyRow(row)
 		if err != nil {
 			return err
 		}
-		// An accumulator takes about 150 bytes.
-		if err := g.run.mem.Add(0, len(g.buf)+150*len(g.op.Aggs)); err != nil {
+		// Memory grows only with new groups, however many rows the shards send.
+		if err := g.memory.Add(0, len(g.key)+accumulatorBytes*len(g.op.Aggs)); err != nil {
 			return err
 		}
-		x = &group{row: copied, accs: make([]accumulator, len(g.op.Aggs))}
-		g.groups[string(g.buf)] = x
-		g.order = append(g.order, x)
+		group = g.newGroup(first)
+		g.byKey[string(g.key)] = group
 	}
 	for i := range g.op.Aggs {
-		if err := g.add(&g.op.Aggs[i], &x.accs[i], row); err != nil {
+		if err := g.accumulate(&g.op.Aggs[i], &group.accumulators[i], row); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// addEmptyGroup adds the single group of an aggregate query without GROUP BY when the shards
-// returned no rows.
-func (g *grouping) addEmptyGroup() {
-	g.order = append(g.order, &group{row: make([][]byte, len(g.cols)), accs: make([]accumulator, len(g.op.Aggs))})
-}
-
-func (g *grouping) col(c plan.Column) int { return columnIndex(c, len(g.cols)) }
-
-// add adds one row to an accumulator.
-func (g *grouping) add(a *plan.Agg, acc *accumulator, row [][]byte) error {
-	v := row[g.col(a.Col)]
-	if a.Kind == plan.AggAvg {
+// accumulate adds a shard's partial result of one aggregate.
+func (g *grouping) accumulate(agg *plan.Agg, acc *accumulator, row [][]byte) error {
+	// An average of averages would be wrong, so the shards also return a sum and a count.
+	if agg.Kind == plan.AggAvg {
 		if acc.avg == nil {
-			t := TypeOf(&g.cols[g.col(a.Sum)])
-			acc.avg = value.NewAvg(&t)
+			typ := g.typeOf(agg.Sum)
+			acc.avg = value.NewAvg(&typ)
 		}
-		return acc.avg.Add(row[g.col(a.Sum)], row[g.col(a.Count)])
+		return acc.avg.Add(row[g.index(agg.Sum)], row[g.index(agg.Count)])
 	}
-	if v == nil {
+	partial := row[g.index(agg.Col)]
+	if partial == nil { // the shard had no values
 		return nil
 	}
-	switch a.Kind {
+	switch agg.Kind {
 	case plan.AggCount:
-		n, err := strconv.ParseInt(string(v), 10, 64)
+		// The total is the sum of the shards' counts, not the number of their rows.
+		count, err := strconv.ParseInt(string(partial), 10, 64)
 		if err != nil {
 			return errcode.Wrap(errcode.InternalFault, err, "a shard returned a non-numeric count")
 		}
-		acc.count += n
+		acc.count += count
 	case plan.AggSum:
-		return g.sum(a, acc, v)
+		if acc.sum == nil { // the column's type selects exact or floating-point arithmetic
+			typ := g.typeOf(agg.Col)
+			acc.sum = value.NewSum(&typ)
+		}
+		return acc.sum.Add(partial)
 	case plan.AggMin, plan.AggMax:
-		return g.addMinMax(a, acc, row)
+		return g.accumulateMinMax(agg, acc, row)
 	case plan.AggBitAnd, plan.AggBitOr, plan.AggBitXor:
-		n, err := strconv.ParseUint(string(v), 10, 64)
+		// For a binary string, MySQL returns a string instead of a number.
+		bits, err := strconv.ParseUint(string(partial), 10, 64)
 		if err != nil {
 			return errcode.New(errcode.AggregateScatter, "a bit aggregate of strings")
 		}
-		acc.addBits(a.Kind, n)
+		acc.addBits(agg.Kind, bits)
 	}
 	return nil
 }
 
-func (acc *accumulator) addBits(kind plan.AggKind, n uint64) {
+func (acc *accumulator) addBits(kind plan.AggKind, bits uint64) {
 	switch {
-	case !acc.hasValue:
-		acc.bits = n
+	case !acc.hasValue: // AND must not start from zero
+		acc.bits = bits
 	case kind == plan.AggBitAnd:
-		acc.bits &= n
+		acc.bits &= bits
 	case kind == plan.AggBitOr:
-		acc.bits |= n
+		acc.bits |= bits
 	default:
-		acc.bits ^= n
+		acc.bits ^= bits
 	}
 	acc.hasValue = true
 }
 
-// addMinMax keeps the minimum or maximum value. The first of equal values wins.
-func (g *grouping) addMinMax(a *plan.Agg, acc *accumulator, row [][]byte) error {
-	at := g.col(a.Col)
-	k := &keyCompare{typ: TypeOf(&g.cols[at])}
-	v, w := row[at], row[at]
-	if k.typ.Kind() == value.KindJSON {
+// accumulateMinMax keeps the smaller or larger value. The first of equal values wins.
+func (g *grouping) accumulateMinMax(agg *plan.Agg, acc *accumulator, row [][]byte) error {
+	at := g.index(agg.Col)
+	key := &keyCompare{typ: TypeOf(&g.cols[at]), sortKey: customSortKey(&g.cols[at])}
+	kind := key.typ.Kind()
+	// MIN and MAX compare an ENUM or SET by its label, unlike ORDER BY.
+	collated := kind == value.KindString || kind == value.KindEnum || kind == value.KindSet
+	weight := row[at]
+	switch {
+	case kind == value.KindJSON: // the order of JSON values is not that of their text
 		return errcode.New(errcode.AggregateScatter, "MIN() or MAX() of a JSON value")
+	case key.sortKey != nil:
+	case collated && agg.Weight != plan.NoColumn:
+		weight = row[g.index(agg.Weight)]
+		key.weight = true
+	case !kind.Comparable():
+		key.raw = true
 	}
-	if k.sortKey = customSortKey(&g.cols[at]); k.sortKey != nil {
-		k.raw = true
-	} else if kind := k.typ.Kind(); a.Weight != plan.NoColumn &&
-		(kind == value.KindString || kind == value.KindEnum || kind == value.KindSet) { // by label, unlike ORDER BY
-		w, k.weight = row[g.col(a.Weight)], true
-	} else if !kind.Comparable() {
-		k.raw = true
-	}
-	c := 0
 	if acc.hasValue {
-		c = compareValues(w, acc.weight, k)
+		order := compareValues(weight, acc.weight, key)
+		// From here on, a smaller order is better for both aggregates.
+		if agg.Kind == plan.AggMax {
+			order = -order
+		}
+		if order >= 0 {
+			return nil
+		}
 	}
-	if acc.hasValue && (a.Kind == plan.AggMin && c >= 0 || a.Kind == plan.AggMax && c <= 0) {
-		return nil
-	}
+	// The row is valid only until the next one is read.
 	acc.hasValue = true
-	acc.best, acc.weight = bytes.Clone(v), bytes.Clone(w)
+	acc.best = bytes.Clone(row[at])
+	acc.weight = bytes.Clone(weight)
 	return nil
 }
 
-// sum adds v to the running sum, which has the type of the aggregate's column.
-func (g *grouping) sum(a *plan.Agg, acc *accumulator, v []byte) error {
-	if acc.sum == nil {
-		t := TypeOf(&g.cols[g.col(a.Col)])
-		acc.sum = value.NewSum(&t)
-	}
-	return acc.sum.Add(v)
-}
-
-// finish writes the aggregates of a group into its row.
-func (g *grouping) finish(x *group) ([][]byte, error) {
+// finish replaces the partial aggregates in a group's first row with the totals.
+func (g *grouping) finish(group *group) ([][]byte, error) {
 	for i := range g.op.Aggs {
-		a, acc := &g.op.Aggs[i], &x.accs[i]
-		at := g.col(a.Col)
-		v, err := g.result(a, acc, int(g.cols[at].Decimals))
+		agg := &g.op.Aggs[i]
+		acc := &group.accumulators[i]
+		at := g.index(agg.Col)
+		// The shards' metadata has the scale that a single server would print.
+		total, err := acc.result(agg.Kind, int(g.cols[at].Decimals))
 		if err != nil {
 			return nil, err
 		}
-		x.row[at] = v
-		if w := g.weightColumn(a); w >= 0 && acc.hasValue {
-			x.row[w] = acc.weight
+		group.row[at] = total
+		// ORDER BY MIN(name) sorts by the weight column, which must belong to the same value.
+		if acc.hasValue && agg.Weight != plan.NoColumn && g.typeOf(agg.Col).Kind() == value.KindString {
+			group.row[g.index(agg.Weight)] = acc.weight
 		}
 	}
-	return x.row, nil
+	return group.row, nil
 }
 
 // result returns the value of an aggregate, or nil for NULL.
-func (g *grouping) result(a *plan.Agg, acc *accumulator, decimals int) (out []byte, err error) {
-	ok := true
-	switch a.Kind {
+func (acc *accumulator) result(kind plan.AggKind, decimals int) (text []byte, err error) {
+	// Without any value, a count or bit aggregate has its neutral value. The others are NULL.
+	notNull := false
+	switch kind {
 	case plan.AggCount:
-		out = strconv.AppendInt(nil, acc.count, 10)
-	case plan.AggSum:
-		if acc.sum == nil {
-			return nil, nil
-		}
-		out, ok, err = acc.sum.Append(nil, decimals)
-	case plan.AggAvg:
-		if acc.avg == nil {
-			return nil, nil
-		}
-		out, ok, err = acc.avg.Append(nil, decimals)
-	case plan.AggMin, plan.AggMax:
-		if acc.hasValue {
-			out = acc.best
-		}
+		return strconv.AppendInt(nil, acc.count, 10), nil
 	case plan.AggBitAnd, plan.AggBitOr, plan.AggBitXor:
-		if !acc.hasValue && a.Kind == plan.AggBitAnd {
-			acc.bits = ^uint64(0)
+		bits := acc.bits
+		if kind == plan.AggBitAnd && !acc.hasValue {
+			bits = math.MaxUint64
 		}
-		out = strconv.AppendUint(nil, acc.bits, 10)
+		return strconv.AppendUint(nil, bits, 10), nil
+	case plan.AggMin, plan.AggMax:
+		return acc.best, nil
+	case plan.AggSum:
+		if acc.sum != nil {
+			text, notNull, err = acc.sum.Append(nil, decimals)
+		}
+	case plan.AggAvg:
+		if acc.avg != nil {
+			text, notNull, err = acc.avg.Append(nil, decimals)
+		}
 	}
-	if !ok {
-		out = nil
+	if !notNull {
+		return nil, err
 	}
-	return out, err
-}
-
-// weightColumn returns the column with the weight string of a MIN or MAX result, which a Sort uses,
-// or -1 if there is none.
-func (g *grouping) weightColumn(a *plan.Agg) int {
-	if a.Weight == plan.NoColumn {
-		return -1
-	}
-	if t := TypeOf(&g.cols[g.col(a.Col)]); t.Kind() != value.KindString {
-		return -1
-	}
-	return g.col(a.Weight)
+	return text, err
 }

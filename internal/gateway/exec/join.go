@@ -2,7 +2,6 @@ package exec
 
 import (
 	"context"
-	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -12,138 +11,121 @@ import (
 const maxJoinBytes = 2 << 20
 
 // openJoin reads both inputs of a join, or runs its fallback if they are too large.
-func (r *Executor) openJoin(ctx context.Context, j *plan.Join) (Stream, error) {
-	st, err := r.hashJoin(ctx, j)
-	if j.Fallback != nil && isOutOfMemory(err) {
-		return r.Open(ctx, j.Fallback)
+func (e *Executor) openJoin(ctx context.Context, op *plan.Join) (Stream, error) {
+	rows, err := e.hashJoin(ctx, op)
+	// A join without a fallback is the input of another, whose fallback replaces both.
+	if op.Fallback != nil && isOutOfMemory(err) {
+		return e.Open(ctx, op.Fallback)
 	}
-	return st, err
+	return rows, err
 }
 
-func (r *Executor) hashJoin(ctx context.Context, j *plan.Join) (Stream, error) {
-	mem := &Memory{limits: r.mem.limits}
-	mem.limits.MaxBytes = maxJoinBytes
-	left, err := r.readAll(ctx, j.Left, mem)
+// hashJoin reads the left input, fetches the right rows that can match it, and pairs them.
+func (e *Executor) hashJoin(ctx context.Context, op *plan.Join) (Stream, error) {
+	// The join has its own account, so that a fallback does not start over the limit.
+	memory := &Memory{limits: e.memory.limits}
+	memory.limits.MaxBytes = maxJoinBytes
+	left, err := e.readAll(ctx, op.Left, memory)
 	if err != nil {
 		return nil, err
 	}
-	keys, seen := &keyList{KeyFilter: &j.KeyFilter}, map[string]bool{}
-	for _, row := range left.rows {
-		if v := row[j.LeftKeys[0]]; v != nil && !seen[string(v)] {
-			seen[string(v)] = true
-			keys.add(v)
+
+	// The right side gets WHERE key IN (the left keys), in a few queries instead of one per row.
+	// Only the first key filters. The hash table compares them all.
+	filter := &keyList{KeyFilter: &op.KeyFilter}
+	forEachDistinct(left.rows, op.LeftKeys[0], filter.add)
+	sources, err := e.sources(ctx, op.Right, []*keyList{filter})
+	if err != nil {
+		return nil, err
+	}
+	right, rightRows, err := e.fetchAll(ctx, op.Right, sources, memory)
+	if err != nil {
+		return nil, err
+	}
+
+	join := &joinStream{
+		memoryStream: left, op: op, right: map[string][][][]byte{}, row: make([][]byte, len(op.Columns)),
+	}
+	// The hash table has the right rows, so that the result keeps the order of the left ones. The
+	// plan relies on that for ORDER BY.
+	for _, row := range rightRows {
+		if key, ok := join.keyOf(row, op.RightKeys); ok {
+			join.right[string(key)] = append(join.right[string(key)], row)
 		}
 	}
-	sources, err := r.sources(ctx, j.Right, []*keyList{keys})
-	if err != nil {
-		return nil, err
-	}
-	right, rows, err := r.fetchAll(ctx, j.Right, sources, mem)
-	if err != nil {
-		return nil, err
-	}
-	left.ok = addOK(left.ok, right.ok)
-	s := &joinStream{memoryStream: left, op: j, right: map[string][][][]byte{}, row: make([][]byte, len(j.Columns))}
-	for _, row := range rows {
-		if s.setKey(row, j.RightKeys) {
-			s.right[string(s.key)] = append(s.right[string(s.key)], row)
-		}
-	}
-	if j.Outer {
-		s.unmatched = [][][]byte{make([][]byte, len(right.cols))}
+	if op.Outer {
+		join.unmatched = [][][]byte{make([][]byte, len(right.cols))}
+		// As on a server, the columns of the optional side become nullable.
 		for i := range right.cols {
 			right.cols[i].Flags &^= wire.FlagNotNull
 		}
 	}
-	cols := make([]wire.Column, len(j.Columns))
-	for i, c := range j.Columns {
-		if c.Right {
-			cols[i] = right.cols[c.Index]
+	cols := make([]wire.Column, len(op.Columns))
+	for i, column := range op.Columns {
+		if column.Right {
+			cols[i] = right.cols[column.Index]
 		} else {
-			cols[i] = left.cols[c.Index]
+			cols[i] = left.cols[column.Index]
 		}
-		if c.Name != "" {
-			cols[i].Name = c.Name
+		// The client's alias need not be the name in the route's query.
+		if column.Name != "" {
+			cols[i].Name = column.Name
 		}
 	}
-	s.cols = cols
-	return s, nil
-}
-
-// readAll reads all rows of op into memory.
-func (r *Executor) readAll(ctx context.Context, op plan.Op, mem *Memory) (*memoryStream, error) {
-	if route, ok := op.(*plan.Route); ok {
-		sources, err := r.sources(ctx, route, nil)
-		if err != nil {
-			return nil, err
-		}
-		got, rows, err := r.fetchAll(ctx, route, sources, mem)
-		return &memoryStream{cols: got.cols, rows: rows, ok: got.ok}, err
-	}
-	ctx, abandon := abandonable(ctx, r.s)
-	defer abandon()
-	in, err := r.Open(ctx, op)
-	if err != nil {
-		return nil, err
-	}
-	out := &memoryStream{cols: slices.Clone(in.Columns())}
-	for in.Next() {
-		row, err := mem.CopyRow(in.Values())
-		if err != nil {
-			abandon()
-			return nil, CloseWithError(in, err)
-		}
-		out.rows = append(out.rows, row)
-	}
-	err = CloseWithError(in, in.Err())
-	out.ok = in.OK()
-	return out, err
+	// The left stream supplies the join's Columns and OK.
+	left.cols = cols
+	left.ok = addOK(left.ok, right.ok)
+	return join, nil
 }
 
 // joinStream pairs each left row with the right rows that have its key.
 type joinStream struct {
 	*memoryStream // the left rows
 	op            *plan.Join
-	right         map[string][][][]byte
-	unmatched     [][][]byte // a row of NULLs for an outer join
-	pending       [][][]byte // remaining partners of the current left row
-	key           []byte
+	right         map[string][][][]byte // by key
+	unmatched     [][][]byte            // a row of NULLs for an outer join
+	pending       [][][]byte            // remaining partners of the current left row
+	key           []byte                // buffer of keyOf
 	row           [][]byte
 }
 
-// setKey encodes a row's join key in s.key. It returns false if the key contains NULL.
-func (s *joinStream) setKey(row [][]byte, columns []int) bool {
+// keyOf returns a row's join key, which is valid until the next call. ok is false if the row can
+// have no partner.
+func (s *joinStream) keyOf(row [][]byte, columns []int) (key []byte, ok bool) {
+	// The keys are integers, so equal values have equal text, and none contains a comma.
 	s.key = s.key[:0]
 	for _, at := range columns {
-		if row[at] == nil {
-			return false
+		if row[at] == nil { // NULL equals nothing, not even NULL
+			return nil, false
 		}
-		s.key = append(append(s.key, row[at]...), ',')
+		s.key = append(s.key, row[at]...)
+		s.key = append(s.key, ',')
 	}
-	return true
+	return s.key, true
 }
 
 func (s *joinStream) Next() bool {
+	// Pairs are formed one at a time, so the result can be larger than the memory limit.
 	for len(s.pending) == 0 {
 		if !s.memoryStream.Next() {
 			return false
 		}
-		if s.setKey(s.memoryStream.Values(), s.op.LeftKeys) {
-			s.pending = s.right[string(s.key)]
+		if key, ok := s.keyOf(s.memoryStream.Values(), s.op.LeftKeys); ok {
+			s.pending = s.right[string(key)]
 		}
-		if len(s.pending) == 0 {
+		if len(s.pending) == 0 { // for an inner join this is empty too, and the row is dropped
 			s.pending = s.unmatched
 		}
 	}
-	left := s.memoryStream.Values()
-	for i, c := range s.op.Columns {
-		if c.Right {
-			s.row[i] = s.pending[0][c.Index]
+	left, right := s.memoryStream.Values(), s.pending[0]
+	s.pending = s.pending[1:]
+	for i, column := range s.op.Columns {
+		if column.Right {
+			s.row[i] = right[column.Index]
 		} else {
-			s.row[i] = left[c.Index]
+			s.row[i] = left[column.Index]
 		}
 	}
-	s.pending = s.pending[1:]
 	return true
 }
 

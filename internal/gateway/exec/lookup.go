@@ -1,8 +1,10 @@
 package exec
 
 import (
+	"cmp"
 	"context"
-	"sort"
+	"maps"
+	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
@@ -13,132 +15,121 @@ import (
 // LookupBatch is the maximum number of values in one statement on a lookup table.
 const LookupBatch = 500
 
-// readLookup reads the keyspace IDs for the values from a lookup table into out.
-//
-// If lock is set, it locks the lookup rows until the transaction ends. The rows they point to are
-// about to be locked or changed, and the transaction's snapshot may be stale. Autocommit lookup
-// tables are never locked, because the session's own later writes to them would block on the lock.
-func (r *Executor) readLookup(
-	ctx context.Context, lk vindex.Lookup, table *vschema.Table, groups [][]vindex.Value, lock bool,
-	out [][]vindex.Dest,
-) error {
-	t := lk.Table()
-	lock = lock && !t.Autocommit && r.s.InTransaction()
-	type entry struct{ groups []int }
-	wanted := map[string]*entry{}
+// readLookup is MapValues for a lookup vindex, which is searched by the first value of each key.
+func (e *Executor) readLookup(
+	ctx context.Context, lookup vindex.Lookup, table *vschema.Table, keys [][]vindex.Value, lock bool,
+) ([][]vindex.Dest, error) {
+	config := lookup.Table()
+	// A locking statement reads the latest rows, so the transaction's snapshot of the lookup table
+	// could send it to the wrong shard. Autocommit lookup tables are never locked, because the
+	// session's own later writes to them use another connection and would wait for the lock.
+	lock = lock && !config.Autocommit && e.session.InTransaction()
+
+	dests := make([][]vindex.Dest, len(keys))
+	wanted := map[string][]int{} // the indexes of the keys, by the value in the table
 	byShard := map[ShardRef][]vindex.Value{}
-	for i, g := range groups {
-		if g[0].Kind == vindex.Null {
+	for i, key := range keys {
+		if key[0].Kind == vindex.Null { // it equals nothing
 			continue
 		}
-		probe, ok := g[0], true
-		if typed, is := lk.(*shardkey.Lookup); is {
-			probe, ok = typed.Probe(probe)
-		}
-		from, err := t.FromValue(probe)
-		if err != nil || !ok { // invalid for the table, but a server may coerce it: scatter
-			out[i] = []vindex.Dest{{Kind: vindex.DestRange}}
+		from, ok := searchValue(lookup, key[0])
+		if !ok {
+			dests[i] = anyShard()
 			continue
 		}
-		if p := wanted[string(from.Raw)]; p != nil {
-			p.groups = append(p.groups, i)
+		// Each value is searched for once, however many keys have it.
+		wanted[string(from.Raw)] = append(wanted[string(from.Raw)], i)
+		if len(wanted[string(from.Raw)]) > 1 {
 			continue
 		}
-		wanted[string(from.Raw)] = &entry{groups: []int{i}}
-		shards, err := r.LookupShards(table, from, (*shardkey.Key).Reader)
+		shards, err := e.LookupShards(table, from, (*shardkey.Key).Reader)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		for _, s := range shards {
-			byShard[s] = append(byShard[s], from)
+		for _, shard := range shards {
+			byShard[shard] = append(byShard[shard], from)
 		}
 	}
+
+	addRow := func(row [][]byte) error {
+		// The value is copied, because the ID can refer to it after the next row has been read.
+		keyspaceID, err := config.DecodeID(vindex.Value{Kind: vindex.Binary, Raw: append([]byte{}, row[1]...)})
+		if err != nil {
+			return errcode.Wrap(errcode.LookupTable, err, lookup.Name(), "cannot decode a row")
+		}
+		owners, identical := wanted[string(row[0])]
+		if !identical {
+			// The server has matched 'Ann' for 'ann'. The gateway has no collations, so the row may
+			// belong to any of the keys. An extra shard only returns no rows.
+			owners = slices.Concat(slices.Collect(maps.Values(wanted))...)
+		}
+		for _, i := range owners {
+			dests[i] = append(dests[i], vindex.Dest{Kind: vindex.DestID, ID: keyspaceID})
+		}
+		return nil
+	}
+	// One shard at a time, in a fixed order, because the reads may take locks. A key without a
+	// lookup row keeps no destination: no row has that value.
 	for _, shard := range SortedShards(byShard) {
-		values := byShard[shard]
-		for len(values) > 0 {
-			n := min(len(values), LookupBatch)
-			sql := vindex.Bind(t.SelectSQL(n, lock), values[:n], r.s.Mode().NoBackslashEscapes)
-			err := ForEachRow(ctx, r.s, shard, Query{SQL: sql, Lock: lock}, func(row [][]byte) error {
-				p := wanted[string(row[0])]
-				if p == nil {
-					// The server matched a value that is not byte-equal to any requested one, so
-					// the row may belong to any of them.
-					p = &entry{}
-					for _, other := range wanted {
-						p.groups = append(p.groups, other.groups...)
-					}
-					sort.Ints(p.groups)
-				}
-				id, err := t.DecodeID(vindex.Value{Kind: vindex.Binary, Raw: append([]byte{}, row[1]...)})
-				if err != nil {
-					return errcode.Wrap(errcode.LookupTable, err, lk.Name(), "cannot decode a row")
-				}
-				for _, i := range p.groups {
-					out[i] = append(out[i], vindex.Dest{Kind: vindex.DestID, ID: id})
-				}
-				return nil
-			})
-			if err != nil {
-				return errcode.Wrap(errcode.LookupTable, err, lk.Name(), "cannot read the table")
+		for batch := range slices.Chunk(byShard[shard], LookupBatch) {
+			sql := vindex.Bind(config.SelectSQL(len(batch), lock), batch, e.session.Mode().NoBackslashEscapes)
+			if err := ForEachRow(ctx, e.session, shard, Query{SQL: sql, Lock: lock}, addRow); err != nil {
+				return nil, errcode.Wrap(errcode.LookupTable, err, lookup.Name(), "cannot read the table")
 			}
-			values = values[n:]
 		}
 	}
-	return nil
+	return dests, nil
+}
+
+// searchValue returns the value that the lookup table has for the rows in which the column equals
+// v. ok is false if the table cannot answer that, although rows may match.
+func searchValue(lookup vindex.Lookup, v vindex.Value) (_ vindex.Value, ok bool) {
+	// The table has the values as the column stores them, so '007' is found as 7.
+	if typed, isTyped := lookup.(*shardkey.Lookup); isTyped {
+		v, ok = typed.Probe(v)
+		if !ok {
+			return v, false
+		}
+	}
+	from, err := lookup.Table().FromValue(v)
+	return from, err == nil
 }
 
 // SortedShards returns the keys of m in the order in which all statements lock shards.
 func SortedShards[V any](m map[ShardRef]V) []ShardRef {
-	out := make([]ShardRef, 0, len(m))
-	for s := range m {
-		out = append(out, s)
-	}
-	sort.Slice(out, func(i, j int) bool {
-		if out[i].Keyspace != out[j].Keyspace {
-			return out[i].Keyspace < out[j].Keyspace
-		}
-		return out[i].Shard < out[j].Shard
+	return slices.SortedFunc(maps.Keys(m), func(a, b ShardRef) int {
+		return cmp.Or(cmp.Compare(a.Keyspace, b.Keyspace), cmp.Compare(a.Shard, b.Shard))
 	})
-	return out
 }
 
 // LookupShards returns the shards of a lookup table that store the given value of its first column.
-func (r *Executor) LookupShards(
-	table *vschema.Table, from vindex.Value, use func(*shardkey.Key) vindex.Vindex,
+// mapping selects how the table's own sharding key treats the value, such as shardkey.Key.Reader.
+func (e *Executor) LookupShards(
+	table *vschema.Table, from vindex.Value, mapping func(*shardkey.Key) vindex.Vindex,
 ) ([]ShardRef, error) {
-	shards, err := r.s.Shards(table.Keyspace.Name)
+	keyspace := table.Keyspace.Name
+	shards, err := e.session.Shards(keyspace)
 	if err != nil {
 		return nil, err
 	}
-	var at []int
-	if p := table.Primary(); table.Keyspace.Sharded && p != nil {
-		d, err := vindex.Compute(use(r.env.Key(table, p)), []vindex.Value{from})
+	var indexes []int
+	if primary := table.Primary(); table.Keyspace.Sharded && primary != nil {
+		// A sharded lookup table is sharded by that column, with a functional vindex.
+		key := []vindex.Value{from}
+		dest, err := vindex.Compute(mapping(e.env.Key(table, primary)), key)
 		if err != nil {
-			return nil, errcode.Wrap(errcode.VindexValue, err, vindex.Format([]vindex.Value{from}), p.Name)
+			return nil, errcode.Wrap(errcode.VindexValue, err, vindex.Format(key), primary.Name)
 		}
-		if at, err = shardsForDest(shards, d, table.Keyspace.Name); err != nil {
+		indexes, err = shardsForDest(shards, dest, keyspace)
+		if err != nil {
 			return nil, err
 		}
 	} else if len(shards) > 0 {
-		at = []int{0}
+		indexes = []int{0}
 	}
-	out := make([]ShardRef, 0, len(at))
-	for _, i := range at {
-		out = append(out, ShardRef{table.Keyspace.Name, shards[i].Name})
+	refs := make([]ShardRef, len(indexes))
+	for i, at := range indexes {
+		refs[i] = ShardRef{keyspace, shards[at].Name}
 	}
-	return out, nil
-}
-
-// ForEachRow runs a statement on one shard and calls f for its rows.
-func ForEachRow(ctx context.Context, s Session, shard ShardRef, q Query, f func(row [][]byte) error) error {
-	rows, err := s.Query(ctx, shard, q)
-	if err != nil {
-		return err
-	}
-	for rows.Next() {
-		if err := f(rows.Values()); err != nil {
-			return CloseWithError(rows, err)
-		}
-	}
-	return CloseWithError(rows, rows.Err())
+	return refs, nil
 }

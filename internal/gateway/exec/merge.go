@@ -1,9 +1,10 @@
 package exec
 
 import (
+	"cmp"
 	"container/heap"
 	"context"
-	"sort"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -23,31 +24,29 @@ type mergeStream struct {
 }
 
 // openMerge queries all shards and prepares the merge.
-func (r *Executor) openMerge(ctx context.Context, m *plan.Merge) (Stream, error) {
-	var numericKeys uint64
+func (e *Executor) openMerge(ctx context.Context, op *plan.Merge) (Stream, error) {
 	began := time.Now()
+	var numericKeys uint64
 	for {
-		targets, err := r.Targets(ctx, m.Input, numericKeys)
+		targets, err := e.Targets(ctx, op.Input, numericKeys)
 		if err != nil {
 			return nil, err
 		}
-		rows, err := r.openAll(ctx, targets, m.Input.Lock)
+		// The smallest row can be on any shard, so all results must be open at once.
+		results, err := e.openAll(ctx, targets, op.Input.Lock)
 		if err != nil {
 			return nil, err
 		}
-		keys, need, err := comparers(m.Keys, rows[0].Columns(), false)
-		if err == nil && need == numericKeys {
-			r.measure(m.Input, measurement{queries: len(targets)})
-			return r.timed(m.Input, began, &mergeStream{rows: rows, keys: keys}), nil
+		keys, neededNumeric, err := orderKeys(op.Keys, results[0].Columns())
+		if err == nil && neededNumeric == numericKeys {
+			e.measure(op.Input, measurement{queries: len(targets)})
+			return e.timed(op.Input, began, &mergeStream{rows: results, keys: keys}), nil
 		}
-		cerr := closeAll(rows)
-		if err == nil {
-			err = cerr
-		}
-		if err != nil {
+		if err := cmp.Or(err, closeAll(results)); err != nil {
 			return nil, err
 		}
-		numericKeys = need
+		// Only the result has shown that a key is an ENUM or SET. Ask again, for its position.
+		numericKeys = neededNumeric
 	}
 }
 
@@ -58,30 +57,43 @@ func (m *mergeStream) Next() bool {
 	if m.err != nil {
 		return false
 	}
+	// The first rows are read only now, so that opening the merge does not wait for them.
 	if !m.begun {
 		m.begun = true
-		for _, x := range m.rows {
-			if x.Next() {
-				m.heads = append(m.heads, x)
-			} else if m.err = x.Err(); m.err != nil {
-				return false
-			}
-		}
-		heap.Init(m)
-		return len(m.heads) > 0
+		return m.readFirstRows()
 	}
 	if len(m.heads) == 0 {
 		return false
 	}
-	x := m.heads[0]
-	if x.Next() {
+	// Rows are not copied, so the shard of the previous row could not advance until now.
+	smallest := m.heads[0]
+	if smallest.Next() {
 		heap.Fix(m, 0)
 		return true
 	}
-	if m.err = x.Err(); m.err != nil {
+	// Going on without a failed shard would silently omit its rows.
+	m.err = smallest.Err()
+	if m.err != nil {
 		return false
 	}
+	// This shard has no more rows.
 	heap.Pop(m)
+	return len(m.heads) > 0
+}
+
+// readFirstRows builds the heap, and reports whether any shard has a row.
+func (m *mergeStream) readFirstRows() bool {
+	for _, result := range m.rows {
+		if result.Next() {
+			m.heads = append(m.heads, result)
+			continue
+		}
+		m.err = result.Err()
+		if m.err != nil {
+			return false
+		}
+	}
+	heap.Init(m)
 	return len(m.heads) > 0
 }
 
@@ -97,13 +109,11 @@ func (m *mergeStream) Close() error {
 	}
 	m.closed = true
 	err := closeAll(m.rows)
-	for _, x := range m.rows {
-		m.ok = addOK(m.ok, x.OK())
+	// A shard's warning count follows its last row, which LIMIT may have left unread until now.
+	for _, result := range m.rows {
+		m.ok = addOK(m.ok, result.OK())
 	}
-	if m.err != nil {
-		return m.err
-	}
-	return err
+	return cmp.Or(m.err, err)
 }
 
 // Len implements heap.Interface.
@@ -118,11 +128,7 @@ func (m *mergeStream) Less(i, j int) bool {
 func (m *mergeStream) Swap(i, j int) { m.heads[i], m.heads[j] = m.heads[j], m.heads[i] }
 
 // Push implements heap.Interface; nothing is ever pushed.
-func (m *mergeStream) Push(x any) {
-	if rows, ok := x.(Rows); ok {
-		m.heads = append(m.heads, rows)
-	}
-}
+func (m *mergeStream) Push(x any) { m.heads = append(m.heads, x.(Rows)) }
 
 // Pop implements heap.Interface.
 func (m *mergeStream) Pop() any {
@@ -132,52 +138,36 @@ func (m *mergeStream) Pop() any {
 }
 
 // openSort reads all rows and sorts them.
-func (r *Executor) openSort(ctx context.Context, s *plan.Sort) (Stream, error) {
-	in, err := r.openSortInput(ctx, s.Input, s.Keys)
+func (e *Executor) openSort(ctx context.Context, op *plan.Sort) (Stream, error) {
+	input, err := e.readSortInput(ctx, op)
 	if err != nil {
 		return nil, err
 	}
-	keys, _, err := comparers(s.Keys, in.Columns(), false)
+	keys, _, err := orderKeys(op.Keys, input.cols)
 	if err != nil {
-		return nil, CloseWithError(in, err)
-	}
-	b := &memoryStream{cols: in.Columns()}
-	for in.Next() {
-		b.rows = append(b.rows, in.Values())
-	}
-	err = in.Err()
-	if err = CloseWithError(in, err); err != nil {
 		return nil, err
 	}
-	b.ok = in.OK()
-	sort.SliceStable(b.rows, func(i, j int) bool { return compareRows(b.rows[i], b.rows[j], keys) < 0 })
-	return b, nil
+	// Rows that tie stay in the order of the shards, so that a query has a repeatable answer.
+	slices.SortStableFunc(input.rows, func(a, b [][]byte) int { return compareRows(a, b, keys) })
+	return input, nil
 }
 
-// openSortInput opens the input of a Sort and returns rows that the caller may retain. If the input
-// is a Group, ENUM and SET sort keys are fetched as numbers.
-func (r *Executor) openSortInput(ctx context.Context, op plan.Op, keys []plan.Key) (Stream, error) {
-	if g, ok := op.(*plan.Group); ok {
+// readSortInput returns the rows that a Sort sorts.
+func (e *Executor) readSortInput(ctx context.Context, op *plan.Sort) (*memoryStream, error) {
+	// Groups are in memory already and need no copy. The Group gets the sort keys, because only it
+	// can ask the shards for the positions of an ENUM or SET.
+	if group, ok := op.Input.(*plan.Group); ok {
 		began := time.Now()
-		in, err := r.openGroupFor(ctx, g, keys)
+		groups, err := e.readGroups(ctx, group, op.Keys)
 		if err != nil {
 			return nil, err
 		}
-		return r.timed(g, began, in), nil
+		e.measure(group, measurement{rows: int64(len(groups.rows)), time: time.Since(began)})
+		return groups, nil
 	}
-	in, err := r.Open(ctx, op)
+	input, err := e.Open(ctx, op.Input)
 	if err != nil {
 		return nil, err
 	}
-	b := &memoryStream{cols: in.Columns()}
-	for in.Next() {
-		row, err := r.mem.CopyRow(in.Values())
-		if err != nil {
-			return nil, CloseWithError(in, err)
-		}
-		b.rows = append(b.rows, row)
-	}
-	err = CloseWithError(in, in.Err())
-	b.ok = in.OK()
-	return b, err
+	return buffer(input, &e.memory, func() {})
 }

@@ -13,12 +13,12 @@ import (
 type measurement struct {
 	rows, bytes int64
 	queries     int // sent to shards
-	keys        int // values in the conditions of probes
+	keys        int // values in the key filters
 	time        time.Duration
 }
 
 func (m *measurement) String() string {
-	if m == nil {
+	if m == nil { // the operator did not run, like an unused fallback
 		return ""
 	}
 	out := fmt.Sprintf("rows=%d time=%.3fms", m.rows, m.time.Seconds()*1000)
@@ -35,40 +35,30 @@ func (m *measurement) String() string {
 }
 
 // measure adds to an operator's measurement if the plan is being profiled.
-func (r *Executor) measure(op plan.Op, add measurement) {
-	if r.measured == nil {
+func (e *Executor) measure(op plan.Op, add measurement) {
+	if e.measured == nil {
 		return
 	}
-	m := r.measured[op]
+	// An operator can run several times, like a route that is repeated for the order of an ENUM.
+	m := e.measured[op]
 	if m == nil {
 		m = &measurement{}
-		r.measured[op] = m
+		e.measured[op] = m
 	}
-	*m = measurement{
-		m.rows + add.rows, m.bytes + add.bytes, m.queries + add.queries, m.keys + add.keys, m.time + add.time,
-	}
+	m.rows += add.rows
+	m.bytes += add.bytes
+	m.queries += add.queries
+	m.keys += add.keys
+	m.time += add.time
 }
 
-// Open starts an operator that returns rows.
-func (r *Executor) Open(ctx context.Context, op plan.Op) (Stream, error) {
-	if r.measured == nil {
-		return r.openOperator(ctx, op)
+// timed attributes the rows of rows, and the time since began, to op.
+func (e *Executor) timed(op plan.Op, began time.Time, rows Stream) Stream {
+	if e.measured == nil {
+		return rows
 	}
-	began := time.Now()
-	st, err := r.openOperator(ctx, op)
-	if err != nil {
-		return nil, err
-	}
-	return r.timed(op, began, st), nil
-}
-
-// timed attributes the rows of st, and the time since began, to op.
-func (r *Executor) timed(op plan.Op, began time.Time, st Stream) Stream {
-	if r.measured == nil {
-		return st
-	}
-	r.measure(op, measurement{time: time.Since(began)})
-	return &timedStream{Stream: st, m: r.measured[op]}
+	e.measure(op, measurement{time: time.Since(began)})
+	return &timedStream{Stream: rows, m: e.measured[op]}
 }
 
 type timedStream struct {
@@ -87,22 +77,20 @@ func (t *timedStream) Next() bool {
 }
 
 // profile runs a query and sends its annotated plan instead of its rows.
-func (r *Executor) profile(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, error) {
-	root := p.Root
-	if p.Fast != nil {
-		root = fastRoute(p)
-	}
-	r.measured = map[plan.Op]*measurement{}
-	st, err := r.Open(ctx, root)
+func (e *Executor) profile(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, error) {
+	root := rootOf(p)
+	// This turns on the measurements in Open and in the operators.
+	e.measured = map[plan.Op]*measurement{}
+	rows, err := e.Open(ctx, root)
 	if err != nil {
 		return wire.OK{}, err
 	}
-	for st.Next() {
+	for rows.Next() { // an operator does its work only as its rows are read
 	}
-	if err := CloseWithError(st, st.Err()); err != nil {
+	if err := CloseWithError(rows, rows.Err()); err != nil {
 		return wire.OK{}, err
 	}
-	r.calcFound = false
-	lines := plan.Annotate(root, func(op plan.Op) string { return r.measured[op].String() })
+	e.countsFound = false // the client gets the lines, not the query's rows
+	lines := plan.Annotate(root, func(op plan.Op) string { return e.measured[op].String() })
 	return sendLines(&plan.Lines{Name: "plan", Text: lines}, sink)
 }

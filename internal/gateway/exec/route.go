@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sort"
+	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -22,204 +22,230 @@ var ErrNeedsScatter = errors.New("the value may be on any shard")
 type Target struct {
 	Shard    ShardRef
 	SQL      []byte
-	bindings plan.Bindings // from which sql was rendered, for a route
+	bindings plan.Bindings // from which SQL was rendered
 }
 
-// Targets returns the shards of a route with the SQL for each. It always returns at least one: if
-// no row can match, an arbitrary shard produces the empty result.
-func (r *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
+// Targets returns the shards of a route with the SQL for each, in key range order. It always
+// returns at least one: if no row can match, an arbitrary shard produces the empty result. See
+// plan.Bindings for numericKeys.
+func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
+	bindings := plan.Bindings{Src: e.input.Src, Slots: e.input.Slots, NumericKeys: numericKeys}
 	if route.Dest.Kind == plan.DestEachKeyspace {
-		return r.keyspaceTargets(route, numericKeys)
+		return e.keyspaceTargets(route, bindings)
 	}
-	shards, err := r.s.Shards(route.Keyspace)
+	shards, err := e.session.Shards(route.Keyspace)
 	if err != nil {
 		return nil, err
 	}
 	if len(shards) == 0 {
 		return nil, errcode.New(errcode.KeyspaceIncomplete, route.Keyspace, "any key")
 	}
-	chosen, lists, err := r.chooseShards(ctx, route, shards)
+	chosen, lists, err := e.chooseShards(ctx, route, shards)
 	if err != nil {
 		return nil, err
 	}
-	out := make([]Target, 0, len(chosen))
-	for i, n := range chosen {
-		t := Target{Shard: ShardRef{route.Keyspace, shards[n].Name}, SQL: r.in.Src}
+	targets := make([]Target, 0, len(chosen))
+	for i, at := range chosen {
+		// Without a text, the plan needs no change to the client's statement.
+		target := Target{Shard: ShardRef{route.Keyspace, shards[at].Name}, SQL: e.input.Src}
 		if route.Text != nil {
-			f := plan.Bindings{Src: r.in.Src, Slots: r.in.Slots, NumericKeys: numericKeys}
+			target.bindings = bindings
+			// For id IN (1, 2, 3), a shard searches only for the values that it can have.
 			if route.PerShardList && lists != nil {
-				f.List = lists[i]
+				target.bindings.List = lists[i]
 			}
-			t.SQL, t.bindings = route.Text.Fill(nil, f), f
+			target.SQL = route.Text.Fill(nil, target.bindings)
 		}
-		out = append(out, t)
+		targets = append(targets, target)
 	}
-	return out, nil
+	return targets, nil
 }
 
-// keyspaceTargets returns one shard of each serving keyspace that the client may see. On success it
-// returns at least one.
-func (r *Executor) keyspaceTargets(route *plan.Route, numericKeys uint64) ([]Target, error) {
-	var out []Target
-	var failed error
-	for _, ks := range route.Dest.Keyspaces {
-		shards, err := r.s.Shards(ks)
+// keyspaceTargets returns the targets of a query on information_schema: one shard of each keyspace,
+// which answers for that keyspace. On success it returns at least one.
+func (e *Executor) keyspaceTargets(route *plan.Route, bindings plan.Bindings) ([]Target, error) {
+	var targets []Target
+	var failure error
+	for _, keyspace := range route.Dest.Keyspaces {
+		// A keyspace that does not serve yet must not hide the others.
+		shards, err := e.session.Shards(keyspace)
 		if err != nil || len(shards) == 0 {
-			failed = errcode.New(errcode.KeyspaceIncomplete, ks, "any key")
+			failure = errcode.New(errcode.KeyspaceIncomplete, keyspace, "any key")
 			continue
 		}
-		f := plan.Bindings{
-			Src: r.in.Src, Slots: r.in.Slots, NumericKeys: numericKeys, Keyspace: ks, SystemSchemas: len(out) == 0,
-		}
-		if !r.s.MaySee(ks) {
-			f.Keyspace = ""
-			if !f.SystemSchemas {
+		// Every server has the system schemas, so only the first reports them.
+		bindings.SystemSchemas = len(targets) == 0
+		bindings.Keyspace = keyspace
+		if !e.session.MaySee(keyspace) {
+			if !bindings.SystemSchemas {
 				continue
 			}
+			bindings.Keyspace = "" // its server is needed for the system schemas alone
 		}
-		out = append(out, Target{Shard: ShardRef{ks, shards[0].Name}, SQL: route.Text.Fill(nil, f), bindings: f})
+		shard := ShardRef{keyspace, shards[0].Name}
+		targets = append(targets, Target{Shard: shard, SQL: route.Text.Fill(nil, bindings), bindings: bindings})
 	}
-	if len(out) == 0 {
-		return nil, failed
+	if len(targets) == 0 {
+		return nil, failure
 	}
-	return out, nil
+	return targets, nil
 }
 
-// chooseShards returns the sorted shard indexes and, for each shard, the indexes of the IN list
-// values that map to it.
-func (r *Executor) chooseShards(
+// chooseShards returns the sorted indexes of a route's shards. For an IN list, it may also return
+// the indexes of the values that map to each of them.
+func (e *Executor) chooseShards(
 	ctx context.Context, route *plan.Route, shards []vschema.ShardInfo,
 ) (chosen []int, lists [][]int, err error) {
-	d := &route.Dest
-	switch d.Kind {
+	dest := &route.Dest
+	switch dest.Kind {
 	case plan.DestAll:
-		for i := range shards {
-			chosen = append(chosen, i)
-		}
-		return chosen, nil, nil
+		return allShards(shards), nil, nil
 	case plan.DestPinned:
-		if i := vschema.Locate(shards, d.ID); i >= 0 {
-			return []int{i}, nil, nil
-		}
-		return nil, nil, errcode.New(errcode.KeyspaceIncomplete, route.Keyspace, fmt.Sprintf("keyspace id %x", d.ID))
+		chosen, err = shardsForDest(shards, vindex.Dest{Kind: vindex.DestID, ID: dest.ID}, route.Keyspace)
+		return chosen, nil, err
 	case plan.DestOneShard:
-		for i := range shards {
-			if shards[i].Name == d.Shard {
-				return []int{i}, nil, nil
-			}
+		// The client has named the shard, which a reshard may have replaced since.
+		at := slices.IndexFunc(shards, func(shard vschema.ShardInfo) bool { return shard.Name == dest.Shard })
+		if at < 0 {
+			return nil, nil, errcode.New(errcode.NoSuchShard, route.Keyspace, dest.Shard)
 		}
-		return nil, nil, errcode.New(errcode.NoSuchShard, route.Keyspace, d.Shard)
+		return []int{at}, nil, nil
 	case plan.DestValue, plan.DestIn:
-		return r.shardsForValues(ctx, route, shards)
+		return e.shardsForValues(ctx, route, shards)
 	}
-	return []int{0}, nil, nil
+	return []int{0}, nil, nil // any shard can answer
 }
 
-// shardsForValues maps the values of a route to shards.
-func (r *Executor) shardsForValues(
+func allShards(shards []vschema.ShardInfo) []int {
+	indexes := make([]int, len(shards))
+	for i := range indexes {
+		indexes[i] = i
+	}
+	return indexes
+}
+
+// shardsForValues is chooseShards for column = value and column IN (values).
+func (e *Executor) shardsForValues(
 	ctx context.Context, route *plan.Route, shards []vschema.ShardInfo,
-) ([]int, [][]int, error) {
-	d := &route.Dest
-	values := make([]vindex.Value, len(d.Values))
-	for i := range d.Values {
-		v, err := d.Values[i].Resolve(r.in.Src, r.in.Slots, r.in.Params)
+) (chosen []int, lists [][]int, err error) {
+	dest := &route.Dest
+	values := make([]vindex.Value, len(dest.Values))
+	for i := range dest.Values {
+		values[i], err = dest.Values[i].Resolve(e.input.Src, e.input.Slots, e.input.Params)
 		if err != nil {
 			return nil, nil, err
 		}
-		values[i] = v
 	}
-	if d.Kind == plan.DestIn && len(values) > 1 && !shardkey.Separable(values) {
-		all, err := shardsForDest(shards, vindex.Dest{Kind: vindex.DestRange}, route.Keyspace)
-		return all, nil, err
-	}
-	groups := [][]vindex.Value{values}
-	if d.Kind == plan.DestIn {
-		groups = groups[:0]
-		for i := range values {
-			groups = append(groups, values[i:i+1])
+	// The values of an equality are the columns of one key. Those of a list are one key each.
+	keys := [][]vindex.Value{values}
+	if dest.Kind == plan.DestIn {
+		// A server can choose one type for a whole list. In IN ('90071992547409921', 1.5), the
+		// first value then matches rows that it would not match alone, so the list stays whole.
+		if len(values) > 1 && !shardkey.Separable(values) {
+			return allShards(shards), nil, nil
 		}
+		keys = slices.Collect(slices.Chunk(values, 1))
 	}
-	dests, err := r.MapValues(ctx, d.Vindex, d.Lookup, groups, route.Write || route.Lock)
+	// A write reads the latest rows, so like a locking read it must lock its lookup rows.
+	dests, err := e.MapValues(ctx, dest.Vindex, dest.Lookup, keys, route.Write || route.Lock)
 	if err != nil {
 		return nil, nil, err
 	}
-	if d.Kind == plan.DestValue && d.Vindex.Unique() && len(dests[0]) == 1 && dests[0][0].Kind == vindex.DestRange {
-		return nil, nil, ErrNeedsScatter
+	// The planner counted on one shard, so the plan does not merge, group or limit across several.
+	if dest.Kind == plan.DestValue && dest.Vindex.Unique() {
+		if len(dests[0]) == 1 && dests[0][0].Kind == vindex.DestRange {
+			return nil, nil, ErrNeedsScatter
+		}
 	}
-	members := map[int][]int{}
-	for i, list := range dests {
-		for _, dest := range list {
-			found, err := shardsForDest(shards, dest, route.Keyspace)
+
+	byShard, err := keysByShard(shards, dests, route.Keyspace)
+	if err != nil {
+		return nil, nil, err
+	}
+	// The shards come out in key range order, in which all statements lock them.
+	for at, list := range byShard {
+		if len(list) > 0 {
+			chosen = append(chosen, at)
+			lists = append(lists, list)
+		}
+	}
+	switch {
+	case len(chosen) > 0:
+		return chosen, lists, nil
+	case dest.Strict:
+		return nil, nil, errcode.New(errcode.NoShardForValue, route.Keyspace, vindex.Format(values), dest.Vindex.Name())
+	}
+	// No row can match, as for id = NULL. A server must still supply the columns, or COUNT(*) = 0.
+	return []int{0}, nil, nil
+}
+
+// keysByShard returns, for each shard, the indexes of the keys that it may have rows for. dests is
+// the result of MapValues.
+func keysByShard(shards []vschema.ShardInfo, dests [][]vindex.Dest, keyspace string) ([][]int, error) {
+	lists := make([][]int, len(shards))
+	for key, keyDests := range dests {
+		for _, dest := range keyDests {
+			found, err := shardsForDest(shards, dest, keyspace)
 			if err != nil {
-				return nil, nil, err
+				return nil, err
 			}
-			for _, n := range found {
-				if m := members[n]; len(m) == 0 || m[len(m)-1] != i {
-					members[n] = append(m, i)
+			for _, at := range found {
+				// A non-unique lookup can give one key several rows on the same shard.
+				list := lists[at]
+				if len(list) == 0 || list[len(list)-1] != key {
+					lists[at] = append(list, key)
 				}
 			}
 		}
 	}
-	if len(members) == 0 {
-		if d.Strict {
-			return nil, nil, errcode.New(errcode.NoShardForValue, route.Keyspace, vindex.Format(values), d.Vindex.Name())
-		}
-		return []int{0}, nil, nil
-	}
-	chosen := make([]int, 0, len(members))
-	for n := range members {
-		chosen = append(chosen, n)
-	}
-	sort.Ints(chosen)
-	lists := make([][]int, 0, len(chosen))
-	for _, n := range chosen {
-		lists = append(lists, members[n])
-	}
-	return chosen, lists, nil
+	return lists, nil
 }
 
 // shardsForDest returns the indexes of the shards that overlap a destination.
-func shardsForDest(shards []vschema.ShardInfo, d vindex.Dest, keyspace string) ([]int, error) {
-	switch d.Kind {
+func shardsForDest(shards []vschema.ShardInfo, dest vindex.Dest, keyspace string) (indexes []int, err error) {
+	switch dest.Kind {
 	case vindex.DestID:
-		i := vschema.Locate(shards, d.ID)
-		if i < 0 {
-			return nil, errcode.New(errcode.KeyspaceIncomplete, keyspace, fmt.Sprintf("keyspace id %x", d.ID))
+		at := vschema.Locate(shards, dest.ID)
+		if at < 0 { // the serving shards do not cover the whole key range
+			return nil, errcode.New(errcode.KeyspaceIncomplete, keyspace, fmt.Sprintf("keyspace id %x", dest.ID))
 		}
-		return []int{i}, nil
+		return []int{at}, nil
 	case vindex.DestRange:
-		var out []int
-		for i := range shards {
-			if shards[i].Range.Intersects(d.KeyRange()) {
-				out = append(out, i)
+		// A prefix of a multi-column key gives a range. The zero range covers all shards.
+		for at := range shards {
+			if shards[at].Range.Intersects(dest.KeyRange()) {
+				indexes = append(indexes, at)
 			}
 		}
-		return out, nil
 	}
-	return nil, nil
+	return indexes, nil
 }
 
-// MapValues maps each group of values (one per vindex column) to its destinations. A group that the
-// vindex cannot map goes to all shards. Lookup vindexes read their table; see readLookup for lock.
-func (r *Executor) MapValues(
-	ctx context.Context, v vindex.Vindex, table *vschema.Table, groups [][]vindex.Value, lock bool,
+// anyShard is the destination of a value that may match rows anywhere.
+func anyShard() []vindex.Dest { return []vindex.Dest{{Kind: vindex.DestRange}} }
+
+// MapValues returns the destinations of each key, which has one value per vindex column. A key has
+// none if no row can match, and an unbounded range if the vindex cannot tell. A lookup vindex reads
+// table; lock is set if the rows that it leads to are about to be locked.
+func (e *Executor) MapValues(
+	ctx context.Context, v vindex.Vindex, table *vschema.Table, keys [][]vindex.Value, lock bool,
 ) ([][]vindex.Dest, error) {
-	out := make([][]vindex.Dest, len(groups))
-	if lk, ok := v.(vindex.Lookup); ok {
-		return out, r.readLookup(ctx, lk, table, groups, lock, out)
+	if lookup, ok := v.(vindex.Lookup); ok {
+		return e.readLookup(ctx, lookup, table, keys, lock)
 	}
-	for i, g := range groups {
-		d, err := vindex.Compute(v, g)
+	dests := make([][]vindex.Dest, len(keys))
+	for i, key := range keys {
+		dest, err := vindex.Compute(v, key)
 		switch {
-		case err != nil:
-			out[i] = []vindex.Dest{{Kind: vindex.DestRange}}
-		case d.Kind != vindex.DestNone:
-			out[i] = []vindex.Dest{d}
-		case len(g) != 1 || !vindex.NoRows(d, g[0]):
-			// A server may coerce the value to a stored one, so query all shards. Inserts accept
-			// only a single keyspace ID.
-			out[i] = []vindex.Dest{{Kind: vindex.DestRange}}
+		case err == nil && dest.Kind != vindex.DestNone:
+			dests[i] = []vindex.Dest{dest}
+		case err == nil && len(key) == 1 && vindex.NoRows(dest, key[0]):
+			// Nothing equals the value.
+		default:
+			// The vindex rejects the value, but a server may coerce it to a stored one, as it does
+			// in id = '1abc'.
+			dests[i] = anyShard()
 		}
 	}
-	return out, nil
+	return dests, nil
 }

@@ -5,9 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strconv"
-	"strings"
-	"sync"
 
 	"golang.org/x/sync/errgroup"
 
@@ -24,18 +21,34 @@ const MaxParallel = 32
 // That saves CPU time, but it opens missing connections one after the other.
 const maxInline = 8
 
-// send starts the query of one of n targets. The caller must call receive once.
-func (r *Executor) send(ctx context.Context, t Target, lock bool, n int) (receive func() (Rows, error)) {
-	q := Query{SQL: t.SQL, Lock: lock}
-	if n <= maxInline && r.s.CanSend() {
-		return r.s.Send(ctx, t.Shard, q)
+// LockInOrder makes the locking queries that follow visit one shard at a time.
+func (e *Executor) LockInOrder() { e.lockInOrder = true }
+
+// Parallelism returns how many shards a query may be sent to at once. lock is true if the query
+// takes row locks.
+func (e *Executor) Parallelism(lock bool) int {
+	// Writes that lock the shards in the same order wait for each other, instead of deadlocking
+	// where no server can detect it.
+	if lock && e.lockInOrder {
+		return 1
 	}
+	return MaxParallel
+}
+
+// send starts the query of a target, which is one of count. The caller must call receive once.
+func (e *Executor) send(ctx context.Context, target Target, lock bool, count int) (receive func() (Rows, error)) {
+	query := Query{SQL: target.SQL, Lock: lock}
+	if count <= maxInline && e.session.CanSend() {
+		return e.session.Send(ctx, target.Shard, query)
+	}
+	// The query may have to wait for a connection or for a round trip, such as BEGIN. A goroutine
+	// lets the shards do that at the same time.
 	var rows Rows
 	var err error
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		rows, err = r.s.Query(ctx, t.Shard, q)
+		rows, err = e.session.Query(ctx, target.Shard, query)
 	}()
 	return func() (Rows, error) {
 		<-done
@@ -45,31 +58,27 @@ func (r *Executor) send(ctx context.Context, t Target, lock bool, n int) (receiv
 
 // openRoute queries the shards of a route and returns their rows one shard at a time. The other
 // shards execute concurrently, and flow control on their connections applies backpressure.
-func (r *Executor) openRoute(ctx context.Context, route *plan.Route, numericKeys uint64) (Stream, error) {
-	targets, err := r.Targets(ctx, route, numericKeys)
+func (e *Executor) openRoute(ctx context.Context, route *plan.Route, numericKeys uint64) (_ Stream, err error) {
+	targets, err := e.Targets(ctx, route, numericKeys)
 	if err != nil {
 		return nil, err
 	}
-	r.measure(route, measurement{queries: len(targets)})
-	return r.openTargets(ctx, targets, route.Lock)
-}
-
-func (r *Executor) openTargets(ctx context.Context, targets []Target, lock bool) (_ Stream, err error) {
-	c := &concatStream{run: r, ctx: ctx, lock: lock, targets: targets, opened: make([]pendingQuery, len(targets))}
-	for i := range min(len(targets), r.Parallelism(lock)) {
-		c.start(i)
+	e.measure(route, measurement{queries: len(targets)})
+	c := &concatStream{
+		executor: e, ctx: ctx, lock: route.Lock, targets: targets, queries: make([]pendingQuery, len(targets)),
 	}
-	if c.cur, err = c.await(0); err != nil {
+	// The caller needs the columns before it reads a row.
+	c.current, err = c.nextResult()
+	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	c.cols = slices.Clone(c.cur.Columns()) // they outlive the first shard's connection
+	c.cols = slices.Clone(c.current.Columns()) // they outlive the first shard's connection
 	return c, nil
 }
 
 // pendingQuery is a query that was sent and is awaiting its response.
 type pendingQuery struct {
 	receive func() (Rows, error) // nil once it has been called
-	sent    bool
 	rows    Rows
 	err     error
 }
@@ -84,57 +93,61 @@ func (q *pendingQuery) await() (Rows, error) {
 
 // concatStream concatenates the results of several shards.
 type concatStream struct {
-	run     *Executor
-	ctx     context.Context
-	lock    bool
-	targets []Target
-	opened  []pendingQuery
-	next    int // index of the next shard
-	cur     Rows
-	cols    []wire.Column
-	ok      wire.OK
-	err     error
-	closed  bool
+	executor *Executor
+	ctx      context.Context
+	lock     bool
+	targets  []Target
+	queries  []pendingQuery // one for each target
+	sent     int            // number of targets that have been queried
+	next     int            // index of the target after the current one
+	current  Rows
+	cols     []wire.Column
+	ok       wire.OK
+	err      error
+	closed   bool
 }
 
-// start sends the statement of one shard.
-func (c *concatStream) start(i int) {
-	c.opened[i] = pendingQuery{receive: c.run.send(c.ctx, c.targets[i], c.lock, len(c.targets)), sent: true}
-}
-
-// await waits for the result of shard i, which becomes the current shard.
-func (c *concatStream) await(i int) (Rows, error) {
-	c.next = i + 1
-	if ahead := i + c.run.Parallelism(c.lock); i > 0 && ahead-1 < len(c.targets) && !c.opened[ahead-1].sent {
-		c.start(ahead - 1)
+// nextResult waits for the result of the next shard. The previous result must be closed.
+func (c *concatStream) nextResult() (Rows, error) {
+	// A window of queries runs ahead of the reader. Each closed result makes room for one more, and
+	// the shards beyond the window are never queried if LIMIT ends the statement first.
+	window := min(c.next+c.executor.Parallelism(c.lock), len(c.targets))
+	for ; c.sent < window; c.sent++ {
+		c.queries[c.sent].receive = c.executor.send(c.ctx, c.targets[c.sent], c.lock, len(c.targets))
 	}
-	return c.opened[i].await()
+	query := &c.queries[c.next]
+	c.next++
+	return query.await()
 }
 
 func (c *concatStream) Columns() []wire.Column { return c.cols }
 
 func (c *concatStream) Next() bool {
-	for c.err == nil && c.cur != nil {
-		if c.cur.Next() {
+	for c.err == nil && c.current != nil {
+		if c.current.Next() {
 			return true
 		}
-		if c.err = c.cur.Err(); c.err == nil {
-			c.ok = addOK(c.ok, c.cur.OK())
-			c.err = c.cur.Close()
+		// The shard's connection goes back to its pool now, and not at the end of the statement.
+		c.err = c.current.Err()
+		if c.err == nil {
+			c.ok = addOK(c.ok, c.current.OK())
+			c.err = c.current.Close()
 		}
-		if c.err != nil || c.next >= len(c.targets) {
-			c.cur = nil
+		if c.err != nil || c.next == len(c.targets) {
+			c.current = nil
 			return false
 		}
-		if c.cur, c.err = c.await(c.next); c.err == nil {
-			c.err = sameShape(c.cols, c.cur.Columns())
+		c.current, c.err = c.nextResult()
+		// The client has the first shard's columns, and would misread rows of another shape.
+		if c.err == nil {
+			c.err = sameShape(c.cols, c.current.Columns())
 		}
 	}
 	return false
 }
 
-func (c *concatStream) Raw() []byte      { return c.cur.Raw() }
-func (c *concatStream) Values() [][]byte { return c.cur.Values() }
+func (c *concatStream) Raw() []byte      { return c.current.Raw() }
+func (c *concatStream) Values() [][]byte { return c.current.Values() }
 func (c *concatStream) Err() error       { return c.err }
 func (c *concatStream) OK() wire.OK      { return c.ok }
 
@@ -144,159 +157,70 @@ func (c *concatStream) Close() error {
 		return nil
 	}
 	c.closed = true
-	var open []Rows
-	for i := range c.opened {
-		if rows, err := c.opened[i].await(); err == nil {
-			open = append(open, rows)
+	// A query that has failed needs no closing. If it was never reached, its error does not matter
+	// either, because the client did not need its rows.
+	var results []Rows
+	for i := range c.sent {
+		if rows, err := c.queries[i].await(); err == nil {
+			results = append(results, rows)
 		}
 	}
-	err := closeAll(open)
-	if c.err != nil {
-		return c.err
-	}
-	return err
+	return cmp.Or(c.err, closeAll(results))
 }
 
 // openAll queries all targets and returns once each has started to respond. On error it closes all
 // results.
-func (r *Executor) openAll(ctx context.Context, targets []Target, lock bool) ([]Rows, error) {
-	rows := make([]Rows, len(targets))
-	var err error
-	if len(targets) <= min(maxInline, r.Parallelism(lock)) {
-		receive := make([]func() (Rows, error), len(targets))
-		for i, t := range targets {
-			receive[i] = r.send(ctx, t, lock, len(targets))
+func (e *Executor) openAll(ctx context.Context, targets []Target, lock bool) (_ []Rows, err error) {
+	results := make([]Rows, len(targets))
+	if len(targets) <= min(maxInline, e.Parallelism(lock)) {
+		// All queries are sent before the first response is read, so the shards work concurrently.
+		receivers := make([]func() (Rows, error), len(targets))
+		for i, target := range targets {
+			receivers[i] = e.send(ctx, target, lock, len(targets))
 		}
-		for i := range targets {
+		// Each response must be received, even after a failure, or its connection would leak.
+		for i, receive := range receivers {
 			var failure error
-			rows[i], failure = receive[i]()
+			results[i], failure = receive()
 			err = cmp.Or(err, failure)
 		}
 	} else {
-		var g errgroup.Group
-		g.SetLimit(r.Parallelism(lock))
-		for i, t := range targets {
-			g.Go(func() (err error) {
-				rows[i], err = r.s.Query(ctx, t.Shard, Query{SQL: t.SQL, Lock: lock})
+		var group errgroup.Group
+		// There are too many shards for one goroutine, or they must be locked one at a time. A
+		// goroutine ends with the first response, so a slow reader does not keep later shards
+		// waiting.
+		group.SetLimit(e.Parallelism(lock))
+		for i, target := range targets {
+			group.Go(func() (err error) {
+				results[i], err = e.session.Query(ctx, target.Shard, Query{SQL: target.SQL, Lock: lock})
 				return err
 			})
 		}
-		err = g.Wait()
+		err = group.Wait()
 	}
 	if err != nil {
-		return nil, errors.Join(err, closeAll(rows))
+		return nil, errors.Join(err, closeAll(results))
 	}
-	for _, other := range rows {
-		if err := sameShape(rows[0].Columns(), other.Columns()); err != nil {
-			return nil, errors.Join(err, closeAll(rows))
+	// The caller compares the rows of different shards by column position.
+	for _, other := range results {
+		if err := sameShape(results[0].Columns(), other.Columns()); err != nil {
+			return nil, errors.Join(err, closeAll(results))
 		}
 	}
-	return rows, nil
+	return results, nil
 }
 
-// closeAll closes the results concurrently, because closing drains the remaining rows.
-func closeAll(rows []Rows) error {
-	var g errgroup.Group
-	var err error
-	for _, x := range rows {
-		if x != nil && x.Finished() {
-			err = cmp.Or(err, x.Close())
-		} else if x != nil {
-			g.Go(x.Close)
+// closeAll closes the results, of which some may be nil.
+func closeAll(results []Rows) (err error) {
+	var group errgroup.Group
+	for _, rows := range results {
+		switch {
+		case rows == nil:
+		case rows.Finished(): // the usual case, which is not worth a goroutine
+			err = cmp.Or(err, rows.Close())
+		default: // closing drains the remaining rows, which the shards can send concurrently
+			group.Go(rows.Close)
 		}
 	}
-	return cmp.Or(g.Wait(), err)
-}
-
-// execAll runs writes on several shards and returns their OK packets. Rows from RETURNING go to
-// sink.
-func (r *Executor) execAll(ctx context.Context, targets []Target, sink Sink) ([]wire.OK, error) {
-	oks := make([]wire.OK, len(targets))
-	var mu sync.Mutex // sink is not safe for concurrent use
-	var g errgroup.Group
-	g.SetLimit(MaxParallel)
-	for i, t := range targets {
-		g.Go(func() error {
-			rows, err := r.s.Query(ctx, t.Shard, Query{SQL: t.SQL, Write: true})
-			if err != nil {
-				return err
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			oks[i], err = FinishWrite(rows, sink)
-			return err
-		})
-	}
-	return oks, g.Wait()
-}
-
-// FinishWrite reads the response to a write.
-func FinishWrite(rows Rows, sink Sink) (wire.OK, error) {
-	if len(rows.Columns()) > 0 && sink != nil {
-		return sendRows(rows, sink)
-	}
-	for rows.Next() {
-	}
-	ok, err := rows.OK(), rows.Err()
-	cerr := rows.Close()
-	if err == nil {
-		err = cerr
-	}
-	return ok, err
-}
-
-// addOK combines the OK packets of two shards.
-func addOK(a, b wire.OK) wire.OK {
-	a.Affected += b.Affected
-	if a.InsertID == 0 {
-		a.InsertID = b.InsertID
-	}
-	a.Status |= b.Status
-	a.Warnings += b.Warnings
-	if a.Info == "" {
-		a.Info = b.Info
-	} else if b.Info != "" {
-		a.Info = addInfo(a.Info, b.Info)
-	}
-	return a
-}
-
-// addInfo sums the numbers in two info strings such as "Rows matched: 1 Changed: 1 Warnings: 0", if
-// they have the same format.
-func addInfo(a, b string) string {
-	fa, fb := strings.Fields(a), strings.Fields(b)
-	if len(fa) != len(fb) {
-		return a
-	}
-	var out strings.Builder
-	for i := range fa {
-		na, errA := strconv.ParseUint(fa[i], 10, 64)
-		nb, errB := strconv.ParseUint(fb[i], 10, 64)
-		isNumber := errA == nil && errB == nil
-		if !isNumber && fa[i] != fb[i] {
-			return a
-		}
-		if i > 0 {
-			// Servers put two spaces after a number and one after a label.
-			out.WriteByte(' ')
-			if !isNumber && !strings.HasSuffix(fa[i-1], ":") && i > 1 && strings.HasSuffix(fa[i-2], ":") {
-				out.WriteByte(' ')
-			}
-		}
-		if isNumber {
-			out.WriteString(strconv.FormatUint(na+nb, 10))
-		} else {
-			out.WriteString(fa[i])
-		}
-	}
-	return out.String()
-}
-
-// Parallelism returns how many shards a query may be sent to at once. Writes that lock the shards
-// in the same order wait for each other, instead of deadlocking where no server can detect it.
-func (r *Executor) Parallelism(lock bool) int {
-	if lock && r.ordered {
-		return 1
-	}
-	return MaxParallel
+	return cmp.Or(group.Wait(), err)
 }

@@ -3,6 +3,7 @@ package exec
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"strconv"
 	"sync"
@@ -41,13 +42,13 @@ type sequenceRange struct {
 func NewSequences() *Sequences { return &Sequences{ranges: map[string]*sequenceRange{}} }
 
 // Next allocates n consecutive values and returns the first. If the cached range is too small, it
-// reserves a new one through s in a separate transaction. A cached range is discarded when the
-// topology layout changes, because after rows have moved, the same values may have been allocated
-// elsewhere.
-func (q *Sequences) Next(ctx context.Context, s Session, layout uint64, seq *vschema.Table, n int64) (int64, error) {
+// reserves a new one through s in a separate transaction. layout is the version of the topology's
+// layout that the caller has seen.
+func (q *Sequences) Next(ctx context.Context, s Querier, layout uint64, seq *vschema.Table, n int64) (int64, error) {
 	if n < 1 || n > MaxSequenceCount {
 		return 0, errcode.New(errcode.SequenceCount, n, MaxSequenceCount)
 	}
+	// Each sequence has its own lock, so a reservation delays only the users of that sequence.
 	q.mu.Lock()
 	r := q.ranges[seq.String()]
 	if r == nil {
@@ -55,17 +56,23 @@ func (q *Sequences) Next(ctx context.Context, s Session, layout uint64, seq *vsc
 		q.ranges[seq.String()] = r
 	}
 	q.mu.Unlock()
-	before := r.outage.Load()
+
+	// Read before the lock, so that an outage that ends another statement's wait shows as a change.
+	earlierOutage := r.outage.Load()
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// After rows have moved, the same values may have been allocated elsewhere. Drop the range.
 	if r.layout < layout {
-		r.layout, r.end = layout, r.next
+		r.layout = layout
+		r.end = r.next
 	}
+	// The values must be consecutive, so the rest of a range that is too small is lost.
 	if r.end-r.next < n {
-		if outage := r.outage.Load(); outage != before {
+		if outage := r.outage.Load(); outage != earlierOutage {
 			return 0, *outage
 		}
 		if err := r.reserve(ctx, s, seq, n); err != nil {
+			// A statement that was itself canceled says nothing about the shard.
 			if isOutage(err) && ctx.Err() == nil {
 				outage := errcode.New(errcode.ServerStalled, "sequence "+seq.String()+" has no serving primary")
 				r.outage.Store(&outage)
@@ -78,52 +85,59 @@ func (q *Sequences) Next(ctx context.Context, s Session, layout uint64, seq *vsc
 	return first, nil
 }
 
-// isOutage reports whether failover buffering timed out. NoPrimary with a cause means that the
-// shard was replaced.
+// isOutage reports whether an error of reserve means that failover buffering timed out.
 func isOutage(err error) bool {
 	cause, ok := errcode.Of(errors.Unwrap(err))
-	return ok &&
-		(cause.Code() == errcode.ServerUnreachable || cause.Code() == errcode.NoPrimary && cause.Unwrap() == nil)
+	if !ok {
+		return false
+	}
+	// NoPrimary with a cause of its own means that the shard was replaced, which a retry resolves.
+	stillNoPrimary := cause.Code() == errcode.NoPrimary && cause.Unwrap() == nil
+	return stillNoPrimary || cause.Code() == errcode.ServerUnreachable
 }
 
 // maxReserveAttempts limits the attempts to reserve a range when other gateways update the sequence
 // concurrently.
 const maxReserveAttempts = 100
 
-// reserve reserves at least n values in the sequence table. The UPDATE is a compare-and-swap on
-// next_id, so two gateways never get the same range and no multi-statement transaction is needed.
-func (r *sequenceRange) reserve(ctx context.Context, s Session, seq *vschema.Table, n int64) error {
+// reserve reserves at least n values in the sequence table.
+func (r *sequenceRange) reserve(ctx context.Context, s Querier, seq *vschema.Table, n int64) error {
 	shards, err := s.Shards(seq.Keyspace.Name)
 	if err != nil {
 		return err
 	}
-	i := vschema.Locate(shards, seq.Pinned)
-	if i < 0 {
+	at := vschema.Locate(shards, seq.Pinned)
+	if at < 0 {
 		return errcode.New(errcode.SequenceMissing, seq.String(), "its shard is not serving")
 	}
-	at := ShardRef{seq.Keyspace.Name, shards[i].Name}
+	shard := ShardRef{seq.Keyspace.Name, shards[at].Name}
 	table := value.Ident(seq.Keyspace.Name) + "." + value.Ident(seq.Name)
 	for range maxReserveAttempts {
-		next, cache, err := readSequence(ctx, s, at, seq, table)
+		next, cache, err := readSequence(ctx, s, shard, seq, table)
 		if err != nil {
 			return err
 		}
-		first, count := max(next, 1), max(cache, n)
+		first := max(next, 1) // an INSERT would take 0 for a request to generate a value
+		// The cache column sets how many values a gateway takes at once.
+		count := max(cache, n)
 		if first > math.MaxInt64-count {
 			return errcode.New(errcode.SequenceExhausted, seq.String())
 		}
-		sql := "UPDATE " + table + " SET next_id = " + strconv.FormatInt(first+count, 10) +
-			" WHERE id = 0 AND next_id = " + strconv.FormatInt(next, 10)
-		rows, err := s.Autonomous(ctx, at, Query{SQL: []byte(sql), Write: true})
+		// This is a compare-and-swap, so two gateways never get the same range. It commits by
+		// itself, because a client's rollback must not hand the values out again.
+		sql := fmt.Appendf(nil, "UPDATE %s SET next_id = %d WHERE id = 0 AND next_id = %d", table, first+count, next)
+		var ok wire.OK
+		rows, err := s.Autonomous(ctx, shard, Query{SQL: sql, Write: true})
+		if err == nil {
+			ok, err = FinishWrite(rows, nil)
+		}
 		if err != nil {
 			return errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "cannot update the table")
 		}
-		ok, err := FinishWrite(rows, nil)
-		if err != nil {
-			return errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "cannot update the table")
-		}
+		// Otherwise another gateway was first, and the row is read again.
 		if ok.Affected == 1 {
-			r.next, r.end = first, first+count
+			r.next = first
+			r.end = first + count
 			return nil
 		}
 	}
@@ -131,46 +145,47 @@ func (r *sequenceRange) reserve(ctx context.Context, s Session, seq *vschema.Tab
 		"every attempt to reserve a range conflicted with another gateway")
 }
 
-// readSequence reads the row of a sequence.
+// readSequence reads the row of a sequence. table is its quoted name.
 func readSequence(
-	ctx context.Context, s Session, at ShardRef, seq *vschema.Table, table string,
+	ctx context.Context, s Querier, shard ShardRef, seq *vschema.Table, table string,
 ) (next, cache int64, err error) {
-	rows, err := s.Autonomous(ctx, at, Query{
-		SQL: []byte("SELECT next_id, cache FROM " + table + " WHERE id = 0"), Write: true,
-	})
+	// The read takes no lock. If another gateway changes the value, the swap fails.
+	query := Query{SQL: []byte("SELECT next_id, cache FROM " + table + " WHERE id = 0"), Write: true}
+	rows, err := s.Autonomous(ctx, shard, query)
 	if err != nil {
 		return 0, 0, errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "cannot read the table")
 	}
-	found := false
+	valid := false
 	for rows.Next() {
-		v := rows.Values()
-		var err1, err2 error
-		next, err1 = strconv.ParseInt(string(v[0]), 10, 64)
-		cache, err2 = strconv.ParseInt(string(v[1]), 10, 64)
-		found = err1 == nil && err2 == nil && next >= 0
+		row := rows.Values()
+		var nextErr, cacheErr error
+		next, nextErr = strconv.ParseInt(string(row[0]), 10, 64)
+		cache, cacheErr = strconv.ParseInt(string(row[1]), 10, 64)
+		valid = nextErr == nil && cacheErr == nil && next >= 0
 	}
 	if err := CloseWithError(rows, rows.Err()); err != nil {
 		return 0, 0, errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "cannot read the table")
 	}
-	if !found {
+	if !valid {
 		return 0, 0, errcode.New(errcode.SequenceMissing, seq.String(), "the row with id 0 is missing or contains NULL")
 	}
 	return next, max(cache, 1), nil
 }
 
 // nextValue executes SELECT NEXT n VALUES FROM seq.
-func (r *Executor) nextValue(ctx context.Context, n *plan.NextValue, sink Sink) (wire.OK, error) {
-	if n.Count < 1 || n.Count > MaxSequenceCount {
-		return wire.OK{}, errcode.New(errcode.SequenceCount, n.Count, MaxSequenceCount)
+func (e *Executor) nextValue(ctx context.Context, op *plan.NextValue, sink Sink) (wire.OK, error) {
+	if op.Count < 1 || op.Count > MaxSequenceCount {
+		return wire.OK{}, errcode.New(errcode.SequenceCount, op.Count, MaxSequenceCount)
 	}
-	first, err := r.s.Sequence(ctx, n.Sequence, n.Count)
+	first, err := e.session.Sequence(ctx, op.Sequence, op.Count)
 	if err != nil {
 		return wire.OK{}, err
 	}
-	col := wire.Column{
-		Name: n.Name, Charset: value.BinaryID, Length: 20, Type: wire.TypeLongLong, Flags: wire.FlagNotNull,
+	// As in Vitess, the result is one row with the first value, however many were requested.
+	column := wire.Column{
+		Name: op.Name, Charset: value.BinaryID, Length: 20, Type: wire.TypeLongLong, Flags: wire.FlagNotNull,
 	}
-	if err := sink.Columns([]wire.Column{col}); err != nil {
+	if err := sink.Columns([]wire.Column{column}); err != nil {
 		return wire.OK{}, err
 	}
 	return wire.OK{}, sink.Row([][]byte{strconv.AppendInt(nil, first, 10)})

@@ -13,9 +13,12 @@ import (
 // differences that the catalog does not know, such as on a replica that has yet to apply DDL. Types
 // are not compared, because they can depend on the execution plan that a server chooses.
 func sameShape(a, b []wire.Column) error {
-	if slices.EqualFunc(a, b, func(x, y wire.Column) bool {
-		return x.OrgName == "" || y.OrgName == "" || strings.EqualFold(x.Name, y.Name)
-	}) {
+	sameColumn := func(x, y wire.Column) bool {
+		// An expression is named after its text, which can differ between the shards' queries.
+		isExpression := x.OrgName == "" || y.OrgName == ""
+		return isExpression || strings.EqualFold(x.Name, y.Name)
+	}
+	if slices.EqualFunc(a, b, sameColumn) {
 		return nil
 	}
 	list := func(columns []wire.Column) string {

@@ -15,30 +15,36 @@ func isOutOfMemory(err error) bool {
 		errcode.Has(err, errcode.MemoryLimit)
 }
 
-// openSpill computes the whole result before it returns a row, so that it can still fall back.
-func (r *Executor) openSpill(ctx context.Context, s *plan.Spill) (Stream, error) {
-	attempt, abandon := abandonable(ctx, r.s)
+// openSpill runs an operator that groups or sorts in the gateway. If the rows do not fit in memory,
+// it gathers them on a server instead.
+func (e *Executor) openSpill(ctx context.Context, op *plan.Spill) (Stream, error) {
+	attempt, abandon := abandonable(ctx, e.session)
 	defer abandon()
-	outer, account := r.mem, r.mem.limits.Spill.Account()
-	r.mem = Memory{limits: outer.limits}
-	r.mem.limits.Reserve = func(n int) error {
-		err := account.TryReserve(n)
+	// The attempt has its own account, so that the fallback does not start over the limit. It never
+	// waits for memory, because the fallback needs almost none.
+	outer := e.memory
+	account := outer.limits.Spill.Account()
+	e.memory = Memory{limits: outer.limits}
+	e.memory.limits.Reserve = func(bytes int) error {
+		err := account.TryReserve(bytes)
 		if err != nil {
-			abandon()
+			abandon() // closing the input would otherwise read the rest of every result
 		}
 		return err
 	}
-	rows, err := r.readAll(attempt, s.Input, &r.mem)
-	r.mem = outer
+	// The whole result is computed first. Once the client has a row, there is no falling back.
+	rows, err := e.readAll(attempt, op.Input, &e.memory)
+	e.memory = outer
+	// The rows occupy their memory until the client has read them.
 	if err == nil {
 		return &reservedStream{rows, account.Close}, nil
 	}
 	account.Close()
-	if isOutOfMemory(err) {
-		r.calcFound = false
-		return r.Open(ctx, s.Fallback)
+	if !isOutOfMemory(err) {
+		return nil, err
 	}
-	return nil, err
+	e.countsFound = false // a Limit in the attempt may have begun to count
+	return e.Open(ctx, op.Fallback)
 }
 
 // reservedStream releases the memory of its rows when it is closed.

@@ -1,18 +1,146 @@
 package exec
 
 import (
+	"cmp"
 	"context"
+	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
+
+// Stream iterates over the rows that an operator produces. It must be closed.
+type Stream interface {
+	Columns() []wire.Column
+	Next() bool
+	// Raw returns the row in the text protocol, or nil if it has no such encoding yet. Values
+	// returns its values, with nil for NULL. Both are valid until the next call of Next.
+	Raw() []byte
+	Values() [][]byte
+	Err() error
+	OK() wire.OK // valid after Close
+	Close() error
+}
+
+// CloseWithError closes rows and returns err, or the error from Close if err is nil.
+func CloseWithError(rows Stream, err error) error {
+	closeErr := rows.Close()
+	return cmp.Or(err, closeErr)
+}
+
+// sendRows sends all rows to sink and closes the stream.
+func sendRows(rows Stream, sink Sink) (ok wire.OK, err error) {
+	defer func() {
+		err = CloseWithError(rows, err)
+		// The warning counts are complete only now, because LIMIT leaves the results unfinished.
+		if err == nil {
+			ok = rows.OK()
+		}
+	}()
+	if cols := rows.Columns(); len(cols) > 0 { // DO and SELECT ... INTO have none
+		if err := sink.Columns(cols); err != nil {
+			return wire.OK{}, err
+		}
+	}
+	for rows.Next() {
+		// A row that no operator has changed is forwarded without being decoded.
+		if raw := rows.Raw(); raw != nil {
+			err = sink.RawRow(raw)
+		} else {
+			err = sink.Row(rows.Values())
+		}
+		if err != nil {
+			return wire.OK{}, err
+		}
+	}
+	return wire.OK{}, rows.Err()
+}
+
+// SendBuffered sends rows from memory to sink and returns ok.
+func SendBuffered(cols []wire.Column, rows [][][]byte, ok wire.OK, sink Sink) (wire.OK, error) {
+	return sendRows(&memoryStream{cols: cols, rows: rows, ok: ok}, sink)
+}
+
+// ForEachRow runs a statement on one shard and calls f for its rows.
+func ForEachRow(ctx context.Context, s Querier, shard ShardRef, q Query, f func(row [][]byte) error) error {
+	rows, err := s.Query(ctx, shard, q)
+	if err != nil {
+		return err
+	}
+	for rows.Next() {
+		if err := f(rows.Values()); err != nil {
+			return CloseWithError(rows, err)
+		}
+	}
+	return CloseWithError(rows, rows.Err())
+}
+
+// memoryStream iterates over rows in memory.
+type memoryStream struct {
+	cols []wire.Column
+	rows [][][]byte
+	next int // index of the next row
+	ok   wire.OK
+}
+
+// buffer reads input into memory and closes it. If the rows do not fit, it first calls abandon, so
+// that Close need not read the rest.
+func buffer(input Stream, memory *Memory, abandon func()) (*memoryStream, error) {
+	// The columns belong to a connection that Close releases.
+	out := &memoryStream{cols: slices.Clone(input.Columns())}
+	for input.Next() {
+		row, err := memory.CopyRow(input.Values())
+		if err != nil {
+			abandon()
+			return nil, CloseWithError(input, err)
+		}
+		out.rows = append(out.rows, row)
+	}
+	if err := CloseWithError(input, input.Err()); err != nil {
+		return nil, err
+	}
+	out.ok = input.OK()
+	return out, nil
+}
+
+func (m *memoryStream) Next() bool {
+	m.next++
+	return m.next <= len(m.rows)
+}
+
+func (m *memoryStream) Columns() []wire.Column { return m.cols }
+func (m *memoryStream) Raw() []byte            { return nil }
+func (m *memoryStream) Values() [][]byte       { return m.rows[m.next-1] }
+func (m *memoryStream) Err() error             { return nil }
+func (m *memoryStream) OK() wire.OK            { return m.ok }
+func (m *memoryStream) Close() error           { return nil }
 
 // limitStream applies OFFSET and LIMIT.
 type limitStream struct {
 	Stream
 	skip, left int64   // left < 0: no limit
 	found      *uint64 // counts the rows read from the input, if set
-	drain      bool    // the rows after the limit are counted too
+	countRest  bool    // the rows after the limit are counted too
+}
+
+func (e *Executor) openLimit(ctx context.Context, op *plan.Limit) (Stream, error) {
+	// A plan for LIMIT ? only describes a prepared statement. Each execution is planned again.
+	if op.Parameterized {
+		return nil, errcode.New(errcode.InternalFault, "LIMIT parameters were not bound before planning")
+	}
+	input, err := e.Open(ctx, op.Input)
+	if err != nil {
+		return nil, err
+	}
+	limit := &limitStream{Stream: input, skip: op.Offset, left: op.Count, countRest: op.CalcFound}
+	// Even without SQL_CALC_FOUND_ROWS, FOUND_ROWS() includes the rows that OFFSET skips.
+	if op.CalcFound || op.Offset > 0 {
+		e.countsFound = true
+		e.foundRows = 0
+		limit.found = &e.foundRows
+	}
+	return limit, nil
 }
 
 // nextInput advances to the next input row and counts it.
@@ -25,13 +153,15 @@ func (l *limitStream) nextInput() bool {
 }
 
 func (l *limitStream) Next() bool {
+	// No shard can apply the offset, because it does not know which of its rows come first overall.
 	for ; l.skip > 0; l.skip-- {
 		if !l.nextInput() {
 			return false
 		}
 	}
+	// SQL_CALC_FOUND_ROWS needs the rest of the rows to be counted. Otherwise Close discards them.
 	if l.left == 0 {
-		for l.drain && l.nextInput() {
+		for l.countRest && l.nextInput() {
 		}
 		return false
 	}
@@ -41,7 +171,7 @@ func (l *limitStream) Next() bool {
 	return l.nextInput()
 }
 
-// stripStream drops the hidden columns that were added for merging.
+// stripStream drops the hidden columns that were added for merging. They are the last of each row.
 type stripStream struct {
 	Stream
 	hidden int
@@ -53,67 +183,57 @@ func (s *stripStream) Columns() []wire.Column {
 }
 
 func (s *stripStream) Raw() []byte {
-	if raw := s.Stream.Raw(); raw != nil {
-		return wire.TextRowPrefix(raw, len(s.Columns()))
+	raw := s.Stream.Raw()
+	if raw == nil {
+		return nil
 	}
-	return nil
+	// A text row is a plain sequence of values, so its beginning is a valid row too.
+	return wire.TextRowPrefix(raw, len(s.Columns()))
 }
 
 func (s *stripStream) Values() [][]byte {
-	v := s.Stream.Values()
-	return v[:max(0, len(v)-s.hidden)]
+	values := s.Stream.Values()
+	return values[:max(0, len(values)-s.hidden)]
 }
-
-// memoryStream iterates over rows in memory.
-type memoryStream struct {
-	cols []wire.Column
-	rows [][][]byte
-	at   int // index of the next row
-	ok   wire.OK
-}
-
-func (b *memoryStream) Columns() []wire.Column { return b.cols }
-func (b *memoryStream) Next() bool             { b.at++; return b.at <= len(b.rows) }
-func (b *memoryStream) Raw() []byte            { return nil }
-func (b *memoryStream) Values() [][]byte       { return b.rows[b.at-1] }
-func (b *memoryStream) Err() error             { return nil }
-func (b *memoryStream) OK() wire.OK            { return b.ok }
-func (b *memoryStream) Close() error           { return nil }
 
 // dedupStream returns only the first of each set of equal rows.
 type dedupStream struct {
 	Stream
-	run  *Executor
-	keys []keyCompare
-	seen map[string]bool
-	buf  []byte
-	err  error
+	memory *Memory
+	keys   []keyCompare
+	seen   map[string]bool
+	key    []byte // of the current row
+	err    error
 }
 
+// mapEntryBytes estimates what an entry of a map costs besides its key.
+const mapEntryBytes = 48
+
 // openDedup opens a stream that removes duplicate rows.
-func (r *Executor) openDedup(ctx context.Context, d *plan.Dedup) (Stream, error) {
-	in, err := r.Open(ctx, d.Input)
+func (e *Executor) openDedup(ctx context.Context, op *plan.Dedup) (Stream, error) {
+	input, err := e.Open(ctx, op.Input)
 	if err != nil {
 		return nil, err
 	}
-	keys, _, err := comparers(d.Keys, in.Columns(), true)
+	keys, err := equalityKeys(op.Keys, input.Columns())
 	if err != nil {
-		return nil, CloseWithError(in, err)
+		return nil, CloseWithError(input, err)
 	}
-	return &dedupStream{Stream: in, run: r, keys: keys, seen: map[string]bool{}}, nil
+	return &dedupStream{Stream: input, memory: &e.memory, keys: keys, seen: map[string]bool{}}, nil
 }
 
 func (d *dedupStream) Next() bool {
+	// Only the keys are kept. The rows pass through, so the order of a Merge below is preserved.
 	for d.err == nil && d.Stream.Next() {
-		d.buf = appendGroupKey(d.buf[:0], d.Stream.Values(), d.keys)
-		if d.seen[string(d.buf)] {
+		d.key = appendGroupKey(d.key[:0], d.Stream.Values(), d.keys)
+		if d.seen[string(d.key)] {
 			continue
 		}
-		// A map entry costs about 48 bytes besides its key.
-		if d.err = d.run.mem.Add(1, len(d.buf)+48); d.err != nil {
+		d.err = d.memory.Add(1, len(d.key)+mapEntryBytes)
+		if d.err != nil {
 			return false
 		}
-		d.seen[string(d.buf)] = true
+		d.seen[string(d.key)] = true
 		return true
 	}
 	return false
@@ -124,17 +244,4 @@ func (d *dedupStream) Err() error {
 		return d.err
 	}
 	return d.Stream.Err()
-}
-
-// CloseWithError closes st and returns err, or the error from Close if err is nil.
-func CloseWithError(st Stream, err error) error {
-	if cerr := st.Close(); cerr != nil && err == nil {
-		return cerr
-	}
-	return err
-}
-
-// SendBuffered sends rows from memory to sink and returns ok.
-func SendBuffered(cols []wire.Column, rows [][][]byte, ok wire.OK, sink Sink) (wire.OK, error) {
-	return sendRows(&memoryStream{cols: cols, rows: rows, ok: ok}, sink)
 }

@@ -1,69 +1,162 @@
 package exec
 
 import (
+	"cmp"
 	"context"
+	"strconv"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Write runs a DML statement atomically on the route's shards.
-func (r *Executor) Write(ctx context.Context, route *plan.Route, sink Sink) (wire.OK, error) {
-	targets, err := r.Targets(ctx, route, 0)
-	for i := 0; i < len(route.Copies) && err == nil; i++ {
-		var more []Target
-		more, err = r.Targets(ctx, route.Copies[i], 0)
-		targets = append(targets, more...)
-	}
+// Write runs a DML statement atomically on the route's shards. Rows of RETURNING go to sink, which
+// may be nil.
+func (e *Executor) Write(ctx context.Context, route *plan.Route, sink Sink) (ok wire.OK, err error) {
+	targets, err := e.Targets(ctx, route, 0)
 	if err != nil {
 		return wire.OK{}, err
 	}
-	var oks []wire.OK
-	if err = r.Atomic(ctx, len(targets) > 1, func() error {
+	// A reference table can also have copies in other keyspaces.
+	for _, other := range route.Copies {
+		more, err := e.Targets(ctx, other, 0)
+		if err != nil {
+			return wire.OK{}, err
+		}
+		targets = append(targets, more...)
+	}
+	// One statement on one shard is atomic by itself.
+	err = e.Atomic(ctx, len(targets) > 1, func() error {
 		if !route.CountOnce {
-			oks, err = r.execAll(ctx, targets, sink)
+			ok, err = e.writeAll(ctx, targets, sink)
 			return err
 		}
-		// The locks on the first copy put concurrent writers in one order.
-		oks, err = r.execAll(ctx, targets[:1], sink)
-		for i := 1; err == nil && i < len(targets); i++ {
-			_, err = WriteInternal(ctx, r.s, targets[i].Shard, targets[i].SQL)
+		// The targets are the copies of a reference table. The first goes alone, because its locks
+		// put concurrent writers in one order. The client sees only its response.
+		ok, err = e.writeAll(ctx, targets[:1], sink)
+		if err != nil {
+			return err
 		}
-		return err
-	}); err != nil {
+		for _, target := range targets[1:] {
+			if _, err := WriteInternal(ctx, e.session, target.Shard, target.SQL); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
 		return wire.OK{}, err
 	}
-	if route.CountOnce {
-		return oks[0], nil
-	}
-	return sumOK(oks), nil
+	return ok, nil
 }
 
-func sumOK(oks []wire.OK) wire.OK {
-	var out wire.OK
-	for _, ok := range oks {
-		out = addOK(out, ok)
-	}
-	return out
-}
-
-// Atomic runs f, in a transaction if multi indicates that f writes to more than one shard or table.
-func (r *Executor) Atomic(ctx context.Context, multi bool, f func() error) error {
-	if !multi {
+// Atomic runs f. If several is set, because f writes with more than one query, it makes those
+// succeed or fail together.
+func (e *Executor) Atomic(ctx context.Context, several bool, f func() error) error {
+	if !several {
 		return f()
 	}
-	exit, err := r.s.EnterTxn(ctx)
+	exit, err := e.session.EnterTxn(ctx)
 	if err != nil {
 		return err
 	}
 	return exit(f())
 }
 
+// writeAll runs writes on several shards at once and returns the sum of their responses.
+func (e *Executor) writeAll(ctx context.Context, targets []Target, sink Sink) (wire.OK, error) {
+	oks := make([]wire.OK, len(targets))
+	var mu sync.Mutex // sink is not safe for concurrent use
+	// A failure does not cancel the other queries. That would close their connections, and so end
+	// the client's transaction instead of only this statement.
+	var group errgroup.Group
+	group.SetLimit(MaxParallel)
+	for i, target := range targets {
+		group.Go(func() error {
+			rows, err := e.session.Query(ctx, target.Shard, Query{SQL: target.SQL, Write: true})
+			if err != nil {
+				return err
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			oks[i], err = FinishWrite(rows, sink)
+			return err
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return wire.OK{}, err
+	}
+	return sumOK(oks), nil
+}
+
 // WriteInternal runs a write whose warnings the client must not see.
-func WriteInternal(ctx context.Context, s Session, shard ShardRef, sql []byte) (wire.OK, error) {
-	rows, err := s.Query(ctx, shard, Query{SQL: sql, Write: true, Internal: true})
+func WriteInternal(ctx context.Context, s Querier, shard ShardRef, sql []byte) (wire.OK, error) {
+	return writeShard(ctx, s, shard, Query{SQL: sql, Write: true, Internal: true})
+}
+
+// writeShard runs a write on one shard and discards any rows.
+func writeShard(ctx context.Context, s Querier, shard ShardRef, q Query) (wire.OK, error) {
+	rows, err := s.Query(ctx, shard, q)
 	if err != nil {
 		return wire.OK{}, err
 	}
 	return FinishWrite(rows, nil)
+}
+
+// FinishWrite reads and closes the response to a write. Rows of RETURNING go to sink, unless it is
+// nil.
+func FinishWrite(rows Rows, sink Sink) (wire.OK, error) {
+	if len(rows.Columns()) > 0 && sink != nil {
+		return sendRows(rows, sink)
+	}
+	for rows.Next() { // the OK packet, or an error, follows the rows
+	}
+	ok := rows.OK()
+	return ok, CloseWithError(rows, rows.Err())
+}
+
+func sumOK(oks []wire.OK) (sum wire.OK) {
+	for _, ok := range oks {
+		sum = addOK(sum, ok)
+	}
+	return sum
+}
+
+// addOK combines the OK packets of two shards.
+func addOK(a, b wire.OK) wire.OK {
+	a.Affected += b.Affected
+	a.Warnings += b.Warnings
+	a.Status |= b.Status
+	// A shard that has written no row reports no insert ID.
+	a.InsertID = cmp.Or(a.InsertID, b.InsertID)
+	a.Info = addInfo(a.Info, b.Info)
+	return a
+}
+
+// addInfo sums the numbers in two info strings such as "Rows matched: 1  Changed: 1  Warnings: 0".
+// If their words differ, it returns a.
+func addInfo(a, b string) string {
+	if a == "" || b == "" {
+		return cmp.Or(a, b)
+	}
+	// The words depend on the statement and on lc_messages, so they are copied and not interpreted.
+	// Splitting at single spaces keeps the double ones.
+	wordsA, wordsB := strings.Split(a, " "), strings.Split(b, " ")
+	if len(wordsA) != len(wordsB) {
+		return a
+	}
+	for i := range wordsA {
+		x, errA := strconv.ParseUint(wordsA[i], 10, 64)
+		y, errB := strconv.ParseUint(wordsB[i], 10, 64)
+		switch {
+		case errA == nil && errB == nil:
+			wordsA[i] = strconv.FormatUint(x+y, 10)
+		case wordsA[i] != wordsB[i]:
+			return a
+		}
+	}
+	return strings.Join(wordsA, " ")
 }

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -14,17 +15,26 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
-const probeTable = privilege.ProbeTable
+// describeTable is the temporary table that Describe creates. Users have privileges on that name.
+const describeTable = privilege.DescribeTable
 
 // Incomplete reports whether information_schema may omit part of a type, so that Describe is
-// needed. It shows MariaDB's JSON as LONGTEXT, and the characters of ENUM and SET members that are
-// not in utf8mb3 as question marks.
+// needed.
 func Incomplete(t *catalog.Type, mariaDB bool) bool {
-	return hasLossyMembers(t) || mariaDB && t.Base == "longtext" && t.Collation == "utf8mb4_bin"
+	// MariaDB's JSON appears as this type. Only a CHECK constraint tells the two apart.
+	mayBeJSON := mariaDB && t.Base == "longtext" && t.Collation == "utf8mb4_bin"
+	return mayBeJSON || hasLossyMembers(t)
 }
 
+// hasLossyMembers reports whether the text of an ENUM or SET type may not show its real members.
 func hasLossyMembers(t *catalog.Type) bool {
-	return len(t.Values) > 0 && (strings.Contains(t.SQL, "?") || t.Collation == "")
+	if len(t.Values) == 0 {
+		return false
+	}
+	// Servers print types in utf8mb3. An emoji becomes a question mark, and the members of a binary
+	// type need not be text at all.
+	hasReplacement := slices.ContainsFunc(t.Values, func(member string) bool { return strings.Contains(member, "?") })
+	return hasReplacement || t.Collation == ""
 }
 
 // DescribeUnlocked is Describe on an idle scratch connection, whose settings it changes. It takes
@@ -32,8 +42,10 @@ func hasLossyMembers(t *catalog.Type) bool {
 // them. settings is as for NewWorkspace.
 func DescribeUnlocked(ctx context.Context, c *client.Conn, settings string, query []byte) ([]Column, error) {
 	w := NewWorkspace(c, settings, false)
+	// Expressions get their types under the session's settings, which an idle connection lacks.
 	w.beginLoad()
 	w.endLoad()
+	// At stricter isolation levels, CREATE TABLE ... SELECT locks the rows that it reads.
 	w.push("SET autocommit = 1, lock_wait_timeout = 30",
 		"SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE")
 	if err := w.flush(ctx); err != nil {
@@ -47,43 +59,48 @@ func DescribeUnlocked(ctx context.Context, c *client.Conn, settings string, quer
 // the query and reads its definition. It leaves the connection's settings unchanged.
 func Describe(ctx context.Context, c *client.Conn, query []byte) (columns []Column, err error) {
 	// IGNORE keeps strict mode from turning the query's warnings into errors.
-	create := "CREATE TEMPORARY TABLE " + probeTable + " (" + rowDefinition + ") ENGINE=InnoDB IGNORE AS "
+	create := "CREATE TEMPORARY TABLE " + describeTable + " (" + rowDefinition + ") ENGINE=InnoDB IGNORE AS "
 	if _, err := c.Exec(ctx, create+string(query)); err != nil {
 		return nil, err
 	}
 	defer func() {
-		err = cmp.Or(err, pipeline(c, []statement{
-			{[]byte("SET character_set_results = @_pelorus_results, sql_select_limit = @_pelorus_limit, " +
-				"sql_mode = @_pelorus_mode"), anyWarnings},
-			{[]byte("DROP TEMPORARY TABLE " + probeTable), anyWarnings},
-		}))
+		restore := "SET character_set_results = @_pelorus_results, sql_select_limit = @_pelorus_limit, " +
+			"sql_mode = @_pelorus_mode"
+		drop := "DROP TEMPORARY TABLE " + describeTable
+		err = cmp.Or(err, pipeline(c, []statement{{[]byte(restore), anyWarnings}, {[]byte(drop), anyWarnings}}))
 	}()
-	if _, err := c.Exec(ctx, "SET @_pelorus_results = @@character_set_results, @_pelorus_mode = @@sql_mode, "+
+	// The session's settings could convert or cut short the output of SHOW, change its quoting, or
+	// reject the incomplete rows of readMembers.
+	_, err = c.Exec(ctx, "SET @_pelorus_results = @@character_set_results, @_pelorus_mode = @@sql_mode, "+
 		"@_pelorus_limit = @@sql_select_limit, character_set_results = utf8mb4, sql_select_limit = 65536, "+
-		"sql_mode = 0"); err != nil {
-		return nil, err
-	}
-	_, rows, err := c.QueryAll(ctx, "SHOW FULL COLUMNS FROM "+probeTable)
+		"sql_mode = 0")
 	if err != nil {
 		return nil, err
 	}
-	hasText := false
-	for _, row := range rows { // Field, Type, Collation, Null, ...
-		if len(row) < 4 || row[0].String() == rowColumn {
+	// information_schema does not list temporary tables.
+	_, rows, err := c.QueryAll(ctx, "SHOW FULL COLUMNS FROM "+describeTable)
+	if err != nil {
+		return nil, err
+	}
+	const fieldName, fieldType, fieldCollation, fieldNull = 0, 1, 2, 3
+	for _, row := range rows {
+		if len(row) <= fieldNull || row[fieldName].String() == rowColumn {
 			continue
 		}
 		column := Column{
-			Name: row[0].String(), Type: catalog.ParseType(row[1].String(), row[2].String()),
-			Nullable: row[3].String() == "YES",
+			Name:     row[fieldName].String(),
+			Type:     catalog.ParseType(row[fieldType].String(), row[fieldCollation].String()),
+			Nullable: row[fieldNull].String() == "YES",
 		}
 		if hasLossyMembers(&column.Type) {
 			if err := readMembers(ctx, c, &column); err != nil {
 				return nil, err
 			}
 		}
-		hasText = hasText || column.Kind == value.KindString
 		columns = append(columns, column)
 	}
+	// MariaDB's JSON is a string, so without strings the round trip is not needed.
+	hasText := slices.ContainsFunc(columns, func(column Column) bool { return column.Kind == value.KindString })
 	if hasText && c.IsMariaDB() {
 		err = markJSON(ctx, c, columns)
 	}
@@ -102,42 +119,55 @@ func (w *Workspace) ResultColumns(ctx context.Context, query []byte) ([]wire.Col
 
 // markJSON finds the columns that have the constraint by which MariaDB recognizes JSON.
 func markJSON(ctx context.Context, c *client.Conn, columns []Column) error {
-	_, rows, err := c.QueryAll(ctx, "SET STATEMENT sql_quote_show_create = 1 FOR SHOW CREATE TABLE "+probeTable)
-	if err != nil || len(rows) != 1 || len(rows[0]) < 2 {
-		return cmp.Or(err, wire.ErrMalformed)
+	// Only SHOW CREATE TABLE shows the constraints of a temporary table.
+	_, rows, err := c.QueryAll(ctx, "SET STATEMENT sql_quote_show_create = 1 FOR SHOW CREATE TABLE "+describeTable)
+	if err != nil {
+		return err
 	}
+	if len(rows) != 1 || len(rows[0]) < 2 {
+		return wire.ErrMalformed
+	}
+	definition := rows[0][1]
 	for i := range columns {
-		columns[i].JSONText = bytes.Contains(rows[0][1], []byte("CHECK (json_valid("+value.Ident(columns[i].Name)+"))"))
+		constraint := "CHECK (json_valid(" + value.Ident(columns[i].Name) + "))"
+		columns[i].JSONText = bytes.Contains(definition, []byte(constraint))
 	}
 	return nil
 }
 
-// readMembers rewrites an ENUM or SET type with the bytes of its members. It stores each member by
-// number and reads it back.
+// readMembers rewrites an ENUM or SET type with the bytes of its members.
 func readMembers(ctx context.Context, c *client.Conn, column *Column) error {
+	// No statement shows the members without loss. But a member can be stored by its number and
+	// then read back: its position in an ENUM, or its bit in a SET.
 	name := value.Ident(column.Name)
-	list := make([]string, len(column.Values))
-	for i := range list {
+	tuples := make([]string, len(column.Values))
+	for i := range tuples {
 		number := uint64(i + 1)
 		if column.Kind == value.KindSet {
 			number = 1 << i
 		}
-		list[i] = fmt.Sprintf("(%d, %d)", i, number)
+		tuples[i] = fmt.Sprintf("(%d, %d)", i, number)
 	}
-	if _, err := c.Exec(ctx, fmt.Sprintf("REPLACE INTO %s (%s, %s) VALUES %s",
-		probeTable, rowColumn, name, strings.Join(list, ", "))); err != nil {
+	// REPLACE overwrites the rows of an earlier column, and LIMIT hides those that remain.
+	store := fmt.Sprintf("REPLACE INTO %s (%s, %s) VALUES %s",
+		describeTable, rowColumn, name, strings.Join(tuples, ", "))
+	if _, err := c.Exec(ctx, store); err != nil {
 		return err
 	}
 	_, rows, err := c.QueryAll(ctx, fmt.Sprintf("SELECT HEX(CONCAT(%s)) FROM %s ORDER BY %s LIMIT %d",
-		name, probeTable, rowColumn, len(list)))
-	if err != nil || len(rows) != len(list) {
-		return cmp.Or(err, wire.ErrMalformed)
+		name, describeTable, rowColumn, len(tuples)))
+	if err != nil {
+		return err
 	}
+	if len(rows) != len(tuples) {
+		return wire.ErrMalformed
+	}
+	members := make([]string, len(rows))
 	for i, row := range rows {
-		list[i] = "x'" + row[0].String() + "'"
+		members[i] = "x'" + row[0].String() + "'"
 	}
-	column.SQL = column.Base + "(" + strings.Join(list, ",") + ")"
-	if column.Collation == "" {
+	column.SQL = column.Base + "(" + strings.Join(members, ",") + ")"
+	if column.Collation == "" { // the column would otherwise get the database's character set
 		column.SQL += " CHARACTER SET binary"
 	}
 	return nil

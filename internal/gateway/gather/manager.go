@@ -90,6 +90,7 @@ func (m *Manager) Admit(ctx context.Context, holdsConns bool) (*Quota, error) {
 }
 
 func (m *Manager) acquire(ctx context.Context) error {
+	// A free slot needs no timer, and is taken even if the wait is zero.
 	select {
 	case m.slots <- struct{}{}:
 		return nil
@@ -110,12 +111,14 @@ func (m *Manager) acquire(ctx context.Context) error {
 
 // Add counts rows and their bytes. It fails with errcode.GatherLimit.
 func (q *Quota) Add(rows, bytes int64) error {
-	rows, bytes = q.rows.Add(rows), q.bytes.Add(bytes)
-	switch l := &q.m.limits; {
-	case rows > int64(l.Rows):
-		return errcode.New(errcode.GatherLimit, l.Rows, "rows", "--gather-rows")
-	case bytes > int64(l.Bytes):
-		return errcode.New(errcode.GatherLimit, l.Bytes, "bytes", "--gather-bytes")
+	totalRows := q.rows.Add(rows)
+	totalBytes := q.bytes.Add(bytes)
+	limits := &q.m.limits
+	switch {
+	case totalRows > int64(limits.Rows):
+		return errcode.New(errcode.GatherLimit, limits.Rows, "rows", "--gather-rows")
+	case totalBytes > int64(limits.Bytes):
+		return errcode.New(errcode.GatherLimit, limits.Bytes, "bytes", "--gather-bytes")
 	}
 	return nil
 }
@@ -126,7 +129,9 @@ func (q *Quota) Release() {
 	if q.hasSlot {
 		<-m.slots
 	}
-	if q.Add(0, 0) != nil {
+	// The refusal is counted here and not in Add, which fails once for each source.
+	exceeded := q.Add(0, 0) != nil
+	if exceeded {
 		m.refused.Inc()
 	}
 	m.running.Dec()
@@ -141,13 +146,14 @@ const maxCachedColumns = 40_000
 // Types returns the cached result of describe. key must include everything that the types depend
 // on. The caller may modify the returned slice.
 func (m *Manager) Types(key []byte, describe func() ([]Column, error)) ([]Column, error) {
-	sum := sha256.Sum256(key)
+	sum := sha256.Sum256(key) // the key contains a query, which can be large
 	m.mu.Lock()
 	columns, ok := m.types[sum]
 	m.mu.Unlock()
 	if ok {
 		return slices.Clone(columns), nil
 	}
+	// The lock is not held over the round trips. Two statements may then describe the same query.
 	columns, err := describe()
 	if err != nil {
 		return nil, err
@@ -155,6 +161,7 @@ func (m *Manager) Types(key []byte, describe func() ([]Column, error)) ([]Column
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.columns += len(columns)
+	// Clearing needs no bookkeeping, and the queries in use refill the cache at once.
 	if m.columns > maxCachedColumns {
 		clear(m.types)
 		m.columns = len(columns)

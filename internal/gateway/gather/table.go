@@ -14,19 +14,23 @@ import (
 type Column struct {
 	Name string // in UTF-8
 	catalog.Type
-	Nullable   bool
-	Attributes string // rest of the definition, with a leading space
-	Generated  string // expression of a generated column, which is always nullable
+	Nullable      bool
+	Default       string // SQL after the keyword DEFAULT; may be empty
+	Generated     string // expression of a generated column, which is always nullable
+	Invisible     bool
+	AutoIncrement bool
 	// JSONText marks a string that MariaDB's JSON functions embed without quoting it.
 	JSONText bool
+	// KeepType forbids widening the column to TEXT or BLOB to make the row fit.
+	KeepType bool
 }
 
 // Table is a temporary table. It can be used in only one Workspace.
 type Table struct {
 	Name    string
 	Columns []Column
-	Indexes []string // definitions for CREATE TABLE
-	Clone   string   // if set, the table on the same server whose definition is copied
+	Indexes []catalog.Index // only the name PRIMARY, Unique and the columns and prefixes are used
+	Clone   string          // if set, the table on the same server whose definition is copied
 
 	created bool // guarded by Workspace.mu
 }
@@ -42,37 +46,23 @@ const maxRowBytes = 65_000
 
 // numbered reports whether the table needs rowColumn.
 func (t *Table) numbered() bool {
-	return t.Clone == "" &&
-		!slices.ContainsFunc(t.Indexes, func(s string) bool { return strings.HasPrefix(s, "PRIMARY") })
+	hasPrimaryKey := slices.ContainsFunc(t.Indexes, func(index catalog.Index) bool { return index.Name == "PRIMARY" })
+	return t.Clone == "" && !hasPrimaryKey
 }
 
 // Shape returns a string that is equal for tables between which Workspace.Copy can copy rows.
 func (t *Table) Shape() string { return fmt.Sprint(t.numbered(), len(t.Columns)) }
 
 // createSQL returns the statement that creates the table under exact.StoreSettings. Unless indexed
-// is set, it omits the indexes that are not unique.
+// is set, it omits the indexes that serve only for speed.
 func (t *Table) createSQL(indexed bool) []byte {
+	// A clone has the original's engine and full-text indexes, which ranking needs.
 	if t.Clone != "" {
 		return fmt.Appendf(nil, "CREATE TEMPORARY TABLE %s LIKE %s", value.Ident(t.Name), value.Ident(t.Clone))
 	}
 	var parts []string
-	for _, c := range fitRow(t.Columns, t.Indexes) {
-		sql := value.Ident(c.Name) + " " + c.Definition()
-		switch {
-		case c.Generated != "":
-			sql += " AS (" + c.Generated + ")"
-		case c.Nullable:
-			sql += " NULL"
-		case c.Base == "timestamp" && !strings.Contains(c.Attributes, "DEFAULT"):
-			sql += " NOT NULL DEFAULT 0" // prevents the implicit ON UPDATE clause
-		default:
-			sql += " NOT NULL"
-		}
-		sql += c.Attributes
-		if c.JSONText {
-			sql += " CHECK (JSON_VALID(" + value.Ident(c.Name) + "))"
-		}
-		parts = append(parts, sql)
+	for _, column := range t.fittedColumns() {
+		parts = append(parts, column.definitionSQL())
 	}
 	if len(parts) == 0 { // a table needs a visible column
 		parts = append(parts, "_pelorus_empty BINARY(0)")
@@ -81,42 +71,89 @@ func (t *Table) createSQL(indexed bool) []byte {
 		parts = append(parts, rowDefinition)
 	}
 	for _, index := range t.Indexes {
-		if indexed || !strings.HasPrefix(index, "KEY (") {
-			parts = append(parts, index)
+		// A unique key affects the answer, because ONLY_FULL_GROUP_BY derives dependencies from it.
+		if indexed || index.Unique {
+			parts = append(parts, index.UnnamedSQL())
 		}
 	}
+	// The server's defaults could be an engine without BLOB, or a row format with short index keys.
 	return fmt.Appendf(nil, "CREATE TEMPORARY TABLE %s (%s) ENGINE=InnoDB ROW_FORMAT=DYNAMIC",
 		value.Ident(t.Name), strings.Join(parts, ", "))
 }
 
-// fitRow changes the widest columns to TEXT or BLOB until the row fits the server's limit, which
-// the result of a join can exceed.
-func fitRow(columns []Column, indexes []string) []Column {
-	columns = slices.Clone(columns)
-	keys := strings.Join(indexes, "")
+// definitionSQL returns the column's part of CREATE TABLE.
+func (c *Column) definitionSQL() string {
+	sql := value.Ident(c.Name) + " " + c.Definition()
+	switch {
+	case c.Generated != "":
+		sql += " AS (" + c.Generated + ")"
+	case c.Nullable:
+		sql += " NULL"
+	default:
+		sql += " NOT NULL"
+		// Without explicit_defaults_for_timestamp, a server would add DEFAULT and ON UPDATE
+		// CURRENT_TIMESTAMP.
+		if c.Base == "timestamp" && c.Default == "" {
+			sql += " DEFAULT 0"
+		}
+	}
+	if c.Default != "" {
+		sql += " DEFAULT " + c.Default
+	}
+	if c.Invisible {
+		sql += " INVISIBLE"
+	}
+	if c.AutoIncrement {
+		sql += " AUTO_INCREMENT"
+	}
+	if c.JSONText { // MariaDB recognizes JSON by this constraint
+		sql += " CHECK (JSON_VALID(" + value.Ident(c.Name) + "))"
+	}
+	return sql
+}
+
+// fittedColumns returns the columns, of which it changes the widest to TEXT or BLOB until the row
+// fits the server's limit. The columns of each original table fit, but those of a join may not.
+func (t *Table) fittedColumns() []Column {
+	columns := slices.Clone(t.Columns)
 	for {
-		total, widest := 0, -1
+		total := 0
+		var widest *Column
 		for i := range columns {
-			c := &columns[i]
-			total += c.width()
-			if strings.HasPrefix(c.Base, "var") && (widest < 0 || c.width() > columns[widest].width()) &&
-				c.Attributes == "" && !strings.Contains(keys, value.Ident(c.Name)) {
-				widest = i
+			column := &columns[i]
+			total += column.width()
+			if t.canWiden(column) && (widest == nil || column.width() > widest.width()) {
+				widest = column
 			}
 		}
-		if total <= maxRowBytes || widest < 0 {
+		// The widths are upper bounds, so a row that is still too large may fit after all.
+		if total <= maxRowBytes || widest == nil {
 			return columns
 		}
-		if c := &columns[widest]; c.Kind == value.KindString {
-			c.Type = catalog.ParseType("text", c.Collation)
+		if widest.Kind == value.KindString {
+			widest.Type = catalog.ParseType("text", widest.Collation)
 		} else {
-			c.Type = catalog.ParseType("blob", "")
+			widest.Type = catalog.ParseType("blob", "")
 		}
 	}
 }
 
+// canWiden reports whether a column can become TEXT or BLOB.
+func (t *Table) canWiden(column *Column) bool {
+	// CHAR and BINARY are short, and pad their values.
+	if column.Base != "varchar" && column.Base != "varbinary" {
+		return false
+	}
+	// TEXT and BLOB can have no literal default on MySQL, and no index on the whole value.
+	indexed := slices.ContainsFunc(t.Indexes, func(index catalog.Index) bool {
+		return slices.ContainsFunc(index.Parts, func(part catalog.IndexPart) bool { return part.Column == column.Name })
+	})
+	return !column.KeepType && column.Default == "" && !indexed
+}
+
 // width returns an upper bound of the bytes that the column adds to the row size.
 func (c *Column) width() int {
+	// This covers a number, a length prefix, or the pointer to a BLOB.
 	const overhead = 16
 	switch c.Charset {
 	case "", "latin1", "ascii":
@@ -124,7 +161,7 @@ func (c *Column) width() int {
 	case "utf8", "utf8mb3":
 		return 3*c.Length + overhead
 	}
-	return 4*c.Length + overhead
+	return 4*c.Length + overhead // no character set needs more
 }
 
 // columnList returns the names of all columns, separated by commas.
@@ -146,17 +183,4 @@ func SelectList(columns []Column) string {
 		items[i] = exact.Select(value.Ident(columns[i].Name), &columns[i].Type)
 	}
 	return strings.Join(items, ", ")
-}
-
-// DefaultClause returns the DEFAULT clause for a copy of a column, or a space if it has none.
-func DefaultClause(c *catalog.Column) string {
-	switch {
-	case c.AutoIncrement:
-		return " DEFAULT 0"
-	case c.DefaultIsExpr && !strings.HasPrefix(strings.ToUpper(c.Default), "CURRENT_TIMESTAMP"):
-		return " DEFAULT (" + c.Default + ")"
-	case c.Default != "":
-		return " DEFAULT " + c.Default
-	}
-	return " "
 }

@@ -40,15 +40,15 @@ type Workspace struct {
 	settings string
 	shared   bool
 
-	mu      sync.Mutex
-	loading bool // the connection has exact.StoreSettings instead of the session's
-	cloned  bool // a table has Clone set
-	tables  []string
-	queue   []statement
-	queued  int   // bytes in queue
-	sent    int   // bytes
-	staged  int   // user variables that hold parts of large values
-	err     error // the first failure; nothing is sent after it
+	mu          sync.Mutex
+	loading     bool // the connection has exact.StoreSettings instead of the session's
+	cloned      bool // a table has Clone set
+	tables      []string
+	queue       []statement
+	queuedBytes int
+	sentBytes   int
+	variables   int   // number of user variables that have parts of large values
+	err         error // the first failure; nothing is sent after it
 }
 
 type statement struct {
@@ -76,30 +76,42 @@ func (w *Workspace) push(sql ...string) {
 func (w *Workspace) beginLoad() {
 	switch {
 	case w.loading:
-	case w.shared:
+	case w.shared: // turning autocommit on would commit the session's transaction
 		w.push("SET " + exact.StoreSettings)
-	default:
+	default: // the session's settings may include READ ONLY, which forbids temporary tables
 		w.push("SET "+exact.StoreSettings+", autocommit = 1", "SET SESSION TRANSACTION READ WRITE")
 	}
 	w.loading = true
 }
 
-// create queues the creation of t, unless it exists.
+// Create queues the creation of t without any rows. Ready sends it.
+func (w *Workspace) Create(ctx context.Context, t *Table) error {
+	return w.Writer(t, 0, 1).Close(ctx, 0)
+}
+
+// create queues the creation of t, unless it exists. It also prepares the connection for loading.
 func (w *Workspace) create(t *Table, indexed bool) {
 	w.beginLoad()
-	if !t.created {
-		t.created = true
-		w.cloned = w.cloned || t.Clone != ""
-		w.forgetEngines()
-		if t.Clone != "" {
-			w.push("SET sql_mode = CONCAT(@@sql_mode, ',NO_AUTO_VALUE_ON_ZERO')")
-			if !w.shared { // the session itself may have locked the original
-				w.push("SET lock_wait_timeout = 30")
-				defer w.push("SET lock_wait_timeout = DEFAULT")
-			}
-		}
-		w.tables = append(w.tables, value.Ident(t.Name))
-		w.queue = append(w.queue, statement{t.createSQL(indexed), anyWarnings})
+	if t.created {
+		return
+	}
+	t.created = true
+	w.tables = append(w.tables, value.Ident(t.Name))
+	isClone := t.Clone != ""
+	w.cloned = w.cloned || isClone
+	w.forgetEngines()
+	if isClone { // it keeps AUTO_INCREMENT, which would replace a stored 0
+		w.push("SET sql_mode = CONCAT(@@sql_mode, ',NO_AUTO_VALUE_ON_ZERO')")
+	}
+	// LIKE needs a metadata lock on the original. The session itself may have locked that table on
+	// its own connection, and by default the wait would last for a day or more.
+	limitWait := isClone && !w.shared
+	if limitWait {
+		w.push("SET lock_wait_timeout = 30")
+	}
+	w.queue = append(w.queue, statement{t.createSQL(indexed), anyWarnings})
+	if limitWait {
+		w.push("SET lock_wait_timeout = DEFAULT")
 	}
 }
 
@@ -114,8 +126,10 @@ func (w *Workspace) forgetEngines() {
 // submit queues a statement and sends the queue if it is full.
 func (w *Workspace) submit(ctx context.Context, s statement) error {
 	w.queue = append(w.queue, s)
-	w.queued += len(s.sql)
-	if w.queued >= batchBytes || len(w.queue) >= maxQueued {
+	w.queuedBytes += len(s.sql)
+	// All statements are written before any response is read. With too many, the server would block
+	// on its responses while the gateway blocks on its writes.
+	if w.queuedBytes >= batchBytes || len(w.queue) >= maxQueued {
 		return w.flush(ctx)
 	}
 	return w.err
@@ -124,12 +138,15 @@ func (w *Workspace) submit(ctx context.Context, s statement) error {
 // flush sends the queue and checks the responses.
 func (w *Workspace) flush(ctx context.Context) error {
 	if w.err == nil {
+		// pipeline bypasses the client's handling of contexts, so closing the socket interrupts it.
 		stop := context.AfterFunc(ctx, func() { _ = w.conn.Kill() }) // it may be closed already
 		w.err = pipeline(w.conn, w.queue)
 		stop()
 	}
-	clear(w.queue)
-	w.queue, w.sent, w.queued = w.queue[:0], w.sent+w.queued, 0
+	clear(w.queue) // releases the statements
+	w.queue = w.queue[:0]
+	w.sentBytes += w.queuedBytes
+	w.queuedBytes = 0
 	return w.err
 }
 
@@ -138,16 +155,21 @@ var errLost = errors.New("lost the connection that holds the temporary tables")
 
 // pipeline runs statements that return no rows in one round trip, and returns the first error.
 func pipeline(c *client.Conn, statements []statement) (first error) {
-	w := c.Wire()
-	defer w.Release()
+	conn := c.Wire()
+	defer conn.Release()
 	for _, s := range statements {
-		if err := w.WriteCommand(wire.ComQuery, s.sql); err != nil {
+		if err := conn.WriteCommand(wire.ComQuery, s.sql); err != nil {
 			return fmt.Errorf("%w: %w", errLost, err)
 		}
 	}
+	// The server runs the later statements even if one fails, so all responses must be read.
 	for _, s := range statements {
-		w.SetSeq(byte(1 + (1+len(s.sql))/(1<<24-1))) // the number of packets in the command
-		packet, err := w.ReadPacket()
+		// A response continues the sequence numbers of its command, which has one packet for each
+		// 16 MiB.
+		const maxPayload = 1<<24 - 1
+		commandPackets := 1 + (1+len(s.sql))/maxPayload
+		conn.SetSeq(byte(commandPackets))
+		packet, err := conn.ReadPacket()
 		if err != nil {
 			return fmt.Errorf("%w: %w", errLost, err)
 		}
@@ -159,20 +181,22 @@ func pipeline(c *client.Conn, statements []statement) (first error) {
 // check returns an error unless the response shows that the server stored all values unchanged.
 func (s *statement) check(packet []byte, caps wire.Capability) error {
 	if !wire.IsErr(packet) {
+		// Rows are loaded without strict mode, so a truncated value shows only as a warning.
 		ok, err := wire.ParseOK(packet, caps)
 		if err == nil && int(ok.Warnings) > s.warnings {
 			return errcode.Wrap(errcode.GatherValue, errors.New("a value does not fit the type of its column"))
 		}
 		return err
 	}
-	my, err := wire.ParseErr(packet)
-	switch {
-	case err != nil:
+	server, err := wire.ParseErr(packet)
+	if err != nil {
 		return err
-	case my.Errno == errno.DuplicateEntry:
+	}
+	// Error 1062 would make no sense to a client that sent a SELECT.
+	if server.Errno == errno.DuplicateEntry {
 		return errcode.Wrap(errcode.GatherValue, errors.New("two shards returned the same value of a unique key"))
 	}
-	return my
+	return server
 }
 
 // Copy creates t with the rows of from, which must be complete and have the same column types.
@@ -181,6 +205,7 @@ func (w *Workspace) Copy(ctx context.Context, t, from *Table, rows int64) error 
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.create(t, rows >= minIndexedRows)
+	// The row numbers are copied too, which keeps the order.
 	return w.submit(ctx, statement{fmt.Appendf(nil, "INSERT INTO %s (%s) SELECT %s FROM %s",
 		value.Ident(t.Name), t.columnList(), from.columnList(), value.Ident(from.Name)), anyWarnings})
 }
@@ -189,6 +214,7 @@ func (w *Workspace) Copy(ctx context.Context, t, from *Table, rows int64) error 
 func (w *Workspace) endLoad() {
 	if w.loading {
 		w.loading = false
+		// The session's statement sets only the variables that the client has changed.
 		w.push("SET sql_mode = DEFAULT, time_zone = DEFAULT", w.settings)
 	}
 }
@@ -198,7 +224,8 @@ func (w *Workspace) endLoad() {
 func (w *Workspace) Ready(ctx context.Context) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.tables) == 0 { // an idle connection has the settings for loading
+	// An idle connection has the settings for loading, which must be undone even without a table.
+	if len(w.tables) == 0 {
 		w.beginLoad()
 	}
 	w.endLoad()
@@ -224,7 +251,7 @@ func (w *Workspace) Scan(ctx context.Context, sql []byte, f func(row [][]byte)) 
 func (w *Workspace) Shared() bool { return w.shared }
 
 // Retire makes Close give up the connection, because a query has stored many rows on it.
-func (w *Workspace) Retire() { w.sent += maxReusedBytes }
+func (w *Workspace) Retire() { w.sentBytes += maxReusedBytes }
 
 // Lost reports whether the connection failed during loading.
 func (w *Workspace) Lost() bool { return errors.Is(w.err, errLost) }
@@ -233,26 +260,37 @@ func (w *Workspace) Lost() bool { return errors.Is(w.err, errLost) }
 func (w *Workspace) Close(ctx context.Context) (reusable bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.Lost() || w.conn.Broken() || !w.shared && w.sent > maxReusedBytes {
+	if w.Lost() || w.conn.Broken() {
 		return false
 	}
-	w.queue, w.loading, w.err = nil, false, nil
+	// Closing is the only way to give the disk space back. The session's own connection must stay.
+	if !w.shared && w.sentBytes > maxReusedBytes {
+		return false
+	}
+	// Neither unsent rows nor an earlier failure may keep the tables from being dropped.
+	w.queue = nil
+	w.err = nil
+	// The session's settings may forbid the DROP, as READ ONLY does. They are replaced even if they
+	// seem to be, because the statements that did so may just have been discarded.
+	w.loading = false
 	w.beginLoad()
 	w.forgetEngines()
-	if len(w.tables) > 0 {
+	if len(w.tables) > 0 { // some may never have been created
 		w.push("DROP TEMPORARY TABLE IF EXISTS " + strings.Join(w.tables, ", "))
 	}
-	if w.staged > 0 {
-		set := []byte("SET ")
-		for i := range w.staged {
-			set = fmt.Appendf(set, "@_pelorus_%d = NULL,", i+1)
+	// The variables would keep the large values in the server's memory.
+	if w.variables > 0 {
+		assignments := make([]string, w.variables)
+		for i := range assignments {
+			assignments[i] = chunkVariable(i+1) + " = NULL"
 		}
-		w.push(string(set[:len(set)-1]))
+		w.push("SET " + strings.Join(assignments, ","))
 	}
 	if w.shared {
 		w.endLoad()
 	}
 	err := w.flush(ctx)
-	// A read-only transaction could not create the tables either.
-	return err == nil || w.shared && errno.Is(err, errno.ReadOnlyTransaction)
+	// A read-only transaction cannot drop the tables, but it could not create them either.
+	neverCreated := w.shared && errno.Is(err, errno.ReadOnlyTransaction)
+	return err == nil || neverCreated
 }

@@ -18,99 +18,137 @@ const (
 	// chunkBytes is the size of the parts in which a large row is sent. As one statement, its
 	// escaped values could exceed max_allowed_packet.
 	chunkBytes = 256 << 10
+	// maxInlineBytes is the size up to which a value of a large row stays in the INSERT.
+	maxInlineBytes = 1 << 10
 	// rowBits is the number of bits in the primary key that count the rows of one Writer.
 	rowBits = 40
 )
 
 // Writer streams the rows of one source into a table. It is not safe for concurrent use.
 type Writer struct {
-	space    *Workspace
-	table    *Table
-	next     int64 // primary key of the next row
-	numbered bool
-	batch    statement
-	limit    int // size of a full batch
-	parts    int // user variables that the current row uses
+	space      *Workspace
+	table      *Table
+	numbered   bool
+	lastNumber int64 // primary key of the previous row, if numbered
+	batch      statement
+	batchLimit int // size of a full batch
+	variables  int // user variables that the current row uses
 }
 
 // Writer returns a writer for t. The table's rows are ordered by source, which must be different
 // for each of its writers. sources is their number.
 func (w *Workspace) Writer(t *Table, source, sources int) *Writer {
 	return &Writer{
-		space: w, table: t, next: int64(source) << rowBits, numbered: t.numbered(),
-		limit: min(batchBytes, 4*batchBytes/sources),
+		space:      w,
+		table:      t,
+		numbered:   t.numbered(),
+		lastNumber: int64(source) << rowBits,
+		// Together the writers of a table buffer at most four batches, however many shards there
+		// are.
+		batchLimit: min(batchBytes, 4*batchBytes/sources),
 	}
 }
 
 // Add adds a row whose values were encoded by exact.Select. It does not retain the row. It blocks
 // while the server loads a batch.
-func (w *Writer) Add(ctx context.Context, row [][]byte) (err error) {
+func (w *Writer) Add(ctx context.Context, row [][]byte) error {
+	// A large row goes through user variables that all writers share, so the workspace stays locked
+	// until the row has been sent. Other rows are encoded without the lock.
 	large := Size(row) > chunkBytes
-	if large { // other writers use the same user variables
-		w.space.mu.Lock()
-		defer w.space.mu.Unlock()
-		w.parts = 0
-	}
-	sql := append(w.batch.sql, ",("...)
-	if len(w.batch.sql) == 0 {
-		sql = fmt.Appendf(sql[:0], "INSERT INTO %s (%s) VALUES (", value.Ident(w.table.Name), w.table.columnList())
-	}
-	w.next++
-	if w.numbered {
-		sql = append(strconv.AppendInt(sql, w.next, 10), ',')
-	}
-	for i := range w.table.Columns {
-		c, v := &w.table.Columns[i], row[i]
-		if c.Kind == value.KindEnum && v != nil && len(bytes.Trim(v, "0\x00")) == 0 {
-			w.batch.warnings++ // the server stores the error value of an ENUM with a warning
-		}
-		if sql, err = w.appendValue(ctx, sql, v, c, large); err != nil {
+	if !large {
+		if err := w.appendRow(ctx, row, false); err != nil {
 			return err
 		}
-		sql = append(sql, ',')
-	}
-	w.batch.sql = append(sql[:len(sql)-1], ')')
-	if !large {
-		if len(sql) < w.limit {
+		if len(w.batch.sql) < w.batchLimit {
 			return nil
 		}
-		w.space.mu.Lock()
-		defer w.space.mu.Unlock()
 	}
+	w.space.mu.Lock()
+	defer w.space.mu.Unlock()
+	if large {
+		w.variables = 0
+		if err := w.appendRow(ctx, row, true); err != nil {
+			return err
+		}
+	}
+	// A table that fills a batch is taken to be large enough for its indexes.
 	w.space.create(w.table, true)
-	w.space.queue, w.space.queued = append(w.space.queue, w.batch), w.space.queued+len(sql)
+	w.space.queue = append(w.space.queue, w.batch)
+	w.space.queuedBytes += len(w.batch.sql)
+	// The batch is sent at once, because the next one reuses its buffer.
 	w.batch = statement{sql: w.batch.sql[:0]}
 	return w.space.flush(ctx)
 }
 
-func (w *Writer) appendValue(ctx context.Context, sql, v []byte, c *Column, large bool) (_ []byte, err error) {
-	if large && len(v) > 1<<10 {
-		if exact.IsBytes(&c.Type) {
-			return w.stage(ctx, sql, v)
+// appendRow adds a row to the batch. If large is set, the caller must have locked the workspace.
+func (w *Writer) appendRow(ctx context.Context, row [][]byte, large bool) (err error) {
+	sql := w.batch.sql
+	if len(sql) == 0 {
+		sql = fmt.Appendf(sql, "INSERT INTO %s (%s) VALUES (", value.Ident(w.table.Name), w.table.columnList())
+	} else {
+		sql = append(sql, ",("...)
+	}
+	if w.numbered {
+		w.lastNumber++
+		sql = strconv.AppendInt(sql, w.lastNumber, 10)
+		sql = append(sql, ',')
+	}
+	for i := range w.table.Columns {
+		column := &w.table.Columns[i]
+		v := row[i]
+		// The server stores the error value of an ENUM, number 0, with a warning. A wide
+		// character_set_results pads the digit with zero bytes.
+		if column.Kind == value.KindEnum && v != nil && len(bytes.Trim(v, "0\x00")) == 0 {
+			w.batch.warnings++
 		}
+		sql, err = w.appendValue(ctx, sql, v, column, large)
+		if err != nil {
+			return err
+		}
+		sql = append(sql, ',')
+	}
+	sql[len(sql)-1] = ')' // replaces the last comma
+	w.batch.sql = sql
+	return nil
+}
+
+// appendValue appends the expression that stores v in a column.
+func (w *Writer) appendValue(ctx context.Context, sql, v []byte, column *Column, large bool) (_ []byte, err error) {
+	if large && len(v) > maxInlineBytes {
+		if exact.IsBytes(&column.Type) {
+			return w.appendChunked(ctx, sql, v)
+		}
+		// JSON cannot be made from a binary string. A document with typed scalars needs an
+		// expression that constructs them, and cannot be sent in parts.
 		if text, ok := exact.PlainJSON(v); ok {
-			sql, err = w.stage(ctx, append(sql, "CONVERT("...), text)
+			sql, err = w.appendChunked(ctx, append(sql, "CONVERT("...), text)
 			return append(sql, " USING utf8mb4)"...), err
 		}
 	}
-	if sql, err = exact.AppendStored(sql, v, &c.Type); err != nil {
-		return nil, errcode.Wrap(errcode.GatherValue, fmt.Errorf("column %s: %w", c.Name, err))
+	sql, err = exact.AppendStored(sql, v, &column.Type)
+	if err != nil {
+		return nil, errcode.Wrap(errcode.GatherValue, fmt.Errorf("column %s: %w", column.Name, err))
 	}
 	return sql, nil
 }
 
-// stage stores v in user variables and appends the expression that joins them.
-func (w *Writer) stage(ctx context.Context, sql, v []byte) ([]byte, error) {
+// chunkVariable names the user variable for part number of a large row.
+func chunkVariable(number int) string { return "@_pelorus_" + strconv.Itoa(number) }
+
+// appendChunked stores v in user variables and appends the expression that joins them.
+func (w *Writer) appendChunked(ctx context.Context, sql, v []byte) ([]byte, error) {
+	// The literals are valid only under the settings for loading, and the table may not exist yet.
 	w.space.beginLoad()
 	sql = append(sql, "CONCAT(x''"...)
 	for chunk := range slices.Chunk(v, chunkBytes) {
-		w.parts++
-		w.space.staged = max(w.space.staged, w.parts)
-		set := value.AppendBinary(fmt.Appendf(nil, "SET @_pelorus_%d = ", w.parts), chunk)
+		w.variables++
+		w.space.variables = max(w.space.variables, w.variables)
+		name := chunkVariable(w.variables)
+		set := value.AppendBinary([]byte("SET "+name+" = "), chunk)
 		if err := w.space.submit(ctx, statement{sql: set}); err != nil {
 			return nil, err
 		}
-		sql = fmt.Appendf(sql, ",@_pelorus_%d", w.parts)
+		sql = append(sql, ","+name...)
 	}
 	return append(sql, ')'), nil
 }
@@ -121,13 +159,15 @@ func (w *Writer) Close(ctx context.Context, rows int64) error {
 	w.space.mu.Lock()
 	defer w.space.mu.Unlock()
 	w.space.create(w.table, rows >= minIndexedRows)
-	if len(w.batch.sql) == 0 && len(w.space.queue) >= maxQueued {
+	// The last batch can wait in the queue, so that small tables share one round trip.
+	if len(w.batch.sql) > 0 {
+		return w.space.submit(ctx, w.batch)
+	}
+	// Empty tables fill the queue too.
+	if len(w.space.queue) >= maxQueued {
 		return w.space.flush(ctx)
 	}
-	if len(w.batch.sql) == 0 {
-		return w.space.err
-	}
-	return w.space.submit(ctx, w.batch)
+	return w.space.err
 }
 
 // Size returns the total length of a row's values in bytes.

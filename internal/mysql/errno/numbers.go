@@ -18,6 +18,7 @@ const (
 	AccessDenied           = 1045 // ER_ACCESS_DENIED_ERROR: the user or password is wrong
 	NoDatabaseSelected     = 1046 // ER_NO_DB_ERROR
 	UnknownCommand         = 1047 // ER_UNKNOWN_COM_ERROR
+	BadNull                = 1048 // ER_BAD_NULL_ERROR: NULL in a NOT NULL column
 	NoSuchDatabase         = 1049 // ER_BAD_DB_ERROR
 	TableExists            = 1050 // ER_TABLE_EXISTS_ERROR
 	DropMissingTable       = 1051 // ER_BAD_TABLE_ERROR

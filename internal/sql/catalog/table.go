@@ -1,8 +1,11 @@
 package catalog
 
 import (
+	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
 // Table is a base table, a view or a MariaDB sequence.
@@ -192,4 +195,31 @@ func (t *Table) Versions() []*Table {
 		return []*Table{t}
 	}
 	return append([]*Table{t}, t.Drift.Variants...)
+}
+
+// DefaultSQL returns what follows the keyword DEFAULT in the column's definition, or "".
+func (c *Column) DefaultSQL() string {
+	// An expression needs parentheses. With them, CURRENT_TIMESTAMP would become an ordinary one.
+	if c.DefaultIsExpr && !strings.HasPrefix(strings.ToUpper(c.Default), "CURRENT_TIMESTAMP") {
+		return "(" + c.Default + ")"
+	}
+	return c.Default
+}
+
+// UnnamedSQL returns the part of CREATE TABLE for an ordinary index on columns, without its name.
+func (index *Index) UnnamedSQL() string {
+	kind := "KEY"
+	if index.Name == "PRIMARY" {
+		kind = "PRIMARY KEY"
+	} else if index.Unique {
+		kind = "UNIQUE KEY"
+	}
+	parts := make([]string, len(index.Parts))
+	for i, part := range index.Parts {
+		parts[i] = value.Ident(part.Column)
+		if part.Prefix > 0 {
+			parts[i] += fmt.Sprintf("(%d)", part.Prefix)
+		}
+	}
+	return kind + " (" + strings.Join(parts, ", ") + ")"
 }

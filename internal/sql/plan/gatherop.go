@@ -18,6 +18,7 @@ type Gather struct {
 	// temporary tables, user variables or named locks, or calls a stored function.
 	Session   bool
 	CalcFound bool     // Final has SQL_CALC_FOUND_ROWS
+	HasOffset bool     // Final may skip rows with OFFSET
 	Origins   []Origin // one per result column; nil if the columns are not known
 }
 
@@ -33,19 +34,20 @@ type GatherTable struct {
 	Columns []GatherColumn
 	Like    string // replaces Columns: a query without rows, for CREATE TEMPORARY TABLE ... AS
 	Clone   string // if set, the table of Gather.Keyspace whose definition is copied
-	// Indexes are definitions for CREATE TABLE. A primary key makes the server scan the rows in the
+	// Indexes have no names, except for PRIMARY. That key makes the server scan the rows in the
 	// order of the original table. ONLY_FULL_GROUP_BY needs the unique keys.
-	Indexes    []string
+	Indexes    []catalog.Index
 	KeyFilters []KeyFilter // optional ways to fetch fewer rows, the most promising first
 }
 
 // GatherColumn is a column of a GatherTable.
 type GatherColumn struct {
-	Name       string
-	Type       catalog.Type
-	Nullable   bool
-	Attributes string // rest of the definition, such as " DEFAULT 5 INVISIBLE"
-	Origin     Origin // OrgTable and OrgName on the shards of Input; zero for an expression
+	Name      string
+	Type      catalog.Type
+	Nullable  bool
+	Default   string // SQL after the keyword DEFAULT; may be empty
+	Invisible bool
+	Origin    Origin // OrgTable and OrgName on the shards of Input; zero for an expression
 }
 
 // KeyFilter restricts a route to the rows that can match values that were fetched earlier. The executor

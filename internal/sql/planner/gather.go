@@ -34,6 +34,9 @@ func (a *analysis) gather() (*plan.Plan, error) {
 		analysis: a, op: &plan.Gather{CalcFound: a.CalcFound()}, names: map[*semantics.Column]string{},
 		computed: map[semantics.Expr]string{}, joined: map[*semantics.Column]bool{},
 	}
+	if limit := a.Root.Unparen().Limit; limit != nil {
+		g.op.HasOffset = limit.Offset != nil || limit.Raw // the parser does not analyze a raw clause
+	}
 	if err := g.chooseServer(); err != nil {
 		return nil, err
 	}
@@ -182,9 +185,7 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 			g.computed[call] = g.partial(t, r, f)
 		}
 	}
-	if !slices.ContainsFunc(t.Columns, func(c plan.GatherColumn) bool {
-		return !strings.HasSuffix(c.Attributes, invisible)
-	}) {
+	if !slices.ContainsFunc(t.Columns, func(c plan.GatherColumn) bool { return !c.Invisible }) {
 		t.compute("row"+strconv.Itoa(len(g.op.Tables))+"_", catalog.ParseType("tinyint", ""), plan.FixedText("1"))
 	}
 	for _, p := range r.KeyFilters {
@@ -194,8 +195,6 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 	t.Input = g.fetch(r, t.items, len(t.KeyFilters) > 0)
 	return t.GatherTable
 }
-
-const invisible = " INVISIBLE"
 
 // define returns the n-th column of r's temporary table, which is a copy of c.
 func (g *gatherer) define(r *logical.Route, c *semantics.Column, n int) plan.GatherColumn {
@@ -209,15 +208,12 @@ func (g *gatherer) define(r *logical.Route, c *semantics.Column, n int) plan.Gat
 		}
 	}
 	// DEFAULT(column) leaves its column unresolved.
-	if def := c.Def.Default; def != "" && (c.Def.Invisible || g.Unresolved[strings.ToLower(c.Name)]) {
-		if c.Def.DefaultIsExpr && !strings.HasPrefix(strings.ToUpper(def), "CURRENT_TIMESTAMP") {
-			def = "(" + def + ")"
-		}
-		out.Attributes = " DEFAULT " + def
+	if c.Def.Invisible || g.Unresolved[strings.ToLower(c.Name)] {
+		out.Default = c.Def.DefaultSQL()
 	}
-	if c.Def.Invisible && (!g.b.env.Mode.MariaDB || out.Nullable || out.Attributes != "") {
-		out.Attributes += invisible
-	}
+	// MariaDB requires an invisible column to have a default.
+	hasDefault := out.Nullable || out.Default != ""
+	out.Invisible = c.Def.Invisible && (hasDefault || !g.b.env.Mode.MariaDB)
 	g.names[c] = out.Name
 	return out
 }

@@ -5,7 +5,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -69,10 +68,10 @@ func (t *tableBuilder) tieBreaker(r *logical.Route, primary []*semantics.Column)
 	}
 	c := plan.GatherColumn{
 		Name: "_key" + strconv.Itoa(t.Number+1), Type: catalog.ParseType("int unsigned", ""),
-		Attributes: " DEFAULT 0" + invisible,
+		Default: "0", Invisible: true,
 	}
 	t.add(c, plan.FixedText("CRC32(CONCAT_WS(',', "+strings.Join(parts, ", ")+"))"))
-	return ", " + c.Name
+	return c.Name
 }
 
 // findJoinColumns finds the columns that the final query equates with values from other rows.
@@ -107,35 +106,38 @@ func (g *gatherer) findJoinColumns() {
 	}
 }
 
-func (g *gatherer) indexes(r *logical.Route, primary []*semantics.Column, tieBreaker string) (out []string) {
+func (g *gatherer) indexes(r *logical.Route, primary []*semantics.Column, tieBreaker string) (out []catalog.Index) {
 	leading := map[*semantics.Column]bool{}
-	add := func(kind string, columns ...*semantics.Column) {
-		names := make([]string, len(columns))
-		for i, c := range columns {
-			names[i] = value.Ident(g.names[c])
+	add := func(index catalog.Index, columns ...*semantics.Column) {
+		for _, c := range columns {
+			part := catalog.IndexPart{Column: g.names[c]}
 			if !fitsKey(c) {
-				names[i] += "(" + strconv.Itoa(keyPrefix) + ")"
+				part.Prefix = keyPrefix
 			}
+			index.Parts = append(index.Parts, part)
 		}
-		out, leading[columns[0]] = append(out, kind+" ("+strings.Join(names, ", ")+")"), true
+		out = append(out, index)
+		leading[columns[0]] = true
 	}
 	if primary != nil {
-		add("PRIMARY KEY", primary...)
-		out[0] = strings.TrimSuffix(out[0], ")") + tieBreaker + ")"
+		add(catalog.Index{Name: "PRIMARY", Unique: true}, primary...)
+		if tieBreaker != "" {
+			out[0].Parts = append(out[0].Parts, catalog.IndexPart{Column: tieBreaker})
+		}
 	}
 	for _, x := range r.Inputs[0].Def.Indexes {
 		columns := indexColumns(r.Inputs[0], &x)
 		if g.split.Dependencies && x.Unique && fitsKey(columns...) &&
 			(tieBreaker != "" || !slices.Equal(columns, primary)) &&
 			!slices.ContainsFunc(columns, func(c *semantics.Column) bool { return g.names[c] == "" }) {
-			add("UNIQUE KEY", columns...)
+			add(catalog.Index{Unique: true}, columns...)
 		}
 	}
 	for _, c := range r.Columns {
 		if g.joined[c] && !leading[c] && len(out) < maxIndexes &&
 			semantics.Classify(c.Type).Class != semantics.Unknown &&
 			!strings.HasSuffix(c.Type.SQL, "(0)") {
-			add("KEY", c)
+			add(catalog.Index{}, c)
 		}
 	}
 	return out

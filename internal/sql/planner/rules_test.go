@@ -217,7 +217,11 @@ func printExecution(out *strings.Builder, p *plan.Plan) {
 	case *plan.Gather:
 		printIf(out, op.Session, "needs the session's connection")
 		for _, table := range op.Tables {
-			printIf(out, true, "indexes of %s: %s", table.Label, strings.Join(table.Indexes, ", "))
+			var indexes []string
+			for _, index := range table.Indexes {
+				indexes = append(indexes, index.UnnamedSQL())
+			}
+			printIf(out, true, "indexes of %s: %s", table.Label, strings.Join(indexes, ", "))
 			printIf(out, table.Clone != "", "clones %s", table.Clone)
 		}
 	}

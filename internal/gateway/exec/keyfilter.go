@@ -1,0 +1,316 @@
+package exec
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+)
+
+const (
+	// filterBatch is the number of keys in one index lookup. With about three times as many, MySQL
+	// exceeds range_optimizer_max_mem_size and scans the table.
+	filterBatch = 10_000
+	// maxFilterKeys and maxFilterBytes limit the keys of all key filters of one table.
+	maxFilterKeys  = 100_000
+	maxFilterBytes = 1 << 20
+	// maxLookupKeys is the number of keys above which scattering is cheaper than a lookup vindex.
+	maxLookupKeys = 100
+)
+
+// keyList has the distinct values of a key filter, as encoded by exact.Select. They share one
+// buffer, because a slice header for each would be larger than most keys.
+type keyList struct {
+	*plan.KeyFilter
+	data []byte
+	ends []int32 // of each key in data
+}
+
+func (k *keyList) count() int { return len(k.ends) }
+
+func (k *keyList) add(v []byte) {
+	k.data = append(k.data, v...)
+	k.ends = append(k.ends, int32(len(k.data)))
+}
+
+func (k *keyList) at(i int32) []byte {
+	var start int32
+	if i > 0 {
+		start = k.ends[i-1]
+	}
+	if start == k.ends[i] { // data can be nil, which would mean NULL
+		return []byte{}
+	}
+	return k.data[start:k.ends[i]]
+}
+
+// all returns the indexes of all keys.
+func (k *keyList) all() []int32 {
+	indexes := make([]int32, k.count())
+	for i := range indexes {
+		indexes[i] = int32(i)
+	}
+	return indexes
+}
+
+// appendCondition appends the filter's condition for some of its keys. ranges is the number of
+// index ranges that the server would derive from it and the other conditions.
+func (k *keyList) appendCondition(dst []byte, keys []int32, ranges int) (_ []byte, err error) {
+	if len(keys) == 0 { // IN () is a syntax error
+		return append(dst, "FALSE"...), nil
+	}
+	// With too many ranges, MySQL gives up all index ranges, also those of the other conditions.
+	// Inside a function call, the range optimizer does not see this one.
+	hidden := ranges > filterBatch
+	if hidden {
+		dst = append(dst, "IF("...)
+	}
+	dst = append(dst, k.Column+" "+k.Operator+" ("...)
+	for i, key := range keys {
+		if i > 0 {
+			dst = append(dst, ',')
+		}
+		dst, err = exact.AppendLiteral(dst, k.at(key), &k.Type)
+		if err != nil {
+			return nil, err
+		}
+	}
+	dst = append(dst, ')')
+	if hidden {
+		dst = append(dst, ", 1, 0)"...)
+	}
+	return dst, nil
+}
+
+// vindexValue converts key i for routing. ok is false if the key must go to all shards.
+func (k *keyList) vindexValue(i int32) (_ vindex.Value, ok bool) {
+	v := k.at(i)
+	switch k.Type.Kind {
+	case value.KindBytes:
+		return vindex.Value{Kind: vindex.Binary, Raw: v}, true
+	case value.KindString:
+		// The key has the bytes of its column's character set, but a vindex needs UTF-8.
+		charset := k.Type.Charset
+		isUTF8 := strings.HasPrefix(charset, "utf8")
+		if charset == "latin1" || charset == "ascii" {
+			isUTF8 = !bytes.ContainsFunc(v, func(r rune) bool { return r > '~' })
+		}
+		return vindex.Value{Kind: vindex.Text, Raw: v, UTF8: true}, isUTF8
+	case value.KindInt, value.KindUint:
+		kind := vindex.Int
+		if k.Type.Unsigned {
+			kind = vindex.Uint
+		}
+		// A vindex that hashes text would map 007 to another shard than 7.
+		digits, err := exact.Scalar(v)
+		return vindex.Value{Kind: kind, Raw: digits}, err == nil && !k.Type.Zerofill
+	}
+	// The encodings of other types, such as dates and decimals, are not converted for a vindex.
+	return vindex.Value{}, false
+}
+
+// readKeyFilters reads the keys of a table's key filters from the tables loaded so far.
+func (g *Gathering) readKeyFilters(ctx context.Context, table *plan.GatherTable) ([]*keyList, error) {
+	var filters []*keyList
+	keysLeft := maxFilterKeys
+	bytesLeft := maxFilterBytes
+	for i := range table.KeyFilters {
+		// A filter only saves work, because the final query repeats the join condition. It may be
+		// left out, but never cut short: that would lose rows.
+		filter := &keyList{KeyFilter: &table.KeyFilters[i]}
+		usable := true
+		// One key more than fits is enough to show that there are too many.
+		err := g.scanKeys(ctx, filter.KeyFilter, keysLeft+1, func(v []byte) {
+			fits := filter.count() < keysLeft && len(filter.data)+len(v) <= bytesLeft
+			// The session's sql_mode can reject a zero date as a literal.
+			if !fits || !exact.Comparable(v, &filter.Type) {
+				usable = false
+			}
+			if usable && v != nil {
+				filter.add(v)
+			}
+		})
+		if err != nil {
+			return nil, err
+		}
+		if !usable {
+			continue
+		}
+		if filter.count() == 0 { // no row can match, whatever the other filters say
+			return []*keyList{filter}, nil
+		}
+		filters = append(filters, filter)
+		keysLeft -= filter.count()
+		bytesLeft -= len(filter.data)
+	}
+	return filters, nil
+}
+
+// scanKeys calls f for the keys of a filter. It may stop after limit keys.
+func (g *Gathering) scanKeys(ctx context.Context, filter *plan.KeyFilter, limit int, f func(key []byte)) error {
+	// If the keys are a column of a small table, the gateway still has them. That saves a round
+	// trip, and lets the table's statements stay queued.
+	if filter.Copied != "" {
+		from := g.tables[filter.After[0]]
+		at := slices.IndexFunc(from.table.Columns, func(c gather.Column) bool { return c.Name == filter.Copied })
+		keptAll := int64(len(from.kept)) == from.rows
+		if at >= 0 && keptAll {
+			forEachDistinct(from.kept, at, f)
+			return nil
+		}
+	}
+	// The server removes duplicates under the column's collation, so no row matches two keys.
+	sql := fmt.Appendf(g.Fill(filter.Values), " LIMIT %d", limit)
+	return g.finisher.Workspace().Scan(ctx, sql, func(row [][]byte) { f(row[0]) })
+}
+
+// forEachDistinct calls f once for each value of a column that is not NULL. It compares bytes.
+func forEachDistinct(rows [][][]byte, column int, f func([]byte)) {
+	seen := map[string]bool{}
+	for _, row := range rows {
+		v := row[column]
+		if v != nil && !seen[string(v)] {
+			seen[string(v)] = true
+			f(v)
+		}
+	}
+}
+
+// sources returns the queries that read the rows of a route that match all filters. It returns at
+// least one, so that a server checks the query and describes its columns.
+func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*keyList) ([]source, error) {
+	// One filter is divided among shards and batches. The others are sent in full, because dividing
+	// two would need a query for each pair of their parts. Dividing pays only if each part reads
+	// less, through an index or by going to fewer shards.
+	leadAt := slices.IndexFunc(filters, func(k *keyList) bool {
+		divisible := k.Operator == "IN" && (k.Indexed || k.Vindex != nil)
+		return divisible || k.count() == 0
+	})
+	ranges := 1
+	if leadAt >= 0 {
+		ranges = min(filters[leadAt].count(), filterBatch)
+	}
+	const and = " AND "
+	var others []byte // the conditions of the other filters, each followed by AND
+	for i, filter := range filters {
+		e.measure(route, measurement{keys: filter.count()})
+		if i == leadAt {
+			continue
+		}
+		// Lists on the columns of one index multiply. The cap prevents an overflow.
+		ranges = min(ranges*filter.count(), filterBatch+1)
+		condition, err := filter.appendCondition(others, filter.all(), ranges)
+		if err != nil {
+			return nil, err
+		}
+		others = append(condition, and...)
+	}
+	targets, err := e.Targets(ctx, route, 0)
+	if err != nil {
+		return nil, err
+	}
+
+	var sources []source
+	// Nothing is divided, so each shard gets one query.
+	if leadAt < 0 {
+		condition := bytes.TrimSuffix(others, []byte(and))
+		for _, target := range targets {
+			sources = append(sources, source{target.Shard, [][]byte{target.filtered(route, condition)}})
+		}
+		return sources, nil
+	}
+
+	// Without an index each batch would scan the table, so all keys go in one.
+	lead := filters[leadAt]
+	batchSize := maxFilterKeys
+	if lead.Indexed {
+		batchSize = filterBatch
+	}
+	lists, err := e.keysByTarget(ctx, route, lead, len(targets))
+	if err != nil {
+		return nil, err
+	}
+	conditionBytes := 0
+	for i, target := range targets {
+		var queries [][]byte
+		for keys := range slices.Chunk(lists[i], batchSize) {
+			condition, err := lead.appendCondition(others, keys, len(keys))
+			if err != nil {
+				return nil, err
+			}
+			queries = append(queries, target.filtered(route, condition))
+			conditionBytes += len(condition)
+		}
+		if len(queries) > 0 { // a shard without keys is not queried
+			sources = append(sources, source{target.Shard, queries})
+		}
+	}
+	// No row can match. One shard is still asked, for the columns.
+	if len(sources) == 0 {
+		sources = []source{{targets[0].Shard, [][]byte{targets[0].filtered(route, []byte("FALSE"))}}}
+	}
+	// Keys that go to every shard take memory once for each.
+	return sources, e.memory.Add(0, conditionBytes)
+}
+
+// filtered returns the target's query with the condition of its key filters.
+func (t *Target) filtered(route *plan.Route, condition []byte) []byte {
+	if len(condition) == 0 {
+		return t.SQL
+	}
+	bindings := t.bindings
+	bindings.Filter = condition
+	return route.Text.Fill(nil, bindings)
+}
+
+// keysByTarget returns the keys that each of a route's targets may have rows for. Sending a key to
+// more targets than necessary is always correct.
+func (e *Executor) keysByTarget(
+	ctx context.Context, route *plan.Route, filter *keyList, targets int,
+) ([][]int32, error) {
+	all := filter.all()
+	everywhere := slices.Repeat([][]int32{all}, targets)
+	// Only for a scatter are the targets the same as the keyspace's shards.
+	routable := filter.Vindex != nil && route.Dest.Kind == plan.DestAll && targets > 1
+	costlyLookup := filter.Lookup != nil && len(all) > maxLookupKeys
+	if !routable || costlyLookup {
+		return everywhere, nil
+	}
+	shards, err := e.session.Shards(route.Keyspace)
+	if err != nil {
+		return nil, err
+	}
+	// Mapping in batches bounds the memory for the converted keys and their destinations.
+	lists := make([][]int32, targets)
+	for batch := range slices.Chunk(all, maxLookupKeys) {
+		keys := make([][]vindex.Value, len(batch))
+		for i, key := range batch {
+			v, ok := filter.vindexValue(key)
+			if !ok {
+				return everywhere, nil
+			}
+			keys[i] = []vindex.Value{v}
+		}
+		dests, err := e.MapValues(ctx, filter.Vindex, filter.Lookup, keys, route.Lock)
+		if err != nil {
+			return nil, err
+		}
+		byShard, err := keysByShard(shards, dests, route.Keyspace)
+		if err != nil {
+			return nil, err
+		}
+		for at, positions := range byShard {
+			for _, i := range positions {
+				lists[at] = append(lists[at], batch[i])
+			}
+		}
+	}
+	return lists, nil
+}
