@@ -75,9 +75,6 @@ var (
 	errorPrefixRE  = regexp.MustCompile(`PLR\d+:? `)
 )
 
-// changeTwoKeys can violate two keys at once. The gateway's error may then name the other one.
-const changeTwoKeys = "v = v + IFNULL(VALUES(w), 1), u = VALUES(u)"
-
 // answer returns the response to a line. For a write it adds the diagnostics, LAST_INSERT_ID() and
 // the rows of the table.
 func (p *insertPair) answer(c *client.Conn, line string) string {
@@ -90,7 +87,7 @@ func (p *insertPair) answer(c *client.Conn, line string) string {
 		out += sortLines(warnings) + runLine(c, "SELECT LAST_INSERT_ID()")
 	} else {
 		runLine(c, "DO LAST_INSERT_ID(0)")
-		if !ownWordingRE.MatchString(out) && !strings.HasSuffix(line, changeTwoKeys) {
+		if !ownWordingRE.MatchString(out) {
 			_, first, _ := strings.Cut(warnings, `"Error"|"`+strings.Fields(out)[1])
 			first, _, _ = strings.Cut(first, "\n")
 			out += errorPrefixRE.ReplaceAllString(first, "") + "\n"
@@ -101,7 +98,11 @@ func (p *insertPair) answer(c *client.Conn, line string) string {
 
 func (p *insertPair) same(t *testing.T, line string) bool {
 	t.Helper()
-	want, got := p.answer(p.single, line), p.answer(p.sharded, line)
+	return sameAnswer(t, line, p.answer(p.single, line), p.answer(p.sharded, line))
+}
+
+func sameAnswer(t *testing.T, line, want, got string) bool {
+	t.Helper()
 	if got != want {
 		t.Errorf("%s\n--- only the server:\n%.1500s--- only the gateway:\n%.1500s",
 			line, linesNotIn(want, got), linesNotIn(got, want))
@@ -215,17 +216,7 @@ func (p *insertPair) random(t *testing.T) {
 				}
 				before := runLine(p.single, "SELECT * FROM "+name)
 				sql := randomInsert(rng, name)
-				if p.flavor == servers.MySQL { // a listed difference in repeated warnings
-					sql = strings.Replace(sql, ", NULL)", ", 1)", strings.Count(sql, ", NULL)")-1)
-				}
-				if _, update, ok := strings.Cut(sql, "KEY UPDATE"); ok {
-					for _, c := range []string{"k", "v"} { // a listed difference in the insert ID
-						if strings.Contains(table, c+" INT AUTO_INCREMENT") && strings.Contains(update, c+" = ") {
-							sql = strings.Replace(sql, "IGNORE ", "", 1)
-						}
-					}
-				}
-				if !p.same(t, sql) {
+				if !p.sameRandom(t, definition, sql) {
 					t.Logf("sql_mode %s, %s: %s", mode, table, strings.NewReplacer("\n", " ", `"`, "").Replace(before))
 					break
 				}
@@ -235,6 +226,47 @@ func (p *insertPair) random(t *testing.T) {
 			}
 		}
 	}
+}
+
+// changeTwoKeys is the one list of assignments that can violate two unique keys at once.
+const changeTwoKeys = "v = v + IFNULL(VALUES(w), 1), u = VALUES(u)"
+
+var (
+	duplicateRE = regexp.MustCompile(`Duplicate entry '.*' for key '(.*)'`)
+	insertIDRE  = regexp.MustCompile(` id \d+ `)
+	autoRE      = regexp.MustCompile(`(\w+) INT AUTO_INCREMENT`)
+)
+
+// sameRandom is same for a statement of randomInsert. It allows the two differences that
+// docs/reference/sql-compatibility.md lists. Both concern the values of an update that a shard has
+// rejected. The gateway never sees those: it has no expression evaluator, and the shard has not
+// stored them. Finding them would take a second evaluation of the assignments, with their side
+// effects, only to describe a row that does not exist.
+func (p *insertPair) sameRandom(t *testing.T, definition, sql string) bool {
+	t.Helper()
+	want, got := p.answer(p.single, sql), p.answer(p.sharded, sql)
+	_, assignments, _ := strings.Cut(sql, " KEY UPDATE ")
+
+	// The row's shard reports the first key that it finds violated, although another shard may have
+	// a duplicate in an earlier key. Both messages are true. If they name the same key, they must
+	// still be equal.
+	wantKey, gotKey := duplicateRE.FindStringSubmatch(want), duplicateRE.FindStringSubmatch(got)
+	bothDuplicates := wantKey != nil && gotKey != nil
+	if assignments == changeTwoKeys && bothDuplicates && wantKey[1] != gotKey[1] {
+		got = strings.Replace(got, gotKey[0], wantKey[0], 1)
+	}
+
+	// If IGNORE skips a change of the AUTO_INCREMENT column, a server can report the rejected value
+	// as the insert ID. The gateway reports the ID that the row still has. The rows, counts,
+	// warnings and LAST_INSERT_ID() must be equal.
+	auto := autoRE.FindStringSubmatch(definition)
+	assignsID := auto != nil && strings.HasPrefix(assignments, auto[1]+" = ")
+	skippedRow := strings.Contains(sql, "IGNORE") && wantKey != nil
+	if assignsID && skippedRow {
+		want = insertIDRE.ReplaceAllString(want, " ")
+		got = insertIDRE.ReplaceAllString(got, " ")
+	}
+	return sameAnswer(t, sql, want, got)
 }
 
 func randomInsert(rng *rand.Rand, table string) string {

@@ -262,3 +262,8 @@ INSERT INTO t (k, u) VALUES (1, 'a'), (4, 'x'), (4, 'b'), (4, 'c'), (1, 'y') ON 
 @table t (k INT NOT NULL, u VARCHAR(4), v INT AUTO_INCREMENT, PRIMARY KEY (v, k), UNIQUE (k, u))
 INSERT INTO t VALUES (1, 'a', 1), (4, 'b', 2)
 INSERT INTO t (k, u) VALUES (1, 'a'), (1, 'x'), (4, 'b'), (4, 'y') ON DUPLICATE KEY UPDATE v = VALUES(v)
+
+# MySQL warns once about NULL in a NOT NULL column, however many shards store it.
+@table t (k INT PRIMARY KEY, a INT NOT NULL, b INT NOT NULL)
+INSERT IGNORE INTO t VALUES (1, NULL, NULL), (4, NULL, 1), (2, 1, NULL), (6, NULL, NULL)
+INSERT IGNORE INTO t VALUES (1, 1, 1), (4, 1, 1) ON DUPLICATE KEY UPDATE a = NULL

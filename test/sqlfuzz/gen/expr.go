@@ -195,13 +195,28 @@ func (g *Generator) condition(s *scope) string {
 		a := g.condition(s)
 		sql = script.Reducible("("+script.Optional(a+g.oneOf(" AND ", " OR "))+g.condition(s)+")", a)
 	case n < 26:
-		sql = fmt.Sprintf(g.oneOf("NOT (%s)", "(%s) IS NOT TRUE"), g.condition(s))
+		const not = "NOT (%s)"
+		format := g.oneOf(not, "(%s) IS NOT TRUE")
+		outer := g.negated
+		g.negated = outer || format == not
+		sql = fmt.Sprintf(format, g.condition(s))
+		g.negated = outer
 	case n < 60 && g.budget > 0:
 		sql = g.subqueryCondition(s)
 	case n >= 96:
 		a, b := g.key(s), g.key(s)
 		row := func() string { return "(" + script.Parameter(g.stored(a.domain)) + ", " + g.stored(b.domain) + ")" }
 		sql = fmt.Sprintf("(%s, %s) IN (%s)", a.sql, b.sql, reducibleList([]string{row(), row(), row(), row()}))
+		// MariaDB 10.11.14 assumes that a negated row comparison rejects NULL in any column, and
+		// turns an outer join into an inner one. With one row (n = 1) in a and none in b:
+		//
+		//	SELECT NOT ((a.n, b.n) IN ((2, 3))) FROM a LEFT JOIN b ON TRUE                   -- 1
+		//	SELECT COUNT(*) FROM a LEFT JOIN b ON a.n = b.n WHERE NOT ((a.n, b.n) IN ((2, 3))) -- 0
+		//
+		// EXPLAIN EXTENDED shows "a join b". COALESCE keeps the value and prevents the rewrite.
+		if g.mariaDB && g.negated {
+			sql = "COALESCE(" + sql + ")"
+		}
 	case n >= 90:
 		sql = g.link(s, s)
 	default:

@@ -35,6 +35,7 @@ type Generator struct {
 	gaps     map[*table]bool // the next AUTO_INCREMENT value is unspecified
 
 	reading bool     // the current statement is a query
+	negated bool     // the current condition is inside NOT
 	names   int      // aliases in the current statement
 	budget  int      // further tables that the statement may use
 	ctes    []*table // visible common table expressions
