@@ -22,54 +22,62 @@ type Advice struct {
 // Advise returns advice for the tables that p, the plan of stmt, reads on all shards. It considers
 // the conditions "column = value" and "column IN (values)" that are combined with AND.
 func Advise(p *plan.Plan, src []byte, stmt parse.Statement) (out []Advice) {
-	if p.Class != plan.Read && p.Class != plan.Write || !p.Scatters() {
+	usesRows := p.Class == plan.Read || p.Class == plan.Write
+	if !usesRows || !p.Scatters() {
 		return nil
 	}
 	bound, err := semantics.Bind(src, stmt, (&builder{env: p.Env}).names())
 	if err != nil {
 		return nil
 	}
-	var c comparisons
-	for _, b := range bound.Blocks {
-		c.add(b.Unit, b.Where)
-		c.addJoins(b.Unit, b.From)
+	var compared comparisons
+	for _, block := range bound.Blocks {
+		compared.add(block.Unit, block.Where)
+		compared.addJoins(block.Unit, block.From)
 	}
 	var sharded []*semantics.Source
 	for _, s := range bound.Sources {
-		if s.Kind == semantics.Sharded && len(s.Table.ColumnVindexes) > 0 {
+		if isSharded(s) && len(s.Table.ColumnVindexes) > 0 {
 			sharded = append(sharded, s)
 		}
 	}
-	var fallback []Advice
+	var followers []Advice // for tables that are joined by a vindex column
 	for _, s := range sharded {
-		a := Advice{Table: s.Table.String()}
+		advice := Advice{Table: s.Table.String()}
 		key := strings.Join(s.Table.ColumnVindexes[0].Columns, ", ")
-		routed := c.vindexOn(s, c.constant)
-		switch column, unique := c.lookupColumn(s); {
-		case routed != nil && len(sharded) > 1:
+		restricted := vindexAmong(s, compared.constant)
+		column, unique := compared.lookupColumn(s)
+		switch {
+		case restricted != nil && len(sharded) > 1:
+			// Another table is probably the cause.
 			continue
-		case routed != nil:
-			a.Text = fmt.Sprintf("The condition on %s does not select shards. Compare the column with a value "+
-				"of its own type and collation.", strings.Join(routed.Columns, ", "))
+		case restricted != nil:
+			// The only table has the right condition, so the vindex cannot map its value.
+			advice.Text = fmt.Sprintf("The condition on %s does not select shards. Compare the column with a value "+
+				"of its own type and collation.", strings.Join(restricted.Columns, ", "))
 		case unique:
-			a.Column, a.Text = column, fmt.Sprintf("A consistent_lookup_unique vindex on %s.%s would route this "+
+			advice.Column = column
+			advice.Text = fmt.Sprintf("A consistent_lookup_unique vindex on %s.%s would route this "+
 				"statement to the shard that has the row. So would a condition on %s.", s.Table.Name, column, key)
 		case column != "":
-			a.Column, a.Text = column, fmt.Sprintf("A consistent_lookup vindex on %s.%s would route this "+
+			advice.Column = column
+			advice.Text = fmt.Sprintf("A consistent_lookup vindex on %s.%s would route this "+
 				"statement, if few rows share a value. So would a condition on %s.", s.Table.Name, column, key)
 		default:
-			a.Text = fmt.Sprintf("No condition selects shards of %s. Add %s = ... or an IN list.", s.Table.Name, key)
-			if c.vindexOn(s, c.joined) != nil { // it follows the table that it is joined with
-				fallback = append(fallback, a)
+			advice.Text = fmt.Sprintf("No condition selects shards of %s. Add %s = ... or an IN list.",
+				s.Table.Name, key)
+			// Routing the table that it is joined with would route this one too.
+			if vindexAmong(s, compared.joined) != nil {
+				followers = append(followers, advice)
 				continue
 			}
 		}
-		if !slices.Contains(out, a) {
-			out = append(out, a)
+		if !slices.Contains(out, advice) { // a table may occur twice
+			out = append(out, advice)
 		}
 	}
-	if out == nil && fallback != nil {
-		return fallback[:1]
+	if out == nil && followers != nil { // a condition on any one of them is enough
+		return followers[:1]
 	}
 	return out
 }
@@ -89,11 +97,12 @@ func (c *comparisons) addJoins(u *semantics.Unit, f *semantics.From) {
 	c.addJoins(u, f.Right)
 }
 
+// add records the comparisons that must all be true for e to be true.
 func (c *comparisons) add(u *semantics.Unit, e parse.Expr) {
 	switch x := semantics.Unparen(e).(type) {
 	case *parse.InExpr:
-		column := u.ColumnOf(x.Expr)
-		if column != nil && !x.Not && x.Query == nil && !slices.ContainsFunc(x.List, isNotConstant) {
+		listsValues := !x.Not && x.Query == nil && all(x.List, isConstant)
+		if column := u.ColumnOf(x.Expr); column != nil && listsValues {
 			c.constant = append(c.constant, column)
 		}
 	case *parse.Binary:
@@ -105,28 +114,26 @@ func (c *comparisons) add(u *semantics.Unit, e parse.Expr) {
 		case x.Op != "=":
 		case left != nil && right != nil:
 			c.joined = append(c.joined, left, right)
-		case left != nil && !isNotConstant(x.Right):
+		case left != nil && isConstant(x.Right):
 			c.constant = append(c.constant, left)
-		case right != nil && !isNotConstant(x.Left):
+		case right != nil && isConstant(x.Left):
 			c.constant = append(c.constant, right)
 		}
 	}
 }
 
-func isNotConstant(e parse.Expr) bool {
+func isConstant(e parse.Expr) bool {
 	switch semantics.Unparen(e).(type) {
 	case *parse.Literal, *parse.Param:
-		return false
+		return true
 	}
-	return true
+	return false
 }
 
-// vindexOn returns a vindex of s whose columns are all among columns, or nil.
-func (*comparisons) vindexOn(s *semantics.Source, columns []*semantics.Column) *vschema.ColumnVindex {
+// vindexAmong returns a vindex of s whose columns are all among columns, or nil.
+func vindexAmong(s *semantics.Source, columns []*semantics.Column) *vschema.ColumnVindex {
 	for i, cv := range s.Table.ColumnVindexes {
-		if !slices.ContainsFunc(cv.Columns, func(name string) bool {
-			return !slices.Contains(columns, s.Column(name))
-		}) {
+		if all(cv.Columns, func(name string) bool { return slices.Contains(columns, s.Column(name)) }) {
 			return &s.Table.ColumnVindexes[i]
 		}
 	}
@@ -142,21 +149,34 @@ func (c *comparisons) lookupColumn(s *semantics.Source) (name string, unique boo
 			continue
 		}
 		if rank := indexRank(s.Def, column.Name); rank > best {
-			name, best = column.Name, rank
+			name = column.Name
+			best = rank
 		}
 	}
-	return name, best == 2
+	return name, best == rankUnique
 }
 
-// indexRank is 2 for a column that is a unique key, 1 for the first column of an index, and else 0.
-func indexRank(t *catalog.Table, column string) (rank int) {
-	for i := 0; t != nil && i < len(t.Indexes); i++ {
-		if index := &t.Indexes[i]; len(index.Parts) > 0 && strings.EqualFold(index.Parts[0].Column, column) {
-			rank = 1
-			if index.Unique && len(index.Parts) == 1 {
-				return 2
-			}
+// Results of indexRank. An index suggests that few rows share a value.
+const (
+	rankUnindexed = iota
+	rankIndexed
+	rankUnique
+)
+
+// indexRank rates a column of t, which may be nil, as the column of a lookup vindex.
+func indexRank(t *catalog.Table, column string) int {
+	if t == nil {
+		return rankUnindexed
+	}
+	rank := rankUnindexed
+	for _, index := range t.Indexes {
+		if len(index.Parts) == 0 || !strings.EqualFold(index.Parts[0].Column, column) {
+			continue
 		}
+		if index.Unique && len(index.Parts) == 1 {
+			return rankUnique
+		}
+		rank = rankIndexed
 	}
 	return rank
 }

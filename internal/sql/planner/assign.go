@@ -15,248 +15,323 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
-// splitter divides the expressions of one target between Modify.Select and the row's own shard. The
-// shard keeps all that it can compute, so that its conversions and warnings are the usual ones.
-type splitter struct {
+// assignmentPlanner divides the expressions of one target between Modify.Select and the row's own
+// shard. The shard keeps all that it can compute, so that its conversions and warnings are the usual
+// ones.
+type assignmentPlanner struct {
 	*modifier
 	target   *dmlTarget
 	out      *plan.ModifyTarget
 	assigned []*semantics.Column // by the assignments so far
-	// known holds the literals that assigned columns are certain to contain.
+	// known has the literals that assigned columns are certain to contain.
 	known map[*semantics.Column]parse.Expr
 }
 
-func (s *splitter) split() {
-	var set, returning []*plan.Text
-	s.known = map[*semantics.Column]parse.Expr{}
-	for _, a := range s.target.set {
-		set = append(set, plan.Wrap(value.Ident(a.column.Name)+" = ", s.local(a.value, a.column), ""))
-		s.assigned, s.known[a.column] = append(s.assigned, a.column), nil
-		if x, ok := a.value.(*parse.Literal); ok && x.Kind == parse.LitInt &&
-			strings.HasSuffix(a.column.Type.Base, "int") &&
-			!a.column.Type.Zerofill && x.End-x.Start < semantics.Classify(a.column.Type).Digits-1 && s.sequential() {
-			s.known[a.column] = x
+// planAssignments writes the SET and RETURNING lists that the shards run.
+func (p *assignmentPlanner) planAssignments() {
+	p.known = map[*semantics.Column]parse.Expr{}
+	var set []*plan.Text
+	for _, a := range p.target.set {
+		set = append(set, plan.Wrap(value.Ident(a.column.Name)+" = ", p.shardExpr(a.value, a.column), ""))
+		p.assigned = append(p.assigned, a.column)
+		// After SET a = 1, Select can compute a subquery that reads a, by using the literal.
+		delete(p.known, a.column)
+		if storesUnchanged(a.column.Type, a.value) && p.sequential() {
+			p.known[a.column] = a.value
 		}
 	}
-	for _, o := range s.Root.Outputs {
+	var returning []*plan.Text
+	for _, o := range p.Root.Outputs {
 		item := plan.FixedText("NULL")
 		if o.Expr != nil {
-			item = s.local(o.Expr, nil)
-			s.b.guard(o.Item.Span)
-		} else if c := baseColumn(o.Column); c != nil && c.Source == s.target.Source {
+			item = p.shardExpr(o.Expr, nil)
+			p.b.guard(o.Item.Span) // the name of a + 1 contains its literal
+		} else if c := baseColumn(o.Column); c != nil && c.Source == p.target.Source { // from *
 			item = plan.FixedText(value.Ident(c.Name))
 		} else {
-			s.refuse("RETURNING * of a view with computed columns")
+			p.refuse("RETURNING * of a view with computed columns")
 		}
 		returning = append(returning, plan.Wrap("", item, " AS "+value.Ident(o.Name)))
 	}
-	s.out.Set, s.out.Returning = plan.JoinTexts(set, ", "), plan.JoinTexts(returning, ", ")
+	p.out.Set = plan.JoinTexts(set, ", ")
+	p.out.Returning = plan.JoinTexts(returning, ", ")
 }
 
-func (s *splitter) refuse(what string) {
-	s.err = cmp.Or[error](s.err, errcode.New(errcode.Unsupported, "across shards, "+what, "split the statement"))
+// storesUnchanged reports whether e is an integer literal that a column of type t stores and prints
+// as it is.
+func storesUnchanged(t *catalog.Type, e parse.Expr) bool {
+	lit, ok := e.(*parse.Literal)
+	if !ok || lit.Kind != parse.LitInt {
+		return false
+	}
+	inRange := lit.End-lit.Start < semantics.Classify(t).Digits-1 // a larger number may be clamped
+	return strings.HasSuffix(t.Base, "int") && !t.Zerofill && inRange
+}
+
+// refuse records the first construct that neither Select nor the shard can evaluate.
+func (p *assignmentPlanner) refuse(what string) {
+	p.err = cmp.Or[error](p.err, errcode.New(errcode.Unsupported, "across shards, "+what, "split the statement"))
 }
 
 // sequential reports whether an assignment sees the results of the earlier ones. A server that
 // joins tables updates only the first in place, and only if it does not read that table again.
-func (s *splitter) sequential() bool {
-	for t := s.target.Source; t != nil; t = t.Block.View {
-		if t != t.Block.Sources[0] {
+func (p *assignmentPlanner) sequential() bool {
+	for s := p.target.Source; s != nil; s = s.Block.View {
+		if s != s.Block.Sources[0] {
 			return false
 		}
 	}
-	return !slices.ContainsFunc(s.Sources, func(o *semantics.Source) bool {
-		return o != s.target.Source && o.Def == s.target.Def &&
-			(o.Block == s.target.Block || s.b.env.Mode.MariaDB && o.Block.Parent != nil)
+	readAgain := slices.ContainsFunc(p.Sources, func(other *semantics.Source) bool {
+		if other == p.target.Source || other.Def != p.target.Def {
+			return false
+		}
+		// Only MariaDB allows a subquery to read the target.
+		inSubquery := p.b.env.Mode.MariaDB && other.Block.Parent != nil
+		return other.Block == p.target.Block || inSubquery
 	})
+	return !readAgain
 }
 
-// needs describes where an expression can be evaluated.
-type needs struct {
-	selected bool // it has a part that only Select can compute
-	row      bool // it depends on the progress of the update
-	inexact  bool // its text may be rounded, or may be the label of a number
+// placement describes where an expression can be evaluated. If it needs both places, its parts are
+// placed separately.
+type placement struct {
+	needsSelect bool // it has a part that only Select can compute
+	needsShard  bool // it depends on the progress of the update
+	inexact     bool // its text may be rounded, or may be the label of a number
 }
 
-func (s *splitter) needsOf(e parse.Node) (n needs) {
-	copied := hasCopies(s.target.Source)
-	parse.Walk(e, func(node parse.Node) bool {
-		switch x := node.(type) {
-		case parse.Query:
-			n.selected = true
+func (p *assignmentPlanner) placementOf(e parse.Node) (place placement) {
+	copied := hasCopies(p.target.Source)
+	parse.Walk(e, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case parse.Query: // it may read other shards
+			place.needsSelect = true
 		case *parse.ColumnRef:
-			s.columnNeeds(s.ColumnOf(x), &n)
-		case *parse.Default:
-			n.row = true
+			p.placeColumn(p.ColumnOf(x), &place)
+		case *parse.Default: // the shard has the definition of the column
+			place.needsShard = true
 		case *parse.Variable:
-			if x.System || s.changesState() { // the copies must not each read their own
-				n.selected, n.row = n.selected || copied, n.row || !copied && !x.System
+			if !x.System && !p.changesState() { // it is the same for every row and server
+				break
+			}
+			if copied { // the copies must not each read their own
+				place.needsSelect = true
+			} else if !x.System { // an earlier row or a trigger may have assigned it
+				place.needsShard = true
 			}
 		case *parse.Binary:
-			n.inexact = n.inexact || x.Op == "/"
+			place.inexact = place.inexact || x.Op == "/"
 		case *parse.FuncCall:
-			n.inexact = n.inexact || x.Name == "AVG"
-			if x.Name == "LAST_INSERT_ID" && len(x.Args) > 0 {
-				n.row = true
-			} else if s.EffectOfCall(x) != logical.Pure && (copied || !props.IsStored(x, s.b.env.Mode)) {
-				n.selected = true
+			place.inexact = place.inexact || x.Name == "AVG"
+			switch {
+			case x.Name == "LAST_INSERT_ID" && len(x.Args) > 0: // the write's response reports it
+				place.needsShard = true
+			case p.EffectOfCall(x) == logical.Pure:
+			case copied || !props.IsStored(x, p.b.env.Mode):
+				// As a constant, UUID() is the same in a replay and on every copy. A stored function
+				// otherwise stays on the shard, whose rows it may read.
+				place.needsSelect = true
 			}
 		}
 		return true
 	})
-	return n
+	return place
 }
 
-func (s *splitter) columnNeeds(named *semantics.Column, n *needs) {
+// placeColumn adds the needs of one column, which may be nil, to place.
+func (p *assignmentPlanner) placeColumn(named *semantics.Column, place *placement) {
 	c := baseColumn(named)
 	switch {
-	case c == nil || c.Source != s.target.Source:
-		n.selected = true
-		n.row = n.row || s.sequential() && s.readsAssigned(named)
-	case !slices.Contains(s.assigned, c) || s.known[c] != nil:
-	case s.sequential():
-		n.row = true
-	default:
-		n.selected = true
+	case c == nil || c.Source != p.target.Source:
+		// The shard's statement names only the target, and has no computed columns of views.
+		place.needsSelect = true
+		if p.sequential() && p.readsAssigned(named) {
+			place.needsShard = true
+		}
+	case !slices.Contains(p.assigned, c) || p.known[c] != nil:
+		// Both places know the value.
+	case p.sequential(): // only the shard has the new value
+		place.needsShard = true
+	default: // the statement must see the old value, but the shard's single-table UPDATE would not
+		place.needsSelect = true
 	}
+	// The text of a FLOAT is rounded, and that of an ENUM is not its number.
 	if named != nil && named.Type != nil {
-		n.inexact = n.inexact || named.Type.Kind == value.KindFloat || named.Type.Values != nil
+		place.inexact = place.inexact || named.Type.Kind == value.KindFloat || named.Type.Values != nil
 	}
 }
 
-// readsAssigned reports whether a column of a view is computed from an assigned column.
-func (s *splitter) readsAssigned(c *semantics.Column) (found bool) {
+// shardExpr returns e as the row's shard evaluates it. The largest parts that Select must and can
+// compute become placeholders. column receives the value, and may be nil.
+func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *plan.Text {
+	ed := p.uncommented()
+	isOperand := map[parse.Node]bool{} // of arithmetic that stays on the shard
+	parse.Walk(e, func(n parse.Node) bool {
+		place := p.placementOf(n)
+		selectWhole := place.needsSelect && !place.needsShard
+		switch x := n.(type) {
+		case parse.Query:
+			// The walk gets here only if the enclosing expression could not be selected.
+			p.refuse("a subquery that uses a column or variable that the same SET assigns")
+			return false
+		case *parse.Tuple, *parse.Interval, *parse.Collate, *parse.RawExpr:
+			// No select item can carry these, so only their parts are selected.
+			return true
+		case *parse.Paren:
+			isOperand[x.Expr] = isOperand[x]
+			return true
+		case *parse.Subquery:
+			// ANY (...) and a subquery with several columns are no values either.
+			isScalar := x.Kind == "" && len(p.Queries[x.Query].Outputs) < 2
+			selectWhole = selectWhole && (isScalar || x.Kind == "EXISTS")
+		case *parse.Binary:
+			// The text of a / 3 lacks digits that the server would store. Select a instead.
+			if place.inexact && slices.Contains([]string{"+", "-", "*", "/"}, x.Op) {
+				isOperand[x.Left] = true
+				isOperand[x.Right] = true
+				return true
+			}
+		}
+		part, isExpr := n.(parse.Expr)
+		if !isExpr || !selectWhole {
+			p.keep(ed, n, column)
+			return true
+		}
+
+		usedAsNumber := isOperand[part] || column != nil && storesNumbers(column.Type)
+		if !p.b.env.Mode.MariaDB && isFloat(p.ColumnOf(e)) {
+			usedAsNumber = true // MySQL stores all digits even in a string column
+		}
+		storedAsText := !usedAsNumber && column != nil && part == semantics.Unparen(e)
+		padded := storedAsText && p.isQuotient(part)
+		precise := padded || usedAsNumber && place.inexact
+		ed.substitute(part.Range(), p.selectValue(part, precise, padded))
+		return false
+	})
+	return ed.compile(e.Range())
+}
+
+func isFloat(c *semantics.Column) bool {
+	return c != nil && c.Type != nil && c.Type.Kind == value.KindFloat
+}
+
+// readsAssigned reports whether c is an assigned column, or one that a view computes from one.
+func (p *assignmentPlanner) readsAssigned(c *semantics.Column) (found bool) {
 	if c == nil || !updatable(c.Source) {
-		return slices.Contains(s.assigned, c)
+		return slices.Contains(p.assigned, c)
 	}
-	q := c.Source.Query
-	parse.Walk(q.Outputs[slices.Index(c.Source.Columns, c)].Expr, func(n parse.Node) bool {
+	view := c.Source.Query
+	parse.Walk(view.Outputs[slices.Index(c.Source.Columns, c)].Expr, func(n parse.Node) bool {
 		if ref, ok := n.(*parse.ColumnRef); ok {
-			found = found || s.readsAssigned(q.ColumnOf(ref))
+			found = found || p.readsAssigned(view.ColumnOf(ref))
 		}
 		return !found
 	})
 	return found
 }
 
-// local returns e as the row's shard evaluates it. column receives the value, and may be nil.
-func (s *splitter) local(e parse.Expr, column *semantics.Column) *plan.Text {
-	ed, operands := s.uncommented(), map[parse.Node]bool{}
-	parse.Walk(e, func(node parse.Node) bool {
-		n := s.needsOf(node)
-		whole := n.selected && !n.row
-		switch x := node.(type) {
-		case parse.Query:
-			s.refuse("a subquery that uses a column or variable that the same SET assigns")
-			return false
-		case *parse.Tuple, *parse.Interval, *parse.Collate, *parse.RawExpr:
-			return true
-		case *parse.Paren:
-			operands[x.Expr] = operands[x]
-			return true
-		case *parse.Subquery:
-			whole = whole && (x.Kind == "EXISTS" || x.Kind == "" && len(s.Queries[x.Query].Outputs) < 2)
-		case *parse.Binary:
-			if n.inexact && slices.Contains([]string{"+", "-", "*", "/"}, x.Op) { // keep the hidden digits
-				operands[x.Left], operands[x.Right] = true, true
-				return true
-			}
-		}
-		x, ok := node.(parse.Expr)
-		if !ok || !whole {
-			s.keep(ed, node, column)
-			return true
-		}
-		numeric := operands[x] || column != nil && holdsNumbers(column.Type)
-		if c := s.ColumnOf(e); c != nil && c.Type != nil && c.Type.Kind == value.KindFloat && !s.b.env.Mode.MariaDB {
-			numeric = true // MySQL stores all digits even in a string column
-		}
-		padded := !numeric && column != nil && x == unparenExpr(e) && s.isQuotient(x)
-		ed.substitute(x.Range(), s.selectValue(x, padded || numeric && n.inexact))
-		s.out.Values[len(s.out.Values)-1].Padded = padded
-		return false
-	})
-	return ed.compile(e.Range())
-}
-
 // keep adapts a node that stays in the shard's statement, which names only the target's table.
-func (s *splitter) keep(ed *editor, node parse.Node, column *semantics.Column) {
-	copied := hasCopies(s.target.Source)
-	switch x := node.(type) {
+// column receives the value, and may be nil.
+func (p *assignmentPlanner) keep(ed *editor, n parse.Node, column *semantics.Column) {
+	copied := hasCopies(p.target.Source)
+	switch x := n.(type) {
 	case *parse.ColumnRef:
-		if c := baseColumn(s.ColumnOf(x)); c != nil {
-			ed.substitute(x.Span, plan.FixedText(value.Ident(c.Name)))
-		} else {
-			s.refuse("a computed column of a view that uses a column that the same SET assigns")
+		c := baseColumn(p.ColumnOf(x))
+		if c == nil {
+			p.refuse("a computed column of a view that uses a column that the same SET assigns")
+			return
 		}
+		ed.substitute(x.Span, plan.FixedText(value.Ident(c.Name)))
 	case *parse.Default:
-		if x.Column.Name != "" {
-			if column = s.target.Column(x.Column.Name); column == nil ||
-				slices.ContainsFunc(s.Root.Block.Sources, func(o *semantics.Source) bool {
-					return o.Def != s.target.Def && o.Column(x.Column.Name) != nil
-				}) {
-				s.refuse("DEFAULT() of a column of another table or a view")
+		if name := x.Column.Name; name != "" {
+			// The parser drops the qualifier of DEFAULT(t.a), so no other table may have the name.
+			ambiguous := slices.ContainsFunc(p.Root.Block.Sources, func(s *semantics.Source) bool {
+				return s.Def != p.target.Def && s.Column(name) != nil
+			})
+			column = p.target.Column(name)
+			if column == nil || ambiguous {
+				p.refuse("DEFAULT() of a column of another table or a view")
 				return
 			}
 			ed.replace(x.Span, "DEFAULT("+value.Ident(column.Name)+")")
 		}
-		if copied && column != nil && column.Def.DefaultIsExpr && s.b.env.Props().VariesByServer(nil, column.Def.Default) {
-			s.err = errcode.New(errcode.CopiesDiffer, s.target.Table.String(),
+		if !copied || column == nil {
+			return
+		}
+		// Each copy would evaluate DEFAULT (UUID()) by itself.
+		if column.Def.DefaultIsExpr && p.b.env.Props().VariesByServer(nil, column.Def.Default) {
+			p.err = errcode.New(errcode.CopiesDiffer, p.target.Table.String(),
 				"the default of "+column.Name+" is nondeterministic")
 		}
 	case *parse.Binary:
-		if x.Op == ":=" && copied {
-			s.refuse("assigning a variable from an updated column of a reference table")
+		if x.Op == ":=" && copied { // it would run once for each copy
+			p.refuse("assigning a variable from an updated column of a reference table")
 		}
 	case *parse.FuncCall:
-		if x.Name == "LAST_INSERT_ID" || s.EffectOfCall(x) == logical.Pure {
+		if x.Name == "LAST_INSERT_ID" || p.EffectOfCall(x) == logical.Pure {
 			return
 		}
-		if copied || !props.IsStored(x, s.b.env.Mode) {
-			s.refuse(x.Name + "() of a column that the same SET assigns")
-		} else {
-			s.b.keptCalls = append(s.b.keptCalls, x)
+		// Select should compute such a call, but an argument needs the shard.
+		if copied || !props.IsStored(x, p.b.env.Mode) {
+			p.refuse(x.Name + "() of a column that the same SET assigns")
+			return
 		}
+		p.b.keptCalls = append(p.b.keptCalls, x)
 	}
 }
 
-func (s *splitter) isQuotient(e parse.Expr) bool {
-	if sub, ok := e.(*parse.Subquery); ok && len(s.Queries[sub.Query].Outputs) == 1 {
-		e = s.Queries[sub.Query].Outputs[0].Expr
+// isQuotient reports whether e, or the result of a scalar subquery e, has hidden decimal digits.
+func (p *assignmentPlanner) isQuotient(e parse.Expr) bool {
+	if sub, ok := e.(*parse.Subquery); ok && len(p.Queries[sub.Query].Outputs) == 1 {
+		e = p.Queries[sub.Query].Outputs[0].Expr
 	}
-	return s.TypeOf(e).Class == semantics.Quotient
+	return p.TypeOf(e).Class == semantics.Quotient
 }
 
-func holdsNumbers(t *catalog.Type) bool {
+func storesNumbers(t *catalog.Type) bool {
 	return semantics.Classify(t).Numeric() || t.Kind == value.KindBit || t.Kind == value.KindYear
 }
 
-// selectValue adds e to Select and returns its placeholder. precise requests SelectedValue.Precise.
-func (s *splitter) selectValue(e parse.Expr, precise bool) *plan.Text {
+// selectValue adds e to Select and returns its placeholder. For precise and padded, see
+// plan.SelectedValue.
+func (p *assignmentPlanner) selectValue(e parse.Expr, precise, padded bool) *plan.Text {
+	// Select runs before the write, so a column that has been assigned becomes its literal.
 	parse.Walk(e, func(n parse.Node) bool {
-		if ref, ok := n.(*parse.ColumnRef); ok {
-			if c := baseColumn(s.ColumnOf(ref)); s.known[c] != nil {
-				s.op.Sequential = s.b.env.Mode.MariaDB
-				s.b.guard(s.known[c].Range())
-				s.ed.substitute(ref.Span,
-					plan.Wrap("CAST(", s.ed.compile(s.known[c].Range()), " AS "+castTarget(c.Type)+")"))
-			}
+		ref, ok := n.(*parse.ColumnRef)
+		if !ok {
+			return true
+		}
+		c := baseColumn(p.ColumnOf(ref))
+		if literal := p.known[c]; literal != nil {
+			p.op.Sequential = p.b.env.Mode.MariaDB
+			p.b.guard(literal.Range()) // another number may be out of range
+			p.ed.substitute(ref.Span, plan.Wrap("CAST(", p.ed.compile(literal.Range()), " AS "+castTarget(c.Type)+")"))
 		}
 		return true
 	})
-	text, class := plan.Wrap("(", s.ed.compile(e.Range()), ")"), s.TypeOf(e).Class
-	v, c := plan.SelectedValue{At: len(s.items)}, s.ColumnOf(e)
+
+	text := plan.Wrap("(", p.ed.compile(e.Range()), ")")
+	class := p.TypeOf(e).Class
+	var declared *catalog.Type // if e is a plain column
+	if c := p.ColumnOf(e); c != nil {
+		declared = c.Type
+	}
+	selected := plan.SelectedValue{At: len(p.items), Padded: padded}
 	switch {
-	case c != nil && c.Type != nil && (class == semantics.Text || c.Type.Kind == value.KindJSON):
-		v.Type, s.items = c.Type, append(s.items, transferText(text, c.Type))
-	case precise && class != semantics.Text && s.EffectOf(s.Unit, e) != logical.Serial:
-		v.Precise, s.items = v.At+1, append(s.items, text, plan.Wrap("", text, " * 1.000000000000000000"))
+	case declared != nil && (class == semantics.Text || declared.Kind == value.KindJSON):
+		// The type is known, so the value can be encoded without loss.
+		selected.Type = declared
+		p.items = append(p.items, transferText(text, declared))
+	case precise && class != semantics.Text && p.EffectOf(p.Unit, e) != logical.Serial:
+		// The product shows the hidden digits. It evaluates e again, which must not change state.
+		selected.Precise = selected.At + 1
+		p.items = append(p.items, text, plan.Wrap("", text, " * 1.000000000000000000"))
 	default:
-		s.items = append(s.items, text)
+		p.items = append(p.items, text)
 		if class == semantics.Unknown || class == semantics.Text {
-			v.Bytes = -1 // the position is known when all items are
+			selected.Bytes = -1 // modifier.query sets the position when all items are known
 		}
 	}
-	s.out.Values = append(s.out.Values, v)
-	return plan.TableText(len(s.out.Values) - 1)
+	p.out.Values = append(p.out.Values, selected)
+	return plan.TableText(len(p.out.Values) - 1)
 }

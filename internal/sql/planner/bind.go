@@ -2,13 +2,13 @@ package planner
 
 import (
 	"cmp"
-	"iter"
 	"maps"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -21,16 +21,17 @@ import (
 
 // builder contains the state for planning one statement.
 type builder struct {
-	src              []byte
-	slots            []parse.Slot
-	env              plan.Env
-	subSpan          parse.Span // set when planning only a portion of src
+	src     []byte
+	slots   []parse.Slot
+	env     plan.Env
+	subSpan parse.Span // set when planning only a portion of src
+
 	guards           []plan.Guard
-	seen             map[string]bool // "keyspace.table"
-	needsParamValues bool            // parameter values affect more than routing
-	exactLimit       bool            // see dmlPlanner.limitIsDeterministic
-	keptCalls        []*parse.FuncCall
-	private          bool // the plan depends on Env.Hidden
+	seen             map[string]bool   // the tables used, as "keyspace.table"
+	needsParamValues bool              // parameter values affect more than routing
+	private          bool              // the plan depends on Env.Hidden
+	exactLimit       bool              // see props.Statement
+	keptCalls        []*parse.FuncCall // likewise
 
 	// For generated text, client plans the client's statement. origin maps the offset of each
 	// literal that was copied from that statement to its slot there.
@@ -58,11 +59,15 @@ func (b *builder) subplan(t *plan.Text) (*plan.Plan, error) {
 		return nil, err
 	}
 	p, err := sub.read(stmt)
-	if err == nil && p.Fast != nil {
-		p.Root = &plan.Route{Keyspace: p.Fast.Keyspace, Dest: destOf(p.Fast), Text: cmp.Or(p.Fast.Rewrite, t), Lock: p.Locks}
-		p.Fast = nil
+	if err != nil || p.Fast == nil {
+		return p, err
 	}
-	return p, err
+	// A Fast plan would forward the client's statement, and cannot be the input of an operator.
+	p.Root = &plan.Route{
+		Keyspace: p.Fast.Keyspace, Dest: destOf(p.Fast), Text: cmp.Or(p.Fast.Rewrite, t), Lock: p.Locks,
+	}
+	p.Fast = nil
+	return p, nil
 }
 
 // derive parses generated text and returns a builder for it.
@@ -72,16 +77,20 @@ func (b *builder) derive(t *plan.Text) (*builder, parse.Statement, error) {
 	sub.src, sub.origin = t.Trace(client.src, client.slots)
 	var ok bool
 	if sub.slots, ok = parse.Slots(sub.src, b.env.Mode); !ok {
-		sub.slots, client.needsParamValues = nil, true
+		// Without slots, this statement's literals become fixed text in the plan.
+		sub.slots = nil
+		client.needsParamValues = true
 	}
 	stmt, err := parse.Parse(sub.src, b.env.Mode)
 	if err != nil {
 		return nil, nil, errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
 	}
+	// If the session has sql_select_limit, an explicit LIMIT keeps it from truncating this query.
 	sub.env.SelectLimit.Rows = allRows
 	return sub, stmt, nil
 }
 
+// names returns the inputs of the binder.
 func (b *builder) names() semantics.Env {
 	e := &b.env
 	return semantics.Env{
@@ -109,20 +118,17 @@ func (b *builder) source(name parse.TableName) (*semantics.Source, error) {
 
 // recordTable records that the statement uses a table.
 func (b *builder) recordTable(keyspace, table string) {
-	if b = b.root(); b.seen == nil {
-		b.seen = map[string]bool{}
+	client := b.root() // the tables of a subplan count for the whole plan
+	if client.seen == nil {
+		client.seen = map[string]bool{}
 	}
-	b.seen[keyspace+"."+table] = true
+	client.seen[keyspace+"."+table] = true
 }
 
 // tableNames returns the sorted names of the tables that the statement uses.
 func (b *builder) tableNames() []string { return slices.Sorted(maps.Keys(b.seen)) }
 
-// sortedKeys iterates over a map's keys in order.
-func sortedKeys[V any](m map[string]V) iter.Seq[string] {
-	return slices.Values(slices.Sorted(maps.Keys(m)))
-}
-
+// keyspace returns a keyspace of the vschema, or nil.
 func (b *builder) keyspace(name string) *vschema.Keyspace {
 	if b.env.VSchema == nil || name == "" {
 		return nil
@@ -132,7 +138,7 @@ func (b *builder) keyspace(name string) *vschema.Keyspace {
 
 // anyShard returns a destination for an arbitrary shard of the keyspace.
 func (b *builder) anyShard(keyspace string) *plan.Fast {
-	if semantics.IsSystemSchema(keyspace) {
+	if semantics.IsSystemSchema(keyspace) { // as after USE information_schema; every server has it
 		keyspace = ""
 	}
 	if ks := b.keyspace(keyspace); ks != nil && !ks.Sharded {
@@ -155,20 +161,27 @@ func (b *builder) analyze(stmt parse.Statement) (*analysis, error) {
 		return nil, err
 	}
 	for _, s := range bound.Sources {
-		if s.Table != nil {
+		schema := strings.ToLower(s.Schema)
+		switch {
+		case s.Table != nil:
 			b.recordTable(s.Table.Keyspace.Name, s.Table.Name)
-		} else if schema := strings.ToLower(s.Schema); s.Kind == semantics.System && schema != "information_schema" {
+		case s.Kind == semantics.System && schema != "information_schema":
 			b.recordTable(schema, s.Ref.Table.Name.Name)
 		}
 	}
 	a := &analysis{b: b}
 	a.Tree = logical.Build(bound, a)
-	if slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool { return s.Kind == semantics.Sharded }) {
+	// GROUP BY 1 and GROUP BY 2 share a fingerprint, but only one may name the sharding key. Without
+	// sharded tables, a statement that goes to one server need not care.
+	if slices.ContainsFunc(a.Sources, isSharded) {
 		a.guardPositions()
 	}
 	return a, nil
 }
 
+func isSharded(s *semantics.Source) bool { return s.Kind == semantics.Sharded }
+
+// guardPositions ties the plan to the column numbers in ORDER BY and GROUP BY.
 func (a *analysis) guardPositions() {
 	for _, e := range a.Positions {
 		a.Guard(e)
@@ -180,28 +193,37 @@ func (a *analysis) owner(u *semantics.Unit) *builder {
 	if u.View == nil {
 		return a.b
 	}
+	// The literals of a view are the same for every statement, so its builder has no slots.
 	return &builder{src: u.Src}
 }
 
 // value returns the reference to a constant in terms of the client's statement.
 func (a *analysis) value(e semantics.Expr) (plan.ValueRef, bool) {
 	b := a.owner(e.Unit)
-	v, ok := b.valueOf(e.Node)
-	switch {
-	case ok && e.View != nil && v.Const != nil:
-		v.Const.UTF8 = true
-	case !ok || b.client == nil || v.Const != nil:
-	case v.Param >= 0:
-		return v, false
-	default:
-		slot, copied := b.clientSlot(v.Slot)
-		if !copied {
-			constant, err := v.Resolve(b.src, b.slots, nil)
-			return plan.ConstRef(constant), err == nil
-		}
-		v.Slot = slot
+	ref, ok := b.valueOf(e.Node)
+	if !ok {
+		return ref, false
 	}
-	return v, ok
+	if ref.Const != nil {
+		if e.View != nil { // the catalog has definitions in UTF-8, whatever the session uses
+			ref.Const.UTF8 = true
+		}
+		return ref, true
+	}
+	if b.client == nil {
+		return ref, true
+	}
+	// In generated text, parameters and slots have other numbers than in the client's statement.
+	if ref.Param >= 0 {
+		return ref, false
+	}
+	slot, copied := b.clientSlot(ref.Slot)
+	if !copied { // the planner wrote this literal, so it never changes
+		constant, err := ref.Resolve(b.src, b.slots, nil)
+		return plan.ConstRef(constant), err == nil
+	}
+	ref.Slot = slot
+	return ref, true
 }
 
 // constant returns the value that the conditions equate with c, which may be nil.
@@ -225,10 +247,10 @@ func (a *analysis) Routable(e semantics.Expr) bool {
 
 // SameValue implements logical.Context.
 func (a *analysis) SameValue(x, y semantics.Expr) bool {
-	vx, _ := a.value(x)
-	vy, _ := a.value(y)
-	same, guard := a.b.root().sameValue(vx, vy)
-	if guard { // also if they differ, so that equal values get the better plan
+	refX, _ := a.value(x)
+	refY, _ := a.value(y)
+	same, dependsOnLiterals := a.b.root().sameValue(refX, refY)
+	if dependsOnLiterals { // also if they differ, so that equal values get the better plan
 		a.Guard(x)
 		a.Guard(y)
 	}
@@ -240,112 +262,153 @@ func (a *analysis) Guard(e semantics.Expr) { a.owner(e.Unit).guard(e.Node.Range(
 
 // EffectOfCall implements logical.Context.
 func (a *analysis) EffectOfCall(f *parse.FuncCall) logical.Effect {
-	generates, listed := props.Function(f.Name).Is(props.Generator), props.Function(f.Name).Is(props.Nondeterministic)
-	stored := a.b.env.Catalog.Keyspace(cmp.Or(f.Schema.Name, a.b.env.Keyspace)).Function(f.Name)
+	env := a.b.env
+	if stored := env.Catalog.Keyspace(cmp.Or(f.Schema.Name, env.Keyspace)).Function(f.Name); stored != nil {
+		if isStoredAggregate(stored, env.Mode) || env.Props().ChangesState(f) {
+			return logical.Serial
+		}
+	}
+	traits := props.Call(f)
+	// Sequences, locks and files belong to one server, and ROWNUM counts the rows of one query.
+	usesServer := traits.Is(props.Sequence|props.NamedLock|props.ServerFile) || f.Name == "ROWNUM"
+	// RAND(3) continues one series from row to row, and LAST_INSERT_ID(x) keeps the last x.
+	carriesState := len(f.Args) > 0 && (f.Name == "RAND" || f.Name == "LAST_INSERT_ID")
 	switch {
-	case stored != nil && containsWord([]byte(strings.Join(strings.Fields(stored.Body), " ")), "FETCH GROUP NEXT"):
-		return logical.Serial // a stored aggregate function of MariaDB
-	case stored != nil && a.b.env.Props().ChangesState(f):
+	case usesServer || carriesState:
 		return logical.Serial
-	case listed && !generates, f.Name == "ROWNUM", strings.HasSuffix(f.Name, "VALUE FOR"),
-		len(f.Args) > 0 && (f.Name == "RAND" || f.Name == "LAST_INSERT_ID"):
-		return logical.Serial
-	case listed, f.Name == "SLEEP", props.IsStored(f, a.b.env.Mode):
+	case traits.Is(props.Generator|props.Sleep) || props.IsStored(f, env.Mode):
 		return logical.Volatile
 	}
 	return logical.Pure
 }
 
+// isStoredAggregate reports whether r is an aggregate function of MariaDB, which must see all rows
+// of a group. Only its body shows that.
+func isStoredAggregate(r *catalog.Routine, mode parse.Mode) bool {
+	body := parse.Lexemes([]byte(r.Body), mode)
+	for i := range body {
+		if body[i:].Starts("FETCH", "GROUP", "NEXT") {
+			return true
+		}
+	}
+	return false
+}
+
 // routing describes the target shards of a whole statement.
 type routing struct {
 	keyspace string
-	fast     *plan.Fast // set for a single shard
-	dest     plan.Dest  // the shards that each return part of the result
-	in       *parse.InExpr
-	stages   logical.Stages
-	reason   string
+	fast     *plan.Fast     // set for a single shard
+	dest     plan.Dest      // the shards that each return part of the result
+	in       *parse.InExpr  // the condition that lists the values of dest, or nil
+	stages   logical.Stages // of the outermost block, that each shard completes
+	reason   string         // for EXPLAIN
+}
+
+// singleShard reports whether one shard can run the statement. r may be nil.
+func (r *routing) singleShard() bool { return r != nil && r.fast != nil }
+
+// byUniqueValue reports whether the rows are on one shard, which may be known only after a lookup.
+func (r *routing) byUniqueValue() bool {
+	return r.dest.Kind == plan.DestValue && r.dest.Vindex.Unique()
 }
 
 // route returns the target shards, or nil if they cannot run the statement independently.
 func (a *analysis) route() *routing {
-	if t := a.SingleShard(a.Sources); t != nil {
-		return a.routeSingle(t)
+	if target := a.SingleShard(a.Sources); target != nil {
+		return a.routeSingle(target)
 	}
-	s := a.Scatter()
-	if s == nil {
+	scatter := a.Scatter()
+	if scatter == nil {
 		return nil
 	}
-	v := a.routeTo(&s.Target)
-	v.stages, v.reason = s.Stages, "the joined rows are co-located"
-	if len(a.Sources) == 1 || a.Root.Block == nil {
-		v.reason = "the rows are on several shards"
+	shards := a.routeTo(&scatter.Target)
+	shards.stages = scatter.Stages
+	shards.reason = "the joined rows are co-located"
+	if len(a.Sources) == 1 || a.Root.Block == nil { // one table, or a UNION ALL
+		shards.reason = "the rows are on several shards"
 	}
-	return v
+	return shards
 }
 
-func (a *analysis) routeTo(t *logical.Target) *routing {
-	v := &routing{keyspace: a.b.env.Keyspace, dest: plan.Dest{Kind: plan.DestAll}, in: t.In}
-	if t.Keyspace != nil {
-		v.keyspace = t.Keyspace.Name
+// routeTo translates a logical target, whose values are expressions, to a destination, whose values
+// are found in each statement that uses the plan.
+func (a *analysis) routeTo(target *logical.Target) *routing {
+	shards := &routing{keyspace: a.b.env.Keyspace, dest: plan.Dest{Kind: plan.DestAll}, in: target.In}
+	if target.Keyspace != nil {
+		shards.keyspace = target.Keyspace.Name
 	}
 	switch {
-	case t.Any:
-		v.dest.Kind = plan.DestAny
-	case t.Pinned != nil:
-		v.dest = plan.Dest{Kind: plan.DestPinned, ID: t.Pinned}
-	case t.Key != nil:
-		v.dest = (plan.Dest{Kind: plan.DestValue, Vindex: t.Key.Reader(), Lookup: t.Lookup})
-		if t.List {
-			v.dest.Kind = plan.DestIn
+	case target.Any:
+		shards.dest.Kind = plan.DestAny
+	case target.Pinned != nil:
+		shards.dest = plan.Dest{Kind: plan.DestPinned, ID: target.Pinned}
+	case target.Key != nil:
+		shards.dest = plan.Dest{Kind: plan.DestValue, Vindex: target.Key.Reader(), Lookup: target.Lookup}
+		if target.List {
+			shards.dest.Kind = plan.DestIn
 		}
-		for _, e := range t.Values {
-			ref, _ := a.value(e)
-			v.dest.Values = append(v.dest.Values, ref)
+		for _, e := range target.Values {
+			ref, _ := a.value(e) // a target has only Routable values
+			shards.dest.Values = append(shards.dest.Values, ref)
 		}
 	}
-	return v
+	return shards
 }
 
-func (a *analysis) routeSingle(t *logical.Target) *routing {
-	v := a.routeTo(t)
-	if t.Keyspace == nil {
-		v.keyspace = cmp.Or(a.functionKeyspace(), v.keyspace)
+// routeSingle returns the routing for a target that is one shard.
+func (a *analysis) routeSingle(target *logical.Target) *routing {
+	shards := a.routeTo(target)
+	if target.Keyspace == nil { // SELECT billing.tax(5) must run where the function is
+		shards.keyspace = cmp.Or(a.functionKeyspace(), shards.keyspace)
 	}
-	f := a.b.anyShard(v.keyspace)
-	v.fast, v.keyspace = f, f.Keyspace
+	fast := a.b.anyShard(shards.keyspace)
+	shards.fast = fast
+	shards.keyspace = fast.Keyspace
 	switch {
-	case t.Keyspace == nil:
-		v.reason = "no sharded table"
-	case !t.Keyspace.Sharded:
-		v.reason = "unsharded keyspace"
-	case t.Any:
-		v.reason = "reference table"
-	case t.Pinned != nil:
-		f.Kind, f.ID, v.reason = plan.Pinned, t.Pinned, "pinned table"
+	case target.Keyspace == nil:
+		shards.reason = "no sharded table"
+	case !target.Keyspace.Sharded:
+		shards.reason = "unsharded keyspace"
+	case target.Any:
+		shards.reason = "reference table"
+	case target.Pinned != nil:
+		fast.Kind = plan.Pinned
+		fast.ID = target.Pinned
+		shards.reason = "pinned table"
 	default:
-		f.Kind, v.reason = plan.ByValue, "all tables are bound to one value"
+		routeByValue(fast, shards.dest.Vindex, shards.dest.Values)
+		shards.reason = "all tables are bound to one value"
 	}
-	switch x := v.dest.Vindex.(type) {
-	case vindex.MultiColumn:
-		f.Multi, f.Values = x, v.dest.Values
-	case vindex.Functional:
-		f.Vindex, f.Value = x, v.dest.Values[0]
-	}
-	return v
+	return shards
 }
 
-// splitIn edits the IN list that selects the shards, so that each receives only its own values. It
+// routeByValue sends a Fast plan to the shard of values, which has one entry per column of v.
+func routeByValue(fast *plan.Fast, v vindex.Vindex, values []plan.ValueRef) {
+	fast.Kind = plan.ByValue
+	switch v := v.(type) {
+	case vindex.MultiColumn:
+		fast.Multi = v
+		fast.Values = values
+	case vindex.Functional:
+		fast.Vindex = v
+		fast.Value = values[0]
+	}
+}
+
+// divideInList edits the IN list that selects the shards, so that each receives only its own values. It
 // reports whether there is such a list.
-func (a *analysis) splitIn(ed *editor, v *routing) bool {
-	if v.dest.Kind != plan.DestIn || v.in == nil {
+func (a *analysis) divideInList(ed *editor, shards *routing) bool {
+	// Values that come from OR or from tuples select shards too, but stay in the text.
+	if shards.dest.Kind != plan.DestIn || shards.in == nil {
 		return false
 	}
+	values := shards.in.List
 	var members []*plan.Text
-	values := v.in.List
-	for _, x := range values {
-		members = append(members, (&editor{b: a.b}).compile(x.Range()))
+	for _, e := range values {
+		members = append(members, (&editor{b: a.b}).compile(e.Range()))
 	}
-	ed.put(parse.Span{Start: values[0].Range().Start, End: values[len(values)-1].Range().End}, plan.ListText(members))
+	list := parse.Span{Start: values[0].Range().Start, End: values[len(values)-1].Range().End}
+	ed.put(list, plan.ListText(members))
 	return true
 }
 
@@ -353,47 +416,64 @@ func (a *analysis) splitIn(ed *editor, v *routing) bool {
 // names that the server would not resolve as the client wrote them.
 func (a *analysis) qualify() *editor {
 	ed := &editor{b: a.b}
-	done, moved := map[parse.Node]bool{}, map[[2]string]bool{}
+	done := map[parse.Node]bool{} // a table in a WITH query has one source for each use
+	renamed := renamedTables{}
 	for _, s := range a.Sources {
-		if s.Block.View == nil && !done[s.Node] && ed.qualifyTable(s) {
-			done[s.Node], moved[[2]string{s.Schema, s.Name}] = true, true
+		// The text of a view is on the server, and not in the statement.
+		if s.Block.View != nil || done[s.Node] {
+			continue
+		}
+		if ed.qualifyTable(s) {
+			done[s.Node] = true
+			renamed.add(s)
 		}
 	}
 	a.dropUnusedCTEs(ed)
-	if len(moved) > 0 {
-		ed.dropSchemas(a.Root.Node, func(t parse.TableName) bool {
-			return moved[[2]string{t.Schema.Name, t.Name.Name}]
-		})
+	if len(renamed) > 0 { // shop.t.id would no longer match "archive.history AS t"
+		ed.dropSchemas(a.Root.Node, renamed.contains)
 	}
 	return ed
+}
+
+// renamedTables is a set of database and table names, as the client wrote them.
+type renamedTables map[[2]string]bool
+
+func (r renamedTables) add(s *semantics.Source) { r[[2]string{s.Schema, s.Name}] = true }
+
+func (r renamedTables) contains(t parse.TableName) bool {
+	return r[[2]string{t.Schema.Name, t.Name.Name}]
 }
 
 // dropUnusedCTEs empties unused common table expressions that name another keyspace. MariaDB opens
 // their tables, which the shard lacks.
 func (a *analysis) dropUnusedCTEs(ed *editor) {
-	with, home, foreign := a.Root.With, a.b.env.Keyspace, false
+	with := a.Root.With
 	if with == nil || !a.b.env.Mode.MariaDB {
 		return
 	}
+	home := a.b.env.Keyspace
 	if i := slices.IndexFunc(a.Sources, (*semantics.Source).Stored); i >= 0 {
 		home = a.Sources[i].Table.Keyspace.Name
 	}
+	// This stays set once it is, because later definitions may refer to an emptied one.
+	foreign := false
 	for i := range with.CTEs {
-		c := &with.CTEs[i]
-		if len(a.Uses[c]) > 0 {
+		cte := &with.CTEs[i]
+		if len(a.Uses[cte]) > 0 {
 			continue
 		}
 		body := "SELECT 1"
-		parse.Walk(c.Query, func(n parse.Node) bool {
-			if _, ok := n.(*parse.Param); ok {
+		parse.Walk(cte.Query, func(n parse.Node) bool {
+			switch x := n.(type) {
+			case *parse.Param: // a prepared statement must keep its number of parameters
 				body += " + ?"
+			case *parse.TableRef:
+				foreign = foreign || cmp.Or(x.Table.Schema.Name, a.b.env.Keyspace) != home
 			}
-			t, ok := n.(*parse.TableRef)
-			foreign = foreign || ok && cmp.Or(t.Table.Schema.Name, a.b.env.Keyspace) != home
 			return true
 		})
-		if foreign { // later definitions may refer to this one
-			ed.substitute(c.Span, plan.FixedText(value.Ident(c.Name.Name)+" AS ("+body+")"))
+		if foreign {
+			ed.substitute(cte.Span, plan.FixedText(value.Ident(cte.Name.Name)+" AS ("+body+")"))
 		}
 	}
 }
@@ -420,22 +500,26 @@ func (e *editor) dropSchemas(root parse.Node, match func(parse.TableName) bool) 
 
 // qualifyTable rewrites the name of one table if necessary, and reports whether it did.
 func (e *editor) qualifyTable(s *semantics.Source) bool {
+	// After USE information_schema, the server connection is still in a keyspace's database.
 	if s.Kind == semantics.System && s.Ref.Table.Schema.Name == "" {
 		e.insert(s.Ref.Table.Start, value.Ident(s.Schema)+".")
 		return true
 	}
-	if s.Table == nil || s.Schema == s.Table.Keyspace.Name && s.Ref.Table.Name.Name == s.Table.Name {
+	if s.Table == nil {
+		return false
+	}
+	// The names differ if a routing rule applies, or if the session has no default database.
+	if s.Schema == s.Table.Keyspace.Name && s.Ref.Table.Name.Name == s.Table.Name {
 		return false
 	}
 	e.replace(s.Ref.Table.Span, value.Ident(s.Table.Keyspace.Name)+"."+value.Ident(s.Table.Name))
 	switch s.Block.Node.(type) {
 	case *parse.InsertStmt, *parse.TableStmt: // they allow no alias
 	default:
+		// Columns may be qualified with the old name. An alias follows any PARTITION clause.
 		if s.Ref.Alias.Name == "" && s.Name != s.Table.Name {
 			e.insert(max(s.Ref.Table.End, s.Ref.Extra.End), " AS "+value.Ident(s.Name))
 		}
 	}
 	return true
 }
-
-func unparenExpr(e parse.Expr) parse.Expr { return semantics.Unparen(e) }

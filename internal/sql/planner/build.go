@@ -50,12 +50,12 @@ func (b *builder) statement(stmt parse.Statement) (*plan.Plan, error) {
 
 // targetedShardPlan sends the statement to the shard that the session selected with USE.
 func (b *builder) targetedShardPlan(stmt parse.Statement) *plan.Plan {
-	p := &plan.Plan{
-		Class: classOf(stmt), Strategy: "push", Reason: "the session is bound to one shard",
-		Fast: &plan.Fast{Keyspace: b.env.Keyspace, Kind: plan.OneShard, Shard: b.env.ForcedShard},
+	class := classOf(stmt)
+	return &plan.Plan{
+		Class: class, Strategy: "push", Reason: "the session is bound to one shard",
+		Fast:  &plan.Fast{Keyspace: b.env.Keyspace, Kind: plan.OneShard, Shard: b.env.ForcedShard},
+		Locks: class == plan.Read && props.TakesRowLocks(stmt),
 	}
-	p.Locks = p.Class == plan.Read && props.TakesRowLocks(stmt)
-	return p
 }
 
 // classOf classifies a statement by its type, without analyzing it.
@@ -85,15 +85,16 @@ func (b *builder) anyShardPlan(c plan.Class, reason string) *plan.Plan {
 }
 
 // push returns a plan that pushes the whole statement down to one shard.
-func (b *builder) push(c plan.Class, v *routing, rewrite *plan.Text) *plan.Plan {
-	f := *v.fast
-	f.Rewrite = rewrite
-	return &plan.Plan{Class: c, Fast: &f, Guards: b.guards, Strategy: "push", Reason: v.reason}
+func (b *builder) push(class plan.Class, shard *routing, rewrite *plan.Text) *plan.Plan {
+	fast := *shard.fast
+	fast.Rewrite = rewrite
+	return &plan.Plan{Class: class, Fast: &fast, Guards: b.guards, Strategy: "push", Reason: shard.reason}
 }
 
 // rewrite compiles the edits for a whole statement. It returns nil if the original text can be sent
 // unchanged.
 func (e *editor) rewrite(within parse.Span) *plan.Text {
+	// Even without edits, the statement inside an EXPLAIN differs from the client's text.
 	if len(e.edits) == 0 && e.b.subSpan.End == 0 {
 		return nil
 	}

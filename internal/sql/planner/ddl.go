@@ -1,6 +1,8 @@
 package planner
 
 import (
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -102,10 +104,7 @@ func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
 		}
 		names[b.env.Keyspace] = true
 	}
-	var list []string
-	for n := range sortedKeys(names) {
-		list = append(list, n)
-	}
+	list := slices.Sorted(maps.Keys(names))
 	if len(list) > 1 {
 		return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
 	}

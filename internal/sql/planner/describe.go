@@ -12,9 +12,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
-// Describe returns a statement with the parameters and result columns of src that one server can
+// Describe returns a statement with the parameters and result columns of stmt that one server can
 // prepare, and that server's keyspace. Derived tables with similar types stand in for the tables of
-// other keyspaces. It returns nil if src needs no change or cannot be bound.
+// other keyspaces. It returns nil if src needs no change, or if stmt is nil or cannot be bound.
 func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, keyspace string) {
 	if stmt == nil || env.ForcedShard != "" {
 		return nil, ""
@@ -28,41 +28,52 @@ func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, keys
 			return text, keyspace
 		}
 	}
-	tables := slices.DeleteFunc(slices.Clone(a.Sources), func(s *semantics.Source) bool {
+	named := slices.DeleteFunc(slices.Clone(a.Sources), func(s *semantics.Source) bool {
 		return s.Table == nil || s.Block.View != nil
 	})
-	for _, s := range tables {
+	for _, s := range named {
+		// A table with unknown columns can have no stand-in, so its keyspace must prepare.
 		if keyspace == "" || s.Open {
 			keyspace = s.Table.Keyspace.Name
 		}
 	}
-	ed, done, changed := &editor{b: a.b}, map[parse.Node]bool{}, map[[2]string]bool{}
-	for _, s := range tables {
-		if s.Table.Keyspace.Name != keyspace && s.Node == s.Ref {
+	ed := &editor{b: a.b}
+	done := map[parse.Node]bool{}
+	renamed := renamedTables{}
+	for _, s := range named {
+		allowsDerived := s.Node == s.Ref // TABLE t does not
+		if s.Table.Keyspace.Name != keyspace && allowsDerived {
 			ed.replace(s.Ref.Span, standIn(s))
 		} else if done[s.Node] || !ed.qualifyTable(s) {
 			continue
 		}
-		done[s.Node], changed[[2]string{s.Schema, s.Name}] = true, true
+		done[s.Node] = true
+		renamed.add(s)
 	}
 	a.dropUnusedCTEs(ed)
 	if len(ed.edits) == 0 {
 		return nil, ""
 	}
-	ed.dropSchemas(stmt, func(t parse.TableName) bool { return changed[[2]string{t.Schema.Name, t.Name.Name}] })
+	ed.dropSchemas(stmt, renamed.contains)
 	return ed.compile(a.b.statementSpan()).Append(nil, src, nil), keyspace
 }
 
+// standIn returns a derived table with the visible columns of s, and types close to theirs.
 func standIn(s *semantics.Source) string {
+	var columns []catalog.Column
+	if s.Def != nil {
+		columns = s.Def.Columns
+	}
 	var items []string
-	for i := 0; s.Def != nil && i < len(s.Def.Columns); i++ {
-		if c := &s.Def.Columns[i]; !c.Invisible {
-			item := "CAST(NULL AS " + castTarget(&c.Type) + ")"
-			if c.Collation != "" {
-				item = "CONVERT(" + item + " USING " + c.Charset + ") COLLATE " + c.Collation
-			}
-			items = append(items, item+" AS "+value.Ident(c.Name))
+	for _, c := range columns {
+		if c.Invisible { // a derived table would show it in *
+			continue
 		}
+		item := "CAST(NULL AS " + castTarget(&c.Type) + ")"
+		if c.Collation != "" { // CAST alone would give it the connection's collation
+			item = "CONVERT(" + item + " USING " + c.Charset + ") COLLATE " + c.Collation
+		}
+		items = append(items, item+" AS "+value.Ident(c.Name))
 	}
 	return " (SELECT " + strings.Join(items, ", ") + ") AS " + value.Ident(s.Name) + " "
 }

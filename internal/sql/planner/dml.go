@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -40,142 +39,166 @@ type assignment struct {
 
 // update plans UPDATE.
 func (b *builder) update(x *parse.UpdateStmt) (*plan.Plan, error) {
-	c := &dmlPlanner{verb: "UPDATE", options: x.Options, from: slices.Concat(x.Tables, x.From), returns: x.Returning}
-	if err := c.analyze(b, x); err != nil {
+	d := &dmlPlanner{verb: "UPDATE", options: x.Options, from: slices.Concat(x.Tables, x.From), returns: x.Returning}
+	if err := d.analyze(b, x); err != nil {
 		return nil, err
 	}
-	for i, s := range x.Set {
-		named := c.ColumnOf(&x.Set[i].Column)
+	// The assignments determine the targets. A column of a view stands for the one behind it.
+	for i, set := range x.Set {
+		named := d.ColumnOf(&x.Set[i].Column)
 		column := baseColumn(named)
 		if column == nil || !column.Source.Stored() {
-			c.invalid = true
+			d.invalid = true
 			continue
 		}
-		t := c.target(column.Source)
-		t.set = append(t.set, assignment{column, s.Value})
-		if !c.keepsValue(named, s.Value) {
-			t.changed = append(t.changed, column.Name)
+		target := d.target(column.Source)
+		target.set = append(target.set, assignment{column, set.Value})
+		if !d.keepsValue(named, set.Value) {
+			target.changed = append(target.changed, column.Name)
 		}
 	}
-	for _, t := range c.targets {
-		t.addImplicitChanges(b.env.Mode)
+	for _, target := range d.targets {
+		target.addImplicitChanges(b.env)
 	}
-	return c.plan()
+	return d.plan()
 }
 
 // delete plans DELETE.
 func (b *builder) delete(x *parse.DeleteStmt) (*plan.Plan, error) {
-	c := &dmlPlanner{verb: "DELETE", options: x.Options, from: x.From, returns: x.Returning, history: x.History}
-	if err := c.analyze(b, x); err != nil {
+	d := &dmlPlanner{verb: "DELETE", options: x.Options, from: x.From, returns: x.Returning, history: x.History}
+	if err := d.analyze(b, x); err != nil {
 		return nil, err
 	}
 	for _, name := range x.Targets {
-		s := c.Root.Block.Sources[0]
+		s := d.Root.Block.Sources[0]
 		if x.Multi {
-			s = c.sourceNamed(name)
+			s = d.sourceNamed(name)
 		}
+		// Servers delete through a view only if it has one table.
 		for s != nil && updatable(s) && len(s.Query.Unparen().Block.Sources) == 1 {
 			s = s.Query.Unparen().Block.Sources[0]
 		}
 		if s == nil || !s.Stored() {
-			c.invalid = true
+			d.invalid = true
 			continue
 		}
-		c.target(s)
+		d.target(s)
 	}
-	return c.plan()
+	return d.plan()
 }
 
-func (c *dmlPlanner) analyze(b *builder, stmt parse.Statement) (err error) {
+func (d *dmlPlanner) analyze(b *builder, stmt parse.Statement) (err error) {
 	if b.env.Replica {
-		return errcode.New(errcode.NotOnReplica, c.verb)
+		return errcode.New(errcode.NotOnReplica, d.verb)
 	}
-	c.analysis, err = b.analyze(stmt)
+	d.analysis, err = b.analyze(stmt)
 	return err
 }
 
 // sourceNamed returns the table of FROM that a target of a multi-table DELETE names, or nil.
-func (c *dmlPlanner) sourceNamed(name parse.TableName) (found *semantics.Source) {
-	for _, s := range c.Root.Block.Sources {
-		if strings.EqualFold(s.Name, name.Name.Name) && (name.Schema.Name == "" || s.Schema == name.Schema.Name) &&
-			(found == nil || s.Name == name.Name.Name && (found.Name != s.Name || s.Schema == c.b.env.Keyspace)) {
+func (d *dmlPlanner) sourceNamed(name parse.TableName) (found *semantics.Source) {
+	for _, s := range d.Root.Block.Sources {
+		inSchema := name.Schema.Name == "" || s.Schema == name.Schema.Name
+		if !inSchema || !strings.EqualFold(s.Name, name.Name.Name) {
+			continue
+		}
+		if found == nil {
+			found = s
+			continue
+		}
+		// Of several candidates, prefer the exact spelling, and then the session's database.
+		if s.Name == name.Name.Name && (found.Name != s.Name || s.Schema == d.b.env.Keyspace) {
 			found = s
 		}
 	}
 	return found
 }
 
-func (c *dmlPlanner) target(s *semantics.Source) *dmlTarget {
-	at := slices.IndexFunc(c.targets, func(t *dmlTarget) bool { return t.Source == s })
-	if at < 0 {
-		at, c.targets = len(c.targets), append(c.targets, &dmlTarget{Source: s})
+// target returns the entry of d.targets for s, and adds one if there is none.
+func (d *dmlPlanner) target(s *semantics.Source) *dmlTarget {
+	for _, target := range d.targets {
+		if target.Source == s {
+			return target
+		}
 	}
-	return c.targets[at]
+	target := &dmlTarget{Source: s}
+	d.targets = append(d.targets, target)
+	return target
 }
 
 // keepsValue reports whether assigning e leaves a key column as it is, as in id = id or in
-// SET id = 5 WHERE id = 5.
-func (c *dmlPlanner) keepsValue(column *semantics.Column, e parse.Expr) bool {
-	if f, ok := unparenExpr(e).(*parse.FuncCall); ok && f.Name == "LAST_INSERT_ID" && len(f.Args) == 1 &&
-		(column.Type == nil || strings.HasSuffix(column.Type.Base, "int")) {
-		return c.ColumnOf(f.Args[0]) == column
+// SET id = 5 WHERE id = 5. ORMs write all columns of a row in this way.
+func (d *dmlPlanner) keepsValue(column *semantics.Column, e parse.Expr) bool {
+	// LAST_INSERT_ID(x) returns x converted to an integer.
+	isInteger := column.Type == nil || strings.HasSuffix(column.Type.Base, "int")
+	if arg := lastInsertIDArgument(e); arg != nil && isInteger {
+		return d.ColumnOf(arg) == column
+	}
+	if d.ColumnOf(e) == column {
+		return true
 	}
 	s := column.Source
-	if c.ColumnOf(e) == column || s.Kind != semantics.Sharded {
-		return c.ColumnOf(e) == column
-	}
-	class, primary := semantics.Classify(column.Type).Class, s.Table.Primary()
-	switch {
-	case column.Type != nil && class != c.TypeOf(e).Class:
+	if !isSharded(s) {
 		return false
-	case class == semantics.Text: // the spelling may change, which only the primary vindex can ignore
-		if len(s.Table.ColumnVindexes) > 1 || !c.Key(s.Table, primary).Exact() || s.Def.PrimaryKey() == nil {
+	}
+	// '5.4' may compare like the old value and still be stored as another.
+	class := semantics.Classify(column.Type).Class
+	if column.Type != nil && class != d.TypeOf(e).Class {
+		return false
+	}
+	// SET name = 'ANN' WHERE name = 'ANN' changes a stored 'Ann'. Only the primary vindex can ignore
+	// that, whereas a lookup table stores the spelling.
+	if class == semantics.Text {
+		ignoresSpelling := len(s.Table.ColumnVindexes) == 1 && d.Key(s.Table, s.Table.Primary()).Exact()
+		if !ignoresSpelling || s.Def.PrimaryKey() == nil {
 			return false
 		}
 	}
-	if !c.tracks(&dmlTarget{Source: s, changed: []string{column.Name}}) {
-		return false // a guard would cost more than it saves
+	// The proof needs guards, which make the plan specific to its literals. That pays only for a
+	// column whose change the gateway would have to track.
+	if !d.tracks(&dmlTarget{Source: s, changed: []string{column.Name}}) {
+		return false
 	}
-	old, bound := c.Constant(column)
-	value := semantics.Expr{Unit: c.Unit, Node: e}
-	return bound && c.Routable(value) && c.SameValue(old, value)
+	old, fixed := d.Constant(column)
+	assigned := semantics.Expr{Unit: d.Unit, Node: e}
+	return fixed && d.Routable(assigned) && d.SameValue(old, assigned)
+}
+
+// lastInsertIDArgument returns x if e is LAST_INSERT_ID(x), and nil otherwise.
+func lastInsertIDArgument(e parse.Expr) parse.Expr {
+	f, ok := semantics.Unparen(e).(*parse.FuncCall)
+	if !ok || f.Schema.Name != "" {
+		return nil
+	}
+	if f.Name != "LAST_INSERT_ID" || len(f.Args) != 1 {
+		return nil
+	}
+	return f.Args[0]
 }
 
 // addImplicitChanges adds the columns that the server itself may change in an UPDATE.
-func (t *dmlTarget) addImplicitChanges(mode parse.Mode) {
-	for i := 0; t.Def != nil && i < len(t.Def.Columns); i++ {
+func (t *dmlTarget) addImplicitChanges(env plan.Env) {
+	if t.Def == nil {
+		return
+	}
+	// A generated column reads only earlier generated columns, so one pass finds them all.
+	for i := range t.Def.Columns {
 		c := &t.Def.Columns[i]
-		if c.OnUpdate != "" || triggerAssigns(t.Def, c.Name, mode) || t.changesAt(plan.ColumnsIn(t.Def, c.Generated)) {
+		recomputed := t.changesAt(plan.ColumnsIn(t.Def, c.Generated))
+		if c.OnUpdate != "" || recomputed || env.Props().TriggerAssigns(t.Def, c.Name) {
 			t.changed = append(t.changed, c.Name)
 		}
 	}
 }
 
-// triggerAssigns reports whether a BEFORE UPDATE trigger may assign the column.
-func triggerAssigns(def *catalog.Table, column string, mode parse.Mode) bool {
-	for _, t := range def.Triggers {
-		if t.Timing != "BEFORE" || t.Event != "UPDATE" {
-			continue
-		}
-		words, calls := parse.Lexemes([]byte(t.Body), mode), false
-		for i := 1; i+3 < len(words); i++ {
-			before, after := words[i-1].Word, words[i+3].Word
-			calls = before == "CALL" || calls && before != ";"
-			if strings.EqualFold(words[i].Name, "NEW") && strings.EqualFold(words[i+2].Name, column) &&
-				(calls || after == ":=" || after == "=" && (before == "SET" || before == ",")) {
-				return true
-			}
-		}
-	}
-	return false
-}
-
+// changes reports whether any of the columns can get another value.
 func (t *dmlTarget) changes(columns ...string) bool {
-	return slices.ContainsFunc(columns, func(a string) bool {
-		return slices.ContainsFunc(t.changed, func(b string) bool { return strings.EqualFold(a, b) })
+	return slices.ContainsFunc(columns, func(column string) bool {
+		return slices.ContainsFunc(t.changed, func(changed string) bool { return strings.EqualFold(column, changed) })
 	})
 }
 
+// changesAt is like changes for positions in the table's definition.
 func (t *dmlTarget) changesAt(positions []int) bool {
 	return slices.ContainsFunc(positions, func(i int) bool { return t.changes(t.Def.Columns[i].Name) })
 }
@@ -186,103 +209,131 @@ func (t *dmlTarget) changedKeys(keys []plan.UniqueKey) []plan.UniqueKey {
 }
 
 // tracks reports whether the gateway must see the old and new values of t's rows.
-func (c *dmlPlanner) tracks(t *dmlTarget) bool {
-	if c.verb == "DELETE" {
-		return len(t.Table.Owned()) > 0 && !c.history
+func (d *dmlPlanner) tracks(t *dmlTarget) bool {
+	if d.verb == "DELETE" {
+		// The lookup rows must go too. History rows have none.
+		return len(t.Table.Owned()) > 0 && !d.history
 	}
-	return t.Kind == semantics.Sharded && (len(t.changedKeys(c.b.env.GlobalKeys(t.Table))) > 0 ||
-		slices.ContainsFunc(t.Table.ColumnVindexes, func(cv vschema.ColumnVindex) bool {
-			return t.changes(cv.Columns...)
-		}))
+	if !isSharded(t.Source) {
+		return false
+	}
+	// A new vindex value moves the row or its lookup row. A new key needs a uniqueness check.
+	changesVindex := slices.ContainsFunc(t.Table.ColumnVindexes, func(cv vschema.ColumnVindex) bool {
+		return t.changes(cv.Columns...)
+	})
+	return changesVindex || len(t.changedKeys(d.b.env.GlobalKeys(t.Table))) > 0
 }
 
 // raisesCounter reports whether the statement assigns a column that gateways generate.
-func (c *dmlPlanner) raisesCounter(t *dmlTarget) bool {
-	counted := c.b.env.Counted(t.Table)
+func (d *dmlPlanner) raisesCounter(t *dmlTarget) bool {
+	counted := d.b.env.Counted(t.Table)
 	return counted != nil && t.changes(counted.Name)
 }
 
 // plan sends the statement to the shards if each can run it alone, and otherwise returns a Modify.
-func (c *dmlPlanner) plan() (*plan.Plan, error) {
-	v, byRow := c.route(), false
-	c.b.exactLimit = c.limitIsDeterministic()
+func (d *dmlPlanner) plan() (*plan.Plan, error) {
+	shards := d.route()
+	d.b.exactLimit = d.limitIsDeterministic()
+	needsRows := false // the gateway must see the rows that change
 	var copied *dmlTarget
-	for _, t := range c.targets {
-		if err := c.b.checkCopies(t.Table, c.verb); err != nil {
+	for _, t := range d.targets {
+		if err := d.b.checkCopies(t.Table, d.verb); err != nil {
 			return nil, err
 		}
-		byRow = byRow || c.tracks(t) || c.raisesCounter(t)
+		needsRows = needsRows || d.tracks(t) || d.raisesCounter(t)
 		if hasCopies(t.Source) {
 			copied = t
 		}
 	}
-	switch {
-	case c.invalid && (v == nil || v.fast == nil || slices.ContainsFunc(c.Sources, func(s *semantics.Source) bool {
-		return hasCopies(s) || s.Kind == semantics.Sharded
-	})):
-		return c.invalidPlan(), nil
-	case copied != nil:
-		return c.reference(copied, byRow)
-	case byRow:
-		return c.modify(nil, "keys or lookup vindexes must be maintained")
-	case v == nil || c.outdatesFacts():
-		return c.modify(nil, "the statement combines rows of several shards")
-	case v.fast != nil:
-		return c.b.push(plan.Write, v, c.qualify().rewrite(c.b.statementSpan())), nil
+	if d.invalid {
+		// The statement may be valid after all, if the catalog is stale. It can be left to a server
+		// only if no change could then bypass a vindex or a copy.
+		isPlain := func(s *semantics.Source) bool { return !hasCopies(s) && !isSharded(s) }
+		if !shards.singleShard() || !all(d.Sources, isPlain) {
+			return d.invalidPlan(), nil
+		}
 	}
-	ed := c.qualify()
-	r := &plan.Route{Keyspace: v.keyspace, Dest: v.dest, Write: true}
-	r.PerShardList = r.Dest.Lookup == nil && c.splitIn(ed, v)
-	r.Text = ed.compile(c.b.statementSpan())
 	switch {
-	case r.Dest.Kind == plan.DestValue && r.Dest.Vindex.Unique():
-	case c.Root.Limit != nil || len(c.returns) > 0 || c.changesState():
-		return c.modify(nil, "the order of rows matters across shards")
-	case c.b.env.Props().ReplayUnsafeReason(c.Root.Node, false) != "":
-		if p, err := c.modify(r, "a transaction must be able to replay the statement"); err == nil {
+	case copied != nil:
+		return d.reference(copied, needsRows)
+	case needsRows:
+		return d.modify(nil, "keys or lookup vindexes must be maintained")
+	case shards == nil || d.outdatesFacts():
+		return d.modify(nil, "the statement combines rows of several shards")
+	case shards.singleShard():
+		return d.b.push(plan.Write, shards, d.qualify().rewrite(d.b.statementSpan())), nil
+	}
+
+	ed := d.qualify()
+	direct := &plan.Route{Keyspace: shards.keyspace, Dest: shards.dest, Write: true}
+	if direct.Dest.Lookup == nil {
+		direct.PerShardList = d.divideInList(ed, shards)
+	}
+	direct.Text = ed.compile(d.b.statementSpan())
+	switch {
+	case shards.byUniqueValue():
+		// The lookup finds one shard, so the cases below do not arise.
+	case d.Root.Limit != nil || len(d.returns) > 0 || d.changesState():
+		// Each shard would apply LIMIT 10 to its own rows, and have its own @n in @n := @n + 1.
+		return d.modify(nil, "the order of rows matters across shards")
+	case d.b.env.Props().ReplayUnsafeReason(d.Root.Node, false) != "":
+		// A Modify turns RAND() into constants. Without one, the statement is still correct, and only
+		// loses its replay.
+		if p, err := d.modify(direct, "a transaction must be able to replay the statement"); err == nil {
 			return p, nil
 		}
 	}
-	return &plan.Plan{Class: plan.Write, Root: r, Strategy: "write", Reason: v.reason}, nil
+	return &plan.Plan{Class: plan.Write, Root: direct, Strategy: "write", Reason: shards.reason}, nil
 }
 
 // limitIsDeterministic reports whether the conditions and ORDER BY together fix a unique key, so
 // that LIMIT selects the same rows in a replay.
-func (c *dmlPlanner) limitIsDeterministic() bool {
-	if c.Root.Limit == nil || len(c.Root.Block.Sources) != 1 {
+func (d *dmlPlanner) limitIsDeterministic() bool {
+	block := d.Root.Block
+	if d.Root.Limit == nil || len(block.Sources) != 1 {
 		return false
 	}
-	s := c.Root.Block.Sources[0]
+	s := block.Sources[0]
 	if !s.Stored() || s.Def == nil {
 		return false
 	}
+	// With the key (a, b), WHERE a = 1 ORDER BY b leaves no ties.
 	key, unique := plan.RowKey(s.Def)
-	return unique && !slices.ContainsFunc(key, func(i int) bool {
-		_, fixed := c.Constant(s.Columns[i])
-		return !fixed && !slices.ContainsFunc(c.Root.Block.Order, func(t semantics.Term) bool {
-			return t.Column == s.Columns[i]
-		})
+	return unique && all(key, func(i int) bool {
+		_, fixed := d.Constant(s.Columns[i])
+		sorted := slices.ContainsFunc(block.Order, func(t semantics.Term) bool { return t.Column == s.Columns[i] })
+		return fixed || sorted
 	})
 }
 
 // outdatesFacts reports whether a subquery on a sharded table uses the new value of a column that a
-// condition restricts. Its route may then rely on the old value.
-func (c *dmlPlanner) outdatesFacts() bool {
-	inspect := func(root parse.Node, column *semantics.Column) (uses, sharded bool) {
-		c.Walk(root, func(u *semantics.Unit, n parse.Node) bool {
-			ref, ok := n.(*parse.ColumnRef)
-			uses = uses || ok && baseColumn(u.ColumnOf(ref)) == column
-			sharded = sharded || u.Tables[n] != nil && u.Tables[n].Kind == semantics.Sharded
+// condition restricts. Its route may then rely on the old value, as in
+//
+//	UPDATE t SET a = a + 1, b = (SELECT x FROM u WHERE u.id = t.a) WHERE a = id
+func (d *dmlPlanner) outdatesFacts() bool {
+	inspect := func(root parse.Node, column *semantics.Column) (usesColumn, readsSharded bool) {
+		d.Walk(root, func(u *semantics.Unit, n parse.Node) bool {
+			if ref, ok := n.(*parse.ColumnRef); ok && baseColumn(u.ColumnOf(ref)) == column {
+				usesColumn = true
+			}
+			if s := u.Tables[n]; s != nil && isSharded(s) {
+				readsSharded = true
+			}
 			return true
 		})
-		return uses, sharded
+		return usesColumn, readsSharded
 	}
-	for _, t := range c.targets {
+	for _, t := range d.targets {
+		// The conditions of joins and views are not examined, and may restrict any column.
+		hasOtherConditions := len(t.Block.Sources) > 1 || t.Block.View != nil
 		for i, later := range t.set {
-			for n := 0; n < i && containsQuery(later.value); n++ {
-				uses, sharded := inspect(later.value, t.set[n].column)
-				restricted, _ := inspect(c.Root.Block.Where, t.set[n].column)
-				if uses && sharded && (restricted || len(t.Block.Sources) > 1 || t.Block.View != nil) {
+			if !containsQuery(later.value) {
+				continue
+			}
+			for _, earlier := range t.set[:i] {
+				usesColumn, readsSharded := inspect(later.value, earlier.column)
+				inWhere, _ := inspect(d.Root.Block.Where, earlier.column)
+				if usesColumn && readsSharded && (inWhere || hasOtherConditions) {
 					return true
 				}
 			}
@@ -292,9 +343,13 @@ func (c *dmlPlanner) outdatesFacts() bool {
 }
 
 // changesState reports whether one row can affect the next through connection state.
-func (c *dmlPlanner) changesState() bool {
-	s := props.Statement{Src: c.b.src, Tree: c.Root.Node, Class: plan.Write, Tables: c.b.tableNames()}
-	return c.Effect == logical.Serial || c.b.env.Props().EffectsOf(s, props.UsesOf(s.Tree, c.b.env.Mode)).Changes()
+func (d *dmlPlanner) changesState() bool {
+	if d.Effect == logical.Serial {
+		return true
+	}
+	// A trigger can do the same, for example by counting rows in a user variable.
+	s := props.Statement{Src: d.b.src, Tree: d.Root.Node, Class: plan.Write, Tables: d.b.tableNames()}
+	return d.b.env.Props().EffectsOf(s, props.UsesOf(s.Tree, d.b.env.Mode)).Changes()
 }
 
 // destOf turns the destination of a fast plan into that of a route.

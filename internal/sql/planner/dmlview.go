@@ -1,14 +1,11 @@
 package planner
 
 import (
-	"bytes"
 	"cmp"
+	"fmt"
 	"slices"
-	"strconv"
 	"strings"
-	"unicode/utf8"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -20,15 +17,18 @@ func updatable(s *semantics.Source) bool {
 	if !s.IsView() || !s.Def.View.Updatable {
 		return false
 	}
-	b := s.Query.Unparen().Block
-	return b != nil && b.Select != nil && !b.Grouped() && !b.Distinct() && b.Limit == nil &&
-		len(b.Outputs) == len(s.Columns)
+	// The callers follow the definition, so the server's flag alone is not enough.
+	block := s.Query.Unparen().Block
+	if block == nil || block.Select == nil || len(block.Outputs) != len(s.Columns) {
+		return false
+	}
+	return !block.Grouped() && !block.Distinct() && block.Limit == nil
 }
 
 // baseColumn follows a column through updatable views. It returns nil if a view computes it.
 func baseColumn(c *semantics.Column) *semantics.Column {
 	for c != nil && updatable(c.Source) {
-		c = c.Source.Query.Outputs[slices.Index(c.Source.Columns, c)].Column
+		c = viewColumn(c)
 	}
 	return c
 }
@@ -36,9 +36,10 @@ func baseColumn(c *semantics.Column) *semantics.Column {
 // expose returns the name of a target's column in Modify.Select. It adds the column to the views
 // around the target, which may hide it.
 func (m *modifier) expose(c *semantics.Column) string {
+	// Each view, from the innermost outwards, passes the column on under a name of its own.
 	name := columnName(c)
 	for view := c.Source.Block.View; view != nil; view = view.Block.View {
-		alias := "_v" + strconv.Itoa(slices.Index(m.Sources, view)) + "_" + strconv.Itoa(len(m.exposed[view]))
+		alias := fmt.Sprintf("_v%d_%d", slices.Index(m.Sources, view), len(m.exposed[view]))
 		m.exposed[view] = append(m.exposed[view], name+" AS "+alias)
 		name = value.Ident(view.Name) + "." + alias
 	}
@@ -60,31 +61,38 @@ func (m *modifier) readTargets() {
 
 // targetText returns the replacement for a table in FROM, or nil.
 func (m *modifier) targetText(s *semantics.Source) *plan.Text {
-	if m.exposed[s] != nil {
-		return plan.Wrap("(", m.viewQuery(s), ") AS "+value.Ident(s.Name))
+	as := " AS " + value.Ident(s.Name)
+	if m.exposed[s] != nil { // a view around a target
+		return plan.Wrap("(", m.viewQuery(s), ")"+as)
 	}
-	if !slices.ContainsFunc(m.targets, func(t *dmlTarget) bool { return t.Source == s && s.Table.Source != nil }) {
+	isTarget := slices.ContainsFunc(m.targets, func(t *dmlTarget) bool { return t.Source == s })
+	if !isTarget || s.Table.Source == nil {
 		return nil
 	}
-	return plan.FixedText(value.Ident(s.Table.Source.Keyspace.Name) + "." + value.Ident(s.Table.Source.Name) + " " +
-		string(s.Ref.Extra.Text(s.Block.Src)) + " AS " + value.Ident(s.Name))
+	// The target is a copy of a reference table. Its source is read instead, with any PARTITION.
+	source := s.Table.Source
+	name := value.Ident(source.Keyspace.Name) + "." + value.Ident(source.Name)
+	return plan.FixedText(name + " " + string(s.Ref.Extra.Text(s.Block.Src)) + as)
 }
 
 // viewQuery returns the definition of a view as a locking read with the exposed columns.
 func (m *modifier) viewQuery(view *semantics.Source) *plan.Text {
-	q, env := view.Query.Unparen(), &m.b.env
-	if env.Mode.NoBackslashEscapes && bytes.ContainsRune(q.Src, '\\') ||
-		utf8.RuneCount(q.Src) < len(q.Src) && !strings.HasPrefix(cmp.Or(env.Conversion.Charset, "utf8"), "utf8") {
-		m.err = errcode.New(errcode.Unsupported, "writing view "+view.Table.String()+" with these session settings",
-			"use SET NAMES utf8mb4 and an sql_mode without NO_BACKSLASH_ESCAPES")
+	if err := m.b.checkViewText(view, "writing"); err != nil {
+		m.err = err
 	}
+	q := view.Query.Unparen()
 	ed := &editor{b: m.owner(q.Unit)}
+	// CREATE VIEW v (a, b) can give the columns other names than the query does.
 	for i, o := range q.Outputs {
 		if o.Expr != nil {
-			ed.replace(parse.Span{Start: o.Expr.Range().End, End: o.Item.End}, " AS "+value.Ident(view.Columns[i].Name))
+			alias := parse.Span{Start: o.Expr.Range().End, End: o.Item.End}
+			ed.replace(alias, " AS "+value.Ident(view.Columns[i].Name))
 		}
 	}
 	ed.insert(q.Block.Select.ItemsEnd, ", "+strings.Join(m.exposed[view], ", "))
+
+	// The result is planned like a client's query. That names keyspaces, whereas the definition
+	// names the servers' database.
 	for _, s := range m.Sources {
 		if s.Block.View != view || s.Table == nil {
 			continue
@@ -96,35 +104,46 @@ func (m *modifier) viewQuery(view *semantics.Source) *plan.Text {
 		}
 	}
 	ed.dropSchemas(q.Node, func(parse.TableName) bool { return true })
+	// The locking clause of the outer query does not reach into a derived table.
 	lockNested(ed, q.Node)
 	return plan.Wrap("", ed.compile(q.Node.Range()), " FOR UPDATE")
 }
 
+// checksRows reports whether a view has WITH CHECK OPTION.
 func checksRows(view *semantics.Source) bool {
 	return cmp.Or(view.Def.View.CheckOption, "NONE") != "NONE"
 }
 
-// checkingView returns ModifyTarget.View. The view must read only the target, contain its key, and
-// rename none of its columns.
+// checkingView returns ModifyTarget.View: the outermost view around t, if an UPDATE by key must go
+// through it to enforce CHECK OPTION. It returns "" if that is unnecessary or impossible.
 func (m *modifier) checkingView(t *dmlTarget) string {
-	view, checks := t.Source, false
+	view := t.Source
+	checks := false
 	for view.Block.View != nil {
-		if slices.ContainsFunc(m.Sources, func(s *semantics.Source) bool {
+		// The shard could not evaluate a condition that uses other tables.
+		hasSibling := slices.ContainsFunc(m.Sources, func(s *semantics.Source) bool {
 			return s != view && s.Block.View == view.Block.View
-		}) {
+		})
+		if hasSibling {
 			return ""
 		}
 		view = view.Block.View
 		checks = checks || checksRows(view)
 	}
+	if !checks || m.op.Delete {
+		return ""
+	}
+	// Every server that stores the rows must have the view.
+	if view.Table.Keyspace != t.Table.Keyspace || hasCopies(t.Source) {
+		return ""
+	}
+	// The write names the key and the assigned columns as the table does.
 	key, _ := plan.RowKey(t.Def)
-	if !checks || m.op.Delete || view.Table.Keyspace != t.Table.Keyspace || hasCopies(t.Source) ||
-		slices.ContainsFunc(key, func(i int) bool {
-			return baseColumn(view.Column(t.Columns[i].Name)) != t.Columns[i]
-		}) ||
-		slices.ContainsFunc(view.Columns, func(c *semantics.Column) bool {
-			return baseColumn(c) != nil && baseColumn(c).Name != c.Name
-		}) {
+	showsKey := all(key, func(i int) bool { return baseColumn(view.Column(t.Columns[i].Name)) == t.Columns[i] })
+	keepsNames := all(view.Columns, func(c *semantics.Column) bool {
+		return baseColumn(c) == nil || baseColumn(c).Name == c.Name
+	})
+	if !showsKey || !keepsNames {
 		return ""
 	}
 	return view.Table.Name
@@ -132,10 +151,13 @@ func (m *modifier) checkingView(t *dmlTarget) string {
 
 // hidesKeys reports whether the statement reaches t through a view that lacks a column of its key.
 func (m *modifier) hidesKeys(t *dmlTarget) bool {
+	if t.Block.View == nil {
+		return false
+	}
+	// Only a statement with LIMIT asks, and that names one table.
+	view := m.Root.Block.Sources[0]
 	key, _ := plan.RowKey(t.Def)
-	return t.Block.View != nil && slices.ContainsFunc(key, func(i int) bool {
-		return !slices.ContainsFunc(m.Root.Block.Sources[0].Columns, func(c *semantics.Column) bool {
-			return baseColumn(c) == t.Columns[i]
-		})
+	return !all(key, func(i int) bool {
+		return slices.ContainsFunc(view.Columns, func(c *semantics.Column) bool { return baseColumn(c) == t.Columns[i] })
 	})
 }

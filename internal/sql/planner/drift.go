@@ -15,13 +15,17 @@ import (
 // A statement that its own key sends to one shard is left to that shard. Columns are matched by
 // name only, so a doubtful statement is refused.
 func checkDrift(p *plan.Plan, stmt parse.Statement, env plan.Env) error {
-	drifts := func(k *catalog.Keyspace) bool { return len(k.Drifts()) > 0 }
-	if p.Class != plan.Read && p.Class != plan.Write || env.ForcedShard != "" ||
-		!slices.ContainsFunc(env.Catalog.Keyspaces(), drifts) {
+	// DDL and statements for one named shard must stay possible, because they repair the drift.
+	usesRows := p.Class == plan.Read || p.Class == plan.Write
+	if !usesRows || env.ForcedShard != "" {
+		return nil
+	}
+	if all(env.Catalog.Keyspaces(), func(k *catalog.Keyspace) bool { return len(k.Drifts()) == 0 }) {
 		return nil
 	}
 	use := schemaUse{env: env, columns: map[string]bool{}, views: map[*catalog.Table]bool{}}
 	use.collect(stmt, env.Keyspace)
+	// With AnyShard, the answer would depend on which shard the gateway picks.
 	oneShard := p.Fast != nil && p.Fast.Kind != plan.AnyShard
 	if use.whole != nil && !oneShard {
 		return errcode.New(errcode.SchemaDrift, use.whole.Kind+" "+use.whole.Name, use.whole.Detail)
@@ -32,16 +36,32 @@ func checkDrift(p *plan.Plan, stmt parse.Statement, env plan.Env) error {
 		if t == nil || t.Drift == nil {
 			continue
 		}
-		d := t.Drift
-		named := slices.ContainsFunc(d.Columns, func(c string) bool {
-			return use.star || use.positional || use.columns[strings.ToLower(c)]
-		}) && (d.Shape || !insertsValues(stmt))
-		if d.Shape && use.positional || !oneShard &&
-			(d.Whole || named || d.Shape && use.star || d.Writes && p.Class == plan.Write || d.Inserts && use.defaults) {
-			return errcode.New(errcode.SchemaDrift, d.Kind+" "+name, d.Detail)
+		// Even for one shard, the gateway might take the key from the wrong position of the row.
+		misroutes := t.Drift.Shape && use.positional
+		if misroutes || !oneShard && use.dependsOn(t.Drift, stmt, p.Class) {
+			return errcode.New(errcode.SchemaDrift, t.Drift.Kind+" "+name, t.Drift.Detail)
 		}
 	}
 	return nil
+}
+
+// dependsOn reports whether the shards may run the statement differently because of d.
+func (u *schemaUse) dependsOn(d *catalog.Drift, stmt parse.Statement, class plan.Class) bool {
+	namesColumn := slices.ContainsFunc(d.Columns, func(name string) bool {
+		return u.star || u.positional || u.columns[strings.ToLower(name)]
+	})
+	switch {
+	case d.Whole:
+		return true
+	case namesColumn && (d.Shape || !insertsValues(stmt)):
+		// A plain INSERT tolerates another type, but not a missing column.
+		return true
+	case d.Shape && u.star:
+		return true
+	case d.Writes && class == plan.Write:
+		return true
+	}
+	return d.Inserts && u.defaults
 }
 
 // insertsValues reports whether stmt only stores the rows that it lists. Each shard then converts
@@ -62,33 +82,36 @@ type schemaUse struct {
 	whole      *catalog.Drift // of a view or function that is used
 }
 
+// collect adds what stmt refers to. Its unqualified names belong to keyspace.
 func (u *schemaUse) collect(stmt parse.Statement, keyspace string) {
-	names := func(list ...parse.Ident) {
+	addColumns := func(list ...parse.Ident) {
 		for _, id := range list {
 			u.columns[strings.ToLower(id.Name)] = true
 		}
 	}
-	items := func(list []parse.SelectItem) {
+	addItems := func(list []parse.SelectItem) {
 		u.star = u.star || slices.ContainsFunc(list, func(item parse.SelectItem) bool { return item.Star })
 	}
 	parse.Walk(stmt, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.ColumnRef:
-			names(x.Name)
+			addColumns(x.Name)
 		case *parse.SelectStmt:
-			items(x.Items)
+			addItems(x.Items)
 		case *parse.DeleteStmt:
-			items(x.Returning)
+			addItems(x.Returning)
 		case *parse.InsertStmt:
-			items(x.Returning)
-			names(x.Columns...)
-			u.defaults, u.positional = true, len(x.Columns) == 0 && len(x.Set) == 0
+			addItems(x.Returning)
+			addColumns(x.Columns...)
+			u.defaults = true // for the columns that it omits
+			u.positional = len(x.Columns) == 0 && len(x.Set) == 0
 		case *parse.Default:
 			u.defaults = true
 		case *parse.TableStmt:
 			u.star = true
 		case *parse.JoinExpr:
-			names(x.Using...)
+			addColumns(x.Using...)
+			// A new column on one shard could add an equality to a NATURAL join.
 			u.star = u.star || strings.HasPrefix(x.Kind, "NATURAL")
 		case *parse.FuncCall:
 			if f := u.env.Catalog.Keyspace(cmp.Or(x.Schema.Name, keyspace)).Function(x.Name); f != nil {
@@ -101,8 +124,10 @@ func (u *schemaUse) collect(stmt parse.Statement, keyspace string) {
 	})
 }
 
+// collectView adds the definition of the named table if it is a view.
 func (u *schemaUse) collectView(name parse.TableName, keyspace string) {
-	if u.env.Catalog.Keyspace(name.Schema.Name) != nil { // in a view, it may be the database name instead
+	// Inside a view, the qualifier is the name of the database, which may not be a keyspace.
+	if u.env.Catalog.Keyspace(name.Schema.Name) != nil {
 		keyspace = name.Schema.Name
 	}
 	t := u.env.Catalog.Table(keyspace, name.Name.Name)
@@ -113,10 +138,12 @@ func (u *schemaUse) collectView(name parse.TableName, keyspace string) {
 	if t.Drift != nil && t.Drift.Whole {
 		u.whole = t.Drift
 	}
+	// A server prints definitions for the default sql_mode, and not for the session's.
 	mode := parse.Mode{MariaDB: u.env.Mode.MariaDB, Version: u.env.Mode.Version}
-	if query, err := parse.Parse([]byte(t.View.Definition), mode); err == nil {
-		u.collect(query, keyspace)
-	} else {
+	query, err := parse.Parse([]byte(t.View.Definition), mode)
+	if err != nil { // it may use any column
 		u.star = true
+		return
 	}
+	u.collect(query, keyspace)
 }

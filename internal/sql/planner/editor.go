@@ -1,6 +1,8 @@
 package planner
 
 import (
+	"cmp"
+	"slices"
 	"sort"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -11,9 +13,8 @@ import (
 
 // edit replaces a span of the statement; an empty span inserts.
 type edit struct {
-	span  parse.Span
-	with  *plan.Text
-	order int // orders edits at the same offset
+	span parse.Span
+	with *plan.Text
 }
 
 // editor collects edits of one statement and compiles them to a Text.
@@ -32,35 +33,33 @@ func (e *editor) insert(pos int, text string) {
 	e.replace(parse.Span{Start: pos, End: pos}, text)
 }
 
+// put replaces the span with a template.
 func (e *editor) put(s parse.Span, with *plan.Text) {
-	e.edits = append(e.edits, edit{span: s, with: with, order: len(e.edits)})
+	e.edits = append(e.edits, edit{span: s, with: with})
 }
 
 // compile returns the text of the span of the source with the edits applied. Edits outside the
 // span, and those inside a replaced span, are left out.
 func (e *editor) compile(within parse.Span) *plan.Text {
-	edits := append([]edit(nil), e.edits...)
-	sort.SliceStable(edits, func(i, j int) bool {
-		if edits[i].span.Start != edits[j].span.Start {
-			return edits[i].span.Start < edits[j].span.Start
-		}
-		if x, y := edits[i].span.End == edits[i].span.Start, edits[j].span.End == edits[j].span.Start; x != y {
-			return x
-		}
-		return edits[i].order < edits[j].order
+	// At one offset, insertions come before a replacement, which would otherwise swallow them. Other
+	// ties keep the order of the calls, so the first replacement wins.
+	edits := slices.Clone(e.edits)
+	slices.SortStableFunc(edits, func(x, y edit) int {
+		replaces := func(e edit) int { return min(e.span.End-e.span.Start, 1) }
+		return cmp.Or(cmp.Compare(x.span.Start, y.span.Start), cmp.Compare(replaces(x), replaces(y)))
 	})
-	t := &plan.Text{}
-	pos := within.Start
-	for _, ed := range edits {
-		if ed.span.Start < pos || ed.span.End > within.End {
+	out := &plan.Text{}
+	copied := within.Start // the source before this offset has been written or replaced
+	for _, edit := range edits {
+		if edit.span.Start < copied || edit.span.End > within.End {
 			continue
 		}
-		e.b.addSource(t, pos, ed.span.Start)
-		t.Add(ed.with)
-		pos = ed.span.End
+		e.b.addSource(out, copied, edit.span.Start)
+		out.Add(edit.with)
+		copied = edit.span.End
 	}
-	e.b.addSource(t, pos, within.End)
-	return t
+	e.b.addSource(out, copied, within.End)
+	return out
 }
 
 // transferText returns the select item that reads e, of type t, without loss. See exact.Select.
@@ -68,12 +67,13 @@ func transferText(e *plan.Text, t *catalog.Type) *plan.Text {
 	return plan.Substitute(exact.Select("?", t), e)
 }
 
-// addSource appends the bytes [from, to) of the planned statement to t.
+// addSource appends the bytes [from, to) of the planned statement to t. Each literal becomes a slot,
+// so that the plan serves other statements with the same fingerprint.
 func (b *builder) addSource(t *plan.Text, from, to int) {
-	i := sort.Search(len(b.slots), func(i int) bool { return int(b.slots[i].Start) >= from })
-	for ; i < len(b.slots) && int(b.slots[i].End) <= to; i++ {
-		slot, ok := b.clientSlot(i)
-		if !ok {
+	first := sort.Search(len(b.slots), func(i int) bool { return int(b.slots[i].Start) >= from })
+	for i := first; i < len(b.slots) && int(b.slots[i].End) <= to; i++ {
+		slot, fromClient := b.clientSlot(i)
+		if !fromClient { // a generated literal stays fixed text
 			continue
 		}
 		t.AddFixed(string(b.src[from:b.slots[i].Start]))

@@ -25,93 +25,109 @@ type joinWriter struct {
 	pushed bool // include the conditions that routes apply
 }
 
+// from returns the tables of j as a FROM clause, without the keyword.
 func (w joinWriter) from(j *logical.Join) *plan.Text {
 	var inputs []*plan.Text
 	for _, s := range j.Inputs {
-		if t := w.source(s); t != nil {
-			inputs = append(inputs, t)
+		if text := w.source(s); text != nil {
+			inputs = append(inputs, text)
 		}
 	}
+	// A comma binds more weakly than LEFT JOIN, and would hide the earlier tables from its ON.
 	out := plan.JoinTexts(inputs, " JOIN ")
-	for _, o := range j.Outer {
-		right, on := w.from(o), w.conditions(o)
-		if len(o.Sources()) > 1 {
-			right = plan.Wrap("(", right, ")")
+	for _, outer := range j.Outer {
+		inner := w.from(outer)
+		if len(outer.Sources()) > 1 {
+			inner = plan.Wrap("(", inner, ")")
 		}
-		if on == nil {
+		on := w.conditions(outer)
+		if on == nil { // routes apply them all, but LEFT JOIN needs a condition
 			on = []*plan.Text{plan.FixedText("TRUE")}
 		}
-		out.Add(plan.Wrap(" LEFT JOIN ", right, "").AddClause(" ON ", " AND ", on))
+		out.Add(plan.Wrap(" LEFT JOIN ", inner, "").AddClause(" ON ", " AND ", on))
 	}
 	return out
 }
 
+// conditions returns the conjuncts of j's WHERE or ON clause.
 func (w joinWriter) conditions(j *logical.Join) (out []*plan.Text) {
-	for _, c := range j.Conds {
+	for _, cond := range j.Conds {
 		switch {
-		case c.Pushed && !w.pushed:
-		case c.Node == nil:
-			out = append(out, plan.FixedText(w.column(c.Pair[0])+" = "+w.column(c.Pair[1])))
+		case cond.Pushed && !w.pushed:
+		case cond.Node == nil: // from USING, or implied by other equalities
+			out = append(out, plan.FixedText(w.column(cond.Pair[0])+" = "+w.column(cond.Pair[1])))
 		default:
-			out = append(out, plan.Wrap("(", w.expr(c.Unit, c.Node), ")"))
+			out = append(out, plan.Wrap("(", w.expr(cond.Unit, cond.Node), ")"))
 		}
 	}
 	return out
 }
 
-// fetch returns the physical route that selects items from r. If probed is set, its query has a
-// place for Bindings.Filter.
-func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, probed bool) *plan.Route {
-	v := g.routeTo(&r.Target)
+// fetch returns the physical route that selects items from r. If filtered is set, its query has a
+// place for the condition of key filters.
+func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *plan.Route {
+	shards := g.routeTo(&r.Target)
 	if r.Inputs[0].Kind == semantics.System {
-		v = g.routeEachKeyspace()
+		shards = g.routeEachKeyspace()
 	}
-	if v.dest.Kind == plan.DestValue && len(v.dest.Values) == 1 {
-		v.dest.Kind = plan.DestIn // a value that the vindex cannot map then selects all shards
+	if shards.dest.Kind == plan.DestValue && len(shards.dest.Values) == 1 {
+		shards.dest.Kind = plan.DestIn // a value that the vindex cannot map then selects all shards
 	}
-	text := func(u *semantics.Unit, n parse.Node) *plan.Text { return g.shardText(r, u, n) }
-	w := joinWriter{source: g.shardTable, column: columnName, expr: text, pushed: true}
+
+	expr := func(u *semantics.Unit, n parse.Node) *plan.Text { return g.shardText(r, u, n) }
+	w := joinWriter{source: g.shardTable, column: columnName, expr: expr, pushed: true}
 	where := w.conditions(&r.Join)
-	for _, f := range r.Implied {
-		where = append(where, g.implied(r, f))
+	for _, filter := range r.Implied {
+		where = append(where, g.implied(r, filter))
 	}
-	if probed {
+	if filtered {
 		where = append(where, plan.FilterText())
 	}
 	query := new(plan.Text).AddClause("SELECT ", ", ", items)
-	query.Add(plan.Wrap(" FROM ", w.from(&r.Join), "").AddClause(" WHERE ", " AND ", where))
+	query.Add(plan.Wrap(" FROM ", w.from(&r.Join), ""))
+	query.AddClause(" WHERE ", " AND ", where)
 	if r.Grouped {
 		query.Add(g.grouping(r))
 	}
+
+	// The order only decides which rows are within the limit. The final query sorts again.
 	var order []*plan.Text
-	for _, t := range r.Order {
-		key := new(plan.Text)
-		if t.Column != nil {
-			key = plan.FixedText(columnName(t.Column))
+	for _, term := range r.Order {
+		var key *plan.Text
+		if term.Column != nil {
+			key = plan.FixedText(columnName(term.Column))
 		} else {
-			key.Add(text(r.Select.Unit, t.Expr))
+			key = expr(r.Select.Unit, term.Expr)
 		}
-		if t.Desc {
-			key = plan.Wrap("", key, " DESC")
+		if term.Desc {
+			key.AddFixed(" DESC")
 		}
 		order = append(order, key)
 	}
-	limit, lock := g.b.noLimit(), g.lockClause(r)
+	query.AddClause(" ORDER BY ", ", ", order)
 	if r.Limit > 0 {
-		limit = limitClause(uint64(r.Limit))
+		query.AddFixed(limitClause(uint64(r.Limit)))
+	} else {
+		query.AddFixed(g.b.noLimit())
 	}
-	query.AddClause(" ORDER BY ", ", ", order).Add(plan.FixedText(limit + lock))
-	return &plan.Route{Keyspace: v.keyspace, Dest: v.dest, Text: query, Lock: props.TakesRowLocks(g.Root.Node)}
+	query.AddFixed(g.lockClause(r))
+	return &plan.Route{
+		Keyspace: shards.keyspace, Dest: shards.dest, Text: query, Lock: props.TakesRowLocks(g.Root.Node),
+	}
 }
 
+// grouping returns the GROUP BY and HAVING clauses of a grouped route.
 func (g *gatherer) grouping(r *logical.Route) *plan.Text {
-	if len(r.Columns) == 0 { // a shard without rows must not contribute one
+	// An aggregate without GROUP BY returns a row even on a shard that has none, and the final query
+	// would join that row.
+	if len(r.Columns) == 0 {
 		return plan.FixedText(" HAVING COUNT(*) > 0")
 	}
 	var keys []*plan.Text
 	for _, c := range r.Columns {
 		keys = append(keys, plan.FixedText(columnName(c)))
-		if c.Type.Collation != "" && c.Type.Values == nil { // the final query may distinguish 'a' from 'A'
+		// The final query may distinguish 'a' from 'A'. An ENUM has only one spelling.
+		if c.Type.Collation != "" && c.Type.Values == nil {
 			keys = append(keys, plan.FixedText("CAST("+columnName(c)+" AS BINARY)"))
 		}
 	}
@@ -122,11 +138,13 @@ func (g *gatherer) grouping(r *logical.Route) *plan.Text {
 	return out
 }
 
+// shardTable returns a table for the FROM clause of a route, with its alias and index hints.
 func (g *gatherer) shardTable(s *semantics.Source) *plan.Text {
-	ed := &editor{b: g.owner(s.Block.Unit)}
+	// TABLE t cannot have an alias, but the route's columns need one after a routing rule.
 	if _, ok := s.Node.(*parse.TableStmt); ok && s.Table != nil {
 		return plan.FixedText(value.Ident(s.Table.Name) + " AS " + value.Ident(s.Name))
 	}
+	ed := &editor{b: g.owner(s.Block.Unit)}
 	if s.Kind == semantics.System {
 		ed.filterDatabases(s, plan.SchemasText())
 	} else {
@@ -140,37 +158,43 @@ func (g *gatherer) shardTable(s *semantics.Source) *plan.Text {
 func (g *gatherer) shardText(r *logical.Route, u *semantics.Unit, root parse.Node) *plan.Text {
 	ed := &editor{b: g.owner(u)}
 	parse.Walk(root, func(n parse.Node) bool {
-		if s := u.Tables[n]; s != nil {
+		if s := u.Tables[n]; s != nil { // of a subquery
 			ed.qualifyTable(s)
 		}
-		if ref, ok := n.(*parse.ColumnRef); ok {
-			if c := u.Refs[ref].Column; c != nil && (g.split.RouteOf[c.Source] == r || ref.Table.Schema.Name != "") {
-				ed.replace(ref.Span, columnName(c))
-			}
+		ref, ok := n.(*parse.ColumnRef)
+		if !ok || u.Refs[ref].Column == nil {
+			return true
+		}
+		// A subquery keeps its own scope, but a database name may be stale after a routing rule.
+		if c := u.Refs[ref].Column; g.parts.RouteOf[c.Source] == r || ref.Table.Schema.Name != "" {
+			ed.replace(ref.Span, columnName(c))
 		}
 		return true
 	})
 	return ed.compile(root.Range())
 }
 
-func (g *gatherer) implied(r *logical.Route, f logical.Filter) *plan.Text {
-	if f.Column != nil {
-		ed, e := &editor{b: g.owner(f.Unit)}, f.Any[0][0]
-		parse.Walk(e, func(n parse.Node) bool {
+// implied returns the text of a condition that the statement implies for r.
+func (g *gatherer) implied(r *logical.Route, filter logical.Filter) *plan.Text {
+	if filter.Column != nil {
+		// With a.x = b.y, the comparison a.x > 5 becomes b.y > 5. It names no other column.
+		comparison := filter.Any[0][0]
+		ed := &editor{b: g.owner(filter.Unit)}
+		parse.Walk(comparison, func(n parse.Node) bool {
 			if _, ok := n.(*parse.ColumnRef); ok {
-				ed.replace(n.Range(), columnName(f.Column))
+				ed.replace(n.Range(), columnName(filter.Column))
 			}
 			return true
 		})
-		return plan.Wrap("(", ed.compile(e.Range()), ")")
+		return plan.Wrap("(", ed.compile(comparison.Range()), ")")
 	}
 	var branches []*plan.Text
-	for _, branch := range f.Any {
-		var parts []*plan.Text
+	for _, branch := range filter.Any {
+		var conjuncts []*plan.Text
 		for _, e := range branch {
-			parts = append(parts, plan.Wrap("(", g.shardText(r, f.Unit, e), ")"))
+			conjuncts = append(conjuncts, plan.Wrap("(", g.shardText(r, filter.Unit, e), ")"))
 		}
-		branches = append(branches, plan.JoinTexts(parts, " AND "))
+		branches = append(branches, plan.JoinTexts(conjuncts, " AND "))
 	}
 	return plan.Wrap("(", plan.JoinTexts(branches, " OR "), ")")
 }
@@ -181,9 +205,14 @@ func (g *gatherer) lockClause(r *logical.Route) (out string) {
 		return ""
 	}
 	for _, part := range r.Select.Locking.Parts {
+		if len(part.Of) == 0 {
+			out += " " + part.Strength + part.Wait
+			continue
+		}
+		// A server rejects FOR UPDATE OF a table that is not in its query.
 		var names []string
 		for _, s := range r.Sources() {
-			named := s
+			named := s // the client names the outermost view around the table
 			for named.Block.View != nil {
 				named = named.Block.View
 			}
@@ -191,12 +220,10 @@ func (g *gatherer) lockClause(r *logical.Route) (out string) {
 				names = append(names, value.Ident(s.Name))
 			}
 		}
-		if len(part.Of) == 0 {
-			out += " " + part.Strength + part.Wait
-		} else if len(names) > 0 {
+		if len(names) > 0 {
 			out += " " + part.Strength + " OF " + strings.Join(names, ", ") + part.Wait
 		}
 	}
-	g.b.guard(r.Select.Locking.Span)
+	g.b.guard(r.Select.Locking.Span) // the number in WAIT 5 has become fixed text
 	return out
 }

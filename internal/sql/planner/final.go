@@ -27,18 +27,22 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 	var blocks []*semantics.Block
 	generated := map[parse.Node]bool{} // already written from the logical tree
 	parse.Walk(root, func(n parse.Node) bool {
-		e, _ := n.(parse.Expr)
-		switch computed := g.computed[semantics.Expr{Unit: u, Node: e}]; {
-		case generated[n]:
+		if generated[n] {
 			return false
-		case computed != "" || g.split.Omits(u, n):
-			ed.substitute(n.Range(), plan.FixedText(cmp.Or(computed, "TRUE")))
+		}
+		e, _ := n.(parse.Expr)
+		if computed := g.computed[semantics.Expr{Unit: u, Node: e}]; computed != "" {
+			ed.substitute(n.Range(), plan.FixedText(computed))
+			return false
+		}
+		if g.parts.Omits(u, n) { // every gathered row satisfies this condition
+			ed.substitute(n.Range(), plan.FixedText("TRUE"))
 			return false
 		}
 		switch x := n.(type) {
 		case parse.Query:
 			q := u.Queries[x]
-			if q == nil { // the definition of a common table expression
+			if q == nil { // finalWith writes the definition of a WITH query once for each use
 				return false
 			}
 			g.finalClauses(ed, q)
@@ -53,14 +57,16 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 		}
 		return true
 	})
-	for _, b := range blocks {
-		g.keepNames(ed, b)
+	// Only now is it known which select items have changed.
+	for _, block := range blocks {
+		g.keepNames(ed, block)
 	}
 	return ed
 }
 
 // substitute replaces a span, and separates the new text from adjacent tokens.
 func (e *editor) substitute(s parse.Span, t *plan.Text) {
+	// A quoted name needs no space around it, as in FROM`t`WHERE, but its replacement may.
 	gap := func(at int) string {
 		if at < 0 || at >= len(e.b.src) || strings.IndexByte(" \n(),", e.b.src[at]) >= 0 {
 			return ""
@@ -70,14 +76,15 @@ func (e *editor) substitute(s parse.Span, t *plan.Text) {
 	e.put(s, plan.Wrap(gap(s.Start-1), t, gap(s.End)))
 }
 
+// finalClauses edits the clauses that any kind of query can have.
 func (g *gatherer) finalClauses(ed *editor, q *semantics.Query) {
 	if q.With != nil {
 		ed.substitute(q.With.Span, g.finalWith(q))
 	}
-	if q.Lock != nil {
+	if q.Lock != nil { // the routes have locked the real rows
 		ed.replace(q.Lock.Span, "")
 	}
-	if x, ok := q.Node.(*parse.TableStmt); ok {
+	if x, ok := q.Node.(*parse.TableStmt); ok { // TABLE t allows no alias
 		span := parse.Span{Start: x.Start, End: x.Table.End}
 		if q.With != nil {
 			span.Start = q.With.End
@@ -91,9 +98,12 @@ func (g *gatherer) finalClauses(ed *editor, q *semantics.Query) {
 func (g *gatherer) finalBlock(ed *editor, s *logical.Select, generated map[parse.Node]bool) {
 	sel := s.Block.Select
 	// As a semijoin over tables without indexes, MySQL can repeat the rows that have no match.
-	if text := sel.Text(s.Src); s.FiltersOuterJoin() && !g.b.env.Mode.MariaDB && sel.With == nil &&
-		!bytes.Contains(text, []byte("/*")) {
-		ed.insert(sel.Start+len("SELECT"), " /*+ SUBQUERY(MATERIALIZATION) */")
+	if s.FiltersOuterJoin() && !g.b.env.Mode.MariaDB {
+		// The hint must directly follow SELECT, and a block can have only one hint comment.
+		mayHaveHint := bytes.Contains(sel.Text(s.Src), []byte("/*"))
+		if sel.With == nil && !mayHaveHint {
+			ed.insert(sel.Start+len("SELECT"), " /*+ SUBQUERY(MATERIALIZATION) */")
+		}
 	}
 	for i := range sel.Items {
 		if item := &sel.Items[i]; item.Star {
@@ -103,174 +113,221 @@ func (g *gatherer) finalBlock(ed *editor, s *logical.Select, generated map[parse
 	if !s.Merged {
 		return
 	}
-	w := joinWriter{column: g.finalColumn, expr: g.finalText, source: func(src *semantics.Source) *plan.Text {
-		if r := g.split.RouteOf[src]; r != nil && r.Inputs[0] != src {
+
+	// The tables of a route need not be adjacent in the text, so edits cannot join them. The
+	// temporary table takes the place of the route's first table.
+	source := func(src *semantics.Source) *plan.Text {
+		if r := g.parts.RouteOf[src]; r != nil && r.Inputs[0] != src {
 			return nil
 		}
 		return g.finalText(s.Unit, src.Node)
-	}}
-	ed.substitute(parse.Span{Start: sel.FromSpan.Start, End: max(sel.FromSpan.End, sel.WhereSpan.End)},
-		plan.Wrap("FROM ", w.from(s.Join), "").AddClause(" WHERE ", " AND ", w.conditions(s.Join)))
+	}
+	w := joinWriter{source: source, column: g.finalColumn, expr: g.finalText}
+	text := plan.Wrap("FROM ", w.from(s.Join), "")
+	text.AddClause(" WHERE ", " AND ", w.conditions(s.Join))
+	ed.substitute(parse.Span{Start: sel.FromSpan.Start, End: max(sel.FromSpan.End, sel.WhereSpan.End)}, text)
 	generated[sel.Where] = true
-	for _, t := range sel.From {
-		generated[t] = true
+	for _, table := range sel.From {
+		generated[table] = true
 	}
 }
 
+// finalStar replaces * or t.* by its columns, unless it selects the right ones as it is.
 func (g *gatherer) finalStar(ed *editor, s *logical.Select, item *parse.SelectItem) {
-	var columns []*plan.Text
-	exact := !s.Merged // the star selects the right columns as it is
-	for _, o := range s.Outputs {
-		if o.Item != item {
-			continue
+	unchanged := !s.Merged && all(s.Sources, func(src *semantics.Source) bool {
+		r := g.parts.RouteOf[src]
+		if r == nil {
+			return true
 		}
-		columns = append(columns, plan.FixedText(g.finalColumn(o.Column)+" AS "+value.Ident(o.Name)))
-	}
-	for _, src := range s.Sources {
-		if r := g.split.RouteOf[src]; r != nil {
-			exact = exact && len(r.Matches)+len(r.Partials) == 0 && g.alias(r) == value.Ident(src.Name) &&
-				!slices.ContainsFunc(src.Columns, func(c *semantics.Column) bool {
-					return g.names[c] != "" && c.Def.Invisible
-				})
-		}
-	}
+		hasComputed := len(r.Matches) > 0 || len(r.Partials) > 0
+		// The copy of an invisible column may have to be visible; see define.
+		hasInvisible := slices.ContainsFunc(src.Columns, func(c *semantics.Column) bool {
+			return g.names[c] != "" && c.Def.Invisible
+		})
+		return !hasComputed && !hasInvisible && g.alias(r) == value.Ident(src.Name)
+	})
 	switch {
-	case exact || s.Open:
-		if item.Table.Schema.Name != "" {
+	case unchanged || s.Open: // unknown columns cannot be listed
+		if item.Table.Schema.Name != "" { // the temporary table may be in another database
 			ed.replace(item.Table.Span, value.Ident(item.Table.Name.Name))
 		}
-	case s.IgnoresStars():
+	case s.IgnoresStars(): // the routes have not fetched the columns
 		ed.substitute(item.Span, plan.FixedText("1"))
 	default:
+		var columns []*plan.Text
+		for _, o := range s.Outputs {
+			if o.Item == item {
+				columns = append(columns, plan.FixedText(g.finalColumn(o.Column)+" AS "+value.Ident(o.Name)))
+			}
+		}
 		ed.substitute(item.Span, plan.JoinTexts(columns, ", "))
 	}
 }
 
+// finalColumn returns the qualified name of c in the final query.
 func (g *gatherer) finalColumn(c *semantics.Column) string {
-	if r := g.split.RouteOf[c.Source]; r != nil {
+	if r := g.parts.RouteOf[c.Source]; r != nil {
 		return g.alias(r) + "." + value.Ident(cmp.Or(g.names[c], c.Name))
 	}
 	return columnName(c)
 }
 
+// finalRef rewrites a column reference that would no longer find its column.
 func (g *gatherer) finalRef(ed *editor, x *parse.ColumnRef, ref semantics.Ref) {
+	// The server resolves unknown names, or reports them. An alias stays valid.
 	if ref.Column == nil || ref.Output != nil {
 		return
 	}
 	name := g.finalColumn(ref.Column)
-	if g.Selects[ref.Column.Source.Block].Merged || x.Table.Schema.Name != "" ||
-		x.Table.Name.Name != "" && name != columnName(ref.Column) {
+	merged := g.Selects[ref.Column.Source.Block].Merged // its columns may have new names
+	namesDatabase := x.Table.Schema.Name != ""
+	namesOldAlias := x.Table.Name.Name != "" && name != columnName(ref.Column)
+	if merged || namesDatabase || namesOldAlias {
 		ed.substitute(x.Span, plan.FixedText(name))
 	}
 }
 
 // keepNames adds an alias to each select item whose name the edits would change.
-func (g *gatherer) keepNames(ed *editor, b *semantics.Block) {
-	first := g.Root
+func (g *gatherer) keepNames(ed *editor, block *semantics.Block) {
+	first := g.Root // its select list names the columns of the result
 	for len(first.Arms) > 0 {
 		first = first.Arms[0]
 	}
-	for _, o := range b.Outputs {
-		// Only the statement's result can have names that are invalid for a table.
-		if o.Expr == nil || o.Item.End > o.Expr.Range().End ||
-			b != first.Block && utf8.RuneCountInString(o.Name) > maxName {
+	for _, o := range block.Outputs {
+		if o.Expr == nil || o.Item.End > o.Expr.Range().End { // a star, or an item with an alias
 			continue
 		}
-		if x, ok := o.Expr.(*parse.ColumnRef); ok && !g.b.env.Mode.MariaDB {
-			// MySQL reports the columns of information_schema in upper case.
-			if c := b.Unit.Refs[x].Column; c != nil && databaseColumn(c.Source) != "" ||
-				c == nil && len(b.Sources) > 0 && databaseColumn(b.Sources[0]) != "" {
-				ed.insert(o.Item.End, " AS "+value.Ident(strings.ToUpper(o.Name)))
-				continue
-			}
+		// Only the statement's result can have names that are invalid for a table.
+		if block != first.Block && utf8.RuneCountInString(o.Name) > maxName {
+			continue
 		}
-		if slices.ContainsFunc(ed.edits, func(e edit) bool {
+		// MySQL reports the columns of information_schema in upper case.
+		if !g.b.env.Mode.MariaDB && isMetadataColumn(block, o.Expr) {
+			ed.insert(o.Item.End, " AS "+value.Ident(strings.ToUpper(o.Name)))
+			continue
+		}
+		edited := slices.ContainsFunc(ed.edits, func(e edit) bool {
 			return e.span.Start >= o.Item.Start && e.span.End <= o.Item.End
-		}) {
+		})
+		if edited {
 			ed.insert(o.Item.End, " AS "+value.Ident(o.Name))
-			ed.b.guard(o.Item.Span)
+			ed.b.guard(o.Item.Span) // the name of SUM(a) + 1 contains its literal
 		}
 	}
 }
 
+// isMetadataColumn reports whether e names a column of a gathered information_schema table.
+func isMetadataColumn(block *semantics.Block, e parse.Expr) bool {
+	ref, ok := e.(*parse.ColumnRef)
+	if !ok {
+		return false
+	}
+	if c := block.Unit.Refs[ref].Column; c != nil {
+		return databaseColumn(c.Source) != ""
+	}
+	// The columns of these tables are unknown, so a bare name in a join of two stays unresolved.
+	return len(block.Sources) > 0 && databaseColumn(block.Sources[0]) != ""
+}
+
+// finalTable returns what takes the place of a named table in the final query.
 func (g *gatherer) finalTable(s *semantics.Source) *plan.Text {
 	as := " AS " + value.Ident(s.Name)
-	switch r := g.split.RouteOf[s]; {
+	switch r := g.parts.RouteOf[s]; {
 	case r != nil:
 		return plan.Wrap("", g.tableName(r), " AS "+g.alias(r))
-	case s.CTE != nil:
+	case s.CTE != nil: // a recursive reference names the use that is being defined
 		return plan.FixedText(g.cteName(cmp.Or(s.Target, s)) + as)
-	case s.IsView():
+	case s.IsView(): // the server's own copy of the view would read only its shard
 		return plan.Wrap("(", g.finalView(s), ")"+as)
 	}
+	// The server reads this table itself; see chooseServer.
 	ed := &editor{b: g.owner(s.Block.Unit)}
 	ed.qualifyTable(s)
 	return ed.compile(s.Ref.Span)
 }
 
 // finalView returns the query of a view, with the view's column names.
-func (g *gatherer) finalView(s *semantics.Source) *plan.Text {
-	q, env := s.Query, &g.b.env
-	if env.Mode.NoBackslashEscapes && bytes.ContainsRune(q.Src, '\\') ||
-		utf8.RuneCount(q.Src) < len(q.Src) && !strings.HasPrefix(cmp.Or(env.Conversion.Charset, "utf8"), "utf8") {
-		g.err = errcode.New(errcode.Unsupported, "reading view "+s.Table.String()+" with these session settings",
-			"use SET NAMES utf8mb4 and an sql_mode without NO_BACKSLASH_ESCAPES")
+func (g *gatherer) finalView(view *semantics.Source) *plan.Text {
+	q := view.Query
+	if err := g.b.checkViewText(view, "reading"); err != nil {
+		g.err = err
 	}
 	text := g.finalText(q.Unit, q.Node)
-	if env.Mode.MariaDB && len(q.OrderBy) > 0 && q.Limit == nil { // it ignores a bare ORDER BY in a derived table
-		text = plan.Wrap("", text, limitClause(allRows))
+	// MariaDB ignores ORDER BY without LIMIT in a derived table, but not in a view.
+	if g.b.env.Mode.MariaDB && len(q.OrderBy) > 0 && q.Limit == nil {
+		text.AddFixed(limitClause(allRows))
 	}
-	if slices.EqualFunc(s.Columns, q.Outputs, func(c *semantics.Column, o *semantics.Output) bool {
-		return c.Name == o.Name
-	}) {
+	sameName := func(c *semantics.Column, o *semantics.Output) bool { return c.Name == o.Name }
+	if slices.EqualFunc(view.Columns, q.Outputs, sameName) {
 		return text
 	}
-	names := make([]string, len(s.Columns))
-	for i, c := range s.Columns {
+	// WITH can rename the columns on both flavors, without touching aliases that the query uses.
+	names := make([]string, len(view.Columns))
+	for i, c := range view.Columns {
 		names[i] = value.Ident(c.Name)
 	}
 	return plan.Wrap("WITH _view ("+strings.Join(names, ", ")+") AS (", text, ") SELECT * FROM _view")
 }
 
-// cteName returns the name of one use of a common table expression. Each use that reads temporary
-// tables gets its own definition, because MySQL cannot open such a table twice.
-func (g *gatherer) cteName(s *semantics.Source) string {
-	gathers := false
-	s.Query.Walk(s.Query.Node, func(u *semantics.Unit, n parse.Node) bool {
-		gathers = gathers || g.split.RouteOf[u.Tables[n]] != nil
-		return !gathers
-	})
-	first := slices.IndexFunc(g.Sources, func(o *semantics.Source) bool { return o.CTE == s.CTE })
-	if !gathers || g.Sources[first] == s {
-		return value.Ident(s.CTE.Name.Name)
+// checkViewText refuses to copy the definition of a view into a statement if the session would read
+// it differently. The catalog has definitions in UTF-8, with backslash escapes.
+func (b *builder) checkViewText(view *semantics.Source, verb string) error {
+	definition := view.Query.Src
+	misreadsEscapes := b.env.Mode.NoBackslashEscapes && bytes.ContainsRune(definition, '\\')
+	usesUTF8 := strings.HasPrefix(cmp.Or(b.env.Conversion.Charset, "utf8"), "utf8")
+	misreadsLetters := !usesUTF8 && utf8.RuneCount(definition) < len(definition)
+	if !misreadsEscapes && !misreadsLetters {
+		return nil
 	}
-	return "_cte" + strconv.Itoa(slices.Index(g.Sources, s)+1)
+	return errcode.New(errcode.Unsupported, verb+" view "+view.Table.String()+" with these session settings",
+		"use SET NAMES utf8mb4 and an sql_mode without NO_BACKSLASH_ESCAPES")
 }
 
+// cteName returns the name of one use of a common table expression. Each use that reads temporary
+// tables gets its own definition, because MySQL cannot open such a table twice.
+func (g *gatherer) cteName(use *semantics.Source) string {
+	readsGathered := false
+	use.Query.Walk(use.Query.Node, func(u *semantics.Unit, n parse.Node) bool {
+		readsGathered = readsGathered || g.parts.RouteOf[u.Tables[n]] != nil
+		return !readsGathered
+	})
+	firstUse := slices.IndexFunc(g.Sources, func(s *semantics.Source) bool { return s.CTE == use.CTE })
+	if !readsGathered || g.Sources[firstUse] == use {
+		return value.Ident(use.CTE.Name.Name)
+	}
+	return "_cte" + strconv.Itoa(slices.Index(g.Sources, use)+1)
+}
+
+// finalWith returns the WITH clause of q, with one definition for each name that cteName assigns.
 func (g *gatherer) finalWith(q *semantics.Query) *plan.Text {
 	var definitions []*plan.Text
 	for i := range q.With.CTEs {
-		c, previous := &q.With.CTEs[i], ""
-		if len(q.Uses[c]) == 0 { // the server may lack its tables, but must still check its name
-			definitions = append(definitions, plan.FixedText(value.Ident(c.Name.Name)+" AS (SELECT 1)"))
+		cte := &q.With.CTEs[i]
+		if len(q.Uses[cte]) == 0 { // the server may lack its tables, but must still check its name
+			definitions = append(definitions, plan.FixedText(value.Ident(cte.Name.Name)+" AS (SELECT 1)"))
 		}
-		for _, s := range q.Uses[c] {
-			name := g.cteName(s)
+		previous := ""
+		for _, use := range q.Uses[cte] {
+			name := g.cteName(use)
 			if name == previous {
 				continue
 			}
-			// MySQL evaluates such a definition once for all uses, and MariaDB once for each.
-			if previous != "" && !g.b.env.Mode.MariaDB && g.EffectOf(s.Query.Unit, c.Query) != logical.Pure {
-				g.err = errcode.New(errcode.Unsupported, "using the nondeterministic WITH query "+c.Name.Name+" twice",
-					"store its rows in a table first")
+			// MySQL evaluates a definition once for all uses, so two copies of RAND() would differ
+			// where the original does not. MariaDB evaluates it once for each use.
+			isCopy := previous != ""
+			if isCopy && !g.b.env.Mode.MariaDB && g.EffectOf(use.Query.Unit, cte.Query) != logical.Pure {
+				g.err = errcode.New(errcode.Unsupported,
+					"using the nondeterministic WITH query "+cte.Name.Name+" twice", "store its rows in a table first")
 			}
-			ed := g.finalEdits(s.Query.Unit, c.Query)
-			ed.substitute(c.Name.Span, plan.FixedText(name))
-			definitions, previous = append(definitions, ed.compile(c.Span)), name
+			ed := g.finalEdits(use.Query.Unit, cte.Query)
+			ed.substitute(cte.Name.Span, plan.FixedText(name))
+			definitions = append(definitions, ed.compile(cte.Span))
+			previous = name
 		}
 	}
+	keyword := "WITH "
 	if q.With.Recursive {
-		return new(plan.Text).AddClause("WITH RECURSIVE ", ", ", definitions)
+		keyword = "WITH RECURSIVE "
 	}
-	return new(plan.Text).AddClause("WITH ", ", ", definitions)
+	return new(plan.Text).AddClause(keyword, ", ", definitions)
 }

@@ -10,23 +10,28 @@ import (
 // rankedSources returns the sharded tables with a full-text search whose result depends on the word
 // counts of the whole table.
 func (a *analysis) rankedSources() (out []*semantics.Source) {
-	truth := map[parse.Node]bool{} // expressions of which only the truth value is used
+	// The walk visits a parent first, so a search is entered here before it is examined.
+	isCondition := map[parse.Node]bool{}
 	a.Walk(a.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
 		for _, e := range a.conditionsIn(u, n) {
-			truth[semantics.Unparen(e)] = true
+			isCondition[semantics.Unparen(e)] = true
 		}
-		x, ok := n.(*parse.Match)
+		search, ok := n.(*parse.Match)
 		if !ok {
 			return true
 		}
-		c, modifier := u.ColumnOf(x.Columns[0]), parse.Lexemes(u.Src[x.Against.Range().End:x.End], a.b.env.Mode)
-		if c == nil || c.Source.Kind != semantics.Sharded {
+		column := u.ColumnOf(search.Columns[0])
+		if column == nil || !isSharded(column.Source) {
 			return true
 		}
+		modifier := parse.Lexemes(u.Src[search.Against.Range().End:search.End], a.b.env.Mode)
+		usesScore := !isCondition[search]
+		// Query expansion searches again with the words of the best rows.
+		expands := modifier.Has("EXPANSION")
 		// In natural language mode, MyISAM ignores words that occur in half of the rows.
-		if !truth[x] || modifier.Has("EXPANSION") ||
-			isMyISAM(c.Source) && !modifier.Has("BOOLEAN") {
-			out = append(out, c.Source)
+		countsWords := isMyISAM(column.Source) && !modifier.Has("BOOLEAN")
+		if usesScore || expands || countsWords {
+			out = append(out, column.Source)
 		}
 		return true
 	})
@@ -47,6 +52,7 @@ func (a *analysis) copyRankedSources() bool {
 	}
 	ranked := a.rankedSources()
 	for _, s := range ranked {
+		// No other table can be a temporary table with a full-text index. checkFullText refuses them.
 		if isMyISAM(s) && !s.Def.Versioned {
 			a.Whole = append(a.Whole, s)
 		}
@@ -68,7 +74,7 @@ func (g *gatherer) clone(t *tableBuilder, s *semantics.Source) {
 	t.Clone = s.Table.Name
 	for _, c := range s.Columns {
 		g.names[c] = c.Name
-		if c.Def.Generated == "" {
+		if c.Def.Generated == "" { // the copy computes the others itself
 			t.add(plan.GatherColumn{Name: c.Name, Type: *c.Type, Origin: originOf(c)}, plan.FixedText(columnName(c)))
 		}
 	}

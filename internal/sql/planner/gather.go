@@ -3,6 +3,7 @@ package planner
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,7 +21,7 @@ import (
 // gatherer lowers a logical.Decomposition to a Gather.
 type gatherer struct {
 	*analysis
-	split    *logical.Decomposition
+	parts    *logical.Decomposition
 	op       *plan.Gather
 	names    map[*semantics.Column]string // in the temporary tables
 	computed map[semantics.Expr]string    // replacements for the expressions that routes compute
@@ -28,7 +29,8 @@ type gatherer struct {
 	err      error
 }
 
-// gather plans any query or DO.
+// gather plans any query or DO. Routes copy the rows that it needs into temporary tables on one
+// server, which runs the rest of the statement.
 func (a *analysis) gather() (*plan.Plan, error) {
 	g := &gatherer{
 		analysis: a, op: &plan.Gather{CalcFound: a.CalcFound()}, names: map[*semantics.Column]string{},
@@ -40,22 +42,27 @@ func (a *analysis) gather() (*plan.Plan, error) {
 	if err := g.chooseServer(); err != nil {
 		return nil, err
 	}
-	g.split = a.Decompose(func(s *semantics.Source) bool {
-		return s.Stored() && !s.Open || databaseColumn(s) != ""
-	}, !a.b.env.Mode.MariaDB)
+	// The chosen server reads the session's temporary tables and server-wide system tables itself.
+	needsRoute := func(s *semantics.Source) bool { return s.Stored() && !s.Open || databaseColumn(s) != "" }
+	knowsDependencies := !a.b.env.Mode.MariaDB
+	g.parts = a.Decompose(needsRoute, knowsDependencies)
+
+	// The tables come first, because they decide the names that the final query uses.
 	g.findJoinColumns()
-	for _, r := range g.split.Routes {
+	for _, r := range g.parts.Routes {
 		g.op.Tables = append(g.op.Tables, g.table(r))
 	}
 	g.op.Final = g.finalEdits(a.Unit, a.Root.Node).compile(a.b.statementSpan())
-	for i := 0; !a.Root.Open && i < len(a.Root.Outputs); i++ {
-		g.op.Origins = append(g.op.Origins, originOf(a.Root.Outputs[i].Column))
-	}
 	if g.err != nil {
 		return nil, g.err
 	}
-	if j := g.join(); j != nil {
-		return &plan.Plan{Root: j, Strategy: "join", Reason: "the gateway pairs rows with equal integer keys"}, nil
+	if !a.Root.Open { // the server would describe the result with the names of the temporary tables
+		for _, o := range a.Root.Outputs {
+			g.op.Origins = append(g.op.Origins, originOf(o.Column))
+		}
+	}
+	if join := g.join(); join != nil {
+		return &plan.Plan{Root: join, Strategy: "join", Reason: "the gateway pairs rows with equal integer keys"}, nil
 	}
 	return &plan.Plan{Root: g.op, Strategy: "gather", Reason: "one server combines the rows of several shards"}, nil
 }
@@ -63,64 +70,79 @@ func (a *analysis) gather() (*plan.Plan, error) {
 // chooseServer selects the keyspace that runs the final query. It must have the stored functions,
 // and the tables that the catalog lacks, which are the session's temporary tables.
 func (g *gatherer) chooseServer() error {
+	env := g.b.env
 	required := map[string]bool{}
+	preferred := "" // the session's keyspace if the statement uses it, and else the first one used
 	for _, s := range g.Sources {
 		if !s.Stored() {
 			continue
 		}
-		k := s.Table.Keyspace
-		if s.Open && k.Sharded {
-			return errcode.New(errcode.MissingTable, k.Name, s.Table.Name)
+		keyspace := s.Table.Keyspace
+		if s.Open && keyspace.Sharded { // a sharded keyspace has no temporary tables
+			return errcode.New(errcode.MissingTable, keyspace.Name, s.Table.Name)
 		}
+		// A clone copies the definition of its table, which only that keyspace has.
 		if s.Open || slices.Contains(g.Whole, s) {
-			required[k.Name] = true
+			required[keyspace.Name] = true
 		}
-		if g.op.Keyspace == "" || k.Name == g.b.env.Keyspace {
-			g.op.Keyspace = k.Name
+		if preferred == "" || keyspace.Name == env.Keyspace {
+			preferred = keyspace.Name
 		}
 	}
 	g.Walk(g.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
-		if f, ok := n.(*parse.FuncCall); ok && props.IsStored(f, g.b.env.Mode) {
-			name := cmp.Or(f.Schema.Name, g.b.env.Keyspace)
-			if u.View != nil {
-				required[u.View.Table.Keyspace.Name] = true
-			} else if g.b.keyspace(name) != nil {
-				required[name] = true
-			}
+		f, ok := n.(*parse.FuncCall)
+		if !ok || !props.IsStored(f, env.Mode) {
+			return true
+		}
+		if u.View != nil { // a view calls the functions of its own database
+			required[u.View.Table.Keyspace.Name] = true
+		} else if name := cmp.Or(f.Schema.Name, env.Keyspace); g.b.keyspace(name) != nil {
+			required[name] = true
 		}
 		return true
 	})
-	names := slices.Collect(sortedKeys(required))
+	names := slices.Sorted(maps.Keys(required))
 	if len(names) > 1 {
 		return errcode.New(errcode.CrossKeyspace, strings.Join(names, ", "))
 	}
-	g.op.Keyspace = cmp.Or(slices.Concat(names, []string{g.op.Keyspace}, g.b.keyspaceNames())...)
-	g.op.Session = len(names) > 0 || g.hasInto() ||
-		props.UsesOf(g.Root.Node, g.b.env.Mode)&(props.UsesUserVars|props.UsesLocks|props.SetsLastInsertID) != 0
+	// A query of information_schema alone can run in any keyspace.
+	anyKeyspace := cmp.Or(g.b.keyspaceNames()...)
+	g.op.Keyspace = cmp.Or(cmp.Or(names...), preferred, anyKeyspace)
+
+	const connectionState = props.UsesUserVars | props.UsesLocks | props.SetsLastInsertID
+	usesState := g.hasInto() || props.UsesOf(g.Root.Node, env.Mode)&connectionState != 0
+	g.op.Session = len(names) > 0 || usesState
 	return nil
 }
 
+// originOf returns the names that a single server would report for a result column. c may be nil.
 func originOf(c *semantics.Column) plan.Origin {
 	if c == nil || c.Source.Table == nil {
 		return plan.Origin{}
 	}
-	return plan.Origin{Keyspace: c.Source.Table.Keyspace.Name, Table: c.Source.Name, OrgTable: c.Source.Table.Name, OrgName: c.Name}
+	table := c.Source.Table
+	return plan.Origin{Keyspace: table.Keyspace.Name, Table: c.Source.Name, OrgTable: table.Name, OrgName: c.Name}
 }
 
 // alias returns the name of r's temporary table in the final query. A table keeps its own name if
 // that is unambiguous without a database name.
 func (g *gatherer) alias(r *logical.Route) string {
 	s := r.Inputs[0]
-	if len(r.Sources()) > 1 || slices.ContainsFunc(g.Sources, func(o *semantics.Source) bool {
-		return o.Name == s.Name && o.Table != nil && o.Schema != s.Schema && o.Block.View == s.Block.View
-	}) {
-		return "`_t" + strconv.Itoa(slices.Index(g.split.Routes, r)+1) + "`"
+	// FROM shop.t, archive.t is valid, but two temporary tables cannot both be called t.
+	ambiguous := slices.ContainsFunc(g.Sources, func(other *semantics.Source) bool {
+		sameText := other.Block.View == s.Block.View
+		sameName := other.Table != nil && other.Name == s.Name
+		return sameText && sameName && other.Schema != s.Schema
+	})
+	if len(r.Sources()) > 1 || ambiguous {
+		return "`_t" + strconv.Itoa(slices.Index(g.parts.Routes, r)+1) + "`"
 	}
 	return value.Ident(s.Name)
 }
 
+// tableName returns the placeholder for r's temporary table, which the executor names.
 func (g *gatherer) tableName(r *logical.Route) *plan.Text {
-	return plan.TableText(slices.Index(g.split.Routes, r))
+	return plan.TableText(slices.Index(g.parts.Routes, r))
 }
 
 // tableBuilder collects the columns of one temporary table and the select items that fill them.
@@ -133,8 +155,10 @@ type tableBuilder struct {
 // maxName is the length in characters of the longest column name.
 const maxName = 64
 
+// add adds a column, which the shards fill with the value of e.
 func (t *tableBuilder) add(c plan.GatherColumn, e *plan.Text) {
-	t.Columns, t.items = append(t.Columns, c), append(t.items, transferText(e, &c.Type))
+	t.Columns = append(t.Columns, c)
+	t.items = append(t.items, transferText(e, &c.Type))
 }
 
 // compute adds a column for an expression and returns its qualified name.
@@ -144,6 +168,7 @@ func (t *tableBuilder) compute(kind string, typ catalog.Type, e *plan.Text) stri
 	return t.alias + "." + name
 }
 
+// table returns the temporary table for the rows of a route, with the query that fills it.
 func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 	t := &tableBuilder{GatherTable: &plan.GatherTable{Number: len(g.op.Tables)}, alias: g.alias(r)}
 	var labels []string
@@ -151,16 +176,20 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 		labels = append(labels, s.Name)
 	}
 	t.Label = strings.Join(labels, ", ")
-	if s := r.Inputs[0]; s.Kind == semantics.System {
-		t.Like = "SELECT * FROM information_schema." + value.Ident(s.Ref.Table.Name.Name) + " LIMIT 0"
+
+	switch first := r.Inputs[0]; {
+	case first.Kind == semantics.System:
+		// The catalog lacks information_schema, so the server supplies the column definitions.
+		t.Like = "SELECT * FROM information_schema." + value.Ident(first.Ref.Table.Name.Name) + " LIMIT 0"
 		t.Input = g.fetch(r, []*plan.Text{plan.FixedText("*")}, false)
 		return t.GatherTable
-	}
-	if slices.Contains(g.Whole, r.Inputs[0]) {
-		g.clone(t, r.Inputs[0])
+	case slices.Contains(g.Whole, first):
+		g.clone(t, first)
 		t.Input = g.fetch(r, t.items, false)
 		return t.GatherTable
 	}
+
+	// The columns keep the order of their tables, so that a star in the final query can stay.
 	primary := primaryKey(r)
 	for _, s := range r.Sources() {
 		for _, c := range s.Columns {
@@ -169,46 +198,53 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 			}
 		}
 	}
-	u := r.Select.Unit
-	for _, m := range r.Matches {
-		score := t.compute("match", catalog.ParseType("double", ""), g.shardText(r, u, m))
-		g.computed[semantics.Expr{Unit: u, Node: m}] = "COALESCE(" + score + ", 0)"
+	unit := r.Select.Unit
+	for _, search := range r.Matches {
+		// Only the shard has the full-text index. A row that an outer join adds has the score 0.
+		score := t.compute("match", catalog.ParseType("double", ""), g.shardText(r, unit, search))
+		g.computed[semantics.Expr{Unit: unit, Node: search}] = "COALESCE(" + score + ", 0)"
 	}
 	for i, f := range r.Partials {
-		call := semantics.Expr{Unit: u, Node: f}
-		same := func(o *parse.FuncCall) bool {
-			return g.Same(u, f, o) && (f.Name != "AVG" || g.UseOfAverage(r.Select, f) == g.UseOfAverage(r.Select, o))
+		// An aggregate that occurs again, as in HAVING, reuses its columns. The expression for AVG
+		// also depends on how its result is used.
+		same := func(other *parse.FuncCall) bool {
+			return g.Same(unit, f, other) &&
+				(f.Name != "AVG" || g.UseOfAverage(r.Select, f) == g.UseOfAverage(r.Select, other))
 		}
+		call := semantics.Expr{Unit: unit, Node: f}
 		if at := slices.IndexFunc(r.Partials[:i], same); at >= 0 {
-			g.computed[call] = g.computed[semantics.Expr{Unit: u, Node: r.Partials[at]}]
+			g.computed[call] = g.computed[semantics.Expr{Unit: unit, Node: r.Partials[at]}]
 		} else {
 			g.computed[call] = g.partial(t, r, f)
 		}
 	}
-	if !slices.ContainsFunc(t.Columns, func(c plan.GatherColumn) bool { return !c.Invisible }) {
-		t.compute("row"+strconv.Itoa(len(g.op.Tables))+"_", catalog.ParseType("tinyint", ""), plan.FixedText("1"))
+	// A table needs a visible column, even if only the number of its rows matters. The name is
+	// unique, so that a NATURAL join does not compare it.
+	if all(t.Columns, func(c plan.GatherColumn) bool { return c.Invisible }) {
+		t.compute("row"+strconv.Itoa(t.Number)+"_", catalog.ParseType("tinyint", ""), plan.FixedText("1"))
 	}
-	for _, p := range r.KeyFilters {
-		t.KeyFilters = append(t.KeyFilters, g.probe(p))
+	for _, filter := range r.KeyFilters {
+		t.KeyFilters = append(t.KeyFilters, g.keyFilter(filter))
 	}
-	t.Indexes = g.indexes(r, primary, t.tieBreaker(r, primary))
+	tieBreaker := t.addTieBreaker(r, primary)
+	t.Indexes = g.indexes(r, primary, tieBreaker)
 	t.Input = g.fetch(r, t.items, len(t.KeyFilters) > 0)
 	return t.GatherTable
 }
 
 // define returns the n-th column of r's temporary table, which is a copy of c.
 func (g *gatherer) define(r *logical.Route, c *semantics.Column, n int) plan.GatherColumn {
-	out := plan.GatherColumn{
-		Name: c.Name, Type: *c.Type, Nullable: c.Def.Nullable || !slices.Contains(r.Inputs, c.Source),
-		Origin: originOf(c),
-	}
-	if len(r.Sources()) > 1 {
-		if out.Name = c.Source.Name + "." + c.Name; len(out.Name) > maxName {
+	outerJoined := !slices.Contains(r.Inputs, c.Source)
+	out := plan.GatherColumn{Name: c.Name, Type: *c.Type, Nullable: c.Def.Nullable || outerJoined, Origin: originOf(c)}
+	if len(r.Sources()) > 1 { // merged tables may have columns of the same name
+		out.Name = c.Source.Name + "." + c.Name
+		if len(out.Name) > maxName {
 			out.Name = "_column" + strconv.Itoa(n+1)
 		}
 	}
-	// DEFAULT(column) leaves its column unresolved.
-	if c.Def.Invisible || g.Unresolved[strings.ToLower(c.Name)] {
+	// The final query may read the default with DEFAULT(column), which leaves its column unresolved.
+	mayBeRead := g.Unresolved[strings.ToLower(c.Name)]
+	if mayBeRead || c.Def.Invisible {
 		out.Default = c.Def.DefaultSQL()
 	}
 	// MariaDB requires an invisible column to have a default.
@@ -221,107 +257,133 @@ func (g *gatherer) define(r *logical.Route, c *semantics.Column, n int) plan.Gat
 // partial adds the partial results of an aggregate to t. It returns the expression that combines
 // them into a value of the aggregate's type.
 func (g *gatherer) partial(t *tableBuilder, r *logical.Route, f *parse.FuncCall) string {
-	u, arg := r.Select.Unit, plan.FixedText("*")
+	unit := r.Select.Unit
+	arg := plan.FixedText("*")
 	if !f.Star {
-		arg = g.shardText(r, u, f.Args[0])
+		arg = g.shardText(r, unit, f.Args[0])
 	}
-	column := func(function string, typ catalog.Type) string {
+	addColumn := func(function string, typ catalog.Type) string {
 		return t.compute(function, typ, plan.Wrap(function+"(", arg, ")"))
 	}
-	count := func() string { return column("COUNT", catalog.ParseType("bigint", "")) }
+	addCount := func() string { return addColumn("COUNT", catalog.ParseType("bigint", "")) }
+
+	// A sum of counts is a DECIMAL, and NULL without rows, where COUNT is an integer and 0.
 	switch {
 	case f.Name == "MIN" || f.Name == "MAX":
-		return f.Name + "(" + column(f.Name, *u.ColumnOf(f.Args[0]).Type) + ")"
+		return f.Name + "(" + addColumn(f.Name, *unit.ColumnOf(f.Args[0]).Type) + ")"
 	case f.Star && r.Optional():
-		return "CAST(COALESCE(SUM(COALESCE(" + count() + ", 1)), 0) AS SIGNED)"
+		// COUNT(*) also counts the row of NULLs that an outer join adds.
+		return "CAST(COALESCE(SUM(COALESCE(" + addCount() + ", 1)), 0) AS SIGNED)"
 	case f.Name == "COUNT":
-		return "CAST(COALESCE(SUM(" + count() + "), 0) AS SIGNED)"
+		return "CAST(COALESCE(SUM(" + addCount() + "), 0) AS SIGNED)"
 	}
-	typ, x := "double", u.TypeOf(f.Args[0])
-	if x.Class == semantics.Exact {
-		typ = fmt.Sprintf("decimal(%d,%d)", min(x.Digits+x.Scale+semantics.SumDigits, semantics.MaxPrecision), x.Scale)
+
+	// The column has the type that a server gives to the SUM of this argument.
+	argType := unit.TypeOf(f.Args[0])
+	sumType := "double"
+	if argType.Class == semantics.Exact {
+		precision := min(argType.Digits+argType.Scale+semantics.SumDigits, semantics.MaxPrecision)
+		sumType = fmt.Sprintf("decimal(%d,%d)", precision, argType.Scale)
 	}
-	sum := "SUM(" + column("SUM", catalog.ParseType(typ, "")) + ")"
+	sum := "SUM(" + addColumn("SUM", catalog.ParseType(sumType, "")) + ")"
 	if f.Name == "SUM" {
 		return sum
 	}
-	use := g.UseOfAverage(r.Select, f)
-	if use == logical.Printed || x.Class != semantics.Exact || g.b.env.Mode.MariaDB {
-		return "(" + sum + " / SUM(" + count() + "))"
+	printed := g.UseOfAverage(r.Select, f) == logical.Printed
+	if printed || argType.Class != semantics.Exact || g.b.env.Mode.MariaDB {
+		return "(" + sum + " / SUM(" + addCount() + "))"
 	}
 	// MySQL rounds a quotient to its scale, but truncates an average to a multiple of nine digits.
-	return fmt.Sprintf("TRUNCATE(%s * 1.0000000000000000 / SUM(%s), %d)", sum, count(), (x.Scale+12)/9*9)
+	const precisionIncrement, wordDigits = 4, 9
+	digits := (argType.Scale + precisionIncrement + wordDigits - 1) / wordDigits * wordDigits
+	return fmt.Sprintf("TRUNCATE(%s * 1.0000000000000000 / SUM(%s), %d)", sum, addCount(), digits)
 }
 
-func (g *gatherer) probe(p logical.KeyFilter) plan.KeyFilter {
-	out := g.probeTarget(p.Column, p.Operator, p.Type)
-	for _, r := range p.After {
-		out.After = append(out.After, slices.Index(g.split.Routes, r))
+// keyFilter lowers a key filter. It writes the query that reads the keys from earlier tables.
+func (g *gatherer) keyFilter(filter logical.KeyFilter) plan.KeyFilter {
+	out := g.keyFilterOn(filter.Column, filter.Operator, filter.Type)
+	for _, r := range filter.After {
+		out.After = append(out.After, slices.Index(g.parts.Routes, r))
 	}
-	out.Source = "a subquery"
 	var values *plan.Text
-	switch {
-	case p.From != nil:
-		out.Source, out.Copied = columnName(p.From), g.names[p.From]
-		values = plan.Wrap("DISTINCT "+value.Ident(g.names[p.From])+" AS v FROM ", g.tableName(p.After[0]), "")
-	case p.Type != nil:
-		values = plan.Wrap("(", g.finalText(p.Query.Unit, p.Query.Node), ") AS v")
-	case p.Operator == ">=": // the final query compares the exact value
-		values = plan.Wrap("FLOOR((", g.finalText(p.Query.Unit, p.Query.Node), ")) - 1.0 AS v")
-	default:
-		values = plan.Wrap("CEILING((", g.finalText(p.Query.Unit, p.Query.Node), ")) + 1.0 AS v")
+	if filter.From != nil {
+		out.Source = columnName(filter.From)
+		out.Copied = g.names[filter.From]
+		values = plan.Wrap("DISTINCT "+value.Ident(out.Copied)+" AS v FROM ", g.tableName(filter.After[0]), "")
+	} else {
+		out.Source = "a subquery"
+		values = plan.Wrap("(", g.finalText(filter.Query.Unit, filter.Query.Node), ")")
+		// An average may have more digits than a literal can show. A wider bound is safe, because
+		// the final query compares the exact value again.
+		switch {
+		case filter.Type != nil:
+		case filter.Operator == ">=":
+			values = plan.Wrap("FLOOR(", values, ") - 1.0")
+		default:
+			values = plan.Wrap("CEILING(", values, ") + 1.0")
+		}
+		// Without LIMIT, the server would merge the derived table and repeat the subquery.
+		values.AddFixed(" AS v LIMIT 1")
 	}
-	if p.From == nil { // merging the derived table would repeat the subquery
-		values = plan.Wrap("", values, " LIMIT 1")
-	}
-	// IS NOT NULL would also reject zero dates in some versions.
 	out.Values = plan.Wrap("SELECT ", transferText(plan.FixedText("v"), &out.Type), " FROM (SELECT ")
+	// IS NOT NULL would also reject zero dates in some versions.
 	out.Values.Add(plan.Wrap("", values, ") AS k WHERE NOT (v <=> NULL)"))
 	return out
 }
 
-// probeTarget returns a KeyFilter of c without its values. typ is nil for rounded numbers.
-func (g *gatherer) probeTarget(c *semantics.Column, operator string, typ *catalog.Type) plan.KeyFilter {
-	p := plan.KeyFilter{
-		Type: *cmp.Or(typ, new(catalog.ParseType("decimal(65,1)", ""))), Column: columnName(c), Operator: operator,
+// keyFilterOn returns a KeyFilter on c without its values. typ is nil for rounded numbers.
+func (g *gatherer) keyFilterOn(c *semantics.Column, operator string, typ *catalog.Type) plan.KeyFilter {
+	filter := plan.KeyFilter{
+		Type: catalog.ParseType("decimal(65,1)", ""), Column: columnName(c), Operator: operator,
 		Indexed: logical.Indexed(c), Rows: c.Source.Def.Rows,
 	}
-	if key, lookup := g.VindexOn(c); key != nil && operator == "IN" && key.Accepts(0, typ) {
-		p.Vindex, p.Lookup = key.Reader(), lookup
+	if typ != nil {
+		filter.Type = *typ
 	}
-	return p
+	// A key selects its shard only if all values that equal it have the same keyspace ID.
+	if key, lookup := g.VindexOn(c); key != nil && operator == "IN" && key.Accepts(0, typ) {
+		filter.Vindex = key.Reader()
+		filter.Lookup = lookup
+	}
+	return filter
 }
 
 // join returns a Join that replaces the Gather, if the final query only pairs the rows of two
 // routes by integer keys. It returns nil otherwise.
 func (g *gatherer) join() *plan.Join {
-	pairs := g.split.Equijoin()
-	if pairs == nil || g.op.Session || g.op.CalcFound || g.b.client != nil {
+	pairs := g.parts.Equijoin()
+	// Session state and FOUND_ROWS() need a server that runs the final query.
+	needsServer := g.op.Session || g.op.CalcFound
+	isSubplan := g.b.client != nil
+	if pairs == nil || needsServer || isSubplan {
 		return nil
 	}
-	routes := g.split.Routes
-	var items [2][]*plan.Text
-	for i, r := range routes {
+	left, right := g.parts.Routes[0], g.parts.Routes[1]
+	// The values go to the client as they are, so they are not encoded for transfer.
+	items := func(r *logical.Route) (out []*plan.Text) {
 		for _, c := range r.Columns {
-			items[i] = append(items[i], plan.FixedText(columnName(c)))
+			out = append(out, plan.FixedText(columnName(c)))
 		}
+		return out
 	}
-	j := &plan.Join{
-		Left: g.fetch(routes[0], items[0], false), Right: g.fetch(routes[1], items[1], true),
-		KeyFilter: g.probeTarget(pairs[0][1], "IN", pairs[0][0].Type), Outer: routes[1].Optional(), Fallback: g.op,
+	// The first pair filters the right route. The gateway compares all pairs.
+	firstLeft, firstRight := pairs[0][0], pairs[0][1]
+	join := &plan.Join{
+		Left: g.fetch(left, items(left), false), Right: g.fetch(right, items(right), true),
+		KeyFilter: g.keyFilterOn(firstRight, "IN", firstLeft.Type), Outer: right.Optional(), Fallback: g.op,
 	}
 	var on []string
 	for _, pair := range pairs {
-		j.LeftKeys = append(j.LeftKeys, slices.Index(routes[0].Columns, pair[0]))
-		j.RightKeys = append(j.RightKeys, slices.Index(routes[1].Columns, pair[1]))
+		join.LeftKeys = append(join.LeftKeys, slices.Index(left.Columns, pair[0]))
+		join.RightKeys = append(join.RightKeys, slices.Index(right.Columns, pair[1]))
 		on = append(on, columnName(pair[0])+" = "+columnName(pair[1]))
 	}
-	j.On = strings.Join(on, " AND ")
+	join.On = strings.Join(on, " AND ")
 	for _, o := range g.Root.Outputs {
-		r := g.split.RouteOf[o.Column.Source]
-		j.Columns = append(j.Columns, plan.JoinColumn{
-			Right: r == routes[1], Index: slices.Index(r.Columns, o.Column), Name: o.Name,
+		r := g.parts.RouteOf[o.Column.Source]
+		join.Columns = append(join.Columns, plan.JoinColumn{
+			Right: r == right, Index: slices.Index(r.Columns, o.Column), Name: o.Name,
 		})
 	}
-	return j
+	return join
 }

@@ -22,18 +22,23 @@ const (
 
 // fitsKey reports whether an index can hold the whole values of the columns, which may include nil.
 func fitsKey(columns ...*semantics.Column) bool {
+	const maxFixedBytes, maxCharBytes = 16, 4
 	size := 0
 	for _, c := range columns {
-		if c == nil || semantics.Classify(c.Type).Class == semantics.Text && c.Type.Length == 0 {
+		if c == nil { // a part that is an expression
 			return false
 		}
-		size += max(16, 4*c.Type.Length)
+		if semantics.Classify(c.Type).Class == semantics.Text && c.Type.Length == 0 { // TEXT or BLOB
+			return false
+		}
+		size += max(maxFixedBytes, maxCharBytes*c.Type.Length)
 	}
-	return size <= maxKeyBytes && len(columns) < maxKeyColumns
+	return size <= maxKeyBytes && len(columns) < maxKeyColumns // leaves room for the tie breaker
 }
 
-func indexColumns(s *semantics.Source, x *catalog.Index) (columns []*semantics.Column) {
-	for _, part := range x.Parts {
+// indexColumns returns the columns of an index, with nil for an expression.
+func indexColumns(s *semantics.Source, index *catalog.Index) (columns []*semantics.Column) {
+	for _, part := range index.Parts {
 		columns = append(columns, s.Column(part.Column))
 	}
 	return columns
@@ -42,7 +47,9 @@ func indexColumns(s *semantics.Source, x *catalog.Index) (columns []*semantics.C
 // primaryKey returns the key that keeps r's rows in the order of their table, or nil.
 func primaryKey(r *logical.Route) []*semantics.Column {
 	s := r.Inputs[0]
-	if r.Grouped || len(r.Sources()) > 1 || s.Def.PrimaryKey() == nil || s.Def.Versioned {
+	// The key is not unique among groups, joined rows, or the versions of a row.
+	repeatsKeys := r.Grouped || len(r.Sources()) > 1 || s.Def.Versioned
+	if repeatsKeys || s.Def.PrimaryKey() == nil {
 		return nil
 	}
 	columns := indexColumns(s, s.Def.PrimaryKey())
@@ -52,41 +59,49 @@ func primaryKey(r *logical.Route) []*semantics.Column {
 	return columns
 }
 
-// tieBreaker adds a digest of the sharding key to t if two shards may have the same primary key. It
-// returns the text that extends the key's column list.
-func (t *tableBuilder) tieBreaker(r *logical.Route, primary []*semantics.Column) string {
-	var parts []string
+// addTieBreaker adds a digest of the sharding key to t if two shards may have the same primary key.
+// It returns the name of that column, or "".
+func (t *tableBuilder) addTieBreaker(r *logical.Route, primary []*semantics.Column) string {
 	s := r.Inputs[0]
+	if primary == nil || !isSharded(s) {
+		return ""
+	}
+	var parts []string
 	for _, c := range s.Columns {
-		if s.Kind == semantics.Sharded && s.Table.Primary().Index(c.Name) >= 0 &&
-			(!slices.Contains(primary, c) || c.Type.Collation != "") {
+		// Even within the primary key, 'a' and 'A' may be equal and yet be on different shards.
+		separatesShards := slices.Contains(primary, c) && c.Type.Collation == ""
+		if s.Table.Primary().Index(c.Name) >= 0 && !separatesShards {
 			parts = append(parts, "HEX(CAST("+columnName(c)+" AS BINARY))")
 		}
 	}
-	if primary == nil || parts == nil {
+	if parts == nil {
 		return ""
 	}
-	c := plan.GatherColumn{
+	digest := plan.GatherColumn{
 		Name: "_key" + strconv.Itoa(t.Number+1), Type: catalog.ParseType("int unsigned", ""),
 		Default: "0", Invisible: true,
 	}
-	t.add(c, plan.FixedText("CRC32(CONCAT_WS(',', "+strings.Join(parts, ", ")+"))"))
-	return c.Name
+	t.add(digest, plan.FixedText("CRC32(CONCAT_WS(',', "+strings.Join(parts, ", ")+"))"))
+	return digest.Name
 }
 
 // findJoinColumns finds the columns that the final query equates with values from other rows.
 func (g *gatherer) findJoinColumns() {
 	g.Walk(g.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
-		if g.split.Omits(u, n) {
+		if g.parts.Omits(u, n) {
 			return false
+		}
+		// A comparison with a constant reads the table once, which is cheaper than building an index.
+		mark := func(side, other parse.Expr) {
+			if c := u.ColumnOf(side); c != nil && !g.IsConstant(semantics.Expr{Unit: u, Node: other}) {
+				g.joined[c.Origin()] = true
+			}
 		}
 		switch x := n.(type) {
 		case *parse.Binary:
-			for _, sides := range [][2]parse.Expr{{x.Left, x.Right}, {x.Right, x.Left}} {
-				if c := u.ColumnOf(sides[0]); c != nil && (x.Op == "=" || x.Op == "<=>") &&
-					!g.IsConstant(semantics.Expr{Unit: u, Node: sides[1]}) {
-					g.joined[c.Origin()] = true
-				}
+			if x.Op == "=" || x.Op == "<=>" {
+				mark(x.Left, x.Right)
+				mark(x.Right, x.Left)
 			}
 		case *parse.InExpr:
 			if q := u.Queries[x.Query]; q != nil && len(q.Outputs) > 0 {
@@ -95,19 +110,22 @@ func (g *gatherer) findJoinColumns() {
 		}
 		return true
 	})
+	// The equalities of USING and NATURAL have no nodes.
 	for _, s := range g.Selects {
 		s.Join.Each(func(j *logical.Join) {
-			for _, c := range j.Conds {
-				if !c.Pushed {
-					g.joined[c.Pair[0]], g.joined[c.Pair[1]] = true, true
+			for _, cond := range j.Conds {
+				if !cond.Pushed {
+					g.joined[cond.Pair[0]] = true
+					g.joined[cond.Pair[1]] = true
 				}
 			}
 		})
 	}
 }
 
+// indexes returns the index definitions of r's temporary table.
 func (g *gatherer) indexes(r *logical.Route, primary []*semantics.Column, tieBreaker string) (out []catalog.Index) {
-	leading := map[*semantics.Column]bool{}
+	startsIndex := map[*semantics.Column]bool{}
 	add := func(index catalog.Index, columns ...*semantics.Column) {
 		for _, c := range columns {
 			part := catalog.IndexPart{Column: g.names[c]}
@@ -117,7 +135,7 @@ func (g *gatherer) indexes(r *logical.Route, primary []*semantics.Column, tieBre
 			index.Parts = append(index.Parts, part)
 		}
 		out = append(out, index)
-		leading[columns[0]] = true
+		startsIndex[columns[0]] = true
 	}
 	if primary != nil {
 		add(catalog.Index{Name: "PRIMARY", Unique: true}, primary...)
@@ -125,18 +143,25 @@ func (g *gatherer) indexes(r *logical.Route, primary []*semantics.Column, tieBre
 			out[0].Parts = append(out[0].Parts, catalog.IndexPart{Column: tieBreaker})
 		}
 	}
-	for _, x := range r.Inputs[0].Def.Indexes {
-		columns := indexColumns(r.Inputs[0], &x)
-		if g.split.Dependencies && x.Unique && fitsKey(columns...) &&
-			(tieBreaker != "" || !slices.Equal(columns, primary)) &&
-			!slices.ContainsFunc(columns, func(c *semantics.Column) bool { return g.names[c] == "" }) {
+	// ONLY_FULL_GROUP_BY accepts SELECT name ... GROUP BY email only if email is a unique key.
+	for _, index := range r.Inputs[0].Def.Indexes {
+		if !g.parts.Dependencies || !index.Unique {
+			continue
+		}
+		columns := indexColumns(r.Inputs[0], &index)
+		gathered := all(columns, func(c *semantics.Column) bool { return g.names[c] != "" })
+		isPrimary := tieBreaker == "" && slices.Equal(columns, primary)
+		if gathered && fitsKey(columns...) && !isPrimary {
 			add(catalog.Index{Unique: true}, columns...)
 		}
 	}
+	// Without these, a join would scan the table once for each row of the other side.
 	for _, c := range r.Columns {
-		if g.joined[c] && !leading[c] && len(out) < maxIndexes &&
-			semantics.Classify(c.Type).Class != semantics.Unknown &&
-			!strings.HasSuffix(c.Type.SQL, "(0)") {
+		if !g.joined[c] || startsIndex[c] || len(out) >= maxIndexes {
+			continue
+		}
+		// Servers reject an index on a type such as JSON, or on CHAR(0).
+		if semantics.Classify(c.Type).Class != semantics.Unknown && !strings.HasSuffix(c.Type.SQL, "(0)") {
 			add(catalog.Index{}, c)
 		}
 	}

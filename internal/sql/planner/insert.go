@@ -40,35 +40,44 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 		return b.anyShardPlan(plan.Write, "system table"), nil
 	}
 	events := []string{"INSERT"}
-	if x.Replace || len(x.OnDuplicate) > 0 {
+	if x.Replace || len(x.OnDuplicate) > 0 { // these can fire any trigger
 		events = nil
 	}
 	if err := b.checkCopies(target.Table, events...); err != nil {
 		return nil, err
 	}
-	if target.Stored() && target.Kind != semantics.Sharded && plan.Copies(target.Table) == nil &&
-		b.env.AutoColumn(target.Table) == "" {
-		if v := a.route(); v != nil && v.fast != nil {
-			return b.push(plan.Write, v, a.qualify().rewrite(b.statementSpan())), nil
+
+	// A table on one shard needs the gateway only to generate keys or to read other shards.
+	onOneShard := target.Stored() && !isSharded(target) && !hasCopies(target)
+	if onOneShard && b.env.AutoColumn(target.Table) == "" {
+		if shard := a.route(); shard.singleShard() {
+			return b.push(plan.Write, shard, a.qualify().rewrite(b.statementSpan())), nil
 		}
 	}
-	n := &insertPlanner{analysis: a, stmt: x, target: target, ed: a.qualify(), op: &plan.Insert{
+
+	ins := &insertPlanner{analysis: a, stmt: x, target: target, ed: a.qualify(), op: &plan.Insert{
 		Replace: x.Replace, Ignore: x.Ignore, Bulk: x.Bulk, Select: x.Query != nil,
 	}}
-	for _, step := range []func() error{n.findTable, n.splitText, n.planUpsert} {
-		if err := step(); err != nil {
-			return nil, err
-		}
-	}
-	n.findNeeded()
-	if p := n.pushDown(); p != nil {
-		return p, nil
-	}
-	if err := n.planSource(); err != nil {
+	if err := ins.findTable(); err != nil {
 		return nil, err
 	}
+	if err := ins.planText(); err != nil {
+		return nil, err
+	}
+	if err := ins.planUpsert(); err != nil {
+		return nil, err
+	}
+	ins.findNeeded()
+	if p := ins.pushDown(); p != nil {
+		return p, nil
+	}
+	if err := ins.planSource(); err != nil {
+		return nil, err
+	}
+	// Without slots, or with batches, the plan contains this statement's own values or offsets.
+	reusable := len(b.slots) > 0 && x.Bulk == nil
 	return &plan.Plan{
-		Class: plan.Write, Root: n.op, NoCache: len(b.slots) > maxCachedValues || len(b.slots) == 0 || x.Bulk != nil,
+		Class: plan.Write, Root: ins.op, NoCache: !reusable || len(b.slots) > maxCachedValues,
 		Strategy: "write", Reason: "each row goes to its shard",
 	}, nil
 }
@@ -78,87 +87,109 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 const maxCachedValues = 256
 
 // findTable determines the table and the columns that receive the rows.
-func (n *insertPlanner) findTable() error {
-	op, s := n.op, n.target
-	if s.IsView() {
-		var err error
-		if s, err = n.viewTable(); err != nil {
+func (ins *insertPlanner) findTable() (err error) {
+	op, env := ins.op, ins.b.env
+	stored := ins.target
+	if stored.IsView() {
+		if stored, err = ins.viewTable(); err != nil {
 			return err
 		}
 	}
-	if op.Table, op.Copies = s.Table, plan.Copies(s.Table); op.Copies != nil {
+	op.Table = stored.Table
+	op.Copies = plan.Copies(stored.Table)
+	if op.Copies != nil { // all writers start at the source, whichever copy they name
 		op.Table = op.Copies[0]
 	}
-	for _, t := range op.Copies {
-		n.b.recordTable(t.Keyspace.Name, t.Name)
+	for _, table := range op.Copies {
+		ins.b.recordTable(table.Keyspace.Name, table.Name)
 	}
-	op.Columns = n.listedColumns()
+	op.Columns = ins.listedColumns()
 	for i, name := range op.Columns {
-		op.Columns[i] = n.tableColumn(name)
+		op.Columns[i] = ins.tableColumn(name)
 	}
-	t := op.Table
-	n.def, op.Keys = n.b.env.Catalog.Table(t.Keyspace.Name, t.Name), n.b.env.UniqueKeys(t)
-	if n.def == nil && n.b.env.Catalog.Keyspace(t.Keyspace.Name) != nil && t.Keyspace.Sharded {
-		return errcode.New(errcode.MissingTable, t.Keyspace.Name, t.Name)
+	op.Keys = env.UniqueKeys(op.Table)
+
+	// In an unsharded keyspace, a table that the catalog lacks may be a temporary one.
+	keyspace := op.Table.Keyspace
+	ins.def = env.Catalog.Table(keyspace.Name, op.Table.Name)
+	if ins.def == nil && keyspace.Sharded && env.Catalog.Keyspace(keyspace.Name) != nil {
+		return errcode.New(errcode.MissingTable, keyspace.Name, op.Table.Name)
 	}
 	return nil
 }
 
-// listedColumns returns the columns for which the rows have values, as the target names them.
-func (n *insertPlanner) listedColumns() (names []string) {
-	x := n.stmt
+// listedColumns returns the columns for which the rows have values, as the target names them. The
+// result is nil if they are unknown.
+func (ins *insertPlanner) listedColumns() (names []string) {
+	x := ins.stmt
 	for _, c := range x.Columns {
 		names = append(names, c.Name)
 	}
-	for _, s := range x.Set {
-		names = append(names, s.Column.Name.Name)
+	for _, set := range x.Set {
+		names = append(names, set.Column.Name.Name)
 	}
-	switch def := n.target.Def; {
-	case names != nil:
-	case len(x.Rows) > 0 && len(x.Rows[0].Values) == 0:
+	if names != nil {
+		return names
+	}
+	switch {
+	case len(x.Rows) > 0 && len(x.Rows[0].Values) == 0: // VALUES ()
 		return []string{}
-	case def != nil:
-		for i := range def.Columns {
-			if !def.Columns[i].Invisible {
-				names = append(names, def.Columns[i].Name)
+	case ins.target.Def != nil:
+		for _, c := range ins.target.Def.Columns {
+			if !c.Invisible {
+				names = append(names, c.Name)
 			}
 		}
-	case n.target.Table.Authoritative:
-		for _, c := range n.target.Table.Columns {
+	case ins.target.Table.Authoritative: // the vschema lists all columns
+		for _, c := range ins.target.Table.Columns {
 			names = append(names, c.Name)
 		}
 	}
 	return names
 }
 
-// splitText divides the statement into the parts from which the shards' statements are built.
-func (n *insertPlanner) splitText() error {
-	x, op := n.stmt, n.op
-	parse.Walk(x, func(node parse.Node) bool { // the rows can go to a table of another name
-		if ref, ok := node.(*parse.ColumnRef); ok && (ref.Table.Name.Name != "" || n.target.IsView()) {
-			if c := n.ColumnOf(ref); c != nil && c.Source == n.target && n.renames(ref) {
-				n.ed.edits = slices.DeleteFunc(n.ed.edits, func(e edit) bool { return e.span == ref.Table.Span })
-				n.ed.replace(ref.Span, value.Ident(n.tableColumn(c.Name)))
-			}
+// planText divides the statement into the parts from which the shards' statements are built.
+func (ins *insertPlanner) planText() error {
+	x, op := ins.stmt, ins.op
+	// The rows can go to a table of another name, so t.a and the columns of a view become plain
+	// columns of that table. Subqueries keep their names.
+	parse.Walk(x, func(n parse.Node) bool {
+		ref, isRef := n.(*parse.ColumnRef)
+		if !isRef {
+			_, isQuery := n.(parse.Query)
+			return !isQuery
 		}
-		_, isQuery := node.(parse.Query)
-		return !isQuery
+		c := ins.ColumnOf(ref)
+		if c == nil || c.Source != ins.target {
+			return true
+		}
+		if (ref.Table.Name.Name != "" || ins.target.IsView()) && ins.renames(ref) {
+			// An earlier edit of the qualifier would take precedence.
+			ins.ed.edits = slices.DeleteFunc(ins.ed.edits, func(e edit) bool { return e.span == ref.Table.Span })
+			ins.ed.replace(ref.Span, value.Ident(ins.tableColumn(c.Name)))
+		}
+		return true
 	})
-	op.Head = n.ed.compile(parse.Span{End: x.Table.Start})
-	op.Partition, op.Returning = n.ed.compile(x.Partition), n.ed.compile(x.ReturningSpan)
-	if x.Bulk != nil {
+	op.Head = ins.ed.compile(parse.Span{End: x.Table.Start})
+	op.Partition = ins.ed.compile(x.Partition)
+	op.Returning = ins.ed.compile(x.ReturningSpan)
+	if x.Bulk != nil { // the executor parses these rows one batch at a time
 		return nil
 	}
-	for i, values := range n.rows() {
+	for i, values := range ins.rows() {
+		// A shard would count the rows of its own statement, and report another number.
 		if op.Columns != nil && len(values) != len(op.Columns) {
 			return errcode.New(errcode.ColumnCount, i+1)
 		}
 		row := make([]plan.InsertValue, len(values))
 		for j, e := range values {
-			if row[j] = n.b.insertValue(e); !row[j].Default && !row[j].Known {
-				row[j].Text = n.ed.compile(e.Range())
-				op.Staged = op.Staged || op.Copies != nil
+			row[j] = ins.b.insertValue(e)
+			if row[j].Default || row[j].Known {
+				continue
 			}
+			row[j].Text = ins.ed.compile(e.Range())
+			// Each copy of a reference table could compute another value.
+			op.Staged = op.Staged || op.Copies != nil
 		}
 		op.Rows = append(op.Rows, row)
 	}
@@ -166,106 +197,138 @@ func (n *insertPlanner) splitText() error {
 }
 
 // renames reports whether a reference to the target may be evaluated for a table of another name.
-func (n *insertPlanner) renames(ref *parse.ColumnRef) bool {
-	x := n.stmt
-	inRows := ref.End <= x.RowsSpan.End || len(x.Set) > 0 && ref.End <= x.Set[len(x.Set)-1].End
-	return inRows || slices.ContainsFunc(append(slices.Clone(n.op.Copies), n.op.Table), func(t *vschema.Table) bool {
-		return t.Name != n.target.Name || ref.Table.Schema.Name != "" && ref.Table.Schema.Name != t.Keyspace.Name
-	})
+func (ins *insertPlanner) renames(ref *parse.ColumnRef) bool {
+	// The rows may be staged in a temporary table.
+	x := ins.stmt
+	inSet := len(x.Set) > 0 && ref.End <= x.Set[len(x.Set)-1].End
+	if ref.End <= x.RowsSpan.End || inSet {
+		return true
+	}
+	// The later clauses run on the table itself and on its copies.
+	schema := ref.Table.Schema.Name
+	differs := func(t *vschema.Table) bool {
+		return t.Name != ins.target.Name || schema != "" && schema != t.Keyspace.Name
+	}
+	return differs(ins.op.Table) || slices.ContainsFunc(ins.op.Copies, differs)
 }
 
 // rows returns the expressions of the VALUES or SET clause.
-func (n *insertPlanner) rows() (rows [][]parse.Expr) {
-	for _, r := range n.stmt.Rows {
-		rows = append(rows, r.Values)
+func (ins *insertPlanner) rows() (rows [][]parse.Expr) {
+	if len(ins.stmt.Set) > 0 {
+		var row []parse.Expr
+		for _, set := range ins.stmt.Set {
+			row = append(row, set.Value)
+		}
+		return [][]parse.Expr{row}
 	}
-	if len(n.stmt.Set) > 0 {
-		rows = make([][]parse.Expr, 1)
-	}
-	for _, s := range n.stmt.Set {
-		rows[0] = append(rows[0], s.Value)
+	for _, row := range ins.stmt.Rows {
+		rows = append(rows, row.Values)
 	}
 	return rows
 }
 
-// keyColumns returns the positions of the vindex columns and the columns of the unique keys.
-func (n *insertPlanner) keyColumns(withLocalKeys bool) (out []int) {
-	for _, cv := range n.op.Table.ColumnVindexes {
+// keyColumns returns the positions of the vindex columns and of the columns of the unique keys. It
+// includes the keys that each shard enforces only if withLocalKeys is set. Positions may repeat.
+func (ins *insertPlanner) keyColumns(withLocalKeys bool) (out []int) {
+	for _, cv := range ins.op.Table.ColumnVindexes {
 		for _, name := range cv.Columns {
-			out = append(out, n.def.ColumnIndex(name))
+			if at := ins.def.ColumnIndex(name); at >= 0 { // the executor reports a missing column
+				out = append(out, at)
+			}
 		}
 	}
-	for _, k := range n.op.Keys {
-		if withLocalKeys || k.Scope != plan.LocalKey {
-			out = append(out, k.Columns...)
+	for _, key := range ins.op.Keys {
+		if withLocalKeys || key.Scope != plan.LocalKey {
+			out = append(out, key.Columns...)
 		}
 	}
-	return slices.DeleteFunc(out, func(i int) bool { return i < 0 })
+	return out
 }
 
-// selfContained reports whether a new row concerns no shard but its own.
-func (n *insertPlanner) selfContained() bool {
-	return len(n.op.Table.Owned()) == 0 &&
-		!slices.ContainsFunc(n.op.Keys, func(k plan.UniqueKey) bool { return k.Scope != plan.LocalKey })
+// selfContained reports whether a new row concerns no shard but its own: it has no lookup rows, and
+// no duplicate can be elsewhere.
+func (ins *insertPlanner) selfContained() bool {
+	isLocal := func(k plan.UniqueKey) bool { return k.Scope == plan.LocalKey }
+	return len(ins.op.Table.Owned()) == 0 && all(ins.op.Keys, isLocal)
 }
 
 // findNeeded determines what the gateway must know about each row.
-func (n *insertPlanner) findNeeded() {
-	op, u := n.op, n.op.Upsert
-	if u != nil && n.selfContained() && len(u.Copied) == len(n.keyColumns(false)) {
-		u.Copied = nil // the existing row is on the shard of the new row's whole key
+func (ins *insertPlanner) findNeeded() {
+	op := ins.op
+	autoColumn := ins.b.env.AutoColumn(op.Table)
+
+	// A shard resolves only the conflicts that it can see.
+	op.Searches = op.Resolves() && !ins.selfContained()
+	if upsert := op.Upsert; upsert != nil {
+		// If it copies the whole sharding key from the new row, the existing row stays on its shard.
+		if ins.selfContained() && len(upsert.Copied) == len(ins.keyColumns(false)) {
+			upsert.Copied = nil
+		}
+		// The gateway may have to turn the upsert into an UPDATE of the existing row.
+		mayBecomeUpdate := upsert.Remote || upsert.Changes || len(upsert.Copied) > 0
+		// A result set does not show whether a generated key was stored.
+		hidesOutcome := !op.Returning.Empty() && autoColumn != ""
+		op.Searches = op.Searches || mayBecomeUpdate || hidesOutcome
 	}
-	op.Searches = op.Resolves() && !n.selfContained() || u != nil && (u.Remote || u.Changes || len(u.Copied) > 0)
-	op.Searches = op.Searches || u != nil && !op.Returning.Empty() && n.b.env.AutoColumn(op.Table) != ""
-	op.Needed, op.Defaults = n.keyColumns(op.Searches), map[int]plan.ValueRef{}
-	if at := n.def.ColumnIndex(n.b.env.AutoColumn(op.Table)); at >= 0 {
+
+	// A search tries all keys in the server's order, including the local ones.
+	op.Needed = ins.keyColumns(op.Searches)
+	// The gateway fills this column, or reports its value as the insert ID.
+	if at := ins.def.ColumnIndex(autoColumn); at >= 0 {
 		op.Needed = append(op.Needed, at)
 	}
-	if c := n.def.AutoIncrement(); c != nil {
-		op.Needed = append(op.Needed, n.def.ColumnIndex(c.Name))
+	if c := ins.def.AutoIncrement(); c != nil {
+		op.Needed = append(op.Needed, ins.def.ColumnIndex(c.Name))
 	}
 	slices.Sort(op.Needed)
 	op.Needed = slices.Compact(op.Needed)
+	op.Defaults = map[int]plan.ValueRef{}
 	for _, at := range op.Needed {
-		if v, ok := constantDefault(&n.def.Columns[at]); ok {
-			op.Defaults[at] = v
+		if ref, ok := constantDefault(&ins.def.Columns[at]); ok {
+			op.Defaults[at] = ref
 		}
 	}
-	if op.Copies != nil && n.def != nil {
-		op.Staged = op.Staged || slices.ContainsFunc(n.def.Columns, func(c catalog.Column) bool {
-			return c.DefaultIsExpr
-		})
+
+	// Each copy of a reference table could compute another default.
+	if op.Copies != nil && ins.def != nil {
+		isComputed := func(c catalog.Column) bool { return c.DefaultIsExpr }
+		op.Staged = op.Staged || slices.ContainsFunc(ins.def.Columns, isComputed)
 	}
 }
 
 // constantDefault returns the value that a column has if a row omits it.
 func constantDefault(c *catalog.Column) (plan.ValueRef, bool) {
-	if c.Generated != "" || c.DefaultIsExpr || c.Default == "" && !c.Nullable {
+	computed := c.Generated != "" || c.DefaultIsExpr
+	dependsOnMode := c.Default == "" && !c.Nullable // an error, or the implicit default of the type
+	if computed || dependsOnMode {
 		return plan.ValueRef{}, false
 	}
+	// The catalog has the default as a literal. Read it as a row with one value.
 	src := []byte("(" + cmp.Or(c.Default, "NULL") + ")")
 	rows, err := BulkRows(src, parse.Span{End: len(src)}, parse.Mode{})
 	if err != nil || rows[0][0].Value.Const == nil {
 		return plan.ValueRef{}, false
 	}
-	v := rows[0][0].Value
-	v.Const.UTF8 = utf8.RuneCount(v.Const.Raw) < len(v.Const.Raw)
-	return v, true
+	ref := rows[0][0].Value
+	// The catalog is in UTF-8, whatever the session uses.
+	ref.Const.UTF8 = utf8.RuneCount(ref.Const.Raw) < len(ref.Const.Raw)
+	return ref, true
 }
 
 // BulkRows returns the rows of one batch from Insert.Bulk. The values are copied and do not refer
 // to slots in src.
 func BulkRows(src []byte, batch parse.Span, mode parse.Mode) ([][]plan.InsertValue, error) {
-	list, err := parse.Rows(src, batch, mode)
+	parsed, err := parse.Rows(src, batch, mode)
 	if err != nil {
 		return nil, err
 	}
 	b := &builder{src: src, env: plan.Env{Mode: mode}}
-	rows := make([][]plan.InsertValue, len(list))
-	for i, r := range list {
-		rows[i] = make([]plan.InsertValue, 0, len(r.Values))
-		for _, e := range r.Values {
+	rows := make([][]plan.InsertValue, len(parsed))
+	for i, row := range parsed {
+		rows[i] = make([]plan.InsertValue, 0, len(row.Values))
+		for _, e := range row.Values {
 			v := b.insertValue(e)
+			// The planner has not seen these rows, so nothing would gather the subquery's tables.
 			if !v.Default && !v.Known && containsQuery(e) {
 				return nil, errcode.New(errcode.Unsupported, "a subquery in the rows of a very long INSERT",
 					"insert fewer rows at a time")
@@ -289,23 +352,17 @@ func (b *builder) insertValue(e parse.Expr) plan.InsertValue {
 
 // isSelfAssignment reports whether an assignment leaves the column unchanged. The forms are id = id
 // and id = LAST_INSERT_ID(id), which an upsert uses to return the ID of the existing row.
-func isSelfAssignment(s parse.Assignment) bool {
-	e := unparenExpr(s.Value)
-	if f, ok := e.(*parse.FuncCall); ok && f.Name == "LAST_INSERT_ID" && f.Schema.Name == "" && len(f.Args) == 1 {
-		e = unparenExpr(f.Args[0])
+func isSelfAssignment(set parse.Assignment) bool {
+	e := set.Value
+	if arg := lastInsertIDArgument(e); arg != nil {
+		e = arg
 	}
-	c, ok := e.(*parse.ColumnRef)
-	return ok && strings.EqualFold(c.Name.Name, s.Column.Name.Name) && c.Table.Name.Name == ""
+	// A qualified name may belong to the row alias or to a table of the query.
+	c, ok := semantics.Unparen(e).(*parse.ColumnRef)
+	return ok && c.Table.Name.Name == "" && strings.EqualFold(c.Name.Name, set.Column.Name.Name)
 }
 
 // isVindexColumn reports whether a vindex of the table reads the column.
 func isVindexColumn(t *vschema.Table, name string) bool {
-	for _, cv := range t.ColumnVindexes {
-		for _, c := range cv.Columns {
-			if strings.EqualFold(c, name) {
-				return true
-			}
-		}
-	}
-	return false
+	return slices.ContainsFunc(t.ColumnVindexes, func(cv vschema.ColumnVindex) bool { return cv.Index(name) >= 0 })
 }

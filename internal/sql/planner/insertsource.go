@@ -16,110 +16,159 @@ import (
 )
 
 // pushDown returns a plan in which shards run the client's statement, or nil if there is none.
-func (n *insertPlanner) pushDown() *plan.Plan {
-	op, t := n.op, n.op.Table
-	if n.target.Kind != semantics.Sharded || len(t.ColumnVindexes) != 1 || len(t.Primary().Columns) != 1 ||
-		t.Primary().Vindex.NeedsLookup() || op.Searches || !n.selfContained() || n.b.env.AutoColumn(t) != "" ||
-		n.b.env.Unbound || n.keyPosition() < 0 || n.hasSubquery() {
+func (ins *insertPlanner) pushDown() *plan.Plan {
+	op, table, env := ins.op, ins.op.Table, ins.b.env
+	// One column of the row must determine the shard, without a lookup.
+	if !isSharded(ins.target) || len(table.ColumnVindexes) != 1 || ins.keyPosition() < 0 {
 		return nil
 	}
-	if c := n.def.Column(t.Primary().Columns[0]); c != nil && (c.Generated != "" || !shardkey.KnowsCharset(c.Charset)) {
+	primary := table.Primary()
+	if primary.Vindex.NeedsLookup() || env.Unbound {
+		return nil
+	}
+	// The gateway must have nothing to check, generate or read elsewhere.
+	checksOtherShards := op.Searches || !ins.selfContained()
+	if checksOtherShards || env.AutoColumn(table) != "" || ins.hasSubquery() {
+		return nil
+	}
+	// The stored key must follow from the given one. A server replaces characters that the column's
+	// character set lacks.
+	if c := ins.def.Column(primary.Columns[0]); c != nil && (c.Generated != "" || !shardkey.KnowsCharset(c.Charset)) {
 		return nil
 	}
 	if op.Select {
-		return n.pushSelect()
+		return ins.pushSelect()
 	}
-	f, ok := n.b.env.Key(t, t.Primary()).Writer().(vindex.Functional)
+
+	writer, ok := env.Key(table, primary).Writer().(vindex.Functional)
 	if !ok || len(op.Rows) != 1 {
 		return nil
 	}
-	e := n.rows()[0][n.keyPosition()]
-	_, isParam := e.(*parse.Param)
-	lit, isLit := e.(*parse.Literal)
-	v, ok := n.b.valueOf(e)
-	if !isParam && (!isLit || !alwaysMaps(f, lit)) || !ok || v.Const != nil {
+	key := ins.rows()[0][ins.keyPosition()]
+	switch x := key.(type) {
+	case *parse.Param:
+	case *parse.Literal:
+		if !alwaysMaps(writer, x) {
+			return nil
+		}
+	default:
+		return nil
+	}
+	// For a keyword such as NULL, the general plan applies the column's rules.
+	ref, ok := ins.b.valueOf(key)
+	if !ok || ref.Const != nil {
 		return nil
 	}
 	fast := &plan.Fast{
-		Keyspace: t.Keyspace.Name, Kind: plan.ByValue, Vindex: f, Value: v,
-		Rewrite: n.ed.rewrite(n.b.statementSpan()), Strict: true,
+		Keyspace: table.Keyspace.Name, Kind: plan.ByValue, Vindex: writer, Value: ref,
+		Rewrite: ins.ed.rewrite(ins.b.statementSpan()), Strict: true,
 	}
-	return &plan.Plan{Class: plan.Write, Fast: fast, Guards: n.b.guards, Strategy: "push", Reason: "one row"}
+	return &plan.Plan{Class: plan.Write, Fast: fast, Guards: ins.b.guards, Strategy: "push", Reason: "one row"}
 }
 
 // keyPosition returns the position in each row of a single-column sharding key, or -1.
-func (n *insertPlanner) keyPosition() int {
-	key := n.op.Table.Primary()
-	return slices.IndexFunc(n.op.Columns, func(name string) bool {
-		return key != nil && len(key.Columns) == 1 && strings.EqualFold(name, key.Columns[0])
-	})
+func (ins *insertPlanner) keyPosition() int {
+	key := ins.op.Table.Primary()
+	if key == nil || len(key.Columns) != 1 {
+		return -1
+	}
+	return slices.IndexFunc(ins.op.Columns, func(name string) bool { return strings.EqualFold(name, key.Columns[0]) })
 }
 
 // hasSubquery reports whether the statement has a query other than that of INSERT ... SELECT.
-func (n *insertPlanner) hasSubquery() bool {
-	return slices.ContainsFunc(n.Root.Block.Exprs, func(e parse.Expr) bool { return containsQuery(e) })
+func (ins *insertPlanner) hasSubquery() bool {
+	return slices.ContainsFunc(ins.Root.Block.Exprs, containsQuery)
 }
 
 // pushSelect pushes down an INSERT ... SELECT that copies the sharding key unchanged, so that each
 // row stays on its shard.
-func (n *insertPlanner) pushSelect() *plan.Plan {
-	b, t := n.b, n.op.Table
-	a, err := b.analyze(n.stmt.Query)
+func (ins *insertPlanner) pushSelect() *plan.Plan {
+	b, table := ins.b, ins.op.Table
+	query, err := b.analyze(ins.stmt.Query)
 	if err != nil {
 		return nil
 	}
-	v, in := a.route(), a.Root.Unparen().Block
-	if v == nil || in == nil || in.Open || len(in.Outputs) != len(n.op.Columns) || hasOuterJoin(in.From) ||
-		in.Rollup() || in.Grouped() && len(in.Group) == 0 { // these can make the key NULL
+	shards := query.route()
+	block := query.Root.Unparen().Block
+	if shards == nil || block == nil {
 		return nil
 	}
-	c, to := in.Outputs[n.keyPosition()].Column, n.def.Column(t.Primary().Columns[0])
-	if c == nil || c.Def == nil || to == nil || c.Source.Kind != semantics.Sharded ||
-		c.Def.Definition() != to.Definition() || c.Def.Nullable && !to.Nullable {
+	if block.Open || len(block.Outputs) != len(ins.op.Columns) { // the position of the key is unknown
 		return nil
 	}
-	from := c.Source.Table
-	if from.Primary().Index(c.Name) != 0 ||
-		!shardkey.Colocated(b.env.Key(t, t.Primary()), b.env.Key(from, from.Primary())) {
+	// These can return a row whose key is NULL, which belongs to another shard.
+	if hasOuterJoin(block.From) || block.Rollup() || block.Scalar() {
 		return nil
 	}
-	if v.fast != nil {
-		return b.push(plan.Write, v, n.ed.rewrite(b.statementSpan()))
-	}
-	p := a.merge(v, a.qualify())
-	if p == nil || !n.op.Returning.Empty() || n.op.Upsert != nil || a.checkDistributable() != nil {
+
+	from := block.Outputs[ins.keyPosition()].Column
+	to := ins.def.Column(table.Primary().Columns[0])
+	if from == nil || from.Def == nil || to == nil {
 		return nil
 	}
-	if _, independent := p.Root.(*plan.Route); !independent || in.Limit != nil {
+	// A conversion, also from NULL to an implicit default, would change the keyspace ID.
+	converts := from.Def.Definition() != to.Definition() || from.Def.Nullable && !to.Nullable
+	if converts || !isSharded(from.Source) {
 		return nil
 	}
-	return &plan.Plan{
-		Class: plan.Write, Strategy: "write", Reason: "each row stays on its shard",
-		Root: &plan.Route{Keyspace: v.keyspace, Dest: v.dest, Write: true, Text: n.ed.compile(b.statementSpan())},
+	source := from.Source.Table
+	if source.Primary().Index(from.Name) != 0 ||
+		!shardkey.Colocated(b.env.Key(table, table.Primary()), b.env.Key(source, source.Primary())) {
+		return nil
 	}
+	if shards.singleShard() {
+		return b.push(plan.Write, shards, ins.ed.rewrite(b.statementSpan()))
+	}
+
+	// On several shards, the gateway must have nothing to merge, neither before nor after the write.
+	read := query.merge(shards, query.qualify())
+	if read == nil || query.checkDistributable() != nil {
+		return nil
+	}
+	if _, independent := read.Root.(*plan.Route); !independent || block.Limit != nil {
+		return nil
+	}
+	if !ins.op.Returning.Empty() || ins.op.Upsert != nil {
+		return nil
+	}
+	route := &plan.Route{
+		Keyspace: shards.keyspace, Dest: shards.dest, Write: true, Text: ins.ed.compile(b.statementSpan()),
+	}
+	return &plan.Plan{Class: plan.Write, Root: route, Strategy: "write", Reason: "each row stays on its shard"}
 }
 
 func hasOuterJoin(f *semantics.From) bool {
-	return f != nil && (f.Outer || hasOuterJoin(f.Left) || hasOuterJoin(f.Right))
+	if f == nil {
+		return false
+	}
+	return f.Outer || hasOuterJoin(f.Left) || hasOuterJoin(f.Right)
 }
 
 // subqueriesLocal reports whether the shard of each row can evaluate the subqueries of x, which is
 // the statement without some of its clauses.
-func (n *insertPlanner) subqueriesLocal(x parse.InsertStmt) bool {
-	if n.op.Copies != nil || n.target.IsView() {
+func (ins *insertPlanner) subqueriesLocal(x parse.InsertStmt) bool {
+	if ins.op.Copies != nil || ins.target.IsView() {
 		return false
 	}
-	all, rows := x.Rows, n.rows()
-	for i := range max(1, len(all)) {
-		x.Rows, x.Query = all[i:min(i+1, len(all))], nil
-		a, err := n.b.analyze(&x)
+	// The row's key is that of its literal unless the gateway may generate one, or may send the row
+	// to the shard of a duplicate.
+	rows := ins.rows()
+	at := ins.keyPosition()
+	listsKey := at >= 0 && len(rows) > 0 && x.Bulk == nil
+	mayRedirect := ins.op.Resolves() && !ins.selfContained()
+	knowsKey := listsKey && !mayRedirect && ins.b.env.AutoColumn(ins.op.Table) == ""
+
+	// Each row is analyzed as a statement of its own. SET and SELECT have no Rows, but need one pass.
+	x.Query = nil
+	allRows := x.Rows
+	for i := range max(1, len(allRows)) {
+		x.Rows = allRows[i:min(i+1, len(allRows))]
+		a, err := ins.b.analyze(&x)
 		if err != nil {
 			return false
 		}
-		// The stored key equals a literal only if it needs no conversion.
-		if at := n.keyPosition(); at >= 0 && len(rows) > 0 && x.Bulk == nil && n.b.env.AutoColumn(n.op.Table) == "" &&
-			(!n.op.Resolves() || n.selfContained()) {
-			a.Assume(a.Sources[0].Column(n.op.Columns[at]), semantics.Expr{Unit: a.Unit, Node: rows[i][at]})
+		if knowsKey { // then VALUES (5, (SELECT ... WHERE customer_id = 5)) is local
+			a.Assume(a.Sources[0].Column(ins.op.Columns[at]), semantics.Expr{Unit: a.Unit, Node: rows[i][at]})
 		}
 		if a.route() == nil {
 			return false
@@ -129,73 +178,96 @@ func (n *insertPlanner) subqueriesLocal(x parse.InsertStmt) bool {
 }
 
 // planSource plans the gathering of the tables that the rows read.
-func (n *insertPlanner) planSource() (err error) {
-	x, op, plain := n.stmt, n.op, &editor{b: n.b}
-	if slices.ContainsFunc(x.Returning, func(i parse.SelectItem) bool {
-		return i.Expr != nil && n.readsTables(i.Expr)
-	}) &&
-		!n.subqueriesLocal(parse.InsertStmt{Table: x.Table, Returning: x.Returning}) {
+func (ins *insertPlanner) planSource() (err error) {
+	x, op := ins.stmt, ins.op
+	// RETURNING is evaluated by the shard that stores the row, after any gathering.
+	returnsSubquery := slices.ContainsFunc(x.Returning, func(item parse.SelectItem) bool {
+		return item.Expr != nil && ins.readsTables(item.Expr)
+	})
+	if returnsSubquery && !ins.subqueriesLocal(parse.InsertStmt{Table: x.Table, Returning: x.Returning}) {
 		return errcode.New(errcode.CrossShardSubquery, "in RETURNING")
 	}
-	switch {
-	case op.Select:
-		if props.UsesOf(x.Query, n.b.env.Mode)&props.SetsLastInsertID != 0 {
-			return errcode.New(errcode.Unsupported, "LAST_INSERT_ID(expr) in an INSERT ... SELECT across shards",
-				"set the value in a separate statement")
+
+	if !op.Select {
+		if slices.ContainsFunc(slices.Concat(ins.rows()...), ins.readsTables) {
+			return ins.gatherValues()
 		}
-		for _, item := range n.extra {
-			end := n.Root.Block.Nested[0].Unparen().Block.Select.ItemsEnd
-			plain.put(parse.Span{Start: end, End: end}, plan.Wrap(", ", item, " "))
-		}
-		op.Staged = true
-		op.Source, err = n.b.gatherLocked(plain.compile(x.Query.Range()), op.Table.Keyspace.Name)
-	case slices.ContainsFunc(slices.Concat(n.rows()...), n.readsTables):
-		return n.gatherValues()
-	default:
+		// There is nothing to gather, but the executor may still need a server to stage the rows.
 		op.Source = &plan.Gather{Keyspace: op.Table.Keyspace.Name, Session: true}
+		return nil
 	}
+	if props.UsesOf(x.Query, ins.b.env.Mode)&props.SetsLastInsertID != 0 {
+		return errcode.New(errcode.Unsupported, "LAST_INSERT_ID(expr) in an INSERT ... SELECT across shards",
+			"set the value in a separate statement")
+	}
+	// The query is planned again by itself, so it starts from the client's text without edits.
+	ed := &editor{b: ins.b}
+	for _, item := range ins.extra {
+		end := ins.Root.Block.Nested[0].Unparen().Block.Select.ItemsEnd
+		ed.put(parse.Span{Start: end, End: end}, plan.Wrap(", ", item, " "))
+	}
+	op.Staged = true
+	op.Source, err = ins.b.gatherLocked(ed.compile(x.Query.Range()), op.Table.Keyspace.Name)
 	return err
 }
 
 // readsTables reports whether e has a subquery with a table.
-func (n *insertPlanner) readsTables(e parse.Expr) (found bool) {
-	n.Walk(e, func(u *semantics.Unit, node parse.Node) bool {
-		found = found || u.Tables[node] != nil && u.Tables[node].Ref != nil
+func (ins *insertPlanner) readsTables(e parse.Expr) (found bool) {
+	ins.Walk(e, func(u *semantics.Unit, n parse.Node) bool {
+		if s := u.Tables[n]; s != nil && s.Ref != nil { // a derived table has no Ref
+			found = true
+		}
 		return !found
 	})
 	return found
 }
 
 // gatherValues plans rows with subqueries as the row constructors of a DO statement.
-func (n *insertPlanner) gatherValues() (err error) {
+func (ins *insertPlanner) gatherValues() (err error) {
+	// DO (1, a, b), (2, c, d) is a statement that the planner can gather. Without the verb, its final
+	// query is a VALUES list for the staging table, in which each row starts with its number.
 	const verb = "DO "
-	op, text, separator := n.op, plan.FixedText(verb), ""
+	op := ins.op
+	var rows []*plan.Text
 	for i, row := range op.Rows {
-		text.Add(plan.FixedText(separator + "(" + strconv.Itoa(i+1)))
+		values := []*plan.Text{plan.FixedText(strconv.Itoa(i + 1))}
 		for _, v := range row {
-			text.Add(plan.Wrap(", ", cmp.Or(v.Text, plan.FixedText("DEFAULT")), ""))
+			values = append(values, cmp.Or(v.Text, plan.FixedText("DEFAULT")))
 		}
-		separator = "), "
+		rows = append(rows, plan.Wrap("(", plan.JoinTexts(values, ", "), ")"))
 	}
-	if op.Source, err = n.b.gatherLocked(plan.Wrap("", text, ")"), op.Table.Keyspace.Name); err != nil {
+	op.Source, err = ins.b.gatherLocked(new(plan.Text).AddClause(verb, ", ", rows), op.Table.Keyspace.Name)
+	if err != nil {
 		return err
 	}
 	op.Source.Final = op.Source.Final.TrimPrefix(verb)
-	op.Staged = op.Staged || op.Searches || !n.subqueriesLocal(*n.stmt)
-	for _, s := range n.Sources {
-		if s != n.target && s.Table != nil && s.Table.String() == n.target.Table.String() &&
-			!n.b.env.Mode.MariaDB && !n.inDerivedTable(s) {
-			return errcode.New(errcode.InsertReadsTarget, n.target.Name)
+	op.Staged = op.Staged || op.Searches || !ins.subqueriesLocal(*ins.stmt)
+
+	// MySQL rejects a subquery that reads the target directly. With a gathered copy, it would not.
+	if ins.b.env.Mode.MariaDB {
+		return nil
+	}
+	for _, s := range ins.Sources {
+		readsTarget := s != ins.target && s.Table != nil && s.Table.String() == ins.target.Table.String()
+		if readsTarget && !ins.inDerivedTable(s) {
+			return errcode.New(errcode.InsertReadsTarget, ins.target.Name)
 		}
 	}
 	return nil
 }
 
 // inDerivedTable reports whether s is inside a derived table, view or common table expression.
-func (n *insertPlanner) inDerivedTable(s *semantics.Source) bool {
-	return s.Block.Unit != n.Unit || slices.ContainsFunc(n.Sources, func(d *semantics.Source) bool {
-		return d.Kind == semantics.Derived && d.Block.Unit == n.Unit &&
-			d.Node.Range().Start <= s.Node.Range().Start && s.Node.Range().End <= d.Node.Range().End
+func (ins *insertPlanner) inDerivedTable(s *semantics.Source) bool {
+	if s.Block.Unit != ins.Unit { // views and WITH queries have units of their own
+		return true
+	}
+	inner := s.Node.Range()
+	return slices.ContainsFunc(ins.Sources, func(derived *semantics.Source) bool {
+		if derived.Kind != semantics.Derived || derived.Block.Unit != ins.Unit {
+			return false
+		}
+		outer := derived.Node.Range()
+		return outer.Start <= inner.Start && inner.End <= outer.End
 	})
 }
 
@@ -218,50 +290,57 @@ func (b *builder) gatherLocked(t *plan.Text, keyspace string) (*plan.Gather, err
 	if err != nil {
 		return nil, err
 	}
-	g := plan.AsGather(p.Root)
-	if len(g.Tables) == 0 && !g.Session {
-		g.Keyspace = keyspace
+	gather := plan.AsGather(p.Root)
+	if len(gather.Tables) == 0 && !gather.Session { // nothing ties the query to a server
+		gather.Keyspace = keyspace
 	}
-	for _, table := range g.Tables {
-		if r := table.Input; !r.Lock && table.Like == "" {
-			r.Lock, r.Text = true, plan.Wrap("", r.Text, " LOCK IN SHARE MODE")
+	for _, table := range gather.Tables {
+		// A query with its own locking clause keeps it. information_schema has no row locks.
+		if route := table.Input; !route.Lock && table.Like == "" {
+			route.Lock = true
+			route.Text.AddFixed(" LOCK IN SHARE MODE")
 		}
 	}
-	return g, nil
+	return gather, nil
 }
 
 // viewTable returns the table behind the columns that an INSERT into a view assigns.
-func (n *insertPlanner) viewTable() (table *semantics.Source, err error) {
+func (ins *insertPlanner) viewTable() (table *semantics.Source, err error) {
 	refuse := func(what string) error {
 		return errcode.New(errcode.Unsupported, "INSERT into a view "+what, "insert into its table")
 	}
-	if len(n.stmt.Returning) > 0 || n.stmt.RowAlias.Name != "" {
+	// The shards insert into the table, so the gateway must report what a server would about the view.
+	if len(ins.stmt.Returning) > 0 || ins.stmt.RowAlias.Name != "" {
 		return nil, refuse("with RETURNING or a row alias")
 	}
-	for _, name := range n.listedColumns() {
-		if n.target.Column(name) == nil {
+	for _, name := range ins.listedColumns() {
+		if ins.target.Column(name) == nil {
 			return nil, errcode.New(errcode.InsertUnknownColumn, name)
 		}
 	}
 	seen := map[*semantics.Column]bool{}
-	for _, c := range n.target.Columns {
+	for _, c := range ins.target.Columns {
 		for ; c != nil && c.Source.IsView() && c.Source.Def.View.Updatable; c = viewColumn(c) {
-			if option := c.Source.Def.View.CheckOption; option == "LOCAL" || option == "CASCADED" {
+			block := c.Source.Query.Unparen().Block
+			switch {
+			case checksRows(c.Source):
 				return nil, refuse("with CHECK OPTION")
-			}
-			if block := c.Source.Query.Unparen().Block; block == nil || len(block.Sources) != 1 {
+			case block == nil || len(block.Sources) != 1:
 				return nil, refuse("of several tables")
-			} else if block.Where != nil && n.stmt.Replace && !n.b.env.Mode.MariaDB {
-				return nil, refuse("with WHERE by REPLACE") // MySQL protects the rows that it hides
+			case block.Where != nil && ins.stmt.Replace && !ins.b.env.Mode.MariaDB:
+				// MySQL protects the rows that the view hides from being replaced.
+				return nil, refuse("with WHERE by REPLACE")
 			}
 		}
+		// A view is insertable only if all its columns are distinct columns of the table.
 		if c == nil || !c.Source.Stored() || seen[c] {
-			return nil, errcode.New(errcode.NotInsertable, n.target.Name)
+			return nil, errcode.New(errcode.NotInsertable, ins.target.Name)
 		}
-		table, seen[c] = c.Source, true
+		seen[c] = true
+		table = c.Source
 	}
 	if table == nil {
-		return nil, errcode.New(errcode.NotInsertable, n.target.Name)
+		return nil, errcode.New(errcode.NotInsertable, ins.target.Name)
 	}
 	return table, nil
 }
@@ -272,8 +351,10 @@ func viewColumn(c *semantics.Column) *semantics.Column {
 }
 
 // tableColumn returns the name that a column of the target has in the table that stores it.
-func (n *insertPlanner) tableColumn(name string) string {
-	for c := n.target.Column(name); c != nil && c.Source.IsView(); {
+func (ins *insertPlanner) tableColumn(name string) string {
+	// viewTable has checked that no view computes a column.
+	c := ins.target.Column(name)
+	for c != nil && c.Source.IsView() {
 		c = viewColumn(c)
 		name = c.Name
 	}

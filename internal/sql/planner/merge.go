@@ -21,95 +21,116 @@ type merger struct {
 	ed      *editor
 	hidden  []*plan.Text // expressions to append to the select list, the last one first
 	keys    map[semantics.Term]plan.Key
-	weights int
+	weights int  // number of keys that are compared by their weight strings
 	partial bool // groups span shards
 	inexact bool // the gateway's operators might not reproduce the server's result
 }
 
-// merge returns nil if the gateway cannot combine the shards' results exactly.
-func (a *analysis) merge(v *routing, ed *editor) *plan.Plan {
-	q := a.Root.Unparen()
-	r := &plan.Route{Keyspace: v.keyspace, Dest: v.dest, Lock: props.TakesRowLocks(a.Root.Node)}
-	p := &plan.Plan{Root: r, Strategy: "scatter", Reason: v.reason}
-	sel, _ := q.Node.(*parse.SelectStmt)
-	switch {
-	case a.Effect == logical.Serial || a.hasInto():
+// merge plans a query that each of the shards runs. It returns nil if the gateway cannot combine
+// their results exactly.
+func (a *analysis) merge(shards *routing, ed *editor) *plan.Plan {
+	// Each shard would have its own @n in @n := @n + 1, and would assign INTO from its own rows.
+	if a.Effect == logical.Serial || a.hasInto() {
 		return nil
-	case v.dest.Kind == plan.DestValue && v.dest.Vindex.Unique() && !a.CalcFound():
+	}
+	q := a.Root.Unparen()
+	sel, isSelect := q.Node.(*parse.SelectStmt)
+	route := &plan.Route{Keyspace: shards.keyspace, Dest: shards.dest, Lock: props.TakesRowLocks(a.Root.Node)}
+	p := &plan.Plan{Root: route, Strategy: "scatter", Reason: shards.reason}
+	switch {
+	case shards.byUniqueValue() && !a.CalcFound():
+		// The lookup finds one shard, whose result is complete. Only a Limit can count found rows.
 		p.Strategy = "push"
-	case sel == nil:
+	case !isSelect:
+		// The rows of UNION ALL or TABLE can be concatenated, but have no list for hidden sort keys.
 		if len(q.OrderBy) > 0 || q.Limit != nil {
 			return nil
 		}
-	case !v.stages.Windows || sel.Procedure.End > 0 || sel.Qualify != nil:
+	case !shards.stages.Windows || sel.Procedure.End > 0 || sel.Qualify != nil:
+		// The gateway has no operators for these.
 		return nil
 	default:
-		m := &merger{analysis: a, block: q.Block, ed: ed, keys: map[semantics.Term]plan.Key{}, partial: !v.stages.Groups}
-		p.Root = m.operators(r, v.stages)
+		m := &merger{
+			analysis: a, block: q.Block, ed: ed, keys: map[semantics.Term]plan.Key{}, partial: !shards.stages.Groups,
+		}
+		p.Root = m.operators(route, shards.stages)
 		if m.inexact {
 			return nil
 		}
-		if p.Root != r {
+		if p.Root != route {
 			p.Strategy = "merge"
 		}
 	}
-	r.PerShardList = a.splitIn(ed, v)
-	r.Text = ed.compile(a.b.statementSpan())
+	route.PerShardList = a.divideInList(ed, shards)
+	route.Text = ed.compile(a.b.statementSpan())
 	return p
 }
 
+// require records a condition for merging. If one fails, the caller discards the operators.
 func (m *merger) require(exact bool) { m.inexact = m.inexact || !exact }
 
-func (m *merger) operators(r *plan.Route, stages logical.Stages) plan.Op {
-	blk, root := m.block, plan.Op(r)
+// operators returns the gateway's part of the query, in the order in which a server evaluates the
+// clauses. It edits the query of the shards to match.
+func (m *merger) operators(route *plan.Route, stages logical.Stages) plan.Op {
+	block := m.block
+	var root plan.Op = route
 	if m.partial {
-		root = m.group(r)
+		root = m.group(route)
 	}
 	order := m.order()
 	switch {
 	case len(order) == 0:
-	case m.partial:
+	case m.partial: // a group has its final values only after all shards have answered
 		root = &plan.Sort{Input: root, Keys: order}
 	default:
-		root = &plan.Merge{Input: r, Keys: order}
+		root = &plan.Merge{Input: route, Keys: order}
 	}
 	if !stages.Distinct {
 		dedup := &plan.Dedup{Input: root}
-		for i := range blk.Outputs {
+		for i := range block.Outputs {
 			dedup.Keys = append(dedup.Keys, m.key(m.outputTerm(i)))
 		}
-		m.require(!blk.Open)
+		m.require(!block.Open) // every column must be a key
 		root = dedup
 	}
-	if m.partial && len(blk.OrderBy) > 0 {
-		m.ed.replace(blk.Select.OrderBySpan, "")
+	if m.partial && len(block.OrderBy) > 0 { // sorting partial groups would be wasted
+		m.ed.replace(block.Select.OrderBySpan, "")
 	}
-	if blk.Limit != nil {
+	if block.Limit != nil {
 		root = m.limit(root)
 	}
 	m.preserveColumnNames(m.ed)
-	for i, t := range slices.Backward(m.hidden) {
-		at := parse.Span{Start: blk.Select.ItemsEnd, End: blk.Select.ItemsEnd}
-		m.ed.put(at, plan.Wrap(", ", t, " AS `_"+strconv.Itoa(i+1)+"`"))
+
+	// Hidden columns are numbered from the end of the row, so the first one is written last.
+	listEnd := parse.Span{Start: block.Select.ItemsEnd, End: block.Select.ItemsEnd}
+	for i, item := range slices.Backward(m.hidden) {
+		m.ed.put(listEnd, plan.Wrap(", ", item, " AS `_"+strconv.Itoa(i+1)+"`"))
 	}
-	if r.Hidden = len(m.hidden); r.Hidden > 0 {
-		root = &plan.Strip{Input: root, Hidden: r.Hidden}
+	route.Hidden = len(m.hidden)
+	if route.Hidden > 0 {
+		root = &plan.Strip{Input: root, Hidden: route.Hidden}
 	}
 	return root
 }
 
+// order returns the keys by which the result must be sorted.
 func (m *merger) order() (keys []plan.Key) {
 	terms := m.block.Order
-	if len(terms) == 0 && m.b.env.Mode.MariaDB { // GROUP BY also sorts
+	if len(terms) == 0 && m.b.env.Mode.MariaDB {
+		// MariaDB's GROUP BY also sorts, but a window function may reorder the rows afterwards.
 		terms = m.block.Group
 		m.require(len(terms) == 0 || len(m.block.Windows) == 0)
 	}
-	for _, t := range terms {
-		if _, constant := unparenExpr(t.Expr).(*parse.Literal); !constant {
-			// A hidden value would take part in DISTINCT.
-			m.require(m.output(t) >= 0 || !m.block.Distinct() && (!m.partial || m.isGroupKey(t)))
-			keys = append(keys, m.key(t))
+	for _, term := range terms {
+		if _, constant := semantics.Unparen(term.Expr).(*parse.Literal); constant { // ORDER BY NULL
+			continue
 		}
+		if m.output(term) < 0 {
+			// The key needs a hidden column, which would take part in DISTINCT. Group combines only
+			// the keys and the aggregates of the select list.
+			m.require(!m.block.Distinct() && (!m.partial || m.isGroupKey(term)))
+		}
+		keys = append(keys, m.key(term))
 	}
 	return keys
 }
@@ -119,20 +140,25 @@ func (m *merger) limit(input plan.Op) plan.Op {
 	count, offset, ok := m.Bounds(m.block.Query)
 	m.require(ok)
 	clause := m.block.Limit.Span
-	if m.partial || m.CalcFound() {
+	switch {
+	case m.partial || m.CalcFound():
+		// Any row may belong to one of the first groups, or must be counted.
 		m.ed.replace(clause, m.b.noLimit())
-	} else if offset > 0 {
-		m.ed.replace(clause, limitClause(uint64(count + offset))[1:])
+	case offset > 0:
+		// The skipped rows may all be on one shard, or none of them.
+		m.ed.replace(clause, strings.TrimSpace(limitClause(uint64(count+offset))))
 	}
 	return &plan.Limit{Input: input, Count: count, Offset: offset, CalcFound: m.CalcFound()}
 }
 
+// outputTerm returns result column i as a sort key.
 func (m *merger) outputTerm(i int) semantics.Term {
-	return semantics.Term{Expr: m.block.Outputs[i].Expr, Column: m.block.Outputs[i].Column, Output: i}
+	o := m.block.Outputs[i]
+	return semantics.Term{Expr: o.Expr, Column: o.Column, Output: i}
 }
 
 func (m *merger) sameTerm(x, y semantics.Term) bool {
-	if x.Column != nil || y.Column != nil {
+	if x.Column != nil || y.Column != nil { // a column from * has no expression
 		return x.Column == y.Column
 	}
 	return m.Same(m.Unit, x.Expr, y.Expr)
@@ -143,71 +169,84 @@ func (m *merger) isGroupKey(t semantics.Term) bool {
 }
 
 // output returns the index of the result column that has t's value, or -1.
-func (m *merger) output(t semantics.Term) int {
-	for i := 0; t.Output < 0 && i < len(m.block.Outputs); i++ {
-		if m.sameTerm(t, m.outputTerm(i)) {
+func (m *merger) output(term semantics.Term) int {
+	if term.Output >= 0 { // it is an alias or a position
+		return term.Output
+	}
+	for i := range m.block.Outputs {
+		if m.sameTerm(term, m.outputTerm(i)) {
 			return i
 		}
 	}
-	return t.Output
+	return -1
 }
 
-func (m *merger) hide(t *plan.Text) plan.Column {
-	m.hidden = append(m.hidden, t)
+// hide adds a column that the shards return and the client does not see.
+func (m *merger) hide(item *plan.Text) plan.Column {
+	m.hidden = append(m.hidden, item)
 	return plan.Column(-len(m.hidden))
 }
 
 // key returns the Key that compares rows by t, and adds the hidden columns that it needs.
-func (m *merger) key(t semantics.Term) plan.Key {
-	desc := t.Desc
-	if i := m.output(t); i >= 0 {
-		t = m.outputTerm(i)
+func (m *merger) key(term semantics.Term) plan.Key {
+	// GROUP BY, DISTINCT and ORDER BY share the hidden columns of a term, in either direction.
+	desc := term.Desc
+	if i := m.output(term); i >= 0 {
+		term = m.outputTerm(i)
 	}
-	t.Desc = false
-	k, ok := m.keys[t]
+	term.Desc = false
+	key, ok := m.keys[term]
 	if !ok {
-		k = m.newKey(t)
-		m.keys[t] = k
+		key = m.newKey(term)
+		m.keys[term] = key
 	}
-	k.Desc = desc
-	return k
+	key.Desc = desc
+	return key
 }
 
-func (m *merger) newKey(t semantics.Term) plan.Key {
-	k := plan.Key{Col: plan.Column(t.Output), Weight: plan.NoColumn, Number: -1}
+func (m *merger) newKey(term semantics.Term) plan.Key {
+	key := plan.Key{Col: plan.Column(term.Output), Weight: plan.NoColumn, Number: -1}
 	var text *plan.Text
-	weighted := false
+	needsWeight := false
 	switch {
-	case t.Column != nil:
-		k.Name, k.Type, text = t.Column.Name, t.Column.Type, plan.FixedText(columnName(t.Column))
-		weighted = m.columnNeedsWeight(t.Column)
-	case t.Expr != nil:
-		text, weighted = m.ed.compile(t.Expr.Range()), m.exprNeedsWeight(t.Expr)
-		k.Name = text.String()
-	default:
+	case term.Column != nil:
+		text = plan.FixedText(columnName(term.Column))
+		key.Name = term.Column.Name
+		key.Type = term.Column.Type
+		needsWeight = m.columnNeedsWeight(term.Column)
+	case term.Expr != nil:
+		text = m.ed.compile(term.Expr.Range())
+		key.Name = text.String()
+		needsWeight = m.exprNeedsWeight(term.Expr)
+	default: // a position that is invalid, or within a star of unknown width
 		m.inexact = true
-		return k
+		return key
 	}
-	// The width of * may change before the catalog does.
-	if t.Output < 0 || slices.ContainsFunc(m.block.Select.Items, func(x parse.SelectItem) bool { return x.Star }) {
-		k.Col = m.hide(text)
+	// The width of * may change before the catalog does, so positions in the list are not reliable.
+	hasStar := slices.ContainsFunc(m.block.Select.Items, func(x parse.SelectItem) bool { return x.Star })
+	if term.Output < 0 || hasStar {
+		key.Col = m.hide(text)
 	}
-	if weighted {
-		if t.Column == nil && m.isGroupKey(t) { // ONLY_FULL_GROUP_BY rejects a function of the key
-			text = plan.Wrap("MIN(", text, ")")
-		}
-		k.Number = m.weights
-		noPad := k.Type != nil && k.Type.Kind == value.KindString && k.Type.Collation != "" && !k.Type.PadSpace()
-		k.Weight = m.hide(plan.WeightText(k.Number, text, noPad))
-		m.weights++
+	if !needsWeight {
+		return key
 	}
-	return k
+	// The gateway implements no collations. It compares the bytes of the servers' weight strings.
+	if term.Column == nil && m.isGroupKey(term) { // ONLY_FULL_GROUP_BY rejects a function of the key
+		text = plan.Wrap("MIN(", text, ")")
+	}
+	hasCollation := key.Type != nil && key.Type.Kind == value.KindString && key.Type.Collation != ""
+	key.Number = m.weights
+	key.Weight = m.hide(plan.WeightText(key.Number, text, hasCollation && !key.Type.PadSpace()))
+	m.weights++
+	return key
 }
 
 // columnNeedsWeight requires that the gateway can compare values of c, and reports whether it needs
 // their weight strings.
 func (m *merger) columnNeedsWeight(c *semantics.Column) bool {
 	if c.Type == nil {
+		// For a table that the catalog lacks, the executor finds the type in the result. A computed
+		// column of a derived table may have digits that its text does not show.
 		m.require(logical.Uncataloged(c))
 		return true
 	}
@@ -216,6 +255,7 @@ func (m *merger) columnNeedsWeight(c *semantics.Column) bool {
 		m.require(singleLevel(c.Type.Collation))
 		return true
 	case value.KindFloat, value.KindJSON, value.KindGeometry, value.KindVector, value.KindNull, value.KindBit:
+		// Their text is rounded, or does not sort like their value.
 		m.inexact = true
 	case value.KindDateTime: // local time is not monotonic in a zone with daylight saving time
 		m.require(c.Type.Base != "timestamp" || m.fixedOffset())
@@ -223,35 +263,43 @@ func (m *merger) columnNeedsWeight(c *semantics.Column) bool {
 	return false
 }
 
+// fixedOffset reports whether the session's time zone is known to have no daylight saving time.
 func (m *merger) fixedOffset() bool {
 	if zone := m.b.env.Conversion.TimeZone; zone != "" {
 		return zone == "utc" || zone[0] == '+' || zone[0] == '-'
 	}
-	return !slices.ContainsFunc(m.b.env.Catalog.Keyspaces(), func(k *catalog.Keyspace) bool { return !k.UTC })
+	// The session uses the servers' default.
+	return all(m.b.env.Catalog.Keyspaces(), func(k *catalog.Keyspace) bool { return k.UTC })
 }
 
 // exprNeedsWeight is columnNeedsWeight for other expressions, which must be valid as select items.
 func (m *merger) exprNeedsWeight(e parse.Expr) bool {
-	if f, ok := unparenExpr(e).(*parse.FuncCall); ok && f.Name == "RAND" && !m.partial {
+	// The hidden column has other random numbers than the ORDER BY, but any order is correct.
+	if f, ok := semantics.Unparen(e).(*parse.FuncCall); ok && f.Name == "RAND" && !m.partial {
 		return false
 	}
 	parse.Walk(e, func(n parse.Node) bool {
-		if c, ok := n.(*parse.Collate); ok {
-			m.require(singleLevel(strings.ToLower(c.Name)))
-		}
-		if c, ok := n.(*parse.ColumnRef); ok {
-			ref := m.Refs[c]
+		switch x := n.(type) {
+		case *parse.Collate:
+			m.require(singleLevel(strings.ToLower(x.Name)))
+		case *parse.ColumnRef:
+			// ORDER BY total + 1 may name an alias, which the select list itself cannot.
+			ref := m.Refs[x]
 			m.require(ref.Column != nil && ref.Output == nil)
-			if ref.Column != nil && semantics.Classify(ref.Column.Type).Class >= semantics.Temporal {
+			// The result may inherit the column's collation or time zone.
+			if ref.Column != nil && isTimeOrText(semantics.Classify(ref.Column.Type).Class) {
 				m.columnNeedsWeight(ref.Column)
 			}
 		}
 		return true
 	})
+	// The hidden column is a second evaluation, and its text must show all of its value.
 	class := m.TypeOf(e).Class
-	m.require(m.EffectOf(m.Unit, e) == logical.Pure && (class == semantics.Exact || class >= semantics.Temporal))
+	m.require(m.EffectOf(m.Unit, e) == logical.Pure && (class == semantics.Exact || isTimeOrText(class)))
 	return class == semantics.Text
 }
+
+func isTimeOrText(c semantics.Class) bool { return c == semantics.Temporal || c == semantics.Text }
 
 // mergeKinds lists the aggregates that the gateway computes from partial results.
 var mergeKinds = map[string]plan.AggKind{
@@ -260,49 +308,66 @@ var mergeKinds = map[string]plan.AggKind{
 }
 
 // group combines partial groups. Each select item must be an aggregate, a key or a constant.
-func (m *merger) group(r *plan.Route) plan.Op {
-	blk := m.block
-	m.require(blk.Having() == nil && !blk.Distinct() && !blk.Rollup() && len(blk.Windows) == 0 && !blk.Open)
-	g := &plan.Group{Input: r, Scalar: len(blk.Group) == 0}
-	for _, t := range blk.Group {
-		parse.Walk(t.Expr, func(n parse.Node) bool { // a hidden copy would change the server's error
+func (m *merger) group(route *plan.Route) plan.Op {
+	block := m.block
+	// These clauses work on complete groups, and the gateway evaluates no expressions.
+	m.require(block.Having() == nil && !block.Distinct())
+	m.require(!block.Rollup() && len(block.Windows) == 0)
+	m.require(!block.Open) // each column must be checked below
+
+	group := &plan.Group{Input: route, Scalar: len(block.Group) == 0}
+	for _, term := range block.Group {
+		// Grouping by an aggregate is invalid, and a hidden copy would change the server's error.
+		parse.Walk(term.Expr, func(n parse.Node) bool {
 			f, _ := n.(*parse.FuncCall)
 			m.require(m.Aggregates[f] == nil)
 			return true
 		})
-		g.Keys = append(g.Keys, m.key(t))
+		group.Keys = append(group.Keys, m.key(term))
 	}
-	for i, o := range blk.Outputs {
-		if f, ok := unparenExpr(o.Expr).(*parse.FuncCall); ok && semantics.IsAggregate(f) {
-			g.Aggs = append(g.Aggs, m.aggregate(f, i))
-		} else {
-			m.require(o.Expr != nil &&
-				(m.isGroupKey(m.outputTerm(i)) || m.IsConstant(semantics.Expr{Unit: m.Unit, Node: o.Expr})))
+	for i, o := range block.Outputs {
+		if f, ok := semantics.Unparen(o.Expr).(*parse.FuncCall); ok && semantics.IsAggregate(f) {
+			group.Aggs = append(group.Aggs, m.aggregate(f, i))
+			continue
 		}
+		// Any other column is taken from one of the partial groups, so it must be equal in all.
+		m.require(o.Expr != nil &&
+			(m.isGroupKey(m.outputTerm(i)) || m.IsConstant(semantics.Expr{Unit: m.Unit, Node: o.Expr})))
 	}
-	return g
+	return group
 }
 
+// aggregate returns the rule for combining the shards' values of f, which is result column output.
 func (m *merger) aggregate(f *parse.FuncCall, output int) plan.Agg {
 	agg := plan.Agg{
-		Kind: mergeKinds[f.Name], Name: m.ed.compile(f.Span).String(), Col: plan.Column(output), Weight: plan.NoColumn,
-		Sum: plan.NoColumn, Count: plan.NoColumn,
+		Kind: mergeKinds[f.Name], Name: m.ed.compile(f.Span).String(), Col: plan.Column(output),
+		Weight: plan.NoColumn, Sum: plan.NoColumn, Count: plan.NoColumn,
 	}
 	switch {
-	case agg.Kind == plan.AggCount && !f.Distinct:
-	case agg.Kind == 0 || f.Distinct || len(f.Args) != 1:
+	case agg.Kind == 0 || f.Distinct:
+		// A value that is on two shards would count twice in COUNT(DISTINCT x).
+		m.inexact = true
+	case agg.Kind == plan.AggCount: // counts add up, whatever the argument is
+	case len(f.Args) != 1:
 		m.inexact = true
 	case agg.Kind == plan.AggMin || agg.Kind == plan.AggMax:
 		agg.Weight = m.key(m.outputTerm(output)).Weight
 	default:
+		// A floating-point sum depends on the order of its terms. The literals decide the type:
+		// SUM(a * 2) is exact, and SUM(a * 2e0) is not.
 		m.Guard(semantics.Expr{Unit: m.Unit, Node: f})
 		m.require(m.TypeOf(f.Args[0]).Class == semantics.Exact)
-		arg := m.ed.compile(f.Args[0].Range())
-		if agg.Kind == plan.AggAvg {
-			agg.Sum, agg.Count = m.hide(plan.Wrap("SUM(", arg, ")")), m.hide(plan.Wrap("COUNT(", arg, ")"))
+		if agg.Kind == plan.AggAvg { // an average of averages would ignore the sizes of the shards
+			arg := m.ed.compile(f.Args[0].Range())
+			agg.Sum = m.hide(plan.Wrap("SUM(", arg, ")"))
+			agg.Count = m.hide(plan.Wrap("COUNT(", arg, ")"))
 		}
 	}
 	return agg
+}
+
+func all[T any](list []T, ok func(T) bool) bool {
+	return !slices.ContainsFunc(list, func(x T) bool { return !ok(x) })
 }
 
 // singleLevel reports whether a collation is not one of MariaDB's that pad each of several levels
@@ -312,13 +377,13 @@ func singleLevel(collation string) bool {
 		(!strings.Contains(collation, "uca1400") || strings.HasSuffix(collation, "_ai_ci"))
 }
 
-// holdsRows reports whether merging needs memory in proportion to the size of the result.
-func holdsRows(o plan.Op) bool {
+// keepsRows reports whether merging needs memory in proportion to the size of the result.
+func keepsRows(o plan.Op) bool {
 	switch x := o.(type) {
 	case *plan.Group:
 		return !x.Scalar
 	case *plan.Dedup:
 		return true
 	}
-	return slices.ContainsFunc(o.Inputs(), holdsRows)
+	return slices.ContainsFunc(o.Inputs(), keepsRows)
 }

@@ -3,9 +3,9 @@ package planner
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -29,91 +29,113 @@ type modifier struct {
 	err      error
 }
 
-func (c *dmlPlanner) modifyPlan(op *plan.Modify, reason string) *plan.Plan {
+func (d *dmlPlanner) modifyPlan(op *plan.Modify, reason string) *plan.Plan {
 	return &plan.Plan{Class: plan.Write, Root: op, Strategy: "write", Reason: reason}
 }
 
-func (c *dmlPlanner) invalidPlan() *plan.Plan {
-	return c.modifyPlan(&plan.Modify{Check: c.check()}, "a server reports why the statement is invalid")
+// invalidPlan returns a plan that only has a server prepare the statement, for the usual error.
+func (d *dmlPlanner) invalidPlan() *plan.Plan {
+	return d.modifyPlan(&plan.Modify{Check: d.check()}, "a server reports why the statement is invalid")
 }
 
 // modify plans the statement as a Modify. direct may be nil.
-func (c *dmlPlanner) modify(direct *plan.Route, reason string) (_ *plan.Plan, err error) {
-	if c.Root.Block.Grouped() || len(c.Root.Block.Windows) > 0 ||
-		slices.ContainsFunc(c.Root.Block.Order, func(t semantics.Term) bool { return t.Expr == nil }) {
-		return c.invalidPlan(), nil // a query would accept these
+func (d *dmlPlanner) modify(direct *plan.Route, reason string) (_ *plan.Plan, err error) {
+	// A write allows no aggregates, windows or ORDER BY 1. The query for its rows would accept them.
+	block := d.Root.Block
+	ordersByPosition := slices.ContainsFunc(block.Order, func(t semantics.Term) bool { return t.Expr == nil })
+	if block.Grouped() || len(block.Windows) > 0 || ordersByPosition {
+		return d.invalidPlan(), nil
 	}
-	m := &modifier{dmlPlanner: c, ed: c.uncommented(), exposed: map[*semantics.Source][]string{}}
+
+	// For such a statement, the query and the writes by key find every error that it can have.
+	oneTable := len(d.Blocks) == 1 && len(d.Sources) == 1
+	resolved := len(d.Unresolved) == 0 && len(d.Positions) == 0
+	unordered := d.Root.Limit == nil && len(d.Root.OrderBy) == 0
+
+	m := &modifier{dmlPlanner: d, ed: d.uncommented(), exposed: map[*semantics.Source][]string{}}
 	m.op = &plan.Modify{
-		Check: c.check(), Direct: direct, Delete: c.verb == "DELETE", Unrestricted: c.unrestricted(),
-		Ignore: c.ignores(),
-		Simple: len(c.Blocks) == 1 && len(c.Sources) == 1 && len(c.Unresolved)+len(c.Positions) == 0 &&
-			c.Root.Limit == nil && len(c.Root.OrderBy) == 0,
+		Check: d.check(), Simple: oneTable && resolved && unordered, Direct: direct,
+		Delete: d.verb == "DELETE", Ignore: d.ignores(), Unrestricted: d.unrestricted(),
 	}
-	lockNested(m.ed, c.Root.Node)
-	for _, t := range c.targets {
+	lockNested(m.ed, d.Root.Node)
+	for _, t := range d.targets {
 		if err := m.checkTarget(t); err != nil {
 			return nil, err
 		}
 		m.op.Targets = append(m.op.Targets, m.lower(t))
 	}
-	query := m.query()
+	query := m.query() // after the targets, which add its select items
 	if m.err != nil {
 		return nil, m.err
 	}
-	if m.op.Select, err = c.b.subplan(query); err != nil {
+	if m.op.Select, err = d.b.subplan(query); err != nil {
 		return nil, err
 	}
-	if c.b.env.Mode.MariaDB && correlatesByText(c.Tree.Statement) {
+	if d.b.env.Mode.MariaDB && correlatesByText(d.Tree.Statement) {
 		disableSubqueryCache(m.op.Select.Root)
 	}
-	return c.modifyPlan(m.op, reason), nil
+	return d.modifyPlan(m.op, reason), nil
 }
 
-func (c *dmlPlanner) ignores() bool {
-	return slices.ContainsFunc(c.options, func(o parse.SelectOption) bool { return o.Name == "IGNORE" })
+func (d *dmlPlanner) ignores() bool {
+	return slices.ContainsFunc(d.options, func(o parse.SelectOption) bool { return o.Name == "IGNORE" })
 }
 
 // uncommented returns an editor that removes the delimiters of executable comments, which a part of
 // the statement may contain unpaired.
-func (c *dmlPlanner) uncommented() *editor {
-	ed, src := &editor{b: c.b}, c.b.src
+func (d *dmlPlanner) uncommented() *editor {
+	ed := &editor{b: d.b}
+	src := d.b.src
 	if !bytes.Contains(src, []byte("/*!")) && !bytes.Contains(src, []byte("/*M!")) {
 		return ed
 	}
-	words := parse.Lexemes(src, c.b.env.Mode)
-	for i := 1; i < len(words); i++ {
-		if gap := (parse.Span{Start: words[i-1].End, End: words[i].Start}); bytes.ContainsRune(gap.Text(src), '*') {
+	// The contents of such a comment are tokens, so its delimiters lie in the gaps between tokens.
+	tokens := parse.Lexemes(src, d.b.env.Mode)
+	for i := 1; i < len(tokens); i++ {
+		gap := parse.Span{Start: tokens[i-1].End, End: tokens[i].Start}
+		if bytes.ContainsRune(gap.Text(src), '*') {
 			ed.replace(gap, " ")
 		}
 	}
 	return ed
 }
 
-// checkTarget refuses a table whose rows cannot be changed by key.
+// checkTarget refuses a table whose rows cannot be changed by key. It also records how the joins
+// and views around the table affect the rows of Select.
 func (m *modifier) checkTarget(t *dmlTarget) error {
 	unsupported := func(what, next string) error { return errcode.New(errcode.Unsupported, m.verb+" "+what, next) }
 	switch {
 	case t.Def == nil && t.Kind == semantics.Unsharded && !hasCopies(t.Source):
+		// The catalog does not know the keys of a temporary table.
 		return unsupported("of a temporary or missing table, using tables of other keyspaces,",
 			"copy the rows that it needs into a temporary table first")
 	case t.Def == nil:
 		return errcode.New(errcode.MissingTable, t.Table.Keyspace.Name, t.Table.Name)
 	case !m.op.Delete && m.tracks(t) && cmp.Or(t.Def.Engine, "InnoDB") != "InnoDB":
+		// The gateway writes first, and undoes the write if another shard has a duplicate.
 		return unsupported("of a key of a table that cannot roll back", "use ENGINE=InnoDB")
-	case m.history || containsWord(t.Ref.Extra.Text(t.Block.Src), "PORTION"):
+	case m.history || parse.Lexemes(t.Ref.Extra.Text(t.Block.Src), m.b.env.Mode).Has("PORTION"):
+		// A write by key would change the whole current row instead.
 		return unsupported("of history or of a portion of a period, in this form,", "change one shard at a time")
 	}
-	outer := false
+
+	outerJoined := false
 	for s := t.Source; s != nil; s = s.Block.View {
 		m.op.Joined = m.op.Joined || len(s.Block.Sources) > 1
-		outer = outer || !slices.Contains(m.Selects[s.Block].Join.Inputs, s)
-		if s.IsView() && (!m.op.Delete && checksRows(s) && m.checkingView(t) == "" ||
-			len(s.Query.Unparen().OrderBy) > 0 && m.Root.Limit != nil && len(m.Root.OrderBy) == 0) {
+		outerJoined = outerJoined || !slices.Contains(m.Selects[s.Block].Join.Inputs, s)
+		if !s.IsView() {
+			continue
+		}
+		// A write to the table itself would bypass the view's condition.
+		skipsCheck := !m.op.Delete && checksRows(s) && m.checkingView(t) == ""
+		// The order of the view would choose the rows for LIMIT, but Select sorts by the key.
+		usesViewOrder := len(s.Query.Unparen().OrderBy) > 0 && m.Root.Limit != nil && len(m.Root.OrderBy) == 0
+		if skipsCheck || usesViewOrder {
 			return unsupported("across shards through a view with CHECK OPTION or ORDER BY", "write to its table")
 		}
 	}
-	if outer && !slices.ContainsFunc(t.Def.Columns, func(c catalog.Column) bool { return !c.Nullable }) {
+	// Without a NOT NULL column, a stored row of NULLs looks like one that the outer join has added.
+	if outerJoined && all(t.Def.Columns, func(c catalog.Column) bool { return c.Nullable }) {
 		m.optional = append(m.optional, t.Source)
 	}
 	return nil
@@ -123,37 +145,44 @@ func (m *modifier) checkTarget(t *dmlTarget) error {
 func (m *modifier) lower(t *dmlTarget) *plan.ModifyTarget {
 	env := m.b.env
 	out := &plan.ModifyTarget{
-		Table: t.Table, At: len(m.items), Tracked: m.tracks(t), Counted: m.raisesCounter(t),
+		Table: t.Table, View: m.checkingView(t), At: len(m.items), Tracked: m.tracks(t), Counted: m.raisesCounter(t),
 		Unique: t.changedKeys(env.GlobalKeys(t.Table)), Ambiguous: slices.Contains(m.optional, t.Source),
 	}
-	out.View, m.op.KeylessView = m.checkingView(t), m.Root.Limit != nil && m.hidesKeys(t)
+	m.op.KeylessView = m.Root.Limit != nil && m.hidesKeys(t)
+
+	// The key finds the row for the write. Afterwards, a tracked row must be found again.
 	key, unique := plan.RowKey(t.Def)
 	for _, i := range key {
 		c := t.Columns[i]
 		m.items = append(m.items, transferText(plan.FixedText(m.expose(c)), c.Type))
 		if !t.changes(c.Name) {
 			out.Kept = append(out.Kept, i)
-		} else if out.Tracked && c.Def.Generated == "" && !triggerAssigns(t.Def, c.Name, env.Mode) &&
-			slices.ContainsFunc(t.set, func(a assignment) bool { return a.column == c }) {
-			out.Assigned, m.op.Sequential = append(out.Assigned, i), env.Mode.MariaDB
+			continue
+		}
+		assigned := slices.ContainsFunc(t.set, func(a assignment) bool { return a.column == c })
+		serverComputes := c.Def.Generated != "" || env.Props().TriggerAssigns(t.Def, c.Name)
+		if out.Tracked && assigned && !serverComputes {
+			// A later assignment copies the new value to a variable, so it must see the earlier ones.
+			out.Assigned = append(out.Assigned, i)
+			m.op.Sequential = env.Mode.MariaDB
 		}
 	}
-	if t.Kind == semantics.Sharded {
-		for _, name := range t.Table.Primary().Columns {
+	// The sharding key tells the executor which shard has the row.
+	if isSharded(t.Source) {
+		shardingKey := t.Table.Primary().Columns
+		for _, name := range shardingKey {
 			if c := t.Column(name); c != nil { // the executor reports a missing column
 				m.items = append(m.items, plan.FixedText(plan.VindexItem(m.expose(c), c.Type)))
 			}
 		}
-		if out.Moves = t.changes(t.Table.Primary().Columns...); out.Moves {
-			out.Unique = env.GlobalKeys(t.Table) // another writer's probe can miss a row that moves
+		out.Moves = t.changes(shardingKey...)
+		if out.Moves { // another writer's uniqueness check can miss a row that moves
+			out.Unique = env.GlobalKeys(t.Table)
 		}
 	}
-	out.Stepwise = !unique || out.Moves || len(m.returns) > 0 || m.changesState() ||
-		m.op.Ignore && (out.Tracked || hasCopies(t.Source)) ||
-		len(t.changedKeys(env.UniqueKeys(t.Table))) > 0 ||
-		slices.ContainsFunc(t.Def.Triggers, func(g catalog.Trigger) bool { return g.Event == m.verb }) ||
-		slices.ContainsFunc(t.Def.ForeignKeys, func(k catalog.ForeignKey) bool { return k.ParentTable == t.Def.Name })
-	(&splitter{modifier: m, target: t, out: out}).split()
+	out.Stepwise = !unique || m.needsRowOrder(t, out)
+
+	(&assignmentPlanner{modifier: m, target: t, out: out}).planAssignments()
 	for i := range out.Values {
 		if out.Values[i].Bytes != 0 {
 			m.encoded = append(m.encoded, &out.Values[i])
@@ -162,41 +191,66 @@ func (m *modifier) lower(t *dmlTarget) *plan.ModifyTarget {
 	return out
 }
 
+// needsRowOrder reports whether the rows of a target must change one at a time, in order, because
+// the client could tell the difference from a batch.
+func (m *modifier) needsRowOrder(t *dmlTarget, op *plan.ModifyTarget) bool {
+	if op.Moves || len(m.returns) > 0 || m.changesState() {
+		return true
+	}
+	// A batch does not show which of its rows IGNORE has skipped.
+	if m.op.Ignore && (op.Tracked || hasCopies(t.Source)) {
+		return true
+	}
+	// SET id = id + 1 fails or succeeds depending on the order.
+	if len(t.changedKeys(m.b.env.UniqueKeys(t.Table))) > 0 {
+		return true
+	}
+	// Through a trigger, or a foreign key to the same table, one row can affect the next.
+	firesTrigger := slices.ContainsFunc(t.Def.Triggers, func(x catalog.Trigger) bool { return x.Event == m.verb })
+	refersToItself := func(k catalog.ForeignKey) bool { return k.ParentTable == t.Def.Name }
+	return firesTrigger || slices.ContainsFunc(t.Def.ForeignKeys, refersToItself)
+}
+
 // query returns the text of Modify.Select.
 func (m *modifier) query() *plan.Text {
+	// The sort keys may expose more columns, so they must be known before the views are written.
 	order := m.order()
 	m.readTargets()
-	var items, from []*plan.Text
+
 	alias := func(i int) string { return "_c" + strconv.Itoa(i+1) }
+	var items, from []*plan.Text
 	for i, item := range m.items {
 		items = append(items, plan.Wrap("", item, " AS "+alias(i)))
 	}
-	for _, t := range m.from {
-		from = append(from, m.ed.compile(t.Range()))
+	for _, table := range m.from {
+		from = append(from, m.ed.compile(table.Range()))
 	}
-	q := new(plan.Text).AddClause("SELECT ", ", ", items).AddClause(" FROM ", ", ", from)
+	query := new(plan.Text).AddClause("SELECT ", ", ", items).AddClause(" FROM ", ", ", from)
 	if where := m.Root.Block.Where; where != nil {
-		q.Add(plan.Wrap(" WHERE ", m.ed.compile(where.Range()), ""))
+		query.Add(plan.Wrap(" WHERE ", m.ed.compile(where.Range()), ""))
 	}
-	q.AddClause(" ORDER BY ", ", ", order)
+	query.AddClause(" ORDER BY ", ", ", order)
 	if m.Root.Limit != nil {
-		q.Add(plan.Wrap(" ", m.ed.compile(m.Root.Limit.Span), ""))
-	} else if len(m.encoded) > 0 { // LIMIT makes the server evaluate the derived table once
-		q.Add(plan.FixedText(limitClause(allRows)))
+		query.Add(plan.Wrap(" ", m.ed.compile(m.Root.Limit.Span), ""))
+	} else if len(m.encoded) > 0 { // LIMIT makes the server evaluate the derived table below once
+		query.AddFixed(limitClause(allRows))
 	}
-	q.Add(plan.FixedText(" FOR UPDATE"))
+	query.AddFixed(" FOR UPDATE")
+
+	// A string would be converted to character_set_results, so its bytes and character set are
+	// selected too. They come from a derived table, because repeating UUID() gives another value.
 	if len(m.encoded) > 0 {
 		outer := "SELECT _rows.*"
 		for i, v := range m.encoded {
 			v.Bytes = len(m.items) + 2*i
-			outer += strings.ReplaceAll(", CAST(? AS BINARY), CAST(CHARSET(?) AS BINARY)", "?", alias(v.At))
+			outer += fmt.Sprintf(", CAST(%[1]s AS BINARY), CAST(CHARSET(%[1]s) AS BINARY)", alias(v.At))
 		}
-		q = plan.Wrap(outer+" FROM (", q, ") AS _rows")
+		query = plan.Wrap(outer+" FROM (", query, ") AS _rows")
 	}
 	if m.Root.With != nil {
-		return new(plan.Text).AddClause("", " ", []*plan.Text{m.ed.compile(m.Root.With.Span), q})
+		return plan.JoinTexts([]*plan.Text{m.ed.compile(m.Root.With.Span), query}, " ")
 	}
-	return q
+	return query
 }
 
 // order returns the sort keys of Select. If the order matters and no secondary index provides one,
@@ -206,34 +260,38 @@ func (m *modifier) order() (keys []*plan.Text) {
 		keys = append(keys, m.ed.compile(item.Span))
 	}
 	t := m.targets[0]
-	key, unique := plan.RowKey(t.Def)
-	if !unique || m.Root.Limit == nil && !m.op.Targets[0].Stepwise {
+	rowKey, unique := plan.RowKey(t.Def)
+	orderMatters := m.Root.Limit != nil || m.op.Targets[0].Stepwise
+	if !unique || !orderMatters {
 		return keys
 	}
 	if len(keys) > 0 {
-		if c := m.Root.Block.Order[0].Column; c != nil && c.Def != nil && logical.Indexed(c) {
+		// The server can read this index in order. More sort keys would make it sort, and lock, all
+		// matching rows.
+		if c := m.Root.Block.Order[0].Column; c != nil && logical.Indexed(c) {
 			return keys
 		}
-	} else if m.Root.Limit != nil { // sorting by another key would read and lock every matching row
-		if c := m.indexedFilter(); c != nil && c.Source == t.Source && c != t.Columns[key[0]] {
+	} else if m.Root.Limit != nil {
+		// For the same reason, DELETE ... WHERE created < ? LIMIT 100 follows the index on created.
+		if c := m.indexedFilter(); c != nil && c.Source == t.Source && c != t.Columns[rowKey[0]] {
 			return []*plan.Text{plan.FixedText(m.expose(c))}
 		}
 	}
-	for _, i := range key {
+	for _, i := range rowKey {
 		keys = append(keys, plan.FixedText(m.expose(t.Columns[i])))
 	}
 	return keys
 }
 
 // indexedFilter returns the first column in WHERE that an index starts with, or nil.
-func (c *dmlPlanner) indexedFilter() (found *semantics.Column) {
-	parse.Walk(c.Root.Block.Where, func(n parse.Node) bool {
+func (d *dmlPlanner) indexedFilter() (found *semantics.Column) {
+	parse.Walk(d.Root.Block.Where, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.ColumnRef:
-			if column := baseColumn(c.ColumnOf(x)); column != nil && column.Def != nil && logical.Indexed(column) {
+			if column := baseColumn(d.ColumnOf(x)); column != nil && logical.Indexed(column) {
 				found = cmp.Or(found, column)
 			}
-		case parse.Query, *parse.FuncCall:
+		case parse.Query, *parse.FuncCall: // an index does not help with YEAR(created) = 2020
 			return false
 		}
 		return true
@@ -241,22 +299,25 @@ func (c *dmlPlanner) indexedFilter() (found *semantics.Column) {
 	return found
 }
 
-func (c *dmlPlanner) unrestricted() bool { return c.Root.Limit == nil && c.indexedFilter() == nil }
+// unrestricted reports whether sql_safe_updates forbids the statement. The servers cannot tell,
+// because they see only writes by key.
+func (d *dmlPlanner) unrestricted() bool { return d.Root.Limit == nil && d.indexedFilter() == nil }
 
 // lockNested makes the queries nested in root take shared locks, as they do in a write on a single
 // server. They then read the latest committed rows instead of the transaction's snapshot.
 func lockNested(ed *editor, root parse.Node) {
-	arms := map[parse.Node]bool{}
+	isArm := map[parse.Node]bool{}
 	parse.Walk(root, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.SetOpStmt:
-			arms[x.Left], arms[x.Right] = true, true
+			isArm[x.Left] = true
+			isArm[x.Right] = true
 		case *parse.SelectStmt:
 			if n == root || x.Lock != nil || len(x.From) == 0 {
 				break
 			}
 			ed.insert(x.End, " LOCK IN SHARE MODE")
-			if arms[x] {
+			if isArm[x] { // an arm of UNION can have a locking clause only in parentheses
 				ed.insert(x.Start, "(")
 				ed.insert(x.End, ")")
 			}
@@ -268,60 +329,64 @@ func lockNested(ed *editor, root parse.Node) {
 // check returns the statement in a form that a server of the first target's keyspace can prepare.
 // Derived tables stand in for the tables of other keyspaces. The text is empty if the targets are
 // in several keyspaces.
-func (c *dmlPlanner) check() *plan.Route {
-	r := &plan.Route{Keyspace: c.b.env.Keyspace, Dest: plan.Dest{Kind: plan.DestAny}, Text: new(plan.Text)}
-	if len(c.targets) > 0 {
-		r.Keyspace = c.targets[0].Table.Keyspace.Name
-	} else if at := slices.IndexFunc(c.Sources, func(s *semantics.Source) bool { return s.Table != nil }); at >= 0 {
-		r.Keyspace = c.Sources[at].Table.Keyspace.Name
+func (d *dmlPlanner) check() *plan.Route {
+	route := &plan.Route{Keyspace: d.b.env.Keyspace, Dest: plan.Dest{Kind: plan.DestAny}, Text: new(plan.Text)}
+	if len(d.targets) > 0 {
+		route.Keyspace = d.targets[0].Table.Keyspace.Name
+	} else if at := slices.IndexFunc(d.Sources, func(s *semantics.Source) bool { return s.Table != nil }); at >= 0 {
+		route.Keyspace = d.Sources[at].Table.Keyspace.Name
 	}
-	if slices.ContainsFunc(c.targets, func(t *dmlTarget) bool { return t.Table.Keyspace.Name != r.Keyspace }) {
-		return r
+	// A stand-in cannot be a target, because a derived table is not updatable.
+	if !all(d.targets, func(t *dmlTarget) bool { return t.Table.Keyspace.Name == route.Keyspace }) {
+		return route
 	}
-	if v := c.route(); v != nil && v.fast != nil { // the other shards may be down
-		r.Dest = destOf(v.fast)
+	if shards := d.route(); shards.singleShard() { // the other shards may be down
+		route.Dest = destOf(shards.fast)
 	}
-	ed, foreign := &editor{b: c.b}, map[string]bool{}
-	for _, s := range c.Sources {
-		if s.Table != nil && s.Block.View == nil && s.Table.Keyspace.Name != r.Keyspace {
-			if s.Def == nil || s.Node != s.Ref {
-				return r
-			}
-			ed.replace(s.Ref.Span, standIn(s))
-			foreign[s.Name] = true
+	ed := &editor{b: d.b}
+	replaced := map[string]bool{}
+	for _, s := range d.Sources {
+		if s.Table == nil || s.Block.View != nil || s.Table.Keyspace.Name == route.Keyspace {
+			continue
 		}
+		if s.Def == nil || s.Node != s.Ref { // its columns are unknown, or it is in TABLE t
+			return route
+		}
+		ed.replace(s.Ref.Span, standIn(s))
+		replaced[s.Name] = true
 	}
-	ed.dropSchemas(c.Root.Node, func(t parse.TableName) bool { return foreign[t.Name.Name] })
-	for _, e := range c.qualify().edits {
-		ed.put(e.span, e.with)
-	}
-	r.Text = ed.compile(c.b.statementSpan())
-	return r
+	ed.dropSchemas(d.Root.Node, func(t parse.TableName) bool { return replaced[t.Name.Name] })
+	// These come last, so that a stand-in wins over a new name for the same table.
+	ed.edits = append(ed.edits, d.qualify().edits...)
+	route.Text = ed.compile(d.b.statementSpan())
+	return route
 }
 
 // describeModify is Describe for an UPDATE or DELETE that runs as a Modify, whose targets must not
 // be replaced by derived tables. It returns nil for other statements.
 func describeModify(src []byte, stmt parse.Statement, env plan.Env) (text []byte, keyspace string) {
-	b := &builder{src: src, env: env}
-	var p *plan.Plan
 	switch stmt.(type) {
 	case *parse.UpdateStmt, *parse.DeleteStmt:
-		p, _ = b.statement(stmt) // execution reports the error
-	}
-	if p == nil {
+	default:
 		return nil, ""
 	}
-	m, ok := p.Root.(*plan.Modify)
+	p, err := (&builder{src: src, env: env}).statement(stmt)
+	if err != nil { // execution reports it
+		return nil, ""
+	}
+	op, ok := p.Root.(*plan.Modify)
 	if !ok {
 		return nil, ""
 	}
-	if text = m.Check.Text.Append(nil, src, nil); len(text) == 0 {
-		text = []byte("DO 0")
-		for _, x := range parse.Lexemes(src, env.Mode) {
-			if string(x.Text(src)) == "?" {
-				text = append(text, ", ?"...)
-			}
+	if !op.Check.Text.Empty() {
+		return op.Check.Text.Append(nil, src, nil), op.Check.Keyspace
+	}
+	// No server can prepare the statement. This one has no result either, and as many parameters.
+	text = []byte("DO 0")
+	for _, token := range parse.Lexemes(src, env.Mode) {
+		if string(token.Text(src)) == "?" {
+			text = append(text, ", ?"...)
 		}
 	}
-	return text, m.Check.Keyspace
+	return text, op.Check.Keyspace
 }

@@ -28,36 +28,44 @@ func NeedsOf(stmt parse.Statement, env plan.Env) []plan.Need {
 // so in a longer list every table counts as a match.
 const maxMatched = 64
 
+// needFinder collects privileges from the syntax tree. It does not use the binder, which fails for
+// a missing table and would thereby reveal that the table does not exist.
 type needFinder struct {
 	env        semantics.Env
 	routed     bool // routing rules apply
-	explaining bool
+	explaining bool // the statement is inside an EXPLAIN
 	list       []plan.Need
 	seen       map[plan.Need]bool
 	writeOnly  *parse.TableRef // the target of an UPDATE or DELETE that reads no column
 }
 
+// needScope is what a statement inherits from those around it.
 type needScope struct {
 	ctes *cteScope
 	lock *parse.LockClause
 }
 
+// cteScope is one WITH clause.
 type cteScope struct {
-	index   map[string]int
-	visible int // how many of the definitions are in scope
+	index   map[string]int // position of each definition, by cteKey
+	visible int            // how many of the definitions are in scope
 	outer   *cteScope
 }
 
 func (n *needFinder) cteKey(name string) string {
-	if n.env.Mode.MariaDB {
+	if n.env.Mode.MariaDB { // it ignores the case of these names
 		return strings.ToLower(name)
 	}
 	return name
 }
 
-func (n *needFinder) isCTE(t parse.TableName, sc needScope) bool {
-	for c := sc.ctes; c != nil && t.Schema.Name == ""; c = c.outer {
-		if i, ok := c.index[n.cteKey(t.Name.Name)]; ok && i < c.visible {
+// isCTE reports whether a name refers to a WITH query, which hides the table of that name.
+func (n *needFinder) isCTE(t parse.TableName, scope needScope) bool {
+	if t.Schema.Name != "" {
+		return false
+	}
+	for with := scope.ctes; with != nil; with = with.outer {
+		if i, ok := with.index[n.cteKey(t.Name.Name)]; ok && i < with.visible {
 			return true
 		}
 	}
@@ -65,34 +73,43 @@ func (n *needFinder) isCTE(t parse.TableName, sc needScope) bool {
 }
 
 func (n *needFinder) add(need plan.Need) {
+	// The servers check access to their own schemas. Only mysql.user comes from the gateway.
 	if semantics.IsSystemSchema(need.Keyspace) {
 		if need.Object != (grant.Object{Keyspace: "mysql", Table: "user"}) {
 			return
 		}
-		need.AnyOf = grant.CreateUser // the gateway provides this table
+		need.AnyOf = grant.CreateUser
+	}
+	if n.seen[need] || need.Object == (grant.Object{}) {
+		return
 	}
 	if n.seen == nil {
 		n.seen = map[plan.Need]bool{}
 	}
-	if !n.seen[need] && need.Object != (grant.Object{}) {
-		n.seen[need], n.list = true, append(n.list, need)
-	}
+	n.seen[need] = true
+	n.list = append(n.list, need)
 }
 
+// resolve returns the object that a name leads to, without a privilege.
 func (n *needFinder) resolve(t parse.TableName) plan.Need {
-	o := grant.Object{Keyspace: cmp.Or(t.Schema.Name, n.env.Keyspace), Table: t.Name.Name}
-	need := plan.Need{Object: o, Inferred: o.Keyspace == ""}
-	if (n.routed || need.Inferred) && !semantics.IsSystemSchema(o.Keyspace) {
-		if to, err := n.env.FindTable(o.Keyspace, o.Table); err == nil {
-			need.Object = grant.Object{Keyspace: to.Keyspace.Name, Table: to.Name}
-		}
-		if need.Object != o && !need.Inferred {
-			need.Alias = o
-		}
+	named := grant.Object{Keyspace: cmp.Or(t.Schema.Name, n.env.Keyspace), Table: t.Name.Name}
+	need := plan.Need{Object: named, Inferred: named.Keyspace == ""}
+	usesVSchema := n.routed || need.Inferred
+	if !usesVSchema || semantics.IsSystemSchema(named.Keyspace) {
+		return need
+	}
+	// An unknown table keeps its name, so that it is denied like one that exists.
+	if to, err := n.env.FindTable(named.Keyspace, named.Table); err == nil {
+		need.Object = grant.Object{Keyspace: to.Keyspace.Name, Table: to.Name}
+	}
+	// A user keeps access to a table that has moved to another keyspace.
+	if need.Object != named && !need.Inferred {
+		need.Alias = named
 	}
 	return need
 }
 
+// table adds a need for any of the privileges on t, which may be empty.
 func (n *needFinder) table(t parse.TableName, anyOf grant.Privilege) {
 	if t.Name.Name == "" {
 		return
@@ -100,15 +117,10 @@ func (n *needFinder) table(t parse.TableName, anyOf grant.Privilege) {
 	need := n.resolve(t)
 	need.AnyOf = anyOf
 	n.add(need)
+	// A plan shows the definition of a view.
 	if def := n.env.Catalog.Table(need.Keyspace, need.Table); n.explaining && def != nil && def.View != nil {
 		need.AnyOf = grant.ShowView
 		n.add(need)
-	}
-}
-
-func (n *needFinder) tableIf(condition bool, t parse.TableName, anyOf grant.Privilege) {
-	if condition {
-		n.table(t, anyOf)
 	}
 }
 
@@ -117,119 +129,158 @@ func (n *needFinder) keyspace(name string, anyOf grant.Privilege) {
 }
 
 // walk visits a statement, with a new scope for each statement nested in it.
-func (n *needFinder) walk(stmt parse.Statement, sc needScope) {
+func (n *needFinder) walk(stmt parse.Statement, scope needScope) {
 	var with *parse.With
 	switch x := stmt.(type) {
 	case parse.Query:
 		clauses := semantics.ClausesOf(x)
-		with, sc.lock = clauses.With, cmp.Or(clauses.Lock, sc.lock)
+		with = clauses.With
+		scope.lock = cmp.Or(clauses.Lock, scope.lock)
 	case *parse.UpdateStmt:
 		with = x.With
 	case *parse.DeleteStmt:
 		with = x.With
 	}
 	if with != nil {
-		index := map[string]int{}
-		for i, c := range slices.Backward(with.CTEs) {
-			index[n.cteKey(c.Name.Name)] = i
-		}
-		for i, c := range with.CTEs {
-			if with.Recursive && n.env.Mode.MariaDB {
-				i = len(with.CTEs)
-			} else if with.Recursive {
-				i++
-			}
-			n.walk(c.Query, needScope{ctes: &cteScope{index, i, sc.ctes}})
-		}
-		sc.ctes = &cteScope{index, len(with.CTEs), sc.ctes}
+		scope.ctes = n.walkWith(with, scope.ctes)
 	}
-	n.statement(stmt, sc)
+	n.statement(stmt, scope)
+
 	parse.Walk(stmt, func(node parse.Node) bool {
 		switch x := node.(type) {
 		case parse.Statement:
-			if x != stmt && (with == nil || x.Range().Start >= with.End) {
-				inner := sc
-				if _, isSelect := stmt.(*parse.SelectStmt); isSelect {
-					inner.lock = nil
-				}
-				n.walk(x, inner)
+			if x == stmt {
+				return true
 			}
-			return x == stmt
+			if with != nil && x.Range().Start < with.End { // visited above
+				return false
+			}
+			// A locking clause reaches into parentheses and UNION arms, but not into subqueries.
+			inner := scope
+			if _, isSelect := stmt.(*parse.SelectStmt); isSelect {
+				inner.lock = nil
+			}
+			n.walk(x, inner)
+			return false
 		case *parse.TableRef:
 			if x != n.writeOnly {
-				n.read(x, sc)
+				n.read(x, scope)
 			}
 		case *parse.FuncCall:
-			if x.Schema.Name != "" {
+			if x.Schema.Name != "" { // the server checks EXECUTE
 				n.keyspace(x.Schema.Name, 0)
 			}
-			if x.Name == "NEXT VALUE FOR" && len(x.Args) == 1 {
-				if c, ok := x.Args[0].(*parse.ColumnRef); ok {
-					n.table(parse.TableName{Schema: c.Table.Name, Name: c.Name}, grant.Insert)
-				}
+			if sequence, ok := sequenceName(x); ok {
+				n.table(sequence, grant.Insert)
 			}
 		}
 		return true
 	})
 }
 
-func (n *needFinder) read(ref *parse.TableRef, sc needScope) {
-	if n.isCTE(ref.Table, sc) {
+// walkWith visits the definitions of a WITH clause, and returns the scope of its statement.
+func (n *needFinder) walkWith(with *parse.With, outer *cteScope) *cteScope {
+	index := map[string]int{}
+	for i, cte := range slices.Backward(with.CTEs) { // the first of two equal names wins
+		index[n.cteKey(cte.Name.Name)] = i
+	}
+	for i, cte := range with.CTEs {
+		// In WITH t AS (SELECT * FROM t), the inner t is the real table and needs a privilege.
+		visible := i
+		if with.Recursive && n.env.Mode.MariaDB { // it also allows references to later definitions
+			visible = len(with.CTEs)
+		} else if with.Recursive {
+			visible = i + 1
+		}
+		n.walk(cte.Query, needScope{ctes: &cteScope{index, visible, outer}})
+	}
+	return &cteScope{index, len(with.CTEs), outer}
+}
+
+// read adds the needs of a table in FROM.
+func (n *needFinder) read(ref *parse.TableRef, scope needScope) {
+	if n.isCTE(ref.Table, scope) {
 		return
 	}
 	n.table(ref.Table, grant.Select)
-	n.tableIf(sc.lock != nil && slices.ContainsFunc(sc.lock.Parts, func(p parse.LockPart) bool {
-		return len(sc.lock.Parts) > maxMatched || p.Strength == "FOR UPDATE" &&
-			(len(p.Of) == 0 || len(p.Of) > maxMatched || slices.ContainsFunc(p.Of, refersTo(ref)))
-	}), ref.Table, grant.Update|grant.Delete|grant.LockTables)
+	// Exclusive locks block other users, so a server grants them only to those who may write.
+	if scope.lock != nil && locksExclusively(scope.lock, ref) {
+		n.table(ref.Table, grant.Update|grant.Delete|grant.LockTables)
+	}
 }
 
+func locksExclusively(lock *parse.LockClause, ref *parse.TableRef) bool {
+	if len(lock.Parts) > maxMatched {
+		return true
+	}
+	return slices.ContainsFunc(lock.Parts, func(part parse.LockPart) bool {
+		coversAll := len(part.Of) == 0 || len(part.Of) > maxMatched
+		return part.Strength == "FOR UPDATE" && (coversAll || slices.ContainsFunc(part.Of, refersTo(ref)))
+	})
+}
+
+// refersTo returns a test for the names that may denote ref.
 func refersTo(ref *parse.TableRef) func(parse.TableName) bool {
 	return func(t parse.TableName) bool {
-		return t.Name.Name == cmp.Or(ref.Alias.Name, ref.Table.Name.Name) &&
-			(t.Schema.Name == "" || ref.Table.Schema.Name == "" || t.Schema.Name == ref.Table.Schema.Name)
+		bothQualified := t.Schema.Name != "" && ref.Table.Schema.Name != ""
+		if bothQualified && t.Schema.Name != ref.Table.Schema.Name {
+			return false
+		}
+		return t.Name.Name == cmp.Or(ref.Alias.Name, ref.Table.Name.Name)
 	}
 }
 
 // statement adds the needs of a statement's own targets.
-func (n *needFinder) statement(stmt parse.Statement, sc needScope) {
+func (n *needFinder) statement(stmt parse.Statement, scope needScope) {
 	switch x := stmt.(type) {
 	case *parse.TableStmt:
-		n.read(&parse.TableRef{Table: x.Table}, sc)
+		n.read(&parse.TableRef{Table: x.Table}, scope)
 	case *parse.InsertStmt:
 		n.table(x.Table, grant.Insert)
-		n.tableIf(x.Replace, x.Table, grant.Delete)
-		n.tableIf(len(x.OnDuplicate) > 0, x.Table, grant.Update)
-		n.tableIf(len(x.Returning) > 0, x.Table, grant.Select)
+		if x.Replace {
+			n.table(x.Table, grant.Delete)
+		}
+		if len(x.OnDuplicate) > 0 {
+			n.table(x.Table, grant.Update)
+		}
+		if len(x.Returning) > 0 {
+			n.table(x.Table, grant.Select)
+		}
 	case *parse.LoadDataStmt:
 		n.table(x.Table, grant.Insert)
-		n.tableIf(x.Duplicate == "REPLACE", x.Table, grant.Delete)
+		if x.Duplicate == "REPLACE" {
+			n.table(x.Table, grant.Delete)
+		}
 	case *parse.UpdateStmt:
-		n.targets(x, x.Tables, sc, len(x.Set), grant.Update, func(ref *parse.TableRef) bool {
-			t := n.resolve(ref.Table)
-			return slices.ContainsFunc(x.Set, func(a parse.Assignment) bool {
-				return refersTo(ref)(a.Column.Table) || a.Column.Table.Name.Name == "" &&
-					n.env.Catalog.Table(t.Keyspace, t.Table).Column(a.Column.Name.Name) != nil
+		n.targets(x, x.Tables, scope, len(x.Set), grant.Update, func(ref *parse.TableRef) bool {
+			table := n.resolve(ref.Table)
+			def := n.env.Catalog.Table(table.Keyspace, table.Table)
+			return slices.ContainsFunc(x.Set, func(set parse.Assignment) bool {
+				if set.Column.Table.Name.Name == "" { // it may belong to any table that has the column
+					return def.Column(set.Column.Name.Name) != nil
+				}
+				return refersTo(ref)(set.Column.Table)
 			})
 		})
 	case *parse.DeleteStmt:
-		n.targets(x, x.From, sc, 0, grant.Delete, func(ref *parse.TableRef) bool {
+		n.targets(x, x.From, scope, 0, grant.Delete, func(ref *parse.TableRef) bool {
 			return slices.ContainsFunc(x.Targets, refersTo(ref))
 		})
 	case *parse.LockTablesStmt:
-		n.routed = false
+		n.routed = false // it locks the tables that it names
 		for _, t := range x.Tables {
 			n.keyspace(t.Schema.Name, grant.LockTables)
 			n.table(t, grant.Select)
 		}
 	case *parse.DDLStmt:
 		n.ddl(x)
+	// For the following, the server checks the privilege. The user must only see the keyspace.
 	case *parse.CallStmt:
 		n.keyspace(x.Name.Schema.Name, 0)
 	case *parse.ShowStmt:
 		if name := cmp.Or(x.DB.Name, x.Table.Schema.Name); name != "" {
 			n.keyspace(name, 0)
-		} else if n.env.Keyspace == "" {
+		} else if n.env.Keyspace == "" { // the vschema supplies the keyspace
 			n.table(x.Table, 0)
 		}
 	case *parse.ExplainStmt:
@@ -245,35 +296,38 @@ func (n *needFinder) statement(stmt parse.Statement, sc needScope) {
 	}
 }
 
-// targets handles the tables that an UPDATE or DELETE changes. assigned is the number of column
-// references that are only assigned to.
+// targets adds privilege for the tables in from that an UPDATE or DELETE changes. assigned is the
+// number of column references that are only assigned to.
 func (n *needFinder) targets(
-	stmt parse.Statement, from []parse.TableExpr, sc needScope, assigned int, p grant.Privilege,
+	stmt parse.Statement, from []parse.TableExpr, scope needScope, assigned int, privilege grant.Privilege,
 	changes func(*parse.TableRef) bool,
 ) {
-	var refs []*parse.TableRef
+	var tables []*parse.TableRef
 	for _, t := range from {
 		parse.Walk(t, func(node parse.Node) bool {
-			if ref, ok := node.(*parse.TableRef); ok && !n.isCTE(ref.Table, sc) {
-				refs = append(refs, ref)
+			if ref, ok := node.(*parse.TableRef); ok && !n.isCTE(ref.Table, scope) {
+				tables = append(tables, ref)
 			}
-			_, isTable := node.(parse.TableExpr)
+			_, isTable := node.(parse.TableExpr) // a table in a subquery cannot be a target
 			return isTable
 		})
 	}
-	for _, ref := range refs {
-		n.tableIf(len(refs) == 1 || len(refs) > maxMatched || changes(ref), ref.Table, p)
+	for _, ref := range tables {
+		if len(tables) == 1 || len(tables) > maxMatched || changes(ref) {
+			n.table(ref.Table, privilege)
+		}
 	}
+	// UPDATE t SET a = 1 reads no column, and so needs no SELECT.
 	columns := 0
 	parse.Walk(stmt, func(node parse.Node) bool {
 		if _, ok := node.(*parse.ColumnRef); ok {
 			columns++
 		}
-		_, subquery := node.(parse.Query) // the server checks its outer references
-		return !subquery
+		_, isSubquery := node.(parse.Query) // the server checks its outer references
+		return !isSubquery
 	})
-	if len(refs) == 1 && columns == assigned {
-		n.writeOnly = refs[0]
+	if len(tables) == 1 && columns == assigned {
+		n.writeOnly = tables[0]
 	}
 }
 
@@ -307,7 +361,9 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 		} else {
 			n.table(t, p)
 		}
-		n.tableIf(p == grant.Create && x.Query != nil, t, grant.Insert)
+		if p == grant.Create && x.Query != nil {
+			n.table(t, grant.Insert)
+		}
 	}
 	n.table(x.Like, grant.Select)
 	switch {
@@ -325,25 +381,29 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 // definer. The grants on the source of a reference table cover its copies.
 func Require(p *plan.Plan, named []plan.Need) {
 	p.Needs = named
-	copies := map[string]bool{}
+	isCopy := map[string]bool{}
+	// Through a view or a copy, the gateway may change a table that the statement does not name.
 	forEachTarget(p, func(t *vschema.Table, privilege grant.Privilege) {
-		for _, c := range plan.Copies(t) {
-			copies[c.String()] = true
+		for _, table := range plan.Copies(t) {
+			isCopy[table.String()] = true
 		}
 		t = cmp.Or(t.Source, t)
-		o := grant.Object{Keyspace: t.Keyspace.Name, Table: t.Name}
-		if !slices.ContainsFunc(named, func(n plan.Need) bool { return n.Object == o && n.AnyOf == privilege }) {
-			p.Needs = append(p.Needs, plan.Need{Object: o, AnyOf: privilege})
+		object := grant.Object{Keyspace: t.Keyspace.Name, Table: t.Name}
+		if !slices.ContainsFunc(named, func(n plan.Need) bool { return n.Object == object && n.AnyOf == privilege }) {
+			p.Needs = append(p.Needs, plan.Need{Object: object, AnyOf: privilege})
 		}
 	})
-	covered, reads := p.Needs, gathers(p.Root)
+	// The remaining tables are inside views. If a server evaluates the view, the definer's rights
+	// apply, and the user need only see the keyspace.
+	covered := p.Needs
+	readsViewTables := gathers(p.Root)
 	for _, qualified := range p.Tables {
 		var need plan.Need
 		need.Keyspace, need.Table, _ = strings.Cut(qualified, ".")
-		if copies[qualified] || slices.ContainsFunc(covered, func(n plan.Need) bool { return n.Object == need.Object }) {
+		if isCopy[qualified] || slices.ContainsFunc(covered, func(n plan.Need) bool { return n.Object == need.Object }) {
 			continue
 		}
-		if reads && need.Table != "information_schema" {
+		if readsViewTables && need.Table != "information_schema" {
 			need.AnyOf = grant.Select
 		}
 		p.Needs = append(p.Needs, need)
@@ -363,17 +423,21 @@ func forEachTarget(p *plan.Plan, f func(*vschema.Table, grant.Privilege)) {
 			f(op.Table, grant.Update)
 		}
 	case *plan.Modify:
-		for _, t := range op.Targets {
-			if op.Delete {
-				f(t.Table, grant.Delete)
-			} else {
-				f(t.Table, grant.Update)
-			}
+		privilege := grant.Update
+		if op.Delete {
+			privilege = grant.Delete
+		}
+		for _, target := range op.Targets {
+			f(target.Table, privilege)
 		}
 	case *plan.Broadcast:
-		for _, n := range p.Needs {
-			if k := p.Env.VSchema.Keyspace(n.Keyspace); k != nil && op.Then != nil && k.Table(n.Table) != nil {
-				f(k.Table(n.Table), grant.Drop)
+		if op.Then == nil {
+			return
+		}
+		// TRUNCATE of a copy also empties the source of the named table.
+		for _, need := range p.Needs {
+			if k := p.Env.VSchema.Keyspace(need.Keyspace); k != nil && k.Table(need.Table) != nil {
+				f(k.Table(need.Table), grant.Drop)
 			}
 		}
 	}

@@ -2,6 +2,7 @@ package planner
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 
@@ -18,82 +19,87 @@ func (b *builder) load(x *parse.LoadDataStmt) (*plan.Plan, error) {
 	if b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, "LOAD DATA")
 	}
-	i, err := b.source(x.Table)
+	target, err := b.source(x.Table)
 	if err != nil {
 		return nil, err
 	}
-	if i.Table == nil {
+	if target.Table == nil {
 		return b.anyShardPlan(plan.Write, "system table"), nil
 	}
-	ed := &editor{b: b}
-	ed.qualifyTable(i)
-	f := &plan.Fast{Keyspace: i.Table.Keyspace.Name, Kind: plan.Unsharded, Rewrite: ed.rewrite(b.statementSpan())}
-	switch i.Kind {
-	case semantics.Unsharded:
-	case semantics.Pinned:
-		f.Kind, f.ID = plan.Pinned, i.Table.Pinned
-	default:
+	fast := onlyShardOf(target)
+	if fast == nil { // the file is on a server, where the gateway cannot read it
 		return nil, errcode.New(errcode.Unsupported, "LOAD DATA of a file on the server",
 			"use LOAD DATA LOCAL or INSERT")
 	}
+	ed := &editor{b: b}
+	ed.qualifyTable(target)
+	fast.Rewrite = ed.rewrite(b.statementSpan())
 	return &plan.Plan{
-		Class: plan.Write, Fast: f, Guards: b.guards, Strategy: "push", Reason: "all rows of the table are on one shard",
+		Class: plan.Write, Fast: fast, Guards: b.guards, Strategy: "push",
+		Reason: "all rows of the table are on one shard",
 	}, nil
+}
+
+// onlyShardOf returns the one shard that stores a table, or nil if there are several.
+func onlyShardOf(s *semantics.Source) *plan.Fast {
+	switch s.Kind {
+	case semantics.Unsharded:
+		return &plan.Fast{Keyspace: s.Table.Keyspace.Name, Kind: plan.Unsharded}
+	case semantics.Pinned:
+		return &plan.Fast{Keyspace: s.Table.Keyspace.Name, Kind: plan.Pinned, ID: s.Table.Pinned}
+	}
+	return nil
 }
 
 // show sends SHOW to one shard of the keyspace that the statement refers to.
 func (b *builder) show(x *parse.ShowStmt) (*plan.Plan, error) {
-	ks := x.DB.Name
-	if ks == "" {
-		ks = x.Table.Schema.Name
-	}
-	if ks == "" && x.Table.Name.Name != "" && b.env.Keyspace == "" {
-		vt, err := b.table(x.Table)
+	return b.showDefinition(cmp.Or(x.DB.Name, x.Table.Schema.Name), x.Table)
+}
+
+// showDefinition plans a statement that describes a keyspace or table. Both may be empty.
+func (b *builder) showDefinition(keyspace string, table parse.TableName) (*plan.Plan, error) {
+	// Without a default database, the vschema may still know a table of this name.
+	if keyspace == "" && b.env.Keyspace == "" && table.Name.Name != "" {
+		t, err := b.table(table)
 		if err != nil {
 			return nil, err
 		}
-		ks = vt.Keyspace.Name
+		keyspace = t.Keyspace.Name
 	}
-	return b.onKeyspace(ks, plan.Show, "every shard returns the same result")
+	return b.onKeyspace(keyspace, plan.Show, "every shard returns the same result")
 }
 
-// onKeyspace sends the statement to one shard of keyspace ks. An empty ks means the session's
-// keyspace.
-func (b *builder) onKeyspace(ks string, c plan.Class, reason string) (*plan.Plan, error) {
-	if ks == "" || semantics.IsSystemSchema(ks) {
-		return b.anyShardPlan(c, reason), nil
+// onKeyspace sends the statement to one shard of a keyspace. An empty name means the session's.
+func (b *builder) onKeyspace(keyspace string, class plan.Class, reason string) (*plan.Plan, error) {
+	if keyspace == "" || semantics.IsSystemSchema(keyspace) {
+		return b.anyShardPlan(class, reason), nil
 	}
-	if b.keyspace(ks) == nil {
-		return nil, errcode.New(errcode.NoSuchKeyspace, ks)
+	if b.keyspace(keyspace) == nil {
+		return nil, errcode.New(errcode.NoSuchKeyspace, keyspace)
 	}
-	if ks != b.env.Keyspace {
-		b.recordTable(ks, "*")
+	if keyspace != b.env.Keyspace { // the user must be allowed to see it
+		b.recordTable(keyspace, "*")
 	}
-	return &plan.Plan{Class: c, Fast: b.anyShard(ks), Strategy: "push", Reason: reason}, nil
+	return &plan.Plan{Class: class, Fast: b.anyShard(keyspace), Strategy: "push", Reason: reason}, nil
 }
 
 // explain sends EXPLAIN or DESCRIBE to one of the relevant shards.
 func (b *builder) explain(x *parse.ExplainStmt) (*plan.Plan, error) {
-	if x.Stmt == nil {
-		if x.Table.Name.Name != "" && b.env.Keyspace == "" && x.Table.Schema.Name == "" {
-			vt, err := b.table(x.Table)
-			if err != nil {
-				return nil, err
-			}
-			return b.onKeyspace(vt.Keyspace.Name, plan.Show, "every shard returns the same result")
-		}
-		return b.onKeyspace(x.Table.Schema.Name, plan.Show, "every shard returns the same result")
+	if x.Stmt == nil { // DESCRIBE t
+		return b.showDefinition(x.Table.Schema.Name, x.Table)
 	}
 	if x.Format == "PELORUS" {
 		return b.explainPlan(x)
 	}
+	// A server can also explain a statement that the gateway would refuse.
 	inner, err := b.statement(x.Stmt)
 	if err != nil || inner.Fast == nil {
 		return b.explainAny(x)
 	}
-	f := *inner.Fast
-	p := &plan.Plan{Class: plan.Show, Fast: &f, Guards: b.guards, Strategy: "push", Reason: "explained where it would run"}
-	if x.Analyze {
+	p := &plan.Plan{
+		Class: plan.Show, Fast: inner.Fast, Guards: b.guards, Strategy: "push", Reason: "explained where it would run",
+	}
+	if x.Analyze { // it runs the statement
 		p.Class = inner.Class
 	}
 	return p, nil
@@ -107,13 +113,13 @@ func (b *builder) explainPlan(x *parse.ExplainStmt) (*plan.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.seen = sub.seen
+	b.seen = sub.seen // a plan reveals its tables, so they need the same privileges
 	inner.Tables = b.tableNames()
 	inner.Guards = sub.guards
-	if x.Analyze && inner.Class == plan.Read {
+	if x.Analyze && inner.Class == plan.Read { // a write is explained without running it
 		return &plan.Plan{
-			Class: plan.Read, Root: &plan.Profile{Plan: inner}, Locks: inner.Locks, NoCache: true, Strategy: inner.Strategy,
-			Reason: inner.Reason,
+			Class: plan.Read, Root: &plan.Profile{Plan: inner}, Locks: inner.Locks, NoCache: true,
+			Strategy: inner.Strategy, Reason: inner.Reason,
 		}, nil
 	}
 	lines := strings.Split(strings.TrimSuffix(inner.Explain(), "\n"), "\n")
@@ -129,26 +135,30 @@ func (b *builder) explainAny(x *parse.ExplainStmt) (*plan.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, query := x.Stmt.(parse.Query); query && x.Analyze || a.SpansKeyspaces() {
+	// One shard could measure only its own part, and lacks the tables of other keyspaces.
+	_, isQuery := x.Stmt.(parse.Query)
+	if isQuery && x.Analyze || a.SpansKeyspaces() {
 		return b.explainPlan(x)
 	}
-	if x.Analyze {
+	if x.Analyze { // it would run the write on one shard only
 		return nil, errcode.New(errcode.Unsupported, "EXPLAIN ANALYZE across shards",
 			"choose one shard with USE `KEYSPACE:SHARD`")
 	}
-	ks := ""
-	for n := range sortedKeys(b.seen) {
-		ks, _, _ = strings.Cut(n, ".")
+	keyspace := ""
+	if tables := b.tableNames(); len(tables) > 0 {
+		keyspace, _, _ = strings.Cut(tables[len(tables)-1], ".")
 	}
-	p, err := b.onKeyspace(ks, plan.Show, "explained on one of its shards")
-	if err == nil && p.Fast != nil {
-		p.Fast.Rewrite = a.qualify().rewrite(b.statementSpan())
+	p, err := b.onKeyspace(keyspace, plan.Show, "explained on one of its shards")
+	if err != nil {
+		return nil, err
 	}
-	return p, err
+	p.Fast.Rewrite = a.qualify().rewrite(b.statementSpan())
+	return p, nil
 }
 
 // other plans a statement of which only the first words and the tables are known.
 func (b *builder) other(x *parse.OtherStmt) (*plan.Plan, error) {
+	// The statements inside the block would see only the rows of the shard that runs it.
 	if k := b.keyspace(b.env.Keyspace); k != nil && k.Sharded && props.IsCompound(x) {
 		return nil, errcode.New(errcode.Unsupported, "a compound statement",
 			"choose one shard with USE `KEYSPACE:SHARD`")
@@ -157,66 +167,62 @@ func (b *builder) other(x *parse.OtherStmt) (*plan.Plan, error) {
 		return b.anyShardPlan(plan.Other, "no table is named"), nil
 	}
 	keyspaces := map[string]bool{}
-	var first *semantics.Source
-	for i := range x.Tables {
-		in, err := b.source(x.Tables[i])
+	var deciding *semantics.Source // a sharded table if there is one, and else the first table
+	for _, name := range x.Tables {
+		s, err := b.source(name)
 		if err != nil {
 			return nil, err
 		}
-		if in.Table == nil {
+		if s.Table == nil {
 			continue
 		}
-		if first == nil || in.Kind == semantics.Sharded {
-			first = in
+		if deciding == nil || isSharded(s) {
+			deciding = s
 		}
-		keyspaces[in.Table.Keyspace.Name] = true
+		keyspaces[s.Table.Keyspace.Name] = true
 	}
-	if first == nil {
+	if deciding == nil {
 		return b.anyShardPlan(plan.Other, "system tables"), nil
 	}
 	if len(keyspaces) > 1 {
-		var list []string
-		for n := range sortedKeys(keyspaces) {
-			list = append(list, n)
-		}
-		return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
+		return nil, errcode.New(errcode.CrossKeyspace, strings.Join(slices.Sorted(maps.Keys(keyspaces)), ", "))
 	}
-	ks := first.Table.Keyspace.Name
-	switch first.Kind {
-	case semantics.Unsharded:
-		return &plan.Plan{
-			Class: plan.Other, Fast: &plan.Fast{Keyspace: ks, Kind: plan.Unsharded}, Strategy: "push", Reason: "unsharded keyspace",
-		}, nil
-	case semantics.Pinned:
-		return &plan.Plan{
-			Class: plan.Other, Fast: &plan.Fast{Keyspace: ks, Kind: plan.Pinned, ID: first.Table.Pinned}, Strategy: "push",
-			Reason: "pinned table",
-		}, nil
+	fast := onlyShardOf(deciding)
+	if fast == nil { // the gateway does not know how to combine the results of this statement
+		return nil, errcode.New(errcode.Unsupported, strings.Join(x.Words, " "),
+			"choose one shard with USE `KEYSPACE:SHARD`")
 	}
-	return nil, errcode.New(errcode.Unsupported, strings.Join(x.Words, " "),
-		"choose one shard with USE `KEYSPACE:SHARD`")
+	reason := "unsharded keyspace"
+	if fast.Kind == plan.Pinned {
+		reason = "pinned table"
+	}
+	return &plan.Plan{Class: plan.Other, Fast: fast, Strategy: "push", Reason: reason}, nil
 }
 
 // setStatement plans SET STATEMENT ... FOR by planning the inner statement.
 func (b *builder) setStatement(x *parse.SetStmt) (*plan.Plan, error) {
 	inner, err := b.statement(x.Body)
-	if err == nil && inner.Fast == nil {
-		err = errcode.New(errcode.Unsupported, "SET STATEMENT for a multi-shard statement",
+	if err != nil {
+		return nil, err
+	}
+	if inner.Fast == nil { // generated queries would lack the prefix
+		return nil, errcode.New(errcode.Unsupported, "SET STATEMENT for a multi-shard statement",
 			"set the variables with SET SESSION first")
 	}
-	return inner, err
+	return inner, nil
 }
 
 // call sends CALL to the procedure's keyspace. In a sharded one, placeStoredCode selects the shard.
 func (b *builder) call(x *parse.CallStmt) (*plan.Plan, error) {
-	ks := cmp.Or(x.Name.Schema.Name, b.env.Keyspace)
-	if k := b.keyspace(ks); k == nil || !k.Sharded {
-		return b.onKeyspace(ks, plan.Other, "a procedure of an unsharded keyspace")
+	keyspace := cmp.Or(x.Name.Schema.Name, b.env.Keyspace)
+	if k := b.keyspace(keyspace); k == nil || !k.Sharded {
+		return b.onKeyspace(keyspace, plan.Other, "a procedure of an unsharded keyspace")
 	}
-	if b.env.Catalog.Keyspace(ks).Procedure(x.Name.Name.Name) == nil {
-		return nil, errcode.New(errcode.NoSuchProcedure, ks, x.Name.Name.Name)
+	// Without its body, nothing shows which shard may run it.
+	if b.env.Catalog.Keyspace(keyspace).Procedure(x.Name.Name.Name) == nil {
+		return nil, errcode.New(errcode.NoSuchProcedure, keyspace, x.Name.Name.Name)
 	}
-	return b.onKeyspace(ks, plan.Other, "the procedure uses no sharded table")
+	return b.onKeyspace(keyspace, plan.Other, "the procedure uses no sharded table")
 }
 
 // do plans DO like a query whose result is discarded.

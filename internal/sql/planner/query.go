@@ -1,9 +1,7 @@
 package planner
 
 import (
-	"bytes"
 	"math"
-	"slices"
 	"strconv"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -40,72 +38,85 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	lock := props.TakesRowLocks(stmt)
-	if lock && b.env.Replica {
+	locks := props.TakesRowLocks(stmt)
+	if locks && b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, "SELECT with a locking clause")
 	}
-	v, ed := a.routeSystem(a.route())
-	if a.copyRankedSources() {
-		v = nil
+	shards, ed := a.routeSystem(a.route())
+	if a.copyRankedSources() { // even a search that one shard could run needs all rows for its ranking
+		shards = nil
 	}
-	fast := v != nil && v.fast != nil
-	if _, ok := stmt.(parse.Query); ok && b.env.SelectLimit.Set && a.Root.Unparen().Limit == nil &&
-		(!fast || b.client != nil) {
+
+	// A server applies sql_select_limit by itself if it gets the client's whole statement. Each of
+	// several shards would return that many rows, so the limit must become part of the plan.
+	_, isQuery := stmt.(parse.Query)
+	hasImplicitLimit := isQuery && b.env.SelectLimit.Set && a.Root.Unparen().Limit == nil
+	forwarded := shards.singleShard() && b.client == nil
+	if hasImplicitLimit && !forwarded {
 		return b.subplan(a.withLimit(b.env.SelectLimit.Rows))
 	}
+
 	var p *plan.Plan
-	if fast {
+	if shards.singleShard() {
 		a.preserveColumnNames(ed)
-		p = b.push(plan.Read, v, ed.rewrite(b.statementSpan()))
-	} else if p, err = a.combine(v, ed); err != nil {
+		p = b.push(plan.Read, shards, ed.rewrite(b.statementSpan()))
+	} else if p, err = a.combine(shards, ed); err != nil {
 		return nil, err
 	}
-	p.Class, p.Locks = plan.Read, lock
+	p.Class = plan.Read
+	p.Locks = locks
 	return p, nil
 }
 
 // withLimit returns the text of a query that has no LIMIT clause, with one added.
 func (a *analysis) withLimit(rows uint64) *plan.Text {
-	q, ed := a.Root.Unparen(), &editor{b: a.b}
+	q := a.Root.Unparen()
+	// LIMIT precedes a locking clause and a trailing INTO. INTO may also stand before FROM.
 	at := q.Node.Range().End
 	if q.Lock != nil {
 		at = q.Lock.Start
 	}
-	if sel, ok := q.Node.(*parse.SelectStmt); q.Into != nil && (!ok || q.Into.Start > sel.FromSpan.Start) {
-		at = min(at, q.Into.Start)
+	if q.Into != nil {
+		sel, isSelect := q.Node.(*parse.SelectStmt)
+		if !isSelect || q.Into.Start > sel.FromSpan.Start {
+			at = min(at, q.Into.Start)
+		}
 	}
+	ed := &editor{b: a.b}
 	ed.insert(at, limitClause(rows)+" ")
 	return ed.compile(a.b.statementSpan())
 }
 
-// combine plans a query that needs more than one shard. v is nil unless each shard can evaluate its
-// joins and subqueries.
-func (a *analysis) combine(v *routing, ed *editor) (*plan.Plan, error) {
+// combine plans a query that needs more than one shard. shards is nil unless each shard can
+// evaluate its joins and subqueries.
+func (a *analysis) combine(shards *routing, ed *editor) (*plan.Plan, error) {
 	a.guardPositions()
 	if err := a.checkDistributable(); err != nil {
 		return nil, err
 	}
-	if v == nil {
+	var merged *plan.Plan
+	if shards != nil {
+		merged = a.merge(shards, ed)
+	}
+	if merged == nil {
 		return a.gather()
 	}
-	p := a.merge(v, ed)
-	if p == nil {
-		return a.gather()
-	}
-	if holdsRows(p.Root) {
+	if keepsRows(merged.Root) {
+		// The fallback is optional. Without one, only a result that is too large fails.
 		if fallback, err := a.gather(); err == nil {
-			p.Root = &plan.Spill{Input: p.Root, Fallback: fallback.Root}
+			merged.Root = &plan.Spill{Input: merged.Root, Fallback: fallback.Root}
 		}
 	}
-	return p, nil
+	return merged, nil
 }
 
 // checkDistributable refuses the constructs whose result depends on the server that runs them.
-func (a *analysis) checkDistributable() (err error) {
-	err = a.checkFullText()
+func (a *analysis) checkDistributable() error {
+	err := a.checkFullText()
 	a.Walk(a.Root.Node, func(_ *semantics.Unit, n parse.Node) bool {
-		if x, ok := n.(parse.Query); ok {
-			if into := semantics.ClausesOf(x).Into; into != nil && into.File {
+		if q, ok := n.(parse.Query); ok {
+			// The file would be on whichever server finishes the query.
+			if into := semantics.ClausesOf(q).Into; into != nil && into.File {
 				err = errcode.New(errcode.Unsupported, "SELECT ... INTO a file across shards",
 					"write the file in the client")
 			}
@@ -127,19 +138,22 @@ func (a *analysis) conditionsIn(u *semantics.Unit, n parse.Node) []parse.Expr {
 			return []parse.Expr{x.Expr}
 		}
 	case *parse.Binary:
-		if _, ok := x.Left.(*parse.Match); ok && x.Op == ">" && string(x.Right.Range().Text(u.Src)) == "0" {
+		// MATCH ... > 0 asks only whether the row matches. MATCH ... > 5 has the same fingerprint.
+		if _, isMatch := x.Left.(*parse.Match); isMatch && x.Op == ">" && isZero(u.Src, x.Right) {
 			a.Guard(semantics.Expr{Unit: u, Node: x.Right})
 			return []parse.Expr{x.Left}
 		}
-		if slices.Contains([]string{"AND", "OR", "XOR"}, x.Op) {
+		if x.Op == "AND" || x.Op == "OR" || x.Op == "XOR" {
 			return []parse.Expr{x.Left, x.Right}
 		}
 	}
 	return nil
 }
 
-func containsWord(text []byte, word string) bool {
-	return bytes.Contains(bytes.ToUpper(text), []byte(word))
+// isZero reports whether e is the literal 0.
+func isZero(src []byte, e parse.Expr) bool {
+	lit, ok := e.(*parse.Literal)
+	return ok && string(lit.Text(src)) == "0"
 }
 
 // hasInto reports whether the query stores its result instead of returning it.
@@ -164,15 +178,10 @@ func (b *builder) checkView(q parse.Query, keyspace string) error {
 }
 
 // containsQuery reports whether an expression has a subquery.
-func containsQuery(e parse.Expr) bool {
-	found := false
-	if e == nil {
-		return false
-	}
+func containsQuery(e parse.Expr) (found bool) {
 	parse.Walk(e, func(n parse.Node) bool {
-		if _, ok := n.(parse.Query); ok {
-			found = true
-		}
+		_, isQuery := n.(parse.Query)
+		found = found || isQuery
 		return !found
 	})
 	return found
@@ -185,13 +194,14 @@ func (b *builder) offsetOf(stmt parse.Statement) *plan.ValueRef {
 		return nil
 	}
 	limit := semantics.ClausesOf(q).Limit
-	if paren, ok := q.(*parse.ParenQuery); ok && limit == nil {
+	if paren, ok := q.(*parse.ParenQuery); ok && limit == nil { // (SELECT ... LIMIT 5, 2)
 		return b.offsetOf(paren.Query)
 	}
-	if limit != nil && limit.Offset != nil {
-		if v, ok := b.valueOf(limit.Offset); ok {
-			return &v
-		}
+	if limit == nil || limit.Offset == nil {
+		return nil
+	}
+	if ref, ok := b.valueOf(limit.Offset); ok {
+		return &ref
 	}
 	return nil
 }
@@ -201,7 +211,7 @@ func (a *analysis) functionKeyspace() (name string) {
 	parse.Walk(a.Root.Node, func(n parse.Node) bool {
 		if call, ok := n.(*parse.FuncCall); ok && a.b.keyspace(call.Schema.Name) != nil {
 			name = call.Schema.Name
-			a.b.recordTable(name, "*")
+			a.b.recordTable(name, "*") // the user must be allowed to see the keyspace
 		}
 		return true
 	})

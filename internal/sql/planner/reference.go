@@ -15,18 +15,20 @@ import (
 )
 
 // hasCopies reports whether the table is a reference table or the source of one.
-func hasCopies(i *semantics.Source) bool {
-	return i.Table != nil && plan.Copies(i.Table) != nil
+func hasCopies(s *semantics.Source) bool {
+	return s.Table != nil && plan.Copies(s.Table) != nil
 }
 
 // onAllCopies returns the route that runs the whole statement on every copy of target.
 func (a *analysis) onAllCopies(target *semantics.Source) *plan.Route {
+	// qualify takes the name from the source, so the source stands for each copy in turn.
 	original := target.Table
 	defer func() { target.Table = original }()
 	var routes []*plan.Route
-	for _, target.Table = range plan.Copies(original) {
+	for _, table := range plan.Copies(original) {
+		target.Table = table
 		routes = append(routes, &plan.Route{
-			Keyspace: target.Table.Keyspace.Name, Dest: plan.Dest{Kind: plan.DestAll},
+			Keyspace: table.Keyspace.Name, Dest: plan.Dest{Kind: plan.DestAll},
 			Text: a.qualify().compile(a.b.statementSpan()), Write: true, CountOnce: true,
 		})
 	}
@@ -35,23 +37,30 @@ func (a *analysis) onAllCopies(target *semantics.Source) *plan.Route {
 }
 
 // reference plans an UPDATE or DELETE of a table with copies. It changes the rows by key, because a
-// condition could select other rows on each copy while another write is committing.
-func (c *dmlPlanner) reference(t *dmlTarget, byRow bool) (*plan.Plan, error) {
-	for _, target := range c.targets {
+// condition could select other rows on each copy while another write is committing. needsRows is
+// true if the gateway must see the rows for another reason.
+func (d *dmlPlanner) reference(t *dmlTarget, needsRows bool) (*plan.Plan, error) {
+	for _, target := range d.targets {
 		for _, table := range plan.Copies(target.Table) {
-			c.b.recordTable(table.Keyspace.Name, table.Name)
+			d.b.recordTable(table.Keyspace.Name, table.Name)
 		}
 	}
 	const reason = "every copy of a reference table must be written"
-	var direct *plan.Route
-	if !byRow && len(c.Sources) == 1 && c.Effect == logical.Pure && c.Root.Limit == nil && len(c.returns) == 0 &&
-		!c.ignores() && props.UsesOf(c.Root.Node, c.b.env.Mode)&props.UsesSystemVars == 0 {
-		direct = c.onAllCopies(t.Source)
-		if t.Def == nil || c.history {
-			return &plan.Plan{Class: plan.Write, Root: direct, Strategy: "write", Reason: reason}, nil
-		}
+
+	// For many rows, each copy runs the statement itself, if all are certain to do the same. With
+	// LIMIT or IGNORE, the order in which a server visits the rows decides which ones change.
+	readsSettings := props.UsesOf(d.Root.Node, d.b.env.Mode)&props.UsesSystemVars != 0
+	sameInputs := len(d.Sources) == 1 && d.Effect == logical.Pure && !readsSettings
+	sameRows := d.Root.Limit == nil && !d.ignores()
+	returnsRows := needsRows || len(d.returns) > 0
+	if !sameInputs || !sameRows || returnsRows {
+		return d.modify(nil, reason)
 	}
-	return c.modify(direct, reason)
+	direct := d.onAllCopies(t.Source)
+	if t.Def == nil || d.history { // these cannot be changed by key
+		return &plan.Plan{Class: plan.Write, Root: direct, Strategy: "write", Reason: reason}, nil
+	}
+	return d.modify(direct, reason)
 }
 
 // checkNewColumns refuses to add a column whose default would differ between the copies of a table.
@@ -72,39 +81,41 @@ func (b *builder) checkNewColumns(x *parse.DDLStmt) error {
 // checkCopies refuses a write to t that could make the copies of a reference table differ. events
 // lists the kinds of triggers that the write fires; none means all.
 func (b *builder) checkCopies(t *vschema.Table, events ...string) error {
+	// The server would change the source through the view, and the gateway would not notice.
 	if source := b.hiddenSource(t, 0); source != nil {
 		return errcode.New(errcode.Unsupported,
 			"writing through view "+t.String()+", which uses the source of a reference table,",
 			"write to "+source.String())
 	}
-	var first []string
+	var sourceTriggers []string
 	for i, table := range plan.Copies(t) {
 		if table.Keyspace.Sharded && !table.Reference {
 			return errcode.New(errcode.Unsupported,
 				"writing the copies of "+table.String()+", which is itself sharded,",
 				"make its source a table of an unsharded keyspace")
 		}
-		k := b.env.Catalog.Keyspace(table.Keyspace.Name)
-		def := k.Table(table.Name)
-		if def == nil || table.ShardLocal(vschema.Triggers) {
+		keyspace := b.env.Catalog.Keyspace(table.Keyspace.Name)
+		def := keyspace.Table(table.Name)
+		if def == nil || table.ShardLocal(vschema.Triggers) { // the user has accepted the differences
 			return nil
 		}
-		var bodies []string
-		for _, g := range def.Triggers {
-			if len(events) > 0 && !slices.Contains(events, g.Event) {
+		var triggers []string // those that can change the written row
+		for _, trigger := range def.Triggers {
+			if len(events) > 0 && !slices.Contains(events, trigger.Event) {
 				continue
 			}
-			assigns := g.Timing == "BEFORE" && g.Event != "DELETE"
-			if (assigns || table.Keyspace.Sharded) && b.env.Props().VariesByServer(k, g.Body) {
-				return errcode.New(errcode.CopiesDiffer, t.String(), "trigger "+g.Name+" is nondeterministic")
+			// Any other trigger writes other tables. On the unsharded source it runs only once.
+			changesRow := trigger.Timing == "BEFORE" && trigger.Event != "DELETE"
+			if (changesRow || table.Keyspace.Sharded) && b.env.Props().VariesByServer(keyspace, trigger.Body) {
+				return errcode.New(errcode.CopiesDiffer, t.String(), "trigger "+trigger.Name+" is nondeterministic")
 			}
-			if assigns {
-				bodies = append(bodies, g.Event+g.Body)
+			if changesRow {
+				triggers = append(triggers, trigger.Event+trigger.Body)
 			}
 		}
 		if i == 0 {
-			first = bodies
-		} else if !slices.Equal(first, bodies) {
+			sourceTriggers = triggers
+		} else if !slices.Equal(sourceTriggers, triggers) {
 			return errcode.New(errcode.CopiesDiffer, t.String(),
 				table.String()+" has other BEFORE triggers than its source")
 		}
@@ -119,19 +130,24 @@ const maxViewDepth = 8
 // keyspace. The binder does not expand such views.
 func (b *builder) hiddenSource(t *vschema.Table, depth int) *vschema.Table {
 	def := b.env.Catalog.Table(t.Keyspace.Name, t.Name)
-	if def == nil || def.View == nil || t.Keyspace.Sharded || depth > maxViewDepth {
+	if def == nil || def.View == nil {
 		return nil
 	}
+	if t.Keyspace.Sharded || depth > maxViewDepth {
+		return nil
+	}
+	// Every name counts as a possible table, so this also works if the parser rejects the query.
 	seen := map[string]bool{t.Name: true}
-	for _, x := range parse.Lexemes([]byte(def.View.Definition), parse.Mode{}) {
-		if seen[x.Name] {
+	for _, token := range parse.Lexemes([]byte(def.View.Definition), parse.Mode{}) {
+		if seen[token.Name] {
 			continue
 		}
-		seen[x.Name] = true
-		if used := t.Keyspace.Table(x.Name); used != nil && len(used.ReferencedBy) > 0 {
+		seen[token.Name] = true
+		if used := t.Keyspace.Table(token.Name); used != nil && len(used.ReferencedBy) > 0 {
 			return used
 		}
-		if source := b.hiddenSource(&vschema.Table{Keyspace: t.Keyspace, Name: x.Name}, depth+1); source != nil {
+		// A nested view needs no vschema entry.
+		if source := b.hiddenSource(&vschema.Table{Keyspace: t.Keyspace, Name: token.Name}, depth+1); source != nil {
 			return source
 		}
 	}

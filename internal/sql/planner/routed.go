@@ -14,63 +14,69 @@ import (
 
 // followRoutineRules applies the routing rules of routines, which follow their tables to another
 // keyspace. A server looks for a routine in its own database, so the statement is planned as if the
-// session used that keyspace. It returns the statement to plan, which has lost the qualifiers of
-// those routines if edited is true.
+// session used that keyspace. It reports whether it has removed the qualifiers of those routines,
+// from b.src and from the statement that it returns.
 func (b *builder) followRoutineRules(stmt parse.Statement) (_ parse.Statement, edited bool, err error) {
-	if _, ddl := stmt.(*parse.DDLStmt); ddl || stmt == nil || b.env.ForcedShard != "" ||
-		!b.env.VSchema.HasTableRules() {
+	// DDL names the routine where it is, and a session for one shard bypasses all routing.
+	_, isDDL := stmt.(*parse.DDLStmt)
+	exempt := isDDL || stmt == nil || b.env.ForcedShard != ""
+	if exempt || !b.env.VSchema.HasTableRules() {
 		return stmt, false, nil
 	}
-	home, src := "", b.src
-	visit := func(name string, schema parse.Ident, nameStart int) {
+	home := "" // the keyspace to which a routine has moved
+	src := b.src
+	visitRoutine := func(name string, schema parse.Ident, nameStart int) {
 		keyspace := cmp.Or(schema.Name, b.env.Keyspace)
 		to := b.env.VSchema.RoutedObject(cmp.Or(b.env.TabletType, vschema.Primary), keyspace, strings.ToLower(name))
 		if to == nil || to.Name == keyspace {
 			return
 		}
 		home = to.Name
-		if schema.Name != "" { // spaces keep the positions of the literals
-			src, edited = slices.Clone(src), true
+		if schema.Name != "" {
+			// Spaces keep the positions of the literals, so the slots stay valid.
+			src = slices.Clone(src)
 			copy(src[schema.Start:], bytes.Repeat([]byte(" "), nameStart-schema.Start))
+			edited = true
 		}
 	}
-	var unqualified []string
+	var tables []parse.TableName
 	parse.Walk(stmt, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.CallStmt:
-			visit(vschema.ProcedurePrefix+x.Name.Name.Name, x.Name.Schema, x.Name.Name.Start)
+			visitRoutine(vschema.ProcedurePrefix+x.Name.Name.Name, x.Name.Schema, x.Name.Name.Start)
 		case *parse.FuncCall:
 			if props.IsStored(x, b.env.Mode) {
-				visit(vschema.FunctionPrefix+x.Name, x.Schema, x.NameSpan.Start)
+				visitRoutine(vschema.FunctionPrefix+x.Name, x.Schema, x.NameSpan.Start)
 			}
 		case *parse.TableRef:
-			unqualified = appendUnqualified(unqualified, x.Table)
+			tables = append(tables, x.Table)
 		case *parse.InsertStmt:
-			unqualified = appendUnqualified(unqualified, x.Table)
+			tables = append(tables, x.Table)
 		}
 		return true
 	})
 	if home == "" {
 		return stmt, false, nil
 	}
-	for _, name := range unqualified {
-		if t, err := b.names().FindTable(b.env.Keyspace, name); err == nil && t.Keyspace.Name != home &&
-			b.env.Catalog.Table(t.Keyspace.Name, t.Name) != nil {
+
+	// Changing the default keyspace would also change the meaning of a table that stayed behind.
+	for _, name := range tables {
+		if name.Schema.Name != "" {
+			continue
+		}
+		t, err := b.names().FindTable(b.env.Keyspace, name.Name.Name)
+		if err == nil && t.Keyspace.Name != home && b.env.Catalog.Table(t.Keyspace.Name, t.Name) != nil {
 			return nil, false, errcode.New(errcode.Unsupported,
 				"a statement that uses table "+t.String()+" and a routine that has moved to keyspace "+home,
 				"call the routine in a separate statement")
 		}
 	}
-	b.env.Keyspace, b.src = home, src
-	if edited {
-		stmt, err = parse.Parse(src, b.env.Mode)
+	b.env.Keyspace = home
+	if !edited {
+		return stmt, false, nil
 	}
-	return stmt, edited, err
-}
-
-func appendUnqualified(names []string, t parse.TableName) []string {
-	if t.Schema.Name != "" {
-		return names
-	}
-	return append(names, t.Name.Name)
+	// The caller's tree still has the qualifiers, and must not be changed.
+	b.src = src
+	stmt, err = parse.Parse(src, b.env.Mode)
+	return stmt, true, err
 }

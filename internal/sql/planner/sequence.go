@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"strconv"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -17,36 +18,34 @@ func (b *builder) nextValue(q parse.Query) (*plan.Plan, error) {
 	if !ok || len(sel.Items) != 1 {
 		return nil, nil
 	}
-	f, ok := sel.Items[0].Expr.(*parse.FuncCall)
+	// The parser represents both forms as calls.
+	call, ok := sel.Items[0].Expr.(*parse.FuncCall)
 	if !ok {
 		return nil, nil
 	}
 	op := &plan.NextValue{Count: 1, Name: "nextval"}
 	var name parse.TableName
 	switch {
-	case f.Name == "NEXT VALUES" && len(sel.From) == 1:
+	case call.Name == "NEXT VALUES" && len(sel.From) == 1:
 		ref, ok := sel.From[0].(*parse.TableRef)
 		if !ok {
 			return nil, nil
 		}
 		name = ref.Table
-		if len(f.Args) == 1 {
-			n, err := strconv.ParseInt(string(f.Args[0].Range().Text(b.src)), 10, 64)
+		if len(call.Args) == 1 {
+			span := call.Args[0].Range()
+			count, err := strconv.ParseInt(string(span.Text(b.src)), 10, 64)
 			if err != nil {
 				return nil, errcode.New(errcode.Unsupported, "NEXT ? VALUES", "specify the count as a literal")
 			}
-			op.Count = n
-			b.guard(f.Args[0].Range())
+			op.Count = count
+			b.guard(span) // the count is now part of the plan
 		}
-	case f.Name == "NEXT VALUE FOR" && len(sel.From) == 0 && len(f.Args) == 1:
-		c, ok := f.Args[0].(*parse.ColumnRef)
-		if !ok {
+	case call.Name == "NEXT VALUE FOR" && len(sel.From) == 0:
+		if name, ok = sequenceName(call); !ok {
 			return nil, nil
 		}
-		name = parse.TableName{Span: c.Span, Schema: c.Table.Name, Name: c.Name}
-		if alias := sel.Items[0].Alias.Name; alias != "" {
-			op.Name = alias
-		}
+		op.Name = cmp.Or(sel.Items[0].Alias.Name, op.Name)
 	default:
 		return nil, nil
 	}
@@ -54,13 +53,24 @@ func (b *builder) nextValue(q parse.Query) (*plan.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	if t.Type != vschema.TypeSequence {
-		if f.Name == "NEXT VALUES" {
-			return nil, errcode.New(errcode.SequenceMissing, t.String(),
-				"the vschema does not declare it as a sequence")
-		}
-		return nil, nil
+	if t.Type == vschema.TypeSequence {
+		op.Sequence = t
+		return &plan.Plan{Class: plan.Write, Root: op, Strategy: "write", Reason: "values of a sequence"}, nil
 	}
-	op.Sequence = t
-	return &plan.Plan{Class: plan.Write, Root: op, Strategy: "write", Reason: "values of a sequence"}, nil
+	if call.Name == "NEXT VALUES" { // no server knows this form
+		return nil, errcode.New(errcode.SequenceMissing, t.String(), "the vschema does not declare it as a sequence")
+	}
+	return nil, nil
+}
+
+// sequenceName returns the sequence of NEXT VALUE FOR shop.ids, which is parsed like a column.
+func sequenceName(call *parse.FuncCall) (_ parse.TableName, ok bool) {
+	if call.Name != "NEXT VALUE FOR" || len(call.Args) != 1 {
+		return parse.TableName{}, false
+	}
+	c, ok := call.Args[0].(*parse.ColumnRef)
+	if !ok {
+		return parse.TableName{}, false
+	}
+	return parse.TableName{Span: c.Span, Schema: c.Table.Name, Name: c.Name}, true
 }

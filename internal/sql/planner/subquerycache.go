@@ -11,8 +11,9 @@ func correlatesByText(s *semantics.Statement) (found bool) {
 	for node := range s.Queries {
 		parse.Walk(node, func(n parse.Node) bool {
 			ref, _ := n.(*parse.ColumnRef)
-			c := s.Refs[ref].Column
-			found = found || c != nil && c.Source.Block == s.Root.Block && c.Type != nil && c.Type.Collation != ""
+			if c := s.Refs[ref].Column; c != nil && c.Source.Block == s.Root.Block {
+				found = found || c.Type != nil && c.Type.Collation != ""
+			}
 			return !found
 		})
 	}

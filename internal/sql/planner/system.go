@@ -51,51 +51,64 @@ func databaseColumn(s *semantics.Source) string {
 	return schemaColumn(s.Ref.Table.Name.Name)
 }
 
+// metadataTables returns the statement's information_schema tables that describe databases.
 func (a *analysis) metadataTables() []*semantics.Source {
 	return slices.DeleteFunc(slices.Clone(a.Sources), func(s *semantics.Source) bool { return databaseColumn(s) == "" })
 }
 
-// routeSystem adjusts a query's routing, which may be nil, for information_schema. It also returns
-// the edits for the shards. Each server knows only its own keyspace and has a sidecar database that
-// clients must not see. One server per keyspace therefore returns the rows for that keyspace.
-func (a *analysis) routeSystem(v *routing) (*routing, *editor) {
+// routeSystem adjusts a query's routing for information_schema. It also returns the edits for the
+// shards. Each server knows only its own keyspace and has a sidecar database that clients must not
+// see. One server per keyspace therefore returns the rows for that keyspace. A nil routing, as
+// argument or result, means that the query must be gathered.
+func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 	tables := a.metadataTables()
-	if len(tables) == 0 || v == nil {
-		return v, a.qualify()
+	if len(tables) == 0 || shards == nil {
+		return shards, a.qualify()
 	}
-	mixed := slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool { return s.Table != nil })
-	if ks := a.onlyKeyspace(tables); ks != "" && (!mixed || ks == v.keyspace) {
-		a.b.recordTable(ks, "information_schema")
-		if !mixed {
-			v = &routing{fast: a.b.anyShard(ks), reason: "the condition names the keyspace"}
+	// WHERE table_schema = 'shop' needs one server and no filter, if that has the other tables too.
+	hasUserTables := slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool { return s.Table != nil })
+	if keyspace := a.onlyKeyspace(tables); keyspace != "" && (!hasUserTables || keyspace == shards.keyspace) {
+		a.b.recordTable(keyspace, "information_schema")
+		if !hasUserTables {
+			shards = &routing{fast: a.b.anyShard(keyspace), reason: "the condition names the keyspace"}
 		}
-		return v, a.qualify()
+		return shards, a.qualify()
 	}
-	list, names := plan.SchemasText(), a.b.keyspaceNames()
-	switch top := a.Root.Unparen().Block; {
+
+	databases := plan.SchemasText()
+	keyspaces := a.b.keyspaceNames()
+	top := a.Root.Unparen().Block
+	switch {
 	case slices.ContainsFunc(tables, func(s *semantics.Source) bool { return s.Block.View != nil }):
+		// No edit of the statement can filter a table inside a view.
 		return nil, nil
-	case len(names) <= 1:
-		list = plan.FixedText(plan.SystemSchemas + ", " + plan.QuoteText(strings.Join(names, "")))
-		v.reason = "one server returns its own metadata"
+	case len(keyspaces) <= 1:
+		databases = plan.FixedText(plan.SystemSchemas + ", " + plan.QuoteText(cmp.Or(keyspaces...)))
+		shards.reason = "one server returns its own metadata"
 	case len(a.Sources) == 1 && tables[0].Block == top:
-		v = a.routeEachKeyspace()
-		v.stages = logical.Stages{Groups: !top.Grouped(), Windows: len(top.Windows) == 0, Distinct: !top.Distinct()}
-	default:
+		// The keyspaces divide the rows as shards do, but no key keeps a group on one server.
+		shards = a.routeEachKeyspace()
+		shards.stages = logical.Stages{
+			Groups: !top.Grouped(), Windows: len(top.Windows) == 0, Distinct: !top.Distinct(),
+		}
+	default: // a join or subquery may combine the rows of several keyspaces
 		return nil, nil
 	}
-	ed, done := &editor{b: a.b}, map[parse.Node]bool{}
+
+	ed := &editor{b: a.b}
+	done := map[parse.Node]bool{}
 	for _, s := range a.Sources {
 		if slices.Contains(tables, s) {
-			ed.filterDatabases(s, list)
+			ed.filterDatabases(s, databases)
 		} else if s.Block.View == nil && !done[s.Node] {
 			done[s.Node] = ed.qualifyTable(s)
 		}
 	}
+	// The filtered tables have become derived tables, which belong to no database.
 	ed.dropSchemas(a.Root.Node, func(t parse.TableName) bool {
 		return strings.EqualFold(t.Schema.Name, "information_schema")
 	})
-	return v, ed
+	return shards, ed
 }
 
 func (a *analysis) routeEachKeyspace() *routing {
@@ -106,60 +119,73 @@ func (a *analysis) routeEachKeyspace() *routing {
 	}
 }
 
-func (b *builder) keyspaceNames() []string {
-	var out []string
-	if b.env.VSchema != nil {
-		for _, k := range b.env.VSchema.Keyspaces() {
-			if !b.hidden(k.Name) {
-				out = append(out, k.Name)
-			}
+// keyspaceNames returns the keyspaces that the user may see.
+func (b *builder) keyspaceNames() (names []string) {
+	if b.env.VSchema == nil {
+		return nil
+	}
+	for _, k := range b.env.VSchema.Keyspaces() {
+		if !b.hidden(k.Name) {
+			names = append(names, k.Name)
 		}
 	}
-	return out
+	return names
 }
 
 // onlyKeyspace returns the single keyspace to which the predicates restrict all the tables, or ""
 // if there is none.
-func (a *analysis) onlyKeyspace(tables []*semantics.Source) string {
-	found, b := "", a.b.root()
+func (a *analysis) onlyKeyspace(tables []*semantics.Source) (keyspace string) {
+	client := a.b.root()
 	for _, s := range tables {
-		v, ok := a.constant(s.Column(databaseColumn(s)))
-		if !ok || v.Param >= 0 {
+		ref, ok := a.constant(s.Column(databaseColumn(s)))
+		if !ok || ref.Param >= 0 {
 			return ""
 		}
-		b.guardSlot(v.Slot)
-		val, err := v.Resolve(b.src, b.slots, nil)
-		if err != nil || val.Kind != vindex.Text || b.keyspace(string(val.Raw)) == nil || b.hidden(string(val.Raw)) ||
-			found != "" && found != string(val.Raw) {
+		// The name selects the server, and another name needs another plan.
+		client.guardSlot(ref.Slot)
+		v, err := ref.Resolve(client.src, client.slots, nil)
+		if err != nil || v.Kind != vindex.Text {
 			return ""
 		}
-		found = string(val.Raw)
+		// A hidden keyspace must look like one that does not exist.
+		name := string(v.Raw)
+		if client.keyspace(name) == nil || client.hidden(name) {
+			return ""
+		}
+		if keyspace != "" && keyspace != name {
+			return ""
+		}
+		keyspace = name
 	}
-	return found
+	return keyspace
 }
 
 // filterDatabases replaces a table with a derived table that is restricted to the databases in
 // list.
 func (e *editor) filterDatabases(s *semantics.Source, list *plan.Text) {
 	name := value.Ident(s.Ref.Table.Name.Name)
-	head, tail := "(SELECT * FROM information_schema."+name+" WHERE "+databaseColumn(s)+" IN (", "))"
-	if s.Ref.Alias.Name == "" {
-		tail += " AS " + name
+	head := "(SELECT * FROM information_schema." + name + " WHERE " + databaseColumn(s) + " IN ("
+	table := plan.Wrap(head, list, "))")
+	if s.Ref.Alias.Name == "" { // a derived table needs an alias
+		table.AddFixed(" AS " + name)
 	}
-	e.put(s.Ref.Table.Span, plan.Wrap(head, list, tail))
+	e.put(s.Ref.Table.Span, table)
 }
 
 // preserveColumnNames aliases result columns to the names that the client wrote, if filterDatabases
 // was applied. MariaDB would otherwise use the derived table's spelling. It must be called after
 // the texts of individual expressions have been compiled.
-func (a *analysis) preserveColumnNames(e *editor) {
-	sel, ok := a.Root.Unparen().Node.(*parse.SelectStmt)
-	if !ok || !a.b.env.Mode.MariaDB || len(e.edits) == 0 || len(a.metadataTables()) == 0 {
+func (a *analysis) preserveColumnNames(ed *editor) {
+	sel, isSelect := a.Root.Unparen().Node.(*parse.SelectStmt)
+	if !isSelect || !a.b.env.Mode.MariaDB {
 		return
 	}
-	for _, it := range sel.Items {
-		if c, ok := it.Expr.(*parse.ColumnRef); ok && it.Alias.Name == "" {
-			e.insert(it.End, " AS "+value.Ident(c.Name.Name))
+	if len(ed.edits) == 0 || len(a.metadataTables()) == 0 { // no table was filtered
+		return
+	}
+	for _, item := range sel.Items {
+		if c, ok := item.Expr.(*parse.ColumnRef); ok && item.Alias.Name == "" {
+			ed.insert(item.End, " AS "+value.Ident(c.Name.Name))
 		}
 	}
 }

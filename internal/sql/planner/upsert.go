@@ -14,55 +14,68 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
-// planUpsert divides the ON DUPLICATE KEY UPDATE clause at its references to the new row.
-func (n *insertPlanner) planUpsert() (err error) {
-	x := n.stmt
+// planUpsert divides the ON DUPLICATE KEY UPDATE clause at its references to the new row, such as
+// VALUES(a). If the executor must run the clause as an UPDATE, it puts constants in their place.
+func (ins *insertPlanner) planUpsert() (err error) {
+	x := ins.stmt
 	if len(x.OnDuplicate) == 0 {
 		return nil
 	}
-	u := &plan.Upsert{Alias: x.RowAlias.Name}
-	n.op.Upsert = u
+	upsert := &plan.Upsert{Alias: x.RowAlias.Name}
+	ins.op.Upsert = upsert
 	for _, alias := range x.ColAliases {
-		u.ColumnAliases = append(u.ColumnAliases, alias.Name)
+		upsert.ColumnAliases = append(upsert.ColumnAliases, alias.Name)
 	}
-	parts := map[parse.Span]plan.UpsertPart{}
-	for _, s := range x.OnDuplicate {
-		parse.Walk(s.Value, func(node parse.Node) bool {
-			part := plan.UpsertPart{Inserted: n.insertedColumn(node), Source: -1}
-			ref, isRef := node.(*parse.ColumnRef)
-			if isRef && part.Inserted < 0 && err == nil {
-				part.Source, err = n.sourceColumn(ref)
+
+	references := map[parse.Span]plan.UpsertPart{}
+	for _, set := range x.OnDuplicate {
+		parse.Walk(set.Value, func(n parse.Node) bool {
+			part := plan.UpsertPart{Inserted: ins.insertedColumn(n), Source: -1}
+			if ref, ok := n.(*parse.ColumnRef); ok && part.Inserted < 0 && err == nil {
+				part.Source, err = ins.sourceColumn(ref)
 			}
 			if part.Inserted >= 0 || part.Source >= 0 {
-				parts[node.Range()] = part
+				references[n.Range()] = part
 			}
-			if n.valuesArgument(node) != nil {
-				u.ValuesCalls++
-				return false
+			if ins.valuesArgument(n) == nil {
+				return true
 			}
-			return true
+			upsert.ValuesCalls++
+			return false // the argument is not a reference by itself
 		})
 	}
+	if err != nil {
+		return err
+	}
+
+	// The parts alternate between plain text and references.
 	from := x.OnDuplicate[0].Start
 	addText := func(to int) {
-		u.Parts = append(u.Parts, plan.UpsertPart{Text: n.ed.compile(parse.Span{Start: from, End: to}), Inserted: -1, Source: -1})
+		text := ins.ed.compile(parse.Span{Start: from, End: to})
+		upsert.Parts = append(upsert.Parts, plan.UpsertPart{Text: text, Inserted: -1, Source: -1})
 	}
-	for _, span := range slices.SortedFunc(maps.Keys(parts), func(a, b parse.Span) int { return a.Start - b.Start }) {
+	byStart := func(a, b parse.Span) int { return a.Start - b.Start }
+	for _, span := range slices.SortedFunc(maps.Keys(references), byStart) {
 		addText(span.Start)
-		part := parts[span]
-		part.Text, from = n.ed.compile(span), span.End
-		u.Parts = append(u.Parts, part)
+		part := references[span]
+		part.Text = ins.ed.compile(span)
+		upsert.Parts = append(upsert.Parts, part)
+		from = span.End
 	}
 	addText(x.OnDupSpan.End)
-	u.Sources = len(n.extra)
-	n.classifyAssignments(u)
-	return err
+	upsert.Sources = len(ins.extra)
+	ins.classifyAssignments(upsert)
+	return nil
 }
 
 // valuesArgument returns the column of VALUES(column), or nil for any other node.
-func (n *insertPlanner) valuesArgument(node parse.Node) *parse.ColumnRef {
-	f, ok := node.(*parse.FuncCall)
-	if !ok || len(f.Args) != 1 || f.Name != "VALUES" && (f.Name != "VALUE" || !n.b.env.Mode.MariaDB) {
+func (ins *insertPlanner) valuesArgument(n parse.Node) *parse.ColumnRef {
+	f, ok := n.(*parse.FuncCall)
+	if !ok || len(f.Args) != 1 {
+		return nil
+	}
+	isSynonym := f.Name == "VALUE" && ins.b.env.Mode.MariaDB
+	if f.Name != "VALUES" && !isSynonym {
 		return nil
 	}
 	ref, _ := f.Args[0].(*parse.ColumnRef)
@@ -70,84 +83,112 @@ func (n *insertPlanner) valuesArgument(node parse.Node) *parse.ColumnRef {
 }
 
 // insertedColumn returns the position of the new row's column that a node reads, or -1.
-func (n *insertPlanner) insertedColumn(node parse.Node) int {
-	if ref := n.valuesArgument(node); ref != nil {
-		return n.def.ColumnIndex(n.tableColumn(ref.Name.Name))
+func (ins *insertPlanner) insertedColumn(n parse.Node) int {
+	if ref := ins.valuesArgument(n); ref != nil {
+		return ins.def.ColumnIndex(ins.tableColumn(ref.Name.Name))
 	}
-	ref, ok := node.(*parse.ColumnRef)
-	alias := n.stmt.RowAlias.Name
-	if !ok || alias == "" || n.ColumnOf(ref) != nil || cmp.Or(ref.Table.Name.Name, alias) != alias {
+	// The other form is MySQL's VALUES (...) AS new (a, b). The binder does not know that alias, so
+	// its columns are among the unresolved ones.
+	ref, ok := n.(*parse.ColumnRef)
+	alias := ins.stmt.RowAlias.Name
+	if !ok || alias == "" {
 		return -1
 	}
-	for i, name := range n.op.Columns {
-		if i < len(n.stmt.ColAliases) {
-			name = n.stmt.ColAliases[i].Name
+	if ins.ColumnOf(ref) != nil || cmp.Or(ref.Table.Name.Name, alias) != alias {
+		return -1
+	}
+	for i, column := range ins.op.Columns {
+		name := column
+		if i < len(ins.stmt.ColAliases) {
+			name = ins.stmt.ColAliases[i].Name
 		}
 		if strings.EqualFold(name, ref.Name.Name) {
-			return n.def.ColumnIndex(n.op.Columns[i])
+			return ins.def.ColumnIndex(column)
 		}
 	}
 	return -1
 }
 
-// sourceColumn adds ref to the select list if it names a column of the query's tables, and returns
-// its index in n.extra. Otherwise it returns -1. The tables of a grouped query are not visible.
-func (n *insertPlanner) sourceColumn(ref *parse.ColumnRef) (int, error) {
-	bound := n.ColumnOf(ref)
-	if !n.op.Select || bound != nil && bound.Source != n.target {
+// sourceColumn adds ref to the select list if it names a column of the query's tables, as in
+// INSERT ... SELECT id FROM u ON DUPLICATE KEY UPDATE a = u.a. It returns the index in ins.extra,
+// or -1 for any other column.
+func (ins *insertPlanner) sourceColumn(ref *parse.ColumnRef) (int, error) {
+	// The binder has looked for the name in the target and in subqueries, but not in the query.
+	bound := ins.ColumnOf(ref)
+	if !ins.op.Select || bound != nil && bound.Source != ins.target {
 		return -1, nil
 	}
-	block := n.Root.Block.Nested[0].Unparen().Block
+	// Servers hide the tables of a UNION or a grouped query from the assignments.
+	block := ins.Root.Block.Nested[0].Unparen().Block
 	if block == nil || block.Grouped() {
 		return -1, nil
 	}
 	for _, s := range block.Sources {
 		c := s.Column(ref.Name.Name)
-		switch {
-		case cmp.Or(ref.Table.Name.Name, s.Name) != s.Name || c == nil && (!s.Open || bound != nil):
+		// A table with unknown columns gets the names that the target lacks.
+		hasColumn := c != nil || s.Open && bound == nil
+		if !hasColumn || cmp.Or(ref.Table.Name.Name, s.Name) != s.Name {
 			continue
-		case bound != nil && !n.target.Open:
-			return -1, errcode.New(errcode.InsertAmbiguousColumn, string(ref.Text(n.b.src)))
-		case block.Select == nil || block.Distinct() &&
-			!slices.ContainsFunc(block.Outputs, func(o *semantics.Output) bool { return o.Column == c }):
+		}
+		if bound != nil && !ins.target.Open {
+			return -1, errcode.New(errcode.InsertAmbiguousColumn, string(ref.Text(ins.b.src)))
+		}
+		// TABLE t has no select list, and another column would change the result of DISTINCT.
+		listed := slices.ContainsFunc(block.Outputs, func(o *semantics.Output) bool { return o.Column == c })
+		if block.Select == nil || block.Distinct() && !listed {
 			return -1, errcode.New(errcode.Unsupported,
 				"ON DUPLICATE KEY UPDATE with a column that the query does not list", "use VALUES(column)")
 		}
-		n.extra = append(n.extra, plan.FixedText(fmt.Sprintf("%s AS _source%d", ref.Text(n.b.src), len(n.extra))))
-		return len(n.extra) - 1, nil
+		at := len(ins.extra)
+		ins.extra = append(ins.extra, plan.FixedText(fmt.Sprintf("%s AS _source%d", ref.Text(ins.b.src), at)))
+		return at, nil
 	}
 	return -1, nil
 }
 
 // classifyAssignments determines whether a shard can run the assignments by itself.
-func (n *insertPlanner) classifyAssignments(u *plan.Upsert) {
-	x, watched := n.stmt, n.keyColumns(false)
-	keys := len(watched)
-	for i := 0; i < len(watched); i++ { // a generated column reads only earlier generated columns
-		c := &n.def.Columns[watched[i]]
-		watched, u.Changes = append(watched, plan.ColumnsIn(n.def, c.Generated)...), u.Changes || c.OnUpdate != ""
+func (ins *insertPlanner) classifyAssignments(upsert *plan.Upsert) {
+	x := ins.stmt
+	// A key also changes through ON UPDATE, or through the inputs of a generated column. The loop
+	// ends because a generated column reads only earlier generated columns.
+	keys := ins.keyColumns(false)
+	var inputs []int
+	for queue := slices.Clone(keys); len(queue) > 0; queue = queue[1:] {
+		c := &ins.def.Columns[queue[0]]
+		upsert.Changes = upsert.Changes || c.OnUpdate != ""
+		read := plan.ColumnsIn(ins.def, c.Generated)
+		inputs = append(inputs, read...)
+		queue = append(queue, read...)
 	}
-	for _, s := range x.OnDuplicate {
-		name := n.tableColumn(s.Column.Name.Name)
-		at := n.def.ColumnIndex(name)
-		u.Remote = u.Remote || n.readsTables(s.Value)
-		if c := n.ColumnOf(s.Value); isSelfAssignment(s) || c != nil && c == n.target.Column(s.Column.Name.Name) {
+
+	hasSubquery := false
+	for _, set := range x.OnDuplicate {
+		hasSubquery = hasSubquery || ins.readsTables(set.Value)
+		read := ins.ColumnOf(set.Value)
+		if isSelfAssignment(set) || read != nil && read == ins.target.Column(set.Column.Name.Name) {
 			continue
 		}
-		u.SetsCounter = u.SetsCounter || at >= 0 && n.def.Columns[at].AutoIncrement
+		name := ins.tableColumn(set.Column.Name.Name)
+		at := ins.def.ColumnIndex(name)
+		if at >= 0 && ins.def.Columns[at].AutoIncrement {
+			upsert.SetsCounter = true
+		}
 		switch {
-		case n.def == nil && isVindexColumn(n.op.Table, name):
-			u.Changes = true
-		case !slices.Contains(watched, at):
-		case slices.Contains(watched[keys:], at) || n.insertedColumn(unparenExpr(s.Value)) != at:
-			u.Changes = true
-		case !slices.Contains(u.Copied, at):
-			u.Copied = append(u.Copied, at)
+		case ins.def == nil && isVindexColumn(ins.op.Table, name), slices.Contains(inputs, at):
+			upsert.Changes = true
+		case !slices.Contains(keys, at):
+		case ins.insertedColumn(semantics.Unparen(set.Value)) != at:
+			upsert.Changes = true
+		case !slices.Contains(upsert.Copied, at):
+			// For a = VALUES(a), the gateway knows the new value of the key in advance.
+			upsert.Copied = append(upsert.Copied, at)
 		}
 	}
-	u.Remote = u.Remote && !n.subqueriesLocal(*x)
-	if n.op.Copies != nil { // each copy would compute its own value
-		uses := props.UsesOf(&parse.InsertStmt{OnDuplicate: x.OnDuplicate}, n.b.env.Mode)
-		u.Remote = u.Remote || uses&(props.UsesNondeterminism|props.CallsStored|props.SetsUserVars) != 0
+
+	upsert.Remote = hasSubquery && !ins.subqueriesLocal(*x)
+	if ins.op.Copies != nil { // each copy would compute its own value
+		const varies = props.UsesNondeterminism | props.CallsStored | props.SetsUserVars
+		uses := props.UsesOf(&parse.InsertStmt{OnDuplicate: x.OnDuplicate}, ins.b.env.Mode)
+		upsert.Remote = upsert.Remote || uses&varies != 0
 	}
 }

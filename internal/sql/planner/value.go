@@ -2,6 +2,7 @@ package planner
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -11,88 +12,107 @@ import (
 
 // valueOf returns the reference to a constant expression; ok is false when the expression is
 // anything else.
-func (b *builder) valueOf(e parse.Expr) (v plan.ValueRef, ok bool) {
+func (b *builder) valueOf(e parse.Expr) (_ plan.ValueRef, ok bool) {
 	switch x := e.(type) {
 	case *parse.Paren:
 		return b.valueOf(x.Expr)
 	case *parse.Param:
 		return plan.ValueRef{Slot: -1, Param: x.Index}, true
 	case *parse.Unary:
-		if x.Op != "-" && x.Op != "+" {
+		// A sign is not part of its literal. Before a string, it would also convert the value.
+		lit, isLiteral := x.Expr.(*parse.Literal)
+		isSign := x.Op == "-" || x.Op == "+"
+		if !isSign || !isLiteral || !isNumber(lit) {
 			return plan.ValueRef{}, false
 		}
-		lit, isLit := x.Expr.(*parse.Literal)
-		if !isLit || lit.Kind != parse.LitInt && lit.Kind != parse.LitDecimal && lit.Kind != parse.LitFloat {
-			return plan.ValueRef{}, false
-		}
-		return b.inlineIfNoSlot(plan.ValueRef{Slot: lit.Slot, Param: -1, Negate: x.Op == "-", Mode: b.env.Mode}, lit), true
+		ref := plan.ValueRef{Slot: lit.Slot, Param: -1, Negate: x.Op == "-", Mode: b.env.Mode}
+		return b.inlineIfNoSlot(ref, lit), true
 	case *parse.Literal:
-		switch x.Kind {
-		case parse.LitNull:
-			return plan.ConstRef(vindex.Value{Kind: vindex.Null}), true
-		case parse.LitTrue:
-			return plan.ConstRef(vindex.Value{Kind: vindex.Int, Raw: []byte("1")}), true
-		case parse.LitFalse:
-			return plan.ConstRef(vindex.Value{Kind: vindex.Int, Raw: []byte("0")}), true
-		case parse.LitTemporal:
-			return plan.ValueRef{}, false
-		}
-		ref := plan.ValueRef{Slot: x.Slot, Param: -1, Mode: b.env.Mode}
-		switch strings.ToLower(x.Introducer) {
-		case "", "utf8mb4", "utf8", "utf8mb3", "ascii", "n":
-			ref.UTF8 = x.Introducer != "" && (b.env.Conversion.Charset != "" || x.Kind != parse.LitString)
-		case "binary":
-			ref.Binary = true
-		default:
-			return plan.ValueRef{}, false
-		}
-		return b.inlineIfNoSlot(ref, x), true
+		return b.literalValue(x)
 	}
 	return plan.ValueRef{}, false
 }
 
+func isNumber(lit *parse.Literal) bool {
+	return lit.Kind == parse.LitInt || lit.Kind == parse.LitDecimal || lit.Kind == parse.LitFloat
+}
+
+func (b *builder) literalValue(lit *parse.Literal) (_ plan.ValueRef, ok bool) {
+	// Keywords are part of the fingerprint, so the plan can contain their values.
+	switch lit.Kind {
+	case parse.LitNull:
+		return plan.ConstRef(vindex.Value{Kind: vindex.Null}), true
+	case parse.LitTrue:
+		return plan.ConstRef(vindex.Value{Kind: vindex.Int, Raw: []byte("1")}), true
+	case parse.LitFalse:
+		return plan.ConstRef(vindex.Value{Kind: vindex.Int, Raw: []byte("0")}), true
+	case parse.LitTemporal: // DATE '2024-01-31' does not compare like its string
+		return plan.ValueRef{}, false
+	}
+	ref := plan.ValueRef{Slot: lit.Slot, Param: -1, Mode: b.env.Mode}
+	switch strings.ToLower(lit.Introducer) {
+	case "":
+	case "utf8mb4", "utf8", "utf8mb3", "ascii", "n":
+		// The introducer matters if the session uses another character set, or before x'41'.
+		ref.UTF8 = b.env.Conversion.Charset != "" || lit.Kind != parse.LitString
+	case "binary":
+		ref.Binary = true
+	default: // a vindex.Value cannot name another character set
+		return plan.ValueRef{}, false
+	}
+	return b.inlineIfNoSlot(ref, lit), true
+}
+
 // inlineIfNoSlot stores a literal's value in the plan if the literal has no slot, which happens
 // when the statement has too many literals.
-func (b *builder) inlineIfNoSlot(v plan.ValueRef, lit *parse.Literal) plan.ValueRef {
+func (b *builder) inlineIfNoSlot(ref plan.ValueRef, lit *parse.Literal) plan.ValueRef {
 	if lit.Slot >= 0 && lit.Slot < len(b.slots) {
-		return v
+		return ref
 	}
-	s := parse.Slot{Start: int32(lit.Start), End: int32(lit.End), Kind: parse.SlotNumber}
+	// Construct the slot that the literal would have had. A slot excludes the introducer.
+	slot := parse.Slot{Start: int32(lit.Start), End: int32(lit.End), Kind: parse.SlotNumber}
+	text := lit.Text(b.src)
 	switch lit.Kind {
 	case parse.LitString:
-		s.Kind, s.Escaped = parse.SlotString, true
+		slot.Kind = parse.SlotString
+		slot.Escaped = true // unknown, and unquoting a plain string does no harm
 		if lit.Introducer != "" {
-			s.Start += int32(max(0, strings.IndexAny(string(lit.Text(b.src)), `'"`)))
+			slot.Start += int32(max(0, bytes.IndexAny(text, `'"`)))
 		}
 	case parse.LitHex, parse.LitBit:
-		s.Kind = parse.SlotHexBit
+		slot.Kind = parse.SlotHexBit
 		if lit.Introducer != "" {
-			s.Start = s.End - int32(len(bytes.TrimSpace(lit.Text(b.src)[1+len(lit.Introducer):])))
+			digits := bytes.TrimSpace(text[len("_")+len(lit.Introducer):])
+			slot.Start = slot.End - int32(len(digits))
 		}
 	}
-	v.Slot = 0
-	val, err := v.Resolve(b.src, []parse.Slot{s}, nil)
+	ref.Slot = 0
+	v, err := ref.Resolve(b.src, []parse.Slot{slot}, nil)
 	if err != nil {
-		return v
+		return ref
 	}
-	return plan.ConstRef(vindex.Value{Kind: val.Kind, UTF8: val.UTF8, Raw: append([]byte{}, val.Raw...)})
+	v.Raw = append([]byte{}, v.Raw...) // the plan must not keep the statement
+	return plan.ConstRef(v)
 }
 
 // sameValue reports whether two references are known to be equal in the current statement. guard is
 // true if that depends on the contents of their slots.
 func (b *builder) sameValue(x, y plan.ValueRef) (same, guard bool) {
-	if x.Slot == y.Slot && x.Param == y.Param && x.Const == nil && y.Const == nil {
+	// One slot or parameter equals itself in every statement.
+	samePlace := x.Slot == y.Slot && x.Param == y.Param
+	if samePlace && x.Const == nil && y.Const == nil {
 		return x.Negate == y.Negate, false
 	}
+	// Parameters get their values after planning, and no guard can check them.
 	if x.Param >= 0 || y.Param >= 0 {
 		return false, false
 	}
-	vx, errX := x.Resolve(b.src, b.slots, nil)
-	vy, errY := y.Resolve(b.src, b.slots, nil)
+	valueX, errX := x.Resolve(b.src, b.slots, nil)
+	valueY, errY := y.Resolve(b.src, b.slots, nil)
 	if errX != nil || errY != nil {
 		return false, false
 	}
-	return vx.Kind == vy.Kind && string(vx.Raw) == string(vy.Raw), true
+	return valueX.Kind == valueY.Kind && bytes.Equal(valueX.Raw, valueY.Raw), true
 }
 
 // guard adds a Guard for every slot in the span, except comments.
@@ -110,16 +130,13 @@ func (b *builder) guardSlot(i int) {
 	if i < 0 {
 		return
 	}
-	if b.client != nil {
+	if b.client != nil { // guards are checked against the client's statement
 		if slot, ok := b.clientSlot(i); ok {
 			b.client.guardSlot(slot)
 		}
 		return
 	}
-	for _, g := range b.guards {
-		if g.Slot == i {
-			return
-		}
+	if !slices.ContainsFunc(b.guards, func(g plan.Guard) bool { return g.Slot == i }) {
+		b.guards = append(b.guards, plan.Guard{Slot: i, Text: string(b.src[b.slots[i].Start:b.slots[i].End])})
 	}
-	b.guards = append(b.guards, plan.Guard{Slot: i, Text: string(b.src[b.slots[i].Start:b.slots[i].End])})
 }

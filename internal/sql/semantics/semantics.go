@@ -101,6 +101,10 @@ type Block struct {
 // Grouped reports whether the block has GROUP BY or computes an aggregate.
 func (b *Block) Grouped() bool { return len(b.Group) > 0 || len(b.Calls) > 0 }
 
+// Scalar reports whether the block computes aggregates without GROUP BY. It then returns one row,
+// with NULL in its plain columns if there is no input.
+func (b *Block) Scalar() bool { return len(b.Calls) > 0 && len(b.Group) == 0 }
+
 // Distinct reports whether the block is a SELECT DISTINCT.
 func (b *Block) Distinct() bool { return b.Select != nil && b.Select.Distinct }
 
