@@ -337,7 +337,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 			}, g.reg),
 			Memory: g.memory, BufferLimiter: g.buffer, WaitPrimary: g.cfg.WaitPrimary, MariaDB: mariaDB, Log: g.log,
 		},
-		Targets: g.targets, Schemas: g.schemas, Plans: plans, Scopes: route.NewScopes(),
+		Targets: g.targets, Schemas: g.schemas, Cutovers: &g.schemas.Cutovers, Plans: plans, Scopes: route.NewScopes(),
 		Prepared: &prepared.Config{
 			Table: prepared.NewTable(), Max: 16_382, MaxLong: g.cfg.MaxPacket, MariaDB: mariaDB,
 		},

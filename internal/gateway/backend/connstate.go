@@ -52,12 +52,9 @@ const untrackedLock = ""
 // refreshNamedLocks asks the server which named locks the session holds after a statement acquired
 // or released some. The statement's result is not sufficient: it can be any expression, and a lock
 // acquired twice must be released twice.
-func (b *Backend) refreshNamedLocks(p *ShardSession, sql []byte, locks rewrite.Locks) {
-	switch locks {
-	case rewrite.AcquiresLock:
-		b.checkNamedLocks(p, lockNames(sql, b.Mode))
-	case rewrite.ReleasesLock:
-		b.checkNamedLocks(p, nil)
+func (r *Statement) refreshNamedLocks(p *ShardSession) {
+	if r.locks == rewrite.AcquiresLock || r.locks == rewrite.ReleasesLock {
+		r.b.checkNamedLocks(p, r.lockNames)
 	}
 }
 
@@ -89,11 +86,10 @@ func (b *Backend) checkNamedLocks(p *ShardSession, acquired []string) {
 	}
 }
 
-// lockNames returns the names of the locks that a statement acquires, as SQL expressions. It
-// returns untrackedLock for a name that is not constant.
-func lockNames(sql []byte, mode parse.Mode) []string {
-	stmt, err := parse.Parse(sql, mode)
-	if err != nil {
+// LockNames returns the names of the locks that a statement acquires, as SQL expressions. It has an
+// empty string for a name that is not constant, or if stmt is nil.
+func LockNames(stmt parse.Statement, sql []byte) []string {
+	if stmt == nil {
 		return []string{untrackedLock}
 	}
 	var names []string

@@ -226,7 +226,8 @@ func TestOnlyLockHoldingConnsAreReserved(t *testing.T) {
 	run := func(sql string, locks rewrite.Locks) {
 		t.Helper()
 		b.ReserveConn()
-		_, err := b.LockingStatement(nil, locks).WithConn(shards[0], nil, exec.Query{SQL: []byte(sql), Lock: true},
+		r := b.LockingStatement(nil, locks, lockNamesOf(t, sql))
+		_, err := r.WithConn(shards[0], nil, exec.Query{SQL: []byte(sql), Lock: true},
 			nil, func(_ context.Context, c *pool.Conn) (wire.OK, error) {
 				return c.Exec(t.Context(), sql)
 			})
@@ -264,6 +265,15 @@ func TestOnlyLockHoldingConnsAreReserved(t *testing.T) {
 	expectReserved("released")
 }
 
+func lockNamesOf(t *testing.T, sql string) []string {
+	t.Helper()
+	tree, err := parse.Parse([]byte(sql), parse.Mode{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return LockNames(tree, []byte(sql))
+}
+
 func TestLockNames(t *testing.T) {
 	for sql, want := range map[string]string{
 		"SELECT GET_LOCK('a', 0), GET_LOCK(('b'), 1)": "'a' ('b')",
@@ -273,7 +283,7 @@ func TestLockNames(t *testing.T) {
 		`SELECT GET_LOCK('a\\b', 0)`:                  untrackedLock,
 		"SELECT RELEASE_LOCK('a')":                    "",
 	} {
-		if got := strings.Join(lockNames([]byte(sql), parse.Mode{}), " "); got != want {
+		if got := strings.Join(lockNamesOf(t, sql), " "); got != want {
 			t.Errorf("%s: %s, want %s", sql, got, want)
 		}
 	}

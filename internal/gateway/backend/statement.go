@@ -32,7 +32,8 @@ type Statement struct {
 	// binary is true if the client gets the rows in the binary protocol.
 	binary bool
 	// locks describes how the statement uses named locks.
-	locks rewrite.Locks
+	locks     rewrite.Locks
+	lockNames []string // of the locks that it acquires
 	// stateShards maps keyspaces to the shard that may change connection state.
 	stateShards map[string]string
 	// split is true if queries may use a replica that satisfies request.
@@ -64,9 +65,10 @@ func (b *Backend) Statement(snap *discovery.Snapshot) *Statement {
 	return &Statement{b: b, snap: snap}
 }
 
-// LockingStatement is like Statement, for a statement that uses named locks.
-func (b *Backend) LockingStatement(snap *discovery.Snapshot, locks rewrite.Locks) *Statement {
-	return &Statement{b: b, snap: snap, locks: locks}
+// LockingStatement is like Statement, for a statement that uses named locks. names is the result of
+// LockNames.
+func (b *Backend) LockingStatement(snap *discovery.Snapshot, locks rewrite.Locks, names []string) *Statement {
+	return &Statement{b: b, snap: snap, locks: locks, lockNames: names}
 }
 
 var _ dml.Session = (*Statement)(nil)
@@ -188,7 +190,7 @@ func (r *Statement) WithConn(
 	b.track(p.Conn, true)
 	began := time.Now()
 	ok, err := f(b.ctx, p.Conn)
-	b.refreshNamedLocks(p, q.SQL, r.locks) // a failed statement keeps the locks it already acquired
+	r.refreshNamedLocks(p) // a failed statement keeps the locks it already acquired
 	b.track(p.Conn, false)
 	if err != nil {
 		p.Conn.ResetClock()

@@ -134,38 +134,43 @@ func (s *Set) DropLong(st *Statement) {
 	}
 }
 
-// HasLongData reports whether long data holds a memory reservation that other sessions may be waiting
-// for.
+// HasLongData reports whether long data holds a memory reservation that other sessions may be
+// waiting for.
 func (s *Set) HasLongData() bool { return s.long.Reserved() > 0 }
 
-// AddNamed validates and stores the text of PREPARE name FROM text.
-func (s *Set) AddNamed(name, text string, scope *route.Scope, mode parse.Mode) error {
+// AddNamed stores a statement under a name, in place of any other.
+func (s *Set) AddNamed(name string, st Named) error {
 	name = strings.ToLower(name)
-	_ = s.DropNamed(name) // even a failed PREPARE drops the old statement, if there is one
-	stmt, err := parse.Parse([]byte(text), mode)
-	if err != nil {
-		return errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
-	}
-	if err := CheckNotNested(stmt); err != nil {
-		return err
-	}
+	_ = s.DropNamed(name) // there may be none
 	if len(s.named) >= s.cfg.Max {
 		return errcode.New(errcode.TooManyStatements, s.cfg.Max)
 	}
 	if s.named == nil {
 		s.named = map[string]Named{}
 	}
-	if err := s.texts.Add(len(name) + len(text)); err != nil {
+	if err := s.texts.Add(len(name) + len(st.SQL)); err != nil {
 		return err
 	}
-	s.named[name] = Named{text, scope}
+	s.named[name] = st
 	return nil
 }
 
 // Named is a statement created by SQL PREPARE.
 type Named struct {
-	SQL   string
+	SQL   string       // with aliases that keep the names of result columns once values are inlined
 	Scope *route.Scope // at prepare time
+
+	isCall bool
+}
+
+// NewNamed creates a statement from its text and its tree, which may be nil if there are no
+// placeholders.
+func NewNamed(tree parse.Statement, sql []byte, scope *route.Scope, mode parse.Mode) Named {
+	if tree != nil {
+		sql = rewrite.NameParams(tree, sql, mode)
+	}
+	_, isCall := tree.(*parse.CallStmt)
+	return Named{SQL: string(sql), Scope: scope, isCall: isCall}
 }
 
 // Named returns a named statement. It fails with errcode.UnknownStatement.
@@ -198,24 +203,21 @@ func CheckNotNested(stmt parse.Statement) error {
 	return nil
 }
 
-// Bind replaces the placeholders in text with literals, as EXECUTE ... USING does. using contains
-// the expressions from which the values came. Result columns keep their names.
-func Bind(text string, mode parse.Mode, using []parse.Expr, values [][]byte) ([]byte, error) {
-	if stmt, err := parse.Parse([]byte(text), mode); err == nil && len(values) > 0 {
-		text = string(rewrite.NameParams(stmt, []byte(text), mode))
-		if _, call := stmt.(*parse.CallStmt); call { // a variable may be an OUT parameter
-			for i, e := range using {
-				if v, ok := e.(*parse.Variable); ok && !v.System {
-					values[i] = []byte("@" + value.Ident(v.Name))
-				}
+// Bind replaces the placeholders with literals, as EXECUTE ... USING does. using contains the
+// expressions from which the values came.
+func (st Named) Bind(mode parse.Mode, using []parse.Expr, values [][]byte) ([]byte, error) {
+	if st.isCall { // a variable may be an OUT parameter, so it must stay a variable
+		for i, e := range using {
+			if v, ok := e.(*parse.Variable); ok && !v.System {
+				values[i] = []byte("@" + value.Ident(v.Name))
 			}
 		}
 	}
-	slots, ok := parse.Slots([]byte(text), mode)
+	slots, ok := parse.Slots([]byte(st.SQL), mode)
 	if !ok {
 		return nil, errcode.New(errcode.SyntaxError, "cannot tokenize the prepared statement")
 	}
-	full, n := rewrite.Params([]byte(text), slots, values)
+	full, n := rewrite.Params([]byte(st.SQL), slots, values)
 	if n != len(values) {
 		return nil, errcode.New(errcode.BadParameterCount, n, len(values))
 	}

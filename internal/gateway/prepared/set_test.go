@@ -90,13 +90,13 @@ func TestSetLongData(t *testing.T) {
 
 func TestNamed(t *testing.T) {
 	s := NewSet(&Config{Table: NewTable(), Max: 1}, &budget.Account{})
-	if err := s.AddNamed("Q", "SELECT 1", nil, parse.Mode{}); err != nil {
+	if err := s.AddNamed("Q", Named{SQL: "SELECT 1"}); err != nil {
 		t.Fatal(err)
 	}
 	if text, err := s.Named("q"); text.SQL != "SELECT 1" {
 		t.Errorf("%q, %v", text.SQL, err)
 	}
-	wantCode(t, "over the limit", s.AddNamed("r", "SELECT 2", nil, parse.Mode{}), errcode.TooManyStatements)
+	wantCode(t, "over the limit", s.AddNamed("r", Named{SQL: "SELECT 2"}), errcode.TooManyStatements)
 	if err := s.DropNamed("Q"); err != nil {
 		t.Error(err)
 	}
@@ -107,7 +107,7 @@ func TestNamedMemory(t *testing.T) {
 	a := budget.New(8<<20, time.Second).Account()
 	s := NewSet(&Config{Table: NewTable(), Max: 1}, &a)
 	for range 2 {
-		if err := s.AddNamed("q", "SELECT 1"+strings.Repeat(" ", 1<<20), nil, parse.Mode{}); err != nil ||
+		if err := s.AddNamed("q", Named{SQL: "SELECT 1" + strings.Repeat(" ", 1<<20)}); err != nil ||
 			a.Reserved() == 0 {
 			t.Fatalf("reserved %d bytes: %v", a.Reserved(), err)
 		}
@@ -126,7 +126,12 @@ func TestBind(t *testing.T) {
 		{"SELECT ?", "", "error"},
 		{"SELECT ?", "a b", "error"},
 	} {
-		got, err := Bind(c.text, parse.Mode{}, nil, bytes.Fields([]byte(c.values)))
+		tree, err := parse.Parse([]byte(c.text), parse.Mode{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		named := NewNamed(tree, []byte(c.text), nil, parse.Mode{})
+		got, err := named.Bind(parse.Mode{}, nil, bytes.Fields([]byte(c.values)))
 		if err != nil {
 			wantCode(t, c.text, err, errcode.BadParameterCount)
 			got = []byte("error")

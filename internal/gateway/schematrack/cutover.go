@@ -3,22 +3,20 @@ package schematrack
 import (
 	"context"
 	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
-// bufferTimeout is how long statements are held after the last announcement of a cutover. It ends the
-// hold if the control node dies.
+// bufferTimeout is how long statements are buffered after the last announcement of a cutover. It
+// releases them if the control node dies.
 const bufferTimeout = 5 * time.Second
 
-// Cutovers tracks the cutovers of online schema changes. It holds new statements during one, so
+// Cutovers tracks the cutovers of online schema changes. It buffers new statements during one, so
 // that none sees some shards before and others after it. It rejects a transaction that is older
 // than a cutover and then uses the table, because its snapshot can lack rows of the new table.
 type Cutovers struct {
@@ -26,18 +24,18 @@ type Cutovers struct {
 	state atomic.Pointer[cutoverState]
 }
 
-// cutoverState is immutable. epoch counts the finished swaps.
+// cutoverState is immutable.
 type cutoverState struct {
-	epoch  uint64
-	held   int
-	tables map[[2]string]cutover // by keyspace and table
+	epoch     uint64 // counts the finished swaps
+	buffering bool   // some cutover is in progress
+	tables    map[Name]cutover
 }
 
 // cutover describes the latest cutover of a table.
 type cutover struct {
-	// names lists the table and the views and routines that use it. parents are held too.
-	names, parents []string
-	// released is closed at the end of the hold, and nil afterward.
+	// users reach the table. buffered also has those that reach the parents of its foreign keys.
+	users, buffered *dependents
+	// released is closed when the cutover ends, and nil afterward.
 	released chan struct{}
 	expiry   *time.Timer
 	swapping bool
@@ -45,24 +43,33 @@ type cutover struct {
 	swappedAt uint64
 }
 
-// handle applies an announced phase. k is the keyspace's schema, or nil.
-func (c *Cutovers) handle(change bus.SchemaChange, k *catalog.Keyspace) {
-	key := [2]string{change.Keyspace, change.Names[0]}
+// Apply applies an announced phase of a cutover. k is the keyspace's schema, or nil.
+func (c *Cutovers) Apply(change bus.SchemaChange, k *catalog.Keyspace) {
+	key := Name{change.Keyspace, change.Names[0]} // the other names are the table's parents
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	next := cutoverState{tables: map[[2]string]cutover{}}
+	// Statements read the state without a lock, so it is replaced as a whole.
+	next := cutoverState{tables: map[Name]cutover{}}
 	if current := c.state.Load(); current != nil {
-		next.epoch, next.tables = current.epoch, maps.Clone(current.tables)
+		next.epoch = current.epoch
+		next.tables = maps.Clone(current.tables)
 	}
 	x := next.tables[key]
-	x.names, x.parents = dependents(k, key[1]), change.Names[1:]
+	x.users = dependentsOf(k, key.Name)
+	x.buffered = x.users
+	if len(change.Names) > 1 {
+		x.buffered = dependentsOf(k, change.Names...)
+	}
 	if x.expiry != nil {
 		x.expiry.Stop()
 	}
 	if change.Phase == bus.Release {
+		// The statements must find the new state when they start again.
 		if x.released != nil {
 			defer close(x.released)
 		}
+		// Once the swap has begun, the agents may complete it without the control node. A gateway
+		// that missed its announcement learns of it from Succeeded.
 		if x.swapping || change.Succeeded {
 			next.epoch++
 			x.swappedAt = next.epoch
@@ -72,82 +79,70 @@ func (c *Cutovers) handle(change bus.SchemaChange, k *catalog.Keyspace) {
 		if x.released == nil {
 			x.released = make(chan struct{})
 		}
-		x.swapping, change.Phase = x.swapping || change.Phase == bus.Swap, bus.Release
-		x.expiry = time.AfterFunc(bufferTimeout, func() { c.handle(change, k) })
+		x.swapping = x.swapping || change.Phase == bus.Swap
+		release := change
+		release.Phase = bus.Release
+		x.expiry = time.AfterFunc(bufferTimeout, func() { c.Apply(release, k) })
 	}
 	next.tables[key] = x
 	for _, x := range next.tables {
-		if x.released != nil {
-			next.held++
-		}
+		next.buffering = next.buffering || x.released != nil
 	}
 	c.state.Store(&next)
 }
 
-// dependents returns a table's name and those of the views and routines that may use it.
-func dependents(k *catalog.Keyspace, table string) []string {
-	names := []string{table}
-	for i := 0; k != nil && i < len(names); i++ {
-		add := func(name, body string) {
-			if !slices.Contains(names, name) && move.Mentions(body, names[i]) {
-				names = append(names, name)
-			}
-		}
-		for _, t := range k.Tables() {
-			if t.View != nil {
-				add(t.Name, t.View.Definition)
-			}
-		}
-		for _, r := range k.Routines() {
-			add(r.Name, r.Body)
-		}
-	}
-	return names
+// Observer is one session's view of the cutovers. The zero value has seen none.
+type Observer struct {
+	state *cutoverState // when the running statement began
+	epoch uint64        // when the transaction began
+	inTxn bool
 }
 
-// Admit is called before each statement. epoch is the session's own variable. inTxn says whether
-// the session has a transaction on a server, and keyspace is its default, or "". Admit waits while
-// a table that the statement mentions is being cut over. It returns errcode.TxnRolledBack if the
-// caller must roll the transaction back. It does not allocate unless there is such a table.
-func (c *Cutovers) Admit(
-	waitContext func() context.Context, epoch *uint64, inTxn bool, keyspace string, sql []byte,
-) error {
-	for {
-		state := c.state.Load()
-		if state == nil {
-			return nil
-		}
-		if !inTxn {
-			*epoch = state.epoch
-		}
-		if state.held == 0 && *epoch == state.epoch {
-			return nil
-		}
-		var wait chan struct{}
-		text := string(sql)
-		mentioned := func(name string) bool { return move.Mentions(text, name) }
-		for key, x := range state.tables {
-			switch {
-			case x.released == nil && x.swappedAt <= *epoch, keyspace != "" && keyspace != key[0] && !mentioned(key[0]):
-			case inTxn && (x.swapping || x.swappedAt > *epoch) && slices.ContainsFunc(x.names, mentioned):
-				return errcode.New(errcode.TxnRolledBack, "table "+key[1]+" was altered after it began")
-			case !inTxn && (slices.ContainsFunc(x.names, mentioned) || slices.ContainsFunc(x.parents, mentioned)):
-				wait = x.released
+// Observe must be called before each statement reads the catalog. inTxn says whether the session
+// has a transaction on a server.
+func (c *Cutovers) Observe(o *Observer, inTxn bool) {
+	o.state = c.state.Load()
+	o.inTxn = inTxn
+	// The last statement that starts outside a transaction is the one that begins it on a server.
+	if o.state != nil && !inTxn {
+		o.epoch = o.state.epoch
+	}
+}
+
+// MayApply reports whether Admit must be called for the running statement. It does not allocate.
+func (o *Observer) MayApply() bool {
+	return o.state != nil && (o.state.buffering || o.epoch != o.state.epoch)
+}
+
+// Admit decides about the running statement, which uses the given objects. If it reaches a table
+// that is being cut over, Admit waits until that ends or ctx is done. The statement must then start
+// again with the new catalog. Without a wait, an error is errcode.TxnRolledBack, and the caller
+// must roll the transaction back.
+func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error) {
+	for table, x := range o.state.tables {
+		// A transaction is never buffered, because the cutover may be waiting for its locks.
+		if o.inTxn {
+			olderThanSwap := x.swapping || x.swappedAt > o.epoch
+			if olderThanSwap && x.users.reachedBy(uses, table.Keyspace) {
+				return false, errcode.New(errcode.TxnRolledBack, "table "+table.Name+" was altered after it began")
 			}
+			continue
 		}
-		if wait == nil {
-			return nil
+		if x.released == nil || !x.buffered.reachedBy(uses, table.Keyspace) {
+			continue
 		}
-		ctx := waitContext()
 		select {
-		case <-wait:
+		case <-x.released:
+			return true, nil
 		case <-ctx.Done():
-			return ctx.Err()
+			return true, ctx.Err()
 		}
 	}
+	return false, nil
 }
 
-// Receive handles an announcement. A cutover's hold lasts until the catalog has the new definition.
+// Receive handles an announcement. Statements are released only once the catalog has the new
+// definition.
 func (t *Tracker) Receive(ctx context.Context, c bus.SchemaChange) {
 	if c.Phase == "" || c.Phase == bus.Release && c.Succeeded {
 		reload := c
@@ -155,6 +150,6 @@ func (t *Tracker) Receive(ctx context.Context, c bus.SchemaChange) {
 		t.apply(ctx, reload)
 	}
 	if c.Phase != "" && len(c.Names) > 0 {
-		t.Cutovers.handle(c, t.targets.Current().Catalog.Keyspace(c.Keyspace))
+		t.Cutovers.Apply(c, t.targets.Current().Catalog.Keyspace(c.Keyspace))
 	}
 }

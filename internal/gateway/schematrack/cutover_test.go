@@ -1,7 +1,6 @@
 package schematrack
 
 import (
-	"context"
 	"testing"
 	"time"
 
@@ -18,31 +17,56 @@ func TestCutovers(t *testing.T) {
 			"t": {Name: "t"}, "v": {Name: "v", View: &catalog.View{Definition: "select `a` from `shop`.`t`"}},
 		}})
 		announce := func(phase bus.Phase) {
-			c.handle(bus.SchemaChange{Keyspace: "shop", Names: []string{"t"}, Phase: phase}, k)
+			c.Apply(bus.SchemaChange{Keyspace: "shop", Names: []string{"t", "parent"}, Phase: phase}, k)
 		}
-		want := func(wait time.Duration, fails bool, epoch *uint64, inTxn bool, keyspace, sql string) {
+		want := func(wait time.Duration, fails bool, o *Observer, inTxn bool, tables ...Name) {
 			t.Helper()
 			start := time.Now()
-			err := c.Admit(func() context.Context { return t.Context() }, epoch, inTxn, keyspace, []byte(sql))
+			var err error
+			for waited := true; waited; {
+				c.Observe(o, inTxn)
+				if !o.MayApply() {
+					break
+				}
+				waited, err = o.Admit(t.Context(), Uses{Tables: tables})
+			}
 			if time.Since(start) != wait || errcode.Has(err, errcode.TxnRolledBack) != fails {
-				t.Errorf("%s in %q: waited %v, %v", sql, keyspace, time.Since(start), err)
+				t.Errorf("%v: waited %v, %v", tables, time.Since(start), err)
 			}
 		}
-		var old, fresh uint64
-		announce(bus.Buffer)
-		want(0, false, &old, true, "shop", "UPDATE t")
-		want(0, false, &fresh, false, "shop", "SELECT * FROM other")
-		want(0, false, &fresh, false, "elsewhere", "SELECT * FROM t")
-		time.AfterFunc(time.Second, func() { announce(bus.Release) })
-		want(time.Second, false, &fresh, false, "elsewhere", "SELECT * FROM shop.t")
-		want(0, false, &old, true, "shop", "UPDATE t") // the attempt was abandoned
+		table, view, parent := Name{"shop", "t"}, Name{"shop", "v"}, Name{"shop", "parent"}
+		var old, fresh Observer
+		for _, buffered := range []Name{table, parent} {
+			announce(bus.Buffer)
+			want(0, false, &old, true, table)
+			want(0, false, &fresh, false, Name{"shop", "other"})
+			want(0, false, &fresh, false, Name{"elsewhere", "t"})
+			time.AfterFunc(time.Second, func() { announce(bus.Release) })
+			want(time.Second, false, &fresh, false, buffered)
+			want(0, false, &old, true, table) // the attempt was abandoned
+		}
 
 		announce(bus.Buffer)
 		announce(bus.Swap)
-		want(0, true, &old, true, "shop", "UPDATE t")
-		want(bufferTimeout, false, &fresh, false, "shop", "SELECT * FROM v") // the control node has died
-		want(0, true, &old, true, "shop", "SELECT * FROM v")
-		want(0, false, &old, true, "shop", "COMMIT")
-		want(0, false, &fresh, true, "shop", "UPDATE t")
+		want(0, true, &old, true, table)
+		want(bufferTimeout, false, &fresh, false, view) // the control node has died
+		want(0, true, &old, true, view)
+		want(0, false, &old, true, parent)
+		want(0, false, &old, true)
+		want(0, false, &fresh, true, table)
 	})
+}
+
+// A statement that began during a cutover has the old catalog, even if the cutover ends while it is
+// planned.
+func TestCutoverEndsDuringPlanning(t *testing.T) {
+	var c Cutovers
+	var o Observer
+	c.Apply(bus.SchemaChange{Keyspace: "shop", Names: []string{"t"}, Phase: bus.Buffer}, nil)
+	c.Observe(&o, false)
+	c.Apply(bus.SchemaChange{Keyspace: "shop", Names: []string{"t"}, Phase: bus.Release, Succeeded: true}, nil)
+	waited, err := o.Admit(t.Context(), Uses{Tables: []Name{{"shop", "t"}}})
+	if !o.MayApply() || !waited || err != nil {
+		t.Errorf("the statement does not start again: %v", err)
+	}
 }

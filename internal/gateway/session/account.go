@@ -86,40 +86,40 @@ func actorName(n grant.Name) string { return n.User + "@" + n.Host }
 func (s *Session) changeUser(payload []byte) (*wire.Login, error) {
 	const timeout = 10 * time.Second
 	nc := s.resp.Conn.NetConn()
-	s.auth.Close()
-	s.auth = s.shared.Accounts.Begin(nc.RemoteAddr())
+	s.user.auth.Close()
+	s.user.auth = s.shared.Accounts.Begin(nc.RemoteAddr())
 	if err := nc.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		return nil, err
 	}
 	s.resp.Conn.SetMaxPacket(min(s.shared.Limits.MaxPacket, 64<<10))
 	defer s.resp.Conn.SetMaxPacket(s.shared.Limits.MaxPacket)
-	login, err := wire.ServerChangeUser(s.resp.Conn, payload, s.login, s.shared.loginConfig(s.ctx, s.auth))
-	s.shared.auditLogin(s.auth, nc.RemoteAddr(), login, err)
+	login, err := wire.ServerChangeUser(s.resp.Conn, payload, s.user.login, s.shared.loginConfig(s.ctx, s.user.auth))
+	s.shared.auditLogin(s.user.auth, nc.RemoteAddr(), login, err)
 	return login, errors.Join(err, nc.SetReadDeadline(time.Time{}))
 }
 
 // refreshAccount applies changes to the session's account. It runs before every statement. If the
 // account no longer admits the connection, it tells the client and returns errQuit.
 func (s *Session) refreshAccount() error {
-	account, err := s.auth.Current()
+	account, err := s.user.auth.Current()
 	if err != nil {
 		return errors.Join(s.flushErr(s.shared.accountError(err)), errQuit)
 	}
-	if account != s.account {
-		if !account.Grants.Covers(s.account.Grants) {
+	if account != s.user.account {
+		if !account.Grants.Covers(s.user.account.Grants) {
 			s.cursors.CloseAll()
 		}
-		s.account = account
+		s.user.account = account
 		s.applyAccount()
 	}
 	return nil
 }
 
-// applyAccount derives the session's permissions from s.account.
+// applyAccount derives the session's permissions from s.user.account.
 func (s *Session) applyAccount() {
-	s.back.SetAccount(s.account)
-	grants := s.account.Grants
-	s.global, s.readOnly = grants.Global(), grants.ReadOnly()
+	s.back.SetAccount(s.user.account)
+	grants := s.user.account.Grants
+	s.user.global, s.user.readOnly = grants.Global(), grants.ReadOnly()
 	s.back.Route.Visible = nil
 	if names, all := grants.Keyspaces(); !all {
 		s.back.Route.Visible = func(keyspace string) bool { return slices.Contains(names, keyspace) }
@@ -133,14 +133,14 @@ func (s *Session) readInTransaction() (payload, raw []byte, err error) {
 	if limit == 0 {
 		return s.resp.Conn.ReadCommand()
 	}
-	if s.idleDeadline.IsZero() {
-		s.idleDeadline = time.Now().Add(limit)
+	if s.conn.idleDeadline.IsZero() {
+		s.conn.idleDeadline = time.Now().Add(limit)
 	}
-	_ = nc.SetReadDeadline(s.idleDeadline) // if this fails, the read fails too
+	_ = nc.SetReadDeadline(s.conn.idleDeadline) // if this fails, the read fails too
 	payload, raw, err = s.resp.Conn.ReadCommand()
 	_ = nc.SetReadDeadline(time.Time{})
 	if len(payload) == 0 || payload[0] != wire.ComPing {
-		s.idleDeadline = time.Time{}
+		s.conn.idleDeadline = time.Time{}
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		err = errcode.New(errcode.IdleTransaction, limit)

@@ -20,8 +20,8 @@ const topoTimeout = 15 * time.Second
 func (s *Session) withTopo(exempt grant.Privilege, f func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(s.back.WaitContext(), topoTimeout)
 	defer cancel()
-	if limit := s.shared.TopoRate; !s.global.Has(exempt) && limit.Wait(ctx) != nil {
-		return errcode.New(errcode.UserLimit, s.login.User, "administrative statements per second", int(limit.Limit()))
+	if limit := s.shared.TopoRate; !s.user.global.Has(exempt) && limit.Wait(ctx) != nil {
+		return errcode.New(errcode.UserLimit, s.user.login.User, "administrative statements per second", int(limit.Limit()))
 	}
 	err := f(ctx)
 	if _, coded := errcode.Of(err); err != nil && !coded {
@@ -31,8 +31,8 @@ func (s *Session) withTopo(exempt grant.Privilege, f func(context.Context) error
 }
 
 // accountStatement runs a statement for which grant.IsStatement is true.
-func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte, more bool) error {
-	st, err := grant.Parse(sql, s.back.Mode, s.account.Name, s.back.Route.Scope.Keyspace)
+func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
+	st, err := grant.Parse(sql, s.back.Mode, s.user.account.Name, s.back.Route.Scope.Keyspace)
 	if err != nil {
 		return s.fail(err)
 	}
@@ -41,7 +41,7 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte, more bo
 		if err != nil {
 			return s.fail(err)
 		}
-		return s.sendTextResult(more, result)
+		return s.sendTextResult(result)
 	}
 	for _, t := range st.Targets {
 		s.beginAudit(string(st.Verb), actorName(t.Name), st.Summary(t))
@@ -58,17 +58,17 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte, more bo
 			s.addConditions("Warning", errcode.New(errcode.NoSuchTable, o.Keyspace, o.Table))
 		}
 	}
-	s.warnings = s.warnings[:0]
-	return s.sendOutcome(s.shared.accountError(err), more)
+	s.last.warnings = s.last.warnings[:0]
+	return s.sendOutcome(s.shared.accountError(err))
 }
 
 // changeAccounts applies a statement and waits until the gateways enforce it.
 func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error {
 	names, t := st.Users(), s.shared.Topo
-	edit, err := users.Update(ctx, t, append(st.Users(), s.login.User), func(e *users.Edit) error {
-		actor := e.Find(s.account.Name) // from the same transaction, so a concurrent REVOKE counts
-		if actor == nil || actor.ID != s.account.ID || actor.Locked {
-			return errcode.New(errcode.AccountDenied, s.account.Name, "the account was dropped or locked")
+	edit, err := users.Update(ctx, t, append(st.Users(), s.user.login.User), func(e *users.Edit) error {
+		actor := e.Find(s.user.account.Name) // from the same transaction, so a concurrent REVOKE counts
+		if actor == nil || actor.ID != s.user.account.ID || actor.Locked {
+			return errcode.New(errcode.AccountDenied, s.user.account.Name, "the account was dropped or locked")
 		}
 		if err := e.Authorize(actor, st); err != nil {
 			return err
@@ -88,19 +88,19 @@ func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error
 func (s *Session) addConditions(level string, errs ...error) {
 	for _, err := range errs[:min(len(errs), backend.MaxWarnings)] {
 		my := toMySQLError(err)
-		s.evaluated = append(s.evaluated, backend.Warning{
+		s.stmt.conditions = append(s.stmt.conditions, backend.Warning{
 			Level: level, Code: my.Errno, Text: my.Message, State: my.State,
 		})
 	}
 }
 
 func (s *Session) showAccount(verb grant.Verb, name grant.Name) (*textResult, error) {
-	manages := s.global.Has(grant.CreateUser)
+	manages := s.user.global.Has(grant.CreateUser)
 	switch a := s.shared.Accounts.Find(name); {
-	case name != s.account.Name && !manages && !s.shared.MariaDB:
-		return nil, errcode.New(errcode.TableDenied, grant.Select, s.account.Name, "user")
-	case name != s.account.Name && !manages:
-		return nil, errcode.New(errcode.KeyspaceDenied, s.login.User, "mysql")
+	case name != s.user.account.Name && !manages && !s.shared.MariaDB:
+		return nil, errcode.New(errcode.TableDenied, grant.Select, s.user.account.Name, "user")
+	case name != s.user.account.Name && !manages:
+		return nil, errcode.New(errcode.KeyspaceDenied, s.user.login.User, "mysql")
 	case a == nil && verb == grant.VerbShowGrants:
 		return nil, errcode.New(errcode.NoSuchGrant, name)
 	case a == nil && s.shared.MariaDB:
@@ -110,7 +110,7 @@ func (s *Session) showAccount(verb grant.Verb, name grant.Name) (*textResult, er
 	case verb == grant.VerbShowGrants:
 		return singleColumnResult("Grants for "+actorName(name), a.Grants.Statements(name)...), nil
 	default:
-		sql := a.CreateStatement(manages && s.account.Grants.Covers(a.Grants))
+		sql := a.CreateStatement(manages && s.user.account.Grants.Covers(a.Grants))
 		return singleColumnResult("CREATE USER for "+actorName(name), sql), nil
 	}
 }

@@ -2,13 +2,11 @@ package session
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/audit"
-	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -22,7 +20,7 @@ var deniedErrnos = []uint16{
 
 // beginAudit notes an action of the running statement, which endAudit records.
 func (s *Session) beginAudit(action, object, detail string) {
-	s.audited = append(s.audited, audit.Entry{Action: action, Object: object, Detail: detail})
+	s.stmt.audited = append(s.stmt.audited, audit.Entry{Action: action, Object: object, Detail: detail})
 }
 
 // endAudit records the noted actions with the statement's outcome, which is nil for success. It
@@ -35,26 +33,26 @@ func (s *Session) endAudit(failure *wire.MySQLError) {
 	case slices.Contains(deniedErrnos, failure.Errno):
 		result, reason = audit.Denied,
 			fmt.Sprint("; error ", failure.Errno, " ", failure.Message)
-		if s.audited == nil {
+		if s.stmt.audited == nil {
 			s.beginAudit("STATEMENT", s.back.Route.Scope.Keyspace, "")
 		}
-	case s.audited != nil:
+	case s.stmt.audited != nil:
 		result, reason = audit.Failed, fmt.Sprint("; error ", failure.Errno)
 	}
-	for _, e := range s.audited {
-		e.Actor = actorName(s.account.Name)
+	for _, e := range s.stmt.audited {
+		e.Actor = actorName(s.user.account.Name)
 		e.Peer, e.Result = s.resp.Conn.NetConn().RemoteAddr().String(), result
 		e.Detail = strings.Trim(e.Detail+reason, "; ")
 		s.shared.Audit.Record(e)
 	}
-	s.audited = nil
+	s.stmt.audited = nil
 }
 
 // auditForwarded is endAudit for a response that was forwarded from a server.
 func (s *Session) auditForwarded() {
-	if s.scan.IsErr {
-		s.endAudit(&wire.MySQLError{Errno: s.scan.Errno})
-	} else if s.audited != nil {
+	if s.buf.scan.IsErr {
+		s.endAudit(&wire.MySQLError{Errno: s.buf.scan.Errno})
+	} else if s.stmt.audited != nil {
 		s.endAudit(nil)
 	}
 }
@@ -63,9 +61,9 @@ func (s *Session) auditForwarded() {
 // statement's handler.
 func (s *Session) finishAudit(err error) {
 	switch {
-	case s.audited == nil:
-	case errors.Is(err, route.ErrMoved): // the statement runs again
-		s.audited = nil
+	case s.stmt.audited == nil:
+	case startsAgain(err): // the next attempt notes the actions again
+		s.stmt.audited = nil
 	case err != nil:
 		s.endAudit(&wire.MySQLError{Errno: errno.ConnectionLost}) // the statement may have taken effect
 	default:

@@ -2,7 +2,6 @@ package session
 
 import (
 	"cmp"
-	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -30,71 +29,67 @@ func (s *Session) hiddenKeyspaces(snap *discovery.Snapshot) (hidden []string) {
 	return hidden
 }
 
-// buildPlan plans a statement that the user may run. It checks the named objects first, so that a
-// planning error reveals nothing about those that the user may not use.
-func (s *Session) buildPlan(sql []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
-	needs := planner.NeedsOf(stmt, env)
-	if err := s.checkNeeds(needs); err != nil {
-		return nil, err
-	}
-	p, err := s.planWithCatalog(sql, slots, stmt, env)
-	if err != nil {
-		return nil, err
-	}
-	if current := s.shared.Targets.Current().Catalog; current != env.Catalog {
-		env.Catalog = current
-		needs = planner.NeedsOf(stmt, env)
-	}
-	if _, set := stmt.(*parse.SetStmt); set && liftsReadOnly(stmt) {
-		p.NoCache = true
-		if s.readOnly {
-			return nil, errcode.New(errcode.PrivilegeNeeded, "write")
-		}
-	}
-	planner.Require(p, needs)
-	return p, s.authorize(p)
-}
-
-// authorize checks a plan, which may come from another user's session, against the grants. It does
-// not allocate unless it fails.
+// authorize is the authorize stage. It checks a plan, which may come from another user's session,
+// against the grants. It does not allocate unless it fails.
 func (s *Session) authorize(p *plan.Plan) error {
-	if s.global.Has(grant.GlobalLevel) {
+	if s.user.global.Has(grant.GlobalLevel) {
 		return nil
 	}
 	if err := s.checkNeeds(p.Needs); err != nil {
 		return err
 	}
-	if s.readOnly && p.Writes() {
+	// A statement can write without naming a table, as CALL does.
+	if s.user.readOnly && p.Writes() {
 		return errcode.New(errcode.PrivilegeNeeded, "write")
 	}
-	// The session's keyspace may have been revoked. Only plain expressions still work in it.
-	if f := p.Fast; f != nil && f.Keyspace != "" && len(p.Needs) == 0 &&
-		(p.Class != plan.Read || p.Uses&props.CallsStored != 0) &&
-		!s.sees(f.Keyspace) && !route.SystemSchema(f.Keyspace) {
-		return errcode.New(errcode.KeyspaceDenied, s.login.User, f.Keyspace)
+
+	// A statement that names no object runs in the session's keyspace, which may have been revoked
+	// since USE. Only plain expressions still work in it.
+	if p.Fast == nil || p.Fast.Keyspace == "" || len(p.Needs) > 0 {
+		return nil
+	}
+	plainExpression := p.Class == plan.Read && p.Uses&props.CallsStored == 0
+	if !plainExpression && !s.mayUse(p.Fast.Keyspace) {
+		return errcode.New(errcode.KeyspaceDenied, s.user.login.User, p.Fast.Keyspace)
 	}
 	return nil
 }
 
+// mayUse reports whether the user may run statements in a keyspace or system schema.
+func (s *Session) mayUse(keyspace string) bool {
+	return s.sees(keyspace) || route.SystemSchema(keyspace)
+}
+
+// checkNeeds returns the error for the first need that the user's grants do not meet.
 func (s *Session) checkNeeds(needs []plan.Need) error {
+	account := s.user.account
 	for _, n := range needs {
+		// A need without privileges asks only that the keyspace is visible, which any grant makes
+		// it.
 		anyOf := cmp.Or(n.AnyOf, grant.KeyspaceLevel)
-		if s.global&anyOf != 0 || n.Alias.Table != "" && s.account.Grants.On(n.Alias.Keyspace,
-			n.Alias.Table)&anyOf != 0 {
+		if s.user.global&anyOf != 0 {
 			continue
 		}
-		switch held, visible := s.account.Grants.On(n.Keyspace, n.Table), s.sees(n.Keyspace); {
-		case held&n.AnyOf != 0, visible && n.AnyOf == 0:
-		case n.AnyOf == grant.CreateUser:
-			return errcode.New(errcode.TableDenied, grant.Select, s.account.Name, n.Table)
-		case n.Alias.Table != "":
-			return errcode.New(errcode.TableDenied, n.AnyOf, s.account.Name, n.Alias.Table)
+		// Grants on a table's old name still count after a routing rule has redirected it.
+		redirected := n.Alias.Table != ""
+		if redirected && account.Grants.On(n.Alias.Keyspace, n.Alias.Table)&anyOf != 0 {
+			continue
+		}
+		granted, visible := account.Grants.On(n.Keyspace, n.Table), s.sees(n.Keyspace)
+		switch {
+		case granted&n.AnyOf != 0, visible && n.AnyOf == 0:
+			continue
+		case n.AnyOf == grant.CreateUser: // mysql.user, for which a server would demand SELECT
+			return errcode.New(errcode.TableDenied, grant.Select, account.Name, n.Table)
+		// The next two errors avoid names that the client did not write and may not see.
+		case redirected:
+			return errcode.New(errcode.TableDenied, n.AnyOf, account.Name, n.Alias.Table)
 		case !visible && n.Inferred:
 			return errcode.New(errcode.NoKeyspace)
 		case !visible, n.Table == "":
-			return errcode.New(errcode.KeyspaceDenied, s.login.User, n.Keyspace)
-		case !held.Has(grant.CreateTemporaryTables) || !s.mayBeTemporary(n.Object):
-			return errcode.New(errcode.TableDenied, n.AnyOf, s.account.Name, n.Table)
+			return errcode.New(errcode.KeyspaceDenied, s.user.login.User, n.Keyspace)
+		case !granted.Has(grant.CreateTemporaryTables) || !s.mayBeTemporary(n.Object):
+			return errcode.New(errcode.TableDenied, n.AnyOf, account.Name, n.Table)
 		}
 	}
 	return nil
@@ -105,8 +100,10 @@ func (s *Session) checkNeeds(needs []plan.Need) error {
 func (s *Session) mayBeTemporary(o grant.Object) bool {
 	snap := s.shared.Targets.Current()
 	k := snap.VSchema.Keyspace(o.Keyspace)
-	return (s.back.Route.Scope.Shard != "" || k != nil && !k.Sharded) &&
-		snap.Catalog.Keyspace(o.Keyspace) != nil && snap.Catalog.Table(o.Keyspace, o.Table) == nil
+	allowsTemporary := s.back.Route.Scope.Shard != "" || k != nil && !k.Sharded
+	// Until the keyspace is loaded, the absence of a table proves nothing.
+	isAbsent := snap.Catalog.Keyspace(o.Keyspace) != nil && snap.Catalog.Table(o.Keyspace, o.Table) == nil
+	return allowsTemporary && isAbsent
 }
 
 // authorizeLocal checks a statement that the session runs without a plan.
@@ -115,14 +112,16 @@ func (s *Session) authorizeLocal(snap *discovery.Snapshot, stmt parse.Statement)
 	case *parse.VSchemaStmt:
 		// A vschema can make gateways read and write any table as a lookup or a sequence.
 		const needed = grant.VSchemaAdmin | grant.Select | grant.Insert | grant.Update | grant.Delete
-		if missing := needed &^ s.global; missing != 0 {
+		if missing := needed &^ s.user.global; missing != 0 {
 			return errcode.New(errcode.PrivilegeNeeded, "global "+missing.String())
 		}
 	case *parse.LoadDataStmt, *parse.LockTablesStmt, *parse.ExplainStmt:
 		return s.checkNeeds(planner.NeedsOf(stmt, s.env(snap)))
 	case *parse.ShowStmt:
-		if slices.Contains([]string{"PELORUS POOLS", "PELORUS PLANS"}, showKind(st)) &&
-			s.back.Route.Visible != nil && !s.global.Has(grant.Process) {
+		// These describe the whole gateway, and cannot be filtered by keyspace.
+		coversAllKeyspaces := showKind(st) == "PELORUS POOLS" || showKind(st) == "PELORUS PLANS"
+		seesAllKeyspaces := s.back.Route.Visible == nil
+		if coversAllKeyspaces && !seesAllKeyspaces && !s.user.global.Has(grant.Process) {
 			return errcode.New(errcode.PrivilegeNeeded, "PROCESS")
 		}
 	}

@@ -14,7 +14,7 @@ import (
 // visibleClients returns the clients of this gateway that the user may see.
 func (s *Session) visibleClients() (list []clients.Info) {
 	for _, c := range s.shared.Clients.List() {
-		if info := c.Info(); info.User == s.login.User || s.global.Has(grant.Process) {
+		if info := c.Info(); info.User == s.user.login.User || s.user.global.Has(grant.Process) {
 			list = append(list, info)
 		}
 	}
@@ -22,11 +22,11 @@ func (s *Session) visibleClients() (list []clients.Info) {
 }
 
 func (s *Session) checkKill(id uint64, owner string) error {
-	if owner == s.login.User {
+	if owner == s.user.login.User {
 		return nil
 	}
 	s.beginAudit("KILL", owner, fmt.Sprint("connection ", id))
-	if !s.global.Has(grant.ConnectionAdmin) {
+	if !s.user.global.Has(grant.ConnectionAdmin) {
 		return errcode.New(errcode.NotThreadOwner, id)
 	}
 	return nil
@@ -56,10 +56,10 @@ func (s *Session) killElsewhere(id uint64, queryOnly bool) error {
 }
 
 // showConnections runs SHOW PELORUS CONNECTIONS, the process list of all gateways.
-func (s *Session) showConnections(more bool) error {
+func (s *Session) showConnections() error {
 	req := &busv1.ListConnections{Filter: new(busv1.ConnectionFilter)}
-	if !s.global.Has(grant.Process) {
-		req.Filter.User = &s.login.User
+	if !s.user.global.Has(grant.Process) {
+		req.Filter.User = &s.user.login.User
 	}
 	var res bus.Connections
 	if err := s.withTopo(grant.Process, func(ctx context.Context) (err error) {
@@ -76,8 +76,6 @@ func (s *Session) showConnections(more bool) error {
 		})
 	}
 	s.addConditions("Warning", res.Warnings...)
-	s.warnings, s.evaluated = s.evaluated, nil
-	result := newTextResult([]string{"Id", "Gateway", "User", "Host", "db", "Command", "Time"}, rows...)
-	result.Warnings = uint16(len(s.warnings))
-	return s.sendTextResult(more, result)
+	columns := []string{"Id", "Gateway", "User", "Host", "db", "Command", "Time"}
+	return s.sendWithConditions(newTextResult(columns, rows...))
 }

@@ -55,7 +55,7 @@ func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt 
 	}
 	for _, table := range ddl.ResetTables(stmt) {
 		t := cmp.Or(k.Table(table), &vschema.Table{Keyspace: k, Name: table})
-		s.counters = append(s.counters, cmp.Or(t.Source, t))
+		s.stmt.counters = append(s.stmt.counters, cmp.Or(t.Source, t))
 	}
 	return nil
 }
@@ -84,8 +84,8 @@ func (s *Session) queryShards(keyspace, sql string) (map[string][]string, error)
 }
 
 func (s *Session) resetCounters(succeeded bool) {
-	for i := 0; succeeded && i < len(s.counters); i++ {
-		s.back.ResetCounter(s.counters[i].Keyspace.Name, s.counters[i].Name)
+	for i := 0; succeeded && i < len(s.stmt.counters); i++ {
+		s.back.ResetCounter(s.stmt.counters[i].Keyspace.Name, s.stmt.counters[i].Name)
 	}
-	s.counters = nil
+	s.stmt.counters = nil
 }

@@ -8,18 +8,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
-
-// wantsCursor reports whether a single-shard execution should open a server-side cursor.
-func (s *Session) wantsCursor(p *plan.Plan, ex *wire.Execute) bool {
-	return ex.Flags&wire.CursorReadOnly != 0 && p.Class == plan.Read && !s.cursors.Full()
-}
 
 // registerCursor registers the cursor that the last execution opened, and reports whether there was
 // one.
 func (s *Session) registerCursor() bool {
-	return s.cursors.FinishOpen(!s.scan.IsErr && s.scan.Status&wire.StatusCursorExists != 0)
+	return s.cursors.FinishOpen(!s.buf.scan.IsErr && s.buf.scan.Status&wire.StatusCursorExists != 0)
 }
 
 // comFetch handles COM_STMT_FETCH by fetching from the server-side cursor.
@@ -43,7 +37,7 @@ func (s *Session) comFetch(payload []byte) error {
 		}
 		return s.cursorLost(cu, lost)
 	}
-	if s.scan.Status&wire.StatusLastRowSent != 0 {
+	if s.buf.scan.Status&wire.StatusLastRowSent != 0 {
 		s.cursors.End(cu)
 	}
 	return nil
@@ -51,7 +45,7 @@ func (s *Session) comFetch(payload []byte) error {
 
 // fetch forwards rows from the server to the client.
 func (s *Session) fetch(cu *prepared.Cursor, rows uint32) error {
-	s.out = wire.AppendFetch(s.out[:0], cu.ID, rows)
+	s.buf.out = wire.AppendFetch(s.buf.out[:0], cu.ID, rows)
 	if err := s.sendPacket(cu.Conn); err != nil {
 		return err
 	}
@@ -61,8 +55,8 @@ func (s *Session) fetch(cu *prepared.Cursor, rows uint32) error {
 // forwardDetached forwards a response from a connection that may not belong to the session's
 // transaction.
 func (s *Session) forwardDetached(c *pool.Conn, kind wire.ResponseKind) error {
-	s.detached = true
-	defer func() { s.detached = false }()
+	s.stmt.detached = true
+	defer func() { s.stmt.detached = false }()
 	return s.forward(c, kind, false)
 }
 
@@ -71,7 +65,7 @@ func (s *Session) forwardDetached(c *pool.Conn, kind wire.ResponseKind) error {
 // with zero affected rows and insert ID.
 func (s *Session) patchStatus(packet []byte) {
 	const at, mask = 4 + 3, byte(wire.StatusInTrans | wire.StatusAutocommit)
-	if s.scan.IsErr || len(packet) <= at {
+	if s.buf.scan.IsErr || len(packet) <= at {
 		return
 	}
 	packet[at] = packet[at]&^mask | byte(s.status(false))&mask

@@ -14,15 +14,35 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
+// diagnostics is what a statement can read about the earlier ones. The session keeps it, because
+// those may have run on other connections.
+type diagnostics struct {
+	insertID  uint64 // LAST_INSERT_ID()
+	rowCount  int64  // ROW_COUNT(); -1 after a result set or an error
+	foundRows uint64 // FOUND_ROWS()
+	warnings  []backend.Warning
+}
+
+// setWarnings replaces the warnings, reusing their memory.
+func (d *diagnostics) setWarnings(list ...backend.Warning) {
+	d.warnings = append(d.warnings[:0], list...)
+}
+
+// setResultSet records a statement that has returned n rows.
+func (d *diagnostics) setResultSet(n uint64) { d.rowCount, d.foundRows = -1, n }
+
 // keepsWarnings reports whether a statement without warnings leaves the previous ones in place.
 // MariaDB clears them only if the statement uses a table.
 func (s *Session) keepsWarnings(p *plan.Plan) bool {
-	return s.shared.MariaDB && p != nil && p.Class == plan.Read && p.Uses&(props.UsesTables|props.CallsStored) == 0
+	if !s.shared.MariaDB || p == nil {
+		return false
+	}
+	return p.Class == plan.Read && p.Uses&(props.UsesTables|props.CallsStored) == 0
 }
 
 // showConditions runs SHOW WARNINGS and SHOW ERRORS, which do not change FOUND_ROWS().
-func (s *Session) showConditions(st *parse.ShowStmt, sql []byte, more bool) error {
-	t := localShow(st, &showContext{Warnings: s.warnings})
+func (s *Session) showConditions(st *parse.ShowStmt, sql []byte) error {
+	t := localShow(st, &showContext{Warnings: s.last.warnings})
 	count := func(e parse.Expr) uint64 { return min(parseUint(e.Range().Text(sql)), uint64(len(t.Rows))) }
 	if st.Limit != nil && st.Limit.Offset != nil {
 		t.Rows = t.Rows[count(st.Limit.Offset):]
@@ -30,72 +50,78 @@ func (s *Session) showConditions(st *parse.ShowStmt, sql []byte, more bool) erro
 	if st.Limit != nil && st.Limit.Count != nil {
 		t.Rows = t.Rows[:count(st.Limit.Count)]
 	}
-	s.rowCount, t.Numeric = -1, []int{1}
-	return s.resp.textResult(t, s.binary, more)
+	s.last.rowCount = -1
+	t.Numeric = []int{1} // the column Code
+	return s.resp.textResult(t, s.stmt.binary, s.stmt.more)
 }
 
 // getDiagnostics runs GET DIAGNOSTICS. A pooled connection would report another client's statement.
-func (s *Session) getDiagnostics(sql []byte, more bool) error {
-	tokens := parse.Lexemes(sql, s.back.Mode)
-	accept := func(word string) bool {
-		found := len(tokens) > 1 && tokens[0].Word == word
-		if found {
-			tokens = tokens[1:]
-		}
-		return found
+func (s *Session) getDiagnostics(sql []byte) error {
+	syntaxErr := errcode.New(errcode.SyntaxError, "expected GET DIAGNOSTICS [CONDITION n] @variable = item, ...")
+	tokens := parse.Cursor(parse.Lexemes(sql, s.back.Mode))
+	if !tokens.Accept("GET", "DIAGNOSTICS") && !tokens.Accept("GET", "CURRENT", "DIAGNOSTICS") {
+		return s.fail(syntaxErr)
 	}
-	accept("GET")
-	accept("CURRENT")
-	valid := accept("DIAGNOSTICS")
-	items := map[string]string{"NUMBER": strconv.Itoa(len(s.warnings)), "ROW_COUNT": strconv.FormatInt(s.rowCount, 10)}
-	if valid && accept("CONDITION") {
-		number := string(tokens[0].Text(sql))
-		if name := tokens[0].Variable; name != "" {
+	// items has the SQL literal of each item that can be read.
+	items := map[string]string{
+		"NUMBER": strconv.Itoa(len(s.last.warnings)), "ROW_COUNT": strconv.FormatInt(s.last.rowCount, 10),
+	}
+	if len(tokens) > 1 && tokens.Accept("CONDITION") {
+		token := tokens.Next()
+		number := string(token.Text(sql))
+		if name := token.Variable; name != "" {
 			number = s.vars.User()[strings.ToLower(name)]
 		}
 		n, err := strconv.Atoi(strings.Trim(number, `'"`))
-		if err != nil || n < 1 || n > len(s.warnings) {
-			s.warnings = append(s.warnings[:min(len(s.warnings), backend.MaxWarnings-1)],
+		if err != nil || n < 1 || n > len(s.last.warnings) {
+			// As on a server, the statement succeeds and adds the error to the conditions.
+			s.last.warnings = append(s.last.warnings[:min(len(s.last.warnings), backend.MaxWarnings-1)],
 				backend.Warning{
 					Level: "Error", Code: errno.InvalidConditionNumber, Text: "Invalid condition number",
 					State: errno.State(errno.InvalidConditionNumber),
 				})
-			return s.resp.OK(wire.OK{Warnings: 1}, more)
+			return s.resp.OK(wire.OK{Warnings: 1}, s.stmt.more)
 		}
-		w := s.warnings[n-1]
+		w := s.last.warnings[n-1]
 		items = map[string]string{"MYSQL_ERRNO": strconv.Itoa(int(w.Code)), "MESSAGE_TEXT": rewrite.String(w.Text)}
-		tokens = tokens[1:]
 		if w.State != "" {
 			items["RETURNED_SQLSTATE"] = rewrite.String(w.State)
 		}
 	}
-	for ; valid && len(tokens) >= 3 && tokens[0].Variable != "" && tokens[1].Word == "="; valid = accept(",") {
-		literal, ok := items[tokens[2].Word]
+	for {
+		variable, equals, item := tokens.Next(), tokens.Next(), tokens.At(0)
+		if variable.Variable == "" || equals.Word != "=" || tokens.Empty() {
+			return s.fail(syntaxErr)
+		}
+		tokens.Next()
+		literal, ok := items[item.Word]
 		if !ok {
-			return s.fail(errcode.New(errcode.Unsupported, "GET DIAGNOSTICS of "+tokens[2].Word+" outside stored code",
+			return s.fail(errcode.New(errcode.Unsupported, "GET DIAGNOSTICS of "+item.Word+" outside stored code",
 				"use MYSQL_ERRNO and MESSAGE_TEXT"))
 		}
-		if err := s.vars.SetUser(tokens[0].Variable, literal); err != nil {
+		if err := s.vars.SetUser(variable.Variable, literal); err != nil {
 			return s.fail(err)
 		}
-		if tokens = tokens[3:]; len(tokens) == 0 {
-			s.rowCount = 0
-			return s.resp.OK(wire.OK{}, more)
+		if tokens.Empty() {
+			// Unlike sendOK, this keeps the conditions for the next GET DIAGNOSTICS.
+			s.last.rowCount = 0
+			return s.resp.OK(wire.OK{}, s.stmt.more)
+		}
+		if !tokens.Accept(",") {
+			return s.fail(syntaxErr)
 		}
 	}
-	return s.fail(errcode.New(errcode.SyntaxError, "expected GET DIAGNOSTICS [CONDITION n] @variable = item, ..."))
 }
 
 // runReturning runs an INSERT whose RETURNING clause can fail. MariaDB 10.11 can keep the row and
 // list such an error only among the warnings.
-func (s *Session) runReturning(
-	r *backend.Statement, p *plan.Plan, sql []byte, slots []parse.Slot, out *rowWriter,
-) (wire.OK, error) {
+func (s *Session) runReturning(r *backend.Statement, q *query, out *rowWriter) (wire.OK, error) {
+	// The transaction or savepoint lets the gateway undo the row.
 	leave, err := r.EnterTxn(s.ctx)
 	if err != nil {
 		return wire.OK{}, err
 	}
-	ok, err := s.runPlan(r, p, sql, slots, out)
+	ok, err := s.runPlan(r, q, out)
 	if failed := onlyErrors(r.Warnings); err == nil && len(failed) > 0 {
 		err = wire.Errorf(failed[0].Code, "%s", failed[0].Text)
 	}

@@ -18,11 +18,11 @@ func (s *Session) comFieldList(payload []byte) error {
 		return s.fail(errcode.New(errcode.NoKeyspace))
 	}
 	if ks := s.back.Route.Scope.Keyspace; !s.sees(ks) && !route.SystemSchema(ks) {
-		return s.fail(errcode.New(errcode.KeyspaceDenied, s.login.User, ks))
+		return s.fail(errcode.New(errcode.KeyspaceDenied, s.user.login.User, ks))
 	}
 	var clientErr error // error on the client connection
 	err := s.back.WithPooledConn(func(_ context.Context, c *pool.Conn) error {
-		s.out = append(s.out[:0], payload...)
+		s.buf.out = append(s.buf.out[:0], payload...)
 		err := s.sendPacket(c)
 		if err == nil {
 			err = s.forwardDetached(c, wire.ResponseFieldList)

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
 // fencedError means that a server rejected a write because it is read-only. The write had no
@@ -24,46 +25,88 @@ type fencedError struct{ my *wire.MySQLError }
 func (e *fencedError) Error() string { return e.my.Error() }
 func (e *fencedError) Unwrap() error { return e.my }
 
-// runFast sends the statement to one shard and forwards the response. raw is the client's original
-// packet. If it is nil, a new packet is built from body, the COM_QUERY payload without the command
-// byte.
-func (s *Session) runFast(sh *discovery.Shard, p *plan.Plan, body, raw []byte) error {
-	span := s.back.Visits.Begin("query", sh)
-	err := s.forwardQuery(sh, p, body, raw)
-	span.End(err != nil || s.current.Errno != 0)
+// runForwarded sends a statement to the one shard of its plan, and forwards the response. It
+// returns route.ErrNotFast, without a response, if the values select no single shard.
+func (s *Session) runForwarded(st *statement) error {
+	var params []vindex.Value
+	var err error
+	if st.prepared != nil {
+		if params, err = st.prepared.Values(&s.buf.execute); err != nil {
+			return s.fail(errcode.New(errcode.MalformedPacket, err.Error()))
+		}
+	}
+	st.shard, err = s.back.Route.Find(st.snap, st.plan.Fast, st.sql, st.slots, params)
+	if err != nil {
+		if errors.Is(err, route.ErrNotFast) {
+			return err
+		}
+		return s.fail(err)
+	}
+	span := s.back.Visits.Begin("query", st.shard)
+	err = s.forwardToShard(st)
+	span.End(err != nil || st.digest.Errno != 0)
 	return err
 }
 
-func (s *Session) forwardQuery(sh *discovery.Shard, p *plan.Plan, body, raw []byte) error {
-	s.mayCommitPartly = backend.MayOpenTxn(p)
-	s.fastPlan, s.header.database = p, backend.DatabaseOf(sh.Keyspace)
-	if s.header.database.Affects(body) {
-		text, err := s.back.ForServer(sh, body)
-		if err != nil {
+// request is the COM_QUERY for a shard. If packet is not nil, it is the complete command.
+type request struct{ sql, packet []byte }
+
+// requestFor returns the COM_QUERY for the shard of st. It reuses the client's packet if it can.
+func (s *Session) requestFor(st *statement) (request, error) {
+	req := request{sql: st.sql}
+	if st.text == &st.source {
+		req.packet = st.packet
+	}
+	if edits := st.plan.Fast.Rewrite; edits != nil {
+		s.buf.rewritten = edits.Append(s.buf.rewritten[:0], st.sql, st.slots)
+		req = request{sql: s.buf.rewritten}
+	}
+	if !s.buf.header.database.Affects(req.sql) {
+		return req, nil
+	}
+	sql, err := s.back.ForServer(st.shard, req.sql)
+	return request{sql: sql}, err
+}
+
+// forwardToShard runs st on st.shard, inside or outside a transaction.
+func (s *Session) forwardToShard(st *statement) (err error) {
+	sh, p := st.shard, st.plan
+	s.buf.header.database = backend.DatabaseOf(sh.Keyspace)
+	var req request
+	if st.prepared == nil {
+		if req, err = s.requestFor(st); err != nil {
 			return s.fail(err)
 		}
-		body, raw = text, nil
 	}
+	// This can reserve a connection for stored code, which makes the transaction active.
 	if err := s.back.AdmitEffects(sh, p); err != nil {
 		return s.fail(err)
 	}
 	if s.back.Tx.Active() {
-		return s.runInTxn(sh, p, body, raw)
+		return s.forwardInTxn(st, req)
 	}
 	ep, err := s.back.EndpointFor(sh, p)
 	if err != nil {
 		return s.fail(err)
 	}
-	s.fastShard = sh
 	return s.runAutocommit(sh, ep, p.Writes(), func(c *pool.Conn) error {
 		c.Dirty = c.Dirty || backend.DirtiesConn(p)
 		if err := s.back.PushState(c, p); err != nil {
 			return err
 		}
-		if err := s.send(c, body, raw); err != nil {
-			return err
+		if st.prepared == nil {
+			if err := s.send(c, req); err != nil {
+				return err
+			}
+			return s.forward(c, wire.ResponseQuery, true)
 		}
-		return s.forward(c, wire.ResponseQuery, true)
+		err := s.executeOn(c, st, true)
+		// The server has refused to prepare the text. Nothing was forwarded, and c is still usable.
+		if err != nil && isPrepareError(err) {
+			c.Release()
+			return s.fail(err)
+		}
+		return err
 	})
 }
 
@@ -77,17 +120,20 @@ func (s *Session) runAutocommit(
 	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
 		c, err := s.back.Get(ep, write)
-		if err == nil {
-			c.KillHard.Store(write && s.shared.MariaDB)
-			if err = f(c); err == nil {
-				return nil
+		if err != nil {
+			// Nothing was sent, so even a write can wait for another server.
+			next, ok := s.back.BufferIfUnreachable(s.back.WaitContext(), &buffering, sh, ep, err)
+			if !ok {
+				return s.fail(buffering.ErrOr(s.back.ConnectError(ep, err)))
 			}
-			ep, err = s.retryTarget(&buffering, sh, ep, c, write, attempt, err)
-		} else if next, ok := s.back.BufferIfUnreachable(s.back.WaitContext(), &buffering, sh, ep, err); ok {
-			ep, err = next, nil
-		} else {
-			return s.fail(buffering.ErrOr(s.back.ConnectError(ep, err)))
+			ep = next
+			continue
 		}
+		c.KillHard.Store(write && s.shared.MariaDB)
+		if err = f(c); err == nil {
+			return nil
+		}
+		ep, err = s.retryTarget(&buffering, sh, ep, c, write, attempt, err)
 		if ep == nil {
 			return err
 		}
@@ -101,6 +147,7 @@ func (s *Session) retryTarget(
 	h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, c *pool.Conn, write bool, attempt int, err error,
 ) (*discovery.Endpoint, error) {
 	if fenced, ok := errors.AsType[*fencedError](err); ok { // c was already discarded
+		// A read on a replica does not wait for a reparent if another server can answer it.
 		if next := s.back.Fallback(s.back.WaitContext(), h, sh, ep); next != nil {
 			return next, nil
 		}
@@ -112,16 +159,22 @@ func (s *Session) retryTarget(
 	}
 	lost, ok := errors.AsType[*backend.ConnLostError](err)
 	if !ok {
-		return nil, err
+		return nil, err // the client's connection failed, or it has a part of the response
 	}
 	c.Discard()
 	if next := s.back.Fallback(s.back.WaitContext(), h, sh, ep); next != nil {
 		return next, nil
 	}
-	write = write && lost.Sent && (lost.NoRetry || !s.back.WriteNotApplied(sh, c, lost.Err))
-	if write || s.back.Interrupted() != nil || pool.StallCause(lost) != nil {
-		return nil, s.reportConnLost(ep.Addr, lost, write)
+	mayBeApplied := write && lost.Sent
+	if mayBeApplied && !lost.NoRetry {
+		mayBeApplied = !s.back.WriteNotApplied(sh, c, lost.Err)
 	}
+	// The gateway itself closes the connection of a killed statement or to a stalled server.
+	closedByGateway := s.back.Interrupted() != nil || pool.StallCause(lost) != nil
+	if mayBeApplied || closedByGateway {
+		return nil, s.reportConnLost(ep.Addr, lost, mayBeApplied)
+	}
+	// The server may just have closed one idle connection. A second loss suggests that it is down.
 	if attempt == 0 {
 		return ep, nil
 	}
@@ -147,20 +200,19 @@ func (s *Session) reportConnLost(addr string, lost *backend.ConnLostError, write
 	return fmt.Errorf("outcome of a write is unknown: %w", lost)
 }
 
-// send writes a COM_QUERY to the server. It uses the client's original packet if raw is set, and
-// builds a new one otherwise.
-func (s *Session) send(c *pool.Conn, body, raw []byte) error {
+// send writes a COM_QUERY to the server.
+func (s *Session) send(c *pool.Conn, req request) error {
+	const maxPayload = 0xffffff // longer commands take several packets
 	w := c.Wire()
 	var err error
-	switch {
-	case raw != nil:
-		err = w.WriteRaw(raw)
-	case len(body)+1 < 0xffffff:
-		n := len(body) + 1
-		s.head = [5]byte{byte(n), byte(n >> 8), byte(n >> 16), 0, wire.ComQuery}
-		err = w.WriteRaw2(s.head[:], body)
+	switch n := len(req.sql) + 1; {
+	case req.packet != nil:
+		err = w.WriteRaw(req.packet)
+	case n < maxPayload: // a separate header saves copying the text
+		s.buf.head = [5]byte{byte(n), byte(n >> 8), byte(n >> 16), 0, wire.ComQuery}
+		err = w.WriteRaw2(s.buf.head[:], req.sql)
 	default:
-		err = w.WriteCommand(wire.ComQuery, body)
+		err = w.WriteCommand(wire.ComQuery, req.sql)
 	}
 	if err != nil {
 		return &backend.ConnLostError{Err: err}
@@ -175,9 +227,9 @@ func (s *Session) send(c *pool.Conn, body, raw []byte) error {
 func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) error {
 	w := c.Wire()
 	s.back.Watch(c)
-	s.scan.Reset(kind, c.Caps())
-	s.header.reset(kind)
-	sent := false
+	s.buf.scan.Reset(kind, c.Caps())
+	s.buf.header.reset(kind)
+	sent := false // the client has a part of the response, so no error can be reported or retried
 	for {
 		// Reading the responses to pipelined statements may have buffered part of this one.
 		chunk := w.Buffered()
@@ -188,13 +240,15 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 		if err != nil {
 			s.back.Unwatch(c)
 			if !sent {
-				return &backend.ConnLostError{Sent: true, NoRetry: s.relayed, Err: err}
+				return &backend.ConnLostError{Sent: true, NoRetry: s.stmt.relayed, Err: err}
 			}
 			c.Discard()
 			return fmt.Errorf("server connection broke in the middle of a result: %w", err)
 		}
-		n, done, err := s.scan.Feed(chunk)
-		if err != nil || done && n != len(chunk) {
+		n, done, err := s.buf.scan.Feed(chunk)
+		// Bytes after the end would be taken for the response to another session's statement.
+		hasExtraBytes := done && n != len(chunk)
+		if err != nil || hasExtraBytes {
 			s.back.Unwatch(c)
 			c.Discard()
 			return fmt.Errorf("server %s sent an invalid MySQL response: %w",
@@ -207,7 +261,10 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 				c.Discard()
 				return errors.New("the server closed the connection in the middle of a response")
 			}
-			if !sent && s.scan.IsErr && (release || s.back.Tx.Active()) {
+			// The connection of a cursor outside a transaction has no statement to retry or roll
+			// back.
+			canRecover := release || s.back.Tx.Active()
+			if !sent && s.buf.scan.IsErr && canRecover {
 				if err := s.interceptReparentError(c, n, !release); err != nil {
 					return err
 				}
@@ -215,7 +272,7 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 			return s.finishResponse(c, n, release)
 		}
 		sent = true
-		if err := s.resp.Conn.WriteRaw(s.header.patch(chunk)); err != nil {
+		if err := s.resp.Conn.WriteRaw(s.buf.header.patch(chunk)); err != nil {
 			// The client cannot receive the rest of the result. Closing the connection makes the
 			// server stop sending it.
 			s.back.Unwatch(c)
@@ -237,14 +294,17 @@ func (s *Session) interceptReparentError(c *pool.Conn, n int, inTxn bool) error 
 		return nil // forward the error unchanged
 	}
 	disconnected, readOnly := route.IsDisconnect(my), route.IsReadOnly(my)
-	if disconnected || readOnly && inTxn && s.back.Route.Scope.Primary() {
+	// On a replica, a read-only error is the client's own mistake and does not end the transaction.
+	primaryFenced := readOnly && inTxn && s.back.Route.Scope.Primary()
+	if disconnected || primaryFenced {
 		s.back.Unwatch(c)
 		w.Discard(n)
 		w.Release()
-		return &backend.ConnLostError{Sent: disconnected, NoRetry: s.relayed, Err: my}
+		return &backend.ConnLostError{Sent: disconnected, NoRetry: s.stmt.relayed, Err: my}
 	}
-	if !readOnly || inTxn || s.relayed || s.mayCommitPartly {
-		// A file cannot be resent; a procedure may have partly committed.
+	// A file cannot be resent, and a procedure may have partly committed.
+	repeatable := !s.stmt.relayed && !s.stmt.mayCommitPartly()
+	if !readOnly || inTxn || !repeatable {
 		return nil
 	}
 	s.back.Unwatch(c)
@@ -262,8 +322,8 @@ func (s *Session) interceptReparentError(c *pool.Conn, n int, inTxn bool) error 
 // returns nil if there is none or if the start of the packet was already forwarded.
 func (s *Session) trailingError(end []byte) *wire.MySQLError {
 	const header = 4
-	at := len(end) - s.scan.LastPacket
-	if !s.scan.IsErr || at < 0 {
+	at := len(end) - s.buf.scan.LastPacket
+	if !s.buf.scan.IsErr || at < 0 {
 		return nil
 	}
 	my, err := wire.ParseErr(end[at+header:])
@@ -278,42 +338,49 @@ func (s *Session) trailingError(end []byte) *wire.MySQLError {
 func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	killed := s.back.Unwatch(c)
 	w := c.Wire()
-	if s.scan.IsErr {
+	if s.buf.scan.IsErr {
 		s.recordError(w.Buffered()[:n])
-		s.noteError(s.scan.Errno, nil)
+		s.noteError(s.buf.scan.Errno, nil)
 	}
-	if s.scan.HadResultSet {
-		s.resp.returned += s.scan.Rows
+	if s.buf.scan.HadResultSet {
+		s.resp.returned += s.buf.scan.Rows
 	} else {
-		s.resp.affected += s.scan.Affected
+		s.resp.affected += s.buf.scan.Affected
 	}
-	if s.detached && s.scan.LastPacket <= n {
-		s.patchStatus(w.Buffered()[n-s.scan.LastPacket : n])
+	// The status flags of a connection outside the transaction would tell the client that it has
+	// none.
+	if s.stmt.detached && s.buf.scan.LastPacket <= n {
+		s.patchStatus(w.Buffered()[n-s.buf.scan.LastPacket : n])
 	}
+	// The lease keeps the bytes valid while c runs follow-up queries and returns to its pool. A
+	// slow client then does not occupy a connection.
 	lease := w.Lease(n)
 	defer lease.Free()
 	response := lease.Bytes()
-	if killed && s.scan.IsErr {
+	if killed && s.buf.scan.IsErr {
 		response = s.patchKillError(response)
 	}
-	if s.scan.LocalInfile {
+	// The server asks for a file, so the statement has not ended yet.
+	if s.buf.scan.LocalInfile {
 		return s.relayInfile(c, lease.Bytes())
 	}
-	if s.scan.IsErr || s.scan.Warnings > 0 || s.scan.InsertID > 0 {
+	if s.buf.scan.IsErr || s.buf.scan.Warnings > 0 || s.buf.scan.InsertID > 0 {
 		s.recordFullResult(c)
 	} else {
 		s.recordCounts()
 	}
-	if p := s.fastPlan; p != nil && (p.Effects != nil || p.Offset != nil) {
+	if p := s.stmt.plan; p != nil && (p.Effects != nil || p.Offset != nil) {
 		s.recordState(c, p)
 	}
 	w.Release()
+	// An open cursor keeps its connection until the last row is fetched.
 	if !s.registerCursor() && release {
 		s.releaseConn(c)
 	}
-	s.publishDDL(!s.scan.IsErr)
+	// Once the client has the response, it may use the new schema through any gateway.
+	s.publishDDL(!s.buf.scan.IsErr)
 	s.auditForwarded()
-	return s.resp.Conn.WriteRaw(s.header.patch(response))
+	return s.resp.Conn.WriteRaw(s.buf.header.patch(response))
 }
 
 // patchKillError replaces a trailing "query interrupted" error in response with the gateway's
@@ -327,82 +394,104 @@ func (s *Session) patchKillError(response []byte) []byte {
 	if patched == my {
 		return response
 	}
-	s.warnings = append(s.warnings[:0], backend.Warning{Level: "Error", Code: patched.Errno, Text: patched.Message})
+	s.last.setWarnings(backend.Warning{Level: "Error", Code: patched.Errno, Text: patched.Message})
 	s.noteError(patched.Errno, nil)
 	packet := wire.AppendErr(nil, patched)
 	n := len(packet)
-	at := len(response) - s.scan.LastPacket
+	at := len(response) - s.buf.scan.LastPacket
+	// The new packet takes the sequence number of the one that it replaces.
 	return slices.Concat(response[:at], []byte{byte(n), byte(n >> 8), byte(n >> 16), response[at+3]}, packet)
 }
 
 // recordError stores a response's error for SHOW WARNINGS.
 func (s *Session) recordError(end []byte) {
-	w := backend.Warning{Level: "Error", Code: s.scan.Errno}
+	w := backend.Warning{Level: "Error", Code: s.buf.scan.Errno}
 	if my := s.trailingError(end); my != nil {
 		w.Text, w.State = my.Message, my.State
 	}
-	s.warnings = append(s.warnings[:0], w)
+	s.last.setWarnings(w)
 }
 
 // recordCounts updates ROW_COUNT() and FOUND_ROWS(). That is sufficient for a result without an
 // error, warnings or insert ID.
 func (s *Session) recordCounts() {
-	if s.detached {
+	if s.stmt.detached {
 		return // no statement was executed
 	}
-	if len(s.warnings) > 0 && !s.scan.IsErr && !s.keepsWarnings(s.fastPlan) {
-		s.warnings = s.warnings[:0]
+	// recordError has just stored the error of a failed statement.
+	if !s.buf.scan.IsErr && !s.keepsWarnings(s.stmt.plan) {
+		s.last.setWarnings()
 	}
-	if s.scan.HadResultSet {
-		s.rowCount = -1
-		s.foundRows = s.scan.Rows
+	if s.buf.scan.HadResultSet {
+		s.last.setResultSet(s.buf.scan.Rows)
 	} else {
-		s.rowCount = int64(s.scan.Affected)
+		s.last.rowCount = int64(s.buf.scan.Affected)
 	}
 }
 
 // recordState updates the connection state that the response does not show.
 func (s *Session) recordState(c *pool.Conn, p *plan.Plan) {
-	switch offset := s.offset(p, s.body, s.slots); {
-	case s.scan.IsErr:
-	case offset > 0 && s.scan.Rows > 0:
-		s.foundRows += offset
-	case offset > 0, p.Class == plan.Other && s.scan.HadResultSet:
+	scan := &s.buf.scan
+	// FOUND_ROWS() also counts the rows that OFFSET has skipped.
+	switch offset := s.offset(&s.stmt.query); {
+	case scan.IsErr:
+	case offset > 0 && scan.Rows > 0: // all of them existed
+		s.last.foundRows += offset
+	case offset > 0, p.Class == plan.Other && scan.HadResultSet: // only the server knows the number
 		s.pullFoundRows(c)
-	case p.Class == plan.Read && !s.scan.HadResultSet: // SELECT ... INTO
-		s.foundRows = s.scan.Affected
+	case p.Class == plan.Read && !scan.HadResultSet: // SELECT ... INTO
+		s.last.foundRows = scan.Affected
 	}
-	if p.Class == plan.Other && s.scan.Results > 1 && !s.scan.IsErr { // CALL ends with an OK packet
-		s.rowCount = int64(s.scan.Affected)
+	if p.Class == plan.Other && scan.Results > 1 && !scan.IsErr { // CALL ends with an OK packet
+		s.last.rowCount = int64(scan.Affected)
 	}
 	s.back.PullState(c, p)
+}
+
+// offset returns the value of a query's OFFSET, or 0.
+func (s *Session) offset(q *query) uint64 {
+	params := s.buf.execute.Params
+	switch v := q.plan.Offset; {
+	case v == nil || v.Const != nil:
+		return 0
+	case v.Param >= 0 && v.Param < len(params):
+		if params[v.Param].IsBytes() { // some drivers send every parameter as a string
+			return parseUint(params[v.Param].Raw)
+		}
+		n, _ := params[v.Param].Int()
+		return n
+	case v.Slot >= 0 && v.Slot < len(q.slots):
+		return parseUint(q.sql[q.slots[v.Slot].Start:q.slots[v.Slot].End])
+	}
+	return 0
 }
 
 // recordFullResult handles a result with an error, warnings or an insert ID. It fetches the
 // warnings while the session still holds the connection.
 func (s *Session) recordFullResult(c *pool.Conn) {
 	s.recordCounts()
-	if s.scan.IsErr {
-		s.rowCount = -1
-		if p := s.fastPlan; p != nil && p.Class == plan.Other && p.Effects != nil {
+	if s.buf.scan.IsErr {
+		s.last.rowCount = -1
+		// Only a stored program is worth a round trip for the conditions that preceded its error.
+		if p := s.stmt.plan; p != nil && p.Class == plan.Other && p.Effects != nil {
 			s.recordConditions(c)
 		}
 		return
 	}
-	if s.scan.Warnings > 0 { // first, because any other query would clear them
-		s.warnings = s.back.Warnings(c, s.warnings[:0])
+	if s.buf.scan.Warnings > 0 { // first, because any other query would clear them
+		s.last.warnings = s.back.Warnings(c, s.last.warnings[:0])
 	}
-	if !s.scan.HadResultSet && s.scan.InsertID > 0 && s.isGeneratedID(c, s.scan.InsertID) {
-		s.lastInsertID = s.scan.InsertID
+	if !s.buf.scan.HadResultSet && s.buf.scan.InsertID > 0 && s.isGeneratedID(c, s.buf.scan.InsertID) {
+		s.last.insertID = s.buf.scan.InsertID
 	}
 }
 
 // recordConditions adds the conditions that a stored program raised besides the recorded error.
 func (s *Session) recordConditions(c *pool.Conn) {
-	failure, all := s.warnings[0], s.back.Warnings(c, nil)
+	failure, all := s.last.warnings[0], s.back.Warnings(c, nil)
 	for i, w := range slices.Backward(all) {
 		if w.Code == failure.Code {
-			all[i], s.warnings = failure, all // SHOW WARNINGS lacks the SQLSTATE
+			all[i], s.last.warnings = failure, all // SHOW WARNINGS lacks the SQLSTATE
 			return
 		}
 	}
@@ -412,7 +501,10 @@ func (s *Session) recordConditions(c *pool.Conn) {
 // also reports an explicitly inserted value, which does not change LAST_INSERT_ID(). If the number
 // appears in the statement, the server is therefore queried.
 func (s *Session) isGeneratedID(c *pool.Conn, id uint64) bool {
-	if !rewrite.ContainsNumber(s.body, s.slots, s.ex.Params, id) {
+	st := &s.stmt
+	// A statement with too many literals for a fingerprint has no slots to search.
+	knowsLiterals := st.fingerprinted || st.prepared != nil
+	if knowsLiterals && !rewrite.ContainsNumber(st.sql, st.slots, s.buf.execute.Params, id) {
 		return true
 	}
 	_, rows, err := backend.QueryAll(s.ctx, c, "SELECT LAST_INSERT_ID() LIMIT 1", 1)
@@ -422,11 +514,11 @@ func (s *Session) isGeneratedID(c *pool.Conn, id uint64) bool {
 // releaseConn releases a connection after an autocommit statement. If the server reports an open
 // transaction, which a stored procedure may have begun, the session adopts the connection instead.
 func (s *Session) releaseConn(c *pool.Conn) {
-	if s.scan.Status&wire.StatusInTrans != 0 && !s.scan.IsErr {
-		s.back.Adopt(s.fastShard, c)
+	if s.buf.scan.Status&wire.StatusInTrans != 0 && !s.buf.scan.IsErr {
+		s.back.Adopt(s.stmt.shard, c)
 		return
 	}
-	if s.scan.IsErr && s.mayCommitPartly { // a procedure may have left its transaction open
+	if s.buf.scan.IsErr && s.stmt.mayCommitPartly() { // a procedure may have left its transaction open
 		c.Discard()
 		return
 	}

@@ -28,6 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
+	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
@@ -229,6 +230,13 @@ func gatewayOver(t testing.TB, server func(testing.TB) string) string {
 // gatewayAndTopology is like gatewayOver but also returns the topology.
 func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *topo.Topo) {
 	t.Helper()
+	addr, top, _ := startGateway(t, server)
+	return addr, top
+}
+
+// startGateway is like gatewayAndTopology but also returns the state that the sessions share.
+func startGateway(t testing.TB, server func(testing.TB) string) (string, *topo.Topo, *Shared) {
+	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(cancel)
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
@@ -259,7 +267,7 @@ func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *
 		Targets: targets, Plans: plans, Scopes: route.NewScopes(), Variables: &variables.Config{
 			Settings: variables.NewSettingsTable(), MaxUser: 10,
 		}, Prepared: &prepared.Config{Table: prepared.NewTable(), Max: 100, MaxLong: 1 << 20}, Clients: reg,
-		Server: fakeConfig("9.7.4-pelorus"),
+		Server: fakeConfig("9.7.4-pelorus"), Cutovers: new(schematrack.Cutovers),
 		Backend: &backend.Config{
 			Targets: targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(log, txn.Hooks{}),
 			Merge:        exec.Limits{MaxRows: 1000, MaxBytes: 1 << 20},
@@ -282,7 +290,7 @@ func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *
 	// The keyspace list makes the allocation tests cover the checks of grants.
 	root := userstest.Record("root", "", grant.ForKeyspaces([]string{"plain", "sharded"}, false))
 	sh.Accounts.Load(map[string]*topov1.User{"root": root})
-	return listen(t, func(nc net.Conn) { Serve(ctx, ctx, nc, sh) }), top
+	return listen(t, func(nc net.Conn) { Serve(ctx, ctx, nc, sh) }), top, sh
 }
 
 func serving(snap *discovery.Snapshot) bool {

@@ -15,7 +15,7 @@ const hangUpInterval = time.Second
 func (s *Session) killOnHangUp() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	timer := time.AfterFunc(hangUpInterval, func() {
-		for !peerClosed(s.socket) {
+		for !peerClosed(s.conn.socket) {
 			if retry.Sleep(ctx, hangUpInterval) != nil {
 				return
 			}

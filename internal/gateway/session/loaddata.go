@@ -1,10 +1,10 @@
 package session
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/loaddata"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
@@ -24,34 +24,35 @@ func (s *Session) relayInfile(c *pool.Conn, request []byte) error {
 		return err
 	}
 	w := c.Wire()
+	// On both connections, the query was packet 0 and the request packet 1.
 	w.SetSeq(2)
 	s.resp.Conn.SetSeq(2)
 	if err := loaddata.Relay(s.resp.Conn, w); err != nil {
 		c.Discard()
 		return err
 	}
-	s.relayed = true
-	defer func() { s.relayed = false }()
+	s.stmt.relayed = true
+	defer func() { s.stmt.relayed = false }()
 	return s.forward(c, wire.ResponseQuery, !s.back.Tx.Active())
 }
 
 // loadData runs LOAD DATA. For a single shard the file is relayed unchanged. For several shards it
 // is parsed and converted to INSERT statements.
-func (s *Session) loadData(snap *discovery.Snapshot, st *parse.LoadDataStmt, sql []byte, more bool) error {
-	if more || s.continuation || s.binary {
+func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
+	snap, sql := running.snap, running.sql
+	// The file exchange needs the packet numbers of a command that has only this statement.
+	if running.more || running.continuation || running.binary {
 		return s.fail(errcode.New(errcode.Unsupported, "LOAD DATA in a multi-statement query or prepared statement",
 			"send it as a separate statement"))
 	}
+	// The file would be read on a database host, and on each shard a different one.
 	if !st.Local {
 		return s.fail(errcode.New(errcode.PrivilegeNeeded, "FILE (use LOAD DATA LOCAL INFILE)"))
 	}
 	if s.resp.Caps&wire.ClientLocalFiles == 0 {
 		return s.fail(errcode.New(errcode.LocalInfileRefused))
 	}
-	name := s.back.Route.Scope.Keyspace
-	if st.Table.Schema.Name != "" {
-		name = st.Table.Schema.Name
-	}
+	name := cmp.Or(st.Table.Schema.Name, s.back.Route.Scope.Keyspace)
 	ks := snap.Keyspaces[name]
 	if ks == nil {
 		return s.fail(errcode.New(errcode.NoSuchKeyspace, name))
@@ -60,19 +61,20 @@ func (s *Session) loadData(snap *discovery.Snapshot, st *parse.LoadDataStmt, sql
 	if k := snap.VSchema.Keyspace(name); k != nil {
 		table = k.Table(st.Table.Name.Name)
 	}
-	if len(ks.Shards) == 1 && !needsRouting(s.env(snap), table) || s.back.Route.Scope.Shard != "" {
-		p := &plan.Plan{
-			Class: plan.Write, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded},
-			Properties: props.Properties{Uses: props.SetsUserVars, ReplayUnsafeReason: "LOAD DATA"},
-		}
-		p.Effects = planner.EffectsOf(p, sql, st, s.env(snap))
-		sh, err := s.back.Route.Find(snap, p.Fast, sql, nil, nil)
-		if err != nil {
-			return s.fail(err)
-		}
-		return s.runFast(sh, p, sql, nil)
+	serverCanLoad := len(ks.Shards) == 1 && !needsRouting(s.env(snap), table)
+	targetsOneShard := s.back.Route.Scope.Shard != ""
+	if !serverCanLoad && !targetsOneShard {
+		return s.loadSharded(st, sql, name)
 	}
-	return s.loadSharded(st, sql, name)
+	running.plan = &plan.Plan{
+		Class: plan.Write, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded},
+		Properties: props.Properties{
+			Uses:               props.SetsUserVars, // the column list may assign them
+			ReplayUnsafeReason: "LOAD DATA",        // the redo log does not have the file
+		},
+	}
+	running.plan.Effects = planner.EffectsOf(running.plan, sql, st, s.env(snap))
+	return s.runForwarded(running)
 }
 
 // loadSharded parses the client's file and inserts the rows in batches.
@@ -88,6 +90,7 @@ func (s *Session) loadSharded(st *parse.LoadDataStmt, sql []byte, keyspace strin
 			"load into an unsharded table and INSERT .. SELECT from it"))
 	}
 	rows.Reserve = s.back.TryReserveMemory
+	// Fields are assigned to columns by position, so an outdated catalog would misplace values.
 	if err := s.loadKeyspace(keyspace, true); err != nil {
 		return s.fail(err)
 	}
@@ -96,21 +99,28 @@ func (s *Session) loadSharded(st *parse.LoadDataStmt, sql []byte, keyspace strin
 	if err != nil {
 		return s.fail(err)
 	}
-	if err := s.resp.Packet(append([]byte{0xfb}, st.File...)); err != nil {
+	const localInfileRequest = 0xfb
+	if err := s.resp.Packet(append([]byte{localInfileRequest}, st.File...)); err != nil {
 		return err
 	}
 	ok, loadErr := s.loadRows(rows, into)
+	// The client sends its whole file before it reads a response, even an error.
 	if err := in.Drain(); err != nil {
 		return fmt.Errorf("read local file: %w", err)
 	}
 	if loadErr != nil {
 		return s.flushErr(loadErr) // no retry: the client sends its file only once
 	}
-	s.rowCount = int64(ok.Affected)
+	s.last.rowCount = int64(ok.Affected)
 	return s.resp.OK(ok, false)
 }
 
 // needsRouting reports whether the gateway must see the rows of a table, even on a single shard.
 func needsRouting(env plan.Env, t *vschema.Table) bool {
-	return t != nil && (plan.Copies(t) != nil || env.AutoColumn(t) != "" || len(t.Owned()) > 0)
+	if t == nil {
+		return false
+	}
+	writesOtherTables := plan.Copies(t) != nil || len(t.Owned()) > 0
+	generatesValues := env.AutoColumn(t) != ""
+	return writesOtherTables || generatesValues
 }

@@ -37,6 +37,7 @@ const loadSavepoint = "pelorus_load"
 func (s *Session) loadRows(rows *loaddata.Reader, into loaddata.Target) (wire.OK, error) {
 	l := &rowLoader{s: s, autocommit: s.back.Tx.Autocommit && !s.back.Tx.Open()}
 	defer func() { s.back.Memory.Release(l.size) }()
+	// Inside a transaction, a failed load must undo only its own batches.
 	if err := s.back.Savepoint(loadSavepoint); err != nil {
 		return wire.OK{}, err
 	}
@@ -47,13 +48,16 @@ func (s *Session) loadRows(rows *loaddata.Reader, into loaddata.Target) (wire.OK
 	if errors.Is(err, loaddata.ErrRowTooLarge) {
 		err = errcode.New(errcode.PacketTooLarge, loaddata.MaxRow)
 	}
+	// The user variables of the column list keep the values of the last row.
 	if err == nil && assign != nil {
 		_, _, err = s.runStep(assign)
 	}
 	if err != nil {
 		return wire.OK{}, l.undo(err)
 	}
-	s.warnings, s.lastInsertID = append(s.warnings[:0], l.warnings...), cmp.Or(l.firstID, s.lastInsertID)
+	s.last.setWarnings(l.warnings...)
+	s.last.insertID = cmp.Or(l.firstID, s.last.insertID)
+	// A replaced row is affected twice and a skipped row not at all.
 	both := min(l.records, l.affected)
 	return wire.OK{
 		Affected: l.affected, Warnings: uint16(min(l.warningCount, math.MaxUint16)),
@@ -65,8 +69,9 @@ func (s *Session) loadRows(rows *loaddata.Reader, into loaddata.Target) (wire.OK
 // undo rolls back what it can after a failure, and returns the error for the client.
 func (l *rowLoader) undo(err error) error {
 	b := l.s.back
-	switch err = b.HandleError(err); {
-	case l.autocommit && l.records > 0:
+	err = b.HandleError(err)
+	switch {
+	case l.autocommit && l.records > 0: // earlier transactions of the load have committed
 		return errcode.New(errcode.PartialLoad, l.records, err.Error())
 	case !l.autocommit && b.Tx.Open() && b.RollbackTo(loadSavepoint) != nil:
 		b.Rollback()
@@ -87,21 +92,29 @@ func (l *rowLoader) add(batch loaddata.Batch) error {
 	if err := l.s.back.Memory.Reserve(len(batch.SQL)); err != nil {
 		return err
 	}
-	l.pending, l.size = append(l.pending, batch), l.size+len(batch.SQL)
+	l.pending = append(l.pending, batch)
+	l.size += len(batch.SQL)
 	return nil
 }
 
 // commit inserts the pending batches in one transaction.
 func (l *rowLoader) commit() error {
 	b, before := l.s.back, l.loadTotals
-	retryable, deadline := !b.Tx.Active(), time.Now().Add(l.s.shared.Backend.WaitPrimary)
+	retryable := !b.Tx.Active()
+	deadline := time.Now().Add(l.s.shared.Backend.WaitPrimary)
 	for len(l.pending) > 0 {
 		err := l.insertPending()
 		if err == nil {
 			break
 		}
-		l.loadTotals = before
-		if !retryable || !errors.Is(err, route.ErrMoved) && !b.Route.BufferPlan(b.WaitContext(), deadline, err) {
+		l.loadTotals = before // the batches of this transaction were rolled back
+		if !retryable {
+			return err
+		}
+		// After a cutover the new shards already serve. After any other failure, wait for a
+		// primary.
+		moved := errors.Is(err, route.ErrMoved)
+		if !moved && !b.Route.BufferPlan(b.WaitContext(), deadline, err) {
 			return err
 		}
 		b.RollbackIfAborted()
@@ -113,12 +126,14 @@ func (l *rowLoader) commit() error {
 }
 
 func (l *rowLoader) insertPending() error {
+	// One statement is atomic by itself.
 	if len(l.pending) == 1 {
 		return l.insert(l.pending[0])
 	}
 	b := l.s.back
 	err := b.StartTxn(&parse.TxnStmt{})
 	for i := 0; err == nil && i < len(l.pending); i++ {
+		// A retry repeats all batches, and must reuse the generated values of each.
 		if i > 0 {
 			b.KeepEffects()
 		}
@@ -135,7 +150,8 @@ func (l *rowLoader) insert(batch loaddata.Batch) error {
 	warnings := batch.Explain(r.Warnings)
 	l.warningCount += int(ok.Warnings) + len(warnings) - len(r.Warnings)
 	l.warnings = append(l.warnings, warnings[:min(len(warnings), backend.MaxWarnings-len(l.warnings))]...)
-	l.records, l.affected, l.firstID = l.records+uint64(batch.Rows), l.affected+ok.Affected,
-		cmp.Or(l.firstID, r.InsertID)
+	l.records += uint64(batch.Rows)
+	l.affected += ok.Affected
+	l.firstID = cmp.Or(l.firstID, r.InsertID)
 	return nil
 }

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"bytes"
 	"cmp"
 	"slices"
 	"strings"
@@ -19,13 +18,13 @@ import (
 )
 
 // isLocal reports whether the session handles stmt itself instead of passing it to the planner.
-func (s *Session) isLocal(stmt parse.Statement) bool {
+func isLocal(stmt parse.Statement) bool {
 	if grant.IsStatement(stmt) {
 		return true
 	}
 	switch st := stmt.(type) {
 	case *parse.SetStmt:
-		return st.Special != "STATEMENT"
+		return st.Special != "STATEMENT" // MariaDB's SET STATEMENT ... FOR runs another statement
 	case *parse.UseStmt, *parse.TxnStmt, *parse.KillStmt, *parse.LockTablesStmt, *parse.PrepareStmt,
 		*parse.ExecuteStmt, *parse.DeallocateStmt, *parse.VSchemaStmt, *parse.LoadDataStmt, *parse.DoStmt:
 		return true
@@ -35,100 +34,103 @@ func (s *Session) isLocal(stmt parse.Statement) bool {
 	case *parse.ExplainStmt:
 		return st.Format == "PELORUS" && !st.Analyze
 	case *parse.OtherStmt:
-		return len(st.Words) > 0 && (st.Words[0] == "FLUSH" || st.Words[0] == "XA" || st.Words[0] == "SHUTDOWN" ||
-			st.Words[0] == "RESET" || st.Words[0] == "GET")
+		return len(st.Words) > 0 && slices.Contains([]string{"FLUSH", "XA", "SHUTDOWN", "RESET", "GET"}, st.Words[0])
 	}
 	return false
 }
 
 // runLocal runs a statement for which isLocal is true.
-func (s *Session) runLocal(snap *discovery.Snapshot, stmt parse.Statement, sql []byte, more bool) error {
-	s.current.Type = plan.Local
+func (s *Session) runLocal(local *statement) error {
+	snap, stmt, sql := local.snap, local.tree, local.sql
+	s.stmt.digest.Type = plan.Local
 	if err := s.authorizeLocal(snap, stmt); err != nil {
 		return s.fail(err)
 	}
 	if grant.IsStatement(stmt) {
-		return s.accountStatement(snap, sql, more)
+		return s.accountStatement(snap, sql)
 	}
-	if s.executing {
+	// A statement that executes itself would recurse forever.
+	if s.stmt.nested {
 		if err := prepared.CheckNotNested(stmt); err != nil {
 			return s.fail(err)
 		}
 	}
 	switch st := stmt.(type) {
 	case *parse.SetStmt:
-		return s.sendOutcome(s.vars.Set(snap, st, sql), more)
+		return s.sendOutcome(s.vars.Set(snap, st, sql))
 	case *parse.UseStmt:
-		return s.useStmt(st, more)
+		return s.useStmt(st)
 	case *parse.TxnStmt:
-		return s.txnStmt(st, more)
+		return s.txnStmt(st)
 	case *parse.KillStmt:
-		return s.kill(snap, st, sql, more)
+		return s.kill(snap, st, sql)
 	case *parse.LockTablesStmt:
-		return s.lockTables(snap, st, sql, more)
+		return s.lockTables(snap, st, sql)
 	case *parse.PrepareStmt:
-		return s.sqlPrepare(snap, st, sql, more)
+		return s.sqlPrepare(snap, st, sql)
 	case *parse.ExecuteStmt:
-		return s.sqlExecute(snap, st, sql, more)
+		return s.sqlExecute(snap, st, sql)
 	case *parse.DeallocateStmt:
-		return s.sqlDeallocate(st, more)
+		return s.sendOutcome(s.prepared.DropNamed(st.Name.Name))
 	case *parse.VSchemaStmt:
-		return s.alterVSchema(sql, more)
+		return s.alterVSchema(sql)
 	case *parse.LoadDataStmt:
-		s.current.Type = plan.MultiShard
-		return s.loadData(snap, st, sql, more)
+		s.stmt.digest.Type = plan.MultiShard
+		return s.loadData(local, st)
 	case *parse.DoStmt:
 		for _, e := range st.Exprs {
 			if err := s.vars.Do(snap, e, sql); err != nil {
 				return s.fail(err)
 			}
 		}
-		return s.sendOK(more)
+		return s.sendOK()
 	case *parse.ShowStmt:
-		return s.show(snap, st, sql, more)
+		return s.show(snap, st, sql)
 	case *parse.ExplainStmt:
-		return s.explain(snap, st, sql, more)
+		return s.explain(snap, st, sql)
 	case *parse.OtherStmt:
 		if st.Words[0] == "GET" {
-			return s.getDiagnostics(st.Text(sql), more)
+			return s.getDiagnostics(st.Text(sql))
 		}
-		return s.runServerAdmin(st, sql, more)
+		return s.runServerAdmin(st, sql)
 	}
 	return s.fail(errcode.New(errcode.InternalFault, "no handler for a locally executed statement"))
 }
 
 // sendOK responds with OK to a statement that changed no rows.
-func (s *Session) sendOK(more bool) error {
-	s.rowCount = 0
-	n := len(s.evaluated)
+func (s *Session) sendOK() error {
+	s.last.rowCount = 0
+	n := len(s.stmt.conditions)
+	// MariaDB keeps the previous warnings after a statement that has none and uses no table.
 	if n > 0 || !s.shared.MariaDB {
-		s.warnings, s.evaluated = append(s.warnings[:0], s.evaluated...), nil
+		s.last.setWarnings(s.stmt.conditions...)
+		s.stmt.conditions = nil
 	}
-	return s.resp.OK(wire.OK{Warnings: uint16(n)}, more)
+	return s.resp.OK(wire.OK{Warnings: uint16(n)}, s.stmt.more)
 }
 
 // sendOutcome responds with err, or with OK if err is nil.
-func (s *Session) sendOutcome(err error, more bool) error {
+func (s *Session) sendOutcome(err error) error {
 	if err != nil {
 		return s.fail(err)
 	}
-	return s.sendOK(more)
+	return s.sendOK()
 }
 
 // runServerAdmin handles XA, FLUSH, RESET and SHUTDOWN, which apply to a single server rather than
 // to a sharded database.
-func (s *Session) runServerAdmin(st *parse.OtherStmt, sql []byte, more bool) error {
+func (s *Session) runServerAdmin(st *parse.OtherStmt, sql []byte) error {
 	switch st.Words[0] {
 	case "XA":
 		return s.fail(errcode.New(errcode.XAForbidden))
 	case "FLUSH":
 		if len(st.Words) == 2 && st.Words[1] == "PRIVILEGES" {
-			return s.sendOutcome(s.back.Commit(), more) // account changes apply without it
+			return s.sendOutcome(s.back.Commit()) // account changes apply without it
 		}
-		if len(st.Words) > 1 && (st.Words[1] == "TABLES" || st.Words[1] == "TABLE" || st.Words[1] == "STATUS" ||
-			st.Words[1] == "LOCAL" || st.Words[1] == "NO_WRITE_TO_BINLOG") &&
-			!locksTables(sql, s.back.Mode) {
-			return s.sendOK(more) // a no-op: the servers close their files themselves
+		// mysqldump sends these. One that promises a lock must not succeed without it.
+		harmless := []string{"TABLES", "TABLE", "STATUS", "LOCAL", "NO_WRITE_TO_BINLOG"}
+		if len(st.Words) > 1 && slices.Contains(harmless, st.Words[1]) && !locksTables(sql, s.back.Mode) {
+			return s.sendOK() // a no-op: the servers close their files themselves
 		}
 		return s.fail(errcode.New(errcode.PrivilegeNeeded, "RELOAD"))
 	default:
@@ -138,37 +140,36 @@ func (s *Session) runServerAdmin(st *parse.OtherStmt, sql []byte, more bool) err
 
 // locksTables reports whether a FLUSH statement has WITH READ LOCK or FOR EXPORT.
 func locksTables(sql []byte, mode parse.Mode) bool {
-	return slices.ContainsFunc(parse.Lexemes(sql, mode),
-		func(t parse.Lexeme) bool { return t.Word == "WITH" || t.Word == "FOR" })
+	return parse.Cursor(parse.Lexemes(sql, mode)).Has("WITH", "FOR")
 }
 
 // explain handles EXPLAIN FORMAT=PELORUS, which shows how a statement would be routed.
-func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql []byte, more bool) error {
-	body := bytes.Clone(st.BodySpan.Text(sql))
-	_, slots, _ := parse.Fingerprint(body, s.back.Mode, nil)
-	stmt, err := parse.Parse(body, s.back.Mode)
+func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql []byte) error {
+	// A plan refers to offsets in its statement's own text, so the body needs a tree of its own.
+	body, err := s.parseDerived(st.BodySpan.Text(sql))
 	if err != nil {
-		return s.fail(errcode.New(errcode.SyntaxError, parse.ErrorDetail(err)))
+		return s.fail(err)
 	}
-	if s.isLocal(stmt) {
-		return s.sendTextResult(more, singleColumnResult("plan", "answered by the gateway"))
+	if isLocal(body.tree) {
+		return s.sendTextResult(singleColumnResult("plan", "answered by the gateway"))
 	}
-	p, err := s.buildPlan(body, slots, stmt, s.env(snap))
+	p, err := s.authorizedPlan(body, s.env(snap))
 	if err != nil {
 		return s.fail(err)
 	}
 	var to *discovery.Shard
 	if p.Fast != nil {
-		to, _ = s.back.Route.Find(snap, p.Fast, body, slots, nil) // on error, show the plan without a shard
+		to, _ = s.back.Route.Find(snap, p.Fast, body.sql, body.slots, nil) // on error, show the plan without a shard
 	}
-	return s.sendTextResult(more, planResult(p, to))
+	return s.sendTextResult(planResult(p, to))
 }
 
 // alterVSchema runs ALTER VSCHEMA.
-func (s *Session) alterVSchema(sql []byte, more bool) error {
+func (s *Session) alterVSchema(sql []byte) error {
 	if s.back.Route.Scope.Keyspace == "" {
 		return s.fail(errcode.New(errcode.NoKeyspace))
 	}
+	// This precedes the change, so that its notification cannot be missed.
 	changed := s.shared.Targets.Changed()
 	if err := s.shared.Admin.AlterVSchema(s.ctx, s.back.Route.Scope.Keyspace, string(sql)); err != nil {
 		return s.fail(err)
@@ -176,20 +177,22 @@ func (s *Session) alterVSchema(sql []byte, more bool) error {
 	// The client expects its next statement to see the change, so wait a bounded time for the
 	// topology watch.
 	discovery.WaitForChange(s.ctx, changed)
-	return s.sendOK(more)
+	return s.sendOK()
 }
 
 // lockTables runs LOCK TABLES and UNLOCK TABLES on every shard of the keyspace.
-func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt, sql []byte, more bool) error {
+func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt, sql []byte) error {
 	if st.Unlock && !s.back.Tx.Locked() {
-		return s.sendOK(more) // as in MySQL, UNLOCK TABLES commits only if tables were locked
+		return s.sendOK() // as in MySQL, UNLOCK TABLES commits only if tables were locked
 	}
+	// Both statements commit implicitly, which a server would do for its own shard only.
 	if err := s.back.Commit(); err != nil {
 		return s.fail(err)
 	}
 	if st.Unlock {
-		return s.sendOutcome(s.back.UnlockTables(), more)
+		return s.sendOutcome(s.back.UnlockTables())
 	}
+	// Every shard gets the whole statement, so all tables must be in one keyspace.
 	ks := snap.Keyspaces[s.back.Route.Scope.Keyspace]
 	if len(st.Tables) > 0 && st.Tables[0].Schema.Name != "" {
 		ks = snap.Keyspaces[st.Tables[0].Schema.Name]
@@ -202,7 +205,8 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 			return s.fail(errcode.New(errcode.CrossKeyspace, ks.Name+", "+t.Schema.Name))
 		}
 	}
-	return s.sendOutcome(s.back.LockTables(ks.Shards, withLookupLocks(snap.VSchema.Keyspace(ks.Name), st, sql)), more)
+	withLookups := withLookupLocks(snap.VSchema.Keyspace(ks.Name), st, sql)
+	return s.sendOutcome(s.back.LockTables(ks.Shards, withLookups))
 }
 
 // withLookupLocks adds the lookup tables of the locked tables to LOCK TABLES, because a connection
@@ -211,10 +215,12 @@ func withLookupLocks(k *vschema.Keyspace, st *parse.LockTablesStmt, sql []byte) 
 	if k == nil || len(st.Tables) == 0 {
 		return string(sql)
 	}
-	mode, added, locked := " READ, ", "", map[string]bool{}
-	if slices.ContainsFunc(parse.Lexemes(sql, parse.Mode{}), func(l parse.Lexeme) bool { return l.Word == "WRITE" }) {
+	// A write to a table also writes to its lookup tables.
+	mode := " READ, "
+	if st.Write {
 		mode = " WRITE, "
 	}
+	added, locked := "", map[string]bool{}
 	for _, name := range st.Tables {
 		locked[name.Name.Name] = true
 	}
@@ -223,8 +229,10 @@ func withLookupLocks(k *vschema.Keyspace, st *parse.LockTablesStmt, sql []byte) 
 			if lookup, ok := cv.Vindex.(vindex.Lookup); !ok || lookup.Table().Autocommit {
 				continue // another connection writes it
 			}
+			// A lookup table in another keyspace has its own connections, which need no lock.
 			if t := cv.Lookup; t != nil && t.Keyspace == k && !locked[t.Name] {
-				added, locked[t.Name] = added+value.Ident(t.Name)+mode, true
+				added += value.Ident(t.Name) + mode
+				locked[t.Name] = true
 			}
 		}
 	}
@@ -233,7 +241,7 @@ func withLookupLocks(k *vschema.Keyspace, st *parse.LockTablesStmt, sql []byte) 
 }
 
 // kill runs KILL [QUERY] id.
-func (s *Session) kill(snap *discovery.Snapshot, st *parse.KillStmt, sql []byte, more bool) error {
+func (s *Session) kill(snap *discovery.Snapshot, st *parse.KillStmt, sql []byte) error {
 	if st.User {
 		return s.fail(errcode.New(errcode.AccountManaged, "KILL USER (use \"pelorus user kill --user\")"))
 	}
@@ -241,13 +249,13 @@ func (s *Session) kill(snap *discovery.Snapshot, st *parse.KillStmt, sql []byte,
 	if err != nil {
 		return s.fail(err)
 	}
-	return s.killStatement(parseUint([]byte(strings.Trim(text, "'\""))), st.Query, more)
+	return s.killStatement(parseUint([]byte(strings.Trim(text, "'\""))), st.Query)
 }
 
-func (s *Session) killStatement(id uint64, queryOnly, more bool) error {
+func (s *Session) killStatement(id uint64, queryOnly bool) error {
 	victim := s.shared.Clients.Find(id)
 	if victim == nil {
-		return s.sendOutcome(s.killElsewhere(id, queryOnly), more)
+		return s.sendOutcome(s.killElsewhere(id, queryOnly))
 	}
 	if err := s.checkKill(id, victim.User()); err != nil {
 		return s.fail(err)
@@ -259,5 +267,5 @@ func (s *Session) killStatement(id uint64, queryOnly, more bool) error {
 		return errQuit
 	}
 	victim.Session().Kill(queryOnly)
-	return s.sendOK(more)
+	return s.sendOK()
 }

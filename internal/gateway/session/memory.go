@@ -17,12 +17,13 @@ const (
 	textCopies = 2
 )
 
-// reserveForParse reserves the memory needed to parse and plan a large statement.
-func (s *Session) reserveForParse(sql []byte) error {
-	if len(sql) < largeText {
+// reserveForParse reserves the memory needed to parse and plan a large statement, until the command
+// ends.
+func (s *Session) reserveForParse(t *text) error {
+	if len(t.sql) < largeText || t.tree != nil { // with a tree, an earlier attempt has reserved it
 		return nil
 	}
-	return s.back.ReserveMemory(parse.EstimateMemory(sql, s.back.Mode))
+	return s.back.ReserveMemory(parse.EstimateMemory(t.sql, s.back.Mode))
 }
 
 // reserveForCopies reserves the memory for the executor's copies of a large statement.
@@ -37,7 +38,8 @@ func (s *Session) reserveForCopies(sql []byte) error {
 // has no response, the client could not detect that it was dropped, so the session ends.
 func (s *Session) rejectForMemory(r *wire.RefusedError) error {
 	err := s.fail(r.Err)
-	if err == nil && (r.Command == wire.ComStmtSendLongData || r.Command == wire.ComStmtClose) {
+	hasNoResponse := r.Command == wire.ComStmtSendLongData || r.Command == wire.ComStmtClose
+	if err == nil && hasNoResponse {
 		return r
 	}
 	return err
@@ -47,7 +49,7 @@ func (s *Session) rejectForMemory(r *wire.RefusedError) error {
 // command slowly, or leaving prepared statement long data unused. It is safe for concurrent use.
 func (s *Session) Stalled(now time.Time) time.Duration {
 	d := s.resp.Conn.Stalled(now)
-	if since := s.longDataIdleSince.Load(); since != 0 {
+	if since := s.conn.longDataIdleSince.Load(); since != 0 {
 		d = max(d, now.Sub(time.Unix(0, since)))
 	}
 	return d

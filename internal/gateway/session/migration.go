@@ -32,25 +32,6 @@ import (
 // background.
 const migrationCheckTimeout = 30 * time.Second
 
-// awaitCutovers holds a statement during the cutover of a table that it uses. It must precede
-// planning.
-func (s *Session) awaitCutovers(sql []byte) error {
-	if s.shared.Schemas == nil {
-		return nil
-	}
-	err := s.shared.Schemas.Cutovers.Admit(s.back.WaitContext, &s.cutoverEpoch, s.back.Tx.OnServers(),
-		s.back.Route.Scope.Keyspace, sql)
-	switch {
-	case err == nil:
-		return nil
-	case !errcode.Has(err, errcode.TxnRolledBack):
-		return cmp.Or(s.back.Interrupted(), err)
-	case s.back.Tx.Locked(): // it cannot lock further tables
-		return nil
-	}
-	return s.back.Abort(err)
-}
-
 // onlineStatement returns the analysis of a statement that ddl_strategy turns into an online schema
 // change, or nil.
 func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*ddl.Alter, error) {
@@ -79,14 +60,14 @@ func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*ddl.Alter,
 }
 
 // submitMigration starts an online schema change. The caller has authorized the statement.
-func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte, more bool) error {
+func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte) error {
 	keyspace, _, _ := strings.Cut(cmp.Or(p.Tables...), ".")
 	strategy := s.vars.DDLStrategy()
-	if keyspace = cmp.Or(x.Schema, s.back.Route.Scope.Keyspace, keyspace); s.global&grant.Alter == 0 &&
-		!s.account.Grants.On(keyspace, x.Table).Has(grant.Alter) {
+	if keyspace = cmp.Or(x.Schema, s.back.Route.Scope.Keyspace, keyspace); s.user.global&grant.Alter == 0 &&
+		!s.user.account.Grants.On(keyspace, x.Table).Has(grant.Alter) {
 		// Temporary tables and CREATE INDEX need fewer privileges, and no server checks this
 		// statement.
-		return s.fail(errcode.New(errcode.TableDenied, grant.Alter, s.account.Name, x.Table))
+		return s.fail(errcode.New(errcode.TableDenied, grant.Alter, s.user.account.Name, x.Table))
 	}
 	answers, err := s.queryShards(keyspace, "SELECT CONCAT_WS(' ', @@character_set_client, @@time_zone, @@sql_mode)")
 	if err != nil {
@@ -109,7 +90,7 @@ func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte, more b
 	if err := s.back.Commit(); err != nil { // the query above may have begun a transaction
 		return s.fail(err)
 	}
-	request := &controlv1.CreateMigrationRequest{Spec: spec, By: new("SQL user " + s.login.User)}
+	request := &controlv1.CreateMigrationRequest{Spec: spec, By: new("SQL user " + s.user.login.User)}
 	created := new(controlv1.CreateMigrationResponse)
 	if err := s.askControl(request, created); err != nil {
 		return s.fail(err)
@@ -119,9 +100,9 @@ func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte, more b
 		return s.fail(err)
 	}
 	if strategy.Wait && !strategy.Postpone {
-		return s.sendOK(more)
+		return s.sendOK()
 	}
-	return s.sendTextResult(more, singleColumnResult("migration", id))
+	return s.sendTextResult(singleColumnResult("migration", id))
 }
 
 // followMigration waits until a migration has passed its checks or, if toEnd is true, until its
@@ -182,7 +163,7 @@ func (s *Session) askControl(request, response proto.Message) error {
 
 // showMigrations runs SHOW PELORUS MIGRATIONS for the tables that the user may alter. Details can
 // quote rows, so they need the SELECT privilege.
-func (s *Session) showMigrations(st *parse.ShowStmt, more bool) error {
+func (s *Session) showMigrations(st *parse.ShowStmt) error {
 	if st.Where != nil || st.Limit != nil {
 		return s.fail(errcode.New(errcode.Unsupported, "WHERE or LIMIT in SHOW PELORUS MIGRATIONS", "use LIKE"))
 	}
@@ -192,7 +173,7 @@ func (s *Session) showMigrations(st *parse.ShowStmt, more bool) error {
 	}
 	var rows [][]string
 	for _, m := range list.GetMigrations() {
-		held := s.global | s.account.Grants.On(m.GetSpec().GetKeyspace(), m.GetTable())
+		held := s.user.global | s.user.account.Grants.On(m.GetSpec().GetKeyspace(), m.GetTable())
 		if !held.Has(grant.Alter) || st.HasLike && !matchLike(m.GetId(), st.Like) {
 			continue
 		}
@@ -208,13 +189,6 @@ func (s *Session) showMigrations(st *parse.ShowStmt, more bool) error {
 			m.GetSpec().GetSql(), m.GetDetail(),
 		})
 	}
-	return s.sendTextResult(more, newTextResult(
+	return s.sendTextResult(newTextResult(
 		[]string{"Migration", "Table", "State", "Method", "Rows", "Estimated_rows", "Statement", "Detail"}, rows...))
-}
-
-// listsTables reports whether a SHOW statement returns table names in its first column.
-func listsTables(sql []byte, mode parse.Mode) bool {
-	stmt, _ := parse.Parse(sql, mode)
-	st, ok := stmt.(*parse.ShowStmt)
-	return ok && (strings.HasSuffix(showKind(st), "TABLES") || showKind(st) == "TABLE STATUS")
 }

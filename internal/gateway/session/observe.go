@@ -16,19 +16,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// statement runs a statement that the client sent as text, and records it.
-func (s *Session) statement(sql, raw []byte, more bool) error {
-	s.beginStatement()
-	err := s.query(sql, raw, more)
-	s.endStatement(err)
-	return err
-}
-
-// beginStatement starts to measure a client's statement. admit must follow.
-func (s *Session) beginStatement() {
-	s.current = digests.Statement{Began: s.shared.Digests.Now()}
+// begin starts a client's statement. The caller fills in its source and its form of response.
+func (s *Session) begin() *statement {
+	st := &s.stmt
+	st.reset()
+	st.digest.Began = s.shared.Digests.Now()
 	s.resp.returned, s.resp.affected = 0, 0
 	s.back.Visits.Reset()
+	return st
 }
 
 // shapeOf returns the shape of a statement. ok is false if it has no fingerprint.
@@ -39,29 +34,32 @@ func (s *Session) shapeOf(sql []byte, fingerprint parse.Digest, ok bool) *digest
 	return s.shared.Digests.Shape(fingerprint, sql, s.back.Mode)
 }
 
-// admit identifies the running statement, starts its trace and applies the query rules. For SQL
-// EXECUTE it is called again with the prepared statement, which then replaces the EXECUTE.
-func (s *Session) admit(shape *digests.Shape, sql []byte, slots []parse.Slot) error {
-	st := &s.current
+// applyRules identifies the running statement, starts its trace and applies the query rules. For
+// SQL EXECUTE it is called again with the prepared statement, which then replaces the EXECUTE.
+func (s *Session) applyRules(shape *digests.Shape, sql []byte, slots []parse.Slot) error {
+	st := &s.stmt.digest
 	st.Shape, st.Keyspace, st.Type = shape, s.back.Route.Scope.Keyspace, plan.NoPlan
 	if s.back.Visits.Span == nil {
 		s.back.Visits.Span = s.shared.Tracer.Start(sql, slots)
 	}
-	s.ticket.Release()
+	// A nested statement must not wait for the share of a concurrency limit that its EXECUTE has.
+	s.stmt.ticket.Release()
 	if shape.Exempt {
 		return nil
 	}
-	err := s.shared.Rules.Admit(s.back.WaitContext(), &s.ticket, shape.ID, s.login.User, st.Keyspace)
-	s.back.ReplicaReads.ByRule = s.ticket.Replicas
+	err := s.shared.Rules.Admit(s.back.WaitContext(), &s.stmt.ticket, shape.ID, s.user.login.User, st.Keyspace)
+	s.back.ReplicaReads.ByRule = s.stmt.ticket.Replicas
 	return err
 }
 
 // beginPlan notes the plan that is about to run, and enables the timeouts. Writes never time out,
 // because an interrupted write can have an unknown outcome.
 func (s *Session) beginPlan(p *plan.Plan) {
-	s.current.Type = p.Type()
-	limit := s.ticket.Timeout
-	if global := s.shared.Limits.QueryTimeout; global > 0 && !p.Locks && (limit == 0 || global < limit) {
+	s.stmt.digest.Type = p.Type()
+	// The stricter limit applies. The gateway's own exempts locking reads; a rule's does not.
+	limit, global := s.stmt.ticket.Timeout, s.shared.Limits.QueryTimeout
+	globalIsStricter := global > 0 && (limit == 0 || global < limit)
+	if globalIsStricter && !p.Locks {
 		limit = global
 	}
 	if limit > 0 && p.Class == plan.Read {
@@ -71,47 +69,53 @@ func (s *Session) beginPlan(p *plan.Plan) {
 
 // noteError records the error that the client receives.
 func (s *Session) noteError(number uint16, err error) {
-	s.current.Errno, s.current.Cause = number, digests.ByStatement
+	s.stmt.digest.Errno, s.stmt.digest.Cause = number, digests.ByStatement
 	e, coded := errcode.Of(err)
 	if !coded {
 		return
 	}
-	switch info, _ := errcode.Lookup(e.Code()); {
+	// The cause separates the cluster's failures from the application's own errors.
+	overloaded := e.RPC() == errcode.ResourceExhausted && e.Retry()
+	unavailable := e.RPC() == errcode.Unavailable || e.Closes()
+	txnLost := e.Code() == errcode.OutcomeUnknown || e.Code() == errcode.TxnRolledBack
+	switch {
 	case e.Code() == errcode.QueryBlocked || e.Code() == errcode.QueryThrottled:
-		s.current.Cause = digests.ByRule
-	case info.RPC == errcode.Unavailable || info.RPC == errcode.ResourceExhausted && info.Retry || e.Closes() ||
-		e.Code() == errcode.OutcomeUnknown || e.Code() == errcode.TxnRolledBack:
-		s.current.Cause = digests.ByCluster
+		s.stmt.digest.Cause = digests.ByRule
+	case overloaded, unavailable, txnLost:
+		s.stmt.digest.Cause = digests.ByCluster
 	}
 }
 
-// endStatement records the statement. err is the result of its handler.
-func (s *Session) endStatement(err error) {
-	s.ticket.Release()
+// end records a statement. err is the result of its handler.
+func (s *Session) end(st *statement, err error) {
+	st.ticket.Release()
 	s.back.ReplicaReads.ByRule = false
-	st := &s.current
-	if err != nil && st.Errno == 0 && !errors.Is(err, errQuit) {
-		st.Errno = errno.ConnectionLost // the session ended before the statement had a response
+	d := &st.digest
+	// COMMIT RELEASE ends the session with errQuit, but has succeeded.
+	if err != nil && d.Errno == 0 && !errors.Is(err, errQuit) {
+		d.Errno = errno.ConnectionLost // the session ended before the statement had a response
 	}
-	st.User, st.Host, st.Connection, st.Mode = s.login.User, s.host, s.id, s.back.Mode
-	st.Returned, st.Affected, st.Shards = s.resp.returned, s.resp.affected, s.back.Visits.Shards()
+	d.User, d.Host, d.Connection = s.user.login.User, s.user.host, s.id
+	d.Returned, d.Affected = s.resp.returned, s.resp.affected
+	d.Mode = s.back.Mode
+	d.Shards = s.back.Visits.Shards()
 	if span := s.back.Visits.Span; span != nil {
-		span.End(st)
+		span.End(d)
 	}
-	s.shared.Digests.Record(st)
+	s.shared.Digests.Record(d)
 	s.back.Visits.Reset()
 }
 
 // showDigests runs SHOW PELORUS DIGESTS. Without the PROCESS privilege, a user sees only their own.
-func (s *Session) showDigests(st *parse.ShowStmt, more bool) error {
+func (s *Session) showDigests(st *parse.ShowStmt) error {
 	if st.HasLike || st.Where != nil || st.Limit != nil {
 		return s.fail(errcode.New(errcode.BadQueryRequest,
 			"SHOW PELORUS DIGESTS takes no LIKE, WHERE or LIMIT; use the filters of `pelorus queries top`"))
 	}
 	req := &controlv1.ListDigestsRequest{Limit: new(uint32(insight.MaxListed))}
-	all := s.global.Has(grant.Process)
+	all := s.user.global.Has(grant.Process)
 	if !all {
-		req.User = &s.login.User
+		req.User = &s.user.login.User
 	}
 	var res *controlv1.ListDigestsResponse
 	if err := s.withTopo(grant.Process, func(ctx context.Context) (err error) {
@@ -125,7 +129,7 @@ func (s *Session) showDigests(st *parse.ShowStmt, more bool) error {
 	}
 	var rows [][]string
 	for _, d := range res.GetDigests() {
-		if !all && d.GetUser() != s.login.User { // an empty filter matches every user
+		if !all && d.GetUser() != s.user.login.User { // an empty filter matches every user
 			continue
 		}
 		advice := ""
@@ -142,11 +146,8 @@ func (s *Session) showDigests(st *parse.ShowStmt, more bool) error {
 	for _, g := range res.GetGateways().GetMissing() {
 		s.addConditions("Warning", errcode.New(errcode.StatisticsMissing, g.GetName(), g.GetReason()))
 	}
-	s.warnings, s.evaluated = s.evaluated, nil
-	result := newTextResult([]string{
+	return s.sendWithConditions(newTextResult([]string{
 		"Digest", "User", "Keyspace", "Query", "Plan_type", "Calls", "Errors", "Total_ms", "P50_ms", "P99_ms", "Max_ms",
 		"Rows_returned", "Rows_affected", "Shards_per_call", "Last_seen", "Advice",
-	}, rows...)
-	result.Warnings = uint16(len(s.warnings))
-	return s.sendTextResult(more, result)
+	}, rows...))
 }

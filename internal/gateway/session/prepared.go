@@ -5,7 +5,6 @@ import (
 	"errors"
 	"math"
 	"strings"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -14,7 +13,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
-	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -26,92 +24,103 @@ import (
 // comPrepare handles COM_STMT_PREPARE. A server describes the parameters and columns, and the
 // gateway assigns the statement ID.
 func (s *Session) comPrepare(payload []byte) error {
+	if err := s.prepared.CheckLimit(); err != nil {
+		return s.fail(err)
+	}
+	t := &text{sql: bytes.Clone(payload[1:])} // it outlives the command's buffer
+	var ok bool
+	if t.slots, ok = parse.Slots(t.sql, s.back.Mode); !ok {
+		return s.fail(errcode.New(errcode.SyntaxError, "cannot tokenize the statement"))
+	}
+	if rewrite.ReferencesSidecar(t.sql, t.slots) {
+		return s.fail(errcode.New(errcode.ForbiddenObject, rewrite.Sidecar))
+	}
+	if err := s.reserveForParse(t); err != nil {
+		return s.fail(err)
+	}
+	if err := s.parse(t); err != nil {
+		return s.fail(err)
+	}
 	for {
-		if err := s.prepareOnce(payload); !errors.Is(err, route.ErrMoved) {
+		if err := s.prepareOnce(t); !startsAgain(err) {
 			return err
 		}
 	}
 }
 
 // prepareOnce is one attempt of comPrepare, with the current topology.
-func (s *Session) prepareOnce(payload []byte) error {
-	sql := append([]byte(nil), payload[1:]...)
-	if err := s.prepared.CheckLimit(); err != nil {
-		return s.fail(err)
-	}
-	snap := s.back.Route.Snapshot()
-	slots, ok := parse.Slots(sql, s.back.Mode)
-	if !ok {
-		return s.fail(errcode.New(errcode.SyntaxError, "cannot tokenize the statement"))
-	}
-	if rewrite.ReferencesSidecar(sql, slots) {
-		return s.fail(errcode.New(errcode.ForbiddenObject, rewrite.Sidecar))
-	}
-	if err := s.reserveForParse(sql); err != nil {
-		return s.fail(err)
-	}
-	stmt, err := parse.Parse(sql, s.back.Mode)
-	if err != nil {
-		return s.fail(errcode.New(errcode.SyntaxError, parse.ErrorDetail(err)))
-	}
-	st := prepared.New(sql, slots, s.back.Route.Scope, s.back.Mode)
-	fingerprint, _, ok := parse.Fingerprint(sql, s.back.Mode, s.slots[:0])
-	st.Shape = s.shapeOf(sql, fingerprint, ok)
-	if st.Params > math.MaxUint16 {
+func (s *Session) prepareOnce(t *text) error {
+	snap, mode := s.back.Route.Snapshot(), s.back.Mode
+	st := prepared.New(t.sql, t.slots, s.back.Route.Scope, mode)
+	fingerprint, _, ok := parse.Fingerprint(t.sql, mode, s.buf.slots[:0])
+	st.Shape = s.shapeOf(t.sql, fingerprint, ok)
+	if st.Params > math.MaxUint16 { // the response counts them in two bytes
 		return s.fail(wire.Errorf(errno.TooManyPlaceholders, "Prepared statement contains too many placeholders"))
 	}
-	if s.isLocal(stmt) {
+	if isLocal(t.tree) {
 		return s.registerPrepared(st, nil, nil)
 	}
-	if err := variables.CheckStatementSet(stmt); err != nil {
+	if err := variables.CheckStatementSet(t.tree); err != nil {
 		return s.fail(err)
 	}
-	u := rewrite.Statement(stmt, sql, s.back.Mode, s.Values())
-	text := sql
-	if u.SQL != nil {
-		text = u.SQL
-	}
-	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
+	uses := rewrite.Statement(t.tree, t.sql, mode, s.Values())
+	p, err := s.authorizedPlan(t, s.env(snap))
 	if err != nil {
 		return s.fail(err)
 	}
-	if u.SQL == nil && !needsPinnedConn(u, p) && p.Fast != nil && p.Fast.Rewrite == nil && p.Class != plan.DDL {
+
+	// A server can execute the prepared statement only if it gets the client's text unchanged. All
+	// others run as text, because their session values or their tree matter at each execution.
+	needsSession := uses.SQL != nil || needsPinnedConn(uses, p) || p.Class == plan.DDL
+	if goesUnchanged(p) && !needsSession {
 		st.Plan, st.Version, st.Conversion = p, snap.Version, s.vars.Conversion()
 	}
-	if st.Plan == nil && st.Params > 0 { // it runs as text
-		st.SQL = rewrite.NameParams(stmt, sql, s.back.Mode)
-		st.Slots, _ = parse.Slots(st.SQL, s.back.Mode)
+	// Once the values are inlined, a column that a server would call "?" needs that as an alias.
+	if st.Plan == nil && st.Params > 0 {
+		st.SQL = rewrite.NameParams(t.tree, t.sql, mode)
+		st.Slots, _ = parse.Slots(st.SQL, mode)
 	}
+
+	// The rest finds the definitions of the parameters and the columns.
 	if p.Class == plan.DDL {
 		return s.registerPrepared(st, nil, nil)
 	}
 	if g := plan.AsGather(p.Root); g != nil && (g.Session || spansKeyspaces(p)) { // no server has all its tables
-		cols, err := exec.Describe(s.ctx, g, exec.Input{Src: sql, Slots: slots}, s.back.Statement(snap))
+		cols, err := exec.Describe(s.ctx, g, exec.Input{Src: t.sql, Slots: t.slots}, s.back.Statement(snap))
 		if err != nil {
 			return s.fail(s.back.HandleError(err))
 		}
 		return s.registerPrepared(st, nil, cols)
 	}
-	if p.Fast == nil || p.Fast.Rewrite != nil {
-		if u.SQL != nil { // the tree belongs to the client's text
-			stmt, _ = parse.Parse(text, s.back.Mode) // the server reports an error
+	// The types of the columns must be those of the text that will run.
+	sql := t.sql
+	if uses.SQL != nil {
+		sql = uses.SQL
+	}
+	if !goesUnchanged(p) {
+		tree := t.tree
+		if uses.SQL != nil { // see substitute
+			rewritten, _ := s.parseDerived(sql) // the server reports an error
+			tree = rewritten.tree
 		}
-		if described, keyspace := planner.Describe(text, stmt, s.env(snap)); described != nil {
-			text, p = described, &plan.Plan{Fast: &plan.Fast{Keyspace: keyspace}}
+		if described, keyspace := planner.Describe(sql, tree, s.env(snap)); described != nil {
+			sql = described
+			p = &plan.Plan{Fast: &plan.Fast{Keyspace: keyspace}}
 		}
 	}
-	sh, err := s.back.Route.AnyShardForPlan(snap, p)
+	sh, err := s.back.Route.AnyShardForPlan(snap, p) // all shards have the same schema
 	if err != nil {
 		return s.fail(err)
 	}
-	translated, err := s.back.ForServer(sh, text)
+	translated, err := s.back.ForServer(sh, sql)
 	if err != nil {
 		return s.fail(err)
 	}
-	if !bytes.Equal(translated, text) || needsDecoding(snap, p) {
-		st.Plan, text = nil, translated
+	// Forwarding would neither translate database names nor decode the response.
+	if !bytes.Equal(translated, sql) || needsDecoding(snap, p) {
+		st.Plan = nil
 	}
-	st.Text = s.shared.Prepared.Table.Retain(string(text))
+	st.Text = s.shared.Prepared.Table.Retain(string(translated))
 	params, cols, err := s.back.Describe(sh, st.Text)
 	if err != nil {
 		s.shared.Prepared.Table.Release(st.Text)
@@ -120,10 +129,14 @@ func (s *Session) prepareOnce(payload []byte) error {
 	return s.registerPrepared(st, params, resultNamesOf(snap, p).columns(cols))
 }
 
+// goesUnchanged reports whether p sends the statement to one shard without edits.
+func goesUnchanged(p *plan.Plan) bool { return p.Fast != nil && p.Fast.Rewrite == nil }
+
 func spansKeyspaces(p *plan.Plan) bool {
 	if len(p.Tables) == 0 {
 		return false
 	}
+	// The names are sorted, so it is enough to compare the first with the last.
 	first, _, _ := strings.Cut(p.Tables[0], ".")
 	return !strings.HasPrefix(p.Tables[len(p.Tables)-1], first+".")
 }
@@ -177,158 +190,69 @@ func (s *Session) comLongData(payload []byte) {
 // comExecute handles COM_STMT_EXECUTE. A requested cursor is opened only for a single-shard query.
 // Otherwise the rows are sent immediately, which clients accept.
 func (s *Session) comExecute(payload []byte) error {
-	st, err := s.prepared.Lookup(payload)
+	ps, err := s.prepared.Lookup(payload)
 	if err != nil {
 		return s.fail(err)
 	}
-	s.beginStatement()
-	err = s.executePrepared(st, payload)
-	s.endStatement(err)
-	return err
-}
-
-func (s *Session) executePrepared(st *prepared.Statement, payload []byte) error {
-	defer s.prepared.DropLong(st)
-	s.cursors.Close(st)
+	// An execution consumes the long data and replaces the cursor, even if it fails.
+	defer s.prepared.DropLong(ps)
+	s.cursors.Close(ps)
 	// The statement runs in the keyspace in which it was prepared.
-	savedScope := s.back.Route.Scope
-	s.back.Route.Scope = st.Scope
-	defer func() { s.back.Route.Scope = savedScope }()
-	var comments []parse.Slot
-	if !st.Executed {
-		comments, st.Executed = st.Slots, true
-	}
-	rejection := s.admit(st.Shape, st.SQL, comments)
-	if err := st.LongDataErr(); err != nil {
-		return s.fail(err)
-	}
-	ex := &s.ex
-	if err := st.Parse(ex, payload, s.resp.Caps); err != nil {
-		return s.fail(errcode.New(errcode.MalformedPacket, err.Error()))
-	}
-	if rejection != nil { // only now, because later executions may omit the parameter types
-		return s.fail(rejection)
-	}
-	for {
-		if err := s.executeOnce(st, ex); !errors.Is(err, route.ErrMoved) {
-			return err
-		}
-	}
-}
+	current := s.back.Route.Scope
+	s.back.Route.Scope = ps.Scope
+	defer func() { s.back.Route.Scope = current }()
 
-// executeOnce is one attempt to run a prepared statement, with the current topology.
-func (s *Session) executeOnce(st *prepared.Statement, ex *wire.Execute) error {
-	if err := s.awaitCutovers(st.SQL); err != nil {
-		return s.fail(err)
-	}
-	snap := s.back.Route.Snapshot()
-	if p := s.preparedPlan(snap, st); p != nil && p.Class != plan.Show {
-		s.beginPlan(p)
-		values, err := st.Values(ex)
-		if err != nil {
-			return s.fail(errcode.New(errcode.MalformedPacket, err.Error()))
-		}
-		sh, err := s.back.Route.Find(snap, p.Fast, st.SQL, st.Slots, values)
-		if err == nil {
-			span := s.back.Visits.Begin("query", sh)
-			err = s.executeFast(sh, p, st, ex)
-			span.End(err != nil || s.current.Errno != 0)
-			return err
-		}
-		if !errors.Is(err, route.ErrNotFast) {
-			return s.fail(err)
-		}
-	}
-	return s.executeText(st, ex)
-}
-
-// preparedPlan returns the statement's fast-path plan, or nil. It rebuilds the plan if the topology
-// has changed.
-func (s *Session) preparedPlan(snap *discovery.Snapshot, st *prepared.Statement) *plan.Plan {
-	if st.Plan == nil || st.Scope != s.back.Route.Scope || st.Mode != s.back.Mode {
-		return nil
-	}
-	if st.Version != snap.Version || st.Conversion != s.vars.Conversion() {
-		stmt, err := parse.Parse(st.SQL, st.Mode)
-		if err != nil {
-			return nil
-		}
-		p, err := s.buildPlan(st.SQL, st.Slots, stmt, s.env(snap))
-		if err != nil || p.Fast == nil || p.Fast.Rewrite != nil {
-			return nil
-		}
-		st.Plan, st.Version, st.Conversion = p, snap.Version, s.vars.Conversion()
-	}
-	if s.back.NeedsPreEvaluation(st.Plan) || s.authorize(st.Plan) != nil {
-		return nil
-	}
-	return st.Plan
-}
-
-// executeFast forwards the binary parameters to one shard, using that connection's handle for the
-// statement.
-func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.Statement, ex *wire.Execute) error {
-	write := p.Writes()
-	s.body, s.slots, s.mayCommitPartly = st.SQL, append(s.slots[:0], st.Slots...), backend.MayOpenTxn(p)
-	s.fastPlan, s.header.database = p, backend.DatabaseOf(sh.Keyspace)
-	if err := s.back.AdmitEffects(sh, p); err != nil {
-		return s.fail(err)
-	}
-	if s.back.Tx.Active() {
-		if err := s.back.CheckShardAllowed(sh, write); err != nil {
-			return s.fail(s.back.HandleError(err))
-		}
-		pt, err := s.back.ShardSession(s.back.WaitContext(), sh, write)
-		if err != nil {
-			return s.fail(s.back.HandleError(err))
-		}
-		if err := s.back.BeginOn(s.ctx, pt); err != nil {
-			return s.handleTxnConnLost(pt, p, err)
-		}
-		s.back.NoteStatement(pt, p)
-		if err := s.back.PinClock(pt, p); err != nil {
-			return s.handleTxnConnLost(pt, p, err)
-		}
-		if err := s.back.PushState(pt.Conn, p); err != nil {
-			return s.handleTxnConnLost(pt, p, err)
-		}
-		began := time.Now()
-		if err := s.executeOn(pt.Conn, st, ex, s.wantsCursor(p, ex), false); err != nil {
-			var my *wire.MySQLError
-			var lost *backend.ConnLostError
-			if errors.As(err, &my) || errors.As(err, &lost) {
-				return s.handleTxnConnLost(pt, p, err)
-			}
-			s.back.Drop(pt)
-			return err
-		}
-		if s.wroteInTxn(p) {
-			text, err := st.WithParams(ex, s.back.Mode, s.back.Settings)
-			if err != nil {
-				return err
-			}
-			s.back.RecordWrite(pt, s.lastWriteRecord(p, text, began))
-		}
-		s.back.AfterStatement(pt, p, s.scan.Status, s.scan.IsErr, s.scan.Errno)
-		return nil
-	}
-	ep, err := s.back.EndpointFor(sh, p)
-	if err != nil {
-		return s.fail(err)
-	}
-	s.fastShard = sh
-	return s.runAutocommit(sh, ep, write, func(c *pool.Conn) error {
-		c.Dirty = c.Dirty || backend.DirtiesConn(p)
-		if err := s.back.PushState(c, p); err != nil {
-			return err
-		}
-		err := s.executeOn(c, st, ex, s.wantsCursor(p, ex), true)
-		if err != nil && isPrepareError(err) {
-			c.Release()
-			return s.fail(err)
-		}
+	st := s.begin()
+	st.source = text{sql: ps.SQL, slots: ps.Slots}
+	st.prepared = ps
+	st.binary = true
+	if err := s.bindParameters(ps, payload); err != nil {
+		err = s.fail(err)
+		s.end(st, err)
 		return err
-	})
+	}
+	return s.runStatement(st)
+}
+
+// bindParameters applies the query rules to an execution, and decodes its parameters.
+func (s *Session) bindParameters(ps *prepared.Statement, payload []byte) error {
+	// A trace context in a comment belongs to the request that prepared the statement. The tracer
+	// finds comments by their slots.
+	var comments []parse.Slot
+	if !ps.Executed {
+		comments = ps.Slots
+		ps.Executed = true
+	}
+	rejection := s.applyRules(ps.Shape, ps.SQL, comments)
+	if err := ps.LongDataErr(); err != nil {
+		return err
+	}
+	// Even a rejected execution is decoded, because later ones may omit the parameter types.
+	if err := ps.Parse(&s.buf.execute, payload, s.resp.Caps); err != nil {
+		return errcode.New(errcode.MalformedPacket, err.Error())
+	}
+	return rejection
+}
+
+// preparedPlan returns the plan with which a server can execute a prepared statement, or nil.
+func (s *Session) preparedPlan(st *statement) *plan.Plan {
+	ps := st.prepared
+	// Under another sql_mode, a connection would prepare the text with another meaning.
+	if ps.Plan == nil || ps.Mode != s.back.Mode {
+		return nil
+	}
+	if ps.Version != st.snap.Version || ps.Conversion != s.vars.Conversion() {
+		// The tree is not kept between commands, because it is many times the size of the text.
+		p, err := s.authorizedPlan(st.text, s.env(st.snap))
+		if err != nil || !goesUnchanged(p) { // running it as text reports the error
+			return nil
+		}
+		ps.Plan, ps.Version, ps.Conversion = p, st.snap.Version, s.vars.Conversion()
+	}
+	if ps.Plan.Class == plan.Show { // see canForward
+		return nil
+	}
+	return ps.Plan
 }
 
 // isPrepareError reports whether an error from executeOn means that the server rejected the
@@ -340,34 +264,38 @@ func isPrepareError(err error) bool {
 	return my && !fenced && !lost
 }
 
-// executeOn sends COM_STMT_EXECUTE with the connection's handle for the statement, and forwards the
-// response.
-func (s *Session) executeOn(c *pool.Conn, st *prepared.Statement, ex *wire.Execute, withCursor, release bool) error {
-	id, err := s.back.Handle(c, st.Text)
+// executeOn sends COM_STMT_EXECUTE with the connection's handle for the running statement, and
+// forwards the response.
+func (s *Session) executeOn(c *pool.Conn, st *statement, release bool) error {
+	id, err := s.back.Handle(c, st.prepared.Text)
 	if err != nil {
 		return err
 	}
+	ex := &s.buf.execute
 	flags, response := byte(0), wire.ResponseQuery
-	if withCursor {
+	// A server may ignore the request for a cursor, so clients accept rows instead.
+	wantsCursor := ex.Flags&wire.CursorReadOnly != 0 && st.plan.Class == plan.Read
+	if wantsCursor && !s.cursors.Full() {
 		flags, response = wire.CursorReadOnly, wire.ResponseCursor
-		s.cursors.BeginOpen(c, st, id)
+		s.cursors.BeginOpen(c, st.prepared, id)
 		defer s.cursors.CancelOpen()
 	}
+	// The gateway has collected the long data, because it did not know the connection yet.
 	for i := range ex.Params {
-		ex.Params[i].Long = false // send long data inline
+		ex.Params[i].Long = false
 	}
-	s.out = wire.AppendStmtExecute(s.out[:0], id, flags, ex.Params, nil, c.Caps())
+	s.buf.out = wire.AppendStmtExecute(s.buf.out[:0], id, flags, ex.Params, nil, c.Caps())
 	if err := s.sendPacket(c); err != nil {
 		return err
 	}
 	return s.forward(c, response, release)
 }
 
-// sendPacket sends the command in s.out to a server.
+// sendPacket sends the command in s.buf.out to a server.
 func (s *Session) sendPacket(c *pool.Conn) error {
 	w := c.Wire()
 	w.SetSeq(0)
-	err := w.WritePacket(s.out)
+	err := w.WritePacket(s.buf.out)
 	if err == nil {
 		err = w.Flush()
 	}
@@ -377,116 +305,143 @@ func (s *Session) sendPacket(c *pool.Conn) error {
 	return nil
 }
 
-// executeText runs a prepared statement as text, with binary rows for the client.
-func (s *Session) executeText(st *prepared.Statement, ex *wire.Execute) error {
-	text, err := st.WithParams(ex, s.back.Mode, s.back.Settings)
+// restartAsText inlines the parameters of a prepared statement that no single server can execute.
+// The client still gets binary rows.
+func (s *Session) restartAsText(st *statement) error {
+	sql, err := st.prepared.WithParams(&s.buf.execute, s.back.Mode, s.back.Settings)
 	if err != nil {
 		return s.fail(err)
 	}
-	s.binary = true
-	defer func() { s.binary = false }()
-	return s.query(text, nil, false)
+	st.replaceSource(sql)
+	return errRestart
 }
 
 // Statements prepared with SQL PREPARE are stored as text. EXECUTE substitutes the variables'
 // values into that text.
 
-func (s *Session) sqlPrepare(snap *discovery.Snapshot, st *parse.PrepareStmt, sql []byte, more bool) error {
-	text := st.Text
+func (s *Session) sqlPrepare(snap *discovery.Snapshot, st *parse.PrepareStmt, sql []byte) error {
+	body := st.Text
 	if st.Expr != nil {
 		literal, err := s.vars.Evaluate(snap, st.Expr, sql)
 		if err != nil {
 			return s.fail(err)
 		}
-		text = rewrite.Unquote(literal, s.back.Mode)
+		body = rewrite.Unquote(literal, s.back.Mode)
 	}
 	if st.Var != "" {
 		v, ok := s.vars.User()[strings.ToLower(st.Var)]
 		if !ok || v == "NULL" {
 			return s.fail(errcode.New(errcode.SyntaxError, "PREPARE from a variable that is NULL"))
 		}
-		text = rewrite.Unquote(v, s.back.Mode)
+		body = rewrite.Unquote(v, s.back.Mode)
 	}
-	if err := s.checkPreparable(snap, []byte(text)); err != nil {
-		_ = s.prepared.DropNamed(st.Name.Name) // a failed PREPARE drops the old statement, if there is one
+
+	// As in MySQL, even a PREPARE that fails from here on drops the old statement, if there is one.
+	_ = s.prepared.DropNamed(st.Name.Name)
+	t := &text{sql: []byte(body)}
+	if err := s.checkPreparable(snap, t); err != nil {
 		return s.fail(err)
 	}
-	if err := s.prepared.AddNamed(st.Name.Name, text, s.back.Route.Scope, s.back.Mode); err != nil {
+	named := prepared.NewNamed(t.tree, t.sql, s.back.Route.Scope, s.back.Mode)
+	if err := s.prepared.AddNamed(st.Name.Name, named); err != nil {
 		return s.fail(err)
 	}
-	s.rowCount, s.warnings = 0, s.warnings[:0]
-	return s.resp.OK(wire.OK{Info: "Statement prepared"}, more)
+	s.last.rowCount = 0
+	s.last.setWarnings()
+	return s.resp.OK(wire.OK{Info: "Statement prepared"}, s.stmt.more)
 }
 
-// checkPreparable returns the error with which a server would reject PREPARE. It checks statements
-// that one shard runs unchanged. The others report their errors at EXECUTE.
-func (s *Session) checkPreparable(snap *discovery.Snapshot, sql []byte) error {
-	if err := s.reserveForParse(sql); err != nil {
+// checkPreparable parses t and returns the error with which a server would reject PREPARE. It asks
+// a server only about statements that one shard runs unchanged. The others report their errors at
+// EXECUTE.
+func (s *Session) checkPreparable(snap *discovery.Snapshot, t *text) error {
+	if err := s.reserveForParse(t); err != nil {
 		return err
 	}
-	slots, _ := parse.Slots(sql, s.back.Mode)
-	stmt, err := parse.Parse(sql, s.back.Mode)
-	if err != nil || s.isLocal(stmt) || rewrite.ReferencesSidecar(sql, slots) ||
-		variables.CheckStatementSet(stmt) != nil || rewrite.Statement(stmt, sql, s.back.Mode, s.Values()).SQL != nil {
+	if err := s.parse(t); err != nil {
+		return err
+	}
+	if isLocal(t.tree) {
+		return prepared.CheckNotNested(t.tree)
+	}
+	t.slots, _ = parse.Slots(t.sql, s.back.Mode)
+	// No server may see these two. EXECUTE refuses them.
+	if rewrite.ReferencesSidecar(t.sql, t.slots) || variables.CheckStatementSet(t.tree) != nil {
 		return nil
 	}
-	if err := s.checkNeeds(planner.NeedsOf(stmt, s.env(snap))); err != nil {
+	if rewrite.Statement(t.tree, t.sql, s.back.Mode, s.Values()).SQL != nil {
+		return nil
+	}
+	// A missing privilege is certain. A planning error may go away once the values are known.
+	if err := s.checkNeeds(planner.NeedsOf(t.tree, s.env(snap))); err != nil {
 		return err
 	}
-	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
-	if err != nil || p.Fast == nil || p.Fast.Rewrite != nil {
+	p, err := s.authorizedPlan(t, s.env(snap))
+	if err != nil || !goesUnchanged(p) {
 		return nil
 	}
 	sh, err := s.back.Route.AnyShardForPlan(snap, p)
-	if err == nil {
-		sql, err = s.back.ForServer(sh, sql)
-	}
 	if err != nil {
 		return err
 	}
-	text := s.shared.Prepared.Table.Retain(string(sql))
-	defer s.shared.Prepared.Table.Release(text)
-	_, _, err = s.back.Describe(sh, text)
+	sql, err := s.back.ForServer(sh, t.sql)
+	if err != nil {
+		return err
+	}
+	shared := s.shared.Prepared.Table.Retain(string(sql))
+	defer s.shared.Prepared.Table.Release(shared)
+	_, _, err = s.back.Describe(sh, shared)
 	return err
 }
 
-func (s *Session) sqlExecute(snap *discovery.Snapshot, st *parse.ExecuteStmt, sql []byte, more bool) error {
-	var text string
-	var err error
-	scope := s.back.Route.Scope
-	if st.Immediate != nil {
-		if text, err = s.vars.Value(snap, st.Immediate, sql); err == nil {
-			text = rewrite.Unquote(text, s.back.Mode)
-		}
-	} else {
-		var named prepared.Named
-		named, err = s.prepared.Named(st.Name.Name)
-		text, scope = named.SQL, named.Scope
-	}
+// sqlExecute runs EXECUTE and EXECUTE IMMEDIATE. The text with its values replaces the running
+// statement.
+func (s *Session) sqlExecute(snap *discovery.Snapshot, execute *parse.ExecuteStmt, sql []byte) error {
+	named, err := s.executedStatement(snap, execute, sql)
 	if err != nil {
 		return s.fail(err)
 	}
-	values := make([][]byte, len(st.Using))
-	for i, e := range st.Using {
+	values := make([][]byte, len(execute.Using))
+	for i, e := range execute.Using {
 		literal, err := s.vars.Parameter(snap, e, sql)
 		if err != nil {
 			return s.fail(err)
 		}
 		values[i] = []byte(literal)
 	}
-	full, err := prepared.Bind(text, s.back.Mode, st.Using, values)
+	bound, err := named.Bind(s.back.Mode, execute.Using, values)
 	if err != nil {
 		return s.fail(err)
 	}
-	if current := s.back.Route.Scope; scope != current { // it runs in the keyspace in which it was prepared
-		s.back.Route.Scope = scope
+	// It runs in the keyspace in which it was prepared. If that is the current one, a prepared USE
+	// stays in effect.
+	if current := s.back.Route.Scope; named.Scope != current {
+		s.back.Route.Scope = named.Scope
 		defer func() { s.back.Route.Scope = current }()
 	}
-	s.executing, s.current.Shape = true, nil // digests and rules apply to the prepared statement
-	defer func() { s.executing = false }()
-	return s.query(full, nil, more)
+	st := &s.stmt
+	st.replaceSource(bound)
+	st.nested = true
+	st.digest.Shape = nil // digests and rules apply to the prepared statement
+	return s.runAttempts(st)
 }
 
-func (s *Session) sqlDeallocate(st *parse.DeallocateStmt, more bool) error {
-	return s.sendOutcome(s.prepared.DropNamed(st.Name.Name), more)
+// executedStatement returns the statement that an EXECUTE names or contains.
+func (s *Session) executedStatement(
+	snap *discovery.Snapshot, execute *parse.ExecuteStmt, sql []byte,
+) (prepared.Named, error) {
+	if execute.Immediate == nil {
+		return s.prepared.Named(execute.Name.Name)
+	}
+	literal, err := s.vars.Value(snap, execute.Immediate, sql)
+	if err != nil {
+		return prepared.Named{}, err
+	}
+	t := &text{sql: []byte(rewrite.Unquote(literal, s.back.Mode))}
+	// Only placeholders need the tree. Without one, the parse stage decides what a syntax error
+	// means.
+	if len(execute.Using) > 0 {
+		_ = s.parse(t)
+	}
+	return prepared.NewNamed(t.tree, t.sql, s.back.Route.Scope, s.back.Mode), nil
 }

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -28,60 +27,80 @@ const (
 
 // planWithCatalog is planner.Build with an up-to-date catalog. It waits for keyspaces that are not
 // loaded yet, and has the servers checked for schema changes if the outcome could depend on one.
-func (s *Session) planWithCatalog(
-	sql []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env,
-) (*plan.Plan, error) {
-	p, err := planner.Build(sql, slots, stmt, env)
+func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*plan.Plan, error) {
+	p, err := planner.Build(t.sql, t.slots, t.tree, env)
+	// A statement for a named shard goes there whatever the schema is.
 	if s.shared.Schemas == nil || env.ForcedShard != "" {
 		return p, err
 	}
-	mentions := sql
-	if errcode.Has(err, errcode.MissingTable) { // a routing rule may have led to another keyspace
-		mentions = []byte(errcode.Arg(err, errcode.MissingTable, "keyspace"))
+	var keyspaces []string
+	mismatch := err != nil
+	if err != nil {
+		keyspaces = keyspacesOfFailure(err, needs, env)
+	} else {
+		keyspaces, mismatch = keyspacesOfPlan(p, env)
 	}
-	keyspaces, mismatch := catalogUse(mentions, p, env)
 	for _, name := range keyspaces {
 		if env.Catalog.Keyspace(name) != nil {
 			continue
 		}
-		if err := s.loadKeyspace(name, p != nil && env.VSchema.Keyspace(name).Sharded); err != nil {
+		// Routing in a sharded keyspace depends on column types. Other plans work without them.
+		required := p != nil && env.VSchema.Keyspace(name).Sharded
+		if err := s.loadKeyspace(name, required); err != nil {
 			return nil, err
 		}
 	}
+	// A single server resolves names against its own schema. A multi-shard plan relies on the
+	// catalog, which lacks any DDL that bypassed the gateways since the last poll.
 	switch {
-	case err != nil || mismatch || p.Fast == nil && hasUnknownColumn(stmt, p, env):
+	case mismatch, p.Fast == nil && hasUnknownColumn(t.tree, p, env):
 		s.shared.Schemas.Check(s.back.WaitContext(), schematrack.Mismatch, keyspaces)
 	case p.Fast == nil && p.Class != plan.DDL:
 		s.shared.Schemas.Check(s.back.WaitContext(), schematrack.Precaution, keyspaces)
 	}
 	if current := s.shared.Targets.Current().Catalog; current != env.Catalog {
 		env.Catalog = current
-		return planner.Build(sql, slots, stmt, env)
+		return planner.Build(t.sql, t.slots, t.tree, env)
 	}
 	return p, err
 }
 
-// catalogUse returns the keyspaces whose schemas a statement may depend on. p is nil if planning
-// failed. mismatch is true if the plan uses a sharded table that the catalog lacks.
-func catalogUse(sql []byte, p *plan.Plan, env plan.Env) (keyspaces []string, mismatch bool) {
-	if p == nil {
-		for _, k := range env.VSchema.Keyspaces() {
-			if env.Keyspace == "" || env.Keyspace == k.Name || bytes.Contains(sql, []byte(k.Name)) {
-				keyspaces = append(keyspaces, k.Name)
-			}
+// keyspacesOfFailure returns the keyspaces whose schemas may have caused a planning error.
+func keyspacesOfFailure(err error, needs []plan.Need, env plan.Env) (keyspaces []string) {
+	// The statement need not name this table: it can belong to a view or be a reference table's
+	// source.
+	lacksTable := errcode.Arg(err, errcode.MissingTable, "keyspace")
+	for _, k := range env.VSchema.Keyspaces() {
+		isDefault := env.Keyspace == "" || env.Keyspace == k.Name // without a default, any can be
+		named := slices.ContainsFunc(needs, func(n plan.Need) bool {
+			return n.Keyspace == k.Name || n.Alias.Keyspace == k.Name
+		})
+		if isDefault || named || k.Name == lacksTable {
+			keyspaces = append(keyspaces, k.Name)
 		}
-		return keyspaces, false
 	}
-	if (p.Uses&props.CallsStored != 0 || p.Class == plan.Other) && env.VSchema.Keyspace(env.Keyspace) != nil {
+	return keyspaces
+}
+
+// keyspacesOfPlan returns the keyspaces whose schemas a plan depends on. mismatch is true if it
+// uses a sharded table that the catalog lacks.
+func keyspacesOfPlan(p *plan.Plan, env plan.Env) (keyspaces []string, mismatch bool) {
+	// The catalog has the bodies of routines, from which their effects on the connection follow.
+	mayCallRoutine := p.Uses&props.CallsStored != 0 || p.Class == plan.Other
+	if mayCallRoutine && env.VSchema.Keyspace(env.Keyspace) != nil {
 		keyspaces = append(keyspaces, env.Keyspace)
 	}
 	for _, qualified := range p.Tables {
 		name, table, _ := strings.Cut(qualified, ".")
 		k := env.VSchema.Keyspace(name)
-		if k == nil {
+		if k == nil { // a system schema
 			continue
 		}
-		mismatch = mismatch || k.Sharded && p.Class != plan.DDL && env.Catalog.Table(name, table) == nil
+		// DDL may be about to create the table, and an unsharded keyspace has temporary tables.
+		mustExist := k.Sharded && p.Class != plan.DDL
+		if mustExist && env.Catalog.Table(name, table) == nil {
+			mismatch = true
+		}
 		if !slices.Contains(keyspaces, name) {
 			keyspaces = append(keyspaces, name)
 		}
@@ -174,8 +193,8 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaCh
 // called before the client receives the end of the response. Further calls do nothing.
 func (s *Session) publishDDL(succeeded bool) {
 	s.resetCounters(succeeded)
-	if c := s.ddl; c != nil {
-		s.ddl, c.Succeeded = nil, succeeded
+	if c := s.stmt.ddl; c != nil {
+		s.stmt.ddl, c.Succeeded = nil, succeeded
 		s.shared.Schemas.Changed(s.ctx, *c)
 	}
 }

@@ -16,7 +16,7 @@ func (s *Session) withOwnDefiner(stmt parse.Statement, sql []byte) []byte {
 		return nil
 	}
 	d, ok := privilege.FindDefiner(sql, s.back.Mode)
-	if !ok || d.User != s.login.User && !strings.HasPrefix(d.User, flavor.AccountPrefix) &&
+	if !ok || d.User != s.user.login.User && !strings.HasPrefix(d.User, flavor.AccountPrefix) &&
 		!strings.HasPrefix(d.User, "pelorus_") {
 		return nil
 	}

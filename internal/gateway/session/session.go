@@ -2,14 +2,16 @@
 // (keyspace, settings, variables, prepared statements) and its transaction. It also encodes the
 // responses that the gateway generates, including SHOW statements about the whole cluster.
 //
-// Most statements take the fast path. The session fingerprints the SQL in one pass, looks up a
-// cached plan, and forwards the request and response bytes unchanged over a pooled connection.
-// Other statements are planned by sql/plan and executed by gateway/exec.
+// Every statement passes through the stages in Session.runStages. Most take the fast path: the
+// session fingerprints the SQL in one pass, looks up a cached plan, and forwards the request and
+// response bytes unchanged over a pooled connection. Other statements are parsed, planned, and
+// executed by gateway/exec.
 package session
 
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -43,10 +45,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
@@ -63,7 +62,8 @@ type Limits struct {
 // Shared is the state shared by all sessions of a gateway. All fields are safe for concurrent use.
 type Shared struct {
 	Targets   *discovery.Watcher
-	Schemas   *schematrack.Tracker // if nil, statements are planned without a catalog
+	Schemas   *schematrack.Tracker  // if nil, statements are planned without a catalog
+	Cutovers  *schematrack.Cutovers // may be nil
 	Backend   *backend.Config
 	Plans     *plancache.Cache
 	Scopes    *route.Scopes
@@ -90,6 +90,8 @@ type Shared struct {
 	Log            *slog.Logger
 
 	FingerprintSeed uint64 // random; see parse.Mode
+
+	parses atomic.Uint64 // calls of the parser, which tests count
 }
 
 // Admin executes statements that change the topology, such as ALTER VSCHEMA.
@@ -100,72 +102,68 @@ type Admin interface {
 // Session is one client connection. Its methods must be called from a single goroutine, except
 // those documented as safe for concurrent use, such as Kill, TimeOut and Drain.
 type Session struct {
-	// cutoverEpoch belongs to schematrack.Cutovers.Admit.
-	cutoverEpoch uint64
-
 	shared *Shared
-	resp   responseWriter
-	client *clients.Client
-	login  *wire.Login
-	socket net.Conn // below TLS and compression
-	id     uint32
-	host   string
-	log    *slog.Logger
 	ctx    context.Context
-	back   *backend.Backend
+	log    *slog.Logger
+	id     uint32
 
-	auth         *logins.Login
-	account      *users.Account  // immutable; see refreshAccount
-	global       grant.Privilege // the account's privileges on *.*
-	audited      []audit.Entry   // actions of the running statement
-	idleDeadline time.Time       // see readInTransaction
+	// The client's side.
+	conn   connection
+	resp   responseWriter
+	client *clients.Client // its entry in the process list
+	user   user
 
-	current digests.Statement // the running statement; its Shape is nil until it is admitted
-	ticket  rules.Ticket
+	// The servers' side: the target, the transaction and its connections.
+	back     *backend.Backend
+	cutovers schematrack.Observer
 
-	readOnly bool // the user may not write
-	multi    bool // the client may send several statements at once
-	qattrs   bool // COM_QUERY carries query attributes
+	// What statements leave behind for later ones.
+	vars     *variables.Variables
+	prepared *prepared.Set
+	cursors  prepared.Cursors
+	last     diagnostics
 
-	vars              *variables.Variables
-	prepared          *prepared.Set
-	cursors           prepared.Cursors
-	detached          bool         // the current response is from a connection outside the transaction
+	stmt statement
+	buf  buffers
+}
+
+// connection is the state of the client's connection.
+type connection struct {
+	socket          net.Conn  // below TLS and compression
+	multiStatements bool      // the client may send several statements at once
+	queryAttributes bool      // COM_QUERY carries query attributes
+	idleDeadline    time.Time // see readInTransaction
+
+	// Other goroutines use these.
 	longDataIdleSince atomic.Int64 // Unix ns since the client is idle with large long data; else 0
+	killed            atomic.Bool
+	drain             clients.DrainState
+}
 
-	lastInsertID uint64
-	rowCount     int64
-	foundRows    uint64
-	warnings     []backend.Warning
-	evaluated    []backend.Warning // from the expressions of the running SET or DO
+// user is who the client has logged in as.
+type user struct {
+	login    *wire.Login
+	host     string
+	auth     *logins.Login
+	account  *users.Account  // immutable; see refreshAccount
+	global   grant.Privilege // the account's privileges on *.*
+	readOnly bool            // the account may not write
+}
 
-	fastPlan  *plan.Plan        // the plan of the current fast-path statement
-	fastShard *discovery.Shard  // the shard of the current fast-path statement
-	ddl       *bus.SchemaChange // of the running statement; see publishDDL
-	counters  []*vschema.Table  // to reset if the running DDL succeeds
-	killed    atomic.Bool
-	drain     clients.DrainState
-
-	ex              wire.Execute
-	scan            wire.Scanner
-	header          headerPatcher
-	slots           []parse.Slot
-	out             []byte // small encode buffer
-	head            [5]byte
-	rewritten       []byte
-	body            []byte // the SQL that slots refers to
-	binary          bool   // COM_STMT_EXECUTE: rows use the binary protocol
-	continuation    bool   // not the command's first result, so packets must be renumbered
-	failed          bool   // the last statement returned an error
-	relayed         bool   // the client's file was relayed, so no retry is possible
-	explicitID      bool   // the last insert ID was explicit, not generated
-	executing       bool   // inside a SQL EXECUTE statement
-	mayCommitPartly bool   // the statement, such as CALL, may commit part of its work
+// buffers is the memory that commands reuse, so that forwarding does not allocate.
+type buffers struct {
+	execute   wire.Execute // the parameters of COM_STMT_EXECUTE
+	slots     []parse.Slot // of the running statement's source
+	rewritten []byte       // the text for a shard, if it differs from the client's
+	out       []byte       // a command for a server
+	head      [5]byte      // the packet header and command byte of a COM_QUERY
+	scan      wire.Scanner // of the forwarded response
+	header    headerPatcher
 }
 
 // publishIdentity updates the client's user, host and keyspace in the registry.
 func (s *Session) publishIdentity() {
-	s.client.SetIdentity(s.login.User, s.host, s.back.Route.Scope.Keyspace)
+	s.client.SetIdentity(s.user.login.User, s.user.host, s.back.Route.Scope.Keyspace)
 }
 
 // Serve runs one client connection, starting with the handshake. It returns when the client
@@ -173,6 +171,7 @@ func (s *Session) publishIdentity() {
 // the client has no running statement or open transaction. acceptCtx must be done no later than
 // ctx.
 func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
+	// Until it has logged in, a client has nothing to finish, so a shutdown just closes its socket.
 	stopEarlyClose := context.AfterFunc(acceptCtx, func() { _ = nc.Close() })
 	defer stopEarlyClose()
 	wc := wire.NewConn(nc, sh.Limits.MaxPacket)
@@ -184,6 +183,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	login, wc2, err := wire.ServerHandshake(wc, id, sh.loginConfig(acceptCtx, auth))
 	sh.auditLogin(auth, nc.RemoteAddr(), login, err)
 	if err != nil {
+		// A load balancer's health check connects and leaves without a word.
 		if !errors.Is(err, io.EOF) {
 			log.Info("login failed", "remote", nc.RemoteAddr(), "error", err)
 		}
@@ -195,15 +195,19 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	}
 	host, _, err := net.SplitHostPort(nc.RemoteAddr().String())
 	if err != nil {
-		host = "localhost"
+		host = "localhost" // a Unix socket has no host
 	}
 	s := &Session{
-		shared: sh, id: id, host: host, log: log, ctx: ctx, login: login, auth: auth, socket: nc,
+		shared: sh, id: id, log: log, ctx: ctx,
+		conn: connection{socket: nc},
+		user: user{login: login, auth: auth, host: host},
 		back: backend.New(ctx, sh.Backend, id, sh.Scopes.Intern(route.Scope{})),
 	}
+	s.stmt.reset()
 	s.resp = responseWriter{Conn: wc2, Caps: login.Caps, Status: s.status, OnDisconnect: s.back.Abandon}
 	s.client = sh.Clients.Add(id, s)
-	s.prepared, s.cursors = prepared.NewSet(sh.Prepared, &s.back.Memory), prepared.NewCursors(s.back)
+	s.prepared = prepared.NewSet(sh.Prepared, &s.back.Memory)
+	s.cursors = prepared.NewCursors(s.back)
 	s.vars = variables.New(sh.Variables, s, s.back, s.client)
 	s.back.State = s.vars
 	defer s.close()
@@ -213,11 +217,12 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	stopDrain := context.AfterFunc(acceptCtx, s.Drain)
 	defer stopDrain()
 	if err := s.applyLogin(login); err != nil {
-		s.sendErr(err)
-		_ = s.resp.Conn.Flush()
+		_ = s.flushErr(err) // the session ends either way
 		return
 	}
-	if err := s.loop(); err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, errQuit) && !s.killed.Load() {
+	err = s.loop()
+	clientLeft := errors.Is(err, io.EOF) || errors.Is(err, errQuit)
+	if err != nil && !clientLeft && !s.conn.killed.Load() {
 		log.Info("client connection ended", "user", login.User, "error", err)
 	}
 }
@@ -227,8 +232,10 @@ var errQuit = errors.New("client quit")
 
 // applyLogin initializes the session state after login or COM_CHANGE_USER.
 func (s *Session) applyLogin(login *wire.Login) error {
-	s.login = login
+	s.user.login = login
 	s.resp.Caps = login.Caps
+	// Responses are forwarded unchanged, so a pooled connection must have negotiated the same
+	// capabilities as the client wherever they change the format or the counts.
 	s.back.Class = 0
 	if s.resp.Caps&wire.ClientDeprecateEOF != 0 {
 		s.back.Class |= pool.DeprecateEOF
@@ -239,9 +246,9 @@ func (s *Session) applyLogin(login *wire.Login) error {
 	if s.resp.Caps&wire.ClientFoundRows != 0 {
 		s.back.Class |= pool.FoundRows
 	}
-	s.multi = s.resp.Caps&wire.ClientMultiStatements != 0
-	s.qattrs = s.resp.Caps&wire.ClientQueryAttributes != 0
-	s.account = s.auth.Admitted()
+	s.conn.multiStatements = s.resp.Caps&wire.ClientMultiStatements != 0
+	s.conn.queryAttributes = s.resp.Caps&wire.ClientQueryAttributes != 0
+	s.user.account = s.user.auth.Admitted()
 	s.applyAccount()
 	s.reset()
 	defer s.publishIdentity()
@@ -255,9 +262,10 @@ func (s *Session) applyLogin(login *wire.Login) error {
 // options.
 func (s *Session) reset() {
 	s.back.Reset()
-	if a, err := s.auth.Current(); err == nil { // otherwise the next statement ends the session
-		s.back.ReplicaReads.Reset(replicaread.UserPolicy(
-			*cmp.Or(a.ReadSplitting, new(string)), *cmp.Or(a.MaxReplicaLagSeconds, new(uint32))))
+	if a, err := s.user.auth.Current(); err == nil { // otherwise the next statement ends the session
+		mode := *cmp.Or(a.ReadSplitting, new(string))
+		maxLag := *cmp.Or(a.MaxReplicaLagSeconds, new(uint32))
+		s.back.ReplicaReads.Reset(replicaread.UserPolicy(mode, maxLag))
 	}
 	s.clearPrepared()
 	ignoreSpace := s.resp.Caps&wire.ClientIgnoreSpace != 0
@@ -265,13 +273,13 @@ func (s *Session) reset() {
 		MariaDB: s.shared.MariaDB, Version: rewrite.VersionNumber(s.shared.Version), IgnoreSpace: ignoreSpace,
 		Seed: s.shared.FingerprintSeed,
 	}
-	s.vars.Reset(variables.HandshakeNames(s.login.Charset, s.shared.MariaDB), ignoreSpace)
-	s.lastInsertID, s.rowCount, s.foundRows, s.warnings = 0, -1, 0, nil
+	s.vars.Reset(variables.HandshakeNames(s.user.login.Charset, s.shared.MariaDB), ignoreSpace)
+	s.last = diagnostics{rowCount: -1}
 }
 
 func (s *Session) close() {
-	s.ticket.Release() // after a panic
-	s.auth.Close()
+	s.stmt.ticket.Release() // after a panic
+	s.user.auth.Close()
 	s.back.Close()
 	s.clearPrepared()
 	s.shared.Clients.Remove(s.client)
@@ -283,8 +291,10 @@ func (s *Session) close() {
 // Kill aborts the running statement, and ends the session unless queryOnly is set. It is safe for
 // concurrent use.
 func (s *Session) Kill(queryOnly bool) {
+	// The flag comes first, so that the session runs no further command once its statement has
+	// ended.
 	if !queryOnly {
-		s.killed.Store(true)
+		s.conn.killed.Store(true)
 	}
 	s.back.Kill(errcode.New(errcode.Killed))
 	if !queryOnly {
@@ -304,7 +314,7 @@ const drainReadTimeout = 200 * time.Millisecond
 // Drain ends the session once its current command has completed and no transaction is open. It is
 // safe for concurrent use.
 func (s *Session) Drain() {
-	if s.drain.Drain() {
+	if s.conn.drain.Drain() {
 		_ = s.resp.Conn.NetConn().SetReadDeadline(time.Now().Add(drainReadTimeout)) // if this fails, the read fails too
 	}
 }
@@ -312,14 +322,17 @@ func (s *Session) Drain() {
 // loop reads commands until the client quits.
 func (s *Session) loop() error {
 	for {
+		// Long data reserves memory between commands. Stalled reports how long it has been unused.
 		if s.prepared.HasLongData() {
-			s.longDataIdleSince.Store(time.Now().UnixNano())
+			s.conn.longDataIdleSince.Store(time.Now().UnixNano())
 		}
-		payload, raw, err := s.nextCommand()
+		payload, packet, err := s.nextCommand()
 		if s.prepared.HasLongData() {
-			s.longDataIdleSince.Store(0)
+			s.conn.longDataIdleSince.Store(0)
 		}
 		if err != nil {
+			// A command that was refused for lack of memory has been skipped, so the next can
+			// follow.
 			if r, ok := errors.AsType[*wire.RefusedError](err); ok {
 				if err = s.rejectForMemory(r); err == nil {
 					continue
@@ -330,26 +343,31 @@ func (s *Session) loop() error {
 		if len(payload) == 0 {
 			return s.badInput(wire.ErrMalformed)
 		}
-		if s.killed.Load() {
+		if s.conn.killed.Load() {
 			return errQuit // the client had pipelined further commands
 		}
+
 		s.back.BeginCommand(len(payload))
-		resetsSession := payload[0] == wire.ComQuit || payload[0] == wire.ComResetConnection ||
-			payload[0] == wire.ComChangeUser
-		if payload[0] != wire.ComQuit && payload[0] != wire.ComChangeUser {
+		// A client whose account was dropped may still leave, or log in as another user.
+		endsLogin := payload[0] == wire.ComQuit || payload[0] == wire.ComChangeUser
+		if !endsLogin {
 			if err := s.refreshAccount(); err != nil {
 				return err
 			}
 		}
+		// Lost locks and temporary tables do not matter to a command that discards them.
+		resetsSession := endsLogin || payload[0] == wire.ComResetConnection
 		if lost := s.back.CheckReservedConns(); lost != nil && !resetsSession {
 			return errors.Join(s.flushErr(lost), errQuit)
 		}
 		if payload[0] == wire.ComQuery {
-			err = s.comQuery(payload, raw)
+			err = s.comQuery(payload, packet)
 		} else {
 			s.client.Begin(clients.CommandName(payload[0]), s.textOf(payload))
 			err = s.command(payload)
 		}
+		// Only statements and COM_STMT_PREPARE start again after a cutover. Other commands report
+		// it.
 		if errors.Is(err, route.ErrMoved) {
 			err = s.flushErr(err)
 		}
@@ -369,27 +387,31 @@ func (s *Session) loop() error {
 // releaseBuffers drops the buffers of a command of the given size, so that an idle session does not
 // retain a large statement. Small buffers are kept for reuse.
 func (s *Session) releaseBuffers(bytes int) {
-	const keep, slot = 64 << 10, 12
-	s.body, s.fastPlan, s.evaluated = nil, nil, nil
-	clear(s.ex.Params)
-	if max(bytes, cap(s.out), cap(s.rewritten), slot*cap(s.slots)) > keep {
-		s.ex, s.out, s.rewritten, s.slots = wire.Execute{}, nil, nil, nil
+	const maxKept, slotBytes = 64 << 10, 12
+	// The statement and the parameters refer to the command's payload.
+	s.stmt.reset()
+	b := &s.buf
+	clear(b.execute.Params)
+	if max(bytes, cap(b.out), cap(b.rewritten), slotBytes*cap(b.slots)) > maxKept {
+		b.execute, b.out, b.rewritten, b.slots = wire.Execute{}, nil, nil, nil
 	}
 }
 
 // nextCommand reads the client's next command. If the gateway is shutting down and no transaction
 // is open, it sends the shutdown error and returns errQuit. A command received by then is not run.
 func (s *Session) nextCommand() (payload, raw []byte, err error) {
+	// A shutdown lets the client finish its transaction.
 	if s.back.Tx.Open() || s.back.Tx.Locked() {
 		return s.readInTransaction()
 	}
-	s.idleDeadline = time.Time{}
-	active := s.drain.MarkIdle()
+	s.conn.idleDeadline = time.Time{}
+	active := s.conn.drain.MarkIdle()
 	if !active {
 		_ = s.resp.Conn.NetConn().SetReadDeadline(time.Now().Add(drainReadTimeout)) // if this fails, the read fails too
 	}
 	payload, raw, err = s.resp.Conn.ReadCommand()
-	if active && s.drain.MarkBusy() {
+	// MarkBusy fails if the shutdown began during the read.
+	if active && s.conn.drain.MarkBusy() {
 		return payload, raw, err
 	}
 	// A client that sent nothing gets the error unsolicited, as MySQL does on wait_timeout.
@@ -474,8 +496,7 @@ func (s *Session) command(payload []byte) error {
 		if len(payload) < 5 {
 			return s.fail(wire.ErrMalformed)
 		}
-		return s.killStatement(uint64(payload[1])|uint64(payload[2])<<8|uint64(payload[3])<<16|uint64(payload[4])<<24,
-			false, false)
+		return s.killStatement(uint64(binary.LittleEndian.Uint32(payload[1:])), false)
 	default:
 		return s.fail(errcode.New(errcode.UnknownCommand, payload[0]))
 	}
@@ -488,7 +509,7 @@ func (s *Session) comSetOption(payload []byte) error {
 	if payload[1] > 1 {
 		return s.fail(errcode.New(errcode.UnknownCommand, payload[0]))
 	}
-	s.multi = payload[1] == 0
+	s.conn.multiStatements = payload[1] == 0 // MYSQL_OPTION_MULTI_STATEMENTS_ON
 	return s.resp.EOF()
 }
 
@@ -504,6 +525,7 @@ func (s *Session) status(more bool) uint16 {
 	if more {
 		st |= wire.StatusMoreResults
 	}
+	// Drivers that interpolate parameters choose their escaping by this flag.
 	if s.back.Mode.NoBackslashEscapes {
 		st |= wire.StatusNoBackslashEscapes
 	}
@@ -514,10 +536,12 @@ func (s *Session) status(more bool) uint16 {
 }
 
 // fail responds to the command with an error. The session continues unless the response cannot be
-// sent. route.ErrMoved is returned instead of being sent, so that the caller retries the command.
+// sent. An error that startsAgain accepts is returned instead of being sent.
 func (s *Session) fail(err error) error {
 	if errors.Is(err, route.ErrMoved) {
-		s.back.MarkRetry()
+		s.back.MarkRetry() // the attempt may have used sequence values or written lookup rows
+	}
+	if startsAgain(err) {
 		return err
 	}
 	return s.flushErr(err)
@@ -534,13 +558,11 @@ func (s *Session) flushErr(err error) error {
 // sendErr queues an ERR packet and stores it for SHOW WARNINGS. Later statements in the same
 // command do not run.
 func (s *Session) sendErr(err error) error {
-	s.failed = true
+	s.stmt.failed = true
 	my := s.withKillReason(toMySQLError(err))
 	s.back.RollbackIfVictim(my)
-	s.warnings = append(s.warnings[:0], backend.Warning{
-		Level: "Error", Code: my.Errno, Text: my.Message, State: my.State,
-	})
-	s.rowCount = -1
+	s.last.setWarnings(backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State})
+	s.last.rowCount = -1
 	s.shared.Errors.Inc()
 	s.noteError(my.Errno, err)
 	s.endAudit(my)

@@ -1,6 +1,8 @@
 package session
 
 import (
+	"strings"
+
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -8,24 +10,21 @@ import (
 )
 
 // show handles the SHOW statements that describe the cluster or session rather than one server.
-func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte, more bool) error {
-	if showKind(st) == "VARIABLES" {
-		return s.showVariables(snap, st, sql, more)
+func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte) error {
+	switch showKind(st) {
+	case "VARIABLES":
+		return s.showVariables(snap)
+	case "PELORUS CONNECTIONS":
+		return s.showConnections()
+	case "PELORUS DIGESTS":
+		return s.showDigests(st)
+	case "PELORUS MIGRATIONS":
+		return s.showMigrations(st)
+	case "WARNINGS", "ERRORS":
+		return s.showConditions(st, sql)
 	}
-	if showKind(st) == "PELORUS CONNECTIONS" {
-		return s.showConnections(more)
-	}
-	if showKind(st) == "PELORUS DIGESTS" {
-		return s.showDigests(st, more)
-	}
-	if showKind(st) == "PELORUS MIGRATIONS" {
-		return s.showMigrations(st, more)
-	}
-	if kind := showKind(st); kind == "WARNINGS" || kind == "ERRORS" {
-		return s.showConditions(st, sql, more)
-	}
-	return s.sendTextResult(more, localShow(st, &showContext{
-		Snapshot: snap, Keyspace: s.back.Route.Scope.Keyspace, Grants: s.account.Grants, Warnings: s.warnings,
+	return s.sendTextResult(localShow(st, &showContext{
+		Snapshot: snap, Keyspace: s.back.Route.Scope.Keyspace, Grants: s.user.account.Grants, Warnings: s.last.warnings,
 		Visible: s.back.Route.Visible, Plans: s.shared.Plans.Len,
 		Clients: s.visibleClients,
 		Pools: func() map[string]pool.Stats {
@@ -39,20 +38,34 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte,
 }
 
 // showVariables returns one server's variables, overriding those that the gateway defines.
-func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte, more bool) error {
-	_, slots, _ := parse.Fingerprint(sql, s.back.Mode, nil)
-	p, err := s.buildPlan(sql, slots, st, s.env(snap))
+func (s *Session) showVariables(snap *discovery.Snapshot) error {
+	p, err := s.authorizedPlan(s.stmt.text, s.env(snap))
 	if err != nil {
 		return s.fail(err)
 	}
-	out := s.resp.Rows(s.binary, more)
+	out := s.rowWriter()
 	sink := &showVariablesSink{
 		Sink: out, Version: s.shared.Version, WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket,
 		Completion: s.vars.CompletionType(),
 	}
-	if _, err := s.runPlan(s.back.Statement(snap), p, sql, slots, sink); err != nil {
+	q := &query{text: s.stmt.text, snap: snap, plan: p}
+	if _, err := s.runPlan(s.back.Statement(snap), q, sink); err != nil {
 		return s.fail(s.back.HandleError(err))
 	}
-	s.rowCount, s.foundRows = -1, out.Count()
-	return out.Finish(wire.OK{}, more)
+	s.last.setResultSet(out.Count())
+	return out.Finish(wire.OK{}, s.stmt.more)
+}
+
+// sendWithConditions sends a result set whose warnings addConditions has collected.
+func (s *Session) sendWithConditions(t *textResult) error {
+	s.last.setWarnings(s.stmt.conditions...)
+	s.stmt.conditions = nil
+	t.Warnings = uint16(len(s.last.warnings))
+	return s.sendTextResult(t)
+}
+
+// listsTables reports whether a SHOW statement returns table names in its first column.
+func listsTables(stmt parse.Statement) bool {
+	st, ok := stmt.(*parse.ShowStmt)
+	return ok && (strings.HasSuffix(showKind(st), "TABLES") || showKind(st) == "TABLE STATUS")
 }

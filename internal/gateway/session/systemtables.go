@@ -38,7 +38,7 @@ func (s *Session) systemTables() func(parse.TableName) *rewrite.Rows {
 				"LOGFILE_GROUP_NAME VARCHAR(64)", "ENGINE VARCHAR(64)", "TOTAL_EXTENTS BIGINT", "EXTENT_SIZE BIGINT",
 				"INITIAL_SIZE BIGINT", "EXTRA VARCHAR(255)",
 			}}
-		case name == "mysql.user" && s.global.Has(grant.CreateUser):
+		case name == "mysql.user" && s.user.global.Has(grant.CreateUser):
 			rows = userTable(s.shared.Accounts.All())
 		default:
 			return nil
@@ -69,8 +69,8 @@ func (s *Session) processlistTable() *rewrite.Rows {
 func (s *Session) privilegesTable(level grant.Privilege, objectColumns ...string) *rewrite.Rows {
 	t := &rewrite.Rows{Columns: slices.Concat([]string{"GRANTEE VARCHAR(292)", "TABLE_CATALOG VARCHAR(64)"},
 		objectColumns, []string{"PRIVILEGE_TYPE VARCHAR(64)", "IS_GRANTABLE VARCHAR(3)"})}
-	accounts := []*users.Account{s.account}
-	if s.global.Has(grant.CreateUser) {
+	accounts := []*users.Account{s.user.account}
+	if s.user.global.Has(grant.CreateUser) {
 		accounts = s.shared.Accounts.All()
 	}
 	for _, a := range accounts {

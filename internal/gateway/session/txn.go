@@ -6,62 +6,95 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
-	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// runInTxn forwards a statement on the transaction's connection to the shard.
-func (s *Session) runInTxn(sh *discovery.Shard, p *plan.Plan, body, raw []byte) error {
-	if err := s.back.CheckShardAllowed(sh, p.Writes()); err != nil {
+// forwardInTxn forwards st on the transaction's connection to its shard.
+func (s *Session) forwardInTxn(st *statement, req request) error {
+	p, scan := st.plan, &s.buf.scan
+	if err := s.back.CheckShardAllowed(st.shard, p.Writes()); err != nil {
 		return s.fail(s.back.HandleError(err))
 	}
-	pt, err := s.back.ShardSession(s.back.WaitContext(), sh, p.Writes())
+	ss, err := s.back.ShardSession(s.back.WaitContext(), st.shard, p.Writes())
 	if err != nil {
 		return s.fail(s.back.HandleError(err))
 	}
-	s.back.NoteStatement(pt, p)
-	if err := s.back.PushState(pt.Conn, p); err != nil {
-		return s.handleTxnConnLost(pt, p, err)
+	if st.prepared != nil {
+		err = s.beginBeforeExecute(ss, p)
+	} else {
+		s.back.NoteStatement(ss, p)
+		err = s.back.PushState(ss.Conn, p)
 	}
+	if err != nil {
+		return s.handleTxnConnLost(ss, p, err)
+	}
+
 	began := time.Now()
-	n, err := s.back.PipelineBegin(pt, p)
-	if err == nil {
-		err = s.send(pt.Conn, body, raw)
-	}
-	if err == nil {
-		err = s.back.ReadPipelined(pt, n)
+	if st.prepared != nil {
+		err = s.executeOn(ss.Conn, st, false)
+	} else {
+		if err := s.sendWithBegin(ss, p, req); err != nil {
+			s.back.Drop(ss) // a response may still be outstanding
+			return s.handleTxnConnLost(ss, p, err)
+		}
+		err = s.forward(ss.Conn, wire.ResponseQuery, false)
 	}
 	if err != nil {
-		s.back.Drop(pt) // a response may still be outstanding
-		return s.handleTxnConnLost(pt, p, err)
-	}
-	if err = s.forward(pt.Conn, wire.ResponseQuery, false); err != nil {
-		var lost *backend.ConnLostError
-		if errors.As(err, &lost) {
-			return s.handleTxnConnLost(pt, p, err)
+		// After these two, the client has received nothing. Any other error ends the session.
+		_, refused := errors.AsType[*wire.MySQLError](err)
+		_, lost := errors.AsType[*backend.ConnLostError](err)
+		if refused || lost {
+			return s.handleTxnConnLost(ss, p, err)
 		}
-		s.back.Drop(pt)
+		s.back.Drop(ss)
 		return err
 	}
-	if s.wroteInTxn(p) {
-		s.back.RecordWrite(pt, s.lastWriteRecord(p, body, began))
+
+	// A stored procedure may have written before it failed, and the transaction keeps those writes.
+	inTxn := s.back.Tx.Open() || !s.back.Tx.Autocommit
+	tookEffect := !scan.IsErr || st.mayCommitPartly() && inTxn
+	if p.Writes() && tookEffect {
+		sql := req.sql
+		if st.prepared != nil { // a replay has only text
+			if sql, err = st.prepared.WithParams(&s.buf.execute, s.back.Mode, s.back.Settings); err != nil {
+				return err
+			}
+		}
+		s.back.RecordWrite(ss, backend.WriteRecord{
+			Plan: p, SQL: sql, Began: began, Rows: scan.HadResultSet,
+			OK: wire.OK{InsertID: scan.InsertID, Affected: scan.Affected},
+		})
 	}
-	s.back.AfterStatement(pt, p, s.scan.Status, s.scan.IsErr, s.scan.Errno)
+	s.back.AfterStatement(ss, p, scan.Status, scan.IsErr, scan.Errno)
 	return nil
 }
 
-// wroteInTxn reports whether the statement just forwarded wrote in the transaction. A stored
-// procedure may have written before it failed.
-func (s *Session) wroteInTxn(p *plan.Plan) bool {
-	return p.Writes() && (!s.scan.IsErr || s.mayCommitPartly && (s.back.Tx.Open() || !s.back.Tx.Autocommit))
+// sendWithBegin sends a COM_QUERY in one round trip with the statements that begin the transaction
+// on the shard.
+func (s *Session) sendWithBegin(ss *backend.ShardSession, p *plan.Plan, req request) error {
+	n, err := s.back.PipelineBegin(ss, p)
+	if err != nil {
+		return err
+	}
+	if err := s.send(ss.Conn, req); err != nil {
+		return err
+	}
+	return s.back.ReadPipelined(ss, n)
 }
 
-// lastWriteRecord describes the write that was just forwarded.
-func (s *Session) lastWriteRecord(p *plan.Plan, sql []byte, began time.Time) backend.WriteRecord {
-	ok := wire.OK{InsertID: s.scan.InsertID, Affected: s.scan.Affected}
-	return backend.WriteRecord{Plan: p, SQL: sql, Began: began, OK: ok, Rows: s.scan.HadResultSet}
+// beginBeforeExecute readies a shard for a prepared statement. It does not pipeline, because the
+// connection may have to prepare the statement first.
+func (s *Session) beginBeforeExecute(ss *backend.ShardSession, p *plan.Plan) error {
+	if err := s.back.BeginOn(s.ctx, ss); err != nil {
+		return err
+	}
+	s.back.NoteStatement(ss, p)
+	if err := s.back.PinClock(ss, p); err != nil {
+		return err
+	}
+	return s.back.PushState(ss.Conn, p)
 }
 
 // handleTxnConnLost handles the loss of a transaction's server connection by rolling back the whole
@@ -69,21 +102,26 @@ func (s *Session) lastWriteRecord(p *plan.Plan, sql []byte, began time.Time) bac
 // that are not statements.
 func (s *Session) handleTxnConnLost(p *backend.ShardSession, pl *plan.Plan, err error) error {
 	lost, isLost := errors.AsType[*backend.ConnLostError](err)
+	// The server has only refused something, so the connection and the transaction remain.
 	if _, my := errors.AsType[*wire.MySQLError](err); my && !isLost {
 		p.Conn.ResetClock()
 		return s.fail(err)
 	}
+	// The rollback clears the state from which this follows.
 	addr, autocommit := p.Addr(), s.back.Autocommits(p, pl)
 	s.back.FailShardSession(p, err)
 	s.back.Rollback()
-	if isLost && lost.Sent && autocommit && pl != nil && pl.Writes() && !s.back.WriteNotAppliedOn(p, lost.Err) {
+	// A rollback undoes every write but one that committed by itself.
+	sentWrite := isLost && lost.Sent && pl != nil
+	mayBeCommitted := sentWrite && pl.Writes() && autocommit
+	if mayBeCommitted && !s.back.WriteNotAppliedOn(p, lost.Err) {
 		return s.reportConnLost(addr, lost, true)
 	}
 	return s.fail(errcode.New(errcode.TxnRolledBack, "lost the connection to the server at "+addr+": "+err.Error()))
 }
 
 // txnStmt runs BEGIN, COMMIT, ROLLBACK and savepoints.
-func (s *Session) txnStmt(st *parse.TxnStmt, more bool) error {
+func (s *Session) txnStmt(st *parse.TxnStmt) error {
 	var err error
 	var chain, release bool
 	switch st.Kind {
@@ -103,7 +141,7 @@ func (s *Session) txnStmt(st *parse.TxnStmt, more bool) error {
 	if err != nil {
 		return s.txnFailed(err)
 	}
-	if err := s.sendOK(more); err != nil {
+	if err := s.sendOK(); err != nil {
 		return err
 	}
 	if release {

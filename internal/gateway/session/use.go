@@ -14,7 +14,7 @@ import (
 // use changes the keyspace: "ks", "ks:shard", "ks@replica" or "ks:shard@replica", or a system
 // schema.
 func (s *Session) use(name string) error {
-	sc, err := s.shared.resolve(s.account, s.back.Route.Scope.Keyspace, name)
+	sc, err := s.shared.resolve(s.user.account, s.back.Route.Scope.Keyspace, name)
 	if err != nil {
 		return err
 	}
@@ -38,13 +38,13 @@ func (sh *Shared) resolve(a *users.Account, currentKeyspace, name string) (route
 }
 
 // useStmt runs USE.
-func (s *Session) useStmt(st *parse.UseStmt, more bool) error {
+func (s *Session) useStmt(st *parse.UseStmt) error {
 	if err := s.use(st.DB); err != nil {
 		return s.fail(err)
 	}
-	s.rowCount = 0
-	s.warnings = s.warnings[:0]
-	return s.resp.OK(wire.OK{State: schemaState(st.DB)}, more)
+	s.last.rowCount = 0
+	s.last.warnings = s.last.warnings[:0]
+	return s.resp.OK(wire.OK{State: schemaState(st.DB)}, s.stmt.more)
 }
 
 // schemaState encodes the session state change for a new default database.

@@ -40,7 +40,7 @@ func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte
 		return userValue{literal: text}, nil
 	}
 	q := "SELECT " + string(e.Range().Text(sql))
-	if _, uses := v.analyze(q); uses&props.UsesLocks != 0 {
+	if v.analyze(q).uses&props.UsesLocks != 0 {
 		text, err := v.Evaluate(snap, e, sql)
 		return userValue{literal: text}, err
 	}
@@ -53,7 +53,7 @@ func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte
 // Do evaluates an expression for its side effects and warnings.
 func (v *Variables) Do(snap *discovery.Snapshot, e parse.Expr, sql []byte) error {
 	q := "SELECT " + string(e.Range().Text(sql)) + " LIMIT 1"
-	if _, uses := v.analyze(q); uses&props.UsesLocks != 0 {
+	if v.analyze(q).uses&props.UsesLocks != 0 {
 		_, err := v.Evaluate(snap, e, sql)
 		return err
 	}
@@ -68,8 +68,9 @@ func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte)
 		return "", err
 	}
 	q := "SELECT " + text + " LIMIT 1"
-	readsTables, uses := v.analyze(q)
-	if readsTables || uses.TaintsConnection() || uses&props.SetsLastInsertID != 0 {
+	a := v.analyze(q)
+	// A pooled connection reaches only one shard, and any state that it gets is lost.
+	if a.readsTables || a.uses.TaintsConnection() || a.uses&props.SetsLastInsertID != 0 {
 		return v.evaluateRows(snap, "SELECT "+string(e.Range().Text(sql))+" LIMIT 1")
 	}
 	var out string
@@ -87,24 +88,34 @@ func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte)
 	if locks == rewrite.NoLocks {
 		err = v.back.WithPooledConn(query)
 	} else {
-		err = v.onNamedLockShard(snap, q, locks, query)
+		err = v.onNamedLockShard(snap, q, locks, backend.LockNames(a.tree, []byte(q)), query)
 	}
 	return out, err
 }
 
-// analyze reports whether any SELECT in q has a FROM clause, and the session features of q.
-func (v *Variables) analyze(q string) (readsTables bool, uses props.Uses) {
-	stmt, err := parse.Parse([]byte(q), v.back.Mode)
+// analysis describes a query that evaluates an expression.
+type analysis struct {
+	tree        parse.Statement // nil after a syntax error
+	readsTables bool
+	uses        props.Uses
+}
+
+func (v *Variables) analyze(q string) analysis {
+	tree, err := parse.Parse([]byte(q), v.back.Mode)
 	if err != nil {
-		return false, 0 // let the server report the syntax error
+		return analysis{} // let the server report the syntax error
 	}
-	parse.Walk(stmt, func(n parse.Node) bool {
-		sel, ok := n.(*parse.SelectStmt)
-		_, table := n.(*parse.TableStmt)
-		readsTables = readsTables || table || ok && len(sel.From) > 0
+	a := analysis{tree: tree, uses: props.UsesOf(tree, v.back.Mode)}
+	parse.Walk(tree, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.SelectStmt:
+			a.readsTables = a.readsTables || len(x.From) > 0
+		case *parse.TableStmt:
+			a.readsTables = true
+		}
 		return true
 	})
-	return readsTables, props.UsesOf(stmt, v.back.Mode)
+	return a
 }
 
 // evaluateRows evaluates an expression that reads tables by planning and running it as a normal
@@ -124,7 +135,7 @@ func (v *Variables) evaluateRows(snap *discovery.Snapshot, q string) (string, er
 // onNamedLockShard runs f, which executes q, on the shard that holds the named locks. If q acquires
 // a lock, the connection stays reserved for the session.
 func (v *Variables) onNamedLockShard(
-	snap *discovery.Snapshot, q string, locks rewrite.Locks, f func(context.Context, *pool.Conn) error,
+	snap *discovery.Snapshot, q string, locks rewrite.Locks, names []string, f func(context.Context, *pool.Conn) error,
 ) error {
 	lockShard, err := route.NamedLockShard(snap)
 	if err != nil {
@@ -133,7 +144,8 @@ func (v *Variables) onNamedLockShard(
 	if locks == rewrite.AcquiresLock {
 		v.back.ReserveConn()
 	}
-	_, err = v.back.LockingStatement(snap, locks).WithConn(lockShard, nil, exec.Query{SQL: []byte(q), Lock: true},
+	r := v.back.LockingStatement(snap, locks, names)
+	_, err = r.WithConn(lockShard, nil, exec.Query{SQL: []byte(q), Lock: true},
 		nil, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
 			err := f(ctx, c)
 			return wire.OK{Status: c.Status()}, err

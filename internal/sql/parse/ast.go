@@ -605,6 +605,7 @@ type KillStmt struct {
 type LockTablesStmt struct {
 	Span
 	Unlock bool
+	Write  bool // some table gets a WRITE lock
 	Tables []TableName
 }
 

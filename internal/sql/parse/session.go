@@ -249,6 +249,7 @@ func (p *parser) lockTables(start int) Statement {
 				p.next()
 			}
 			p.expect("WRITE")
+			l.Write = true
 			p.accept("CONCURRENT")
 		}
 		if !p.accept(",") {

@@ -1,0 +1,172 @@
+package schematrack
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// Name identifies a table, view or routine. An empty Keyspace stands for any.
+type Name struct{ Keyspace, Name string }
+
+// Uses lists the objects that a statement or a stored program uses directly.
+type Uses struct {
+	Tables   []Name // tables and views
+	Written  []Name // those of Tables that it may change, which runs their triggers
+	Routines []Name
+	// DynamicIn is the keyspace in which it runs SQL that cannot be known in advance, or "".
+	DynamicIn string
+}
+
+// AddTable adds a table or view.
+func (u *Uses) AddTable(name Name, written bool) {
+	u.Tables = append(u.Tables, name)
+	if written {
+		u.Written = append(u.Written, name)
+	}
+}
+
+// UsesOfTree returns the tables that a statement reads and the routines that it calls. Unqualified
+// names belong to keyspace.
+func UsesOfTree(keyspace string, tree parse.Statement) (u Uses) {
+	addRoutine := func(qualifier, name string) {
+		u.Routines = append(u.Routines, Name{cmp.Or(qualifier, keyspace), name})
+		if qualifier != "" { // in MariaDB it can be a package, which the catalog lists as a routine
+			u.Routines = append(u.Routines, Name{keyspace, qualifier})
+		}
+	}
+	parse.Walk(tree, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.TableRef:
+			u.AddTable(Name{cmp.Or(x.Table.Schema.Name, keyspace), x.Table.Name.Name}, false)
+		case *parse.TableStmt:
+			u.AddTable(Name{cmp.Or(x.Table.Schema.Name, keyspace), x.Table.Name.Name}, false)
+		case *parse.FuncCall:
+			addRoutine(x.Schema.Name, x.Name)
+		case *parse.CallStmt:
+			addRoutine(x.Name.Schema.Name, x.Name.Name.Name)
+		}
+		return true
+	})
+	return u
+}
+
+// UsesOfCode is UsesOfTree for text that has no syntax tree, such as the body of a trigger. Any
+// identifier may name a table or routine. Strings and comments do not count.
+func UsesOfCode(keyspace string, tokens parse.Cursor) (u Uses) {
+	for i, token := range tokens {
+		if token.Word == "EXECUTE" {
+			u.DynamicIn = keyspace
+		}
+		if token.Name == "" {
+			continue
+		}
+		// A column such as NEW.orders gets a qualifier that matches no keyspace.
+		name := Name{keyspace, token.Name}
+		if tokens.At(i-1).Word == "." {
+			name.Keyspace = cmp.Or(tokens.At(i-2).Name, keyspace)
+		}
+		u.AddTable(name, true)
+		u.Routines = append(u.Routines, name)
+	}
+	return u
+}
+
+// dependents is a set of tables of one keyspace, and the objects through which statements reach
+// them. It is immutable once built.
+type dependents struct {
+	foldNames bool            // table names are case-insensitive
+	onAccess  map[string]bool // tables and views
+	onWrite   map[string]bool // tables with a trigger that reaches the set, and views of them
+	routines  map[string]bool // in lower case
+}
+
+// dependentsOf returns the given tables of k with the views, triggers and routines that use them,
+// directly or through each other. k may be nil.
+func dependentsOf(k *catalog.Keyspace, tables ...string) *dependents {
+	d := &dependents{
+		foldNames: k == nil || k.FoldNames,
+		onAccess:  map[string]bool{}, onWrite: map[string]bool{}, routines: map[string]bool{},
+	}
+	for _, name := range tables {
+		d.onAccess[d.fold(name)] = true
+	}
+	if k == nil {
+		return d
+	}
+
+	// A rule adds name to a set if its code reaches what d has so far.
+	type rule struct {
+		code Uses
+		set  map[string]bool
+		name string
+	}
+	var rules []rule
+	database := cmp.Or(k.DBName, k.Name) // stored code uses the servers' name
+	for _, t := range k.Tables() {
+		name := d.fold(t.Name)
+		if t.View != nil {
+			read := usesOfView(database, t.View.Definition)
+			written := Uses{Written: read.Tables} // a write to a view is a write to its tables
+			rules = append(rules, rule{read, d.onAccess, name}, rule{written, d.onWrite, name})
+		}
+		for _, trigger := range t.Triggers {
+			rules = append(rules, rule{usesOfBody(database, trigger.Body, trigger.SQLMode), d.onWrite, name})
+		}
+	}
+	for _, r := range k.Routines() {
+		rules = append(rules, rule{usesOfBody(database, r.Body, r.SQLMode), d.routines, strings.ToLower(r.Name)})
+	}
+	for grew := true; grew; {
+		grew = false
+		for _, r := range rules {
+			if !r.set[r.name] && d.reachedBy(r.code, database) {
+				r.set[r.name] = true
+				grew = true
+			}
+		}
+	}
+	return d
+}
+
+func usesOfView(database, definition string) Uses {
+	tree, err := parse.Parse([]byte(definition), parse.Mode{})
+	if _, isQuery := tree.(parse.Query); err != nil || !isQuery {
+		return usesOfBody(database, definition, "")
+	}
+	return UsesOfTree(database, tree)
+}
+
+func usesOfBody(database, body, sqlMode string) Uses {
+	if body == "" { // the server hides it
+		return Uses{DynamicIn: database}
+	}
+	// These two modes decide where a string ends, and whether it is one.
+	modes := strings.Split(sqlMode, ",")
+	return UsesOfCode(database, parse.Lexemes([]byte(body), parse.Mode{
+		ANSIQuotes:         slices.Contains(modes, "ANSI_QUOTES"),
+		NoBackslashEscapes: slices.Contains(modes, "NO_BACKSLASH_ESCAPES"),
+	}))
+}
+
+func (d *dependents) fold(table string) string {
+	if d.foldNames {
+		return strings.ToLower(table)
+	}
+	return table
+}
+
+// reachedBy reports whether u includes one of the objects. keyspace is the name by which u refers
+// to their keyspace.
+func (d *dependents) reachedBy(u Uses, keyspace string) bool {
+	includes := func(names []Name, set map[string]bool, fold func(string) string) bool {
+		return slices.ContainsFunc(names, func(n Name) bool {
+			return (n.Keyspace == keyspace || n.Keyspace == "") && set[fold(n.Name)]
+		})
+	}
+	usesTable := includes(u.Tables, d.onAccess, d.fold) || includes(u.Written, d.onWrite, d.fold)
+	return usesTable || includes(u.Routines, d.routines, strings.ToLower) || u.DynamicIn == keyspace
+}

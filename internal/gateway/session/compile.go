@@ -1,0 +1,207 @@
+package session
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// text is the SQL of one statement, with what follows from the SQL alone.
+type text struct {
+	sql   []byte
+	slots []parse.Slot    // its literals and placeholders
+	tree  parse.Statement // nil until a stage needs it; see Session.parse
+}
+
+// query is a statement in the stages parse, rewrite, plan and authorize. It is the client's, or one
+// that the gateway derived from it, such as an INSERT of LOAD DATA.
+type query struct {
+	*text
+	snap *discovery.Snapshot
+
+	// The rewrite stage sets these three, so they are nil if a plan was reused.
+	original *text // before the substitution
+	values   *rewrite.Values
+	uses     *rewrite.Result
+
+	plan *plan.Plan
+}
+
+// parse sets t.tree unless t has one. It is the package's only call of the parser, so no text is
+// parsed twice, however often it is planned or retried.
+func (s *Session) parse(t *text) error {
+	if t.tree != nil {
+		return nil
+	}
+	s.shared.parses.Add(1)
+	tree, err := parse.Parse(t.sql, s.back.Mode)
+	if err != nil {
+		return errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
+	}
+	t.tree = tree
+	return nil
+}
+
+// parseDerived parses a statement that the gateway has produced.
+func (s *Session) parseDerived(sql []byte) (*text, error) {
+	t := &text{sql: sql}
+	_, t.slots, _ = parse.Fingerprint(sql, s.back.Mode, []parse.Slot{}) // the parser reports any error
+	return t, s.parse(t)
+}
+
+// compile takes a statement that the gateway has produced through the stages from parse to
+// authorize. It gets no more privileges than the client's own statements.
+func (s *Session) compile(snap *discovery.Snapshot, sql []byte) (*query, error) {
+	t, err := s.parseDerived(sql)
+	if err != nil {
+		return nil, err
+	}
+	q := &query{text: t, snap: snap}
+	if err := s.rewrite(q); err != nil {
+		return nil, err
+	}
+	if err := s.plan(q); err != nil {
+		return nil, err
+	}
+	if err := s.authorize(q.plan); err != nil {
+		return nil, err
+	}
+	return q, nil
+}
+
+// rewrite is the rewrite stage. It substitutes session state, such as user variables and
+// LAST_INSERT_ID(), into q.
+func (s *Session) rewrite(q *query) error {
+	if err := variables.CheckStatementSet(q.tree); err != nil {
+		return err
+	}
+	q.original = q.text
+	q.values = s.Values()
+	return s.substitute(q)
+}
+
+// substitute derives the text of q from its original text and q.values.
+func (s *Session) substitute(q *query) error {
+	q.text = q.original
+	q.uses = rewrite.Statement(q.tree, q.sql, s.back.Mode, q.values)
+	if q.uses.SQL == nil {
+		return nil
+	}
+	// This is a different statement, and needs its own tree. It has literals, by which the planner
+	// can route, where the original has variables. Plans also refer to byte offsets in the text.
+	t, err := s.parseDerived(q.uses.SQL)
+	if err != nil {
+		return err
+	}
+	q.text = t
+	return nil
+}
+
+// plan is the plan stage. The caller must authorize q.plan.
+func (s *Session) plan(q *query) (err error) {
+	q.plan, err = s.buildPlan(q.text, s.env(q.snap))
+	if err != nil || !q.uses.ReplacedVars {
+		return err
+	}
+
+	// A literal does not keep a variable's exact type. So variables go back into the text, and are
+	// copied to the server, unless this plan shows that the gateway needs their values.
+	p := q.plan
+	readsMetadata := slices.ContainsFunc(p.Tables, func(table string) bool {
+		return strings.HasSuffix(table, ".information_schema")
+	})
+	// The gateway tracks a named lock by its name, and routes a metadata query by its schema name.
+	needsAllValues := q.uses.Locks == rewrite.AcquiresLock || readsMetadata
+	routedByValue := needsAllValues || p.Fast == nil || p.Fast.Kind == plan.ByValue
+	// A stored function may assign a variable before the statement reads it.
+	valuesMayChange := p.Effects.Changes() && p.Uses&props.CallsStored != 0
+	switch {
+	case !routedByValue, valuesMayChange:
+		q.values.KeepVars = true
+	case p.Class == plan.Read && !needsAllValues:
+		q.values.KeyVarsOnly = true
+	default:
+		return nil
+	}
+
+	// The second plan, or its error, follows from the first, so the user must be allowed both.
+	if err := s.authorize(p); err != nil {
+		return err
+	}
+	if err := s.substitute(q); err != nil {
+		return err
+	}
+	q.plan, err = s.buildPlan(q.text, s.env(q.snap))
+	return err
+}
+
+// buildPlan plans a parsed statement, and records in the plan which privileges it needs. The caller
+// must authorize the plan.
+func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
+	// The named objects are checked first. Otherwise a planning error could reveal the existence or
+	// the columns of a table that the user may not use.
+	needs := planner.NeedsOf(t.tree, env)
+	if err := s.checkNeeds(needs); err != nil {
+		return nil, err
+	}
+	p, err := s.planWithCatalog(t, needs, env)
+	if err != nil {
+		return nil, err
+	}
+	// Planning may have loaded a newer catalog, in which a name denotes a view or another column.
+	if current := s.shared.Targets.Current().Catalog; current != env.Catalog {
+		env.Catalog = current
+		needs = planner.NeedsOf(t.tree, env)
+	}
+	if _, isSet := t.tree.(*parse.SetStmt); isSet && liftsReadOnly(t.tree) {
+		// This check needs the tree, so a read-only user must never find the plan in the cache.
+		p.NoCache = true
+		if s.user.readOnly {
+			return nil, errcode.New(errcode.PrivilegeNeeded, "write")
+		}
+	}
+	planner.Require(p, needs)
+	return p, nil
+}
+
+// authorizedPlan plans and authorizes t as it is, without the rewrite stage. It parses t if
+// necessary.
+func (s *Session) authorizedPlan(t *text, env plan.Env) (*plan.Plan, error) {
+	if err := s.parse(t); err != nil {
+		return nil, err
+	}
+	p, err := s.buildPlan(t, env)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.authorize(p); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// env returns the session state that the planner needs.
+func (s *Session) env(snap *discovery.Snapshot) plan.Env {
+	scope := s.back.Route.Scope
+	return plan.Env{
+		VSchema:     snap.VSchema,
+		Catalog:     snap.Catalog,
+		Keyspace:    scope.Keyspace,
+		ForcedShard: scope.Shard,
+		TabletType:  scope.Type,
+		Replica:     scope.Type != "" && scope.Type != "primary",
+		Mode:        s.back.Mode,
+		Variables:   s.vars.User(),
+		Conversion:  s.vars.Conversion(),
+		SelectLimit: s.vars.SelectLimit(),
+		Hidden:      s.hiddenKeyspaces(snap),
+	}
+}

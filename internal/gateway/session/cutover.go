@@ -1,0 +1,80 @@
+package session
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// awaitCutovers buffers st during the cutover of an online schema change of one of its tables, and
+// then returns errRestart. It rolls back a transaction that is older than such a cutover.
+func (s *Session) awaitCutovers(st *statement) error {
+	if !s.cutovers.MayApply() {
+		return nil
+	}
+	waited, err := s.cutovers.Admit(s.back.WaitContext(), s.objectsOf(st))
+	switch {
+	case waited && err != nil:
+		return cmp.Or(s.back.Interrupted(), err)
+	case waited: // the plan is for the old schema
+		return errRestart
+	case err == nil:
+		return nil
+	case s.back.Tx.Locked(): // it can use only the tables that it has locked, which no cutover can swap
+		return nil
+	}
+	return s.back.Abort(err)
+}
+
+// objectsOf returns the tables and routines that a statement uses directly. st has a plan, a tree
+// or both.
+func (s *Session) objectsOf(st *statement) schematrack.Uses {
+	p, keyspace := st.plan, s.back.Route.Scope.Keyspace
+	if p != nil && p.Fast != nil {
+		keyspace = cmp.Or(p.Fast.Keyspace, keyspace) // a routing rule can redirect a routine
+	}
+
+	var uses schematrack.Uses
+	// A plan does not name the routines that it calls, so even a cached one needs the tree.
+	mayRunCode := p == nil || p.Class == plan.Other || p.Uses&props.CallsStored != 0
+	if mayRunCode {
+		err := s.parse(st.text)
+		// The tree of a compound statement or of HANDLER has only the first words.
+		_, opaque := st.tree.(*parse.OtherStmt)
+		if err != nil || opaque && !st.local {
+			return schematrack.UsesOfCode(keyspace, parse.Lexemes(st.sql, s.back.Mode))
+		}
+		uses.Routines = schematrack.UsesOfTree(keyspace, st.tree).Routines
+	}
+
+	// The needs are the named tables after routing rules, and all others that the plan uses. Unlike
+	// Plan.Tables, they exist for a session that targets one shard.
+	var needs []plan.Need
+	if p != nil {
+		needs = p.Needs
+	} else {
+		needs = planner.NeedsOf(st.tree, s.env(st.snap))
+	}
+	for _, n := range needs {
+		name := schematrack.Name{Keyspace: n.Keyspace, Name: n.Table}
+		uses.AddTable(name, n.AnyOf&(grant.Insert|grant.Update|grant.Delete) != 0)
+	}
+	// The copies of a reference table need no privileges, so only Plan.Tables has them.
+	if p != nil {
+		for _, qualified := range p.Tables {
+			keyspace, table, _ := strings.Cut(qualified, ".")
+			name := schematrack.Name{Keyspace: keyspace, Name: table}
+			if !slices.Contains(uses.Tables, name) {
+				uses.AddTable(name, p.Writes())
+			}
+		}
+	}
+	return uses
+}

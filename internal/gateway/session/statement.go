@@ -1,0 +1,391 @@
+package session
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+
+	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/digests"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
+	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/rules"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
+)
+
+// statement is the state of the running statement. A session reuses one value for all statements,
+// so that a cached plan runs without allocating.
+type statement struct {
+	// query is the current attempt. Its text is source until the rewrite stage changes it.
+	query
+
+	// source is the text from which each attempt starts. packet is the client's COM_QUERY packet
+	// if that consists of source alone, and otherwise nil.
+	source text
+	packet []byte
+	// prepared is set while source has placeholders, whose values are in buffers.execute.
+	prepared *prepared.Statement
+	nested   bool // source is the text of a SQL EXECUTE
+
+	// The form of the response.
+	binary       bool // rows use the binary protocol
+	more         bool // another statement follows in the same command
+	continuation bool // another statement preceded it in the same command
+
+	key           plancache.Key
+	fingerprinted bool // key and the slots are valid
+	local         bool // the session runs it without a plan
+
+	// The state of forwarding.
+	shard      *discovery.Shard
+	detached   bool // the response is from a connection outside the transaction
+	relayed    bool // the client's file was relayed, so no retry is possible
+	explicitID bool // the insert ID of the response was given by the client, not generated
+
+	// The outcome.
+	failed     bool              // the client has received an error
+	conditions []backend.Warning // the warnings of a local statement, until it responds
+	ddl        *bus.SchemaChange // see publishDDL
+	counters   []*vschema.Table  // to reset if the DDL succeeds
+	audited    []audit.Entry     // see endAudit
+	digest     digests.Statement // its Shape is nil until the query rules were applied
+	ticket     rules.Ticket
+}
+
+// reset prepares st for the next statement. The ticket must have been released.
+func (st *statement) reset() {
+	ticket := st.ticket // it has buffers to reuse
+	*st = statement{}
+	st.ticket = ticket
+	st.text = &st.source
+}
+
+// replaceSource makes the following attempts run sql.
+func (st *statement) replaceSource(sql []byte) {
+	st.source = text{sql: sql}
+	st.packet = nil
+	st.prepared = nil
+}
+
+// mayCommitPartly reports whether the statement can commit part of its work and then fail, as CALL
+// can.
+func (st *statement) mayCommitPartly() bool { return backend.MayOpenTxn(st.plan) }
+
+// errRestart ends an attempt that has had no effect, so that the statement passes through the
+// stages again. Clients never see it.
+var errRestart = errors.New("the statement must start again")
+
+// runStatement runs st, which begin has returned, and records it in the statistics.
+func (s *Session) runStatement(st *statement) error {
+	err := s.runAttempts(st)
+	s.end(st, err)
+	return err
+}
+
+// runAttempts repeats runStages until the client has a response or the session must end.
+func (s *Session) runAttempts(st *statement) error {
+	for {
+		err := s.runStages(st)
+		// DDL that ended without a response may still have changed some shards.
+		s.publishDDL(false)
+		s.finishAudit(err)
+		if !startsAgain(err) {
+			return err
+		}
+	}
+}
+
+// startsAgain reports whether an attempt that ended with err had no effect and must be repeated.
+// route.ErrMoved means that a cutover has replaced the statement's shards.
+func startsAgain(err error) bool {
+	return errors.Is(err, errRestart) || errors.Is(err, route.ErrMoved)
+}
+
+// runStages is one attempt to run a statement and respond to it. Text, prepared and multi-statement
+// commands all come here. Like every handler, it returns nil once the client has a response, even
+// if that is an error. An error that startsAgain does not accept ends the session.
+func (s *Session) runStages(st *statement) error {
+	// Admit: fix the attempt's view of the cluster, and apply the query rules.
+	if err := s.admit(st); err != nil {
+		return s.fail(err)
+	}
+	q := &st.query
+
+	// A plan from an earlier execution replaces the next four stages. It is used only if it passes
+	// this user's authorization.
+	reused := s.reusePlan(st)
+	if !reused && st.prepared != nil {
+		return s.restartAsText(st)
+	}
+
+	// Parse. A local statement needs no plan, and one that the parser rejects gets it here.
+	if !reused {
+		if err := s.parseSource(st); err != nil {
+			return s.fail(err)
+		}
+	}
+	needsPlan := q.plan == nil && !st.local
+	if needsPlan {
+		// Rewrite: substitute the values that the session has and servers lack.
+		if err := s.rewrite(q); err != nil {
+			return s.fail(err)
+		}
+		// Plan. During a cutover the shards' schemas differ, so the error may not outlast it.
+		if err := s.plan(q); err != nil {
+			return s.fail(cmp.Or(s.awaitCutovers(st), err))
+		}
+		// Authorize. Nothing above has run the statement or committed a transaction.
+		if err := s.authorize(q.plan); err != nil {
+			return s.fail(err)
+		}
+	}
+
+	// The rest of admission depends on the statement's tables, which are known only now.
+	if err := s.awaitCutovers(st); err != nil {
+		return s.fail(err)
+	}
+
+	// Run.
+	if st.local {
+		return s.runLocal(st)
+	}
+	if needsPlan {
+		if handled, err := s.runUncacheable(st); handled {
+			return err
+		}
+		s.cachePlan(st)
+	}
+	s.beginPlan(q.plan)
+	if st.canForward() {
+		// The server's response goes to the client as it arrives, so this responds too.
+		if err := s.runForwarded(st); !errors.Is(err, route.ErrNotFast) {
+			return err
+		}
+		// The values do not select a single shard. Only the executor can go on, and it takes text.
+		if st.prepared != nil {
+			return s.restartAsText(st)
+		}
+	}
+	res, err := s.execute(st)
+
+	// Respond.
+	return s.respond(st, res, err)
+}
+
+// admit starts an attempt. On the first one, it also applies the query rules.
+func (s *Session) admit(st *statement) error {
+	// A cutover publishes the new schema before it ends. In this order, a statement either sees
+	// the cutover or gets a snapshot with that schema.
+	if c := s.shared.Cutovers; c != nil {
+		c.Observe(&s.cutovers, s.back.Tx.OnServers())
+	}
+	st.query = query{text: &st.source, snap: s.back.Route.Snapshot()}
+	st.local, st.explicitID = false, false
+	if st.prepared != nil {
+		return nil // comExecute has applied the rules, and the plan is not in the shared cache
+	}
+	// The process list already shows a prepared statement, with its placeholders.
+	if !st.binary {
+		s.client.Begin("Query", st.sql)
+	}
+
+	fingerprint, slots, ok := parse.Fingerprint(st.sql, s.back.Mode, s.buf.slots[:0])
+	s.buf.slots = slots
+	st.fingerprinted = ok
+	st.slots = nil // after a failure they are incomplete
+	if ok {
+		st.slots = slots
+	}
+	st.key = plancache.Key{
+		Fingerprint: fingerprint, Scope: s.back.Route.Scope, Mode: s.back.Mode, Conversion: s.vars.Conversion(),
+		SelectLimit: s.vars.SelectLimit(),
+	}
+
+	// Later attempts keep the digest of the client's text, and its share of a concurrency limit.
+	if st.digest.Shape != nil {
+		return nil
+	}
+	return s.applyRules(s.shapeOf(st.sql, fingerprint, ok), st.sql, slots)
+}
+
+// reusePlan gives st the plan or the tree of an earlier execution, and reports whether there is one
+// that the user may run.
+func (s *Session) reusePlan(st *statement) bool {
+	var p *plan.Plan
+	switch {
+	case st.prepared != nil:
+		p = s.preparedPlan(st)
+	case st.fingerprinted:
+		e := s.shared.Plans.Get(st.key, st.snap.Version)
+		if e == nil {
+			return false
+		}
+		if e.Stmt != nil {
+			st.tree = e.Stmt
+			st.local = true
+			return true
+		}
+		if e.Plan.MatchesGuards(st.sql, st.slots) {
+			p = e.Plan
+		}
+	}
+	// Evaluating calls in advance changes the text.
+	if p == nil || s.back.NeedsPreEvaluation(p) {
+		return false
+	}
+	// A refusal is not reported from here, because it could name a table that only the plan
+	// reveals. Planning again gives this user another plan, or the error for a named object.
+	if s.authorize(p) != nil {
+		return false
+	}
+	st.plan = p
+	return true
+}
+
+// parseSource is the parse stage. It decides whether st is local.
+func (s *Session) parseSource(st *statement) error {
+	// This check reads the text on purpose: it must also cover what the parser skips or rejects.
+	if rewrite.ReferencesSidecar(st.sql, st.slots) {
+		return errcode.New(errcode.ForbiddenObject, rewrite.Sidecar)
+	}
+	if err := s.reserveForParse(st.text); err != nil {
+		return err
+	}
+	if err := s.parse(st.text); err != nil {
+		return s.planUnparsed(st, err)
+	}
+	// This precedes authorization, so that the audit log also names the objects of denied DDL.
+	s.auditDDL(st.tree, st.sql)
+
+	st.local = isLocal(st.tree)
+	if st.local {
+		// BEGIN and COMMIT are as frequent as queries. Without literals, all statements with this
+		// fingerprint have the same tree.
+		_, isTxn := st.tree.(*parse.TxnStmt)
+		if isTxn && st.fingerprinted && len(st.slots) == 0 {
+			s.shared.Plans.Put(st.key, st.snap.Version, &plancache.Entry{Stmt: st.tree})
+		}
+		return nil
+	}
+	if sql := s.withOwnDefiner(st.tree, st.sql); sql != nil {
+		st.replaceSource(sql)
+		return errRestart
+	}
+	return nil
+}
+
+// planUnparsed gives a statement that the parser does not support a plan that leaves it to a
+// server. It returns syntaxErr if that would be unsafe.
+func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
+	if rewrite.Blank(bytes.TrimSuffix(st.sql, []byte{0})) { // servers ignore a final zero byte
+		return errcode.New(errcode.EmptyQuery)
+	}
+	scope := s.back.Route.Scope
+	ks := st.snap.Keyspaces[scope.Keyspace]
+	hasOneShard := ks != nil && (len(ks.Shards) == 1 || scope.Shard != "")
+	// The gateway cannot tell which objects the statement uses, so the user must be allowed all.
+	mayDoAnything := s.user.global.Has(grant.KeyspaceLevel)
+	if !hasOneShard || !mayDoAnything || !parse.Tokenizes(st.sql, s.back.Mode) {
+		return syntaxErr
+	}
+	// The client asked for an online schema change, and must not get a blocking one instead.
+	if s.vars.DDLStrategy().Name != "" {
+		if _, err := ddl.ParseAlter(string(st.sql), s.back.Mode); !errors.Is(err, ddl.ErrDirect) {
+			return ddl.Refuse("the gateway cannot parse it")
+		}
+	}
+	s.beginAudit("UNPARSED STATEMENT", ks.Name, "") // it may be DDL
+	p := &plan.Plan{Class: plan.Other, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, NoCache: true}
+	p.Effects = planner.EffectsOf(p, st.sql, nil, s.env(st.snap))
+	st.plan = p
+	return nil
+}
+
+// runUncacheable does the work that depends on the tree of a newly planned statement, and that a
+// cached plan would therefore skip. If handled is true, the attempt has ended with the result err.
+func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
+	p := st.plan
+	if s.back.NeedsPreEvaluation(p) {
+		sql, err := s.back.PreEvaluate(st.tree, st.sql)
+		if err != nil {
+			return true, s.fail(err)
+		}
+		// The new values can change the routing, and a retry must use the same ones.
+		if sql != nil {
+			st.replaceSource(sql)
+			return true, errRestart
+		}
+	}
+	// A server's implicit commit would end the transaction on its own shard only.
+	if rewrite.EndsTransaction(st.tree) {
+		if err := s.back.Commit(); err != nil {
+			return true, s.fail(err)
+		}
+	}
+	if op, ok := p.Root.(*plan.CreateSelect); ok {
+		s.beginPlan(p)
+		return true, s.createSelect(&st.query, op)
+	}
+	// A temporary table exists on one connection, which must stay with the session.
+	if rewrite.IsTemporaryDDL(st.tree) {
+		if p.Fast == nil {
+			return true, s.fail(errcode.New(errcode.Unsupported, "a temporary table",
+				"create it in an unsharded keyspace, or USE keyspace:shard"))
+		}
+		s.back.ReserveConn()
+	}
+	if p.Class == plan.DDL {
+		online, err := s.onlineStatement(st.tree, st.sql)
+		if err != nil {
+			return true, s.fail(err)
+		}
+		if online != nil {
+			return true, s.submitMigration(online, p, st.sql)
+		}
+	}
+	if err := s.admitDDL(st.snap, p, st.tree, st.sql); err != nil {
+		return true, s.fail(err)
+	}
+	st.ddl = s.schemaChange(st.tree, p)
+	if needsPinnedConn(st.uses, p) {
+		return true, s.runPinned(st)
+	}
+	return false, nil
+}
+
+// cachePlan shares the plan of st with all sessions, if it is valid for them.
+func (s *Session) cachePlan(st *statement) {
+	hasSessionValues := st.text != &st.source
+	// DDL must pass through runUncacheable every time, for its implicit commit and its checks.
+	reusable := !st.plan.NoCache && st.plan.Class != plan.DDL
+	if st.fingerprinted && reusable && !hasSessionValues {
+		s.shared.Plans.Put(st.key, st.snap.Version, &plancache.Entry{Plan: st.plan})
+	}
+}
+
+// canForward reports whether a single server's response can go to the client without decoding.
+func (st *statement) canForward() bool {
+	p := st.plan
+	switch {
+	case p.Fast == nil, p.Class == plan.Show: // the rows of SHOW may need filtering
+		return false
+	case st.prepared != nil: // comPrepare has kept the plan only if it can be forwarded
+		return true
+	case st.binary: // the server would send text rows
+		return false
+	case st.more, st.continuation: // its status flags or packet numbers would be wrong
+		return false
+	}
+	return !needsDecoding(st.snap, p)
+}
