@@ -5,10 +5,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
 )
 
 // ordersSchema is the keyspace plain, with objects that do and do not reach the table orders.
@@ -46,6 +48,8 @@ func announceCutover(shared *Shared, phase bus.Phase) {
 func TestCutoverRollsBackOnlyUsersOfTheTable(t *testing.T) {
 	addr, _, shared := startGateway(t, scriptedServer{}.start)
 	shared.Targets.SetCatalog(catalog.New(1, ordersSchema()))
+	// Only a user with all privileges may send a statement that the gateway cannot parse.
+	shared.Accounts.Load(map[string]*topov1.User{"root": userstest.Root()})
 	for sql, usesOrders := range map[string]bool{
 		"INSERT INTO log VALUES ('3 orders shipped')":    false,
 		"COMMIT /* controller=orders */":                 false,
@@ -86,10 +90,10 @@ func TestCutoverRollsBackOnlyUsersOfTheTable(t *testing.T) {
 			if round == 1 {
 				runStatements(t, c, sql)
 			}
-			runStatements(t, c, "BEGIN", "INSERT INTO log VALUES (1)")
+			runStatements(t, c, "BEGIN", "INSERT INTO log VALUES (1)", "SAVEPOINT begun")
 			announceCutover(shared, bus.Release)
 			_, _, err := c.QueryAll(t.Context(), sql)
-			if rolledBack := errno.Is(err, errno.Deadlock); rolledBack != usesOrders {
+			if errno.Is(err, errno.Deadlock) != usesOrders || err != nil && !usesOrders {
 				t.Errorf("%s (round %d): %v; want a rollback: %t", sql, round, err, usesOrders)
 			}
 			_ = c.Close() // the pool is small
