@@ -86,10 +86,12 @@ func TestCutoverRollsBackOnlyUsersOfTheTable(t *testing.T) {
 	} {
 		// The second round finds a cached plan, and in the third the session targets the shard.
 		for round, target := range []string{"plain", "plain", "plain:-"} {
-			c := mustDial(t, addr, target)
 			if round == 1 {
-				runStatements(t, c, sql)
+				other := mustDial(t, addr, target)
+				runStatements(t, other, sql)
+				_ = other.Close()
 			}
+			c := mustDial(t, addr, target)
 			runStatements(t, c, "BEGIN", "INSERT INTO log VALUES (1)", "SAVEPOINT begun")
 			announceCutover(shared, bus.Release)
 			_, _, err := c.QueryAll(t.Context(), sql)
@@ -112,7 +114,7 @@ func TestCutoverChecksPreparedStatements(t *testing.T) {
 		"SELECT CONNECTION_ID() FROM log WHERE orders = ?": false, // these two run as text
 		"SELECT CONNECTION_ID() FROM orders WHERE id = ?":  true,
 	} {
-		c := mustDial(t, addr, "plain")
+		c := mustDial(t, addr, "plain:-") // a snapshot of one shard needs no answers from the fake server
 		st := mustPrepare(t, c, sql)
 		runStatements(t, c, "START TRANSACTION WITH CONSISTENT SNAPSHOT")
 		announceCutover(shared, bus.Release)
