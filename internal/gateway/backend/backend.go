@@ -126,8 +126,10 @@ func (b *Backend) resetWaitContext() {
 // BeginCommand must be called before each command, with the command's size. It clears any kill
 // aimed at the previous command.
 func (b *Backend) BeginCommand(bytes int) {
+	// A buffered statement counts against the failover buffer with this size.
 	b.Route.Bytes = bytes
 	b.waiter.Begin()
+	// The context is replaced only after a kill, so that commands do not allocate.
 	if b.wait.Load().ctx.Err() != nil && b.ctx.Err() == nil {
 		b.resetWaitContext()
 	}
@@ -185,6 +187,7 @@ func (b *Backend) WaitContext() context.Context { return b.wait.Load().ctx }
 
 // waitContextWithin is like WaitContext, but the result is also canceled when ctx is done.
 func (b *Backend) waitContextWithin(ctx context.Context) (context.Context, func()) {
+	// WaitContext already derives from it.
 	if ctx == b.ctx {
 		return b.WaitContext(), func() {}
 	}
@@ -203,6 +206,7 @@ func (b *Backend) Interrupted() error {
 	if _, ok := errcode.Of(cause); ok {
 		return cause
 	}
+	// The session's own context has ended.
 	return errcode.New(errcode.Killed)
 }
 
@@ -211,6 +215,7 @@ func (b *Backend) Interrupted() error {
 // interrupted. Kill is safe for concurrent use.
 func (b *Backend) Kill(reason error) {
 	b.wait.Load().cancel(reason)
+	// The generation tells the goroutine whether the session still waits for this very response.
 	gen := b.watchGen.Load()
 	if c := b.cur.Load(); c != nil {
 		hard := c.KillHard.Load()
@@ -218,6 +223,7 @@ func (b *Backend) Kill(reason error) {
 			go b.killOnServer(c, hard, func() bool { return b.watchGen.Load() == gen })
 		}
 	}
+	// One goroutine for each connection is enough, however often Kill is called.
 	b.runMu.Lock()
 	for c, killed := range b.running {
 		if !killed {
@@ -237,12 +243,14 @@ func (b *Backend) Abandon() { b.abandoned.Store(true) }
 // be delivered, c is closed, because the server may never respond.
 func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool) {
 	const maxAttempts, timeout = 10, 5 * time.Second // covers the time the statement may be in transit
+	// The end of the session is one of the reasons for a kill.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), timeout)
 	defer cancel()
 	ticker := time.NewTicker(timeout / maxAttempts)
 	defer ticker.Stop()
 	for delivered := false; ; delivered = true {
 		err := c.Pool().Kill(ctx, c.ConnectionID(), hard)
+		// The time ran out during a repetition. The server has had its KILL.
 		if err != nil && delivered && ctx.Err() != nil {
 			return
 		}
@@ -291,6 +299,7 @@ func (b *Backend) redeliverKill() {
 func (b *Backend) Unwatch(c *pool.Conn) (killed bool) {
 	b.watchGen.Add(1)
 	killed = !b.cur.CompareAndSwap(c, nil)
+	// The KILL may still arrive, and must not hit the next session that uses c.
 	c.KillPending = c.KillPending || killed
 	return killed
 }
@@ -351,9 +360,11 @@ func (b *Backend) Get(ep *discovery.Endpoint, write bool) (*pool.Conn, error) {
 func (b *Backend) BufferIfUnreachable(
 	waitCtx context.Context, h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, err error,
 ) (*discovery.Endpoint, bool) {
+	// A read on a replica need not wait if another server can answer it.
 	if next := b.Fallback(waitCtx, h, sh, ep); next != nil {
 		return next, true
 	}
+	// Connecting has already waited for the account.
 	if !route.IsUnreachable(err) || errcode.Has(err, errcode.AccountNotReady) {
 		return nil, false
 	}
@@ -374,6 +385,7 @@ func (b *Backend) WriteNotAppliedOn(p *ShardSession, err error) bool {
 
 // ConnectError converts an error from Get into the error for the client.
 func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
+	// A kill ends the wait for a connection with an error of its own, which explains nothing.
 	if reason := b.Interrupted(); reason != nil {
 		return reason
 	}
@@ -386,6 +398,7 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 	if errors.Is(err, pool.ErrFull) {
 		return errcode.Wrap(errcode.ServerFull, err, ep.Alias+" ("+ep.Addr+")")
 	}
+	// A working server has refused the login or the session's settings, and its message says why.
 	if _, ok := errors.AsType[*wire.MySQLError](err); ok && !route.IsUnreachable(err) {
 		return err
 	}
@@ -423,6 +436,7 @@ func (b *Backend) WithPooledConn(f func(context.Context, *pool.Conn) error) erro
 	}
 	b.track(c, true)
 	err = f(b.ctx, c)
+	// After an error the status is out of date, so with autocommit off a transaction may be open.
 	if !c.Broken() && (c.Status()&wire.StatusInTrans != 0 || !b.Tx.Autocommit) {
 		if _, rerr := c.Exec(b.ctx, "ROLLBACK"); rerr != nil {
 			c.Discard()
@@ -450,12 +464,14 @@ func QueryAll(ctx context.Context, c *pool.Conn, sql string, limit int) ([]wire.
 	cols := append([]wire.Column(nil), rows.Columns()...)
 	var out [][][]byte
 	for rows.Next() {
+		// The rest must still be read before the connection can be used again.
 		if len(out) >= limit {
 			continue
 		}
 		vals := rows.Values()
 		row := make([][]byte, len(vals))
 		for i, v := range vals {
+			// The values point into the connection's buffer. A nil one is NULL, and must stay nil.
 			if v != nil {
 				row[i] = append([]byte{}, v...)
 			}
@@ -481,6 +497,7 @@ const MaxWarnings = 1024
 func (b *Backend) Warnings(c *pool.Conn, to []Warning) []Warning {
 	rows, err := c.Query(b.ctx, "SHOW WARNINGS")
 	if err != nil {
+		// The statement has succeeded, so the client only misses its warnings.
 		c.Dirty = true
 		return to
 	}

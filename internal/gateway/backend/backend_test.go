@@ -3,6 +3,7 @@ package backend
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -71,7 +72,7 @@ func TestTxnActive(t *testing.T) {
 		"no autocommit":   {tx: Txn{}, want: true},
 		"begun":           {tx: Txn{Autocommit: true, explicit: true}, want: true, open: true},
 		"reserved":        {tx: Txn{Autocommit: true, reserved: true}, want: true},
-		"SET TRANSACTION": {tx: Txn{Autocommit: true, next: []string{"x"}}, want: true},
+		"SET TRANSACTION": {tx: Txn{Autocommit: true, next: characteristics{access: readOnly}}, want: true},
 		"shard session":   {tx: Txn{Autocommit: true, shardSessions: []*ShardSession{{}}}, want: true},
 		"shard session in a transaction": {
 			tx: Txn{shardSessions: []*ShardSession{{}, {begun: true}}}, want: true, open: true,
@@ -148,8 +149,9 @@ func TestTxnLimits(t *testing.T) {
 	for _, c := range []string{"READ ONLY", "ISOLATION LEVEL SERIALIZABLE", "READ WRITE", "READ ONLY"} {
 		b.Tx.SetNext(c)
 	}
-	if len(b.Tx.next) != 2 || b.Tx.next[1] != "SET TRANSACTION READ ONLY" {
-		t.Errorf("pending characteristics: %q", b.Tx.next)
+	want := []string{"SET TRANSACTION ISOLATION LEVEL SERIALIZABLE", "SET TRANSACTION READ ONLY"}
+	if got := b.Tx.next.statements(); !slices.Equal(got, want) {
+		t.Errorf("pending characteristics: %q", got)
 	}
 }
 
@@ -177,8 +179,8 @@ func TestSavepointNames(t *testing.T) {
 
 func TestBeginSQL(t *testing.T) {
 	for sql, want := range map[string]string{
-		"BEGIN":                       "",
-		"START TRANSACTION":           "",
+		"BEGIN":                       beginText,
+		"START TRANSACTION":           beginText,
 		"START TRANSACTION READ ONLY": beginText + " READ ONLY",
 		"START TRANSACTION /* now */ READ WRITE, WITH CONSISTENT SNAPSHOT": beginText +
 			" WITH CONSISTENT SNAPSHOT, READ WRITE",
@@ -187,7 +189,7 @@ func TestBeginSQL(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", sql, err)
 		}
-		if got := beginSQL(stmt.(*parse.TxnStmt)); got != want {
+		if got := beginOptionsOf(stmt.(*parse.TxnStmt)).statement(); got != want {
 			t.Errorf("%s: %q, want %q", sql, got, want)
 		}
 	}

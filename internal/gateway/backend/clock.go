@@ -2,7 +2,6 @@ package backend
 
 import (
 	"context"
-	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -11,7 +10,7 @@ import (
 
 // setsTimestamp reports whether the client has set the timestamp variable itself.
 func (b *Backend) setsTimestamp() bool {
-	return b.Settings != nil && strings.Contains(b.Settings.SQL, "SESSION timestamp = ")
+	return b.Settings != nil && b.Settings.SetsTimestamp
 }
 
 // setClock makes NOW() on c return the same time as on the statement's other connections. write is
@@ -21,9 +20,11 @@ func (r *Statement) setClock(ctx context.Context, c *pool.Conn, write bool) erro
 	if r.plan == nil || !r.plan.UsesClock || b.setsTimestamp() {
 		return nil
 	}
-	// A write outside EnterTxn is the statement's only one.
-	only := write && r.plan.Class == plan.Write && r.depth == 0 && b.Tx.implicit == 0 && r.now.Load() == 0
-	if only || r.plan.Fast != nil {
+	// A write outside EnterTxn is the statement's only one, unless a read has set the clock before.
+	inStatementTxn := r.depth > 0 || b.Tx.implicit > 0
+	isFirstWrite := write && r.plan.Class == plan.Write && r.now.Load() == 0
+	// A single query agrees with itself. It pays the round trip only if it may be replayed.
+	if isFirstWrite && !inStatementTxn || r.plan.Fast != nil {
 		b.txMu.Lock()
 		p := b.ShardSessionOf(c)
 		pins := p != nil && b.pinsClock(p, r.plan)
@@ -32,6 +33,7 @@ func (r *Statement) setClock(ctx context.Context, c *pool.Conn, write bool) erro
 			return nil
 		}
 	}
+	// The first of the concurrent queries chooses the time for all.
 	r.now.CompareAndSwap(0, time.Now().UnixMicro())
 	return c.SetClock(ctx, r.now.Load())
 }
@@ -47,7 +49,9 @@ func (r *Statement) resetClocks() {
 
 // pinsClock reports whether the statement of pl must run on p at a time that a replay can repeat.
 func (b *Backend) pinsClock(p *ShardSession, pl *plan.Plan) bool {
-	return pl != nil && pl.UsesClock && pl.Class == plan.Write && b.mayBeReplayed(p, pl) && !b.setsTimestamp()
+	writesTime := pl != nil && pl.UsesClock && pl.Class == plan.Write
+	// A time that the client has set is among the settings, which a replay restores.
+	return writesTime && b.mayBeReplayed(p, pl) && !b.setsTimestamp()
 }
 
 // PinClock fixes NOW() on p until AfterStatement, if the statement of pl may be replayed. An error

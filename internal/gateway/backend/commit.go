@@ -19,6 +19,7 @@ func (b *Backend) Commit() error {
 	var spans []tracing.ShardSpan
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() {
+			// The visit counts for the digest even if the statement is not traced.
 			span := b.Visits.Begin("commit", p.shard)
 			if b.Visits.Span != nil {
 				spans = append(spans, span)
@@ -34,6 +35,7 @@ func (b *Backend) Commit() error {
 
 func (b *Backend) commit() error {
 	t := &b.Tx
+	// The deadlock detector must not kill a commit, whose outcome would then be unknown.
 	b.withdrawConns()
 	var writers []*ShardSession
 	for _, p := range t.shardSessions {
@@ -41,6 +43,7 @@ func (b *Backend) commit() error {
 			writers = append(writers, p)
 		}
 	}
+	// No shard has committed yet, so a stalled server can still fail the transaction as a whole.
 	for _, p := range writers {
 		if err := p.server.AdmitWrite(b.ctx); err != nil {
 			b.Rollback()
@@ -57,6 +60,7 @@ func (b *Backend) commit() error {
 	if len(writers) > 1 && t.Mode == txn.Atomic && !t.locked {
 		return b.commitAtomic(writers)
 	}
+	// There is one writer, or the session has given up atomicity. The writers commit in turn.
 	b.commitReaders(false)
 	for i, p := range writers {
 		// A server that is being fenced closes idle connections. Check for that first, because a
@@ -82,15 +86,17 @@ func (b *Backend) commitReaders(locks bool) {
 		*ShardSession
 		commit client.Pending
 	}
+	// All COMMITs are sent before any response is read, so they share one round trip.
 	readers := make([]reader, 0, 8)
 	for _, p := range b.Tx.shardSessions {
-		if p.mayBeInTxn() && !p.wrote && (locks || !p.rowLocks) {
+		isReader := p.mayBeInTxn() && !p.wrote
+		if isReader && (locks || !p.rowLocks) {
 			readers = append(readers, reader{p, p.Conn.Send(b.ctx, []byte("COMMIT"))})
 		}
 	}
 	for _, p := range readers {
 		if _, err := p.commit.Wait(); err != nil {
-			p.Conn.Dirty = true
+			p.Conn.Dirty = true // the reset ends a transaction that may still be open
 		}
 		p.clearTxn()
 	}
@@ -101,7 +107,7 @@ func (b *Backend) commitReaders(locks bool) {
 func (b *Backend) commitUnsent(p *ShardSession, i, n int, err error) error {
 	b.Drop(p)
 	b.Rollback()
-	if i > 0 {
+	if i > 0 { // the earlier writers have committed
 		return errcode.Wrap(errcode.PartialWrite, err, i, n)
 	}
 	return errcode.Wrap(errcode.TxnRolledBack, err, "the server at "+p.server.Addr()+" closed the connection")
@@ -117,6 +123,7 @@ func (b *Backend) commitFailed(p *ShardSession, i, n int, err error) error {
 	refused := errors.As(err, &my)
 	writeRejected := refused && route.IsReadOnly(my) // the transaction is still open on the server
 	undecided := route.IsCommitInDoubt(err)
+	// A COMMIT that simply fails ends the server's transaction, and leaves the connection usable.
 	if refused && !writeRejected && !undecided {
 		p.clearTxn()
 	} else {
@@ -124,7 +131,7 @@ func (b *Backend) commitFailed(p *ShardSession, i, n int, err error) error {
 	}
 	b.Rollback()
 	switch {
-	case i > 0:
+	case i > 0: // the earlier writers have committed
 		return errcode.Wrap(errcode.PartialWrite, err, i, n)
 	case undecided && !b.WriteNotAppliedOn(p, err):
 		return errcode.New(errcode.OutcomeUnknown, err.Error())
@@ -137,6 +144,7 @@ func (b *Backend) commitFailed(p *ShardSession, i, n int, err error) error {
 
 // commitAtomic commits atomically on several shards.
 func (b *Backend) commitAtomic(writers []*ShardSession) error {
+	// RecordWrite has stopped recording at the limit, so the redo logs are incomplete.
 	if b.Tx.redoBytes > b.cfg.MaxRedoBytes {
 		n := b.Tx.redoBytes
 		b.Rollback()
@@ -156,6 +164,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 		if p.redoSettings != nil {
 			list[i].Settings = p.redoSettings.SQL
 		}
+		// The committer may have to finish the transaction on a new primary.
 		list[i].Primary = func(ctx context.Context) (*pool.Pool, error) {
 			ep, err := b.Route.Primary(ctx, p.shard)
 			if err != nil {
@@ -182,7 +191,9 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	}
 	clientTxn := b.Tx.implicit == 0 // the caller retries single-statement transactions
 	b.Rollback()
-	if errors.Is(err, txn.ErrNotApplied) || errors.Is(err, txn.ErrInDoubt) && !b.WriteNotAppliedOn(writers[0], err) {
+	// Without a response from the coordinator, which is the first writer, the decision may exist.
+	mayBeDecided := errors.Is(err, txn.ErrInDoubt) && !b.WriteNotAppliedOn(writers[0], err)
+	if mayBeDecided || errors.Is(err, txn.ErrNotApplied) {
 		return errcode.New(errcode.OutcomeUnknown, err.Error())
 	}
 	my, ok := errors.AsType[*wire.MySQLError](err)
@@ -192,6 +203,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	if _, coded := errcode.Of(err); coded {
 		return err
 	}
+	// The remaining failures preceded the decision, so the client can retry the transaction.
 	switch {
 	case !ok:
 		return errcode.Wrap(errcode.TxnRolledBack, err, "lost the connection to a server before the commit was decided")

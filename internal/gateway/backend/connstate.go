@@ -33,9 +33,14 @@ func DirtiesConn(p *plan.Plan) bool {
 // NoteStatement records what a statement that is about to run on p may lock, read and change on the
 // connection. pl may be nil.
 func (b *Backend) NoteStatement(p *ShardSession, pl *plan.Plan) {
-	p.rowLocks = p.rowLocks || pl != nil && (pl.Locks || pl.Class == plan.Other)
-	p.Conn.Dirty, p.unused = p.Conn.Dirty || DirtiesConn(pl), false
-	if pl != nil && pl.Locks { // it may wait for the rows of a blocked commit
+	p.unused = false
+	if pl == nil {
+		return
+	}
+	// A procedure can lock any rows.
+	p.rowLocks = p.rowLocks || pl.Locks || pl.Class == plan.Other
+	p.Conn.Dirty = p.Conn.Dirty || DirtiesConn(pl)
+	if pl.Locks { // it may wait for the rows of a blocked commit
 		p.Conn.SetWriting(true)
 	}
 	b.noteReads(p, pl)
@@ -62,14 +67,17 @@ func (r *Statement) refreshNamedLocks(p *ShardSession) {
 func (b *Backend) checkNamedLocks(p *ShardSession, acquired []string) {
 	names := slices.Concat(p.namedLocks, acquired)
 	slices.Sort(names)
-	if names = slices.Compact(names); len(names) == 0 {
+	names = slices.Compact(names)
+	if len(names) == 0 {
 		return
 	}
 	b.cfg.lockHolders.Store(b.id, p.Conn.ConnectionID())
+	// untrackedLock is the empty string, so it sorts first.
 	if len(names) > maxNamedLocks || names[0] == untrackedLock {
 		p.namedLocks = []string{untrackedLock}
 		return
 	}
+	// IS_USED_LOCK returns NULL for a free lock, which <=> turns into 0.
 	const before, after = "IS_USED_LOCK(", ") <=> CONNECTION_ID()"
 	_, rows, err := QueryAll(b.ctx, p.Conn, "SELECT "+before+strings.Join(names, after+", "+before)+after, 1)
 	p.namedLocks = names // even if the connection just broke; its next use detects that
@@ -142,10 +150,13 @@ func (b *Backend) checkShardSession(p *ShardSession) error {
 // it only read has lost row locks that the writes may depend on.
 func (b *Backend) checkRowLocks() error {
 	for _, p := range b.Tx.shardSessions {
-		if !p.mayBeInTxn() || p.wrote || !p.rowLocks && !b.isSerializable() {
+		// The loss of a writer is detected by its own commit.
+		isReader := p.mayBeInTxn() && !p.wrote
+		hasLocks := p.rowLocks || b.isSerializable()
+		if !isReader || !hasLocks {
 			continue
 		}
-		p.rowLocks = true
+		p.rowLocks = true // so that commitReaders keeps them until the writes are committed
 		if err := b.checkShardSession(p); err != nil {
 			addr := p.Addr()
 			b.Drop(p)
@@ -159,13 +170,7 @@ func (b *Backend) checkRowLocks() error {
 // isSerializable reports whether the isolation level is SERIALIZABLE, in which every read takes row
 // locks.
 func (b *Backend) isSerializable() bool {
-	texts := b.Tx.next
-	if b.Settings != nil {
-		texts = append(slices.Clone(texts), b.Settings.SQL)
-	}
-	return slices.ContainsFunc(texts, func(s string) bool {
-		return strings.Contains(strings.ToUpper(s), "SERIALIZABLE")
-	})
+	return b.Tx.next.isolation == serializable || b.Settings != nil && b.Settings.Serializable
 }
 
 // FailShardSession handles an error after which the transaction cannot continue on p. It drops p,

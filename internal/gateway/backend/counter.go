@@ -3,7 +3,6 @@ package backend
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/autoinc"
@@ -12,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // resetTimeout limits how long DDL waits for the reset of one counter.
@@ -28,6 +28,8 @@ func (r *Statement) WithCounter(
 		return errcode.New(errcode.KeyspaceIncomplete, t.Keyspace, "any key")
 	}
 	t.Database, t.Layout, t.Term = k.DBName, r.snap.Layout, k.Shards[0].Term
+	// The counter's record is in the sidecar database, which only the gateway's account may use.
+	// That account must not open the table itself.
 	t.Records = r.b.counterServer(k.Shards[0], gatewayIdentity)
 	for _, sh := range k.Shards {
 		t.Shards = append(t.Shards, r.b.counterServer(sh, SharedIdentity))
@@ -51,6 +53,7 @@ func (b *Backend) ResetCounter(keyspace, table string) {
 	if err := autoinc.Reset(ctx, b.counterServer(k.Shards[0], gatewayIdentity), k.DBName, table); err != nil {
 		b.cfg.Log.Info("cannot reset an AUTO_INCREMENT counter", "keyspace", keyspace, "table", table, "error", err)
 	}
+	// This gateway may still have values from before the reset.
 	b.cfg.counters.Suspect(&autoinc.Table{Keyspace: keyspace, Name: table})
 }
 
@@ -67,8 +70,10 @@ func (b *Backend) counterServer(sh *discovery.Shard, as identify) autoinc.Server
 			if err == nil || ctx.Err() != nil || pool.StallCause(err) != nil {
 				return res, err
 			}
-			if my, ok := errors.AsType[*wire.MySQLError](err); ok &&
-				!route.IsReadOnly(my) && !route.IsUnreachable(my) && !route.IsDisconnect(my) {
+			// A counter's statements may be repeated, so all failures of a reparent are retried.
+			my, fromServer := errors.AsType[*wire.MySQLError](err)
+			reparenting := !fromServer || route.IsReadOnly(my) || route.IsUnreachable(my)
+			if !reparenting && !route.IsDisconnect(my) {
 				return res, errors.New(err.Error()) // it is not a response to the client's statement
 			}
 			next, ok := b.Route.Buffer(ctx, &buffering, sh, ep)
@@ -85,7 +90,7 @@ func (b *Backend) counterServer(sh *discovery.Shard, as identify) autoinc.Server
 func (b *Backend) queryCounter(
 	ctx context.Context, ep *discovery.Endpoint, as identify, sql string,
 ) (res autoinc.Result, err error) {
-	write := !strings.HasPrefix(sql, "SELECT")
+	write := !parse.Cursor(parse.Lexemes([]byte(sql), parse.Mode{})).Is("SELECT")
 	if err := ep.Pool.Stalled(); write && err != nil {
 		return res, err
 	}

@@ -19,11 +19,13 @@ func (b *Backend) ForServer(sh *discovery.Shard, sql []byte) ([]byte, error) {
 		return sql, nil
 	}
 	return d.Translate(sql, b.Mode, func(table string) (names []string, err error) {
+		// The columns of information_schema differ between versions, so a server lists them.
 		c, err := (&Statement{b: b}).scratchConn(b.WaitContext(), sh)
 		if err != nil {
 			return nil, err
 		}
 		defer b.release(c)
+		// With autocommit off, the query may begin a transaction.
 		c.Dirty = c.Dirty || !b.Tx.Autocommit
 		cols, _, err := QueryAll(b.ctx, c, "SELECT * FROM information_schema."+value.Ident(table)+" LIMIT 0", 0)
 		for i := range cols {

@@ -25,6 +25,7 @@ type State interface {
 // AdmitEffects must be called before a plan runs. It reserves the connection if stored code may
 // leave named locks or temporary tables on it. sh is nil if the plan has no single shard.
 func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
+	// A query that a replica could not run may write, as through a stored function.
 	b.noteWrite(!p.ReplicaSafe && p.Class != plan.Show)
 	e := p.Effects
 	if e != nil && e.Unavailable != "" {
@@ -38,6 +39,7 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 		return errcode.New(errcode.Unsupported, "stored code with named locks or temporary tables on several shards",
 			"restrict the statement to one shard")
 	}
+	// Locks exclude each other only if all are taken on the same server.
 	if e.Locks {
 		home, err := route.NamedLockShard(b.Route.Snapshot())
 		if err != nil {
@@ -64,7 +66,9 @@ func (b *Backend) PushState(c *pool.Conn, p *plan.Plan) error {
 	}
 	e := p.Effects
 	// LAST_INSERT_ID() needs no reset, because it is set for every statement that reads it.
-	c.Dirty = c.Dirty || len(e.Variables)+len(e.Settings) > 0 || e.Dynamic || e.ReadsAll || e.Locks || e.TempTables
+	setsVariables := len(e.Variables)+len(e.Settings) > 0 || e.Dynamic || e.ReadsAll
+	leavesObjects := e.Locks || e.TempTables
+	c.Dirty = c.Dirty || setsVariables || leavesObjects
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	sql, err := b.State.Push(b.ctx, c, e)
@@ -72,7 +76,7 @@ func (b *Backend) PushState(c *pool.Conn, p *plan.Plan) error {
 		return &ConnLostError{Err: err}
 	}
 	if owner := b.ShardSessionOf(c); owner != nil {
-		owner.pushed = sql
+		owner.pushed = sql // a replay of the next write needs the same state
 	}
 	return nil
 }
@@ -91,6 +95,7 @@ func (b *Backend) PullState(c *pool.Conn, p *plan.Plan) {
 			b.checkNamedLocks(owner, p.Effects.LockNames)
 		}
 	}
+	// The session would go on with wrong variables. A kill is no reason to end it, though.
 	if err := b.State.Pull(b.ctx, c, p.Effects); err != nil && b.Interrupted() == nil {
 		b.cfg.Log.Info("cannot read back session state", "server", c.Pool().Addr(), "error", err)
 		b.stateLost = true
@@ -99,6 +104,7 @@ func (b *Backend) PullState(c *pool.Conn, p *plan.Plan) {
 
 // PullAfter is PullState for a statement that ended with err, which may be nil.
 func (b *Backend) PullAfter(c *pool.Conn, p *plan.Plan, err error) {
+	// After any other failure the connection is broken, or the statement runs again elsewhere.
 	if my, ok := errors.AsType[*wire.MySQLError](err); err == nil || ok && !route.IsReparentError(my) {
 		b.PullState(c, p)
 	}
@@ -108,7 +114,12 @@ func (b *Backend) PullAfter(c *pool.Conn, p *plan.Plan, err error) {
 // because the outcome depends on the order of all rows.
 func (r *Statement) claimState(sh *discovery.Shard, write bool) error {
 	p := r.plan
-	if p == nil || !p.Effects.Changes() || plan.AsGather(p.Root) != nil || p.Class == plan.Write && !write {
+	if p == nil || !p.Effects.Changes() {
+		return nil
+	}
+	// A gather changes state only in its final query, and a write only where it writes.
+	onlyReadsInput := plan.AsGather(p.Root) != nil || p.Class == plan.Write && !write
+	if onlyReadsInput {
 		return nil
 	}
 	r.b.txMu.Lock()
@@ -128,16 +139,21 @@ func (r *Statement) claimState(sh *discovery.Shard, write bool) error {
 
 // finishQuery collects the warnings and connection state of a query that ended with err.
 func (r *Statement) finishQuery(c *pool.Conn, ok wire.OK, err error) {
+	// The warnings come first, because the other queries clear them.
 	if err == nil && ok.Warnings > 0 {
 		r.b.txMu.Lock()
 		r.Warnings = r.b.Warnings(c, r.Warnings)
 		r.b.txMu.Unlock()
 	}
-	if err == nil && r.plan != nil && r.plan.Fast != nil && r.plan.Offset != nil {
+	if r.plan == nil {
+		return
+	}
+	// FOUND_ROWS() counts the rows that OFFSET has skipped, which only the server has seen.
+	if err == nil && r.plan.Fast != nil && r.plan.Offset != nil {
 		found, ferr := readFoundRows(r.b.ctx, c.Conn)
 		r.Found, r.HasFound = found, ferr == nil
 	}
-	if r.plan != nil && plan.AsGather(r.plan.Root) == nil {
+	if plan.AsGather(r.plan.Root) == nil { // otherwise finisher.Final does it
 		r.b.PullAfter(c, r.plan, err)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"strconv"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -57,7 +56,7 @@ func (r *Statement) Finisher(ctx context.Context, keyspace string, session bool)
 		return nil, err
 	}
 	f.space = gather.NewWorkspace(f.conn.Conn, f.conn.SettingsSQL(), f.owner != nil)
-	if err := r.setClock(ctx, f.conn, false); err != nil { // probes run before the final query
+	if err := r.setClock(ctx, f.conn, false); err != nil { // key filters run before the final query
 		return nil, f.Close(err)
 	}
 	return f, nil
@@ -92,11 +91,13 @@ func (f *finisher) connect(ctx context.Context, keyspace string, session bool) e
 // working primary.
 func (r *Statement) finisherShards(keyspace string) ([]*discovery.Shard, error) {
 	ks := r.snap.Keyspaces[keyspace]
+	// The final query needs nothing from a particular keyspace.
 	if ks == nil || len(ks.Shards) == 0 {
 		sh, err := r.b.Route.AnyShard(r.snap)
 		return []*discovery.Shard{sh}, err
 	}
 	var up, down []*discovery.Shard
+	// Rotating spreads the temporary tables over the servers.
 	first := r.b.cfg.Gather.Pick(len(ks.Shards))
 	for i := range ks.Shards {
 		if sh := ks.Shards[(first+i)%len(ks.Shards)]; sh.Primary != nil && sh.Primary.Pool.Stalled() == nil {
@@ -117,11 +118,11 @@ func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 			return p.shard
 		}
 	}
-	readOnly := strings.Contains(r.b.Tx.begin, "READ ONLY") // it could not create the tables
-	if account := r.b.account.Load(); account != nil && account.Grants.ReadOnly() {
-		readOnly = true
-	}
-	if r.b.Tx.Active() && !readOnly && r.plan != nil && r.plan.Uses&props.CallsStored != 0 {
+	// A read-only transaction could not create the tables.
+	account := r.b.account.Load()
+	mayNotWrite := r.b.Tx.begin.readOnly || account != nil && account.Grants.ReadOnly()
+	callsFunction := r.plan != nil && r.plan.Uses&props.CallsStored != 0
+	if callsFunction && r.b.Tx.Active() && !mayNotWrite {
 		return shards[0]
 	}
 	return nil
@@ -156,6 +157,7 @@ func (f *finisher) Final(
 	ctx context.Context, sql []byte, rename func(string) string, found *uint64,
 ) (exec.Rows, error) {
 	r, b, c := f.r, f.r.b, f.conn
+	// A kill between two queries has found no statement to stop.
 	if err := b.Interrupted(); err != nil {
 		return nil, err
 	}
@@ -164,7 +166,7 @@ func (f *finisher) Final(
 		return nil, err
 	}
 	c.Dirty = c.Dirty || DirtiesConn(r.plan)
-	if f.owner != nil {
+	if f.owner != nil { // scratchConn has tracked its connection already
 		b.track(c, true)
 	}
 	q := exec.Query{SQL: sql}
@@ -180,6 +182,7 @@ func (f *finisher) Final(
 		if rows.OK().Warnings > 0 {
 			from := len(r.Warnings)
 			r.Warnings = b.Warnings(c, r.Warnings)
+			// The messages name temporary tables and columns that the client does not know.
 			for i := from; i < len(r.Warnings); i++ {
 				r.Warnings[i].Text = rename(r.Warnings[i].Text)
 			}
@@ -206,10 +209,12 @@ func readFoundRows(ctx context.Context, c *client.Conn) (uint64, error) {
 func (f *finisher) Close(err error) error {
 	b, c := f.r.b, f.conn
 	defer f.quota.Release()
+	// Closing the workspace uses the connection, so this must be read first.
 	lost := c.Broken() || f.space.Lost()
 	clean := f.space.Close(b.ctx)
 	b.track(c, false)
 	switch {
+	// Tables that remain would hide real ones, or leak to the connection's next user.
 	case f.owner != nil && !clean:
 		return f.r.handleTxnError(f.owner, fmt.Errorf("drop temporary tables: %v", cmp.Or(err, wire.ErrMalformed)),
 			false)
@@ -259,7 +264,7 @@ func (r *Statement) ColumnTypes(ctx context.Context, ref exec.ShardRef, query []
 			return nil, err
 		}
 		defer b.release(c)
-		c.Dirty = true
+		c.Dirty = true // describing changes the connection's settings
 		columns, err := gather.DescribeUnlocked(ctx, c.Conn, c.SettingsSQL(), query)
 		if err != nil && (isConnBroken(err) || route.IsUnreachable(err)) {
 			c.Discard()

@@ -21,9 +21,11 @@ type pendingRead struct {
 
 // send sends a statement on c. The caller must pass the result to receive.
 func (r *Statement) send(ctx context.Context, c *pool.Conn, q exec.Query) (p pendingRead) {
-	if p.err = r.setClock(ctx, c, q.Write); p.err == nil {
+	p.err = r.setClock(ctx, c, q.Write)
+	if p.err == nil {
 		p.err = r.b.PushState(c, r.plan)
 	}
+	// A binary read prepares the query first, so it cannot be sent ahead.
 	if p.err == nil && !r.readsBinary() {
 		p.Pending = c.Send(ctx, q.SQL)
 	}
@@ -51,7 +53,8 @@ func (r *Statement) receive(
 // readsBinary reports whether the client expects binary rows that may contain a FLOAT, whose text
 // has only six digits.
 func (r *Statement) readsBinary() bool {
-	return r.binary && r.plan != nil && r.plan.Class == plan.Read && slices.ContainsFunc(r.plan.Tables, r.hasFloat)
+	isBinaryRead := r.binary && r.plan != nil && r.plan.Class == plan.Read
+	return isBinaryRead && slices.ContainsFunc(r.plan.Tables, r.hasFloat)
 }
 
 func (r *Statement) hasFloat(table string) bool {

@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"encoding/binary"
 	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -12,6 +13,7 @@ import (
 
 // Describe prepares a statement on the shard and returns its parameter and column definitions.
 func (b *Backend) Describe(sh *discovery.Shard, text *pool.Statement) (params, cols []wire.Column, err error) {
+	// Only the session's own connection sees its temporary tables, and is not blocked by its locks.
 	if p := b.Tx.find(sh); p != nil {
 		if err := b.refreshGrants(b.WaitContext(), p); err != nil {
 			return nil, nil, b.HandleError(err)
@@ -25,6 +27,7 @@ func (b *Backend) Describe(sh *discovery.Shard, text *pool.Statement) (params, c
 	if err != nil {
 		return nil, nil, err
 	}
+	// Preparing has no effect, so it can always be repeated.
 	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
 		c, err := b.Get(ep, false)
@@ -42,6 +45,8 @@ func (b *Backend) Describe(sh *discovery.Shard, text *pool.Statement) (params, c
 			return params, cols, err
 		}
 		c.Discard()
+		// The server may just have closed one idle connection. A second loss suggests that it is
+		// down.
 		if attempt == 0 {
 			continue
 		}
@@ -66,6 +71,7 @@ func (b *Backend) describeFailed(p *ShardSession, err error) error {
 }
 
 func (b *Backend) describeOn(c *pool.Conn, text *pool.Statement) (params, cols []wire.Column, err error) {
+	// A server sends the definitions only when it prepares, and they may have changed since.
 	if id, ok := c.Handle(text); ok {
 		if err := CloseHandle(c, id); err != nil {
 			return nil, nil, err
@@ -94,8 +100,7 @@ func (b *Backend) CacheHandle(c *pool.Conn, text *pool.Statement, id uint32) err
 func CloseHandle(c *pool.Conn, id uint32) error {
 	w := c.Wire()
 	w.SetSeq(0)
-	if err := w.WritePacket([]byte{wire.ComStmtClose, byte(id), byte(id >> 8), byte(id >> 16),
-		byte(id >> 24)}); err != nil {
+	if err := w.WritePacket(binary.LittleEndian.AppendUint32([]byte{wire.ComStmtClose}, id)); err != nil {
 		return err
 	}
 	return w.Flush()
@@ -115,6 +120,7 @@ func (b *Backend) Handle(c *pool.Conn, text *pool.Statement) (uint32, error) {
 		if errors.As(err, &my) && !route.IsDisconnect(my) {
 			return 0, err
 		}
+		// Sent stays false, because preparing executes nothing.
 		return 0, &ConnLostError{Err: err}
 	}
 	if err := b.CacheHandle(c, text, ps.ID); err != nil {

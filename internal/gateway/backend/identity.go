@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -57,6 +56,8 @@ func (t *bindings) get(account *users.Account, keyspace string, links *privilege
 		User: account.Name.SQL(), NoDatabase: len(server.Grants) == 0, ReadOnly: account.Grants.ReadOnly(),
 		Account: server.Name, Version: server.Version(),
 	}
+	// Pools compare identities by pointer. New links that do not affect this user keep its
+	// connections.
 	if old != nil && old.account == account && *old.identity == *id {
 		id = old.identity
 	}
@@ -77,8 +78,10 @@ func (b *Backend) identity(keyspace string) *pool.Identity {
 	if account == nil {
 		return nil
 	}
+	// The session's last result saves the lock of the shared table.
 	last, links := b.bound.Load(), b.cfg.Targets.Current().Links
-	if last == nil || last.account != account || last.links != links || last.keyspace != keyspace {
+	sameGrants := last != nil && last.account == account && last.links == links
+	if !sameGrants || last.keyspace != keyspace {
 		last = b.cfg.bindings.get(account, keyspace, links)
 		b.bound.Store(last)
 	}
@@ -132,9 +135,11 @@ func (b *Backend) connectScratch(
 func (b *Backend) ExplainDenial(err error) error {
 	my, ok := errors.AsType[*wire.MySQLError](err)
 	account := b.account.Load()
-	if !ok || account == nil || my.Errno != errno.TableAccessDenied && my.Errno != errno.ColumnAccessDenied {
+	if !ok || account == nil || !errno.Is(my, errno.TableAccessDenied, errno.ColumnAccessDenied) {
 		return err
 	}
+	// Only the server's message says which account lacks the privilege. It selects the hint, and
+	// nothing else.
 	for keyspace := range b.cfg.Targets.Current().Keyspaces {
 		if strings.Contains(my.Message, privilege.ForUser(account.Name, nil, keyspace, nil).Name) {
 			my.Message += "; across shards, this statement needs that privilege: grant it to " + account.Name.SQL()
@@ -156,6 +161,7 @@ func (b *Backend) awaitAccount(
 	for attempt := 1; ; attempt++ {
 		id := as(ep.Keyspace)
 		err := login(id)
+		// The gateway's own account does not change with grants, so its refusal is final.
 		if err == nil || id == nil || !errno.IsLoginDenied(err) {
 			return err
 		}
@@ -174,6 +180,7 @@ func (b *Backend) awaitAccount(
 func (b *Backend) reloadAccount() bool {
 	old := b.account.Load()
 	current := b.cfg.FindAccount(old.Name)
+	// A user of the same name that was created since is another user.
 	if current == nil || current.ID != old.ID {
 		return false
 	}
@@ -197,16 +204,4 @@ func (b *Backend) refreshGrants(ctx context.Context, p *ShardSession) error {
 	b.Drop(p)
 	b.abortErr = errcode.Wrap(errcode.TxnRolledBack, errors.New(err.Error()), "the user's grants have changed")
 	return b.abortErr
-}
-
-// keepReadOnly replaces the access mode in the statements that begin a transaction on a connection
-// of a read-only user.
-func keepReadOnly(c *pool.Conn, statements []string) []string {
-	for i, sql := range statements {
-		if c.ReadOnly() && strings.HasSuffix(sql, "READ WRITE") {
-			statements = slices.Clone(statements)
-			statements[i] = strings.TrimSuffix(sql, "WRITE") + "ONLY"
-		}
-	}
-	return statements
 }

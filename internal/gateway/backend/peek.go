@@ -44,8 +44,12 @@ func (r *Statement) Peek(
 	}
 	b.txMu.Lock()
 	p := b.Tx.find(sh)
-	own := p != nil && (p.tableLocks || mode == dml.PeekOwn && p.mayBeInTxn())
+	// The session's own locks would block a scratch connection.
+	seesOwnRows := p != nil && mode == dml.PeekOwn && p.mayBeInTxn()
+	own := seesOwnRows || p != nil && p.tableLocks
 	b.txMu.Unlock()
+	// A locking read sees the newest rows instead of a snapshot. It must not wait, because no
+	// server could detect a deadlock that spans shards.
 	if own || mode >= dml.PeekSettled {
 		sql = append(sql, " /*!80000 FOR SHARE */ /*M! LOCK IN SHARE MODE */ NOWAIT"...)
 	}
@@ -56,6 +60,8 @@ func (r *Statement) Peek(
 		found = rows.Next()
 		err = rows.Close()
 	}
+	// A deadlock on the session's own connection has rolled its transaction back, so it is an
+	// error.
 	if errno.Is(err, errno.LockWaitTimeout, errno.LockNoWait) || !own && errno.Is(err, errno.Deadlock) {
 		return false, dml.ErrLocked
 	}
@@ -106,6 +112,7 @@ const deadlockWait = 2 * time.Second
 // transaction for the value of a unique key.
 func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Input, sink exec.Sink) (wire.OK, error) {
 	var began time.Time
+	// These effects belong to earlier steps of the statement, which are not repeated.
 	earlier := len(r.b.effects.current)
 	for attempt := 1; ; attempt++ {
 		ok, err := r.runUndoable(ctx, p, in, sink)
@@ -119,6 +126,7 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 		if err := r.awaitKey(ctx, contended, began, attempt); err != nil {
 			return wire.OK{}, err
 		}
+		// The attempt was undone. The next one reuses its generated values.
 		r.Warnings, r.stateShards = nil, nil
 		r.b.effects.repeatFrom(earlier)
 	}
@@ -145,8 +153,7 @@ func (r *Statement) runUndoable(ctx context.Context, p *plan.Plan, in exec.Input
 	autocommit := !r.b.Tx.Active()
 	ok, err := dml.Run(ctx, p, in, r, sink)
 	// When a writer gives way, those that wait for its row on the same shard can deadlock.
-	if errno.Is(err, errno.Deadlock) && autocommit &&
-		!p.Effects.Changes() {
+	if errno.Is(err, errno.Deadlock) && autocommit && !p.Effects.Changes() {
 		if op, is := p.Root.(*plan.Insert); is && (op.Searches || plan.DescribeKeys(op.Keys) != "") {
 			return ok, &dml.ContendedError{Key: op.Table.String()}
 		}
@@ -158,29 +165,40 @@ func (r *Statement) runUndoable(ctx context.Context, p *plan.Plan, in exec.Input
 // each shard would release its locks before the others have been read.
 func (r *Statement) locksUntilEnd(p *plan.Plan) bool {
 	b := r.b
-	return p.Class == plan.Read && len(p.Tables) > 0 && !r.InTransaction() && !b.Tx.locked && !r.onReplicas &&
-		b.Route.Scope.Primary() && (p.Locks || b.isSerializable())
+	readsTables := p.Class == plan.Read && len(p.Tables) > 0
+	keepsLocksAnyway := r.InTransaction() || b.Tx.locked
+	onPrimaries := !r.onReplicas && b.Route.Scope.Primary()
+	if !readsTables || keepsLocksAnyway || !onPrimaries {
+		return false
+	}
+	return p.Locks || b.isSerializable()
 }
 
 // awaitKey waits until the other transaction has ended. The delays are random, because two writers
 // that see each other both give way.
 func (r *Statement) awaitKey(ctx context.Context, c *dml.ContendedError, began time.Time, attempt int) error {
 	b := r.b
-	holdsLocks := slices.ContainsFunc(b.Tx.shardSessions, func(p *ShardSession) bool { return p.wrote || p.rowLocks })
-	deadlock, timeout := deadlockWait+rand.N(deadlockWait), sync.OnceValues(b.lockWaitTimeout)
+	// A transaction without locks cannot be part of a deadlock.
+	hasLocks := slices.ContainsFunc(b.Tx.shardSessions, func(p *ShardSession) bool { return p.wrote || p.rowLocks })
+	deadlock := deadlockWait + rand.N(deadlockWait)
+	timeout := sync.OnceValues(b.lockWaitTimeout)
 	for ; ; attempt++ {
 		delay := retry.Backoff{Min: 2 * time.Millisecond, Max: 100 * time.Millisecond}.Delay(attempt)
 		if err := retry.Sleep(b.WaitContext(), rand.N(delay)); err != nil {
 			return b.orInterrupted(err)
 		}
-		if waited := time.Since(began); holdsLocks && waited > deadlock {
+		waited := time.Since(began)
+		if hasLocks && waited > deadlock {
 			b.abortErr = errcode.New(errcode.KeyDeadlock, c.Key)
 			return b.abortErr
-		} else if waited > time.Second {
+		}
+		// Reading innodb_lock_wait_timeout costs a query, which the usual short wait does without.
+		if waited > time.Second {
 			if limit, err := timeout(); err != nil || waited > limit {
 				return cmp.Or(err, errcode.New(errcode.KeyWaitTimeout, c.Key))
 			}
 		}
+		// The other transaction cannot be watched, so the only test is another attempt.
 		if c.Pending == nil {
 			return nil
 		}
@@ -193,6 +211,7 @@ func (r *Statement) awaitKey(ctx context.Context, c *dml.ContendedError, began t
 // lockWaitTimeout returns the session's innodb_lock_wait_timeout.
 func (b *Backend) lockWaitTimeout() (timeout time.Duration, err error) {
 	err = b.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
+		// The cast and the LIMIT defeat the session's character_set_results and sql_select_limit.
 		_, rows, err := QueryAll(ctx, c, "SELECT CAST(@@innodb_lock_wait_timeout AS BINARY) LIMIT 1", 1)
 		if err == nil && len(rows) == 1 {
 			timeout, err = time.ParseDuration(string(rows[0][0]) + "s")

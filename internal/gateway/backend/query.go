@@ -22,7 +22,12 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 
 // CanSend implements exec.Querier.
 func (r *Statement) CanSend() bool {
-	return r.plan != nil && !r.plan.UsesClock && r.plan.Effects == nil && !r.readsBinary()
+	if r.plan == nil {
+		return false
+	}
+	// Each of these needs a round trip before the query, for which Send would have to wait.
+	needsSetup := r.plan.UsesClock || r.plan.Effects != nil || r.readsBinary()
+	return !needsSetup
 }
 
 // Send implements exec.Querier.
@@ -56,7 +61,8 @@ type shardQuery struct {
 
 // visit resolves the shard and records the visit until the rows are closed.
 func (x *shardQuery) visit(ref exec.ShardRef) {
-	if x.shard, x.err = x.r.shard(ref); x.err == nil {
+	x.shard, x.err = x.r.shard(ref)
+	if x.err == nil {
 		x.q.SQL, x.err = x.r.b.ForServer(x.shard, x.q.SQL)
 	}
 	if x.err == nil {
@@ -70,6 +76,7 @@ func (x *shardQuery) result(rows *shardRows, err error) (exec.Rows, error) {
 		return nil, err
 	}
 	rows.span = x.span
+	// Most rows reach the client as they are, without their values being read.
 	rows.SplitLazily()
 	return rows, nil
 }
@@ -85,6 +92,7 @@ func (x *shardQuery) send() (err error) {
 	waitCtx, end := b.waitContextWithin(x.ctx)
 	defer end()
 	if !active {
+		// A locking read needs the primary just as a write does.
 		if x.endpoint, err = r.endpoint(waitCtx, x.shard, q.Write || q.Lock); err != nil {
 			return b.orInterrupted(err)
 		}
@@ -97,6 +105,8 @@ func (x *shardQuery) send() (err error) {
 	if err != nil {
 		return err
 	}
+	// A read shares a round trip with START TRANSACTION. A write cannot, because it would
+	// autocommit if that statement failed.
 	if !q.Write && slices.Equal(b.beginStatements(p), plainBegin) {
 		p.Conn.Prepend(beginText)
 		b.markBegun(p)
@@ -108,7 +118,8 @@ func (x *shardQuery) send() (err error) {
 	p.rowLocks = p.rowLocks || q.Lock
 	b.txMu.Unlock()
 	b.track(p.Conn, true)
-	x.session, x.conn, x.began = p, p.Conn, time.Now()
+	x.session, x.conn = p, p.Conn
+	x.began = time.Now()
 	x.pending = r.send(x.ctx, p.Conn, q)
 	return nil
 }
@@ -123,7 +134,8 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 			c.KillHard.Store(x.q.Write && b.cfg.MariaDB)
 			c.Dirty = c.Dirty || DirtiesConn(r.plan)
 			b.track(c, true)
-			x.conn, x.pending = c, r.send(x.ctx, c, x.q)
+			x.conn = c
+			x.pending = r.send(x.ctx, c, x.q)
 			return nil
 		}
 		next, ok := b.BufferIfUnreachable(waitCtx, &x.buffering, x.shard, x.endpoint, err)
@@ -142,7 +154,7 @@ func (x *shardQuery) receive() (exec.Rows, error) {
 			return x.result(&shardRows{Rows: rows, b: x.r.b, conn: x.conn, done: func(err error) error {
 				return x.finish(rows, err)
 			}}, nil)
-		case x.session != nil:
+		case x.session != nil: // a transaction cannot move to another connection
 			x.r.b.track(x.conn, false)
 			x.err = x.r.handleTxnError(x.session, err, x.q.Write)
 		default:
@@ -156,7 +168,7 @@ func (x *shardQuery) receive() (exec.Rows, error) {
 // for the client.
 func (x *shardQuery) resend(err error) error {
 	b, c, ep := x.r.b, x.conn, x.endpoint
-	if !isConnBroken(err) {
+	if !isConnBroken(err) { // the server has answered, and would give the same answer again
 		b.releaseFailed(c, x.r.plan)
 		return err
 	}
@@ -164,14 +176,17 @@ func (x *shardQuery) resend(err error) error {
 	c.Discard()
 	waitCtx, end := b.waitContextWithin(x.ctx)
 	defer end()
+	// Repeating a write that may have committed could apply it twice.
 	if x.q.Write && !b.Route.WriteNotApplied(waitCtx, x.shard, c, err) {
 		return errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
 	}
 	switch next := b.Fallback(waitCtx, &x.buffering, x.shard, ep); {
-	case next != nil:
+	case next != nil: // another server can answer a read that failed on a replica
 		x.endpoint = next
+	// The gateway itself has closed the connection.
 	case x.ctx.Err() != nil || b.Interrupted() != nil || pool.StallCause(err) != nil:
 		return errcode.Wrap(errcode.ServerLost, err, ep.Addr)
+	// The server may just have closed one idle connection. A second loss suggests that it is down.
 	case x.attempts > 0:
 		var ok bool
 		if x.endpoint, ok = b.Route.Buffer(waitCtx, &x.buffering, x.shard, ep); !ok {
@@ -188,6 +203,7 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 	if p != nil {
 		b.track(x.conn, false)
 	}
+	// The warnings and state of the gateway's own queries are not the client's.
 	if !x.q.Internal {
 		r.finishQuery(x.conn, ok, err)
 	}
@@ -199,6 +215,7 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 	}
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
+	// The status is exact, so it replaces any guess after an earlier failure.
 	p.begun, p.maybeBegun = ok.Status&wire.StatusInTrans != 0, false
 	if x.q.Write {
 		b.RecordWrite(p, WriteRecord{

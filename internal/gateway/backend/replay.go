@@ -46,6 +46,7 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 		p.clearTxn()
 		return
 	}
+	// This matters in every mode: the commit treats writers and readers differently.
 	p.wrote = true
 	if b.Tx.firstWriter == nil {
 		b.Tx.firstWriter = p
@@ -57,6 +58,7 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	if b.Tx.redoBytes > b.cfg.MaxRedoBytes {
 		return // a multi-shard commit will fail; a single shard needs no redo
 	}
+	// A replay repeats the generated ID and the time, and checks that it affects as many rows.
 	st := redo.Statement{
 		SQL: slices.Clone(w.SQL), InsertID: w.OK.InsertID, UnixMicro: w.Began.UnixMicro(),
 		Affected: int64(w.OK.Affected), Found: b.Class&pool.FoundRows != 0,
@@ -64,7 +66,7 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	if w.Rows {
 		st.Affected = -1
 	}
-	if clock := p.Conn.Clock(); clock != 0 {
+	if clock := p.Conn.Clock(); clock != 0 { // the gateway has pinned NOW(), so the time is exact
 		st.UnixMicro = clock
 	}
 	if b.setsTimestamp() {
@@ -73,6 +75,7 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	if w.Plan != nil {
 		p.markReplayUnsafe(b.replayUnsafeReason(p, &w))
 	}
+	// The statement reads variables, which a replay's connection must get first.
 	if w.Plan != nil && w.Plan.Effects != nil && p.pushed != "" {
 		b.Tx.redoBytes += len(p.pushed)
 		p.appendRedo(redo.Statement{SQL: []byte(p.pushed)})
@@ -87,9 +90,9 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 // Nondeterministic functions are safe if no client sees their results before the commit.
 func (b *Backend) replayUnsafeReason(p *ShardSession, w *WriteRecord) string {
 	switch {
-	case w.Plan.Class != plan.Write:
+	case w.Plan.Class != plan.Write: // such as CALL, which can do anything
 		return w.Plan.Class.String() + " statement"
-	case p.tempTables:
+	case p.tempTables: // they end with the connection
 		return "temporary tables"
 	case !b.seesUncommitted(w.Plan):
 		return ""
@@ -165,6 +168,7 @@ func (b *Backend) PreEvaluate(stmt parse.Statement, sql []byte) ([]byte, error) 
 		span := f.Range()
 		texts[i] = string(span.Text(sql))
 	}
+	// Equal calls are evaluated separately, because each UUID() has its own value.
 	var cols []wire.Column
 	var rows [][][]byte
 	err := b.WithPooledConn(func(ctx context.Context, c *pool.Conn) (err error) {
@@ -186,6 +190,7 @@ func (b *Backend) PreEvaluate(stmt parse.Statement, sql []byte) ([]byte, error) 
 func typedLiteral(col wire.Column, v []byte) string {
 	switch col.Type {
 	case wire.TypeDouble:
+		// Without an exponent, the literal would be a DECIMAL.
 		if !strings.ContainsAny(string(v), "eE") {
 			return string(v) + "e0"
 		}

@@ -40,6 +40,7 @@ func (b *Backend) noteWrite(write bool) {
 // settleWrites records the time if the session's writes have just ended. It must be called between
 // statements.
 func (b *Backend) settleWrites() {
+	// The writes of an open transaction reach replicas only after its commit.
 	if s := &b.ReplicaReads; s.writing.Load() && !b.Tx.Active() {
 		s.writing.Store(false)
 		s.wroteAt = time.Now()
@@ -49,10 +50,14 @@ func (b *Backend) settleWrites() {
 // replicaRequest returns the requirements on a replica that runs p. ok is false if the statement is
 // not split.
 func (b *Backend) replicaRequest(p *plan.Plan) (req replicaread.Request, ok bool) {
-	if b.ReplicaReads.Mode == replicaread.Off && !b.ReplicaReads.ByRule || !p.ReplicaSafe || b.Route.Scope.Type != "" || b.Tx.Active() {
+	wanted := b.ReplicaReads.Mode != replicaread.Off || b.ReplicaReads.ByRule
+	// A target such as ks@primary, or a transaction, has already determined the servers.
+	mayChoose := b.Route.Scope.Type == "" && !b.Tx.Active()
+	if !wanted || !mayChoose || !p.ReplicaSafe {
 		return req, false
 	}
 	req = replicaread.Request{MaxLag: b.ReplicaReads.MaxLag, Seed: b.Route.ReplicaSeed}
+	// An earlier statement of the same command may have written.
 	b.settleWrites()
 	if b.ReplicaReads.Mode == replicaread.ReadYourWrites {
 		req.After = b.ReplicaReads.wroteAt
@@ -86,8 +91,8 @@ func (b *Backend) Fallback(
 	return h.NextReplica(sh, ep)
 }
 
-// AllowReplicas lets the statement read from replicas, if p and the session allow it. If the statement then
-// fails, the caller should consult RetryOnPrimary.
+// AllowReplicas lets the statement read from replicas, if p and the session allow it. If the
+// statement then fails, the caller should consult RetryOnPrimary.
 func (r *Statement) AllowReplicas(p *plan.Plan) { r.request, r.onReplicas = r.b.replicaRequest(p) }
 
 // endpoint selects the shard's server for a query outside a transaction.
@@ -105,7 +110,11 @@ func (r *Statement) endpoint(ctx context.Context, sh *discovery.Shard, write boo
 // RetryOnPrimary reports whether a replica may have caused err. If so, it prepares the statement to
 // run again without replicas.
 func (r *Statement) RetryOnPrimary(err error) bool {
-	if err == nil || !r.usedReplica.Swap(false) || r.b.Interrupted() != nil || !isServerFailure(err) {
+	if err == nil {
+		return false
+	}
+	usedReplica := r.usedReplica.Swap(false)
+	if !usedReplica || r.b.Interrupted() != nil || !isServerFailure(err) {
 		return false
 	}
 	r.onReplicas, r.Warnings = false, nil
@@ -119,6 +128,12 @@ func isServerFailure(err error) bool {
 		return route.IsReadOnly(my) || route.IsUnreachable(my)
 	}
 	e, coded := errcode.Of(err)
-	return !coded || e.Code() == errcode.ServerLost || e.Code() == errcode.ServerUnreachable ||
-		e.Code() == errcode.ServerStalled || e.Code() == errcode.AccountNotReady
+	if !coded { // a network error
+		return true
+	}
+	switch e.Code() {
+	case errcode.ServerLost, errcode.ServerUnreachable, errcode.ServerStalled, errcode.AccountNotReady:
+		return true
+	}
+	return false
 }

@@ -36,6 +36,8 @@ func (d *effectMemo) begin() {
 		*d = effectMemo{}
 		return
 	}
+	// An attempt may fail before it has reused all results, so the unused ones carry over. The
+	// results of equal operations stay in their order.
 	previous := make(map[[sha256.Size]byte][]any, len(d.current))
 	for _, it := range d.current {
 		previous[it.key] = append(previous[it.key], it.result)
@@ -49,6 +51,7 @@ func (d *effectMemo) begin() {
 // repeatFrom starts a retry of the operations that follow the first n.
 func (d *effectMemo) repeatFrom(n int) {
 	kept := d.current[:n:n]
+	// To begin, the repeated operations look like a whole attempt.
 	d.current, d.retry = d.current[n:], true
 	d.begin()
 	d.current = kept
@@ -63,6 +66,7 @@ func (r *Statement) Memoized(key string) (result any, ok bool) {
 		return nil, false
 	}
 	memo.previous[sum] = remaining[1:]
+	// This attempt may fail too.
 	memo.current = append(memo.current, effect{sum, remaining[0]})
 	return remaining[0], true
 }

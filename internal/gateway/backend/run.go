@@ -27,6 +27,7 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 		return r.runContended(ctx, p, exec.Input{Src: sql, Slots: slots}, sink)
 	}
 	sh, err := r.b.Route.Find(r.snap, p.Fast, sql, slots, nil)
+	// These values do not select a single shard, although the plan's usually do.
 	if errors.Is(err, route.ErrNotFast) {
 		return exec.Run(ctx, p, exec.Input{Src: sql, Slots: slots}, r, sink)
 	}
@@ -71,6 +72,7 @@ func CopyResults(rows exec.Rows, sink exec.Sink) error {
 			}
 		}
 		end := rows.OK()
+		// Only CALL returns several results.
 		if !ok || !sinkIsMulti || end.Status&wire.StatusMoreResults == 0 {
 			return nil
 		}

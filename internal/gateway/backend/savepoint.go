@@ -22,6 +22,7 @@ func (b *Backend) Savepoint(name string) error {
 		return errcode.New(errcode.StatementLimit, "savepoints", maxSavepoints)
 	}
 	q := value.Ident(name)
+	// A shard that joins later gets the savepoint from beginStatements.
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() {
 			if _, err := p.Conn.Exec(b.ctx, "SAVEPOINT "+q); err != nil {
@@ -30,8 +31,9 @@ func (b *Backend) Savepoint(name string) error {
 			p.appendRedo(redo.Statement{SQL: []byte("SAVEPOINT " + q)})
 		}
 	}
-	b.Tx.savepoints = append(slices.DeleteFunc(b.Tx.savepoints, func(o string) bool { return strings.EqualFold(o, q) }),
-		q)
+	// As on a server, a savepoint replaces an older one of the same name, in any case.
+	b.Tx.savepoints = slices.DeleteFunc(b.Tx.savepoints, func(o string) bool { return strings.EqualFold(o, q) })
+	b.Tx.savepoints = append(b.Tx.savepoints, q)
 	return nil
 }
 
@@ -39,7 +41,7 @@ func (b *Backend) Savepoint(name string) error {
 func (b *Backend) RollbackTo(name string) error {
 	i, err := b.onSavepoint("ROLLBACK TO ", name)
 	if err == nil {
-		b.Tx.savepoints = b.Tx.savepoints[:i+1]
+		b.Tx.savepoints = b.Tx.savepoints[:i+1] // it stays, and the later ones go
 	}
 	return err
 }
@@ -48,7 +50,7 @@ func (b *Backend) RollbackTo(name string) error {
 func (b *Backend) ReleaseSavepoint(name string) error {
 	i, err := b.onSavepoint("RELEASE SAVEPOINT ", name)
 	if err == nil {
-		b.Tx.savepoints = b.Tx.savepoints[:i]
+		b.Tx.savepoints = b.Tx.savepoints[:i] // the later ones go with it
 	}
 	return err
 }
@@ -68,6 +70,7 @@ func (b *Backend) onSavepoint(verb, name string) (int, error) {
 		if _, err := p.Conn.Exec(b.ctx, verb+q); err != nil {
 			return 0, err
 		}
+		// The redo log keeps the undone statements, so a replay must undo them too.
 		p.appendRedo(redo.Statement{SQL: []byte(verb + q)})
 	}
 	return i, nil

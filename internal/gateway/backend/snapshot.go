@@ -27,10 +27,12 @@ const (
 // startSnapshot begins the transaction on every shard now, for WITH CONSISTENT SNAPSHOT.
 func (b *Backend) startSnapshot() error {
 	scope := b.Route.Scope
+	// One shard needs no coordination, and pausing commits would not align replicas.
 	if scope.Shard != "" || !scope.Primary() {
 		return b.beginOnKeyspace()
 	}
-	began, next, begin := time.Now(), b.Tx.next, b.Tx.begin
+	began := time.Now()
+	next, begin := b.Tx.next, b.Tx.begin // the rollback of an attempt clears them
 	waitForAll := otherKeyspaceTimeout
 	if scope.Keyspace == "" { // mysqldump selects its database afterwards
 		waitForAll = snapshotTimeout
@@ -38,12 +40,14 @@ func (b *Backend) startSnapshot() error {
 	for attempt := 1; ; attempt++ {
 		keyspaces, err := b.trySnapshot()
 		failed, waited := keyspaces[scope.Keyspace], time.Since(began)
+		// At first any keyspace is worth another attempt. Later only the session's own is.
 		if waited <= waitForAll {
 			for _, reason := range keyspaces {
 				failed = cmp.Or(failed, reason)
 			}
 		}
-		if err = cmp.Or(err, failed); err == nil {
+		err = cmp.Or(err, failed)
+		if err == nil {
 			b.Tx.snapshot = keyspaces
 			return nil
 		}
@@ -55,7 +59,7 @@ func (b *Backend) startSnapshot() error {
 		if waited > snapshotTimeout || retry.Sleep(b.WaitContext(), delay) != nil {
 			return b.orInterrupted(errcode.New(errcode.NoSnapshot, err.Error()))
 		}
-		b.Tx.explicit, b.Tx.next, b.Tx.begin = true, next, begin
+		b.Tx.open(next, begin)
 	}
 }
 
@@ -86,11 +90,13 @@ func (b *Backend) beginOnKeyspace() error {
 func (b *Backend) trySnapshot() (keyspaces map[string]error, err error) {
 	keyspaces = map[string]error{}
 	snap := b.Route.Snapshot()
+	// The connections are opened first, so that the pause of commits is as short as possible.
 	var sessions []*ShardSession
 	for _, name := range snap.Names() {
 		if ks := snap.Keyspaces[name]; name == b.Route.Scope.Keyspace || b.mayUse(ks) {
 			joined, err := b.joinKeyspace(ks)
-			keyspaces[name], sessions = err, append(sessions, joined...)
+			keyspaces[name] = err
+			sessions = append(sessions, joined...)
 		}
 	}
 	begin := func(check func(string, *pool.Pool) error) {
@@ -103,6 +109,7 @@ func (b *Backend) trySnapshot() (keyspaces map[string]error, err error) {
 			return keyspaces[p.shard.Keyspace.Name] != nil // waiting for it would prolong the pause
 		}), keyspaces)
 	}
+	// Commits are not paused for a single shard, nor for an attempt that has already failed.
 	if len(sessions) <= 1 || keyspaces[b.Route.Scope.Keyspace] != nil {
 		begin(func(string, *pool.Pool) error { return nil })
 	} else {
@@ -139,6 +146,7 @@ func (b *Backend) mayUse(ks *discovery.Keyspace) bool {
 // joinKeyspace returns a shard session for each shard of a keyspace.
 func (b *Backend) joinKeyspace(ks *discovery.Keyspace) (sessions []*ShardSession, _ error) {
 	ctx := b.WaitContext()
+	// Another keyspace that is down is left out, and must not delay the session.
 	if ks.Name != b.Route.Scope.Keyspace {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, otherKeyspaceTimeout)
@@ -160,6 +168,7 @@ func (b *Backend) beginOnAll(sessions []*ShardSession, keyspaces map[string]erro
 	for i, p := range sessions {
 		statements := b.beginStatements(p)
 		last := len(statements) - 1
+		// One write sends them all, so the shards take their snapshots at nearly the same time.
 		for _, sql := range statements[:last] {
 			p.Conn.Prepend(sql)
 		}
@@ -179,6 +188,8 @@ func (b *Backend) beginOnAll(sessions []*ShardSession, keyspaces map[string]erro
 // and is not. p is its session, or nil.
 func (t *Txn) checkSnapshot(sh *discovery.Shard, p *ShardSession) error {
 	reason, wanted := t.snapshot[sh.Keyspace.Name]
+	// A shard without a session is new since the snapshot. Beginning there now would show later
+	// commits.
 	if !wanted || reason == nil && p != nil {
 		return nil
 	}

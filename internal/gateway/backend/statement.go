@@ -36,7 +36,7 @@ type Statement struct {
 	lockNames []string // of the locks that it acquires
 	// stateShards maps keyspaces to the shard that may change connection state.
 	stateShards map[string]string
-	// split is true if queries may use a replica that satisfies request.
+	// onReplicas is true if queries may use a replica that satisfies request.
 	onReplicas  bool
 	request     replicaread.Request
 	usedReplica atomic.Bool
@@ -54,7 +54,7 @@ type Statement struct {
 }
 
 // InTransaction reports whether the client has begun a transaction or disabled autocommit.
-func (r *Statement) InTransaction() bool { return r.b.Tx.explicit || !r.b.Tx.Autocommit }
+func (r *Statement) InTransaction() bool { return r.b.Tx.clientControlled() }
 
 // Snapshot returns the topology snapshot that the statement uses.
 func (r *Statement) Snapshot() *discovery.Snapshot { return r.snap }
@@ -123,6 +123,7 @@ func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.
 	if err != nil {
 		if isConnBroken(err) {
 			c.Discard()
+			// The server may have committed the write before the connection broke.
 			if _, coded := errcode.Of(err); write && !coded {
 				err = errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
 			}
@@ -187,6 +188,7 @@ func (r *Statement) WithConn(
 	if err := b.PinClock(p, pl); err != nil {
 		return wire.OK{}, r.handleTxnError(p, err, false)
 	}
+	// KILL can reach the connection only while it is tracked.
 	b.track(p.Conn, true)
 	began := time.Now()
 	ok, err := f(b.ctx, p.Conn)
@@ -211,39 +213,44 @@ func (r *Statement) WithConn(
 // transaction, and returns the error for the client. sent is true if the failed statement was a
 // write.
 func (r *Statement) handleTxnError(p *ShardSession, err error, sent bool) error {
-	var my *wire.MySQLError
-	isMy := errors.As(err, &my)
-	unknown := sent && isConnBroken(err) && r.autocommits(p) && !r.b.WriteNotAppliedOn(p, err)
-	r.b.txMu.Lock()
-	defer r.b.txMu.Unlock()
-	if unknown {
-		r.b.Drop(p)
-		r.b.abortErr = errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
-		return r.b.abortErr
+	b := r.b
+	// A rollback undoes every write but one that committed by itself. Finding out can block, so it
+	// precedes the lock.
+	lostAutocommitWrite := sent && isConnBroken(err) && r.autocommits(p)
+	outcomeUnknown := lostAutocommitWrite && !b.WriteNotAppliedOn(p, err)
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
+	if outcomeUnknown {
+		b.Drop(p)
+		b.abortErr = errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
+		return b.abortErr
 	}
-	unreachable := isMy && route.IsUnreachable(my) // the server is closing this connection
-	// A single-statement transaction is buffered and retried instead.
-	writeRejected := isMy && route.IsReadOnly(my) && r.b.Tx.implicit == 0 && r.b.Route.Scope.Primary()
-	if isMy {
-		r.b.noteFailure(p, r.plan)
+
+	my, fromServer := errors.AsType[*wire.MySQLError](err)
+	if fromServer {
+		b.noteFailure(p, r.plan)
 	}
-	if isMy && !unreachable && !writeRejected && !r.b.endsTransaction(my.Errno) {
+	// A single-statement transaction is buffered and retried instead. On a replica, the error is
+	// the client's own mistake.
+	abortsIfFenced := b.Tx.implicit == 0 && b.Route.Scope.Primary()
+	switch {
+	case fromServer && route.IsReadOnly(my) && abortsIfFenced:
+		b.FailShardSession(p, my)
+		err = errcode.Wrap(errcode.TxnRolledBack, err, reasonWritesRejected)
+	case !fromServer || route.IsUnreachable(my): // the connection is closed, or about to be
+		b.Drop(p)
+		err = errcode.Wrap(errcode.TxnRolledBack, err, "lost the connection to the server at "+p.server.Addr())
+	case b.endsTransaction(my.Errno):
+		// RollbackIfAborted rolls back on p too, as a procedure may have signaled the errno.
+	default: // only the statement has failed
 		if MayOpenTxn(r.plan) { // writes made before the procedure failed can still be committed
 			p.wrote = true
 			p.markReplayUnsafe("a procedure")
 		}
 		return err
 	}
-	switch {
-	case writeRejected:
-		r.b.FailShardSession(p, my)
-		err = errcode.Wrap(errcode.TxnRolledBack, err, reasonWritesRejected)
-	case isMy && !unreachable: // RollbackIfAborted rolls back, as a procedure may have signaled the errno
-	default:
-		r.b.Drop(p)
-		err = errcode.Wrap(errcode.TxnRolledBack, err, "lost the connection to the server at "+p.server.Addr())
-	}
-	r.b.abortErr = cmp.Or(r.b.abortErr, err)
+	// The first failure among concurrent queries is the cause of the others.
+	b.abortErr = cmp.Or(b.abortErr, err)
 	return err
 }
 
@@ -266,10 +273,11 @@ func (b *Backend) RollbackIfAborted() {
 // Inside an open transaction, a failed statement is rolled back to a savepoint.
 func (r *Statement) EnterTxn(ctx context.Context) (func(error) error, error) {
 	b := r.b
+	// An enclosing call already undoes these queries with its own.
 	if b.Tx.implicit > 0 || r.depth > 0 {
 		return func(err error) error { return err }, nil
 	}
-	if b.Tx.explicit || !b.Tx.Autocommit {
+	if b.Tx.clientControlled() {
 		return r.enterSavepoint(ctx)
 	}
 	b.Tx.implicit++
@@ -277,7 +285,7 @@ func (r *Statement) EnterTxn(ctx context.Context) (func(error) error, error) {
 		b.Tx.implicit--
 		r.resetClocks()
 		if err != nil {
-			b.abortErr = nil
+			b.abortErr = nil // the rollback costs the client only this statement
 			b.Rollback()
 			return err
 		}
@@ -287,7 +295,8 @@ func (r *Statement) EnterTxn(ctx context.Context) (func(error) error, error) {
 
 func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, error) {
 	b := r.b
-	name, redoLen := r.savepointName(), map[*ShardSession]int{}
+	name := r.savepointName()
+	redoLen := map[*ShardSession]int{} // of the shards that have the savepoint
 	for _, p := range b.Tx.shardSessions {
 		if !p.mayBeInTxn() {
 			continue
@@ -300,6 +309,7 @@ func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, erro
 	r.depth++
 	return func(err error) error {
 		r.depth--
+		// An aborted transaction is rolled back as a whole.
 		if err == nil || b.abortErr != nil {
 			return err
 		}
@@ -307,16 +317,19 @@ func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, erro
 			if !p.mayBeInTxn() {
 				continue
 			}
+			// A shard that has joined since has only the work of this statement.
 			n, hasSavepoint := redoLen[p]
 			q := "ROLLBACK"
 			if hasSavepoint {
 				q = "ROLLBACK TO " + name
 			}
 			if _, rerr := p.Conn.Exec(ctx, q); rerr != nil {
+				// Otherwise the client could commit a part of the failed statement.
 				b.abortErr = errcode.Wrap(errcode.TxnRolledBack, rerr,
 					"cannot roll back only the failed statement: "+err.Error())
 				return b.abortErr
 			}
+			// A replay need not repeat what was undone.
 			if hasSavepoint {
 				p.redo = p.redo[:n]
 			} else {
@@ -348,6 +361,7 @@ func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Que
 	if err != nil {
 		return nil, r.b.orInterrupted(err)
 	}
+	// The session's settings could turn autocommit off.
 	c, _, err := r.b.getBufferedWith(waitCtx, sh, ep, as, nil, q.Write)
 	if err != nil {
 		return nil, err
@@ -374,6 +388,7 @@ func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Que
 
 // Sequence reserves n values of a sequence.
 func (r *Statement) Sequence(ctx context.Context, seq *vschema.Table, n int64) (int64, error) {
+	// A retry of the statement gets the same values.
 	return dml.Once(r, fmt.Sprint(seq, n), func() (int64, error) {
 		return r.b.cfg.Sequences.Next(ctx, sequenceSession{r}, r.b.cfg.Targets.Current().Layout, seq, n)
 	})

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -15,7 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
@@ -51,9 +49,11 @@ func (p *ShardSession) mayBeInTxn() bool { return p.begun || p.maybeBegun }
 
 // clearTxn records that the transaction on the server has ended.
 func (p *ShardSession) clearTxn() {
-	p.begun, p.maybeBegun, p.wrote, p.rowLocks, p.redo, p.redoSettings, p.unsafeReason = false, false, false,
-		false, nil, nil, ""
-	p.unused, p.volatile = false, nil
+	p.begun, p.maybeBegun, p.unused = false, false, false
+	p.wrote, p.rowLocks = false, false
+	p.redo, p.redoSettings = nil, nil
+	p.unsafeReason = ""
+	p.volatile = nil
 }
 
 // Txn is a session's transaction and the connections that it holds.
@@ -65,10 +65,10 @@ type Txn struct {
 	Mode          txn.Mode // how multi-shard writes are committed
 	explicit      bool     // the client sent BEGIN
 	implicit      int      // nesting depth of gateway-opened single-statement transactions
-	begin         string   // statement that begins the transaction on a shard
-	next          []string // SET TRANSACTION statements for the next transaction
-	reserved      bool     // a connection has, or is about to get, temporary tables or locks
-	locked        bool     // the client sent LOCK TABLES
+	begin         beginOptions
+	next          characteristics
+	reserved      bool // a connection has, or is about to get, temporary tables or locks
+	locked        bool // the client sent LOCK TABLES
 	shardSessions []*ShardSession
 	savepoints    []string
 	redoBytes     int
@@ -79,14 +79,21 @@ type Txn struct {
 
 // Active reports whether statements must run on the transaction's connections.
 func (t *Txn) Active() bool {
-	return t.explicit || t.implicit > 0 || !t.Autocommit || t.reserved || len(t.shardSessions) > 0 || len(t.next) > 0
+	inTxn := t.needsBegin() || !t.Autocommit
+	hasConns := t.reserved || len(t.shardSessions) > 0
+	// Pending characteristics must be sent on the connection that runs the next statement.
+	return inTxn || hasConns || t.next.pending()
 }
+
+// clientControlled reports whether the client decides when the transaction ends.
+func (t *Txn) clientControlled() bool { return t.explicit || !t.Autocommit }
 
 // Open reports whether the client is inside a transaction.
 func (t *Txn) Open() bool {
 	if t.explicit {
 		return true
 	}
+	// With autocommit off, or in a procedure, a server has begun it.
 	for _, p := range t.shardSessions {
 		if p.begun {
 			return true
@@ -110,29 +117,16 @@ func (b *Backend) EndTxn(commit, chain bool) error {
 		return err
 	}
 	if chain {
-		t.explicit, t.next, t.begin = true, next, strings.Replace(begin, snapshotOption+", ", "", 1)
-		t.begin = strings.TrimSuffix(t.begin, " "+snapshotOption) // a chain keeps only the access mode
+		begin.snapshot = false // a chain keeps only the access mode
+		t.open(next, begin)
 	}
 	return nil
 }
 
-// SetNext sets the isolation level ("ISOLATION LEVEL ...") or the access mode ("READ ONLY" or "READ
-// WRITE") of the next transaction.
-func (t *Txn) SetNext(characteristic string) {
-	t.ClearNext(characteristic)
-	t.next = append(t.next, "SET TRANSACTION "+characteristic)
-}
-
-// ClearNext removes the pending characteristic of the same kind as the given one.
-func (t *Txn) ClearNext(characteristic string) {
-	t.next = slices.DeleteFunc(slices.Clone(t.next), func(s string) bool {
-		return strings.Contains(s, "ISOLATION") == strings.Contains(characteristic, "ISOLATION")
-	})
-}
-
 func (t *Txn) find(sh *discovery.Shard) *ShardSession {
 	for _, p := range t.shardSessions {
-		if p.shard.Name == sh.Name && p.shard.Keyspace.Name == sh.Keyspace.Name {
+		// A transaction outlives topology snapshots, so it can have an older value for the shard.
+		if sameShard(p.shard, sh) {
 			return p
 		}
 	}
@@ -151,7 +145,8 @@ func (p *ShardSession) Addr() string { return p.server.Addr() }
 func (b *Backend) Reset() {
 	b.Rollback()
 	b.closeReservedConns()
-	b.Tx, b.stateLost = Txn{Autocommit: true, Mode: txn.Atomic}, false
+	b.Tx = Txn{Autocommit: true, Mode: txn.Atomic}
+	b.stateLost = false
 }
 
 // Close rolls back and releases all connections. The backend cannot be used afterwards.
@@ -172,12 +167,15 @@ func (b *Backend) ApplySettings(sql string) error {
 		if _, err := p.Conn.Exec(b.ctx, sql); err != nil {
 			return err
 		}
+		// The settings may have lifted the access mode of a read-only user. A connection on which
+		// it cannot be restored must not be used again.
 		if p.Conn.ReadOnly() {
 			if _, err := p.Conn.Exec(b.ctx, "SET SESSION TRANSACTION READ ONLY"); err != nil {
 				_ = p.Conn.Kill() // it may be closed already
 				return err
 			}
 		}
+		// A replay must run the later statements with the same settings.
 		if p.mayBeInTxn() {
 			p.appendRedo(redo.Statement{SQL: []byte(sql)})
 		}
@@ -189,6 +187,7 @@ func (b *Backend) ApplySettings(sql string) error {
 // LockTables runs LOCK TABLES on the shards.
 func (b *Backend) LockTables(shards []*discovery.Shard, sql string) error {
 	b.Tx.reserved, b.Tx.locked = true, true
+	// All sessions lock the shards in the same order, so two of them cannot deadlock.
 	for _, sh := range shards {
 		p, err := b.ShardSession(b.WaitContext(), sh, false)
 		text := []byte(sql)
@@ -196,6 +195,7 @@ func (b *Backend) LockTables(shards []*discovery.Shard, sql string) error {
 			text, err = b.ForServer(sh, text)
 		}
 		if err == nil {
+			// The statement may wait for a lock, so KILL must be able to reach it.
 			b.track(p.Conn, true)
 			_, err = p.Conn.Exec(b.ctx, string(text))
 			b.track(p.Conn, false)
@@ -226,8 +226,6 @@ func (b *Backend) UnlockTables() error {
 	return failed
 }
 
-const beginText, snapshotOption = "START TRANSACTION", "WITH CONSISTENT SNAPSHOT"
-
 // ShardSession returns the shard session for sh, creating it if necessary. ctx bounds the wait for
 // a connection.
 func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write bool) (*ShardSession, error) {
@@ -240,17 +238,21 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 		return nil, err
 	}
 	if p != nil {
+		// A stalled server would block the write, and the transaction's locks on other shards with
+		// it.
 		if write {
 			if err := p.server.AdmitWrite(ctx); err != nil {
 				return nil, b.orInterrupted(errcode.Wrap(errcode.ServerStalled, err))
 			}
 		}
+		// A REVOKE applies to the next statement, even inside a transaction.
 		if err := b.refreshGrants(ctx, p); err != nil {
 			return nil, err
 		}
 		p.Conn.SetWriting(write)
 		return p, nil
 	}
+	// Connecting can wait, so it happens without the lock, which other shards' queries need.
 	ep, err := b.Route.Endpoint(ctx, sh, write)
 	if err != nil {
 		return nil, b.orInterrupted(err)
@@ -262,7 +264,7 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 	p = &ShardSession{shard: sh, server: ep.Pool, endpoint: ep, Conn: c}
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
-	if old := t.find(sh); old != nil {
+	if old := t.find(sh); old != nil { // a concurrent query was faster
 		c.Release()
 		return old, nil
 	}
@@ -296,116 +298,6 @@ func (b *Backend) getBufferedWith(
 	}
 }
 
-// needsBegin reports whether the transaction starts with START TRANSACTION, rather than implicitly
-// with its first statement.
-func (t *Txn) needsBegin() bool { return t.explicit || t.implicit > 0 }
-
-// beginStatements returns the statements that begin the transaction on p, including the client's
-// savepoints so far. It returns none if the transaction has already begun there or begins
-// implicitly.
-func (b *Backend) beginStatements(p *ShardSession) []string {
-	if p.mayBeInTxn() {
-		return nil
-	}
-	if !b.Tx.needsBegin() {
-		if b.Tx.Autocommit {
-			if len(b.Tx.next) > 0 {
-				p.Conn.Dirty = true // after a failure the characteristics apply to the next statement
-			}
-			return keepReadOnly(p.Conn, b.Tx.next)
-		}
-		// With autocommit off the server begins the transaction implicitly, but it lacks the
-		// savepoints and pending SET TRANSACTION statements.
-		if len(b.Tx.next) == 0 && len(b.Tx.savepoints) == 0 {
-			return nil
-		}
-	}
-	begin := b.Tx.begin
-	if begin == "" {
-		begin = beginText
-	}
-	if p.tableLocks { // START TRANSACTION would release them
-		begin, p.autocommitOff = "SET autocommit = 0", b.Tx.Autocommit
-	}
-	if len(b.Tx.next) == 0 && len(b.Tx.savepoints) == 0 && begin == beginText {
-		return plainBegin
-	}
-	sqls := append(slices.Clone(b.Tx.next), begin)
-	for _, sp := range b.Tx.savepoints {
-		sqls = append(sqls, "SAVEPOINT "+sp)
-	}
-	return keepReadOnly(p.Conn, sqls)
-}
-
-// plainBegin must not be modified.
-var plainBegin = []string{beginText}
-
-// BeginOn starts the transaction on p.
-func (b *Backend) BeginOn(ctx context.Context, p *ShardSession) error {
-	for _, q := range b.beginStatements(p) {
-		if _, err := p.Conn.Exec(ctx, q); err != nil {
-			return err
-		}
-	}
-	b.markBegun(p)
-	return nil
-}
-
-// markBegun records that the statements from beginStatements succeeded. It adds the savepoints to
-// the redo log, because the client may roll back to them later.
-func (b *Backend) markBegun(p *ShardSession) {
-	b.txMu.Lock() // other goroutines read all shard sessions
-	defer b.txMu.Unlock()
-	if p.mayBeInTxn() || !b.Tx.needsBegin() && (b.Tx.Autocommit || len(b.Tx.next) == 0 && len(b.Tx.savepoints) == 0) {
-		return
-	}
-	p.begun = true
-	for _, sp := range b.Tx.savepoints {
-		p.appendRedo(redo.Statement{SQL: []byte("SAVEPOINT " + sp)})
-	}
-}
-
-// PipelineBegin writes the statements that begin the transaction without flushing, so that they
-// share a round trip with the statement of pl. It also does the work of PinClock. It returns the
-// number of responses to read with ReadPipelined before that statement's response.
-func (b *Backend) PipelineBegin(p *ShardSession, pl *plan.Plan) (int, error) {
-	sqls := b.beginStatements(p)
-	if b.pinsClock(p, pl) {
-		sqls = append(slices.Clip(sqls), p.Conn.MarkClock(time.Now().UnixMicro()))
-	}
-	w := p.Conn.Wire()
-	for _, q := range sqls {
-		w.SetSeq(0)
-		b.buf = append(append(b.buf[:0], wire.ComQuery), q...)
-		if err := w.WritePacket(b.buf); err != nil {
-			return 0, &ConnLostError{Err: err}
-		}
-	}
-	return len(sqls), nil
-}
-
-// ReadPipelined reads the responses to PipelineBegin. After an error the connection is unusable,
-// because a response is still outstanding.
-func (b *Backend) ReadPipelined(p *ShardSession, n int) error {
-	w := p.Conn.Wire()
-	for range n {
-		w.SetSeq(1)
-		packet, err := w.ReadPacket()
-		if err != nil {
-			return &ConnLostError{Sent: true, Err: err}
-		}
-		if wire.IsErr(packet) {
-			my, err := wire.ParseErr(packet)
-			if err != nil {
-				return &ConnLostError{Sent: true, Err: err}
-			}
-			return &ConnLostError{Sent: true, Err: my}
-		}
-	}
-	b.markBegun(p)
-	return nil
-}
-
 // CheckShardAllowed returns an error if the transaction may not run a statement on sh. With
 // transaction_mode=single it rejects a write to a second shard. It rejects every statement once
 // rows that the transaction used have moved to other shards, because its locks on them are lost.
@@ -414,12 +306,15 @@ func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	for _, p := range b.Tx.shardSessions {
-		if p.mayBeInTxn() && (!p.unused || sameShard(p.shard, sh)) && b.shardReplaced(p.shard) {
+		// A consistent snapshot includes shards that the transaction may never use.
+		used := !p.unused || sameShard(p.shard, sh)
+		if p.mayBeInTxn() && used && b.shardReplaced(p.shard) {
 			b.abortErr = errcode.New(errcode.TxnRolledBack,
 				"the rows of "+p.shard.Keyspace.Name+"/"+p.shard.Name+" have moved to other shards")
 			return b.abortErr
 		}
-		if write && b.Tx.Mode == txn.Single && p.wrote && !sameShard(p.shard, sh) {
+		wroteElsewhere := p.wrote && !sameShard(p.shard, sh)
+		if write && wroteElsewhere && b.Tx.Mode == txn.Single {
 			return errcode.New(errcode.MultiShardInSingle, p.name(), sh.Keyspace.Name+"/"+sh.Name)
 		}
 	}
@@ -428,6 +323,7 @@ func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 
 func (b *Backend) shardReplaced(sh *discovery.Shard) bool {
 	ks := b.cfg.Targets.CurrentKeyspace(sh)
+	// The pointer comparison answers the usual case, in which the topology has not changed.
 	return ks != nil && ks != sh.Keyspace && ks.Replaced(sh)
 }
 
@@ -435,11 +331,14 @@ func (b *Backend) shardReplaced(sh *discovery.Shard) bool {
 // transaction was aborted, that error replaces err. Otherwise the client would continue, and its
 // COMMIT would succeed without its earlier writes.
 func (b *Backend) HandleError(err error) error {
-	if victim := b.deadlockError(); victim != nil && !errcode.Has(err, errcode.OutcomeUnknown) &&
-		!errcode.Has(err, errcode.OutcomeUnknownClose) {
-		b.abortErr, err = victim, victim
+	// A victim's statement fails with whatever error the kill caused. But a deadlock error promises
+	// a rollback, which is not certain for a write with an unknown outcome.
+	outcomeUnknown := errcode.Has(err, errcode.OutcomeUnknown) || errcode.Has(err, errcode.OutcomeUnknownClose)
+	if victim := b.deadlockError(); victim != nil && !outcomeUnknown {
+		b.abortErr = victim
+		err = victim
 	}
-	if b.abortErr != nil && (b.Tx.explicit || !b.Tx.Autocommit) {
+	if b.abortErr != nil && b.Tx.clientControlled() {
 		err = b.abortErr
 	}
 	b.RollbackIfAborted()
@@ -462,19 +361,25 @@ func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, 
 	p.Conn.ResetClock()
 	if isErr {
 		b.noteFailure(p, pl)
+		// A server reports the victim of a cross-shard deadlock as merely interrupted.
+		isVictim := number == errno.Interrupted && b.deadlockError() != nil
+		if isVictim || b.endsTransaction(number) {
+			b.Rollback() // on p too, as a procedure may have signaled the errno
+		} else {
+			b.ReleaseIdleConns()
+		}
+		return
 	}
 	switch {
-	case isErr && (b.endsTransaction(number) || number == errno.Interrupted && b.deadlockError() != nil):
-		b.Rollback() // on p too, as a procedure may have signaled the errno
-	case isErr:
-		b.ReleaseIdleConns()
 	case status&wire.StatusInTrans != 0:
 		p.begun = true
 	case p.mayBeInTxn() || !b.Tx.needsBegin():
-		// The statement committed implicitly, or opened no transaction at all.
-		next, unused := b.Tx.next, !p.mayBeInTxn() && pl != nil && !pl.Writes() && len(pl.Tables) == 0
+		// The statement committed implicitly, or opened no transaction at all. A query without
+		// tables is not a transaction, so it leaves the characteristics for the next one.
+		withoutTables := pl != nil && !pl.Writes() && len(pl.Tables) == 0
+		keepsNext, next := withoutTables && !p.mayBeInTxn(), b.Tx.next
 		b.endShardTxn(p)
-		if unused { // a query without tables is not a transaction
+		if keepsNext {
 			b.Tx.next = next
 		}
 	}
@@ -514,14 +419,20 @@ func (b *Backend) endShardTxn(p *ShardSession) {
 
 // endsTransaction reports whether number means that the server rolled back the whole transaction.
 func (b *Backend) endsTransaction(number uint16) bool {
-	return number == errno.Deadlock || number == errno.CommitFailed || number == errno.LockTableFull ||
-		// MariaDB with innodb_snapshot_isolation, the default since 11.6.2.
-		number == errno.RecordChanged && b.cfg.MariaDB
+	switch number {
+	case errno.Deadlock, errno.CommitFailed, errno.LockTableFull:
+		return true
+	case errno.RecordChanged: // with innodb_snapshot_isolation, the default since MariaDB 11.6.2
+		return b.cfg.MariaDB
+	}
+	return false
 }
 
 // Drop removes a shard session and discards its connection.
 func (b *Backend) Drop(p *ShardSession) {
+	// Locks and temporary tables go with the connection; see CheckReservedConns.
 	b.stateLost = b.stateLost || p.reserved()
+	// Error paths can drop a shard session twice.
 	if i := slices.Index(b.Tx.shardSessions, p); i >= 0 {
 		b.Tx.shardSessions = slices.Delete(b.Tx.shardSessions, i, i+1)
 		p.Conn.Discard()
@@ -531,20 +442,25 @@ func (b *Backend) Drop(p *ShardSession) {
 // finishTxn clears the transaction state and releases its connections.
 func (b *Backend) finishTxn() {
 	t := &b.Tx
-	t.explicit, t.begin, t.next, t.savepoints, t.redoBytes = false, "", nil, nil, 0
-	t.snapshot, t.firstWriter = nil, nil
+	t.explicit = false
+	t.begin, t.next = beginOptions{}, characteristics{}
+	t.savepoints, t.snapshot = nil, nil
+	t.redoBytes, t.firstWriter = 0, nil
 	b.releaseConns()
 }
 
 // releaseConns releases all connections that are not reserved.
 func (b *Backend) releaseConns() {
 	t := &b.Tx
+	// Once a connection is in its pool, its lock waits are another session's.
 	b.withdrawConns()
 	kept := t.shardSessions[:0]
 	for _, p := range t.shardSessions {
 		if p.autocommitOff {
 			_, err := p.Conn.Exec(b.ctx, "SET autocommit = 1")
-			p.autocommitOff, b.stateLost = false, b.stateLost || err != nil
+			p.autocommitOff = false
+			// Without autocommit, the client's next writes would silently stay uncommitted.
+			b.stateLost = b.stateLost || err != nil
 		}
 		if p.reserved() {
 			p.clearTxn()
@@ -554,7 +470,8 @@ func (b *Backend) releaseConns() {
 		}
 	}
 	clear(t.shardSessions[len(kept):])
-	t.shardSessions, t.reserved = kept, len(kept) > 0
+	t.shardSessions = kept
+	t.reserved = len(kept) > 0
 	b.publishConns()
 }
 
@@ -571,15 +488,18 @@ func (b *Backend) rollbackMatching(match func(*ShardSession) bool) {
 	if !slices.ContainsFunc(t.shardSessions, match) {
 		return
 	}
+	// A session that is ending must still roll back, but must not wait for a hung server.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), 10*time.Second)
 	defer cancel()
 	kept := t.shardSessions[:0]
 	for _, p := range t.shardSessions {
 		if match(p) {
 			ok, err := p.Conn.Exec(ctx, "ROLLBACK")
+			// The server warns that it could not undo changes to nontransactional tables.
 			if ok.Warnings > 0 {
 				t.RollbackWarnings = b.Warnings(p.Conn, nil)
 			}
+			// Closing the connection makes the server roll back.
 			if err != nil {
 				b.stateLost = b.stateLost || p.reserved()
 				p.Conn.Discard()
@@ -604,55 +524,11 @@ func (b *Backend) closeReservedConns() {
 	b.cfg.lockHolders.Delete(b.id)
 }
 
-// beginSQL returns the START TRANSACTION statement with the client's options, without any comments
-// that enclosed them. It returns "" if there are no options.
-func beginSQL(st *parse.TxnStmt) string {
-	var options []string
-	if st.Snapshot {
-		options = append(options, snapshotOption)
-	}
-	if st.ReadOnly {
-		options = append(options, "READ ONLY")
-	}
-	if st.ReadWrite {
-		options = append(options, "READ WRITE")
-	}
-	if len(options) == 0 {
-		return ""
-	}
-	return beginText + " " + strings.Join(options, ", ")
-}
-
-// StartTxn handles BEGIN. Pending SET TRANSACTION statements apply to the new transaction.
-func (b *Backend) StartTxn(st *parse.TxnStmt) error {
-	next := b.Tx.next
-	if b.Tx.Open() && b.cfg.MariaDB {
-		next = nil // only MySQL keeps those of the transaction that ends here
-	}
-	if err := b.Commit(); err != nil {
-		return err
-	}
-	if b.Tx.locked {
-		if err := b.UnlockTables(); err != nil {
-			return err
-		}
-	}
-	b.Tx.explicit, b.Tx.next = true, next
-	b.Tx.begin = beginSQL(st)
-	if !st.Snapshot {
-		return nil
-	}
-	if err := b.startSnapshot(); err != nil {
-		return b.HandleError(err)
-	}
-	return nil
-}
-
 // AfterPlan is called after a plan succeeded outside the fast path. An autocommit statement on
 // tables consumes the pending transaction characteristics.
 func (b *Backend) AfterPlan(p *plan.Plan) {
 	b.ReleaseIdleConns()
 	if len(p.Tables) > 0 && !b.Tx.Open() {
-		b.Tx.next = nil
+		b.Tx.next = characteristics{}
 	}
 }

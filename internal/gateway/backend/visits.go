@@ -23,8 +23,11 @@ const maxScanned = 16
 // use.
 func (v *Visits) Begin(operation string, sh *discovery.Shard) tracing.ShardSpan {
 	v.mu.Lock()
+	// Scanning a short list needs no allocation. The map keeps a large scatter from being
+	// quadratic.
 	if !slices.Contains(v.shards[:min(len(v.shards), maxScanned)], sh) && !v.seen[sh] {
-		if v.shards = append(v.shards, sh); len(v.shards) > maxScanned {
+		v.shards = append(v.shards, sh)
+		if len(v.shards) > maxScanned {
 			if v.seen == nil {
 				v.seen = map[*discovery.Shard]bool{}
 			}
@@ -42,7 +45,7 @@ func (v *Visits) Shards() []*discovery.Shard { return v.shards }
 func (v *Visits) Reset() {
 	clear(v.shards)
 	v.Span, v.shards = nil, v.shards[:0]
-	if v.seen != nil {
+	if v.seen != nil { // an idle session does not keep a long list
 		v.shards, v.seen = nil, nil
 	}
 }

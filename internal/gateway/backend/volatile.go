@@ -29,7 +29,11 @@ type volatileValues struct {
 // seesUncommitted reports whether the client can see values of pl's writes before they are
 // committed. In autocommit mode only RETURNING and variables show them.
 func (b *Backend) seesUncommitted(pl *plan.Plan) bool {
-	return b.Tx.explicit || !b.Tx.Autocommit || pl.Fast == nil && (pl.Volatility.Returned || assignsVariables(pl))
+	if b.Tx.clientControlled() {
+		return true
+	}
+	// A single-shard statement has committed by the time it responds.
+	return pl.Fast == nil && (pl.Volatility.Returned || assignsVariables(pl))
 }
 
 func assignsVariables(pl *plan.Plan) bool { return pl.Effects != nil && len(pl.Effects.Assigned) > 0 }
@@ -37,8 +41,9 @@ func assignsVariables(pl *plan.Plan) bool { return pl.Effects != nil && len(pl.E
 // mayBeReplayed reports whether the write of pl on p belongs to an atomic transaction that has
 // written to another shard, and whose values the client can see.
 func (b *Backend) mayBeReplayed(p *ShardSession, pl *plan.Plan) bool {
-	first := b.Tx.firstWriter
-	return b.Tx.Mode == txn.Atomic && first != nil && first != p && b.seesUncommitted(pl)
+	// The first writer can be the coordinator, which is never replayed.
+	followsWriter := b.Tx.firstWriter != nil && b.Tx.firstWriter != p
+	return b.Tx.Mode == txn.Atomic && followsWriter && b.seesUncommitted(pl)
 }
 
 // noteVolatile handles the volatile values of a write that was just added to the redo log.
@@ -47,14 +52,19 @@ func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
 	if !b.seesUncommitted(pl) {
 		return
 	}
+	// Without a pinned clock, the redo log has only the gateway's estimate of NOW().
 	if pl.UsesClock && p.Conn.Clock() == 0 && !b.setsTimestamp() {
 		p.markVolatile(volatileValues{"the server's clock", v.Confined}, v.Written...)
 	}
 	for table, cause := range v.Causes {
-		if c := v.Capture; c == nil || c.Table != table || !b.mayBeReplayed(p, pl) || !b.capture(p, c, w) {
+		// Capturing costs a query, so it is done only for a shard that may be replayed.
+		canCapture := v.Capture != nil && v.Capture.Table == table && b.mayBeReplayed(p, pl)
+		captured := canCapture && b.capture(p, v.Capture, w)
+		if !captured {
 			p.markVolatile(volatileValues{cause, v.Confined}, table)
 		}
 	}
+	// Variables and RETURNING show the new values to the client at once.
 	if assignsVariables(pl) {
 		p.markRead(v.Written, true)
 	} else if w.Rows {
@@ -68,6 +78,7 @@ func (b *Backend) capture(p *ShardSession, c *props.Capture, w *WriteRecord) boo
 	if query == "" {
 		return false
 	}
+	// One row more than expected shows that the query does not identify the inserted rows.
 	_, rows, err := QueryAll(b.ctx, p.Conn, query, n+1)
 	if err != nil || len(rows) != n {
 		return false
@@ -88,6 +99,7 @@ func (p *ShardSession) markVolatile(v volatileValues, tables ...string) {
 		if p.volatile == nil {
 			p.volatile = map[string]volatileValues{}
 		}
+		// Values that have spread to other columns are never confined again.
 		if old, ok := p.volatile[table]; !ok || old.confined {
 			p.volatile[table] = v
 		}
@@ -114,14 +126,18 @@ func (b *Backend) noteReads(p *ShardSession, pl *plan.Plan) {
 		return
 	}
 	tables, catalog := pl.Tables, b.cfg.Targets.Current().Catalog
-	if pl.Uses&props.CallsStored != 0 || slices.ContainsFunc(tables, func(name string) bool {
+	readsView := slices.ContainsFunc(tables, func(name string) bool {
 		keyspace, table, _ := strings.Cut(name, ".")
 		t := catalog.Table(keyspace, table)
 		return t != nil && t.View != nil
-	}) {
+	})
+	// The plan does not list the tables behind views and functions, so any may be read.
+	if readsView || pl.Uses&props.CallsStored != 0 {
 		tables = slices.Collect(maps.Keys(p.volatile))
 	}
-	if pl.Class != plan.Write || pl.Fast == nil && len(pl.Tables) > 1 || pl.Uses&props.SetsUserVars != 0 {
+	// A write shows nothing to the client, but it can take values off this shard.
+	mayCopyToOtherShard := pl.Fast == nil && len(pl.Tables) > 1
+	if pl.Class != plan.Write || mayCopyToOtherShard || pl.Uses&props.SetsUserVars != 0 {
 		p.markRead(tables, pl.ReadsServerFilled)
 		return
 	}

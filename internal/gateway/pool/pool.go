@@ -45,6 +45,11 @@ type Settings struct {
 	SQL string
 	// Key identifies the settings in logs.
 	Key string
+
+	// These describe the effect of SQL.
+	SetsTimestamp bool // NOW() is fixed by the timestamp variable
+	Serializable  bool // the isolation level is SERIALIZABLE
+	NonUTF8Client bool // the client's character set is not UTF-8
 }
 
 // Errors returned by Get.

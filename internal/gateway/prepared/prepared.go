@@ -6,7 +6,6 @@ package prepared
 import (
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
@@ -164,7 +163,8 @@ func paramValue(p *wire.Param, text []byte) vindex.Value {
 
 func isInteger(text []byte) bool {
 	for i, b := range text {
-		if (b < '0' || b > '9') && (i > 0 || b != '-') {
+		isDigit, isSign := b >= '0' && b <= '9', i == 0 && b == '-'
+		if !isDigit && !isSign {
 			return false
 		}
 	}
@@ -181,7 +181,7 @@ func (st *Statement) WithParams(ex *wire.Execute, mode parse.Mode, current *pool
 				"Prepared statement needs to be re-prepared: a change of sql_mode has changed its meaning")
 		}
 	}
-	unicode := sendsUTF8(current)
+	unicode := current == nil || !current.NonUTF8Client
 	values := make([][]byte, len(ex.Params))
 	for i := range ex.Params {
 		p := &ex.Params[i]
@@ -200,19 +200,6 @@ func (st *Statement) WithParams(ex *wire.Execute, mode parse.Mode, current *pool
 		return nil, errcode.New(errcode.BadParameterCount, n, len(values))
 	}
 	return text, nil
-}
-
-// sendsUTF8 reports whether the client character set is UTF-8 rather than a single-byte character
-// set.
-func sendsUTF8(s *pool.Settings) bool {
-	if s == nil {
-		return true
-	}
-	_, set, ok := strings.Cut(s.SQL, "SESSION character_set_client = ")
-	if !ok {
-		set = strings.TrimPrefix(strings.TrimPrefix(s.SQL, "SET NAMES "), "SET CHARACTER SET ")
-	}
-	return strings.HasPrefix(strings.ToLower(strings.TrimLeft(set, `'"`)), "utf8")
 }
 
 // size returns the bytes that the statement's text and slots occupy.

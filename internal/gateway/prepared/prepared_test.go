@@ -67,7 +67,7 @@ var kinds = map[vindex.ValueKind]string{
 func TestWithParams(t *testing.T) {
 	const sql = `SELECT ? FROM t WHERE a = '?' AND id = ?`
 	noBackslash := parse.Mode{NoBackslashEscapes: true}
-	latin1 := &pool.Settings{SQL: "SET NAMES 'latin1'"}
+	latin1 := &pool.Settings{NonUTF8Client: true}
 	for _, c := range []struct {
 		sql, value string
 		mode       parse.Mode
@@ -96,21 +96,6 @@ func TestWithParams(t *testing.T) {
 	if _, err := statement(t, sql).WithParams(&wire.Execute{Params: []wire.Param{{Null: true}}}, parse.Mode{},
 		nil); err == nil {
 		t.Error("one value was accepted for two parameters")
-	}
-}
-
-func TestSendsUTF8(t *testing.T) {
-	for sql, want := range map[string]bool{
-		"SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, SESSION sql_mode = ''": true,
-		"SET NAMES 'UTF8MB3' COLLATE 'utf8mb3_bin'":                           true,
-		"SET NAMES 'latin1', SESSION autocommit = 0":                          false,
-		"SET CHARACTER SET 'koi8r'":                                           false,
-		"SET NAMES 'latin1', SESSION character_set_client = utf8mb4":          true,
-		"SET NAMES utf8mb4, SESSION character_set_client = 'latin1'":          false,
-	} {
-		if got := sendsUTF8(&pool.Settings{SQL: sql}); got != want {
-			t.Errorf("%s: %v, want %v", sql, got, want)
-		}
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 
 // loginConfig returns the handshake configuration for one login.
 func (sh *Shared) loginConfig(ctx context.Context, auth *logins.Login) *wire.ServerConfig {
+	// The callbacks belong to this login, so it gets a copy.
 	cfg := *sh.Server
 	cfg.Auth = auth
 	cfg.Throttle = func(check func() bool) (bool, error) {
@@ -86,11 +87,13 @@ func actorName(n grant.Name) string { return n.User + "@" + n.Host }
 func (s *Session) changeUser(payload []byte) (*wire.Login, error) {
 	const timeout = 10 * time.Second
 	nc := s.resp.Conn.NetConn()
+	// The old login gives up its share of the connection limit, even if the new one fails.
 	s.user.auth.Close()
 	s.user.auth = s.shared.Accounts.Begin(nc.RemoteAddr())
 	if err := nc.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		return nil, err
 	}
+	// A client that is not logged in must not make the gateway buffer large packets.
 	s.resp.Conn.SetMaxPacket(min(s.shared.Limits.MaxPacket, 64<<10))
 	defer s.resp.Conn.SetMaxPacket(s.shared.Limits.MaxPacket)
 	login, err := wire.ServerChangeUser(s.resp.Conn, payload, s.user.login, s.shared.loginConfig(s.ctx, s.user.auth))
@@ -105,7 +108,9 @@ func (s *Session) refreshAccount() error {
 	if err != nil {
 		return errors.Join(s.flushErr(s.shared.accountError(err)), errQuit)
 	}
+	// Accounts are immutable, so any change is a new pointer.
 	if account != s.user.account {
+		// An open cursor would go on returning rows after a REVOKE.
 		if !account.Grants.Covers(s.user.account.Grants) {
 			s.cursors.CloseAll()
 		}
@@ -139,6 +144,7 @@ func (s *Session) readInTransaction() (payload, raw []byte, err error) {
 	_ = nc.SetReadDeadline(s.conn.idleDeadline) // if this fails, the read fails too
 	payload, raw, err = s.resp.Conn.ReadCommand()
 	_ = nc.SetReadDeadline(time.Time{})
+	// Otherwise a connection pool's pings would keep an abandoned transaction's locks forever.
 	if len(payload) == 0 || payload[0] != wire.ComPing {
 		s.conn.idleDeadline = time.Time{}
 	}

@@ -24,6 +24,7 @@ func (s *Session) withTopo(exempt grant.Privilege, f func(context.Context) error
 		return errcode.New(errcode.UserLimit, s.user.login.User, "administrative statements per second", int(limit.Limit()))
 	}
 	err := f(ctx)
+	// An error without a code comes from etcd, not from the statement.
 	if _, coded := errcode.Of(err); err != nil && !coded {
 		return errcode.Wrap(errcode.AccountStoreFailed, err)
 	}
@@ -46,10 +47,12 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
 	for _, t := range st.Targets {
 		s.beginAudit(string(st.Verb), actorName(t.Name), st.Summary(t))
 	}
+	// As on a server, account statements commit implicitly.
 	if err := s.back.Commit(); err != nil {
 		return s.fail(err)
 	}
 	err = s.withTopo(grant.CreateUser, func(ctx context.Context) error { return s.changeAccounts(ctx, st) })
+	// A grant may precede its object, so a name that does not exist is only a warning.
 	if o := st.Object; err == nil && st.Verb == grant.VerbGrant && o.Keyspace != "" {
 		k := snap.Catalog.Keyspace(o.Keyspace)
 		if snap.Keyspaces[o.Keyspace] == nil {
@@ -78,6 +81,7 @@ func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error
 	if err != nil {
 		return err
 	}
+	// The change is stored now, even if waiting for the gateways fails.
 	s.endAudit(nil)
 	s.addConditions("Note", edit.Notes...)
 	s.addConditions("Warning", bus.Notify(ctx, t, &busv1.ReloadUsers{Names: names})...)
@@ -96,6 +100,8 @@ func (s *Session) addConditions(level string, errs ...error) {
 
 func (s *Session) showAccount(verb grant.Verb, name grant.Name) (*textResult, error) {
 	manages := s.user.global.Has(grant.CreateUser)
+	// The refusals come first, so that they do not reveal whether the account exists. Each flavor
+	// has its own errors.
 	switch a := s.shared.Accounts.Find(name); {
 	case name != s.user.account.Name && !manages && !s.shared.MariaDB:
 		return nil, errcode.New(errcode.TableDenied, grant.Select, s.user.account.Name, "user")
@@ -110,6 +116,8 @@ func (s *Session) showAccount(verb grant.Verb, name grant.Name) (*textResult, er
 	case verb == grant.VerbShowGrants:
 		return singleColumnResult("Grants for "+actorName(name), a.Grants.Statements(name)...), nil
 	default:
+		// The password hash could be cracked, so it is shown only to a manager with all of the
+		// account's privileges.
 		sql := a.CreateStatement(manages && s.user.account.Grants.Covers(a.Grants))
 		return singleColumnResult("CREATE USER for "+actorName(name), sql), nil
 	}

@@ -31,8 +31,8 @@ func (s *Session) endAudit(failure *wire.MySQLError) {
 	switch {
 	case failure == nil:
 	case slices.Contains(deniedErrnos, failure.Errno):
-		result, reason = audit.Denied,
-			fmt.Sprint("; error ", failure.Errno, " ", failure.Message)
+		result = audit.Denied
+		reason = fmt.Sprint("; error ", failure.Errno, " ", failure.Message)
 		if s.stmt.audited == nil {
 			s.beginAudit("STATEMENT", s.back.Route.Scope.Keyspace, "")
 		}
@@ -80,6 +80,8 @@ func (s *Session) auditDDL(stmt parse.Statement, sql []byte) {
 	case *parse.VSchemaStmt:
 		s.beginAudit("ALTER VSCHEMA", scope.Keyspace, string(x.Text(sql)))
 	case *parse.DDLStmt:
+		// A temporary table affects only its session, and accountStatement records changes of
+		// users.
 		if x.Temporary || x.Object == "USER" {
 			return
 		}

@@ -25,6 +25,7 @@ func (s *Session) checkKill(id uint64, owner string) error {
 	if owner == s.user.login.User {
 		return nil
 	}
+	// This precedes the check, so that a refused attempt is recorded too.
 	s.beginAudit("KILL", owner, fmt.Sprint("connection ", id))
 	if !s.user.global.Has(grant.ConnectionAdmin) {
 		return errcode.New(errcode.NotThreadOwner, id)
@@ -42,6 +43,8 @@ func (s *Session) killElsewhere(id uint64, queryOnly bool) error {
 		if err != nil {
 			return err
 		}
+		// The request below names the same user, so it cannot hit a connection that has changed its
+		// user since.
 		if err := s.checkKill(id, c.GetUser()); err != nil {
 			return err
 		}
@@ -49,6 +52,7 @@ func (s *Session) killElsewhere(id uint64, queryOnly bool) error {
 			Filter: &busv1.ConnectionFilter{Id: c.Id, User: c.User, Gateway: c.Gateway}, QueryOnly: &queryOnly,
 		})
 		if err == nil && len(res.List) == 0 {
+			// A gateway that did not answer is a better explanation than an unknown ID.
 			err = append(res.Warnings, errcode.New(errcode.NoSuchThread, id))[0]
 		}
 		return err

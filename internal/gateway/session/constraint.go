@@ -29,13 +29,14 @@ func (s *Session) admitDDL(snap *discovery.Snapshot, p *plan.Plan, stmt parse.St
 // that it resets. A session that targets one shard is not checked.
 func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt parse.Statement, sql []byte) error {
 	x, ok := stmt.(*parse.DDLStmt)
-	if !ok || s.shared.Schemas == nil || s.back.Route.Scope.Shard != "" || s.authorize(p) != nil {
+	if !ok || s.shared.Schemas == nil || s.back.Route.Scope.Shard != "" {
 		return nil
 	}
 	name := cmp.Or(x.Name.Schema.Name, s.back.Route.Scope.Keyspace)
 	if len(x.Tables) > 0 {
 		name = cmp.Or(x.Tables[0].Schema.Name, name)
 	}
+	// Without a default keyspace, the planner has found the table by its name.
 	if name == "" && len(p.Tables) > 0 {
 		name, _, _ = strings.Cut(p.Tables[0], ".")
 	}
@@ -44,6 +45,7 @@ func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt 
 		return nil
 	}
 	if x.Verb == "CREATE" || x.Verb == "ALTER" || x.Verb == "RENAME" {
+		// The check compares the statement with the current tables, so it needs a fresh catalog.
 		if err := s.loadKeyspace(name, true); err != nil {
 			return err
 		}
@@ -54,6 +56,7 @@ func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt 
 		}
 	}
 	for _, table := range ddl.ResetTables(stmt) {
+		// The copies of a reference table share the counter of its source.
 		t := cmp.Or(k.Table(table), &vschema.Table{Keyspace: k, Name: table})
 		s.stmt.counters = append(s.stmt.counters, cmp.Or(t.Source, t))
 	}
@@ -73,7 +76,8 @@ func (s *Session) queryShards(keyspace, sql string) (map[string][]string, error)
 		if err != nil {
 			return nil, s.back.ExplainDenial(err)
 		}
-		for out[sh.Name] = nil; rows.Next(); {
+		out[sh.Name] = nil // a shard without rows is listed too
+		for rows.Next() {
 			out[sh.Name] = append(out[sh.Name], string(rows.Values()[0]))
 		}
 		if err := rows.Close(); err != nil {
@@ -83,9 +87,13 @@ func (s *Session) queryShards(keyspace, sql string) (map[string][]string, error)
 	return out, nil
 }
 
+// resetCounters restarts the AUTO_INCREMENT counters of the tables that the running DDL has emptied
+// or replaced.
 func (s *Session) resetCounters(succeeded bool) {
-	for i := 0; succeeded && i < len(s.stmt.counters); i++ {
-		s.back.ResetCounter(s.stmt.counters[i].Keyspace.Name, s.stmt.counters[i].Name)
+	if succeeded {
+		for _, t := range s.stmt.counters {
+			s.back.ResetCounter(t.Keyspace.Name, t.Name)
+		}
 	}
 	s.stmt.counters = nil
 }

@@ -35,6 +35,7 @@ func (s *Session) comFetch(payload []byte) error {
 		if !ok {
 			return err
 		}
+		// The cursor existed only on that connection, so there is nothing to retry.
 		return s.cursorLost(cu, lost)
 	}
 	if s.buf.scan.Status&wire.StatusLastRowSent != 0 {
@@ -74,6 +75,7 @@ func (s *Session) patchStatus(packet []byte) {
 // cursorLost responds to a fetch whose server connection was lost.
 func (s *Session) cursorLost(cu *prepared.Cursor, lost *backend.ConnLostError) error {
 	addr := cu.Conn.Pool().Addr()
+	// A transaction that shared the connection is lost with it.
 	if shardSession := s.cursors.HandleConnLost(cu); shardSession != nil {
 		return s.handleTxnConnLost(shardSession, nil, lost)
 	}

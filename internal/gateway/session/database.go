@@ -26,8 +26,11 @@ func isReport(p *plan.Plan) bool { return p.Class == plan.Show || p.Class == pla
 
 // needsDecoding reports whether the response to a single-shard plan cannot be forwarded as it is.
 func needsDecoding(snap *discovery.Snapshot, p *plan.Plan) bool {
-	return p.Uses&props.ReturnsExpression != 0 ||
-		isReport(p) && p.Fast != nil && renamed(snap.Keyspaces[p.Fast.Keyspace])
+	if p.Uses&props.ReturnsExpression != 0 { // see runReturning
+		return true
+	}
+	// Forwarding replaces the database name in column definitions, but not in rows.
+	return isReport(p) && p.Fast != nil && renamed(snap.Keyspaces[p.Fast.Keyspace])
 }
 
 func resultNamesOf(snap *discovery.Snapshot, p *plan.Plan) (n resultNames) {
@@ -37,7 +40,8 @@ func resultNamesOf(snap *discovery.Snapshot, p *plan.Plan) (n resultNames) {
 	}
 	for _, table := range tables {
 		if name, _, _ := strings.Cut(table, "."); renamed(snap.Keyspaces[name]) {
-			n.databases, n.report = append(n.databases, backend.DatabaseOf(snap.Keyspaces[name])), isReport(p)
+			n.databases = append(n.databases, backend.DatabaseOf(snap.Keyspaces[name]))
+			n.report = isReport(p)
 		}
 	}
 	return n
@@ -59,9 +63,11 @@ func (n resultNames) columns(cols []wire.Column) []wire.Column {
 }
 
 func (n resultNames) row(cols []wire.Column, values [][]byte) [][]byte {
-	d, values := n.databases[0], slices.Clone(values)
+	d := n.databases[0] // a report is about one keyspace
+	values = slices.Clone(values)
 	from, to := value.Ident(d.Name), value.Ident(d.Keyspace)
 	for i, v := range values {
+		// Only these columns contain the database name. Elsewhere the same text would be data.
 		switch name := cols[i].Name; {
 		case len(v) == 0:
 		case (name == "Db" || name == "Database") && string(v) == d.Name,
@@ -86,8 +92,8 @@ type headerPatcher struct {
 
 func (h *headerPatcher) reset(kind wire.ResponseKind) {
 	h.left, h.partial = 0, h.partial[:0]
-	if (kind == wire.ResponseQuery || kind == wire.ResponseCursor) &&
-		h.database.Name != h.database.Keyspace && h.database.Name != "" {
+	hasColumns := kind == wire.ResponseQuery || kind == wire.ResponseCursor
+	if hasColumns && h.database.Name != h.database.Keyspace && h.database.Name != "" {
 		h.left = -1
 	}
 }
@@ -98,16 +104,19 @@ func (h *headerPatcher) patch(chunk []byte) []byte {
 		return chunk
 	}
 	const header, schemaAt = 4, 8 // the schema follows the length-encoded string "def"
-	h.partial, h.out = append(h.partial, chunk...), h.out[:0]
+	h.partial = append(h.partial, chunk...)
+	h.out = h.out[:0]
 	in, from, to := h.partial, h.database.Name, h.database.Keyspace
 	for h.left != 0 && len(in) >= header {
 		size := int(in[0]) | int(in[1])<<8 | int(in[2])<<16
 		if len(in) < header+size {
 			break
 		}
-		packet, end := in[:header+size], schemaAt+1+len(from)
+		packet := in[:header+size]
+		end := schemaAt + 1 + len(from) // of the schema, if it is the database
 		in = in[len(packet):]
 		h.left--
+		// The first packet is the column count, unless the response is an OK or an error.
 		if h.left < 0 {
 			h.left = 0
 			if size > 0 && size <= 3 && packet[header] != 0xff { // longer packets are not a count
@@ -115,14 +124,17 @@ func (h *headerPatcher) patch(chunk []byte) []byte {
 				h.left = int(n)
 			}
 		} else if len(packet) > end && int(packet[schemaAt]) == len(from) && string(packet[schemaAt+1:end]) == from {
+			// The packet keeps its sequence number, and gets a new length.
 			size += len(to) - len(from)
 			h.out = append(append(h.out, byte(size), byte(size>>8), byte(size>>16)), packet[3:schemaAt]...)
-			h.out, packet = wire.AppendLenencString(h.out, to), packet[end:]
+			h.out = wire.AppendLenencString(h.out, to)
+			packet = packet[end:]
 		}
 		h.out = append(h.out, packet...)
 	}
-	if h.left == 0 {
-		h.out, in = append(h.out, in...), nil
+	if h.left == 0 { // the rows follow, which pass unchanged
+		h.out = append(h.out, in...)
+		in = nil
 	}
 	h.partial = append(h.partial[:0], in...)
 	return h.out

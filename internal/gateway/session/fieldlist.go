@@ -7,7 +7,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
@@ -17,7 +16,8 @@ func (s *Session) comFieldList(payload []byte) error {
 	if s.back.Route.Scope.Keyspace == "" {
 		return s.fail(errcode.New(errcode.NoKeyspace))
 	}
-	if ks := s.back.Route.Scope.Keyspace; !s.sees(ks) && !route.SystemSchema(ks) {
+	// The keyspace may have been revoked since USE. The server checks the grants on the table.
+	if ks := s.back.Route.Scope.Keyspace; !s.mayUse(ks) {
 		return s.fail(errcode.New(errcode.KeyspaceDenied, s.user.login.User, ks))
 	}
 	var clientErr error // error on the client connection
@@ -29,6 +29,8 @@ func (s *Session) comFieldList(payload []byte) error {
 		}
 		lost, ok := errors.AsType[*backend.ConnLostError](err)
 		if !ok {
+			// The response was forwarded, or the client's connection has failed. Neither allows an
+			// ERR packet.
 			clientErr = err
 			return nil
 		}

@@ -14,6 +14,7 @@ const hangUpInterval = time.Second
 // would otherwise keep its temporary tables and connections until it produced a row.
 func (s *Session) killOnHangUp() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
+	// The timer spares short statements a goroutine.
 	timer := time.AfterFunc(hangUpInterval, func() {
 		for !peerClosed(s.conn.socket) {
 			if retry.Sleep(ctx, hangUpInterval) != nil {
@@ -22,5 +23,8 @@ func (s *Session) killOnHangUp() (stop func()) {
 		}
 		s.Kill(false)
 	})
-	return func() { timer.Stop(); cancel() }
+	return func() {
+		timer.Stop()
+		cancel()
+	}
 }

@@ -14,8 +14,14 @@ func peerClosed(nc net.Conn) (closed bool) {
 		return false
 	}
 	raw, err := sc.SyscallConn()
-	return err == nil && raw.Control(func(fd uintptr) {
+	if err != nil {
+		return false
+	}
+	// A read would consume commands that the client has pipelined. POLLRDHUP reports the close
+	// alone.
+	err = raw.Control(func(fd uintptr) {
 		n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
 		closed = err == nil && n > 0
-	}) == nil && closed
+	})
+	return err == nil && closed
 }

@@ -10,7 +10,8 @@ func matchLike(s, pattern string) bool {
 
 func matchLikeRunes(s, p []rune) bool {
 	// Greedy matching with a single backtracking point is linear in practice and never exponential.
-	si, pi, star, mark := 0, 0, -1, 0
+	si, pi := 0, 0
+	star, mark := -1, 0 // the last % in p, and where in s the text after it is being tried
 	for si < len(s) {
 		switch {
 		case pi < len(p) && p[pi] == '%':
@@ -19,10 +20,10 @@ func matchLikeRunes(s, p []rune) bool {
 		case pi+1 < len(p) && p[pi] == '\\' && p[pi+1] == s[si]:
 			pi += 2
 			si++
-		case pi < len(p) && (p[pi] == '_' || p[pi] == s[si] && p[pi] != '\\'):
+		case pi < len(p) && matchesOne(p[pi], s[si]):
 			pi++
 			si++
-		case star >= 0:
+		case star >= 0: // let the % match one more character
 			mark++
 			si, pi = mark, star+1
 		default:
@@ -34,3 +35,6 @@ func matchLikeRunes(s, p []rune) bool {
 	}
 	return pi == len(p)
 }
+
+// matchesOne reports whether an unescaped character of a pattern matches c.
+func matchesOne(pattern, c rune) bool { return pattern == '_' || pattern == c && pattern != '\\' }

@@ -38,9 +38,10 @@ func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*ddl.Alter,
 	if s.vars.DDLStrategy().Name == "" {
 		return nil, nil
 	}
-	if set, ok := stmt.(*parse.SetStmt); ok && set.Special == "STATEMENT" && s.schemaChange(stmt, &plan.Plan{
-		Class: plan.DDL,
-	}) != nil {
+	// A migration runs on other connections, which would not have the statement's settings.
+	set, isSet := stmt.(*parse.SetStmt)
+	hasOwnSettings := isSet && set.Special == "STATEMENT"
+	if hasOwnSettings && s.schemaChange(stmt, &plan.Plan{Class: plan.DDL}) != nil {
 		return nil, ddl.Refuse("SET STATEMENT cannot be combined with ddl_strategy")
 	}
 	x, err := ddl.ParseAlter(string(sql), s.back.Mode)
@@ -51,9 +52,10 @@ func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*ddl.Alter,
 		return nil, err
 	case s.back.Route.Scope.Shard != "":
 		return nil, ddl.Refuse("it applies to all shards, but the session has selected one")
+	// Only the session's own connection can alter a temporary table.
 	case s.mayBeTemporary(grant.Object{Keyspace: cmp.Or(x.Schema, s.back.Route.Scope.Keyspace), Table: x.Table}):
 		return nil, nil
-	case s.back.Tx.Locked():
+	case s.back.Tx.Locked(): // the cutover would wait for the session itself
 		return nil, ddl.Refuse("the session holds table locks")
 	}
 	return x, nil
@@ -61,14 +63,16 @@ func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*ddl.Alter,
 
 // submitMigration starts an online schema change. The caller has authorized the statement.
 func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte) error {
-	keyspace, _, _ := strings.Cut(cmp.Or(p.Tables...), ".")
+	planned, _, _ := strings.Cut(cmp.Or(p.Tables...), ".")
+	keyspace := cmp.Or(x.Schema, s.back.Route.Scope.Keyspace, planned)
 	strategy := s.vars.DDLStrategy()
-	if keyspace = cmp.Or(x.Schema, s.back.Route.Scope.Keyspace, keyspace); s.user.global&grant.Alter == 0 &&
-		!s.user.account.Grants.On(keyspace, x.Table).Has(grant.Alter) {
-		// Temporary tables and CREATE INDEX need fewer privileges, and no server checks this
-		// statement.
+	// Temporary tables and CREATE INDEX need fewer privileges, and no server checks this statement.
+	granted := s.user.global | s.user.account.Grants.On(keyspace, x.Table)
+	if !granted.Has(grant.Alter) {
 		return s.fail(errcode.New(errcode.TableDenied, grant.Alter, s.user.account.Name, x.Table))
 	}
+	// The migration must interpret the statement as this session would, and only a server knows the
+	// defaults of the variables that the client has not set.
 	answers, err := s.queryShards(keyspace, "SELECT CONCAT_WS(' ', @@character_set_client, @@time_zone, @@sql_mode)")
 	if err != nil {
 		return s.fail(s.back.HandleError(err))
@@ -79,6 +83,7 @@ func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte) error 
 	}
 	for _, rows := range answers {
 		settings := append(strings.Split(cmp.Or(rows...), " "), "", "")
+		// The control node sends the statement as UTF-8.
 		if !strings.HasPrefix(settings[0], "utf8") && utf8.RuneCount(sql) != len(sql) {
 			return s.fail(ddl.Refuse("a statement with non-ASCII characters needs SET NAMES utf8mb4"))
 		}
@@ -99,6 +104,7 @@ func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte) error 
 	if err := s.followMigration(id, strategy.Wait); err != nil {
 		return s.fail(err)
 	}
+	// If the change is not finished, the client needs its ID to follow it.
 	if strategy.Wait && !strategy.Postpone {
 		return s.sendOK()
 	}
@@ -114,10 +120,13 @@ func (s *Session) followMigration(id string, toEnd bool) error {
 		ctx, cancel = context.WithTimeout(ctx, migrationCheckTimeout)
 		defer cancel()
 	}
+	// The wait can take hours. The migration goes on if the client leaves.
 	defer s.killOnHangUp()()
 	w, _ := run.NewJournal(s.shared.Topo, s.shared.Log).Follow(ctx, id, func(w *workflowv1.Workflow) bool {
+		// The checks end by choosing the method. After a failure, the error is in the history.
 		_, checked := workflow.Facts(w.GetFacts()).Text("method")
-		return len(w.GetHistory()) > 0 || !toEnd && checked && !w.GetOperation().GetRollback()
+		passedChecks := checked && !w.GetOperation().GetRollback()
+		return len(w.GetHistory()) > 0 || !toEnd && passedChecks
 	})
 	switch history := w.GetHistory(); {
 	case len(history) > 0 && history[0].GetEnd() != workflowv1.End_END_DONE:
@@ -149,6 +158,7 @@ func remoteError(err error) error {
 func (s *Session) askControl(request, response proto.Message) error {
 	var failure error
 	err := s.withTopo(grant.Process, func(ctx context.Context) error {
+		// withTopo would report the control node's error as a failure of etcd.
 		failure = bus.Call(ctx, s.shared.Topo, request, response)
 		return nil
 	})
@@ -173,15 +183,16 @@ func (s *Session) showMigrations(st *parse.ShowStmt) error {
 	}
 	var rows [][]string
 	for _, m := range list.GetMigrations() {
-		held := s.user.global | s.user.account.Grants.On(m.GetSpec().GetKeyspace(), m.GetTable())
-		if !held.Has(grant.Alter) || st.HasLike && !matchLike(m.GetId(), st.Like) {
+		granted := s.user.global | s.user.account.Grants.On(m.GetSpec().GetKeyspace(), m.GetTable())
+		if !granted.Has(grant.Alter) || st.HasLike && !matchLike(m.GetId(), st.Like) {
 			continue
 		}
 		var done, total uint64
 		for _, shard := range m.GetShards() {
-			done, total = done+shard.GetRows(), total+shard.GetTotalRows()
+			done += shard.GetRows()
+			total += shard.GetTotalRows()
 		}
-		if !held.Has(grant.Select) {
+		if !granted.Has(grant.Select) {
 			m.Detail = nil
 		}
 		rows = append(rows, []string{

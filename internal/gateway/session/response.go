@@ -133,6 +133,7 @@ func (r *rowWriter) Count() uint64 { return r.n }
 
 // Columns begins the result.
 func (r *rowWriter) Columns(cols []wire.Column) error {
+	// Every shard of a scatter query reports the same columns.
 	if r.started {
 		return nil
 	}
@@ -171,6 +172,7 @@ func (r *rowWriter) Row(values [][]byte) error {
 
 // RawRow sends one row that is encoded as text already.
 func (r *rowWriter) RawRow(row []byte) error {
+	// Most rows are passed on as they are. These need their values.
 	if r.binary || r.names.report || r.hidesHelpers {
 		values, err := wire.ParseTextRow(row, make([][]byte, len(r.cols)))
 		if err != nil {
@@ -232,6 +234,7 @@ func (c *responseWriter) textResult(t *textResult, binary, more bool) error {
 	out := c.Rows(binary, more)
 	cols := make([]wire.Column, len(t.Names))
 	for i, n := range t.Names {
+		// Character set 45 is utf8mb4, and 63 below is binary.
 		cols[i] = wire.Column{Name: n, Charset: 45, Length: 1024, Type: wire.TypeVarString, Decimals: 31}
 	}
 	for _, i := range t.Numeric {

@@ -145,6 +145,7 @@ func (s *Session) loadKeyspace(name string, required bool) error {
 	defer cancel()
 	for {
 		err := s.shared.Schemas.Load(ctx, name, catalogTimeout)
+		// Unless the statement was killed, reason is nil and it goes on.
 		if reason := s.back.Interrupted(); reason != nil || err == nil || !required {
 			return reason
 		}
@@ -168,8 +169,13 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaCh
 		}
 		return ddl == nil
 	})
-	if ddl == nil || ddl.Temporary || ddl.Object == "EVENT" ||
-		!slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "ANALYZE"}, ddl.Verb) {
+	if ddl == nil {
+		return nil
+	}
+	inCatalog := !ddl.Temporary && ddl.Object != "EVENT"
+	// ANALYZE changes the row estimates.
+	changesDefinition := slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "ANALYZE"}, ddl.Verb)
+	if !inCatalog || !changesDefinition {
 		return nil
 	}
 	scope := s.back.Route.Scope
@@ -194,7 +200,9 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaCh
 func (s *Session) publishDDL(succeeded bool) {
 	s.resetCounters(succeeded)
 	if c := s.stmt.ddl; c != nil {
-		s.stmt.ddl, c.Succeeded = nil, succeeded
+		s.stmt.ddl = nil
+		// A failure is announced too, because the statement may have succeeded on some shards.
+		c.Succeeded = succeeded
 		s.shared.Schemas.Changed(s.ctx, *c)
 	}
 }

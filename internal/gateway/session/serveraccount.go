@@ -16,8 +16,12 @@ func (s *Session) withOwnDefiner(stmt parse.Statement, sql []byte) []byte {
 		return nil
 	}
 	d, ok := privilege.FindDefiner(sql, s.back.Mode)
-	if !ok || d.User != s.user.login.User && !strings.HasPrefix(d.User, flavor.AccountPrefix) &&
-		!strings.HasPrefix(d.User, "pelorus_") {
+	if !ok {
+		return nil
+	}
+	// Any other definer is left to the server, which refuses it for lack of privileges.
+	isServerAccount := strings.HasPrefix(d.User, flavor.AccountPrefix) || strings.HasPrefix(d.User, "pelorus_")
+	if d.User != s.user.login.User && !isServerAccount {
 		return nil
 	}
 	return d.Replace(sql, "CURRENT_USER")

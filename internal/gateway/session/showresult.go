@@ -135,6 +135,7 @@ func localShow(st *parse.ShowStmt, f *showContext) *textResult {
 	if show := showHandlers[showKind(st)]; show != nil {
 		return show(st, f)
 	}
+	// A statement about replication gets no rows, as from a server that has no binlog.
 	return newTextResult([]string{"File", "Position", "Binlog_Do_DB", "Binlog_Ignore_DB"})
 }
 

@@ -26,6 +26,7 @@ func (v *showVariablesSink) Row(values [][]byte) error {
 		if text, ok := v.override(name); ok {
 			values[1] = []byte(text)
 		}
+		// A command must pass both the gateway and the server, so the lower limit applies.
 		if n, err := strconv.Atoi(string(values[1])); name == "max_allowed_packet" && err == nil && n > v.MaxPacket {
 			values[1] = strconv.AppendInt(nil, int64(v.MaxPacket), 10)
 		}
@@ -35,6 +36,8 @@ func (v *showVariablesSink) Row(values [][]byte) error {
 
 func (v *showVariablesSink) override(name string) (string, bool) {
 	switch name {
+	// The cluster has no single GTID position, and a tool such as mysqldump would record one
+	// shard's.
 	case "gtid_mode", "read_only", "super_read_only", "offline_mode":
 		return "OFF", true
 	case "gtid_executed", "gtid_purged", "gtid_binlog_pos", "gtid_current_pos", "gtid_slave_pos":

@@ -69,11 +69,13 @@ func (s *Session) processlistTable() *rewrite.Rows {
 func (s *Session) privilegesTable(level grant.Privilege, objectColumns ...string) *rewrite.Rows {
 	t := &rewrite.Rows{Columns: slices.Concat([]string{"GRANTEE VARCHAR(292)", "TABLE_CATALOG VARCHAR(64)"},
 		objectColumns, []string{"PRIVILEGE_TYPE VARCHAR(64)", "IS_GRANTABLE VARCHAR(3)"})}
+	// As on a server, users who cannot manage accounts see only their own grants.
 	accounts := []*users.Account{s.user.account}
 	if s.user.global.Has(grant.CreateUser) {
 		accounts = s.shared.Accounts.All()
 	}
 	for _, a := range accounts {
+		// The zero object is *.*, for which an account without global privileges has a USAGE row.
 		for _, o := range slices.Compact(append([]grant.Object{{}}, a.Grants.Objects()...)) {
 			if o.All() != level {
 				continue

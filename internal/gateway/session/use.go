@@ -15,6 +15,7 @@ import (
 // schema.
 func (s *Session) use(name string) error {
 	sc, err := s.shared.resolve(s.user.account, s.back.Route.Scope.Keyspace, name)
+	// A name that does not parse still gets the refusal below, if its keyspace is forbidden.
 	if err != nil {
 		return err
 	}
@@ -43,7 +44,7 @@ func (s *Session) useStmt(st *parse.UseStmt) error {
 		return s.fail(err)
 	}
 	s.last.rowCount = 0
-	s.last.warnings = s.last.warnings[:0]
+	s.last.setWarnings()
 	return s.resp.OK(wire.OK{State: schemaState(st.DB)}, s.stmt.more)
 }
 

@@ -155,7 +155,20 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 	if len(t.m) >= maxSettings {
 		t.m = map[string]*pool.Settings{}
 	}
-	s := &pool.Settings{SQL: sql, Key: sql}
+	s := &pool.Settings{
+		SQL: sql, Key: sql,
+		SetsTimestamp: v.Value("timestamp") != "",
+		Serializable:  v.isSerializable(),
+		NonUTF8Client: !strings.HasPrefix(v.conversion().Charset, "utf8"),
+	}
 	t.m[sql] = s
 	return s
+}
+
+func (v *SystemVars) isSerializable() bool {
+	// The flavors name the variable differently, and MariaDB 11.1 and later accept both names.
+	return slices.ContainsFunc([]string{"transaction_isolation", "tx_isolation"}, func(name string) bool {
+		level, _ := parseIsolation(name, v.Value(name)) // an invalid level is not SERIALIZABLE
+		return level == "SERIALIZABLE"
+	})
 }

@@ -3,6 +3,7 @@ package variables
 import (
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -168,5 +169,33 @@ func TestSetTransaction(t *testing.T) {
 	v.SetTransaction([]string{"READ WRITE", "ISOLATION LEVEL SERIALIZABLE"}, false)
 	if v.Value("transaction_isolation") != "'SERIALIZABLE'" || v.Value("transaction_read_only") != "0" {
 		t.Errorf("%s", v.SQL())
+	}
+}
+
+func TestSettingsDescribeTheirEffect(t *testing.T) {
+	for _, test := range []struct {
+		names, variable, value string
+		want                   pool.Settings
+	}{
+		{baseNames, "sql_mode", "''", pool.Settings{}},
+		{"NAMES 'UTF8MB3' COLLATE 'utf8mb3_bin'", "", "", pool.Settings{}},
+		{"NAMES 'latin1'", "autocommit", "0", pool.Settings{NonUTF8Client: true}},
+		{"CHARACTER SET 'koi8r'", "", "", pool.Settings{NonUTF8Client: true}},
+		{"NAMES 'latin1'", "character_set_client", "utf8mb4", pool.Settings{}},
+		{"NAMES utf8mb4", "character_set_client", "'latin1'", pool.Settings{NonUTF8Client: true}},
+		{"", "timestamp", "5", pool.Settings{SetsTimestamp: true}},
+		{"", "transaction_isolation", "'serializable'", pool.Settings{Serializable: true}},
+		{"", "tx_isolation", "3", pool.Settings{Serializable: true}},
+		{"", "tx_isolation", "'READ-COMMITTED'", pool.Settings{}},
+		{"", "default_master_connection", "'SERIALIZABLE, SESSION timestamp = 1'", pool.Settings{}},
+	} {
+		var v SystemVars
+		v.SetNames(test.names)
+		v.Set(test.variable, test.value)
+		got := *NewSettingsTable().Intern(&v)
+		test.want.SQL, test.want.Key = got.SQL, got.Key
+		if got != test.want {
+			t.Errorf("got %+v, want %+v", got, test.want)
+		}
 	}
 }

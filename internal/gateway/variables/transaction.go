@@ -38,8 +38,7 @@ func parseEnum(name, value string, members ...string) (string, error) {
 func (v *Variables) addCharacteristic(ch *pendingSet, name, value string, nextOnly bool) error {
 	text := "READ WRITE"
 	if strings.HasSuffix(name, "isolation") {
-		level, err := parseEnum(name, cmp.Or(value, "2"),
-			"READ-UNCOMMITTED", "READ-COMMITTED", "REPEATABLE-READ", "SERIALIZABLE")
+		level, err := parseIsolation(name, value)
 		if err != nil {
 			return err
 		}
@@ -67,4 +66,11 @@ func (v *Variables) overrideNext(characteristic string) {
 	if !v.back.Tx.Open() {
 		v.back.Tx.ClearNext(characteristic)
 	}
+}
+
+// parseIsolation returns the isolation level that a SQL value selects. An empty value is the
+// default.
+func parseIsolation(name, value string) (string, error) {
+	return parseEnum(name, cmp.Or(value, "REPEATABLE-READ"),
+		"READ-UNCOMMITTED", "READ-COMMITTED", "REPEATABLE-READ", "SERIALIZABLE")
 }

@@ -1,0 +1,233 @@
+package backend
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+const beginText = "START TRANSACTION"
+
+// plainBegin must not be modified.
+var plainBegin = []string{beginText}
+
+// Transaction characteristics, as parse.SetStmt lists them.
+const (
+	readOnly     = "READ ONLY"
+	readWrite    = "READ WRITE"
+	serializable = "ISOLATION LEVEL SERIALIZABLE"
+)
+
+// characteristics is what SET TRANSACTION has set for the next transaction. An empty field means
+// the session's value.
+type characteristics struct{ isolation, access string }
+
+func (c characteristics) pending() bool { return c != characteristics{} }
+
+// field returns the field to which a characteristic belongs.
+func (c *characteristics) field(characteristic string) *string {
+	if characteristic == readOnly || characteristic == readWrite {
+		return &c.access
+	}
+	return &c.isolation
+}
+
+// statements returns the statements that set c on a connection.
+func (c characteristics) statements() (list []string) {
+	for _, characteristic := range []string{c.isolation, c.access} {
+		if characteristic != "" {
+			list = append(list, "SET TRANSACTION "+characteristic)
+		}
+	}
+	return list
+}
+
+// SetNext sets the isolation level ("ISOLATION LEVEL ...") or the access mode ("READ ONLY" or "READ
+// WRITE") of the next transaction.
+func (t *Txn) SetNext(characteristic string) { *t.next.field(characteristic) = characteristic }
+
+// ClearNext removes the pending characteristic of the same kind as the given one.
+func (t *Txn) ClearNext(characteristic string) { *t.next.field(characteristic) = "" }
+
+// beginOptions are the options of the client's START TRANSACTION.
+type beginOptions struct{ snapshot, readOnly, readWrite bool }
+
+func beginOptionsOf(st *parse.TxnStmt) beginOptions {
+	return beginOptions{snapshot: st.Snapshot, readOnly: st.ReadOnly, readWrite: st.ReadWrite}
+}
+
+// statement returns START TRANSACTION with the options.
+func (o beginOptions) statement() string {
+	var options []string
+	if o.snapshot {
+		options = append(options, "WITH CONSISTENT SNAPSHOT")
+	}
+	if o.readOnly {
+		options = append(options, readOnly)
+	}
+	if o.readWrite {
+		options = append(options, readWrite)
+	}
+	if len(options) == 0 {
+		return beginText
+	}
+	return beginText + " " + strings.Join(options, ", ")
+}
+
+// StartTxn handles BEGIN. Pending SET TRANSACTION statements apply to the new transaction.
+func (b *Backend) StartTxn(st *parse.TxnStmt) error {
+	next := b.Tx.next
+	if b.Tx.Open() && b.cfg.MariaDB {
+		next = characteristics{} // only MySQL keeps those of the transaction that ends here
+	}
+	// As on a server, BEGIN commits the open transaction and releases table locks.
+	if err := b.Commit(); err != nil {
+		return err
+	}
+	if b.Tx.locked {
+		if err := b.UnlockTables(); err != nil {
+			return err
+		}
+	}
+	b.Tx.open(next, beginOptionsOf(st))
+	// A shard normally joins with its first statement, but a snapshot is of this moment.
+	if !st.Snapshot {
+		return nil
+	}
+	if err := b.startSnapshot(); err != nil {
+		return b.HandleError(err)
+	}
+	return nil
+}
+
+// open records that the client has begun a transaction. No shard is part of it yet.
+func (t *Txn) open(next characteristics, options beginOptions) {
+	t.explicit = true
+	t.next = next
+	t.begin = options
+}
+
+// needsBegin reports whether the transaction starts with START TRANSACTION, rather than implicitly
+// with its first statement.
+func (t *Txn) needsBegin() bool { return t.explicit || t.implicit > 0 }
+
+// sendsBegin reports whether the gateway begins the transaction on a shard that joins it.
+func (t *Txn) sendsBegin() bool {
+	// With autocommit off the server would begin it implicitly, but without the savepoints and the
+	// pending characteristics.
+	hasSetup := t.next.pending() || len(t.savepoints) > 0
+	return t.needsBegin() || !t.Autocommit && hasSetup
+}
+
+// beginStatements returns the statements that begin the transaction on p, including the client's
+// savepoints so far. It returns none if the transaction has already begun there or begins
+// implicitly.
+func (b *Backend) beginStatements(p *ShardSession) []string {
+	t := &b.Tx
+	if p.mayBeInTxn() {
+		return nil
+	}
+	// The connection's access mode is what stops a read-only user from writing through a definer's
+	// privileges, so the client cannot override it.
+	next, options := t.next, t.begin
+	if next.access == readWrite && p.Conn.ReadOnly() {
+		next.access = readOnly
+	}
+	if options.readWrite && p.Conn.ReadOnly() {
+		options.readOnly, options.readWrite = true, false
+	}
+
+	statements := next.statements()
+	if !t.sendsBegin() {
+		// An autocommit statement consumes the characteristics. If it fails they stay pending on
+		// the connection, and would apply to another session.
+		p.Conn.Dirty = p.Conn.Dirty || next.pending()
+		return statements
+	}
+	begin := options.statement()
+	if p.tableLocks { // START TRANSACTION would release them
+		begin = "SET autocommit = 0"
+		p.autocommitOff = t.Autocommit
+	}
+	if begin == beginText && len(statements)+len(t.savepoints) == 0 { // the usual case allocates nothing
+		return plainBegin
+	}
+	statements = append(statements, begin)
+	// A rollback to any earlier savepoint must undo all the work of a shard that joins now.
+	for _, sp := range t.savepoints {
+		statements = append(statements, "SAVEPOINT "+sp)
+	}
+	return statements
+}
+
+// BeginOn starts the transaction on p.
+func (b *Backend) BeginOn(ctx context.Context, p *ShardSession) error {
+	if err := p.Conn.ExecAll(ctx, b.beginStatements(p)...); err != nil {
+		return err
+	}
+	b.markBegun(p)
+	return nil
+}
+
+// markBegun records that the statements from beginStatements succeeded.
+func (b *Backend) markBegun(p *ShardSession) {
+	b.txMu.Lock() // other goroutines read all shard sessions
+	defer b.txMu.Unlock()
+	if p.mayBeInTxn() || !b.Tx.sendsBegin() {
+		return
+	}
+	p.begun = true
+	// The redo log gets any later ROLLBACK TO, so a replay needs the savepoints.
+	for _, sp := range b.Tx.savepoints {
+		p.appendRedo(redo.Statement{SQL: []byte("SAVEPOINT " + sp)})
+	}
+}
+
+// PipelineBegin writes the statements that begin the transaction without flushing, so that they
+// share a round trip with the statement of pl. It also does the work of PinClock. It returns the
+// number of responses to read with ReadPipelined before that statement's response.
+func (b *Backend) PipelineBegin(p *ShardSession, pl *plan.Plan) (int, error) {
+	statements := b.beginStatements(p)
+	if b.pinsClock(p, pl) {
+		// Clip keeps append from writing into plainBegin.
+		statements = append(slices.Clip(statements), p.Conn.MarkClock(time.Now().UnixMicro()))
+	}
+	w := p.Conn.Wire()
+	for _, sql := range statements {
+		w.SetSeq(0) // each is a command of its own
+		b.buf = append(append(b.buf[:0], wire.ComQuery), sql...)
+		if err := w.WritePacket(b.buf); err != nil {
+			return 0, &ConnLostError{Err: err}
+		}
+	}
+	return len(statements), nil
+}
+
+// ReadPipelined reads the responses to PipelineBegin. After an error the connection is unusable,
+// because a response is still outstanding.
+func (b *Backend) ReadPipelined(p *ShardSession, n int) error {
+	w := p.Conn.Wire()
+	for range n {
+		w.SetSeq(1) // each response is one packet, and follows a command of one
+		packet, err := w.ReadPacket()
+		if err != nil {
+			return &ConnLostError{Sent: true, Err: err}
+		}
+		// The client's statement is already on its way, and runs even though this one has failed.
+		if wire.IsErr(packet) {
+			my, err := wire.ParseErr(packet)
+			if err != nil {
+				return &ConnLostError{Sent: true, Err: err}
+			}
+			return &ConnLostError{Sent: true, Err: my}
+		}
+	}
+	b.markBegun(p)
+	return nil
+}
