@@ -8,7 +8,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 const constraintsVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "xxhash": {"type": "xxhash"}}, "tables": {
@@ -25,7 +24,7 @@ const constraintsVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "has
 
 func TestConstraints(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b, single := newFixture(t, flavor), servers.Start(t, flavor)
+		b, single := newFixture(t, flavor), borrowServer(t, flavor)
 		mustExec(t, connect(t, single.Addr, ""), "CREATE DATABASE shop")
 		_, rev, err := b.topo.VSchema(t.Context(), "shop")
 		if err == nil {

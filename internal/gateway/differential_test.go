@@ -15,7 +15,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestDifferential runs the scripts in testdata/differential directly on a server and through the
@@ -39,7 +38,7 @@ func TestDifferential(t *testing.T) {
 		// Database main on the second server is unused and can be the reference. shop needs a
 		// dedicated reference server.
 		b.runScripts(t, "testdata/differential/*.sql", b.servers[1].Addr, "main")
-		dedicated := servers.Start(t, flavor)
+		dedicated := borrowServer(t, flavor)
 		d := connect(t, dedicated.Addr, "")
 		mustExec(t, d, "CREATE DATABASE shop")
 		mustExec(t, d, "CREATE DATABASE main")

@@ -77,7 +77,7 @@ func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture 
 	t.Helper()
 	b := &fixture{flavor: flavor}
 	for range 2 {
-		b.servers = append(b.servers, servers.Start(t, flavor))
+		b.servers = append(b.servers, borrowServer(t, flavor))
 	}
 	for i, s := range b.servers {
 		db := b.direct(t, i, "")

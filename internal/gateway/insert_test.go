@@ -55,7 +55,7 @@ func TestInsert(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		addr := servers.Start(t, flavor).Addr
+		addr := borrowServer(t, flavor).Addr
 		mustExec(t, connect(t, addr, ""), "CREATE DATABASE shop; CREATE DATABASE main; SET GLOBAL local_infile = 1")
 		p := &insertPair{b, b.dialWithLocalFile(t, addr, "shop"), b.dialWithLocalFile(t, b.addr, "shop")}
 		t.Run("script", p.script)

@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 const modifyVSchema = `{"sharded": true,
@@ -62,7 +61,7 @@ func TestModify(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		single, gw := connect(t, servers.Start(t, flavor).Addr, ""), connect(t, b.addr, "shop")
+		single, gw := connect(t, borrowServer(t, flavor).Addr, ""), connect(t, b.addr, "shop")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		for !strings.Contains(runLine(gw, "EXPLAIN FORMAT=PELORUS DELETE FROM main.unit"), "unit_copy") {
