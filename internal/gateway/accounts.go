@@ -112,13 +112,17 @@ func (c *Config) restrictClientTLS(sc *wire.ServerConfig) error {
 			return nil, fmt.Errorf("read the CA for client certificates: %w", err)
 		}
 		cfg := base.Clone()
-		cfg.ClientAuth, cfg.ClientCAs, cfg.SessionTicketsDisabled = tls.VerifyClientCertIfGiven,
-			x509.NewCertPool(), true
+		// Only accounts that require a certificate need one.
+		cfg.ClientAuth = tls.VerifyClientCertIfGiven
+		cfg.ClientCAs = x509.NewCertPool()
+		// A resumed session would keep a certificate that the new file no longer accepts.
+		cfg.SessionTicketsDisabled = true
 		if !cfg.ClientCAs.AppendCertsFromPEM(text) {
 			return nil, fmt.Errorf("read the CA for client certificates: %s has no PEM certificate", c.TLSClientCA)
 		}
 		return cfg, nil
 	}
+	// A bad file should stop the gateway now, rather than fail every login.
 	_, err := sc.TLS.GetConfigForClient(nil)
 	return err
 }

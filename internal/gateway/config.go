@@ -159,11 +159,11 @@ func (c *Config) Validate() error {
 	if c.StallTimeout != 0 && c.StallTimeout < 2*time.Second { // the process list shows whole seconds
 		return errcode.New(errcode.BadConfig, fmt.Sprintf("stall-timeout is %s, want 0 or at least 2s", c.StallTimeout))
 	}
-	if u, err := url.Parse(c.OTLPEndpoint); c.OTLPEndpoint != "" &&
-		(err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Port() == "") {
+	if c.OTLPEndpoint != "" && !isHTTPURLWithPort(c.OTLPEndpoint) {
 		return errcode.New(errcode.BadConfig, "otlp-endpoint must be a URL such as http://collector:4317")
 	}
-	if r := c.TraceSampleRate; !(r >= 0 && r <= 1) || r > 0 && c.OTLPEndpoint == "" {
+	validRate := c.TraceSampleRate >= 0 && c.TraceSampleRate <= 1 // false for NaN
+	if !validRate || c.TraceSampleRate > 0 && c.OTLPEndpoint == "" {
 		return errcode.New(errcode.BadConfig, "trace-sample-rate must be between 0 and 1, and needs otlp-endpoint")
 	}
 	if len(c.Etcd) == 0 {
@@ -173,4 +173,12 @@ func (c *Config) Validate() error {
 		return errcode.New(errcode.BadConfig, "tls-cert and tls-key must be set together")
 	}
 	return c.validateSecurity()
+}
+
+func isHTTPURLWithPort(text string) bool {
+	u, err := url.Parse(text)
+	if err != nil {
+		return false
+	}
+	return (u.Scheme == "http" || u.Scheme == "https") && u.Port() != ""
 }

@@ -243,6 +243,7 @@ func (g *gateway) drain(sessions *sync.WaitGroup, disconnect func()) {
 		g.log.Warn("drain time expired; disconnecting remaining clients", "clients", g.conns.Load(),
 			"drain_time", g.cfg.DrainTime)
 	}
+	// Sessions roll back when they are disconnected, so this waits for them again.
 	disconnect()
 	<-done
 }
@@ -293,6 +294,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 	timeout := time.NewTimer(managedVersionTimeout)
 	defer timeout.Stop()
 	for timedOut := false; ; {
+		// This precedes Current, so that no change is missed.
 		changed := g.targets.Changed()
 		snap := g.targets.Current()
 		if snap.ServerVersion != "" && (snap.Managed || timedOut) {
@@ -313,6 +315,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 			return nil
 		}
 	}
+	// Until the users are loaded, every login would be refused.
 	if g.accounts.Await(ctx, g.topo) != nil {
 		return nil // ctx is done
 	}
@@ -417,6 +420,7 @@ func (g *gateway) accept(ctx context.Context, lis net.Listener, serve func(net.C
 			if ctx.Err() != nil {
 				return nil
 			}
+			// A lack of file descriptors, or one failed connection, must not stop the gateway.
 			var ne net.Error
 			if errors.As(err, &ne) || isTooManyFiles(err) {
 				g.log.Warn("cannot accept client connection", "error", err)

@@ -155,9 +155,11 @@ func (g *gateway) AlterVSchema(ctx context.Context, keyspace, sql string) error 
 	if err != nil {
 		return errcode.Wrap(errcode.SyntaxError, err)
 	}
-	if keyspace = cmp.Or(alter.Keyspace, keyspace); g.targets.Current().Keyspaces[keyspace] == nil {
+	keyspace = cmp.Or(alter.Keyspace, keyspace)
+	if g.targets.Current().Keyspaces[keyspace] == nil {
 		return errcode.New(errcode.NoSuchKeyspace, keyspace)
 	}
+	// After a concurrent change, the statement is applied and checked again on the new document.
 	const tries = 5
 	for range tries {
 		doc := "{}"

@@ -89,6 +89,7 @@ func (g *gateway) evictionLoop(ctx context.Context) {
 	for retry.Sleep(ctx, evictionInterval) == nil {
 		all := g.shared.Clients
 		for _, p := range g.targets.Pools() {
+			// A stalled client is tolerated for as long as no other waits for what it has.
 			if n := p.Stats().Waiting; n > 0 {
 				g.evictions.forConnection.Add(int64(evictStalled(all, p, n)))
 			}

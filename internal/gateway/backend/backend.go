@@ -168,6 +168,7 @@ func (b *Backend) TryReserveMemory(n int) error {
 // UsesPool reports whether the running statement holds a connection from p. It is safe for
 // concurrent use.
 func (b *Backend) UsesPool(p *pool.Pool) bool {
+	// Forwarding watches one connection, and the executor tracks its own separately.
 	if c := b.cur.Load(); c != nil && c.Pool() == p {
 		return true
 	}
@@ -219,6 +220,8 @@ func (b *Backend) Kill(reason error) {
 	gen := b.watchGen.Load()
 	if c := b.cur.Load(); c != nil {
 		hard := c.KillHard.Load()
+		// Of this and Unwatch, exactly one succeeds. KillHard was read first, as releasing c clears
+		// it.
 		if b.cur.CompareAndSwap(c, nil) { // the session will not return c to the pool now
 			go b.killOnServer(c, hard, func() bool { return b.watchGen.Load() == gen })
 		}
@@ -256,6 +259,7 @@ func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool
 		}
 		if err != nil {
 			b.cfg.Log.Warn("cannot kill statement on server", "server", c.Pool().Addr(), "error", err)
+			// If the server has refused the KILL, it is alive and will answer the statement too.
 			if _, responded := errors.AsType[*wire.MySQLError](err); !responded && stillWaiting() {
 				_ = c.Conn.Kill() // it may be closed already
 			}
@@ -318,6 +322,7 @@ func (b *Backend) track(c *pool.Conn, on bool) {
 		b.running[c] = false
 		return
 	}
+	// The KILL may still arrive, and must not hit the next session that uses c.
 	c.KillPending = c.KillPending || b.running[c]
 	delete(b.running, c)
 }

@@ -51,6 +51,7 @@ func (b *Backend) commit() error {
 		}
 		p.Conn.SetWriting(true)
 	}
+	// Without writes, nothing depends on the locks.
 	if len(writers) > 0 {
 		if err := b.checkRowLocks(); err != nil {
 			return err
@@ -73,6 +74,7 @@ func (b *Backend) commit() error {
 		}
 		p.clearTxn()
 	}
+	// Only now may the locks go that the writes depended on.
 	b.commitReaders(true)
 	b.finishTxn()
 	return nil
@@ -133,6 +135,7 @@ func (b *Backend) commitFailed(p *ShardSession, i, n int, err error) error {
 	switch {
 	case i > 0: // the earlier writers have committed
 		return errcode.Wrap(errcode.PartialWrite, err, i, n)
+	// Only a planned reparent can prove that the lost COMMIT did not run.
 	case undecided && !b.WriteNotAppliedOn(p, err):
 		return errcode.New(errcode.OutcomeUnknown, err.Error())
 	case undecided || writeRejected:
@@ -174,6 +177,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 		}
 	}
 	broken, err := b.cfg.Committer.Commit(b.ctx, list)
+	// A connection can break even in a commit that succeeds.
 	for _, c := range broken {
 		for _, p := range slices.Clone(b.Tx.shardSessions) {
 			if p.Conn == c {
@@ -200,6 +204,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	if clientTxn && ok && route.IsReadOnly(my) {
 		b.Route.WaitBeforeRetry(b.WaitContext()) // otherwise the client's immediate retry would also be rejected
 	}
+	// The committer has already explained it.
 	if _, coded := errcode.Of(err); coded {
 		return err
 	}

@@ -71,6 +71,7 @@ func (b *Backend) checkNamedLocks(p *ShardSession, acquired []string) {
 	if len(names) == 0 {
 		return
 	}
+	// IS_USED_LOCK in other sessions must translate this connection's ID to the client's.
 	b.cfg.lockHolders.Store(b.id, p.Conn.ConnectionID())
 	// untrackedLock is the empty string, so it sorts first.
 	if len(names) > maxNamedLocks || names[0] == untrackedLock {
@@ -122,6 +123,7 @@ func isConstant(e parse.Expr) bool {
 		switch x := n.(type) {
 		case *parse.Literal, *parse.Paren:
 		case *parse.FuncCall:
+			// The name is evaluated again to check the lock, so it must always have the same value.
 			constant = constant && x.Name == "CONCAT"
 		default:
 			constant = false
@@ -140,6 +142,7 @@ func (b *Backend) checkShardSession(p *ShardSession) error {
 	if err := p.Conn.Wire().CheckIdle(); err != nil {
 		return fmt.Errorf("the server closed the connection: %w", err)
 	}
+	// The old primary may still have the locks, but other sessions take them on the new one.
 	if primary := b.Route.PrimaryAddr(p.shard); primary != "" && primary != p.Addr() {
 		return fmt.Errorf("the shard's primary is now at %s", primary)
 	}
@@ -188,6 +191,7 @@ func (b *Backend) FailShardSession(p *ShardSession, err error) {
 // transactions. As with a direct MySQL connection, the session cannot continue after that. It must
 // not be called while a statement is running.
 func (b *Backend) CheckReservedConns() error {
+	// This runs before every command, and most sessions have nothing to check.
 	if !b.Tx.reserved && !b.stateLost {
 		return nil
 	}

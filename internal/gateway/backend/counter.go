@@ -91,6 +91,7 @@ func (b *Backend) queryCounter(
 	ctx context.Context, ep *discovery.Endpoint, as identify, sql string,
 ) (res autoinc.Result, err error) {
 	write := !parse.Cursor(parse.Lexemes([]byte(sql), parse.Mode{})).Is("SELECT")
+	// A stalled server can still answer reads.
 	if err := ep.Pool.Stalled(); write && err != nil {
 		return res, err
 	}

@@ -35,6 +35,7 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 	if e == nil || !e.Locks && !e.TempTables {
 		return nil
 	}
+	// Each shard would have locks and tables of its own.
 	if sh == nil {
 		return errcode.New(errcode.Unsupported, "stored code with named locks or temporary tables on several shards",
 			"restrict the statement to one shard")
@@ -90,6 +91,7 @@ func (b *Backend) PullState(c *pool.Conn, p *plan.Plan) {
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	if owner := b.ShardSessionOf(c); owner != nil {
+		// A server cannot list temporary tables, so the connection stays reserved if one may exist.
 		owner.tempTables = owner.tempTables || p.Effects.TempTables
 		if p.Effects.Locks {
 			b.checkNamedLocks(owner, p.Effects.LockNames)
@@ -127,6 +129,7 @@ func (r *Statement) claimState(sh *discovery.Shard, write bool) error {
 	if r.stateShards == nil {
 		r.stateShards = map[string]string{}
 	}
+	// The first shard to get here may change state, even if the queries are concurrent.
 	first := cmp.Or(r.stateShards[sh.Keyspace.Name], sh.Name)
 	r.stateShards[sh.Keyspace.Name] = first
 	if first != sh.Name {

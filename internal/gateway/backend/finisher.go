@@ -48,6 +48,8 @@ func (r *Statement) Finisher(ctx context.Context, keyspace string, session bool)
 	b, f := r.b, &finisher{r: r}
 	waitCtx, end := b.waitContextWithin(ctx)
 	defer end()
+	// A session with connections does not wait for its turn, because running gathers may wait for
+	// it.
 	if f.quota, err = b.cfg.Gather.Admit(waitCtx, len(b.Tx.shardSessions) > 0); err != nil {
 		return nil, b.orInterrupted(err)
 	}
@@ -142,6 +144,7 @@ func (r *Statement) scratchConn(ctx context.Context, sh *discovery.Shard) (*pool
 			b.track(c, true)
 			return c, nil
 		}
+		// There is no failover buffering here, because the caller can use another shard.
 		next := b.Fallback(ctx, &tried, sh, ep)
 		if next == nil {
 			return nil, b.ConnectError(ep, err)
@@ -218,6 +221,7 @@ func (f *finisher) Close(err error) error {
 	case f.owner != nil && !clean:
 		return f.r.handleTxnError(f.owner, fmt.Errorf("drop temporary tables: %v", cmp.Or(err, wire.ErrMalformed)),
 			false)
+	// With autocommit off, the temporary tables may have begun a transaction.
 	case f.owner != nil:
 		b.noteFailure(f.owner, nil)
 		if err != nil && !isConnBroken(err) { // loading may have begun a transaction

@@ -45,6 +45,8 @@ func (r *Statement) receive(
 		rows, err = p.Rows()
 	}
 	if err != nil {
+		// The query has no rows whose end would do this, and it may have assigned variables before
+		// it failed.
 		r.b.PullAfter(c, r.plan, err)
 	}
 	return rows, err

@@ -192,6 +192,7 @@ func (b *Backend) reloadAccount() bool {
 // impossible, the connection is closed and the transaction is aborted.
 func (b *Backend) refreshGrants(ctx context.Context, p *ShardSession) error {
 	ep := cmp.Or(p.endpoint, p.shard.Primary)
+	// Identities are interned, so the same pointer means that the grants have not changed.
 	if ep == nil || p.Conn.Identity() == nil || p.Conn.Identity() == b.identity(ep.Keyspace) {
 		return nil
 	}
@@ -201,6 +202,7 @@ func (b *Backend) refreshGrants(ctx context.Context, p *ShardSession) error {
 	}
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
+	// Otherwise the transaction would go on with privileges that were revoked.
 	b.Drop(p)
 	b.abortErr = errcode.Wrap(errcode.TxnRolledBack, errors.New(err.Error()), "the user's grants have changed")
 	return b.abortErr

@@ -81,11 +81,13 @@ func (r *Statement) peekScratch(
 	}
 	waitCtx, end := b.waitContextWithin(ctx)
 	defer end()
+	// Only the primary has the rows of other open transactions.
 	ep, err := b.Route.Primary(waitCtx, sh)
 	if err != nil {
 		return false, b.orInterrupted(err)
 	}
 	as := b.identity
+	// The check is the gateway's own, so it must not fail for lack of the user's privileges.
 	if trusted {
 		as = SharedIdentity
 	}
@@ -97,6 +99,7 @@ func (r *Statement) peekScratch(
 	defer b.release(c)
 	_, rows, err := c.QueryAll(ctx, string(sql))
 	if err != nil && (isConnBroken(err) || route.IsUnreachable(err)) {
+		// With this code, a statement outside a transaction is buffered and retried.
 		c.Discard()
 		err = b.orInterrupted(errcode.Wrap(errcode.ServerUnreachable, err, ep.Addr))
 	}

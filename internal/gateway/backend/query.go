@@ -131,6 +131,7 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 	for ; ; x.attempts++ {
 		c, err := b.connect(waitCtx, x.endpoint, b.identity, b.Settings, x.q.Write)
 		if err == nil {
+			// In MariaDB, KILL QUERY does not stop a write that waits for its semi-sync ACK.
 			c.KillHard.Store(x.q.Write && b.cfg.MariaDB)
 			c.Dirty = c.Dirty || DirtiesConn(r.plan)
 			b.track(c, true)
@@ -138,6 +139,7 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 			x.pending = r.send(x.ctx, c, x.q)
 			return nil
 		}
+		// Nothing was sent, so even a write can wait for another server.
 		next, ok := b.BufferIfUnreachable(waitCtx, &x.buffering, x.shard, x.endpoint, err)
 		if !ok {
 			return x.buffering.ErrOr(b.ConnectError(x.endpoint, err))

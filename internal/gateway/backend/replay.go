@@ -51,6 +51,7 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	if b.Tx.firstWriter == nil {
 		b.Tx.firstWriter = p
 	}
+	// The other modes never replay.
 	if b.Tx.Mode != txn.Atomic {
 		return
 	}
@@ -63,6 +64,7 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 		SQL: slices.Clone(w.SQL), InsertID: w.OK.InsertID, UnixMicro: w.Began.UnixMicro(),
 		Affected: int64(w.OK.Affected), Found: b.Class&pool.FoundRows != 0,
 	}
+	// With RETURNING, the response has no count for a replay to compare.
 	if w.Rows {
 		st.Affected = -1
 	}
@@ -129,6 +131,7 @@ func adoptedShardSession(sh *discovery.Shard, c *pool.Conn) *ShardSession {
 // be atomic and an error is returned.
 func coordinatorFirst(sessions []*ShardSession) error {
 	firstUnsafe := slices.IndexFunc(sessions, func(p *ShardSession) bool { return p.unsafeReason != "" })
+	// Any shard can be the coordinator.
 	if firstUnsafe < 0 {
 		return nil
 	}
@@ -160,6 +163,7 @@ func (b *Backend) NeedsPreEvaluation(p *plan.Plan) bool {
 // there are too many calls.
 func (b *Backend) PreEvaluate(stmt parse.Statement, sql []byte) ([]byte, error) {
 	calls := props.NondeterministicCalls(stmt)
+	// The write then runs as it is, and counts as unsafe for replay.
 	if len(calls) == 0 || len(calls) > maxPreEvaluatedCalls {
 		return nil, nil
 	}

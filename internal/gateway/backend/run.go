@@ -17,6 +17,7 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 	ctx := r.b.ctx
 	r.plan = p
 	defer r.resetClocks()
+	// Binary rows need FLOAT values with all their digits; see readsBinary.
 	if s, ok := sink.(interface{ Binary() bool }); ok {
 		r.binary = s.Binary()
 	}
@@ -49,6 +50,7 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 	if err := CopyResults(rows, sink); err != nil {
 		return wire.OK{}, err
 	}
+	// An error in the middle of the rows appears only here.
 	if err := rows.Close(); err != nil {
 		return wire.OK{}, err
 	}

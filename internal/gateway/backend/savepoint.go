@@ -60,6 +60,7 @@ func (b *Backend) ReleaseSavepoint(name string) error {
 func (b *Backend) onSavepoint(verb, name string) (int, error) {
 	q := value.Ident(name)
 	i := slices.IndexFunc(b.Tx.savepoints, func(o string) bool { return strings.EqualFold(o, q) })
+	// The gateway's list decides, because the transaction may have no shard yet.
 	if i < 0 {
 		return 0, errcode.New(errcode.NoSuchSavepoint, name)
 	}

@@ -66,7 +66,7 @@ func (b *Backend) startSnapshot() error {
 // beginOnKeyspace begins the transaction on the replicas or the shard that the session targets.
 func (b *Backend) beginOnKeyspace() error {
 	ks := b.Route.Snapshot().Keyspaces[b.Route.Scope.Keyspace]
-	if ks == nil {
+	if ks == nil { // there is no keyspace to take a snapshot of
 		return nil
 	}
 	for _, sh := range ks.Shards {
@@ -115,6 +115,7 @@ func (b *Backend) trySnapshot() (keyspaces map[string]error, err error) {
 	} else {
 		err = b.cfg.Committer.Quiesce(b.WaitContext(), primariesOf(b.Route.Snapshot()), begin)
 	}
+	// A keyspace is part of the snapshot with all of its shards or with none.
 	for _, p := range slices.Clone(b.Tx.shardSessions) {
 		p.unused = true
 		if keyspaces[p.shard.Keyspace.Name] != nil && !p.reserved() {

@@ -93,6 +93,7 @@ func (r *Statement) Shards(keyspace string) ([]vschema.ShardInfo, error) {
 		return nil, errcode.New(errcode.NoSuchKeyspace, keyspace)
 	}
 	if len(ks.Shards) == 0 {
+		// A query on no shards would return no rows, and look like a success.
 		return nil, errcode.New(errcode.KeyspaceIncomplete, keyspace, "any key")
 	}
 	infos := make([]vschema.ShardInfo, 0, len(ks.Shards))
@@ -133,6 +134,7 @@ func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.
 	}
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
+	// A procedure has begun a transaction, which the client's COMMIT must reach.
 	if ok.Status&wire.StatusInTrans != 0 {
 		b.track(c, false)
 		b.Tx.shardSessions = append(b.Tx.shardSessions, adoptedShardSession(sh, c))
@@ -163,6 +165,7 @@ func (r *Statement) WithConn(
 		return wire.OK{}, err
 	}
 	if !b.Tx.Active() {
+		// A named lock needs the primary just as a write does.
 		ep, err := r.endpoint(b.WaitContext(), sh, q.Write || q.Lock)
 		if err != nil {
 			return wire.OK{}, b.orInterrupted(err)
@@ -171,6 +174,7 @@ func (r *Statement) WithConn(
 		if err != nil {
 			return wire.OK{}, err
 		}
+		// In MariaDB, KILL QUERY does not stop a write that waits for its semi-sync ACK.
 		c.KillHard.Store(q.Write && b.cfg.MariaDB)
 		c.Dirty = c.Dirty || DirtiesConn(pl)
 		b.track(c, true)
@@ -195,7 +199,7 @@ func (r *Statement) WithConn(
 	r.refreshNamedLocks(p) // a failed statement keeps the locks it already acquired
 	b.track(p.Conn, false)
 	if err != nil {
-		p.Conn.ResetClock()
+		p.Conn.ResetClock() // after a success, AfterStatement does it
 		return ok, r.handleTxnError(p, err, q.Write)
 	}
 	if q.Write {
@@ -280,6 +284,7 @@ func (r *Statement) EnterTxn(ctx context.Context) (func(error) error, error) {
 	if b.Tx.clientControlled() {
 		return r.enterSavepoint(ctx)
 	}
+	// In autocommit mode, the statement gets a transaction of its own.
 	b.Tx.implicit++
 	return func(err error) error {
 		b.Tx.implicit--
@@ -357,6 +362,7 @@ func (r *Statement) autonomous(ctx context.Context, ref exec.ShardRef, q exec.Qu
 func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Query, as identify) (*shardRows, error) {
 	waitCtx, end := r.b.waitContextWithin(ctx)
 	defer end()
+	// Sequences and lookup rows must be current, whatever the session targets.
 	ep, err := r.b.Route.Primary(waitCtx, sh)
 	if err != nil {
 		return nil, r.b.orInterrupted(err)
@@ -368,6 +374,7 @@ func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Que
 	}
 	rows, err := c.QueryBytes(ctx, q.SQL)
 	if err != nil {
+		// Only after an ERR packet is the connection known to be between responses.
 		var my *wire.MySQLError
 		if errors.As(err, &my) {
 			c.Release()

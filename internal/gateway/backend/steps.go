@@ -43,6 +43,7 @@ func (r *Statement) Validate(ctx context.Context, ref exec.ShardRef, sql []byte)
 		return err
 	}
 	b.track(p.Conn, true)
+	// Preparing checks names and privileges without running anything.
 	s, err := p.Conn.Conn.Prepare(ctx, string(sql))
 	if err == nil {
 		err = s.Close(ctx)

@@ -215,6 +215,7 @@ func (b *Backend) UnlockTables() error {
 	var failed error
 	for _, p := range slices.Clone(b.Tx.shardSessions) {
 		_, err := p.Conn.Exec(b.ctx, "UNLOCK TABLES")
+		// This precedes Drop, which would otherwise count the table locks as lost.
 		p.tableLocks = false
 		if err != nil || !p.reserved() {
 			b.Drop(p)

@@ -74,6 +74,7 @@ func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
 
 // capture adds statements to the redo log that restore the volatile columns of an INSERT's rows.
 func (b *Backend) capture(p *ShardSession, c *props.Capture, w *WriteRecord) bool {
+	// The rows are read back by their keys, which the statement must contain or have generated.
 	query, n := c.Query(w.SQL, b.Mode, w.OK.InsertID)
 	if query == "" {
 		return false
@@ -89,6 +90,8 @@ func (b *Backend) capture(p *ShardSession, c *props.Capture, w *WriteRecord) boo
 			return false
 		}
 		b.Tx.redoBytes += len(update)
+		// A replay may happen to store the same values, so the number of changed rows is not
+		// checked.
 		p.appendRedo(redo.Statement{SQL: []byte(update), Affected: -1})
 	}
 	return true

@@ -144,6 +144,7 @@ func (c *Client) Info() Info {
 	}
 	if c.command != "" {
 		i.Command, i.Text = c.command, string(c.text)
+		// Other users can read the process list. The text is cut short, so it cannot be parsed.
 		if at := beforePassword.FindIndex(c.text); at != nil {
 			i.Text = i.Text[:at[1]] + " <secret>"
 		}
@@ -266,6 +267,7 @@ func (r *Registry) sweep() {
 		age := time.Duration(now - c.since.Load())
 		idle, deadline := c.IdleTimeout(), c.deadline.Load()
 		switch {
+		// The swap fails if the statement has ended meanwhile.
 		case deadline > 0 && now > deadline && c.deadline.CompareAndSwap(deadline, 0):
 			c.session.TimeOut(time.Duration(c.limit.Load()))
 		case idle > 0 && age > idle && !c.busy():

@@ -50,7 +50,11 @@ func parseAnnouncement(statement string) (a announcement, ok bool) {
 	rest, _, ended := strings.Cut(rest, commentEnd)
 	_, encoded, _ := strings.Cut(rest, " ")
 	text, err := base64.RawURLEncoding.DecodeString(encoded)
-	return a, found && ended && err == nil && json.Unmarshal(text, &a) == nil
+	if !found || !ended || err != nil {
+		return a, false
+	}
+	err = json.Unmarshal(text, &a)
+	return a, err == nil
 }
 
 // observation is the result of one round on one server.

@@ -209,6 +209,7 @@ func (r *Recorder) insert(st *stripe, k key, at int64) *entry {
 }
 
 func (e *entry) add(s *Statement, took time.Duration, at int64) {
+	// A statement that failed before it had a plan says nothing about the digest's type.
 	if s.Type != plan.NoPlan {
 		e.typ = s.Type
 	}
@@ -220,6 +221,7 @@ func (e *entry) add(s *Statement, took time.Duration, at int64) {
 	e.latency.Add(took)
 	number := at / int64(time.Minute)
 	m := &e.minutes[uint64(number)%insight.HistoryMinutes]
+	// The history is a ring, and this slot still has an earlier minute.
 	if m.number != number {
 		*m = minute{number: number}
 	}

@@ -31,8 +31,10 @@ func (r *Recorder) Sample(id uint64, keyspace string) (s Sample, ok bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for k, e := range st.entries {
-		if k.id == id && (keyspace == "" || k.keyspace == keyspace) && e.last > latest {
-			s, ok, latest = Sample{e.shape, k.keyspace, e.mode, e.typ}, true, e.last
+		inKeyspace := keyspace == "" || k.keyspace == keyspace
+		if k.id == id && inKeyspace && e.last > latest {
+			s, ok = Sample{e.shape, k.keyspace, e.mode, e.typ}, true
+			latest = e.last
 		}
 	}
 	return s, ok
@@ -52,16 +54,24 @@ func (r *Recorder) Digests(
 	for i := range r.stripes {
 		st := &r.stripes[i]
 		st.mu.Lock()
-		*res.Evicted, keys = *res.Evicted+st.evicted, keys[:0]
+		*res.Evicted += st.evicted
+		keys = keys[:0]
 		for k := range st.entries {
 			keys = append(keys, k)
 		}
 		st.mu.Unlock()
 		for _, k := range keys { // statements wait for at most one copy
 			digest := insight.FormatDigest(k.id)
-			if len(details) > 0 && !details[digest] || !insight.Matches(filter, digest, k.user, k.keyspace) ||
-				!st.copyEntry(k, &e) || filter.GetPlanType() != "" && filter.GetPlanType() != e.typ.String() ||
-				search != "" && !strings.Contains(strings.ToLower(e.shape.Text), search) {
+			requested := len(details) == 0 || details[digest]
+			if !requested || !insight.Matches(filter, digest, k.user, k.keyspace) {
+				continue
+			}
+			if !st.copyEntry(k, &e) { // it was evicted meanwhile
+				continue
+			}
+			matchesType := filter.GetPlanType() == "" || filter.GetPlanType() == e.typ.String()
+			matchesText := search == "" || strings.Contains(strings.ToLower(e.shape.Text), search)
+			if !matchesType || !matchesText {
 				continue
 			}
 			d := e.report(k)

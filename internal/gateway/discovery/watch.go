@@ -462,9 +462,9 @@ func (w *Watcher) observeTerm(seen *termState, sh *Shard, reparent *topov1.Switc
 		seen.demoted = nil
 	}
 	// Use the idle session list only if it is for the immediately preceding term and this gateway
-	// saw that term's primary. Otherwise the gateway has no connections from that term. An older
-	// control node leaves a stale value in the field.
-	if newer && reparent.GetTerm() == before && sh.Term == before+1 && seen.primary != nil {
+	// saw that term's primary. Otherwise the gateway has no connections from that term.
+	listsPrecedingTerm := reparent.GetTerm() == before && sh.Term == before+1
+	if newer && listsPrecedingTerm && seen.primary != nil {
 		seen.demoted = &demotedPrimary{server: seen.primary, idle: reparent.GetIdle().GetIds()}
 	}
 	sh.demoted = seen.demoted
@@ -510,8 +510,11 @@ func (w *Watcher) attachTablets(
 			sh.Primary = &Endpoint{
 				Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool, Keyspace: keyspace,
 			}
-			if managed := t.GetMysqlSocket() != ""; managed && !snap.Managed ||
-				managed == snap.Managed && isNewerVersion(t.GetServerVersion(), snap.ServerVersion) {
+			// The gateway announces the newest version, but prefers a managed server to an external
+			// one.
+			managed := t.GetMysqlSocket() != ""
+			isFirstManaged := managed && !snap.Managed
+			if isFirstManaged || managed == snap.Managed && isNewerVersion(t.GetServerVersion(), snap.ServerVersion) {
 				snap.ServerVersion, snap.Flavor, snap.Managed = t.GetServerVersion(), t.GetFlavor(), managed
 			}
 			continue

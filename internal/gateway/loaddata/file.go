@@ -69,6 +69,7 @@ func Relay(from PacketReader, to PacketWriter) error {
 		if err == nil {
 			err = to.WritePacket(p)
 		}
+		// An empty packet ends the file.
 		if err == nil && len(p) == 0 {
 			err = to.Flush()
 		}

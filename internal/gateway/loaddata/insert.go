@@ -92,7 +92,8 @@ func Insert(rows *Reader, t Target, insert func(Batch) error) (assign []byte, er
 		if b.Rows > 1 {
 			b.SQL = append(b.SQL, ',')
 		}
-		b.SQL, assign = t.appendRow(b.SQL, fields), t.assignVariables(assign[:0], fields)
+		b.SQL = t.appendRow(b.SQL, fields)
+		assign = t.assignVariables(assign[:0], fields) // only the last row's values remain
 		for i := len(fields); i < len(t.Columns); i++ {
 			if t.Variables[i] == "" {
 				b.warn(errno.TooFewFields, "doesn't contain data for all columns")
@@ -121,6 +122,7 @@ func ignoreEOF(err error) error {
 
 // head returns the statement up to and including VALUES.
 func (t *Target) head() string {
+	// LOAD DATA LOCAL implies IGNORE, because a server cannot stop the client's file midway.
 	verb := "INSERT IGNORE INTO "
 	if t.Replace {
 		verb = "REPLACE INTO "

@@ -109,6 +109,7 @@ func (r *Reader) Next() ([]Field, error) {
 			break
 		}
 	}
+	// The fields are sliced only now, because the buffer moves as it grows.
 	for _, s := range r.spans {
 		r.fields = append(r.fields, Field{Data: r.buf[s.from:s.to], Null: s.null})
 	}
@@ -223,6 +224,7 @@ func (r *Reader) field() (null, last bool, err error) {
 			}
 		}
 		if quoted && b == r.enclosed {
+			// A doubled quote stands for one.
 			if r.consume([]byte{r.enclosed}) {
 				r.buf = append(r.buf, b)
 				continue
@@ -234,7 +236,9 @@ func (r *Reader) field() (null, last bool, err error) {
 		r.buf = append(r.buf, b)
 	}
 	text := r.buf[from:]
-	null = sawN && len(text) == 1 || r.hasEnclosed && !quoted && string(text) == "NULL"
+	// The word NULL is a value unless the format has quotes with which to tell the two apart.
+	isNullWord := r.hasEnclosed && !quoted && string(text) == "NULL"
+	null = isNullWord || sawN && len(text) == 1
 	return null, last, nil
 }
 
@@ -311,6 +315,7 @@ func unescape(c byte) byte {
 // meaning under every sql_mode.
 func AppendValue(dst, v []byte, charset string) []byte {
 	for _, b := range v {
+		// A quoted literal would be read in the connection's character set and under its sql_mode.
 		if b >= 0x80 || b == '\\' {
 			return fmt.Appendf(dst, "_%s x'%x'", charset, v)
 		}

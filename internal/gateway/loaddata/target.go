@@ -51,6 +51,7 @@ func TargetOf(k *catalog.Keyspace, st *parse.LoadDataStmt, src []byte, mode pars
 		if c == nil && f.Var == "" {
 			return to, errcode.New(errcode.InsertUnknownColumn, f.Column.Name)
 		}
+		// The field of a generated or assigned column is read and dropped.
 		if c != nil && c.Generated == "" && !assigned(st.Set, c.Name) {
 			column, missing = value.Ident(c.Name), missingValue(c)
 		}
@@ -127,6 +128,7 @@ func (t *Target) fieldOf(variable string) (field int) {
 // isCharset reports whether name is safe to embed in SQL as a character set name.
 func isCharset(name string) bool {
 	return !strings.ContainsFunc(name, func(c rune) bool {
-		return c != '_' && (c < '0' || c > '9') && (c < 'a' || c > 'z')
+		isDigit, isLetter := c >= '0' && c <= '9', c >= 'a' && c <= 'z'
+		return c != '_' && !isDigit && !isLetter
 	})
 }

@@ -90,6 +90,7 @@ func (d *Directory) Load(records map[string]*topov1.User) {
 	old := d.current.Load()
 	next := &table{records: records, entries: make(map[string][]*entry, len(records)), replaced: make(chan struct{})}
 	for name, rec := range records {
+		// Sessions detect a changed account by its pointer, so an unchanged user keeps its entries.
 		if proto.Equal(rec, old.records[name]) {
 			next.entries[name] = old.entries[name]
 		} else if rec.GetName() == name {
@@ -105,6 +106,8 @@ func (d *Directory) Load(records map[string]*topov1.User) {
 // Await waits until the directory is loaded and has the current records of the named users.
 func (d *Directory) Await(ctx context.Context, t *topo.Topo, names ...string) error {
 	for {
+		// The table is read before etcd, so that a later Load closes the channel that this waits
+		// on.
 		current := d.current.Load()
 		for len(names) > 0 {
 			rec, _, err := t.User(ctx, names[0])

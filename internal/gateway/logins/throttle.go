@@ -58,6 +58,7 @@ func (t *throttle) run(ctx context.Context, addr netip.Addr, user string, check 
 	defer t.release(address)
 	pair := t.acquire(sourceKey{addr: network, user: strings.Clone(user[:min(len(user), maxUserBytes)])})
 	defer t.release(pair)
+	// Attempts of one user from one address take turns, so concurrency does not speed up guessing.
 	select {
 	case pair.turn <- struct{}{}:
 		defer func() { <-pair.turn }()
@@ -94,8 +95,10 @@ func (t *throttle) record(address, pair *source, ok bool) {
 		return
 	}
 	now := time.Now()
-	address.failures, address.lastFailure = address.failures+1, now
-	pair.failures, pair.lastFailure = pair.failures+1, now
+	address.failures++
+	address.lastFailure = now
+	pair.failures++
+	pair.lastFailure = now
 	if excess := pair.failures - freeUserFailures; excess >= 0 {
 		pair.notBefore = now.Add(min(minDelay<<min(excess, 8), maxDelay))
 	}

@@ -237,11 +237,16 @@ func (p *Pool) get(ctx context.Context, w waiter, key stackKey) (*Conn, error) {
 	class, settings := key.class, key.settings
 	for {
 		c, err := p.take(ctx, &w, key)
-		if err == nil && c != nil &&
-			(c.class != class || c.identity != key.identity && !c.changeUser(ctx, key.identity, settings)) {
-			// The class cannot change after login, so close the connection and reuse its slot.
-			c.closeOnly()
-			c = nil
+		if err == nil && c != nil {
+			// The class cannot change after login, but the user can.
+			usable := c.class == class
+			if usable && c.identity != key.identity {
+				usable = c.changeUser(ctx, key.identity, settings)
+			}
+			if !usable { // its slot is reused for a new connection
+				c.closeOnly()
+				c = nil
+			}
 		}
 		if err == nil && c == nil {
 			c, err = p.dial(ctx, key)
@@ -266,6 +271,7 @@ func (p *Pool) get(ctx context.Context, w waiter, key stackKey) (*Conn, error) {
 		}
 		if err := c.resetTo(ctx, settings); err != nil {
 			c.Discard()
+			// The server has refused the settings, and would do so on any connection.
 			var my *wire.MySQLError
 			if errors.As(err, &my) {
 				return nil, err
@@ -289,6 +295,7 @@ func (p *Pool) take(ctx context.Context, w *waiter, key stackKey) (*Conn, error)
 			p.mu.Unlock()
 			return c, nil
 		}
+		// A new connection is preferred to resetting one that has the settings of another session.
 		if p.hasRoom() && (!p.full || w.probeDue) {
 			p.open++
 			p.mu.Unlock()
@@ -332,8 +339,15 @@ func (p *Pool) steal(class Class) *Conn {
 			delete(p.stacks, st.key)
 			continue
 		}
-		if same := st.key.class == class; best == nil || same && best.key.class != class ||
-			same == (best.key.class == class) && st.conns[0].idleAt.Before(best.conns[0].idleAt) {
+		if best == nil {
+			best = st
+			continue
+		}
+		// A connection of another class must be replaced, so the class counts before the age.
+		same, bestSame := st.key.class == class, best.key.class == class
+		older := st.conns[0].idleAt.Before(best.conns[0].idleAt)
+		betterClass := same && !bestSame
+		if betterClass || same == bestSame && older {
 			best = st
 		}
 	}
@@ -375,7 +389,8 @@ func (p *Pool) Put(c *Conn) {
 	}
 	defer p.shares.release(c.takeShare())
 	c.ResetClock()
-	if c.Broken() || c.KillPending || c.refreshed || c.invalidated.Load() {
+	outdated := c.refreshed || c.invalidated.Load()
+	if c.Broken() || c.KillPending || outdated {
 		c.Discard()
 		return
 	}
@@ -387,6 +402,7 @@ func (p *Pool) Put(c *Conn) {
 		c.Discard()
 		return
 	}
+	// The connection goes straight to the longest waiter, so that a new request cannot overtake it.
 	if len(p.waiters) > 0 {
 		ch := p.popWaiter()
 		p.mu.Unlock()

@@ -141,7 +141,9 @@ func (d *stallDetector) aborts(id uint32, ticks int, writing bool) bool {
 	wait, running := d.sample.Statements[id]
 	age := time.Duration(ticks) * d.tick
 	// If the connection was checked out after the sample, the sample shows another statement.
-	if !running || age <= d.elapsed+d.tick || !writing && wait == activity.Running {
+	sampled := running && age > d.elapsed+d.tick
+	isWorkingRead := !writing && wait == activity.Running
+	if !sampled || isWorkingRead {
 		return false
 	}
 	// A large transaction blocks all commits while it is logged and sent to a replica. It may wait

@@ -162,6 +162,8 @@ func isTooManyConnections(err error) bool {
 	if !errors.As(err, &my) {
 		return false
 	}
-	return my.Errno == errno.TooManyConnections || my.Errno == errno.TooManyUserConnections ||
-		my.Errno == errno.UserLimitReached && strings.Contains(my.Message, "max_user_connections")
+	if my.Errno == errno.UserLimitReached { // only the message says which of an account's limits it is
+		return strings.Contains(my.Message, "max_user_connections")
+	}
+	return my.Errno == errno.TooManyConnections || my.Errno == errno.TooManyUserConnections
 }

@@ -55,7 +55,8 @@ func (w *watchdog) run() {
 			}
 		case <-ticker.C:
 			slow, alive := p.age()
-			if !slow && !probing && d.silent == 0 && d.blocked == 0 {
+			suspect := d.silent != 0 || d.blocked != 0
+			if !slow && !probing && !suspect {
 				idle++
 				if idle == probeIdleTicks {
 					w.disconnect()
@@ -76,8 +77,9 @@ func (w *watchdog) run() {
 // isSilence reports whether a probe got no reply. Any other failure, such as a refused connection,
 // also ends the server's statements or says nothing about them.
 func isSilence(err error) bool {
-	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) ||
-		errors.Is(err, syscall.ETIMEDOUT) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
+	timedOut := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) ||
+		errors.Is(err, syscall.ETIMEDOUT)
+	return timedOut || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
 }
 
 func (w *watchdog) probe(ctx context.Context) (r probeResult) {

@@ -67,8 +67,10 @@ func (t *tracker) refresh(snap *discovery.Snapshot) bool {
 	if snap.Version > t.version && !t.ended {
 		t.version, t.floor = snap.Version, time.Now()
 		sh := shardKey{t.shard.Keyspace.Name, t.shard.Name}.find(snap)
-		t.ended = sh == nil || sh.Term != t.shard.Term || sh.Primary.Pool != t.shard.Primary.Pool ||
-			!slices.EqualFunc(sh.Replicas, t.shard.Replicas, func(a, b *discovery.Endpoint) bool { return *a == *b })
+		// The samples are positions of one primary, and each replica has its own poller.
+		samePrimary := sh != nil && sh.Term == t.shard.Term && sh.Primary.Pool == t.shard.Primary.Pool
+		sameEndpoint := func(a, b *discovery.Endpoint) bool { return *a == *b }
+		t.ended = !samePrimary || !slices.EqualFunc(sh.Replicas, t.shard.Replicas, sameEndpoint)
 	}
 	return !t.ended
 }

@@ -16,8 +16,11 @@ type Database struct {
 
 // Affects reports whether Translate may change sql. It does not allocate.
 func (d Database) Affects(sql []byte) bool {
-	return d.Name != d.Keyspace && d.Name != "" &&
-		(bytes.Contains(sql, []byte(d.Keyspace)) || containsFold(sql, "_schema"))
+	if d.Name == d.Keyspace || d.Name == "" {
+		return false
+	}
+	// This only saves work. Translate decides on the tree what the words mean.
+	return bytes.Contains(sql, []byte(d.Keyspace)) || containsFold(sql, "_schema")
 }
 
 // Translate replaces the keyspace name wherever it names a database, including in routine bodies.
@@ -131,7 +134,9 @@ func (t *translation) replaceNames(tokens []parse.Lexeme) {
 		}
 		database, known := t.isDatabase[x.Start]
 		if !known && word(i+1) == "." && word(i-1) != "." {
-			database = !shadowed || word(i+3) == "." || word(i+3) == "(" || slices.Contains(beforeTable, word(i-1))
+			// In a.b.c and a.b(), a cannot be a table.
+			qualifiesObject := word(i+3) == "." || word(i+3) == "("
+			database = !shadowed || qualifiesObject || slices.Contains(beforeTable, word(i-1))
 		}
 		if database || word(i+1) == "." && slices.Contains([]string{"NEXTVAL", "LASTVAL", "SETVAL"}, word(i-2)) {
 			t.replace(x.Span, value.Ident(t.Name))
@@ -148,7 +153,7 @@ func (t *translation) replaceInShow(tokens []parse.Lexeme) {
 			t.replace(x.Span, value.Ident("Tables_in_"+t.Name))
 		case x.Value == t.Keyspace && (column == "DB" || column == "DATABASE"):
 			t.replace(x.Span, String(t.Name))
-		case x.Name != "" && x.Word != "IN" && x.Word != "LIKE" && x.Word != "NOT":
+		case x.Name != "" && !slices.Contains([]string{"IN", "LIKE", "NOT"}, x.Word):
 			column = strings.ToUpper(x.Name)
 		}
 	}

@@ -105,6 +105,7 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 	var edits parse.Edits
 	var changed []parse.Span
 	parse.Walk(stmt, func(n parse.Node) bool {
+		// The server returns its own connection ID, which means nothing to a client.
 		if f, ok := n.(*parse.FuncCall); ok && f.Name == "IS_USED_LOCK" && f.Schema.Name == "" {
 			edits.Insert(f.Start, "CAST(CASE COALESCE(")
 			edits.Insert(f.End, ", 0)"+w.lockHolderCases())
@@ -314,7 +315,9 @@ func (w *rewriter) value(n parse.Node) (string, bool) {
 
 func (w *rewriter) userVariable(x *parse.Variable) (string, bool) {
 	name := strings.ToLower(x.Name)
-	if w.v.KeepVars || w.v.KeyVarsOnly && !w.keys[x] || slices.Contains(w.assigned, name) {
+	wanted := !w.v.KeepVars && (!w.v.KeyVarsOnly || w.keys[x])
+	// A variable that the statement assigns has no single value.
+	if !wanted || slices.Contains(w.assigned, name) {
 		return "", false
 	}
 	w.out.ReplacedVars = true
@@ -328,6 +331,7 @@ func (w *rewriter) function(x *parse.FuncCall) (string, bool) {
 	v := w.v
 	switch x.Name {
 	case "LAST_INSERT_ID":
+		// If the statement sets the value itself, only the server knows it.
 		if len(x.Args) == 0 && !w.setsInsertID {
 			return w.unsigned(x, v.LastInsertID), true
 		}
@@ -386,8 +390,10 @@ func (w *rewriter) systemVariable(x *parse.Variable) (string, bool) {
 		return w.unsigned(x, uint64(v.Errors)), true
 	case "wait_timeout":
 		return w.unsigned(x, uint64(v.WaitTimeout.Seconds())), true
+	// A command must pass both the gateway and the server.
 	case "max_allowed_packet":
 		return "LEAST(@@max_allowed_packet, " + strconv.Itoa(v.MaxPacket) + ")", true
+	// The query may run on a replica, from which a driver would conclude that it cannot write.
 	case "read_only", "super_read_only", "innodb_read_only":
 		return "0", true
 	case "gtid_mode":

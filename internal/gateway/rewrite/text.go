@@ -98,7 +98,9 @@ func ContainsNumber(sql []byte, slots []parse.Slot, params []wire.Param, n uint6
 	matches := func(text []byte) bool {
 		const digits = 20
 		text = bytes.Trim(text, `'"`)
-		if len(text) == 0 || len(text) > digits || text[0] < '0' || text[0] > '9' {
+		// ParseUint would allocate an error for each literal that is not a number.
+		startsWithDigit := len(text) > 0 && text[0] >= '0' && text[0] <= '9'
+		if !startsWithDigit || len(text) > digits {
 			return false
 		}
 		v, err := strconv.ParseUint(string(text), 10, 64)
@@ -113,7 +115,10 @@ func ContainsNumber(sql []byte, slots []parse.Slot, params []wire.Param, n uint6
 		p := &params[i]
 		integer, isInteger := p.Int()
 		double, isDouble := p.Float()
-		if isInteger && integer == n || isDouble && double == float64(n) || p.IsBytes() && matches(p.Raw) {
+		switch {
+		case isInteger && integer == n,
+			isDouble && double == float64(n), // some drivers send all numbers as doubles
+			p.IsBytes() && matches(p.Raw):
 			return true
 		}
 	}

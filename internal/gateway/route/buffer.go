@@ -47,7 +47,10 @@ func IsDisconnect(my *wire.MySQLError) bool {
 //   - a file write failed, which can happen after the transaction reached the binlog.
 func IsCommitInDoubt(err error) bool {
 	var my *wire.MySQLError
-	return !errors.As(err, &my) || my.Errno == errno.Interrupted || my.Errno == errno.WriteFailed || IsDisconnect(my)
+	if !errors.As(err, &my) {
+		return true
+	}
+	return IsDisconnect(my) || my.Errno == errno.Interrupted || my.Errno == errno.WriteFailed
 }
 
 // IsReparentError reports whether a server error may be caused by a reparent rather than by the
@@ -105,8 +108,9 @@ func IsUnreachable(err error) bool {
 		// The application account is locked while the shard is not serving.
 		return my.Errno == errno.OfflineMode || IsDisconnect(my) || errno.IsAccountLocked(err)
 	}
-	return !errors.Is(err, pool.ErrExhausted) && !errors.Is(err, pool.ErrFull) && !errors.Is(err, context.Canceled) &&
-		pool.StallCause(err) == nil
+	busy := errors.Is(err, pool.ErrExhausted) || errors.Is(err, pool.ErrFull)
+	gaveUp := errors.Is(err, context.Canceled) || pool.StallCause(err) != nil
+	return !busy && !gaveUp
 }
 
 // Buffer blocks after ep rejected a statement until a retry may succeed, and returns the endpoint

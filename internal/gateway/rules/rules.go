@@ -59,7 +59,7 @@ func (s *Set) Load(records []*topov1.QueryRule, log *slog.Logger) {
 		}
 		r := old[rec.GetName()]
 		if r == nil || !proto.Equal(r.QueryRule, rec) {
-			r = (&rule{QueryRule: rec})
+			r = &rule{QueryRule: rec}
 			if rec.GetMaxConcurrency() > 0 {
 				r.running = make(chan struct{}, rec.GetMaxConcurrency())
 			}
@@ -71,6 +71,7 @@ func (s *Set) Load(records []*topov1.QueryRule, log *slog.Logger) {
 			x.byUser[rec.GetUser()] = append(x.byUser[rec.GetUser()], r)
 		}
 	}
+	// Without rules, Admit returns after one atomic load.
 	if x.all == nil {
 		x = nil
 	}
@@ -103,7 +104,9 @@ func (s *Set) Admit(ctx context.Context, t *Ticket, digest uint64, user, keyspac
 	}
 	for _, candidates := range [...][]*rule{x.byDigest[digest], x.byUser[user]} {
 		for _, r := range candidates {
-			if (r.GetUser() == "" || r.GetUser() == user) && (r.GetKeyspace() == "" || r.GetKeyspace() == keyspace) {
+			matchesUser := r.GetUser() == "" || r.GetUser() == user
+			matchesKeyspace := r.GetKeyspace() == "" || r.GetKeyspace() == keyspace
+			if matchesUser && matchesKeyspace {
 				r.matched.Add(1)
 				t.matched = append(t.matched, r)
 			}
@@ -132,6 +135,7 @@ func (t *Ticket) acquire(ctx context.Context) error {
 		select {
 		case r.running <- struct{}{}:
 		default:
+			// A timer allocates, so only a statement that waits gets one. It covers all limits.
 			if expired == nil {
 				expired = time.After(maxWait)
 			}

@@ -239,7 +239,9 @@ func (s *server) refreshEstimates(r infoschema.Reader) {
 func withEstimate(t *catalog.Table, estimates map[string]int64) *catalog.Table {
 	const noise = 100
 	rows, ok := estimates[t.Name]
-	if !ok || max(rows, t.Rows) <= 2*min(rows, t.Rows)+noise && (t.Rows > 0 || rows == 0) {
+	similar := max(rows, t.Rows) <= 2*min(rows, t.Rows)+noise
+	firstEstimate := t.Rows == 0 && rows != 0 // 0 may mean unknown
+	if !ok || similar && !firstEstimate {
 		return t
 	}
 	changed := *t

@@ -45,7 +45,8 @@ type shard struct {
 // follows reports whether target is the same shard with the same primary.
 func (s *shard) follows(target *discovery.Shard) bool {
 	a, b := s.target.Primary, target.Primary
-	return s.target.Name == target.Name && (a == b || a != nil && b != nil && a.Pool == b.Pool)
+	samePool := a != nil && b != nil && a.Pool == b.Pool
+	return s.target.Name == target.Name && (a == b || samePool)
 }
 
 // request asks for a new round and returns its number.
@@ -96,7 +97,9 @@ func (t *Tracker) round(ctx context.Context, k *keyspace, s *shard, src *source,
 	if err != nil && s.err == nil {
 		t.log.Info("cannot read the schema of a shard", "keyspace", k.name, "shard", target.Name, "error", err)
 	}
-	if (w.check || w.poll) && err == nil && s.err == nil {
+	// The backlog limits the share of a server's time that unannounced checks take.
+	unannounced := w.check || w.poll
+	if unannounced && err == nil && s.err == nil {
 		backlog := max(time.Until(s.backlogUntil), 0) + costFactor*max(time.Since(s.startedAt), minCost)
 		s.backlogUntil = time.Now().Add(min(backlog, backlogLimit))
 	}
@@ -123,8 +126,9 @@ func (s *source) close() {
 
 // refresh returns the current schema. It prefers the primary and falls back to the replicas.
 func (s *source) refresh(ctx context.Context, target *discovery.Shard, w work) (*catalog.Shard, error) {
-	if s.server != nil && target.Primary != nil && s.server.pool != target.Primary.Pool &&
-		(w.announced() || time.Since(s.primaryTried) > primaryRetry) {
+	// A replica may not have applied an announced change yet.
+	onReplica := s.server != nil && target.Primary != nil && s.server.pool != target.Primary.Pool
+	if onReplica && (w.announced() || time.Since(s.primaryTried) > primaryRetry) {
 		err := s.connect(ctx, target, target.Primary)
 		s.primaryTried = time.Now()
 		if err == nil {

@@ -63,9 +63,13 @@ func withDependents(schema *catalog.Shard, names []string) []string {
 		isParent := func(key catalog.ForeignKey) bool { return key.ParentTable == name }
 		isTrigger := func(t catalog.Trigger) bool { return strings.EqualFold(t.Name, name) }
 		for _, t := range schema.Tables {
-			if t.View != nil && (len(t.Columns) == 0 || strings.Contains(t.View.Definition, quoted)) ||
-				i < direct &&
-					(slices.ContainsFunc(t.ForeignKeys, isParent) || slices.ContainsFunc(t.Triggers, isTrigger)) {
+			// A view without columns is invalid, and any change may have repaired it. A false match
+			// in the definition only costs a reload.
+			viewMayChange := t.View != nil && (len(t.Columns) == 0 || strings.Contains(t.View.Definition, quoted))
+			// Foreign keys and triggers change only with the named objects themselves.
+			refersToName := i < direct &&
+				(slices.ContainsFunc(t.ForeignKeys, isParent) || slices.ContainsFunc(t.Triggers, isTrigger))
+			if viewMayChange || refersToName {
 				add(t.Name)
 			}
 		}

@@ -32,6 +32,7 @@ func (sh *Shared) loginConfig(ctx context.Context, auth *logins.Login) *wire.Ser
 
 // admit checks everything about a login but the password.
 func (sh *Shared) admit(auth *logins.Login, l *wire.Login) error {
+	// In some character sets, the gateway and a server would disagree on where a string ends.
 	if err := variables.CheckHandshakeCharset(l.Charset, sh.MariaDB); err != nil {
 		return err
 	}
@@ -55,7 +56,7 @@ func (sh *Shared) accountError(err error) error {
 	}
 	my := toMySQLError(err)
 	switch {
-	case !sh.MariaDB:
+	case !sh.MariaDB: // the registry has MySQL's numbers
 	case errcode.Has(err, errcode.AccountLocked):
 		my.Errno = errno.MariaDBAccountLocked
 	case errcode.Has(err, errcode.GrantToUnknown), errcode.Has(err, errcode.NoSuchAccount):
@@ -72,6 +73,7 @@ func (sh *Shared) auditLogin(auth *logins.Login, remote net.Addr, login *wire.Lo
 	if !ok {
 		return
 	}
+	// A refused login has only the name that the client claimed. An accepted one has an account.
 	e := audit.Entry{Actor: user, Peer: remote.String(), Action: "LOGIN", Result: audit.OK}
 	if err != nil {
 		e.Result, e.Detail = audit.Denied, err.Error()
@@ -125,6 +127,7 @@ func (s *Session) applyAccount() {
 	s.back.SetAccount(s.user.account)
 	grants := s.user.account.Grants
 	s.user.global, s.user.readOnly = grants.Global(), grants.ReadOnly()
+	// Nil stands for all keyspaces, which spares most users the check.
 	s.back.Route.Visible = nil
 	if names, all := grants.Keyspaces(); !all {
 		s.back.Route.Visible = func(keyspace string) bool { return slices.Contains(names, keyspace) }
@@ -138,6 +141,7 @@ func (s *Session) readInTransaction() (payload, raw []byte, err error) {
 	if limit == 0 {
 		return s.resp.Conn.ReadCommand()
 	}
+	// The deadline is kept from before a ping.
 	if s.conn.idleDeadline.IsZero() {
 		s.conn.idleDeadline = time.Now().Add(limit)
 	}

@@ -33,6 +33,7 @@ func (s *Session) endAudit(failure *wire.MySQLError) {
 	case slices.Contains(deniedErrnos, failure.Errno):
 		result = audit.Denied
 		reason = fmt.Sprint("; error ", failure.Errno, " ", failure.Message)
+		// The statement's text is not recorded, because it can contain data.
 		if s.stmt.audited == nil {
 			s.beginAudit("STATEMENT", s.back.Route.Scope.Keyspace, "")
 		}
@@ -45,6 +46,7 @@ func (s *Session) endAudit(failure *wire.MySQLError) {
 		e.Detail = strings.Trim(e.Detail+reason, "; ")
 		s.shared.Audit.Record(e)
 	}
+	// Several paths end a statement, and only the first may record it.
 	s.stmt.audited = nil
 }
 
@@ -75,7 +77,7 @@ func (s *Session) finishAudit(err error) {
 func (s *Session) auditDDL(stmt parse.Statement, sql []byte) {
 	scope := s.back.Route.Scope
 	switch x := stmt.(type) {
-	case *parse.SetStmt:
+	case *parse.SetStmt: // SET STATEMENT ... FOR can contain DDL
 		s.auditDDL(x.Body, sql)
 	case *parse.VSchemaStmt:
 		s.beginAudit("ALTER VSCHEMA", scope.Keyspace, string(x.Text(sql)))

@@ -41,6 +41,7 @@ func (s *Session) parse(t *text) error {
 	if t.tree != nil {
 		return nil
 	}
+	// A failure is not remembered, because it normally ends the statement.
 	s.shared.parses.Add(1)
 	tree, err := parse.Parse(t.sql, s.back.Mode)
 	if err != nil {
@@ -83,6 +84,7 @@ func (s *Session) rewrite(q *query) error {
 	if err := variables.CheckStatementSet(q.tree); err != nil {
 		return err
 	}
+	// The plan stage may repeat the substitution with fewer variables.
 	q.original = q.text
 	q.values = s.Values()
 	return s.substitute(q)
@@ -90,7 +92,7 @@ func (s *Session) rewrite(q *query) error {
 
 // substitute derives the text of q from its original text and q.values.
 func (s *Session) substitute(q *query) error {
-	q.text = q.original
+	q.text = q.original // this undoes an earlier substitution
 	q.uses = rewrite.Statement(q.tree, q.sql, s.back.Mode, q.values)
 	if q.uses.SQL == nil {
 		return nil
@@ -161,6 +163,7 @@ func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
 		env.Catalog = current
 		needs = planner.NeedsOf(t.tree, env)
 	}
+	// MariaDB's SET STATEMENT tx_read_only = 0 would get past the connection's read-only mode.
 	if _, isSet := t.tree.(*parse.SetStmt); isSet && liftsReadOnly(t.tree) {
 		// This check needs the tree, so a read-only user must never find the plan in the cache.
 		p.NoCache = true

@@ -35,6 +35,7 @@ func (s *Session) checkKill(id uint64, owner string) error {
 
 // killElsewhere runs KILL for an ID that this gateway does not have.
 func (s *Session) killElsewhere(id uint64, queryOnly bool) error {
+	// Each gateway has its own range of IDs, so an ID in this one's range needs no request.
 	if !s.shared.Clients.IsForeign(id) {
 		return errcode.New(errcode.NoSuchThread, id)
 	}
@@ -62,6 +63,7 @@ func (s *Session) killElsewhere(id uint64, queryOnly bool) error {
 // showConnections runs SHOW PELORUS CONNECTIONS, the process list of all gateways.
 func (s *Session) showConnections() error {
 	req := &busv1.ListConnections{Filter: new(busv1.ConnectionFilter)}
+	// As on a server, users without PROCESS see only their own connections.
 	if !s.user.global.Has(grant.Process) {
 		req.Filter.User = &s.user.login.User
 	}
@@ -79,6 +81,7 @@ func (s *Session) showConnections() error {
 			fmt.Sprint(c.GetSeconds()),
 		})
 	}
+	// A gateway that does not answer leaves the list incomplete, but does not fail the statement.
 	s.addConditions("Warning", res.Warnings...)
 	columns := []string{"Id", "Gateway", "User", "Host", "db", "Command", "Time"}
 	return s.sendWithConditions(newTextResult(columns, rows...))

@@ -71,6 +71,7 @@ func (s *Session) queryShards(keyspace, sql string) (map[string][]string, error)
 		return nil, err
 	}
 	for _, sh := range shards {
+		// Lock sends the query to the primary. A replica may lack rows that break the constraint.
 		rows, err := r.Query(s.ctx, exec.ShardRef{Keyspace: keyspace, Shard: sh.Name},
 			exec.Query{SQL: []byte(sql), Lock: true})
 		if err != nil {

@@ -89,6 +89,7 @@ func (s *Session) runStep(sql []byte) (_ wire.OK, _ *backend.Statement, err erro
 	s.stmt.ddl = s.schemaChange(q.tree, q.plan)
 	r := s.back.Statement(snap)
 	ok, err := s.runPlan(r, q, s.resp.Rows(false, false))
+	// The next step is planned with the table that this one has created.
 	s.publishDDL(err == nil)
 	s.back.ReleaseIdleConns()
 	return ok, r, err

@@ -32,12 +32,13 @@ func (s *Session) comFetch(payload []byte) error {
 	}
 	if err := s.fetch(cu, rows); err != nil {
 		lost, ok := errors.AsType[*backend.ConnLostError](err)
-		if !ok {
+		if !ok { // the client's connection has failed, or it has a part of the response
 			return err
 		}
 		// The cursor existed only on that connection, so there is nothing to retry.
 		return s.cursorLost(cu, lost)
 	}
+	// Clients need not close a cursor, so its connection is released with the last row.
 	if s.buf.scan.Status&wire.StatusLastRowSent != 0 {
 		s.cursors.End(cu)
 	}

@@ -35,6 +35,7 @@ func needsDecoding(snap *discovery.Snapshot, p *plan.Plan) bool {
 
 func resultNamesOf(snap *discovery.Snapshot, p *plan.Plan) (n resultNames) {
 	tables := p.Tables
+	// A statement such as SHOW TABLES has a keyspace but no tables.
 	if p.Fast != nil {
 		tables = []string{p.Fast.Keyspace}
 	}
@@ -49,11 +50,14 @@ func resultNamesOf(snap *discovery.Snapshot, p *plan.Plan) (n resultNames) {
 
 func (n resultNames) columns(cols []wire.Column) []wire.Column {
 	for _, d := range n.databases {
+		// The definitions belong to the caller.
 		cols = slices.Clone(cols)
 		for i := range cols {
 			if cols[i].Schema == d.Name {
 				cols[i].Schema = d.Keyspace
 			}
+			// The column of SHOW TABLES is named after the database, and may end with the LIKE
+			// pattern.
 			if rest, ok := strings.CutPrefix(cols[i].Name, "Tables_in_"+d.Name); ok && n.report {
 				cols[i].Name = "Tables_in_" + d.Keyspace + rest
 			}

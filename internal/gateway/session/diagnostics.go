@@ -84,6 +84,8 @@ func (s *Session) getDiagnostics(sql []byte) error {
 		}
 		w := s.last.warnings[n-1]
 		items = map[string]string{"MYSQL_ERRNO": strconv.Itoa(int(w.Code)), "MESSAGE_TEXT": rewrite.String(w.Text)}
+		// SHOW WARNINGS lacks the SQLSTATE, so it is known only for an error that ended a
+		// statement.
 		if w.State != "" {
 			items["RETURNED_SQLSTATE"] = rewrite.String(w.State)
 		}

@@ -54,6 +54,7 @@ type request struct{ sql, packet []byte }
 // requestFor returns the COM_QUERY for the shard of st. It reuses the client's packet if it can.
 func (s *Session) requestFor(st *statement) (request, error) {
 	req := request{sql: st.sql}
+	// The packet has the client's text, without the session's values.
 	if st.text == &st.source {
 		req.packet = st.packet
 	}
@@ -90,6 +91,7 @@ func (s *Session) forwardToShard(st *statement) (err error) {
 		return s.fail(err)
 	}
 	return s.runAutocommit(sh, ep, p.Writes(), func(c *pool.Conn) error {
+		// A retry gets another connection, so each attempt must set it up again.
 		c.Dirty = c.Dirty || backend.DirtiesConn(p)
 		if err := s.back.PushState(c, p); err != nil {
 			return err
@@ -129,12 +131,13 @@ func (s *Session) runAutocommit(
 			ep = next
 			continue
 		}
+		// In MariaDB, KILL QUERY does not stop a write that waits for its semi-sync ACK.
 		c.KillHard.Store(write && s.shared.MariaDB)
 		if err = f(c); err == nil {
 			return nil
 		}
 		ep, err = s.retryTarget(&buffering, sh, ep, c, write, attempt, err)
-		if ep == nil {
+		if ep == nil { // the client has its response, or the session ends
 			return err
 		}
 	}
@@ -151,6 +154,7 @@ func (s *Session) retryTarget(
 		if next := s.back.Fallback(s.back.WaitContext(), h, sh, ep); next != nil {
 			return next, nil
 		}
+		// The write was refused, so it is safe to repeat on the next primary.
 		next, ok := s.back.Route.Buffer(s.back.WaitContext(), h, sh, ep)
 		if !ok {
 			return nil, s.fail(h.ErrOr(fenced.my))
@@ -194,6 +198,7 @@ func (s *Session) reportConnLost(addr string, lost *backend.ConnLostError, write
 	if !write {
 		return s.fail(errcode.Wrap(errcode.ServerLost, lost.Err, addr))
 	}
+	// The session then ends, as a direct connection would. Its state may depend on the write.
 	if err := s.fail(errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(lost))); err != nil {
 		return err
 	}
@@ -226,6 +231,7 @@ func (s *Session) send(c *pool.Conn, req request) error {
 // client received anything. Any other error ends the session.
 func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) error {
 	w := c.Wire()
+	// From here on, KILL must reach this connection.
 	s.back.Watch(c)
 	s.buf.scan.Reset(kind, c.Caps())
 	s.buf.header.reset(kind)
@@ -254,6 +260,8 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 			return fmt.Errorf("server %s sent an invalid MySQL response: %w",
 				c.Pool().Addr(), cmp.Or(err, wire.ErrMalformed))
 		}
+		// The last chunk is sent only after the checks, so that a short response can still be
+		// replaced.
 		if done {
 			if my := s.trailingError(chunk); sent && my != nil && route.IsDisconnect(my) {
 				// The server is closing the connection.
@@ -300,6 +308,7 @@ func (s *Session) interceptReparentError(c *pool.Conn, n int, inTxn bool) error 
 		s.back.Unwatch(c)
 		w.Discard(n)
 		w.Release()
+		// A read-only error proves that the statement had no effect. A disconnect does not.
 		return &backend.ConnLostError{Sent: disconnected, NoRetry: s.stmt.relayed, Err: my}
 	}
 	// A file cannot be resent, and a procedure may have partly committed.
@@ -364,6 +373,7 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	if s.buf.scan.LocalInfile {
 		return s.relayInfile(c, lease.Bytes())
 	}
+	// Only these outcomes can need further queries, which the usual statement must not pay for.
 	if s.buf.scan.IsErr || s.buf.scan.Warnings > 0 || s.buf.scan.InsertID > 0 {
 		s.recordFullResult(c)
 	} else {
@@ -390,6 +400,7 @@ func (s *Session) patchKillError(response []byte) []byte {
 	if my == nil {
 		return response
 	}
+	// The statement may have failed for a reason of its own before the KILL arrived.
 	patched := s.withKillReason(my)
 	if patched == my {
 		return response
@@ -490,6 +501,7 @@ func (s *Session) recordFullResult(c *pool.Conn) {
 func (s *Session) recordConditions(c *pool.Conn) {
 	failure, all := s.last.warnings[0], s.back.Warnings(c, nil)
 	for i, w := range slices.Backward(all) {
+		// The error that ended the program is the last condition with its number.
 		if w.Code == failure.Code {
 			all[i], s.last.warnings = failure, all // SHOW WARNINGS lacks the SQLSTATE
 			return

@@ -19,6 +19,7 @@ import (
 // relayInfile forwards a server's LOCAL INFILE request to the client, the file to the server, and
 // the response to the client.
 func (s *Session) relayInfile(c *pool.Conn, request []byte) error {
+	// The server now waits for a file, so after any failure the connection is of no further use.
 	if err := s.resp.Conn.WriteRaw(request); err != nil {
 		c.Discard()
 		return err
@@ -31,6 +32,7 @@ func (s *Session) relayInfile(c *pool.Conn, request []byte) error {
 		c.Discard()
 		return err
 	}
+	// The client sends its file only once.
 	s.stmt.relayed = true
 	defer func() { s.stmt.relayed = false }()
 	return s.forward(c, wire.ResponseQuery, !s.back.Tx.Active())

@@ -81,6 +81,7 @@ func (l *rowLoader) undo(err error) error {
 }
 
 func (l *rowLoader) add(batch loaddata.Batch) error {
+	// The client's transaction cannot be repeated, so there is no reason to keep the batch.
 	if !l.autocommit {
 		return l.insert(batch)
 	}
@@ -89,6 +90,7 @@ func (l *rowLoader) add(batch loaddata.Batch) error {
 			return err
 		}
 	}
+	// The text is kept until the commit, for a retry.
 	if err := l.s.back.Memory.Reserve(len(batch.SQL)); err != nil {
 		return err
 	}
@@ -147,6 +149,7 @@ func (l *rowLoader) insert(batch loaddata.Batch) error {
 	if err != nil {
 		return err
 	}
+	// The reader has warnings of its own, and the count includes those beyond the list's limit.
 	warnings := batch.Explain(r.Warnings)
 	l.warningCount += int(ok.Warnings) + len(warnings) - len(r.Warnings)
 	l.warnings = append(l.warnings, warnings[:min(len(warnings), backend.MaxWarnings-len(l.warnings))]...)

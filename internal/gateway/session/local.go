@@ -19,12 +19,14 @@ import (
 
 // isLocal reports whether the session handles stmt itself instead of passing it to the planner.
 func isLocal(stmt parse.Statement) bool {
+	// Accounts are stored in the topology, not on the servers.
 	if grant.IsStatement(stmt) {
 		return true
 	}
 	switch st := stmt.(type) {
 	case *parse.SetStmt:
 		return st.Special != "STATEMENT" // MariaDB's SET STATEMENT ... FOR runs another statement
+	// These change the session's state, or have a way of their own to the shards.
 	case *parse.UseStmt, *parse.TxnStmt, *parse.KillStmt, *parse.LockTablesStmt, *parse.PrepareStmt,
 		*parse.ExecuteStmt, *parse.DeallocateStmt, *parse.VSchemaStmt, *parse.LoadDataStmt, *parse.DoStmt:
 		return true
@@ -33,6 +35,7 @@ func isLocal(stmt parse.Statement) bool {
 			showKind(st) == "PELORUS MIGRATIONS" || isLocalShow(st)
 	case *parse.ExplainStmt:
 		return st.Format == "PELORUS" && !st.Analyze
+	// These would affect one arbitrary server, or read a pooled connection's diagnostics.
 	case *parse.OtherStmt:
 		return len(st.Words) > 0 && slices.Contains([]string{"FLUSH", "XA", "SHUTDOWN", "RESET", "GET"}, st.Words[0])
 	}
@@ -43,6 +46,7 @@ func isLocal(stmt parse.Statement) bool {
 func (s *Session) runLocal(local *statement) error {
 	snap, stmt, sql := local.snap, local.tree, local.sql
 	s.stmt.digest.Type = plan.Local
+	// There is no plan to authorize. The queries that a handler derives are authorized one by one.
 	if err := s.authorizeLocal(snap, stmt); err != nil {
 		return s.fail(err)
 	}
@@ -75,9 +79,10 @@ func (s *Session) runLocal(local *statement) error {
 	case *parse.VSchemaStmt:
 		return s.alterVSchema(sql)
 	case *parse.LoadDataStmt:
-		s.stmt.digest.Type = plan.MultiShard
+		s.stmt.digest.Type = plan.MultiShard // unlike the others, it does its work on the shards
 		return s.loadData(local, st)
 	case *parse.DoStmt:
+		// Each expression is a query of its own, so that a named lock or a subquery gets its shard.
 		for _, e := range st.Exprs {
 			if err := s.vars.Do(snap, e, sql); err != nil {
 				return s.fail(err)
@@ -121,6 +126,7 @@ func (s *Session) sendOutcome(err error) error {
 // to a sharded database.
 func (s *Session) runServerAdmin(st *parse.OtherStmt, sql []byte) error {
 	switch st.Words[0] {
+	// The gateway commits across shards itself, and could not recover a client's XA transaction.
 	case "XA":
 		return s.fail(errcode.New(errcode.XAForbidden))
 	case "FLUSH":
@@ -242,6 +248,7 @@ func withLookupLocks(k *vschema.Keyspace, st *parse.LockTablesStmt, sql []byte) 
 
 // kill runs KILL [QUERY] id.
 func (s *Session) kill(snap *discovery.Snapshot, st *parse.KillStmt, sql []byte) error {
+	// A server would kill the pooled connections of its own account with that name.
 	if st.User {
 		return s.fail(errcode.New(errcode.AccountManaged, "KILL USER (use \"pelorus user kill --user\")"))
 	}
@@ -254,6 +261,7 @@ func (s *Session) kill(snap *discovery.Snapshot, st *parse.KillStmt, sql []byte)
 
 func (s *Session) killStatement(id uint64, queryOnly bool) error {
 	victim := s.shared.Clients.Find(id)
+	// Behind a load balancer, a driver's KILL arrives at any gateway.
 	if victim == nil {
 		return s.sendOutcome(s.killElsewhere(id, queryOnly))
 	}

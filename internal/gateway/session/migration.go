@@ -44,9 +44,9 @@ func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*ddl.Alter,
 	if hasOwnSettings && s.schemaChange(stmt, &plan.Plan{Class: plan.DDL}) != nil {
 		return nil, ddl.Refuse("SET STATEMENT cannot be combined with ddl_strategy")
 	}
-	x, err := ddl.ParseAlter(string(sql), s.back.Mode)
+	x, err := ddl.AlterOf(sql, stmt, s.back.Mode)
 	switch {
-	case errors.Is(err, ddl.ErrDirect):
+	case errors.Is(err, ddl.ErrDirect): // it changes no table's rows, as with CREATE TABLE
 		return nil, nil
 	case err != nil:
 		return nil, err
@@ -187,6 +187,7 @@ func (s *Session) showMigrations(st *parse.ShowStmt) error {
 		if !granted.Has(grant.Alter) || st.HasLike && !matchLike(m.GetId(), st.Like) {
 			continue
 		}
+		// Each shard copies its own rows, so the progress is their sum.
 		var done, total uint64
 		for _, shard := range m.GetShards() {
 			done += shard.GetRows()

@@ -44,6 +44,7 @@ func (s *Session) applyRules(shape *digests.Shape, sql []byte, slots []parse.Slo
 	}
 	// A nested statement must not wait for the share of a concurrency limit that its EXECUTE has.
 	s.stmt.ticket.Release()
+	// A rule must not keep a client from ending its transaction, or an operator from investigating.
 	if shape.Exempt {
 		return nil
 	}
@@ -71,7 +72,7 @@ func (s *Session) beginPlan(p *plan.Plan) {
 func (s *Session) noteError(number uint16, err error) {
 	s.stmt.digest.Errno, s.stmt.digest.Cause = number, digests.ByStatement
 	e, coded := errcode.Of(err)
-	if !coded {
+	if !coded { // a server's error is about the statement
 		return
 	}
 	// The cause separates the cluster's failures from the application's own errors.
@@ -143,6 +144,7 @@ func (s *Session) showDigests(st *parse.ShowStmt) error {
 			fmt.Sprintf("%.1f", insight.ShardsPerCall(d)), d.GetLastSeen().AsTime().Format(time.DateTime), advice,
 		})
 	}
+	// The totals lack these gateways, and must not look complete.
 	for _, g := range res.GetGateways().GetMissing() {
 		s.addConditions("Warning", errcode.New(errcode.StatisticsMissing, g.GetName(), g.GetReason()))
 	}

@@ -23,7 +23,8 @@ func (s *Session) Values() *rewrite.Values {
 		User: s.user.login.User, Host: s.user.host, Keyspace: s.back.Route.Scope.Keyspace, Version: s.shared.Version,
 		ConnectionID: s.id, AccountHost: s.user.account.Name.Host, SystemTable: s.systemTables(),
 		ReadSplitting: s.back.ReplicaReads.Mode.String(), MaxReplicaLag: s.back.ReplicaReads.MaxLag,
-		LastInsertID: s.last.insertID, FoundRows: s.last.foundRows, RowCount: s.last.rowCount, TxnMode: s.back.Tx.Mode.String(),
+		LastInsertID: s.last.insertID, FoundRows: s.last.foundRows, RowCount: s.last.rowCount,
+		TxnMode:  s.back.Tx.Mode.String(),
 		Warnings: len(s.last.warnings), UserVars: s.vars.User(), WaitTimeout: s.client.IdleTimeout(),
 		MaxPacket: s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
 		DDLStrategy: s.vars.DDLStrategy().String(),
@@ -46,6 +47,7 @@ func needsPinnedConn(u *rewrite.Result, p *plan.Plan) bool {
 // readPinned runs a statement that uses named locks or has SQL_CALC_FOUND_ROWS on a single shard.
 func (s *Session) readPinned(q *query, sink exec.Sink) (wire.OK, error) {
 	p, locks := q.plan, q.uses.Locks
+	// Each shard would evaluate the function, and have a lock of its own.
 	if p.Fast == nil {
 		return wire.OK{}, errcode.New(errcode.Unsupported, "a named lock in a statement over several shards",
 			"take the lock in a separate statement")
@@ -99,6 +101,7 @@ func (s *Session) runPinned(st *statement) error {
 		return out.Finish(ok, s.stmt.more)
 	}
 	s.last.rowCount = int64(ok.Affected)
+	// An ID that the client gave does not change LAST_INSERT_ID().
 	if ok.InsertID != 0 && !s.stmt.explicitID {
 		s.last.insertID = ok.InsertID
 	}
@@ -154,6 +157,7 @@ func (s *Session) queryPinned(
 		return ok, err
 	}
 	ok = rows.OK()
+	// The warnings come first, because other queries can clear them.
 	if ok.Warnings > 0 {
 		s.last.warnings = s.back.Warnings(c, s.last.warnings[:0])
 	}

@@ -29,6 +29,7 @@ func (s *Session) comPrepare(payload []byte) error {
 	}
 	t := &text{sql: bytes.Clone(payload[1:])} // it outlives the command's buffer
 	var ok bool
+	// Unlike a fingerprint, this allows as many placeholders as the protocol does.
 	if t.slots, ok = parse.Slots(t.sql, s.back.Mode); !ok {
 		return s.fail(errcode.New(errcode.SyntaxError, "cannot tokenize the statement"))
 	}
@@ -41,6 +42,7 @@ func (s *Session) comPrepare(payload []byte) error {
 	if err := s.parse(t); err != nil {
 		return s.fail(err)
 	}
+	// Describing the statement needs a shard, which a cutover can replace meanwhile.
 	for {
 		if err := s.prepareOnce(t); !startsAgain(err) {
 			return err
@@ -57,6 +59,7 @@ func (s *Session) prepareOnce(t *text) error {
 	if st.Params > math.MaxUint16 { // the response counts them in two bytes
 		return s.fail(wire.Errorf(errno.TooManyPlaceholders, "Prepared statement contains too many placeholders"))
 	}
+	// No server could describe it. It runs as text, and is authorized then.
 	if isLocal(t.tree) {
 		return s.registerPrepared(st, nil, nil)
 	}
@@ -146,6 +149,7 @@ func (s *Session) registerPrepared(st *prepared.Statement, params, cols []wire.C
 	if err := s.prepared.Add(st); err != nil {
 		return s.fail(err)
 	}
+	// A statement that no server has described still needs a definition for each parameter.
 	if params == nil {
 		params = st.UntypedParams()
 	}
@@ -369,6 +373,7 @@ func (s *Session) checkPreparable(snap *discovery.Snapshot, t *text) error {
 	if rewrite.ReferencesSidecar(t.sql, t.slots) || variables.CheckStatementSet(t.tree) != nil {
 		return nil
 	}
+	// The text that a server gets depends on the session's values at the time of EXECUTE.
 	if rewrite.Statement(t.tree, t.sql, s.back.Mode, s.Values()).SQL != nil {
 		return nil
 	}

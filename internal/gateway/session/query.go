@@ -33,6 +33,8 @@ func (s *Session) comQuery(payload, packet []byte) error {
 	for continuation := false; ; continuation = true {
 		first, rest := s.nextStatement(sql)
 		more := rest != nil
+		// Not even the first statement runs. Clients rely on that as a defense against SQL
+		// injection.
 		if more && !s.conn.multiStatements {
 			return s.fail(errcode.New(errcode.MultiStatementsOff))
 		}
@@ -97,6 +99,7 @@ func (s *Session) execute(st *statement) (result, error) {
 	}
 	res.rows.names = resultNamesOf(st.snap, p)
 	if p.Class == plan.Show && s.parse(st.text) == nil {
+		// The shadow tables of online schema changes are not the client's to use or to dump.
 		res.rows.hidesHelpers = listsTables(st.tree)
 	}
 	// A transaction loses its earlier statements with its primary, and a procedure may have
@@ -129,6 +132,7 @@ func (s *Session) execute(st *statement) (result, error) {
 		res.run = s.back.Statement(current)
 		res.ok, err = s.runClientPlan(res.run, &st.query, res.rows)
 	}
+	// Once the client has the response, it may use the new schema through any gateway.
 	s.publishDDL(err == nil)
 
 	// A killed read may be incomplete even though no server failed. A completed write is not

@@ -78,7 +78,7 @@ func (c *responseWriter) Prepared(id uint32, params, cols []wire.Column) error {
 		return err
 	}
 	for _, list := range [2][]wire.Column{params, cols} {
-		if len(list) == 0 {
+		if len(list) == 0 { // the protocol omits its EOF packet too
 			continue
 		}
 		if err := c.columns(list, false); err != nil {
@@ -159,6 +159,7 @@ func (r *rowWriter) Row(values [][]byte) error {
 	if r.names.report {
 		values = r.names.row(r.cols, values)
 	}
+	// Shards send text rows even for a prepared statement that runs as text.
 	if r.binary {
 		var err error
 		if r.c.buf, err = wire.AppendBinaryRow(r.c.buf[:0], r.cols, values); err != nil {
@@ -190,6 +191,7 @@ func (r *rowWriter) NextResult(ok wire.OK) error {
 		r.started, r.n = false, 0
 		return r.Finish(ok, true)
 	}
+	// The server's flags describe one shard. OK adds the session's.
 	ok.Status = 0
 	return r.c.OK(ok, true)
 }

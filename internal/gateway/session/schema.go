@@ -127,10 +127,12 @@ func hasUnknownColumn(stmt parse.Statement, p *plan.Plan, env plan.Env) bool {
 		return true
 	})
 	for name, alias := range isAlias {
-		if !alias && !slices.ContainsFunc(p.Tables, func(qualified string) bool {
+		hasColumn := func(qualified string) bool {
 			keyspace, table, _ := strings.Cut(qualified, ".")
 			return env.Catalog.Table(keyspace, table).Column(name) != nil
-		}) {
+		}
+		// Qualifiers and scopes are ignored. A wrong answer only changes the urgency of a check.
+		if !alias && !slices.ContainsFunc(p.Tables, hasColumn) {
 			return true
 		}
 	}
@@ -180,6 +182,7 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaCh
 	}
 	scope := s.back.Route.Scope
 	c := &bus.SchemaChange{Keyspace: scope.Keyspace, Shard: scope.Shard, Verb: ddl.Verb, Object: ddl.Object}
+	// Without a qualifier or a default keyspace, only the plan knows where the table is.
 	if len(p.Tables) > 0 {
 		c.Keyspace, _, _ = strings.Cut(p.Tables[0], ".")
 	}
@@ -188,6 +191,7 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaCh
 			continue
 		}
 		c.Names = append(c.Names, strings.Clone(t.Name.Name))
+		// The name of a database is not a table in some keyspace.
 		if ddl.Object != "DATABASE" {
 			c.Keyspace = cmp.Or(t.Schema.Name, scope.Keyspace, c.Keyspace)
 		}
@@ -215,6 +219,7 @@ func showDrift(_ *parse.ShowStmt, f *showContext) *textResult {
 			continue
 		}
 		for _, d := range k.Drifts() {
+			// The differences reveal definitions, so the user needs some privilege on the object.
 			if f.Grants.On(k.Name, d.Name)&grant.KeyspaceLevel != 0 {
 				rows = append(rows, []string{k.Name, d.Kind, d.Name, d.Detail})
 			}

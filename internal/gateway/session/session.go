@@ -211,6 +211,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	s.vars = variables.New(sh.Variables, s, s.back, s.client)
 	s.back.State = s.vars
 	defer s.close()
+	// From now on, a large command reserves memory before it is read.
 	s.resp.Conn.SetMeter(&s.back.Memory)
 	stop := context.AfterFunc(ctx, func() { s.Kill(false) })
 	defer stop()
@@ -268,6 +269,7 @@ func (s *Session) reset() {
 		s.back.ReplicaReads.Reset(replicaread.UserPolicy(mode, maxLag))
 	}
 	s.clearPrepared()
+	// On a server, this capability turns on the sql_mode of the same name.
 	ignoreSpace := s.resp.Caps&wire.ClientIgnoreSpace != 0
 	s.back.Mode = parse.Mode{
 		MariaDB: s.shared.MariaDB, Version: rewrite.VersionNumber(s.shared.Version), IgnoreSpace: ignoreSpace,
@@ -371,6 +373,7 @@ func (s *Session) loop() error {
 		if errors.Is(err, route.ErrMoved) {
 			err = s.flushErr(err)
 		}
+		// Stored code may have changed system variables, which apply from the next command on.
 		if err == nil {
 			err = s.vars.Settle()
 		}
@@ -437,6 +440,7 @@ func (s *Session) textOf(payload []byte) []byte {
 // badInput reports a protocol error to the client if possible, and returns err to end the session.
 func (s *Session) badInput(err error) error {
 	switch {
+	// After any of these, the start of the next command cannot be found.
 	case errors.Is(err, wire.ErrPacketTooLarge):
 		s.sendErr(errcode.New(errcode.PacketTooLarge, s.shared.Limits.MaxPacket))
 	case errors.Is(err, wire.ErrSequence):
@@ -457,7 +461,7 @@ func (s *Session) command(payload []byte) error {
 		return s.comExecute(payload)
 	case wire.ComStmtPrepare:
 		return s.comPrepare(payload)
-	case wire.ComStmtClose:
+	case wire.ComStmtClose: // this and the next have no response
 		s.comClose(payload)
 		return nil
 	case wire.ComStmtSendLongData:
@@ -467,6 +471,7 @@ func (s *Session) command(payload []byte) error {
 		return s.comStmtReset(payload)
 	case wire.ComStmtFetch:
 		return s.comFetch(payload)
+	// A ping tests the gateway only. The session has no server of its own.
 	case wire.ComPing:
 		return s.resp.OK(wire.OK{}, false)
 	case wire.ComQuit:
@@ -483,6 +488,7 @@ func (s *Session) command(payload []byte) error {
 		if err != nil {
 			return err
 		}
+		// The new user does not inherit the keyspace, which it may not be allowed to use.
 		s.back.Route.Scope = s.shared.Scopes.Intern(route.Scope{})
 		return s.applyLogin(login) // OK was already sent, so an error can only end the session
 	case wire.ComSetOption:
@@ -560,6 +566,7 @@ func (s *Session) flushErr(err error) error {
 func (s *Session) sendErr(err error) error {
 	s.stmt.failed = true
 	my := s.withKillReason(toMySQLError(err))
+	// A deadlock error tells the client that its transaction was rolled back.
 	s.back.RollbackIfVictim(my)
 	s.last.setWarnings(backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State})
 	s.last.rowCount = -1

@@ -167,6 +167,7 @@ func showWarnings(ws []backend.Warning) *textResult {
 func showProcesslist(list []clients.Info, length int) *textResult {
 	t := newTextResult([]string{"Id", "User", "Host", "db", "Command", "Time", "State", "Info"})
 	for _, c := range list {
+		// The text is in another client's character set, and may be cut inside a character.
 		state, text := "", []rune(strings.ToValidUTF8(c.Text, "?"))
 		if length > 0 && len(text) > length {
 			text = text[:length]

@@ -333,6 +333,7 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 			return true, s.fail(err)
 		}
 	}
+	// Its steps are statements of their own, each of which gets the checks below.
 	if op, ok := p.Root.(*plan.CreateSelect); ok {
 		s.beginPlan(p)
 		return true, s.createSelect(&st.query, op)
@@ -345,6 +346,7 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 		}
 		s.back.ReserveConn()
 	}
+	// With ddl_strategy, the statement becomes a request to a control node, and no server gets it.
 	if p.Class == plan.DDL {
 		online, err := s.onlineStatement(st.tree, st.sql)
 		if err != nil {
@@ -358,6 +360,7 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 		return true, s.fail(err)
 	}
 	st.ddl = s.schemaChange(st.tree, p)
+	// Only the rewrite stage finds these uses, so such a plan is never cached.
 	if needsPinnedConn(st.uses, p) {
 		return true, s.runPinned(st)
 	}

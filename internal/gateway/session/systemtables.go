@@ -38,6 +38,7 @@ func (s *Session) systemTables() func(parse.TableName) *rewrite.Rows {
 				"LOGFILE_GROUP_NAME VARCHAR(64)", "ENGINE VARCHAR(64)", "TOTAL_EXTENTS BIGINT", "EXTENT_SIZE BIGINT",
 				"INITIAL_SIZE BIGINT", "EXTRA VARCHAR(255)",
 			}}
+		// Other users have already been refused by checkNeeds.
 		case name == "mysql.user" && s.user.global.Has(grant.CreateUser):
 			rows = userTable(s.shared.Accounts.All())
 		default:
@@ -103,6 +104,7 @@ func userTable(accounts []*users.Account) *rewrite.Rows {
 		if a.Locked {
 			locked = "Y"
 		}
+		// A server spells REQUIRE SSL as ANY in this table.
 		t.Values = append(t.Values, []any{
 			a.Name.Host, a.Name.User, strings.Replace(a.Require, "SSL", "ANY", 1), a.MaxConnections, a.Plugin(), locked,
 		})

@@ -14,6 +14,7 @@ import (
 // forwardInTxn forwards st on the transaction's connection to its shard.
 func (s *Session) forwardInTxn(st *statement, req request) error {
 	p, scan := st.plan, &s.buf.scan
+	// These errors can abort the transaction, which HandleError then rolls back.
 	if err := s.back.CheckShardAllowed(st.shard, p.Writes()); err != nil {
 		return s.fail(s.back.HandleError(err))
 	}
@@ -31,6 +32,7 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 		return s.handleTxnConnLost(ss, p, err)
 	}
 
+	// A replay runs a write with NOW() set to this time.
 	began := time.Now()
 	if st.prepared != nil {
 		err = s.executeOn(ss.Conn, st, false)
@@ -110,6 +112,7 @@ func (s *Session) handleTxnConnLost(p *backend.ShardSession, pl *plan.Plan, err 
 	// The rollback clears the state from which this follows.
 	addr, autocommit := p.Addr(), s.back.Autocommits(p, pl)
 	s.back.FailShardSession(p, err)
+	// The other shards must not commit their part without this one.
 	s.back.Rollback()
 	// A rollback undoes every write but one that committed by itself.
 	sentWrite := isLost && lost.Sent && pl != nil
@@ -128,6 +131,7 @@ func (s *Session) txnStmt(st *parse.TxnStmt) error {
 	case "BEGIN":
 		err = s.back.StartTxn(st)
 	case "COMMIT", "ROLLBACK":
+		// completion_type applies unless the statement says AND CHAIN or RELEASE itself.
 		chain, release = s.vars.Completion(st)
 		err = s.back.EndTxn(st.Kind == "COMMIT", chain)
 		s.AddWarnings(s.back.Tx.RollbackWarnings)
@@ -144,6 +148,7 @@ func (s *Session) txnStmt(st *parse.TxnStmt) error {
 	if err := s.sendOK(); err != nil {
 		return err
 	}
+	// RELEASE disconnects, but only after the client has its OK.
 	if release {
 		return errQuit
 	}

@@ -36,7 +36,9 @@ const resultVariable = "pelorus.result"
 func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte) (userValue, error) {
 	_, word := e.(*parse.ColumnRef)
 	special := func(r rune) bool { return r == '"' || r > '~' }
-	if text, ok := ConstantText(e, sql); ok && !word && text != "" && !strings.ContainsFunc(text, special) {
+	text, ok := ConstantText(e, sql)
+	isLiteral := ok && !word && text != ""
+	if isLiteral && !strings.ContainsFunc(text, special) {
 		return userValue{literal: text}, nil
 	}
 	q := "SELECT " + string(e.Range().Text(sql))

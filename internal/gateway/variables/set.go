@@ -49,6 +49,7 @@ func (v *Variables) Set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte)
 		return errcode.New(errcode.PrivilegeNeeded,
 			"SUPER (ask the server administrator to run account and role statements)")
 	}
+	// As on a server, all values are evaluated before any variable is assigned.
 	ch := pendingSet{next: v.system}
 	for i := range st.Items {
 		if err := v.addAssignment(&ch, snap, &st.Items[i], sql); err != nil {
@@ -141,6 +142,7 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 		}
 		ch.next.Set(name, value)
 		ch.changed = true
+	// These would make a primary and its replicas diverge.
 	case "sql_log_bin", "gtid_next", "pseudo_slave_mode", "pseudo_replica_mode", "server_id":
 		return errcode.New(errcode.PrivilegeNeeded, "SUPER")
 	case "character_set_client":
@@ -153,6 +155,7 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 		ch.next.Set(name, value)
 		ch.changed = true
 	default:
+		// The name goes into a SET statement without quotes.
 		if strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_.") != "" {
 			return wire.Errorf(errno.UnknownVariable, "Unknown system variable '%.64s'", name)
 		}
@@ -186,11 +189,14 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	var sqlMode string
 	modeChanged := next.Value("sql_mode") != v.system.Value("sql_mode")
 	old := v.back.Settings
+	// Taking a pooled connection applies the settings, which is how a server validates them.
 	v.back.Settings = to
 	err := v.back.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
 		if err := v.collectWarnings(ctx, c, next); err != nil || !modeChanged {
 			return err
 		}
+		// The lexer needs the individual modes, into which only a server expands ANSI or an
+		// expression.
 		_, rows, err := backend.QueryAll(ctx, c, "SELECT CAST(@@sql_mode AS BINARY) LIMIT 1", 1)
 		if err == nil && len(rows) == 1 {
 			sqlMode = string(rows[0][0])
@@ -217,6 +223,7 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	before := v.system
 	v.system = *next
 	v.back.Settings = v.cfg.Settings.Intern(next)
+	// The connections of an open transaction cannot be reset, so they get only the difference.
 	return v.back.ApplySettings(before.ChangeSQL(next))
 }
 

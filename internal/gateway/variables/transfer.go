@@ -128,7 +128,7 @@ func (v *Variables) listUser(ctx context.Context, c *pool.Conn) (names []string)
 func readSettings(ctx context.Context, c *pool.Conn, names []string) map[string]string {
 	values := map[string]string{}
 	for _, name := range names {
-		if name == "timestamp" || name == "insert_id" || name == "last_insert_id" || name == "identity" {
+		if slices.Contains([]string{"timestamp", "insert_id", "last_insert_id", "identity"}, name) {
 			continue
 		}
 		cols, rows, err := backend.QueryAll(ctx, c, "SELECT @@SESSION."+value.Ident(name)+" LIMIT 1", 1)
