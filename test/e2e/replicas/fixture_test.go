@@ -181,12 +181,29 @@ func (fx fixture) gateway() (gateway devcluster.Process) {
 // expectCounted checks that a gateway metric is at least 1.
 func (fx fixture) expectCounted(pattern string) {
 	fx.t.Helper()
+	if fx.metric(pattern) < 1 {
+		fx.t.Errorf("metric %s is absent or below 1", pattern)
+	}
+}
+
+// metric returns the highest of the gateway's samples that match pattern, or 0.
+func (fx fixture) metric(pattern string) (highest float64) {
+	fx.t.Helper()
 	res, err := http.Get(fmt.Sprintf("http://127.0.0.1:%d/metrics", fx.gateway().HTTPPort))
 	if err != nil {
 		fx.t.Fatal(err)
 	}
 	defer res.Body.Close()
-	if text, err := io.ReadAll(res.Body); !regexp.MustCompile("pelorus_gateway_" + pattern + `\S* [1-9]`).Match(text) {
-		fx.t.Errorf("metric %s is absent or below 1 (read error: %v)", pattern, err)
+	text, err := io.ReadAll(res.Body)
+	if err != nil {
+		fx.t.Fatal(err)
 	}
+	for _, m := range regexp.MustCompile("(?m)^pelorus_gateway_"+pattern+`\S* (\S+)`).FindAllSubmatch(text, -1) {
+		sample, err := strconv.ParseFloat(string(m[1]), 64)
+		if err != nil {
+			fx.t.Fatal(err)
+		}
+		highest = max(highest, sample)
+	}
+	return highest
 }

@@ -1,7 +1,6 @@
 package replicas
 
 import (
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -135,20 +134,29 @@ func testRouting(fx fixture) {
 func testLag(fx fixture) {
 	const read = "SELECT n FROM item WHERE id = 1"
 	writer, reader := fx.connect("writer", "app"), fx.connect("reader", "app")
-	resume := func() {}
-	fx.WaitFor("a stale eventual read", func() error { // a catalog refresh can send it to the primary
-		resume()
+	var resume func()
+	// The eventual reader must get the stalled replica's old row. There is one legitimate
+	// exception: a new catalog, which a changed row estimate can cause at any moment, bars every
+	// replica that has not caught up since. The gateway counts that as "behind". Any other cause
+	// fails the test, and so does a reader that is always behind, as it would be if it waited for
+	// writes.
+	const maxAttempts, behind = 5, `split_reads_total.outcome="behind`
+	for attempt := 1; ; attempt++ {
 		writer.exec("UPDATE item SET n = 1")
 		fx.await(writer, true, point)
 		resume = fx.stall()
 		writer.exec("UPDATE item SET n = -1")
 		writer.expect("-1", read)
 		fx.connect("writer", "app").expect("-1", read)
-		if reader.value(read) == "-1" {
-			return errors.New("it did not use the stalled replica")
+		before := fx.metric(behind)
+		if reader.value(read) != "-1" {
+			break
 		}
-		return nil
-	})
+		if fx.metric(behind) == before || attempt == maxAttempts {
+			fx.t.Fatalf("attempt %d: the eventual read did not use the stalled replica", attempt)
+		}
+		resume()
+	}
 	reader.exec("SET max_replica_lag = 1")
 	fx.await(reader, false, point)
 	reader.expect("-1", read)
