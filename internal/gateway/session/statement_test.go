@@ -47,7 +47,7 @@ func TestStatementsAreParsedOnce(t *testing.T) {
 	}{
 		{"SELECT c FROM t WHERE id = 1", 1, 0},
 		{"SELECT c FROM t", 1, 0},
-		{"SELECT c FROM t WHERE id = 'x'", 1, 0},
+		{"SELECT c FROM t WHERE id = 'x'", 1, 1}, // the value needs a second plan, from the same tree
 		{"BEGIN", 1, 0},
 		{"COMMIT", 1, 0},
 		{"SET @a = 1", 1, 1},

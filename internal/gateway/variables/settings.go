@@ -1,6 +1,7 @@
 package variables
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"sync"
@@ -159,7 +160,7 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 		SQL: sql, Key: sql,
 		SetsTimestamp: v.Value("timestamp") != "",
 		Serializable:  v.isSerializable(),
-		NonUTF8Client: !strings.HasPrefix(v.conversion().Charset, "utf8"),
+		NonUTF8Client: !strings.HasPrefix(cmp.Or(v.conversion().Charset, "utf8mb4"), "utf8"),
 	}
 	t.m[sql] = s
 	return s
