@@ -86,7 +86,7 @@ func (e *Executor) readLookup(
 func searchValue(lookup vindex.Lookup, v vindex.Value) (_ vindex.Value, ok bool) {
 	// The table has the values as the column stores them, so '007' is found as 7.
 	if typed, isTyped := lookup.(*shardkey.Lookup); isTyped {
-		v, ok = typed.Probe(v)
+		v, ok = typed.SearchValue(v)
 		if !ok {
 			return v, false
 		}

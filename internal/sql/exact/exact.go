@@ -24,10 +24,13 @@ const StoreSettings = "NAMES utf8mb4, sql_mode = 'ALLOW_INVALID_DATES', time_zon
 func Select(column string, t *catalog.Type) string {
 	switch t.Kind {
 	case value.KindFloat, value.KindDouble:
+		// FLOAT and DOUBLE(M,D) are printed rounded.
 		return "CAST(" + column + " AS DOUBLE)"
 	case value.KindEnum, value.KindSet, value.KindBit:
+		// A label can be empty or look like a number, so only the number identifies the value.
 		return "(" + column + " | 0)"
 	case value.KindString:
+		// Binary strings are not converted to character_set_results.
 		return "CONVERT(" + column + " USING binary)"
 	case value.KindJSON:
 		return selectJSON(column)
@@ -85,6 +88,7 @@ func AppendLiteral(dst, v []byte, t *catalog.Type) ([]byte, error) {
 	switch {
 	case v == nil:
 	case t.Kind == value.KindString && t.Charset != "":
+		// Hexadecimal digits mean the same in every sql_mode and connection character set.
 		return value.AppendBytes(append(dst, "_"+t.Charset+" "...), v), nil
 	case IsBytes(t):
 		return value.AppendBytes(append(dst, "_binary "...), v), nil
@@ -93,6 +97,7 @@ func AppendLiteral(dst, v []byte, t *catalog.Type) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
+		// FROM_UNIXTIME(0) would be a time in 1970, and not the zero timestamp.
 		if !isZero(v) {
 			return fmt.Appendf(dst, "FROM_UNIXTIME(%s)", v), nil
 		}
@@ -117,6 +122,7 @@ func Scalar(v []byte) ([]byte, error) {
 		switch {
 		case c >= '0' && c <= ':', c == '-', c == '.', c == ' ', c == 'e', c == '+':
 		case c == 0:
+			// UTF-16 and UTF-32 pad each ASCII character with zero bytes.
 			return Scalar(bytes.ReplaceAll(v, []byte{0}, nil))
 		default:
 			return nil, fmt.Errorf("%.40q is not a number, date or time", v)

@@ -40,9 +40,10 @@ type jsonNode struct {
 	sqlType  string // JSON_TYPE, if the text does not imply it
 }
 
+// appendJSON appends an expression for the document that selectJSON has encoded as v.
 func appendJSON(dst, v []byte) ([]byte, error) {
 	if text, ok := PlainJSON(v); ok {
-		return append(appendUTF8(append(dst, "CAST("...), text), " AS JSON)"...), nil
+		return appendCast(dst, text, "JSON"), nil
 	}
 	head, text, _ := bytes.Cut(v, []byte{';'})
 	var types map[int]string
@@ -50,16 +51,26 @@ func appendJSON(dst, v []byte) ([]byte, error) {
 		return nil, fmt.Errorf("read the types of a JSON document: %w", err)
 	}
 	d := json.NewDecoder(bytes.NewReader(text))
-	d.UseNumber()
+	d.UseNumber() // a float64 would lose digits
 	root, err := readJSON(d, 0)
 	if err != nil {
 		return nil, fmt.Errorf("read a JSON document: %w", err)
 	}
-	for i, n := range root.contents('{', root.contents('[', []*jsonNode{root})) {
+	// The values are numbered from 1, in the order in which JSON_EXTRACT finds them.
+	numbered := root.contents('[', []*jsonNode{root})
+	numbered = root.contents('{', numbered)
+	for i, n := range numbered {
 		n.sqlType = types[i+1]
 	}
 	dst, err = root.appendSQL(append(dst, "CAST("...))
 	return append(dst, " AS JSON)"...), err
+}
+
+// appendCast appends an expression that converts text to an SQL type.
+func appendCast(dst, text []byte, sqlType string) []byte {
+	dst = append(dst, "CAST("...)
+	dst = appendUTF8(dst, text)
+	return append(dst, " AS "+sqlType+")"...)
 }
 
 func readJSON(d *json.Decoder, depth int) (*jsonNode, error) {
@@ -138,6 +149,7 @@ func appendJSONNumber(dst []byte, text, sqlType string) []byte {
 	case sqlType == "DECIMAL" && strings.Contains(text, "."):
 		return append(dst, text...)
 	case sqlType == "DECIMAL":
+		// Without a point, the literal would be an integer.
 		return append(dst, "CAST("+text+" AS DECIMAL(65))"...)
 	case sqlType == "UNSIGNED INTEGER":
 		return append(dst, "CAST("+text+" AS UNSIGNED)"...)
@@ -150,11 +162,11 @@ func appendJSONString(dst []byte, text, sqlType string) ([]byte, error) {
 	case "":
 		return appendUTF8(dst, []byte(text)), nil
 	case "DATE":
-		return append(appendUTF8(append(dst, "CAST("...), []byte(text)), " AS DATE)"...), nil
+		return appendCast(dst, []byte(text), "DATE"), nil
 	case "TIME":
-		return append(appendUTF8(append(dst, "CAST("...), []byte(text)), " AS TIME(6))"...), nil
-	case "DATETIME", "TIMESTAMP":
-		return append(appendUTF8(append(dst, "CAST("...), []byte(text)), " AS DATETIME(6))"...), nil
+		return appendCast(dst, []byte(text), "TIME(6)"), nil
+	case "DATETIME", "TIMESTAMP": // CAST has no TIMESTAMP
+		return appendCast(dst, []byte(text), "DATETIME(6)"), nil
 	}
 	// An opaque value includes its column type. Only VARBINARY, type 15, has a literal.
 	encoded, ok := strings.CutPrefix(text, "base64:type15:")

@@ -14,10 +14,11 @@ import (
 func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
 	literal, err := AppendLiteral(nil, v, t)
 	switch {
-	case err != nil || v == nil || t.Base != "timestamp" && !Comparable(v, t):
+	case err != nil || v == nil:
+	case t.Base != "timestamp" && !Comparable(v, t): // CAST may turn an invalid date into NULL
 	case t.Kind == value.KindString && t.Collation != "":
 		return fmt.Appendf(dst, "(%s COLLATE %s)", literal, t.Collation), nil
-	case t.Kind == value.KindUint:
+	case t.Kind == value.KindUint: // a small literal would be signed
 		return fmt.Appendf(dst, "CAST(%s AS UNSIGNED)", literal), nil
 	case t.Base == "datetime" || t.Base == "time":
 		return fmt.Appendf(dst, "CAST(%s AS %s(%d))", literal, t.Base, t.Scale), nil
@@ -27,11 +28,19 @@ func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
 		n, err := strconv.ParseUint(string(literal), 10, 64)
 		var members []string
 		for i, member := range t.Values {
-			if t.Kind == value.KindEnum && n == uint64(i+1) || t.Kind == value.KindSet && n>>i&1 != 0 {
+			if HasMember(t, n, i) {
 				members = append(members, member)
 			}
 		}
 		return fmt.Appendf(dst, "_utf8mb4 x'%x'", strings.Join(members, ",")), err
 	}
-	return fmt.Appendf(dst, "(%s)", literal), err
+	return fmt.Appendf(dst, "(%s)", literal), err // so that a - -1 does not start a comment
+}
+
+// HasMember reports whether the ENUM or SET value with the number n includes t.Values[i].
+func HasMember(t *catalog.Type, n uint64, i int) bool {
+	if t.Kind == value.KindEnum { // 0 is the empty string of an invalid value
+		return n == uint64(i+1)
+	}
+	return n>>i&1 != 0
 }

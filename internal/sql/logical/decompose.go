@@ -1,6 +1,7 @@
 package logical
 
 import (
+	"encoding/binary"
 	"slices"
 	"strings"
 
@@ -10,8 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
-// Decomposition is a statement divided into routes, which the shards evaluate, and a final query over their
-// results.
+// Decomposition is a statement divided into routes, which the shards evaluate, and a final query
+// over their results.
 type Decomposition struct {
 	*Tree
 	Routes  []*Route // in the order in which to fetch them
@@ -55,50 +56,52 @@ type Filter struct {
 	Column *semantics.Column
 }
 
-// Decomposition divides the statement. fetch selects the sources that need a route. dependencies is true if
-// the server recognizes functional dependencies. Decomposition modifies t and must be called at most once.
+// Decompose divides the statement. fetch selects the sources that need a route. dependencies is true
+// if the server recognizes functional dependencies. It modifies t and must be called at most once.
 func (t *Tree) Decompose(fetch func(*semantics.Source) bool, dependencies bool) *Decomposition {
-	p := &Decomposition{
+	d := &Decomposition{
 		Tree: t, RouteOf: map[*semantics.Source]*Route{}, pushed: map[boundNode]bool{},
 		inside: map[*semantics.Block]bool{},
 	}
+	d.Dependencies = dependencies && slices.ContainsFunc(t.Blocks, func(b *semantics.Block) bool {
+		return len(t.ungrouped(t.Selects[b])) > 0 || t.Selects[b].comparesGroupExpr()
+	})
+	// Outer blocks come first. A subquery that has moved with its condition needs no routes.
 	for _, b := range t.Blocks {
-		p.Dependencies = p.Dependencies ||
-			dependencies && (len(t.ungrouped(t.Selects[b])) > 0 || t.Selects[b].comparesGroupExpr())
-	}
-	for _, b := range t.Blocks { // outer blocks come first
-		if p.inside[b] {
+		if d.inside[b] {
 			continue
 		}
 		s := t.Selects[b]
-		routes := p.splitJoin(s, s.Join, fetch)
+		routes := d.routesOf(s, s.Join, fetch)
 		for _, r := range routes {
-			if p.isWhole(r.Inputs[0]) {
+			if d.isWhole(r.Inputs[0]) {
 				r.Target = Target{Keyspace: r.Inputs[0].Table.Keyspace}
 				continue
 			}
-			p.pushFilters(r)
+			d.pushFilters(r)
 			r.Target = t.target(r.Inputs)
 		}
-		p.Routes = append(p.Routes, routes...)
+		d.Routes = append(d.Routes, routes...)
 	}
-	for _, r := range p.Routes {
-		p.project(r)
+	// Each step needs the one before: pushed filters free columns, the remaining columns are the
+	// grouping keys, and groups and limits determine the size of a route.
+	for _, r := range d.Routes {
+		d.project(r)
 	}
 	for _, b := range t.Blocks {
-		p.pushGrouping(t.Selects[b])
+		d.pushGrouping(t.Selects[b])
 	}
-	for _, r := range p.Routes {
-		p.pushLimit(r)
+	for _, r := range d.Routes {
+		d.pushLimit(r)
 	}
-	p.schedule()
-	return p
+	d.schedule()
+	return d
 }
 
 func (t *Tree) isWhole(s *semantics.Source) bool { return slices.Contains(t.Whole, s) }
 
 // Omits reports whether n is a condition that the final query need not evaluate.
-func (p *Decomposition) Omits(u *semantics.Unit, n parse.Node) bool { return p.pushed[boundNode{n, u}] }
+func (d *Decomposition) Omits(u *semantics.Unit, n parse.Node) bool { return d.pushed[boundNode{n, u}] }
 
 // boundNode distinguishes the uses of a node in a common table expression.
 type boundNode struct {
@@ -106,68 +109,90 @@ type boundNode struct {
 	unit *semantics.Unit
 }
 
-// splitJoin returns the routes for the tables of j and of its outer joins.
-func (p *Decomposition) splitJoin(s *Select, j *Join, fetch func(*semantics.Source) bool) (routes []*Route) {
-	for _, src := range j.Inputs {
-		if fetch(src) {
+// routesOf returns the routes for the tables of j and of its outer joins.
+func (d *Decomposition) routesOf(s *Select, j *Join, fetch func(*semantics.Source) bool) (routes []*Route) {
+	for _, source := range j.Inputs {
+		if fetch(source) {
 			routes = append(routes, &Route{
-				Join: Join{Inputs: []*semantics.Source{src}}, Select: s, within: j, head: src,
+				Join: Join{Inputs: []*semantics.Source{source}}, Select: s, within: j, head: source,
 			})
 		}
 	}
-	mergeable := p.mergeable(s)
+	// One merge can make another possible, so repeat until the number of routes stays the same.
+	mergeable := d.mergeable(s)
 	for before := 0; mergeable && before != len(routes); {
-		before, routes = len(routes), p.mergeOnce(routes)
+		before = len(routes)
+		routes = d.mergeOnce(routes)
 	}
+	// An outer join either moves into a route or stays in the final query with routes of its own.
+	var remaining []*Join
 	var optional []*Route
-	j.Outer = slices.DeleteFunc(j.Outer, func(o *Join) bool {
-		if mergeable && slices.ContainsFunc(routes, func(r *Route) bool { return p.mergeOuter(r, o) }) {
-			return true
+	for _, outer := range j.Outer {
+		if !mergeable || !d.mergeOuter(routes, outer) {
+			remaining = append(remaining, outer)
+			optional = append(optional, d.routesOf(s, outer, fetch)...)
 		}
-		optional = append(optional, p.splitJoin(s, o, fetch)...)
-		return false
-	})
+	}
+	j.Outer = remaining
 	for _, r := range routes {
-		for i, src := range r.Sources() {
-			p.RouteOf[src], s.Merged = r, s.Merged || i > 0
+		for _, source := range r.Sources() {
+			d.RouteOf[source] = r
 		}
+		s.Merged = s.Merged || len(r.Sources()) > 1
 	}
 	return append(routes, optional...)
 }
 
 // mergeable reports whether the block's tables can be reordered and its columns renamed.
-func (p *Decomposition) mergeable(s *Select) bool {
-	names := map[string]bool{}
-	named := func(o *semantics.Output) bool { return o.Expr == nil || o.Column != nil || o.Item.Alias.Name != "" }
-	return len(p.Unresolved)+len(p.Whole) == 0 && !p.Dependencies && all(s.Sources, func(src *semantics.Source) bool {
-		repeated := names[src.Name]
-		names[src.Name] = true
-		return !repeated && !src.Open && !src.Lateral && (src.Query == nil || all(src.Query.Outputs, named))
-	})
+func (d *Decomposition) mergeable(s *Select) bool {
+	// An unresolved name, a full-text index and a functional dependency each need the original table.
+	if len(d.Unresolved) > 0 || len(d.Whole) > 0 || d.Dependencies {
+		return false
+	}
+	// The final query must be able to write the name of every column.
+	hasName := func(o *semantics.Output) bool { return o.Expr == nil || o.Column != nil || o.Item.Alias.Name != "" }
+	seen := map[string]bool{}
+	for _, source := range s.Sources {
+		// A lateral table depends on its position.
+		if seen[source.Name] || source.Open || source.Lateral {
+			return false
+		}
+		if source.Query != nil && !all(source.Query.Outputs, hasName) {
+			return false
+		}
+		seen[source.Name] = true
+	}
+	return true
 }
 
 // mergeOnce merges two routes of an inner join, if any qualify. They must be joined by their
 // sharding keys, or by a unique key so that the result is no larger than one of them.
-func (p *Decomposition) mergeOnce(routes []*Route) []*Route {
+func (d *Decomposition) mergeOnce(routes []*Route) []*Route {
 	for _, r := range routes {
-		for i, o := range routes {
-			if r == o {
+		for i, other := range routes {
+			if r == other {
 				continue
 			}
-			pairs := p.equalities(r, o)
-			joined := func(c *semantics.Column) bool {
-				return slices.ContainsFunc(pairs, func(x *Cond) bool { return x.Pair[1] == c })
-			}
-			left, right := slices.ContainsFunc(r.Inputs, distributed), slices.ContainsFunc(o.Inputs, distributed)
-			unique := hasUniqueKey(o.head, joined)
-			if len(pairs) == 0 || !unique && (!left || !right) ||
-				p.colocate(r.Inputs, o.Inputs) == nil && p.colocate(o.Inputs, r.Inputs) == nil {
+			pairs := d.equalities(r, other)
+			if len(pairs) == 0 { // a cross product is larger than its inputs
 				continue
 			}
-			if !unique {
+			byUniqueKey := hasUniqueKey(other.head, func(c *semantics.Column) bool {
+				return slices.ContainsFunc(pairs, func(cond *Cond) bool { return cond.Pair[1] == c })
+			})
+			// A reference table is co-located with anything, but may multiply the rows to transfer.
+			bothPlaced := slices.ContainsFunc(r.Inputs, distributed) && slices.ContainsFunc(other.Inputs, distributed)
+			if !byUniqueKey && !bothPlaced {
+				continue
+			}
+			if d.colocate(r.Inputs, other.Inputs) == nil && d.colocate(other.Inputs, r.Inputs) == nil {
+				continue
+			}
+			if !byUniqueKey { // a row of the head may now appear several times
 				r.head = nil
 			}
-			r.Inputs, r.Conds = append(r.Inputs, o.Inputs...), slices.Concat(r.Conds, o.Conds, pairs)
+			r.Inputs = append(r.Inputs, other.Inputs...)
+			r.Conds = slices.Concat(r.Conds, other.Conds, pairs)
 			return slices.Delete(routes, i, i+1)
 		}
 	}
@@ -175,13 +200,13 @@ func (p *Decomposition) mergeOnce(routes []*Route) []*Route {
 }
 
 // equalities returns the stated and implied equalities between the columns of two routes.
-func (p *Decomposition) equalities(r, o *Route) (out []*Cond) {
-	for _, src := range o.Inputs {
-		for _, c := range src.Columns {
-			class := p.facts(r.within).classes[c]
-			if i := slices.IndexFunc(class, func(x *semantics.Column) bool {
-				return slices.Contains(r.Inputs, x.Source)
-			}); i >= 0 {
+func (d *Decomposition) equalities(r, other *Route) (out []*Cond) {
+	inRoute := func(c *semantics.Column) bool { return slices.Contains(r.Inputs, c.Source) }
+	for _, source := range other.Inputs {
+		for _, c := range source.Columns {
+			// With a.x = b.x AND b.x = c.x, the class also joins a and c.
+			class := d.facts(r.within).classes[c]
+			if i := slices.IndexFunc(class, inRoute); i >= 0 {
 				out = append(out, &Cond{Pair: [2]*semantics.Column{class[i], c}})
 			}
 		}
@@ -196,59 +221,87 @@ func hasUniqueKey(s *semantics.Source, ok func(*semantics.Column) bool) bool {
 	})
 }
 
-// mergeOuter moves an outer join into r if its tables are local to r and it depends only on r.
-func (p *Decomposition) mergeOuter(r *Route, o *Join) bool {
-	tables := o.Sources()
-	visible, ok := append(r.Sources(), tables...), all(tables, (*semantics.Source).Stored)
-	var conds []*Cond
-	o.Each(func(j *Join) { conds = append(conds, j.Conds...) })
-	for _, c := range conds {
-		x := p.inspectCond(c)
-		ok, tables = ok && x.over(visible), append(tables, x.tables...)
-	}
-	if !ok || p.colocate(r.Sources(), tables) == nil {
+// mergeOuter moves an outer join into the first route to which its tables are local, and on which
+// alone it depends. It reports whether there is such a route.
+func (d *Decomposition) mergeOuter(routes []*Route, outer *Join) bool {
+	tables := outer.Sources()
+	if !all(tables, (*semantics.Source).Stored) {
 		return false
 	}
-	for _, c := range conds {
-		p.omit(c)
+	var conds []*Cond
+	outer.Each(func(j *Join) { conds = append(conds, j.Conds...) })
+	for _, r := range routes {
+		// The whole ON must move. A part left for the final query could reject a match, and the row
+		// of NULLs that takes its place would be missing.
+		visible := append(r.Sources(), tables...)
+		read := slices.Clone(tables) // with the tables of subqueries
+		movable := true
+		for _, cond := range conds {
+			x := d.inspectCond(cond)
+			movable = movable && x.over(visible)
+			read = append(read, x.tables...)
+		}
+		if !movable || d.colocate(r.Sources(), read) == nil {
+			continue
+		}
+		for _, cond := range conds {
+			d.omit(cond)
+		}
+		r.Outer = append(r.Outer, outer)
+		r.head = nil
+		return true
 	}
-	r.Outer, r.head = append(r.Outer, o), nil
-	return true
+	return false
 }
 
 // omit removes a condition from the final query.
-func (p *Decomposition) omit(c *Cond) {
-	c.Pushed, p.pushed[boundNode{c.Node, c.Unit}] = true, true
-	for _, s := range p.inspectCond(c).tables {
-		p.inside[s.Block] = true
+func (d *Decomposition) omit(cond *Cond) {
+	cond.Pushed = true
+	d.pushed[boundNode{cond.Node, cond.Unit}] = true
+	for _, s := range d.inspectCond(cond).tables {
+		d.inside[s.Block] = true
 	}
 }
 
 // pushFilters gives r the conditions that it can evaluate, and those that follow from the others.
-func (p *Decomposition) pushFilters(r *Route) {
+func (d *Decomposition) pushFilters(r *Route) {
 	sources := r.Sources()
-	for _, c := range r.within.Conds {
-		x := p.inspectCond(c)
-		if c.Pushed || slices.ContainsFunc(x.tables, p.isWhole) {
+	// Only the conditions of r's own join qualify. WHERE o.qty IS NULL, applied to the inner side of
+	// an outer join, would turn the rows that it rejects into rows of NULLs.
+	for _, cond := range r.within.Conds {
+		x := d.inspectCond(cond)
+		if cond.Pushed || slices.ContainsFunc(x.tables, d.isWhole) {
 			continue
 		}
-		if !x.over(sources) || x.subquery && (sources[0].Open || p.colocate(sources, x.tables) == nil) {
-			p.pushDisjunction(r, c)
+		evaluable := x.over(sources)
+		if evaluable && x.subquery { // the subquery's rows must be on the same shard
+			evaluable = !sources[0].Open && d.colocate(sources, x.tables) != nil
+		}
+		if !evaluable {
+			d.pushDisjunction(r, cond)
 			continue
 		}
-		pair := c.Equality()
-		r.Conds = append(slices.DeleteFunc(r.Conds, func(o *Cond) bool {
-			return o.Node == nil && (o.Pair == pair || o.Pair == [2]*semantics.Column{pair[1], pair[0]})
-		}), c)
-		eq, _ := c.Node.(*parse.Binary)
-		if (len(x.columns) > 0 || x.subquery) && (!p.Dependencies || eq == nil || eq.Op != "=") {
-			p.omit(c)
+		// Merging may have added the same equality already.
+		pair := cond.Equality()
+		r.Conds = slices.DeleteFunc(r.Conds, func(added *Cond) bool {
+			return added.Node == nil && (added.Pair == pair || added.Pair == reversed(pair))
+		})
+		r.Conds = append(r.Conds, cond)
+
+		// A constant condition stays, so that every route of the join gets it. So does an equality
+		// from which the server derives a functional dependency.
+		isConstant := len(x.columns) == 0 && !x.subquery
+		binary, _ := cond.Node.(*parse.Binary)
+		provesDependency := d.Dependencies && binary != nil && binary.Op == "="
+		if !isConstant && !provesDependency {
+			d.omit(cond)
 		}
 	}
+	// Comparisons reject NULL, so those of the enclosing joins apply too.
 	for j := r.within; j != nil; j = j.parent {
-		for _, c := range j.Conds {
-			if !slices.Contains(r.Conds, c) {
-				p.pushComparison(r, c)
+		for _, cond := range j.Conds {
+			if !slices.Contains(r.Conds, cond) {
+				d.pushComparison(r, cond)
 			}
 		}
 	}
@@ -256,85 +309,100 @@ func (p *Decomposition) pushFilters(r *Route) {
 
 // Equality returns the operands if the condition is column = column, and nil columns otherwise.
 func (c *Cond) Equality() [2]*semantics.Column {
-	if x, ok := c.Node.(*parse.Binary); ok && x.Op == "=" && c.ColumnOf(x.Left) != nil && c.ColumnOf(x.Right) != nil {
-		return [2]*semantics.Column{c.ColumnOf(x.Left), c.ColumnOf(x.Right)}
+	if x, ok := c.Node.(*parse.Binary); ok && x.Op == "=" {
+		if left, right := c.ColumnOf(x.Left), c.ColumnOf(x.Right); left != nil && right != nil {
+			return [2]*semantics.Column{left, right}
+		}
 	}
 	return c.Pair
 }
 
 // pushDisjunction derives a OR c from (a AND b) OR (c AND d), if r can evaluate a and c.
-func (p *Decomposition) pushDisjunction(r *Route, c *Cond) {
-	f := Filter{Unit: c.Unit}
-	for _, branch := range operands("OR", c.Node) {
-		parts := slices.DeleteFunc(operands("AND", branch), func(e parse.Expr) bool {
-			return !p.plain(c.Unit, e, r.Sources())
+func (d *Decomposition) pushDisjunction(r *Route, cond *Cond) {
+	filter := Filter{Unit: cond.Unit}
+	for _, branch := range operands("OR", cond.Node) {
+		own := slices.DeleteFunc(operands("AND", branch), func(e parse.Expr) bool {
+			return !d.plain(cond.Unit, e, r.Sources())
 		})
-		if len(parts) == 0 {
+		if len(own) == 0 { // any row of r may satisfy this branch
 			return
 		}
-		f.Any = append(f.Any, parts)
+		filter.Any = append(filter.Any, own)
 	}
-	if f.Any != nil {
-		r.Implied = append(r.Implied, f)
+	if filter.Any != nil {
+		r.Implied = append(r.Implied, filter)
 	}
 }
 
-// comparison splits a condition that compares a column with constants and rejects NULL.
-func (t *Tree) comparison(c *Cond) (column *semantics.Column, constants []parse.Expr) {
-	switch x := c.Node.(type) {
+// comparison returns the operands of a condition that compares a column with constants and rejects
+// NULL. It returns nil for any other condition.
+func (t *Tree) comparison(cond *Cond) (column *semantics.Column, constants []parse.Expr) {
+	switch x := cond.Node.(type) {
 	case *parse.Binary:
 		if !isComparison(x.Op) {
-			break
+			return nil, nil
 		}
-		if column, constants = c.ColumnOf(x.Left), []parse.Expr{x.Right}; column == nil {
-			column, constants = c.ColumnOf(x.Right), []parse.Expr{x.Left}
+		side, other := x.Left, x.Right
+		if cond.ColumnOf(side) == nil { // 5 < a
+			side, other = other, side
 		}
+		column = cond.ColumnOf(side)
+		constants = []parse.Expr{other}
 	case *parse.Between:
-		column, constants = c.ColumnOf(x.Expr), []parse.Expr{x.Low, x.High}
-	case *parse.InExpr:
-		column, constants = c.ColumnOf(x.Expr), x.List
+		column = cond.ColumnOf(x.Expr)
+		constants = []parse.Expr{x.Low, x.High}
+	case *parse.InExpr: // with a subquery, the list is empty
+		column = cond.ColumnOf(x.Expr)
+		constants = x.List
 	}
-	if len(constants) == 0 || !all(constants, func(e parse.Expr) bool { return t.plain(c.Unit, e, nil) }) {
+	if len(constants) == 0 || !all(constants, func(e parse.Expr) bool { return t.plain(cond.Unit, e, nil) }) {
 		return nil, nil
 	}
 	return column, constants
 }
 
-// pushComparison applies a comparison with constants to an equal column of r.
-func (p *Decomposition) pushComparison(r *Route, c *Cond) {
-	column, constants := p.comparison(c)
+// pushComparison applies a comparison with constants to an equal column of r, so that
+// a.x = b.y AND a.x > 5 also filters b.
+func (d *Decomposition) pushComparison(r *Route, cond *Cond) {
+	column, constants := d.comparison(cond)
 	if column == nil {
 		return
 	}
-	literals := func(kinds ...parse.LitKind) bool {
+	areLiterals := func(kinds ...parse.LitKind) bool {
 		return all(constants, func(e parse.Expr) bool {
 			lit, ok := e.(*parse.Literal)
 			return ok && lit.Introducer == "" && slices.Contains(kinds, lit.Kind)
 		})
 	}
-	for _, other := range p.facts(r.within).class(column) {
-		ok := other == column
-		switch class := semantics.Classify(column.Type).Class; {
-		case ok:
-		case class == semantics.Text: // other constants may not be compared in the column's collation
-			ok = literals(parse.LitString)
-		case class == semantics.Exact, class == semantics.Temporal:
-			ok = column.Type.SQL == other.Type.SQL || class == semantics.Exact &&
-				literals(parse.LitInt, parse.LitDecimal)
+	// A server converts the constants according to the column, so equal columns need not agree.
+	comparesAlike := func(other *semantics.Column) bool {
+		switch semantics.Classify(column.Type).Class {
+		case semantics.Text: // other constants may not be compared in the column's collation
+			return areLiterals(parse.LitString)
+		case semantics.Exact:
+			return column.Type.SQL == other.Type.SQL || areLiterals(parse.LitInt, parse.LitDecimal)
+		case semantics.Temporal:
+			return column.Type.SQL == other.Type.SQL
 		}
-		if ok && slices.Contains(r.Inputs, other.Source) {
-			r.Implied = append(r.Implied, Filter{c.Unit, [][]parse.Expr{{c.Node}}, other})
+		return false
+	}
+	for _, other := range d.facts(r.within).class(column) {
+		if slices.Contains(r.Inputs, other.Source) && (other == column || comparesAlike(other)) {
+			r.Implied = append(r.Implied, Filter{Unit: cond.Unit, Any: [][]parse.Expr{{cond.Node}}, Column: other})
 			return
 		}
 	}
 }
 
 // project finds the values that the final query reads from r.
-func (p *Decomposition) project(r *Route) {
-	s, used := r.Select, map[*semantics.Column]bool{}
-	r.Columns, r.Matches = nil, nil
+func (d *Decomposition) project(r *Route) {
+	s := r.Select
+	used := map[*semantics.Column]bool{}
+	r.Columns = nil
+	r.Matches = nil
+	// The final query does not read the operands of what the route evaluates.
 	s.Walk(s.Node, func(u *semantics.Unit, n parse.Node) bool {
-		if p.Omits(u, n) {
+		if d.Omits(u, n) {
 			return false
 		}
 		switch x := n.(type) {
@@ -342,27 +410,32 @@ func (p *Decomposition) project(r *Route) {
 			used[u.Refs[x].Column] = true
 		case *parse.FuncCall:
 			return !slices.Contains(r.Partials, x)
-		case *parse.Match:
-			if u == s.Unit && p.plain(u, x, r.Sources()) {
+		case *parse.Match: // only the shard has the full-text index
+			if u == s.Unit && d.plain(u, x, r.Sources()) {
 				r.Matches = append(r.Matches, x)
 				return false
 			}
 		}
 		return true
 	})
-	for _, o := range s.Outputs {
-		used[o.Column] = used[o.Column] || !s.IgnoresStars()
+	// Stars and USING read columns without naming them in a node.
+	if !s.IgnoresStars() {
+		for _, o := range s.Outputs {
+			used[o.Column] = true
+		}
 	}
 	s.Join.Each(func(j *Join) {
-		for _, c := range j.Conds {
-			if !c.Pushed {
-				used[c.Pair[0]], used[c.Pair[1]] = true, true
+		for _, cond := range j.Conds {
+			if !cond.Pushed {
+				used[cond.Pair[0]] = true
+				used[cond.Pair[1]] = true
 			}
 		}
 	})
-	for _, src := range r.Sources() {
-		for _, c := range src.Columns {
-			if used[c] || p.Unresolved[strings.ToLower(c.Name)] {
+	for _, source := range r.Sources() {
+		for _, c := range source.Columns {
+			// The server must see every candidate for an unresolved name, to choose or to complain.
+			if used[c] || d.Unresolved[strings.ToLower(c.Name)] {
 				r.Columns = append(r.Columns, c)
 			}
 		}
@@ -371,39 +444,59 @@ func (p *Decomposition) project(r *Route) {
 
 // IgnoresStars reports whether the columns that a star selects have no effect, as in EXISTS.
 func (s *Select) IgnoresStars() bool {
-	return s.exists && !s.Grouped() && s.Having() == nil && len(s.Order) == 0
+	// These clauses can refer to the selected columns by name or position.
+	mayReadOutputs := s.Grouped() || s.Having() != nil || len(s.Order) > 0
+	return s.exists && !mayReadOutputs
 }
 
 // Equijoin returns the key columns of the first and the second route, if the final query does
 // nothing but join two routes by integer keys and select columns. It returns nil otherwise.
-func (p *Decomposition) Equijoin() (pairs [][2]*semantics.Column) {
-	s := p.Selects[p.Root.Block]
-	if s == nil || s.Select == nil || len(p.Routes) != 2 || len(p.Unresolved) > 0 || s.Open || s.Grouped() ||
-		s.Distinct() || s.Having() != nil || len(s.Order) > 0 || s.Limit != nil || s.Select.Procedure.End > 0 ||
-		!p.mergeable(s) ||
-		!all(s.Sources, (*semantics.Source).Stored) ||
-		!all(s.Outputs, func(o *semantics.Output) bool { return o.Column != nil }) {
+func (d *Decomposition) Equijoin() (pairs [][2]*semantics.Column) {
+	s := d.Selects[d.Root.Block]
+	if s == nil || s.Select == nil || len(d.Routes) != 2 {
 		return nil
 	}
-	left, right := p.Routes[0], p.Routes[1]
-	integerIn := func(r *Route, c *semantics.Column) bool {
-		return c != nil && p.RouteOf[c.Source] == r && !c.Type.Zerofill &&
-			(c.Type.Kind == value.KindInt || c.Type.Kind == value.KindUint)
+	// The gateway evaluates no expressions and no later clauses.
+	combinesRows := s.Grouped() || s.Distinct() || s.Having() != nil
+	finishesResult := len(s.Order) > 0 || s.Limit != nil || s.Select.Procedure.End > 0
+	selectsColumns := !s.Open && all(s.Outputs, func(o *semantics.Output) bool { return o.Column != nil })
+	if combinesRows || finishesResult || !selectsColumns {
+		return nil
 	}
-	ok := !left.Optional() && right.Select == s
+	if !d.mergeable(s) || !all(s.Sources, (*semantics.Source).Stored) {
+		return nil
+	}
+	// The join keeps the unmatched rows of the first route only, and both must be in this block.
+	left, right := d.Routes[0], d.Routes[1]
+	if left.Optional() || right.Select != s {
+		return nil
+	}
+
+	// The gateway compares text, which is equal for equal integers unless they are padded.
+	isIntegerOf := func(r *Route, c *semantics.Column) bool {
+		if c == nil || d.RouteOf[c.Source] != r {
+			return false
+		}
+		return !c.Type.Zerofill && (c.Type.Kind == value.KindInt || c.Type.Kind == value.KindUint)
+	}
+	onlyKeys := true
 	s.Join.Each(func(j *Join) {
-		for _, c := range j.Conds {
-			pair := c.Equality()
-			if integerIn(right, pair[0]) {
-				pair[0], pair[1] = pair[1], pair[0]
+		for _, cond := range j.Conds {
+			if cond.Pushed {
+				continue
 			}
-			if !c.Pushed {
-				pairs, ok = append(pairs, pair), ok && j == right.within && integerIn(left, pair[0]) &&
-					integerIn(right, pair[1])
+			pair := cond.Equality()
+			if isIntegerOf(right, pair[0]) {
+				pair = reversed(pair)
 			}
+			// After a LEFT JOIN, an equality in WHERE filters the result instead of pairing rows.
+			isKey := j == right.within && isIntegerOf(left, pair[0]) && isIntegerOf(right, pair[1])
+			onlyKeys = onlyKeys && isKey
+			pairs = append(pairs, pair)
 		}
 	})
-	if !ok || len(pairs) == 0 || !slices.Contains(right.Inputs, pairs[0][1].Source) {
+	// The first pair becomes a key filter, which cannot apply to a route's own outer join.
+	if !onlyKeys || len(pairs) == 0 || !slices.Contains(right.Inputs, pairs[0][1].Source) {
 		return nil
 	}
 	return pairs
@@ -412,6 +505,7 @@ func (p *Decomposition) Equijoin() (pairs [][2]*semantics.Column) {
 // comparesGroupExpr reports whether s is a subquery, as of IN, that groups by an expression and has
 // HAVING. MySQL adds the comparison to that clause, and then checks the expression's columns.
 func (s *Select) comparesGroupExpr() bool {
-	return s.asSet && s.Parent != nil && s.Having() != nil &&
-		slices.ContainsFunc(s.Group, func(g semantics.Term) bool { return g.Column == nil })
+	isSubquery := s.asSet && s.Parent != nil
+	groupsByExpr := slices.ContainsFunc(s.Group, func(term semantics.Term) bool { return term.Column == nil })
+	return isSubquery && groupsByExpr && s.Having() != nil
 }

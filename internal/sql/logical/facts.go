@@ -30,19 +30,22 @@ func (t *Tree) facts(j *Join) *facts {
 	if j.known != nil {
 		return j.known
 	}
+	// Facts flow only inwards: a LEFT JOIN keeps the outer rows that fail its ON. So the enclosing
+	// facts are copied before any are added.
 	outer := t.facts(j.parent)
 	f := &facts{maps.Clone(outer.classes), slices.Clip(outer.lists)}
 	pairs := slices.Clone(j.links)
-	for _, c := range j.Conds {
-		if c.Node == nil {
-			pairs = append(pairs, c.Pair)
+	for _, cond := range j.Conds {
+		if cond.Node == nil {
+			pairs = append(pairs, cond.Pair)
 			continue
 		}
-		d := t.derive(c.Unit, c.Node)
-		pairs, f.lists = append(pairs, d.pairs...), append(f.lists, d.lists...)
+		derived := t.derive(cond.Unit, cond.Node)
+		pairs = append(pairs, derived.pairs...)
+		f.lists = append(f.lists, derived.lists...)
 	}
-	for _, p := range pairs {
-		f.unite(p[0], p[1])
+	for _, pair := range pairs {
+		f.unite(pair[0], pair[1])
 	}
 	j.known = f
 	return f
@@ -59,8 +62,11 @@ func (f *facts) equal(x, y *semantics.Column) bool {
 	return x != nil && (x == y || slices.Contains(f.classes[x], y))
 }
 
+// unite records that two columns are equal, if that equality is transitive.
 func (f *facts) unite(x, y *semantics.Column) {
-	if f.equal(x, y) || !semantics.Comparable(x.Type, y.Type) && (!Uncataloged(x) || !Uncataloged(y)) {
+	// '1' = 1 and 1 = '01', but '1' <> '01'. Without definitions, the vschema is trusted.
+	transitive := semantics.Comparable(x.Type, y.Type) || Uncataloged(x) && Uncataloged(y)
+	if !transitive || f.equal(x, y) {
 		return
 	}
 	class := slices.Concat(f.class(x), f.class(y))
@@ -71,12 +77,17 @@ func (f *facts) unite(x, y *semantics.Column) {
 
 // Uncataloged reports whether c, which may be nil, is in a table that the catalog lacks.
 func Uncataloged(c *semantics.Column) bool {
-	return c != nil && c.Source.Open && (c.Source.Stored() || c.Source.Kind == semantics.System)
+	if c == nil || !c.Source.Open {
+		return false
+	}
+	// A derived table can be open too, but its columns may be any expressions.
+	return c.Source.Stored() || c.Source.Kind == semantics.System
 }
 
 // list returns the shortest list of values for c. It has no values if there is none.
 func (f *facts) list(c *semantics.Column) (best valueList) {
 	for _, l := range f.lists {
+		// All lists hold at once, so any is correct. The shortest selects the fewest shards.
 		if f.equal(c, l.column) && (best.values == nil || len(l.values) < len(best.values)) {
 			best = l
 		}
@@ -100,6 +111,7 @@ type derivation struct {
 	lists []valueList
 }
 
+// derive returns the equalities and lists of constants that hold wherever e is true.
 func (t *Tree) derive(u *semantics.Unit, e parse.Expr) (d derivation) {
 	for _, conjunct := range operands("AND", e) {
 		switch x := conjunct.(type) {
@@ -110,16 +122,20 @@ func (t *Tree) derive(u *semantics.Unit, e parse.Expr) (d derivation) {
 		case *parse.Binary:
 			if x.Op == "OR" {
 				common := either(t.derive(u, x.Left), t.derive(u, x.Right))
-				d.pairs, d.lists = append(d.pairs, common.pairs...), append(d.lists, common.lists...)
+				d.pairs = append(d.pairs, common.pairs...)
+				d.lists = append(d.lists, common.lists...)
+				continue
 			}
-			l, r := members(x.Left), members(x.Right)
-			if len(l) != len(r) || x.Op != "=" && (x.Op != "<=>" || !isValue(x.Left) && !isValue(x.Right)) {
+			// Facts must reject NULL. a <=> 5 does, but a <=> b and a <=> ? may not.
+			isEquality := x.Op == "=" || x.Op == "<=>" && (isValue(x.Left) || isValue(x.Right))
+			left, right := members(x.Left), members(x.Right) // (a, b) = (1, c) has two equalities
+			if !isEquality || len(left) != len(right) {
 				continue
 			}
 			t.deriveLists(&d, u, x.Left, []parse.Expr{x.Right}, nil)
 			t.deriveLists(&d, u, x.Right, []parse.Expr{x.Left}, nil)
-			for i := range l {
-				if a, b := u.ColumnOf(l[i]), u.ColumnOf(r[i]); a != nil && b != nil {
+			for i := range left {
+				if a, b := u.ColumnOf(left[i]), u.ColumnOf(right[i]); a != nil && b != nil {
 					d.pairs = append(d.pairs, [2]*semantics.Column{a, b})
 				}
 			}
@@ -133,40 +149,51 @@ func isValue(e parse.Expr) bool {
 	return ok && lit.Kind != parse.LitNull
 }
 
-// deriveLists adds the consequences of left IN (rows).
+// deriveLists adds the consequences of left IN (rows). in is that condition, or nil for an equality.
 func (t *Tree) deriveLists(d *derivation, u *semantics.Unit, left parse.Expr, rows []parse.Expr, in *parse.InExpr) {
 	columns := members(left)
+	// The planner can divide a list among the shards only if it has plain values, and is not in a
+	// view or WITH query.
 	if len(columns) > 1 || u != t.Unit {
 		in = nil
 	}
+	if !all(rows, func(row parse.Expr) bool { return len(members(row)) == len(columns) }) {
+		return // the server reports the error
+	}
 	for i, e := range columns {
-		l := valueList{column: u.ColumnOf(e), in: in}
-		if l.column != nil && all(rows, func(row parse.Expr) bool {
-			items := members(row)
-			if len(items) != len(columns) {
-				return false
-			}
-			l.values = append(l.values, semantics.Expr{Unit: u, Node: items[i]})
-			return t.ctx.Routable(l.values[len(l.values)-1])
-		}) {
-			d.lists = append(d.lists, l)
+		list := valueList{column: u.ColumnOf(e), in: in}
+		if list.column == nil {
+			continue
+		}
+		for _, row := range rows {
+			list.values = append(list.values, semantics.Expr{Unit: u, Node: members(row)[i]})
+		}
+		// One other expression, as in id IN (1, a), may match rows on any shard.
+		if all(list.values, t.ctx.Routable) {
+			d.lists = append(d.lists, list)
 		}
 	}
 }
 
 // either returns the consequences of x OR y.
 func either(x, y derivation) (d derivation) {
-	for _, p := range x.pairs {
-		if slices.Contains(y.pairs, p) || slices.Contains(y.pairs, [2]*semantics.Column{p[1], p[0]}) {
-			d.pairs = append(d.pairs, p)
+	// An equality holds only if both branches have it.
+	for _, pair := range x.pairs {
+		if slices.Contains(y.pairs, pair) || slices.Contains(y.pairs, reversed(pair)) {
+			d.pairs = append(d.pairs, pair)
 		}
 	}
-	for _, l := range x.lists {
-		if i := slices.IndexFunc(y.lists, func(o valueList) bool { return o.column == l.column }); i >= 0 {
-			d.lists = append(d.lists, valueList{column: l.column, values: append(l.values, y.lists[i].values...)})
+	// id = 1 OR id = 2 is id IN (1, 2).
+	for _, list := range x.lists {
+		if i := slices.IndexFunc(y.lists, func(other valueList) bool { return other.column == list.column }); i >= 0 {
+			d.lists = append(d.lists, valueList{column: list.column, values: append(list.values, y.lists[i].values...)})
 		}
 	}
 	return d
+}
+
+func reversed(pair [2]*semantics.Column) [2]*semantics.Column {
+	return [2]*semantics.Column{pair[1], pair[0]}
 }
 
 // Assume records that a column of an INSERT's target has the value e. It must precede other calls.

@@ -26,7 +26,7 @@ const (
 	rowsPerKey       = 20   // rows with one value of a non-unique index
 	equalSelectivity = 0.05
 	otherSelectivity = 0.3
-	maxProbes        = 3
+	maxKeyFilters    = 3
 )
 
 func tableSize(s *semantics.Source) float64 {
@@ -52,26 +52,28 @@ func Indexed(c *semantics.Column) bool {
 }
 
 // selectivity estimates the fraction of rows that pass the route's own filters.
-func (p *Decomposition) selectivity(r *Route) float64 {
+func (d *Decomposition) selectivity(r *Route) float64 {
 	share := 1.0
 	for range r.Implied {
 		share *= otherSelectivity
 	}
-	for _, c := range r.Conds {
-		if c.Equality()[0] == nil && len(p.inspectCond(c).columns) > 0 {
+	for _, cond := range r.Conds {
+		// A join of merged tables, or a constant condition, is assumed to keep all rows.
+		if cond.Equality()[0] == nil && len(d.inspectCond(cond).columns) > 0 {
 			share *= otherSelectivity
 		}
 	}
+	// A list of constants allows a better estimate for its condition.
 	for _, s := range r.Inputs {
 		for _, c := range s.Columns {
-			switch n := float64(len(p.facts(r.within).list(c).values)); {
-			case n == 0:
+			switch values := float64(len(d.facts(r.within).list(c).values)); {
+			case values == 0:
 			case hasUniqueKey(s, func(x *semantics.Column) bool { return x == c }):
-				share = min(share, n/tableSize(s))
+				share = min(share, values/tableSize(s))
 			case Indexed(c):
-				share = min(share, n*rowsPerKey/tableSize(s))
-			default:
-				share *= min(1, n*equalSelectivity/otherSelectivity)
+				share = min(share, values*rowsPerKey/tableSize(s))
+			default: // replaces the factor that was applied above
+				share *= min(1, values*equalSelectivity/otherSelectivity)
 			}
 		}
 	}
@@ -84,91 +86,114 @@ func (p *Decomposition) selectivity(r *Route) float64 {
 	return share
 }
 
-// schedule orders the routes, taking the smallest expected result first, and gives each the probes
-// that the earlier ones make possible.
-func (p *Decomposition) schedule() {
-	pending := p.Routes
-	p.Routes = nil
-	own, fetched, candidates := map[*Route]float64{}, map[*Route]float64{}, map[*Route][]KeyFilter{}
+// schedule orders the routes, taking the smallest expected result first, and gives each the key
+// filters that the earlier ones make possible. All shares are fractions of a route's rows.
+func (d *Decomposition) schedule() {
+	pending := d.Routes
+	d.Routes = nil
+	ownShare := map[*Route]float64{}
+	candidates := map[*Route][]KeyFilter{}
 	for _, r := range pending {
-		own[r], candidates[r] = p.selectivity(r), p.probes(r)
+		ownShare[r] = d.selectivity(r)
+		candidates[r] = d.keyFilters(r)
 	}
-	gain := func(x KeyFilter) float64 {
-		if x.Query != nil {
+	fetchedShare := map[*Route]float64{} // of the routes that are scheduled
+
+	// If an earlier route returns a tenth of its rows, its keys are assumed to match a tenth here.
+	filterShare := func(f KeyFilter) float64 {
+		if f.Query != nil {
 			return equalSelectivity
 		}
-		return fetched[x.After[0]]
+		return fetchedShare[f.After[0]]
 	}
-	ready := func(x KeyFilter) bool {
-		return all(x.After, func(r *Route) bool { _, ok := fetched[r]; return ok })
-	}
-	share := func(r *Route) float64 {
-		best := 1.0
-		for _, x := range candidates[r] {
-			if ready(x) {
-				best = min(best, gain(x))
+	// usable returns the filters whose inputs are scheduled, the most selective first.
+	usable := func(r *Route) (out []KeyFilter) {
+		for _, f := range candidates[r] {
+			if all(f.After, func(input *Route) bool { return slices.Contains(d.Routes, input) }) {
+				out = append(out, f)
 			}
 		}
-		return own[r] * best
+		slices.SortStableFunc(out, func(a, b KeyFilter) int { return cmp.Compare(filterShare(a), filterShare(b)) })
+		return out
 	}
-	rows := func(r *Route) float64 {
-		if r.Grouped && len(r.Columns) == 0 {
+	share := func(r *Route) float64 {
+		if filters := usable(r); len(filters) > 0 {
+			return ownShare[r] * min(1, filterShare(filters[0]))
+		}
+		return ownShare[r]
+	}
+	cost := func(r *Route) float64 {
+		if r.Grouped && len(r.Columns) == 0 { // one row from each shard
 			return 0
 		}
-		// Unfiltered routes wait for filtered ones, which may provide probes.
 		if s := share(r); s < 1 {
 			return s * r.size()
 		}
+		// Unfiltered routes wait for filtered ones, which may provide key filters.
 		return r.size() * rowsPerKey
 	}
+
 	for len(pending) > 0 {
-		r := slices.MinFunc(pending, func(a, b *Route) int { return cmp.Compare(rows(a), rows(b)) })
-		usable := slices.DeleteFunc(slices.Clone(candidates[r]), func(x KeyFilter) bool { return !ready(x) })
-		slices.SortStableFunc(usable, func(a, b KeyFilter) int { return cmp.Compare(gain(a), gain(b)) })
-		for i, x := range usable {
-			repeats := func(o KeyFilter) bool {
-				return o.Operator == x.Operator && p.facts(r.within).equal(o.Column, x.Column)
-			}
-			if len(r.KeyFilters) < maxProbes && (i == 0 || gain(x) < 1) && !slices.ContainsFunc(r.KeyFilters, repeats) {
-				r.KeyFilters = append(r.KeyFilters, x)
+		next := slices.MinFunc(pending, func(a, b *Route) int { return cmp.Compare(cost(a), cost(b)) })
+		for i, f := range usable(next) {
+			repeats := slices.ContainsFunc(next.KeyFilters, func(chosen KeyFilter) bool {
+				return chosen.Operator == f.Operator && d.facts(next.within).equal(chosen.Column, f.Column)
+			})
+			// Even the keys of a whole table may be few, so the first filter is always tried.
+			promising := i == 0 || filterShare(f) < 1
+			if promising && !repeats && len(next.KeyFilters) < maxKeyFilters {
+				next.KeyFilters = append(next.KeyFilters, f)
 			}
 		}
-		fetched[r] = share(r)
-		p.Routes, pending = append(p.Routes, r), slices.DeleteFunc(pending, func(o *Route) bool { return o == r })
+		fetchedShare[next] = share(next)
+		d.Routes = append(d.Routes, next)
+		pending = slices.DeleteFunc(pending, func(r *Route) bool { return r == next })
 	}
 }
 
-// probeable reports whether values of c can be written as literals that compare like the column.
-func probeable(c *semantics.Column) bool {
-	class := semantics.Classify(c.Type).Class
-	return class == semantics.Exact || class == semantics.Text ||
-		class == semantics.Temporal && strings.HasPrefix(c.Type.Base, "date")
+// filterable reports whether values of c can be written as literals that compare like the column.
+func filterable(c *semantics.Column) bool {
+	switch semantics.Classify(c.Type).Class {
+	case semantics.Exact, semantics.Text:
+		return true
+	case semantics.Temporal: // DATE and DATETIME; a TIMESTAMP literal is ambiguous in a repeated hour
+		return strings.HasPrefix(c.Type.Base, "date")
+	}
+	return false
 }
 
-// probes returns the probes that would be valid for r if their routes were fetched first.
-func (p *Decomposition) probes(r *Route) (out []KeyFilter) {
-	if r.Limit > 0 || p.isWhole(r.Inputs[0]) {
+// keyFilters returns the key filters that would be valid for r if their routes were fetched first.
+func (d *Decomposition) keyFilters(r *Route) (out []KeyFilter) {
+	// A filter would change which rows are within the limit, or the word counts of a ranking.
+	if r.Limit > 0 || d.isWhole(r.Inputs[0]) {
 		return nil
 	}
-	known := []*facts{p.facts(r.within)}
-	for _, c := range r.within.Conds {
-		if c.Pushed {
+	// Facts do not leave a subquery in general. But a row passes IN or EXISTS only if the subquery
+	// has a match, so that subquery's equalities restrict the row as well.
+	known := []*facts{d.facts(r.within)}
+	for _, cond := range r.within.Conds {
+		if cond.Pushed {
 			continue
 		}
-		if s := p.semijoin(c); s != nil {
-			known = append(known, p.facts(s.Join))
+		if s := d.semijoin(cond); s != nil {
+			known = append(known, d.facts(s.Join))
 		}
-		out = append(out, p.scalarProbes(r, c)...)
+		if f, ok := d.scalarFilter(r, cond); ok {
+			out = append(out, f)
+		}
 	}
 	for _, s := range r.Inputs {
 		for _, c := range s.Columns {
+			if !filterable(c) {
+				continue
+			}
 			for _, f := range known {
-				for _, other := range f.classes[c] {
-					from := other.Origin()
-					if o := p.RouteOf[from.Source]; o != nil && o != r && probeable(c) &&
-						slices.Contains(o.Columns, from) {
+				for _, equal := range f.classes[c] {
+					// The values come from a temporary table, which must contain the column.
+					from := equal.Origin()
+					if input := d.RouteOf[from.Source]; input != nil && input != r && slices.Contains(input.Columns, from) {
 						out = append(out, KeyFilter{
-							Column: c, Operator: "IN", From: from, Type: from.Type, After: []*Route{o},
+							Column: c, Operator: "IN", From: from, Type: from.Type, After: []*Route{input},
 						})
 					}
 				}
@@ -178,73 +203,93 @@ func (p *Decomposition) probes(r *Route) (out []KeyFilter) {
 	return out
 }
 
-// semijoin returns the subquery whose join must have a row for c to be true, or nil.
-func (p *Decomposition) semijoin(c *Cond) *Select {
+// semijoin returns the subquery whose join must have a row for cond to be true, or nil.
+func (d *Decomposition) semijoin(cond *Cond) *Select {
 	var q parse.Query
-	if x, ok := c.Node.(*parse.InExpr); ok && !x.Not {
+	if x, ok := cond.Node.(*parse.InExpr); ok && !x.Not {
 		q = x.Query
-	} else if x, ok := c.Node.(*parse.Subquery); ok && x.Kind == "EXISTS" {
+	} else if x, ok := cond.Node.(*parse.Subquery); ok && x.Kind == "EXISTS" {
 		q = x.Query
 	}
 	if q == nil {
 		return nil
 	}
-	s := p.Selects[c.Queries[q].Unparen().Block]
-	if s == nil || s.Rollup() || s.Grouped() && len(s.Group) == 0 {
+	// EXISTS (SELECT COUNT(*) ...) is true even if the join has no row.
+	s := d.Selects[cond.Queries[q].Unparen().Block]
+	if s == nil || s.Rollup() || s.Scalar() {
 		return nil
 	}
 	return s
 }
 
-// scalarProbes handles a comparison of a column with an uncorrelated subquery of at most one row.
-func (p *Decomposition) scalarProbes(r *Route, c *Cond) []KeyFilter {
-	x, ok := c.Node.(*parse.Binary)
-	if !ok {
-		return nil
+// filterOperators maps a comparison to a filter that keeps at least the same rows.
+var filterOperators = map[string]string{"=": "IN", ">": ">=", ">=": ">=", "<": "<=", "<=": "<="}
+
+// scalarFilter returns a key filter for a condition that compares a column of r with an uncorrelated
+// subquery of at most one row, as in price > (SELECT AVG(price) FROM item).
+func (d *Decomposition) scalarFilter(r *Route, cond *Cond) (_ KeyFilter, ok bool) {
+	x, ok := cond.Node.(*parse.Binary)
+	if !ok || filterOperators[x.Op] == "" {
+		return KeyFilter{}, false
 	}
-	probe := KeyFilter{
-		Column:   c.ColumnOf(x.Left),
-		Operator: map[string]string{"=": "IN", ">": ">=", ">=": ">=", "<": "<=", "<=": "<="}[x.Op],
+	column := cond.ColumnOf(x.Left)
+	if column == nil || !filterable(column) || !slices.Contains(r.Inputs, column.Source) {
+		return KeyFilter{}, false
 	}
 	sub, ok := semantics.Unparen(x.Right).(*parse.Subquery)
-	if !ok || probe.Operator == "" || probe.Column == nil || !probeable(probe.Column) ||
-		!slices.Contains(r.Inputs, probe.Column.Source) || sub.Kind != "" {
-		return nil
+	if !ok || sub.Kind != "" {
+		return KeyFilter{}, false
 	}
-	q, inner := c.Queries[sub.Query], p.inspect(c.Unit, sub)
+	q := cond.Queries[sub.Query]
+	inner := d.inspect(cond.Unit, sub)
 	if !inner.over(nil) || q.Block == nil || len(q.Outputs) != 1 {
-		return nil
+		return KeyFilter{}, false
 	}
+	filter := KeyFilter{Column: column, Operator: filterOperators[x.Op]}
 	result := q.Outputs[0]
-	if from := result.Column; from != nil && x.Op == "=" && semantics.Comparable(from.Type, probe.Column.Type) {
-		// With several rows the statement must fail, even if no row of r matches any of them.
-		count, _, _ := p.Bounds(q)
-		fixed := func(k *semantics.Column) bool { _, ok := p.Constant(k); return ok }
-		if o := p.RouteOf[from.Source]; o != nil &&
-			(count == 1 || len(q.Block.Sources) == 1 && hasUniqueKey(from.Source, fixed)) {
-			probe.From, probe.Type, probe.After = from, from.Type, []*Route{o}
-			return []KeyFilter{probe}
+
+	// A plain column can supply its values as in a join. But with several rows the statement must
+	// fail, even if no row of r matches any of them, so the subquery must provably have at most one.
+	if from := result.Column; from != nil && x.Op == "=" && semantics.Comparable(from.Type, column.Type) {
+		count, _, _ := d.Bounds(q)
+		isFixed := func(c *semantics.Column) bool {
+			_, fixed := d.Constant(c)
+			return fixed
+		}
+		oneRow := count == 1 || len(q.Block.Sources) == 1 && hasUniqueKey(from.Source, isFixed)
+		if input := d.RouteOf[from.Source]; input != nil && oneRow {
+			filter.From = from
+			filter.Type = from.Type
+			filter.After = []*Route{input}
+			return filter, true
 		}
 	}
-	if s := p.Selects[q.Block]; !s.Grouped() || len(s.Group) > 0 || len(p.ungrouped(s)) > 0 {
-		return nil
+
+	// Otherwise the subquery runs once more for the filter, and must give the same single value.
+	if s := d.Selects[q.Block]; !s.Scalar() || len(d.ungrouped(s)) > 0 {
+		return KeyFilter{}, false
 	}
-	probe.Query = q
+	filter.Query = q
 	for _, s := range inner.tables {
-		if o := p.RouteOf[s]; o != nil && !slices.Contains(probe.After, o) {
-			probe.After = append(probe.After, o)
+		if input := d.RouteOf[s]; input != nil && !slices.Contains(filter.After, input) {
+			filter.After = append(filter.After, input)
 		}
 	}
-	if f, ok := result.Expr.(*parse.FuncCall); ok && (f.Name == "MIN" || f.Name == "MAX") && len(f.Args) == 1 {
-		if from := q.ColumnOf(f.Args[0]); from != nil && semantics.Comparable(from.Type, probe.Column.Type) {
-			probe.Type = from.Type
-			return []KeyFilter{probe}
+	// MIN and MAX have the type of their column, so the value can be written exactly.
+	if f, ok := result.Expr.(*parse.FuncCall); ok && len(f.Args) == 1 {
+		from := q.ColumnOf(f.Args[0])
+		isExtreme := f.Name == "MIN" || f.Name == "MAX"
+		if isExtreme && from != nil && semantics.Comparable(from.Type, column.Type) {
+			filter.Type = from.Type
+			return filter, true
 		}
 	}
-	if class := q.TypeOf(result.Expr).Class; class != semantics.Exact && class != semantics.Quotient || x.Op == "=" ||
-		semantics.Classify(probe.Column.Type).Class != semantics.Exact {
-		return nil
+	// Any other number is rounded outwards, which works only for a range.
+	class := q.TypeOf(result.Expr).Class
+	isDecimal := class == semantics.Exact || class == semantics.Quotient
+	if !isDecimal || x.Op == "=" || semantics.Classify(column.Type).Class != semantics.Exact {
+		return KeyFilter{}, false
 	}
-	p.ctx.Guard(semantics.Expr{Unit: q.Unit, Node: result.Expr})
-	return []KeyFilter{probe}
+	d.ctx.Guard(semantics.Expr{Unit: q.Unit, Node: result.Expr}) // the literals decide the type
+	return filter, true
 }

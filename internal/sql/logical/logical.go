@@ -2,8 +2,9 @@
 //
 // Build turns each query block into a tree of joins and derives the facts that hold for their rows.
 // The rules in placement.go use the facts to prove that a whole statement runs on one shard, or on
-// each shard independently. For any other statement, Decomposition merges subtrees into routes and pushes
-// filters, projections, partial aggregates and limits into them. Package plan generates the SQL.
+// each shard independently. For any other statement, Decompose merges subtrees into routes and
+// pushes filters, projections, partial aggregates and limits into them. Package planner generates
+// the SQL.
 package logical
 
 import (
@@ -45,7 +46,7 @@ type Tree struct {
 	*semantics.Statement
 	Selects map[*semantics.Block]*Select
 	Effect  Effect // the strongest in the statement
-	// Whole lists the tables whose routes must return all rows. The caller sets it before Decomposition.
+	// Whole lists the tables whose routes must return all rows. The caller sets it before Decompose.
 	Whole []*semantics.Source
 
 	ctx  Context
@@ -58,7 +59,7 @@ type Tree struct {
 type Select struct {
 	*semantics.Block
 	Join *Join
-	// Merged is true if Decomposition combined tables, so that FROM and WHERE must be generated from Join.
+	// Merged is true if routes combine tables, so that FROM and WHERE must be generated from Join.
 	Merged bool
 
 	asSet  bool             // duplicate result rows do not matter, as in IN and EXISTS
@@ -68,8 +69,11 @@ type Select struct {
 
 // FiltersOuterJoin reports whether s is an IN, EXISTS or ANY subquery of an outer join's condition.
 func (s *Select) FiltersOuterJoin() bool {
-	j := s.Join.parent
-	return s.asSet && s.Parent != nil && j != nil && j.parent != nil && slices.Contains(j.parent.Outer, j)
+	if !s.asSet || s.Parent == nil {
+		return false
+	}
+	filtered := s.Join.parent // the join whose condition contains s
+	return filtered != nil && filtered.parent != nil && slices.Contains(filtered.parent.Outer, filtered)
 }
 
 // Join is the product of Inputs, left-joined with each of Outer in turn and filtered by Conds. For
@@ -114,6 +118,7 @@ func Build(s *semantics.Statement, ctx Context) *Tree {
 		Statement: s, ctx: ctx, Selects: map[*semantics.Block]*Select{}, home: map[*semantics.Source]*Join{},
 		keys: map[*semantics.Source][]key{},
 	}
+	// The effect comes first, because it limits what the queries may assume.
 	t.Effect = t.inspect(s.Unit, s.Root.Node).effect
 	t.query(s.Root, consumer{})
 	return t
@@ -121,17 +126,21 @@ func Build(s *semantics.Statement, ctx Context) *Tree {
 
 // consumer describes how the result of a query is used.
 type consumer struct {
-	join          *Join
-	columns       []*semantics.Column // a result row matters only if it equals these; entries may be nil
-	notNull       bool                // columns applies only to result columns that cannot be NULL
-	asSet, exists bool
-	union         *semantics.Query
+	join    *Join               // its facts hold within the query
+	columns []*semantics.Column // a result row matters only if it equals these; entries may be nil
+	notNull bool                // columns applies only to result columns that cannot be NULL
+	asSet   bool                // see Select
+	exists  bool
+	union   *semantics.Query
 }
 
+// query builds the blocks of q. It passes down what use allows them to assume.
 func (t *Tree) query(q *semantics.Query, use consumer) {
 	for _, sub := range q.Subqueries {
 		t.query(sub, consumer{})
 	}
+	// Dropping a row that the consumer ignores would let another row within the LIMIT, or change
+	// @n := @n + 1. With unknown columns, the positions in use.columns mean nothing.
 	if q.Limit != nil || q.Open || t.Effect == Serial {
 		use = consumer{join: use.join}
 	}
@@ -140,13 +149,18 @@ func (t *Tree) query(q *semantics.Query, use consumer) {
 		return
 	}
 	if op, ok := q.Node.(*parse.SetOpStmt); ok {
-		use.asSet, use.exists = op.Op == "UNION" && (use.asSet || !op.All), false
+		// EXCEPT ALL and INTERSECT ALL count duplicates. Every set operation needs the columns.
+		use.asSet = op.Op == "UNION" && (use.asSet || !op.All)
+		use.exists = false
+		// If the arms have different types, the consumer compares converted values. A column that
+		// is NOT NULL in one arm may be NULL in the other.
 		use.columns = slices.Clone(use.columns)
 		for i := range use.columns {
 			if q.OutputType(i) == nil || use.notNull {
 				use.columns[i] = nil
 			}
 		}
+		// Only in UNION ALL does each row of an arm count toward the LIMIT.
 		if !isUnionAll(q) {
 			use.union = nil
 		} else if q.Limit != nil {
@@ -163,35 +177,48 @@ func isUnionAll(q *semantics.Query) bool {
 	return ok && op.Op == "UNION" && op.All
 }
 
+// block builds the join of one block, and then the queries nested in it, which inherit its facts.
 func (t *Tree) block(b *semantics.Block, use consumer) {
 	s := &Select{Block: b, Join: &Join{parent: use.join}, asSet: use.asSet, exists: use.exists, union: use.union}
 	t.Selects[b] = s
 	t.flatten(b.Unit, b.From, s.Join)
 	s.Join.add(b.Unit, b.Where)
+
+	// In a IN (SELECT b FROM u), only the rows with b = a matter, so facts about a also restrict u.
 	for i, outer := range use.columns[:min(len(use.columns), len(b.Outputs))] {
-		if c := b.Outputs[i].Column; outer != nil && s.commutes(c) && (!use.notNull || t.notNull(c)) {
-			s.Join.links = append(s.Join.links, [2]*semantics.Column{outer, c})
+		inner := b.Outputs[i].Column
+		if outer == nil || !s.commutes(inner) {
+			continue
+		}
+		if !use.notNull || t.notNull(inner) {
+			s.Join.links = append(s.Join.links, [2]*semantics.Column{outer, inner})
 		}
 	}
-	for _, src := range b.Sources {
+
+	for _, source := range b.Sources {
 		switch {
-		case src.Kind == semantics.Function:
-			t.subqueries(b.Unit, src.Node, nil)
-		case src.Query == nil:
-		case t.recursive(src):
-			t.query(src.Query, consumer{})
+		case source.Kind == semantics.Function:
+			t.subqueries(b.Unit, source.Node, nil)
+		case source.Query == nil:
+		case t.recursive(source): // a row that the consumer rejects may lead to one that it accepts
+			t.query(source.Query, consumer{})
 		default:
-			t.query(src.Query, consumer{join: t.home[src], columns: src.Columns})
+			t.query(source.Query, consumer{join: t.home[source], columns: source.Columns})
 		}
 	}
 	s.Join.Each(func(j *Join) {
-		for _, c := range j.Conds {
-			t.condition(c, j)
+		for _, cond := range j.Conds {
+			t.condition(cond, j)
 		}
 	})
+
+	// Subqueries in the other clauses can rely on WHERE, unless they also see values that did not
+	// pass it: newly assigned ones, or the NULLs of ROLLUP and of an aggregate over no rows.
+	seesAssigned := b.Select == nil && t.assignsTo(s.Join)
+	seesNulls := b.Rollup() || b.Scalar() && b.Parent != nil
 	within := s.Join
-	if b.Select == nil && t.assignsTo(s.Join) || b.Rollup() || b.Grouped() && len(b.Group) == 0 && b.Parent != nil {
-		within = use.join // the expressions also see values that did not pass WHERE
+	if seesAssigned || seesNulls {
+		within = use.join
 	}
 	for _, e := range b.Exprs {
 		t.subqueries(b.Unit, e, within)
@@ -205,23 +232,32 @@ func (t *Tree) block(b *semantics.Block, use consumer) {
 // assignment is evaluated.
 func (t *Tree) assignsTo(j *Join) bool {
 	update, ok := t.Root.Node.(*parse.UpdateStmt)
-	for i := 0; ok && i < len(update.Set)-1; i++ {
-		c := t.ColumnOf(&update.Set[i].Column)
-		if slices.ContainsFunc(j.Conds, func(x *Cond) bool { return slices.Contains(t.inspectCond(x).columns, c) }) {
+	if !ok {
+		return false
+	}
+	for i := range len(update.Set) - 1 { // nothing follows the last assignment
+		assigned := t.ColumnOf(&update.Set[i].Column)
+		usesIt := func(cond *Cond) bool { return slices.Contains(t.inspectCond(cond).columns, assigned) }
+		if slices.ContainsFunc(j.Conds, usesIt) {
 			return true
 		}
 	}
 	return false
 }
 
+// recursive reports whether s is a use of a WITH query that refers to itself.
 func (t *Tree) recursive(s *semantics.Source) bool {
 	return s.CTE != nil && slices.ContainsFunc(t.Sources, func(x *semantics.Source) bool { return x.Target == s })
 }
 
 // commutes reports whether filtering the block's result by c equals filtering its input.
 func (s *Select) commutes(c *semantics.Column) bool {
-	return c != nil && c.Source.Block == s.Block && !s.Rollup() && (!s.Grouped() || s.groupsBy(c)) &&
-		!slices.ContainsFunc(s.Windows, func(w *parse.Over) bool { return !slices.Contains(s.partition(w), c) })
+	if c == nil || c.Source.Block != s.Block {
+		return false
+	}
+	// The filter must remove whole groups and whole partitions. A ROLLUP total spans all groups.
+	keepsGroups := !s.Rollup() && (!s.Grouped() || s.groupsBy(c))
+	return keepsGroups && all(s.Windows, func(w *parse.Over) bool { return slices.Contains(s.partition(w), c) })
 }
 
 func (s *Select) groupsBy(c *semantics.Column) bool {
@@ -236,25 +272,32 @@ func (s *Select) partition(w *parse.Over) (columns []*semantics.Column) {
 	return columns
 }
 
+// notNull reports whether c, which may be nil, is never NULL in the rows of its block.
 func (t *Tree) notNull(c *semantics.Column) bool {
 	if c == nil || c.Def == nil || c.Def.Nullable {
 		return false
 	}
+	// On the inner side of an outer join, any column can be NULL.
 	return t.home[c.Source] == t.Selects[c.Source.Block].Join
 }
 
+// flatten adds the tables and conditions of f, which may be nil, to j.
 func (t *Tree) flatten(u *semantics.Unit, f *semantics.From, j *Join) {
 	if f == nil {
 		return
 	}
 	if f.Source != nil {
-		j.Inputs, t.home[f.Source] = append(j.Inputs, f.Source), j
+		j.Inputs = append(j.Inputs, f.Source)
+		t.home[f.Source] = j
 		return
 	}
 	t.flatten(u, f.Left, j)
+	// The ON of an inner join is like WHERE. That of an outer join restricts only its inner side,
+	// which therefore gets a Join of its own.
 	if f.Outer {
-		j = &Join{parent: j}
-		j.parent.Outer = append(j.parent.Outer, j)
+		inner := &Join{parent: j}
+		j.Outer = append(j.Outer, inner)
+		j = inner
 	}
 	t.flatten(u, f.Right, j)
 	j.add(u, f.On)
@@ -290,30 +333,34 @@ func members(e parse.Expr) []parse.Expr {
 
 // condition builds the subqueries of a conjunct. For IN, only the rows that equal the left side
 // matter. The same is true of NOT IN if neither side can be NULL.
-func (t *Tree) condition(c *Cond, j *Join) {
-	in, ok := c.Node.(*parse.InExpr)
+func (t *Tree) condition(cond *Cond, j *Join) {
+	in, ok := cond.Node.(*parse.InExpr)
 	if !ok || in.Query == nil {
-		t.subqueries(c.Unit, c.Node, j)
+		t.subqueries(cond.Unit, cond.Node, j)
 		return
 	}
 	use := consumer{join: j, asSet: true, notNull: in.Not}
 	for _, e := range members(in.Expr) {
-		col := c.ColumnOf(e)
-		if in.Not && (!t.notNull(col) || t.home[col.Source] != j) {
-			col = nil
+		column := cond.ColumnOf(e)
+		// NULL NOT IN (...) depends on whether the subquery has any row, on any shard.
+		if in.Not && (!t.notNull(column) || t.home[column.Source] != j) {
+			column = nil
 		}
-		use.columns = append(use.columns, col)
+		use.columns = append(use.columns, column)
 	}
-	t.subqueries(c.Unit, in.Expr, j)
-	t.query(c.Queries[in.Query], use)
+	t.subqueries(cond.Unit, in.Expr, j)
+	t.query(cond.Queries[in.Query], use)
 }
 
+// subqueries builds the queries in an expression that is evaluated for the rows of j.
 func (t *Tree) subqueries(u *semantics.Unit, root parse.Node, j *Join) {
 	parse.Walk(root, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.Subquery:
+			// A duplicate row is an error in a scalar subquery, and harmless in EXISTS, ANY and ALL.
 			t.query(u.Queries[x.Query], consumer{join: j, asSet: x.Kind != "", exists: x.Kind == "EXISTS"})
-		case parse.Query: // of IN
+		case parse.Query:
+			// An IN within a larger expression, which can tell NULL from false.
 			t.query(u.Queries[x], consumer{join: j, asSet: true})
 		default:
 			return true
@@ -339,25 +386,30 @@ func (t *Tree) inspectCond(c *Cond) traits {
 	return t.inspect(c.Unit, c.Node)
 }
 
+// inspect summarizes an expression, including the views and WITH queries that it uses.
 func (t *Tree) inspect(unit *semantics.Unit, root parse.Node) (out traits) {
-	blocks, outputs := map[*semantics.Block]bool{}, map[*semantics.Output]bool{}
+	// These belong to the expression's own subqueries, and move with it.
+	ownBlocks := map[*semantics.Block]bool{}
+	ownOutputs := map[*semantics.Output]bool{}
 	unit.Walk(root, func(u *semantics.Unit, n parse.Node) bool {
 		if s := u.Tables[n]; s != nil {
-			out.tables, out.scoped = append(out.tables, s), out.scoped || s.CTE != nil
+			out.tables = append(out.tables, s)
+			out.scoped = out.scoped || s.CTE != nil // a route has no WITH clause
 		}
 		switch x := n.(type) {
 		case parse.Query:
-			out.subquery, blocks[u.Queries[x].Block] = true, true
+			out.subquery = true
+			ownBlocks[u.Queries[x].Block] = true
 			for _, o := range u.Queries[x].Outputs {
-				outputs[o] = true
+				ownOutputs[o] = true
 			}
 		case *parse.ColumnRef:
-			if ref := u.Refs[x]; ref.Column == nil {
-				out.scoped = out.scoped || !outputs[ref.Output]
-			} else if !blocks[ref.Column.Source.Block] {
+			if ref := u.Refs[x]; ref.Column == nil { // an alias or an unresolved name
+				out.scoped = out.scoped || !ownOutputs[ref.Output]
+			} else if !ownBlocks[ref.Column.Source.Block] {
 				out.columns = append(out.columns, ref.Column)
 			}
-		case *parse.Default:
+		case *parse.Default: // its column is not resolved
 			out.scoped = true
 		case *parse.Variable: // the session has substituted the variables that are constant
 			if !x.System {
@@ -366,7 +418,9 @@ func (t *Tree) inspect(unit *semantics.Unit, root parse.Node) (out traits) {
 		case *parse.FuncCall:
 			out.effect = max(out.effect, t.ctx.EffectOfCall(x))
 			out.scoped = out.scoped || x.Over != nil || x.Name == "GROUPING"
-			out.aggregated = out.aggregated || u.Aggregates[x] != nil && !blocks[u.Aggregates[x]]
+			if owner := u.Aggregates[x]; owner != nil && !ownBlocks[owner] {
+				out.aggregated = true
+			}
 		}
 		return true
 	})
@@ -375,8 +429,8 @@ func (t *Tree) inspect(unit *semantics.Unit, root parse.Node) (out traits) {
 
 // over reports whether the expression can be evaluated in another query that reads the sources.
 func (x traits) over(sources []*semantics.Source) bool {
-	return x.effect == Pure && !x.scoped && !x.aggregated &&
-		all(x.columns, func(c *semantics.Column) bool { return slices.Contains(sources, c.Source) })
+	movable := x.effect == Pure && !x.scoped && !x.aggregated
+	return movable && all(x.columns, func(c *semantics.Column) bool { return slices.Contains(sources, c.Source) })
 }
 
 // plain reports whether e is a pure function of one row of the sources.
@@ -394,12 +448,17 @@ func (t *Tree) EffectOf(u *semantics.Unit, n parse.Node) Effect { return t.inspe
 // Same reports whether two expressions of a unit are spelled alike and use the same columns.
 func (t *Tree) Same(u *semantics.Unit, x, y parse.Expr) bool {
 	x, y = semantics.Unparen(x), semantics.Unparen(y)
-	if x == nil || y == nil || x == y {
-		return x != nil && y != nil
+	if x == nil || y == nil {
+		return false
 	}
+	if x == y {
+		return true
+	}
+	// One name can mean a column in GROUP BY and an alias in ORDER BY.
 	if !parse.SameExpr(u.Src, x, u.Src, y) || !slices.Equal(t.inspect(u, x).columns, t.inspect(u, y).columns) {
 		return false
 	}
+	// SELECT a + 1 ... GROUP BY a + 2 has the same fingerprint.
 	t.ctx.Guard(semantics.Expr{Unit: u, Node: x})
 	t.ctx.Guard(semantics.Expr{Unit: u, Node: y})
 	return true

@@ -30,9 +30,10 @@ type key struct {
 	partial bool // rows in which the columns are NULL may be on any shard
 }
 
+// keysOf returns the vindexes by which the planner can compute the shard of a row of s.
 func (t *Tree) keysOf(s *semantics.Source) []key {
-	keys, ok := t.keys[s]
-	if ok || s.Kind != semantics.Sharded {
+	keys, cached := t.keys[s]
+	if cached || s.Kind != semantics.Sharded {
 		return keys
 	}
 	for i := range s.Table.ColumnVindexes {
@@ -40,6 +41,7 @@ func (t *Tree) keysOf(s *semantics.Source) []key {
 		if !cv.Vindex.Unique() || cv.Vindex.NeedsLookup() {
 			continue
 		}
+		// Only the primary vindex places the rows. The others must agree with it, except for NULL.
 		k := key{Key: t.ctx.Key(s.Table, cv), partial: i > 0}
 		for _, name := range cv.Columns {
 			k.columns = append(k.columns, s.Column(name))
@@ -58,9 +60,11 @@ func keyspaceOf(sources []*semantics.Source) (keyspace *vschema.Keyspace, ok boo
 		if s.Table == nil {
 			continue
 		}
+		if keyspace != nil && keyspace != s.Table.Keyspace {
+			return nil, false
+		}
 		// The copy of a view on the servers does not follow routing rules.
-		if keyspace != nil && keyspace != s.Table.Keyspace ||
-			s.Block.View != nil && s.Table.Name != s.Ref.Table.Name.Name {
+		if s.Block.View != nil && s.Table.Name != s.Ref.Table.Name.Name {
 			return nil, false
 		}
 		keyspace = s.Table.Keyspace
@@ -76,6 +80,7 @@ func distributed(s *semantics.Source) bool {
 // constants returns the value of each column of k, or nil unless all are fixed.
 func (t *Tree) constants(k key) (values []semantics.Expr) {
 	for _, c := range k.columns {
+		// A prefix of a multi-column key selects a range of shards, which is not used here.
 		v, ok := t.Constant(c)
 		if !ok {
 			return nil
@@ -91,24 +96,28 @@ func (t *Tree) SingleShard(sources []*semantics.Source) *Target {
 	if !ok {
 		return nil
 	}
-	at := slices.IndexFunc(sources, distributed)
-	if at < 0 {
+	// Reference tables are on every shard, so only the others constrain the choice.
+	placed := slices.DeleteFunc(slices.Clone(sources), func(s *semantics.Source) bool { return !distributed(s) })
+	if len(placed) == 0 {
 		return &Target{Keyspace: keyspace, Any: true}
 	}
-	first, rest := sources[at], sources[at+1:]
-	if id := first.Table.Pinned; len(id) > 0 &&
-		all(rest, func(s *semantics.Source) bool { return !distributed(s) || slices.Equal(s.Table.Pinned, id) }) {
-		return &Target{Keyspace: keyspace, Pinned: id}
+	first, rest := placed[0], placed[1:]
+	// Different keyspace IDs may share a shard today, but not after a reshard.
+	if id := first.Table.Pinned; len(id) > 0 {
+		if all(rest, func(s *semantics.Source) bool { return slices.Equal(s.Table.Pinned, id) }) {
+			return &Target{Keyspace: keyspace, Pinned: id}
+		}
 	}
+	// Every table must have a key that is fixed to the same values, and maps them in the same way.
 	for _, k := range t.keysOf(first) {
 		values := t.constants(k)
-		same := func(o key) bool {
-			return shardkey.Colocated(k.Key, o.Key) && slices.EqualFunc(values, t.constants(o), t.ctx.SameValue)
+		if values == nil {
+			continue
 		}
-		if values != nil &&
-			all(rest, func(s *semantics.Source) bool {
-				return !distributed(s) || slices.ContainsFunc(t.keysOf(s), same)
-			}) {
+		agrees := func(other key) bool {
+			return shardkey.Colocated(k.Key, other.Key) && slices.EqualFunc(values, t.constants(other), t.ctx.SameValue)
+		}
+		if all(rest, func(s *semantics.Source) bool { return slices.ContainsFunc(t.keysOf(s), agrees) }) {
 			return &Target{Keyspace: keyspace, Key: k.Key, Values: values}
 		}
 	}
@@ -133,18 +142,22 @@ func (t *Tree) colocate(drivers, sources []*semantics.Source) *locality {
 	for _, s := range drivers {
 		l.add(s)
 	}
-	for known := -1; known < len(l.local); {
-		known = len(l.local)
+	// Each local table brings keys to which others may be tied, so repeat until none is added.
+	for progress := true; progress; {
+		progress = false
 		for _, s := range sources {
 			if !l.local[s] && (slices.ContainsFunc(t.keysOf(s), l.tied) || pinnedWith(s, drivers)) {
 				l.add(s)
+				progress = true
 			}
 		}
 	}
-	if !all(sources, func(s *semantics.Source) bool {
-		return l.local[s] || !distributed(s) && s.Kind != semantics.System
-	}) {
-		return nil
+	for _, s := range sources {
+		// A system table is on every server too, but has other rows on each.
+		sameEverywhere := !distributed(s) && s.Kind != semantics.System
+		if !l.local[s] && !sameEverywhere {
+			return nil
+		}
 	}
 	return l
 }
@@ -155,10 +168,11 @@ func pinnedWith(s *semantics.Source, others []*semantics.Source) bool {
 	})
 }
 
+// add records that the relevant rows of s are on the current shard.
 func (l *locality) add(s *semantics.Source) {
 	l.local[s] = true
 	for _, k := range l.keysOf(s) {
-		if k.Exact() {
+		if k.Exact() { // otherwise a local 'a' may equal an 'A' on another shard
 			l.addKey(k)
 		}
 	}
@@ -168,15 +182,18 @@ func (l *locality) add(s *semantics.Source) {
 func (l *locality) addKey(k key) {
 	source := k.columns[0].Source
 	s := l.Selects[source.Block]
+	// An outer join adds rows with a NULL key on every shard.
 	k.partial = k.partial || l.home[source] != s.Join
 	l.keys = append(l.keys, k)
-	at := slices.IndexFunc(l.Sources, func(d *semantics.Source) bool {
-		return d.Query != nil && d.Query.Unparen() == s.Query && len(d.Columns) == len(s.Outputs)
+
+	at := slices.IndexFunc(l.Sources, func(derived *semantics.Source) bool {
+		return derived.Query != nil && derived.Query.Unparen() == s.Query && len(derived.Columns) == len(s.Outputs)
 	})
 	if at < 0 || s.Open {
 		return
 	}
-	exported := key{Key: k.Key, partial: k.partial || s.Rollup() || s.Grouped() && len(s.Group) == 0}
+	// So do ROLLUP and an aggregate over no rows.
+	exported := key{Key: k.Key, partial: k.partial || s.Rollup() || s.Scalar()}
 	for _, c := range k.columns {
 		i := slices.IndexFunc(s.Outputs, func(o *semantics.Output) bool { return o.Column == c })
 		if i < 0 {
@@ -187,44 +204,49 @@ func (l *locality) addKey(k key) {
 	l.addKey(exported)
 }
 
+// tied reports whether the facts equate k with a local key that maps values in the same way.
 func (l *locality) tied(k key) bool {
-	j := l.home[k.columns[0].Source]
-	f := l.facts(j)
-	return slices.ContainsFunc(l.keys, func(o key) bool {
-		return shardkey.Colocated(k.Key, o.Key) && slices.EqualFunc(k.columns,
-			o.columns, func(x, y *semantics.Column) bool {
-				if f.equal(x, y) {
-					return true
-				}
-				a, b := f.list(x).values, f.list(y).values
-				return len(a) == 1 && len(b) == 1 && l.ctx.SameValue(a[0], b[0])
-			})
+	// Only the facts of k's own join restrict its rows.
+	f := l.facts(l.home[k.columns[0].Source])
+	equal := func(x, y *semantics.Column) bool {
+		if f.equal(x, y) {
+			return true
+		}
+		// x = 5 AND y = 5 has the same effect. Two lists do not, because x and y may differ.
+		valuesX, valuesY := f.list(x).values, f.list(y).values
+		return len(valuesX) == 1 && len(valuesY) == 1 && l.ctx.SameValue(valuesX[0], valuesY[0])
+	}
+	return slices.ContainsFunc(l.keys, func(local key) bool {
+		return shardkey.Colocated(k.Key, local.Key) && slices.EqualFunc(k.columns, local.columns, equal)
 	})
 }
 
 // covers reports whether rows of s that agree in the columns come from one shard.
 func (l *locality) covers(s *Select, columns []*semantics.Column) bool {
 	f := l.facts(s.Join)
+	isListed := func(c *semantics.Column) bool {
+		return slices.ContainsFunc(columns, func(listed *semantics.Column) bool { return f.equal(c, listed) })
+	}
 	return slices.ContainsFunc(l.keys, func(k key) bool {
-		return !k.partial && k.columns[0].Source.Block == s.Block && all(k.columns, func(c *semantics.Column) bool {
-			return slices.ContainsFunc(columns, func(x *semantics.Column) bool { return f.equal(c, x) })
-		})
+		// With a partial key, the group for NULL would span shards.
+		return !k.partial && k.columns[0].Source.Block == s.Block && all(k.columns, isListed)
 	})
 }
 
 // Stages says which stages of a block each shard can complete. A stage that is absent counts.
 type Stages struct{ Groups, Windows, Distinct bool }
 
+// stages determines which stages of s combine only rows of one shard.
 func (l *locality) stages(s *Select) Stages {
 	var grouped, selected []*semantics.Column
-	for _, g := range s.Group {
-		grouped = append(grouped, g.Column)
+	for _, term := range s.Group {
+		grouped = append(grouped, term.Column)
 	}
 	for _, o := range s.Outputs {
 		selected = append(selected, o.Column)
 	}
 	return Stages{
-		Groups:   !s.Grouped() || !s.Rollup() && l.covers(s, grouped),
+		Groups:   !s.Grouped() || !s.Rollup() && l.covers(s, grouped), // the total of ROLLUP needs all shards
 		Windows:  all(s.Windows, func(w *parse.Over) bool { return l.covers(s, s.partition(w)) }),
 		Distinct: !s.Distinct() || l.covers(s, selected),
 	}
@@ -246,17 +268,23 @@ type division struct {
 // Scatter returns nil if the statement combines rows of different shards before its outermost
 // block's grouping. It does not consider the statement's own ORDER BY and LIMIT.
 func (t *Tree) Scatter() *Scatter {
-	root, complete := t.Root.Unparen(), Stages{true, true, true}
+	root := t.Root.Unparen()
+	complete := Stages{Groups: true, Windows: true, Distinct: true}
 	for _, d := range t.divisions(root) {
 		l := t.colocate(d.drivers, t.Sources)
-		if l == nil || !all(d.blocks, func(s *Select) bool { return l.stages(s) == complete }) || t.repeatsEffect(d) {
+		if l == nil {
+			continue
+		}
+		// The gateway can finish the outermost block, but a nested one must be complete on the shard.
+		nestedComplete := all(d.blocks, func(s *Select) bool { return l.stages(s) == complete })
+		if !nestedComplete || t.repeatsEffect(d) {
 			continue
 		}
 		out := &Scatter{Target{Keyspace: d.drivers[0].Table.Keyspace}, complete}
 		if root.Block != nil {
 			out.Stages = l.stages(t.Selects[root.Block])
 		}
-		if len(d.drivers) == 1 {
+		if len(d.drivers) == 1 { // the arms of a UNION ALL may each need other shards
 			out.Target = t.target(t.home[d.drivers[0]].Inputs)
 		}
 		return out
@@ -264,25 +292,38 @@ func (t *Tree) Scatter() *Scatter {
 	return nil
 }
 
-// repeatsEffect reports whether each shard would compute its own version of a derived table.
+// repeatsEffect reports whether each shard would compute its own version of a derived table, as in
+// SELECT * FROM orders, (SELECT RAND()) AS r.
 func (t *Tree) repeatsEffect(d division) bool {
-	return t.Effect != Pure && slices.ContainsFunc(t.Sources, func(s *semantics.Source) bool {
-		return s.Query != nil && t.EffectOf(s.Query.Unit, s.Query.Node) != Pure &&
-			!slices.Contains(d.blocks, t.Selects[s.Query.Unparen().Block])
+	if t.Effect == Pure {
+		return false
+	}
+	return slices.ContainsFunc(t.Sources, func(s *semantics.Source) bool {
+		if s.Query == nil || t.EffectOf(s.Query.Unit, s.Query.Node) == Pure {
+			return false
+		}
+		// If the table is divided among the shards, each of its rows is still computed once.
+		return !slices.Contains(d.blocks, t.Selects[s.Query.Unparen().Block])
 	})
 }
 
+// divisions returns the choices of drivers for which each row of q comes from exactly one shard.
 func (t *Tree) divisions(q *semantics.Query) (out []division) {
 	if isUnionAll(q) {
-		l, r := t.nestedDivisions(q.Arms[0]), t.nestedDivisions(q.Arms[1])
-		if l == nil || r == nil {
+		// Every shard would return all rows of an arm that has no driver.
+		left, right := t.nestedDivisions(q.Arms[0]), t.nestedDivisions(q.Arms[1])
+		if left == nil || right == nil {
 			return nil
 		}
-		return []division{{slices.Concat(l[0].drivers, r[0].drivers), slices.Concat(l[0].blocks, r[0].blocks)}}
+		return []division{{
+			drivers: slices.Concat(left[0].drivers, right[0].drivers),
+			blocks:  slices.Concat(left[0].blocks, right[0].blocks),
+		}}
 	}
-	if q.Block == nil {
+	if q.Block == nil { // other set operations compare the rows of different shards
 		return nil
 	}
+	// The inner side of an outer join cannot drive: each shard would add rows for its own misses.
 	inputs := t.Selects[q.Block].Join.Inputs
 	if i := slices.IndexFunc(inputs, func(s *semantics.Source) bool { return s.Kind == semantics.Sharded }); i >= 0 {
 		out = append(out, division{drivers: inputs[i : i+1]})
@@ -295,14 +336,19 @@ func (t *Tree) divisions(q *semantics.Query) (out []division) {
 	return out
 }
 
+// nestedDivisions is divisions for a derived table or an arm, whose result the gateway cannot finish.
 func (t *Tree) nestedDivisions(q *semantics.Query) []division {
+	q = q.Unparen()
 	// A server may pass the order of a derived table on to the result.
-	if q = q.Unparen(); q.Limit != nil || len(q.OrderBy) > 0 && len(t.Root.OrderBy) == 0 {
+	ordersResult := len(q.OrderBy) > 0 && len(t.Root.OrderBy) == 0
+	if q.Limit != nil || ordersResult {
 		return nil
 	}
 	out := t.divisions(q)
-	for i := 0; i < len(out) && q.Block != nil; i++ {
-		out[i].blocks = append(out[i].blocks, t.Selects[q.Block])
+	if q.Block != nil {
+		for i := range out {
+			out[i].blocks = append(out[i].blocks, t.Selects[q.Block])
+		}
 	}
 	return out
 }
@@ -312,6 +358,7 @@ func (t *Tree) target(inputs []*semantics.Source) Target {
 	if one := t.SingleShard(inputs); one != nil {
 		return *one
 	}
+	// The tables are co-located, so a condition on any of them selects the shards for all.
 	keyspace, _ := keyspaceOf(inputs)
 	best := Target{Keyspace: keyspace}
 	for _, s := range inputs {
@@ -321,13 +368,16 @@ func (t *Tree) target(inputs []*semantics.Source) Target {
 			}
 		}
 		for _, c := range s.Columns {
-			l := t.facts(t.home[s]).list(c)
-			if l.values == nil {
+			list := t.facts(t.home[s]).list(c)
+			if list.values == nil {
 				continue
 			}
-			if k, lookup := t.VindexOn(c); k != nil && (best.Key == nil || best.Lookup != nil && lookup == nil) {
+			k, lookup := t.VindexOn(c)
+			avoidsLookup := best.Lookup != nil && lookup == nil // which costs a query
+			if k != nil && (best.Key == nil || avoidsLookup) {
 				best = Target{
-					Keyspace: keyspace, Key: k, Lookup: lookup, Values: l.values, List: len(l.values) > 1, In: l.in,
+					Keyspace: keyspace, Key: k, Lookup: lookup, Values: list.values, List: len(list.values) > 1,
+					In: list.in,
 				}
 			}
 		}
@@ -339,23 +389,32 @@ func (t *Tree) target(inputs []*semantics.Source) Target {
 // returns the lookup table.
 func (t *Tree) VindexOn(c *semantics.Column) (*shardkey.Key, *vschema.Table) {
 	s := c.Source
+	if s.Kind != semantics.Sharded {
+		return nil, nil
+	}
 	for _, k := range t.keysOf(s) {
 		if len(k.columns) == 1 && k.columns[0] == c {
 			return k.Key, nil
 		}
 	}
-	for i := 0; s.Kind == semantics.Sharded && i < len(s.Table.ColumnVindexes); i++ {
+	for i := range s.Table.ColumnVindexes {
+		// A lookup table is searched by its first column.
 		cv := &s.Table.ColumnVindexes[i]
-		if lookup, ok := cv.Vindex.(vindex.Lookup); ok && !lookup.Table().WriteOnly && cv.Lookup != nil &&
-			cv.Index(c.Name) == 0 {
-			// A row with NULL in any of the columns has no lookup row.
-			incomplete := slices.ContainsFunc(cv.Columns[1:], func(name string) bool {
-				def := s.Def.Column(name)
-				return def != nil && def.Nullable
-			})
-			if k := t.ctx.Key(s.Table, cv); k.Exact() && !incomplete {
-				return k, cv.Lookup
-			}
+		lookup, isLookup := cv.Vindex.(vindex.Lookup)
+		if !isLookup || cv.Lookup == nil || cv.Index(c.Name) != 0 {
+			continue
+		}
+		// The table must have every row. It does not during a backfill, and a row with NULL in any
+		// of the columns has no lookup row.
+		omitsNulls := slices.ContainsFunc(cv.Columns[1:], func(name string) bool {
+			def := s.Def.Column(name)
+			return def != nil && def.Nullable
+		})
+		if lookup.Table().WriteOnly || omitsNulls {
+			continue
+		}
+		if k := t.ctx.Key(s.Table, cv); k.Exact() {
+			return k, cv.Lookup
 		}
 	}
 	return nil, nil

@@ -21,20 +21,22 @@ func (t *Tree) ungrouped(s *Select) (out []*semantics.Column) {
 		return nil
 	}
 	add := func(c *semantics.Column) {
+		// A column of an enclosing block is a constant here.
 		if c != nil && c.Source.Block == s.Block && !s.groupsBy(c) {
 			out = append(out, c)
 		}
 	}
-	for _, o := range s.Outputs {
+	for _, o := range s.Outputs { // includes the columns of stars
 		add(o.Column)
 	}
 	for _, e := range s.Exprs {
-		if slices.ContainsFunc(s.Group, func(g semantics.Term) bool { return t.Same(s.Unit, g.Expr, e) }) {
+		// SELECT YEAR(d) ... GROUP BY YEAR(d) does not use d by itself.
+		if slices.ContainsFunc(s.Group, func(key semantics.Term) bool { return t.Same(s.Unit, key.Expr, e) }) {
 			continue
 		}
 		s.Walk(e, func(u *semantics.Unit, n parse.Node) bool {
-			if c, ok := n.(*parse.ColumnRef); ok {
-				add(u.Refs[c].Column)
+			if ref, ok := n.(*parse.ColumnRef); ok {
+				add(u.Refs[ref].Column)
 			}
 			f, _ := n.(*parse.FuncCall)
 			return u.Aggregates[f] != s.Block
@@ -45,44 +47,67 @@ func (t *Tree) ungrouped(s *Select) (out []*semantics.Column) {
 
 // ignoresDuplicates reports whether repeated input rows leave an aggregate unchanged.
 func ignoresDuplicates(f *parse.FuncCall) bool {
-	return f.Distinct && f.Name != "GROUP_CONCAT" && f.Name != "JSON_ARRAYAGG" ||
-		slices.Contains([]string{"MIN", "MAX", "BIT_AND", "BIT_OR"}, f.Name)
+	switch f.Name {
+	case "MIN", "MAX", "BIT_AND", "BIT_OR":
+		return true
+	case "GROUP_CONCAT", "JSON_ARRAYAGG": // even with DISTINCT, they show the order of the rows
+		return false
+	}
+	return f.Distinct
 }
 
 // pushGrouping has routes combine rows that the final query cannot tell apart. If the number of
 // such rows matters, only one route does so, and it computes partial aggregates.
-func (p *Decomposition) pushGrouping(s *Select) {
-	if len(p.Unresolved)+len(p.Whole) > 0 || p.Effect != Pure ||
-		!s.Grouped() && (len(s.Windows) > 0 || !s.asSet && !s.Distinct()) {
+func (d *Decomposition) pushGrouping(s *Select) {
+	// The final query must not depend on individual rows: through a name that may mean anything, a
+	// ranking, or a call such as RAND() that is evaluated once for each.
+	if len(d.Unresolved) > 0 || len(d.Whole) > 0 || d.Effect != Pure {
 		return
 	}
-	routes := slices.DeleteFunc(slices.Clone(p.Routes), func(r *Route) bool { return r.Select != s })
+	// Without grouping, duplicates must not matter. A window function counts them before DISTINCT.
+	dropsDuplicates := (s.asSet || s.Distinct()) && len(s.Windows) == 0
+	if !s.Grouped() && !dropsDuplicates {
+		return
+	}
+	// The largest route gains the most.
+	routes := slices.DeleteFunc(slices.Clone(d.Routes), func(r *Route) bool { return r.Select != s })
 	slices.SortStableFunc(routes, func(a, b *Route) int { return cmp.Compare(b.size(), a.size()) })
 	for _, r := range routes {
-		if p.group(r) && !all(r.Partials, ignoresDuplicates) {
+		// A partial SUM must be added once for each matching row of the other routes.
+		if d.group(r) && !all(r.Partials, ignoresDuplicates) {
 			return
 		}
 	}
 }
 
-func (p *Decomposition) group(r *Route) bool {
-	s, trial := r.Select, *r
+// group makes r return one row for each distinct value of the columns that the final query reads. It
+// leaves r unchanged and returns false if that would be wrong or useless.
+func (d *Decomposition) group(r *Route) bool {
+	s := r.Select
+	grouped := *r
 	for _, call := range s.Calls {
 		f, _ := call.Node.(*parse.FuncCall)
-		if call.Unit == s.Unit && p.decomposes(r, f) {
-			trial.Partials = append(trial.Partials, f)
-		} else if !ignoresDuplicates(f) {
+		if call.Unit == s.Unit && d.decomposes(r, f) {
+			grouped.Partials = append(grouped.Partials, f)
+		} else if !ignoresDuplicates(f) { // it would miss the rows that were combined
 			return false
 		}
 	}
-	p.project(&trial)
-	kept := func(c *semantics.Column) bool { return slices.Contains(trial.Columns, c) }
-	if r.Inputs[0].Open || len(trial.Matches) > 0 || !all(trial.Columns, groupable) || hasUniqueKey(r.head, kept) ||
-		r.size() < largeTable && slices.ContainsFunc(p.ungrouped(s), kept) {
+	d.project(&grouped)
+	if r.Inputs[0].Open || len(grouped.Matches) > 0 || !all(grouped.Columns, groupable) {
 		return false
 	}
-	*r = trial
-	r.Grouped, r.Having = true, p.completesGroups(r)
+	isKey := func(c *semantics.Column) bool { return slices.Contains(grouped.Columns, c) }
+	if hasUniqueKey(r.head, isKey) { // each group would have one row
+		return false
+	}
+	// For a column that is not grouped, a server returns the first row's value; see largeTable.
+	if r.size() < largeTable && slices.ContainsFunc(d.ungrouped(s), isKey) {
+		return false
+	}
+	*r = grouped
+	r.Grouped = true
+	r.Having = d.completesGroups(r)
 	return true
 }
 
@@ -93,65 +118,85 @@ func groupable(c *semantics.Column) bool {
 	case semantics.Exact, semantics.Temporal:
 		return true
 	case semantics.Text:
+		// TEXT and BLOB have no length.
 		return c.Type.Length > 0 && c.Type.Length <= 255
 	}
 	return c.Type != nil && (c.Type.Kind == value.KindEnum || c.Type.Kind == value.KindYear)
 }
 
 // decomposes reports whether the final query can compute f from partial results of r.
-func (p *Decomposition) decomposes(r *Route, f *parse.FuncCall) bool {
+func (d *Decomposition) decomposes(r *Route, f *parse.FuncCall) bool {
 	s := r.Select
-	direct := false
+	// A block also owns the aggregates in its subqueries that use only its columns.
+	inOwnClause := false
 	for _, e := range s.Exprs {
 		parse.Walk(e, func(n parse.Node) bool {
-			_, nested := n.(parse.Query)
-			direct = direct || n == f
-			return !nested
+			inOwnClause = inOwnClause || n == f
+			_, isSubquery := n.(parse.Query)
+			return !isSubquery
 		})
 	}
-	if !direct || f.Distinct || f.ReservedArg || len(f.OrderBy) > 0 {
+	hasModifier := f.Distinct || f.ReservedArg || len(f.OrderBy) > 0
+	if !inOwnClause || hasModifier {
 		return false
 	}
 	if len(f.Args) != 1 {
 		return f.Star && f.Name == "COUNT"
 	}
-	column, class := s.ColumnOf(f.Args[0]), s.TypeOf(f.Args[0]).Class
-	// An expression may have a value for the NULL row of an outer join.
-	if !p.plain(s.Unit, f.Args[0], r.Sources()) || r.Optional() && column == nil {
+	arg := f.Args[0]
+	column := s.ColumnOf(arg)
+	// COALESCE(a, 1) has a value for the row of NULLs that an outer join adds after the route.
+	if !d.plain(s.Unit, arg, r.Sources()) || r.Optional() && column == nil {
 		return false
 	}
+	argType := s.TypeOf(arg)
 	switch f.Name {
-	case "MIN", "MAX":
-		return column != nil && class != semantics.Unknown
+	case "COUNT":
+		return true
+	case "MIN", "MAX": // the temporary table needs the exact type and collation
+		return column != nil && argType.Class != semantics.Unknown
 	case "SUM", "AVG":
-		p.ctx.Guard(semantics.Expr{Unit: s.Unit, Node: f})
-		if class == semantics.Exact {
-			return f.Name == "SUM" || s.TypeOf(f.Args[0]).Scale <= 10 && p.UseOfAverage(s, f) != Computed
+		d.ctx.Guard(semantics.Expr{Unit: s.Unit, Node: f}) // the literals decide the scale
+		if argType.Class == semantics.Exact {
+			const maxAverageScale = 10
+			return f.Name == "SUM" || argType.Scale <= maxAverageScale && d.UseOfAverage(s, f) != Computed
 		}
-		return class == semantics.Inexact && r.size() >= largeTable &&
-			all(p.inspect(s.Unit, f.Args[0]).columns, func(c *semantics.Column) bool { // not FLOAT(M,D)
-				return semantics.Classify(c.Type).Class != semantics.Inexact || c.Type.Length == 0
-			})
+		// A floating-point sum depends on the order of its terms; see largeTable. That of a
+		// FLOAT(M,D) is also rounded to D digits, which a DOUBLE column would not reproduce.
+		isRounded := func(c *semantics.Column) bool {
+			return semantics.Classify(c.Type).Class == semantics.Inexact && c.Type.Length > 0
+		}
+		return argType.Class == semantics.Inexact && r.size() >= largeTable &&
+			!slices.ContainsFunc(d.inspect(s.Unit, arg).columns, isRounded)
 	}
-	return f.Name == "COUNT"
+	return false
 }
 
 // drives reports whether each row of r yields at least one row of its block's join.
 func (r *Route) drives() bool {
-	return !r.Optional() && len(r.within.Inputs) == len(r.Inputs) &&
-		all(r.within.Conds, func(c *Cond) bool { return slices.Contains(r.Conds, c) })
+	// The outer joins that remain can add rows, but cannot remove any.
+	hasAllInputs := !r.Optional() && len(r.within.Inputs) == len(r.Inputs)
+	return hasAllInputs && all(r.within.Conds, func(cond *Cond) bool { return slices.Contains(r.Conds, cond) })
 }
 
 // completesGroups reports whether r's groups are those of its block, and r can evaluate HAVING.
-func (p *Decomposition) completesGroups(r *Route) bool {
+func (d *Decomposition) completesGroups(r *Route) bool {
 	s := r.Select
-	if s.Having() == nil || len(s.Group) == 0 || !r.drives() || len(s.Join.Outer) > 0 {
+	if s.Having() == nil || len(s.Group) == 0 {
 		return false
 	}
-	x := p.inspect(s.Unit, s.Having())
-	x.aggregated = false
-	return x.over(r.Sources()) && !x.subquery && p.colocate(r.Sources(), nil).stages(s).Groups &&
-		all(r.Columns, func(c *semantics.Column) bool { return s.groupsBy(c) && c.Type.Collation == "" })
+	// A join in the final query would change the counts and sums that HAVING tests.
+	if !r.drives() || len(s.Join.Outer) > 0 {
+		return false
+	}
+	having := d.inspect(s.Unit, s.Having())
+	having.aggregated = false // the route computes the same aggregates
+	if !having.over(r.Sources()) || having.subquery {
+		return false
+	}
+	// Each group must be on one shard and in one row. A route separates 'a' from 'A'.
+	onOneShard := d.colocate(r.Sources(), nil).stages(s).Groups
+	return onOneShard && all(r.Columns, func(c *semantics.Column) bool { return s.groupsBy(c) && c.Type.Collation == "" })
 }
 
 // CalcFound reports whether the statement has SQL_CALC_FOUND_ROWS.
@@ -167,7 +212,8 @@ func (t *Tree) Bounds(q *semantics.Query) (count, offset int64, ok bool) {
 	if q.Limit == nil || q.Limit.Raw {
 		return 0, 0, false
 	}
-	if count, ok = t.number(q.Unit, q.Limit.Count); ok && q.Limit.Offset != nil {
+	count, ok = t.number(q.Unit, q.Limit.Count)
+	if ok && q.Limit.Offset != nil {
 		offset, ok = t.number(q.Unit, q.Limit.Offset)
 	}
 	return count, offset, ok
@@ -175,51 +221,64 @@ func (t *Tree) Bounds(q *semantics.Query) (count, offset int64, ok bool) {
 
 // number returns the value of an integer literal, capped so that two can be added.
 func (t *Tree) number(u *semantics.Unit, e parse.Expr) (int64, bool) {
+	// The value becomes part of the plan.
 	t.ctx.Guard(semantics.Expr{Unit: u, Node: e})
 	n, err := strconv.ParseUint(string(e.Range().Text(u.Src)), 10, 64)
 	return int64(min(n, 1<<61)), err == nil
 }
 
 // pushLimit has each shard return only the rows that can be within its block's LIMIT.
-func (p *Decomposition) pushLimit(r *Route) {
+func (d *Decomposition) pushLimit(r *Route) {
 	s := r.Select
-	if r.Grouped && len(r.Columns)+len(r.Partials) == 0 {
-		r.Grouped, r.Limit = false, 1
+	// If nothing is read from the route, as in EXISTS, one row tells whether there are any.
+	if r.Grouped && len(r.Columns) == 0 && len(r.Partials) == 0 {
+		r.Grouped = false
+		r.Limit = 1
 		return
 	}
-	if p.isWhole(r.Inputs[0]) {
+	// Each row of the route must become a row of the result.
+	combinesRows := r.Grouped || s.Grouped() || s.Distinct()
+	rejectsRows := !r.drives() || s.Having() != nil
+	// These also depend on the rows beyond the limit.
+	seesAllRows := len(s.Windows) > 0 || d.Effect == Serial || d.CalcFound()
+	if combinesRows || rejectsRows || seesAllRows {
 		return
 	}
-	if !r.drives() || r.Grouped || s.Grouped() || s.Distinct() || len(s.Windows) > 0 || s.Having() != nil ||
-		p.Effect == Serial || p.CalcFound() {
+	if d.isWhole(r.Inputs[0]) {
 		return
 	}
+
 	order := s.Order
 	if s.union != nil {
-		order = p.unionOrder(s)
+		order = d.unionOrder(s)
 	}
-	count, offset, ok := p.Bounds(cmp.Or(s.union, s.Query))
-	if ok && all(order, func(o semantics.Term) bool {
-		if o.Column != nil {
-			return p.RouteOf[o.Column.Source] == r
+	count, offset, ok := d.Bounds(cmp.Or(s.union, s.Query))
+	canSortBy := func(term semantics.Term) bool {
+		if term.Column != nil {
+			return d.RouteOf[term.Column.Source] == r
 		}
-		return o.Expr != nil && p.plain(s.Unit, o.Expr, r.Sources()) && !p.plain(s.Unit, o.Expr, nil)
-	}) {
-		r.Order, r.Limit = order, max(count+offset, 1)
+		// In the route's ORDER BY, a constant could be taken for a position.
+		return term.Expr != nil && d.plain(s.Unit, term.Expr, r.Sources()) && !d.plain(s.Unit, term.Expr, nil)
+	}
+	if ok && all(order, canSortBy) {
+		r.Order = order
+		r.Limit = max(count+offset, 1) // 0 would mean no limit
 	}
 }
 
 // unionOrder translates the ORDER BY of a UNION ALL for one arm. A term is empty if that fails.
-func (p *Decomposition) unionOrder(s *Select) (order []semantics.Term) {
+func (d *Decomposition) unionOrder(s *Select) (order []semantics.Term) {
 	for _, item := range s.union.OrderBy {
+		// A key is the name or the position of a result column.
 		ref, _ := item.Expr.(*parse.ColumnRef)
-		i := slices.Index(s.union.Outputs, s.Refs[ref].Output)
-		if n, ok := p.number(s.Unit, item.Expr); ok {
-			i = int(n) - 1
+		at := slices.Index(s.union.Outputs, s.Refs[ref].Output)
+		if position, ok := d.number(s.Unit, item.Expr); ok {
+			at = int(position) - 1
 		}
+		// If the arms have different types, the union may sort this arm's numbers as strings.
 		term := semantics.Term{Desc: item.Desc}
-		if i >= 0 && s.union.OutputType(i) != nil {
-			term.Column = s.Outputs[i].Column
+		if at >= 0 && s.union.OutputType(at) != nil {
+			term.Column = s.Outputs[at].Column
 		}
 		order = append(order, term)
 	}

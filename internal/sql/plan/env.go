@@ -14,6 +14,7 @@ func (e Env) Counted(t *vschema.Table) *catalog.Column { return constraint.Count
 
 // AutoColumn returns the column of t that gateways fill from a sequence or a counter, or "".
 func (e Env) AutoColumn(t *vschema.Table) string {
+	// The copies of a reference table get the values of their source.
 	if t.Source != nil {
 		t = t.Source
 	}

@@ -161,9 +161,12 @@ func (g *Group) line() string {
 	if len(g.Keys) > 0 {
 		out = "Group by " + keyNames(g.Keys)
 	}
-	separator := ": "
+	var aggregates []string
 	for _, a := range g.Aggs {
-		out, separator = out+separator+a.Name, ", "
+		aggregates = append(aggregates, a.Name)
+	}
+	if len(aggregates) > 0 {
+		out += ": " + strings.Join(aggregates, ", ")
 	}
 	return out
 }

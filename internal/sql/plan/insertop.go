@@ -50,6 +50,7 @@ func (i *Insert) Resolves() bool { return i.Replace || i.Ignore || i.Upsert != n
 
 // Inputs implements Op.
 func (i *Insert) Inputs() []Op {
+	// Otherwise the shards evaluate the values, and nothing is gathered.
 	if i.Staged && i.Source.Final != nil {
 		return []Op{i.Source}
 	}

@@ -25,6 +25,7 @@ func Annotate(root Op, measured func(Op) string) []string {
 		for _, in := range o.Inputs() {
 			visit(in, depth+1)
 		}
+		// A fallback is shown only if it has run.
 		if f := fallbackOf(o); f != nil && measured(f) != "" {
 			visit(f, depth+1)
 		}

@@ -12,17 +12,17 @@ import (
 // columns that are not generated, because rows that agree in those are interchangeable.
 func RowKey(t *catalog.Table) (columns []int, unique bool) {
 	for _, index := range t.Indexes {
-		columns = nil
+		// A unique key allows any number of NULLs. A part that is an expression has no column.
+		var notNull []int
 		for _, part := range index.Parts {
 			if i := t.ColumnIndex(part.Column); i >= 0 && !t.Columns[i].Nullable {
-				columns = append(columns, i)
+				notNull = append(notNull, i)
 			}
 		}
-		if index.Unique && len(columns) == len(index.Parts) {
-			return columns, true
+		if index.Unique && len(notNull) == len(index.Parts) {
+			return notNull, true
 		}
 	}
-	columns = nil
 	for i := range t.Columns {
 		if t.Columns[i].Generated == "" {
 			columns = append(columns, i)
@@ -46,7 +46,9 @@ func Copies(t *vschema.Table) []*vschema.Table {
 	if t.Source != nil {
 		t = t.Source
 	}
-	if len(t.ReferencedBy) == 0 && (!t.Reference || !t.Keyspace.Sharded) {
+	// A reference table without a source has a copy on each of its shards.
+	onEveryShard := t.Reference && t.Keyspace.Sharded
+	if len(t.ReferencedBy) == 0 && !onEveryShard {
 		return nil
 	}
 	return slices.Concat([]*vschema.Table{t}, t.ReferencedBy)

@@ -28,6 +28,7 @@ func AsGather(o Op) *Gather {
 	case *Gather:
 		return x
 	case *Limit:
+		// A limit does not change the columns.
 		return AsGather(x.Input)
 	}
 	return AsGather(fallbackOf(o))

@@ -64,6 +64,7 @@ func (t *Text) Fill(dst []byte, f Bindings) []byte {
 			dst = append(dst, f.Tables[p.slot]...)
 		case pieceFilter:
 			dst = append(dst, f.Filter...)
+			// The executor may decide to apply none of the key filters.
 			if len(f.Filter) == 0 {
 				dst = append(dst, "TRUE"...)
 			}
@@ -101,6 +102,7 @@ func (p *piece) appendList(dst []byte, f Bindings) []byte {
 }
 
 func (p *piece) appendWeight(dst []byte, f Bindings) []byte {
+	// An ENUM sorts by its position, which MariaDB's weight string does not show.
 	if f.NumericKeys&(1<<min(p.slot, 63)) != 0 {
 		dst = append(dst, '(')
 		dst = p.texts[0].Fill(dst, f)

@@ -30,12 +30,68 @@ type UniqueKey struct {
 // UniqueKeys returns the unique keys of t, in the order in which a server checks them.
 func (e Env) UniqueKeys(t *vschema.Table) (keys []UniqueKey) {
 	def := e.Catalog.Table(t.Keyspace.Name, t.Name)
-	for i := 0; def != nil && i < len(def.Indexes); i++ {
-		if def.Indexes[i].Unique {
-			keys = append(keys, e.uniqueKey(t, def, def.Indexes[i]))
+	if def == nil {
+		return nil
+	}
+	for _, index := range def.Indexes {
+		if index.Unique {
+			key := newUniqueKey(def, index)
+			key.Scope = e.scopeOf(t, def, &key)
+			keys = append(keys, key)
 		}
 	}
 	return keys
+}
+
+// newUniqueKey returns a key without its scope.
+func newUniqueKey(def *catalog.Table, index catalog.Index) UniqueKey {
+	key := UniqueKey{Index: index}
+	// MariaDB adds the end of the period to each key of a versioned table. It is the same in all
+	// current rows, and the catalog lacks it unless it is declared.
+	key.Parts = slices.DeleteFunc(slices.Clone(key.Parts), func(part catalog.IndexPart) bool {
+		c := def.Column(part.Column)
+		return part.Column != "" && (c == nil || c.Generated == "ROW END")
+	})
+	for _, part := range key.Parts {
+		if part.Column != "" {
+			key.Columns = append(key.Columns, def.ColumnIndex(part.Column))
+		}
+		key.Columns = append(key.Columns, ColumnsIn(def, part.Expression)...)
+	}
+	slices.Sort(key.Columns)
+	key.Columns = slices.Compact(key.Columns)
+	return key
+}
+
+// scopeOf determines what enforces a unique key of t.
+func (e Env) scopeOf(t *vschema.Table, def *catalog.Table, key *UniqueKey) KeyScope {
+	scope := LocalKey
+	spansShards := t.Keyspace.Sharded && t.Primary() != nil && t.Pinned == nil
+	if spansShards && !t.ShardLocal(vschema.UniqueKeys) {
+		scope = GlobalKey
+	}
+	// If each shard numbers its own rows, equal numbers on two shards are expected.
+	if c := def.AutoIncrement(); c != nil && key.contains([]string{c.Name}) {
+		if t.ShardLocal(vschema.AutoIncrement) || e.AutoColumn(t) == "" {
+			scope = LocalKey
+		}
+	}
+	for i := range t.ColumnVindexes {
+		// Rows with equal keys must have the same value for the vindex, and the same keyspace ID.
+		cv := &t.ColumnVindexes[i]
+		if !cv.Vindex.Unique() || !key.contains(cv.Columns) || !e.Key(t, cv).Exact() {
+			continue
+		}
+		lookup, isLookup := cv.Vindex.(vindex.Lookup)
+		if !isLookup || i == 0 { // duplicates meet on one shard
+			return LocalKey
+		}
+		// Duplicates meet in the lookup table, unless its backfill is still running.
+		if cv.Owned && !lookup.Table().WriteOnly {
+			scope = LookupKey
+		}
+	}
+	return scope
 }
 
 // GlobalKeys returns the unique keys of t for which a write must probe the other shards.
@@ -43,59 +99,23 @@ func (e Env) GlobalKeys(t *vschema.Table) []UniqueKey {
 	return slices.DeleteFunc(e.UniqueKeys(t), func(k UniqueKey) bool { return k.Scope != GlobalKey })
 }
 
-func (e Env) uniqueKey(t *vschema.Table, def *catalog.Table, index catalog.Index) UniqueKey {
-	k := UniqueKey{Index: index}
-	k.Parts = slices.DeleteFunc(slices.Clone(k.Parts), func(p catalog.IndexPart) bool {
-		c := def.Column(p.Column) // all current rows of a versioned table have the same end
-		return p.Column != "" && (c == nil || c.Generated == "ROW END")
-	})
-	for _, p := range k.Parts {
-		if p.Column != "" {
-			k.Columns = append(k.Columns, def.ColumnIndex(p.Column))
-		}
-		k.Columns = append(k.Columns, ColumnsIn(def, p.Expression)...)
-	}
-	slices.Sort(k.Columns)
-	k.Columns = slices.Compact(k.Columns)
-	if t.Keyspace.Sharded && t.Primary() != nil && t.Pinned == nil && !t.ShardLocal(vschema.UniqueKeys) {
-		k.Scope = GlobalKey
-	}
-	if c := def.AutoIncrement(); c != nil && t.ShardLocal(vschema.AutoIncrement) && k.contains([]string{c.Name}) {
-		k.Scope = LocalKey
-	}
-	if c := def.AutoIncrement(); c != nil && e.AutoColumn(t) == "" && k.contains([]string{c.Name}) {
-		k.Scope = LocalKey // each shard numbers its own rows
-	}
-	for i := range t.ColumnVindexes {
-		cv := &t.ColumnVindexes[i]
-		if !cv.Vindex.Unique() || !k.contains(cv.Columns) || !e.Key(t, cv).Exact() {
-			continue
-		}
-		lookup, ok := cv.Vindex.(vindex.Lookup)
-		if !ok || i == 0 {
-			k.Scope = LocalKey
-			break
-		}
-		if cv.Owned && !lookup.Table().WriteOnly {
-			k.Scope = LookupKey
-		}
-	}
-	return k
-}
-
 // contains reports whether the key has the whole values of the columns.
 func (k *UniqueKey) contains(columns []string) bool {
-	return !slices.ContainsFunc(columns, func(name string) bool {
-		return !slices.ContainsFunc(k.Parts, func(p catalog.IndexPart) bool {
-			return p.Prefix == 0 && strings.EqualFold(p.Column, name)
-		})
-	})
+	for _, name := range columns {
+		// Values that share only a prefix are duplicates, but may be on different shards.
+		isWhole := func(p catalog.IndexPart) bool { return p.Prefix == 0 && strings.EqualFold(p.Column, name) }
+		if !slices.ContainsFunc(k.Parts, isWhole) {
+			return false
+		}
+	}
+	return true
 }
 
 // ColumnsIn returns the positions of the columns that an expression of the catalog reads.
 func ColumnsIn(def *catalog.Table, expression string) (out []int) {
-	for _, word := range parse.Lexemes([]byte(expression), parse.Mode{}) {
-		if at := def.ColumnIndex(word.Name); at >= 0 && word.Word == "" {
+	for _, token := range parse.Lexemes([]byte(expression), parse.Mode{}) {
+		// A server quotes every column, so an unquoted word is a keyword or function.
+		if at := def.ColumnIndex(token.Name); at >= 0 && token.Word == "" {
 			out = append(out, at)
 		}
 	}

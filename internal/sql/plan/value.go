@@ -56,6 +56,7 @@ func (v *ValueRef) Resolve(src []byte, slots []parse.Slot, params []vindex.Value
 		if v.Binary {
 			kind = vindex.Binary
 		}
+		// Only a plain quoted string can be used in place.
 		if s.Escaped || src[s.Start] != '\'' && src[s.Start] != '"' {
 			return vindex.Value{Kind: kind, UTF8: v.UTF8, Raw: parse.Unquote(src, s, v.Mode, nil)}, nil
 		}
@@ -77,14 +78,16 @@ func (v *ValueRef) number(src []byte, s parse.Slot) vindex.Value {
 		}
 	}
 	if v.Negate {
+		// Usually the sign directly precedes the digits, and the value needs no copy.
 		if s.Start > 0 && src[s.Start-1] == '-' {
 			return vindex.Value{Kind: kind, Raw: src[s.Start-1 : s.End]}
 		}
 		return vindex.Value{Kind: kind, Raw: append([]byte{'-'}, raw...)}
 	}
-	// Integers greater than the maximum int64 are unsigned.
+	// Integers greater than the maximum int64 are unsigned. At equal length, digits compare as text.
 	const maxInt = "9223372036854775807"
-	if kind == vindex.Int && (len(raw) > len(maxInt) || len(raw) == len(maxInt) && string(raw) > maxInt) {
+	exceedsInt := len(raw) > len(maxInt) || len(raw) == len(maxInt) && string(raw) > maxInt
+	if kind == vindex.Int && exceedsInt {
 		kind = vindex.Uint
 	}
 	return vindex.Value{Kind: kind, Raw: raw}
@@ -93,6 +96,7 @@ func (v *ValueRef) number(src []byte, s parse.Slot) vindex.Value {
 // hexBit returns a hexadecimal or bit literal as written. The vindex decides whether it represents
 // bytes or a number.
 func hexBit(raw []byte) vindex.Value {
+	// The forms are x'41', 0x41, b'1' and 0b1.
 	mark := raw[0]
 	if mark == '0' {
 		mark = raw[1]

@@ -8,6 +8,7 @@ import (
 
 // statement plans a statement of any kind.
 func (b *builder) statement(stmt parse.Statement) (*plan.Plan, error) {
+	// This comes first, because selecting a shard must not allow a client to drop its database.
 	if p, err := b.managed(stmt); p != nil || err != nil {
 		return p, err
 	}
@@ -45,6 +46,7 @@ func (b *builder) statement(stmt parse.Statement) (*plan.Plan, error) {
 	case *parse.DoStmt:
 		return b.do(x)
 	}
+	// The session handles the rest itself, or forwards it to any server.
 	return b.anyShardPlan(plan.Other, "session statement"), nil
 }
 
@@ -70,6 +72,7 @@ func classOf(stmt parse.Statement) plan.Class {
 	case *parse.ShowStmt:
 		return plan.Show
 	case *parse.ExplainStmt:
+		// Only EXPLAIN ANALYZE runs its statement.
 		if x.Stmt == nil || !x.Analyze {
 			return plan.Show
 		}
@@ -89,16 +92,6 @@ func (b *builder) push(class plan.Class, shard *routing, rewrite *plan.Text) *pl
 	fast := *shard.fast
 	fast.Rewrite = rewrite
 	return &plan.Plan{Class: class, Fast: &fast, Guards: b.guards, Strategy: "push", Reason: shard.reason}
-}
-
-// rewrite compiles the edits for a whole statement. It returns nil if the original text can be sent
-// unchanged.
-func (e *editor) rewrite(within parse.Span) *plan.Text {
-	// Even without edits, the statement inside an EXPLAIN differs from the client's text.
-	if len(e.edits) == 0 && e.b.subSpan.End == 0 {
-		return nil
-	}
-	return e.compile(within)
 }
 
 // statementSpan returns the span of the statement being planned.

@@ -12,68 +12,87 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// createSelect returns nil if each shard of ks can run the statement as it is.
-func (b *builder) createSelect(x *parse.DDLStmt, ks *vschema.Keyspace) (*plan.Plan, error) {
-	scratch := *b // the plan's tables are those that it changes
-	scratch.seen = nil
-	a, err := scratch.analyze(x.Query)
-	if err != nil && ks.Sharded {
-		return nil, err
+// createSelect plans CREATE TABLE ... SELECT as an empty table and an INSERT ... SELECT. It returns
+// nil if each shard of the keyspace can run the statement as it is.
+func (b *builder) createSelect(x *parse.DDLStmt, keyspace *vschema.Keyspace) (*plan.Plan, error) {
+	// The tables of a DDL plan are those that it changes, so the query gets a builder of its own.
+	reader := *b
+	reader.seen = nil
+	a, err := reader.analyze(x.Query)
+	if err != nil {
+		if keyspace.Sharded {
+			return nil, err
+		}
+		return nil, nil // the server reports it
 	}
-	foreign := err == nil && slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
-		return s.Table != nil && s.Table.Keyspace != ks
+	readsOtherKeyspace := slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
+		return s.Table != nil && s.Table.Keyspace != keyspace
 	})
-	if !foreign && (!ks.Sharded || a.limitsToZero()) {
+	// With LIMIT 0, there are no rows to put on the right shards.
+	if !readsOtherKeyspace && (!keyspace.Sharded || a.limitsToZero()) {
 		return nil, nil
 	}
-	if _, err := b.table(x.Tables[0]); err != nil {
+	if _, err := b.table(x.Tables[0]); err != nil { // the INSERT needs the table's vindexes
 		return nil, err
 	}
-	query, name := x.Query.Range(), string(x.Tables[0].Text(b.src))
+
+	query := x.Query.Range()
+	name := string(x.Tables[0].Text(b.src))
 	op := &plan.CreateSelect{Drop: "DROP TABLE " + name}
 	if x.Temporary {
 		op.Drop = "DROP TEMPORARY TABLE " + name
 	}
-	verb := map[string]string{"": "INSERT", "IGNORE": "INSERT IGNORE", "REPLACE": "REPLACE"}[x.Table.Duplicates]
+	// Defined columns come first in the table, and are matched with those of the query by name.
 	definesColumns := len(parse.ElementsOf[*parse.ColumnDef](x.Table.Elements)) > 0
 	var columns []string
-	for i := 0; definesColumns && i < len(a.Root.Outputs); i++ {
-		columns = append(columns, value.Ident(a.Root.Outputs[i].Name))
+	if definesColumns {
+		for _, o := range a.Root.Outputs {
+			columns = append(columns, value.Ident(o.Name))
+		}
 	}
+	verb := map[string]string{"": "INSERT", "IGNORE": "INSERT IGNORE", "REPLACE": "REPLACE"}[x.Table.Duplicates]
 	op.Insert = verb + " INTO " + name + " (" + strings.Join(columns, ", ") + ") " + string(query.Text(b.src))
-	p := &plan.Plan{Class: plan.DDL, Root: op, NoCache: true, Strategy: "write", Reason: "the rows come from other shards"}
-	scratch.subSpan = query
-	empty := a.withoutRows()
-	if !foreign {
-		op.Create = string(empty.Append(slices.Clone(b.src[:query.Start]), b.src, b.slots))
+	p := &plan.Plan{
+		Class: plan.DDL, Root: op, NoCache: true, Strategy: "write", Reason: "the rows come from other shards",
+	}
+
+	reader.subSpan = query
+	emptyQuery := a.withoutRows()
+	if !readsOtherKeyspace { // each shard derives the columns from its own tables
+		op.Create = string(emptyQuery.Append(slices.Clone(b.src[:query.Start]), b.src, b.slots))
 		return p, nil
 	}
+	// The shards lack a table of the query. Another server derives the definitions of the columns,
+	// and the session inserts them after the opening parenthesis.
 	if definesColumns {
 		return nil, errcode.New(errcode.Unsupported,
 			"CREATE TABLE ... SELECT from another keyspace with column definitions",
 			"create the table, then INSERT ... SELECT")
 	}
-	at, closing := x.Tables[0].End, ") "
-	rest := at
+	nameEnd := x.Tables[0].End
+	rest := ") " + string(b.src[nameEnd:x.Table.QueryIntro.Start])
 	if len(x.Table.Elements) > 0 { // the statement's keys follow the columns
-		rest, closing = x.Table.ElementsSpan.Start+len("("), ", "
+		rest = ", " + string(b.src[x.Table.ElementsSpan.Start+len("("):x.Table.QueryIntro.Start])
 	}
-	op.Create, op.ColumnsAt = string(b.src[:at])+"("+closing+string(b.src[rest:x.Table.QueryIntro.Start]), at+1
-	op.Columns, err = b.gatherLocked(empty, ks.Name)
+	op.Create = string(b.src[:nameEnd]) + "(" + rest
+	op.ColumnsAt = nameEnd + len("(")
+	op.Columns, err = b.gatherLocked(emptyQuery, keyspace.Name)
 	return p, err
 }
 
+// limitsToZero reports whether the query has LIMIT 0.
 func (a *analysis) limitsToZero() bool {
-	l := a.Root.Unparen().Limit
-	return l != nil && l.Count != nil && string(l.Count.Range().Text(a.b.src)) == "0"
+	limit := a.Root.Unparen().Limit
+	return limit != nil && isZero(a.b.src, limit.Count)
 }
 
 // withoutRows returns the text of the query with LIMIT 0.
 func (a *analysis) withoutRows() *plan.Text {
-	limit, ed := a.Root.Unparen().Limit, &editor{b: a.b}
+	limit := a.Root.Unparen().Limit
 	if limit == nil {
 		return a.withLimit(0)
 	}
+	ed := &editor{b: a.b}
 	ed.replace(limit.Span, limitClause(0)+" ")
 	return ed.compile(a.b.statementSpan())
 }

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -17,49 +19,53 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	if b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, x.Verb+" "+x.Object)
 	}
-	ks, err := b.ddlKeyspace(x)
+	keyspace, err := b.ddlKeyspace(x)
 	if err != nil {
 		return nil, err
 	}
 	if x.Query != nil && x.Object == "VIEW" {
-		if err := b.checkView(x.Query, ks.Name); err != nil {
+		if err := b.checkView(x.Query, keyspace.Name); err != nil {
 			return nil, err
 		}
 	}
-	if x.Query != nil && x.Object == "TABLE" && (!x.Temporary || !ks.Sharded) {
-		if p, err := b.createSelect(x, ks); p != nil || err != nil {
-			return p, err
-		}
-	}
-	then := b.truncateDependents(x, ks)
-	if !ks.Sharded && then == nil {
-		return &plan.Plan{
-			Class: plan.DDL, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, Strategy: "push", Reason: "unsharded keyspace",
-		}, nil
-	}
-	if x.Temporary {
+	// A temporary table belongs to one connection, and so cannot span shards.
+	if x.Temporary && keyspace.Sharded {
 		return nil, errcode.New(errcode.Unsupported, "CREATE TEMPORARY TABLE",
 			"choose one shard with USE `KEYSPACE:SHARD`, or use an unsharded keyspace")
 	}
+	if x.Query != nil && x.Object == "TABLE" {
+		if p, err := b.createSelect(x, keyspace); p != nil || err != nil {
+			return p, err
+		}
+	}
+	// Even an unsharded table may have copies or lookup tables in other keyspaces.
+	dependents := b.truncateDependents(x, keyspace)
+	if !keyspace.Sharded && dependents == nil {
+		fast := &plan.Fast{Keyspace: keyspace.Name, Kind: plan.Unsharded}
+		return &plan.Plan{Class: plan.DDL, Fast: fast, Strategy: "push", Reason: "unsharded keyspace"}, nil
+	}
+
 	text := (&editor{b: b}).compile(b.statementSpan())
 	switch x.Verb {
 	case "CHECKSUM":
 		return nil, errcode.New(errcode.Unsupported, "CHECKSUM TABLE",
 			"each shard has its own checksum, so choose one shard with USE `KEYSPACE:SHARD`")
-	case "ANALYZE", "OPTIMIZE", "CHECK", "REPAIR": // result columns: Table, Op, Msg_type, Msg_text
+	case "ANALYZE", "OPTIMIZE", "CHECK", "REPAIR":
+		// Each shard returns Table, Op, Msg_type and Msg_text. The client sees each message once.
 		var keys []plan.Key
 		for c := range plan.Column(4) {
 			keys = append(keys, plan.Key{Col: c, Weight: plan.NoColumn, Number: -1})
 		}
-		r := &plan.Route{Keyspace: ks.Name, Dest: plan.Dest{Kind: plan.DestAll}, Text: text, Lock: true}
+		route := &plan.Route{Keyspace: keyspace.Name, Dest: plan.Dest{Kind: plan.DestAll}, Text: text, Lock: true}
 		return &plan.Plan{
-			Class: plan.DDL, Root: &plan.Dedup{Input: r, Keys: keys}, NoCache: true, Strategy: "scatter",
+			Class: plan.DDL, Root: &plan.Dedup{Input: route, Keys: keys}, NoCache: true, Strategy: "scatter",
 			Reason: "each shard reports on its part of the table",
 		}, nil
 	}
-	op := &plan.Broadcast{Keyspace: ks.Name, Text: text, RetryHint: ddlRetryHint(x), Then: then}
+	op := &plan.Broadcast{Keyspace: keyspace.Name, Text: text, RetryHint: ddlRetryHint(x), Then: dependents}
 	if len(x.Tables) > 0 && x.Verb == "ALTER" {
-		t := ks.Table(x.Tables[0].Name.Name)
+		// ALTER reports the rows that it copied. Those of a reference table must count only once.
+		t := keyspace.Table(x.Tables[0].Name.Name)
 		op.Disjoint = t != nil && t.Primary() != nil
 	}
 	return &plan.Plan{
@@ -71,22 +77,20 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
 	names := map[string]bool{}
 	for _, t := range x.Tables {
-		name := t.Schema.Name
-		switch {
-		case x.Object == "DATABASE":
+		name := cmp.Or(t.Schema.Name, b.env.Keyspace)
+		if x.Object == "DATABASE" { // the parser lists it as a table
 			name = t.Name.Name
-		case name == "" && b.env.Keyspace != "":
-			name = b.env.Keyspace
-		case name == "":
-			vt, err := b.table(t)
+		} else if name == "" { // without a default database, the vschema may still know the table
+			table, err := b.table(t)
 			if err != nil {
 				return nil, errcode.New(errcode.NoKeyspace)
 			}
-			name = vt.Keyspace.Name
+			name = table.Keyspace.Name
 		}
 		if b.keyspace(name) == nil {
 			return nil, errcode.New(errcode.NoSuchKeyspace, name)
 		}
+		// DDL does not follow routing rules, so it would change a table that queries no longer use.
 		if to := b.env.VSchema.RoutedTo(name, t.Name.Name); to != "" && x.Object != "DATABASE" {
 			return nil, errcode.New(errcode.Unsupported,
 				x.Verb+" of a table that a routing rule redirects to another keyspace", "refer to it as "+to)
@@ -108,21 +112,22 @@ func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
 	if len(list) > 1 {
 		return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
 	}
-	ks := b.keyspace(list[0])
-	if ks == nil {
+	keyspace := b.keyspace(list[0])
+	if keyspace == nil {
 		return nil, errcode.New(errcode.NoSuchKeyspace, list[0])
 	}
-	return ks, nil
+	return keyspace, nil
 }
 
 // ddlRetryHint returns instructions for completing a schema change that failed on some shards.
 func ddlRetryHint(x *parse.DDLStmt) string {
+	hasCondition := x.IfExists || x.IfNotExists || x.OrReplace
 	switch {
-	case x.IfExists || x.IfNotExists || x.OrReplace || x.Verb == "TRUNCATE":
+	case hasCondition || x.Verb == "TRUNCATE":
 		return "repeat the statement: it is safe on the shards where it succeeded"
 	case x.Verb == "CREATE" && x.Object == "TABLE":
 		return "repeat the statement with IF NOT EXISTS"
-	case x.Verb == "DROP" && x.Object != "INDEX":
+	case x.Verb == "DROP" && x.Object != "INDEX": // MySQL has no DROP INDEX IF EXISTS
 		return "repeat the statement with IF EXISTS"
 	}
 	return "fix the cause and run the statement on the shards where it failed: USE `KEYSPACE:SHARD`"
@@ -147,31 +152,42 @@ func (b *builder) managed(stmt parse.Statement) (*plan.Plan, error) {
 	return nil, nil
 }
 
-// database accepts CREATE DATABASE and DROP DATABASE only when they are no-ops.
+// database accepts CREATE DATABASE and DROP DATABASE only when they are no-ops, as in a dump that
+// is loaded into an existing keyspace. It returns nil for ALTER DATABASE.
 func (b *builder) database(x *parse.DDLStmt, name string) (*plan.Plan, error) {
-	const exists, missing = errno.DatabaseExists, errno.DropMissingDatabase
-	found := b.keyspace(name) != nil
+	exists := b.keyspace(name) != nil
 	note := func(code uint16, text string, affected uint64) (*plan.Plan, error) {
-		return &plan.Plan{
-			Class: plan.DDL, Root: &plan.Note{Code: code, Text: text, Affected: affected}, NoCache: true, Strategy: "push",
-			Reason: "handled by the gateway",
-		}, nil
+		op := &plan.Note{Code: code, Text: text, Affected: affected}
+		return &plan.Plan{Class: plan.DDL, Root: op, NoCache: true, Strategy: "push", Reason: "handled by the gateway"}, nil
 	}
 	switch {
-	case x.Verb == "CREATE" && found && x.IfNotExists:
-		affected := uint64(1)
+	case x.Verb == "CREATE" && exists && x.IfNotExists:
+		affected := uint64(1) // MySQL reports one row although it does nothing
 		if b.env.Mode.MariaDB {
 			affected = 0
 		}
-		return note(exists, "Can't create database '"+name+"'; database exists", affected)
-	case x.Verb == "CREATE" && found && !x.OrReplace:
+		return note(errno.DatabaseExists, "Can't create database '"+name+"'; database exists", affected)
+	case x.Verb == "CREATE" && exists && !x.OrReplace:
 		return nil, errcode.New(errcode.RecordExists, "keyspace", name)
 	case x.Verb == "CREATE":
 		return nil, errcode.New(errcode.DatabaseManaged, x.Verb, name, "pelorus keyspace create "+name)
-	case x.Verb == "DROP" && !found && x.IfExists:
-		return note(missing, "Can't drop database '"+name+"'; database doesn't exist", 0)
+	case x.Verb == "DROP" && !exists && x.IfExists:
+		return note(errno.DropMissingDatabase, "Can't drop database '"+name+"'; database doesn't exist", 0)
 	case x.Verb == "DROP":
 		return nil, errcode.New(errcode.DatabaseManaged, x.Verb, name, "pelorus keyspace delete "+name)
 	}
 	return nil, nil
+}
+
+// checkView refuses to create a view that its keyspace's servers could not store.
+func (b *builder) checkView(q parse.Query, keyspace string) error {
+	bound, _ := semantics.Bind(b.src, q, b.names()) // the servers report missing tables
+	for _, s := range bound.Sources {
+		// The tables of an existing view are that view's concern.
+		named := s.Table != nil && s.Block != nil && s.Block.View == nil
+		if named && s.Table.Keyspace.Name != keyspace {
+			return errcode.New(errcode.CrossKeyspace, keyspace+", "+s.Table.Keyspace.Name)
+		}
+	}
+	return nil
 }

@@ -351,19 +351,3 @@ func (d *dmlPlanner) changesState() bool {
 	s := props.Statement{Src: d.b.src, Tree: d.Root.Node, Class: plan.Write, Tables: d.b.tableNames()}
 	return d.b.env.Props().EffectsOf(s, props.UsesOf(s.Tree, d.b.env.Mode)).Changes()
 }
-
-// destOf turns the destination of a fast plan into that of a route.
-func destOf(f *plan.Fast) plan.Dest {
-	switch f.Kind {
-	case plan.Pinned:
-		return plan.Dest{Kind: plan.DestPinned, ID: f.ID}
-	case plan.ByValue:
-		if f.Multi != nil {
-			return plan.Dest{Kind: plan.DestValue, Vindex: f.Multi, Values: f.Values}
-		}
-		return plan.Dest{Kind: plan.DestValue, Vindex: f.Vindex, Values: []plan.ValueRef{f.Value}}
-	case plan.OneShard:
-		return plan.Dest{Kind: plan.DestOneShard, Shard: f.Shard}
-	}
-	return plan.Dest{Kind: plan.DestAny}
-}

@@ -4,11 +4,14 @@ import (
 	"cmp"
 	"slices"
 	"sort"
+	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
 // edit replaces a span of the statement; an empty span inserts.
@@ -83,4 +86,31 @@ func (b *builder) addSource(t *plan.Text, from, to int) {
 	if from < to {
 		t.AddFixed(string(b.src[from:to]))
 	}
+}
+
+// substitute replaces a span, and separates the new text from adjacent tokens.
+func (e *editor) substitute(s parse.Span, t *plan.Text) {
+	// A quoted name needs no space around it, as in FROM`t`WHERE, but its replacement may.
+	gap := func(at int) string {
+		if at < 0 || at >= len(e.b.src) || strings.IndexByte(" \n(),", e.b.src[at]) >= 0 {
+			return ""
+		}
+		return " "
+	}
+	e.put(s, plan.Wrap(gap(s.Start-1), t, gap(s.End)))
+}
+
+// rewrite compiles the edits for a whole statement. It returns nil if the original text can be sent
+// unchanged.
+func (e *editor) rewrite(within parse.Span) *plan.Text {
+	// Even without edits, the statement inside an EXPLAIN differs from the client's text.
+	if len(e.edits) == 0 && e.b.subSpan.End == 0 {
+		return nil
+	}
+	return e.compile(within)
+}
+
+// columnName returns the name of c, qualified by its table.
+func columnName(c *semantics.Column) string {
+	return value.Ident(c.Source.Name) + "." + value.Ident(c.Name)
 }

@@ -12,11 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
-// columnName returns the name of c, qualified by its table.
-func columnName(c *semantics.Column) string {
-	return value.Ident(c.Source.Name) + "." + value.Ident(c.Name)
-}
-
 // joinWriter writes a logical.Join, for the shards or for the final query.
 type joinWriter struct {
 	source func(*semantics.Source) *plan.Text // nil omits the source

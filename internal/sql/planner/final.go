@@ -64,18 +64,6 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 	return ed
 }
 
-// substitute replaces a span, and separates the new text from adjacent tokens.
-func (e *editor) substitute(s parse.Span, t *plan.Text) {
-	// A quoted name needs no space around it, as in FROM`t`WHERE, but its replacement may.
-	gap := func(at int) string {
-		if at < 0 || at >= len(e.b.src) || strings.IndexByte(" \n(),", e.b.src[at]) >= 0 {
-			return ""
-		}
-		return " "
-	}
-	e.put(s, plan.Wrap(gap(s.Start-1), t, gap(s.End)))
-}
-
 // finalClauses edits the clauses that any kind of query can have.
 func (g *gatherer) finalClauses(ed *editor, q *semantics.Query) {
 	if q.With != nil {

@@ -364,6 +364,8 @@ func (ins *insertPlanner) tableColumn(name string) string {
 // alwaysMaps reports whether v maps every literal of this kind to a shard, so that a single-row
 // INSERT needs no check.
 func alwaysMaps(v vindex.Vindex, lit *parse.Literal) bool {
+	// The first group hashes any bytes. The second rejects a string such as 'x', for which a server
+	// would store 0.
 	switch v.Type() {
 	case "xxhash", "binary", "binary_md5", "unicode_loose_md5", "unicode_loose_xxhash":
 		return true

@@ -366,10 +366,6 @@ func (m *merger) aggregate(f *parse.FuncCall, output int) plan.Agg {
 	return agg
 }
 
-func all[T any](list []T, ok func(T) bool) bool {
-	return !slices.ContainsFunc(list, func(x T) bool { return !ok(x) })
-}
-
 // singleLevel reports whether a collation is not one of MariaDB's that pad each of several levels
 // of weights separately.
 func singleLevel(collation string) bool {

@@ -370,6 +370,7 @@ func describeModify(src []byte, stmt parse.Statement, env plan.Env) (text []byte
 	default:
 		return nil, ""
 	}
+	// The plan's Check is the statement with stand-ins for the tables that are only read.
 	p, err := (&builder{src: src, env: env}).statement(stmt)
 	if err != nil { // execution reports it
 		return nil, ""

@@ -332,36 +332,38 @@ func (n *needFinder) targets(
 }
 
 func (n *needFinder) ddl(x *parse.DDLStmt) {
-	n.routed = false
-	var p grant.Privilege
+	n.routed = false              // DDL changes the tables that it names
+	var privilege grant.Privilege // on each of those tables
 	switch {
 	case x.Object == "DATABASE":
 		for _, t := range x.Tables {
 			n.keyspace(t.Name.Name, grant.Named(x.Verb))
 		}
 		return
-	case x.Temporary:
+	case x.Temporary: // its creator may do anything with it
 		for _, t := range x.Tables {
 			n.keyspace(t.Schema.Name, grant.CreateTemporaryTables)
 		}
 	case x.Object == "INDEX", x.Object == "TRIGGER":
-		p = grant.Named(x.Object)
+		privilege = grant.Named(x.Object)
 	case x.Object == "VIEW" && x.Query != nil:
-		p = grant.CreateView
+		privilege = grant.CreateView
 	case x.Verb == "TRUNCATE":
-		p = grant.Drop
+		privilege = grant.Drop
 	case x.Verb == "RENAME":
-		p = grant.Alter
+		privilege = grant.Alter
 	default:
-		p = cmp.Or(grant.Named(x.Verb), grant.Select) // table maintenance reads
+		// CREATE, ALTER and DROP are privileges themselves. Table maintenance reads.
+		privilege = cmp.Or(grant.Named(x.Verb), grant.Select)
 	}
 	for i, t := range x.Tables {
-		if p == grant.Alter && i%2 == 1 { // the new name
+		// A rename lists old and new names in turn.
+		if isNewName := privilege == grant.Alter && i%2 == 1; isNewName {
 			n.table(t, grant.Create)
 		} else {
-			n.table(t, p)
+			n.table(t, privilege)
 		}
-		if p == grant.Create && x.Query != nil {
+		if privilege == grant.Create && x.Query != nil {
 			n.table(t, grant.Insert)
 		}
 	}
@@ -371,7 +373,7 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 		n.keyspace(x.Name.Schema.Name, grant.Event)
 	case x.Verb == "CREATE" && (x.Object == "FUNCTION" || x.Object == "PROCEDURE"):
 		n.keyspace(x.Name.Schema.Name, grant.CreateRoutine)
-	case x.Name.Name.Name != "":
+	case x.Name.Name.Name != "": // the server checks the privileges on an existing routine
 		n.keyspace(x.Name.Schema.Name, 0)
 	}
 }

@@ -6,6 +6,8 @@
 package planner
 
 import (
+	"slices"
+
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -23,6 +25,7 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 	if err != nil {
 		return nil, err
 	}
+	// A Fast plan without a template would forward the client's text, with the old qualifiers.
 	if edited && p.Fast != nil && p.Fast.Rewrite == nil {
 		p.Fast.Rewrite = (&editor{b: b}).compile(b.statementSpan())
 	}
@@ -42,6 +45,7 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 		p.Env.Variables = nil // plans are shared between sessions
 	}
 	p.NoCache = p.NoCache || b.needsParamValues || b.private
+	// A Fast plan has taken the guards that it needs.
 	if p.Fast == nil && !p.NoCache {
 		p.Guards = b.guards
 	}
@@ -74,4 +78,8 @@ func (b *builder) describe(p *plan.Plan, stmt parse.Statement) props.Statement {
 		}
 	}
 	return s
+}
+
+func all[T any](list []T, ok func(T) bool) bool {
+	return !slices.ContainsFunc(list, func(x T) bool { return !ok(x) })
 }

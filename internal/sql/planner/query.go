@@ -166,17 +166,6 @@ func (a *analysis) hasInto() bool {
 	return false
 }
 
-// checkView refuses to create a view that its keyspace's servers could not store.
-func (b *builder) checkView(q parse.Query, keyspace string) error {
-	bound, _ := semantics.Bind(b.src, q, b.names()) // the servers report missing tables
-	for _, s := range bound.Sources {
-		if s.Table != nil && s.Block != nil && s.Block.View == nil && s.Table.Keyspace.Name != keyspace {
-			return errcode.New(errcode.CrossKeyspace, keyspace+", "+s.Table.Keyspace.Name)
-		}
-	}
-	return nil
-}
-
 // containsQuery reports whether an expression has a subquery.
 func containsQuery(e parse.Expr) (found bool) {
 	parse.Walk(e, func(n parse.Node) bool {
@@ -204,16 +193,4 @@ func (b *builder) offsetOf(stmt parse.Statement) *plan.ValueRef {
 		return &ref
 	}
 	return nil
-}
-
-// functionKeyspace returns a keyspace that qualifies a function in the statement, or "".
-func (a *analysis) functionKeyspace() (name string) {
-	parse.Walk(a.Root.Node, func(n parse.Node) bool {
-		if call, ok := n.(*parse.FuncCall); ok && a.b.keyspace(call.Schema.Name) != nil {
-			name = call.Schema.Name
-			a.b.recordTable(name, "*") // the user must be allowed to see the keyspace
-		}
-		return true
-	})
-	return name
 }

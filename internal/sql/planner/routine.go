@@ -20,9 +20,14 @@ import (
 // placeStoredCode refuses a plan that relies on a trigger, foreign key or routine which its shards
 // cannot run alone. If any shard could run the plan, the arguments of a routine may select one.
 func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
-	if b.env.ForcedShard != "" || b.env.VSchema == nil || p.Class == plan.DDL || p.Class == plan.Show {
+	// A session for one shard has accepted that code sees only that shard.
+	if b.env.ForcedShard != "" || b.env.VSchema == nil {
 		return nil
 	}
+	if p.Class == plan.DDL || p.Class == plan.Show { // they run no code
+		return nil
+	}
+	// The binder does not know CALL and LOAD DATA, so each is examined as an equivalent statement.
 	var call *parse.CallStmt
 	switch x := stmt.(type) {
 	case *parse.SetStmt:
@@ -30,48 +35,59 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 	case *parse.ExplainStmt:
 		return b.placeStoredCode(p, x.Stmt)
 	case *parse.CallStmt:
-		call, stmt = x, &parse.DoStmt{Span: x.Span, Exprs: x.Args}
+		if !constraint.Applies(b.keyspace(p.Fast.Keyspace)) {
+			return nil
+		}
+		call = x
+		stmt = &parse.DoStmt{Span: x.Span, Exprs: x.Args}
 	case *parse.LoadDataStmt:
 		stmt = &parse.InsertStmt{Span: x.Span, Table: x.Table, Replace: x.Duplicate == "REPLACE", Set: x.Set}
 	case nil, *parse.OtherStmt:
 		return nil
 	}
-	if call == nil && !b.reachesStoredCode(p, stmt) || call != nil && !constraint.Applies(b.keyspace(p.Fast.Keyspace)) {
+	if call == nil && !b.reachesStoredCode(p, stmt) { // spares most statements a second analysis
 		return nil
 	}
 	a, err := b.analyze(stmt)
 	if err != nil {
 		return err
 	}
-	s := &codePlacer{analysis: a, plan: p, err: b.env.Schema().CheckWrites(a.Statement).Err()}
+
+	// First come the triggers and foreign keys, then the procedure, and then each function.
+	placer := &codePlacer{analysis: a, plan: p, err: b.env.Schema().CheckWrites(a.Statement).Err()}
 	if call != nil {
-		k := cmp.Or(call.Name.Schema.Name, b.env.Keyspace)
-		if t := a.SingleShard(a.Sources); t == nil || !t.Any {
+		// The procedure's shard also evaluates the arguments.
+		if target := a.SingleShard(a.Sources); target == nil || !target.Any {
 			return errcode.New(errcode.Unsupported, "a subquery on a sharded table in CALL",
 				"assign it to a variable first")
 		}
-		s.place(b.keyspace(k), b.env.Catalog.Keyspace(k).Procedure(call.Name.Name.Name), a.Unit, call.Args)
+		keyspace := cmp.Or(call.Name.Schema.Name, b.env.Keyspace)
+		procedure := b.env.Catalog.Keyspace(keyspace).Procedure(call.Name.Name.Name)
+		placer.place(b.keyspace(keyspace), procedure, a.Unit, call.Args)
 	}
 	a.Walk(stmt, func(u *semantics.Unit, n parse.Node) bool {
 		if f, ok := n.(*parse.FuncCall); ok && props.IsStored(f, b.env.Mode) {
-			k := cmp.Or(f.Schema.Name, b.env.Keyspace)
-			if u.View != nil {
-				k = u.View.Table.Keyspace.Name
-			} else if f.Schema.Name == "" && p.Fast != nil { // the server looks in its own database
-				k = p.Fast.Keyspace
+			keyspace := cmp.Or(f.Schema.Name, b.env.Keyspace)
+			if u.View != nil { // a view calls the functions of its own database
+				keyspace = u.View.Table.Keyspace.Name
+			} else if f.Schema.Name == "" && p.Fast != nil { // and so does the server that runs the plan
+				keyspace = p.Fast.Keyspace
 			}
-			s.place(b.keyspace(k), b.env.Catalog.Keyspace(k).Function(f.Name), u, f.Args)
+			placer.place(b.keyspace(keyspace), b.env.Catalog.Keyspace(keyspace).Function(f.Name), u, f.Args)
 		}
-		return s.err == nil
+		return placer.err == nil
 	})
-	return s.err
+	return placer.err
 }
 
+// reachesStoredCode reports whether the statement may run a routine, trigger or foreign key action.
 func (b *builder) reachesStoredCode(p *plan.Plan, stmt parse.Statement) bool {
 	for name := range b.seen {
 		keyspace, table, _ := strings.Cut(name, ".")
-		if t := b.env.Catalog.Table(keyspace, table); t != nil && t.View != nil ||
-			p.Class == plan.Write && b.env.Schema().Reacts(keyspace, table) {
+		if t := b.env.Catalog.Table(keyspace, table); t != nil && t.View != nil { // it may call a function
+			return true
+		}
+		if p.Class == plan.Write && b.env.Schema().Reacts(keyspace, table) {
 			return true
 		}
 	}
@@ -86,103 +102,149 @@ type codePlacer struct {
 	err  error
 }
 
+// place makes sure that one call runs on the shard whose rows the routine uses. It may direct the
+// plan there, and records an error if that is impossible. def is nil for an unknown routine, which a
+// server reports.
 func (s *codePlacer) place(k *vschema.Keyspace, def *catalog.Routine, u *semantics.Unit, args []parse.Expr) {
 	if s.err != nil || def == nil || !constraint.Applies(k) {
 		return
 	}
-	r, f := s.b.env.Schema().Routine(k, def), s.plan.Fast
-	values, name := r.Arguments(args), strings.ToLower(def.Kind)+" "+def.Name
-	switch {
-	case r.Fault != nil:
-		s.err = r.Fault.Err()
-	case def.Drift != nil && def.Kind == catalog.Procedure:
-		s.err = errcode.New(errcode.SchemaDrift, name, def.Drift.Detail)
-	case r.Unproven && k.Sharded && def.Kind == catalog.Procedure && r.Key == nil && r.Pinned == nil:
-		s.err = errcode.New(errcode.Unsupported, "CALL of a shard-local procedure without a sharding key",
-			"choose one shard with USE `KEYSPACE:SHARD`")
-	case r.Pinned != nil && f != nil && f.Keyspace == k.Name && (f.Kind == plan.AnyShard || slices.Equal(f.ID, r.Pinned)):
-		f.Kind, f.ID = plan.Pinned, r.Pinned
-	case r.Pinned == nil && values == nil:
-	case values != nil && s.b.env.Schema().IsKey(r.Key, u, values) && s.runsWithRows(r.Writes):
-	case values != nil && f != nil && f.Keyspace == k.Name && s.routeBy(r.Key, u, values):
-	case def.Kind == catalog.Function && k.ShardLocal(vschema.Routines):
-	default:
-		s.err = errcode.New(errcode.Unsupported, "a call of "+name+" that may run on another shard than its rows",
-			"pass a constant in a separate statement, or the sharding column in a query that is not gathered")
+	routine := s.b.env.Schema().Routine(k, def)
+	name := strings.ToLower(def.Kind) + " " + def.Name
+	if routine.Fault != nil { // its body needs several shards
+		s.err = routine.Fault.Err()
+		return
 	}
+	if def.Kind == catalog.Procedure {
+		if def.Drift != nil { // checkDrift covers functions
+			s.err = errcode.New(errcode.SchemaDrift, name, def.Drift.Detail)
+			return
+		}
+		// The user has accepted per-shard behavior, but nothing says which shard is meant.
+		namesShard := routine.Key != nil || routine.Pinned != nil
+		if routine.Unproven && k.Sharded && !namesShard {
+			s.err = errcode.New(errcode.Unsupported, "CALL of a shard-local procedure without a sharding key",
+				"choose one shard with USE `KEYSPACE:SHARD`")
+			return
+		}
+	}
+
+	fast := s.plan.Fast
+	onOneShard := fast != nil && fast.Keyspace == k.Name
+	keyValues := routine.Arguments(args)           // nil unless parameters select its rows
+	if routine.Pinned == nil && keyValues == nil { // any shard can run it
+		return
+	}
+	if routine.Pinned != nil && onOneShard {
+		if fast.Kind == plan.AnyShard || slices.Equal(fast.ID, routine.Pinned) {
+			fast.Kind = plan.Pinned
+			fast.ID = routine.Pinned
+			return
+		}
+	}
+	if keyValues != nil {
+		// In SELECT order_count(id) FROM customer, each row brings the call to the right shard.
+		if s.b.env.Schema().IsKey(routine.Key, u, keyValues) && s.runsWithRows(routine.Writes) {
+			return
+		}
+		// In SELECT order_count(5), the constant does.
+		if onOneShard && s.routeBy(routine.Key, u, keyValues) {
+			return
+		}
+	}
+	if def.Kind == catalog.Function && k.ShardLocal(vschema.Routines) { // the user has opted out
+		return
+	}
+	s.err = errcode.New(errcode.Unsupported, "a call of "+name+" that may run on another shard than its rows",
+		"pass a constant in a separate statement, or the sharding column in a query that is not gathered")
 }
 
-// runsWithRows reports whether each expression is evaluated on the shard that stores its row.
+// runsWithRows reports whether each expression is evaluated on the shard that stores its row. It
+// removes the optional parts of the plan that would evaluate one elsewhere. writes is true if the
+// routine changes rows.
 func (s *codePlacer) runsWithRows(writes bool) bool {
 	p := s.plan
-	if m, ok := p.Root.(*plan.Modify); ok && m.Direct != nil {
-		p.Root = m.Direct
+	if modify, ok := p.Root.(*plan.Modify); ok && modify.Direct != nil {
+		p.Root = modify.Direct
 	}
-	if r, ok := p.Root.(*plan.Route); p.Fast != nil || ok && r.Write {
+	if route, ok := p.Root.(*plan.Route); p.Fast != nil || ok && route.Write {
 		return true
 	}
-	if spill, ok := p.Root.(*plan.Spill); ok {
+	if spill, ok := p.Root.(*plan.Spill); ok { // its fallback gathers
 		p.Root = spill.Input
 	}
+	// A read of several shards is not a transaction, so its writes would not be atomic.
 	return !writes && (p.Strategy == "scatter" || p.Strategy == "merge")
 }
 
 // routeBy reports whether a single-shard plan runs on the shard of the values, and sends it there
 // if it can run anywhere.
 func (s *codePlacer) routeBy(key *shardkey.Key, u *semantics.Unit, values []parse.Expr) bool {
-	f, refs := s.plan.Fast, make([]plan.ValueRef, len(values))
+	fast := s.plan.Fast
+	refs := make([]plan.ValueRef, len(values))
 	for i, e := range values {
 		var ok bool
 		if refs[i], ok = s.argument(u, e); !ok || s.b.env.Unbound {
 			return false
 		}
 	}
-	if c := refs[0].Const; f.Kind == plan.AnyShard && c != nil && c.Kind == vindex.Null {
-		f.Kind, f.ID = plan.Pinned, []byte{0} // the place of NULL keys
-		return true
-	}
-	if f.Kind == plan.AnyShard {
-		f.Kind, s.key, s.plan.Reason = plan.ByValue, key, "an argument of the routine selects the shard"
-		switch v := key.Writer().(type) {
-		case vindex.MultiColumn:
-			f.Multi, f.Values = v, refs
-		case vindex.Functional:
-			f.Vindex, f.Value = v, refs[0]
+	if fast.Kind == plan.AnyShard {
+		if c := refs[0].Const; c != nil && c.Kind == vindex.Null {
+			fast.Kind = plan.Pinned
+			fast.ID = []byte{0} // the place of NULL keys
+			return true
 		}
+		// The routine may store the value, so it is converted as in an assignment.
+		routeByValue(fast, key.Writer(), refs)
+		s.key = key
+		s.plan.Reason = "an argument of the routine selects the shard"
 		return true
 	}
+
+	// An earlier call, a condition or an inserted row has chosen the shard. The call must agree.
 	chosen := s.key
-	if t := s.SingleShard(s.Sources); chosen == nil && t != nil {
-		chosen = t.Key
-	} else if _, insert := s.Root.Node.(*parse.InsertStmt); insert && s.Sources[0].Kind == semantics.Sharded {
-		chosen = s.Key(s.Sources[0].Table, s.Sources[0].Table.Primary())
+	_, isInsert := s.Root.Node.(*parse.InsertStmt)
+	if target := s.SingleShard(s.Sources); chosen == nil && target != nil {
+		chosen = target.Key
+	} else if isInsert && isSharded(s.Sources[0]) {
+		table := s.Sources[0].Table
+		chosen = s.Key(table, table.Primary())
 	}
-	s.planEachTime()
-	return chosen != nil && f.Kind == plan.ByValue && shardkey.Colocated(key, chosen) &&
-		slices.EqualFunc(refs, f.Refs(), func(x, y plan.ValueRef) bool {
-			if x.Param >= 0 || y.Param >= 0 {
-				return true
-			}
-			same, _ := s.b.sameValue(x, y)
-			return same
-		})
+	s.planEachTime() // the agreement holds only for this statement's values
+	if chosen == nil || fast.Kind != plan.ByValue || !shardkey.Colocated(key, chosen) {
+		return false
+	}
+	return slices.EqualFunc(refs, fast.Refs(), func(x, y plan.ValueRef) bool {
+		if x.Param >= 0 || y.Param >= 0 { // checked when the statement runs as text
+			return true
+		}
+		same, _ := s.b.sameValue(x, y)
+		return same
+	})
 }
 
 // planEachTime keeps the plan out of the cache, and makes a prepared statement run as text.
 func (s *codePlacer) planEachTime() {
 	s.plan.NoCache = true
+	// The session prepares a statement on a server only if its plan has no Rewrite.
 	s.plan.Fast.Rewrite = cmp.Or(s.plan.Fast.Rewrite, (&editor{b: s.b}).compile(s.b.statementSpan()))
 }
 
 // argument returns the value of a constant, or of a user variable that cannot change before the
 // call.
 func (s *codePlacer) argument(u *semantics.Unit, e parse.Expr) (plan.ValueRef, bool) {
-	v, ok := semantics.Unparen(e).(*parse.Variable)
-	if !ok || v.System || s.assignsVariables() || s.plan.Class == plan.Write {
+	variable, isVariable := semantics.Unparen(e).(*parse.Variable)
+	if !isVariable {
 		return s.value(semantics.Expr{Unit: u, Node: e})
 	}
+	// A write's triggers may assign the variable, just as the statement itself may.
+	if variable.System || s.plan.Class == plan.Write || s.assignsVariables() {
+		return plan.ValueRef{}, false
+	}
 	s.planEachTime()
-	b := &builder{src: []byte("DO " + cmp.Or(s.b.env.Variables[strings.ToLower(v.Name)], "NULL")), env: s.b.env}
+	// The session has the value as a literal. An unset variable is NULL.
+	literal := cmp.Or(s.b.env.Variables[strings.ToLower(variable.Name)], "NULL")
+	b := &builder{src: []byte("DO " + literal), env: s.b.env}
 	stmt, err := parse.Parse(b.src, b.env.Mode)
 	if do, ok := stmt.(*parse.DoStmt); ok && err == nil {
 		return b.valueOf(do.Exprs[0])

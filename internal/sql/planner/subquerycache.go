@@ -23,6 +23,7 @@ func correlatesByText(s *semantics.Statement) (found bool) {
 // disableSubqueryCache makes MariaDB evaluate the subqueries of o for each row, as it does in a
 // single-table write. In a query, it reuses the result for 'a ' when it meets 'A'.
 func disableSubqueryCache(o plan.Op) {
+	// Both the shards and the server that finishes a Gather may evaluate a subquery.
 	const prefix = "SET STATEMENT optimizer_switch = 'subquery_cache=off' FOR "
 	switch x := o.(type) {
 	case *plan.Route:

@@ -12,9 +12,11 @@ import (
 // truncateDependents returns the statements that empty the lookup tables and reference copies which
 // a TRUNCATE or DROP TABLE would leave stale.
 func (b *builder) truncateDependents(x *parse.DDLStmt, k *vschema.Keyspace) (out []*plan.Broadcast) {
-	if x.Object != "TABLE" || x.Temporary || x.Verb != "TRUNCATE" && x.Verb != "DROP" {
+	removesRows := x.Verb == "TRUNCATE" || x.Verb == "DROP"
+	if !removesRows || x.Object != "TABLE" || x.Temporary {
 		return nil
 	}
+	exists := func(t *vschema.Table) bool { return b.env.Catalog.Table(t.Keyspace.Name, t.Name) != nil }
 	truncate := func(t *vschema.Table) {
 		out = append(out, &plan.Broadcast{
 			Keyspace: t.Keyspace.Name, Text: plan.FixedText("TRUNCATE " + value.Ident(t.Name)),
@@ -23,40 +25,44 @@ func (b *builder) truncateDependents(x *parse.DDLStmt, k *vschema.Keyspace) (out
 	}
 	for _, name := range x.Tables {
 		t := k.Table(name.Name.Name)
-		if t == nil || b.env.Catalog.Table(k.Name, t.Name) == nil {
+		if t == nil || !exists(t) {
 			continue
 		}
+		// Dropping one copy of a reference table leaves the others valid.
 		var dependents []*vschema.Table
 		if x.Verb == "TRUNCATE" {
-			dependents = slices.Clone(plan.Copies(t))
-			for _, d := range dependents {
-				b.recordTable(d.Keyspace.Name, d.Name)
+			dependents = plan.Copies(t)
+			for _, table := range dependents {
+				b.recordTable(table.Keyspace.Name, table.Name)
 			}
 		}
 		for _, cv := range t.Owned() {
-			if !b.hasOtherOwner(cv.Lookup, t) {
+			if !b.hasOtherOwner(cv.Lookup, t) { // which would lose its rows too
 				dependents = append(dependents, cv.Lookup)
 			}
 		}
-		for _, d := range dependents {
-			named := func(n parse.TableName) bool { return d.Keyspace == k && n.Name.Name == d.Name }
-			if b.env.Catalog.Table(d.Keyspace.Name, d.Name) != nil && !slices.ContainsFunc(x.Tables, named) {
-				truncate(d)
+		for _, table := range dependents {
+			isNamed := slices.ContainsFunc(x.Tables, func(n parse.TableName) bool {
+				return table.Keyspace == k && n.Name.Name == table.Name
+			})
+			if exists(table) && !isNamed {
+				truncate(table)
 			}
 		}
+		// Rows that were inserted meanwhile have lost their lookup rows, so empty the table again.
 		if x.Verb == "TRUNCATE" && out != nil && len(t.Owned()) > 0 {
-			truncate(t) // rows that were inserted meanwhile have lost their lookup rows
+			truncate(t)
 		}
 	}
 	return out
 }
 
+// hasOtherOwner reports whether a table other than owner writes to the lookup table.
 func (b *builder) hasOtherOwner(lookup, owner *vschema.Table) bool {
+	usesLookup := func(cv *vschema.ColumnVindex) bool { return cv.Lookup.String() == lookup.String() }
 	for _, k := range b.env.VSchema.Keyspaces() {
 		for _, t := range k.Tables() {
-			if t != owner && slices.ContainsFunc(t.Owned(), func(cv *vschema.ColumnVindex) bool {
-				return cv.Lookup.String() == lookup.String()
-			}) {
+			if t != owner && slices.ContainsFunc(t.Owned(), usesLookup) {
 				return true
 			}
 		}

@@ -58,13 +58,15 @@ func ClausesOf(q parse.Query) Clauses {
 func (b *binder) query(node parse.Query, outer *scope, lock *parse.LockClause) *Query {
 	q := &Query{Unit: outer.unit, Node: node, Clauses: ClausesOf(node)}
 	q.Queries[node] = q
-	outer, lock = outer.with(q.With), cmp.Or(q.Lock, lock)
+	outer = outer.with(q.With)
+	lock = cmp.Or(q.Lock, lock)
 	switch x := node.(type) {
 	case *parse.SelectStmt:
 		b.selectBlock(x, b.newBlock(q, outer, lock))
-	case *parse.TableStmt:
+	case *parse.TableStmt: // bound like SELECT * FROM t
 		sc := b.newBlock(q, outer, lock)
-		sc.from = b.leaf(b.named(&parse.TableRef{Span: x.Table.Span, Table: x.Table}, sc), x, sc)
+		table := b.named(&parse.TableRef{Span: x.Table.Span, Table: x.Table}, sc)
+		sc.from = b.leaf(table, x, sc)
 		q.Block.From = sc.from
 		b.star(nil, sc)
 		q.Block.Order = b.terms(q.OrderBy, sc.in(inOrder))
@@ -76,15 +78,19 @@ func (b *binder) query(node parse.Query, outer *scope, lock *parse.LockClause) *
 		}
 		b.resultOrder(q, outer)
 	case *parse.ParenQuery:
-		q.Arms = []*Query{b.query(x.Query, outer, lock)}
-		q.Outputs, q.Open = q.Arms[0].Outputs, q.Arms[0].Open
+		inner := b.query(x.Query, outer, lock)
+		q.Arms = []*Query{inner}
+		q.Outputs = inner.Outputs
+		q.Open = inner.Open
 		b.resultOrder(q, outer)
 	case *parse.SetOpStmt:
-		q.Arms = []*Query{b.query(x.Left, outer, nil), b.query(x.Right, outer, lock)}
-		for _, o := range q.Arms[0].Outputs {
+		// A trailing locking clause belongs to the last SELECT. The first one names the columns.
+		left := b.query(x.Left, outer, nil)
+		q.Arms = []*Query{left, b.query(x.Right, outer, lock)}
+		for _, o := range left.Outputs {
 			q.Outputs = append(q.Outputs, &Output{Name: o.Name})
 		}
-		q.Open = q.Arms[0].Open
+		q.Open = left.Open
 		b.resultOrder(q, outer)
 	}
 	return q
@@ -99,8 +105,10 @@ func (b *binder) resultOrder(q *Query, outer *scope) {
 	}
 }
 
+// newBlock makes q a block and returns the scope of its clauses.
 func (b *binder) newBlock(q *Query, outer *scope, lock *parse.LockClause) *scope {
 	q.Block = &Block{Query: q, Locking: lock}
+	// The scopes of WITH clauses and results have no block.
 	for s := outer; s != nil && q.Block.Parent == nil; s = s.parent {
 		q.Block.Parent = s.block
 	}
@@ -110,21 +118,24 @@ func (b *binder) newBlock(q *Query, outer *scope, lock *parse.LockClause) *scope
 
 func (b *binder) fromWhere(tables []parse.TableExpr, where parse.Expr, sc *scope) {
 	sc.from = b.tableList(tables, sc)
-	sc.block.From, sc.block.Where = sc.from, where
+	sc.block.From = sc.from
+	sc.block.Where = where
 	b.expr(where, sc)
 }
 
+// selectBlock binds the clauses of a SELECT in an order in which each can see what it may name.
 func (b *binder) selectBlock(sel *parse.SelectStmt, sc *scope) {
-	blk := sc.block
-	blk.Select = sel
+	block := sc.block
+	block.Select = sel
 	b.fromWhere(sel.From, sel.Where, sc)
 	b.items(sel.Items, sc.in(inItems))
-	blk.Group = b.terms(sel.GroupBy, sc.in(inGroup))
+	// The remaining clauses can use aliases, and HAVING also the grouping columns.
+	block.Group = b.terms(sel.GroupBy, sc.in(inGroup))
 	b.exprs(sc.in(inHaving), sel.Having, sel.Qualify)
 	for i := range sel.Windows {
 		b.exprs(sc.in(inWindow), windowExprs(&sel.Windows[i].Over)...)
 	}
-	blk.Order = b.terms(sel.OrderBy, sc.in(inOrder))
+	block.Order = b.terms(sel.OrderBy, sc.in(inOrder))
 }
 
 func windowExprs(o *parse.Over) []parse.Expr {
@@ -150,18 +161,22 @@ func (b *binder) items(list []parse.SelectItem, sc *scope) {
 	}
 }
 
-// star adds the columns of * or table.* to the block's outputs.
+// star adds the columns of * or table.* to the block's outputs. item is nil for TABLE t.
 func (b *binder) star(item *parse.SelectItem, sc *scope) {
 	var table parse.TableName
 	if item != nil {
 		table = item.Table
 	}
 	columns, sources := b.visible(sc.from, table)
-	if len(sources) == 0 {
+	if len(sources) == 0 { // an unknown table, which a server will report
 		b.Unresolved["*"] = true
+		sc.block.Open = true
 	}
-	sc.block.Open = sc.block.Open || len(sources) == 0 || slices.ContainsFunc(sources, isOpen)
+	if slices.ContainsFunc(sources, isOpen) {
+		sc.block.Open = true
+	}
 	for _, c := range columns {
+		// A bare star also shows an invisible column that USING names.
 		if !c.invisible() || table.Name.Name == "" && sc.from.compares(c) {
 			sc.block.Outputs = append(sc.block.Outputs, &Output{Name: c.Name, Item: item, Column: c})
 		}
@@ -169,32 +184,36 @@ func (b *binder) star(item *parse.SelectItem, sc *scope) {
 }
 
 // terms binds the keys of GROUP BY or ORDER BY.
-func (b *binder) terms(list []parse.OrderItem, sc *scope) []Term {
-	var out []Term
+func (b *binder) terms(list []parse.OrderItem, sc *scope) (out []Term) {
+	outputs := sc.block.Outputs
 	for _, item := range list {
-		t, outputs := Term{Expr: item.Expr, Output: -1, Desc: item.Desc}, sc.block.Outputs
+		term := Term{Expr: item.Expr, Output: -1, Desc: item.Desc}
 		sc.block.Exprs = append(sc.block.Exprs, item.Expr)
 		switch x := withoutPlus(item.Expr).(type) {
 		case *parse.Literal:
+			// 1 is a position and 1.5 is a constant, but both have the same fingerprint.
 			b.Positions = append(b.Positions, Expr{sc.unit, x})
 			if x.Kind != parse.LitInt {
 				break
 			}
-			t.Expr = nil
-			n, err := strconv.Atoi(string(x.Text(sc.unit.Src)))
-			if err == nil && n >= 1 && n <= len(outputs) && !sc.block.Open {
-				t.Output = n - 1
+			term.Expr = nil
+			position, err := strconv.Atoi(string(x.Text(sc.unit.Src)))
+			inRange := err == nil && position >= 1 && position <= len(outputs)
+			if inRange && !sc.block.Open { // unknown columns may shift the positions
+				term.Output = position - 1
 			}
-		case *parse.ColumnRef:
+		case *parse.ColumnRef: // a whole key has its own rules for aliases
 			ref := b.record(x, sc, b.resolveTerm(x, sc))
-			t.Column, t.Output = ref.Column, slices.Index(outputs, ref.Output)
+			term.Column = ref.Column
+			term.Output = slices.Index(outputs, ref.Output)
 		default:
 			b.expr(x, sc)
 		}
-		if t.Output >= 0 {
-			t.Expr, t.Column = outputs[t.Output].Expr, outputs[t.Output].Column
+		if term.Output >= 0 {
+			term.Expr = outputs[term.Output].Expr
+			term.Column = outputs[term.Output].Column
 		}
-		out = append(out, t)
+		out = append(out, term)
 	}
 	return out
 }
@@ -219,28 +238,32 @@ func (b *binder) statement(stmt parse.Statement, outer *scope) *Query {
 	var returning []parse.SelectItem
 	switch x := stmt.(type) {
 	case *parse.UpdateStmt:
-		q.With, q.OrderBy, q.Limit, returning = x.With, x.OrderBy, x.Limit, x.Returning
+		q.Clauses = Clauses{With: x.With, OrderBy: x.OrderBy, Limit: x.Limit}
+		returning = x.Returning
 		sc.parent = outer.with(x.With)
 		b.fromWhere(slices.Concat(x.Tables, x.From), x.Where, sc)
 		assignments(x.Set)
 	case *parse.DeleteStmt:
-		q.With, q.OrderBy, q.Limit, returning = x.With, x.OrderBy, x.Limit, x.Returning
+		q.Clauses = Clauses{With: x.With, OrderBy: x.OrderBy, Limit: x.Limit}
+		returning = x.Returning
 		sc.parent = outer.with(x.With)
 		b.fromWhere(x.From, x.Where, sc)
 	case *parse.InsertStmt:
 		returning = x.Returning
+		// The values can read the target's columns, as in VALUES (1, a + 1).
 		b.fromWhere([]parse.TableExpr{&parse.TableRef{Span: x.Table.Span, Table: x.Table}}, nil, sc)
 		for _, row := range x.Rows {
 			b.exprs(sc, row.Values...)
 		}
 		assignments(x.Set)
-		if x.Query != nil {
+		if x.Query != nil { // the query cannot
 			q.Block.Nested = []*Query{b.query(x.Query, outer, nil)}
 		}
 		assignments(x.OnDuplicate)
 	case *parse.DoStmt:
 		b.exprs(sc, x.Exprs...)
 	}
+	// ORDER BY comes first, because it cannot use the aliases of RETURNING.
 	q.Block.Order = b.terms(q.OrderBy, sc)
 	b.items(returning, sc)
 	return q
@@ -249,6 +272,7 @@ func (b *binder) statement(stmt parse.Statement, outer *scope) *Query {
 // exprs binds expressions and adds them to their block. It ignores nil and literals.
 func (b *binder) exprs(sc *scope, list ...parse.Expr) {
 	for _, e := range list {
+		// A large INSERT has very many literals, and they contain no names.
 		if _, literal := e.(*parse.Literal); e != nil && !literal {
 			sc.block.Exprs = append(sc.block.Exprs, e)
 			b.expr(e, sc)
@@ -261,6 +285,7 @@ func (b *binder) expr(e parse.Expr, sc *scope) {
 		switch x := n.(type) {
 		case parse.Query:
 			q := b.query(x, sc, nil)
+			// The ORDER BY of a UNION belongs to no block that could list the subquery.
 			if sc.result != nil {
 				sc.result.Subqueries = append(sc.result.Subqueries, q)
 			}
@@ -279,16 +304,17 @@ func (b *binder) expr(e parse.Expr, sc *scope) {
 	})
 }
 
+// call binds the arguments of f, and registers an aggregate or window function with its block.
 func (b *binder) call(f *parse.FuncCall, sc *scope) {
 	args := sc
 	if IsAggregate(f) && sc.clause == inHaving {
-		args = sc.in(inOrder) // the arguments see all columns of FROM
+		args = sc.in(inOrder) // unlike the rest of HAVING, the arguments see all columns of FROM
 	}
 	for _, e := range f.Args {
 		b.expr(e, args)
 	}
-	for _, o := range f.OrderBy {
-		b.expr(o.Expr, args)
+	for _, key := range f.OrderBy {
+		b.expr(key.Expr, args)
 	}
 	if f.Over != nil {
 		for _, e := range windowExprs(f.Over) {
@@ -296,7 +322,7 @@ func (b *binder) call(f *parse.FuncCall, sc *scope) {
 		}
 	}
 	switch {
-	case sc.block == nil:
+	case sc.block == nil: // the ORDER BY of a UNION, where a server rejects both kinds
 	case f.Over != nil:
 		sc.block.Windows = append(sc.block.Windows, f.Over)
 	case IsAggregate(f):
@@ -320,19 +346,22 @@ func IsAggregate(f *parse.FuncCall) bool {
 // columns of its arguments. An aggregate without columns belongs to the nearest block that allows
 // it.
 func aggregateOwner(f *parse.FuncCall, sc *scope) *Block {
-	used := map[*Block]bool{}
+	// In SELECT (SELECT SUM(t.a) FROM u) FROM t, the sum is over t, and the result has one row.
+	suppliesColumn := map[*Block]bool{}
 	sc.unit.Walk(f, func(u *Unit, n parse.Node) bool {
-		if c, ok := n.(*parse.ColumnRef); ok && u.Refs[c].Column != nil {
-			used[u.Refs[c].Column.Source.Block] = true
+		if ref, ok := n.(*parse.ColumnRef); ok && u.Refs[ref].Column != nil {
+			suppliesColumn[u.Refs[ref].Column.Source.Block] = true
 		}
 		return true
 	})
 	var nearest, outermost *Block
 	for s := sc; s != nil; s = s.parent {
-		if s.block != nil && s.clause != inWhere && s.clause != inGroup {
-			nearest, outermost = cmp.Or(nearest, s.block), s.block
+		allowsAggregates := s.block != nil && s.clause != inWhere && s.clause != inGroup
+		if allowsAggregates {
+			nearest = cmp.Or(nearest, s.block)
+			outermost = s.block
 		}
-		if used[s.block] {
+		if suppliesColumn[s.block] { // no block further out sees this column
 			return cmp.Or(outermost, sc.block)
 		}
 	}

@@ -47,7 +47,7 @@ func cross(l, r *From) *From {
 }
 
 func (b *binder) tableExpr(t parse.TableExpr, sc *scope) *From {
-	if b.err != nil {
+	if b.err != nil { // stop expanding after maxSources
 		return nil
 	}
 	switch x := t.(type) {
@@ -58,7 +58,9 @@ func (b *binder) tableExpr(t parse.TableExpr, sc *scope) *From {
 	case *parse.JoinExpr:
 		return b.join(x, sc)
 	case *parse.Derived:
-		s, outer := b.add(&Source{Kind: Derived, Name: x.Alias.Name, Lateral: x.Lateral}), sc.parent
+		s := b.add(&Source{Kind: Derived, Name: x.Alias.Name, Lateral: x.Lateral})
+		// It sees the enclosing blocks, but only with LATERAL the tables before it.
+		outer := sc.parent
 		if x.Lateral {
 			outer = sc
 		}
@@ -69,44 +71,52 @@ func (b *binder) tableExpr(t parse.TableExpr, sc *scope) *From {
 		for _, e := range x.Args {
 			b.expr(e, sc)
 		}
+		// The tree does not have the columns of JSON_TABLE.
 		return b.leaf(b.add(&Source{Kind: Function, Name: x.Alias.Name, Lateral: true, Open: true}), x, sc)
 	}
 	return nil
 }
 
+// add registers a source with the statement.
 func (b *binder) add(s *Source) *Source {
-	if b.Sources = append(b.Sources, s); len(b.Sources) > maxSources {
+	b.Sources = append(b.Sources, s)
+	if len(b.Sources) > maxSources {
 		b.fail(errcode.New(errcode.StatementLimit, "tables", maxSources))
 	}
 	return s
 }
 
+// leaf makes s, which was written as node, a table of the current block.
 func (b *binder) leaf(s *Source, node parse.Node, sc *scope) *From {
-	s.Node, s.Block, sc.unit.Tables[node] = node, sc.block, s
+	s.Node = node
+	s.Block = sc.block
+	sc.unit.Tables[node] = s
 	sc.block.Sources = append(sc.block.Sources, s)
 	return &From{Source: s, columns: s.Columns, sources: []*Source{s}}
 }
 
 func (b *binder) join(j *parse.JoinExpr, sc *scope) *From {
 	left := b.tableExpr(j.Left, sc)
-	f := cross(left, b.tableExpr(j.Right, sc.over(cross(sc.from, left))))
+	right := b.tableExpr(j.Right, sc.over(cross(sc.from, left))) // a lateral table sees both
 	if b.err != nil {
 		return nil
 	}
-	f.On, f.Outer = j.On, strings.HasSuffix(j.Kind, "LEFT")
-	if strings.HasSuffix(j.Kind, "RIGHT") {
-		f.Left, f.Right, f.Outer = f.Right, f.Left, true
+	f := cross(left, right)
+	f.On = j.On
+	f.Outer = strings.HasSuffix(j.Kind, "LEFT")
+	if strings.HasSuffix(j.Kind, "RIGHT") { // f.columns keeps the written order for *
+		f.Left, f.Right = f.Right, f.Left
+		f.Outer = true
 	}
-	b.expr(j.On, sc.over(f))
-	var names []string
-	for _, id := range j.Using {
-		names = append(names, id.Name)
-	}
-	natural := strings.HasPrefix(j.Kind, "NATURAL")
-	if natural {
-		names = b.commonNames(f)
-	}
-	if natural || len(names) > 0 {
+	b.expr(j.On, sc.over(f)) // ON sees only the operands of its own join
+
+	if strings.HasPrefix(j.Kind, "NATURAL") {
+		b.coalesce(f, b.commonNames(f))
+	} else if len(j.Using) > 0 {
+		var names []string
+		for _, id := range j.Using {
+			names = append(names, id.Name)
+		}
 		b.coalesce(f, names)
 	}
 	return f
@@ -114,15 +124,18 @@ func (b *binder) join(j *parse.JoinExpr, sc *scope) *From {
 
 // commonNames returns the columns that a NATURAL join compares.
 func (b *binder) commonNames(f *From) (names []string) {
-	open := slices.ContainsFunc(f.sources, isOpen)
-	for _, c := range f.columns {
-		if open {
+	// A table with unknown columns may share any name with the other side.
+	if slices.ContainsFunc(f.sources, isOpen) {
+		for _, c := range f.columns {
 			b.unresolved(c.Name)
 		}
 	}
-	for _, c := range f.Left.columns {
-		if r, n := findColumn(f.Right.columns, c.Name); n > 0 && !c.invisible() && (r == nil || !r.invisible()) {
-			names = append(names, c.Name)
+	for _, left := range f.Left.columns {
+		// Invisible columns take no part. An ambiguous name counts, and coalesce leaves it unresolved.
+		right, matches := findColumn(f.Right.columns, left.Name)
+		hidden := left.invisible() || right != nil && right.invisible()
+		if matches > 0 && !hidden {
+			names = append(names, left.Name)
 		}
 	}
 	return names
@@ -133,14 +146,17 @@ func (b *binder) commonNames(f *From) (names []string) {
 func (b *binder) coalesce(f *From, names []string) {
 	paired := map[*Column]bool{}
 	for _, name := range names {
-		l, _ := findColumn(f.Left.columns, name)
-		r, _ := findColumn(f.Right.columns, name)
-		if l == nil || r == nil {
+		left, _ := findColumn(f.Left.columns, name)
+		right, _ := findColumn(f.Right.columns, name)
+		if left == nil || right == nil { // missing or ambiguous
 			b.unresolved(name)
 			continue
 		}
-		f.Using, paired[l], paired[r] = append(f.Using, [2]*Column{l, r}), true, true
+		f.Using = append(f.Using, [2]*Column{left, right})
+		paired[left] = true
+		paired[right] = true
 	}
+	// The common columns follow the order of the left table, and not that of USING.
 	common := slices.DeleteFunc(slices.Clone(f.Left.columns), func(c *Column) bool { return !paired[c] })
 	rest := slices.DeleteFunc(slices.Concat(f.Left.columns, f.Right.columns), func(c *Column) bool { return paired[c] })
 	f.columns = slices.Concat(common, rest)
@@ -148,8 +164,11 @@ func (b *binder) coalesce(f *From, names []string) {
 
 // compares reports whether c is the left column of a pair in f.
 func (f *From) compares(c *Column) bool {
-	return f != nil && (f.Left.compares(c) || f.Right.compares(c) ||
-		slices.ContainsFunc(f.Using, func(pair [2]*Column) bool { return pair[0] == c }))
+	if f == nil {
+		return false
+	}
+	inOwnPair := slices.ContainsFunc(f.Using, func(pair [2]*Column) bool { return pair[0] == c })
+	return inOwnPair || f.Left.compares(c) || f.Right.compares(c)
 }
 
 // export gives s the result columns of q, renamed to names if there are any.
@@ -162,6 +181,7 @@ func (s *Source) export(q *Query, names []parse.Ident) {
 	}
 	for i, name := range names {
 		c := &Column{Source: s, Name: name.Name}
+		// The types of a recursive reference are not known until all arms are bound.
 		if s.Kind == Derived {
 			c.Type = q.OutputType(i)
 		}
@@ -181,8 +201,10 @@ func (q *Query) OutputType(i int) *catalog.Type {
 	var common *catalog.Type
 	for _, arm := range q.Arms {
 		t := arm.OutputType(i)
-		// A set operation turns ENUM and SET into strings.
-		if t == nil || t.Values != nil || common != nil && t.Definition() != common.Definition() {
+		if t == nil || t.Values != nil { // a set operation turns ENUM and SET into strings
+			return nil
+		}
+		if common != nil && t.Definition() != common.Definition() {
 			return nil
 		}
 		common = t
@@ -192,21 +214,27 @@ func (q *Query) OutputType(i int) *catalog.Type {
 
 // named binds a reference to a common table expression, table or view.
 func (b *binder) named(ref *parse.TableRef, sc *scope) *Source {
-	name := ref.Table.Name.Name
+	name, qualifier := ref.Table.Name.Name, ref.Table.Schema.Name
 	s := b.add(&Source{Ref: ref, Name: cmp.Or(ref.Alias.Name, name)})
-	if b.err != nil || ref.Table.Schema.Name == "" && b.cte(s, sc) {
+	if b.err != nil {
 		return s
 	}
-	s.Schema = cmp.Or(ref.Table.Schema.Name, b.env.Keyspace)
+	if qualifier == "" && b.cte(s, sc) { // a WITH query hides a table
+		return s
+	}
+	s.Schema = cmp.Or(qualifier, b.env.Keyspace)
 	keyspace := s.Schema
 	if view := sc.unit.View; view != nil {
+		// A view names the servers' database, which may be called differently than its keyspace.
 		home := b.env.Catalog.Keyspace(view.Table.Keyspace.Name)
-		if s.Schema = cmp.Or(ref.Table.Schema.Name, home.DBName); s.Schema == home.DBName {
+		s.Schema = cmp.Or(qualifier, home.DBName)
+		if s.Schema == home.DBName {
 			keyspace = home.Name
 		}
 	}
 	if IsSystemSchema(keyspace) {
-		s.Kind, s.Open = System, true
+		s.Kind = System
+		s.Open = true // the catalog does not describe these tables
 		if strings.EqualFold(name, maskingPolicies) {
 			b.fail(errcode.New(errcode.NoSuchTable, "performance_schema", maskingPolicies))
 		}
@@ -217,8 +245,13 @@ func (b *binder) named(ref *parse.TableRef, sc *scope) *Source {
 		b.fail(err)
 		return s
 	}
-	s.Table, s.Def = t, b.env.Catalog.Table(t.Keyspace.Name, t.Name)
-	if s.Def == nil || s.Def.View == nil || !b.view(s, sc.block.Locking) {
+	s.Table = t
+	s.Def = b.env.Catalog.Table(t.Keyspace.Name, t.Name)
+	expanded := false
+	if s.Def != nil && s.Def.View != nil {
+		expanded = b.view(s, sc.block.Locking)
+	}
+	if !expanded {
 		b.stored(s)
 	}
 	return s
@@ -230,18 +263,20 @@ func (e Env) FindTable(keyspace, name string) (*vschema.Table, error) {
 	if e.VSchema == nil || keyspace == "" && IsSystemSchema(name) {
 		return nil, errcode.New(errcode.NoKeyspace)
 	}
-	if e.VSchema.HasTableRules() {
-		if k := e.VSchema.RoutedObject(cmp.Or(e.TabletType, vschema.Primary), keyspace,
-			vschema.ViewPrefix+name); k != nil {
+	tabletType := cmp.Or(e.TabletType, vschema.Primary)
+	if e.VSchema.HasTableRules() { // a view that has moved with its tables has a rule of its own
+		if k := e.VSchema.RoutedObject(tabletType, keyspace, vschema.ViewPrefix+name); k != nil {
 			return &vschema.Table{Keyspace: k, Name: name}, nil
 		}
 	}
-	t, err := e.VSchema.FindTableOn(cmp.Or(e.TabletType, vschema.Primary), keyspace, "", name)
+	t, err := e.VSchema.FindTableOn(tabletType, keyspace, "", name)
 	if err == nil {
 		return t, t.Err()
 	}
-	if k, def := e.VSchema.Keyspace(keyspace), e.Catalog.Table(keyspace, name); k != nil && k.Sharded && def != nil &&
-		def.View != nil {
+	// A sharded keyspace knows only the tables in its vschema, so look for a view in the catalog.
+	def := e.Catalog.Table(keyspace, name)
+	isView := def != nil && def.View != nil
+	if k := e.VSchema.Keyspace(keyspace); isView && k != nil && k.Sharded {
 		return &vschema.Table{Keyspace: k, Name: name}, nil
 	}
 	return nil, err
@@ -261,7 +296,9 @@ func (b *binder) stored(s *Source) {
 	default:
 		s.Kind = Sharded
 	}
-	if s.Open = s.Def == nil; s.Open {
+	if s.Def == nil {
+		// The vindex columns are enough to route a statement without the definition.
+		s.Open = true
 		for _, cv := range s.Table.ColumnVindexes {
 			for _, name := range cv.Columns {
 				s.assume(name)
@@ -278,27 +315,36 @@ func (b *binder) stored(s *Source) {
 // view expands a view. It returns false for a view that its unsharded keyspace can evaluate alone,
 // which is then treated as a table.
 func (b *binder) view(s *Source, lock *parse.LockClause) bool {
-	home, src := s.Table.Keyspace, []byte(s.Def.View.Definition)
+	home := s.Table.Keyspace
+	// A server prints definitions for the default sql_mode, and not for the session's.
+	src := []byte(s.Def.View.Definition)
 	stmt, err := parse.Parse(src, parse.Mode{MariaDB: b.env.Mode.MariaDB, Version: b.env.Mode.Version})
-	node, ok := stmt.(parse.Query)
-	if err != nil || !ok || len(s.Def.Columns) == 0 {
+	node, isQuery := stmt.(parse.Query)
+	if err != nil || !isQuery || len(s.Def.Columns) == 0 {
+		// Without the query, nothing shows how the view's rows are spread over the shards.
 		if home.Sharded {
 			b.fail(errcode.New(errcode.InvalidView, home.Name, s.Table.Name))
 		}
 		return home.Sharded
 	}
+
+	// The scope has no parent, because a view sees nothing of the statement that uses it.
 	before := *b.Statement
 	q := b.query(node, &scope{unit: newUnit(src, s)}, lock)
-	moved := func(x *Source) bool { return x.Table != nil && x.Table.Keyspace != home }
-	if !home.Sharded && !slices.ContainsFunc(b.Sources[len(before.Sources):], moved) {
-		*b.Statement, b.err = before, nil
+	// In an unsharded keyspace, the expansion matters only if a routing rule has moved a table.
+	hasMoved := func(x *Source) bool { return x.Table != nil && x.Table.Keyspace != home }
+	if !home.Sharded && !slices.ContainsFunc(b.Sources[len(before.Sources):], hasMoved) {
+		*b.Statement = before
+		b.err = nil
 		return false
 	}
+	// CREATE VIEW v (a, b) can give the columns other names than the query does.
 	names := make([]parse.Ident, len(s.Def.Columns))
 	for i := range names {
 		names[i].Name = s.Def.Columns[i].Name
 	}
-	s.Kind, s.Query = Derived, q
+	s.Kind = Derived
+	s.Query = q
 	s.export(q, names)
 	return true
 }
@@ -310,6 +356,7 @@ func (b *binder) cte(s *Source, sc *scope) bool {
 	for ; sc != nil; sc = sc.parent {
 		for i := range sc.declared {
 			c := &sc.ctes.CTEs[i]
+			// MariaDB always ignores the case of these names.
 			if b.sameName(s, c.Name.Name, name) || b.env.Mode.MariaDB && strings.EqualFold(c.Name.Name, name) {
 				s.CTE = c
 				b.useCTE(s, *sc, i)
@@ -322,8 +369,11 @@ func (b *binder) cte(s *Source, sc *scope) bool {
 
 // useCTE binds a new use of the i-th definition of a WITH clause.
 func (b *binder) useCTE(s *Source, with scope, i int) {
-	if at := slices.IndexFunc(with.defining, func(d *Source) bool { return d.CTE == s.CTE }); at >= 0 {
-		s.Kind, s.Target = Recursive, with.defining[at]
+	if at := slices.IndexFunc(with.defining, func(use *Source) bool { return use.CTE == s.CTE }); at >= 0 {
+		// A reference from within the definition. Its columns are those of the first arm, which has
+		// been bound already unless the definition is invalid.
+		s.Kind = Recursive
+		s.Target = with.defining[at]
 		first := s.Target.Query.Queries[firstArm(s.CTE.Query)]
 		if first == nil || len(first.Outputs) == 0 {
 			first = &Query{Open: true}
@@ -332,6 +382,8 @@ func (b *binder) useCTE(s *Source, with scope, i int) {
 		return
 	}
 	with.unit.Uses[s.CTE] = append(with.unit.Uses[s.CTE], s)
+
+	// with is a copy, which becomes the scope of the definition; see cte for what that can see.
 	with.defining = append(slices.Clip(with.defining), s)
 	if !with.ctes.Recursive {
 		with.declared = i
@@ -339,7 +391,8 @@ func (b *binder) useCTE(s *Source, with scope, i int) {
 		with.declared = i + 1
 	}
 	unit := newUnit(with.unit.Src, with.unit.View)
-	s.Kind, s.Query = Derived, &Query{Unit: unit} // recursive references need the unit
+	s.Kind = Derived
+	s.Query = &Query{Unit: unit} // recursive references need the unit while the query is being bound
 	s.Query = b.query(s.CTE.Query, &scope{parent: &with, unit: unit}, nil)
 	s.export(s.Query, s.CTE.Columns)
 }
@@ -356,9 +409,12 @@ func firstArm(q parse.Query) parse.Query {
 
 // Origin follows a column of a derived table to the column that supplies its values.
 func (c *Column) Origin() *Column {
-	if q, i := c.Source.Query, slices.Index(c.Source.Columns, c); q != nil && c.Type != nil &&
-		q.Outputs[i].Column != nil {
-		return q.Outputs[i].Column.Origin()
+	q := c.Source.Query
+	if q == nil || c.Type == nil { // only a plain column passes its type on
+		return c
 	}
-	return c
+	if from := q.Outputs[slices.Index(c.Source.Columns, c)].Column; from != nil {
+		return from.Origin()
+	}
+	return c // of a UNION, which has several sources
 }

@@ -77,9 +77,11 @@ func (b *binder) visible(f *From, table parse.TableName) (columns []*Column, sou
 		return f.columns, f.sources
 	}
 	for _, s := range f.sources {
-		if b.sameName(s, s.Name, table.Name.Name) &&
-			(table.Schema.Name == "" || s.Schema == "" || b.sameName(s, s.Schema, table.Schema.Name)) {
-			columns, sources = append(columns, s.Columns...), append(sources, s)
+		// A derived table has no database, and matches any.
+		inSchema := table.Schema.Name == "" || s.Schema == "" || b.sameName(s, s.Schema, table.Schema.Name)
+		if inSchema && b.sameName(s, s.Name, table.Name.Name) {
+			columns = append(columns, s.Columns...)
+			sources = append(sources, s)
 		}
 	}
 	return columns, sources
@@ -87,9 +89,13 @@ func (b *binder) visible(f *From, table parse.TableName) (columns []*Column, sou
 
 // sameName compares table or database names as the servers of s do.
 func (b *binder) sameName(s *Source, x, y string) bool {
-	if x == y || !strings.EqualFold(x, y) {
-		return x == y
+	if x == y {
+		return true
 	}
+	if !strings.EqualFold(x, y) {
+		return false
+	}
+	// Case matters unless the servers run with lower_case_table_names.
 	name := b.env.Keyspace
 	if s.Table != nil {
 		name = s.Table.Keyspace.Name
@@ -104,19 +110,22 @@ func (b *binder) sameName(s *Source, x, y string) bool {
 // lookupColumn searches the tables of one scope.
 func (b *binder) lookupColumn(c *parse.ColumnRef, s *scope) (ref Ref, found bool) {
 	columns, sources := b.visible(s.from, c.Table)
-	if col, n := findColumn(columns, c.Name.Name); n > 0 {
-		return Ref{Column: col}, true
+	if column, matches := findColumn(columns, c.Name.Name); matches > 0 {
+		return Ref{Column: column}, true
 	}
-	first := slices.IndexFunc(sources, isOpen)
-	if first < 0 {
+	open := slices.IndexFunc(sources, isOpen)
+	if open < 0 {
 		return Ref{}, false
 	}
+	// A table with unknown columns is assumed to have the name, if nothing else can have it.
 	item, named := lookupOutput(c, s.block.Outputs)
-	alias := named && s.clause > inItems && (item.Column == nil || !strings.EqualFold(item.Column.Name, c.Name.Name))
-	if alias || slices.ContainsFunc(sources[first+1:], isOpen) || c.Table.Name.Name == "" && s.block.Parent != nil {
+	isSameColumn := item.Column != nil && strings.EqualFold(item.Column.Name, c.Name.Name)
+	mayBeAlias := named && s.clause > inItems && !isSameColumn
+	mayBeOuter := c.Table.Name.Name == "" && s.block.Parent != nil
+	if mayBeAlias || mayBeOuter || slices.ContainsFunc(sources[open+1:], isOpen) {
 		return Ref{}, true
 	}
-	return Ref{Column: sources[first].assume(c.Name.Name)}, true
+	return Ref{Column: sources[open].assume(c.Name.Name)}, true
 }
 
 // assume returns the named column of an open source, and adds it if necessary.
@@ -130,6 +139,7 @@ func (s *Source) assume(name string) *Column {
 // findColumn returns the number of columns with the name, and the column if there is exactly one.
 func findColumn(columns []*Column, name string) (match *Column, n int) {
 	for _, c := range columns {
+		// A list may contain one column twice, as for GROUP BY a, a.
 		if c != nil && c != match && strings.EqualFold(c.Name, name) {
 			match = c
 			n++
@@ -143,24 +153,30 @@ func findColumn(columns []*Column, name string) (match *Column, n int) {
 
 // lookupOutput searches the names of a select list.
 func lookupOutput(c *parse.ColumnRef, outputs []*Output) (ref Ref, found bool) {
+	if c.Table.Name.Name != "" { // an alias has no qualifier
+		return Ref{}, false
+	}
 	for _, o := range outputs {
 		switch {
-		case c.Table.Name.Name != "" || !strings.EqualFold(o.Name, c.Name.Name):
+		case !strings.EqualFold(o.Name, c.Name.Name):
 		case !found:
-			ref, found = Ref{Column: o.Column, Output: o}, true
-		case o.Column == nil || o.Column != ref.Column:
+			ref = Ref{Column: o.Column, Output: o}
+			found = true
+		case o.Column == nil || o.Column != ref.Column: // ambiguous, unlike SELECT a, a
 			return Ref{}, true
 		}
 	}
 	return ref, found
 }
 
-// lookupAmong searches a subset of the block's columns.
+// lookupAmong searches a subset of the block's columns. It may modify the list, which may have nils.
 func (b *binder) lookupAmong(c *parse.ColumnRef, columns []*Column) (Ref, bool) {
-	col, n := findColumn(slices.DeleteFunc(columns, func(x *Column) bool {
-		return x == nil || c.Table.Name.Name != "" && !b.sameName(x.Source, x.Source.Name, c.Table.Name.Name)
-	}), c.Name.Name)
-	return Ref{Column: col}, n > 0
+	qualifier := c.Table.Name.Name
+	columns = slices.DeleteFunc(columns, func(x *Column) bool {
+		return x == nil || qualifier != "" && !b.sameName(x.Source, x.Source.Name, qualifier)
+	})
+	column, matches := findColumn(columns, c.Name.Name)
+	return Ref{Column: column}, matches > 0
 }
 
 // lookupSelected searches a select list by alias, and then by the names behind the aliases.
@@ -185,6 +201,7 @@ func (b *binder) lookupHaving(c *parse.ColumnRef, s *scope) (Ref, bool) {
 	selected, inList := b.lookupSelected(c, s.block)
 	switch {
 	case inGroup && inList && grouped.Column != selected.Column:
+		// The name is ambiguous, so leave the choice to a server.
 		return Ref{}, true
 	case inList:
 		return selected, true
@@ -200,12 +217,13 @@ func (b *binder) resolve(c *parse.ColumnRef, sc *scope) Ref {
 	for s := sc; s != nil; s = s.parent {
 		switch {
 		case s.result != nil:
-			ref, _ := lookupOutput(c, s.result.Outputs)
-			if len(s.result.Arms) == 2 {
-				return ref
+			// After a set operation, only its result is visible. For parentheses, see resultOrder.
+			if len(s.result.Arms) != 2 {
+				return Ref{}
 			}
-			return Ref{}
-		case s.block == nil:
+			ref, _ := lookupOutput(c, s.result.Outputs)
+			return ref
+		case s.block == nil: // a WITH clause
 			continue
 		case s.clause == inHaving:
 			if ref, found := b.lookupHaving(c, s); found {
@@ -213,14 +231,20 @@ func (b *binder) resolve(c *parse.ColumnRef, sc *scope) Ref {
 			}
 			continue
 		}
-		ref, found := b.lookupColumn(c, s)
-		item, named := lookupOutput(c, s.block.Outputs)
-		switch {
-		case found && s.clause == inWindow && (named && item.Column != ref.Column || !named && s.hasAlias(c)):
-			return Ref{} // the flavors disagree about the precedence
-		case found:
+		// Within an expression, a column takes precedence over an alias.
+		ref, isColumn := b.lookupColumn(c, s)
+		item, isOutput := lookupOutput(c, s.block.Outputs)
+		if isColumn {
+			// In a window, the flavors disagree about that. The alias may belong to a later item.
+			conflicts := isOutput && item.Column != ref.Column
+			if s.clause == inWindow && (conflicts || !isOutput && s.hasAlias(c)) {
+				return Ref{}
+			}
 			return ref
-		case named && s.clause != inWhere && (s.clause != inItems || s != sc):
+		}
+		// The select list sees its own aliases only from within a subquery.
+		inOwnList := s.clause == inItems && s == sc
+		if isOutput && s.clause != inWhere && !inOwnList {
 			return item
 		}
 	}
@@ -236,14 +260,17 @@ func (s *scope) hasAlias(c *parse.ColumnRef) bool {
 // resolveTerm binds a name that is a whole key. ORDER BY prefers the select list, and GROUP BY
 // prefers the tables.
 func (b *binder) resolveTerm(c *parse.ColumnRef, sc *scope) Ref {
-	item, named := b.lookupSelected(c, sc.block)
-	if !named || c.Table.Name.Name != "" {
+	item, selected := b.lookupSelected(c, sc.block)
+	if !selected || c.Table.Name.Name != "" {
 		return b.resolve(c, sc)
 	}
-	if item == (Ref{}) || sc.clause != inGroup && item.Output != nil {
+	ambiguous := item == (Ref{})
+	byOutputName := item.Output != nil // and not by the column behind an alias
+	if ambiguous || byOutputName && sc.clause != inGroup {
 		return item
 	}
-	if ref, _ := b.lookupColumn(c, sc); ref.Column != nil || item.Output == nil {
+	// In SELECT a + 1 AS a ... GROUP BY a, the key is the table's column.
+	if ref, _ := b.lookupColumn(c, sc); ref.Column != nil || !byOutputName {
 		return ref
 	}
 	return item

@@ -223,7 +223,10 @@ func Unparen(e parse.Expr) parse.Expr {
 
 // Unparen removes the parentheses around q that have no ORDER BY, LIMIT or INTO.
 func (q *Query) Unparen() *Query {
-	for len(q.Arms) == 1 && len(q.OrderBy) == 0 && q.Limit == nil && q.Into == nil {
+	for len(q.Arms) == 1 {
+		if len(q.OrderBy) > 0 || q.Limit != nil || q.Into != nil {
+			break
+		}
 		q = q.Arms[0]
 	}
 	return q
@@ -233,9 +236,14 @@ func (q *Query) Unparen() *Query {
 // visiting WITH clauses. It passes the unit that binds each node.
 func (u *Unit) Walk(root parse.Node, visit func(*Unit, parse.Node) bool) {
 	parse.Walk(root, func(n parse.Node) bool {
-		if q, ok := n.(parse.Query); ok && u.Queries[q] == nil || !visit(u, n) {
+		// The definition of a WITH query is bound in the units of its uses, and not in this one.
+		if q, ok := n.(parse.Query); ok && u.Queries[q] == nil {
 			return false
 		}
+		if !visit(u, n) {
+			return false
+		}
+		// An ordinary derived table is in the same unit, and parse.Walk reaches it by itself.
 		if s := u.Tables[n]; s != nil && s.Query != nil && s.Query.Unit != u {
 			s.Query.Walk(s.Query.Node, visit)
 		}

@@ -120,6 +120,7 @@ func (u *Unit) literalType(x *parse.Literal) Type {
 }
 
 func exact(digits, scale int) Type {
+	// Beyond these limits, a server rounds or switches to floating point.
 	if scale > maxScale || digits+scale > MaxPrecision {
 		return Type{}
 	}
@@ -131,29 +132,32 @@ func (u *Unit) binaryType(x *parse.Binary) Type {
 	case "=", "<=>", "<>", "<", "<=", ">", ">=", "AND", "OR", "XOR", "LIKE", "NOT LIKE":
 		return Type{Class: Exact, Digits: 1}
 	case "DIV":
-		return Type{Class: Exact, Digits: 19}
+		return Type{Class: Exact, Digits: integerDigits["bigint"]}
 	case "+", "-", "*", "/", "MOD":
 	default:
 		return Type{}
 	}
-	l, r := u.TypeOf(x.Left), u.TypeOf(x.Right)
+	left, right := u.TypeOf(x.Left), u.TypeOf(x.Right)
 	switch {
-	case !l.Numeric() || !r.Numeric():
+	case !left.Numeric() || !right.Numeric(): // such as date arithmetic, or a string as a number
 		return Type{}
-	case x.Op == "/" || l.Class != Exact || r.Class != Exact:
-		return Type{Class: max(l.Class, r.Class, Quotient)}
+	case x.Op == "/" || left.Class != Exact || right.Class != Exact:
+		// Hidden digits and floating point spread to the whole expression.
+		return Type{Class: max(left.Class, right.Class, Quotient)}
 	case x.Op == "*":
-		return exact(l.Digits+r.Digits, l.Scale+r.Scale)
+		return exact(left.Digits+right.Digits, left.Scale+right.Scale)
 	}
-	return exact(max(l.Digits, r.Digits)+1, max(l.Scale, r.Scale))
+	return exact(max(left.Digits, right.Digits)+1, max(left.Scale, right.Scale)) // with a carry
 }
 
 // commonType returns the type of an expression that yields one of list.
 func (u *Unit) commonType(list []parse.Expr) (out Type) {
 	for _, e := range list {
+		// NULL, also that of a missing ELSE, takes the type of the others.
 		if lit, ok := e.(*parse.Literal); e == nil || ok && lit.Kind == parse.LitNull {
 			continue
 		}
+		// The servers' rules for mixed classes are not modeled.
 		t := u.TypeOf(e)
 		if t.Class == Unknown || out.Class != Unknown && t.Class != out.Class {
 			return Type{}
@@ -183,6 +187,7 @@ func (u *Unit) callType(f *parse.FuncCall) Type {
 		if !t.Numeric() {
 			return Type{}
 		}
+		// An average is a division.
 		if f.Name == "AVG" {
 			t.Class = max(t.Class, Quotient)
 		}

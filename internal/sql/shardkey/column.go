@@ -29,8 +29,12 @@ type column struct {
 	variants      []column        // other shards' definitions
 }
 
+// bind sets the column's type. serverUTC is true if the servers' default time zone is UTC.
 func (c *column) bind(t *catalog.Type, mariaDB, serverUTC bool) {
-	c.Type, c.mariaDB, c.trims = t, mariaDB, t.Base == "char" || t.PadSpace()
+	c.Type = t
+	c.mariaDB = mariaDB
+	// CHAR never returns trailing spaces, and a PAD SPACE collation ignores them.
+	c.trims = t.Base == "char" || t.PadSpace()
 	c.offset, c.offsetKnown = zoneOffset(c.session.TimeZone, serverUTC)
 }
 
@@ -41,11 +45,14 @@ func (c *column) convert(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok 
 	case v.Kind == vindex.Null || u == storedRow:
 		return v, true
 	case u == serverText:
-		if c.Type != nil && c.Base != "timestamp" && (c.Kind == value.KindDate || c.Kind == value.KindDateTime) {
+		// A server may have kept a date such as 2024-00-00, which toDateTime does not accept.
+		isDate := c.Type != nil && (c.Kind == value.KindDate || c.Kind == value.KindDateTime)
+		if isDate && c.Base != "timestamp" {
 			return v, true
 		}
 		return c.convert(v, assignment, buf)
 	case c.Type == nil:
+		// Without the type, it is unknown which stored values equal 1.0.
 		return v, u == assignment || !vindex.IsFractional(v)
 	case c.session.EmptyIsNull && v.Kind == vindex.Text && len(v.Raw) == 0:
 		return vindex.Value{}, true
@@ -60,8 +67,10 @@ func (c *column) convert(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok 
 	case value.KindBit:
 		return c.toBits(v, u, buf)
 	case value.KindYear:
-		if v, ok = toYear(v, buf); ok && c.Length == 2 { // MariaDB's YEAR(2) prints two digits
-			v.Raw, ok = v.Raw[2:], u != comparison
+		v, ok = toYear(v, buf)
+		if ok && c.Length == 2 { // MariaDB's YEAR(2) prints two digits
+			v.Raw = v.Raw[2:]
+			return v, u != comparison
 		}
 		return v, ok
 	case value.KindDate, value.KindDateTime:
@@ -73,7 +82,7 @@ func (c *column) convert(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok 
 	case value.KindEnum, value.KindSet:
 		return c.toMembers(v, u, buf)
 	}
-	return c.toAddress(v, buf)
+	return c.toAddress(v, buf) // it rejects the types that cannot be keys, such as JSON
 }
 
 // convertAndNormalize returns the canonical key for the result of convert.
@@ -89,6 +98,7 @@ func (c *column) convertAndNormalize(v vindex.Value, u use, buf []byte) (_ vinde
 	case c.Base == "timestamp":
 		return c.toUTC(v)
 	case c.Kind == value.KindBit && c.input == vindex.InputNumber:
+		// A vindex on numbers would read the bytes as digits.
 		n, ok := vindex.LiteralNumber(v)
 		return vindex.Value{Kind: vindex.Uint, Raw: strconv.AppendUint(nil, n, 10)}, ok
 	}
@@ -122,14 +132,27 @@ func isExactNumber(t *catalog.Type) bool {
 
 // hashesExactly reports whether equal values of the column have the same keyspace ID.
 func (c *column) hashesExactly() bool {
-	return c.Type == nil || c.Kind != value.KindString || c.input == vindex.InputNumber || isBinary(c.Type) ||
-		c.exactSpelling || c.input == vindex.InputLoose && foldsLikeVindex(c.Collation)
+	// Only strings have several spellings of one value.
+	if c.Type == nil || c.Kind != value.KindString {
+		return true
+	}
+	if isBinary(c.Type) || c.exactSpelling {
+		return true
+	}
+	// A vindex on numbers parses the string. One that folds text must fold as the collation does.
+	return c.input == vindex.InputNumber || c.input == vindex.InputLoose && foldsLikeVindex(c.Collation)
 }
 
 // foundIn reports whether searching a lookup column of type t finds all equal values of c.
 func (c *column) foundIn(t *catalog.Type) bool {
-	return c.Type == nil || c.Kind != value.KindString || c.exactSpelling || t.Collation == c.Collation ||
-		isBinary(c.Type) && (t.PadSpace() || !c.PadSpace())
+	if c.Type == nil || c.Kind != value.KindString || c.exactSpelling {
+		return true
+	}
+	if t.Collation == c.Collation {
+		return true
+	}
+	// Any collation finds identical characters, but it must also ignore the spaces that c ignores.
+	return isBinary(c.Type) && (t.PadSpace() || !c.PadSpace())
 }
 
 // comparesLike reports whether comparing the column with one of type t matches only values that
@@ -137,16 +160,23 @@ func (c *column) foundIn(t *catalog.Type) bool {
 func (c *column) comparesLike(t *catalog.Type, unconverted bool) bool {
 	switch {
 	case isExactNumber(c.Type) && isExactNumber(t):
+		// A vindex on bytes hashes 5.0 and 5.00 differently.
 		return !unconverted || c.input == vindex.InputNumber || c.Scale == t.Scale
 	case c.Kind != t.Kind:
 		return false
 	case c.Kind == value.KindString:
-		return c.Collation == t.Collation || c.input == vindex.InputNumber ||
-			c.input == vindex.InputLoose && (isBinary(t) || foldsLikeVindex(t.Collation)) ||
-			isBinary(c.Type) && isBinary(t) && c.PadSpace() == t.PadSpace()
+		if c.Collation == t.Collation || c.input == vindex.InputNumber {
+			return true
+		}
+		// The comparison may use t's collation, which must equate no more than the vindex does.
+		if c.input == vindex.InputLoose && (isBinary(t) || foldsLikeVindex(t.Collation)) {
+			return true
+		}
+		return isBinary(c.Type) && isBinary(t) && c.PadSpace() == t.PadSpace()
 	case c.Kind == value.KindBytes:
 		return true
 	case c.Kind == value.KindDateTime || c.Kind == value.KindTime:
+		// The key has all fractional digits of its column, and that of a TIMESTAMP is in UTC.
 		return c.Base == t.Base && (!unconverted || c.Scale == t.Scale)
 	case c.Kind == value.KindFloat || c.Kind == value.KindBit: // their text does not compare like their value
 		return unconverted && c.SQL == t.SQL

@@ -14,10 +14,21 @@ import (
 // foldsLikeVindex reports whether a collation equates no common Latin letters that a unicode_loose
 // vindex keeps apart. That is false for the legacy collations and those of particular languages.
 func foldsLikeVindex(collation string) bool {
-	_, rules, _ := strings.Cut(strings.Replace(collation, "_nopad", "", 1), "_")
-	return strings.HasPrefix(rules, "unicode_") || strings.HasPrefix(rules, "0900_") ||
-		strings.HasPrefix(rules, "uca1400_a") || strings.HasSuffix(rules, "general_cs") ||
-		strings.HasPrefix(collation, "ascii_") || collation == "latin1_general_ci"
+	charset, rules := collationParts(collation)
+	// These follow the root order of the Unicode Collation Algorithm, as the vindexes do.
+	for _, prefix := range []string{"unicode_", "0900_", "uca1400_a"} {
+		if strings.HasPrefix(rules, prefix) {
+			return true
+		}
+	}
+	// These equate at most the two cases of a letter.
+	return strings.HasSuffix(rules, "general_cs") || charset == "ascii" || collation == "latin1_general_ci"
+}
+
+// collationParts divides a name such as utf8mb4_general_nopad_ci into utf8mb4 and general_ci.
+func collationParts(collation string) (charset, rules string) {
+	charset, rules, _ = strings.Cut(strings.Replace(collation, "_nopad", "", 1), "_")
+	return charset, rules
 }
 
 // doubtfulRunes returns a function that selects the characters which a collation may equate with
@@ -26,7 +37,7 @@ func doubtfulRunes(collation string) func(rune) bool {
 	asciiAnd := func(letters string) func(rune) bool {
 		return func(r rune) bool { return r >= utf8.RuneSelf || strings.ContainsRune(letters, r) }
 	}
-	charset, rules, _ := strings.Cut(strings.Replace(collation, "_nopad", "", 1), "_")
+	charset, rules := collationParts(collation)
 	switch {
 	case isUTF8(charset) && rules == "general_ci":
 		return asciiAnd("iIsS") // equal to ı and ß

@@ -51,17 +51,22 @@ func atoi(digits []byte) (n int) {
 // parseNumber reads the longest prefix of text that is a number, or 0 if there is none. ok is false
 // for input that servers disagree about.
 func parseNumber(text []byte) (n number, ok bool) {
-	if text = bytes.TrimLeft(text, " \t"); len(text) > 0 && (text[0] < ' ' || text[0] > '~') {
+	text = bytes.TrimLeft(text, " \t")
+	if len(text) > 0 && (text[0] < ' ' || text[0] > '~') { // some conversions skip other spaces too
 		return n, false
 	}
 	n.negative, text = cutSign(text)
-	if n.whole, text = cutDigits(text); len(text) > 0 && text[0] == '.' {
+	n.whole, text = cutDigits(text)
+	if len(text) > 0 && text[0] == '.' {
 		n.fraction, text = cutDigits(text[1:])
 	}
 	digits := len(n.whole) + len(n.fraction)
-	if digits > 0 && len(text) > 0 && text[0]|0x20 == 'e' {
-		negative, exponent := cutSign(text[1:])
-		if exponent, text = cutDigits(exponent); len(exponent) == 0 || len(exponent) > 2 {
+	hasExponent := len(text) > 0 && (text[0] == 'e' || text[0] == 'E')
+	if digits > 0 && hasExponent {
+		negative, rest := cutSign(text[1:])
+		var exponent []byte
+		exponent, text = cutDigits(rest)
+		if len(exponent) == 0 || len(exponent) > 2 { // incomplete, or beyond maxDigits
 			return n, false
 		}
 		n.exponent = atoi(exponent)
@@ -69,9 +74,14 @@ func parseNumber(text []byte) (n number, ok bool) {
 			n.exponent = -n.exponent
 		}
 	}
-	n.whole, n.clean = bytes.TrimLeft(n.whole, "0"), digits > 0 && len(bytes.TrimLeft(text, " ")) == 0
+	n.whole = bytes.TrimLeft(n.whole, "0")
+	n.clean = digits > 0 && len(bytes.TrimLeft(text, " ")) == 0
 	return n, digits+max(n.exponent, -n.exponent) <= maxDigits
 }
+
+// hasScale reports whether the text was a number and nothing else, with at most scale significant
+// fractional digits.
+func (n *number) hasScale(scale int) bool { return n.clean && n.fits(scale) }
 
 // digit returns the digit with the weight 10^power.
 func (n *number) digit(power int) byte {
@@ -106,17 +116,20 @@ func (n *number) format(buf []byte, scale int) []byte {
 		}
 		out = append(out, n.digit(power))
 	}
-	for i, carry := len(out)-1, n.digit(-scale-1) >= '5'; carry; i-- {
+	// Rounding up can carry through all digits, as from 9.99 to 10.0.
+	carry := n.digit(-scale-1) >= '5'
+	for i := len(out) - 1; carry; i-- {
 		switch out[i] {
 		case '.':
 		case '9':
 			out[i] = '0'
 		default:
-			out[i], carry = out[i]+1, false
+			out[i]++
+			carry = false
 		}
 	}
 	start := len(out) - len(trimZeros(out))
-	if n.negative && bytes.ContainsAny(out, "123456789") {
+	if n.negative && bytes.ContainsAny(out, "123456789") { // a zero has no sign
 		start--
 		out[start] = '-'
 	}
@@ -147,6 +160,7 @@ func (c *column) numberOf(v vindex.Value) (n number, approximate, ok bool) {
 		return n, true, ok && err == nil
 	case isHexOrBits(v):
 		bits, ok := vindex.LiteralNumber(v)
+		// Whether such a literal is negative depends on its context.
 		if !ok || bits > math.MaxInt64 {
 			return n, false, false
 		}
@@ -177,16 +191,23 @@ func (c *column) toInteger(v vindex.Value, u use, buf []byte) (vindex.Value, boo
 	// Servers compare a string of digits with an integer column exactly, even if it is long.
 	text := v.Raw
 	digits, rest := cutDigits(bytes.TrimPrefix(text, []byte("-")))
-	if len(digits) == 0 || len(rest) > 0 || digits[0] == '0' || v.Kind == vindex.Float {
+	isCanonical := len(digits) > 0 && len(rest) == 0 && digits[0] != '0'
+	if !isCanonical || v.Kind == vindex.Float {
 		n, approximate, ok := c.numberOf(v)
-		if !ok || u == comparison && (!n.clean || !n.fits(0) || approximate && n.width() > doubleDigits) {
+		// An assignment rounds 1.5 and ignores the x of '1x'. For a comparison, all shards are asked
+		// instead, also if a DOUBLE is too coarse to tell neighboring integers apart.
+		tooCoarse := approximate && n.width() > doubleDigits
+		namesOneKey := n.hasScale(0) && !tooCoarse
+		if !ok || u == comparison && !namesOneKey {
 			return v, false
 		}
 		text = n.format(buf, 0)
 	}
-	if u == assignment || len(text) > doubleDigits { // as a DOUBLE, a value beyond a limit can equal it
+	if u == assignment || len(text) > doubleDigits {
 		clamped, changed := c.clamp(text, buf)
-		if changed && u == comparison && v.Kind != vindex.Int && v.Kind != vindex.Uint {
+		// As a DOUBLE, a value beyond a limit can equal the keys near it.
+		isInteger := v.Kind == vindex.Int || v.Kind == vindex.Uint
+		if changed && u == comparison && !isInteger {
 			return v, false
 		}
 		text = clamped
@@ -221,9 +242,13 @@ func (c *column) clamp(text, buf []byte) (_ []byte, changed bool) {
 
 func (c *column) toDecimal(v vindex.Value, u use, buf []byte) (vindex.Value, bool) {
 	n, approximate, ok := c.numberOf(v)
-	if !ok || u == comparison && (!n.clean || !n.fits(c.Scale) || approximate && n.width()+c.Scale > doubleDigits) {
+	// As in toInteger, an assignment rounds, but a comparison must name exactly one stored value.
+	tooCoarse := approximate && n.width()+c.Scale > doubleDigits
+	namesOneKey := n.hasScale(c.Scale) && !tooCoarse
+	if !ok || u == comparison && !namesOneKey {
 		return v, false
 	}
+	// A server stores the nearest value in the column's range: 0, or 999.99 in a DECIMAL(5,2).
 	if n.negative && c.Unsigned {
 		n = number{}
 	}
@@ -238,19 +263,24 @@ func (c *column) toDecimal(v vindex.Value, u use, buf []byte) (vindex.Value, boo
 // toFloat handles values that need no clamping and no rounding to a declared scale.
 func (c *column) toFloat(v vindex.Value, buf []byte) (vindex.Value, bool) {
 	n, _, ok := c.numberOf(v)
+	hasScale := c.Length > 0 // FLOAT(M,D) or DOUBLE(M,D)
 	text := v.Raw
 	switch {
 	case n.negative && c.Unsigned:
 		return v, false
-	case !ok && v.Kind == vindex.Float && c.Length == 0: // beyond the range of DECIMAL
-	case !ok || !n.clean || c.Length > 0 && (!n.fits(c.Scale) || n.width() > c.Length-c.Scale):
+	case !ok && v.Kind == vindex.Float && !hasScale:
+		// 1e300 is beyond the range of a number, but ParseFloat reads it.
+	case !ok || !n.clean:
+		return v, false
+	case hasScale && (!n.fits(c.Scale) || n.width() > c.Length-c.Scale):
 		return v, false
 	default:
 		text = n.format(buf, max(len(n.fraction)-n.exponent, 0))
 	}
+	// The key is the text that a server prints for the nearest binary value.
 	f, err := strconv.ParseFloat(string(text), 64)
-	decimals := 31 // not fixed
-	if c.Length > 0 {
+	decimals := 31 // the protocol's mark for a scale that is not fixed
+	if hasScale {
 		decimals = c.Scale
 	}
 	if c.Kind == value.KindDouble {
@@ -281,17 +311,21 @@ func (c *column) normalizeNumber(v vindex.Value) vindex.Value {
 	return v
 }
 
+// toBits returns the bytes of a BIT column, with the most significant first.
 func (c *column) toBits(v vindex.Value, u use, buf []byte) (vindex.Value, bool) {
 	var n uint64
 	ok := false
+	// A column stores the bytes of a binary string, but may be compared with it as with a number.
+	assignsBytes := u == assignment && (v.Kind == vindex.Binary || v.Kind == vindex.HexLiteral)
 	switch {
 	case v.Kind == vindex.Int || v.Kind == vindex.Uint:
-		parsed, err := strconv.ParseUint(string(v.Raw), 10, 64)
-		n, ok = parsed, err == nil
-	case u == assignment && (v.Kind == vindex.Binary || isHexOrBits(v)), v.Kind == vindex.BitLiteral:
+		var err error
+		n, err = strconv.ParseUint(string(v.Raw), 10, 64)
+		ok = err == nil
+	case v.Kind == vindex.BitLiteral || assignsBytes:
 		n, ok = vindex.LiteralNumber(v)
 	}
-	if c.Length < 64 {
+	if c.Length < 64 { // a larger value sets all bits
 		n = min(n, 1<<c.Length-1)
 	}
 	for i := (c.Length+7)/8 - 1; i >= 0; i-- {
@@ -304,15 +338,22 @@ func (c *column) toBits(v vindex.Value, u use, buf []byte) (vindex.Value, bool) 
 // value. MySQL may compare a list with strings or floats as DOUBLE, where a long number also equals
 // its neighbors. It does not if all values are quoted integers that fit in BIGINT.
 func Separable(values []vindex.Value) bool {
-	long, approximate, uniform := false, false, true
+	hasLong := false    // a value has more digits than a DOUBLE keeps
+	asDouble := false   // a value makes the server compare in floating point
+	allIntegers := true // every value is a quoted integer
 	for _, v := range values {
 		n, _ := parseNumber(v.Raw)
-		long = long || n.clean && n.width()+len(n.fraction) > doubleDigits
-		approximate = approximate || isString(v) || isHexOrBits(v) || v.Kind == vindex.Float
-		if uniform = uniform && isString(v) && n.clean; uniform {
+		if n.clean && n.width()+len(n.fraction) > doubleDigits {
+			hasLong = true
+		}
+		if isString(v) || isHexOrBits(v) || v.Kind == vindex.Float {
+			asDouble = true
+		}
+		allIntegers = allIntegers && isString(v) && n.clean
+		if allIntegers { // tested last, because a failed parse allocates
 			_, err := strconv.ParseUint(string(v.Raw), 10, 63)
-			uniform = err == nil
+			allIntegers = err == nil
 		}
 	}
-	return !long || !approximate || uniform
+	return !hasLong || !asDouble || allIntegers
 }

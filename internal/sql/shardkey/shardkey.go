@@ -54,19 +54,22 @@ func New(c *catalog.Catalog, t *vschema.Table, cv *vschema.ColumnVindex, s Sessi
 			col.bind(&def.Type, keyspace.Flavor.IsMariaDB(), keyspace.UTC)
 			col.nullable = def.Nullable
 			col.variants = variants(col, table.Drift, keyspace.UTC)
-			if col.input == vindex.InputLoose && col.Kind == value.KindString && !col.exactSpelling &&
-				col.variants == nil {
+			// Even if the collation folds differently than the vindex, most values can be routed.
+			foldsText := col.input == vindex.InputLoose && col.Kind == value.KindString
+			if foldsText && !col.exactSpelling && col.variants == nil {
 				col.doubtful = doubtfulRunes(col.Collation)
 			}
 		}
 		if lookup, ok := cv.Vindex.(vindex.Lookup); ok && col.input == vindex.InputBytes && cv.Lookup != nil {
+			// A lookup hashes nothing. The collation of its table decides which rows it finds.
 			from := c.Table(cv.Lookup.Keyspace.Name, cv.Lookup.Name).Column(lookup.Table().FromColumns[i])
 			col.exact = from == nil || col.foundIn(&from.Type)
 		} else {
 			col.exact = col.hashesExactly() &&
 				!slices.ContainsFunc(col.variants, func(v column) bool { return !v.hashesExactly() })
 		}
-		k.columns, k.exact = append(k.columns, col), k.exact && col.exact
+		k.columns = append(k.columns, col)
+		k.exact = k.exact && col.exact
 	}
 	return k
 }
@@ -89,10 +92,13 @@ func variants(col column, d *catalog.Drift, utc bool) (out []column) {
 // ForRows returns a vindex that maps stored rows, which must have been read in UTF-8 and UTC. types
 // has one entry per column.
 func ForRows(v vindex.Vindex, types []catalog.Type) vindex.Vindex {
+	// Without types, one column of unknown type maps the values as they are.
 	k := &Key{vindex: v, columns: make([]column, max(len(types), 1))}
 	for i := range types {
-		k.columns[i].input, k.columns[i].nullable = vindex.InputOf(v, i), true
-		k.columns[i].bind(&types[i], false, true)
+		c := &k.columns[i]
+		c.input = vindex.InputOf(v, i)
+		c.nullable = true
+		c.bind(&types[i], false, true) // the flavor matters only for literals
 	}
 	return k.wrap(storedRow)
 }
@@ -129,15 +135,19 @@ func (k *Key) Stored(i int, v vindex.Value) (vindex.Value, error) {
 // rows whose i-th key column equals that column.
 func (k *Key) Accepts(i int, t *catalog.Type) bool {
 	c := &k.columns[i]
-	return c.exact && (c.Type == nil || t != nil && c.comparesLike(t, false))
+	if !c.exact {
+		return false
+	}
+	return c.Type == nil || t != nil && c.comparesLike(t, false)
 }
 
 // Colocated reports whether rows whose key columns compare as equal are on the same shard.
 func Colocated(a, b *Key) bool {
-	if a.keyspace != b.keyspace || !vindex.Equivalent(a.vindex, b.vindex) || !a.vindex.Unique() ||
-		!a.exact || !b.exact {
+	sameMapping := a.keyspace == b.keyspace && vindex.Equivalent(a.vindex, b.vindex) && a.vindex.Unique()
+	if !sameMapping || !a.exact || !b.exact {
 		return false
 	}
+	// Each table has hashed its own stored values. Without a definition, the vschema is trusted.
 	return slices.EqualFunc(a.columns, b.columns, func(x, y column) bool {
 		return x.Type == nil || y.Type == nil || x.comparesLike(y.Type, true)
 	})
@@ -173,9 +183,9 @@ type Lookup struct {
 	column *column
 }
 
-// Probe returns the value to search for in the lookup table, for the condition column = v. ok is
+// SearchValue returns the value to search for in the lookup table, for the condition column = v. ok is
 // false if the table cannot answer the condition, so that all shards must be queried.
-func (l *Lookup) Probe(v vindex.Value) (_ vindex.Value, ok bool) {
+func (l *Lookup) SearchValue(v vindex.Value) (_ vindex.Value, ok bool) {
 	v, ok = l.column.convert(v, comparison, nil)
 	return v, ok && l.column.exact
 }
@@ -191,22 +201,28 @@ type single struct {
 }
 
 func (s *single) Map(v vindex.Value, scratch []byte) (vindex.Dest, error) {
+	// Sharing the caller's buffer keeps a point select free of allocations.
 	var buf []byte
 	if cap(scratch) > idRoom {
-		scratch, buf = scratch[:0:idRoom], scratch[idRoom:idRoom]
+		buf = scratch[idRoom:idRoom]
+		scratch = scratch[:0:idRoom]
 	}
 	key, ok := s.column.key(v, s.use, buf)
 	if !ok {
 		return s.column.uncertain(v, s.use)
 	}
-	d, err := s.Functional.Map(key, scratch)
-	if key.Kind == vindex.Null && s.column.nullable && (err != nil || d.Kind != vindex.DestID) {
+	dest, err := s.Functional.Map(key, scratch)
+	mapped := err == nil && dest.Kind == vindex.DestID
+	if !mapped && key.Kind == vindex.Null && s.column.nullable { // such a row must be stored somewhere
 		return nullDest(), nil
 	}
-	if s.use == comparison && (err != nil || d.Kind == vindex.DestNone && !vindex.NoRows(d, key)) {
-		return vindex.Dest{Kind: vindex.DestRange}, nil
+	if s.use == comparison {
+		// That the vindex rejects a value does not prove that no row equals it.
+		if err != nil || dest.Kind == vindex.DestNone && !vindex.NoRows(dest, key) {
+			return vindex.Dest{Kind: vindex.DestRange}, nil
+		}
 	}
-	return d, err
+	return dest, err
 }
 
 type multi struct {
@@ -215,39 +231,48 @@ type multi struct {
 	use     use
 }
 
-func (m *multi) MapMulti(vs []vindex.Value, scratch []byte) (vindex.Dest, error) {
-	keys := slices.Clone(vs)
-	for i := range min(len(vs), len(m.columns)) {
+func (m *multi) MapMulti(values []vindex.Value, scratch []byte) (vindex.Dest, error) {
+	keys := slices.Clone(values)
+	known := min(len(values), len(m.columns))
+	for i := range known {
 		var ok bool
-		if keys[i], ok = m.columns[i].key(vs[i], m.use, nil); !ok {
-			return m.columns[i].uncertain(vs[i], m.use)
+		if keys[i], ok = m.columns[i].key(values[i], m.use, nil); !ok {
+			return m.columns[i].uncertain(values[i], m.use)
 		}
 	}
-	d, err := m.MultiColumn.MapMulti(keys, scratch)
-	for i := 0; m.use != comparison && (err != nil || d.Kind == vindex.DestNone) && i < len(keys); i++ {
-		if keys[i].Kind == vindex.Null && i < len(m.columns) && m.columns[i].nullable { // prefixes still find it
+	dest, err := m.MultiColumn.MapMulti(keys, scratch)
+	rejected := func() bool { return err != nil || dest.Kind == vindex.DestNone }
+	if m.use == comparison {
+		if rejected() { // which does not prove that no row equals the values
+			return vindex.Dest{Kind: vindex.DestRange}, nil
+		}
+		return dest, nil
+	}
+	// A row with NULL must be stored somewhere. With 0 in its place, a prefix of the key finds it.
+	for i := 0; i < known && rejected(); i++ {
+		if keys[i].Kind == vindex.Null && m.columns[i].nullable {
 			keys[i] = vindex.Value{Kind: vindex.Int, Raw: []byte("0")}
-			d, err = m.MultiColumn.MapMulti(keys, scratch)
+			dest, err = m.MultiColumn.MapMulti(keys, scratch)
 		}
 	}
-	if m.use == comparison && (err != nil || d.Kind == vindex.DestNone) {
-		return vindex.Dest{Kind: vindex.DestRange}, nil
-	}
-	return d, err
+	return dest, err
 }
 
 // key returns the canonical key of the rows that v matches or creates. ok is false if there is no
 // single such key. The result may alias v or buf.
 func (c *column) key(v vindex.Value, u use, buf []byte) (key vindex.Value, ok bool) {
-	if u == assignment && v.Kind == vindex.Null && c.Type != nil && !c.nullable {
+	notNull := c.Type != nil && !c.nullable
+	if u == assignment && v.Kind == vindex.Null && notNull {
 		return v, false // the server may store the implicit default
 	}
-	if key, ok = c.convertAndNormalize(v, u, buf); u == comparison && !c.routes(key.Raw) {
+	key, ok = c.convertAndNormalize(v, u, buf)
+	if u == comparison && !c.routes(key.Raw) {
 		return v, false
 	}
+	// While the shards define the column differently, all definitions must give the same key.
 	for i := range c.variants {
-		other, same := c.variants[i].convertAndNormalize(v, u, nil)
-		ok = ok && same && bytes.Equal(key.Raw, other.Raw)
+		other, converted := c.variants[i].convertAndNormalize(v, u, nil)
+		ok = ok && converted && bytes.Equal(key.Raw, other.Raw)
 	}
 	return key, ok
 }

@@ -27,7 +27,9 @@ func (k *Key) ForVariables(types []catalog.Type) *Key {
 		if c.Type != nil && t.Charset == c.Charset {
 			t.Collation = c.Collation
 		}
-		c.Type, c.trims, c.variants = &t, c.trims || t.Base == "char", nil
+		c.Type = &t
+		c.trims = c.trims || t.Base == "char" // either the variable or the column may drop the spaces
+		c.variants = nil
 	}
 	return &out
 }
@@ -45,8 +47,10 @@ func Predict(def *catalog.Column, v vindex.Value, s Session, mariaDB bool) (_ vi
 	case value.KindInt, value.KindUint, value.KindDecimal, value.KindBytes:
 		return v, true
 	case value.KindDate, value.KindDateTime:
+		// A TIMESTAMP depends on the time zone, and a zero date on sql_mode.
 		return v, c.Base != "timestamp" && exact.Comparable(v.Raw, c.Type)
 	case value.KindString:
+		// The given bytes are stored unchanged only if both character sets read them alike.
 		given, valid := toUTF8(v.Raw, c.charsetOf(v))
 		stored, ok := toUTF8(v.Raw, c.Charset)
 		return v, valid && ok && bytes.Equal(given, stored)

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/text/encoding/charmap"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -20,7 +21,11 @@ func isASCII(text []byte) bool {
 }
 
 func isUTF8(charset string) bool {
-	return charset == "" || charset == "utf8mb4" || charset == "utf8mb3" || charset == "utf8"
+	switch charset {
+	case "", "utf8mb4", "utf8mb3", "utf8":
+		return true
+	}
+	return false
 }
 
 // singleByte returns the table of a character set that has one byte per character, or nil.
@@ -95,10 +100,12 @@ func toUTF8(text []byte, charset string) (out []byte, ok bool) {
 		return text, utf8.Valid(text) &&
 			(charset == "" || !bytes.ContainsFunc(text, func(r rune) bool { return !encodes(charset, r) }))
 	case table == nil || isASCII(text):
+		// ASCII needs no table, except in the character sets that encode it differently.
 		return text, isASCII(text) && !slices.Contains([]string{"ucs2", "utf16", "utf16le", "utf32", "swe7"}, charset)
 	}
 	for _, b := range text {
 		r := table.DecodeByte(b)
+		// See latin1Extras.
 		if r == utf8.RuneError {
 			r = rune(b)
 			if charset != "latin1" {
@@ -114,7 +121,7 @@ func (c *column) toString(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok
 	switch {
 	case isHexOrBits(v):
 		raw, err := v.Bytes()
-		v = (vindex.Value{Kind: vindex.Binary, Raw: raw})
+		v = vindex.Value{Kind: vindex.Binary, Raw: raw}
 		if err != nil {
 			return v, false
 		}
@@ -124,18 +131,21 @@ func (c *column) toString(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok
 		}
 	}
 	if c.Kind == value.KindBytes {
-		if v.Kind == vindex.Text && strings.Contains(c.session.Charset, " ") && !isASCII(v.Raw) {
-			return v, false // the server transcodes the literal first
+		// The session names two character sets if the server transcodes literals between them.
+		transcodes := strings.Contains(c.session.Charset, " ")
+		if v.Kind == vindex.Text && transcodes && !isASCII(v.Raw) {
+			return v, false
 		}
 		v.Kind = vindex.Binary
 	}
-	if u == comparison {
+	if u == comparison { // a comparison neither truncates nor pads
 		return v, true
 	}
 	switch c.Base {
 	case "binary", "varbinary":
-		if v.Raw = v.Raw[:min(len(v.Raw), c.Length)]; c.Base == "binary" && len(v.Raw) < c.Length {
-			v.Raw = append(append(buf, v.Raw...), make([]byte, c.Length-len(v.Raw))...)
+		v.Raw = v.Raw[:min(len(v.Raw), c.Length)]
+		if padding := c.Length - len(v.Raw); c.Base == "binary" && padding > 0 {
+			v.Raw = append(append(buf, v.Raw...), make([]byte, padding)...)
 		}
 	case "char", "varchar":
 		v.Raw, ok = truncate(v.Raw, c.charsetOf(v), c.Length)
@@ -143,6 +153,7 @@ func (c *column) toString(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok
 			v.Raw = bytes.TrimRight(v.Raw, " ")
 		}
 		return v, ok
+	// The truncation of these types is not predicted.
 	case "tinytext", "tinyblob":
 		return v, len(v.Raw) <= math.MaxUint8
 	case "text", "blob":
@@ -157,6 +168,7 @@ func truncate(text []byte, charset string, n int) (_ []byte, ok bool) {
 	case len(text) <= n:
 		return text, true
 	case !isUTF8(charset):
+		// In an unknown multi-byte character set, a byte need not be a character.
 		return text[:n], singleByte(charset) != nil || isASCII(text)
 	}
 	end := 0
@@ -167,6 +179,7 @@ func truncate(text []byte, charset string, n int) (_ []byte, ok bool) {
 	return text[:end], true
 }
 
+// numberAsString converts a number for a string column.
 func (c *column) numberAsString(v vindex.Value, u use, buf []byte) (vindex.Value, bool) {
 	n, _, ok := c.numberOf(v)
 	if !ok {
@@ -175,33 +188,41 @@ func (c *column) numberAsString(v vindex.Value, u use, buf []byte) (vindex.Value
 	if u == comparison {
 		// 2 equals '2', '02' and '2x'. A vindex on numbers maps the first two alike and rejects the
 		// third.
-		return vindex.Value{Kind: vindex.Text, Raw: n.format(buf, 0)},
-			c.input == vindex.InputNumber && n.fits(0) && n.width() <= doubleDigits
+		oneKey := c.input == vindex.InputNumber && n.fits(0) && n.width() <= doubleDigits
+		return vindex.Value{Kind: vindex.Text, Raw: n.format(buf, 0)}, oneKey
 	}
 	text := n.format(buf, len(n.fraction))
 	if v.Kind == vindex.Float { // the server may round it or use an exponent
 		ok = len(text) <= min(c.Length, doubleDigits) && !bytes.Contains(text, []byte(".000"))
 	}
-	return vindex.Value{Kind: vindex.Text, Raw: text}, ok && (!n.negative || text[0] == '-' || v.Kind == vindex.Int)
+	// A server may keep the sign of -0.0, which format drops.
+	lostSign := n.negative && text[0] != '-' && v.Kind != vindex.Int
+	return vindex.Value{Kind: vindex.Text, Raw: text}, ok && !lostSign
 }
 
+// normalizeString returns the canonical key for a converted string.
 func (c *column) normalizeString(v vindex.Value, u use) (vindex.Value, bool) {
-	text, ok := v.Raw, true
-	if u != storedRow {
+	text := v.Raw
+	ok := true
+	if u != storedRow { // stored rows are read in UTF-8
 		text, ok = toUTF8(text, c.charsetOf(v))
-	}
-	if u != storedRow && c.Charset != "utf8mb4" && !isASCII(text) &&
-		bytes.ContainsFunc(text, func(r rune) bool { return !encodes(c.Charset, r) }) {
-		text = bytes.Map(func(r rune) rune {
-			if encodes(c.Charset, r) {
-				return r
-			}
-			return '?'
-		}, text)
+		// A server stores a question mark for each character that the column's character set lacks.
+		mayLack := c.Charset != "utf8mb4" && !isASCII(text)
+		if mayLack && bytes.ContainsFunc(text, func(r rune) bool { return !encodes(c.Charset, r) }) {
+			text = bytes.Map(func(r rune) rune {
+				if encodes(c.Charset, r) {
+					return r
+				}
+				return '?'
+			}, text)
+		}
 	}
 	if trimmed := bytes.TrimRight(text, " "); c.trims && len(trimmed) < len(text) {
+		text = trimmed
 		// Vitess hashes the spaces too, so a read also looks for the rows that it placed.
-		text, ok = trimmed, ok && (u != comparison || c.input != vindex.InputBytes)
+		if u == comparison && c.input == vindex.InputBytes {
+			ok = false
+		}
 	}
 	return vindex.Value{Kind: vindex.Text, Raw: text}, ok
 }
@@ -215,14 +236,17 @@ func (c *column) toMembers(v vindex.Value, u use, buf []byte) (vindex.Value, boo
 		if n, err = strconv.ParseUint(string(v.Raw), 10, 64); err != nil {
 			return v, false
 		}
-	case !isString(v) || !isUTF8(c.charsetOf(v)) && !isASCII(v.Raw):
+	case !isString(v) || !isUTF8(c.charsetOf(v)) && !isASCII(v.Raw): // the members are in UTF-8
 		return v, false
 	case c.Kind == value.KindEnum:
 		at := c.member(bytes.TrimRight(v.Raw, " "))
-		if digits, rest := cutDigits(v.Raw); at < 0 && u == assignment && len(rest) == 0 && len(digits) < 6 {
+		if at < 0 {
+			// An assigned string that names no member is a position, if it is a short number.
+			digits, rest := cutDigits(v.Raw)
+			if u != assignment || len(rest) > 0 || len(digits) >= 6 {
+				return v, false
+			}
 			at = atoi(digits) - 1
-		} else if at < 0 {
-			return v, false
 		}
 		n = uint64(at + 1)
 	case len(v.Raw) > 0:
@@ -234,8 +258,9 @@ func (c *column) toMembers(v vindex.Value, u use, buf []byte) (vindex.Value, boo
 			n |= 1 << at
 		}
 	}
+	// A SET prints each member once, in the order of the definition.
 	for i, name := range c.Values {
-		if c.Kind == value.KindEnum && n == uint64(i+1) || c.Kind == value.KindSet && n&(1<<i) != 0 {
+		if exact.HasMember(c.Type, n, i) {
 			if len(buf) > 0 {
 				buf = append(buf, ',')
 			}
@@ -255,31 +280,43 @@ func (c *column) member(name []byte) int {
 
 // toAddress handles the text forms of MariaDB's UUID, INET4 and INET6 types.
 func (c *column) toAddress(v vindex.Value, buf []byte) (vindex.Value, bool) {
+	// A server reads a binary string as the packed form.
 	if v.Kind != vindex.Text || c.session.Charset == "binary" {
 		return v, false
 	}
-	if c.Base != "uuid" {
-		// The server abbreviates a single group of zeros and prints some addresses with an IPv4
-		// suffix.
-		addr, err := netip.ParseAddr(string(v.Raw))
-		v.Raw = addr.AppendTo(buf)
-		plain := !slices.Contains(strings.Split(string(v.Raw), ":"), "0") || bytes.Contains(v.Raw, []byte("::"))
-		compatible := bytes.HasPrefix(v.Raw, []byte("::")) && bytes.Count(v.Raw, []byte(":")) == 3 && !addr.Is4In6()
-		return v, err == nil &&
-			(c.Base == "inet4" && addr.Is4() || c.Base == "inet6" && addr.Is6() && plain && !compatible)
+	if c.Base == "uuid" {
+		return toUUID(v, buf)
 	}
-	const uuidLength = 36
+	addr, err := netip.ParseAddr(string(v.Raw))
+	v.Raw = addr.AppendTo(buf)
+	switch {
+	case err != nil:
+		return v, false
+	case c.Base == "inet4":
+		return v, addr.Is4()
+	case c.Base != "inet6" || !addr.Is6():
+		return v, false
+	}
+	// Unlike netip, the server abbreviates a single group of zeros, and prints ::102:304 as ::1.2.3.4.
+	loneZero := slices.Contains(strings.Split(string(v.Raw), ":"), "0") && !bytes.Contains(v.Raw, []byte("::"))
+	ipv4Suffix := bytes.HasPrefix(v.Raw, []byte("::")) && bytes.Count(v.Raw, []byte(":")) == 3 && !addr.Is4In6()
+	return v, !loneZero && !ipv4Suffix
+}
+
+// toUUID writes a UUID in lower case, with hyphens in the usual places only.
+func toUUID(v vindex.Value, buf []byte) (vindex.Value, bool) {
+	const layout = "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx"
 	for _, b := range v.Raw {
 		if b == '-' {
 			continue
 		}
-		if n := len(buf); n == 8 || n == 13 || n == 18 || n == 23 {
-			buf = append(buf, '-')
-		}
-		buf = append(buf, b|0x20)
 		if strings.IndexByte("0123456789abcdefABCDEF", b) < 0 {
 			return v, false
 		}
+		if len(buf) < len(layout) && layout[len(buf)] == '-' {
+			buf = append(buf, '-')
+		}
+		buf = append(buf, b|0x20) // lowers a letter and keeps a digit
 	}
-	return vindex.Value{Kind: vindex.Text, Raw: buf}, len(buf) == uuidLength
+	return vindex.Value{Kind: vindex.Text, Raw: buf}, len(buf) == len(layout)
 }

@@ -1,0 +1,156 @@
+package planner
+
+import (
+	"cmp"
+
+	"github.com/pelorusdb/pelorus/internal/sql/logical"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+)
+
+// routing describes the target shards of a whole statement.
+type routing struct {
+	keyspace string
+	fast     *plan.Fast     // set for a single shard
+	dest     plan.Dest      // the shards that each return part of the result
+	in       *parse.InExpr  // the condition that lists the values of dest, or nil
+	stages   logical.Stages // of the outermost block, that each shard completes
+	reason   string         // for EXPLAIN
+}
+
+// singleShard reports whether one shard can run the statement. r may be nil.
+func (r *routing) singleShard() bool { return r != nil && r.fast != nil }
+
+// byUniqueValue reports whether the rows are on one shard, which may be known only after a lookup.
+func (r *routing) byUniqueValue() bool {
+	return r.dest.Kind == plan.DestValue && r.dest.Vindex.Unique()
+}
+
+// route returns the target shards, or nil if they cannot run the statement independently.
+func (a *analysis) route() *routing {
+	if target := a.SingleShard(a.Sources); target != nil {
+		return a.routeSingle(target)
+	}
+	scatter := a.Scatter()
+	if scatter == nil {
+		return nil
+	}
+	shards := a.routeTo(&scatter.Target)
+	shards.stages = scatter.Stages
+	shards.reason = "the joined rows are co-located"
+	if len(a.Sources) == 1 || a.Root.Block == nil { // one table, or a UNION ALL
+		shards.reason = "the rows are on several shards"
+	}
+	return shards
+}
+
+// routeTo translates a logical target, whose values are expressions, to a destination, whose values
+// are found in each statement that uses the plan.
+func (a *analysis) routeTo(target *logical.Target) *routing {
+	shards := &routing{keyspace: a.b.env.Keyspace, dest: plan.Dest{Kind: plan.DestAll}, in: target.In}
+	if target.Keyspace != nil {
+		shards.keyspace = target.Keyspace.Name
+	}
+	switch {
+	case target.Any:
+		shards.dest.Kind = plan.DestAny
+	case target.Pinned != nil:
+		shards.dest = plan.Dest{Kind: plan.DestPinned, ID: target.Pinned}
+	case target.Key != nil:
+		shards.dest = plan.Dest{Kind: plan.DestValue, Vindex: target.Key.Reader(), Lookup: target.Lookup}
+		if target.List {
+			shards.dest.Kind = plan.DestIn
+		}
+		for _, e := range target.Values {
+			ref, _ := a.value(e) // a target has only Routable values
+			shards.dest.Values = append(shards.dest.Values, ref)
+		}
+	}
+	return shards
+}
+
+// routeSingle returns the routing for a target that is one shard.
+func (a *analysis) routeSingle(target *logical.Target) *routing {
+	shards := a.routeTo(target)
+	if target.Keyspace == nil { // SELECT billing.tax(5) must run where the function is
+		shards.keyspace = cmp.Or(a.functionKeyspace(), shards.keyspace)
+	}
+	fast := a.b.anyShard(shards.keyspace)
+	shards.fast = fast
+	shards.keyspace = fast.Keyspace
+	switch {
+	case target.Keyspace == nil:
+		shards.reason = "no sharded table"
+	case !target.Keyspace.Sharded:
+		shards.reason = "unsharded keyspace"
+	case target.Any:
+		shards.reason = "reference table"
+	case target.Pinned != nil:
+		fast.Kind = plan.Pinned
+		fast.ID = target.Pinned
+		shards.reason = "pinned table"
+	default:
+		routeByValue(fast, shards.dest.Vindex, shards.dest.Values)
+		shards.reason = "all tables are bound to one value"
+	}
+	return shards
+}
+
+// routeByValue sends a Fast plan to the shard of values, which has one entry per column of v.
+func routeByValue(fast *plan.Fast, v vindex.Vindex, values []plan.ValueRef) {
+	fast.Kind = plan.ByValue
+	switch v := v.(type) {
+	case vindex.MultiColumn:
+		fast.Multi = v
+		fast.Values = values
+	case vindex.Functional:
+		fast.Vindex = v
+		fast.Value = values[0]
+	}
+}
+
+// divideInList edits the IN list that selects the shards, so that each receives only its own values. It
+// reports whether there is such a list.
+func (a *analysis) divideInList(ed *editor, shards *routing) bool {
+	// Values that come from OR or from tuples select shards too, but stay in the text.
+	if shards.dest.Kind != plan.DestIn || shards.in == nil {
+		return false
+	}
+	values := shards.in.List
+	var members []*plan.Text
+	for _, e := range values {
+		members = append(members, (&editor{b: a.b}).compile(e.Range()))
+	}
+	list := parse.Span{Start: values[0].Range().Start, End: values[len(values)-1].Range().End}
+	ed.put(list, plan.ListText(members))
+	return true
+}
+
+// destOf turns the destination of a fast plan into that of a route.
+func destOf(f *plan.Fast) plan.Dest {
+	switch f.Kind {
+	case plan.Pinned:
+		return plan.Dest{Kind: plan.DestPinned, ID: f.ID}
+	case plan.ByValue:
+		if f.Multi != nil {
+			return plan.Dest{Kind: plan.DestValue, Vindex: f.Multi, Values: f.Values}
+		}
+		return plan.Dest{Kind: plan.DestValue, Vindex: f.Vindex, Values: []plan.ValueRef{f.Value}}
+	case plan.OneShard:
+		return plan.Dest{Kind: plan.DestOneShard, Shard: f.Shard}
+	}
+	return plan.Dest{Kind: plan.DestAny}
+}
+
+// functionKeyspace returns a keyspace that qualifies a function in the statement, or "".
+func (a *analysis) functionKeyspace() (name string) {
+	parse.Walk(a.Root.Node, func(n parse.Node) bool {
+		if call, ok := n.(*parse.FuncCall); ok && a.b.keyspace(call.Schema.Name) != nil {
+			name = call.Schema.Name
+			a.b.recordTable(name, "*") // the user must be allowed to see the keyspace
+		}
+		return true
+	})
+	return name
+}
