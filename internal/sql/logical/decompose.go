@@ -1,7 +1,6 @@
 package logical
 
 import (
-	"encoding/binary"
 	"slices"
 	"strings"
 
@@ -291,8 +290,8 @@ func (d *Decomposition) pushFilters(r *Route) {
 		// A constant condition stays, so that every route of the join gets it. So does an equality
 		// from which the server derives a functional dependency.
 		isConstant := len(x.columns) == 0 && !x.subquery
-		binary, _ := cond.Node.(*parse.Binary)
-		provesDependency := d.Dependencies && binary != nil && binary.Op == "="
+		operation, _ := cond.Node.(*parse.Binary)
+		provesDependency := d.Dependencies && operation != nil && operation.Op == "="
 		if !isConstant && !provesDependency {
 			d.omit(cond)
 		}
