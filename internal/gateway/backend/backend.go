@@ -113,6 +113,7 @@ func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backe
 		},
 		Memory: cfg.Memory.Account(),
 	}
+	// The detector kills only the statement. HandleError or AfterStatement then rolls back.
 	b.waiter.Abort = func() { b.Kill(errcode.New(errcode.Deadlock)) }
 	b.resetWaitContext()
 	return b
@@ -140,6 +141,7 @@ func (b *Backend) BeginCommand(bytes int) {
 func (b *Backend) EndCommand() {
 	b.waiter.End()
 	b.settleWrites()
+	// The next command is never a retry of this one, even if it has the same text.
 	b.effects = effectMemo{}
 	if n := b.commandBytes.Load(); n > 0 {
 		b.commandBytes.Store(0)
@@ -294,6 +296,8 @@ func (b *Backend) Watch(c *pool.Conn) {
 // redeliverKill repeats a kill that arrived after the statement started but before its connection
 // was registered.
 func (b *Backend) redeliverKill() {
+	// Kill cancels before it looks for connections, and this looks after registering one. So at
+	// least one of the two sees the other.
 	if ctx := b.WaitContext(); ctx.Err() != nil {
 		b.Kill(context.Cause(ctx))
 	}

@@ -40,6 +40,7 @@ func (r *Statement) setClock(ctx context.Context, c *pool.Conn, write bool) erro
 
 // resetClocks undoes setClock on the connections that the session keeps.
 func (r *Statement) resetClocks() {
+	// The other connections are reset when they return to their pools.
 	if r.now.Load() != 0 {
 		for _, p := range r.b.Tx.shardSessions {
 			p.Conn.ResetClock()

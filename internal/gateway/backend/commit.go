@@ -154,6 +154,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 		return errcode.New(errcode.RedoTooLarge, n, b.cfg.MaxRedoBytes)
 	}
 	b.commitReaders(false)
+	// This can refuse the transaction, so it precedes the first write of the protocol.
 	if err := coordinatorFirst(writers); err != nil {
 		b.Rollback()
 		return err
@@ -200,6 +201,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	if mayBeDecided || errors.Is(err, txn.ErrNotApplied) {
 		return errcode.New(errcode.OutcomeUnknown, err.Error())
 	}
+	// From here on, the transaction has certainly been rolled back.
 	my, ok := errors.AsType[*wire.MySQLError](err)
 	if clientTxn && ok && route.IsReadOnly(my) {
 		b.Route.WaitBeforeRetry(b.WaitContext()) // otherwise the client's immediate retry would also be rejected

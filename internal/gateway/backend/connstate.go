@@ -85,6 +85,7 @@ func (b *Backend) checkNamedLocks(p *ShardSession, acquired []string) {
 	if err == nil && len(rows) == 1 && len(rows[0]) == len(names) {
 		p.namedLocks = nil
 		for i, name := range names {
+			// An answer that cannot be read, as in another result character set, counts as a lock.
 			if string(rows[0][i]) != "0" {
 				p.namedLocks = append(p.namedLocks, name)
 			}

@@ -202,6 +202,7 @@ func readFoundRows(ctx context.Context, c *client.Conn) (uint64, error) {
 	if err != nil || len(rows) != 1 {
 		return 0, cmp.Or(err, wire.ErrMalformed)
 	}
+	// The number arrives in the session's character_set_results.
 	text, err := exact.Scalar(rows[0][0])
 	if err != nil {
 		return 0, err

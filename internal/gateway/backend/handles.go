@@ -61,6 +61,7 @@ func (b *Backend) Describe(sh *discovery.Shard, text *pool.Statement) (params, c
 // describeFailed rolls back the transaction if err means that the shard session's connection was
 // lost.
 func (b *Backend) describeFailed(p *ShardSession, err error) error {
+	// The server has only rejected the text, which leaves the transaction as it was.
 	if my, ok := errors.AsType[*wire.MySQLError](err); ok && !route.IsDisconnect(my) {
 		return err
 	}

@@ -123,6 +123,7 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 		if !is {
 			return ok, r.b.ExplainDenial(err)
 		}
+		// The timeouts cover all attempts together.
 		if attempt == 1 {
 			began = time.Now()
 		}
@@ -168,6 +169,7 @@ func (r *Statement) runUndoable(ctx context.Context, p *plan.Plan, in exec.Input
 // each shard would release its locks before the others have been read.
 func (r *Statement) locksUntilEnd(p *plan.Plan) bool {
 	b := r.b
+	// Under SERIALIZABLE, a plain read inside a transaction takes locks too.
 	readsTables := p.Class == plan.Read && len(p.Tables) > 0
 	keepsLocksAnyway := r.InTransaction() || b.Tx.locked
 	onPrimaries := !r.onReplicas && b.Route.Scope.Primary()

@@ -33,6 +33,7 @@ func (r *Statement) CanSend() bool {
 // Send implements exec.Querier.
 func (r *Statement) Send(ctx context.Context, ref exec.ShardRef, q exec.Query) func() (exec.Rows, error) {
 	x := &shardQuery{r: r, ctx: ctx, q: q}
+	// An error is reported with the response, so that the caller can first send to all shards.
 	x.visit(ref)
 	if x.err == nil {
 		x.err = x.send()
@@ -86,6 +87,7 @@ func (x *shardQuery) send() (err error) {
 	if err := r.claimState(x.shard, q.Write && !q.Internal && !q.Serial); err != nil {
 		return err
 	}
+	// Queries on other shards may be adding shard sessions.
 	b.txMu.Lock()
 	active := b.Tx.Active()
 	b.txMu.Unlock()
@@ -202,6 +204,7 @@ func (x *shardQuery) resend(err error) error {
 // finish handles the end of the response, and returns the error for the client.
 func (x *shardQuery) finish(rows *client.Rows, err error) error {
 	r, b, p, ok := x.r, x.r.b, x.session, rows.OK()
+	// Outside a transaction, the connection stays tracked until it is released.
 	if p != nil {
 		b.track(x.conn, false)
 	}

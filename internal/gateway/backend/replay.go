@@ -114,6 +114,7 @@ func (p *ShardSession) markReplayUnsafe(reason string) {
 // appendRedo records a statement for replay. For the first statement it also records the
 // connection's settings.
 func (p *ShardSession) appendRedo(st redo.Statement) {
+	// Later changes of the settings are statements in the log; see ApplySettings.
 	if len(p.redo) == 0 {
 		p.redoSettings = p.Conn.Settings()
 	}

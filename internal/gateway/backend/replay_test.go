@@ -69,7 +69,8 @@ func TestDDLIsNotReplayed(t *testing.T) {
 		b := &Backend{cfg: &Config{MaxRedoBytes: 1 << 20}, Tx: Txn{Mode: txn.Atomic}}
 		p := &ShardSession{Conn: &pool.Conn{}, begun: true}
 		b.RecordWrite(p, WriteRecord{
-			Plan: &plan.Plan{Class: plan.DDL, Properties: props.Properties{Uses: c.uses}}, SQL: []byte("ALTER TABLE t DISABLE KEYS"),
+			Plan: &plan.Plan{Class: plan.DDL, Properties: props.Properties{Uses: c.uses}},
+			SQL:  []byte("ALTER TABLE t DISABLE KEYS"),
 		})
 		if p.wrote != c.wrote || p.unsafeReason != c.reason || len(p.redo) > 0 != c.wrote {
 			t.Errorf("%s: wrote %v, %d redo statements, unsafe reason %q", c.name, p.wrote, len(p.redo), p.unsafeReason)

@@ -68,6 +68,7 @@ func (b *Backend) replicaRequest(p *plan.Plan) (req replicaread.Request, ok bool
 // EndpointFor is Endpoint with read/write splitting, for a plan that runs on one shard.
 func (b *Backend) EndpointFor(sh *discovery.Shard, p *plan.Plan) (*discovery.Endpoint, error) {
 	if req, ok := b.replicaRequest(p); ok {
+		// Without a suitable replica, the primary answers.
 		if ep := b.cfg.Replicas.Pick(b.WaitContext(), sh, req); ep != nil {
 			return ep, nil
 		}
@@ -84,6 +85,7 @@ func (b *Backend) Fallback(
 	switch {
 	case ep.Type == "primary" || ctx.Err() != nil:
 		return nil
+	// The gateway chose this replica, so the client must not see its failure.
 	case b.Route.Scope.Primary():
 		b.cfg.Replicas.CountRetry()
 		return sh.Primary
@@ -117,6 +119,7 @@ func (r *Statement) RetryOnPrimary(err error) bool {
 	if !usedReplica || r.b.Interrupted() != nil || !isServerFailure(err) {
 		return false
 	}
+	// The failed attempt's warnings would be reported twice.
 	r.onReplicas, r.Warnings = false, nil
 	r.b.cfg.Replicas.CountRetry()
 	return true

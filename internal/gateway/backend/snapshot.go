@@ -51,6 +51,7 @@ func (b *Backend) startSnapshot() error {
 			b.Tx.snapshot = keyspaces
 			return nil
 		}
+		// The shards' snapshots must be of one moment, so those that succeeded cannot be kept.
 		b.Rollback()
 		delay := retry.Backoff{Min: 5 * time.Millisecond, Max: 500 * time.Millisecond}.Delay(attempt)
 		if _, coded := errcode.Of(keyspaces[scope.Keyspace]); coded { // it has already waited
@@ -126,6 +127,7 @@ func (b *Backend) trySnapshot() (keyspaces map[string]error, err error) {
 }
 
 func primariesOf(snap *discovery.Snapshot) txn.Primaries {
+	// These are of all keyspaces, because any shard can coordinate a transaction.
 	primaries := txn.Primaries{}
 	for _, ks := range snap.Keyspaces {
 		for _, sh := range ks.Shards {

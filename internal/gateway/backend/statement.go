@@ -267,6 +267,7 @@ func (r *Statement) autocommits(p *ShardSession) bool {
 // RollbackIfAborted rolls back the transaction on all shards if one server has aborted it.
 func (b *Backend) RollbackIfAborted() {
 	if b.abortErr != nil {
+		// The other shards still have their parts of the transaction, and their locks.
 		b.abortErr = nil
 		b.Rollback()
 	}

@@ -14,6 +14,7 @@ func (r *Statement) EnterStep(ctx context.Context) (func(error) error, error) {
 	warnings := len(r.Warnings)
 	return func(err error) error {
 		if err != nil {
+			// The warnings of an undone step are about rows that were never written.
 			r.Warnings = r.Warnings[:min(warnings, len(r.Warnings))]
 		}
 		return exit(err)
@@ -22,6 +23,7 @@ func (r *Statement) EnterStep(ctx context.Context) (func(error) error, error) {
 
 // savepointName returns the name of the savepoint for the current nesting depth.
 func (r *Statement) savepointName() string {
+	// A savepoint replaces one of the same name, so each depth needs its own.
 	if r.depth == 0 {
 		return "pelorus_stmt"
 	}

@@ -186,6 +186,7 @@ func (b *Backend) ApplySettings(sql string) error {
 
 // LockTables runs LOCK TABLES on the shards.
 func (b *Backend) LockTables(shards []*discovery.Shard, sql string) error {
+	// This comes first, so that UnlockTables can undo a partial success.
 	b.Tx.reserved, b.Tx.locked = true, true
 	// All sessions lock the shards in the same order, so two of them cannot deadlock.
 	for _, sh := range shards {
@@ -399,6 +400,7 @@ func (b *Backend) noteFailure(p *ShardSession, pl *plan.Plan) {
 // procedure may have left open.
 func (b *Backend) ReleaseIdleConns() {
 	t := &b.Tx
+	// The client's transaction keeps its connections until it ends.
 	if t.needsBegin() || !t.Autocommit {
 		return
 	}
@@ -412,6 +414,7 @@ func (b *Backend) ReleaseIdleConns() {
 // session's transaction ends.
 func (b *Backend) endShardTxn(p *ShardSession) {
 	p.clearTxn()
+	// An implicit commit on one shard leaves the others for the client's COMMIT.
 	if slices.ContainsFunc(b.Tx.shardSessions, (*ShardSession).mayBeInTxn) {
 		return
 	}

@@ -113,6 +113,7 @@ func (p *ShardSession) markVolatile(v volatileValues, tables ...string) {
 // that includes the columns that the server fills itself.
 func (p *ShardSession) markRead(tables []string, serverFilled bool) {
 	for table, v := range p.volatile {
+		// Reading only the columns that the client itself has written reveals nothing volatile.
 		if (serverFilled || !v.confined) && containsFold(tables, table) {
 			p.markReplayUnsafe("reading " + table + ", which has values from " + v.cause)
 		}

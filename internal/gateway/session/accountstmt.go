@@ -21,7 +21,8 @@ func (s *Session) withTopo(exempt grant.Privilege, f func(context.Context) error
 	ctx, cancel := context.WithTimeout(s.back.WaitContext(), topoTimeout)
 	defer cancel()
 	if limit := s.shared.TopoRate; !s.user.global.Has(exempt) && limit.Wait(ctx) != nil {
-		return errcode.New(errcode.UserLimit, s.user.login.User, "administrative statements per second", int(limit.Limit()))
+		return errcode.New(errcode.UserLimit, s.user.login.User, "administrative statements per second",
+			int(limit.Limit()))
 	}
 	err := f(ctx)
 	// An error without a code comes from etcd, not from the statement.
@@ -84,7 +85,9 @@ func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error
 	// The change is stored now, even if waiting for the gateways fails.
 	s.endAudit(nil)
 	s.addConditions("Note", edit.Notes...)
+	// A gateway that does not confirm applies the change later, so that is only a warning.
 	s.addConditions("Warning", bus.Notify(ctx, t, &busv1.ReloadUsers{Names: names})...)
+	// The client's next statement must already see the change on this gateway.
 	return s.shared.Accounts.Await(ctx, t, names...)
 }
 

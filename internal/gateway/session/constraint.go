@@ -41,6 +41,7 @@ func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt 
 		name, _, _ = strings.Cut(p.Tables[0], ".")
 	}
 	k := snap.VSchema.Keyspace(name)
+	// Without a rule of the gateway's own, the server's checks are enough.
 	if k == nil || !constraint.Applies(k) && k.ForeignKeyMode != "disallow" {
 		return nil
 	}

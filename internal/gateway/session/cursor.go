@@ -67,6 +67,7 @@ func (s *Session) forwardDetached(c *pool.Conn, kind wire.ResponseKind) error {
 // with zero affected rows and insert ID.
 func (s *Session) patchStatus(packet []byte) {
 	const at, mask = 4 + 3, byte(wire.StatusInTrans | wire.StatusAutocommit)
+	// An ERR packet has no status.
 	if s.buf.scan.IsErr || len(packet) <= at {
 		return
 	}

@@ -16,6 +16,7 @@ import (
 // awaitCutovers buffers st during the cutover of an online schema change of one of its tables, and
 // then returns errRestart. It rolls back a transaction that is older than such a cutover.
 func (s *Session) awaitCutovers(st *statement) error {
+	// This is the only cost for a statement while no cutover concerns its session.
 	if !s.cutovers.MayApply() {
 		return nil
 	}
@@ -30,6 +31,7 @@ func (s *Session) awaitCutovers(st *statement) error {
 	case s.back.Tx.Locked(): // it can use only the tables that it has locked, which no cutover can swap
 		return nil
 	}
+	// The error promises the client a rollback, as after a deadlock.
 	return s.back.Abort(err)
 }
 

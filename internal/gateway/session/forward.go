@@ -192,6 +192,7 @@ func (s *Session) retryTarget(
 // reportConnLost responds to a statement whose server connection was lost. The outcome of a write
 // is unknown, so the client gets an error that drivers treat as a connection lost during a query.
 func (s *Session) reportConnLost(addr string, lost *backend.ConnLostError, write bool) error {
+	// A killed write may have committed all the same, so only a read gets the reason for the kill.
 	if reason := s.back.Interrupted(); reason != nil && !write {
 		return s.fail(reason)
 	}
@@ -245,6 +246,8 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 		}
 		if err != nil {
 			s.back.Unwatch(c)
+			// The server may have run the statement, but the client can still get an error or a
+			// retry.
 			if !sent {
 				return &backend.ConnLostError{Sent: true, NoRetry: s.stmt.relayed, Err: err}
 			}
@@ -379,6 +382,7 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	} else {
 		s.recordCounts()
 	}
+	// The state must be read before the connection returns to its pool.
 	if p := s.stmt.plan; p != nil && (p.Effects != nil || p.Offset != nil) {
 		s.recordState(c, p)
 	}
@@ -519,6 +523,7 @@ func (s *Session) isGeneratedID(c *pool.Conn, id uint64) bool {
 	if knowsLiterals && !rewrite.ContainsNumber(st.sql, st.slots, s.buf.execute.Params, id) {
 		return true
 	}
+	// The LIMIT overrides the session's sql_select_limit, which may be 0.
 	_, rows, err := backend.QueryAll(s.ctx, c, "SELECT LAST_INSERT_ID() LIMIT 1", 1)
 	return err == nil && len(rows) == 1 && parseUint(rows[0][0]) == id
 }

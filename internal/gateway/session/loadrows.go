@@ -45,6 +45,7 @@ func (s *Session) loadRows(rows *loaddata.Reader, into loaddata.Target) (wire.OK
 	if err == nil {
 		err = l.commit()
 	}
+	// The row would become a statement, so the client gets the error for one that is too large.
 	if errors.Is(err, loaddata.ErrRowTooLarge) {
 		err = errcode.New(errcode.PacketTooLarge, loaddata.MaxRow)
 	}
@@ -73,6 +74,7 @@ func (l *rowLoader) undo(err error) error {
 	switch {
 	case l.autocommit && l.records > 0: // earlier transactions of the load have committed
 		return errcode.New(errcode.PartialLoad, l.records, err.Error())
+	// Otherwise the client could commit a part of the file.
 	case !l.autocommit && b.Tx.Open() && b.RollbackTo(loadSavepoint) != nil:
 		b.Rollback()
 		return errcode.Wrap(errcode.TxnRolledBack, err, "cannot roll back only the failed LOAD DATA")
@@ -141,6 +143,7 @@ func (l *rowLoader) insertPending() error {
 		}
 		err = l.insert(l.pending[i])
 	}
+	// The transaction ends either way, but the error of a batch is the one to report.
 	return cmp.Or(err, b.EndTxn(err == nil, false))
 }
 

@@ -161,6 +161,7 @@ func (s *Session) queryPinned(
 	if ok.Warnings > 0 {
 		s.last.warnings = s.back.Warnings(c, s.last.warnings[:0])
 	}
+	// Only this connection knows the count, and the client's next statement may get another.
 	if p.Uses&props.CalcsFoundRows != 0 {
 		s.pullFoundRows(c)
 	}

@@ -123,6 +123,7 @@ func (s *Session) prepareOnce(t *text) error {
 	if !bytes.Equal(translated, sql) || needsDecoding(snap, p) {
 		st.Plan = nil
 	}
+	// Sessions that prepare the same text share its handles on the pooled connections.
 	st.Text = s.shared.Prepared.Table.Retain(string(translated))
 	params, cols, err := s.back.Describe(sh, st.Text)
 	if err != nil {
@@ -210,6 +211,7 @@ func (s *Session) comExecute(payload []byte) error {
 	st.source = text{sql: ps.SQL, slots: ps.Slots}
 	st.prepared = ps
 	st.binary = true
+	// This happens once, outside the stages, because the parameters are the same in every attempt.
 	if err := s.bindParameters(ps, payload); err != nil {
 		err = s.fail(err)
 		s.end(st, err)
@@ -245,6 +247,7 @@ func (s *Session) preparedPlan(st *statement) *plan.Plan {
 	if ps.Plan == nil || ps.Mode != s.back.Mode {
 		return nil
 	}
+	// A prepared statement outlives reshards and schema changes, and its plan must follow them.
 	if ps.Version != st.snap.Version || ps.Conversion != s.vars.Conversion() {
 		// The tree is not kept between commands, because it is many times the size of the text.
 		p, err := s.authorizedPlan(st.text, s.env(st.snap))

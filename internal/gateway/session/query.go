@@ -160,6 +160,7 @@ func (s *Session) respond(st *statement, res result, err error) error {
 	if len(r.Warnings) > 0 || !s.keepsWarnings(p) {
 		s.last.setWarnings(r.Warnings...)
 	}
+	// The gateway has generated this ID, so the shards have seen only an explicit value.
 	if r.InsertID != 0 {
 		s.last.insertID = r.InsertID
 		ok.InsertID = r.InsertID

@@ -42,6 +42,7 @@ func (c *responseWriter) OK(ok wire.OK, more bool) error {
 	ok.Status |= c.Status(more)
 	c.affected += ok.Affected
 	c.buf = wire.AppendOK(c.buf[:0], ok, c.Caps, false)
+	// The command's last response flushes, so that all of them can share a write.
 	if more {
 		return c.Conn.WritePacket(c.buf)
 	}

@@ -143,6 +143,7 @@ func hasUnknownColumn(stmt parse.Statement, p *plan.Plan, env plan.Env) bool {
 // required, it retries for as long as a statement would wait for a primary.
 func (s *Session) loadKeyspace(name string, required bool) error {
 	ctx := s.back.WaitContext()
+	// The limit applies between attempts, so that it does not cut off a slow first load.
 	retries, cancel := context.WithTimeout(ctx, s.shared.Backend.WaitPrimary)
 	defer cancel()
 	for {
@@ -161,6 +162,7 @@ func (s *Session) loadKeyspace(name string, required bool) error {
 
 // schemaChange describes what a statement may change in the catalog, or returns nil.
 func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaChange {
+	// This saves walking the tree of the common statements.
 	if p.Class == plan.Read || p.Class == plan.Write || s.shared.Schemas == nil {
 		return nil
 	}

@@ -217,6 +217,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	defer stop()
 	stopDrain := context.AfterFunc(acceptCtx, s.Drain)
 	defer stopDrain()
+	// The handshake has checked the keyspace, but it may have been removed since.
 	if err := s.applyLogin(login); err != nil {
 		_ = s.flushErr(err) // the session ends either way
 		return

@@ -236,6 +236,7 @@ func (s *Session) reusePlan(st *statement) bool {
 			st.local = true
 			return true
 		}
+		// Some plans depend on the value of a literal, which the fingerprint omits.
 		if e.Plan.MatchesGuards(st.sql, st.slots) {
 			p = e.Plan
 		}
@@ -278,6 +279,7 @@ func (s *Session) parseSource(st *statement) error {
 		}
 		return nil
 	}
+	// The new text is another statement, so it starts from the beginning.
 	if sql := s.withOwnDefiner(st.tree, st.sql); sql != nil {
 		st.replaceSource(sql)
 		return errRestart

@@ -161,6 +161,7 @@ func (s *Session) txnFailed(err error) error {
 	if ferr := s.fail(err); ferr != nil {
 		return ferr
 	}
+	// As on a direct connection that breaks during COMMIT, the client must reconnect and check.
 	if e, ok := errcode.Of(err); ok && e.Closes() {
 		return err
 	}
