@@ -158,7 +158,7 @@ func (r *Statement) runUndoable(ctx context.Context, p *plan.Plan, in exec.Input
 	ok, err := dml.Run(ctx, p, in, r, sink)
 	// When a writer gives way, those that wait for its row on the same shard can deadlock.
 	if errno.Is(err, errno.Deadlock) && autocommit && !p.Effects.Changes() {
-		if op, is := p.Root.(*plan.Insert); is && (op.Searches || plan.DescribeKeys(op.Keys) != "") {
+		if op, is := p.Root.(*plan.Insert); is && (op.Searches || op.ChecksUniqueness()) {
 			return ok, &dml.ContendedError{Key: op.Table.String()}
 		}
 	}

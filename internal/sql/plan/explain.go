@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"regexp"
+	"strconv"
 	"strings"
 )
 
@@ -11,7 +12,7 @@ import (
 // level.
 func (p *Plan) Explain() string {
 	var s strings.Builder
-	fmt.Fprintf(&s, "%s: %s (%s)\n", p.Class, p.Strategy, p.Reason)
+	fmt.Fprintf(&s, "%s: %s (%s)\n", p.Class, p.Type(), p.Reason)
 	if len(p.Tables) > 0 {
 		fmt.Fprintf(&s, "tables: %s\n", strings.Join(p.Tables, ", "))
 	}
@@ -24,7 +25,7 @@ func (p *Plan) Explain() string {
 	if len(p.Guards) > 0 {
 		texts := make([]string, 0, len(p.Guards))
 		for _, g := range p.Guards {
-			texts = append(texts, fmt.Sprintf("literal %d is %s", g.Slot+1, g.Text))
+			texts = append(texts, "the "+ordinal(g.Slot)+" value is "+g.Text)
 		}
 		fmt.Fprintf(&s, "reusable while %s\n", strings.Join(texts, ", "))
 	}
@@ -68,24 +69,35 @@ func vindexName(f *Fast) string {
 	return f.Multi.Name()
 }
 
-// refNames formats a list of value references.
+// refNames describes where a statement has the values.
 func refNames(refs []ValueRef) string {
 	names := make([]string, 0, len(refs))
-	for _, r := range refs {
+	for _, ref := range refs {
 		switch {
-		case r.Const != nil && r.Const.Raw == nil:
+		case ref.Const != nil && ref.Const.Raw == nil:
 			names = append(names, "NULL")
-		case r.Const != nil:
-			names = append(names, string(r.Const.Raw))
-		case r.Param >= 0:
-			names = append(names, fmt.Sprintf("parameter %d", r.Param+1))
-		case r.Negate:
-			names = append(names, fmt.Sprintf("- literal %d", r.Slot+1))
+		case ref.Const != nil:
+			names = append(names, string(ref.Const.Raw))
+		case ref.Param >= 0:
+			names = append(names, ordinal(ref.Param)+" parameter")
+		case ref.Negate:
+			names = append(names, "negated "+ordinal(ref.Slot)+" value")
 		default:
-			names = append(names, fmt.Sprintf("literal %d", r.Slot+1))
+			// A plan serves all statements with one fingerprint, so it knows only the position.
+			names = append(names, ordinal(ref.Slot)+" value")
 		}
 	}
 	return "(" + strings.Join(names, ", ") + ")"
+}
+
+// ordinal returns "1st" for the index 0, and so on.
+func ordinal(index int) string {
+	n := index + 1
+	suffix := "th"
+	if isTeen := n%100/10 == 1; !isTeen {
+		suffix = cmp.Or(map[int]string{1: "st", 2: "nd", 3: "rd"}[n%10], suffix)
+	}
+	return strconv.Itoa(n) + suffix
 }
 
 func (d *Dest) String() string {
@@ -112,16 +124,17 @@ func (d *Dest) String() string {
 }
 
 func (r *Route) line() string {
-	flags := ""
-	for _, f := range []struct {
-		on   bool
-		name string
-	}{{r.Write, " write"}, {r.Lock, " lock"}, {r.PerShardList, " split"}, {r.CountOnce, " same-on-each"}} {
-		if f.on {
-			flags += f.name
-		}
+	out := "Route"
+	if r.Write {
+		out += " write"
 	}
-	return fmt.Sprintf("Route%s %s %s: %s", flags, r.Keyspace, r.Dest.String(), r.Text)
+	if r.Lock {
+		out += " lock"
+	}
+	if r.CountOnce {
+		out += " same-on-each"
+	}
+	return fmt.Sprintf("%s %s %s: %s", out, r.Keyspace, r.Dest.String(), r.Text)
 }
 
 func (c Column) String() string {
@@ -180,7 +193,7 @@ func (t *GatherTable) line() string {
 	}
 	out := fmt.Sprintf("Table %s for %s (%s)", tableLabel(t.Number), t.Label, cmp.Or(strings.Join(names, ", "), "*"))
 	for _, p := range t.KeyFilters {
-		out += "; probe " + readable(p.Column+" "+p.Operator+" "+p.Source) + p.routing()
+		out += "; key filter " + readable(p.Column+" "+p.Operator+" "+p.Source) + p.routing()
 	}
 	return out
 }

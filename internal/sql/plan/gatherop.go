@@ -52,7 +52,7 @@ type GatherColumn struct {
 
 // KeyFilter restricts a route to the rows that can match values that were fetched earlier. The executor
 // passes the condition "Column Operator (values)" in Bindings.Filter. It may apply any subset of a
-// table's probes, joined by AND, and may split the values of one of them into batches. If there are
+// table's key filters, joined by AND, and may split the values of one of them into batches. If there are
 // no values, no row matches.
 type KeyFilter struct {
 	// Values is a query over earlier temporary tables. It returns one column of distinct values

@@ -48,6 +48,9 @@ type Insert struct {
 // Resolves reports whether a duplicate key is not an error.
 func (i *Insert) Resolves() bool { return i.Replace || i.Ignore || i.Upsert != nil }
 
+// ChecksUniqueness reports whether the gateway looks for duplicates on other shards.
+func (i *Insert) ChecksUniqueness() bool { return len(checkedKeys(i.Keys)) > 0 }
+
 // Inputs implements Op.
 func (i *Insert) Inputs() []Op {
 	// Otherwise the shards evaluate the values, and nothing is gathered.
@@ -59,6 +62,9 @@ func (i *Insert) Inputs() []Op {
 
 func (i *Insert) line() string {
 	rows := fmt.Sprintf("%d rows", len(i.Rows))
+	if len(i.Rows) == 1 {
+		rows = "1 row"
+	}
 	if i.Select {
 		rows = "the rows of a query"
 	}
@@ -75,7 +81,7 @@ func (i *Insert) line() string {
 	if i.Searches {
 		out += "; find conflicting rows"
 	}
-	return out + DescribeKeys(i.Keys)
+	return out + describeChecks(i.Keys)
 }
 
 // Upsert is an ON DUPLICATE KEY UPDATE clause.

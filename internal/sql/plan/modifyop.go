@@ -99,5 +99,5 @@ func (t *ModifyTarget) line() string {
 			out += "; " + note.text
 		}
 	}
-	return out + DescribeKeys(t.Unique)
+	return out + describeChecks(t.Unique)
 }

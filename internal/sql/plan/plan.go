@@ -24,18 +24,17 @@ const (
 
 // Plan describes how to run a statement and others with the same fingerprint.
 type Plan struct {
-	Class    Class
-	Fast     *Fast // the whole statement goes to one shard; nil otherwise
-	Root     Op    // the tree that package exec runs; nil when Fast is set
-	Guards   []Guard
-	NoCache  bool      // valid for this statement only
-	Tables   []string  // all tables that the plan reads or writes, as sorted "keyspace.table" names
-	Strategy string    // "push", "scatter", "merge", "join", "gather", "write": for EXPLAIN
-	Reason   string    // short explanation of Strategy
-	Locks    bool      // takes row locks: needs the primary
-	Offset   *ValueRef // the OFFSET of a query, which counts toward FOUND_ROWS(); nil if absent
-	Env      Env       // for converting keys during execution; zero when Fast is set
-	Needs    []Need    // set by planner.Require
+	Class   Class
+	Fast    *Fast // the whole statement goes to one shard; nil otherwise
+	Root    Op    // the tree that package exec runs; nil when Fast is set
+	Guards  []Guard
+	NoCache bool      // valid for this statement only
+	Tables  []string  // all tables that the plan reads or writes, as sorted "keyspace.table" names
+	Reason  string    // why the plan has its Type, for EXPLAIN
+	Locks   bool      // takes row locks: needs the primary
+	Offset  *ValueRef // the OFFSET of a query, which counts toward FOUND_ROWS(); nil if absent
+	Env     Env       // for converting keys during execution; zero when Fast is set
+	Needs   []Need    // set by planner.Require
 
 	props.Properties
 }

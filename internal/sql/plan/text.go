@@ -136,7 +136,7 @@ func (t *Text) String() string {
 		case pieceTable:
 			out = append(out, tableLabel(p.slot)...)
 		case pieceFilter:
-			out = append(out, "::probe"...)
+			out = append(out, "::keys"...)
 		case pieceList:
 			out = append(out, "::list"...)
 		case pieceSchemas:

@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// Type classifies a plan by the shards that it uses, for query statistics.
+// Type classifies a plan by the shards that it uses. EXPLAIN, the query statistics and the metrics
+// all use these names.
 type Type uint8
 
 // Types of plans.
@@ -26,25 +27,40 @@ func (t Type) String() string {
 
 // Type returns the plan's type. It does not allocate if Fast is set.
 func (p *Plan) Type() Type {
-	switch {
-	case p.Fast != nil:
+	if p.Fast != nil {
 		return SingleShard
-	case p.Strategy == "join":
-		return Joined
-	case p.Strategy == "gather":
-		return Gathered
-	case p.scatters(p.Root):
-		return Scatter
 	}
-	switch o := p.Root.(type) {
+	switch op := p.Root.(type) {
+	case *Profile:
+		return op.Plan.Type()
 	case *Lines, *Note:
 		return Local
-	case *Route:
-		if o.Dest.Kind != DestIn && o.Dest.Kind != DestEachKeyspace && o.Dest.Lookup == nil && o.Copies == nil {
-			return SingleShard
-		}
+	case *Join:
+		return Joined
+	case *Gather:
+		return Gathered
+	case *NextValue:
+		return SingleShard
+	}
+	if p.Scatters() {
+		return Scatter
+	}
+	// Only a plain route can be complete on one shard. Any other operator may involve more.
+	if route, ok := p.Root.(*Route); ok && route.Copies == nil && route.Dest.oneShard() {
+		return SingleShard
 	}
 	return MultiShard
+}
+
+// oneShard reports whether a destination that does not scatter selects a single shard.
+func (d *Dest) oneShard() bool {
+	switch d.Kind {
+	case DestIn, DestEachKeyspace:
+		return false
+	case DestValue: // a lookup vindex that is not unique may find rows on several
+		return d.Vindex.Unique()
+	}
+	return true
 }
 
 // Scatters reports whether any operator uses all shards of a sharded keyspace.

@@ -17,7 +17,7 @@ type KeyScope uint8
 const (
 	LocalKey  KeyScope = iota // each shard: equal values are on one shard, or the vschema opts out
 	LookupKey                 // the table of an owned unique lookup vindex
-	GlobalKey                 // the gateway, which probes the other shards
+	GlobalKey                 // the gateway, with a uniqueness check on the other shards
 )
 
 // UniqueKey is a primary or unique key of a table.
@@ -94,7 +94,7 @@ func (e Env) scopeOf(t *vschema.Table, def *catalog.Table, key *UniqueKey) KeySc
 	return scope
 }
 
-// GlobalKeys returns the unique keys of t for which a write must probe the other shards.
+// GlobalKeys returns the unique keys of t for which a write must check the other shards.
 func (e Env) GlobalKeys(t *vschema.Table) []UniqueKey {
 	return slices.DeleteFunc(e.UniqueKeys(t), func(k UniqueKey) bool { return k.Scope != GlobalKey })
 }
@@ -122,16 +122,21 @@ func ColumnsIn(def *catalog.Table, expression string) (out []int) {
 	return out
 }
 
-// DescribeKeys returns the suffix of an EXPLAIN line that names the probed keys, or "".
-func DescribeKeys(keys []UniqueKey) string {
-	var names []string
+// checkedKeys returns the names of the keys that need a uniqueness check.
+func checkedKeys(keys []UniqueKey) (names []string) {
 	for _, k := range keys {
 		if k.Scope == GlobalKey {
 			names = append(names, k.Name)
 		}
 	}
+	return names
+}
+
+// describeChecks returns the suffix of an EXPLAIN line that names the uniqueness checks, or "".
+func describeChecks(keys []UniqueKey) string {
+	names := checkedKeys(keys)
 	if len(names) == 0 {
 		return ""
 	}
-	return "; probe all shards for unique key " + strings.Join(names, ", ")
+	return "; uniqueness check of " + strings.Join(names, ", ") + " on all shards"
 }

@@ -54,7 +54,7 @@ func (b *builder) statement(stmt parse.Statement) (*plan.Plan, error) {
 func (b *builder) targetedShardPlan(stmt parse.Statement) *plan.Plan {
 	class := classOf(stmt)
 	return &plan.Plan{
-		Class: class, Strategy: "push", Reason: "the session is bound to one shard",
+		Class: class, Reason: "the session is bound to one shard",
 		Fast:  &plan.Fast{Keyspace: b.env.Keyspace, Kind: plan.OneShard, Shard: b.env.ForcedShard},
 		Locks: class == plan.Read && props.TakesRowLocks(stmt),
 	}
@@ -84,14 +84,14 @@ func classOf(stmt parse.Statement) plan.Class {
 // anyShardPlan sends the statement to any shard of the session's keyspace, or of any keyspace if
 // none is selected.
 func (b *builder) anyShardPlan(c plan.Class, reason string) *plan.Plan {
-	return &plan.Plan{Class: c, Fast: b.anyShard(b.env.Keyspace), Strategy: "push", Reason: reason}
+	return &plan.Plan{Class: c, Fast: b.anyShard(b.env.Keyspace), Reason: reason}
 }
 
 // push returns a plan that pushes the whole statement down to one shard.
 func (b *builder) push(class plan.Class, shard *routing, rewrite *plan.Text) *plan.Plan {
 	fast := *shard.fast
 	fast.Rewrite = rewrite
-	return &plan.Plan{Class: class, Fast: &fast, Guards: b.guards, Strategy: "push", Reason: shard.reason}
+	return &plan.Plan{Class: class, Fast: &fast, Guards: b.guards, Reason: shard.reason}
 }
 
 // statementSpan returns the span of the statement being planned.

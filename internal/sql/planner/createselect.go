@@ -53,7 +53,7 @@ func (b *builder) createSelect(x *parse.DDLStmt, keyspace *vschema.Keyspace) (*p
 	verb := map[string]string{"": "INSERT", "IGNORE": "INSERT IGNORE", "REPLACE": "REPLACE"}[x.Table.Duplicates]
 	op.Insert = verb + " INTO " + name + " (" + strings.Join(columns, ", ") + ") " + string(query.Text(b.src))
 	p := &plan.Plan{
-		Class: plan.DDL, Root: op, NoCache: true, Strategy: "write", Reason: "the rows come from other shards",
+		Class: plan.DDL, Root: op, NoCache: true, Reason: "the rows come from other shards",
 	}
 
 	reader.subSpan = query

@@ -42,7 +42,7 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	dependents := b.truncateDependents(x, keyspace)
 	if !keyspace.Sharded && dependents == nil {
 		fast := &plan.Fast{Keyspace: keyspace.Name, Kind: plan.Unsharded}
-		return &plan.Plan{Class: plan.DDL, Fast: fast, Strategy: "push", Reason: "unsharded keyspace"}, nil
+		return &plan.Plan{Class: plan.DDL, Fast: fast, Reason: "unsharded keyspace"}, nil
 	}
 
 	text := (&editor{b: b}).compile(b.statementSpan())
@@ -58,7 +58,7 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 		}
 		route := &plan.Route{Keyspace: keyspace.Name, Dest: plan.Dest{Kind: plan.DestAll}, Text: text, Lock: true}
 		return &plan.Plan{
-			Class: plan.DDL, Root: &plan.Dedup{Input: route, Keys: keys}, NoCache: true, Strategy: "scatter",
+			Class: plan.DDL, Root: &plan.Dedup{Input: route, Keys: keys}, NoCache: true,
 			Reason: "each shard reports on its part of the table",
 		}, nil
 	}
@@ -69,7 +69,7 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 		op.Disjoint = t != nil && t.Primary() != nil
 	}
 	return &plan.Plan{
-		Class: plan.DDL, Root: op, NoCache: true, Strategy: "write", Reason: "a schema change applies to every shard",
+		Class: plan.DDL, Root: op, NoCache: true, Reason: "a schema change applies to every shard",
 	}, nil
 }
 
@@ -158,7 +158,7 @@ func (b *builder) database(x *parse.DDLStmt, name string) (*plan.Plan, error) {
 	exists := b.keyspace(name) != nil
 	note := func(code uint16, text string, affected uint64) (*plan.Plan, error) {
 		op := &plan.Note{Code: code, Text: text, Affected: affected}
-		return &plan.Plan{Class: plan.DDL, Root: op, NoCache: true, Strategy: "push", Reason: "handled by the gateway"}, nil
+		return &plan.Plan{Class: plan.DDL, Root: op, NoCache: true, Reason: "handled by the gateway"}, nil
 	}
 	switch {
 	case x.Verb == "CREATE" && exists && x.IfNotExists:

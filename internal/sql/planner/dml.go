@@ -283,7 +283,7 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 			return p, nil
 		}
 	}
-	return &plan.Plan{Class: plan.Write, Root: direct, Strategy: "write", Reason: shards.reason}, nil
+	return &plan.Plan{Class: plan.Write, Root: direct, Reason: shards.reason}, nil
 }
 
 // limitIsDeterministic reports whether the conditions and ORDER BY together fix a unique key, so

@@ -62,9 +62,9 @@ func (a *analysis) gather() (*plan.Plan, error) {
 		}
 	}
 	if join := g.join(); join != nil {
-		return &plan.Plan{Root: join, Strategy: "join", Reason: "the gateway pairs rows with equal integer keys"}, nil
+		return &plan.Plan{Root: join, Reason: "the gateway pairs rows with equal integer keys"}, nil
 	}
-	return &plan.Plan{Root: g.op, Strategy: "gather", Reason: "one server combines the rows of several shards"}, nil
+	return &plan.Plan{Root: g.op, Reason: "one server combines the rows of several shards"}, nil
 }
 
 // chooseServer selects the keyspace that runs the final query. It must have the stored functions,

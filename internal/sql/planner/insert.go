@@ -78,7 +78,7 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	reusable := len(b.slots) > 0 && x.Bulk == nil
 	return &plan.Plan{
 		Class: plan.Write, Root: ins.op, NoCache: !reusable || len(b.slots) > maxCachedValues,
-		Strategy: "write", Reason: "each row goes to its shard",
+		Reason: "each row goes to its shard",
 	}, nil
 }
 

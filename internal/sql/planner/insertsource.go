@@ -63,7 +63,7 @@ func (ins *insertPlanner) pushDown() *plan.Plan {
 		Keyspace: table.Keyspace.Name, Kind: plan.ByValue, Vindex: writer, Value: ref,
 		Rewrite: ins.ed.rewrite(ins.b.statementSpan()), Strict: true,
 	}
-	return &plan.Plan{Class: plan.Write, Fast: fast, Guards: ins.b.guards, Strategy: "push", Reason: "one row"}
+	return &plan.Plan{Class: plan.Write, Fast: fast, Guards: ins.b.guards, Reason: "one row"}
 }
 
 // keyPosition returns the position in each row of a single-column sharding key, or -1.
@@ -134,7 +134,7 @@ func (ins *insertPlanner) pushSelect() *plan.Plan {
 	route := &plan.Route{
 		Keyspace: shards.keyspace, Dest: shards.dest, Write: true, Text: ins.ed.compile(b.statementSpan()),
 	}
-	return &plan.Plan{Class: plan.Write, Root: route, Strategy: "write", Reason: "each row stays on its shard"}
+	return &plan.Plan{Class: plan.Write, Root: route, Reason: "each row stays on its shard"}
 }
 
 func hasOuterJoin(f *semantics.From) bool {

@@ -36,11 +36,10 @@ func (a *analysis) merge(shards *routing, ed *editor) *plan.Plan {
 	q := a.Root.Unparen()
 	sel, isSelect := q.Node.(*parse.SelectStmt)
 	route := &plan.Route{Keyspace: shards.keyspace, Dest: shards.dest, Lock: props.TakesRowLocks(a.Root.Node)}
-	p := &plan.Plan{Root: route, Strategy: "scatter", Reason: shards.reason}
+	p := &plan.Plan{Root: route, Reason: shards.reason}
 	switch {
 	case shards.byUniqueValue() && !a.CalcFound():
 		// The lookup finds one shard, whose result is complete. Only a Limit can count found rows.
-		p.Strategy = "push"
 	case !isSelect:
 		// The rows of UNION ALL or TABLE can be concatenated, but have no list for hidden sort keys.
 		if len(q.OrderBy) > 0 || q.Limit != nil {
@@ -56,9 +55,6 @@ func (a *analysis) merge(shards *routing, ed *editor) *plan.Plan {
 		p.Root = m.operators(route, shards.stages)
 		if m.inexact {
 			return nil
-		}
-		if p.Root != route {
-			p.Strategy = "merge"
 		}
 	}
 	route.PerShardList = a.divideInList(ed, shards)

@@ -30,7 +30,7 @@ type modifier struct {
 }
 
 func (d *dmlPlanner) modifyPlan(op *plan.Modify, reason string) *plan.Plan {
-	return &plan.Plan{Class: plan.Write, Root: op, Strategy: "write", Reason: reason}
+	return &plan.Plan{Class: plan.Write, Root: op, Reason: reason}
 }
 
 // invalidPlan returns a plan that only has a server prepare the statement, for the usual error.

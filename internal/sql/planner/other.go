@@ -35,7 +35,7 @@ func (b *builder) load(x *parse.LoadDataStmt) (*plan.Plan, error) {
 	ed.qualifyTable(target)
 	fast.Rewrite = ed.rewrite(b.statementSpan())
 	return &plan.Plan{
-		Class: plan.Write, Fast: fast, Guards: b.guards, Strategy: "push",
+		Class: plan.Write, Fast: fast, Guards: b.guards,
 		Reason: "all rows of the table are on one shard",
 	}, nil
 }
@@ -80,7 +80,7 @@ func (b *builder) onKeyspace(keyspace string, class plan.Class, reason string) (
 	if keyspace != b.env.Keyspace { // the user must be allowed to see it
 		b.recordTable(keyspace, "*")
 	}
-	return &plan.Plan{Class: class, Fast: b.anyShard(keyspace), Strategy: "push", Reason: reason}, nil
+	return &plan.Plan{Class: class, Fast: b.anyShard(keyspace), Reason: reason}, nil
 }
 
 // explain sends EXPLAIN or DESCRIBE to one of the relevant shards.
@@ -97,7 +97,7 @@ func (b *builder) explain(x *parse.ExplainStmt) (*plan.Plan, error) {
 		return b.explainAny(x)
 	}
 	p := &plan.Plan{
-		Class: plan.Show, Fast: inner.Fast, Guards: b.guards, Strategy: "push", Reason: "explained where it would run",
+		Class: plan.Show, Fast: inner.Fast, Guards: b.guards, Reason: "explained where it would run",
 	}
 	if x.Analyze { // it runs the statement
 		p.Class = inner.Class
@@ -116,15 +116,16 @@ func (b *builder) explainPlan(x *parse.ExplainStmt) (*plan.Plan, error) {
 	b.seen = sub.seen // a plan reveals its tables, so they need the same privileges
 	inner.Tables = b.tableNames()
 	inner.Guards = sub.guards
+	inner.Env = b.env                          // Type needs the vschema
 	if x.Analyze && inner.Class == plan.Read { // a write is explained without running it
 		return &plan.Plan{
 			Class: plan.Read, Root: &plan.Profile{Plan: inner}, Locks: inner.Locks, NoCache: true,
-			Strategy: inner.Strategy, Reason: inner.Reason,
+			Reason: inner.Reason,
 		}, nil
 	}
 	lines := strings.Split(strings.TrimSuffix(inner.Explain(), "\n"), "\n")
 	return &plan.Plan{
-		Class: plan.Show, Root: &plan.Lines{Name: "plan", Text: lines}, NoCache: true, Strategy: "push",
+		Class: plan.Show, Root: &plan.Lines{Name: "plan", Text: lines}, NoCache: true,
 		Reason: "handled by the gateway",
 	}, nil
 }
@@ -196,7 +197,7 @@ func (b *builder) other(x *parse.OtherStmt) (*plan.Plan, error) {
 	if fast.Kind == plan.Pinned {
 		reason = "pinned table"
 	}
-	return &plan.Plan{Class: plan.Other, Fast: fast, Strategy: "push", Reason: reason}, nil
+	return &plan.Plan{Class: plan.Other, Fast: fast, Reason: reason}, nil
 }
 
 // setStatement plans SET STATEMENT ... FOR by planning the inner statement.

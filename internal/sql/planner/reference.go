@@ -58,7 +58,7 @@ func (d *dmlPlanner) reference(t *dmlTarget, needsRows bool) (*plan.Plan, error)
 	}
 	direct := d.onAllCopies(t.Source)
 	if t.Def == nil || d.history { // these cannot be changed by key
-		return &plan.Plan{Class: plan.Write, Root: direct, Strategy: "write", Reason: reason}, nil
+		return &plan.Plan{Class: plan.Write, Root: direct, Reason: reason}, nil
 	}
 	return d.modify(direct, reason)
 }

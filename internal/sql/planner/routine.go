@@ -139,6 +139,7 @@ func (s *codePlacer) place(k *vschema.Keyspace, def *catalog.Routine, u *semanti
 		if fast.Kind == plan.AnyShard || slices.Equal(fast.ID, routine.Pinned) {
 			fast.Kind = plan.Pinned
 			fast.ID = routine.Pinned
+			s.plan.Reason = "the routine uses a pinned table"
 			return
 		}
 	}
@@ -164,17 +165,22 @@ func (s *codePlacer) place(k *vschema.Keyspace, def *catalog.Routine, u *semanti
 // routine changes rows.
 func (s *codePlacer) runsWithRows(writes bool) bool {
 	p := s.plan
-	if modify, ok := p.Root.(*plan.Modify); ok && modify.Direct != nil {
-		p.Root = modify.Direct
+	if profile, ok := p.Root.(*plan.Profile); ok { // EXPLAIN ANALYZE runs this one
+		p = profile.Plan
+	}
+	switch op := p.Root.(type) {
+	case *plan.Modify:
+		if op.Direct != nil {
+			p.Root = op.Direct
+		}
+	case *plan.Spill: // its fallback gathers
+		p.Root = op.Input
 	}
 	if route, ok := p.Root.(*plan.Route); p.Fast != nil || ok && route.Write {
 		return true
 	}
-	if spill, ok := p.Root.(*plan.Spill); ok { // its fallback gathers
-		p.Root = spill.Input
-	}
 	// A read of several shards is not a transaction, so its writes would not be atomic.
-	return !writes && (p.Strategy == "scatter" || p.Strategy == "merge")
+	return p.Class == plan.Read && plan.AsGather(p.Root) == nil && !writes
 }
 
 // routeBy reports whether a single-shard plan runs on the shard of the values, and sends it there
@@ -189,6 +195,7 @@ func (s *codePlacer) routeBy(key *shardkey.Key, u *semantics.Unit, values []pars
 		}
 	}
 	if fast.Kind == plan.AnyShard {
+		s.plan.Reason = "an argument of the routine selects the shard"
 		if c := refs[0].Const; c != nil && c.Kind == vindex.Null {
 			fast.Kind = plan.Pinned
 			fast.ID = []byte{0} // the place of NULL keys
@@ -197,7 +204,6 @@ func (s *codePlacer) routeBy(key *shardkey.Key, u *semantics.Unit, values []pars
 		// The routine may store the value, so it is converted as in an assignment.
 		routeByValue(fast, key.Writer(), refs)
 		s.key = key
-		s.plan.Reason = "an argument of the routine selects the shard"
 		return true
 	}
 

@@ -38,9 +38,15 @@ func (a *analysis) route() *routing {
 	}
 	shards := a.routeTo(&scatter.Target)
 	shards.stages = scatter.Stages
-	shards.reason = "the joined rows are co-located"
-	if len(a.Sources) == 1 || a.Root.Block == nil { // one table, or a UNION ALL
+	switch {
+	case shards.dest.Lookup != nil && shards.byUniqueValue():
+		shards.reason = "a unique lookup vindex finds the shard"
+	case shards.dest.Lookup != nil:
+		shards.reason = "a lookup vindex finds the shards"
+	case len(a.Sources) == 1 || a.Root.Block == nil: // one table, or a UNION ALL
 		shards.reason = "the rows are on several shards"
+	default:
+		shards.reason = "the joined rows are co-located"
 	}
 	return shards
 }
@@ -92,7 +98,7 @@ func (a *analysis) routeSingle(target *logical.Target) *routing {
 		shards.reason = "pinned table"
 	default:
 		routeByValue(fast, shards.dest.Vindex, shards.dest.Values)
-		shards.reason = "all tables are bound to one value"
+		shards.reason = "the sharding key has one value"
 	}
 	return shards
 }

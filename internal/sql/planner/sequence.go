@@ -55,7 +55,7 @@ func (b *builder) nextValue(q parse.Query) (*plan.Plan, error) {
 	}
 	if t.Type == vschema.TypeSequence {
 		op.Sequence = t
-		return &plan.Plan{Class: plan.Write, Root: op, Strategy: "write", Reason: "values of a sequence"}, nil
+		return &plan.Plan{Class: plan.Write, Root: op, Reason: "values of a sequence"}, nil
 	}
 	if call.Name == "NEXT VALUES" { // no server knows this form
 		return nil, errcode.New(errcode.SequenceMissing, t.String(), "the vschema does not declare it as a sequence")
