@@ -67,7 +67,7 @@ func newServerSession(t *testing.T, srv *servers.Server) *serverSession {
 	}
 	inputs := map[string]vschema.Input{}
 	for name, shards := range map[string][]string{"shop": {"-80", "80-"}, "main": {"0"}} {
-		b, err := os.ReadFile(filepath.Join("..", "..", "sql", "plan", "testdata", name+".json"))
+		b, err := os.ReadFile(filepath.Join("..", "..", "sql", "planner", "testdata", name+".json"))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -208,10 +208,10 @@ func (g *Generator) condition(s *scope) string {
 		row := func() string { return "(" + script.Parameter(g.stored(a.domain)) + ", " + g.stored(b.domain) + ")" }
 		sql = fmt.Sprintf("(%s, %s) IN (%s)", a.sql, b.sql, reducibleList([]string{row(), row(), row(), row()}))
 		// MariaDB 10.11.14 assumes that a negated row comparison rejects NULL in any column, and
-		// turns an outer join into an inner one. With one row (n = 1) in a and none in b:
+		// turns an outer join into an inner one. With one row (n = 1) in a and none in b, the
+		// condition is true, because 1 <> 2. But a plain server counts no row:
 		//
-		//	SELECT NOT ((a.n, b.n) IN ((2, 3))) FROM a LEFT JOIN b ON TRUE                   -- 1
-		//	SELECT COUNT(*) FROM a LEFT JOIN b ON a.n = b.n WHERE NOT ((a.n, b.n) IN ((2, 3))) -- 0
+		//	SELECT COUNT(*) FROM a LEFT JOIN b ON a.n = b.n WHERE NOT ((a.n, b.n) IN ((2, 3)))
 		//
 		// EXPLAIN EXTENDED shows "a join b". COALESCE keeps the value and prevents the rewrite.
 		if g.mariaDB && g.negated {
