@@ -73,6 +73,7 @@ func AppendStored(dst, v []byte, t *catalog.Type) ([]byte, error) {
 		return appendDouble(dst, v), nil
 	case value.KindDate, value.KindDateTime, value.KindTime:
 		if t.Base == "timestamp" {
+			// Select returned seconds, and StoreSettings selects UTC.
 			return appendUTC(dst, v)
 		}
 		return value.AppendString(dst, v, true), nil
@@ -152,6 +153,7 @@ func appendUTC(dst, v []byte) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read a timestamp: %w", err)
 	}
+	// The fraction is copied as text, so that it keeps all its digits.
 	dst = time.Unix(seconds, 0).UTC().AppendFormat(append(dst, '\''), time.DateTime)
 	return append(append(dst, v[len(whole):]...), '\''), nil
 }

@@ -96,6 +96,7 @@ func readJSON(d *json.Decoder, depth int) (*jsonNode, error) {
 		child.key, _ = key.(string)
 		n.children = append(n.children, child)
 	}
+	// Consume the closing delimiter.
 	_, err = d.Token()
 	return n, err
 }
@@ -122,6 +123,7 @@ func (n *jsonNode) appendSQL(dst []byte) (_ []byte, err error) {
 	case string:
 		return appendJSONString(dst, x, n.sqlType)
 	}
+	// Constructors keep the SQL types of their arguments, whereas parsed text would lose them.
 	object := n.token == json.Delim('{')
 	if object {
 		dst = append(dst, "JSON_OBJECT("...)

@@ -52,6 +52,7 @@ func (t *Tree) UseOfAverage(s *Select, f *parse.FuncCall) AverageUse {
 	t.Walk(t.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.FuncCall:
+			// Rounding to few digits hides those in which SUM / COUNT differs.
 			if x.Name != "ROUND" || len(x.Args) == 0 || !isCall(x.Args[0]) {
 				break
 			}
@@ -63,6 +64,7 @@ func (t *Tree) UseOfAverage(s *Select, f *parse.FuncCall) AverageUse {
 				use = Rounded
 			}
 		case *parse.Binary:
+			// So does a comparison with a number that has few digits.
 			for _, sides := range [][2]parse.Expr{{x.Left, x.Right}, {x.Right, x.Left}} {
 				if isComparison(x.Op) && isValueOfCall(u, sides[0]) && t.isShort(u, sides[1]) {
 					use = Compared
@@ -103,7 +105,8 @@ func (s *Select) usesAliasOf(f *parse.FuncCall) bool {
 			continue
 		}
 		containsCall := ref.Output.Item.Start <= f.Start && f.End <= ref.Output.Item.End
-		isSortKey := slices.ContainsFunc(s.OrderBy, func(key parse.OrderItem) bool { return key.Expr == parse.Expr(name) })
+		// ORDER BY mean sorts the printed values, but ORDER BY mean * 3 does not.
+		isSortKey := slices.ContainsFunc(s.OrderBy, func(key parse.OrderItem) bool { return key.Expr == name })
 		if containsCall && !isSortKey {
 			return true
 		}

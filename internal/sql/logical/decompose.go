@@ -55,8 +55,9 @@ type Filter struct {
 	Column *semantics.Column
 }
 
-// Decompose divides the statement. fetch selects the sources that need a route. dependencies is true
-// if the server recognizes functional dependencies. It modifies t and must be called at most once.
+// Decompose divides the statement. fetch selects the sources that need a route. dependencies is
+// true if the server recognizes functional dependencies. It modifies t and must be called at most
+// once.
 func (t *Tree) Decompose(fetch func(*semantics.Source) bool, dependencies bool) *Decomposition {
 	d := &Decomposition{
 		Tree: t, RouteOf: map[*semantics.Source]*Route{}, pushed: map[boundNode]bool{},
@@ -144,7 +145,8 @@ func (d *Decomposition) routesOf(s *Select, j *Join, fetch func(*semantics.Sourc
 
 // mergeable reports whether the block's tables can be reordered and its columns renamed.
 func (d *Decomposition) mergeable(s *Select) bool {
-	// An unresolved name, a full-text index and a functional dependency each need the original table.
+	// An unresolved name, a full-text index and a functional dependency each need the original
+	// table.
 	if len(d.Unresolved) > 0 || len(d.Whole) > 0 || d.Dependencies {
 		return false
 	}
@@ -265,8 +267,8 @@ func (d *Decomposition) omit(cond *Cond) {
 // pushFilters gives r the conditions that it can evaluate, and those that follow from the others.
 func (d *Decomposition) pushFilters(r *Route) {
 	sources := r.Sources()
-	// Only the conditions of r's own join qualify. WHERE o.qty IS NULL, applied to the inner side of
-	// an outer join, would turn the rows that it rejects into rows of NULLs.
+	// Only the conditions of r's own join qualify. WHERE o.qty IS NULL, applied to the inner side
+	// of an outer join, would turn the rows that it rejects into rows of NULLs.
 	for _, cond := range r.within.Conds {
 		x := d.inspectCond(cond)
 		if cond.Pushed || slices.ContainsFunc(x.tables, d.isWhole) {

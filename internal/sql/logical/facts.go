@@ -51,6 +51,7 @@ func (t *Tree) facts(j *Join) *facts {
 	return f
 }
 
+// class returns the columns that are known to equal c, including c.
 func (f *facts) class(c *semantics.Column) []*semantics.Column {
 	if class := f.classes[c]; class != nil {
 		return class
@@ -127,7 +128,8 @@ func (t *Tree) derive(u *semantics.Unit, e parse.Expr) (d derivation) {
 				continue
 			}
 			// Facts must reject NULL. a <=> 5 does, but a <=> b and a <=> ? may not.
-			isEquality := x.Op == "=" || x.Op == "<=>" && (isValue(x.Left) || isValue(x.Right))
+			hasValue := isValue(x.Left) || isValue(x.Right)
+			isEquality := x.Op == "=" || x.Op == "<=>" && hasValue
 			left, right := members(x.Left), members(x.Right) // (a, b) = (1, c) has two equalities
 			if !isEquality || len(left) != len(right) {
 				continue
@@ -149,7 +151,8 @@ func isValue(e parse.Expr) bool {
 	return ok && lit.Kind != parse.LitNull
 }
 
-// deriveLists adds the consequences of left IN (rows). in is that condition, or nil for an equality.
+// deriveLists adds the consequences of left IN (rows). in is that condition, or nil for an
+// equality.
 func (t *Tree) deriveLists(d *derivation, u *semantics.Unit, left parse.Expr, rows []parse.Expr, in *parse.InExpr) {
 	columns := members(left)
 	// The planner can divide a list among the shards only if it has plain values, and is not in a

@@ -191,7 +191,8 @@ func (d *Decomposition) keyFilters(r *Route) (out []KeyFilter) {
 				for _, equal := range f.classes[c] {
 					// The values come from a temporary table, which must contain the column.
 					from := equal.Origin()
-					if input := d.RouteOf[from.Source]; input != nil && input != r && slices.Contains(input.Columns, from) {
+					input := d.RouteOf[from.Source]
+					if input != nil && input != r && slices.Contains(input.Columns, from) {
 						out = append(out, KeyFilter{
 							Column: c, Operator: "IN", From: from, Type: from.Type, After: []*Route{input},
 						})
@@ -205,6 +206,7 @@ func (d *Decomposition) keyFilters(r *Route) (out []KeyFilter) {
 
 // semijoin returns the subquery whose join must have a row for cond to be true, or nil.
 func (d *Decomposition) semijoin(cond *Cond) *Select {
+	// NOT IN and NOT EXISTS keep exactly the rows that have no match.
 	var q parse.Query
 	if x, ok := cond.Node.(*parse.InExpr); ok && !x.Not {
 		q = x.Query
@@ -225,8 +227,8 @@ func (d *Decomposition) semijoin(cond *Cond) *Select {
 // filterOperators maps a comparison to a filter that keeps at least the same rows.
 var filterOperators = map[string]string{"=": "IN", ">": ">=", ">=": ">=", "<": "<=", "<=": "<="}
 
-// scalarFilter returns a key filter for a condition that compares a column of r with an uncorrelated
-// subquery of at most one row, as in price > (SELECT AVG(price) FROM item).
+// scalarFilter returns a key filter for a condition that compares a column of r with an
+// uncorrelated subquery of at most one row, as in price > (SELECT AVG(price) FROM item).
 func (d *Decomposition) scalarFilter(r *Route, cond *Cond) (_ KeyFilter, ok bool) {
 	x, ok := cond.Node.(*parse.Binary)
 	if !ok || filterOperators[x.Op] == "" {
@@ -249,7 +251,8 @@ func (d *Decomposition) scalarFilter(r *Route, cond *Cond) (_ KeyFilter, ok bool
 	result := q.Outputs[0]
 
 	// A plain column can supply its values as in a join. But with several rows the statement must
-	// fail, even if no row of r matches any of them, so the subquery must provably have at most one.
+	// fail, even if no row of r matches any of them, so the subquery must provably have at most
+	// one.
 	if from := result.Column; from != nil && x.Op == "=" && semantics.Comparable(from.Type, column.Type) {
 		count, _, _ := d.Bounds(q)
 		isFixed := func(c *semantics.Column) bool {

@@ -46,7 +46,8 @@ type Tree struct {
 	*semantics.Statement
 	Selects map[*semantics.Block]*Select
 	Effect  Effect // the strongest in the statement
-	// Whole lists the tables whose routes must return all rows. The caller sets it before Decompose.
+	// Whole lists the tables whose routes must return all rows. The caller sets it before
+	// Decompose.
 	Whole []*semantics.Source
 
 	ctx  Context
@@ -335,6 +336,7 @@ func members(e parse.Expr) []parse.Expr {
 // matter. The same is true of NOT IN if neither side can be NULL.
 func (t *Tree) condition(cond *Cond, j *Join) {
 	in, ok := cond.Node.(*parse.InExpr)
+	// Any other subquery inherits the facts of j, but none about its own result.
 	if !ok || in.Query == nil {
 		t.subqueries(cond.Unit, cond.Node, j)
 		return
@@ -357,7 +359,8 @@ func (t *Tree) subqueries(u *semantics.Unit, root parse.Node, j *Join) {
 	parse.Walk(root, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.Subquery:
-			// A duplicate row is an error in a scalar subquery, and harmless in EXISTS, ANY and ALL.
+			// A duplicate row is an error in a scalar subquery, and harmless in EXISTS, ANY and
+			// ALL.
 			t.query(u.Queries[x.Query], consumer{join: j, asSet: x.Kind != "", exists: x.Kind == "EXISTS"})
 		case parse.Query:
 			// An IN within a larger expression, which can tell NULL from false.

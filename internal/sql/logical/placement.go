@@ -38,6 +38,7 @@ func (t *Tree) keysOf(s *semantics.Source) []key {
 	}
 	for i := range s.Table.ColumnVindexes {
 		cv := &s.Table.ColumnVindexes[i]
+		// Two tables can be compared only by a computed mapping to exactly one keyspace ID.
 		if !cv.Vindex.Unique() || cv.Vindex.NeedsLookup() {
 			continue
 		}
@@ -46,6 +47,8 @@ func (t *Tree) keysOf(s *semantics.Source) []key {
 		for _, name := range cv.Columns {
 			k.columns = append(k.columns, s.Column(name))
 		}
+		// A collation may equate values that the vindex separates, and the table may lack a column
+		// that the vschema names.
 		if k.Routes() && !slices.Contains(k.columns, nil) {
 			keys = append(keys, k)
 		}
@@ -275,7 +278,8 @@ func (t *Tree) Scatter() *Scatter {
 		if l == nil {
 			continue
 		}
-		// The gateway can finish the outermost block, but a nested one must be complete on the shard.
+		// The gateway can finish the outermost block, but a nested one must be complete on the
+		// shard.
 		nestedComplete := all(d.blocks, func(s *Select) bool { return l.stages(s) == complete })
 		if !nestedComplete || t.repeatsEffect(d) {
 			continue
@@ -336,7 +340,8 @@ func (t *Tree) divisions(q *semantics.Query) (out []division) {
 	return out
 }
 
-// nestedDivisions is divisions for a derived table or an arm, whose result the gateway cannot finish.
+// nestedDivisions is divisions for a derived table or an arm, whose result the gateway cannot
+// finish.
 func (t *Tree) nestedDivisions(q *semantics.Query) []division {
 	q = q.Unparen()
 	// A server may pass the order of a derived table on to the result.

@@ -80,8 +80,8 @@ func (d *Decomposition) pushGrouping(s *Select) {
 	}
 }
 
-// group makes r return one row for each distinct value of the columns that the final query reads. It
-// leaves r unchanged and returns false if that would be wrong or useless.
+// group makes r return one row for each distinct value of the columns that the final query reads.
+// It leaves r unchanged and returns false if that would be wrong or useless.
 func (d *Decomposition) group(r *Route) bool {
 	s := r.Select
 	grouped := *r
@@ -196,7 +196,8 @@ func (d *Decomposition) completesGroups(r *Route) bool {
 	}
 	// Each group must be on one shard and in one row. A route separates 'a' from 'A'.
 	onOneShard := d.colocate(r.Sources(), nil).stages(s).Groups
-	return onOneShard && all(r.Columns, func(c *semantics.Column) bool { return s.groupsBy(c) && c.Type.Collation == "" })
+	isExactKey := func(c *semantics.Column) bool { return s.groupsBy(c) && c.Type.Collation == "" }
+	return onOneShard && all(r.Columns, isExactKey)
 }
 
 // CalcFound reports whether the statement has SQL_CALC_FOUND_ROWS.

@@ -23,6 +23,7 @@ func (p *Plan) Explain() string {
 		explainOp(&s, p.Root, 0)
 	}
 	if len(p.Guards) > 0 {
+		// A statement with other values in these places is planned again.
 		texts := make([]string, 0, len(p.Guards))
 		for _, g := range p.Guards {
 			texts = append(texts, "the "+ordinal(g.Slot)+" value is "+g.Text)

@@ -50,10 +50,10 @@ type GatherColumn struct {
 	Origin    Origin // OrgTable and OrgName on the shards of Input; zero for an expression
 }
 
-// KeyFilter restricts a route to the rows that can match values that were fetched earlier. The executor
-// passes the condition "Column Operator (values)" in Bindings.Filter. It may apply any subset of a
-// table's key filters, joined by AND, and may split the values of one of them into batches. If there are
-// no values, no row matches.
+// KeyFilter restricts a route to the rows that can match values that were fetched earlier. The
+// executor passes the condition "Column Operator (values)" in Bindings.Filter. It may apply any
+// subset of a table's key filters, joined by AND, and may split the values of one of them into
+// batches. If there are no values, no row matches.
 type KeyFilter struct {
 	// Values is a query over earlier temporary tables. It returns one column of distinct values
 	// without NULL, as written by transferText. A LIMIT clause can be appended.

@@ -3,6 +3,7 @@ package plan
 import (
 	"fmt"
 
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -61,10 +62,7 @@ func (i *Insert) Inputs() []Op {
 }
 
 func (i *Insert) line() string {
-	rows := fmt.Sprintf("%d rows", len(i.Rows))
-	if len(i.Rows) == 1 {
-		rows = "1 row"
-	}
+	rows := prose.Count(len(i.Rows), "row")
 	if i.Select {
 		rows = "the rows of a query"
 	}

@@ -1,6 +1,6 @@
 // Package plan defines the plans that package planner builds and the gateway runs: the operators,
-// the templates of their queries (Text), and their description for EXPLAIN. A plan is immutable, and
-// can be cached for statements with the same fingerprint.
+// the templates of their queries (Text), and their description for EXPLAIN. A plan is immutable,
+// and can be cached for statements with the same fingerprint.
 package plan
 
 import (

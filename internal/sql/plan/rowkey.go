@@ -24,6 +24,7 @@ func RowKey(t *catalog.Table) (columns []int, unique bool) {
 		}
 	}
 	for i := range t.Columns {
+		// A generated value follows from the other columns.
 		if t.Columns[i].Generated == "" {
 			columns = append(columns, i)
 		}

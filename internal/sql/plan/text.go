@@ -71,6 +71,7 @@ func (t *Text) Fill(dst []byte, f Bindings) []byte {
 		case pieceList:
 			dst = p.appendList(dst, f)
 		case pieceSchemas:
+			// All servers have the system schemas, so only one of them reports those.
 			dst = append(dst, QuoteText(f.Keyspace)...)
 			if f.SystemSchemas {
 				dst = append(dst, ", "+SystemSchemas...)
@@ -83,6 +84,7 @@ func (t *Text) Fill(dst []byte, f Bindings) []byte {
 }
 
 func (p *piece) appendList(dst []byte, f Bindings) []byte {
+	// The list was not divided, because one shard gets all values or every shard is asked.
 	if f.List == nil {
 		for i, t := range p.texts {
 			if i > 0 {
@@ -142,6 +144,7 @@ func (t *Text) String() string {
 		case pieceSchemas:
 			out = append(out, "::own"...)
 		case pieceWeight:
+			// The real expression is long; see weightOf.
 			out = append(out, "WEIGHT_STRING("+p.texts[0].String()+")"...)
 		}
 	}
@@ -150,6 +153,7 @@ func (t *Text) String() string {
 
 // add appends a piece, merging adjacent fixed pieces.
 func (t *Text) add(p piece) {
+	// Fewer pieces make each rendering cheaper.
 	if p.kind == pieceFixed {
 		if p.fixed == "" {
 			return

@@ -36,6 +36,7 @@ func (p *Plan) Type() Type {
 	case *Lines, *Note:
 		return Local
 	case *Join:
+		// A join or gather keeps its name even if its routes scatter.
 		return Joined
 	case *Gather:
 		return Gathered
@@ -78,6 +79,7 @@ func (p *Plan) usesAllShards(o Op) bool {
 	case *Route:
 		if o.Dest.Kind == DestAll {
 			k := p.Env.VSchema.Keyspace(o.Keyspace)
+			// In an unsharded keyspace, all shards are one.
 			return k != nil && k.Sharded
 		}
 	}
@@ -106,6 +108,7 @@ func (p *Plan) node(o Op) Node {
 	n.Operator, n.Detail, _ = strings.Cut(o.line(), " ")
 	switch o.(type) {
 	case *Route, *Broadcast, *Gather:
+		// The lines of these operators end with their query.
 		n.Detail, n.SQL, _ = strings.Cut(n.Detail, ": ")
 	}
 	for _, in := range o.Inputs() {

@@ -42,6 +42,7 @@ func (v *ValueRef) Resolve(src []byte, slots []parse.Slot, params []vindex.Value
 	case parse.SlotNumber:
 		return v.number(src, s), nil
 	case parse.SlotHexBit:
+		// x'41' is a number or a string, depending on the column.
 		literal := hexBit(src[s.Start:s.End])
 		if !v.Binary && !v.UTF8 {
 			return literal, nil
@@ -84,7 +85,8 @@ func (v *ValueRef) number(src []byte, s parse.Slot) vindex.Value {
 		}
 		return vindex.Value{Kind: kind, Raw: append([]byte{'-'}, raw...)}
 	}
-	// Integers greater than the maximum int64 are unsigned. At equal length, digits compare as text.
+	// Integers greater than the maximum int64 are unsigned. At equal length, digits compare as
+	// text.
 	const maxInt = "9223372036854775807"
 	exceedsInt := len(raw) > len(maxInt) || len(raw) == len(maxInt) && string(raw) > maxInt
 	if kind == vindex.Int && exceedsInt {

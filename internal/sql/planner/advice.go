@@ -23,6 +23,7 @@ type Advice struct {
 // the conditions "column = value" and "column IN (values)" that are combined with AND.
 func Advise(p *plan.Plan, src []byte, stmt parse.Statement) (out []Advice) {
 	usesRows := p.Class == plan.Read || p.Class == plan.Write
+	// DDL uses all shards by its nature.
 	if !usesRows || !p.Scatters() {
 		return nil
 	}
@@ -85,11 +86,13 @@ func Advise(p *plan.Plan, src []byte, stmt parse.Statement) (out []Advice) {
 // comparisons lists the columns that a statement equates with values and with other columns.
 type comparisons struct{ constant, joined []*semantics.Column }
 
+// addJoins records the comparisons in the joins of f, which may be nil.
 func (c *comparisons) addJoins(u *semantics.Unit, f *semantics.From) {
 	if f == nil {
 		return
 	}
 	for _, pair := range f.Using {
+		// USING and NATURAL equate columns without an ON clause.
 		c.joined = append(c.joined, pair[:]...)
 	}
 	c.add(u, f.On)
@@ -112,6 +115,7 @@ func (c *comparisons) add(u *semantics.Unit, e parse.Expr) {
 			c.add(u, x.Left)
 			c.add(u, x.Right)
 		case x.Op != "=":
+			// A vindex cannot use a range, and a branch of OR need not be true.
 		case left != nil && right != nil:
 			c.joined = append(c.joined, left, right)
 		case left != nil && isConstant(x.Right):
@@ -170,6 +174,7 @@ func indexRank(t *catalog.Table, column string) int {
 	}
 	rank := rankUnindexed
 	for _, index := range t.Indexes {
+		// A later column of an index says nothing about how selective it is alone.
 		if len(index.Parts) == 0 || !strings.EqualFold(index.Parts[0].Column, column) {
 			continue
 		}

@@ -16,8 +16,8 @@ import (
 )
 
 // assignmentPlanner divides the expressions of one target between Modify.Select and the row's own
-// shard. The shard keeps all that it can compute, so that its conversions and warnings are the usual
-// ones.
+// shard. The shard keeps all that it can compute, so that its conversions and warnings are the
+// usual ones.
 type assignmentPlanner struct {
 	*modifier
 	target   *dmlTarget
@@ -40,6 +40,7 @@ func (p *assignmentPlanner) planAssignments() {
 			p.known[a.column] = a.value
 		}
 	}
+	// RETURNING comes last, so it sees all assignments.
 	var returning []*plan.Text
 	for _, o := range p.Root.Outputs {
 		item := plan.FixedText("NULL")
@@ -128,8 +129,8 @@ func (p *assignmentPlanner) placementOf(e parse.Node) (place placement) {
 				place.needsShard = true
 			case p.EffectOfCall(x) == logical.Pure:
 			case copied || !props.IsStored(x, p.b.env.Mode):
-				// As a constant, UUID() is the same in a replay and on every copy. A stored function
-				// otherwise stays on the shard, whose rows it may read.
+				// As a constant, UUID() is the same in a replay and on every copy. A stored
+				// function otherwise stays on the shard, whose rows it may read.
 				place.needsSelect = true
 			}
 		}
@@ -220,6 +221,7 @@ func (p *assignmentPlanner) readsAssigned(c *semantics.Column) (found bool) {
 	if c == nil || !updatable(c.Source) {
 		return slices.Contains(p.assigned, c)
 	}
+	// With v.total defined as a + b, SET a = 1, c = total must see the new a.
 	view := c.Source.Query
 	parse.Walk(view.Outputs[slices.Index(c.Source.Columns, c)].Expr, func(n parse.Node) bool {
 		if ref, ok := n.(*parse.ColumnRef); ok {

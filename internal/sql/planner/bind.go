@@ -169,8 +169,8 @@ func (b *builder) analyze(stmt parse.Statement) (*analysis, error) {
 	}
 	a := &analysis{b: b}
 	a.Tree = logical.Build(bound, a)
-	// GROUP BY 1 and GROUP BY 2 share a fingerprint, but only one may name the sharding key. Without
-	// sharded tables, a statement that goes to one server need not care.
+	// GROUP BY 1 and GROUP BY 2 share a fingerprint, but only one may name the sharding key.
+	// Without sharded tables, a statement that goes to one server need not care.
 	if slices.ContainsFunc(a.Sources, isSharded) {
 		a.guardPositions()
 	}

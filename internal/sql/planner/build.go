@@ -40,6 +40,7 @@ func (b *builder) statement(stmt parse.Statement) (*plan.Plan, error) {
 	case *parse.CallStmt:
 		return b.call(x)
 	case *parse.SetStmt:
+		// MariaDB's SET STATEMENT ... FOR runs another statement.
 		if x.Body != nil {
 			return b.setStatement(x)
 		}

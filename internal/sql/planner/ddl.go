@@ -24,6 +24,7 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 		return nil, err
 	}
 	if x.Query != nil && x.Object == "VIEW" {
+		// Each shard stores the view, and so must have all its tables.
 		if err := b.checkView(x.Query, keyspace.Name); err != nil {
 			return nil, err
 		}
@@ -109,6 +110,7 @@ func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
 		names[b.env.Keyspace] = true
 	}
 	list := slices.Sorted(maps.Keys(names))
+	// One statement cannot run on the servers of two keyspaces.
 	if len(list) > 1 {
 		return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
 	}
@@ -138,6 +140,7 @@ func ddlRetryHint(x *parse.DDLStmt) string {
 func (b *builder) managed(stmt parse.Statement) (*plan.Plan, error) {
 	switch x := stmt.(type) {
 	case *parse.OtherStmt:
+		// On a server, these would change the accounts of one shard only.
 		if len(x.Words) > 0 && (x.Words[0] == "GRANT" || x.Words[0] == "REVOKE") {
 			return nil, errcode.New(errcode.AccountManaged, x.Words[0])
 		}
@@ -156,6 +159,7 @@ func (b *builder) managed(stmt parse.Statement) (*plan.Plan, error) {
 // is loaded into an existing keyspace. It returns nil for ALTER DATABASE.
 func (b *builder) database(x *parse.DDLStmt, name string) (*plan.Plan, error) {
 	exists := b.keyspace(name) != nil
+	// The gateway answers as a server would, with the same note.
 	note := func(code uint16, text string, affected uint64) (*plan.Plan, error) {
 		op := &plan.Note{Code: code, Text: text, Affected: affected}
 		return &plan.Plan{Class: plan.DDL, Root: op, NoCache: true, Reason: "handled by the gateway"}, nil
@@ -170,6 +174,7 @@ func (b *builder) database(x *parse.DDLStmt, name string) (*plan.Plan, error) {
 	case x.Verb == "CREATE" && exists && !x.OrReplace:
 		return nil, errcode.New(errcode.RecordExists, "keyspace", name)
 	case x.Verb == "CREATE":
+		// A keyspace needs shards and tablets, which the statement does not describe.
 		return nil, errcode.New(errcode.DatabaseManaged, x.Verb, name, "pelorus keyspace create "+name)
 	case x.Verb == "DROP" && !exists && x.IfExists:
 		return note(errno.DropMissingDatabase, "Can't drop database '"+name+"'; database doesn't exist", 0)

@@ -16,6 +16,7 @@ import (
 // prepare, and that server's keyspace. Derived tables with similar types stand in for the tables of
 // other keyspaces. It returns nil if src needs no change, or if stmt is nil or cannot be bound.
 func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, keyspace string) {
+	// A session for one shard sends its statements unchanged.
 	if stmt == nil || env.ForcedShard != "" {
 		return nil, ""
 	}
@@ -24,10 +25,12 @@ func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, keys
 		return nil, ""
 	}
 	if a.SpansKeyspaces() {
+		// The target of an UPDATE or DELETE must stay a real table.
 		if text, keyspace = describeModify(src, stmt, env); text != nil {
 			return text, keyspace
 		}
 	}
+	// Only the tables that the statement itself names can be edited.
 	named := slices.DeleteFunc(slices.Clone(a.Sources), func(s *semantics.Source) bool {
 		return s.Table == nil || s.Block.View != nil
 	})
@@ -96,5 +99,6 @@ func castTarget(t *catalog.Type) string {
 	case value.KindBytes, value.KindBit, value.KindGeometry, value.KindVector:
 		return "BINARY"
 	}
+	// TEXT, ENUM and SET have no length of their own.
 	return fmt.Sprintf("CHAR(%d)", max(t.Length, 255))
 }

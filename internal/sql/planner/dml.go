@@ -47,6 +47,7 @@ func (b *builder) update(x *parse.UpdateStmt) (*plan.Plan, error) {
 	for i, set := range x.Set {
 		named := d.ColumnOf(&x.Set[i].Column)
 		column := baseColumn(named)
+		// The column is unknown, is computed by a view, or belongs to a derived table.
 		if column == nil || !column.Source.Stored() {
 			d.invalid = true
 			continue
@@ -58,6 +59,7 @@ func (b *builder) update(x *parse.UpdateStmt) (*plan.Plan, error) {
 		}
 	}
 	for _, target := range d.targets {
+		// A key can also change without being assigned, through a generated column or a trigger.
 		target.addImplicitChanges(b.env)
 	}
 	return d.plan()
@@ -71,6 +73,7 @@ func (b *builder) delete(x *parse.DeleteStmt) (*plan.Plan, error) {
 	}
 	for _, name := range x.Targets {
 		s := d.Root.Block.Sources[0]
+		// DELETE a FROM t AS a JOIN u names its targets by their aliases.
 		if x.Multi {
 			s = d.sourceNamed(name)
 		}
@@ -78,6 +81,7 @@ func (b *builder) delete(x *parse.DeleteStmt) (*plan.Plan, error) {
 		for s != nil && updatable(s) && len(s.Query.Unparen().Block.Sources) == 1 {
 			s = s.Query.Unparen().Block.Sources[0]
 		}
+		// The target is unknown, a derived table, or a view that is not updatable.
 		if s == nil || !s.Stored() {
 			d.invalid = true
 			continue
@@ -146,8 +150,8 @@ func (d *dmlPlanner) keepsValue(column *semantics.Column, e parse.Expr) bool {
 	if column.Type != nil && class != d.TypeOf(e).Class {
 		return false
 	}
-	// SET name = 'ANN' WHERE name = 'ANN' changes a stored 'Ann'. Only the primary vindex can ignore
-	// that, whereas a lookup table stores the spelling.
+	// SET name = 'ANN' WHERE name = 'ANN' changes a stored 'Ann'. Only the primary vindex can
+	// ignore that, whereas a lookup table stores the spelling.
 	if class == semantics.Text {
 		ignoresSpelling := len(s.Table.ColumnVindexes) == 1 && d.Key(s.Table, s.Table.Primary()).Exact()
 		if !ignoresSpelling || s.Def.PrimaryKey() == nil {
@@ -259,11 +263,13 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 	case needsRows:
 		return d.modify(nil, "keys or lookup vindexes must be maintained")
 	case shards == nil || d.outdatesFacts():
+		// No shard has all the rows that its own changes depend on.
 		return d.modify(nil, "the statement combines rows of several shards")
 	case shards.singleShard():
 		return d.b.push(plan.Write, shards, d.qualify().rewrite(d.b.statementSpan())), nil
 	}
 
+	// Each of several shards can find and change its own rows.
 	ed := d.qualify()
 	direct := &plan.Route{Keyspace: shards.keyspace, Dest: shards.dest, Write: true}
 	if direct.Dest.Lookup == nil {
@@ -277,8 +283,8 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 		// Each shard would apply LIMIT 10 to its own rows, and have its own @n in @n := @n + 1.
 		return d.modify(nil, "the order of rows matters across shards")
 	case d.b.env.Props().ReplayUnsafeReason(d.Root.Node, false) != "":
-		// A Modify turns RAND() into constants. Without one, the statement is still correct, and only
-		// loses its replay.
+		// A Modify turns RAND() into constants. Without one, the statement is still correct, and
+		// only loses its replay.
 		if p, err := d.modify(direct, "a transaction must be able to replay the statement"); err == nil {
 			return p, nil
 		}
@@ -290,6 +296,7 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 // that LIMIT selects the same rows in a replay.
 func (d *dmlPlanner) limitIsDeterministic() bool {
 	block := d.Root.Block
+	// Rows of a join are not identified by the key of one table.
 	if d.Root.Limit == nil || len(block.Sources) != 1 {
 		return false
 	}
@@ -327,13 +334,16 @@ func (d *dmlPlanner) outdatesFacts() bool {
 		// The conditions of joins and views are not examined, and may restrict any column.
 		hasOtherConditions := len(t.Block.Sources) > 1 || t.Block.View != nil
 		for i, later := range t.set {
+			// Without a subquery, an assignment reads only the row itself.
 			if !containsQuery(later.value) {
 				continue
 			}
+			// Assignments run from left to right, so only the earlier ones have taken effect.
 			for _, earlier := range t.set[:i] {
 				usesColumn, readsSharded := inspect(later.value, earlier.column)
 				inWhere, _ := inspect(d.Root.Block.Where, earlier.column)
-				if usesColumn && readsSharded && (inWhere || hasOtherConditions) {
+				restricted := inWhere || hasOtherConditions
+				if usesColumn && readsSharded && restricted {
 					return true
 				}
 			}

@@ -158,6 +158,7 @@ func (m *modifier) hidesKeys(t *dmlTarget) bool {
 	view := m.Root.Block.Sources[0]
 	key, _ := plan.RowKey(t.Def)
 	return !all(key, func(i int) bool {
-		return slices.ContainsFunc(view.Columns, func(c *semantics.Column) bool { return baseColumn(c) == t.Columns[i] })
+		shows := func(c *semantics.Column) bool { return baseColumn(c) == t.Columns[i] }
+		return slices.ContainsFunc(view.Columns, shows)
 	})
 }

@@ -20,6 +20,7 @@ func checkDrift(p *plan.Plan, stmt parse.Statement, env plan.Env) error {
 	if !usesRows || env.ForcedShard != "" {
 		return nil
 	}
+	// Drift is rare, so most statements skip the walk.
 	if all(env.Catalog.Keyspaces(), func(k *catalog.Keyspace) bool { return len(k.Drifts()) == 0 }) {
 		return nil
 	}
@@ -52,15 +53,19 @@ func (u *schemaUse) dependsOn(d *catalog.Drift, stmt parse.Statement, class plan
 	})
 	switch {
 	case d.Whole:
+		// The table is missing on some shard.
 		return true
 	case namesColumn && (d.Shape || !insertsValues(stmt)):
 		// A plain INSERT tolerates another type, but not a missing column.
 		return true
 	case d.Shape && u.star:
+		// The shards would return rows of different shapes.
 		return true
 	case d.Writes && class == plan.Write:
+		// They have different keys, triggers or engines.
 		return true
 	}
+	// They would store different defaults.
 	return d.Inserts && u.defaults
 }
 

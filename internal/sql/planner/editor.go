@@ -44,8 +44,8 @@ func (e *editor) put(s parse.Span, with *plan.Text) {
 // compile returns the text of the span of the source with the edits applied. Edits outside the
 // span, and those inside a replaced span, are left out.
 func (e *editor) compile(within parse.Span) *plan.Text {
-	// At one offset, insertions come before a replacement, which would otherwise swallow them. Other
-	// ties keep the order of the calls, so the first replacement wins.
+	// At one offset, insertions come before a replacement, which would otherwise swallow them.
+	// Other ties keep the order of the calls, so the first replacement wins.
 	edits := slices.Clone(e.edits)
 	slices.SortStableFunc(edits, func(x, y edit) int {
 		replaces := func(e edit) int { return min(e.span.End-e.span.Start, 1) }
@@ -70,8 +70,8 @@ func transferText(e *plan.Text, t *catalog.Type) *plan.Text {
 	return plan.Substitute(exact.Select("?", t), e)
 }
 
-// addSource appends the bytes [from, to) of the planned statement to t. Each literal becomes a slot,
-// so that the plan serves other statements with the same fingerprint.
+// addSource appends the bytes [from, to) of the planned statement to t. Each literal becomes a
+// slot, so that the plan serves other statements with the same fingerprint.
 func (b *builder) addSource(t *plan.Text, from, to int) {
 	first := sort.Search(len(b.slots), func(i int) bool { return int(b.slots[i].Start) >= from })
 	for i := first; i < len(b.slots) && int(b.slots[i].End) <= to; i++ {

@@ -63,6 +63,7 @@ func (w joinWriter) conditions(j *logical.Join) (out []*plan.Text) {
 func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *plan.Route {
 	shards := g.routeTo(&r.Target)
 	if r.Inputs[0].Kind == semantics.System {
+		// information_schema is divided by keyspace, and not by shard.
 		shards = g.routeEachKeyspace()
 	}
 	if shards.dest.Kind == plan.DestValue && len(shards.dest.Values) == 1 {
@@ -76,6 +77,7 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 		where = append(where, g.implied(r, filter))
 	}
 	if filtered {
+		// The keys are known only when the earlier routes have run.
 		where = append(where, plan.FilterText())
 	}
 	query := new(plan.Text).AddClause("SELECT ", ", ", items)
@@ -103,6 +105,7 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 	if r.Limit > 0 {
 		query.AddFixed(limitClause(uint64(r.Limit)))
 	} else {
+		// sql_select_limit applies to the final result only.
 		query.AddFixed(g.b.noLimit())
 	}
 	query.AddFixed(g.lockClause(r))
@@ -113,8 +116,8 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 
 // grouping returns the GROUP BY and HAVING clauses of a grouped route.
 func (g *gatherer) grouping(r *logical.Route) *plan.Text {
-	// An aggregate without GROUP BY returns a row even on a shard that has none, and the final query
-	// would join that row.
+	// An aggregate without GROUP BY returns a row even on a shard that has none, and the final
+	// query would join that row.
 	if len(r.Columns) == 0 {
 		return plan.FixedText(" HAVING COUNT(*) > 0")
 	}
@@ -183,6 +186,7 @@ func (g *gatherer) implied(r *logical.Route, filter logical.Filter) *plan.Text {
 		})
 		return plan.Wrap("(", ed.compile(comparison.Range()), ")")
 	}
+	// Otherwise it is r's share of each branch of an OR; see pushDisjunction.
 	var branches []*plan.Text
 	for _, branch := range filter.Any {
 		var conjuncts []*plan.Text

@@ -263,6 +263,7 @@ func (b *builder) checkViewText(view *semantics.Source, verb string) error {
 	definition := view.Query.Src
 	misreadsEscapes := b.env.Mode.NoBackslashEscapes && bytes.ContainsRune(definition, '\\')
 	usesUTF8 := strings.HasPrefix(cmp.Or(b.env.Conversion.Charset, "utf8"), "utf8")
+	// Fewer characters than bytes means that the text is not ASCII.
 	misreadsLetters := !usesUTF8 && utf8.RuneCount(definition) < len(definition)
 	if !misreadsEscapes && !misreadsLetters {
 		return nil
@@ -280,6 +281,7 @@ func (g *gatherer) cteName(use *semantics.Source) string {
 		return !readsGathered
 	})
 	firstUse := slices.IndexFunc(g.Sources, func(s *semantics.Source) bool { return s.CTE == use.CTE })
+	// The first use keeps the client's name. So do all uses that open no temporary table.
 	if !readsGathered || g.Sources[firstUse] == use {
 		return value.Ident(use.CTE.Name.Name)
 	}

@@ -52,7 +52,8 @@ func (a *analysis) copyRankedSources() bool {
 	}
 	ranked := a.rankedSources()
 	for _, s := range ranked {
-		// No other table can be a temporary table with a full-text index. checkFullText refuses them.
+		// No other table can be a temporary table with a full-text index. checkFullText refuses
+		// them.
 		if isMyISAM(s) && !s.Def.Versioned {
 			a.Whole = append(a.Whole, s)
 		}

@@ -242,7 +242,8 @@ func (g *gatherer) define(r *logical.Route, c *semantics.Column, n int) plan.Gat
 			out.Name = "_column" + strconv.Itoa(n+1)
 		}
 	}
-	// The final query may read the default with DEFAULT(column), which leaves its column unresolved.
+	// The final query may read the default with DEFAULT(column), which leaves its column
+	// unresolved.
 	mayBeRead := g.Unresolved[strings.ToLower(c.Name)]
 	if mayBeRead || c.Def.Invisible {
 		out.Default = c.Def.DefaultSQL()

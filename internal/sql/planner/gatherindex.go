@@ -63,6 +63,7 @@ func primaryKey(r *logical.Route) []*semantics.Column {
 // It returns the name of that column, or "".
 func (t *tableBuilder) addTieBreaker(r *logical.Route, primary []*semantics.Column) string {
 	s := r.Inputs[0]
+	// The rows of any other table come from one server, which has enforced the key.
 	if primary == nil || !isSharded(s) {
 		return ""
 	}
@@ -77,6 +78,7 @@ func (t *tableBuilder) addTieBreaker(r *logical.Route, primary []*semantics.Colu
 	if parts == nil {
 		return ""
 	}
+	// The column is invisible, so that a star in the final query does not show it.
 	digest := plan.GatherColumn{
 		Name: "_key" + strconv.Itoa(t.Number+1), Type: catalog.ParseType("int unsigned", ""),
 		Default: "0", Invisible: true,
@@ -88,10 +90,12 @@ func (t *tableBuilder) addTieBreaker(r *logical.Route, primary []*semantics.Colu
 // findJoinColumns finds the columns that the final query equates with values from other rows.
 func (g *gatherer) findJoinColumns() {
 	g.Walk(g.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
+		// The final query does not evaluate this condition.
 		if g.parts.Omits(u, n) {
 			return false
 		}
-		// A comparison with a constant reads the table once, which is cheaper than building an index.
+		// A comparison with a constant reads the table once, which is cheaper than building an
+		// index.
 		mark := func(side, other parse.Expr) {
 			if c := u.ColumnOf(side); c != nil && !g.IsConstant(semantics.Expr{Unit: u, Node: other}) {
 				g.joined[c.Origin()] = true
@@ -104,6 +108,7 @@ func (g *gatherer) findJoinColumns() {
 				mark(x.Right, x.Left)
 			}
 		case *parse.InExpr:
+			// The server looks up each left value in the subquery's column.
 			if q := u.Queries[x.Query]; q != nil && len(q.Outputs) > 0 {
 				g.joined[q.Outputs[0].Column] = true
 			}

@@ -36,6 +36,7 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 		return nil, err
 	}
 	target := a.Root.Block.Sources[0]
+	// A table of a system schema. The server decides whether it may be written.
 	if target.Table == nil {
 		return b.anyShardPlan(plan.Write, "system table"), nil
 	}
@@ -58,6 +59,8 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	ins := &insertPlanner{analysis: a, stmt: x, target: target, ed: a.qualify(), op: &plan.Insert{
 		Replace: x.Replace, Ignore: x.Ignore, Bulk: x.Bulk, Select: x.Query != nil,
 	}}
+	// Each step needs the ones before it. Whether a shard can run the statement as it is follows
+	// only from the keys and the ON DUPLICATE KEY UPDATE clause.
 	if err := ins.findTable(); err != nil {
 		return nil, err
 	}
@@ -215,6 +218,7 @@ func (ins *insertPlanner) renames(ref *parse.ColumnRef) bool {
 // rows returns the expressions of the VALUES or SET clause.
 func (ins *insertPlanner) rows() (rows [][]parse.Expr) {
 	if len(ins.stmt.Set) > 0 {
+		// INSERT ... SET a = 1, b = 2 has one row.
 		var row []parse.Expr
 		for _, set := range ins.stmt.Set {
 			row = append(row, set.Value)
@@ -260,7 +264,8 @@ func (ins *insertPlanner) findNeeded() {
 	// A shard resolves only the conflicts that it can see.
 	op.Searches = op.Resolves() && !ins.selfContained()
 	if upsert := op.Upsert; upsert != nil {
-		// If it copies the whole sharding key from the new row, the existing row stays on its shard.
+		// If it copies the whole sharding key from the new row, the existing row stays on its
+		// shard.
 		if ins.selfContained() && len(upsert.Copied) == len(ins.keyColumns(false)) {
 			upsert.Copied = nil
 		}
@@ -322,6 +327,7 @@ func BulkRows(src []byte, batch parse.Span, mode parse.Mode) ([][]plan.InsertVal
 	if err != nil {
 		return nil, err
 	}
+	// A builder without slots turns every literal into a constant.
 	b := &builder{src: src, env: plan.Env{Mode: mode}}
 	rows := make([][]plan.InsertValue, len(parsed))
 	for i, row := range parsed {

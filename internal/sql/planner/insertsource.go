@@ -120,7 +120,8 @@ func (ins *insertPlanner) pushSelect() *plan.Plan {
 		return b.push(plan.Write, shards, ins.ed.rewrite(b.statementSpan()))
 	}
 
-	// On several shards, the gateway must have nothing to merge, neither before nor after the write.
+	// On several shards, the gateway must have nothing to merge, neither before nor after the
+	// write.
 	read := query.merge(shards, query.qualify())
 	if read == nil || query.checkDistributable() != nil {
 		return nil
@@ -158,7 +159,8 @@ func (ins *insertPlanner) subqueriesLocal(x parse.InsertStmt) bool {
 	mayRedirect := ins.op.Resolves() && !ins.selfContained()
 	knowsKey := listsKey && !mayRedirect && ins.b.env.AutoColumn(ins.op.Table) == ""
 
-	// Each row is analyzed as a statement of its own. SET and SELECT have no Rows, but need one pass.
+	// Each row is analyzed as a statement of its own. SET and SELECT have no Rows, but need one
+	// pass.
 	x.Query = nil
 	allRows := x.Rows
 	for i := range max(1, len(allRows)) {
@@ -224,8 +226,8 @@ func (ins *insertPlanner) readsTables(e parse.Expr) (found bool) {
 
 // gatherValues plans rows with subqueries as the row constructors of a DO statement.
 func (ins *insertPlanner) gatherValues() (err error) {
-	// DO (1, a, b), (2, c, d) is a statement that the planner can gather. Without the verb, its final
-	// query is a VALUES list for the staging table, in which each row starts with its number.
+	// DO (1, a, b), (2, c, d) is a statement that the planner can gather. Without the verb, its
+	// final query is a VALUES list for the staging table, in which each row starts with its number.
 	const verb = "DO "
 	op := ins.op
 	var rows []*plan.Text
@@ -309,7 +311,8 @@ func (ins *insertPlanner) viewTable() (table *semantics.Source, err error) {
 	refuse := func(what string) error {
 		return errcode.New(errcode.Unsupported, "INSERT into a view "+what, "insert into its table")
 	}
-	// The shards insert into the table, so the gateway must report what a server would about the view.
+	// The shards insert into the table, so the gateway must report what a server would about the
+	// view.
 	if len(ins.stmt.Returning) > 0 || ins.stmt.RowAlias.Name != "" {
 		return nil, refuse("with RETURNING or a row alias")
 	}

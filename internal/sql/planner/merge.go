@@ -33,6 +33,7 @@ func (a *analysis) merge(shards *routing, ed *editor) *plan.Plan {
 	if a.Effect == logical.Serial || a.hasInto() {
 		return nil
 	}
+	// Parentheses without clauses of their own change nothing.
 	q := a.Root.Unparen()
 	sel, isSelect := q.Node.(*parse.SelectStmt)
 	route := &plan.Route{Keyspace: shards.keyspace, Dest: shards.dest, Lock: props.TakesRowLocks(a.Root.Node)}
@@ -41,7 +42,8 @@ func (a *analysis) merge(shards *routing, ed *editor) *plan.Plan {
 	case shards.byUniqueValue() && !a.CalcFound():
 		// The lookup finds one shard, whose result is complete. Only a Limit can count found rows.
 	case !isSelect:
-		// The rows of UNION ALL or TABLE can be concatenated, but have no list for hidden sort keys.
+		// The rows of UNION ALL or TABLE can be concatenated, but have no list for hidden sort
+		// keys.
 		if len(q.OrderBy) > 0 || q.Limit != nil {
 			return nil
 		}
@@ -134,6 +136,7 @@ func (m *merger) order() (keys []plan.Key) {
 // limit applies LIMIT in the gateway. Each shard returns as many rows as it can contribute.
 func (m *merger) limit(input plan.Op) plan.Op {
 	count, offset, ok := m.Bounds(m.block.Query)
+	// A LIMIT with parameters is planned again with their values.
 	m.require(ok)
 	clause := m.block.Limit.Span
 	switch {
@@ -373,6 +376,7 @@ func singleLevel(collation string) bool {
 func keepsRows(o plan.Op) bool {
 	switch x := o.(type) {
 	case *plan.Group:
+		// Without GROUP BY there is one group. Merge and Limit stream their rows.
 		return !x.Scalar
 	case *plan.Dedup:
 		return true

@@ -40,14 +40,15 @@ func (d *dmlPlanner) invalidPlan() *plan.Plan {
 
 // modify plans the statement as a Modify. direct may be nil.
 func (d *dmlPlanner) modify(direct *plan.Route, reason string) (_ *plan.Plan, err error) {
-	// A write allows no aggregates, windows or ORDER BY 1. The query for its rows would accept them.
+	// A write allows no aggregates, windows or ORDER BY 1. The query for its rows would accept
+	// them.
 	block := d.Root.Block
 	ordersByPosition := slices.ContainsFunc(block.Order, func(t semantics.Term) bool { return t.Expr == nil })
 	if block.Grouped() || len(block.Windows) > 0 || ordersByPosition {
 		return d.invalidPlan(), nil
 	}
 
-	// For such a statement, the query and the writes by key find every error that it can have.
+	// If a row matches, the query and the write by key find every error of such a statement.
 	oneTable := len(d.Blocks) == 1 && len(d.Sources) == 1
 	resolved := len(d.Unresolved) == 0 && len(d.Positions) == 0
 	unordered := d.Root.Limit == nil && len(d.Root.OrderBy) == 0
@@ -71,6 +72,7 @@ func (d *dmlPlanner) modify(direct *plan.Route, reason string) (_ *plan.Plan, er
 	if m.op.Select, err = d.b.subplan(query); err != nil {
 		return nil, err
 	}
+	// A query may reuse the result of a subquery where the write would evaluate it again.
 	if d.b.env.Mode.MariaDB && correlatesByText(d.Tree.Statement) {
 		disableSubqueryCache(m.op.Select.Root)
 	}
@@ -134,7 +136,8 @@ func (m *modifier) checkTarget(t *dmlTarget) error {
 			return unsupported("across shards through a view with CHECK OPTION or ORDER BY", "write to its table")
 		}
 	}
-	// Without a NOT NULL column, a stored row of NULLs looks like one that the outer join has added.
+	// Without a NOT NULL column, a stored row of NULLs looks like one that the outer join has
+	// added.
 	if outerJoined && all(t.Def.Columns, func(c catalog.Column) bool { return c.Nullable }) {
 		m.optional = append(m.optional, t.Source)
 	}
@@ -162,7 +165,8 @@ func (m *modifier) lower(t *dmlTarget) *plan.ModifyTarget {
 		assigned := slices.ContainsFunc(t.set, func(a assignment) bool { return a.column == c })
 		serverComputes := c.Def.Generated != "" || env.Props().TriggerAssigns(t.Def, c.Name)
 		if out.Tracked && assigned && !serverComputes {
-			// A later assignment copies the new value to a variable, so it must see the earlier ones.
+			// A later assignment copies the new value to a variable, so it must see the earlier
+			// ones.
 			out.Assigned = append(out.Assigned, i)
 			m.op.Sequential = env.Mode.MariaDB
 		}
@@ -313,6 +317,7 @@ func lockNested(ed *editor, root parse.Node) {
 			isArm[x.Left] = true
 			isArm[x.Right] = true
 		case *parse.SelectStmt:
+			// The caller locks the root, a client's own clause stays, and SELECT 1 reads nothing.
 			if n == root || x.Lock != nil || len(x.From) == 0 {
 				break
 			}

@@ -64,6 +64,7 @@ func (n *needFinder) isCTE(t parse.TableName, scope needScope) bool {
 	if t.Schema.Name != "" {
 		return false
 	}
+	// A definition that is not visible yet does not hide an outer one, or the table.
 	for with := scope.ctes; with != nil; with = with.outer {
 		if i, ok := with.index[n.cteKey(t.Name.Name)]; ok && i < with.visible {
 			return true
@@ -72,6 +73,7 @@ func (n *needFinder) isCTE(t parse.TableName, scope needScope) bool {
 	return false
 }
 
+// add records a need once.
 func (n *needFinder) add(need plan.Need) {
 	// The servers check access to their own schemas. Only mysql.user comes from the gateway.
 	if semantics.IsSystemSchema(need.Keyspace) {
@@ -80,6 +82,7 @@ func (n *needFinder) add(need plan.Need) {
 		}
 		need.AnyOf = grant.CreateUser
 	}
+	// Without any keyspace there is no object to check, and planning fails anyway.
 	if n.seen[need] || need.Object == (grant.Object{}) {
 		return
 	}
@@ -124,6 +127,7 @@ func (n *needFinder) table(t parse.TableName, anyOf grant.Privilege) {
 	}
 }
 
+// keyspace adds a need on a whole keyspace. An empty name means the session's.
 func (n *needFinder) keyspace(name string, anyOf grant.Privilege) {
 	n.add(plan.Need{Object: grant.Object{Keyspace: cmp.Or(name, n.env.Keyspace)}, AnyOf: anyOf})
 }
@@ -209,11 +213,13 @@ func (n *needFinder) read(ref *parse.TableRef, scope needScope) {
 	}
 }
 
+// locksExclusively reports whether FOR UPDATE may apply to ref; see maxMatched.
 func locksExclusively(lock *parse.LockClause, ref *parse.TableRef) bool {
 	if len(lock.Parts) > maxMatched {
 		return true
 	}
 	return slices.ContainsFunc(lock.Parts, func(part parse.LockPart) bool {
+		// FOR UPDATE without OF locks every table of the block.
 		coversAll := len(part.Of) == 0 || len(part.Of) > maxMatched
 		return part.Strength == "FOR UPDATE" && (coversAll || slices.ContainsFunc(part.Of, refersTo(ref)))
 	})
@@ -331,6 +337,7 @@ func (n *needFinder) targets(
 	}
 }
 
+// ddl adds the needs of a schema change or of table maintenance.
 func (n *needFinder) ddl(x *parse.DDLStmt) {
 	n.routed = false              // DDL changes the tables that it names
 	var privilege grant.Privilege // on each of those tables
@@ -402,7 +409,8 @@ func Require(p *plan.Plan, named []plan.Need) {
 	for _, qualified := range p.Tables {
 		var need plan.Need
 		need.Keyspace, need.Table, _ = strings.Cut(qualified, ".")
-		if isCopy[qualified] || slices.ContainsFunc(covered, func(n plan.Need) bool { return n.Object == need.Object }) {
+		isCovered := slices.ContainsFunc(covered, func(n plan.Need) bool { return n.Object == need.Object })
+		if isCovered || isCopy[qualified] {
 			continue
 		}
 		if readsViewTables && need.Table != "information_schema" {
@@ -416,6 +424,7 @@ func Require(p *plan.Plan, named []plan.Need) {
 func forEachTarget(p *plan.Plan, f func(*vschema.Table, grant.Privilege)) {
 	switch op := p.Root.(type) {
 	case *plan.NextValue:
+		// MariaDB requires the same for its own sequences.
 		f(op.Sequence, grant.Insert)
 	case *plan.Insert:
 		f(op.Table, grant.Insert)
@@ -433,6 +442,7 @@ func forEachTarget(p *plan.Plan, f func(*vschema.Table, grant.Privilege)) {
 			f(target.Table, privilege)
 		}
 	case *plan.Broadcast:
+		// Plain DDL changes only the tables that it names.
 		if op.Then == nil {
 			return
 		}

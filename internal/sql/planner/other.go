@@ -26,6 +26,7 @@ func (b *builder) load(x *parse.LoadDataStmt) (*plan.Plan, error) {
 	if target.Table == nil {
 		return b.anyShardPlan(plan.Write, "system table"), nil
 	}
+	// A reference table does not qualify either, because every copy would need the file.
 	fast := onlyShardOf(target)
 	if fast == nil { // the file is on a server, where the gateway cannot read it
 		return nil, errcode.New(errcode.Unsupported, "LOAD DATA of a file on the server",

@@ -68,6 +68,7 @@ func (b *builder) describe(p *plan.Plan, stmt parse.Statement) props.Statement {
 		s.SingleShard = true
 		s.Keyspace = p.Fast.Keyspace
 	}
+	// A replay repeats what the shards received, which these operators have partly evaluated.
 	switch op := p.Root.(type) {
 	case *plan.Modify:
 		s.Form = props.ByKey

@@ -94,6 +94,7 @@ func (a *analysis) combine(shards *routing, ed *editor) (*plan.Plan, error) {
 	if err := a.checkDistributable(); err != nil {
 		return nil, err
 	}
+	// Merging streams the rows and needs no temporary tables, so it is tried first.
 	var merged *plan.Plan
 	if shards != nil {
 		merged = a.merge(shards, ed)
@@ -143,6 +144,7 @@ func (a *analysis) conditionsIn(u *semantics.Unit, n parse.Node) []parse.Expr {
 			a.Guard(semantics.Expr{Unit: u, Node: x.Right})
 			return []parse.Expr{x.Left}
 		}
+		// Logical operators discard the score too, wherever their own result goes.
 		if x.Op == "AND" || x.Op == "OR" || x.Op == "XOR" {
 			return []parse.Expr{x.Left, x.Right}
 		}

@@ -68,10 +68,12 @@ func (b *builder) checkNewColumns(x *parse.DDLStmt) error {
 	if x.Verb != "ALTER" || x.Object != "TABLE" || len(x.Tables) == 0 {
 		return nil
 	}
+	// For an unknown table, the servers report the error.
 	t, _ := b.names().FindTable(cmp.Or(x.Tables[0].Schema.Name, b.env.Keyspace), x.Tables[0].Name.Name)
 	if t == nil || plan.Copies(t) == nil {
 		return nil
 	}
+	// Each copy fills the existing rows by itself, and would draw its own UUID().
 	if ddl.FindImpure(ddl.FillExprs(x), props.Nondeterministic) != nil {
 		return errcode.New(errcode.CopiesDiffer, t.String(), "the default of a new column is nondeterministic")
 	}

@@ -103,8 +103,8 @@ type codePlacer struct {
 }
 
 // place makes sure that one call runs on the shard whose rows the routine uses. It may direct the
-// plan there, and records an error if that is impossible. def is nil for an unknown routine, which a
-// server reports.
+// plan there, and records an error if that is impossible. def is nil for an unknown routine, which
+// a server reports.
 func (s *codePlacer) place(k *vschema.Keyspace, def *catalog.Routine, u *semantics.Unit, args []parse.Expr) {
 	if s.err != nil || def == nil || !constraint.Applies(k) {
 		return
@@ -258,6 +258,8 @@ func (s *codePlacer) argument(u *semantics.Unit, e parse.Expr) (plan.ValueRef, b
 	return plan.ValueRef{}, false
 }
 
+// assignsVariables reports whether the statement, or a function that it calls, may assign a
+// variable.
 func (s *codePlacer) assignsVariables() (found bool) {
 	s.Walk(s.Root.Node, func(_ *semantics.Unit, n parse.Node) bool {
 		switch x := n.(type) {

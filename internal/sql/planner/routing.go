@@ -29,6 +29,8 @@ func (r *routing) byUniqueValue() bool {
 
 // route returns the target shards, or nil if they cannot run the statement independently.
 func (a *analysis) route() *routing {
+	// One shard can run any clause. Several shards can run the statement only if no join or
+	// subquery crosses them, and the caller must still combine their results.
 	if target := a.SingleShard(a.Sources); target != nil {
 		return a.routeSingle(target)
 	}
@@ -64,6 +66,7 @@ func (a *analysis) routeTo(target *logical.Target) *routing {
 	case target.Pinned != nil:
 		shards.dest = plan.Dest{Kind: plan.DestPinned, ID: target.Pinned}
 	case target.Key != nil:
+		// Reader converts each value as a comparison with the column would.
 		shards.dest = plan.Dest{Kind: plan.DestValue, Vindex: target.Key.Reader(), Lookup: target.Lookup}
 		if target.List {
 			shards.dest.Kind = plan.DestIn
@@ -82,6 +85,7 @@ func (a *analysis) routeSingle(target *logical.Target) *routing {
 	if target.Keyspace == nil { // SELECT billing.tax(5) must run where the function is
 		shards.keyspace = cmp.Or(a.functionKeyspace(), shards.keyspace)
 	}
+	// Any shard will do, unless the rows are pinned or selected by a key.
 	fast := a.b.anyShard(shards.keyspace)
 	shards.fast = fast
 	shards.keyspace = fast.Keyspace
@@ -111,13 +115,14 @@ func routeByValue(fast *plan.Fast, v vindex.Vindex, values []plan.ValueRef) {
 		fast.Multi = v
 		fast.Values = values
 	case vindex.Functional:
+		// The common case has fields of its own, so that routing it needs no slice.
 		fast.Vindex = v
 		fast.Value = values[0]
 	}
 }
 
-// divideInList edits the IN list that selects the shards, so that each receives only its own values. It
-// reports whether there is such a list.
+// divideInList edits the IN list that selects the shards, so that each receives only its own
+// values. It reports whether there is such a list.
 func (a *analysis) divideInList(ed *editor, shards *routing) bool {
 	// Values that come from OR or from tuples select shards too, but stay in the text.
 	if shards.dest.Kind != plan.DestIn || shards.in == nil {

@@ -15,6 +15,7 @@ import (
 // sequence.
 func (b *builder) nextValue(q parse.Query) (*plan.Plan, error) {
 	sel, ok := q.(*parse.SelectStmt)
+	// The gateway answers without a server, so the query must ask for nothing else.
 	if !ok || len(sel.Items) != 1 {
 		return nil, nil
 	}
@@ -54,6 +55,7 @@ func (b *builder) nextValue(q parse.Query) (*plan.Plan, error) {
 		return nil, err
 	}
 	if t.Type == vschema.TypeSequence {
+		// Allocating values changes the sequence's table, so the plan is a write.
 		op.Sequence = t
 		return &plan.Plan{Class: plan.Write, Root: op, Reason: "values of a sequence"}, nil
 	}

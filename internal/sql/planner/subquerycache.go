@@ -12,6 +12,7 @@ func correlatesByText(s *semantics.Statement) (found bool) {
 		parse.Walk(node, func(n parse.Node) bool {
 			ref, _ := n.(*parse.ColumnRef)
 			if c := s.Refs[ref].Column; c != nil && c.Source.Block == s.Root.Block {
+				// Only under a collation can two different values compare as equal.
 				found = found || c.Type != nil && c.Type.Collation != ""
 			}
 			return !found

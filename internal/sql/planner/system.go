@@ -111,6 +111,7 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 	return shards, ed
 }
 
+// routeEachKeyspace returns the routing to one shard of each keyspace that the user may see.
 func (a *analysis) routeEachKeyspace() *routing {
 	names := a.b.keyspaceNames()
 	return &routing{
@@ -125,6 +126,7 @@ func (b *builder) keyspaceNames() (names []string) {
 		return nil
 	}
 	for _, k := range b.env.VSchema.Keyspaces() {
+		// Even the list of servers to ask must not reveal a hidden keyspace.
 		if !b.hidden(k.Name) {
 			names = append(names, k.Name)
 		}

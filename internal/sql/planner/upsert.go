@@ -27,6 +27,7 @@ func (ins *insertPlanner) planUpsert() (err error) {
 		upsert.ColumnAliases = append(upsert.ColumnAliases, alias.Name)
 	}
 
+	// A reference reads either the new row or, in INSERT ... SELECT, a table of the query.
 	references := map[parse.Span]plan.UpsertPart{}
 	for _, set := range x.OnDuplicate {
 		parse.Walk(set.Value, func(n parse.Node) bool {
@@ -74,6 +75,7 @@ func (ins *insertPlanner) valuesArgument(n parse.Node) *parse.ColumnRef {
 	if !ok || len(f.Args) != 1 {
 		return nil
 	}
+	// On MySQL, VALUE() would be a stored function.
 	isSynonym := f.Name == "VALUE" && ins.b.env.Mode.MariaDB
 	if f.Name != "VALUES" && !isSynonym {
 		return nil

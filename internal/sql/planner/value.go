@@ -17,6 +17,7 @@ func (b *builder) valueOf(e parse.Expr) (_ plan.ValueRef, ok bool) {
 	case *parse.Paren:
 		return b.valueOf(x.Expr)
 	case *parse.Param:
+		// Its value arrives with each execution.
 		return plan.ValueRef{Slot: -1, Param: x.Index}, true
 	case *parse.Unary:
 		// A sign is not part of its literal. Before a string, it would also convert the value.

@@ -49,6 +49,7 @@ func (c *Capture) Restore(row string) string {
 		}
 		terms[i] = value.Ident(column.Name) + " = " + literal
 	}
+	// The query returns the key first.
 	where := strings.Join(terms[:len(c.key)], " AND ")
 	set := strings.Join(terms[len(c.key):], ", ")
 	return "UPDATE " + value.Ident(c.table.Name) + " SET " + set + " WHERE " + where
@@ -109,8 +110,8 @@ func indexFold(names []string, name string) int {
 }
 
 // Query returns the query for the rows that one shard's INSERT has stored, and their number. sql is
-// the statement that the shard ran, and insertID the first key that it generated. The query is empty
-// if the statement does not show the keys, or may have kept existing rows.
+// the statement that the shard ran, and insertID the first key that it generated. The query is
+// empty if the statement does not show the keys, or may have kept existing rows.
 func (c *Capture) Query(sql []byte, mode parse.Mode, insertID uint64) (query string, rows int) {
 	stmt, err := parse.Parse(sql, mode)
 	x, ok := stmt.(*parse.InsertStmt)

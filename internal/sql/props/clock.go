@@ -12,6 +12,7 @@ func (e Env) usesClock(s Statement, uses Uses) bool {
 		// A new column gets its default, which may be NOW(), in the existing rows.
 		return x.Verb == "ALTER" && x.Object == "TABLE"
 	}
+	// The bodies of stored functions are not examined. A wrong yes costs only round trips.
 	if uses&CallsStored != 0 || callsClock(s.Tree) {
 		return true
 	}
@@ -42,6 +43,7 @@ func (e Env) usesClock(s Statement, uses Uses) bool {
 		}
 		for i := range t.Columns {
 			c := &t.Columns[i]
+			// Any expression may be, or call, NOW().
 			if usesDefaults && c.DefaultIsExpr {
 				return true
 			}
@@ -79,6 +81,7 @@ func callsClock(stmt parse.Statement) bool {
 		case *parse.FuncCall:
 			return Call(x).Is(Clock)
 		case *parse.Variable:
+			// @@timestamp is the clock itself.
 			return x.System && x.Name == "timestamp"
 		}
 		return false

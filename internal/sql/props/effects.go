@@ -48,6 +48,7 @@ func (e Env) EffectsOf(s Statement, uses Uses) *Effects {
 		f.addTable(k, t, mayWrite)
 	}
 	if e.hidesInsertID(s, uses) {
+		// The session must ask the server for the value.
 		f.setsInsertID()
 	}
 
@@ -110,6 +111,7 @@ func computesID(x *parse.InsertStmt, t *catalog.Table) bool {
 	if len(x.Columns) == 0 {
 		at = t.ColumnIndex(name)
 	}
+	// If no value was generated, the response has the ID of the last row.
 	var id parse.Expr
 	if len(x.Rows) > 0 && at >= 0 {
 		if last := x.Rows[len(x.Rows)-1].Values; at < len(last) {
@@ -123,6 +125,7 @@ func computesID(x *parse.InsertStmt, t *catalog.Table) bool {
 	}
 	switch id.(type) {
 	case nil, *parse.Literal, *parse.Param, *parse.Default:
+		// The session can tell by itself whether these ask for a generated value.
 		return false
 	}
 	return true

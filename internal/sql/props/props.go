@@ -2,9 +2,9 @@
 // it reads the clock, whether a replay repeats it, and whether a replica may run it. They include
 // the views, triggers, routines and column defaults that the statement reaches.
 //
-// The client's statement is examined on its syntax tree. Stored code has none, so the analysis reads
-// its tokens and ignores control flow. Every property therefore errs on the safe side: it may report
-// a use that never happens, but must not miss one.
+// The client's statement is examined on its syntax tree. Stored code has none, so the analysis
+// reads its tokens and ignores control flow. Every property therefore errs on the safe side: it may
+// report a use that never happens, but must not miss one.
 package props
 
 import (
@@ -19,7 +19,8 @@ import (
 type Properties struct {
 	// Uses lists the session features that the statement itself names.
 	Uses Uses
-	// Effects is the connection state to copy to and from the server. It is nil for most statements.
+	// Effects is the connection state to copy to and from the server. It is nil for most
+	// statements.
 	Effects *Effects
 	// ReplicaSafe is true if the statement has no side effects and reads only replicated data, so
 	// that read/write splitting may send it to replicas.
@@ -110,6 +111,7 @@ func (e Env) Derive(s Statement) Properties {
 		p.UsesClock = e.usesClock(s, uses)
 	}
 	if s.Class == Write {
+		// Only writes enter the redo record.
 		p.ReplayUnsafeReason = e.replayedUnsafeReason(s)
 		p.HasNondeterministicValues = p.ReplayUnsafeReason != "" && len(NondeterministicCalls(s.Tree)) > 0
 		p.OrderDependentKeys = hasOrderDependentKeys(s)

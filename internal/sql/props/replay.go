@@ -106,6 +106,8 @@ func NondeterministicCalls(stmt parse.Statement) (calls []*parse.FuncCall) {
 		case parse.Query: // it may evaluate a call once for each of its rows
 			return false
 		case *parse.FuncCall:
+			// A lock or a sequence must be used on the shard itself, and a column exists only
+			// there.
 			if isNondeterministic(x) && Call(x).Is(Generator) && hasLiteralArgs(x) {
 				calls = append(calls, x)
 				return false

@@ -34,14 +34,17 @@ func (e Env) replicaSafe(s Statement, uses Uses, effects *Effects) bool {
 			f.addTable(k, k.Table(x.Table.Name.Name), false)
 			return schema != "" && k == nil
 		case *parse.ColumnRef:
+			// s.nextval in MariaDB's Oracle mode.
 			return namesSequence(x.Name.Name)
 		case *parse.FuncCall:
+			// Drawing a value writes to the sequence.
 			if namesSequence(x.Name) || Call(x).Is(Sequence) {
 				return true
 			}
 			if IsStored(x, e.Mode) {
 				k, routine := e.function(x)
 				f.addRoutine(k, routine)
+				// A loadable function may do anything.
 				return routine == nil
 			}
 		}

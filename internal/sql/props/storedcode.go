@@ -58,6 +58,7 @@ func (f *finder) result() *Effects {
 		}
 	}
 	readsState := f.effects.InsertID || len(f.effects.Variables) > 0 || f.effects.ReadsAll
+	// Nil lets the session forward the statement without copying any state.
 	if !readsState && !f.effects.Changes() && f.effects.Unavailable == "" {
 		return nil
 	}
@@ -72,6 +73,7 @@ func (f *finder) result() *Effects {
 // addTable adds a view's definition or, if write is set, a table's triggers and defaults. t may be
 // nil.
 func (f *finder) addTable(k *catalog.Keyspace, t *catalog.Table, write bool) {
+	// Reading a table runs no code.
 	if t == nil || t.View == nil && !write {
 		return
 	}
@@ -83,6 +85,7 @@ func (f *finder) addTable(k *catalog.Keyspace, t *catalog.Table, write bool) {
 		f.scan(k, tokensOf(t.View.Definition, "", f.mode), write, true)
 		return
 	}
+	// The kind of write is not known here, so every trigger counts.
 	for _, trigger := range t.Triggers {
 		f.addBody(k, trigger.Body, trigger.SQLMode, nil)
 	}
@@ -247,8 +250,8 @@ func (s *Effects) addResources(code parse.Cursor, i int) {
 	}
 }
 
-// readsCallerCount describes a call of ROW_COUNT() or FOUND_ROWS() in the first statement of a body,
-// which refers to the client's previous statement. It returns "" if there is none.
+// readsCallerCount describes a call of ROW_COUNT() or FOUND_ROWS() in the first statement of a
+// body, which refers to the client's previous statement. It returns "" if there is none.
 func readsCallerCount(code parse.Cursor) string {
 	inDeclaration := false // declarations do not count as statements
 	for i, x := range code {
@@ -275,7 +278,8 @@ func isWrite(x parse.Lexeme) bool {
 	return slices.Contains([]string{"INSERT", "UPDATE", "DELETE", "REPLACE"}, x.Word)
 }
 
-// assignedSettings returns the targets of SET statements that are not local variables or parameters.
+// assignedSettings returns the targets of SET statements that are not local variables or
+// parameters.
 func assignedSettings(code parse.Cursor, params []catalog.Param) (names []string) {
 	local := map[string]bool{}
 	for _, p := range params {
@@ -298,7 +302,8 @@ func assignedSettings(code parse.Cursor, params []catalog.Param) (names []string
 				local[strings.ToLower(code.At(j+1).Name)] = true
 			}
 		case verb == "":
-			// The SET of UPDATE t SET a = 1 or SIGNAL ... SET MESSAGE_TEXT = '' assigns no variable.
+			// The SET of UPDATE t SET a = 1 or SIGNAL ... SET MESSAGE_TEXT = '' assigns no
+			// variable.
 			startsWrite := isWrite(x) && next != "("
 			if startsWrite || code[i:].Is("SET", "SIGNAL", "RESIGNAL") {
 				verb = x.Word

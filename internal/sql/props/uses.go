@@ -39,6 +39,7 @@ func UsesOf(stmt parse.Statement, mode parse.Mode) Uses {
 	var u Uses
 	parse.Walk(stmt, func(n parse.Node) bool {
 		if q, ok := n.(parse.Query); ok {
+			// SELECT ... INTO @a has no Variable node.
 			if into := semantics.ClausesOf(q).Into; into != nil && len(into.Vars) > 0 {
 				u |= SetsUserVars
 			}
@@ -101,6 +102,7 @@ func usesOfCall(f *parse.FuncCall) Uses {
 		}
 		return UsesLastInsertID
 	}
+	// The remaining traits need nothing from the session.
 	switch Function(f.Name) {
 	case Generator:
 		return UsesNondeterminism

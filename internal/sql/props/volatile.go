@@ -46,6 +46,7 @@ func writeOf(stmt parse.Statement) tableWrite {
 	})
 	switch x := stmt.(type) {
 	case *parse.UpdateStmt:
+		// An UPDATE stores a default only for SET a = DEFAULT.
 		return tableWrite{events: []string{"UPDATE"}, usesDefault: func(string) bool { return namesDefault }}
 	case *parse.DeleteStmt:
 		return tableWrite{events: []string{"DELETE"}, usesDefault: noColumns}
@@ -57,6 +58,7 @@ func writeOf(stmt parse.Statement) tableWrite {
 		}
 		return w
 	}
+	// LOAD DATA, and a write inside another statement, may do anything.
 	return tableWrite{events: allEvents(), usesDefault: allColumns}
 }
 
@@ -236,7 +238,8 @@ func (f *volatilityFinder) addNested(writes []tableWrite, cause string) {
 	for _, w := range writes {
 		t := f.keyspace.Table(w.table)
 		f.addWrite(w)
-		// The response reports only the IDs of the client's own table, so a replay can fix no others.
+		// The response reports only the IDs of the client's own table, so a replay can fix no
+		// others.
 		if t.AutoIncrement() != nil && w.events[0] == "INSERT" {
 			f.causes[t.Name] = cmp.Or(f.causes[t.Name], "AUTO_INCREMENT values that a trigger generates in "+t.Name)
 		}
@@ -309,6 +312,7 @@ func assignedColumns(body parse.Cursor) (columns []string) {
 		if !strings.EqualFold(x.Name, "NEW") || body.At(i+1).Word != "." {
 			continue
 		}
+		// The tokens at i are NEW, the dot and the column.
 		previous, next := body.At(i-1).Word, body.At(i+3).Word
 		mayBeOutParameter := precededInStatement(body, i, "CALL")
 		if next == ":=" || isSetTarget(previous, next) || mayBeOutParameter {

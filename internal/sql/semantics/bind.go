@@ -146,6 +146,7 @@ func windowExprs(o *parse.Over) []parse.Expr {
 	return list
 }
 
+// items binds a select list or RETURNING clause, and adds its outputs to the block.
 func (b *binder) items(list []parse.SelectItem, sc *scope) {
 	for i := range list {
 		item := &list[i]
@@ -155,6 +156,7 @@ func (b *binder) items(list []parse.SelectItem, sc *scope) {
 		}
 		b.exprs(sc, item.Expr)
 		sc.block.Outputs = append(sc.block.Outputs, &Output{
+			// An item without an alias is named after its text, as on a server.
 			Name: parse.ColumnName(sc.unit.Src, *item, b.env.Mode), Item: item, Expr: item.Expr,
 			Column: sc.unit.ColumnOf(item.Expr),
 		})
@@ -280,6 +282,7 @@ func (b *binder) exprs(sc *scope, list ...parse.Expr) {
 	}
 }
 
+// expr binds the columns, calls and subqueries in e, which may be nil.
 func (b *binder) expr(e parse.Expr, sc *scope) {
 	parse.Walk(e, func(n parse.Node) bool {
 		switch x := n.(type) {

@@ -37,6 +37,7 @@ func (b *binder) tableList(list []parse.TableExpr, sc *scope) (out *From) {
 	return out
 }
 
+// cross returns the product of two operands, either of which may be nil.
 func cross(l, r *From) *From {
 	if l == nil || r == nil {
 		return cmp.Or(l, r)
@@ -131,7 +132,8 @@ func (b *binder) commonNames(f *From) (names []string) {
 		}
 	}
 	for _, left := range f.Left.columns {
-		// Invisible columns take no part. An ambiguous name counts, and coalesce leaves it unresolved.
+		// Invisible columns take no part. An ambiguous name counts, and coalesce leaves it
+		// unresolved.
 		right, matches := findColumn(f.Right.columns, left.Name)
 		hidden := left.invisible() || right != nil && right.invisible()
 		if matches > 0 && !hidden {
@@ -204,6 +206,7 @@ func (q *Query) OutputType(i int) *catalog.Type {
 		if t == nil || t.Values != nil { // a set operation turns ENUM and SET into strings
 			return nil
 		}
+		// The server converts the arms to a wider type, which is not modeled.
 		if common != nil && t.Definition() != common.Definition() {
 			return nil
 		}
@@ -292,6 +295,7 @@ func (b *binder) stored(s *Source) {
 	case len(t.Pinned) > 0:
 		s.Kind = Pinned
 	case len(t.ColumnVindexes) == 0:
+		// Nothing says where the rows of this table are.
 		b.fail(errcode.New(errcode.NoPrimaryVindex, t.Keyspace.Name, t.Name))
 	default:
 		s.Kind = Sharded
@@ -397,6 +401,7 @@ func (b *binder) useCTE(s *Source, with scope, i int) {
 	s.export(s.Query, s.CTE.Columns)
 }
 
+// firstArm returns the leftmost block of a query, which names its columns.
 func firstArm(q parse.Query) parse.Query {
 	switch x := q.(type) {
 	case *parse.SetOpStmt:

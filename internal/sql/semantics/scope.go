@@ -47,6 +47,7 @@ func (s *scope) over(f *From) *scope {
 	return &out
 }
 
+// with returns the scope in which the definitions of w, which may be nil, are visible.
 func (s *scope) with(w *parse.With) *scope {
 	if w == nil {
 		return s
@@ -56,8 +57,10 @@ func (s *scope) with(w *parse.With) *scope {
 
 func (b *binder) unresolved(name string) { b.Unresolved[strings.ToLower(name)] = true }
 
+// record stores the meaning of a column reference and returns it.
 func (b *binder) record(c *parse.ColumnRef, sc *scope, ref Ref) Ref {
 	sc.unit.Refs[c] = ref
+	// A plan must then keep every column of this name for the server to choose from.
 	if ref == (Ref{}) {
 		b.unresolved(c.Name.Name)
 	}
@@ -110,6 +113,7 @@ func (b *binder) sameName(s *Source, x, y string) bool {
 // lookupColumn searches the tables of one scope.
 func (b *binder) lookupColumn(c *parse.ColumnRef, s *scope) (ref Ref, found bool) {
 	columns, sources := b.visible(s.from, c.Table)
+	// An ambiguous name also ends the search, without a column.
 	if column, matches := findColumn(columns, c.Name.Name); matches > 0 {
 		return Ref{Column: column}, true
 	}
@@ -169,7 +173,8 @@ func lookupOutput(c *parse.ColumnRef, outputs []*Output) (ref Ref, found bool) {
 	return ref, found
 }
 
-// lookupAmong searches a subset of the block's columns. It may modify the list, which may have nils.
+// lookupAmong searches a subset of the block's columns. It may modify the list, which may have
+// nils.
 func (b *binder) lookupAmong(c *parse.ColumnRef, columns []*Column) (Ref, bool) {
 	qualifier := c.Table.Name.Name
 	columns = slices.DeleteFunc(columns, func(x *Column) bool {
@@ -236,9 +241,11 @@ func (b *binder) resolve(c *parse.ColumnRef, sc *scope) Ref {
 		item, isOutput := lookupOutput(c, s.block.Outputs)
 		if isColumn {
 			// In a window, the flavors disagree about that. The alias may belong to a later item.
-			conflicts := isOutput && item.Column != ref.Column
-			if s.clause == inWindow && (conflicts || !isOutput && s.hasAlias(c)) {
-				return Ref{}
+			if s.clause == inWindow {
+				namesOtherItem := isOutput && item.Column != ref.Column
+				if namesOtherItem || !isOutput && s.hasAlias(c) {
+					return Ref{}
+				}
 			}
 			return ref
 		}

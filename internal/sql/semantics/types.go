@@ -68,10 +68,13 @@ func Comparable(a, b *catalog.Type) bool {
 	case a == nil || b == nil || class != Classify(b).Class:
 		return false
 	case class == Exact:
+		// Integers and decimals compare by value, whatever their sizes.
 		return true
 	case class == Text:
+		// With two collations, only one of them decides.
 		return a.Collation == b.Collation
 	case class == Temporal:
+		// A TIMESTAMP is converted through the time zone, and a TIME through the current date.
 		return a.Base == b.Base
 	}
 	return a.Definition() == b.Definition()
@@ -89,6 +92,7 @@ func (u *Unit) TypeOf(e parse.Expr) Type {
 	case *parse.IsExpr, *parse.InExpr, *parse.Between:
 		return Type{Class: Exact, Digits: 1}
 	case *parse.Unary:
+		// A sign keeps the type of a number, but converts a string to DOUBLE.
 		if t := u.TypeOf(x.Expr); t.Numeric() && (x.Op == "-" || x.Op == "+") {
 			return t
 		}
@@ -102,6 +106,7 @@ func (u *Unit) TypeOf(e parse.Expr) Type {
 		return u.commonType(results)
 	case *parse.FuncCall:
 		if x.Schema.Name == "" {
+			// A qualified name is a stored function, even if it is called COUNT.
 			return u.callType(x)
 		}
 	}
@@ -181,6 +186,7 @@ func (u *Unit) callType(f *parse.FuncCall) Type {
 	case "MIN", "MAX", "COALESCE", "IFNULL":
 		return u.commonType(f.Args)
 	case "IF":
+		// The condition does not affect the type.
 		return u.commonType(f.Args[min(1, len(f.Args)):])
 	case "ABS", "SUM", "AVG":
 		t := u.commonType(f.Args)

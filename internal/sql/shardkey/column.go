@@ -105,7 +105,9 @@ func (c *column) convertAndNormalize(v vindex.Value, u use, buf []byte) (_ vinde
 	return v, true
 }
 
+// refusal returns the error for a value whose stored form is not certain.
 func (c *column) refusal(v vindex.Value) error {
+	// The hint names the most specific cause that applies.
 	next := "write the value as SELECT would return it"
 	switch {
 	case len(c.variants) > 0:

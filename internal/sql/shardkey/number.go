@@ -194,8 +194,8 @@ func (c *column) toInteger(v vindex.Value, u use, buf []byte) (vindex.Value, boo
 	isCanonical := len(digits) > 0 && len(rest) == 0 && digits[0] != '0'
 	if !isCanonical || v.Kind == vindex.Float {
 		n, approximate, ok := c.numberOf(v)
-		// An assignment rounds 1.5 and ignores the x of '1x'. For a comparison, all shards are asked
-		// instead, also if a DOUBLE is too coarse to tell neighboring integers apart.
+		// An assignment rounds 1.5 and ignores the x of '1x'. For a comparison, all shards are
+		// asked instead, also if a DOUBLE is too coarse to tell neighboring integers apart.
 		tooCoarse := approximate && n.width() > doubleDigits
 		namesOneKey := n.hasScale(0) && !tooCoarse
 		if !ok || u == comparison && !namesOneKey {
@@ -299,10 +299,12 @@ func (c *column) normalizeNumber(v vindex.Value) vindex.Value {
 	if c.Kind == value.KindInt || c.Kind == value.KindUint {
 		return v
 	}
+	// -0.0 equals 0.0, so both must have one key.
 	if !bytes.ContainsAny(v.Raw, "123456789") {
 		v.Raw = bytes.TrimPrefix(v.Raw, []byte("-"))
 	}
 	if c.input == vindex.InputNumber {
+		// A DECIMAL 5.00 then goes to the same shard as the integer 5.
 		whole, fraction, _ := bytes.Cut(v.Raw, []byte("."))
 		if len(whole) > 0 && !bytes.ContainsRune(whole, 'e') && len(bytes.TrimLeft(fraction, "0")) == 0 {
 			return integer(whole)

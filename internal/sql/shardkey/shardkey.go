@@ -163,6 +163,7 @@ const (
 	storedRow
 )
 
+// wrap returns the vindex with a conversion for the given use in front of it.
 func (k *Key) wrap(u use) vindex.Vindex {
 	switch v := k.vindex.(type) {
 	case vindex.MultiColumn:
@@ -171,6 +172,7 @@ func (k *Key) wrap(u use) vindex.Vindex {
 		return &single{v, &k.columns[0], u}
 	case vindex.Lookup:
 		if u == comparison {
+			// Only a search needs a converted value. A write stores the row's own.
 			return &Lookup{v, &k.columns[0]}
 		}
 	}
@@ -183,8 +185,8 @@ type Lookup struct {
 	column *column
 }
 
-// SearchValue returns the value to search for in the lookup table, for the condition column = v. ok is
-// false if the table cannot answer the condition, so that all shards must be queried.
+// SearchValue returns the value to search for in the lookup table, for the condition column = v. ok
+// is false if the table cannot answer the condition, so that all shards must be queried.
 func (l *Lookup) SearchValue(v vindex.Value) (_ vindex.Value, ok bool) {
 	v, ok = l.column.convert(v, comparison, nil)
 	return v, ok && l.column.exact
@@ -277,6 +279,7 @@ func (c *column) key(v vindex.Value, u use, buf []byte) (key vindex.Value, ok bo
 	return key, ok
 }
 
+// uncertain handles a value without one key: a read asks all shards, and a write is refused.
 func (c *column) uncertain(v vindex.Value, u use) (vindex.Dest, error) {
 	if u == comparison {
 		return vindex.Dest{Kind: vindex.DestRange}, nil

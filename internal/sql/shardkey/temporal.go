@@ -20,8 +20,10 @@ const (
 // because the servers' time zone tables define them.
 func zoneOffset(zone string, serverUTC bool) (seconds int, known bool) {
 	if zone == "" || zone == "utc" {
+		// An unset zone is the server's default, which is known only if it is UTC.
 		return 0, serverUTC || zone != ""
 	}
+	// An offset has the form +05:30. A name fails to parse.
 	h, m, _ := strings.Cut(zone[1:], ":")
 	hours, errHours := strconv.Atoi(h)
 	minutes, errMinutes := strconv.Atoi(m)

@@ -32,6 +32,7 @@ func isUTF8(charset string) bool {
 func singleByte(charset string) *charmap.Charmap {
 	switch charset {
 	case "latin1":
+		// MySQL's latin1 is not ISO 8859-1.
 		return charmap.Windows1252
 	case "latin2":
 		return charmap.ISO8859_2
@@ -65,6 +66,7 @@ func encodes(charset string, r rune) bool {
 	case "ascii":
 		return r < utf8.RuneSelf
 	case "utf8mb3", "utf8", "ucs2":
+		// These end with the Basic Multilingual Plane.
 		return r <= 0xffff
 	}
 	if table := singleByte(charset); table != nil {
@@ -297,7 +299,8 @@ func (c *column) toAddress(v vindex.Value, buf []byte) (vindex.Value, bool) {
 	case c.Base != "inet6" || !addr.Is6():
 		return v, false
 	}
-	// Unlike netip, the server abbreviates a single group of zeros, and prints ::102:304 as ::1.2.3.4.
+	// Unlike netip, the server abbreviates a single group of zeros, and prints ::102:304 as
+	// ::1.2.3.4.
 	loneZero := slices.Contains(strings.Split(string(v.Raw), ":"), "0") && !bytes.Contains(v.Raw, []byte("::"))
 	ipv4Suffix := bytes.HasPrefix(v.Raw, []byte("::")) && bytes.Count(v.Raw, []byte(":")) == 3 && !addr.Is4In6()
 	return v, !loneZero && !ipv4Suffix

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // columnKind describes how a result column is computed.
@@ -132,16 +133,6 @@ var aggregates = []string{
 
 func isAggregate(name string) bool { return slices.Contains(aggregates, name) }
 
-// nondeterministicFuncs lists functions that can return different values when a row is added and
-// when it is removed.
-var nondeterministicFuncs = []string{
-	"NOW", "CURRENT_TIMESTAMP", "SYSDATE", "CURDATE", "CURRENT_DATE", "CURTIME", "CURRENT_TIME", "UTC_TIMESTAMP",
-	"UTC_DATE", "UTC_TIME", "LOCALTIME", "LOCALTIMESTAMP",
-	"UNIX_TIMESTAMP", "RAND", "UUID", "UUID_SHORT", "USER", "CURRENT_USER", "SESSION_USER", "SYSTEM_USER", "DATABASE",
-	"SCHEMA", "CONNECTION_ID", "LAST_INSERT_ID", "FOUND_ROWS", "ROW_COUNT",
-	"SLEEP", "VERSION", "GET_LOCK", "RELEASE_LOCK", "NEXTVAL", "LASTVAL",
-}
-
 // checkDeterministic rejects expressions that depend on anything but the row.
 func checkDeterministic(e parse.Expr) (err error) {
 	parse.Walk(e, func(n parse.Node) bool {
@@ -153,7 +144,8 @@ func checkDeterministic(e parse.Expr) (err error) {
 				err = unsupported("expressions must not contain a subquery")
 			}
 		case *parse.FuncCall:
-			if slices.Contains(nondeterministicFuncs, n.Name) || isAggregate(n.Name) || n.Schema.Name != "" {
+			// The value must be the same when a row is added and when it is removed.
+			if props.Function(n.Name) != 0 || isAggregate(n.Name) || n.Schema.Name != "" {
 				err = unsupported("function %s is not a deterministic function of the row", n.Name)
 			}
 		}
