@@ -289,13 +289,17 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	at := 0
 	for i, t := range c.Tables {
 		if (&copier{Config: Config{Tables: []Table{t}}}).checkStatement(q) != nil {
-			affected, at = append(affected, t), i
+			affected = append(affected, t)
+			at = i
 		}
 	}
 	suspension := suspend(statementReason(q), affected...)
 	parsed, _ := parse.Parse([]byte(q.Text), q.Mode())
 	x, ok := parsed.(*parse.DDLStmt)
-	if !ok || len(x.Tables) != 1 || len(affected) != 1 || len(txn.Rows) > 0 {
+	// Only DDL on one table can be repeated on the targets, and only without rows in its
+	// transaction.
+	isSingleTableDDL := ok && len(x.Tables) == 1 && len(affected) == 1
+	if !isSingleTableDDL || len(txn.Rows) > 0 {
 		return suspension
 	}
 	if x.Object == "TRIGGER" && affected[0].TargetName != "" {
@@ -317,8 +321,10 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	_, applies := errors.AsType[*ddlEvent](err)
 	_, isAlter := errors.AsType[*DDLError](err)
 	_, recopying := c.progress.Stale[affected[0].Name]
+	// The statement could name an index that the targets do not have yet.
+	lacksIndexes := c.Recovery.DefersIndexes && !c.progress.Done
 	switch {
-	case err == nil, applies && !recopying && (c.progress.Done || !c.Recovery.DefersIndexes):
+	case err == nil, applies && !recopying && !lacksIndexes:
 		return err
 	case isAlter && c.Recovery.StopAtAlter:
 		return &DDLError{error: stopErr, CanApply: true}

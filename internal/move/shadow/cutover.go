@@ -272,7 +272,8 @@ func (c *Cutover) revertSQL(ctx context.Context) (string, error) {
 	if len(clauses) > 0 {
 		statements = append(statements, begin+" "+strings.Join(clauses, ", "))
 	}
-	// Diff fails only for foreign keys and unknown syntax, and the revert does not depend on its description.
+	// Diff fails only for foreign keys and unknown syntax, and the revert does not depend on its
+	// description.
 	changes, _ := schemadiff.Diff(schemas[0], schemas[1], ddl.ModeOf("", c.Conn.ServerVersion()))
 	for _, change := range changes {
 		statements = append(statements, change.SQL)

@@ -122,9 +122,11 @@ func DefinerSQL(definer string) string {
 // Equal reports whether two objects of the same database have the same definition and settings. It
 // ignores the status of events, white space and the quoting of names.
 func Equal(a, b *Object) bool {
-	return a.GetDefiner() == b.GetDefiner() && a.GetSqlMode() == b.GetSqlMode() && a.GetTimeZone() == b.GetTimeZone() &&
-		a.GetCollationConnection() == b.GetCollationConnection() &&
-		a.GetDatabaseCollation() == b.GetDatabaseCollation() && SameCode(a, b)
+	sameSession := a.GetSqlMode() == b.GetSqlMode() && a.GetTimeZone() == b.GetTimeZone()
+	sameCollations := a.GetCollationConnection() == b.GetCollationConnection() &&
+		a.GetDatabaseCollation() == b.GetDatabaseCollation()
+	sameSettings := a.GetDefiner() == b.GetDefiner() && sameSession && sameCollations
+	return sameSettings && SameCode(a, b)
 }
 
 // SameCode is like Equal but ignores the definer and the settings.

@@ -109,7 +109,8 @@ func (s *Sessions) OutdatedTargets(
 		if !slices.ContainsFunc(want, func(text string) bool {
 			switch {
 			case spec.GetInto() != "":
-				return tabledef.StripDeferredIndexes(tabledef.StripConstraints(text)) == tabledef.StripDeferredIndexes(have)
+				return tabledef.StripDeferredIndexes(tabledef.StripConstraints(text)) ==
+					tabledef.StripDeferredIndexes(have)
 			case copying && slices.Contains(e.GetCreatedTables(), name):
 				return text == have || tabledef.StripDeferredIndexes(text) == have
 			}

@@ -97,8 +97,8 @@ func (db Database) CollationOf(options parse.Options, inherited string) string {
 	case charset == "utf8mb4" && !db.Flavor.IsMariaDB():
 		collation = "utf8mb4_0900_ai_ci"
 	default:
-		// The real name may differ, as for latin1_swedish_ci, but every other default collation also
-		// ignores case and trailing spaces.
+		// The real name may differ, as for latin1_swedish_ci, but every other default collation
+		// also ignores case and trailing spaces.
 		collation = charset + "_general_ci"
 	}
 	if options.Get("BINARY") != nil && collation != "binary" {
