@@ -75,6 +75,7 @@ func (t *Tree) Decompose(fetch func(*semantics.Source) bool, dependencies bool) 
 		routes := d.routesOf(s, s.Join, fetch)
 		for _, r := range routes {
 			if d.isWhole(r.Inputs[0]) {
+				// A ranking needs every row, so no condition may select rows or shards.
 				r.Target = Target{Keyspace: r.Inputs[0].Table.Keyspace}
 				continue
 			}
@@ -186,6 +187,7 @@ func (d *Decomposition) mergeOnce(routes []*Route) []*Route {
 			if !byUniqueKey && !bothPlaced {
 				continue
 			}
+			// Either side may drive. A reference table cannot, because every shard has its rows.
 			if d.colocate(r.Inputs, other.Inputs) == nil && d.colocate(other.Inputs, r.Inputs) == nil {
 				continue
 			}
@@ -226,6 +228,7 @@ func hasUniqueKey(s *semantics.Source, ok func(*semantics.Column) bool) bool {
 // alone it depends. It reports whether there is such a route.
 func (d *Decomposition) mergeOuter(routes []*Route, outer *Join) bool {
 	tables := outer.Sources()
+	// A derived table is evaluated by the final query.
 	if !all(tables, (*semantics.Source).Stored) {
 		return false
 	}
@@ -271,6 +274,7 @@ func (d *Decomposition) pushFilters(r *Route) {
 	// of an outer join, would turn the rows that it rejects into rows of NULLs.
 	for _, cond := range r.within.Conds {
 		x := d.inspectCond(cond)
+		// The condition has moved with its outer join, or its subquery needs a complete ranking.
 		if cond.Pushed || slices.ContainsFunc(x.tables, d.isWhole) {
 			continue
 		}
@@ -278,6 +282,7 @@ func (d *Decomposition) pushFilters(r *Route) {
 		if evaluable && x.subquery { // the subquery's rows must be on the same shard
 			evaluable = !sources[0].Open && d.colocate(sources, x.tables) != nil
 		}
+		// A part of the condition may still reduce the rows.
 		if !evaluable {
 			d.pushDisjunction(r, cond)
 			continue

@@ -368,6 +368,7 @@ func (t *Tree) target(inputs []*semantics.Source) Target {
 	best := Target{Keyspace: keyspace}
 	for _, s := range inputs {
 		for _, k := range t.keysOf(s) {
+			// One fixed key selects one shard, which nothing can improve on.
 			if values := t.constants(k); values != nil {
 				return Target{Keyspace: keyspace, Key: k.Key, Values: values}
 			}

@@ -94,6 +94,8 @@ func (d *Decomposition) group(r *Route) bool {
 		}
 	}
 	d.project(&grouped)
+	// GROUP BY must tell apart all values that the final query can, and a search score belongs to
+	// one row.
 	if r.Inputs[0].Open || len(grouped.Matches) > 0 || !all(grouped.Columns, groupable) {
 		return false
 	}
@@ -250,6 +252,7 @@ func (d *Decomposition) pushLimit(r *Route) {
 	}
 
 	order := s.Order
+	// An arm of UNION ALL ... LIMIT n contributes at most its own first n rows.
 	if s.union != nil {
 		order = d.unionOrder(s)
 	}
@@ -262,6 +265,7 @@ func (d *Decomposition) pushLimit(r *Route) {
 		return term.Expr != nil && d.plain(s.Unit, term.Expr, r.Sources()) && !d.plain(s.Unit, term.Expr, nil)
 	}
 	if ok && all(order, canSortBy) {
+		// The skipped rows may all be on one shard.
 		r.Order = order
 		r.Limit = max(count+offset, 1) // 0 would mean no limit
 	}

@@ -44,6 +44,7 @@ func (p *assignmentPlanner) planAssignments() {
 	var returning []*plan.Text
 	for _, o := range p.Root.Outputs {
 		item := plan.FixedText("NULL")
+		// The shard evaluates the item with the client's name for it.
 		if o.Expr != nil {
 			item = p.shardExpr(o.Expr, nil)
 			p.b.guard(o.Item.Span) // the name of a + 1 contains its literal
@@ -78,6 +79,7 @@ func (p *assignmentPlanner) refuse(what string) {
 // joins tables updates only the first in place, and only if it does not read that table again.
 func (p *assignmentPlanner) sequential() bool {
 	for s := p.target.Source; s != nil; s = s.Block.View {
+		// For any later table, the server first computes all new values from the old rows.
 		if s != s.Block.Sources[0] {
 			return false
 		}
@@ -203,6 +205,7 @@ func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *p
 		if !p.b.env.Mode.MariaDB && isFloat(p.ColumnOf(e)) {
 			usedAsNumber = true // MySQL stores all digits even in a string column
 		}
+		// A server stores 1 / 3 in a string column with all its hidden digits.
 		storedAsText := !usedAsNumber && column != nil && part == semantics.Unparen(e)
 		padded := storedAsText && p.isQuotient(part)
 		precise := padded || usedAsNumber && place.inexact
@@ -243,6 +246,7 @@ func (p *assignmentPlanner) keep(ed *editor, n parse.Node, column *semantics.Col
 			p.refuse("a computed column of a view that uses a column that the same SET assigns")
 			return
 		}
+		// The client's alias and the view's column names do not exist in that statement.
 		ed.substitute(x.Span, plan.FixedText(value.Ident(c.Name)))
 	case *parse.Default:
 		if name := x.Column.Name; name != "" {
@@ -278,6 +282,7 @@ func (p *assignmentPlanner) keep(ed *editor, n parse.Node, column *semantics.Col
 			p.refuse(x.Name + "() of a column that the same SET assigns")
 			return
 		}
+		// A replay will call it again, so it decides whether the write is safe for replay.
 		p.b.keptCalls = append(p.b.keptCalls, x)
 	}
 }

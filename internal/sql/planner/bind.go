@@ -72,6 +72,8 @@ func (b *builder) subplan(t *plan.Text) (*plan.Plan, error) {
 func (b *builder) derive(t *plan.Text) (*builder, parse.Statement, error) {
 	client := b.root()
 	sub := &builder{env: b.env, client: client}
+	// The text is rendered with this statement's literals, so that it can be parsed. origin lets
+	// the resulting plan refer to the client's slots again.
 	sub.src, sub.origin = t.Trace(client.src, client.slots)
 	var ok bool
 	if sub.slots, ok = parse.Slots(sub.src, b.env.Mode); !ok {
@@ -164,6 +166,7 @@ func (b *builder) analyze(stmt parse.Statement) (*analysis, error) {
 		case s.Table != nil:
 			b.recordTable(s.Table.Keyspace.Name, s.Table.Name)
 		case s.Kind == semantics.System && schema != "information_schema":
+			// Such as mysql.user or performance_schema.threads.
 			b.recordTable(schema, s.Ref.Table.Name.Name)
 		}
 	}
@@ -240,6 +243,7 @@ func (a *analysis) Key(t *vschema.Table, cv *vschema.ColumnVindex) *shardkey.Key
 // Routable implements logical.Context.
 func (a *analysis) Routable(e semantics.Expr) bool {
 	_, ok := a.value(e)
+	// The session plans again with Unbound after a vindex has failed to map a value.
 	return ok && !a.b.env.Unbound
 }
 
@@ -261,6 +265,7 @@ func (a *analysis) Guard(e semantics.Expr) { a.owner(e.Unit).guard(e.Node.Range(
 // EffectOfCall implements logical.Context.
 func (a *analysis) EffectOfCall(f *parse.FuncCall) logical.Effect {
 	env := a.b.env
+	// A function that counts in a user variable must see all rows on one connection.
 	if stored := env.Catalog.Keyspace(cmp.Or(f.Schema.Name, env.Keyspace)).Function(f.Name); stored != nil {
 		if isStoredAggregate(stored, env.Mode) || env.Props().ChangesState(f) {
 			return logical.Serial

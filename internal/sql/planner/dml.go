@@ -231,6 +231,7 @@ func (d *dmlPlanner) tracks(t *dmlTarget) bool {
 // raisesCounter reports whether the statement assigns a column that gateways generate.
 func (d *dmlPlanner) raisesCounter(t *dmlTarget) bool {
 	counted := d.b.env.Counted(t.Table)
+	// After SET id = 1000, the next generated ID must be greater, as on one server.
 	return counted != nil && t.changes(counted.Name)
 }
 
@@ -245,6 +246,7 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 			return nil, err
 		}
 		needsRows = needsRows || d.tracks(t) || d.raisesCounter(t)
+		// The source of a reference table counts too, although its keyspace has one shard.
 		if hasCopies(t.Source) {
 			copied = t
 		}
@@ -259,6 +261,7 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 	}
 	switch {
 	case copied != nil:
+		// This comes before routing, which would choose just any one copy.
 		return d.reference(copied, needsRows)
 	case needsRows:
 		return d.modify(nil, "keys or lookup vindexes must be maintained")
@@ -273,6 +276,7 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 	ed := d.qualify()
 	direct := &plan.Route{Keyspace: shards.keyspace, Dest: shards.dest, Write: true}
 	if direct.Dest.Lookup == nil {
+		// With a lookup vindex, every selected shard gets the whole list.
 		direct.PerShardList = d.divideInList(ed, shards)
 	}
 	direct.Text = ed.compile(d.b.statementSpan())

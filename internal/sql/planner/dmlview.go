@@ -49,6 +49,7 @@ func (m *modifier) expose(c *semantics.Column) string {
 // readTargets replaces the views that contain targets with their queries. It also replaces a copy
 // of a reference table with its source, where all writers take their first lock.
 func (m *modifier) readTargets() {
+	// Columns such as shop.v.a would not match the derived table that replaces the view.
 	replaced := map[string]bool{}
 	for _, s := range m.Root.Block.Sources {
 		if text := m.targetText(s); text != nil {

@@ -73,6 +73,7 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 	expr := func(u *semantics.Unit, n parse.Node) *plan.Text { return g.shardText(r, u, n) }
 	w := joinWriter{source: g.shardTable, column: columnName, expr: expr, pushed: true}
 	where := w.conditions(&r.Join)
+	// The final query still evaluates the conditions from which these follow.
 	for _, filter := range r.Implied {
 		where = append(where, g.implied(r, filter))
 	}
@@ -144,6 +145,7 @@ func (g *gatherer) shardTable(s *semantics.Source) *plan.Text {
 	}
 	ed := &editor{b: g.owner(s.Block.Unit)}
 	if s.Kind == semantics.System {
+		// Each server must report only its own keyspace; see routeSystem.
 		ed.filterDatabases(s, plan.SchemasText())
 	} else {
 		ed.qualifyTable(s)

@@ -75,6 +75,7 @@ func (g *gatherer) finalClauses(ed *editor, q *semantics.Query) {
 	if x, ok := q.Node.(*parse.TableStmt); ok { // TABLE t allows no alias
 		span := parse.Span{Start: x.Start, End: x.Table.End}
 		if q.With != nil {
+			// The WITH clause has been replaced above.
 			span.Start = q.With.End
 		}
 		ed.substitute(span, plan.Wrap("SELECT * FROM ", g.finalTable(q.Tables[x]), ""))
@@ -114,6 +115,7 @@ func (g *gatherer) finalBlock(ed *editor, s *logical.Select, generated map[parse
 	text := plan.Wrap("FROM ", w.from(s.Join), "")
 	text.AddClause(" WHERE ", " AND ", w.conditions(s.Join))
 	ed.substitute(parse.Span{Start: sel.FromSpan.Start, End: max(sel.FromSpan.End, sel.WhereSpan.End)}, text)
+	// The caller's walk must not edit what has just been written.
 	generated[sel.Where] = true
 	for _, table := range sel.From {
 		generated[table] = true
@@ -148,6 +150,7 @@ func (g *gatherer) finalStar(ed *editor, s *logical.Select, item *parse.SelectIt
 				columns = append(columns, plan.FixedText(g.finalColumn(o.Column)+" AS "+value.Ident(o.Name)))
 			}
 		}
+		// The aliases restore the names that merging has changed.
 		ed.substitute(item.Span, plan.JoinTexts(columns, ", "))
 	}
 }
@@ -222,6 +225,7 @@ func (g *gatherer) finalTable(s *semantics.Source) *plan.Text {
 	as := " AS " + value.Ident(s.Name)
 	switch r := g.parts.RouteOf[s]; {
 	case r != nil:
+		// The alias lets the client's qualified columns stay as they are.
 		return plan.Wrap("", g.tableName(r), " AS "+g.alias(r))
 	case s.CTE != nil: // a recursive reference names the use that is being defined
 		return plan.FixedText(g.cteName(cmp.Or(s.Target, s)) + as)
@@ -299,6 +303,7 @@ func (g *gatherer) finalWith(q *semantics.Query) *plan.Text {
 		previous := ""
 		for _, use := range q.Uses[cte] {
 			name := g.cteName(use)
+			// These uses share one definition.
 			if name == previous {
 				continue
 			}

@@ -61,6 +61,7 @@ func (a *analysis) gather() (*plan.Plan, error) {
 			g.op.Origins = append(g.op.Origins, originOf(o.Column))
 		}
 	}
+	// The Gather is built in any case, because it is the fallback of a Join.
 	if join := g.join(); join != nil {
 		return &plan.Plan{Root: join, Reason: "the gateway pairs rows with equal integer keys"}, nil
 	}
@@ -102,6 +103,7 @@ func (g *gatherer) chooseServer() error {
 		return true
 	})
 	names := slices.Sorted(maps.Keys(required))
+	// No server has the functions or temporary tables of two keyspaces.
 	if len(names) > 1 {
 		return errcode.New(errcode.CrossKeyspace, strings.Join(names, ", "))
 	}
@@ -163,6 +165,7 @@ func (t *tableBuilder) add(c plan.GatherColumn, e *plan.Text) {
 
 // compute adds a column for an expression and returns its qualified name.
 func (t *tableBuilder) compute(kind string, typ catalog.Type, e *plan.Text) string {
+	// The position makes the name unique. An aggregate over no rows can be NULL.
 	name := "_" + strings.ToLower(kind) + strconv.Itoa(len(t.Columns)+1)
 	t.add(plan.GatherColumn{Name: name, Type: typ, Nullable: true}, e)
 	return t.alias + "." + name
@@ -234,6 +237,7 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 
 // define returns the n-th column of r's temporary table, which is a copy of c.
 func (g *gatherer) define(r *logical.Route, c *semantics.Column, n int) plan.GatherColumn {
+	// A NOT NULL column of a merged outer join can still be NULL.
 	outerJoined := !slices.Contains(r.Inputs, c.Source)
 	out := plan.GatherColumn{Name: c.Name, Type: *c.Type, Nullable: c.Def.Nullable || outerJoined, Origin: originOf(c)}
 	if len(r.Sources()) > 1 { // merged tables may have columns of the same name
@@ -271,6 +275,7 @@ func (g *gatherer) partial(t *tableBuilder, r *logical.Route, f *parse.FuncCall)
 	// A sum of counts is a DECIMAL, and NULL without rows, where COUNT is an integer and 0.
 	switch {
 	case f.Name == "MIN" || f.Name == "MAX":
+		// The partial result keeps the column's type, and so its collation.
 		return f.Name + "(" + addColumn(f.Name, *unit.ColumnOf(f.Args[0]).Type) + ")"
 	case f.Star && r.Optional():
 		// COUNT(*) also counts the row of NULLs that an outer join adds.
@@ -290,6 +295,7 @@ func (g *gatherer) partial(t *tableBuilder, r *logical.Route, f *parse.FuncCall)
 	if f.Name == "SUM" {
 		return sum
 	}
+	// What remains is AVG.
 	printed := g.UseOfAverage(r.Select, f) == logical.Printed
 	if printed || argType.Class != semantics.Exact || g.b.env.Mode.MariaDB {
 		return "(" + sum + " / SUM(" + addCount() + "))"
@@ -304,9 +310,11 @@ func (g *gatherer) partial(t *tableBuilder, r *logical.Route, f *parse.FuncCall)
 func (g *gatherer) keyFilter(filter logical.KeyFilter) plan.KeyFilter {
 	out := g.keyFilterOn(filter.Column, filter.Operator, filter.Type)
 	for _, r := range filter.After {
+		// The executor knows tables by their position in the loading order.
 		out.After = append(out.After, slices.Index(g.parts.Routes, r))
 	}
 	var values *plan.Text
+	// The keys are the values of a join column, or else the result of a scalar subquery.
 	if filter.From != nil {
 		out.Source = columnName(filter.From)
 		out.Copied = g.names[filter.From]

@@ -106,6 +106,7 @@ func (ins *insertPlanner) findTable() (err error) {
 	for _, table := range op.Copies {
 		ins.b.recordTable(table.Keyspace.Name, table.Name)
 	}
+	// The shards' statements always list their columns, with the names that the table has.
 	op.Columns = ins.listedColumns()
 	for i, name := range op.Columns {
 		op.Columns[i] = ins.tableColumn(name)
@@ -173,6 +174,7 @@ func (ins *insertPlanner) planText() error {
 		}
 		return true
 	})
+	// The executor puts a table name, the columns and each shard's rows between these parts.
 	op.Head = ins.ed.compile(parse.Span{End: x.Table.Start})
 	op.Partition = ins.ed.compile(x.Partition)
 	op.Returning = ins.ed.compile(x.ReturningSpan)
@@ -187,6 +189,7 @@ func (ins *insertPlanner) planText() error {
 		row := make([]plan.InsertValue, len(values))
 		for j, e := range values {
 			row[j] = ins.b.insertValue(e)
+			// The gateway can route by a constant. Any other value is an expression for a server.
 			if row[j].Default || row[j].Known {
 				continue
 			}
@@ -287,6 +290,7 @@ func (ins *insertPlanner) findNeeded() {
 	}
 	slices.Sort(op.Needed)
 	op.Needed = slices.Compact(op.Needed)
+	// With a constant default, a row that omits the column can be routed without staging.
 	op.Defaults = map[int]plan.ValueRef{}
 	for _, at := range op.Needed {
 		if ref, ok := constantDefault(&ins.def.Columns[at]); ok {
@@ -347,6 +351,7 @@ func BulkRows(src []byte, batch parse.Span, mode parse.Mode) ([][]plan.InsertVal
 
 // insertValue describes one value of a row.
 func (b *builder) insertValue(e parse.Expr) plan.InsertValue {
+	// DEFAULT(a) is an ordinary expression, which may name another column.
 	if d, ok := e.(*parse.Default); ok && d.Column.Name == "" {
 		return plan.InsertValue{Default: true}
 	}

@@ -41,9 +41,11 @@ func (ins *insertPlanner) pushDown() *plan.Plan {
 	}
 
 	writer, ok := env.Key(table, primary).Writer().(vindex.Functional)
+	// Several rows may belong to several shards, also in later statements of the same form.
 	if !ok || len(op.Rows) != 1 {
 		return nil
 	}
+	// An expression such as 1 + 1 must be evaluated by a server first.
 	key := ins.rows()[0][ins.keyPosition()]
 	switch x := key.(type) {
 	case *parse.Param:
@@ -88,6 +90,7 @@ func (ins *insertPlanner) pushSelect() *plan.Plan {
 	if err != nil {
 		return nil
 	}
+	// The query must itself stay within shards, and must be a single SELECT.
 	shards := query.route()
 	block := query.Root.Unparen().Block
 	if shards == nil || block == nil {
@@ -111,6 +114,7 @@ func (ins *insertPlanner) pushSelect() *plan.Plan {
 	if converts || !isSharded(from.Source) {
 		return nil
 	}
+	// The copied column must be the source's own sharding key, under an equivalent vindex.
 	source := from.Source.Table
 	if source.Primary().Index(from.Name) != 0 ||
 		!shardkey.Colocated(b.env.Key(table, table.Primary()), b.env.Key(source, source.Primary())) {
@@ -126,6 +130,7 @@ func (ins *insertPlanner) pushSelect() *plan.Plan {
 	if read == nil || query.checkDistributable() != nil {
 		return nil
 	}
+	// Any operator above the route, such as for DISTINCT, combines the rows of several shards.
 	if _, independent := read.Root.(*plan.Route); !independent || block.Limit != nil {
 		return nil
 	}
@@ -148,6 +153,7 @@ func hasOuterJoin(f *semantics.From) bool {
 // subqueriesLocal reports whether the shard of each row can evaluate the subqueries of x, which is
 // the statement without some of its clauses.
 func (ins *insertPlanner) subqueriesLocal(x parse.InsertStmt) bool {
+	// Copies must not each evaluate a subquery, and the analysis below needs a plain table.
 	if ins.op.Copies != nil || ins.target.IsView() {
 		return false
 	}
@@ -243,6 +249,7 @@ func (ins *insertPlanner) gatherValues() (err error) {
 		return err
 	}
 	op.Source.Final = op.Source.Final.TrimPrefix(verb)
+	// If each shard can evaluate its own rows, the gathered tables are needed only for staging.
 	op.Staged = op.Staged || op.Searches || !ins.subqueriesLocal(*ins.stmt)
 
 	// MySQL rejects a subquery that reads the target directly. With a gathered copy, it would not.
@@ -327,6 +334,7 @@ func (ins *insertPlanner) viewTable() (table *semantics.Source, err error) {
 			block := c.Source.Query.Unparen().Block
 			switch {
 			case checksRows(c.Source):
+				// An insert into the table would not check the view's condition.
 				return nil, refuse("with CHECK OPTION")
 			case block == nil || len(block.Sources) != 1:
 				return nil, refuse("of several tables")

@@ -59,6 +59,7 @@ func (a *analysis) merge(shards *routing, ed *editor) *plan.Plan {
 			return nil
 		}
 	}
+	// The text is compiled last, when the operators have added their hidden columns.
 	route.PerShardList = a.divideInList(ed, shards)
 	route.Text = ed.compile(a.b.statementSpan())
 	return p
@@ -84,6 +85,7 @@ func (m *merger) operators(route *plan.Route, stages logical.Stages) plan.Op {
 		root = &plan.Merge{Input: route, Keys: order}
 	}
 	if !stages.Distinct {
+		// Each shard has removed its own duplicates, but equal rows may come from two shards.
 		dedup := &plan.Dedup{Input: root}
 		for i := range block.Outputs {
 			dedup.Keys = append(dedup.Keys, m.key(m.outputTerm(i)))
@@ -94,6 +96,7 @@ func (m *merger) operators(route *plan.Route, stages logical.Stages) plan.Op {
 	if m.partial && len(block.OrderBy) > 0 { // sorting partial groups would be wasted
 		m.ed.replace(block.Select.OrderBySpan, "")
 	}
+	// The limit comes after DISTINCT, because it counts the rows that remain.
 	if block.Limit != nil {
 		root = m.limit(root)
 	}
@@ -350,6 +353,7 @@ func (m *merger) aggregate(f *parse.FuncCall, output int) plan.Agg {
 	case len(f.Args) != 1:
 		m.inexact = true
 	case agg.Kind == plan.AggMin || agg.Kind == plan.AggMax:
+		// The shards' minimums are compared like sort keys.
 		agg.Weight = m.key(m.outputTerm(output)).Weight
 	default:
 		// A floating-point sum depends on the order of its terms. The literals decide the type:

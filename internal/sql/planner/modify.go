@@ -184,10 +184,12 @@ func (m *modifier) lower(t *dmlTarget) *plan.ModifyTarget {
 			out.Unique = env.GlobalKeys(t.Table)
 		}
 	}
+	// Identical rows of a table without a key can only be changed with LIMIT 1.
 	out.Stepwise = !unique || m.needsRowOrder(t, out)
 
 	(&assignmentPlanner{modifier: m, target: t, out: out}).planAssignments()
 	for i := range out.Values {
+		// Their extra columns follow the items of all targets; see query.
 		if out.Values[i].Bytes != 0 {
 			m.encoded = append(m.encoded, &out.Values[i])
 		}
@@ -239,6 +241,7 @@ func (m *modifier) query() *plan.Text {
 	} else if len(m.encoded) > 0 { // LIMIT makes the server evaluate the derived table below once
 		query.AddFixed(limitClause(allRows))
 	}
+	// The rows must not change between this query and the writes.
 	query.AddFixed(" FOR UPDATE")
 
 	// A string would be converted to character_set_results, so its bytes and character set are
@@ -266,6 +269,7 @@ func (m *modifier) order() (keys []*plan.Text) {
 	t := m.targets[0]
 	rowKey, unique := plan.RowKey(t.Def)
 	orderMatters := m.Root.Limit != nil || m.op.Targets[0].Stepwise
+	// Otherwise the rows may come in any order, or have no key to sort by.
 	if !unique || !orderMatters {
 		return keys
 	}
@@ -281,6 +285,7 @@ func (m *modifier) order() (keys []*plan.Text) {
 			return []*plan.Text{plan.FixedText(m.expose(c))}
 		}
 	}
+	// The key breaks ties, so that all shards together are read in one server's order.
 	for _, i := range rowKey {
 		keys = append(keys, plan.FixedText(m.expose(t.Columns[i])))
 	}
@@ -336,6 +341,7 @@ func lockNested(ed *editor, root parse.Node) {
 // in several keyspaces.
 func (d *dmlPlanner) check() *plan.Route {
 	route := &plan.Route{Keyspace: d.b.env.Keyspace, Dest: plan.Dest{Kind: plan.DestAny}, Text: new(plan.Text)}
+	// An invalid statement may have no target. Any of its tables then selects the keyspace.
 	if len(d.targets) > 0 {
 		route.Keyspace = d.targets[0].Table.Keyspace.Name
 	} else if at := slices.IndexFunc(d.Sources, func(s *semantics.Source) bool { return s.Table != nil }); at >= 0 {

@@ -167,6 +167,7 @@ func (n *needFinder) walk(stmt parse.Statement, scope needScope) {
 			n.walk(x, inner)
 			return false
 		case *parse.TableRef:
+			// Every other table is read, including the targets of a join.
 			if x != n.writeOnly {
 				n.read(x, scope)
 			}
@@ -416,6 +417,7 @@ func Require(p *plan.Plan, named []plan.Need) {
 		if readsViewTables && need.Table != "information_schema" {
 			need.AnyOf = grant.Select
 		}
+		// Without a privilege, the need only requires seeing the keyspace.
 		p.Needs = append(p.Needs, need)
 	}
 }

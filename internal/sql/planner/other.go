@@ -183,6 +183,7 @@ func (b *builder) other(x *parse.OtherStmt) (*plan.Plan, error) {
 		}
 		keyspaces[s.Table.Keyspace.Name] = true
 	}
+	// Every server has the system tables.
 	if deciding == nil {
 		return b.anyShardPlan(plan.Other, "system tables"), nil
 	}
@@ -229,6 +230,7 @@ func (b *builder) call(x *parse.CallStmt) (*plan.Plan, error) {
 
 // do plans DO like a query whose result is discarded.
 func (b *builder) do(x *parse.DoStmt) (*plan.Plan, error) {
+	// Without a subquery, DO reads no table and any server can evaluate it.
 	if slices.ContainsFunc(x.Exprs, containsQuery) {
 		return b.read(x)
 	}

@@ -58,6 +58,7 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 
 	var p *plan.Plan
 	if shards.singleShard() {
+		// One server runs every clause, so only names may need edits.
 		a.preserveColumnNames(ed)
 		p = b.push(plan.Read, shards, ed.rewrite(b.statementSpan()))
 	} else if p, err = a.combine(shards, ed); err != nil {

@@ -40,6 +40,7 @@ func (a *analysis) onAllCopies(target *semantics.Source) *plan.Route {
 // condition could select other rows on each copy while another write is committing. needsRows is
 // true if the gateway must see the rows for another reason.
 func (d *dmlPlanner) reference(t *dmlTarget, needsRows bool) (*plan.Plan, error) {
+	// The plan writes these tables although the statement does not name them.
 	for _, target := range d.targets {
 		for _, table := range plan.Copies(target.Table) {
 			d.b.recordTable(table.Keyspace.Name, table.Name)
@@ -91,6 +92,7 @@ func (b *builder) checkCopies(t *vschema.Table, events ...string) error {
 	}
 	var sourceTriggers []string
 	for i, table := range plan.Copies(t) {
+		// Every shard of each table gets every row, which is wrong for a sharded source.
 		if table.Keyspace.Sharded && !table.Reference {
 			return errcode.New(errcode.Unsupported,
 				"writing the copies of "+table.String()+", which is itself sharded,",
@@ -115,6 +117,7 @@ func (b *builder) checkCopies(t *vschema.Table, events ...string) error {
 				triggers = append(triggers, trigger.Event+trigger.Body)
 			}
 		}
+		// Each copy runs its own BEFORE triggers on the same row, so they must be the same.
 		if i == 0 {
 			sourceTriggers = triggers
 		} else if !slices.Equal(sourceTriggers, triggers) {

@@ -45,6 +45,7 @@ func schemaColumn(table string) string {
 // databaseColumn returns the column of s that has the database name, or "" unless s is an
 // information_schema table with such a column.
 func databaseColumn(s *semantics.Source) string {
+	// The other system schemas describe their server, and are not filtered.
 	if s.Kind != semantics.System || !strings.EqualFold(s.Schema, "information_schema") {
 		return ""
 	}

@@ -300,6 +300,7 @@ func (b *binder) expr(e parse.Expr, sc *scope) {
 				b.unresolved(x.Column.Name)
 			}
 		case *parse.FuncCall:
+			// call binds the arguments itself, because they may have another scope.
 			b.call(x, sc)
 			return false
 		}

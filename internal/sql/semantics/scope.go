@@ -202,6 +202,7 @@ func (b *binder) lookupHaving(c *parse.ColumnRef, s *scope) (Ref, bool) {
 	for _, t := range s.block.Group {
 		columns = append(columns, t.Column)
 	}
+	// HAVING sees only the values that a group has.
 	grouped, inGroup := b.lookupAmong(c, columns)
 	selected, inList := b.lookupSelected(c, s.block)
 	switch {

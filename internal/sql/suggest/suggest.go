@@ -2,8 +2,8 @@
 //
 // Each table is sharded by one column, copied to every shard, or pinned to one shard. A local
 // search minimizes a sum of costs for the tables' sizes, the observed queries and the stored
-// objects. The package has no routing rules of its own: package planner judges each query, and package
-// constraint each foreign key, trigger and routine. See docs/guides/vschema-suggest.md.
+// objects. The package has no routing rules of its own: package planner judges each query, and
+// package constraint each foreign key, trigger and routine. See docs/guides/vschema-suggest.md.
 package suggest
 
 import (
