@@ -244,8 +244,8 @@ func (c *copier) checkStatement(q tailer.Statement) error {
 	for _, t := range c.Tables {
 		// Servers with lower_case_table_names accept any spelling of a name.
 		isNamed := slices.ContainsFunc(scope.Tables, func(n parse.TableName) bool {
-			return strings.EqualFold(n.Name.Name, t.Name) && strings.EqualFold(cmp.Or(n.Schema.Name,
-				q.Database), t.Database)
+			return strings.EqualFold(n.Name.Name, t.Name) &&
+				strings.EqualFold(cmp.Or(n.Schema.Name, q.Database), t.Database)
 		})
 		if isNamed || strings.EqualFold(scope.Database, t.Database) {
 			return fmt.Errorf("%w: %.200s", ErrAltered, plainText(q))
