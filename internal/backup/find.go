@@ -48,7 +48,10 @@ func (c *Catalog) Find(
 		err := c.Log(s).Each(ctx, refs, func(ref SegmentRef, seg *backupv1.Segment) error {
 			for _, m := range seg.GetMarks() {
 				t := seg.GetTransactions()[m.GetIndex()]
-				if m.Text != nil && during.contains(t.GetTime()) && c.servedAt(s, t.GetTime()) && match(m.GetText()) {
+				if m.Text == nil || !during.contains(t.GetTime()) {
+					continue
+				}
+				if c.servedAt(s, t.GetTime()) && match(m.GetText()) {
 					all = append(all, Notable{s, t.GetTime(), t.GetGtid(), m.GetText(), ref.Seq, int(m.GetIndex())})
 				}
 			}
@@ -81,7 +84,9 @@ func (p *planner) locateBefore(ctx context.Context) (t int64, err error) {
 	if err != nil {
 		position, err = gtid.Parse(gtid.MySQL, id)
 	}
-	if set, _ := position.Set(); err != nil || position.Empty() || strings.Contains(id, ",") || set.Count() > 1 {
+	set, _ := position.Set()
+	several := strings.Contains(id, ",") || set.Count() > 1
+	if err != nil || position.Empty() || several {
 		return 0, p.refuse("%q is not a single GTID; \"pelorus backup find\" lists transactions", id)
 	}
 	keyspaces := p.keyspaces
@@ -101,8 +106,9 @@ func (p *planner) locateBefore(ctx context.Context) (t int64, err error) {
 				if err == nil && f.Index > 0 {
 					return p.omitEverywhere(ctx, s, f)
 				}
-				if storage.IsUnavailable(err) ||
-					err != nil && !errors.Is(err, ErrNotArchived) && !errors.Is(err, ErrBeforeChain) {
+				// A GTID does not name its shard, so most chains are expected not to contain it.
+				notInChain := errors.Is(err, ErrNotArchived) || errors.Is(err, ErrBeforeChain)
+				if storage.IsUnavailable(err) || err != nil && !notInChain {
 					return 0, err
 				}
 			}

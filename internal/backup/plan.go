@@ -210,9 +210,10 @@ func (p *planner) chooseStart(s *backupv1.ShardRef, target int64) (*Start, error
 			p.notef("backup %s is damaged and is not used", b.GetId())
 		}
 	}
+	exists := slices.ContainsFunc(inv.Backups, func(b Backup) bool { return b.GetId() == wanted })
 	for _, start := range slices.Backward(inv.starts(s)) {
-		if start.Range.contains(target) && (wanted == "" || start.Backup <= wanted) &&
-			(wanted == "" || slices.ContainsFunc(inv.Backups, func(b Backup) bool { return b.GetId() == wanted })) {
+		allowed := wanted == "" || exists && start.Backup <= wanted
+		if allowed && start.Range.contains(target) {
 			return &start, nil
 		}
 	}
@@ -281,8 +282,9 @@ func (c *Catalog) otherShard(ctx context.Context, path string, t int64) (w *wind
 			for rest := chain; Path(s) == path && s.GetId() <= t && len(rest) > 0; {
 				part := rest.From(rest[0].Seq)
 				rest = rest[len(part):]
-				if (part[0].Origin || part[0].Time <= t) &&
-					(w == nil || w.segments.Last().Time < t) {
+				startsInTime := part[0].Origin || part[0].Time <= t
+				covered := w != nil && w.segments.Last().Time >= t
+				if startsInTime && !covered {
 					w = &window{shard: s, segments: part}
 				}
 			}

@@ -83,7 +83,9 @@ func (inv *Inventory) Trims(kept []Backup, live func(*backupv1.ShardRef) bool) (
 				}
 			}
 			// A branch that is deleted completely does not limit the others.
-			if t, ok := trims[c.ID()]; !ok || t.whole || before < t.Before && before <= c.Last().Seq {
+			t, planned := trims[c.ID()]
+			keepsMore := planned && before < t.Before && before <= c.Last().Seq
+			if !planned || t.whole || keepsMore {
 				n, _ := c.index(before)
 				trims[c.ID()] = Trim{Shard: s, Chain: c.ID(), Before: before, Segments: n, whole: n == len(c)}
 			}

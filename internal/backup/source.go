@@ -93,8 +93,11 @@ func ChooseCluster(clusters []Activity, t int64) (string, error) {
 	ambiguous := false
 	for _, c := range clusters {
 		all = append(all, fmt.Sprintf("%s (%s)", c.Cluster, c.Range))
-		ambiguous = ambiguous || c != chosen &&
-			(c.Range.contains(t) || t == math.MaxInt64 && c.Range.To > chosen.Range.From)
+		// No range contains the target "latest", so any overlap with the chosen cluster counts.
+		overlapsLatest := t == math.MaxInt64 && c.Range.To > chosen.Range.From
+		if c != chosen && (c.Range.contains(t) || overlapsLatest) {
+			ambiguous = true
+		}
 	}
 	if ambiguous {
 		return "", errcode.New(errcode.NotRestorable, "the cluster",

@@ -405,8 +405,9 @@ func (s ReshardService) GetReshard(
 	w.Condition = workflow.StepCondition(w, true, time.Now())
 	out := &controlv1.GetReshardResponse{Workflow: w}
 	m, _, err := s.Movement.Topo.Movement(ctx, w.GetId())
-	if errors.Is(err, topo.ErrNotFound) || err == nil && workflow.Final(w.GetState()) &&
-		m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+	finished := err == nil && workflow.Final(w.GetState()) &&
+		m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING
+	if errors.Is(err, topo.ErrNotFound) || finished {
 		return connect.NewResponse(out), nil
 	}
 	if err != nil {

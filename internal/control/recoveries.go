@@ -76,8 +76,9 @@ func matchesRecoveryFilter(r *controlv1.Recovery, m *controlv1.ListRecoveriesReq
 		}
 	}
 	early := m.GetSince() != nil && r.GetEndedAt() != nil && r.GetEndedAt().AsTime().Before(m.GetSince().AsTime())
-	return !early && (m.GetShard() == "" || m.GetShard() == r.GetShard()) &&
-		(m.GetAction() == "" || m.GetAction() == r.GetAction())
+	shardMatches := m.GetShard() == "" || m.GetShard() == r.GetShard()
+	actionMatches := m.GetAction() == "" || m.GetAction() == r.GetAction()
+	return !early && shardMatches && actionMatches
 }
 
 // recoveryEntry is a recovery summary with the revision of its record.

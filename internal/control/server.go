@@ -233,8 +233,9 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 			defer cancel()
 			began := time.Now()
 			resp, err := next(ctx, req)
-			if _, coded := errcode.Of(err); err != nil && !coded && limit == topoTimeout &&
-				errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			_, coded := errcode.Of(err)
+			topoTimedOut := limit == topoTimeout && errors.Is(ctx.Err(), context.DeadlineExceeded)
+			if err != nil && !coded && topoTimedOut {
 				err = errcode.Wrap(errcode.TopoUnreachable, err)
 			}
 			code := "ok"
@@ -268,6 +269,8 @@ func readsOnlyTopology(procedure string) bool {
 // isReadOnly reports whether a procedure changes no state.
 func isReadOnly(procedure string) bool {
 	name := procedure[strings.LastIndexByte(procedure, '/')+1:]
-	return strings.HasPrefix(name, "Get") || strings.HasPrefix(name, "List") || strings.HasPrefix(name, "Run") ||
+	return strings.HasPrefix(name, "Get") ||
+		strings.HasPrefix(name, "List") ||
+		strings.HasPrefix(name, "Run") ||
 		strings.HasPrefix(name, "Explain")
 }

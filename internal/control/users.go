@@ -108,11 +108,12 @@ func setUserStatement(m *controlv1.SetUserRequest) (*grant.Statement, error) {
 	if m.Password != nil {
 		st.Targets[0].Credential = &grant.Credential{Plugin: m.GetAuthPlugin(), Secret: m.GetPassword()}
 	}
+	allOrNothing := m.GetAdmin() || m.GetNoGrants()
+	restricted := m.Keyspaces != nil || m.ReadOnly != nil
 	switch require := strings.ToUpper(m.GetRequire()); {
 	case m.AuthPlugin != nil && m.GetPassword() == "":
 		return nil, errors.New("an authentication plugin can be set only together with a password")
-	case m.GetAdmin() && m.GetNoGrants(),
-		(m.GetAdmin() || m.GetNoGrants()) && (m.Keyspaces != nil || m.ReadOnly != nil):
+	case m.GetAdmin() && m.GetNoGrants(), allOrNothing && restricted:
 		return nil, errors.New("--admin and --no-grants exclude each other, --keyspaces and --read-only")
 	case m.GetMaxConnections() > math.MaxInt32:
 		return nil, errors.New("the connection limit is too large")

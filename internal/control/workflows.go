@@ -66,7 +66,9 @@ func (s workflowService) GetWorkflow(
 	w, err := s.Workflows.Journal().Follow(waitCtx, m.GetId(), func(w *workflowv1.Workflow) bool {
 		return w.GetUpdatedAt().AsTime().After(since)
 	})
-	if err != nil && (w == nil || ctx.Err() != nil || waitCtx.Err() == nil) {
+	// A long poll that ends without a change is no failure: the caller gets the current record.
+	waitElapsed := waitCtx.Err() != nil && ctx.Err() == nil
+	if err != nil && (w == nil || !waitElapsed) {
 		return nil, err
 	}
 	if workflow.Next(w).Type == workflow.Nothing { // the caller's last poll

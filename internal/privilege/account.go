@@ -60,7 +60,9 @@ func union(grants grant.Set) (all grant.Privilege) {
 // list.
 func accountName(user grant.Name, keyspace string) string {
 	readable := strings.Map(func(r rune) rune {
-		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
+		letter := r >= 'a' && r <= 'z'
+		digit := r >= '0' && r <= '9'
+		if letter || digit {
 			return r
 		}
 		return -1

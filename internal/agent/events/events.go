@@ -150,8 +150,12 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	read, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	scheduler, err := m.scheduler(read)
-	if err != nil || scheduler == "DISABLED" || mode == Inherit && !m.ran.Load() {
+	if err != nil {
 		return err
+	}
+	nothingToInherit := mode == Inherit && !m.ran.Load()
+	if scheduler == "DISABLED" || nothingToInherit {
+		return nil
 	}
 	events, err := readEvents(read, m.cfg.DB, "")
 	if err != nil {
@@ -164,9 +168,11 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	var unrecorded []*event
 	for i := range events {
 		e := &events[i]
-		switch want, current := e.recorded(records[e.name.key()]); {
+		want, current := e.recorded(records[e.name.key()])
 		// A clone of an earlier primary can show an event as enabled that has since completed.
-		case current && (e.status == replicaSide || want == disabled && scheduler == "OFF"):
+		mayHaveCompleted := want == disabled && scheduler == "OFF"
+		switch {
+		case current && (e.status == replicaSide || mayHaveCompleted):
 			err = errors.Join(err, m.restore(ctx, e, want))
 		case e.status == replicaSide:
 			unrecorded = append(unrecorded, e)

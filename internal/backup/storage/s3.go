@@ -39,7 +39,8 @@ func openBucket(u *url.URL) (Store, error) {
 	}
 	endpoint, err := url.Parse(cmp.Or(params.Get("endpoint"), os.Getenv("AWS_ENDPOINT_URL_S3"),
 		os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com"))
-	if err != nil || endpoint.Host == "" || endpoint.Scheme != "http" && endpoint.Scheme != "https" {
+	isHTTP := err == nil && (endpoint.Scheme == "http" || endpoint.Scheme == "https")
+	if !isHTTP || endpoint.Host == "" {
 		return nil, fmt.Errorf("the S3 endpoint of bucket %s must be a URL such as https://HOST:PORT", u.Host)
 	}
 	client, err := minio.New(endpoint.Host, &minio.Options{

@@ -46,8 +46,12 @@ func OpenStore(rawURL string) (Store, error) {
 	case u.User != nil:
 		return nil, errors.New("the backup URL must not contain credentials; set AWS_ACCESS_KEY_ID and " +
 			"AWS_SECRET_ACCESS_KEY instead")
-	case u.Scheme == "file" && u.Host == "" && filepath.IsAbs(u.Path) && u.RawQuery == "":
-		return directory(filepath.Clean(u.Path)), nil
+	case u.Scheme == "file":
+		// In file://backups/daily, "backups" is a host name and not a part of the path.
+		absolute := u.Host == "" && filepath.IsAbs(u.Path)
+		if absolute && u.RawQuery == "" {
+			return directory(filepath.Clean(u.Path)), nil
+		}
 	case u.Scheme == "s3" && u.Host != "":
 		return openBucket(u)
 	}

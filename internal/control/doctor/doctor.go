@@ -187,8 +187,8 @@ func (f *Findings) CheckTablet(t *controlv1.TabletStatus) {
 		return
 	}
 	server := st.GetServer()
-	if server != nil && server.DiskFreeBytes != nil && server.DiskTotalBytes != nil &&
-		analysis.LowOnDisk(server.GetDiskFreeBytes(), server.GetDiskTotalBytes()) {
+	diskKnown := server != nil && server.DiskFreeBytes != nil && server.DiskTotalBytes != nil
+	if diskKnown && analysis.LowOnDisk(server.GetDiskFreeBytes(), server.GetDiskTotalBytes()) {
 		free := float64(server.GetDiskFreeBytes())
 		f.Add(Warning, string(analysis.DiskLow), alias,
 			fmt.Sprintf("only %.1f%% of the disk is free (%s)", 100*free/float64(server.GetDiskTotalBytes()),

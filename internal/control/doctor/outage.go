@@ -74,9 +74,10 @@ func recoveryState(
 		return "Recovery " + id + " is running."
 	}
 	relevant := slices.DeleteFunc(slices.Clone(findings), func(d decision.Decided) bool {
-		return d.Action == analysis.NoRecovery || d.Action == analysis.DetachPrimary ||
-			d.Scope == analysis.TabletScope && !needsReplica ||
-			d.Status == analysis.Unknown && d.Decision.BlockedBy != recovery.ByMissingFacts
+		cannotEndOutage := d.Action == analysis.NoRecovery || d.Action == analysis.DetachPrimary
+		unneededTablet := d.Scope == analysis.TabletScope && !needsReplica
+		unconfirmed := d.Status == analysis.Unknown && d.Decision.BlockedBy != recovery.ByMissingFacts
+		return cannotEndOutage || unneededTablet || unconfirmed
 	})
 	if len(relevant) == 0 {
 		return ""
@@ -126,7 +127,8 @@ func lastFailure(history recovery.History, d decision.Decided, term uint64) stri
 	}
 	var last recovery.Attempt
 	for _, p := range past {
-		if p.Action == d.Action && p.Tablet == d.Tablet && p.Term == term && p.Order >= last.Order {
+		sameRecovery := p.Action == d.Action && p.Tablet == d.Tablet && p.Term == term
+		if sameRecovery && p.Order >= last.Order {
 			last = p
 		}
 	}

@@ -57,9 +57,14 @@ func presenceOf(s *tabletv1.FullStatus, path string) fieldPresence {
 	for i, name := range names {
 		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))
 		last := i == len(names)-1
+		if f == nil || f.IsMap() {
+			return noField
+		}
+		isSection := f.Message() != nil && f.Message().ParentFile() == m.Descriptor().ParentFile()
 		switch {
-		case f == nil || f.IsMap() || !last && f.Message() == nil,
-			last && f.Message() != nil && f.Message().ParentFile() == m.Descriptor().ParentFile() && name != peersField:
+		case !last && f.Message() == nil:
+			return noField
+		case last && isSection && name != peersField:
 			return noField // facts "host" and "lease" mean topology records
 		case m.Has(f) && last:
 			return present

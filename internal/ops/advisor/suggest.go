@@ -216,7 +216,8 @@ func (a Advisor) addSizes(
 	}
 	for _, t := range tables.Msg.GetTables() {
 		def := k.Table(t.GetName())
-		if def == nil || def.View != nil || def.Sequence || suggest.Hidden(def.Name) {
+		ordinary := def != nil && def.View == nil && !def.Sequence
+		if !ordinary || suggest.Hidden(def.Name) {
 			continue
 		}
 		var columns []string

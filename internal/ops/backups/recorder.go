@@ -56,7 +56,9 @@ func (r *recorder) run(ctx context.Context) {
 	for delay := time.Duration(0); retry.Sleep(ctx, delay) == nil; {
 		err := r.record(ctx)
 		r.mu.Lock()
-		if err != nil && r.recorderErr == nil && ctx.Err() == nil && r.Cluster() != "" {
+		// Only the first of a series of failures is logged, because the loop repeats during an outage.
+		firstFailure := err != nil && r.recorderErr == nil
+		if firstFailure && ctx.Err() == nil && r.Cluster() != "" {
 			r.Log.Warn("topology_not_archived", "error", err)
 		}
 		r.recorderErr = err

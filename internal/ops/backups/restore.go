@@ -236,7 +236,8 @@ func (r *restore) awaitTablets(ctx context.Context) error {
 		if codeOf(err) != 0 {
 			return false, err
 		}
-		if err != nil && ctx.Err() == nil && (missing == nil || missing.Error() != err.Error()) {
+		newReason := err != nil && (missing == nil || missing.Error() != err.Error())
+		if newReason && ctx.Err() == nil {
 			missing = err
 			if r.work.Set(FactProgress, workflow.Text(err.Error())) == nil {
 				_ = r.work.Save(ctx) // only for display

@@ -72,8 +72,9 @@ func (r *restore) elect(ctx context.Context) error {
 		}
 		for _, t := range tablets {
 			st, err := r.status(ctx, t)
-			if err == nil && r.installed(st) && t.GetType() == topov1.TabletType_TABLET_TYPE_REPLICA &&
-				t.GetPromotion() != topov1.Promotion_PROMOTION_MUST_NOT {
+			promotable := t.GetType() == topov1.TabletType_TABLET_TYPE_REPLICA &&
+				t.GetPromotion() != topov1.Promotion_PROMOTION_MUST_NOT
+			if err == nil && r.installed(st) && promotable {
 				return r.InitShard(ctx, keyspace, shard, t.GetAlias())
 			}
 		}
@@ -94,8 +95,12 @@ func (r *restore) primary(
 			return false, err
 		}
 		st, err := r.status(ctx, t)
-		return err == nil && st.Fenced != nil && !st.GetFenced() && st.GetCredentialsFingerprint() != "" &&
-			ready(st), err
+		if err != nil {
+			return false, err
+		}
+		// A tablet that does not report the field is not known to accept writes.
+		unfenced := st.Fenced != nil && !st.GetFenced()
+		return unfenced && st.GetCredentialsFingerprint() != "" && ready(st), nil
 	})
 	return t, err
 }
@@ -165,8 +170,11 @@ func (r *restore) advanceSequences(ctx context.Context, archived *backup.Topolog
 	for _, k := range cluster.Keyspaces() {
 		for _, t := range k.Tables() {
 			auto := t.AutoIncrement
-			if auto == nil || auto.Sequence == nil || renamed[k.Name] == "" ||
-				renamed[auto.Sequence.Keyspace.Name] == "" {
+			if auto == nil || auto.Sequence == nil {
+				continue
+			}
+			bothRestored := renamed[k.Name] != "" && renamed[auto.Sequence.Keyspace.Name] != ""
+			if !bothRestored {
 				continue
 			}
 			if err := r.work.Act(ctx, auto.Sequence.String(), "advance past "+t.String(),

@@ -123,7 +123,8 @@ func (m *Manager) checkTablets(keyspace string, aliases []string) error {
 	for _, alias := range aliases {
 		found := false
 		for name, view := range m.Fleet.Keyspaces() {
-			found = found || view.Tablets[alias] != nil && (keyspace == "" || name == keyspace)
+			inScope := keyspace == "" || name == keyspace
+			found = found || inScope && view.Tablets[alias] != nil
 		}
 		if !found {
 			return refusef("there is no tablet %s that this operation could use", alias)

@@ -104,8 +104,8 @@ func action(r *http.Request) string {
 
 func (g *Guard) admit(r *http.Request, rule Rule, known bool) (certs.Identity, *connect.Error) {
 	// A browser adds an Origin to every POST. etcd clients may therefore use any name for a member.
-	etcdClient := strings.HasPrefix(r.URL.Path, "/etcdserverpb.") && r.ProtoMajor == 2 &&
-		r.Method == http.MethodPost && r.Header["Origin"] == nil
+	notBrowser := r.Method == http.MethodPost && r.Header["Origin"] == nil
+	etcdClient := strings.HasPrefix(r.URL.Path, "/etcdserverpb.") && r.ProtoMajor == 2 && notBrowser
 	if err := g.node.CheckHeaders(r); err != nil && !etcdClient {
 		return certs.Identity{}, connect.NewError(connect.CodePermissionDenied, err)
 	}
@@ -127,14 +127,17 @@ func (g *Guard) admit(r *http.Request, rule Rule, known bool) (certs.Identity, *
 func (g *Guard) authenticate(r *http.Request, rule Rule) (none certs.Identity, _ error) {
 	peer, token := transport.PeerOf(r.Context()), tokenOf(r)
 	required := g.node.Mode() == transport.Required
+	lacksTLS := required && !peer.TLS
 	switch {
 	case peer.Err != nil:
 		return none, fmt.Errorf("the client certificate is not accepted: %w", peer.Err)
-	case required && !peer.TLS && !(rule.Console && transport.IsLoopback(r.RemoteAddr)):
+	case lacksTLS && !(rule.Console && transport.IsLoopback(r.RemoteAddr)):
 		return none, errors.New("this port requires TLS and authentication")
 	case token != "" && g.tokens != nil:
 		id, err := g.tokens.authenticate(r.Context(), token)
-		if err == nil && required && !peer.TLS && id.Role != certs.Viewer && !g.tokens.allowsLoopbackHTTP(token) {
+		// Without TLS, only a console request from the loopback interface gets this far.
+		privileged := err == nil && id.Role != certs.Viewer
+		if lacksTLS && privileged && !g.tokens.allowsLoopbackHTTP(token) {
 			return none, errors.New("this token requires TLS; use https, or a token created with --loopback-http")
 		}
 		return id, err

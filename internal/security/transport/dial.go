@@ -26,8 +26,8 @@ var ErrHandshake = errors.New("TLS authentication failed")
 // permission. Such an error says nothing about the health of the intended peer.
 func Rejected(err error) bool {
 	code := connect.CodeOf(err)
-	return errors.Is(err, ErrHandshake) || errors.Is(err, client.ErrTLS) ||
-		code == connect.CodeUnauthenticated || code == connect.CodePermissionDenied
+	denied := code == connect.CodeUnauthenticated || code == connect.CodePermissionDenied
+	return denied || errors.Is(err, ErrHandshake) || errors.Is(err, client.ErrTLS)
 }
 
 // Dialer connects to processes of one role. It uses TLS unless the Node's mode is Off.
@@ -67,9 +67,10 @@ func (d Dialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	raw.Close()
 	_, plain := errors.AsType[tls.RecordHeaderError](err)
 	refused := client.IsTLSRefusal(err)
-	switch {
 	// A plaintext HTTP server answers with an error, and a plaintext etcd closes the connection.
-	case (plain || !refused) && ctx.Err() == nil && (d.Fallback || d.Node.Mode() == Permissive):
+	mayBePlaintext := plain || !refused
+	switch {
+	case mayBePlaintext && ctx.Err() == nil && d.allowsPlaintext():
 		return tcp.DialContext(ctx, "tcp", addr)
 	case plain:
 		return nil, fmt.Errorf("%w: %s does not use TLS; start it with --certs-dir", ErrHandshake, addr)
@@ -147,3 +148,6 @@ func (t *roundTripper) current() *http.Transport {
 	t.pool.Protocols.SetUnencryptedHTTP2(t.dialer.HTTP2) // the encryption is below net/http
 	return t.pool
 }
+
+// allowsPlaintext reports whether d may connect without TLS to a peer that does not offer it.
+func (d Dialer) allowsPlaintext() bool { return d.Fallback || d.Node.Mode() == Permissive }

@@ -158,9 +158,22 @@ func (d *Drift) compare(base, t *Table) (first string) {
 	return first
 }
 
+// sameRoutine compares the signatures of two routines, and their bodies if both are known.
+func sameRoutine(a, b *Routine) bool {
+	bodiesKnown := a.Body != "" && b.Body != ""
+	if bodiesKnown && a.Body != b.Body {
+		return false
+	}
+	return sameType(a.Returns, b.Returns) && slices.EqualFunc(a.Params, b.Params, func(p, q Param) bool {
+		return p.Name == q.Name && p.Mode == q.Mode && sameType(p.Type, q.Type)
+	})
+}
+
 // sameType ignores display widths, which depend on the server version.
 func sameType(a, b Type) bool {
-	if (a.Kind == value.KindInt || a.Kind == value.KindUint || a.Kind == value.KindYear) && !a.Zerofill {
+	hasDisplayWidth := a.Kind == value.KindInt || a.Kind == value.KindUint || a.Kind == value.KindYear
+	// ZEROFILL pads values to the width, so there the width changes results.
+	if hasDisplayWidth && !a.Zerofill {
 		a.Length = b.Length
 	}
 	a.SQL = b.SQL
@@ -199,9 +212,7 @@ func (k *Keyspace) mergeRoutine(copies []*Routine, shards []*Shard) *Routine {
 	merged := *copies[at]
 	var differing []string
 	for i, r := range copies {
-		if r == nil || r.Body != merged.Body && r.Body != "" && merged.Body != "" ||
-			!sameType(r.Returns, merged.Returns) || !slices.EqualFunc(r.Params, merged.Params,
-			func(a, b Param) bool { return a.Name == b.Name && a.Mode == b.Mode && sameType(a.Type, b.Type) }) {
+		if r == nil || !sameRoutine(r, &merged) {
 			differing = append(differing, shards[i].Name)
 		}
 	}

@@ -34,7 +34,8 @@ func (p *problem) addLookups(d *design, a assignment) (out []Lookup) {
 	for i, t := range p.tables {
 		own := t.options[a[i]]
 		for _, o := range t.options {
-			if own.placement != Sharded || o.placement != Sharded || o == own || !t.suitsLookup(o.column) {
+			otherKey := own.placement == Sharded && o.placement == Sharded && o != own
+			if !otherKey || !t.suitsLookup(o.column) {
 				continue
 			}
 			next, l := d.withLookup(t.def, o)
@@ -60,8 +61,11 @@ func (p *problem) addLookups(d *design, a assignment) (out []Lookup) {
 }
 
 func (t *table) suitsLookup(column string) bool {
-	return len(t.terms) > 0 && t.def.Column(column).Length <= maxLookupLength &&
-		(isUnique(t.def, column) || t.size.Rows <= maxRowsPerValue*t.size.Distinct[column])
+	if len(t.terms) == 0 {
+		return false
+	}
+	selective := isUnique(t.def, column) || t.size.Rows <= maxRowsPerValue*t.size.Distinct[column]
+	return selective && t.def.Column(column).Length <= maxLookupLength
 }
 
 // compare returns the cost that next saves on the queries of t, and the calls that it improves.

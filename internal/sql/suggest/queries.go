@@ -77,11 +77,14 @@ func usesTables(k *catalog.Keyspace, words []parse.Lexeme) (uses bool) {
 		return false
 	}
 	for i, w := range words {
-		if Hidden(w.Name) || i+1 < len(words) && words[i+1].Word == "." &&
-			(w.Name == flavor.Sidecar || semantics.IsSystemSchema(strings.ToLower(w.Name))) {
+		isQualifier := i+1 < len(words) && words[i+1].Word == "."
+		internalSchema := isQualifier && (w.Name == flavor.Sidecar || semantics.IsSystemSchema(strings.ToLower(w.Name)))
+		if Hidden(w.Name) || internalSchema {
 			return false
 		}
-		uses = uses || k.Table(w.Name) != nil || k.Procedure(w.Name) != nil || k.Function(w.Name) != nil
+		if !uses {
+			uses = k.Table(w.Name) != nil || k.Procedure(w.Name) != nil || k.Function(w.Name) != nil
+		}
 	}
 	return uses
 }
@@ -131,7 +134,8 @@ func (p *problem) bindParameters(sql string) string {
 		case isParameter:
 			edits.Replace(w.Span, " '"+strconv.Itoa(1000+i)+"' ")
 		default:
-			inLimit = w.Word == "LIMIT" || inLimit && (w.Word == "," || w.Word == "OFFSET")
+			continuesLimit := inLimit && (w.Word == "," || w.Word == "OFFSET")
+			inLimit = w.Word == "LIMIT" || continuesLimit
 		}
 	}
 	return string(edits.Apply(nil, src))

@@ -98,7 +98,12 @@ func reachOfRoute(r *plan.Route) Reach {
 func reachOfInsert(in *plan.Insert, env plan.Env) Reach {
 	auto := env.AutoColumn(in.Table)
 	at := slices.IndexFunc(in.Columns, func(name string) bool { return strings.EqualFold(name, auto) })
-	generated := auto != "" && (at < 0 || len(in.Rows) > 0 && at < len(in.Rows[0]) && isGenerated(in.Rows[0][at]))
+	omitted := at < 0
+	inFirstRow := !omitted && len(in.Rows) > 0 && at < len(in.Rows[0])
+	generated := auto != "" && omitted
+	if auto != "" && inFirstRow {
+		generated = isGenerated(in.Rows[0][at])
+	}
 	switch {
 	case in.Table.Reference:
 		return AllCopies

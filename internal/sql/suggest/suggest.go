@@ -123,8 +123,9 @@ func applicationTables(in Input) ([]*catalog.Table, error) {
 	}
 	var out []*catalog.Table
 	for _, t := range in.Catalog.Tables() {
-		if t.View == nil && !t.Sequence && !Hidden(t.Name) && !lookups[t.Name] &&
-			current.Tables[t.Name].Type != vschema.TypeSequence {
+		sequence := t.Sequence || current.Tables[t.Name].Type == vschema.TypeSequence
+		auxiliary := sequence || Hidden(t.Name) || lookups[t.Name]
+		if t.View == nil && !auxiliary {
 			out = append(out, t)
 		}
 	}

@@ -65,9 +65,11 @@ type table struct {
 // CanBeKey reports whether the type of a column suits a sharding key. Dates, flags and measurements
 // spread rows badly or compare inexactly.
 func CanBeKey(c *catalog.Column) bool {
-	return c.Generated == "" && slices.Contains([]string{
+	wholeDecimal := c.Base == "decimal" && c.Scale == 0
+	suitableType := wholeDecimal || slices.Contains([]string{
 		"smallint", "mediumint", "int", "bigint", "char", "varchar", "binary", "varbinary", "uuid",
-	}, c.Base) || c.Generated == "" && c.Base == "decimal" && c.Scale == 0
+	}, c.Base)
+	return suitableType && c.Generated == ""
 }
 
 // isUnique reports whether a column alone is a unique key.
@@ -104,8 +106,12 @@ func (t *table) keyCost(c *catalog.Column) (cost float64, ok bool) {
 			rank = min(rank, 1)
 		case at == 0:
 			rank = min(rank, 2)
-		case at < 0 && x.Unique && (auto == nil || position(x, auto.Name) < 0):
-			cost += probeCost
+		case at < 0 && x.Unique:
+			// A unique key without the sharding key needs a uniqueness check on the other shards,
+			// unless it contains a generated ID.
+			if auto == nil || position(x, auto.Name) < 0 {
+				cost += probeCost
+			}
 		}
 	}
 	return cost + float64(rank)*tieCost, true
@@ -158,8 +164,8 @@ func vindexFor(k *catalog.Keyspace, t *catalog.Table, c *catalog.Column) string 
 	place(d.doc, t.Name, option{placement: Sharded, column: c.Name, vindex: bytes})
 	s := d.schema()
 	placed := s.VSchema.Keyspace(k.Name).Table(t.Name)
-	if c.Kind == value.KindString && placed != nil && placed.Primary() != nil &&
-		!shardkey.New(s.Catalog, placed, placed.Primary(), s.Session).Exact() {
+	hasVindex := placed != nil && placed.Primary() != nil
+	if c.Kind == value.KindString && hasVindex && !shardkey.New(s.Catalog, placed, placed.Primary(), s.Session).Exact() {
 		return loose
 	}
 	return bytes
@@ -187,13 +193,17 @@ func place(doc *vschema.Document, name string, o option) {
 }
 
 func (t *table) warnings(o option) []string {
-	name, distinct := t.def.Name, t.size.Distinct[o.column]
+	if t.size.Rows < largeRows {
+		return nil
+	}
+	name := t.def.Name
+	distinct := t.size.Distinct[o.column]
+	fewValues := distinct > 0 && distinct < 1000
 	switch {
-	case o.placement != Sharded && t.size.Rows >= largeRows:
+	case o.placement != Sharded:
 		return []string{fmt.Sprintf("table %s has about %d rows but is %s, so shards do not divide it", name,
 			t.size.Rows, o)}
-	case o.placement == Sharded && t.size.Rows >= largeRows && distinct > 0 && distinct < 1000 &&
-		!isUnique(t.def, o.column):
+	case fewValues && !isUnique(t.def, o.column):
 		return []string{fmt.Sprintf("%s.%s has only about %d values; check that none of them has most of the rows",
 			name, o.column, distinct)}
 	}

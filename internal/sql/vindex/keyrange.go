@@ -76,14 +76,16 @@ func (r KeyRange) Contains(id []byte) bool {
 
 // Intersects reports whether the ranges overlap.
 func (r KeyRange) Intersects(o KeyRange) bool {
-	return (len(o.End) == 0 || bytes.Compare(r.Start, o.End) < 0) &&
-		(len(r.End) == 0 || bytes.Compare(o.Start, r.End) < 0)
+	startsBeforeOtherEnds := len(o.End) == 0 || bytes.Compare(r.Start, o.End) < 0
+	endsAfterOtherStarts := len(r.End) == 0 || bytes.Compare(o.Start, r.End) < 0
+	return startsBeforeOtherEnds && endsAfterOtherStarts
 }
 
 // Covers reports whether r contains all of o.
 func (r KeyRange) Covers(o KeyRange) bool {
-	return bytes.Compare(r.Start, o.Start) <= 0 &&
-		(len(r.End) == 0 || len(o.End) > 0 && bytes.Compare(o.End, r.End) <= 0)
+	// An empty end means no upper bound, although it compares as the smallest value.
+	coversEnd := len(r.End) == 0 || len(o.End) > 0 && bytes.Compare(o.End, r.End) <= 0
+	return bytes.Compare(r.Start, o.Start) <= 0 && coversEnd
 }
 
 // Equal reports whether r and o are the same range.

@@ -110,10 +110,15 @@ func decodeHex(raw []byte) ([]byte, error) {
 			digits = append([]byte{'0'}, digits...)
 		}
 		return decodeDigits(digits)
-	case len(raw) >= 3 && (raw[0] == 'x' || raw[0] == 'X') && raw[1] == '\'' && raw[len(raw)-1] == '\'':
+	case isQuoted(raw) && (raw[0] == 'x' || raw[0] == 'X'):
 		return decodeDigits(raw[2 : len(raw)-1])
 	}
 	return nil, errLiteral
+}
+
+// isQuoted reports whether raw is one character followed by quoted text, as in x'1f' or b'01'.
+func isQuoted(raw []byte) bool {
+	return len(raw) >= 3 && raw[1] == '\'' && raw[len(raw)-1] == '\''
 }
 
 func decodeDigits(digits []byte) ([]byte, error) {
@@ -134,7 +139,7 @@ func decodeBits(raw []byte) ([]byte, error) {
 	switch {
 	case len(raw) > 2 && raw[0] == '0' && raw[1] == 'b':
 		digits = raw[2:]
-	case len(raw) >= 3 && (raw[0] == 'b' || raw[0] == 'B') && raw[1] == '\'' && raw[len(raw)-1] == '\'':
+	case isQuoted(raw) && (raw[0] == 'b' || raw[0] == 'B'):
 		digits = raw[2 : len(raw)-1]
 	default:
 		return nil, errLiteral

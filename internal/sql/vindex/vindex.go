@@ -63,7 +63,8 @@ const (
 // integer column, so id = '1abc', id = 1.0 and id = 0x31 can match rows although the vindex cannot
 // map them. In that case a read must scatter to all shards, and a write must reject the value.
 func NoRows(d Dest, v Value) bool {
-	return d.Kind == DestNone && (v.Kind == Null || v.Kind == Int || v.Kind == Uint)
+	needsNoConversion := v.Kind == Null || v.Kind == Int || v.Kind == Uint
+	return d.Kind == DestNone && needsNoConversion
 }
 
 // IsFractional reports whether v is a number with a decimal point or an exponent. A matching row
