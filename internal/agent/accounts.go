@@ -102,7 +102,8 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 		if database := a.database(); d == nil || d.Users == nil || d.Databases[a.cfg.Keyspace] != database {
 			d = &accounts.Desired{Databases: map[string]string{a.cfg.Keyspace: database}}
 			if global != nil && documents != nil && keyspace != nil {
-				d.Users, d.Links = global.Users, privilege.NewLinks(documents, global.RoutingRules)
+				d.Users = global.Users
+				d.Links = privilege.NewLinks(documents, global.RoutingRules)
 				a.accounts.desired.Store(d)
 			}
 		}

@@ -285,7 +285,9 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 	}
 	a.peers = peers.New(creds.DBA, a.node)
 	// The data directory of an adopted server is unknown, so its disk cannot be monitored.
-	network, addr, dir := "unix", cfg.Adopt, ""
+	network := "unix"
+	addr := cfg.Adopt
+	dir := ""
 	if cfg.Adopt == "" {
 		_, uid, err := topo.ParseAlias(cfg.Alias)
 		if err != nil {

@@ -75,7 +75,8 @@ func computeDesiredState(
 			d.Role, d.Reason = roleFenced, fmt.Sprintf("the primary of term %d was demoted", d.Term)
 			return d
 		}
-		d.Role, d.SemiSync = rolePrimary, durability.SemiSync(keyspace, view.Tablets, alias)
+		d.Role = rolePrimary
+		d.SemiSync = durability.SemiSync(keyspace, view.Tablets, alias)
 		d.DurabilityNone, d.LockAppAccount = keyspace.GetDurability() == topov1.Durability_DURABILITY_NONE,
 			isNonServing(shard)
 		d.Cloning = !d.DurabilityNone && durability.CountRestoring(view.Tablets, alias) > 0
@@ -83,10 +84,13 @@ func computeDesiredState(
 	}
 	source, ok := view.Tablets[d.Primary]
 	if !ok || source.GetHost() == "" || source.GetMysqlPort() == 0 {
-		d.Role, d.Reason = roleFenced, fmt.Sprintf("the primary %s has no complete record in the topology", d.Primary)
+		d.Role = roleFenced
+		d.Reason = fmt.Sprintf("the primary %s has no complete record in the topology", d.Primary)
 		return d
 	}
-	d.Role, d.Host, d.Port = roleReplica, source.GetHost(), source.GetMysqlPort()
+	d.Role = roleReplica
+	d.Host = source.GetHost()
+	d.Port = source.GetMysqlPort()
 	d.Acks = slices.Contains(durability.Ackers(keyspace, view.Tablets, d.Primary), alias)
 	return d
 }
@@ -113,7 +117,10 @@ func (d desiredState) WithTempSource(source *tempSource, now time.Time) desiredS
 	if obsolete || source.Source == d.Primary {
 		return d
 	}
-	d.Host, d.Port, d.Acks, d.TemporarySource = source.Host, source.Port, source.Acks, true
+	d.Host = source.Host
+	d.Port = source.Port
+	d.Acks = source.Acks
+	d.TemporarySource = true
 	return d
 }
 

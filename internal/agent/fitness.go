@@ -110,7 +110,8 @@ func (a *Agent) publishFitnessLoop(ctx context.Context) {
 func (s *service) SetDivergence(
 	ctx context.Context, req *connect.Request[tabletv1.SetDivergenceRequest],
 ) (*connect.Response[tabletv1.SetDivergenceResponse], error) {
-	a, since := s.agent, time.Now().Add(-req.Msg.GetOlderThan().AsDuration())
+	a := s.agent
+	since := time.Now().Add(-req.Msg.GetOlderThan().AsDuration())
 	err := s.runOperation(ctx, nil, func(ctx context.Context, _ *repl.Repl) error {
 		if reason := req.Msg.GetReason(); reason != "" {
 			a.fitness.Mark(fmt.Sprintf("%.500s", reason))

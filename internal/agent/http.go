@@ -43,7 +43,8 @@ func (a *Agent) measureCalls() connect.UnaryInterceptorFunc {
 	a.registry.MustRegister(calls)
 	return func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
-			began, code := time.Now(), "ok"
+			began := time.Now()
+			code := "ok"
 			resp, err := next(ctx, req)
 			if err != nil {
 				code = connect.CodeOf(err).String()
@@ -62,7 +63,8 @@ func (a *Agent) healthz(w http.ResponseWriter, _ *http.Request) {
 	if ready {
 		last, _ := a.hub.Last()
 		if s := last.GetServer(); s != nil && s.DiskFreeBytes != nil && s.GetDiskFreeBytes() < a.cfg.MinFreeBytes {
-			ready, why = false, fmt.Sprintf("only %d bytes are free on the server's disk", s.GetDiskFreeBytes())
+			ready = false
+			why = fmt.Sprintf("only %d bytes are free on the server's disk", s.GetDiskFreeBytes())
 		}
 	}
 	if !ready {

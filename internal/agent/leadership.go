@@ -146,7 +146,9 @@ func (a *Agent) requestLeaseGrant(
 func (s *service) ConfirmLeadership(
 	ctx context.Context, req *connect.Request[tabletv1.ConfirmLeadershipRequest],
 ) (*connect.Response[tabletv1.ConfirmLeadershipResponse], error) {
-	a, term, alias := s.agent, req.Msg.GetTerm(), req.Msg.GetAlias()
+	a := s.agent
+	term := req.Msg.GetTerm()
+	alias := req.Msg.GetAlias()
 	if term == 0 || alias == "" || alias == a.cfg.Alias {
 		return nil, connect.NewError(connect.CodeInvalidArgument,
 			errors.New("a lease grant request requires a term and the alias of another tablet"))
@@ -322,7 +324,8 @@ func (a *Agent) grantRemaining() time.Duration {
 // hold a.role.mu.
 func (a *Agent) reportLeaseGrants(s *tabletv1.LeaseStatus) {
 	if term, left, ok := a.role.voter.ActiveGrant(keeper.Boottime()); ok {
-		s.GrantedTerm, s.GrantedLeft = &term, durationpb.New(left)
+		s.GrantedTerm = &term
+		s.GrantedLeft = durationpb.New(left)
 	}
 	if term := a.stateFile.State().RevokedTerm; term > 0 {
 		s.RevokedTerm = &term
@@ -333,7 +336,9 @@ func (a *Agent) reportLeaseGrants(s *tabletv1.LeaseStatus) {
 func (s *service) FenceServer(
 	ctx context.Context, req *connect.Request[tabletv1.FenceServerRequest],
 ) (*connect.Response[tabletv1.FenceServerResponse], error) {
-	a, term, alias := s.agent, req.Msg.GetTerm(), req.Msg.GetAlias()
+	a := s.agent
+	term := req.Msg.GetTerm()
+	alias := req.Msg.GetAlias()
 	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
 	}

@@ -54,7 +54,8 @@ func (a *Agent) recordReconcileResult(ctx context.Context, err error) {
 	}
 	a.role.mu.Lock()
 	changed := a.role.lastError != text
-	a.role.lastError, a.role.ready = text, a.role.ready && err == nil
+	a.role.lastError = text
+	a.role.ready = a.role.ready && err == nil
 	a.role.mu.Unlock()
 	a.deployment.initializing.Store(false)
 	if changed && ctx.Err() == nil {
@@ -77,7 +78,8 @@ func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) err
 	state := a.stateFile.State()
 	d := computeDesiredState(a.cfg.Alias, a.role.view, a.role.keyspace, state).WithTempSource(a.role.tempSource,
 		time.Now())
-	stopped, primaryID := state.Stopped || a.role.down, statefile.PrimaryID(a.cfg.Keyspace, a.cfg.Shard, d.Primary)
+	stopped := state.Stopped || a.role.down
+	primaryID := statefile.PrimaryID(a.cfg.Keyspace, a.cfg.Shard, d.Primary)
 	a.role.primary = d.Primary
 	a.role.mu.Unlock()
 	if stopped {
@@ -87,9 +89,11 @@ func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) err
 		a.setReady(false)
 		return a.stateFile.TryRecordTerm(d.Term, primaryID)
 	}
+	// A Demote call in progress fences the server itself, and triggers another pass when it ends.
 	if d.Role == roleFenced && a.demoting.Load() > 0 {
 		return nil
 	}
+	// An unknown role is no evidence that this tablet was replaced, so it keeps its lease.
 	if d.Primary != a.cfg.Alias && d.Role != roleUnknown {
 		a.lease.Resign()
 	}
@@ -112,6 +116,7 @@ func (a *Agent) applyDesiredState(ctx context.Context, d desiredState, r *mysqld
 	if err := a.ensureServer(ctx, d, r); err != nil {
 		return err
 	}
+	// The limit begins only here, because crash recovery in the step above can take minutes.
 	ctx, cancel := context.WithTimeout(ctx, convergeTimeout)
 	defer cancel()
 	if err := a.ensureSetup(ctx); err != nil {
@@ -178,7 +183,9 @@ func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.Resta
 	begin := time.Now()
 	r.RecordAttempt(begin)
 	role := mysqld.RoleReplica
-	if d.Role == rolePrimary || (d.Role == roleFenced && d.Primary == a.cfg.Alias) {
+	// A demoted tablet is still the shard's primary until the record names another one.
+	fencedPrimary := d.Role == roleFenced && d.Primary == a.cfg.Alias
+	if d.Role == rolePrimary || fencedPrimary {
 		role = mysqld.RolePrimary
 	}
 	a.deployment.initializing.Store(role == mysqld.RoleReplica && !a.srv.Initialized()) // until this pass ends
@@ -217,6 +224,7 @@ func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.Resta
 	if err != nil {
 		return a.rejoin.StartFailed(err)
 	}
+	// Pooled connections and cached state belong to the previous server process.
 	a.db.Reset()
 	a.accountLock.Invalidate()
 	a.fitness.Invalidate()
@@ -255,7 +263,9 @@ func (a *Agent) initDataDir(ctx context.Context, d desiredState, role mysqld.Rol
 		return fmt.Errorf("the primary's data directory %s is missing; restore it, or promote another tablet with "+
 			"\"pelorus reparent emergency\"", a.srv.DataDir())
 	}
-	if isNew := a.isNewTablet(ctx); d.Primary != "" && !isNew {
+	// A new tablet, or one in a shard without a primary, cannot have acknowledged anything.
+	isNew := a.isNewTablet(ctx)
+	if d.Primary != "" && !isNew {
 		if err := errors.Join(a.stateFile.RecordTerm(d.Term, ""), repl.RecordDataLoss(a.stateFile),
 			a.stateFile.Update(func(s *statefile.State) { s.DataLost = true })); err != nil {
 			return err
@@ -367,6 +377,7 @@ func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d desiredState
 		return err
 	}
 	a.markReplica(d.Primary)
+	// Row locks left from this server's time as primary would block the replication applier.
 	if err := a.redo.ReleaseLocks(ctx, a.db); err != nil {
 		return err
 	}
@@ -387,8 +398,8 @@ func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d desiredState
 			"acks", d.Acks)
 	}
 	a.setReady(true)
+	// Replicas accept reads even in a non-serving shard, so the account is always unlocked.
 	if _, err := a.accountLock.Set(ctx, rp.Flavor(), false); err != nil {
-		// Replicas accept reads even in a non-serving shard.
 		return err
 	}
 	if a.rewinder != nil {
@@ -513,6 +524,7 @@ func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d desiredState)
 	if err := a.confirmPrimary(ctx, rp, d); err != nil {
 		return err
 	}
+	// Lock the account first, or a shard that is not serving would briefly accept writes.
 	if _, err := a.accountLock.Set(ctx, rp.Flavor(), d.LockAppAccount); err != nil {
 		return err
 	}
@@ -605,7 +617,9 @@ func (a *Agent) markWritable() {
 	if a.role.fenceReason != "" {
 		a.signalOpened()
 	}
-	a.role.fenceReason, a.role.ownType, a.role.known = "", topov1.TabletType_TABLET_TYPE_PRIMARY, true
+	a.role.fenceReason = ""
+	a.role.ownType = topov1.TabletType_TABLET_TYPE_PRIMARY
+	a.role.known = true
 }
 
 func (a *Agent) setReady(ready bool) {

@@ -332,7 +332,8 @@ func (a *Agent) ensurePromoted(
 func (s *service) Demote(
 	ctx context.Context, req *connect.Request[tabletv1.DemoteRequest],
 ) (*connect.Response[tabletv1.DemoteResponse], error) {
-	a, term := s.agent, req.Msg.GetTerm()
+	a := s.agent
+	term := req.Msg.GetTerm()
 	// checkTerm would wait for the disk, which may be what is stalled.
 	if a.needsForcedDemotion() && term >= a.stateFile.State().Term && a.validateTerm(ctx, term) == nil {
 		return nil, a.demoteStalled(ctx, term)
@@ -379,7 +380,8 @@ func (s *service) Demote(
 func (s *service) UndoDemote(
 	ctx context.Context, req *connect.Request[tabletv1.UndoDemoteRequest],
 ) (*connect.Response[tabletv1.UndoDemoteResponse], error) {
-	a, term := s.agent, req.Msg.GetTerm()
+	a := s.agent
+	term := req.Msg.GetTerm()
 	revocations, _ := a.stateFile.Revocations()
 	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
@@ -418,7 +420,8 @@ const tempSourceTTL = time.Minute
 func (s *service) SetSource(
 	ctx context.Context, req *connect.Request[tabletv1.SetSourceRequest],
 ) (*connect.Response[tabletv1.SetSourceResponse], error) {
-	a, term := s.agent, req.Msg.GetTerm()
+	a := s.agent
+	term := req.Msg.GetTerm()
 	source := repl.Source{Host: req.Msg.GetHost(), Port: req.Msg.GetPort(), Term: term, Acks: req.Msg.GetAcks()}
 	revocations, _ := a.stateFile.Revocations()
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) error {
@@ -460,7 +463,8 @@ func (s *service) SetSource(
 func (s *service) StopReceiver(
 	ctx context.Context, req *connect.Request[tabletv1.StopReceiverRequest],
 ) (*connect.Response[tabletv1.StopReceiverResponse], error) {
-	a, term := s.agent, req.Msg.GetTerm()
+	a := s.agent
+	term := req.Msg.GetTerm()
 	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
 	}
@@ -492,7 +496,8 @@ func (s *service) StopReceiver(
 func (s *service) StartReceiver(
 	ctx context.Context, req *connect.Request[tabletv1.StartReceiverRequest],
 ) (*connect.Response[tabletv1.StartReceiverResponse], error) {
-	a, term := s.agent, req.Msg.GetTerm()
+	a := s.agent
+	term := req.Msg.GetTerm()
 	revocations, _ := a.stateFile.Revocations()
 	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
@@ -510,7 +515,9 @@ func (s *service) StartReceiver(
 func (s *service) SetSemiSync(
 	ctx context.Context, req *connect.Request[tabletv1.SetSemiSyncRequest],
 ) (*connect.Response[tabletv1.SetSemiSyncResponse], error) {
-	a, term, changed := s.agent, req.Msg.GetTerm(), false
+	a := s.agent
+	term := req.Msg.GetTerm()
+	changed := false
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
 		view, _ := a.shardView()
 		elected := view != nil && view.Shard.GetTerm() == term && view.Shard.GetPrimary() == a.cfg.Alias

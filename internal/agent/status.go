@@ -108,7 +108,8 @@ func (a *Agent) readStatus(ctx context.Context) *tabletv1.FullStatus {
 	}
 	if s.Redo != nil {
 		redo := a.redo.State()
-		s.Redo.Failing, s.Redo.LastError = proto.Uint32(uint32(redo.Failing)), &redo.Error
+		s.Redo.Failing = proto.Uint32(uint32(redo.Failing))
+		s.Redo.LastError = &redo.Error
 	}
 	return s
 }
@@ -143,7 +144,9 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	}
 	if a.role.known {
 		own := a.role.ownType
-		s.OwnType, s.Fenced, s.FenceReason = &own, proto.Bool(a.role.fenceReason != ""), proto.String(a.role.fenceReason)
+		s.OwnType = &own
+		s.Fenced = proto.Bool(a.role.fenceReason != "")
+		s.FenceReason = proto.String(a.role.fenceReason)
 	} else {
 		for _, f := range []string{"own_type", "fenced", "fence_reason"} {
 			s.Unknowns[f] = "the agent has not determined its role yet"

@@ -55,7 +55,8 @@ func (c *termCheck) lastRefusal() (err error) {
 // checkTermCurrent returns an error if the lease of term must not be acquired yet. It returns at
 // once for a new term and for uninterrupted leadership, so it never delays a failover.
 func (a *Agent) checkTermCurrent(ctx context.Context, term uint64) (err error) {
-	c, restarted := &a.termCheck, false
+	c := &a.termCheck
+	restarted := false
 	c.update(func() { restarted = c.resumed == term })
 	defer c.update(func() {
 		c.refusal = err

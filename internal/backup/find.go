@@ -121,14 +121,17 @@ func (p *planner) locateBefore(ctx context.Context) (t int64, err error) {
 // shards of its keyspace. It returns the time of the earliest.
 func (p *planner) omitEverywhere(ctx context.Context, s *backupv1.ShardRef, f Found) (int64, error) {
 	named := omitted{shard: s, seq: f.Ref.Seq, index: f.Index - 1}
-	t, text, spread := f.Segment.GetTransactions()[named.index].GetTime(), "", cut.MaxSkew
+	t := f.Segment.GetTransactions()[named.index].GetTime()
+	text := ""
+	spread := cut.MaxSkew
 	for _, m := range f.Segment.GetMarks() {
 		switch {
 		case int(m.GetIndex()) != named.index:
 		case m.Text == nil:
 			named.txnIDs = append(named.txnIDs, string(m.GetTxnId()))
 		case m.GetKind() == backupv1.MarkKind_MARK_KIND_DDL:
-			text, spread = m.GetText(), maxDDLSpread
+			text = m.GetText()
+			spread = maxDDLSpread
 		default:
 			text = withoutCounts(m.GetText())
 		}
@@ -144,7 +147,8 @@ func (p *planner) omitEverywhere(ctx context.Context, s *backupv1.ShardRef, f Fo
 	for _, n := range copies {
 		byShard[shardDir(n.Shard)] = append(byShard[shardDir(n.Shard)], n)
 	}
-	own, earliest := byShard[shardDir(s)], t
+	own := byShard[shardDir(s)]
+	earliest := t
 	rank := slices.IndexFunc(own, func(n Notable) bool { return n.seq == named.seq && n.index == named.index })
 	for _, dir := range slices.Sorted(maps.Keys(byShard)) {
 		if dir != shardDir(s) {

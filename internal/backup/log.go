@@ -349,7 +349,8 @@ func (l Log) Locate(ctx context.Context, c Chain, target gtid.Position) (f Found
 			return f, err
 		}
 		if err != nil { // a damaged segment must not hide the others
-			c, hi = slices.Concat(c[:mid], c[mid+1:]), hi-1
+			c = slices.Concat(c[:mid], c[mid+1:])
+			hi = hi - 1
 			continue
 		}
 		to, err := ParsePosition(s.GetFlavor(), s.GetTo())
@@ -357,7 +358,8 @@ func (l Log) Locate(ctx context.Context, c Chain, target gtid.Position) (f Found
 			return f, l.Damaged(c[mid], err)
 		}
 		if Covers(to, target) {
-			hi, f = mid, Found{Ref: c[mid], Segment: s}
+			hi = mid
+			f = Found{Ref: c[mid], Segment: s}
 		} else {
 			lo = mid + 1
 		}

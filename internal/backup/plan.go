@@ -60,7 +60,8 @@ func (a Archive) Plan(ctx context.Context, spec *backupv1.RestoreSpec) (*backupv
 	if err != nil {
 		return nil, err
 	}
-	target, slack := requested, int64(0)
+	target := requested
+	slack := int64(0)
 	if requested == math.MaxInt64 {
 		target = p.ranges[len(p.ranges)-1].To
 		if i, _ := c.periodAt(target); c.periods[i].To == math.MaxInt64 {
@@ -90,7 +91,8 @@ func (a Archive) Plan(ctx context.Context, spec *backupv1.RestoreSpec) (*backupv
 		case needed < lo:
 			lo = needed - (target - lo) // at least doubles the window
 		case c.periods[i].afterCutover && point < c.periods[i].From-cutoverMargin:
-			target, slack = c.periods[i].From-1, 0
+			target = c.periods[i].From - 1
+			slack = 0
 		default:
 			return p.finish(ctx, windows, c.periods[i].snapshotAt(target+slack), target, point)
 		}
@@ -224,7 +226,8 @@ func (p *planner) chooseStart(s *backupv1.ShardRef, target int64) (*Start, error
 // load reads the logs of the restored shards around the target, and those of all shards that
 // share transactions with them. end is the time at which the shortest log ends, or the target.
 func (p *planner) load(ctx context.Context, period int, lo, target, slack int64) (map[string]*window, int64, error) {
-	windows, end := map[string]*window{}, target
+	windows := map[string]*window{}
+	end := target
 	var queue []*window
 	for _, keyspace := range p.keyspaces {
 		for _, s := range p.servingIn(period, keyspace) {
@@ -333,7 +336,8 @@ func (p *planner) cut(windows map[string]*window, target, slack int64) (point, n
 			}
 		}
 	}
-	needed, point = cut.Consistent(logs, excluded...), target+slack
+	needed = cut.Consistent(logs, excluded...)
+	point = target + slack
 	complete := true
 	for _, w := range windows {
 		if w.start != nil {
@@ -378,7 +382,9 @@ func (p *planner) finish(
 		if err != nil {
 			return nil, p.Log(w.shard).Damaged(at.Ref, err)
 		}
-		c.Position, c.Backup, c.Flavor = new(position.String()), &w.start.Backup, s.Flavor
+		c.Position = new(position.String())
+		c.Backup = &w.start.Backup
+		c.Flavor = s.Flavor
 	}
 	t, err := p.Topology(ctx, snapshot)
 	if err != nil {

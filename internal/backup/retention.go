@@ -19,10 +19,12 @@ import (
 // returns the index of the oldest backup to keep. ok is false if nothing may be deleted yet.
 func Retain(backups []Backup, keep int, since time.Time) (oldest int, ok bool) {
 	for i, b := range slices.Backward(backups) {
+		// A damaged backup must not take the place of one that can be restored.
 		if !b.Usable() {
 			continue
 		}
 		keep--
+		// A restore replays forward, so reaching since needs a backup that had finished by then.
 		if keep <= 0 && !b.GetFinishedAt().AsTime().After(since) {
 			return i, true
 		}
@@ -45,6 +47,7 @@ func (a Archive) RaiseHorizon(ctx context.Context, oldest *backupv1.Manifest) er
 	if err != nil {
 		return err
 	}
+	// A keyspace is restorable only from the time at which the last of its bases is ready.
 	for _, b := range oldest.GetBases() {
 		horizon = max(horizon, b.GetReadyAt().AsTime().UnixMicro())
 	}
@@ -71,12 +74,15 @@ func (inv *Inventory) Trims(kept []Backup, live func(*backupv1.ShardRef) bool) (
 		trims := map[int64]Trim{} // the branches of a chain share their first segments
 		for i, c := range chains {
 			before := c.between(needed, needed)[0].Seq
+			// The archiver continues from the last segment of this chain, however old that is.
+			mayGrow := i == len(chains)-1 && live(s)
 			switch {
-			case c.Last().Time < needed && !(i == len(chains)-1 && live(s)):
+			case c.Last().Time < needed && !mayGrow:
 				before = c.Last().Seq + 1
 			case BaseOf(kept[0].Manifest, s) == nil:
 				before = 0 // a later reshard's target, which is restored from its origin
 			}
+			// A kept base needs its own segments, even those that are older than the window.
 			for _, b := range kept {
 				if base := BaseOf(b.Manifest, s); base != nil && c.Has(base.GetEnd()) {
 					before = min(before, base.GetFirstSeq())

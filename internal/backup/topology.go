@@ -89,7 +89,8 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 		case topo.ClassRoutingRules:
 			rules := new(topov1.RoutingRules)
 			err = proto.Unmarshal(r.Value, rules)
-			t.Rules, t.Global = rules.GetJson(), append(t.Global, r)
+			t.Rules = rules.GetJson()
+			t.Global = append(t.Global, r)
 		default:
 			if r.Key == topo.ClusterVersionKey {
 				t.ClusterVersion = upgrade.Parse(string(r.Value))
@@ -201,7 +202,8 @@ func (a Archive) Topology(ctx context.Context, name string) (*Topology, error) {
 }
 
 func (a Archive) readSnapshot(ctx context.Context, name string) (_ *Topology, previousUntil int64, _ error) {
-	s, key := new(backupv1.Snapshot), a.topologyDir()+"/"+name
+	s := new(backupv1.Snapshot)
+	key := a.topologyDir() + "/" + name
 	if err := a.Repo.Get(ctx, key, s); err != nil {
 		return nil, 0, err
 	}

@@ -34,7 +34,8 @@ func (s consoleService) GetSession(
 		Node: &s.Name, Release: proto.String(version.Version), Allowed: access.ControlRules().Allowed(caller.Role),
 	}
 	if caller.Role != "" {
-		resp.Name, resp.Role = &caller.Name, proto.String(string(caller.Role))
+		resp.Name = &caller.Name
+		resp.Role = proto.String(string(caller.Role))
 	}
 	return connect.NewResponse(resp), nil
 }
@@ -125,7 +126,8 @@ func summarizeTablet(t *controlv1.TabletStatus, primary string, aliases map[stri
 func (s consoleService) GetLagHistory(
 	_ context.Context, req *connect.Request[controlv1.GetLagHistoryRequest],
 ) (*connect.Response[controlv1.GetLagHistoryResponse], error) {
-	m, window := req.Msg, defaultLagWindow
+	m := req.Msg
+	window := defaultLagWindow
 	if m.GetWindow() != nil {
 		window = m.GetWindow().AsDuration()
 	}

@@ -38,7 +38,8 @@ func (s clusterService) RunDoctor(
 	}
 	f := new(doctor.Findings)
 	if status.Topology != nil {
-		ctx, f.List = lineage.Bypass(topoCtx), append(f.List, status.Topology)
+		ctx = lineage.Bypass(topoCtx)
+		f.List = append(f.List, status.Topology)
 	} else if _, err := s.Topo.Keyspaces(topoCtx); err != nil {
 		ctx = topoCtx // do not wait for etcd again in later reads
 		f.Add(doctor.Failure, "topology_unreachable", "cluster", errcode.Wrap(errcode.TopoUnreachable, err).Error(),

@@ -413,7 +413,8 @@ func (s ReshardService) GetReshard(
 	if err != nil {
 		return nil, err
 	}
-	out.Movement, out.Streams = m, condition.SourceStreams(ctx, s.Movement, m)[0]
+	out.Movement = m
+	out.Streams = condition.SourceStreams(ctx, s.Movement, m)[0]
 	condition.AddStreams(w, out.GetStreams())
 	return connect.NewResponse(out), nil
 }

@@ -78,7 +78,8 @@ func (s queryService) SetQueryRule(
 ) (*connect.Response[controlv1.SetQueryRuleResponse], error) {
 	rule := req.Msg.GetRule()
 	if rule != nil {
-		rule.UpdatedBy, rule.UpdatedAt = req.Msg.By, timestamppb.Now()
+		rule.UpdatedBy = req.Msg.By
+		rule.UpdatedAt = timestamppb.Now()
 	}
 	if err := insight.CheckRule(rule); err != nil {
 		return nil, err

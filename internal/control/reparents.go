@@ -125,7 +125,8 @@ func (s *Server) reparent(
 	if params.timeout != nil {
 		limit = params.timeout.AsDuration()
 	}
-	now, path := time.Now(), keyspace+"/"+shard
+	now := time.Now()
+	path := keyspace + "/" + shard
 	spec := &orchv1.RecoverySpec{
 		Keyspace: &keyspace, Shard: &shard, Term: proto.Uint64(rec.GetTerm()), Force: &params.force,
 		Timeout: durationpb.New(limit),
@@ -164,7 +165,8 @@ func (s *Server) reparent(
 
 // reparentError returns the reason why a reparent did not succeed, or nil if it did.
 func reparentError(w *workflowv1.Workflow) error {
-	op, facts := w.GetOperation(), workflow.Facts(w.GetFacts())
+	op := w.GetOperation()
+	facts := workflow.Facts(w.GetFacts())
 	if why, known := facts.Text(recovery.FactNotWritable); known && w.GetState() == workflowv1.State_STATE_DONE {
 		return connect.NewError(connect.CodeUnavailable, errors.New(why))
 	}

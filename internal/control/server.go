@@ -225,7 +225,8 @@ func (s *Server) ready(ctx context.Context) error {
 func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 	return func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
-			procedure, limit := req.Spec().Procedure, callTimeout
+			procedure := req.Spec().Procedure
+			limit := callTimeout
 			if readsOnlyTopology(procedure) {
 				limit = topoTimeout
 			}

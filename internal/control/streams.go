@@ -75,7 +75,8 @@ func (s ReshardService) targetStream(ctx context.Context, e *reshardv1.MovementE
 			return fmt.Errorf("the target has no record of stream %s", id)
 		}
 		epoch, err := strconv.ParseUint(rows[0][0].String(), 10, 64)
-		out.Epoch, out.Position = &epoch, proto.String(rows[0][1].String())
+		out.Epoch = &epoch
+		out.Position = proto.String(rows[0][1].String())
 		return err
 	}()
 	if err != nil {

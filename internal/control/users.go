@@ -62,7 +62,8 @@ func messages(errs []error) (list []string) {
 func (s userService) SetUser(
 	ctx context.Context, req *connect.Request[controlv1.SetUserRequest],
 ) (*connect.Response[controlv1.SetUserResponse], error) {
-	m, created := req.Msg, false
+	m := req.Msg
+	created := false
 	st, err := setUserStatement(m)
 	if err != nil {
 		return nil, errcode.Wrap(errcode.BadAccountValue, err)
@@ -146,7 +147,8 @@ func setGrants(a *users.Account, m *controlv1.SetUserRequest) error {
 	readOnly := len(a.Grants) > 0 && a.Grants.ReadOnly()
 	basic := maps.Equal(a.Grants, users.BasicGrants(a.Name.User, keyspaces, readOnly))
 	if m.Keyspaces != nil {
-		keyspaces, basic = m.GetKeyspaces().GetNames(), basic || len(a.Grants) == 0
+		keyspaces = m.GetKeyspaces().GetNames()
+		basic = basic || len(a.Grants) == 0
 	}
 	switch wanted := users.BasicGrants(a.Name.User, keyspaces, *cmp.Or(m.ReadOnly, &readOnly)); {
 	case m.GetAdmin():
@@ -237,7 +239,8 @@ func (s userService) RenameUser(
 func (s userService) ChangeGrants(
 	ctx context.Context, req *connect.Request[controlv1.ChangeGrantsRequest],
 ) (*connect.Response[controlv1.ChangeGrantsResponse], error) {
-	m, name := req.Msg, accountName(req.Msg.GetName(), req.Msg.Host)
+	m := req.Msg
+	name := accountName(req.Msg.GetName(), req.Msg.Host)
 	st := &grant.Statement{Verb: grant.VerbGrant, Targets: []grant.Target{{Name: name}}}
 	var granted []string
 	switch keyspace, table, _ := strings.Cut(m.GetObject(), "."); {
@@ -245,13 +248,15 @@ func (s userService) ChangeGrants(
 	case keyspace == "" || table == "":
 		return nil, errcode.New(errcode.BadAccountValue, "the object must be *.*, KEYSPACE.* or KEYSPACE.TABLE")
 	default:
-		st.Object.Keyspace, granted = keyspace, []string{keyspace}
+		st.Object.Keyspace = keyspace
+		granted = []string{keyspace}
 		if table != "*" {
 			st.Object.Table = table
 		}
 	}
 	if m.GetRevoke() {
-		st.Verb, granted = grant.VerbRevoke, nil
+		st.Verb = grant.VerbRevoke
+		granted = nil
 	}
 	var err error
 	if st.Privileges, err = grant.Resolve(m.GetPrivileges(), st.Object); err != nil {

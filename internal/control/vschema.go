@@ -29,7 +29,8 @@ func (s keyspaceService) GetVSchema(
 	}
 	rec, rev, err := s.Topo.VSchema(ctx, req.Msg.GetKeyspace())
 	if errors.Is(err, topo.ErrNotFound) {
-		rec, err = &topov1.VSchema{}, nil
+		rec = &topov1.VSchema{}
+		err = nil
 	}
 	if err != nil {
 		return nil, err

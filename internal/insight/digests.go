@@ -39,7 +39,9 @@ func (c *Cluster) Digests(
 		return nil, err
 	}
 	get := gatewayv1connect.InsightServiceClient.GetDigests
-	all, evicted, total := mergedDigests{}, uint64(0), time.Duration(0)
+	all := mergedDigests{}
+	evicted := uint64(0)
+	total := time.Duration(0)
 	for _, res := range ask(ctx, s, get, &gatewayv1.GetDigestsRequest{Filter: req}) {
 		evicted += res.GetEvicted()
 		for _, d := range res.GetDigests() {
@@ -132,7 +134,8 @@ func (all mergedDigests) addTotals(d *gatewayv1.Digest) {
 func (all mergedDigests) addDetails(d *gatewayv1.Digest) {
 	in := d.GetTotals()
 	if m := all[keyOf(in)]; m != nil && in != nil {
-		m.out.Text, m.minutes = cmp.Or(m.out.Text, in.Text), append(m.minutes, d.GetMinutes()...)
+		m.out.Text = cmp.Or(m.out.Text, in.Text)
+		m.minutes = append(m.minutes, d.GetMinutes()...)
 		if m.out.Advice == nil {
 			m.out.Advice = in.GetAdvice()
 		}
@@ -186,8 +189,10 @@ func (m *mergedDigest) history(now time.Time) []*controlv1.DigestPoint {
 		var total, longest int64
 		for _, in := range m.minutes {
 			if in.GetNumber() == number {
-				calls, errs = calls+in.GetCalls(), errs+in.GetErrors()
-				total, longest = total+in.GetTotalNanos(), max(longest, in.GetMaxNanos())
+				calls = calls + in.GetCalls()
+				errs = errs + in.GetErrors()
+				total = total + in.GetTotalNanos()
+				longest = max(longest, in.GetMaxNanos())
 			}
 		}
 		p := &controlv1.DigestPoint{Time: timestamppb.New(time.Unix(60*number, 0)), Calls: &calls, Errors: &errs}

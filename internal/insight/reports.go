@@ -127,7 +127,8 @@ func (c *Cluster) RuleStatus(
 	if err != nil {
 		return nil, err
 	}
-	out, byName := new(controlv1.ListQueryRulesResponse), map[string]*controlv1.QueryRuleStatus{}
+	out := new(controlv1.ListQueryRulesResponse)
+	byName := map[string]*controlv1.QueryRuleStatus{}
 	for _, r := range rules {
 		byName[r.GetName()] = &controlv1.QueryRuleStatus{Rule: r}
 		out.Rules = append(out.Rules, byName[r.GetName()])

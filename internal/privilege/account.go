@@ -34,7 +34,8 @@ type Account struct {
 // gateway needs to run the user's statements.
 func ForUser(user grant.Name, grants grant.Set, keyspace string, links Links) Account {
 	within := links.extend(grants).Within(keyspace)
-	here, whole := union(within), grant.Object{Keyspace: keyspace}
+	here := union(within)
+	whole := grant.Object{Keyspace: keyspace}
 	if here&(grant.Select|grant.Insert) != 0 {
 		within = within.With(whole, grant.CreateTemporaryTables)
 		if !within[whole].Has(grant.Select) {

@@ -134,7 +134,8 @@ func (a *Archiver) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { a.purgeLoop(ctx) })
-	backoff, failures := retry.Backoff{Min: pollInterval, Max: flushInterval}, 0
+	backoff := retry.Backoff{Min: pollInterval, Max: flushInterval}
+	failures := 0
 	// unreadable is a position from which this server cannot continue.
 	var unreadable gtid.Position
 	for retry.Sleep(ctx, backoff.Delay(failures+1)) == nil {
@@ -146,7 +147,8 @@ func (a *Archiver) Run(ctx context.Context) {
 				a.archived = gtid.Position{}
 				a.err = nil
 			})
-			failures, unreadable = 0, gtid.Position{}
+			failures = 0
+			unreadable = gtid.Position{}
 			continue
 		}
 		a.update(func() {
@@ -258,7 +260,8 @@ func (u *uploader) resume(ctx context.Context, shard *topov1.Shard, unreadable g
 		// Continue the chain, unless an earlier session could not read the binlog from there.
 		if position.Known() && gtid.Compare(position, unreadable) != gtid.Equal {
 			run.Chain, run.Parent, run.Fork = last.Run.Chain, last.Run.ID, last != head
-			u.next, u.position = backup.SegmentRef{Run: run, Seq: last.Seq + 1, Time: last.Time}, position
+			u.next = backup.SegmentRef{Run: run, Seq: last.Seq + 1, Time: last.Time}
+			u.position = position
 			u.archiver.update(func() { u.archiver.head, u.archiver.archived = last, position })
 			return nil
 		}
@@ -305,7 +308,8 @@ func (u *uploader) lastShared(
 	}
 	tail := chains[len(chains)-1].Tail()
 	if n := sort.Search(len(tail), func(i int) bool { return !end(tail[i]).Known() }); n > 0 {
-		last, position = tail[n-1], end(tail[n-1])
+		last = tail[n-1]
+		position = end(tail[n-1])
 	}
 	u.archiver.cfg.Log.Warn("archive_diverged", "shared", position.String(),
 		"effect", "the archive keeps the transactions that this primary lacks as a separate branch")

@@ -205,8 +205,10 @@ func (r *reader) flush(ctx context.Context) error {
 // send passes the first n bytes of the batch and all its transactions to the uploader.
 func (r *reader) send(ctx context.Context, n int) error {
 	b := r.batch
-	r.batch, r.complete = batch{file: b.file, events: append(make([]byte, 0, len(b.events)), b.events[n:]...)}, 0
-	b.format, b.events = r.format, b.events[:n]
+	r.batch = batch{file: b.file, events: append(make([]byte, 0, len(b.events)), b.events[n:]...)}
+	r.complete = 0
+	b.format = r.format
+	b.events = b.events[:n]
 	select {
 	case r.out <- &b:
 		return nil

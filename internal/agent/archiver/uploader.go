@@ -117,7 +117,8 @@ func (u *uploader) awaitCommitted(ctx context.Context, txns []txn) (n int, _ err
 
 // publish stores committed transactions as the next segment.
 func (u *uploader) publish(ctx context.Context, b batch) error {
-	ref, tracker := u.next, tailer.NewTracker(u.position)
+	ref := u.next
+	tracker := tailer.NewTracker(u.position)
 	s := &backupv1.Segment{
 		Flavor: new(u.flavor()), From: new(u.position.String()), Format: b.format,
 		File: new(fmt.Sprintf("%d/%s", ref.Run.ID, b.file)), Transactions: make([]*backupv1.Transaction, len(b.txns)),
@@ -129,9 +130,11 @@ func (u *uploader) publish(ctx context.Context, b batch) error {
 			Gtid: new(t.id.String()), Size: &t.size, Time: &t.time, NotBefore: &t.notBefore,
 		}
 		for _, m := range t.marks {
-			m.Index, ref.Notable = new(uint32(i)), ref.Notable || m.Text != nil
+			m.Index = new(uint32(i))
+			ref.Notable = ref.Notable || m.Text != nil
 		}
-		s.Marks, ref.Time = append(s.Marks, t.marks...), max(ref.Time, t.notBefore)
+		s.Marks = append(s.Marks, t.marks...)
+		ref.Time = max(ref.Time, t.notBefore)
 	}
 	for i := len(b.txns) - 2; i >= 0; i-- { // a backlog arrives late, but before the next heartbeat
 		b.txns[i].time = min(b.txns[i].time, b.txns[i+1].time)
@@ -162,7 +165,8 @@ func (u *uploader) publish(ctx context.Context, b batch) error {
 	}); err != nil {
 		return err
 	}
-	u.next, u.position = backup.SegmentRef{Run: ref.Run, Seq: ref.Seq + 1, Time: ref.Time}, position
+	u.next = backup.SegmentRef{Run: ref.Run, Seq: ref.Seq + 1, Time: ref.Time}
+	u.position = position
 	u.archiver.update(func() { u.archiver.head, u.archiver.archived, u.archiver.err = ref, position, nil })
 	return nil
 }

@@ -51,7 +51,8 @@ func (s *Service) copyServer(ctx context.Context, j *job, archive backup.Archive
 	if rec.GetTerm() == 0 {
 		return errors.New("the shard has no primary")
 	}
-	binary, shard := s.cfg.Server.Binary(), backup.RefOf(rec)
+	binary := s.cfg.Server.Binary()
+	shard := backup.RefOf(rec)
 	log := archive.Log(shard)
 	before, state, err := s.position(ctx)
 	if err != nil {
@@ -107,7 +108,9 @@ func locateBase(ctx context.Context, log backup.Log, base *backupv1.Base, before
 		return fmt.Errorf("find position %s, at which the copy ended, in the archive: %w", after, err)
 	}
 	ready := time.UnixMicro(last.Segment.GetTransactions()[max(last.Index-1, 0)].GetTime())
-	base.FirstSeq, base.End, base.ReadyAt = &first.Ref.Seq, last.Location(), timestamppb.New(ready)
+	base.FirstSeq = &first.Ref.Seq
+	base.End = last.Location()
+	base.ReadyAt = timestamppb.New(ready)
 	_, err = awaitArchived(ctx, log, gtid.Position{}, ready.Add(backup.ReadyMargin).UnixMicro())
 	return err
 }
@@ -127,7 +130,8 @@ func awaitArchived(ctx context.Context, log backup.Log, position gtid.Position, 
 		case err != nil || !ok || head == seen:
 			return false, nil
 		}
-		seen, changed = head, time.Now()
+		seen = head
+		changed = time.Now()
 		if head.Time < t || !position.Known() {
 			return head.Time >= t, nil
 		}
@@ -148,10 +152,12 @@ func awaitArchived(ctx context.Context, log backup.Log, position gtid.Position, 
 func (s *Service) upload(ctx context.Context, j *job, repo *storage.Repository, dir string) (*backupv1.Stream, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	w, mariaDB := repo.NewWriter(ctx, dir), s.cfg.Server.Binary().Flavor.IsMariaDB()
+	w := repo.NewWriter(ctx, dir)
+	mariaDB := s.cfg.Server.Binary().Flavor.IsMariaDB()
 	counted := &countingWriter{to: w}
 	go s.watchProgress(ctx, cancel, func() (uint64, int64) {
-		done, modified := counted.bytes.Load(), int64(0)
+		done := counted.bytes.Load()
+		modified := int64(0)
 		if !mariaDB { // each byte is copied twice
 			var staged uint64
 			staged, modified = clone.Measure(s.stagingDir())

@@ -89,7 +89,8 @@ func (s *scratchServer) replay(ctx context.Context, r *recipe, report func(uint6
 	if gtid.Compare(reached, want) != gtid.Equal {
 		return fmt.Errorf("replay ended at position %q instead of %q", reached, want)
 	}
-	s.position, s.state = reached.String(), w.state
+	s.position = reached.String()
+	s.state = w.state
 	return nil
 }
 
@@ -310,7 +311,9 @@ func (w *relayWriter) open(s *backupv1.Segment) (err error) {
 	if w.file, err = os.CreateTemp(w.dir, "replay-"); err != nil {
 		return err
 	}
-	w.out, w.source, w.bytes = bufio.NewWriterSize(w.file, copyBufferBytes), s.GetFile(), 0
+	w.out = bufio.NewWriterSize(w.file, copyBufferBytes)
+	w.source = s.GetFile()
+	w.bytes = 0
 	_, err = w.out.WriteString(binlog.Magic + string(s.GetFormat()))
 	return err
 }

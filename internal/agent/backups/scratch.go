@@ -288,7 +288,8 @@ func (s *Service) detach(ctx context.Context, db *dba.DB, a backup.Archive, plan
 	if err != nil {
 		return fmt.Errorf("list unfinished cross-shard transactions: %w", err)
 	}
-	catalog, self := a.LogCatalog(), s.cfg.Keyspace+"/"+s.cfg.ShardName
+	catalog := a.LogCatalog()
+	self := s.cfg.Keyspace + "/" + s.cfg.ShardName
 	for i := range res.Rows {
 		id := res.Text(i, 0)
 		savedAt, err := strconv.ParseInt(res.Text(i, 2), 10, 64)

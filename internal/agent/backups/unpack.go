@@ -113,7 +113,8 @@ func untar(from io.Reader, dir string) error {
 // Numbers are little-endian. See extra/mariabackup/xbstream.h in MariaDB.
 func copyXbstream(to io.Writer, from io.Reader) error {
 	const magic, maxPath = "XBSTCK01", 512
-	r, buf := bufio.NewReader(from), make([]byte, copyBufferBytes)
+	r := bufio.NewReader(from)
+	buf := make([]byte, copyBufferBytes)
 	var header []byte
 	var err error
 	next := func(n int) []byte {
@@ -136,7 +137,8 @@ func copyXbstream(to io.Writer, from io.Reader) error {
 			return nil
 		}
 		header = header[:0]
-		start, payload := string(next(len(magic)+2)), uint64(0)
+		start := string(next(len(magic) + 2))
+		payload := uint64(0)
 		path()
 		switch kind := start[len(magic)+1]; {
 		case err != nil:

@@ -256,7 +256,8 @@ func (j *job) read(ctx context.Context) ([]string, error) {
 	if err != nil || len(rows) == 0 {
 		return nil, err
 	}
-	h, r := &j.header, rows[0]
+	h := &j.header
+	r := rows[0]
 	if j.opening && !slices.ContainsFunc(j.r.cfg.App.Accepted(), func(password string) bool {
 		return redo.VerifySignature(redo.Key(password), h.txnID, h.participant, h.coordinator, r[0], r[1], []byte(r[2]))
 	}) {

@@ -119,7 +119,8 @@ func Consistent(logs map[string]*Log, excluded ...string) (needed int64) {
 			l := logs[shard]
 			for _, m := range l.Marks {
 				if m.At < l.End && violates(m, l.Txns[m.At].Time) {
-					l.End, moved = m.At, true
+					l.End = m.At
+					moved = true
 				}
 			}
 		}

@@ -237,7 +237,8 @@ func IsUnavailable(err error) bool {
 
 // Retry repeats a request during a brief outage of the storage, and returns its last error.
 func Retry(ctx context.Context, request func() error) error {
-	backoff, began := retry.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}, time.Now()
+	backoff := retry.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
+	began := time.Now()
 	for attempt := 1; ; attempt++ {
 		err := request()
 		if !IsUnavailable(err) || time.Since(began) > outageTimeout || retry.Sleep(ctx, backoff.Delay(attempt)) != nil {

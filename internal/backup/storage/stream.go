@@ -81,7 +81,8 @@ func (w *Writer) Write(p []byte) (int, error) {
 }
 
 func (w *Writer) upload() {
-	c, key := w.current, chunkKey(w.dir, w.stream, w.stream.GetChunks())
+	c := w.current
+	key := chunkKey(w.dir, w.stream, w.stream.GetChunks())
 	*w.stream.Chunks++
 	*w.stream.Bytes += uint64(len(c.data))
 	w.current = nil

@@ -12,7 +12,8 @@ func (f *Findings) CheckWorkflows(list []*workflowv1.Workflow, listErr error) {
 		f.Add(Warning, "workflow_unknown", "cluster", "cannot read the workflows: "+listErr.Error(), "check etcd")
 	}
 	for _, w := range list {
-		c, severity := w.GetCondition(), Warning
+		c := w.GetCondition()
+		severity := Warning
 		if c == nil || c.GetState() == workflow.Paused {
 			continue
 		}

@@ -62,7 +62,8 @@ func (r Reporter) Keyspace(ctx context.Context, v *topo.KeyspaceView) *controlv1
 
 // Shard returns the status of a shard and of its tablets.
 func (r Reporter) Shard(ctx context.Context, v *topo.KeyspaceView, name string) *controlv1.ShardStatus {
-	rec, now := v.Shards[name], time.Now()
+	rec := v.Shards[name]
+	now := time.Now()
 	out := &controlv1.ShardStatus{Keyspace: &v.Name, Name: &name, Shard: rec}
 	observed := make(map[string]evidence.Observation)
 	for alias, t := range v.Tablets {
@@ -88,9 +89,11 @@ func (r Reporter) Shard(ctx context.Context, v *topo.KeyspaceView, name string) 
 	}
 	sum := evidence.ShardHealth(rec, v.Record, observed, probe, now)
 	if reasons := doctor.Degradations(view.Findings); sum.Health == evidence.OK && len(reasons) > 0 {
-		sum.Health, sum.Reasons = evidence.Degraded, reasons
+		sum.Health = evidence.Degraded
+		sum.Reasons = reasons
 	}
-	out.Health, out.Reasons = healthToProto(sum.Health), sum.Reasons
+	out.Health = healthToProto(sum.Health)
+	out.Reasons = sum.Reasons
 	if sum.Health == evidence.Down {
 		out.Advice = proto.String(doctor.Advice(out, sum.Outage, view.Findings, view.Input.History))
 	}
@@ -119,7 +122,8 @@ func (r Reporter) inspect(ctx context.Context, t *topov1.Tablet, probe *evidence
 
 // Tablet combines a tablet's record, last report and health summary.
 func (r Reporter) Tablet(t *topov1.Tablet, shard *topov1.Shard) *controlv1.TabletStatus {
-	o, now := r.Fleet.Observe(t), time.Now()
+	o := r.Fleet.Observe(t)
+	now := time.Now()
 	sum := evidence.TabletHealth(o, shard, now)
 	out := &controlv1.TabletStatus{
 		Tablet: t, Status: o.Status, Stale: proto.Bool(o.Stale(now)), Health: healthToProto(sum.Health),

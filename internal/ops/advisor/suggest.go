@@ -136,7 +136,8 @@ func (a Advisor) observedQueries(
 	case err != nil && seen == 0:
 		out.Warnings = append(out.Warnings, err.Error())
 	case err == nil && suggest.Calls(k, direct) > 2*seen*uint64(len(primaries)):
-		out.Source, queries = new(fromServers), direct
+		out.Source = new(fromServers)
+		queries = direct
 	}
 	return queries, nil
 }
@@ -146,7 +147,8 @@ func (a Advisor) gatewayDigests(
 	ctx context.Context, keyspace string, out *controlv1.SuggestVSchemaResponse,
 ) (queries []suggest.Query, _ error) {
 	for i, filter := range []*controlv1.ListDigestsRequest{{Keyspace: &keyspace}, {Search: &keyspace}} {
-		filter.Order, filter.Limit = controlv1.DigestOrder_DIGEST_ORDER_CALLS.Enum(), new(uint32(insight.MaxListed))
+		filter.Order = controlv1.DigestOrder_DIGEST_ORDER_CALLS.Enum()
+		filter.Limit = new(uint32(insight.MaxListed))
 		res, err := a.Gateways.Digests(ctx, filter, nil)
 		if err != nil {
 			return nil, err
@@ -221,10 +223,12 @@ func (a Advisor) addSizes(
 			continue
 		}
 		var columns []string
-		counts, items := "COUNT(*)", "1 AS _plr_row"
+		counts := "COUNT(*)"
+		items := "1 AS _plr_row"
 		for i := range def.Columns {
 			if c := &def.Columns[i]; suggest.CanBeKey(c) && def.Drift == nil {
-				columns, items = append(columns, c.Name), items+", "+value.Ident(c.Name)
+				columns = append(columns, c.Name)
+				items = items + ", " + value.Ident(c.Name)
 				counts += ", COUNT(DISTINCT " + value.Ident(c.Name) + ")"
 			}
 		}
@@ -236,7 +240,8 @@ func (a Advisor) addSizes(
 		if err != nil || len(fields) != len(columns)+1 {
 			return fmt.Errorf("table %s: %w", def.Name, cmp.Or(err, errors.New("the server returned no counts")))
 		}
-		size, rows := sizes[def.Name], number(fields[0])
+		size := sizes[def.Name]
+		rows := number(fields[0])
 		if size.Distinct == nil {
 			size.Distinct = map[string]int64{}
 		}
@@ -270,8 +275,11 @@ func describeSuggestion(r *suggest.Result, out *controlv1.SuggestVSchemaResponse
 		}
 		return converted
 	}
-	out.Vschema, out.Tables, out.Unobstructed = new(r.VSchema.Encode()), tables(r.Tables), tables(r.Unobstructed)
-	out.Warnings, out.Obstacles = append(out.Warnings, r.Warnings...), r.Obstacles
+	out.Vschema = new(r.VSchema.Encode())
+	out.Tables = tables(r.Tables)
+	out.Unobstructed = tables(r.Unobstructed)
+	out.Warnings = append(out.Warnings, r.Warnings...)
+	out.Obstacles = r.Obstacles
 	for _, l := range r.Lookups {
 		out.Lookups = append(out.Lookups, &controlv1.SuggestedLookup{
 			Vindex: &l.Vindex, Table: &l.Table, Column: &l.Column, CreateTable: &l.Create, Reason: &l.Reason,
@@ -287,7 +295,8 @@ func describeSuggestion(r *suggest.Result, out *controlv1.SuggestVSchemaResponse
 	for _, reach := range slices.Sorted(maps.Keys(byReach)) {
 		out.Reaches = append(out.Reaches, &controlv1.QueryReach{Calls: new(byReach[reach]), Reach: new(reach.String())})
 	}
-	out.Calls, out.SkippedCalls = &calls, &r.Skipped
+	out.Calls = &calls
+	out.SkippedCalls = &r.Skipped
 	if calls > 0 {
 		out.OneShardShare = new(float64(byReach[suggest.OneShard]+byReach[suggest.PinnedShard]) / float64(calls))
 	}

@@ -126,7 +126,8 @@ func (m *Manager) copyShards(ctx context.Context, w *run.Work, spec *backupv1.Ba
 	if err := recordJobs(ctx, w, sources); err != nil || w.Dry() {
 		return err
 	}
-	p, failedNow := newProgress(w), make(chan string, len(sources))
+	p := newProgress(w)
+	failedNow := make(chan string, len(sources))
 	err = w.Each(ctx, slices.Sorted(maps.Keys(sources)), run.Quorum{}, "copy to the storage",
 		func(ctx context.Context, shard string) error {
 			_, err := m.runJob(ctx, sources[shard], &tabletv1.RunJobRequest{Id: jobID(w, shard), Backup: spec.Id}, p)
@@ -203,7 +204,8 @@ func setBackupResult(w *run.Work, manifest *backupv1.Manifest) error {
 // sizes returns the size of a backup before and after compression.
 func sizes(m *backupv1.Manifest) (bytes, stored uint64) {
 	for _, b := range m.GetBases() {
-		bytes, stored = bytes+b.GetStream().GetBytes(), stored+b.GetStream().GetStoredBytes()
+		bytes = bytes + b.GetStream().GetBytes()
+		stored = stored + b.GetStream().GetStoredBytes()
 	}
 	return bytes, stored
 }

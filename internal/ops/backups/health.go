@@ -119,7 +119,8 @@ func (m *Manager) Check(ctx context.Context, f Findings, only string) {
 func (m *Manager) checkArchives(f Findings, view *topo.KeyspaceView) {
 	keyspace := view.Record.GetName()
 	for _, a := range m.shardArchives(view) {
-		lag, severity := a.GetLag().AsDuration().Round(time.Second), warning
+		lag := a.GetLag().AsDuration().Round(time.Second)
+		severity := warning
 		if lag >= failLag {
 			severity = failure
 		}

@@ -256,10 +256,13 @@ func (p *progress) update(ctx context.Context, target string, done, total uint64
 	if time.Since(p.saved) < saveInterval {
 		return
 	}
-	p.saved, done, total = time.Now(), 0, 0
+	p.saved = time.Now()
+	done = 0
+	total = 0
 	left := time.Duration(-1) // the targets run in parallel, so the slowest decides
 	for t, n := range p.done {
-		done, total = done+n, total+p.total[t]
+		done = done + n
+		total = total + p.total[t]
 		if n > p.first[t] {
 			left = max(left, time.Duration(float64(time.Since(p.began))*float64(p.total[t]-n)/float64(n-p.first[t])))
 		}

@@ -56,7 +56,7 @@ func (r *recorder) run(ctx context.Context) {
 	for delay := time.Duration(0); retry.Sleep(ctx, delay) == nil; {
 		err := r.record(ctx)
 		r.mu.Lock()
-		// Only the first of a series of failures is logged, because the loop repeats during an outage.
+		// Log only the first failure of a series, because the loop repeats during an outage.
 		firstFailure := err != nil && r.recorderErr == nil
 		if firstFailure && ctx.Err() == nil && r.Cluster() != "" {
 			r.Log.Warn("topology_not_archived", "error", err)
@@ -108,7 +108,8 @@ func (r *recorder) load(ctx context.Context, a backup.Archive) error {
 		r.last = snapshots[len(snapshots)-1]
 	}
 	confirmed, _ := a.Confirmed(ctx) // without it, a cutover counts as lasting longer
-	r.confirmed, r.ready = time.UnixMicro(max(confirmed, r.last.Time)), true
+	r.confirmed = time.UnixMicro(max(confirmed, r.last.Time))
+	r.ready = true
 	return nil
 }
 
@@ -138,7 +139,8 @@ func (r *recorder) observe(ctx context.Context) error {
 		if n := len(r.pending); n >= maxPendingSnapshots { // the dropped one counts as part of a cutover
 			snapshot.PreviousUntil, r.pending = r.pending[n-1].snapshot.GetPreviousUntil(), r.pending[:n-1]
 		}
-		r.last, r.pending = ref, append(r.pending, pendingSnapshot{ref, snapshot})
+		r.last = ref
+		r.pending = append(r.pending, pendingSnapshot{ref, snapshot})
 	}
 	r.confirmed, r.exported = now, now
 	return nil

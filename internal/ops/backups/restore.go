@@ -379,10 +379,13 @@ func (r *restore) createRecords(ctx context.Context) error {
 	}
 	for name, original := range r.keyspaces() {
 		rec := proto.CloneOf(cmp.Or(archived.Keyspaces[original], new(topov1.Keyspace)))
-		rec.Name, rec.CreatedAt = &name, r.createdAt()
-		vschema, notes := archived.VSchemas[original], []string(nil)
+		rec.Name = &name
+		rec.CreatedAt = r.createdAt()
+		vschema := archived.VSchemas[original]
+		notes := []string(nil)
 		if name != original {
-			rec.DbName, rec.BackupSchedule = new(cmp.Or(rec.GetDbName(), original)), nil
+			rec.DbName = new(cmp.Or(rec.GetDbName(), original))
+			rec.BackupSchedule = nil
 			if vschema, notes, err = backup.DetachVSchema(vschema, original, name); err != nil {
 				return run.Permanent(err)
 			}

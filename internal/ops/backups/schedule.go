@@ -94,7 +94,8 @@ func (m *Manager) invalidate(keyspace string) {
 
 // state returns a keyspace's state, which is at most maxAge old.
 func (m *Manager) state(ctx context.Context, view *topo.KeyspaceView, maxAge time.Duration) *keyspaceState {
-	keyspace, shards := view.Record.GetName(), servingShards(view)
+	keyspace := view.Record.GetName()
+	shards := servingShards(view)
 	m.mu.Lock()
 	s := keyspaceState{}
 	if cached := m.states[keyspace]; cached != nil {
@@ -125,7 +126,10 @@ func (m *Manager) state(ctx context.Context, view *topo.KeyspaceView, maxAge tim
 	if err == nil && s.err == nil && outdated {
 		var inv *backup.Inventory
 		if inv, s.err = a.LogCatalog().Inventory(ctx, keyspace); s.err == nil {
-			s.key, s.inventoried, s.unrestorable, s.withoutBase = key, time.Now(), nil, nil
+			s.key = key
+			s.inventoried = time.Now()
+			s.unrestorable = nil
+			s.withoutBase = nil
 			for _, shard := range shards {
 				start := inv.Current(backup.RefOf(shard))
 				if start == nil {
@@ -199,7 +203,9 @@ func (m *Manager) schedule(ctx context.Context) {
 // dueWork returns the workflow that a keyspace needs next. goal is empty if there is none, and
 // stays the same while the workflow fails.
 func dueWork(rec *topov1.Keyspace, s *keyspaceState, pruned string, now time.Time) (req run.Request, goal string) {
-	schedule, newest, keyspace := rec.GetBackupSchedule(), s.newest(), rec.GetName()
+	schedule := rec.GetBackupSchedule()
+	newest := s.newest()
+	keyspace := rec.GetName()
 	due, _ := nextBackup(schedule, newest, now)
 	exists := newest.Manifest != nil
 	hasRetention := schedule.GetKeep() > 0 || schedule.GetKeepFor() != nil

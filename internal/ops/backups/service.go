@@ -114,7 +114,8 @@ func (m *Manager) ListBackups(
 		if view == nil {
 			continue
 		}
-		k.Schedule, k.Archives = view.Record.GetBackupSchedule(), m.shardArchives(view)
+		k.Schedule = view.Record.GetBackupSchedule()
+		k.Archives = m.shardArchives(view)
 		var s keyspaceState
 		for _, b := range k.GetBackups() {
 			s.backups = append(s.backups, backup.Backup{Manifest: b.GetManifest(), Verification: b.GetVerification()})

@@ -84,7 +84,8 @@ func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 	if err != nil {
 		return c, err
 	}
-	c.Database, c.SqlMode = &database, cmp.Or(j.spec.SqlMode, new(defaults[0][0].String()))
+	c.Database = &database
+	c.SqlMode = cmp.Or(j.spec.SqlMode, new(defaults[0][0].String()))
 	c.TimeZone = cmp.Or(j.spec.TimeZone, new(defaults[0][1].String()))
 	s, err := ddl.ParseAlter(c.GetSql(), ddl.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
 	if err != nil {

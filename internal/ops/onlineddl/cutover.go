@@ -158,7 +158,8 @@ func (j *job) cutOver(ctx context.Context, w *run.Work) error {
 	}
 	j.deps.ResetCounters(attempt, c.GetKeyspace(), c.GetDatabase(), c.GetSql())
 	return j.update(attempt, w, func(record *migrationv1.SchemaChange) error {
-		record.Generation, record.Decided = new(c.GetGeneration()+1), nil
+		record.Generation = new(c.GetGeneration() + 1)
+		record.Decided = nil
 		return nil
 	})
 }
@@ -204,7 +205,8 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 		return forEach(pending, func(_ int, s *server) error { return onShard(s.shard, fn(s)) })
 	}
 	j.announce(ctx, c, bus.Buffer, false)
-	start, decided := time.Now(), c.GetDecided()
+	start := time.Now()
+	decided := c.GetDecided()
 	defer func() {
 		released, unblockErr := j.unblock(ctx, c, servers, decided)
 		if err = cmp.Or(err, unblockErr); err == nil {

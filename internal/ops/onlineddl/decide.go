@@ -79,7 +79,8 @@ func (t trial) record() *migrationv1.SchemaChange {
 // returns the fields to add to the record, where InstantAlgorithm is set for instant DDL. Its
 // errors are permanent.
 func chooseMethod(c shadow.Change, trials []trial) (*migrationv1.SchemaChange, error) {
-	shards, result := c.GetShards(), trials[0].record()
+	shards := c.GetShards()
+	result := trials[0].record()
 	for i, t := range trials {
 		// All agents map columns by the one record.
 		if !proto.Equal(t.record(), result) {

@@ -56,7 +56,8 @@ func (s *Service) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { bus.Serve(ctx, s.Topo, bus.Handle(s.createForGateway), bus.Handle(s.listForGateway)) })
-	updates, tick := s.Topo.WatchSchemaChanges(ctx), time.NewTicker(expiryInterval)
+	updates := s.Topo.WatchSchemaChanges(ctx)
+	tick := time.NewTicker(expiryInterval)
 	defer tick.Stop()
 	for records, ok := []*migrationv1.SchemaChange(nil), true; ok; {
 		select {

@@ -147,7 +147,8 @@ func lastSwap(w *workflowv1.Workflow) string {
 
 // stateOf returns controlv1.Migration.state. copying is true if a shard is in its copy phase.
 func stateOf(w *workflowv1.Workflow, paused, copying bool) string {
-	op, step := w.GetOperation(), workflow.CurrentStep(w).GetName()
+	op := w.GetOperation()
+	step := workflow.CurrentStep(w).GetName()
 	switch state := w.GetState(); {
 	case workflow.Final(state) && lastSwap(w) == Revert:
 		return Reverted
@@ -230,7 +231,8 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 func (s shardState) describe(shard string) *controlv1.MigrationShard {
 	out := &controlv1.MigrationShard{Shard: &shard}
 	if s.progress.Phase != "" {
-		out.Phase, out.Rows = new(strings.TrimSuffix(string(s.progress.Phase), "_extra")), &s.progress.Rows
+		out.Phase = new(strings.TrimSuffix(string(s.progress.Phase), "_extra"))
+		out.Rows = &s.progress.Rows
 	}
 	if s.stream != nil {
 		out.TotalRows = s.stream.TotalRows

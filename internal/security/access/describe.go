@@ -109,7 +109,8 @@ func (s *auditedStream) Receive(msg any) error {
 func finish(e *audit.Entry, err error) {
 	e.Result = audit.OK
 	if err != nil {
-		e.Result, e.Detail = audit.Failed, strings.TrimSpace("error="+connect.CodeOf(err).String()+" "+e.Detail)
+		e.Result = audit.Failed
+		e.Detail = strings.TrimSpace("error=" + connect.CodeOf(err).String() + " " + e.Detail)
 	}
 }
 
@@ -122,7 +123,8 @@ func (i Interceptor) describe(r request, msg any) {
 	if i.Object != "" {
 		d.object, d.detail = []string{i.Object}, append(d.object, d.detail...)
 	}
-	r.entry.Object, r.entry.Detail = cmp.Or(strings.Join(d.object, "/"), r.entry.Object), strings.Join(d.detail, " ")
+	r.entry.Object = cmp.Or(strings.Join(d.object, "/"), r.entry.Object)
+	r.entry.Detail = strings.Join(d.detail, " ")
 	r.entry.Result = audit.Failed // until the handler returns
 	if by := m.Descriptor().Fields().ByName("by"); by != nil && r.caller.Role != "" {
 		text := r.caller.String()
@@ -155,7 +157,8 @@ func (d *description) add(m protoreflect.Message) {
 const maxListed = 32
 
 func (d *description) addValue(f protoreflect.FieldDescriptor, v protoreflect.Value) {
-	name, text := string(f.Name()), ""
+	name := string(f.Name())
+	text := ""
 	switch f.Kind() {
 	case protoreflect.MessageKind:
 		if duration, ok := v.Message().Interface().(*durationpb.Duration); ok {

@@ -60,6 +60,8 @@ func Caller(ctx context.Context) certs.Identity {
 // Wrap returns a handler that passes only authorized requests to h.
 func (g *Guard) Wrap(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// Unknown paths are authenticated too, and never reach h: a handler without a rule is
+		// closed rather than open.
 		rule, known := g.rules[r.URL.EscapedPath()]
 		caller, err := g.admit(r, rule, known)
 		entry := audit.Entry{Actor: caller.String(), Peer: r.RemoteAddr, Action: action(r), Object: "cluster"}
@@ -82,6 +84,7 @@ func (g *Guard) Wrap(h http.Handler) http.Handler {
 			h.ServeHTTP(w, r.WithContext(ctx))
 			return
 		}
+		// A request is authenticated only once, and a stream can outlive its token.
 		if token := tokenOf(r); token != "" && g.tokens != nil {
 			go g.tokens.cancelWhenRevoked(ctx, token, cancel)
 		}
@@ -116,6 +119,7 @@ func (g *Guard) admit(r *http.Request, rule Rule, known bool) (certs.Identity, *
 	if err != nil {
 		return caller, connect.NewError(connect.CodeUnauthenticated, err)
 	}
+	// The role is empty only if this listener needs no authentication; see authenticate.
 	if caller.Role != "" && known && !slices.Contains(rule.Roles, caller.Role) {
 		return caller, connect.NewError(connect.CodePermissionDenied,
 			fmt.Errorf("%s may not call %s, which needs one of the roles %v", caller, action(r), rule.Roles))
@@ -125,7 +129,8 @@ func (g *Guard) admit(r *http.Request, rule Rule, known bool) (certs.Identity, *
 
 // authenticate returns the anonymous identity without an error only if no authentication applies.
 func (g *Guard) authenticate(r *http.Request, rule Rule) (none certs.Identity, _ error) {
-	peer, token := transport.PeerOf(r.Context()), tokenOf(r)
+	peer := transport.PeerOf(r.Context())
+	token := tokenOf(r)
 	required := g.node.Mode() == transport.Required
 	lacksTLS := required && !peer.TLS
 	switch {
@@ -165,7 +170,8 @@ func (g *Guard) recordDenial(e audit.Entry, caller certs.Identity, err *connect.
 		g.omitted.Add(1)
 		return
 	}
-	e.Result, e.Detail = audit.Denied, err.Message()
+	e.Result = audit.Denied
+	e.Detail = err.Message()
 	if n := g.omitted.Swap(0); n > 0 {
 		e.Detail += fmt.Sprintf(" (%s %s not logged)", prose.Count(n, "earlier anonymous denial"),
 			prose.Pick(n, "was", "were"))

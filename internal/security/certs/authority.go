@@ -149,7 +149,9 @@ func sign(t *x509.Certificate, validity time.Duration, ca *tls.Certificate) (*x5
 	if ca == nil {
 		ca = &tls.Certificate{Leaf: t, PrivateKey: key}
 	}
-	t.NotBefore, t.NotAfter, t.BasicConstraintsValid = time.Now().Add(-clockSkew), time.Now().Add(validity), true
+	t.NotBefore = time.Now().Add(-clockSkew)
+	t.NotAfter = time.Now().Add(validity)
+	t.BasicConstraintsValid = true
 	der, err := x509.CreateCertificate(rand.Reader, t, ca.Leaf, key.Public(), ca.PrivateKey)
 	if err != nil {
 		return nil, nil, fmt.Errorf("sign certificate %q: %w", t.Subject, err)

@@ -87,5 +87,7 @@ func (v *Value[T]) reload() {
 	if err == nil {
 		v.files, v.value = files, value
 	}
-	v.err, v.readAt, v.reading = err, time.Now(), false
+	v.err = err
+	v.readAt = time.Now()
+	v.reading = false
 }

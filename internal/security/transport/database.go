@@ -47,7 +47,8 @@ func (n *Node) WithServerPolicy(ctx context.Context) context.Context {
 // VerifyServer returns a configuration that verifies the database server at addr. Its certificate
 // must either be listed in Config.ServerCA, or cover the host and have no role other than tablet.
 func (n *Node) VerifyServer(addr string) *tls.Config {
-	m, host := n.material(), hostOf(addr)
+	m := n.material()
+	host := hostOf(addr)
 	return &tls.Config{
 		// The standard check cannot accept a pinned certificate without a host name, such as the
 		// one that MySQL generates. VerifyConnection replaces it.

@@ -44,7 +44,8 @@ func Open(cfg Config, role certs.Role, log *slog.Logger, hosts ...string) (*Node
 	n.cfg.AllowedHosts = slices.Concat(cfg.AllowedHosts, hosts, []string{name, "localhost"})
 	paths := []string{"", "", "", cfg.ServerCA}
 	if dir := certs.Dir(cfg.CertsDir); dir != "" {
-		n.mode, paths = cmp.Or(cfg.Mode, Required), []string{dir.CA(), dir.Cert(role), dir.Key(role), cfg.ServerCA}
+		n.mode = cmp.Or(cfg.Mode, Required)
+		paths = []string{dir.CA(), dir.Cert(role), dir.Key(role), cfg.ServerCA}
 		if st, err := os.Stat(dir.Key(role)); err == nil && st.Mode()&0o007 != 0 {
 			return nil, fmt.Errorf("all users can access the private key %s; run chmod 600 on it", dir.Key(role))
 		}

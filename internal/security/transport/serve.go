@@ -81,7 +81,8 @@ func (n *Node) Serve(ctx context.Context, ln net.Listener, h http.Handler, grace
 	srv.Protocols.SetUnencryptedHTTP2(true) // the encryption is below net/http
 	if cfg := n.ServerConfig(); cfg != nil {
 		// The certificate is verified after the handshake, so that the client gets an explanation.
-		cfg.ClientAuth, cfg.NextProtos = tls.RequestClientCert, []string{"h2", "http/1.1"}
+		cfg.ClientAuth = tls.RequestClientCert
+		cfg.NextProtos = []string{"h2", "http/1.1"}
 		ln = listener{Listener: ln, node: n, config: cfg}
 	}
 	stopped := make(chan struct{})

@@ -130,7 +130,9 @@ func (d *Drift) compare(base, t *Table) (first string) {
 	note(&d.Whole, (t.View == nil) != (base.View == nil) ||
 		t.View != nil && t.View.Definition != base.View.Definition, "the definition differs")
 	for _, c := range slices.Concat(base.Columns, t.Columns) {
-		a, b, differs := base.Column(c.Name), t.Column(c.Name), false
+		a := base.Column(c.Name)
+		b := t.Column(c.Name)
+		differs := false
 		note(&differs, b == nil, "column "+c.Name+" is missing")
 		note(&differs, a == nil, "column "+c.Name+" is added")
 		if !differs {

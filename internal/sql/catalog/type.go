@@ -32,7 +32,8 @@ func ParseType(sql, collation string) Type {
 	t.Kind = kindOf(t.Base)
 	rest := sql[end:]
 	if t.Kind == value.KindEnum || t.Kind == value.KindSet {
-		t.Values, rest = members(rest), ""
+		t.Values = members(rest)
+		rest = ""
 	} else if inner, ok := strings.CutPrefix(rest, "("); ok {
 		inner, rest, _ = strings.Cut(inner, ")")
 		length, scale, _ := strings.Cut(inner, ",")
@@ -121,12 +122,14 @@ func members(list string) []string {
 	var member []byte
 	quoted := false
 	for i := 0; i < len(list); i++ {
-		c, more := list[i], i+1 < len(list)
+		c := list[i]
+		more := i+1 < len(list)
 		switch {
 		case !quoted:
 			quoted, member = c == '\'', member[:0]
 		case c == '\'' && (!more || list[i+1] != '\''):
-			out, quoted = append(out, string(member)), false
+			out = append(out, string(member))
+			quoted = false
 		case (c == '\'' || c == '\\') && more:
 			i++
 			c = list[i]

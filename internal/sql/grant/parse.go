@@ -92,7 +92,8 @@ func (p *parser) startsWith(bytes string) bool {
 // accept consumes the first of the phrases that comes next. Spaces separate a phrase's tokens.
 func (p *parser) accept(phrases ...string) bool {
 	for _, phrase := range phrases {
-		words, n := strings.Fields(phrase), 0
+		words := strings.Fields(phrase)
+		n := 0
 		for n < min(len(words), len(p.tokens)) && p.tokens[n].Word == words[n] {
 			n++
 		}
@@ -174,15 +175,18 @@ func (p *parser) statement() {
 	st := &p.out
 	switch st.OrReplace = p.accept("CREATE OR REPLACE USER"); {
 	case st.OrReplace, p.accept("CREATE USER"):
-		st.Verb, st.Lenient = VerbCreate, !st.OrReplace && p.accept("IF NOT EXISTS")
+		st.Verb = VerbCreate
+		st.Lenient = !st.OrReplace && p.accept("IF NOT EXISTS")
 		p.targets(p.identified)
 		p.options()
 	case p.accept("ALTER USER"):
-		st.Verb, st.Lenient = VerbAlter, p.accept("IF EXISTS")
+		st.Verb = VerbAlter
+		st.Lenient = p.accept("IF EXISTS")
 		p.targets(p.identified)
 		p.options()
 	case p.accept("DROP USER"):
-		st.Verb, st.Lenient = VerbDrop, p.accept("IF EXISTS")
+		st.Verb = VerbDrop
+		st.Lenient = p.accept("IF EXISTS")
 		p.targets(nil)
 	case p.accept("RENAME USER"):
 		st.Verb = VerbRename
@@ -202,7 +206,8 @@ func (p *parser) statement() {
 			p.unsupported("setting account properties with GRANT instead of CREATE USER or ALTER USER")
 		}
 	case p.accept("REVOKE"):
-		st.Verb, st.Lenient = VerbRevoke, p.accept("IF EXISTS")
+		st.Verb = VerbRevoke
+		st.Lenient = p.accept("IF EXISTS")
 		if p.accept("ALL PRIVILEGES , GRANT OPTION FROM", "ALL , GRANT OPTION FROM") {
 			st.Verb = VerbRevokeAll
 			p.targets(nil)
@@ -214,7 +219,8 @@ func (p *parser) statement() {
 		st.Verb = VerbShowGrants
 		p.optionalFor()
 	case p.accept("SHOW CREATE USER"):
-		st.Verb, st.Targets = VerbShowCreate, []Target{{Name: p.self}}
+		st.Verb = VerbShowCreate
+		st.Targets = []Target{{Name: p.self}}
 		if len(p.tokens) > 0 && !p.startsWith(";") {
 			st.Targets[0].Name = p.account()
 		}
@@ -269,14 +275,17 @@ func (p *parser) identified(t *Target) {
 	}
 	switch {
 	case p.accept("BY PASSWORD"):
-		c.Plugin, c.Secret, c.Hashed = nativePlugin, p.text(), true
+		c.Plugin = nativePlugin
+		c.Secret = p.text()
+		c.Hashed = true
 	case p.accept("BY"):
 		c.Secret = p.text()
 		p.replace(c)
 	case c.Plugin == "":
 		p.fail("BY or WITH")
 	case p.accept("AS", "USING") && !p.passwordCall(c):
-		c.Secret, c.Hashed = p.hash(), true
+		c.Secret = p.hash()
+		c.Hashed = true
 	}
 }
 
@@ -358,7 +367,8 @@ func (p *parser) object() {
 	if !p.accept("*") {
 		o.Table = p.identifier()
 		if p.accept(".") {
-			o.Keyspace, o.Table = strings.ReplaceAll(o.Table, `\_`, "_"), ""
+			o.Keyspace = strings.ReplaceAll(o.Table, `\_`, "_")
+			o.Table = ""
 			if !p.accept("*") {
 				o.Table = p.identifier()
 			}

@@ -92,16 +92,20 @@ func (d *design) withLookup(owner *catalog.Table, o option) (*design, Lookup) {
 	}
 	from := catalog.Column{Name: o.column, Type: owner.Column(o.column).Type}
 	to := catalog.Column{Name: "keyspace_id", Type: catalog.ParseType("varbinary(16)", "")}
-	kind, key := "consistent_lookup_unique", value.Ident(from.Name)
+	kind := "consistent_lookup_unique"
+	key := value.Ident(from.Name)
 	parts := []catalog.IndexPart{{Column: from.Name}}
 	if !isUnique(owner, o.column) {
-		kind, key, parts = "lookup", key+", "+value.Ident(to.Name), append(parts, catalog.IndexPart{Column: to.Name})
+		kind = "lookup"
+		key = key + ", " + value.Ident(to.Name)
+		parts = append(parts, catalog.IndexPart{Column: to.Name})
 	}
 	l.Create = fmt.Sprintf("CREATE TABLE %s (%s %s NOT NULL, %s %s NOT NULL, PRIMARY KEY (%s))", value.Ident(l.Vindex),
 		value.Ident(from.Name), from.Definition(), value.Ident(to.Name), to.Definition(), key)
 
 	next := *d
-	next.doc, next.tables = new(*d.doc), maps.Clone(d.tables)
+	next.doc = new(*d.doc)
+	next.tables = maps.Clone(d.tables)
 	next.doc.Tables, next.doc.Vindexes = maps.Clone(d.doc.Tables), maps.Clone(d.doc.Vindexes)
 	next.tables[l.Vindex] = &catalog.Table{
 		Name: l.Vindex, Columns: []catalog.Column{from, to}, Engine: "InnoDB",

@@ -65,7 +65,8 @@ func newProblem(in Input) (*problem, error) {
 	for i, def := range defs {
 		size := in.Sizes[def.Name]
 		p.tables, p.index[def.Name] = append(p.tables, &table{def: p.defs[def.Name], size: size}), i
-		rows, bytes = rows+float64(size.Rows+1), bytes+float64(size.Bytes+1)
+		rows = rows + float64(size.Rows+1)
+		bytes = bytes + float64(size.Bytes+1)
 	}
 	uses := map[string]float64{}
 	p.addObjects(uses)

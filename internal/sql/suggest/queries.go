@@ -114,7 +114,8 @@ func (p *problem) addQueries(queries []Query, uses map[string]float64) {
 			p.skipped += s.Calls
 			continue
 		}
-		p.queries, p.calls = append(p.queries, s), p.calls+s.Calls
+		p.queries = append(p.queries, s)
+		p.calls = p.calls + s.Calls
 		p.add(s.term)
 	}
 	for _, s := range p.queries {
@@ -126,7 +127,8 @@ func (p *problem) addQueries(queries []Query, uses map[string]float64) {
 // suits both numeric and string columns.
 func (p *problem) bindParameters(sql string) string {
 	var edits parse.Edits
-	src, inLimit := []byte(sql), false
+	src := []byte(sql)
+	inLimit := false
 	for i, w := range parse.Lexemes(src, p.mode) {
 		switch isParameter := string(w.Text(src)) == "?"; {
 		case isParameter && inLimit:

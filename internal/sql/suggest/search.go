@@ -121,7 +121,8 @@ func (p *problem) descend(a assignment, perFault float64) assignment {
 // A single change rarely helps, because a parent and its children must change together. Each
 // neighbor of a changed table therefore takes the option that best suits the tables changed so far.
 func (p *problem) propagate(from assignment, first int, o byte, perFault float64) assignment {
-	a, settled := slices.Clone(from), make([]bool, len(from))
+	a := slices.Clone(from)
+	settled := make([]bool, len(from))
 	a[first], settled[first] = o, true
 	for queue := []int{first}; len(queue) > 0; queue = queue[1:] {
 		asked := map[int]bool{}

@@ -97,7 +97,8 @@ func (t *table) keyCost(c *catalog.Column) (cost float64, ok bool) {
 	if c.Nullable {
 		cost += nullableCost
 	}
-	rank, auto := 3, t.def.AutoIncrement()
+	rank := 3
+	auto := t.def.AutoIncrement()
 	for _, x := range t.def.Indexes {
 		switch at := position(x, c.Name); {
 		case at == 0 && x.Name == "PRIMARY":
@@ -165,7 +166,8 @@ func vindexFor(k *catalog.Keyspace, t *catalog.Table, c *catalog.Column) string 
 	s := d.schema()
 	placed := s.VSchema.Keyspace(k.Name).Table(t.Name)
 	hasVindex := placed != nil && placed.Primary() != nil
-	if c.Kind == value.KindString && hasVindex && !shardkey.New(s.Catalog, placed, placed.Primary(), s.Session).Exact() {
+	if c.Kind == value.KindString && hasVindex &&
+		!shardkey.New(s.Catalog, placed, placed.Primary(), s.Session).Exact() {
 		return loose
 	}
 	return bytes

@@ -37,7 +37,8 @@ func newMultiCol(b base, p params, opts Options) (Vindex, error) {
 // evenly among the unspecified columns, and gives any remainder to the earlier ones.
 func (m *multiCol) setBytes(p params) error {
 	given := make([]bool, len(m.parts))
-	rest, open := idBytes, len(m.parts)
+	rest := idBytes
+	open := len(m.parts)
 	if list, ok := p["column_bytes"]; ok {
 		items := strings.Split(list, ",")
 		if len(items) > len(m.parts) {

@@ -184,7 +184,8 @@ func UnknownParams(typ string, ps map[string]string) []string {
 	if !ok {
 		return nil
 	}
-	p, used := params(ps), map[string]bool{}
+	p := params(ps)
+	used := map[string]bool{}
 	p.only(typ, used)
 	if def.anyParams {
 		used["column_count"], used["column_bytes"], used["column_vindex"] = true, true, true

@@ -61,7 +61,8 @@ func (r Reader) originalBody(body, show string) string {
 	if quote < 0 {
 		return body
 	}
-	head, original := strings.TrimSpace(body[:quote]), body
+	head := strings.TrimSpace(body[:quote])
+	original := body
 	_ = r.Query(show, func(f []string) { // the object may have been dropped meanwhile
 		if len(f) > 0 && strings.HasPrefix(show, "SHOW CREATE "+catalog.Event) {
 			f = f[1:] // it has an additional column for the time zone
