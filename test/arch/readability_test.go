@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/token"
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -57,4 +58,56 @@ func assignedName(target ast.Expr) string {
 		return assignedName(x.X)
 	}
 	return ""
+}
+
+// maxInlineOperands is the number of operands up to which a condition may be laid out freely.
+const maxInlineOperands = 3
+
+// TestConditionsAreShort rejects a boolean expression with more than maxInlineOperands operands,
+// unless it is written as a list with one operand on each line.
+func TestConditionsAreShort(t *testing.T) {
+	tr := load(t)
+	for _, f := range tr.files {
+		product := strings.HasPrefix(f.path, "internal/") || strings.HasPrefix(f.path, "cmd/")
+		if !product || f.test || f.generated {
+			continue
+		}
+		var visit func(ast.Node) bool
+		visit = func(n ast.Node) bool {
+			condition, ok := n.(*ast.BinaryExpr)
+			if !ok || !isLogical(condition) {
+				return true
+			}
+			operands := logicalOperands(condition)
+			lines := map[int]bool{}
+			for _, operand := range operands {
+				lines[tr.fset.Position(operand.Pos()).Line] = true
+				// An operand can contain conditions of its own, as in a function literal.
+				ast.Inspect(operand, visit)
+			}
+			if len(operands) > maxInlineOperands && len(lines) < len(operands) {
+				t.Errorf("%s: this condition has %d operands; name its parts, or put each on its own line",
+					tr.at(condition.Pos()), len(operands))
+			}
+			return false
+		}
+		ast.Inspect(f.ast, visit)
+	}
+}
+
+func isLogical(e *ast.BinaryExpr) bool { return e.Op == token.LAND || e.Op == token.LOR }
+
+// logicalOperands returns the expressions that e combines with &&, ||, ! and parentheses.
+func logicalOperands(e ast.Expr) []ast.Expr {
+	switch x := ast.Unparen(e).(type) {
+	case *ast.UnaryExpr:
+		if x.Op == token.NOT {
+			return logicalOperands(x.X)
+		}
+	case *ast.BinaryExpr:
+		if isLogical(x) {
+			return append(logicalOperands(x.X), logicalOperands(x.Y)...)
+		}
+	}
+	return []ast.Expr{ast.Unparen(e)}
 }
