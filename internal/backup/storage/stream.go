@@ -73,7 +73,9 @@ func (w *Writer) Write(p []byte) (int, error) {
 		if len(c.data) > 0 && cap(c.data) < ChunkBytes { // avoids the garbage of gradual growth
 			c.data = append(make([]byte, 0, ChunkBytes), c.data...)
 		}
-		if c.data, rest = append(c.data, rest[:n]...), rest[n:]; len(c.data) == ChunkBytes {
+		c.data = append(c.data, rest[:n]...)
+		rest = rest[n:]
+		if len(c.data) == ChunkBytes {
 			w.upload()
 		}
 	}
@@ -93,6 +95,7 @@ func (w *Writer) upload() {
 			return err
 		})
 		c.data = c.data[:0]
+		// After a failure the chunk is not reused, so Write runs out of chunks and sees the error.
 		if err == nil {
 			w.free <- c
 		}
@@ -122,6 +125,7 @@ func (r *Repository) Copy(ctx context.Context, w io.Writer, dir string, s *backu
 	}
 	var window [streamWorkers]chan result
 	fetch := func(n uint64, buf []byte) {
+		// The buffer lets the goroutine end even if Copy has already returned.
 		done := make(chan result, 1)
 		window[n%streamWorkers] = done
 		go func() {

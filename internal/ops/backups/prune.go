@@ -60,6 +60,7 @@ func (m *Manager) openWorkflows(ctx context.Context, keyspace string) ([]*workfl
 		spec, err := w.GetSpec().UnmarshalNew()
 		switch s := spec.(type) {
 		case *backupv1.RestoreSpec:
+			// A restore that names no keyspace reads all of them.
 			return len(s.GetKeyspaces()) > 0 && !slices.Contains(s.GetKeyspaces(), keyspace)
 		case *backupv1.BackupSpec:
 			return s.GetKeyspace() != keyspace
@@ -180,8 +181,9 @@ func (m *Manager) prune(ctx context.Context, w *run.Work, spec *backupv1.PruneSp
 	}
 	var trims []backup.Trim
 	oldest, _ := w.Facts().Text(factOldest)
-	if i := slices.IndexFunc(inv.Backups,
-		func(b backup.Backup) bool { return b.GetId() == oldest && b.Usable() }); i >= 0 {
+	// Binlogs are deleted only if the backup that replaces them still exists and is usable.
+	i := slices.IndexFunc(inv.Backups, func(b backup.Backup) bool { return b.GetId() == oldest && b.Usable() })
+	if i >= 0 {
 		live, err := m.Topo.Shards(ctx, spec.GetKeyspace())
 		if err != nil {
 			return err

@@ -105,6 +105,7 @@ func (p *provider) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func (p *provider) authenticate(ctx context.Context, raw string) (none certs.Identity, _ error) {
+	// A verifier caches the issuer's keys, so replacing it drops those that were withdrawn.
 	if v := p.verifier.Load(); v == nil || time.Since(v.created) > keysMaxAge {
 		if _, err, _ := p.discovery.Do("", func() (any, error) { return nil, p.discover() }); err != nil {
 			return none, fmt.Errorf("contact the OIDC issuer: %w", err)
@@ -122,6 +123,7 @@ func (p *provider) authenticate(ctx context.Context, raw string) (none certs.Ide
 }
 
 func (p *provider) discover() error {
+	// Concurrent requests share this discovery, so it must not end with the first one's context.
 	ctx := oidc.ClientContext(context.Background(), &http.Client{Transport: p, Timeout: issuerTimeout})
 	issuer, err := oidc.NewProvider(ctx, p.cfg.Issuer)
 	if err == nil {
@@ -137,13 +139,17 @@ func (o *OIDC) identity(claims map[string]any) (none certs.Identity, _ error) {
 	if name == "" {
 		return none, fmt.Errorf("the ID token has no claim %q", nameClaim)
 	}
-	if verified, _ := claims["email_verified"].(bool); !verified && (nameClaim == "email" || rolesClaim == "email") {
+	// An unverified address may be someone else's, and would bring that person's name or role.
+	reliesOnEmail := nameClaim == "email" || rolesClaim == "email"
+	verified, _ := claims["email_verified"].(bool)
+	if reliesOnEmail && !verified {
 		return none, errors.New("the issuer has not verified the email address in the ID token")
 	}
 	values, isList := claims[rolesClaim].([]any)
 	if !isList {
 		values = []any{claims[rolesClaim]}
 	}
+	// The most privileged role comes first, so the order of the claim's values does not matter.
 	for _, role := range slices.Backward(certs.UserRoles()) {
 		for _, v := range values {
 			if s, ok := v.(string); ok && o.Roles[s] == role {

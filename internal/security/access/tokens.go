@@ -36,6 +36,7 @@ func OpenTokens(accessFile, tokenFile string, log *slog.Logger) (*Tokens, error)
 	if accessFile == "" && tokenFile == "" {
 		return nil, nil
 	}
+	// Whoever can write the file can add an admin token.
 	if st, err := os.Stat(accessFile); err == nil && st.Mode()&0o002 != 0 {
 		return nil, fmt.Errorf("all users can write the access file %s; run chmod 600 on it", accessFile)
 	}
@@ -67,11 +68,13 @@ func OpenTokens(accessFile, tokenFile string, log *slog.Logger) (*Tokens, error)
 func (t *Tokens) authenticate(ctx context.Context, token string) (certs.Identity, error) {
 	ids, err := t.files.Current()
 	if err != nil {
+		// The caller is not authenticated yet, so it does not get the cause, which names files.
 		return certs.Identity{}, errors.New("the control node cannot load its tokens; see its log")
 	}
 	if id, ok := ids.lookup(token); ok {
 		return id, nil
 	}
+	// An ID token is a JWT of three parts. Other tokens must not cause requests to the issuer.
 	if ids.provider != nil && strings.Count(token, ".") == 2 {
 		return ids.provider.authenticate(ctx, token)
 	}

@@ -116,6 +116,7 @@ func (l listener) Accept() (net.Conn, error) {
 	}
 	c := &serverConn{Conn: raw, node: l.node}
 	c.open, c.markClosed = context.WithCancel(context.Background())
+	// Negotiate on first use rather than here, where a silent client would block the accept loop.
 	c.stream = sync.OnceValues(func() (net.Conn, error) { return c.negotiate(l.config) })
 	return c, nil
 }
@@ -192,6 +193,7 @@ func (c *serverConn) closeWhenUntrusted(chain []*x509.Certificate, m *material, 
 		if retry.Sleep(c.open, reload.Interval) != nil {
 			return
 		}
+		// Verification is costly, so it is repeated only after a reload or an expiry.
 		if now := c.node.material(); now != m || time.Now().After(first.NotAfter) {
 			m = now
 			first, err = verify(chain, m.roots, x509.ExtKeyUsageClientAuth)
@@ -231,8 +233,9 @@ func (n *Node) hasName(host string) bool {
 	if n == nil {
 		return host == "localhost"
 	}
-	return slices.ContainsFunc(n.cfg.AllowedHosts, func(name string) bool {
-		return strings.EqualFold(hostOf(name), host)
-	}) ||
-		n.mode != Off && n.material().cert.Leaf.VerifyHostname(host) == nil
+	isHost := func(name string) bool { return strings.EqualFold(hostOf(name), host) }
+	if slices.ContainsFunc(n.cfg.AllowedHosts, isHost) {
+		return true
+	}
+	return n.mode != Off && n.material().cert.Leaf.VerifyHostname(host) == nil
 }
