@@ -75,11 +75,15 @@ func (p *parser) plainRow(l *lexer, keep bool) (from int, ok bool) {
 		}
 		switch {
 		case t.kind == kindPunct && (t.word == "-" || t.word == "+"):
-			if t, ok = next(); !ok || t.kind != kindInt && t.kind != kindDecimal && t.kind != kindFloat {
+			t, ok = next()
+			isNumber := t.kind == kindInt || t.kind == kindDecimal || t.kind == kindFloat
+			if !ok || !isNumber {
 				return from, false
 			}
 		case t.kind == kindIdent && p.src[t.start] == '_': // an introducer such as _binary
-			if t, ok = next(); !ok || t.kind != kindString && t.kind != kindHex && t.kind != kindBit {
+			t, ok = next()
+			isString := t.kind == kindString || t.kind == kindHex || t.kind == kindBit
+			if !ok || !isString {
 				return from, false
 			}
 		case !plainValue(&t):
@@ -107,7 +111,7 @@ func plainValue(t *token) bool {
 	case kindString, kindInt, kindDecimal, kindFloat, kindHex, kindBit:
 		return true
 	case kindIdent:
-		return t.word == "NULL" || t.word == "DEFAULT" || t.word == "TRUE" || t.word == "FALSE"
+		return isOneOf(t.word, "NULL", "DEFAULT", "TRUE", "FALSE")
 	}
 	return false
 }

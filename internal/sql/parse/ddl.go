@@ -188,9 +188,12 @@ func (p *parser) spells(t *token, word string) bool {
 	if t.word != "" {
 		return t.word == word
 	}
-	// A word next to a dot is a name, as in ADD key.t.c, and the lexer has cleared its keyword.
+	if t.kind != kindIdent || int(t.end-t.start) != len(word) {
+		return false
+	}
+	// A word before a dot is a name, as in ADD key.t.c, and the lexer has cleared its keyword.
 	touchesDot := int(t.end)+1 < len(p.src) && p.src[t.end] == '.' && identByte[p.src[t.end+1]]
-	return t.kind == kindIdent && int(t.end-t.start) == len(word) && !touchesDot && p.wordIs(t, word)
+	return !touchesDot && p.wordIs(t, word)
 }
 
 // atWords reports whether a sequence of words comes next.

@@ -78,8 +78,9 @@ func (p *parser) atKey() bool {
 		return true
 	}
 	// PERIOD and VECTOR can also name a column, whose type cannot be one of the words that follow.
-	return p.atWords("PERIOD", "FOR") || p.atWords("PERIOD", "IF") ||
-		p.is("VECTOR") && isOneOf(p.ahead(1).word, "KEY", "INDEX", "(")
+	next := p.ahead(1).word
+	isPeriod := p.is("PERIOD") && isOneOf(next, "FOR", "IF")
+	return isPeriod || p.is("VECTOR") && isOneOf(next, "KEY", "INDEX", "(")
 }
 
 func (p *parser) tableElement() TableElement {

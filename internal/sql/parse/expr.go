@@ -96,10 +96,12 @@ func (p *parser) infix(left Expr, minPower int) Expr {
 	}
 	p.next()
 	b := &Binary{Op: op, Left: left}
-	if bp == bpCompare && p.oneOf("ANY", "SOME", "ALL") && p.isAhead(1, "(") && p.queryAt(p.i+1) {
+	// ANY and SOME are not reserved, so without a query they name a column or a function.
+	mayQuantify := bp == bpCompare && p.oneOf("ANY", "SOME", "ALL")
+	if mayQuantify && p.isAhead(1, "(") && p.queryAt(p.i+1) {
 		b.Right = p.quantified()
 	} else {
-		b.Right = p.expr(bp + 1)
+		b.Right = p.expr(bp + 1) // operators of equal power associate to the left
 	}
 	b.Span = p.from(left.Range().Start)
 	return b
@@ -208,6 +210,7 @@ func (p *parser) predicate(left Expr, start int) Expr {
 	case "IN":
 		return p.in(left, not, start)
 	case "BETWEEN":
+		// The bounds bind tighter than AND, which would otherwise join them.
 		b := &Between{Expr: left, Not: not, Low: p.expr(bpPredicate)}
 		p.expect("AND")
 		b.High = p.expr(bpPredicate)
@@ -530,7 +533,9 @@ func (p *parser) plainWord(t *token, start int) Expr {
 			p.next()
 			return p.literal(start, lower(string(text[1:])))
 		}
-		if len(text) == 1 && text[0]|0x20 == 'n' && n.kind == kindString && n.start == t.end {
+		// With a space, n 'x' is a column with an alias.
+		isNational := len(text) == 1 && text[0]|0x20 == 'n' && n.start == t.end
+		if isNational && n.kind == kindString {
 			p.next()
 			return p.literal(start, "utf8")
 		}
@@ -564,6 +569,7 @@ func (p *parser) nextValue(start int) Expr {
 	word := p.tok().word
 	f := &FuncCall{Name: word + " VALUE FOR", ReservedArg: true}
 	n := p.ahead(1)
+	isCount := n.kind == kindInt || n.kind == kindParam
 	switch {
 	case n.word == "VALUE" && p.isAhead(2, "FOR"):
 		p.i += 3
@@ -572,7 +578,7 @@ func (p *parser) nextValue(start int) Expr {
 	case word == "NEXT" && n.word == "VALUE" && p.isAhead(2, "FROM"):
 		p.i += 2
 		f.Name, f.NameSpan = "NEXT VALUES", p.from(start)
-	case word == "NEXT" && (n.kind == kindInt || n.kind == kindParam) && isOneOf(p.ahead(2).word, "VALUES", "VALUE"):
+	case word == "NEXT" && isCount && isOneOf(p.ahead(2).word, "VALUES", "VALUE"):
 		p.next()
 		f.Name, f.Args = "NEXT VALUES", []Expr{p.prefix()}
 		p.next()

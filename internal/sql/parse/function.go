@@ -53,7 +53,7 @@ func (p *parser) plainArgs(f *FuncCall) {
 	}
 	for {
 		f.Args = append(f.Args, p.expr(0))
-		if p.is("AS") && nameAt(p.ahead(1)) && (p.isAhead(2, ",") || p.isAhead(2, ")")) {
+		if p.is("AS") && nameAt(p.ahead(1)) && isOneOf(p.ahead(2).word, ",", ")") {
 			// Argument alias of a loadable function.
 			p.i += 2
 			f.ReservedArg = true
@@ -106,7 +106,7 @@ func (p *parser) keywordArgs(f *FuncCall) bool {
 			f.Args = append(f.Args, p.expr(0))
 		}
 	case "POSITION":
-		f.Args = []Expr{p.expr(bpBitOr)}
+		f.Args = []Expr{p.expr(bpBitOr)} // stops before IN, which is not an operator here
 		if p.accept("IN") {
 			f.ReservedArg = true
 			f.Args = append(f.Args, p.expr(0))
@@ -144,8 +144,9 @@ func (p *parser) afterCall(f *FuncCall) {
 		f.OrderBy, _ = p.orderBy()
 		p.expect(")")
 	}
-	if p.is("FROM") && (p.isAhead(1, "FIRST") || p.isAhead(1, "LAST")) && isOneOf(p.ahead(2).word, "OVER",
-		"RESPECT", "IGNORE") {
+	// In SELECT f() FROM first, the word names a table, so the rest of the window call must follow.
+	namesEnd := p.is("FROM") && isOneOf(p.ahead(1).word, "FIRST", "LAST")
+	if namesEnd && isOneOf(p.ahead(2).word, "OVER", "RESPECT", "IGNORE") {
 		p.i += 2
 	}
 	if (p.is("RESPECT") || p.is("IGNORE")) && p.isAhead(1, "NULLS") {

@@ -29,8 +29,9 @@ var (
 
 func makeClasses() (t [256]uint8) {
 	for c := range 256 {
+		isLetter := c|0x20 >= 'a' && c|0x20 <= 'z'
 		switch {
-		case c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c == '_' || c == '$' || c >= 0x80:
+		case isLetter, c == '_', c == '$', c >= 0x80:
 			t[c] = classIdent
 		case c >= '0' && c <= '9':
 			t[c] = classDigit
@@ -54,7 +55,8 @@ func makeIdentBytes() (t [256]bool) {
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
 func isHexDigit(c byte) bool {
-	return isDigit(c) || c >= 'a' && c <= 'f' || c >= 'A' && c <= 'F'
+	lower := c | 0x20
+	return isDigit(c) || lower >= 'a' && lower <= 'f'
 }
 
 func skipIdent(src []byte, i int) int {
@@ -114,7 +116,7 @@ func skipStrings(src []byte, i int, m *Mode) (end int, escaped bool) {
 	end, escaped = skipString(src, i, !m.NoBackslashEscapes)
 	for end > 0 {
 		next := skipPlain(src, end, m)
-		if next >= len(src) || src[next] != '\'' && (src[next] != '"' || m.ANSIQuotes) {
+		if next >= len(src) || !opensString(src[next], m) {
 			return end, escaped
 		}
 		escaped = true
@@ -122,6 +124,8 @@ func skipStrings(src []byte, i int, m *Mode) (end int, escaped bool) {
 	}
 	return end, escaped
 }
+
+func opensString(c byte, m *Mode) bool { return c == '\'' || c == '"' && !m.ANSIQuotes }
 
 // skipPlain skips whitespace and plain comments. It stops at an unterminated comment.
 func skipPlain(src []byte, i int, m *Mode) int {
@@ -157,24 +161,26 @@ const (
 // comment returns the end and the kind of the comment that starts at i.
 func comment(src []byte, i int, m *Mode) (end int, what commentKind) {
 	rest := src[i:]
+	dashes := len(rest) > 1 && rest[0] == '-' && rest[1] == '-'
 	switch {
 	case rest[0] == '#',
+		// Two dashes need a space or control character after them, because 1--1 is a subtraction.
+		dashes && len(rest) > 2 && rest[2] <= ' ',
 		// A server trims the end of a statement first.
-		rest[0] == '-' && len(rest) > 1 && rest[1] == '-' && len(bytes.TrimLeft(rest[2:], "; \t\n\v\f\r")) == 0,
-		rest[0] == '-' && len(rest) > 2 && rest[1] == '-' && rest[2] <= ' ':
+		dashes && len(bytes.TrimLeft(rest[2:], "; \t\n\v\f\r")) == 0:
 		for ; i < len(src) && src[i] != '\n'; i++ {
 			if src[i] == 0 { // it ends the comment and possibly the statement
 				return len(src), commentUnterminated
 			}
 		}
 		return i, commentLine
-	case rest[0] == '-' && len(rest) > 2 && rest[1] == '-' && rest[2] >= 0x7f:
+	case dashes && rest[2] >= 0x7f:
 		return len(src), commentUnterminated // a space or control character in some character sets
 	case rest[0] != '/' || len(rest) < 2 || rest[1] != '*':
 		return i, commentNone
 	case len(rest) > 2 && rest[2] == '!':
 		return versioned(src, i, 3, m)
-	case len(rest) > 3 && rest[2] == 'M' && rest[3] == '!' && m.MariaDB:
+	case m.MariaDB && bytes.HasPrefix(rest[2:], []byte("M!")):
 		return versioned(src, i, 4, m)
 	}
 	if end = skipBlock(src, i+2, 0); end < 0 {
@@ -197,7 +203,7 @@ const (
 func versioned(src []byte, i, skip int, m *Mode) (int, commentKind) {
 	at := i + skip
 	digits := min(skipDigits(src, at)-at, 6)
-	if digits < 5 {
+	if digits < 5 { // too short for a version, so the digits are part of the code
 		return at, commentCode
 	}
 	if digits == 6 && !m.MariaDB {
@@ -217,10 +223,12 @@ func versioned(src []byte, i, skip int, m *Mode) (int, commentKind) {
 		have = oldestMySQL
 	}
 	// MariaDB ignores comments versioned for MySQL 5.7 and later, unless they use the /*M! form.
-	foreign := m.MariaDB && skip == 3 && version >= 50700 && version <= 99999
+	isNewerMySQL := version >= 50700 && version <= 99999
+	foreign := m.MariaDB && skip == len("/*!") && isNewerMySQL
 	if version <= have && !foreign {
 		return at + digits, commentCode
 	}
+	// A server lets a skipped versioned comment contain one level of comments.
 	if end := skipBlock(src, at, 1); end > 0 {
 		return end, commentIgnore
 	}
@@ -357,7 +365,7 @@ func skipVariable(src []byte, i int, m *Mode) int {
 	switch c := src[i]; {
 	case c == '@':
 		return i + 1
-	case c == '\'' || c == '"' && !m.ANSIQuotes:
+	case opensString(c, m):
 		end, _ := skipString(src, i, !m.NoBackslashEscapes)
 		return end
 	case c == '`' || c == '"':
@@ -489,13 +497,15 @@ func (l *lexer) next() (t token, ok bool) {
 
 // hasSpace reports whether a server would split an unquoted token at Mode.Space.
 func (l *lexer) hasSpace(kind tokenKind, text []byte) bool {
-	unquoted := kind == kindIdent || kind == kindDollar || kind == kindUserVar && !bytes.ContainsAny(text, "'\"`")
+	isBareVariable := kind == kindUserVar && !bytes.ContainsAny(text, "'\"`")
+	unquoted := kind == kindIdent || kind == kindDollar || isBareVariable
 	return unquoted && bytes.IndexByte(text, l.mode.Space) >= 0
 }
 
 // finish completes a token that ends at end.
 func (l *lexer) finish(t *token, end int) {
-	l.pos, t.end = end, int32(end)
+	l.pos = end
+	t.end = int32(end)
 	switch t.kind {
 	case kindString, kindInt, kindDecimal, kindFloat, kindHex, kindBit, kindParam:
 		t.slot = l.slots
@@ -509,7 +519,9 @@ func (l *lexer) finish(t *token, end int) {
 			t.word, t.flags = "", 0
 		}
 	}
-	l.dotted = name && before || l.dotted && t.kind == kindPunct && t.word == "."
+	// The flag lasts across the dot, so that 1e1 in t.1e1 is a name and not a number.
+	isThatDot := l.dotted && t.kind == kindPunct && t.word == "."
+	l.dotted = name && before || isThatDot
 }
 
 // isScope reports whether word is a system variable scope.
@@ -535,7 +547,7 @@ func (l *lexer) trivia() bool {
 			case commentUnterminated:
 				return false
 			case commentLine, commentBlock:
-				l.slots++
+				l.slots++ // Fingerprint gives each plain comment a slot, and the numbers must agree
 			case commentCode:
 				l.code = true
 			}

@@ -40,7 +40,7 @@ func Normalize(src []byte, mode Mode) (Normalized, bool) {
 	n := normalizer{lex: lexer{src: src, mode: mode}, sum: sha256.New(), byDepth: -1}
 	n.advance()
 	for first := n.tok.word; n.tok.kind != kindEOF; {
-		if n.tok.word == "IDENTIFIED" && (first == "CREATE" || first == "ALTER" || first == "GRANT") {
+		if n.tok.word == "IDENTIFIED" && isOneOf(first, "CREATE", "ALTER", "GRANT") {
 			n.emit("IDENTIFIED ...", "IDENTIFIED BY ''") // a password may lack its quotes
 			break
 		}
@@ -79,7 +79,8 @@ func (n *normalizer) advance() {
 	n.prev = n.tok
 	var ok bool
 	if n.tok, ok = n.lex.next(); !ok || n.invalid {
-		n.tok, n.invalid = token{kind: kindEOF}, true
+		n.tok = token{kind: kindEOF}
+		n.invalid = true
 	}
 }
 
@@ -124,30 +125,33 @@ func (n *normalizer) emit(text, sample string) {
 
 func (n *normalizer) spaceBefore(text string) bool {
 	switch {
-	case n.last == "" || n.last == "(" || n.last == "." || n.last == "@@":
+	case n.last == "", isOneOf(n.last, "(", ".", "@@"):
 		return false
 	case text == "(": // a function call has no space
 		return n.prev.kind != kindIdent || n.prev.flags&reserved != 0 || n.prev.end != n.tok.start
 	}
-	return text != "," && text != ")" && text != "." && text != ";"
+	return !isOneOf(text, ",", ")", ".", ";")
 }
 
 // step consumes at least one token.
 func (n *normalizer) step() {
+	inRows := n.rowsDepth == n.depth+1
+	// Lists and rows of any length get the same text, so that they share one entry in statistics.
+	mayCollapse := n.prev.word == "IN" || inRows
+	afterRow := inRows && n.prev.word == ")"
 	switch t := n.tok; {
-	case t.kind == kindInt && n.isPosition():
+	case t.kind == kindInt && n.isPosition(): // an invented position could be out of range
 		n.emit("?", string(n.source(t)))
 		n.advance()
 	case n.value():
 	case t.word == ";" && n.peek().kind == kindEOF:
 		n.advance()
-	case t.word == "(" && (n.prev.word == "IN" || n.rowsDepth == n.depth+1) && n.onlyValues():
+	case t.word == "(" && mayCollapse && n.onlyValues():
 		n.emit("(...)", "")
 		n.sampleOnly = true
 		n.copyGroup(n.prev.word == "IN")
 		n.sampleOnly = false
-	case t.word == "," && n.rowsDepth == n.depth+1 && n.prev.word == ")" &&
-		(n.peek().word == "(" || n.peek().word == "ROW"):
+	case t.word == "," && afterRow && isOneOf(n.peek().word, "(", "ROW"):
 		n.furtherRows()
 	default:
 		n.copyToken()
@@ -156,7 +160,9 @@ func (n *normalizer) step() {
 
 // isPosition reports whether the next token, an integer, is a whole item of ORDER BY or GROUP BY.
 func (n *normalizer) isPosition() bool {
-	if n.byDepth != n.depth || n.prev.word != "BY" && n.prev.word != "," || n.tok.end-n.tok.start > 2 {
+	startsItem := n.byDepth == n.depth && isOneOf(n.prev.word, "BY", ",")
+	// The sample keeps the number, unlike other literals, so only a short one counts.
+	if !startsItem || n.tok.end-n.tok.start > 2 {
 		return false
 	}
 	switch next := n.peek(); next.word {
@@ -177,14 +183,17 @@ func isValueToken(t token) bool {
 
 // isValuePrefix reports whether t can be a sign or a character set introducer.
 func (n *normalizer) isValuePrefix(t token) bool {
+	if t.kind != kindIdent {
+		return t.word == "-" || t.word == "+"
+	}
 	text := n.source(t)
-	return t.word == "-" || t.word == "+" ||
-		t.kind == kindIdent && (text[0] == '_' || len(text) == 1 && text[0]|0x20 == 'n')
+	return text[0] == '_' || len(text) == 1 && text[0]|0x20 == 'n'
 }
 
 // value consumes a literal with its sign or introducer, if one follows.
 func (n *normalizer) value() bool {
 	if t := n.tok; n.isValuePrefix(t) && isValueToken(n.peek()) {
+		// After an operand, as in a - 1, the sign is an operator and stays in the text.
 		binary := n.prev.word == ")" || n.prev.kind != kindPunct && n.prev.flags&reserved == 0
 		if t.kind == kindPunct && binary {
 			return false
@@ -219,10 +228,12 @@ func (n *normalizer) copyToken() {
 	const maxName = 512 // servers accept no longer identifier
 	t, src := n.tok, n.source(n.tok)
 	text := string(src[:min(len(src), maxName)])
+	// A word that is not reserved may be a name, whose case the text keeps. The first word is not.
+	isKeyword := t.kind == kindPunct || t.flags&reserved != 0 || n.last == ""
 	switch {
 	case t.kind == kindUserVar && bytes.ContainsAny(src, `'"`): // the host of an account
 		n.emit("@?", "@v")
-	case t.word != "" && (t.kind == kindPunct || t.flags&reserved != 0 || n.last == ""):
+	case t.word != "" && isKeyword:
 		n.emit(t.word, text)
 	default:
 		n.emit(text, text)
@@ -237,11 +248,11 @@ func (n *normalizer) copyToken() {
 		}
 	case t.word == "BY" && (n.prev.word == "ORDER" || n.prev.word == "GROUP"):
 		n.byDepth = n.depth
-	case (t.word == "VALUES" || t.word == "VALUE") && n.rowsDepth == 0 && n.prev.word != "=":
+	case isOneOf(t.word, "VALUES", "VALUE") && n.rowsDepth == 0 && n.prev.word != "=": // not a = VALUES(a)
 		n.rowsDepth = n.depth + 1
 	case t.kind == kindIdent && t.word != "ROW" && n.rowsDepth == n.depth+1:
 		n.rowsDepth = 0
-	case t.flags&reserved != 0 && t.word != "ASC" && t.word != "DESC" && n.byDepth == n.depth:
+	case t.flags&reserved != 0 && !isOneOf(t.word, "ASC", "DESC") && n.byDepth == n.depth:
 		n.byDepth = -1
 	}
 	n.advance()
@@ -252,17 +263,20 @@ func (n *normalizer) onlyValues() bool {
 	ahead := n.lex
 	for depth, prefix := 1, false; depth > 0; {
 		t, ok := ahead.next()
-		if !ok || t.kind == kindEOF || prefix && !isValueToken(t) {
+		lacksValue := prefix && !isValueToken(t)
+		if !ok || t.kind == kindEOF || lacksValue {
 			return false
 		}
-		switch prefix = false; t.word {
+		prefix = false
+		switch t.word {
 		case "(":
 			depth++
 		case ")":
 			depth--
 		case ",", "NULL", "TRUE", "FALSE", "DEFAULT":
 		default:
-			if prefix = n.isValuePrefix(t); !prefix && !isValueToken(t) {
+			prefix = n.isValuePrefix(t)
+			if !prefix && !isValueToken(t) {
 				return false
 			}
 		}

@@ -29,12 +29,12 @@ func (p *parser) other() Statement {
 		p.next()
 		s.Tables = []TableName{p.tableName()}
 	}
-	for !compound && p.err == nil && !p.atEnd() && !p.is(";") {
-		// Not ON db.*.
-		seen := (p.is("TABLE") || p.is("TABLES") || p.is("ON")) && nameAt(p.ahead(1)) && !p.isAhead(3, "*") &&
-			!isOneOf(p.ahead(1).word, "FUNCTION", "PACKAGE")
+	for !compound && !p.atStatementEnd() {
+		introducesName := p.oneOf("TABLE", "TABLES", "ON") && nameAt(p.ahead(1))
+		// GRANT also has ON db.*, ON FUNCTION f and ON PACKAGE p.
+		isOtherObject := p.isAhead(3, "*") || isOneOf(p.ahead(1).word, "FUNCTION", "PACKAGE")
 		p.skipOne()
-		if seen {
+		if introducesName && !isOtherObject {
 			s.Tables = append(s.Tables, p.tableNames()...)
 		}
 	}

@@ -129,7 +129,7 @@ func (p *parser) failWith(reason string) {
 		p.err = syntaxError(p.src, int(p.tok().start))
 		p.err.Reason = reason
 	}
-	p.i = len(p.toks) - 1
+	p.i = len(p.toks) - 1 // at EOF every loop of the parser ends
 }
 
 // enter increments the nesting depth and returns false if it exceeds maxDepth. The caller must call
@@ -368,7 +368,7 @@ func (p *parser) skipParens() {
 // skipUntil skips balanced text up to one of the words, a closing parenthesis, a semicolon or the
 // end.
 func (p *parser) skipUntil(words ...string) {
-	for !p.atEnd() && !p.is(")") && !p.is(";") && !p.oneOf(words...) {
+	for !p.atStatementEnd() && !p.is(")") && !p.oneOf(words...) {
 		if p.is("(") {
 			p.skipParens()
 			continue

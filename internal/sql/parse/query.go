@@ -35,8 +35,7 @@ func (p *parser) setOperations(start, level int) Query {
 	for ; p.err == nil; n++ {
 		op := p.tok().word
 		switch {
-		case op == "MINUS" && (p.isAhead(1, "SELECT") || p.isAhead(1, "(") || p.isAhead(1, "ALL") ||
-			p.isAhead(1, "DISTINCT")):
+		case op == "MINUS" && isOneOf(p.ahead(1).word, "SELECT", "(", "ALL", "DISTINCT"):
 			op = "EXCEPT"
 		case op != "UNION" && op != "EXCEPT" && op != "INTERSECT":
 			return left

@@ -97,7 +97,8 @@ func (p *parser) use(start int) Statement {
 	}
 	for { // db:shard@type spans several tokens
 		t := p.tok()
-		if t.kind == kindEOF || t.word == ";" || t != first && int(t.start) != p.end() {
+		followsSpace := t != first && int(t.start) != p.end()
+		if p.atStatementEnd() || followsSpace {
 			break
 		}
 		u.DB += string(p.text(p.next()))
@@ -431,9 +432,10 @@ func (p *parser) setVariable() Variable {
 // identifier elsewhere.
 func (p *parser) setValue() Expr {
 	t, n := p.tok(), p.ahead(1)
-	bare := t.kind == kindIdent && (t.flags&reserved != 0 || t.word == "BINARY") && !isOneOf(t.word, "NULL", "TRUE",
-		"FALSE", "DEFAULT", "CURRENT_USER")
-	if bare && (n.kind == kindEOF || isOneOf(n.word, ",", ";", "FOR")) {
+	isKeyword := t.kind == kindIdent && (t.flags&reserved != 0 || t.word == "BINARY")
+	isExpression := isOneOf(t.word, "NULL", "TRUE", "FALSE", "DEFAULT", "CURRENT_USER")
+	standsAlone := n.kind == kindEOF || isOneOf(n.word, ",", ";", "FOR")
+	if isKeyword && !isExpression && standsAlone {
 		p.next()
 		return &ColumnRef{Name: p.makeIdent(t), Span: t.span()}
 	}

@@ -17,7 +17,7 @@ func (p *parser) show(start int) Statement {
 	case words != nil && words[0] == "CREATE":
 		p.ifExists()
 		p.showCreate(s, last)
-	case last == "COLUMNS" || last == "FIELDS" || last == "INDEX" || last == "INDEXES" || last == "KEYS":
+	case isOneOf(last, "COLUMNS", "FIELDS", "INDEX", "INDEXES", "KEYS"):
 		if p.is("FROM") || p.is("IN") {
 			p.next()
 			s.Table = p.tableName()
@@ -54,9 +54,11 @@ func (p *parser) showWords(s *ShowStmt) []string {
 			s.Full = true
 		}
 		words = append(words, p.upper(p.next()))
+		// After SHOW CREATE kind comes a name, unless the kind has several words.
+		kindContinues := isOneOf(words[len(words)-1], "SPATIAL", "RESOURCE", "PACKAGE") &&
+			p.oneOf("REFERENCE", "GROUP", "BODY")
 		switch {
-		case len(words) == 2 && words[0] == "CREATE" && (p.ahead(0).kind != kindIdent || words[1] != "SPATIAL" &&
-			words[1] != "RESOURCE" && words[1] != "PACKAGE" || !p.oneOf("REFERENCE", "GROUP", "BODY")):
+		case len(words) == 2 && words[0] == "CREATE" && !kindContinues:
 			return words
 		case len(words) == 1 && words[0] == "COUNT" && p.is("("):
 			p.skipParens()

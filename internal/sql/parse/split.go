@@ -88,9 +88,9 @@ func (s *splitter) trackDepth() {
 	if s.seen == 0 {
 		s.first = w
 		switch {
-		case !s.l.mode.MariaDB:
+		case !s.l.mode.MariaDB: // MySQL allows compound statements only in stored code
 		case w == "BEGIN":
-			s.compound = s.t[1].word == "NOT"
+			s.compound = s.t[1].word == "NOT" // BEGIN NOT ATOMIC; a plain BEGIN starts a transaction
 		case w == "IF", w == "WHILE", w == "CASE", w == "LOOP", w == "REPEAT", w == "FOR":
 			s.compound = true
 		}
@@ -98,6 +98,7 @@ func (s *splitter) trackDepth() {
 	if !s.compound {
 		switch w {
 		case "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "PACKAGE":
+			// The kind comes early, after at most a definer. Later such a word names something else.
 			s.compound = (s.first == "CREATE" || s.first == "ALTER") && s.seen < 24
 		}
 		return
@@ -113,7 +114,7 @@ func (s *splitter) trackDepth() {
 		if s.prev != "END" && s.opensBlock() {
 			s.depth++
 		}
-	case "FOR":
+	case "FOR": // MariaDB's FOR i IN .., as opposed to FOR EACH ROW or FOR UPDATE
 		if s.prev != "END" && s.t[2].word == "IN" {
 			s.depth++
 		}

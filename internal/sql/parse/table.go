@@ -244,7 +244,9 @@ func (p *parser) systemTime() {
 }
 
 func (p *parser) pointInTime() {
-	if p.is("TRANSACTION") || p.is("TIMESTAMP") && p.ahead(1).kind != kindString && !p.isAhead(1, "(") {
+	// TIMESTAMP names the unit, unless it starts a literal or a call.
+	startsValue := p.ahead(1).kind == kindString || p.isAhead(1, "(")
+	if p.is("TRANSACTION") || p.is("TIMESTAMP") && !startsValue {
 		p.next()
 	}
 	p.expr(bpBitOr)

@@ -43,10 +43,8 @@ func (v *visited) add(key any) bool {
 
 // tokensOf splits stored code under the sql_mode with which it was created.
 func tokensOf(text, sqlMode string, session parse.Mode) parse.Cursor {
-	return parse.Lexemes([]byte(text), parse.Mode{
-		MariaDB: session.MariaDB, Version: session.Version, ANSIQuotes: strings.Contains(sqlMode, "ANSI_QUOTES"),
-		NoBackslashEscapes: strings.Contains(sqlMode, "NO_BACKSLASH_ESCAPES"),
-	})
+	mode := parse.Mode{MariaDB: session.MariaDB, Version: session.Version}
+	return parse.Lexemes([]byte(text), mode.WithSQLMode(sqlMode))
 }
 
 // result returns the effects, or nil if there are none.

@@ -94,6 +94,7 @@ func Check(inputs map[string]Input, rules, keyspace, text string, opts vindex.Op
 	for _, p := range before {
 		known[p.Error()] = true
 	}
+	// Old problems elsewhere must not block this keyspace, so only the new ones are reported.
 	changed := maps.Clone(inputs)
 	if changed == nil {
 		changed = map[string]Input{}
@@ -145,9 +146,9 @@ func (b *builder) addKeyspace(name string, in Input) {
 	slices.SortFunc(k.Shards, func(a, b ShardInfo) int { return vindex.CompareRanges(a.Range, b.Range) })
 	// An unsharded keyspace that is being resharded still has its original shard alongside the new
 	// ones.
-	split := len(ranges) > 0 && !slices.ContainsFunc(ranges, vindex.KeyRange.IsComplete)
+	isDivided := len(ranges) > 0 && !slices.ContainsFunc(ranges, vindex.KeyRange.IsComplete)
 	if strings.TrimSpace(in.JSON) == "" {
-		k.Sharded = split
+		k.Sharded = isDivided
 		return
 	}
 	doc, err := Parse(in.JSON)
@@ -156,9 +157,12 @@ func (b *builder) addKeyspace(name string, in Input) {
 		k.broken = b.problem(k, "vschema", err)
 		return
 	}
-	b.docs[name], k.local = doc, doc.ShardLocal
-	k.Sharded, k.RequireExplicitRouting, k.ForeignKeyMode = doc.Sharded, doc.RequireExplicitRouting, doc.ForeignKeyMode
-	if split && !k.Sharded {
+	b.docs[name] = doc
+	k.local = doc.ShardLocal
+	k.Sharded = doc.Sharded
+	k.RequireExplicitRouting = doc.RequireExplicitRouting
+	k.ForeignKeyMode = doc.ForeignKeyMode
+	if isDivided && !k.Sharded {
 		k.broken = b.problem(k, "sharded", fmt.Errorf("is false, but the keyspace has the shards %s",
 			strings.Join(in.Shards, ", ")))
 	}
@@ -180,11 +184,12 @@ func (b *builder) addTables(k *Keyspace, doc *Document) {
 			t.Pinned = id
 		}
 		b.addColumns(t, td)
-		hasVindexes, fixedLocation := len(td.ColumnVindexes) > 0, t.Reference || td.Pinned != ""
+		hasVindexes := len(td.ColumnVindexes) > 0
+		fixedLocation := t.Reference || td.Pinned != ""
 		switch {
 		case td.Source != "" && !t.Reference:
 			b.invalidateTable(t, ".source", errors.New("only a table of type reference has a source"))
-		case !k.Sharded:
+		case !k.Sharded: // the other rules are about placement
 		case t.Type == TypeSequence && td.Pinned == "":
 			b.invalidateTable(t, ".type",
 				errors.New("a sequence belongs in an unsharded keyspace, or must be pinned to a keyspace id"))
@@ -404,7 +409,8 @@ func (b *builder) columnVindex(t *Table, d ColumnVindexDoc, doc *Document) (Colu
 	if err != nil {
 		return cv, fmt.Errorf("vindex %s: lookup table %s: %w", d.Name, name, err)
 	}
-	cv.Lookup, cv.Mapping = table, fmt.Sprint(table, lt.FromColumns)
+	cv.Lookup = table
+	cv.Mapping = fmt.Sprint(table, lt.FromColumns)
 	return cv, nil
 }
 
@@ -451,6 +457,7 @@ func (b *builder) addSequences(k *Keyspace, doc *Document) {
 		case err != nil:
 			err = fmt.Errorf("sequence %q: %w", d.Sequence, err)
 		case seq.Type != TypeSequence && (seq.Keyspace.Sharded || seq == t):
+			// In an unsharded keyspace, a sequence needs no declaration, like any other table.
 			err = unresolvedError{
 				fmt.Errorf(`table %s is not declared with "type": "sequence"`, seq),
 			}
@@ -474,6 +481,7 @@ func (b *builder) addSources(k *Keyspace, doc *Document) {
 			continue
 		}
 		source, err := b.resolve(k, name)
+		// A copy usually has the name of its source, and resolve prefers the copy's own keyspace.
 		if source == t && !strings.Contains(name, ".") {
 			source, err = b.findSource(t.Name)
 		}
@@ -493,7 +501,9 @@ func (b *builder) addSources(k *Keyspace, doc *Document) {
 			b.invalidateTable(t, ".source", err)
 			continue
 		}
-		t.Source, k.HasCopies, source.Keyspace.HasCopies = source, true, true
+		t.Source = source
+		k.HasCopies = true
+		source.Keyspace.HasCopies = true
 		source.Keyspace.tables[source.Name] = source // writes to an undeclared source must find its copies
 		source.ReferencedBy = append(source.ReferencedBy, t)
 	}

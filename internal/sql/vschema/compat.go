@@ -50,7 +50,8 @@ func (n node) numbered(to *string, names map[int64]string) bool {
 	if n.integer(&number) != nil {
 		return false
 	}
-	if *to = names[number]; *to == "" {
+	*to = names[number]
+	if *to == "" {
 		n.warnf("unknown value %d; it is ignored", number)
 	}
 	return true
@@ -78,15 +79,15 @@ func Import(text string, opts vindex.Options) (*Document, error) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Tables)) {
 		t := d.importTable(name, d.Tables[name])
-		delete(d.Tables, name)
-		if _, duplicated := d.Tables[unquoted(name)]; duplicated {
+		delete(d.Tables, name) // it is stored again without its backticks
+		if _, duplicated := d.Tables[bare(name)]; duplicated {
 			return nil, fmt.Errorf("tables.%s: is duplicated", name)
 		}
-		d.Tables[unquoted(name)] = t
+		d.Tables[bare(name)] = t
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Vindexes)) {
 		v := d.Vindexes[name]
-		v.Owner = unquoted(v.Owner)
+		v.Owner = bare(v.Owner)
 		d.Vindexes[name] = v
 		if strings.Contains(v.Type, "lookup") && v.Params["table"] == "" && !d.uses(name) {
 			d.ignore("vindexes."+name, "the vindex has no lookup table, and no table uses it")
@@ -98,14 +99,6 @@ func Import(text string, opts vindex.Options) (*Document, error) {
 		}
 	}
 	return d, nil
-}
-
-// unquoted removes the backticks around a name.
-func unquoted(name string) string {
-	if len(name) > 2 && name[0] == '`' && name[len(name)-1] == '`' {
-		return strings.ReplaceAll(name[1:len(name)-1], "``", "`")
-	}
-	return name
 }
 
 // uses reports whether a table has the named vindex.
@@ -122,7 +115,8 @@ func (d *Document) ignore(path, reason string) {
 func inlineFiles(params map[string]string, opts vindex.Options) error {
 	for _, p := range [][2]string{{"json_path", "json"}, {"region_map", "region_map"}} {
 		path := params[p[0]]
-		if path == "" || strings.HasPrefix(path, "{") || params["json"] != "" || opts.ReadFile == nil {
+		isInlined := strings.HasPrefix(path, "{") || params["json"] != ""
+		if path == "" || isInlined || opts.ReadFile == nil {
 			continue
 		}
 		data, err := opts.ReadFile(path)
@@ -141,20 +135,21 @@ func (d *Document) importTable(name string, t TableDoc) TableDoc {
 		d.ignore(path+".source", "only a table of type reference has a source")
 		t.Source = ""
 	}
-	if d.Sharded && (t.Type == TypeReference || t.Pinned != "") && len(t.ColumnVindexes) > 0 {
+	hasFixedLocation := t.Type == TypeReference || t.Pinned != ""
+	if d.Sharded && hasFixedLocation && len(t.ColumnVindexes) > 0 {
 		d.ignore(path+".column_vindexes", "a reference or pinned table has no vindexes")
 		t.ColumnVindexes = nil
 	}
 	var used []string
 	if t.AutoIncrement != nil {
-		t.AutoIncrement.Column = unquoted(t.AutoIncrement.Column)
+		t.AutoIncrement.Column = bare(t.AutoIncrement.Column)
 		used = append(used, t.AutoIncrement.Column)
 	}
 	for i := range t.ColumnVindexes {
 		cv := &t.ColumnVindexes[i]
-		cv.Column = unquoted(cv.Column)
+		cv.Column = bare(cv.Column)
 		for j := range cv.Columns {
-			cv.Columns[j] = unquoted(cv.Columns[j])
+			cv.Columns[j] = bare(cv.Columns[j])
 		}
 		if len(cv.Columns) > 1 {
 			def := d.Vindexes[cv.Name]
@@ -166,6 +161,7 @@ func (d *Document) importTable(name string, t TableDoc) TableDoc {
 		}
 		used = append(append(used, cv.Column), cv.Columns...)
 	}
+	// NewCluster would refuse the table if an authoritative list lacked one of these columns.
 	for _, column := range used {
 		listed := slices.ContainsFunc(t.Columns, func(c ColumnDoc) bool { return strings.EqualFold(c.Name, column) })
 		if t.ColumnListAuthoritative && column != "" && !listed {

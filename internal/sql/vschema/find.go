@@ -76,7 +76,7 @@ func (c *Cluster) findIn(keyspace, table string) (*Table, error) {
 }
 
 func (c *Cluster) findGlobal(table string) (*Table, error) {
-	if len(c.keyspaces) == 1 {
+	if len(c.keyspaces) == 1 { // the index of names lacks the undeclared tables
 		for name := range c.keyspaces {
 			return c.findIn(name, table)
 		}

@@ -100,6 +100,7 @@ func (r *routes) table(tabletType, ks, table string) (route, bool) {
 	if ks != "" {
 		name = ks + "." + table
 	}
+	// A rule for one tablet type takes precedence, so that reads can be switched before writes.
 	if to, ok := r.tables[name+"@"+tabletType]; ok {
 		return to, true
 	}
@@ -200,6 +201,7 @@ func (c *Cluster) resolveRule(r Rule) (route, error) {
 	if err != nil || ks == "" {
 		return route{}, fmt.Errorf("to_tables of %s: %q is not of the form keyspace.table", r.FromTable, r.ToTables[0])
 	}
+	// A vschema does not declare views and routines, so their rules need only the keyspace.
 	if k := c.keyspaces[ks]; k != nil && isObjectName(table) {
 		return route{to: &Table{Keyspace: k, Name: table}}, nil
 	}
@@ -217,12 +219,14 @@ func splitTable(name string) (keyspace, table string, err error) {
 		keyspace, table = "", name
 	}
 	keyspace, table = bare(keyspace), bare(table)
-	if table == "" || qualified && keyspace == "" || strings.Contains(table, ".") {
+	hasEmptyPart := table == "" || qualified && keyspace == ""
+	if hasEmptyPart || strings.Contains(table, ".") {
 		return "", "", fmt.Errorf("%q is not of the form table or keyspace.table", name)
 	}
 	return keyspace, table, nil
 }
 
+// bare removes the backticks around a name.
 func bare(name string) string {
 	if len(name) >= 2 && name[0] == '`' && name[len(name)-1] == '`' {
 		return strings.ReplaceAll(name[1:len(name)-1], "``", "`")
