@@ -18,7 +18,7 @@ import (
 func (db Database) ColumnOf(src parse.Source, def *parse.ColumnDef, tableCollation string) Column {
 	c := Column{
 		Name: def.Name.Name, Type: db.TypeOf(src, def, tableCollation),
-		Nullable: !def.NotNull && !def.AutoIncrement, AutoIncrement: def.AutoIncrement, Invisible: def.Invisible,
+		Nullable: !def.NotNull, AutoIncrement: def.AutoIncrement, Invisible: def.Invisible,
 		OnUpdate: src.Text(def.OnUpdate), Generated: src.Text(def.Generated), Stored: def.Stored,
 	}
 	c.SetDefault(src, def.Default)

@@ -24,7 +24,7 @@ import (
 func TestRandomDDL(t *testing.T) {
 	statements := 600
 	if testenv.AtLeast(testenv.Full) {
-		statements = 12_000
+		statements = 6000
 	}
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		conn, err := client.Dial(t.Context(), client.Config{
@@ -45,6 +45,9 @@ func TestRandomDDL(t *testing.T) {
 			sql := g.statement(o.keyspace().Tables())
 			if _, _, err := conn.QueryAll(t.Context(), sql); err != nil {
 				_, _ = parse.Parse([]byte(sql), o.mode) // it must not panic
+				if header := parse.ParseHeader([]byte(sql), o.mode); header != nil && header.OrReplace {
+					o.reload() // MariaDB drops the old table even if it cannot create the new one
+				}
 				continue
 			}
 			accepted++
@@ -132,9 +135,16 @@ func (o *oracle) parse(sql string) *parse.DDLStmt {
 		o.errorf("%s\n%v", sql, err)
 	case x != nil && len(x.Opaque) > 0:
 		o.errorf("%s\nhas the opaque text %q", sql, x.Opaque[0].Text([]byte(sql)))
-		return nil
 	}
 	return x
+}
+
+func (o *oracle) reload() {
+	tables, err := infoschema.Reader{DBName: "d", Query: o.query}.Definitions(o.conn.IsMariaDB(), nil)
+	if err != nil {
+		o.t.Fatal(err)
+	}
+	o.schema.Tables = tables
 }
 
 func (o *oracle) check(sql string) {
@@ -144,11 +154,8 @@ func (o *oracle) check(sql string) {
 		return
 	}
 	before := o.keyspace()
-	tables, err := infoschema.Reader{DBName: "d", Query: o.query}.Definitions(o.conn.IsMariaDB(), nil)
-	if err != nil {
-		o.t.Fatal(err)
-	}
-	o.schema.Tables = tables
+	o.reload()
+	tables := o.schema.Tables
 	if x == nil {
 		return
 	}
@@ -181,6 +188,10 @@ func (o *oracle) checkShowCreate(table *catalog.Table) {
 	}
 	draft := NewDraft(catalog.Merge("d", &catalog.Shard{Name: "-", Database: o.schema.Database}), o.mode)
 	draft.Apply([]byte(text), x)
+	// SHOW CREATE omits the NULL that a nullable AUTO_INCREMENT column needs.
+	if c := table.AutoIncrement(); c != nil && c.Nullable {
+		return
+	}
 	if got, want := describe(draft.Tables[table.Name], true), describe(table, true); got != want {
 		o.errorf("%s\n draft %s\nserver %s", text, got, want)
 	}

@@ -110,7 +110,7 @@ type ColumnDef struct {
 	Span
 	Name          Ident
 	Type          DataType
-	NotNull       bool // as declared; a primary key also implies it
+	NotNull       bool // declared, or implied by AUTO_INCREMENT; Primary is not considered
 	AutoIncrement bool
 	Primary       bool
 	Unique        bool

@@ -344,6 +344,8 @@ func (p *parser) stringAttribute(c *ColumnDef) bool {
 		o = shorthand("binary")
 	case p.words("BINARY"):
 		o = Option{Span: p.from(start), Name: "BINARY"}
+	case p.is("COMPRESSED"): // MariaDB also allows it for parameters
+		o = p.namedOption([]string{"COMPRESSED"}, nil)
 	default:
 		return false
 	}
@@ -353,7 +355,7 @@ func (p *parser) stringAttribute(c *ColumnDef) bool {
 
 var (
 	columnFlags = []string{
-		"NOT SECONDARY", "WITH SYSTEM VERSIONING", "WITHOUT SYSTEM VERSIONING", "COMPRESSED", "ENFORCED", "NOT ENFORCED",
+		"NOT SECONDARY", "WITH SYSTEM VERSIONING", "WITHOUT SYSTEM VERSIONING", "ENFORCED", "NOT ENFORCED",
 	}
 	columnOptions = []string{
 		"COMMENT", "COLUMN_FORMAT", "STORAGE", "SRID", "ENGINE_ATTRIBUTE", "SECONDARY_ENGINE_ATTRIBUTE",
@@ -375,6 +377,7 @@ func (p *parser) columnAttribute(c *ColumnDef) {
 		c.OnUpdate = p.prefix()
 	case p.words("AUTO_INCREMENT"):
 		c.AutoIncrement = true
+		c.NotNull = true // a later NULL overrides it
 	case p.words("SERIAL", "DEFAULT", "VALUE"):
 		c.setSerial()
 	case p.phrase("UNIQUE KEY", "UNIQUE") != "":
