@@ -24,8 +24,9 @@ var statuses = map[string]status{"": unknown, "ENABLE": enabled, "DISABLE": disa
 // parseStatement parses the Info column of SHOW BINLOG EVENTS for a query event, which has the form
 // "use `DATABASE`; STATEMENT". It returns false for a statement that is not about an event.
 func parseStatement(info string) (s statement, ok bool) {
-	// The column does not show the session's sql_mode. Under ANSI_QUOTES a name in double quotes can
-	// be read, and the only string before the status is a time, for which the quoting does not matter.
+	// The column does not show the session's sql_mode. Under ANSI_QUOTES a name in double quotes
+	// can be read, and the only string before the status is a time, for which the quoting does not
+	// matter.
 	mode := parse.Mode{ANSIQuotes: true, Version: parse.AnyVersion}
 	src := []byte(info)
 	database := ""

@@ -299,7 +299,8 @@ func (r *rowCheck) columns(def *catalog.Table) {
 		needsCounter := cv != nil || !r.table.ShardLocal(vschema.AutoIncrement)
 		numbered := c.AutoIncrement && r.table.Primary() != nil && needsCounter
 		if old == nil {
-			// A secondary vindex ignores NULL, but any other value needs an entry or a certain shard.
+			// A secondary vindex ignores NULL, but any other value needs an entry or a certain
+			// shard.
 			getsValue := c.Default != "" || c.Generated != ""
 			bypassesVindex := cv != nil && (cv == r.table.Primary() || getsValue)
 			copiesDiffer := r.table.Reference && varies(c.Default, r.before.Mode)

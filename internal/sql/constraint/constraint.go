@@ -122,7 +122,8 @@ func (s Schema) unmaintained(w Write) *Fault {
 	t, def := w.Table, s.def(w.Table)
 	for i, cv := range t.ColumnVindexes {
 		changed := w.assigns(def, cv.Columns...)
-		// A gateway creates or verifies the vindex entry of each new row, but deletes only owned ones.
+		// A gateway creates or verifies the vindex entry of each new row, but deletes only owned
+		// ones.
 		needsEntry := changed || w.Event == Insert
 		leavesEntry := w.Event == Delete && cv.Owned
 		switch {

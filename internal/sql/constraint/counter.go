@@ -13,7 +13,8 @@ func Counted(c *catalog.Catalog, t *vschema.Table) *catalog.Column {
 	case column == nil || t.AutoIncrement != nil:
 		return nil
 	case hasCopies(t) || vindexOn(t, column.Name) != nil:
-		// No opt-out applies: the copies must get the same value, and a vindex needs it for routing.
+		// No opt-out applies: the copies must get the same value, and a vindex needs it for
+		// routing.
 		return column
 	case t.Primary() == nil || t.ShardLocal(vschema.AutoIncrement):
 		return nil

@@ -47,7 +47,8 @@ func FindImpure(exprs []parse.Expr, mask props.Trait) (found parse.Node) {
 func traitsOf(n parse.Node) props.Trait {
 	switch n := n.(type) {
 	case *parse.FuncCall:
-		// The parser skips the arguments after an AS, as in COLUMN_CREATE('a', 1 AS CHAR(3), 'b', USER()).
+		// The parser skips the arguments after an AS, as in COLUMN_CREATE('a', 1 AS CHAR(3), 'b',
+		// USER()).
 		if n.ReservedArg && (n.Name == "COLUMN_CREATE" || n.Name == "COLUMN_ADD") {
 			return props.Nondeterministic | props.SessionDependent
 		}

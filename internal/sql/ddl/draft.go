@@ -210,8 +210,8 @@ func (d *Draft) rename(from, to string) {
 	d.editKeys(from, func(key *catalog.ForeignKey) { key.ParentTable = to })
 }
 
-// alter applies the clauses in the order of a server, which is not the order of the statement. DROP,
-// CHANGE and RENAME name the old columns, whereas AFTER and new keys name the resulting ones.
+// alter applies the clauses in the order of a server, which is not the order of the statement.
+// DROP, CHANGE and RENAME name the old columns, whereas AFTER and new keys name the resulting ones.
 func (d *Draft) alter(x *parse.DDLStmt) {
 	name := x.Tables[0].Name.Name
 	if d.Tables[name] == nil {
@@ -270,7 +270,8 @@ func (d *Draft) alter(x *parse.DDLStmt) {
 				}
 			}
 		case *parse.PartitionClause:
-			if other := c.Table.Name.Name; c.Verb == "EXCHANGE" {
+			other := c.Table.Name.Name
+			if c.Verb == "EXCHANGE" {
 				d.Origins[name], d.Origins[other] = d.Origins[other], d.Origins[name]
 			} else if c.Verb == "CONVERT" && len(c.Names) > 0 { // the partition becomes a table
 				d.Tables[other] = table
@@ -290,13 +291,15 @@ func (d *Draft) alter(x *parse.DDLStmt) {
 func drop(table *catalog.Table, c *parse.DropClause) {
 	isNamed := func(name string) bool { return strings.EqualFold(name, c.Name.Name) }
 	if c.Part == parse.PartForeignKey || c.Part == parse.PartConstraint {
-		table.ForeignKeys = slices.DeleteFunc(table.ForeignKeys, func(k catalog.ForeignKey) bool { return isNamed(k.Name) })
+		table.ForeignKeys = slices.DeleteFunc(table.ForeignKeys,
+			func(k catalog.ForeignKey) bool { return isNamed(k.Name) })
 	}
 	switch c.Part {
 	case parse.PartIndex:
 		table.Indexes = slices.DeleteFunc(table.Indexes, func(x catalog.Index) bool { return isNamed(x.Name) })
 	case parse.PartConstraint:
-		table.Indexes = slices.DeleteFunc(table.Indexes, func(x catalog.Index) bool { return x.Unique && isNamed(x.Name) })
+		table.Indexes = slices.DeleteFunc(table.Indexes,
+			func(x catalog.Index) bool { return x.Unique && isNamed(x.Name) })
 	case parse.PartColumn:
 		table.Columns = slices.DeleteFunc(table.Columns, func(x catalog.Column) bool { return isNamed(x.Name) })
 	}
@@ -429,7 +432,8 @@ func (d *Draft) addForeignKey(table *catalog.Table, def *parse.ForeignKeyDef, co
 	if database := def.Parent.Schema.Name; database != d.keyspace && database != d.DBName {
 		key.ParentDatabase = database
 	}
-	// Without a list, MariaDB takes the parent's columns of the same names, and MySQL its primary key.
+	// Without a list, MariaDB takes the parent's columns of the same names, and MySQL its primary
+	// key.
 	switch primary := d.Tables[key.ParentTable].PrimaryKey(); {
 	case key.ParentColumns != nil:
 	case d.Flavor.IsMariaDB():

@@ -42,7 +42,8 @@ var grammar = map[string]string{
 	"text":    `'a'|'it''s'|'DEFAULT USER(), )'|'\\'|'PRIMARY KEY'|'/* x'|'é'`,
 	"expr": "1|id + 1|<old> IS NULL|CASE id WHEN 1 THEN 2 END|CAST(id AS SIGNED) > 0|IF(id, 1, 2)|id IN (1, 2)|" +
 		"CHAR_LENGTH(CONCAT(id, <text>))|id NOT BETWEEN -1 AND 3|EXTRACT(DAY FROM DATE '2020-01-01' + INTERVAL id DAY)",
-	"key": "[CONSTRAINT [<name>]] PRIMARY KEY [<using>] (<parts>)|<keyWord> [IF NOT EXISTS] [<name>] (<parts>) [<keyOption>]|" +
+	"key": "[CONSTRAINT [<name>]] PRIMARY KEY [<using>] (<parts>)|<keyWord> [IF NOT EXISTS] [<name>] " +
+		"(<parts>) [<keyOption>]|" +
 		"[CONSTRAINT [<name>]] UNIQUE [<keyWord>] [<name>] [<using>] (<parts>) [<keyOption>]|" +
 		"<keyWord> <name> TYPE BTREE (<parts>)|FULLTEXT [<keyWord>] [<name>] (<old>) [WITH PARSER ngram]|" +
 		"[CONSTRAINT [<name>]] FOREIGN KEY [<name>] (<old>) REFERENCES <table> (id) [MATCH FULL] [<action>]|" +
@@ -55,7 +56,8 @@ var grammar = map[string]string{
 	"rule":      "CASCADE|SET NULL|RESTRICT|NO ACTION",
 	"options":   "<option>|<option> [,] <option>",
 	"option": "ENGINE [=] InnoDB|ENGINE 'innodb'|COMMENT [=] <text>|AUTO_INCREMENT [=] 7|ROW_FORMAT [=] DYNAMIC|" +
-		"[DEFAULT] CHARACTER SET [=] latin1|STATS_PERSISTENT [=] DEFAULT|STATS_SAMPLE_PAGES 9|MAX_ROWS 9|CHECKSUM = 1|" +
+		"[DEFAULT] CHARACTER SET [=] latin1|STATS_PERSISTENT [=] DEFAULT|STATS_SAMPLE_PAGES 9|" +
+		"MAX_ROWS 9|CHECKSUM = 1|" +
 		"TABLESPACE [=] innodb_file_per_table|PAGE_COMPRESSED = 0|`ENCRYPTED` = 'NO'|COMPRESSION 'none'|" +
 		"AUTOEXTEND_SIZE = 4M|TRANSACTIONAL 0|PACK_KEYS = 1|STORAGE DISK|INSERT_METHOD = NO",
 	"partitioning": "PARTITION BY [LINEAR] HASH (id) [PARTITIONS 2]|PARTITION BY KEY [ALGORITHM = 1] ([id])|" +
@@ -75,7 +77,8 @@ var grammar = map[string]string{
 		"MODIFY [COLUMN] <old> <definition> [<position>]|CHANGE [COLUMN] [IF EXISTS] <old> <column> [<position>]|" +
 		"RENAME COLUMN <old> TO <name>|RENAME <keyWord> <oldIndex> TO <name>|RENAME [<to>] <anyTable>|" +
 		"ALTER [COLUMN] <old> <columnAction>|ALTER INDEX <oldIndex> <indexAction>|<option>|FORCE|DISABLE KEYS|" +
-		"CONVERT TO CHARACTER SET latin1 [COLLATE latin1_bin]|ALGORITHM [=] COPY|LOCK [=] DEFAULT|ORDER BY <old> [DESC]",
+		"CONVERT TO CHARACTER SET latin1 [COLLATE latin1_bin]|ALGORITHM [=] COPY|LOCK [=] DEFAULT|" +
+		"ORDER BY <old> [DESC]",
 	"to":           "TO|AS|=",
 	"position":     "FIRST|AFTER <old>",
 	"columnAction": "SET DEFAULT <number>|SET DEFAULT (<expr>)|DROP DEFAULT|SET INVISIBLE|SET VISIBLE",
@@ -85,7 +88,8 @@ var grammar = map[string]string{
 		"REORGANIZE PARTITION p0 INTO (PARTITION <name> VALUES LESS THAN (5))|REBUILD PARTITION <partitions>|" +
 		"CHECK PARTITION <partitions> [QUICK]|ANALYZE PARTITION [NO_WRITE_TO_BINLOG] <partitions>",
 	"partitions": "ALL|p0",
-	"index": "CREATE [UNIQUE] INDEX [IF NOT EXISTS] <name> [<using>] ON <table> (<parts>) [<keyOption>] [LOCK = DEFAULT]|" +
+	"index": "CREATE [UNIQUE] INDEX [IF NOT EXISTS] <name> [<using>] ON <table> (<parts>) [<keyOption>] " +
+		"[LOCK = DEFAULT]|" +
 		"DROP INDEX <oldIndex> ON <table> [ALGORITHM = DEFAULT]",
 	"other": "DROP TABLE [IF EXISTS] <table> [CASCADE]|DROP TABLE <table>|RENAME TABLE <table> TO <anyTable>|" +
 		"TRUNCATE [TABLE] <table>",
@@ -94,9 +98,11 @@ var grammar = map[string]string{
 		"CREATE [<definer>] FUNCTION g([<name> <type>]) RETURNS <type> DETERMINISTIC [<trait>] <functionBody>|" +
 		"CREATE [<definer>] EVENT [IF NOT EXISTS] g ON SCHEDULE <schedule> [ON COMPLETION [NOT] PRESERVE] [<status>] " +
 		"[COMMENT <text>] DO <body>|" +
-		"CREATE [ALGORITHM = MERGE] [<definer>] [SQL SECURITY INVOKER] VIEW g [(<name>)] AS SELECT <old> FROM <table> " +
+		"CREATE [ALGORITHM = MERGE] [<definer>] [SQL SECURITY INVOKER] VIEW g [(<name>)] " +
+		"AS SELECT <old> FROM <table> " +
 		"[WITH [LOCAL] CHECK OPTION]",
-	"definer":      "DEFINER = CURRENT_USER[()]|DEFINER = event@localhost|DEFINER='table'@'%'|DEFINER = `view`@`1.2.3.4`",
+	"definer": "DEFINER = CURRENT_USER[()]|DEFINER = event@localhost|DEFINER='table'@'%'|" +
+		"DEFINER = `view`@`1.2.3.4`",
 	"timing":       "BEFORE INSERT|AFTER UPDATE|BEFORE DELETE",
 	"mode":         "IN|OUT|INOUT",
 	"trait":        "COMMENT <text>|LANGUAGE SQL|NO SQL|READS SQL DATA|CONTAINS SQL|SQL SECURITY DEFINER",
@@ -225,7 +231,8 @@ func (g *generator) statement(tables []*catalog.Table) string {
 	if g.rng.IntN(4) == 0 {
 		at := tokens[g.rng.IntN(len(tokens))]
 		other := string(tokens[g.rng.IntN(len(tokens))].Text(src))
-		edits.Replace(at.Span, g.pick([]string{"", other, other + " " + string(at.Text(src)), g.pick(awkwardNames[:26])}))
+		replacements := []string{"", other, other + " " + string(at.Text(src)), g.pick(awkwardNames[:26])}
+		edits.Replace(at.Span, g.pick(replacements))
 	}
 	for i, t := range tokens {
 		text := string(t.Text(src))

@@ -53,7 +53,8 @@ func ParseAlter(sql string, mode parse.Mode) (*Alter, error) {
 
 // AlterOf analyzes the statement that was parsed from src. It returns ErrDirect for statements such
 // as CREATE TABLE and DROP PARTITION, and errcode.NotOnline for those that a shadow table cannot
-// carry out. That includes opaque syntax, because an agent runs the clauses with its own privileges.
+// carry out. That includes opaque syntax, because an agent runs the clauses with its own
+// privileges.
 func AlterOf(src []byte, stmt parse.Statement, mode parse.Mode) (*Alter, error) {
 	x, ok := stmt.(*parse.DDLStmt)
 	switch {

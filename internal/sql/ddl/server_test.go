@@ -28,7 +28,8 @@ func TestRandomDDL(t *testing.T) {
 	}
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		conn, err := client.Dial(t.Context(), client.Config{
-			Network: "unix", Addr: s.Socket, User: "root", InitSQL: []string{"SET NAMES utf8mb4", "SET sql_log_bin = 0"},
+			Network: "unix", Addr: s.Socket, User: "root",
+			InitSQL: []string{"SET NAMES utf8mb4", "SET sql_log_bin = 0"},
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -159,6 +160,11 @@ func (o *oracle) check(sql string) {
 	if x == nil {
 		return
 	}
+	// After ALTER TABLE a RENAME b PARTITION BY .., MariaDB 10.11 still has a table a.
+	renames := x.Verb == "ALTER" && len(x.Tables) > 1
+	if renames && o.mode.MariaDB && endsStatement(x.Clauses[len(x.Clauses)-1]) {
+		return
+	}
 	draft := NewDraft(before, o.mode)
 	draft.Apply([]byte(sql), x)
 	names := slices.Concat(slices.Collect(maps.Keys(tables)), slices.Collect(maps.Keys(draft.Tables)))
@@ -166,7 +172,8 @@ func (o *oracle) check(sql string) {
 		// A server adds and replaces indexes for foreign keys, which a draft does not predict.
 		allIndexes := !addsForeignKey(x) && !hasForeignKeys(before)
 		if got, want := describe(draft.Tables[name], allIndexes), describe(tables[name], allIndexes); got != want {
-			o.errorf("%s\ntable %s:\n   was %s\n draft %s\nserver %s", sql, name, describe(before.Table(name), true), got, want)
+			o.errorf("%s\ntable %s:\n   was %s\n draft %s\nserver %s",
+				sql, name, describe(before.Table(name), true), got, want)
 		}
 	}
 	for _, name := range x.Tables {
@@ -276,7 +283,8 @@ func describe(t *catalog.Table, allIndexes bool) string {
 		kind := strings.NewReplacer("tinytext", "text", "mediumtext", "text", "longtext", "text", "json", "text",
 			"tinyblob", "blob", "mediumblob", "blob", "longblob", "blob").Replace(c.Base)
 		hasCharset := c.Base != "json" && c.Base != "longtext"
-		columns = append(columns, c.Name+" "+kind+flag(c.Unsigned, "unsigned")+flag(hasCharset && c.Charset != "", c.Charset)+
+		columns = append(columns, c.Name+" "+kind+flag(c.Unsigned, "unsigned")+
+			flag(hasCharset && c.Charset != "", c.Charset)+
 			flag(!c.Nullable, "not-null")+flag(c.AutoIncrement, "auto")+flag(c.Generated != "", "generated")+
 			flag(c.Stored, "stored")+flag(c.Invisible, "invisible")+flag(c.OnUpdate != "", "on-update"))
 	}
@@ -290,7 +298,8 @@ func describe(t *catalog.Table, allIndexes bool) string {
 		}
 	}
 	for _, k := range t.ForeignKeys {
-		keys = append(keys, strings.ToLower(fmt.Sprint("foreign ", k.Columns, k.ParentDatabase, k.ParentTable, k.ParentColumns,
+		keys = append(keys, strings.ToLower(fmt.Sprint("foreign ", k.Columns, k.ParentDatabase,
+			k.ParentTable, k.ParentColumns,
 			flag(catalog.ChangesChildren(k.OnDelete), "delete "+k.OnDelete),
 			flag(catalog.ChangesChildren(k.OnUpdate), "update "+k.OnUpdate))))
 	}

@@ -128,11 +128,12 @@ ALTER TABLE cars POLISH region => POLISH`, "~", "`")) {
 
 func TestScopeOf(t *testing.T) {
 	for sql, want := range map[string]string{
-		`CREATE DEFINER="a"@"%" TRIGGER x AFTER UPDATE ON t FOR EACH ROW DO '\'`:                                 "trigger t",
-		"/*!50003 CREATE*/ /*!50017 DEFINER=`a`@`b`*/ /*!50003 TRIGGER x BEFORE INSERT ON t FOR EACH ROW DO 1*/": "trigger t",
-		"ALTER DEFINER = CURRENT_USER() EVENT e DO TRUNCATE t":                                                   "",
-		"create or replace definer=event@localhost procedure p() do 1":                                           "",
-		"CREATE DEFINER = user@h TRIGGER x BEFORE DELETE ON t FOR EACH ROW DO 1":                                 "trigger t",
+		`CREATE DEFINER="a"@"%" TRIGGER x AFTER UPDATE ON t FOR EACH ROW DO '\'`: "trigger t",
+		"/*!50003 CREATE*/ /*!50017 DEFINER=`a`@`b`*/ /*!50003 TRIGGER x BEFORE INSERT ON t " +
+			"FOR EACH ROW DO 1*/": "trigger t",
+		"ALTER DEFINER = CURRENT_USER() EVENT e DO TRUNCATE t":                   "",
+		"create or replace definer=event@localhost procedure p() do 1":           "",
+		"CREATE DEFINER = user@h TRIGGER x BEFORE DELETE ON t FOR EACH ROW DO 1": "trigger t",
 		"DROP TRIGGER x":                            "trigger unknown",
 		"DROP TABLE event, user":                    "event user",
 		"ALTER TABLE `trigger` ADD x INT":           "trigger",

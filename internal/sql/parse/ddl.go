@@ -95,8 +95,8 @@ func (p *parser) object(d *DDLStmt) {
 		case p.words("SCHEMA"):
 			d.Object = "DATABASE"
 		default:
-			d.Object = p.phrase("DATABASE", "INDEX", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "USER", "ROLE",
-				"SEQUENCE", "SERVER", "TABLESPACE", "PACKAGE", "INSTANCE", "LIBRARY", "LOGFILE GROUP",
+			d.Object = p.phrase("DATABASE", "INDEX", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "USER",
+				"ROLE", "SEQUENCE", "SERVER", "TABLESPACE", "PACKAGE", "INSTANCE", "LIBRARY", "LOGFILE GROUP",
 				"RESOURCE GROUP", "SPATIAL REFERENCE SYSTEM")
 			if d.Object == "" { // a modifier such as ONLINE, UNIQUE, AGGREGATE or UNDO
 				p.skipOne()

@@ -120,11 +120,11 @@ type ColumnDef struct {
 	Generated     Expr // in its parentheses
 	Stored        bool // Generated is STORED or PERSISTENT
 	Checks        []*CheckDef
-	// References is a foreign key on this column alone, with empty Columns. MySQL before 9.0 ignores
-	// it.
+	// References is a foreign key on this column alone, with empty Columns. MySQL before 9.0
+	// ignores it.
 	References *ForeignKeyDef
-	// Options has the other attributes: "CHARSET", "COLLATE", "BINARY", "COMMENT", "SRID", and so on.
-	// MariaDB adds "AS ROW" with the value START or END, and "WITH[OUT] SYSTEM VERSIONING".
+	// Options has the other attributes: "CHARSET", "COLLATE", "BINARY", "COMMENT", "SRID", and so
+	// on. MariaDB adds "AS ROW" with the value START or END, and "WITH[OUT] SYSTEM VERSIONING".
 	Options Options
 }
 
@@ -331,8 +331,8 @@ type CommandClause struct {
 // PartitionClause is an operation on some partitions.
 type PartitionClause struct {
 	Span
-	// "ADD", "DROP", "TRUNCATE", "REORGANIZE", "COALESCE", "EXCHANGE", "CONVERT", "DISCARD", "IMPORT",
-	// "ANALYZE", "CHECK", "OPTIMIZE", "REBUILD" or "REPAIR".
+	// "ADD", "DROP", "TRUNCATE", "REORGANIZE", "COALESCE", "EXCHANGE", "CONVERT", "DISCARD",
+	// "IMPORT", "ANALYZE", "CHECK", "OPTIMIZE", "REBUILD" or "REPAIR".
 	Verb        string
 	Names       []Ident // the existing partitions; empty for ALL
 	Partitions  []PartitionDef
@@ -354,8 +354,8 @@ type Definer struct {
 
 // StoredDef is the header of a view, trigger, routine or event, and the position of its body.
 type StoredDef struct {
-	// Options has "ALGORITHM", "SQL SECURITY" and "CHECK OPTION" of a view, the characteristics of a
-	// routine, and "ON COMPLETION" and "COMMENT" of an event.
+	// Options has "ALGORITHM", "SQL SECURITY" and "CHECK OPTION" of a view, the characteristics of
+	// a routine, and "ON COMPLETION" and "COMMENT" of an event.
 	Options Options
 	Columns []Ident // of a view
 

@@ -135,7 +135,8 @@ func (p *parser) routineHeader(d *DDLStmt, s *StoredDef) {
 		}
 		s.Returns.Span = p.from(start)
 	}
-	// The body starts at the first word that is not a characteristic. A label may be spelled like one.
+	// The body starts at the first word that is not a characteristic. A label may be spelled like
+	// one.
 	for !p.isAhead(1, ":") {
 		start := p.start()
 		if flag := p.phrase(routineFlags...); flag != "" {

@@ -222,7 +222,9 @@ func (p *parser) indexOptions(x *IndexDef) {
 
 var (
 	indexFlags   = []string{"VISIBLE", "INVISIBLE", "IGNORED", "NOT IGNORED"}
-	indexOptions = []string{"COMMENT", "KEY_BLOCK_SIZE", "WITH PARSER", "ENGINE_ATTRIBUTE", "SECONDARY_ENGINE_ATTRIBUTE"}
+	indexOptions = []string{
+		"COMMENT", "KEY_BLOCK_SIZE", "WITH PARSER", "ENGINE_ATTRIBUTE", "SECONDARY_ENGINE_ATTRIBUTE",
+	}
 )
 
 func (p *parser) indexOption() Option {

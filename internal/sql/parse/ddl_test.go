@@ -60,7 +60,8 @@ func FuzzParseDDL(f *testing.F) {
 			}
 		}
 		if header != nil && (header.Object != x.Object || header.Name != x.Name) && len(src) < maxHeaderTokens {
-			t.Fatalf("%q: the header has %s %v, and the statement %s %v", src, header.Object, header.Name, x.Object, x.Name)
+			t.Fatalf("%q: the header has %s %v, and the statement %s %v",
+				src, header.Object, header.Name, x.Object, x.Name)
 		}
 	})
 }

@@ -98,7 +98,8 @@ func (s *splitter) trackDepth() {
 	if !s.compound {
 		switch w {
 		case "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "PACKAGE":
-			// The kind comes early, after at most a definer. Later such a word names something else.
+			// The kind comes early, after at most a definer. Later such a word names something
+			// else.
 			s.compound = (s.first == "CREATE" || s.first == "ALTER") && s.seen < 24
 		}
 		return

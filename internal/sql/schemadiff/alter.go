@@ -64,7 +64,8 @@ func (a *alteration) columns() {
 		}
 		return a.old.column(c.name)
 	}
-	// The columns whose old order is kept need no AFTER. Choosing as many as possible moves the fewest.
+	// The columns whose old order is kept need no AFTER. Choosing as many as possible moves the
+	// fewest.
 	var positions []int
 	last := -1 // the last column that exists already; ADD appends the later ones in order
 	for i, c := range a.next.columns {

@@ -51,7 +51,7 @@ func diffTables(old, next objects, mode parse.Mode) ([]Change, error) {
 		s := all[o.Name]
 		s.old = t
 		if s.next != nil && !slices.Equal(s.old.opaque, s.next.opaque) {
-			return nil, fmt.Errorf("table %s differs in syntax that Pelorus does not know (%q and %q); alter it by hand",
+			return nil, fmt.Errorf("table %s differs in unknown syntax (%q and %q); alter it by hand",
 				o.Name, s.old.opaque, s.next.opaque)
 		}
 	}

@@ -111,8 +111,8 @@ func Diff(from, to Schema, mode parse.Mode) ([]Change, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Tables can use sequences, and views can use functions. Other stored code is not checked until it
-	// runs. Dropping views first frees their names for tables.
+	// Tables can use sequences, and views can use functions. Other stored code is not checked until
+	// it runs. Dropping views first frees their names for tables.
 	return slices.Concat(dropped(Event, Trigger, View, Procedure, Function), diffSequences(old, next), tables,
 		dropped(Sequence), diffRoutines(old, next, Function), diffViews(old, next), diffRoutines(old, next, Procedure),
 		diffTriggers(old, next), diffEvents(old, next)), nil

@@ -45,7 +45,8 @@ func newStatement(original string, mode parse.Mode) statement {
 	var stmt parse.Statement
 	stmt, s.err = parse.Parse(src, mode)
 	if s.tree, _ = stmt.(*parse.DDLStmt); s.tree == nil {
-		// A view may have a query that the parser does not know. Its header is all that matters here.
+		// A view may have a query that the parser does not know. Its header is all that matters
+		// here.
 		s.tree = parse.ParseHeader(src, mode)
 	}
 	if s.tree == nil {
@@ -127,7 +128,8 @@ func (s statement) unqualified(databases []string, isObject func(string) bool) s
 // tokensOf returns the tokens of a node that are outside the omitted spans.
 func (s statement) tokensOf(n parse.Node, omit []parse.Span) parse.Cursor {
 	return slices.DeleteFunc(slices.Clone(s.tokens.Within(n.Range())), func(x parse.Lexeme) bool {
-		return slices.ContainsFunc(omit, func(span parse.Span) bool { return span.Start <= x.Start && x.End <= span.End })
+		covers := func(span parse.Span) bool { return span.Start <= x.Start && x.End <= span.End }
+		return slices.ContainsFunc(omit, covers)
 	})
 }
 

@@ -64,7 +64,7 @@ func ParseAlter(sql string) (Alter, error) {
 	}
 	src := []byte(sql)
 	if !parse.Tokenizes(src, parse.Mode{}) {
-		return Alter{}, errors.New("ALTER VSCHEMA: a quote or comment is not closed, or a character is not valid in SQL")
+		return Alter{}, errors.New("ALTER VSCHEMA: a quote or comment is not closed, or a character is invalid")
 	}
 	p := &alterParser{src: src, tokens: parse.Lexemes(src, parse.Mode{})}
 	a := p.statement()
