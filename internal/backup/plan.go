@@ -68,13 +68,16 @@ func (a Archive) Plan(ctx context.Context, spec *backupv1.RestoreSpec) (*backupv
 			slack = latestSlack
 		}
 	}
+	// Each attempt reads the logs from lo to the target and cuts them. The result can show that lo
+	// or the target must be earlier.
 	for lo, attempt := target-cut.Window.Microseconds(), 0; attempt < maxPlanAttempts; attempt++ {
 		i, _ := c.periodAt(target)
 		if target > c.periods[i].To && i+1 < len(c.periods) {
 			target = c.periods[i].To
 			p.notef("the requested time falls into a cutover, so the restore ends before it")
 		}
-		if !inRanges(p.ranges, target) || requested != math.MaxInt64 && target < requested-maxAdjustment {
+		movedTooFar := requested != math.MaxInt64 && target < requested-maxAdjustment
+		if !inRanges(p.ranges, target) || movedTooFar {
 			return nil, p.outOfRange(min(requested, max(target, requested-maxAdjustment)))
 		}
 		lo = min(lo, target-cut.Window.Microseconds())
@@ -82,6 +85,8 @@ func (a Archive) Plan(ctx context.Context, spec *backupv1.RestoreSpec) (*backupv
 		if err != nil {
 			return nil, err
 		}
+		// The archive of a shard that shares transactions ends earlier. Their outcome is unknown
+		// beyond that time.
 		if end < target-latestSlack {
 			target, slack = end, 0
 			continue
@@ -91,6 +96,7 @@ func (a Archive) Plan(ctx context.Context, spec *backupv1.RestoreSpec) (*backupv
 		case needed < lo:
 			lo = needed - (target - lo) // at least doubles the window
 		case c.periods[i].afterCutover && point < c.periods[i].From-cutoverMargin:
+			// The cut fell back across a cutover, to a time at which other shards had the rows.
 			target = c.periods[i].From - 1
 			slack = 0
 		default:
@@ -239,6 +245,8 @@ func (p *planner) load(ctx context.Context, period int, lo, target, slack int64)
 			queue = append(queue, windows[Path(s)])
 		}
 	}
+	// Cutting a transaction from one shard cuts it from all of its participants, so the search
+	// continues through shards that are not restored.
 	for ; len(queue) > 0; queue = queue[1:] {
 		w := queue[0]
 		if err := w.read(ctx, p.Log(w.shard), lo, target+slack); err != nil {
@@ -345,6 +353,7 @@ func (p *planner) cut(windows map[string]*window, target, slack int64) (point, n
 		}
 		complete = complete && w.segments[0].Seq == 0
 	}
+	// Logs that were read from their first segment have nothing earlier to offer.
 	if complete || point == 0 {
 		needed = math.MaxInt64
 	}
@@ -369,8 +378,10 @@ func (p *planner) finish(
 		if w.start == nil {
 			continue
 		}
-		if end := w.start.Base.GetEnd(); at.Ref.Seq < end.GetSeq() ||
-			at.Ref.Seq == end.GetSeq() && at.Index < int(end.GetIndex()) {
+		// Replay only goes forward, so it cannot remove transactions that the base may contain.
+		end := w.start.Base.GetEnd()
+		beforeBaseEnd := at.Ref.Seq < end.GetSeq() || at.Ref.Seq == end.GetSeq() && at.Index < int(end.GetIndex())
+		if beforeBaseEnd {
 			return nil, p.refuse("the consistent point on shard %s precedes the end of backup %s; choose a later "+
 				"time, or an older backup with --backup", path, w.start.Backup)
 		}
@@ -428,6 +439,7 @@ func (c *Catalog) Decided(
 	}
 	decided := false
 	refs := w.segments.between(savedAt.Add(-cut.MaxSkew).UnixMicro(), target+latestSlack)
+	// The decision may be in a missing segment, so a gap must not be read as "not decided".
 	if whole := refs.From(refs[0].Seq); len(whole) < len(refs) {
 		return false, c.Log(w.shard).Damaged(whole.Last(), errors.New("the next segment is missing"))
 	}

@@ -136,6 +136,7 @@ func (r *Repository) get(ctx context.Context, key string, dst []byte) ([]byte, e
 	if err == nil {
 		dst, err = r.codec.open(key, stored, dst)
 	}
+	// The marker decides whether the key is right. Any other unreadable object counts as damaged.
 	if _, wrongKey := errors.AsType[keyError](err); wrongKey && key == MarkerKey {
 		return nil, errcode.Wrap(errcode.BackupKey, err, r.url)
 	}

@@ -46,11 +46,15 @@ func New[T any](log *slog.Logger, parse func(files [][]byte) (T, error), paths .
 func (v *Value[T]) Current() (T, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	// Only one caller starts a read and waits for it. The others get the previous value at once.
 	if !v.reading && time.Since(v.readAt) >= Interval {
 		v.reading = true
 		v.mu.Unlock()
 		done := make(chan struct{})
-		go func() { defer close(done); v.reload() }()
+		go func() {
+			defer close(done)
+			v.reload()
+		}()
 		select {
 		case <-done:
 		case <-time.After(maxWait):
