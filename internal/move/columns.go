@@ -92,6 +92,7 @@ func (s ColumnSet) Identical(values ...Key) string { return s.anyOf(values, (*Co
 
 func (s ColumnSet) anyOf(values []Key, term func(c *Column, literal string) string) string {
 	rows := make([]string, len(values))
+	// An IN list is cheaper for the server, but cannot match NULL.
 	if c := &s.table.Columns[s.columns[0]]; len(s.columns) == 1 && c.isInteger() &&
 		!slices.ContainsFunc(values, Key.HasNull) {
 		for i, v := range values {

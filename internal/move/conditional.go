@@ -74,6 +74,8 @@ func (c *ConditionalWrite) OverwriteSQL(maxBytes int) iter.Seq[string] {
 			return
 		}
 		b, texts := c.table.NewBatch(), make([]string, len(c.rows))
+		// The delete must match the key alone, because the row in the way has another source's
+		// sharding key.
 		b.table = b.table.singleSource()
 		for i, r := range c.rows {
 			b.AddChange(c.table.KeyOnlyRow(r.key), Row{})

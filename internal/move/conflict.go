@@ -53,6 +53,7 @@ func AddConflictsSQL(stream string, conflicts []ConflictKey, maxBytes int) (iter
 			value.String(string(encoded)) + ")"
 	}
 	return func(yield func(string) bool) {
+		// REPLACE clears the old mark, so a key that conflicts again outlasts the running diff.
 		packStatements("REPLACE INTO "+ConflictTable+" (stream, id, what) VALUES ", rows, ", ",
 			maxBytes, func(sql string, _, _ int) bool { return yield(sql) })
 	}, nil

@@ -43,6 +43,7 @@ func (t *Table) editableColumns() (can, must uint64) {
 		c := &t.Columns[at]
 		isTimestamp := c.Base == "timestamp" || c.Base == "datetime"
 		switch {
+		// The bitmap cannot represent this column, so an UPDATE could let the server change it.
 		case isTimestamp && at >= maxEditableColumns:
 			return 0, 0
 		case isTimestamp:
@@ -59,6 +60,7 @@ func (t *Table) editableColumns() (can, must uint64) {
 // editedColumns returns the columns to set to turn before into after, or 0 if the change cannot be
 // written as an edit.
 func (t *Table) editedColumns(before, after *event.Row) (columns uint64) {
+	// In a MultiSource table a write must check the row's owner, which an edit's UPDATE does not.
 	if t.canEdit == 0 || t.shardKey != nil || !t.matchesColumnCount(after.Table()) {
 		return 0
 	}

@@ -48,6 +48,7 @@ func (b *Batch) count(r Row, delta int) {
 		b.counts[id] = c
 	}
 	c.delta += delta
+	// A before image has no text to insert.
 	if delta > 0 {
 		c.text = r.text
 	}
@@ -71,6 +72,7 @@ func (b *Batch) multisetStatements(maxBytes int, yield func(sql string, from, to
 		for i, at := range t.writable {
 			terms[i] = t.Columns[at].identicalTo(c.values[i])
 		}
+		// The other copies of the row must stay. It does not matter which ones are deleted.
 		if !yield("DELETE FROM "+t.String()+" WHERE "+strings.Join(terms, " AND ")+" LIMIT "+itoa(-c.delta), 0, 0) {
 			return false
 		}

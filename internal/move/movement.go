@@ -188,6 +188,7 @@ func Reverse(m *reshardv1.Movement) {
 	generation := m.GetGeneration() + 1
 	m.Generation = &generation
 	m.Sources, m.Targets = m.GetTargets(), m.GetSources()
+	// The recopies concerned the old targets. The new streams start with complete tables.
 	for _, t := range m.GetTables() {
 		t.OnSources, t.OnTargets, t.Recopy = t.GetOnTargets(), t.GetOnSources(), nil
 	}
@@ -229,6 +230,7 @@ func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error
 	}
 	if spec.GetVindex() == pinnedVindex {
 		id, err := hex.DecodeString(spec.GetParams()[pinnedVindex])
+		// The copy is never nil, which is how keyspaceID recognizes a pinned table.
 		return &Placement{Projection: Projection{table: t}, pinned: append([]byte{}, id...)}, err
 	}
 	v, err := vindex.New(spec.GetVindex(), spec.GetVindex(), spec.GetParams(), vindex.Options{})
@@ -249,6 +251,7 @@ func WritesTable(m *reshardv1.Movement, keyspace, table string) bool {
 	if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING || len(m.GetSources()) == 0 {
 		return false
 	}
+	// A reshard moves every table of its keyspace, including those that are created later.
 	if !AcrossKeyspaces(m) {
 		return m.GetSources()[0].GetKeyspace() == keyspace
 	}

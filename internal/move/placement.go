@@ -177,6 +177,7 @@ func (p *Placement) KeyspaceIDFromEvent(r *event.Row, scratch []byte) (id []byte
 		if r.IsNull(at) {
 			continue
 		}
+		// The empty slice keeps an empty string distinct from NULL, which is nil.
 		if texts[i], err = r.AppendText([]byte{}, at); err != nil {
 			return nil, false, err
 		}

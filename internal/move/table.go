@@ -221,6 +221,8 @@ func (t *Table) MultiSource(columns []string) *Table {
 			return strings.EqualFold(c.Name, name)
 		}) {
 			out.shardKey = append(out.shardKey, i)
+			// If the key includes the sharding columns, equal keys come from the same source. That
+			// does not hold for text, where different bytes can be equal.
 			canConflict = canConflict || c.class == classText ||
 				!slices.Contains(t.key, i)
 		}

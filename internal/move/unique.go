@@ -38,6 +38,7 @@ func (t *Table) secondaryKeys(indexes []catalog.Index) (u uniqueKeys) {
 		var key []int
 		for _, p := range x.Parts {
 			at := t.columnIndex(p.Column)
+			// The columns behind an expression are unknown, so any column may affect the key.
 			if at < 0 || t.Columns[at].IsGenerated() {
 				u.used = math.MaxUint64
 				continue
@@ -77,6 +78,7 @@ func (t *Table) appendKeyHashes(dst []keyHash, key, unique Key) []keyHash {
 		for i, at := range parts {
 			values[i] = unique[at]
 		}
+		// A unique key allows any number of rows with NULL.
 		if !slices.Contains(values, "NULL") {
 			dst = append(dst, hashKey(n, values))
 		}

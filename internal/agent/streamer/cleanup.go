@@ -213,6 +213,7 @@ func (m *Streamer) unblockTable(
 			return false, fmt.Errorf("unblock writes to table %s: %w", table, err)
 		}
 	}
+	// A cutover may have recreated the block before the lock was granted, so its age is read again.
 	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksSQL())
 	if err != nil {
 		return false, err
@@ -364,6 +365,7 @@ func (m *Streamer) runPendingCleanup(
 		return err
 	}
 	if err := tabledef.BuildIndexes(ctx, mv.GetWorkflow(), conn, plan); err != nil {
+		// The server keeps building the index after this session has closed.
 		if ctx.Err() != nil {
 			err = errors.Join(err, m.killIndexBuilds(ctx, mv.GetWorkflow()))
 		}

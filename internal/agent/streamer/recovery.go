@@ -68,6 +68,8 @@ func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, sour
 			}
 		}
 	}
+	// By default the targets follow DDL, where they can. Otherwise an altered table is copied
+	// again.
 	if m.GetOnDdl() == reshardv1.OnDdl_ON_DDL_UNSPECIFIED && !s.mixedFlavors && !move.Materializes(m) {
 		cfg.OnDDL = copier.ApplyDDL
 	}
@@ -132,6 +134,7 @@ func recopies(m *reshardv1.Movement, p copier.Progress) (out []*tabletv1.TableRe
 		}
 		request := t.GetRecopy()
 		r := &tabletv1.TableRecopy{Table: t.Name, Reason: new(request.GetReason()), Rows: &state.Rows}
+		// A table with a request that the stream has yet to accept no longer waits for the adapter.
 		r.Suspended = new(state.Suspended != "" && request.GetNumber() <= p.Request)
 		if r.GetSuspended() &&
 			!request.GetPreparing() {

@@ -147,6 +147,7 @@ func (s *shadowStream) checkAllowed(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// After the decision the swap must finish, and it needs the stream to drain.
 	paused := w.GetState() == workflowv1.State_STATE_PAUSED && !current.GetDecided()
 	if paused || !s.runs(current) {
 		return errStopped

@@ -61,6 +61,7 @@ func (m *Streamer) cleanUpSchemaChanges(
 	}
 	for _, t := range traces {
 		record := findChange(watched, t.GetId())
+		// A change that has a record and blocks nothing is simply in progress.
 		if record != nil && !t.Blocked {
 			continue
 		}
@@ -69,6 +70,8 @@ func (m *Streamer) cleanUpSchemaChanges(
 		}
 		c := &shadow.Cutover{Change: t.Change, Conn: conn, Admin: m.adminQuery, Exempt: m.cfg.Trusted}
 		failure := c.Lock(ctx, 0)
+		// A control node holds the lock. It is left alone unless it keeps the table blocked for too
+		// long.
 		if errors.Is(failure, shadow.ErrBusy) {
 			failure = nil
 			if time.Since(blockedSince[t.GetId()]) > maxCutoverDuration {
@@ -104,10 +107,12 @@ func (m *Streamer) recoverSchemaChange(ctx context.Context, c *shadow.Cutover, r
 			return c.Remove(ctx)
 		}
 	}
+	// Without etcd, a missing record proves nothing, so the helper tables stay.
 	if record == nil {
 		return errors.Join(err, c.Unblock(ctx))
 	}
 	c.SchemaChange = record
+	// A cached record may be outdated, so only one that was just read can justify a swap.
 	if err == nil && record.GetDecided() {
 		err = finishSwap(ctx, c)
 	}
@@ -120,6 +125,7 @@ func finishSwap(ctx context.Context, c *shadow.Cutover) error {
 	if err != nil || swapped {
 		return err
 	}
+	// The control node may have unblocked the table since its decision, so all steps are repeated.
 	if !instant {
 		err = c.Prepare(ctx)
 	}

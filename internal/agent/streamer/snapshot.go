@@ -83,6 +83,8 @@ func (r *snapshotReader) step(ctx context.Context) error {
 	if !r.snapshot.Running() {
 		r.close()
 	}
+	// A step can be repeated only after a server's refusal, and only if the client has missed
+	// nothing.
 	if _, refused := errors.AsType[*wire.MySQLError](err); !refused || r.inTxn || r.broken {
 		return err
 	}
@@ -125,6 +127,8 @@ func (r *snapshotReader) tryStep(ctx context.Context) (err error) {
 	case t != nil && current != "":
 		return r.sendChunk(ctx, t)
 	}
+	// The turn changes only at the end of the binlog, where the list of tables is known to be
+	// current.
 	if err := r.tailer.CatchUp(ctx, r.forward); err != nil || r.snapshot.Stale() {
 		return err
 	}
@@ -169,6 +173,8 @@ func (r *snapshotReader) sendChunk(ctx context.Context, t *move.Table) error {
 	}
 	all, err := r.query(ctx, c, func() (bool, error) { return c.Bytes <= maxChunkBytes, nil })
 	if err == nil {
+		// The changes up to the end of the binlog remove their rows from the chunk before it is
+		// sent.
 		err = r.tailer.CatchUp(ctx, r.forward)
 	}
 	// DDL during the read may have invalidated the chunk. The next step reads it again.

@@ -296,6 +296,7 @@ func (s *stream) loadTables(
 	s.status.start(sizes)
 	out := make([]copier.Table, 0, len(list))
 	for _, t := range list {
+		// The definition may come from a target, but the stream reads the table on the source.
 		t = t.WithName(database, "")
 		placement, err := t.PlacementFromProto(specs[t.Name].GetOnTargets())
 		if err != nil {

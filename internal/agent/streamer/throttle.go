@@ -69,6 +69,7 @@ func (p *throttler) sample(ctx context.Context) (elapsed time.Duration, statemen
 	}
 	now := time.Now()
 	elapsed = now.Sub(p.lastSample)
+	// The counter starts again if the server restarts or its status is flushed.
 	statements = n - min(p.lastCount, n)
 	p.lastSample, p.lastCount = now, n
 	return elapsed, statements, nil
@@ -138,6 +139,7 @@ func (p *throttler) waitForHigherPriority(ctx context.Context, _ func()) error {
 func (p *throttler) higherPriorityWorkflow(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, lagCheckTimeout)
 	defer cancel()
+	// If etcd does not respond, the copy continues rather than waits.
 	all, _ := p.cfg.Topo.Movements(ctx)
 	for _, m := range all {
 		if move.HasPriorityOver(m, p.movement) &&

@@ -136,6 +136,7 @@ func (d *Detector) scan() (slow []waiter) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for s, e := range d.sessions {
+		// A new ID for each statement keeps an old verdict from aborting a later one.
 		if command := s.command.Load(); command != e.command {
 			e.command, e.ID = command, rand.Uint64()
 		} else if command%2 == 1 {
@@ -155,6 +156,7 @@ func (d *Detector) abort(ids []uint64) {
 			continue
 		}
 		s.ending.Lock()
+		// The statement may have ended during the round, and the session may have begun another.
 		if s.command.Load() == e.command {
 			s.Abort()
 			d.victims.Inc()

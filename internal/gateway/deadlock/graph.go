@@ -50,6 +50,7 @@ func victims(waiters []waiter, waits []wait) (ids []uint64) {
 		if len(w.Conns) == 0 {
 			continue
 		}
+		// A victim stays absent, so that the cycles which its abort ends claim no second victim.
 		if onCycle(w.Conns[0], edges, absent) {
 			ids = append(ids, w.ID)
 		} else {

@@ -138,8 +138,10 @@ func parseWaits(rows [][]client.Value, server string, self uint32, label string)
 		}
 		id, _ := strconv.ParseUint(row[2].String(), 10, 64) // 0 for a transaction without a connection
 		c := Conn{server, uint32(id)}
+		// The server's copy is current only if it shows this connection with this round's label.
 		current = current || c.ID == self && strings.HasPrefix(row[5].String(), label)
 		requesters[r] = append(requesters[r], c)
+		// A transaction that has locked no rows and requests no lock cannot block another.
 		if row[4].String() != "0" || r.lock != "" {
 			holders[r.trx] = append(holders[r.trx], c)
 		}

@@ -74,6 +74,7 @@ func (c *Conn) changeUser(ctx context.Context, id *Identity, settings *Settings)
 		return false
 	}
 	c.pool.resets.Add(1)
+	// The server drops prepared statements when the user changes.
 	c.handles.clear()
 	c.identity, c.settings, c.Dirty, c.writable = id, nil, false, false // a fence may have missed it
 	return c.apply(ctx, settings) == nil
@@ -89,6 +90,7 @@ func (c *Conn) Refresh(ctx context.Context, id *Identity) error {
 		return ErrNeedsLogin
 	}
 	if *id != *c.identity && !id.NoDatabase {
+		// The login succeeds only once the server has the account's new version.
 		probe, err := c.pool.loginAs(ctx, id, 0)
 		if err != nil {
 			return err

@@ -397,6 +397,7 @@ func (p *Pool) Put(c *Conn) {
 	c.KillHard.Store(false)
 	p.mu.Lock()
 	c.usage.ticks, p.alive = 0, true
+	// Invalidate sets the flag under p.mu, and may have done so since the test above.
 	if p.closed || c.invalidated.Load() {
 		p.mu.Unlock()
 		c.Discard()
@@ -487,6 +488,7 @@ func (p *Pool) Invalidate() {
 	p.mu.Unlock()
 	p.DropIdle()
 	p.setStall(nil) // writes that wait in AdmitWrite move to the new primary
+	// Half-closing stops new statements, but lets the rejection of a fenced server arrive.
 	for _, c := range conns {
 		_ = c.CloseWrite() // it may be closed already
 	}
@@ -574,6 +576,7 @@ func (c *Conn) resetTo(ctx context.Context, settings *Settings) error {
 	if err := c.ResetConnection(ctx); err != nil {
 		return fmt.Errorf("reset connection to %s: %w", c.pool.Addr(), err)
 	}
+	// The reset has dropped the server's prepared statements.
 	c.handles.clear()
 	c.settings, c.Dirty = nil, false
 	return c.apply(ctx, settings)

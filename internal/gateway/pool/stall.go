@@ -119,6 +119,7 @@ func (d *stallDetector) advance(alive bool) {
 
 // observe accounts for a response. The zero Sample clears all suspicion.
 func (d *stallDetector) observe(s activity.Sample) {
+	// Some commit has completed, so the commits are slow but not blocked.
 	if s.Position != d.sample.Position {
 		d.blocked, d.elapsed = 0, d.tick
 	}
@@ -149,6 +150,7 @@ func (d *stallDetector) aborts(id uint32, ticks int, writing bool) bool {
 	// A large transaction blocks all commits while it is logged and sent to a replica. It may wait
 	// for half as long as it had run.
 	grace := min((age-d.blocked)/2, maxGraceTimeouts*d.timeout)
+	// Without a replica no ACK can arrive, however large the transaction is.
 	if d.sample.CommitWait == activity.Ack && d.sample.Replicas == 0 {
 		grace = 0
 	}

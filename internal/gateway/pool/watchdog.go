@@ -146,6 +146,7 @@ func (p *Pool) age() (slow, alive bool) {
 	for u := range p.logins {
 		count(u)
 	}
+	// Idle connections are in p.all too, and must not count as busy.
 	for _, st := range p.stacks {
 		for _, c := range st.conns {
 			c.usage.ticks = 0

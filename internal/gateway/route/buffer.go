@@ -134,6 +134,7 @@ func (r *Router) Buffer(
 	defer cancel()
 	var delay time.Duration
 	var writable <-chan struct{}
+	// A new primary is about to become writable, whereas a fenced one is about to be replaced.
 	promoting := ep.Addr != h.firstAddr || ep.AwaitingWritable()
 	if !promoting {
 		delay = r.readOnlyRetryDelay()
@@ -150,6 +151,7 @@ func (r *Router) Buffer(
 	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	for retryDue := false; ; {
+		// The channel is taken before the state is read, so that no change in between is missed.
 		changed := r.Targets.Changed()
 		if r.Targets.Moved(sh) {
 			h.stopErr = movedError(sh)

@@ -35,11 +35,14 @@ func (r *Router) WriteNotApplied(ctx context.Context, sh *discovery.Shard, c *po
 	ctx, cancel := context.WithTimeout(ctx, reparentOutcomeTimeout)
 	defer cancel()
 	for {
+		// The channel is taken before the state is read, so that no change in between is missed.
 		changed := r.Targets.Changed()
 		if current := r.lookupShard(sh); current != nil {
 			if current.WasIdleAtDemotion(c) {
 				return true
 			}
+			// The next term has begun without listing the connection as idle, so no proof will
+			// come.
 			if current.Primary != nil && current.Primary.Pool != c.Pool() {
 				return false
 			}

@@ -297,6 +297,7 @@ func (r *Router) Primary(ctx context.Context, sh *discovery.Shard) (*discovery.E
 	ctx, cancel := context.WithTimeout(ctx, r.WaitPrimary)
 	defer cancel()
 	for {
+		// The channel is taken before the state is read, so that no change in between is missed.
 		changed := r.Targets.Changed()
 		if ks := r.Targets.CurrentKeyspace(sh); ks != nil {
 			if current := ks.Shard(sh.Name); current != nil && current.Primary != nil {

@@ -71,6 +71,7 @@ func (t *Tracker) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for {
+		// The channel is taken before the state is read, so that no change in between is missed.
 		changed := t.targets.Changed()
 		t.follow(ctx, &wg, t.targets.Current())
 		select {
@@ -140,6 +141,8 @@ func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) {
 		return
 	}
 	t.log.Warn("other gateways will learn of a schema change by polling", "keyspace", c.Keyspace, "error", err)
+	// If etcd is down, every further DDL statement would wait for it too. An unconfirmed
+	// announcement shows that etcd works.
 	if !errors.Is(err, bus.ErrUnconfirmed) {
 		t.mu.Lock()
 		defer t.mu.Unlock()

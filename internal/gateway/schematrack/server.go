@@ -74,6 +74,8 @@ func (s *server) update(ctx context.Context, w work) error {
 	if err != nil {
 		return err
 	}
+	// Announced statements must not count as unannounced changes. The limit keeps a statement that
+	// this server has not counted from hiding a later one.
 	s.seen.creates = min(s.seen.creates+w.expected.creates, now.creates)
 	s.seen.alters = min(s.seen.alters+w.expected.alters, now.alters)
 	if w.poll {
@@ -145,6 +147,7 @@ func (s *server) detect(ctx context.Context, r infoschema.Reader, now counters, 
 		return fmt.Errorf("read the process list: %w", err)
 	}
 	ended := slices.ContainsFunc(s.running, func(key string) bool { return !slices.Contains(running, key) })
+	// A listing reveals created and dropped tables, but nothing tells what other DDL has changed.
 	w.all = w.all || ended || now.alters != s.seen.alters
 	s.running, s.seen.creates, s.seen.alters = running, now.creates, now.alters
 	if !counted && !ended {
@@ -204,8 +207,10 @@ func (s *server) reload(r infoschema.Reader, w work) (err error) {
 	for name, t := range next.Tables {
 		old := s.schema.Tables[name]
 		switch other := shared.Table(name); {
+		// The server could not open the table. The old definition stays, and polls try again.
 		case t.View == nil && len(t.Columns) == 0:
 			s.unreadable, t = append(s.unreadable, name), old
+		// The same pointer shows below that nothing has changed, so cached plans stay valid.
 		case old != nil && old.SameDefinition(t):
 			t = old
 		case other != nil && other.SameDefinition(t):

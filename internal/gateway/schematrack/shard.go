@@ -55,6 +55,7 @@ func (s *shard) request() uint64 {
 	case s.wake <- struct{}{}:
 	default:
 	}
+	// A round that is running may have read the server before the caller's change.
 	return s.started + 1
 }
 
@@ -76,6 +77,7 @@ func (t *Tracker) track(ctx context.Context, k *keyspace, s *shard) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	// No caller must keep waiting for a round of a stopped shard.
 	s.finished = math.MaxUint64
 	t.signal()
 }

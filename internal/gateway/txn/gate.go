@@ -81,6 +81,7 @@ func (c *Committer) Quiesce(
 	if !c.gate.leave(r) {
 		return ErrGateLost
 	}
+	// Only the unlock shows whether the servers held their locks the whole time.
 	<-r.resumed
 	return r.err
 }
@@ -136,6 +137,8 @@ func (g *gate) serve(r *round) time.Duration {
 	}
 	forEachGated(shards, (*gatedShard).connect)
 	began := time.Now()
+	// All decisions must be blocked before any shard drains. Otherwise a transaction could be
+	// decided just after its participant was found to be idle.
 	forEachGated(shards, (*gatedShard).lock)
 	decided, gated := map[string]bool{}, map[string]bool{}
 	for _, s := range shards {
@@ -148,6 +151,7 @@ func (g *gate) serve(r *round) time.Duration {
 		r.failures[s.name], g.stuck[s.name], s.err = s.err, s.stuck, nil
 	}
 	close(r.paused)
+	// A slow session must not keep commits paused. It gets ErrGateLost instead.
 	timer := time.NewTimer(gateStepTimeout)
 	defer timer.Stop()
 	select {
@@ -227,6 +231,8 @@ func (s *gatedShard) drain(ctx context.Context, decided, gated map[string]bool) 
 		_, rows, err := s.conn.QueryAll(ctx, redo.SelectCoordinators())
 		var ids []string
 		for _, row := range rows {
+			// A transaction that a locked coordinator has not decided cannot commit during the
+			// round.
 			if id := row[0].String(); decided[id] || !gated[row[1].String()] {
 				ids = append(ids, id)
 			}

@@ -31,6 +31,8 @@ func (c *Committer) lockRecord(ctx context.Context, p *Participant, id string) (
 	}
 	call, err := p.Conn.Query(ctx, steps(p.Conn).Hold(id, ticket))
 	if err == nil {
+		// The step sends this result after it has locked the record, and then waits for the
+		// decision.
 		for call.Next() {
 		}
 		err = call.Err()
@@ -67,6 +69,8 @@ func end(ctx context.Context, id string, parts []Participant, v redo.Decision) [
 	}
 	signaling, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
+	// All participants get the decision before the first response is awaited, so they commit in
+	// parallel.
 	idle := make([]client.Pending, len(parts))
 	for i := range parts {
 		if p := &parts[i]; p.hold == nil {
@@ -113,6 +117,7 @@ func abandon(parts []Participant) (broken []*pool.Conn) {
 		_ = p.Conn.Kill() // it may be closed already
 		if p.hold != nil {
 			_ = p.hold.call.Close() // it fails, because the socket is closed
+			// A ticket that is released without an outcome tells the step that it is an orphan.
 			p.hold.link.retire(p.hold.ticket.Lock())
 			p.hold.link.wake()
 			p.hold = nil

@@ -153,6 +153,7 @@ func (l *link) flush(ctx context.Context, c *client.Conn) error {
 	if _, err := c.Exec(ctx, redo.ChangeLocks(take, release)); err != nil {
 		return err
 	}
+	// The fallbacks stay until the server has confirmed their signals, so that fail can start them.
 	l.mu.Lock()
 	l.fallbacks = l.fallbacks[signals:]
 	l.mu.Unlock()

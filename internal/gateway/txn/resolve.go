@@ -65,9 +65,11 @@ func resolveOnce(ctx context.Context, id string, coordinator *Participant, all [
 		ok, err := primary.ExecOverflow(ctx, []byte(redo.ConfirmCommit(id)))
 		return ok.Affected == 1, err
 	}
+	// A read could see a commit that no replica has. This write waits for the semi-sync ACK.
 	if committed, err := confirmed(); committed || err != nil {
 		return redo.Commit, err
 	}
+	// The lost COMMIT may still arrive. Once this row exists, it can only fail.
 	_, err = primary.ExecOverflow(ctx, []byte(redo.InsertDecision(id, redo.Abort, all)))
 	if !errno.Is(err, errno.DuplicateEntry) {
 		return redo.Abort, err

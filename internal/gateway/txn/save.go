@@ -37,6 +37,7 @@ func (s *saver) save(ctx context.Context, p *pool.Pool, r *redo.Record) error {
 		return previous.err
 	}
 	b := &batch{done: make(chan struct{})}
+	// Such a record neither waits for a batch nor delays the next one.
 	if len(values) > maxBatchBytes {
 		previous = nil
 	} else if s.last == nil {
@@ -49,6 +50,7 @@ func (s *saver) save(ctx context.Context, p *pool.Pool, r *redo.Record) error {
 
 	ctx, cancel := context.WithTimeout(ctx, decisionTimeout/2)
 	defer cancel()
+	// Other transactions add their records to b during this wait.
 	if previous != nil {
 		select {
 		case <-previous.done:
@@ -58,6 +60,7 @@ func (s *saver) save(ctx context.Context, p *pool.Pool, r *redo.Record) error {
 	s.mu.Lock()
 	b.sent = true
 	s.mu.Unlock()
+	// The participants hold pooled connections, so waiting for another one could deadlock.
 	_, b.err = p.ExecOverflow(ctx, b.insert)
 	s.mu.Lock()
 	if s.last[p] == b {

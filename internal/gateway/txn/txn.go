@@ -157,9 +157,12 @@ func (c *Committer) Commit(ctx context.Context, parts []Participant) (broken []*
 		return c.abort(ctx, id, parts), err
 	}
 	c.failpoint("prepared")
+	// The decision must have time to finish before the timer closes the connections.
 	if time.Since(start) > decisionTimeout/2 {
 		return c.abort(ctx, id, parts), errcode.New(errcode.TxnRolledBack, "the prepare phase timed out")
 	}
+	// A participant that has lost its row locks can still be rolled back now, but not after the
+	// decision.
 	if err := checkHolds(parts[1:]); err != nil {
 		return c.abort(ctx, id, parts), err
 	}
@@ -167,6 +170,8 @@ func (c *Committer) Commit(ctx context.Context, parts []Participant) (broken []*
 		broken = []*pool.Conn{parts[0].Conn}
 		decision, resolveErr := c.resolve(ctx, id, parts)
 		switch {
+		// The coordinator may have committed, so the participants must neither commit nor roll
+		// back.
 		case resolveErr != nil:
 			return append(broken, abandon(parts[1:])...),
 				fmt.Errorf("%w: %s on %s: %w", ErrInDoubt, id, parts[0].name(), errors.Join(err, resolveErr))
@@ -185,12 +190,14 @@ func (c *Committer) Commit(ctx context.Context, parts []Participant) (broken []*
 		broken = append(broken, p.Conn)
 	}
 	if len(failed) > 0 && !c.hooks.has(NoWait) {
+		// The decision is made, and the wait for recovery has its own limit.
 		timeout.Stop()
 		if err := awaitApplied(ctx, id, failed); err != nil {
 			return broken, fmt.Errorf("%w: %s on %w", ErrNotApplied, id, err)
 		}
 	}
 	c.failpoint("committed")
+	// Recovery may still need the decision of a transaction that has lost a connection.
 	if len(broken) == 0 {
 		c.purger.enqueue(id, parts[0].Conn.Pool())
 	}
@@ -258,6 +265,7 @@ func (c *Committer) decide(ctx context.Context, id string, parts []Participant) 
 }
 
 func decideError(err error) error {
+	// Only a resolver's abort can occupy the transaction's key in the decision table.
 	if errno.Is(err, errno.DuplicateEntry) {
 		return errcode.New(errcode.TxnRolledBack, "recovery aborted it as abandoned")
 	}

@@ -264,6 +264,8 @@ func (w *Writer) Ping(ctx context.Context) error {
 }
 
 func (w *Writer) ping(ctx context.Context, mu *sync.Mutex, conns ...*client.Conn) error {
+	// A session that is in use needs no ping, and waiting for it would delay the pings of the
+	// others.
 	if !mu.TryLock() {
 		return nil
 	}

@@ -29,6 +29,7 @@ func WaitForCrossShardCommits(ctx context.Context, conn *client.Conn, timeout ti
 		ids[i] = value.String(r[0].String())
 	}
 	for deadline := time.Now().Add(timeout); ; {
+		// Only the transactions found above count, because new ones may keep arriving.
 		_, rows, err := conn.QueryAll(ctx, list+" WHERE txn_id IN ("+strings.Join(ids, ", ")+")")
 		if err != nil || len(rows) == 0 {
 			return err

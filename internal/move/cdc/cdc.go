@@ -88,6 +88,8 @@ func (f *Filter) tableFilter(database, table string) (*changev1.TableFilter, boo
 // Decode implements tailer.Config.Decode. Its errors wrap ErrFilter, an event decoding error or an
 // error from describe.
 func (f *Filter) Decode(changes Changes, rows *event.Rows) (all Changes, size int, err error) {
+	// A reshard's cutover inserts the row of a reverse stream here, which names the successor
+	// shard.
 	isNewStream := rows.Change == event.Insert && rows.Table.Database+"."+rows.Table.Name == move.StreamTable
 	spec, wanted := f.tableFilter(rows.Table.Database, rows.Table.Name)
 	if !wanted && !isNewStream {
@@ -107,6 +109,7 @@ func (f *Filter) Decode(changes Changes, rows *event.Rows) (all Changes, size in
 		if c.After, after, err = f.row(v, rows.After()); err != nil {
 			return changes, 0, err
 		}
+		// The row may be outside the key range, or the update may have changed only other columns.
 		if !equalRows(c.GetBefore(), c.GetAfter()) {
 			out.Changes, size = append(out.Changes, c), size+before+after
 		}
@@ -164,6 +167,7 @@ func (f *Filter) row(v *tableView, r *event.Row) (out *changev1.Row, size int, e
 				ErrFilter, v.columns[i].GetName())
 		}
 		if !r.IsNull(at) {
+			// The empty slice keeps an empty string distinct from NULL, which is nil.
 			if val.Text, err = r.AppendText([]byte{}, at); err != nil {
 				return nil, 0, err
 			}

@@ -113,6 +113,7 @@ func (s *Snapshot) Start(t *move.Table) {
 		s.parts = s.parts[1:]
 		return
 	}
+	// A table from Again precedes Passed, which must not move back.
 	p.Passed = new(max(p.GetPassed(), t.Name))
 	p.Table = nil
 	p.After = nil
@@ -151,6 +152,7 @@ func (s *Snapshot) Statement(database, text string) {
 		from, to := list[0].Name.Name, list[1].Name.Name
 		for _, p := range s.parts {
 			if wanted(list[1]) {
+				// A table that comes from outside the filter has never been delivered.
 				p.setAwaits(to, !wanted(list[0]) || p.awaits(from))
 			}
 			if wanted(list[0]) && p.GetTable() == from {
@@ -326,6 +328,7 @@ func (s *Snapshot) NewChunk(t *move.Table, n int) (_ *Chunk, err error) {
 		}
 	}
 	c.SQL = t.SelectTextSQL(names, after, n)
+	// Changes can be matched with the rows of a chunk only by key.
 	if t.HasKey() {
 		s.chunk = c
 	}
@@ -364,6 +367,7 @@ func rowKey(columns []*changev1.Column, row *changev1.Row) string {
 	for i, c := range columns {
 		text := row.GetValues()[i].GetText()
 		if c.GetKey() {
+			// The length keeps ("ab", "c") distinct from ("a", "bc").
 			key = append(binary.AppendUvarint(key, uint64(len(text))), text...)
 		}
 	}

@@ -117,6 +117,7 @@ func (c *copier) applyDDLPolicy(txn *tailer.Txn[[]Change], q tailer.Statement, s
 		return t.Name == name.Name.Name && t.Database == cmp.Or(name.Schema.Name, q.Database)
 	})
 	switch {
+	// A staging table has another name and other constraints than its source.
 	case at < 0 || c.Tables[at].TargetName != "":
 		return stopErr
 	case c.OnDDL == IgnoreDDL:
@@ -175,6 +176,7 @@ func (c *copier) alterTargets(ctx context.Context, a *ddlEvent) error {
 	}
 	var work errgroup.Group // a failure does not cancel the other targets
 	for i := range c.Targets {
+		// A target that an earlier run has moved past the statement must not run it twice.
 		if !a.id.In(c.startPositions[i]) {
 			work.Go(func() error { return c.alterTarget(ctx, a, i, before.String(), after.String()) })
 		}
@@ -192,6 +194,8 @@ func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, a
 		return err
 	}
 	defer conn.Close()
+	// The definition is recorded only once. After a crash, a different one shows that the statement
+	// has run.
 	if progress.Pending == nil {
 		digestBefore, err := definitionDigest(ctx, conn, table)
 		if err != nil {
@@ -210,6 +214,7 @@ func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, a
 	if c.Tables[a.table].SingleSource {
 		t.OtherStreams = nil
 	}
+	// This wait precedes the lock, which the other streams may need on their way to the statement.
 	if _, err := c.waitAtBarrier(ctx, conn, t.OtherStreams, progress.DDLState); err != nil {
 		return err
 	}
@@ -218,6 +223,7 @@ func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, a
 	if _, rows, err := conn.QueryAll(ctx, move.LockStreamsSQL(t.Stream)); err != nil || rows[0][0].String() != "1" {
 		return fmt.Errorf("wait for other streams: %w", cmp.Or(err, errors.New("the server did not grant the lock")))
 	}
+	// Another stream may have run the statement while this one waited for the lock.
 	done, err := c.waitAtBarrier(ctx, conn, t.OtherStreams, progress.DDLState)
 	if err != nil {
 		return err
@@ -233,6 +239,7 @@ func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, a
 			return err
 		}
 	}
+	// The copy keeps the map of c.ddlStates unchanged, and is never nil.
 	progress.Applied = maps.Collect(maps.All(progress.Applied))
 	progress.Applied[table.Name], progress.Pending = AppliedDDL{
 		progress.Applied[table.Name].Count + 1, progress.Pending.Statement,
@@ -268,8 +275,11 @@ func (s DDLState) peerState(other DDLState, shared func(table string) bool) barr
 	switch at := other.Pending; {
 	case ahead(table) == 1 && other.Applied[table].Last == statement:
 		return pastBarrier
+	// A stream cannot pass a statement before the others arrive, so it is at most one ahead or
+	// behind.
 	case ahead(table) > 0, ahead(table) < -1:
 		return divergedDDL
+	// A statement on a table with a single source waits for no other stream.
 	case at == nil, !shared(at.Table):
 		return beforeBarrier
 	case ahead(at.Table) == -1 && s.Applied[at.Table].Last == at.Statement:
@@ -306,6 +316,8 @@ func (c *copier) waitAtBarrier(
 			others = others[1:]
 			continue
 		}
+		// The other source may never run the statement. With a Recovery, the error suspends only
+		// this table.
 		if c.Recovery != nil && time.Since(began) > maxBarrierWait {
 			return false, &DDLError{error: fmt.Errorf("%w: stream %s has not reached it", ErrAltered, others[0])}
 		}
@@ -361,6 +373,7 @@ func definitionDigest(ctx context.Context, conn *client.Conn, t *move.Table) (st
 	if err != nil {
 		return "", err
 	}
+	// The counter changes with inserts, and not only with DDL.
 	return digest(tabledef.StripCounter(rows[0][1].String())), nil
 }
 

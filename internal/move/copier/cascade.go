@@ -95,6 +95,7 @@ func NewCascades(keys []catalog.Reference, tables, others []Table, targetDatabas
 // suspendDescendants suspends the tables that a cascade from a suspended table can reach, because
 // the stream no longer sees those cascades.
 func (c *Cascades) suspendDescendants(p Progress, moved map[string]Request) Progress {
+	// A suspended child can be a parent too, so the loop runs until nothing changes.
 	for again := c != nil; again; {
 		again = false
 		for _, k := range c.keys {
@@ -319,6 +320,7 @@ func (x cascade) applyWhere(s move.Session, where string, depth int) error {
 		// Only a row that was copied ahead of the stream can conflict.
 		sql = "UPDATE IGNORE " + x.target.String() + " SET " + x.columns.Assign(v)
 	}
+	// The other stream changes these rows. This one needed them only to find their descendants.
 	if x.foreign {
 		return nil
 	}
@@ -365,6 +367,8 @@ func eachPage(s move.Session, columns move.ColumnSet, t *move.Table, where strin
 				page = append(page, columns.FromText(row))
 				return nil
 			})
+		// The length counts before the NULL keys are removed, which would make a full page look
+		// short.
 		last := len(page) < cascadePageRows
 		if page = slices.DeleteFunc(page, move.Key.HasNull); err == nil && len(page) > 0 {
 			err = visit(page)

@@ -91,6 +91,7 @@ func (c *copier) prepareCascade(ctx context.Context, x *cascade) error {
 	}
 	defer conn.Close()
 	f := &fetcher{copier: c, rule: rule, source: applier.Session(ctx, conn)}
+	// All levels of descendants must come from the same state of the source.
 	if err = conn.ExecAll(ctx, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err == nil {
 		err = f.fetch(x.link, x.to, changed, 0)
 	}
@@ -229,6 +230,7 @@ func (c *copier) removeOrphansOf(
 	if err := c.send(ctx, batches, c.progress); err != nil {
 		return false, err
 	}
+	// The task runs on the writer's goroutine, so its result is known only after the write.
 	if err := c.waitWritten(ctx); err != nil {
 		return false, err
 	}

@@ -247,6 +247,7 @@ func Run(ctx context.Context, cfg Config) error {
 	if err := c.checkSourceHistory(ctx, source); err != nil {
 		return err
 	}
+	// The copy can take hours, during which this session would be idle.
 	_ = source.Close() // read-only session
 	if err := c.alignProgress(ctx); err != nil {
 		return err

@@ -36,6 +36,7 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 			return err
 		}
 	}
+	// The backlog would otherwise count as concurrent with the first batch, and be held in memory.
 	if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
 		return err
 	}
@@ -87,6 +88,8 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 		var progress Progress
 		progress, table = c.progressAfter(p, time.Since(start))
 		start = time.Now()
+		// The next read starts before this batch is queued, so that the source and the targets work
+		// at once.
 		if !progress.Copied {
 			next = r.startBatch(ctx, table, progress.LastKey, c.sizer.Rows())
 		}
@@ -141,6 +144,8 @@ func (c *copier) collectConcurrentChanges(ctx context.Context, batches [][]*move
 			err = c.collect(ctx, txns, batches, false)
 		}
 		for _, t := range txns {
+			// Transactions without copied rows, such as those of other databases, leave nothing in
+			// the batches.
 			if len(t.Rows) > 0 {
 				size += t.Size
 			}

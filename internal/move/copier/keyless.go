@@ -53,6 +53,8 @@ func (c *copier) copyKeyless(ctx context.Context, table int) error {
 		return err
 	}
 	defer conn.Close()
+	// The snapshot has every change up to end and none after it. Rows without a key cannot be
+	// overwritten, so a later change must wait until they are all queued.
 	c.tailer.StopAt(&end)
 	defer c.tailer.StopAt(nil)
 	for more := true; more; {
@@ -63,6 +65,7 @@ func (c *copier) copyKeyless(ctx context.Context, table int) error {
 			return err
 		}
 	}
+	// An earlier attempt or replicated changes may have left rows, which would become duplicates.
 	if err := c.clearTable(ctx, table); err != nil {
 		return err
 	}
@@ -118,6 +121,8 @@ func (r *Router) routeText(t Table, values [][]byte, scratch []byte) (int, error
 // openSnapshot returns a session whose transaction sees exactly the changes to t before end.
 func (c *copier) openSnapshot(ctx context.Context, t Table) (conn *client.Conn, end event.Coordinates, err error) {
 	for {
+		// The stream has to reach the snapshot's position, so a backlog would keep the snapshot
+		// open longer.
 		if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
 			return nil, end, err
 		}
@@ -199,6 +204,7 @@ func (c *copier) clearTable(ctx context.Context, table int) error {
 		if err := c.send(ctx, batches, c.progress); err != nil {
 			return err
 		}
+		// The task runs on the writers' goroutines, so found is final only after the write.
 		if err := c.waitWritten(ctx); err != nil {
 			return err
 		}

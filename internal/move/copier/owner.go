@@ -51,6 +51,8 @@ func (o *Owner) conditions(s move.Session, t *move.Table, where string) (out []s
 			return nil
 		})
 	for chunk := range slices.Chunk(values, maxValuesPerCondition) {
+		// The vindex placed each row by its exact value. A value that is equal only under the
+		// collation can belong to another source.
 		out = append(out, where+" AND "+columns.Identical(chunk...))
 	}
 	return out, more, err

@@ -195,6 +195,7 @@ func (r *reader) readChunk(ctx context.Context, session int, p *chunkBatch, ch *
 		ch.rows, ch.bytes = append(ch.rows, row), ch.bytes+len(rows.Raw())
 		full = p.bytes.Add(int64(len(rows.Raw()))) > maxBatchBytes && len(ch.rows) < ch.limit
 	}
+	// A chunk that has reached its LIMIT may have more rows, even if its upper bound is known.
 	ch.truncated = full || len(ch.rows) == ch.limit
 	return nil
 }

@@ -37,6 +37,7 @@ func (c *copier) recopyAll(ctx context.Context) error {
 			}
 			continue
 		}
+		// The saved key has no meaning in another key order, so the recopy starts again.
 		if state.KeyDigest != t.KeyDigest() {
 			state = StaleTable{KeyDigest: t.KeyDigest()}
 		}
@@ -132,6 +133,7 @@ func (c *copier) ownRows(
 		}
 		own = append(own, scan.Row(values))
 	}
+	// The page ends at its last row, even if that row belongs to another source.
 	if len(rows) == prunePageRows {
 		next = scan.Table.KeyOf(client.Raw(rows[len(rows)-1]))
 	}

@@ -89,6 +89,7 @@ func (c *copier) replicate(ctx context.Context) error {
 	job := c.newJob()
 	for _, group := range c.divideIntoGroups(txns) {
 		batches := c.newBatches()
+		// Edits save work during a backlog, but need the target to have every row already.
 		if err := c.collect(ctx, group, batches, backlog && c.progress.Copied); err != nil {
 			return c.flushBeforeDDL(ctx, batches, err)
 		}
@@ -99,6 +100,7 @@ func (c *copier) replicate(ctx context.Context) error {
 	if err := c.enqueue(ctx, job); err != nil {
 		return err
 	}
+	// A cascade among these changes may have missed rows.
 	return c.removeOrphans(ctx)
 }
 
@@ -107,6 +109,7 @@ func (c *copier) throttleBacklog(ctx context.Context, txns []tailer.Txn[[]Change
 	if c.ThrottleBacklog == nil || c.inTxn {
 		return nil
 	}
+	// Writes to other tables also fill the binlog, but put no load on the targets.
 	relevant := slices.DeleteFunc(slices.Clone(txns), func(t tailer.Txn[[]Change]) bool { return len(t.Rows) == 0 })
 	if len(relevant) == 0 || isSmall(relevant) {
 		return nil
@@ -250,6 +253,7 @@ func (c *copier) checkStatement(q tailer.Statement) error {
 		if isNamed || strings.EqualFold(scope.Database, t.Database) {
 			return fmt.Errorf("%w: %.200s", ErrAltered, plainText(q))
 		}
+		// If the parser cannot tell what a statement changes, any mention of the table counts.
 		if !scope.Unknown {
 			continue
 		}

@@ -101,6 +101,7 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 	if deletesByRow && !table.HasKey() {
 		return &DDLError{error: fmt.Errorf("%w: the table has no key", ErrAltered)}
 	}
+	// See checkNoOwnRows: this source may have added rows to a partition that it had dropped.
 	if emptied := common(progress.Emptied[table.Name], have); len(emptied) > 0 && len(named) > 0 {
 		if err := c.checkNoOwnRows(ctx, conn, r.table, at, emptied); err != nil {
 			return err
@@ -112,6 +113,7 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 			return err
 		}
 	}
+	// Under the lock, no other stream changes the partitions or its record of the emptied ones.
 	if _, rows, err := conn.QueryAll(ctx, move.LockStreamsSQL(t.Stream)); err != nil || rows[0][0].String() != "1" {
 		return fmt.Errorf("wait for other streams: %w", cmp.Or(err, errors.New("the server did not grant the lock")))
 	}
@@ -122,6 +124,8 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 	switch {
 	case r.Kind == ddl.Layout && len(common(r.Created, emptied)) > 0:
 		return errOtherPartitions // the name was reused before the other sources dropped the partition
+	// An earlier attempt or another stream has changed the layout, or deleteOwnRows has done the
+	// work.
 	case r.Kind == ddl.Layout && r.isApplied(have), r.Kind == ddl.Truncation && byRow:
 		statement.text = ""
 	case r.Kind == ddl.Removal:
@@ -134,6 +138,7 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 		if len(droppable) > 0 {
 			statement.text = "ALTER TABLE " + table.String() + " DROP PARTITION " + move.IdentList(droppable)
 		}
+		// A row that has arrived since the sources emptied the partition would be lost with it.
 		if len(droppable) > 0 && byRow {
 			if err := lockEmptyPartitions(ctx, conn, t.Stream, c.Epoch, table, droppable); err != nil {
 				return err

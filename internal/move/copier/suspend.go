@@ -136,6 +136,8 @@ func (c *copier) applyRecovery(ctx context.Context, source *client.Conn, from gt
 			next = next.withSuspended(name, r.Suspend[name])
 		case r.SkipBinlog != "":
 			next = next.withSuspended(name, r.SkipBinlog)
+		// The binlog may still hold rows of the old definition, so the table is skipped until
+		// acceptRequests has caught up.
 		case request.Preparing || request.Number > next.Request:
 			next = next.withSuspended(name, "a new copy was requested")
 		}
@@ -180,6 +182,7 @@ func (c *copier) skipSuspended(p Progress) Progress {
 		}
 	}
 	c.Tables, c.targetTables = tables, onTargets
+	// The recopy brings the new definition, so the other streams must not wait at this statement.
 	for i, s := range c.ddlStates {
 		if s.Pending != nil && p.Stale[s.Pending.Table].Suspended != "" {
 			c.ddlStates[i].Pending = nil
@@ -239,6 +242,8 @@ func (c *copier) acceptRequests(ctx context.Context) error {
 			return err
 		}
 		next = next.withStale(name, &StaleTable{})
+		// The targets were prepared for another definition, so the adapter must look at the table
+		// again.
 		if tabledef.Digest(definition) != request.Definition {
 			next = next.withSuspended(name, "its definition changed on the source")
 		}
@@ -250,6 +255,7 @@ func (c *copier) acceptRequests(ctx context.Context) error {
 	if err := c.send(ctx, c.newBatches(), next); err != nil {
 		return err
 	}
+	// The next run reads the saved progress, and would otherwise accept the request again.
 	if err := c.waitWritten(ctx); err != nil {
 		return err
 	}
@@ -288,6 +294,7 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	var affected []Table
 	at := 0
 	for i, t := range c.Tables {
+		// A copier with one table tells whether the statement concerns that table.
 		if (&copier{Config: Config{Tables: []Table{t}}}).checkStatement(q) != nil {
 			affected = append(affected, t)
 			at = i
@@ -306,6 +313,7 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 		return nil // the binlog has the rows that a trigger writes
 	}
 	if found, ok := ddl.RotationOf(x); ok && c.OnDDL != IgnoreDDL {
+		// Maintenance changes neither the rows nor the definition.
 		if found.Kind == ddl.Maintenance {
 			return nil
 		}
@@ -324,6 +332,7 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	// The statement could name an index that the targets do not have yet.
 	lacksIndexes := c.Recovery.DefersIndexes && !c.progress.Done
 	switch {
+	// A table that is being copied again is suspended instead, which gets it the new definition.
 	case err == nil, applies && !recopying && !lacksIndexes:
 		return err
 	case isAlter && c.Recovery.StopAtAlter:

@@ -82,6 +82,7 @@ func combineChecksums(
 	all := new(big.Int)
 	for _, s := range results {
 		out.rows += s.rows
+		// Without a key, equal rows can repeat, and would cancel each other out in an XOR.
 		if t.HasKey() {
 			all.Xor(all, s.digest)
 		} else {

@@ -77,6 +77,7 @@ func (d *decoder) decode(decoded []entry, rows *event.Rows) (all []entry, size i
 			if err != nil {
 				return nil, 0, err
 			}
+			// An update of the key removes one row from the target and adds another.
 			if before != nil && !slices.Equal(before, after) {
 				all = append(all, entry{key: before})
 			}
@@ -84,6 +85,7 @@ func (d *decoder) decode(decoded []entry, rows *event.Rows) (all []entry, size i
 				all = append(all, entry{key: after})
 			}
 		}
+	// A new parent row has no children yet, so an insert cannot cascade.
 	case rows.Change != event.Insert:
 		if all, err = decodeParentRows(all, d.parents, rows); err != nil {
 			return nil, 0, err
@@ -144,6 +146,7 @@ func (s *stream) collect(ctx context.Context, b *batch, e entry) (err error) {
 	}
 	for _, k := range keys {
 		id := k.String()
+		// A row that has changed since it was compared is expected to differ.
 		delete(s.suspects, id)
 		if !b.seen[id] {
 			if b.seen == nil {
@@ -170,6 +173,7 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
 	stmt, _ := parse.Parse([]byte(q.Text), q.Mode())
 	switch x, _ := stmt.(*parse.DDLStmt); {
 	case x == nil || len(x.Tables) != 1:
+	// In standby the helper table has no rows.
 	case x.Verb == "TRUNCATE" && s.progress.Phase == Standby:
 		return nil
 	case x.Verb == "TRUNCATE":

@@ -116,9 +116,11 @@ func createHelper(
 	if err == nil && slices.ContainsFunc(constraints, constraint.isForeignKey) {
 		err = pinIndexes(ctx, conn, c, helper)
 	}
+	// MariaDB scopes the names of CHECK constraints to the table, so LIKE has kept them.
 	if err != nil || conn.IsMariaDB() {
 		return constraints, nil, err
 	}
+	// MySQL's CREATE TABLE ... LIKE generates new names, which are replaced below.
 	generated, err := loadConstraints(ctx, conn, c, helper)
 	if err != nil || len(generated) == 0 {
 		return constraints, nil, err
@@ -149,6 +151,7 @@ func runStatement(ctx context.Context, conn *client.Conn, c Change, begin, claus
 		return err
 	}
 	_, err := conn.Exec(ctx, begin+clauses)
+	// The session goes on to run other statements, which expect its usual settings.
 	return cmp.Or(err, conn.ExecAll(ctx, move.SessionSQL()...))
 }
 
@@ -168,6 +171,7 @@ func CheckStatement(ctx context.Context, conn *client.Conn, c Change) error {
 	if _, err = conn.Exec(ctx, "CREATE TEMPORARY TABLE "+trial+" LIKE "+c.qualified(c.GetTable())); err == nil {
 		err = runStatement(ctx, conn, c, "ALTER TABLE "+trial+" ", s.Clauses(nil))
 	}
+	// Other errors may be due to the limits of temporary tables. CreateShadow finds the real ones.
 	if errno.Is(err, errno.BadField, errno.DuplicateColumn, errno.DuplicateIndex, errno.Syntax, errno.InvalidDefault,
 		errno.MultiplePrimaryKeys, errno.NoSuchKeyColumn, errno.ColumnTooLong, errno.DropMissingColumnOrKey) {
 		return c.rejection(err)
@@ -217,6 +221,7 @@ func CreateShadow(
 			l.NewForeignKeys = append(l.NewForeignKeys, k.named(original[k.name]).String())
 		}
 	}
+	// Stale rows in the shadow table would block deletes in the parents.
 	if sql := c.dropForeignKeysSQL(shadow, constraints); sql != "" {
 		if _, err := conn.Exec(ctx, sql); err != nil {
 			return l, false, err
@@ -304,6 +309,8 @@ func CheckCopy(ctx context.Context, conn *client.Conn, c Change, l Layout, rever
 // Start creates the first stream. For an instant change, it replaces the shadow table with an empty
 // table that has the old definition, which a revert fills.
 func Start(ctx context.Context, conn *client.Conn, c Change, instant bool) error {
+	// The position is read first, so that DDL after the digest is ahead of the stream in the
+	// binlog.
 	position, err := tailer.Position(ctx, conn)
 	if err != nil {
 		return err
@@ -318,6 +325,7 @@ func Start(ctx context.Context, conn *client.Conn, c Change, instant bool) error
 		}
 		p.Phase = Standby
 	}
+	// An earlier attempt may have started a stream, which must not overwrite the new position.
 	if err := applier.StopStream(ctx, conn, c.StreamID()); err != nil {
 		return err
 	}

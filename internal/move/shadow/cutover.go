@@ -98,6 +98,7 @@ func (c *Cutover) Swapped(ctx context.Context) (swapped, instant bool, _ error) 
 		current, err := Digest(ctx, c.Conn, c.Change)
 		return current != p.Digest, true, err
 	}
+	// The rename gives the previous table the other helper name, so the target's name disappears.
 	exists, err := applier.TableExists(ctx, c.Conn, c.GetDatabase(), c.Target())
 	return !exists, false, err
 }
@@ -124,6 +125,8 @@ func (c *Cutover) Prepare(ctx context.Context) (err error) {
 
 // Block rejects application writes to the table and its parents.
 func (c *Cutover) Block(ctx context.Context) error {
+	// A cascade from a parent changes the table without firing its triggers, so the parents are
+	// blocked too.
 	for i, parent := range c.GetParents() {
 		if err := c.block(ctx, parent, "parent"+strconv.Itoa(i)); err != nil {
 			return err
@@ -189,6 +192,8 @@ func (c *Cutover) retryLocking(ctx context.Context, kill bool, tables []string, 
 // generation's stream row, which the stream completes when it reaches that insert in the binlog.
 func (c *Cutover) Drain(ctx context.Context, timeout time.Duration) error {
 	next := c.streamID(c.GetGeneration() + 1)
+	// The random epoch identifies this insert, so that a late answer to an earlier Drain matches no
+	// row.
 	if err := c.Conn.ExecAll(ctx, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN",
 		"DELETE FROM "+move.StreamTable+" WHERE id IN ("+value.String(next)+", "+
 			value.String(c.streamID(c.GetGeneration()-1))+")",
@@ -342,6 +347,7 @@ func (c *Cutover) moveForeignKeys(ctx context.Context) error {
 		return nil
 	}
 	helper, wanted := c.helper(newSide), c.GetOldForeignKeys()
+	// The helper table is named after the definition that does not serve.
 	if exists, err := applier.TableExists(ctx, c.Conn, c.GetDatabase(), helper); err != nil {
 		return err
 	} else if !exists {
@@ -371,6 +377,7 @@ func (c *Cutover) moveForeignKeys(ctx context.Context) error {
 // Remove deletes the change's streams, write blocks and helper tables. The caller must hold the
 // lock.
 func (c *Cutover) Remove(ctx context.Context) error {
+	// Deleting the streams first fences them, so that none writes to the tables that are dropped.
 	if err := c.Conn.ExecAll(ctx, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
 		"DELETE FROM "+move.StreamTable+" WHERE "+flavor.HasPrefixSQL("id", c.streamPrefix())); err != nil {
 		return err

@@ -63,6 +63,7 @@ func loadPlan(ctx context.Context, conn *client.Conn, c Change) (*plan, error) {
 	}
 	p, err := newPlan(source, target, c.GetColumns(), c.Forward())
 	if err == nil {
+		// In the first generation the target has never served, so it has no values of its own.
 		p.keep = c.GetGeneration() > 1 && len(p.unmapped) > 0
 	}
 	return p, err
@@ -93,6 +94,8 @@ func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward boo
 		}
 	}
 	for _, x := range source.IndexesByName() {
+		// The first usable key is taken, but the primary key replaces it, because rows are stored
+		// in its order.
 		if p.sourceIndex == "" || x.Name == "PRIMARY" {
 			p.tryKey(x)
 		}
@@ -255,10 +258,13 @@ func (p *plan) insertSQL(condition string, stashed bool) string {
 	}
 	for _, c := range p.unmapped {
 		switch {
+		// The stash has 0 for a row that the target lacks. With NO_AUTO_VALUE_ON_ZERO, only NULL
+		// generates a value.
 		case stashed && c.AutoIncrement:
 			values = append(values, "NULLIF("+c.in("z")+", 0)")
 		case stashed:
 			values = append(values, c.in("z"))
+		// ALTER TABLE fills such a column, whereas an INSERT that omits it fails in strict mode.
 		case needsFill(c):
 			values = append(values, c.implicitDefault())
 		default:
@@ -334,6 +340,8 @@ func (p *plan) findConflictSQL(condition string) []string {
 	first := p.key[0].to.in(p.target.String())
 	return []string{
 		"SET @" + keyAlias(0) + " = NULL",
+		// The update runs on the conflicting row. It changes nothing, and copies the row's key into
+		// variables.
 		p.insertSQL(condition, p.keep) + " ON DUPLICATE KEY UPDATE " + first + " = IF(CONCAT_WS('', " +
 			join(p.key, ", ", func(i int, k pair) string {
 				return "HEX(" + variable(i, k) + " := " + k.to.keyExpr(p.target.String(), k.from) + ")"

@@ -221,6 +221,7 @@ func (s *stream) compareAgain(
 	if len(left) == 0 {
 		return nil, nil
 	}
+	// The rows may have changed again after the copy. collect removes those that the binlog has.
 	s.suspects = map[string]move.Key{}
 	defer func() { s.suspects = nil }()
 	for _, k := range left {

@@ -5,7 +5,7 @@
 // table and copied again. After a swap the same stream runs in the other direction and keeps the
 // previous table current. See docs/design/schema-changes.md.
 //
-// Package schemachange coordinates the shards.
+// Package onlineddl coordinates the shards.
 package shadow
 
 import (

@@ -149,6 +149,7 @@ func (s *stream) acquire(ctx context.Context) (from gtid.Position, err error) {
 // prepare applies a new request to the progress, and initializes the sessions.
 func (s *stream) prepare(ctx context.Context) (err error) {
 	switch p := &s.progress; {
+	// An instant change keeps no copy of the table, so a revert must first fill one.
 	case p.Phase == Standby && s.GetGeneration() > 1 && s.GetRequest() > p.Request:
 		p.enter(Copy)
 	case p.Phase != Standby && p.Phase != Copy && s.GetVerifyRequest() > p.Request:
@@ -284,6 +285,7 @@ func (s *stream) applyNext(ctx context.Context) (int, error) {
 		}
 	}
 	for _, txn := range txns {
+		// The position must not include a transaction whose last part is still to come.
 		if !txn.More {
 			s.tracker.Add(txn.ID)
 			s.progress.PendingXA = txn.PendingXA
@@ -294,6 +296,7 @@ func (s *stream) applyNext(ctx context.Context) (int, error) {
 
 // answerDrains gives the next generation's stream row its starting position. See Cutover.Drain.
 func (s *stream) answerDrains(ctx context.Context, epochs []uint64) error {
+	// An incomplete target must not be swapped in. Without an answer, Drain times out.
 	if len(epochs) == 0 || s.progress.Phase != Ready && s.progress.Phase != Standby {
 		return nil
 	}
@@ -346,6 +349,8 @@ func (s *stream) restart(ctx context.Context) error {
 // restartAfterPurge starts the first copy again if the table's definition is unchanged. Later
 // generations cannot tell, and would lose the values of unmapped columns.
 func (s *stream) restartAfterPurge(ctx context.Context, cause error) error {
+	// The position is read first, so that DDL after the digest is ahead of the stream in the
+	// binlog.
 	position, err := tailer.Position(ctx, s.conn)
 	if err != nil {
 		return err

@@ -85,6 +85,7 @@ func (s *stream) insert(ctx context.Context, keys []move.Key, copied string) err
 	case !isDataError(err):
 		return err
 	case len(keys) > 1:
+		// A failed statement is rolled back as a whole, so none of these rows was inserted.
 		if err := s.insert(ctx, keys[:len(keys)/2], copied); err != nil {
 			return err
 		}

@@ -89,6 +89,7 @@ func (t *Tracker) Position() (gtid.Position, error) {
 	if len(t.intervals) == 0 {
 		return t.base, nil
 	}
+	// Parsing sorts and merges the intervals, which need not have arrived in order.
 	var text strings.Builder
 	for sid, intervals := range t.intervals {
 		fmt.Fprintf(&text, ",%s", sid)

@@ -222,6 +222,7 @@ func Open[T any](ctx context.Context, cfg Config[T]) (*Tailer[T], error) {
 		defer stream.Close()
 		tl.fail(tl.run(stream))
 	})
+	// A condition variable cannot wait for a context, so this wakes the waiters when it ends.
 	tl.done.Go(func() {
 		<-ctx.Done()
 		tl.fail(ctx.Err())
@@ -338,6 +339,8 @@ func (tl *Tailer[T]) waitForOne() (bool, error) {
 	for len(tl.queue) == 0 && tl.err == nil && !tl.woken {
 		tl.changed.Wait()
 	}
+	// Queued transactions are delivered before an error, so that the consumer gets as far as it
+	// can.
 	if len(tl.queue) > 0 {
 		return true, nil
 	}
@@ -430,6 +433,7 @@ func BeginSnapshot(ctx context.Context, conn *client.Conn) (event.Coordinates, e
 func (tl *Tailer[T]) enqueue(t Txn[T]) error {
 	tl.mu.Lock()
 	defer tl.mu.Unlock()
+	// The limit is tested before t is added, so a transaction of any size can enter an empty queue.
 	for tl.queuedBytes > tl.cfg.ReadAhead && tl.err == nil {
 		tl.changed.Wait()
 	}
@@ -482,6 +486,8 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 				part.More = true
 				part.Time = time.Unix(int64(e.Time), 0)
 				part.end = at
+				// The transaction will be read again, so its further parts are of no use to the
+				// consumer.
 				if txn = txn.nextPart(); txn.needsReread {
 					continue
 				}
@@ -490,6 +496,7 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 				}
 			}
 		case *event.XAPrepare:
+			// XA COMMIT ... ONE PHASE is logged as this event too, and is an ordinary commit.
 			if !b.OnePhase {
 				if err := txn.prepare(); err != nil {
 					return err
@@ -629,6 +636,7 @@ func (t *Txn[T]) rollback(rest string) (end bool, err error) {
 func (t *Txn[T]) rollbackTo(s savepoint[T]) {
 	t.Rows, t.Statements = s.rows, t.Statements[:s.statements]
 	if s.delivered && !t.skips(s.events, t.events) {
+		// The new range includes those of rollbacks to later savepoints.
 		t.rolledBack = slices.DeleteFunc(slices.Clone(t.rolledBack), func(u RolledBackRange) bool {
 			return u.From >= s.events
 		})

@@ -91,6 +91,7 @@ func (t *Throttler) RecordWork(elapsed time.Duration, statements uint64) time.Du
 // pauseRatio returns the seconds to pause per second of copying.
 func (t *Throttler) pauseRatio() float64 {
 	baseline, loaded := t.baseline.perSecond(), t.loaded.perSecond()
+	// A slowdown within the error of the measurement is no reason to pause.
 	if baseline < minMeasurableRate || loaded >= min(TargetShare*baseline, baseline-t.baseline.errorMargin()) {
 		return 0
 	}

@@ -150,6 +150,7 @@ func NewConn(ctx context.Context, nc net.Conn, cfg Config) (*Conn, error) {
 			}
 		}
 	}
+	// The socket has been or is being closed, so even a successful login is of no use.
 	if !stop() && ctx.Err() != nil {
 		err = errors.Join(ctx.Err(), err)
 	}

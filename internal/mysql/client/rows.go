@@ -120,6 +120,7 @@ func (r *Rows) endResult(p []byte) {
 		r.finish(err)
 		return
 	}
+	// State points into the read buffer, which the next packet overwrites.
 	ok.State = append([]byte(nil), ok.State...)
 	ok.Status |= r.out
 	r.ok, r.inRows, r.raw = ok, false, nil
@@ -134,6 +135,7 @@ func (r *Rows) finish(err error) {
 	r.closed, r.inRows, r.raw = true, false, nil
 	r.k.c.busy = false
 	var fileErr *noFileError
+	// The server has answered the empty file, so the connection stays usable.
 	if errors.As(err, &fileErr) {
 		if e := r.k.done(nil); e == nil {
 			r.err = fileErr.err

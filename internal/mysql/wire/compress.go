@@ -62,6 +62,7 @@ func (d *deflater) frame(p []byte, seq uint8) ([]byte, error) {
 		}
 		plain = len(p)
 	}
+	// Data that does not shrink is sent as it is, which an uncompressed length of 0 signals.
 	if plain == 0 || d.out.Len()-frameHeaderLen >= plain {
 		plain = 0
 		d.out.Truncate(frameHeaderLen)

@@ -214,6 +214,8 @@ func (c *Conn) fill() error {
 	switch {
 	case c.r == c.w:
 		c.r, c.w = 0, 0
+		// A read that has filled the window suggests a bulk result, which needs fewer reads with a
+		// large one.
 		if c.inFilled && len(c.in.b) == smallWindow {
 			c.in.free()
 			c.in = takeLarge()

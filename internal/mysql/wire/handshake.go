@@ -135,12 +135,14 @@ func ParseHandshakeResponse(payload []byte, offered Capability) (h *HandshakeRes
 	h = &HandshakeResponse{MaxPacket: r.u32(), Charset: r.u8()}
 	r.bytes(19)
 	ext := r.u32()
+	// These bytes are reserved unless both sides have identified themselves as MariaDB.
 	if !sent.Has(ClientMySQL) && !offered.Has(ClientMySQL) {
 		sent |= Capability(ext) << 32
 	}
 	if r.bad || !sent.Has(ClientProtocol41) {
 		return nil, false, malformed("handshake response")
 	}
+	// Some clients set flags that were not offered, and do not use them.
 	caps := sent & offered
 	h.Caps = caps
 	if caps.Has(ClientSSL) && len(payload) == sslRequestLen {
@@ -221,6 +223,7 @@ func AppendAuthSwitch(dst []byte, plugin string, nonce []byte) []byte {
 	dst = append(dst, packetEOF)
 	dst = append(append(dst, plugin...), 0)
 	dst = append(dst, nonce...)
+	// MariaDB sends the ed25519 nonce without a terminator, unlike those of the other plugins.
 	if plugin == PluginEd25519 {
 		return dst
 	}
@@ -238,6 +241,7 @@ func ParseAuthSwitch(payload []byte) (plugin string, nonce []byte, err error) {
 	}
 	plugin = lastString(&r)
 	nonce = r.rest()
+	// An ed25519 nonce has no terminator, and its last byte can be zero.
 	if plugin != PluginEd25519 && len(nonce) > 0 && nonce[len(nonce)-1] == 0 {
 		nonce = nonce[:len(nonce)-1]
 	}

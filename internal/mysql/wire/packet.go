@@ -193,6 +193,7 @@ func (c *Conn) WritePacket(payload []byte) error {
 			return err
 		}
 		payload = payload[n:]
+		// A packet ends with a chunk that is not full, so an exact multiple needs an empty one.
 		if n < maxChunk {
 			return nil
 		}

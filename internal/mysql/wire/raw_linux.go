@@ -156,6 +156,8 @@ func (s *rawSocket) tryWrite(fd uintptr) bool {
 			s.b = s.b[n-k:]
 		case syscall.EINTR:
 		case syscall.EAGAIN:
+			// A deadline is set only once a write blocks, and again after progress. Returning true
+			// leaves the callback, so that write can set it.
 			if s.c.writeTimeout > 0 && s.progress {
 				s.blocked = true
 				return true
@@ -191,6 +193,7 @@ func (s *rawSocket) writeOnce(fd uintptr) (int, syscall.Errno) {
 	} else {
 		w, _, e = syscall.Syscall6(trap, fd, uintptr(p), n, flags, 0, 0)
 	}
+	// An idle connection must not keep the caller's buffers alive.
 	s.iov[0].Base, s.iov[1].Base = nil, nil
 	return int(w), e
 }

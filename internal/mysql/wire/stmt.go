@@ -92,6 +92,7 @@ func (e *Execute) Parse(payload []byte, nparams int, types []ParamType, long [][
 	}
 	n := nparams
 	attrs := caps.Has(ClientQueryAttributes)
+	// Without parameters, the count is present only if the client sets this flag.
 	if attrs && (nparams > 0 || e.Flags&ParamCountAvailable != 0) {
 		count := r.lenencInt()
 		if r.bad || count < uint64(nparams) || count > uint64(nparams+maxAttributes) {
@@ -116,6 +117,7 @@ func (e *Execute) Parse(payload []byte, nparams int, types []ParamType, long [][
 	for i := range n {
 		p := Param{Type: types[i].Type, Unsigned: types[i].Unsigned}
 		switch {
+		// A value that was sent as long data is not in this packet.
 		case i < len(long) && long[i] != nil && i < nparams:
 			p.Raw, p.Long = long[i], true
 		case bitmap[i/8]&(1<<(i%8)) != 0 || p.Type == TypeNull:
@@ -318,6 +320,7 @@ func StripQueryAttributes(payload []byte, caps Capability) (query []byte, attrs 
 	if !caps.Has(ClientQueryAttributes) {
 		return r.p, nil, nil
 	}
+	// Most clients that negotiate attributes send none: a count of 0 and one set.
 	if len(r.p) >= 2 && r.p[0] == 0 && r.p[1] == 1 {
 		return r.p[2:], nil, nil
 	}

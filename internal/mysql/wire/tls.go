@@ -23,6 +23,7 @@ func (r *prefixedConn) Read(p []byte) (int, error) {
 
 // unread returns the underlying connection, with c's unconsumed bytes pushed back onto it.
 func (c *Conn) unread() net.Conn {
+	// A client may send its next bytes, such as the TLS hello, without waiting for a response.
 	early := append([]byte(nil), c.Buffered()...)
 	c.Discard(len(early))
 	c.Release()

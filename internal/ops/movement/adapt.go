@@ -68,6 +68,7 @@ func (a TableAdapter) Outdated(ctx context.Context, m *reshardv1.Movement) (outd
 		outdated = len(joining) > 0
 		return err
 	})
+	// A table that is still preparing was left by an interrupted call, which Adapt continues.
 	return outdated || slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool {
 		return t.GetRecopy().GetPreparing()
 	}), err
@@ -121,6 +122,7 @@ func (a TableAdapter) Adapt(ctx context.Context, fence []topo.Cmp) error {
 	if err := a.prepare(ctx, m, fence, changes, obstacles); err != nil {
 		return err
 	}
+	// A table whose DDL a target rejected stays preparing, so the streams keep skipping it.
 	changes = slices.DeleteFunc(changes, func(c *tableChange) bool { return obstacles[c.spec.GetName()] != "" })
 	var dropped []string
 	for _, c := range changes {
@@ -143,6 +145,7 @@ func SetObstacles(m *reshardv1.Movement, obstacles map[string]string) {
 	m.Obstacles = map[string]string{}
 	for _, name := range sortedNames(obstacles)[:min(len(obstacles), maxObstacles)] {
 		text := strings.ReplaceAll(obstacles[name], "\n", "; ")
+		// The cut can fall inside a character, and protobuf rejects strings with invalid UTF-8.
 		m.Obstacles[name] = strings.ToValidUTF8(text[:min(len(text), maxObstacleBytes)], "")
 	}
 }
@@ -175,6 +178,7 @@ func (a TableAdapter) plan(
 		func(c *tableChange) error { return a.admit(ctx, s, future, c, stale.Copying) },
 	} {
 		for _, c := range changes {
+			// A table that cannot be moved yet must not delay the others.
 			if err := stage(c); run.IsPermanent(err) {
 				obstacles[c.spec.GetName()] = Cause(err)
 			} else if err != nil {
@@ -192,6 +196,7 @@ func (a TableAdapter) plan(
 // describe reads the definition of a table and, if it joins the movement, sets its placements.
 func (a TableAdapter) describe(ctx context.Context, s *Sessions, c *tableChange, joins bool) (err error) {
 	if c.Definition, err = a.Job.ReadDefinition(ctx, s, c.spec); err != nil || c.Table == nil {
+		// The error is not permanent, because the next pass no longer lists the table.
 		if err == nil && joins {
 			err = errors.New("it was dropped while it was being added")
 		}
@@ -307,6 +312,7 @@ func (c *tableChange) finish(m *reshardv1.Movement) {
 	}
 	m.Tables = slices.Delete(m.Tables, at, at+1)
 	m.JoinedTables = without(m.JoinedTables, name)
+	// A movetables workflow lets a table of this name join again when it is recreated.
 	m.DroppedTables = append(m.DroppedTables, name)
 	m.DroppedTables = m.DroppedTables[max(0, len(m.DroppedTables)-maxDroppedTables):]
 }
@@ -319,6 +325,7 @@ func RequestRecopy(m *reshardv1.Movement, t *reshardv1.MovedTable, d *Definition
 	m.Recopies = new(m.GetRecopies() + 1)
 	t.Recopy.Number = new(m.GetRecopies())
 	t.Recopy.Preparing = nil
+	// A stream compares its source's digest with these, to notice DDL that ran after the check.
 	t.Recopy.Definitions = d.Digests
 }
 
@@ -339,6 +346,7 @@ func (a TableAdapter) update(
 	change(m)
 	var reads, routing topo.Change
 	if staleReason != "" {
+		// The first result is never applied. It only shows whether any reads were switched.
 		if reads, err = a.Rules.RouteToSources(ctx, before, nil); err != nil {
 			return nil, err
 		}

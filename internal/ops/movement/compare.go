@@ -141,6 +141,8 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		}
 	}
 	var incomplete error
+	// An incomplete copy does not stop a standalone diff. The error is reported only if rows
+	// differ.
 	if standalone {
 		incomplete = j.checkCopyComplete(ctx, w, m)
 	}
@@ -184,15 +186,18 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 			if err := j.recopyKeyless(ctx, w, t.Name); err != nil {
 				return err
 			}
+			// Starting over waits for the new copy, which also invalidates the checkpoint.
 			return j.verify(ctx, w, !standalone)
 		}
 		c.differences, c.unverifiedRows = nil, nil
 		if err != nil {
+			// The next attempt restarts this table, so its partial counts must not be kept.
 			c.outcome = c.final
 			return errors.Join(err, c.setFacts())
 		}
 		c.done, c.final = append(c.done, t.Name), c.outcome
 	}
+	// A table that was suspended during the diff is out of date even if it compared equal.
 	if err := cmp.Or(c.setFacts(), s.checkCurrent(ctx)); err != nil {
 		return err
 	}
@@ -283,6 +288,8 @@ func (c *comparison) compareRows(ctx context.Context, s *Sessions, t *move.Table
 	for first := 0; first < len(s.Targets); first += step {
 		pair := func(s *Sessions) *diff.Pair {
 			from := s.Sources
+			// Every source holds all rows of such a table, so their sum would count each row
+			// repeatedly.
 			if spec.GetOnSources() == nil {
 				from = from[:1]
 			}
@@ -312,6 +319,7 @@ func (c *comparison) compareRows(ctx context.Context, s *Sessions, t *move.Table
 }
 
 func (c *comparison) record(ctx context.Context, t *move.Table, p diff.Progress) error {
+	// One entry beyond the limit tells rowsToRecopy that there are too many.
 	if len(c.differences) <= maxRecopyRows {
 		c.differences = append(c.differences, p.Differences...)
 	}

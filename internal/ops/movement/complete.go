@@ -24,6 +24,7 @@ import (
 
 // completeSteps returns the steps that make a cutover permanent.
 func (j *Job) completeSteps() []run.Step {
+	// Replica reads may still go to the old shards, which become stale once the streams stop.
 	steps := []run.Step{j.switchReadsStep(readTypes, false), {
 		Step: workflow.Step{Name: "stop streams", Changes: "stops reverse replication", Tries: maxStepAttempts},
 		Do:   j.stopForGood, Undo: j.startStreams,
@@ -167,6 +168,7 @@ const indexBuildTimeout = 6 * time.Hour
 // cancelSteps returns the steps that undo createSteps. The movement record goes last, so that
 // everything else can still be found.
 func (j *Job) cancelSteps(keepData bool) []run.Step {
+	// Replica reads may have been switched to the targets, so they leave before the tables do.
 	steps := []run.Step{j.switchReadsStep(readTypes, false), {
 		Step: workflow.Step{Name: "stop streams", Changes: "stops copying and replication"},
 		Do:   j.stopAndDropStreams,
@@ -202,6 +204,8 @@ func (j *Job) stopAndDropStreams(ctx context.Context, w *run.Work) error {
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(),
 		"remove streams", func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+			// An index build keeps running on the server after its stream is gone, and locks the
+			// table.
 			return errors.Join(forEachStream(ctx, conn, m, applier.DropStream), tabledef.Kill(ctx, j.ID, conn))
 		})
 }
@@ -218,6 +222,7 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(),
 		"build indexes", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			// A table that joined later was created with all its indexes.
 			created := without(createdTables(w, m, p.Shard.GetName()), m.GetJoinedTables()...)
 			targetDB := m.GetTargets()[at].GetDatabase()
 			keys, unknown := move.RecordedIndexes(m, created)

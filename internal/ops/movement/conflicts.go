@@ -125,6 +125,8 @@ func (s *Sessions) ReduceConflicts(ctx context.Context) error {
 		}
 		remaining := 0
 		for pass := 0; pass == 0 || remaining > targetCutoverConflicts && pass < maxConflictPasses; pass++ {
+			// A stream that records a key again clears its mark, which keeps this pass from
+			// deleting it.
 			if err := s.MarkConflicts(ctx); err != nil {
 				return err
 			}
@@ -173,6 +175,8 @@ func (s *Sessions) resolvePage(
 			unresolved++
 		}
 	}
+	// The sources are still changing, so a duplicate may be transient. The cutover's copy uses a
+	// plain INSERT and fails on a real one.
 	return unresolved, s.recopyKeys(ctx, at, keys, "INSERT IGNORE")
 }
 
@@ -258,6 +262,7 @@ func resolveConflicts(
 	}); err != nil || len(keys) == 0 {
 		return err
 	}
+	// Applications are waiting, so the usual cutover without conflicts opens no more sessions.
 	s, err := open(ctx)
 	if err != nil {
 		return err
@@ -382,6 +387,8 @@ func (t *tablePair) readSources(ctx context.Context, from []*client.Conn, at []m
 					if err != nil {
 						return nil, err
 					}
+					// A row that now belongs to another target must be deleted here, and not
+					// copied.
 					if !ok || !t.keyRange.Contains(id) {
 						continue
 					}

@@ -343,6 +343,7 @@ func (j *Job) missingTables(
 				preexisting = append(preexisting, t.Name)
 			}
 		}
+		// The names are recorded before the tables exist, and an earlier attempt's names are kept.
 		for _, name := range missing {
 			if !slices.Contains(created, name) {
 				created = append(created, name)

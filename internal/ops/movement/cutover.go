@@ -129,6 +129,8 @@ func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 	if err := j.restartStreams(ctx, w); err != nil { // an earlier attempt may have stopped them
 		return err
 	}
+	// The validity counts from before the first source stops, because its agent's timer starts
+	// then.
 	start := time.Now()
 	if !w.Dry() { // an agent that removes a write block changes the revision
 		if _, j.stopRevision, err = j.Movement(ctx); err != nil {
@@ -139,6 +141,7 @@ func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 		if w.Dry() {
 			return err
 		}
+		// Some sources may have stopped, and must not stay blocked until the next attempt.
 		return errors.Join(err, j.resumeWrites(ctx, w, m))
 	}
 	j.writesStoppedAt = start
@@ -221,6 +224,8 @@ func (j *Job) applyRemaining(
 			if err := waitForStreams(ctx, conn, m, into[at], ends); err != nil {
 				return err
 			}
+			// A stream also advances past the changes of a suspended table, so its position is not
+			// enough.
 			if err := checkCurrent(ctx, conn, m, into[at]); err != nil {
 				return err
 			}
@@ -230,6 +235,8 @@ func (j *Job) applyRemaining(
 			}); err != nil {
 				return err
 			}
+			// This follows the recopy of conflicts, so that reverse replication does not send those
+			// rows back.
 			position, err := tailer.Position(ctx, conn)
 			if err != nil {
 				return err
@@ -295,6 +302,7 @@ func (j *Job) writesSwitched(ctx context.Context, w *run.Work) fact.Truth {
 	if err != nil || m == nil || !known {
 		return fact.Unknown
 	}
+	// move.Reverse raises the generation in the same transaction that changes the routing.
 	return fact.Of(int64(m.GetGeneration()) > before)
 }
 
@@ -313,6 +321,7 @@ func (j *Job) waitWritable(ctx context.Context, w *run.Work) error {
 // because they would otherwise send the reverse streams' writes back.
 func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 	m, err := j.movementOrPlan(ctx, w)
+	// Streams that are already running were started by an earlier attempt.
 	if err != nil || w.Dry() || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
 		return err
 	}

@@ -68,6 +68,8 @@ func (j *Job) resumeSteps(args *reshardv1.ResumeArgs) []run.Step {
 		}
 		return w.Act(ctx, j.ID, detail, func(ctx context.Context) error {
 			return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
+				// The counter makes the agents retry a failing stream at once, although the state
+				// may be unchanged.
 				m.State, m.Resumes = reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum(), new(m.GetResumes()+1)
 				if setsPolicy {
 					m.OnDdl = args.OnDdl

@@ -100,6 +100,7 @@ func (s *Sessions) OutdatedTargets(
 			if err != nil {
 				return nil, err
 			}
+			// The trial has no constraints, so only their number can be compared.
 			const constraint = "\n  CONSTRAINT "
 			want = []string{printed}
 			if strings.Count(have, constraint) == strings.Count(d.CreateSQL, constraint) {
@@ -119,6 +120,8 @@ func (s *Sessions) OutdatedTargets(
 			outdated = append(outdated, at)
 		}
 	}
+	// The sources may rotate partitions at different times, so a target that matches any of them is
+	// current. To recreate a table, however, they must agree on one definition.
 	for i, text := range d.normalized {
 		if len(outdated) > 0 && s.Sources[i].ServerVersion() == s.Sources[0].ServerVersion() &&
 			text != d.normalized[0] {
@@ -142,6 +145,7 @@ func (s *Sessions) trialDefinition(ctx context.Context, at int, name string, d *
 	if err := prepareForDDL(ctx, conn, e.GetDatabase()); err != nil {
 		return "", err
 	}
+	// An interrupted call may have left the trial table behind.
 	drop := "DROP TABLE IF EXISTS " + value.Ident(trial)
 	err := ExecAll(ctx, conn, drop,
 		tabledef.Rename(tabledef.StripConstraints(d.CreateSQL), trial))
@@ -173,6 +177,7 @@ func prepareForDDL(ctx context.Context, conn *client.Conn, database string) erro
 	if err := conn.InitDB(ctx, database); err != nil {
 		return err
 	}
+	// Tables are created and dropped one by one, while their parents or children may be missing.
 	if _, err := conn.Exec(ctx, "SET foreign_key_checks = 0"); err != nil {
 		return err
 	}

@@ -32,10 +32,12 @@ func (c *comparison) compareKeyless(ctx context.Context, s *Sessions, t *move.Ta
 			c.work.Progress()
 		}
 	}()
+	// The snapshots must end, because the same sessions go on to compare other tables.
 	defer func() { err = errors.Join(err, execOnAll(ctx, slices.Concat(s.Sources, s.Targets), "ROLLBACK")) }()
 	for attempt := 1; attempt <= freezeAttempts; attempt++ {
 		err := s.freeze(ctx, t)
 		if err == nil {
+			// Snapshots cannot catch up, and reading a position would end them.
 			frozen := *s
 			frozen.frozen = true
 			return c.compareRows(ctx, &frozen, t)
@@ -61,6 +63,7 @@ func (s *Sessions) freeze(ctx context.Context, t *move.Table) (err error) {
 		return err
 	}
 	defer lockers.Close()
+	// Catching up before the lock is taken keeps the writers' wait short.
 	if err := lockers.WaitCaughtUp(waitCtx); err != nil {
 		return err
 	}

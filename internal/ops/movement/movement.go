@@ -187,6 +187,7 @@ func (j *Job) OnPrimary(
 ) error {
 	p, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
 	switch {
+	// The shard was deleted, which Cleanup treats differently from one that may return.
 	case errcode.Has(err, errcode.RecordMissing):
 		return err
 	case errcode.Has(err, errcode.NoPrimary), errors.Is(err, topo.ErrNotFound):
@@ -216,6 +217,7 @@ func (j *Job) Cleanup(
 		return err
 	}
 	var mu sync.Mutex
+	// A shard that an earlier step skipped stays skipped, because its agent will do all the steps.
 	skipped, _ := w.Facts().Texts(factUnreachable)
 	var remaining []*reshardv1.MovementEnd
 	indexes := map[string]int{}

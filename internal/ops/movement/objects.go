@@ -178,6 +178,8 @@ func recordObjects(m *reshardv1.Movement, plan *objectPlan, existing map[stored.
 			m.Objects = append(m.Objects, r)
 		}
 		r.Shared = new(plan.Shared[id])
+		// In the reverse direction the definers are the mapped ones, which must not replace the
+		// originals.
 		if !isReverse(m) {
 			r.OriginalDefiner = o.Definer
 		}
@@ -283,6 +285,7 @@ func (j *Job) applyObjects(ctx context.Context, p *Primary, revision int64, req 
 	if proto.Size(req) == 0 {
 		return nil
 	}
+	// Callers share one request among the goroutines of all shards.
 	req = proto.CloneOf(req)
 	req.Workflow, req.Revision = &j.ID, &revision
 	_, err := j.Agents.Agent(p.Tablet).ApplyObjects(ctx, connect.NewRequest(req))
@@ -306,6 +309,7 @@ func (j *Job) copyObjects(ctx context.Context, w *run.Work) error {
 	if err := preflight.Report(j.checkObjects(ctx, m, plan)); err != nil || w.Dry() {
 		return err
 	}
+	// The names are recorded before the objects are created, so that a cancel can find them.
 	if !proto.Equal(m, before) {
 		if revision, err = j.saveObjects(ctx, w, m, revision); err != nil {
 			return err
@@ -361,6 +365,7 @@ func (j *Job) createSchema(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	// This comes first because the collation is copied only into a database without tables.
 	if move.MovesObjects(m) && j.objectScope(m).Everything && !w.Dry() {
 		if err := j.copyDefaultCollation(ctx, w, m); err != nil {
 			return err

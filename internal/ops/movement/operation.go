@@ -210,6 +210,8 @@ func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Ste
 			}
 			return w.Act(ctx, j.ID, "switch read traffic", func(ctx context.Context) error {
 				_, err := j.Topo.Txn(ctx, append(change.If, w.Fence()...), change.Do)
+				// The next steps may stop the streams or drop the tables that the gateways were
+				// reading.
 				if err == nil && !toTargets {
 					_ = retry.Sleep(ctx, routingPropagationDelay)
 				}

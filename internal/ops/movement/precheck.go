@@ -43,6 +43,8 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	// After a crash, writesSwitched compares with this value to learn whether the cutover
+	// committed.
 	if err := w.Set(factGeneration, workflow.Number(int64(m.GetGeneration()))); err != nil {
 		return err
 	}
@@ -70,6 +72,7 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 // reduceLag resolves conflict keys and lets the streams catch up, so that the cutover blocks writes
 // only briefly.
 func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
+	// Objects that are copied now need no DDL while writes are stopped.
 	if err := j.copyObjects(ctx, w); err != nil {
 		return err
 	}
@@ -79,6 +82,7 @@ func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
 	if err := j.waitCaughtUp(ctx, w, j.maxLag()); err != nil {
 		return err
 	}
+	// Catching up may have suspended a table. That must be known before writes are stopped.
 	return j.withSessions(ctx, w, func(s *Sessions, ctx context.Context) error {
 		stale, err := s.Staleness(ctx)
 		if unfinished := stale.err(s.Movement); err == nil && unfinished != nil {

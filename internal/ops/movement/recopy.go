@@ -48,6 +48,7 @@ func (s *Sessions) Recopy(
 	into := t.WithName(s.Movement.GetTargets()[0].GetDatabase(), spec.GetInto())
 	waitCtx, cancel := context.WithTimeout(ctx, CatchUpTimeout)
 	defer cancel()
+	// recopyRow waits for the streams while it locks a row, so they must not have a backlog.
 	if err := s.WaitCaughtUp(waitCtx); err != nil {
 		return err
 	}
@@ -101,6 +102,7 @@ func (s *Sessions) recopyRow(
 			}
 		}
 		defer func() {
+			// The lock must be released even if ctx is done.
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), CatchUpTimeout)
 			defer cancel()
 			_, rollbackErr := c.Exec(ctx, "ROLLBACK") // read-only transaction
@@ -138,6 +140,8 @@ func (s *Sessions) recopyRow(
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, rowLockTimeout)
 	defer cancel()
+	// A stream that is behind would overwrite the new copy with an older version of the row. The
+	// positions come from other sessions, because reading one would end the locking transaction.
 	if err := s.waitCaughtUpUsing(waitCtx, s.Second.Sources); err != nil {
 		return err
 	}

@@ -43,6 +43,8 @@ func (j *Job) PlanSchema(ctx context.Context, m *reshardv1.Movement) error {
 		if err != nil {
 			return err
 		}
+		// Streams copy in this order, and a cascade finds children only through parents that are
+		// copied.
 		order := move.ParentsFirst(TableNames(m), keys)
 		slices.SortFunc(m.Tables, func(a, b *reshardv1.MovedTable) int {
 			return slices.Index(order, a.GetName()) - slices.Index(order, b.GetName())
@@ -132,6 +134,7 @@ func (j *Job) checkNewObjects(ctx context.Context, m *reshardv1.Movement) error 
 	if err != nil {
 		return err
 	}
+	// checkObjects adds the objects to the movement, and a check must leave it unchanged.
 	m = proto.CloneOf(m)
 	if err := j.checkObjects(ctx, m, plan); len(plan.Objects) == 0 || isReverse(m) || err != nil {
 		return preflight.Report(err)

@@ -133,6 +133,8 @@ func (s *Sessions) waitCaughtUpUsing(ctx context.Context, from []*client.Conn) e
 	var g errgroup.Group
 	for i, c := range from {
 		g.Go(func() (err error) {
+			// A demoted primary may lack the latest writes, so reaching its position would prove
+			// nothing.
 			if _, err = ExecutedPosition(ctx, c, true); err == nil {
 				positions[i], err = tailer.Position(ctx, c)
 			}

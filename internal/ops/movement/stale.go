@@ -49,6 +49,7 @@ func (s *Staleness) add(ctx context.Context, conn *client.Conn, m *reshardv1.Mov
 			switch state, stale := p.Stale[name]; {
 			case request.GetPreparing():
 				s.Suspended[name] = request.GetReason()
+			// The stream has either not seen the request yet or is working on it.
 			case request.GetNumber() > p.Request, stale && state.Suspended == "":
 				s.Recopying[name] = request.GetReason()
 			case stale:
@@ -72,6 +73,7 @@ func (s *Sessions) Staleness(ctx context.Context) (out Staleness, err error) {
 // err returns an error that names one stale table, or nil if there is none. The error is permanent
 // if the table cannot be copied again.
 func (s Staleness) err(m *reshardv1.Movement) error {
+	// Obstacles come first, so that a table that is merely being copied does not hide one.
 	for _, t := range m.GetTables() {
 		name := t.GetName()
 		if obstacle := m.GetObstacles()[name]; obstacle != "" && s.Suspended[name] != "" {

@@ -102,6 +102,7 @@ func (j *Job) checkStreams(ctx context.Context, m *reshardv1.Movement) error {
 			s, err = StreamStatus(ctx, j.Agents.Agent(p.Tablet), m)
 		}
 		c := StreamCondition(m, e, s, err)
+		// An agent that answers but has not started the stream yet is about to do so.
 		if starting := err == nil && c.GetState() == workflow.Unknown; !starting {
 			worst = workflow.Worse(worst, c)
 		}
@@ -129,6 +130,8 @@ func (j *Job) whileStreaming(do func(context.Context, *run.Work) error) func(con
 		if err != nil {
 			return err
 		}
+		// A stream that has already failed would otherwise be noticed only after the first
+		// interval.
 		if err := j.checkStreams(ctx, m); run.IsPermanent(err) {
 			return err
 		}
@@ -144,6 +147,7 @@ func (j *Job) whileStreaming(do func(context.Context, *run.Work) error) func(con
 			}
 		})
 		err = do(ctx, w)
+		// The step only saw its context end. The cause says what happened to the stream.
 		if cause := context.Cause(ctx); err != nil && run.IsPermanent(cause) {
 			return cause
 		}

@@ -87,6 +87,7 @@ func (s Supervisor) supervise(ctx context.Context, id string) {
 		if blocked || err != nil {
 			delay = blockedInterval
 		}
+		// An error that persists is logged once.
 		if err != nil && ctx.Err() == nil && err.Error() != last {
 			last = err.Error()
 			s.Log.LogAttrs(ctx, slog.LevelWarn, "movement_check_failed", slog.String("workflow", id), obs.Err(err))

@@ -88,6 +88,7 @@ func (j *Job) installTriggers(ctx context.Context, w *run.Work, m *reshardv1.Mov
 	}
 	stoppedAt := j.writesStoppedAt
 	j.writesStoppedAt = time.Time{} // another attempt must start over, with the streams running
+	// The write is conditional on stopRevision, so it fails if an agent has removed a write block.
 	revision, err := j.saveObjects(ctx, w, m, j.stopRevision)
 	if err != nil {
 		return err
@@ -104,6 +105,7 @@ func (j *Job) installTriggers(ctx context.Context, w *run.Work, m *reshardv1.Mov
 	}
 	err = j.Each(ctx, w, m.GetTargets(), "stop the streams and create triggers",
 		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			// The agents may not have seen the new state yet.
 			if hasTriggers(m) {
 				if err := forEachStream(ctx, conn, m, applier.StopStream); err != nil {
 					return err
@@ -114,6 +116,7 @@ func (j *Job) installTriggers(ctx context.Context, w *run.Work, m *reshardv1.Mov
 	if err != nil {
 		return err
 	}
+	// The original time still applies, because the agents' timers have kept running.
 	j.writesStoppedAt = stoppedAt
 	return w.Point("triggers created")
 }
@@ -202,6 +205,7 @@ func (j *Job) afterCutover(ctx context.Context, w *run.Work) error {
 		disabled = append(disabled, &stored.Object{Kind: e.Kind, Name: e.Name, Enabled: new(false)})
 	}
 	streamsErr := j.reverseStreams(ctx, w)
+	// Errors are returned only at the end, so that the events run on the new side in any case.
 	disableErr := setStatus(m.GetTargets(), "disable the events", disabled)
 	if abandoned, _ := w.Facts().Flag(factReverseAbandoned); abandoned {
 		disableErr = nil

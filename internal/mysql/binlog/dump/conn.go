@@ -48,6 +48,7 @@ func openAtGTID(ctx context.Context, conn *client.Conn, cfg Config) (*dumpConn, 
 			cfg.From.Flavor(), flavorKind, gtid.ErrFlavorMismatch)
 	}
 	set, ok := cfg.From.Set()
+	// MariaDB has no dump command for GTIDs. It takes the position from a user variable.
 	if !ok {
 		state := ", @slave_gtid_strict_mode=1, @slave_gtid_ignore_duplicates=0, @slave_connect_state='" +
 			cfg.From.String() + "'"
@@ -106,6 +107,7 @@ func startDump(
 		l.timedOut.Store(true)
 		conn.Kill()
 	})
+	// The timer runs only within next, so that a slow consumer is not taken for a silent server.
 	l.idleTimer.Stop()
 	return l, nil
 }

@@ -159,6 +159,7 @@ func (s *Stream) Format() event.Format { return s.decoder.Format() }
 
 // Close ends the stream and closes its connection. Next then returns an error.
 func (s *Stream) Close() {
+	// This ends a read that holds mu while it waits for an event.
 	s.cancel()
 	s.mu.Lock()
 	defer s.mu.Unlock()

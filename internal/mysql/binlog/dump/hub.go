@@ -145,6 +145,7 @@ func (h *Hub) add(r *reader, payload []byte, origin event.Origin, end event.Coor
 	if size > h.cfg.BufferSize {
 		payload = nil
 	}
+	// The connection reuses its buffer. The copy is made before the lock is taken.
 	payload = bytes.Clone(payload)
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -203,6 +204,7 @@ func (t *subscription) tryNext() (payload []byte, changed <-chan struct{}, err e
 	case i < len(r.entries):
 		t.at = r.entries[i].end
 		return r.entries[i].payload, nil, nil
+	// A heartbeat says that the binlog ends here, which is true only for a stream at the head.
 	case r.heartbeat != nil && r.heartbeats != t.heartbeats && r.head == t.at:
 		t.heartbeats = r.heartbeats
 		return r.heartbeat, nil, nil
@@ -219,6 +221,7 @@ func (t *subscription) leave() {
 	h.mu.Lock()
 	r.subscribers--
 	last := r.subscribers == 0
+	// After an error, join may already have replaced this reader.
 	if last && h.reader == r {
 		h.reader = nil
 	}

@@ -212,8 +212,10 @@ func (j *job) waitForOldTransactions(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	for _, p := range list {
+		// A retry keeps the first time, so that it does not also wait for newer transactions.
 		since, ok := w.Facts().Text(factSince + p.Shard.GetName())
 		if !ok {
+			// InnoDB reports trx_started in the system time zone, whatever the session's is.
 			rows, err := j.queryAsAdmin(ctx, p, "SELECT CONVERT_TZ(NOW(), @@SESSION.time_zone, 'SYSTEM')")
 			if err != nil {
 				return err

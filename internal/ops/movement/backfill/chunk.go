@@ -57,6 +57,7 @@ func (f *filler) fillChunk(ctx context.Context, cp checkpoint) (move.Key, error)
 	scan.Observe(c, chunk.Result{Rows: len(all)})
 	// Even in the large chunks of an unseekable table, only chunkRows rows are locked at a time.
 	for rows := range slices.Chunk(all, chunkRows) {
+		// After the first pass nearly all entries exist, so counting them saves most of the locks.
 		if cp.Passes > 0 {
 			if rows, err = f.possiblyMissing(ctx, rows); err != nil {
 				return nil, err
@@ -66,6 +67,8 @@ func (f *filler) fillChunk(ctx context.Context, cp checkpoint) (move.Key, error)
 			return nil, err
 		}
 	}
+	// Rows that were read from a replaced primary may be incomplete, so the checkpoint must not
+	// advance.
 	return c.Upto, f.checkPrimary(ctx, f.conn)
 }
 
@@ -121,6 +124,8 @@ func (f *filler) fillRange(ctx context.Context, r move.Range, rows []ownerRow) e
 		if len(missing) == 0 {
 			break
 		}
+		// These rows were deleted or got another key before they were locked. A new read shows
+		// which.
 		if rows, err = f.read(ctx, f.projection.ValuesSQL(r)); err != nil {
 			return err
 		}

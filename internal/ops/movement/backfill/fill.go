@@ -418,6 +418,7 @@ func (f *filler) add(ctx context.Context, to *server, list []entry) (err error) 
 // exist afterward, because a unique vindex allows only one row per value.
 func (f *filler) insert(ctx context.Context, to *server, list []entry) (added uint64, err error) {
 	table, columns := f.lookupTable()
+	// The update changes nothing. Unlike INSERT IGNORE, it tolerates only duplicates.
 	ok, err := to.Exec(ctx, "INSERT INTO "+table+" ("+strings.Join(columns, ", ")+") VALUES "+tuples(list)+
 		" ON DUPLICATE KEY UPDATE "+columns[0]+" = "+columns[0])
 	if err != nil {
@@ -426,6 +427,7 @@ func (f *filler) insert(ctx context.Context, to *server, list []entry) (added ui
 	if ok.Affected == uint64(len(list)) {
 		return ok.Affected, nil
 	}
+	// A duplicate is either the same entry or another row's entry for the same unique value.
 	if n, err := f.count(ctx, to, list...); err != nil || n == len(list) {
 		return ok.Affected, err
 	}

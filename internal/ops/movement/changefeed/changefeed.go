@@ -92,6 +92,7 @@ func (d Deps) Watch(
 		err = w.resume(req, keys)
 	}
 	if err == nil {
+		// The client gets a cursor at once, so that it can resume even if nothing ever changes.
 		err = w.sendWithCursor(&controlv1.WatchChangesResponse{})
 	}
 	if err != nil {
@@ -218,6 +219,8 @@ func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
 		}
 		return done, w.sendWithCursor(out)
 	}, &inTxn)
+	// The feed fails before the lock is released, so that no other shard sends after half a
+	// transaction.
 	if err != nil {
 		w.fail(err)
 	}
@@ -302,6 +305,7 @@ func (w *watch) readOnce(
 	defer stream.Close()
 	defer cancel() // Close would drain the stream
 	for stream.Receive() {
+		// A slow client blocks handle, which says nothing about the agent.
 		timer.Stop()
 		if done, err := handle(stream.Msg()); err != nil {
 			return handlerError{err}

@@ -34,6 +34,7 @@ func (e *successorCheck) check(ctx context.Context, position string) error {
 		if !e.stoppedServing(ctx) {
 			return nil
 		}
+		// The cutover has finished, so any record of a successor precedes the current position.
 		current, err := e.currentPosition(ctx, e.shard)
 		if err == nil {
 			e.limit, err = movement.ParsePosition(current.GetPosition())

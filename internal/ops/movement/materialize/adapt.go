@@ -83,6 +83,7 @@ func (j *job) resharded(ctx context.Context, m *reshardv1.Movement) (*reshardv1.
 	if newTargets {
 		keyspace = j.spec.GetTarget()
 	}
+	// An even generation would count as reverse replication.
 	next.Sources, next.Targets, next.Generation, next.Recopies = sources, targets, new(m.GetGeneration()+2), nil
 	next.Tables[0].Recopy = &reshardv1.Recopy{
 		Reason: new("keyspace " + keyspace + " was resharded"), Preparing: new(true),
@@ -124,6 +125,8 @@ func (j *job) Adapt(ctx context.Context, fence []topo.Cmp) error {
 	case t.GetRecopy().GetReplacing(), t.GetRecopy().GetRebuilds() && reason == "" && len(stale.Recopying) == 0:
 		return j.replaceResult(ctx, s, fence)
 	case reason != "":
+		// The Supervisor tries again after other errors. These need the operator, who sees the
+		// obstacle.
 		if err = j.requestRecopy(ctx, s, fence, reason); !run.IsPermanent(err) && !movement.IsRejected(err) {
 			return err
 		}
@@ -158,6 +161,8 @@ func (j *job) followShards(ctx context.Context, fence []topo.Cmp) (*reshardv1.Mo
 		return nil, err
 	}
 	defer s.Close()
+	// The streams exist before the record names them, so that no agent finds one missing. They skip
+	// the copy phase, because the suspended table is copied again.
 	for source, from := range s.Sources {
 		position, err := tailer.Position(ctx, from)
 		if err != nil {
@@ -216,6 +221,7 @@ func (j *job) requestRecopy(ctx context.Context, s *movement.Sessions, fence []t
 	moved.Recopy = &reshardv1.Recopy{
 		Reason: &reason, Preparing: new(true), Rebuilds: new(len(outdated) > 0 || old.GetRecopy().GetRebuilds()),
 	}
+	// The record keeps the streams away from the staging table before AlterTarget drops it.
 	if err := j.update(ctx, fence, func(m *reshardv1.Movement) { m.Tables[0] = moved }); err != nil {
 		return err
 	}
@@ -289,6 +295,7 @@ func (j *job) swapResult(ctx context.Context, conn *client.Conn, database string
 	if err != nil {
 		return err
 	}
+	// Without the rebuilt table, an interrupted call has already renamed it.
 	pending, err := applier.TableExists(ctx, conn, database, j.rebuiltResult())
 	if err != nil {
 		return err

@@ -276,6 +276,8 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 				if slices.ContainsFunc(existing, func(t *move.Table) bool { return t.Name == j.spec.GetInto() }) {
 					return run.Refused("%s already has a table %s; choose another name", p.Path(), j.spec.GetInto())
 				}
+				// The claim is saved before the table is created, so that a retry can tell it from
+				// a table of the application.
 				if err := errors.Join(w.Set(factResultCreated+p.Shard.GetName(), workflow.Text("made")),
 					w.Save(ctx)); err != nil {
 					return err

@@ -175,6 +175,7 @@ func (v *view) checkGroupBy(by []parse.OrderItem) error {
 		return unsupported("GROUP BY has %d columns and the select list has %d non-aggregate columns; they must match",
 			len(by), n)
 	}
+	// Only the count shows when a group has lost its last row, since a sum can be 0 with rows.
 	if !slices.ContainsFunc(v.columns, func(c column) bool { return c.kind == countRows }) {
 		v.columns = append(v.columns, column{name: rowCountColumn, kind: countRows})
 	}
@@ -302,6 +303,7 @@ func (v *view) createTableSQL(into, staging string, key []string) (string, error
 		}
 		list = append(list, text+" AS "+value.Ident(c.name))
 	}
+	// The statement selects no rows. It only makes the server derive the column types.
 	out := "SELECT " + strings.Join(list, ", ") + " FROM " + staging + " AS r WHERE FALSE"
 	if v.grouped {
 		out += " GROUP BY " + strings.Join(by, ", ")
@@ -329,6 +331,7 @@ func (v *view) addRowSQL(into string) string {
 		case countValues:
 			text = "((" + v.qualify(c.expr, "NEW") + ") IS NOT NULL)"
 		case sumValues:
+			// Adding NULL would make the sum NULL permanently.
 			text = "COALESCE(" + v.qualify(c.expr, "NEW") + ", 0)"
 		}
 		names, values = append(names, name), append(values, text)

@@ -98,6 +98,7 @@ func (j *job) RouteToSources(ctx context.Context, m *reshardv1.Movement, dropped
 			return
 		}
 		where := routes{vschema.Primary: to, vschema.Replica: to, vschema.ReadOnly: to}
+		// setRules moves a table's rules to the end of the list, which would count as a change.
 		if !maps.Equal(routesOf(rules, source, table), where) ||
 			!slices.ContainsFunc(rules.Rules, func(r vschema.Rule) bool {
 				return isRuleFor(r, source, target, table)

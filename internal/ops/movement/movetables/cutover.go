@@ -312,6 +312,7 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 	if err != nil || w.Dry() {
 		return err
 	}
+	// Only now have the sources used their last IDs.
 	return j.advanceSequences(ctx, w, m, true)
 }
 

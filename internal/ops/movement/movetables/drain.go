@@ -49,6 +49,8 @@ func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *clie
 		return err
 	case <-timer.C:
 	}
+	// The transactions have had their time to finish, and other writers are queued behind the
+	// locks.
 	for _, name := range d.tables {
 		if _, ok := d.pending.Load(name); ok {
 			d.blocked = append(d.blocked, name)

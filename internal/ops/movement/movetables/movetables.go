@@ -135,6 +135,7 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 			lift.NoReturn = "the old tables can accept writes again"
 			lift.Done = j.blocksRemoved
 		}
+		// The last step deletes the movement, which lists the tables that this step needs.
 		return slices.Insert(steps, len(steps)-1, lift)
 	}
 	return steps

@@ -91,6 +91,7 @@ func setRules(rules *vschema.Rules, source, target, table string, to routes) {
 		rules.Rules = append(rules.Rules, vschema.Rule{FromTable: from, ToTables: []string{keyspace + "." + table}})
 	}
 	for _, from := range []string{source + "." + table, target + "." + table, table} {
+		// A name that already implies the serving keyspace needs no rule.
 		if tableAliases(source, target, table)[from] != to[vschema.Primary] {
 			rule(from, to[vschema.Primary])
 		}
@@ -137,6 +138,7 @@ func Owner(moving []*reshardv1.Movement, before, after *vschema.Rules) (workflow
 			encodeRules := func(rules *vschema.Rules) string {
 				copied := &vschema.Rules{Rules: slices.Clone(rules.Rules)}
 				removed := removeRules(copied, m.GetSources()[0].GetKeyspace(), m.GetTargets()[0].GetKeyspace(), name)
+				// The order of the rules has no effect on routing.
 				slices.SortFunc(removed, func(a, b vschema.Rule) int {
 					return strings.Compare(a.FromTable, b.FromTable)
 				})

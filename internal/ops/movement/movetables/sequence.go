@@ -55,6 +55,7 @@ func (j *job) advanceSequences(ctx context.Context, w *run.Work, m *reshardv1.Mo
 			}
 			defer conn.Close()
 			if execute {
+				// GREATEST never moves the sequence back, so repeating the statement is harmless.
 				_, err = conn.Exec(ctx, fmt.Sprintf("UPDATE %s SET next_id = GREATEST(next_id, %d) WHERE id = 0",
 					table, maxIDs[i]+1))
 				return err

@@ -248,6 +248,7 @@ func (f *finder) checkStreams(ctx context.Context, p *movement.Primary, conn *cl
 		if err != nil && !errors.Is(err, topo.ErrNotFound) {
 			return err
 		}
+		// A cutover leaves the streams of the previous generation, but never those of a later one.
 		if err == nil && m.GetGeneration() <= generation {
 			continue
 		}

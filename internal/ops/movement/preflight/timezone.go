@@ -81,6 +81,7 @@ func enforcedChecksSQL(mariaDB bool, database string) string {
 		return "SELECT table_name, constraint_name, check_clause FROM information_schema.check_constraints WHERE " +
 			"constraint_schema = " + value.String(database)
 	}
+	// Older servers skip the comment, and the query then returns no rows.
 	return "SELECT '', '', '' FROM DUAL WHERE FALSE /*!80016 UNION ALL SELECT table_name, constraint_name, " +
 		"check_clause FROM information_schema.table_constraints " +
 		"JOIN information_schema.check_constraints USING (constraint_schema, constraint_name) WHERE enforced " +

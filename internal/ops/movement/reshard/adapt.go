@@ -44,6 +44,7 @@ func (j *job) Admit(
 		return err
 	}
 	targetVSchema := doc
+	// A single target holds all rows, so no foreign key can link different shards.
 	if len(m.GetTargets()) == 1 {
 		targetVSchema = nil
 	}

@@ -56,6 +56,7 @@ func (j *job) pauseRedoInserts(ctx context.Context, _ int, p *movement.Primary, 
 	if err != nil || st.ReadOnly != nil && *st.ReadOnly {
 		return err
 	}
+	// The trigger compares the deadline with the server's clock, so that clock must supply it.
 	_, rows, err := conn.QueryAll(ctx, fmt.Sprintf("SELECT UTC_TIMESTAMP() + INTERVAL %d SECOND",
 		int((commitPauseDuration+time.Duration(len(j.Locks()))*movement.PerShardTimeout).Seconds())))
 	if err != nil {

@@ -54,6 +54,8 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	if err := j.waitForCommits(ctx, w, m, precheckCommitTimeout); err != nil {
 		return err
 	}
+	// The targets may have served before, and still have the trigger that paused their commits
+	// then.
 	return j.resumeCrossShardCommits(ctx, w, m.GetTargets())
 }
 
@@ -137,6 +139,7 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 	if err := j.copyCounters(ctx, w, m); err != nil {
 		return err
 	}
+	// The changes of a record that remains on a fenced source would never reach the new shards.
 	return j.waitForCommits(ctx, w, m, 0)
 }
 
@@ -225,6 +228,8 @@ func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
 	if err := proto.Unmarshal(data, rec.Switchover); err != nil {
 		return run.Permanent(err)
 	}
+	// The agent was demoted in the old term. A new one makes the server writable for the reverse
+	// streams, and makes the agent reject a delayed UndoDemote.
 	rec.Term = proto.Uint64(rec.GetTerm() + 1)
 	return nil
 }

@@ -48,6 +48,8 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if m.Targets, err = j.MovementEnds(ctx, targets); err != nil {
 		return nil, err
 	}
+	// Obstacles are collected and not returned, so that the operator sees all of them in one
+	// report.
 	found := []error{j.CheckTablets(ctx, sources, targets, nil)}
 	doc, err := j.VSchemaDocument(ctx, j.spec.GetKeyspace())
 	if err != nil {

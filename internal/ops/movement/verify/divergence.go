@@ -19,12 +19,15 @@ const agentTimeout = 10 * time.Second
 // record.
 func (v *shardCheck) verifyReplica(ctx context.Context, t *topov1.Tablet) error {
 	c, begin := v.checkpoint, time.Now()
+	// A comparison that resumes within this replica does not know what the earlier attempt found.
 	complete := len(v.spec.GetTables()) == 0 && !c.passed(v.path()+" "+t.GetAlias())
 	unverified, skips := c.unverified, c.skips
 	v.differs = false
 	err := v.compareReplica(ctx, t)
 	comparedAll := complete && c.unverified == unverified && c.skips == skips
 	if err == nil && comparedAll && !v.differs {
+		// A record from after the start of the comparison may describe a difference that it has
+		// missed.
 		v.setDivergence(ctx, t, &tabletv1.SetDivergenceRequest{OlderThan: durationpb.New(time.Since(begin))})
 	}
 	return err

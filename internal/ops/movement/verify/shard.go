@@ -61,6 +61,7 @@ func (v *shardCheck) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// The checkpoint is a single name, so the units must be processed in name order.
 	slices.SortFunc(tablets, func(a, b *topov1.Tablet) int { return cmp.Compare(a.GetAlias(), b.GetAlias()) })
 	primaryIndex := slices.IndexFunc(tablets, func(t *topov1.Tablet) bool {
 		return t.GetAlias() == v.shard.GetPrimary()

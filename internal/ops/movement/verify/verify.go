@@ -134,6 +134,7 @@ func (j *job) runRound(ctx context.Context, w *run.Work) error {
 		return run.Permanent(fmt.Errorf("keyspace %s has none of the shards %s",
 			j.spec.GetKeyspace(), strings.Join(j.spec.GetShards(), ", ")))
 	}
+	// The checkpoint is a single name, so the units must be processed in name order.
 	slices.SortFunc(shards, func(a, b *topov1.Shard) int { return cmp.Compare(a.GetName(), b.GetName()) })
 	cluster, err := j.VSchema(ctx)
 	if err != nil {
