@@ -110,6 +110,7 @@ func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture 
 		run(t, b.direct(t, i, ""), "GRANT SELECT, INSERT, UPDATE, DELETE ON "+autoinc.View+" TO "+creds.App.User)
 	}
 	cfg := DefaultConfig()
+	cfg.TCPOnly = true // tests redirect a tablet by changing its port
 	change(&cfg)
 	cfg.Listen, cfg.HTTP = "127.0.0.1:"+strconv.Itoa(servers.FreePort(t)),
 		"127.0.0.1:"+strconv.Itoa(servers.FreePort(t))
@@ -159,6 +160,8 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 				Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uid), Keyspace: ptr(ks.name), Shard: ptr(sh),
 				Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: ptr(host), MysqlPort: ptr(uint32(n)),
 				Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[i].Version),
+				// Without a managed server, every gateway would wait for one before it serves.
+				MysqlSocket: ptr(b.servers[i].Socket),
 			}))
 		}
 	}
