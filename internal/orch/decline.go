@@ -226,11 +226,13 @@ func (w *watcher) trackRefusal(
 // flushRefusal writes a refusal to the journal when it has changed, and periodically while it is
 // active.
 func (w *watcher) flushRefusal(ctx context.Context, wg *sync.WaitGroup, r *refusal, now time.Time) {
+	// Only one write per record is in flight, so that an older reason cannot overwrite a newer one.
 	if r.result != nil {
 		select {
 		case err := <-r.result:
 			r.result = nil
 			if err != nil && ctx.Err() == nil {
+				// The failed write stored nothing, so mark the record as changed again.
 				r.writtenReason = ""
 				r.times = max(r.times, 1)
 				w.log.WarnContext(ctx, "failed to record a declined recovery; will retry", "workflow",

@@ -86,6 +86,8 @@ func (m *Member) keepRegistered(ctx context.Context) {
 	tick := time.NewTicker(renewInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {
+		// etcd restarts the TTL at some time after this, so validity counted from here never
+		// outlasts the lease.
 		sent := time.Now()
 		attempt, cancel := context.WithTimeout(ctx, renewTimeout)
 		next, err := m.renew(attempt, lease)
@@ -110,6 +112,7 @@ func (m *Member) keepRegistered(ctx context.Context) {
 	if lease == 0 {
 		return
 	}
+	// ctx is already done, but the other nodes should not have to wait for the lease to expire.
 	revokeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewTimeout)
 	defer cancel()
 	if err := m.topo.Revoke(revokeCtx, lease); err != nil && !errors.Is(err, topo.ErrNotFound) {
@@ -154,6 +157,7 @@ func (m *Member) CheckOwner(key string) (why string, takeoverDelay time.Duration
 	switch owner := Owner(m.nodes, key); {
 	case !slices.Contains(m.record.GetCapabilities().GetNames(), CapabilityOrchestrator):
 		return "this node only observes", 0
+	// The other nodes may already have dropped this one and taken its shards.
 	case !time.Now().Before(m.validUntil):
 		return "this node cannot confirm its registration in the topology", 0
 	case !m.known || owner == "":

@@ -74,6 +74,7 @@ func outranks(a, b, key string) bool {
 func rendezvousWeight(node, key string) uint64 {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(node)) // never fails
+	// The separator keeps "ab", "c" and "a", "bc" apart.
 	_, _ = h.Write([]byte{0})
 	_, _ = h.Write([]byte(key))
 	x := h.Sum64()

@@ -45,6 +45,7 @@ func (p Prober) Probe(ctx context.Context, t *topov1.Tablet) error {
 	case err == nil:
 		_ = conn.Close() // the server has responded
 		return nil
+	// Even "too many connections" or "access denied" shows that the server is alive.
 	case errors.As(err, &serverErr):
 		return nil
 	}
@@ -67,6 +68,7 @@ func (w *watcher) markInFlight(busy map[string]bool, alias string, tablets []*to
 // poll fetches an agent's status in the background. The result arrives through the Fleet like any
 // other report.
 func (w *watcher) poll(ctx context.Context, wg *sync.WaitGroup, alias string, tablets []*topov1.Tablet) {
+	// A poll only speeds up the regular report, so it is skipped rather than queued.
 	select {
 	case w.orch.pollSlots <- struct{}{}:
 	default:
@@ -101,6 +103,7 @@ func (w *watcher) probe(ctx context.Context, wg *sync.WaitGroup, alias string, t
 			before, had := w.servers[alias].Get()
 			changed = !had || before.Reachability != contact.Reachability
 			if !changed {
+				// Since must remain the start of the current state, not the time of the last probe.
 				contact.Since = before.Since
 			}
 			w.servers[alias] = fact.Known(contact, time.Now(), w.orch.cfg.Name)

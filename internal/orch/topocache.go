@@ -83,6 +83,7 @@ func (t *topoCache) confirm(ctx context.Context) {
 	tick := time.NewTicker(confirmInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {
+		// The response proves the records current only as of the request, however late it arrives.
 		sent := time.Now()
 		attempt, cancel := context.WithTimeout(ctx, confirmTimeout)
 		err := t.topo.Confirm(attempt)
@@ -128,6 +129,8 @@ func (t *topoCache) setHistory(view *topo.WorkflowsView) cacheUpdate {
 		before, t.epoch = nil, view.Epoch
 	}
 	t.mu.Unlock()
+	// Decoding happens outside the lock, which every shard's analysis needs. Only this goroutine
+	// writes the history.
 	history := policy.ReadHistory(view, before, time.Now())
 	t.mu.Lock()
 	t.history = history

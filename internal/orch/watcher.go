@@ -134,6 +134,7 @@ func (w *watcher) run(ctx context.Context) {
 			return
 		case <-timer.C:
 		case <-w.woken:
+			// A burst of changes is analyzed in one pass.
 			if wait := minStepInterval - time.Since(last); wait > 0 {
 				timer.Reset(wait)
 				continue
@@ -147,6 +148,7 @@ func (w *watcher) run(ctx context.Context) {
 // step runs one analysis pass, performs the resulting actions, and returns the deadline for the
 // next pass.
 func (w *watcher) step(ctx context.Context, wg *sync.WaitGroup, now time.Time) time.Time {
+	// Go's monotonic clock stops while the host is suspended, so old reports would look fresh.
 	clocks := hostpause.Read()
 	suspended := clocks.PausedSince(w.clocks)
 	w.clocks = clocks
@@ -157,6 +159,7 @@ func (w *watcher) step(ctx context.Context, wg *sync.WaitGroup, now time.Time) t
 	in.Suspended = suspended
 	state, actions := decision.Step(w.state, in, now)
 	w.state = state
+	// The view is published before a recovery starts, because recheck reads it.
 	w.mu.Lock()
 	w.view = View{At: now, NotOwnerReason: in.NotOwnerReason, Findings: actions.Findings, Input: in}
 	w.mu.Unlock()
@@ -199,6 +202,8 @@ func (w *watcher) gather(now time.Time) decision.Input {
 	notOwner, takeoverDelay := l.cfg.Ownership.CheckOwner(w.name)
 	history := l.cache.shardHistory(w.keyspace, w.shard, w.resumed, now)
 	if notOwner != "" {
+		// A node whose clock is ahead must not take over while the owner still honors a maintenance
+		// window.
 		history.Skew = policy.MaxSkew
 	}
 	return decision.Input{
@@ -213,6 +218,8 @@ func (w *watcher) reportFindings(ctx context.Context, in decision.Input, finding
 	owned := in.NotOwnerReason == ""
 	current := make(map[string]string, len(findings))
 	for _, d := range findings {
+		// Unknown findings appear whenever a report is missing, and would flood the log and the
+		// hooks.
 		if d.Status == analysis.Unknown {
 			continue
 		}

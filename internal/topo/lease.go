@@ -66,12 +66,15 @@ func (t *Topo) AcquireLease(ctx context.Context, keyspace, shard string, rec *to
 		return err
 	}
 	op.Lease = lease
+	// The first comparison keeps a primary that has just been replaced from acquiring the lease.
+	// The third requires that no failover has blocked this term.
 	_, err = t.Txn(ctx, []Cmp{
 		{Key: shardKey(keyspace, shard), Revision: recordRev},
 		{Key: leaseKey(keyspace, shard), Revision: heldRev},
 		{Key: leaseBlockKey(keyspace, shard, rec.GetTerm())},
 	}, []Op{op})
 	if errors.Is(err, ErrConflict) {
+		// A conflict does not say which comparison failed.
 		if _, getErr := t.Get(ctx, leaseBlockKey(keyspace, shard, rec.GetTerm())); getErr == nil {
 			err = fmt.Errorf("the lease of term %d was revoked: %w", rec.GetTerm(), ErrLeaseRevoked)
 		}
@@ -105,6 +108,7 @@ func (t *Topo) revokePrimaryLease(
 		return err
 	}
 	rec := new(topov1.Lease)
+	// A lease of a later term belongs to a successor, which a delayed failover must not fence.
 	if err := proto.Unmarshal(held.Value, rec); err != nil || rec.GetTerm() > term {
 		return fmt.Errorf("the lease belongs to term %d: %w", rec.GetTerm(), errors.Join(ErrConflict, err))
 	}
@@ -115,10 +119,14 @@ func (t *Topo) revokePrimaryLease(
 	if remaining+time.Second < granted/2 { // the holder renews it every third of its TTL
 		return errors.New("the lease is not being renewed and will expire")
 	}
+	// The caller could not wait out the lease, so revoking it would cause an outage without ending
+	// the term.
 	if end, ok := ctx.Deadline(); ok && time.Until(end) < granted {
 		return fmt.Errorf("the holder may rely on the lease for another %v, which exceeds the deadline", granted)
 	}
 	conds = append(conds, Cmp{Key: held.Key, Revision: held.ModRevision})
+	// The block is written before the lease is revoked, or the agent would acquire a new one at
+	// once. It stores the TTL for a control node that takes over.
 	if _, err := t.Txn(ctx, conds, []Op{
 		{Key: leaseBlockKey(keyspace, shard, term), Value: []byte(granted.String()), Lease: block},
 	}); err != nil {

@@ -41,6 +41,7 @@ func (t *Topo) Lock(ctx context.Context, name, owner string, ttl time.Duration) 
 	}
 	keepAliveCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	l := &Lock{topo: t, key: lockKey(name), lease: lease, cancel: cancel, done: make(chan struct{})}
+	// The lease must also be renewed while this process waits for the lock.
 	go l.keepAlive(keepAliveCtx, granted, ttl)
 	if err := l.acquire(ctx, name, owner); err != nil {
 		l.release()
@@ -85,6 +86,7 @@ func (l *Lock) acquire(ctx context.Context, name, owner string) error {
 
 // holder returns the lock key, or nil if the lock is free, and the store revision of the read.
 func (l *Lock) holder(ctx context.Context) (*KV, int64, error) {
+	// List also returns a revision for an absent key, from which a watch misses no change.
 	kvs, rev, err := l.topo.List(ctx, l.key)
 	if err != nil {
 		return nil, 0, err
@@ -107,6 +109,7 @@ func (l *Lock) waitChange(ctx context.Context, rev int64) error {
 		return err
 	}
 	if err != nil {
+		// The revision has been compacted, so the caller must read the key again.
 		return nil
 	}
 	select {
@@ -140,6 +143,7 @@ func (l *Lock) keepAlive(ctx context.Context, granted time.Time, ttl time.Durati
 		switch {
 		case err == nil:
 			end = sent.Add(got - got/6)
+		// Give up now if the next attempt would come too late.
 		case errors.Is(err, ErrNotFound) || !time.Now().Add(ttl/3).Before(end):
 			return
 		}
@@ -168,6 +172,8 @@ func (t *Topo) WatchReleases(ctx context.Context) <-chan struct{} {
 		held := map[string]KV{}
 		for snap := range t.watchPrefix(ctx, locksPrefix) {
 			for key, kv := range held {
+				// A new revision counts too, because a release and the next acquisition may be
+				// coalesced.
 				if snap.kvs[key].ModRevision == kv.ModRevision {
 					continue
 				}
@@ -230,6 +236,7 @@ const unlockTimeout = 2 * time.Second
 
 func (l *Lock) release() {
 	l.cancel()
+	// The holder learns of the loss before another process can acquire the lock.
 	<-l.done
 	ctx, cancel := context.WithTimeout(context.Background(), unlockTimeout)
 	defer cancel()

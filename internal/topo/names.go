@@ -133,6 +133,7 @@ func ParseAlias(alias string) (cell string, uid uint32, err error) {
 		return "", 0, fmt.Errorf("tablet alias %q: %w", alias, err)
 	}
 	n, err := strconv.ParseUint(alias[i+1:], 10, 32)
+	// A second spelling of the number would give the same tablet another key.
 	if err != nil || n == 0 || Alias(alias[:i], uint32(n)) != alias {
 		return "", 0, fmt.Errorf("tablet alias %q: the number must be 1 to 4294967295 without leading zeros: %w",
 			alias, ErrInvalid)
@@ -257,6 +258,7 @@ func lockKey(name string) string     { return locksPrefix + name }
 func openKey(id string) string       { return openPrefix + id }
 func claimKey(claim string) string   { return claimsPrefix + claim }
 func finishedKey(id string, createdAt time.Time) string {
+	// The fixed width makes the keys of one ID sort by creation time.
 	return fmt.Sprintf("%s%s/%020d", finishedPrefix, id, createdAt.UnixNano())
 }
 func nodeKey(name string) string             { return nodesPrefix + name }

@@ -148,6 +148,7 @@ func CompareShards(a, b string) int {
 	switch c := bytes.Compare(ae, be); {
 	case c == 0:
 		return strings.Compare(a, b)
+	// An empty end is unbounded, although it compares lowest as bytes.
 	case len(ae) == 0:
 		return 1
 	case len(be) == 0:
@@ -183,6 +184,8 @@ func (t *Topo) CreateShard(ctx context.Context, rec *topov1.Shard) error {
 		if err != nil {
 			return fmt.Errorf("create shard %s/%s: read keyspace: %w", ks, shard, err)
 		}
+		// An existing shard would fail the transaction with ErrConflict, which would be retried in
+		// vain.
 		if _, err := t.Get(ctx, shardKey(ks, shard)); !errors.Is(err, ErrNotFound) {
 			if err == nil {
 				err = ErrExists
@@ -190,6 +193,7 @@ func (t *Topo) CreateShard(ctx context.Context, rec *topov1.Shard) error {
 			return fmt.Errorf("create shard %s/%s: %w", ks, shard, err)
 		}
 		cmps := []Cmp{{Key: shardKey(ks, shard)}, {Key: nameKey(ks), Revision: nameKV.ModRevision}}
+		// Rewriting the name key makes a concurrent DeleteKeyspace fail.
 		_, err = t.Txn(ctx, cmps, []Op{op, {Key: nameKey(ks), Value: []byte{}}})
 		return err
 	})

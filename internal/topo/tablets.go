@@ -140,6 +140,7 @@ func (t *Topo) RegisterTablet(ctx context.Context, rec *topov1.Tablet, stopped b
 		}
 		oldKey := tabletKey(old.GetKeyspace(), old.GetShard(), old.GetAlias())
 		oldType := old.Type
+		// Merging into the stored record keeps the fields that this release does not know.
 		stored = old
 		proto.Merge(stored, rec)
 		if oldType != nil {

@@ -116,6 +116,7 @@ func (f *prefixWatcher) run(ctx context.Context) bool {
 	if epoch != f.topo.Epoch() {
 		return true // the list may belong to either epoch
 	}
+	// Revisions can repeat across epochs, so the old state must not be compared with the new list.
 	if epoch != f.epoch {
 		f.epoch, f.state = epoch, nil
 	}
@@ -132,6 +133,8 @@ func (f *prefixWatcher) run(ctx context.Context) bool {
 	resync := time.NewTimer(resyncInterval + rand.N(resyncInterval/2)) // with jitter
 	defer resync.Stop()
 	for {
+		// A nil channel disables the send, and events keep being applied while the receiver is
+		// busy.
 		var out chan<- snapshot
 		if f.pending {
 			out = f.out
@@ -178,6 +181,7 @@ func (f *prefixWatcher) replace(kvs []KV, rev int64) {
 	for _, kv := range kvs {
 		next[kv.Key] = kv
 	}
+	// The values are compared too, because a restored store can reuse revisions.
 	same := f.state != nil && maps.EqualFunc(f.state, next, func(a, b KV) bool {
 		return a.ModRevision == b.ModRevision && bytes.Equal(a.Value, b.Value)
 	})
@@ -191,6 +195,7 @@ func (f *prefixWatcher) apply(batch []Event) {
 	if len(batch) == 0 {
 		return
 	}
+	// The receiver may still be reading the map.
 	if f.shared {
 		f.state, f.shared = maps.Clone(f.state), false
 	}
@@ -297,6 +302,7 @@ func (t *Topo) WatchKeyspaces(ctx context.Context) <-chan []string {
 			names = append(names, strings.TrimPrefix(key, namesPrefix))
 		}
 		sort.Strings(names)
+		// Creating a shard rewrites its keyspace's name key, which is no change to the list.
 		changed := first || strings.Join(names, "/") != strings.Join(last, "/")
 		first, last = false, names
 		return names, changed
@@ -414,6 +420,7 @@ func mergeSnapshots(ctx context.Context, a, b <-chan snapshot, out chan<- snapsh
 		if !ok {
 			return
 		}
+		// A view with only one half would look as if the rules or the users had been deleted.
 		if last[0].kvs == nil || last[1].kvs == nil {
 			continue
 		}

@@ -45,6 +45,7 @@ func (t *Topo) relayVSchemas(
 	}
 	for all, sent := map[string]string{}, false; ; {
 		send := out
+		// Until every keyspace has been read, a missing vschema would look like a deleted one.
 		if sent || len(all) < len(names) {
 			send = nil
 		}

@@ -151,6 +151,7 @@ func (m *machine) rebaseDeadlines(idle Idle) {
 		m.op.GiveUpAt = timestamppb.New(m.op.GetGiveUpAt().AsTime().Add(m.clockOffset(idle)))
 	}
 	if i, ok := m.current(); ok && m.op.Steps[i].RetryAt != nil {
+		// The previous owner's clock may have been ahead, which must not lengthen the delay.
 		if latest := m.now.Add(retryDelay(m.op.Steps[i])); m.op.Steps[i].GetRetryAt().AsTime().After(latest) {
 			m.op.Steps[i].RetryAt = timestamppb.New(latest)
 		}
@@ -185,6 +186,8 @@ func (e Begin) apply(m *machine) error {
 		return fmt.Errorf("the next attempt is not due before %s: %w", next.At.Format(time.RFC3339Nano), ErrSuperseded)
 	}
 	m.advance()
+	// advance may have ended or paused the operation, and does not begin a step that awaits a
+	// retry.
 	if m.active() {
 		if i, ok := m.current(); ok && m.op.Steps[i].RetryAt != nil {
 			m.begin(i)
@@ -287,7 +290,7 @@ func (e Cancel) apply(m *machine) error {
 			return nil // a cancel is already pending
 		}
 		return m.refuse("an idle workflow is canceled by starting its cancel operation")
-		// A cancel operation is not rolled back. Repeating the request only replaces its arguments.
+	// A cancel operation is not rolled back. Repeating the request only replaces its arguments.
 	case m.op.GetCancels():
 		if e.Args != nil {
 			m.op.Args = e.Args
@@ -307,6 +310,7 @@ func (e Cancel) apply(m *machine) error {
 		m.op.Steps[i].RetryAt = immediately() // the new arguments may let it succeed
 	}
 	m.w.Pausing = nil
+	// The owner sees the changed record, interrupts the running step and performs the rollback.
 	if !m.op.GetCancels() && !m.op.GetRollback() {
 		m.startRollback("", nil, workflowv1.ErrorClass_ERROR_CLASS_UNSPECIFIED)
 		m.maybeFinish()

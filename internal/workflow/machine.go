@@ -108,6 +108,8 @@ type machine struct {
 // step is left.
 func (m *machine) current() (i int, ok bool) {
 	if m.op.GetRollback() {
+		// A step that failed or was interrupted is undone too, because it may have taken effect in
+		// part.
 		for i := len(m.op.GetSteps()) - 1; i >= 0; i-- {
 			if m.op.Steps[i].GetState() != workflowv1.StepState_STEP_STATE_PENDING {
 				return i, true
@@ -171,6 +173,7 @@ func (m *machine) mergeFacts(f Facts) {
 // rollback, been undone.
 func (m *machine) begin(i int) {
 	s := m.op.Steps[i]
+	// A retry keeps the time of the first attempt, from which a stall is measured.
 	if !m.begun(i) || s.BeganAt == nil {
 		s.BeganAt = timestamppb.New(m.now)
 	}
@@ -202,6 +205,8 @@ func (m *machine) failed(s *workflowv1.Step, e Outcome) {
 			m.succeeded(s)
 			return
 		case fact.False:
+			// A pending step does not count as a point of no return, so a rollback is possible
+			// again.
 			s.State = workflowv1.StepState_STEP_STATE_PENDING.Enum()
 		}
 	}
@@ -261,7 +266,7 @@ func (m *machine) resume() {
 	switch {
 	case m.op.GetRollback():
 		m.w.State = workflowv1.State_STATE_UNDOING.Enum()
-		// It was paused before any node took it over.
+	// It was paused before any node took it over.
 	case m.op.BeganAt == nil:
 		m.w.State = workflowv1.State_STATE_PENDING.Enum()
 		return
@@ -269,6 +274,7 @@ func (m *machine) resume() {
 		m.w.State = workflowv1.State_STATE_RUNNING.Enum()
 	}
 	if i, ok := m.current(); ok && m.op.Steps[i].GetAttempts() > 0 {
+		// The step gets all of its tries again.
 		m.op.Steps[i].Failures, m.op.Steps[i].RetryAt = proto.Uint32(0), immediately()
 	}
 }
@@ -304,6 +310,7 @@ func (m *machine) advance() {
 	canRollBack := !m.op.GetRollback() && !past
 	overdue := m.op.GetGiveUpAt() != nil && !m.now.Before(m.op.GetGiveUpAt().AsTime())
 	if canRollBack && overdue {
+		// An operation whose steps are all done finishes, even after its deadline.
 		if i, ok := m.current(); ok {
 			text, detail := m.timeoutError(m.op.Steps[i])
 			m.startRollback(text, detail, workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE)

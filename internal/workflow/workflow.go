@@ -96,6 +96,7 @@ func New(p Plan, now time.Time) (*workflowv1.Workflow, error) {
 // not started. It omits the plan's operation.
 func Declined(p Plan, times uint32, now time.Time) (*workflowv1.Workflow, error) {
 	w := p.record(now)
+	// A declined workflow never runs, so it must not block others.
 	w.State, w.DeclineCount = workflowv1.State_STATE_DECLINED.Enum(), &times
 	w.Claims = nil
 	return w, checkRecord(w)
@@ -223,6 +224,7 @@ func PastPointOfNoReturn(w *workflowv1.Workflow) (step, why string, ok bool) {
 		return op.GetName(), "objects removed by a cancel cannot be restored", true
 	}
 	for _, s := range op.GetSteps() {
+		// A step that has only begun counts, because it may have taken effect.
 		if s.NoReturn != nil && s.GetState() != workflowv1.StepState_STEP_STATE_PENDING {
 			return s.GetName(), s.GetNoReturn(), true
 		}

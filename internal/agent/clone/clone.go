@@ -330,6 +330,7 @@ func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 	if c.hasID(id) && c.currentPhase() != failed {
 		return nil
 	}
+	// An installed clone cannot be aborted. It stays in place until the new one replaces it.
 	if c.currentPhase() != joining {
 		if err := c.abort("clone " + id + " was started instead"); err != nil {
 			return err
@@ -355,11 +356,13 @@ func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 	now := time.Now().UTC()
 	next := record{
 		ID: id, Donor: src.Alias, Phase: receiving, Dir: cloneDirPrefix + now.Format("20060102T150405.000000"),
+		// Inherited carries over, because it describes the data that is still installed.
 		StartedAt: now, Total: total, Inherited: c.current().Inherited, NewShard: src.NewShard,
 	}
 	if err := c.writeRecord(next); err != nil {
 		return err
 	}
+	// The transfer outlives the request that starts it.
 	ctx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	stopped := make(chan struct{})
 	c.mu.Lock()
@@ -412,6 +415,7 @@ func (c *Cloner) stopTransfer() {
 
 // abort cancels and removes a clone that is not installed.
 func (c *Cloner) abort(reason string) error {
+	// The phase is read first, because stopping the transfer changes it to failed.
 	before := c.currentPhase()
 	switch before {
 	case swapping, adopting, joining, reverting:
@@ -477,6 +481,7 @@ func (c *Cloner) receive(ctx context.Context, rec record, src Source) {
 		err = fmt.Errorf("the donor's GTID position is too long (%d bytes)", len(at.position)+len(at.state))
 	}
 	if err == nil {
+		// The data must be on disk before the record says that it is ready.
 		err = flushTree(c.siblingPath(rec.Dir))
 	}
 	if err == nil {
@@ -491,6 +496,7 @@ func (c *Cloner) receive(ctx context.Context, rec record, src Source) {
 		err = fmt.Errorf("the clone was canceled: %w", err)
 	}
 	c.cfg.Log.Warn("clone_failed", "id", rec.ID, "donor", rec.Donor, "error", err)
+	// The files are removed first, which frees space for the record if the disk is full.
 	err = errors.Join(err, os.RemoveAll(c.siblingPath(rec.Dir)))
 	fail := func(r *record) {
 		r.Phase = failed

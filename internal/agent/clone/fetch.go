@@ -142,6 +142,7 @@ func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) error {
 				" IDENTIFIED BY "+value.String(c.cfg.Login.Secret())+" DATA DIRECTORY="+
 				value.String(c.siblingPath(rec.Dir))+requireTLS)
 	})
+	// Canceling the context closes only the connection, and the server would go on cloning.
 	if err != nil && ctx.Err() != nil {
 		return errors.Join(redactPassword(err, c.cfg.Login.Secret()), c.cancelServerClone(context.WithoutCancel(ctx)))
 	}
@@ -171,6 +172,8 @@ func redactPassword(err error, password string) error {
 // fetchMariaDB receives the backup stream from the donor's agent and prepares it as a data
 // directory.
 func (c *Cloner) fetchMariaDB(ctx context.Context, rec record, src Source) (at backupPosition, err error) {
+	// The backup reports only a position. The state from before it supplies the other servers' last
+	// GTIDs.
 	before, err := c.queryDonor(ctx, src, c.cfg.Server.Binary().Flavor.BinlogStateQuery())
 	if err != nil {
 		return at, fmt.Errorf("query the binlog state of donor %s: %w", src.Alias, err)
@@ -209,6 +212,7 @@ func Unpack(ctx context.Context, b mysqld.Binary, dir string, fetch func(context
 		return fmt.Errorf("run %s: %w", tool, err)
 	}
 	err = errors.Join(fetch(ctx, in), in.Close())
+	// A broken pipe only means that the tool has exited, and its own error has the cause.
 	if waitErr := cmd.Wait(); waitErr != nil && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		err = fmt.Errorf("%s: %w: %s", tool, waitErr, output)
 	}
@@ -293,6 +297,7 @@ func (d *Donor) Send(ctx context.Context, to io.Writer) error {
 		return fmt.Errorf("create the backup directory: %w", err)
 	}
 	defer os.RemoveAll(tmp)
+	// The password goes into a private file, because a command line is visible to other users.
 	options := filepath.Join(tmp, "options.cnf")
 	quoted := strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(d.Login.Secret())
 	text := "[mariadb-backup]\nuser=" + d.Login.User + "\npassword=\"" + quoted + "\"\nsocket=" + d.Server.Socket() +

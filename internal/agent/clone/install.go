@@ -94,6 +94,7 @@ func (c *Cloner) Advance(ctx context.Context) (changed bool, err error) {
 // has stopped, because a running server could still commit errant transactions.
 func (c *Cloner) swap(ctx context.Context) error {
 	data, old, fresh := c.cfg.Server.DataDir(), c.cfg.Server.DataDir()+oldDataSuffix, c.siblingPath(c.current().Dir)
+	// The last rename succeeded before an interruption.
 	if !exists(fresh) {
 		if !exists(data) {
 			return errors.New("both the data directory and the clone are missing")
@@ -103,6 +104,7 @@ func (c *Cloner) swap(ctx context.Context) error {
 	if err := c.stopServer(ctx); err != nil {
 		return err
 	}
+	// If the data directory is gone, an earlier attempt has released and moved it.
 	if exists(data) {
 		if !c.current().Discard {
 			if err := c.cfg.Release(ctx); err != nil {
@@ -118,6 +120,7 @@ func (c *Cloner) swap(ctx context.Context) error {
 			return err
 		}
 	}
+	// The loss of the old data is recorded before the server can start on the clone.
 	if !c.NewShard() {
 		if err := c.cfg.BeforeSwap(); err != nil {
 			return err
@@ -236,6 +239,7 @@ func (c *Cloner) Joined() error {
 		return nil
 	}
 	old, gone := c.cfg.Server.DataDir()+oldDataSuffix, c.siblingPath(discardedDir)
+	// A rename is quick, and separates the slow deletion from the name that the next clone needs.
 	if exists(old) {
 		if err := c.remove(gone); err != nil {
 			return fmt.Errorf("remove the data replaced by an earlier clone: %w", err)
@@ -281,6 +285,7 @@ func (c *Cloner) remove(dir string) error {
 
 func exists(path string) bool {
 	_, err := os.Lstat(path)
+	// Only a definite absence counts, because the callers decide from it what to delete.
 	return !errors.Is(err, os.ErrNotExist)
 }
 

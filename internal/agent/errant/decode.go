@@ -32,6 +32,7 @@ const (
 // write decodes the transactions into a new file and syncs it to disk.
 func (l Binlogs) write(ctx context.Context, found Found, path string) (*decodeStats, error) {
 	args := []string{"--no-defaults", "--verbose"}
+	// Known byte ranges are copied out and decoded alone. Otherwise mysqlbinlog filters by GTID.
 	if len(found.segments) > 0 {
 		for i, p := range found.segments {
 			raw := fmt.Sprintf("%s.raw%d", path, i)
@@ -54,6 +55,7 @@ func (l Binlogs) write(ctx context.Context, found Found, path string) (*decodeSt
 	}
 	c, err := l.decode(ctx, args, out)
 	if err == nil {
+		// A zero exit status does not show that the tool found every transaction.
 		err = found.checkComplete(c)
 	}
 	if err == nil {
@@ -106,6 +108,7 @@ func (l Binlogs) decode(ctx context.Context, args []string, out io.Writer) (*dec
 	c := newDecodeStats()
 	err = c.copy(out, pipe)
 	if err != nil {
+		// The tool would block on its full pipe, and Wait with it.
 		cancel()
 	}
 	if waitErr := cmd.Wait(); err == nil && waitErr != nil {

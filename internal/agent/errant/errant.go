@@ -103,6 +103,7 @@ func (s *Store) Save(ctx context.Context, logs Binlogs, found Found, cause Cause
 	if found.Saveable() == "" {
 		return nil, errors.New("there is nothing to save")
 	}
+	// A retried step must not write the same transactions again.
 	if f, err := s.find(found.Saveable()); f != nil || err != nil {
 		return f, err
 	}
@@ -124,6 +125,7 @@ func (s *Store) Save(ctx context.Context, logs Binlogs, found Found, cause Cause
 		Transactions: proto.Uint64(uint64(len(count.seen))), Bytes: proto.Uint64(uint64(count.bytes)),
 		Tables: count.list(),
 	}
+	// The metadata is written last, because only a file that has it counts as saved.
 	if err := s.writeMetadata(f); err != nil {
 		return f, err
 	}
@@ -203,6 +205,7 @@ func (s *Store) find(gtids string) (*tabletv1.ErrantFile, error) {
 // Read returns up to ReadChunkSize bytes of a file from offset. The result is empty at the end of
 // the file.
 func (s *Store) Read(name string, offset int64) ([]byte, error) {
+	// The name comes from an RPC, and the pattern keeps it inside the directory.
 	if !validName(name) || offset < 0 {
 		return nil, fmt.Errorf("%q: %w", name, ErrNotFound)
 	}

@@ -177,6 +177,8 @@ func (l Binlogs) FindStopped(ctx context.Context, primary Primary) (Found, error
 		return Found{}, err
 	}
 	var found Found
+	// Even the oldest binlog follows transactions that the primary lacks, so those have been
+	// purged.
 	if files == nil {
 		if files, err = l.files(); err != nil {
 			return found, err
@@ -277,6 +279,7 @@ func (l Binlogs) files() ([]string, error) {
 	var out []string
 	for line := range strings.Lines(string(b)) {
 		if name := strings.TrimSpace(line); name != "" {
+			// The index may hold relative or absolute paths, but the files are always in Dir.
 			out = append(out, filepath.Join(l.Dir, filepath.Base(name)))
 		}
 	}

@@ -68,6 +68,7 @@ func (s *Store) PreserveBinlogs(logs Binlogs) error {
 	if err != nil {
 		return err
 	}
+	// Only crash recovery truncates, and it runs only if the last binlog was not closed.
 	if !head.InUse {
 		return nil
 	}
@@ -92,6 +93,7 @@ func (s *Store) PreserveBinlogs(logs Binlogs) error {
 			s.dir, err)
 		return errors.Join(err, remove(dir+incompleteSuffix))
 	}
+	// The rename makes the copies count only once they are complete.
 	if err := os.Rename(dir+incompleteSuffix, dir); err != nil {
 		return fmt.Errorf("preserve the newest binlogs: %w", err)
 	}
@@ -116,6 +118,7 @@ func (s *Store) copyBinlogs(files []string, dir string) error {
 		free -= st.Size()
 	}
 	left := maxTailTransactions
+	// The newest file comes first, because truncation affects the last transactions.
 	for _, file := range slices.Backward(files) {
 		to := filepath.Join(dir, filepath.Base(file))
 		if free >= minFreeBytes {
@@ -140,6 +143,7 @@ func copyTail(from, to string, limit int) (left int, err error) {
 		return max(0, limit-len(list)), mysqld.CopyFile(from, to)
 	}
 	gap := list[len(list)-limit-1].End - head.End
+	// The padding event's size field has 32 bits.
 	if gap > math.MaxUint32 {
 		return 0, mysqld.CopyFile(from, to)
 	}
@@ -160,6 +164,8 @@ func copyTail(from, to string, limit int) (left int, err error) {
 	if _, err := io.CopyN(out, in, head.End); err != nil {
 		return 0, err
 	}
+	// One padding event stands for the skipped part, which stays a hole in the file and takes no
+	// space.
 	if _, err := out.Write(binlog.PaddingHeader(uint32(gap))); err != nil {
 		return 0, err
 	}
@@ -332,6 +338,7 @@ func (l Binlogs) findTruncated(dir string, primary Primary) (Found, error) {
 		case errors.Is(err, fs.ErrNotExist):
 		case err != nil:
 			return found, fmt.Errorf("stat a binlog: %w", err)
+		// The file has not shrunk, so nothing was truncated from it.
 		case now.Size() >= before.Size():
 			continue
 		default:

@@ -69,6 +69,8 @@ func (r *Reader) StopHeartbeat(ctx context.Context, done <-chan struct{}) (waite
 		if err != nil {
 			return true, err
 		}
+		// The call can return while the server's session is still committing, so both must have
+		// ended.
 		if closedWithin(ctx, done, heartbeatKillInterval) && running == 0 {
 			return true, nil
 		}
@@ -102,12 +104,15 @@ func (r *Reader) HeartbeatStuck(ctx context.Context, db *dba.DB, failing bool) (
 	r.mu.Lock()
 	fl := r.fl
 	r.mu.Unlock()
+	// A truncated list may omit the session that waits for an ACK.
 	if fl == nil || list.Truncated || r.diskFull.Load() {
 		return false, nil
 	}
 	stuck := failing
 	for i := range list.Rows {
 		session := list.Map(i)
+		// The heartbeat may be queued behind that session's commit group, in an ordinary commit
+		// state.
 		if fl.AwaitsAck(session["State"]) {
 			return false, nil
 		}

@@ -153,6 +153,7 @@ func (m *HostMonitor) recordTick(gap time.Duration, now time.Time) {
 		m.pausedFor, m.pausedUntil = 0, time.Time{}
 	}
 	gap -= clockCheckInterval
+	// A short pause must not hide a longer one that is still being reported.
 	if gap > minPause && gap >= m.pausedFor {
 		m.pausedFor, m.pausedUntil = gap, now
 	}
@@ -218,6 +219,7 @@ func (m *HostMonitor) WatchDisk(ctx context.Context, dir string, log *slog.Logge
 	for retry.Sleep(ctx, diskProbeInterval) == nil {
 		done := m.track(&m.disk)
 		written := make(chan error, 1)
+		// A write to a stalled disk cannot be interrupted, and must not block the shutdown.
 		go func() { written <- writeFlushed(path) }()
 		var err error
 		select {

@@ -45,11 +45,13 @@ func (h *idleTracker) idleTime(p *tabletv1.ReplicationStatus, read string, now t
 	case p.Received == nil && p.Heartbeats == nil:
 		h.mark, h.since, h.advanced = receiverProgress{}, time.Time{}, false
 		return nil
+	// Progress from another source is not comparable.
 	case h.since.IsZero() || mark.source != h.mark.source || mark.port != h.mark.port:
 		h.mark, h.since, h.advanced = mark, now, false
 	case mark != h.mark:
 		h.mark, h.since, h.advanced = mark, now, true
 	}
+	// A receiver that was never seen to advance may just not have been watched for long enough.
 	if silent := now.Sub(h.since); h.advanced || silent >= minIdleObservation {
 		return durationpb.New(silent)
 	}

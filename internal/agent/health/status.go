@@ -83,6 +83,7 @@ func (r *Reader) Read(ctx context.Context, out *tabletv1.FullStatus) {
 	if out.Server == nil {
 		out.Server = &tabletv1.ServerStatus{}
 	}
+	// The disk is read first, because a full one may be why the server does not respond.
 	r.disk(g)
 	begin := time.Now()
 	if g.fl == nil {
@@ -242,6 +243,7 @@ func (r *Reader) trackHeartbeats(n uint64) *timestamppb.Timestamp {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if n != r.heartbeats {
+		// A counter that was reset to zero is no heartbeat.
 		if n > 0 {
 			r.lastHeartbeatAt = time.Now()
 		}
@@ -320,6 +322,7 @@ func (r *Reader) processes(ctx context.Context, g *statusBuilder) {
 			since = i
 		}
 	}
+	// A count from a partial list would be too low, so it stays unknown.
 	if min(user, state, since) < 0 || res.Truncated {
 		return
 	}
@@ -364,6 +367,7 @@ func (r *Reader) sidecar(ctx context.Context, g *statusBuilder) {
 	}
 	var micros int64
 	if _, err := fmt.Sscan(res.Text(0, 1), &micros); err == nil {
+		// The timestamp comes from the primary's clock, which may be ahead.
 		g.lag().HeartbeatLag = durationpb.New(time.Duration(max(0, micros)) * time.Microsecond)
 	} else {
 		g.out.Unknowns["lag.heartbeat_lag"] = "no primary has written a heartbeat yet"

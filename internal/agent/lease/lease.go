@@ -202,6 +202,7 @@ func (c *Core) apply(now Instant, e Event) {
 	case Resign:
 		c.resign()
 	case Peers:
+		// The copy is never nil, so that a shard without peers differs from unknown peers.
 		c.peers = append([]string{}, e.Aliases...)
 	case Renewed:
 		if c.acceptResponse(e.Attempt, true) {
@@ -218,6 +219,8 @@ func (c *Core) apply(now Instant, e Event) {
 		}
 	case Lost:
 		if c.acceptResponse(e.Attempt, true) {
+			// A lost lease does not fence by itself: the time already confirmed still holds, and
+			// the lease is acquired again at once.
 			c.leased, c.nextAttemptAt = false, now
 		}
 	case Denied:
@@ -226,8 +229,8 @@ func (c *Core) apply(now Instant, e Event) {
 			switch {
 			case e.Deposed:
 				c.depose(e.Reason)
-				// Unlike a deposed primary, this one may lead again: a rollback of the reparent
-				// lifts the block.
+			// Unlike a deposed primary, this one may lead again: a rollback of the reparent
+			// lifts the block.
 			case e.Revoked && c.phase == Leading:
 				c.lapse(e.Reason)
 			}
@@ -287,9 +290,11 @@ func (c *Core) acceptResponse(attempt uint64, reached bool) bool {
 // extend extends leadership to until, unless the tablet is deposed or until is already within the
 // fencing margin.
 func (c *Core) extend(now, until Instant) {
+	// Leadership within the margin would be fenced again immediately.
 	if until.Add(-c.margin()) <= now || c.deposed {
 		return
 	}
+	// The old expiry is not valid in this phase, and may belong to an earlier term.
 	if c.phase == Acquiring {
 		c.phase, c.until = Leading, until
 	}
@@ -304,6 +309,7 @@ func (c *Core) countGrants(now Instant) {
 	}
 	// The primary votes for itself.
 	need := leadership.Quorum(len(c.peers)+1) - 1
+	// A tablet without peers is its own majority.
 	if need == 0 {
 		if c.needsGrants(now) {
 			c.extend(now, now.Add(leadership.GrantTTL))
@@ -311,6 +317,7 @@ func (c *Core) countGrants(now Instant) {
 		return
 	}
 	var ends []Instant
+	// Only current peers count, because the grant of a removed tablet is not part of this majority.
 	for _, alias := range c.peers {
 		if end, ok := c.grants[alias]; ok {
 			ends = append(ends, end)
@@ -399,6 +406,7 @@ func (c *Core) Next() (Instant, bool) {
 	}
 	if !c.deposed {
 		grantsAt := c.renewedAt.Add(c.lease / 2)
+		// This mirrors needsGrants. A tick that is due but causes no action would spin the caller.
 		if c.phase == Acquiring || grantsAt < c.nextGrantRequestAt {
 			grantsAt = c.nextGrantRequestAt
 		}

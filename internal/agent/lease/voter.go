@@ -43,6 +43,7 @@ func (v *Voter) Remaining(now Instant) time.Duration { return max(0, v.until.Sub
 // ActiveGrant returns the term and remaining duration of the latest grant. ok is false if no grant
 // is active.
 func (v *Voter) ActiveGrant(now Instant) (term uint64, left time.Duration, ok bool) {
+	// Term 0 is the grant that a new Voter merely assumes.
 	if now >= v.until || v.term == 0 {
 		return 0, 0, false
 	}

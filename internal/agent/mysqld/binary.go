@@ -58,6 +58,7 @@ func Inspect(ctx context.Context, path string) (Binary, error) {
 	if err != nil {
 		return Binary{}, fmt.Errorf("find server binary: %w", err)
 	}
+	// The size and modification time make a rebuilt binary of the same version get a new template.
 	st, err := os.Stat(real)
 	if err != nil {
 		return Binary{}, fmt.Errorf("find server binary: %w", err)

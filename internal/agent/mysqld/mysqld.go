@@ -95,6 +95,7 @@ func (c *Config) Validate() error {
 			return fmt.Errorf("extra option %q must be one line", line)
 		}
 		name, _, _ := strings.Cut(line, "=")
+		// The server accepts hyphens, underscores and the prefix "loose" for the same option.
 		switch name = strings.ReplaceAll(strings.ToLower(strings.TrimSpace(name)), "_",
 			"-"); strings.TrimPrefix(name, "loose-") {
 		case "datadir", "log-bin", "log-bin-basename", "log-bin-index", "socket", "pid-file":
@@ -224,6 +225,7 @@ func (s *Server) LogTail(n int64) string {
 func logExcerpt(end []byte, n int) []byte {
 	begin := max(0, len(end)-n)
 	crash := bytes.LastIndex(end, []byte(" got signal "))
+	// A crash report is of interest only if the server has not been started since.
 	if crash >= 0 && crash < begin && crash > bytes.LastIndex(end, []byte(" starting as process ")) {
 		begin = max(0, crash-n*2/3)
 	}

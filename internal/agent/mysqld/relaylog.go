@@ -34,6 +34,7 @@ func (s *Server) RelayLogs() ([]string, error) {
 // has none.
 func (s *Server) RelayLogClosed() bool {
 	paths, err := s.RelayLogs()
+	// Without an index, only the absence of all files shows that there is no relay log.
 	if len(paths) == 0 {
 		files, _ := filepath.Glob(s.dataPath(s.extraOption("relay-log", "relay")) + ".*")
 		return errors.Is(err, fs.ErrNotExist) && len(files) == 0

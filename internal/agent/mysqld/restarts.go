@@ -44,6 +44,7 @@ func (r *RestartBackoff) Running(s *Server) (bool, error) {
 // Due reports whether a start may be attempted now. replaceable means that a failover is faster
 // than a restart. A server that has just crashed then waits for failoverGracePeriod first.
 func (r *RestartBackoff) Due(now time.Time, replaceable bool) bool {
+	// Only the first call after a crash sees r.up, so the delay applies once.
 	if until := now.Add(failoverGracePeriod); r.up && replaceable && r.next.Before(until) {
 		r.next = until
 	}

@@ -62,6 +62,8 @@ func (s *Server) Start(ctx context.Context, o StartOptions) (started bool, err e
 	if err := s.writeOptions(); err != nil {
 		return false, err
 	}
+	// The count rises before the launch, so that nothing verified for the previous process is
+	// trusted for this one.
 	s.starts.Add(1)
 	p, err = s.launch(o)
 	if err != nil {
@@ -87,6 +89,7 @@ func (s *Server) launch(o StartOptions) (Process, error) {
 		return Process{}, fmt.Errorf("start %s: %w", s.Binary().Path, err)
 	}
 	pid := cmd.Process.Pid
+	// The start time is read before the process can be reaped and its PID reused.
 	p, err := ProcessOf(pid)
 	go func() { _ = cmd.Wait() }() // only reaps; Process.Alive detects the exit
 	if err != nil {
@@ -235,6 +238,7 @@ func (s *Server) kill(p Process) error {
 }
 
 func signal(p Process, sig syscall.Signal) error {
+	// The PID may belong to another process by now.
 	if !p.Alive() {
 		return nil
 	}

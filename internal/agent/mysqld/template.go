@@ -45,6 +45,8 @@ func (s *Server) Initialize(ctx context.Context) error {
 			return fmt.Errorf("create the server directory: %w", err)
 		}
 	}
+	// The directory gets its name only when it is complete, because its existence means
+	// initialized.
 	building := s.DataDir() + ".building"
 	if err := os.RemoveAll(building); err != nil {
 		return fmt.Errorf("remove an unfinished data directory: %w", err)
@@ -91,6 +93,7 @@ func (s *Server) template(ctx context.Context, cache string) (string, error) {
 		return "", fmt.Errorf("lock the template cache: %w", err)
 	}
 	defer lock.Unlock()
+	// Another process may have created the template while this one waited for the lock.
 	if _, err := os.Stat(dir); err == nil {
 		return dir, nil
 	}
@@ -133,6 +136,7 @@ func dropIdentity(dir string) error {
 func (s *Server) initializeInto(ctx context.Context, dir string) error {
 	ctx, cancel := context.WithTimeout(ctx, initTimeout)
 	defer cancel()
+	// MariaDB deletes all temporary tables in its tmpdir when it starts, so it must not be shared.
 	tmp := dir + ".tmp"
 	if err := os.MkdirAll(tmp, 0o700); err != nil {
 		return fmt.Errorf("create a temporary directory: %w", err)

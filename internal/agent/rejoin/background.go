@@ -101,6 +101,7 @@ func (r *Rejoin) OnReplica(ctx context.Context, rp *repl.Repl) error {
 	w := task{preserved: r.pending()}
 	if r.clones.Joining() {
 		var err error
+		// The old data is the only fallback until the clone has been seen to replicate.
 		if w.joined, err = rp.IsReplicating(ctx); err != nil || !w.joined {
 			return err
 		}
@@ -140,6 +141,7 @@ func (r *Rejoin) BeforePromote(ctx context.Context, rp *repl.Repl, term uint64) 
 // OnPrimary is called while the server is primary. It schedules saving the transactions that were
 // truncated before the promotion.
 func (r *Rejoin) OnPrimary(term uint64) {
+	// The first primary of a restored shard never replicates, so its promotion completes the clone.
 	restored := r.clones != nil && r.clones.Joining() && r.clones.NewShard()
 	if preserved := r.pending(); len(preserved) > 0 || restored {
 		_ = r.submit(task{preserved: preserved, primaryTerm: term, joined: restored}) // Run logs it
@@ -193,6 +195,7 @@ func (r *Rejoin) saveTruncated(
 			Term:   p.Term,
 			Reason: "truncated from the binlog during crash recovery as a replica; the primary never received them",
 		})
+		// The file exists even if removing the copies failed afterward.
 		if f != nil {
 			r.logSaved(f)
 			if r.cfg.OnTruncated != nil {

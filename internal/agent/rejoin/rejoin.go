@@ -240,6 +240,8 @@ func (r *Rejoin) saveStopped(ctx context.Context, p Primary, history errant.Prim
 	}
 	found, err := logs.FindStopped(ctx, history.With(r.clones.Inherited()))
 	if err == nil {
+		// A failed rewind has already saved and trimmed some transactions, which would otherwise
+		// count as purged.
 		found, _, err = r.store.ResolveTrimmed(found)
 	}
 	if err != nil {
@@ -327,6 +329,7 @@ func (r *Rejoin) ensureClonePlugin(ctx context.Context, fl *flavor.Flavor) error
 	}
 	install, done := fl.ClonePlugin()
 	return r.cfg.DB.Session(ctx, func(c *dba.Conn) error {
+		// INSTALL PLUGIN writes to mysql.plugin, which super_read_only forbids.
 		return repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
 			if err := c.Exec(ctx, install); err != nil && errno.Of(err) != done {
 				return fmt.Errorf("install the clone plugin: %w", err)

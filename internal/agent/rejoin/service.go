@@ -44,6 +44,8 @@ func (r *Rejoin) checkRequest(ctx context.Context, term uint64) (Primary, error)
 	if err != nil {
 		return p, failedPrecondition(err)
 	}
+	// The request may come from a control node that has seen the new term first, so a retry can
+	// succeed.
 	if p.Term != term {
 		return p, unavailable(fmt.Errorf("request term %d differs from term %d in this tablet's view of the topology",
 			term, p.Term))
@@ -170,6 +172,8 @@ func (r *Rejoin) fetch(ctx context.Context, donor *topov1.Tablet, to io.Writer) 
 	if err := stream.Err(); err != nil {
 		return err
 	}
+	// A stream that ends cleanly may still be cut short. Only the donor knows that the backup
+	// succeeded.
 	if !complete {
 		return errors.New("the donor's agent closed the stream before the backup was complete")
 	}

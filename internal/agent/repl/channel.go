@@ -15,6 +15,7 @@ func (r *Repl) defaultChannel(ctx context.Context) (st flavor.ReplicaStatus, ok 
 		return st, false, fmt.Errorf("read the replica status: %w", err)
 	}
 	for i := range res.Rows {
+		// The default channel has an empty name. MySQL and MariaDB call the column differently.
 		if row := res.Map(i); row["Channel_Name"]+row["Connection_name"] == "" {
 			return r.fl.ParseReplicaStatus(row), true, nil
 		}

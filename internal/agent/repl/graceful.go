@@ -44,6 +44,8 @@ func (r *Repl) fenceGracefully(ctx context.Context, wait time.Duration) (idle []
 		}
 		if readOnly = ended; readOnly {
 			idle, err = fence.Server{Flavor: r.fl, Apps: r.apps}.Drain(ctx, fenceConn{c})
+			// After a recent restart, an ID could also name a session of the previous server
+			// process.
 			if running < minUptimeForSessionIDs {
 				idle = nil
 			}

@@ -74,6 +74,7 @@ func (r *Repl) refetchGap(ctx context.Context, source flavor.Source) (changed bo
 		if err != nil {
 			return true, err
 		}
+		// Without an applier the wait cannot end, and a gap that has closed needs no refetch.
 		if text(rs.Applier) != "Yes" || gap.Empty() {
 			return true, r.db.Exec(ctx, r.fl.StartReceiver())
 		}

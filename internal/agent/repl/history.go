@@ -38,6 +38,7 @@ func (r *Repl) checkHistory(ctx context.Context, current string, src Source) err
 	if err != nil {
 		return fmt.Errorf("read the server's position: %w", err)
 	}
+	// An empty server is compatible with any source, which then need not be reachable.
 	if localPos.Empty() {
 		return nil
 	}

@@ -23,9 +23,11 @@ func (r *Repl) resetMetadata(ctx context.Context, src Source, cause error) (chan
 	defer source.Close()
 	queryCtx, cancel := context.WithTimeout(ctx, sourcePositionTimeout)
 	defer cancel()
+	// Until the source has its term marker, this relay log may have the only copy of a transaction.
 	if term, err := (&Repl{db: source, fl: r.fl}).lastTermMarker(queryCtx); err != nil || term < src.Term {
 		return false, fmt.Errorf("%w; replication is reset once %s has begun term %d", cause, addr, src.Term)
 	}
+	// The loss is persisted before it happens, so that a crash in between cannot hide it.
 	if err := r.setRequiredPosition(unknownMarker); err != nil {
 		return false, err
 	}
@@ -42,6 +44,7 @@ func (r *Repl) checkNoGlobalLock(ctx context.Context) error {
 	if !r.fl.IsMariaDB() {
 		return nil
 	}
+	// This locking read conflicts with a global read lock, but fails at once and touches no row.
 	_, err := r.db.Query(ctx, "SELECT 1 FROM "+flavor.Sidecar+".term_marker LIMIT 0 FOR UPDATE NOWAIT")
 	if errno.Is(err, errno.LockWaitTimeout) {
 		return fmt.Errorf("cannot start replication while a session holds a global read lock; end that session: %w",

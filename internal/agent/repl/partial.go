@@ -49,6 +49,7 @@ func (r *Repl) rollBackPartial(ctx context.Context) error {
 			return wrap("check for a partly received transaction", err)
 		}
 		switch midTransaction, readAll := res.Text(0, 1) == "1", res.Text(0, 2) == "1"; {
+		// The KILL is asynchronous, so poll until the coordinator's row is gone.
 		case killed:
 		case midTransaction:
 			if err := r.killSystemThread(ctx, res.Text(0, 0)); err != nil {

@@ -7,6 +7,8 @@ import (
 // passwordRotated returns true once after a rotation has switched the replication password. The
 // replica must then store the new one, or it could not reconnect after the old one is retired.
 func (r *Repl) passwordRotated(rs flavor.ReplicaStatus, src Source) bool {
+	// Storing the password interrupts replication, so it waits for a healthy moment outside a
+	// reparent.
 	if src.KeepReceiverStopped || src.Temporary || !threadsRun(rs) {
 		return false
 	}

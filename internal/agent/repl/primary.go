@@ -90,6 +90,8 @@ func (r *Repl) Promote(ctx context.Context, promotion Promotion) (position strin
 	if err != nil {
 		return "", err
 	}
+	// The marker is replicated with the data, so it protects even an agent that has lost its own
+	// state.
 	if last > promotion.Term {
 		return "", fmt.Errorf("the server has already seen term %d, so it cannot be promoted in term %d: %w",
 			last, promotion.Term, ErrRefused)
@@ -110,6 +112,7 @@ func (r *Repl) Promote(ctx context.Context, promotion Promotion) (position strin
 	if err != nil {
 		return "", err
 	}
+	// If the marker exists, this is a retry or a restart within the term.
 	if last < promotion.Term {
 		if semiSync, err = r.disableSemiSyncForMarker(ctx, semiSync); err != nil {
 			return "", err
@@ -183,6 +186,8 @@ func (r *Repl) quiesce(ctx context.Context, timeout <-chan time.Time) (configure
 		}
 		return r.quiesce(ctx, timeout)
 	}
+	// The required position shows that the relay log may hold the only copy of acknowledged
+	// transactions.
 	if stored, _ := r.requiredPosition(); stored != "" && r.startDiscardsRelayLog(rs) {
 		return true,
 			fmt.Errorf("cannot promote this tablet: its applier has stopped, and restarting it makes MariaDB discard "+
@@ -264,6 +269,7 @@ func (r *Repl) EnableWrites(ctx context.Context) error {
 	if err := r.db.Exec(ctx, r.fl.Unfence()...); err != nil {
 		return fmt.Errorf("enable writes: %w", err)
 	}
+	// A primary that accepts writes has every transaction of its own.
 	r.markServerIDVerified()
 	return nil
 }
@@ -345,6 +351,8 @@ func (r *Repl) Demote(ctx context.Context, drain time.Duration) (DemoteResult, e
 		// An earlier fence may have been interrupted before this step.
 		return out, err
 	}
+	// MySQL lets a client commit a prepared XA transaction on a read-only server, which would move
+	// the position.
 	xa, err := r.db.Query(ctx, r.fl.PreparedXAQuery())
 	if err != nil {
 		return out, fmt.Errorf("list prepared XA transactions: %w", err)
@@ -511,8 +519,11 @@ func (r *Repl) WaitPosition(
 	if err != nil {
 		return false, "", fmt.Errorf("wait for a position: %w: %w", ErrInvalid, err)
 	}
+	// The server's own wait should expire first, so that the position can still be read.
 	ctx, cancel := context.WithTimeout(ctx, max(timeout, pollInterval)+time.Second)
 	defer cancel()
+	// MASTER_GTID_WAIT looks only at replicated transactions, so on a MariaDB primary it would
+	// never succeed.
 	waits := !r.fl.IsMariaDB()
 	if !waits {
 		if _, waits, err = r.status(ctx); err != nil {
@@ -540,6 +551,8 @@ func (r *Repl) WaitPosition(
 	switch gtid.Compare(have, want) {
 	case gtid.Equal, gtid.Ahead:
 		return true, text(st.Executed), nil
+	// A MySQL server with extra transactions may still catch up with the position. A MariaDB server
+	// has a different transaction under the same sequence number.
 	case gtid.Diverged:
 		if !r.fl.IsMariaDB() {
 			return false, text(st.Executed), nil

@@ -94,6 +94,7 @@ func (c *Reconnector) Observe(p *tabletv1.ReplicationStatus) {
 	silent := p.GetReceiver() == "Yes" && p.GetSilentFor().AsDuration() >= max(receiverIdleTimeout,
 		maxMissedHeartbeats*p.GetHeartbeatPeriod().AsDuration())
 	lost := silent || awaitingRetry(p.GetReceiver(), p.GetLastIoErrno(), p.GetLastIoError())
+	// During a failover, reconnecting would let this replica acknowledge the old primary's commits.
 	if !lost || p.GetKeptStopped() {
 		return
 	}
@@ -204,6 +205,7 @@ func (r *Repl) Reconnect(ctx context.Context, addr string, silent bool) (changed
 		return false, nil
 	}
 	due := awaitingRetry(text(rs.Receiver), num(rs.LastIOErrno), text(rs.LastIOError))
+	// Only MariaDB is slow to stop a receiver whose source is silent.
 	if silent {
 		due = r.fl.IsMariaDB() && text(rs.Receiver) == "Yes"
 	}
@@ -213,5 +215,7 @@ func (r *Repl) Reconnect(ctx context.Context, addr string, silent bool) (changed
 	if err := r.reconnect(ctx); err != nil || !silent {
 		return true, err
 	}
+	// The delay runs inside the operation, so that a failover's stop request cannot arrive too
+	// early.
 	return true, sleepOrTimeout(ctx, receiverStartDelay)
 }

@@ -62,6 +62,7 @@ func (r *Repl) relayRecoveryState() (rec *relayRecovery, done bool) {
 	if err != nil || instance == r.positions.ServerStartTime() {
 		return nil, err == nil
 	}
+	// A recovery that belongs to an earlier server process must start again.
 	if rec = r.relayRecovery.Load(); rec == nil || rec.instance != instance {
 		return nil, false
 	}
@@ -75,6 +76,7 @@ func (r *Repl) receivedAfterRestart(applier string, applied *string) *string {
 	switch rec, done := r.relayRecoveryState(); {
 	case r.relayFiles == nil, !done && (rec == nil || rec.target == ""):
 		return nil
+	// The replay is running, so the server will reach the target without a source.
 	case !done && applier == "Yes":
 		return &rec.target
 	}
@@ -173,6 +175,7 @@ func (r *Repl) scanRelayFile(ctx context.Context, rec relayRecovery) error {
 		r.relayRecovery.Store(&rec)
 		return nil
 	}
+	// The scan is now incomplete, so it must not be continued.
 	r.relayRecovery.Store(nil)
 	return r.abandonRelayLog(ctx, fmt.Errorf("read %s: %w", path, err))
 }
@@ -201,6 +204,7 @@ func (r *Repl) beginReplay(ctx context.Context, rec *relayRecovery, replay bool)
 		return r.abandonRelayLog(ctx, err)
 	}
 	target := received.String()
+	// The position is persisted before anything can discard the files.
 	if err := r.raiseRequiredPosition(target); err != nil {
 		return err
 	}
@@ -247,6 +251,7 @@ func (r *Repl) checkReplay(ctx context.Context, rec *relayRecovery) error {
 	case stored == "": // the operator has accepted the data loss
 		return r.abandonRelayLog(ctx, errors.New("the applier has stopped and the transactions are not required"))
 	case !flavor.SkipsOnRestart(num(rs.LastSQLErrno)) && r.allowThreadRetry():
+		// The recovery starts over with a new scan from the current applied position.
 		r.relayRecovery.Store(nil)
 		return nil
 	}

@@ -215,6 +215,8 @@ func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err
 		}
 		toggled = isTrue(link.acks)
 	}
+	// Both steps must precede the start of the receiver, which would make MariaDB discard an unread
+	// relay log, or skip transactions with this server's ID.
 	if err := r.recoverBeforeConnecting(ctx, src); err != nil {
 		return changed, err
 	}
@@ -222,12 +224,16 @@ func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err
 		return changed, err
 	}
 	reconfigured, err := r.connect(ctx, src, toggled)
+	// A reset discards the relay log, which is not allowed during a failover or for a temporary
+	// source.
 	if r.hasBrokenMetadata(err) && !src.KeepReceiverStopped && !src.Temporary {
 		reconfigured, err = r.resetMetadata(ctx, src, err)
 	}
 	if err != nil {
 		return changed, err
 	}
+	// Clients are admitted last, so that a server with errant transactions stays closed to readers.
+	// st predates the fence above, which may have set offline_mode.
 	if isTrue(st.OfflineMode) || changed {
 		if err := r.db.Exec(ctx, r.fl.AdmitClients()...); err != nil {
 			return true, fmt.Errorf("allow client connections: %w", err)
@@ -338,6 +344,7 @@ func (r *Repl) stopReceiverAndCheck(ctx context.Context, rs flavor.ReplicaStatus
 	if err := r.db.Exec(ctx, r.fl.StopReceiver()); err != nil {
 		return fmt.Errorf("stop the receiver: %w", err)
 	}
+	// The position is read after the stop, so that nothing can arrive after the check.
 	current, err := r.progress(ctx)
 	if err != nil {
 		return err
@@ -383,6 +390,8 @@ func (r *Repl) ensureThreadsRunning(
 	applierFailed := applierStopped && num(rs.LastSQLErrno) != 0
 	failing := receiverFailed || applierFailed
 	wanted := startApplier || startReceiver && !r.blockedByPurge(rs)
+	// A thread that stopped without an error is started at once. A failed one would probably fail
+	// again.
 	if wanted && (!failing || r.allowThreadRetry()) {
 		if startReceiver {
 			statements = append(statements, r.fl.StartReceiver())
@@ -400,6 +409,7 @@ func (r *Repl) ensureThreadsRunning(
 							"transactions: %w", err)
 			}
 		}
+		// The required position must be on disk before a statement can discard the relay log.
 		if err := r.persistReceived(rs, keepsRelayLog, src.KeepReceiverStopped); err != nil {
 			return false, err
 		}
@@ -407,6 +417,7 @@ func (r *Repl) ensureThreadsRunning(
 	if err := r.db.Exec(ctx, statements...); err != nil {
 		return true, fmt.Errorf("start replication: %w", err)
 	}
+	// The failure is reported even after a restart, which may not have helped.
 	switch {
 	case applierFailed:
 		return len(statements) > 0, fmt.Errorf("the applier stopped with error %d: %s",
@@ -466,6 +477,7 @@ func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus,
 	if err := check(ctx, src); err != nil {
 		return err
 	}
+	// rs was read before the receiver stopped, so its positions are outdated.
 	rs, _, err := r.status(ctx)
 	if err == nil {
 		err = r.persistReceived(rs, false, src.KeepReceiverStopped)
@@ -596,6 +608,8 @@ func (r *Repl) progress(ctx context.Context) (Progress, error) {
 		return Progress{}, err
 	}
 	if !configured {
+		// Without a source there is no relay log, so the server has received exactly what it has
+		// executed.
 		return Progress{Received: st.Executed, Applied: st.Executed}, nil
 	}
 	rs.Received = cmp.Or(rs.Received, r.receivedAfterRestart(text(rs.Applier), rs.Applied))
@@ -605,6 +619,8 @@ func (r *Repl) progress(ctx context.Context) (Progress, error) {
 // Received returns all transactions that a replica has retrieved or executed, or nil if that is
 // unknown.
 func Received(fl *flavor.Flavor, rs flavor.ReplicaStatus, st flavor.State) *string {
+	// Retrieved_Gtid_Set on MySQL covers only the current relay logs, so the executed set is added.
+	// MariaDB's position is already complete.
 	if fl.IsMariaDB() || rs.Received == nil || st.Executed == nil {
 		return rs.Received
 	}

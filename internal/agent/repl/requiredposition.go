@@ -134,6 +134,7 @@ func covers(current *string, want string) bool {
 func (r *Repl) finalizeProgress(p Progress) (Progress, error) {
 	stored, _ := r.requiredPosition()
 	keepsRelayLog := r.fl.Has(flavor.KeepsRelayLog)
+	// MySQL keeps its relay log across restarts, so there is nothing to persist.
 	if keepsRelayLog && stored == "" {
 		return p, nil
 	}
@@ -208,6 +209,7 @@ func (r *Repl) detectRestart(ctx context.Context, rs flavor.ReplicaStatus) error
 	if err := r.persistReceived(rs, false, false); err != nil {
 		return err
 	}
+	// The start time is stored last, so that a crash in between detects the restart again.
 	return r.positions.SetServerStartTime(at)
 }
 

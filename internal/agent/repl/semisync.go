@@ -27,6 +27,7 @@ func (s *SemiSyncReader) Read(
 	ctx context.Context, db *dba.DB, fl *flavor.Flavor,
 ) (plugin *flavor.SemiSync, values map[string]string, err error) {
 	if plugin = s.plugin.Load(); plugin != nil {
+		// On an error the cached names may be outdated, so they are discovered again.
 		if res, err := db.Query(ctx, plugin.VariablesQuery()); err == nil && len(res.Rows) == 1 {
 			return plugin, res.Map(0), nil
 		}
@@ -65,6 +66,7 @@ func (r *Repl) AdjustSemiSync(ctx context.Context, want, allowDisable bool) (cha
 	case err != nil || plugin == nil || st.SourceEnabled == nil:
 		return false, err
 	case want && *st.SourceEnabled:
+		// Settings that are merely unknown are left alone.
 		if st.Lossless() != fact.False {
 			return false, nil
 		}
@@ -80,6 +82,7 @@ func (r *Repl) AdjustSemiSync(ctx context.Context, want, allowDisable bool) (cha
 // enableSource enables source-side semi-sync if a semi-sync replica is connected. A replica is
 // counted as soon as its own side is enabled, even before the source's side is.
 func (r *Repl) enableSource(ctx context.Context, plugin *flavor.SemiSync) (changed bool, err error) {
+	// Enabling semi-sync without a replica would block every commit of a serving primary.
 	if has, err := r.hasAcker(ctx, plugin); err != nil || !has {
 		return false, cmp.Or(err, ErrNoAckers)
 	}
@@ -104,6 +107,7 @@ func (r *Repl) awaitAcker(ctx context.Context, plugin *flavor.SemiSync) error {
 	}
 	for end := time.Now().Add(ackerWaitTimeout); ; {
 		has, err := r.hasAcker(ctx, plugin)
+		// A timeout is not an error: the promotion proceeds, and commits wait for the replica.
 		if err != nil || has || time.Now().After(end) {
 			return err
 		}
@@ -151,8 +155,11 @@ func (r *Repl) applySemiSync(
 	}
 	var statements []string
 	switch {
+	// The settings are applied even if semi-sync is on, because its wait point or timeout may be
+	// unsafe.
 	case source:
 		statements = current.plugin.EnableSource(1)
+	// An adopted server may have replicas outside the shard.
 	case isTrue(current.SourceEnabled) && !r.adopted:
 		statements = current.plugin.DisableSource()
 	}
@@ -246,6 +253,7 @@ func (r *Repl) readReceiverState(ctx context.Context) (receiverState, error) {
 
 // canReconnect reports whether the receiver can be restarted without losing received transactions.
 func (r *Repl) canReconnect(rs flavor.ReplicaStatus) bool {
+	// On MariaDB, restarting the receiver can discard the unapplied part of the relay log.
 	return r.fl.Has(flavor.KeepsRelayLog) || rs.Received != nil && text(rs.Received) == text(rs.Applied)
 }
 

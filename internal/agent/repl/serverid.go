@@ -65,6 +65,7 @@ func (r *Repl) ensureSafeServerID(ctx context.Context, src Source) error {
 	case configured && receiverHasRun:
 		// A previous agent already started the receiver.
 	case last >= src.Term: // it has all earlier terms, including its own
+	// The receiver will not start, so nothing can be skipped yet. The check stays pending.
 	case src.KeepReceiverStopped:
 		return nil
 	default:
@@ -85,6 +86,8 @@ func (r *Repl) renumberIfNeeded(ctx context.Context, src Source, rs flavor.Repli
 	lacks, begun, err := r.mayLackOwnTransactions(ctx, src, local)
 	sameSource := configured && hasSource(rs, src)
 	switch {
+	// Without an answer, only a replica that keeps its source proceeds, and only if a new ID cannot
+	// hide an errant transaction.
 	case err != nil && (!sameSource || lastGTIDIsLocal(local)):
 		return fmt.Errorf("check the source for transactions with this server's server_id: %w", err)
 	case err != nil: // start the receiver anyway; failure detection relies on its status

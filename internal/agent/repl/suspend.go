@@ -38,6 +38,8 @@ func (r *Repl) SuspendWrites(ctx context.Context) error {
 			return err
 		}
 	}
+	// The fence may have disabled semi-sync to release the commits. It must be on again before
+	// writes resume.
 	semiSync, err := r.readSemiSyncState(ctx)
 	if err != nil || isTrue(semiSync.SourceEnabled) {
 		return err
@@ -56,6 +58,7 @@ func killSessions(ctx context.Context, c fence.Conn, query string, match func(st
 		if !match(state) {
 			continue
 		}
+		// The session may have ended since it was listed.
 		if err := c.Exec(ctx, "KILL CONNECTION "+id); err != nil && !errno.Is(err, errno.NoSuchThread) {
 			return err
 		}

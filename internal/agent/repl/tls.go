@@ -44,6 +44,7 @@ func (r *Repl) secure(
 	}
 	working := threadsRun(rs)
 	denied := flavor.ReceiverFailure(num(rs.LastIOErrno), text(rs.LastIOError)) == flavor.Denied
+	// A receiver that fails for another reason would not be helped by new settings.
 	if !working && !denied || time.Since(r.securedAt) < threadRetryInterval {
 		return false, nil
 	}

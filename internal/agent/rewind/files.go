@@ -70,6 +70,8 @@ func (r *Rewinder) store(name string, state any, write func(string, []byte, fs.F
 // remove durably deletes a file from the data directory, if it exists.
 func (r *Rewinder) remove(name string) error {
 	err := os.Remove(r.path(name))
+	// The directory is synced even if the file is gone, because an earlier call may have removed it
+	// without a sync.
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		err = atomicfile.SyncDir(r.cfg.Server.DataDir())
 	}
@@ -85,6 +87,8 @@ func (r *Rewinder) recordTrim(gtids gtid.Set) error {
 	if info, err := os.Stat(r.cfg.Server.ErrorLog()); err == nil {
 		state.LogOffset = info.Size()
 	}
+	// The state of an interrupted trim wins, because the UUID and log offset must be those from
+	// before the first one.
 	if _, err := r.load(trimmedFile, &state); err != nil {
 		return err
 	}

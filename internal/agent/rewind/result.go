@@ -37,6 +37,7 @@ func newResultCounter(registry prometheus.Registerer) *prometheus.CounterVec {
 		Name: "pelorus_tablet_rewinds_total", Help: "Attempts to rewind a former primary, by result.",
 	}, []string{"result"})
 	registry.MustRegister(counter)
+	// Create every series at zero, so that the first result shows as an increase.
 	for _, r := range []result{rewound, committed, unsupported, unreadable, unproven, noPrimary, failed} {
 		counter.WithLabelValues(string(r))
 	}

@@ -99,6 +99,7 @@ func (r *Rewinder) CrashedFor() (elapsed time.Duration, crashed bool) {
 	if r.armed.Term == 0 {
 		return 0, false
 	}
+	// A clean shutdown clears the in-use flag of the binlog.
 	if _, head, err := r.lastBinlog(); errors.Is(err, os.ErrNotExist) || err == nil && !head.InUse {
 		return 0, false
 	}
@@ -153,6 +154,7 @@ func (r *Rewinder) plan(keep gtid.Set) (plan, error) {
 	switch {
 	case err != nil:
 		return plan{}, err
+	// A clean shutdown commits the transactions that wait for an ACK.
 	case !head.InUse:
 		return plan{}, refuse(committed, "the server closed its binlog after %s", found.gtids)
 	case !keep.Contains(executed):
@@ -177,6 +179,8 @@ func (r *Rewinder) Trim(ctx context.Context, term uint64, keep gtid.Set) error {
 	if err == nil && p.gtids.Empty() {
 		return nil
 	}
+	// The transactions are saved and recorded for Verify before the binlog changes. Until then,
+	// giving up is harmless.
 	if err == nil {
 		err = r.cfg.Save(ctx, errant.InRange(p.gtids, p.path, p.headSize, p.start, p.end), term)
 	}
@@ -233,6 +237,8 @@ func (r *Rewinder) Verify(ctx context.Context) error {
 	var failure error
 	remaining := trimmed.Intersect(executed)
 	switch log, err := r.errorLog(state.LogOffset); {
+	// An unreadable log proves nothing either. Adding the GTIDs to gtid_purged makes them errant,
+	// so that the server is cloned.
 	case err != nil || recoveryFailed(log):
 		failure = refuse(unproven, "crash recovery may have failed; see %s", r.cfg.Server.ErrorLog())
 		if missing := trimmed.Subtract(executed); !missing.Empty() {
@@ -246,6 +252,7 @@ func (r *Rewinder) Verify(ctx context.Context) error {
 		r.Rewound(state.GTIDs)
 		return r.remove(trimmedFile)
 	}
+	// The old UUID is back, so this is the start after the restart below.
 	if res.Text(0, 0) == state.UUID {
 		r.fallBack(failure)
 		return r.remove(trimmedFile)
@@ -265,6 +272,7 @@ func (r *Rewinder) KillIfRewindable(ctx context.Context, term uint64, keep func(
 	if !r.Deposed(term) {
 		return nil
 	}
+	// gtid_owned holds the commits that wait for an ACK.
 	res, err := r.cfg.DB.Query(ctx, "SELECT @@GLOBAL.gtid_executed FROM DUAL WHERE @@GLOBAL.gtid_owned <> '' "+
 		"AND NOT @@GLOBAL.read_only")
 	if err != nil || len(res.Rows) == 0 {
@@ -273,6 +281,7 @@ func (r *Rewinder) KillIfRewindable(ctx context.Context, term uint64, keep func(
 	r.armed.Executed = res.Text(0, 0)
 	set, err := keep()
 	if err != nil {
+		// Disarm, so that the attempt is not repeated in every reconcile pass.
 		r.Abandon(err)
 		return r.Disarm()
 	}

@@ -38,6 +38,7 @@ func findTail(file io.ReaderAt, size int64, keep gtid.Set) (tail, error) {
 		case errors.Is(err, io.EOF), e.EndOffset() > size: // the crash may have interrupted a write
 			return s.tail, nil
 		case err != nil:
+		// Before the tail, only GTIDs matter, so row events are not read.
 		case !inTail && !isMetadata(e.Type):
 			err = in.Skip(e)
 		case e.Size > maxTailBytes, inTail && size-s.tail.start > maxTailBytes:
@@ -98,6 +99,8 @@ func (s *scanner) scan(at binlog.Entry, raw []byte) error {
 			err = s.begin(body, at.Start)
 		case *event.Query:
 			err = s.statement(body, at.Type != event.TypeQuery)
+		// Only an XID event completes a transaction, so one that the crash cut off is not in the
+		// set.
 		case *event.XID:
 			s.tail.gtids = s.tail.gtids.Union(s.open)
 			s.tail.end = at.EndOffset()
@@ -122,6 +125,7 @@ func (s *scanner) begin(id *event.GTID, offset int64) error {
 		if s.tail.start == 0 {
 			s.tail.start = offset
 		}
+	// Truncation removes everything after the start of the tail, including this transaction.
 	case s.tail.start > 0:
 		return refuse(committed, "the primary has transactions that follow %s", s.tail.gtids)
 	}
@@ -136,6 +140,8 @@ func (s *scanner) statement(q *event.Query, compressed bool) error {
 	case string(q.Text) != "BEGIN":
 		return refuse(unsupported, "transaction %s has DDL, XA or other changes than InnoDB row changes", s.open)
 	case !compressed:
+		// A session waits for one commit at a time, so its second transaction proves that the first
+		// one was committed.
 		if s.sessions[q.Thread] {
 			return refuse(committed, "connection %d committed a transaction before it began %s", q.Thread, s.open)
 		}

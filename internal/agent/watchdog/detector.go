@@ -77,14 +77,19 @@ func (d *detector) step(s sample, elapsed time.Duration) tabletv1.Stall {
 	if !s.commitStuck {
 		s.commit = 0
 	}
+	// A large write shows that the disk and the commit path are working, however long the probes
+	// wait.
 	if s.written >= bulkWriteBytes {
 		s.disk, s.commit = 0, 0
 	}
 	wrote := s.written >= minWriteBytes
 	d.query.advance(elapsed, s.query, wrote || s.pagedIn, s.runnable)
+	// CPU use does not excuse a blocked disk probe, which the agent performs.
 	d.disk.advance(elapsed, s.disk, wrote || s.deviceWrote, false)
 	waitsForBusyDevice := s.inIO && s.deviceWrote
+	// If the process cannot be inspected, only the long timeout applies.
 	d.commit.advance(elapsed, s.commit, wrote || s.pagedIn || waitsForBusyDevice, s.runnable || !s.known)
+	// A stalled disk also blocks queries and commits, so it is checked first.
 	switch {
 	case d.disk.expired(d.timeout):
 		return tabletv1.Stall_STALL_DISK

@@ -42,6 +42,7 @@ func readActivity(pid int, device string, last counters) (activity, counters) {
 		pid: pid, majorFaults: readCounter(dir+"/stat", statMajorFaults),
 		written: readCounter(dir+"/io", ioBytesWritten), deviceWrites: readCounter(device, deviceWrites),
 	}
+	// The counters of another process, or of none, are no baseline.
 	if last.pid == pid {
 		a.pagedIn, a.deviceWrote = now.majorFaults > last.majorFaults, now.deviceWrites > last.deviceWrites
 		a.written = now.written - min(now.written, last.written)

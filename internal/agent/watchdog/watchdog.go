@@ -79,6 +79,7 @@ func (w *Watchdog) Run(ctx context.Context) {
 		} else if pid, up := w.cfg.Process(); up {
 			s.activity, seen = readActivity(pid, device, seen)
 		} else {
+			// A server that is stopped or starting is not hung.
 			s = sample{}
 		}
 		verdict := d.step(s, now.Sub(last))
@@ -115,6 +116,7 @@ func (w *Watchdog) queryLoop(ctx context.Context) {
 		}
 		primary = writes.Heartbeats
 		w.mu.Lock()
+		// A query that timed out does not restart the clock.
 		if w.askedAt.IsZero() {
 			w.askedAt = time.Now()
 		}

@@ -39,6 +39,7 @@ func (s Server) Drain(ctx context.Context, c Conn) ([]uint32, error) {
 	settled, end := time.Now().Add(settleTime), time.Now().Add(drainTimeout)
 	query, idle := s.Flavor.SessionCommandsQuery(s.Apps), make(map[uint32]bool)
 	for polls := 1; ; polls++ {
+		// The time is taken before the query, so that a slow poll does not count as settled.
 		now := time.Now()
 		commands, err := c.States(ctx, query)
 		if err != nil {

@@ -56,6 +56,8 @@ func StopEvents(ctx context.Context, c Conn, fl *flavor.Flavor) error {
 			}
 			killed += " OR ID = " + id // its command changes to Killed
 		}
+		// A killed session keeps waiting for its ACK, so waiting for it to end could block the
+		// fence.
 		maps.DeleteFunc(threads, func(_, state string) bool { return fl.AwaitsAck(state) })
 		if len(threads) == 0 {
 			return nil

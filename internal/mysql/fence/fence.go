@@ -100,6 +100,8 @@ func (s Server) runSteps(ctx context.Context, c1, c2 Conn) error {
 		if step.Conn == 2 {
 			c, other = c2, c1
 		}
+		// The statement runs in the background, because the following steps may be what unblocks
+		// it.
 		if step.MayBlock {
 			setReadOnly, free = Start(ctx, c, step.SQL), other
 			continue
@@ -187,6 +189,7 @@ func (r *AsyncStatement) Stop(
 			err = kill.Err()
 		}
 	}
+	// The kill failed or had no effect in time. Closing the session is all that is left.
 	r.cancel()
 	return <-r.done == nil, err
 }
@@ -241,6 +244,7 @@ func (s Server) waitReadOnly(ctx context.Context, setReadOnly *AsyncStatement, f
 	case <-ctx.Done():
 	}
 	switch completed, err := s.stop(ctx, setReadOnly, free); {
+	// The statement may succeed just before the kill, and the fence then holds.
 	case completed:
 		return nil
 	case err != nil:
@@ -360,6 +364,7 @@ func Remote(
 	if wasWritable, err = writable(ctx, first); err != nil {
 		return false, fmt.Errorf("fence the server at %s: %w", addr, err)
 	}
+	// The first session reuses the connection, because the server may have no slot for another.
 	unused := first
 	server := Server{Flavor: fl, Apps: apps, Session: func(ctx context.Context, f func(Conn) error) error {
 		c := unused
@@ -431,6 +436,7 @@ func Reopen(ctx context.Context, addr string, admin Account, since time.Duration
 	if err != nil {
 		return fmt.Errorf("query uptime of the server at %s: %w", addr, err)
 	}
+	// A restart can have reset the semi-sync settings, on which the safety of this call rests.
 	if time.Duration(seconds)*time.Second < since {
 		return fmt.Errorf("unfence the server at %s: %w", addr, ErrRestarted)
 	}

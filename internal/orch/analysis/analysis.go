@@ -172,6 +172,7 @@ func (f Finding) String() string {
 // true or unknown.
 func Analyze(w *evidence.Snapshot) []Finding {
 	s := newAnalyzer(w)
+	// All conditions are evaluated first, because any rule may suppress another's recovery.
 	states := s.evaluate()
 	var out []Finding
 	for i, r := range rules {
@@ -211,6 +212,7 @@ func (s *analyzer) finding(i int, r rule, c ruleResult, states [][]ruleResult) F
 		Code: r.code, Scope: r.scope, Tablet: c.tablet.Alias, Description: r.description, Action: r.action,
 		After: r.after, Priority: i,
 	}
+	// Only findings need their facts, so the condition is evaluated again with tracing.
 	s.trace = &trace{used: make([]UsedFact, 0, typicalFactCount)}
 	r.when(s, c.tablet)
 	precondition := fact.True
@@ -257,6 +259,7 @@ func (s *analyzer) blockedBy(code Code, t *evidence.Tablet, states [][]ruleResul
 			continue
 		}
 		for _, c := range states[i] {
+			// An unknown condition blocks too. Otherwise losing a fact could allow a recovery.
 			if c.state == fact.False || r.scope == TabletScope && c.tablet != t {
 				continue
 			}

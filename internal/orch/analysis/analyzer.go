@@ -265,6 +265,7 @@ func (s *analyzer) cannotReachPrimary(t *evidence.Tablet) fact.Truth {
 // everyAcker reports whether the predicate holds for every tablet that may send semi-sync ACKs,
 // regardless of its source. It is false if there is no such tablet.
 func (s *analyzer) everyAcker(holds func(*evidence.Tablet) fact.Truth) fact.Truth {
+	// With an incomplete list, the tablet that disagrees may be the missing one.
 	if !fact.Holds(use(s, shard, "tablets", s.snapshot.Listed)).IsTrue() {
 		return fact.Unknown
 	}
@@ -349,6 +350,8 @@ func (s *analyzer) acker(t *evidence.Tablet) fact.Truth {
 // primary.
 func (s *analyzer) hasCrossCellAcker() fact.Truth {
 	return s.memoize(&s.crossCellCache, func() fact.Truth {
+		// An unlisted tablet could be in another cell, so the result is never false without the
+		// list.
 		across := []fact.Truth{fact.Holds(use(s, shard, "tablets", s.snapshot.Listed)).Not()}
 		for _, t := range s.snapshot.Tablets {
 			across = append(across, fact.And(s.mayAck(t), s.inOtherCell(t)))
@@ -391,11 +394,15 @@ func (s *analyzer) mustWait() fact.Truth {
 	if fact.Holds(use(s, shard, "tablets", s.snapshot.Listed)).IsTrue() {
 		var ackers []fact.Truth
 		for _, t := range s.snapshot.Tablets {
+			// A replica that is being cloned still counts, or a shard of three would lose semi-sync
+			// meanwhile.
 			restoring := fact.And(s.isPrimary(t).Not(), fact.Holds(use(s, t.Alias, "restoring", t.Restoring)))
 			ackers = append(ackers, fact.Or(s.acker(t), restoring))
 		}
 		one, two = fact.AtLeast(durability.Acks, ackers...), fact.AtLeast(2*durability.Acks, ackers...)
 	}
+	// Without an explicit policy, semi-sync needs a second replica, so that losing one does not
+	// block commits.
 	return fact.And(fact.EqualTo(policy, topov1.Durability_DURABILITY_NONE).Not(),
 		fact.Or(fact.And(byNumber.Not(), one), fact.And(byNumber, two)))
 }
@@ -428,6 +435,7 @@ func (s *analyzer) traceErrant(t *evidence.Tablet) {
 		use(s, p.Alias, "server.binlog_state", p.Status.Server.BinlogState)
 		use(s, t.Alias, "server.binlog_state", t.Status.Server.BinlogState)
 		use(s, t.Alias, "primary_term", t.Status.PrimaryTerm)
+		// These are called only to trace the facts that they read.
 		s.replicatesFromPrimary(t)
 		s.receiverFails(t)
 		s.applierFails(t)

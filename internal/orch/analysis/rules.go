@@ -206,6 +206,8 @@ func failedPrimaryRules() []rule {
 				return fact.And(s.unreachable(p), s.majority(s.lostSource))
 			},
 			action: EmergencyReparent, blocks: deferredByFailover(),
+			// The primary may only be partitioned. While it holds its lease, primary_isolated
+			// applies.
 			precondition:     func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.requireLeaseExpired() },
 			preconditionText: "the primary's lease has expired",
 		},
@@ -217,6 +219,8 @@ func failedPrimaryRules() []rule {
 				return fact.And(s.unreachable(p), s.every(s.lostSource), s.primaryHoldsLease())
 			},
 			action: EmergencyReparent, blocks: deferredByFailover(), after: longGracePeriod,
+			// Without semi-sync, the isolated primary still commits, and a failover would lose
+			// those writes.
 			precondition:     func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.requireSemiSync() },
 			preconditionText: "commits require a semi-sync ACK",
 		},
@@ -276,6 +280,8 @@ func splitBrainRules() []rule {
 			code: StalePrimary, scope: TabletScope,
 			description: "the tablet's agent acts as primary, but the shard record names a different tablet",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
+				// If the agent has the newer term, the record is outdated and this may be the real
+				// primary.
 				return fact.And(s.hasPrimary(), s.isPrimary(t).Not(), s.believesPrimary(t), termNotNewer(s, t))
 			},
 			action: FenceTablet, after: time.Second,
@@ -455,6 +461,8 @@ func misconfiguredPrimaryRules() []rule {
 			code:        PrimarySemiSyncOn,
 			description: "semi-sync is enabled on the primary although the durability policy does not require it",
 			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				// Only an explicit policy counts. Disabling semi-sync because replicas were lost
+				// would release commits that no replica has.
 				return fact.And(s.hasPrimary(),
 					fact.EqualTo(use(s, shard, "durability", s.snapshot.Policy), topov1.Durability_DURABILITY_NONE),
 					fact.Holds(use(s, p.Alias, "semi_sync.source_enabled", p.Status.SemiSync.SourceEnabled)))

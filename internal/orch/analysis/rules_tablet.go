@@ -91,6 +91,8 @@ func replicationRules() []rule {
 			code: ReplicaStopped, scope: TabletScope, description: "replication is stopped without an error",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.shouldReplicate(t), s.configured(t),
+					// A receiver that a reparent has stopped must stay stopped, or it could
+					// acknowledge commits of the old primary.
 					fact.Holds(use(s, t.Alias, "replication.kept_stopped", t.Status.Replication.KeptStopped)).Not(),
 					fact.Or(fact.And(s.receiver(t, "No"), s.receiverFails(t, flavor.NoFailure)),
 						fact.And(s.applier(t, "No"), s.applierFails(t, flavor.NoFailure))))
@@ -153,6 +155,7 @@ func replicaServerRules() []rule {
 					// The replica can be active only if semi-sync is enabled on the primary.
 					fact.Holds(use(s, p.Alias, "semi_sync.source_enabled", p.Status.SemiSync.SourceEnabled)))
 				return fact.And(s.hasPrimary(), s.acker(t), s.semiSync(), s.replicatesFromPrimary(t),
+					// An unfit replica withholds its ACKs on purpose.
 					s.receiver(t, "Yes"), s.withholdsAcks(t).Not(),
 					fact.Or(fact.Holds(use(s, t.Alias, "semi_sync.replica_enabled", ss.ReplicaEnabled)).Not(), idle))
 			},

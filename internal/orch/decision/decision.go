@@ -195,7 +195,7 @@ func (n *State) decide(s State, f analysis.Finding, w *evidence.Snapshot, in Inp
 		d.Decision = recovery.Decision{
 			Reason: "this node has just started or resumed and is still collecting status", Until: ready,
 		}
-		// The history does not show the recovery that this node has just requested yet.
+	// The history does not show the recovery that this node has just requested yet.
 	case !n.startedAt.IsZero() && n.last.Before(n.startedAt.Add(startTimeout)):
 		d.Decision = recovery.Decision{
 			Reason: "another recovery is starting on the shard", Until: n.startedAt.Add(startTimeout),
@@ -295,6 +295,7 @@ func (n *State) clearStarted(in Input, now time.Time) {
 		return slices.ContainsFunc(past, func(p recovery.Attempt) bool { return p.ObservedEnd.After(n.startedAt) })
 	})
 	seen := fact.Or(running, ended).IsTrue() || in.History.Copying[n.cloneTarget] != ""
+	// The timeout keeps a request that was lost from blocking the shard's recoveries for good.
 	if refused := in.Refused[n.startedKey]; seen || !refused.Before(n.startedAt) ||
 		!now.Before(n.startedAt.Add(startTimeout)) {
 		n.startedAt = time.Time{}
@@ -332,12 +333,14 @@ func (n *State) selectProbes(s State, w *evidence.Snapshot) []string {
 	for _, t := range w.Tablets {
 		interval, healthy := replicaProbeInterval, fact.Is(t.Own.Agent, isReachable)
 		if fact.EqualTo(w.Primary, t.Alias).IsTrue() {
+			// A failover needs this probe as evidence, so the primary is probed far more often.
 			interval, healthy = primaryProbeInterval, fact.And(healthy, fact.Holds(t.Status.Server.Responding))
 		}
 		last := s.probed[t.Alias]
 		switch {
 		case healthy.IsTrue():
 			continue
+		// A last probe in the future means that the clock has stepped back.
 		case n.last.Sub(last) >= interval || last.After(n.last):
 			out, last = append(out, t.Alias), n.last
 		}

@@ -189,6 +189,8 @@ func Build(in Input, now time.Time) *Snapshot {
 		w.Term = fact.Missing[uint64](fact.NeverReported, "the shard has no record")
 		w.Primary = fact.Missing[string](fact.NeverReported, "the shard has no record")
 	} else {
+		// In a record that exists, an absent term or primary means an uninitialized shard, not
+		// unknown.
 		w.Term = fact.Map(rec.always(true), func(bool) uint64 { return in.Shard.GetTerm() })
 		w.Primary = fact.Map(rec.always(true), func(bool) string { return in.Shard.GetPrimary() })
 	}
@@ -251,6 +253,7 @@ func buildTablet(in Input, rec *reader, t *topov1.Tablet, now time.Time) *Tablet
 // agentContact derives an agent's reachability from whether its status stream is active, idle or
 // broken.
 func agentContact(in Input, o Observation, now time.Time) fact.Fact[Contact] {
+	// This node received nothing while it was paused, so silence counts only from when it resumed.
 	lastSeen := o.ReceivedAt
 	if in.Resumed.After(lastSeen) {
 		lastSeen = in.Resumed
@@ -258,6 +261,7 @@ func agentContact(in Input, o Observation, now time.Time) fact.Fact[Contact] {
 	switch {
 	case o.Unreachable != "" && o.TriedAt.Before(in.Resumed):
 		return fact.Missing[Contact](fact.Stale, "no connection attempt since this node resumed")
+	// A failed authentication may be this node's fault, and must not make the agent look dead.
 	case o.Unreachable != "" && o.Rejected:
 		return fact.Missing[Contact](fact.QueryFailed, o.Unreachable)
 	case o.Unreachable != "" && o.Refused:
@@ -271,6 +275,7 @@ func agentContact(in Input, o Observation, now time.Time) fact.Fact[Contact] {
 	case now.Sub(lastSeen) <= AgentSilenceTimeout:
 		return fact.Missing[Contact](fact.Stale, "no report since this node resumed")
 	}
+	// The stream is still open, as it is when the agent is paused or its host has lost power.
 	return fact.Known(Contact{Silent, lastSeen}, now, in.Observer)
 }
 
@@ -287,6 +292,7 @@ const maxSilentAge = 15 * time.Second
 func statusReader(in Input, o Observation, alias string, now time.Time) *reader {
 	r := &reader{at: o.ReceivedAt, source: alias, unknowns: o.Status.GetUnknowns()}
 	switch {
+	// A broken stream invalidates even a recent report: the tablet may have failed just after it.
 	case o.Unreachable != "":
 		r.missing, r.why = fact.Unreachable, o.Unreachable
 	case o.Status == nil:

@@ -34,6 +34,7 @@ func (s *Summary) fitness(o Observation, primary string) {
 	if why := DivergenceReason(f.GetSettings(), f.GetDivergence()); why != "" {
 		s.add(Degraded, "unfit for promotion, because its data may differ: %s", why)
 	}
+	// A delay is harmless on a tablet that is not meant to be promoted.
 	if d := o.Status.GetReplication().GetDelay().AsDuration(); d > 0 && o.Record.GetAlias() != primary &&
 		o.Record.GetType() == topov1.TabletType_TABLET_TYPE_REPLICA {
 		s.add(Degraded, "unfit for promotion, because it has a configured delay of %s", d)

@@ -70,6 +70,7 @@ func (o Observation) Stale(now time.Time) bool {
 // absence explains why there is no current report. It returns "" if there is one.
 func (o Observation) absence(now time.Time) string {
 	switch {
+	// A refused connection is certain, so it overrides a report that is still recent.
 	case o.Refused && o.Unreachable != "":
 		return "its agent is not running"
 	case !o.Stale(now):
@@ -298,6 +299,8 @@ func ShardHealth(
 			continue
 		}
 		for _, reason := range TabletHealth(tablets[alias], rec, now).Reasons {
+			// A replica's problem never makes the shard worse than degraded, because the primary
+			// may still take writes.
 			s.add(Degraded, "%s: %s", alias, reason)
 		}
 	}

@@ -73,6 +73,7 @@ func reportedOutage(status *tabletv1.FullStatus, shard *topov1.Shard) (Outage, s
 		return NotWritable, "the primary is read-only" + detail(server.GetLastError())
 	case server.GetOfflineMode():
 		return NotWritable, "the primary rejects clients because offline_mode is on"
+	// A shard that does not serve locks the account on purpose.
 	case status.GetAppAccountLocked() && shard.GetServing():
 		return NotWritable, "the application account on the primary is locked"
 	}
@@ -147,6 +148,7 @@ func askWitnesses(rec *topov1.Shard, tablets map[string]Observation, now time.Ti
 		w.reached = w.reached || receiving.IsTrue() || answers
 		w.missed = w.missed || fact.Or(lost, connects.Not()).IsTrue()
 		w.committing = w.committing || fact.And(receiving, fact.AtMost(t.Status.HeartbeatLag, outageThreshold)).IsTrue()
+		// Unknown counts as possible, so that missing facts never make the shard look down.
 		w.mayAck = w.mayAck || !fact.And(fact.Holds(t.Status.Server.Responding), attached, lost.Not(),
 			fact.EqualTo(t.Status.Replication.Receiver, "Yes"), fact.Holds(t.Status.SemiSync.ReplicaEnabled)).IsFalse()
 	}
@@ -174,6 +176,7 @@ func (w witnesses) judge(reported Summary, primary Observation, probe Probe, sem
 		return down(PrimaryFailed, "the primary's server refuses connections"+agent)
 	case probed && silentToAll && stopped:
 		return down(PrimaryFailed, "the primary's server answers neither this control node nor its replicas"+agent)
+	// The agent reports, so its own account is better than the remaining, indirect evidence.
 	case absence == "":
 		return reported
 	case probe.Writable.IsFalse():

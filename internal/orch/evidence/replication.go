@@ -26,6 +26,7 @@ func both[A, B, R any](a fact.Fact[A], b fact.Fact[B], fn func(A, B) R) fact.Fac
 // ReceiverFailure classifies the receiver's last error by its number and text.
 func (t *Tablet) ReceiverFailure() fact.Fact[flavor.Failure] {
 	r := t.Status.Replication
+	// Without an error number, the text is irrelevant and need not be known.
 	if n, known := r.LastIOErrno.Get(); known && n == 0 {
 		return fact.Map(r.LastIOErrno, func(uint32) flavor.Failure { return flavor.NoFailure })
 	}
@@ -49,6 +50,7 @@ func (t *Tablet) ReplicatesFrom(source *Tablet) fact.Truth {
 // fails silently.
 func (t *Tablet) Receiving() fact.Truth {
 	r := t.Status.Replication
+	// Both times come from the tablet's host, so clock skew between hosts does not matter.
 	age := both(r.LastHeartbeatAt, t.Status.TakenAt, func(beat, taken time.Time) time.Duration {
 		return taken.Sub(beat)
 	})
@@ -83,6 +85,7 @@ func (t *Tablet) SourceRefused() fact.Truth {
 // unreachable.
 func (t *Tablet) Version() fact.Fact[*flavor.Flavor] {
 	version, name := t.Status.Server.Version, t.Status.Server.Flavor
+	// The record may predate an upgrade, so it is used only if there is no current report.
 	if reason, _, unknown := version.Why(); unknown && (reason == fact.Unreachable || reason == fact.Stale) {
 		version, name = t.RecordVersion, t.RecordFlavor
 	}
@@ -181,6 +184,7 @@ func (t *Tablet) lastGTIDsByServer(position gtid.Position, exclude uint32) []gti
 	if more, err := gtid.ParseTriples(t.Status.Server.BinlogState.OrElse("")); err == nil {
 		list = append(slices.Clone(list), more...)
 	}
+	// Each server's highest sequence number sorts first, which is the entry that CompactFunc keeps.
 	slices.SortFunc(list, func(x, y gtid.Triple) int {
 		return cmp.Or(cmp.Compare(x.Domain, y.Domain), cmp.Compare(x.Server, y.Server), cmp.Compare(y.Seq, x.Seq))
 	})

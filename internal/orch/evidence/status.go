@@ -165,6 +165,7 @@ func field[T any](r *reader, path string, p *T) fact.Fact[T] {
 	if p != nil {
 		return fact.Known(*p, r.at, r.source)
 	}
+	// The agent may give one reason for a whole section, such as "server" for "server.read_only".
 	for path != "" {
 		if why, ok := r.unknowns[path]; ok {
 			return fact.Missing[T](fact.QueryFailed, why)

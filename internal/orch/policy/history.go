@@ -103,8 +103,11 @@ func ReadHistory(v *topo.WorkflowsView, before *History, now time.Time) *History
 			continue
 		}
 		s, p := e.spec, b.shard(shardPath(e.spec.GetKeyspace(), e.spec.GetShard()))
+		// A declined recovery changed nothing, so it causes no cooldown. Only a hook's veto matters
+		// to other nodes.
 		if w.GetState() == workflowv1.State_STATE_DECLINED {
 			finding := analysis.Finding{Code: analysis.Code(s.GetCause()), Tablet: s.GetTablet()}.Key()
+			// The record does not store the reason as a code, but its ID is derived from it.
 			if w.GetId() == DeclinedID(s.GetKeyspace(), s.GetShard(), analysis.Recovery(w.GetKind()), finding,
 				recovery.ByHook) {
 				if p.vetoed == nil {

@@ -81,6 +81,7 @@ func SetMode(p *orchv1.Policy, scope *orchv1.Scope, observe *bool, by string, no
 		return strings.Compare(a.GetScope().GetKeyspace()+"/"+a.GetScope().GetShard(),
 			b.GetScope().GetKeyspace()+"/"+b.GetScope().GetShard())
 	})
+	// This node's clock may be ahead, so a window is kept until it has ended on every node.
 	Prune(p, now.Add(-MaxSkew))
 	return nil
 }

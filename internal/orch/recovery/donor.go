@@ -122,6 +122,7 @@ func (s Shard) checkDonor(alias, to string) error {
 	if err := s.sameSeries(alias, to); err != nil {
 		return err
 	}
+	// The remaining checks compare a replica with the primary.
 	if alias == s.Record.GetPrimary() {
 		return nil
 	}
@@ -164,6 +165,8 @@ func (s Shard) sameSeries(from, to string) error {
 // That second condition does not apply while commits are blocked: the clone is what unblocks them.
 func CheckOutOfService(s Shard, alias string) error {
 	primary := s.Tablets[s.Record.GetPrimary()]
+	// Without semi-sync, no commit depends on this replica. The primary's own setting counts too,
+	// because it can stay enabled when the policy would not enable it.
 	if !durability.SemiSync(s.Keyspace, s.records(), s.Record.GetPrimary()) && !CommitsWait(s.Keyspace,
 		primary.Status) {
 		return nil
@@ -171,6 +174,7 @@ func CheckOutOfService(s Shard, alias string) error {
 	acks := func(other string) bool { return s.Tablets[other].receiving(primary.Record).IsTrue() }
 	ackers := durability.Ackers(s.Keyspace, s.records(), s.Record.GetPrimary())
 	others := slices.DeleteFunc(slices.Clone(ackers), func(other string) bool { return other == alias })
+	// A replica that is not sending ACKs now blocks no further commit by leaving.
 	needed := slices.Contains(ackers, alias) && acks(alias) && !slices.ContainsFunc(others, acks)
 	responds := func(other string) bool { return s.Tablets[other].Responding().IsTrue() }
 	mayDiscardLater := len(others) == 0 || slices.ContainsFunc(others, responds) || s.starved()
@@ -190,6 +194,7 @@ func CommitsWait(keyspace *topov1.Keyspace, primary *tabletv1.FullStatus) bool {
 		return false
 	}
 	ss := primary.GetSemiSync()
+	// An unreported setting counts as enabled.
 	return ss == nil || fact.And(truth(ss.Available), truth(ss.SourceEnabled)) != fact.False
 }
 
@@ -227,6 +232,7 @@ func CheckDiscardData(s Shard, alias string) error {
 			return nil
 		}
 	}
+	// No other replica could ever confirm, so waiting would prevent the clone for good.
 	if len(others) == 0 {
 		return nil
 	}

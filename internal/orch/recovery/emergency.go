@@ -82,6 +82,7 @@ func PlanEmergency(s Shard, ev Evidence, requested string, force bool) (Plan, er
 	if err != nil {
 		return Plan{}, err
 	}
+	// Only semi-sync or a final position proves that the candidate has every acknowledged commit.
 	if !c.demoted.Known() && !durability.SemiSync(s.Keyspace, s.records(), s.Record.GetPrimary()) {
 		c.notes = append(c.notes,
 			fmt.Sprintf("%s could not be fenced and does not use semi-sync, so its unreplicated transactions are lost",
@@ -142,6 +143,8 @@ func newSelection(s Shard, ev Evidence) *selection {
 		case !combined.Known():
 			c.excluded[alias] = "it did not report its received and applied positions"
 		default:
+			// A replica that cannot be promoted keeps its position, because the candidate may have
+			// to fetch from it.
 			c.all[alias], c.received[alias], c.applied[alias] = combined, t.position(r.Received), t.position(r.Applied)
 			if !Promotable(t.Record) {
 				c.excluded[alias] = "its type is " + TypeName(t.Record.GetType()) + " and its promotion rule is " +
@@ -322,6 +325,7 @@ func (c *selection) errantGTIDs(alias string) (certain, possible string) {
 		return cmp.Or(c.originatedOn(alias, least, false), c.foreignGTIDs(alias, least)),
 			c.originatedOn(alias, rest, true)
 	}
+	// No server is known to be in the current term, so nothing is certain to be errant.
 	for _, p := range maybe {
 		if rest, err := without(mine, p); err == nil && possible == "" {
 			possible = c.originatedOn(alias, rest, true)
@@ -443,6 +447,7 @@ func (c *selection) choose(requested string, force bool) (next, from string, err
 	// prefer gives ties to the requested tablet, so if it lost, it is excluded or lacks
 	// transactions.
 	overridesBest := requested != "" && requested != best
+	// With force, the operator's choice stands, and the checks note what may be lost.
 	if overridesBest && force && c.isCandidate(requested) {
 		if err := c.checkEvidence(requested, force); err != nil {
 			return "", "", err
@@ -502,6 +507,7 @@ func (c *selection) catchUpSource(best string, force bool) string {
 		if errant || mayBeErrant || c.unfit(alias).known() {
 			continue
 		}
+		// Force does not help here: if best cannot replicate from the source, the catch-up fails.
 		if can, _ := c.shard.versionsCompatible(alias, []string{best}); can == fact.True {
 			furthest, from = p, alias
 		}
@@ -541,6 +547,8 @@ func (c *selection) prefer(a, b, requested, cell string) bool {
 		}
 		return gtid.Compare(c.applied[a], c.applied[b]) == gtid.Ahead
 	}
+	// a is behind, or the positions cannot be ordered. In the latter case checkComplete refuses the
+	// winner.
 	return false
 }
 
@@ -558,6 +566,7 @@ func (c *selection) withoutErrant(alias string) gtid.Position {
 		return c.received[alias]
 	}
 	errant, err := gtid.Parse(gtid.MySQL, own)
+	// The whole position is the safe fallback, because it only demands more of the new primary.
 	if err != nil {
 		return combined
 	}

@@ -86,10 +86,12 @@ func (c *selection) unfit(alias string) unfitness {
 	if u := t.diverged(c.evidence.Stopped[alias].Fitness); u.known() {
 		return u
 	}
+	// A delayed replica that has applied its whole relay log has nothing left to delay.
 	if u := t.delayed(); u.known() && covers(c.applied[alias], c.all[alias]) != fact.True {
 		return u
 	}
 	r := t.Status.GetReplication()
+	// Such an error, like a duplicate key, shows that the replica's data already differs.
 	if f := flavor.ApplierFailure(r.GetLastSqlErrno()); r.GetApplier() == "No" && f == flavor.Diverged {
 		return unfitness{
 			fmt.Sprintf("its applier stopped with error %d", r.GetLastSqlErrno()),
@@ -103,6 +105,7 @@ func (c *selection) unfit(alias string) unfitness {
 // fit candidate remains.
 func (c *selection) dropUnfit(requested string, force bool) {
 	candidates := slices.DeleteFunc(c.responders(), func(alias string) bool { return c.excluded[alias] != "" })
+	// Excluding all of them would leave a forced failover without a candidate.
 	if force && !slices.ContainsFunc(candidates, func(alias string) bool { return !c.unfit(alias).known() }) {
 		return
 	}
@@ -140,6 +143,8 @@ func (c *selection) checkUnfitAhead(best, alias string, force bool) error {
 func (c *selection) checkRecent(best string, force bool) error {
 	s, old := c.shard, c.shard.Record.GetPrimary()
 	settled := s.Tablets[best].position(c.evidence.Settled)
+	// Under semi-sync, checkEvidence gives a stronger guarantee. An unknown sample passes, or a
+	// control node that has just started could never fail over.
 	if durability.SemiSync(s.Keyspace, s.records(), old) || covers(c.all[best], settled) != fact.False {
 		return nil
 	}

@@ -27,6 +27,7 @@ func (s Shard) maskedErrant(alias string, others []string) string {
 		return ""
 	}
 	for _, mine := range state {
+		// Only the replica's own server ID marks a transaction that was written on it.
 		if mine.Server != sv.GetServerId() {
 			continue
 		}

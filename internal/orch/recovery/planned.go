@@ -23,6 +23,8 @@ func PlanSwitchover(s Shard, requested string, force bool) (Plan, error) {
 		return Plan{}, errcode.Refused(
 			"shard %s has no primary yet; initialize it with \"pelorus shard init\"", s.Path())
 	}
+	// If the topology was restored from an old backup, the record's next term has already been
+	// used.
 	if err := s.CheckRecordCurrent(); err != nil {
 		return Plan{}, err
 	}
@@ -56,6 +58,7 @@ func PlanSwitchover(s Shard, requested string, force bool) (Plan, error) {
 		}
 	}
 	p := s.plan(next, s.Tablets[next].diverged(nil).forcedNotes(next))
+	// This is only a note, because the old primary may be the last server of a rolling upgrade.
 	if ok, why := s.versionsCompatible(next, []string{old}); ok != fact.True {
 		p.Notes = append(p.Notes, why+"; the old primary will not replicate until it is upgraded")
 	}
@@ -83,6 +86,7 @@ func checkPrimary(s Shard, primary Tablet) error {
 			"the primary %s has not applied its whole relay log; \"pelorus status\" shows what blocks it",
 			alias)
 	}
+	// A later term on the agent means that this tablet has already been replaced.
 	term := is(primary.Status.Term, func(v uint64) bool { return v <= s.Record.GetTerm() })
 	return require(term, fmt.Sprintf("%s is primary in term %d", alias, s.Record.GetTerm()), primary)
 }
@@ -101,6 +105,7 @@ func checkSuccessor(s Shard, alias string) error {
 	if ok, why := s.versionsCompatible(alias, s.reachable(alias, s.Record.GetPrimary())); ok != fact.True {
 		return require(ok, fmt.Sprintf("all other replicas can replicate from %s: %s", alias, why), t)
 	}
+	// The comparison of positions below cannot see these on MariaDB.
 	if masked := s.maskedErrant(alias, []string{s.Record.GetPrimary()}); masked != "" {
 		return errcode.Refused(
 			"%s has errant transactions masked by later replication: %s", alias, masked)
@@ -137,6 +142,7 @@ func AheadOfPrimary(s Shard) []string {
 		if !ok || alias == s.Record.GetPrimary() {
 			continue
 		}
+		// Transactions of any other origin are errant, and waiting would not change that.
 		if slices.ContainsFunc(mine.Subtract(theirs).SIDs(), func(id gtid.SID) bool {
 			return id.HasUUID(primary.Status.GetServer().GetServerUuid())
 		}) {
@@ -301,6 +307,7 @@ func (s Shard) externalSource(t Tablet) (fact.Truth, string) {
 	if r == nil {
 		return fact.Unknown, ""
 	}
+	// A source that is configured but stopped delivers nothing that the promotion would end.
 	if runs := fact.And(truth(r.Configured),
 		is(r.Receiver, func(v string) bool { return v != "No" })); runs != fact.True {
 		return runs, ""

@@ -235,7 +235,7 @@ func checkOperatorPolicy(f analysis.Finding, _ time.Time, w *evidence.Snapshot, 
 		case !win.covers(w.Keyspace, w.Shard) || !w.Now.Before(win.Until.Add(l.Skew)):
 		case win.Freeze:
 			return Decision{Reason: win.describe("frozen"), Until: win.Until, BlockedBy: ByWindow}, true
-			// Maintenance suspends repairs, but a failed primary is still replaced.
+		// Maintenance suspends repairs, but a failed primary is still replaced.
 		case f.Action != analysis.EmergencyReparent:
 			return Decision{Reason: win.describe("under maintenance"), Until: win.Until, BlockedBy: ByWindow}, true
 		}
@@ -322,6 +322,7 @@ func checkFailures(
 	var until time.Time
 	next := "an operator must allow another attempt"
 	if len(failures) > 0 && f.Code != analysis.PrimaryAgentDead {
+		// The shift is bounded, so that a long run of failures cannot overflow the delay.
 		until = failures[0].ObservedEnd.Add(min(minRetryDelay<<min(len(failures)-1, maxUnresponsiveFailures),
 			maxRetryDelay))
 		if !w.Now.Before(until) {
@@ -397,6 +398,7 @@ func primaryLacksAcks(w *evidence.Snapshot) bool {
 // emergency. The new primary's processes must be confirmed dead, which rules out overload, and all
 // other tablets must have joined its term.
 func independentFailure(last Attempt, f analysis.Finding, w *evidence.Snapshot) fact.Truth {
+	// The other findings rest on timeouts, which an overload can also cause.
 	certain := f.Code == analysis.PrimaryServerDead || f.Code == analysis.PrimaryProcessesDead
 	joined := []fact.Truth{
 		fact.Of(certain && last.Outcome == Done), fact.Holds(w.Listed), fact.Above(w.Term, last.Term),

@@ -20,6 +20,7 @@ import (
 // it was elected.
 func (c *selection) checkPromotionPosition(best string, force bool) error {
 	old := c.shard.Record.GetPrimary()
+	// The primary's own report is checked first, because the shard record may lack the position.
 	required, advice := c.shard.pendingPrimaryPosition(),
 		"Wait for "+old+" to apply them (\"pelorus status\" shows what blocks it)"
 	if !required.Known() || covers(c.all[best], required) == fact.True {
@@ -58,6 +59,7 @@ func (s Shard) pendingPrimaryPosition() gtid.Position {
 // that only the primary has is accepted.
 func (s Shard) promotionPosition() gtid.Position {
 	in := s.Record.GetPromotionPosition()
+	// A position that is tagged with another term says nothing about this one.
 	if in.GetTerm() != s.Record.GetTerm() || !durability.SemiSync(s.Keyspace, s.records(), s.Record.GetPrimary()) {
 		return gtid.Position{}
 	}
@@ -74,6 +76,8 @@ func (s Shard) promotionPosition() gtid.Position {
 // primary with less.
 func (c *selection) hasPromotionPosition(alias string, required gtid.Position) bool {
 	t, mine := c.shard.Tablets[alias], c.all[alias]
+	// A replica's reported term covers only what it has applied. One that has received all that a
+	// server in the current term has also has the term's first transaction.
 	references, _ := c.referencePositions(alias)
 	if c.shard.reachedCurrentTerm(t) == fact.True || slices.ContainsFunc(references, func(p gtid.Position) bool {
 		return mine.Contains(p).IsTrue()

@@ -117,9 +117,11 @@ func (t Tablet) promotionRank() int {
 // server did not respond. It returns nil if the version is unknown.
 func (t Tablet) version() *flavor.Flavor {
 	text, name := t.Status.GetServer().GetVersion(), t.Status.GetServer().GetFlavor()
+	// The record may predate an upgrade, so it is no substitute for a running server's report.
 	if text == "" && (t.Status == nil || t.Responding() == fact.False) {
 		text, name = t.Record.GetServerVersion(), t.Record.GetFlavor()
 	}
+	// Detect recognizes MariaDB by the version string alone.
 	if name == "mariadb" && !strings.Contains(strings.ToLower(text), "mariadb") {
 		text += "-MariaDB"
 	}
@@ -144,6 +146,7 @@ func (s Shard) versionsCompatible(next string, replicas []string) (fact.Truth, s
 		switch {
 		case source == nil:
 			return fact.Unknown, fmt.Sprintf("the version of %s is not known", next)
+		// The loop continues, because a later replica may make the result certainly false.
 		case mine == nil:
 			ok, why = fact.Unknown, fmt.Sprintf("the version of %s is not known", alias)
 		case !mine.CanReplicateFrom(source):
@@ -254,6 +257,7 @@ const FactUnresponsive = "unresponsive"
 // commits complete promptly.
 func Serves(status *tabletv1.FullStatus, term uint64) fact.Truth {
 	sv := status.GetServer()
+	// A writable server proves little, because its commits may all be waiting for an ACK.
 	if sv == nil || sv.CommitBlockedFor == nil {
 		return fact.Unknown
 	}
@@ -342,6 +346,7 @@ func (s Shard) CheckRecordCurrent() error {
 	var newer string
 	for _, alias := range s.aliases() {
 		switch st := s.Tablets[alias].Status; {
+		// An agent that has not reported a term takes neither side.
 		case st.GetTermPrimary() == "":
 		case st.GetTerm() > s.Record.GetTerm():
 			newer = alias

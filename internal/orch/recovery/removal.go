@@ -14,6 +14,7 @@ import (
 // has all commits. The replicas' statuses must be newer than the primary's.
 func (s Shard) CheckRemovable(alias string) error {
 	old := s.Record.GetPrimary()
+	// A tablet that sends no ACKs cannot be the reason why a client was told of a commit.
 	if old == "" || old == alias || !durability.Acknowledges(s.Tablets[alias].Record) {
 		return nil
 	}

@@ -18,6 +18,7 @@ import (
 func NewRestore(s Shard, previous topov1.TabletType) *topov1.Restore {
 	r := &topov1.Restore{PreviousType: &previous}
 	position := s.Tablets[s.Record.GetPrimary()].Executed()
+	// A tablet that sent no ACKs needs no bound.
 	if position.Known() && durability.Acknowledges(&topov1.Tablet{Type: &previous}) {
 		r.Term, r.Position = proto.Uint64(s.Record.GetTerm()), proto.String(position.String())
 	}
@@ -35,6 +36,7 @@ func (c *selection) checkRestorePositions(best string, force bool) error {
 	for _, alias := range s.aliases() {
 		t := s.Tablets[alias]
 		restore := t.Record.GetRestore()
+		// A record of an earlier term is covered by the promotion position.
 		if restore == nil || !durability.Restoring(t.Record) || restore.GetTerm() != s.Record.GetTerm() {
 			continue
 		}

@@ -51,14 +51,14 @@ func (e TermEnd) Prove() (proof Proof, at time.Time, why string) {
 		return Fenced, time.Time{}, ""
 	case e.Dead:
 		return Dead, time.Time{}, ""
-		// The expiry of a lease proves something only if an agent is alive to fence its server, or
-		// if another process has done that.
+	// The expiry of a lease proves something only if an agent is alive to fence its server, or
+	// if another process has done that.
 	case e.AgentGone == fact.Unknown && !e.RemotelyFenced:
 		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s has not been contacted yet", e.Primary)
 	case e.AgentGone == fact.True && !e.RemotelyFenced:
 		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s is down and its server has not been fenced",
 			e.Primary)
-		// The agent may be paused. Without semi-sync, stopping the receivers does not stop commits.
+	// The agent may be paused. Without semi-sync, stopping the receivers does not stop commits.
 	case e.ServerAlive && !e.RemotelyFenced:
 		return Unproven, time.Time{},
 			fmt.Sprintf("the agent of %s is unreachable, and its server is running unfenced without semi-sync",
@@ -154,6 +154,8 @@ type Waiter struct {
 // Next returns the action for the current progress. For Wait, until is when to call Next again if
 // no evidence arrives, or zero if only new evidence can change the result.
 func (h *Waiter) Next(k Progress, now time.Time) (next WaitAction, until time.Time) {
+	// Revoking the lease fences the primary, so the delay runs only while there is a candidate to
+	// replace it.
 	if k.Refused || !k.OnlyLeaseRemains {
 		h.leaseOnlySince = time.Time{}
 	} else if h.leaseOnlySince.IsZero() {
@@ -172,6 +174,7 @@ func (h *Waiter) Next(k Progress, now time.Time) (next WaitAction, until time.Ti
 	case k.Refused || k.Proof == Unproven:
 		h.readySince = time.Time{}
 		return Wait, time.Time{}
+	// The proof holds only from the time when the lease and the last grant have expired.
 	case now.Before(k.At):
 		h.readySince = time.Time{}
 		return Wait, k.At
@@ -180,6 +183,7 @@ func (h *Waiter) Next(k Progress, now time.Time) (next WaitAction, until time.Ti
 	case h.readySince.IsZero():
 		h.readySince = now
 	}
+	// The evidence is sufficient, but a slow replica may still turn out to be a better candidate.
 	if until = h.readySince.Add(StragglerGracePeriod); now.Before(until) {
 		return Wait, until
 	}

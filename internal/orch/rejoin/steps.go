@@ -97,6 +97,7 @@ func (a *attempt) refresh(ctx context.Context) error {
 	if _, ok := shard.Tablets[a.alias()]; !ok {
 		return a.permanentf("%s no longer has tablet %s", a.path(), a.alias())
 	}
+	// Once the installation has started, the workflow cannot roll back and must finish.
 	if a.primary() == a.alias() && !a.installStarted() {
 		return a.permanentf("cannot replace the data of %s: it is the primary of %s", a.alias(), a.path())
 	}
@@ -121,6 +122,8 @@ func check(ctx context.Context, a *attempt) error {
 			return a.work.Set(factUnneeded, workflow.Flag(true))
 		}
 		f := all[i]
+		// The error is not permanent, because a finding that is unknown now may be confirmed on the
+		// next attempt.
 		if f.Status != analysis.Repair {
 			return fmt.Errorf("%s: %s: %s", f.Code, f.Status, f.Reason)
 		}
@@ -132,6 +135,7 @@ func check(ctx context.Context, a *attempt) error {
 		}
 	}
 	donor, err := recovery.ChooseDonor(a.shard.Shard, a.alias(), a.spec.GetSource())
+	// A busy donor is no obstacle, because the clone step waits for it.
 	if err != nil && !errors.Is(err, recovery.ErrDonorBusy) {
 		return err
 	}
@@ -200,6 +204,7 @@ func setRestore(ctx context.Context, a *attempt) error {
 	if err := a.refresh(ctx); err != nil {
 		return err
 	}
+	// On a retry the record may already say RESTORE, so the first attempt's value must be kept.
 	if _, known := a.work.Facts().Number(factType); !known {
 		typ := a.shard.Tablets[a.alias()].Record.GetType()
 		if typ == topov1.TabletType_TABLET_TYPE_PRIMARY || typ == topov1.TabletType_TABLET_TYPE_UNSPECIFIED {
@@ -208,6 +213,8 @@ func setRestore(ctx context.Context, a *attempt) error {
 		if err := a.work.Set(factType, workflow.Number(int64(typ))); err != nil {
 			return err
 		}
+		// The type must be in the journal before it is overwritten, or a node that takes over could
+		// not restore it.
 		if err := a.work.Save(ctx); err != nil {
 			return err
 		}
@@ -245,6 +252,8 @@ func (a *attempt) takeOutOfService(ctx context.Context) error {
 		}
 	}
 	before, _ := a.work.Facts().Number(factType)
+	// The restore record bounds what this tablet has acknowledged by the primary's position. A
+	// status from before a reparent, or none, gives no such bound.
 	if !a.spec.GetForce() && (now.Record.GetTerm() != a.shard.Record.GetTerm() ||
 		!now.Tablets[now.Record.GetPrimary()].Executed().Known()) {
 		return fmt.Errorf("cannot take %s out of service: the position of the primary %s is not known",
@@ -280,6 +289,7 @@ func (a *attempt) writeType(
 	ctx context.Context, typ topov1.TabletType, restore *topov1.Restore, conds ...topo.Cmp,
 ) error {
 	rec, rev, err := a.deps.Topo.Tablet(ctx, a.spec.GetKeyspace(), a.spec.GetShard(), a.alias())
+	// A retry keeps the restore record of the first attempt.
 	if err != nil || rec.GetType() == typ {
 		return err
 	}
@@ -294,6 +304,8 @@ func copyData(ctx context.Context, a *attempt) error {
 	if err := a.refresh(ctx); err != nil {
 		return err
 	}
+	// The clone has the workflow's ID, so a retry finds one that is still running and does not
+	// start over.
 	if c := a.clone(); c == nil || c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED {
 		donor, err := a.waitForDonor(ctx)
 		if err != nil {
@@ -424,6 +436,7 @@ func install(ctx context.Context, a *attempt) error {
 	}
 	id, discard := a.work.ID(), a.spec.GetForce()
 	err := a.work.Act(ctx, a.alias(), "restart the server on the clone", func(ctx context.Context) error {
+		// An earlier attempt has already made the call, and only the wait remains.
 		if a.installStarted() {
 			return nil
 		}
@@ -437,6 +450,7 @@ func install(ctx context.Context, a *attempt) error {
 		return err
 	}
 	return a.waitForClone(ctx, func(c *tabletv1.CloneStatus) (bool, error) {
+		// The agent has given up on this clone, so there is nothing left to install.
 		if c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED {
 			return false, a.permanentf("%s", c.GetError())
 		}
@@ -489,6 +503,7 @@ func (k kind) installed(ctx context.Context, w *run.Work) fact.Truth {
 	}
 	a.shard = shard
 	shard.PollConcurrently(ctx, discovery.StatusTimeout)
+	// The agent may be installing the clone, so neither a rollback nor the next step is safe yet.
 	if a.status() == nil {
 		return fact.Unknown
 	}
@@ -525,11 +540,13 @@ func join(ctx context.Context, a *attempt) error {
 		if c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_DONE {
 			return true, nil
 		}
+		// stuckReason polls the whole shard, so it runs less often than this callback.
 		if time.Since(checkedAt) < a.deps.StuckTimeout/stuckChecks {
 			return false, nil
 		}
 		checkedAt = time.Now()
 		why := a.stuckReason(ctx)
+		// The reason must persist, because a replica can look stuck while a reparent is running.
 		switch {
 		case why == "":
 			since = time.Time{}

@@ -70,6 +70,8 @@ func promote(ctx context.Context, r *attempt) error {
 
 // setSource points a tablet at the primary and starts any stopped replication threads.
 func setSource(ctx context.Context, r *attempt) error {
+	// An unreported flag counts as set. Restarting the receiver would let it acknowledge commits of
+	// a primary that is being replaced.
 	if rep := r.status().GetReplication(); rep == nil || rep.KeptStopped == nil || rep.GetKeptStopped() {
 		return run.Permanent(errKeptStopped)
 	}
@@ -125,6 +127,7 @@ func fence(ctx context.Context, r *attempt) error {
 			connect.NewRequest(&tabletv1.DemoteRequest{Term: &term, Drain: durationpb.New(0)}))
 		return err
 	}
+	// A dry run lists only the first method, because it cannot know whether that would fail.
 	if !r.agentUnreachable() && try(r.tablet, "fence the server", demote) || r.work.Dry() {
 		return nil
 	}
@@ -179,6 +182,8 @@ func setType(ctx context.Context, r *attempt) error {
 	if err := r.work.Set(factType, workflow.Number(int64(r.shard.Tablets[r.tablet].Record.GetType()))); err != nil {
 		return err
 	}
+	// The original type must be in the journal before it is overwritten, or a node that takes over
+	// could not roll back.
 	if err := r.work.Save(ctx); err != nil {
 		return err
 	}
@@ -209,6 +214,7 @@ func (r *attempt) putType(ctx context.Context, typ topov1.TabletType) error {
 		return err
 	}
 	rec.Type = &typ
+	// The lock condition keeps a node that was paused from changing a type after a later reparent.
 	_, err = r.deps.Topo.PutTablet(ctx, rec, rev, r.work.Fence()...)
 	return err
 }
@@ -217,6 +223,7 @@ func (r *attempt) putType(ctx context.Context, typ topov1.TabletType) error {
 // other tablets agree on them, so the term was not assigned to a different primary.
 func restoreRecord(ctx context.Context, r *attempt) error {
 	record := proto.Clone(r.shard.Record).(*topov1.Shard)
+	// The idle sessions of a switchover belong to the term that is being replaced.
 	record.Term, record.Primary, record.PrimarySince, record.Switchover = r.status().Term, r.status().TermPrimary,
 		timestamppb.Now(), nil
 	what := fmt.Sprintf("term %d, primary %s, instead of term %d, primary %s",

@@ -46,6 +46,7 @@ func (k kind) newAttempt(w *run.Work) (*attempt, error) {
 // refresh rereads the shard and returns the finding being repaired, or nil if it has cleared. It
 // fails permanently if the term has changed since the repair was planned.
 func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
+	// The time is taken before the read, so that the records never seem newer than they are.
 	readAt := time.Now()
 	shard, err := discovery.Refresher{Topo: r.deps.Topo, Agents: r.deps.Agents}.Records(ctx, r.spec.GetKeyspace(),
 		r.spec.GetShard())
@@ -57,6 +58,7 @@ func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
 		r.tablet = primary
 	}
 	switch now := shard.Record.GetTerm(); {
+	// Raising the term is the purpose of this action, so a higher term means that it is done.
 	case r.restoresRecord && now > r.spec.GetTerm():
 		return nil, nil
 	case now != r.spec.GetTerm():
@@ -64,6 +66,7 @@ func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
 			r.spec.GetTerm(), shard.Path(), now))
 	}
 	aliases := []string{r.tablet, primary} // primary last, so that newer transactions do not appear errant
+	// The finding rests on the agreement of all tablets.
 	if r.restoresRecord {
 		aliases = evidence.Aliases(shard.Tablets)
 	}
@@ -74,6 +77,7 @@ func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
 	}
 	reports := map[string]evidence.Observation{}
 	for _, alias := range aliases {
+		// The tablet may be the primary itself.
 		if _, polled := reports[alias]; polled {
 			continue
 		}
@@ -105,6 +109,7 @@ func (r *attempt) pick(list []analysis.Finding) *analysis.Finding {
 	switch i := slices.IndexFunc(matching, repairable); {
 	case i >= 0:
 		return &matching[i]
+	// A finding that is unknown or suppressed has not cleared, so the caller must still see it.
 	case len(matching) > 0:
 		return &matching[0]
 	}
@@ -139,6 +144,7 @@ func (r *attempt) whilePrimaryAlive(ctx context.Context) (context.Context, func(
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+		// A dead host does not close the stream, so silence must end the repair too.
 		idle := time.AfterFunc(evidence.AgentSilenceTimeout, func() { cancel(errPreempted) })
 		defer idle.Stop()
 		stream, err := agent.WatchStatus(ctx, connect.NewRequest(&tabletv1.WatchStatusRequest{}))

@@ -175,6 +175,7 @@ func (k kind) do(ctx context.Context, w *run.Work) error {
 	case f.Status != analysis.Repair:
 		return fmt.Errorf("%s: %s: %s", f.Code, f.Status, f.Reason)
 	}
+	// From here on, only this finding must clear, even if the spec named none.
 	r.code = f.Code
 	w.Note(r.tablet, fmt.Sprintf("%s: %s", f.Code, f.Description))
 	if w.Dry() {
@@ -186,6 +187,8 @@ func (k kind) do(ctx context.Context, w *run.Work) error {
 // applyAndVerify runs the action and waits for the finding to clear. It keeps waiting after a
 // retryable error, because a restarted replication thread briefly still reports its previous error.
 func (r *attempt) applyAndVerify(ctx context.Context) error {
+	// A failed primary must not interrupt fencing. While the record is being restored, it may name
+	// a primary that no longer exists.
 	if !r.ignoresPrimary && !r.restoresRecord {
 		var release func()
 		ctx, release = r.whilePrimaryAlive(ctx)
@@ -221,6 +224,8 @@ func (r *attempt) checkCleared(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
+	// Without its agent, the finding for a remotely fenced server stays unknown and would never
+	// clear.
 	case f == nil, r.remotelyFenced && r.agentUnreachable():
 		return nil
 	}

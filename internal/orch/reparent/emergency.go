@@ -77,6 +77,8 @@ func (j *job) revoke(ctx context.Context, w *run.Work) error {
 	}
 	r := newRevocation(j, w, shard)
 	r.pollStatus(ctx)
+	// Agents may have stored a later term than a restored record shows. The next term would then be
+	// assigned twice.
 	if err := shard.CheckRecordCurrent(); err != nil {
 		return run.Permanent(err)
 	}
@@ -92,6 +94,7 @@ func (j *job) revoke(ctx context.Context, w *run.Work) error {
 	}
 	plan, proof, err := r.perform(ctx)
 	if err != nil {
+		// The policy treats the return of one of these replicas as a reason to try again.
 		return errors.Join(err, w.Set(recovery.FactUnresponsive, workflow.Texts(r.unresponsive())))
 	}
 	// These two proofs last only while the old primary does not acquire its lease again, so the
@@ -104,6 +107,7 @@ func (j *job) revoke(ctx context.Context, w *run.Work) error {
 		leaseRevision = new(int64)
 	}
 	if leaseRevision == nil {
+		// Clear the condition of an earlier attempt, which may have had a different proof.
 		err = w.Set(factLease, nil)
 	} else {
 		err = w.Set(factLease, workflow.Number(*leaseRevision))
@@ -124,6 +128,7 @@ func (r *revocation) recordReceived(p recovery.Plan) error {
 // revokeAgain repeats the revocation on a retry and verifies that it selects the same candidate.
 // Another control node may have changed the shard in between.
 func (j *job) revokeAgain(ctx context.Context, w *run.Work) error {
+	// On the first attempt, the earlier steps' results still hold.
 	if w.Attempt() == 1 {
 		return nil
 	}
@@ -173,6 +178,7 @@ func (j *job) catchUp(ctx context.Context, w *run.Work) error {
 // recordUnresponsive returns err. If err is an RPC error, it also records the given replicas as
 // unresponsive.
 func recordUnresponsive(w *run.Work, err error, replicas ...string) error {
+	// Other errors, such as a failed applier, do not go away when a replica responds again.
 	if _, isRPC := errors.AsType[*connect.Error](err); !isRPC {
 		return err
 	}
@@ -195,6 +201,8 @@ func (j *job) apply(ctx context.Context, w *run.Work, shard *discovery.Shard, ne
 		if waitErr == nil || ctx.Err() != nil {
 			return waitErr
 		}
+		// A slow applier only postpones writes, but a stopped one would never let the new primary
+		// become writable.
 		if why := applierStopReason(ctx, shard, next); why != "" {
 			return run.Permanent(
 				fmt.Errorf("%s is the most advanced replica but cannot apply its relay log: %s; repair it (see "+
@@ -235,6 +243,8 @@ func applierStopReason(ctx context.Context, shard *discovery.Shard, alias string
 	}
 	switch flavor.ApplierFailure(r.GetLastSqlErrno()) {
 	case flavor.NoFailure, flavor.Transient:
+		// A MySQL applier can be started again on its relay log, so the stop is not permanent
+		// there.
 		if resp.Msg.GetStatus().GetServer().GetFlavor() == "mariadb" {
 			return "its applier has stopped, and MariaDB discards the relay log if the applier is started while the " +
 				"receiver is stopped"
@@ -248,6 +258,7 @@ func applierStopReason(ctx context.Context, shard *discovery.Shard, alias string
 // keeps retrying.
 func (j *job) undoCatchUp(ctx context.Context, w *run.Work) error {
 	next, _ := w.Facts().Text(factNew)
+	// Only a candidate that fetched from another replica has changed its source.
 	if _, ok := w.Facts().Text(factCatchUp); !ok {
 		return nil
 	}
@@ -260,6 +271,7 @@ func (j *job) undoCatchUp(ctx context.Context, w *run.Work) error {
 	}
 	old := shard.Record.GetPrimary()
 	source, registered := shard.Tablets[old]
+	// The rollback needs both tablets, and must not override the sources of a later term.
 	if _, ok := shard.Tablets[next]; !ok || !registered || shard.Record.GetTerm() != j.spec.GetTerm() {
 		return nil
 	}
@@ -272,6 +284,7 @@ func (j *job) undoCatchUp(ctx context.Context, w *run.Work) error {
 		}))
 		return err
 	})
+	// An unreachable candidate must not hold up the rollback, which keeps the shard locked.
 	if err != nil && ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -281,6 +294,7 @@ func (j *job) undoCatchUp(ctx context.Context, w *run.Work) error {
 // fetch makes next replicate from the tablet from until it has everything that tablet received. It
 // then stops the receiver of next again.
 func (j *job) fetch(ctx context.Context, shard *discovery.Shard, next, from string) error {
+	// The receiver is already stopped. The call is repeated for the current positions.
 	resp, err := shard.Agent(from).StopReceiver(ctx,
 		connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
 	if err != nil {
@@ -305,6 +319,8 @@ func (j *job) fetch(ctx context.Context, shard *discovery.Shard, next, from stri
 	if err := waitForPosition(ctx, shard, next, combined.String()); err != nil {
 		return err
 	}
+	// SetSource started the receiver. Stopping it returns the candidate to the state that the
+	// revocation left it in.
 	_, err = shard.Agent(next).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
 	return err
 }

@@ -95,6 +95,7 @@ func (j *job) swapChange(ctx context.Context, w *run.Work) (topo.Change, error) 
 // nextRecord returns the shard record for the new term and the revision at which the old one was
 // read. It caches the records for the next step, during which client writes are buffered.
 func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, int64, error) {
+	// A failed attempt must not leave the records of an earlier one for the next step.
 	j.swapCache.Store(nil)
 	next, err := successor(w)
 	if err != nil {
@@ -151,6 +152,7 @@ func (j *job) swapped(ctx context.Context, w *run.Work) fact.Truth {
 	switch {
 	case errors.Is(err, topo.ErrNotFound):
 		return fact.False
+	// The write may have succeeded, and a rollback would then reinstate a deposed primary.
 	case err != nil:
 		return fact.Unknown
 	case record.GetTerm() == j.newTerm(w):
@@ -180,6 +182,8 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 	}
 	shard, err := j.shardAfterSwap(ctx)
 	if errors.Is(err, topo.ErrNotFound) {
+		// The shard was deleted. This step is past the point of no return, so an error would only
+		// be retried.
 		return nil
 	}
 	if err != nil {
@@ -215,6 +219,7 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 	timer := time.AfterFunc(j.RepointTimeout, func() { cancelRepoint(errLeftToAgent) })
 	wg.Wait()
 	timer.Stop()
+	// This node was interrupted, which says nothing about the primary. The step must run again.
 	if err != nil && ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -388,6 +393,7 @@ func (j *job) retype(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	next := shard.Record.GetPrimary()
+	// A dry run has not updated the shard record, which still names the old primary.
 	if w.Dry() {
 		if next, err = successor(w); err != nil {
 			return err
@@ -408,6 +414,7 @@ func (j *job) retype(ctx context.Context, w *run.Work) error {
 		if !differs {
 			continue
 		}
+		// The new primary occurs twice in the list.
 		delete(want, alias)
 		errs = append(errs, j.setType(ctx, w, alias, to))
 	}

@@ -46,6 +46,7 @@ func (j *job) chooseInitial(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	var plan recovery.Plan
+	// Only missing evidence is retried, because a new agent may still be setting up its server.
 	for end := time.Now().Add(setupTimeout); ; {
 		shard.Poll(ctx, discovery.StatusTimeout)
 		plan, err = recovery.PlanInitial(shard.Shard, j.spec.GetNewPrimary(), j.spec.GetForce())

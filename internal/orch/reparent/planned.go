@@ -122,6 +122,7 @@ func waitForPendingCommits(ctx context.Context, shard *discovery.Shard) error {
 // shortens the time for which writes are buffered.
 func (j *job) catchUpBeforeDemote(ctx context.Context, w *run.Work) error {
 	if !w.Dry() && j.spec.GetCause() == "" { // automatic reparents skip the queue; the primary may be fenced
+		// A retry may still have the slot of the previous attempt.
 		j.releaseSlot()
 		j.releaseSlot = j.queue.acquire(ctx)
 	}
@@ -164,6 +165,7 @@ func (j *job) preattach(ctx context.Context, w *run.Work) error {
 	}
 	alias := recovery.ChoosePreattach(shard.Shard, next)
 	if alias == "" {
+		// The step is only an optimization, so it fails only if it was interrupted.
 		return ctx.Err()
 	}
 	j.preattached = j.setSource(bounded, w, shard, alias, next, j.spec.GetTerm()) == nil
@@ -176,6 +178,7 @@ func (j *job) preattach(ctx context.Context, w *run.Work) error {
 
 // undoPreattach points every replica that preattach may have moved back at the old primary.
 func (j *job) undoPreattach(ctx context.Context, w *run.Work) error {
+	// This is the last step of a rollback, and retype, which normally frees the slot, will not run.
 	defer j.releaseSlot()
 	next, err := successor(w)
 	if err != nil {
@@ -270,6 +273,7 @@ func (j *job) fenceByAgent(
 	resp, err := shard.Agent(shard.Record.GetPrimary()).Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{
 		Term: j.spec.Term, Drain: durationpb.New(drain), DeferReplication: &later,
 	}))
+	// A missing position would read as the empty one, which every candidate has reached.
 	if err == nil && resp.Msg.Position == nil {
 		err = errors.New("the agent did not report the final position")
 	}

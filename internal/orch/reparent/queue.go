@@ -43,6 +43,8 @@ func (t plannedQueue) acquire(ctx context.Context) (release func()) {
 	case <-ctx.Done():
 		return func() {}
 	}
+	// The timer and the caller may both free the slot. A second receive would free another
+	// reparent's.
 	free := sync.OnceFunc(func() { <-t.slot })
 	expiry := time.AfterFunc(maxSlotTime, free)
 	return func() {

@@ -59,6 +59,7 @@ func EmergencyTimeout(primary *topov1.Tablet) time.Duration {
 // leaseOf returns the lease TTL that timeouts must allow for. It is at least the default, which
 // also applies to agents that do not publish theirs.
 func leaseOf(t *topov1.Tablet) time.Duration {
+	// The upper bound keeps a bad record from exceeding the timeout of the revoke step.
 	return min(max(time.Duration(t.GetLeaseSeconds())*time.Second, leadership.LeaseTTL), leadership.MaxLeaseTTL)
 }
 
@@ -208,7 +209,7 @@ const (
 	// factLease is the revision of the old lease that the record swap requires. It is absent if the
 	// swap does not depend on the lease.
 	factLease = "lease_revision"
-	// factIdleSessions is the encoded topov1.HandOver of a planned reparent. It is absent if no
+	// factIdleSessions is the encoded topov1.Switchover of a planned reparent. It is absent if no
 	// idle sessions are known.
 	factIdleSessions = "idle_sessions"
 	// factFencedAt is when a writable old primary was fenced remotely, fully or partially. It is

@@ -132,6 +132,8 @@ func (r *revocation) dryRun(ctx context.Context) error {
 		}
 		_ = r.w.Act(ctx, alias, stopDetail, nil)
 		r.ev.Stopped[alias] = recovery.ReportedPosition{Received: rep.Received, Applied: rep.Applied}
+		// As in a real run, a replica that may have lost transactions counts only with what it has
+		// applied.
 		if _, unsure := t.Status.GetUnknowns()["replication.required_position"]; unsure ||
 			rep.GetRequiredPosition() != "" {
 			r.ev.Stopped[alias] = recovery.ReportedPosition{
@@ -155,6 +157,8 @@ func (r *revocation) perform(ctx context.Context) (recovery.Plan, recovery.Proof
 		limit = leaseOf(r.primary) + forcedRevokeMargin
 	}
 	bounded, cancel := context.WithTimeout(ctx, limit)
+	// A primary that can still commit is fenced before the receivers stop. In the other order, its
+	// pending commits would get no ACK and their clients no result.
 	switch {
 	case evidence.StallReason(r.shard.Tablets[r.old].Status) != "": // its commits cannot finish
 	case r.shard.Tablets[r.old].Responding() == fact.True:
@@ -163,6 +167,7 @@ func (r *revocation) perform(ctx context.Context) (recovery.Plan, recovery.Proof
 		r.fenceAgentless(bounded)
 	}
 	var wg sync.WaitGroup
+	// Deferred calls run in reverse order, so the goroutines are canceled before they are awaited.
 	defer wg.Wait()
 	defer cancel()
 	// gather may change r.ev while the goroutines run.
@@ -175,9 +180,11 @@ func (r *revocation) perform(ctx context.Context) (recovery.Plan, recovery.Proof
 	if !r.termEnd.Fenced {
 		wg.Go(func() { r.fence(bounded) })
 		wg.Go(func() { r.watchLease(bounded) })
+		// Without semi-sync, a server that returns can commit although all receivers are stopped.
 		if r.async && r.primary != nil && !r.termEnd.ServerAlive {
 			wg.Go(func() { r.watchHandshake(bounded) })
 		}
+		// pollStatus skipped the probe to save time, but the proof still needs its result.
 		if r.hostKnownDead() {
 			wg.Go(func() {
 				_, update := r.probeHost(bounded)
@@ -265,6 +272,7 @@ func (r *revocation) demoteGracefully(ctx context.Context) {
 		return err
 	})
 	r.fenceAttempted = true
+	// The error is in the journal, and perform goes on to seek the other proofs.
 	if err != nil {
 		return
 	}
@@ -293,6 +301,8 @@ func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *st
 	// Assume the longest possible lease grant unless the agent reports what is left.
 	grantLeft := leadership.GrantTTL
 	err := r.w.Act(ctx, alias, stopDetail, func(ctx context.Context) error {
+		// A fenced primary still serves its binlog, so the replica can fetch the rest before it
+		// stops.
 		if demoted != nil {
 			waitCtx, cancel := context.WithTimeout(ctx, gracefulTimeout)
 			_ = waitForPosition(waitCtx, r.shard, alias, *demoted) // best effort; the reported position decides
@@ -317,6 +327,8 @@ func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *st
 	if err != nil {
 		got.Err = err.Error()
 	}
+	// The grant is counted from the response, which is later than the agent measured it, so it
+	// never seems to end early.
 	revoked := leadership.Revocation{At: time.Now(), GrantRemaining: &grantLeft}
 	known := r.shard.Tablets[alias]
 	if err == nil && known.Status.GetServer().GetVersion() == "" {
@@ -343,6 +355,8 @@ func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *st
 // server. Agents persist the request first and honor it later. They do not make the
 // server writable again in this term, or confirm the primary's leadership.
 func requestPersisted(err error) bool {
+	// The client produces the same codes for a failed connection or its own timeout, when the agent
+	// may have seen nothing.
 	code := connect.CodeOf(err)
 	return connect.IsWireError(err) && (code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded)
 }
@@ -350,8 +364,12 @@ func requestPersisted(err error) bool {
 // watchLease tracks whether the primary lease is held.
 func (r *revocation) watchLease(ctx context.Context) {
 	for rec := range r.Topo.WatchLease(ctx, r.spec.GetKeyspace(), r.spec.GetShard()) {
+		// Both times stay zero while the lease is held, which withdraws the proof if the agent has
+		// reacquired it.
 		var gone, validUntil time.Time
 		if rec == nil {
+			// The record of a revoked lease disappears at once, but its holder may not have
+			// noticed.
 			gone = time.Now()
 			validUntil = gone.Add(r.revokedLeaseValidity(ctx))
 		}
@@ -373,6 +391,7 @@ func (r *revocation) revokedLeaseValidity(ctx context.Context) time.Duration {
 // revokeLease revokes the lease of an unreachable primary that keeps renewing it. The agent fences
 // its server when it notices, and at the latest when the lease would have expired.
 func (r *revocation) revokeLease(ctx context.Context) {
+	// The error is in the journal. If the lease remains, gather asks for another revocation.
 	_ = r.w.Act(ctx, r.old, "revoke its lease, which it keeps renewing while it is unreachable",
 		func(ctx context.Context) error {
 			// The block expires after the reparent, in case no control node lifts it.
@@ -395,6 +414,7 @@ func (r *revocation) pollStatus(ctx context.Context) {
 	if registered && !silent {
 		wg.Go(func() { silent, update = r.probeHost(ctx) })
 	}
+	// The replicas are polled during the probe, so that a silent host adds little delay.
 	r.shard.PollReplicas(ctx, statusTimeout)
 	wg.Wait()
 	update()
@@ -407,6 +427,7 @@ func (r *revocation) pollStatus(ctx context.Context) {
 		r.shard.PollOne(ctx, statusTimeout, r.old)
 	}
 	r.known = r.shard.Shard
+	// Late statuses go into a copy, because other goroutines read r.shard without a lock.
 	r.known.Tablets = maps.Clone(r.shard.Tablets)
 }
 
@@ -437,6 +458,7 @@ func (r *revocation) probeHost(ctx context.Context) (silent bool, update func())
 	alive := <-handshake
 	return silent, func() {
 		r.termEnd.ServerAlive = alive
+		// The result of fence, which has called the agent, takes precedence over this probe.
 		if !alive && r.termEnd.AgentGone == fact.Unknown {
 			r.termEnd.AgentGone = fact.False
 		}
@@ -462,6 +484,8 @@ func (r *revocation) watchHandshake(ctx context.Context) {
 func (r *revocation) fence(ctx context.Context) {
 	primary, registered := r.shard.Tablets[r.old]
 	if !registered {
+		// Without a record there is no address to contact, so only the expiry of the lease can end
+		// the term.
 		r.post(ctx, func() { r.fenceAttempted, r.termEnd.AgentGone = true, fact.False })
 		return
 	}
@@ -490,6 +514,8 @@ func (r *revocation) fence(ctx context.Context) {
 				r.termEnd.Dead, r.leaseRevision = true, revision
 			}
 		})
+		// A remote fence alone is no proof, because a returning agent could undo it, so the
+		// attempts continue.
 		if result == fenced || result == processesDown || retry.Sleep(ctx, retryDelay) != nil {
 			return
 		}
@@ -518,15 +544,16 @@ func (r *revocation) fenceOnce(ctx context.Context, primary *topov1.Tablet) (fen
 	case err == nil:
 		r.w.Note(r.old, "its agent has fenced it")
 		return fenced, &position
-		// The agent has accepted the request, but a running server is not fenced by that alone.
+	// The agent has accepted the request, but a running server is not fenced by that alone.
 	case requestPersisted(err) && !r.serverDown(ctx):
 		return fencePending, nil
 	case requestPersisted(err):
 		r.w.Note(r.old, "its server is down, and its agent will not make it writable again in this term")
 		return fenced, nil
+	// The agent responded but could not persist the demotion, for example on a stalled disk.
 	case connect.IsWireError(err) && r.serverDown(ctx):
 		return downUnpersisted, nil
-		// Only a refused connection shows that no process listens. A timeout may be a partition.
+	// Only a refused connection shows that no process listens. A timeout may be a partition.
 	case !errors.Is(err, syscall.ECONNREFUSED):
 		return agentSilent, nil
 	case r.serverRefuses(ctx, primary):
@@ -571,6 +598,7 @@ func (r *revocation) fenceRemotely(
 				Term: r.spec.Term, Alias: &r.old, GracePeriod: durationpb.New(drainFor),
 			}))
 		if err != nil {
+			// A failed call may have fenced the server in part, which a rollback must undo.
 			r.recordRemoteFence(ctx, wasWritable(err))
 			return false
 		}
@@ -613,9 +641,12 @@ func wasWritable(err error) bool {
 // recordRemoteFence stores in the journal that a writable old primary was fenced remotely, fully or
 // partially. A rollback then unfences it.
 func (r *revocation) recordRemoteFence(ctx context.Context, writable bool) {
+	// A server that was already read-only must stay so after a rollback.
 	if !writable {
 		return
 	}
+	// The fact is saved at once. If this node dies, a repeated fence finds the server read-only and
+	// cannot tell that it was writable.
 	if err := errors.Join(r.w.Set(factFencedAt, workflow.Time(time.Now())), r.w.Save(ctx)); err != nil {
 		r.w.Note(r.old, "failed to record that the server was writable: "+err.Error())
 	}

@@ -61,6 +61,8 @@ func (j *job) rollBack(ctx context.Context, w *run.Work, receivers bool) error {
 	})
 	err = j.rollBackTablets(bounded, w, shard, receivers)
 	wg.Wait()
+	// Only an interrupted rollback is repeated. Agents that missed the call learn of it from the
+	// topology.
 	if err != nil && ctx.Err() != nil {
 		return context.Cause(ctx)
 	}

@@ -55,6 +55,8 @@ func awaitStall(ctx context.Context, shard *discovery.Shard, alias string) strin
 	for retry.Sleep(ctx, stallPollInterval) == nil {
 		bounded, cancel := context.WithTimeout(ctx, timeout)
 		resp, err := shard.Agent(alias).GetFullStatus(bounded, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+		// Only silence counts as a hang. An agent that is dead refuses the connection, and the
+		// step's own calls then fail.
 		silent := bounded.Err() != nil && ctx.Err() == nil
 		cancel()
 		if err == nil {

@@ -137,6 +137,7 @@ func (g *Guard) track(ctx context.Context, s *session) bool {
 				return ctx.Err() != nil
 			}
 			for _, e := range batch {
+				// Only a full check can tell what a deleted stamp or a new State means.
 				if e.Deleted || e.KV.Key == stateKey {
 					return true
 				}
@@ -160,6 +161,8 @@ func (g *Guard) check(ctx context.Context, always bool) (*session, error) {
 		return s, nil
 	}
 	for { // Read fails when ctx is done
+		// The checkpoint is taken before the read. A later one could include writes that the header
+		// does not have yet, and make a healthy store look restored.
 		connections, seen := g.connections(), g.Checkpoint()
 		h, err := Read(ctx, g.store)
 		if err == nil && !h.Suspended() {
@@ -168,6 +171,8 @@ func (g *Guard) check(ctx context.Context, always bool) (*session, error) {
 		if err != nil && !errors.Is(err, topo.ErrConflict) {
 			return nil, err
 		}
+		// After a conflict or a reconnection, the header may describe another state or another
+		// store.
 		if err == nil && connections == g.connections() {
 			return g.install(h, connections), nil
 		}
@@ -200,6 +205,7 @@ func (g *Guard) install(h Header, connections uint64) *session {
 		before = old.header.Phase
 		if old.connections == connections && old.header.State == h.State &&
 			old.header.StateRevision == h.StateRevision {
+			// Nothing has changed, so the requests and watches of the session stay valid.
 			s.ended = old.ended
 		} else {
 			close(old.ended)
@@ -215,6 +221,7 @@ func (g *Guard) install(h Header, connections uint64) *session {
 	if before != Active {
 		g.cfg.Log.Info("topology_resumed", "epoch", h.Epoch)
 	}
+	// Revisions from another cluster or epoch are not comparable, so the checkpoint starts again.
 	if g.seen.Cluster != h.Cluster || g.seen.At.Epoch != h.Epoch {
 		g.seen = Checkpoint{Cluster: h.Cluster, At: topo.Position{Epoch: h.Epoch}}
 	}

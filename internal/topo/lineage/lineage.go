@@ -153,6 +153,7 @@ func (h Header) Lacks(seen Checkpoint) bool {
 // read h. populated means that a shard in the store has a primary.
 func diagnose(seen Checkpoint, h Header, populated bool) Phase {
 	switch {
+	// A process that has seen no cluster has nothing to compare.
 	case seen.Cluster == "":
 		return Active
 	case h.Cluster == "" && populated:

@@ -45,6 +45,8 @@ func (g *Guard) do(ctx context.Context, request func() (revision int64, absent b
 		if result != nil && !errors.Is(result, topo.ErrNotFound) {
 			return result
 		}
+		// A missing record may mean that all keys were deleted, and callers would act on its
+		// absence.
 		if absent {
 			if err := g.confirm(ctx, s); err != nil {
 				return err
@@ -91,6 +93,8 @@ func (g *Guard) List(ctx context.Context, prefix string) (kvs []topo.KV, revisio
 	}
 	if err := g.do(ctx, func() (_ int64, _ bool, err error) {
 		kvs, revision, err = g.store.List(ctx, prefix)
+		// The names are only an index, but an empty list of them would read as a cluster without
+		// keyspaces.
 		return revision, len(kvs) == 0 && (significant(prefix) || prefix == topo.NamesRange), err
 	}); err != nil {
 		return nil, 0, err
@@ -110,6 +114,7 @@ func (g *Guard) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 	}
 	stampKey := ""
 	if s.header.Cluster != "" && max(len(cmps), len(ops)) < maxTxnOps {
+		// The condition keeps the write out of a store that was suspended after the check.
 		cmps = append(slices.Clip(cmps), s.header.Unchanged())
 		if slices.ContainsFunc(ops, func(op topo.Op) bool { return significant(op.Key) }) {
 			stampKey = g.stampKey

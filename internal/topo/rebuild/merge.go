@@ -94,6 +94,8 @@ func merge(src *sources) *Plan {
 		if topo.Classify(key) == topo.ClassShard && kv.ModRevision < src.header.StateRevision {
 			p.doubtful = src.archive == nil && !src.witnessed
 		}
+		// An archive replaces the store's records, except for the tablets, which may have
+		// registered since.
 		if kv.Lease == 0 && (src.archive == nil || topo.Classify(key) == topo.ClassTablet) {
 			p.records[key] = kv
 		}
@@ -116,6 +118,7 @@ func merge(src *sources) *Plan {
 	for _, prefix := range slices.Sorted(maps.Keys(newest)) {
 		p.replaceRange(prefix, newest[prefix])
 	}
+	// Index entries are derived again from the final records.
 	maps.DeleteFunc(p.records, func(key string, _ topo.KV) bool {
 		return topo.Classify(key) == topo.ClassTransient || topo.Classify(key) == topo.ClassIndex
 	})
@@ -130,6 +133,8 @@ func (p *Plan) newestRanges() map[string]topo.Range {
 		if c.Seen.Cluster != cluster {
 			continue
 		}
+		// The tablet saw a write that the store lacks. Its copy is then newer even if other writers
+		// have advanced the store's revision beyond it.
 		diverged := p.src.sharesRevisions(c.Seen.At) && !p.src.header.Contains(c.Seen.Stamp)
 		for prefix, r := range c.Ranges {
 			if !c.Mirrors(prefix) {

@@ -46,6 +46,7 @@ func (p *Plan) prove(statuses map[string]*tabletv1.FullStatus, now time.Time) {
 		}
 		slices.Sort(members[key])
 		p.advanceTerm(key, rec, members[key], statuses, now)
+		// A primary that does not respond may still rely on its lease, which publish must wait out.
 		if statuses[rec.GetPrimary()] == nil {
 			t := decode[topov1.Tablet](p, p.records[topo.TabletKey(rec.GetKeyspace(), rec.GetName(), rec.GetPrimary())])
 			p.leaseTTL = max(p.leaseTTL, time.Duration(t.GetLeaseSeconds())*time.Second)
@@ -104,6 +105,8 @@ func (p *Plan) advanceTerm(
 			p.put(key, rec)
 		}
 	}
+	// An agent can know a term without its primary, so the loop above may have left the record
+	// behind.
 	for _, alias := range members {
 		if s := statuses[alias]; s.GetTerm() > rec.GetTerm() {
 			p.unproven("%s has seen term %d of %s, but no tablet names its primary", alias, s.GetTerm(), path(rec))
@@ -126,7 +129,9 @@ func (p *Plan) settleWorkflows(now time.Time) {
 		}
 		movement, moving := p.records[topo.MovementsRange+w.GetId()]
 		switch {
+		// A journal may resume only if the tablets had a copy of it and nothing is in doubt.
 		case w.GetKind() == verifyKind, moving && p.mirrored[key] && len(p.Unproven) == 0:
+		// The movement still exists, so its workflow is kept for an operator to resume or cancel.
 		case moving && (p.mirrored[key] || movement.ModRevision != 0):
 			if s := w.GetState(); s == workflowv1.State_STATE_RUNNING || s == workflowv1.State_STATE_UNDOING ||
 				s == workflowv1.State_STATE_PENDING {

@@ -38,6 +38,7 @@ func load(ctx context.Context, store topo.Store) (*sources, error) {
 	var staged []byte
 	for _, kv := range kvs {
 		src.stored[kv.Key] = kv
+		// Uploads from before the last change of State may belong to an earlier suspension.
 		if alias, ok := strings.CutPrefix(kv.Key, mirror.UploadsPrefix); ok &&
 			kv.ModRevision > src.header.StateRevision {
 			if c, err := mirror.Decode(kv.Value); err == nil { // otherwise the tablet has not reported
@@ -69,6 +70,7 @@ func stage(ctx context.Context, store topo.Store, src *sources, a *archive.Archi
 			return err
 		}
 	}
+	// The phase changes last, so that an interrupted upload is never decoded.
 	state.Phase = lineage.Imported
 	_, err = h.Write(ctx, store, state)
 	return err
@@ -132,6 +134,7 @@ func (p *Plan) publish(ctx context.Context, store topo.Store, held topo.Cmp) err
 	locks := slices.DeleteFunc(p.src.deletions(topo.LocksRange),
 		func(op topo.Op) bool { return op.Key == held.Key })
 	h := p.src.header
+	// The epoch must exceed every one that a process has seen, even if this node's clock is behind.
 	epoch := max(time.Now().UnixMicro(), h.Epoch+1, p.src.base().Epoch+1)
 	for _, c := range p.src.copies {
 		epoch = max(epoch, c.Seen.At.Epoch+1)
@@ -144,6 +147,7 @@ func (p *Plan) publish(ctx context.Context, store topo.Store, held topo.Cmp) err
 	if err != nil {
 		return err
 	}
+	// The State is written last, so that the topology resumes only when all records are in place.
 	if err := apply(ctx, store, slices.Concat(locks, ops, []topo.Op{resume}), h.Unchanged(), held); err != nil {
 		return err
 	}

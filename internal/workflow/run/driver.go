@@ -280,6 +280,7 @@ func (d *driver) begin(ctx context.Context, wait time.Duration) error {
 
 // acceptIfNewer adopts e if it is newer than the driver's record, and reports whether it did.
 func (d *driver) acceptIfNewer(e topo.WorkflowEntry) bool {
+	// The watch also delivers this driver's own writes, possibly late.
 	if e.Record == nil || e.Revision <= d.entry.Revision {
 		return false
 	}
@@ -378,6 +379,7 @@ func (d *driver) await(
 ) workflow.Outcome {
 	for {
 		select {
+		// Even a canceled step is awaited, so that it cannot overlap its own retry or rollback.
 		case out := <-result:
 			return out
 		case e, ok := <-d.changes:
@@ -428,7 +430,7 @@ func (d *driver) call(ctx context.Context, step Step, run workflow.Run, work *Wo
 		return nil
 	case run.Rollback:
 		return step.Undo(ctx, work)
-		// An earlier attempt may have succeeded without its outcome being recorded.
+	// An earlier attempt may have succeeded without its outcome being recorded.
 	case run.Attempt > 1 && d.checkDone(ctx, step, work).IsTrue():
 		return nil
 	}

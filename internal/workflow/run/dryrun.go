@@ -115,6 +115,7 @@ func dryRun(ctx context.Context, w *workflowv1.Workflow, op Operation) ([]*workf
 			steps[i].LastError = proto.String(err.Error())
 			return steps[:i+1], err
 		}
+		// Later steps read the facts of earlier ones, as in a real run.
 		if w.Facts == nil && len(out.Facts) > 0 {
 			w.Facts = workflow.Facts{}
 		}

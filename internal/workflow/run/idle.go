@@ -37,6 +37,7 @@ func (s *idleTracker) observePoll(open []topo.WorkflowEntry, now time.Time) {
 	for _, e := range open {
 		id, written := e.Record.GetId(), e.Record.GetUpdatedAt().AsTime()
 		prev, ok := s.writes[id]
+		// A write that is first seen after a gap in the polls may be much older than it appears.
 		if !ok || !prev.written.Equal(written) {
 			prev = observedWrite{written: written, firstSeen: now, known: s.polledRecently(now)}
 		}

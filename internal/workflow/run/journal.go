@@ -124,6 +124,8 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 		case errors.As(err, &claimed):
 			return errcode.New(errcode.WorkflowConflict, claimed.Claim, claimed.Holder)
 		case errors.Is(err, topo.ErrConflict):
+			// Only after a lost response can the existing record be this call's own. The creation
+			// time tells it from another workflow with the same ID.
 			if now, readErr := j.Get(ctx, w.GetId()); ambiguous && readErr == nil &&
 				now.GetCreatedAt().AsTime().Equal(w.GetCreatedAt().AsTime()) {
 				return nil
@@ -291,6 +293,8 @@ func (j *Journal) write(
 func (j *Journal) resolveFailedWrite(
 	ctx context.Context, at topo.WorkflowEntry, wanted *workflowv1.Workflow, failure error,
 ) (topo.WorkflowEntry, bool, error) {
+	// A conflict is certain to have changed nothing. After any other error the write may have been
+	// committed.
 	ambiguous := !errors.Is(failure, topo.ErrConflict)
 	if ambiguous && ctx.Err() == nil {
 		j.log.Warn("workflow record write has an unknown result; retrying", "workflow", at.Record.GetId(),
@@ -304,6 +308,7 @@ func (j *Journal) resolveFailedWrite(
 		}
 		w, rev, err := j.topo.Workflow(ctx, at.Record.GetId())
 		if errors.Is(err, topo.ErrNotFound) {
+			// The write that was lost may be the one that finished the workflow.
 			if w, err = j.finalRecord(ctx, at.Record); err == nil && proto.Equal(w, wanted) {
 				return topo.WorkflowEntry{Record: w}, true, nil
 			}
@@ -323,6 +328,8 @@ func (j *Journal) resolveFailedWrite(
 		case rev == at.Revision && errors.Is(failure, topo.ErrConflict):
 			return now, false, errLocksLost // the record is unchanged, so a lock comparison failed
 		}
+		// A delayed write is harmless: it and the retry compare the same revision, so at most one
+		// commits.
 		return now, false, nil
 	}
 }

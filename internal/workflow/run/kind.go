@@ -134,6 +134,7 @@ func (k kinds) operation(w *workflowv1.Workflow, name string, args *anypb.Any) (
 	if err != nil {
 		return Operation{}, err
 	}
+	// All nodes acquire the locks in the same order, which prevents deadlocks.
 	op.Locks = slices.Compact(slices.Sorted(slices.Values(op.Locks)))
 	if len(op.Locks) == 0 {
 		op.Locks = []string{WorkflowLock(w.GetId())}
@@ -203,6 +204,7 @@ func (o Operation) plan(
 	if limit == 0 {
 		limit = o.Timeout
 	}
+	// A deadline triggers a rollback, which a cancel operation does not have.
 	if limit > 0 && !o.Cancels {
 		out.Deadline = now.Add(limit)
 	}

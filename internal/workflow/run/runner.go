@@ -227,6 +227,8 @@ func (r *Runner) spawn(w *workflowv1.Workflow) {
 	if r.base == nil && len(r.queued) < r.cfg.MaxActive {
 		r.queued = append(r.queued, w)
 	}
+	// The classes are limited separately, so that long workflows cannot keep a failover from
+	// starting.
 	sameClass := 0
 	for _, t := range r.active {
 		if t.recovery == newTask.recovery {
@@ -234,6 +236,7 @@ func (r *Runner) spawn(w *workflowv1.Workflow) {
 		}
 	}
 	if r.base == nil || sameClass >= r.cfg.MaxActive {
+		// The workflow stays in the journal, where a later poll finds it.
 		return
 	}
 	ctx := r.base
@@ -241,6 +244,8 @@ func (r *Runner) spawn(w *workflowv1.Workflow) {
 	r.wg.Go(func() {
 		for {
 			r.drive(ctx, id)
+			// The flag is checked and the task removed under one lock, so that no request falls in
+			// between.
 			r.mu.Lock()
 			if !newTask.rerun || ctx.Err() != nil {
 				delete(r.active, id)
@@ -323,7 +328,7 @@ func pack(m proto.Message) (*anypb.Any, error) {
 }
 
 // Begin records a workflow and returns while it runs in the background. It fails with
-// WorkflowClaimed if another workflow holds one of the claims, and with RecordExists if an open
+// WorkflowConflict if another workflow holds one of the claims, and with RecordExists if an open
 // workflow has the same ID.
 func (r *Runner) Begin(ctx context.Context, req Request) (*workflowv1.Workflow, error) {
 	now := time.Now()
@@ -340,6 +345,7 @@ func (r *Runner) Begin(ctx context.Context, req Request) (*workflowv1.Workflow, 
 			return nil, fmt.Errorf("workflow %s was not started: %w", req.ID, err)
 		}
 	}
+	// The precondition comes after Admit, whose hooks can take long enough for it to change.
 	if req.Precondition != nil {
 		if err := req.Precondition(); err != nil {
 			return nil, fmt.Errorf("workflow %s was not started: %w", req.ID, err)
@@ -416,6 +422,8 @@ func (r *Runner) Cancel(ctx context.Context, id string, args proto.Message, by s
 	w, err := r.change(ctx, id, func(w *workflowv1.Workflow) (workflow.Event, error) {
 		return r.cancelEvent(w, packed, by)
 	})
+	// A workflow that has already been rolled back is what the caller wanted, which makes the call
+	// idempotent.
 	if s := w.GetState(); s == workflowv1.State_STATE_CANCELLED || s == workflowv1.State_STATE_FAILED {
 		return w, nil
 	}
@@ -427,6 +435,7 @@ func (r *Runner) cancelEvent(w *workflowv1.Workflow, packed *anypb.Any, by strin
 	if w.GetState() == workflowv1.State_STATE_IDLE && w.GetCancelling() == nil {
 		return r.start(w, CancelOperation, packed, by, 0)
 	}
+	// A node that does not know the kind can still record the request for one that does.
 	if r.kinds[w.GetKind()] == nil {
 		return workflow.Cancel{By: by, Args: packed}, nil
 	}

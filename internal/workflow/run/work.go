@@ -159,6 +159,8 @@ func (w *Work) Explain(e *workflowv1.Evidence) {
 // Act calls fn to change one target and records the result. A dry run only records the intended
 // action. The returned error is prefixed with the target.
 func (w *Work) Act(ctx context.Context, target, detail string, fn func(ctx context.Context) error) error {
+	// The part is added first, so that concurrent actions are listed in the order in which they
+	// began.
 	part := &workflowv1.Part{Target: &target, Detail: &detail}
 	w.mu.Lock()
 	w.parts = append(w.parts, part)
@@ -229,6 +231,7 @@ func (w *Work) Each(
 				grace = timer.C
 			}
 		case <-grace:
+			// The loop goes on, so that no call is still running when Each returns.
 			cancel()
 		}
 	}

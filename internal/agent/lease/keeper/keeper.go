@@ -149,6 +149,7 @@ func (k *Keeper) Lapsed(term uint64) bool {
 func (k *Keeper) Await(ctx context.Context, term uint64) error {
 	for {
 		k.mu.Lock()
+		// Both are read under one lock, so that a change in between cannot be missed.
 		holds, changed := k.core.Holds(k.cfg.Now(), term), k.changed
 		k.mu.Unlock()
 		if holds {
@@ -214,6 +215,7 @@ func (k *Keeper) tickLoop(ctx context.Context) {
 		k.mu.Unlock()
 		for _, a := range grantRequests {
 			for _, alias := range a.Aliases {
+				// One slow peer must delay neither the others nor the tick that fences the server.
 				go k.requestGrant(ctx, a.Term, alias)
 			}
 		}
@@ -239,6 +241,7 @@ func (k *Keeper) tickLoop(ctx context.Context) {
 // requestGrant requests a grant from one tablet. At most grantRequestTimeout/lease.RetryInterval
 // requests per tablet are in flight.
 func (k *Keeper) requestGrant(ctx context.Context, term uint64, alias string) {
+	// The peer's grant starts later than this, so it never ends earlier than this tablet assumes.
 	sent := k.cfg.Now()
 	ctx, cancel := context.WithTimeout(ctx, grantRequestTimeout)
 	defer cancel()
@@ -291,6 +294,7 @@ func (k *Keeper) request(ctx context.Context, action lease.Action) {
 			return
 		}
 	}
+	// A request that hangs must leave time for another attempt before the lease expires.
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.Lease/3)
 	defer cancel()
 	sent := k.cfg.Now()
@@ -305,6 +309,8 @@ func (k *Keeper) request(ctx context.Context, action lease.Action) {
 			k.step(lease.Renewed{Attempt: a.Attempt, Sent: sent})
 		case errors.Is(err, topo.ErrDeposed):
 			k.step(lease.Denied{Attempt: a.Attempt, Deposed: true, Reason: err.Error()})
+		// The topology responded, so these must not count as an outage, in which grants replace the
+		// lease.
 		case errors.Is(err, topo.ErrLeaseRevoked), errors.Is(err, topo.ErrTermNotStarted),
 			errors.Is(err, topo.ErrConflict), errors.Is(err, topo.ErrNotFound):
 			if k.refusal != err.Error() {
@@ -352,6 +358,7 @@ func (k *Keeper) markReachable() {
 
 // acquire creates a topology lease and attaches the shard's lease key to it.
 func (k *Keeper) acquire(ctx context.Context, term uint64) error {
+	// The lease of an earlier attempt may still hold the key.
 	k.release(ctx)
 	id, err := k.cfg.Topo.Grant(ctx, k.cfg.Lease)
 	if err != nil {
