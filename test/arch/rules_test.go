@@ -37,7 +37,8 @@ var pure = []string{
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact", "internal/sql/planner",
 	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership", "internal/topo/acl",
 	"internal/privilege", "internal/redo", "internal/workflow", "internal/move", "internal/backup/cut",
-	"internal/gateway/rewrite", "internal/agent/lease", "internal/control/doctor",
+	"internal/gateway/rewrite", "internal/agent/lease", "internal/agent/suspend",
+	"internal/control/doctor",
 	"internal/orch/evidence", "internal/orch/analysis", "internal/orch/recovery", "internal/orch/decision",
 	"internal/orch/policy",
 }

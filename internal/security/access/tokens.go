@@ -36,7 +36,7 @@ func OpenTokens(accessFile, tokenFile string, log *slog.Logger) (*Tokens, error)
 	if accessFile == "" && tokenFile == "" {
 		return nil, nil
 	}
-	// Whoever can write the file can add an admin token.
+	// A caller who can write the file can add an admin token.
 	if st, err := os.Stat(accessFile); err == nil && st.Mode()&0o002 != 0 {
 		return nil, fmt.Errorf("all users can write the access file %s; run chmod 600 on it", accessFile)
 	}

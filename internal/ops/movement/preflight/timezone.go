@@ -4,13 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // checkTimeZoneDependence rejects tables that store or index a value derived from a TIMESTAMP, such
@@ -32,31 +33,30 @@ func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, database st
 					"rows are moved in UTC",
 				"convert the TIMESTAMP to DATETIME, or make the generated column VIRTUAL and remove it from all keys"))
 		}
-		var timestamps []string
+		zoned := zoneColumns{mode: parse.Mode{MariaDB: conn.IsMariaDB()}}
 		for _, c := range t.Columns {
 			if c.Base == "timestamp" && c.Generated == "" {
-				timestamps = append(timestamps, c.Name)
+				zoned.timestamps = append(zoned.timestamps, c.Name)
 			}
 		}
 		// A generated column can use only the generated columns before it, so one pass finds all.
-		var derived []string
 		for _, c := range t.Columns {
 			if c.Generated == "" {
 				continue
 			}
 			// A generated TIMESTAMP is converted from the session's time zone, whatever it is made
 			// of.
-			if c.Base != "timestamp" && !dependsOnTimeZone(c.Generated, timestamps, derived) {
+			if c.Base != "timestamp" && !zoned.affect(c.Generated, false) {
 				continue
 			}
-			derived = append(derived, c.Name)
+			zoned.derived = append(zoned.derived, c.Name)
 			if c.Stored {
 				refuse("column " + c.Name)
 			}
 		}
 		// An index stores the values of a virtual column.
 		isDerived := func(p catalog.IndexPart) bool {
-			return slices.Contains(derived, p.Column) || dependsOnTimeZone(p.Expression, timestamps, derived)
+			return slices.Contains(zoned.derived, p.Column) || zoned.affect(p.Expression, false)
 		}
 		for _, x := range t.Indexes {
 			if slices.ContainsFunc(x.Parts, isDerived) {
@@ -64,7 +64,8 @@ func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, database st
 			}
 		}
 		for _, check := range checks {
-			if check[0].String() == t.Name && constraintDependsOnTimeZone(check[2].String(), timestamps, derived) {
+			clause := infoschema.Expression(check[2].String(), conn.IsMariaDB())
+			if check[0].String() == t.Name && zoned.affect(clause, true) {
 				errs = append(errs, Obstacle(fmt.Sprintf("CHECK constraint %s of table %s", check[1], t.Name),
 					"it evaluates a TIMESTAMP in the writer's time zone and could reject rows, which are moved in UTC",
 					"convert the TIMESTAMP to DATETIME or drop the constraint"))
@@ -88,42 +89,53 @@ func enforcedChecksSQL(mariaDB bool, database string) string {
 		"= 'YES' AND table_schema = " + value.String(database) + " */"
 }
 
-// columnComparison matches a plain comparison of two columns, as the server prints it.
-var columnComparison = regexp.MustCompile("^(`[^`]+`) (?:=|<>|<|<=|>|>=) (`[^`]+`)$")
-
-// constraintDependsOnTimeZone is like dependsOnTimeZone but allows comparisons of two TIMESTAMP
-// columns, whose order is the same in every time zone.
-func constraintDependsOnTimeZone(expression string, timestamps, derived []string) bool {
-	isTime := func(name string) bool {
-		return slices.ContainsFunc(timestamps, func(t string) bool { return strings.EqualFold(value.Ident(t), name) })
-	}
-	for _, all := range strings.Split(expression, " or ") {
-		for _, term := range strings.Split(all, " and ") {
-			operands := columnComparison.FindStringSubmatch(strings.Trim(term, "()"))
-			comparesTimestamps := operands != nil && isTime(operands[1]) && isTime(operands[2])
-			if !comparesTimestamps && dependsOnTimeZone(term, timestamps, derived) {
-				return true
-			}
-		}
-	}
-	return false
+// zoneColumns are the columns of a table whose values depend on the session's time zone.
+type zoneColumns struct {
+	mode parse.Mode
+	// timestamps are the TIMESTAMP columns, and derived the generated columns computed from them.
+	timestamps, derived []string
 }
 
-// dependsOnTimeZone reports whether an expression, as the server prints it, depends on the session
-// time zone. timestamps lists the TIMESTAMP columns, and derived the columns that already depend on
-// it.
-func dependsOnTimeZone(expression string, timestamps, derived []string) bool {
-	text := strings.ToLower(expression)
-	for _, t := range timestamps {
-		name := strings.ToLower(value.Ident(t))
-		for _, safe := range []string{
-			"unix_timestamp(" + name + ")", name + " is null", name + " is not null", name + " at time zone",
-		} {
-			text = strings.ReplaceAll(text, safe, "")
-		}
+// affect reports whether an expression depends on the session's time zone. In a constraint, two
+// TIMESTAMP columns may be compared, because their order is the same in every time zone.
+func (z zoneColumns) affect(expression string, constraint bool) bool {
+	if expression == "" {
+		return false
 	}
-	return strings.Contains(text, "unix_timestamp(") || strings.Contains(text, "from_unixtime(") ||
-		slices.ContainsFunc(slices.Concat(timestamps, derived), func(c string) bool {
-			return strings.Contains(text, strings.ToLower(value.Ident(c)))
-		})
+	src := []byte("SELECT " + expression)
+	stmt, err := parse.Parse(src, z.mode)
+	if err != nil {
+		return len(z.timestamps)+len(z.derived) > 0 // it may use any column
+	}
+	depends := false
+	parse.Walk(stmt, func(n parse.Node) bool {
+		switch n := n.(type) {
+		case *parse.ColumnRef:
+			depends = depends || z.isTimestamp(n) || namesOneOf(n, z.derived)
+		case *parse.IsExpr:
+			return n.What != "NULL" || !z.isTimestamp(n.Expr)
+		case *parse.Binary:
+			compares := slices.Contains([]string{"=", "<>", "<", "<=", ">", ">="}, n.Op)
+			ofTimestamps := z.isTimestamp(n.Left) && z.isTimestamp(n.Right)
+			return !constraint || !compares || !ofTimestamps
+		case *parse.FuncCall:
+			// UNIX_TIMESTAMP(ts) and CAST(ts AT TIME ZONE ...) read the stored instant itself.
+			if len(n.Args) == 1 && z.isTimestamp(n.Args[0]) {
+				rest := parse.Lexemes(src[n.Args[0].Range().End:n.End], z.mode)
+				return n.Name != "UNIX_TIMESTAMP" && !rest.Starts("AT", "TIME", "ZONE")
+			}
+			// On any other value, these convert between an instant and a local time.
+			depends = depends || n.Name == "UNIX_TIMESTAMP" || n.Name == "FROM_UNIXTIME"
+		}
+		return true
+	})
+	return depends
+}
+
+func (z zoneColumns) isTimestamp(e parse.Expr) bool { return namesOneOf(e, z.timestamps) }
+
+// namesOneOf reports whether e is a reference to one of the columns.
+func namesOneOf(e parse.Expr, columns []string) bool {
+	ref, ok := e.(*parse.ColumnRef)
+	return ok && slices.ContainsFunc(columns, func(name string) bool { return strings.EqualFold(name, ref.Name.Name) })
 }

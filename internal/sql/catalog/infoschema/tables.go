@@ -125,10 +125,12 @@ func (l *tableReader) defaultOf(kind value.Kind, text, extra string) (sql string
 	return value.String(text), false
 }
 
-// expression undoes MySQL's encoding of an expression. The server adds a level of backslash
-// escapes, and returns each byte of a multibyte character as a character of its own.
-func (l *tableReader) expression(text string) string {
-	if l.mariaDB || text == "" {
+func (l *tableReader) expression(text string) string { return Expression(text, l.mariaDB) }
+
+// Expression returns the SQL of an expression that information_schema reports. MySQL adds a level
+// of backslash escapes, and returns each byte of a multibyte character as a character of its own.
+func Expression(text string, mariaDB bool) string {
+	if mariaDB || text == "" {
 		return text
 	}
 	if raw, err := charmap.ISO8859_1.NewEncoder().String(text); err == nil && utf8.ValidString(raw) {
