@@ -2,19 +2,24 @@ package move
 
 import "strings"
 
-// Mentions reports whether a statement contains a table or database name as a whole word.
+// Mentions reports whether text contains a table or database name as a whole word. It also matches
+// in strings and comments. Use it only for text that has no syntax tree, such as dynamic SQL or a
+// truncated line of the process list, and only where a false match is safe.
 func Mentions(text, name string) bool {
+	if name == "" {
+		return false
+	}
 	text, name = strings.ToLower(text), strings.ToLower(name)
-	for rest := text; ; {
-		i := strings.Index(rest, name)
+	for from := 0; ; {
+		i := strings.Index(text[from:], name)
 		if i < 0 {
 			return false
 		}
-		before, after := rest[:i], rest[i+len(name):]
-		if !endsInWord(before) && !beginsWithWord(after) {
+		start := from + i
+		if !endsInWord(text[:start]) && !beginsWithWord(text[start+len(name):]) {
 			return true
 		}
-		rest = after
+		from = start + 1
 	}
 }
 

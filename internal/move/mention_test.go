@@ -16,9 +16,13 @@ func TestMentions(t *testing.T) {
 		{"TRUNCATE item", true}, {"item", true},
 		{"ALTER TABLE items ADD x INT", false}, {"CREATE TABLE my_item (item_id INT)", false},
 		{"CREATE TABLE items (item INT)", true}, {"", false}, {"CREATE TABLE éitem (a INT)", false},
+		{"DROP TABLE itemitem", false},
 	} {
 		if got := move.Mentions(c.text, "item"); got != c.want {
 			t.Errorf("%q: %v", c.text, got)
 		}
+	}
+	if move.Mentions("DROP TABLE item", "") {
+		t.Error("the empty name is mentioned")
 	}
 }

@@ -140,7 +140,10 @@ func (s *Snapshot) Statement(database, text string) {
 		return
 	}
 	// An ALTER TABLE also names a second table if it exchanges a partition.
-	renames := ddl.Verb == "RENAME" || ddl.Verb == "ALTER" && move.Mentions(text, "RENAME")
+	renames := ddl.Verb == "RENAME" || slices.ContainsFunc(ddl.Clauses, func(c parse.AlterClause) bool {
+		_, ok := c.(*parse.RenameTableClause)
+		return ok
+	})
 	if !renames {
 		return
 	}
