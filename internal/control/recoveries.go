@@ -148,7 +148,8 @@ func summarizeRecovery(e topo.WorkflowEntry, spec *orchv1.RecoverySpec, orchPoli
 		r.Reason = &closed
 	}
 	if w.GetState() == workflowv1.State_STATE_FAILED {
-		r.Acknowledged = proto.Bool(policy.Acknowledged(orchPolicy, spec.GetKeyspace(), spec.GetShard(), e.Revision))
+		r.Acknowledged = proto.Bool(policy.Acknowledged(orchPolicy, spec.GetKeyspace(), spec.GetShard(), e.Revision,
+			w.GetUpdatedAt().AsTime()))
 	}
 	return r
 }
@@ -208,13 +209,17 @@ func (s OrchestratorService) AcknowledgeRecovery(
 		return nil, errcode.New(errcode.RefusedByState,
 			"no recovery of "+keyspace+"/"+shard+" has failed since the last acknowledgement")
 	}
-	var newest int64
+	now, newest := s.Now(), int64(0)
 	for _, r := range failed {
 		newest = max(newest, r.revision)
+		if ended := r.GetEndedAt().AsTime(); !now.After(ended) {
+			// The writer's clock is ahead, and times are compared after a rebuild of the topology.
+			now = ended.Add(time.Millisecond)
+		}
 	}
 	var cleared *orchv1.Acknowledgement
 	err = s.Topo.UpdatePolicy(ctx, func(p *orchv1.Policy) (err error) {
-		cleared, err = policy.Acknowledge(p, keyspace, shard, req.Msg.GetBy(), newest, s.Now())
+		cleared, err = policy.Acknowledge(p, keyspace, shard, req.Msg.GetBy(), newest, now)
 		return err
 	})
 	if err != nil {

@@ -229,7 +229,7 @@ func Prepare(ctx context.Context, server *mysqld.Server, dir string) (position s
 	output := &prose.Tail{Limit: maxToolOutput}
 	cmd := exec.CommandContext(ctx, tool, "--no-defaults", "--prepare", "--target-dir="+dir)
 	cmd.Stdout, cmd.Stderr = output, output
-	if err := cmd.Run(); err != nil || !strings.Contains(output.String(), backupSuccessMarker) {
+	if err := runBackupTool(cmd, output); err != nil {
 		return "", fmt.Errorf("%s: %w: %s", tool, err, output)
 	}
 	if err := server.RollBackPrepared(ctx, dir, dir+".tmp"); err != nil {
@@ -314,8 +314,19 @@ func (d *Donor) Send(ctx context.Context, to io.Writer) error {
 		to, func() { cancel(fmt.Errorf("the recipient made %w for %s", errStalled, sendTimeout)) },
 	}
 	cmd.Stderr = output
-	if err := cmd.Run(); err != nil || !strings.Contains(output.String(), backupSuccessMarker) {
+	if err := runBackupTool(cmd, output); err != nil {
 		return fmt.Errorf("back up the server: %w: %s", errors.Join(context.Cause(ctx), err), output)
+	}
+	return nil
+}
+
+// runBackupTool runs mariadb-backup, whose exit status alone does not prove that it has finished.
+func runBackupTool(cmd *exec.Cmd, output fmt.Stringer) error {
+	if err := cmd.Run(); err != nil {
+		return err
+	}
+	if !strings.Contains(output.String(), backupSuccessMarker) {
+		return errors.New("the tool exited without reporting success")
 	}
 	return nil
 }

@@ -208,7 +208,7 @@ func (b *History) Past(keyspace, shard string, rec *orchv1.Policy) []recovery.At
 	}
 	out := slices.Clone(p.past)
 	for i := range out {
-		out[i].Acknowledged = Acknowledged(rec, keyspace, shard, out[i].Order)
+		out[i].Acknowledged = Acknowledged(rec, keyspace, shard, out[i].Order, out[i].Ended)
 	}
 	return out
 }

@@ -147,9 +147,17 @@ func Acknowledge(
 }
 
 // Acknowledged reports whether the failure recorded at the given revision has been acknowledged.
-func Acknowledged(p *orchv1.Policy, keyspace, shard string, revision int64) bool {
+// The end time, on the writer's clock, is used only for acknowledgements without a revision. A
+// rebuild of the topology removes the revisions, because those of the new etcd are unrelated.
+func Acknowledged(p *orchv1.Policy, keyspace, shard string, revision int64, ended time.Time) bool {
 	return slices.ContainsFunc(p.GetAcknowledgements(), func(c *orchv1.Acknowledgement) bool {
-		return c.GetKeyspace() == keyspace && c.GetShard() == shard && revision <= c.GetRevision()
+		if c.GetKeyspace() != keyspace || c.GetShard() != shard {
+			return false
+		}
+		if c.Revision != nil {
+			return revision <= c.GetRevision()
+		}
+		return c.GetAt().AsTime().After(ended)
 	})
 }
 

@@ -175,15 +175,25 @@ func TestAcknowledge(t *testing.T) {
 	if _, err := policy.Acknowledge(p, "shop", "-80", "ann", 17, now); err != nil {
 		t.Fatal(err)
 	}
+	rebuilt := proto.CloneOf(p)
+	rebuilt.Acknowledgements[0].Revision = nil
+	const skew = 10 * time.Minute
 	for _, tt := range []struct {
-		name, shard string
-		revision    int64
-		want        bool
+		name     string
+		policy   *orchv1.Policy
+		shard    string
+		revision int64
+		ended    time.Time
+		want     bool
 	}{
-		{"earlier failure", "-80", 16, true}, {"the same failure", "-80", 17, true},
-		{"later failure", "-80", 18, false}, {"different shard", "80-", 17, false},
+		{"acknowledged", p, "-80", 17, now, true},
+		{"acknowledged, writer's clock is ahead", p, "-80", 17, now.Add(skew), true},
+		{"later failure, writer's clock is behind", p, "-80", 18, now.Add(-skew), false},
+		{"different shard", p, "80-", 17, now.Add(-skew), false},
+		{"after a rebuild, earlier failure", rebuilt, "-80", 18, now.Add(-skew), true},
+		{"after a rebuild, later failure", rebuilt, "-80", 17, now, false},
 	} {
-		if got := policy.Acknowledged(p, "shop", tt.shard, tt.revision); got != tt.want {
+		if got := policy.Acknowledged(tt.policy, "shop", tt.shard, tt.revision, tt.ended); got != tt.want {
 			t.Errorf("%s: Acknowledged() = %v", tt.name, got)
 		}
 	}
