@@ -78,7 +78,14 @@ func TestDisaster(t *testing.T) {
 		old := f.primary(bank.Keyspace, "80-")
 		f.Kill("tablet-" + old)
 		f.Kill("mysqld-" + old)
-		f.run("reparent emergency bank/80-")
+		// The orchestrator may start the failover first, and the command is then refused.
+		_, refusal := f.Try("reparent", "emergency", "bank/80-")
+		f.WaitFor("a new primary", func() error {
+			if f.primary(bank.Keyspace, "80-") == old {
+				return fmt.Errorf("%s is still primary; the command gave: %v", old, refusal)
+			}
+			return nil
+		})
 		f.run("local restart --dir " + f.Dir + " tablet-" + old)
 		load.WaitProgress(f.Cluster)
 		bounds = append(bounds, time.Now())
