@@ -81,7 +81,7 @@ func (a *autoValues) hasCounter() bool { return a != nil && a.table.AutoIncremen
 // none.
 func (a *autoValues) next(ctx context.Context, given vindex.Value) (_ vindex.Value, generated bool, err error) {
 	a.seenRows++
-	a.beforeRow = a.autoPosition
+	a.beforeRow = a.autoPosition // restored if the row is skipped
 	// InnoDB counts every row against its estimate, whether or not it gets a generated value.
 	defer func() { a.expectedRows -= min(a.expectedRows, 1) }()
 
@@ -101,6 +101,7 @@ func (a *autoValues) next(ctx context.Context, given vindex.Value) (_ vindex.Val
 	}
 	if !wantsValue {
 		// In VALUES (100), (NULL), the second row gets 101. A negative value has no such effect.
+		// Only a counter imitates this. A Vitess sequence ignores the values that clients give.
 		whole, _, _ := strings.Cut(string(stored.Raw), ".")
 		if id, err := strconv.ParseUint(whole, 10, 64); err == nil && a.hasCounter() {
 			a.used = max(a.used, id)

@@ -335,7 +335,9 @@ func (ins *inserter) update(ctx context.Context, row *insertRow, existing confli
 	return nil
 }
 
-// warnIfDuplicate tries an UPDATE and undoes it. A duplicate key becomes a warning.
+// warnIfDuplicate finds out whether an UPDATE IGNORE skipped its row because of a duplicate key,
+// which MariaDB reports for an upsert but not for an UPDATE. sql is that UPDATE without IGNORE. It
+// is tried and undone, and a duplicate key becomes a warning.
 func (ins *inserter) warnIfDuplicate(ctx context.Context, sql []byte) error {
 	err := ins.attempt(ctx, func() error {
 		_, _, err := ins.runNested(ctx, sql)

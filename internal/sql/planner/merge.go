@@ -243,8 +243,8 @@ func (m *merger) newKey(term semantics.Term) plan.Key {
 	return key
 }
 
-// columnNeedsWeight requires that the gateway can compare values of c, and reports whether it needs
-// their weight strings.
+// columnNeedsWeight reports whether the gateway needs weight strings to compare values of c. If it
+// cannot compare them as a server would, it marks the merge as inexact, and the query is gathered.
 func (m *merger) columnNeedsWeight(c *semantics.Column) bool {
 	if c.Type == nil {
 		// For a table that the catalog lacks, the executor finds the type in the result. A computed
@@ -254,6 +254,7 @@ func (m *merger) columnNeedsWeight(c *semantics.Column) bool {
 	}
 	switch c.Type.Kind {
 	case value.KindString, value.KindEnum, value.KindSet:
+		// The gateway pads a weight string at its end, which is wrong if it has several levels.
 		m.require(singleLevel(c.Type.Collation))
 		return true
 	case value.KindFloat, value.KindJSON, value.KindGeometry, value.KindVector, value.KindNull, value.KindBit:
