@@ -48,9 +48,7 @@ func (s *Session) objectsOf(st *statement) schematrack.Uses {
 	mayRunCode := p == nil || p.Class == plan.Other || p.Uses&props.CallsStored != 0
 	if mayRunCode {
 		err := s.parse(st.text)
-		// The tree of a compound statement or of HANDLER has only the first words.
-		_, opaque := st.tree.(*parse.OtherStmt)
-		if err != nil || opaque && !st.local {
+		if err != nil || !st.local && hidesObjects(st.tree) {
 			return schematrack.UsesOfCode(keyspace, parse.Lexemes(st.sql, s.back.Mode))
 		}
 		uses.Routines = schematrack.UsesOfTree(keyspace, st.tree).Routines
@@ -79,4 +77,17 @@ func (s *Session) objectsOf(st *statement) schematrack.Uses {
 		}
 	}
 	return uses
+}
+
+// hidesObjects reports whether a server that runs stmt may use objects that the tree does not name.
+func hidesObjects(stmt parse.Statement) bool {
+	switch x := stmt.(type) {
+	case *parse.OtherStmt: // the tree of a compound statement or HANDLER has only the first words
+		return true
+	case *parse.ExecuteStmt: // it reaches a server only inside SET STATEMENT
+		return true
+	case *parse.SetStmt:
+		return hidesObjects(x.Body)
+	}
+	return false
 }
