@@ -101,13 +101,6 @@ func (t *streamStatus) acceptResume(resumes uint32) bool {
 	return true
 }
 
-// copying reports whether the copy phase is known to be incomplete.
-func (t *streamStatus) copying() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.reported && !t.progress.Done
-}
-
 // beginWrite records that a write to a target is in flight until done is called.
 func (t *streamStatus) beginWrite(target string) (done func()) {
 	t.mu.Lock()
