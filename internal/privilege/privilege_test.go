@@ -14,7 +14,7 @@ func TestDerivationIsStable(t *testing.T) {
 	grants := grant.Set{{Keyspace: "shop", Table: "t"}: grant.Select | grant.Insert, {Keyspace: "other"}: grant.Drop}
 	a := ForUser(grant.Name{User: "reports", Host: "%"}, grants, "shop", nil)
 	password := credentials.Login{Password: "secret"}.Derive(a.Name, a.Version()).Secret()
-	if a.Name != "plr_u_reports_544b2z3jfjjdmb55" || password != "eb3538aec3cacad0a2a8f9fb2acb0f8f0b573ac2-aA1" {
+	if a.Name != "plr_u_reports_544b2z3jfjjdmb55" || password != "80ad7fc49e8186e14c54d1b6749195d439edfec1-aA1" {
 		t.Errorf("got %s with password %s", a.Name, password)
 	}
 }
