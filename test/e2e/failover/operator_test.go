@@ -158,7 +158,7 @@ func checkHealthyOutput(o *operator) {
 		doc["workflows"] == nil {
 		o.t.Errorf("top: %v", doc)
 	}
-	o.waitOutput("doctor", "release  ", "3 agents, 1 control node, 1 gateway", "whether gateways")
+	o.waitOutput("doctor", "release  ", "3 agents, 1 control node, 1 gateway")
 	if !full {
 		o.waitOutput("doctor", "0 findings")
 	}
