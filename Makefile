@@ -5,8 +5,10 @@ SHELL := /bin/bash
 
 # Never change go.mod or download another toolchain as a side effect. With -trimpath, all checkouts
 # and the previous release share one build cache.
-export GOFLAGS ?= -mod=readonly -trimpath
+export GOFLAGS += -mod=readonly -trimpath
 export GOTOOLCHAIN ?= local
+# Tests need no debugging information, which takes time to compile and link.
+lint test test-unit test-full test-long: GOFLAGS += -gcflags=all=-dwarf=false
 
 ifdef PELORUS_MYSQL_PREFIX
 export PELORUS_MYSQLD ?= $(PELORUS_MYSQL_PREFIX)/bin/mysqld

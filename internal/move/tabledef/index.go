@@ -121,6 +121,11 @@ func PlanIndexesFromSource(
 	keys := make(map[string]string, len(tables))
 	for _, name := range tables {
 		want, err := rawDefinition(ctx, from, database, name)
+		// The source has dropped or renamed the table since it was copied. The stream finds that
+		// statement in the binlog and suspends only this table, so the others must go on.
+		if errno.Is(err, errno.NoSuchTable) {
+			continue
+		}
 		if err != nil {
 			return nil, err
 		}

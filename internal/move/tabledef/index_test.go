@@ -1,9 +1,14 @@
 package tabledef
 
 import (
+	"context"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
 const item = "CREATE TABLE `item` (\n  `id` bigint NOT NULL AUTO_INCREMENT,\n  `owner` int NOT NULL,\n  `code` " +
@@ -43,5 +48,19 @@ func TestRequiredIndexesAreKept(t *testing.T) {
 		if got := StripDeferredIndexes(definition); got != definition {
 			t.Errorf("got\n%s\nof\n%s", got, definition)
 		}
+	}
+}
+
+// emptyServer stands for a server on which no table exists.
+type emptyServer struct{ Conn }
+
+func (emptyServer) QueryAll(context.Context, string) ([]wire.Column, [][]client.Value, error) {
+	return nil, nil, wire.Errorf(errno.NoSuchTable, "no such table")
+}
+
+func TestIndexPlanSkipsTableDroppedOnSource(t *testing.T) {
+	plan, err := PlanIndexesFromSource(t.Context(), emptyServer{}, "shop", nil, "shop", []string{"item"})
+	if err != nil || len(plan) > 0 {
+		t.Errorf("got %q, %v", plan, err)
 	}
 }

@@ -66,7 +66,7 @@ func instantAndRevert(f *fixture) {
 func pauseAndCancel(f *fixture) {
 	id := f.want("", apply("online", widen, "--postpone")...).ID
 	f.want("paused", "migration", "pause", id)
-	f.wantError("has not finished", apply("online", "ALTER TABLE t FORCE")...)
+	f.wantError("cannot claim definition of shop.t", apply("online", "ALTER TABLE t FORCE")...)
 	f.want("", "migration", "resume", id)
 	f.awaitState(id, "ready")
 	f.want("paused", "migration", "pause", id)

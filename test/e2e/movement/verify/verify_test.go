@@ -218,7 +218,7 @@ func TestVerifyResumesAfterControlCrash(t *testing.T) {
 		}
 		return nil
 	})
-	if !strings.Contains(out, "and 1 differ or are misplaced") {
+	if !strings.Contains(out, "and 1 differs or is misplaced") {
 		t.Errorf("after the death of the control node:\n%s", out)
 	}
 }
