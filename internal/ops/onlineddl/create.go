@@ -237,6 +237,39 @@ func (j *job) startStreams(ctx context.Context, w *run.Work, c shadow.Change) (s
 	})
 }
 
+// rehearse runs the trial on the first shard and removes its table again. It returns an error only
+// if the trial shows that the migration would be refused.
+func (j *job) rehearse(ctx context.Context) error {
+	c, err := j.plan(ctx)
+	if err != nil {
+		return err
+	}
+	server, p, err := j.lock(ctx, j.helperTables(c.GetDatabase()), c.GetShards()[0])
+	if err != nil {
+		return err
+	}
+	defer server.Conn.Close()
+	// If this fails, the agent drops the table, because it has no record.
+	defer func() { _ = server.Remove(ctx) }()
+	result, err := j.runTrial(ctx, c, p, server.Conn)
+	if err == nil {
+		_, err = chooseMethod(c, []trial{result})
+	}
+	// Other errors may be due to the previous migration. Its helper table still exists, and on
+	// MySQL has the names that this one would give to its CHECK constraints.
+	if errors.Is(err, shadow.ErrRejected) || errcode.Has(err, errcode.NotOnline) {
+		return err
+	}
+	return nil
+}
+
+// helperTables returns a change that identifies only the workflow's helper tables.
+func (j *job) helperTables(database string) shadow.Change {
+	return shadow.Change{SchemaChange: &migrationv1.SchemaChange{
+		Id: new(changeID(j.ID)), Keyspace: j.spec.Keyspace, Database: &database,
+	}}
+}
+
 // runTrial creates and alters the shadow table on one shard.
 func (j *job) runTrial(
 	ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn,
@@ -371,9 +404,7 @@ func (j *job) remove(ctx context.Context, w *run.Work) error {
 	}); err != nil {
 		return err
 	}
-	c := shadow.Change{SchemaChange: &migrationv1.SchemaChange{
-		Id: new(changeID(j.ID)), Keyspace: &keyspace, Database: &database,
-	}}
+	c := j.helperTables(database)
 	return w.Each(ctx, shards, run.Quorum{}, "drop the helper tables", func(ctx context.Context, shard string) error {
 		server, _, err := j.lock(ctx, c, shard)
 		if err == nil {

@@ -146,6 +146,15 @@ func (s *Service) create(
 			return nil, steps, err
 		}
 	}
+	// The dry run tries the statement on a temporary table, which finds only common mistakes. A
+	// named constraint cannot be rehearsed, because the previous helper table may have its name.
+	if previous != "" && len(statement.Constraints) == 0 {
+		rehearsal := &job{Job: &movement.Job{Deps: s.Deps.Deps, ID: request.ID + " rehearsal"}, deps: s.Deps,
+			spec: spec}
+		if err := rehearsal.rehearse(ctx); err != nil {
+			return nil, nil, err
+		}
+	}
 	if previous != "" {
 		// A concurrent request may have begun this. Begin reports a workflow that stays open.
 		_, _ = s.Workflows.Operate(ctx, previous, Complete, nil, request.ID, 0)
