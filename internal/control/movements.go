@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
+	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -95,6 +96,9 @@ func (s ReshardService) WatchChanges(
 	log := s.Log.With("keyspace", req.Msg.GetKeyspace(), "peer", req.Peer().Addr)
 	log.InfoContext(ctx, "change_feed_begun")
 	err := changefeed.Deps{Movement: s.Movement, Agent: s.Changes}.Watch(ctx, req.Msg, out.Send)
+	if cause := context.Cause(ctx); errors.Is(cause, access.ErrRevoked) {
+		err = connect.NewError(connect.CodeUnauthenticated, cause)
+	}
 	log.InfoContext(ctx, "change_feed_ended", obs.Err(err))
 	return apiError(err)
 }

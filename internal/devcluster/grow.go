@@ -60,7 +60,8 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 	return withCluster(ctx, dir, w, func(st *starter) error {
 		s := st.d.state
 		if !slices.ContainsFunc(s.shards(), func(path string) bool { return strings.HasPrefix(path, keyspace+"/") }) {
-			return fmt.Errorf("keyspace %s: %w", keyspace, ErrNotFound)
+			return fmt.Errorf("local servers of keyspace %s: %w; add-shards extends only a keyspace that `up` created",
+				keyspace, ErrNotFound)
 		}
 		if err := st.checkControlRunning(); err != nil {
 			return err

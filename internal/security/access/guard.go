@@ -78,15 +78,15 @@ func (g *Guard) Wrap(h http.Handler) http.Handler {
 		if !rule.Public && !rule.Quiet {
 			admitted.entry = &entry
 		}
-		ctx, cancel := context.WithCancel(context.WithValue(r.Context(), requestKey{}, admitted))
-		defer cancel()
+		ctx, cancel := context.WithCancelCause(context.WithValue(r.Context(), requestKey{}, admitted))
+		defer cancel(nil)
 		if admitted.entry == nil {
 			h.ServeHTTP(w, r.WithContext(ctx))
 			return
 		}
 		// A request is authenticated only once, and a stream can outlive its token.
 		if token := tokenOf(r); token != "" && g.tokens != nil {
-			go g.tokens.cancelWhenRevoked(ctx, token, cancel)
+			go g.tokens.cancelWhenRevoked(ctx, token, func() { cancel(ErrRevoked) })
 		}
 		status := &statusWriter{ResponseWriter: w}
 		defer func() { // also if h aborts with a panic

@@ -21,6 +21,9 @@ const minTokenBytes, maxTokenBytes = 16, 4096
 
 var errBadToken = errors.New("the token is unknown, revoked or expired")
 
+// ErrRevoked is the cause with which the context of a running call is canceled.
+var ErrRevoked = errors.New("the token was revoked or changed, or has expired; continue with a new token")
+
 // Tokens authenticates bearer tokens. It reloads its files, and accepts no token while they are
 // invalid.
 type Tokens struct{ files *reload.Value[*identities] }
