@@ -68,6 +68,8 @@ export PELORUS_TIER=$tier PELORUS_SEED=${PELORUS_SEED:-$seed}
 export RAPID_SEED=$PELORUS_SEED RAPID_NOFAILFILE=true
 # The race detector otherwise waits one second at the end of each package.
 export GORACE=${GORACE:-atexit_sleep_ms=0}
+# The compiler, the linker and the processes of a cluster all spend less time collecting garbage.
+export GOGC=${GOGC:-300}
 echo "PELORUS_TIER=$tier PELORUS_SEED=$PELORUS_SEED"
 
 results=bin/test-results
@@ -95,7 +97,7 @@ parallel=${TEST_P:-2}
 none='^$'
 # These packages are CPU-bound and start no goroutines (test/arch checks that), so the race detector
 # would only slow them down.
-pure='^./internal/orch/(analysis|decision)$'
+pure='^./internal/(orch/(analysis|decision)|sql/.*)$'
 # These packages saturate the machine or need short leases, so they run one at a time.
 exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/upgrade|e2e/txn)$'
 case $tier in

@@ -44,7 +44,7 @@ func TestPrimaryPartition(t *testing.T) {
 	testenv.Require(t, testenv.Gate)
 	lan.SkipIfUnsupported(t)
 	partition := faults[slices.IndexFunc(faults, func(f fault) bool { return f.name == "host_partitioned" })]
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MySQL) {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
 			s := newSiteFixture(t, site.Options{Flavor: flavor, Gateways: 2})

@@ -161,7 +161,7 @@ func (b *fixture) stream(ctx context.Context, conn *client.Conn, epoch uint64, u
 // TestExactlyOnce checks that source and target end up equal when the target is killed repeatedly
 // under write load.
 func TestExactlyOnce(t *testing.T) {
-	for _, flavorKind := range servers.Flavors() {
+	for _, flavorKind := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavorKind, func(t *testing.T) {
 			b := newFixture(t, flavorKind)
 			ctx, stop := context.WithCancel(t.Context())

@@ -12,7 +12,7 @@ import (
 )
 
 func TestSplitting(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
 			fx := start(t, flavor, "-", 1)

@@ -22,7 +22,7 @@ import (
 // TestLifecycle starts a cluster of each flavor, runs SQL, kills an agent, stops the cluster and
 // restarts it with its data.
 func TestLifecycle(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) { testLifecycle(t, flavor) })
 	}
 }

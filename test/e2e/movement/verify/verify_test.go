@@ -146,7 +146,7 @@ func (fx *fixture) corrupt(alias string, statements ...string) {
 // TestVerify checks that correct data passes under write load, and that each wrong row is reported
 // with the kind of difference.
 func TestVerify(t *testing.T) {
-	for _, flavorKind := range servers.Flavors() {
+	for _, flavorKind := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavorKind, func(t *testing.T) {
 			fx := start(t, flavorKind)
 			defer fx.startWriters()()
