@@ -100,7 +100,7 @@ func misfit(f *fixture) {
 	f.wantError("vindex", apply("online", "ALTER TABLE t RENAME COLUMN id TO k", "--wait")...)
 	f.wantError("error 1054", apply("auto", "ALTER TABLE t MODIFY missing int", "--wait")...)
 	// Only a trial on a real table finds these.
-	f.wantError("error 1075", apply("online", "ALTER TABLE t ADD second INT AUTO_INCREMENT", "--wait")...)
+	f.wantError("error 1426", apply("online", "ALTER TABLE t ADD price DECIMAL(70, 2)", "--wait")...)
 	f.wantError("must use InnoDB", apply("online", "ALTER TABLE t ENGINE = MyISAM", "--wait")...)
 	f.want("switched", "migration", "show", id) // rejected statements have not ended its revert window
 }
