@@ -252,9 +252,9 @@ func testInterruptedStart(t *testing.T, flavor string) {
 		{"when the state is saved", os.Kill, "", exists("state.json")},
 		{"with topology", os.Interrupt, "topology ready", nil},
 		{"with control", os.Kill, "control ready", nil},
-		{"with servers", os.Kill, "servers run", nil},
+		{"with servers", os.Kill, "1 server running", nil},
 		{"in the schema", os.Kill, "", loading},
-		{"with servers and half a schema", os.Interrupt, "servers run", nil},
+		{"with servers and half a schema", os.Interrupt, "1 server running", nil},
 	} {
 		s := startUp(t, dir, args...)
 		if at.cond != nil {
