@@ -2,12 +2,14 @@ package cli
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 func (a *app) tokenCommand() *cobra.Command {
@@ -21,16 +23,27 @@ func (a *app) tokenCommand() *cobra.Command {
 			"hashes. Copy it to every\ncontrol node. A change applies within a second.",
 	}
 	var loopbackHTTP bool
+	var keyspaces []string
 	create := &cobra.Command{
 		Use: "create NAME", Short: "Create a token and print it", Args: exactArgs("NAME"),
-		Example: "  pelorus token create ann --role operator --valid-for 720h",
-		RunE: func(_ *cobra.Command, args []string) error {
+		Example: "  pelorus token create ann --role operator --valid-for 720h\n" +
+			"  pelorus token create search-indexer --role feed --keyspace commerce",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			isFeed := certs.Role(role) == certs.Feed
+			if isFeed != (len(keyspaces) > 0) {
+				return usagef("--role feed and --keyspace must be used together")
+			}
+			if isFeed {
+				if err := a.requireFeature(cmd.Context(), upgrade.FeedRole); err != nil {
+					return err
+				}
+			}
 			token, expires := "", time.Time{}
 			if validity != 0 {
 				expires = time.Now().Add(validity).UTC().Round(time.Second)
 			}
 			err := access.EditFile(path, func(f *access.File) error {
-				token = f.Add(args[0], certs.Role(role), expires)
+				token = f.Add(args[0], certs.Role(role), expires, keyspaces...)
 				if loopbackHTTP {
 					f.AllowLoopbackHTTP(args[0])
 				}
@@ -42,7 +55,9 @@ func (a *app) tokenCommand() *cobra.Command {
 			return err
 		},
 	}
-	create.Flags().StringVar(&role, "role", string(certs.Viewer), "viewer, operator or admin")
+	create.Flags().StringVar(&role, "role", string(certs.Viewer), "viewer, operator, admin or feed")
+	create.Flags().StringSliceVar(&keyspaces, "keyspace", nil,
+		"keyspace whose change feed a token of the role feed may read (repeatable)")
 	create.Flags().DurationVar(&validity, "valid-for", 0, "lifetime of the token (default: unlimited)")
 	create.Flags().BoolVar(&loopbackHTTP, "loopback-http", false,
 		"also accept the token without TLS from the control node's own machine, for the web console")
@@ -86,7 +101,7 @@ func (a *app) listTokens(path string) error {
 		if !t.Expires.IsZero() {
 			expires = t.Expires.Format(time.RFC3339)
 		}
-		rows = append(rows, []string{t.Name, string(t.Role), expires})
+		rows = append(rows, []string{t.Name, string(t.Role), expires, strings.Join(t.Keyspaces, ",")})
 	}
-	return a.printTable([]string{"NAME", "ROLE", "EXPIRES"}, rows)
+	return a.printTable([]string{"NAME", "ROLE", "EXPIRES", "KEYSPACES"}, rows)
 }

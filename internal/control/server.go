@@ -160,7 +160,7 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewOrchestratorServiceHandler(s.orchestratorService(), opts...))
 	mount(controlv1connect.NewReshardServiceHandler(ReshardService{
 		Movement: s.movementDeps(), Workflows: s.Workflows,
-		Steps: apiSteps, Changes: s.Agents.Changes, Log: s.Log,
+		Steps: apiSteps, Changes: s.Agents.Changes, ClusterVersion: s.ClusterVersion, Log: s.Log,
 	}, opts...))
 	mount(controlv1connect.NewMigrationServiceHandler(s.Migrations(), opts...))
 	if s.Backups != nil {

@@ -13,10 +13,14 @@ type Feature struct {
 	Since Version
 }
 
+// FeedRole is the role of change feed consumers. Release 0.3 rejects a whole access file that has
+// such a token, which would lock every API user out after a rollback.
+var FeedRole = Feature{Name: "the role feed", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
-	return nil
+	return []Feature{FeedRole}
 }
 
 // Active reports whether a cluster may use the feature. It may not while its version is unknown.

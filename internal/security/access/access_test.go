@@ -84,6 +84,56 @@ func TestRevocation(t *testing.T) {
 	eventually(t, "an invalid file admits no token", func() bool { return who(t, tokens, bob) == "anonymous" })
 }
 
+func TestFeedRole(t *testing.T) {
+	const watch = "/pelorus.control.v1.ReshardService/WatchChanges"
+	for _, rules := range []Rules{ControlRules(), AgentRules(), GatewayRules(), TopoRules()} {
+		for _, path := range rules.Allowed(certs.Feed) {
+			if !rules[path].Public && path != watch {
+				t.Errorf("the role feed may request %s", path)
+			}
+		}
+	}
+	for _, bad := range []string{"role: feed", "role: admin, keyspaces: [a]"} {
+		if _, err := ParseFile([]byte("tokens: [{name: a, sha256: " + hash("a") + ", " + bad + "}]")); err == nil {
+			t.Errorf("a token with %s is accepted", bad)
+		}
+	}
+	if _, err := ParseFile([]byte("oidc: {issuer: 'https://a', audience: b, roles: {c: feed}}")); err == nil {
+		t.Error("an OIDC group can have the role feed")
+	}
+
+	var feed, admin string
+	path, tokens := openFile(t, func(f *File) {
+		feed = f.Add("indexer", certs.Feed, time.Time{}, "shop", "blog")
+		admin = f.Add("ann", certs.Admin, time.Time{})
+	})
+	serve := func(token string, handle func(context.Context)) {
+		t.Helper()
+		req := httptest.NewRequest(http.MethodPost, "http://localhost"+watch, nil)
+		req.Header.Set("Authorization", "Bearer "+token)
+		w := httptest.NewRecorder()
+		NewGuard(nil, ControlRules(), tokens, audit.New(slog.New(slog.DiscardHandler))).Wrap(
+			http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { handle(r.Context()) })).ServeHTTP(w, req)
+		if w.Code != http.StatusOK {
+			t.Fatalf("status %d", w.Code)
+		}
+	}
+	serve(admin, func(ctx context.Context) { must(t, CheckKeyspace(ctx, "payroll")) })
+	serve(feed, func(ctx context.Context) {
+		allowed := map[string]bool{"shop": true, "blog": true, "payroll": false, "Shop": false, "": false}
+		for keyspace, want := range allowed {
+			if err := CheckKeyspace(ctx, keyspace); (err == nil) != want {
+				t.Errorf("keyspace %q: %v", keyspace, err)
+			}
+		}
+		must(t, EditFile(path, func(f *File) error {
+			f.Tokens[0].Keyspaces = []string{"blog"}
+			return nil
+		}))
+		eventually(t, "the running feed is canceled", func() bool { return ctx.Err() != nil })
+	})
+}
+
 func TestTokensWithoutTLS(t *testing.T) {
 	var admin, viewer, console string
 	_, tokens := openFile(t, func(f *File) {
@@ -166,7 +216,7 @@ func FuzzParseFile(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		file, err := ParseFile([]byte(text))
 		for _, token := range file.Tokens {
-			if err == nil && !slices.Contains(certs.UserRoles(), token.Role) {
+			if err == nil && !slices.Contains(append(certs.UserRoles(), certs.Feed), token.Role) {
 				t.Errorf("a token has role %q", token.Role)
 			}
 		}

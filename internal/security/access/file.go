@@ -30,6 +30,8 @@ type File struct {
 type Token struct {
 	Name string     `yaml:"name" json:"name"`
 	Role certs.Role `yaml:"role" json:"role"`
+	// Keyspaces lists what a token of the role feed may read. Other roles have no such limit.
+	Keyspaces []string `yaml:"keyspaces,omitempty" json:"keyspaces,omitempty"`
 	// SHA256 is the hexadecimal hash of the token, which is random and needs no salt.
 	SHA256 string `yaml:"sha256" json:"-"`
 	// Expires is zero for a token that does not expire.
@@ -60,8 +62,12 @@ func (f *File) validate() error {
 			return errors.New("a token has no name")
 		case slices.ContainsFunc(f.Tokens[:i], func(o Token) bool { return o.Name == t.Name || o.SHA256 == t.SHA256 }):
 			return fmt.Errorf("token %s already exists", t.Name)
-		case !slices.Contains(certs.UserRoles(), t.Role):
-			return fmt.Errorf("token %s: the role must be viewer, operator or admin", t.Name)
+		case t.Role != certs.Feed && !slices.Contains(certs.UserRoles(), t.Role):
+			return fmt.Errorf("token %s: the role must be viewer, operator, admin or feed", t.Name)
+		case t.Role == certs.Feed && len(t.Keyspaces) == 0:
+			return fmt.Errorf("token %s: the role feed needs at least one keyspace", t.Name)
+		case t.Role != certs.Feed && len(t.Keyspaces) > 0:
+			return fmt.Errorf("token %s: only the role feed can be limited to keyspaces", t.Name)
 		case err != nil || len(sum) != sha256.Size || t.SHA256 != hex.EncodeToString(sum):
 			return fmt.Errorf("token %s: sha256 must be 64 lowercase hexadecimal digits", t.Name)
 		}
@@ -72,10 +78,12 @@ func (f *File) validate() error {
 	return nil
 }
 
-// Add adds a random token of 130 bits and returns it.
-func (f *File) Add(name string, role certs.Role, expires time.Time) string {
+// Add adds a random token of 130 bits and returns it. keyspaces is for the role feed.
+func (f *File) Add(name string, role certs.Role, expires time.Time, keyspaces ...string) string {
 	secret := "plr_" + rand.Text()
-	f.Tokens = append(f.Tokens, Token{Name: name, Role: role, SHA256: hash(secret), Expires: expires})
+	f.Tokens = append(f.Tokens, Token{
+		Name: name, Role: role, Keyspaces: keyspaces, SHA256: hash(secret), Expires: expires,
+	})
 	return secret
 }
 

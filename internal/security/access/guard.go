@@ -45,6 +45,8 @@ func NewGuard(node *transport.Node, rules Rules, tokens *Tokens, log *audit.Log)
 // request is what the Guard knows about an admitted request.
 type request struct {
 	caller certs.Identity
+	// keyspaces is Token.Keyspaces for a caller with the role feed.
+	keyspaces []string
 	// entry is completed by Interceptor. It is nil for a request that is not audited.
 	entry *audit.Entry
 }
@@ -55,6 +57,18 @@ type requestKey struct{}
 func Caller(ctx context.Context) certs.Identity {
 	r, _ := ctx.Value(requestKey{}).(request)
 	return r.caller
+}
+
+// CheckKeyspace fails if the caller of an admitted request is limited to other keyspaces. Rules
+// cannot decide that, because the keyspace is in the request's body. The handler of every path that
+// admits the role feed must call it.
+func CheckKeyspace(ctx context.Context, keyspace string) error {
+	r, _ := ctx.Value(requestKey{}).(request)
+	if r.caller.Role != certs.Feed || slices.Contains(r.keyspaces, keyspace) {
+		return nil
+	}
+	return connect.NewError(connect.CodePermissionDenied, fmt.Errorf(
+		"%s may not read keyspace %q; its token is limited to %s", r.caller, keyspace, strings.Join(r.keyspaces, ", ")))
 }
 
 // Wrap returns a handler that passes only authorized requests to h.
@@ -75,6 +89,9 @@ func (g *Guard) Wrap(h http.Handler) http.Handler {
 			return
 		}
 		admitted := request{caller: caller}
+		if caller.Role == certs.Feed {
+			admitted.keyspaces = g.tokens.keyspaces(tokenOf(r))
+		}
 		if !rule.Public && !rule.Quiet {
 			admitted.entry = &entry
 		}

@@ -49,7 +49,7 @@ func common() Rules {
 
 // ControlRules returns the rules of a control node. A viewer sees state but no row data. An
 // operator keeps the cluster available. Only an admin can read rows, run SQL, change users, or drop
-// data.
+// data. The role feed can read change feeds and nothing else; see CheckKeyspace.
 func ControlRules() Rules {
 	r := common()
 	r["/audit"] = quiet(certs.Admin)
@@ -91,8 +91,7 @@ func ControlRules() Rules {
 		service:  "Reshard",
 		viewer:   "GetReshard ListStreams",
 		operator: "CreateReshard PauseReshard ResumeReshard VerifyReshard SwitchTraffic ReverseTraffic",
-		admin: "CreateMoveTables CreateMaterialize BackfillLookup CompleteReshard CancelReshard FindOrphans " +
-			"WatchChanges",
+		admin:    "CreateMoveTables CreateMaterialize BackfillLookup CompleteReshard CancelReshard FindOrphans",
 	}, {
 		service:  "Migration",
 		viewer:   "ListMigrations GetMigration",
@@ -128,6 +127,7 @@ func ControlRules() Rules {
 		r.add(prefix, allow(certs.Operator, certs.Admin), s.operator)
 		r.add(prefix, allow(certs.Admin), s.admin)
 	}
+	r["/pelorus.control.v1.ReshardService/WatchChanges"] = allow(certs.Feed, certs.Admin)
 	for path, rule := range r {
 		rule.Console = path == "/audit" ||
 			strings.HasPrefix(path, "/pelorus.control.") && !strings.Contains(path, ".TopologyService/")

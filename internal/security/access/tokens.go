@@ -74,8 +74,8 @@ func (t *Tokens) authenticate(ctx context.Context, token string) (certs.Identity
 		// The caller is not authenticated yet, so it does not get the cause, which names files.
 		return certs.Identity{}, errors.New("the control node cannot load its tokens; see its log")
 	}
-	if id, ok := ids.lookup(token); ok {
-		return id, nil
+	if listed, ok := ids.lookup(token); ok {
+		return certs.Identity{Role: listed.Role, Name: listed.Name}, nil
 	}
 	// An ID token is a JWT of three parts. Other tokens must not cause requests to the issuer.
 	if ids.provider != nil && strings.Count(token, ".") == 2 {
@@ -92,25 +92,38 @@ func (t *Tokens) allowsLoopbackHTTP(token string) bool {
 		slices.ContainsFunc(ids.tokens, func(t Token) bool { return t.LoopbackHTTP && t.SHA256 == sum })
 }
 
-func (ids *identities) lookup(token string) (certs.Identity, bool) {
+// keyspaces returns Token.Keyspaces. It returns none if the token has just been revoked.
+func (t *Tokens) keyspaces(token string) []string {
+	ids, err := t.files.Current()
+	if err != nil {
+		return nil
+	}
+	listed, _ := ids.lookup(token)
+	return listed.Keyspaces
+}
+
+func (ids *identities) lookup(token string) (Token, bool) {
 	sum := []byte(hash(token))
 	for _, t := range ids.tokens {
 		if subtle.ConstantTimeCompare(sum, []byte(t.SHA256)) == 1 &&
 			(t.Expires.IsZero() || time.Now().Before(t.Expires)) {
-			return certs.Identity{Role: t.Role, Name: t.Name}, true
+			return t, true
 		}
 	}
-	return certs.Identity{}, false
+	return Token{}, false
 }
 
 // cancelWhenRevoked ends a running call, such as a change feed, once its token is revoked, expires
-// or changes role. It leaves OIDC tokens alone, which are often shorter-lived than a schema change.
+// or changes its role or keyspaces. It leaves OIDC tokens alone, which are often shorter-lived than
+// a schema change.
 func (t *Tokens) cancelWhenRevoked(ctx context.Context, token string, cancel func()) {
 	ids, _ := t.files.Current()
 	first, listed := ids.lookup(token)
 	for listed && retry.Sleep(ctx, reload.Interval) == nil {
 		ids, _ = t.files.Current()
-		if id, _ := ids.lookup(token); id != first {
+		now, _ := ids.lookup(token)
+		sameIdentity := now.Name == first.Name && now.Role == first.Role
+		if !sameIdentity || !slices.Equal(now.Keyspaces, first.Keyspaces) {
 			cancel()
 		}
 	}

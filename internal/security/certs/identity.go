@@ -28,6 +28,10 @@ const (
 	Viewer   Role = "viewer"
 	Operator Role = "operator"
 	Admin    Role = "admin"
+
+	// Feed may only read the change feeds of some keyspaces. It is not among Roles or UserRoles,
+	// because only a token can name those keyspaces, and a certificate or an OIDC group cannot.
+	Feed Role = "feed"
 )
 
 // PeerName is a DNS name that only topo certificates may have. etcd members verify each other

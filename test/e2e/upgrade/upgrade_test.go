@@ -44,6 +44,7 @@ func TestUpgrade(t *testing.T) {
 			<-time.After(observeDuration())
 			fx.wantUndisturbed(before)
 			fx.wantFinalizeRefused("agent "+fx.tablets[0]+" runs", "agent "+fx.tablets[1]+" runs")
+			fx.wantFeedRoleRefused()
 
 			// Each role can go back. The first control node, which answers, is then old itself.
 			fx.roll(versionMix{[2]binaryVersion{o, n}, o, [3]binaryVersion{o, o, o}})
@@ -59,6 +60,7 @@ func TestUpgrade(t *testing.T) {
 			if status := fx.upgradeStatus(); !status.GetReady() {
 				t.Fatalf("after a dry run: %v", status)
 			}
+			fx.wantFeedTokenIgnored()
 
 			fx.Pelorus("upgrade", "finalize")
 			status := fx.upgradeStatus()
@@ -66,6 +68,7 @@ func TestUpgrade(t *testing.T) {
 				t.Fatalf("after finalizing: %v", status)
 			}
 			fx.waitForOutput("FinalizeUpgrade", "audit", "list", "--json")
+			fx.wantFeedRole()
 
 			server := fx.Running()["mysqld-"+fx.tablets[1]]
 			fx.load.SwitchDB(fx.gateways[0].db)

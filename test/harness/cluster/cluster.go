@@ -8,6 +8,7 @@
 package cluster
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"database/sql"
@@ -250,6 +251,16 @@ func (c *Cluster) command(limit time.Duration, args ...string) (string, error) {
 	// Do not use the test's context: `down` runs after it is canceled.
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
+	cmd := c.newCommand(ctx, args...)
+	var out, errOut bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, &errOut
+	if err := cmd.Run(); err != nil {
+		return out.String(), fmt.Errorf("%w: %s", err, strings.TrimSpace(errOut.String()))
+	}
+	return out.String(), nil
+}
+
+func (c *Cluster) newCommand(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, c.Bin, args...)
 	cmd.Env = append(os.Environ(), "PELORUS_CONTROL="+c.Control, "PELORUS_GATEWAY="+c.Gateway)
 	cmd.Env = append(cmd.Env, c.Env...)
@@ -257,12 +268,35 @@ func (c *Cluster) command(limit time.Duration, args ...string) (string, error) {
 		// Agents inherit the environment of the command that starts or restarts them.
 		cmd.Env = append(cmd.Env, "PELORUS_TABLET_LEASE="+LongLease.String())
 	}
-	var out, errOut bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &errOut
-	if err := cmd.Run(); err != nil {
-		return out.String(), fmt.Errorf("%w: %s", err, strings.TrimSpace(errOut.String()))
+	return cmd
+}
+
+// FirstLine runs a command that does not end, such as `changes`, until it prints a line that
+// contains want. It returns that line.
+func (c *Cluster) FirstLine(want string, args ...string) string {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.t.Context(), commandTimeout)
+	defer cancel()
+	cmd := c.newCommand(ctx, args...)
+	cmd.Stderr = c.t.Output()
+	out, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
 	}
-	return out.String(), nil
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer func() {
+		cancel()
+		_ = cmd.Wait() // it was killed
+	}()
+	for lines := bufio.NewScanner(out); lines.Scan(); {
+		if strings.Contains(lines.Text(), want) {
+			return lines.Text()
+		}
+	}
+	c.t.Fatalf("pelorus %s ended without printing %s", args[0], want)
+	return ""
 }
 
 // Processes returns the processes listed by `local ps`.

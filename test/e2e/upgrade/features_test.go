@@ -1,0 +1,67 @@
+package upgrade
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/security/access"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+)
+
+// This file checks the features in upgrade.Features. Delete each check with its feature.
+
+func (fx *fixture) createFeedToken() []string {
+	return []string{
+		"token", "create", "indexer", "--role=feed", "--keyspace", keyspace, "--access-file", fx.Access().AccessFile,
+	}
+}
+
+// wantFeedRoleRefused checks that no feed token is stored before finalizing.
+func (fx *fixture) wantFeedRoleRefused() {
+	fx.t.Helper()
+	fx.wantRefused(errcode.NotFinalized, fx.createFeedToken()...)
+	if file, err := os.ReadFile(fx.Access().AccessFile); err != nil || bytes.Contains(file, []byte("indexer")) {
+		fx.t.Errorf("the access file is %s, %v", file, err)
+	}
+}
+
+// wantFeedTokenIgnored checks that a feed token that was added by hand does not work yet.
+func (fx *fixture) wantFeedTokenIgnored() {
+	fx.t.Helper()
+	var token string
+	if err := access.EditFile(fx.Access().AccessFile, func(f *access.File) error {
+		token = f.Add("early", certs.Feed, time.Time{}, keyspace)
+		return nil
+	}); err != nil {
+		fx.t.Fatal(err)
+	}
+	fx.waitForError(errcode.NotFinalized.String(), "changes", keyspace, "--token", token)
+}
+
+// wantFeedRole checks that a feed token reads the rows of its keyspace, and can do nothing else.
+func (fx *fixture) wantFeedRole() {
+	fx.t.Helper()
+	token := strings.TrimSpace(fx.Pelorus(fx.createFeedToken()...))
+	fx.waitForError("may not read keyspace", "changes", "payroll", "--token", token)
+	fx.waitForError("may not call", "status", "--token", token)
+	fx.waitForError("may not call", "keyspace", "list", "--token", token)
+	line := fx.FirstLine(`"change":"insert"`, "changes", keyspace, "--token", token)
+	if !strings.Contains(line, "written_at") {
+		fx.t.Errorf("the feed printed %s", line)
+	}
+}
+
+// waitForError waits until a command fails with want. Control nodes need a moment to load a token.
+func (fx *fixture) waitForError(want string, args ...string) {
+	fx.t.Helper()
+	fx.WaitFor(want, func() error {
+		if out, err := fx.Try(args...); !strings.Contains(fmt.Sprint(err), want) {
+			return fmt.Errorf("%s prints %.200s (%v)", args[0], out, err)
+		}
+		return nil
+	})
+}
