@@ -302,7 +302,7 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 		if err == nil {
 			a.setupCheckedAt = time.Now()
 		}
-		if errno.Is(err, errno.AccessDenied) { // the account was changed or the data was replaced
+		if errno.IsLoginDenied(err) { // the account was changed or the data was replaced
 			a.resetServerCache()
 		}
 		return err

@@ -84,8 +84,7 @@ func (c *loginCheck) run(ctx context.Context, test *loginTest, p *pool.Pool, sha
 		*test = loginTest{due: time.Now().Add(loginRecheck)}
 		return
 	}
-	if errno.Is(err, errno.AccessDenied) ||
-		errors.Is(err, client.ErrTLS) {
+	if errno.IsLoginDenied(err) || errors.Is(err, client.ErrTLS) {
 		c.rejected.Store(true)
 	}
 	test.failures++

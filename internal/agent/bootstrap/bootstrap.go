@@ -31,7 +31,12 @@ func (p *Provisioner) Detect(ctx context.Context) (fl *flavor.Flavor, fresh bool
 	switch {
 	case p.adopted:
 		return fl, false, err
-	case errno.Is(err, errno.AccessDenied):
+	case errno.IsLoginDenied(err):
+		// InitialSetup either gets in as root or reports that neither account works.
+		return nil, true, nil
+	case errno.Of(err) != 0 && p.rootIsOpen(ctx):
+		// A server hides that an account is missing by imitating a random other one, so a new
+		// server may refuse the DBA account with any error. Only root shows whether it is new.
 		return nil, true, nil
 	case err != nil:
 		return nil, false, err
@@ -45,6 +50,15 @@ func (p *Provisioner) Detect(ctx context.Context) (fl *flavor.Flavor, fresh bool
 	defer root.Close()
 	_, err = detect(ctx, root)
 	return fl, err == nil, ctx.Err()
+}
+
+// rootIsOpen reports whether root can log in and requires no authentication. The login alone does
+// not show that, because a secured MariaDB admits the operating system's root user.
+func (p *Provisioner) rootIsOpen(ctx context.Context) bool {
+	root := dba.Open(p.db.As("root", ""))
+	defer root.Close()
+	r, err := root.Query(ctx, rootsWithoutPassword)
+	return err == nil && len(r.Rows) > 0
 }
 
 // detect asks a server for its version.
