@@ -136,7 +136,7 @@ if [ "$what" = apps ] && [ ! -d bin/apps ]; then
   unpack_apps wordpress mediawiki mediawiki-classes
 fi
 if [ "$what" = all ] || [ "$what" = bench ]; then
-  scripts/fetch-mysql.sh >/dev/null
+  scripts/server.sh mysql-9 >/dev/null
 fi
 install_npm() { # install_npm DIRECTORY DESCRIPTION: runs again when the lock file has changed
   cmp -s "$1/package-lock.json" "$1/node_modules/.pelorus-lock" && return
