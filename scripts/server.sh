@@ -128,8 +128,9 @@ unpack_mariadb() {
   for tool in mariadb mariadb-admin mariadb-dump mariadb-binlog mariadb-backup mbstream my_print_defaults resolveip; do
     wrap "$prefix" $tool
   done
-  # mariadb-install-db looks for the server in BASEDIR/bin, and for its SQL files in BASEDIR/share
+  # mariadb-install-db looks for the server in BASEDIR/sbin, and for its SQL files in BASEDIR/share
   # under a name that depends on the release.
+  ln -sfn bin "$prefix/sbin"
   share=$(find "$usr/share" -name '*_system_tables.sql' -printf '%h' -quit)
   mkdir -p "$prefix/share"
   ln -sfn "$share" "$prefix/share/mysql"
