@@ -2470,7 +2470,13 @@ type ServerStatus struct {
 	// primary wrote.
 	BinlogState *string `protobuf:"bytes,40,opt,name=binlog_state,json=binlogState" json:"binlog_state,omitempty"`
 	// stall is the verdict of the agent's watchdog.
-	Stall         *Stall `protobuf:"varint,55,opt,name=stall,enum=pelorus.tablet.v1.Stall" json:"stall,omitempty"`
+	Stall *Stall `protobuf:"varint,55,opt,name=stall,enum=pelorus.tablet.v1.Stall" json:"stall,omitempty"`
+	// data_damaged is true if the server keeps exiting on its data, although the same binary and
+	// options ran on that data before and still start on an empty data directory.
+	DataDamaged *bool `protobuf:"varint,70,opt,name=data_damaged,json=dataDamaged" json:"data_damaged,omitempty"`
+	// error_log_tail is the end of the server's error log after its last failure. It is empty
+	// unless the server is failing. last_error has the summary.
+	ErrorLogTail  *string `protobuf:"bytes,71,opt,name=error_log_tail,json=errorLogTail" json:"error_log_tail,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2699,6 +2705,20 @@ func (x *ServerStatus) GetStall() Stall {
 		return *x.Stall
 	}
 	return Stall_STALL_UNSPECIFIED
+}
+
+func (x *ServerStatus) GetDataDamaged() bool {
+	if x != nil && x.DataDamaged != nil {
+		return *x.DataDamaged
+	}
+	return false
+}
+
+func (x *ServerStatus) GetErrorLogTail() string {
+	if x != nil && x.ErrorLogTail != nil {
+		return *x.ErrorLogTail
+	}
+	return ""
 }
 
 type ReplicationStatus struct {
@@ -6242,7 +6262,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\fserver_since\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vserverSince\x12\x12\n" +
 	"\x04term\x18\x06 \x01(\x04R\x04term\"$\n" +
 	"\fCapabilities\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\xa6\b\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\xef\b\n" +
 	"\fServerStatus\x12\x18\n" +
 	"\arunning\x18\x01 \x01(\bR\arunning\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\rR\x03pid\x12\x1e\n" +
@@ -6277,7 +6297,9 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x10disk_blocked_for\x18\x18 \x01(\v2\x19.google.protobuf.DurationR\x0ediskBlockedFor\x12G\n" +
 	"\x12commit_blocked_for\x18\x19 \x01(\v2\x19.google.protobuf.DurationR\x10commitBlockedFor\x12!\n" +
 	"\fbinlog_state\x18( \x01(\tR\vbinlogState\x12.\n" +
-	"\x05stall\x187 \x01(\x0e2\x18.pelorus.tablet.v1.StallR\x05stall\"\x94\a\n" +
+	"\x05stall\x187 \x01(\x0e2\x18.pelorus.tablet.v1.StallR\x05stall\x12!\n" +
+	"\fdata_damaged\x18F \x01(\bR\vdataDamaged\x12$\n" +
+	"\x0eerror_log_tail\x18G \x01(\tR\ferrorLogTail\"\x94\a\n" +
 	"\x11ReplicationStatus\x12\x1e\n" +
 	"\n" +
 	"configured\x18\x01 \x01(\bR\n" +
