@@ -23,6 +23,9 @@ AREA ?=
 FUZZ_TIME ?= 45s
 # ROUNDS is how often "make table" injects each fault.
 ROUNDS ?= 20
+# DURATION is how long "make soak" starts new operations, and SOAK has more flags for it.
+DURATION ?= 20m
+SOAK ?=
 # STATEMENTS is how many statements "make fuzz-sql" generates, for both flavors together.
 STATEMENTS ?= 200000
 
@@ -86,6 +89,14 @@ TABLE_TESTS = ^(TestTable|TestFullDisk|TestShards|TestCrossCell)$$$(if $(TABLE),
 table: ## measure write downtime for each fault (TABLE=mysql/paused ROUNDS=5 selects one)
 	@PELORUS_TIER=long PELORUS_ROUNDS=$(ROUNDS) go test -count=1 -timeout 6h -v \
 	  -run '$(TABLE_TESTS)' ./test/fault | awk -f test/fault/table.awk
+
+.PHONY: soak
+soak: ## age one cluster under operations and faults (DURATION=45m SERVER=mysql-8.4)
+	@scripts/setup.sh server
+	@$(MAKE) --no-print-directory build
+	@server=$$(scripts/server.sh $(or $(SERVER),mariadb-10.11)); \
+	  PELORUS_BIN=$$PWD/$(BIN) PELORUS_TIER=long PELORUS_SEED=$${PELORUS_SEED:-$$((RANDOM + 1))} scripts/scratch.sh \
+	  go test -count=1 -timeout 0 -v -run TestSoak ./test/soak -duration $(DURATION) -server "$$server" $(SOAK)
 
 .PHONY: fuzz-sql
 fuzz-sql: setup ## compare 200,000 random statements on shards with a single server

@@ -50,6 +50,33 @@ jobs:
           name: test-results-${{ matrix.area }}
           path: bin/test-results
 
+  soak:
+    strategy:
+      fail-fast: false
+      matrix:
+        server: [mysql-8.4, mariadb-10.11]
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    container:
+      image: golang:1.26-bookworm
+      options: --init
+    env:
+      PELORUS_HISTORY: required
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$PWD"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: make soak DURATION=45m SERVER=${{ matrix.server }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: soak-${{ matrix.server }}
+          path: /var/tmp/pelorus-TestSoak-*
+
   fuzz:
     runs-on: ubuntu-latest
     timeout-minutes: 180

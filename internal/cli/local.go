@@ -36,7 +36,7 @@ func (a *app) localCommand() *cobra.Command {
 			"and runs each Pelorus role as a\nseparate process. All data and logs are kept in one directory (--dir).",
 	}
 	cmd.AddCommand(a.upCommand("pelorus local up"), a.downCommand("pelorus local down"), a.psCommand(),
-		a.addShardsCommand(), a.addTabletCommand(), a.removeKeyspaceCommand(),
+		a.addShardsCommand(), a.addTabletCommand(), a.removeShardsCommand(), a.removeKeyspaceCommand(),
 		a.restartCommand(), a.envCommand())
 	return cmd
 }
@@ -372,6 +372,25 @@ func (a *app) addShardsCommand() *cobra.Command {
 	}
 	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
 	cmd.Flags().IntVar(&replicas, "replicas", 2, "number of replicas per shard, in addition to the primary")
+	return cmd
+}
+
+func (a *app) removeShardsCommand() *cobra.Command {
+	var dir string
+	var force bool
+	cmd := &cobra.Command{
+		Use: "remove-shards KEYSPACE RANGES", Short: "Delete shards that do not serve, with their tablets and data",
+		Example: "  pelorus local remove-shards commerce 80-c0,c0- --force", Args: exactArgs("KEYSPACE", "RANGES"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !force {
+				return usagef("this deletes the data of the shards %s; confirm with --force", args[1])
+			}
+			shards := strings.Split(args[1], ",")
+			return localError(devcluster.RemoveShards(cmd.Context(), dir, args[0], shards, a.waiting(cmd, a.Out)))
+		},
+	}
+	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
+	cmd.Flags().BoolVar(&force, "force", false, "confirm the deletion (the shards' data is lost)")
 	return cmd
 }
 

@@ -36,17 +36,52 @@ func RemoveKeyspace(ctx context.Context, dir, keyspace string, w Waiting) error 
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			return fmt.Errorf("delete keyspace %s: %w", keyspace, err)
 		}
-		for _, p := range s.Processes {
-			if inKeyspace(p) {
-				if err := st.removeTablet(ctx, api, p); err != nil {
-					return fmt.Errorf("remove tablet %s: %w", p.Tablet, err)
-				}
-				st.logf("%s removed", p.Tablet)
+		return st.removeTablets(ctx, api, inKeyspace)
+	})
+}
+
+// RemoveShards deletes shards with their tablets and their data. The control node refuses a shard
+// that is serving or that a workflow uses. An interrupted call can be repeated.
+func RemoveShards(ctx context.Context, dir, keyspace string, shards []string, w Waiting) error {
+	return withCluster(ctx, dir, w, func(st *starter) error {
+		if err := st.checkControlRunning(); err != nil {
+			return err
+		}
+		s := st.d.state
+		isLocal := func(shard string) bool { return slices.Contains(s.shards(), keyspace+"/"+shard) }
+		for _, shard := range shards {
+			if !isLocal(shard) {
+				return fmt.Errorf("shard %s/%s: %w", keyspace, shard, ErrNotFound)
 			}
 		}
-		s.Processes = slices.DeleteFunc(s.Processes, inKeyspace)
-		return st.d.save()
+		api := st.d.newControlClient(s.control())
+		// All records go first, so that a refusal leaves every tablet's files in place.
+		for _, shard := range shards {
+			_, err := api.shards.DeleteShard(ctx, connect.NewRequest(
+				&controlv1.DeleteShardRequest{Keyspace: &keyspace, Name: &shard, Recursive: new(true)}))
+			if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+				return fmt.Errorf("delete shard %s/%s: %w", keyspace, shard, err)
+			}
+		}
+		return st.removeTablets(ctx, api, func(p *process) bool {
+			return p.Keyspace == keyspace && slices.Contains(shards, p.Shard)
+		})
 	})
+}
+
+// removeTablets removes the selected tablets, and saves the state without them.
+func (st *starter) removeTablets(ctx context.Context, api *controlClient, selected func(*process) bool) error {
+	s := st.d.state
+	for _, p := range s.Processes {
+		if selected(p) {
+			if err := st.removeTablet(ctx, api, p); err != nil {
+				return fmt.Errorf("remove tablet %s: %w", p.Tablet, err)
+			}
+			st.logf("%s removed", p.Tablet)
+		}
+	}
+	s.Processes = slices.DeleteFunc(s.Processes, selected)
+	return st.d.save()
 }
 
 // removeTablet stops a tablet's processes and deletes its record and its files.

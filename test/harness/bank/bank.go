@@ -63,6 +63,8 @@ type Options struct {
 	Bin        string
 	// Tables maps additional tables to their column lists. They are sharded by the column id.
 	Tables map[string]string
+	// MoreKeyspaces is YAML that continues the list of keyspaces in the configuration of `up`.
+	MoreKeyspaces string
 }
 
 // StartCluster starts a cluster with a populated bank keyspace.
@@ -90,7 +92,7 @@ keyspaces:
     replicas: %d
     schema: %s/schema.sql
     vschema: %s/vschema.json
-`, max(o.Gateways, 1), max(o.Controls, 1), o.Replicas, dir, dir),
+%s`, max(o.Gateways, 1), max(o.Controls, 1), o.Replicas, dir, dir, o.MoreKeyspaces),
 	})
 	db := c.DB(Keyspace)
 	for i := range accounts {
@@ -102,7 +104,10 @@ keyspaces:
 }
 
 // Gateways returns a connection pool for each gateway. The pools are closed when the test ends.
-func Gateways(t testing.TB, c *cluster.Cluster) []*sql.DB {
+func Gateways(t testing.TB, c *cluster.Cluster) []*sql.DB { return GatewaysFor(t, c, Keyspace) }
+
+// GatewaysFor is like Gateways with another default database, which may be empty.
+func GatewaysFor(t testing.TB, c *cluster.Cluster, database string) []*sql.DB {
 	t.Helper()
 	var pools []*sql.DB
 	for _, p := range c.Processes() {
@@ -110,7 +115,7 @@ func Gateways(t testing.TB, c *cluster.Cluster) []*sql.DB {
 			continue
 		}
 		cfg := mysql.NewConfig()
-		cfg.Net, cfg.Addr, cfg.User, cfg.DBName = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), "root", Keyspace
+		cfg.Net, cfg.Addr, cfg.User, cfg.DBName = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), "root", database
 		// COMMIT takes no context, so only the read timeout bounds it.
 		cfg.ReadTimeout, cfg.Logger = transferTimeout, &mysql.NopLogger{}
 		connector, err := mysql.NewConnector(cfg)
@@ -146,7 +151,10 @@ type result struct {
 
 // StartLoad starts the clients, spread over the gateways. They run until Stop is called or the test
 // ends. Start only one load per cluster.
-func StartLoad(t testing.TB, gateways ...*sql.DB) *Load {
+func StartLoad(t testing.TB, gateways ...*sql.DB) *Load { return StartPacedLoad(t, 0, gateways...) }
+
+// StartPacedLoad is like StartLoad, but each client waits for interval after a transfer.
+func StartPacedLoad(t testing.TB, interval time.Duration, gateways ...*sql.DB) *Load {
 	ctx, cancel := context.WithCancel(t.Context())
 	l := &Load{cancel: cancel}
 	t.Cleanup(l.Stop)
@@ -168,6 +176,7 @@ func StartLoad(t testing.TB, gateways ...*sql.DB) *Load {
 				} else {
 					l.commits.Add(1)
 				}
+				_ = retry.Sleep(ctx, interval)
 			}
 		})
 	}
@@ -234,20 +243,31 @@ func Transfer(ctx context.Context, db *sql.DB, id string, from, to, amount int) 
 	if err = tx.Commit(); err == nil {
 		return nil
 	}
-	// A gateway that cannot know the outcome must report exactly that, or close the connection.
-	if refused, ok := errors.AsType[*mysql.MySQLError](err); ok &&
-		!slices.ContainsFunc([]string{"PLR1202", "PLR1203"}, func(code string) bool {
-			return strings.Contains(refused.Message, code)
-		}) {
+	if Refused(err) {
 		return fmt.Errorf("COMMIT: %w", err)
 	}
 	return fmt.Errorf("%w: %w", errInDoubt, err)
 }
 
+// Refused reports whether the error of a COMMIT or an autocommit write promises that nothing was
+// stored. A gateway that cannot know the outcome must report exactly that, or close the connection.
+func Refused(err error) bool {
+	answer, answered := errors.AsType[*mysql.MySQLError](err)
+	return answered && !slices.ContainsFunc([]string{"PLR1202", "PLR1203"}, func(code string) bool {
+		return strings.Contains(answer.Message, code)
+	})
+}
+
 // WaitResolved waits until no shard has unresolved cross-shard transactions.
 func WaitResolved(c *cluster.Cluster) {
+	var shards []string
+	for _, p := range c.Processes() {
+		if p.Keyspace == Keyspace && !slices.Contains(shards, p.Shard) {
+			shards = append(shards, p.Shard)
+		}
+	}
 	c.WaitFor("all transactions to be resolved", func() error {
-		for _, shard := range Shards() {
+		for _, shard := range shards {
 			out, err := c.Try("transaction", "list", Keyspace+"/"+shard)
 			if err != nil || strings.Count(out, "\n") != 1 {
 				return errors.Join(err, fmt.Errorf("unresolved transactions on %s: %s", shard, out))

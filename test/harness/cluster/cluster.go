@@ -251,7 +251,7 @@ func (c *Cluster) command(limit time.Duration, args ...string) (string, error) {
 	// Do not use the test's context: `down` runs after it is canceled.
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
-	cmd := c.newCommand(ctx, args...)
+	cmd := c.Command(ctx, args...)
 	var out, errOut bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errOut
 	if err := cmd.Run(); err != nil {
@@ -260,7 +260,8 @@ func (c *Cluster) command(limit time.Duration, args ...string) (string, error) {
 	return out.String(), nil
 }
 
-func (c *Cluster) newCommand(ctx context.Context, args ...string) *exec.Cmd {
+// Command returns a pelorus command for this cluster that is killed when ctx is done.
+func (c *Cluster) Command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, c.Bin, args...)
 	cmd.Env = append(os.Environ(), "PELORUS_CONTROL="+c.Control, "PELORUS_GATEWAY="+c.Gateway)
 	cmd.Env = append(cmd.Env, c.Env...)
@@ -277,7 +278,7 @@ func (c *Cluster) FirstLine(want string, args ...string) string {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), commandTimeout)
 	defer cancel()
-	cmd := c.newCommand(ctx, args...)
+	cmd := c.Command(ctx, args...)
 	cmd.Stderr = c.t.Output()
 	out, err := cmd.StdoutPipe()
 	if err == nil {

@@ -40,6 +40,7 @@ func Tables() map[string]string {
 // Recorder is a running workload. It is safe for concurrent use.
 type Recorder struct {
 	gateways []*sql.DB
+	interval time.Duration
 	done     sync.WaitGroup
 	active   sync.RWMutex // read-locked during each operation
 
@@ -49,7 +50,10 @@ type Recorder struct {
 }
 
 // Start resets the tables and starts the clients. They run until the test ends.
-func Start(t testing.TB, gateways ...*sql.DB) *Recorder {
+func Start(t testing.TB, gateways ...*sql.DB) *Recorder { return StartPaced(t, 0, gateways...) }
+
+// StartPaced is like Start, but each client waits for interval after an operation.
+func StartPaced(t testing.TB, interval time.Duration, gateways ...*sql.DB) *Recorder {
 	t.Helper()
 	statements := []string{"DELETE FROM receipt", "DELETE FROM register"}
 	for k := range Keys {
@@ -61,7 +65,7 @@ func Start(t testing.TB, gateways ...*sql.DB) *Recorder {
 		}
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &Recorder{gateways: gateways}
+	r := &Recorder{gateways: gateways, interval: interval}
 	t.Cleanup(func() { cancel(); r.done.Wait() })
 	for i := range writers {
 		rng := testenv.Rand(t, "writer", i)
@@ -92,6 +96,7 @@ func (r *Recorder) client(ctx context.Context, op func(context.Context, int) err
 			if err != nil {
 				_ = retry.Sleep(ctx, pause) // the loop checks ctx
 			}
+			_ = retry.Sleep(ctx, r.interval)
 		}
 	})
 }
@@ -195,8 +200,18 @@ func (r *Recorder) Counts() (writes, snapshots int) {
 
 // Check pauses the clients and returns the violations so far.
 func (r *Recorder) Check(ctx context.Context) (map[Anomaly][]string, error) {
+	defer r.Pause()()
+	return r.CheckPaused(ctx)
+}
+
+// Pause waits for the operations in progress and blocks new ones until resume is called.
+func (r *Recorder) Pause() (resume func()) {
 	r.active.Lock()
-	defer r.active.Unlock()
+	return r.active.Unlock
+}
+
+// CheckPaused is like Check for clients that are already paused.
+func (r *Recorder) CheckPaused(ctx context.Context) (map[Anomaly][]string, error) {
 	c, err := r.gateways[0].Conn(ctx)
 	if err != nil {
 		return nil, err

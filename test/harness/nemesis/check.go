@@ -2,26 +2,22 @@ package nemesis
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 
 	"connectrpc.com/connect"
 
-	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
-	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // WaitRecovered waits until all processes run, every control node reports every shard as ok, and
 // each shard's primary is its only writable server.
 func (n *Nemesis) WaitRecovered() {
 	n.t.Helper()
+	n.processes, n.shards = n.list()
 	n.cluster.WaitFor("the cluster to recover", func() error {
 		for _, p := range n.processes {
 			var err error
@@ -43,7 +39,7 @@ func (n *Nemesis) WaitRecovered() {
 		}
 		return nil
 	})
-	n.record("recovered")
+	n.Record("recovered")
 }
 
 func (n *Nemesis) checkHealth(control devcluster.Process) error {
@@ -71,7 +67,7 @@ func (n *Nemesis) checkHealth(control devcluster.Process) error {
 }
 
 func (n *Nemesis) checkWritable(server devcluster.Process) error {
-	writable, err := n.query(server, "SELECT NOT @@GLOBAL.read_only")
+	writable, err := n.cluster.QueryServer(server, "SELECT NOT @@GLOBAL.read_only")
 	if primary := n.shard(server.Shard).GetPrimary(); err == nil && (writable == "1") != (server.Tablet == primary) {
 		return fmt.Errorf("writable is %s, but the primary is %s", writable, primary)
 	}
@@ -89,7 +85,7 @@ func (n *Nemesis) WaitReplicasEqual(tables ...string) {
 			if p.Role != devcluster.RoleMysqld {
 				continue
 			}
-			sums, err := n.query(p, query)
+			sums, err := n.cluster.QueryServer(p, query)
 			if err != nil {
 				return fmt.Errorf("%s: %w", p.Name, err)
 			}
@@ -103,84 +99,4 @@ func (n *Nemesis) WaitReplicasEqual(tables ...string) {
 		}
 		return nil
 	})
-}
-
-// query runs a statement on a server. It returns one line per row, with tabs between the columns.
-func (n *Nemesis) query(server devcluster.Process, query string) (string, error) {
-	// The test's context is already canceled when a failure is reported.
-	ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
-	defer cancel()
-	db := dba.Open(dba.Config{
-		Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", server.Port), User: n.creds.DBA.User,
-		Password: n.creds.DBA.Password,
-	})
-	defer db.Close()
-	res, err := db.Query(ctx, query)
-	if err != nil {
-		return "", err
-	}
-	lines := make([]string, len(res.Rows))
-	for i := range lines {
-		cells := make([]string, len(res.Columns))
-		for j := range cells {
-			cells[j] = res.Text(i, j)
-		}
-		lines[i] = strings.Join(cells, "\t")
-	}
-	return strings.Join(lines, "\n"), nil
-}
-
-// report prints the schedule and the cluster's state, and saves both with the logs.
-func (n *Nemesis) report() {
-	var b strings.Builder
-	section := func(title, text string, err error) {
-		fmt.Fprintf(&b, "==== %s\n%s\n", title, text)
-		if err != nil {
-			fmt.Fprintln(&b, err)
-		}
-	}
-	section(fmt.Sprintf("fault schedule (PELORUS_SEED=%d)", testenv.Seed()), n.Schedule(), nil)
-	commands := []string{"status", "doctor", "recovery list", "orchestrator analyse " + n.keyspace}
-	for _, shard := range n.shards {
-		commands = append(commands, "transaction list "+n.keyspace+"/"+shard)
-	}
-	for _, command := range commands {
-		out, err := n.cluster.Try(strings.Fields(command)...)
-		section(command, out, err)
-	}
-	for _, p := range n.processes {
-		if p.Role == devcluster.RoleMysqld {
-			out, err := n.cluster.Try("tablet", "status", p.Tablet, "--json")
-			section("tablet status "+p.Tablet, strings.Join(strings.Fields(out), " "), err)
-			out, err = n.query(p, "SHOW PROCESSLIST")
-			section("processlist of "+p.Tablet, out, err)
-		}
-	}
-	dir, err := n.keepLogs(b.String())
-	section("this report and all logs are kept in", dir, err)
-	fmt.Fprint(n.t.Output(), b.String())
-}
-
-// keepLogs copies the report and the logs to a new directory, and returns its path. It avoids
-// TMPDIR, which a test run removes when it ends.
-func (n *Nemesis) keepLogs(report string) (string, error) {
-	dir, err := os.MkdirTemp("/var/tmp", "pelorus-"+strings.ReplaceAll(n.t.Name(), "/", "-")+"-")
-	if err != nil {
-		return "", err
-	}
-	errs := []error{os.WriteFile(filepath.Join(dir, "report.txt"), []byte(report), 0o600)}
-	keep := func(from, name string) {
-		b, err := os.ReadFile(from)
-		errs = append(errs, err, os.WriteFile(filepath.Join(dir, name), b, 0o600))
-	}
-	for _, p := range n.processes {
-		if p.Role != devcluster.RoleMysqld {
-			keep(p.Log, p.Name+".log")
-			continue
-		}
-		tablet := filepath.Join(n.cluster.Dir, "tablets", p.Tablet)
-		keep(filepath.Join(tablet, "server", "error.log"), p.Name+".log")
-		keep(filepath.Join(tablet, "agent.json"), "tablet-"+p.Tablet+".json")
-	}
-	return dir, errors.Join(errs...)
 }

@@ -11,7 +11,6 @@ import (
 	"log/slog"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -21,11 +20,10 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 )
@@ -38,16 +36,25 @@ const (
 	hangTimeout = time.Minute
 )
 
-// Nemesis injects faults into one keyspace of a cluster. Call its methods from the test's
-// goroutine.
+// Nemesis injects faults into one keyspace of a cluster. Unless a method says otherwise, call one
+// at a time.
 type Nemesis struct {
-	t         testing.TB
-	cluster   *cluster.Cluster
-	topo      *topo.Topo
-	creds     credentials.Credentials
-	keyspace  string
+	t       testing.TB
+	cluster *cluster.Cluster
+	*state
+}
+
+// state is what the copies of a Nemesis share.
+type state struct {
+	testName string
+	topo     *topo.Topo
+	keyspace string
+	// shards and processes are listed again for each round, because a test may add and remove some.
 	shards    []string
 	processes []devcluster.Process
+	// spared names the processes that are paused in place of being killed.
+	spared   []string
+	evidence sync.Once
 	// hitTerms holds, by shard, the last term whose primary was hit.
 	hitTerms map[string]uint64
 	rounds   int
@@ -62,41 +69,67 @@ type Nemesis struct {
 // workload, so that a failure is reported before the workload's cleanup runs.
 func New(t testing.TB, c *cluster.Cluster, keyspace string) *Nemesis {
 	t.Helper()
-	n := &Nemesis{
-		t: t, cluster: c, keyspace: keyspace, hitTerms: map[string]uint64{}, paused: map[mysqld.Process]int{},
-	}
-	for _, p := range c.Processes() {
-		switch {
-		case p.Tablet != "" && p.Keyspace != keyspace:
-			continue
-		case p.Tablet != "" && !slices.Contains(n.shards, p.Shard):
-			n.shards = append(n.shards, p.Shard)
-		}
-		n.processes = append(n.processes, p)
-	}
-	log := slog.New(slog.DiscardHandler)
+	n := &Nemesis{t: t, cluster: c, state: &state{
+		testName: t.Name(), keyspace: keyspace, hitTerms: map[string]uint64{}, paused: map[mysqld.Process]int{},
+	}}
+	n.processes, n.shards = n.list()
 	store, err := etcd.Open(c.EtcdConfig())
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if t.Failed() {
-			n.report()
+		defer store.Close()
+		if !t.Failed() {
+			return
 		}
-		store.Close()
+		if dir, report := n.KeepEvidence(); dir != "" {
+			fmt.Fprintf(t.Output(), "%sThis report and all logs are kept in %s\n", report, dir)
+		}
 	})
-	n.topo = topo.New(store).WithLogger(log)
-	if n.creds, err = credentials.Load(filepath.Join(c.Dir, "credentials.yaml")); err != nil {
-		t.Fatal(err)
-	}
+	n.topo = topo.New(store).WithLogger(slog.New(slog.DiscardHandler))
 	return n
+}
+
+// For returns a copy of n bound to a subtest; see cluster.Cluster.For.
+func (n *Nemesis) For(t testing.TB) *Nemesis {
+	return &Nemesis{t: t, cluster: n.cluster.For(t), state: n.state}
+}
+
+// Spare makes later faults pause the named processes in place of killing them, so that they age.
+func (n *Nemesis) Spare(names ...string) { n.spared = names }
+
+// all returns the cluster's processes, with the PIDs of those that run.
+func (n *Nemesis) all() []devcluster.Process {
+	// A canceled context keeps List from waiting for a paused control node.
+	ctx, cancel := context.WithCancel(n.t.Context())
+	cancel()
+	list, err := devcluster.List(ctx, n.cluster.Dir)
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	return list
+}
+
+// list returns the keyspace's shards, and all processes except the tablets of other keyspaces.
+func (n *Nemesis) list() (processes []devcluster.Process, shards []string) {
+	for _, p := range n.all() {
+		switch {
+		case p.Tablet != "" && p.Keyspace != n.keyspace:
+			continue
+		case p.Tablet != "" && !slices.Contains(shards, p.Shard):
+			shards = append(shards, p.Shard)
+		}
+		processes = append(processes, p)
+	}
+	return processes, shards
 }
 
 // Run injects the faults in order. It returns when all have ended, without waiting for the cluster
 // to recover. It skips a process that is already down.
 func (n *Nemesis) Run(faults []Fault) {
+	n.processes, n.shards = n.list()
 	n.rounds++
-	n.record("round %d", n.rounds)
+	n.Record("round %d", n.rounds)
 	var ending sync.WaitGroup
 	defer ending.Wait()
 	for _, f := range faults {
@@ -104,9 +137,9 @@ func (n *Nemesis) Run(faults []Fault) {
 		targets := n.resolve(f)
 		running := n.running()
 		for _, p := range targets {
-			end, err := n.inject(p, running[p.Name], f.Pause)
+			end, err := n.inject(p, running[p.Name], f.Pause || slices.Contains(n.spared, p.Name))
 			if err != nil {
-				n.record("  skip %s: %v", p.Name, err)
+				n.Record("  skip %s: %v", p.Name, err)
 				continue
 			}
 			ending.Go(func() {
@@ -136,7 +169,7 @@ func (n *Nemesis) resolve(f Fault) []devcluster.Process {
 		n.hitTerms[shard] = record.GetTerm()
 	}
 	if f.Target != "" {
-		n.record("  target: %s of %s in term %d", f.Target, shard, record.GetTerm())
+		n.Record("  target: %s of %s in term %d", f.Target, shard, record.GetTerm())
 	}
 	var out []devcluster.Process
 	for _, role := range f.Roles {
@@ -153,15 +186,8 @@ func (n *Nemesis) resolve(f Fault) []devcluster.Process {
 
 // running returns the PIDs of the running processes by name.
 func (n *Nemesis) running() map[string]int {
-	// A canceled context keeps List from waiting for a paused control node.
-	ctx, cancel := context.WithCancel(n.t.Context())
-	cancel()
-	list, err := devcluster.List(ctx, n.cluster.Dir)
-	if err != nil {
-		n.t.Fatal(err)
-	}
 	pids := map[string]int{}
-	for _, p := range list {
+	for _, p := range n.all() {
 		if p.Pid != nil {
 			pids[p.Name] = *p.Pid
 		}
@@ -176,10 +202,10 @@ func (n *Nemesis) inject(p devcluster.Process, pid int, pause bool) (end func() 
 		return nil, errors.New("it is not running")
 	}
 	if pause {
-		n.record("  pause %s", p.Name)
+		n.Record("  pause %s", p.Name)
 		n.addPause(process, 1)
 		return func() error {
-			n.record("  end a pause of %s", p.Name)
+			n.Record("  end a pause of %s", p.Name)
 			n.addPause(process, -1)
 			return nil
 		}, nil
@@ -191,7 +217,7 @@ func (n *Nemesis) inject(p devcluster.Process, pid int, pause bool) (end func() 
 	if err != nil {
 		return nil, err
 	}
-	n.record("  kill %s", p.Name)
+	n.Record("  kill %s", p.Name)
 	if p.Role == devcluster.RoleMysqld {
 		return func() error { return nil }, nil
 	}
@@ -242,7 +268,7 @@ func (n *Nemesis) restart(p devcluster.Process, cmd *exec.Cmd) error {
 	}
 	defer log.Close()
 	cmd.Dir, cmd.Stdout, cmd.Stderr = n.cluster.Dir, log, log
-	n.record("  restart %s", p.Name)
+	n.Record("  restart %s", p.Name)
 	if err := cmd.Start(); err != nil {
 		return err
 	}
@@ -271,7 +297,8 @@ func (n *Nemesis) Reparents() int {
 	return total
 }
 
-func (n *Nemesis) record(format string, args ...any) {
+// Record adds a line to the schedule. It is safe for concurrent use.
+func (n *Nemesis) Record(format string, args ...any) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.schedule = append(n.schedule, time.Now().Format("15:04:05.000 ")+fmt.Sprintf(format, args...))

@@ -1,0 +1,47 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+)
+
+// queryTimeout only guards against hangs.
+const queryTimeout = time.Minute
+
+// QueryServer runs a statement directly on a server, as its administrator. It returns one line per
+// row, with tabs between the columns.
+func (c *Cluster) QueryServer(server devcluster.Process, query string) (string, error) {
+	// The file is read each time, because a test may rotate the passwords.
+	creds, err := credentials.Load(filepath.Join(c.Dir, "credentials.yaml"))
+	if err != nil {
+		return "", err
+	}
+	// The test's context is already canceled when a failure is reported.
+	ctx, cancel := context.WithTimeout(context.Background(), queryTimeout)
+	defer cancel()
+	db := dba.Open(dba.Config{
+		Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", server.Port), User: creds.DBA.User,
+		Password: creds.DBA.Password,
+	})
+	defer db.Close()
+	res, err := db.Query(ctx, query)
+	if err != nil {
+		return "", err
+	}
+	lines := make([]string, len(res.Rows))
+	for i := range lines {
+		cells := make([]string, len(res.Columns))
+		for j := range cells {
+			cells[j] = res.Text(i, j)
+		}
+		lines[i] = strings.Join(cells, "\t")
+	}
+	return strings.Join(lines, "\n"), nil
+}

@@ -1,0 +1,124 @@
+package soak
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/test/harness/bank"
+)
+
+// Schema checks that the servers have the clients' tables and no others, each with one definition.
+func (checks) Schema(s *soak) {
+	s.WaitFor("a uniform schema", func() error {
+		tables, err := s.uniformTables()
+		if err == nil && !slices.Equal(tables, s.tables) {
+			return fmt.Errorf("the servers have %v, want %v", tables, s.tables)
+		}
+		return err
+	})
+}
+
+// uniformTables returns the sorted names of the tables and triggers in all keyspaces. It fails if
+// two servers of a keyspace differ.
+func (s *soak) uniformTables() (tables []string, err error) {
+	const query = `SELECT table_name, table_comment FROM information_schema.tables WHERE table_schema = '%[1]s'
+		UNION ALL SELECT table_name, CONCAT(column_name, ' ', column_type) FROM information_schema.columns
+			WHERE table_schema = '%[1]s'
+		UNION ALL SELECT table_name, CONCAT(index_name, ' ', column_name) FROM information_schema.statistics
+			WHERE table_schema = '%[1]s'
+		UNION ALL SELECT trigger_name, '' FROM information_schema.triggers WHERE trigger_schema = '%[1]s'`
+	first := map[string][]string{}
+	for _, p := range s.list(devcluster.RoleMysqld) {
+		out, err := s.QueryServer(p, fmt.Sprintf(query, p.Keyspace))
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", p.Name, err)
+		}
+		lines := slices.Sorted(strings.SplitSeq(out, "\n"))
+		if other, seen := first[p.Keyspace]; seen && !slices.Equal(other, lines) {
+			return nil, fmt.Errorf("%s has %q, but another server of %s has %q", p.Name, lines, p.Keyspace, other)
+		}
+		first[p.Keyspace] = lines
+	}
+	for _, lines := range first {
+		names := map[string]bool{}
+		for _, line := range lines {
+			if name, _, ok := strings.Cut(line, "\t"); ok {
+				names[name] = true
+			}
+		}
+		tables = slices.AppendSeq(tables, maps.Keys(names))
+	}
+	slices.Sort(tables)
+	return tables, nil
+}
+
+// Workflows checks that no workflow is open, and that none has left streams, tables, write blocks
+// or routing rules behind.
+func (checks) Workflows(s *soak) {
+	// Control nodes start backups and repairs by themselves.
+	s.insist(func() error {
+		open := new(controlv1.ListWorkflowsResponse)
+		s.read(open, "workflow list")
+		for _, w := range open.GetWorkflows() {
+			return fmt.Errorf("workflow %s is still %s", w.GetId(), w.GetState())
+		}
+		return nil
+	})
+	s.WaitFor("no orphans", func() error {
+		out, _ := s.try("workflow doctor --json") // it fails if it finds some
+		res := new(controlv1.FindOrphansResponse)
+		if err := decode(out, res); err != nil {
+			return err
+		}
+		if len(res.GetOrphans())+len(res.GetUnknown()) > 0 {
+			return fmt.Errorf("%v", res)
+		}
+		return nil
+	})
+	if rules := s.run("routing-rules show"); strings.Contains(rules, "from_") {
+		s.t.Errorf("routing rules are left: %s", rules)
+	}
+}
+
+// Replicas checks that every replica has exactly its primary's rows.
+func (checks) Replicas(s *soak) { s.faults.WaitReplicasEqual(s.tables...) }
+
+// Transactions checks that no transaction stays open on a server while the clients are paused.
+func (checks) Transactions(s *soak) {
+	for _, p := range s.list(devcluster.RoleMysqld) {
+		s.WaitFor("the transactions on "+p.Name+" to end", func() error {
+			out, err := s.QueryServer(p, "SELECT trx_mysql_thread_id, trx_state, trx_started "+
+				"FROM information_schema.innodb_trx WHERE trx_started < NOW() - INTERVAL 10 SECOND")
+			if out != "" {
+				return fmt.Errorf("these are open: %s", out)
+			}
+			return err
+		})
+	}
+}
+
+// Doctor checks that `pelorus doctor` finds nothing wrong with the recovered cluster.
+func (checks) Doctor(s *soak) {
+	s.insist(func() error {
+		out, _ := s.try("doctor --json --keyspace " + bank.Keyspace) // it fails on a critical finding
+		res := new(controlv1.RunDoctorResponse)
+		if err := decode(out, res); err != nil {
+			return err
+		}
+		for _, f := range res.GetFindings() {
+			if f.GetSeverity() > controlv1.Severity_SEVERITY_INFO && !isExpected(f) {
+				return fmt.Errorf("doctor finds %s in %s: %s", f.GetCode(), f.GetScope(), f.GetMessage())
+			}
+		}
+		return nil
+	})
+}
+
+// isExpected reports whether a finding describes the soak's own set-up or history.
+func isExpected(f *controlv1.Finding) bool {
+	return slices.Contains([]string{}, f.GetCode())
+}

@@ -1,0 +1,43 @@
+package soak
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/test/harness/bank"
+)
+
+// MoveTable moves the notes to the side keyspace and back. Sometimes it cancels a move first.
+func (operations) MoveTable() operation {
+	return operation{lane: "movement", run: func(s *soak) {
+		create := func(source, target string) (id string) {
+			id = s.uniqueName(target + ".move")
+			s.drive(id, idleIn(movement.Running),
+				fmt.Sprintf("movetables create --wait --tables note --source %s %s", source, id))
+			return id
+		}
+		finish := func(id string) {
+			s.switchTraffic("movetables", id)
+			s.moment(func() { s.drive(id, isDone, "movetables complete --wait "+id) })
+		}
+		if s.rng.IntN(2) == 0 {
+			id := create(bank.Keyspace, sideKeyspace)
+			s.moment(func() { s.drive(id, isCancelled, "movetables cancel --wait "+id) })
+		}
+		vschema := filepath.Join(s.t.TempDir(), "vschema.json")
+		if err := os.WriteFile(vschema, []byte(s.run("vschema show bank")), 0o600); err != nil {
+			s.t.Fatal(err)
+		}
+		finish(create(bank.Keyspace, sideKeyspace))
+		// The name note alone resolves to the bank from when its vschema has the table again, and
+		// to the side keyspace only once the move has its routing rules.
+		routed := s.avoidRestoring(time.Now())
+		s.run("vschema apply bank --file", vschema)
+		id := create(sideKeyspace, bank.Keyspace)
+		routed()
+		finish(id)
+	}}
+}

@@ -1,0 +1,108 @@
+package soak
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
+	"github.com/pelorusdb/pelorus/test/harness/bank"
+)
+
+// OnlineChange alters a busy table online, and sometimes reverts the change.
+func (operations) OnlineChange() operation {
+	return operation{lane: "schema", run: func(s *soak) {
+		id, table, comment := s.prepareMigration()
+		s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "migration cutover --wait "+id) })
+		s.wantComment(table, comment, true)
+		if s.rng.IntN(2) == 0 {
+			s.sleep(between(s.rng, 0, 5*time.Second))
+			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "migration revert --wait "+id) })
+			s.wantComment(table, comment, false)
+		}
+		s.drive(id, isDone, "migration complete --wait "+id)
+	}}
+}
+
+// CancelOnlineChange abandons an online change before its cutover.
+func (operations) CancelOnlineChange() operation {
+	return operation{lane: "schema", run: func(s *soak) {
+		id, table, comment := s.prepareMigration()
+		s.moment(func() { s.drive(id, isCancelled, "migration cancel --wait "+id) })
+		s.wantComment(table, comment, false)
+	}}
+}
+
+// prepareMigration copies a table for a postponed change. The change replaces an invisible column,
+// so rows change their layout while the clients' statements stay valid. A new comment marks it.
+func (s *soak) prepareMigration() (id, table, comment string) {
+	table = pick(s.rng, "account", "log", "member", "register", "profile")
+	comment = s.uniqueName("v")
+	change := "ADD COLUMN extra int NOT NULL DEFAULT 3 INVISIBLE"
+	hasColumn := fmt.Sprintf("SELECT column_name FROM information_schema.columns "+
+		"WHERE table_schema = 'bank' AND table_name = '%s' AND column_name = 'extra'", table)
+	if len(s.rows(s.gateways[1], hasColumn)) > 0 {
+		change = "DROP COLUMN extra"
+	}
+	statement := fmt.Sprintf("ALTER TABLE %s %s, COMMENT '%s'", table, change, comment)
+	s.logf("%s", statement)
+	s.insist(func() error {
+		_, err := s.try("schema apply bank --strategy online --postpone --wait --sql", statement)
+		res := new(controlv1.ListMigrationsResponse)
+		s.read(res, "migration list")
+		for _, m := range res.GetMigrations() {
+			if m.GetSpec().GetSql() != statement {
+				continue
+			}
+			// A migration whose checks failed has changed nothing, and is submitted again.
+			if w := s.settled(m.GetId()); w.GetState() == workflowv1.State_STATE_IDLE {
+				id = m.GetId()
+				return nil
+			}
+		}
+		if err == nil {
+			s.t.Fatalf("%s succeeded, but no migration is ready", statement)
+		}
+		return err
+	})
+	return id, table, comment
+}
+
+// wantComment checks that a table has a comment on all serving shards, or on none.
+func (s *soak) wantComment(table, comment string, want bool) {
+	s.insist(func() error {
+		with, without, err := s.shardsByComment(table, comment)
+		if err != nil {
+			return err
+		}
+		if want && len(without) > 0 {
+			s.t.Fatalf("%s lacks change %s on %v", table, comment, without)
+		}
+		if !want && len(with) > 0 {
+			s.t.Fatalf("%s has change %s on %v", table, comment, with)
+		}
+		return nil
+	})
+}
+
+// shardsByComment divides the serving shards by whether their primary's table has a comment.
+func (s *soak) shardsByComment(table, comment string) (with, without []string, err error) {
+	for _, shard := range s.serving(bank.Keyspace) {
+		found, err := s.queryTablet(shard.GetPrimary(), fmt.Sprintf("SELECT CONCAT('=', table_comment) "+
+			"FROM information_schema.tables WHERE table_schema = 'bank' AND table_name = '%s' AND NOT @@read_only",
+			table))
+		switch {
+		case err != nil:
+			return nil, nil, err
+		case found == "":
+			// It may not have applied its relay log yet.
+			return nil, nil, fmt.Errorf("the primary of %s is read-only", shard.GetName())
+		case found == "="+comment:
+			with = append(with, shard.GetName())
+		default:
+			without = append(without, shard.GetName())
+		}
+	}
+	return with, without, nil
+}

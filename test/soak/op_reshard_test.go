@@ -1,0 +1,101 @@
+package soak
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/test/harness/bank"
+)
+
+// Reshard splits the upper shard, or merges it again, and removes the old shards. Shard names and
+// tablet aliases therefore return with other servers behind them.
+func (operations) Reshard() operation {
+	return operation{lane: "movement", run: func(s *soak) {
+		id, sources, _ := s.createReshard()
+		s.switchTraffic("reshard", id)
+		s.moment(func() { s.drive(id, isDone, "reshard complete --wait "+id) })
+		s.feed.catchUp(s)
+		s.local("remove-shards --force bank " + sources)
+	}}
+}
+
+// CancelReshard abandons a reshard, sometimes after it has served, and sometimes keeps its rows.
+func (operations) CancelReshard() operation {
+	return operation{lane: "movement", run: func(s *soak) {
+		id, _, targets := s.createReshard()
+		if s.rng.IntN(2) == 0 {
+			s.switchTraffic("reshard", id)
+			s.moment(func() { s.drive(id, idleIn(movement.Running), "reshard reverse-traffic --wait "+id) })
+		}
+		if s.rng.IntN(2) == 0 {
+			s.drive(id, isCancelled, "reshard cancel --wait "+id)
+		} else {
+			s.drive(id, isCancelled, "reshard cancel --wait --keep-data "+id)
+			s.wantRowsKept(targets)
+		}
+		s.feed.catchUp(s)
+		s.local("remove-shards --force bank " + targets)
+	}}
+}
+
+// createReshard adds the target shards and copies the rows to them.
+func (s *soak) createReshard() (id, sources, targets string) {
+	// The halves have one replica each, which limits the servers and covers shards of two tablets.
+	sources, targets = "80-", "80-c0,c0-"
+	replicas := 1
+	isWhole := slices.ContainsFunc(s.serving(bank.Keyspace), func(shard *topov1.Shard) bool {
+		return shard.GetName() == sources
+	})
+	if !isWhole {
+		sources, targets = targets, sources
+		replicas = 2
+	}
+	s.local(fmt.Sprintf("add-shards --replicas %d bank %s", replicas, targets))
+	id = s.uniqueName("bank.reshard")
+	s.drive(id, idleIn(movement.Running),
+		fmt.Sprintf("reshard create --wait --source-shards=%s --target-shards=%s %s", sources, targets, id))
+	return id, sources, targets
+}
+
+// switchTraffic takes a reshard or a table move to its target, sometimes with the reads first, and
+// sometimes there, back and there again.
+func (s *soak) switchTraffic(kind, id string) {
+	step := func(goal func(*workflowv1.Workflow) bool, command string) {
+		s.sleep(between(s.rng, 0, 5*time.Second))
+		s.moment(func() { s.drive(id, goal, fmt.Sprintf("%s %s --wait %s", kind, command, id)) })
+	}
+	// The side keyspace has no replicas that could take the reads.
+	if s.rng.IntN(2) == 0 && kind == "reshard" {
+		s.run("reshard switch-traffic --wait --tablet-types replica " + id)
+	}
+	step(idleIn(movement.Switched), "switch-traffic")
+	if s.rng.IntN(3) == 0 {
+		step(idleIn(movement.Running), "reverse-traffic")
+		step(idleIn(movement.Switched), "switch-traffic")
+	}
+}
+
+// wantRowsKept checks that a cancel has left accounts on each target shard.
+func (s *soak) wantRowsKept(targets string) {
+	for name := range strings.SplitSeq(targets, ",") {
+		s.insist(func() error {
+			for _, shard := range s.shards(bank.Keyspace) {
+				if shard.GetName() != name {
+					continue
+				}
+				count, err := s.queryTablet(shard.GetPrimary(), "SELECT COUNT(*) FROM bank.account")
+				if err == nil && count == "0" {
+					s.t.Fatalf("the cancel has kept no accounts on %s", name)
+				}
+				return err
+			}
+			s.t.Fatalf("the cancel has deleted shard %s", name)
+			return nil
+		})
+	}
+}

@@ -1,0 +1,107 @@
+package soak
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+)
+
+// clockMargin covers the rounding of commit times in the binlog.
+const clockMargin = time.Second
+
+// RestoreAnyTime restores the whole cluster to a random time.
+func (operations) RestoreAnyTime() operation {
+	return operation{lane: "backups", run: func(s *soak) {
+		s.restore(func() span { return span{s.began.Add(15 * time.Second), time.Now()} })
+	}}
+}
+
+// RestoreIntoChange restores the whole cluster to the end of a cutover or a similar moment.
+func (operations) RestoreIntoChange() operation {
+	return operation{lane: "backups", run: func(s *soak) {
+		s.restore(func() span {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			if len(s.moments) == 0 {
+				return span{s.began.Add(15 * time.Second), time.Now()}
+			}
+			// A command verifies and waits first, and changes the cluster last.
+			end := pick(s.rng, s.moments...).to
+			return span{end.Add(-3 * time.Second), end}
+		})
+	}}
+}
+
+// restore starts a second cluster from the backups, at a time within a period that choose returns.
+// It checks the clients' rows and that nothing of an unfinished workflow is left.
+func (s *soak) restore(choose func() span) {
+	var target time.Time
+	s.insist(func() error {
+		period := choose()
+		if !period.to.After(period.from) {
+			return errors.New("the cluster is too new")
+		}
+		target = period.from.Add(between(s.rng, 0, period.to.Sub(period.from)))
+		return s.restorable(target)
+	})
+	s.logf("restoring to %s", target.Format(time.StampMilli))
+	c := cluster.Start(s.t, cluster.Options{Flavor: s.Flavor, Args: []string{
+		"--restore-from", "file://" + s.backupDir, "--backup-key-file", s.backupKey, "--replicas", "0",
+		"--to-time", target.UTC().Format(time.RFC3339Nano),
+	}})
+	restored := &soak{Cluster: c, shared: s.shared, t: s.t, rng: s.rng, faults: s.faults}
+	res := new(controlv1.ListWorkflowsResponse)
+	restored.read(res, "workflow list --all --kind restore")
+	id := res.GetWorkflows()[0].GetId()
+	s.t.Log(restored.run("workflow show " + id))
+	shown := new(controlv1.GetWorkflowResponse)
+	restored.read(shown, "workflow show "+id)
+	point, ok := workflow.Facts(shown.GetWorkflow().GetFacts()).Time(backups.FactPoint)
+	if !ok || point.After(target) {
+		s.t.Fatalf("the restore point is %s (known: %t)", point, ok)
+	}
+	s.logf("the restore point is %.1f s earlier", target.Sub(point).Seconds())
+	if s.isAvoided(point) {
+		return
+	}
+	for _, client := range s.clients {
+		if client.checkRestored != nil {
+			client.checkRestored(restored, point, target.Add(clockMargin))
+		}
+	}
+	checks{}.Schema(restored)
+	checks{}.Workflows(restored)
+}
+
+// restorable returns an error unless every keyspace lists a time as restorable.
+func (s *soak) restorable(at time.Time) error {
+	if s.isAvoided(at) {
+		return errors.New("the time is in a period to avoid")
+	}
+	res := new(controlv1.ListBackupsResponse)
+	s.read(res, "backup list")
+	for _, k := range res.GetKeyspaces() {
+		if !slices.ContainsFunc(k.GetRestorable(), func(r *controlv1.TimeRange) bool {
+			return at.After(r.GetFrom().AsTime()) && at.Before(r.GetTo().AsTime())
+		}) {
+			return fmt.Errorf("%s is not restorable to %s", k.GetKeyspace(), at.Format(time.StampMilli))
+		}
+	}
+	return nil
+}
+
+func (s *soak) isAvoided(at time.Time) bool {
+	// Changes of the vschema reach the archive a little late.
+	const margin = 3 * time.Second
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.avoided, func(p *span) bool {
+		return at.After(p.from.Add(-margin)) && at.Before(p.to.Add(margin))
+	})
+}
