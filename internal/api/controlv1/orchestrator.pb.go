@@ -281,7 +281,10 @@ type Recovery struct {
 	// cause is the finding code. It is absent if an operator requested the recovery.
 	Cause *string `protobuf:"bytes,7,opt,name=cause" json:"cause,omitempty"`
 	// term is the shard's term when the recovery was decided.
-	Term  *uint64           `protobuf:"varint,8,opt,name=term" json:"term,omitempty"`
+	Term *uint64 `protobuf:"varint,8,opt,name=term" json:"term,omitempty"`
+	// state is that of the workflow, except for a recovery that restores writes. That one stays
+	// running after its last step until the primary has acknowledged a write, and is cancelled if
+	// the primary's term ends first.
 	State *workflowv1.State `protobuf:"varint,9,opt,name=state,enum=pelorus.workflow.v1.State" json:"state,omitempty"`
 	// reason explains why the recovery was declined, has failed or is waiting.
 	Reason  *string                `protobuf:"bytes,10,opt,name=reason" json:"reason,omitempty"`
@@ -294,9 +297,15 @@ type Recovery struct {
 	Acknowledged *bool `protobuf:"varint,15,opt,name=acknowledged" json:"acknowledged,omitempty"`
 	// decline_count counts how often the recovery was declined. Repeats are listed once, with began_at as the
 	// first time and ended_at as the last.
-	DeclineCount  *uint32 `protobuf:"varint,16,opt,name=decline_count,json=declineCount" json:"decline_count,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	DeclineCount *uint32 `protobuf:"varint,16,opt,name=decline_count,json=declineCount" json:"decline_count,omitempty"`
+	// outage is the time from the last write that the old primary is known to have acknowledged to
+	// the first that the new one acknowledged. It is absent if it is unknown, or if the recovery does
+	// not restore writes.
+	Outage *durationpb.Duration `protobuf:"bytes,17,opt,name=outage" json:"outage,omitempty"`
+	// restores_writes is true if the recovery is done only once a write has been acknowledged.
+	RestoresWrites *bool `protobuf:"varint,18,opt,name=restores_writes,json=restoresWrites" json:"restores_writes,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Recovery) Reset() {
@@ -439,6 +448,20 @@ func (x *Recovery) GetDeclineCount() uint32 {
 		return *x.DeclineCount
 	}
 	return 0
+}
+
+func (x *Recovery) GetOutage() *durationpb.Duration {
+	if x != nil {
+		return x.Outage
+	}
+	return nil
+}
+
+func (x *Recovery) GetRestoresWrites() bool {
+	if x != nil && x.RestoresWrites != nil {
+		return *x.RestoresWrites
+	}
+	return false
 }
 
 type GetRecoveryRequest struct {
@@ -1536,7 +1559,7 @@ const file_pelorus_control_v1_orchestrator_proto_rawDesc = "" +
 	"\x16ListRecoveriesResponse\x12<\n" +
 	"\n" +
 	"recoveries\x18\x01 \x03(\v2\x1c.pelorus.control.v1.RecoveryR\n" +
-	"recoveries\"\xf0\x03\n" +
+	"recoveries\"\xcc\x04\n" +
 	"\bRecovery\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x14\n" +
@@ -1555,7 +1578,9 @@ const file_pelorus_control_v1_orchestrator_proto_rawDesc = "" +
 	"created_by\x18\r \x01(\tR\tcreatedBy\x12\x12\n" +
 	"\x04node\x18\x0e \x01(\tR\x04node\x12\"\n" +
 	"\facknowledged\x18\x0f \x01(\bR\facknowledged\x12#\n" +
-	"\rdecline_count\x18\x10 \x01(\rR\fdeclineCount\"$\n" +
+	"\rdecline_count\x18\x10 \x01(\rR\fdeclineCount\x121\n" +
+	"\x06outage\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\x06outage\x12'\n" +
+	"\x0frestores_writes\x18\x12 \x01(\bR\x0erestoresWrites\"$\n" +
 	"\x12GetRecoveryRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\xaa\x01\n" +
 	"\x13GetRecoveryResponse\x128\n" +
@@ -1694,12 +1719,12 @@ var file_pelorus_control_v1_orchestrator_proto_goTypes = []any{
 	(*EndMaintenanceResponse)(nil),      // 21: pelorus.control.v1.EndMaintenanceResponse
 	(*timestamppb.Timestamp)(nil),       // 22: google.protobuf.Timestamp
 	(workflowv1.State)(0),               // 23: pelorus.workflow.v1.State
-	(*workflowv1.Workflow)(nil),         // 24: pelorus.workflow.v1.Workflow
-	(*orchv1.Acknowledgement)(nil),      // 25: pelorus.orch.v1.Acknowledgement
-	(*orchv1.Mode)(nil),                 // 26: pelorus.orch.v1.Mode
-	(*orchv1.Window)(nil),               // 27: pelorus.orch.v1.Window
-	(*orchv1.Scope)(nil),                // 28: pelorus.orch.v1.Scope
-	(*durationpb.Duration)(nil),         // 29: google.protobuf.Duration
+	(*durationpb.Duration)(nil),         // 24: google.protobuf.Duration
+	(*workflowv1.Workflow)(nil),         // 25: pelorus.workflow.v1.Workflow
+	(*orchv1.Acknowledgement)(nil),      // 26: pelorus.orch.v1.Acknowledgement
+	(*orchv1.Mode)(nil),                 // 27: pelorus.orch.v1.Mode
+	(*orchv1.Window)(nil),               // 28: pelorus.orch.v1.Window
+	(*orchv1.Scope)(nil),                // 29: pelorus.orch.v1.Scope
 }
 var file_pelorus_control_v1_orchestrator_proto_depIdxs = []int32{
 	22, // 0: pelorus.control.v1.ListRecoveriesRequest.since:type_name -> google.protobuf.Timestamp
@@ -1708,49 +1733,50 @@ var file_pelorus_control_v1_orchestrator_proto_depIdxs = []int32{
 	23, // 3: pelorus.control.v1.Recovery.state:type_name -> pelorus.workflow.v1.State
 	22, // 4: pelorus.control.v1.Recovery.began_at:type_name -> google.protobuf.Timestamp
 	22, // 5: pelorus.control.v1.Recovery.ended_at:type_name -> google.protobuf.Timestamp
-	4,  // 6: pelorus.control.v1.GetRecoveryResponse.recovery:type_name -> pelorus.control.v1.Recovery
-	24, // 7: pelorus.control.v1.GetRecoveryResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	25, // 8: pelorus.control.v1.AcknowledgeRecoveryResponse.acknowledgement:type_name -> pelorus.orch.v1.Acknowledgement
-	4,  // 9: pelorus.control.v1.AcknowledgeRecoveryResponse.recoveries:type_name -> pelorus.control.v1.Recovery
-	11, // 10: pelorus.control.v1.ListFindingsResponse.shards:type_name -> pelorus.control.v1.ShardFindings
-	22, // 11: pelorus.control.v1.ShardFindings.analyzed_at:type_name -> google.protobuf.Timestamp
-	12, // 12: pelorus.control.v1.ShardFindings.findings:type_name -> pelorus.control.v1.ShardFinding
-	1,  // 13: pelorus.control.v1.ShardFinding.status:type_name -> pelorus.control.v1.FindingStatus
-	22, // 14: pelorus.control.v1.ShardFinding.since:type_name -> google.protobuf.Timestamp
-	22, // 15: pelorus.control.v1.ShardFinding.until:type_name -> google.protobuf.Timestamp
-	13, // 16: pelorus.control.v1.ShardFinding.facts:type_name -> pelorus.control.v1.UsedFact
-	22, // 17: pelorus.control.v1.UsedFact.at:type_name -> google.protobuf.Timestamp
-	26, // 18: pelorus.control.v1.GetPolicyResponse.modes:type_name -> pelorus.orch.v1.Mode
-	27, // 19: pelorus.control.v1.GetPolicyResponse.windows:type_name -> pelorus.orch.v1.Window
-	25, // 20: pelorus.control.v1.GetPolicyResponse.acknowledgements:type_name -> pelorus.orch.v1.Acknowledgement
-	28, // 21: pelorus.control.v1.SetModeRequest.scope:type_name -> pelorus.orch.v1.Scope
-	26, // 22: pelorus.control.v1.SetModeResponse.modes:type_name -> pelorus.orch.v1.Mode
-	28, // 23: pelorus.control.v1.StartMaintenanceRequest.scope:type_name -> pelorus.orch.v1.Scope
-	22, // 24: pelorus.control.v1.StartMaintenanceRequest.until:type_name -> google.protobuf.Timestamp
-	29, // 25: pelorus.control.v1.StartMaintenanceRequest.duration:type_name -> google.protobuf.Duration
-	27, // 26: pelorus.control.v1.StartMaintenanceResponse.window:type_name -> pelorus.orch.v1.Window
-	27, // 27: pelorus.control.v1.EndMaintenanceResponse.window:type_name -> pelorus.orch.v1.Window
-	2,  // 28: pelorus.control.v1.OrchestratorService.ListRecoveries:input_type -> pelorus.control.v1.ListRecoveriesRequest
-	5,  // 29: pelorus.control.v1.OrchestratorService.GetRecovery:input_type -> pelorus.control.v1.GetRecoveryRequest
-	7,  // 30: pelorus.control.v1.OrchestratorService.AcknowledgeRecovery:input_type -> pelorus.control.v1.AcknowledgeRecoveryRequest
-	9,  // 31: pelorus.control.v1.OrchestratorService.ListFindings:input_type -> pelorus.control.v1.ListFindingsRequest
-	14, // 32: pelorus.control.v1.OrchestratorService.GetPolicy:input_type -> pelorus.control.v1.GetPolicyRequest
-	16, // 33: pelorus.control.v1.OrchestratorService.SetMode:input_type -> pelorus.control.v1.SetModeRequest
-	18, // 34: pelorus.control.v1.OrchestratorService.StartMaintenance:input_type -> pelorus.control.v1.StartMaintenanceRequest
-	20, // 35: pelorus.control.v1.OrchestratorService.EndMaintenance:input_type -> pelorus.control.v1.EndMaintenanceRequest
-	3,  // 36: pelorus.control.v1.OrchestratorService.ListRecoveries:output_type -> pelorus.control.v1.ListRecoveriesResponse
-	6,  // 37: pelorus.control.v1.OrchestratorService.GetRecovery:output_type -> pelorus.control.v1.GetRecoveryResponse
-	8,  // 38: pelorus.control.v1.OrchestratorService.AcknowledgeRecovery:output_type -> pelorus.control.v1.AcknowledgeRecoveryResponse
-	10, // 39: pelorus.control.v1.OrchestratorService.ListFindings:output_type -> pelorus.control.v1.ListFindingsResponse
-	15, // 40: pelorus.control.v1.OrchestratorService.GetPolicy:output_type -> pelorus.control.v1.GetPolicyResponse
-	17, // 41: pelorus.control.v1.OrchestratorService.SetMode:output_type -> pelorus.control.v1.SetModeResponse
-	19, // 42: pelorus.control.v1.OrchestratorService.StartMaintenance:output_type -> pelorus.control.v1.StartMaintenanceResponse
-	21, // 43: pelorus.control.v1.OrchestratorService.EndMaintenance:output_type -> pelorus.control.v1.EndMaintenanceResponse
-	36, // [36:44] is the sub-list for method output_type
-	28, // [28:36] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	24, // 6: pelorus.control.v1.Recovery.outage:type_name -> google.protobuf.Duration
+	4,  // 7: pelorus.control.v1.GetRecoveryResponse.recovery:type_name -> pelorus.control.v1.Recovery
+	25, // 8: pelorus.control.v1.GetRecoveryResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	26, // 9: pelorus.control.v1.AcknowledgeRecoveryResponse.acknowledgement:type_name -> pelorus.orch.v1.Acknowledgement
+	4,  // 10: pelorus.control.v1.AcknowledgeRecoveryResponse.recoveries:type_name -> pelorus.control.v1.Recovery
+	11, // 11: pelorus.control.v1.ListFindingsResponse.shards:type_name -> pelorus.control.v1.ShardFindings
+	22, // 12: pelorus.control.v1.ShardFindings.analyzed_at:type_name -> google.protobuf.Timestamp
+	12, // 13: pelorus.control.v1.ShardFindings.findings:type_name -> pelorus.control.v1.ShardFinding
+	1,  // 14: pelorus.control.v1.ShardFinding.status:type_name -> pelorus.control.v1.FindingStatus
+	22, // 15: pelorus.control.v1.ShardFinding.since:type_name -> google.protobuf.Timestamp
+	22, // 16: pelorus.control.v1.ShardFinding.until:type_name -> google.protobuf.Timestamp
+	13, // 17: pelorus.control.v1.ShardFinding.facts:type_name -> pelorus.control.v1.UsedFact
+	22, // 18: pelorus.control.v1.UsedFact.at:type_name -> google.protobuf.Timestamp
+	27, // 19: pelorus.control.v1.GetPolicyResponse.modes:type_name -> pelorus.orch.v1.Mode
+	28, // 20: pelorus.control.v1.GetPolicyResponse.windows:type_name -> pelorus.orch.v1.Window
+	26, // 21: pelorus.control.v1.GetPolicyResponse.acknowledgements:type_name -> pelorus.orch.v1.Acknowledgement
+	29, // 22: pelorus.control.v1.SetModeRequest.scope:type_name -> pelorus.orch.v1.Scope
+	27, // 23: pelorus.control.v1.SetModeResponse.modes:type_name -> pelorus.orch.v1.Mode
+	29, // 24: pelorus.control.v1.StartMaintenanceRequest.scope:type_name -> pelorus.orch.v1.Scope
+	22, // 25: pelorus.control.v1.StartMaintenanceRequest.until:type_name -> google.protobuf.Timestamp
+	24, // 26: pelorus.control.v1.StartMaintenanceRequest.duration:type_name -> google.protobuf.Duration
+	28, // 27: pelorus.control.v1.StartMaintenanceResponse.window:type_name -> pelorus.orch.v1.Window
+	28, // 28: pelorus.control.v1.EndMaintenanceResponse.window:type_name -> pelorus.orch.v1.Window
+	2,  // 29: pelorus.control.v1.OrchestratorService.ListRecoveries:input_type -> pelorus.control.v1.ListRecoveriesRequest
+	5,  // 30: pelorus.control.v1.OrchestratorService.GetRecovery:input_type -> pelorus.control.v1.GetRecoveryRequest
+	7,  // 31: pelorus.control.v1.OrchestratorService.AcknowledgeRecovery:input_type -> pelorus.control.v1.AcknowledgeRecoveryRequest
+	9,  // 32: pelorus.control.v1.OrchestratorService.ListFindings:input_type -> pelorus.control.v1.ListFindingsRequest
+	14, // 33: pelorus.control.v1.OrchestratorService.GetPolicy:input_type -> pelorus.control.v1.GetPolicyRequest
+	16, // 34: pelorus.control.v1.OrchestratorService.SetMode:input_type -> pelorus.control.v1.SetModeRequest
+	18, // 35: pelorus.control.v1.OrchestratorService.StartMaintenance:input_type -> pelorus.control.v1.StartMaintenanceRequest
+	20, // 36: pelorus.control.v1.OrchestratorService.EndMaintenance:input_type -> pelorus.control.v1.EndMaintenanceRequest
+	3,  // 37: pelorus.control.v1.OrchestratorService.ListRecoveries:output_type -> pelorus.control.v1.ListRecoveriesResponse
+	6,  // 38: pelorus.control.v1.OrchestratorService.GetRecovery:output_type -> pelorus.control.v1.GetRecoveryResponse
+	8,  // 39: pelorus.control.v1.OrchestratorService.AcknowledgeRecovery:output_type -> pelorus.control.v1.AcknowledgeRecoveryResponse
+	10, // 40: pelorus.control.v1.OrchestratorService.ListFindings:output_type -> pelorus.control.v1.ListFindingsResponse
+	15, // 41: pelorus.control.v1.OrchestratorService.GetPolicy:output_type -> pelorus.control.v1.GetPolicyResponse
+	17, // 42: pelorus.control.v1.OrchestratorService.SetMode:output_type -> pelorus.control.v1.SetModeResponse
+	19, // 43: pelorus.control.v1.OrchestratorService.StartMaintenance:output_type -> pelorus.control.v1.StartMaintenanceResponse
+	21, // 44: pelorus.control.v1.OrchestratorService.EndMaintenance:output_type -> pelorus.control.v1.EndMaintenanceResponse
+	37, // [37:45] is the sub-list for method output_type
+	29, // [29:37] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_orchestrator_proto_init() }

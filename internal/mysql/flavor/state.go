@@ -68,15 +68,39 @@ func (f *Flavor) IsStuckCommit(state string) bool {
 	return f.AwaitsAck(state) || state == "waiting for handler commit"
 }
 
-// IsBlockedApplier reports whether a process list entry is an applier that waits for a global or
-// table lock. MariaDB's appliers pause for FLUSH TABLES WITH READ LOCK before they reach the lock
-// itself.
+// IsBlockedApplier reports whether a process list entry is an applier that waits for a lock. The
+// process list does not show waits for row locks.
 func (f *Flavor) IsBlockedApplier(user, state string) bool {
-	if user != "system user" {
-		return false
+	return user == "system user" && f.LockWaitOf(state) != NoLockWait
+}
+
+// LockWait is the kind of lock that a session waits for.
+type LockWait uint8
+
+// Kinds of lock wait that the process list shows.
+const (
+	NoLockWait LockWait = iota
+	// GlobalLockWait is for a global read lock or a backup lock.
+	GlobalLockWait
+	// MetadataLockWait is for a table, a view, a database or stored code.
+	MetadataLockWait
+	// OpenTableWait is for a session to close a flushed table, or to unlock one whose engine has no
+	// row locks. No server shows which session that is.
+	OpenTableWait
+)
+
+// LockWaitOf classifies a process list state.
+func (f *Flavor) LockWaitOf(state string) LockWait {
+	switch {
+	// MariaDB's appliers pause for FLUSH TABLES WITH READ LOCK before they reach the lock itself.
+	case f.IsWaitingForGlobalLock(state), state == "Waiting due to global read lock":
+		return GlobalLockWait
+	case strings.HasSuffix(state, " metadata lock"):
+		return MetadataLockWait
+	case state == "Waiting for table flush", state == "Waiting for table level lock":
+		return OpenTableWait
 	}
-	return f.IsWaitingForGlobalLock(state) || state == "Waiting for table metadata lock" ||
-		state == "Waiting due to global read lock"
+	return NoLockWait
 }
 
 // AwaitsAck reports whether a process list state belongs to a commit that is itself waiting for a

@@ -86,6 +86,7 @@ type Replication struct {
 	KeptStopped               fact.Fact[bool]
 	RequiredPosition          fact.Fact[string]
 	ApplierBlocked, Emptied   fact.Fact[bool]
+	BlockedBy                 fact.Fact[string]
 }
 
 // SemiSync mirrors SemiSyncStatus with one fact per field.
@@ -317,6 +318,7 @@ func readReplication(r *reader, m *tabletv1.ReplicationStatus) Replication {
 		Delay:            duration(r, "replication.delay", m.Delay),
 		RequiredPosition: field(r, "replication.required_position", m.RequiredPosition),
 		ApplierBlocked:   field(r, "replication.applier_blocked", m.ApplierBlocked),
+		BlockedBy:        field(r, "replication.blocked_by", m.BlockedBy),
 		Emptied:          field(r, "replication.data_lost", m.DataLost),
 	}
 }

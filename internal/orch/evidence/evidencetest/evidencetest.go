@@ -153,7 +153,7 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 			LastHeartbeatAt: timestamppb.New(s.Now), HeartbeatPeriod: durationpb.New(500 * time.Millisecond),
 			SilentFor: durationpb.New(100 * time.Millisecond), KeptStopped: proto.Bool(false),
 			RequiredPosition: proto.String(""),
-			Delay:            durationpb.New(0), ApplierBlocked: proto.Bool(false),
+			Delay:            durationpb.New(0), ApplierBlocked: proto.Bool(false), BlockedBy: new(""),
 		}
 		st.Lag = &tabletv1.LagStatus{
 			SecondsBehind: proto.Uint64(0), HeartbeatLag: durationpb.New(100 * time.Millisecond),
