@@ -133,6 +133,8 @@ type Agent struct {
 	suspendedTerm atomic.Uint64
 	// killedInTerm is the last term in which a demotion killed the server, or 0.
 	killedInTerm atomic.Uint64
+	// startFailure is the error of the last failed attempt to start the server, or nil.
+	startFailure atomic.Pointer[error]
 	// setupCheckedAt is when the server's setup was last verified. It is guarded by op.
 	setupCheckedAt time.Time
 }

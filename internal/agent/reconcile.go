@@ -17,14 +17,17 @@ import (
 )
 
 const (
-	// startTimeout bounds one server start. Crash recovery of a large server takes minutes.
-	startTimeout = 15 * time.Minute
+	// startStallLimit is how long a starting server may make no progress. The start as a whole has
+	// no limit, because crash recovery of a large server can take hours.
+	startStallLimit = 15 * time.Minute
 	// convergeTimeout bounds one attempt to give the server its role.
 	convergeTimeout = 30 * time.Second
-	// stopTimeout bounds a clean shutdown, which may flush gigabytes of dirty pages, before the
-	// server is killed. A primary gets the shorter primaryStopTimeout because it is not replaced
-	// until it has exited.
-	stopTimeout, primaryStopTimeout, fastStopTimeout = 5 * time.Minute, 30 * time.Second, 10 * time.Second
+	// stopStallLimit is how long a shutdown may make no progress before the server is killed. A
+	// server that is flushing dirty pages is never killed. A primary gets the shorter
+	// primaryStopStallLimit because it is not replaced until it has exited.
+	stopStallLimit, primaryStopStallLimit = 5 * time.Minute, 30 * time.Second
+	// fastStopTimeout bounds a shutdown that an operator has asked to be fast.
+	fastStopTimeout = 10 * time.Second
 )
 
 // reconcileLoop reconciles the server with its desired state on every change and every
@@ -174,11 +177,15 @@ func (a *Agent) ensureServer(ctx context.Context, d desiredState, r *mysqld.Rest
 	if err := a.trimBinlog(ctx, d); err != nil {
 		return err
 	}
-	return a.startServer(ctx, d, r)
+	err := a.startServer(ctx, d, r)
+	if err != nil && ctx.Err() == nil {
+		a.startFailure.Store(&err)
+	}
+	return err
 }
 
 func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.RestartBackoff) error {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	ctx, cancel := a.srv.WhileWorking(ctx, startStallLimit)
 	defer cancel()
 	begin := time.Now()
 	r.RecordAttempt(begin)

@@ -12,9 +12,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-// cloneInstallTimeout bounds one attempt to replace the server's data with a clone, including the
-// shutdown and the scan of its binlogs.
-const cloneInstallTimeout = 12 * time.Minute
+// cloneInstallStallLimit is how long an attempt to replace the server's data with a clone may make
+// no progress.
+const cloneInstallStallLimit = 12 * time.Minute
 
 // newRejoin creates the component that recovers a server whose history has diverged from the
 // primary's.
@@ -55,8 +55,11 @@ func (t rejoinAdapter) ReplicationSource() (rejoin.Primary, error) {
 // advanceClone continues a pending replacement of the server's data. The new data may come from a
 // different server, so cached server state is discarded.
 func (a *Agent) advanceClone(ctx context.Context, d desiredState) error {
-	ctx, cancel := context.WithTimeout(ctx, cloneInstallTimeout)
-	defer cancel()
+	if a.srv != nil {
+		var cancel func()
+		ctx, cancel = a.srv.WhileWorking(ctx, cloneInstallStallLimit)
+		defer cancel()
+	}
 	changed, err := a.rejoin.AdvanceClone(ctx, d.Role == rolePrimary)
 	if changed {
 		a.resetServerCache()

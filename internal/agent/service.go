@@ -157,6 +157,7 @@ func (s *service) WatchStatus(
 }
 
 // StartServer allows the agent to start the server, and returns once the server responds.
+// It fails with the code Aborted as soon as an attempt to start the server has failed.
 func (s *service) StartServer(
 	ctx context.Context, req *connect.Request[tabletv1.StartServerRequest],
 ) (*connect.Response[tabletv1.StartServerResponse], error) {
@@ -165,6 +166,7 @@ func (s *service) StartServer(
 		return nil, connect.NewError(connect.CodeFailedPrecondition,
 			errors.New("cannot start an adopted server; use the service manager that runs it"))
 	}
+	earlierFailure := a.startFailure.Load()
 	err := a.setStopped(false, false)
 	if req.Msg.GetAcceptDataLoss() {
 		err = errors.Join(err, a.stateFile.SetRequiredPosition(""))
@@ -177,6 +179,9 @@ func (s *service) StartServer(
 		last, next := a.hub.Last()
 		if last.GetServer().GetResponding() {
 			return connect.NewResponse(&tabletv1.StartServerResponse{}), nil
+		}
+		if failure := a.startFailure.Load(); failure != earlierFailure {
+			return nil, connect.NewError(connect.CodeAborted, fmt.Errorf("%w; the agent keeps trying", *failure))
 		}
 		if a.awaitsRebuild() {
 			return nil, connect.NewError(connect.CodeFailedPrecondition, lineage.ErrSuspended)
@@ -207,18 +212,21 @@ func (s *service) StopServer(
 	if err != nil {
 		return nil, err
 	}
-	limit := stopTimeout
-	if req.Msg.GetFast() {
-		limit = fastStopTimeout
-	} else if a.isPrimary() {
-		limit = primaryStopTimeout
+	ctx = context.WithoutCancel(ctx)
+	var cancel func()
+	switch {
+	case req.Msg.GetFast():
+		ctx, cancel = context.WithTimeout(ctx, fastStopTimeout)
+	case a.isPrimary():
+		ctx, cancel = a.srv.WhileWorking(ctx, primaryStopStallLimit)
+	default:
+		ctx, cancel = a.srv.WhileWorking(ctx, stopStallLimit)
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 	defer cancel()
 	late, err := a.srv.Stop(ctx)
 	a.db.Reset()
 	if killed = killed || late; killed {
-		a.log.Warn("server_killed", "reason", "the shutdown timed out, or clients could not be disconnected first")
+		a.log.Warn("server_killed", "reason", "the shutdown stalled or timed out, or clients could not be disconnected first")
 	}
 	return reply(&tabletv1.StopServerResponse{Killed: &killed}, internalError(errors.Join(persistErr, err)))
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/progress"
 )
 
 // restoreFlags select what a restore reads and where it ends.
@@ -95,7 +96,7 @@ func (a *app) backupRestore() *cobra.Command {
 			if !opts.dryRun && spec.Into != nil {
 				err := a.addLocalTablets(cmd, spec, res.GetPlan(), replicas)
 				id := res.GetWorkflow().GetId()
-				if errors.Is(err, devcluster.ErrTimeout) {
+				if errors.Is(err, progress.ErrTimeout) {
 					return fmt.Errorf("%w\nthe restore continues when its tablets are ready: follow it with "+
 						"`pelorus workflow show %s --wait`", localError(err), id)
 				}

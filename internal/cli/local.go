@@ -12,22 +12,18 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
 const defaultDir = "./pelorus-data"
-
-// localStopTimeout limits the shutdown of a local cluster after an interrupt has canceled the
-// command's context.
-const localStopTimeout = 2 * time.Minute
 
 func (a *app) localCommand() *cobra.Command {
 	cmd := &cobra.Command{
@@ -69,9 +65,9 @@ func (a *app) upCommand(path string) *cobra.Command {
 			"closes.\n\nWith --detach the processes are not supervised. Use " +
 			"`pelorus local ps` to find\nthose that have exited, and `pelorus up`" + " or " +
 			"`pelorus local restart NAME`" +
-			" to restart\nthem. In both modes, each agent restarts its own MySQL server.\n\nIf startup fails or is " +
-			"interrupted, the command stops the processes it started.\nThe data is kept, and the next start resumes " +
-			"from there.",
+			" to restart\nthem. In both modes, each agent restarts its own MySQL server.\n\nThe command waits for as long as " +
+			"the processes make progress, or until --timeout.\nIt then leaves them running. It stops only a new " +
+			"cluster whose startup fails or is\ninterrupted. The data is kept, and the next start resumes from there.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o, err := f.options(cmd)
 			if err != nil {
@@ -253,9 +249,7 @@ func (a *app) up(ctx context.Context, o devcluster.Options, w devcluster.Waiting
 		return nil
 	}
 	fmt.Fprintln(a.Out, "\nstopping the cluster ...")
-	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), localStopTimeout)
-	defer cancel()
-	return localError(devcluster.Down(stopCtx, devcluster.DownOptions{Dir: c.Dir}, a.Out))
+	return localError(devcluster.Down(context.WithoutCancel(ctx), devcluster.DownOptions{Dir: c.Dir}, a.Out))
 }
 
 // printCluster prints how to connect to the cluster and manage it. Every command in the output can
@@ -295,6 +289,7 @@ func (a *app) downCommand(path string) *cobra.Command {
 			"  " + path + " --purge",
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			o.Timeout = a.waiting(cmd, a.Out).Timeout
 			err := devcluster.Down(cmd.Context(), o, a.Out)
 			if errors.Is(err, devcluster.ErrNoCluster) {
 				fmt.Fprintln(a.Out, "nothing to stop:", err)
@@ -463,8 +458,8 @@ func (a *app) restartCommand() *cobra.Command {
 
 // waiting returns how cmd waits for local processes. The default of --timeout is meant for one
 // request and too short for starting a server, so only an explicit value applies.
-func (a *app) waiting(cmd *cobra.Command, progress io.Writer) devcluster.Waiting {
-	w := devcluster.Waiting{Progress: progress}
+func (a *app) waiting(cmd *cobra.Command, out io.Writer) devcluster.Waiting {
+	w := devcluster.Waiting{Progress: out}
 	if cmd.Flags().Changed("timeout") {
 		w.Timeout = a.Timeout
 	}
@@ -481,7 +476,7 @@ func localError(err error) error {
 		return &codedError{Code: exitRefused, Err: err}
 	case errors.Is(err, devcluster.ErrNotFound), errors.Is(err, devcluster.ErrWrongServer):
 		return &codedError{Code: exitUsage, Err: err}
-	case errors.Is(err, devcluster.ErrTimeout):
+	case errors.Is(err, progress.ErrTimeout):
 		return &codedError{Code: exitTimeout, Err: err}
 	}
 	return err

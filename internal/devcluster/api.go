@@ -20,8 +20,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 )
 
-// callTimeout limits a small request to a local process.
-const callTimeout = 2 * time.Second
+const (
+	// probeTimeout limits one small request of a wait. It only replaces a connection that is stuck:
+	// if it were shorter than a starved process needs to answer, no probe would ever succeed.
+	probeTimeout = time.Minute
+	// glanceTimeout limits a request that `local ps` can do without.
+	glanceTimeout = 2 * time.Second
+)
 
 // controlClient is the subset of the control API that this package uses.
 type controlClient struct {
@@ -52,7 +57,7 @@ func (d *directory) newControlClient(addr string) *controlClient {
 
 // ready returns nil if the control node responds to requests.
 func (a *controlClient) ready(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	_, err := a.keyspaces.ListKeyspaces(ctx, connect.NewRequest(&controlv1.ListKeyspacesRequest{}))
 	return err
@@ -64,7 +69,7 @@ func (d *directory) agentClient(p *process) tabletv1connect.TabletServiceClient 
 
 // agentStatus fetches an agent's full status.
 func (d *directory) agentStatus(ctx context.Context, p *process) (*tabletv1.FullStatus, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	res, err := d.agentClient(p).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
@@ -89,8 +94,9 @@ func (d *directory) checkServer(ctx context.Context, p *process) error {
 }
 
 // startServer asks an agent to start its server and returns once the server sends a handshake.
+// The code is Aborted if the start has failed.
 func (d *directory) startServer(ctx context.Context, p *process) error {
-	ctx, cancel := context.WithTimeout(ctx, serverStopTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	if _, err := d.agentClient(p).StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{})); err != nil {
 		return fmt.Errorf("start the server of %s: %w", p.Tablet, err)
@@ -103,7 +109,7 @@ func checkEtcd(ctx context.Context, p *process) error { return checkHealthEndpoi
 
 // checkHealthEndpoint returns nil if the process responds with 200 OK at path.
 func checkHealthEndpoint(ctx context.Context, p *process, path string) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr(p)+path, nil)
 	if err != nil {
@@ -123,7 +129,9 @@ func checkHealthEndpoint(ctx context.Context, p *process, path string) error {
 // createKeyspace creates the keyspace and its shards if they do not exist. It reports whether an
 // existing keyspace has a different durability than requested. That setting is kept, because an
 // operator may have changed it.
-func (a *controlClient) createKeyspace(ctx context.Context, k KeyspaceConfig) (durabilityDiffers bool, err error) {
+func (st *starter) createKeyspace(
+	ctx context.Context, a *controlClient, k KeyspaceConfig,
+) (durabilityDiffers bool, err error) {
 	req := &controlv1.CreateKeyspaceRequest{Name: proto.String(k.Name), Shards: k.Shards, IfNotExists: proto.Bool(true)}
 	d, err := k.DurabilityValue()
 	if err != nil {
@@ -132,45 +140,44 @@ func (a *controlClient) createKeyspace(ctx context.Context, k KeyspaceConfig) (d
 	if d != 0 {
 		req.Durability = d.Enum()
 	}
-	res, err := a.keyspaces.CreateKeyspace(ctx, connect.NewRequest(req))
+	res, err := callControl(ctx, st, a.keyspaces.CreateKeyspace, req)
 	if err != nil {
 		return false, fmt.Errorf("create keyspace %s: %w", k.Name, err)
 	}
-	return d != 0 && res.Msg.GetKeyspace().GetDurability() != d, nil
+	return d != 0 && res.GetKeyspace().GetDurability() != d, nil
 }
 
 // createRoot creates the gateway user root, without a password, in a cluster without users. It
 // does not bring back a root that an administrator has dropped.
-func (a *controlClient) createRoot(ctx context.Context) error {
-	list, err := a.users.ListUsers(ctx, connect.NewRequest(&controlv1.ListUsersRequest{}))
+func (st *starter) createRoot(ctx context.Context, a *controlClient) error {
+	list, err := callControl(ctx, st, a.users.ListUsers, &controlv1.ListUsersRequest{})
 	if err != nil {
 		return fmt.Errorf("list the gateway's users: %w", err)
 	}
-	if len(list.Msg.GetUsers()) > 0 {
+	if len(list.GetUsers()) > 0 {
 		return nil
 	}
-	if _, err := a.users.SetUser(ctx,
-		connect.NewRequest(&controlv1.SetUserRequest{Name: proto.String("root"), Password: new("")})); err != nil {
+	if _, err := callControl(ctx, st, a.users.SetUser,
+		&controlv1.SetUserRequest{Name: proto.String("root"), Password: new("")}); err != nil {
 		return fmt.Errorf("create gateway user root: %w", err)
 	}
 	return nil
 }
 
 // term returns a shard's term, which is 0 until it has had a primary.
-func (a *controlClient) term(ctx context.Context, keyspace, shard string) (uint64, error) {
-	res, err := a.shards.GetShard(ctx,
-		connect.NewRequest(&controlv1.GetShardRequest{Keyspace: &keyspace, Name: &shard}))
+func (st *starter) term(ctx context.Context, a *controlClient, keyspace, shard string) (uint64, error) {
+	res, err := callControl(ctx, st, a.shards.GetShard, &controlv1.GetShardRequest{Keyspace: &keyspace, Name: &shard})
 	if err != nil {
 		return 0, fmt.Errorf("read shard %s/%s: %w", keyspace, shard, err)
 	}
-	return res.Msg.GetShard().GetTerm(), nil
+	return res.GetShard().GetTerm(), nil
 }
 
 // checkShard runs a query on one shard through a gateway.
 func checkShard(ctx context.Context, gateway, keyspace, shard string) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*callTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	conn, err := client.Dial(ctx, client.Config{Addr: gateway, User: "root", ConnectTimeout: callTimeout})
+	conn, err := client.Dial(ctx, client.Config{Addr: gateway, User: "root", ConnectTimeout: probeTimeout})
 	if err != nil {
 		return unlessRootRefused(err)
 	}

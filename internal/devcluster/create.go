@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
@@ -26,6 +27,9 @@ const (
 	tabletBytes = 160 << 20
 	topoBytes   = 80 << 20
 )
+
+// etcdDialTimeout limits the check that an external etcd accepts connections.
+const etcdDialTimeout = 10 * time.Second
 
 // prepare creates the state of a new cluster or updates that of an existing one, and reserves its
 // ports.
@@ -79,7 +83,7 @@ func checkExternalEtcd(ctx context.Context, endpoints []string) error {
 	for _, e := range endpoints {
 		u, err := url.Parse(e)
 		if err == nil {
-			dialer := net.Dialer{Timeout: callTimeout}
+			dialer := net.Dialer{Timeout: etcdDialTimeout}
 			var conn net.Conn
 			if conn, err = dialer.DialContext(ctx, "tcp", u.Host); err == nil {
 				return conn.Close()

@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -196,7 +197,7 @@ func TestProcesses(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	var running pidMap
-	err = retry.Poll(ctx, procPollInterval, func() (bool, error) {
+	err = retry.Poll(ctx, 20*time.Millisecond, func() (bool, error) {
 		running, err = d.findProcesses()
 		return len(running) == 2 && strings.Contains(d.tail(ctl), "ready"), err
 	})
@@ -214,10 +215,10 @@ func TestProcesses(t *testing.T) {
 	if identify(running["gateway-1"], d.path) != "gateway-1" {
 		t.Fatal("a process was killed under a different name")
 	}
-	if err := d.stop(ctx, "gateway-1", running["gateway-1"], time.Minute); err != nil {
+	if err := d.stop(ctx, "gateway-1", running["gateway-1"], time.Minute, func(string) {}); err != nil {
 		t.Error(err)
 	}
-	if err := d.stop(ctx, "control-1", running["control-1"], 100*time.Millisecond); err != nil {
+	if err := d.stop(ctx, "control-1", running["control-1"], time.Second, func(string) {}); err != nil {
 		t.Error(err)
 	}
 	for _, ch := range done {
@@ -227,7 +228,7 @@ func TestProcesses(t *testing.T) {
 		t.Errorf("left: %v, %v", left, err)
 	}
 	// Stopping a process that has exited is not an error.
-	if err := d.stop(ctx, "gateway-1", running["gateway-1"], time.Second); err != nil {
+	if err := d.stop(ctx, "gateway-1", running["gateway-1"], time.Second, func(string) {}); err != nil {
 		t.Error(err)
 	}
 }
@@ -252,7 +253,7 @@ func TestStartFailureShowsTheLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	never := func(context.Context, *process) error { return errors.New("not yet") }
-	err = st.await(t.Context(), 2*time.Minute, []*process{p}, "it is ready", never)
+	err = st.await(t.Context(), []*process{p}, "it is ready", never)
 	if err == nil || !strings.Contains(err.Error(), "the disk is full") {
 		t.Errorf("got error %v, want an immediate failure that includes the log", err)
 	}
@@ -260,25 +261,27 @@ func TestStartFailureShowsTheLog(t *testing.T) {
 
 func TestTimeoutMessage(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		st := newStarter(Waiting{Progress: io.Discard, Timeout: 10 * time.Minute})
+		st := newStarter(Waiting{Progress: io.Discard})
+		ctx, cancel := progress.WithTimeout(t.Context(), 2*time.Minute)
+		defer cancel()
 		st.d = &directory{path: "/d"}
 		answers := []error{errors.New("crash recovery is running")}
 		check := func(context.Context, *process) error {
 			answers = append(answers, connect.NewError(connect.CodeDeadlineExceeded, context.DeadlineExceeded))
 			return answers[len(answers)-2]
 		}
-		err := st.await(t.Context(), time.Minute, []*process{{Name: "tablet-1"}}, "the server is ready", check)
+		err := st.await(ctx, []*process{{Name: "tablet-1"}}, "the server is ready", check)
 		text := st.explainTimeout(err).Error()
 		for _, want := range []string{
 			"tablet-1",
-			"timed out after 10m0s waiting until the server is ready (last check: crash recovery is running)",
-			"may still become ready", "pelorus status", "--dir /d --timeout",
+			"timed out after 2m0s waiting until the server is ready on tablet-1 (last check: crash recovery is running)",
+			"may still become ready", "pelorus status", "up --detach --dir /d",
 		} {
 			if !strings.Contains(text, want) {
 				t.Errorf("%q is missing from %q", want, text)
 			}
 		}
-		if !errors.Is(err, ErrTimeout) || strings.Contains(text, "deadline") {
+		if !errors.Is(err, progress.ErrTimeout) || strings.Contains(text, "deadline") {
 			t.Errorf("got %q", text)
 		}
 	})

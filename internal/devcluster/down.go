@@ -13,30 +13,39 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 )
+
+// agentStallLimit is how long an agent may leave probes unanswered while it is to stop its server.
+const agentStallLimit = 30 * time.Second
 
 // DownOptions holds the options of `pelorus down`.
 type DownOptions struct {
 	Dir string
 	// Purge deletes the cluster's files, including all data, and the directory if it is then empty.
 	Purge bool
+	// Timeout limits the wait, unless it is zero. The processes then continue to shut down.
+	Timeout time.Duration
 }
 
 // Down stops all processes of the cluster: first the gateways and control nodes, then the MySQL
 // servers (cleanly), then the agents and etcd. It works even if processes are unhealthy or already
-// stopped.
+// stopped. It kills only a process that makes no progress.
 func Down(ctx context.Context, o DownOptions, w io.Writer) error {
 	d, err := openDir(o.Dir, false)
 	if err != nil {
 		return err
 	}
 	defer d.close()
+	ctx, cancel := progress.WithTimeout(ctx, o.Timeout)
+	defer cancel()
 	return d.down(ctx, o.Purge, w)
 }
 
@@ -51,6 +60,7 @@ func (d *directory) down(ctx context.Context, purge bool, w io.Writer) error {
 		}
 	}
 	began := time.Now()
+	d.purging = purge
 	if d.state != nil {
 		// Save this first, so that a foreground `up` does not restart the processes.
 		d.state.Stopped = true
@@ -58,7 +68,11 @@ func (d *directory) down(ctx context.Context, purge bool, w io.Writer) error {
 			return err
 		}
 	}
-	n, err := d.stopAll(ctx)
+	n, err := d.stopAll(ctx, newStarter(Waiting{Progress: w}).report)
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("%w\nthe shutdown that is in progress continues: follow it with `pelorus local ps "+
+			"--dir %s`, and repeat this command to stop the remaining processes", withCause(ctx, err), d.path)
+	}
 	if err != nil {
 		return err
 	}
@@ -101,19 +115,21 @@ func (d *directory) remove() (left bool, err error) {
 }
 
 // stopAll stops all processes and returns how many were running.
-func (d *directory) stopAll(ctx context.Context) (int, error) {
+func (d *directory) stopAll(ctx context.Context, report func(string)) (int, error) {
 	running, err := d.findProcesses()
 	if err != nil {
 		return 0, err
 	}
 	n := len(running)
 	// The control nodes go first. They would take the stopping primaries for failures.
-	if err := d.stopRoles(ctx, running, termTimeout, RoleGateway, RoleControl); err != nil {
+	if err := d.stopRoles(ctx, running, report, RoleGateway, RoleControl); err != nil {
 		return 0, err
 	}
 	// The servers stop through their agents, which would restart a server that was only signaled.
-	d.stopServers(ctx, running)
-	if err := d.stopRoles(ctx, running, termTimeout, RoleTablet); err != nil {
+	if err := d.stopServers(ctx, running, report); err != nil {
+		return 0, err
+	}
+	if err := d.stopRoles(ctx, running, report, RoleTablet); err != nil {
 		return 0, err
 	}
 	// Stop the servers that no agent stopped. Scan again, because an agent may have started one in
@@ -122,7 +138,7 @@ func (d *directory) stopAll(ctx context.Context) (int, error) {
 		if running, err = d.findProcesses(); err != nil {
 			return 0, err
 		}
-		if err := d.stopRoles(ctx, running, serverStopTimeout, role); err != nil {
+		if err := d.stopRoles(ctx, running, report, role); err != nil {
 			return 0, err
 		}
 	}
@@ -136,7 +152,7 @@ func (d *directory) stopAll(ctx context.Context) (int, error) {
 }
 
 // stopRoles stops all processes of the given roles concurrently.
-func (d *directory) stopRoles(ctx context.Context, running pidMap, grace time.Duration, roles ...string) error {
+func (d *directory) stopRoles(ctx context.Context, running pidMap, report func(string), roles ...string) error {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var errs []error
@@ -145,8 +161,12 @@ func (d *directory) stopRoles(ctx context.Context, running pidMap, grace time.Du
 			if roleOf(name) != role {
 				continue
 			}
+			idleLimit := termStallLimit
+			if hasData := role == RoleMysqld || role == RoleTopo; hasData && !d.purging {
+				idleLimit = stallLimit
+			}
 			wg.Go(func() {
-				if err := d.stop(ctx, name, pid, grace); err != nil {
+				if err := d.stop(ctx, name, pid, idleLimit, report); err != nil {
 					mu.Lock()
 					defer mu.Unlock()
 					errs = append(errs, err)
@@ -161,12 +181,12 @@ func (d *directory) stopRoles(ctx context.Context, running pidMap, grace time.Du
 // stopServers asks all agents to stop their servers concurrently, because a MySQL primary takes ten
 // seconds longer to shut down while replicas are connected. Replicas fetch any missed transactions
 // after the next start; no other tablet becomes primary in between. Servers that fail to stop are
-// signaled later.
-func (d *directory) stopServers(ctx context.Context, running pidMap) {
+// signaled later, so it fails only if ctx ends.
+func (d *directory) stopServers(ctx context.Context, running pidMap, report func(string)) error {
 	if d.state == nil {
-		return
+		return nil
 	}
-	var wg sync.WaitGroup
+	var group errgroup.Group
 	for _, p := range d.state.byRole(RoleTablet) {
 		if _, ok := running[p.Name]; !ok {
 			continue
@@ -174,14 +194,37 @@ func (d *directory) stopServers(ctx context.Context, running pidMap) {
 		if _, ok := running[RoleMysqld+"-"+p.Tablet]; !ok {
 			continue
 		}
-		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, serverStopTimeout)
-			defer cancel()
-			// Ignore the error: a server that is still running gets a signal.
-			_, _ = d.agentClient(p).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{}))
+		group.Go(func() error {
+			if err := d.stopServer(ctx, p, report); ctx.Err() != nil {
+				return err
+			}
+			return nil
 		})
 	}
-	wg.Wait()
+	return group.Wait()
+}
+
+// stopServer stops a server through its agent, which kills it only if the shutdown stalls.
+func (d *directory) stopServer(ctx context.Context, p *process, report func(string)) error {
+	wait := progress.Wait{
+		What: "the server of " + p.Tablet + " has shut down", StallLimit: agentStallLimit, Report: report,
+		// An agent that answers is not hung, and ends the call itself if its server is. An agent
+		// that is starting its server answers the call only afterwards.
+		Sensor: func(ctx context.Context) bool {
+			_, err := d.agentStatus(ctx, p)
+			return err == nil
+		},
+	}
+	if d.purging {
+		wait.Sensor = nil
+	}
+	return wait.Until(ctx, func(ctx context.Context) error {
+		res, err := d.agentClient(p).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{}))
+		if err == nil && res.Msg.GetKilled() {
+			report("the server of " + p.Tablet + " did not shut down and was killed; its next start recovers it")
+		}
+		return progress.Fatal(err)
+	})
 }
 
 // purgeTopology deletes the cluster's keys from an external etcd.
@@ -189,7 +232,7 @@ func (d *directory) purgeTopology(ctx context.Context) error {
 	if d.state == nil || len(d.state.Etcd) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, roleStartTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	store, err := etcd.Open(etcd.Config{Endpoints: d.state.Etcd, Prefix: d.state.Prefix})
 	if err != nil {

@@ -8,11 +8,10 @@ import (
 	"slices"
 	"strings"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -22,7 +21,7 @@ import (
 var ErrNotFound = errors.New("not found in this cluster")
 
 // withCluster locks a cluster's directory and calls f with a starter for it.
-func withCluster(ctx context.Context, dir string, w Waiting, f func(*starter) error) error {
+func withCluster(ctx context.Context, dir string, w Waiting, f func(context.Context, *starter) error) error {
 	d, err := openDir(dir, false)
 	if err != nil {
 		return err
@@ -33,7 +32,9 @@ func withCluster(ctx context.Context, dir string, w Waiting, f func(*starter) er
 	}
 	st := newStarter(w)
 	st.d = d
-	return st.explainTimeout(f(st))
+	ctx, cancel := progress.WithTimeout(ctx, w.Timeout)
+	defer cancel()
+	return st.explainTimeout(withCause(ctx, f(ctx, st)))
 }
 
 // checkControlRunning returns an error unless this cluster's control node is running. Otherwise
@@ -43,6 +44,7 @@ func (st *starter) checkControlRunning() error {
 	if _, ok := running[RoleControl+"-1"]; err == nil && !ok {
 		err = fmt.Errorf("control-1 of the cluster in %s is not running; start it with `pelorus up`", st.d.path)
 	}
+	st.dependOnRunning(running, st.d.state.byName(RoleControl+"-1"))
 	return err
 }
 
@@ -57,7 +59,7 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 	if replicas < 0 || replicas >= MaxTabletsPerShard {
 		return fmt.Errorf("%d replicas per shard: must be between 0 and %d", replicas, MaxTabletsPerShard-1)
 	}
-	return withCluster(ctx, dir, w, func(st *starter) error {
+	return withCluster(ctx, dir, w, func(ctx context.Context, st *starter) error {
 		s := st.d.state
 		if !slices.ContainsFunc(s.shards(), func(path string) bool { return strings.HasPrefix(path, keyspace+"/") }) {
 			return fmt.Errorf("local servers of keyspace %s: %w; add-shards extends only a keyspace that `up` created",
@@ -80,7 +82,7 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 		api := st.d.newControlClient(s.control())
 		for _, name := range shards {
 			req := &controlv1.CreateShardRequest{Keyspace: &keyspace, Name: &name, IfNotExists: proto.Bool(true)}
-			if _, err := api.shards.CreateShard(ctx, connect.NewRequest(req)); err != nil {
+			if _, err := callControl(ctx, st, api.shards.CreateShard, req); err != nil {
 				return fmt.Errorf("create shard %s/%s: %w", keyspace, name, err)
 			}
 		}
@@ -117,7 +119,7 @@ func (st *starter) startNew(ctx context.Context, first int) error {
 // AddTablet adds a tablet to a shard. An empty cell selects the first cell. The new server gets its
 // data through replication.
 func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w Waiting) (alias string, err error) {
-	err = withCluster(ctx, dir, w, func(st *starter) error {
+	err = withCluster(ctx, dir, w, func(ctx context.Context, st *starter) error {
 		s := st.d.state
 		if !slices.Contains(s.shards(), keyspace+"/"+shard) {
 			return fmt.Errorf("shard %s/%s: %w", keyspace, shard, ErrNotFound)
@@ -153,7 +155,7 @@ func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w Wa
 // Restart restarts a process, using the binary bin if it is set. name is a name from `local ps`, or
 // a tablet alias for that tablet's agent. A MySQL server is restarted through its agent.
 func Restart(ctx context.Context, dir, name, bin string, w Waiting) error {
-	return withCluster(ctx, dir, w, func(st *starter) error {
+	return withCluster(ctx, dir, w, func(ctx context.Context, st *starter) error {
 		if roleOf(name) == RoleMysqld {
 			return st.restartServer(ctx, name, bin)
 		}
@@ -180,7 +182,7 @@ func Restart(ctx context.Context, dir, name, bin string, w Waiting) error {
 			return err
 		}
 		if pid, ok := running[p.Name]; ok {
-			if err := st.d.stop(ctx, p.Name, pid, termTimeout); err != nil {
+			if err := st.d.stop(ctx, p.Name, pid, termStallLimit, st.report); err != nil {
 				return err
 			}
 		}
@@ -200,14 +202,13 @@ func (st *starter) awaitRole(ctx context.Context, p *process) error {
 	all := []*process{p}
 	switch p.Role {
 	case RoleTopo:
-		return st.await(ctx, roleStartTimeout, all, "etcd is ready", checkEtcd)
+		return st.await(ctx, all, "etcd is ready", checkEtcd)
 	case RoleControl:
-		return st.await(ctx, roleStartTimeout, all, "the control node is ready",
-			func(ctx context.Context, p *process) error { return st.d.newControlClient(addr(p)).ready(ctx) })
+		return st.awaitControls(ctx, all)
 	case RoleTablet:
 		return st.awaitServers(ctx, all)
 	default:
-		return st.awaitShards(ctx)
+		return st.awaitShards(ctx, all)
 	}
 }
 
@@ -220,9 +221,12 @@ func (st *starter) restartServer(ctx context.Context, name, bin string) error {
 	if p == nil {
 		return fmt.Errorf("process %q: %w; `pelorus local ps` lists the names", name, ErrNotFound)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*serverStopTimeout)
-	defer cancel()
-	if _, err := st.d.agentClient(p).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{})); err != nil {
+	running, err := st.d.findProcesses()
+	if err != nil {
+		return err
+	}
+	st.dependOnRunning(running, p)
+	if err := st.d.stopServer(ctx, p, st.report); err != nil {
 		return fmt.Errorf("stop the server of %s: %w", p.Tablet, err)
 	}
 	if err := st.awaitRole(ctx, p); err != nil {

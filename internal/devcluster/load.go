@@ -1,12 +1,12 @@
 package devcluster
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"connectrpc.com/connect"
@@ -18,22 +18,23 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
-	// initTimeout limits electing a shard's first primary and attaching its replicas.
-	initTimeout = time.Minute
+	// initTimeout limits electing a shard's first primary and attaching its replicas. The shard
+	// has no clients yet, so nothing is gained by rolling a slow election back.
+	initTimeout = 30 * time.Minute
 	// initRetryDelay slows the attempts, each of which records a workflow.
 	initRetryDelay = 150 * time.Millisecond
-	// primaryTimeout limits the wait for an existing primary to become writable again. readyTimeout
-	// limits the wait for the gateways to serve the shards.
-	primaryTimeout, readyTimeout = 2 * time.Minute, time.Minute
+	// healthPollInterval is the interval between requests for the status.
+	healthPollInterval = 50 * time.Millisecond
 )
 
 func (st *starter) createKeyspaces(ctx context.Context, api *controlClient) error {
 	for _, k := range st.d.state.Spec.Keyspaces {
-		durabilityDiffers, err := api.createKeyspace(ctx, k)
+		durabilityDiffers, err := st.createKeyspace(ctx, api, k)
 		if err != nil {
 			return err
 		}
@@ -42,7 +43,7 @@ func (st *starter) createKeyspaces(ctx context.Context, api *controlClient) erro
 				"%[1]s --durability %[2]s`", k.Name, k.Durability)
 		}
 	}
-	return api.createRoot(ctx)
+	return st.createRoot(ctx, api)
 }
 
 // ensurePrimaries elects a first primary for each new shard and waits for the primaries of the
@@ -52,7 +53,7 @@ func (st *starter) ensurePrimaries(ctx context.Context, api *controlClient) erro
 	for _, name := range st.d.state.shards() {
 		keyspace, shard, _ := strings.Cut(name, "/")
 		g.Go(func() error {
-			term, err := api.term(ctx, keyspace, shard)
+			term, err := st.term(ctx, api, keyspace, shard)
 			configured := slices.ContainsFunc(st.d.state.Spec.Keyspaces,
 				func(k KeyspaceConfig) bool { return k.Name == keyspace })
 			// A restore has added the tablets of any other keyspace. It elects their primaries
@@ -79,19 +80,22 @@ func (st *starter) ensurePrimaries(ctx context.Context, api *controlClient) erro
 func (st *starter) initShard(ctx context.Context, api *controlClient, keyspace, shard string) error {
 	req := &controlv1.InitShardRequest{
 		Keyspace: &keyspace, Name: &shard, Primary: proto.String(st.d.state.firstTablet(keyspace, shard)),
-		Timeout: durationpb.New(cmp.Or(st.timeout, initTimeout)),
+		Timeout: durationpb.New(initTimeout),
 	}
-	err := st.poll(ctx, initTimeout, "its election has finished", func(ctx context.Context) (fatal bool, _ error) {
+	control := st.d.working(st.d.state.byRole(RoleControl)[0])
+	err := st.poll(ctx, keyspace+"/"+shard+" has a primary", control, func(ctx context.Context) error {
 		_, err := api.shards.InitShard(ctx, connect.NewRequest(req))
 		// The control node may not have discovered every agent yet, so retry when it rejects the
 		// request.
 		rejected := slices.Contains([]connect.Code{
-			connect.CodeFailedPrecondition, connect.CodeUnavailable, connect.CodeNotFound,
+			connect.CodeFailedPrecondition, connect.CodeUnavailable, connect.CodeNotFound, connect.CodeAborted,
+			connect.CodeDeadlineExceeded,
 		}, connect.CodeOf(err))
-		if rejected {
-			_ = retry.Sleep(ctx, initRetryDelay) // poll checks ctx
+		if !rejected {
+			return progress.Fatal(err)
 		}
-		return !rejected, err
+		_ = retry.Sleep(ctx, initRetryDelay) // poll checks ctx
+		return err
 	})
 	if err != nil {
 		return fmt.Errorf("the first primary of %s/%s: %w", keyspace, shard, err)
@@ -113,19 +117,27 @@ func (s *state) firstTablet(keyspace, shard string) string {
 // awaitPrimary waits until the shard has a writable primary again after a restart.
 func (st *starter) awaitPrimary(ctx context.Context, keyspace, shard string) error {
 	what := fmt.Sprintf("the primary of %s/%s is writable", keyspace, shard)
-	err := st.poll(ctx, primaryTimeout, what, func(ctx context.Context) (fatal bool, _ error) {
+	// A promotion first applies the relay log, which moves the position of a server.
+	var applied atomic.Bool
+	positions := map[*process]string{}
+	sensor := func(context.Context) bool { return applied.Swap(false) }
+	err := st.poll(ctx, what, sensor, func(ctx context.Context) error {
 		for _, p := range st.d.state.byRole(RoleTablet) {
 			if p.Keyspace != keyspace || p.Shard != shard {
 				continue
 			}
 			s, err := st.d.agentStatus(ctx, p)
+			if position := s.GetServer().GetExecuted(); position != "" && position != positions[p] {
+				positions[p] = position
+				applied.Store(true)
+			}
 			isPrimary := err == nil && s.GetPrimaryAlias() == p.Tablet
 			// A fence that the agent does not report is unknown, not lifted.
 			if isPrimary && s.Fenced != nil && !s.GetFenced() {
-				return false, nil
+				return nil
 			}
 		}
-		return false, errors.New("no tablet reports that it is the primary and not fenced")
+		return errors.New("no tablet reports that it is the primary and not fenced")
 	})
 	if err != nil {
 		return fmt.Errorf("%w; the logs are in %s", err, st.d.path)
@@ -150,12 +162,12 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 			if err != nil {
 				return fmt.Errorf("vschema of keyspace %s: %w", k.Name, err)
 			}
-			resp, err := api.keyspaces.ApplyVSchema(ctx,
-				connect.NewRequest(&controlv1.ApplyVSchemaRequest{Keyspace: &k.Name, Json: &doc}))
+			resp, err := callControl(ctx, st, api.keyspaces.ApplyVSchema,
+				&controlv1.ApplyVSchemaRequest{Keyspace: &k.Name, Json: &doc})
 			if err != nil {
 				return fmt.Errorf("apply vschema %s to keyspace %s: %w", k.VSchema, k.Name, err)
 			}
-			for _, w := range resp.Msg.GetWarnings() {
+			for _, w := range resp.GetWarnings() {
 				st.logf("warning: vschema of %s: %s", k.Name, w)
 			}
 		}
@@ -177,8 +189,8 @@ func (st *starter) loadSchema(ctx context.Context, api *controlClient, k Keyspac
 		return err
 	}
 	// A dry run returns the statements of the file one by one.
-	res, err := api.keyspaces.ApplySchema(ctx,
-		connect.NewRequest(&controlv1.ApplySchemaRequest{Keyspace: &k.Name, Sql: &text, DryRun: proto.Bool(true)}))
+	res, err := callControl(ctx, st, api.keyspaces.ApplySchema,
+		&controlv1.ApplySchemaRequest{Keyspace: &k.Name, Sql: &text, DryRun: proto.Bool(true)})
 	if err != nil {
 		return err
 	}
@@ -187,7 +199,7 @@ func (st *starter) loadSchema(ctx context.Context, api *controlClient, k Keyspac
 	if !resuming {
 		s.Loading = &schemaProgress{Keyspace: k.Name}
 	}
-	for i, sql := range res.Msg.GetStatements() {
+	for i, sql := range res.GetStatements() {
 		if i < s.Loading.Done {
 			continue
 		}
@@ -195,12 +207,12 @@ func (st *starter) loadSchema(ctx context.Context, api *controlClient, k Keyspac
 		if err := st.d.save(); err != nil {
 			return err
 		}
-		res, err := api.keyspaces.ApplySchema(ctx,
-			connect.NewRequest(&controlv1.ApplySchemaRequest{Keyspace: &k.Name, Sql: &sql}))
+		res, err := callControl(ctx, st, api.keyspaces.ApplySchema,
+			&controlv1.ApplySchemaRequest{Keyspace: &k.Name, Sql: &sql})
 		if err != nil {
 			return err
 		}
-		for _, r := range res.Msg.GetResults() {
+		for _, r := range res.GetResults() {
 			err := apierr.From(r)
 			if err != nil && !(resuming && alreadyApplied(err)) {
 				return fmt.Errorf("statement %d on shard %s: %w", i+1, r.GetShard(), err)
@@ -229,7 +241,7 @@ func (st *starter) awaitHealthy(ctx context.Context, api *controlClient) {
 	ctx, cancel := context.WithTimeout(ctx, healthyTimeout)
 	defer cancel()
 	var unhealthy []string
-	err := retry.Poll(ctx, requestPollInterval, func() (bool, error) {
+	err := retry.Poll(ctx, healthPollInterval, func() (bool, error) {
 		res, err := api.cluster.GetStatus(ctx, connect.NewRequest(&controlv1.GetStatusRequest{}))
 		if err != nil {
 			return false, err
@@ -249,8 +261,8 @@ func (st *starter) awaitHealthy(ctx context.Context, api *controlClient) {
 	}
 }
 
-// awaitShards waits until every serving shard responds through every gateway.
-func (st *starter) awaitShards(ctx context.Context) error {
+// awaitShards waits until every serving shard responds through each of the gateways.
+func (st *starter) awaitShards(ctx context.Context, gateways []*process) error {
 	var names []string
 	for _, k := range st.d.state.Spec.Keyspaces {
 		for _, shard := range k.Shards {
@@ -267,7 +279,7 @@ func (st *starter) awaitShards(ctx context.Context) error {
 			})
 		})
 	}
-	return st.await(ctx, readyTimeout, st.d.state.byRole(RoleGateway), "all shards are reachable through the gateway",
+	return st.await(ctx, gateways, "all shards are reachable",
 		func(ctx context.Context, p *process) error {
 			for _, name := range names {
 				keyspace, shard, _ := strings.Cut(name, "/")

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/progress"
 )
 
 // tagVariable is the environment variable that marks each started process, with the value
@@ -25,15 +25,11 @@ import (
 const tagVariable = "PELORUS_LOCAL"
 
 const (
-	// procPollInterval is short because reading /proc is cheap.
-	procPollInterval = 20 * time.Millisecond
-	// termTimeout is how long a role may take to exit after SIGTERM. killTimeout is the limit after
-	// SIGKILL.
-	termTimeout = 10 * time.Second
-	killTimeout = 10 * time.Second
-	// serverStopTimeout is how long a MySQL server may take to shut down cleanly.
-	serverStopTimeout = 30 * time.Second
-	logTailBytes      = 2 << 10
+	// termStallLimit is how long a role may be idle after SIGTERM before it is killed. Servers and
+	// etcd have data to flush, and get stallLimit. killTimeout is the limit after SIGKILL.
+	termStallLimit = 10 * time.Second
+	killTimeout    = 10 * time.Second
+	logTailBytes   = 2 << 10
 )
 
 // pidMap maps the names of a cluster's running processes to their PIDs. MySQL servers are named
@@ -180,32 +176,33 @@ func (d *directory) signal(name string, pid int, sig syscall.Signal) error {
 	return nil
 }
 
-// stop sends SIGTERM to a process, and SIGKILL after grace. When it returns nil, the process's
+// stop sends SIGTERM to a process and waits until it has exited. It kills the process only if that
+// has been idle for idleLimit, and never because ctx has ended. When it returns nil, the process's
 // ports are free. It cannot wait with identify, which stops matching earlier, as soon as the
 // process's memory is released.
-func (d *directory) stop(ctx context.Context, name string, pid int, grace time.Duration) error {
+func (d *directory) stop(
+	ctx context.Context, name string, pid int, idleLimit time.Duration, report func(string),
+) error {
 	p, err := mysqld.ProcessOf(pid)
 	if err != nil || identify(pid, d.path) != name {
 		return nil // already exited
 	}
-	for _, s := range []struct {
-		sig  syscall.Signal
-		time time.Duration
-	}{{syscall.SIGTERM, grace}, {syscall.SIGKILL, killTimeout}} {
-		if err := d.signal(name, pid, s.sig); err != nil {
-			return err
-		}
-		wait, cancel := context.WithTimeout(ctx, s.time)
-		err := retry.Poll(wait, procPollInterval, func() (bool, error) { return !p.Alive(), nil })
-		cancel()
-		if err == nil {
-			return nil
-		}
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
+	if err := d.signal(name, pid, syscall.SIGTERM); err != nil {
+		return err
 	}
-	return fmt.Errorf("%s (pid %d) did not exit after SIGKILL", name, pid)
+	exit := progress.Wait{
+		What: name + " has exited", StallLimit: idleLimit, Report: report,
+		Sensor: progress.Processes(func() []int { return []int{pid} }),
+	}
+	if err := exit.Until(ctx, p.Wait); err == nil || ctx.Err() != nil {
+		return err
+	}
+	report(fmt.Sprintf("%s has made no progress for %s and is killed", name, idleLimit))
+	if err := d.signal(name, pid, syscall.SIGKILL); err != nil {
+		return err
+	}
+	exit.StallLimit = killTimeout
+	return exit.Until(ctx, p.Wait)
 }
 
 // tail returns the end of a process's log, for reporting an unexpected exit.

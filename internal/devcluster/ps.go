@@ -93,7 +93,7 @@ func readDir(dir string) (*directory, error) {
 // respond.
 func (d *directory) tabletTypes(ctx context.Context) map[string]string {
 	out := map[string]string{}
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := context.WithTimeout(ctx, glanceTimeout)
 	defer cancel()
 	res, err := d.newControlClient(d.state.control()).fleet.ListTablets(ctx,
 		connect.NewRequest(&controlv1.ListTabletsRequest{}))

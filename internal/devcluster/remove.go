@@ -16,7 +16,7 @@ import (
 // RemoveKeyspace deletes a restored keyspace with its tablets and their data. It refuses a keyspace
 // of the cluster's configuration. An interrupted call can be repeated.
 func RemoveKeyspace(ctx context.Context, dir, keyspace string, w Waiting) error {
-	return withCluster(ctx, dir, w, func(st *starter) error {
+	return withCluster(ctx, dir, w, func(ctx context.Context, st *starter) error {
 		s := st.d.state
 		inKeyspace := func(p *process) bool { return p.Role == RoleTablet && p.Keyspace == keyspace }
 		switch {
@@ -30,9 +30,8 @@ func RemoveKeyspace(ctx context.Context, dir, keyspace string, w Waiting) error 
 			return err
 		}
 		api := st.d.newControlClient(s.control())
-		_, err := api.keyspaces.DeleteKeyspace(ctx,
-			connect.NewRequest(&controlv1.DeleteKeyspaceRequest{Name: &keyspace, Recursive: new(true),
-				Force: new(true)}))
+		_, err := callControl(ctx, st, api.keyspaces.DeleteKeyspace,
+			&controlv1.DeleteKeyspaceRequest{Name: &keyspace, Recursive: new(true), Force: new(true)})
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			return fmt.Errorf("delete keyspace %s: %w", keyspace, err)
 		}
@@ -95,13 +94,13 @@ func (st *starter) removeTablet(ctx context.Context, api *controlClient, p *proc
 			// The hyphen selects the tablet's scratch server too, but not a longer alias.
 			return !strings.HasPrefix(name+"-", role+"-"+p.Tablet+"-")
 		})
-		if err := st.d.stopRoles(ctx, running, termTimeout, role); err != nil {
+		if err := st.d.stopRoles(ctx, running, st.report, role); err != nil {
 			return err
 		}
 	}
 	// The agent may have registered again.
-	_, err := api.fleet.DeleteTablet(ctx,
-		connect.NewRequest(&controlv1.DeleteTabletRequest{Alias: &p.Tablet, Force: new(true)}))
+	_, err := callControl(ctx, st, api.fleet.DeleteTablet,
+		&controlv1.DeleteTabletRequest{Alias: &p.Tablet, Force: new(true)})
 	if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 		return err
 	}

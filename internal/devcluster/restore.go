@@ -8,7 +8,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -22,7 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -114,18 +113,8 @@ func planRestore(ctx context.Context, o Options, spec *Config) (*pendingRestore,
 func (st *starter) restore(ctx context.Context, api *controlClient) error {
 	pending := st.d.state.Restore
 	w, err := st.beginRestore(ctx, api, pending)
-	for line := ""; err == nil && workflow.Next(w).Type != workflow.Nothing; {
-		progress, _ := workflow.Facts(w.GetFacts()).Text(backups.FactProgress)
-		if now := strings.TrimSpace(workflow.CurrentStep(w).GetName() + " " + progress); now != line && now != "" {
-			line = now
-			st.logf("restore: %s", line)
-		}
-		res, pollErr := api.workflows.GetWorkflow(ctx, connect.NewRequest(&controlv1.GetWorkflowRequest{
-			Id: w.Id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(time.Minute),
-		}))
-		if err = pollErr; err == nil {
-			w = res.Msg.GetWorkflow()
-		}
+	if err == nil {
+		w, err = st.followRestore(ctx, api, w)
 	}
 	if err != nil {
 		return fmt.Errorf("restore the cluster: %w", err)
@@ -140,29 +129,58 @@ func (st *starter) restore(ctx context.Context, api *controlClient) error {
 	return st.d.save()
 }
 
+// followRestore waits until the workflow has no runnable step. It has no stall limit, because the
+// workflow's steps have their own.
+func (st *starter) followRestore(
+	ctx context.Context, api *controlClient, w *workflowv1.Workflow,
+) (*workflowv1.Workflow, error) {
+	line := ""
+	wait := progress.Wait{What: "workflow " + w.GetId() + " has finished", Report: st.report}
+	err := wait.Until(ctx, func(ctx context.Context) error {
+		for workflow.Next(w).Type != workflow.Nothing {
+			detail, _ := workflow.Facts(w.GetFacts()).Text(backups.FactProgress)
+			if now := strings.TrimSpace(workflow.CurrentStep(w).GetName() + " " + detail); now != line && now != "" {
+				line = now
+				st.logf("restore: %s", line)
+			}
+			if err := st.checkDependencies(); err != nil {
+				return progress.Fatal(err)
+			}
+			res, err := api.workflows.GetWorkflow(ctx, connect.NewRequest(&controlv1.GetWorkflowRequest{
+				Id: w.Id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(progress.ReportInterval),
+			}))
+			if err != nil {
+				return unlessTransient(err)
+			}
+			w = res.Msg.GetWorkflow()
+		}
+		return nil
+	})
+	return w, err
+}
+
 // beginRestore returns the workflow of a pending restore. It starts a new one if the last was
 // rolled back.
 func (st *starter) beginRestore(
 	ctx context.Context, api *controlClient, pending *pendingRestore,
 ) (*workflowv1.Workflow, error) {
-	open, err := api.workflows.ListWorkflows(ctx,
-		connect.NewRequest(&controlv1.ListWorkflowsRequest{Kind: new(backups.KindRestore)}))
+	open, err := callControl(ctx, st, api.workflows.ListWorkflows,
+		&controlv1.ListWorkflowsRequest{Kind: new(backups.KindRestore)})
 	if err != nil {
 		return nil, err
 	}
-	for _, w := range open.Msg.GetWorkflows() {
+	for _, w := range open.GetWorkflows() {
 		pending.Workflow = w.GetId() // the last start may have ended before it saved the ID
 	}
 	if pending.Workflow != "" {
 		// This fails unless the workflow waits for an operator.
 		_, _ = api.workflows.ResumeWorkflow(ctx,
 			connect.NewRequest(&controlv1.ResumeWorkflowRequest{Id: &pending.Workflow}))
-		res, err := api.workflows.GetWorkflow(ctx,
-			connect.NewRequest(&controlv1.GetWorkflowRequest{Id: &pending.Workflow}))
+		res, err := callControl(ctx, st, api.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: &pending.Workflow})
 		if err != nil {
 			return nil, err
 		}
-		if w := res.Msg.GetWorkflow(); !workflow.Final(w.GetState()) || w.GetState() == workflowv1.State_STATE_DONE {
+		if w := res.GetWorkflow(); !workflow.Final(w.GetState()) || w.GetState() == workflowv1.State_STATE_DONE {
 			return w, nil
 		}
 	}
@@ -170,26 +188,17 @@ func (st *starter) beginRestore(
 	if err := protojson.Unmarshal([]byte(pending.Spec), spec); err != nil {
 		return nil, err
 	}
-	var res *connect.Response[controlv1.RestoreBackupResponse]
-	wait, cancel := context.WithTimeout(ctx, roleStartTimeout)
-	defer cancel()
-	_ = retry.Poll(wait, 4*requestPollInterval, func() (bool, error) { // the control node has just started
-		res, err = api.backups.RestoreBackup(ctx,
-			connect.NewRequest(&controlv1.RestoreBackupRequest{Spec: spec, By: new("pelorus up")}))
-		return connect.CodeOf(err) != connect.CodeUnavailable, nil
-	})
+	res, err := callControl(ctx, st, api.backups.RestoreBackup,
+		&controlv1.RestoreBackupRequest{Spec: spec, By: new("pelorus up")})
 	if err != nil {
 		return nil, err
 	}
-	for _, note := range res.Msg.GetPlan().GetNotes() {
+	for _, note := range res.GetPlan().GetNotes() {
 		st.logf("note: %s", note)
 	}
-	pending.Workflow = res.Msg.GetWorkflow().GetId()
-	return res.Msg.GetWorkflow(), st.d.save()
+	pending.Workflow = res.GetWorkflow().GetId()
+	return res.GetWorkflow(), st.d.save()
 }
-
-// busyTimeout is how long a restore waits for another command that is changing the cluster.
-const busyTimeout = 5 * time.Minute
 
 // AddRestoreTablets starts empty tablets for the shards of a keyspace that a restore is about to
 // create. A negative replicas selects the number that the keyspace original has. It keeps tablets
@@ -197,7 +206,7 @@ const busyTimeout = 5 * time.Minute
 func AddRestoreTablets(
 	ctx context.Context, dir, original, keyspace string, shards []string, replicas int, w Waiting,
 ) error {
-	add := func(st *starter) error {
+	add := func(ctx context.Context, st *starter) error {
 		s := st.d.state
 		for _, k := range s.Spec.Keyspaces {
 			if k.Name == original && replicas < 0 {
@@ -221,12 +230,15 @@ func AddRestoreTablets(
 		return st.startNew(ctx, before)
 	}
 	// The workflow already waits for the tablets, so wait for another command instead of failing.
-	giveUp := time.Now().Add(busyTimeout)
-	return retry.Poll(ctx, time.Second, func() (bool, error) {
+	// That command ends by itself if its processes stall.
+	ctx, cancel := progress.WithTimeout(ctx, w.Timeout)
+	defer cancel()
+	wait := progress.Wait{What: "the tablets have started", Report: newStarter(w).report}
+	return wait.Until(ctx, func(ctx context.Context) error {
 		err := withCluster(ctx, dir, w, add)
-		if errors.Is(err, ErrBusy) && time.Now().Before(giveUp) {
-			return false, nil
+		if errors.Is(err, ErrBusy) {
+			return err
 		}
-		return true, err
+		return progress.Fatal(err)
 	})
 }

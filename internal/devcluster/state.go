@@ -110,6 +110,8 @@ type directory struct {
 	created bool // by openDir
 	// createdSecrets is true if this run created the credentials file.
 	createdSecrets bool
+	// purging is true if the data is about to be deleted, so that a clean shutdown is worth little.
+	purging bool
 	// clients holds an *http.Client for each certs.Role.
 	clients sync.Map
 

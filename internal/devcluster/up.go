@@ -14,20 +14,17 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
+
+	"connectrpc.com/connect"
 )
 
-const (
-	// roleStartTimeout limits the wait for a role to respond. serversStartTimeout limits
-	// initializing and starting all MySQL servers, which takes a second or two each on a slow disk.
-	roleStartTimeout    = 30 * time.Second
-	serversStartTimeout = 3 * time.Minute
-	// requestPollInterval is the interval for checks that need a request.
-	requestPollInterval = 50 * time.Millisecond
-	// cleanupTimeout limits stopping the processes after a failed start.
-	cleanupTimeout = 2 * time.Minute
-)
+// maxFailedStarts is the number of times that a server may exit during its start before the
+// command fails. The first attempt can fail for a passing reason, such as a port that is still in
+// use.
+const maxFailedStarts = 3
 
 // Cluster is a local cluster that has been started.
 type Cluster struct {
@@ -48,38 +45,33 @@ type Cluster struct {
 	dir *directory
 }
 
-// child is a process started by this one.
-type child struct {
-	name string
-	done <-chan struct{}
-}
-
 // Waiting sets how a command waits for the processes that it starts.
 type Waiting struct {
-	// Progress receives a line for each thing that has become ready.
+	// Progress receives a line for each thing that has become ready, and regular lines about what
+	// is still awaited.
 	Progress io.Writer
-	// Timeout replaces the limit of each wait, unless it is zero.
+	// Timeout limits the whole command. If it is zero, the command waits for as long as the
+	// processes make progress.
 	Timeout time.Duration
 }
 
 // starter brings a cluster up.
 type starter struct {
-	timeout time.Duration // Waiting.Timeout
-	d       *directory
-	logf    func(format string, args ...any)
-	began   time.Time
+	d     *directory
+	logf  func(format string, args ...any)
+	began time.Time
 
-	// wasStopped is true if no process of the cluster was running initially.
-	wasStopped bool
+	// isNew is true if this command has created the cluster.
+	isNew bool
 	// restarting is true if a single process is being restarted.
 	restarting bool
 
-	mu       sync.Mutex
-	children []child
+	mu           sync.Mutex
+	dependencies []dependency
 }
 
 func newStarter(w Waiting) *starter {
-	st := &starter{began: time.Now(), timeout: w.Timeout}
+	st := &starter{began: time.Now()}
 	var mu sync.Mutex
 	st.logf = func(format string, args ...any) {
 		mu.Lock()
@@ -90,9 +82,10 @@ func newStarter(w Waiting) *starter {
 }
 
 // Up creates the cluster if necessary, starts the processes that are not running, and returns when
-// every shard is reachable through the gateway. If it fails or ctx is canceled and the cluster was
-// stopped before, it stops the processes it started. The data is kept for another attempt or for
-// Down.
+// every shard is reachable through the gateway. If it fails or ctx is canceled, it stops a
+// cluster that it has just created, and keeps the data for another attempt or for Down. It never
+// stops an existing cluster, or one that has only been too slow: the error then wraps
+// progress.ErrTimeout.
 func Up(ctx context.Context, o Options, w Waiting) (*Cluster, error) {
 	st := newStarter(w)
 	d, err := openDir(o.Dir, true)
@@ -101,7 +94,9 @@ func Up(ctx context.Context, o Options, w Waiting) (*Cluster, error) {
 	}
 	o.Dir = d.path
 	st.d = d
-	if err := st.up(ctx, o); err != nil {
+	limited, cancel := progress.WithTimeout(ctx, w.Timeout)
+	defer cancel()
+	if err := withCause(limited, st.up(limited, o)); err != nil {
 		err = st.cleanUpFailedStart(ctx, err)
 		d.close()
 		return nil, err
@@ -127,7 +122,7 @@ func Up(ctx context.Context, o Options, w Waiting) (*Cluster, error) {
 // Release unlocks the cluster for other commands. Its processes keep running.
 func (c *Cluster) Release() { c.dir.close() }
 
-// cleanUpFailedStart stops the processes of a failed start. It also removes the directory if it
+// cleanUpFailedStart stops a new cluster that has failed. It also removes the directory if it
 // never contained a cluster.
 func (st *starter) cleanUpFailedStart(ctx context.Context, cause error) error {
 	if ctx.Err() != nil {
@@ -136,23 +131,21 @@ func (st *starter) cleanUpFailedStart(ctx context.Context, cause error) error {
 	if _, err := os.Stat(st.d.statePath()); errors.Is(err, fs.ErrNotExist) {
 		return errors.Join(cause, st.d.discard())
 	}
-	// A failed `up` must not stop a cluster that was serving before.
-	if !st.wasStopped || len(st.children) == 0 {
-		return st.explainTimeout(cause)
+	if len(st.dependencies) == 0 {
+		return cause // no process runs
+	}
+	// The servers of an existing cluster may be serving, or in a crash recovery that would have to
+	// begin again.
+	if !st.isNew || errors.Is(cause, progress.ErrTimeout) {
+		return st.explainRunning(cause)
 	}
 	st.logf("stopping the started processes")
 	// An interrupt may be what has ended the start, and must not end the cleanup too.
-	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
-	defer cancel()
-	if _, err := st.d.stopAll(stopCtx); err != nil {
+	if _, err := st.d.stopAll(context.WithoutCancel(ctx), st.report); err != nil {
 		return errors.Join(cause, err)
 	}
-	resume := "pelorus up"
-	if errors.Is(cause, ErrTimeout) {
-		resume += " --timeout " + longerTimeout
-	}
-	return fmt.Errorf("%w\nthe data is kept in %s: resume with `%s` or delete it with `pelorus down --purge` "+
-		"(pass the same --dir)", cause, st.d.path, resume)
+	return fmt.Errorf("%w\nthe data is kept in %s: resume with `pelorus up` or delete it with "+
+		"`pelorus down --purge` (pass the same --dir)", cause, st.d.path)
 }
 
 func (st *starter) up(ctx context.Context, o Options) error {
@@ -161,13 +154,14 @@ func (st *starter) up(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	st.wasStopped = len(running) == 0
+	st.isNew = d.state == nil
 	alloc := newAllocator(d.statePath(), d.state)
 	defer alloc.close() // hold the ports until all processes listen
 	if err := d.prepare(ctx, o, alloc, running); err != nil {
 		return err
 	}
 	s := d.state
+	st.dependOnRunning(running, s.Processes...)
 	if err := st.startTopo(ctx, running); err != nil {
 		return err
 	}
@@ -178,8 +172,7 @@ func (st *starter) up(ctx context.Context, o Options) error {
 		}
 	}
 	api := st.d.newControlClient(s.control())
-	if err := st.await(ctx, roleStartTimeout, s.byRole(RoleControl), "the control node is ready",
-		func(ctx context.Context, p *process) error { return st.d.newControlClient(addr(p)).ready(ctx) }); err != nil {
+	if err := st.awaitControls(ctx, s.byRole(RoleControl)); err != nil {
 		return err
 	}
 	st.logf("control ready")
@@ -196,20 +189,21 @@ func (st *starter) up(ctx context.Context, o Options) error {
 	if err := st.createKeyspaces(ctx, api); err != nil {
 		return err
 	}
+	// The gateways do not wait for the servers, so that the other shards serve while one recovers.
+	if err := st.startRole(RoleGateway, running); err != nil {
+		return err
+	}
 	if err := st.awaitServers(ctx, s.byRole(RoleTablet)); err != nil {
 		return err
 	}
 	st.logf("%s running (%s)", prose.Count(len(s.byRole(RoleTablet)), "server"), s.Flavor)
-	if err := st.startRole(RoleGateway, running); err != nil {
-		return err
-	}
 	if err := st.ensurePrimaries(ctx, api); err != nil {
 		return err
 	}
 	if err := st.load(ctx, api); err != nil {
 		return err
 	}
-	if err := st.awaitShards(ctx); err != nil {
+	if err := st.awaitShards(ctx, s.byRole(RoleGateway)); err != nil {
 		return err
 	}
 	st.logf("all shards are reachable through the gateway")
@@ -221,7 +215,7 @@ func (st *starter) startTopo(ctx context.Context, running pidMap) error {
 	if err := st.startRole(RoleTopo, running); err != nil {
 		return err
 	}
-	if err := st.await(ctx, roleStartTimeout, st.d.state.byRole(RoleTopo), "etcd is ready", checkEtcd); err != nil {
+	if err := st.await(ctx, st.d.state.byRole(RoleTopo), "etcd is ready", checkEtcd); err != nil {
 		return err
 	}
 	st.logf("topology ready (etcd at %s)", strings.Join(st.d.state.endpoints(), ","))
@@ -251,56 +245,49 @@ func (st *starter) startOne(p *process) error {
 	if err != nil {
 		return err
 	}
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	st.children = append(st.children, child{name: p.Name, done: done})
+	st.dependOn(p, func() bool {
+		select {
+		case <-done:
+			return false
+		default:
+			return true
+		}
+	})
 	return nil
 }
 
-// hasExited reports whether a child process has exited.
-func (st *starter) hasExited(name string) bool {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	i := slices.IndexFunc(st.children, func(e child) bool { return e.name == name })
-	if i < 0 {
-		return false
-	}
-	select {
-	case <-st.children[i].done:
-		return true
-	default:
-		return false
-	}
-}
-
-// await waits until cond succeeds for every process. It fails immediately if one of them exits.
+// await waits until cond succeeds for every process, for as long as the process is working.
 func (st *starter) await(
-	ctx context.Context, limit time.Duration, all []*process, what string, cond func(context.Context, *process) error,
+	ctx context.Context, all []*process, what string, cond func(context.Context, *process) error,
 ) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for _, p := range all {
 		g.Go(func() error {
-			err := st.poll(ctx, limit, what, func(ctx context.Context) (fatal bool, _ error) {
-				if st.hasExited(p.Name) {
-					return true,
-						fmt.Errorf("it exited during startup; the last lines of its log are:\n%s", st.d.tail(p))
-				}
-				return false, cond(ctx, p)
-			})
-			if err != nil {
-				return fmt.Errorf("%s (log: %s): %w", p.Name, st.d.log(p), err)
+			err := st.poll(ctx, what+" on "+p.Name, st.d.working(p),
+				func(ctx context.Context) error { return cond(ctx, p) })
+			if errors.Is(err, progress.ErrTimeout) {
+				return fmt.Errorf("%w; its log is %s", err, st.d.log(p))
 			}
-			return nil
+			return err
 		})
 	}
 	return g.Wait()
+}
+
+func (st *starter) awaitControls(ctx context.Context, controls []*process) error {
+	return st.await(ctx, controls, "the control API is ready",
+		func(ctx context.Context, p *process) error { return st.d.newControlClient(addr(p)).ready(ctx) })
 }
 
 // awaitServers waits until the servers of the given tablets respond. It starts stopped servers
 // explicitly, because an agent does not restart a server that `down` has stopped.
 func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
 	var suspended sync.Once
-	return st.await(ctx, serversStartTimeout, tablets, "the MySQL server is ready",
+	failedStarts := map[*process]*int{}
+	for _, p := range tablets {
+		failedStarts[p] = new(0)
+	}
+	return st.await(ctx, tablets, "the MySQL server is ready",
 		func(ctx context.Context, p *process) error {
 			s, err := st.d.agentStatus(ctx, p)
 			if err != nil {
@@ -314,7 +301,14 @@ func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
 			}
 			// Only a server that is known to be stopped is started.
 			if srv := s.GetServer(); srv != nil && srv.Running != nil && !srv.GetRunning() {
-				if err := st.d.startServer(ctx, p); err != nil {
+				err := st.d.startServer(ctx, p)
+				if connect.CodeOf(err) == connect.CodeAborted {
+					*failedStarts[p]++
+				}
+				if *failedStarts[p] >= maxFailedStarts {
+					return progress.Fatal(err)
+				}
+				if err != nil {
 					return err
 				}
 			}

@@ -1,65 +1,153 @@
 package devcluster
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync/atomic"
 	"time"
 
-	"connectrpc.com/connect"
+	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
+	"github.com/pelorusdb/pelorus/internal/api/request"
+	"github.com/pelorusdb/pelorus/internal/progress"
 
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"connectrpc.com/connect"
 )
 
-// ErrTimeout is wrapped by the error of a command that stopped waiting for a process. The process
-// has not failed, and may still become ready.
-var ErrTimeout = errors.New("timed out")
+// stallLimit is how long a command waits for processes that show no progress.
+const stallLimit = 5 * time.Minute
 
-// longerTimeout is the value of --timeout that messages suggest.
-const longerTimeout = "15m"
-
-// poll calls check until it returns nil or a fatal error, for at most limit. what completes the
-// phrase "waiting until".
-func (st *starter) poll(
-	ctx context.Context, limit time.Duration, what string, check func(context.Context) (fatal bool, _ error),
-) error {
-	limit = cmp.Or(st.timeout, limit)
-	wait, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	last := errors.New("no answer")
-	var failure error
-	err := retry.Poll(wait, requestPollInterval, func() (bool, error) {
-		fatal, err := check(wait)
-		unanswered := connect.CodeOf(err) == connect.CodeDeadlineExceeded || errors.Is(err, context.DeadlineExceeded)
-		switch {
-		case err == nil:
-			return true, nil
-		case fatal && wait.Err() == nil:
-			failure = err
-		case unanswered || wait.Err() != nil:
-		// That says less than any earlier answer.
-		default:
-			last = err
-		}
-		return false, failure
-	})
-	switch {
-	case err == nil, failure != nil:
-		return err
-	case ctx.Err() != nil:
-		return fmt.Errorf("wait until %s: %w", what, context.Cause(ctx))
-	}
-	return fmt.Errorf("%w after %s waiting until %s (last check: %v)", ErrTimeout, limit, what, last)
+// dependency is a process without which a command cannot succeed.
+type dependency struct {
+	*process
+	alive func() bool
 }
 
-// explainTimeout adds the next steps to an ErrTimeout after which the processes keep running.
+// dependOn makes all later waits fail as soon as p has exited.
+func (st *starter) dependOn(p *process, alive func() bool) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.dependencies = append(st.dependencies, dependency{p, alive})
+}
+
+// dependOnRunning is like dependOn for those of the processes that an earlier command has started.
+func (st *starter) dependOnRunning(running pidMap, all ...*process) {
+	for _, p := range all {
+		if pid, ok := running[p.Name]; ok {
+			handle, _ := mysqld.ProcessOf(pid) // after an error, the handle is not alive
+			st.dependOn(p, handle.Alive)
+		}
+	}
+}
+
+// checkDependencies returns an error with the log of a process that has exited.
+func (st *starter) checkDependencies() error {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	i := slices.IndexFunc(st.dependencies, func(d dependency) bool { return !d.alive() })
+	if i < 0 {
+		return nil
+	}
+	p := st.dependencies[i].process
+	return fmt.Errorf("%s exited during startup; the last lines of its log %s are:\n%s", p.Name, st.d.log(p),
+		st.d.tail(p))
+}
+
+// poll calls check as progress.Wait.Until does, and fails as soon as a dependency has exited. what
+// completes the phrase "waiting until".
+func (st *starter) poll(
+	ctx context.Context, what string, sensor progress.Sensor, check func(context.Context) error,
+) error {
+	wait := progress.Wait{What: what, StallLimit: stallLimit, Sensor: sensor, Report: st.report}
+	return wait.Until(ctx, func(ctx context.Context) error {
+		if err := st.checkDependencies(); err != nil {
+			return progress.Fatal(err)
+		}
+		return check(ctx)
+	})
+}
+
+func (st *starter) report(line string) { st.logf("%s", line) }
+
+// working returns a sensor for the work that makes p ready.
+func (d *directory) working(p *process) progress.Sensor {
+	return progress.Processes(func() []int {
+		running, _ := d.findProcesses() // an error counts as no progress
+		pid, ok := running[p.Name]
+		switch server, hasServer := running[RoleMysqld+"-"+p.Tablet]; {
+		case !ok:
+			return nil
+		case p.Role != RoleTablet:
+			return []int{pid}
+		// An agent polls all the time, which says nothing about its server.
+		case hasServer:
+			return []int{server}
+		}
+		return progress.Children(pid)
+	})
+}
+
+// explainTimeout adds the next steps to a timeout, after which the processes keep running.
 func (st *starter) explainTimeout(err error) error {
-	if !errors.Is(err, ErrTimeout) {
+	if !errors.Is(err, progress.ErrTimeout) {
 		return err
 	}
+	return st.explainRunning(err)
+}
+
+func (st *starter) explainRunning(err error) error {
 	// Repeating a command such as add-tablet would add another tablet. `up` only waits for the
 	// existing ones, and elects the primaries that are missing.
-	return fmt.Errorf("%w\nthe processes keep running and may still become ready: check with `pelorus status`, or "+
-		"wait longer with `pelorus up --detach --dir %s --timeout %s`", err, st.d.path, longerTimeout)
+	return fmt.Errorf("%w\nthe processes keep running and may still become ready: check with `pelorus status`, "+
+		"wait again with `pelorus up --detach --dir %s`, or stop them with `pelorus down --dir %[2]s`", err, st.d.path)
+}
+
+// withCause makes the error of a step that ctx has cut short wrap the reason, such as a timeout.
+func withCause(ctx context.Context, err error) error {
+	if cause := context.Cause(ctx); err != nil && cause != nil && !errors.Is(err, cause) {
+		return fmt.Errorf("%w: %w", cause, err)
+	}
+	return err
+}
+
+// callControl calls the control API, and repeats the call while the control node or etcd is too
+// slow to answer it.
+func callControl[Req, Res any](
+	ctx context.Context, st *starter,
+	method func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), msg *Req,
+) (*Res, error) {
+	var res *connect.Response[Res]
+	wait := progress.Wait{What: "the control node has answered", Report: st.report, StallLimit: stallLimit}
+	// The control node limits a call itself, so a long call is no stall while the node answers
+	// others. A series of failed calls is one.
+	var failed atomic.Bool
+	wait.Sensor = func(ctx context.Context) bool {
+		return !failed.Load() && st.d.newControlClient(st.d.state.control()).ready(ctx) == nil
+	}
+	call := request.NewCall("")
+	err := wait.Until(ctx, func(ctx context.Context) (err error) {
+		if err := st.checkDependencies(); err != nil {
+			return progress.Fatal(err)
+		}
+		req := connect.NewRequest(msg)
+		call.SetHeaders(req.Header())
+		if res, err = method(ctx, req); err != nil {
+			failed.Store(true)
+			call.MarkUnanswered()
+		}
+		return unlessTransient(err)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return res.Msg, nil
+}
+
+// unlessTransient marks an error of the control API as fatal unless waiting can cure it.
+func unlessTransient(err error) error {
+	if code := connect.CodeOf(err); code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded {
+		return err
+	}
+	return progress.Fatal(err)
 }

@@ -17,10 +17,14 @@ type Feature struct {
 // such a token, which would lock every API user out after a rollback.
 var FeedRole = Feature{Name: "the role feed", Since: Version{0, 4}}
 
+// RequestIDs lets a client repeat a call whose response was lost. A control node of release 0.3
+// ignores the ID, and would start the work a second time.
+var RequestIDs = Feature{Name: "repeating an unanswered request", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
-	return []Feature{FeedRole}
+	return []Feature{FeedRole, RequestIDs}
 }
 
 // Active reports whether a cluster may use the feature. It may not while its version is unknown.

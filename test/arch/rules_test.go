@@ -15,7 +15,7 @@ import (
 // layers lists the packages under internal/ by layer, lowest first. A package may import its own
 // layer and lower ones. Every package must be assigned to a layer here.
 var layers = [][]string{
-	{"atomicfile", "audit", "fact", "filelock", "hostpause", "obs", "prose", "retry", "testenv", "version"},
+	{"atomicfile", "audit", "fact", "filelock", "hostpause", "obs", "progress", "prose", "retry", "testenv", "version"},
 	{"mysql", "errcode", "upgrade"},
 	{"sql"},
 	{"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight"},

@@ -27,8 +27,8 @@ import (
 )
 
 const (
-	// serverTimeout bounds the start and the shutdown of a scratch server.
-	serverTimeout = time.Hour
+	// serverStallLimit is how long the start or shutdown of a scratch server may make no progress.
+	serverStallLimit = 15 * time.Minute
 	// verifyBufferPool is small, because a verification runs next to a server that is in use.
 	verifyBufferPool = 128 << 20
 	// segmentWeight is the progress in bytes that one replayed segment counts for.
@@ -142,7 +142,7 @@ func (s *Service) withScratch(
 		0o600); err != nil {
 		return err
 	}
-	starting, cancel := context.WithTimeout(ctx, serverTimeout)
+	starting, cancel := server.WhileWorking(ctx, serverStallLimit)
 	defer cancel()
 	if _, err := server.Start(starting, mysqld.StartOptions{Open: true}); err != nil {
 		return fmt.Errorf("start a server on the restored data: %w", err)
@@ -230,7 +230,7 @@ func (s *Service) source(r *recipe, adjust func(context.Context, *dba.DB) error)
 			if err := server.resetAccounts(ctx); err != nil {
 				return fmt.Errorf("reset the accounts of the restored server: %w", err)
 			}
-			stopping, cancel := context.WithTimeout(ctx, serverTimeout)
+			stopping, cancel := server.WhileWorking(ctx, serverStallLimit)
 			defer cancel()
 			if killed, err := server.Stop(stopping); killed || err != nil {
 				return errors.Join(errors.New("the restored server did not shut down cleanly"), err)

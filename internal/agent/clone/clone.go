@@ -55,8 +55,8 @@ const (
 	minFreeBytes = 256 << 20
 	// maxStarts is the number of failed server starts after which a clone is rolled back.
 	maxStarts = 3
-	// stopTimeout bounds a clean shutdown before the server is killed.
-	stopTimeout = 30 * time.Second
+	// stopStallLimit is how long a shutdown may make no progress before the server is killed.
+	stopStallLimit = 30 * time.Second
 )
 
 // phase is the progress of a clone. It is finer than the phases in the API, because it determines

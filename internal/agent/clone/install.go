@@ -133,7 +133,7 @@ func (c *Cloner) swap(ctx context.Context) error {
 }
 
 func (c *Cloner) stopServer(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
+	ctx, cancel := c.cfg.Server.WhileWorking(ctx, stopStallLimit)
 	defer cancel()
 	_, err := c.cfg.Server.Stop(ctx)
 	return err

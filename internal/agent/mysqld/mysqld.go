@@ -1,6 +1,6 @@
 // Package mysqld manages the lifecycle of one local database server. It initializes the data
 // directory, writes the option file, starts mysqld or mariadbd detached from the agent, finds the
-// process again after an agent restart, and stops it within a bounded time. All files of a server,
+// process again after an agent restart, and stops it. All files of a server,
 // including temporary ones, are in one directory.
 //
 // The package runs no SQL, so it knows whether a server accepts connections but not its role. A

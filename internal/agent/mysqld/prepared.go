@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// rollbackTimeout bounds starting a server on a backup and rolling back its prepared
-	// transactions.
-	rollbackTimeout = 10 * time.Minute
+	// rollbackStallLimit is how long a server that rolls back the prepared transactions of a backup
+	// may make no progress.
+	rollbackStallLimit = 10 * time.Minute
 	// MariaDB prints rollbackDoneMessage before it exits from heuristic recovery, and
 	// rollbackFailedMessage if the recovery failed.
 	rollbackDoneMessage   = "Please restart without --tc-heuristic-recover"
@@ -29,8 +29,6 @@ const (
 //
 // dir is the prepared backup, and tmp is a private temporary directory. The call is idempotent.
 func (s *Server) RollBackPrepared(ctx context.Context, dir, tmp string) error {
-	ctx, cancel := context.WithTimeout(ctx, rollbackTimeout)
-	defer cancel()
 	if err := os.MkdirAll(tmp, 0o700); err != nil {
 		return fmt.Errorf("create a temporary directory: %w", err)
 	}
@@ -46,9 +44,10 @@ func (s *Server) RollBackPrepared(ctx context.Context, dir, tmp string) error {
 		args = append(args, "--user=root")
 	}
 	// The server exits with a nonzero status even on success.
-	out, err := exec.CommandContext(ctx, s.Binary().Path, args...).CombinedOutput()
-	if output := string(out); !strings.Contains(output, rollbackDoneMessage) ||
-		strings.Contains(output, rollbackFailedMessage) {
+	output, err := runWhileWorking(ctx, rollbackStallLimit, func(ctx context.Context) (*exec.Cmd, error) {
+		return exec.CommandContext(ctx, s.Binary().Path, args...), nil
+	})
+	if !strings.Contains(output, rollbackDoneMessage) || strings.Contains(output, rollbackFailedMessage) {
 		return fmt.Errorf("roll back prepared transactions with %s: %w: %s",
 			s.Binary().Path, err, lastBytes(output, 600))
 	}

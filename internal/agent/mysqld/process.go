@@ -7,12 +7,16 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pelorusdb/pelorus/internal/progress"
 )
 
 // Process identifies an operating system process. The start time distinguishes it from a later
@@ -85,6 +89,43 @@ func (s *Server) Find() (Process, error) {
 		}
 	}
 	return Process{}, ErrNotRunning
+}
+
+// WhileWorking returns a context that ends when the server has neither computed nor used the disk
+// for idleLimit. While the server is not running, the tools that prepare its data count instead.
+// The caller must call cancel. It is safe for concurrent use.
+func (s *Server) WhileWorking(ctx context.Context, idleLimit time.Duration) (_ context.Context, cancel func()) {
+	return progress.WithStallLimit(ctx, idleLimit, progress.Processes(func() []int {
+		if p, err := s.Find(); err == nil {
+			return []int{p.Pid}
+		}
+		return progress.Children(os.Getpid())
+	}))
+}
+
+// runWhileWorking runs the command that build returns and collects its output. It kills the command
+// when that has been idle for idleLimit.
+func runWhileWorking(
+	ctx context.Context, idleLimit time.Duration, build func(context.Context) (*exec.Cmd, error),
+) (output string, _ error) {
+	var pid atomic.Int64
+	ctx, cancel := progress.WithStallLimit(ctx, idleLimit,
+		progress.Processes(func() []int { return []int{int(pid.Load())} }))
+	defer cancel()
+	cmd, err := build(ctx)
+	if err != nil {
+		return "", err
+	}
+	var out bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, &out
+	if err := cmd.Start(); err != nil {
+		return "", err
+	}
+	pid.Store(int64(cmd.Process.Pid))
+	if err = cmd.Wait(); err != nil && ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	return out.String(), err
 }
 
 // matchProcess reports whether pid is this server. Its command line must name both a server binary

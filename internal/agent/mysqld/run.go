@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -122,9 +123,11 @@ func (s *Server) waitResponding(ctx context.Context, p Process) error {
 		}
 		return s.Responds(ctx), nil
 	})
-	if errors.Is(err, context.DeadlineExceeded) {
+	timedOut := errors.Is(err, context.DeadlineExceeded)
+	stalled := errors.Is(err, context.Canceled) && errors.Is(context.Cause(ctx), progress.ErrTimeout)
+	if timedOut || stalled {
 		return fmt.Errorf("the server did not become ready in time; its error log ends with: %s: %w",
-			s.LogTail(600), err)
+			s.LogTail(600), context.Cause(ctx))
 	}
 	return err
 }

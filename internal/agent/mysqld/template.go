@@ -18,9 +18,8 @@ import (
 const (
 	// templateFormat is incremented to invalidate cached templates when their contents change.
 	templateFormat = 2
-	// initTimeout bounds the initialization of a data directory, which takes 3 s on an idle 2-core
-	// machine.
-	initTimeout = 3 * time.Minute
+	// initStallLimit is how long the initialization of a data directory may make no progress.
+	initStallLimit = 3 * time.Minute
 )
 
 // CacheDefault returns the user's cache directory for data directory templates, or "off" if there
@@ -134,22 +133,17 @@ func dropIdentity(dir string) error {
 // initializeInto runs the server's initialization command. It skips disk flushes, because a crash
 // leaves only a temporary directory that is never used.
 func (s *Server) initializeInto(ctx context.Context, dir string) error {
-	ctx, cancel := context.WithTimeout(ctx, initTimeout)
-	defer cancel()
 	// MariaDB deletes all temporary tables in its tmpdir when it starts, so it must not be shared.
 	tmp := dir + ".tmp"
 	if err := os.MkdirAll(tmp, 0o700); err != nil {
 		return fmt.Errorf("create a temporary directory: %w", err)
 	}
 	defer os.RemoveAll(tmp)
-	cmd, err := s.initCommand(ctx, dir, tmp)
-	if err != nil {
-		return err
-	}
-	out, err := cmd.CombinedOutput()
+	out, err := runWhileWorking(ctx, initStallLimit,
+		func(ctx context.Context) (*exec.Cmd, error) { return s.initCommand(ctx, dir, tmp) })
 	if err != nil {
 		os.RemoveAll(dir)
-		return fmt.Errorf("initialize a data directory with %s: %w: %s", cmd.Path, err, lastBytes(string(out), 600))
+		return fmt.Errorf("initialize a data directory for %s: %w: %s", s.Binary().Path, err, lastBytes(out, 600))
 	}
 	return nil
 }

@@ -323,7 +323,10 @@ type Workflow struct {
 	DeclineCount *uint32 `protobuf:"varint,20,opt,name=decline_count,json=declineCount" json:"decline_count,omitempty"`
 	// condition explains why the workflow makes no progress. It is absent if nothing is wrong. The
 	// control API computes it for each response; it is never stored.
-	Condition     *Condition `protobuf:"bytes,21,opt,name=condition" json:"condition,omitempty"`
+	Condition *Condition `protobuf:"bytes,21,opt,name=condition" json:"condition,omitempty"`
+	// requests are the latest API calls with a request ID that have created or changed the workflow,
+	// oldest first. The first is never dropped. Each is written together with its effect.
+	Requests      []*Request `protobuf:"bytes,30,rep,name=requests" json:"requests,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -505,6 +508,67 @@ func (x *Workflow) GetCondition() *Condition {
 	return nil
 }
 
+func (x *Workflow) GetRequests() []*Request {
+	if x != nil {
+		return x.Requests
+	}
+	return nil
+}
+
+// Request identifies a call of the control API.
+type Request struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
+	// digest is a hash of the call's method and parameters.
+	Digest        []byte `protobuf:"bytes,2,opt,name=digest" json:"digest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Request) Reset() {
+	*x = Request{}
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Request) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Request) ProtoMessage() {}
+
+func (x *Request) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Request.ProtoReflect.Descriptor instead.
+func (*Request) Descriptor() ([]byte, []int) {
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Request) GetId() string {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return ""
+}
+
+func (x *Request) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
 // Condition describes a workflow or stream that makes no progress.
 type Condition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -521,7 +585,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[1]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -533,7 +597,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[1]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -546,7 +610,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Condition) GetState() string {
@@ -590,7 +654,7 @@ type Cancelling struct {
 
 func (x *Cancelling) Reset() {
 	*x = Cancelling{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[2]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -602,7 +666,7 @@ func (x *Cancelling) String() string {
 func (*Cancelling) ProtoMessage() {}
 
 func (x *Cancelling) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[2]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -615,7 +679,7 @@ func (x *Cancelling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancelling.ProtoReflect.Descriptor instead.
 func (*Cancelling) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Cancelling) GetBy() string {
@@ -674,7 +738,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[3]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -686,7 +750,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[3]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -699,7 +763,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Operation) GetName() string {
@@ -854,7 +918,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +930,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +943,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Step) GetName() string {
@@ -1036,7 +1100,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[5]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1048,7 +1112,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[5]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1061,7 +1125,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Part) GetTarget() string {
@@ -1109,7 +1173,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[6]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1121,7 +1185,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[6]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1134,7 +1198,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Ended) GetName() string {
@@ -1202,7 +1266,7 @@ type Owner struct {
 
 func (x *Owner) Reset() {
 	*x = Owner{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[7]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1278,7 @@ func (x *Owner) String() string {
 func (*Owner) ProtoMessage() {}
 
 func (x *Owner) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[7]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1291,7 @@ func (x *Owner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Owner.ProtoReflect.Descriptor instead.
 func (*Owner) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Owner) GetName() string {
@@ -1276,7 +1340,7 @@ type Value struct {
 
 func (x *Value) Reset() {
 	*x = Value{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[8]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1288,7 +1352,7 @@ func (x *Value) String() string {
 func (*Value) ProtoMessage() {}
 
 func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[8]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1301,7 +1365,7 @@ func (x *Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Value.ProtoReflect.Descriptor instead.
 func (*Value) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Value) GetKind() isValue_Kind {
@@ -1415,7 +1479,7 @@ type TextList struct {
 
 func (x *TextList) Reset() {
 	*x = TextList{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[9]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1427,7 +1491,7 @@ func (x *TextList) String() string {
 func (*TextList) ProtoMessage() {}
 
 func (x *TextList) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[9]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1440,7 +1504,7 @@ func (x *TextList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TextList.ProtoReflect.Descriptor instead.
 func (*TextList) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TextList) GetValues() []string {
@@ -1470,7 +1534,7 @@ type Evidence struct {
 
 func (x *Evidence) Reset() {
 	*x = Evidence{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[10]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1482,7 +1546,7 @@ func (x *Evidence) String() string {
 func (*Evidence) ProtoMessage() {}
 
 func (x *Evidence) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[10]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1495,7 +1559,7 @@ func (x *Evidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Evidence.ProtoReflect.Descriptor instead.
 func (*Evidence) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Evidence) GetProblem() string {
@@ -1554,7 +1618,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[11]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1566,7 +1630,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[11]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1579,7 +1643,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Observation) GetFact() string {
@@ -1621,7 +1685,7 @@ type Alternative struct {
 
 func (x *Alternative) Reset() {
 	*x = Alternative{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[12]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1633,7 +1697,7 @@ func (x *Alternative) String() string {
 func (*Alternative) ProtoMessage() {}
 
 func (x *Alternative) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[12]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1646,7 +1710,7 @@ func (x *Alternative) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alternative.ProtoReflect.Descriptor instead.
 func (*Alternative) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Alternative) GetWhat() string {
@@ -1667,7 +1731,7 @@ var File_pelorus_workflow_v1_workflow_proto protoreflect.FileDescriptor
 
 const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\n" +
-	"\"pelorus/workflow/v1/workflow.proto\x12\x13pelorus.workflow.v1\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xde\a\n" +
+	"\"pelorus/workflow/v1/workflow.proto\x12\x13pelorus.workflow.v1\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\x98\b\n" +
 	"\bWorkflow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x14\n" +
@@ -1696,11 +1760,15 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"cancelling\x12#\n" +
 	"\rdropped_facts\x18\x13 \x03(\tR\fdroppedFacts\x12#\n" +
 	"\rdecline_count\x18\x14 \x01(\rR\fdeclineCount\x12<\n" +
-	"\tcondition\x18\x15 \x01(\v2\x1e.pelorus.workflow.v1.ConditionR\tcondition\x1aT\n" +
+	"\tcondition\x18\x15 \x01(\v2\x1e.pelorus.workflow.v1.ConditionR\tcondition\x128\n" +
+	"\brequests\x18\x1e \x03(\v2\x1c.pelorus.workflow.v1.RequestR\brequests\x1aT\n" +
 	"\n" +
 	"FactsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
-	"\x05value\x18\x02 \x01(\v2\x1a.pelorus.workflow.v1.ValueR\x05value:\x028\x01\"g\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.pelorus.workflow.v1.ValueR\x05value:\x028\x01\"1\n" +
+	"\aRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06digest\x18\x02 \x01(\fR\x06digest\"g\n" +
 	"\tCondition\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x14\n" +
 	"\x05cause\x18\x02 \x01(\tR\x05cause\x12\x12\n" +
@@ -1844,77 +1912,79 @@ func file_pelorus_workflow_v1_workflow_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_workflow_v1_workflow_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pelorus_workflow_v1_workflow_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_pelorus_workflow_v1_workflow_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_pelorus_workflow_v1_workflow_proto_goTypes = []any{
 	(State)(0),                    // 0: pelorus.workflow.v1.State
 	(StepState)(0),                // 1: pelorus.workflow.v1.StepState
 	(ErrorClass)(0),               // 2: pelorus.workflow.v1.ErrorClass
 	(End)(0),                      // 3: pelorus.workflow.v1.End
 	(*Workflow)(nil),              // 4: pelorus.workflow.v1.Workflow
-	(*Condition)(nil),             // 5: pelorus.workflow.v1.Condition
-	(*Cancelling)(nil),            // 6: pelorus.workflow.v1.Cancelling
-	(*Operation)(nil),             // 7: pelorus.workflow.v1.Operation
-	(*Step)(nil),                  // 8: pelorus.workflow.v1.Step
-	(*Part)(nil),                  // 9: pelorus.workflow.v1.Part
-	(*Ended)(nil),                 // 10: pelorus.workflow.v1.Ended
-	(*Owner)(nil),                 // 11: pelorus.workflow.v1.Owner
-	(*Value)(nil),                 // 12: pelorus.workflow.v1.Value
-	(*TextList)(nil),              // 13: pelorus.workflow.v1.TextList
-	(*Evidence)(nil),              // 14: pelorus.workflow.v1.Evidence
-	(*Observation)(nil),           // 15: pelorus.workflow.v1.Observation
-	(*Alternative)(nil),           // 16: pelorus.workflow.v1.Alternative
-	nil,                           // 17: pelorus.workflow.v1.Workflow.FactsEntry
-	(*anypb.Any)(nil),             // 18: google.protobuf.Any
-	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
-	(*errorv1.Error)(nil),         // 20: pelorus.error.v1.Error
-	(*durationpb.Duration)(nil),   // 21: google.protobuf.Duration
+	(*Request)(nil),               // 5: pelorus.workflow.v1.Request
+	(*Condition)(nil),             // 6: pelorus.workflow.v1.Condition
+	(*Cancelling)(nil),            // 7: pelorus.workflow.v1.Cancelling
+	(*Operation)(nil),             // 8: pelorus.workflow.v1.Operation
+	(*Step)(nil),                  // 9: pelorus.workflow.v1.Step
+	(*Part)(nil),                  // 10: pelorus.workflow.v1.Part
+	(*Ended)(nil),                 // 11: pelorus.workflow.v1.Ended
+	(*Owner)(nil),                 // 12: pelorus.workflow.v1.Owner
+	(*Value)(nil),                 // 13: pelorus.workflow.v1.Value
+	(*TextList)(nil),              // 14: pelorus.workflow.v1.TextList
+	(*Evidence)(nil),              // 15: pelorus.workflow.v1.Evidence
+	(*Observation)(nil),           // 16: pelorus.workflow.v1.Observation
+	(*Alternative)(nil),           // 17: pelorus.workflow.v1.Alternative
+	nil,                           // 18: pelorus.workflow.v1.Workflow.FactsEntry
+	(*anypb.Any)(nil),             // 19: google.protobuf.Any
+	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(*errorv1.Error)(nil),         // 21: pelorus.error.v1.Error
+	(*durationpb.Duration)(nil),   // 22: google.protobuf.Duration
 }
 var file_pelorus_workflow_v1_workflow_proto_depIdxs = []int32{
-	18, // 0: pelorus.workflow.v1.Workflow.spec:type_name -> google.protobuf.Any
+	19, // 0: pelorus.workflow.v1.Workflow.spec:type_name -> google.protobuf.Any
 	0,  // 1: pelorus.workflow.v1.Workflow.state:type_name -> pelorus.workflow.v1.State
-	7,  // 2: pelorus.workflow.v1.Workflow.operation:type_name -> pelorus.workflow.v1.Operation
-	17, // 3: pelorus.workflow.v1.Workflow.facts:type_name -> pelorus.workflow.v1.Workflow.FactsEntry
-	10, // 4: pelorus.workflow.v1.Workflow.history:type_name -> pelorus.workflow.v1.Ended
-	11, // 5: pelorus.workflow.v1.Workflow.owner:type_name -> pelorus.workflow.v1.Owner
-	19, // 6: pelorus.workflow.v1.Workflow.created_at:type_name -> google.protobuf.Timestamp
-	19, // 7: pelorus.workflow.v1.Workflow.updated_at:type_name -> google.protobuf.Timestamp
-	14, // 8: pelorus.workflow.v1.Workflow.evidence:type_name -> pelorus.workflow.v1.Evidence
-	6,  // 9: pelorus.workflow.v1.Workflow.cancelling:type_name -> pelorus.workflow.v1.Cancelling
-	5,  // 10: pelorus.workflow.v1.Workflow.condition:type_name -> pelorus.workflow.v1.Condition
-	19, // 11: pelorus.workflow.v1.Cancelling.at:type_name -> google.protobuf.Timestamp
-	18, // 12: pelorus.workflow.v1.Cancelling.args:type_name -> google.protobuf.Any
-	18, // 13: pelorus.workflow.v1.Operation.args:type_name -> google.protobuf.Any
-	20, // 14: pelorus.workflow.v1.Operation.error_detail:type_name -> pelorus.error.v1.Error
-	2,  // 15: pelorus.workflow.v1.Operation.error_class:type_name -> pelorus.workflow.v1.ErrorClass
-	8,  // 16: pelorus.workflow.v1.Operation.steps:type_name -> pelorus.workflow.v1.Step
-	19, // 17: pelorus.workflow.v1.Operation.began_at:type_name -> google.protobuf.Timestamp
-	19, // 18: pelorus.workflow.v1.Operation.ended_at:type_name -> google.protobuf.Timestamp
-	19, // 19: pelorus.workflow.v1.Operation.give_up_at:type_name -> google.protobuf.Timestamp
-	1,  // 20: pelorus.workflow.v1.Step.state:type_name -> pelorus.workflow.v1.StepState
-	19, // 21: pelorus.workflow.v1.Step.began_at:type_name -> google.protobuf.Timestamp
-	21, // 22: pelorus.workflow.v1.Step.took:type_name -> google.protobuf.Duration
-	20, // 23: pelorus.workflow.v1.Step.error_detail:type_name -> pelorus.error.v1.Error
-	2,  // 24: pelorus.workflow.v1.Step.error_class:type_name -> pelorus.workflow.v1.ErrorClass
-	19, // 25: pelorus.workflow.v1.Step.retry_at:type_name -> google.protobuf.Timestamp
-	9,  // 26: pelorus.workflow.v1.Step.parts:type_name -> pelorus.workflow.v1.Part
-	19, // 27: pelorus.workflow.v1.Step.failed_at:type_name -> google.protobuf.Timestamp
-	21, // 28: pelorus.workflow.v1.Part.took:type_name -> google.protobuf.Duration
-	3,  // 29: pelorus.workflow.v1.Ended.end:type_name -> pelorus.workflow.v1.End
-	20, // 30: pelorus.workflow.v1.Ended.error_detail:type_name -> pelorus.error.v1.Error
-	19, // 31: pelorus.workflow.v1.Ended.began_at:type_name -> google.protobuf.Timestamp
-	19, // 32: pelorus.workflow.v1.Ended.ended_at:type_name -> google.protobuf.Timestamp
-	19, // 33: pelorus.workflow.v1.Owner.since:type_name -> google.protobuf.Timestamp
-	13, // 34: pelorus.workflow.v1.Value.texts:type_name -> pelorus.workflow.v1.TextList
-	19, // 35: pelorus.workflow.v1.Value.time:type_name -> google.protobuf.Timestamp
-	15, // 36: pelorus.workflow.v1.Evidence.observations:type_name -> pelorus.workflow.v1.Observation
-	16, // 37: pelorus.workflow.v1.Evidence.alternatives:type_name -> pelorus.workflow.v1.Alternative
-	19, // 38: pelorus.workflow.v1.Observation.at:type_name -> google.protobuf.Timestamp
-	12, // 39: pelorus.workflow.v1.Workflow.FactsEntry.value:type_name -> pelorus.workflow.v1.Value
-	40, // [40:40] is the sub-list for method output_type
-	40, // [40:40] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	8,  // 2: pelorus.workflow.v1.Workflow.operation:type_name -> pelorus.workflow.v1.Operation
+	18, // 3: pelorus.workflow.v1.Workflow.facts:type_name -> pelorus.workflow.v1.Workflow.FactsEntry
+	11, // 4: pelorus.workflow.v1.Workflow.history:type_name -> pelorus.workflow.v1.Ended
+	12, // 5: pelorus.workflow.v1.Workflow.owner:type_name -> pelorus.workflow.v1.Owner
+	20, // 6: pelorus.workflow.v1.Workflow.created_at:type_name -> google.protobuf.Timestamp
+	20, // 7: pelorus.workflow.v1.Workflow.updated_at:type_name -> google.protobuf.Timestamp
+	15, // 8: pelorus.workflow.v1.Workflow.evidence:type_name -> pelorus.workflow.v1.Evidence
+	7,  // 9: pelorus.workflow.v1.Workflow.cancelling:type_name -> pelorus.workflow.v1.Cancelling
+	6,  // 10: pelorus.workflow.v1.Workflow.condition:type_name -> pelorus.workflow.v1.Condition
+	5,  // 11: pelorus.workflow.v1.Workflow.requests:type_name -> pelorus.workflow.v1.Request
+	20, // 12: pelorus.workflow.v1.Cancelling.at:type_name -> google.protobuf.Timestamp
+	19, // 13: pelorus.workflow.v1.Cancelling.args:type_name -> google.protobuf.Any
+	19, // 14: pelorus.workflow.v1.Operation.args:type_name -> google.protobuf.Any
+	21, // 15: pelorus.workflow.v1.Operation.error_detail:type_name -> pelorus.error.v1.Error
+	2,  // 16: pelorus.workflow.v1.Operation.error_class:type_name -> pelorus.workflow.v1.ErrorClass
+	9,  // 17: pelorus.workflow.v1.Operation.steps:type_name -> pelorus.workflow.v1.Step
+	20, // 18: pelorus.workflow.v1.Operation.began_at:type_name -> google.protobuf.Timestamp
+	20, // 19: pelorus.workflow.v1.Operation.ended_at:type_name -> google.protobuf.Timestamp
+	20, // 20: pelorus.workflow.v1.Operation.give_up_at:type_name -> google.protobuf.Timestamp
+	1,  // 21: pelorus.workflow.v1.Step.state:type_name -> pelorus.workflow.v1.StepState
+	20, // 22: pelorus.workflow.v1.Step.began_at:type_name -> google.protobuf.Timestamp
+	22, // 23: pelorus.workflow.v1.Step.took:type_name -> google.protobuf.Duration
+	21, // 24: pelorus.workflow.v1.Step.error_detail:type_name -> pelorus.error.v1.Error
+	2,  // 25: pelorus.workflow.v1.Step.error_class:type_name -> pelorus.workflow.v1.ErrorClass
+	20, // 26: pelorus.workflow.v1.Step.retry_at:type_name -> google.protobuf.Timestamp
+	10, // 27: pelorus.workflow.v1.Step.parts:type_name -> pelorus.workflow.v1.Part
+	20, // 28: pelorus.workflow.v1.Step.failed_at:type_name -> google.protobuf.Timestamp
+	22, // 29: pelorus.workflow.v1.Part.took:type_name -> google.protobuf.Duration
+	3,  // 30: pelorus.workflow.v1.Ended.end:type_name -> pelorus.workflow.v1.End
+	21, // 31: pelorus.workflow.v1.Ended.error_detail:type_name -> pelorus.error.v1.Error
+	20, // 32: pelorus.workflow.v1.Ended.began_at:type_name -> google.protobuf.Timestamp
+	20, // 33: pelorus.workflow.v1.Ended.ended_at:type_name -> google.protobuf.Timestamp
+	20, // 34: pelorus.workflow.v1.Owner.since:type_name -> google.protobuf.Timestamp
+	14, // 35: pelorus.workflow.v1.Value.texts:type_name -> pelorus.workflow.v1.TextList
+	20, // 36: pelorus.workflow.v1.Value.time:type_name -> google.protobuf.Timestamp
+	16, // 37: pelorus.workflow.v1.Evidence.observations:type_name -> pelorus.workflow.v1.Observation
+	17, // 38: pelorus.workflow.v1.Evidence.alternatives:type_name -> pelorus.workflow.v1.Alternative
+	20, // 39: pelorus.workflow.v1.Observation.at:type_name -> google.protobuf.Timestamp
+	13, // 40: pelorus.workflow.v1.Workflow.FactsEntry.value:type_name -> pelorus.workflow.v1.Value
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_workflow_v1_workflow_proto_init() }
@@ -1922,7 +1992,7 @@ func file_pelorus_workflow_v1_workflow_proto_init() {
 	if File_pelorus_workflow_v1_workflow_proto != nil {
 		return
 	}
-	file_pelorus_workflow_v1_workflow_proto_msgTypes[8].OneofWrappers = []any{
+	file_pelorus_workflow_v1_workflow_proto_msgTypes[9].OneofWrappers = []any{
 		(*Value_Text)(nil),
 		(*Value_Number)(nil),
 		(*Value_Flag)(nil),
@@ -1936,7 +2006,7 @@ func file_pelorus_workflow_v1_workflow_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_workflow_v1_workflow_proto_rawDesc), len(file_pelorus_workflow_v1_workflow_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
