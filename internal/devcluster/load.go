@@ -24,8 +24,8 @@ import (
 
 const (
 	// initTimeout limits electing a shard's first primary and attaching its replicas. The shard
-	// has no clients yet, so nothing is gained by rolling a slow election back.
-	initTimeout = 30 * time.Minute
+	// has no clients yet, so it is the longest that the control node accepts.
+	initTimeout = 10 * time.Minute
 	// initRetryDelay slows the attempts, each of which records a workflow.
 	initRetryDelay = 150 * time.Millisecond
 	// healthPollInterval is the interval between requests for the status.

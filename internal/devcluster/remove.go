@@ -42,7 +42,7 @@ func RemoveKeyspace(ctx context.Context, dir, keyspace string, w Waiting) error 
 // RemoveShards deletes shards with their tablets and their data. The control node refuses a shard
 // that is serving or that a workflow uses. An interrupted call can be repeated.
 func RemoveShards(ctx context.Context, dir, keyspace string, shards []string, w Waiting) error {
-	return withCluster(ctx, dir, w, func(st *starter) error {
+	return withCluster(ctx, dir, w, func(ctx context.Context, st *starter) error {
 		if err := st.checkControlRunning(); err != nil {
 			return err
 		}
