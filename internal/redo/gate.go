@@ -9,12 +9,15 @@ package redo
 // transaction if the connection is idle for three seconds.
 //
 // future must sort after the IDs in use. Locking that gap first keeps the scan from chasing new
-// rows.
-func LockDecisions(future string) []string {
+// rows. snapshotIsolation is true if the server has innodb_snapshot_isolation.
+func LockDecisions(future string, snapshotIsolation bool) []string {
+	settings := "SET SESSION wait_timeout = 3, innodb_lock_wait_timeout = 1, lock_wait_timeout = 1"
+	if snapshotIsolation {
+		settings += ", " + NoSnapshotIsolation // SelectRecords locks rows that have changed
+	}
 	const from = "SELECT txn_id FROM " + decisionTable + " FORCE INDEX (PRIMARY) WHERE "
 	return []string{
-		"SET SESSION wait_timeout = 3, innodb_lock_wait_timeout = 1, lock_wait_timeout = 1" +
-			" /*M!110602 , innodb_snapshot_isolation = OFF */", // SelectRecords locks rows that have changed
+		settings,
 		"SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
 		"BEGIN",
 		"DO (" + from + "txn_id >= " + hex(future) + " LIMIT 1 LOCK IN SHARE MODE)",
@@ -22,9 +25,14 @@ func LockDecisions(future string) []string {
 	}
 }
 
-// ResetTimeouts undoes the settings of LockDecisions.
-const ResetTimeouts = "SET SESSION wait_timeout = DEFAULT, innodb_lock_wait_timeout = DEFAULT, " +
-	"lock_wait_timeout = DEFAULT /*M!110602 , innodb_snapshot_isolation = DEFAULT */"
+// ResetSettings returns the statement that undoes the settings of LockDecisions.
+func ResetSettings(snapshotIsolation bool) string {
+	reset := "SET SESSION wait_timeout = DEFAULT, innodb_lock_wait_timeout = DEFAULT, lock_wait_timeout = DEFAULT"
+	if snapshotIsolation {
+		reset += ", innodb_snapshot_isolation = DEFAULT"
+	}
+	return reset
+}
 
 // SelectCoordinators returns a query for txn_id and coordinator of all records.
 func SelectCoordinators() string { return "SELECT txn_id, coordinator FROM " + redoTable }

@@ -33,7 +33,7 @@ func (t Ticket) Outcome(v Decision) string { return string(t) + "." + string(v) 
 // signal. It commits or rolls back before it returns.
 func (s Steps) Hold(txnID string, t Ticket) string {
 	// MariaDB would apply the client's time limit to the whole call.
-	return "/*M!100102 SET STATEMENT max_statement_time = 0 FOR */ " + s.call("hold", txnID, string(t))
+	return s.call("hold", txnID, string(t), "max_statement_time = 0")
 }
 
 // ChangeLocks returns the statement that takes named locks without waiting, and then releases

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -85,4 +87,29 @@ func testHold(t *testing.T, srv *servers.Server) {
 	if got := agent.rows("SELECT COUNT(*), (" + redo.CountRecord(id) + ") FROM k.held"); fmt.Sprint(got) != "[[1 0]]" {
 		t.Errorf("rows and records: %v, want 1 and 0", got)
 	}
+}
+
+// testStepsAfterRead runs the steps in a transaction whose snapshot is older than its record and
+// than a resolver's decision. testHold has installed the steps.
+func testStepsAfterRead(t *testing.T, srv *servers.Server) {
+	other, p := connect(t, srv), connect(t, srv)
+	steps := redo.Steps{
+		Procedure: redo.CommitProcedure, Key: redo.Key("secret"), ConnID: p.ConnectionID(),
+		SnapshotIsolation: p.Has(flavor.SnapshotIsolation),
+	}
+	if steps.SnapshotIsolation {
+		p.exec("SET SESSION innodb_snapshot_isolation = ON")
+	}
+	const id = "late"
+	p.exec("START TRANSACTION WITH CONSISTENT SNAPSHOT")
+	other.exec(string(redo.InsertRecord(&redo.Record{TxnID: id})))
+	other.exec(redo.InsertDecision(id, redo.Abort, nil))
+	p.exec(steps.Lock(id))
+	p.exec(steps.Delete(id))
+	if got := p.fails(steps.Commit(id, nil)); got != errno.DuplicateEntry {
+		t.Errorf("the commit of an aborted transaction fails with %d, want a duplicate entry", got)
+	}
+	p.exec("ROLLBACK")
+	other.exec(redo.DeleteRecord(id))
+	other.exec(redo.DeleteDecision(id))
 }

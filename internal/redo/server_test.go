@@ -103,6 +103,7 @@ func TestOnServers(t *testing.T) {
 		t.Run("locks", func(t *testing.T) { testLocks(t, srv) })
 		t.Run("decisions", func(t *testing.T) { testDecisions(t, srv) })
 		t.Run("hold", func(t *testing.T) { testHold(t, srv) })
+		t.Run("steps after a read", func(t *testing.T) { testStepsAfterRead(t, srv) })
 		t.Run("replay", func(t *testing.T) { testReplay(t, srv) })
 	})
 }

@@ -27,18 +27,24 @@ const KeysRow = "commit_keys"
 // NoRecord is the error number of Steps.Lock and Steps.Delete if the record does not exist.
 const NoRecord = errno.KeyNotFound
 
+// NoSnapshotIsolation is the assignment that lets a MariaDB transaction lock rows which have
+// changed since its first read.
+const NoSnapshotIsolation = "innodb_snapshot_isolation = OFF"
+
 // Steps builds the calls for one server connection. They fail on any other.
 type Steps struct {
 	Procedure string
 	Key       []byte // see the function Key
 	ConnID    uint32
+	// SnapshotIsolation is true if the server has innodb_snapshot_isolation.
+	SnapshotIsolation bool
 }
 
 // Lock returns the call that locks a record. If another session holds the lock, it fails at once
 // with NoWaitMySQL or NoWaitMariaDB, except on MySQL 5.7, where it waits.
 func (s Steps) Lock(txnID string) string {
 	// MariaDB allows no NOWAIT in a procedure.
-	return "/*M!100300 SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ " + s.call("lock", txnID, "")
+	return s.call("lock", txnID, "", "innodb_lock_wait_timeout = 0")
 }
 
 // Delete returns the call that does the work of DeleteRecord.
@@ -49,10 +55,21 @@ func (s Steps) Commit(txnID string, participants []string) string {
 	return s.call("commit", txnID, strings.Join(participants, ","))
 }
 
-// call computes the proof as a nested hash, because the servers have no HMAC function.
-func (s Steps) call(step, txnID, participants string) string {
+// call returns the call of a step. settings are variable assignments that MariaDB applies for its
+// duration.
+func (s Steps) call(step, txnID, participants string, settings ...string) string {
+	if s.SnapshotIsolation {
+		// A step locks a record or meets a decision that was committed after the application's
+		// first read. With snapshot isolation, the server would roll back the whole transaction.
+		settings = append(settings, NoSnapshotIsolation)
+	}
+	prefix := ""
+	if len(settings) > 0 {
+		prefix = "/*M!100300 SET STATEMENT " + strings.Join(settings, ", ") + " FOR */ "
+	}
+	// The proof is a nested hash, because the servers have no HMAC function.
 	inner := sha256.Sum256(fmt.Appendf(nil, "%s%d:%X:%X:%X", s.Key, s.ConnID, step, txnID, participants))
-	return fmt.Sprintf("CALL %s(x'%x', x'%x', x'%x', x'%x')", s.Procedure, step, txnID, participants,
+	return fmt.Sprintf("%sCALL %s(x'%x', x'%x', x'%x', x'%x')", prefix, s.Procedure, step, txnID, participants,
 		sha256.Sum256(slices.Concat(s.Key, inner[:])))
 }
 

@@ -256,9 +256,11 @@ func (r *Repl) connect(ctx context.Context, src Source, restartReceiver bool) (c
 	if err != nil {
 		return false, err
 	}
-	target := flavor.Source{Host: src.Host, Port: int(src.Port), User: r.login.User, Password: r.login.Secret()}
+	target := flavor.Source{
+		Host: src.Host, Port: int(src.Port), User: r.login.User, Password: r.login.Secret(), First: !configured,
+	}
 	// It may have an old password.
-	lockedOut := text(rs.Receiver) != "Yes" && num(rs.LastIOErrno) == errno.AccessDenied && r.allowThreadRetry()
+	lockedOut := text(rs.Receiver) != "Yes" && errno.DeniesLogin(num(rs.LastIOErrno)) && r.allowThreadRetry()
 	outdatedTLS, err := r.secure(ctx, &target, rs, src)
 	if err != nil {
 		return false, err

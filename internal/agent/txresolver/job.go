@@ -301,6 +301,11 @@ func (j *job) begin(ctx context.Context, c *client.Conn, record []string) ([]red
 		setup = append(setup, settings)
 	}
 	setup = append(setup, fmt.Sprintf("SET SESSION innodb_lock_wait_timeout = %d", lockWaitSeconds))
+	if c.Has(flavor.SnapshotIsolation) {
+		// The lock step reads the keys and so starts a snapshot. A row that changes afterward must
+		// not fail the replay of a transaction that is already decided.
+		setup = append(setup, "SET SESSION "+redo.NoSnapshotIsolation)
+	}
 	for _, sql := range setup {
 		if _, err := c.Exec(ctx, sql); err != nil {
 			return nil, &replayError{fmt.Errorf("prepare the session of %s: %w", j.header.txnID, err)}

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
@@ -209,7 +210,7 @@ func (s *gatedShard) connect(ctx context.Context) (err error) {
 
 // lock blocks the decisions on the shard. It reads no snapshot, so that drain can.
 func (s *gatedShard) lock(ctx context.Context) error {
-	statements := redo.LockDecisions(idPrefix(time.Now().Add(time.Minute)))
+	statements := redo.LockDecisions(idPrefix(time.Now().Add(time.Minute)), s.conn.Has(flavor.SnapshotIsolation))
 	last := len(statements) - 1
 	for _, sql := range statements[:last] {
 		s.conn.Prepend(sql)
@@ -261,7 +262,7 @@ func (s *gatedShard) unlock(ctx context.Context) error {
 	}
 	defer s.server.PutOverflow(s.conn)
 	s.conn.Prepend("ROLLBACK")
-	_, err := s.conn.Exec(ctx, redo.ResetTimeouts)
+	_, err := s.conn.Exec(ctx, redo.ResetSettings(s.conn.Has(flavor.SnapshotIsolation)))
 	if err != nil {
 		_ = s.conn.Close() // it may have a transaction
 	}

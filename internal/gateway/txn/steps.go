@@ -5,12 +5,16 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
 func steps(c *pool.Conn) redo.Steps {
-	return redo.Steps{Procedure: redo.CommitProcedure, Key: c.Pool().RecordKey(), ConnID: c.ConnectionID()}
+	return redo.Steps{
+		Procedure: redo.CommitProcedure, Key: c.Pool().RecordKey(), ConnID: c.ConnectionID(),
+		SnapshotIsolation: c.Has(flavor.SnapshotIsolation),
+	}
 }
 
 // deleteRecord deletes a redo record inside the connection's transaction. The result counts the

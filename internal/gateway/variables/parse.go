@@ -19,6 +19,9 @@ func HandshakeNames(id uint8, mariaDB bool) string {
 	if id == generalUTF8MB4 || id == 0 {
 		return ""
 	}
+	if mariaDB && id == newestUTF8MB4 { // the default of MySQL's clients, which MariaDB 10 lacks
+		return ""
+	}
 	flavor := gtid.MySQL
 	if mariaDB {
 		flavor = gtid.MariaDB

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
@@ -38,6 +38,12 @@ func (c *Conn) Caps() wire.Capability { return c.caps }
 
 // ServerVersion returns the unmodified version string from the server's greeting.
 func (c *Conn) ServerVersion() string { return c.greeting.Version }
+
+// Has reports whether the server is known to have a capability. It parses the version each time.
+func (c *Conn) Has(capability flavor.Capability) bool {
+	fl, _, err := flavor.Detect(c.ServerVersion())
+	return err == nil && fl.Has(capability)
+}
 
 // IsMariaDB reports whether the server is MariaDB.
 func (c *Conn) IsMariaDB() bool { return isMariaDB(&c.greeting) }

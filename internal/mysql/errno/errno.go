@@ -83,11 +83,19 @@ func IsAccountLocked(err error) bool { return Is(err, AccountLocked, MariaDBAcco
 
 // IsLoginDenied reports whether a login failed because the account is missing, has another or an
 // expired password, or may not use the database.
-func IsLoginDenied(err error) bool {
-	return Is(err, DatabaseAccessDenied, AccessDenied, AccessDeniedNoPassword, MustChangePassword, PasswordExpired,
+func IsLoginDenied(err error) bool { return DeniesLogin(uint32(Of(err))) }
+
+// DeniesLogin is IsLoginDenied for an error number, such as a replica's Last_IO_Errno.
+func DeniesLogin(number uint32) bool {
+	switch number {
+	case DatabaseAccessDenied, AccessDenied, AccessDeniedNoPassword, MustChangePassword, PasswordExpired:
+		return true
+	case AuthModeUnsupported, OldPasswordFormat, PluginNotLoaded:
 		// For an unknown account, a server imitates a random authentication plugin, which may be
-		// disabled.
-		AuthModeUnsupported, OldPasswordFormat, PluginNotLoaded)
+		// disabled, as mysql_native_password is in MySQL 8.4.
+		return true
+	}
+	return false
 }
 
 // NamesKey reports whether err is a DuplicateEntry for the index with the given name. Only the text

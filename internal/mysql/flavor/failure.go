@@ -60,7 +60,8 @@ func ReceiverFailure(number uint32, text string) Failure {
 		errno.TooManyUserConnections, errno.UserLimitReached, errno.PrivilegeNeeded, errno.AuthModeUnsupported,
 		errno.AccessDeniedNoPassword, errno.PasswordExpired, errno.TLSFailed, errno.AuthPluginLoad,
 		errno.AuthPluginFailed, errno.OfflineMode, errno.TLSRequired, errno.AccountBlocked,
-		errno.MariaDBAccountBlocked, errno.AccountLocked, errno.MariaDBAccountLocked:
+		errno.MariaDBAccountBlocked, errno.AccountLocked, errno.MariaDBAccountLocked,
+		errno.PluginNotLoaded, errno.OldPasswordFormat: // see errno.DeniesLogin
 		return Denied
 	case errno.BinlogReadFailed, errno.ReplicaBinlogReadFailed:
 		// One number covers every reason why the source cannot send its binlog. Only the text

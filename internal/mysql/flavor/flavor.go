@@ -7,6 +7,7 @@ package flavor
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -134,6 +135,17 @@ func (f *Flavor) mariaDBAtLeast(major, minor, patch int) bool {
 	return f.kind == gtid.MariaDB && f.version.Compare(Version{major, minor, patch}) >= 0
 }
 
+// mariaDBSinceMay2024 reports whether the server is one of the MariaDB releases of May 2024, or a
+// later one of its series.
+func (f *Flavor) mariaDBSinceMay2024() bool {
+	for _, first := range []Version{{10, 5, 25}, {10, 6, 18}, {10, 11, 8}, {11, 0, 6}, {11, 1, 5}, {11, 2, 4}} {
+		if f.version.Major == first.Major && f.version.Minor == first.Minor {
+			return f.mariaDBAtLeast(first.Major, first.Minor, first.Patch)
+		}
+	}
+	return f.mariaDBAtLeast(11, 4, 2)
+}
+
 // pick returns the argument that matches the server's flavor.
 func (f *Flavor) pick(mysql, mariadb string) string {
 	if f.IsMariaDB() {
@@ -150,6 +162,20 @@ func (f *Flavor) CanReplicateFrom(source *Flavor) bool {
 	}
 	a, b := f.version, source.version
 	return a.Major > b.Major || a.Major == b.Major && a.Minor >= b.Minor
+}
+
+// DefaultCollation returns the collation that a Unicode character set has unless the server is
+// configured otherwise. It returns "" for other character sets.
+func (f *Flavor) DefaultCollation(charset string) string {
+	switch {
+	case !slices.Contains([]string{"utf8mb4", "utf8mb3", "ucs2", "utf16", "utf32"}, charset):
+		return ""
+	case f.mariaDBAtLeast(11, 5, 0):
+		return charset + "_uca1400_ai_ci"
+	case charset == "utf8mb4" && f.mysqlAtLeast(8, 0, 1):
+		return "utf8mb4_0900_ai_ci"
+	}
+	return charset + "_general_ci"
 }
 
 // AdvertisedVersion returns the version string that a gateway reports for such backend servers. It
@@ -170,29 +196,30 @@ type Capability uint8
 
 // Capabilities.
 const (
-	OfflineMode      Capability = iota // SET GLOBAL offline_mode disconnects all clients
-	SuperReadOnly                      // read-only even for administrators
-	GTIDTags                           // transactions may have tags
-	AckCount                           // semi-sync can wait for more than one replica
-	KeepsRelayLog                      // unapplied relay log transactions survive a replica restart
-	TruncateOnStart                    // crash recovery as a replica truncates unacknowledged transactions
-	KillUser                           // KILL USER ends all sessions of an account
-	ValuesRow                          // VALUES ROW(...), ROW(...) and TABLE t
-	DerivedColumns                     // (SELECT ...) AS x(a, b)
-	ReopensTemporary                   // a temporary table may be used twice in one statement
-	SetVarHint                         // SELECT /*+ SET_VAR(a=1) */
-	SetStatement                       // SET STATEMENT a=1 FOR
-	Returning                          // INSERT ... RETURNING
-	MD5Function                        // MD5() and SHA1() are built in
-	CloneInstance                      // CLONE INSTANCE FROM
-	RemovedSlaveSQL                    // CHANGE MASTER, START SLAVE and the like are syntax errors
-	JSONFractions                      // the JSON number 1.0 is printed as 1.0, not 1
-	StrictSQLModes                     // sql_mode rejects NO_AUTO_CREATE_USER and the other modes that MySQL 8 removed
-	JSONTypes                          // JSON values have SQL types, and JSON_TABLE can list them
-	BitwiseBytes                       // BIT_XOR and similar functions operate on binary strings
-	CRC32C                             // CRC32C() is built in
-	FindsKeys                          // keys and certificates in the data directory are loaded, including EC keys
-	ReplacesHashed                     // REPLACE and upserts work correctly with hash-based unique keys
+	OfflineMode       Capability = iota // SET GLOBAL offline_mode disconnects all clients
+	SuperReadOnly                       // read-only even for administrators
+	GTIDTags                            // transactions may have tags
+	AckCount                            // semi-sync can wait for more than one replica
+	KeepsRelayLog                       // unapplied relay log transactions survive a replica restart
+	TruncateOnStart                     // crash recovery as a replica truncates unacknowledged transactions
+	KillUser                            // KILL USER ends all sessions of an account
+	ValuesRow                           // VALUES ROW(...), ROW(...) and TABLE t
+	DerivedColumns                      // (SELECT ...) AS x(a, b)
+	ReopensTemporary                    // a temporary table may be used twice in one statement
+	SetVarHint                          // SELECT /*+ SET_VAR(a=1) */
+	SetStatement                        // SET STATEMENT a=1 FOR
+	Returning                           // INSERT ... RETURNING
+	MD5Function                         // MD5() and SHA1() are built in
+	CloneInstance                       // CLONE INSTANCE FROM
+	RemovedSlaveSQL                     // CHANGE MASTER, START SLAVE and the like are syntax errors
+	JSONFractions                       // the JSON number 1.0 is printed as 1.0, not 1
+	StrictSQLModes                      // sql_mode rejects NO_AUTO_CREATE_USER and the other modes that MySQL 8 removed
+	JSONTypes                           // JSON values have SQL types, and JSON_TABLE can list them
+	BitwiseBytes                        // BIT_XOR and similar functions operate on binary strings
+	CRC32C                              // CRC32C() is built in
+	FindsKeys                           // keys and certificates in the data directory are loaded, including EC keys
+	ReplacesHashed                      // REPLACE and upserts work correctly with hash-based unique keys
+	SnapshotIsolation                   // innodb_snapshot_isolation exists; it is on by default since MariaDB 11.6.2
 	capabilityCount
 )
 
@@ -203,6 +230,7 @@ var capabilityNames = [capabilityCount]string{
 	"derived_columns", "reopens_temporary", "set_var_hint", "set_statement", "returning", "md5_function",
 	"clone_instance", "removed_slave_sql",
 	"json_fractions", "strict_sql_modes", "json_types", "bitwise_bytes", "crc32c", "finds_keys", "replaces_hashed",
+	"snapshot_isolation",
 }
 
 // String returns the capability's name.
@@ -228,10 +256,9 @@ func (f *Flavor) Has(c Capability) bool {
 	case FindsKeys: // all builds use OpenSSL since 8.0.18
 		return f.mysqlAtLeast(8, 0, 18)
 	case ReplacesHashed: // the May 2024 releases fixed MDEV-32837 and MDEV-30046
-		patch, fixed := map[[2]int]int{{10, 5}: 25, {10, 6}: 18, {10, 11}: 8, {11, 0}: 6, {11, 1}: 5,
-			{11, 2}: 4}[[2]int{f.version.Major, f.version.Minor}]
-		backported := !mysql && fixed && f.version.Patch >= patch
-		return f.mariaDBAtLeast(11, 4, 2) || backported
+		return f.mariaDBSinceMay2024()
+	case SnapshotIsolation: // added by the same releases, except in 10.5
+		return f.mariaDBAtLeast(10, 6, 0) && f.mariaDBSinceMay2024()
 	case CRC32C:
 		return f.mariaDBAtLeast(10, 8, 0)
 	case GTIDTags:

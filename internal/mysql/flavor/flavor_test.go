@@ -86,9 +86,11 @@ func describe(f *Flavor) string {
 	for _, c := range f.Capabilities() {
 		caps += " " + c.String()
 	}
+	section("default collations", f.DefaultCollation("utf8mb4"), f.DefaultCollation("utf8mb3"))
 	section("capabilities", strings.TrimSpace(caps))
 	section("change source",
 		f.ChangeSource(Source{Host: "10.0.0.1", Port: 3306, User: "pelorus_repl", Password: "it's"}))
+	section("first source", f.ChangeSource(Source{Host: "h", Port: 1, User: "u", First: true}))
 	if f.Has(KeepsRelayLog) {
 		section("turn receiver",
 			f.RepointReceiver(Source{Host: "10.0.0.1", Port: 3306, User: "pelorus_repl", Password: "it's"}))

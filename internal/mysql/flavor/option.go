@@ -90,9 +90,12 @@ func (f *Flavor) ReplicationOptions(applierThreads int) []string {
 	if !f.mysqlAtLeast(8, 0, 27) {
 		out = append(out, f.Option("replica_parallel_type")+"=LOGICAL_CLOCK")
 	}
+	// A server does not start with an option that has been removed.
+	if !f.mysqlAtLeast(8, 3, 0) {
+		out = append(out, "master_info_repository=TABLE", "relay_log_info_repository=TABLE")
+	}
 	if !f.mysqlAtLeast(8, 4, 0) {
-		out = append(out, "master_info_repository=TABLE", "relay_log_info_repository=TABLE",
-			"binlog_transaction_dependency_tracking=WRITESET")
+		out = append(out, "binlog_transaction_dependency_tracking=WRITESET")
 	}
 	return out
 }

@@ -25,6 +25,8 @@ type Source struct {
 	// remain.
 	TLS    bool
 	CAFile string
+	// First is true if the replica has no source yet, and so no earlier settings.
+	First bool
 }
 
 // hasReplicaSyntax reports whether the server supports START REPLICA and related statements.
@@ -84,6 +86,10 @@ func (f *Flavor) changeReceiver(s Source) string {
 	if s.TLS {
 		fmt.Fprintf(&b, ", %[1]s_SSL=1, %[1]s_SSL_CA=%[2]s, %[1]s_SSL_VERIFY_SERVER_CERT=%[3]d",
 			keyword, value.String(s.CAFile), min(len(s.CAFile), 1))
+	} else if s.First && f.mariaDBAtLeast(11, 3, 0) {
+		// These versions verify the source by default. They would refuse one that has no TLS, such
+		// as a 10.11 primary during a server upgrade.
+		b.WriteString(", MASTER_SSL_VERIFY_SERVER_CERT=0")
 	}
 	retry := max(1, int(s.ConnectRetry.Round(time.Second)/time.Second))
 	fmt.Fprintf(&b, ", %[1]s_HEARTBEAT_PERIOD=%[2]s, %[1]s_CONNECT_RETRY=%[3]d", keyword, seconds(s.Heartbeat), retry)

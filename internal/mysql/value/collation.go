@@ -39,7 +39,7 @@ func (c *Collation) existsIn(f gtid.Flavor) bool {
 	return true
 }
 
-// collationText has one line for each collation of MySQL 9.7 and MariaDB 10.11, sorted by ID. A
+// collationText has one line for each collation of MySQL 9.7 and MariaDB 11.8, sorted by ID. A
 // line contains the ID, the name and flags: m (in MySQL), a (in MariaDB) and n (NO PAD). The name
 // starts with the character set name.
 //

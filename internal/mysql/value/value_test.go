@@ -354,6 +354,7 @@ func TestCollations(t *testing.T) {
 		{gtid.MySQL, 245, "utf8mb4_croatian_ci", true, false},
 		{gtid.NoFlavor, 245, "utf8mb4_croatian_ci", true, false},
 		{gtid.MariaDB, 608, "utf8mb4_croatian_ci", true, false},
+		{gtid.MariaDB, 255, "utf8mb4_0900_ai_ci", false, false},
 		{gtid.MariaDB, 2304, "utf8mb4_uca1400_ai_ci", true, false},
 		{gtid.MariaDB, 1070, "utf8mb4_nopad_bin", false, true},
 	} {
@@ -362,8 +363,8 @@ func TestCollations(t *testing.T) {
 			t.Errorf("%v %d: %+v, %v", c.f, c.id, got, ok)
 		}
 	}
-	if _, ok := CollationByID(gtid.MariaDB, 255); ok {
-		t.Error("MariaDB 10.11 has no collation 255")
+	if _, ok := CollationByID(gtid.MariaDB, 303); ok {
+		t.Error("MariaDB has no collation 303")
 	}
 	if _, ok := CollationByID(gtid.MySQL, 7777); ok {
 		t.Error("there is no collation 7777")

@@ -62,7 +62,7 @@ func (db Database) TypeOf(src parse.Source, def *parse.ColumnDef, inherited stri
 		return t
 	}
 	if def.Type.National {
-		inherited = "utf8mb3_general_ci"
+		inherited = db.defaultCollation("utf8mb3")
 	}
 	return t.WithCollation(db.CollationOf(def.Options, inherited))
 }
@@ -93,19 +93,25 @@ func (db Database) CollationOf(options parse.Options, inherited string) string {
 	case charset == "default":
 		collation = db.Collation
 	case charset == "utf8":
-		collation = "utf8mb3_general_ci"
-	case charset == "utf8mb4" && !db.Flavor.IsMariaDB():
-		collation = "utf8mb4_0900_ai_ci"
+		collation = db.defaultCollation("utf8mb3")
 	default:
-		// The real name may differ, as for latin1_swedish_ci, but every other default collation
-		// also ignores case and trailing spaces.
-		collation = charset + "_general_ci"
+		collation = db.defaultCollation(charset)
 	}
 	if options.Get("BINARY") != nil && collation != "binary" {
 		charset, _, _ := strings.Cut(collation, "_")
 		return charset + "_bin"
 	}
 	return collation
+}
+
+func (db Database) defaultCollation(charset string) string {
+	// The real name may differ, as for latin1_swedish_ci, but every other default collation also
+	// ignores case and trailing spaces.
+	general := charset + "_general_ci"
+	if db.Flavor == nil {
+		return general
+	}
+	return cmp.Or(db.Flavor.DefaultCollation(charset), general)
 }
 
 // IndexOf returns the index that a definition creates. Its name is "" if the server chooses it.
