@@ -329,6 +329,9 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	if err := errors.Join(a.fitness.Load(), a.rejoin.Started(ctx, fl)); err != nil {
 		return err
 	}
+	if warning := fl.UntestedWarning(); warning != "" {
+		a.log.Warn("server_version_untested", "version", fl.Version(), "reason", warning)
+	}
 	a.setUpAccounts(ctx, fl, database)
 	rp := repl.New(a.db, fl, a.creds, a.log).WithAdopted(a.srv == nil).WithPositionStore(a.stateFile)
 	rp.WithSecurity(sourceSecurity{a})

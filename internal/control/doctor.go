@@ -138,6 +138,7 @@ func (s *Server) checkReleases(
 	for _, rule := range analysis.Rules() {
 		cluster.Needs = append(cluster.Needs, doctor.AnalysisNeeds{Code: string(rule.Code), Facts: rule.Needs})
 	}
+	f.CheckServerVersions(cluster.Tablets)
 	advice, skews := doctor.PlanUpgrade(cluster)
 	if err != nil {
 		advice.UnknownReleases = append(advice.UnknownReleases, "other control nodes: the topology cannot be read")

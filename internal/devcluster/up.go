@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
@@ -114,6 +115,10 @@ func Up(ctx context.Context, o Options, w Waiting) (*Cluster, error) {
 		c.Console += "#token=" + d.access().ConsoleToken
 	} else {
 		st.logf("warning: the cluster accepts unauthenticated callers; secure it with `pelorus down` and `pelorus up`")
+	}
+	// The agents have just started this binary, so an error here adds nothing.
+	if b, err := mysqld.Inspect(ctx, s.Mysqld); err == nil && b.Flavor.UntestedWarning() != "" {
+		st.logf("warning: %s", b.Flavor.UntestedWarning())
 	}
 	c.Shards, c.Servers = s.shards(), len(s.byRole(RoleTablet))
 	return c, nil

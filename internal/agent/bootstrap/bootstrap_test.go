@@ -1,10 +1,12 @@
 package bootstrap
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -60,6 +62,25 @@ func TestInitialSetupResumes(t *testing.T) {
 			t.Errorf("roots without a password: %v, %v", r, err)
 		}
 	})
+}
+
+// TestNewServerIsDetected logs in to a new MySQL 8.4 server under many missing names. The server
+// imitates a random plugin for each, and so refuses them with different errors.
+func TestNewServerIsDetected(t *testing.T) {
+	s := servers.StartWith(t, servers.MySQL, servers.Options{Binary: servers.BinaryOf(t, "mysql-8.4")})
+	refusals := map[uint16]int{}
+	for i := range 60 {
+		db := dba.Open(dba.Config{Network: "unix", Addr: s.Socket, User: fmt.Sprint("dba", i), Password: "secret"})
+		_, err := detect(t.Context(), db)
+		refusals[errno.Of(err)]++
+		if _, fresh, err := NewProvisioner(db, credentials.Generate(), false).Detect(t.Context()); err != nil || !fresh {
+			t.Errorf("dba%d: fresh %v, %v", i, fresh, err)
+		}
+		db.Close()
+	}
+	if len(refusals) < 2 {
+		t.Errorf("all logins got the same error, so the test is inconclusive: %v", refusals)
+	}
 }
 
 // TestNoPasswordIsLogged verifies that setup on a writable adopted server replicates the sidecar

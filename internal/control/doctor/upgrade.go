@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -34,6 +34,20 @@ func (f *Findings) CheckClusterVersion(s upgrade.Status) {
 			fmt.Sprintf("all processes run release %s, but the cluster version is %s, so new features are refused",
 				s.Target, upgrade.Describe(s.Cluster)),
 			"run `pelorus upgrade finalize` once you no longer need to roll back")
+	}
+}
+
+// CheckServerVersions reports each release series of the servers that Pelorus is not tested with.
+func (f *Findings) CheckServerVersions(tablets []Tablet) {
+	aliases := map[string][]string{} // by warning
+	for _, t := range tablets {
+		if fl, _, err := flavor.Detect(t.Server); err == nil && fl.UntestedWarning() != "" {
+			aliases[fl.UntestedWarning()] = append(aliases[fl.UntestedWarning()], t.Alias)
+		}
+	}
+	for _, warning := range slices.Sorted(maps.Keys(aliases)) {
+		f.Add(Warning, "server_version_untested", "cluster", warning,
+			"move "+prose.List(aliases[warning], 8)+" to a tested version, or rehearse a failover and a restore")
 	}
 }
 

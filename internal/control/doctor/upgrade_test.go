@@ -6,12 +6,12 @@ import (
 	"strings"
 	"testing"
 
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // tablet returns a healthy tablet of shop/-80; tablet 1 is the primary. With an empty release, its
@@ -151,6 +151,24 @@ func TestServerVersionSkew(t *testing.T) {
 	c.Tablets[0].Server = "" // unknown version
 	if _, skews := doctor.PlanUpgrade(c); len(skews) != 0 {
 		t.Errorf("%v", skews)
+	}
+}
+
+func TestUntestedServerVersions(t *testing.T) {
+	var tablets []doctor.Tablet
+	for i, version := range []string{"8.4.2", "8.3.0", "11.4.2-MariaDB", "11.4.3-MariaDB", "11.8.9-MariaDB", ""} {
+		tablets = append(tablets, doctor.Tablet{Alias: fmt.Sprint("t", i), Server: version})
+	}
+	f := new(doctor.Findings)
+	f.CheckServerVersions(tablets)
+	if len(f.List) != 2 {
+		t.Fatalf("want one finding for each untested series: %v", f.List)
+	}
+	for i, want := range []struct{ series, tablets string }{{"MariaDB 11.4", "t2, t3"}, {"MySQL 8.3", "move t1 to"}} {
+		got := f.List[i]
+		if !strings.Contains(got.GetMessage(), want.series) || !strings.Contains(got.GetHint(), want.tablets) {
+			t.Errorf("got %v, want %v", got, want)
+		}
 	}
 }
 
