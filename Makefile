@@ -19,6 +19,8 @@ TOOL := go tool -modfile=tools/go.mod
 DEMO_DIR ?= pelorus-data
 # AREA limits a test run to areas or package patterns. scripts/test.sh defines the areas.
 AREA ?=
+# SERVER runs the tests on another server version, such as mysql-8.4. scripts/server.sh lists them.
+test test-full test-long: export PELORUS_SERVER = $(SERVER)
 # FUZZ_TIME is how long "make test-long" runs each fuzz target.
 FUZZ_TIME ?= 45s
 # ROUNDS is how often "make table" injects each fault.
@@ -69,6 +71,7 @@ test: setup lint ## run the commit gate: lint, unit tests, simulator, end-to-end
 
 .PHONY: test-full
 test-full: setup ## also run crash sweeps and fault matrices (AREA=movement selects an area)
+	@scripts/setup.sh versions
 	@scripts/setup.sh apps
 	@scripts/setup.sh s3
 	@scripts/setup.sh browser
@@ -76,6 +79,7 @@ test-full: setup ## also run crash sweeps and fault matrices (AREA=movement sele
 
 .PHONY: test-long
 test-long: setup ## run exhaustive sweeps, long outages and fuzzing; takes many hours without AREA
+	@scripts/setup.sh versions
 	@scripts/setup.sh apps
 	@scripts/setup.sh s3
 	@scripts/setup.sh browser

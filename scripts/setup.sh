@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# Usage: setup.sh server|bench|all|apps|npm|browser|s3
+# Usage: setup.sh server|bench|all|versions|apps|npm|browser|s3
 #
 # Installs missing packages from the Debian or Ubuntu archive. Go must already be installed.
-#   server  MariaDB, unless a server is installed; enough for "pelorus up" and "make demo"
-#   bench   also MySQL, MySQL Router and sysbench
-#   all     both flavors, and the clients, drivers, ORMs and promtool that the tests run
-#   apps    WordPress and MediaWiki, unpacked into bin/apps, and the PHP modules that they need
-#   npm     the npm packages of the web console
-#   browser also Chromium, for its tests
-#   s3      SeaweedFS, an S3 server that Debian lacks, from conda-forge into bin/s3
+#   server   MariaDB, unless a server is installed; enough for "pelorus up" and "make demo"
+#   bench    also MySQL, MySQL Router and sysbench
+#   all      the gate's servers, and the clients, drivers, ORMs and promtool that the tests run
+#   versions every tested server version; see server.sh
+#   apps     WordPress and MediaWiki, unpacked into bin/apps, and the PHP modules that they need
+#   npm      the npm packages of the web console
+#   browser  also Chromium, for its tests
+#   s3       SeaweedFS, an S3 server that Debian lacks, from conda-forge into bin/s3
 # An ordinary user needs sudo only for apt-get.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -60,11 +61,12 @@ case $what in
 server) { ! has mariadbd && [ -x "${PELORUS_MYSQLD:-/nonexistent}" ]; } || need_server ;;
 bench) need_server; need sysbench has sysbench ;;
 all) need_all ;;
+versions) ;;
 apps) need_apps ;;
 s3) need zstd has zstd ;;
 npm) need nodejs has node; need npm has npm ;;
 browser) need nodejs has node; need npm has npm; need chromium has "${PELORUS_CHROMIUM:-chromium}" ;;
-*) echo "usage: setup.sh server|bench|all|apps|npm|browser|s3" >&2; exit 2 ;;
+*) echo "usage: setup.sh server|bench|all|versions|apps|npm|browser|s3" >&2; exit 2 ;;
 esac
 
 as_root() {
@@ -135,9 +137,22 @@ fi
 if [ "$what" = apps ] && [ ! -d bin/apps ]; then
   unpack_apps wordpress mediawiki mediawiki-classes
 fi
-if [ "$what" = all ] || [ "$what" = bench ]; then
-  scripts/server.sh mysql-9 >/dev/null
-fi
+# offer_server NAME: a server that this machine cannot install (status 3) is not an error, except in
+# continuous integration.
+offer_server() {
+  local status=0
+  scripts/server.sh "$1" >/dev/null || status=$?
+  if [ $status = 3 ] && [ "${PELORUS_SERVERS:-}" != required ]; then
+    echo "setup: the tests that need $1 will be skipped"
+    return
+  fi
+  return $status
+}
+case $what in
+bench) scripts/server.sh mysql-9 >/dev/null ;;
+all) scripts/server.sh mysql-9 >/dev/null; offer_server mysql-8.4 ;;
+versions) for name in $(scripts/server.sh --tested); do offer_server "$name"; done ;;
+esac
 install_npm() { # install_npm DIRECTORY DESCRIPTION: runs again when the lock file has changed
   cmp -s "$1/package-lock.json" "$1/node_modules/.pelorus-lock" && return
   echo "setup: installing $2"

@@ -5,6 +5,8 @@
 # An area is one of the names below or a package pattern such as ./internal/topo/...
 # Each test declares its tier with internal/testenv. "test.sh packages [AREA...]" only lists the
 # packages of the areas, and "test.sh areas" their names.
+#
+# PELORUS_SERVER names a version of server.sh that replaces the default server of its flavor.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -21,6 +23,7 @@ declare -A areas=(
   [movement]="./test/e2e/advisor ./internal/move/... ./internal/ops/movement/... ./test/e2e/movement/..."
   [onlineddl]="./internal/move/shadow ./internal/ops/onlineddl ./test/e2e/onlineddl"
   [backup]="./internal/backup/... ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"
+  [matrix]="./test/e2e/matrix"
   [console]="./internal/web ./test/e2e/console"
   [upgrade]="./test/e2e/upgrade ./test/e2e/deploy"
   [control]="./internal/cli ./internal/control/... ./internal/devcluster/... ./internal/topo/...
@@ -72,6 +75,12 @@ export GORACE=${GORACE:-atexit_sleep_ms=0}
 export GOGC=${GOGC:-300}
 echo "PELORUS_TIER=$tier PELORUS_SEED=$PELORUS_SEED"
 
+case ${PELORUS_SERVER:-} in
+'') ;;
+mariadb-*) PELORUS_MARIADBD=$(scripts/server.sh "$PELORUS_SERVER"); export PELORUS_MARIADBD ;;
+*) PELORUS_MYSQLD=$(scripts/server.sh "$PELORUS_SERVER"); export PELORUS_MYSQLD ;;
+esac
+
 results=bin/test-results
 mkdir -p "$results"
 rm -f "$results"/*.json
@@ -99,7 +108,7 @@ none='^$'
 # would only slow them down.
 pure='^./internal/(orch/(analysis|decision)|sql/.*)$'
 # These packages saturate the machine or need short leases, so they run one at a time.
-exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/upgrade|e2e/txn)$'
+exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/matrix|e2e/upgrade|e2e/txn)$'
 case $tier in
 unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(chaos|e2e|fault|conformance))' <<<"$packages") ||
   fail "the selected packages have no unit tests" ;;

@@ -35,6 +35,10 @@ jobs:
             /go/pkg/mod
             ~/.cache/go-build
           key: go-${{ hashFiles('go.sum', 'tools/go.sum') }}
+      - name: Install micromamba, which provides MySQL 8.4
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - run: .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4

@@ -1,4 +1,5 @@
-# The full tier with a new seed each night, the fuzzers, and a scan for known vulnerabilities.
+# The full tier with a new seed each night, the fuzzers, and a scan for known vulnerabilities. The
+# area "matrix" runs on every tested server version.
 name: nightly
 
 on:
@@ -32,14 +33,14 @@ jobs:
       options: --init --privileged # see gate.yml
     env:
       PELORUS_HISTORY: required
+      PELORUS_SERVERS: required
       AREA: ${{ matrix.area }}
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
-      - name: Install micromamba, which provides the S3 server
-        if: matrix.area == 'backup'
+      - name: Install micromamba, which provides MySQL 8 and the S3 server
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

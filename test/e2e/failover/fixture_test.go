@@ -6,18 +6,22 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/encoding/protojson"
+
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
-	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -28,9 +32,6 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/encoding/protojson"
 )
 
 const keyspace, shard = "commerce", "-"
@@ -42,6 +43,8 @@ const waitTimeout = 3 * time.Minute
 type options struct {
 	controls   int // defaults to 1
 	shortLease bool
+	// mysql names the version for the MySQL variant, unless PELORUS_MYSQLD selects one.
+	mysql string
 }
 
 // fixture is a cluster with one shard and three tablets. It gives access to the topology, the
@@ -66,7 +69,11 @@ func forEachFlavor(t *testing.T, o options, test func(*fixture)) {
 func newFixture(t *testing.T, flavor string, o options) *fixture {
 	config := fmt.Sprintf("controls: %d\nkeyspaces: [{name: %s, shards: [%q], replicas: 2}]\n",
 		max(o.controls, 1), keyspace, shard)
-	c := cluster.Start(t, cluster.Options{Flavor: flavor, Config: config, ShortLease: o.shortLease})
+	server := ""
+	if flavor == servers.MySQL && o.mysql != "" && os.Getenv("PELORUS_MYSQLD") == "" {
+		server = servers.BinaryOf(t, o.mysql)
+	}
+	c := cluster.Start(t, cluster.Options{Flavor: flavor, Server: server, Config: config, ShortLease: o.shortLease})
 	fx := &fixture{t: t, Cluster: c, db: c.DB(keyspace)}
 	log := slog.New(slog.DiscardHandler)
 	store, err := etcd.Open(c.EtcdConfig())

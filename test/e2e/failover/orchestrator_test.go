@@ -8,20 +8,20 @@ import (
 	"syscall"
 	"testing"
 
-	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // TestRecovery covers the recoveries that do not wait for a lease to expire, on one cluster per
 // flavor. No acknowledged write may be lost.
 func TestRecovery(t *testing.T) {
-	forEachFlavor(t, options{controls: 2}, func(fx *fixture) {
+	forEachFlavor(t, options{controls: 2, mysql: "mysql-8.4"}, func(fx *fixture) {
 		fx.step("missing status fields", missingStatusFields)
 		fx.startWorkload()
 		fx.step("healthy", healthy)

@@ -58,9 +58,9 @@ type Options struct {
 	ShortLease bool
 	// Args are additional arguments for `up`.
 	Args []string
-	// Failpoints and Bin are passed on to cluster.Options.
-	Failpoints bool
-	Bin        string
+	// Failpoints, Bin and Server are passed on to cluster.Options.
+	Failpoints  bool
+	Bin, Server string
 	// Tables maps additional tables to their column lists. They are sharded by the column id.
 	Tables map[string]string
 	// MoreKeyspaces is YAML that continues the list of keyspaces in the configuration of `up`.
@@ -83,6 +83,7 @@ func StartCluster(t testing.TB, o Options) *cluster.Cluster {
 	}
 	c := cluster.Start(t, cluster.Options{
 		Flavor: o.Flavor, ShortLease: o.ShortLease, Args: o.Args, Failpoints: o.Failpoints, Bin: o.Bin,
+		Server: o.Server,
 		Config: fmt.Sprintf(`
 gateways: %d
 controls: %d

@@ -51,6 +51,8 @@ const LongLease = 20 * time.Second
 type Options struct {
 	// Flavor is servers.MySQL or servers.MariaDB (the default).
 	Flavor string
+	// Server replaces the flavor's default server binary; see servers.BinaryOf.
+	Server string
 	// Config is the content of a configuration file. It takes precedence over Args.
 	Config string
 	// Args are additional arguments for `up`, such as "--shards=-".
@@ -130,7 +132,10 @@ func Start(t testing.TB, o Options) *Cluster {
 	if o.Flavor == "" {
 		o.Flavor = servers.MariaDB
 	}
-	server := servers.Binary(t, o.Flavor) // skips the test in the unit tier
+	server := o.Server
+	if server == "" {
+		server = servers.Binary(t, o.Flavor) // skips the test in the unit tier
+	}
 	c := &Cluster{
 		t: t, clients: new(sync.Map), Bin: Binary(t), Dir: servers.TempDir(t), Flavor: o.Flavor,
 		shortLease: o.ShortLease,

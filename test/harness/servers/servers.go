@@ -50,6 +50,8 @@ type Server struct {
 
 // Options change how a server is started.
 type Options struct {
+	// Binary replaces the flavor's default server; see BinaryOf.
+	Binary string
 	// Extra holds additional lines for the option file.
 	Extra []string
 	// ServerID defaults to 1.
@@ -106,11 +108,14 @@ func StartWith(t testing.TB, flavor string, o Options) *Server {
 	if o.ServerID == 0 {
 		o.ServerID = 1
 	}
+	if o.Binary == "" {
+		o.Binary = Binary(t, flavor)
+	}
 	port := FreePort(t)
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
 	s, err := mysqld.New(ctx, mysqld.Config{
-		Dir: dir, Binary: Binary(t, flavor), Port: port, Bind: "127.0.0.1", ServerID: o.ServerID,
+		Dir: dir, Binary: o.Binary, Port: port, Bind: "127.0.0.1", ServerID: o.ServerID,
 		ReportHost: "127.0.0.1", BufferPoolBytes: 32 << 20, RedoLogBytes: 16 << 20, RelaxedSync: !o.Durable,
 		Extra: append([]string{"init-file = " + init}, o.Extra...),
 	})

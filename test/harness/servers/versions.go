@@ -1,0 +1,54 @@
+package servers
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
+)
+
+// exitNotInstalled is the exit status of scripts/server.sh for a server that is absent.
+const exitNotInstalled = 3
+
+// Versions returns the names of the tested server versions, such as "mysql-8.4".
+func Versions(t testing.TB) []string {
+	t.Helper()
+	out, err := serverScript(t, "--tested").Output()
+	if err != nil {
+		t.Fatalf("list the tested servers: %v", err)
+	}
+	return strings.Fields(string(out))
+}
+
+// BinaryOf returns the server binary of one of the Versions. Some come from conda-forge, which not
+// every machine can use. The test is therefore skipped if the server is not installed, unless
+// PELORUS_SERVERS is "required".
+func BinaryOf(t testing.TB, version string) string {
+	t.Helper()
+	testenv.Require(t, testenv.Gate)
+	out, err := serverScript(t, "--installed", version).CombinedOutput()
+	text := strings.TrimSpace(string(out))
+	exit, exited := errors.AsType[*exec.ExitError](err)
+	absent := exited && exit.ExitCode() == exitNotInstalled
+	if absent && os.Getenv("PELORUS_SERVERS") != "required" {
+		t.Skip(text)
+	}
+	if err != nil {
+		t.Fatalf("find %s: %v: %s", version, err, text)
+	}
+	return text
+}
+
+// serverScript returns a command for scripts/server.sh, which knows where servers are installed.
+func serverScript(t testing.TB, args ...string) *exec.Cmd {
+	t.Helper()
+	root, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}").Output()
+	if err != nil {
+		t.Fatalf("find the module's directory: %v", err)
+	}
+	return exec.Command(filepath.Join(strings.TrimSpace(string(root)), "scripts", "server.sh"), args...)
+}
