@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
@@ -103,7 +104,8 @@ func (checks) Transactions(s *soak) {
 
 // Doctor checks that `pelorus doctor` finds nothing wrong with the recovered cluster.
 func (checks) Doctor(s *soak) {
-	s.insist(func() error {
+	s.WaitFor("a clean report of the doctor", func() error {
+		defer s.sleep(time.Second)                                   // its checks are expensive
 		out, _ := s.try("doctor --json --keyspace " + bank.Keyspace) // it fails on a critical finding
 		res := new(controlv1.RunDoctorResponse)
 		if err := decode(out, res); err != nil {

@@ -187,6 +187,8 @@ func start(t *testing.T) *soak {
 		s.tables, err = s.uniformTables()
 		return err
 	})
+	// Control nodes keep a keyspace restorable through reshards only if it has a backup.
+	s.run("backup create --wait " + bank.Keyspace)
 	return s
 }
 
