@@ -54,8 +54,8 @@ const (
 	// registerRetryDelay is the delay between registration attempts while the topology is
 	// unreachable.
 	registerRetryDelay = time.Second
-	// topoTimeout bounds one request to the topology.
-	topoTimeout = 5 * time.Second
+	// topoTimeout bounds one operation on the topology, which makes up to topoRequests requests.
+	topoTimeout, topoRequests = 5 * time.Second, 12
 )
 
 // Deps holds dependencies that a caller can inject into an agent. All fields may be nil.
@@ -69,6 +69,9 @@ type Deps struct {
 
 // Agent manages one MySQL or MariaDB server.
 type Agent struct {
+	// checkingReparent is true while resumeAfterAbandonedReparent runs in the background.
+	checkingReparent atomic.Bool
+
 	// role is the state that changes while the agent runs. services is fixed once it has started.
 	role roleState
 	services
@@ -331,7 +334,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 func (a *Agent) detectNewTablet(ctx context.Context) {
 	defer close(a.newTablet)
 	for lastLogged := ""; a.srv != nil && !a.srv.Initialized(); {
-		attempt, cancel := context.WithTimeout(ctx, topoTimeout)
+		attempt, cancel := a.topo.WithTimeout(ctx, topoTimeout, topoRequests)
 		_, _, err := a.topo.TabletByAlias(attempt, a.cfg.Alias)
 		cancel()
 		if err == nil || errors.Is(err, topo.ErrNotFound) {
@@ -357,7 +360,7 @@ func (a *Agent) register(ctx context.Context, l net.Listener, empty bool, regist
 		return nil
 	}
 	for lastLogged := ""; ; {
-		attempt, cancel := context.WithTimeout(ctx, topoTimeout)
+		attempt, cancel := a.topo.WithTimeout(ctx, topoTimeout, topoRequests)
 		_, err := a.topo.RegisterTablet(attempt, rec, a.stateFile.State().Stopped)
 		cancel()
 		if err == nil {

@@ -94,7 +94,7 @@ func (a *Agent) publishFitnessLoop(ctx context.Context) {
 		if rec := view.Tablets[a.cfg.Alias]; rec == nil || rec.GetUnfit() == unfit {
 			continue
 		}
-		attempt, cancel := context.WithTimeout(ctx, topoTimeout)
+		attempt, cancel := a.topo.WithTimeout(ctx, topoTimeout, topoRequests)
 		err := a.topo.UpdateTablet(attempt, a.cfg.Alias, func(rec *topov1.Tablet) error {
 			rec.Unfit = &unfit
 			return nil

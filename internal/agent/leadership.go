@@ -38,6 +38,8 @@ const (
 	// reparentCheckTimeout bounds the check for a running reparent, which blocks other operations
 	// on the server.
 	reparentCheckTimeout = 500 * time.Millisecond
+	// reparentCheckRequests is the number of requests in that check.
+	reparentCheckRequests = 6
 	// termCheckTimeout bounds validating a term against the shard record. It is half the timeout
 	// that a primary uses for lease grant requests.
 	termCheckTimeout = 500 * time.Millisecond
@@ -297,7 +299,24 @@ func (a *Agent) resumeAfterAbandonedReparent(ctx context.Context) {
 	if term == 0 || !ended || time.Since(last) < minRevocationDuration {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, reparentCheckTimeout)
+	if a.topo.Latency() == 0 {
+		a.resumeUnlessReparenting(ctx, term, seen)
+		return
+	}
+	// The caller holds the operation lock. A slow check would keep it from the requests of the very
+	// reparent that is still running.
+	if a.checkingReparent.CompareAndSwap(false, true) {
+		go func() {
+			defer a.checkingReparent.Store(false)
+			a.resumeUnlessReparenting(context.WithoutCancel(ctx), term, seen)
+		}()
+	}
+}
+
+// resumeUnlessReparenting is the part of resumeAfterAbandonedReparent that reads the topology. seen
+// is the state file's count of revocations before that.
+func (a *Agent) resumeUnlessReparenting(ctx context.Context, term, seen uint64) {
+	ctx, cancel := a.topo.WithTimeout(ctx, reparentCheckTimeout, reparentCheckRequests)
 	defer cancel()
 	if busy, err := a.topo.ReparentInProgress(ctx, a.cfg.Keyspace, a.cfg.Shard); busy || err != nil {
 		return

@@ -245,7 +245,7 @@ func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.Resta
 // publishServerVersion updates the server version in the tablet record after the binary has changed
 // since registration.
 func (a *Agent) publishServerVersion(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, topoTimeout)
+	ctx, cancel := a.topo.WithTimeout(ctx, topoTimeout, topoRequests)
 	defer cancel()
 	version := a.srv.Binary().Version
 	err := a.topo.UpdateTablet(ctx, a.cfg.Alias, func(rec *topov1.Tablet) error {

@@ -75,7 +75,7 @@ func (a *Agent) awaitFailover(ctx context.Context, d desiredState) error {
 
 // mayBeReplaced reports whether a reparent is known to be running or to have ended term.
 func (a *Agent) mayBeReplaced(ctx context.Context, term uint64) bool {
-	ctx, cancel := context.WithTimeout(ctx, reparentCheckTimeout)
+	ctx, cancel := a.topo.WithTimeout(ctx, reparentCheckTimeout, reparentCheckRequests)
 	defer cancel()
 	busy, err := a.topo.ReparentInProgress(ctx, a.cfg.Keyspace, a.cfg.Shard)
 	view, _ := a.shardView()

@@ -95,7 +95,7 @@ func (a *Agent) isReconciled() bool {
 // to read it, so that the agent does not act without the keyspace's policy.
 func (a *Agent) updateShardView(ctx context.Context, view *topo.ShardView) {
 	if _, keyspace := a.shardView(); keyspace == nil {
-		read, cancel := context.WithTimeout(ctx, topoTimeout)
+		read, cancel := a.topo.WithTimeout(ctx, topoTimeout, topoRequests)
 		defer cancel()
 		if keyspace, _, err := a.topo.Keyspace(read, a.cfg.Keyspace); err == nil {
 			a.updateKeyspace(keyspace)

@@ -22,7 +22,8 @@ const (
 	// peerTermTimeout bounds asking the peers for their terms.
 	peerTermTimeout = 500 * time.Millisecond
 	// registrationOutlived is how long a control node must stay registered to count as running. A
-	// registration that was restored with a snapshot expires within 2 s plus an election timeout.
+	// registration that was restored with a snapshot expires within 2 s plus an election timeout,
+	// unless it states a longer TTL.
 	registrationOutlived = 5 * time.Second
 )
 
@@ -138,12 +139,16 @@ func (a *Agent) peerTerms(ctx context.Context, view *topo.ShardView) map[string]
 // controlWatchedTerm reports whether a control node has been running since before the shard's term
 // began. That node would have suspended a store that lost a later term.
 func (a *Agent) controlWatchedTerm(ctx context.Context, shard *topov1.Shard) (watched bool) {
-	ctx, cancel := context.WithTimeout(ctx, topoTimeout)
+	ctx, cancel := a.topo.WithTimeout(ctx, topoTimeout, topoRequests)
 	defer cancel()
 	nodes, err := a.topo.Nodes(ctx)
 	found := err == nil && slices.ContainsFunc(nodes, func(n *orchv1.ControlNode) bool {
 		return n.GetStartedAt().AsTime().Before(shard.GetPrimarySince().AsTime())
 	})
+	var longestTTL time.Duration
+	for _, n := range nodes {
+		longestTTL = max(longestTTL, time.Duration(n.GetTtlSeconds())*time.Second)
+	}
 	c := &a.termCheck
 	c.update(func() {
 		if !found {
@@ -151,7 +156,7 @@ func (a *Agent) controlWatchedTerm(ctx context.Context, shard *topov1.Shard) (wa
 		} else if c.controlSince.IsZero() {
 			c.controlSince = time.Now()
 		}
-		watched = found && time.Since(c.controlSince) >= registrationOutlived
+		watched = found && time.Since(c.controlSince) >= registrationOutlived+longestTTL
 	})
 	return watched
 }

@@ -61,8 +61,8 @@ func (a *app) awaitAccepted(cmd *cobra.Command, w *workflowv1.Workflow) error {
 		if !pastChecks(w) {
 			checking = time.Now()
 		} else if time.Since(checking) >= acceptGrace {
-			if s := workflow.CurrentStep(w); s.GetFailures() > 0 {
-				fmt.Fprintf(a.Err, "step %q is being retried: %s\n", s.GetName(), s.GetLastError())
+			if s := workflow.CurrentStep(w); workflow.RetryReason(s) != "" {
+				fmt.Fprintf(a.Err, "step %q is being retried: %s\n", s.GetName(), workflow.RetryReason(s))
 			}
 			return nil
 		}

@@ -78,7 +78,8 @@ func workflowState(w *workflowv1.Workflow) string {
 	return workflow.StateName(w.GetState())
 }
 
-// workflowReason returns the reason why a workflow is waiting, was declined or has failed.
+// workflowReason returns the reason why a workflow is waiting, repeats a step, was declined or has
+// failed.
 func workflowReason(w *workflowv1.Workflow) string {
 	switch {
 	case w.GetCondition() != nil:
@@ -87,6 +88,10 @@ func workflowReason(w *workflowv1.Workflow) string {
 		return w.GetWaitingFor()
 	case w.GetState() == workflowv1.State_STATE_DECLINED:
 		return w.GetEvidence().GetDecision()
+	}
+	s := workflow.CurrentStep(w)
+	if why := workflow.RetryReason(s); why != "" && w.GetState() == workflowv1.State_STATE_RUNNING {
+		return fmt.Sprintf("step %q is being repeated (attempts: %d): %s", s.GetName(), s.GetAttempts(), why)
 	}
 	return w.GetOperation().GetError()
 }
@@ -266,8 +271,8 @@ func progressLine(w *workflowv1.Workflow) string {
 	}
 	s := steps[next.Run.Step]
 	line += fmt.Sprintf(", step %d of %d, %s: %s", next.Run.Step+1, len(steps), s.GetName(), s.GetChanges())
-	if s.GetFailures() > 0 {
-		line += fmt.Sprintf(" (attempt %d; %s)", s.GetAttempts(), s.GetLastError())
+	if why := workflow.RetryReason(s); why != "" {
+		line += fmt.Sprintf(" (attempt %d; %s)", s.GetAttempts(), why)
 	}
 	if n, ok := workflow.Facts(w.GetFacts()).Number(verify.FactRows); ok &&
 		(s.GetName() == "verify" || s.GetName() == "compare") {
@@ -317,9 +322,9 @@ func timeAndActor(when, by string) string {
 func stepRows(steps []*workflowv1.Step) [][]string {
 	var rows [][]string
 	for _, s := range steps {
-		failure := ""
-		// A resume or a rollback resets the failures and leaves the last error in the record.
-		if s.GetFailures() > 0 || s.GetFailed() {
+		failure := workflow.RetryReason(s)
+		// A rollback resets the failures, but the step that caused it keeps its error.
+		if failure == "" && s.GetFailed() {
 			failure = s.GetLastError()
 		}
 		rows = append(rows, []string{

@@ -30,7 +30,7 @@ import (
 func (s clusterService) RunDoctor(
 	ctx context.Context, req *connect.Request[controlv1.RunDoctorRequest],
 ) (*connect.Response[controlv1.RunDoctorResponse], error) {
-	topoCtx, cancel := context.WithTimeout(ctx, topoTimeout)
+	topoCtx, cancel := s.Topo.WithTimeout(ctx, topoTimeout, topoRequests)
 	defer cancel()
 	status, err := s.status(topoCtx, req.Msg.GetKeyspace())
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 )
 
 func (s *Server) registeredGateways(ctx context.Context) ([]bus.Gateway, error) {
-	ctx, cancel := context.WithTimeout(ctx, workflowsTimeout)
+	ctx, cancel := s.Topo.WithTimeout(ctx, workflowsTimeout, topoRequests)
 	defer cancel()
 	return bus.Gateways(ctx, s.Topo)
 }

@@ -22,7 +22,7 @@ type queryService struct {
 }
 
 func (s queryService) rules(ctx context.Context) ([]*topov1.QueryRule, error) {
-	ctx, cancel := context.WithTimeout(ctx, topoTimeout)
+	ctx, cancel := s.Topo.WithTimeout(ctx, topoTimeout, topoRequests)
 	defer cancel()
 	rules, _, err := s.Topo.QueryRules(ctx)
 	return rules, err
@@ -91,7 +91,7 @@ func (s queryService) SetQueryRule(
 
 // unknownNames returns a warning for each condition of a rule that names nothing.
 func (s queryService) unknownNames(ctx context.Context, rule *topov1.QueryRule) (warnings []string) {
-	ctx, cancel := context.WithTimeout(ctx, topoTimeout)
+	ctx, cancel := s.Topo.WithTimeout(ctx, topoTimeout, topoRequests)
 	defer cancel()
 	if name := rule.GetUser(); name != "" {
 		if all, err := s.Topo.Users(ctx); err == nil &&
@@ -122,7 +122,7 @@ func (s queryService) DeleteQueryRule(
 func (s queryService) changeRules(
 	ctx context.Context, change func(context.Context) error,
 ) (warnings []string, _ error) {
-	writeCtx, cancel := context.WithTimeout(ctx, topoTimeout)
+	writeCtx, cancel := s.Topo.WithTimeout(ctx, topoTimeout, topoRequests)
 	defer cancel()
 	if err := change(writeCtx); err != nil {
 		return nil, err

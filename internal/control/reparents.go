@@ -147,7 +147,7 @@ func (s *Server) reparent(
 	if err != nil {
 		return nil, nil, err
 	}
-	waitCtx, cancel := context.WithTimeout(ctx, limit+reparentGrace)
+	waitCtx, cancel := s.Topo.WithTimeout(ctx, limit+reparentGrace, 3*topoRequests)
 	defer cancel()
 	w, err = s.Workflows.Journal().Follow(waitCtx, w.GetId(), func(w *workflowv1.Workflow) bool {
 		return workflow.Next(w).Type == workflow.Nothing

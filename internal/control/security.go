@@ -60,7 +60,7 @@ func (s *Server) checkSecurity(ctx context.Context, f *doctor.Findings, status *
 		return // it has no certificate to ask the others with
 	}
 	list := s.securedProcesses(ctx, status)
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), topoTimeout)
+	ctx, cancel := s.Topo.WithTimeout(context.WithoutCancel(ctx), topoTimeout, topoRequests)
 	defer cancel()
 	found := make([]doctor.Findings, len(list))
 	var group errgroup.Group

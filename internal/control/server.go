@@ -54,6 +54,8 @@ const (
 	// topoTimeout limits calls that only read the topology. An etcd election takes 3s and a long
 	// listing a few more. A longer wait means that etcd has lost quorum.
 	topoTimeout = 8 * time.Second
+	// topoRequests is the number of consecutive requests for which a call allows if etcd is slow.
+	topoRequests = 30
 	// maxParallelShards limits how many shards one call asks at once.
 	maxParallelShards = 32
 	// probeTimeout limits quick checks, such as the topology read for /healthz.
@@ -214,7 +216,7 @@ func (s *Server) ready(ctx context.Context) error {
 	default:
 		return errors.New("the topology has not been read yet")
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := s.Topo.WithTimeout(ctx, probeTimeout, 2)
 	defer cancel()
 	_, err := s.Topo.Keyspaces(ctx)
 	return err
@@ -230,7 +232,7 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 			if readsOnlyTopology(procedure) {
 				limit = topoTimeout
 			}
-			ctx, cancel := context.WithTimeout(ctx, limit)
+			ctx, cancel := s.Topo.WithTimeout(ctx, limit, topoRequests)
 			defer cancel()
 			began := time.Now()
 			resp, err := next(ctx, req)

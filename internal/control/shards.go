@@ -202,7 +202,7 @@ func (s shardService) UpdateShard(
 // withShardLock runs fn while holding the shard lock. The context passed to fn is canceled if the
 // lock is lost.
 func (s *Server) withShardLock(ctx context.Context, keyspace, shard string, fn func(context.Context) error) error {
-	wait, cancel := context.WithTimeout(ctx, lockWait)
+	wait, cancel := s.Topo.WithTimeout(ctx, lockWait, 4)
 	defer cancel()
 	lock, err := s.Topo.Lock(wait, topo.ShardLock(keyspace, shard), s.Name, lockTTL)
 	if err != nil {

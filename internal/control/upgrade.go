@@ -32,7 +32,7 @@ type upgradeService struct{ *Server }
 func (s upgradeService) GetUpgradeStatus(
 	ctx context.Context, _ *connect.Request[controlv1.GetUpgradeStatusRequest],
 ) (*connect.Response[controlv1.GetUpgradeStatusResponse], error) {
-	ctx, cancel := context.WithTimeout(ctx, topoTimeout+releaseTimeout)
+	ctx, cancel := s.Topo.WithTimeout(ctx, topoTimeout+releaseTimeout, topoRequests)
 	defer cancel()
 	status, err := clusterversion.Assess(ctx, s.Topo, s.surveyProcesses)
 	if err != nil {

@@ -115,7 +115,7 @@ func (s workflowService) CancelWorkflow(
 
 // openWorkflows is like listWorkflows for open workflows, but gives up quickly without etcd.
 func (s *Server) openWorkflows(ctx context.Context, keyspace string) ([]*workflowv1.Workflow, error) {
-	ctx, cancel := context.WithTimeout(ctx, workflowsTimeout)
+	ctx, cancel := s.Topo.WithTimeout(ctx, workflowsTimeout, topoRequests)
 	defer cancel()
 	if err := s.ready(ctx); err != nil {
 		return nil, err

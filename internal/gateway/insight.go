@@ -37,7 +37,7 @@ func (g *gateway) watchRules(ctx context.Context) {
 func (g *gateway) reloadRules(ctx context.Context) error {
 	g.rulesMu.Lock()
 	defer g.rulesMu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, rulesTimeout)
+	ctx, cancel := g.topo.WithTimeout(ctx, rulesTimeout, 2)
 	defer cancel()
 	records, _, err := g.topo.QueryRules(ctx)
 	if err == nil {

@@ -260,7 +260,7 @@ func (w *watcher) flushRefusal(ctx context.Context, wg *sync.WaitGroup, r *refus
 	plan, times, result := r.plan(), r.times, make(chan error, 1)
 	r.lastWrite, r.writtenReason, r.times, r.result, r.id = now, r.why, 0, result, plan.ID
 	wg.Go(func() {
-		attempt, cancel := context.WithTimeout(ctx, declineTimeout)
+		attempt, cancel := w.orch.cfg.Topo.WithTimeout(ctx, declineTimeout, 3)
 		defer cancel()
 		result <- w.orch.cfg.Journal.Decline(attempt, plan, times)
 		w.wake()

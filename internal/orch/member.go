@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -18,13 +20,12 @@ const CapabilityOrchestrator = "orchestrator_1"
 
 const (
 	// RegistrationTTL is how long a registration lasts after its last renewal. Other nodes then
-	// take over the node's shards. It is the shortest TTL that etcd grants.
+	// take over the node's shards. It is the shortest TTL that etcd grants, and grows while
+	// etcd is slow.
 	RegistrationTTL = 2 * time.Second
 	// renewInterval is the time between renewals. renewTimeout limits one renewal.
 	renewInterval = RegistrationTTL / 4
 	renewTimeout  = RegistrationTTL / 2
-	// registrationMargin is how long before its registration expires a node stops relying on it.
-	registrationMargin = RegistrationTTL / 8
 )
 
 // Member registers this control node and tracks the others to determine shard ownership. Create it
@@ -81,7 +82,7 @@ func (m *Member) Run(ctx context.Context) {
 
 // keepRegistered registers the node under a lease and renews the lease until ctx is done.
 func (m *Member) keepRegistered(ctx context.Context) {
-	var lease topo.LeaseID
+	var current registration
 	signalRegistered := sync.OnceFunc(func() { close(m.registered) })
 	tick := time.NewTicker(renewInterval)
 	defer tick.Stop()
@@ -89,13 +90,14 @@ func (m *Member) keepRegistered(ctx context.Context) {
 		// etcd restarts the TTL at some time after this, so validity counted from here never
 		// outlasts the lease.
 		sent := time.Now()
-		attempt, cancel := context.WithTimeout(ctx, renewTimeout)
-		next, err := m.renew(attempt, lease)
+		attempt, cancel := m.topo.WithTimeout(ctx, renewTimeout, 3)
+		next, err := m.renew(attempt, current)
 		cancel()
-		lease = next
+		current = next
 		switch {
 		case err == nil:
-			m.setValidUntil(sent.Add(RegistrationTTL - registrationMargin))
+			// The node stops relying on the registration shortly before it expires.
+			m.setValidUntil(sent.Add(current.ttl - current.ttl/8))
 			signalRegistered()
 		case errors.Is(err, topo.ErrNotFound):
 			m.setValidUntil(time.Time{}) // expired; other nodes may have taken over
@@ -109,35 +111,60 @@ func (m *Member) keepRegistered(ctx context.Context) {
 		}
 	}
 	m.setValidUntil(time.Time{})
-	if lease == 0 {
+	if current.lease == 0 {
 		return
 	}
 	// ctx is already done, but the other nodes should not have to wait for the lease to expire.
-	revokeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewTimeout)
+	revokeCtx, cancel := m.topo.WithTimeout(context.WithoutCancel(ctx), renewTimeout, 1)
 	defer cancel()
-	if err := m.topo.Revoke(revokeCtx, lease); err != nil && !errors.Is(err, topo.ErrNotFound) {
+	if err := m.topo.Revoke(revokeCtx, current.lease); err != nil && !errors.Is(err, topo.ErrNotFound) {
 		m.log.Debug("failed to deregister the control node; the registration will expire with its lease", "error", err)
 	}
 }
 
-// renew renews the lease or, if there is none, registers under a new one. It returns the lease to
-// renew next.
-func (m *Member) renew(ctx context.Context, lease topo.LeaseID) (topo.LeaseID, error) {
-	if lease != 0 {
-		_, err := m.topo.KeepAlive(ctx, lease)
+// registration is the lease of a node's record. The zero value means that there is none.
+type registration struct {
+	lease topo.LeaseID
+	ttl   time.Duration
+}
+
+// renew renews the registration, or replaces it if there is none or its TTL no longer suits etcd's
+// latency. It returns the registration to renew next.
+func (m *Member) renew(ctx context.Context, current registration) (registration, error) {
+	ttl := m.topo.LeaseTTL(RegistrationTTL)
+	// A TTL that is somewhat too long stays, because every node sees each new record.
+	suits := ttl == current.ttl || RegistrationTTL < ttl && ttl < current.ttl
+	if suits {
+		_, err := m.topo.KeepAlive(ctx, current.lease)
 		if errors.Is(err, topo.ErrNotFound) {
-			lease = 0
+			return registration{}, err
 		}
-		return lease, err
+		return current, err
 	}
-	lease, err := m.topo.Grant(ctx, RegistrationTTL)
+	lease, err := m.topo.Grant(ctx, ttl)
 	if err != nil {
-		return 0, err
+		return current, err
 	}
-	if err := m.topo.RegisterNode(ctx, m.record, lease); err != nil {
-		return 0, err // a record that was written expires or is replaced
+	record := proto.CloneOf(m.record)
+	if ttl != RegistrationTTL {
+		record.TtlSeconds = new(uint32(ttl / time.Second))
 	}
-	return lease, nil
+	// The record moves to the new lease, so the expiry of the old one does not delete it. The new
+	// lease may be the shorter one.
+	m.limitValidity(time.Now().Add(ttl / 2))
+	if err := m.topo.RegisterNode(ctx, record, lease); err != nil {
+		return registration{}, err // a record that was written expires or is replaced
+	}
+	return registration{lease: lease, ttl: ttl}, nil
+}
+
+// limitValidity shortens the time for which the node relies on its registration.
+func (m *Member) limitValidity(until time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if until.Before(m.validUntil) {
+		m.validUntil = until
+	}
 }
 
 func (m *Member) setValidUntil(until time.Time) {

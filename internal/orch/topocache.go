@@ -21,6 +21,8 @@ const (
 	// become unknown.
 	confirmInterval = time.Second
 	confirmTimeout  = time.Second
+	// confirmRequests is the number of requests in that read. The record is usually absent.
+	confirmRequests = 2
 	// topologySource is the source name of facts from the topology.
 	topologySource = "topology"
 )
@@ -85,7 +87,7 @@ func (t *topoCache) confirm(ctx context.Context) {
 	for ctx.Err() == nil {
 		// The response proves the records current only as of the request, however late it arrives.
 		sent := time.Now()
-		attempt, cancel := context.WithTimeout(ctx, confirmTimeout)
+		attempt, cancel := t.topo.WithTimeout(ctx, confirmTimeout, confirmRequests)
 		err := t.topo.Confirm(attempt)
 		cancel()
 		if err == nil {
@@ -141,6 +143,10 @@ func (t *topoCache) setHistory(view *topo.WorkflowsView) cacheUpdate {
 	return cacheUpdate{shards: history.Changed(before), ended: history.Ended(before)}
 }
 
+// delay returns how much older a slow topology makes the last confirmation. Its age counts from the
+// start of one check, and keeps growing until the end of the next.
+func (t *topoCache) delay() time.Duration { return t.topo.Allow(0, 2*confirmRequests) }
+
 // confirmedAt returns when the topology last confirmed its records, or zero if it never has.
 func (t *topoCache) confirmedAt() time.Time {
 	t.mu.Lock()
@@ -168,7 +174,7 @@ func (t *topoCache) lease(name string, primaryRegistered bool) fact.Fact[evidenc
 func (t *topoCache) shardHistory(keyspace, shard string, resumed, now time.Time) recovery.History {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	maxAge := min(evidence.RecordsMaxAge, now.Sub(resumed))
+	maxAge := min(evidence.RecordsMaxAge+t.delay(), now.Sub(resumed))
 	var l recovery.History
 	if t.policy != nil {
 		l.Policy = fact.Known(policy.FromRecord(t.policy), t.confirmed, topologySource).Fresh(now, maxAge)

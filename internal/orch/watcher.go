@@ -189,7 +189,7 @@ func (w *watcher) gather(now time.Time) decision.Input {
 	in := evidence.Input{
 		Observer: l.cfg.Name, Release: l.cfg.Release, Keyspace: r.keyspace, Shard: r.shard, Tablets: r.tablets,
 		RecordsAt: l.cache.confirmedAt(), Reports: make(map[string]evidence.Observation, len(r.tablets)),
-		Servers: servers,
+		Servers: servers, RecordsDelay: l.cache.delay(),
 	}
 	if in.Tablets == nil {
 		in.Tablets = []*topov1.Tablet{} // known to be empty; nil would mean unknown

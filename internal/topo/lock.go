@@ -5,12 +5,49 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 )
 
 // MinLockTTL is the minimum TTL of a lock. etcd measures leases in whole seconds and must allow for
 // a leader election.
 const MinLockTTL = 2 * time.Second
+
+const (
+	// maxLockTTL limits the growth of a lock's TTL, and thus how long the work of a node that was
+	// starved and then died waits for another node.
+	maxLockTTL = time.Minute
+	// lossMemory is how long the loss of a lock lengthens the TTL of new ones.
+	lossMemory = 2 * time.Minute
+)
+
+// ErrLockLost is the cause with which Lock.Context is canceled.
+var ErrLockLost = errors.New("was lost")
+
+// lockLosses doubles the TTL of new locks after each loss. The store's latency does not explain
+// every loss: a starved process can miss a renewal while none of its requests is in flight.
+type lockLosses struct {
+	mu sync.Mutex
+	// ttl is the TTL of the lock that was lost last, at the time at.
+	ttl time.Duration
+	at  time.Time
+}
+
+func (l *lockLosses) add(ttl time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.ttl = ttl
+	l.at = time.Now()
+}
+
+func (l *lockLosses) minTTL() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if time.Since(l.at) >= lossMemory {
+		return 0
+	}
+	return min(2*l.ttl, maxLockTTL)
+}
 
 // Lock is a named distributed lock backed by an etcd lease, which expires if the holder crashes or
 // cannot reach the store. The holder must stop its work once Done is closed. For strict safety it
@@ -22,11 +59,14 @@ type Lock struct {
 	token  int64
 	cancel context.CancelFunc
 	done   chan struct{}
+	// lost says why the lease could not be renewed. It is set before done is closed.
+	lost error
 }
 
 // Lock acquires the named lock, waiting until ctx is done. On timeout, the error names the current
 // holder. owner identifies the caller to other waiters. Once acquired, the lock is independent of
-// ctx and is held until Unlock or until its lease cannot be renewed within ttl.
+// ctx and is held until Unlock or until its lease cannot be renewed within ttl. The TTL is
+// longer while the store is slow, and after this process has lost a lock.
 func (t *Topo) Lock(ctx context.Context, name, owner string, ttl time.Duration) (*Lock, error) {
 	if err := validateLockName(name); err != nil {
 		return nil, err
@@ -34,8 +74,16 @@ func (t *Topo) Lock(ctx context.Context, name, owner string, ttl time.Duration) 
 	if ttl < MinLockTTL {
 		return nil, fmt.Errorf("lock %s: ttl %s is below the minimum of %s: %w", name, ttl, MinLockTTL, ErrInvalid)
 	}
+	ttl = t.LeaseTTL(max(ttl, t.losses.minTTL()))
 	granted := time.Now() // the TTL may start before Grant returns
 	lease, err := t.Grant(ctx, ttl)
+	// This request may have been the first slow one. Its lease has no key yet, and is left to
+	// expire.
+	if needed := t.LeaseTTL(ttl); err == nil && needed > ttl {
+		ttl = needed
+		granted = time.Now()
+		lease, err = t.Grant(ctx, ttl)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("lock %s: %w", name, err)
 	}
@@ -143,8 +191,13 @@ func (l *Lock) keepAlive(ctx context.Context, granted time.Time, ttl time.Durati
 		switch {
 		case err == nil:
 			end = sent.Add(got - got/6)
+		case ctx.Err() != nil:
+			return
 		// Give up now if the next attempt would come too late.
 		case errors.Is(err, ErrNotFound) || !time.Now().Add(ttl/3).Before(end):
+			l.lost = fmt.Errorf("the lock %s %w: it was not renewed within %s, because etcd or this node was too slow",
+				l.key, ErrLockLost, ttl)
+			l.topo.losses.add(ttl)
 			return
 		}
 	}
@@ -213,6 +266,19 @@ func (t *Topo) CheckLocksHeld(ctx context.Context, locks []Cmp) error {
 // Done returns a channel that is closed when the lock is lost or released.
 func (l *Lock) Done() <-chan struct{} { return l.done }
 
+// Err returns nil while the lock is held. Afterward it returns an ErrLockLost that says why.
+func (l *Lock) Err() error {
+	select {
+	case <-l.done:
+	default:
+		return nil
+	}
+	if l.lost != nil {
+		return l.lost
+	}
+	return fmt.Errorf("the lock %s %w: it was released", l.key, ErrLockLost)
+}
+
 // Context returns a context that is canceled when the lock is lost or released.
 func (l *Lock) Context(parent context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(parent)
@@ -220,7 +286,7 @@ func (l *Lock) Context(parent context.Context) (context.Context, context.CancelF
 	go func() {
 		select {
 		case <-l.done:
-			cancel(fmt.Errorf("the lock %s was lost", l.key))
+			cancel(l.Err())
 		case <-ctx.Done():
 		case <-stop:
 		}
@@ -238,7 +304,7 @@ func (l *Lock) release() {
 	l.cancel()
 	// The holder learns of the loss before another process can acquire the lock.
 	<-l.done
-	ctx, cancel := context.WithTimeout(context.Background(), unlockTimeout)
+	ctx, cancel := l.topo.WithTimeout(context.Background(), unlockTimeout, 1)
 	defer cancel()
 	if err := l.topo.Revoke(ctx, l.lease); err != nil && !errors.Is(err, ErrNotFound) {
 		l.topo.log.Warn("failed to release lock; it will expire with its lease", "lock", l.key, "error", err)

@@ -25,14 +25,17 @@ const (
 // revision and fail with ErrConflict if the record has changed since.
 type Topo struct {
 	Store
-	log *slog.Logger
+	log    *slog.Logger
+	losses *lockLosses
 }
 
 // New creates a Topo on top of store. The caller remains responsible for closing the store.
-func New(store Store) *Topo { return &Topo{Store: store, log: slog.Default()} }
+func New(store Store) *Topo { return &Topo{Store: store, log: slog.Default(), losses: new(lockLosses)} }
 
 // WithLogger returns a copy of t that reports undecodable records and lost watches to log.
-func (t *Topo) WithLogger(log *slog.Logger) *Topo { return &Topo{Store: t.Store, log: log} }
+func (t *Topo) WithLogger(log *slog.Logger) *Topo {
+	return &Topo{Store: t.Store, log: log, losses: t.losses}
+}
 
 // Confirm performs a quorum read. If it succeeds, the watched views are current except for events
 // still in transit.

@@ -27,6 +27,8 @@ const (
 	// A step is also reported after stalledFailures failures, and is critical after
 	// criticalFailures.
 	stalledFailures, criticalFailures = 3, 10
+	// stalledInterruptions is the number of interruptions after which a step is reported.
+	stalledInterruptions = 2
 	// recoveredAfter is how long a retry without checkpoints must run to count as successful.
 	recoveredAfter = 10 * time.Minute
 )
@@ -54,6 +56,19 @@ func CurrentStep(w *workflowv1.Workflow) *workflowv1.Step {
 		return m.op.GetSteps()[i]
 	}
 	return nil
+}
+
+// RetryReason says why the last unsuccessful attempt of a step ended, or "" if there was none in
+// the current direction. s may be nil.
+func RetryReason(s *workflowv1.Step) string {
+	switch {
+	case s.GetInterruptions() > 0 && s.GetLastInterruption() != "":
+		return "interrupted: " + s.GetLastInterruption()
+	// A resume or a rollback resets the failures and leaves the last error in the record.
+	case s.GetFailures() > 0:
+		return s.GetLastError()
+	}
+	return ""
 }
 
 // StepCondition explains why the current operation makes no progress. It returns nil if the
@@ -86,6 +101,11 @@ func StepCondition(w *workflowv1.Workflow, attended bool, now time.Time) *workfl
 		return stalled(s.GetUrgent() || unchanged >= CriticalAfter,
 			fmt.Sprintf("no control node has run %s for %s", step, unchanged.Round(time.Second)),
 			"check whether another workflow holds its locks and whether a control node knows its steps")
+	case keepsRestarting(w, s, now):
+		return stalled(s.GetUrgent() || s.GetInterruptions() >= criticalFailures,
+			fmt.Sprintf("%s keeps restarting (interruptions: %d): %s",
+				step, s.GetInterruptions(), s.GetLastInterruption()),
+			"check the load and the logs of etcd and the control nodes")
 	case isFailing(w, s, now) && (overdue || s.GetFailures() >= stalledFailures):
 		critical := s.GetFailures() >= criticalFailures
 		if s.GetUrgent() {
@@ -100,6 +120,14 @@ func StepCondition(w *workflowv1.Workflow, attended bool, now time.Time) *workfl
 			"check the servers with `pelorus status`")
 	}
 	return nil
+}
+
+// keepsRestarting reports whether a step was interrupted repeatedly, and last of all recently. A
+// single interruption is the normal result of restarting a control node.
+func keepsRestarting(w *workflowv1.Workflow, s *workflowv1.Step, now time.Time) bool {
+	repeatedly := s.GetInterruptions() >= stalledInterruptions && s.GetLastInterruption() != ""
+	// Each interruption is recorded by a takeover.
+	return repeatedly && now.Sub(w.GetOwner().GetSince().AsTime()) < CriticalAfter
 }
 
 // isFailing reports whether a step has failed and shown no sign of recovery since.

@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -42,6 +43,10 @@ type TakeOver struct {
 	Token int64
 	// Idle is the record's age on the new owner's clock, or zero if that is unknown.
 	Idle Idle
+	// Interruption says why the previous owner's attempt ended, if the new owner knows.
+	Interruption string
+	// Delay postpones the operation's deadline, to make up for a slow topology.
+	Delay time.Duration
 }
 
 // Idle states how long a record has been unchanged since the write with the timestamp Written. For
@@ -71,6 +76,9 @@ type Outcome struct {
 	Parts []*workflowv1.Part
 	// Evidence, if not nil, replaces the record's evidence.
 	Evidence *workflowv1.Evidence
+	// Delay is like TakeOver.Delay. It applies only after a success, so that a step that keeps
+	// failing still reaches the deadline.
+	Delay time.Duration
 }
 
 // Checkpoint saves the facts of a running or interrupted step. Facts from the current owner and
@@ -130,6 +138,8 @@ func (e TakeOver) apply(m *machine) error {
 			m.w.GetId(), StateName(m.w.GetState()), ErrSuperseded)
 	}
 	m.rebaseDeadlines(e.Idle)
+	m.postponeDeadline(e.Delay)
+	previous := m.w.GetOwner().GetName()
 	m.w.Owner = &workflowv1.Owner{
 		Name: proto.String(clip(e.Owner, maxText)), Token: &e.Token, Since: timestamppb.New(m.now),
 		Takeovers: proto.Uint32(m.w.GetOwner().GetTakeovers() + 1),
@@ -139,17 +149,30 @@ func (e TakeOver) apply(m *machine) error {
 		m.op.BeganAt = timestamppb.New(m.now)
 	}
 	if i, ok := m.current(); ok && m.begun(i) && m.op.Steps[i].RetryAt == nil {
+		// The size limit of a record leaves room for one reason.
+		for _, other := range m.op.GetSteps() {
+			other.LastInterruption = nil
+		}
+		s := m.op.Steps[i]
+		why := cmp.Or(e.Interruption, "control node "+previous+" stopped, restarted or lost contact with etcd")
+		s.Interruptions = proto.Uint32(s.GetInterruptions() + 1)
+		s.LastInterruption = proto.String(clipError(why, maxInterruption))
 		m.begin(i) // the previous owner is gone and its progress is unknown
 	}
 	m.advance()
 	return nil
 }
 
+// postponeDeadline moves the operation's deadline, if it has one.
+func (m *machine) postponeDeadline(by time.Duration) {
+	if m.op.GiveUpAt != nil {
+		m.op.GiveUpAt = timestamppb.New(m.op.GetGiveUpAt().AsTime().Add(by))
+	}
+}
+
 // rebaseDeadlines converts the operation's deadline and the retry time to the new owner's clock.
 func (m *machine) rebaseDeadlines(idle Idle) {
-	if m.op.GiveUpAt != nil {
-		m.op.GiveUpAt = timestamppb.New(m.op.GetGiveUpAt().AsTime().Add(m.clockOffset(idle)))
-	}
+	m.postponeDeadline(m.clockOffset(idle))
 	if i, ok := m.current(); ok && m.op.Steps[i].RetryAt != nil {
 		// The previous owner's clock may have been ahead, which must not lengthen the delay.
 		if latest := m.now.Add(retryDelay(m.op.Steps[i])); m.op.Steps[i].GetRetryAt().AsTime().After(latest) {
@@ -214,6 +237,7 @@ func (e Outcome) apply(m *machine) error {
 	}
 	if e.Err == "" {
 		m.succeeded(s)
+		m.postponeDeadline(e.Delay)
 	} else {
 		m.failed(s, e)
 	}

@@ -38,6 +38,8 @@ const (
 	maxName  = 64
 	maxText  = 256
 	maxError = 512
+	// Size of the reason for an interruption, which only one step has.
+	maxInterruption = 256
 	// Size of the codes, the server error number and the SQLSTATE of an error.
 	maxDetail = 32
 	// Size of a per-target result: target, detail and error, plus about 40 bytes of tags and
@@ -52,7 +54,7 @@ const (
 	maxRest = 8 << 10
 
 	maxTotal = MaxSteps*maxStep + MaxFactBytes + MaxClaims*(maxClaimBytes+4) + maxSpecBytes + 2*maxArgsBytes +
-		maxHistory*maxEnded + maxEvidenceBytes + maxRest
+		maxHistory*maxEnded + maxEvidenceBytes + maxInterruption + maxRest
 )
 
 // Compile-time assertion that the total does not exceed 1 MiB.

@@ -194,6 +194,7 @@ func (m *machine) succeeded(s *workflowv1.Step) {
 func (m *machine) failed(s *workflowv1.Step, e Outcome) {
 	s.Failures, s.FailedAt = proto.Uint32(s.GetFailures()+1), timestamppb.New(m.now)
 	s.LastError = proto.String(clipError(e.Err, maxError))
+	s.LastInterruption = nil
 	s.ErrorDetail = e.Detail
 	s.ErrorClass = e.Class.Enum()
 	forward := !m.op.GetRollback()
@@ -294,6 +295,7 @@ func (m *machine) startRollback(reason string, detail *errorv1.Error, class work
 		// The rollback of a step counts its own attempts.
 		s.ForwardAttempts = s.Attempts
 		s.Attempts, s.Failures, s.RetryAt = nil, nil, nil
+		s.Interruptions = nil
 	}
 	if m.w.GetState() != workflowv1.State_STATE_PAUSED {
 		m.w.State = workflowv1.State_STATE_UNDOING.Enum()
@@ -332,6 +334,9 @@ func (m *machine) timeoutError(s *workflowv1.Step) (string, *errorv1.Error) {
 		m.op.GetGiveUpAt().AsTime().Sub(m.op.GetBeganAt().AsTime()).Round(time.Millisecond), s.GetName())
 	if s.LastError != nil && s.GetFailures() > 0 {
 		return text + ": " + s.GetLastError(), s.GetErrorDetail()
+	}
+	if why := RetryReason(s); why != "" {
+		return text + ": " + why, nil
 	}
 	return text, nil
 }

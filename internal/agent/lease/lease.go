@@ -143,8 +143,9 @@ type Core struct {
 
 	phase Phase
 	term  uint64
-	// until is when confirmed leadership expires. It is valid in phase Leading.
-	until Instant
+	// until is when confirmed leadership expires, and fenceAt is when the server must be fenced to
+	// be in time for that. They are valid in phase Leading.
+	until, fenceAt Instant
 	// leased is true if there is a lease to renew. renewedAt is when the last successful request
 	// was sent, or when the campaign began.
 	leased    bool
@@ -178,6 +179,10 @@ func New(lease time.Duration) *Core {
 // milliseconds, or up to a second on a busy machine.
 func (c *Core) margin() time.Duration { return c.lease / 6 }
 
+// grantMargin is margin for leadership that rests on grants. Their TTL does not grow with the
+// lease, so the margin of a long lease would consume all of it.
+func (c *Core) grantMargin() time.Duration { return min(c.lease, leadership.LeaseTTL) / 6 }
+
 // Step applies an event and returns the actions to execute.
 func (c *Core) Step(now Instant, e Event) []Action {
 	c.out = nil
@@ -186,7 +191,7 @@ func (c *Core) Step(now Instant, e Event) []Action {
 		// Grants are counted before the expiry check, so that one that has just arrived prevents a
 		// fence.
 		c.countGrants(now)
-		if c.phase == Leading && now >= c.fenceAt() {
+		if c.phase == Leading && now >= c.fenceAt {
 			c.lapse(c.expiryReason(now))
 		}
 		c.maybeRequestGrants(now)
@@ -211,7 +216,7 @@ func (c *Core) apply(now Instant, e Event) {
 			c.leased = true
 			c.renewedAt = e.Sent
 			c.nextAttemptAt = e.Sent.Add(c.lease / 3)
-			c.extend(now, e.Sent.Add(c.lease))
+			c.extend(now, e.Sent.Add(c.lease), c.margin())
 		}
 	case Failed:
 		if c.acceptResponse(e.Attempt, false) {
@@ -262,7 +267,7 @@ func (c *Core) campaign(now Instant, e Campaign) {
 	c.deposed = false
 	c.lapseReason = ""
 	if e.Writable {
-		c.phase, c.until = Leading, now.Add(c.lease)
+		c.extend(now, now.Add(c.lease), c.margin())
 	}
 }
 
@@ -289,16 +294,19 @@ func (c *Core) acceptResponse(attempt uint64, reached bool) bool {
 
 // extend extends leadership to until, unless the tablet is deposed or until is already within the
 // fencing margin.
-func (c *Core) extend(now, until Instant) {
+func (c *Core) extend(now, until Instant, margin time.Duration) {
+	fenceAt := until.Add(-margin)
 	// Leadership within the margin would be fenced again immediately.
-	if until.Add(-c.margin()) <= now || c.deposed {
+	if fenceAt <= now || c.deposed {
 		return
 	}
 	// The old expiry is not valid in this phase, and may belong to an earlier term.
 	if c.phase == Acquiring {
-		c.phase, c.until = Leading, until
+		c.phase = Leading
+		c.until, c.fenceAt = until, fenceAt
 	}
 	c.until = max(c.until, until)
+	c.fenceAt = max(c.fenceAt, fenceAt)
 }
 
 // countGrants extends leadership for as long as a quorum of grants is valid.
@@ -312,7 +320,7 @@ func (c *Core) countGrants(now Instant) {
 	// A tablet without peers is its own majority.
 	if need == 0 {
 		if c.needsGrants(now) {
-			c.extend(now, now.Add(leadership.GrantTTL))
+			c.extend(now, now.Add(leadership.GrantTTL), c.grantMargin())
 		}
 		return
 	}
@@ -328,7 +336,7 @@ func (c *Core) countGrants(now Instant) {
 	}
 	slices.Sort(ends)
 	// The majority lasts until fewer than need grants remain.
-	c.extend(now, ends[len(ends)-need])
+	c.extend(now, ends[len(ends)-need], c.grantMargin())
 }
 
 // needsGrants reports whether grants must be requested in place of the lease. A leader starts at
@@ -341,7 +349,17 @@ func (c *Core) needsGrants(now Instant) bool {
 	if c.phase == Acquiring {
 		return c.reachable != nil && !*c.reachable
 	}
-	return now.Sub(c.renewedAt) >= c.lease/2
+	return now >= c.grantsFrom()
+}
+
+// grantsFrom returns when a leader starts to request grants.
+func (c *Core) grantsFrom() Instant {
+	overdue := c.renewedAt.Add(c.lease / 2)
+	if c.lease <= leadership.LeaseTTL {
+		return overdue
+	}
+	// Under a long lease, leadership that began with grants would lapse before half the TTL.
+	return min(overdue, c.fenceAt.Add(-2*RetryInterval))
 }
 
 func (c *Core) maybeRequestGrants(now Instant) {
@@ -389,8 +407,6 @@ func (c *Core) expiryReason(now Instant) string {
 		reason, leadership.Quorum(len(c.peers)+1)-1, len(c.peers))
 }
 
-func (c *Core) fenceAt() Instant { return c.until.Add(-c.margin()) }
-
 // Next returns the time at which Step must be called with a Tick if no other event occurs. It
 // returns false if no tick is needed.
 func (c *Core) Next() (Instant, bool) {
@@ -402,10 +418,10 @@ func (c *Core) Next() (Instant, bool) {
 		at = append(at, c.nextAttemptAt)
 	}
 	if c.phase == Leading {
-		at = append(at, c.fenceAt())
+		at = append(at, c.fenceAt)
 	}
 	if !c.deposed {
-		grantsAt := c.renewedAt.Add(c.lease / 2)
+		grantsAt := c.grantsFrom()
 		// This mirrors needsGrants. A tick that is due but causes no action would spin the caller.
 		if c.phase == Acquiring || grantsAt < c.nextGrantRequestAt {
 			grantsAt = c.nextGrantRequestAt
@@ -422,7 +438,7 @@ func (c *Core) Next() (Instant, bool) {
 
 // Holds reports whether the server may accept writes in term at time now.
 func (c *Core) Holds(now Instant, term uint64) bool {
-	return c.phase == Leading && c.term == term && now < c.fenceAt()
+	return c.phase == Leading && c.term == term && now < c.fenceAt
 }
 
 // View is a snapshot of a Core for status reports.

@@ -166,7 +166,7 @@ func (m *Streamer) removeStaleWriteBlocks(ctx context.Context, conn *client.Conn
 func (m *Streamer) invalidateCutovers(
 	ctx context.Context, list []*reshardv1.Movement, database, table string,
 ) (blocked bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, invalidateTimeout) // the table is locked
+	ctx, cancel := m.cfg.Topo.WithTimeout(ctx, invalidateTimeout, 2*len(list)) // the table is locked
 	defer cancel()
 	for _, mv := range list {
 		if !slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()), m.isLocalShard) ||

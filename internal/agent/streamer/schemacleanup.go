@@ -74,7 +74,7 @@ func (m *Streamer) cleanUpSchemaChanges(
 		// long.
 		if errors.Is(failure, shadow.ErrBusy) {
 			failure = nil
-			if time.Since(blockedSince[t.GetId()]) > maxCutoverDuration {
+			if time.Since(blockedSince[t.GetId()]) > m.cfg.Topo.Allow(maxCutoverDuration, 4) {
 				failure = c.BreakLock(ctx)
 			}
 		} else if failure == nil {
@@ -98,7 +98,7 @@ func findChange(list []*migrationv1.SchemaChange, id string) *migrationv1.Schema
 // decided, it swaps the tables first, so that this shard does not accept rows that the others
 // cannot store. Without etcd, it uses the last record that it has seen, which may be nil.
 func (m *Streamer) recoverSchemaChange(ctx context.Context, c *shadow.Cutover, record *migrationv1.SchemaChange) error {
-	limited, cancel := context.WithTimeout(ctx, recoveryStepTimeout)
+	limited, cancel := m.cfg.Topo.WithTimeout(ctx, recoveryStepTimeout, 2)
 	all, err := m.cfg.Topo.SchemaChanges(limited)
 	cancel()
 	if err == nil {

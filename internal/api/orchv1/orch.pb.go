@@ -528,9 +528,11 @@ type ControlNode struct {
 	// address is the HOST:PORT of the node's API.
 	Address *string `protobuf:"bytes,2,opt,name=address" json:"address,omitempty"`
 	// release is the version of the node's binary.
-	Release       *string                `protobuf:"bytes,3,opt,name=release" json:"release,omitempty"`
-	StartedAt     *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=started_at,json=startedAt" json:"started_at,omitempty"`
-	Capabilities  *Capabilities          `protobuf:"bytes,5,opt,name=capabilities" json:"capabilities,omitempty"`
+	Release      *string                `protobuf:"bytes,3,opt,name=release" json:"release,omitempty"`
+	StartedAt    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=started_at,json=startedAt" json:"started_at,omitempty"`
+	Capabilities *Capabilities          `protobuf:"bytes,5,opt,name=capabilities" json:"capabilities,omitempty"`
+	// ttl_seconds is how long the registration outlives the node. It is absent for the usual 2 s.
+	TtlSeconds    *uint32 `protobuf:"varint,6,opt,name=ttl_seconds,json=ttlSeconds" json:"ttl_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -598,6 +600,13 @@ func (x *ControlNode) GetCapabilities() *Capabilities {
 		return x.Capabilities
 	}
 	return nil
+}
+
+func (x *ControlNode) GetTtlSeconds() uint32 {
+	if x != nil && x.TtlSeconds != nil {
+		return *x.TtlSeconds
+	}
+	return 0
 }
 
 // Capabilities lists what a node is configured to do. "orchestrator_1" means that it can own shards.
@@ -690,14 +699,16 @@ const file_pelorus_orch_v1_orch_proto_rawDesc = "" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x0e\n" +
 	"\x02by\x18\x03 \x01(\tR\x02by\x12*\n" +
 	"\x02at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x1a\n" +
-	"\brevision\x18\x05 \x01(\x03R\brevision\"\xd3\x01\n" +
+	"\brevision\x18\x05 \x01(\x03R\brevision\"\xf4\x01\n" +
 	"\vControlNode\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +
 	"\arelease\x18\x03 \x01(\tR\arelease\x129\n" +
 	"\n" +
 	"started_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tstartedAt\x12A\n" +
-	"\fcapabilities\x18\x05 \x01(\v2\x1d.pelorus.orch.v1.CapabilitiesR\fcapabilities\"$\n" +
+	"\fcapabilities\x18\x05 \x01(\v2\x1d.pelorus.orch.v1.CapabilitiesR\fcapabilities\x12\x1f\n" +
+	"\vttl_seconds\x18\x06 \x01(\rR\n" +
+	"ttlSeconds\"$\n" +
 	"\fCapabilities\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05namesB9Z7github.com/pelorusdb/pelorus/internal/api/orchv1;orchv1b\beditionsp\xe8\a"
 

@@ -912,8 +912,14 @@ type Step struct {
 	Failed *bool `protobuf:"varint,18,opt,name=failed" json:"failed,omitempty"`
 	// forward_attempts is the value that attempts had when the rollback started.
 	ForwardAttempts *uint32 `protobuf:"varint,19,opt,name=forward_attempts,json=forwardAttempts" json:"forward_attempts,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// interruptions counts the attempts in the current direction that ended without an outcome,
+	// because their control node stopped or lost its locks.
+	Interruptions *uint32 `protobuf:"varint,21,opt,name=interruptions" json:"interruptions,omitempty"`
+	// last_interruption says why the last of them ended. A later failure removes it, and so does an
+	// interruption of another step.
+	LastInterruption *string `protobuf:"bytes,22,opt,name=last_interruption,json=lastInterruption" json:"last_interruption,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Step) Reset() {
@@ -1084,6 +1090,20 @@ func (x *Step) GetForwardAttempts() uint32 {
 		return *x.ForwardAttempts
 	}
 	return 0
+}
+
+func (x *Step) GetInterruptions() uint32 {
+	if x != nil && x.Interruptions != nil {
+		return *x.Interruptions
+	}
+	return 0
+}
+
+func (x *Step) GetLastInterruption() string {
+	if x != nil && x.LastInterruption != nil {
+		return *x.LastInterruption
+	}
+	return ""
 }
 
 // Part is one action of a step on one target, such as a tablet.
@@ -1798,7 +1818,7 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"give_up_at\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\bgiveUpAt\x12\x1f\n" +
 	"\vcancel_hint\x18\r \x01(\tR\n" +
 	"cancelHint\x12\x0e\n" +
-	"\x02by\x18\x0e \x01(\tR\x02by\"\x85\x06\n" +
+	"\x02by\x18\x0e \x01(\tR\x02by\"\xd8\x06\n" +
 	"\x04Step\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\achanges\x18\x02 \x01(\tR\achanges\x12\x1b\n" +
@@ -1822,7 +1842,9 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\x05parts\x18\x10 \x03(\v2\x19.pelorus.workflow.v1.PartR\x05parts\x127\n" +
 	"\tfailed_at\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\bfailedAt\x12\x16\n" +
 	"\x06failed\x18\x12 \x01(\bR\x06failed\x12)\n" +
-	"\x10forward_attempts\x18\x13 \x01(\rR\x0fforwardAttempts\"{\n" +
+	"\x10forward_attempts\x18\x13 \x01(\rR\x0fforwardAttempts\x12$\n" +
+	"\rinterruptions\x18\x15 \x01(\rR\rinterruptions\x12+\n" +
+	"\x11last_interruption\x18\x16 \x01(\tR\x10lastInterruption\"{\n" +
 	"\x04Part\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12-\n" +

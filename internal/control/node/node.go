@@ -206,7 +206,7 @@ func openSecurity(cfg Config, log *slog.Logger) (s control.Security, err error) 
 // createClusterVersion gives a new cluster its version. It retries until etcd answers.
 func createClusterVersion(ctx context.Context, tp *topo.Topo) {
 	_ = retry.Poll(ctx, time.Second, func() (bool, error) { // it fails only when ctx ends
-		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
+		attempt, cancel := tp.WithTimeout(ctx, 5*time.Second, 6)
 		defer cancel()
 		return clusterversion.Create(attempt, tp, upgrade.Own()) == nil, nil
 	})

@@ -18,7 +18,7 @@ const topoTimeout = 15 * time.Second
 // withTopo runs f, which uses etcd. Users who lack the given privilege share a rate limit, so that
 // they cannot overload etcd.
 func (s *Session) withTopo(exempt grant.Privilege, f func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(s.back.WaitContext(), topoTimeout)
+	ctx, cancel := s.shared.Topo.WithTimeout(s.back.WaitContext(), topoTimeout, 16)
 	defer cancel()
 	if limit := s.shared.TopoRate; !s.user.global.Has(exempt) && limit.Wait(ctx) != nil {
 		return errcode.New(errcode.UserLimit, s.user.login.User, "administrative statements per second",

@@ -98,8 +98,10 @@ func Kill(ctx context.Context, query Query, sessions []Session, suspectDatabase 
 }
 
 // Describe names the locked tables and says who holds them. blocked lists the tables whose locks
-// were not granted.
-func Describe(sessions []Session, blocked []string) (tableList, cause string) {
+// were not granted. byClient is false if the server shows no sign of a client that is in the way.
+func Describe(
+	ctx context.Context, query Query, database string, sessions []Session, blocked []string,
+) (tableList, cause string, byClient bool) {
 	known := slices.ContainsFunc(sessions, Session.isBlocker)
 	var tables, connections []string
 	for _, s := range sessions {
@@ -109,17 +111,49 @@ func Describe(sessions []Session, blocked []string) (tableList, cause string) {
 		}
 	}
 	cause = "it is in use by " + prose.List(connections, maxListed)
+	byClient = true
 	switch {
 	case len(connections) == 0:
 		tables = blocked
-		cause = "it is held by LOCK TABLES, a prepared XA transaction or a rollback " +
-			"(see SHOW PROCESSLIST and XA RECOVER)"
+		cause, byClient = describeUnlisted(ctx, query, database, blocked)
 	case !known:
 		tables = blocked
 		cause = "the server does not show who uses it, but transactions are open on " +
 			prose.List(connections, maxListed)
 	}
-	return prose.List(slices.Compact(slices.Sorted(slices.Values(tables))), maxListed), cause
+	return prose.List(slices.Compact(slices.Sorted(slices.Values(tables))), maxListed), cause, byClient
+}
+
+// describeUnlisted looks for the holders of tables that Find cannot see, because they have no
+// session or no transaction. Each source is optional, so errors are ignored.
+func describeUnlisted(ctx context.Context, query Query, database string, tables []string) (cause string, found bool) {
+	// A table also counts as in use while a statement runs on it. On an overloaded server that may
+	// be a statement of the cutover itself.
+	running, _ := query(ctx, "SELECT info FROM information_schema.processlist WHERE info IS NOT NULL "+
+		"AND id <> CONNECTION_ID() AND COALESCE(state, '') <> 'Waiting for table metadata lock'")
+	open, _ := query(ctx, "SHOW OPEN TABLES FROM "+value.Ident(database)+" WHERE In_use > 0")
+	for _, row := range open {
+		table := row[1]
+		inStatement := slices.ContainsFunc(running, func(r []string) bool { return move.Mentions(r[0], table) })
+		if slices.Contains(tables, table) && !inStatement {
+			return "it is held by LOCK TABLES (see SHOW OPEN TABLES and SHOW PROCESSLIST)", true
+		}
+	}
+	if prepared, _ := query(ctx, "XA RECOVER"); len(prepared) > 0 {
+		return "the server does not show who uses it, but it has " +
+			prose.Count(len(prepared), "prepared XA transaction") + " (see XA RECOVER)", true
+	}
+	rollbacks, _ := query(ctx, "SELECT trx_id FROM information_schema.innodb_trx WHERE trx_state = 'ROLLING BACK'")
+	if len(rollbacks) > 0 {
+		return "the server does not show who uses it, but it is rolling back a transaction", true
+	}
+	return "the wait for its metadata lock timed out, but the server shows no client that holds it; " +
+		"the server may be overloaded", false
+}
+
+// Without returns the sessions that do not belong to user.
+func Without(sessions []Session, user string) []Session {
+	return slices.DeleteFunc(sessions, func(s Session) bool { return s.user == user })
 }
 
 // tableLock is a lock of a connection on a table, which is named as `database`.`table`.

@@ -31,6 +31,8 @@ const (
 	drainPollInterval = 2 * time.Millisecond
 	// crossShardTimeout limits the wait for cross-shard commits that are in flight.
 	crossShardTimeout = 2 * time.Second
+	// idleTimeout is how long the session of a stalled control node keeps its lock.
+	idleTimeout = 10 * time.Second
 	// maxLockAttempts limits the attempts of a statement that kills the sessions in its way.
 	maxLockAttempts = 3
 )
@@ -55,6 +57,8 @@ type Cutover struct {
 	Exempt []string
 	// Force kills the sessions that keep Block waiting.
 	Force bool
+	// ExtraIdleTime is added to the time after which the server closes the idle session.
+	ExtraIdleTime time.Duration
 	// Unblocked, if set, is called by Unblock as soon as applications can write again.
 	Unblocked func()
 	// revert is the result of revertSQL, if Prepare has prepared a revert.
@@ -63,9 +67,11 @@ type Cutover struct {
 
 // Lock initializes the session and takes the named lock, or returns ErrBusy after wait.
 func (c *Cutover) Lock(ctx context.Context, wait time.Duration) error {
+	idleSeconds := int((idleTimeout + c.ExtraIdleTime).Seconds())
 	// A statement that waits for a metadata lock blocks all other users of the table.
 	if err := c.Conn.ExecAll(ctx, "USE "+value.Ident(c.GetDatabase()),
-		"SET SESSION lock_wait_timeout = 1, wait_timeout = 10, foreign_key_checks = 0"); err != nil {
+		fmt.Sprintf("SET SESSION lock_wait_timeout = 1, wait_timeout = %d, foreign_key_checks = 0", idleSeconds),
+	); err != nil {
 		return err
 	}
 	_, rows, err := c.Conn.QueryAll(ctx, fmt.Sprintf("SELECT GET_LOCK(%s, %d)", c.lockName(), int(wait.Seconds())))
@@ -181,7 +187,7 @@ func (c *Cutover) retryLocking(ctx context.Context, kill bool, tables []string, 
 			return errors.Join(err, findErr)
 		}
 		if !kill || attempt == maxLockAttempts {
-			names, cause := blockers.Describe(sessions, tables)
+			names, cause, _ := blockers.Describe(ctx, c.Admin, c.GetDatabase(), sessions, tables)
 			return fmt.Errorf("cannot lock table %s: %s", names, cause)
 		}
 		blockers.Kill(ctx, c.Admin, sessions, c.GetDatabase(), c.Exempt)

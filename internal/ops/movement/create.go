@@ -38,7 +38,7 @@ func (j *Job) createSteps() []run.Step {
 			Step: workflow.Step{
 				Name: "check", Changes: "checks that the tables can be moved", ReadOnly: true, Tries: 2,
 			},
-			Do: j.check,
+			Do: j.check, Observes: true,
 		},
 		{
 			Step: workflow.Step{

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync"
 	"time"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -32,14 +34,21 @@ const (
 )
 
 const (
-	// stopWritesTimeout and finalCatchUpTimeout bound how long writes are buffered before the
-	// cutover is rolled back. Stopping writes is attempted stopWritesAttempts times, because a
+	// stopWritesTimeout and finalCatchUpTimeout bound how long writes are buffered without progress
+	// before the cutover is rolled back. Stopping writes is attempted stopWritesAttempts times, because a
 	// cross-shard commit may be in flight.
 	stopWritesTimeout, finalCatchUpTimeout, stopWritesAttempts = 3 * time.Second, 3 * time.Second, 4
+	// maxStopStepTime limits an attempt of either step that keeps making progress.
+	maxStopStepTime = time.Minute
+	// maxFencedComparisons leaves room for the comparisons of the journal in a transaction of 100.
+	maxFencedComparisons = 95
+	// ResumeRequests is the number of consecutive etcd requests that resuming writes needs.
+	ResumeRequests = 6
 	// PerShardTimeout is added to the timeout for stopping writes, once for each shard involved.
 	PerShardTimeout = 50 * time.Millisecond
-	// writeStopValidity is how long writes are assumed to stay stopped, measured from the start of
-	// stopWrites. Agents resume writes on their own, but not within 7 s.
+	// writeStopValidity is how long writes stay stopped even without the shard locks, measured from
+	// the start of stopWrites. Agents resume writes on their own, but not within 7 s. It matters only
+	// if there are too many locks to compare in the transaction that switches traffic.
 	writeStopValidity = 5 * time.Second
 	// resumeWritesTimeout limits the attempts to resume writes on unreachable sources. Their agents
 	// resume writes later on their own.
@@ -82,14 +91,14 @@ func (j *Job) cutoverSteps() []run.Step {
 				Tries:  stopWritesAttempts,
 			},
 			Do: j.stopWrites, Undo: j.undoStopWrites, Locks: locks,
-			Timeout: stopTimeout,
+			ProgressTimeout: stopTimeout, Timeout: maxStopStepTime,
 		},
 		run.Step{
 			Step: workflow.Step{
 				Name: "catch up", Changes: "applies the remaining changes to the new shards", Urgent: true,
 				ReadOnly: true,
 			},
-			Do: j.catchUp, Locks: locks, Timeout: finalCatchUpTimeout,
+			Do: j.catchUp, Locks: locks, ProgressTimeout: finalCatchUpTimeout, Timeout: maxStopStepTime,
 		},
 		run.Step{
 			Step: workflow.Step{
@@ -98,7 +107,8 @@ func (j *Job) cutoverSteps() []run.Step {
 				NoReturn: "applications already write to the new shards; reverse traffic instead",
 			},
 			Do: j.switchWrites, Done: j.writesSwitched, Write: j.cutoverChange, Locks: locks,
-			Timeout: 2 * (stopTimeout + finalCatchUpTimeout), // it may have to repeat both steps
+			// It may have to repeat both steps.
+			ProgressTimeout: stopTimeout + finalCatchUpTimeout, Timeout: 2 * maxStopStepTime,
 		},
 		run.Step{
 			Step: workflow.Step{
@@ -126,6 +136,9 @@ func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	if !w.Dry() {
+		j.pinPrimaries(ctx, m)
+	}
 	if err := j.restartStreams(ctx, w); err != nil { // an earlier attempt may have stopped them
 		return err
 	}
@@ -145,17 +158,48 @@ func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 		return errors.Join(err, j.resumeWrites(ctx, w, m))
 	}
 	j.writesStoppedAt = start
+	j.stopFence = w.StepFence()
 	return nil
 }
 
 // writesStopped reports whether writes are known to be stopped, which requires that this node
-// stopped them recently. After a takeover or a pause, they may have been resumed in the meantime.
-func (j *Job) writesStopped() bool {
-	return !j.writesStoppedAt.IsZero() && time.Since(j.writesStoppedAt) < writeStopValidity
+// stopped them and has held the shard locks ever since. An agent resumes writes on its own only
+// after it has found its shard unlocked.
+func (j *Job) writesStopped(w *run.Work) bool {
+	return !j.writesStoppedAt.IsZero() && slices.Equal(j.stopFence, w.StepFence())
+}
+
+// pinPrimaries looks up the primaries of a movement once, so that the steps during which writes are
+// stopped do not wait for etcd each time. The shard locks keep the primaries from changing.
+func (j *Job) pinPrimaries(ctx context.Context, m *reshardv1.Movement) {
+	pinned := map[string]*Primary{}
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for _, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
+		wg.Go(func() {
+			// After an error, the action that needs the primary looks it up and reports that.
+			if p, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard()); err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				pinned[shardPath(e.GetKeyspace(), e.GetShard())] = p
+			}
+		})
+	}
+	wg.Wait()
+	j.pinned = pinned
+}
+
+// Primary is FindPrimary, without a request to etcd during a cutover.
+func (j *Job) Primary(ctx context.Context, keyspace, shard string) (*Primary, error) {
+	if p := j.pinned[shardPath(keyspace, shard)]; p != nil {
+		return p, nil
+	}
+	return FindPrimary(ctx, j.Topo, keyspace, shard)
 }
 
 // undoStopWrites resumes writes on the sources during a rollback.
 func (j *Job) undoStopWrites(ctx context.Context, w *run.Work) error {
+	j.pinned = nil // the shard locks may have been released since
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
@@ -170,7 +214,7 @@ func (j *Job) undoStopWrites(ctx context.Context, w *run.Work) error {
 func (j *Job) resumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	j.writesStoppedAt = time.Time{}
 	// The caller's deadline may already have expired.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resumeWritesTimeout)
+	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), resumeWritesTimeout, ResumeRequests)
 	defer cancel()
 	return j.Switcher.ResumeWrites(ctx, w, m)
 }
@@ -189,7 +233,7 @@ func (j *Job) CheckOwnership(ctx context.Context, w *run.Work) error {
 // own positions, from which reverse replication starts.
 func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 	// After a takeover or a pause, the sources may have taken writes beyond the recorded positions.
-	if !j.writesStopped() && !w.Dry() {
+	if !j.writesStopped(w) && !w.Dry() {
 		if err := j.stopWrites(ctx, w); err != nil {
 			return err
 		}
@@ -247,7 +291,7 @@ func (j *Job) applyRemaining(
 
 // switchWrites commits the cutover in the topology.
 func (j *Job) switchWrites(ctx context.Context, w *run.Work) error {
-	if !w.Dry() && (w.Attempt() > 1 || !j.writesStopped()) { // writes may have been resumed in the meantime
+	if !w.Dry() && (w.Attempt() > 1 || !j.writesStopped(w)) { // writes may have been resumed in the meantime
 		if err := j.stopWrites(ctx, w); err != nil {
 			return err
 		}
@@ -277,7 +321,7 @@ func (j *Job) cutoverChange(ctx context.Context, w *run.Work) (topo.Change, erro
 	case m == nil:
 		return topo.Change{},
 			run.Permanent(fmt.Errorf("the movement of workflow %s is missing from the topology", j.ID))
-	case (!j.writesStopped() || rev != j.stopRevision) && !w.Dry():
+	case (!j.writesStopped(w) || rev != j.stopRevision) && !w.Dry():
 		// An agent that removes a write block changes the revision, so the transaction fails if one
 		// does so later.
 		return topo.Change{}, errors.New("writes may have been resumed on the sources")
@@ -292,6 +336,14 @@ func (j *Job) cutoverChange(ctx context.Context, w *run.Work) (topo.Change, erro
 	out, err := topo.MovementChange(m, rev)
 	out.If = append(out.If, routing.If...)
 	out.Do = append(out.Do, routing.Do...)
+	switch {
+	// The transaction may be delayed until the locks have expired and an agent has resumed writes.
+	case len(out.If)+len(j.stopFence) <= maxFencedComparisons:
+		out.If = append(out.If, j.stopFence...)
+	case time.Since(j.writesStoppedAt) >= writeStopValidity && !w.Dry():
+		return topo.Change{}, fmt.Errorf("writes have been stopped for more than %s, so the sources may resume them",
+			writeStopValidity)
+	}
 	return out, err
 }
 
@@ -308,11 +360,12 @@ func (j *Job) writesSwitched(ctx context.Context, w *run.Work) fact.Truth {
 
 // waitWritable waits until the newly serving shards accept writes.
 func (j *Job) waitWritable(ctx context.Context, w *run.Work) error {
+	j.pinned = nil // this step holds no shard locks
 	m, err := j.movementOrPlan(ctx, w)
 	if err != nil || w.Dry() {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, writableTimeout)
+	ctx, cancel := j.Topo.WithTimeout(ctx, writableTimeout, 2*ResumeRequests)
 	defer cancel()
 	return j.Switcher.WaitWritable(ctx, w, m)
 }

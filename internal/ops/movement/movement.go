@@ -122,6 +122,10 @@ type Job struct {
 	// stopRevision is the movement's revision at that time.
 	writesStoppedAt time.Time
 	stopRevision    int64
+	// stopFence identifies the shard locks under which writes were stopped. pinned holds the
+	// primaries of those shards, by KEYSPACE/SHARD; see pinPrimaries.
+	stopFence []topo.Cmp
+	pinned    map[string]*Primary
 	// dryPlan caches the plan of a dry run. copiedObjects is what copyObjects last copied.
 	dryPlan       *reshardv1.Movement
 	copiedObjects *objectPlan
@@ -185,7 +189,7 @@ func (j *Job) Each(ctx context.Context, w *run.Work, shards []*reshardv1.Movemen
 func (j *Job) OnPrimary(
 	ctx context.Context, e *reshardv1.MovementEnd, fn func(p *Primary, conn *client.Conn) error,
 ) error {
-	p, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
+	p, err := j.Primary(ctx, e.GetKeyspace(), e.GetShard())
 	switch {
 	// The shard was deleted, which Cleanup treats differently from one that may return.
 	case errcode.Has(err, errcode.RecordMissing):

@@ -40,7 +40,7 @@ type objectPlan struct {
 }
 
 func (j *Job) readObjects(ctx context.Context, e *reshardv1.MovementEnd) (*tabletv1.ReadObjectsResponse, error) {
-	p, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
+	p, err := j.Primary(ctx, e.GetKeyspace(), e.GetShard())
 	if err != nil {
 		return nil, err
 	}

@@ -97,7 +97,7 @@ func (s Supervisor) supervise(ctx context.Context, id string) {
 
 // check adapts a workflow's movement if necessary. blocked is true if it had obstacles.
 func (s Supervisor) check(ctx context.Context, id string) (blocked bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, adaptTimeout)
+	ctx, cancel := s.Topo.WithTimeout(ctx, adaptTimeout, 60)
 	defer cancel()
 	j, err := s.idleJob(ctx, id)
 	if j == nil || err != nil {

@@ -156,7 +156,7 @@ func (j *Job) restartStreams(ctx context.Context, w *run.Work) error {
 // restartAfterRollback is restartStreams for a rollback, which must not wait for a target. The
 // streams then stay stopped until they are resumed.
 func (j *Job) restartAfterRollback(ctx context.Context, w *run.Work) error {
-	limited, cancel := context.WithTimeout(ctx, restartTimeout)
+	limited, cancel := j.Topo.WithTimeout(ctx, restartTimeout, 12)
 	defer cancel()
 	if err := j.restartStreams(limited, w); err != nil {
 		w.Note(j.ID, "the streams are stopped until they are resumed: "+err.Error())

@@ -37,7 +37,7 @@ func (j *job) createSteps() []run.Step {
 		Step: workflow.Step{
 			Name: "check", Changes: "checks that the table can be altered online", ReadOnly: true, Tries: 2,
 		},
-		Do: j.check,
+		Do: j.check, Observes: true,
 	}, {
 		Step: workflow.Step{Name: "register", Changes: "registers the change in the topology", Tries: maxAttempts},
 		Do:   j.register, Undo: j.remove,
@@ -52,7 +52,7 @@ func (j *job) createSteps() []run.Step {
 			Name: "copy", Changes: "waits until the agents have copied and verified all rows", ReadOnly: true,
 			Tries: manyAttempts,
 		},
-		Do: j.awaitReady,
+		Do: j.awaitReady, Observes: true,
 	}}
 }
 

@@ -26,6 +26,12 @@ const (
 	lagTimeout, drainTimeout = 5 * time.Second, 2 * time.Second
 	// announceTimeout limits the wait for the gateways. A dead one never answers.
 	announceTimeout = 500 * time.Millisecond
+	// attemptRequests and announceRequests are the numbers of consecutive etcd requests in an
+	// attempt and in an announcement.
+	attemptRequests, announceRequests = 30, 5
+	// maxAnnounceTime is the longest that an announcement may delay writes. Gateways buffer them for
+	// only 5 s after the last one.
+	maxAnnounceTime = 2 * time.Second
 	// transactionGrace lets short transactions finish after the gateways have begun to buffer new
 	// ones.
 	transactionGrace = 20 * time.Millisecond
@@ -46,7 +52,7 @@ func (j *job) requestSteps(forward bool) []run.Step {
 			Name: "verify", Changes: "waits until the other table is current and verified", ReadOnly: true,
 			Tries: manyAttempts,
 		},
-		Do: j.awaitReady,
+		Do: j.awaitReady, Observes: true,
 	}}
 }
 
@@ -133,7 +139,7 @@ func (j *job) cutOver(ctx context.Context, w *run.Work) error {
 	}
 	// Canceling a statement closes its connection. The attempt would then leave the block to the
 	// agents, so it runs to its end.
-	attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
+	attempt, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), attemptTimeout, attemptRequests)
 	defer cancel()
 	servers := make([]*server, len(c.GetShards()))
 	defer func() {
@@ -194,7 +200,7 @@ func (j *job) prepare(ctx context.Context, c shadow.Change, shard string) (*serv
 			return s, err
 		}
 	}
-	return s, s.Drain(ctx, lagTimeout)
+	return s, s.Drain(ctx, j.Topo.Allow(lagTimeout, 4))
 }
 
 // swap blocks the table on all shards, records the decision and swaps the tables. It always
@@ -225,7 +231,7 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 	if err != nil {
 		return fmt.Errorf("%w; end that transaction, or run `pelorus migration cutover %s --force`", err, j.ID)
 	}
-	if err := eachPending(func(s *server) error { return s.Drain(ctx, drainTimeout) }); err != nil {
+	if err := eachPending(func(s *server) error { return s.Drain(ctx, j.Topo.Allow(drainTimeout, 2)) }); err != nil {
 		return err
 	}
 	j.announce(ctx, c, bus.Swap, false)
@@ -257,7 +263,7 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 func (j *job) unblock(
 	ctx context.Context, c shadow.Change, servers []*server, decided bool,
 ) (released time.Time, _ error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unblockTimeout)
+	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), unblockTimeout, announceRequests)
 	defer cancel()
 	var writable, announced sync.WaitGroup
 	writable.Add(len(servers))
@@ -278,7 +284,13 @@ func (j *job) unblock(
 // announce tells the gateways about a phase of the cutover. The write block protects the data from
 // a gateway that does not hear it.
 func (j *job) announce(ctx context.Context, c shadow.Change, phase bus.Phase, decided bool) {
-	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
+	timeout := j.Topo.Allow(announceTimeout, announceRequests)
+	// Only the release is worth waiting for on a slow etcd: it blocks nothing, and it makes the
+	// gateways load the new definition.
+	if timeout > maxAnnounceTime && phase != bus.Release {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	_ = bus.Announce(ctx, j.Topo, bus.SchemaChange{
 		Keyspace: c.GetKeyspace(), Verb: "ALTER", Object: "TABLE",

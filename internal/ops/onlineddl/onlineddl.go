@@ -179,7 +179,9 @@ func (j *job) lock(ctx context.Context, c shadow.Change, shard string) (*shadow.
 	}
 	out := &shadow.Cutover{
 		Change: c, Conn: conn, Exempt: j.deps.Trusted, Force: j.args.GetForce(),
-		Admin: func(ctx context.Context, sql string) ([][]string, error) { return j.AdminQuery(ctx, p, sql) },
+		// The session is idle while the other shards are looked up and the decision is recorded.
+		ExtraIdleTime: j.Topo.Allow(0, 6),
+		Admin:         func(ctx context.Context, sql string) ([][]string, error) { return j.AdminQuery(ctx, p, sql) },
 	}
 	if err := out.Lock(ctx, agentTimeout); err != nil {
 		_ = conn.Close() // it has changed nothing

@@ -158,7 +158,7 @@ func (s *Service) create(
 	if previous != "" {
 		// A concurrent request may have begun this. Begin reports a workflow that stays open.
 		_, _ = s.Workflows.Operate(ctx, previous, Complete, nil, request.ID, 0)
-		settle, cancel := context.WithTimeout(ctx, settleTimeout)
+		settle, cancel := s.Topo.WithTimeout(ctx, settleTimeout, 20)
 		defer cancel()
 		_, _ = s.Workflows.Journal().Follow(settle, previous, func(*workflowv1.Workflow) bool { return false })
 	}
@@ -298,7 +298,7 @@ func (s *Service) CancelMigration(
 		steps, err := s.Workflows.DryCancel(ctx, id, nil)
 		return respond(&controlv1.CancelMigrationResponse{Steps: s.Steps(steps)}, err)
 	}
-	settle, cancel := context.WithTimeout(ctx, settleTimeout)
+	settle, cancel := s.Topo.WithTimeout(ctx, settleTimeout, 20)
 	defer cancel()
 	_, _ = s.Workflows.Journal().Follow(settle, id, func(w *workflowv1.Workflow) bool { // Cancel reports the state
 		_, _, past := workflow.PastPointOfNoReturn(w)
@@ -313,7 +313,7 @@ func (s *Service) CancelMigration(
 func (s *Service) setPaused(
 	ctx context.Context, req request, paused bool,
 ) (w *workflowv1.Workflow, steps []*controlv1.Step, err error) {
-	settle, cancel := context.WithTimeout(ctx, settleTimeout)
+	settle, cancel := s.Topo.WithTimeout(ctx, settleTimeout, 20)
 	defer cancel()
 	var c shadow.Change
 	if err := retry.Poll(settle, 50*time.Millisecond, func() (bool, error) {

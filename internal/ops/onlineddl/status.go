@@ -30,7 +30,7 @@ import (
 const statusTimeout = 3 * time.Second
 
 func (d Deps) status(ctx context.Context, t *topov1.Tablet) (*tabletv1.FullStatus, error) {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	ctx, cancel := d.Topo.WithTimeout(ctx, statusTimeout, 4)
 	defer cancel()
 	resp, err := d.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
@@ -83,7 +83,7 @@ func (d Deps) shardState(ctx context.Context, c shadow.Change, p *movement.Prima
 
 // shardStates reads the state of all shards.
 func (d Deps) shardStates(ctx context.Context, c shadow.Change) []shardState {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	ctx, cancel := d.Topo.WithTimeout(ctx, statusTimeout, 4)
 	defer cancel()
 	out := make([]shardState, len(c.GetShards()))
 	_ = forEach(c.GetShards(), func(i int, shard string) error { // each state has its own error
@@ -202,8 +202,8 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 	// transaction that is in the way.
 	step := workflow.CurrentStep(w)
 	struggling := step.GetFailures() > 1 || (step.GetFailures() == 1 && step.GetName() == "cut over")
-	if struggling && !workflow.Final(w.GetState()) {
-		details = append(details, step.GetLastError())
+	if (struggling || step.GetInterruptions() > 0) && !workflow.Final(w.GetState()) {
+		details = append(details, workflow.RetryReason(step))
 	}
 	for i, s := range states {
 		m.Shards = append(m.Shards, s.describe(c.GetShards()[i]))

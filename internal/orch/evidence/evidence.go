@@ -102,6 +102,8 @@ type Input struct {
 	Shard     *topov1.Shard
 	Tablets   []*topov1.Tablet
 	RecordsAt time.Time
+	// RecordsDelay is added to RecordsMaxAge while the topology responds slowly.
+	RecordsDelay time.Duration
 	// Lease is unknown while the topology is unreachable.
 	Lease fact.Fact[Lease]
 	// Reports holds the latest observation of each agent, by alias.
@@ -175,7 +177,7 @@ func Build(in Input, now time.Time) *Snapshot {
 	w := &Snapshot{
 		Keyspace: in.Shard.GetKeyspace(), Shard: in.Shard.GetName(), Now: now, Observer: in.Observer,
 		Release: in.Release,
-		Lease:   in.Lease.Fresh(now, in.maxAge(RecordsMaxAge, now)),
+		Lease:   in.Lease.Fresh(now, in.maxAge(RecordsMaxAge+in.RecordsDelay, now)),
 	}
 	rec := recordReader(in, now)
 	if in.Keyspace == nil {
@@ -217,7 +219,7 @@ func recordReader(in Input, now time.Time) *reader {
 	switch {
 	case in.RecordsAt.IsZero():
 		r.missing, r.why = fact.NeverReported, "the topology has not been read"
-	case now.Sub(in.RecordsAt) > in.maxAge(RecordsMaxAge, now):
+	case now.Sub(in.RecordsAt) > in.maxAge(RecordsMaxAge+in.RecordsDelay, now):
 		r.missing, r.why = fact.Stale, "the topology has not confirmed its records since "+
 			in.RecordsAt.UTC().Format("15:04:05.000")
 	default:

@@ -94,6 +94,7 @@ func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
 	snapshot := evidence.Build(evidence.Input{
 		Observer: r.deps.Name, Release: r.deps.Release, Keyspace: shard.Keyspace, Shard: shard.Record,
 		Tablets: slices.Collect(maps.Values(r.records())), RecordsAt: readAt, Reports: reports,
+		RecordsDelay: r.deps.Topo.Allow(0, 2),
 	}, time.Now())
 	return r.pick(analysis.Analyze(snapshot)), nil
 }

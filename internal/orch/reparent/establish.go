@@ -199,7 +199,8 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 		w.Note(next, "the tablet is no longer registered")
 		return nil
 	}
-	bounded, cancel := context.WithTimeout(ctx, promoteTimeout)
+	// The new primary must acquire its lease first.
+	bounded, cancel := j.Topo.WithTimeout(ctx, promoteTimeout, 8)
 	defer cancel()
 	repointCtx, cancelRepoint := context.WithCancelCause(bounded)
 	defer cancelRepoint(nil)
@@ -250,7 +251,7 @@ func promotionWaitReason(ctx context.Context, shard *discovery.Shard, alias stri
 // shardAfterSwap returns the shard's records after the swap. It reuses those cached by the swap if
 // they are recent.
 func (j *job) shardAfterSwap(ctx context.Context) (*discovery.Shard, error) {
-	if last := j.swapCache.Swap(nil); last != nil && time.Since(last.at) < swapCacheTTL {
+	if last := j.swapCache.Swap(nil); last != nil && time.Since(last.at) < j.Topo.Allow(swapCacheTTL, 2) {
 		return &last.shard, nil
 	}
 	return j.refresher().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())

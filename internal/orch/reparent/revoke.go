@@ -156,7 +156,8 @@ func (r *revocation) perform(ctx context.Context) (recovery.Plan, recovery.Proof
 	if r.spec.GetForce() {
 		limit = leaseOf(r.primary) + forcedRevokeMargin
 	}
-	bounded, cancel := context.WithTimeout(ctx, limit)
+	// The proofs read the lease, and may have to revoke it.
+	bounded, cancel := r.Topo.WithTimeout(ctx, limit, 8)
 	// A primary that can still commit is fenced before the receivers stop. In the other order, its
 	// pending commits would get no ACK and their clients no result.
 	switch {
@@ -395,7 +396,7 @@ func (r *revocation) revokeLease(ctx context.Context) {
 	_ = r.w.Act(ctx, r.old, "revoke its lease, which it keeps renewing while it is unreachable",
 		func(ctx context.Context) error {
 			// The block expires after the reparent, in case no control node lifts it.
-			blockLease, err := r.Topo.Grant(ctx, EmergencyTimeout(r.primary))
+			blockLease, err := r.Topo.Grant(ctx, r.Topo.Allow(EmergencyTimeout(r.primary), 30))
 			if err != nil {
 				return err
 			}

@@ -49,7 +49,7 @@ func (j *job) rollBack(ctx context.Context, w *run.Work, receivers bool) error {
 	if shard == nil || err != nil {
 		return err
 	}
-	bounded, cancel := context.WithTimeout(ctx, rollbackTimeout)
+	bounded, cancel := j.Topo.WithTimeout(ctx, rollbackTimeout, 1)
 	defer cancel()
 	var wg sync.WaitGroup
 	wg.Go(func() { // concurrently, so that a slow topology does not delay the agents

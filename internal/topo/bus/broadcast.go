@@ -50,9 +50,9 @@ type reply struct {
 // send returns once each recipient has replied or left, or replyWait has passed. It writes nothing
 // if there is no recipient.
 func (b broadcast) send(ctx context.Context, t *topo.Topo) (outcome, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTTL)
+	ctx, cancel := t.WithTimeout(ctx, requestTTL, totalRequests)
 	defer cancel()
-	listing, cancelListing := context.WithTimeout(ctx, cmp.Or(b.listWait, requestTTL))
+	listing, cancelListing := t.WithTimeout(ctx, cmp.Or(b.listWait, requestTTL), 2)
 	defer cancelListing()
 	registered, listed, err := t.List(listing, gatewaysPrefix)
 	if err != nil {
@@ -73,7 +73,7 @@ func (b broadcast) send(ctx context.Context, t *topo.Topo) (outcome, error) {
 
 	request := newPending(broadcastsPrefix)
 	defer request.withdraw(ctx, t)
-	waiting, stopWaiting := context.WithTimeout(ctx, cmp.Or(b.replyWait, replyTimeout))
+	waiting, stopWaiting := t.WithTimeout(ctx, cmp.Or(b.replyWait, replyTimeout), exchangeRequests)
 	defer stopWaiting()
 	// Watch before writing, because etcd delays a watch that starts in the past by up to 100 ms.
 	replies, err := t.Watch(waiting, request.replies, listed)

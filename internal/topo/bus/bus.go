@@ -36,6 +36,10 @@ const (
 
 	// requestTTL is the lease of a request, and the longest time that a sender waits.
 	requestTTL = 14 * time.Second
+	// exchangeRequests is the number of consecutive etcd requests between sending a request and
+	// receiving its reply: two by the sender, up to three by the receiver, and the two watches.
+	// totalRequests adds those of the sender before and after, and those of a call's handler.
+	exchangeRequests, totalRequests = 7, 16
 )
 
 // Handler answers the requests of one message type.
@@ -135,7 +139,7 @@ func (p *pending) write(ctx context.Context, t *topo.Topo, body proto.Message, r
 	if err != nil {
 		return fmt.Errorf("encode the request: %w", err)
 	}
-	if p.lease, err = t.Grant(ctx, requestTTL); err != nil {
+	if p.lease, err = t.Grant(ctx, t.Allow(requestTTL, totalRequests)); err != nil {
 		return err
 	}
 	p.revision, err = t.Txn(ctx, nil, []topo.Op{{Key: p.key, Value: value, Lease: p.lease}})

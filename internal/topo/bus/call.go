@@ -27,7 +27,7 @@ var ErrNoReply = errors.New("the control node did not reply")
 // Call sends a request to one control node and fills response. It returns the handler's error,
 // ErrNoReply, or errcode.NoControlNode if the request was certainly not handled.
 func Call(ctx context.Context, t *topo.Topo, request, response proto.Message) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTTL)
+	ctx, cancel := t.WithTimeout(ctx, requestTTL, totalRequests)
 	defer cancel()
 	call := newPending(callsPrefix)
 	defer call.withdraw(ctx, t)
@@ -35,7 +35,7 @@ func Call(ctx context.Context, t *topo.Topo, request, response proto.Message) er
 		return err
 	}
 	replies := t.WatchRange(ctx, call.replies)
-	unaccepted := time.After(acceptTimeout)
+	unaccepted := time.After(t.Allow(acceptTimeout, exchangeRequests))
 	for {
 		select {
 		case <-unaccepted:
@@ -78,7 +78,7 @@ func Serve(ctx context.Context, t *topo.Topo, handlers ...Handler) {
 
 // serveCall reports no errors, because the sender notices a missing reply.
 func serveCall(ctx context.Context, t *topo.Topo, key string, handlers []Handler) {
-	ctx, cancel := context.WithTimeout(ctx, requestTTL)
+	ctx, cancel := t.WithTimeout(ctx, requestTTL, totalRequests)
 	defer cancel()
 	kv, err := t.Get(ctx, key)
 	if err != nil {

@@ -89,20 +89,20 @@ func (m *Member) Run(ctx context.Context) {
 		}
 		_ = retry.Sleep(ctx, backoff.Delay(attempt)) // the loop checks ctx
 	}
-	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	leaving, cancel := m.Topo.WithTimeout(context.WithoutCancel(ctx), time.Second, 1)
 	defer cancel()
 	_ = m.Topo.Revoke(leaving, m.lease) // otherwise it expires
 }
 
 // join registers the gateway under a free number and a new lease.
 func (m *Member) join(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, registrationTTL)
+	ctx, cancel := m.Topo.WithTimeout(ctx, registrationTTL, 4)
 	defer cancel()
 	registered, _, err := m.Topo.List(ctx, gatewaysPrefix)
 	if err != nil {
 		return err
 	}
-	lease, err := m.Topo.Grant(ctx, registrationTTL)
+	lease, err := m.Topo.Grant(ctx, m.Topo.LeaseTTL(registrationTTL))
 	if err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func (m *Member) serve(ctx context.Context) {
 
 // renew keeps the registration alive and current.
 func (m *Member) renew(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, registrationTTL)
+	ctx, cancel := m.Topo.WithTimeout(ctx, registrationTTL, 2)
 	defer cancel()
 	if _, err := m.Topo.KeepAlive(ctx, m.lease); err != nil {
 		return err
@@ -219,7 +219,7 @@ func (m *Member) answer(ctx context.Context, r received) {
 	handling := ctx
 	if !r.handler.late {
 		var cancel context.CancelFunc
-		handling, cancel = context.WithTimeout(ctx, replyTimeout)
+		handling, cancel = m.Topo.WithTimeout(ctx, replyTimeout, 2)
 		defer cancel()
 		// A gateway that wakes from a pause must not run a KILL that was given up long ago.
 		if _, err := m.Topo.Get(handling, r.kv.Key); err != nil {
@@ -231,7 +231,7 @@ func (m *Member) answer(ctx context.Context, r received) {
 		return // "did not answer" describes this better than the handler's error
 	}
 	if err == nil {
-		writing, cancel := context.WithTimeout(ctx, replyTimeout)
+		writing, cancel := m.Topo.WithTimeout(ctx, replyTimeout, 2)
 		defer cancel()
 		err = writeReply(writing, m.Topo, r.kv, strconv.Itoa(int(r.number)), reply)
 	}

@@ -86,6 +86,7 @@ type Store struct {
 	members     *memberMonitor
 	prefix      string
 	connections *connectionCounter
+	meter       topo.Meter
 }
 
 // Open creates a store without waiting for a connection. An unreachable cluster is reported by the
@@ -142,6 +143,19 @@ func Open(cfg Config) (*Store, error) {
 	return &Store{client: client, members: members, prefix: prefix + "/", connections: connections}, nil
 }
 
+// Latency returns how slowly etcd responds; see topo.Meter.
+func (s *Store) Latency() time.Duration { return s.meter.Latency() }
+
+// measure sends a request and records its response time.
+func measure[T any](ctx context.Context, meter *topo.Meter, request func(context.Context) (T, error)) (T, error) {
+	sent := time.Now()
+	out, err := request(ctx)
+	if err == nil {
+		meter.Observe(sent)
+	}
+	return out, err
+}
+
 // Get implements topo.Store.
 func (s *Store) Get(ctx context.Context, key string) (topo.KV, error) {
 	resp, err := s.get(ctx, s.prefix+key)
@@ -155,7 +169,7 @@ func (s *Store) Get(ctx context.Context, key string) (topo.KV, error) {
 }
 
 func (s *Store) get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	return withFailover(ctx, s.members, func(ctx context.Context) (*clientv3.GetResponse, error) {
+	return withFailover(ctx, s, func(ctx context.Context) (*clientv3.GetResponse, error) {
 		return s.client.Get(ctx, key, opts...)
 	})
 }
@@ -220,7 +234,7 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 	outcomeUnknown := err != nil && isAmbiguous(err)
 	canRetry := ctx.Err() == nil && s.members != nil
 	if outcomeUnknown && canRetry && appliesAtMostOnce(cmps, ops) {
-		retryCtx, cancel := context.WithTimeout(ctx, txnRetryTimeout)
+		retryCtx, cancel := context.WithTimeout(ctx, txnRetryTimeout+s.Latency())
 		// A failed comparison is inconclusive, because the first attempt may have succeeded. The
 		// outcome then remains unknown.
 		if second, err2 := s.commit(retryCtx, ifs, thens); err2 == nil && second.Succeeded {
@@ -245,9 +259,11 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 // unresponsive.
 func (s *Store) commit(ctx context.Context, ifs []clientv3.Cmp, thens []clientv3.Op) (*clientv3.TxnResponse, error) {
 	if s.members != nil {
-		defer time.AfterFunc(slowRequestTimeout, s.members.triggerProbe).Stop()
+		defer time.AfterFunc(s.suspectAfter(), s.members.triggerProbe).Stop()
 	}
-	return s.client.Txn(ctx).If(ifs...).Then(thens...).Commit()
+	return measure(ctx, &s.meter, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		return s.client.Txn(ctx).If(ifs...).Then(thens...).Commit()
+	})
 }
 
 // appliesAtMostOnce reports whether a transaction is safe to resend. That is the case if it
@@ -314,7 +330,7 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, err
 		return 0, fmt.Errorf("lease TTL %s: %w", ttl, topo.ErrInvalid)
 	}
 	// Retrying is safe, because a lease whose response was lost simply expires.
-	resp, err := withFailover(ctx, s.members, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
+	resp, err := withFailover(ctx, s, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
 		return s.client.Grant(ctx, int64((ttl+time.Second-1)/time.Second))
 	})
 	if err != nil {
@@ -325,7 +341,7 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, err
 
 // KeepAlive implements topo.Store.
 func (s *Store) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
-	resp, err := withFailover(ctx, s.members, func(ctx context.Context) (*etcdserverpb.LeaseKeepAliveResponse, error) {
+	resp, err := withFailover(ctx, s, func(ctx context.Context) (*etcdserverpb.LeaseKeepAliveResponse, error) {
 		return s.keepAlive(ctx, id)
 	})
 	if err != nil {
@@ -354,7 +370,7 @@ func (s *Store) keepAlive(ctx context.Context, id topo.LeaseID) (*etcdserverpb.L
 
 // TimeToLive implements topo.Store.
 func (s *Store) TimeToLive(ctx context.Context, id topo.LeaseID) (left, granted time.Duration, err error) {
-	resp, err := withFailover(ctx, s.members, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
+	resp, err := withFailover(ctx, s, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
 		return s.client.TimeToLive(ctx, clientv3.LeaseID(id))
 	})
 	if err != nil {
@@ -368,7 +384,7 @@ func (s *Store) TimeToLive(ctx context.Context, id topo.LeaseID) (left, granted 
 
 // Revoke implements topo.Store.
 func (s *Store) Revoke(ctx context.Context, id topo.LeaseID) error {
-	_, err := withFailover(ctx, s.members, func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) {
+	_, err := withFailover(ctx, s, func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) {
 		return s.client.Revoke(ctx, clientv3.LeaseID(id))
 	})
 	if err != nil {

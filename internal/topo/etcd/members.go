@@ -249,14 +249,14 @@ func (ms *memberMonitor) close() {
 
 // withFailover sends a request and retries it on the next member if it times out. The request must
 // be safe to repeat. The timeout doubles with each attempt, so slow requests eventually complete.
-func withFailover[T any](ctx context.Context, ms *memberMonitor, request func(context.Context) (T, error)) (T, error) {
-	if ms == nil {
-		return request(ctx)
+func withFailover[T any](ctx context.Context, s *Store, request func(context.Context) (T, error)) (T, error) {
+	if s.members == nil {
+		return measure(ctx, &s.meter, request)
 	}
 	retriedBroken := false
-	for limit := slowRequestTimeout; ; limit *= 2 {
+	for limit := s.suspectAfter(); ; limit *= 2 {
 		attempt, cancel := context.WithTimeout(ctx, limit)
-		out, err := request(attempt)
+		out, err := measure(attempt, &s.meter, request)
 		timedOut := attempt.Err() != nil
 		cancel()
 		if err == nil || ctx.Err() != nil {
@@ -270,9 +270,13 @@ func withFailover[T any](ctx context.Context, ms *memberMonitor, request func(co
 			}
 			retriedBroken = true
 		}
-		ms.triggerProbe()
+		s.members.triggerProbe()
 	}
 }
+
+// suspectAfter returns how long a request waits before its member is suspected. If all members are
+// slow, abandoning requests sooner would only multiply their latency and etcd's load.
+func (s *Store) suspectAfter() time.Duration { return max(slowRequestTimeout, 2*s.Latency()) }
 
 // isAmbiguous reports whether err leaves the outcome of a request unknown.
 func isAmbiguous(err error) bool {

@@ -21,6 +21,8 @@ const (
 	recheckInterval = 10 * time.Second
 	// checkTimeout bounds one check by Run.
 	checkTimeout = 5 * time.Second
+	// checkRequests is the number of requests for which a check allows if the store is slow.
+	checkRequests = 4
 )
 
 // ErrSuspended is wrapped by the error of a request whose context ended during a suspension.
@@ -91,6 +93,9 @@ func (g *Guard) Checkpoint() Checkpoint {
 // Epoch returns the epoch in which the topology was last in use.
 func (g *Guard) Epoch() int64 { return g.Checkpoint().At.Epoch }
 
+// Latency returns how slowly the store responds; see topo.Meter.
+func (g *Guard) Latency() time.Duration { return topo.LatencyOf(g.store) }
+
 // Header returns the Header from the last check, or zero before the first.
 func (g *Guard) Header() Header {
 	if s := g.current(); s != nil {
@@ -108,7 +113,7 @@ func (g *Guard) Check(ctx context.Context) error {
 // Run tracks the store's State and stamps until ctx is done.
 func (g *Guard) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		attempt, cancel := context.WithTimeout(ctx, checkTimeout)
+		attempt, cancel := context.WithTimeout(ctx, checkTimeout+checkRequests*g.Latency())
 		s, err := g.check(attempt, true)
 		cancel()
 		if err != nil || !g.track(ctx, s) {

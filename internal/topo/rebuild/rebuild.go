@@ -72,7 +72,7 @@ func (r *Rebuilder) Run(ctx context.Context) {
 			r.settledAt(h)
 			continue
 		}
-		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
+		attempt, cancel := topo.New(r.store).WithTimeout(ctx, attemptTimeout, 60)
 		err := r.settle(attempt)
 		if err == nil {
 			_, err = r.locked(attempt, r.advance)

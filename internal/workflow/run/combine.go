@@ -35,11 +35,12 @@ func (d *driver) combineWithNext(ctx context.Context, run workflow.Run, out work
 		return false, err
 	}
 	work := newWork(between)
-	work.fence = d.lockCmps
+	work.locks = d.locks
+	work.stepFence = d.stepFence()
 	stepCtx, cancel := d.stepContext(ctx, step, next.Run)
 	defer cancel()
 	began := time.Now()
-	second := workflow.Outcome{Run: next.Run}
+	second := workflow.Outcome{Run: next.Run, Delay: out.Delay}
 	change, err := d.stepChange(stepCtx, step, work)
 	if err == nil {
 		work.fillOutcome(&second)
@@ -82,7 +83,7 @@ func (d *driver) writeBoth(ctx context.Context, first, second workflow.Outcome, 
 	if workflow.Final(record.GetState()) {
 		return fmt.Errorf("step %d finishes the workflow and cannot be combined", second.Run.Step)
 	}
-	rev, err := d.r.cfg.Topo.PutWorkflowWith(ctx, record, d.entry.Revision, change, d.lockCmps...)
+	rev, err := d.r.cfg.Topo.PutWorkflowWith(ctx, record, d.entry.Revision, change, d.locks.current().fence()...)
 	if err == nil {
 		d.entry = topo.WorkflowEntry{Record: record, Revision: rev}
 	}

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"runtime/debug"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -31,6 +33,17 @@ const (
 	eventWaits   obs.EventName = "workflow_needs_operator"
 )
 
+// The numbers of consecutive requests for which deadlines allow while etcd is slow.
+const (
+	// requestsPerStep extends the timeouts of a step. The busiest steps, those of a cutover, look
+	// up the primaries several times.
+	requestsPerStep = 20
+	// requestsPerDelay extends the deadline of an operation, once for each step.
+	requestsPerDelay = 8
+	// requestsPerLock extends the wait for a lock: up to two grants, a write and a read.
+	requestsPerLock = 4
+)
+
 // doneCheckTimeout limits the check of whether a failed irreversible step took effect.
 const doneCheckTimeout = 5 * time.Second
 
@@ -39,13 +52,12 @@ var errStopped = errors.New("the workflow was paused or canceled")
 
 // driver runs one operation of a workflow while holding the operation's locks.
 type driver struct {
-	r        *Runner
-	op       Operation
-	entry    topo.WorkflowEntry
-	lockCmps []topo.Cmp
+	r     *Runner
+	op    Operation
+	entry topo.WorkflowEntry
+	locks *operationLocks
 	// stepLocks are the currently held Step.Locks, by name.
 	stepLocks map[string]*topo.Lock
-	token     int64
 	changes   <-chan topo.WorkflowEntry
 	failpoint failpointState
 	log       *slog.Logger
@@ -92,39 +104,33 @@ func (r *Runner) driveOperation(ctx context.Context, at topo.WorkflowEntry, log 
 	if err != nil {
 		return err
 	}
-	lockCtx, locks, unlock, err := r.lock(ctx, op)
+	locks, err := r.lock(ctx, at.Record.GetId(), op)
 	if err != nil {
 		return err
 	}
-	defer unlock()
-	lockCtx, cancel := context.WithCancel(lockCtx)
-	defer cancel()
-	changes := r.cfg.Topo.WatchWorkflow(lockCtx, at.Record.GetId())
-	d := &driver{r: r, op: op, entry: at, log: log, changes: changes, stepLocks: map[string]*topo.Lock{}}
-	defer d.unlockSteps()
+	d := &driver{r: r, op: op, entry: at, log: log, locks: locks, stepLocks: map[string]*topo.Lock{}}
 	d.failpoint = failpointState{fn: r.cfg.Failpoint, id: at.Record.GetId()}
-	for _, l := range locks {
-		d.lockCmps = append(d.lockCmps, l.Cmp())
-		// Use the highest token. That lock was acquired after all locks of any earlier owner.
-		d.token = max(d.token, l.Token())
-	}
-	err = d.work(lockCtx)
-	cancel()
+	owned, release := locks.keep(ctx)
+	defer release()
+	defer d.unlockSteps()
+	watch, stopWatch := context.WithCancel(owned)
+	changes := r.cfg.Topo.WatchWorkflow(watch, at.Record.GetId())
+	d.changes = changes
+	err = d.work(owned)
+	stopWatch()
 	for range changes { // drain until the watch closes
+	}
+	if err != nil && ctx.Err() == nil {
+		r.interruptions.add(d.entry.Record, locks.token, err)
 	}
 	return err
 }
 
 // lockStep acquires the step's missing locks in order and releases the step locks it does not need.
 // The returned context is canceled if any of them is lost.
-func (d *driver) lockStep(ctx context.Context, step Step) (context.Context, context.CancelFunc, error) {
-	for name, l := range d.stepLocks {
-		if !slices.Contains(step.Locks, name) {
-			l.Unlock()
-			delete(d.stepLocks, name)
-		}
-	}
-	wait, cancel := context.WithTimeout(ctx, lockWait)
+func (d *driver) lockStep(ctx context.Context, step Step, held *acquisition) (context.Context, context.CancelFunc, error) {
+	d.unlockSteps(step.Locks...)
+	wait, cancel := d.r.cfg.Topo.WithTimeout(ctx, lockWait, requestsPerLock*len(step.Locks))
 	defer cancel()
 	for _, name := range slices.Sorted(slices.Values(step.Locks)) {
 		// Keep a lock of the previous step, unless it was lost.
@@ -142,8 +148,14 @@ func (d *driver) lockStep(ctx context.Context, step Step) (context.Context, cont
 		}
 		d.stepLocks[name] = l
 	}
+	needed := slices.Collect(maps.Values(d.stepLocks))
+	// Another node may take over as soon as the operation's locks expire, so a step that changes a
+	// server cannot wait to see whether they are reclaimed.
+	if !step.Observes {
+		needed = append(needed, held.locks...)
+	}
 	var ends []context.CancelFunc
-	for _, l := range d.stepLocks {
+	for _, l := range needed {
 		inner, end := l.Context(ctx)
 		ctx = inner
 		ends = append(ends, end)
@@ -155,50 +167,38 @@ func (d *driver) lockStep(ctx context.Context, step Step) (context.Context, cont
 	}, nil
 }
 
-func (d *driver) unlockSteps() {
-	for _, l := range d.stepLocks {
-		l.Unlock()
+// unlockSteps releases the step locks, except those named in keep. It does so concurrently, because
+// a cutover holds one for each shard.
+func (d *driver) unlockSteps(keep ...string) {
+	var wg sync.WaitGroup
+	for name, l := range d.stepLocks {
+		if !slices.Contains(keep, name) {
+			wg.Go(l.Unlock)
+			delete(d.stepLocks, name)
+		}
 	}
-	clear(d.stepLocks)
+	wg.Wait()
 }
 
-// lock acquires an operation's locks in sorted order to avoid deadlocks. The returned context is
-// canceled if any of them is lost.
-func (r *Runner) lock(ctx context.Context, op Operation) (context.Context, []*topo.Lock, func(), error) {
-	ttl := op.LockTTL
-	if ttl == 0 {
-		ttl = r.cfg.LockTTL
+// stepFence returns the comparisons of the step locks, sorted by name.
+func (d *driver) stepFence() []topo.Cmp {
+	var fence []topo.Cmp
+	for _, name := range slices.Sorted(maps.Keys(d.stepLocks)) {
+		fence = append(fence, d.stepLocks[name].Cmp())
 	}
-	wait, cancel := context.WithTimeout(ctx, lockWait)
-	defer cancel()
-	lockCtx := ctx
-	var locks []*topo.Lock
-	var undo []func()
-	unlock := func() {
-		for i := len(undo) - 1; i >= 0; i-- {
-			undo[i]()
-		}
-	}
-	for _, name := range op.Locks {
-		l, err := r.cfg.Topo.Lock(wait, name, r.cfg.Owner, ttl)
-		if err != nil {
-			unlock()
-			return nil, nil, nil, err
-		}
-		inner, done := l.Context(lockCtx)
-		lockCtx = inner
-		locks = append(locks, l)
-		undo = append(undo, l.Unlock, done)
-	}
-	return lockCtx, locks, unlock, nil
+	return fence
 }
+
+// delay returns the time that a slow topology adds to a typical step.
+func (d *driver) delay() time.Duration { return d.r.cfg.Topo.Allow(0, requestsPerDelay) }
 
 // work takes the actions returned by workflow.Next until the operation has nothing more to do.
 func (d *driver) work(ctx context.Context) error {
 	// Another operation, with different steps and locks, may have started while this node waited
 	// for the locks.
 	number := d.entry.Record.GetOperation().GetNumber()
-	ev := workflow.TakeOver{Owner: d.r.cfg.Owner, Token: d.token}
+	ev := workflow.TakeOver{Owner: d.r.cfg.Owner, Token: d.locks.token, Delay: d.delay()}
+	ev.Interruption = d.r.interruptions.reason(d.entry.Record)
 	if idle, known := d.r.idleTimes.idle(d.entry.Record, time.Now()); known {
 		ev.Idle = workflow.Idle{Written: d.entry.Record.GetUpdatedAt().AsTime(), For: idle}
 	}
@@ -248,7 +248,7 @@ func (d *driver) refresh(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if w.GetOwner().GetToken() != d.token {
+	if w.GetOwner().GetToken() != d.locks.token {
 		return errLocksLost
 	}
 	d.entry = topo.WorkflowEntry{Record: w, Revision: rev}
@@ -265,7 +265,7 @@ func (d *driver) begin(ctx context.Context, wait time.Duration) error {
 	for {
 		select {
 		case <-timer.C:
-			return d.write(ctx, workflow.Begin{Token: d.token})
+			return d.write(ctx, workflow.Begin{Token: d.locks.token})
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case e, ok := <-d.changes:
@@ -292,24 +292,26 @@ func (d *driver) acceptIfNewer(e topo.WorkflowEntry) bool {
 func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	step := d.op.Steps[run.Step]
 	work := newWork(d.entry.Record)
-	work.fence = d.lockCmps
+	work.locks = d.locks
 	work.point = func(name string) error {
 		return d.failpoint.hit(Point{At: Inside, Name: name, Step: step.Name, Rollback: run.Rollback})
 	}
 	at := d.entry // d.entry may change concurrently; write retries on conflict
 	work.save = func(ctx context.Context, facts workflow.Facts) error {
-		_, err := d.r.journal.write(ctx, at, func(*workflowv1.Workflow) (workflow.Event, error) {
-			return workflow.Checkpoint{Run: run, Facts: facts}, nil
-		}, d.lockCmps...)
+		_, err := d.locks.write(ctx, at, workflow.Checkpoint{Run: run, Facts: facts})
 		return err
 	}
 	if err := d.failpoint.hit(Point{At: BeforeDo, Step: step.Name, Rollback: run.Rollback}); err != nil {
 		return err
 	}
+	held, err := d.locks.await(ctx)
+	if err != nil {
+		return err
+	}
 	stepCtx, cancel := d.stepContext(ctx, step, run)
 	defer cancel()
 	began := time.Now()
-	locked, release, err := d.lockStep(stepCtx, step)
+	locked, release, err := d.lockStep(stepCtx, step, held)
 	// A busy lock counts as a failed attempt, so that it gets a backoff and shows in the status.
 	if err != nil && ctx.Err() == nil {
 		return d.write(ctx, workflow.Outcome{
@@ -321,19 +323,25 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 		return context.Cause(ctx)
 	}
 	defer release()
+	work.stepFence = d.stepFence()
 	stoppable, stop := context.WithCancelCause(locked)
 	defer stop(nil)
-	defer work.watchProgress(step.ProgressTimeout, workflow.CurrentStep(at.Record).GetFailures(), stop)()
+	defer work.watchProgress(d.r.cfg.Topo, step, stop)()
 	result := make(chan workflow.Outcome, 1)
 	go func() { result <- d.attempt(stoppable, ctx, step, run, work) }()
 	out := d.await(result, run, stop)
 	out.Took = time.Since(began)
+	out.Delay = d.delay()
 	work.fillOutcome(&out)
 	if err := d.failpoint.hit(Point{At: AfterDo, Step: step.Name, Rollback: run.Rollback}); err != nil {
 		return err
 	}
 	if out.Err != "" && ctx.Err() != nil {
 		return context.Cause(ctx) // lost locks or shutdown, not a step failure
+	}
+	// The locks may have been reclaimed since, but the step was canceled or its writes were fenced.
+	if lost := held.err(); out.Err != "" && lost != nil && !step.Observes {
+		return lost
 	}
 	d.logOutcome(ctx, step, out)
 	// An operator's interruption is no failure. The facts are kept, because a retry or Undo needs
@@ -355,7 +363,8 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 func (d *driver) stepContext(ctx context.Context, step Step, run workflow.Run) (context.Context, context.CancelFunc) {
 	var deadlines []time.Time
 	if step.Timeout > 0 {
-		deadlines = append(deadlines, time.Now().Add(step.Timeout))
+		timeout := d.r.cfg.Topo.Allow(step.Timeout, requestsPerStep+requestsPerLock*len(step.Locks))
+		deadlines = append(deadlines, time.Now().Add(timeout))
 	}
 	op := d.entry.Record.GetOperation()
 	if _, _, past := workflow.PastPointOfNoReturn(d.entry.Record); !past && !run.Rollback && op.GetGiveUpAt() != nil {
@@ -402,8 +411,14 @@ func (d *driver) attempt(ctx, locked context.Context, step Step, run workflow.Ru
 	if err == nil {
 		return out
 	}
-	if cause := context.Cause(ctx); errors.Is(cause, errNoProgress) && !errors.Is(err, cause) {
+	// The error of a canceled call says only that it was canceled.
+	cause := context.Cause(ctx)
+	explains := errors.Is(cause, errNoProgress) || errors.Is(cause, topo.ErrLockLost)
+	if explains && !errors.Is(err, cause) {
 		err = fmt.Errorf("%w: %w", cause, err)
+	}
+	if latency := d.r.cfg.Topo.Latency(); latency > 0 && ctx.Err() != nil {
+		err = fmt.Errorf("%w (requests to etcd take up to %s)", err, latency.Round(time.Millisecond))
 	}
 	out.Err = err.Error()
 	out.Detail = apierr.Detail(err)
@@ -411,7 +426,7 @@ func (d *driver) attempt(ctx, locked context.Context, step Step, run workflow.Ru
 	// The step may have taken effect although it failed. Its own context may have expired, so the
 	// check uses that of the locks.
 	if !run.Rollback && step.NoReturn != "" && locked.Err() == nil {
-		checkCtx, cancel := context.WithTimeout(locked, doneCheckTimeout)
+		checkCtx, cancel := d.r.cfg.Topo.WithTimeout(locked, doneCheckTimeout, requestsPerDelay)
 		defer cancel()
 		out.Happened = d.checkDone(checkCtx, step, work)
 	}
@@ -466,8 +481,7 @@ func (d *driver) write(ctx context.Context, ev workflow.Event) error {
 	if err := d.failpoint.hit(point); err != nil {
 		return err
 	}
-	at, err := d.r.journal.write(ctx, d.entry, func(*workflowv1.Workflow) (workflow.Event, error) { return ev, nil },
-		d.lockCmps...)
+	at, err := d.locks.write(ctx, d.entry, ev)
 	var refused *errcode.Error
 	if out, ok := ev.(workflow.Outcome); ok && errors.As(err, &refused) && refused.Code() == errcode.WorkflowInvalid {
 		// The step's facts and results do not fit into the record. Record a failure without them.
@@ -475,9 +489,7 @@ func (d *driver) write(ctx context.Context, ev workflow.Event) error {
 		out.Detail = apierr.Detail(err)
 		out.Class = workflowv1.ErrorClass_ERROR_CLASS_PERMANENT
 		out.Facts, out.Parts = nil, nil
-		at, err = d.r.journal.write(ctx, d.entry, func(*workflowv1.Workflow) (workflow.Event, error) {
-			return out, nil
-		}, d.lockCmps...)
+		at, err = d.locks.write(ctx, d.entry, out)
 	}
 	if err != nil {
 		return err

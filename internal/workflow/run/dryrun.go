@@ -29,7 +29,7 @@ func (r *Runner) DryRun(ctx context.Context, req Request) ([]*workflowv1.Step, e
 			return nil, err
 		}
 	}
-	return dryRun(ctx, w, op)
+	return r.dryRun(ctx, w, op)
 }
 
 // DryOperate is like DryRun for the next operation of an idle workflow.
@@ -53,7 +53,7 @@ func (r *Runner) DryOperate(ctx context.Context, id, name string, args proto.Mes
 	if err != nil {
 		return nil, err
 	}
-	return dryRun(ctx, w, op)
+	return r.dryRun(ctx, w, op)
 }
 
 // DryCancel is the dry run of Cancel. While an operation is in progress, it lists the steps to roll
@@ -102,12 +102,12 @@ func (r *Runner) DryCancel(ctx context.Context, id string, args proto.Message) (
 	return steps, nil
 }
 
-func dryRun(ctx context.Context, w *workflowv1.Workflow, op Operation) ([]*workflowv1.Step, error) {
+func (r *Runner) dryRun(ctx context.Context, w *workflowv1.Workflow, op Operation) ([]*workflowv1.Step, error) {
 	steps := w.GetOperation().GetSteps()
 	for i, step := range op.Steps {
 		work := newWork(w)
 		work.dry = true
-		err := dryStep(ctx, step, work)
+		err := r.dryStep(ctx, step, work)
 		var out workflow.Outcome
 		work.fillOutcome(&out)
 		steps[i].Parts = out.Parts
@@ -129,7 +129,7 @@ func dryRun(ctx context.Context, w *workflowv1.Workflow, op Operation) ([]*workf
 	return steps, nil
 }
 
-func dryStep(ctx context.Context, step Step, work *Work) (err error) {
+func (r *Runner) dryStep(ctx context.Context, step Step, work *Work) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = panicError(p)
@@ -137,7 +137,7 @@ func dryStep(ctx context.Context, step Step, work *Work) (err error) {
 	}()
 	if step.Timeout > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, step.Timeout)
+		ctx, cancel = r.cfg.Topo.WithTimeout(ctx, step.Timeout, requestsPerStep)
 		defer cancel()
 	}
 	return step.Do(ctx, work)

@@ -69,11 +69,15 @@ type Operation struct {
 // interruption at any point.
 type Step struct {
 	workflow.Step
-	// Timeout limits one attempt. Zero adds no limit.
+	// Timeout limits one attempt. Zero adds no limit. Both timeouts grow while etcd is slow.
 	Timeout time.Duration
 	// ProgressTimeout fails an attempt that does not call Work.Progress for this long. It doubles
-	// after each failure. Zero adds no limit.
+	// after each failure, unless the step is urgent. Zero adds no limit.
 	ProgressTimeout time.Duration
+	// Observes marks a step that changes nothing on any server, so that it may overlap the work of
+	// another owner. It keeps running when the workflow's lock expires, unless the lock cannot be
+	// reclaimed. ReadOnly promises less: only that there is nothing to undo.
+	Observes bool
 	// Locks are held in addition to the operation's locks, for resources that must be locked only
 	// briefly. They are acquired before the step runs in either direction and kept while the
 	// following steps list them too, except between the attempts of a failing step. Journal writes

@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
 // maxProgressDoublings limits how often a step's ProgressTimeout is doubled.
@@ -24,12 +27,18 @@ func (w *Work) Progress() {
 // watchProgress calls cancel if the step reports no progress in time. The timeout doubles with each
 // earlier failure, so that work that is merely slow eventually completes. It must be called before
 // the step starts. The returned function ends the watch.
-func (w *Work) watchProgress(timeout time.Duration, failures uint32, cancel context.CancelCauseFunc) func() {
+func (w *Work) watchProgress(t *topo.Topo, step Step, cancel context.CancelCauseFunc) func() {
+	timeout := step.ProgressTimeout
 	if timeout <= 0 {
 		return func() {}
 	}
-	timeout <<= min(failures, maxProgressDoublings)
-	timer := time.AfterFunc(timeout, func() { cancel(fmt.Errorf("%w after %s", errNoProgress, timeout)) })
-	w.progress = func() { timer.Reset(timeout) }
+	// An urgent step blocks writes for as long as it hangs.
+	if !step.Urgent {
+		timeout <<= min(workflow.CurrentStep(w.record).GetFailures(), maxProgressDoublings)
+	}
+	timer := time.AfterFunc(t.Allow(timeout, requestsPerStep), func() {
+		cancel(fmt.Errorf("%w after %s", errNoProgress, timeout))
+	})
+	w.progress = func() { timer.Reset(t.Allow(timeout, requestsPerStep)) }
 	return func() { timer.Stop() }
 }

@@ -70,8 +70,9 @@ type Runner struct {
 
 	// pending holds the revisions of the workflows that were pending at the last poll. Only Run
 	// uses it.
-	pending   map[string]int64
-	idleTimes idleTracker
+	pending       map[string]int64
+	idleTimes     idleTracker
+	interruptions interruptions
 
 	mu     sync.Mutex
 	base   context.Context        // nil unless Run is running
@@ -168,6 +169,7 @@ func (r *Runner) poll(ctx context.Context) error {
 		return err
 	}
 	r.idleTimes.observePoll(open, began)
+	r.interruptions.keepOnly(open)
 	if len(open) == 0 {
 		return nil
 	}
@@ -353,7 +355,7 @@ func (r *Runner) Begin(ctx context.Context, req Request) (*workflowv1.Workflow, 
 	}
 	if req.CreateTimeout > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, req.CreateTimeout)
+		ctx, cancel = r.cfg.Topo.WithTimeout(ctx, req.CreateTimeout, 2)
 		defer cancel()
 	}
 	if err := r.journal.create(ctx, w); err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,10 +22,12 @@ import (
 type Work struct {
 	// record is the workflow as it was when the step began.
 	record *workflowv1.Workflow
-	fence  []topo.Cmp
-	dry    bool
-	point  func(name string) error
-	save   func(ctx context.Context, facts workflow.Facts) error
+	// locks is nil in a dry run.
+	locks     *operationLocks
+	stepFence []topo.Cmp
+	dry       bool
+	point     func(name string) error
+	save      func(ctx context.Context, facts workflow.Facts) error
 	// progress is nil if the step has no ProgressTimeout.
 	progress func()
 
@@ -45,7 +48,8 @@ func newWork(record *workflowv1.Workflow) *Work {
 func (w *Work) ID() string { return w.record.GetId() }
 
 // Attempt returns the number of this attempt in the current direction, starting at 1. On the first
-// attempt, the same node has held the locks continuously since the previous step.
+// attempt, no other node has run the workflow since the previous step, and this one has held any
+// Operation.Locks continuously.
 func (w *Work) Attempt() int {
 	if next := workflow.Next(w.record); next.Type == workflow.ToPerform {
 		return int(next.Run.Attempt)
@@ -134,7 +138,16 @@ func (w *Work) Dry() bool { return w.dry }
 
 // Fence returns comparisons that succeed only while this node holds the operation's locks. A step
 // adds them to its own topology transactions.
-func (w *Work) Fence() []topo.Cmp { return append([]topo.Cmp(nil), w.fence...) }
+func (w *Work) Fence() []topo.Cmp {
+	if w.locks == nil {
+		return nil
+	}
+	return w.locks.current().fence()
+}
+
+// StepFence is like Fence for Step.Locks. Two steps get equal results only if the locks were not
+// released in between.
+func (w *Work) StepFence() []topo.Cmp { return slices.Clone(w.stepFence) }
 
 // Point declares a failpoint inside a step. The step must return a non-nil result immediately. In
 // production the result is always nil.

@@ -38,6 +38,8 @@ const (
 	// maxAcquireAttempts limits the attempts to acquire the lease when a record changes
 	// concurrently.
 	maxAcquireAttempts = 3
+	// acquireRequests is the number of consecutive requests that acquire the lease.
+	acquireRequests = 5
 )
 
 // Config configures a Keeper.
@@ -294,8 +296,7 @@ func (k *Keeper) request(ctx context.Context, action lease.Action) {
 			return
 		}
 	}
-	// A request that hangs must leave time for another attempt before the lease expires.
-	ctx, cancel := context.WithTimeout(ctx, k.cfg.Lease/3)
+	ctx, cancel := context.WithTimeout(ctx, k.requestTimeout(action))
 	defer cancel()
 	sent := k.cfg.Now()
 	switch a := action.(type) {
@@ -337,6 +338,21 @@ func (k *Keeper) request(ctx context.Context, action lease.Action) {
 	case lease.Release:
 		k.release(ctx)
 	}
+}
+
+// requestTimeout returns how long an action may wait for the topology.
+func (k *Keeper) requestTimeout(action lease.Action) time.Duration {
+	// A request that hangs must leave time for another attempt before the lease expires.
+	timeout := k.cfg.Lease / 3
+	if _, acquires := action.(lease.Acquire); !acquires {
+		return timeout
+	}
+	// A slow topology gets the time that it needs, if enough of the lease is then left to renew it.
+	// Otherwise failing early is better, because only a failure lets grants replace the lease.
+	if needed := k.cfg.Topo.Allow(0, acquireRequests); needed <= 2*timeout {
+		return max(timeout, needed)
+	}
+	return timeout
 }
 
 // markUnreachable records a failed topology request. It logs once per outage.

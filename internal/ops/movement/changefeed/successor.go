@@ -54,7 +54,7 @@ func (e *successorCheck) check(ctx context.Context, position string) error {
 // stoppedServing reports whether the shard is known to be non-serving and its cutover has finished.
 // It returns false on errors, so the next check tries again.
 func (e *successorCheck) stoppedServing(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := e.Movement.Topo.WithTimeout(ctx, time.Second, 6)
 	defer cancel()
 	if rec, _, err := e.Movement.Topo.Shard(ctx, e.cursor.GetKeyspace(), e.shard); err != nil || rec.GetServing() {
 		return false

@@ -119,7 +119,7 @@ func (j *job) Protect(ctx context.Context, m *reshardv1.Movement, target int, ta
 	if err != nil {
 		return err
 	}
-	return j.eachTable(ctx, p, []string{table}, func(ctx context.Context, conn *client.Conn, name string) error {
-		return blockTable(ctx, conn, e.GetDatabase(), name, j.deps.Trusted)
+	return j.eachTable(ctx, p, []string{table}, 1, func(ctx context.Context, conn *client.Conn, name string) error {
+		return j.blockTable(ctx, conn, e.GetDatabase(), name)
 	})
 }

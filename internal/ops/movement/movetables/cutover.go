@@ -295,7 +295,7 @@ func (j *job) excludeSequences(ctx context.Context, keyspace string, names []str
 func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	err := j.Each(ctx, w, m.GetSources(), "block writes to these tables",
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
-			if err := j.blockTables(ctx, p, m.GetSources()[at].GetDatabase(), movement.TableNames(m)); err != nil {
+			if err := j.blockTables(ctx, w, p, m.GetSources()[at].GetDatabase(), movement.TableNames(m)); err != nil {
 				return err
 			}
 			// The replay of a cross-shard commit bypasses the block, so it must precede the final
@@ -317,20 +317,26 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 }
 
 // blockTables blocks writes to tables on one server.
-func (j *job) blockTables(ctx context.Context, p *movement.Primary, database string, names []string) error {
-	d := &drain{job: j, primary: p, database: database, tables: names}
-	return d.explain(d.run(ctx, func(ctx context.Context, conn *client.Conn, name string) error {
-		return blockTable(ctx, conn, database, name, j.deps.Trusted)
+func (j *job) blockTables(
+	ctx context.Context, w *run.Work, p *movement.Primary, database string, names []string,
+) error {
+	// On an overloaded server the sessions slow each other down, and those of tables with a foreign
+	// key time out on each other's locks. Each further attempt therefore uses a quarter of them.
+	concurrency := max(1, maxConcurrentTables>>(2*(w.Attempt()-1)))
+	d := &drain{job: j, primary: p, database: database, tables: names, concurrency: concurrency}
+	return d.explain(ctx, d.run(ctx, func(ctx context.Context, conn *client.Conn, name string) error {
+		defer w.Progress()
+		return j.blockTable(ctx, conn, database, name)
 	}))
 }
 
 // eachTable calls fn for tables of a server concurrently, each in its own session.
 func (j *job) eachTable(
-	ctx context.Context, p *movement.Primary, names []string,
+	ctx context.Context, p *movement.Primary, names []string, concurrency int,
 	fn func(ctx context.Context, conn *client.Conn, name string) error,
 ) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(maxConcurrentTables)
+	g.SetLimit(concurrency)
 	for _, name := range names {
 		g.Go(func() error {
 			conn, err := movement.Dial(ctx, p.Tablet, j.Login)
@@ -345,10 +351,12 @@ func (j *job) eachTable(
 }
 
 // lockTable locks a table exclusively until the session ends.
-func lockTable(ctx context.Context, conn *client.Conn, database, name string) error {
-	// If this host disappears, the server holds the lock until wait_timeout expires.
+func (j *job) lockTable(ctx context.Context, conn *client.Conn, database, name string) error {
+	// If this host disappears, the server holds the lock until wait_timeout expires. The session is
+	// idle while its owner checks the workflow's lock.
+	idleSeconds := int(j.Topo.Allow(5*time.Second, 2).Seconds())
 	for _, sql := range []string{
-		"SET SESSION lock_wait_timeout = 2, wait_timeout = 5",
+		fmt.Sprintf("SET SESSION lock_wait_timeout = 2, wait_timeout = %d", idleSeconds),
 		"LOCK TABLES " + value.Ident(database) + "." + value.Ident(name) + " WRITE",
 	} {
 		if _, err := conn.Exec(ctx, sql); err != nil {
@@ -359,12 +367,12 @@ func lockTable(ctx context.Context, conn *client.Conn, database, name string) er
 }
 
 // blockTable blocks writes to one table. It takes the table lock once for all triggers.
-func blockTable(ctx context.Context, conn *client.Conn, database, name string, trusted []string) error {
-	if err := lockTable(ctx, conn, database, name); err != nil {
+func (j *job) blockTable(ctx context.Context, conn *client.Conn, database, name string) error {
+	if err := j.lockTable(ctx, conn, database, name); err != nil {
 		return err
 	}
 	unblockSQL := move.UnblockWritesSQL(database, name)
-	for i, sql := range move.BlockWritesSQL(database, name, trusted...) {
+	for i, sql := range move.BlockWritesSQL(database, name, j.deps.Trusted...) {
 		_, err := conn.Exec(ctx, sql)
 		if errno.Is(err, errno.TriggerExists) {
 			// Recreate the trigger to reset its age, because agents remove old write blocks.
@@ -381,8 +389,9 @@ func blockTable(ctx context.Context, conn *client.Conn, database, name string, t
 
 // ResumeWrites implements movement.TrafficSwitcher. Its timeout grows with the number of tables.
 func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx),
-		resumeWritesTimeout+time.Duration(len(m.GetTables()))*perTableTimeout/maxConcurrentTables)
+	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx),
+		resumeWritesTimeout+time.Duration(len(m.GetTables()))*perTableTimeout/maxConcurrentTables,
+		movement.ResumeRequests+len(m.GetTables())/maxConcurrentTables)
 	defer cancel()
 	return j.unblockSources(ctx, w, m)
 }
@@ -419,7 +428,7 @@ func (j *job) unblockTables(
 		}
 	}
 	unblock := func(ctx context.Context, conn *client.Conn, name string) error {
-		if err := lockTable(ctx, conn, database, name); err != nil {
+		if err := j.lockTable(ctx, conn, database, name); err != nil {
 			return err
 		}
 		if err := j.CheckOwnership(ctx, w); err != nil { // a later owner must wait for this lock to block the table
@@ -428,8 +437,10 @@ func (j *job) unblockTables(
 		return applier.UnblockWrites(ctx, conn, database, name)
 	}
 	if !urgent {
-		return j.eachTable(ctx, p, blocked, unblock)
+		return j.eachTable(ctx, p, blocked, maxConcurrentTables, unblock)
 	}
-	d := &drain{job: j, primary: p, database: database, tables: blocked, killSuspects: true}
+	d := &drain{
+		job: j, primary: p, database: database, tables: blocked, concurrency: maxConcurrentTables, killSuspects: true,
+	}
 	return d.run(ctx, unblock)
 }

@@ -3,6 +3,7 @@ package movetables
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -10,8 +11,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
+
+// maxListedTables limits the tables that an error names.
+const maxListedTables = 4
 
 // drain runs an action that needs exclusive locks on tables of one server. It kills the connections
 // that are known to hold one of the tables for longer than drainTimeout.
@@ -20,6 +25,8 @@ type drain struct {
 	primary  *movement.Primary
 	database string
 	tables   []string
+	// concurrency is the number of tables that are locked at once.
+	concurrency int
 	// killSuspects also kills idle transactions in the database if no holder is known. It is for
 	// removing a write block, where giving up would leave the tables unwritable.
 	killSuspects bool
@@ -36,11 +43,12 @@ type drain struct {
 func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *client.Conn, name string) error) error {
 	done := make(chan error, 1)
 	go func() {
-		done <- d.eachTable(ctx, d.primary, d.tables, func(ctx context.Context, conn *client.Conn, name string) error {
-			d.pending.Store(name, true)
-			defer d.pending.Delete(name)
-			return fn(ctx, conn, name)
-		})
+		done <- d.eachTable(ctx, d.primary, d.tables, d.concurrency,
+			func(ctx context.Context, conn *client.Conn, name string) error {
+				d.pending.Store(name, true)
+				defer d.pending.Delete(name)
+				return fn(ctx, conn, name)
+			})
 	}()
 	timer := time.NewTimer(drainTimeout)
 	defer timer.Stop()
@@ -56,29 +64,42 @@ func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *clie
 			d.blocked = append(d.blocked, name)
 		}
 	}
-	query := func(ctx context.Context, sql string) ([][]string, error) { return d.AdminQuery(ctx, d.primary, sql) }
-	sessions, findErr := blockers.Find(ctx, query, d.database, d.tables)
+	sessions, findErr := blockers.Find(ctx, d.query, d.database, d.tables)
 	suspectDatabase := ""
 	if d.killSuspects {
 		suspectDatabase = d.database
 	}
-	d.sessions = blockers.Kill(ctx, query, sessions, suspectDatabase, d.deps.Trusted)
+	d.sessions = blockers.Kill(ctx, d.query, sessions, suspectDatabase, d.deps.Trusted)
 	if err := <-done; err != nil {
 		return errors.Join(err, findErr)
 	}
 	return nil
 }
 
-// explain turns a lock timeout of run into a refusal that names the tables and connections. The
-// refusal is permanent, because every further attempt would stall the other writers again.
-func (d *drain) explain(err error) error {
-	timedOut := errno.Is(err, errno.LockWaitTimeout) ||
-		errors.Is(err, context.DeadlineExceeded) && len(d.sessions) > 0
-	if !timedOut || len(d.blocked) == 0 {
+// explain turns a lock timeout of run into an error that names the tables and connections. It is
+// permanent if a client is in the way, because every further attempt would stall the other writers
+// again.
+func (d *drain) explain(ctx context.Context, err error) error {
+	if err == nil || len(d.blocked) == 0 {
 		return err
 	}
-	tables, cause := blockers.Describe(d.sessions, d.blocked)
+	// The cutover's own sessions are listed too if the server is slow to create the triggers.
+	sessions := blockers.Without(d.sessions, d.Login.User)
+	timedOut := errno.Is(err, errno.LockWaitTimeout) || ctx.Err() != nil && len(sessions) > 0
+	if !timedOut {
+		return fmt.Errorf("%s had not finished the write block of table %s: %w",
+			d.primary.Tablet.GetAlias(), prose.List(d.blocked, maxListedTables), err)
+	}
+	tables, cause, byClient := blockers.Describe(ctx, d.query, d.database, sessions, d.blocked)
+	if !byClient {
+		return fmt.Errorf("cannot lock table %s on %s: %s", tables, d.primary.Tablet.GetAlias(), cause)
+	}
 	return run.Refused(
 		"cannot lock table %s on %s: %s; end the transaction or KILL its connection on that server, then "+
 			"switch traffic again", tables, d.primary.Tablet.GetAlias(), cause)
+}
+
+// query implements blockers.Query.
+func (d *drain) query(ctx context.Context, sql string) ([][]string, error) {
+	return d.AdminQuery(ctx, d.primary, sql)
 }

@@ -222,18 +222,20 @@ func (j *job) advanceAutoIncrements(
 			if len(behind) == 0 {
 				return nil
 			}
-			return j.eachTable(ctx, p, behind, func(ctx context.Context, conn *client.Conn, name string) error {
-				// A session that waits for the metadata lock blocks all other users of the table,
-				// so keep the wait short.
-				for _, sql := range []string{
-					"SET SESSION lock_wait_timeout = 1", fmt.Sprintf("ALTER TABLE %s.%s AUTO_INCREMENT = %d",
-						value.Ident(database), value.Ident(name), last[name]+1),
-				} {
-					if _, err := conn.Exec(ctx, sql); err != nil {
-						return fmt.Errorf("advance AUTO_INCREMENT of table %s: %w", name, err)
+			return j.eachTable(ctx, p, behind, maxConcurrentTables,
+				func(ctx context.Context, conn *client.Conn, name string) error {
+					defer w.Progress()
+					// A session that waits for the metadata lock blocks all other users of the table,
+					// so keep the wait short.
+					for _, sql := range []string{
+						"SET SESSION lock_wait_timeout = 1", fmt.Sprintf("ALTER TABLE %s.%s AUTO_INCREMENT = %d",
+							value.Ident(database), value.Ident(name), last[name]+1),
+					} {
+						if _, err := conn.Exec(ctx, sql); err != nil {
+							return fmt.Errorf("advance AUTO_INCREMENT of table %s: %w", name, err)
+						}
 					}
-				}
-				return nil
-			})
+					return nil
+				})
 		})
 }

@@ -99,7 +99,7 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 	}
 	err := w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{},
 		"stop writes", func(ctx context.Context, shard string) error {
-			p, err := movement.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
+			p, err := j.Primary(ctx, j.spec.GetKeyspace(), shard)
 			if err != nil {
 				return err
 			}

@@ -85,7 +85,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 			Name: "compare", Changes: "reads the tables of " + spec.GetKeyspace(), ReadOnly: true,
 			Tries: maxAttempts,
 		},
-		Do: j.compare, ProgressTimeout: progressTimeout + spec.GetEvery().AsDuration(),
+		Do: j.compare, Observes: true, ProgressTimeout: progressTimeout + spec.GetEvery().AsDuration(),
 	}}}, nil
 }
 
