@@ -27,7 +27,7 @@ declare -A areas=(
   [console]="./internal/web ./test/e2e/console"
   [upgrade]="./test/e2e/upgrade ./test/e2e/deploy"
   [control]="./internal/cli ./internal/control/... ./internal/devcluster/... ./internal/topo/...
-    ./internal/workflow/... ./test/harness/... ./internal/security/... ./test/e2e/tls"
+    ./internal/workflow/... ./test/e2e/slow ./test/harness/... ./internal/security/... ./test/e2e/tls"
 )
 
 fail() {

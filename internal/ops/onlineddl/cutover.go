@@ -288,7 +288,7 @@ func (j *job) announce(ctx context.Context, c shadow.Change, phase bus.Phase, de
 	// Only the release is worth waiting for on a slow etcd: it blocks nothing, and it makes the
 	// gateways load the new definition.
 	if timeout > maxAnnounceTime && phase != bus.Release {
-		return
+		timeout = announceTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

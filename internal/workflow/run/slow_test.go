@@ -20,7 +20,7 @@ func slowLink(tp *topo.Topo) (*topo.Topo, *mem.Slow) {
 
 // stall keeps a link from responding for long enough that a lock expires.
 func stall(link *mem.Slow, d time.Duration) {
-	link.SetDelay(time.Hour)
+	link.SetDelay(30 * time.Second)
 	settle(d)
 	link.SetDelay(0)
 }
