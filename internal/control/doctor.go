@@ -193,7 +193,7 @@ func serverVersion(flavor, text string) string {
 
 // checkSchemas compares the schemas of the reachable shards of each sharded keyspace.
 func (s *Server) checkSchemas(ctx context.Context, f *doctor.Findings, status *controlv1.GetStatusResponse) {
-	ctx, cancel := context.WithTimeout(ctx, schema.ReadTimeout)
+	ctx, cancel := s.Topo.WithTimeout(ctx, schema.ReadTimeout, 8)
 	defer cancel()
 	vschemas, err := s.Topo.CompileVSchemas(ctx)
 	if err != nil || status.Topology != nil {

@@ -4,8 +4,13 @@ import (
 	"context"
 	"errors"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
+
+// MaxConcurrentReads limits the requests that one operation sends to the store at once.
+const MaxConcurrentReads = 32
 
 // VSchemaInputs reads the vschema and the serving shards of every keyspace.
 func (t *Topo) VSchemaInputs(ctx context.Context) (map[string]vschema.Input, error) {
@@ -13,23 +18,35 @@ func (t *Topo) VSchemaInputs(ctx context.Context) (map[string]vschema.Input, err
 	if err != nil {
 		return nil, err
 	}
-	out := make(map[string]vschema.Input, len(names))
-	for _, name := range names {
-		rec, _, err := t.VSchema(ctx, name)
-		if err != nil && !errors.Is(err, ErrNotFound) {
-			return nil, err
-		}
-		shards, err := t.Shards(ctx, name)
-		if err != nil {
-			return nil, err
-		}
-		in := vschema.Input{JSON: rec.GetJson()}
-		for _, shard := range shards {
-			if shard.GetServing() {
-				in.Shards = append(in.Shards, shard.GetName())
+	inputs := make([]vschema.Input, len(names))
+	// The reads are concurrent, so that their time does not grow with the number of keyspaces.
+	var reads errgroup.Group
+	reads.SetLimit(MaxConcurrentReads)
+	for i, name := range names {
+		reads.Go(func() error {
+			rec, _, err := t.VSchema(ctx, name)
+			if errors.Is(err, ErrNotFound) {
+				return nil
 			}
-		}
-		out[name] = in
+			inputs[i].JSON = rec.GetJson()
+			return err
+		})
+		reads.Go(func() error {
+			shards, err := t.Shards(ctx, name)
+			for _, shard := range shards {
+				if shard.GetServing() {
+					inputs[i].Shards = append(inputs[i].Shards, shard.GetName())
+				}
+			}
+			return err
+		})
+	}
+	if err := reads.Wait(); err != nil {
+		return nil, err
+	}
+	out := make(map[string]vschema.Input, len(names))
+	for i, name := range names {
+		out[name] = inputs[i]
 	}
 	return out, nil
 }

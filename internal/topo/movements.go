@@ -7,7 +7,7 @@ import (
 	"maps"
 	"slices"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 )
 
 // Movement returns a workflow's data movement record and its revision, or ErrNotFound.
@@ -81,6 +81,24 @@ func (t *Topo) CreateMovement(ctx context.Context, rec *reshardv1.Movement, sinc
 		return fmt.Errorf("create movement record of %s: %w", rec.GetWorkflow(), err)
 	}
 	return nil
+}
+
+// RetryCreate calls create with the result of LastMovementRevision. It does so again if create
+// returns ErrConflict because another movement or schema change was created first. Of the workflows
+// that start together, each round admits one, so a fixed number of attempts would fail the others.
+func (t *Topo) RetryCreate(ctx context.Context, create func(since int64) error) error {
+	since, err := t.LastMovementRevision(ctx)
+	for err == nil {
+		result := create(since)
+		if !errors.Is(result, ErrConflict) {
+			return result
+		}
+		previous := since
+		if since, err = t.LastMovementRevision(ctx); err == nil && since == previous {
+			return result // another condition failed
+		}
+	}
+	return err
 }
 
 // UpdateMovement applies fn to a movement record and writes it, retrying on conflict. Nothing is

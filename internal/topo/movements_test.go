@@ -2,14 +2,15 @@ package topo_test
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"testing"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // TestMovements checks that CreateMovement detects concurrent creation, and that a record is
@@ -51,4 +52,22 @@ func TestMovements(t *testing.T) {
 		list[0].GetPendingCleanups()[0].GetShard() != "80-" {
 		t.Errorf("remaining movements: %v (%v)", list, err)
 	}
+}
+
+func TestRetryCreateOutlastsCompetitors(t *testing.T) {
+	tp, _ := newTopo(t)
+	create := func(name string, since int64) error {
+		return tp.CreateMovement(t.Context(), &reshardv1.Movement{Workflow: &name}, since)
+	}
+	competitors := 0
+	must(t, tp.RetryCreate(t.Context(), func(since int64) error {
+		if competitors < 20 {
+			competitors++
+			must(t, create(fmt.Sprint("shop.other", competitors), since))
+		}
+		return create("shop.late", since)
+	}))
+	// A conflict with another cause is not retried.
+	wantErr(t, tp.RetryCreate(t.Context(), func(since int64) error { return create("shop.late", since) }),
+		topo.ErrConflict)
 }

@@ -85,12 +85,12 @@ func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	// CreateMovement fails if a movement is created after this revision, which the checks below
-	// would miss.
-	since, err := j.Topo.LastMovementRevision(ctx)
-	if err != nil {
-		return err
-	}
+	return j.Topo.RetryCreate(ctx, func(since int64) error { return j.createMovement(ctx, w, m, since) })
+}
+
+// createMovement stores m unless it conflicts with another workflow. The write fails if a movement
+// was created after the revision since, which the checks may have missed.
+func (j *Job) createMovement(ctx context.Context, w *run.Work, m *reshardv1.Movement, since int64) error {
 	all, err := j.Topo.Movements(ctx)
 	if err != nil {
 		return err

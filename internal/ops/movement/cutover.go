@@ -35,8 +35,8 @@ const (
 
 const (
 	// stopWritesTimeout and finalCatchUpTimeout bound how long writes are buffered without progress
-	// before the cutover is rolled back. Stopping writes is attempted stopWritesAttempts times, because a
-	// cross-shard commit may be in flight.
+	// before the cutover is rolled back. Stopping writes is attempted stopWritesAttempts times,
+	// because a cross-shard commit may be in flight.
 	stopWritesTimeout, finalCatchUpTimeout, stopWritesAttempts = 3 * time.Second, 3 * time.Second, 4
 	// maxStopStepTime limits an attempt of either step that keeps making progress.
 	maxStopStepTime = time.Minute
@@ -47,8 +47,8 @@ const (
 	// PerShardTimeout is added to the timeout for stopping writes, once for each shard involved.
 	PerShardTimeout = 50 * time.Millisecond
 	// writeStopValidity is how long writes stay stopped even without the shard locks, measured from
-	// the start of stopWrites. Agents resume writes on their own, but not within 7 s. It matters only
-	// if there are too many locks to compare in the transaction that switches traffic.
+	// the start of stopWrites. Agents resume writes on their own, but not within 7 s. It matters
+	// only if there are too many locks to compare in the transaction that switches traffic.
 	writeStopValidity = 5 * time.Second
 	// resumeWritesTimeout limits the attempts to resume writes on unreachable sources. Their agents
 	// resume writes later on their own.

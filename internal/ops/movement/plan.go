@@ -8,10 +8,13 @@ import (
 	"slices"
 	"strings"
 
+	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
@@ -22,9 +25,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 )
 
 // diskSpaceFactor is the free space that the targets need, relative to the data size on the
@@ -38,11 +38,20 @@ const mergeDiskSpaceFactor = 2
 // Primaries returns the primaries of the named shards. It fails unless every shard has the given
 // serving state.
 func (d Deps) Primaries(ctx context.Context, keyspace string, names []string, serving bool) ([]*Primary, error) {
-	var out []*Primary
-	for _, n := range names {
-		p, err := FindPrimary(ctx, d.Topo, keyspace, n)
-		if err != nil {
-			return nil, err
+	out := make([]*Primary, len(names))
+	errs := make([]error, len(names))
+	var reads errgroup.Group
+	reads.SetLimit(topo.MaxConcurrentReads)
+	for i, name := range names {
+		reads.Go(func() error {
+			out[i], errs[i] = FindPrimary(ctx, d.Topo, keyspace, name)
+			return nil
+		})
+	}
+	_ = reads.Wait() // the errors are reported in the order of the shards
+	for i, p := range out {
+		if errs[i] != nil {
+			return nil, errs[i]
 		}
 		if p.Shard.GetServing() != serving {
 			problem := "is not serving"
@@ -51,7 +60,6 @@ func (d Deps) Primaries(ctx context.Context, keyspace string, names []string, se
 			}
 			return nil, run.Permanent(errcode.New(errcode.RefusedByState, p.Path()+" "+problem))
 		}
-		out = append(out, p)
 	}
 	return out, nil
 }

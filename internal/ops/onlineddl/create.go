@@ -158,24 +158,22 @@ func (j *job) checkMovements(ctx context.Context, c shadow.Change) error {
 }
 
 func (j *job) register(ctx context.Context, w *run.Work) error {
-	since, err := j.Topo.LastMovementRevision(ctx)
-	if err != nil {
-		return err
-	}
 	if _, err := j.change(ctx); !run.IsPermanent(err) {
 		return err // an earlier attempt has succeeded, or etcd is unreachable
 	}
-	c, err := j.plan(ctx)
-	if err == nil {
-		err = j.checkMovements(ctx, c)
-	}
-	if err != nil {
-		return err
-	}
-	return w.Act(ctx, j.ID, fmt.Sprintf("alter table %s (shards: %d)", c.GetTable(), len(c.GetShards())),
-		func(ctx context.Context) error {
-			return j.Topo.CreateSchemaChange(ctx, c.SchemaChange, since, w.Fence()...)
-		})
+	return j.Topo.RetryCreate(ctx, func(since int64) error {
+		c, err := j.plan(ctx)
+		if err == nil {
+			err = j.checkMovements(ctx, c)
+		}
+		if err != nil {
+			return err
+		}
+		return w.Act(ctx, j.ID, fmt.Sprintf("alter table %s (shards: %d)", c.GetTable(), len(c.GetShards())),
+			func(ctx context.Context) error {
+				return j.Topo.CreateSchemaChange(ctx, c.SchemaChange, since, w.Fence()...)
+			})
+	})
 }
 
 // createShadows chooses one method for all shards, and starts the streams.

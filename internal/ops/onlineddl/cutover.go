@@ -28,9 +28,9 @@ const (
 	announceTimeout = 500 * time.Millisecond
 	// attemptRequests and announceRequests are the numbers of consecutive etcd requests in an
 	// attempt and in an announcement.
-	attemptRequests, announceRequests = 30, 5
-	// maxAnnounceTime is the longest that an announcement may delay writes. Gateways buffer them for
-	// only 5 s after the last one.
+	attemptRequests, announceRequests = 60, 5
+	// maxAnnounceTime is the longest that an announcement may delay writes. Gateways buffer them
+	// for only 5 s after the last one.
 	maxAnnounceTime = 2 * time.Second
 	// transactionGrace lets short transactions finish after the gateways have begun to buffer new
 	// ones.

@@ -67,7 +67,7 @@ func (c Client) CheckPlacement(
 	}
 	var loaded []*catalog.Keyspace
 	for k := range related {
-		limited, cancel := context.WithTimeout(ctx, ReadTimeout)
+		limited, cancel := c.Topo.WithTimeout(ctx, ReadTimeout, 8)
 		schema, err := c.ReadCatalog(limited, k.Name, servingShardNames(k)...)
 		cancel()
 		switch {

@@ -128,7 +128,9 @@ func (r *Runner) driveOperation(ctx context.Context, at topo.WorkflowEntry, log 
 
 // lockStep acquires the step's missing locks in order and releases the step locks it does not need.
 // The returned context is canceled if any of them is lost.
-func (d *driver) lockStep(ctx context.Context, step Step, held *acquisition) (context.Context, context.CancelFunc, error) {
+func (d *driver) lockStep(
+	ctx context.Context, step Step, held *acquisition,
+) (context.Context, context.CancelFunc, error) {
 	d.unlockSteps(step.Locks...)
 	wait, cancel := d.r.cfg.Topo.WithTimeout(ctx, lockWait, requestsPerLock*len(step.Locks))
 	defer cancel()

@@ -225,8 +225,8 @@ func (j *job) advanceAutoIncrements(
 			return j.eachTable(ctx, p, behind, maxConcurrentTables,
 				func(ctx context.Context, conn *client.Conn, name string) error {
 					defer w.Progress()
-					// A session that waits for the metadata lock blocks all other users of the table,
-					// so keep the wait short.
+					// A session that waits for the metadata lock blocks all other users of the
+					// table, so keep the wait short.
 					for _, sql := range []string{
 						"SET SESSION lock_wait_timeout = 1", fmt.Sprintf("ALTER TABLE %s.%s AUTO_INCREMENT = %d",
 							value.Ident(database), value.Ident(name), last[name]+1),
