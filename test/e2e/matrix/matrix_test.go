@@ -1,7 +1,10 @@
 package matrix
 
 import (
+	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -10,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -57,6 +61,38 @@ func TestMatrixCoversTestedSeries(t *testing.T) {
 		}
 		if !strings.Contains(string(readme), series) {
 			t.Errorf("README.md does not list %s", series)
+		}
+	}
+}
+
+// TestUntestedVersionWarns starts a cluster on a MariaDB that reports the version of an untested
+// series.
+func TestUntestedVersionWarns(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	const version, warning = "10.10.7-MariaDB", "not tested with MariaDB 10.10"
+	genuine := testedBinary(t, "mariadb-10.11")
+	installDB, err := genuine.Tool("mariadb-install-db")
+	must(t, err)
+	bin := filepath.Join(servers.TempDir(t), "bin")
+	must(t, os.Mkdir(bin, 0o700))
+	for name, script := range map[string]string{
+		"mariadbd": fmt.Sprintf(`[ "$1" != --version ] || exec echo Ver %s; exec %s "$@" --version=%[1]s`,
+			version, genuine.Path),
+		"mariadb-install-db": fmt.Sprintf(`exec %s "$@"`, installDB),
+	} {
+		must(t, os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700))
+	}
+	c := cluster.Start(t, cluster.Options{
+		Server: filepath.Join(bin, "mariadbd"), Args: []string{"--shards=-", "--replicas", "0"},
+	})
+	up, err := exec.CommandContext(t.Context(), c.Bin, "up", "--detach", "--dir", c.Dir).CombinedOutput()
+	must(t, err)
+	log, err := os.ReadFile(filepath.Join(c.Dir, "logs", "tablet-zone1-101.log"))
+	must(t, err)
+	doctor, _ := c.Try("doctor") // other findings may set the exit status
+	for source, text := range map[string]string{"up": string(up), "the agent": string(log), "doctor": doctor} {
+		if !strings.Contains(text, warning) {
+			t.Errorf("%s gives no warning:\n%s", source, text)
 		}
 	}
 }
