@@ -17,5 +17,11 @@ scripts:
   postinstall: postinstall.sh
   preremove: preremove.sh
 overrides:
-  deb: {depends: [passwd]}
-  rpm: {depends: [shadow-utils]}
+  # Clones and backups of MariaDB need mariadb-backup. A host with MySQL must not get it, because
+  # the packages that it depends on conflict with MySQL's.
+  deb:
+    depends: [passwd]
+    recommends: ["mariadb-backup | mysql-server-core | mysql-server-core-8.0 | mysql-community-server-core"]
+  rpm:
+    depends: [shadow-utils]
+    recommends: ["(mariadb-backup if mariadb-server)"]

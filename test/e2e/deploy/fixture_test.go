@@ -21,7 +21,8 @@ import (
 
 const repo, hangGuard = "../../..", 3 * time.Minute
 
-// fixture is three hosts and a workstation. Each has a private copy of /etc, /usr and /var.
+// fixture is three hosts and a workstation. Each has a private copy of /etc, /usr and /var, and
+// all share /mnt/backups.
 type fixture struct {
 	t           *testing.T
 	dir         string
@@ -48,6 +49,8 @@ func newFixture(t *testing.T, flavor, bin string) *fixture {
 		"$POOL", "128MiB", // the hosts share one machine's memory
 		"10.0.0.", strings.TrimSuffix(fx.hosts[0].Addr().String(), "1"),
 		"/usr/sbin/mysqld", servers.Binary(t, flavor))
+	backups := filepath.Join(fx.dir, "backups")
+	must(t, os.Mkdir(backups, 0o755))
 	for _, h := range network.Others() {
 		must(t, os.MkdirAll(fx.home(h)+"/.disk", 0o700))
 		h.MountDisk(fx.home(h)+"/.disk", 4<<30)
@@ -56,6 +59,9 @@ func newFixture(t *testing.T, flavor, bin string) *fixture {
 			mount -t overlay -o lowerdir=/$d,upperdir=$HOME/.disk/$d,workdir=$HOME/.disk/$d.work overlay /$d
 		done
 		mount -t tmpfs run /run
+		mount -t tmpfs mnt /mnt
+		mkdir /mnt/backups
+		mount --bind `+backups+` /mnt/backups
 		install `+fx.abs("testdata")+`/{scp,systemctl} /usr/local/bin`)
 	}
 	fx.run(fx.workstation, "ln -sf "+bin+" /usr/local/bin/pelorus")

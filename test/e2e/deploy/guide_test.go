@@ -93,12 +93,17 @@ func (fx *fixture) checkInstallation() {
 		for secret in /etc/pelorus/{credentials.yaml,certs/{topo,control,tablet}-key.pem} /var/lib/pelorus; do
 			setpriv --reuid pelorus-gateway --regid pelorus-gateway --init-groups test -e $secret -a ! -r $secret
 		done
+		dpkg-deb --field pelorus_*.deb Recommends | grep ^mariadb-backup
 		dpkg -i pelorus_*.deb
-		systemctl restart pelorus-tablet
+		(umask 077; echo AWS_ACCESS_KEY_ID=key >/etc/pelorus/backup.env)
+		systemctl restart pelorus-tablet pelorus-control
 		export server`)
 	fx.awaitHealthy()
 	fx.run(h, `test $server = $(cat /var/lib/pelorus/tablet/server/mysqld.pid)`)
-	fx.wantNoRecovery(1)
+	fx.run(h, `for role in tablet control; do
+		until grep -qa AWS_ACCESS_KEY_ID=key /proc/$(cat /run/pelorus-$role.pid)/environ; do sleep 0.1; done
+	done`)
+	fx.wantNoRecovery(3) // the election, the backup and its verification
 }
 
 // checkWrongSetups breaks the configuration of a replica's host and restores it.
