@@ -301,8 +301,8 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		a.srv, err = mysqld.New(ctx, mysqld.Config{
 			Dir: filepath.Join(cfg.Dir, "server"), Binary: cfg.ServerBinary, Port: cfg.ServerPort, Bind: cfg.ServerBind,
 			ServerID: uid, ReportHost: cfg.Host, BufferPoolBytes: cfg.BufferPoolBytes,
-			PerformanceSchema: cfg.PerformanceSchema,
-			Extra:             slices.Concat(a.serverTLS.Options(), cfg.ServerOptions, cfg.backupOptions()),
+			PerformanceSchema: cfg.PerformanceSchema, MaxBinlogBytes: cfg.MaxBinlogBytes,
+			Extra: slices.Concat(a.serverTLS.Options(), cfg.ServerOptions, cfg.backupOptions()),
 		})
 		if err != nil {
 			return nil, err
@@ -325,6 +325,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 	a.watchdog = a.newWatchdog(dbConfig)
 	a.fitness = a.newFitness()
 	a.events = a.newEvents()
+	a.binlogs = a.newBinlogs()
 	a.metrics = health.NewMetrics(a.registry, cfg.Alias, cfg.Keyspace, cfg.Shard)
 	return a, nil
 }

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/agent/binlogs"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -62,6 +63,9 @@ type Config struct {
 	ServerBind string
 	// BufferPoolBytes is the size of the InnoDB buffer pool.
 	BufferPoolBytes int64
+	// MaxBinlogBytes limits the server's max_binlog_size, whatever ServerOptions or the owner of an
+	// adopted server have set. 0 leaves the setting alone.
+	MaxBinlogBytes int64
 	// PerformanceSchema turns the server's instrumentation on; it costs about 100 MB on MySQL.
 	PerformanceSchema bool
 	// ServerOptions are additional lines for the server's option file. They override the agent's
@@ -98,7 +102,7 @@ func DefaultConfig() Config {
 		Type: "replica", Listen: "127.0.0.1:15100", Host: "127.0.0.1",
 		ServerPort: 16000, ServerBind: "127.0.0.1", BufferPoolBytes: 128 << 20,
 		Lease: leadership.LeaseTTL, HeartbeatInterval: time.Second, StatusInterval: 500 * time.Millisecond,
-		ReconcileInterval: time.Second, MinFreeBytes: 256 << 20,
+		ReconcileInterval: time.Second, MinFreeBytes: 256 << 20, MaxBinlogBytes: binlogs.DefaultFileBytes,
 	}
 }
 
@@ -127,6 +131,8 @@ func (c *Config) Validate() error {
 	bad(!filepath.IsAbs(c.Dir), "directory %q must be an absolute path", c.Dir)
 	_, _, err = net.SplitHostPort(c.Listen)
 	bad(err != nil, "listen address %q must be HOST:PORT", c.Listen)
+	bad(c.MaxBinlogBytes != 0 && c.MaxBinlogBytes < binlogs.MinFileBytes,
+		"the maximum binlog size must be 0 or at least %d bytes", binlogs.MinFileBytes)
 	bad(c.Host == "", "host is required: other nodes use it to reach this tablet")
 	bad(len(c.Etcd) == 0, "at least one etcd endpoint is required")
 	bad(c.Credentials == "", "a credentials file is required")

@@ -349,6 +349,12 @@ func (s *service) Demote(
 	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
 	}
+	planned := req.Msg.GetDrain().AsDuration() > 0
+	if planned {
+		if err := a.endLargeTransactions(ctx); err != nil {
+			return nil, toRPCError(err)
+		}
+	}
 	a.demoting.Add(1)
 	defer func() { a.demoting.Add(-1); a.triggerReconcile() }()
 	if err := a.persistDemotion(ctx, term); err != nil {
@@ -365,6 +371,9 @@ func (s *service) Demote(
 		a.redo.Stop()
 		a.awaitEventWrites(ctx)
 		if out, err = rp.Demote(ctx, req.Msg.GetDrain().AsDuration()); err != nil {
+			if !planned {
+				a.resignBehindRollback(ctx, rp)
+			}
 			return err
 		}
 		if req.Msg.GetDeferReplication() {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/archiver"
 	"github.com/pelorusdb/pelorus/internal/agent/backups"
+	"github.com/pelorusdb/pelorus/internal/agent/binlogs"
 	"github.com/pelorusdb/pelorus/internal/agent/definitions"
 	"github.com/pelorusdb/pelorus/internal/agent/events"
 	"github.com/pelorusdb/pelorus/internal/agent/fitness"
@@ -34,6 +35,7 @@ type services struct {
 	hostMonitor *health.HostMonitor
 	fitness     *fitness.Monitor
 	events      *events.Manager
+	binlogs     *binlogs.Manager
 	watchdog    *watchdog.Watchdog
 }
 
@@ -49,6 +51,7 @@ func (a *Agent) backgroundTasks() []func(context.Context) {
 		func(ctx context.Context) { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate) },
 		// These work on the server's data.
 		a.accountsLoop, a.events.Run, a.redo.Run, a.streamer.Run, a.definitions.Run, a.backups.Run,
+		a.binlogs.Run,
 	}
 	if a.archiver != nil {
 		tasks = append(tasks, a.archiver.Run)

@@ -35,6 +35,8 @@ func (a *app) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 		f.StringVar(&cfg.ServerBind, "server-bind", cfg.ServerBind, "address that the MySQL server listens on")
 		f.Var(newSizeValue(&cfg.BufferPoolBytes), "buffer-pool-bytes",
 			"size of the InnoDB buffer pool")
+		f.Var(newSizeValue(&cfg.MaxBinlogBytes), "max-binlog-bytes",
+			"upper limit of the server's max_binlog_size; larger files prolong a failover (0: no limit)")
 		f.BoolVar(&cfg.PerformanceSchema, "performance-schema", cfg.PerformanceSchema,
 			"enable the Performance Schema's instruments on the MySQL server")
 		f.StringArrayVar(&cfg.ServerOptions, "server-option", cfg.ServerOptions,

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
 	"syscall"
 	"time"
@@ -20,6 +21,9 @@ type fault struct {
 	// inject applies the fault to the first shard and returns a function that reverts it. Both may
 	// block.
 	inject func(*siteFixture) (restore func())
+	// prepare, if set, runs before each injection and does not count as downtime. Its result is
+	// called once writes have resumed.
+	prepare func(*siteFixture) (release func())
 	// wantNewPrimary requires a different primary after the fault. If it is false, the primary must
 	// not change.
 	wantNewPrimary bool
@@ -49,6 +53,14 @@ type fault struct {
 
 var faults = []fault{
 	{name: "planned", inject: plannedReparent, wantNewPrimary: true, target: "0.1 s, 0.4 s"},
+	{
+		name: "planned_large_write", prepare: startLargeWrite, inject: plannedReparent, wantNewPrimary: true,
+		target: "0.1 s, 0.4 s", long: true, maxRounds: 2,
+	},
+	{
+		name: "emergency_large_write", prepare: startLargeWrite, inject: emergencyReparent, wantNewPrimary: true,
+		maxUnknown: math.MaxInt, target: "detection time: 3 s and a lease grant", long: true, maxRounds: 2,
+	},
 	{name: "agent_killed", inject: killAgent, wantNoDowntime: true},
 	{name: "agent_dead", inject: agentDead, wantNewPrimary: true, wantNoDowntime: true, long: true, maxRounds: 2},
 	{

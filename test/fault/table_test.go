@@ -32,7 +32,10 @@ func TestTable(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			runFaults(t, site.Options{Flavor: flavor, Controls: controls, Gateways: 2}, selectedFaults(t))
+			o := site.Options{Flavor: flavor, Controls: controls, Gateways: 2}
+			// This has a cluster of its own, which is gone before the next one starts.
+			t.Run("aged", func(t *testing.T) { runAged(t, o) })
+			runFaults(t, o, selectedFaults(t))
 		})
 	}
 }
@@ -249,8 +252,8 @@ func (s *siteFixture) startWorkload() {
 	s.load.AddReader(s.DB(1, site.Keyspace), "a reader through another gateway")
 }
 
-// runFault runs all rounds of a fault.
-func (s *siteFixture) runFault(f fault) {
+// runFault runs all rounds of a fault and returns their median downtime, or 0 after a failure.
+func (s *siteFixture) runFault(f fault) time.Duration {
 	s.t.Helper()
 	s.startWorkload()
 	n := rounds(s.t)
@@ -269,10 +272,11 @@ func (s *siteFixture) runFault(f fault) {
 	for range n {
 		s.runRound(f, &stats)
 		if s.t.Failed() {
-			return
+			return 0
 		}
 	}
 	s.load.Stop()
+	return slices.Sorted(slices.Values(stats.gaps))[n/2]
 }
 
 // runRound injects a fault once and waits until the cluster is healthy again.
@@ -287,6 +291,10 @@ func (s *siteFixture) runRound(f fault, stats *faultStats) {
 	if f.directWrites {
 		check = s.startDirectWriter(before.Primary).check
 	}
+	release := func() {}
+	if f.prepare != nil {
+		release = f.prepare(s)
+	}
 	s.waitWrites()
 	// The one-second lease and status timers started with the previous fault. Without jitter, every
 	// fault would hit the same phase of those timers.
@@ -298,6 +306,7 @@ func (s *siteFixture) runRound(f fault, stats *faultStats) {
 	duringFault := s.load.StatsSince(injectedAt)
 	restoredAt := time.Now()
 	restore()
+	release()
 	after, err := s.PrimaryTerm(s.shard())
 	if err != nil {
 		s.t.Fatal(err)

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
@@ -50,8 +51,9 @@ type Config struct {
 	Shard func() (rec *topov1.Shard, primary bool)
 	// Dial opens an administrative connection to the local server.
 	Dial func(ctx context.Context) (*client.Conn, error)
-	// DataDir holds the binlogs. Retention is their minimum age at a purge; 0 keeps them.
-	DataDir   string
+	// DB is the agent's pool of such connections.
+	DB *dba.DB
+	// Retention is the minimum age of binlogs at a purge; 0 keeps them.
 	Retention time.Duration
 	Log       *slog.Logger
 }

@@ -2,16 +2,13 @@ package archiver
 
 import (
 	"context"
-	"fmt"
-	"os"
-	"path/filepath"
+	"io/fs"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/agent/binlogs"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
-	"github.com/pelorusdb/pelorus/internal/mysql/binlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -51,40 +48,24 @@ func (a *Archiver) purge(ctx context.Context) error {
 		a.cfg.Retention == 0 || shard == nil {
 		return err
 	}
-	_, files, err := conn.QueryAll(ctx, "SHOW BINARY LOGS")
+	files, err := binlogs.List(ctx, a.cfg.DB)
 	if err != nil {
 		return err
 	}
 	var archived gtid.Position
-	keep := ""
-	for i := 1; i < len(files); i++ {
-		info, err := os.Stat(filepath.Join(a.cfg.DataDir, files[i-1][0].String()))
-		if err != nil || time.Since(info.ModTime()) < a.cfg.Retention {
-			break
+	return files.Purge(ctx, a.cfg.DB, func(file fs.FileInfo, end gtid.Position) (_ bool, err error) {
+		if time.Since(file.ModTime()) < a.cfg.Retention {
+			return false, nil
 		}
 		if !archived.Known() {
-			if archived, err = a.archivedPosition(ctx, shard); err != nil {
-				return err
-			}
+			archived, err = a.ArchivedPosition(ctx, shard)
 		}
-		// A file ends at the position with which the next one begins.
-		end, err := startOf(filepath.Join(a.cfg.DataDir, files[i][0].String()), conn.IsMariaDB())
-		if err != nil {
-			return err
-		}
-		if !backup.Covers(archived, end) {
-			break
-		}
-		keep = files[i][0].String()
-	}
-	if keep != "" {
-		_, err = conn.Exec(ctx, "PURGE BINARY LOGS TO "+value.String(keep))
-	}
-	return err
+		return backup.Covers(archived, end), err
+	})
 }
 
-// archivedPosition reads the end of the shard's archive. It is unknown if the archive is empty.
-func (a *Archiver) archivedPosition(ctx context.Context, shard *topov1.Shard) (gtid.Position, error) {
+// ArchivedPosition reads the end of the shard's archive. It is unknown if the archive is empty.
+func (a *Archiver) ArchivedPosition(ctx context.Context, shard *topov1.Shard) (gtid.Position, error) {
 	archive, err := a.cfg.Archive()
 	if err != nil {
 		return gtid.Position{}, err
@@ -99,25 +80,4 @@ func (a *Archiver) archivedPosition(ctx context.Context, shard *topov1.Shard) (g
 		return gtid.Position{}, err
 	}
 	return backup.ParsePosition(s.GetFlavor(), s.GetTo())
-}
-
-// startOf returns the GTID position before a binlog file.
-func startOf(path string, mariaDB bool) (gtid.Position, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return gtid.Position{}, err
-	}
-	defer f.Close()
-	head, err := binlog.ReadHead(f)
-	if err != nil {
-		return gtid.Position{}, fmt.Errorf("read %s: %w", path, err)
-	}
-	if !mariaDB {
-		return gtid.FromSet(head.Before), nil
-	}
-	var domains gtid.Domains
-	for _, t := range head.State { // the newest of each domain is last
-		domains = domains.Add(t)
-	}
-	return gtid.FromDomains(domains), nil
 }

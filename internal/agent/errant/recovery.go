@@ -1,6 +1,7 @@
 package errant
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -30,9 +31,9 @@ import (
 // reuses the truncated GTIDs.
 
 const (
-	// preservedBinlogs is how many of the newest binlogs are copied. Commits that were waiting
-	// during a rotation are in the previous file.
-	preservedBinlogs = 2
+	// preservedBinlogs is how many of the newest binlogs are copied. Two commit groups can be
+	// waiting for an ACK, and each of them can have filled a file.
+	preservedBinlogs = 3
 	// maxTailTransactions is how many trailing transactions are copied if the disk has no room for
 	// whole binlogs. Each client or applier has at most one uncommitted transaction, and the
 	// default connection limit is 1,000.
@@ -76,9 +77,10 @@ func (s *Store) PreserveBinlogs(logs Binlogs) error {
 		return fmt.Errorf("create the errant transaction directory: %w", err)
 	}
 	files = files[max(0, len(files)-preservedBinlogs):]
-	if _, err := readHead(files[0]); errors.Is(err, binlog.ErrEncrypted) { // encryption was on until the last start
-		files = files[1:]
-	}
+	files = slices.DeleteFunc(files, func(file string) bool {
+		_, err := readHead(file)
+		return errors.Is(err, binlog.ErrEncrypted) // encryption was on until the last start
+	})
 	before, err := s.Pending()
 	if err != nil {
 		return err
@@ -323,7 +325,8 @@ func (l Binlogs) findTruncated(dir string, primary Primary) (Found, error) {
 	if err != nil {
 		return found, fmt.Errorf("list preserved binlogs: %w", err)
 	}
-	slices.Sort(copies)
+	// The number of a binlog gains a digit after 999999.
+	slices.SortFunc(copies, func(a, b string) int { return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b)) })
 	truncated := false
 	for _, preserved := range copies {
 		before, err := os.Stat(preserved)

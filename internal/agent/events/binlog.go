@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -12,11 +13,13 @@ import (
 )
 
 const (
-	// maxScanFiles and scanTimeout limit a search of the binlog.
-	maxScanFiles = 4
+	// maxScanBytes and scanTimeout limit a search of the binlog.
+	maxScanBytes = 4 << 30
 	scanTimeout  = 10 * time.Minute
 	// pageEvents is the number of binlog events per query. MariaDB blocks commits during the query.
 	pageEvents = 500
+	// maxFiles bounds the list of binlog files, whose newest come last.
+	maxFiles = 1 << 20
 	// maxStatements limits the statements that are kept of one file. The newest are kept.
 	maxStatements = 100_000
 )
@@ -26,12 +29,22 @@ const (
 func traceBinlog(ctx context.Context, db *dba.DB, traces []*trace) error {
 	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
 	defer cancel()
-	files, err := db.Query(ctx, "SHOW BINARY LOGS")
+	var files *dba.Result
+	err := db.Session(ctx, func(c *dba.Conn) (err error) {
+		files, err = c.Query(ctx, "SHOW BINARY LOGS", maxFiles)
+		return err
+	})
 	if err != nil {
 		return err
 	}
 	open := func(t *trace) bool { return !t.done }
-	for i := len(files.Rows) - 1; i >= max(0, len(files.Rows)-maxScanFiles) && slices.ContainsFunc(traces, open); i-- {
+	var scanned int64
+	for i := len(files.Rows) - 1; i >= 0 && scanned < maxScanBytes && slices.ContainsFunc(traces, open); i-- {
+		size, err := strconv.ParseInt(files.Text(i, 1), 10, 64)
+		if err != nil {
+			return fmt.Errorf("parse the size of %s: %w", files.Text(i, 0), err)
+		}
+		scanned += size
 		statements, err := readStatements(ctx, db, files.Text(i, 0))
 		if err != nil {
 			return err

@@ -55,6 +55,8 @@ type Config struct {
 	BufferPoolBytes int64
 	// RedoLogBytes is the InnoDB redo log; 0 means 100 MiB.
 	RedoLogBytes int64
+	// MaxBinlogBytes is the size at which the server starts a new binlog file; 0 means its default.
+	MaxBinlogBytes int64
 	// MaxConnections is the server's limit; 0 means 1000.
 	MaxConnections int
 	// PerformanceSchema enables the instrumentation, which uses about 100 MB of memory on MySQL.

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
@@ -82,6 +84,16 @@ func (s *Server) optionLines(uid int) []string {
 	}
 	l = append(l, performanceSchemaOptions(f, c.PerformanceSchema)...)
 	l = append(l, f.ReplicationOptions(applierThreads)...)
+	if c.MaxBinlogBytes > 0 {
+		l = append(l, fmt.Sprintf("max-binlog-size = %d", c.MaxBinlogBytes))
+	}
+	// The relay log of a stopped or slow applier would grow until the disk is full, which crashes
+	// MariaDB. At this limit the receiver pauses instead.
+	var disk unix.Statfs_t
+	if unix.Statfs(c.Dir, &disk) == nil {
+		block := uint64(disk.Bsize)
+		l = append(l, fmt.Sprintf("relay-log-space-limit = %d", relayLogSpace(disk.Bavail*block, disk.Blocks*block)))
+	}
 	if c.ReportHost != "" {
 		l = append(l, "report-host = "+c.ReportHost)
 	}
@@ -99,7 +111,7 @@ func (s *Server) optionLines(uid int) []string {
 		// source to kill its dump thread, which by default takes over two seconds if the source is
 		// unresponsive. Since 11.4, a server without replicas does not purge binlogs by default,
 		// and most servers in a shard have none.
-		l = append(l, "relay-log-recovery = ON", "max-relay-log-size = 64M", "gtid-domain-id = 0",
+		l = append(l, "relay-log-recovery = ON", "max-relay-log-size = 16M", "gtid-domain-id = 0",
 			"loose-feedback = OFF",
 			"symbolic-links = OFF", // DATA DIRECTORY needs no privilege
 			"loose-rpl-semi-sync-slave-kill-conn-timeout = 1", "loose-slave-connections-needed-for-purge = 0")
@@ -117,6 +129,11 @@ func (s *Server) optionLines(uid int) []string {
 	l = append(l, "event-scheduler = OFF")
 	return append(l, slices.DeleteFunc(slices.Clone(c.Extra), startsScheduler.MatchString)...)
 }
+
+// relayLogSpace returns relay_log_space_limit for a disk with the given free and total bytes. It is
+// half of the free space, which leaves room for applying the log. The setting is fixed until the
+// next start, so it is at least a tenth of the disk even if that is nearly full now.
+func relayLogSpace(free, total uint64) uint64 { return max(free/2, total/10) }
 
 // performanceSchemaOptions turns the Performance Schema on or off. MySQL reports lock waits only
 // there, and gateways need them to detect deadlocks. It is therefore left on without instruments

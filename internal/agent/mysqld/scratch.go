@@ -28,7 +28,8 @@ func (s *Server) Scratch(initFile string, bufferPool int64) *Server {
 	cfg.Dir, cfg.ServerID, cfg.RelaxedSync = filepath.Join(s.cfg.Dir, ScratchDir), scratchID, true
 	cfg.Extra = append(slices.DeleteFunc(slices.Clone(cfg.Extra), changesReplay.MatchString),
 		"skip-networking", "skip-log-bin", "performance-schema = OFF", "innodb-flush-log-at-trx-commit = 0",
-		"innodb-buffer-pool-load-at-startup = OFF", "init-file = "+initFile)
+		"innodb-buffer-pool-load-at-startup = OFF", "init-file = "+initFile,
+		"relay-log-space-limit = 0") // it has no receiver to pause
 	if bufferPool > 0 {
 		cfg.Extra = append(cfg.Extra, "innodb-buffer-pool-size = "+strconv.FormatInt(bufferPool, 10))
 	}

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 	"strconv"
+	"sync"
 	"time"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -49,12 +50,20 @@ type Operate func(ctx context.Context, f func(context.Context, *Repl) error) err
 // It also reconnects a MariaDB receiver whose source has gone silent, without waiting for the
 // source. This speeds up a failover, which must stop the receiver. A connected receiver first
 // notifies its source on a second connection, which takes a second if the source is down, while a
-// receiver that is still connecting stops immediately.
+// receiver that is still connecting stops immediately. A source that is searching its binlog is
+// silent too, and is left alone.
 type Reconnector struct {
 	dba     credentials.Login
 	operate Operate
 	log     *slog.Logger
 	lost    chan lostSource
+	// flowed signals that a new connection has delivered its first data.
+	flowed chan struct{}
+	// searched is the Repl whose source was last found searching, or nil. Only Run uses it.
+	searched *Repl
+
+	mu   sync.Mutex
+	flow flowTracker
 }
 
 // lostSource is a source that is unreachable but may return soon. silent means that the receiver
@@ -62,6 +71,8 @@ type Reconnector struct {
 type lostSource struct {
 	addr   string
 	silent bool
+	// unproven is true if the connection has delivered nothing yet, so the source may be searching.
+	unproven bool
 	// received is the receiver's current position.
 	received string
 }
@@ -86,11 +97,14 @@ func (p *idleBackoff) record(received string, now time.Time) {
 
 // NewReconnector creates a Reconnector. It does nothing until Run is called.
 func NewReconnector(dba credentials.Login, operate Operate, log *slog.Logger) *Reconnector {
-	return &Reconnector{dba: dba, operate: operate, log: log, lost: make(chan lostSource, 1)}
+	return &Reconnector{
+		dba: dba, operate: operate, log: log, lost: make(chan lostSource, 1), flowed: make(chan struct{}, 1),
+	}
 }
 
 // Observe checks a replication status for a lost or silent source. p may be nil.
 func (c *Reconnector) Observe(p *tabletv1.ReplicationStatus) {
+	flowing := c.trackFlow(p)
 	silent := p.GetReceiver() == "Yes" && p.GetSilentFor().AsDuration() >= max(receiverIdleTimeout,
 		maxMissedHeartbeats*p.GetHeartbeatPeriod().AsDuration())
 	lost := silent || awaitingRetry(p.GetReceiver(), p.GetLastIoErrno(), p.GetLastIoError())
@@ -102,9 +116,31 @@ func (c *Reconnector) Observe(p *tabletv1.ReplicationStatus) {
 		return
 	}
 	select {
-	case c.lost <- lostSource{address(p.GetSourceHost(), p.GetSourcePort()), silent, p.GetReceived()}:
+	case c.lost <- lostSource{address(p.GetSourceHost(), p.GetSourcePort()), silent, !flowing, p.GetReceived()}:
 	default: // already queued
 	}
+}
+
+// trackFlow reports whether the receiver's current connection has delivered data.
+func (c *Reconnector) trackFlow(p *tabletv1.ReplicationStatus) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	before := c.flow.flowing
+	c.flow.observe(p)
+	if c.flow.flowing && !before {
+		select {
+		case c.flowed <- struct{}{}:
+		default: // already queued
+		}
+	}
+	return c.flow.flowing
+}
+
+// forgetFlow records that the receiver has a new connection, which no status may show.
+func (c *Reconnector) forgetFlow() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.flow = flowTracker{}
 }
 
 // awaitingRetry reports whether a receiver is waiting to retry after a network failure. It returns
@@ -131,7 +167,14 @@ func (c *Reconnector) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
+		case <-c.flowed:
+			c.endSearch(ctx)
 		case s := <-c.lost:
+			// A source that has delivered data is not asked. If its host is dead, the question would
+			// delay the reconnect, and with it the failover.
+			if s.silent && s.unproven && c.sourceIsSearching(ctx) {
+				continue
+			}
 			if s.silent && time.Now().Before(backoff.next) {
 				continue
 			}
@@ -142,6 +185,9 @@ func (c *Reconnector) Run(ctx context.Context) {
 			if err != nil && ctx.Err() == nil {
 				c.log.Warn("failed to reconnect the receiver; the server will retry by itself",
 					"source", s.addr, "error", err)
+			}
+			if done {
+				c.forgetFlow()
 			}
 			if s.silent && done {
 				backoff.record(s.received, time.Now())
@@ -155,6 +201,43 @@ func (c *Reconnector) Run(ctx context.Context) {
 			}
 		}
 	}
+}
+
+// sourceIsSearching calls Repl.SourceIsSearching. It does so outside the operation, so that a
+// failover need not wait for a source that does not answer.
+func (c *Reconnector) sourceIsSearching(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, reconnectTimeout)
+	defer cancel()
+	var current *Repl
+	err := c.operate(ctx, func(_ context.Context, r *Repl) error {
+		current = r
+		return nil
+	})
+	if err != nil || current == nil {
+		return false
+	}
+	searching, err := current.SourceIsSearching(ctx)
+	if searching {
+		c.searched = current
+	}
+	if err != nil && ctx.Err() == nil {
+		c.log.Warn("failed to let the receiver wait for its source", "error", err)
+	}
+	return searching
+}
+
+// endSearch restores the receiver's timeout if a search has raised it.
+func (c *Reconnector) endSearch(ctx context.Context) {
+	if c.searched == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, reconnectTimeout)
+	defer cancel()
+	if err := c.searched.RestoreNetTimeout(ctx); err != nil {
+		c.log.Warn("failed to restore the receiver's timeout; the next connection tries again", "error", err)
+		return
+	}
+	c.searched = nil
 }
 
 // waitReachable reports whether the source accepts a login within probeWindow.

@@ -42,9 +42,12 @@ const (
 	// pollInterval is the delay between checks while waiting for a state change. It is short
 	// because applications may be waiting and a check takes under 0.5 ms.
 	pollInterval = 5 * time.Millisecond
-	// applyTimeout is how long a source change waits for the applier. Transactions not applied by
-	// then are fetched again.
+	// applyTimeout is how long a source change waits for an applier that it must not interrupt.
 	applyTimeout = 10 * time.Second
+	// backlogTimeout is how long a change to the shard's primary waits for the applier otherwise.
+	// Transactions not applied by then are fetched again, which is much faster than applying them.
+	// The new primary's commits may be waiting for this replica's ACK.
+	backlogTimeout = 500 * time.Millisecond
 	// historyCheckTimeout is how long a new source gets to catch up with this server.
 	historyCheckTimeout = 5 * time.Second
 	// remoteQueryBudget is the time normally allowed for one query to another server.
@@ -111,6 +114,8 @@ type Repl struct {
 	// idVerifiedStart is one more than the value of Identity.Starts when the server_id was last
 	// verified to be safe.
 	idVerifiedStart atomic.Uint64
+	// usualNetTimeout is the slave_net_timeout to restore after a search, or 0.
+	usualNetTimeout atomic.Int64
 
 	mu              sync.Mutex
 	sourcePassword  string    // the replication password that the server is assumed to have stored
@@ -454,7 +459,7 @@ func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus,
 		}
 		return nil
 	}
-	applies, check := text(rs.Applier) == "Yes", r.checkExecuted
+	applies := text(rs.Applier) == "Yes"
 	if src.Temporary && !applies {
 		return fmt.Errorf(
 			"cannot change the source: the applier is not running, so received transactions would be lost: %w",
@@ -466,21 +471,17 @@ func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus,
 	if err := r.db.Exec(ctx, r.fl.StopReceiver()); err != nil {
 		return fmt.Errorf("stop the receiver: %w", err)
 	}
+	var err error
 	if applies {
-		waitCtx, cancel := context.WithTimeout(ctx, applyTimeout)
-		defer cancel()
-		// A temporary source may lack the unapplied transactions, so they must not be discarded.
-		if err := r.waitApplied(waitCtx, nil); err != nil && (src.Temporary || ctx.Err() != nil) {
-			return err
-		} else if err != nil {
-			check = r.checkReceived // the rest is discarded, so the source must have it
-		}
+		err = r.leaveRelayLog(ctx, src)
+	} else {
+		err = r.checkExecuted(ctx, src)
 	}
-	if err := check(ctx, src); err != nil {
+	if err != nil {
 		return err
 	}
 	// rs was read before the receiver stopped, so its positions are outdated.
-	rs, _, err := r.status(ctx)
+	rs, _, err = r.status(ctx)
 	if err == nil {
 		err = r.persistReceived(rs, false, src.KeepReceiverStopped)
 	}
@@ -491,6 +492,30 @@ func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus,
 		return fmt.Errorf("stop replication: %w", err)
 	}
 	return nil
+}
+
+// leaveRelayLog returns nil once the running applier may be stopped for a change to src, which
+// discards the rest of the relay log. The receiver must be stopped.
+func (r *Repl) leaveRelayLog(ctx context.Context, src Source) error {
+	// A temporary source may lack the unapplied transactions, so they must not be discarded.
+	patience := backlogTimeout
+	if src.Temporary {
+		patience = applyTimeout
+	}
+	err := r.waitApplied(ctx, time.After(patience))
+	switch {
+	case err == nil:
+		return r.checkExecuted(ctx, src)
+	case src.Temporary, ctx.Err() != nil:
+		return err
+	}
+	// The rest is discarded, so the source must have it.
+	if err := r.checkReceived(ctx, src); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
+	defer cancel()
+	return r.awaitLargeTransaction(ctx)
 }
 
 // checkApplierNotBlocked fails while the applier waits for a lock, such as a backup lock. The

@@ -125,9 +125,15 @@ func (s State) save(dir string) error {
 	if err == nil {
 		err = atomicfile.Write(path(dir), b, 0o640)
 	}
+	if isDiskFull(err) {
+		if cause := writeToReserve(dir, b); cause == nil {
+			return nil
+		}
+	}
 	if err != nil {
 		return fmt.Errorf("write the agent's state: %w", err)
 	}
+	ensureReserve(dir)
 	return nil
 }
 
@@ -172,6 +178,7 @@ func Open(dir string) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	ensureReserve(dir)
 	return &Store{save: func(s State) error { return s.save(dir) }, state: s, revokedAt: time.Now()}, nil
 }
 

@@ -3,6 +3,7 @@ package txresolver
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -10,19 +11,33 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
-// MayRunStoredCode reports whether the server has redo records, and the database has triggers or
-// routines. Their definers are subject to read_only, so it must be off during BeforeOpen. Trying
+// storedCodeTimeout limits the search for stored code.
+const storedCodeTimeout = 100 * time.Millisecond
+
+// MayRunStoredCode reports whether the server has redo records, and the database may have triggers
+// or routines. Their definers are subject to read_only, so it must be off during BeforeOpen. Trying
 // the replay first would not do, because a condition handler can swallow the error.
 func MayRunStoredCode(ctx context.Context, db *dba.DB, database string) (bool, error) {
 	res, err := db.Query(ctx, redo.SelectHeaders(1))
-	if err == nil && len(res.Rows) > 0 {
-		res, err = db.Query(ctx, fmt.Sprintf(
-			"SELECT 1 FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = %s "+
-				"UNION ALL SELECT 1 FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = %[1]s LIMIT 1",
-			value.String(database)))
+	if err != nil {
+		return false, fmt.Errorf("look for redo records: %w", err)
+	}
+	if len(res.Rows) == 0 {
+		return false, nil
+	}
+	bounded, cancel := context.WithTimeout(ctx, storedCodeTimeout)
+	defer cancel()
+	res, err = db.Query(bounded, fmt.Sprintf(
+		"SELECT 1 FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = %s "+
+			"UNION ALL SELECT 1 FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = %[1]s LIMIT 1",
+		value.String(database)))
+	// MariaDB lists triggers by visiting every table, while all writes wait. Assuming that there
+	// are some is always safe, and costs only a few statements.
+	if err != nil && bounded.Err() != nil && ctx.Err() == nil {
+		return true, nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("look for redo records and stored code: %w", err)
+		return false, fmt.Errorf("look for stored code: %w", err)
 	}
 	return len(res.Rows) > 0, nil
 }

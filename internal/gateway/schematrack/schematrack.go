@@ -112,6 +112,7 @@ func (t *Tracker) follow(ctx context.Context, wg *sync.WaitGroup, snap *discover
 			}
 			ctx, stop := context.WithCancel(ctx)
 			s := &shard{target: target, stop: stop, wake: make(chan struct{}, 1)}
+			s.reparented = slices.ContainsFunc(before, func(old *shard) bool { return old.target.Name == target.Name })
 			k.shards = append(k.shards, s)
 			wg.Go(func() { t.track(ctx, k, s) })
 		}
@@ -206,6 +207,11 @@ func (t *Tracker) Check(ctx context.Context, u Urgency, keyspaces []string) {
 		defer t.merge(k)
 		for _, s := range k.shards {
 			slow := s.started > s.finished && time.Since(s.startedAt) > timeout
+			// The first round on a new primary reads every table. The statements that were buffered
+			// during the reparent must not wait for that, unless they do not fit the catalog.
+			if u == Precaution && s.reparented && s.finished == 0 {
+				continue
+			}
 			if s.err == nil && !slow && time.Until(s.backlogUntil) < maxBacklog {
 				s.pending.check = true
 				rounds[s] = s.request()

@@ -33,6 +33,8 @@ type shard struct {
 	target *discovery.Shard
 	stop   context.CancelFunc
 	wake   chan struct{}
+	// reparented is true if the shard was tracked under another primary before.
+	reparented bool
 
 	pending           work
 	started, finished uint64

@@ -517,7 +517,7 @@ func (s *analyzer) hasHealthyDisk(t *evidence.Tablet) fact.Truth {
 	sv := t.Status.Server
 	return fact.And(
 		fact.Is(use(s, t.Alias, "server.disk_free_bytes", sv.DiskFreeBytes), func(n uint64) bool {
-			return n >= minCandidateFreeBytes
+			return n >= MinCandidateFreeBytes
 		}),
 		fact.Holds(use(s, t.Alias, "server.disk_read_only", sv.DiskReadOnly)).Not(),
 		fact.Is(use(s, t.Alias, "server.disk_blocked_for", sv.DiskBlockedFor), func(d time.Duration) bool {

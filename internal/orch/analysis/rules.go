@@ -89,9 +89,9 @@ const (
 	// fullDiskBytes is the free space below which a disk counts as full. A server needs a few
 	// megabytes to roll back and become read-only, and MariaDB aborts without them.
 	fullDiskBytes = 32 << 20
-	// minCandidateFreeBytes is the free space that a replica needs to replace a primary whose disk
+	// MinCandidateFreeBytes is the free space that a replica needs to replace a primary whose disk
 	// is full.
-	minCandidateFreeBytes = 8 * fullDiskBytes
+	MinCandidateFreeBytes = 8 * fullDiskBytes
 	// fullDiskStallThreshold is the equivalent for commits on a full disk. It is shorter because
 	// overload is not the cause there.
 	fullDiskStallThreshold = 3 * time.Second

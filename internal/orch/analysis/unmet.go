@@ -66,8 +66,8 @@ func diskState(t *evidence.Tablet) string {
 	switch {
 	case fact.Holds(sv.DiskReadOnly).IsTrue():
 		return "disk read-only"
-	case fact.AtMost(sv.DiskFreeBytes, minCandidateFreeBytes-1).IsTrue():
-		return fmt.Sprintf("less than %d MiB free", minCandidateFreeBytes>>20)
+	case fact.AtMost(sv.DiskFreeBytes, MinCandidateFreeBytes-1).IsTrue():
+		return fmt.Sprintf("less than %d MiB free", MinCandidateFreeBytes>>20)
 	case fact.Above(sv.DiskBlockedFor, MaxHealthyCommitTime).IsTrue():
 		return "disk writes blocked"
 	}

@@ -76,6 +76,9 @@ func PlanEmergency(s Shard, ev Evidence, requested string, force bool) (Plan, er
 	c.dropTooNew(force)
 	c.dropUnfit(requested, force)
 	next, from, err := c.choose(requested, force)
+	if err == nil && requested == "" {
+		next, from = c.avoidFullDisk(next, from)
+	}
 	if err == nil {
 		err = c.checkRecent(cmp.Or(from, next), force)
 	}
@@ -522,8 +525,8 @@ func (c *selection) hasErrant(alias string) bool {
 }
 
 // prefer reports whether a is a better candidate than b. The more advanced position wins. Ties go,
-// in order, to the requested tablet, one that has not lost its data, one whose applier is not
-// stalled, the better promotion rule, the old primary's cell, and the smaller apply backlog.
+// in order, to the requested tablet, one that has not lost its data, the readier one, the
+// better promotion rule, the old primary's cell, and the smaller apply backlog.
 func (c *selection) prefer(a, b, requested, cell string) bool {
 	switch gtid.Compare(c.all[a], c.all[b]) {
 	case gtid.Ahead:
@@ -535,8 +538,8 @@ func (c *selection) prefer(a, b, requested, cell string) bool {
 		if x, y := c.emptied(a), c.emptied(b); x != y {
 			return y
 		}
-		if x, y := c.shard.Tablets[a].applierStalled(), c.shard.Tablets[b].applierStalled(); x != y {
-			return y
+		if order := compareReadiness(c.shard.Tablets[a], c.shard.Tablets[b], c.applied[a], c.applied[b]); order != 0 {
+			return order < 0
 		}
 		if x, y := c.shard.Tablets[a].promotionRank(), c.shard.Tablets[b].promotionRank(); x != y {
 			return x < y

@@ -164,7 +164,7 @@ func (s Shard) reachable(without ...string) []string {
 	return out
 }
 
-// bestSuccessor prefers fit replicas, then those whose applier is not stalled, then the better
+// bestSuccessor prefers fit replicas, then the readier one (see compareReadiness), then the better
 // promotion rule, the primary's cell, the most advanced position and the lowest alias.
 func bestSuccessor(s Shard, force bool) (string, error) {
 	var best string
@@ -198,8 +198,8 @@ func better(a, b Tablet, cell string) bool {
 	if x, y := a.unfit().known(), b.unfit().known(); x != y {
 		return y
 	}
-	if x, y := a.applierStalled(), b.applierStalled(); x != y {
-		return y
+	if order := compareReadiness(a, b, a.Executed(), b.Executed()); order != 0 {
+		return order < 0
 	}
 	if x, y := a.promotionRank(), b.promotionRank(); x != y {
 		return x < y

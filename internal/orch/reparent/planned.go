@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -29,6 +30,8 @@ const (
 	// pendingCommitTimeout is how long the primary's pending commits may take to complete before
 	// the replicas are compared with it.
 	pendingCommitTimeout = 5 * time.Second
+	// shortCatchUp is the duration of a round of catching up after which little is left to apply.
+	shortCatchUp = 250 * time.Millisecond
 	// preattachTimeout limits attaching a replica to the candidate, which is only an optimization.
 	preattachTimeout = 2 * time.Second
 	// pointBackTimeout limits pointing replicas back at the old primary. It is short because an
@@ -144,8 +147,27 @@ func (j *job) catchUpBeforeDemote(ctx context.Context, w *run.Work) error {
 		return waitForPosition(ctx, shard, next, server.GetExecuted())
 	}
 	return w.Act(ctx, next, "catch up with "+old+" while it still accepts writes", func(ctx context.Context) error {
-		return unlessStalled(ctx, shard, []string{old, next}, catchUp)
+		return unlessStalled(ctx, shard, []string{old, next}, func(ctx context.Context) error {
+			return repeatWhileShrinking(ctx, catchUp)
+		})
 	})
+}
+
+// repeatWhileShrinking runs rounds of catching up until one is short, or no shorter than the one
+// before. The primary writes on during a round, and the candidate would otherwise have to apply all
+// of that while clients wait.
+func repeatWhileShrinking(ctx context.Context, round func(context.Context) error) error {
+	for previous := time.Duration(math.MaxInt64); ; {
+		began := time.Now()
+		if err := round(ctx); err != nil {
+			return err
+		}
+		took := time.Since(began)
+		if took < shortCatchUp || took >= previous {
+			return nil
+		}
+		previous = took
+	}
 }
 
 // preattach points one future semi-sync replica at the candidate in advance, because connecting is

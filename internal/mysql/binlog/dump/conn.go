@@ -35,6 +35,8 @@ type dumpConn struct {
 	// resumed is true if this connection continues an earlier one, so the consumer has already seen
 	// the artificial events that start a dump.
 	resumed bool
+	// searching is true until a MariaDB server has found the requested GTID position.
+	searching bool
 }
 
 // openAtGTID starts a dump after cfg.From.
@@ -52,8 +54,13 @@ func openAtGTID(ctx context.Context, conn *client.Conn, cfg Config) (*dumpConn, 
 	if !ok {
 		state := ", @slave_gtid_strict_mode=1, @slave_gtid_ignore_duplicates=0, @slave_connect_state='" +
 			cfg.From.String() + "'"
-		return startDump(ctx, conn, cfg, state, wire.ComBinlogDump,
+		l, err := startDump(ctx, conn, cfg, state, wire.ComBinlogDump,
 			encodeBinlogDump(conn, event.Coordinates{Offset: firstEventOffset}, cfg.ServerID))
+		if err != nil {
+			return nil, err
+		}
+		l.searching = true
+		return l, nil
 	}
 	return startDump(ctx, conn, cfg, "", wire.ComBinlogDumpGTID, encodeBinlogDumpGTID(set, cfg.ServerID))
 }
@@ -172,18 +179,27 @@ func encodeBinlogDumpGTID(set gtid.Set, id uint32) []byte {
 // next returns the next event's bytes, which are valid until the next call.
 func (l *dumpConn) next() ([]byte, event.Origin, error) {
 	for {
-		l.idleTimer.Reset(l.idleTimeout)
+		timeout := l.idleTimeout
+		if l.searching {
+			timeout = max(timeout, searchTimeout)
+		}
+		l.idleTimer.Reset(timeout)
 		p, err := l.packets.Next()
 		l.idleTimer.Stop()
 		switch {
 		case err != nil && l.timedOut.Load():
-			return nil, 0, fmt.Errorf("the server sent nothing for %v: %w", l.idleTimeout, ErrConnectionLost)
+			return nil, 0, fmt.Errorf("the server sent nothing for %v: %w", timeout, ErrConnectionLost)
 		case err != nil:
 			return nil, 0, classify(err)
 		case p[0] != 0:
 			return nil, 0, fmt.Errorf("the server ended the stream: %w", ErrConnectionLost)
 		}
-		if origin, err := l.locator.Advance(p[1:]); err != nil || origin != event.OriginArtificial || !l.resumed {
+		origin, err := l.locator.Advance(p[1:])
+		if err == nil && l.searching {
+			// The events at the start of the file are sent before the search, so they prove nothing.
+			l.searching = origin != event.OriginHeartbeat && event.ParseHeader(p[1:]).Type != event.TypeMariaGTID
+		}
+		if err != nil || origin != event.OriginArtificial || !l.resumed {
 			return p[1:], origin, err
 		}
 	}

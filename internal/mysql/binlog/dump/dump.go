@@ -41,6 +41,9 @@ const (
 	// periods, and for at least minIdleTimeout.
 	maxMissedHeartbeats = 4
 	minIdleTimeout      = 10 * time.Second
+	// searchTimeout replaces that limit while MariaDB looks for the requested position. It reads a
+	// binlog file from its start without sending heartbeats, and a new connection would start over.
+	searchTimeout = 10 * time.Minute
 	// netWriteTimeout is how long, in seconds, the server waits for a slow reader. The server
 	// default is 60.
 	netWriteTimeout = "3600"

@@ -505,3 +505,37 @@ func TestIdleTimeout(t *testing.T) {
 		}
 	})
 }
+
+// TestSilentSearch verifies that a stream outlasts the silence of a MariaDB server that has not yet
+// found its position. A paused server stands in for a long search.
+func TestSilentSearch(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	s := &source{Server: servers.Start(t, servers.MariaDB), t: t}
+	s.conn = s.dial(t)
+	process, err := s.Find()
+	if err != nil {
+		t.Fatal(err)
+	}
+	// The stream gives up after ten seconds without a heartbeat, once it has had one.
+	stream, err := dump.Open(t.Context(), s.dial(t),
+		dump.Config{From: s.position(), ServerID: 7, Heartbeat: 2 * time.Second})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stream.Close()
+	if err := syscall.Kill(process.Pid, syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	resume := func() { _ = syscall.Kill(process.Pid, syscall.SIGCONT) }
+	defer resume()
+	defer time.AfterFunc(12*time.Second, resume).Stop()
+	for {
+		e, err := stream.Next()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, ok := e.Body.(*event.Heartbeat); ok {
+			return
+		}
+	}
+}

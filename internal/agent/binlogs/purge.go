@@ -1,0 +1,175 @@
+package binlogs
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
+const (
+	// The agent purges binlogs before they expire to keep reservedBytes free, or one part in
+	// reservedShare of a small disk. Both are well below the threshold of disk_low, so that an
+	// operator is warned before a change feed loses its history.
+	reservedBytes = 1 << 30
+	reservedShare = 20
+	// keptFiles is the number of newest files that are never purged for space. A stream that is
+	// just reconnecting continues in one of them.
+	keptFiles = 4
+)
+
+// missingSpace returns how many bytes a server's disk has less free than it should. It returns 0 if
+// the free space is unknown, as it is for an adopted server.
+func missingSpace(server *tabletv1.ServerStatus) int64 {
+	if server.DiskFreeBytes == nil || server.DiskTotalBytes == nil {
+		return 0
+	}
+	reserve := min(reservedBytes, server.GetDiskTotalBytes()/reservedShare)
+	return int64(reserve - min(reserve, server.GetDiskFreeBytes()))
+}
+
+// FreeSpace purges the oldest binlogs until their sizes add up to missing bytes. It purges only
+// what every position of Config.Copies contains, and returns an error if that is not enough.
+func (m *Manager) FreeSpace(ctx context.Context, missing int64) error {
+	files, err := List(ctx, m.cfg.DB)
+	if err != nil {
+		return err
+	}
+	copies, err := m.cfg.Copies(ctx)
+	if err != nil {
+		return err
+	}
+	// The last of these files is the oldest one that stays.
+	files.Paths = files.Paths[:max(0, len(files.Paths)-keptFiles+1)]
+	var freed int64
+	obstacle := "only the newest binlogs are left"
+	err = files.Purge(ctx, m.cfg.DB, func(file fs.FileInfo, end gtid.Position) (bool, error) {
+		if freed >= missing {
+			return false, nil
+		}
+		for _, name := range slices.Sorted(maps.Keys(copies)) {
+			if !copies[name].Contains(end).IsTrue() {
+				obstacle = name + " may still need the oldest binlog"
+				return false, nil
+			}
+		}
+		freed += file.Size()
+		return true, nil
+	})
+	if err != nil {
+		return err
+	}
+	if freed > 0 {
+		m.cfg.Log.Warn("binlogs_purged_early", "bytes", freed, "reason", "the disk is nearly full",
+			"effect", "a paused workflow or a change feed that is behind may have to start over")
+	}
+	if freed < missing {
+		return fmt.Errorf("the disk is nearly full, and %s; enlarge the volume or free space", obstacle)
+	}
+	return nil
+}
+
+// Files lists the binlog files of a local server.
+type Files struct {
+	// Paths are absolute, and ordered from the oldest file on.
+	Paths   []string
+	mariaDB bool
+}
+
+// List reads a local server's binlog index. SHOW BINARY LOGS would open each of what may be many
+// thousands of files.
+func List(ctx context.Context, db *dba.DB) (Files, error) {
+	res, err := db.Query(ctx, "SELECT @@GLOBAL.log_bin_index, @@GLOBAL.datadir, VERSION()")
+	if err != nil {
+		return Files{}, fmt.Errorf("locate the binlog index: %w", err)
+	}
+	fl, _, err := flavor.Detect(res.Text(0, 2))
+	if err != nil {
+		return Files{}, err
+	}
+	resolve := func(path string) string {
+		if filepath.IsAbs(path) {
+			return path
+		}
+		return filepath.Join(res.Text(0, 1), path)
+	}
+	index, err := os.ReadFile(resolve(res.Text(0, 0)))
+	if err != nil {
+		return Files{}, fmt.Errorf("list the binlogs: %w", err)
+	}
+	files := Files{mariaDB: fl.IsMariaDB()}
+	for line := range strings.Lines(string(index)) {
+		// A line without an end is still being written.
+		if name, complete := strings.CutSuffix(line, "\n"); complete {
+			files.Paths = append(files.Paths, resolve(name))
+		}
+	}
+	return files, nil
+}
+
+// Purge deletes the files from the oldest on, for as long as expendable returns true. end is the
+// GTID position after the file. The last file always stays, and the server also keeps those that a
+// replica or a stream is reading.
+func (f Files) Purge(
+	ctx context.Context, db *dba.DB, expendable func(file fs.FileInfo, end gtid.Position) (bool, error),
+) error {
+	keep := ""
+	for i := 1; i < len(f.Paths); i++ {
+		info, err := os.Stat(f.Paths[i-1])
+		if err != nil {
+			return fmt.Errorf("purge binlogs: %w", err)
+		}
+		// A file ends at the position with which the next one begins.
+		end, err := startOf(f.Paths[i], f.mariaDB)
+		if err != nil {
+			return fmt.Errorf("purge binlogs: %w", err)
+		}
+		ok, err := expendable(info, end)
+		if err != nil {
+			return err
+		}
+		if !ok {
+			break
+		}
+		keep = filepath.Base(f.Paths[i])
+	}
+	if keep == "" {
+		return nil
+	}
+	if err := db.Exec(ctx, "PURGE BINARY LOGS TO "+value.String(keep)); err != nil {
+		return fmt.Errorf("purge the binlogs before %s: %w", keep, err)
+	}
+	return nil
+}
+
+// startOf returns the GTID position before a binlog file.
+func startOf(path string, mariaDB bool) (gtid.Position, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return gtid.Position{}, err
+	}
+	defer f.Close()
+	head, err := binlog.ReadHead(f)
+	if err != nil {
+		return gtid.Position{}, fmt.Errorf("read %s: %w", path, err)
+	}
+	if !mariaDB {
+		return gtid.FromSet(head.Before), nil
+	}
+	var domains gtid.Domains
+	for _, t := range head.State { // the newest of each domain is last
+		domains = domains.Add(t)
+	}
+	return gtid.FromDomains(domains), nil
+}
