@@ -376,7 +376,10 @@ func checkDemoteOnFullDisk(s *shard) {
 	a := s.tablets[0]
 	a.wait("the lease", func(st *tabletv1.FullStatus) bool { return st.GetLease().GetHeld() })
 	full := filepath.Join(a.cfg.Dir, "agent.json.new")
-	if err := os.Symlink("/dev/full", full); err != nil {
+	// On a copy-on-write file system, the reserve needs new space too.
+	reserve := filepath.Join(a.cfg.Dir, "agent.reserve")
+	if err := errors.Join(os.Symlink("/dev/full", full), os.Remove(reserve),
+		os.Symlink("/dev/full", reserve)); err != nil {
 		s.t.Fatal(err)
 	}
 	_, err := a.client.Demote(s.t.Context(), connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(1)}))
@@ -386,7 +389,7 @@ func checkDemoteOnFullDisk(s *shard) {
 	a.wait("the lease to be released", func(st *tabletv1.FullStatus) bool {
 		return !st.GetLease().GetHeld() && st.GetFenced()
 	})
-	if err := os.Remove(full); err != nil {
+	if err := errors.Join(os.Remove(full), os.Remove(reserve)); err != nil {
 		s.t.Error(err)
 	}
 }

@@ -31,8 +31,8 @@ func (a *Agent) endLargeTransactions(ctx context.Context) error {
 	return nil
 }
 
-// resignBehindRollback releases the lease of a demoted primary whose fence waits for a rollback. The
-// emergency reparent then proves the end of the term as it does for an expired lease, and the
+// resignBehindRollback releases the lease of a demoted primary whose fence waits for a rollback.
+// The emergency reparent then proves the end of the term as it does for an expired lease, and the
 // reconcile loop completes the fence later.
 func (a *Agent) resignBehindRollback(ctx context.Context, rp *repl.Repl) {
 	// The fence has usually failed because the request timed out.

@@ -106,7 +106,8 @@ func TestChangeSourceInLargeTransaction(t *testing.T) {
 	if applier := status.Map(0)["Slave_SQL_Running"]; applier != "Yes" {
 		t.Errorf("Slave_SQL_Running is %s", applier)
 	}
-	if changed, err := r.rp.ReplicateFrom(ctx, repl.Source{Host: other.Host, Port: other.Port}); !changed || err != nil {
+	if changed, err := r.rp.ReplicateFrom(ctx, repl.Source{Host: other.Host, Port: other.Port}); !changed ||
+		err != nil {
 		t.Errorf("after the transaction: changed %v, %v", changed, err)
 	}
 }

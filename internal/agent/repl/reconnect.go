@@ -170,8 +170,8 @@ func (c *Reconnector) Run(ctx context.Context) {
 		case <-c.flowed:
 			c.endSearch(ctx)
 		case s := <-c.lost:
-			// A source that has delivered data is not asked. If its host is dead, the question would
-			// delay the reconnect, and with it the failover.
+			// A source that has delivered data is not asked. If its host is dead, the question
+			// would delay the reconnect, and with it the failover.
 			if s.silent && s.unproven && c.sourceIsSearching(ctx) {
 				continue
 			}

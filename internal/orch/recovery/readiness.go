@@ -74,8 +74,8 @@ func falseFirst(a, b bool) int {
 	return 1
 }
 
-// avoidFullDisk replaces the choice of next, and of the replica from which it catches up, if next is
-// short of disk space and another candidate is not. That one first fetches what it lacks. The
+// avoidFullDisk replaces the choice of next, and of the replica from which it catches up, if next
+// is short of disk space and another candidate is not. That one first fetches what it lacks. The
 // choice stands if the alternative could lose a transaction.
 func (c *selection) avoidFullDisk(next, from string) (string, string) {
 	chosen := c.shard.Tablets[next]

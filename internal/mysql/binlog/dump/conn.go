@@ -196,7 +196,8 @@ func (l *dumpConn) next() ([]byte, event.Origin, error) {
 		}
 		origin, err := l.locator.Advance(p[1:])
 		if err == nil && l.searching {
-			// The events at the start of the file are sent before the search, so they prove nothing.
+			// The events at the start of the file are sent before the search, so they prove
+			// nothing.
 			l.searching = origin != event.OriginHeartbeat && event.ParseHeader(p[1:]).Type != event.TypeMariaGTID
 		}
 		if err != nil || origin != event.OriginArtificial || !l.resumed {
