@@ -53,7 +53,7 @@ func (a *Archiver) purge(ctx context.Context) error {
 		return err
 	}
 	var archived gtid.Position
-	return files.Purge(ctx, a.cfg.DB, func(file fs.FileInfo, end gtid.Position) (_ bool, err error) {
+	_, err = files.Purge(ctx, a.cfg.DB, func(file fs.FileInfo, end gtid.Position) (_ bool, err error) {
 		if time.Since(file.ModTime()) < a.cfg.Retention {
 			return false, nil
 		}
@@ -62,6 +62,7 @@ func (a *Archiver) purge(ctx context.Context) error {
 		}
 		return backup.Covers(archived, end), err
 	})
+	return err
 }
 
 // ArchivedPosition reads the end of the shard's archive. It is unknown if the archive is empty.

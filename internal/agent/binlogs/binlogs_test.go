@@ -7,12 +7,14 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/binlogs"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -134,7 +136,12 @@ func checkFreeSpace(f *fixture) {
 		{"all copied", f.position(), everything, 4, "only the newest"},
 	} {
 		f.copies = map[string]gtid.Position{"tablet a": f.position(), "tablet b": step.other}
-		err := f.manager.FreeSpace(f.t.Context(), step.missing)
+		var err error
+		// MariaDB keeps a file until InnoDB has flushed its transactions.
+		f.must(retry.Poll(f.t.Context(), 100*time.Millisecond, func() (bool, error) {
+			err = f.manager.FreeSpace(f.t.Context(), step.missing)
+			return !strings.Contains(fmt.Sprint(err), "still using"), nil
+		}))
 		if (err == nil) != (step.obstacle == "") || !strings.Contains(fmt.Sprint(err), step.obstacle) {
 			f.t.Errorf("%s: got %v, want the obstacle %q", step.name, err, step.obstacle)
 		}

@@ -2,6 +2,7 @@ package binlogs
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
@@ -52,10 +53,10 @@ func (m *Manager) FreeSpace(ctx context.Context, missing int64) error {
 	}
 	// The last of these files is the oldest one that stays.
 	files.Paths = files.Paths[:max(0, len(files.Paths)-keptFiles+1)]
-	var freed int64
+	var chosen int64
 	obstacle := "only the newest binlogs are left"
-	err = files.Purge(ctx, m.cfg.DB, func(file fs.FileInfo, end gtid.Position) (bool, error) {
-		if freed >= missing {
+	freed, err := files.Purge(ctx, m.cfg.DB, func(file fs.FileInfo, end gtid.Position) (bool, error) {
+		if chosen >= missing {
 			return false, nil
 		}
 		for _, name := range slices.Sorted(maps.Keys(copies)) {
@@ -64,7 +65,7 @@ func (m *Manager) FreeSpace(ctx context.Context, missing int64) error {
 				return false, nil
 			}
 		}
-		freed += file.Size()
+		chosen += file.Size()
 		return true, nil
 	})
 	if err != nil {
@@ -73,6 +74,9 @@ func (m *Manager) FreeSpace(ctx context.Context, missing int64) error {
 	if freed > 0 {
 		m.cfg.Log.Warn("binlogs_purged_early", "bytes", freed, "reason", "the disk is nearly full",
 			"effect", "a paused workflow or a change feed that is behind may have to start over")
+	}
+	if freed < chosen {
+		obstacle = "the server is still using the oldest binlog"
 	}
 	if freed < missing {
 		return fmt.Errorf("the disk is nearly full, and %s; enlarge the volume or free space", obstacle)
@@ -119,38 +123,46 @@ func List(ctx context.Context, db *dba.DB) (Files, error) {
 }
 
 // Purge deletes the files from the oldest on, for as long as expendable returns true. end is the
-// GTID position after the file. The last file always stays, and the server also keeps those that a
-// replica or a stream is reading.
+// GTID position after the file. The last file always stays, and the server silently keeps those
+// that a dump thread or crash recovery needs. Purge returns the total size of the files that are
+// gone.
 func (f Files) Purge(
 	ctx context.Context, db *dba.DB, expendable func(file fs.FileInfo, end gtid.Position) (bool, error),
-) error {
+) (freed int64, _ error) {
 	keep := ""
+	var sizes []int64
 	for i := 1; i < len(f.Paths); i++ {
 		info, err := os.Stat(f.Paths[i-1])
 		if err != nil {
-			return fmt.Errorf("purge binlogs: %w", err)
+			return 0, fmt.Errorf("purge binlogs: %w", err)
 		}
 		// A file ends at the position with which the next one begins.
 		end, err := startOf(f.Paths[i], f.mariaDB)
 		if err != nil {
-			return fmt.Errorf("purge binlogs: %w", err)
+			return 0, fmt.Errorf("purge binlogs: %w", err)
 		}
 		ok, err := expendable(info, end)
 		if err != nil {
-			return err
+			return 0, err
 		}
 		if !ok {
 			break
 		}
 		keep = filepath.Base(f.Paths[i])
+		sizes = append(sizes, info.Size())
 	}
 	if keep == "" {
-		return nil
+		return 0, nil
 	}
 	if err := db.Exec(ctx, "PURGE BINARY LOGS TO "+value.String(keep)); err != nil {
-		return fmt.Errorf("purge the binlogs before %s: %w", keep, err)
+		return 0, fmt.Errorf("purge the binlogs before %s: %w", keep, err)
 	}
-	return nil
+	for i, size := range sizes {
+		if _, err := os.Stat(f.Paths[i]); errors.Is(err, fs.ErrNotExist) {
+			freed += size
+		}
+	}
+	return freed, nil
 }
 
 // startOf returns the GTID position before a binlog file.

@@ -40,13 +40,15 @@ func (w writer) isLarge() bool {
 
 // writers lists the transactions that have changed rows. The result can be 100 ms old.
 func (r *Repl) writers(ctx context.Context) ([]writer, error) {
-	// UNIX_TIMESTAMP(trx_started) would be wrong in a session whose time zone is not the system's,
-	// in which InnoDB reports the time.
-	res, err := r.db.Query(ctx, "SELECT p.ID, t.trx_rows_modified,"+
+	// InnoDB reports trx_started in the system's time zone. A killed session can leave the process
+	// list before its rollback ends. A transaction without a session is a prepared or recovered
+	// one.
+	res, err := r.db.Query(ctx, "SELECT t.trx_mysql_thread_id, t.trx_rows_modified,"+
 		" GREATEST(0, TIMESTAMPDIFF(SECOND, t.trx_started, CONVERT_TZ(NOW(), @@time_zone, 'SYSTEM'))),"+
 		" IF(p.INFO IS NULL, 0, GREATEST(0, p.TIME)), p.USER, p.STATE, t.trx_state"+
-		" FROM information_schema.INNODB_TRX t JOIN information_schema.PROCESSLIST p ON p.ID = t.trx_mysql_thread_id"+
-		" WHERE t.trx_rows_modified > 0")
+		" FROM information_schema.INNODB_TRX t"+
+		" LEFT JOIN information_schema.PROCESSLIST p ON p.ID = t.trx_mysql_thread_id"+
+		" WHERE t.trx_rows_modified > 0 AND t.trx_mysql_thread_id <> 0")
 	if err != nil {
 		return nil, fmt.Errorf("list open transactions: %w", err)
 	}
