@@ -47,6 +47,9 @@ func (j *job) emergencySteps() []run.Step {
 			},
 			Do:   j.catchUp,
 			Undo: j.undoCatchUp,
+			// A rollback cannot bring a dead primary back, and the next failover would have to wait
+			// for the same backlog. An operator's --timeout still applies.
+			OutlastsDeadline: j.spec.GetCause() != "", Timeout: MaxTimeout,
 		},
 		j.swapStep(j.revokeAgain),
 		j.establishStep(),
@@ -168,8 +171,6 @@ func (j *job) catchUp(ctx context.Context, w *run.Work) error {
 		return run.Permanent(fmt.Errorf("tablet %s is no longer registered, but %s needs its transactions", from, next))
 	}
 	err = w.Act(ctx, next, "catch up from "+from+" before promotion", func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
-		defer cancel()
 		return j.fetch(ctx, shard, next, from)
 	})
 	return recordUnresponsive(w, err, next, from)
@@ -294,9 +295,14 @@ func (j *job) undoCatchUp(ctx context.Context, w *run.Work) error {
 // fetch makes next replicate from the tablet from until it has everything that tablet received. It
 // then stops the receiver of next again.
 func (j *job) fetch(ctx context.Context, shard *discovery.Shard, next, from string) error {
+	stopReceiver := func(alias string) (*connect.Response[tabletv1.StopReceiverResponse], error) {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		return shard.Agent(alias).StopReceiver(ctx,
+			connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
+	}
 	// The receiver is already stopped. The call is repeated for the current positions.
-	resp, err := shard.Agent(from).StopReceiver(ctx,
-		connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
+	resp, err := stopReceiver(from)
 	if err != nil {
 		return fmt.Errorf("%s: %w", from, err)
 	}
@@ -307,20 +313,50 @@ func (j *job) fetch(ctx context.Context, shard *discovery.Shard, next, from stri
 		return errcode.New(errcode.EvidenceMissing, "which transactions "+from+" has received")
 	}
 	// A replica passes on only what it has applied, because only that is in its binlog.
-	if err := waitForPosition(ctx, shard, from, combined.String()); err != nil {
+	if err := waitWhileApplying(ctx, shard, from, combined.String()); err != nil {
 		return err
 	}
 	source, acks := shard.Tablets[from].Record, false
-	if _, err := shard.Agent(next).SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
+	bounded, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if _, err := shard.Agent(next).SetSource(bounded, connect.NewRequest(&tabletv1.SetSourceRequest{
 		Term: j.spec.Term, SourceAlias: &from, Host: source.Host, Port: source.MysqlPort, Acks: &acks,
 	})); err != nil {
 		return err
 	}
-	if err := waitForPosition(ctx, shard, next, combined.String()); err != nil {
+	if err := waitWhileApplying(ctx, shard, next, combined.String()); err != nil {
 		return err
 	}
 	// SetSource started the receiver. Stopping it returns the candidate to the state that the
 	// revocation left it in.
-	_, err = shard.Agent(next).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
+	_, err = stopReceiver(next)
 	return err
+}
+
+// waitWhileApplying waits until a replica has applied a position. It gives up only when the replica
+// has applied nothing for callTimeout.
+func waitWhileApplying(ctx context.Context, shard *discovery.Shard, alias, position string) error {
+	// executed returns "" if the position is unknown.
+	executed := func() string {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		resp, err := shard.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+		if err != nil {
+			return ""
+		}
+		return resp.Msg.GetStatus().GetServer().GetExecuted()
+	}
+	for before := executed(); ; {
+		bounded, cancel := context.WithTimeout(ctx, callTimeout)
+		err := waitForPosition(bounded, shard, alias, position)
+		cancel()
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		now := executed()
+		if now == "" || now == before {
+			return err
+		}
+		before = now
+	}
 }

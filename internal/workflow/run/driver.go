@@ -334,6 +334,9 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	out := d.await(result, run, stop)
 	out.Took = time.Since(began)
 	out.Delay = d.delay()
+	if step.OutlastsDeadline {
+		out.Delay += out.Took
+	}
 	work.fillOutcome(&out)
 	if err := d.failpoint.hit(Point{At: AfterDo, Step: step.Name, Rollback: run.Rollback}); err != nil {
 		return err
@@ -369,7 +372,9 @@ func (d *driver) stepContext(ctx context.Context, step Step, run workflow.Run) (
 		deadlines = append(deadlines, time.Now().Add(timeout))
 	}
 	op := d.entry.Record.GetOperation()
-	if _, _, past := workflow.PastPointOfNoReturn(d.entry.Record); !past && !run.Rollback && op.GetGiveUpAt() != nil {
+	_, _, past := workflow.PastPointOfNoReturn(d.entry.Record)
+	canRollBack := !past && !run.Rollback
+	if canRollBack && op.GetGiveUpAt() != nil && !step.OutlastsDeadline {
 		deadlines = append(deadlines, op.GetGiveUpAt().AsTime())
 	}
 	cancels := make([]context.CancelFunc, len(deadlines))

@@ -74,6 +74,10 @@ type Step struct {
 	// ProgressTimeout fails an attempt that does not call Work.Progress for this long. It doubles
 	// after each failure, unless the step is urgent. Zero adds no limit.
 	ProgressTimeout time.Duration
+	// OutlastsDeadline marks a step whose duration depends on the amount of data, and that fails by
+	// itself when it stops making progress. The operation's deadline does not interrupt it, and
+	// moves by the time of its successful attempt. The step must have a Timeout.
+	OutlastsDeadline bool
 	// Observes marks a step that changes nothing on any server, so that it may overlap the work of
 	// another owner. It keeps running when the workflow's lock expires, unless the lock cannot be
 	// reclaimed. ReadOnly promises less: only that there is nothing to undo.

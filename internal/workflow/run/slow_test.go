@@ -147,3 +147,27 @@ func TestInterruptedStepSaysWhy(t *testing.T) {
 		}
 	})
 }
+
+func TestStepOutlastsDeadline(t *testing.T) {
+	bubble(t, func(t *testing.T, tp *topo.Topo) {
+		d := &stepLog{}
+		long := d.step("long")
+		long.OutlastsDeadline = true
+		long.Timeout = time.Hour
+		long.Do = func(ctx context.Context, _ *run.Work) error {
+			d.add("long")
+			select {
+			case <-time.After(time.Minute):
+				return nil
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		}
+		k := script{run.FirstOperation: {Steps: []run.Step{long, d.step("next")}, Timeout: 5 * time.Second}}
+		r, stop := nodeWithTTL(t, tp, "n1", k, topo.MinLockTTL)
+		defer stop()
+		begin(t, r)
+		awaitState(t, r, done)
+		wantSteps(t, d, "[long next]")
+	})
+}
