@@ -24,6 +24,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/accounts"
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
+	"github.com/pelorusdb/pelorus/internal/agent/damage"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/definitions"
 	"github.com/pelorusdb/pelorus/internal/agent/health"
@@ -113,6 +114,8 @@ type Agent struct {
 
 	// rewinder is nil for an adopted server. It is guarded by op.
 	rewinder *rewind.Rewinder
+	// damage is nil for an adopted server.
+	damage *damage.Detector
 	// fenceDB is a connection pool reserved for fencing after the lease lapses, so other work
 	// cannot delay the fence.
 	fenceDB *dba.DB
@@ -308,6 +311,10 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 			return nil, err
 		}
 		addr, dir = a.srv.Socket(), a.srv.Dir()
+		a.damage = damage.New(a.srv, cfg.Alias, a.log)
+		if err := a.srv.DiscardEmpty(); err != nil {
+			a.log.Warn("failed to remove a temporary server of the previous agent", "error", err)
+		}
 	} else if !strings.HasPrefix(cfg.Adopt, "/") {
 		network = "tcp"
 	}

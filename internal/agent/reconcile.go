@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -90,6 +91,9 @@ func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) err
 			a.lease.Resign()
 		}
 		a.setReady(false)
+		if a.damage != nil { // a server that is stopped on purpose is not rebuilt
+			a.damage.Reset()
+		}
 		return a.stateFile.TryRecordTerm(d.Term, primaryID)
 	}
 	// A Demote call in progress fences the server itself, and triggers another pass when it ends.
@@ -113,7 +117,7 @@ func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) err
 
 // applyDesiredState starts and bootstraps the server if necessary, and applies its role.
 func (a *Agent) applyDesiredState(ctx context.Context, d desiredState, r *mysqld.RestartBackoff) error {
-	if err := a.advanceClone(ctx, d); err != nil {
+	if err := a.advanceClone(ctx, d, r); err != nil {
 		return err
 	}
 	if err := a.ensureServer(ctx, d, r); err != nil {
@@ -128,6 +132,7 @@ func (a *Agent) applyDesiredState(ctx context.Context, d desiredState, r *mysqld
 	if err := a.converge(ctx, d); err != nil {
 		return err
 	}
+	a.recordRun(d)
 	if a.srv == nil || a.srv.Initialized() {
 		return a.checkDatabaseName()
 	}
@@ -156,6 +161,10 @@ func (a *Agent) ensureServer(ctx context.Context, d desiredState, r *mysqld.Rest
 		}
 		return err
 	}
+	a.observeExit(r)
+	if a.awaitsClone(d) {
+		return errors.New("the server cannot start, and stays down while a clone replaces its data; no action is needed")
+	}
 	if d.Role == roleUnknown {
 		return fmt.Errorf("the server is down and stays down until its role is known: %s", d.Reason)
 	}
@@ -166,6 +175,9 @@ func (a *Agent) ensureServer(ctx context.Context, d desiredState, r *mysqld.Rest
 	due := r.Due(time.Now(), d.Role == rolePrimary && d.SemiSync)
 	if err := a.awaitFailover(ctx, d); err != nil {
 		return err
+	}
+	if problem := a.damage.Problem(); !due && problem != nil {
+		return problem
 	}
 	if !due {
 		err := fmt.Errorf("the server is down; the next start attempt is at %s", r.Next().Format(time.TimeOnly))
@@ -187,6 +199,8 @@ func (a *Agent) ensureServer(ctx context.Context, d desiredState, r *mysqld.Rest
 func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.RestartBackoff) error {
 	ctx, cancel := a.srv.WhileWorking(ctx, startStallLimit)
 	defer cancel()
+	// Only a replica can be rebuilt, so a primary's start does not wait for an empty server.
+	keepBinlog := a.damage.BeforeStart(ctx, d.Role == roleReplica)
 	begin := time.Now()
 	r.RecordAttempt(begin)
 	role := mysqld.RoleReplica
@@ -225,11 +239,15 @@ func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.Resta
 		}
 	}
 	a.hostMonitor.SetStarting(true)
-	started, err := a.srv.Start(ctx, mysqld.StartOptions{Role: role})
+	started, err := a.srv.Start(ctx, mysqld.StartOptions{Role: role, KeepBinlog: keepBinlog})
 	a.hostMonitor.SetStarting(false)
 	r.RecordResult(err)
 	if err != nil {
-		return a.rejoin.StartFailed(err)
+		if a.serverDown() {
+			a.observeExit(r)
+		}
+		// The detector's description is one line, while err quotes the error log.
+		return a.rejoin.StartFailed(cmp.Or(a.damage.Problem(), err))
 	}
 	// Pooled connections and cached state belong to the previous server process.
 	a.db.Reset()

@@ -174,10 +174,13 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 		s.Server.Responding = proto.Bool(false)
 	}
 	if a.srv == nil {
-		for _, f := range []string{"server.running", "server.pid", "server.starting", "server.disk_blocked_for"} {
-			s.Unknowns[f] = "the server was adopted"
+		for _, f := range []string{"running", "pid", "starting", "disk_blocked_for", "data_damaged", "error_log_tail"} {
+			s.Unknowns["server."+f] = "the server was adopted"
 		}
-	} else if p, err := a.srv.Find(); err == nil {
+		return s
+	}
+	a.damage.Report(s.Server)
+	if p, err := a.srv.Find(); err == nil {
 		s.Server.Running, s.Server.Pid = proto.Bool(!a.srv.Dying()), proto.Uint32(uint32(p.Pid))
 	} else {
 		s.Server.Running, s.Server.Responding = proto.Bool(false), proto.Bool(false)

@@ -87,7 +87,8 @@ func (a *agent) saveErrantCall(p *engine.Proc, term uint64) error {
 	if err := a.checkReplicaRequest(term); err != nil {
 		return err
 	}
-	if !a.server().waitResponsive(p, rpcTimeout) {
+	// The binlogs of a damaged server are read from its disk.
+	if !a.tab.damaged && !a.server().waitResponsive(p, rpcTimeout) {
 		return errServerTimeout
 	}
 	return a.saveErrant(p)
@@ -125,6 +126,8 @@ func (a *agent) copyFrom(p *engine.Proc, donor *tablet) error {
 	from, via := donor.server, a.server().Actor
 	if from.mariadb {
 		via = donor.agent.Actor
+	} else if a.tab.damaged { // the agent runs a temporary server
+		via = a.Actor
 	}
 	starts := from.Incarnation() + via.Incarnation()
 	var idle time.Duration
@@ -196,6 +199,7 @@ func (a *agent) advanceClone(p *engine.Proc, primary bool) error {
 	s.binlog, s.purged, c.inherited, c.data = c.data, len(c.data), len(c.data), nil
 	s.truncate(len(s.binlog))
 	s.source, s.relay, s.stray = nil, nil, nil
+	a.tab.damaged = false
 	if !s.mariadb {
 		s.renumber()
 	}

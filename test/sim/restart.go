@@ -52,6 +52,9 @@ func (a *agent) ensureServer(p *engine.Proc, primary, staleView bool) error {
 	if a.crashSeenAt == 0 {
 		a.crashSeenAt = a.w.Now()
 	}
+	if a.tab.damaged {
+		return errDown
+	}
 	if staleView || a.w.Now() < a.nextStart || a.w.Now() < a.tab.brokenUntil ||
 		primary && (a.killedInTerm == term && a.disk.isDemoted(term) || a.awaitsFailover(p, term)) {
 		return errDown

@@ -217,6 +217,9 @@ func (w *world) injectTabletFault(t *tablet, f Fault) {
 		killAgent()
 		t.rebooted, t.lostRelay = true, append(t.lostRelay, t.server.relay...)
 		t.server.dropRelay()
+	case "damage-data":
+		t.damaged = true
+		t.server.crash()
 	case "errant-write", "errant-detach":
 		w.writeOnReplica(t.server, f.Kind == "errant-detach")
 	case "purge":

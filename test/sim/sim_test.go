@@ -327,6 +327,27 @@ func TestAllReplicasNeedClone(t *testing.T) {
 	}
 }
 
+// TestDamagedServerIsRebuilt checks that the shard gets back a server that can never start again,
+// without losing an acknowledged write.
+func TestDamagedServerIsRebuilt(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
+	for _, flavor := range []string{"mysql", "mariadb"} {
+		for _, target := range []string{"a-1", "b-2"} { // the first primary, and a replica
+			for seed := range uint64(3) {
+				r := sim.Run(sim.Script{
+					Seed: seed, Flavor: flavor, Durability: "semi_sync", Tablets: 3, Nodes: 2, Gateways: 1,
+					StepEvery: 100 * time.Millisecond, Network: "rough", Verbose: true,
+					Faults: []sim.Fault{{At: 10 * time.Second, Kind: "damage-data", Targets: []string{target}}},
+				})
+				if r.Err != nil || r.Recoveries[analysis.Clone] != 1 {
+					t.Fatalf("%s, %s, seed %d: %v, recoveries %v\n%s",
+						flavor, target, seed, r.Err, r.Recoveries, strings.Join(r.Log, "\n"))
+				}
+			}
+		}
+	}
+}
+
 // TestFailoverWithPartitionedOwner checks that a primary that is down for minutes is replaced, even
 // though the shard's owner cannot reach any tablet.
 func TestFailoverWithPartitionedOwner(t *testing.T) {

@@ -105,7 +105,7 @@ func (a *agent) status() *tabletv1.FullStatus {
 		Server: &tabletv1.ServerStatus{
 			Running: proto.Bool(s.Up()), Responding: proto.Bool(s.usable()), Starting: proto.Bool(false),
 			DiskFreeBytes: proto.Uint64(50 * gigabyte), DiskTotalBytes: proto.Uint64(100 * gigabyte),
-			DiskReadOnly:   proto.Bool(false),
+			DiskReadOnly: proto.Bool(false), DataDamaged: new(a.tab.damaged),
 			DiskBlockedFor: durationpb.New(0), CommitBlockedFor: durationpb.New(s.ackWait()), Stall: a.stall().Enum(),
 		},
 		Host:  &tabletv1.HostStatus{BootId: proto.String("boot")},

@@ -80,6 +80,8 @@ type tablet struct {
 	hidden []presence.Path
 	// brokenUntil is the earliest time at which the server can be restarted.
 	brokenUntil time.Duration
+	// damaged is true if the server cannot start until a clone replaces its data.
+	damaged bool
 	// rebooted is true from a power loss until the agent notices it. lostRelay is the part of the
 	// relay log that was lost.
 	rebooted  bool

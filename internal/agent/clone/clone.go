@@ -45,6 +45,8 @@ var (
 	ErrNotReady = errors.New("the clone does not exist or is not ready")
 	// ErrMustKeepData means that the server's existing data must not be replaced.
 	ErrMustKeepData = errors.New("the server's existing data must be kept")
+	// ErrSetDataAside means that the data may be replaced, but must be left for an operator.
+	ErrSetDataAside = errors.New("the server's old data is set aside")
 )
 
 const (
@@ -74,6 +76,7 @@ const (
 	failed           phase = "failed"           //
 	recordFile             = "clone.json"       // name of the record file
 	oldDataSuffix          = ".old"             // suffix of the retained old data directory
+	asideSuffix            = ".kept-"           // followed by a time, for old data that is never deleted
 	cloneDirPrefix         = "copy-"            // prefix of the clone's directory
 	discardedDir           = "copy-replaced"    // name of the old data directory while it is being deleted
 	maxRecordBytes         = 1 << 20            // size limit of the record file
@@ -138,7 +141,8 @@ type Config struct {
 	Login credentials.Login
 	// Release is called after the server has stopped, and returns nil if its data may be discarded.
 	// It may be called again after it succeeds. An error that wraps ErrMustKeepData aborts the
-	// clone. After any other error the server stays down and the call is retried.
+	// clone, and one that wraps ErrSetDataAside lets it go on. After any other error the server
+	// stays down and the call is retried.
 	Release func(ctx context.Context) error
 	// BeforeSwap is called after the server has stopped and before the clone replaces its data. It
 	// must be idempotent.
@@ -165,6 +169,9 @@ type Source struct {
 	// Fetch writes the backup stream from the donor's agent, and returns nil only if the stream was
 	// complete. It is used only for MariaDB.
 	Fetch func(ctx context.Context, to io.Writer) error
+	// Recipient, if set, calls use with a temporary MySQL server and kills that server afterward.
+	// It stands in for a server that cannot start, because MySQL needs one to receive a clone.
+	Recipient func(ctx context.Context, use func(*dba.DB) error) error
 	// Restore, if set, replaces the donor. It creates the data directory dir, of about Size bytes,
 	// and reports the bytes done. It returns the position and binlog state of MariaDB data.
 	Restore func(ctx context.Context, dir string, report func(bytes uint64)) (position, state string, err error)

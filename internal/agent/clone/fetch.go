@@ -125,13 +125,26 @@ func MaxPosition(a, b string) (string, error) {
 // fetchMySQL runs CLONE INSTANCE on the local server. That statement outlives its client, so one
 // left by a crashed agent is canceled first.
 func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) error {
+	if src.Recipient != nil {
+		return src.Recipient(ctx, func(db *dba.DB) error { return c.cloneInstance(ctx, db, rec, src) })
+	}
 	if err := c.cancelServerClone(ctx); err != nil {
 		return err
 	}
+	err := c.cloneInstance(ctx, c.cfg.DB, rec, src)
+	// Canceling the context closes only the connection, and the server would go on cloning.
+	if err != nil && ctx.Err() != nil {
+		return errors.Join(err, c.cancelServerClone(context.WithoutCancel(ctx)))
+	}
+	return err
+}
+
+// cloneInstance makes the MySQL server behind db copy the donor into the clone's directory.
+func (c *Cloner) cloneInstance(ctx context.Context, db *dba.DB, rec record, src Source) error {
 	// By default, a donor that loses its recipient waits five minutes for it and rejects other
 	// clones meanwhile. Servers before 8.0.24 lack the variable, so an error is ignored.
 	_ = c.execOnDonor(ctx, src, "SET GLOBAL clone_donor_timeout_after_network_failure=0")
-	err := c.cfg.DB.Session(ctx, func(conn *dba.Conn) error {
+	err := db.Session(ctx, func(conn *dba.Conn) error {
 		requireTLS, err := c.secureClone(ctx, conn, src)
 		if err != nil {
 			return err
@@ -142,10 +155,6 @@ func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) error {
 				" IDENTIFIED BY "+value.String(c.cfg.Login.Secret())+" DATA DIRECTORY="+
 				value.String(c.siblingPath(rec.Dir))+requireTLS)
 	})
-	// Canceling the context closes only the connection, and the server would go on cloning.
-	if err != nil && ctx.Err() != nil {
-		return errors.Join(redactPassword(err, c.cfg.Login.Secret()), c.cancelServerClone(context.WithoutCancel(ctx)))
-	}
 	return redactPassword(err, c.cfg.Login.Secret())
 }
 

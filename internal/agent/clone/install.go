@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -106,8 +107,13 @@ func (c *Cloner) swap(ctx context.Context) error {
 	}
 	// If the data directory is gone, an earlier attempt has released and moved it.
 	if exists(data) {
+		target := old
 		if !c.current().Discard {
-			if err := c.cfg.Release(ctx); err != nil {
+			switch err := c.cfg.Release(ctx); {
+			case errors.Is(err, ErrSetDataAside):
+				target = data + asideSuffix + time.Now().UTC().Format("20060102T150405.000000")
+				c.cfg.Log.Warn("data_set_aside", "dir", target, "reason", err, "next", "review it, then delete it")
+			case err != nil:
 				return err
 			}
 		}
@@ -116,7 +122,7 @@ func (c *Cloner) swap(ctx context.Context) error {
 		if err := c.remove(old); err != nil {
 			return err
 		}
-		if err := c.rename(data, old); err != nil {
+		if err := c.rename(data, target); err != nil {
 			return err
 		}
 	}

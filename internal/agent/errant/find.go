@@ -1,13 +1,16 @@
 package errant
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"math"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -283,8 +286,14 @@ func (l Binlogs) files() ([]string, error) {
 			out = append(out, filepath.Join(l.Dir, filepath.Base(name)))
 		}
 	}
+	// A damaged index keeps the server from starting, but its binlogs must still be saved.
+	if len(out) == 0 || slices.ContainsFunc(out, func(path string) bool { return !isBinlog(path) }) {
+		if out, err = l.listDir(); err != nil {
+			return nil, fmt.Errorf("list the server's binary logs: %w", err)
+		}
+	}
 	if len(out) == 0 {
-		return nil, errors.New("the server has no binary logs")
+		return nil, fmt.Errorf("the server has no binary logs: %w", fs.ErrNotExist)
 	}
 	if l.End.File == "" {
 		return out, nil
@@ -294,6 +303,25 @@ func (l Binlogs) files() ([]string, error) {
 		return nil, fmt.Errorf("binlog %s no longer exists on the server", l.End.File)
 	}
 	return out[:last+1], nil
+}
+
+// binlogName matches the base name of a binlog. The number has at least six digits.
+var binlogName = regexp.MustCompile(`^binlog\.[0-9]{6,}$`)
+
+func isBinlog(path string) bool { return binlogName.MatchString(filepath.Base(path)) }
+
+// listDir returns the binlogs in the directory, oldest first.
+func (l Binlogs) listDir() ([]string, error) {
+	entries, err := os.ReadDir(l.Dir)
+	var out []string
+	for _, e := range entries {
+		if isBinlog(e.Name()) {
+			out = append(out, filepath.Join(l.Dir, e.Name()))
+		}
+	}
+	// The entries are sorted by name, which puts 1000000 before 999999.
+	slices.SortStableFunc(out, func(a, b string) int { return cmp.Compare(len(a), len(b)) })
+	return out, err
 }
 
 // transactions returns the transactions in a binlog, up to l.End.

@@ -66,6 +66,9 @@ func (s *Store) PreserveBinlogs(logs Binlogs) error {
 	if errors.Is(err, binlog.ErrFormat) || errors.Is(err, binlog.ErrEncrypted) {
 		return nil // it crashed before writing the header, or the binlog is encrypted
 	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // the start shows whether the server can do without the file
+	}
 	if err != nil {
 		return err
 	}
@@ -79,7 +82,8 @@ func (s *Store) PreserveBinlogs(logs Binlogs) error {
 	files = files[max(0, len(files)-preservedBinlogs):]
 	files = slices.DeleteFunc(files, func(file string) bool {
 		_, err := readHead(file)
-		return errors.Is(err, binlog.ErrEncrypted) // encryption was on until the last start
+		// Encryption may have been on until the last start, or the file may have been deleted.
+		return errors.Is(err, binlog.ErrEncrypted) || errors.Is(err, fs.ErrNotExist)
 	})
 	before, err := s.Pending()
 	if err != nil {

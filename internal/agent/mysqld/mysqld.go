@@ -116,6 +116,8 @@ type Server struct {
 	binary atomic.Pointer[Binary]
 	// found is the process that was found last; nil before the first.
 	found atomic.Pointer[Process]
+	// child is the process that Start launched last; nil before the first.
+	child atomic.Pointer[child]
 	// aborted is the last process that Abort signaled successfully, or nil.
 	aborted atomic.Pointer[Process]
 	// terminated is the last process that was sent SIGTERM, and killed is the last that was sent
@@ -173,6 +175,15 @@ func (s *Server) Dir() string { return s.cfg.Dir }
 
 // DataDir is the server's data directory.
 func (s *Server) DataDir() string { return filepath.Join(s.cfg.Dir, "data") }
+
+// WritableDirs returns the directories in which the server reads and writes its files.
+func (s *Server) WritableDirs() []string {
+	dirs := []string{s.DataDir(), s.tmpDir()}
+	if relay := s.extraOption("relay-log", ""); filepath.IsAbs(relay) {
+		dirs = append(dirs, filepath.Dir(relay))
+	}
+	return dirs
+}
 
 // Initialized reports whether the data directory exists. An inaccessible directory counts as
 // existing.

@@ -1,6 +1,7 @@
 package mysqld
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -9,15 +10,48 @@ import (
 // PendingOptions returns the sorted names of the options that have changed since the server was
 // last started. It returns nil if the option file cannot be read. It is safe for concurrent use.
 func (s *Server) PendingOptions() []string {
-	text, err := os.ReadFile(s.optionsFile())
+	text, err := s.StartedOptions()
 	if err != nil {
 		return nil
 	}
-	started, wanted := strings.Split(string(text), "\n"), s.optionLines(os.Geteuid())
+	return s.changedOptions(text)
+}
+
+// StartedOptions returns the text of the option file with which the server was last started.
+func (s *Server) StartedOptions() (string, error) {
+	text, err := os.ReadFile(s.optionsFile())
+	if err != nil {
+		return "", fmt.Errorf("read the server's option file: %w", err)
+	}
+	return string(text), nil
+}
+
+// ChangedExtraOptions is like PendingOptions for the text of an earlier option file, but omits the
+// options that only Pelorus sets. Those change between releases, and suit any data.
+func (s *Server) ChangedExtraOptions(text string) []string {
+	cfg := s.cfg
+	cfg.Extra = nil
+	plain := &Server{cfg: cfg}
+	plain.binary.Store(s.binary.Load())
+	own := plain.optionLines(os.Geteuid())
+	return slices.DeleteFunc(s.changedOptions(text), func(name string) bool {
+		sets := func(line string) bool { return optionName(line) == name }
+		return slices.ContainsFunc(own, sets) && !slices.ContainsFunc(s.cfg.Extra, sets)
+	})
+}
+
+func optionName(line string) string {
+	name, _, _ := strings.Cut(line, "=")
+	return strings.TrimSpace(name)
+}
+
+// changedOptions returns the sorted names of the options in which the next start differs from the
+// text of an earlier option file.
+func (s *Server) changedOptions(text string) []string {
+	started, wanted := strings.Split(text, "\n"), s.optionLines(os.Geteuid())
 	var names []string
 	for _, line := range slices.Concat(started, wanted) {
-		name, _, _ := strings.Cut(line, "=")
-		name = strings.TrimSpace(name)
+		name := optionName(line)
 		isOption := name != "" && name[0] != '#'
 		differs := slices.Contains(started, line) != slices.Contains(wanted, line)
 		// The agent changes the server ID at run time.

@@ -62,6 +62,9 @@ func (r *RestartBackoff) RecordAttempt(now time.Time) {
 	r.next, r.since = now.Add(backoff.Delay(r.attempts)), now
 }
 
+// Postpone delays the next attempt by the longest backoff.
+func (r *RestartBackoff) Postpone(now time.Time) { r.next = now.Add(maxRestartDelay) }
+
 // RecordResult records the result of the last attempt. err is nil if the server started.
 func (r *RestartBackoff) RecordResult(err error) {
 	r.lastError = ""

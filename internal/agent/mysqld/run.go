@@ -37,6 +37,9 @@ const (
 // StartOptions controls how a server starts. The zero value is safe: it starts a fenced replica.
 type StartOptions struct {
 	Role Role
+	// KeepBinlog makes a former MariaDB primary commit its whole binlog although it starts as a
+	// replica.
+	KeepBinlog bool
 	// Open starts the server writable. Use it only for disposable servers that have no agent.
 	Open bool
 }
@@ -70,7 +73,11 @@ func (s *Server) Start(ctx context.Context, o StartOptions) (started bool, err e
 	if err != nil {
 		return false, err
 	}
-	return true, s.waitResponding(ctx, p)
+	if err := s.waitResponding(ctx, p); err != nil {
+		return true, err
+	}
+	s.child.Load().respondedAt.Store(new(time.Now()))
+	return true, nil
 }
 
 // launch runs the server in its own session, so that it outlives the agent and receives no signals
@@ -82,6 +89,10 @@ func (s *Server) launch(o StartOptions) (Process, error) {
 		return Process{}, fmt.Errorf("open the server's error log: %w", err)
 	}
 	defer log.Close()
+	c := &child{start: s.Starts(), mayTruncate: s.mayTruncate(o), reaped: make(chan struct{})}
+	if st, err := log.Stat(); err == nil {
+		c.logOffset = st.Size()
+	}
 	cmd := exec.Command(s.Binary().Path, append([]string{"--defaults-file=" + s.optionsFile()}, s.startArgs(o)...)...)
 	cmd.Dir = s.cfg.Dir
 	cmd.Stdout, cmd.Stderr = log, log
@@ -92,7 +103,13 @@ func (s *Server) launch(o StartOptions) (Process, error) {
 	pid := cmd.Process.Pid
 	// The start time is read before the process can be reaped and its PID reused.
 	p, err := ProcessOf(pid)
-	go func() { _ = cmd.Wait() }() // only reaps; Process.Alive detects the exit
+	s.child.Store(c)
+	go func() {
+		_ = cmd.Wait() // the state has the exit status
+		c.state = cmd.ProcessState
+		c.exitedAt = time.Now()
+		close(c.reaped)
+	}()
 	if err != nil {
 		return Process{}, fmt.Errorf("%s exited immediately: %s", s.Binary().Path, s.LogTail(800))
 	}
@@ -107,12 +124,17 @@ func (s *Server) startArgs(o StartOptions) []string {
 		return nil
 	}
 	var args []string
-	// A server that was already a replica may have acknowledged its last commits and purged them
-	// from its relay log, so it must not truncate them.
-	for _, option := range s.Binary().Flavor.FencedStart(o.Role == RoleReplica && !s.IsMariaDBReplica()) {
+	for _, option := range s.Binary().Flavor.FencedStart(s.mayTruncate(o)) {
 		args = append(args, "--"+option)
 	}
 	return args
+}
+
+// mayTruncate reports whether crash recovery may remove uncommitted transactions from the binlog.
+// A server that was already a replica may have acknowledged its last commits and purged them from
+// its relay log, so it must not.
+func (s *Server) mayTruncate(o StartOptions) bool {
+	return o.Role == RoleReplica && !o.KeepBinlog && !s.IsMariaDBReplica()
 }
 
 // waitResponding waits until the server responds on its socket, the process exits or ctx is done.

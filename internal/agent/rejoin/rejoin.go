@@ -23,6 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/agent/clone"
+	"github.com/pelorusdb/pelorus/internal/agent/damage"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/errant"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
@@ -74,6 +75,10 @@ type Config struct {
 	DonorTLS func(ctx context.Context, addr string) (encrypt bool, caFile string, err error)
 	// FromBackup returns the source of a clone whose donor is backup.Donor.
 	FromBackup func(ctx context.Context) (clone.Source, error)
+	// Damage follows the server's failures. It is nil for an adopted server.
+	Damage *damage.Detector
+	// Provision gives a new server the accounts and plugins of a tablet's server.
+	Provision func(ctx context.Context, db *dba.DB) (*flavor.Flavor, error)
 	// BeforeSwap is passed to clone.Config.
 	BeforeSwap func() error
 	// OnTruncated is called with the GTIDs that MariaDB truncated and the primary lacks. It may be
@@ -215,7 +220,11 @@ func (r *Rejoin) release(ctx context.Context) error {
 	}
 	r.saveMu.Lock()
 	defer r.saveMu.Unlock()
-	return releaseError(ctx, r.saveStopped(ctx, p, history))
+	err = r.saveStopped(ctx, p, history)
+	if r.cfg.Damage.Failing() && !errors.Is(ctx.Err(), context.Canceled) {
+		return r.releaseFailing(p, err)
+	}
+	return releaseError(ctx, err)
 }
 
 // releaseError converts a failure of the final errant transaction check into clone.ErrMustKeepData,
@@ -238,12 +247,7 @@ func (r *Rejoin) saveStopped(ctx context.Context, p Primary, history errant.Prim
 	if err := r.saveTruncated(ctx, r.pending(), p, logs, history); err != nil {
 		return err
 	}
-	found, err := logs.FindStopped(ctx, history.With(r.clones.Inherited()))
-	if err == nil {
-		// A failed rewind has already saved and trimmed some transactions, which would otherwise
-		// count as purged.
-		found, _, err = r.store.ResolveTrimmed(found)
-	}
+	found, _, err := r.findStopped(ctx, logs, history)
 	if err != nil {
 		return err
 	}
@@ -258,6 +262,18 @@ func (r *Rejoin) saveStopped(ctx context.Context, p Primary, history errant.Prim
 		r.logSaved(f)
 	}
 	return err
+}
+
+// findStopped finds the errant transactions in a stopped server's binlogs. It also returns the file
+// in which a failed rewind saved some of them, which would otherwise count as purged.
+func (r *Rejoin) findStopped(
+	ctx context.Context, logs errant.Binlogs, history errant.Primary,
+) (errant.Found, *tabletv1.ErrantFile, error) {
+	found, err := logs.FindStopped(ctx, history.With(r.clones.Inherited()))
+	if err != nil {
+		return found, nil, err
+	}
+	return r.store.ResolveTrimmed(found)
 }
 
 // SaveTrimmed saves transactions that a rewind is about to remove from the binlog.
@@ -288,10 +304,10 @@ func errantReason(p Primary) string {
 	return fmt.Sprintf("primary %s does not have these transactions", p.Alias)
 }
 
+var errPurged = errors.New("the server has errant transactions that have been purged from its binlogs")
+
 // purgedError returns the error for errant transactions that can no longer be saved.
-func purgedError(gtids string) error {
-	return fmt.Errorf("the server has errant transactions that have been purged from its binlogs: %s", gtids)
-}
+func purgedError(gtids string) error { return fmt.Errorf("%w: %s", errPurged, gtids) }
 
 // StartFailed records a failed server start, which counts toward rolling back a newly installed
 // clone.
@@ -315,20 +331,20 @@ func (r *Rejoin) Started(ctx context.Context, fl *flavor.Flavor) error {
 		return nil
 	}
 	// A server without the clone plugin is otherwise fully usable.
-	if err := r.ensureClonePlugin(ctx, fl); err != nil {
+	if err := ensureClonePlugin(ctx, r.cfg.DB, fl); err != nil {
 		r.cfg.Log.Warn("clone_unavailable", "error", err, "effect", "this server cannot be a clone donor or recipient")
 	}
 	return nil
 }
 
 // ensureClonePlugin installs MySQL's clone plugin if it is missing.
-func (r *Rejoin) ensureClonePlugin(ctx context.Context, fl *flavor.Flavor) error {
-	res, err := r.cfg.DB.Query(ctx, "SELECT COUNT(*) FROM information_schema.plugins WHERE plugin_name = 'clone'")
+func ensureClonePlugin(ctx context.Context, db *dba.DB, fl *flavor.Flavor) error {
+	res, err := db.Query(ctx, "SELECT COUNT(*) FROM information_schema.plugins WHERE plugin_name = 'clone'")
 	if err != nil || res.Text(0, 0) != "0" {
 		return err
 	}
 	install, done := fl.ClonePlugin()
-	return r.cfg.DB.Session(ctx, func(c *dba.Conn) error {
+	return db.Session(ctx, func(c *dba.Conn) error {
 		// INSTALL PLUGIN writes to mysql.plugin, which super_read_only forbids.
 		return repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
 			if err := c.Exec(ctx, install); err != nil && errno.Of(err) != done {

@@ -63,13 +63,25 @@ func (r *Rejoin) SaveErrant(
 	}
 	r.saveMu.Lock()
 	defer r.saveMu.Unlock()
-	c, err := r.compare(ctx, p)
+	compare := r.compare
+	if r.cannotStart() {
+		compare = r.compareStopped
+	}
+	c, err := compare(ctx, p)
+	// The errant transactions stay unknown, and the installation sets the whole data aside.
+	if errors.Is(err, errUnreadable) {
+		r.cfg.Log.Warn("errant_transactions_unknown", "error", err)
+		return connect.NewResponse(&tabletv1.SaveErrantResponse{}), nil
+	}
 	if err != nil {
 		return nil, unavailable(err)
 	}
 	out := &tabletv1.SaveErrantResponse{
-		Position: proto.String(c.local.Executed.String()), PrimaryPosition: proto.String(c.primary.Executed.String()),
-		Errant: proto.String(c.found.String()), File: c.trimmed,
+		PrimaryPosition: proto.String(c.primary.Executed.String()), Errant: proto.String(c.found.String()),
+		File: c.trimmed,
+	}
+	if c.local.Executed.Known() {
+		out.Position = proto.String(c.local.Executed.String())
 	}
 	if c.found.Unsaved != "" {
 		out.Unsaved = &c.found.Unsaved
@@ -148,10 +160,14 @@ func (r *Rejoin) source(ctx context.Context, alias string) (clone.Source, error)
 		return clone.Source{}, failedPrecondition(fmt.Errorf("donor %s has flavor %q, but this server has flavor %q",
 			donor.GetAlias(), donor.GetFlavor(), flavor))
 	}
-	return clone.Source{
+	source := clone.Source{
 		Alias: donor.GetAlias(), Host: donor.GetHost(), Port: donor.GetMysqlPort(),
 		Fetch: func(ctx context.Context, to io.Writer) error { return r.fetch(ctx, donor, to) },
-	}, nil
+	}
+	if r.cfg.Damage.Failing() {
+		source.Recipient = r.withRecipient
+	}
+	return source, nil
 }
 
 // fetch receives the backup stream from the donor's agent.
@@ -191,8 +207,9 @@ func (r *Rejoin) InstallClone(
 	}
 	// Skip the check on a repeated call, when the server may already have the cloned data.
 	st := r.clones.Status()
-	if st.GetId() == req.Msg.GetId() && st.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_READY &&
-		!req.Msg.GetDiscardErrant() {
+	ready := st.GetId() == req.Msg.GetId() && st.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_READY
+	// A stopped server cannot be queried. The final check, which reads its binlogs, still runs.
+	if ready && !req.Msg.GetDiscardErrant() && !r.stopped() {
 		if err := r.checkErrantSaved(ctx, p); err != nil {
 			return nil, err
 		}

@@ -46,6 +46,7 @@ const (
 	ErrantTransactions             Code = "errant_transactions"
 	ReplicaDiverged                Code = "replica_diverged"
 	ReplicaNeedsClone              Code = "replica_needs_clone"
+	ReplicaDataDamaged             Code = "replica_data_damaged"
 	ReplicationNotSet              Code = "replication_not_configured"
 	ReplicaWrongSource             Code = "replica_wrong_source"
 	ReplicaStopped                 Code = "replica_stopped"
@@ -117,8 +118,8 @@ func deferredByFailover() []Code {
 		PrimaryDiskFull, PrimaryPartitionedFromTopology, PrimaryAcksLost, PrimaryReadOnly, PrimaryHasSource,
 		PrimarySemiSyncOff,
 		PrimarySemiSyncOn,
-		ErrantTransactions, ReplicaNeedsClone, ReplicationNotSet, ReplicaWrongSource, ReplicaStopped,
-		ReplicaTransientError,
+		ErrantTransactions, ReplicaNeedsClone, ReplicaDataDamaged, ReplicationNotSet, ReplicaWrongSource,
+		ReplicaStopped, ReplicaTransientError,
 		ReplicaSemiSyncOff, ReplicaSemiSyncOn,
 	}
 }

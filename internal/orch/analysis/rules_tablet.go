@@ -183,6 +183,22 @@ func replicaServerRules() []rule {
 			detail: (*analyzer).delayed, detailText: "it is delayed on purpose (SOURCE_DELAY)",
 		},
 		{
+			code: ReplicaDataDamaged, scope: TabletScope,
+			description: "the replica's server keeps exiting because its data is damaged",
+			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
+				return fact.And(s.isPrimary(t).Not(), s.responding(t).Not(),
+					fact.Holds(use(s, t.Alias, "server.data_damaged", t.Status.Server.DataDamaged)))
+			},
+			action: Clone, after: gracePeriod,
+			// Until a primary has begun the term, this server may have the only copy of an
+			// acknowledged transaction.
+			precondition: func(s *analyzer, t *evidence.Tablet) fact.Truth {
+				return fact.And(s.primaryReady(),
+					s.require(s.shouldReplicate(t), "%s is out of service with type %s", t.Alias, shownType(t.Type)))
+			},
+			preconditionText: primaryReadyText + ", and this tablet should replicate from it",
+		},
+		{
 			code: ReplicaServerDown, scope: TabletScope, description: "the replica's server does not respond",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.isPrimary(t).Not(), s.responding(t).Not())

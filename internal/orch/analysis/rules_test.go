@@ -412,6 +412,12 @@ func replicaExamples() []example {
 			unconfirmed: all(purged, errant),
 		},
 		{
+			code: analysis.ReplicaDataDamaged, tablet: et.Near,
+			yes: damaged, no: func(s testShard) { s.KillServer(et.Near) },
+			unknown:     func(s testShard) { damaged(s); s.Status(et.Near).Server.DataDamaged = nil },
+			unconfirmed: all(damaged, termNotStarted),
+		},
+		{
 			code: analysis.ReplicationNotSet, tablet: et.Near,
 			yes: unset, no: healthy, unknown: func(s testShard) { s.Status(et.Near).Replication.Configured = nil },
 			unconfirmed: all(unset, errant),
@@ -631,4 +637,9 @@ func stalledPrimaryExamples() []example {
 			unconfirmed: all(commit, noCandidate),
 		},
 	}
+}
+
+func damaged(s testShard) {
+	s.KillServer(et.Near)
+	s.Status(et.Near).Server.DataDamaged = proto.Bool(true)
 }

@@ -2,6 +2,7 @@ package evidence
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -143,9 +144,12 @@ func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 		}
 		return s
 	case fact.False:
-		if isPrimary { // reportedOutage has ruled out a dead server
+		switch {
+		case isPrimary: // reportedOutage has ruled out a dead server
 			s.add(Degraded, slowText+"%s", detail(server.GetLastError()))
-		} else {
+		case cannotStart(server):
+			s.add(Down, "%s", firstLine(server.GetLastError()))
+		default:
 			s.add(Down, "the server does not respond%s", detail(server.GetLastError()))
 		}
 		return s
@@ -298,7 +302,12 @@ func ShardHealth(
 		if alias == rec.GetPrimary() {
 			continue
 		}
-		for _, reason := range TabletHealth(tablets[alias], rec, now).Reasons {
+		health := TabletHealth(tablets[alias], rec, now)
+		// The tablet's own reason is long, and is shown beside the shard's.
+		if health.Health == Down && cannotStart(tablets[alias].Status.GetServer()) {
+			health.Reasons = []string{"the server cannot start"}
+		}
+		for _, reason := range health.Reasons {
 			// A replica's problem never makes the shard worse than degraded, because the primary
 			// may still take writes.
 			s.add(Degraded, "%s: %s", alias, reason)
@@ -329,5 +338,18 @@ func detail(text string) string {
 	if text == "" {
 		return ""
 	}
-	return ": " + text
+	return ": " + firstLine(text)
+}
+
+// firstLine shortens a text for a table. An agent of release 0.3.0 appends the server's error log.
+func firstLine(text string) string {
+	if first, _, more := strings.Cut(text, "\n"); more {
+		return first + " ... (see \"pelorus tablet status\")"
+	}
+	return text
+}
+
+// cannotStart reports whether last_error describes a server that fails to start, and the next step.
+func cannotStart(server *tabletv1.ServerStatus) bool {
+	return server.GetErrorLogTail() != "" && server.GetLastError() != ""
 }

@@ -94,7 +94,7 @@ func TestEveryFieldIsAFact(t *testing.T) {
 			// Account and setup problems are only shown to operators.
 		case strings.HasPrefix(p.String(), "100"):
 			// No recovery depends on the binlog archive.
-		case p.String() == "12.56" || strings.HasPrefix(p.String(), "50.8"):
+		case p.String() == "12.56" || p.String() == "12.71" || strings.HasPrefix(p.String(), "50.8"):
 			// These only explain a failure that another field reports.
 		case p.String() == "13.31" || p.String() == "13.32" || strings.HasPrefix(p.String(), "110"):
 			// These describe the past, which no rule acts on.

@@ -64,6 +64,7 @@ type Server struct {
 	ProbeDuration                    fact.Fact[time.Duration]
 	DiskBlockedFor, CommitBlockedFor fact.Fact[time.Duration]
 	Stall                            fact.Fact[tabletv1.Stall]
+	DataDamaged                      fact.Fact[bool]
 }
 
 // Replication mirrors ReplicationStatus with one fact per field.
@@ -291,6 +292,7 @@ func readServer(r *reader, m *tabletv1.ServerStatus) Server {
 		DiskBlockedFor:   duration(r, "server.disk_blocked_for", m.DiskBlockedFor),
 		CommitBlockedFor: duration(r, "server.commit_blocked_for", m.CommitBlockedFor),
 		Stall:            enum(r, "server.stall", m.Stall),
+		DataDamaged:      field(r, "server.data_damaged", m.DataDamaged),
 	}
 }
 

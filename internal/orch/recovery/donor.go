@@ -216,6 +216,18 @@ func CheckDiscardData(s Shard, alias string) error {
 		return err
 	}
 	received := t.receivedFrom(primary)
+	// A server that is down cannot report what it has acknowledged, but that is no more than the
+	// primary had when the tablet left service. A dry run has no restore record yet.
+	if server := t.Status.GetServer(); server != nil && truth(server.Running) == fact.False {
+		restore := t.Record.GetRestore()
+		if restore != nil && !durability.Restoring(t.Record) {
+			return nil // its type sent no ACKs
+		}
+		received = primary.Executed()
+		if restore.GetPosition() != "" {
+			received = primary.position(restore.Position)
+		}
+	}
 	if !received.Known() {
 		return errcode.New(errcode.EvidenceMissing, "which transactions "+alias+" has received")
 	}

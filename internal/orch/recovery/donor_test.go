@@ -3,11 +3,12 @@ package recovery_test
 import (
 	"testing"
 
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-
-	"google.golang.org/protobuf/proto"
 )
 
 const far, spare = "zone2-104", "zone1-105"
@@ -102,6 +103,14 @@ func TestChooseDonor(t *testing.T) {
 
 func TestCheckDiscardData(t *testing.T) {
 	received := func(s recovery.Shard, alias, pos string) { s.Tablets[alias].Status.Replication.Received = &pos }
+	// down takes the recipient out of service at the primary's position pos.
+	down := func(s recovery.Shard, pos string) {
+		t := s.Tablets[one]
+		t.Status.Server = &tabletv1.ServerStatus{Running: proto.Bool(false), Responding: proto.Bool(false)}
+		t.Status.Replication = nil
+		t.Record.Restore = &topov1.Restore{PreviousType: t.Record.Type, Term: s.Record.Term, Position: &pos}
+		t.Record.Type = topov1.TabletType_TABLET_TYPE_RESTORE.Enum()
+	}
 	for _, tt := range []struct {
 		name, flavor string
 		change       func(s recovery.Shard)
@@ -146,6 +155,17 @@ func TestCheckDiscardData(t *testing.T) {
 		{name: "the primary is silent", flavor: "mysql", change: func(s recovery.Shard) {
 			s.Tablets[old] = recovery.Tablet{Record: s.Tablets[old].Record}
 		}, want: errcode.EvidenceMissing},
+		{name: "it is down, and others have what the primary had", flavor: "mariadb", change: func(s recovery.Shard) {
+			down(s, "0-101-5")
+		}},
+		{name: "it is down, and only the primary may have its ACKs", flavor: "mysql", change: func(s recovery.Shard) {
+			down(s, uOld+":1-9")
+			s.Tablets[old].Status.Server.Executed = proto.String(uOld + ":1-9")
+		}, want: errcode.EvidenceMissing},
+		{name: "it is down, and the primary is fenced", flavor: "mysql", change: func(s recovery.Shard) {
+			down(s, uOld+":1-5")
+			s.Tablets[old].Status.Fenced = proto.Bool(true)
+		}, want: errcode.RefusedByState},
 		{name: "the recipient has no status", flavor: "mysql", change: func(s recovery.Shard) {
 			s.Tablets[one] = recovery.Tablet{Record: s.Tablets[one].Record}
 		}, want: errcode.EvidenceMissing},

@@ -56,7 +56,8 @@ func (o Observer) StuckReason(s Shard, alias string) string {
 	s.Tablets[alias] = t
 	for _, f := range o.Findings(s, alias) {
 		switch f.Code {
-		case analysis.ErrantTransactions, analysis.ReplicaDiverged, analysis.ReplicaNeedsClone, analysis.ReplicaFailing:
+		case analysis.ErrantTransactions, analysis.ReplicaDiverged, analysis.ReplicaNeedsClone, analysis.ReplicaFailing,
+			analysis.ReplicaDataDamaged:
 			if f.Status != analysis.Unknown {
 				return fmt.Sprintf("the cloned tablet cannot replicate from the primary (%s: %s); if the "+
 					"orchestrator does not reclone it, run \"pelorus tablet clone %s\"", f.Code, f.Description, alias)

@@ -1,7 +1,8 @@
 // Package rejoin rebuilds a tablet that can no longer replicate from its primary. It saves the
 // tablet's errant transactions to a file, replaces its data with a clone of another tablet, and
 // waits for replication to resume. There are two workflow kinds: rejoin, for a server with errant
-// transactions such as a former primary, and clone, for a replica that needs purged binlogs.
+// transactions such as a former primary, and clone, for a replica that needs purged binlogs or
+// whose data is damaged.
 //
 // Unsaved transactions are discarded only if an operator forces it. A tablet keeps its data until
 // the primary and another replica have everything that it received. A primary's data is never

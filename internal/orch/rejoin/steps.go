@@ -173,6 +173,10 @@ func save(ctx context.Context, a *attempt) error {
 		a.work.Note(a.alias(), "forced: discarding these transactions without saving them: "+unsaved)
 	}
 	f := resp.Msg.GetFile()
+	if f == nil && resp.Msg.Errant == nil {
+		a.work.Note(a.alias(), "the server's binlogs cannot be read, so its old data directory will not be deleted")
+		return nil
+	}
 	if f == nil {
 		a.work.Note(a.alias(), "the server has no errant transactions")
 		return nil

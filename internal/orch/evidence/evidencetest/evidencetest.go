@@ -120,7 +120,7 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 			DiskReadOnly: proto.Bool(false), StuckCommits: proto.Uint32(0),
 			LastError: proto.String(""), ProbeDuration: durationpb.New(time.Millisecond),
 			DiskBlockedFor: durationpb.New(0), CommitBlockedFor: durationpb.New(0),
-			Stall: tabletv1.Stall_STALL_NONE.Enum(),
+			Stall: tabletv1.Stall_STALL_NONE.Enum(), DataDamaged: proto.Bool(false),
 		},
 		Replication: &tabletv1.ReplicationStatus{Configured: proto.Bool(false), RequiredPosition: proto.String("")},
 		SemiSync: &tabletv1.SemiSyncStatus{

@@ -101,7 +101,7 @@ func (s *Shard) KillServer(alias string) {
 		Running: proto.Bool(false), Responding: proto.Bool(false), Starting: proto.Bool(false),
 		DiskFreeBytes: st.Server.DiskFreeBytes, DiskTotalBytes: st.Server.DiskTotalBytes,
 		DiskReadOnly: st.Server.DiskReadOnly, DiskBlockedFor: st.Server.DiskBlockedFor, Stall: st.Server.Stall,
-		LastError: proto.String("the server died"),
+		LastError: proto.String("the server died"), DataDamaged: proto.Bool(false),
 	}
 	st.Replication, st.SemiSync, st.Lag, st.Redo, st.PrimaryTerm, st.Lease = nil, nil, nil, nil, nil, lease
 	s.Servers[alias] = s.contact(evidence.Refused)
