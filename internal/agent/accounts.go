@@ -13,18 +13,23 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/accounts"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 const (
 	// accountsInterval is the time between checks of the server's accounts. accountsRetry replaces
 	// it until the server is set up.
 	accountsInterval, accountsRetry = time.Second, 50 * time.Millisecond
+	// accountsRest replaces it once the server has run no account statement for a whole audit.
+	accountsRest = 30 * time.Second
 	// accountsTimeout bounds one pass, including its wait for other operations on the server.
 	accountsTimeout = 30 * time.Second
 	// accountsFailures is the number of failed passes in a row from which the status reports them.
@@ -76,14 +81,25 @@ func (a *Agent) setUpAccounts(ctx context.Context, fl *flavor.Flavor, database s
 	}
 }
 
+// accountInputs holds the values whose change may make a server's accounts differ from the desired
+// ones. repl and pid change when the server or its data is replaced.
+type accountInputs struct {
+	desired     *accounts.Desired
+	repl        *repl.Repl
+	credentials credentials.Credentials
+	changes     uint64
+	pid         uint32
+}
+
 // accountsLoop reconciles the accounts after each change of the users, vschemas or routing rules
-// and every accountsInterval, until ctx is done.
+// and every accountsInterval until they have settled. It runs until ctx is done.
 func (a *Agent) accountsLoop(ctx context.Context) {
 	globals, vschemas := a.topo.WatchGlobal(ctx), a.topo.WatchVSchemas(ctx)
 	var global *topo.GlobalView
 	var documents map[string]string
 	var d *accounts.Desired
 	m := a.newAccountManager(a.lockOperation)
+	settler := retry.Settler[accountInputs]{Rest: accountsRest}
 	for wait, failures := accountsRetry, 0; ctx.Err() == nil; {
 		select {
 		case <-ctx.Done():
@@ -107,13 +123,24 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 				a.accounts.desired.Store(d)
 			}
 		}
+		last, _ := a.hub.Last()
+		blocked := last.GetReplication().GetLastSqlErrno() != 0
+		settler.Settle = m.AuditCycle()
+		inputs := accountInputs{d, rp, a.creds.Current(), a.reader.Changes(), last.GetServer().GetPid()}
+		if !settler.Due(inputs, time.Now()) && !blocked {
+			wait = retry.UntilTick(accountsInterval)
+			continue
+		}
 		pass, cancel := context.WithTimeout(ctx, accountsTimeout)
 		more, err := m.Sync(pass, rp.Flavor(), d)
-		if last, _ := a.hub.Last(); err == nil && d.Users != nil && last.GetReplication().GetLastSqlErrno() != 0 {
+		if err == nil && d.Users != nil && blocked {
 			err = m.Unblock(pass)
 		}
 		cancel()
-		wait = accountsInterval
+		if more || err != nil {
+			settler.Disturb()
+		}
+		wait = retry.UntilTick(accountsInterval)
 		if more {
 			wait = 0
 		} else if err == nil && d.Users != nil {

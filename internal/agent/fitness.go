@@ -48,13 +48,13 @@ func (a *Agent) newFitness() *fitness.Monitor {
 	return fitness.New(a.db, a.srv.DataDir())
 }
 
-// checkFitness reads the server's fitness now.
-func (a *Agent) checkFitness(ctx context.Context) (*tabletv1.FitnessStatus, error) {
+// checkFitness reads the server's fitness now, unless the caller has just read the rows.
+func (a *Agent) checkFitness(ctx context.Context, rows fitness.Rows) (*tabletv1.FitnessStatus, error) {
 	rp, err := a.currentRepl()
 	if err != nil {
 		return nil, err
 	}
-	s, marked, err := a.fitness.Check(ctx, rp.Flavor())
+	s, marked, err := a.fitness.Check(ctx, rp.Flavor(), rows)
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ func (a *Agent) checkFitness(ctx context.Context) (*tabletv1.FitnessStatus, erro
 }
 
 // reportFitness adds the fitness to a status whose server fields have been read.
-func (a *Agent) reportFitness(ctx context.Context, s *tabletv1.FullStatus) {
+func (a *Agent) reportFitness(ctx context.Context, s *tabletv1.FullStatus, rows fitness.Rows) {
 	if !s.GetServer().GetResponding() {
 		a.fitness.Invalidate()
 		s.Unknowns["fitness"] = "the server does not respond"
@@ -76,7 +76,7 @@ func (a *Agent) reportFitness(ctx context.Context, s *tabletv1.FullStatus) {
 	ctx, cancel := context.WithTimeout(ctx, fitnessTimeout)
 	defer cancel()
 	var err error
-	if s.Fitness, err = a.checkFitness(ctx); err != nil {
+	if s.Fitness, err = a.checkFitness(ctx, rows); err != nil {
 		s.Unknowns["fitness"] = err.Error()
 	}
 }
@@ -84,7 +84,7 @@ func (a *Agent) reportFitness(ctx context.Context, s *tabletv1.FullStatus) {
 // publishFitnessLoop copies the server's fitness into the tablet record, where gateways read it,
 // until ctx is done.
 func (a *Agent) publishFitnessLoop(ctx context.Context) {
-	for retry.Sleep(ctx, ackPollInterval) == nil {
+	for retry.Tick(ctx, ackPollInterval) == nil {
 		own, _ := a.hub.Last()
 		view, _ := a.shardView()
 		if own.GetFitness() == nil || view == nil {
@@ -117,7 +117,7 @@ func (s *service) SetDivergence(
 			a.fitness.Mark(fmt.Sprintf("%.500s", reason))
 			return a.fitness.Flush()
 		}
-		now, err := a.checkFitness(ctx)
+		now, err := a.checkFitness(ctx, fitness.Rows{})
 		if err != nil {
 			return err
 		}
@@ -174,7 +174,7 @@ func (a *Agent) replicateFrom(ctx context.Context, rp *repl.Repl, source repl.So
 // ackLoop decides whether this replica withholds its ACKs, until ctx is done. It contacts other
 // agents only while the replica is unfit or has just resumed its ACKs.
 func (a *Agent) ackLoop(ctx context.Context) {
-	for retry.Sleep(ctx, ackPollInterval) == nil {
+	for retry.Tick(ctx, ackPollInterval) == nil {
 		own, _ := a.hub.Last()
 		view, keyspace := a.shardView()
 		state := a.stateFile.State()

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
@@ -31,18 +32,24 @@ const (
 	fastStopTimeout = 10 * time.Second
 )
 
-// reconcileLoop reconciles the server with its desired state on every change and every
-// ReconcileInterval, until ctx is done.
+// reconcileLoop reconciles the server with its desired state on every change, and every
+// ReconcileInterval until the server has settled. It runs until ctx is done.
 func (a *Agent) reconcileLoop(ctx context.Context) {
 	var r mysqld.RestartBackoff
-	ticker := time.NewTicker(a.cfg.ReconcileInterval)
-	defer ticker.Stop()
+	settler := retry.Settler[reconcileInputs]{Settle: settleTime, Rest: restTime}
 	for ctx.Err() == nil {
-		a.recordReconcileResult(ctx, a.reconcileOnce(ctx, &r))
+		inputs, steady := a.reconcileInputs()
+		if !steady {
+			settler.Disturb()
+		}
+		if settler.Due(inputs, time.Now()) {
+			a.recordReconcileResult(ctx, a.reconcileOnce(ctx, &r))
+		}
 		select {
 		case <-ctx.Done():
 		case <-a.wake:
-		case <-ticker.C:
+			settler.Disturb()
+		case <-retry.NextTick(a.cfg.ReconcileInterval):
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/fitness"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
@@ -495,7 +496,7 @@ func (s *service) StopReceiver(
 	var fit *tabletv1.FitnessStatus
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
 		if out, err = rp.StopReceiver(ctx); err == nil {
-			fit, err = a.checkFitness(ctx)
+			fit, err = a.checkFitness(ctx, fitness.Rows{})
 		}
 		return err
 	})

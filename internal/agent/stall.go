@@ -92,7 +92,7 @@ func (a *Agent) needsForcedDemotion() bool {
 // then restarts it as after a crash. This covers replicas, and primaries that cannot be replaced.
 func (a *Agent) restartHungServer(ctx context.Context) {
 	limit := restartAfterTimeouts * leadership.HangTimeout(a.cfg.Lease)
-	for !a.cfg.KeepHungServer && retry.Sleep(ctx, time.Second) == nil {
+	for !a.cfg.KeepHungServer && retry.Tick(ctx, time.Second) == nil {
 		if stall, age := a.watchdog.Verdict(); stall != tabletv1.Stall_STALL_HUNG || age < limit || a.serverDown() {
 			continue
 		}

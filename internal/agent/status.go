@@ -23,8 +23,6 @@ const processPollInterval = 250 * time.Millisecond
 // statusLoop polls and publishes the status until ctx is done. While the server is slow to respond,
 // it publishes the agent's own fields, so missing updates always point to the agent.
 func (a *Agent) statusLoop(ctx context.Context) {
-	ticker := time.NewTicker(a.cfg.StatusInterval)
-	defer ticker.Stop()
 	publish := func(s *tabletv1.FullStatus) {
 		a.hub.Publish(s)
 		a.metrics.Update(s)
@@ -33,6 +31,7 @@ func (a *Agent) statusLoop(ctx context.Context) {
 		begin := time.Now()
 		done := make(chan *tabletv1.FullStatus, 1)
 		go func() { done <- a.readStatus(ctx) }()
+		slow := time.NewTicker(a.cfg.StatusInterval)
 		for waiting, died := true, false; waiting; {
 			select {
 			case s := <-done:
@@ -43,19 +42,20 @@ func (a *Agent) statusLoop(ctx context.Context) {
 			case <-a.died:
 				died = true
 				publish(a.agentStatus())
-			case <-ticker.C:
+			case <-slow.C:
 				s := a.agentStatus()
 				s.Unknowns["server"] = fmt.Sprintf("the server has not responded for %v",
 					time.Since(begin).Round(time.Millisecond))
 				publish(s)
 			}
 		}
+		slow.Stop()
 		select {
 		case <-ctx.Done():
 		case <-a.died:
 			publish(a.agentStatus())
 		case <-a.opened: // the shard is reported as down until this status arrives
-		case <-ticker.C:
+		case <-retry.NextTick(a.cfg.StatusInterval):
 		}
 	}
 }
@@ -96,8 +96,8 @@ func (a *Agent) readStatus(ctx context.Context) *tabletv1.FullStatus {
 		ctx, cancel = context.WithTimeout(ctx, hungReadTimeout)
 		defer cancel()
 	}
-	a.reader.Read(ctx, s)
-	a.reportFitness(ctx, s)
+	rows := a.reader.Read(ctx, s)
+	a.reportFitness(ctx, s, rows)
 	s.Server.Stall = a.stall().Enum() // the read may have taken seconds
 	if s.Replication != nil {
 		st := a.stateFile.State()
@@ -197,14 +197,12 @@ func (a *Agent) heartbeatLoop(ctx context.Context) {
 	if err != nil {
 		return // the configuration was validated
 	}
-	ticker := time.NewTicker(a.cfg.HeartbeatInterval)
-	defer ticker.Stop()
 	failing := false
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-ticker.C:
+		case <-retry.NextTick(a.cfg.HeartbeatInterval):
 		}
 		isPrimary := a.isWritablePrimary()
 		a.role.mu.Lock()

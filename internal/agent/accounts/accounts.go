@@ -80,6 +80,12 @@ func New(cfg Config) *Manager { return &Manager{cfg: cfg, records: map[flavor.Ac
 // Fingerprint identifies the credentials that the last Sync used.
 func (m *Manager) Fingerprint() string { return m.creds.Fingerprint() }
 
+// AuditCycle returns the time in which passes once a second compare every account with the server.
+func (m *Manager) AuditCycle() time.Duration {
+	// An audit starts at the first pass after auditInterval, and its last batch may follow later.
+	return time.Duration(len(m.records)/auditSize+1)*(auditInterval+time.Second) + time.Second
+}
+
 // Sync makes one pass and reports whether more accounts are waiting. An account that cannot be
 // repaired does not hold up the others. It does not write to a server that is up to date.
 func (m *Manager) Sync(ctx context.Context, fl *flavor.Flavor, d *Desired) (more bool, err error) {

@@ -9,13 +9,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
-// pingAfterIdle is the idle time after which a connection is pinged before reuse.
+// pingAfterIdle is the idle time after which a TCP connection is pinged before reuse.
 const pingAfterIdle = 200 * time.Millisecond
 
 // Conn is one connection to the server. It is not safe for concurrent use.
 type Conn struct {
 	c            *client.Conn
 	dialed, used time.Time
+	// local is true for a Unix socket.
+	local bool
 }
 
 func (d *DB) dial(ctx context.Context) (c *Conn, err error) {
@@ -39,13 +41,18 @@ func (d *DB) login(ctx context.Context, password string) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to the server at %s as %s: %w", d.cfg.Addr, d.cfg.User, err)
 	}
-	return &Conn{c: c, dialed: dialed, used: time.Now()}, nil
+	return &Conn{c: c, dialed: dialed, used: time.Now(), local: d.cfg.Network == "unix"}, nil
 }
 
 func (c *Conn) close() { _ = c.c.Close() }
 
-// usable reports whether the connection was used recently or responds to a ping.
+// usable reports whether an idle connection is still open.
 func (c *Conn) usable(ctx context.Context) bool {
+	// The kernel knows at once when the server closes a Unix socket, so that needs no round trip. A
+	// TCP connection can break silently.
+	if c.local {
+		return c.c.Wire().CheckIdle() == nil
+	}
 	return time.Since(c.used) < pingAfterIdle || c.c.Ping(ctx) == nil
 }
 

@@ -29,6 +29,8 @@ const (
 	// interval is the time between passes. A new primary skips one pass, so it never repeats an
 	// execution in the second in which the old primary ran it.
 	interval = time.Second
+	// restInterval is the time between two reads of the events of a primary that has none.
+	restInterval = 30 * time.Second
 	// queryTimeout bounds the reads of a pass, and stopping the scheduler.
 	queryTimeout = 10 * time.Second
 )
@@ -51,7 +53,9 @@ type Config struct {
 	Admin *dba.DB
 	// Mode returns the current mode. The flavor may be nil for Ignore.
 	Mode func() (Mode, *flavor.Flavor)
-	Log  *slog.Logger
+	// Changes returns a number that grows when an event may have been created.
+	Changes func() uint64
+	Log     *slog.Logger
 }
 
 // Manager controls the scheduled events of one server. It is safe for concurrent use.
@@ -64,13 +68,19 @@ type Manager struct {
 	ran, mayRun atomic.Bool
 	// traced caches the results of binlog searches. Only Run uses it.
 	traced map[event]status
+	// settler spaces the passes over a primary that has no events. Only Run uses it.
+	settler retry.Settler[uint64]
 }
 
 // errNotPrimary ends a pass during which the server lost its role.
 var errNotPrimary = errors.New("the server is no longer a writable primary")
 
 // New returns a Manager.
-func New(cfg Config) *Manager { return &Manager{cfg: cfg, writing: make(chan struct{}, 1)} }
+func New(cfg Config) *Manager {
+	return &Manager{
+		cfg: cfg, writing: make(chan struct{}, 1), settler: retry.Settler[uint64]{Settle: interval, Rest: restInterval},
+	}
+}
 
 // Problem returns the reason why events do not run as they should, or "".
 func (m *Manager) Problem() string { return *cmp.Or(m.problem.Load(), new("")) }
@@ -78,8 +88,11 @@ func (m *Manager) Problem() string { return *cmp.Or(m.problem.Load(), new("")) }
 // Run applies the mode once a second until ctx is done.
 func (m *Manager) Run(ctx context.Context) {
 	last, failed := Ignore, false
-	for retry.Sleep(ctx, interval) == nil {
+	for retry.Tick(ctx, interval) == nil {
 		mode, fl := m.cfg.Mode()
+		if mode != last || failed { // another primary may have created events in the meantime
+			m.settler.Disturb()
+		}
 		var err error
 		switch {
 		case mode == Stop:
@@ -157,6 +170,9 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	if scheduler == "DISABLED" || nothingToInherit {
 		return nil
 	}
+	if !m.settler.Due(m.cfg.Changes(), time.Now()) && scheduler == "ON" {
+		return nil
+	}
 	events, err := readEvents(read, m.cfg.DB, "")
 	if err != nil {
 		return err
@@ -164,6 +180,10 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	records, err := readRecords(read, m.cfg.DB)
 	if err != nil {
 		return err
+	}
+	// An event changes its own status when it completes, which no statement counter shows.
+	if len(events) > 0 || len(records) > 0 {
+		m.settler.Disturb()
 	}
 	var unrecorded []*event
 	for i := range events {

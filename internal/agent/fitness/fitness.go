@@ -105,10 +105,20 @@ func (m *Monitor) Clear(since time.Time) bool {
 	return m.divergence == ""
 }
 
+// Rows holds results that the caller of Check has just read. Check reads those that are nil.
+type Rows struct {
+	// Variables is a row with Columns and read_only.
+	Variables map[string]string
+	// Replica is the result of the replica status query.
+	Replica *dba.Result
+}
+
 // Check reads the server's settings and returns a status with Settings and Divergence set. marked
 // is true if this call created the record, which the caller should then flush.
-func (m *Monitor) Check(ctx context.Context, fl *flavor.Flavor) (s *tabletv1.FitnessStatus, marked bool, err error) {
-	o, err := m.observe(ctx, fl)
+func (m *Monitor) Check(
+	ctx context.Context, fl *flavor.Flavor, rows Rows,
+) (s *tabletv1.FitnessStatus, marked bool, err error) {
+	o, err := m.observe(ctx, fl, rows)
 	if err != nil {
 		return nil, false, fmt.Errorf("read the replication settings: %w", err)
 	}
@@ -119,14 +129,20 @@ func (m *Monitor) Check(ctx context.Context, fl *flavor.Flavor) (s *tabletv1.Fit
 	return &tabletv1.FitnessStatus{Settings: &settings, Divergence: new(m.divergence)}, marked, nil
 }
 
-func (m *Monitor) observe(ctx context.Context, fl *flavor.Flavor) (o observation, err error) {
-	res, err := m.db.Query(ctx, variablesQuery(fl)+", @@GLOBAL.read_only AS read_only")
-	if err != nil {
-		return o, err
+func (m *Monitor) observe(ctx context.Context, fl *flavor.Flavor, rows Rows) (o observation, err error) {
+	o.variables = rows.Variables
+	if o.variables == nil {
+		res, err := m.db.Query(ctx, "SELECT "+Columns(fl)+", @@GLOBAL.read_only AS read_only")
+		if err != nil {
+			return o, err
+		}
+		o.variables = firstRow(res)
 	}
-	o.variables = firstRow(res)
-	if res, err = m.db.Query(ctx, fl.ReplicaStatusQuery()); err != nil {
-		return o, err
+	res := rows.Replica
+	if res == nil {
+		if res, err = m.db.Query(ctx, fl.ReplicaStatusQuery()); err != nil {
+			return o, err
+		}
 	}
 	for i := range res.Rows {
 		o.channels = append(o.channels, res.Map(i))

@@ -50,12 +50,13 @@ func variables(fl *flavor.Flavor) []variable {
 }
 
 // variablesQuery names each variable, because SHOW VARIABLES is too expensive for a status poll.
-func variablesQuery(fl *flavor.Flavor) string {
+// Columns returns a select list of the variables that a check needs, apart from read_only.
+func Columns(fl *flavor.Flavor) string {
 	var columns []string
 	for _, v := range variables(fl) {
 		columns = append(columns, "@@GLOBAL."+v.name+" AS "+v.name)
 	}
-	return "SELECT " + strings.Join(columns, ", ")
+	return strings.Join(columns, ", ")
 }
 
 // filterColumns are the filter columns of SHOW REPLICA STATUS on either flavor.

@@ -200,7 +200,7 @@ func (m *HostMonitor) WatchClock(ctx context.Context, resumed func()) {
 
 func (m *HostMonitor) watchClock(ctx context.Context, read func() hostpause.Reading, resumed func()) {
 	last := read()
-	for retry.Sleep(ctx, clockCheckInterval) == nil {
+	for retry.Tick(ctx, clockCheckInterval) == nil {
 		now := read()
 		suspended := now.PausedSince(last)
 		m.recordTick(now.Now.Sub(last.Now)+suspended, now.Now)
@@ -216,7 +216,7 @@ func (m *HostMonitor) watchClock(ctx context.Context, read func() hostpause.Read
 // blocked write is abandoned.
 func (m *HostMonitor) WatchDisk(ctx context.Context, dir string, log *slog.Logger) {
 	path, failing := filepath.Join(dir, "disk.probe"), false
-	for retry.Sleep(ctx, diskProbeInterval) == nil {
+	for retry.Tick(ctx, diskProbeInterval) == nil {
 		done := m.track(&m.disk)
 		written := make(chan error, 1)
 		// A write to a stalled disk cannot be interrupted, and must not block the shutdown.

@@ -3,14 +3,15 @@
 // Interpreting the status is left to its readers.
 //
 // A field that could not be read is absent, with the reason recorded in the status. An absent field
-// never means zero or false. A poll is cheap: five statements that take about a millisecond, twice
-// a second.
+// never means zero or false. A poll is cheap: five statements, or six on a MySQL replica, twice a
+// second.
 package health
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,8 +22,10 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/fitness"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
@@ -39,6 +42,8 @@ type Reader struct {
 	settings repl.SemiSyncReader
 	// diskFull is true if the last read found less than fullDiskBytes free.
 	diskFull atomic.Bool
+	// changes is the result of Changes.
+	changes atomic.Uint64
 
 	mu sync.Mutex
 	fl *flavor.Flavor
@@ -46,6 +51,8 @@ type Reader struct {
 	heartbeats      uint64
 	lastHeartbeatAt time.Time
 	idle            idleTracker
+	// adminCounts holds the values of adminCounters at the last read.
+	adminCounts string
 }
 
 // NewReader creates a Reader for the server behind db, whose data is under dir. app is the
@@ -61,8 +68,11 @@ func (r *Reader) SetFlavor(fl *flavor.Flavor) {
 
 // statusBuilder holds a status while it is being assembled.
 type statusBuilder struct {
-	out *tabletv1.FullStatus
-	fl  *flavor.Flavor
+	out  *tabletv1.FullStatus
+	fl   *flavor.Flavor
+	rows fitness.Rows
+	// plugin is not nil if rows.Variables includes its semi-sync settings.
+	plugin *flavor.SemiSync
 }
 
 func (g *statusBuilder) unknown(field string, err error) {
@@ -70,8 +80,9 @@ func (g *statusBuilder) unknown(field string, err error) {
 }
 
 // Read fills out with the server's state and its replication, semi-sync, lag and redo status.
-// out.Server may already contain the agent's process information.
-func (r *Reader) Read(ctx context.Context, out *tabletv1.FullStatus) {
+// out.Server may already contain the agent's process information. It returns the rows that a
+// fitness check would otherwise read again.
+func (r *Reader) Read(ctx context.Context, out *tabletv1.FullStatus) fitness.Rows {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	r.mu.Lock()
@@ -92,7 +103,7 @@ func (r *Reader) Read(ctx context.Context, out *tabletv1.FullStatus) {
 		if err != nil {
 			g.unknown("server", err)
 		}
-		return
+		return g.rows
 	}
 	st, err := r.server(ctx, g)
 	out.Server.ProbeDuration = durationpb.New(time.Since(begin))
@@ -101,12 +112,13 @@ func (r *Reader) Read(ctx context.Context, out *tabletv1.FullStatus) {
 		for _, part := range []string{"server", "replication", "semi_sync", "lag", "redo"} {
 			g.unknown(part, err)
 		}
-		return
+		return g.rows
 	}
 	r.replication(ctx, g, st)
 	r.semiSync(ctx, g)
 	r.processes(ctx, g)
 	r.sidecar(ctx, g)
+	return g.rows
 }
 
 func (r *Reader) disk(g *statusBuilder) {
@@ -128,8 +140,28 @@ func (r *Reader) disk(g *statusBuilder) {
 	g.out.Server.DiskReadOnly = proto.Bool(fs.Flags&unix.ST_RDONLY != 0 || g.out.Server.GetDiskReadOnly())
 }
 
+// variables runs the state query, extended by all other variables that a status needs. A round trip
+// costs more than the variables do.
+func (r *Reader) variables(ctx context.Context, g *statusBuilder) (*dba.Result, error) {
+	query := g.fl.StateQuery() + ", " + fitness.Columns(g.fl)
+	plugin := r.settings.Plugin()
+	if plugin != nil {
+		query += ", " + strings.TrimPrefix(plugin.VariablesQuery(), "SELECT ")
+	}
+	res, err := r.db.Query(ctx, query)
+	// One missing variable, as after the removal of the plugin, must not hide the server's state.
+	if errno.Is(err, errno.UnknownVariable) {
+		return r.db.Query(ctx, g.fl.StateQuery())
+	}
+	if err == nil && len(res.Rows) == 1 {
+		g.rows.Variables = res.Map(0)
+		g.plugin = plugin
+	}
+	return res, err
+}
+
 func (r *Reader) server(ctx context.Context, g *statusBuilder) (flavor.State, error) {
-	res, err := r.db.Query(ctx, g.fl.StateQuery())
+	res, err := r.variables(ctx, g)
 	if err != nil {
 		return flavor.State{}, err
 	}
@@ -159,6 +191,7 @@ func (r *Reader) replication(ctx context.Context, g *statusBuilder, st flavor.St
 		g.unknown("replication", err)
 		return
 	}
+	g.rows.Replica = res
 	if len(res.Rows) == 0 {
 		g.out.Replication = &tabletv1.ReplicationStatus{Configured: proto.Bool(false)}
 		return
@@ -263,7 +296,14 @@ func (g *statusBuilder) lag() *tabletv1.LagStatus {
 }
 
 func (r *Reader) semiSync(ctx context.Context, g *statusBuilder) {
-	plugin, settings, err := r.settings.Read(ctx, r.db, g.fl)
+	var values map[string]string
+	defer func() { r.trackChanges(values) }()
+	plugin := g.plugin
+	settings := g.rows.Variables
+	var err error
+	if plugin == nil {
+		plugin, settings, err = r.settings.Read(ctx, r.db, g.fl)
+	}
 	if err != nil {
 		g.unknown("semi_sync", err)
 		return
@@ -274,12 +314,12 @@ func (r *Reader) semiSync(ctx context.Context, g *statusBuilder) {
 	}
 	counters, err := r.db.Query(ctx,
 		"SHOW GLOBAL STATUS WHERE variable_name LIKE 'Rpl\\_semi\\_sync%' OR variable_name IN ('Threads_connected', "+
-			"'Threads_running', 'Uptime')")
+			"'Threads_running', 'Uptime', '"+strings.Join(adminCounters, "', '")+"')")
 	if err != nil {
 		g.unknown("semi_sync", err)
 		return
 	}
-	values := counters.Pairs()
+	values = counters.Pairs()
 	ss := plugin.ParseSemiSync(settings, values)
 	g.out.SemiSync = &tabletv1.SemiSyncStatus{
 		Available: proto.Bool(true), SourceEnabled: ss.SourceEnabled, ReplicaEnabled: ss.ReplicaEnabled,

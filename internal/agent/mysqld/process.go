@@ -48,26 +48,34 @@ func (p Process) Wait(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("watch process %d: %w", p.Pid, err)
 	}
-	defer unix.Close(fd)
-	// The PID may have been reused before the pidfd was opened.
-	for ctx.Err() == nil && p.Alive() {
-		n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}},
-			int(contextPollInterval.Milliseconds()))
-		if err != nil && !errors.Is(err, unix.EINTR) {
-			return fmt.Errorf("watch process %d: %w", p.Pid, err)
-		}
-		if n > 0 {
-			return nil
-		}
+	// A nonblocking descriptor is watched by the runtime's poller. A thread that blocks in poll
+	// would keep the runtime's monitor thread busy, at a large cost to an idle agent.
+	if err := unix.SetNonblock(fd, true); err != nil {
+		return errors.Join(fmt.Errorf("watch process %d: %w", p.Pid, err), unix.Close(fd))
 	}
-	if !p.Alive() {
+	f := os.NewFile(uintptr(fd), "pidfd")
+	defer f.Close()
+	defer context.AfterFunc(ctx, func() { _ = f.SetReadDeadline(time.Now()) })()
+	raw, err := f.SyscallConn()
+	if err == nil {
+		// Alive is also called before the first wait, because the PID may have been reused before
+		// the pidfd was opened.
+		err = raw.Read(func(uintptr) bool { return !p.Alive() || hasExited(fd) })
+	}
+	switch {
+	case err == nil || !p.Alive():
 		return nil
+	case ctx.Err() != nil:
+		return ctx.Err()
 	}
-	return ctx.Err()
+	return fmt.Errorf("watch process %d: %w", p.Pid, err)
 }
 
-// contextPollInterval is how often Wait checks its context.
-const contextPollInterval = 200 * time.Millisecond
+// hasExited reports whether a pidfd is readable, which it becomes when its process has exited.
+func hasExited(pidfd int) bool {
+	n, err := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, 0)
+	return err == nil && n > 0
+}
 
 // Find returns the server's running process, or ErrNotRunning. It checks the previously found
 // process first. It reads only /proc, so a stalled disk cannot block it. It is safe for concurrent

@@ -30,6 +30,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -189,8 +190,6 @@ func (p *Peers) Run(ctx context.Context) {
 
 // probeLoop runs probe periodically and records the results in c, until ctx is done.
 func (p *Peers) probeLoop(ctx context.Context, c *contact, probe func(context.Context) error) {
-	ticker := time.NewTicker(probeInterval)
-	defer ticker.Stop()
 	for ctx.Err() == nil {
 		p.mu.Lock()
 		generation := p.generation
@@ -212,7 +211,7 @@ func (p *Peers) probeLoop(ctx context.Context, c *contact, probe func(context.Co
 			p.mu.Unlock()
 		}
 		select {
-		case <-ticker.C:
+		case <-retry.NextTick(probeInterval):
 		case <-ctx.Done():
 		}
 	}

@@ -20,6 +20,9 @@ type SemiSyncReader struct {
 	plugin atomic.Pointer[flavor.SemiSync]
 }
 
+// Plugin returns the variable names that Read has found last, or nil.
+func (s *SemiSyncReader) Plugin() *flavor.SemiSync { return s.plugin.Load() }
+
 // Read returns the server's semi-sync variable names and their values. plugin is nil if the server
 // has no semi-sync. The names are cached, because discovering them costs the server more than all
 // of the agent's other queries.

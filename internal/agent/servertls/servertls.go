@@ -92,7 +92,7 @@ func (m *Manager) write(ca, pair []byte) error {
 // Run applies the settings once, and again whenever the certificates change, until ctx is done.
 func (m *Manager) Run(ctx context.Context, db *dba.DB, mariaDB bool, log *slog.Logger) {
 	var applied []byte
-	for logged := ""; m != nil && retry.Sleep(ctx, reload.Interval) == nil; {
+	for logged := ""; m != nil && retry.Tick(ctx, reload.Interval) == nil; {
 		ca, pair := m.node.ServerFiles()
 		if bytes.Equal(applied, slices.Concat(ca, pair)) {
 			continue

@@ -36,8 +36,6 @@ const (
 // cleanupLoop removes objects left by movements into this shard whenever the tablet is primary. It
 // runs until ctx is done.
 func (m *Streamer) cleanupLoop(ctx context.Context) {
-	tick := time.NewTicker(writeBlockCheckInterval)
-	defer tick.Stop()
 	lastMsg, last := "", time.Time{}
 	for {
 		full := time.Since(last) >= cleanupInterval
@@ -48,7 +46,7 @@ func (m *Streamer) cleanupLoop(ctx context.Context) {
 			lastMsg = m.logIfChanged(ctx, lastMsg, m.cleanupOnce(ctx, full))
 		}
 		select {
-		case <-tick.C:
+		case <-retry.NextTick(writeBlockCheckInterval):
 		case <-ctx.Done():
 			return
 		}
@@ -59,7 +57,7 @@ func (m *Streamer) cleanupLoop(ctx context.Context) {
 // tablet is primary. It runs until ctx is done. It is separate from cleanupLoop because a build can
 // take hours, and blocked tables cannot wait that long.
 func (m *Streamer) indexBuildLoop(ctx context.Context) {
-	for lastMsg := ""; retry.Sleep(ctx, cleanupInterval) == nil; {
+	for lastMsg := ""; retry.Tick(ctx, cleanupInterval) == nil; {
 		if m.cfg.IsPrimary() {
 			lastMsg = m.logIfChanged(ctx, lastMsg, m.buildPendingIndexes(ctx))
 		}

@@ -39,8 +39,6 @@ type shadowStream struct {
 // schemaChangeLoop runs the streams of online schema changes until ctx is done.
 func (m *Streamer) schemaChangeLoop(ctx context.Context) {
 	updates := m.cfg.Topo.WatchSchemaChanges(ctx)
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { m.schemaCleanupLoop(ctx) })
@@ -54,7 +52,7 @@ func (m *Streamer) schemaChangeLoop(ctx context.Context) {
 			local := m.localChanges(all)
 			m.schemaChanges.Store(&local)
 			list = local
-		case <-tick.C:
+		case <-pollIf(len(list) > 0):
 		case <-ctx.Done():
 			return
 		}

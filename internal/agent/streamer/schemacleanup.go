@@ -29,7 +29,7 @@ func (m *Streamer) schemaCleanupLoop(ctx context.Context) {
 	lastMsg := ""
 	last := time.Time{}
 	blockedSince := map[string]time.Time{}
-	for retry.Sleep(ctx, writeBlockCheckInterval) == nil {
+	for retry.Tick(ctx, writeBlockCheckInterval) == nil {
 		watched := m.schemaChanges.Load()
 		if !m.cfg.IsPrimary() || watched == nil {
 			continue

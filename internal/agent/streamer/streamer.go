@@ -117,8 +117,6 @@ func (m *Streamer) nextReaderID() uint32 { return firstReaderID + m.readerSeq.Ad
 // Run runs streams and background cleanup until ctx is done.
 func (m *Streamer) Run(ctx context.Context) {
 	updates := m.cfg.Topo.WatchMovements(ctx)
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { m.cleanupLoop(ctx) })
@@ -134,7 +132,7 @@ func (m *Streamer) Run(ctx context.Context) {
 				return
 			}
 			list, known = v, true
-		case <-tick.C:
+		case <-pollIf(len(list) > 0):
 		case <-ctx.Done():
 			return
 		}
@@ -143,6 +141,15 @@ func (m *Streamer) Run(ctx context.Context) {
 			m.reconcile(ctx, &wg, list)
 		}
 	}
+}
+
+// pollIf returns a channel that receives at the next poll, or never if there are no records. A poll
+// only notices a change of the tablet's role, which matters only for the streams of a record.
+func pollIf(hasRecords bool) <-chan time.Time {
+	if !hasRecords {
+		return nil
+	}
+	return retry.NextTick(pollInterval)
 }
 
 // reconcile starts and stops streams to match the movements in list.

@@ -23,7 +23,7 @@ type oldDecision struct {
 // gcLoop deletes old decisions while the server is the writable primary, until ctx is done. It runs
 // separately so that polling for redo records never waits for other shards.
 func (r *Resolver) gcLoop(ctx context.Context) {
-	for retry.Sleep(ctx, r.cfg.Timings.Collect) == nil {
+	for retry.Tick(ctx, r.cfg.Timings.Collect) == nil {
 		if !r.isOpen() {
 			continue
 		}

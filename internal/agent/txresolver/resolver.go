@@ -21,6 +21,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -253,7 +254,7 @@ func (r *Resolver) Run(ctx context.Context) {
 		} else {
 			r.dropLocal()
 		}
-		timer.Reset(next)
+		timer.Reset(retry.UntilTick(next))
 	}
 }
 

@@ -71,7 +71,7 @@ func (w *Watchdog) Run(ctx context.Context) {
 	wg.Go(func() { w.queryLoop(ctx) })
 	d, device := detector{timeout: w.cfg.Timeout}, deviceStatPath(w.cfg.Dir)
 	var seen counters
-	for last := time.Now(); retry.Sleep(ctx, sampleInterval) == nil; {
+	for last := time.Now(); retry.Tick(ctx, sampleInterval) == nil; {
 		now := time.Now()
 		s := w.probes(now)
 		if max(s.query, s.disk, s.commit) < sampleInterval {
@@ -109,7 +109,7 @@ func (w *Watchdog) probes(now time.Time) sample {
 func (w *Watchdog) queryLoop(ctx context.Context) {
 	db := dba.Open(w.cfg.Server)
 	defer db.Close()
-	for primary := false; retry.Sleep(ctx, queryInterval) == nil; {
+	for primary := false; retry.Tick(ctx, queryInterval) == nil; {
 		writes := w.cfg.Host.Writes(time.Now())
 		if writes.Heartbeats && !primary {
 			db.Reset() // a session from before the account was fully set up cannot see other sessions

@@ -47,7 +47,9 @@ func (v *Value[T]) Current() (T, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	// Only one caller starts a read and waits for it. The others get the previous value at once.
-	if !v.reading && time.Since(v.readAt) >= Interval {
+	// The margin lets a caller that comes exactly once per Interval read each time, although readAt
+	// is the end of its last read.
+	if !v.reading && time.Since(v.readAt) >= Interval-maxWait {
 		v.reading = true
 		v.mu.Unlock()
 		done := make(chan struct{})

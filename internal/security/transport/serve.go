@@ -190,7 +190,7 @@ func (c *serverConn) negotiate(cfg *tls.Config) (net.Conn, error) {
 // m, and first is the certificate on that path that expires first.
 func (c *serverConn) closeWhenUntrusted(chain []*x509.Certificate, m *material, first *x509.Certificate) {
 	for err := error(nil); err == nil; {
-		if retry.Sleep(c.open, reload.Interval) != nil {
+		if retry.Tick(c.open, reload.Interval) != nil {
 			return
 		}
 		// Verification is costly, so it is repeated only after a reload or an expiry.

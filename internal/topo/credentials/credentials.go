@@ -82,15 +82,27 @@ func (c Credentials) Validate() error {
 
 // Load reads the file.
 func Load(path string) (Credentials, error) {
+	b, err := read(path)
+	if err != nil {
+		return Credentials{}, err
+	}
+	return parseFile(path, b)
+}
+
+func read(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return Credentials{}, fmt.Errorf("open the credentials: %w", err)
+		return nil, fmt.Errorf("open the credentials: %w", err)
 	}
 	defer f.Close()
 	b, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
 	if err != nil {
-		return Credentials{}, fmt.Errorf("read the credentials %s: %w", path, err)
+		return nil, fmt.Errorf("read the credentials %s: %w", path, err)
 	}
+	return b, nil
+}
+
+func parseFile(path string, b []byte) (Credentials, error) {
 	c, err := Parse(b)
 	if err != nil {
 		return Credentials{}, fmt.Errorf("credentials %s: %w", path, err)

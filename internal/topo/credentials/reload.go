@@ -1,6 +1,7 @@
 package credentials
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/hmac"
@@ -99,8 +100,17 @@ func Watch(ctx context.Context, path string, log *slog.Logger) (Credentials, err
 	var latest atomic.Pointer[Credentials]
 	latest.Store(&first)
 	go func() {
-		for problem := ""; retry.Sleep(ctx, ReloadInterval) == nil; {
-			next, err := reload(path, first)
+		var parsed []byte
+		for problem := ""; retry.Tick(ctx, ReloadInterval) == nil; {
+			text, err := read(path)
+			if err == nil && parsed != nil && bytes.Equal(text, parsed) {
+				continue
+			}
+			parsed = text
+			var next Credentials
+			if err == nil {
+				next, err = reload(path, text, first)
+			}
 			if err != nil {
 				if problem != err.Error() {
 					log.Error("cannot reload the credentials; keeping the previous passwords", "error", err)
@@ -121,8 +131,8 @@ func Watch(ctx context.Context, path string, log *slog.Logger) (Credentials, err
 	return out, nil
 }
 
-func reload(path string, first Credentials) (Credentials, error) {
-	next, err := Load(path)
+func reload(path string, text []byte, first Credentials) (Credentials, error) {
+	next, err := parseFile(path, text)
 	if err != nil {
 		return next, err
 	}

@@ -15,7 +15,7 @@ import (
 
 const (
 	// pollInterval is how often Run looks for a new connection, which requires no request.
-	pollInterval = 200 * time.Millisecond
+	pollInterval = 250 * time.Millisecond
 	// recheckInterval is how often Run checks the store regardless. A proxy can hide a restart of
 	// etcd.
 	recheckInterval = 10 * time.Second
@@ -130,11 +130,9 @@ func (g *Guard) track(ctx context.Context, s *session) bool {
 	if err != nil {
 		return false
 	}
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
 	for g.valid(s) {
 		select {
-		case <-tick.C:
+		case <-retry.NextTick(pollInterval):
 		case <-ctx.Done():
 			return true
 		case batch, ok := <-events:

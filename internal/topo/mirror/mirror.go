@@ -27,7 +27,7 @@ const (
 	// keeps the disk write out of the write pause of a reparent.
 	saveDelay = 100 * time.Millisecond
 	// pollInterval is how often the Guard's cached state is inspected.
-	pollInterval = 200 * time.Millisecond
+	pollInterval = 250 * time.Millisecond
 	// uploadCheckDelay spaces the checks that the store still has the upload.
 	uploadCheckDelay = 500 * time.Millisecond
 	// uploadTimeout bounds one upload, and retryDelay follows a failed upload or disk write.
@@ -85,7 +85,7 @@ func (m *Mirror) runEpoch(ctx context.Context) {
 		}
 		wg.Go(func() { m.watchMovements(ctx) })
 	}
-	for uploaded := false; retry.Sleep(ctx, pollInterval) == nil; {
+	for uploaded := false; retry.Tick(ctx, pollInterval) == nil; {
 		h, seen, last := m.cfg.Guard.Header(), m.cfg.Guard.Checkpoint(), m.snapshot()
 		switch {
 		case h.Suspended():

@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -213,7 +214,7 @@ func (k *Keeper) tickLoop(ctx context.Context) {
 		grantRequests := k.grantRequests
 		k.grantRequests = nil
 		next, busy := k.core.Next()
-		wait := min(next.Sub(k.cfg.Now()), maxTickInterval)
+		wait := min(next.Sub(k.cfg.Now()), retry.UntilTick(maxTickInterval))
 		k.mu.Unlock()
 		for _, a := range grantRequests {
 			for _, alias := range a.Aliases {
