@@ -170,7 +170,7 @@ func (a *Agent) ensureServer(ctx context.Context, d desiredState, r *mysqld.Rest
 	}
 	a.observeExit(r)
 	if a.awaitsClone(d) {
-		return errors.New("the server cannot start, and stays down while a clone replaces its data; no action is needed")
+		return errors.New("the server cannot start, and a clone is replacing its data; no action is needed")
 	}
 	if d.Role == roleUnknown {
 		return fmt.Errorf("the server is down and stays down until its role is known: %s", d.Reason)

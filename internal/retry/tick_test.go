@@ -2,12 +2,13 @@ package retry
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 func TestTicksCoincide(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		_ = Tick(t.Context(), time.Second)
 		begin := time.Now()
 		for range 4 {

@@ -6,7 +6,7 @@
 //
 //   - The server has exited by itself three times in a row, during or shortly after its startup.
 //     A server in a long crash recovery has not exited, and one that was killed does not count.
-//   - After none of these exits was its port taken, its disk full, or a file inaccessible or locked.
+//   - After none of these exits was its port taken, its disk full or a file unusable.
 //   - The same server version and options have run on this tablet before.
 //   - Just before the last exit, that version and those options started on an empty data directory.
 //

@@ -85,7 +85,8 @@ func scriptServer(t *testing.T, dir, version, ending string, port int, extra ...
 	return srv
 }
 
-// TestOtherCauses fails a server until a verdict is due, with each cause that a clone cannot remove.
+// TestOtherCauses fails a server until a verdict is due, with each cause that a clone cannot
+// remove.
 func TestOtherCauses(t *testing.T) {
 	const version = "8.4.2"
 	for _, tt := range []struct {
@@ -124,7 +125,8 @@ func TestOtherCauses(t *testing.T) {
 			}
 			srv := scriptServer(t, dir, cmp.Or(tt.version, version), cmp.Or(tt.ending, "exit 1"), port, tt.extra...)
 			if tt.danglingLink {
-				if err := os.Symlink(filepath.Join(dir, "unmounted"), filepath.Join(srv.DataDir(), "t.ibd")); err != nil {
+				if err := os.Symlink(filepath.Join(dir, "unmounted"),
+					filepath.Join(srv.DataDir(), "t.ibd")); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -141,7 +143,8 @@ func TestOtherCauses(t *testing.T) {
 			status := new(tabletv1.ServerStatus)
 			d.Report(status)
 			line := fmt.Sprint(d.Problem())
-			if !strings.Contains(line, tt.want) || !strings.Contains(line, "the cause") || strings.Contains(line, "\n") {
+			if !strings.Contains(line, tt.want) || !strings.Contains(line, "the cause") ||
+				strings.Contains(line, "\n") {
 				t.Errorf("the problem is %q, want one line with the first error and %q", line, tt.want)
 			}
 			if status.GetDataDamaged() || !strings.Contains(status.GetErrorLogTail(), "Aborting") {

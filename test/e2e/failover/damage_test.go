@@ -122,7 +122,7 @@ func (fx *fixture) whileDown(alias string, change func()) {
 	fx.Kill("mysqld-" + alias)
 	change()
 	// The command starts the agent, and then gives up waiting for a server that cannot start.
-	_, _ = fx.Try("local", "restart", "tablet-"+alias, "--timeout", "2s")
+	_, _ = fx.Try("local", "restart", "tablet-"+alias, "--dir", fx.Dir, "--timeout", "2s")
 }
 
 func (fx *fixture) waitReplicating(alias string) *tabletv1.FullStatus {
@@ -210,8 +210,9 @@ func (fx *fixture) takePort() {
 	}
 }
 
-// blockDDL leaves a transaction that waits for an ACK at the end of the primary's binlog. On MariaDB
-// the creation of a table follows it, which a truncation cannot undo. MySQL has the DDL queued.
+// blockDDL leaves a transaction that waits for an ACK at the end of the primary's binlog. On
+// MariaDB the creation of a table follows it, which a truncation cannot undo. MySQL has the DDL
+// queued.
 func (fx *fixture) blockDDL(primary, table string) {
 	fx.t.Helper()
 	waitCount := func(what, condition string) {

@@ -18,7 +18,7 @@ const (
 )
 
 // TestIdleStatements bounds the statements that Pelorus sends to the servers of an idle shard. It
-// then checks that an agent whose checks are resting still repairs its server.
+// then checks that an agent that skips its periodic checks still repairs its server.
 func TestIdleStatements(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, options{}, func(fx *fixture) {
