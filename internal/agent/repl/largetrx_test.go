@@ -14,7 +14,8 @@ import (
 )
 
 // insertMany inserts the IDs 1000 to 40999 in order.
-const insertMany = "INSERT INTO shop.t WITH RECURSIVE s AS (SELECT 0 AS n UNION ALL SELECT n + 1 FROM s WHERE n < 199) " +
+const insertMany = "INSERT INTO shop.t " +
+	"WITH RECURSIVE s AS (SELECT 0 AS n UNION ALL SELECT n + 1 FROM s WHERE n < 199) " +
 	"SELECT 1000 + a.n * 200 + b.n FROM s a, s b ORDER BY 1"
 
 // largeTransactionID waits for a transaction that has inserted nearly all rows of insertMany and is

@@ -498,11 +498,11 @@ func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus,
 // discards the rest of the relay log. The receiver must be stopped.
 func (r *Repl) leaveRelayLog(ctx context.Context, src Source) error {
 	// A temporary source may lack the unapplied transactions, so they must not be discarded.
-	patience := backlogTimeout
+	timeout := backlogTimeout
 	if src.Temporary {
-		patience = applyTimeout
+		timeout = applyTimeout
 	}
-	err := r.waitApplied(ctx, time.After(patience))
+	err := r.waitApplied(ctx, time.After(timeout))
 	switch {
 	case err == nil:
 		return r.checkExecuted(ctx, src)
