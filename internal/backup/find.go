@@ -7,16 +7,12 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/backup/cut"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
-
-// maxDDLSpread is how far apart two shards may finish the same DDL statement.
-const maxDDLSpread = time.Hour
 
 // Notable is an archived DDL statement or bulk change.
 type Notable struct {
@@ -131,7 +127,7 @@ func (p *planner) omitEverywhere(ctx context.Context, s *backupv1.ShardRef, f Fo
 			named.txnIDs = append(named.txnIDs, string(m.GetTxnId()))
 		case m.GetKind() == backupv1.MarkKind_MARK_KIND_DDL:
 			text = m.GetText()
-			spread = maxDDLSpread
+			spread = cut.MaxSpread
 		default:
 			text = withoutCounts(m.GetText())
 		}

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,6 +36,11 @@ type planner struct {
 	// omit lists the transactions that the restore must precede.
 	omit  []omitted
 	notes []string
+	// movedBy names the schema change that the target was last moved before, or is empty.
+	movedBy string
+	// ddl and topologies cache what the attempts have read. ddl is keyed by shard and segment.
+	ddl        map[string][]loggedStatement
+	topologies map[SnapshotRef]*Topology
 }
 
 // window is the loaded part of a shard's log.
@@ -42,8 +48,11 @@ type window struct {
 	cut.Log
 	shard *backupv1.ShardRef
 	// start is nil for a shard that is not restored.
-	start    *Start
-	segments Chain
+	start *Start
+	// whole is the gap-free log of a restored shard, and segments the loaded part.
+	whole, segments Chain
+	// running is cut.History.Running.
+	running map[string]int64
 	// firsts holds the index in Txns of each segment's first transaction.
 	firsts []int
 }
@@ -55,7 +64,10 @@ func (a Archive) Plan(ctx context.Context, spec *backupv1.RestoreSpec) (*backupv
 	if err != nil {
 		return nil, err
 	}
-	p := &planner{Catalog: c, spec: spec, keyspaces: spec.GetKeyspaces()}
+	p := &planner{
+		Catalog: c, spec: spec, keyspaces: spec.GetKeyspaces(),
+		ddl: map[string][]loggedStatement{}, topologies: map[SnapshotRef]*Topology{},
+	}
 	requested, err := p.requestedTime(ctx)
 	if err != nil {
 		return nil, err
@@ -71,13 +83,18 @@ func (a Archive) Plan(ctx context.Context, spec *backupv1.RestoreSpec) (*backupv
 	// Each attempt reads the logs from lo to the target and cuts them. The result can show that lo
 	// or the target must be earlier.
 	for lo, attempt := target-cut.Window.Microseconds(), 0; attempt < maxPlanAttempts; attempt++ {
-		i, _ := c.periodAt(target)
-		if target > c.periods[i].To && i+1 < len(c.periods) {
-			target = c.periods[i].To
+		before, i := c.beforeCutover(target)
+		if before < target {
+			target = before
 			p.notef("the requested time falls into a cutover, so the restore ends before it")
 		}
 		movedTooFar := requested != math.MaxInt64 && target < requested-maxAdjustment
 		if !inRanges(p.ranges, target) || movedTooFar {
+			if p.movedBy != "" {
+				return nil, p.refuse("%s was incomplete, and the time before it, %s, is not restorable; choose a "+
+					"later time, or accept different definitions with --allow-drift",
+					p.movedBy, FormatTime(time.UnixMicro(target)))
+			}
 			return nil, p.outOfRange(min(requested, max(target, requested-maxAdjustment)))
 		}
 		lo = min(lo, target-cut.Window.Microseconds())
@@ -100,7 +117,33 @@ func (a Archive) Plan(ctx context.Context, spec *backupv1.RestoreSpec) (*backupv
 			target = c.periods[i].From - 1
 			slack = 0
 		default:
-			return p.finish(ctx, windows, c.periods[i].snapshotAt(target+slack), target, point)
+			work, err := p.openWork(ctx, i, point, target+slack)
+			if err != nil {
+				return nil, err
+			}
+			earlier, partial, err := p.precedeSchemaChanges(ctx, windows, work, i, target)
+			if err != nil {
+				return nil, err
+			}
+			if earlier < target {
+				// A schema change can take any time, so it does not count towards maxAdjustment.
+				if requested != math.MaxInt64 {
+					requested = earlier
+				}
+				target = earlier
+				lo = target
+				slack = 0
+				continue
+			}
+			if err := p.withoutReused(ctx, windows, work.orphans, target+slack); err != nil {
+				return nil, err
+			}
+			return p.finish(ctx, windows, &backupv1.Plan{
+				Cluster: &p.Cluster, Snapshot: new(c.periods[i].snapshotAt(target + slack).Name()),
+				Target: timestamppb.New(time.UnixMicro(target)), Point: timestamppb.New(time.UnixMicro(point)),
+				Notes: slices.Concat(p.notes, work.notes), Orphans: work.orphans, WriteOnly: work.writeOnly,
+				PartialDdl: partial,
+			})
 		}
 	}
 	return nil, p.refuse("no consistent point was found near %s; check the primaries' clocks",
@@ -241,7 +284,8 @@ func (p *planner) load(ctx context.Context, period int, lo, target, slack int64)
 			if err != nil {
 				return nil, 0, err
 			}
-			windows[Path(s)] = &window{shard: s, start: start, segments: start.chain.around(start.Segments)}
+			whole := start.chain.around(start.Segments)
+			windows[Path(s)] = &window{shard: s, start: start, whole: whole, segments: whole}
 			queue = append(queue, windows[Path(s)])
 		}
 	}
@@ -307,7 +351,17 @@ func (c *Catalog) otherShard(ctx context.Context, path string, t int64) (w *wind
 // read loads the index of the segments from lo to hi.
 func (w *window) read(ctx context.Context, l Log, lo, hi int64) error {
 	w.segments = w.segments.between(lo, hi)
-	err := l.Each(ctx, w.segments, func(_ SegmentRef, s *backupv1.Segment) error {
+	err := l.Each(ctx, w.segments, func(ref SegmentRef, s *backupv1.Segment) error {
+		// A statement can end between the last transaction of a segment and its sample, so the
+		// sample before it counts too.
+		if ref.Seq+1 >= w.segments.Last().Seq && s.Running != nil {
+			if w.running == nil {
+				w.running = map[string]int64{}
+			}
+			for name, since := range s.GetRunning().GetSince() {
+				w.running[name] = cmp.Or(w.running[name], since)
+			}
+		}
 		first := len(w.Txns)
 		w.firsts = append(w.firsts, first)
 		for _, t := range s.GetTransactions() {
@@ -360,19 +414,18 @@ func (p *planner) cut(windows map[string]*window, target, slack int64) (point, n
 	return point, needed
 }
 
-// finish converts the cuts to positions.
-func (p *planner) finish(
-	ctx context.Context, windows map[string]*window, snapshot string, target, point int64,
-) (*backupv1.Plan, error) {
-	plan := &backupv1.Plan{
-		Cluster: &p.Cluster, Snapshot: &snapshot,
-		Target: timestamppb.New(time.UnixMicro(target)), Point: timestamppb.New(time.UnixMicro(point)),
-	}
+// cutPoint returns the place of the cut in the segments.
+func (w *window) cutPoint() Found {
+	i, _ := slices.BinarySearch(w.firsts, w.End) // a cut between segments is the end of the first
+	i = max(i-1, 0)
+	return Found{Ref: w.segments[i], Index: w.End - w.firsts[i]}
+}
+
+// finish adds the cuts to a plan, as positions.
+func (p *planner) finish(ctx context.Context, windows map[string]*window, plan *backupv1.Plan) (*backupv1.Plan, error) {
 	for _, path := range slices.Sorted(maps.Keys(windows)) {
 		w := windows[path]
-		i, _ := slices.BinarySearch(w.firsts, w.End) // a cut between segments is the end of the first
-		i = max(i-1, 0)
-		at := Found{Ref: w.segments[i], Index: w.End - w.firsts[i]}
+		at := w.cutPoint()
 		c := &backupv1.Cut{Shard: w.shard, End: at.Location(), Restored: new(w.start != nil)}
 		plan.Cuts = append(plan.Cuts, c)
 		if w.start == nil {
@@ -397,14 +450,6 @@ func (p *planner) finish(
 		c.Backup = &w.start.Backup
 		c.Flavor = s.Flavor
 	}
-	t, err := p.Topology(ctx, snapshot)
-	if err != nil {
-		return nil, err
-	}
-	for _, id := range t.Movements {
-		p.notef("workflow %s was moving rows and is not restored; create it again if it is needed", id)
-	}
-	plan.Notes = p.notes
 	return plan, nil
 }
 

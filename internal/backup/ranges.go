@@ -211,8 +211,9 @@ func (c *Catalog) exactRanges(inv *Inventory) (out []Range) {
 func (c *Catalog) Restorable(inv *Inventory) []Range {
 	exact := c.exactRanges(inv)
 	ranges := slices.Clone(exact)
-	for i := 1; i < len(c.periods); i++ {
-		gap := Range{c.periods[i-1].To, c.periods[i].From}
+	periods := slices.DeleteFunc(slices.Clone(c.periods), period.empty)
+	for i := 1; i < len(periods); i++ {
+		gap := Range{periods[i-1].To, periods[i].From}
 		if gap.To-gap.From <= maxAdjustment && inRanges(exact, gap.From) && inRanges(exact, gap.To) {
 			ranges = append(ranges, gap)
 		}
@@ -232,6 +233,19 @@ func (c *Catalog) periodAt(t int64) (int, bool) {
 		}
 	}
 	return 0, false
+}
+
+// beforeCutover returns t, or the end of the last period before it if t falls into a cutover.
+func (c *Catalog) beforeCutover(t int64) (_ int64, period int) {
+	period, _ = c.periodAt(t)
+	inCutover := t > c.periods[period].To && period+1 < len(c.periods)
+	if !inCutover {
+		return t, period
+	}
+	for period > 0 && c.periods[period].empty() {
+		period--
+	}
+	return c.periods[period].To, period
 }
 
 // servedAt reports whether a shard was serving at t.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
@@ -35,8 +36,8 @@ type Topology struct {
 	// VSchemas holds JSON documents by keyspace, and Rules the JSON routing rules.
 	VSchemas map[string]string
 	Rules    string
-	// Movements names the workflows that were moving rows.
-	Movements []string
+	// Movements holds the workflows that were moving rows.
+	Movements []*reshardv1.Movement
 	// SchemaChanges holds the online schema changes. A restore keeps only the serving tables.
 	SchemaChanges []*migrationv1.SchemaChange
 	// ClusterVersion is not among Global, because a restore must check it.
@@ -81,7 +82,9 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 			keyspace, _, _ := strings.Cut(strings.TrimPrefix(r.Key, topo.KeyspacesRange), "/")
 			t.VSchemas[keyspace] = v.GetJson()
 		case topo.ClassMovement:
-			t.Movements = append(t.Movements, strings.TrimPrefix(r.Key, topo.MovementsRange))
+			m := new(reshardv1.Movement)
+			err = proto.Unmarshal(r.Value, m)
+			t.Movements = append(t.Movements, m)
 		case topo.ClassSchemaChange:
 			c := new(migrationv1.SchemaChange)
 			err = proto.Unmarshal(r.Value, c)
@@ -228,15 +231,18 @@ type period struct {
 	serving      map[string][]*topov1.Shard
 }
 
-// snapshotAt returns the name of the period's snapshot that was current at t.
-func (p period) snapshotAt(t int64) string {
+// empty reports whether the margins of two cutovers in quick succession leave no time between them.
+func (p period) empty() bool { return p.From > p.To }
+
+// snapshotAt returns the period's snapshot that was current at t.
+func (p period) snapshotAt(t int64) SnapshotRef {
 	current := p.snapshots[0]
 	for _, s := range p.snapshots {
 		if s.Time <= t {
 			current = s
 		}
 	}
-	return current.Name()
+	return current
 }
 
 // TopologyKnownAt reports whether the archive shows which shards were serving at t.

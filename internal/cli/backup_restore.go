@@ -26,6 +26,7 @@ import (
 type restoreFlags struct {
 	from, cluster, toTime, before, backup string
 	keyspaces                             []string
+	allowDrift                            bool
 }
 
 func (r *restoreFlags) register(f *pflag.FlagSet) {
@@ -34,6 +35,8 @@ func (r *restoreFlags) register(f *pflag.FlagSet) {
 		"restore to just before the transaction with this GTID (see pelorus backup find)")
 	f.StringVar(&r.backup, "backup", "", "start from this backup (default: the newest before the restore point)")
 	f.StringVar(&r.cluster, "cluster", "", "ID of the cluster to restore, if several have used the storage")
+	f.BoolVar(&r.allowDrift, "allow-drift", false,
+		"keep the restore point even if a schema change had reached only some shards")
 	f.StringSliceVar(&r.keyspaces, "keyspaces", nil,
 		"comma-separated keyspaces to which a restore of the whole cluster is limited")
 }
@@ -42,6 +45,9 @@ func (r *restoreFlags) spec() (spec *backupv1.RestoreSpec, err error) {
 	spec = &backupv1.RestoreSpec{
 		Source: &backupv1.Source{Url: &r.from, Cluster: &r.cluster}, Keyspaces: r.keyspaces, Before: &r.before,
 		Backup: &r.backup,
+	}
+	if r.allowDrift { // a repeated `up` compares its spec with the saved one, which may lack the field
+		spec.AllowDrift = &r.allowDrift
 	}
 	if r.toTime != "" && r.before != "" {
 		return nil, usagef("--to-time and --before cannot be combined")
@@ -65,8 +71,10 @@ func (a *app) backupRestore() *cobra.Command {
 			"  pelorus backup restore commerce --into commerce_old --before 0-101-5512 --wait\n" +
 			"  pelorus backup restore --all --dry-run",
 		Long: "Restore a keyspace, or a whole cluster, to one instant.\n\nNo cross-shard transaction is half " +
-			"restored. A restore never overwrites data: --into\nnames a keyspace that does not exist, and --all " +
-			"needs a cluster without keyspaces.\n--all also restores the users and routing rules.\n\nThe restore " +
+			"restored. A time in the middle of a schema change\nis moved to before it, and the copies of open " +
+			"workflows are removed; the notes say so.\n\nA restore never overwrites data: --into " +
+			"names a keyspace that does not exist, and\n--all needs a cluster without keyspaces. " +
+			"--all also restores the users and routing\nrules.\n\nThe restore " +
 			"waits for empty tablets in each new shard; --dry-run lists the shards.\nIn a local cluster, the command " +
 			"starts those tablets itself.",
 		Args: rangeArgs(0, 1, "at most one KEYSPACE"),
@@ -204,8 +212,10 @@ func (f *upFlags) applyBackups(changed func(string) bool, o *devcluster.Options)
 		return err
 	}
 	if f.restore.from == "" {
-		if slices.ContainsFunc([]string{"to-time", "before", "backup", "cluster", "keyspaces"}, changed) {
-			return errors.New("--to-time, --before, --backup, --cluster and --keyspaces need --restore-from")
+		if slices.ContainsFunc([]string{"to-time", "before", "backup", "cluster", "keyspaces", "allow-drift"},
+			changed) {
+			return errors.New("--to-time, --before, --backup, --cluster, --keyspaces and --allow-drift " +
+				"need --restore-from")
 		}
 		return nil
 	}

@@ -29,6 +29,11 @@ var blockedEvents = []struct{ letter, event string }{{"i", "INSERT"}, {"u", "UPD
 // shadow manages them, and ListWriteBlocksSQL omits them.
 const SchemaChangeBlockPrefix = WriteBlockPrefix + "plr_"
 
+// An online schema change starts its statements with comments, which readers of the binlog
+// recognize. SwapComment precedes a swap and holds the submitted statement in hexadecimal.
+// ChangeComment holds the ID of the change.
+const SwapComment, ChangeComment = "/* pelorus:alter ", "/* pelorus:change "
+
 func writeBlockName(table string) string {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(table)) // never fails

@@ -3,7 +3,10 @@ package archiver
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sort"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
@@ -19,6 +22,8 @@ const (
 	// maxInlineBytes is the size up to which a segment's events are stored with its index. It keeps
 	// the index cheap to read and an idle shard at one object per segment.
 	maxInlineBytes = 256 << 10
+	// maxRunning bounds the running statements that are examined for a segment.
+	maxRunning = 100
 	// commitPollInterval is how often the server is asked whether a batch has committed. After
 	// commitTimeout, the part that has committed is uploaded alone.
 	commitPollInterval, commitTimeout = 10 * time.Millisecond, 500 * time.Millisecond
@@ -115,6 +120,30 @@ func (u *uploader) awaitCommitted(ctx context.Context, txns []txn) (n int, _ err
 	return n, err
 }
 
+// runningDDL returns the DDL that the server is executing, or nil if it cannot tell. If the archive
+// ends after another shard has finished a statement, a restore learns from this whether the
+// statement was still running here or had failed.
+func (u *uploader) runningDDL(ctx context.Context) *backupv1.RunningDdl {
+	// The pattern only keeps the result short on a busy server.
+	_, rows, err := u.conn.QueryAll(ctx, fmt.Sprintf("SELECT TIME, LEFT(INFO, %d) FROM information_schema.PROCESSLIST "+
+		"WHERE ID <> CONNECTION_ID() AND UPPER(LEFT(INFO, %[1]d)) REGEXP 'ALTER|CREATE|DROP|RENAME|TRUNCATE' "+
+		"ORDER BY TIME DESC LIMIT %d", maxMarkText, maxRunning))
+	if err != nil {
+		return nil
+	}
+	now := time.Now()
+	running := &backupv1.RunningDdl{Since: map[string]int64{}}
+	for _, row := range slices.Backward(rows) { // the oldest statement wins
+		seconds, _ := strconv.Atoi(row[0].String())
+		// The server rounds the age down to seconds.
+		since := now.Add(-time.Duration(seconds+1) * time.Second).UnixMicro()
+		for _, name := range backup.ChangedObjects(row[1].String()) {
+			running.Since[strings.ToValidUTF8(name, "?")] = since
+		}
+	}
+	return running
+}
+
 // publish stores committed transactions as the next segment.
 func (u *uploader) publish(ctx context.Context, b batch) error {
 	ref := u.next
@@ -144,6 +173,7 @@ func (u *uploader) publish(ctx context.Context, b batch) error {
 		return err
 	}
 	s.To = new(position.String())
+	s.Running = u.runningDDL(ctx)
 	if u.events == nil && len(b.events) <= maxInlineBytes {
 		s.Events = b.events
 	} else {

@@ -335,6 +335,10 @@ func (s *Service) verify(ctx context.Context, j *job, a backup.Archive, id strin
 				return err
 			}
 			for i := range res.Rows {
+				after = fmt.Sprintf("x'%x'", res.Text(i, 0)+"."+res.Text(i, 1))
+				if move.IsHelperTable(res.Text(i, 1)) { // a restore drops it
+					continue
+				}
 				rows, err := server.checkTable(ctx, res.Text(i, 0), res.Text(i, 1))
 				if errors.Is(err, errCorruptTable) {
 					return errcode.Wrap(errcode.BackupDamaged, err, a.BaseDir(id, shard))
@@ -343,7 +347,6 @@ func (s *Service) verify(ctx context.Context, j *job, a backup.Archive, id strin
 				}
 				j.tables.Add(1)
 				j.rows.Add(rows)
-				after = fmt.Sprintf("x'%x'", res.Text(i, 0)+"."+res.Text(i, 1))
 			}
 		}
 	})

@@ -236,8 +236,11 @@ type Segment struct {
 	Transactions []*Transaction `protobuf:"bytes,6,rep,name=transactions" json:"transactions,omitempty"`
 	Marks        []*Mark        `protobuf:"bytes,7,rep,name=marks" json:"marks,omitempty"`
 	// The transactions' binlog events are in events if they are short, and otherwise in stream.
-	Events        []byte  `protobuf:"bytes,8,opt,name=events" json:"events,omitempty"`
-	Stream        *Stream `protobuf:"bytes,9,opt,name=stream" json:"stream,omitempty"`
+	Events []byte  `protobuf:"bytes,8,opt,name=events" json:"events,omitempty"`
+	Stream *Stream `protobuf:"bytes,9,opt,name=stream" json:"stream,omitempty"`
+	// running is the DDL that the primary was executing when the segment was stored. If it is absent,
+	// that is unknown.
+	Running       *RunningDdl `protobuf:"bytes,10,opt,name=running" json:"running,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -335,6 +338,59 @@ func (x *Segment) GetStream() *Stream {
 	return nil
 }
 
+func (x *Segment) GetRunning() *RunningDdl {
+	if x != nil {
+		return x.Running
+	}
+	return nil
+}
+
+// RunningDdl lists the objects that unfinished DDL statements name.
+type RunningDdl struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// since maps an object's name to the start of its oldest statement, in Unix microseconds.
+	Since         map[string]int64 `protobuf:"bytes,1,rep,name=since" json:"since,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunningDdl) Reset() {
+	*x = RunningDdl{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunningDdl) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunningDdl) ProtoMessage() {}
+
+func (x *RunningDdl) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunningDdl.ProtoReflect.Descriptor instead.
+func (*RunningDdl) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *RunningDdl) GetSince() map[string]int64 {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
 // Transaction is an entry in a segment's index. Times are Unix microseconds on the primary's clock.
 type Transaction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -350,7 +406,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[3]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -362,7 +418,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[3]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -375,7 +431,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Transaction) GetGtid() string {
@@ -426,7 +482,7 @@ type Mark struct {
 
 func (x *Mark) Reset() {
 	*x = Mark{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[4]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -438,7 +494,7 @@ func (x *Mark) String() string {
 func (*Mark) ProtoMessage() {}
 
 func (x *Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[4]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -451,7 +507,7 @@ func (x *Mark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mark.ProtoReflect.Descriptor instead.
 func (*Mark) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Mark) GetIndex() uint32 {
@@ -510,7 +566,7 @@ type Location struct {
 
 func (x *Location) Reset() {
 	*x = Location{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[5]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -522,7 +578,7 @@ func (x *Location) String() string {
 func (*Location) ProtoMessage() {}
 
 func (x *Location) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[5]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -535,7 +591,7 @@ func (x *Location) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Location.ProtoReflect.Descriptor instead.
 func (*Location) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Location) GetSeq() uint64 {
@@ -581,7 +637,7 @@ type Base struct {
 
 func (x *Base) Reset() {
 	*x = Base{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[6]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -593,7 +649,7 @@ func (x *Base) String() string {
 func (*Base) ProtoMessage() {}
 
 func (x *Base) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[6]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -606,7 +662,7 @@ func (x *Base) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Base.ProtoReflect.Descriptor instead.
 func (*Base) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Base) GetShard() *ShardRef {
@@ -686,7 +742,7 @@ type Manifest struct {
 
 func (x *Manifest) Reset() {
 	*x = Manifest{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[7]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -698,7 +754,7 @@ func (x *Manifest) String() string {
 func (*Manifest) ProtoMessage() {}
 
 func (x *Manifest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[7]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -711,7 +767,7 @@ func (x *Manifest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Manifest.ProtoReflect.Descriptor instead.
 func (*Manifest) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Manifest) GetId() string {
@@ -764,7 +820,7 @@ type Verification struct {
 
 func (x *Verification) Reset() {
 	*x = Verification{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[8]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -776,7 +832,7 @@ func (x *Verification) String() string {
 func (*Verification) ProtoMessage() {}
 
 func (x *Verification) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[8]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -789,7 +845,7 @@ func (x *Verification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verification.ProtoReflect.Descriptor instead.
 func (*Verification) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Verification) GetAt() *timestamppb.Timestamp {
@@ -840,7 +896,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[9]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -852,7 +908,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[9]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -865,7 +921,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Snapshot) GetArchive() []byte {
@@ -900,7 +956,7 @@ type Cut struct {
 
 func (x *Cut) Reset() {
 	*x = Cut{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[10]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -912,7 +968,7 @@ func (x *Cut) String() string {
 func (*Cut) ProtoMessage() {}
 
 func (x *Cut) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[10]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -925,7 +981,7 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cut.ProtoReflect.Descriptor instead.
 func (*Cut) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Cut) GetShard() *ShardRef {
@@ -982,14 +1038,21 @@ type Plan struct {
 	Snapshot *string `protobuf:"bytes,4,opt,name=snapshot" json:"snapshot,omitempty"`
 	Cuts     []*Cut  `protobuf:"bytes,5,rep,name=cuts" json:"cuts,omitempty"`
 	// notes lists what an operator should know about the result.
-	Notes         []string `protobuf:"bytes,6,rep,name=notes" json:"notes,omitempty"`
+	Notes []string `protobuf:"bytes,6,rep,name=notes" json:"notes,omitempty"`
+	// orphans lists what the restore removes, because the workflows that own it are not restored.
+	Orphans []*Orphan `protobuf:"bytes,7,rep,name=orphans" json:"orphans,omitempty"`
+	// write_only lists the lookup vindexes whose backfill had not ended at point, as KEYSPACE.VINDEX.
+	WriteOnly []string `protobuf:"bytes,8,rep,name=write_only,json=writeOnly" json:"write_only,omitempty"`
+	// partial_ddl maps KEYSPACE.OBJECT to the description of a restored statement that changed the
+	// object on only some shards. It explains why their definitions differ.
+	PartialDdl    map[string]string `protobuf:"bytes,9,rep,name=partial_ddl,json=partialDdl" json:"partial_ddl,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[11]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1001,7 +1064,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[11]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1014,7 +1077,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Plan) GetCluster() string {
@@ -1059,6 +1122,185 @@ func (x *Plan) GetNotes() []string {
 	return nil
 }
 
+func (x *Plan) GetOrphans() []*Orphan {
+	if x != nil {
+		return x.Orphans
+	}
+	return nil
+}
+
+func (x *Plan) GetWriteOnly() []string {
+	if x != nil {
+		return x.WriteOnly
+	}
+	return nil
+}
+
+func (x *Plan) GetPartialDdl() map[string]string {
+	if x != nil {
+		return x.PartialDdl
+	}
+	return nil
+}
+
+// Orphan is the copy that an open movetables or materialize workflow had in the keyspace that
+// received its rows.
+type Orphan struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Workflow *string                `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	Keyspace *string                `protobuf:"bytes,2,opt,name=keyspace" json:"keyspace,omitempty"`
+	// shard is set if the workflow had ended at the time since, and only this shard's cleanup was pending.
+	Shard *string                `protobuf:"bytes,3,opt,name=shard" json:"shard,omitempty"`
+	Since *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=since" json:"since,omitempty"`
+	// drop and truncate list tables.
+	Drop     []string        `protobuf:"bytes,4,rep,name=drop" json:"drop,omitempty"`
+	Truncate []string        `protobuf:"bytes,5,rep,name=truncate" json:"truncate,omitempty"`
+	Objects  []*OrphanObject `protobuf:"bytes,6,rep,name=objects" json:"objects,omitempty"`
+	// started is false if the workflow had not begun to copy. A table with rows is then not its own.
+	Started       *bool `protobuf:"varint,7,opt,name=started" json:"started,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Orphan) Reset() {
+	*x = Orphan{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Orphan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Orphan) ProtoMessage() {}
+
+func (x *Orphan) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
+func (*Orphan) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *Orphan) GetWorkflow() string {
+	if x != nil && x.Workflow != nil {
+		return *x.Workflow
+	}
+	return ""
+}
+
+func (x *Orphan) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *Orphan) GetShard() string {
+	if x != nil && x.Shard != nil {
+		return *x.Shard
+	}
+	return ""
+}
+
+func (x *Orphan) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *Orphan) GetDrop() []string {
+	if x != nil {
+		return x.Drop
+	}
+	return nil
+}
+
+func (x *Orphan) GetTruncate() []string {
+	if x != nil {
+		return x.Truncate
+	}
+	return nil
+}
+
+func (x *Orphan) GetObjects() []*OrphanObject {
+	if x != nil {
+		return x.Objects
+	}
+	return nil
+}
+
+func (x *Orphan) GetStarted() bool {
+	if x != nil && x.Started != nil {
+		return *x.Started
+	}
+	return false
+}
+
+// OrphanObject is a view, routine or event. See pelorus.reshard.v1.MovedObject.
+type OrphanObject struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          *string                `protobuf:"bytes,1,opt,name=kind" json:"kind,omitempty"`
+	Name          *string                `protobuf:"bytes,2,opt,name=name" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OrphanObject) Reset() {
+	*x = OrphanObject{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OrphanObject) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OrphanObject) ProtoMessage() {}
+
+func (x *OrphanObject) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OrphanObject.ProtoReflect.Descriptor instead.
+func (*OrphanObject) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *OrphanObject) GetKind() string {
+	if x != nil && x.Kind != nil {
+		return *x.Kind
+	}
+	return ""
+}
+
+func (x *OrphanObject) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
 // Source selects the storage and the cluster in it. Both default to the process's own.
 type Source struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1070,7 +1312,7 @@ type Source struct {
 
 func (x *Source) Reset() {
 	*x = Source{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[12]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1082,7 +1324,7 @@ func (x *Source) String() string {
 func (*Source) ProtoMessage() {}
 
 func (x *Source) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[12]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,7 +1337,7 @@ func (x *Source) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Source.ProtoReflect.Descriptor instead.
 func (*Source) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Source) GetUrl() string {
@@ -1125,7 +1367,7 @@ type BackupSpec struct {
 
 func (x *BackupSpec) Reset() {
 	*x = BackupSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[13]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1137,7 +1379,7 @@ func (x *BackupSpec) String() string {
 func (*BackupSpec) ProtoMessage() {}
 
 func (x *BackupSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[13]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1150,7 +1392,7 @@ func (x *BackupSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSpec.ProtoReflect.Descriptor instead.
 func (*BackupSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *BackupSpec) GetKeyspace() string {
@@ -1186,14 +1428,17 @@ type RestoreSpec struct {
 	ToTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=to_time,json=toTime" json:"to_time,omitempty"`
 	Before *string                `protobuf:"bytes,5,opt,name=before" json:"before,omitempty"`
 	// backup selects the backup to start from. The default is the newest that precedes the point.
-	Backup        *string `protobuf:"bytes,6,opt,name=backup" json:"backup,omitempty"`
+	Backup *string `protobuf:"bytes,6,opt,name=backup" json:"backup,omitempty"`
+	// allow_drift keeps the requested point even if a schema change had reached only some shards, and
+	// accepts shards with different definitions.
+	AllowDrift    *bool `protobuf:"varint,7,opt,name=allow_drift,json=allowDrift" json:"allow_drift,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestoreSpec) Reset() {
 	*x = RestoreSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[14]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1205,7 +1450,7 @@ func (x *RestoreSpec) String() string {
 func (*RestoreSpec) ProtoMessage() {}
 
 func (x *RestoreSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[14]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1218,7 +1463,7 @@ func (x *RestoreSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSpec.ProtoReflect.Descriptor instead.
 func (*RestoreSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RestoreSpec) GetSource() *Source {
@@ -1263,6 +1508,13 @@ func (x *RestoreSpec) GetBackup() string {
 	return ""
 }
 
+func (x *RestoreSpec) GetAllowDrift() bool {
+	if x != nil && x.AllowDrift != nil {
+		return *x.AllowDrift
+	}
+	return false
+}
+
 // VerifySpec is the spec of a workflow that restores a backup into scratch servers and checks it.
 type VerifySpec struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1276,7 +1528,7 @@ type VerifySpec struct {
 
 func (x *VerifySpec) Reset() {
 	*x = VerifySpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[15]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1288,7 +1540,7 @@ func (x *VerifySpec) String() string {
 func (*VerifySpec) ProtoMessage() {}
 
 func (x *VerifySpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[15]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1301,7 +1553,7 @@ func (x *VerifySpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifySpec.ProtoReflect.Descriptor instead.
 func (*VerifySpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *VerifySpec) GetKeyspace() string {
@@ -1342,7 +1594,7 @@ type PruneSpec struct {
 
 func (x *PruneSpec) Reset() {
 	*x = PruneSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[16]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1354,7 +1606,7 @@ func (x *PruneSpec) String() string {
 func (*PruneSpec) ProtoMessage() {}
 
 func (x *PruneSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[16]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1367,7 +1619,7 @@ func (x *PruneSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneSpec.ProtoReflect.Descriptor instead.
 func (*PruneSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PruneSpec) GetKeyspace() string {
@@ -1418,7 +1670,7 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06chunks\x18\x02 \x01(\x04R\x06chunks\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12!\n" +
-	"\fstored_bytes\x18\x04 \x01(\x04R\vstoredBytes\"\xaf\x02\n" +
+	"\fstored_bytes\x18\x04 \x01(\x04R\vstoredBytes\"\xe8\x02\n" +
 	"\aSegment\x12\x16\n" +
 	"\x06flavor\x18\x01 \x01(\tR\x06flavor\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
@@ -1428,7 +1680,16 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\ftransactions\x18\x06 \x03(\v2\x1e.pelorus.backup.v1.TransactionR\ftransactions\x12-\n" +
 	"\x05marks\x18\a \x03(\v2\x17.pelorus.backup.v1.MarkR\x05marks\x12\x16\n" +
 	"\x06events\x18\b \x01(\fR\x06events\x121\n" +
-	"\x06stream\x18\t \x01(\v2\x19.pelorus.backup.v1.StreamR\x06stream\"h\n" +
+	"\x06stream\x18\t \x01(\v2\x19.pelorus.backup.v1.StreamR\x06stream\x127\n" +
+	"\arunning\x18\n" +
+	" \x01(\v2\x1d.pelorus.backup.v1.RunningDdlR\arunning\"\x86\x01\n" +
+	"\n" +
+	"RunningDdl\x12>\n" +
+	"\x05since\x18\x01 \x03(\v2(.pelorus.backup.v1.RunningDdl.SinceEntryR\x05since\x1a8\n" +
+	"\n" +
+	"SinceEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"h\n" +
 	"\vTransaction\x12\x12\n" +
 	"\x04gtid\x18\x01 \x01(\tR\x04gtid\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x12\n" +
@@ -1479,14 +1740,34 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\bposition\x18\x03 \x01(\tR\bposition\x12\x1a\n" +
 	"\brestored\x18\x04 \x01(\bR\brestored\x12\x16\n" +
 	"\x06backup\x18\x05 \x01(\tR\x06backup\x12\x16\n" +
-	"\x06flavor\x18\x06 \x01(\tR\x06flavor\"\xe4\x01\n" +
+	"\x06flavor\x18\x06 \x01(\tR\x06flavor\"\xc1\x03\n" +
 	"\x04Plan\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x122\n" +
 	"\x06target\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x06target\x120\n" +
 	"\x05point\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05point\x12\x1a\n" +
 	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\x12*\n" +
 	"\x04cuts\x18\x05 \x03(\v2\x16.pelorus.backup.v1.CutR\x04cuts\x12\x14\n" +
-	"\x05notes\x18\x06 \x03(\tR\x05notes\"4\n" +
+	"\x05notes\x18\x06 \x03(\tR\x05notes\x123\n" +
+	"\aorphans\x18\a \x03(\v2\x19.pelorus.backup.v1.OrphanR\aorphans\x12\x1d\n" +
+	"\n" +
+	"write_only\x18\b \x03(\tR\twriteOnly\x12H\n" +
+	"\vpartial_ddl\x18\t \x03(\v2'.pelorus.backup.v1.Plan.PartialDdlEntryR\n" +
+	"partialDdl\x1a=\n" +
+	"\x0fPartialDdlEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8d\x02\n" +
+	"\x06Orphan\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1a\n" +
+	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x14\n" +
+	"\x05shard\x18\x03 \x01(\tR\x05shard\x120\n" +
+	"\x05since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x12\n" +
+	"\x04drop\x18\x04 \x03(\tR\x04drop\x12\x1a\n" +
+	"\btruncate\x18\x05 \x03(\tR\btruncate\x129\n" +
+	"\aobjects\x18\x06 \x03(\v2\x1f.pelorus.backup.v1.OrphanObjectR\aobjects\x12\x18\n" +
+	"\astarted\x18\a \x01(\bR\astarted\"6\n" +
+	"\fOrphanObject\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"4\n" +
 	"\x06Source\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\"R\n" +
@@ -1494,14 +1775,16 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"BackupSpec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
-	"\atablets\x18\x03 \x03(\tR\atablets\"\xd7\x01\n" +
+	"\atablets\x18\x03 \x03(\tR\atablets\"\xf8\x01\n" +
 	"\vRestoreSpec\x121\n" +
 	"\x06source\x18\x01 \x01(\v2\x19.pelorus.backup.v1.SourceR\x06source\x12\x1c\n" +
 	"\tkeyspaces\x18\x02 \x03(\tR\tkeyspaces\x12\x12\n" +
 	"\x04into\x18\x03 \x01(\tR\x04into\x123\n" +
 	"\ato_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x06toTime\x12\x16\n" +
 	"\x06before\x18\x05 \x01(\tR\x06before\x12\x16\n" +
-	"\x06backup\x18\x06 \x01(\tR\x06backup\"R\n" +
+	"\x06backup\x18\x06 \x01(\tR\x06backup\x12\x1f\n" +
+	"\vallow_drift\x18\a \x01(\bR\n" +
+	"allowDrift\"R\n" +
 	"\n" +
 	"VerifySpec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x0e\n" +
@@ -1534,56 +1817,67 @@ func file_pelorus_backup_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_backup_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_backup_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_pelorus_backup_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_pelorus_backup_v1_backup_proto_goTypes = []any{
 	(MarkKind)(0),                 // 0: pelorus.backup.v1.MarkKind
 	(*ShardRef)(nil),              // 1: pelorus.backup.v1.ShardRef
 	(*Stream)(nil),                // 2: pelorus.backup.v1.Stream
 	(*Segment)(nil),               // 3: pelorus.backup.v1.Segment
-	(*Transaction)(nil),           // 4: pelorus.backup.v1.Transaction
-	(*Mark)(nil),                  // 5: pelorus.backup.v1.Mark
-	(*Location)(nil),              // 6: pelorus.backup.v1.Location
-	(*Base)(nil),                  // 7: pelorus.backup.v1.Base
-	(*Manifest)(nil),              // 8: pelorus.backup.v1.Manifest
-	(*Verification)(nil),          // 9: pelorus.backup.v1.Verification
-	(*Snapshot)(nil),              // 10: pelorus.backup.v1.Snapshot
-	(*Cut)(nil),                   // 11: pelorus.backup.v1.Cut
-	(*Plan)(nil),                  // 12: pelorus.backup.v1.Plan
-	(*Source)(nil),                // 13: pelorus.backup.v1.Source
-	(*BackupSpec)(nil),            // 14: pelorus.backup.v1.BackupSpec
-	(*RestoreSpec)(nil),           // 15: pelorus.backup.v1.RestoreSpec
-	(*VerifySpec)(nil),            // 16: pelorus.backup.v1.VerifySpec
-	(*PruneSpec)(nil),             // 17: pelorus.backup.v1.PruneSpec
-	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
+	(*RunningDdl)(nil),            // 4: pelorus.backup.v1.RunningDdl
+	(*Transaction)(nil),           // 5: pelorus.backup.v1.Transaction
+	(*Mark)(nil),                  // 6: pelorus.backup.v1.Mark
+	(*Location)(nil),              // 7: pelorus.backup.v1.Location
+	(*Base)(nil),                  // 8: pelorus.backup.v1.Base
+	(*Manifest)(nil),              // 9: pelorus.backup.v1.Manifest
+	(*Verification)(nil),          // 10: pelorus.backup.v1.Verification
+	(*Snapshot)(nil),              // 11: pelorus.backup.v1.Snapshot
+	(*Cut)(nil),                   // 12: pelorus.backup.v1.Cut
+	(*Plan)(nil),                  // 13: pelorus.backup.v1.Plan
+	(*Orphan)(nil),                // 14: pelorus.backup.v1.Orphan
+	(*OrphanObject)(nil),          // 15: pelorus.backup.v1.OrphanObject
+	(*Source)(nil),                // 16: pelorus.backup.v1.Source
+	(*BackupSpec)(nil),            // 17: pelorus.backup.v1.BackupSpec
+	(*RestoreSpec)(nil),           // 18: pelorus.backup.v1.RestoreSpec
+	(*VerifySpec)(nil),            // 19: pelorus.backup.v1.VerifySpec
+	(*PruneSpec)(nil),             // 20: pelorus.backup.v1.PruneSpec
+	nil,                           // 21: pelorus.backup.v1.RunningDdl.SinceEntry
+	nil,                           // 22: pelorus.backup.v1.Plan.PartialDdlEntry
+	(*timestamppb.Timestamp)(nil), // 23: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 24: google.protobuf.Duration
 }
 var file_pelorus_backup_v1_backup_proto_depIdxs = []int32{
-	4,  // 0: pelorus.backup.v1.Segment.transactions:type_name -> pelorus.backup.v1.Transaction
-	5,  // 1: pelorus.backup.v1.Segment.marks:type_name -> pelorus.backup.v1.Mark
+	5,  // 0: pelorus.backup.v1.Segment.transactions:type_name -> pelorus.backup.v1.Transaction
+	6,  // 1: pelorus.backup.v1.Segment.marks:type_name -> pelorus.backup.v1.Mark
 	2,  // 2: pelorus.backup.v1.Segment.stream:type_name -> pelorus.backup.v1.Stream
-	0,  // 3: pelorus.backup.v1.Mark.kind:type_name -> pelorus.backup.v1.MarkKind
-	1,  // 4: pelorus.backup.v1.Base.shard:type_name -> pelorus.backup.v1.ShardRef
-	2,  // 5: pelorus.backup.v1.Base.stream:type_name -> pelorus.backup.v1.Stream
-	6,  // 6: pelorus.backup.v1.Base.end:type_name -> pelorus.backup.v1.Location
-	18, // 7: pelorus.backup.v1.Base.ready_at:type_name -> google.protobuf.Timestamp
-	18, // 8: pelorus.backup.v1.Manifest.started_at:type_name -> google.protobuf.Timestamp
-	18, // 9: pelorus.backup.v1.Manifest.finished_at:type_name -> google.protobuf.Timestamp
-	7,  // 10: pelorus.backup.v1.Manifest.bases:type_name -> pelorus.backup.v1.Base
-	18, // 11: pelorus.backup.v1.Verification.at:type_name -> google.protobuf.Timestamp
-	18, // 12: pelorus.backup.v1.Snapshot.previous_until:type_name -> google.protobuf.Timestamp
-	1,  // 13: pelorus.backup.v1.Cut.shard:type_name -> pelorus.backup.v1.ShardRef
-	6,  // 14: pelorus.backup.v1.Cut.end:type_name -> pelorus.backup.v1.Location
-	18, // 15: pelorus.backup.v1.Plan.target:type_name -> google.protobuf.Timestamp
-	18, // 16: pelorus.backup.v1.Plan.point:type_name -> google.protobuf.Timestamp
-	11, // 17: pelorus.backup.v1.Plan.cuts:type_name -> pelorus.backup.v1.Cut
-	13, // 18: pelorus.backup.v1.RestoreSpec.source:type_name -> pelorus.backup.v1.Source
-	18, // 19: pelorus.backup.v1.RestoreSpec.to_time:type_name -> google.protobuf.Timestamp
-	19, // 20: pelorus.backup.v1.PruneSpec.keep_for:type_name -> google.protobuf.Duration
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	4,  // 3: pelorus.backup.v1.Segment.running:type_name -> pelorus.backup.v1.RunningDdl
+	21, // 4: pelorus.backup.v1.RunningDdl.since:type_name -> pelorus.backup.v1.RunningDdl.SinceEntry
+	0,  // 5: pelorus.backup.v1.Mark.kind:type_name -> pelorus.backup.v1.MarkKind
+	1,  // 6: pelorus.backup.v1.Base.shard:type_name -> pelorus.backup.v1.ShardRef
+	2,  // 7: pelorus.backup.v1.Base.stream:type_name -> pelorus.backup.v1.Stream
+	7,  // 8: pelorus.backup.v1.Base.end:type_name -> pelorus.backup.v1.Location
+	23, // 9: pelorus.backup.v1.Base.ready_at:type_name -> google.protobuf.Timestamp
+	23, // 10: pelorus.backup.v1.Manifest.started_at:type_name -> google.protobuf.Timestamp
+	23, // 11: pelorus.backup.v1.Manifest.finished_at:type_name -> google.protobuf.Timestamp
+	8,  // 12: pelorus.backup.v1.Manifest.bases:type_name -> pelorus.backup.v1.Base
+	23, // 13: pelorus.backup.v1.Verification.at:type_name -> google.protobuf.Timestamp
+	23, // 14: pelorus.backup.v1.Snapshot.previous_until:type_name -> google.protobuf.Timestamp
+	1,  // 15: pelorus.backup.v1.Cut.shard:type_name -> pelorus.backup.v1.ShardRef
+	7,  // 16: pelorus.backup.v1.Cut.end:type_name -> pelorus.backup.v1.Location
+	23, // 17: pelorus.backup.v1.Plan.target:type_name -> google.protobuf.Timestamp
+	23, // 18: pelorus.backup.v1.Plan.point:type_name -> google.protobuf.Timestamp
+	12, // 19: pelorus.backup.v1.Plan.cuts:type_name -> pelorus.backup.v1.Cut
+	14, // 20: pelorus.backup.v1.Plan.orphans:type_name -> pelorus.backup.v1.Orphan
+	22, // 21: pelorus.backup.v1.Plan.partial_ddl:type_name -> pelorus.backup.v1.Plan.PartialDdlEntry
+	23, // 22: pelorus.backup.v1.Orphan.since:type_name -> google.protobuf.Timestamp
+	15, // 23: pelorus.backup.v1.Orphan.objects:type_name -> pelorus.backup.v1.OrphanObject
+	16, // 24: pelorus.backup.v1.RestoreSpec.source:type_name -> pelorus.backup.v1.Source
+	23, // 25: pelorus.backup.v1.RestoreSpec.to_time:type_name -> google.protobuf.Timestamp
+	24, // 26: pelorus.backup.v1.PruneSpec.keep_for:type_name -> google.protobuf.Duration
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_backup_v1_backup_proto_init() }
@@ -1597,7 +1891,7 @@ func file_pelorus_backup_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_backup_v1_backup_proto_rawDesc), len(file_pelorus_backup_v1_backup_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   17,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -251,7 +251,7 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 
 // feedComment returns the comment from which change feeds take the statement to report for a swap.
 func feedComment(statement string) string {
-	return "/* pelorus:alter " + hex.EncodeToString([]byte(statement)) + " */ "
+	return move.SwapComment + hex.EncodeToString([]byte(statement)) + " */ "
 }
 
 // revertSQL returns the statements that a revert amounts to, separated by semicolons. They omit

@@ -62,7 +62,7 @@ func (c Change) qualified(table string) string {
 }
 
 // tag returns the comment that marks the change's own statements in the binlog.
-func (c Change) tag() string { return "/* pelorus:change " + c.GetId() + " */ " }
+func (c Change) tag() string { return move.ChangeComment + c.GetId() + " */ " }
 
 // streamPrefix starts the IDs of the change's rows in move.StreamTable. move.ParseStreamID rejects
 // these IDs, so the cleanup of movements leaves them alone.

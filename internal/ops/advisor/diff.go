@@ -58,7 +58,7 @@ func (a Advisor) DiffSchema(
 	if err != nil {
 		return nil, err
 	}
-	changes, err := schemadiff.Diff(definedSchema(res.GetCurrent()), definedSchema(res.GetFile()), chosen.mode)
+	changes, err := schemadiff.Diff(schema.Defined(res.GetCurrent()), schema.Defined(res.GetFile()), chosen.mode)
 	if err == nil && len(res.GetFile().GetObjects()) == 0 {
 		err = errors.New("the file defines nothing, so every object would be dropped")
 	}
@@ -87,7 +87,7 @@ func (a Advisor) groupShards(ctx context.Context, keyspace string) (groups []*eq
 			fl, _, err := flavor.Detect(res.GetServerVersion())
 			if err == nil {
 				shards[i] = &equalShards{
-					[]string{p.Shard}, p, definedSchema(res.GetCurrent()),
+					[]string{p.Shard}, p, schema.Defined(res.GetCurrent()),
 					parse.Mode{MariaDB: fl.IsMariaDB(), Version: fl.Version().Number()},
 				}
 			}
@@ -123,17 +123,6 @@ func (a Advisor) readDefinitions(
 		return nil, err
 	}
 	return nil, fmt.Errorf("read the schema of %s/%s from %s: %w", keyspace, p.Shard, p.Tablet.GetAlias(), err)
-}
-
-func definedSchema(d *tabletv1.Definitions) schemadiff.Schema {
-	out := schemadiff.Schema{Database: d.GetDatabase()}
-	for _, o := range d.GetObjects() {
-		out.Objects = append(out.Objects, schemadiff.Object{
-			Kind: o.GetKind(), Name: o.GetName(), Create: string(o.GetCreate()), Collations: o.GetCollations(),
-			Source: o.GetSource(),
-		})
-	}
-	return out
 }
 
 func schemaChanges(changes []schemadiff.Change) (out []*controlv1.SchemaChange) {

@@ -68,6 +68,7 @@ const (
 type Agents interface {
 	Agent(*topov1.Tablet) tabletv1connect.TabletServiceClient
 	Backups(*topov1.Tablet) tabletv1connect.BackupServiceClient
+	Definitions(*topov1.Tablet) tabletv1connect.DefinitionServiceClient
 }
 
 // Fleet is the control node's cache of the topology and of the agents' reports.

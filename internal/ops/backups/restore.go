@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
@@ -74,10 +75,13 @@ func (m *Manager) restoreSteps() []run.Step {
 		step(workflow.Step{Name: "elect primaries", Changes: "elects the first primary of each shard"},
 			stepTimeout, (*restore).elect),
 		step(workflow.Step{
-			Name: "finish transactions", Changes: "commits decided cross-shard transactions and advances sequences",
+			Name:    "finish transactions",
+			Changes: "commits decided cross-shard transactions, drops orphaned tables and advances sequences",
 		}, copyTimeout, (*restore).finishTransactions),
-		step(workflow.Step{Name: "serve", Changes: "gateways start routing to the restored shards"},
-			stepTimeout, (*restore).serve),
+		step(workflow.Step{
+			Name:    "serve",
+			Changes: "gateways start routing to the restored shards, whose definitions are then compared",
+		}, stepTimeout, (*restore).serve),
 	}
 }
 
@@ -168,6 +172,9 @@ func (r *restore) check(ctx context.Context) error {
 	}
 	if _, err := r.restoredVersion(ctx, archived); err != nil {
 		return err
+	}
+	for _, note := range r.plan.GetNotes() {
+		r.work.Note("plan", note)
 	}
 	for _, path := range r.shards() {
 		c := r.cuts[path]
@@ -381,7 +388,10 @@ func (r *restore) createRecords(ctx context.Context) error {
 		rec := proto.CloneOf(cmp.Or(archived.Keyspaces[original], new(topov1.Keyspace)))
 		rec.Name = &name
 		rec.CreatedAt = r.createdAt()
-		vschema := archived.VSchemas[original]
+		vschema, err := backup.SettleVSchema(archived.VSchemas[original], original, r.plan)
+		if err != nil {
+			return run.Permanent(err)
+		}
 		notes := []string(nil)
 		if name != original {
 			rec.DbName = new(cmp.Or(rec.GetDbName(), original))
@@ -405,6 +415,13 @@ func (r *restore) createRecords(ctx context.Context) error {
 	if r.spec.Into != nil {
 		return nil
 	}
+	global, removed, err := archived.SettleGlobal(slices.Collect(maps.Values(r.keyspaces())))
+	if err != nil {
+		return run.Permanent(err)
+	}
+	if len(removed) > 0 {
+		r.work.Note("cluster", "the routing rules for "+prose.List(removed, 4)+" are removed")
+	}
 	return r.work.Act(ctx, "cluster", "restore the users and routing rules", func(ctx context.Context) error {
 		// The empty cluster got the version of its binary. Keeping that would finalize an upgrade.
 		version, err := r.restoredVersion(ctx, archived)
@@ -414,7 +431,7 @@ func (r *restore) createRecords(ctx context.Context) error {
 		if _, err := r.Topo.Txn(ctx, r.work.Fence(), []topo.Op{clusterversion.Put(version)}); err != nil {
 			return fmt.Errorf("write the cluster version: %w", err)
 		}
-		for _, record := range archived.Global {
+		for _, record := range global {
 			if _, err := r.Topo.Txn(ctx, r.work.Fence(),
 				[]topo.Op{{Key: record.Key, Value: record.Value}}); err != nil {
 				return fmt.Errorf("write %s: %w", record.Key, err)

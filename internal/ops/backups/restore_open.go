@@ -136,6 +136,10 @@ func (r *restore) finishTransactions(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// This follows the transactions, whose statements may use the tables.
+	if err := r.removeOrphans(ctx, archived); err != nil {
+		return err
+	}
 	return r.advanceSequences(ctx, archived)
 }
 
@@ -233,8 +237,9 @@ func (r *restore) serve(ctx context.Context) error {
 	}); err != nil || r.work.Dry() {
 		return err
 	}
+	_, resumed := r.work.Facts().Flag(factDriftReported)
 	for keyspace := range r.keyspaces() {
-		if r.repo == nil {
+		if r.repo == nil || resumed {
 			break
 		}
 		// The archive of a restored shard starts at the restore, so it needs a backup of its own.
@@ -242,6 +247,11 @@ func (r *restore) serve(ctx context.Context) error {
 			r.work.Note(keyspace, "its first backup could not be started: "+err.Error())
 		}
 	}
+	// The shards serve first, so that an operator can examine and repair them with the usual tools.
+	drift, err := r.checkDefinitions(ctx, resumed)
+	if err != nil {
+		return err
+	}
 	return r.work.Set(FactResult, workflow.Text("restored every transaction that was acknowledged before "+
-		backup.FormatTime(r.plan.GetPoint().AsTime())))
+		backup.FormatTime(r.plan.GetPoint().AsTime())+drift))
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -126,10 +128,29 @@ func (m *Manager) verify(ctx context.Context, w *run.Work, spec *backupv1.Verify
 		v.Damaged = new(damaged.Load())
 	} else {
 		err = w.Set(FactResult, workflow.Text(fmt.Sprintf(
-			"backup %s passed: it was restored, and %s with %s %s checked", spec.GetId(),
+			"backup %s passed: it was restored, and %s with %s %s checked%s", spec.GetId(),
 			prose.Count(v.GetTables(), "table"), prose.Count(v.GetRows(), "row"),
-			prose.Pick(v.GetTables(), "was", "were"))))
+			prose.Pick(v.GetTables(), "was", "were"), describeLatest(ctx, w, a, spec))))
 	}
 	defer m.invalidate(spec.GetKeyspace())
 	return errors.Join(err, a.PutVerification(ctx, spec.GetKeyspace(), spec.GetId(), v), w.Set(FactProgress, nil))
+}
+
+// describeLatest plans a restore from a backup to the latest point, and returns a clause for the
+// result of its verification. The shards are verified one by one, which does not show whether they
+// fit together. A plan that fails is no fault of the backup: a reshard may have replaced its
+// shards.
+func describeLatest(ctx context.Context, w *run.Work, a backup.Archive, spec *backupv1.VerifySpec) string {
+	plan, err := a.Plan(ctx, &backupv1.RestoreSpec{Keyspaces: []string{spec.GetKeyspace()}, Backup: spec.Id})
+	if err != nil {
+		return "; but " + prose.Clip(err.Error(), maxReportBytes)
+	}
+	for _, note := range plan.GetNotes() {
+		w.Note("restore", note)
+	}
+	clause := "; a restore from it reaches " + backup.FormatTime(plan.GetPoint().AsTime())
+	if notes := plan.GetNotes(); len(notes) > 0 {
+		clause += " (" + prose.Clip(strings.Join(notes, "; "), maxReportBytes) + ")"
+	}
+	return clause
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 )
 
 // ReadCatalog reads the schema of a keyspace from the primaries of the given shards, or of all
@@ -93,4 +94,16 @@ func (c Client) ReadColumn(
 		values = append(values, string(row.GetValues()[0].GetText()))
 	}
 	return values, nil
+}
+
+// Defined converts the definitions that an agent has read, for package schemadiff.
+func Defined(d *tabletv1.Definitions) schemadiff.Schema {
+	out := schemadiff.Schema{Database: d.GetDatabase()}
+	for _, o := range d.GetObjects() {
+		out.Objects = append(out.Objects, schemadiff.Object{
+			Kind: o.GetKind(), Name: o.GetName(), Create: string(o.GetCreate()), Collations: o.GetCollations(),
+			Source: o.GetSource(),
+		})
+	}
+	return out
 }

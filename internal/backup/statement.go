@@ -1,0 +1,143 @@
+package backup
+
+import (
+	"encoding/hex"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// statement is what the beginning of a logged DDL statement says about it.
+type statement struct {
+	// key is equal on all shards that ran it.
+	key string
+	// names lists the objects that it changes. tables are those that are tables or views.
+	names, tables []string
+	// change is the ID of the online schema change that issued it. It is also empty if the
+	// beginning of a swap is too short to have the ID.
+	change string
+	// swap is true if it gives a table its other definition, and renames if that is by RENAME
+	// TABLE.
+	swap, renames bool
+}
+
+// schemaObjects lists the kinds of objects that all shards of a keyspace have alike.
+var schemaObjects = []string{
+	"TABLE", "INDEX", "VIEW", "TRIGGER", "PROCEDURE", "FUNCTION", "EVENT", "SEQUENCE", "PACKAGE",
+}
+
+// logMode reads the statements of both flavors. The archive does not record their sql_mode.
+var logMode = parse.Mode{ANSIQuotes: true, MariaDB: true, Version: parse.AnyVersion}
+
+// ChangedObjects returns the names of the objects that a DDL statement changes. text may be only
+// its beginning. The result is empty for other statements.
+func ChangedObjects(text string) []string {
+	s, _ := readStatement(text)
+	return s.names
+}
+
+// readStatement interprets the text of a DDL mark. ok is false if it does not change the
+// application's schema.
+func readStatement(text string) (s statement, ok bool) {
+	submitted, rest, isSwap := cutComment(text, move.SwapComment)
+	id, rest, _ := cutComment(rest, move.ChangeComment)
+	if rest != "" { // otherwise the ID may be incomplete
+		s.change = id
+	}
+	if isSwap {
+		// The index keeps only the start of a statement, which can end inside this comment.
+		decoded, _ := hex.DecodeString(submitted[:len(submitted)&^1])
+		s.swap = true
+		s.renames = parse.Lexemes([]byte(rest), logMode).Is("RENAME")
+		// Each shard computes the statement of a revert for itself, so the ID is the better key.
+		s.key = "swap " + s.change
+		if s.change == "" {
+			s.key += string(decoded)
+		}
+		s.names, s.tables = objectNames(parseDDL(decoded))
+		return s, true
+	}
+	src := []byte(text)
+	s.key = withoutComments(src)
+	x := parseDDL(src)
+	if x == nil { // ParseHeader does not read a RENAME TABLE that has been cut off
+		return s, parse.Lexemes(src, logMode).Is("RENAME")
+	}
+	changesSchema := slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE"}, x.Verb)
+	if !changesSchema || x.Temporary || !slices.Contains(schemaObjects, x.Object) {
+		return s, false
+	}
+	// Each shard's new primary enables its events with this statement, at unrelated times.
+	setsEventStatus := x.Verb == "ALTER" && x.Stored != nil && x.Stored.Status != ""
+	inSidecar := slices.ContainsFunc(x.Tables, func(t parse.TableName) bool { return t.Schema.Name == flavor.Sidecar })
+	if setsEventStatus || inSidecar {
+		return s, false
+	}
+	s.names, s.tables = objectNames(x)
+	return s, !s.changesOnly(move.IsHelperTable)
+}
+
+// changesOnly reports whether everything that the statement changes satisfies is. A trigger counts
+// as a part of its table.
+func (s statement) changesOnly(is func(name string) bool) bool {
+	subjects := s.tables
+	if len(subjects) == 0 {
+		subjects = s.names
+	}
+	return len(subjects) > 0 && !slices.ContainsFunc(subjects, func(name string) bool { return !is(name) })
+}
+
+// cutComment splits a leading comment that starts with opening from text. The comment need not end.
+func cutComment(text, opening string) (content, rest string, found bool) {
+	if content, found = strings.CutPrefix(text, opening); !found {
+		return "", text, false
+	}
+	content, rest, _ = strings.Cut(content, " ")
+	_, rest, _ = strings.Cut(rest, "*/ ")
+	return content, rest, true
+}
+
+// parseDDL returns as much of a statement's tree as src has, or nil if it is not DDL.
+func parseDDL(src []byte) *parse.DDLStmt {
+	stmt, err := parse.Parse(src, logMode)
+	if err != nil {
+		return parse.ParseHeader(src, logMode)
+	}
+	if set, ok := stmt.(*parse.SetStmt); ok && set.Special == "STATEMENT" {
+		stmt = set.Body
+	}
+	x, _ := stmt.(*parse.DDLStmt)
+	return x
+}
+
+func objectNames(x *parse.DDLStmt) (names, tables []string) {
+	if x == nil {
+		return nil, nil
+	}
+	for _, t := range x.Tables {
+		if t.Name.Name != "" {
+			tables = append(tables, t.Name.Name)
+		}
+	}
+	names = slices.Clone(tables)
+	if name := x.Name.Name.Name; name != "" {
+		names = append(names, name)
+	}
+	return names, tables
+}
+
+// withoutComments returns the tokens of a statement, so that a repetition by hand on one shard
+// matches the original.
+func withoutComments(src []byte) string {
+	if !parse.Tokenizes(src, logMode) {
+		return string(src)
+	}
+	var words []string
+	for _, x := range parse.Lexemes(src, logMode) {
+		words = append(words, string(x.Text(src)))
+	}
+	return strings.Join(words, " ")
+}

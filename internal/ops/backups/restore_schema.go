@@ -1,0 +1,250 @@
+package backups
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// This file removes what unfinished workflows have left on restored shards, and compares the
+// shards.
+
+const (
+	// factDriftReported is set once the restore has stopped to report different definitions.
+	factDriftReported = "drift_reported"
+	// maxReportBytes bounds the details in a result, which the journal keeps only if it is short.
+	maxReportBytes = 600
+)
+
+// shardsOf returns the restored shards of a keyspace, by its new name.
+func (r *restore) shardsOf(keyspace string) (names []string) {
+	for _, path := range r.shards() {
+		if shard, ok := strings.CutPrefix(path, keyspace+"/"); ok {
+			names = append(names, shard)
+		}
+	}
+	return names
+}
+
+// removeOrphans drops the helper tables and the plan's orphans. It can be repeated.
+func (r *restore) removeOrphans(ctx context.Context, archived *backup.Topology) error {
+	if r.work.Dry() {
+		return nil
+	}
+	database := func(keyspace string) string {
+		original := r.keyspaces()[keyspace]
+		return cmp.Or(archived.Keyspaces[original].GetDbName(), original)
+	}
+	orphans := map[string][]*backupv1.Orphan{}
+	for keyspace, original := range r.keyspaces() {
+		for _, o := range r.plan.GetOrphans() {
+			if o.GetKeyspace() != original {
+				continue
+			}
+			if err := r.keepTablesWithRows(ctx, keyspace, database(keyspace), o); err != nil {
+				return err
+			}
+			orphans[keyspace] = append(orphans[keyspace], o)
+		}
+	}
+	return r.eachShard(ctx, "remove the tables of open workflows",
+		func(ctx context.Context, keyspace, shard string) error {
+			return r.removeOnShard(ctx, keyspace, shard, database(keyspace), orphans[keyspace])
+		})
+}
+
+// keepTablesWithRows removes the application's tables from an orphan. A workflow is recorded
+// before it checks its target, and gives up if it finds a table with rows there.
+func (r *restore) keepTablesWithRows(ctx context.Context, keyspace, database string, o *backupv1.Orphan) error {
+	if o.GetStarted() {
+		return nil
+	}
+	for _, table := range slices.Clone(o.GetDrop()) {
+		for _, shard := range r.shardsOf(keyspace) {
+			row, err := r.execute(ctx, keyspace, shard, database, "SELECT 1 FROM "+value.Ident(table)+" LIMIT 1")
+			if err != nil {
+				return err
+			}
+			if row != "" {
+				r.work.Note(keyspace, "table "+table+" stays, because it had rows before "+o.GetWorkflow()+" began")
+				o.Drop = slices.DeleteFunc(o.Drop, func(name string) bool { return name == table })
+				break
+			}
+		}
+	}
+	return nil
+}
+
+func (r *restore) removeOnShard(
+	ctx context.Context, keyspace, shard, database string, orphans []*backupv1.Orphan,
+) error {
+	t, err := r.primary(ctx, keyspace, shard, anyStatus)
+	if err != nil {
+		return err
+	}
+	var tables, statements []string
+	// Agents also drop the helper tables of schema changes, but only after the shard has begun to
+	// serve.
+	if err := (schema.Client{Agents: r.Agents}).QueryPages(ctx, schema.Primary{Shard: shard, Tablet: t},
+		"SELECT table_name FROM information_schema.tables WHERE table_type = 'BASE TABLE' AND table_schema = "+
+			value.String(database)+" AND "+flavor.HasPrefixSQL("table_name", "_")+" ORDER BY 1",
+		func(row []string) {
+			if move.IsHelperTable(row[0]) {
+				tables = append(tables, row[0])
+			}
+		}); err != nil {
+		return fmt.Errorf("list the helper tables: %w", err)
+	}
+	for _, o := range orphans {
+		if o.GetShard() != "" && o.GetShard() != shard {
+			continue
+		}
+		tables = append(tables, o.GetDrop()...)
+		for _, table := range o.GetTruncate() {
+			statements = append(statements, "DELETE FROM "+value.Ident(table)) // TRUNCATE fails for a parent
+		}
+		for _, object := range o.GetObjects() {
+			// The kind becomes SQL, and comes from the storage.
+			if slices.Contains([]string{stored.View, stored.Function, stored.Procedure, stored.Event},
+				object.GetKind()) {
+				statements = append(statements, "DROP "+object.GetKind()+" IF EXISTS "+value.Ident(object.GetName()))
+			}
+		}
+	}
+	if len(tables) > 0 {
+		// MySQL drops tables that refer to each other if one statement names them all. MariaDB
+		// drops them one by one.
+		drop := "DROP TABLE IF EXISTS " + move.IdentList(slices.Compact(slices.Sorted(slices.Values(tables))))
+		if r.cuts[keyspace+"/"+shard].GetFlavor() == gtid.MariaDB.String() {
+			drop = "SET STATEMENT foreign_key_checks = 0 FOR " + drop
+		}
+		statements = append(statements, drop)
+	}
+	for _, sql := range statements {
+		_, err := r.Agents.Agent(t).ExecuteSql(ctx,
+			connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &database}))
+		if err != nil && !errno.Is(err, errno.NoSuchTable) {
+			return fmt.Errorf("%.100s: %w", sql, err)
+		}
+	}
+	return nil
+}
+
+// checkDefinitions compares the shards of each restored keyspace, and returns a clause for the
+// result, which is empty if they agree. A difference that the archive does not explain stops the
+// workflow once, so that an operator sees it. resumed is true after that.
+func (r *restore) checkDefinitions(ctx context.Context, resumed bool) (string, error) {
+	var unexplained, explained []string
+	originals := r.keyspaces()
+	for _, keyspace := range slices.Sorted(maps.Keys(originals)) {
+		names, err := r.differingObjects(ctx, keyspace)
+		if err != nil {
+			return "", err
+		}
+		for _, name := range names {
+			if cause := r.plan.GetPartialDdl()[originals[keyspace]+"."+name]; cause != "" {
+				explained = append(explained, fmt.Sprintf("%s.%s (as in the original cluster: %s)", keyspace, name,
+					cause))
+			} else {
+				unexplained = append(unexplained, keyspace+"."+name)
+			}
+		}
+	}
+	accepted := resumed || r.spec.GetAllowDrift()
+	if len(unexplained) > 0 && !accepted {
+		if err := errors.Join(r.work.Set(factDriftReported, workflow.Flag(true)), r.work.Save(ctx)); err != nil {
+			return "", err
+		}
+		return "", run.Permanent(fmt.Errorf("the restored shards serve, but differ in the definition of %s; "+
+			"`pelorus schema diff` prints the repair; to finish with or without it, run `pelorus workflow resume %s` "+
+			"or repeat `pelorus up`", prose.List(unexplained, 3), r.work.ID()))
+	}
+	all := slices.Concat(unexplained, explained)
+	if len(all) == 0 {
+		return "", nil
+	}
+	return ", but the shards differ in the definition of " + prose.Clip(prose.List(all, 3), maxReportBytes) +
+		"; `pelorus schema diff` prints the repair", nil
+}
+
+// differingObjects returns the names of the objects that are not the same on all shards.
+func (r *restore) differingObjects(ctx context.Context, keyspace string) (names []string, _ error) {
+	shards := r.shardsOf(keyspace)
+	if len(shards) == 1 {
+		return nil, nil
+	}
+	var first schemadiff.Schema
+	for i, shard := range shards {
+		t, err := r.primary(ctx, keyspace, shard, anyStatus)
+		if err != nil {
+			return nil, err
+		}
+		res, err := r.Agents.Definitions(t).ReadDefinitions(ctx, connect.NewRequest(&tabletv1.ReadDefinitionsRequest{}))
+		if err != nil {
+			return nil, fmt.Errorf("read the definitions of %s/%s: %w", keyspace, shard, err)
+		}
+		current := schema.Defined(res.Msg.GetCurrent())
+		if i == 0 {
+			first = current
+			continue
+		}
+		fl, _, err := flavor.Detect(res.Msg.GetServerVersion())
+		if err != nil {
+			return nil, err
+		}
+		changes, err := schemadiff.Diff(current, first,
+			parse.Mode{MariaDB: fl.IsMariaDB(), Version: fl.Version().Number()})
+		// Diff also fails for equal schemas, if they have unknown syntax or a foreign key without a
+		// parent.
+		if err != nil {
+			names = append(names, differingTexts(current, first)...)
+		}
+		for _, c := range changes {
+			names = append(names, c.Name)
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(names))), nil
+}
+
+// differingTexts returns the names of the objects whose CREATE statements differ between two
+// schemas.
+func differingTexts(a, b schemadiff.Schema) (names []string) {
+	type definition struct{ kind, name, text string }
+	count := map[definition]int{}
+	for _, o := range slices.Concat(a.Objects, b.Objects) {
+		d := definition{o.Kind, o.Name, tabledef.StripCounter(o.Create)}
+		if o.Kind == schemadiff.Event { // each shard has computed its start time
+			d.text = ""
+		}
+		count[d]++
+	}
+	for d, n := range count {
+		if n == 1 {
+			names = append(names, d.name)
+		}
+	}
+	return names
+}
