@@ -107,6 +107,8 @@ type Agent struct {
 	died chan struct{}
 	// opened signals that the server has just started to accept application writes.
 	opened chan struct{}
+	// beat requests a heartbeat without waiting for the next interval.
+	beat chan struct{}
 	// wake triggers an immediate reconcile pass.
 	wake chan struct{}
 	// newTablet receives the result for isNewTablet and is then closed.
@@ -121,6 +123,9 @@ type Agent struct {
 	fenceDB *dba.DB
 	// applyingObjects is held during ApplyObjects.
 	applyingObjects chan struct{}
+
+	// writes records the heartbeats that have committed.
+	writes health.AcknowledgedWrites
 
 	reader   *health.Reader
 	hub      *health.Hub
@@ -281,7 +286,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		cfg: cfg, creds: creds, log: log.With("tablet", cfg.Alias), deps: deps, stateFile: stateFile,
 		started: time.Now(),
 		op:      make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1),
-		opened:    make(chan struct{}, 1),
+		opened: make(chan struct{}, 1), beat: make(chan struct{}, 1),
 		newTablet: make(chan bool, 1), applyingObjects: make(chan struct{}, 1),
 		hub: health.NewHub(), registry: obs.NewRegistry("tablet"),
 		services: services{hostMonitor: health.NewHostMonitor()},
@@ -330,6 +335,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 	a.reconnector = repl.NewReconnector(creds.DBA, a.runUnlessKeptStopped, a.log)
 	a.reader = health.NewReader(a.db, dir, creds.App.User)
 	a.watchdog = a.newWatchdog(dbConfig)
+	a.unblocker = a.newUnblocker()
 	a.fitness = a.newFitness()
 	a.events = a.newEvents()
 	a.binlogs = a.newBinlogs()

@@ -420,8 +420,8 @@ func TestRestartedBeforeApplied(t *testing.T) {
 }
 
 // TestPromotionBlockedByTableLock verifies that a new primary reports an applier that is blocked on
-// a table lock, that the former primary does not advise a rebuild, and that the shard recovers once
-// the lock is released.
+// a table lock that it may not end, that the former primary does not advise a rebuild, and that the
+// shard recovers once the lock is released.
 func TestPromotionBlockedByTableLock(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
@@ -429,6 +429,7 @@ func TestPromotionBlockedByTableLock(t *testing.T) {
 			t.Parallel()
 			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
 			b, ctx := s.tablets[1], t.Context()
+			b.restartWithApplierWait(0)
 			b.wait("the first row", func(*tabletv1.FullStatus) bool { return s.count(b) == "1" })
 			err := b.dba(s.creds).Session(ctx, func(lock *dba.Conn) error {
 				if err := lock.Exec(ctx, "LOCK TABLES shop.t READ"); err != nil {
@@ -482,4 +483,47 @@ func TestPromotionBlockedByTableLock(t *testing.T) {
 			a.wait("the former primary to replicate", replicating(b, true))
 		})
 	}
+}
+
+// TestPromotionEndsBlockers promotes a blocked replica by the shard record alone, as when the
+// control node dies in a reparent.
+func TestPromotionEndsBlockers(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			t.Parallel()
+			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+			b, ctx := s.tablets[1], t.Context()
+			b.restartWithApplierWait(time.Hour)
+			b.wait("the first row", func(*tabletv1.FullStatus) bool { return s.count(b) == "1" })
+			err := b.dba(s.creds).Session(ctx, func(reader *dba.Conn) error {
+				if err := reader.Exec(ctx, "BEGIN", "SELECT * FROM shop.t"); err != nil {
+					return err
+				}
+				s.mustExec(a, "ALTER TABLE t ADD n INT")
+				b.wait("the reader to be named", func(st *tabletv1.FullStatus) bool {
+					return strings.Contains(st.GetReplication().GetBlockedBy(), "shop.t, held by connection")
+				})
+				_, err := a.client.Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(1)}))
+				if err != nil {
+					return err
+				}
+				s.setPrimary(2, b.cfg.Alias)
+				b.wait("an acknowledged write", func(st *tabletv1.FullStatus) bool {
+					return st.GetAcknowledgedWrites().GetTerm() == 2
+				})
+				return nil
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+		})
+	}
+}
+
+// restartWithApplierWait restarts the agent with another limit on the applier's wait.
+func (m *member) restartWithApplierWait(limit time.Duration) {
+	m.kill()
+	m.cfg.MaxApplierWait = limit
+	m.start()
 }

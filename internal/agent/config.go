@@ -87,6 +87,9 @@ type Config struct {
 	// Lease is the TTL of the primary's lease. The agent fences the server before the lease
 	// expires.
 	Lease time.Duration
+	// MaxApplierWait is how long the replication applier may wait for other sessions' locks before
+	// the agent ends those sessions. A reparent ends them at once. Zero never ends a session.
+	MaxApplierWait time.Duration
 	// KeepHungServer keeps the agent from restarting a hung server. A failover still kills it.
 	KeepHungServer bool
 	// MinFreeBytes is the free disk space below which the agent reports itself unhealthy.
@@ -103,6 +106,9 @@ func DefaultConfig() Config {
 		ServerPort: 16000, ServerBind: "127.0.0.1", BufferPoolBytes: 128 << 20,
 		Lease: leadership.LeaseTTL, HeartbeatInterval: time.Second, StatusInterval: 500 * time.Millisecond,
 		ReconcileInterval: time.Second, MinFreeBytes: 256 << 20, MaxBinlogBytes: binlogs.DefaultFileBytes,
+		// New reads of a table queue behind an applier that waits for it, so the wait is an outage
+		// of that table on the replica.
+		MaxApplierWait: 5 * time.Second,
 	}
 }
 
@@ -152,6 +158,7 @@ func (c *Config) Validate() error {
 		"reconcile interval %v is not between 100ms and 1h", c.ReconcileInterval)
 	bad(c.Lease < topo.MinLockTTL || c.Lease > leadership.MaxLeaseTTL || c.Lease%time.Second != 0,
 		"lease %v is not a whole number of seconds between 2s and 1m", c.Lease)
+	bad(c.MaxApplierWait < 0, "maximum applier wait %v is negative", c.MaxApplierWait)
 	listen := []string{c.Listen}
 	if c.Adopt == "" {
 		listen = append(listen, c.ServerBind)

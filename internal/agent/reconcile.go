@@ -360,6 +360,9 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	a.setUpAccounts(ctx, fl, database)
 	rp := repl.New(a.db, fl, a.creds, a.log).WithAdopted(a.srv == nil).WithPositionStore(a.stateFile)
 	rp.WithSecurity(sourceSecurity{a})
+	if a.cfg.MaxApplierWait > 0 {
+		rp.WithUnblocker(a.unblocker)
+	}
 	if a.srv != nil {
 		rp.WithIdentity(a.srv).WithRelayLogFiles(a.srv)
 	}
@@ -537,6 +540,7 @@ func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d desiredState) (pos
 // enableWrites takes over unfinished cross-shard transactions and then opens the server to
 // application writes.
 func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d desiredState) (err error) {
+	defer a.unblocker.Hurry()()
 	if err := a.stateFile.RecordTerm(d.Term, ""); err != nil { // the term may not be on disk yet
 		return err
 	}
@@ -651,6 +655,7 @@ func (a *Agent) markWritable() {
 	defer a.role.mu.Unlock()
 	if a.role.fenceReason != "" {
 		a.signalOpened()
+		a.requestHeartbeat()
 	}
 	a.role.fenceReason = ""
 	a.role.ownType = topov1.TabletType_TABLET_TYPE_PRIMARY
@@ -660,6 +665,9 @@ func (a *Agent) markWritable() {
 func (a *Agent) setReady(ready bool) {
 	a.role.mu.Lock()
 	defer a.role.mu.Unlock()
+	if ready && !a.role.ready {
+		a.requestHeartbeat()
+	}
 	a.role.ready = ready
 }
 

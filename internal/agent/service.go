@@ -227,7 +227,8 @@ func (s *service) StopServer(
 	late, err := a.srv.Stop(ctx)
 	a.db.Reset()
 	if killed = killed || late; killed {
-		a.log.Warn("server_killed", "reason", "the shutdown stalled or timed out, or clients could not be disconnected first")
+		a.log.Warn("server_killed", "reason",
+			"the shutdown stalled or timed out, or clients could not be disconnected first")
 	}
 	return reply(&tabletv1.StopServerResponse{Killed: &killed}, internalError(errors.Join(persistErr, err)))
 }
@@ -566,6 +567,12 @@ func (s *service) WaitPosition(
 	rp, err := s.agent.currentRepl()
 	if err != nil {
 		return nil, connect.NewError(connect.CodeUnavailable, err)
+	}
+	// A control node of release 0.3 does not say why it waits, but only a failover keeps the
+	// receiver stopped.
+	state := s.agent.stateFile.State()
+	if req.Msg.GetForPromotion() || state.KeepsReceiverStopped(state.Term) {
+		defer s.agent.unblocker.Hurry()()
 	}
 	reached, position, err := rp.WaitPosition(ctx, req.Msg.GetPosition(),
 		min(req.Msg.GetTimeout().AsDuration(), operationTimeout))

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/streamer"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
+	"github.com/pelorusdb/pelorus/internal/agent/unblock"
 	"github.com/pelorusdb/pelorus/internal/agent/watchdog"
 )
 
@@ -37,6 +38,7 @@ type services struct {
 	events      *events.Manager
 	binlogs     *binlogs.Manager
 	watchdog    *watchdog.Watchdog
+	unblocker   *unblock.Unblocker
 }
 
 // backgroundTasks returns the loops that run for as long as the agent does. Each returns when its
@@ -45,7 +47,7 @@ func (a *Agent) backgroundTasks() []func(context.Context) {
 	tasks := []func(context.Context){
 		// These give the server its role, and keep it from acting in one that it has lost.
 		a.watchTopology, a.reconcileLoop, a.lease.Run, a.peers.Run, a.heartbeatLoop, a.ackLoop,
-		a.reconnector.Run, a.rejoin.Run,
+		a.reconnector.Run, a.rejoin.Run, a.unblocker.Run,
 		// These observe the server and the host.
 		a.statusLoop, a.publishFitnessLoop, a.watchdog.Run,
 		func(ctx context.Context) { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate) },

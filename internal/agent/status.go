@@ -106,6 +106,8 @@ func (a *Agent) readStatus(ctx context.Context) *tabletv1.FullStatus {
 		repl.ReportRequiredPosition(a.stateFile, rp, s)
 		a.reconnector.Observe(s.Replication)
 	}
+	a.unblocker.Observe(s)
+	s.AcknowledgedWrites = a.writes.Report(time.Now()) // its ages must not include the time of the read
 	if s.Redo != nil {
 		redo := a.redo.State()
 		s.Redo.Failing = proto.Uint32(uint32(redo.Failing))
@@ -126,6 +128,7 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	if s.Server.CommitBlockedFor == nil {
 		s.Unknowns["server.commit_blocked_for"] = "the agent is not writing heartbeats"
 	}
+	s.AcknowledgedWrites = a.writes.Report(time.Now())
 	s.Lease = a.lease.Report(s.Unknowns)
 	s.Peers = a.peers.Report(s.Unknowns)
 	a.rejoin.Report(s)
@@ -203,6 +206,7 @@ func (a *Agent) heartbeatLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-retry.NextTick(a.cfg.HeartbeatInterval):
+		case <-a.beat:
 		}
 		isPrimary := a.isWritablePrimary()
 		a.role.mu.Lock()
@@ -220,10 +224,27 @@ func (a *Agent) heartbeatLoop(ctx context.Context) {
 		err := a.reader.WriteHeartbeat(ctx, uid, a.cfg.Alias, term)
 		done(err)
 		close(ended)
+		// A fence can release a commit that has no ACK, and a deposed primary learns of the next
+		// term before it is fenced.
+		acknowledged := err == nil && a.isWritablePrimary() && a.lease.Holds(term)
+		if acknowledged {
+			if first := a.writes.Record(term, time.Now()); first {
+				a.signalOpened() // a recovery waits for this status
+			}
+		}
 		if (err != nil) != failing && ctx.Err() == nil {
 			failing = err != nil
 			a.log.Warn("heartbeat", "failing", failing, "error", err)
 		}
+	}
+}
+
+// requestHeartbeat makes a primary write a heartbeat now. A recovery is done only when that write
+// has been acknowledged.
+func (a *Agent) requestHeartbeat() {
+	select {
+	case a.beat <- struct{}{}:
+	default:
 	}
 }
 

@@ -80,11 +80,11 @@ func (a *app) recoveryTable(list []*controlv1.Recovery) error {
 		}
 		rows = append(rows, []string{
 			r.GetId(), r.GetKeyspace() + "/" + r.GetShard(), r.GetCause(), r.GetAction(), r.GetTablet(), state,
-			formatTime(r.GetBeganAt()), recoveryDuration(r), recoveryReason(r),
+			formatTime(r.GetBeganAt()), recoveryDuration(r), recoveryOutage(r), recoveryReason(r),
 		})
 	}
 	return a.printTable([]string{
-		"RECOVERY", "SHARD", "CAUSE", "ACTION", "TABLET", "STATE", "STARTED", "TOOK", "REASON",
+		"RECOVERY", "SHARD", "CAUSE", "ACTION", "TABLET", "STATE", "STARTED", "TOOK", "OUTAGE", "REASON",
 	},
 		rows)
 }
@@ -107,6 +107,18 @@ func recoveryDuration(r *controlv1.Recovery) string {
 		return ""
 	}
 	return formatDuration(durationpb.New(r.GetEndedAt().AsTime().Sub(r.GetBeganAt().AsTime())))
+}
+
+// recoveryOutage formats how long a shard acknowledged no write. It returns "" unless the recovery
+// has restored writes.
+func recoveryOutage(r *controlv1.Recovery) string {
+	switch {
+	case !r.GetRestoresWrites() || r.GetState() != workflowv1.State_STATE_DONE:
+		return ""
+	case r.GetOutage() == nil:
+		return "unknown"
+	}
+	return formatDuration(r.GetOutage())
 }
 
 func (a *app) recoveryShow() *cobra.Command {
@@ -146,6 +158,7 @@ func (a *app) printRecovery(res *controlv1.GetRecoveryResponse) error {
 	a.printField("reason", recoveryReason(r))
 	a.printField("started", timeAndActor(formatTime(r.GetBeganAt()), r.GetCreatedBy()))
 	a.printField("took", recoveryDuration(r))
+	a.printField("outage", recoveryOutage(r))
 	a.printField("node", r.GetNode())
 	if err := a.printEvidence(w.GetEvidence()); err != nil {
 		return err

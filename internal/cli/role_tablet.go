@@ -47,6 +47,9 @@ func (a *app) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 			"database name of the keyspace (default: taken from the keyspace record)")
 		f.DurationVar(&cfg.Lease, "lease", cfg.Lease,
 			"primary lease duration; a primary that cannot renew its lease in this time fences itself")
+		f.DurationVar(&cfg.MaxApplierWait, "max-applier-wait", cfg.MaxApplierWait,
+			"time after which sessions that block replication are ended; a reparent ends them at once, and 0 "+
+				"never ends them")
 		f.BoolVar(&cfg.KeepHungServer, "keep-hung-server", cfg.KeepHungServer,
 			"do not restart a hung server, for example to debug it; a failover still kills it")
 		f.DurationVar(&cfg.HeartbeatInterval, "heartbeat-interval", cfg.HeartbeatInterval,

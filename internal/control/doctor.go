@@ -65,6 +65,7 @@ func (s clusterService) RunDoctor(
 				*resp.TabletsChecked++
 				f.CheckTablet(t)
 			}
+			f.CheckBlockedAppliers(shard)
 		}
 	}
 	f.CheckWorkflows(s.listWorkflows(topoCtx, run.Filter{Keyspace: req.Msg.GetKeyspace()}))

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -25,6 +26,8 @@ type OrchestratorService struct {
 	Journal *run.Journal
 	// Analyses is nil if this node runs no orchestrator.
 	Analyses ShardAnalyses
+	// WriteObstacle says what keeps a recovery's shard from acknowledging a write. It may be nil.
+	WriteObstacle func(*orchv1.RecoverySpec) string
 	// Keyspaces returns this node's cached topology records, normally from discovery.Fleet.
 	Keyspaces func() map[string]*topo.KeyspaceView
 	Now       func() time.Time

@@ -22,6 +22,7 @@ import (
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
@@ -108,7 +109,7 @@ func (s OrchestratorService) recoveries(ctx context.Context, keyspace string) ([
 	var out []recoveryEntry
 	for _, e := range list {
 		if spec, ok := recoverySpec(e.Record); ok {
-			out = append(out, recoveryEntry{summarizeRecovery(e, spec, orchPolicy), e.Revision})
+			out = append(out, recoveryEntry{s.summarizeRecovery(e, spec, orchPolicy), e.Revision})
 		}
 	}
 	return out, nil
@@ -124,28 +125,37 @@ func recoverySpec(w *workflowv1.Workflow) (*orchv1.RecoverySpec, bool) {
 }
 
 // summarizeRecovery builds the API summary of a recovery.
-func summarizeRecovery(e topo.WorkflowEntry, spec *orchv1.RecoverySpec, orchPolicy *orchv1.Policy) *controlv1.Recovery {
+func (s OrchestratorService) summarizeRecovery(
+	e topo.WorkflowEntry, spec *orchv1.RecoverySpec, orchPolicy *orchv1.Policy,
+) *controlv1.Recovery {
 	w := e.Record
+	result, writes := recovery.ResultOf(w), recovery.WriteStateOf(w)
 	r := &controlv1.Recovery{
 		Id: w.Id, Action: w.Kind, Title: w.Title, Keyspace: spec.Keyspace, Shard: spec.Shard, Tablet: spec.Tablet,
 		Cause: spec.Cause, Term: spec.Term,
-		State: w.State, BeganAt: w.CreatedAt, CreatedBy: w.CreatedBy, DeclineCount: w.DeclineCount,
+		State: &result.State, BeganAt: w.CreatedAt, EndedAt: timestampOrNil(result.EndedAt), CreatedBy: w.CreatedBy,
+		DeclineCount: w.DeclineCount,
 	}
 	if name := w.GetOwner().GetName(); name != "" {
 		r.Node = &name
 	}
-	if workflow.Final(w.GetState()) {
-		r.EndedAt = w.UpdatedAt
+	if writes != recovery.NoWriteExpected {
+		r.RestoresWrites = new(true)
 	}
-	switch closed, unopened := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); {
+	if result.Outage != nil {
+		r.Outage = durationpb.New(*result.Outage)
+	}
+	switch {
 	case w.GetWaitingFor() != "":
 		r.Reason = w.WaitingFor
 	case w.GetState() == workflowv1.State_STATE_DECLINED:
 		r.Reason = proto.String(w.GetEvidence().GetDecision())
 	case w.GetOperation().GetError() != "":
 		r.Reason = proto.String(w.GetOperation().GetError())
-	case unopened:
-		r.Reason = &closed
+	case writes == recovery.WriteAwaited && s.WriteObstacle != nil:
+		r.Reason = new(result.Reason + ": " + s.WriteObstacle(spec))
+	case result.Reason != "":
+		r.Reason = &result.Reason
 	}
 	if w.GetState() == workflowv1.State_STATE_FAILED {
 		r.Acknowledged = proto.Bool(policy.Acknowledged(orchPolicy, spec.GetKeyspace(), spec.GetShard(), e.Revision,
@@ -171,7 +181,7 @@ func (s OrchestratorService) GetRecovery(
 		return nil, err
 	}
 	return connect.NewResponse(&controlv1.GetRecoveryResponse{
-		Recovery: summarizeRecovery(e, spec, orchPolicy), Workflow: e.Record, Statements: spec.GetStatements(),
+		Recovery: s.summarizeRecovery(e, spec, orchPolicy), Workflow: e.Record, Statements: spec.GetStatements(),
 	}), nil
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/policy"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -153,6 +154,9 @@ func (s *Server) reparent(
 		return workflow.Next(w).Type == workflow.Nothing
 	})
 	if err == nil {
+		w, err = s.awaitFirstWrite(waitCtx, w, spec)
+	}
+	if err == nil {
 		err = reparentError(w)
 	}
 	performed := apiSteps(w.GetOperation().GetSteps())
@@ -161,6 +165,33 @@ func (s *Server) reparent(
 	}
 	rec, _, err = s.Topo.Shard(ctx, keyspace, shard)
 	return rec, performed, err
+}
+
+// awaitFirstWrite waits until the orchestrator has recorded whether the new primary of a finished
+// reparent acknowledged a write. It returns the latest record, even with an error.
+func (s *Server) awaitFirstWrite(
+	ctx context.Context, w *workflowv1.Workflow, spec *orchv1.RecoverySpec,
+) (*workflowv1.Workflow, error) {
+	if s.Orchestrator == nil {
+		return w, nil
+	}
+	backoff := retry.Backoff{Min: 10 * time.Millisecond, Max: 250 * time.Millisecond}
+	for attempt := 1; recovery.WriteStateOf(w) == recovery.WriteAwaited; attempt++ {
+		if retry.Sleep(ctx, backoff.Delay(attempt)) != nil {
+			return w, connect.NewError(connect.CodeDeadlineExceeded, fmt.Errorf(
+				"the primary has been replaced, but the reparent is still %s: %s; see \"pelorus recovery show %s\"",
+				recovery.ResultOf(w).Reason, s.Orchestrator.WriteObstacle(spec), w.GetId()))
+		}
+		// A failed read is repeated like any other.
+		if latest, err := s.Workflows.Journal().Get(ctx, w.GetId()); err == nil {
+			w = latest
+		}
+	}
+	if recovery.WriteStateOf(w) == recovery.TermEndedFirst {
+		return w, connect.NewError(connect.CodeUnavailable,
+			fmt.Errorf("%s; see \"pelorus recovery list\"", recovery.ResultOf(w).Reason))
+	}
+	return w, nil
 }
 
 // reparentError returns the reason why a reparent did not succeed, or nil if it did.

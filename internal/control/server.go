@@ -202,6 +202,7 @@ func (s *Server) orchestratorService() OrchestratorService {
 	}
 	if s.Orchestrator != nil {
 		out.Analyses = s.Orchestrator
+		out.WriteObstacle = s.Orchestrator.WriteObstacle
 	}
 	return out
 }

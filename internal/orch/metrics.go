@@ -14,6 +14,7 @@ type metrics struct {
 	findings, shards         *prometheus.Desc
 	started, declined, ended *prometheus.CounterVec
 	step                     prometheus.Histogram
+	outage                   *prometheus.HistogramVec
 }
 
 func newMetrics(l *Orchestrator) *metrics {
@@ -32,6 +33,11 @@ func newMetrics(l *Orchestrator) *metrics {
 			"Recoveries that this node declined and recorded in the journal.", "action"),
 		ended: counter("recoveries_ended_total", "Recoveries that have ended on any node since this node started.",
 			"action", "outcome"),
+		outage: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "pelorus_orchestrator_outage_seconds",
+			Help:    "Time without an acknowledged write around each recovery that this node completed.",
+			Buckets: []float64{0.1, 0.25, 0.5, 1, 2, 5, 10, 30, 60, 300},
+		}, []string{"action"}),
 		step: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "pelorus_orchestrator_step_seconds", Help: "Duration of one analysis pass over one shard.",
 			Buckets: []float64{1e-5, 1e-4, 1e-3, 1e-2, 0.1, 1},
@@ -87,5 +93,5 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 }
 
 func (m *metrics) collectors() []prometheus.Collector {
-	return []prometheus.Collector{m.started, m.declined, m.ended, m.step}
+	return []prometheus.Collector{m.started, m.declined, m.ended, m.step, m.outage}
 }

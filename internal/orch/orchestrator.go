@@ -105,6 +105,8 @@ type Orchestrator struct {
 	shards map[string]*watcher
 	// dirty signals that topology records have changed.
 	dirty chan struct{}
+	// historyChanged signals that a recovery may have begun to wait for a write.
+	historyChanged chan struct{}
 }
 
 // maxConcurrentProbes limits concurrent SQL probes. If a host with the primaries of 500 shards
@@ -134,6 +136,7 @@ func New(cfg Config) (*Orchestrator, error) {
 		emergencies: newTokenBucket(maxEmergencyBurst, newRecordRefill, now),
 		rewrites:    newTokenBucket(maxBurst, rewriteRefill, now),
 		shards:      map[string]*watcher{}, dirty: make(chan struct{}, 1),
+		historyChanged: make(chan struct{}, 1),
 	}
 	l.metrics = newMetrics(l)
 	return l, nil
@@ -147,6 +150,7 @@ func (l *Orchestrator) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { l.cache.run(ctx, l.onCacheUpdate) })
+	wg.Go(func() { l.awaitWrites(ctx) })
 	for {
 		l.reconcile(ctx, &wg)
 		select {
@@ -177,6 +181,10 @@ func (l *Orchestrator) Notify(keyspace, shard string) {
 // onCacheUpdate wakes the watchers of the shards that a topology change affects.
 func (l *Orchestrator) onCacheUpdate(n cacheUpdate) {
 	l.metrics.count(n.ended)
+	select {
+	case l.historyChanged <- struct{}{}:
+	default: // already signaled
+	}
 	if !n.all {
 		for _, name := range n.shards {
 			l.wake(name)

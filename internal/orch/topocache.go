@@ -147,6 +147,16 @@ func (t *topoCache) setHistory(view *topo.WorkflowsView) cacheUpdate {
 // start of one check, and keeps growing until the end of the next.
 func (t *topoCache) delay() time.Duration { return t.topo.Allow(0, 2*confirmRequests) }
 
+// awaitingWrite returns the recoveries that wait for an acknowledged write.
+func (t *topoCache) awaitingWrite() []policy.AwaitingWrite {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.history == nil {
+		return nil
+	}
+	return t.history.AwaitingWrite()
+}
+
 // confirmedAt returns when the topology last confirmed its records, or zero if it never has.
 func (t *topoCache) confirmedAt() time.Time {
 	t.mu.Lock()

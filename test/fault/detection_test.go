@@ -124,7 +124,7 @@ func lockPrimary(s *siteFixture) (restore func()) {
 // lagReplica blocks a replica's applier.
 func lagReplica(s *siteFixture) (restore func()) {
 	restore = s.lock(s.replica(s.Primary(s.shard())))
-	s.waitFindings(analysis.ReplicaLagging)
+	s.waitFindings(analysis.ReplicaBlocked)
 	return restore
 }
 

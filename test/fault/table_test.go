@@ -90,6 +90,7 @@ func runFaults(t *testing.T, o site.Options, faults []fault) {
 	t.Helper()
 	lan.SkipIfUnsupported(t)
 	o.ProductionTimeouts = long()
+	o.KeepBlockers = true // several faults need a replica that stays locked
 	getFixture := sync.OnceValue(func() *siteFixture { return newSiteFixture(t, o) })
 	for _, f := range faults {
 		t.Run(f.name, func(t *testing.T) { getFixture().forSubtest(t).runFault(f) })

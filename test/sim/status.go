@@ -176,7 +176,8 @@ func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 		LastSqlErrno: new(s.applierErrno), LastSqlError: proto.String(""), Received: new(s.receivedText()),
 		Applied:      proto.String(s.position()),
 		AutoPosition: proto.Bool(true), HeartbeatPeriod: durationpb.New(heartbeat),
-		SilentFor:   durationpb.New(a.w.Now() - r.lastEventAt),
+		SilentFor:      durationpb.New(a.w.Now() - r.lastEventAt),
+		ApplierBlocked: new(false), BlockedBy: new(""), // simulated replicas have no readers
 		KeptStopped: proto.Bool(a.disk.keepsReceiverStopped(a.view.shard.GetTerm())),
 	}
 	st.Lag = &tabletv1.LagStatus{SecondsBehind: proto.Uint64(0), HeartbeatLag: durationpb.New(0)}

@@ -285,6 +285,9 @@ func NewDonor(server *mysqld.Server, login credentials.Login, dir string) *Donor
 	return &Donor{Server: server, Login: login, Dir: dir, sem: make(chan struct{}, 1)}
 }
 
+// Sending reports whether a backup is being sent.
+func (d *Donor) Sending() bool { return len(d.sem) > 0 }
+
 // Send writes a backup in mbstream format that is consistent as of the end of the call. It returns
 // ErrBusy while another backup is being sent.
 func (d *Donor) Send(ctx context.Context, to io.Writer) error {

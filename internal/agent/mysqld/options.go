@@ -113,6 +113,9 @@ func (s *Server) optionLines(uid int) []string {
 		// and most servers in a shard have none.
 		l = append(l, "relay-log-recovery = ON", "max-relay-log-size = 16M", "gtid-domain-id = 0",
 			"loose-feedback = OFF",
+			// Shows which session blocks an applier. It does no work until it is queried, and a
+			// server that lacks the library starts without it.
+			"plugin-load-add = metadata_lock_info",
 			"symbolic-links = OFF", // DATA DIRECTORY needs no privilege
 			"loose-rpl-semi-sync-slave-kill-conn-timeout = 1", "loose-slave-connections-needed-for-purge = 0")
 	} else {
@@ -136,26 +139,27 @@ func (s *Server) optionLines(uid int) []string {
 func relayLogSpace(free, total uint64) uint64 { return max(free/2, total/10) }
 
 // performanceSchemaOptions turns the Performance Schema on or off. MySQL reports lock waits only
-// there, and gateways need them to detect deadlocks. It is therefore left on without instruments
-// and buffers, which takes no additional memory.
+// there. Gateways need those for row locks to detect deadlocks, and the agent those for metadata
+// locks to find the session that blocks an applier. It is therefore left on with only that
+// instrument, and without the buffers that take its memory.
 func performanceSchemaOptions(f *flavor.Flavor, on bool) []string {
 	if on || f.LockWaitsTable() == "" {
 		return []string{"performance-schema = " + onOff(on)}
 	}
 	l := []string{
 		"performance-schema = ON", "performance-schema-instrument = %=OFF",
-		"performance-schema-consumer-global-instrumentation = OFF",
+		"performance-schema-instrument = wait/lock/metadata/sql/mdl=ON",
+		"performance-schema-consumer-thread-instrumentation = OFF",
 	}
 	for name := range strings.FieldsSeq(`accounts-size hosts-size users-size digests-size error-size
 		events-stages-history-long-size events-stages-history-size events-statements-history-long-size
 		events-statements-history-size events-transactions-history-long-size events-transactions-history-size
 		events-waits-history-long-size events-waits-history-size session-connect-attrs-size setup-actors-size
 		setup-objects-size max-cond-classes max-cond-instances max-digest-length max-file-classes max-file-handles
-		max-file-instances max-index-stat max-memory-classes max-metadata-locks max-mutex-classes
+		max-file-instances max-index-stat max-memory-classes max-mutex-classes
 		max-mutex-instances max-prepared-statements-instances max-program-instances max-rwlock-classes
 		max-rwlock-instances max-socket-classes max-socket-instances max-sql-text-length max-stage-classes
-		max-statement-classes max-table-handles max-table-instances max-table-lock-stat max-thread-classes
-		max-thread-instances`) {
+		max-statement-classes max-table-handles max-table-instances max-table-lock-stat`) {
 		l = append(l, "loose-performance-schema-"+name+" = 0")
 	}
 	return l

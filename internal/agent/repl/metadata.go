@@ -3,6 +3,7 @@ package repl
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -39,13 +40,15 @@ func (r *Repl) resetMetadata(ctx context.Context, src Source, cause error) (chan
 }
 
 // checkNoGlobalLock fails while a global read lock would block MariaDB from storing its replication
-// position. That statement would wait with a mutex that every replication status query needs.
-func (r *Repl) checkNoGlobalLock(ctx context.Context) error {
+// position. That statement would wait with a mutex that every replication status query needs. The
+// check itself waits up to patience, which lets the Unblocker see the conflict.
+func (r *Repl) checkNoGlobalLock(ctx context.Context, patience time.Duration) error {
 	if !r.fl.IsMariaDB() {
 		return nil
 	}
-	// This locking read conflicts with a global read lock, but fails at once and touches no row.
-	_, err := r.db.Query(ctx, "SELECT 1 FROM "+flavor.Sidecar+".term_marker LIMIT 0 FOR UPDATE NOWAIT")
+	// This locking read conflicts with a global read lock, but touches no row.
+	_, err := r.db.Query(ctx,
+		fmt.Sprintf("SELECT 1 FROM %s.term_marker LIMIT 0 FOR UPDATE WAIT %d", flavor.Sidecar, patience/time.Second))
 	if errno.Is(err, errno.LockWaitTimeout) {
 		return fmt.Errorf("cannot start replication while a session holds a global read lock; end that session: %w",
 			ErrRefused)

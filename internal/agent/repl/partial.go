@@ -5,9 +5,6 @@ import (
 	"fmt"
 	"strconv"
 	"time"
-
-	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 const (
@@ -65,20 +62,11 @@ func (r *Repl) rollBackPartial(ctx context.Context) error {
 	}
 }
 
-// killSystemThread kills an internal server thread, which requires SYSTEM_USER. The DBA account of
-// a managed server lacks that privilege, because other users could then not drop the views and
-// routines it creates. The agent falls back to root, which has the same password. On an adopted
-// server the DBA account has all privileges.
+// killSystemThread kills an internal server thread.
 func (r *Repl) killSystemThread(ctx context.Context, threadID string) error {
 	id, err := strconv.ParseUint(threadID, 10, 64)
 	if err != nil {
 		return fmt.Errorf("parse thread ID: %w", err)
 	}
-	err = r.db.Exec(ctx, r.fl.Kill(id))
-	if errno.Is(err, errno.KillDenied) && !r.adopted {
-		root := dba.Open(r.db.As("root", r.dba.Secret()))
-		defer root.Close()
-		err = root.Exec(ctx, r.fl.Kill(id))
-	}
-	return err
+	return r.Kill(ctx, id)
 }

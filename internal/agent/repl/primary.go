@@ -86,6 +86,7 @@ func (r *Repl) lastTermMarker(ctx context.Context) (uint64, error) {
 // The marker is written before semi-sync is enabled, because no replica may be connected yet. Only
 // the marker and an empty database can be lost that way.
 func (r *Repl) Promote(ctx context.Context, promotion Promotion) (position string, err error) {
+	defer r.hurry()()
 	last, err := r.lastTermMarker(ctx)
 	if err != nil {
 		return "", err
@@ -180,6 +181,7 @@ func (r *Repl) quiesce(ctx context.Context, timeout <-chan time.Time) (configure
 	if err != nil || !configured {
 		return configured, err
 	}
+	defer r.hurry()()
 	if _, done := r.relayRecoveryState(); !done {
 		if err := r.recoverRelayLog(ctx, timeout); err != nil {
 			return true, err
@@ -229,7 +231,7 @@ func (r *Repl) ResetSource(ctx context.Context) error {
 	if err != nil || !configured {
 		return err
 	}
-	if err = r.stopAfterApply(ctx); err == nil {
+	if err = r.stopAfterPromotion(ctx); err == nil {
 		err = r.db.Exec(ctx, r.fl.ResetReplica())
 	}
 	return wrap("reset the replication source", err)
@@ -450,6 +452,9 @@ func (t openTrx) same(now openTrx) bool {
 // fence fences the server. If unblockWaiters is true, it releases commits that block the fence
 // while waiting for an ACK.
 func (r *Repl) fence(ctx context.Context, unblockWaiters bool) error {
+	// The fence disconnects only applications. An operator's long write or LOCK TABLES blocks
+	// read_only too.
+	defer r.hurry()()
 	server := fence.Server{Flavor: r.fl, Apps: r.apps, Session: r.session}
 	if unblockWaiters {
 		server.Release = r.unblockSemiSyncWaiters

@@ -109,6 +109,7 @@ type Repl struct {
 	security         Security      // nil: the TLS settings are never changed
 	securedAt        time.Time     // the last attempt to change them
 	identity         Identity      // nil: server_id is never changed
+	unblocker        Unblocker     // nil: no session is ended for holding a lock
 	relayFiles       RelayLogFiles // nil: no relay log recovery
 	relayRecovery    atomic.Pointer[relayRecovery]
 	// idVerifiedStart is one more than the value of Identity.Starts when the server_id was last
@@ -450,8 +451,16 @@ func (r *Repl) allowThreadRetry() bool {
 // compatible. A replica first applies its relay log, which MariaDB would discard. A former primary
 // adds its own writes to its replication position.
 func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus, configured bool, src Source) error {
+	// The new primary may be waiting for this replica's ACK, or the candidate for its transactions.
+	// Other replicas, and one that only renews its login, can wait for their readers.
+	urgent := r.unblocker != nil && (src.Acks || src.Temporary) && !hasSource(rs, src)
+	var patience time.Duration
+	if urgent {
+		defer r.hurry()()
+		patience = unblockTimeout
+	}
 	if !configured {
-		if err := errors.Join(r.checkExecuted(ctx, src), r.checkNoGlobalLock(ctx)); err != nil {
+		if err := errors.Join(r.checkExecuted(ctx, src), r.checkNoGlobalLock(ctx, patience)); err != nil {
 			return err
 		}
 		if err := r.db.Exec(ctx, r.fl.BecomeReplica()...); err != nil {
@@ -465,7 +474,7 @@ func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus,
 			"cannot change the source: the applier is not running, so received transactions would be lost: %w",
 			ErrRefused)
 	}
-	if err := errors.Join(r.checkApplierNotBlocked(ctx), r.checkTempSource(ctx, rs, src)); err != nil {
+	if err := errors.Join(r.awaitApplierUnblocked(ctx, patience), r.checkTempSource(ctx, rs, src)); err != nil {
 		return err
 	}
 	if err := r.db.Exec(ctx, r.fl.StopReceiver()); err != nil {
@@ -488,6 +497,9 @@ func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus,
 	if err != nil {
 		return err
 	}
+	// The statement waits for an applier that waits for a row lock, and a failover would queue
+	// behind it.
+	defer r.hurry()()
 	if err := r.db.Exec(ctx, r.fl.StopReplication()); err != nil {
 		return fmt.Errorf("stop replication: %w", err)
 	}
@@ -516,23 +528,6 @@ func (r *Repl) leaveRelayLog(ctx context.Context, src Source) error {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
 	return r.awaitLargeTransaction(ctx)
-}
-
-// checkApplierNotBlocked fails while the applier waits for a lock, such as a backup lock. The
-// applier could neither finish nor be stopped, and waiting for it would keep an emergency reparent
-// from stopping the receiver.
-func (r *Repl) checkApplierNotBlocked(ctx context.Context) error {
-	res, err := r.db.Query(ctx, "SELECT USER, STATE FROM information_schema.PROCESSLIST WHERE USER = 'system user'")
-	if err != nil {
-		return fmt.Errorf("read the state of the applier threads: %w", err)
-	}
-	for i := range res.Rows {
-		if state := res.Text(i, 1); r.fl.IsBlockedApplier(res.Text(i, 0), state) {
-			return fmt.Errorf("the applier is blocked (%s); the source will be changed when the lock is released "+
-				"(see SHOW PROCESSLIST): %w", state, ErrRefused)
-		}
-	}
-	return nil
 }
 
 // waitApplied waits until all received transactions are applied. The receiver must be stopped. It

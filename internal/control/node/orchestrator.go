@@ -115,9 +115,13 @@ func workflowKinds(
 	trusted := []string{n.accounts.Stream.User, n.accounts.DBA.User}
 	movementDeps := movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream, Compile: compiled}
 	return slices.Concat(
-		repair.Kinds(repair.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version, Fence: n.fence()}),
+		repair.Kinds(repair.Deps{
+			Topo: tp, Agents: dialer, Name: n.name, Release: version.Version, Fence: n.fence(),
+			LastWrite: fleet.LastWrite,
+		}),
 		reparent.Kinds(reparent.Deps{
 			Topo: tp, Agents: dialer, Fence: n.fence(), Unfence: n.reopen(), SettledPosition: fleet.SettledPosition,
+			LastWrite: fleet.LastWrite,
 		}),
 		rejoin.Kinds(rejoin.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version}),
 		reshard.Kinds(movementDeps),

@@ -12,3 +12,17 @@ func (b *Backend) Abort(cause error) error {
 	b.abortErr = cause
 	return b.HandleError(cause)
 }
+
+// LossReason explains to the client that the connection of its transaction was lost.
+func (p *ShardSession) LossReason() string {
+	return "lost the connection to the server at " + p.server.Addr() + p.replicaLossHint()
+}
+
+// replicaLossHint names the usual reason for which a working replica closes a connection. KILL
+// carries no message, so the gateway cannot tell whether it applies.
+func (p *ShardSession) replicaLossHint() string {
+	if p.endpoint == nil || p.endpoint.Type == "primary" {
+		return ""
+	}
+	return " (the replica " + p.endpoint.Alias + ", which ends transactions that block replication)"
+}

@@ -112,7 +112,8 @@ func (b *Backend) commitUnsent(p *ShardSession, i, n int, err error) error {
 	if i > 0 { // the earlier writers have committed
 		return errcode.Wrap(errcode.PartialWrite, err, i, n)
 	}
-	return errcode.Wrap(errcode.TxnRolledBack, err, "the server at "+p.server.Addr()+" closed the connection")
+	return errcode.Wrap(errcode.TxnRolledBack, err,
+		"the server at "+p.server.Addr()+" closed the connection"+p.replicaLossHint())
 }
 
 // reasonWritesRejected is the rollback reason during a planned reparent or a cutover of the

@@ -65,10 +65,10 @@ func (b *Backend) describeFailed(p *ShardSession, err error) error {
 	if my, ok := errors.AsType[*wire.MySQLError](err); ok && !route.IsDisconnect(my) {
 		return err
 	}
-	addr := p.Addr()
+	reason := p.LossReason()
 	b.Drop(p)
 	b.Rollback()
-	return errcode.Wrap(errcode.TxnRolledBack, err, "lost the connection to the server at "+addr)
+	return errcode.Wrap(errcode.TxnRolledBack, err, reason)
 }
 
 func (b *Backend) describeOn(c *pool.Conn, text *pool.Statement) (params, cols []wire.Column, err error) {

@@ -243,7 +243,7 @@ func (r *Statement) handleTxnError(p *ShardSession, err error, sent bool) error 
 		err = errcode.Wrap(errcode.TxnRolledBack, err, reasonWritesRejected)
 	case !fromServer || route.IsUnreachable(my): // the connection is closed, or about to be
 		b.Drop(p)
-		err = errcode.Wrap(errcode.TxnRolledBack, err, "lost the connection to the server at "+p.server.Addr())
+		err = errcode.Wrap(errcode.TxnRolledBack, err, p.LossReason())
 	case b.endsTransaction(my.Errno):
 		// RollbackIfAborted rolls back on p too, as a procedure may have signaled the errno.
 	default: // only the statement has failed

@@ -111,6 +111,7 @@ func (s *Session) handleTxnConnLost(p *backend.ShardSession, pl *plan.Plan, err 
 	}
 	// The rollback clears the state from which this follows.
 	addr, autocommit := p.Addr(), s.back.Autocommits(p, pl)
+	reason := p.LossReason()
 	s.back.FailShardSession(p, err)
 	// The other shards must not commit their part without this one.
 	s.back.Rollback()
@@ -120,7 +121,7 @@ func (s *Session) handleTxnConnLost(p *backend.ShardSession, pl *plan.Plan, err 
 	if mayBeCommitted && !s.back.WriteNotAppliedOn(p, lost.Err) {
 		return s.reportConnLost(addr, lost, true)
 	}
-	return s.fail(errcode.New(errcode.TxnRolledBack, "lost the connection to the server at "+addr+": "+err.Error()))
+	return s.fail(errcode.New(errcode.TxnRolledBack, reason+": "+err.Error()))
 }
 
 // txnStmt runs BEGIN, COMMIT, ROLLBACK and savepoints.

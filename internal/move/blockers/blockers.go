@@ -1,4 +1,5 @@
-// Package blockers finds and kills the connections that keep a cutover from locking tables.
+// Package blockers finds the connections whose locks hold up Pelorus: those that keep a cutover
+// from locking tables, and those for which a replication applier waits.
 package blockers
 
 import (
@@ -163,10 +164,7 @@ type tableLock struct{ connection, table string }
 // ignored. InnoDB lists only transactions that have written or locked rows. Metadata locks also
 // cover readers, but need the Performance Schema or MariaDB's metadata_lock_info plugin.
 func tableLocks(ctx context.Context, query Query, database string) map[tableLock]bool {
-	locks := map[tableLock]bool{}
-	if rows, _ := query(ctx, "SHOW ENGINE INNODB STATUS"); len(rows) == 1 {
-		locks = parseInnoDBLocks(rows[0][len(rows[0])-1])
-	}
+	locks := innoDBLocks(ctx, query)
 	for _, sql := range []string{
 		"SELECT t.processlist_id, l.object_name FROM performance_schema.metadata_locks l " +
 			"JOIN performance_schema.threads t ON t.thread_id = l.owner_thread_id " +
@@ -179,6 +177,15 @@ func tableLocks(ctx context.Context, query Query, database string) map[tableLock
 		}
 	}
 	return locks
+}
+
+// innoDBLocks returns the table locks that InnoDB prints, or none if it cannot be asked.
+func innoDBLocks(ctx context.Context, query Query) map[tableLock]bool {
+	rows, _ := query(ctx, "SHOW ENGINE INNODB STATUS")
+	if len(rows) != 1 {
+		return map[tableLock]bool{}
+	}
+	return parseInnoDBLocks(rows[0][len(rows[0])-1])
 }
 
 var (

@@ -56,6 +56,7 @@ const (
 	ReplicaNotConnected            Code = "replica_not_connected"
 	ReplicaSemiSyncOff             Code = "replica_semi_sync_off"
 	ReplicaSemiSyncOn              Code = "replica_semi_sync_on"
+	ReplicaBlocked                 Code = "replica_blocked"
 	ReplicaLagging                 Code = "replica_lagging"
 	ReplicaDelayed                 Code = "replica_delayed"
 	TabletUnfit                    Code = "tablet_unfit"

@@ -1,6 +1,7 @@
 package analysis
 
 import (
+	"cmp"
 	"strconv"
 	"strings"
 	"time"
@@ -171,12 +172,24 @@ func replicaServerRules() []rule {
 			action: SetSemiSync, after: gracePeriod, precondition: primaryReady, preconditionText: primaryReadyText,
 		},
 		{
+			code: ReplicaBlocked, scope: TabletScope, description: "another session's lock blocks replication",
+			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
+				// Brief waits are normal. The agent names a session only after a second, and one of
+				// release 0.3 never does.
+				named := fact.EqualTo(use(s, t.Alias, "replication.blocked_by", t.Status.Replication.BlockedBy),
+					"").Not()
+				return fact.And(s.responding(t), s.configured(t), s.applierBlocked(t), fact.Or(named, s.farBehind(t)))
+			},
+			cause: func(t *evidence.Tablet) string {
+				return cmp.Or(t.Status.Replication.BlockedBy.OrElse(""), "see SHOW PROCESSLIST on its server")
+			},
+			advice: "the agent ends the session after --max-applier-wait, or at once in a reparent; to resume " +
+				"sooner, run KILL with the connection ID on that server",
+		},
+		{
 			code: ReplicaLagging, scope: TabletScope, description: "the replica lags far behind the primary",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
-				return fact.And(s.shouldReplicate(t), s.responding(t), fact.Or(
-					fact.Above(use(s, t.Alias, "lag.heartbeat_lag", t.Status.HeartbeatLag), evidence.MaxLag),
-					fact.Above(use(s, t.Alias, "lag.seconds_behind", t.Status.SecondsBehind),
-						uint64(evidence.MaxLag/time.Second))))
+				return fact.And(s.shouldReplicate(t), s.responding(t), s.farBehind(t), s.applierBlocked(t).Not())
 			},
 			advice: "unless the delay is intentional, the replica either catches up by itself or lacks the capacity " +
 				"for the primary's write load",
@@ -207,6 +220,17 @@ func replicaServerRules() []rule {
 			detail: (*analyzer).diskUnwritable, detailText: diskUnwritableText,
 		},
 	}
+}
+
+// farBehind reports whether t lags by more than evidence.MaxLag.
+func (s *analyzer) farBehind(t *evidence.Tablet) fact.Truth {
+	return fact.Or(fact.Above(use(s, t.Alias, "lag.heartbeat_lag", t.Status.HeartbeatLag), evidence.MaxLag),
+		fact.Above(use(s, t.Alias, "lag.seconds_behind", t.Status.SecondsBehind), uint64(evidence.MaxLag/time.Second)))
+}
+
+// applierBlocked reports whether an applier of t waits for a lock.
+func (s *analyzer) applierBlocked(t *evidence.Tablet) fact.Truth {
+	return fact.Holds(use(s, t.Alias, "replication.applier_blocked", t.Status.Replication.ApplierBlocked))
 }
 
 // agentAndDiskRules returns the rules for the agent and the disk of any tablet.

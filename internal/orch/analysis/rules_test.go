@@ -512,6 +512,18 @@ func replicaExamples() []example {
 			yes: lags, no: healthy, unknown: func(s testShard) { s.Status(et.Near).Lag = nil },
 		},
 		{
+			code: analysis.ReplicaBlocked, tablet: et.Near, no: healthy,
+			yes: func(s testShard) {
+				lags(s)
+				s.Status(et.Near).Replication.ApplierBlocked = new(true)
+				s.Status(et.Near).Replication.BlockedBy = new("connection 7")
+			},
+			unknown: func(s testShard) {
+				s.Status(et.Near).Replication.ApplierBlocked = new(true)
+				s.Status(et.Near).Replication.BlockedBy = nil
+			},
+		},
+		{
 			code: analysis.TabletUnfit, tablet: et.Near, no: healthy,
 			yes:     func(s testShard) { s.Status(et.Near).Fitness.Settings = new("replicate_do_db=a") },
 			unknown: func(s testShard) { s.Status(et.Near).Fitness = nil },

@@ -150,6 +150,7 @@ type report struct {
 	refused, rejected bool
 	since, triedAt    time.Time
 	positions         positionHistory
+	lastWrite         lastWrite
 }
 
 // NewFleet creates an empty Fleet.
@@ -271,6 +272,7 @@ func (f *Fleet) recordStatus(t *topov1.Tablet, status *tabletv1.FullStatus) {
 	before := f.reports[t.GetAlias()]
 	f.reports[t.GetAlias()] = report{
 		status: status, at: time.Now(), positions: before.positions.with(status, time.Now()),
+		lastWrite: before.lastWrite.with(status, time.Now()),
 	}
 	f.mu.Unlock()
 	if before.unreachable != "" || evidence.SignificantChange(before.status, status) {

@@ -214,10 +214,10 @@ func PromotionWaitReason(status *tabletv1.FullStatus) string {
 	}
 	const waiting = "the primary becomes writable once it has applied its relay log"
 	switch delay := rep.GetDelay().AsDuration(); {
+	case rep.GetBlockedBy() != "":
+		return waiting + ", but " + rep.GetBlockedBy()
 	case rep.GetApplierBlocked():
-		return waiting +
-			", but the applier is waiting for a lock, such as a backup lock; end the session that holds it (SHOW " +
-			"PROCESSLIST)"
+		return waiting + ", but the applier is waiting for a lock of another session"
 	case delay > 0:
 		return fmt.Sprintf("%s, but the applier has a configured delay of %v", waiting, delay)
 	}
@@ -239,6 +239,10 @@ func (s *Summary) replica(status *tabletv1.FullStatus) {
 	case fact.False:
 		s.add(Degraded, "replication is not configured%s", detail(status.GetServer().GetLastError()))
 		return
+	}
+	// This comes first, because it also explains a lag or an outdated source.
+	if why := rep.GetBlockedBy(); why != "" {
+		s.add(Degraded, "%s", why)
 	}
 	if rep.Receiver == nil || rep.Applier == nil {
 		s.add(Unknown, "the replication threads are not reported")

@@ -114,7 +114,8 @@ func TestPromotionWaitReason(t *testing.T) {
 	}{
 		{"applying", func(*tabletv1.FullStatus) {}, waiting},
 		{"locked", func(s *tabletv1.FullStatus) { s.Replication.ApplierBlocked = proto.Bool(true) },
-			"(SHOW PROCESSLIST)"},
+			"a lock of another session"},
+		{"named", func(s *tabletv1.FullStatus) { s.Replication.BlockedBy = new("connection 7") }, "connection 7"},
 		{"delayed", func(s *tabletv1.FullStatus) { s.Replication.Delay = durationpb.New(time.Hour) },
 			"configured delay of 1h0m0s"},
 		{"fully applied", func(s *tabletv1.FullStatus) { s.Replication.Applied = s.Replication.Received },

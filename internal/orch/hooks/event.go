@@ -1,6 +1,7 @@
 package hooks
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -49,6 +50,9 @@ type Event struct {
 	By       string `json:"by,omitempty"`
 	// Seconds is how long the recovery took.
 	Seconds float64 `json:"seconds,omitempty"`
+	// OutageSeconds is how long the shard acknowledged no write. It is set only for a recovery that
+	// has restored writes.
+	OutageSeconds *float64 `json:"outage_seconds,omitempty"`
 	// Evidence uses the field names of workflow.v1.Evidence.
 	Evidence json.RawMessage `json:"evidence,omitempty"`
 }
@@ -65,15 +69,16 @@ func beforeEvent(req run.Request) (Event, bool) {
 	return e, true
 }
 
-// outcomeEvent returns the event for a recovery that has finished or needs an operator. It returns
+// OutcomeEvent returns the event for a recovery that has finished or needs an operator. It returns
 // false for other states and other workflows.
-func outcomeEvent(w *workflowv1.Workflow) (Event, bool) {
+func OutcomeEvent(w *workflowv1.Workflow) (Event, bool) {
 	spec, ok := specOf(w.GetSpec())
 	if !ok {
 		return Event{}, false
 	}
 	e := newEvent(spec, w.GetEvidence())
-	switch w.GetState() {
+	result := recovery.ResultOf(w)
+	switch result.State {
 	case workflowv1.State_STATE_DONE:
 		e.Moment = After
 	case workflowv1.State_STATE_FAILED, workflowv1.State_STATE_CANCELLED, workflowv1.State_STATE_WAITING:
@@ -82,14 +87,16 @@ func outcomeEvent(w *workflowv1.Workflow) (Event, bool) {
 		return Event{}, false
 	}
 	e.Workflow, e.Action, e.Title, e.By = w.GetId(), w.GetKind(), w.GetTitle(), w.GetCreatedBy()
-	e.State, e.Error = workflow.StateName(w.GetState()), w.GetOperation().GetError()
-	if reason, ok := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); ok && e.Error == "" {
-		e.Error = reason
+	e.State = workflow.StateName(result.State)
+	e.Error = cmp.Or(w.GetWaitingFor(), w.GetOperation().GetError(), result.Reason)
+	ended := result.EndedAt
+	if ended.IsZero() { // it waits for an operator
+		ended = w.GetUpdatedAt().AsTime()
 	}
-	if w.GetWaitingFor() != "" {
-		e.Error = w.GetWaitingFor()
+	e.Seconds = ended.Sub(w.GetCreatedAt().AsTime()).Seconds()
+	if result.Outage != nil {
+		e.OutageSeconds = new(result.Outage.Seconds())
 	}
-	e.Seconds = w.GetUpdatedAt().AsTime().Sub(w.GetCreatedAt().AsTime()).Seconds()
 	return e, true
 }
 
@@ -129,13 +136,17 @@ const maxEnvValueBytes = 1024
 // environment returns the event as environment variables, for commands that do not parse JSON.
 // Every variable is set, and unknown values are empty.
 func (e Event) environment() []string {
+	outage := ""
+	if e.OutageSeconds != nil {
+		outage = fmt.Sprintf("%.3f", *e.OutageSeconds)
+	}
 	var out []string
 	for _, v := range []struct{ name, value string }{
 		{"ID", e.ID}, {"MOMENT", string(e.Moment)}, {"NODE", e.Node}, {"KEYSPACE", e.Keyspace}, {"SHARD", e.Shard},
 		{"TABLET", e.Tablet},
 		{"TERM", fmt.Sprint(e.Term)}, {"FINDING", e.Finding}, {"STATUS", e.Status}, {"REASON", e.Reason},
 		{"ACTION", e.Action}, {"WORKFLOW", e.Workflow},
-		{"STATE", e.State}, {"ERROR", e.Error}, {"BY", e.By},
+		{"STATE", e.State}, {"ERROR", e.Error}, {"BY", e.By}, {"OUTAGE_SECONDS", outage},
 	} {
 		value := strings.ToValidUTF8(strings.ReplaceAll(v.value, "\x00", ""), "")
 		if len(value) > maxEnvValueBytes {

@@ -131,7 +131,7 @@ func (h *Hooks) Fire(ctx context.Context, e Event) {
 // NotifyOutcome fires the event for the outcome of a recovery and ignores other workflows. It is
 // the callback for run.Config.OnStopped.
 func (h *Hooks) NotifyOutcome(ctx context.Context, w *workflowv1.Workflow) {
-	if e, ok := outcomeEvent(w); ok {
+	if e, ok := OutcomeEvent(w); ok {
 		h.Fire(ctx, e)
 	}
 }

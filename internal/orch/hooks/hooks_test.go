@@ -321,7 +321,7 @@ func TestEventReportsUnwritablePrimary(t *testing.T) {
 		State: workflowv1.State_STATE_DONE.Enum(), Spec: spec,
 		Facts: workflow.Facts{recovery.FactNotWritable: workflow.Text("it is not open")},
 	}
-	if e, ok := outcomeEvent(w); !ok || e.Moment != After || e.Error != "it is not open" {
+	if e, ok := OutcomeEvent(w); !ok || e.Moment != After || e.Error != "it is not open" {
 		t.Errorf("event = %+v", e)
 	}
 }

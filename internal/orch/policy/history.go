@@ -48,7 +48,18 @@ type History struct {
 	// copying maps a tablet alias to the workflow that is replacing the tablet's data.
 	copying map[string]string
 	// decoded caches decoded records so that the next History decodes only new ones.
-	decoded map[recordVersion]historyEntry
+	decoded  map[recordVersion]historyEntry
+	awaiting []AwaitingWrite
+}
+
+// AwaitingWrite is a recovery that has finished its steps and waits for an acknowledged write.
+type AwaitingWrite struct {
+	topo.Finished
+	Spec *orchv1.RecoverySpec
+	// ObservedEnd is when the steps ended, on this node's clock.
+	ObservedEnd time.Time
+	// OutageBegan is the time of the last acknowledged write, or zero if it is unknown.
+	OutageBegan time.Time
 }
 
 // recordVersion identifies a workflow record at one revision.
@@ -71,6 +82,17 @@ type shardHistory struct {
 	running string
 	past    []recovery.Attempt
 	vetoed  map[string]time.Time
+	// ended has the outcome, by Order, of each attempt that does not wait for a write.
+	ended map[int64]recovery.Outcome
+	// silentTerms has the terms in which no write has been acknowledged.
+	silentTerms map[uint64]silentTerm
+}
+
+// silentTerm is a term whose primary has not acknowledged a write.
+type silentTerm struct {
+	// previous is the term before it. outageBegan is the last write of that term, or zero.
+	previous    uint64
+	outageBegan time.Time
 }
 
 // DeclinedID returns the journal ID for a declined recovery. The ID is the same for the same shard,
@@ -98,7 +120,12 @@ func ReadHistory(v *topo.WorkflowsView, before *History, now time.Time) *History
 	}
 	for _, f := range v.Finished {
 		w := f.Record
-		e := b.entry(f, before, now)
+		order := f.Revision
+		// A rebuilt topology starts its revisions anew, so the fact may be too high.
+		if finished, amended := workflow.Facts(w.GetFacts()).Number(recovery.FactFinishedRevision); amended {
+			order = min(order, finished)
+		}
+		e := b.entry(topo.Finished{Record: w, Revision: order}, before, now)
 		if e.spec == nil {
 			continue
 		}
@@ -122,12 +149,49 @@ func ReadHistory(v *topo.WorkflowsView, before *History, now time.Time) *History
 		p.past = append(p.past, recovery.Attempt{
 			Cause: analysis.Code(s.GetCause()), Action: analysis.Recovery(w.GetKind()), Tablet: s.GetTablet(),
 			Term:  s.GetTerm(),
-			Order: f.Revision, Ended: w.GetUpdatedAt().AsTime(), ObservedEnd: e.observedEnd, Outcome: outcome(w),
+			Order: order, Ended: w.GetUpdatedAt().AsTime(), ObservedEnd: e.observedEnd, Outcome: outcome(w),
 			Evidence: s.GetStatements(), Unresponsive: unresponsive, Error: w.GetOperation().GetError(),
 		})
+		facts := workflow.Facts(w.GetFacts())
+		began, _ := facts.Time(recovery.FactOutageBegan)
+		term, _ := facts.Number(recovery.FactWriteTerm)
+		silent := silentTerm{previous: s.GetTerm(), outageBegan: began}
+		switch recovery.WriteStateOf(w) {
+		case recovery.WriteAwaited:
+			p.silentTerms[uint64(term)] = silent
+			b.awaiting = append(b.awaiting,
+				AwaitingWrite{Finished: f, Spec: s, ObservedEnd: e.observedEnd, OutageBegan: began})
+		case recovery.TermEndedFirst:
+			p.silentTerms[uint64(term)] = silent
+			p.ended[order] = recovery.Cancelled
+		default:
+			p.ended[order] = outcome(w)
+		}
+	}
+	for i, a := range b.awaiting {
+		if a.OutageBegan.IsZero() {
+			b.awaiting[i].OutageBegan = b.shard(shardPath(a.Spec.GetKeyspace(), a.Spec.GetShard())).outageBefore(
+				a.Spec.GetTerm())
+		}
 	}
 	return b
 }
+
+// outageBefore returns when the outage began if the primary of a term never ended it, and zero
+// otherwise. Clients see one outage, however many failovers it takes.
+func (h *shardHistory) outageBefore(term uint64) time.Time {
+	for {
+		silent, ok := h.silentTerms[term]
+		// A repair within a term names that term as the previous one.
+		if !ok || !silent.outageBegan.IsZero() || silent.previous >= term {
+			return silent.outageBegan
+		}
+		term = silent.previous
+	}
+}
+
+// AwaitingWrite returns the recoveries that wait for a write. The caller must not modify them.
+func (b *History) AwaitingWrite() []AwaitingWrite { return b.awaiting }
 
 // entry decodes a record, or reuses the entry from the previous History.
 func (b *History) entry(f topo.Finished, before *History, now time.Time) historyEntry {
@@ -153,7 +217,7 @@ func (b *History) entry(f topo.Finished, before *History, now time.Time) history
 
 func (b *History) shard(name string) *shardHistory {
 	if b.shards[name] == nil {
-		b.shards[name] = new(shardHistory)
+		b.shards[name] = &shardHistory{ended: map[int64]recovery.Outcome{}, silentTerms: map[uint64]silentTerm{}}
 	}
 	return b.shards[name]
 }
@@ -218,13 +282,14 @@ func (b *History) Past(keyspace, shard string, rec *orchv1.Policy) []recovery.At
 func (b *History) Ended(before *History) map[analysis.Recovery][]recovery.Outcome {
 	out := map[analysis.Recovery][]recovery.Outcome{}
 	for name, p := range b.shards {
-		var old []recovery.Attempt
+		var old map[int64]recovery.Outcome
 		if q := before.shards[name]; q != nil {
-			old = q.past
+			old = q.ended
 		}
 		for _, past := range p.past {
-			if !slices.ContainsFunc(old, func(o recovery.Attempt) bool { return o.Order == past.Order }) {
-				out[past.Action] = append(out[past.Action], past.Outcome)
+			result, ended := p.ended[past.Order]
+			if _, counted := old[past.Order]; ended && !counted {
+				out[past.Action] = append(out[past.Action], result)
 			}
 		}
 	}

@@ -48,6 +48,22 @@ var errKeptStopped = errors.New("the receiver may be kept stopped by an unfinish
 // errFenceFailed indicates that a server could not be fenced.
 var errFenceFailed = errors.New("all methods of fencing the server failed")
 
+// setWritable opens the primary. The recovery is done once it has acknowledged a write.
+func setWritable(ctx context.Context, r *attempt) error {
+	term := r.spec.GetTerm()
+	err := r.work.Set(recovery.FactWriteTerm, workflow.Number(int64(term)))
+	// On a retry, the primary may have been writable in between.
+	if r.deps.LastWrite != nil && r.work.Attempt() == 1 {
+		if last := r.deps.LastWrite(r.tablet, term); !last.IsZero() {
+			err = errors.Join(err, r.work.Set(recovery.FactOutageBegan, workflow.Time(last)))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return promote(ctx, r)
+}
+
 // promote promotes the current primary again, which makes it writable and removes its source. If
 // semi-sync is enabled it stays enabled, even if there are currently too few replicas.
 func promote(ctx context.Context, r *attempt) error {

@@ -50,6 +50,9 @@ type Deps struct {
 	// Fence makes a tablet's server read-only over SQL and reports whether it was writable. It is
 	// used when the agent does not respond, and is nil if this node has no suitable account.
 	Fence func(ctx context.Context, t *topov1.Tablet) (wasOpen bool, err error)
+	// LastWrite, if not nil, returns when the primary of a term last acknowledged a write, or zero
+	// if that is unknown.
+	LastWrite func(alias string, term uint64) time.Time
 }
 
 // Kinds returns a workflow kind for each repair.
@@ -61,7 +64,7 @@ func Kinds(d Deps) []run.Kind {
 			noRollback: "a server that is not the primary must stay read-only",
 		},
 		{
-			name: analysis.SetWritable, step: "open", act: promote, timeout: 10 * time.Second,
+			name: analysis.SetWritable, step: "open", act: setWritable, timeout: 10 * time.Second,
 			changes:    "the primary accepts writes again",
 			noRollback: "making the primary read-only again would cause an outage",
 		},

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -115,7 +116,12 @@ func (j *job) revoke(ctx context.Context, w *run.Work) error {
 	} else {
 		err = w.Set(factLease, workflow.Number(*leaseRevision))
 	}
-	return errors.Join(err, recordPlan(w, plan), r.recordReceived(plan),
+	lastWrite := j.LastWrite(r.old, j.spec.GetTerm())
+	// A server without an agent writes no heartbeats, but serves its clients until it is fenced.
+	if fenced, ok := w.Facts().Time(factFencedAt); ok && j.spec.GetCause() == string(analysis.PrimaryAgentDead) {
+		lastWrite = fenced
+	}
+	return errors.Join(err, recordPlan(w, plan), r.recordReceived(plan), recordOutage(w, lastWrite),
 		w.Set(factPromotionPosition, workflow.Text(plan.PromotionPosition.String())))
 }
 

@@ -180,6 +180,12 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	// The first primary of a shard ends no outage, and its replicas may not have started yet.
+	if j.spec.GetTerm() > 0 {
+		if err := w.Set(recovery.FactWriteTerm, workflow.Number(int64(j.newTerm(w)))); err != nil {
+			return err
+		}
+	}
 	shard, err := j.shardAfterSwap(ctx)
 	if errors.Is(err, topo.ErrNotFound) {
 		// The shard was deleted. This step is past the point of no return, so an error would only

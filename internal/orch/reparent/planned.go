@@ -13,6 +13,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
+	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -237,6 +238,15 @@ func (j *job) demote(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	old := shard.Record.GetPrimary()
+	// A healthy primary takes writes until it is demoted. Its last heartbeat may be a second older,
+	// which is many times the outage of a planned reparent.
+	lastWrite := j.LastWrite(old, j.spec.GetTerm())
+	if healthy := j.spec.GetCause() == "" && time.Since(lastWrite) < evidence.MaxAge; healthy {
+		lastWrite = time.Now()
+	}
+	if err := recordOutage(w, lastWrite); err != nil {
+		return err
+	}
 	var position string
 	var idle *topov1.IdleSessions
 	err = w.Act(ctx, old, fmt.Sprintf("fence: no more writes in term %d", j.spec.GetTerm()),
@@ -305,14 +315,15 @@ func (j *job) fenceByAgent(
 	return resp.Msg.GetPosition(), resp.Msg.GetIdleSessions(), nil
 }
 
-// waitForPosition waits until a replica has applied a position.
+// waitForPosition waits until a replica has applied a position. Its agent meanwhile ends the
+// sessions that block the applier.
 func waitForPosition(ctx context.Context, shard *discovery.Shard, alias, position string) error {
 	left := DefaultTimeout
 	if end, ok := ctx.Deadline(); ok {
 		left = time.Until(end)
 	}
 	resp, err := shard.Agent(alias).WaitPosition(ctx, connect.NewRequest(&tabletv1.WaitPositionRequest{
-		Position: &position, Timeout: durationpb.New(left),
+		Position: &position, Timeout: durationpb.New(left), ForPromotion: new(true),
 	}))
 	if err != nil {
 		return err

@@ -83,6 +83,9 @@ type Deps struct {
 	RepointTimeout time.Duration
 	// SettledPosition, if not nil, supplies recovery.Evidence.Settled for the primary of a term.
 	SettledPosition func(alias string, term uint64) *string
+	// LastWrite, if not nil, returns when the primary of a term last acknowledged a write, or zero
+	// if that is unknown.
+	LastWrite func(alias string, term uint64) time.Time
 }
 
 // Kinds returns the reparent workflow kinds.
@@ -92,6 +95,9 @@ func Kinds(d Deps) []run.Kind {
 	}
 	if d.SendsHandshake == nil {
 		d.SendsHandshake = SendsHandshake
+	}
+	if d.LastWrite == nil {
+		d.LastWrite = func(string, uint64) time.Time { return time.Time{} }
 	}
 	if d.RepointTimeout == 0 {
 		d.RepointTimeout = defaultRepointTimeout
@@ -227,6 +233,15 @@ func recordPlan(w *run.Work, p recovery.Plan) error {
 		from = nil
 	}
 	return errors.Join(w.Set(factNew, workflow.Text(p.New)), w.Set(factCatchUp, from))
+}
+
+// recordOutage stores when the outage began, unless began is zero or an earlier attempt has done
+// so.
+func recordOutage(w *run.Work, began time.Time) error {
+	if _, stored := w.Facts().Time(recovery.FactOutageBegan); stored || began.IsZero() {
+		return nil
+	}
+	return w.Set(recovery.FactOutageBegan, workflow.Time(began))
 }
 
 // successor returns the candidate that an earlier step selected.

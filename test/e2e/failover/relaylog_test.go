@@ -13,6 +13,7 @@ import (
 // rows, which it has not applied. The shard must recover with those rows once two tablets run.
 func TestTwoOfThreeReturn(t *testing.T) {
 	testenv.Require(t, testenv.Full)
+	t.Setenv("PELORUS_TABLET_MAX_APPLIER_WAIT", "0") // a table lock keeps rows in the relay log
 	forEachFlavor(t, options{shortLease: true}, func(fx *fixture) {
 		fx.step("the replica returns after a refused failover", func(fx *fixture) {
 			_, holder, other := fx.killWithRowsInRelayLog("refused")

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
@@ -44,18 +43,12 @@ func replaceLockedPrimary(fx *fixture) {
 			return err
 		}
 		fx.Pelorus("reparent", "emergency", shardPath)
-		fx.WaitFor("the agent to report the lock", func() error {
-			if text := fx.status(old).GetServer().GetLastError(); !strings.Contains(text, "global read lock") {
-				return errors.New(text)
-			}
-			return nil
-		})
+		fx.waitHealthy() // the agent must end this session to replicate
 		return nil
 	})
 	if err != nil {
 		fx.t.Fatal(err)
 	}
-	fx.waitHealthy()
 }
 
 // loseRelayLog leaves a replica as a crash in the middle of RESET REPLICA does, and restarts it.

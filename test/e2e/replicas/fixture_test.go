@@ -25,7 +25,8 @@ type fixture struct {
 }
 
 func start(t *testing.T, flavor, shards string, replicas int) fixture {
-	fx := fixture{cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{
+	keepBlockers := []string{"PELORUS_TABLET_MAX_APPLIER_WAIT=0"} // stall needs its table lock
+	fx := fixture{cluster.Start(t, cluster.Options{Flavor: flavor, Env: keepBlockers, Args: []string{
 		"--keyspace=app", "--shards=" + shards, fmt.Sprint("--replicas=", replicas),
 		"--schema=testdata/schema.sql", "--vschema=testdata/vschema.json",
 	}}), t}

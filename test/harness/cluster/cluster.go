@@ -65,6 +65,9 @@ type Options struct {
 	// it kills or pauses the primary's agent. Restarts, planned reparents and failovers after the
 	// death of only the server do not wait for the lease.
 	ShortLease bool
+	// Env holds additional environment variables for commands, which the cluster's processes
+	// inherit.
+	Env []string
 	// Failpoints selects a build in which gateways can inject faults; see Cluster.Failpoint.
 	Failpoints bool
 }
@@ -144,6 +147,7 @@ func Start(t testing.TB, o Options) *Cluster {
 		c.failpoints = servers.TempDir(t)
 		c.Bin, c.Env = failpointBuild(t), []string{"PELORUS_FAILPOINTS=" + c.failpoints}
 	}
+	c.Env = append(c.Env, o.Env...)
 	c.args = []string{
 		"up", "--detach", "--dir", c.Dir, "--flavor", o.Flavor, "--mysqld", server,
 		"--gateway-port", "0", "--control-port", "0",

@@ -93,6 +93,8 @@ type Options struct {
 	DiskBytes int64
 	// ServerOptions are additional lines for each server's option file.
 	ServerOptions []string
+	// KeepBlockers keeps agents from ending sessions, so that a lock can hold an applier back.
+	KeepBlockers bool
 	// ProductionTimeouts keeps the default primary lease and gateway buffer timeout. Otherwise both
 	// are extended, so that a busy machine causes no fencing and no client errors.
 	ProductionTimeouts bool
@@ -355,6 +357,9 @@ func (c *Cluster) StartBinary(name, binary string, extraArgs ...string) {
 		cmd.Env = append(os.Environ(), "PELORUS_TABLET_LEASE="+extendedLease.String(),
 			"PELORUS_GATEWAY_BUFFER_TIMEOUT="+extendedBufferTimeout.String(),
 			"PELORUS_GATEWAY_STALL_TIMEOUT="+extendedBufferTimeout.String())
+	}
+	if c.options.KeepBlockers {
+		cmd.Env = append(cmd.Environ(), "PELORUS_TABLET_MAX_APPLIER_WAIT=0")
 	}
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	if err := c.Host(name).Start(cmd); err != nil {

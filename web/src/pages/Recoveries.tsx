@@ -72,6 +72,8 @@ const titleOf = (r: Recovery) =>
 
 const took = (r: Recovery) => r.beganAt && r.endedAt && span(Math.max(0, seconds(r.endedAt) - seconds(r.beganAt)));
 
+const restoredWrites = (r: Recovery) => r.restoresWrites && r.state === State.DONE;
+
 export function RecoveryTimeline({ recoveries, brief }: { recoveries: Recovery[]; brief?: boolean }) {
   const [visible, more] = usePaged(recoveries, 50);
   return (
@@ -88,6 +90,7 @@ export function RecoveryTimeline({ recoveries, brief }: { recoveries: Recovery[]
               {!brief && isFailover(r) && <Tag tone="info">failover</Tag>}
               <div className="dim">
                 {r.cause ? `Cause: ${words(r.cause)}` : `Requested by ${r.createdBy || "an operator"}`}
+                {r.outage && ` · No writes for ${span(seconds(r.outage))}`}
                 {!brief && r.reason && ` · ${r.reason}`}
               </div>
             </div>
@@ -161,6 +164,7 @@ function Details({ recovery: r, workflow }: GetRecoveryResponse) {
         <Stat label="Duration">
           {r.state === State.DECLINED ? "–" : isFinal(r.state) ? show(took(r)) : "in progress"}
         </Stat>
+        {restoredWrites(r) && <Stat label="Write outage">{show(seconds(r.outage), span)}</Stat>}
         <Stat label="Decided in term">{show(known(r, "term"))}</Stat>
         <Stat label="Control node">{r.node || "–"}</Stat>
       </div>

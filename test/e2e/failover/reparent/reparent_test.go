@@ -100,6 +100,7 @@ func start(t *testing.T, flavor string) *fixture {
 	for _, alias := range []string{a, b, c} {
 		cfg := agent.DefaultConfig()
 		cfg.Lease = cluster.LongLease
+		cfg.MaxApplierWait = 0 // tests hold an applier back with a table lock
 		cfg.Alias, cfg.Keyspace, cfg.Shard, cfg.Dir = alias, "shop", "0", filepath.Join(dir, alias)
 		cfg.Credentials, cfg.Etcd = file, []string{"in memory"}
 		cfg.Listen = net.JoinHostPort("127.0.0.1", strconv.Itoa(servers.FreePort(t)))
@@ -396,7 +397,7 @@ func TestBlockedNewPrimaryIsNotReplaced(t *testing.T) {
 				t.Fatal(err)
 			}
 			fx.killTablet(a)
-			if err := fx.tryEmergency(); err == nil || !strings.Contains(err.Error(), "is waiting for a lock") {
+			if err := fx.tryEmergency(); err == nil || !strings.Contains(err.Error(), "the applier waits for") {
 				t.Fatalf("the reparent returned %v", err)
 			}
 			if err := fx.tryEmergency(); err == nil || !strings.Contains(err.Error(), "rolled back") {
@@ -404,7 +405,7 @@ func TestBlockedNewPrimaryIsNotReplaced(t *testing.T) {
 			}
 			fx.await("the status to report the lock wait", func() bool {
 				resp, err := fx.cluster.GetStatus(ctx, connect.NewRequest(&controlv1.GetStatusRequest{}))
-				return err == nil && strings.Contains(resp.Msg.String(), "is waiting for a lock")
+				return err == nil && strings.Contains(resp.Msg.String(), "the applier waits for")
 			})
 			lock.Close()
 			fx.await("the new primary to accept writes", func() bool {
