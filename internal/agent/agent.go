@@ -37,6 +37,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/servertls"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
+	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/audit"
@@ -146,6 +147,8 @@ type Agent struct {
 	killedInTerm atomic.Uint64
 	// startFailure is the error of the last failed attempt to start the server, or nil.
 	startFailure atomic.Pointer[error]
+	// statements remembers the outcomes of the statements of schema changes.
+	statements request.Memory
 	// setupCheckedAt is when the server's setup was last verified. It is guarded by op.
 	setupCheckedAt time.Time
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
+	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -583,38 +585,74 @@ func (s *service) WaitPosition(
 }
 
 // ExecuteSql runs one statement as the administrator.
+// With a request ID, it runs the statement at most once, lets it finish after the caller has left,
+// and returns no rows.
 func (s *service) ExecuteSql(
 	ctx context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest],
 ) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
-	limit := int(req.Msg.GetMaxRows())
-	if limit == 0 {
-		limit = defaultMaxRows
+	call, err := request.Read(req.Header(), req.Spec().Procedure, req.Msg)
+	if err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
-	var r *dba.Result
-	account, sql := s.agent.executor(req.Msg)
-	err := account.Session(ctx, func(c *dba.Conn) (err error) {
+	// A metadata lock wait would otherwise outlive the caller and block the table.
+	var lockWait time.Duration
+	if end, ok := ctx.Deadline(); ok {
+		lockWait = max(time.Second, time.Until(end))
+	}
+	if call.ID == "" {
+		r, _, err := s.agent.execute(ctx, req.Msg, lockWait)
+		if err != nil {
+			return nil, executeError(err)
+		}
+		return connect.NewResponse(r.ToProto()), nil
+	}
+	// Before this agent started or became primary, an attempt may have reached another process.
+	since := s.agent.started
+	if view, _ := s.agent.shardView(); view != nil && view.Shard.GetPrimarySince().AsTime().After(since) {
+		since = view.Shard.GetPrimarySince().AsTime()
+	}
+	err = s.agent.statements.Do(ctx, call, since, func(ctx context.Context) (mayHaveRun bool, _ error) {
+		_, sent, err := s.agent.execute(ctx, req.Msg, cmp.Or(lockWait, defaultLockWait))
+		rejected := errno.Of(err) != 0
+		return sent && !rejected, err
+	})
+	if errors.Is(err, request.ErrForgotten) || errors.Is(err, request.ErrReused) {
+		return nil, connect.NewError(connect.CodeFailedPrecondition,
+			fmt.Errorf("%w; see `pelorus schema show`, and apply what is missing with --shards", err))
+	}
+	return reply(&tabletv1.ExecuteSqlResponse{}, executeError(err))
+}
+
+// defaultLockWait limits the wait of a schema change for a metadata lock if its caller has no
+// deadline. The statement itself has no limit.
+const defaultLockWait = 30 * time.Minute
+
+// execute runs the statement of an ExecuteSql request. sent is false if it cannot have reached the
+// server. A lockWait of zero keeps the server's limit.
+func (a *Agent) execute(
+	ctx context.Context, req *tabletv1.ExecuteSqlRequest, lockWait time.Duration,
+) (r *dba.Result, sent bool, err error) {
+	limit := cmp.Or(int(req.GetMaxRows()), defaultMaxRows)
+	account, sql := a.executor(req)
+	err = account.Session(ctx, func(c *dba.Conn) (err error) {
 		var before []string
-		if db := req.Msg.GetDatabase(); db != "" {
+		if db := req.GetDatabase(); db != "" {
 			before = append(before, "USE "+value.Ident(db))
 		}
-		if req.Msg.GetNoBinlog() {
+		if req.GetNoBinlog() {
 			before = append(before, "SET SESSION sql_log_bin = 0")
 		}
-		if end, ok := ctx.Deadline(); ok {
-			// A metadata lock wait would otherwise outlive the caller and block the table.
-			before = append(before, fmt.Sprintf("SET SESSION lock_wait_timeout = %d",
-				max(1, int(time.Until(end).Seconds()))))
+		if lockWait > 0 {
+			before = append(before, fmt.Sprintf("SET SESSION lock_wait_timeout = %d", int(lockWait.Seconds())))
 		}
 		if err := c.Exec(ctx, before...); err != nil {
 			return err
 		}
+		sent = true
 		r, err = c.Query(ctx, sql, min(limit, dba.MaxRows))
 		return err
 	})
-	if err != nil {
-		return nil, executeError(err)
-	}
-	return connect.NewResponse(r.ToProto()), nil
+	return r, sent, err
 }
 
 // executeError distinguishes a statement that the server rejected from a failure to reach the

@@ -4,11 +4,10 @@ import (
 	"io"
 	"os"
 	"os/user"
+	"sync"
+	"sync/atomic"
 	"time"
 )
-
-// defaultTimeout limits a call to the control API. Reparents have an additional server-side limit.
-const defaultTimeout = time.Minute
 
 // app holds the I/O streams and global flags of one invocation.
 type app struct {
@@ -18,7 +17,7 @@ type app struct {
 	Out, Err io.Writer
 
 	// ControlAddr is the HOST:PORT of a control node, and Token is its optional API token. Timeout
-	// limits each call. JSON selects JSON output instead of text.
+	// limits each call and each wait, unless it is zero. JSON selects JSON output instead of text.
 	ControlAddr string
 	Token       string
 	Timeout     time.Duration
@@ -26,7 +25,19 @@ type app struct {
 	// CA verifies the control node. Cert and Key are an optional client certificate.
 	CA, Cert, Key string
 
+	// RequestID is the flag --request-id.
+	RequestID string
+
 	connection controlConnection
+	// waits is true if the command has --wait, and reached once a control node has answered it.
+	waits   bool
+	reached atomic.Bool
+	// generatedID replaces a missing RequestID. calls counts the calls that change something.
+	generatedID string
+	generateID  sync.Once
+	calls       atomic.Int64
+	// reporting serializes the lines of reportWait.
+	reporting sync.Mutex
 }
 
 // envOr returns the value of an environment variable, or fallback if it is unset or empty.

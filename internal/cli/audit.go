@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -47,7 +48,7 @@ func (a *app) auditCommand() *cobra.Command {
 }
 
 func (a *app) fetchAudit(ctx context.Context) (entries []audit.Entry, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, a.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(a.Timeout, controlStallLimit))
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, a.controlURL()+"/audit", nil)
 	if err != nil {

@@ -29,8 +29,6 @@ import (
 
 const (
 	backupKeyHelp = "age identity file that encrypts the backups (see pelorus backup keygen)"
-	// archiveTimeout is the default --timeout of the calls that list a whole archive.
-	archiveTimeout = 10 * time.Minute
 )
 
 // backupFlags adds the flags that locate the backup storage.
@@ -47,11 +45,6 @@ func (a *app) backupCommand() *cobra.Command {
 			"primary archives its binlog\ncontinuously. A backup and the binlogs after it restore all shards to any " +
 			"one instant.\nUse `pelorus workflow` to pause, resume or cancel an operation. See\n" +
 			"docs/guides/backups.md.",
-		PersistentPreRun: func(cmd *cobra.Command, _ []string) {
-			if !cmd.Flags().Changed("timeout") {
-				a.Timeout = archiveTimeout
-			}
-		},
 	}
 	cmd.AddCommand(a.backupCreate(), a.backupList(), a.backupShow(), a.backupVerify(), a.backupFind(),
 		a.backupRestore(), a.backupSchedule(), a.backupPrune(), a.backupDelete(), a.backupKeygen())

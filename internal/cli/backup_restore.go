@@ -97,11 +97,14 @@ func (a *app) backupRestore() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			fmt.Fprintln(a.Err, "restore point:", backup.FormatTime(res.GetPlan().GetPoint().AsTime()))
+			// A repeated request has no plan if the restore has finished.
+			if res.GetPlan() != nil {
+				fmt.Fprintln(a.Err, "restore point:", backup.FormatTime(res.GetPlan().GetPoint().AsTime()))
+			}
 			for _, note := range res.GetPlan().GetNotes() {
 				fmt.Fprintln(a.Err, "note:", note)
 			}
-			if !opts.dryRun && spec.Into != nil {
+			if !opts.dryRun && spec.Into != nil && res.GetPlan() != nil {
 				err := a.addLocalTablets(cmd, spec, res.GetPlan(), replicas)
 				id := res.GetWorkflow().GetId()
 				if errors.Is(err, progress.ErrTimeout) {
@@ -144,7 +147,7 @@ func (a *app) addLocalTablets(cmd *cobra.Command, spec *backupv1.RestoreSpec, pl
 		shards[i] = strings.TrimPrefix(shards[i], spec.GetInto()+"/")
 	}
 	return devcluster.AddRestoreTablets(cmd.Context(), local.Dir, spec.GetKeyspaces()[0], spec.GetInto(), shards,
-		replicas, a.waiting(cmd, a.Err))
+		replicas, a.waiting(a.Err))
 }
 
 func (a *app) backupFind() *cobra.Command {
@@ -236,6 +239,7 @@ func (a *app) fillFromBackup(cmd *cobra.Command, dir, alias string) error {
 		return localError(err)
 	}
 	a.ControlAddr = local.Control
+	a.waits = true
 	res, err := call(cmd.Context(), a, a.control().Fleet.CloneTablet,
 		&controlv1.CloneTabletRequest{Alias: &alias, Donor: new(backup.Donor), By: new(currentUser())})
 	if err != nil {

@@ -1,10 +1,7 @@
 package cli
 
 import (
-	"context"
 	"strings"
-
-	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
@@ -60,18 +57,4 @@ func (a *app) control() *controlClient {
 		Migrations:   controlv1connect.NewMigrationServiceClient(h, base, apierr.Typed()),
 		Reshards:     controlv1connect.NewReshardServiceClient(h, base, apierr.Typed()),
 	}
-}
-
-// call sends one request to the control API with the command's timeout.
-func call[Req, Res any](
-	ctx context.Context, a *app, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error),
-	req *Req,
-) (*Res, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.Timeout)
-	defer cancel()
-	res, err := f(ctx, connect.NewRequest(req))
-	if err != nil {
-		return nil, err
-	}
-	return res.Msg, nil
 }

@@ -6,14 +6,17 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
@@ -106,13 +109,24 @@ func (a *app) credentialsRotate() *cobra.Command {
 	return cmd
 }
 
+// credentialsStallLimit is how long a rotation waits for one more tablet to apply the credentials.
+const credentialsStallLimit = time.Minute
+
 // awaitCredentials waits until all agents have applied c. It then gives the other roles, and the
 // replication threads, time to follow.
 func (a *app) awaitCredentials(ctx context.Context, c credentials.Credentials) error {
-	for deadline := time.Now().Add(a.Timeout); ; {
+	limited, cancel := progress.WithTimeout(ctx, a.Timeout)
+	defer cancel()
+	var advanced atomic.Bool
+	fewestBehind := math.MaxInt
+	wait := progress.Wait{
+		What: "all tablets have applied credentials " + c.Fingerprint(), Report: a.reportWait,
+		StallLimit: credentialsStallLimit, Sensor: func(context.Context) bool { return advanced.Swap(false) },
+	}
+	err := wait.Until(limited, func(ctx context.Context) error {
 		res, err := call(ctx, a, a.control().Cluster.GetStatus, &controlv1.GetStatusRequest{})
 		if err != nil {
-			return err
+			return progress.Fatal(err)
 		}
 		var behind []string
 		for _, k := range res.GetKeyspaces() {
@@ -125,16 +139,22 @@ func (a *app) awaitCredentials(ctx context.Context, c credentials.Credentials) e
 			}
 		}
 		if len(behind) == 0 {
-			return retry.Sleep(ctx, 2*credentials.ReloadInterval)
+			return nil
 		}
-		if time.Now().After(deadline) {
-			return fmt.Errorf("tablets %s have not applied credentials %s; copy the file to their hosts, check "+
-				"pelorus doctor, and run the command again", strings.Join(behind, ", "), c.Fingerprint())
+		if len(behind) < fewestBehind {
+			fewestBehind = len(behind)
+			advanced.Store(true)
 		}
-		if err := retry.Sleep(ctx, credentials.ReloadInterval/4); err != nil {
-			return err
-		}
+		_ = retry.Sleep(ctx, credentials.ReloadInterval/4) // Until checks ctx
+		return fmt.Errorf("tablets %s have not applied credentials %s", strings.Join(behind, ", "), c.Fingerprint())
+	})
+	if errors.Is(err, progress.ErrTimeout) {
+		return fmt.Errorf("%w; copy the file to their hosts, check pelorus doctor, and run the command again", err)
 	}
+	if err != nil {
+		return err
+	}
+	return retry.Sleep(ctx, 2*credentials.ReloadInterval)
 }
 
 // replaceCredentials keeps the owner and mode of an existing file, so that the roles can still read

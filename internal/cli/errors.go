@@ -8,6 +8,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 )
 
@@ -42,7 +43,7 @@ func exitCode(err error) int {
 		return exitOK
 	case errors.As(err, &coded):
 		return coded.Code
-	case errors.Is(err, context.DeadlineExceeded):
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, progress.ErrTimeout):
 		return exitTimeout
 	}
 	var remote *connect.Error
@@ -81,9 +82,6 @@ func formatError(err error) string {
 	case remote.Code() == connect.CodeUnavailable && !responded:
 		text = "cannot reach the control node: " + text +
 			"; check that it is running and that --control or PELORUS_CONTROL is correct"
-	case remote.Code() == connect.CodeDeadlineExceeded && !responded:
-		text = "the control node did not respond in time, and may still carry out the request; " +
-			"check with `pelorus status`, or wait longer with --timeout"
 	}
 	return "pelorus: " + strings.TrimSpace(text)
 }

@@ -17,7 +17,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
-	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -73,7 +72,7 @@ func (a *app) upCommand(path string) *cobra.Command {
 			if err != nil {
 				return &codedError{Code: exitUsage, Err: err}
 			}
-			return a.up(cmd.Context(), o, a.waiting(cmd, a.Out), f.detach)
+			return a.up(cmd.Context(), o, a.waiting(a.Out), f.detach)
 		},
 	}
 	fl := cmd.Flags()
@@ -289,7 +288,7 @@ func (a *app) downCommand(path string) *cobra.Command {
 			"  " + path + " --purge",
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			o.Timeout = a.waiting(cmd, a.Out).Timeout
+			o.Timeout = a.Timeout
 			err := devcluster.Down(cmd.Context(), o, a.Out)
 			if errors.Is(err, devcluster.ErrNoCluster) {
 				fmt.Fprintln(a.Out, "nothing to stop:", err)
@@ -362,7 +361,7 @@ func (a *app) addShardsCommand() *cobra.Command {
 					return &codedError{Code: exitUsage, Err: err}
 				}
 			}
-			return localError(devcluster.AddShards(cmd.Context(), dir, args[0], names, replicas, a.waiting(cmd, a.Out)))
+			return localError(devcluster.AddShards(cmd.Context(), dir, args[0], names, replicas, a.waiting(a.Out)))
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
@@ -381,7 +380,7 @@ func (a *app) removeShardsCommand() *cobra.Command {
 				return usagef("this deletes the data of the shards %s; confirm with --force", args[1])
 			}
 			shards := strings.Split(args[1], ",")
-			return localError(devcluster.RemoveShards(cmd.Context(), dir, args[0], shards, a.waiting(cmd, a.Out)))
+			return localError(devcluster.RemoveShards(cmd.Context(), dir, args[0], shards, a.waiting(a.Out)))
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
@@ -399,7 +398,7 @@ func (a *app) removeKeyspaceCommand() *cobra.Command {
 			if !force {
 				return usagef("this deletes the data of keyspace %s; confirm with --force", args[0])
 			}
-			return localError(devcluster.RemoveKeyspace(cmd.Context(), dir, args[0], a.waiting(cmd, a.Out)))
+			return localError(devcluster.RemoveKeyspace(cmd.Context(), dir, args[0], a.waiting(a.Out)))
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
@@ -422,7 +421,7 @@ func (a *app) addTabletCommand() *cobra.Command {
 			if !slices.Contains([]string{"replica", "rdonly", "spare", "drained"}, typ) {
 				return usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", typ)
 			}
-			alias, err := devcluster.AddTablet(cmd.Context(), dir, keyspace, shard, typ, cell, a.waiting(cmd, a.Out))
+			alias, err := devcluster.AddTablet(cmd.Context(), dir, keyspace, shard, typ, cell, a.waiting(a.Out))
 			if err != nil {
 				return localError(err)
 			}
@@ -448,7 +447,7 @@ func (a *app) restartCommand() *cobra.Command {
 		Example: "  pelorus local restart gateway-1",
 		Args:    exactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return localError(devcluster.Restart(cmd.Context(), dir, args[0], bin, a.waiting(cmd, a.Out)))
+			return localError(devcluster.Restart(cmd.Context(), dir, args[0], bin, a.waiting(a.Out)))
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
@@ -456,14 +455,9 @@ func (a *app) restartCommand() *cobra.Command {
 	return cmd
 }
 
-// waiting returns how cmd waits for local processes. The default of --timeout is meant for one
-// request and too short for starting a server, so only an explicit value applies.
-func (a *app) waiting(cmd *cobra.Command, out io.Writer) devcluster.Waiting {
-	w := devcluster.Waiting{Progress: out}
-	if cmd.Flags().Changed("timeout") {
-		w.Timeout = a.Timeout
-	}
-	return w
+// waiting returns how a command waits for local processes.
+func (a *app) waiting(out io.Writer) devcluster.Waiting {
+	return devcluster.Waiting{Progress: out, Timeout: a.Timeout}
 }
 
 // localError attaches an exit code to a devcluster error.
@@ -476,8 +470,6 @@ func localError(err error) error {
 		return &codedError{Code: exitRefused, Err: err}
 	case errors.Is(err, devcluster.ErrNotFound), errors.Is(err, devcluster.ErrWrongServer):
 		return &codedError{Code: exitUsage, Err: err}
-	case errors.Is(err, progress.ErrTimeout):
-		return &codedError{Code: exitTimeout, Err: err}
 	}
 	return err
 }

@@ -90,6 +90,9 @@ func (a *app) maintenanceEnd() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if res.GetWindow() == nil { // an earlier attempt has ended it
+				return a.printOutcome(res, "window %s has ended", args[0])
+			}
 			return a.printOutcome(res, "%s of %s has ended",
 				windowKind(res.GetWindow()), formatScope(res.GetWindow().GetScope()))
 		},

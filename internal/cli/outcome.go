@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"connectrpc.com/connect"
@@ -15,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
@@ -24,9 +26,9 @@ const (
 	acceptPollInterval = 50 * time.Millisecond
 	// acceptGrace is how long a command without --wait watches a long step for an early failure.
 	acceptGrace = 2 * time.Second
-	// acceptTimeout limits the wait for an operation's checks. It covers two attempts with the
-	// default --max-lag.
-	acceptTimeout = 3 * movement.DefaultLag
+	// acceptStallLimit is how long an operation's record may stay unchanged during its checks. It
+	// covers several attempts with the default --max-lag.
+	acceptStallLimit = 10 * movement.DefaultLag
 	// resumeWatch is how long `resume` watches streams that are still applying their backlog.
 	resumeWatch = 10 * time.Second
 )
@@ -49,12 +51,13 @@ func (a *app) reportStarted(cmd *cobra.Command, res proto.Message, w *workflowv1
 
 // awaitAccepted is like reportAccepted but prints no result.
 func (a *app) awaitAccepted(cmd *cobra.Command, w *workflowv1.Workflow) error {
-	limit := acceptTimeout
-	if cmd.Flags().Changed("timeout") {
-		limit = a.Timeout
-	}
-	ctx, cancel := context.WithTimeout(cmd.Context(), limit)
+	ctx, cancel := a.waitContext(cmd)
 	defer cancel()
+	var advanced atomic.Bool
+	ctx, stop := progress.WithStallLimit(ctx, acceptStallLimit,
+		func(context.Context) bool { return advanced.Swap(false) })
+	defer stop()
+	reported := time.Now()
 	cancels := isCanceling(w)
 	for checking := time.Now(); workflow.Next(w).Type != workflow.Nothing; {
 		// The grace period starts when the checks end.
@@ -73,7 +76,14 @@ func (a *app) awaitAccepted(cmd *cobra.Command, w *workflowv1.Workflow) error {
 				"the request was submitted, but its result is unknown; see `pelorus workflow show %s`: %w",
 				w.GetId(), err)
 		}
+		if !proto.Equal(w.GetUpdatedAt(), res.GetWorkflow().GetUpdatedAt()) {
+			advanced.Store(true)
+		}
 		w = res.GetWorkflow()
+		if time.Since(reported) >= progress.ReportInterval {
+			reported = time.Now()
+			a.reportWait(progressLine(w))
+		}
 	}
 	// The request was accepted, although outcomeError reports a pause as a refusal.
 	if w.GetState() == workflowv1.State_STATE_PAUSED {

@@ -371,7 +371,7 @@ func (a *app) watchStreams(
 		return false, nil
 	})
 	if ctxErr != nil {
-		return fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w", id, ctxErr)
+		return stoppedWaiting(ctx, id)
 	}
 	return result
 }

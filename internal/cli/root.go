@@ -15,6 +15,8 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
+
+	"github.com/pelorusdb/pelorus/internal/api/request"
 )
 
 // Main runs the command line and returns the exit code. SIGINT, SIGTERM and SIGHUP (unless ignored,
@@ -87,8 +89,21 @@ func (a *app) root() *cobra.Command {
 	flags.StringVar(&a.Cert, "control-cert", envOr("PELORUS_CERT", ""),
 		"client certificate to use instead of a token (env PELORUS_CERT)")
 	flags.StringVar(&a.Key, "control-key", envOr("PELORUS_KEY", ""), "private key of --control-cert (env PELORUS_KEY)")
-	flags.DurationVar(&a.Timeout, "timeout", defaultTimeout,
-		"maximum time to wait for a response from the control node; if given, also for a local process to start")
+	flags.DurationVar(&a.Timeout, "timeout", 0,
+		"stop waiting after this long, and leave the work running (default: wait while it makes progress)")
+	flags.StringVar(&a.RequestID, "request-id", "",
+		"identify the command, so that repeating it finishes its work instead of starting it again")
+	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
+		a.waits, _ = cmd.Flags().GetBool("wait") // false for a command without the flag
+		if a.Timeout < 0 {
+			return usagef("--timeout must not be negative")
+		}
+		// Each call appends its number to the ID.
+		if err := request.CheckID(a.RequestID + ".999999"); err != nil {
+			return usagef("--request-id: %v", err)
+		}
+		return nil
+	}
 	// These are shortcuts for `local up` and `local down`.
 	up, down := a.upCommand("pelorus up"), a.downCommand("pelorus down")
 	up.GroupID, down.GroupID = groupLocal, groupLocal

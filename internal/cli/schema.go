@@ -184,7 +184,8 @@ func (a *app) schemaApply() *cobra.Command {
 		Long: "Run DDL statements on the primary of every shard.\n\n" +
 			"With the direct strategy, the command checks that all primaries accept writes and then\n" +
 			"changes the shards in parallel. The change is not atomic: each shard stops at its first\n" +
-			"error. The output shows how far each shard got; use --shards to retry on those that failed.\n\n" +
+			"error. The output shows how far each shard got; use --shards to retry on those that failed.\n" +
+			"A command that is repeated with the same --request-id skips the statements that have run.\n\n" +
 			"With --strategy auto or online, each ALTER TABLE, CREATE INDEX and DROP INDEX becomes a\n" +
 			"migration, which changes all shards or none while applications keep writing. Other\n" +
 			"statements run directly. See `pelorus migration`.",
@@ -197,9 +198,6 @@ func (a *app) schemaApply() *cobra.Command {
 				return usagef("--reassign-definers excludes --sql and --file")
 			} else if err != nil && !reassign {
 				return err
-			}
-			if !cmd.Flags().Changed("timeout") {
-				a.Timeout = schemaApplyTimeout
 			}
 			direct := func(text string) error {
 				return a.applyDirect(cmd, &controlv1.ApplySchemaRequest{
@@ -243,10 +241,6 @@ func (a *app) applyDirect(cmd *cobra.Command, req *controlv1.ApplySchemaRequest)
 	}
 	return err
 }
-
-// schemaApplyTimeout is the default timeout of `schema apply`. It is long because altering a large
-// table takes hours, and a client that times out never learns which shards applied a statement.
-const schemaApplyTimeout = 7 * 24 * time.Hour
 
 // readStatements returns the SQL from --sql or --file. Exactly one of them must be set.
 func (a *app) readStatements(sql, file string) (string, error) {

@@ -35,9 +35,6 @@ func (a *app) schemaDiff() *cobra.Command {
 				}
 				req.Desired = &text
 			}
-			if !cmd.Flags().Changed("timeout") {
-				a.Timeout = adviceTimeout
-			}
 			res, err := call(cmd.Context(), a, a.control().Advisor.DiffSchema, req)
 			if err != nil {
 				return err

@@ -1,9 +1,8 @@
 package cli
 
 import (
-	"errors"
+	"cmp"
 	"fmt"
-	"net"
 	"strconv"
 	"strings"
 	"time"
@@ -229,7 +228,7 @@ func (a *app) shardInit() *cobra.Command {
 			}
 			req := &controlv1.InitShardRequest{
 				Keyspace: &keyspace, Name: &shard, Primary: flagIfSet(cmd, "primary", primary), DryRun: &dryRun,
-				Force: &force, Timeout: durationpb.New(a.operationTimeout()),
+				Force: &force, Timeout: durationpb.New(electionTimeout),
 			}
 			res, err := call(cmd.Context(), a, a.control().Shards.InitShard, req)
 			if err != nil {
@@ -342,16 +341,24 @@ func (a *app) reparentEmergency() *cobra.Command {
 	return cmd
 }
 
-// operationTimeout returns the server-side timeout for an operation. It is slightly shorter than
-// the command's timeout, so that the control node can still report which step timed out.
-func (a *app) operationTimeout() time.Duration { return a.Timeout - a.Timeout/10 }
+const (
+	// electionTimeout is when the election of a first primary rolls back. The shard has no clients
+	// yet, so it is the longest that the control node accepts, whatever --timeout says.
+	electionTimeout = 10 * time.Minute
+	// defaultReparentTimeout is when a reparent rolls back, which ends its interruption of writes.
+	defaultReparentTimeout = time.Minute
+)
+
+// operationTimeout returns the server-side timeout for a reparent. It is slightly shorter than
+// --timeout, so that the control node can still report which step timed out.
+func (a *app) operationTimeout() time.Duration {
+	return min(cmp.Or(a.Timeout-a.Timeout/10, defaultReparentTimeout), electionTimeout)
+}
 
 // noteUnknownOutcome adds a note to err that the operation may still be running. It returns err
 // unchanged if the control node responded or the request never reached it.
 func noteUnknownOutcome(err error, shard string, dryRun bool) error {
-	op, isNetwork := errors.AsType[*net.OpError](err)
-	neverSent := isNetwork && op.Op == "dial"
-	if dryRun || connect.IsWireError(err) || neverSent {
+	if dryRun || connect.IsWireError(err) || neverSent(err) {
 		return err
 	}
 	return fmt.Errorf("%w; the operation may still be running: check `pelorus recovery list %s`", err, shard)

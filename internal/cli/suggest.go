@@ -5,7 +5,6 @@ import (
 	"io"
 	"os"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -13,12 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
-const (
-	// adviceTimeout is the default timeout of the commands that inspect every table.
-	adviceTimeout = 10 * time.Minute
-	// listedQueries is the number of expensive statements in the report of `vschema suggest`.
-	listedQueries = 10
-)
+// listedQueries is the number of expensive statements in the report of `vschema suggest`.
+const listedQueries = 10
 
 func (a *app) vschemaSuggest() *cobra.Command {
 	var queries, output, lookupOutput string
@@ -39,9 +34,6 @@ func (a *app) vschemaSuggest() *cobra.Command {
 					return err
 				}
 				req.Queries = new(strings.ToValidUTF8(text, "?"))
-			}
-			if !cmd.Flags().Changed("timeout") {
-				a.Timeout = adviceTimeout
 			}
 			res, err := call(cmd.Context(), a, a.control().Advisor.SuggestVSchema, req)
 			if err != nil {

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -172,10 +171,6 @@ func (a *app) tabletStart() *cobra.Command {
 	return cmd
 }
 
-// tabletStopTimeout is the default timeout of `tablet stop`. The agent first finishes its current
-// operation and then gives the server five minutes to shut down.
-const tabletStopTimeout = 7 * time.Minute
-
 func (a *app) tabletStop() *cobra.Command {
 	var fast, force bool
 	cmd := &cobra.Command{
@@ -183,9 +178,6 @@ func (a *app) tabletStop() *cobra.Command {
 		Example: "  pelorus tablet stop zone1-103",
 		Args:    exactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if !cmd.Flags().Changed("timeout") {
-				a.Timeout = tabletStopTimeout
-			}
 			res, err := call(cmd.Context(), a, a.control().Fleet.StopTablet,
 				&controlv1.StopTabletRequest{Alias: &args[0], Fast: &fast, Force: &force})
 			if err != nil {
@@ -201,7 +193,7 @@ func (a *app) tabletStop() *cobra.Command {
 	}
 	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&fast, "fast", false,
-		"kill the server if it has not shut down after 10s (normally 5m, or 30s for a primary)")
+		"kill the server if it has not shut down after 10s (normally only if it makes no progress)")
 	cmd.Flags().BoolVar(&force, "force", false,
 		"stop the server even if it is the primary (interrupts writes to the shard)")
 	return cmd

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -222,10 +223,13 @@ func (a *app) followAndPrint(cmd *cobra.Command, w *workflowv1.Workflow) (*workf
 
 // waitContext returns the context for a wait, which only an explicit --timeout limits.
 func (a *app) waitContext(cmd *cobra.Command) (context.Context, context.CancelFunc) {
-	if cmd.Flags().Changed("timeout") {
-		return context.WithTimeout(cmd.Context(), a.Timeout)
-	}
-	return context.WithCancel(cmd.Context())
+	return progress.WithTimeout(cmd.Context(), a.Timeout)
+}
+
+// stoppedWaiting returns the error of a wait for a workflow that ctx has ended.
+func stoppedWaiting(ctx context.Context, id string) error {
+	return fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w; follow it with "+
+		"`pelorus workflow show %[1]s --wait`", id, context.Cause(ctx))
 }
 
 // follow waits until the workflow has no runnable step and prints progress to stderr. It retries
@@ -249,8 +253,7 @@ func (a *app) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Wo
 		res, err := call(ctx, a, a.control().Workflows.GetWorkflow, req)
 		switch {
 		case ctx.Err() != nil:
-			return w, fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w",
-				w.GetId(), ctx.Err())
+			return w, stoppedWaiting(ctx, w.GetId())
 		case err == nil:
 			w = res.GetWorkflow()
 			continue

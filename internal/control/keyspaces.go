@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
@@ -23,7 +24,8 @@ import (
 // keyspaceService implements KeyspaceService. The schema methods are in schema.go and vschema.go.
 type keyspaceService struct{ *Server }
 
-// CreateKeyspace implements the API.
+// CreateKeyspace implements the API. It is atomic for up to topo.ShardsPerTxn shards. Beyond that,
+// a repeated call adds the shards that are missing.
 func (s keyspaceService) CreateKeyspace(
 	ctx context.Context, req *connect.Request[controlv1.CreateKeyspaceRequest],
 ) (*connect.Response[controlv1.CreateKeyspaceResponse], error) {
@@ -59,12 +61,23 @@ func (s keyspaceService) CreateKeyspace(
 	if err := clusterversion.Create(ctx, s.Topo, upgrade.Own()); err != nil {
 		return nil, err
 	}
-	err := s.Topo.CreateKeyspace(ctx, rec)
-	if err != nil && (!errors.Is(err, topo.ErrExists) || !m.GetIfNotExists()) {
+	err := s.Topo.CreateKeyspace(ctx, rec, missingShards(m, nil)...)
+	existed := errors.Is(err, topo.ErrExists)
+	if err != nil && !existed {
 		return nil, err
 	}
-	for _, name := range m.GetShards() {
-		if _, err := s.createShard(ctx, m.GetName(), name, nil, m.GetIfNotExists()); err != nil {
+	if existed && !m.GetIfNotExists() {
+		if err := s.checkUnfinished(ctx, m); err != nil {
+			return nil, err
+		}
+	}
+	for more := existed || len(m.GetShards()) > topo.ShardsPerTxn; more; {
+		err := s.Topo.CreateShards(ctx, m.GetName(), func(existing []*topov1.Shard) ([]*topov1.Shard, error) {
+			batch := missingShards(m, existing)
+			more = len(batch) == topo.ShardsPerTxn
+			return batch, nil
+		})
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -77,6 +90,47 @@ func (s keyspaceService) CreateKeyspace(
 		return nil, err
 	}
 	return connect.NewResponse(&controlv1.CreateKeyspaceResponse{Keyspace: rec, Shards: shards}), nil
+}
+
+// missingShards returns the records of the next topo.ShardsPerTxn requested shards that do not
+// exist. One that overlaps a serving shard does not serve.
+func missingShards(m *controlv1.CreateKeyspaceRequest, existing []*topov1.Shard) (batch []*topov1.Shard) {
+	for _, name := range m.GetShards() {
+		if len(batch) == topo.ShardsPerTxn {
+			break
+		}
+		if !slices.ContainsFunc(existing, func(s *topov1.Shard) bool { return s.GetName() == name }) {
+			batch = append(batch, newShard(m.GetName(), name, servingOverlap(existing, name) == ""))
+		}
+	}
+	return batch
+}
+
+// checkUnfinished returns RecordExists unless an existing keyspace is what an interrupted attempt
+// of the request leaves: it has the requested settings, and only some of the requested shards.
+func (s keyspaceService) checkUnfinished(ctx context.Context, m *controlv1.CreateKeyspaceRequest) error {
+	rec, _, err := s.Topo.Keyspace(ctx, m.GetName())
+	if err != nil {
+		return err
+	}
+	shards, err := s.Topo.Shards(ctx, m.GetName())
+	if err != nil {
+		return err
+	}
+	exists := errcode.New(errcode.RecordExists, "keyspace", m.GetName())
+	otherSettings := rec.GetDurability() != m.GetDurability() || rec.GetDbName() != m.GetDbName()
+	otherShards := slices.ContainsFunc(shards, func(s *topov1.Shard) bool {
+		return !slices.Contains(m.GetShards(), s.GetName())
+	})
+	switch {
+	case otherSettings:
+		return fmt.Errorf("%w, with another durability or database name", exists)
+	case otherShards:
+		return fmt.Errorf("%w, with other shards", exists)
+	case len(shards) == len(m.GetShards()) && !isRetry(ctx):
+		return exists
+	}
+	return nil
 }
 
 // ListKeyspaces implements the API.

@@ -1,14 +1,17 @@
 package control
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
+	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"log/slog"
+	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/orch/policy"
@@ -16,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
@@ -118,7 +122,14 @@ func (s OrchestratorService) StartMaintenance(
 		if until == nil {
 			until = timestamppb.New(now.Add(m.GetDuration().AsDuration()))
 		}
-		id := newWindowID()
+		id := windowID(request.From(ctx))
+		if i := slices.IndexFunc(p.GetWindows(), func(o *orchv1.Window) bool { return o.GetId() == id }); i >= 0 {
+			w = p.GetWindows()[i]
+			sameRequest := proto.Equal(w.GetScope(), scope) && w.GetFreeze() == freeze && w.GetReason() == m.GetReason()
+			if sameRequest {
+				return nil // an earlier attempt has opened it
+			}
+		}
 		w = &orchv1.Window{Id: &id, Scope: scope, Freeze: &freeze, Owner: m.Owner, Reason: m.Reason, Until: until}
 		return policy.OpenWindow(p, w, now)
 	})
@@ -132,12 +143,11 @@ func (s OrchestratorService) StartMaintenance(
 	return connect.NewResponse(&controlv1.StartMaintenanceResponse{Window: w}), nil
 }
 
-// newWindowID returns a short random ID that is easy to type. A duplicate is rejected when the
-// window is added.
-func newWindowID() string {
-	var b [3]byte
-	_, _ = rand.Read(b[:]) // never fails
-	return "m" + hex.EncodeToString(b[:])
+// windowID returns a short ID that is easy to type. It is the same for all attempts of a call, and
+// random for a call without an ID. A duplicate is rejected when the window is added.
+func windowID(call request.Call) string {
+	sum := sha256.Sum256([]byte(cmp.Or(call.ID, request.NewID())))
+	return "m" + hex.EncodeToString(sum[:3])
 }
 
 // EndMaintenance implements the API.

@@ -215,6 +215,9 @@ func (s OrchestratorService) AcknowledgeRecovery(
 	failed := slices.DeleteFunc(all, func(r recoveryEntry) bool {
 		return r.GetShard() != shard || r.GetState() != workflowv1.State_STATE_FAILED || r.GetAcknowledged()
 	})
+	if len(failed) == 0 && isRetry(ctx) {
+		return connect.NewResponse(&controlv1.AcknowledgeRecoveryResponse{}), nil
+	}
 	if len(failed) == 0 {
 		return nil, errcode.New(errcode.RefusedByState,
 			"no recovery of "+keyspace+"/"+shard+" has failed since the last acknowledgement")

@@ -27,10 +27,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// reparentGrace is the time allowed for rolling back or finishing, in addition to the requested
-// timeout.
-const reparentGrace = 20 * time.Second
-
 // InitShard implements the API. It is a no-op if the shard already has a primary, unless the
 // request names a different one.
 func (s shardService) InitShard(
@@ -50,6 +46,18 @@ func (s shardService) InitShard(
 			rec = known
 		}
 	}
+	if !m.GetDryRun() {
+		// The record names the primary before the election has made it writable. A repeated call
+		// therefore waits for an election that is running, whoever has started it.
+		w, err := s.runningElection(ctx, rec, m.GetPrimary())
+		if err != nil {
+			return nil, err
+		}
+		if w != nil {
+			rec, steps, err := s.awaitReparent(ctx, rec, w)
+			return respond(&controlv1.InitShardResponse{Shard: rec, Steps: steps}, err)
+		}
+	}
 	if p := rec.GetPrimary(); rec.GetTerm() > 0 && (m.GetPrimary() == "" || m.GetPrimary() == p) {
 		return connect.NewResponse(&controlv1.InitShardResponse{Shard: rec}), nil
 	}
@@ -61,6 +69,27 @@ func (s shardService) InitShard(
 		return nil, err
 	}
 	return connect.NewResponse(&controlv1.InitShardResponse{Shard: rec, Steps: steps}), nil
+}
+
+// runningElection returns the open workflow that elects a shard's first primary, or nil. A primary
+// that is not empty must be the one that the workflow was asked for.
+func (s *Server) runningElection(ctx context.Context, rec *topov1.Shard, primary string) (*workflowv1.Workflow, error) {
+	id, err := s.Topo.ClaimHolder(ctx, policy.ShardClaim(rec.GetKeyspace(), rec.GetName()))
+	if err != nil || id == "" {
+		return nil, err
+	}
+	w, err := s.Workflows.Journal().Get(ctx, id)
+	if err != nil || w.GetKind() != reparent.Initial {
+		return nil, err
+	}
+	spec := new(orchv1.RecoverySpec)
+	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
+		return nil, err
+	}
+	if primary != "" && primary != spec.GetNewPrimary() {
+		return nil, nil
+	}
+	return w, nil
 }
 
 // ReparentPlanned implements the API.
@@ -144,17 +173,27 @@ func (s *Server) reparent(
 		list, err := s.Workflows.DryRun(ctx, req)
 		return rec, apiSteps(list), withSteps(err, apiSteps(list))
 	}
-	w, err := s.Workflows.Begin(ctx, req)
+	w, err := s.Workflows.Journal().Requested(ctx, keyspace)
+	if err == nil && w == nil {
+		w, err = s.Workflows.Begin(ctx, req)
+	}
 	if err != nil {
 		return nil, nil, err
 	}
-	waitCtx, cancel := s.Topo.WithTimeout(ctx, limit+reparentGrace, 3*topoRequests)
-	defer cancel()
-	w, err = s.Workflows.Journal().Follow(waitCtx, w.GetId(), func(w *workflowv1.Workflow) bool {
+	return s.awaitReparent(ctx, rec, w)
+}
+
+// awaitReparent waits for a reparent, and returns the shard's new record and the performed steps.
+// It sets no limit on the workflow, which rolls back at its timeout, or is past the point of no
+// return and must finish.
+func (s *Server) awaitReparent(
+	ctx context.Context, rec *topov1.Shard, w *workflowv1.Workflow,
+) (*topov1.Shard, []*controlv1.Step, error) {
+	w, err := s.Workflows.Journal().Follow(ctx, w.GetId(), func(w *workflowv1.Workflow) bool {
 		return workflow.Next(w).Type == workflow.Nothing
 	})
 	if err == nil {
-		w, err = s.awaitFirstWrite(waitCtx, w, spec)
+		w, err = s.awaitFirstWrite(ctx, w)
 	}
 	if err == nil {
 		err = reparentError(w)
@@ -163,18 +202,19 @@ func (s *Server) reparent(
 	if err != nil {
 		return nil, performed, withSteps(err, performed)
 	}
-	rec, _, err = s.Topo.Shard(ctx, keyspace, shard)
+	rec, _, err = s.Topo.Shard(ctx, rec.GetKeyspace(), rec.GetName())
 	return rec, performed, err
 }
 
 // awaitFirstWrite waits until the orchestrator has recorded whether the new primary of a finished
 // reparent acknowledged a write. It returns the latest record, even with an error.
-func (s *Server) awaitFirstWrite(
-	ctx context.Context, w *workflowv1.Workflow, spec *orchv1.RecoverySpec,
-) (*workflowv1.Workflow, error) {
-	if s.Orchestrator == nil {
+func (s *Server) awaitFirstWrite(ctx context.Context, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
+	spec, ok := recoverySpec(w)
+	if s.Orchestrator == nil || !ok {
 		return w, nil
 	}
+	ctx, cancel := s.Topo.WithTimeout(ctx, spec.GetTimeout().AsDuration(), 3*topoRequests)
+	defer cancel()
 	backoff := retry.Backoff{Min: 10 * time.Millisecond, Max: 250 * time.Millisecond}
 	for attempt := 1; recovery.WriteStateOf(w) == recovery.WriteAwaited; attempt++ {
 		if retry.Sleep(ctx, backoff.Delay(attempt)) != nil {

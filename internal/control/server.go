@@ -48,8 +48,7 @@ const (
 	// maxRequestBytes limits the request size. A vschema fits in a 1 MiB topology record, but a
 	// schema file can be larger.
 	maxRequestBytes = 16 << 20
-	// callTimeout limits every call, so that a vanished client cannot keep work running. It is long
-	// because of schema changes.
+	// callTimeout limits a call, so that a vanished client cannot keep work running.
 	callTimeout = 30 * time.Minute
 	// topoTimeout limits calls that only read the topology. An etcd election takes 3s and a long
 	// listing a few more. A longer wait means that etcd has lost quorum.
@@ -144,7 +143,7 @@ func (s *Server) Handler() http.Handler {
 	opts := []connect.HandlerOption{
 		apierr.Typed(),
 		connect.WithInterceptors(access.Interceptor{Audit: s.Security.Audit}, s.interceptor(),
-			s.suspensionInterceptor()), connect.WithReadMaxBytes(maxRequestBytes),
+			s.suspensionInterceptor(), s.repeatInterceptor()), connect.WithReadMaxBytes(maxRequestBytes),
 	}
 	mount := mux.Handle
 	mount(controlv1connect.NewClusterServiceHandler(clusterService{s}, opts...))
@@ -233,8 +232,11 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 			if readsOnlyTopology(procedure) {
 				limit = topoTimeout
 			}
-			ctx, cancel := s.Topo.WithTimeout(ctx, limit, topoRequests)
-			defer cancel()
+			if !followsData(procedure) {
+				var cancel context.CancelFunc
+				ctx, cancel = s.Topo.WithTimeout(ctx, limit, topoRequests)
+				defer cancel()
+			}
 			began := time.Now()
 			resp, err := next(ctx, req)
 			_, coded := errcode.Of(err)
@@ -265,6 +267,16 @@ func readsOnlyTopology(procedure string) bool {
 	case "GetStatus", "GetVersion", "GetRoutingRules", "ListKeyspaces", "GetKeyspace", "GetVSchema", "ListShards",
 		"GetShard", "ListTablets", "GetTablet", "GetSession", "GetClusterMap", "GetLagHistory",
 		"ListUsers", "ListWorkflows", "ListFindings", "GetPolicy", "ListRecoveries", "GetRecovery":
+		return true
+	}
+	return false
+}
+
+// followsData reports whether the duration of a procedure depends on the size of the data, so that
+// no fixed limit suits it. Such a call ends when the agent's does, or when the client leaves.
+func followsData(procedure string) bool {
+	switch procedure[strings.LastIndexByte(procedure, '/')+1:] {
+	case "ApplySchema", "StartTablet", "StopTablet":
 		return true
 	}
 	return false

@@ -1,9 +1,11 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -35,49 +37,35 @@ func (s shardService) CreateShard(
 	if _, err := s.keyspace(ctx, m.GetKeyspace()); err != nil {
 		return nil, err
 	}
-	rec, err := s.createShard(ctx, m.GetKeyspace(), m.GetName(), m.Serving, m.GetIfNotExists())
-	if err != nil {
+	if err := topo.ValidateShardName(m.GetName()); err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&controlv1.CreateShardResponse{Shard: rec}), nil
+	var rec *topov1.Shard
+	err := s.Topo.CreateShards(ctx, m.GetKeyspace(), func(existing []*topov1.Shard) ([]*topov1.Shard, error) {
+		if i := slices.IndexFunc(existing, func(e *topov1.Shard) bool { return e.GetName() == m.GetName() }); i >= 0 {
+			rec = existing[i]
+			asRequested := m.Serving == nil || m.GetServing() == rec.GetServing()
+			if m.GetIfNotExists() || isRetry(ctx) && asRequested {
+				return nil, nil
+			}
+			return nil, errcode.New(errcode.RecordExists, "shard", m.GetKeyspace()+"/"+m.GetName())
+		}
+		overlap := servingOverlap(existing, m.GetName())
+		if m.GetServing() && overlap != "" {
+			return nil, errcode.New(errcode.ShardsOverlap, m.GetKeyspace(), m.GetName()+" and "+overlap)
+		}
+		// By default, a shard serves unless it overlaps one that does.
+		rec = newShard(m.GetKeyspace(), m.GetName(), *cmp.Or(m.Serving, new(overlap == "")))
+		return []*topov1.Shard{rec}, nil
+	})
+	return respond(&controlv1.CreateShardResponse{Shard: rec}, err)
 }
 
-// createShard creates a shard. If serving is nil, the shard serves unless it overlaps a serving
-// shard.
-func (s *Server) createShard(
-	ctx context.Context, keyspace, name string, serving *bool, ifNotExists bool,
-) (*topov1.Shard, error) {
-	if err := topo.ValidateShardName(name); err != nil {
-		return nil, err
-	}
-	existing, err := s.Topo.Shards(ctx, keyspace)
-	if err != nil {
-		return nil, err
-	}
-	overlap := servingOverlap(existing, name)
-	serve := overlap == ""
-	if serving != nil {
-		serve = *serving
-	}
-	rec := &topov1.Shard{
-		Keyspace: &keyspace, Name: &name, Term: proto.Uint64(0), Serving: &serve,
+func newShard(keyspace, name string, serving bool) *topov1.Shard {
+	return &topov1.Shard{
+		Keyspace: &keyspace, Name: &name, Term: proto.Uint64(0), Serving: &serving,
 		CreatedAt: timestamppb.New(time.Now()),
 	}
-	for _, e := range existing {
-		if e.GetName() == name {
-			if ifNotExists {
-				return e, nil
-			}
-			return nil, errcode.New(errcode.RecordExists, "shard", keyspace+"/"+name)
-		}
-	}
-	if serve && overlap != "" {
-		return nil, errcode.New(errcode.ShardsOverlap, keyspace, name+" and "+overlap)
-	}
-	if err := s.Topo.CreateShard(ctx, rec); err != nil {
-		return nil, err
-	}
-	return rec, nil
 }
 
 // servingOverlap returns another serving shard whose key range overlaps name, or "" if there is
@@ -242,6 +230,9 @@ func (s *Server) deleteShards(ctx context.Context, shards []*topov1.Shard, recur
 		var all []shardDeletion
 		for _, rec := range shards {
 			d, err := s.checkDeletable(ctx, rec.GetKeyspace(), rec.GetName(), recursive, force)
+			if errors.Is(err, topo.ErrNotFound) {
+				continue // deleted while this call waited for the lock, perhaps by its earlier attempt
+			}
 			if err != nil {
 				return err
 			}
@@ -254,8 +245,11 @@ func (s *Server) deleteShards(ctx context.Context, shards []*topov1.Shard, recur
 				}
 			}
 			keyspace, name := d.rec.GetKeyspace(), d.rec.GetName()
-			if err := errors.Join(s.Topo.DeleteShard(ctx, keyspace, name, d.rev),
-				s.Topo.RemovePendingCleanups(ctx, keyspace, name)); err != nil {
+			// The shard record goes last, because a repeated call finds the remaining work by it.
+			if err := s.Topo.RemovePendingCleanups(ctx, keyspace, name); err != nil {
+				return err
+			}
+			if err := s.Topo.DeleteShard(ctx, keyspace, name, d.rev); err != nil {
 				return err
 			}
 		}

@@ -15,13 +15,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
+	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// serverTimeout limits starting and stopping a server. Crash recovery may take minutes.
-const serverTimeout = 10 * time.Minute
+// serverStallLimit is how long a call that starts or stops a server waits while the agent does not
+// report a running process. The agent itself gives up on a process that makes no progress.
+const serverStallLimit = 10 * time.Minute
 
 // fleetService implements FleetService.
 type fleetService struct{ *Server }
@@ -148,6 +150,10 @@ func (s fleetService) SetTabletType(
 	if err != nil {
 		return nil, err
 	}
+	// The checks concern a change. They could refuse a repeated call whose first attempt has passed.
+	if rec.GetType() == m.GetType() && shard.GetPrimary() != m.GetAlias() {
+		return connect.NewResponse(&controlv1.SetTabletTypeResponse{Tablet: rec}), nil
+	}
 	var out *topov1.Tablet
 	err = s.withShardLock(ctx, rec.GetKeyspace(), rec.GetShard(), func(ctx context.Context) error {
 		if err := s.checkTypeChange(ctx, rec, m.GetType()); err != nil {
@@ -231,6 +237,24 @@ func (s *Server) fetchStatus(ctx context.Context, t *topov1.Tablet) *tabletv1.Fu
 	return resp.Msg.GetStatus()
 }
 
+// whileServerRuns returns the context for a call that waits for a server's start or shutdown.
+func (s *Server) whileServerRuns(ctx context.Context, t *topov1.Tablet) (context.Context, func()) {
+	return progress.WithStallLimit(ctx, serverStallLimit, func(ctx context.Context) bool {
+		resp, err := s.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+		return err == nil && resp.Msg.GetStatus().GetServer().GetRunning()
+	})
+}
+
+// serverCallError is like agentError for a call with the context from whileServerRuns.
+func serverCallError(ctx context.Context, t *topov1.Tablet, err error) error {
+	if cause := context.Cause(ctx); errors.Is(cause, progress.ErrTimeout) {
+		return connect.NewError(connect.CodeDeadlineExceeded, fmt.Errorf(
+			"%w waiting for the server of %s; its agent keeps trying: see `pelorus tablet status %[2]s`",
+			cause, t.GetAlias()))
+	}
+	return agentError(t, err)
+}
+
 // StartTablet implements the API.
 func (s fleetService) StartTablet(
 	ctx context.Context, req *connect.Request[controlv1.StartTabletRequest],
@@ -239,11 +263,11 @@ func (s fleetService) StartTablet(
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
+	ctx, cancel := s.whileServerRuns(ctx, rec)
 	defer cancel()
 	if _, err := s.Agents.Agent(rec).StartServer(ctx,
 		connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: req.Msg.AcceptDataLoss})); err != nil {
-		return nil, agentError(rec, err)
+		return nil, serverCallError(ctx, rec, err)
 	}
 	return connect.NewResponse(&controlv1.StartTabletResponse{}), nil
 }
@@ -261,12 +285,12 @@ func (s fleetService) StopTablet(
 		return nil, errcode.Refused("%s is the primary of %s/%s; reparent first, or stop it with --force",
 			m.GetAlias(), rec.GetKeyspace(), rec.GetShard())
 	}
-	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
+	ctx, cancel := s.whileServerRuns(ctx, rec)
 	defer cancel()
 	res, err := s.Agents.Agent(rec).StopServer(ctx,
 		connect.NewRequest(&tabletv1.StopServerRequest{Fast: m.Fast, KeepDown: proto.Bool(true)}))
 	if err != nil {
-		return nil, agentError(rec, err)
+		return nil, serverCallError(ctx, rec, err)
 	}
 	return connect.NewResponse(&controlv1.StopTabletResponse{Killed: res.Msg.Killed}), nil
 }

@@ -37,8 +37,9 @@ func (s shardService) RetryTransaction(
 	if err != nil {
 		return nil, err
 	}
-	if _, err := s.Agents.Agent(primary).RetryTransaction(ctx,
-		connect.NewRequest(&tabletv1.RetryTransactionRequest{TxnId: m.TxnId})); err != nil {
+	_, err = s.Agents.Agent(primary).RetryTransaction(ctx,
+		connect.NewRequest(&tabletv1.RetryTransactionRequest{TxnId: m.TxnId}))
+	if err != nil && !resolvedEarlier(ctx, err) {
 		return nil, agentError(primary, err)
 	}
 	return connect.NewResponse(&controlv1.RetryTransactionResponse{}), nil
@@ -53,11 +54,18 @@ func (s shardService) DiscardTransaction(
 	if err != nil {
 		return nil, err
 	}
-	if _, err := s.Agents.Agent(primary).DiscardTransaction(ctx,
-		connect.NewRequest(&tabletv1.DiscardTransactionRequest{TxnId: m.TxnId})); err != nil {
+	_, err = s.Agents.Agent(primary).DiscardTransaction(ctx,
+		connect.NewRequest(&tabletv1.DiscardTransactionRequest{TxnId: m.TxnId}))
+	if err != nil && !resolvedEarlier(ctx, err) {
 		return nil, agentError(primary, err)
 	}
 	return connect.NewResponse(&controlv1.DiscardTransactionResponse{}), nil
+}
+
+// resolvedEarlier reports whether an agent lacks a transaction that an earlier attempt of the call
+// may have ended.
+func resolvedEarlier(ctx context.Context, err error) bool {
+	return isRetry(ctx) && connect.CodeOf(err) == connect.CodeNotFound
 }
 
 // primaryOf reads the tablet record of a shard's primary.

@@ -205,11 +205,13 @@ func (s userService) DeleteUser(
 ) (*connect.Response[controlv1.DeleteUserResponse], error) {
 	name := accountName(req.Msg.GetName(), req.Msg.Host)
 	_, warnings, err := s.update(ctx, []string{name.User}, nil, func(e *users.Edit) error {
-		if len(e.Accounts[name.User]) == 0 {
+		if len(e.Accounts[name.User]) == 0 && !isRetry(ctx) {
 			return errcode.New(errcode.RecordMissing, "user", name.User)
 		}
 		if req.Msg.Host != nil {
-			return e.Apply(&grant.Statement{Verb: grant.VerbDrop, Targets: []grant.Target{{Name: name}}})
+			return e.Apply(&grant.Statement{
+				Verb: grant.VerbDrop, Targets: []grant.Target{{Name: name}}, Lenient: isRetry(ctx),
+			})
 		}
 		e.Accounts[name.User] = nil
 		return nil
@@ -228,7 +230,13 @@ func (s userService) RenameUser(
 	st := &grant.Statement{Verb: grant.VerbRename, Targets: []grant.Target{{
 		Name: accountName(m.GetName(), m.Host), NewName: accountName(m.GetNewName(), cmp.Or(m.NewHost, m.Host)),
 	}}}
-	_, warnings, err := s.update(ctx, st.Users(), nil, func(e *users.Edit) error { return e.Apply(st) })
+	_, warnings, err := s.update(ctx, st.Users(), nil, func(e *users.Edit) error {
+		isRenamed := e.Find(st.Targets[0].Name) == nil && e.Find(st.Targets[0].NewName) != nil
+		if isRenamed && isRetry(ctx) {
+			return nil
+		}
+		return e.Apply(st)
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -256,6 +264,7 @@ func (s userService) ChangeGrants(
 	}
 	if m.GetRevoke() {
 		st.Verb = grant.VerbRevoke
+		st.Lenient = isRetry(ctx) // an earlier attempt may have removed the grant
 		granted = nil
 	}
 	var err error

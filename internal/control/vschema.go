@@ -71,11 +71,15 @@ func (s keyspaceService) ApplyVSchema(
 	if err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
 	}
-	_, rev, err := s.Topo.VSchema(ctx, m.GetKeyspace())
+	stored, rev, err := s.Topo.VSchema(ctx, m.GetKeyspace())
 	if err != nil && !errors.Is(err, topo.ErrNotFound) {
 		return nil, err
 	}
 	if m.Revision != nil && m.GetRevision() != rev {
+		// The revision may have moved because an earlier attempt has stored this document.
+		if isRetry(ctx) && stored.GetJson() == text {
+			return connect.NewResponse(&controlv1.ApplyVSchemaResponse{Json: &text, Revision: &rev}), nil
+		}
 		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the vschema of %s (revision %d, not %d)",
 			m.GetKeyspace(), rev, m.GetRevision()))
 	}
@@ -124,6 +128,10 @@ func (s clusterService) ApplyRoutingRules(
 		return nil, err
 	}
 	if m.Revision != nil && m.GetRevision() != rev {
+		// The revision may have moved because an earlier attempt has stored these rules.
+		if isRetry(ctx) && old.GetJson() == text {
+			return connect.NewResponse(&controlv1.ApplyRoutingRulesResponse{Json: &text, Revision: &rev}), nil
+		}
 		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the routing rules (revision %d, not %d)",
 			rev, m.GetRevision()))
 	}

@@ -53,8 +53,13 @@ func (t *Topo) Keyspace(ctx context.Context, name string) (*topov1.Keyspace, int
 	return rec, rev, nil
 }
 
-// CreateKeyspace creates a keyspace. It returns ErrExists if the name is in use.
-func (t *Topo) CreateKeyspace(ctx context.Context, rec *topov1.Keyspace) error {
+// ShardsPerTxn is the number of shards that one transaction creates. It leaves room for other keys
+// within the limit of Store.Txn.
+const ShardsPerTxn = 64
+
+// CreateKeyspace creates a keyspace together with up to ShardsPerTxn shards. It returns ErrExists
+// if the name is in use.
+func (t *Topo) CreateKeyspace(ctx context.Context, rec *topov1.Keyspace, shards ...*topov1.Shard) error {
 	name := rec.GetName()
 	if err := ValidateKeyspaceName(name); err != nil {
 		return err
@@ -63,8 +68,12 @@ func (t *Topo) CreateKeyspace(ctx context.Context, rec *topov1.Keyspace) error {
 	if err != nil {
 		return err
 	}
-	cmps := []Cmp{{Key: keyspaceKey(name)}, {Key: nameKey(name)}}
-	if _, err := t.Txn(ctx, cmps, []Op{op, {Key: nameKey(name), Value: []byte{}}}); err != nil {
+	change, err := newShardsChange(shards)
+	if err != nil {
+		return err
+	}
+	cmps := append(change.If, Cmp{Key: keyspaceKey(name)}, Cmp{Key: nameKey(name)})
+	if _, err := t.Txn(ctx, cmps, append(change.Do, op, Op{Key: nameKey(name), Value: []byte{}})); err != nil {
 		return fmt.Errorf("create keyspace %s: %w", name, existsOr(err))
 	}
 	return nil
@@ -197,6 +206,51 @@ func (t *Topo) CreateShard(ctx context.Context, rec *topov1.Shard) error {
 		_, err = t.Txn(ctx, cmps, []Op{op, {Key: nameKey(ks), Value: []byte{}}})
 		return err
 	})
+}
+
+// CreateShards creates the shards that plan returns for the keyspace's existing ones, up to
+// ShardsPerTxn, in one transaction. It calls plan again if a shard is created meanwhile.
+func (t *Topo) CreateShards(
+	ctx context.Context, keyspace string, plan func(existing []*topov1.Shard) ([]*topov1.Shard, error),
+) error {
+	return retryOnConflict(ctx, "keyspace "+keyspace, func() error {
+		// Every creation of a shard rewrites the name key, so it is read before the shards.
+		nameKV, err := t.Get(ctx, nameKey(keyspace))
+		if err != nil {
+			return fmt.Errorf("create shards of %s: read keyspace: %w", keyspace, err)
+		}
+		existing, err := t.Shards(ctx, keyspace)
+		if err != nil {
+			return err
+		}
+		shards, err := plan(existing)
+		if err != nil || len(shards) == 0 {
+			return err
+		}
+		change, err := newShardsChange(shards)
+		if err != nil {
+			return err
+		}
+		_, err = t.Txn(ctx, append(change.If, Cmp{Key: nameKey(keyspace), Revision: nameKV.ModRevision}),
+			append(change.Do, Op{Key: nameKey(keyspace), Value: []byte{}}))
+		return err
+	})
+}
+
+// newShardsChange returns the Change that creates shard records.
+func newShardsChange(shards []*topov1.Shard) (c Change, _ error) {
+	for _, rec := range shards {
+		if err := ValidateShardName(rec.GetName()); err != nil {
+			return c, err
+		}
+		op, err := encode(shardKey(rec.GetKeyspace(), rec.GetName()), rec)
+		if err != nil {
+			return c, err
+		}
+		c.If = append(c.If, Cmp{Key: op.Key})
+		c.Do = append(c.Do, op)
+	}
+	return c, nil
 }
 
 // Change is a set of conditions and operations to include in a transaction.

@@ -62,6 +62,13 @@ func NewCall(id string) *Call { return &Call{ID: cmp.Or(id, NewID()), Began: tim
 // MarkUnanswered records that the outcome of an attempt is unknown.
 func (c *Call) MarkUnanswered() { c.Retry = true }
 
+// Part returns the identity of the nth request that a server sends on behalf of this call.
+func (c Call) Part(n int) Call {
+	// The hash keeps the ID within MaxIDBytes.
+	sum := sha256.Sum256([]byte(c.ID))
+	return Call{ID: fmt.Sprintf("%x/%d", sum[:digestBytes], n), Retry: c.Retry, Began: c.Began}
+}
+
 // SetHeaders adds the call's identity to the headers of an attempt.
 func (c Call) SetHeaders(h http.Header) {
 	if c.ID != "" {

@@ -166,7 +166,8 @@ func (m *Manager) CreateBackup(
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&controlv1.CreateBackupResponse{Workflow: w, Steps: steps, Id: &r.ID}), nil
+	id := cmp.Or(w.GetId(), r.ID) // a dry run has no workflow
+	return connect.NewResponse(&controlv1.CreateBackupResponse{Workflow: w, Steps: steps, Id: &id}), nil
 }
 
 // keyspaceOf returns the keyspace of a request that names a keyspace, a backup or both.
@@ -413,6 +414,16 @@ func (m *Manager) RestoreBackup(
 		return nil, err
 	}
 	return connect.NewResponse(&controlv1.RestoreBackupResponse{Workflow: w, Steps: steps, Plan: plan}), nil
+}
+
+// RestorePlan returns the plan of a restore workflow. It returns nil if the workflow has finished
+// and dropped it.
+func RestorePlan(w *workflowv1.Workflow) *backupv1.Plan {
+	plan := new(backupv1.Plan)
+	if data, ok := workflow.Facts(w.GetFacts()).Data(factPlan); !ok || proto.Unmarshal(data, plan) != nil {
+		return nil
+	}
+	return plan
 }
 
 // CheckClone fails unless a replica of the shard can be built from the backups.

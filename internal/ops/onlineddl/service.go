@@ -17,6 +17,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	apirequest "github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -157,7 +158,8 @@ func (s *Service) create(
 	}
 	if previous != "" {
 		// A concurrent request may have begun this. Begin reports a workflow that stays open.
-		_, _ = s.Workflows.Operate(ctx, previous, Complete, nil, request.ID, 0)
+		// The call's ID belongs to the new migration: a repeated call must not take this step for it.
+		_, _ = s.Workflows.Operate(apirequest.With(ctx, apirequest.Call{}), previous, Complete, nil, request.ID, 0)
 		settle, cancel := s.Topo.WithTimeout(ctx, settleTimeout, 20)
 		defer cancel()
 		_, _ = s.Workflows.Journal().Follow(settle, previous, func(*workflowv1.Workflow) bool { return false })

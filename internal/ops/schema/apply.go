@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -28,8 +29,9 @@ import (
 const maxStatements = 1000
 
 // Apply runs DDL directly on the primaries of a keyspace, after it has checked what it can. Shards
-// succeed or fail independently; the response has the outcome on each. An error means that no
-// statement has run.
+// succeed or fail independently; the response has the outcome on each. An error means that this
+// attempt has run no statement. If a call with a request ID is repeated, each agent skips the
+// statements that it has run, and waits for the one that it is running.
 func (c Client) Apply(
 	ctx context.Context, keyspace *topov1.Keyspace, m *controlv1.ApplySchemaRequest,
 ) (*controlv1.ApplySchemaResponse, error) {
@@ -68,13 +70,17 @@ func (c Client) Apply(
 		return resp, nil
 	}
 
+	call := request.From(ctx)
+	// Even a call that cannot be repeated gets an ID, for which the agents let a statement finish
+	// after the caller has left.
+	call.ID = cmp.Or(call.ID, request.NewID())
 	database := cmp.Or(keyspace.GetDbName(), name)
 	resp.Results = make([]*controlv1.ShardSchemaResult, len(primaries))
 	var group errgroup.Group
 	group.SetLimit(MaxParallelShards)
 	for i, p := range primaries {
 		group.Go(func() error {
-			resp.Results[i] = c.applyTo(ctx, p, database, statements)
+			resp.Results[i] = c.applyTo(ctx, call, p, database, statements)
 			return nil
 		})
 	}
@@ -121,15 +127,15 @@ func (c Client) checkWritable(ctx context.Context, keyspace string, primaries []
 
 // applyTo runs the statements on one primary and stops at the first error.
 func (c Client) applyTo(
-	ctx context.Context, p Primary, database string, statements []string,
+	ctx context.Context, call request.Call, p Primary, database string, statements []string,
 ) *controlv1.ShardSchemaResult {
 	began := time.Now()
 	out := &controlv1.ShardSchemaResult{Shard: &p.Shard, Tablet: p.Tablet.Alias, StatementsDone: proto.Uint32(0)}
 	agent := c.Agents.Agent(p.Tablet)
-	for _, sql := range statements {
-		if _, err := agent.ExecuteSql(ctx,
-			connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &database,
-				AsOwner: new(true)})); err != nil {
+	for i, sql := range statements {
+		req := connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &database, AsOwner: new(true)})
+		call.Part(i).SetHeaders(req.Header())
+		if _, err := agent.ExecuteSql(ctx, req); err != nil {
 			out.Error = proto.String(err.Error())
 			out.ErrorDetail = apierr.Detail(err)
 			break

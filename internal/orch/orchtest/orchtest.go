@@ -6,18 +6,21 @@
 package orchtest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/request"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -69,6 +72,9 @@ type Server struct {
 	calls             []string
 	// SQL lists the statements passed to ExecuteSql.
 	SQL []string
+	// Transactions are the IDs of unresolved cross-shard transactions.
+	Transactions []string
+	statements   request.Memory
 	// IdleSessions is returned by Demote.
 	IdleSessions []uint32
 	// broken is the statement which fails.
@@ -260,6 +266,9 @@ type View struct {
 	Applied string
 	Calls   []string
 	SQL     []string
+	// Alive is false while the server is down.
+	Alive        bool
+	Transactions []string
 }
 
 // Refused reports whether a connection to the given server address would be refused.
@@ -283,6 +292,7 @@ func (w *Model) Inspect(alias string) View {
 		ReadOnly: s.readOnly, Receiver: s.receiver, Demoted: s.demoted, Source: s.source, Term: s.term,
 		Applied: formatGTIDSet(s.applied),
 		Calls:   append([]string(nil), s.calls...), SQL: append([]string(nil), s.SQL...),
+		Alive: s.alive, Transactions: slices.Clone(s.Transactions),
 	}
 }
 
@@ -573,9 +583,47 @@ func (s *Server) WaitPosition(
 
 // ExecuteSql implements the service. It records the statement, or fails if BreakSQL named it.
 func (s *Server) ExecuteSql(
-	_ context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest],
+	ctx context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest],
 ) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
-	err := s.act(0, func() error {
+	call, err := request.Read(req.Header(), req.Spec().Procedure, req.Msg)
+	if err != nil {
+		return nil, err
+	}
+	call.ID = cmp.Or(call.ID, request.NewID())
+	err = s.statements.Do(ctx, call, time.Time{}, func(context.Context) (bool, error) {
+		err := s.execute(req)
+		return err == nil, err
+	})
+	return connect.NewResponse(&tabletv1.ExecuteSqlResponse{}), err
+}
+
+// RetryTransaction implements the service. The transaction commits.
+func (s *Server) RetryTransaction(
+	_ context.Context, req *connect.Request[tabletv1.RetryTransactionRequest],
+) (*connect.Response[tabletv1.RetryTransactionResponse], error) {
+	return connect.NewResponse(&tabletv1.RetryTransactionResponse{}), s.resolve(req.Msg.GetTxnId())
+}
+
+// DiscardTransaction implements the service.
+func (s *Server) DiscardTransaction(
+	_ context.Context, req *connect.Request[tabletv1.DiscardTransactionRequest],
+) (*connect.Response[tabletv1.DiscardTransactionResponse], error) {
+	return connect.NewResponse(&tabletv1.DiscardTransactionResponse{}), s.resolve(req.Msg.GetTxnId())
+}
+
+func (s *Server) resolve(txnID string) error {
+	return s.act(0, func() error {
+		i := slices.Index(s.Transactions, txnID)
+		if i < 0 {
+			return connect.NewError(connect.CodeNotFound, errors.New("no such transaction"))
+		}
+		s.Transactions = slices.Delete(s.Transactions, i, i+1)
+		return nil
+	})
+}
+
+func (s *Server) execute(req *connect.Request[tabletv1.ExecuteSqlRequest]) error {
+	return s.act(0, func() error {
 		if s.broken != "" && s.broken == req.Msg.GetSql() {
 			return connect.NewError(connect.CodeInvalidArgument,
 				errors.New("1064 (42000): you have an error in your SQL syntax"))
@@ -583,7 +631,6 @@ func (s *Server) ExecuteSql(
 		s.SQL = append(s.SQL, req.Msg.GetSql())
 		return nil
 	})
-	return connect.NewResponse(&tabletv1.ExecuteSqlResponse{}), err
 }
 
 // StartServer implements the service.

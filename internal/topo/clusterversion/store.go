@@ -13,7 +13,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -104,11 +103,9 @@ func Finalize(ctx context.Context, t *topo.Topo, survey Survey, dryRun bool) (up
 	}
 	defer func() { _ = t.Revoke(ctx, lease) }() // otherwise it expires
 	intent := topo.Op{Key: finalizingKey, Value: []byte(status.Target.String()), Lease: lease}
-	announced, err := t.Txn(ctx, []topo.Cmp{{Key: finalizingKey}}, []topo.Op{intent})
-	if errors.Is(err, topo.ErrConflict) {
-		return status, errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("another `pelorus upgrade finalize` is running; retry in %v", finalizingTTL))
-	}
+	// An interrupted attempt may have left its intent behind, so this one replaces any other. An
+	// attempt that is still running then fails its last comparison, and changes nothing.
+	announced, err := t.Txn(ctx, nil, []topo.Op{intent})
 	if err != nil {
 		return status, fmt.Errorf("announce the new cluster version: %w", err)
 	}

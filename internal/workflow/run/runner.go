@@ -358,7 +358,12 @@ func (r *Runner) Begin(ctx context.Context, req Request) (*workflowv1.Workflow, 
 		ctx, cancel = r.cfg.Topo.WithTimeout(ctx, req.CreateTimeout, 2)
 		defer cancel()
 	}
+	recordCall(ctx, w)
 	if err := r.journal.create(ctx, w); err != nil {
+		// The conflict may be with an overlapping attempt of the same API call.
+		if earlier, _ := r.journal.Requested(ctx, ""); earlier != nil {
+			return earlier, nil
+		}
 		return nil, err
 	}
 	r.idleTimes.observeCreated(w, now)
@@ -489,7 +494,10 @@ func (r *Runner) Amend(ctx context.Context, id, name string, args proto.Message)
 func (r *Runner) change(
 	ctx context.Context, id string, event func(*workflowv1.Workflow) (workflow.Event, error),
 ) (*workflowv1.Workflow, error) {
-	w, err := r.journal.change(ctx, id, event)
+	w, err := r.journal.change(ctx, id, oncePerCall(ctx, event))
+	if recordsCall(ctx, w) {
+		err = nil // an overlapping attempt of the same API call has applied the event
+	}
 	if err == nil && workflow.Next(w).Type != workflow.Nothing {
 		r.spawn(w)
 	}

@@ -1,0 +1,58 @@
+package request
+
+// Class says how a method of the control API behaves when a call is repeated.
+type Class int
+
+// The classes. Each method that changes something is atomic, or orders its changes so that a
+// repeated call finds and finishes what is left.
+const (
+	// Unclassified methods are never repeated.
+	Unclassified Class = iota
+	// Reads changes nothing.
+	Reads
+	// Converges brings an object to the requested state. Where a first attempt reports that the
+	// state is already so, such as with "already exists", an attempt with RetryHeader succeeds.
+	Converges
+	// Deletes removes the object that it names last. "Not found" therefore means that nothing is
+	// left, and is a success for an attempt with RetryHeader.
+	Deletes
+	// ChangesWorkflow starts or changes a workflow, in one write that also records the request ID.
+	// A repeated call returns that workflow.
+	ChangesWorkflow
+	// AwaitsWorkflow is like ChangesWorkflow, but each attempt waits for the workflow's outcome.
+	AwaitsWorkflow
+	// RunsOnce has no natural key and no workflow. Its handler recognizes the request ID.
+	RunsOnce
+)
+
+// ClassOf returns the class of a method, given by its name without the service.
+func ClassOf(method string) Class {
+	switch method {
+	case "DiffSchema", "ExplainQuery", "ExportTopology", "FindOrphans", "FindTransactions", "GetClusterMap",
+		"GetKeyspace", "GetLagHistory", "GetMigration", "GetPolicy", "GetRecovery", "GetReshard", "GetRoutingRules",
+		"GetSchema", "GetSession", "GetShard", "GetSizes", "GetStatus", "GetTablet", "GetTabletStatus", "GetTraffic",
+		"GetUpgradeStatus", "GetVSchema", "GetVersion", "GetWorkflow", "ListBackups", "ListConnections",
+		"ListDigests", "ListErrant", "ListFindings", "ListKeyspaces", "ListMigrations", "ListQueryRules",
+		"ListRecoveries", "ListShards", "ListSlowQueries", "ListStreams", "ListTablets", "ListTransactions",
+		"ListUsers", "ListWorkflows", "PlanCancel", "ReadErrant", "RunDoctor", "SuggestVSchema", "WatchChanges":
+		return Reads
+	case "AcknowledgeRecovery", "ApplyRoutingRules", "ApplyVSchema", "ChangeGrants", "CreateKeyspace", "CreateShard",
+		"DeleteUser", "DiscardTransaction", "FinalizeUpgrade", "ImportTopology", "PauseMigration", "RenameUser",
+		"ResumeTopology", "RetryTransaction", "SetBackupSchedule", "SetMode", "SetQueryRule", "SetTabletType",
+		"SetUser", "StartTablet", "StopTablet", "UpdateKeyspace", "UpdateShard", "UpdateTablet":
+		return Converges
+	case "DeleteKeyspace", "DeleteQueryRule", "DeleteShard", "DeleteTablet", "EndMaintenance", "KillConnections":
+		return Deletes
+	case "BackfillLookup", "CancelMigration", "CancelReshard", "CancelWorkflow", "CloneTablet", "CompleteMigration",
+		"CompleteReshard", "CreateBackup", "CreateMaterialize", "CreateMigration", "CreateMoveTables",
+		"CreateReshard", "CutOverMigration", "PauseReshard", "PauseWorkflow", "PruneBackups", "RestoreBackup",
+		"ResumeMigration", "ResumeReshard", "ResumeWorkflow", "ReverseTraffic", "RevertMigration", "SwitchTraffic",
+		"Verify", "VerifyBackup", "VerifyReshard":
+		return ChangesWorkflow
+	case "InitShard", "ReparentEmergency", "ReparentPlanned":
+		return AwaitsWorkflow
+	case "ApplySchema", "StartMaintenance":
+		return RunsOnce
+	}
+	return Unclassified
+}
