@@ -22,7 +22,8 @@ import (
 
 // These limit a command without --wait. One with --wait has only its --timeout.
 const (
-	// controlStallLimit is how long a call stays open while the control node fails a small read too.
+	// controlStallLimit is how long a call stays open while the control node fails a small read
+	// too.
 	controlStallLimit = 2 * time.Minute
 	// restartLimit is how long a control node that has dropped a call may refuse connections.
 	restartLimit = 30 * time.Second

@@ -75,13 +75,18 @@ func TestCallOutlastsTheControlNode(t *testing.T) {
 		timeout        time.Duration
 		code, attempts int
 	}{
-		"a restart":             {control: &unreliableControl{version: "0.4", downFor: 10 * time.Second}, attempts: 2},
-		"before finalize":       {control: &unreliableControl{version: "0.3", downFor: time.Second}, code: 1, attempts: 1},
-		"no restart":            {control: &unreliableControl{version: "0.4", downFor: time.Hour}, code: 1, attempts: 1},
-		"a long outage, --wait": {control: &unreliableControl{version: "0.4", downFor: time.Hour}, waits: true, attempts: 2},
-		"a slow call":           {control: &unreliableControl{takes: time.Hour}, attempts: 1},
-		"--timeout":             {control: &unreliableControl{takes: time.Hour}, timeout: time.Minute, code: 4, attempts: 1},
-		"a frozen node":         {control: &unreliableControl{takes: time.Hour, frozen: true}, code: 4, attempts: 1},
+		"a restart": {control: &unreliableControl{version: "0.4", downFor: 10 * time.Second}, attempts: 2},
+		"before finalize": {control: &unreliableControl{version: "0.3", downFor: time.Second}, code: 1,
+			attempts: 1},
+		"no restart": {control: &unreliableControl{version: "0.4", downFor: time.Hour}, code: 1,
+			attempts: 1},
+		"a long outage, --wait": {
+			control: &unreliableControl{version: "0.4", downFor: time.Hour}, waits: true, attempts: 2,
+		},
+		"a slow call": {control: &unreliableControl{takes: time.Hour}, attempts: 1},
+		"--timeout": {control: &unreliableControl{takes: time.Hour}, timeout: time.Minute, code: 4,
+			attempts: 1},
+		"a frozen node": {control: &unreliableControl{takes: time.Hour, frozen: true}, code: 4, attempts: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Bubble(t, func(t *testing.T) {

@@ -64,8 +64,9 @@ func (a *app) upCommand(path string) *cobra.Command {
 			"closes.\n\nWith --detach the processes are not supervised. Use " +
 			"`pelorus local ps` to find\nthose that have exited, and `pelorus up`" + " or " +
 			"`pelorus local restart NAME`" +
-			" to restart\nthem. In both modes, each agent restarts its own MySQL server.\n\nThe command waits for as long as " +
-			"the processes make progress, or until --timeout.\nIt then leaves them running. It stops only a new " +
+			" to restart\nthem. In both modes, each agent restarts its own MySQL server.\n\nThe command " +
+			"waits for as long as the processes make progress, or until --timeout.\n" +
+			"It then leaves them running. It stops only a new " +
 			"cluster whose startup fails or is\ninterrupted. The data is kept, and the next start resumes from there.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o, err := f.options(cmd)

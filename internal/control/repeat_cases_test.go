@@ -3,6 +3,8 @@ package control_test
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -120,7 +122,10 @@ func repeatCases() []repeatCase {
 
 		{method: "SetTabletType", body: `{"alias":"zone1-103","type":"TABLET_TYPE_SPARE"}`, setup: with(withPrimary)},
 		{method: "UpdateTablet", body: `{"alias":"zone1-103","promotion":1}`, setup: with(withTablets)},
-		{method: "StartTablet", body: replica, setup: with(withTablets), agentFault: failing("zone1-103", "StartServer")},
+		{
+			method: "StartTablet", body: replica, setup: with(withTablets),
+			agentFault: failing("zone1-103", "StartServer"),
+		},
 		{method: "StopTablet", body: replica, setup: with(withTablets), agentFault: failing("zone1-103", "StopServer")},
 		{method: "DeleteTablet", body: replica, setup: with(withPrimary), withoutID: missing},
 		{method: "CloneTablet", body: replica, setup: with(withPrimary), needsID: true},
@@ -157,9 +162,10 @@ func repeatCases() []repeatCase {
 		{method: "SetMode", body: `{"observe":true,"by":"ann"}`},
 		{method: "StartMaintenance", body: window, needsID: true},
 		// The ID of a window follows from that of the request.
-		{method: "EndMaintenance", body: `{"id":"` + setupWindowID() + `"}`, withoutID: missing, setup: with(func(r *rig) {
-			r.check(r.send(r.t.Context(), "StartMaintenance", window, setupCall()))
-		})},
+		{
+			method: "EndMaintenance", body: `{"id":"` + setupWindowID() + `"}`, withoutID: missing,
+			setup: with(func(r *rig) { r.check(r.send(r.t.Context(), "StartMaintenance", window, setupCall())) }),
+		},
 
 		{
 			method: "CreateReshard", body: `{"id":"shop.w","source_shards":["0"],"target_shards":["-80","80-"]}`,
@@ -212,6 +218,7 @@ func withTablets(r *rig) {
 func withPrimary(r *rig) {
 	withTablets(r)
 	r.model.SetPrimary("zone1-101", 1)
+	r.model.Do("zone1-101", (*orchtest.Server).Write)
 	r.check(r.topo.UpdateShard(r.t.Context(), "shop", "0", func(s *topov1.Shard) error {
 		s.Primary, s.Term = new("zone1-101"), new(uint64(1))
 		return nil
@@ -231,7 +238,7 @@ func withPendingCleanup(r *rig) {
 }
 
 func withSchemaChange(r *rig) {
-	r.check(r.topo.CreateSchemaChange(r.t.Context(), &migrationv1.SchemaChange{Workflow: new("shop.w")}))
+	r.check(r.topo.CreateSchemaChange(r.t.Context(), &migrationv1.SchemaChange{Workflow: new("shop.w")}, 0))
 }
 
 func withFailedRecovery(r *rig) {
@@ -244,7 +251,11 @@ func withFailedRecovery(r *rig) {
 }
 
 func withBackup(r *rig) {
+	r.check(r.repo.Init(r.t.Context()))
 	archive := backup.Archive{Repo: r.repo, Cluster: rigCluster}
 	r.check(archive.Publish(r.t.Context(), &backupv1.Manifest{Id: new("shop.backup-1"), Keyspace: new("shop")}))
-	r.check(r.repo.Put(r.t.Context(), rigCluster+"/log/shop/marker", &backupv1.Manifest{}))
+	// A prune finds the keyspaces by their logs.
+	logs := filepath.Join(r.storage, rigCluster, "logs", "shop")
+	r.check(os.MkdirAll(logs, 0o700))
+	r.check(os.WriteFile(filepath.Join(logs, "segment"), nil, 0o600))
 }

@@ -41,7 +41,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -192,7 +194,8 @@ func TestConflictingRequestsFail(t *testing.T) {
 	}
 	r.must(large.method, large.body)
 	shards, err := r.topo.Shards(t.Context(), "k")
-	if err != nil || len(shards) != 1024 || slices.ContainsFunc(shards, func(s *topov1.Shard) bool { return !*s.Serving }) {
+	if err != nil || len(shards) != 1024 || slices.ContainsFunc(shards,
+		func(s *topov1.Shard) bool { return !*s.Serving }) {
 		t.Errorf("%d shards, %v; want 1024 that serve", len(shards), err)
 	}
 }
@@ -316,6 +319,7 @@ type rig struct {
 	topo    *topo.Topo
 	runner  *run.Runner
 	repo    *storage.Repository
+	storage string // the directory of repo
 	handler http.Handler
 	model   *orchtest.Model
 	// response is the body of the last response.
@@ -340,18 +344,23 @@ func newRig(t *testing.T, setup ...func(*rig)) *rig {
 		Topo: r.topo, Owner: "test", Kinds: kinds, Log: log, PollInterval: 5 * time.Millisecond,
 	})
 	r.check(err)
-	where := storage.Config{URL: "file://" + t.TempDir()}
+	r.storage = t.TempDir()
+	where := storage.Config{URL: "file://" + r.storage}
 	r.repo, err = storage.Open(where)
 	r.check(err)
 	manager, err := backups.New(backups.Deps{
-		Storage: where, Cluster: func() string { return rigCluster }, Topo: r.topo, Agents: dialer, Fleet: fleet, Log: log,
+		Storage: where, Cluster: func() string { return rigCluster }, Topo: r.topo, Agents: dialer, Fleet: fleet,
+		Log: log,
 	})
 	r.check(err)
+	tracker := clusterversion.NewTracker(r.topo, upgrade.Own(), nil, log)
 	r.handler = control.New(control.Parts{
 		Topo: r.topo, Fleet: fleet, Agents: dialer, Log: log, Name: "test", Workflows: r.runner, Backups: manager,
+		ClusterVersion: tracker,
 	}).Handler()
 	var running sync.WaitGroup
 	running.Go(func() { r.runner.Run(t.Context()) })
+	running.Go(func() { _ = tracker.Run(t.Context()) }) // it admits this binary
 	t.Cleanup(running.Wait)
 	r.must("CreateKeyspace", `{"name":"shop","shards":["0"]}`)
 	for _, step := range setup {
@@ -468,8 +477,9 @@ func recordAt(key string) proto.Message {
 
 func clearVolatile(m protoreflect.Message) {
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		isAccountID := f.Name() == "id" && f.Kind() != protoreflect.StringKind
 		switch {
-		case f.Name() == "agent_port", f.Message() != nil && f.Message().Name() == "Timestamp":
+		case isAccountID, f.Name() == "agent_port", f.Message() != nil && f.Message().Name() == "Timestamp":
 			m.Clear(f)
 		case f.Message() == nil, f.IsMap():
 		case f.IsList():

@@ -150,7 +150,8 @@ func (s fleetService) SetTabletType(
 	if err != nil {
 		return nil, err
 	}
-	// The checks concern a change. They could refuse a repeated call whose first attempt has passed.
+	// The checks concern a change. They could refuse a repeated call whose first attempt has
+	// passed.
 	if rec.GetType() == m.GetType() && shard.GetPrimary() != m.GetAlias() {
 		return connect.NewResponse(&controlv1.SetTabletTypeResponse{Tablet: rec}), nil
 	}

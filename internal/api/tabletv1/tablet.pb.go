@@ -3402,8 +3402,8 @@ func (*StartServerResponse) Descriptor() ([]byte, []int) {
 
 type StopServerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// fast gives the server 10 s to shut down before it is killed. The default is 5 minutes, or 30 s
-	// for a primary.
+	// fast gives the server 10 s to shut down before it is killed. Otherwise it is killed only
+	// after 5 minutes without progress, or 30 s for a primary.
 	Fast *bool `protobuf:"varint,1,opt,name=fast" json:"fast,omitempty"`
 	// keep_down keeps the server stopped across agent restarts, until StartServer is called.
 	// Otherwise a restarted agent starts the server.

@@ -158,7 +158,8 @@ func (s *Service) create(
 	}
 	if previous != "" {
 		// A concurrent request may have begun this. Begin reports a workflow that stays open.
-		// The call's ID belongs to the new migration: a repeated call must not take this step for it.
+		// The call's ID belongs to the new migration: a repeated call must not take this step for
+		// it.
 		_, _ = s.Workflows.Operate(apirequest.With(ctx, apirequest.Call{}), previous, Complete, nil, request.ID, 0)
 		settle, cancel := s.Topo.WithTimeout(ctx, settleTimeout, 20)
 		defer cancel()
