@@ -25,7 +25,7 @@ func (s *Server) repeatInterceptor() connect.UnaryInterceptorFunc {
 			if class == request.Reads {
 				return next(ctx, req)
 			}
-			call, err := request.Read(req.Header(), procedure, req.Any().(proto.Message))
+			call, err := request.Read(req.Header(), procedure, parameters(req))
 			if err != nil {
 				return nil, connect.NewError(connect.CodeInvalidArgument, err)
 			}
@@ -49,6 +49,18 @@ func (s *Server) repeatInterceptor() connect.UnaryInterceptorFunc {
 			return resp, err
 		}
 	}
+}
+
+// parameters returns a request without the fields that may differ between the attempts of a call:
+// an operator who repeats a command often allows it more time, or takes over from a script.
+func parameters(req connect.AnyRequest) proto.Message {
+	msg := proto.Clone(req.Any().(proto.Message)).ProtoReflect()
+	for _, name := range []protoreflect.Name{"timeout", "by"} {
+		if field := msg.Descriptor().Fields().ByName(name); field != nil {
+			msg.Clear(field)
+		}
+	}
+	return msg.Interface()
 }
 
 // workflowResponse returns the response to a call that has already started or changed w.

@@ -174,7 +174,7 @@ func TestConflictingRequestsFail(t *testing.T) {
 		t.Fatal("the call was not interrupted")
 	}
 	r.check(r.send(t.Context(), "CreateBackup", `{"keyspace":"shop"}`, request.Call{ID: "used"}))
-	r.must("ApplyRoutingRules", `{"json":"{}"}`)
+	r.check(r.send(t.Context(), "CreateBackup", `{"keyspace":"shop","by":"bob"}`, request.Call{ID: "used"}))
 	for _, c := range []struct {
 		method, body string
 		want         connect.Code
