@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
@@ -13,19 +14,33 @@ import (
 // the statement had run. A planned reparent therefore has such rollbacks happen before it stops
 // writes, and an emergency reparent goes on without read_only.
 
-// rollbackCheckTimeout bounds the check for a running rollback.
-const rollbackCheckTimeout = time.Second
+const (
+	// rollbackCheckTimeout bounds the check for a running rollback.
+	rollbackCheckTimeout = time.Second
+	// replyTime is the part of a request's time that is kept for the response.
+	replyTime = 500 * time.Millisecond
+)
 
-// endLargeTransactions prepares a serving primary for a planned demotion. It fails only if ctx ends
-// first, because the demotion is still correct without it.
+// endLargeTransactions prepares a serving primary for a planned demotion. It fails only if a
+// rollback outlasts ctx, because the demotion is still correct without it.
 func (a *Agent) endLargeTransactions(ctx context.Context) error {
 	rp, err := a.currentRepl()
 	if err != nil || !a.isWritablePrimary() {
 		return nil
 	}
-	_, err = rp.EndLargeTransactions(ctx)
-	if err == nil || ctx.Err() != nil {
-		return err
+	// The wait ends before the request does, so that the caller learns the reason.
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) > 2*replyTime {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-replyTime))
+		defer cancel()
+	}
+	ended, err := rp.EndLargeTransactions(ctx)
+	if err == nil {
+		return nil
+	}
+	if ctx.Err() != nil && ended > 0 {
+		return fmt.Errorf("the primary keeps accepting writes while it rolls back a large transaction; repeat the "+
+			"reparent, or give it a longer --timeout: %w", repl.ErrTimeout)
 	}
 	a.log.Warn("failed to end large transactions; writes may pause for longer", "error", err)
 	return nil

@@ -255,7 +255,7 @@ func (s *siteFixture) blockAppliers() (release func()) {
 
 // largeWriteRows is how many rows a statement has inserted when a reparent interrupts it. Rolling
 // them back takes many seconds.
-const largeWriteRows = 2_000_000
+const largeWriteRows = 1_000_000
 
 // startLargeWrite starts a statement on the primary that would run for hours, and waits until it
 // has changed largeWriteRows rows.

@@ -262,6 +262,12 @@ func (j *job) demote(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	// Writes went on while the agent waited for large transactions to roll back.
+	if latest := j.LastWrite(old, j.spec.GetTerm()); latest.Sub(lastWrite) > drainTimeout {
+		if err := w.Set(recovery.FactOutageBegan, workflow.Time(latest)); err != nil {
+			return err
+		}
+	}
 	return w.Act(ctx, next, "reach the final position of "+old, func(ctx context.Context) error {
 		return unlessStalled(ctx, shard, []string{old, next}, func(ctx context.Context) error {
 			return waitForPosition(ctx, shard, next, position)
