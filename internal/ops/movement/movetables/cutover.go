@@ -255,7 +255,11 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	if err := preflight.Report(j.checkLookupVindexes(ctx, m), j.recheckSchema(ctx, m)); err != nil {
 		return err
 	}
-	return j.advanceSequences(ctx, w, m, false)
+	sequences, err := j.sequenceTables(ctx, m)
+	if err != nil {
+		return err
+	}
+	return j.advanceSequences(ctx, w, m, sequences, false)
 }
 
 // recheckSchema repeats the checks of create that a later change to the schema or the vschema can
@@ -293,7 +297,12 @@ func (j *job) excludeSequences(ctx context.Context, keyspace string, names []str
 // StopWrites implements movement.TrafficSwitcher. Triggers on the source servers reject writes to
 // the tables.
 func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	err := j.Each(ctx, w, m.GetSources(), "block writes to these tables",
+	// This takes several requests to etcd, for which writes should not wait.
+	sequences, err := j.sequenceTables(ctx, m)
+	if err != nil {
+		return err
+	}
+	err = j.Each(ctx, w, m.GetSources(), "block writes to these tables",
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
 			if err := j.blockTables(ctx, w, p, m.GetSources()[at].GetDatabase(), movement.TableNames(m)); err != nil {
 				return err
@@ -313,7 +322,7 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 		return err
 	}
 	// Only now have the sources used their last IDs.
-	return j.advanceSequences(ctx, w, m, true)
+	return j.advanceSequences(ctx, w, m, sequences, true)
 }
 
 // blockTables blocks writes to tables on one server.

@@ -25,13 +25,20 @@ type sequenceTable struct {
 	primary  *movement.Primary
 }
 
+// sharesShard reports whether the sequence of t is on the primary that was found for other.
+func (t sequenceTable) sharesShard(other sequenceTable) bool {
+	shard := other.primary.Shard
+	keys, err := vindex.ParseShardName(shard.GetName())
+	sequence := t.autoInc.Sequence
+	return err == nil && shard.GetKeyspace() == sequence.Keyspace.Name && keys.Contains(sequence.Pinned)
+}
+
 // advanceSequences moves the sequences and AUTO_INCREMENT counters past the IDs that the sources
-// have used. If execute is false, it only checks that this is possible.
-func (j *job) advanceSequences(ctx context.Context, w *run.Work, m *reshardv1.Movement, execute bool) error {
-	list, err := j.sequenceTables(ctx, m)
-	if err != nil {
-		return err
-	}
+// have used. If execute is false, it only checks that this is possible. list is the result of
+// sequenceTables.
+func (j *job) advanceSequences(
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, list []sequenceTable, execute bool,
+) error {
 	if execute {
 		if err := j.advanceAutoIncrements(ctx, w, m, list); err != nil {
 			return err
@@ -70,6 +77,7 @@ func (j *job) advanceSequences(ctx context.Context, w *run.Work, m *reshardv1.Mo
 		if err != nil {
 			return fmt.Errorf("the sequence %s of table %s: %w", c.autoInc.Sequence, c.name, err)
 		}
+		w.Progress()
 	}
 	return nil
 }
@@ -92,6 +100,12 @@ func (j *job) sequenceTables(ctx context.Context, m *reshardv1.Movement) ([]sequ
 		}
 		c := sequenceTable{name: t.GetName(), autoInc: known.AutoIncrement}
 		at := c.autoInc.Sequence.Keyspace.Name
+		// Most sequences share a shard, and each lookup takes four requests to etcd.
+		if i := slices.IndexFunc(out, c.sharesShard); i >= 0 {
+			c.primary, c.database = out[i].primary, out[i].database
+			out = append(out, c)
+			continue
+		}
 		shards, err := j.Topo.Shards(ctx, at)
 		if err != nil {
 			return nil, err
