@@ -144,7 +144,7 @@ func (o *operationLocks) reclaim(ctx context.Context) bool {
 	for retry.Sleep(ctx, topoRetryDelay) == nil {
 		held, lockErr := o.acquire(ctx)
 		// A node records its takeover before it runs a step, in a write that needs the lock. Once
-		// the lock is back here, a record without a later token proves that nobody has run one.
+		// the lock is back here, a record without a later token proves that no node has run one.
 		w, _, err := o.r.cfg.Topo.Workflow(ctx, o.id)
 		superseded := errors.Is(err, topo.ErrNotFound) || w.GetOwner().GetToken() > o.token
 		if lockErr == nil && err == nil && !superseded {
