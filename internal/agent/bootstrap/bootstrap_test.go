@@ -73,7 +73,8 @@ func TestNewServerIsDetected(t *testing.T) {
 		db := dba.Open(dba.Config{Network: "unix", Addr: s.Socket, User: fmt.Sprint("dba", i), Password: "secret"})
 		_, err := detect(t.Context(), db)
 		refusals[errno.Of(err)]++
-		if _, fresh, err := NewProvisioner(db, credentials.Generate(), false).Detect(t.Context()); err != nil || !fresh {
+		p := NewProvisioner(db, credentials.Generate(), false)
+		if _, fresh, err := p.Detect(t.Context()); err != nil || !fresh {
 			t.Errorf("dba%d: fresh %v, %v", i, fresh, err)
 		}
 		db.Close()

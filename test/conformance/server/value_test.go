@@ -191,7 +191,8 @@ func testCollations(t *testing.T, s *session) {
 	query := "SELECT id, collation_name, character_set_name, IF(pad_attribute='NO PAD', 1, 0) FROM " +
 		"information_schema.COLLATIONS"
 	if flavor == gtid.MariaDB {
-		query = "SELECT id, full_collation_name, character_set_name, full_collation_name RLIKE 'nopad|0900' OR id = 63" +
+		query = "SELECT id, full_collation_name, character_set_name," +
+			" full_collation_name RLIKE 'nopad|0900' OR id = 63" +
 			" FROM information_schema.COLLATION_CHARACTER_SET_APPLICABILITY"
 	}
 	_, rows := s.queryAll(query)

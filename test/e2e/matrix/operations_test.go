@@ -91,6 +91,12 @@ func changeSchema(f *fixture) {
 	}
 	f.expect("5A6FC3AB", "SELECT HEX(latin) FROM note WHERE id = 1")
 	f.load.WaitProgress(f.Cluster)
+	// A reshard is refused while a migration can still be reverted.
+	res := new(controlv1.ListMigrationsResponse)
+	f.runJSON(res, "migration list bank")
+	for _, m := range res.GetMigrations() {
+		f.run("migration complete --wait " + m.GetId())
+	}
 }
 
 // restore restores the keyspace to a time between two changes of a row.
