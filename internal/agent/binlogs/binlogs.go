@@ -60,7 +60,7 @@ func New(cfg Config) *Manager { return &Manager{cfg: cfg} }
 func (m *Manager) Run(ctx context.Context) {
 	size := task{event: "binlog_size_not_limited", interval: sizeCheckInterval}
 	space := task{event: "binlogs_not_purged", interval: purgeInterval}
-	for retry.Sleep(ctx, passInterval) == nil {
+	for retry.Tick(ctx, passInterval) == nil {
 		server := m.cfg.Status().GetServer()
 		if !server.GetResponding() {
 			continue
