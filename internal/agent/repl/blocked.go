@@ -48,9 +48,9 @@ func (r *Repl) Kill(ctx context.Context, id uint64) error {
 	return err
 }
 
-// awaitApplierUnblocked repeats checkApplierNotBlocked until it passes or patience has elapsed.
-func (r *Repl) awaitApplierUnblocked(ctx context.Context, patience time.Duration) error {
-	for end := time.Now().Add(patience); ; {
+// awaitApplierUnblocked repeats checkApplierNotBlocked until it passes or timeout has elapsed.
+func (r *Repl) awaitApplierUnblocked(ctx context.Context, timeout time.Duration) error {
+	for end := time.Now().Add(timeout); ; {
 		err := r.checkApplierNotBlocked(ctx)
 		if !errors.Is(err, ErrRefused) || !time.Now().Before(end) {
 			return err

@@ -41,14 +41,14 @@ func (r *Repl) resetMetadata(ctx context.Context, src Source, cause error) (chan
 
 // checkNoGlobalLock fails while a global read lock would block MariaDB from storing its replication
 // position. That statement would wait with a mutex that every replication status query needs. The
-// check itself waits up to patience, which lets the Unblocker see the conflict.
-func (r *Repl) checkNoGlobalLock(ctx context.Context, patience time.Duration) error {
+// check itself waits up to timeout, which lets the Unblocker see the conflict.
+func (r *Repl) checkNoGlobalLock(ctx context.Context, timeout time.Duration) error {
 	if !r.fl.IsMariaDB() {
 		return nil
 	}
 	// This locking read conflicts with a global read lock, but touches no row.
 	_, err := r.db.Query(ctx,
-		fmt.Sprintf("SELECT 1 FROM %s.term_marker LIMIT 0 FOR UPDATE WAIT %d", flavor.Sidecar, patience/time.Second))
+		fmt.Sprintf("SELECT 1 FROM %s.term_marker LIMIT 0 FOR UPDATE WAIT %d", flavor.Sidecar, timeout/time.Second))
 	if errno.Is(err, errno.LockWaitTimeout) {
 		return fmt.Errorf("cannot start replication while a session holds a global read lock; end that session: %w",
 			ErrRefused)

@@ -453,14 +453,15 @@ func (r *Repl) allowThreadRetry() bool {
 func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus, configured bool, src Source) error {
 	// The new primary may be waiting for this replica's ACK, or the candidate for its transactions.
 	// Other replicas, and one that only renews its login, can wait for their readers.
-	urgent := r.unblocker != nil && (src.Acks || src.Temporary) && !hasSource(rs, src)
-	var patience time.Duration
+	awaited := src.Acks || src.Temporary
+	urgent := awaited && !hasSource(rs, src) && r.unblocker != nil
+	var lockTimeout time.Duration
 	if urgent {
 		defer r.hurry()()
-		patience = unblockTimeout
+		lockTimeout = unblockTimeout
 	}
 	if !configured {
-		if err := errors.Join(r.checkExecuted(ctx, src), r.checkNoGlobalLock(ctx, patience)); err != nil {
+		if err := errors.Join(r.checkExecuted(ctx, src), r.checkNoGlobalLock(ctx, lockTimeout)); err != nil {
 			return err
 		}
 		if err := r.db.Exec(ctx, r.fl.BecomeReplica()...); err != nil {
@@ -474,7 +475,7 @@ func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus,
 			"cannot change the source: the applier is not running, so received transactions would be lost: %w",
 			ErrRefused)
 	}
-	if err := errors.Join(r.awaitApplierUnblocked(ctx, patience), r.checkTempSource(ctx, rs, src)); err != nil {
+	if err := errors.Join(r.awaitApplierUnblocked(ctx, lockTimeout), r.checkTempSource(ctx, rs, src)); err != nil {
 		return err
 	}
 	if err := r.db.Exec(ctx, r.fl.StopReceiver()); err != nil {

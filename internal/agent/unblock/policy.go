@@ -48,7 +48,7 @@ func (p *progress) observe(s *tabletv1.FullStatus, now time.Time) {
 		p.behindSince = now
 	}
 	p.applied = r.GetApplied()
-	// A wait for a row lock shows only as an applier that stands still. A stream of readers that
+	// A wait for a row lock shows only as an applier that has stalled. A stream of readers that
 	// each hold it up briefly shows only as lag.
 	delay := r.GetDelay().AsDuration()
 	stalled := behind && now.Sub(p.behindSince) >= reportAfter+min(delay, suspiciousLag)
