@@ -253,6 +253,10 @@ func serverCallError(ctx context.Context, t *topov1.Tablet, err error) error {
 			"%w waiting for the server of %s; its agent keeps trying: see `pelorus tablet status %[2]s`",
 			cause, t.GetAlias()))
 	}
+	// Aborted means a conflict in this API, but a server that has exited is a failure.
+	if connect.CodeOf(err) == connect.CodeAborted {
+		return connect.NewError(connect.CodeInternal, agentError(t, err))
+	}
 	return agentError(t, err)
 }
 

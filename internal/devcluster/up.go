@@ -23,9 +23,9 @@ import (
 )
 
 // maxFailedStarts is the number of times that a server may exit during its start before the
-// command fails. The first attempt can fail for a passing reason, such as a port that is still in
-// use.
-const maxFailedStarts = 3
+// command fails. An agent needs three failures to conclude that the data is damaged, which a
+// rebuild can repair.
+const maxFailedStarts = 4
 
 // Cluster is a local cluster that has been started.
 type Cluster struct {
@@ -304,6 +304,10 @@ func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
 					return nil // the rebuild may be waiting for the next agent to be restarted
 				}
 			}
+			if s.GetServer().GetDataDamaged() && st.d.state.hasSibling(p) {
+				*failedStarts[p] = 0
+				return fmt.Errorf("it waits to be rebuilt: %s", s.GetServer().GetLastError())
+			}
 			// Only a server that is known to be stopped is started.
 			if srv := s.GetServer(); srv != nil && srv.Running != nil && !srv.GetRunning() {
 				err := st.d.startServer(ctx, p)
@@ -311,7 +315,8 @@ func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
 					*failedStarts[p]++
 				}
 				if *failedStarts[p] >= maxFailedStarts {
-					return progress.Fatal(err)
+					// The agent's code is dropped, because it would pass for a refusal.
+					return progress.Fatal(errors.New(err.Error()))
 				}
 				if err != nil {
 					return err
@@ -319,6 +324,13 @@ func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
 			}
 			return st.d.checkServer(ctx, p)
 		})
+}
+
+// hasSibling reports whether a tablet's shard has another tablet.
+func (s *state) hasSibling(p *process) bool {
+	return slices.ContainsFunc(s.byRole(RoleTablet), func(other *process) bool {
+		return other != p && other.Keyspace == p.Keyspace && other.Shard == p.Shard
+	})
 }
 
 func addr(p *process) string { return fmt.Sprintf("127.0.0.1:%d", p.Port) }
