@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/test/harness/lan"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -181,12 +182,15 @@ func (fx *fixture) awaitNone(unwanted ...string) {
 	})
 }
 
-// wantNoRecovery fails if a workflow ran that the test did not request.
+// wantNoRecovery fails if a workflow other than those of backups ran without a request.
 func (fx *fixture) wantNoRecovery(requested int) {
 	fx.t.Helper()
 	var res controlv1.ListWorkflowsResponse
 	must(fx.t, protojson.Unmarshal([]byte(fx.run(fx.workstation, "pelorus workflow list --all --json")), &res))
-	if len(res.GetWorkflows()) != requested {
+	others := slices.DeleteFunc(res.GetWorkflows(), func(w *workflowv1.Workflow) bool {
+		return strings.HasPrefix(w.GetKind(), "backup") // a schedule starts these at any time
+	})
+	if len(others) != requested {
 		fx.t.Fatalf("want %d workflows:\n%s", requested,
 			fx.run(fx.workstation, "pelorus workflow list --all; pelorus recovery list"))
 	}

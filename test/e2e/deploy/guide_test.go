@@ -103,7 +103,7 @@ func (fx *fixture) checkInstallation() {
 	fx.run(h, `for role in tablet control; do
 		until grep -qa AWS_ACCESS_KEY_ID=key /proc/$(cat /run/pelorus-$role.pid)/environ; do sleep 0.1; done
 	done`)
-	fx.wantNoRecovery(3) // the election, the backup and its verification
+	fx.wantNoRecovery(1)
 }
 
 // checkWrongSetups breaks the configuration of a replica's host and restores it.
