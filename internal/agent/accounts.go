@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -95,6 +96,8 @@ type accountInputs struct {
 // and every accountsInterval until they have settled. It runs until ctx is done.
 func (a *Agent) accountsLoop(ctx context.Context) {
 	globals, vschemas := a.topo.WatchGlobal(ctx), a.topo.WatchVSchemas(ctx)
+	versions := a.topo.WatchRange(ctx, topo.ClusterVersionKey)
+	guardLookups := a.clusterVersion.Active(upgrade.GuardedLookups)
 	var global *topo.GlobalView
 	var documents map[string]string
 	var d *accounts.Desired
@@ -107,6 +110,13 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 			d = nil
 		case documents = <-vschemas:
 			d = nil
+		case r := <-versions:
+			// Gateways keep their last version if the record is deleted or damaged.
+			version := upgrade.Parse(string(r.Records[topo.ClusterVersionKey]))
+			if _, known := version.Get(); known {
+				guardLookups = upgrade.GuardedLookups.Active(version)
+				d = nil
+			}
 		case <-time.After(wait):
 		}
 		rp, err := a.currentRepl()
@@ -120,6 +130,7 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 			if global != nil && documents != nil && keyspace != nil {
 				d.Users = global.Users
 				d.Links = privilege.NewLinks(documents, global.RoutingRules)
+				d.GuardLookups = guardLookups
 				a.accounts.desired.Store(d)
 			}
 		}

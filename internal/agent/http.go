@@ -19,6 +19,7 @@ import (
 // serve serves the agent's RPCs, /healthz and /metrics until ctx is done.
 func (a *Agent) serve(ctx context.Context, l net.Listener) error {
 	audited := connect.WithHandlerOptions(apierr.Typed(),
+		connect.WithInterceptors(apierr.SealRowData(a.creds.Sealer())),
 		connect.WithInterceptors(access.Interceptor{Object: a.cfg.Alias, Audit: a.audit}, a.measureCalls()))
 	mux := http.NewServeMux()
 	mux.Handle(tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}, audited))

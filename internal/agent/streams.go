@@ -27,7 +27,7 @@ func (a *Agent) newStreamer() *streamer.Streamer {
 		Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Topo: a.topo, Login: a.creds.Stream,
 		IsPrimary: a.isWritablePrimary, InPlannedReparent: a.isDemotedPrimary, Agent: a.peers.Client, Log: a.log,
 		DialSource: a.dialLocal(a.creds.DBA), DialCleanup: a.dialLocal(a.creds.Stream),
-		Trusted: []string{a.creds.Stream.User, a.creds.DBA.User},
+		Trusted: []string{a.creds.Stream.User, a.creds.DBA.User}, Sealer: a.creds.Sealer(),
 	})
 }
 

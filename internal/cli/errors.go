@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/progress"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 )
 
@@ -68,7 +69,7 @@ func formatError(err error) string {
 	// A command that wraps the error has added its own advice.
 	remote, ok := errors.AsType[*connect.Error](err)
 	if !ok || err != error(remote) {
-		return "pelorus: " + strings.TrimSpace(err.Error())
+		return "pelorus: " + strings.TrimSpace(rowdata.Reveal(err))
 	}
 	text := remote.Message()
 	responded := connect.IsWireError(err)

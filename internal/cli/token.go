@@ -1,12 +1,17 @@
 package cli
 
 import (
+	"cmp"
+	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -37,6 +42,7 @@ func (a *app) tokenCommand() *cobra.Command {
 				if err := a.requireFeature(cmd.Context(), upgrade.FeedRole); err != nil {
 					return err
 				}
+				a.warnOfUnknownKeyspaces(cmd.Context(), keyspaces)
 			}
 			token, expires := "", time.Time{}
 			if validity != 0 {
@@ -85,6 +91,26 @@ func (a *app) tokenCommand() *cobra.Command {
 		sub.Flags().StringVar(&path, "access-file", "/etc/pelorus/access.yaml", "the control nodes' access file")
 	}
 	return cmd
+}
+
+// warnOfUnknownKeyspaces catches a misspelled name. It is no error, because a token, like a grant,
+// may precede its keyspace.
+func (a *app) warnOfUnknownKeyspaces(ctx context.Context, names []string) {
+	res, err := call(ctx, a, a.control().Keyspaces.ListKeyspaces, &controlv1.ListKeyspacesRequest{})
+	if err != nil {
+		fmt.Fprintf(a.Err, "pelorus: warning: cannot check that the keyspaces exist: %v\n", err)
+		return
+	}
+	var existing []string
+	for _, k := range res.GetKeyspaces() {
+		existing = append(existing, k.GetName())
+	}
+	for _, name := range names {
+		if !slices.Contains(existing, name) {
+			fmt.Fprintf(a.Err, "pelorus: warning: keyspace %q does not exist; the cluster has %s\n",
+				name, cmp.Or(prose.List(existing, 10), "none"))
+		}
+	}
 }
 
 func (a *app) listTokens(path string) error {

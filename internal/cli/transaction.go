@@ -130,7 +130,7 @@ func (a *app) transactionDiscard() *cobra.Command {
 		Args: exactArgs("KEYSPACE/SHARD", "TRANSACTION"),
 		Long: "Discard a transaction's changes on one shard.\n\nWarning: the transaction may already be committed on " +
 			"other shards. In that case it\nstays partially applied and this shard's changes are lost. Their " +
-			"statements remain\nonly in the agent's log, as txn_discarded_statement events.\n\nReview the " +
+			"statements remain\nonly in the file discarded-TRANSACTION.sql in the agent's directory.\n\nReview the " +
 			"transaction with `pelorus transaction show` first.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := splitShard(args[0])
@@ -143,7 +143,7 @@ func (a *app) transactionDiscard() *cobra.Command {
 				return err
 			}
 			return a.printOutcome(res,
-				"transaction %s discarded on %s; its statements are in the log of the primary's agent",
+				"transaction %s discarded on %s; its statements are in the directory of the primary's agent",
 				args[1], args[0])
 		},
 	}

@@ -32,6 +32,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
@@ -74,6 +75,8 @@ type Parts struct {
 	Streams credentials.Login
 	// DBA is the MySQL account used to inspect a primary whose agent is down.
 	DBA credentials.Login
+	// Sealer opens the row values in errors and results for admins.
+	Sealer rowdata.Sealer
 	// Guard is the store of Topo. It and Rebuilder are either both set or both nil.
 	Guard     *lineage.Guard
 	Rebuilder *rebuild.Rebuilder
@@ -142,6 +145,7 @@ func (s *Server) Handler() http.Handler {
 	mux := obs.NewMux(s.registry, s.ready)
 	opts := []connect.HandlerOption{
 		apierr.Typed(),
+		connect.WithInterceptors(apierr.FilterRowData(s.Sealer, access.MayReadRows)),
 		connect.WithInterceptors(access.Interceptor{Audit: s.Security.Audit}, s.interceptor(),
 			s.suspensionInterceptor(), s.repeatInterceptor()), connect.WithReadMaxBytes(maxRequestBytes),
 	}

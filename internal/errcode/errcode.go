@@ -15,6 +15,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // Code identifies a Pelorus error. Valid codes are 1000 to 9999; zero means the error is not from
@@ -121,14 +123,29 @@ func build(code Code, err error, args []any) *Error {
 }
 
 // Error returns the full message that a client sees: "PLR1001: ...", followed by the cause.
-func (e *Error) Error() string {
+// Arguments of type rowdata.Text have their values hidden.
+func (e *Error) Error() string { return e.message(e.text) }
+
+// Quote implements rowdata.Quoter.
+func (e *Error) Quote(style rowdata.Style) string {
+	if e.restored || len(e.args) == 0 {
+		return e.Error()
+	}
+	args := rowdata.Styled(e.args, style)
+	if e.causeInText {
+		args = append(args, e.err.Error())
+	}
+	return e.message(fmt.Sprintf(e.info.Text, args...))
+}
+
+func (e *Error) message(text string) string {
 	if e.restored {
-		return e.text
+		return text
 	}
 	var b strings.Builder
 	b.WriteString(e.info.Code.String())
 	b.WriteString(": ")
-	b.WriteString(e.text)
+	b.WriteString(text)
 	if e.err != nil && !e.causeInText {
 		b.WriteString(": ")
 		b.WriteString(e.err.Error())

@@ -333,7 +333,8 @@ func (g *gateway) initShared(ctx context.Context) error {
 				MaxRows: g.cfg.MergeRows, MaxBytes: g.cfg.MergeBytes, Spill: budget.New(exec.SpillBytes, 0),
 			},
 			MaxRedoBytes: 24 << 20, FindAccount: g.accounts.Find, AccountWait: g.cfg.PoolWait,
-			Replicas: replicaread.NewMonitor(g.targets, g.reg),
+			ClusterVersion: g.clusterVersion,
+			Replicas:       replicaread.NewMonitor(g.targets, g.reg),
 			Gather: gather.NewManager(gather.Limits{
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: g.cfg.GatherConcurrency,
 				Wait: g.cfg.PoolWait,
@@ -355,6 +356,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout,
 			QueryTimeout: g.cfg.QueryTimeout, IdleTransaction: g.cfg.IdleTransactionTimeout,
 		},
+		Sealer:         g.creds.Sealer(),
 		ClusterVersion: g.clusterVersion, Cell: g.cfg.Cell, MariaDB: mariaDB, Version: version, Log: g.log,
 	}
 	return nil
@@ -365,12 +367,12 @@ func announcedVersion(version, flavor string) string {
 	if flavor == "mariadb" {
 		v, _, _ := strings.Cut(strings.TrimPrefix(version, "5.5.5-"), "-")
 		if strings.HasPrefix(v, "10.") {
-			return "5.5.5-" + v + "-MariaDB-pelorus"
+			return "5.5.5-" + v + "-MariaDB" + client.GatewaySuffix
 		}
-		return v + "-MariaDB-pelorus"
+		return v + "-MariaDB" + client.GatewaySuffix
 	}
 	v, _, _ := strings.Cut(version, "-")
-	return v + "-pelorus"
+	return v + client.GatewaySuffix
 }
 
 func (g *gateway) serverConfig(version string, mariaDB bool) (*wire.ServerConfig, error) {

@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // ConflictKey identifies a target row that received conflicting changes from several source
@@ -165,7 +166,7 @@ func (p *Key) UnmarshalJSON(data []byte) error {
 		literal := make([]byte, 0, len(text))
 		for _, char := range text {
 			if char > 0xFF {
-				return fmt.Errorf("invalid encoded row key %q", text)
+				return rowdata.Errorf("invalid encoded row key %s", rowdata.Valuef("%q", text))
 			}
 			literal = append(literal, byte(char))
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // SelectTextSQL returns a query for the first n rows after a key, or for all rows if the table has
@@ -35,7 +36,8 @@ func (t *Table) ParseKey(values [][]byte) (Key, error) {
 	for i, at := range t.key {
 		present[i] = append([]byte{}, values[i]...) // an empty string is not NULL
 		if c := &t.Columns[at]; c.class != classText && c.class != classBinary && !plainValue.Match(values[i]) {
-			return nil, fmt.Errorf("%.40q is not a value of column %s of table %s", values[i], c.Name, t)
+			return nil, rowdata.Errorf("%s is not a value of column %s of table %s",
+				rowdata.Valuef("%.40q", values[i]), c.Name, t)
 		}
 	}
 	return t.KeyOf(present), nil

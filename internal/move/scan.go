@@ -11,18 +11,19 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event/packed"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // Key is the primary key value of a row, as one SQL literal per key column. As a range bound, nil
 // means the start or the end of the table.
 type Key []string
 
-// String joins the literals without escaping them.
+// String joins the literals without escaping them. It is for SQL; a message needs Printable.
 func (p Key) String() string { return strings.Join(p, ", ") }
 
 // Printable formats the key for display. It escapes control characters and invalid UTF-8 as in
 // \xE9, and elides the middle of a long key.
-func (p Key) Printable() string {
+func (p Key) Printable() rowdata.Text {
 	const end = 80 // bytes
 	var out []byte
 	for rest := p.String(); rest != ""; {
@@ -35,9 +36,9 @@ func (p Key) Printable() string {
 		rest = rest[n:]
 	}
 	if len(out) > 2*end {
-		return strings.ToValidUTF8(string(out[:end])+"..."+string(out[len(out)-end:]), "")
+		return rowdata.Of(strings.ToValidUTF8(string(out[:end])+"..."+string(out[len(out)-end:]), ""))
 	}
-	return string(out)
+	return rowdata.Of(string(out))
 }
 
 // id returns the key as a single string for use in maps.

@@ -64,6 +64,12 @@ func LockStreamsSQL(id string) string {
 // UnlockStreamsSQL returns a statement that releases the lock of LockStreamsSQL, if it is held.
 func UnlockStreamsSQL(id string) string { return "DO RELEASE_LOCK(" + streamsLockName(id) + ")" }
 
+// StreamsLockHoldersSQL returns a query for the connection IDs that hold a lock of LockStreamsSQL.
+// It has a NULL if a lock is free.
+func StreamsLockHoldersSQL() string {
+	return "SELECT DISTINCT IS_USED_LOCK(SHA2(SUBSTRING_INDEX(id, '/', 1), 224)) FROM " + StreamTable
+}
+
 // streamsLockName returns an expression for the name of a movement's lock. The name is hashed
 // because servers limit it to 64 characters.
 func streamsLockName(id string) string {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/testenv/golden"
@@ -162,10 +163,11 @@ func TestKeyDigest(t *testing.T) {
 }
 
 func TestKeyPrintable(t *testing.T) {
-	if got := (move.Key{"_latin1'\xe9\t'", "'é'"}).Printable(); got != `_latin1'\xE9\x09', 'é'` {
+	if got := (move.Key{"_latin1'\xe9\t'", "'é'"}).Printable().Quote(rowdata.Show); got != `_latin1'\xE9\x09', 'é'` {
 		t.Errorf("got %q", got)
 	}
-	if got := (move.Key{"1", strings.Repeat("é", 500), "2"}).Printable(); got != "1, "+strings.Repeat("é", 38)+"..."+
+	if got := (move.Key{"1", strings.Repeat("é", 500), "2"}).Printable().Quote(rowdata.Show); got != "1, "+
+		strings.Repeat("é", 38)+"..."+
 		strings.Repeat("é", 38)+", 2" {
 		t.Errorf("long key: got %q", got)
 	}

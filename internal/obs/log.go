@@ -11,6 +11,8 @@ import (
 	"io"
 	"log/slog"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // LogConfig configures log output.
@@ -56,12 +58,26 @@ func NewLogger(w io.Writer, c LogConfig, attrs ...slog.Attr) (*slog.Logger, erro
 	if err != nil {
 		return nil, err
 	}
-	opts := &slog.HandlerOptions{Level: level}
+	opts := &slog.HandlerOptions{Level: level, ReplaceAttr: stripSealed}
 	var h slog.Handler = slog.NewTextHandler(w, opts)
 	if c.Format == "json" {
 		h = slog.NewJSONHandler(w, opts)
 	}
 	return slog.New(h.WithAttrs(attrs)), nil
+}
+
+// stripSealed hides the sealed row values that an error from another process may contain. A
+// reader of the log cannot open them.
+func stripSealed(_ []string, a slog.Attr) slog.Attr {
+	switch a.Value.Kind() {
+	case slog.KindString:
+		a.Value = slog.StringValue(rowdata.Strip(a.Value.String()))
+	case slog.KindAny:
+		if err, ok := a.Value.Any().(error); ok {
+			a.Value = slog.StringValue(rowdata.Strip(fmt.Sprint(err)))
+		}
+	}
+	return a
 }
 
 // EventName is the snake_case name of an event that operators search logs for, such as

@@ -28,18 +28,43 @@ type Account struct {
 	Grants grant.Set
 	// SeesRoutines lets the account read routines of other definers.
 	SeesRoutines bool
+	// Guarded lists the lookup tables on which the user's statements need more than Grants. The
+	// gateway reaches them through redo.StatementProcedure.
+	Guarded Tables
+}
+
+// Tables is a set of table names that can be compared with ==. Each name is enclosed in zero bytes.
+type Tables string
+
+// Has reports whether the set contains a table.
+func (t Tables) Has(table string) bool {
+	return t != "" && strings.Contains(string(t), "\x00"+table+"\x00")
 }
 
 // ForUser returns a user's account in a keyspace. It has the user's grants, and those that the
-// gateway needs to run the user's statements.
-func ForUser(user grant.Name, grants grant.Set, keyspace string, links Links) Account {
+// gateway needs to run the user's statements. guard says whether upgrade.GuardedLookups is active.
+// The account then cannot read any table that the user may not read.
+func ForUser(user grant.Name, grants grant.Set, keyspace string, links Links, guard bool) Account {
 	within := links.extend(grants).Within(keyspace)
+	var guarded Tables
+	describe := grant.Select
+	if guard {
+		needed := within
+		within = links.withoutLookups().extend(grants).Within(keyspace)
+		for _, o := range needed.Objects() {
+			if !within.On(keyspace, o.Table).Has(needed[o]) {
+				guarded += Tables("\x00" + o.Table + "\x00")
+			}
+		}
+		// With SELECT, a user who may rename tables could give any of them this name and read it.
+		describe = grant.References
+	}
 	here := union(within)
 	whole := grant.Object{Keyspace: keyspace}
 	if here&(grant.Select|grant.Insert) != 0 {
 		within = within.With(whole, grant.CreateTemporaryTables)
 		if !within[whole].Has(grant.Select) {
-			within = within.With(grant.Object{Keyspace: keyspace, Table: DescribeTable}, grant.Select)
+			within = within.With(grant.Object{Keyspace: keyspace, Table: DescribeTable}, describe)
 		}
 	}
 	// A write across shards reads all joined tables FOR UPDATE, for which MySQL wants more than
@@ -47,7 +72,10 @@ func ForUser(user grant.Name, grants grant.Set, keyspace string, links Links) Ac
 	if here.Has(grant.Select) && union(grants)&(DML&^grant.Select) != 0 {
 		within = within.With(whole, grant.LockTables)
 	}
-	return Account{Name: accountName(user, keyspace), Grants: within, SeesRoutines: grants.Global().Has(grant.Select)}
+	return Account{
+		Name: AccountName(user, keyspace), Grants: within, SeesRoutines: grants.Global().Has(grant.Select),
+		Guarded: guarded,
+	}
 }
 
 func union(grants grant.Set) (all grant.Privilege) {
@@ -57,9 +85,9 @@ func union(grants grant.Set) (all grant.Privilege) {
 	return all
 }
 
-// accountName returns at most 32 characters. The start of the user's name helps to read a process
-// list.
-func accountName(user grant.Name, keyspace string) string {
+// AccountName returns the name of a user's account in a keyspace, which has at most 32 characters.
+// The start of the user's name helps to read a process list.
+func AccountName(user grant.Name, keyspace string) string {
 	readable := strings.Map(func(r rune) rune {
 		letter := r >= 'a' && r <= 'z'
 		digit := r >= '0' && r <= '9'
@@ -80,5 +108,7 @@ func (a Account) Version() string {
 	for _, o := range a.Grants.Objects() {
 		fmt.Fprintf(h, ";%x=%s", o.Table, strings.Join(slices.Sorted(slices.Values(a.Grants[o].Names())), ","))
 	}
+	// A gateway must also wait until the procedure's definer has its grants on a new lookup table.
+	fmt.Fprint(h, a.Guarded)
 	return fmt.Sprintf("%x", h.Sum(nil))
 }

@@ -3,6 +3,7 @@ package privilege
 import (
 	"cmp"
 	"maps"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -17,6 +18,8 @@ type Links []link
 type link struct {
 	from, to    grant.Object
 	when, gives grant.Privilege
+	// lookup is set if `to` is a lookup table whose rows only the gateway needs to reach.
+	lookup bool
 }
 
 // NewLinks finds the links in the vschemas, given as JSON by keyspace, and the routing rules.
@@ -32,7 +35,7 @@ func NewLinks(vschemas map[string]string, rules string) Links {
 	for _, k := range cluster.Keyspaces() {
 		for _, t := range k.Tables() {
 			if t.Source != nil {
-				links = append(links, link{object(t.Source), object(t), DML | grant.Drop, 0})
+				links = append(links, link{object(t.Source), object(t), DML | grant.Drop, 0, false})
 			}
 			for _, v := range t.ColumnVindexes {
 				if v.Lookup == nil {
@@ -41,10 +44,10 @@ func NewLinks(vschemas map[string]string, rules string) Links {
 				writes := grant.Update // MySQL requires it for FOR UPDATE
 				if v.Owned {
 					writes = DML
-					links = append(links, link{object(t), object(v.Lookup), grant.Drop, 0}) // for TRUNCATE
+					links = append(links, link{object(t), object(v.Lookup), grant.Drop, 0, false}) // for TRUNCATE
 				}
-				links = append(links, link{object(t), object(v.Lookup), DML, grant.Select},
-					link{object(t), object(v.Lookup), DML &^ grant.Select, writes})
+				links = append(links, link{object(t), object(v.Lookup), DML, grant.Select, true},
+					link{object(t), object(v.Lookup), DML &^ grant.Select, writes, true})
 			}
 		}
 	}
@@ -67,16 +70,16 @@ func ruleLinks(text string) (links Links) {
 	}
 	for _, r := range rules.Rules {
 		if r.FromKeyspace != "" && r.ToKeyspace != "" {
-			links = append(links, link{object(r.FromKeyspace), object(r.ToKeyspace), DML, 0})
+			links = append(links, link{object(r.FromKeyspace), object(r.ToKeyspace), DML, 0, false})
 		}
 		for _, target := range r.ToTables {
 			from, to := object(r.FromTable), object(target)
 			if from.Table == "" || to.Table == "" {
 				continue
 			}
-			links = append(links, link{from, to, DML, 0})
+			links = append(links, link{from, to, DML, 0, false})
 			if from.Table == to.Table { // a cutover reverses the rule, and must not wait for new grants
-				links = append(links, link{to, from, DML, 0})
+				links = append(links, link{to, from, DML, 0, false})
 			}
 		}
 	}
@@ -102,10 +105,26 @@ func (links Links) extend(grants grant.Set) grant.Set {
 			}
 			for _, o := range out.Objects() {
 				if o.Keyspace == l.from.Keyspace {
-					follow(link{o, grant.Object{Keyspace: l.to.Keyspace, Table: o.Table}, l.when, 0})
+					follow(link{o, grant.Object{Keyspace: l.to.Keyspace, Table: o.Table}, l.when, 0, false})
 				}
 			}
 		}
 	}
 	return out
+}
+
+// withoutLookups returns the links that may extend the grants of a user's account.
+func (links Links) withoutLookups() Links {
+	return slices.DeleteFunc(slices.Clone(links), func(l link) bool { return l.lookup })
+}
+
+// LookupGrants returns the grants in a keyspace that the definer of redo.StatementProcedure needs.
+func (links Links) LookupGrants(keyspace string) grant.Set {
+	tables := grant.Set{}
+	for _, l := range links {
+		if l.lookup {
+			tables[l.to] = DML
+		}
+	}
+	return links.extend(tables).Within(keyspace) // a routing rule may redirect a lookup table
 }

@@ -12,7 +12,7 @@ import (
 // TestDerivationIsStable pins what gateways and agents of different releases must agree on.
 func TestDerivationIsStable(t *testing.T) {
 	grants := grant.Set{{Keyspace: "shop", Table: "t"}: grant.Select | grant.Insert, {Keyspace: "other"}: grant.Drop}
-	a := ForUser(grant.Name{User: "reports", Host: "%"}, grants, "shop", nil)
+	a := ForUser(grant.Name{User: "reports", Host: "%"}, grants, "shop", nil, false)
 	password := credentials.Login{Password: "secret"}.Derive(a.Name, a.Version()).Secret()
 	if a.Name != "plr_u_reports_544b2z3jfjjdmb55" || password != "80ad7fc49e8186e14c54d1b6749195d439edfec1-aA1" {
 		t.Errorf("got %s with password %s", a.Name, password)
@@ -48,6 +48,23 @@ func TestLinks(t *testing.T) {
 		if got := links.extend(grant.Set{from: c.has}).On(to.Keyspace, to.Table); got != c.want {
 			t.Errorf("%s on %s gives %s on %s, want %s", c.has, c.from, got, c.to, c.want)
 		}
+	}
+
+	inserter := grant.Set{{Keyspace: "old", Table: "t"}: grant.Insert}
+	a := ForUser(grant.Name{User: "ins"}, inserter, "main", links, true)
+	if len(a.Grants) > 0 || !a.Guarded.Has("idx") || a.Guarded.Has("id") {
+		t.Errorf("an inserter has %v, and %q is guarded", a.Grants, a.Guarded)
+	}
+	for o, p := range ForUser(grant.Name{User: "ins"}, inserter, "shop", links, true).Grants {
+		if p.Has(grant.Select) {
+			t.Errorf("an inserter can read %s", o)
+		}
+	}
+	if a := ForUser(grant.Name{User: "root"}, grant.Administrator(), "main", links, true); a.Guarded != "" {
+		t.Errorf("%q is guarded for an administrator", a.Guarded)
+	}
+	if got := links.LookupGrants("main"); len(got) != 1 || got.On("main", "idx") != DML {
+		t.Errorf("the procedure's definer has %v", got)
 	}
 }
 

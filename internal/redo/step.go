@@ -67,10 +67,14 @@ func (s Steps) call(step, txnID, participants string, settings ...string) string
 	if len(settings) > 0 {
 		prefix = "/*M!100300 SET STATEMENT " + strings.Join(settings, ", ") + " FOR */ "
 	}
-	// The proof is a nested hash, because the servers have no HMAC function.
-	inner := sha256.Sum256(fmt.Appendf(nil, "%s%d:%X:%X:%X", s.Key, s.ConnID, step, txnID, participants))
 	return fmt.Sprintf("%sCALL %s(x'%x', x'%x', x'%x', x'%x')", prefix, s.Procedure, step, txnID, participants,
-		sha256.Sum256(slices.Concat(s.Key, inner[:])))
+		proof(s.Key, s.ConnID, step, txnID, participants))
+}
+
+// proof is a nested hash, because the servers have no HMAC function.
+func proof(key []byte, connID uint32, step, txnID, argument string) [sha256.Size]byte {
+	inner := sha256.Sum256(fmt.Appendf(nil, "%s%d:%X:%X:%X", key, connID, step, txnID, argument))
+	return sha256.Sum256(slices.Concat(key, inner[:]))
 }
 
 const (
@@ -100,28 +104,35 @@ func StepDefinition() string {
 // ProofDefinition returns the parameter list and body of ProofProcedure. Its definer must lack the
 // UPDATE privilege.
 func ProofDefinition(mariaDB bool) string {
-	tableDenied := fmt.Sprintf("%d, %d", errno.TableAccessDenied, errno.OptionPrevents) // by privileges or by read_only
-	deny := signal(errno.PrivilegeNeeded, "Access denied; the proof does not match the app password of this server")
-	body := "BEGIN DECLARE k varbinary(64); DECLARE message longblob DEFAULT " +
-		"CONCAT(CONNECTION_ID() & 4294967295, ':', HEX(step), ':', HEX(id), ':', HEX(shards)); "
+	body := proofDeclarations
 	if mariaDB {
-		// Any user can rename a temporary table so that it hides one of these. Only a temporary
-		// table lets the UPDATE pass.
-		genuine := func(table, column string) string {
-			return "BEGIN DECLARE EXIT HANDLER FOR " + tableDenied + " BEGIN END; UPDATE " + table + " SET " + column +
-				" = '' WHERE 0; " +
-				signal(errno.PrivilegeNeeded, "Access denied; a temporary table hides "+table) + " END; "
-		}
-		body += genuine(meta, "name") + "IF step = 'commit' THEN " + genuine(decisionTable, "txn_id") +
-			"ELSE " + genuine(redoTable, "txn_id") + "END IF; "
+		body += requireGenuine(meta, "name") + "IF step = 'commit' THEN " + requireGenuine(decisionTable, "txn_id") +
+			"ELSE " + requireGenuine(redoTable, "txn_id") + "END IF; "
 	}
+	return stepParameters + body + readKeys + "; " + requireProof() + " END"
+}
+
+const proofDeclarations = "BEGIN DECLARE k varbinary(64); DECLARE message longblob DEFAULT " +
+	"CONCAT(CONNECTION_ID() & 4294967295, ':', HEX(step), ':', HEX(id), ':', HEX(shards)); "
+
+// requireGenuine returns a block that fails if a temporary table hides a table. On MariaDB, any
+// user can rename one to that name. Only a temporary table lets the UPDATE pass.
+func requireGenuine(table, column string) string {
+	tableDenied := fmt.Sprintf("%d, %d", errno.TableAccessDenied, errno.OptionPrevents) // by privileges or by read_only
+	return "BEGIN DECLARE EXIT HANDLER FOR " + tableDenied + " BEGIN END; UPDATE " + table + " SET " + column +
+		" = '' WHERE 0; " + signal(errno.PrivilegeNeeded, "Access denied; a temporary table hides "+table) + " END; "
+}
+
+// requireProof returns a statement that fails unless the proof matches one of the server's keys. It
+// reads them only if those in the variable k do not match.
+func requireProof() string {
+	deny := signal(errno.PrivilegeNeeded, "Access denied; the proof does not match the app password of this server")
 	matches := func(key string) string {
 		return "proof = UNHEX(SHA2(CONCAT(" + key + ", UNHEX(SHA2(CONCAT(" + key + ", message), 256))), 256))"
 	}
-	ifWrong := "; IF (" + matches("LEFT(k, 32)") + " OR " + matches("RIGHT(k, 32)") + ") IS NOT TRUE THEN "
+	ifWrong := "IF (" + matches("LEFT(k, 32)") + " OR " + matches("RIGHT(k, 32)") + ") IS NOT TRUE THEN "
 	// The transaction's snapshot may be older than the key. A locking read sees the newest row.
-	return stepParameters + body + readKeys + ifWrong + readKeys + " LOCK IN SHARE MODE" + ifWrong + deny +
-		" END IF; END IF; END"
+	return ifWrong + readKeys + " LOCK IN SHARE MODE; " + ifWrong + deny + " END IF; END IF;"
 }
 
 func signal(number int, text string) string {

@@ -21,10 +21,22 @@ var FeedRole = Feature{Name: "the role feed", Since: Version{0, 4}}
 // ignores the ID, and would start the work a second time.
 var RequestIDs = Feature{Name: "repeating an unanswered request", Since: Version{0, 4}}
 
+// GuardedLookups withdraws the privileges on lookup tables from the users' server accounts. A 0.3
+// gateway needs them, and derives the accounts' passwords from them.
+var GuardedLookups = Feature{Name: "the protection of lookup tables", Since: Version{0, 4}}
+
+// ShardPrivilege makes selecting a shard depend on a privilege. A 0.3 gateway would not enforce it,
+// and would drop it from an account that it changes.
+var ShardPrivilege = Feature{Name: "the privilege SHARD_ADMIN", Since: Version{0, 4}}
+
+// SealedCheckpoints encrypts the key at which a verification or a backfill resumes. A 0.3 control
+// node could not resume from it.
+var SealedCheckpoints = Feature{Name: "the encryption of checkpoints", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
-	return []Feature{FeedRole, RequestIDs}
+	return []Feature{FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints}
 }
 
 // Active reports whether a cluster may use the feature. It may not while its version is unknown.

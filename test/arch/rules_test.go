@@ -15,7 +15,10 @@ import (
 // layers lists the packages under internal/ by layer, lowest first. A package may import its own
 // layer and lower ones. Every package must be assigned to a layer here.
 var layers = [][]string{
-	{"atomicfile", "audit", "fact", "filelock", "hostpause", "obs", "progress", "prose", "retry", "testenv", "version"},
+	{
+		"atomicfile", "audit", "fact", "filelock", "hostpause", "obs", "progress", "prose", "retry", "rowdata",
+		"testenv", "version",
+	},
 	{"mysql", "errcode", "upgrade"},
 	{"sql"},
 	{"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight"},
@@ -28,7 +31,7 @@ var roles = []string{"internal/gateway", "internal/agent", "internal/orch", "int
 
 // pure packages have no goroutine, clock, network, disk or global randomness.
 var pure = []string{
-	"internal/errcode", "internal/fact", "internal/prose", "internal/upgrade",
+	"internal/errcode", "internal/fact", "internal/prose", "internal/rowdata", "internal/upgrade",
 	"internal/mysql/errno",
 	"internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
 	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",

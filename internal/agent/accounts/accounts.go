@@ -94,9 +94,12 @@ func (m *Manager) Sync(ctx context.Context, fl *flavor.Flavor, d *Desired) (more
 		if m.desired != nil && !maps.Equal(d.Databases, m.desired.Databases) {
 			clear(m.records)
 		}
-		if creds != m.creds || len(m.records) == 0 {
+		needsProcedures := d.GuardLookups && (m.desired == nil || !m.desired.GuardLookups)
+		if creds != m.creds || len(m.records) == 0 || needsProcedures {
 			m.auditedAt = time.Time{}
 		}
+		// This account's grants follow the vschemas, but its password does not show a change.
+		delete(m.records, flavor.Account{User: flavor.LookupAccount, Host: "%"})
 		m.creds, m.desired, m.users = creds, d, userAccounts(fl, creds.App, d)
 	}
 	found, err := m.readAccounts(ctx, "%")

@@ -30,7 +30,7 @@ func ForeignDefiners(ctx context.Context, db *dba.DB, d *Desired, keyspace, stre
 	known := map[string]bool{flavor.OwnerAccount + "@%": true}
 	for _, rec := range d.Users {
 		for _, user := range users.Accounts(rec) {
-			known[privilege.ForUser(user.Name, nil, keyspace, nil).Name+"@%"] = true
+			known[privilege.AccountName(user.Name, keyspace)+"@%"] = true
 		}
 	}
 	for _, query := range []string{

@@ -19,6 +19,8 @@ type Desired struct {
 	// loses grants either, because Databases may be a guess.
 	Users map[string]*topov1.User
 	Links privilege.Links
+	// GuardLookups says whether upgrade.GuardedLookups is active.
+	GuardLookups bool
 }
 
 // account is the desired state of one account.
@@ -87,10 +89,24 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	commit.grants.on(flavor.Sidecar, "decision", grant.Insert)
 	commit.grants.execute(redo.CommitProcedure)
 	commit.grants.execute(redo.ProofProcedure)
-	return []*account{
+	list := []*account{
 		admin, app, internal(c.Repl, flavor.RoleRepl), internal(c.Stream, flavor.RoleStream),
 		commit, owner, recovery, sequence,
 	}
+	if !d.GuardLookups {
+		return list
+	}
+
+	lookup := newAccount(fl, c.DBA.Derive(flavor.LookupAccount, ""))
+	for keyspace, db := range d.Databases {
+		for o, p := range d.Links.LookupGrants(keyspace) {
+			lookup.grants.on(db, o.Table, p)
+		}
+	}
+	lookup.grants.execute(redo.StatementProcedure)
+	lookup.grants.execute(redo.StatementProofProcedure)
+	commit.grants.execute(redo.StatementProofProcedure)
+	return append(list, lookup)
 }
 
 // userAccounts returns the accounts of all users by name.
@@ -99,13 +115,16 @@ func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired) map[stri
 	for _, rec := range d.Users {
 		for _, user := range users.Accounts(rec) {
 			for keyspace, db := range d.Databases {
-				want := privilege.ForUser(user.Name, user.Grants, keyspace, d.Links)
+				want := privilege.ForUser(user.Name, user.Grants, keyspace, d.Links, d.GuardLookups)
 				a := newAccount(fl, app.Derive(want.Name, want.Version()))
 				a.passwords, a.gateway = a.passwords[:1], true
 				for o, p := range want.Grants {
 					a.grants.on(db, o.Table, p)
 				}
 				a.grants.execute(redo.CommitProcedure)
+				if want.Guarded != "" {
+					a.grants.execute(redo.StatementProcedure)
+				}
 				if want.SeesRoutines {
 					a.grants.add(fl.RoutineReader())
 				}

@@ -21,16 +21,28 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 		return fmt.Errorf("list the procedures of %s: %w", flavor.Sidecar, err)
 	}
 	_, m.hasBodies = installed.Pairs()[infoschema.BodiesProcedure]
-	var statements []string
-	if _, ok := found[flavor.CommitAccount]; !ok { // MySQL needs another privilege once it is a definer
-		statements = m.blockLogin(flavor.CommitAccount)[:1]
-	}
-	for _, p := range []struct{ name, definer, definition string }{
+	type procedure struct{ name, definer, definition string }
+	definers := []string{flavor.CommitAccount}
+	procedures := []procedure{
 		{redo.ProofProcedure, flavor.CommitAccount, redo.ProofDefinition(m.fl.IsMariaDB())},
 		{redo.CommitProcedure, flavor.CommitAccount, redo.StepDefinition()},
 		{redo.RecoveryProcedure, m.creds.DBA.User, redo.StepDefinition()},
 		{flavor.KillProcedure, m.creds.DBA.User, m.fl.KillProcedureDefinition(m.creds.App.User)},
-	} {
+	}
+	if m.desired.GuardLookups {
+		definers = append(definers, flavor.LookupAccount)
+		procedures = append(procedures,
+			procedure{redo.StatementProofProcedure, flavor.CommitAccount,
+				redo.StatementProofDefinition(m.fl.IsMariaDB())},
+			procedure{redo.StatementProcedure, flavor.LookupAccount, redo.StatementDefinition(m.fl.IsMariaDB())})
+	}
+	var statements []string
+	for _, definer := range definers {
+		if _, ok := found[definer]; !ok { // MySQL needs another privilege once it is a definer
+			statements = append(statements, m.blockLogin(definer)[0])
+		}
+	}
+	for _, p := range procedures {
 		create := "CREATE DEFINER = " + value.String(p.definer) + "@'%' PROCEDURE " + p.name + p.definition
 		if version := fmt.Sprintf("%x", sha256.Sum224([]byte(create))); installed.Pairs()[p.name] != version {
 			statements = append(statements, "DROP PROCEDURE IF EXISTS "+p.name, create,

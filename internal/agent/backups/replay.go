@@ -2,13 +2,14 @@ package backups
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -18,8 +19,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 const (
@@ -154,8 +158,8 @@ func (s *scratchServer) apply(ctx context.Context, f relayFile) error {
 		}
 		if st := s.flavor.ParseReplicaStatus(res.Map(0)); st.Applier != nil && *st.Applier == "No" {
 			at, _ := s.applied(ctx) // only for the message
-			return fmt.Errorf("the applier stopped after position %s: %s; restore to an earlier time or from a "+
-				"later backup, and take a new backup", at, s.applierError(st))
+			return rowdata.Errorf("the applier stopped after position %s: %s; restore to an earlier time or from a "+
+				"later backup, and take a new backup", at, s.applierError(ctx, st))
 		}
 		if res, err = s.db.Query(ctx, busyAppliers); err != nil {
 			return err
@@ -170,16 +174,17 @@ func (s *scratchServer) apply(ctx context.Context, f relayFile) error {
 
 // applierError returns the reason why the applier has stopped. MySQL reports only a summary in the
 // replica status.
-func (s *scratchServer) applierError(st flavor.ReplicaStatus) string {
-	if s.flavor.IsMariaDB() && st.LastSQLError != nil {
-		return *st.LastSQLError
+func (s *scratchServer) applierError(ctx context.Context, st flavor.ReplicaStatus) rowdata.Text {
+	cause := wire.MySQLError{Errno: errno.Unknown, Message: "the server gives no reason"}
+	if st.LastSQLErrno != nil && *st.LastSQLErrno <= math.MaxUint16 {
+		cause.Errno = uint16(*st.LastSQLErrno)
 	}
-	for line := range strings.Lines(s.LogTail(8 << 10)) {
-		if _, text, found := strings.Cut(line, "[ERROR] "); found {
-			return strings.TrimSpace(text)
+	if res, err := s.db.Query(ctx, s.flavor.ApplierErrorsQuery()); err == nil {
+		for i := range res.Rows {
+			cause.Message = cmp.Or(res.Map(i)["Last_SQL_Error"], cause.Message)
 		}
 	}
-	return s.LogTail(400)
+	return rowdata.Message(&cause)
 }
 
 // relayWriter converts segments to relay log files. It omits the transactions that the backup has,

@@ -97,7 +97,7 @@ func (o observation) assess(fl *flavor.Flavor) (settings, divergence string) {
 		}
 		if n, _ := strconv.Atoi(row["Last_SQL_Errno"]); slices.Contains(rowErrors, n) {
 			divergence = fmt.Sprintf("its applier stopped with error %d (%s)", n,
-				prose.Clip(row["Last_SQL_Error"], maxValueBytes))
+				prose.Clip(flavor.ApplierError(row), maxValueBytes))
 		}
 	}
 	if len(data) > 0 && len(o.channels) > 0 {

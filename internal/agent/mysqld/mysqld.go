@@ -20,9 +20,12 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync/atomic"
+
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // Server flavor names.
@@ -213,6 +216,10 @@ func (s *Server) tmpDir() string      { return filepath.Join(s.cfg.Dir, "tmp") }
 // crashScanBytes bounds the part of the error log in which LogTail looks for a crash report.
 const crashScanBytes = 64 << 10
 
+// rowLines matches the entries of an error log that quote rows: the errors of an applier, the
+// statement in a crash report, and InnoDB's dumps of records. The log has no types to tell them by.
+var rowLines = regexp.MustCompile(`(Slave SQL|Replica SQL|Slave:|Replica:|Query \(\w+\):|; hex |TUPLE|RECORD).*`)
+
 // LogTail returns up to n bytes from the end of the error log, for use in error messages. If the
 // log ends with a longer crash report, it returns the start of the report and the lines before it,
 // which give the cause.
@@ -231,7 +238,7 @@ func (s *Server) LogTail(n int64) string {
 	if err != nil {
 		return ""
 	}
-	return strings.TrimSpace(string(logExcerpt(buf, int(n))))
+	return strings.TrimSpace(string(logExcerpt(rowLines.ReplaceAll(buf, []byte("$1 "+rowdata.Hidden)), int(n))))
 }
 
 // logExcerpt returns the most informative n bytes, at most, of the end of an error log.

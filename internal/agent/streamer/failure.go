@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 const (
@@ -59,13 +60,13 @@ func isPermanent(err error) bool {
 
 // describe returns the text of err for operators. It omits the server's advice about missing
 // binlogs, which is meant for replicas. The log has the full text.
-func describe(err error) string {
+func describe(err error, sealer rowdata.Sealer) string {
 	for _, cause := range []error{dump.ErrPurged, dump.ErrDiverged} {
 		if errors.Is(err, cause) {
 			return cause.Error()
 		}
 	}
-	return prose.OneLine(err.Error())
+	return prose.OneLine(sealer.Seal(err))
 }
 
 // runUntilReparent is like runOnce but also ends when a target gets a new primary. A session on a

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // moves reports whether this stream carries a table. If every source has all rows, only the first
@@ -43,7 +44,7 @@ func (s *stream) recoverFrom(err error) bool {
 	}, func(e error) bool { return errors.Is(err, e) }) {
 		return false
 	}
-	s.skipBinlog = describe(err)
+	s.skipBinlog = describe(err, rowdata.Sealer{})
 	return true
 }
 

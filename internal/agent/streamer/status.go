@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // rateWindow is the period over which the copy rate is measured. The first estimate is available
@@ -117,13 +118,13 @@ func (t *streamStatus) beginWrite(target string) (done func()) {
 }
 
 // reportStall adds the current error or the slowest write to out. The caller must hold mu.
-func (t *streamStatus) reportStall(out *tabletv1.StreamStatus) {
+func (t *streamStatus) reportStall(out *tabletv1.StreamStatus, sealer rowdata.Sealer) {
 	out.ErrorPermanent = proto.Bool(t.err != nil && t.remedy != "")
 	if out.GetErrorPermanent() {
 		out.Remedy = &t.remedy
 	}
 	if t.err != nil {
-		out.Error = proto.String(describe(t.err))
+		out.Error = proto.String(describe(t.err, sealer))
 		out.ErrorDetail = apierr.Detail(t.err)
 		out.StalledFor = durationpb.New(time.Since(t.failingSince))
 		return
@@ -182,7 +183,7 @@ func (t *streamStatus) setWaitingFor(reason string) {
 	t.waitingFor = reason
 }
 
-func (t *streamStatus) report(m *reshardv1.Movement) *tabletv1.StreamStatus {
+func (t *streamStatus) report(m *reshardv1.Movement, sealer rowdata.Sealer) *tabletv1.StreamStatus {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.progress
@@ -193,7 +194,7 @@ func (t *streamStatus) report(m *reshardv1.Movement) *tabletv1.StreamStatus {
 	if t.waitingFor != "" {
 		out.WaitsFor = &t.waitingFor
 	}
-	t.reportStall(out)
+	t.reportStall(out, sealer)
 	out.Recopies = &tabletv1.TableRecopies{List: recopies(m, p)}
 	if !p.Done && t.sizes != nil {
 		var total uint64

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
@@ -22,7 +23,7 @@ func TestCopyRate(t *testing.T) {
 			if err := status.setProgress(copier.Progress{Table: "t", Rows: rows}); err != nil {
 				t.Fatal(err)
 			}
-			return status.report(&reshardv1.Movement{}).GetRowsPerSecond()
+			return status.report(&reshardv1.Movement{}, rowdata.Sealer{}).GetRowsPerSecond()
 		}
 		for _, s := range []struct {
 			name string

@@ -34,6 +34,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 const (
@@ -67,6 +68,8 @@ type Config struct {
 	IsPrimary, InPlannedReparent func() bool
 	// Trusted lists the server accounts that a cutover neither blocks nor kills.
 	Trusted []string
+	// Sealer encrypts the row values in the errors of streams.
+	Sealer rowdata.Sealer
 	// Agent returns a client for another tablet's agent.
 	Agent func(*topov1.Tablet) tabletv1connect.TabletServiceClient
 	Log   *slog.Logger
@@ -209,10 +212,10 @@ func (m *Streamer) Report() *tabletv1.StreamsStatus {
 	defer m.mu.Unlock()
 	out := &tabletv1.StreamsStatus{}
 	for _, s := range m.streams {
-		out.List = append(out.List, s.status.report(s.movement))
+		out.List = append(out.List, s.status.report(s.movement, m.cfg.Sealer))
 	}
 	for _, s := range m.shadows {
-		out.List = append(out.List, s.status.report(s.movement))
+		out.List = append(out.List, s.status.report(s.movement, m.cfg.Sealer))
 	}
 	slices.SortFunc(out.List, func(a, b *tabletv1.StreamStatus) int {
 		return strings.Compare(a.GetWorkflow(), b.GetWorkflow())

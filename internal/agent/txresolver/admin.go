@@ -4,9 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
+	"path/filepath"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
@@ -131,6 +135,11 @@ func (r *Resolver) Discard(ctx context.Context, txnID string) error {
 	if err := r.abortOrphan(ctx, c, txnID); err != nil {
 		return fmt.Errorf("discard %s: %w", txnID, err)
 	}
+	// The record is the only copy of the statements.
+	file, err := r.saveDiscarded(txnID, t.Database, t.Statements)
+	if err != nil {
+		return fmt.Errorf("discard %s: save its statements: %w", txnID, err)
+	}
 	ok, err := c.Exec(ctx, redo.DeleteRecord(txnID))
 	switch {
 	case errno.Is(err, errno.LockWaitTimeout):
@@ -142,11 +151,26 @@ func (r *Resolver) Discard(ctx context.Context, txnID string) error {
 	}
 	log := r.cfg.Log.With("txn", txnID)
 	log.Warn("txn_discarded", "shard", t.Participant, "coordinator", t.Coordinator,
-		"age", t.Age.Round(time.Millisecond), "statements", len(t.Statements))
+		"age", t.Age.Round(time.Millisecond), "statements", len(t.Statements), "file", file)
 	for i := range t.Statements {
-		log.Warn("txn_discarded_statement", "number", i+1, "database", t.Database, "sql", string(t.Statements[i].SQL))
+		log.Warn("txn_discarded_statement", "number", i+1, "database", t.Database,
+			"sql", abbreviate(string(t.Statements[i].SQL)).String())
 	}
 	return nil
+}
+
+// saveDiscarded writes statements to a file that only the agent's account can read, because they
+// contain rows. It returns the path.
+func (r *Resolver) saveDiscarded(txnID, database string, statements []redo.Statement) (string, error) {
+	if r.cfg.Dir == "" {
+		return "", nil
+	}
+	text := fmt.Appendf(nil, "USE %s;\n", value.Ident(database))
+	for i := range statements {
+		text = fmt.Appendf(text, "%s;\n", statements[i].SQL)
+	}
+	path := filepath.Join(r.cfg.Dir, "discarded-"+url.PathEscape(txnID)+".sql")
+	return path, atomicfile.Write(path, text, 0o600)
 }
 
 // queryOnNewConn runs one query on a dedicated connection.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -373,7 +375,7 @@ func replay(ctx context.Context, c *client.Conn, statements []redo.Statement) (c
 
 // classifyReplayError wraps err in a replayError unless it is transient.
 func classifyReplayError(sql string, err error) error {
-	err = fmt.Errorf("replay %q: %w", abbreviate(sql), err)
+	err = rowdata.Errorf("replay %q: %w", abbreviate(sql), err)
 	if n := errno.Of(err); n == 0 || slices.Contains(transientErrnos(), n) {
 		return err
 	}
@@ -381,9 +383,14 @@ func classifyReplayError(sql string, err error) error {
 }
 
 // abbreviate shortens a statement for logs and errors.
-func abbreviate(sql string) string {
+func abbreviate(sql string) rowdata.Text {
 	const shown = 60
-	return sql[:min(len(sql), shown)]
+	// Only the verb and the table are certain to precede the first literal.
+	end := strings.IndexAny(sql, "'\"(=0123456789")
+	if end < 0 || end >= shown {
+		return rowdata.Sprintf("%s", sql[:min(len(sql), shown)])
+	}
+	return rowdata.Sprintf("%s%s", sql[:end], rowdata.Of(sql[end:min(len(sql), shown)]))
 }
 
 // waitForDecision retries until the coordinator returns a decision.

@@ -94,6 +94,8 @@ type Config struct {
 	Shards             Shards
 	Log                *slog.Logger
 	Timings            Timings
+	// Dir receives the statements of discarded transactions. If it is empty, they are not saved.
+	Dir string
 	// Registerer registers the metrics. It may be nil.
 	Registerer prometheus.Registerer
 }

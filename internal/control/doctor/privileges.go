@@ -54,9 +54,8 @@ func (f *Findings) CheckDefiners(primary *topov1.Tablet, objects []string) {
 	}
 }
 
-// CheckPreparedXA reports a primary's prepared XA transactions. Gateways refuse XA statements, but
-// stored code can run them. Agents cannot tell those from the transactions of a direct client, so
-// they roll back none.
+// CheckPreparedXA reports a primary's prepared XA transactions. Its agent rolls them back only on a
+// server that has no direct clients.
 func (f *Findings) CheckPreparedXA(primary *topov1.Tablet, count int) {
 	if count > 0 {
 		f.Add(Warning, "prepared_xa", primary.GetKeyspace()+"/"+primary.GetShard(),

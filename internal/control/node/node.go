@@ -148,7 +148,9 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	dialer := discovery.NewDialer(security.Node)
 	defer dialer.Close()
 	o, err := newOrchestrator(cfg, identity{
-		name: name, address: security.Node.Advertise(ln.Addr().String()), hooks: hooks.New(hookConfig, name, log),
+		clusterVersion: clusterVersion,
+		name:           name, address: security.Node.Advertise(ln.Addr().String()),
+		hooks:    hooks.New(hookConfig, name, log),
 		accounts: creds, cluster: func() string { return guard.Header().Cluster },
 	}, tp, dialer, log)
 	if err != nil {
@@ -179,6 +181,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	srv := control.New(control.Parts{
 		Topo: tp, Fleet: o.fleet, Agents: dialer, Log: log, Security: security, Name: name, Workflows: o.workflows,
 		Hooks: o.hooks, Orchestrator: o.loop, ClusterVersion: clusterVersion,
+		Sealer:  creds.Sealer(),
 		Streams: creds.Stream, DBA: creds.DBA, Guard: guard, Rebuilder: rebuilder, Backups: o.backups,
 	})
 	wg.Go(func() { o.run(ctx) }) // after New, which completes the backup workflows

@@ -32,7 +32,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/repair"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -52,9 +54,10 @@ type orchestrator struct {
 
 // identity holds the identity and settings of this control node.
 type identity struct {
-	name, address string
-	hooks         *hooks.Hooks
-	accounts      credentials.Credentials
+	name, address  string
+	hooks          *hooks.Hooks
+	accounts       credentials.Credentials
+	clusterVersion *clusterversion.Tracker
 	// cluster returns the cluster's ID.
 	cluster func() string
 }
@@ -86,8 +89,10 @@ func newOrchestrator(
 	}
 	o.workflows, err = run.New(run.Config{
 		Topo: tp, Owner: n.name, ShouldTakeOver: o.shouldTakeOver,
-		Kinds: append(kinds, o.backups.Kinds()...),
-		Admit: o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
+		Kinds:            append(kinds, o.backups.Kinds()...),
+		Sealer:           n.accounts.Sealer(),
+		SealsCheckpoints: func() bool { return n.clusterVersion.Active(upgrade.SealedCheckpoints) },
+		Admit:            o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("control: %w", err)

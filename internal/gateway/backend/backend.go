@@ -31,6 +31,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -53,6 +54,8 @@ type Config struct {
 	// waits for a server to get it.
 	FindAccount func(grant.Name) *users.Account
 	AccountWait time.Duration
+	// ClusterVersion determines the grants of the users' server accounts.
+	ClusterVersion *clusterversion.Tracker
 
 	counters    autoinc.Counters
 	bindings    bindings

@@ -28,6 +28,9 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 	// A query that a replica could not run may write, as through a stored function.
 	b.noteWrite(!p.ReplicaSafe && p.Class != plan.Show)
 	e := p.Effects
+	if e != nil && e.Unavailable == props.XAFeature {
+		return RefuseXA()
+	}
 	if e != nil && e.Unavailable != "" {
 		return errcode.New(errcode.Unsupported, e.Unavailable+" in stored code",
 			"pass the value as an argument or in a user variable")
@@ -54,6 +57,11 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 	}
 	b.ReserveConn()
 	return nil
+}
+
+// RefuseXA returns the error for stored code that props.UsesXA finds.
+func RefuseXA() error {
+	return errcode.New(errcode.Unsupported, props.XAFeature+" in stored code", "use START TRANSACTION and COMMIT")
 }
 
 func sameShard(a, b *discovery.Shard) bool {

@@ -26,8 +26,8 @@ func (r *Statement) send(ctx context.Context, c *pool.Conn, q exec.Query) (p pen
 		p.err = r.b.PushState(c, r.plan)
 	}
 	// A binary read prepares the query first, so it cannot be sent ahead.
-	if p.err == nil && !r.readsBinary() {
-		p.Pending = c.Send(ctx, q.SQL)
+	if p.err == nil && !r.preparesQuery(q) {
+		p.Pending = c.Send(ctx, r.b.textFor(c, q))
 	}
 	return p
 }
@@ -39,7 +39,7 @@ func (r *Statement) receive(
 	switch {
 	case p.err != nil:
 		return nil, p.err
-	case r.readsBinary():
+	case r.preparesQuery(q):
 		rows, err = c.QueryExactFloats(ctx, q.SQL)
 	default:
 		rows, err = p.Rows()
@@ -51,6 +51,10 @@ func (r *Statement) receive(
 	}
 	return rows, err
 }
+
+// preparesQuery reports whether q must run as a prepared statement. The rows of a lookup table do
+// not reach the client.
+func (r *Statement) preparesQuery(q exec.Query) bool { return q.Lookup == nil && r.readsBinary() }
 
 // readsBinary reports whether the client expects binary rows that may contain a FLOAT, whose text
 // has only six digits.

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // binding is a user's identity in a keyspace, with the inputs that determine it. It is immutable.
@@ -26,7 +27,16 @@ type binding struct {
 	account  *users.Account
 	keyspace string
 	links    *privilege.Links
+	guard    bool // upgrade.GuardedLookups is active
 	identity *pool.Identity
+}
+
+// follows reports whether b, which may be nil, was derived from these inputs.
+func (b *binding) follows(account *users.Account, links *privilege.Links, guard bool) bool {
+	if b == nil {
+		return false
+	}
+	return b.account == account && b.links == links && b.guard == guard
 }
 
 // bindings lets the sessions of a user share an identity, and thus pooled connections.
@@ -43,18 +53,18 @@ type bindingKey struct {
 // maxBindings limits the entries that dropped users and keyspaces can leave behind.
 const maxBindings = 100_000
 
-func (t *bindings) get(account *users.Account, keyspace string, links *privilege.Links) *binding {
+func (t *bindings) get(account *users.Account, keyspace string, links *privilege.Links, guard bool) *binding {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	key := bindingKey{account.Name, keyspace}
 	old := t.latest[key]
-	if old != nil && old.account == account && old.links == links {
+	if old.follows(account, links, guard) {
 		return old
 	}
-	server := privilege.ForUser(account.Name, account.Grants, keyspace, *links)
+	server := privilege.ForUser(account.Name, account.Grants, keyspace, *links, guard)
 	id := &pool.Identity{
 		User: account.Name.SQL(), NoDatabase: len(server.Grants) == 0, ReadOnly: account.Grants.ReadOnly(),
-		Account: server.Name, Version: server.Version(),
+		Account: server.Name, Version: server.Version(), Guarded: server.Guarded,
 	}
 	// Pools compare identities by pointer. New links that do not affect this user keep its
 	// connections.
@@ -64,7 +74,7 @@ func (t *bindings) get(account *users.Account, keyspace string, links *privilege
 	if t.latest == nil || len(t.latest) >= maxBindings {
 		t.latest = map[bindingKey]*binding{}
 	}
-	t.latest[key] = &binding{account, keyspace, links, id}
+	t.latest[key] = &binding{account, keyspace, links, guard, id}
 	return t.latest[key]
 }
 
@@ -80,9 +90,9 @@ func (b *Backend) identity(keyspace string) *pool.Identity {
 	}
 	// The session's last result saves the lock of the shared table.
 	last, links := b.bound.Load(), b.cfg.Targets.Current().Links
-	sameGrants := last != nil && last.account == account && last.links == links
-	if !sameGrants || last.keyspace != keyspace {
-		last = b.cfg.bindings.get(account, keyspace, links)
+	guard := b.cfg.ClusterVersion.Active(upgrade.GuardedLookups)
+	if !last.follows(account, links, guard) || last.keyspace != keyspace {
+		last = b.cfg.bindings.get(account, keyspace, links, guard)
 		b.bound.Store(last)
 	}
 	return last.identity
@@ -141,7 +151,7 @@ func (b *Backend) ExplainDenial(err error) error {
 	// Only the server's message says which account lacks the privilege. It selects the hint, and
 	// nothing else.
 	for keyspace := range b.cfg.Targets.Current().Keyspaces {
-		if strings.Contains(my.Message, privilege.ForUser(account.Name, nil, keyspace, nil).Name) {
+		if strings.Contains(my.Message, privilege.AccountName(account.Name, keyspace)) {
 			my.Message += "; across shards, this statement needs that privilege: grant it to " + account.Name.SQL()
 			return err
 		}

@@ -223,8 +223,11 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 	// The status is exact, so it replaces any guess after an earlier failure.
 	p.begun, p.maybeBegun = ok.Status&wire.StatusInTrans != 0, false
 	if x.q.Write {
+		// A replay has the privileges for the statement itself, so the record never has a call of a
+		// procedure. MariaDB's count for that call includes the procedure's other statements.
+		uncounted := len(rows.Columns()) > 0 || needsProcedure(x.conn, x.q)
 		b.RecordWrite(p, WriteRecord{
-			Plan: r.plan, SQL: x.q.SQL, Began: x.began, OK: ok, Rows: len(rows.Columns()) > 0,
+			Plan: r.plan, SQL: x.q.SQL, Began: x.began, OK: ok, Rows: uncounted,
 			Committed: b.Autocommits(p, nil),
 		})
 	}

@@ -28,7 +28,7 @@ type WriteRecord struct {
 	// Began is the time the statement was sent.
 	Began time.Time
 	OK    wire.OK
-	// Rows is true if the statement returned rows instead of an affected-row count.
+	// Rows is true if the response has no affected-row count, as when it has rows instead.
 	Rows bool
 	// Committed is true if the statement was autocommitted, so there is nothing to commit or
 	// replay.

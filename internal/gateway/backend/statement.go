@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -332,7 +333,7 @@ func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, erro
 			if _, rerr := p.Conn.Exec(ctx, q); rerr != nil {
 				// Otherwise the client could commit a part of the failed statement.
 				b.abortErr = errcode.Wrap(errcode.TxnRolledBack, rerr,
-					"cannot roll back only the failed statement: "+err.Error())
+					rowdata.Sprintf("cannot roll back only the failed statement: %s", rowdata.Message(err)))
 				return b.abortErr
 			}
 			// A replay need not repeat what was undone.
@@ -373,7 +374,7 @@ func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Que
 	if err != nil {
 		return nil, err
 	}
-	rows, err := c.QueryBytes(ctx, q.SQL)
+	rows, err := c.QueryBytes(ctx, r.b.textFor(c, q))
 	if err != nil {
 		// Only after an ERR packet is the connection known to be between responses.
 		var my *wire.MySQLError

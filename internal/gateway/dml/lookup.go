@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -13,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -58,7 +58,7 @@ func (w *lookupWriter) params(row lookupRow) (params []vindex.Value, err error) 
 	}
 	to, err := w.table.EncodeID(row.keyspaceID)
 	if err != nil {
-		return nil, errcode.Wrap(errcode.VindexValue, err, fmt.Sprintf("%x", row.keyspaceID), name)
+		return nil, errcode.Wrap(errcode.VindexValue, err, rowdata.Valuef("%x", row.keyspaceID), name)
 	}
 	return append(params, to), nil
 }
@@ -101,7 +101,8 @@ func (w *lookupWriter) insert(ctx context.Context, rows []lookupRow) error {
 		list := byShard[shard]
 		slices.SortStableFunc(list, func(a, b []vindex.Value) int { return bytes.Compare(a[0].Raw, b[0].Raw) })
 		for batch := range slices.Chunk(list, exec.LookupBatch) {
-			if err := w.write(ctx, shard, w.table.InsertSQL(len(batch), false), batch...); err != nil {
+			insert := func(t *vindex.LookupTable) string { return t.InsertSQL(len(batch), false) }
+			if err := w.write(ctx, shard, insert, batch...); err != nil {
 				return err
 			}
 			if memoize {
@@ -152,11 +153,12 @@ func (w *lookupWriter) delete(ctx context.Context, rows []lookupRow) error {
 		}
 		for _, shard := range shards {
 			if mayBeMissing {
-				if err := w.write(ctx, shard, w.table.InsertSQL(1, true), params); err != nil {
+				insert := func(t *vindex.LookupTable) string { return t.InsertSQL(1, true) }
+				if err := w.write(ctx, shard, insert, params); err != nil {
 					return err
 				}
 			}
-			if err := w.write(ctx, shard, w.table.DeleteSQL(), params); err != nil {
+			if err := w.write(ctx, shard, (*vindex.LookupTable).DeleteSQL, params); err != nil {
 				return err
 			}
 		}
@@ -165,17 +167,19 @@ func (w *lookupWriter) delete(ctx context.Context, rows []lookupRow) error {
 }
 
 // write runs a statement on the lookup table, with the parameters of one or more rows.
-func (w *lookupWriter) write(ctx context.Context, shard exec.ShardRef, sql string, rows ...[]vindex.Value) error {
+func (w *lookupWriter) write(
+	ctx context.Context, shard exec.ShardRef, sql func(*vindex.LookupTable) string, rows ...[]vindex.Value,
+) error {
 	session := w.owner.session
+	statement := exec.LookupStatement{Table: w.table, Template: sql, Params: slices.Concat(rows...)}
 	if mode := w.requiredMode(rows); mode != "" {
-		verb, rest, _ := strings.Cut(sql, " ")
-		sql = w.owner.verbWith(verb, "sql_mode = '"+mode+"'") + " " + rest
+		statement.Template = func(t *vindex.LookupTable) string {
+			verb, rest, _ := strings.Cut(sql(t), " ")
+			return w.owner.verbWith(verb, "sql_mode = '"+mode+"'") + " " + rest
+		}
 	}
-	query := exec.Query{
-		SQL:      vindex.Bind(sql, slices.Concat(rows...), session.Mode().NoBackslashEscapes),
-		Write:    true,
-		Internal: true,
-	}
+	query := statement.Query(session.Mode())
+	query.Write = true
 	send := session.Query
 	if w.table.Autocommit { // outside the transaction
 		send = session.Autonomous

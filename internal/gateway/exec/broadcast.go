@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -39,7 +40,7 @@ func (e *Executor) broadcast(ctx context.Context, op *plan.Broadcast) (wire.OK, 
 	for _, next := range op.Then {
 		// Even if it fails on all its shards, the statement has taken effect in this keyspace.
 		if _, err := e.broadcast(ctx, next); err != nil {
-			failed := next.Keyspace + " (" + errorMessage(err) + ")"
+			failed := rowdata.Sprintf("%s (%s)", next.Keyspace, errorMessage(err))
 			return wire.OK{}, errcode.New(errcode.PartialDDL, op.Keyspace, failed, next.RetryHint)
 		}
 	}
@@ -57,12 +58,15 @@ func (e *Executor) broadcast(ctx context.Context, op *plan.Broadcast) (wire.OK, 
 // broadcastError returns the error for DDL that has failed on some shards. errs has one element per
 // shard.
 func broadcastError(op *plan.Broadcast, shards []vschema.ShardInfo, errs []error) error {
-	var done, failed []string
+	var done []string
+	var failed rowdata.Text
+	separator := ""
 	for i, err := range errs {
 		if err == nil {
 			done = append(done, shards[i].Name)
 		} else {
-			failed = append(failed, shards[i].Name+" ("+errorMessage(err)+")")
+			failed = rowdata.Sprintf("%s%s%s (%s)", failed, separator, shards[i].Name, errorMessage(err))
+			separator = "; "
 		}
 	}
 	// Nothing has changed, so the client gets the server's own error, such as 1050.
@@ -70,13 +74,13 @@ func broadcastError(op *plan.Broadcast, shards []vschema.ShardInfo, errs []error
 		return errs[0]
 	}
 	// Do not wrap the cause: failover buffering must not retry this statement.
-	return errcode.New(errcode.PartialDDL, strings.Join(done, ", "), strings.Join(failed, "; "), op.RetryHint)
+	return errcode.New(errcode.PartialDDL, strings.Join(done, ", "), failed, op.RetryHint)
 }
 
 // errorMessage returns the message of a server error, or the text of any other error.
-func errorMessage(err error) string {
+func errorMessage(err error) rowdata.Text {
 	if server, ok := errors.AsType[*wire.MySQLError](err); ok {
-		return server.Message
+		return server.Text()
 	}
-	return err.Error()
+	return rowdata.Message(err)
 }

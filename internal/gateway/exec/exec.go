@@ -40,6 +40,8 @@ type Query struct {
 	// Serial declares that the writes run in the order of their rows if they change connection
 	// state. They may then do so on several shards.
 	Serial bool
+	// Lookup is set if SQL is a statement on a lookup table; see LookupStatement.Query.
+	Lookup *LookupStatement
 }
 
 // Limits bounds the gateway memory that one statement may use.

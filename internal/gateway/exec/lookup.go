@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -14,6 +15,29 @@ import (
 
 // LookupBatch is the maximum number of values in one statement on a lookup table.
 const LookupBatch = 500
+
+// LookupStatement is a statement of the gateway's own on a lookup table. It runs even if the user
+// has no privileges on that table, so it must contain nothing that a user wrote except Params.
+type LookupStatement struct {
+	Table *vindex.LookupTable
+	// Template returns the SQL for a table like Table, with a "?" for each of Params.
+	Template func(*vindex.LookupTable) string
+	Params   []vindex.Value
+}
+
+// Query returns the query for a session with the given mode. Its warnings are dropped, because they
+// can quote the table's rows.
+func (s *LookupStatement) Query(mode parse.Mode) Query {
+	return Query{SQL: vindex.Bind(s.Template(s.Table), s.Params, mode.NoBackslashEscapes), Internal: true, Lookup: s}
+}
+
+// Portable returns SQL that depends on neither the default database nor the connection's sql_mode
+// and character set. charset is that of the session's text values.
+func (s *LookupStatement) Portable(database, charset string) []byte {
+	table := *s.Table
+	table.Keyspace = database
+	return vindex.BindHex(s.Template(&table), s.Params, charset)
+}
 
 // readLookup is MapValues for a lookup vindex, which is searched by the first value of each key.
 func (e *Executor) readLookup(
@@ -72,8 +96,10 @@ func (e *Executor) readLookup(
 	// lookup row keeps no destination: no row has that value.
 	for _, shard := range SortedShards(byShard) {
 		for batch := range slices.Chunk(byShard[shard], LookupBatch) {
-			sql := vindex.Bind(config.SelectSQL(len(batch), lock), batch, e.session.Mode().NoBackslashEscapes)
-			if err := ForEachRow(ctx, e.session, shard, Query{SQL: sql, Lock: lock}, addRow); err != nil {
+			template := func(t *vindex.LookupTable) string { return t.SelectSQL(len(batch), lock) }
+			query := (&LookupStatement{config, template, batch}).Query(e.session.Mode())
+			query.Lock = lock
+			if err := ForEachRow(ctx, e.session, shard, query, addRow); err != nil {
 				return nil, errcode.Wrap(errcode.LookupTable, err, lookup.Name(), "cannot read the table")
 			}
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/privilege"
 )
 
 // Identity is the user for whom a connection runs statements. It is immutable, and a connection is
@@ -21,6 +22,8 @@ type Identity struct {
 	NoDatabase bool
 	// ReadOnly puts the connection into READ ONLY transaction mode.
 	ReadOnly bool
+	// Guarded is privilege.Account.Guarded.
+	Guarded privilege.Tables
 }
 
 // Identity returns the connection's identity, which may be nil.

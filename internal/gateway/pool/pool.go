@@ -47,9 +47,18 @@ type Settings struct {
 	Key string
 
 	// These describe the effect of SQL.
-	SetsTimestamp bool // NOW() is fixed by the timestamp variable
-	Serializable  bool // the isolation level is SERIALIZABLE
-	NonUTF8Client bool // the client's character set is not UTF-8
+	SetsTimestamp bool   // NOW() is fixed by the timestamp variable
+	Serializable  bool   // the isolation level is SERIALIZABLE
+	NonUTF8Client bool   // the client's character set is not UTF-8
+	ClientCharset string // empty for utf8mb4
+}
+
+// Charset returns the character set of the client's statements. s may be nil.
+func (s *Settings) Charset() string {
+	if s == nil || s.ClientCharset == "" {
+		return "utf8mb4"
+	}
+	return s.ClientCharset
 }
 
 // Errors returned by Get.
@@ -171,6 +180,7 @@ type Conn struct {
 	idleAt   time.Time
 	handles  handles
 	usage    usage
+	cleanup  *time.Timer // see scheduleCleanup; guarded by Pool.mu
 	// Dirty means that the session state may differ from the settings, so the connection is reset
 	// before reuse.
 	Dirty bool
@@ -215,6 +225,9 @@ func (c *Conn) Writable(ctx context.Context) (bool, error) {
 	c.writable = readOnly == "0" || strings.EqualFold(readOnly, "OFF")
 	return c.writable, nil
 }
+
+// Database returns the name of the keyspace's database on the server.
+func (p *Pool) Database() string { return p.cfg.Dial.Database }
 
 // RecordKey returns the key that signs the redo records of multi-shard transactions.
 func (p *Pool) RecordKey() []byte { return redo.Key(p.cfg.Login.Secret()) }
@@ -419,6 +432,9 @@ func (p *Pool) Put(c *Conn) {
 	}
 	st.conns = append(st.conns, c)
 	p.idle++
+	if c.Dirty {
+		p.scheduleCleanup(c)
+	}
 	p.mu.Unlock()
 }
 

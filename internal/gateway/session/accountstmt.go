@@ -77,7 +77,7 @@ func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error
 		if err := e.Authorize(actor, st); err != nil {
 			return err
 		}
-		return e.Apply(st)
+		return e.ApplyIn(s.shared.ClusterVersion.Version(), st)
 	})
 	if err != nil {
 		return err

@@ -2,15 +2,20 @@ package session
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // sees reports whether the user has a privilege in a keyspace.
@@ -35,6 +40,12 @@ func (s *Session) authorize(p *plan.Plan) error {
 	if s.user.global.Has(grant.GlobalLevel) {
 		return nil
 	}
+	// The privilege may have been revoked since USE, or since the statement was prepared.
+	if s.back.Route.Scope.Shard != "" || p.Fast != nil && p.Fast.Kind == plan.OneShard {
+		if err := s.shared.checkShardAccess(s.user.global); err != nil {
+			return err
+		}
+	}
 	if err := s.checkNeeds(p.Needs); err != nil {
 		return err
 	}
@@ -53,6 +64,39 @@ func (s *Session) authorize(p *plan.Plan) error {
 		return errcode.New(errcode.KeyspaceDenied, s.user.login.User, p.Fast.Keyspace)
 	}
 	return nil
+}
+
+// changesUnreadable reports whether p is DDL on a table that the user may not read. A
+// server would quote that table's rows to the user, as in "Incorrect integer value".
+func (s *Session) changesUnreadable(p *plan.Plan) bool {
+	if p.Class != plan.DDL {
+		return false
+	}
+	return slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
+		rewritesRows := n.AnyOf&(grant.Alter|grant.Index) != 0 && n.Table != ""
+		return rewritesRows && !s.mayRead(n.Keyspace, n.Table)
+	})
+}
+
+func (s *Session) mayRead(keyspace, table string) bool {
+	return s.user.account.Grants.On(keyspace, table).Has(grant.Select)
+}
+
+func hideRowValues(warnings []backend.Warning) {
+	for i, w := range warnings {
+		if errno.MayQuoteRows(uint32(w.Code)) {
+			warnings[i].Text = rowdata.Hidden
+		}
+	}
+}
+
+// checkShardAccess returns an error unless an account with the global privileges may select a
+// shard. That bypasses the vschema and the constraints across shards.
+func (sh *Shared) checkShardAccess(global grant.Privilege) error {
+	if global.Has(grant.ShardAdmin) || !sh.ClusterVersion.Active(upgrade.ShardPrivilege) {
+		return nil
+	}
+	return errcode.New(errcode.PrivilegeNeeded, grant.ShardAdmin.String())
 }
 
 // mayUse reports whether the user may run statements in a keyspace or system schema.
@@ -116,6 +160,11 @@ func (s *Session) authorizeLocal(snap *discovery.Snapshot, stmt parse.Statement)
 			return errcode.New(errcode.PrivilegeNeeded, "global "+missing.String())
 		}
 	case *parse.LoadDataStmt, *parse.LockTablesStmt, *parse.ExplainStmt:
+		if s.back.Route.Scope.Shard != "" {
+			if err := s.shared.checkShardAccess(s.user.global); err != nil {
+				return err
+			}
+		}
 		return s.checkNeeds(planner.NeedsOf(stmt, s.env(snap)))
 	case *parse.ShowStmt:
 		// These describe the whole gateway, and cannot be filtered by keyspace.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
@@ -11,11 +12,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // admitDDL refuses DDL that would break a constraint, hide rows or make replicas diverge.
 func (s *Session) admitDDL(snap *discovery.Snapshot, p *plan.Plan, stmt parse.Statement, sql []byte) error {
+	// An event runs without a gateway, and can call any procedure, so this cannot wait for a CALL.
+	if _, isDDL := stmt.(*parse.DDLStmt); isDDL && props.UsesXA(sql, s.back.Mode) {
+		return backend.RefuseXA()
+	}
 	if err := s.checkConstraints(snap, p, stmt, sql); err != nil {
 		return err
 	}

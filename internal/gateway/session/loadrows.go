@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/loaddata"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -73,7 +74,7 @@ func (l *rowLoader) undo(err error) error {
 	err = b.HandleError(err)
 	switch {
 	case l.autocommit && l.records > 0: // earlier transactions of the load have committed
-		return errcode.New(errcode.PartialLoad, l.records, err.Error())
+		return errcode.New(errcode.PartialLoad, l.records, rowdata.Message(err))
 	// Otherwise the client could commit a part of the file.
 	case !l.autocommit && b.Tx.Open() && b.RollbackTo(loadSavepoint) != nil:
 		b.Rollback()

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -98,17 +99,31 @@ func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte) error 
 	request := &controlv1.CreateMigrationRequest{Spec: spec, By: new("SQL user " + s.user.login.User)}
 	created := new(controlv1.CreateMigrationResponse)
 	if err := s.askControl(request, created); err != nil {
-		return s.fail(err)
+		return s.fail(s.withRowValues(err, keyspace, x.Table))
 	}
 	id := created.GetWorkflow().GetId()
 	if err := s.followMigration(id, strategy.Wait); err != nil {
-		return s.fail(err)
+		return s.fail(s.withRowValues(err, keyspace, x.Table))
 	}
 	// If the change is not finished, the client needs its ID to follow it.
 	if strategy.Wait && !strategy.Postpone {
 		return s.sendOK()
 	}
 	return s.sendTextResult(singleColumnResult("migration", id))
+}
+
+// withRowValues opens the sealed values in an error of remoteError if the user may read the table,
+// and hides them otherwise.
+func (s *Session) withRowValues(err error, keyspace, table string) error {
+	my, ok := err.(*wire.MySQLError)
+	if !ok {
+		return err
+	}
+	style := rowdata.Strip
+	if s.mayRead(keyspace, table) {
+		style = s.shared.Sealer.Open
+	}
+	return &wire.MySQLError{Errno: my.Errno, State: my.State, Message: style(my.Message)}
 }
 
 // followMigration waits until a migration has passed its checks or, if toEnd is true, until its
@@ -198,7 +213,7 @@ func (s *Session) showMigrations(st *parse.ShowStmt) error {
 		}
 		rows = append(rows, []string{
 			m.GetId(), m.GetTable(), m.GetState(), m.GetMethod(), fmt.Sprint(done), fmt.Sprint(total),
-			m.GetSpec().GetSql(), m.GetDetail(),
+			m.GetSpec().GetSql(), s.shared.Sealer.Open(m.GetDetail()),
 		})
 	}
 	return s.sendTextResult(newTextResult(

@@ -43,6 +43,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -77,6 +78,8 @@ type Shared struct {
 	Audit     *audit.Log
 	Topo      *topo.Topo    // for account statements and requests to other gateways
 	TopoRate  *rate.Limiter // see withTopo
+	// Sealer opens the row values in the errors of online schema changes.
+	Sealer rowdata.Sealer
 	// ClusterVersion gates new features.
 	ClusterVersion *clusterversion.Tracker
 	Digests        *digests.Recorder
@@ -566,7 +569,11 @@ func (s *Session) flushErr(err error) error {
 // command do not run.
 func (s *Session) sendErr(err error) error {
 	s.stmt.failed = true
-	my := s.withKillReason(toMySQLError(err))
+	style := rowdata.Show
+	if s.stmt.hidesRows {
+		style = rowdata.Hide
+	}
+	my := s.withKillReason(quoteError(err, style))
 	// A deadlock error tells the client that its transaction was rolled back.
 	s.back.RollbackIfVictim(my)
 	s.last.setWarnings(backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State})

@@ -54,6 +54,7 @@ type statement struct {
 	explicitID bool // the insert ID of the response was given by the client, not generated
 
 	// The outcome.
+	hidesRows  bool              // errors and warnings must not quote rows; see changesUnreadable
 	failed     bool              // the client has received an error
 	conditions []backend.Warning // the warnings of a local statement, until it responds
 	ddl        *bus.SchemaChange // see publishDDL
@@ -166,8 +167,13 @@ func (s *Session) runStages(st *statement) error {
 		}
 		s.cachePlan(st)
 	}
+	// A forwarded response would bypass the filter of errors and warnings.
+	st.hidesRows = s.changesUnreadable(q.plan)
+	if st.hidesRows && st.prepared != nil {
+		return s.restartAsText(st)
+	}
 	s.beginPlan(q.plan)
-	if st.canForward() {
+	if st.canForward() && !st.hidesRows {
 		// The server's response goes to the client as it arrives, so this responds too.
 		if err := s.runForwarded(st); !errors.Is(err, route.ErrNotFast) {
 			return err
@@ -178,6 +184,9 @@ func (s *Session) runStages(st *statement) error {
 		}
 	}
 	res, err := s.execute(st)
+	if st.hidesRows && res.run != nil {
+		hideRowValues(res.run.Warnings)
+	}
 
 	// Respond.
 	return s.respond(st, res, err)

@@ -35,6 +35,9 @@ func (sh *Shared) resolve(a *users.Account, currentKeyspace, name string) (route
 	if keyspace != "" && !route.SystemSchema(keyspace) && !a.Grants.Sees(keyspace) {
 		err = errcode.New(errcode.KeyspaceDenied, a.Name.User, keyspace)
 	}
+	if err == nil && sc.Shard != "" {
+		err = sh.checkShardAccess(a.Grants.Global())
+	}
 	return sc, err
 }
 

@@ -76,7 +76,15 @@ func (v *SystemVars) selectLimit() plan.SelectLimit {
 }
 
 // space returns parse.Mode.Space for the client's character set.
-func (v *SystemVars) space() byte {
+func (v *SystemVars) space() byte { return parse.SpaceOf(v.clientCharset()) }
+
+// clientCharset returns the name of character_set_client, or "" for the default. It has only
+// letters and digits, so it is safe in SQL.
+func (v *SystemVars) clientCharset() string {
 	client, _, _ := strings.Cut(v.conversion().Charset, " ")
-	return parse.SpaceOf(client)
+	isName := strings.Trim(client, "abcdefghijklmnopqrstuvwxyz0123456789") == ""
+	if !isName || client == "default" {
+		return ""
+	}
+	return client
 }

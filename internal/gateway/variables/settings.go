@@ -161,6 +161,7 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 		SetsTimestamp: v.Value("timestamp") != "",
 		Serializable:  v.isSerializable(),
 		NonUTF8Client: !strings.HasPrefix(cmp.Or(v.conversion().Charset, "utf8mb4"), "utf8"),
+		ClientCharset: v.clientCharset(),
 	}
 	t.m[sql] = s
 	return s

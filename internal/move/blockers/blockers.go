@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/prose"
@@ -96,6 +97,32 @@ func Kill(ctx context.Context, query Query, sessions []Session, suspectDatabase 
 		_, err := query(ctx, "KILL CONNECTION "+s.id)
 		return err == nil
 	})
+}
+
+// KillLockHolders kills the users' sessions among the holders of a workflow's named locks, and
+// returns their number. All accounts of a server share the names, so any user can take such a lock.
+// holders is a query for connection IDs, which may be NULL.
+func KillLockHolders(ctx context.Context, query Query, holders string) (killed int, _ error) {
+	rows, err := query(ctx, holders)
+	if err != nil {
+		return 0, fmt.Errorf("find the holders of named locks: %w", err)
+	}
+	for _, r := range rows {
+		id, err := strconv.ParseUint(r[0], 10, 64)
+		if err != nil { // the lock is free
+			continue
+		}
+		users, err := query(ctx, fmt.Sprintf("SELECT 1 FROM information_schema.processlist WHERE id = %d AND %s",
+			id, flavor.HasPrefixSQL("user", flavor.AccountPrefix)))
+		if err == nil && len(users) > 0 {
+			killed++
+			_, err = query(ctx, fmt.Sprint("KILL CONNECTION ", id))
+		}
+		if err != nil && !errno.Is(err, errno.NoSuchThread) {
+			return killed, fmt.Errorf("kill connection %d, which holds the named lock of a workflow: %w", id, err)
+		}
+	}
+	return killed, nil
 }
 
 // Describe names the locked tables and says who holds them. blocked lists the tables whose locks

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -164,5 +165,5 @@ func (r *Router) targetFor(t Table, id []byte, ok bool) (int, error) {
 			return i, nil
 		}
 	}
-	return noTarget, fmt.Errorf("table %s, keyspace id %x: %w", t, id, ErrUnroutable)
+	return noTarget, rowdata.Errorf("table %s, keyspace id %s: %w", t, rowdata.Valuef("%x", id), ErrUnroutable)
 }

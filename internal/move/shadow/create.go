@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
@@ -251,8 +252,13 @@ type rewordedError struct {
 	text  string
 }
 
-func (e *rewordedError) Error() string { return fmt.Sprintf("%s (error %d)", e.text, e.cause.Errno) }
+func (e *rewordedError) Error() string { return e.Quote(rowdata.Hide) }
 func (e *rewordedError) Unwrap() error { return e.cause }
+
+func (e *rewordedError) Quote(style rowdata.Style) string {
+	reworded := wire.MySQLError{Errno: e.cause.Errno, Message: e.text}
+	return fmt.Sprintf("%s (error %d)", reworded.Text().Quote(style), e.cause.Errno)
+}
 
 func loadBoth(ctx context.Context, conn *client.Conn, c Change) (before, after *table, err error) {
 	if before, err = loadTable(ctx, conn, c.GetDatabase(), c.GetTable()); err == nil {

@@ -74,6 +74,16 @@ func (c *Cutover) Lock(ctx context.Context, wait time.Duration) error {
 	); err != nil {
 		return err
 	}
+	if err := c.getLock(ctx, 0); !errors.Is(err, ErrBusy) {
+		return err
+	}
+	if _, err := blockers.KillLockHolders(ctx, c.Admin, "SELECT IS_USED_LOCK("+c.lockName()+")"); err != nil {
+		return err
+	}
+	return c.getLock(ctx, wait)
+}
+
+func (c *Cutover) getLock(ctx context.Context, wait time.Duration) error {
 	_, rows, err := c.Conn.QueryAll(ctx, fmt.Sprintf("SELECT GET_LOCK(%s, %d)", c.lockName(), int(wait.Seconds())))
 	if err == nil && rows[0][0].String() != "1" {
 		return ErrBusy

@@ -2,7 +2,6 @@ package shadow
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // maxComparisons is how often a row that keeps differing is copied again before that is an error.
@@ -188,7 +188,7 @@ func (s *stream) verifyChunks(ctx context.Context) error {
 	}
 	for attempt := 0; len(keys) > 0; attempt++ {
 		if attempt == maxComparisons {
-			return fmt.Errorf("%w: row (%s) of table %s", ErrDiffers, keys[0].Printable(), s.GetTable())
+			return rowdata.Errorf("%w: row (%s) of table %s", ErrDiffers, keys[0].Printable(), s.GetTable())
 		}
 		if keys, err = s.compareAgain(ctx, keys, func(batch []move.Key) ([]move.Key, error) {
 			return find(ctx, s.conn, inKeys(batch))

@@ -3,7 +3,6 @@ package shadow
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -13,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // isDataError reports whether a server rejected the values of a row.
@@ -122,10 +122,11 @@ func (s *stream) resolveDuplicate(ctx context.Context, key move.Key, copied stri
 			if slices.Equal(key, other) {
 				other = keys[len(keys)-1]
 			}
-			return s.rowError(key, fmt.Errorf("%w; row (%s) has the same value", s.reword(err), other.Printable()))
+			return s.rowError(key,
+				rowdata.Errorf("%w; row (%s) has the same value", s.reword(err), other.Printable()))
 		}
 	}
-	return fmt.Errorf("row (%s) keeps conflicting with other rows that are changing", key.Printable())
+	return rowdata.Errorf("row (%s) keeps conflicting with other rows that are changing", key.Printable())
 }
 
 // findMisfit names the row among keys that has caused a data error. It returns other errors as they
@@ -182,9 +183,10 @@ func (s *stream) reword(err error) error {
 }
 
 func (s *stream) rowError(key move.Key, cause error) error {
-	return errcode.Wrap(errcode.RowDoesNotFit, cause, join(s.plan.key, ", ", func(i int, k pair) string {
-		return k.from.Name + " = " + key[i:i+1].Printable()
-	}), s.GetTable())
+	row := join(s.plan.key, ", ", func(i int, k pair) string {
+		return k.from.Name + " = " + key[i:i+1].Printable().Quote(rowdata.Show)
+	})
+	return errcode.Wrap(errcode.RowDoesNotFit, cause, rowdata.Of(row), s.GetTable())
 }
 
 // queryKeys runs a query whose rows start with a source key.

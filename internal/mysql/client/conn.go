@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // Conn is a connection to one server. It is not safe for concurrent use, except where a method
@@ -162,9 +163,23 @@ func (k *call) read() ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
+		if strings.HasSuffix(k.c.greeting.Version, GatewaySuffix) {
+			return nil, gatewayError{e}
+		}
 		return nil, e
 	}
 }
+
+// GatewaySuffix ends the server version that a gateway announces by default.
+const GatewaySuffix = "-pelorus"
+
+// gatewayError is an error from a gateway, which has already removed the values that this user may
+// not see. Its number says nothing about its message, because the gateway's own errors borrow the
+// servers' numbers.
+type gatewayError struct{ cause *wire.MySQLError }
+
+func (e gatewayError) Error() string { return e.cause.Quote(rowdata.Show) }
+func (e gatewayError) Unwrap() error { return e.cause }
 
 // done ends the exchange with the result err. An error returned by the server leaves the connection
 // usable.

@@ -12,6 +12,8 @@ import (
 	"errors"
 	"slices"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // ServerError is an error that a server sent, such as *wire.MySQLError.
@@ -104,5 +106,6 @@ func NamesKey(err error, name string) bool {
 	if !Is(err, DuplicateEntry) {
 		return false
 	}
-	return strings.HasSuffix(err.Error(), "'"+name+"'") || strings.HasSuffix(err.Error(), "."+name+"'")
+	text := rowdata.Reveal(err)
+	return strings.HasSuffix(text, "'"+name+"'") || strings.HasSuffix(text, "."+name+"'")
 }

@@ -121,6 +121,7 @@ const (
 	UnknownXID             = 1397 // ER_XAER_NOTA
 	XAWrongState           = 1399 // ER_XAER_RMFAIL
 	XAFailed               = 1401 // ER_XAER_RMERR: also XA RECOVER without XA_RECOVER_ADMIN
+	XARolledBack           = 1402 // ER_XA_RBROLLBACK
 	GrantCreatesUser       = 1410 // ER_CANT_CREATE_USER_WITH_GRANT
 	WrongFunctionValue     = 1411 // ER_WRONG_VALUE_FOR_TYPE
 	TableDefinitionChanged = 1412 // ER_TABLE_DEF_CHANGED

@@ -2,6 +2,7 @@ package flavor
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -110,4 +111,15 @@ func (f *Flavor) ApplierErrorsQuery() string {
 		return f.ReplicaStatusQuery()
 	}
 	return "SELECT LAST_ERROR_MESSAGE AS Last_SQL_Error FROM performance_schema.replication_applier_status_by_worker"
+}
+
+// ApplierError returns Last_SQL_Error of a row of the replica status, unless it may quote the row
+// that the applier could not write.
+func ApplierError(row map[string]string) string {
+	text := row["Last_SQL_Error"]
+	number, err := strconv.ParseUint(row["Last_SQL_Errno"], 10, 32)
+	if text == "" || err == nil && !errno.MayQuoteRows(uint32(number)) {
+		return text
+	}
+	return "the message of error " + row["Last_SQL_Errno"] + " may quote a row; see the server's error log"
 }

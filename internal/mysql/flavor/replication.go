@@ -261,6 +261,9 @@ func (f *Flavor) ParseReplicaStatus(row map[string]string) ReplicaStatus {
 		LastSQLErrno: r.uint32("Last_SQL_Errno"), LastSQLError: r.text("Last_SQL_Error"),
 		SecondsBehind: r.uint64("Seconds_Behind_" + src), Delay: r.uint32("SQL_Delay"),
 	}
+	if s.LastSQLError != nil {
+		s.LastSQLError = new(ApplierError(row))
+	}
 	if s.TLS = row[src+"_SSL_Allowed"] == "Yes"; s.TLS && row[src+"_SSL_Verify_Server_Cert"] == "Yes" {
 		s.VerifiedCA = row[src+"_SSL_CA_File"]
 	}

@@ -18,6 +18,7 @@ const (
 	SequenceAccount   = AccountPrefix + "sequence"
 	OwnerAccount      = AccountPrefix + "owner"
 	CommitAccount     = AccountPrefix + "commit"
+	LookupAccount     = AccountPrefix + "lookup"
 	// RecoveryAccount lacks the prefix, because its sessions must survive a fence.
 	RecoveryAccount = "pelorus_recovery"
 )

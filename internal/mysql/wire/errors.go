@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // Framing and codec errors. They are wrapped with context, so compare them with errors.Is. After
@@ -58,10 +59,23 @@ func (e *MySQLError) ServerErrno() uint16 { return e.Errno }
 // ServerState implements errno.ServerError.
 func (e *MySQLError) ServerState() string { return e.State }
 
-// Error prints the error as the command line clients do.
-func (e *MySQLError) Error() string {
+// Error prints the error as the command line clients do, but hides a message that may quote rows.
+func (e *MySQLError) Error() string { return e.Quote(rowdata.Hide) }
+
+// Quote implements rowdata.Quoter.
+func (e *MySQLError) Quote(style rowdata.Style) string {
+	message := e.Text().Quote(style)
 	if e.State == "" {
-		return fmt.Sprintf("mysql error %d: %s", e.Errno, e.Message)
+		return fmt.Sprintf("mysql error %d: %s", e.Errno, message)
 	}
-	return fmt.Sprintf("mysql error %d (%s): %s", e.Errno, e.State, e.Message)
+	return fmt.Sprintf("mysql error %d (%s): %s", e.Errno, e.State, message)
+}
+
+// Text returns the message. All of it counts as row data if errno.MayQuoteRows says so, because
+// where the values are in it depends on the server's version and language.
+func (e *MySQLError) Text() rowdata.Text {
+	if errno.MayQuoteRows(uint32(e.Errno)) {
+		return rowdata.Of(e.Message)
+	}
+	return rowdata.Sprintf("%s", e.Message)
 }

@@ -330,7 +330,7 @@ func (c *comparison) record(ctx context.Context, t *move.Table, p diff.Progress)
 	c.Wrong += int64(len(p.Differences))
 	for _, d := range p.Differences {
 		if len(c.Found) < maxListedDifferences {
-			text := fmt.Sprintf("(%s) is %s on the target shards", d.Row.Printable(), d.Kind)
+			text := fmt.Sprintf("(%s) is %s on the target shards", c.work.Seal(d.Row.Printable()), d.Kind)
 			if !t.HasKey() {
 				text = "has no key, and some of its rows differ; a switch copies it again"
 			}

@@ -207,7 +207,7 @@ func (j *Job) definerMap(ctx context.Context, m *reshardv1.Movement) (func(*stor
 		for _, rec := range list {
 			for _, user := range users.Accounts(rec) {
 				in := func(e *reshardv1.MovementEnd) string {
-					return privilege.ForUser(user.Name, nil, e.GetKeyspace(), nil).Name + "@%"
+					return privilege.AccountName(user.Name, e.GetKeyspace()) + "@%"
 				}
 				accounts[in(m.GetSources()[0])] = in(m.GetTargets()[0])
 			}

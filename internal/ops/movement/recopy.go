@@ -3,7 +3,6 @@ package movement
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -11,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -54,7 +54,7 @@ func (s *Sessions) Recopy(
 	}
 	for _, d := range found {
 		if err := s.recopyRow(ctx, from, t, into, placement, ranges, d.Row); err != nil {
-			return fmt.Errorf("recopy row (%s) of %s: %w", d.Row.Printable(), t, err)
+			return rowdata.Errorf("recopy row (%s) of %s: %w", d.Row.Printable(), t, err)
 		}
 	}
 	return nil

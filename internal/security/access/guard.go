@@ -59,6 +59,14 @@ func Caller(ctx context.Context) certs.Identity {
 	return r.caller
 }
 
+// MayReadRows reports whether the caller of a request may see row values in errors and results. A
+// feed token may not, because an error can be about any keyspace. A request has no caller only if
+// the process admits everyone.
+func MayReadRows(ctx context.Context) bool {
+	role := Caller(ctx).Role
+	return role == certs.Admin || role == ""
+}
+
 // CheckKeyspace fails if the caller of an admitted request is limited to other keyspaces. Rules
 // cannot decide that, because the keyspace is in the request's body. The handler of every path that
 // admits the role feed must call it.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -160,7 +161,7 @@ func (r *rowCheck) findDuplicate(name string, parts []keyPart) {
 					full, text, _ := strings.Cut(row, " ")
 					entry, _ := hex.DecodeString(text)
 					if seen[full] {
-						r.err = errcode.New(errcode.CrossShardDuplicate, string(entry), name)
+						r.err = errcode.New(errcode.CrossShardDuplicate, rowdata.Of(string(entry)), name)
 						return
 					}
 					seen[full] = true

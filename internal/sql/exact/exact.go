@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
@@ -126,7 +127,7 @@ func Scalar(v []byte) ([]byte, error) {
 			// UTF-16 and UTF-32 pad each ASCII character with zero bytes.
 			return Scalar(bytes.ReplaceAll(v, []byte{0}, nil))
 		default:
-			return nil, fmt.Errorf("%.40q is not a number, date or time", v)
+			return nil, rowdata.Errorf("%s is not a number, date or time", rowdata.Valuef("%.40q", v))
 		}
 	}
 	return v, nil

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // MySQL's JSON has scalars that its text form cannot express: DECIMAL, dates, times, binary strings
@@ -174,7 +175,8 @@ func appendJSONString(dst []byte, text, sqlType string) ([]byte, error) {
 	encoded, ok := strings.CutPrefix(text, "base64:type15:")
 	raw, err := base64.StdEncoding.DecodeString(encoded)
 	if !ok || err != nil {
-		return nil, fmt.Errorf("a JSON document contains the %s value %.30q, which has no SQL literal", sqlType, text)
+		return nil, rowdata.Errorf("a JSON document contains the %s value %s, which has no SQL literal",
+			sqlType, rowdata.Valuef("%.30q", text))
 	}
 	return value.AppendBytes(append(dst, "_binary "...), raw), nil
 }

@@ -33,6 +33,7 @@ const (
 	Trigger
 	ConnectionAdmin // end the connections of other users
 	VSchemaAdmin    // run ALTER VSCHEMA
+	ShardAdmin      // select a single shard, as in USE `ks:-80`
 	GrantOption     // pass on the other privileges that the account holds on the object
 )
 
@@ -45,7 +46,7 @@ const (
 	// The others exist only in the gateway and must never be granted on a server.
 	KeyspaceLevel = TableLevel | CreateTemporaryTables | LockTables | Execute | CreateRoutine | AlterRoutine | Event
 	// GlobalLevel is ALL PRIVILEGES on *.*.
-	GlobalLevel = KeyspaceLevel | Process | CreateUser | ConnectionAdmin | VSchemaAdmin
+	GlobalLevel = KeyspaceLevel | Process | CreateUser | ConnectionAdmin | VSchemaAdmin | ShardAdmin
 	// Reading is what a read-only user holds. It lacks Execute because a routine can write.
 	Reading = Select | ShowView
 )
@@ -53,7 +54,8 @@ const (
 var privilegeNames = []string{
 	"SELECT", "INSERT", "UPDATE", "DELETE", "CREATE", "DROP", "PROCESS", "REFERENCES", "INDEX", "ALTER",
 	"CREATE TEMPORARY TABLES", "LOCK TABLES", "EXECUTE", "CREATE VIEW", "SHOW VIEW", "CREATE ROUTINE",
-	"ALTER ROUTINE", "CREATE USER", "EVENT", "TRIGGER", "CONNECTION_ADMIN", "VSCHEMA_ADMIN", "GRANT OPTION",
+	"ALTER ROUTINE", "CREATE USER", "EVENT", "TRIGGER", "CONNECTION_ADMIN", "VSCHEMA_ADMIN", "SHARD_ADMIN",
+	"GRANT OPTION",
 }
 
 // Named returns the privilege with an upper-case SQL name, or 0 if there is none.

@@ -239,6 +239,10 @@ func (s *Effects) addResources(code parse.Cursor, i int) {
 		if code.At(i+1).Word == "(" && precededInStatement(code, i, "WHERE") {
 			s.Unavailable = "selecting rows by CONNECTION_ID()"
 		}
+	case "XA":
+		if endsXA(code, i) {
+			s.Unavailable = XAFeature
+		}
 	case "TEMPORARY": // CREATE [OR REPLACE] TEMPORARY TABLE
 		previous := code.At(i - 1).Word
 		s.TempTables = s.TempTables || previous == "CREATE" || previous == "REPLACE"
@@ -246,6 +250,25 @@ func (s *Effects) addResources(code parse.Cursor, i int) {
 		s.Dynamic = true
 		s.InsertID = true
 	}
+}
+
+// XAFeature describes the statements that UsesXA finds, for an error.
+const XAFeature = "an XA transaction"
+
+// UsesXA reports whether the text of stored code prepares an XA transaction, which would keep its
+// locks after the session has ended, or ends one, which on MariaDB may be that of any client.
+func UsesXA(sql []byte, mode parse.Mode) bool {
+	code := parse.Lexemes(sql, mode)
+	for i := range code {
+		if endsXA(code, i) {
+			return true
+		}
+	}
+	return false
+}
+
+func endsXA(code parse.Cursor, i int) bool {
+	return code[i].Word == "XA" && slices.Contains([]string{"PREPARE", "COMMIT", "ROLLBACK"}, code.At(i+1).Word)
 }
 
 // readsCallerCount describes a call of ROW_COUNT() or FOUND_ROWS() in the first statement of a

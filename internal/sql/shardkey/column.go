@@ -1,12 +1,12 @@
 package shardkey
 
 import (
-	"fmt"
 	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
@@ -119,7 +119,7 @@ func (c *column) refusal(v vindex.Value) error {
 	case c.Kind == value.KindJSON || c.Kind == value.KindGeometry || c.Kind == value.KindVector:
 		next = "use a column of another type for the vindex"
 	}
-	return errcode.New(errcode.KeyConversion, fmt.Sprintf("%.64q", v.Raw), c.name, c.SQL, next)
+	return errcode.New(errcode.KeyConversion, rowdata.Valuef("%.64q", v.Raw), c.name, c.SQL, next)
 }
 
 // isBinary reports whether strings of type t are equal only if their characters are, apart from

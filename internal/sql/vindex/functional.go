@@ -10,6 +10,8 @@ import (
 	"strconv"
 
 	"github.com/cespare/xxhash/v2"
+
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // base contains the fields common to all vindexes.
@@ -56,7 +58,8 @@ func (d des64) encrypt(n uint64, out []byte) {
 
 func (d des64) decrypt(id []byte) (uint64, error) {
 	if len(id) != idBytes {
-		return 0, fmt.Errorf("keyspace id %x has %d bytes, vindex type hash requires %d", id, len(id), idBytes)
+		return 0, rowdata.Errorf("keyspace id %s has %d bytes, vindex type hash requires %d",
+			rowdata.Valuef("%x", id), len(id), idBytes)
 	}
 	var out [idBytes]byte
 	d.block.Decrypt(out[:], id)

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // Lookup is a vindex whose mapping is stored in a table. The executor reads and writes that table.
@@ -165,8 +166,8 @@ func (t *LookupTable) DecodeID(v Value) ([]byte, error) {
 	if !ok {
 		signed, isSigned := asSigned(v.Raw)
 		if !isSigned {
-			return nil, fmt.Errorf("lookup table %s: column %s holds %.64q, want a 64-bit number",
-				t.Name, t.ToColumn, v.Raw)
+			return nil, rowdata.Errorf("lookup table %s: column %s holds %s, want a 64-bit number",
+				t.Name, t.ToColumn, rowdata.Valuef("%.64q", v.Raw))
 		}
 		n = uint64(signed)
 	}

@@ -2,11 +2,12 @@ package vindex
 
 import (
 	"bytes"
-	"fmt"
 	"unicode/utf8"
 
 	"golang.org/x/text/collate"
 	"golang.org/x/text/language"
+
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // folder computes the level 1 collation key that the unicode_loose vindexes hash. The key ignores
@@ -48,7 +49,8 @@ func newFolder() folder {
 // retain the key.
 func (f folder) appendKey(dst, text []byte, add func(dst, key []byte) []byte) ([]byte, error) {
 	if !utf8.Valid(text) {
-		return nil, fmt.Errorf("value %.64q is not valid UTF-8, which a unicode_loose vindex needs", text)
+		return nil, rowdata.Errorf("value %s is not valid UTF-8, which a unicode_loose vindex needs",
+			rowdata.Valuef("%.64q", text))
 	}
 	c := f.get()
 	dst = add(dst, f.keyOf(c, bytes.TrimRight(text, " ")))

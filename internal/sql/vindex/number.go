@@ -4,6 +4,8 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // asUint64 converts v to an unsigned number as Vitess does for its numeric vindexes. It accepts
@@ -73,13 +75,13 @@ func bytesOf(v Value) ([]byte, error) {
 	case HexLiteral:
 		b, err := decodeHex(v.Raw)
 		if err != nil {
-			return nil, fmt.Errorf("hexadecimal literal %q: %w", v.Raw, err)
+			return nil, rowdata.Errorf("hexadecimal literal %s: %w", rowdata.Valuef("%q", v.Raw), err)
 		}
 		return b, nil
 	case BitLiteral:
 		b, err := decodeBits(v.Raw)
 		if err != nil {
-			return nil, fmt.Errorf("bit literal %q: %w", v.Raw, err)
+			return nil, rowdata.Errorf("bit literal %s: %w", rowdata.Valuef("%q", v.Raw), err)
 		}
 		return b, nil
 	default:

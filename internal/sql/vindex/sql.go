@@ -5,10 +5,11 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // Format formats values for an error message, truncating long ones.
-func Format(values []Value) string {
+func Format(values []Value) rowdata.Text {
 	out := ""
 	for i, v := range values {
 		if i > 0 {
@@ -23,12 +24,30 @@ func Format(values []Value) string {
 			out += string(v.Raw[:min(len(v.Raw), 64)])
 		}
 	}
-	return out
+	return rowdata.Of(out)
 }
 
 // Bind replaces the question marks in sql with values. Every question mark in sql must be a
 // placeholder.
 func Bind(sql string, values []Value, noBackslashEscapes bool) []byte {
+	return bind(sql, values, func(dst []byte, v Value) []byte { return v.AppendSQL(dst, noBackslashEscapes) })
+}
+
+// BindHex is like Bind, but writes strings in hexadecimal, which every sql_mode and character set
+// reads alike. charset names the character set of the text values that are not marked as UTF-8.
+func BindHex(sql string, values []Value, charset string) []byte {
+	return bind(sql, values, func(dst []byte, v Value) []byte {
+		switch {
+		case v.Kind != Text:
+			return v.AppendSQL(dst, false)
+		case v.UTF8:
+			return fmt.Appendf(dst, "_utf8mb4 x'%x'", v.Raw)
+		}
+		return fmt.Appendf(dst, "_%s x'%x'", charset, v.Raw)
+	})
+}
+
+func bind(sql string, values []Value, appendValue func([]byte, Value) []byte) []byte {
 	out := make([]byte, 0, len(sql)+16*len(values))
 	for _, part := range strings.SplitAfter(sql, "?") {
 		if len(values) == 0 || !strings.HasSuffix(part, "?") {
@@ -36,7 +55,7 @@ func Bind(sql string, values []Value, noBackslashEscapes bool) []byte {
 			continue
 		}
 		out = append(out, part[:len(part)-1]...)
-		out = values[0].AppendSQL(out, noBackslashEscapes)
+		out = appendValue(out, values[0])
 		values = values[1:]
 	}
 	return out

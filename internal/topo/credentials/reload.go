@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // ReloadInterval is how often Watch reads the file.
@@ -61,6 +62,10 @@ func (l Login) Derive(user, label string) Login {
 		return out
 	}}}
 }
+
+// Sealer returns the sealer of row values. Its keys derive from the app password, because all roles
+// have it, and whoever has it can read all rows anyway.
+func (c Credentials) Sealer() rowdata.Sealer { return rowdata.Sealer{Passwords: c.App.Accepted} }
 
 func (c *Credentials) logins() [4]*Login { return [4]*Login{&c.App, &c.DBA, &c.Repl, &c.Stream} }
 

@@ -10,8 +10,10 @@ import (
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -77,6 +79,34 @@ func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
 			if !actor.Grants.Covers(a.Grants) {
 				return errcode.New(errcode.PrivilegeNeeded, "privileges of "+a.Name.String()+" and the CREATE USER")
 			}
+		}
+	}
+	return nil
+}
+
+// ApplyIn is Apply in a cluster with the given version. Before upgrade.ShardPrivilege is active,
+// SHARD_ADMIN cannot be named, and an account has it exactly if it has all other privileges. Its
+// record then means the same to release 0.3.
+func (e *Edit) ApplyIn(cluster fact.Fact[upgrade.Version], st *grant.Statement) error {
+	refusal := upgrade.ShardPrivilege.Require(cluster)
+	if refusal == nil {
+		return e.Apply(st)
+	}
+	if st.Privileges.Has(grant.ShardAdmin) && !st.Privileges.Has(grant.GlobalLevel) {
+		return refusal
+	}
+	if err := e.Apply(st); err != nil {
+		return err
+	}
+	changesGlobal := (st.Verb == grant.VerbGrant || st.Verb == grant.VerbRevoke) && st.Object == grant.Object{}
+	for _, t := range st.Targets {
+		a := e.Find(t.Name)
+		switch {
+		case a == nil || !changesGlobal:
+		case a.Grants.Global().Has(allOfRelease03):
+			a.Grants = a.Grants.With(grant.Object{}, grant.ShardAdmin)
+		default:
+			a.Grants = a.Grants.Without(grant.Object{}, grant.ShardAdmin)
 		}
 	}
 	return nil

@@ -4,6 +4,8 @@
 package users
 
 import (
+	"slices"
+
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 )
@@ -26,6 +28,23 @@ type Account struct {
 	MaxReplicaLagSeconds *uint32
 }
 
+// Release 0.3 has stored ALL PRIVILEGES ON *.* as the list allOfRelease03. That list therefore
+// implies SHARD_ADMIN, unless it also has noShardAdmin.
+const (
+	allOfRelease03 = grant.GlobalLevel &^ grant.ShardAdmin
+	noShardAdmin   = "NO SHARD_ADMIN"
+)
+
+func storedNames(p grant.Privilege) []string {
+	switch {
+	case !p.Has(allOfRelease03):
+		return p.Names()
+	case p.Has(grant.ShardAdmin):
+		return (p &^ grant.ShardAdmin).Names()
+	}
+	return append(p.Names(), noShardAdmin)
+}
+
 // Accounts decodes a user record. A nil record has no accounts. Privileges that this release does
 // not know grant nothing.
 func Accounts(rec *topov1.User) []Account {
@@ -39,6 +58,9 @@ func Accounts(rec *topov1.User) []Account {
 					(o.Keyspace != "" || o.Table == "") {
 					grants[o] |= p
 				}
+			}
+			if grants[o].Has(allOfRelease03) && !slices.Contains(g.GetPrivileges(), noShardAdmin) {
+				grants[o] |= grant.ShardAdmin
 			}
 		}
 		accounts = append(accounts, Account{
@@ -72,7 +94,7 @@ func Encode(rec *topov1.User, accounts []Account) {
 		}
 		for _, o := range a.Grants.Objects() {
 			out.Grants = append(out.Grants,
-				&topov1.Grant{Keyspace: &o.Keyspace, Table: &o.Table, Privileges: a.Grants[o].Names()})
+				&topov1.Grant{Keyspace: &o.Keyspace, Table: &o.Table, Privileges: storedNames(a.Grants[o])})
 		}
 		rec.Accounts = append(rec.Accounts, out)
 	}

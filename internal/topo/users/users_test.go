@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // run applies statements as a user, or without checks if the user is "".
@@ -136,4 +137,44 @@ func FuzzPasswordHash(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestShardAdmin(t *testing.T) {
+	name := grant.Name{User: "ann", Host: "%"}
+	e := &Edit{Accounts: map[string][]Account{"ann": {{Name: name}}}}
+	for _, step := range []struct {
+		cluster    string
+		verb       grant.Verb
+		privileges grant.Privilege
+		// stored is the name of SHARD_ADMIN in the record, which release 0.3 must never find.
+		stored       string
+		has, refused bool
+	}{
+		{"0.3", grant.VerbGrant, grant.ShardAdmin, "", false, true},
+		{"0.3", grant.VerbGrant, grant.GlobalLevel, "", true, false},
+		{"0.3", grant.VerbRevoke, grant.ShardAdmin, "", true, true},
+		{"0.3", grant.VerbRevoke, grant.Process, "", false, false},
+		{"0.3", grant.VerbGrant, grant.Process, "", true, false},
+		{"0.4", grant.VerbRevoke, grant.ShardAdmin, noShardAdmin, false, false},
+		{"0.4", grant.VerbGrant, grant.ShardAdmin, "", true, false},
+		{"0.4", grant.VerbRevoke, grant.Process, "SHARD_ADMIN", true, false},
+	} {
+		st := &grant.Statement{Verb: step.verb, Privileges: step.privileges, Targets: []grant.Target{{Name: name}}}
+		err := e.ApplyIn(upgrade.Parse(step.cluster), st)
+		rec := new(topov1.User)
+		Encode(rec, e.Accounts["ann"])
+		e.Accounts["ann"] = Accounts(rec)
+		stored := ""
+		for _, g := range rec.GetAccounts()[0].GetGrants() {
+			for _, p := range g.GetPrivileges() {
+				if strings.Contains(p, "SHARD") {
+					stored = p
+				}
+			}
+		}
+		has := e.Find(name).Grants.Global().Has(grant.ShardAdmin)
+		if has != step.has || stored != step.stored || errcode.Has(err, errcode.NotFinalized) != step.refused {
+			t.Errorf("%+v: has it: %t, stored as %q, error %v", step, has, stored, err)
+		}
+	}
 }

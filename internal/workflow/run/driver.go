@@ -299,6 +299,8 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 		return d.failpoint.hit(Point{At: Inside, Name: name, Step: step.Name, Rollback: run.Rollback})
 	}
 	at := d.entry // d.entry may change concurrently; write retries on conflict
+	work.sealer = d.r.cfg.Sealer
+	work.sealsCheckpoints = d.r.cfg.SealsCheckpoints
 	work.save = func(ctx context.Context, facts workflow.Facts) error {
 		_, err := d.locks.write(ctx, at, workflow.Checkpoint{Run: run, Facts: facts})
 		return err
@@ -427,7 +429,7 @@ func (d *driver) attempt(ctx, locked context.Context, step Step, run workflow.Ru
 	if latency := d.r.cfg.Topo.Latency(); latency > 0 && ctx.Err() != nil {
 		err = fmt.Errorf("%w (requests to etcd take up to %s)", err, latency.Round(time.Millisecond))
 	}
-	out.Err = err.Error()
+	out.Err = d.r.cfg.Sealer.Seal(err)
 	out.Detail = apierr.Detail(err)
 	out.Class = classOf(err)
 	// The step may have taken effect although it failed. Its own context may have expired, so the

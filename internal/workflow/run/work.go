@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 )
@@ -30,6 +31,9 @@ type Work struct {
 	save      func(ctx context.Context, facts workflow.Facts) error
 	// progress is nil if the step has no ProgressTimeout.
 	progress func()
+	// See Config for these.
+	sealer           rowdata.Sealer
+	sealsCheckpoints func() bool
 
 	mu       sync.Mutex
 	facts    workflow.Facts // the record's facts merged with set
@@ -56,6 +60,25 @@ func (w *Work) Attempt() int {
 	}
 	return 1 // a dry run
 }
+
+// Seal returns text in the form for a fact or a result, with its row values encrypted.
+func (w *Work) Seal(text rowdata.Text) string { return text.Quote(w.sealer.Style) }
+
+// SealCheckpoint returns the form for a fact of a checkpoint that contains row values. It adds only
+// ASCII.
+func (w *Work) SealCheckpoint(data []byte) []byte {
+	if w.sealsCheckpoints == nil || !w.sealsCheckpoints() {
+		return data
+	}
+	if sealed, ok := w.sealer.SealData(data); ok {
+		return sealed
+	}
+	return data
+}
+
+// OpenCheckpoint is the inverse of SealCheckpoint. It returns false if the passwords have been
+// rotated since, and the step must then repeat that work.
+func (w *Work) OpenCheckpoint(data []byte) ([]byte, bool) { return w.sealer.OpenData(data) }
 
 // Spec unmarshals the workflow's spec into m.
 func (w *Work) Spec(m proto.Message) error {

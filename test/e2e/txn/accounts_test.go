@@ -136,14 +136,14 @@ func (c *accountsCluster) waitLogin(as credentials.Login) {
 }
 
 func (c *accountsCluster) ownPassword() {
-	c.as("root", "", "CREATE USER writer", "GRANT ALL ON bank.* TO writer")
+	c.as("root", "", "CREATE USER writer", "GRANT ALL ON bank.* TO writer", "GRANT SHARD_ADMIN ON *.* TO writer")
 	c.as("writer", "bank:-80@replica", "SELECT 1 + 1")
 	c.as("writer", "bank:-80", "CREATE PROCEDURE dyn(q TEXT) BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END")
 	for _, s := range []string{"ALTER USER USER() IDENTIFIED BY 'mine'", "SET PASSWORD = PASSWORD('mine')"} {
 		_, err := c.query(c.Gateway, credentials.Login{User: "writer"}, "bank:-80", `CALL dyn("`+s+`")`)
 		c.t.Log(s, err)
 	}
-	name := privilege.ForUser(grant.Name{User: "writer", Host: "%"}, nil, "bank", nil).Name
+	name := privilege.AccountName(grant.Name{User: "writer", Host: "%"}, "bank")
 	if _, err := c.query(c.primary(), credentials.Login{User: name, Password: "mine"}, ""); !errno.IsLoginDenied(err) {
 		c.t.Errorf("login with the user's own password: %v", err)
 	}
@@ -157,15 +157,13 @@ func (c *accountsCluster) ownPassword() {
 	}
 }
 
+// preparedXA checks that the transaction of a possible direct client is reported, and that the
+// agent rolls it back once there can be no such client.
 func (c *accountsCluster) preparedXA() {
-	c.as("writer", "bank:-80", "CREATE TABLE x (id INT PRIMARY KEY)", "CREATE PROCEDURE x1() XA START 'x'",
-		"CREATE PROCEDURE x2() XA END 'x'", "CREATE PROCEDURE x3() XA PREPARE 'x'",
-		"CREATE PROCEDURE x() BEGIN CALL x1(); INSERT INTO x VALUES (1); CALL x2(); CALL x3(); END", "CALL x()")
+	c.admin("CREATE USER direct", "CREATE TABLE x (id INT PRIMARY KEY)",
+		"XA START 'x'", "INSERT INTO x VALUES (1)", "XA END 'x'", "XA PREPARE 'x'")
 	c.waitDoctor("prepared_xa", true)
-	c.WaitFor("the rollback", func() error { // MariaDB refuses it until the user's connection has ended
-		_, err := c.query(c.primary(), c.credentials().DBA, "", "XA ROLLBACK 'x'")
-		return err
-	})
+	c.admin("DROP USER direct")
 	c.waitDoctor("prepared_xa", false)
 }
 
@@ -188,7 +186,7 @@ func (c *accountsCluster) definers() {
 	c.as("writer", "bank:-80", "CREATE TRIGGER two BEFORE INSERT ON n FOR EACH ROW SET NEW.v = CONCAT(NEW.v, 2)",
 		"DROP FUNCTION tax", "CREATE FUNCTION tax() RETURNS INT DETERMINISTIC SQL SECURITY INVOKER "+
 			"RETURN (SELECT COUNT(*) FROM mysql.db)", "SELECT * FROM old")
-	c.as("root", "", "CREATE USER leaver", "GRANT ALL ON bank.* TO leaver")
+	c.as("root", "", "CREATE USER leaver", "GRANT ALL ON bank.* TO leaver", "GRANT SHARD_ADMIN ON *.* TO leaver")
 	c.as("leaver", "bank:-80", "CREATE VIEW orphan AS SELECT v FROM n")
 	c.as("root", "", "DROP USER leaver")
 	c.waitDoctor("(?s)foreign_definer.*VIEW orphan", true)

@@ -65,3 +65,34 @@ func (fx *fixture) waitForError(want string, args ...string) {
 		return nil
 	})
 }
+
+// createClerk creates a user with a grant on one table. The server account of such a user has other
+// grants, and so another password, once upgrade.GuardedLookups is active.
+func (fx *fixture) createClerk() {
+	fx.t.Helper()
+	fx.Pelorus("schema", "apply", keyspace, "--sql", "CREATE TABLE forms (id INT PRIMARY KEY)")
+	fx.Pelorus("user", "set", "clerk", "--no-password", "--no-grants")
+	fx.Pelorus("user", "grant", "clerk", "select", keyspace+".forms")
+}
+
+// wantClerkServed checks that the user can read through every gateway, and whether
+// upgrade.ShardPrivilege is enforced.
+func (fx *fixture) wantClerkServed(maySelectShard bool) {
+	fx.t.Helper()
+	for _, g := range fx.gateways {
+		port := fx.process(g.name).Port
+		whole := fx.open(port, "clerk", "", keyspace)
+		shard := fx.open(port, "clerk", "", keyspace+":"+fx.shard().GetShard().GetName())
+		fx.WaitFor(g.name+" to serve the user", func() error {
+			if _, err := whole.Exec("SELECT * FROM forms"); err != nil {
+				return err
+			}
+			if _, err := shard.Exec("SELECT * FROM forms"); (err == nil) != maySelectShard {
+				return fmt.Errorf("selecting a shard: %v", err)
+			}
+			return nil
+		})
+		whole.Close()
+		shard.Close()
+	}
+}

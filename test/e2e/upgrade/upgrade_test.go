@@ -45,6 +45,9 @@ func TestUpgrade(t *testing.T) {
 			fx.wantUndisturbed(before)
 			fx.wantFinalizeRefused("agent "+fx.tablets[0]+" runs", "agent "+fx.tablets[1]+" runs")
 			fx.wantFeedRoleRefused()
+			fx.createClerk()
+			fx.wantClerkServed(true)
+			fx.wantRefused(errcode.NotFinalized, "user", "grant", "clerk", "shard_admin", "*.*")
 
 			// Each role can go back. The first control node, which answers, is then old itself.
 			fx.roll(versionMix{[2]binaryVersion{o, n}, o, [3]binaryVersion{o, o, o}})
@@ -69,6 +72,7 @@ func TestUpgrade(t *testing.T) {
 			}
 			fx.waitForOutput("FinalizeUpgrade", "audit", "list", "--json")
 			fx.wantFeedRole()
+			fx.wantClerkServed(false)
 
 			server := fx.Running()["mysqld-"+fx.tablets[1]]
 			fx.load.SwitchDB(fx.gateways[0].db)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -107,8 +107,8 @@ func (f *filler) groupByShard(rows []ownerRow) [][]entry {
 func (f *filler) fillRange(ctx context.Context, r move.Range, rows []ownerRow) error {
 	for attempt := 0; len(rows) > 0; attempt++ {
 		if attempt == maxRereads {
-			return fmt.Errorf("cannot lock a row of %s, last seen at (%s): its primary key changed before each of %d "+
-				"attempts; stop the statements that change it", f.owner, rows[0].key, maxRereads)
+			return rowdata.Errorf("cannot lock a row of %s, last seen at (%s): its primary key changed before each "+
+				"of %d attempts; stop the statements that change it", f.owner, rows[0].key.Printable(), maxRereads)
 		}
 		missing := make(map[entry]bool, len(rows))
 		for _, row := range rows {
@@ -152,9 +152,9 @@ func (f *filler) fillRows(ctx context.Context, rows []ownerRow) ([]ownerRow, err
 			return append(filled, more...), err
 		case attempt == maxLockAttempts:
 			return nil,
-				fmt.Errorf(
+				rowdata.Errorf(
 					"row (%s) of %s or its lookup row is still locked; end the transaction that holds the lock: %w",
-					rows[0].key, f.owner, err)
+					rows[0].key.Printable(), f.owner, err)
 		}
 		if err := retry.Sleep(ctx, lockRetryDelay); err != nil {
 			return nil, err

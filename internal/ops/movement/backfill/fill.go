@@ -181,8 +181,11 @@ func (f *filler) checkPrimary(ctx context.Context, s *server) error {
 func (f *filler) run(ctx context.Context, p *movement.Primary) (err error) {
 	var cp checkpoint
 	if text, ok := f.work.Facts().Text(factCheckpoint + p.Shard.GetName()); ok {
-		if err := json.Unmarshal([]byte(text), &cp); err != nil {
-			return run.Permanent(fmt.Errorf("parse checkpoint: %w", err))
+		// After a password rotation the shard is scanned again, which adds no lookup row twice.
+		if data, opened := f.work.OpenCheckpoint([]byte(text)); opened {
+			if err := json.Unmarshal(data, &cp); err != nil {
+				return run.Permanent(fmt.Errorf("parse checkpoint: %w", err))
+			}
 		}
 	}
 	if cp.Done {
@@ -293,6 +296,7 @@ func (f *filler) saveCheckpoint(ctx context.Context, shard string, cp checkpoint
 	if err != nil {
 		return err
 	}
+	text = f.work.SealCheckpoint(text)
 	if err := errors.Join(f.work.Set(factCheckpoint+shard, workflow.Text(string(text))),
 		f.work.Set(FactRows, workflow.Number(f.rows))); err != nil {
 		return err

@@ -14,6 +14,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -48,7 +49,7 @@ type finding struct{ table, row, tablet string }
 const separator = "\t"
 
 func (f finding) String() string {
-	return f.table + separator + prose.Clip(f.row, 200) + separator + f.tablet
+	return f.table + separator + f.row + separator + f.tablet
 }
 
 // factStore is the part of run.Work that a checkpoint needs.
@@ -57,6 +58,9 @@ type factStore interface {
 	Set(name string, v *workflowv1.Value) error
 	Save(ctx context.Context) error
 	Explain(e *workflowv1.Evidence)
+	Seal(text rowdata.Text) string
+	SealCheckpoint(data []byte) []byte
+	OpenCheckpoint(data []byte) ([]byte, bool)
 }
 
 // checkpoint is the progress of a verification, as stored in the workflow. The work is divided into
@@ -137,8 +141,11 @@ func loadCheckpoint(w factStore) *checkpoint {
 	if before, ok := f.Data(factBefore); ok {
 		_ = json.Unmarshal(before, &c.beforeShard) // written by this package
 	}
-	if cursor, ok := f.Data(factCursor); ok && json.Unmarshal(cursor, &c.cursor) != nil {
-		c.cursor = unitCursor{} // restart the shard
+	if sealed, ok := f.Data(factCursor); ok {
+		cursor, opened := w.OpenCheckpoint(sealed)
+		if !opened || json.Unmarshal(cursor, &c.cursor) != nil {
+			c.cursor = unitCursor{} // restart the shard
+		}
 	}
 	c.rows, _ = f.Number(FactRows)
 	c.wrong, _ = f.Number(FactWrong)
@@ -204,6 +211,7 @@ func (c *checkpoint) setFacts() error {
 	if err != nil {
 		return err
 	}
+	cursor = c.work.SealCheckpoint(cursor)
 	for name, v := range map[string]*workflowv1.Value{
 		factPrimary: workflow.Text(c.primary), factBefore: workflow.Data(before),
 		FactSkipped: workflow.Number(int64(len(c.skipped))),

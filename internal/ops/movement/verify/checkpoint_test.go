@@ -8,6 +8,7 @@ import (
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -126,3 +127,7 @@ func TestResult(t *testing.T) {
 		t.Errorf("%v", e)
 	}
 }
+
+func (fakeStore) Seal(text rowdata.Text) string             { return text.String() }
+func (fakeStore) SealCheckpoint(data []byte) []byte         { return data }
+func (fakeStore) OpenCheckpoint(data []byte) ([]byte, bool) { return data, true }

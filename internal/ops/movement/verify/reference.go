@@ -55,8 +55,8 @@ func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *m
 		err = pair.Compare(ctx, originals[0], after, func(progress diff.Progress) error {
 			var wrong []finding
 			for _, d := range progress.Differences {
-				wrong = append(wrong,
-					finding{v.path() + " " + t.Name, describe(d) + ", compared with " + p.Path(), v.shard.GetPrimary()})
+				row := v.checkpoint.describe(d) + ", compared with " + p.Path()
+				wrong = append(wrong, finding{v.path() + " " + t.Name, row, v.shard.GetPrimary()})
 			}
 			return v.record(ctx, t, progress, wrong)
 		})
@@ -68,11 +68,11 @@ func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *m
 	return err
 }
 
-func describe(d diff.Difference) string {
+func (c *checkpoint) describe(d diff.Difference) string {
 	if d.Row == nil {
 		return "the table is " + string(d.Kind)
 	}
-	return "(" + d.Row.Printable() + ") is " + string(d.Kind)
+	return "(" + c.work.Seal(d.Row.Printable()) + ") is " + string(d.Kind)
 }
 
 // checkEmpty reports the rows of a table that is pinned to another shard, as one finding.

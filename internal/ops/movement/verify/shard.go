@@ -136,7 +136,7 @@ func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error
 			var wrong []finding
 			for _, d := range p.Differences {
 				v.markDiverged(ctx, t, d.Table.Name)
-				wrong = append(wrong, finding{v.path() + " " + d.Table.Name, describe(d), t.GetAlias()})
+				wrong = append(wrong, finding{v.path() + " " + d.Table.Name, v.checkpoint.describe(d), t.GetAlias()})
 			}
 			return v.record(ctx, table, p, wrong)
 		})
@@ -226,9 +226,8 @@ func (v *shardCheck) findMisplaced(
 		scan.Observe(c, chunk.Result{Rows: int(n)})
 		var found []finding
 		for _, at := range wrong {
-			found = append(found, finding{
-				v.path() + " " + t.Name, fmt.Sprintf("(%s) belongs on another shard", at.Printable()), alias,
-			})
+			row := "(" + v.checkpoint.work.Seal(at.Printable()) + ") belongs on another shard"
+			found = append(found, finding{v.path() + " " + t.Name, row, alias})
 		}
 		if err := v.record(ctx, t, diff.Progress{LastKey: c.Upto, Rows: n}, found); err != nil {
 			return err

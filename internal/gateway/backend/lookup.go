@@ -1,0 +1,22 @@
+package backend
+
+import (
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/redo"
+)
+
+// textFor returns the text that runs q on c. A statement on a lookup table goes through a
+// procedure if the connection's account lacks the privileges for it. The connection decides, not
+// the session, because the grants can change while a query waits for one.
+func (b *Backend) textFor(c *pool.Conn, q exec.Query) []byte {
+	if !needsProcedure(c, q) {
+		return q.SQL
+	}
+	sql := q.Lookup.Portable(c.Pool().Database(), b.Settings.Charset())
+	return redo.CallStatement(c.Pool().RecordKey(), c.ConnectionID(), sql, q.Write || q.Lock)
+}
+
+func needsProcedure(c *pool.Conn, q exec.Query) bool {
+	return q.Lookup != nil && c.Identity() != nil && c.Identity().Guarded.Has(q.Lookup.Table.Name)
+}

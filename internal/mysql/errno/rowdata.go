@@ -1,0 +1,80 @@
+package errno
+
+// MayQuoteRows reports whether the message of a server's error may contain values of rows, or the
+// text of a statement, which has such values as literals. That is assumed for every number that is
+// not listed here. The messages of the listed ones have only names, limits and addresses.
+func MayQuoteRows(number uint32) bool {
+	const firstClientError, lastClientError = 2000, 2999
+	if number >= firstClientError && number <= lastClientError {
+		return false
+	}
+	switch number {
+	case 0:
+		return false
+
+	// Connections and accounts.
+	case TooManyConnections, BadHandshake, DatabaseAccessDenied, AccessDenied, UnknownCommand, ServerShutdown,
+		NoSuchThread, KillDenied, HostBlocked, HostNotAllowed, NoSuchAccount, NoSuchGrant, TableAccessDenied,
+		ColumnAccessDenied, IllegalGrant, NoSuchTableGrant, CommandNotAllowed, PacketTooLarge, PacketsOutOfOrder,
+		NetReadFailed, NetReadTimeout, NetWriteFailed, NetWriteTimeout, TooManyUserConnections, UserLimitReached,
+		PrivilegeNeeded, AuthModeUnsupported, OldPasswordFormat, ExplainDenied, RoutineAccessDenied,
+		AccountOperation, GrantCreatesUser, PluginNotLoaded, AccessDeniedNoPassword, MustChangePassword,
+		MalformedPacket, PasswordExpired, OfflineMode, AccountLocked, TLSRequired, ServerUnavailable, SessionKilled,
+		AccountBlocked, IdleTimeout, MariaDBConnectionKilled, MariaDBAccountBlocked, MariaDBAccountLocked,
+		1819: // ER_NOT_VALID_PASSWORD
+		return false
+
+	// Locks, transactions and the server's state.
+	case RecordChanged, WriteFailed, EngineError, OutOfResources, CommitFailed, UnknownVariable,
+		TransactionCacheFull, LockWaitTimeout, LockTableFull, WrongArguments, Deadlock, WrongUsage,
+		WrongVariableValue, WrongVariableType, NotSupportedYet, OptionPrevents, Interrupted, UnknownXID,
+		XAWrongState, XAFailed, XARolledBack, TableDefinitionChanged, TooManyStatements, AutoIncReadFailed,
+		TransactionInProgress, NeedReprepare, ReadOnlyTransaction, ReadOnlyMode, QueryTimeout, UserLockDeadlock,
+		LockNoWait, FunctionExists, CannotOpenLibrary, CannotRemoveDatabase,
+		3,    // EE_WRITE
+		1021, // ER_DISK_FULL
+		1099, // ER_TABLE_NOT_LOCKED_FOR_WRITE
+		1100, // ER_TABLE_NOT_LOCKED
+		1114, // ER_RECORD_FILE_FULL
+		1192, // ER_LOCK_OR_ACTIVE_TRANSACTION
+		1969, // MariaDB's ER_STATEMENT_TIMEOUT
+		3675: // ER_NO_MORE_FILE_SPACE
+		return false
+
+	// Replication and cloning.
+	case KeyNotFound, BinlogReadFailed, ReplicaFatal, BinlogImpossible, ReplicaNotConfigured, GTIDNextConsumed,
+		ConnectionMetadata, ApplierMetadata, ReplicaBinlogReadFailed, ReplicaFatalLogged, MariaDBGTIDOutOfOrder,
+		1198, 1200, 1201, // ER_SLAVE_MUST_STOP, ER_BAD_SLAVE, ER_MASTER_INFO
+		1590, 1594, 1595, // ER_SLAVE_INCIDENT, ER_SLAVE_RELAY_LOG_READ_FAILURE and ..._WRITE_FAILURE
+		1677, 13146, // ER_SLAVE_CONVERSION_FAILED, which names types, and its number in MySQL 8
+		1772, 1840, 3546, // a malformed GTID set, and two refusals to set gtid_purged
+		3021, 3081, // a replication thread must be stopped first
+		3707, 3862, 3863, 3864, 3869, 3870: // the restart after CLONE, and errors of CLONE
+		return false
+
+	// Objects and their definitions.
+	case DatabaseExists, DropMissingDatabase, NoDatabaseSelected, NoSuchDatabase, TableExists, DropMissingTable,
+		AmbiguousName, BadField, DuplicateColumn, DuplicateIndex, EmptyQuery, InvalidDefault, MultiplePrimaryKeys,
+		NoSuchKeyColumn, ColumnTooLong, DropMissingColumnOrKey, TargetTableRead, UnknownCharset, RowTooLarge,
+		ValueCount, NoSuchTable, NoSuchIndex, NoFulltextIndex, FulltextUnsupported, CollationMismatch,
+		MixOfTwoCollations, MixOfThreeCollations, MixOfCollations, UnknownCollation, DeprecatedSyntax,
+		DeprecatedFeature, NotPreparable, RoutineExists, NoSuchRoutine, ViewColumnCount, InvalidView, TriggerExists,
+		NoSuchTrigger, NotInsertable, PartitionNeedsValues, RangeNotIncreasing, DropMissingPartition,
+		DropLastPartition, DuplicatePartition, EventExists, NoSuchEvent, UnknownPartition, NotPartitioned,
+		OnlineLogTooBig, DuplicateConstraint, AlterNotSupported, GeneratedValue,
+		1005, 1025, // ER_CANT_CREATE_TABLE, ER_ERROR_ON_RENAME
+		1059, 1063, 1071, 1075, 1089, 1090, 1101, 1170, 1171, // a name, a column or a key is not valid
+		1215, 1553, 1822, 1824, 1828, 1829, 1832, 1833, 3730, 3780, // a foreign key forbids the change
+		1347, 1419, 1449, // ER_WRONG_OBJECT, ER_BINLOG_CREATE_ROUTINE_NEED_SUPER, ER_NO_SUCH_USER
+		1503, 1831, 1845: // a key lacks a partitioning column or is redundant; ALGORITHM is refused
+		return false
+
+	// A row is rejected, but the message names only the column or the constraint.
+	case AutoIncOutOfRange, BadNull, SubqueryRows, ColumnOutOfRange, DataTruncated, NoDefault, DivisionByZero,
+		RowIsReferenced, NoParentRow, NoPartitionForRow, CheckViolated, MariaDBCheckViolated,
+		1138, // ER_INVALID_USE_OF_NULL
+		1406: // ER_DATA_TOO_LONG
+		return false
+	}
+	return true
+}
