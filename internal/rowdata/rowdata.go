@@ -55,6 +55,17 @@ func Sprintf(format string, args ...any) Text {
 	return Text{func(style Style) string { return fmt.Sprintf(format, Styled(args, style)...) }}
 }
 
+// Statement returns the first n bytes of a statement that writes rows. All from the first character
+// that may begin a literal counts as a value, which leaves the verb and usually the table.
+func Statement(sql string, n int) Text {
+	sql = strings.ToValidUTF8(sql[:min(len(sql), n)], "?")
+	end := strings.IndexAny(sql, `'"(=0123456789`)
+	if end < 0 {
+		return Sprintf("%s", sql)
+	}
+	return Sprintf("%s%s", sql[:end], Of(sql[end:]))
+}
+
 // Message returns the text of err with the values of all its causes. Use it to quote an error
 // without wrapping it.
 func Message(err error) Text {

@@ -29,6 +29,7 @@ func TestReaders(t *testing.T) {
 		"without a key":     {Sealer{}.Seal(err), hidden},
 		"empty password":    {sealer("").Seal(err), hidden},
 		"cut off":           {sealer("old").Open(sealed[:40]), "copy: row (<hidden>"},
+		"statement":         {Statement("INSERT INTO t VALUES (1, 'a')", 60).String(), "INSERT INTO t VALUES <hidden>"},
 		"sealed again":      {sealer("old").Seal(err), sealed},
 		"other format verb": {fmt.Sprintf("%q %v %+v", Of("a"), Of("a"), Of("a")), `"<hidden>" <hidden> <hidden>`},
 	} {

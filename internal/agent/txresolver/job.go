@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -385,12 +384,7 @@ func classifyReplayError(sql string, err error) error {
 // abbreviate shortens a statement for logs and errors.
 func abbreviate(sql string) rowdata.Text {
 	const shown = 60
-	// Only the verb and the table are certain to precede the first literal.
-	end := strings.IndexAny(sql, "'\"(=0123456789")
-	if end < 0 || end >= shown {
-		return rowdata.Sprintf("%s", sql[:min(len(sql), shown)])
-	}
-	return rowdata.Sprintf("%s%s", sql[:end], rowdata.Of(sql[end:min(len(sql), shown)]))
+	return rowdata.Statement(sql, shown)
 }
 
 // waitForDecision retries until the coordinator returns a decision.

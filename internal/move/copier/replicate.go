@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -259,7 +260,8 @@ func (c *copier) checkStatement(q tailer.Statement) error {
 		}
 		inDatabase := q.Database == t.Database || move.Mentions(text, t.Database)
 		if inDatabase && move.Mentions(text, t.Name) {
-			return fmt.Errorf("%w: %.200s", ErrAltered, text)
+			// It may be a write in statement format.
+			return rowdata.Errorf("%w: %s", ErrAltered, rowdata.Statement(text, 200))
 		}
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -172,7 +173,9 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
 	}
 	stmt, _ := parse.Parse([]byte(q.Text), q.Mode())
 	switch x, _ := stmt.(*parse.DDLStmt); {
-	case x == nil || len(x.Tables) != 1:
+	case x == nil: // such as a write in statement format
+		return rowdata.Errorf("%w: %s", ErrAltered, rowdata.Statement(q.Text, 200))
+	case len(x.Tables) != 1:
 	// In standby the helper table has no rows.
 	case x.Verb == "TRUNCATE" && s.progress.Phase == Standby:
 		return nil

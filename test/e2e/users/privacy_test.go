@@ -24,15 +24,17 @@ import (
 const canary = "canary4111"
 
 const privacySchema = `
-CREATE TABLE cust (id INT PRIMARY KEY, email VARCHAR(80), phone VARCHAR(20), born DATE, score FLOAT) CHARSET utf8mb4;
+CREATE TABLE cust (id INT PRIMARY KEY, email VARCHAR(80), phone VARCHAR(20), born DATE) CHARSET utf8mb4;
 CREATE TABLE by_email (email VARCHAR(80) PRIMARY KEY, keyspace_id VARBINARY(16)) CHARSET utf8mb4;
 CREATE TABLE sec (id VARBINARY(40) PRIMARY KEY, card VARCHAR(40));
 CREATE TABLE plain (id INT PRIMARY KEY, v INT);`
 
-const privacyVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}, "text": {"type": "unicode_loose_xxhash"},
+const privacyVSchema = `{"sharded": true, "vindexes": {
+	"hash": {"type": "xxhash"}, "text": {"type": "unicode_loose_xxhash"},
 	"email": {"type": "consistent_lookup_unique", "owner": "cust",
 		"params": {"table": "commerce.by_email", "from": "email", "to": "keyspace_id"}},
-	"phone": {"type": "lookup", "owner": "cust", "params": {"table": "idx.by_phone", "from": "phone", "to": "keyspace_id"}}
+	"phone": {"type": "lookup", "owner": "cust",
+		"params": {"table": "idx.by_phone", "from": "phone", "to": "keyspace_id"}}
 }, "tables": {
 	"cust": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "email", "name": "email"},
 		{"column": "phone", "name": "phone"}]},
