@@ -136,7 +136,9 @@ func reshard(f *fixture) {
 // audit compares the ledger with what clients were told, and the replicas with their primaries.
 func audit(f *fixture) {
 	f.load.Stop()
-	f.load.Audit(f.t, f.Cluster)
+	// Audit would ask the shards from before the reshard for unresolved transactions.
+	now := time.Now()
+	f.load.AuditRestored(f.t, f.Cluster, bank.Keyspace, now, now)
 	f.run("verify --wait " + bank.Keyspace)
 	if out, _ := f.Try("doctor"); strings.Contains(out, "not tested") { // other findings set the exit status
 		f.t.Errorf("doctor warns about a tested version:\n%s", out)
