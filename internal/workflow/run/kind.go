@@ -72,7 +72,7 @@ type Step struct {
 	// Timeout limits one attempt. Zero adds no limit. Both timeouts grow while etcd is slow.
 	Timeout time.Duration
 	// ProgressTimeout fails an attempt that does not call Work.Progress for this long. It doubles
-	// after each failure, unless the step is urgent. Zero adds no limit.
+	// after each failure, but only twice if the step is urgent. Zero adds no limit.
 	ProgressTimeout time.Duration
 	// OutlastsDeadline marks a step whose duration depends on the amount of data, and that fails by
 	// itself when it stops making progress. The operation's deadline does not interrupt it, and

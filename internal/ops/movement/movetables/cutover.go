@@ -309,7 +309,7 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 			}
 			// The replay of a cross-shard commit bypasses the block, so it must precede the final
 			// position.
-			if err := applier.WaitForCrossShardCommits(ctx, conn, crossShardCommitTimeout); err != nil {
+			if err := applier.WaitForCrossShardCommits(ctx, conn, w.Stretch(crossShardCommitTimeout)); err != nil {
 				return err
 			}
 			position, err := tailer.Position(ctx, conn)

@@ -43,35 +43,46 @@ func (j *job) pauseCrossShardCommits(ctx context.Context, w *run.Work, m *reshar
 	// Pause one shard at a time. Otherwise a transaction could wait behind the trigger DDL on one
 	// shard while it blocks that DDL on another.
 	for i := range m.GetSources() {
-		if err := j.Each(ctx, w, m.GetSources()[i:i+1], "pause cross-shard commits", j.pauseRedoInserts); err != nil {
+		err := j.Each(ctx, w, m.GetSources()[i:i+1], "pause cross-shard commits",
+			func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
+				return j.pauseRedoInserts(ctx, w, p, conn)
+			})
+		if err != nil {
 			return err
 		}
 	}
-	return j.waitForCommits(ctx, w, m, pausedCommitTimeout)
+	return j.waitForCommits(ctx, w, m, w.Stretch(pausedCommitTimeout))
 }
 
 // pauseRedoInserts blocks new redo records on a server. A read-only server needs no block.
-func (j *job) pauseRedoInserts(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
+func (j *job) pauseRedoInserts(ctx context.Context, w *run.Work, p *movement.Primary, conn *client.Conn) error {
 	_, st, err := movement.ServerState(ctx, conn)
 	if err != nil || st.ReadOnly != nil && *st.ReadOnly {
 		return err
 	}
+	pause := w.Stretch(commitPauseDuration) + time.Duration(len(j.Locks()))*movement.PerShardTimeout
 	// The trigger compares the deadline with the server's clock, so that clock must supply it.
-	_, rows, err := conn.QueryAll(ctx, fmt.Sprintf("SELECT UTC_TIMESTAMP() + INTERVAL %d SECOND",
-		int((commitPauseDuration+time.Duration(len(j.Locks()))*movement.PerShardTimeout).Seconds())))
+	_, rows, err := conn.QueryAll(ctx, fmt.Sprintf("SELECT UTC_TIMESTAMP() + INTERVAL %d SECOND", int(pause.Seconds())))
 	if err != nil {
 		return err
 	}
-	return j.execAsAdmin(ctx, p, move.ResumeInsertsSQL(flavor.Sidecar, redo.Table),
+	return j.execAsAdmin(ctx, w, p, move.ResumeInsertsSQL(flavor.Sidecar, redo.Table),
 		move.PauseInsertsSQL(flavor.Sidecar, redo.Table, rows[0][0].String()))
 }
 
 // execAsAdmin runs statements that the stream account is not allowed to run.
-func (j *job) execAsAdmin(ctx context.Context, p *movement.Primary, statements ...string) error {
-	ctx, cancel := context.WithTimeout(ctx, triggerLockTimeout)
-	defer cancel()
+func (j *job) execAsAdmin(ctx context.Context, w *run.Work, p *movement.Primary, statements ...string) error {
 	for _, sql := range statements {
-		if _, err := j.AdminQuery(ctx, p, sql); err != nil {
+		timeout := w.Stretch(triggerLockTimeout)
+		limited, cancel := context.WithTimeout(ctx, timeout)
+		_, err := j.AdminQuery(limited, p, sql)
+		timedOut := limited.Err() != nil
+		cancel()
+		if err != nil && timedOut {
+			return fmt.Errorf("change the trigger that pauses cross-shard commits: no answer within %s: %w",
+				timeout, err)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -82,7 +93,7 @@ func (j *job) execAsAdmin(ctx context.Context, p *movement.Primary, statements .
 func (j *job) resumeCrossShardCommits(ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd) error {
 	return j.Each(ctx, w, shards, "resume cross-shard commits",
 		func(ctx context.Context, _ int, p *movement.Primary, _ *client.Conn) error {
-			return j.execAsAdmin(ctx, p, move.ResumeInsertsSQL(flavor.Sidecar, redo.Table))
+			return j.execAsAdmin(ctx, w, p, move.ResumeInsertsSQL(flavor.Sidecar, redo.Table))
 		})
 }
 

@@ -103,12 +103,12 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 			if err != nil {
 				return err
 			}
-			ctx, cancel := context.WithTimeout(ctx, drainTimeout+agentCallTimeout)
+			ctx, cancel := j.Topo.WithTimeout(ctx, w.Stretch(drainTimeout+agentCallTimeout), 1)
 			defer cancel()
 			resp, err := j.Agents.Agent(p.Tablet).Demote(ctx,
 				connect.NewRequest(&tabletv1.DemoteRequest{Term: p.Shard.Term, Drain: durationpb.New(drainTimeout)}))
 			if err != nil {
-				return err
+				return fmt.Errorf("make the primary %s read-only: %w", p.Tablet.GetAlias(), err)
 			}
 			if resp.Msg.Position == nil {
 				return errors.New("the agent did not report a final position")
