@@ -113,7 +113,7 @@ func runAll(t *testing.T, c *cluster.Cluster) {
 	})
 	run("backup and reparents", func(c *cluster.Cluster) {
 		await(c, "backup", "create", "ha")
-		c.PelorusWithin(longWait, "reparent", "planned", "ha/-", "--timeout=5m")
+		c.PelorusWithin(longWait, "reparent", "planned", "ha/-")
 		awaitWrite(c, "ha", "ha0", "(id) VALUES (7)")
 		killPrimary(c, "ha")
 		awaitWrite(c, "ha", "ha0", "(id) VALUES (7)")
