@@ -231,7 +231,8 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 	if err != nil {
 		return fmt.Errorf("%w; end that transaction, or run `pelorus migration cutover %s --force`", err, j.ID)
 	}
-	if err := eachPending(func(s *server) error { return s.Drain(ctx, j.Topo.Allow(drainTimeout, 2)) }); err != nil {
+	drainLimit := j.Topo.Allow(w.Stretch(drainTimeout), 2)
+	if err := eachPending(func(s *server) error { return s.Drain(ctx, drainLimit) }); err != nil {
 		return err
 	}
 	j.announce(ctx, c, bus.Swap, false)
