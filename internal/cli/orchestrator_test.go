@@ -190,9 +190,9 @@ func TestOrchestratorOutput(t *testing.T) {
 	addr := serve(t, new(fakeOrchestrator))
 	tests := []struct{ args, want string }{
 		{"recovery list", `
-RECOVERY                   SHARD     CAUSE                ACTION                TABLET     STATE                 STARTED                 TOOK  REASON
-shop.rejoin-2              shop/-80  errant_transactions  rejoin              zone1-101  declined              2026-11-21T12:00:00Z  -     keyspace shop is in observe mode (set by ann) (3 times, last seen 2026-11-21T13:00:00Z)
-shop.emergency-reparent-1  shop/-80  primary_server_dead  emergency_reparent  -          failed, acknowledged  2026-11-21T12:00:00Z  1.5s  no reachable replica
+RECOVERY                   SHARD     CAUSE                ACTION                TABLET     STATE                 STARTED                 TOOK  OUTAGE  REASON
+shop.rejoin-2              shop/-80  errant_transactions  rejoin              zone1-101  declined              2026-11-21T12:00:00Z  -     -       keyspace shop is in observe mode (set by ann) (3 times, last seen 2026-11-21T13:00:00Z)
+shop.emergency-reparent-1  shop/-80  primary_server_dead  emergency_reparent  -          failed, acknowledged  2026-11-21T12:00:00Z  1.5s  -       no reachable replica
 `},
 		{"recovery show shop.emergency-reparent-1", `
 recovery    shop.emergency-reparent-1

@@ -48,7 +48,7 @@ func (s shardService) InitShard(
 	}
 	if !m.GetDryRun() {
 		// The record names the primary before the election has made it writable. A repeated call
-		// therefore waits for an election that is running, whoever has started it.
+		// therefore waits for an election that is running, even if another caller started it.
 		w, err := s.runningElection(ctx, rec, m.GetPrimary())
 		if err != nil {
 			return nil, err

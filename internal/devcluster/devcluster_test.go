@@ -274,7 +274,8 @@ func TestTimeoutMessage(t *testing.T) {
 		text := st.explainTimeout(err).Error()
 		for _, want := range []string{
 			"tablet-1",
-			"timed out after 2m0s waiting until the server is ready on tablet-1 (last check: crash recovery is running)",
+			"timed out after 2m0s waiting until the server is ready on tablet-1 " +
+				"(last check: crash recovery is running)",
 			"may still become ready", "pelorus status", "up --detach --dir /d",
 		} {
 			if !strings.Contains(text, want) {

@@ -195,7 +195,8 @@ func (d *directory) stopServers(ctx context.Context, running pidMap, report func
 			continue
 		}
 		group.Go(func() error {
-			if err := d.stopServer(ctx, p, report); ctx.Err() != nil {
+			err := d.stopServer(ctx, p, report)
+			if ctx.Err() != nil {
 				return err
 			}
 			return nil

@@ -176,7 +176,8 @@ func (st *starter) beginRestore(
 		// This fails unless the workflow waits for an operator.
 		_, _ = api.workflows.ResumeWorkflow(ctx,
 			connect.NewRequest(&controlv1.ResumeWorkflowRequest{Id: &pending.Workflow}))
-		res, err := callControl(ctx, st, api.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: &pending.Workflow})
+		res, err := callControl(ctx, st, api.workflows.GetWorkflow,
+			&controlv1.GetWorkflowRequest{Id: &pending.Workflow})
 		if err != nil {
 			return nil, err
 		}

@@ -144,7 +144,7 @@ func callControl[Req, Res any](
 	return res.Msg, nil
 }
 
-// unlessTransient marks an error of the control API as fatal unless waiting can cure it.
+// unlessTransient marks an error of the control API as fatal unless waiting can end it.
 func unlessTransient(err error) error {
 	if code := connect.CodeOf(err); code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded {
 		return err

@@ -102,7 +102,8 @@ func TestProcesses(t *testing.T) {
 		}
 		inARow := 0
 		if err := retry.Poll(ctx, 30*time.Millisecond, func() (bool, error) {
-			if inARow++; sensor(ctx) != phase.working {
+			inARow++
+			if sensor(ctx) != phase.working {
 				inARow = 0
 			}
 			return inARow == 3, nil

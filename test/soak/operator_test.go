@@ -23,9 +23,9 @@ import (
 // This file has what an operation needs to act as a patient operator.
 
 const (
-	// patience is how long a command may run and fail before the cluster counts as stuck. Faults
-	// end with their round, and the rest covers the wait for a conflicting workflow.
-	patience = 12 * time.Minute
+	// stuckTimeout is how long a command may run and fail before the cluster counts as stuck.
+	// Faults end with their round, and the rest covers the wait for a conflicting workflow.
+	stuckTimeout = 12 * time.Minute
 	// aftermath is how long a fault may explain the failure of a command.
 	aftermath = time.Minute
 	// retryInterval separates two attempts of a command.
@@ -36,7 +36,7 @@ const (
 
 // try runs a command once. The command is split at spaces, and more is appended as it is.
 func (s *soak) try(command string, more ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(s.ctx, patience)
+	ctx, cancel := context.WithTimeout(s.ctx, stuckTimeout)
 	defer cancel()
 	cmd := s.Command(ctx, append(strings.Fields(command), more...)...)
 	var errOut bytes.Buffer
@@ -52,7 +52,7 @@ func (s *soak) try(command string, more ...string) (string, error) {
 // another failure needs a fault that explains it.
 func (s *soak) insist(attempt func() error) {
 	s.t.Helper()
-	giveUp := time.Now().Add(patience)
+	giveUp := time.Now().Add(stuckTimeout)
 	previous := ""
 	for {
 		began := time.Now()
@@ -67,7 +67,7 @@ func (s *soak) insist(attempt func() error) {
 			s.t.Fatalf("a command failed without a fault: %v", err)
 		}
 		if time.Now().After(giveUp) {
-			s.t.Fatalf("still failing after %s: %v", patience, err)
+			s.t.Fatalf("still failing after %s: %v", stuckTimeout, err)
 		}
 		if err.Error() != previous {
 			previous = err.Error()

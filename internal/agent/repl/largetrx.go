@@ -111,7 +111,8 @@ func (r *Repl) EndLargeTransactions(ctx context.Context) (ended int, err error) 
 			killed[w.session] = w.rows
 			waiting = true
 		}
-		// A rollback on a full or stalled disk never ends, and the reparent may be what resolves that.
+		// A rollback on a full or stalled disk never ends, and the reparent may be what resolves
+		// that.
 		if !waiting || time.Since(progressAt) > rollbackStallTimeout {
 			return len(killed), nil
 		}

@@ -64,7 +64,7 @@ func (l Login) Derive(user, label string) Login {
 }
 
 // Sealer returns the sealer of row values. Its keys derive from the app password, because all roles
-// have it, and whoever has it can read all rows anyway.
+// have it, and a process that has it can read all rows anyway.
 func (c Credentials) Sealer() rowdata.Sealer { return rowdata.Sealer{Passwords: c.App.Accepted} }
 
 func (c *Credentials) logins() [4]*Login { return [4]*Login{&c.App, &c.DBA, &c.Repl, &c.Stream} }
