@@ -132,7 +132,9 @@ func checkHealthEndpoint(ctx context.Context, p *process, path string) error {
 func (st *starter) createKeyspace(
 	ctx context.Context, a *controlClient, k KeyspaceConfig,
 ) (durabilityDiffers bool, err error) {
-	req := &controlv1.CreateKeyspaceRequest{Name: proto.String(k.Name), Shards: k.Shards, IfNotExists: proto.Bool(true)}
+	req := &controlv1.CreateKeyspaceRequest{
+		Name: proto.String(k.Name), Shards: st.d.state.remainingShards(k), IfNotExists: proto.Bool(true),
+	}
 	d, err := k.DurabilityValue()
 	if err != nil {
 		return false, err

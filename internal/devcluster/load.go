@@ -83,7 +83,15 @@ func (st *starter) initShard(ctx context.Context, api *controlClient, keyspace, 
 		Timeout: durationpb.New(initTimeout),
 	}
 	control := st.d.working(st.d.state.byRole(RoleControl)[0])
-	err := st.poll(ctx, keyspace+"/"+shard+" has a primary", control, func(ctx context.Context) error {
+	// The attempts themselves keep the control node busy, so its work is no progress while they
+	// fail.
+	var failed atomic.Bool
+	sensor := func(ctx context.Context) bool {
+		working := control(ctx)
+		hasFailed := failed.Swap(false)
+		return working && !hasFailed
+	}
+	err := st.poll(ctx, keyspace+"/"+shard+" has a primary", sensor, func(ctx context.Context) error {
 		_, err := api.shards.InitShard(ctx, connect.NewRequest(req))
 		// The control node may not have discovered every agent yet, so retry when it rejects the
 		// request.
@@ -94,6 +102,7 @@ func (st *starter) initShard(ctx context.Context, api *controlClient, keyspace, 
 		if !rejected {
 			return progress.Fatal(err)
 		}
+		failed.Store(true)
 		_ = retry.Sleep(ctx, initRetryDelay) // poll checks ctx
 		return err
 	})
@@ -265,7 +274,7 @@ func (st *starter) awaitHealthy(ctx context.Context, api *controlClient) {
 func (st *starter) awaitShards(ctx context.Context, gateways []*process) error {
 	var names []string
 	for _, k := range st.d.state.Spec.Keyspaces {
-		for _, shard := range k.Shards {
+		for _, shard := range st.d.state.remainingShards(k) {
 			names = append(names, k.Name+"/"+shard)
 		}
 	}

@@ -56,8 +56,8 @@ func RemoveShards(ctx context.Context, dir, keyspace string, shards []string, w 
 		api := st.d.newControlClient(s.control())
 		// All records go first, so that a refusal leaves every tablet's files in place.
 		for _, shard := range shards {
-			_, err := api.shards.DeleteShard(ctx, connect.NewRequest(
-				&controlv1.DeleteShardRequest{Keyspace: &keyspace, Name: &shard, Recursive: new(true)}))
+			_, err := callControl(ctx, st, api.shards.DeleteShard,
+				&controlv1.DeleteShardRequest{Keyspace: &keyspace, Name: &shard, Recursive: new(true)})
 			if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 				return fmt.Errorf("delete shard %s/%s: %w", keyspace, shard, err)
 			}
@@ -66,6 +66,13 @@ func RemoveShards(ctx context.Context, dir, keyspace string, shards []string, w 
 			return p.Keyspace == keyspace && slices.Contains(shards, p.Shard)
 		})
 	})
+}
+
+// remainingShards returns the configured shards of a keyspace that RemoveShards has not removed.
+// The configuration itself keeps them, because a later `up` compares its options with it.
+func (s *state) remainingShards(k KeyspaceConfig) []string {
+	return slices.DeleteFunc(slices.Clone(k.Shards),
+		func(shard string) bool { return s.firstTablet(k.Name, shard) == "" })
 }
 
 // removeTablets removes the selected tablets, and saves the state without them.
