@@ -18,6 +18,9 @@ import (
 // maxPartialDDL bounds Plan.partial_ddl.
 const maxPartialDDL = 1000
 
+// maxRepetitions is how many consecutive executions of an idempotent statement can move a cut.
+const maxRepetitions = 8
+
 // logPosition orders the transactions of a chain.
 func logPosition(seq uint64, index int) int64 { return int64(seq)<<24 + int64(index) }
 
@@ -47,10 +50,42 @@ func (c decidedChange) owns(s loggedStatement) bool {
 	return s.time >= c.since && slices.Contains(s.tables, c.GetTable())
 }
 
+// withoutRoutine removes the statements that an application keeps repeating, such as CREATE TABLE
+// IF NOT EXISTS and TRUNCATE. They cannot make the definitions differ. If they counted, concurrent
+// sessions would leave no moment without one in progress, and the cut would move back for hours.
+func withoutRoutine(log []loggedStatement) (out []loggedStatement) {
+	// TRUNCATE is counted apart, because it does not undo the CREATE that it alternates with.
+	type subject struct {
+		name      string
+		truncated bool
+	}
+	type series struct {
+		key    string
+		length int
+	}
+	latest := map[subject]series{}
+	for _, s := range log {
+		routine := s.idempotent && len(s.names) > 0
+		for _, name := range s.names {
+			of := subject{name, s.truncates}
+			next := series{s.key, 1}
+			if latest[of].key == s.key {
+				next.length += latest[of].length
+			}
+			latest[of] = next
+			routine = routine && next.length > maxRepetitions
+		}
+		if !routine {
+			out = append(out, s)
+		}
+	}
+	return out
+}
+
 // statementsOf converts the DDL of a shard of a keyspace for cut.WholeStatements.
 func (w *openWork) statementsOf(keyspace string, log []loggedStatement) (out []cut.Statement) {
 	lastSwap := map[string]int{} // by table
-	for _, s := range log {
+	for _, s := range withoutRoutine(log) {
 		next := cut.Statement{
 			Key: s.key, Names: s.names, At: s.at, Time: s.time, DoneAt: s.at, DoneTime: s.time, Swap: s.swap,
 		}
@@ -122,8 +157,9 @@ func (p *planner) precedeSchemaChanges(
 			continue
 		}
 		p.notef("%s was incomplete, so the restore ends before it took effect on %s at %s; "+
-			"--allow-drift keeps the later transactions instead",
-			what, first.Shard, FormatTime(time.UnixMicro(first.Time)))
+			"this omits %v of writes, which --allow-drift keeps",
+			what, first.Shard, FormatTime(time.UnixMicro(first.Time)),
+			time.UnixMicro(max(target, first.Time)).Sub(time.UnixMicro(first.Time)).Round(time.Millisecond))
 		p.movedBy = what
 		// Times are estimates on MariaDB, so the statements are also omitted by position.
 		for _, e := range omit {

@@ -244,6 +244,20 @@ func TestPlanAtEveryMoment(t *testing.T) {
 	}
 }
 
+// TestRoutineStatements has sessions whose executions overlap all the time.
+func TestRoutineStatements(t *testing.T) {
+	texts := []string{"CREATE TABLE IF NOT EXISTS t (id INT)", "TRUNCATE t"}
+	s := scenario{ddl: [2]map[int]string{{}, {}}, running: map[string]int64{}}
+	for at := 20; at < 95; at++ {
+		s.ddl[0][at] = texts[at%2]
+		s.ddl[1][at+3] = texts[at%2]
+	}
+	plan, err := s.archive(t).Plan(t.Context(), &backupv1.RestoreSpec{ToTime: timestamppb.New(time.Unix(90, 0))})
+	if err != nil || plan.GetTarget().GetSeconds() != 90 {
+		t.Errorf("%v, %v", plan, err)
+	}
+}
+
 func TestAllowDrift(t *testing.T) {
 	a := scenario{ddl: [2]map[int]string{{20: "TRUNCATE t"}, {80: "TRUNCATE t"}}}.archive(t)
 	plan, err := a.Plan(t.Context(), &backupv1.RestoreSpec{ToTime: timestamppb.New(time.Unix(50, 0)),

@@ -22,6 +22,9 @@ type statement struct {
 	// swap is true if it gives a table its other definition, and renames if that is by RENAME
 	// TABLE.
 	swap, renames bool
+	// idempotent is true if running it again leaves the definitions as they are. truncates is true
+	// if it never changes them.
+	idempotent, truncates bool
 }
 
 // schemaObjects lists the kinds of objects that all shards of a keyspace have alike.
@@ -77,6 +80,9 @@ func readStatement(text string) (s statement, ok bool) {
 		return s, false
 	}
 	s.names, s.tables = objectNames(x)
+	s.truncates = x.Verb == "TRUNCATE"
+	createsOrDrops := x.Verb == "CREATE" || x.Verb == "DROP"
+	s.idempotent = s.truncates || createsOrDrops && x.Object == "TABLE"
 	return s, !s.changesOnly(move.IsHelperTable)
 }
 

@@ -19,6 +19,9 @@ const (
 	blindDelay = 30 * time.Second
 	// maxLead is by how many executions of one statement a shard may be ahead of another.
 	maxLead = 8
+	// minRoutine is the number of executions from which a statement counts as one that an
+	// application repeats.
+	minRoutine = 16
 	// Never is the position of something that is not in the log.
 	Never = math.MaxInt64
 )
@@ -157,7 +160,7 @@ func counterparts(a, b *History) []int {
 	others := byKey(b)
 	for key, own := range byKey(a) {
 		other := others[key]
-		spread := MaxSpread.Microseconds()
+		spread := min(spreadOf(own.times), spreadOf(other.times))
 		if a.Statements[own.indexes[0]].Swap {
 			const year = 365 * 24 * time.Hour
 			spread = year.Microseconds()
@@ -167,6 +170,19 @@ func counterparts(a, b *History) []int {
 		}
 	}
 	return out
+}
+
+// spreadOf returns how far apart two shards may finish a statement that one of them has run at the
+// given times.
+func spreadOf(times []int64) int64 {
+	if len(times) < minRoutine {
+		return MaxSpread.Microseconds()
+	}
+	// Suppose that one execution failed on a shard, and that the other shard's log ends just before
+	// the last. With the full spread, match would pair each execution in between with the next one.
+	// All of them would then overlap, and the cut would move back to the failure.
+	interval := (slices.Max(times) - slices.Min(times)) / int64(len(times)-1)
+	return min(MaxSpread.Microseconds(), max(maxLead*interval, startDelay.Microseconds()))
 }
 
 // match pairs the times at which two shards ran the same statement, and returns pairs of indexes.

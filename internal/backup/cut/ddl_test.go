@@ -150,3 +150,23 @@ func TestMatchAtTheEdges(t *testing.T) {
 		t.Errorf("pairs: %v", pairs)
 	}
 }
+
+// TestRoutineStatementFailedOnce has a statement that repeats every ten seconds, and failed on a
+// shard twenty minutes before a disaster interrupted it.
+func TestRoutineStatementFailedOnce(t *testing.T) {
+	const last = oneHour
+	a := &History{Until: last + oneSecond, End: Never, Running: map[string]int64{}}
+	b := &History{Until: last, End: Never, Running: map[string]int64{}}
+	for at := 10 * oneSecond; at <= last; at += 10 * oneSecond {
+		if at != last-1200*oneSecond {
+			a.Statements = append(a.Statements, executed("t", at))
+		}
+		if at != last {
+			b.Statements = append(b.Statements, executed("t", at+1))
+		}
+	}
+	omit, _ := WholeStatements(map[string]*History{"a": a, "b": b})
+	if len(omit) != 1 || omit[0].Time != last {
+		t.Errorf("%d executions are omitted, want only the last", len(omit))
+	}
+}
