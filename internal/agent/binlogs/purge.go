@@ -51,6 +51,13 @@ func (m *Manager) FreeSpace(ctx context.Context, missing int64) error {
 	if err != nil {
 		return err
 	}
+	// A MariaDB position cannot show that it contains the transactions of an earlier primary. A
+	// copy that has reached the newest file has followed this server's history, so it has them all.
+	var newest gtid.Position
+	if len(files.Paths) > 0 {
+		// The position stays unknown if the file's header is still being written.
+		newest, _ = startOf(files.Paths[len(files.Paths)-1], files.mariaDB)
+	}
 	// The last of these files is the oldest one that stays.
 	files.Paths = files.Paths[:max(0, len(files.Paths)-keptFiles+1)]
 	var chosen int64
@@ -60,7 +67,8 @@ func (m *Manager) FreeSpace(ctx context.Context, missing int64) error {
 			return false, nil
 		}
 		for _, name := range slices.Sorted(maps.Keys(copies)) {
-			if !copies[name].Contains(end).IsTrue() {
+			hasFile := copies[name].Contains(end).IsTrue() || copies[name].Contains(newest).IsTrue()
+			if !hasFile {
 				obstacle = name + " may still need the oldest binlog"
 				return false, nil
 			}

@@ -48,7 +48,8 @@ func optionName(line string) string {
 // changedOptions returns the sorted names of the options in which the next start differs from the
 // text of an earlier option file.
 func (s *Server) changedOptions(text string) []string {
-	started, wanted := strings.Split(text, "\n"), s.optionLines(os.Geteuid())
+	started := withoutDerivedLimit(strings.Split(text, "\n"))
+	wanted := withoutDerivedLimit(s.optionLines(os.Geteuid()))
 	var names []string
 	for _, line := range slices.Concat(started, wanted) {
 		name := optionName(line)
@@ -61,4 +62,15 @@ func (s *Server) changedOptions(text string) []string {
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
+}
+
+// withoutDerivedLimit removes the relay log limit that follows the disk's free space, because a
+// restart would always be pending for it. An operator's own limit comes later in the file, and
+// stays.
+func withoutDerivedLimit(lines []string) []string {
+	i := slices.IndexFunc(lines, func(line string) bool { return optionName(line) == "relay-log-space-limit" })
+	if i < 0 {
+		return lines
+	}
+	return slices.Delete(lines, i, i+1)
 }
