@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -279,7 +278,7 @@ func (a *app) reparentPlanned() *cobra.Command {
 			}
 			req := &controlv1.ReparentPlannedRequest{
 				Keyspace: &keyspace, Name: &shard, NewPrimary: flagIfSet(cmd, "new-primary", primary), DryRun: &dryRun,
-				Force: &force, Timeout: durationpb.New(a.operationTimeout()),
+				Force: &force, Timeout: a.operationTimeout(),
 			}
 			res, err := call(cmd.Context(), a, a.control().Shards.ReparentPlanned, req)
 			if err != nil {
@@ -320,7 +319,7 @@ func (a *app) reparentEmergency() *cobra.Command {
 			}
 			req := &controlv1.ReparentEmergencyRequest{
 				Keyspace: &keyspace, Name: &shard, NewPrimary: flagIfSet(cmd, "new-primary", primary), DryRun: &dryRun,
-				Force: &force, Timeout: durationpb.New(a.operationTimeout()),
+				Force: &force, Timeout: a.operationTimeout(),
 			}
 			res, err := call(cmd.Context(), a, a.control().Shards.ReparentEmergency, req)
 			if err != nil {
@@ -345,14 +344,16 @@ const (
 	// electionTimeout is when the election of a first primary rolls back. The shard has no clients
 	// yet, so it is the longest that the control node accepts, whatever --timeout says.
 	electionTimeout = 10 * time.Minute
-	// defaultReparentTimeout is when a reparent rolls back, which ends its interruption of writes.
-	defaultReparentTimeout = time.Minute
 )
 
 // operationTimeout returns the server-side timeout for a reparent. It is slightly shorter than
-// --timeout, so that the control node can still report which step timed out.
-func (a *app) operationTimeout() time.Duration {
-	return min(cmp.Or(a.Timeout-a.Timeout/10, defaultReparentTimeout), electionTimeout)
+// --timeout, so that the control node can still report which step timed out. Without --timeout it
+// is nil, and the control node waits for a catch-up that makes progress.
+func (a *app) operationTimeout() *durationpb.Duration {
+	if a.Timeout == 0 {
+		return nil
+	}
+	return durationpb.New(min(a.Timeout-a.Timeout/10, electionTimeout))
 }
 
 // noteUnknownOutcome adds a note to err that the operation may still be running. It returns err

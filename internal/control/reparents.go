@@ -151,15 +151,11 @@ func (s *Server) reparent(
 			return nil, nil, err
 		}
 	}
-	limit := reparent.DefaultTimeout
-	if params.timeout != nil {
-		limit = params.timeout.AsDuration()
-	}
 	now := time.Now()
 	path := keyspace + "/" + shard
 	spec := &orchv1.RecoverySpec{
 		Keyspace: &keyspace, Shard: &shard, Term: proto.Uint64(rec.GetTerm()), Force: &params.force,
-		Timeout: durationpb.New(limit),
+		Timeout: params.timeout,
 	}
 	if params.primary != "" {
 		spec.NewPrimary = &params.primary
@@ -213,7 +209,7 @@ func (s *Server) awaitFirstWrite(ctx context.Context, w *workflowv1.Workflow) (*
 	if s.Orchestrator == nil || !ok {
 		return w, nil
 	}
-	ctx, cancel := s.Topo.WithTimeout(ctx, spec.GetTimeout().AsDuration(), 3*topoRequests)
+	ctx, cancel := s.Topo.WithTimeout(ctx, reparent.TimeoutOf(spec), 3*topoRequests)
 	defer cancel()
 	backoff := retry.Backoff{Min: 10 * time.Millisecond, Max: 250 * time.Millisecond}
 	for attempt := 1; recovery.WriteStateOf(w) == recovery.WriteAwaited; attempt++ {

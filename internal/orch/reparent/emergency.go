@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -50,7 +51,7 @@ func (j *job) emergencySteps() []run.Step {
 			Undo: j.undoCatchUp,
 			// A rollback cannot bring a dead primary back, and the next failover would have to wait
 			// for the same backlog. An operator's --timeout still applies.
-			OutlastsDeadline: j.spec.GetCause() != "", Timeout: MaxTimeout,
+			OutlastsDeadline: j.spec.GetCause() != "" || j.manualWithoutTimeout(), Timeout: MaxTimeout,
 		},
 		j.swapStep(j.revokeAgain),
 		j.establishStep(),
@@ -177,6 +178,13 @@ func (j *job) catchUp(ctx context.Context, w *run.Work) error {
 		return run.Permanent(fmt.Errorf("tablet %s is no longer registered, but %s needs its transactions", from, next))
 	}
 	err = w.Act(ctx, next, "catch up from "+from+" before promotion", func(ctx context.Context) error {
+		// An operator may replace a primary that is alive. A rollback then lets it accept writes
+		// again, so it is this wait that blocks them.
+		if j.manualWithoutTimeout() && statusOf(ctx, shard, shard.Record.GetPrimary()).GetServer().GetResponding() {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, ManualTimeout)
+			defer cancel()
+		}
 		return j.fetch(ctx, shard, next, from)
 	})
 	return recordUnresponsive(w, err, next, from)
@@ -342,27 +350,41 @@ func (j *job) fetch(ctx context.Context, shard *discovery.Shard, next, from stri
 // waitWhileApplying waits until a replica has applied a position. It gives up only when the replica
 // has applied nothing for callTimeout.
 func waitWhileApplying(ctx context.Context, shard *discovery.Shard, alias, position string) error {
-	// executed returns "" if the position is unknown.
-	executed := func() string {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
-		defer cancel()
-		resp, err := shard.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
-		if err != nil {
-			return ""
-		}
-		return resp.Msg.GetStatus().GetServer().GetExecuted()
-	}
-	for before := executed(); ; {
-		bounded, cancel := context.WithTimeout(ctx, callTimeout)
-		err := waitForPosition(bounded, shard, alias, position)
+	return repeatWhileAdvancing(ctx, callTimeout,
+		func() string { return statusOf(ctx, shard, alias).GetServer().GetExecuted() },
+		func(ctx context.Context) error { return waitForPosition(ctx, shard, alias, position) })
+}
+
+// repeatWhileAdvancing calls wait with a timeout of period, and again after each failure during
+// which the result of position has changed. position returns "" to end the wait.
+func repeatWhileAdvancing(
+	ctx context.Context, period time.Duration, position func() string, wait func(context.Context) error,
+) error {
+	for before := position(); ; {
+		bounded, cancel := context.WithTimeout(ctx, period)
+		err := wait(bounded)
 		cancel()
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		now := executed()
+		now := position()
 		if now == "" || now == before {
 			return err
 		}
 		before = now
 	}
+}
+
+// statusOf returns a tablet's status, or nil if the tablet is not registered or does not respond.
+func statusOf(ctx context.Context, shard *discovery.Shard, alias string) *tabletv1.FullStatus {
+	if _, registered := shard.Tablets[alias]; !registered {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	resp, err := shard.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	if err != nil {
+		return nil
+	}
+	return resp.Msg.GetStatus()
 }

@@ -62,7 +62,7 @@ func (j *job) plannedSteps() []run.Step {
 				Changes:  "waits for the candidate to catch up while the old primary still accepts writes",
 				ReadOnly: true,
 			},
-			Do: j.catchUpBeforeDemote,
+			Do: j.catchUpBeforeDemote, OutlastsDeadline: j.manualWithoutTimeout(), Timeout: MaxTimeout,
 		},
 		{
 			Step: workflow.Step{
@@ -135,7 +135,16 @@ func (j *job) catchUpBeforeDemote(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	old := shard.Record.GetPrimary()
+	advanced := func() string {
+		// The shard lock keeps a failover from replacing a primary that has failed meanwhile.
+		if !recovery.WritableInTerm(statusOf(ctx, shard, old), j.spec.GetTerm()).IsTrue() {
+			return ""
+		}
+		return statusOf(ctx, shard, next).GetServer().GetExecuted()
+	}
+	var roundBegan time.Time
 	catchUp := func(ctx context.Context) error {
+		roundBegan = time.Now()
 		resp, err := shard.Agent(old).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 		if err != nil {
 			return err
@@ -145,11 +154,23 @@ func (j *job) catchUpBeforeDemote(ctx context.Context, w *run.Work) error {
 			return errcode.New(errcode.EvidenceMissing,
 				fmt.Sprintf("which transactions the primary %s has executed", old))
 		}
-		return waitForPosition(ctx, shard, next, server.GetExecuted())
+		wait := func(ctx context.Context) error { return waitForPosition(ctx, shard, next, server.GetExecuted()) }
+		if !j.manualWithoutTimeout() {
+			return wait(ctx)
+		}
+		return repeatWhileAdvancing(ctx, ManualTimeout, advanced, wait)
 	}
 	return w.Act(ctx, next, "catch up with "+old+" while it still accepts writes", func(ctx context.Context) error {
 		return unlessStalled(ctx, shard, []string{old, next}, func(ctx context.Context) error {
-			return repeatWhileShrinking(ctx, catchUp)
+			if err := repeatWhileShrinking(ctx, catchUp); err != nil {
+				return err
+			}
+			// After the demotion, clients would wait for about as long as the last round took.
+			if last := time.Since(roundBegan); j.manualWithoutTimeout() && last > DefaultTimeout {
+				return run.Refused("%s stays %s behind %s; reduce the write load, or choose another tablet with "+
+					"--new-primary", next, last.Round(time.Second), old)
+			}
+			return nil
 		})
 	})
 }

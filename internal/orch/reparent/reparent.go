@@ -42,6 +42,9 @@ const (
 	// is rolled back. MaxTimeout is the longest timeout that a request may set.
 	DefaultTimeout = 30 * time.Second
 	MaxTimeout     = 10 * time.Minute
+	// ManualTimeout replaces DefaultTimeout if an operator's request sets no timeout. A catch-up
+	// that makes progress does not count toward it.
+	ManualTimeout = time.Minute
 	// lockTTL is how long a shard stays locked when its holder dies.
 	lockTTL = 2 * time.Second
 	// callTimeout limits one agent RPC that changes the server.
@@ -54,6 +57,17 @@ const (
 // DefaultTimeout if the primary's agent uses a long lease.
 func EmergencyTimeout(primary *topov1.Tablet) time.Duration {
 	return DefaultTimeout + recovery.LeaseAllowance(leaseOf(primary))
+}
+
+// TimeoutOf returns the time after which a reparent rolls back.
+func TimeoutOf(spec *orchv1.RecoverySpec) time.Duration {
+	switch {
+	case spec.Timeout != nil:
+		return spec.GetTimeout().AsDuration()
+	case spec.GetCause() == "":
+		return ManualTimeout
+	}
+	return DefaultTimeout
 }
 
 // leaseOf returns the lease TTL that timeouts must allow for. It is at least the default, which
@@ -132,10 +146,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err,
 			"the spec of "+w.GetId()+" cannot be decoded")
 	}
-	limit := DefaultTimeout
-	if spec.Timeout != nil {
-		limit = spec.GetTimeout().AsDuration()
-	}
+	limit := TimeoutOf(spec)
 	switch {
 	case spec.GetKeyspace() == "" || spec.GetShard() == "" || spec.Term == nil:
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
@@ -177,6 +188,9 @@ type cachedShard struct {
 }
 
 func (j *job) path() string { return j.spec.GetKeyspace() + "/" + j.spec.GetShard() }
+
+// manualWithoutTimeout reports whether an operator has requested the reparent and set no timeout.
+func (j *job) manualWithoutTimeout() bool { return j.spec.GetCause() == "" && j.spec.Timeout == nil }
 
 func (j *job) refresher() discovery.Refresher {
 	return discovery.Refresher{Topo: j.Topo, Agents: j.Agents}
