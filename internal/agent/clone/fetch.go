@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -172,7 +173,8 @@ func (c *Cloner) secureClone(ctx context.Context, conn *dba.Conn, src Source) (c
 
 // redactPassword removes the password from an error that quotes a statement.
 func redactPassword(err error, password string) error {
-	if err == nil || password == "" || !strings.Contains(err.Error(), password) {
+	// Error hides a message that quotes the statement, but an admin would get it with the password.
+	if err == nil || password == "" || !strings.Contains(rowdata.Reveal(err), password) {
 		return err
 	}
 	return errors.New(strings.ReplaceAll(err.Error(), password, "***"))

@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 )
@@ -191,8 +192,9 @@ func load(ctx context.Context, c *dba.Conn, statements []schemadiff.Statement) e
 				}
 				continue
 			}
+			// The account can read no keyspace, so the message quotes only the caller's own file.
 			err = fmt.Errorf("%w: line %d: %s", errFile, s.Line,
-				strings.ReplaceAll(err.Error(), scratchDatabase+".", ""))
+				strings.ReplaceAll(rowdata.Reveal(err), scratchDatabase+".", ""))
 			if s.Kind != schemadiff.View && s.Kind != schemadiff.Trigger {
 				return err
 			}

@@ -3,6 +3,8 @@ package txresolver
 import (
 	"context"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -13,8 +15,8 @@ import (
 const maxShown, maxShownBytes = 1000, 4096
 
 // ToProto converts the transaction to its API representation, truncating the statements to maxShown
-// and maxShownBytes.
-func (t *Transaction) ToProto() *tabletv1.Transaction {
+// and maxShownBytes. sealer encrypts the row values in its error.
+func (t *Transaction) ToProto(sealer rowdata.Sealer) *tabletv1.Transaction {
 	m := &tabletv1.Transaction{
 		TxnId: &t.TxnID, Participant: &t.Participant, Coordinator: &t.Coordinator, Age: durationpb.New(t.Age),
 		Attempts: proto.Uint32(uint32(t.Attempts)),
@@ -30,7 +32,7 @@ func (t *Transaction) ToProto() *tabletv1.Transaction {
 		m.State = tabletv1.TransactionState_TRANSACTION_STATE_OPEN.Enum()
 	}
 	if t.Err != nil {
-		m.Error = proto.String(t.Err.Error())
+		m.Error = proto.String(sealer.Seal(t.Err))
 	}
 	if t.Statements != nil {
 		m.Database = &t.Database
@@ -50,12 +52,17 @@ func (r *Resolver) ListProto(ctx context.Context, txnID string) ([]*tabletv1.Tra
 		if err != nil {
 			return nil, err
 		}
-		return []*tabletv1.Transaction{one.ToProto()}, nil
+		return []*tabletv1.Transaction{one.ToProto(r.sealer())}, nil
 	}
 	list, err := r.List(ctx)
 	out := make([]*tabletv1.Transaction, len(list))
 	for i := range list {
-		out[i] = list[i].ToProto()
+		out[i] = list[i].ToProto(r.sealer())
 	}
 	return out, err
+}
+
+// sealer lets an admin read why a replay has failed, as in "Duplicate entry".
+func (r *Resolver) sealer() rowdata.Sealer {
+	return credentials.Credentials{App: r.cfg.App}.Sealer()
 }

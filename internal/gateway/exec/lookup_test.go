@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // lookups checks the sequence and lookup vindexes of table customer.
@@ -62,7 +63,7 @@ func lookups(t *testing.T, f *serverSession) {
 	rows("SELECT COUNT(*) FROM customer WHERE email = 'none'", "0")
 
 	_, _, err := f.run(t.Context(), "INSERT INTO customer (email, name) VALUES ('e@x', 'eve'), ('a@x', 'adam')")
-	if !strings.Contains(fmt.Sprint(err), "Duplicate entry 'a@x'") {
+	if err == nil || !strings.Contains(rowdata.Reveal(err), "Duplicate entry 'a@x'") {
 		t.Errorf("a second row of a unique lookup value gives %v, want a duplicate key", err)
 	}
 	want("SELECT email FROM email_idx", "a@x", "b@x", "c@x", "d@x")

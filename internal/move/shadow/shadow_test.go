@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -150,7 +151,7 @@ func (a alteration) check(t *testing.T, s *servers.Server) {
 		f.compare()
 		return
 	}
-	if !errcode.Has(err, errcode.RowDoesNotFit) || !strings.Contains(err.Error(), a.row) {
+	if !errcode.Has(err, errcode.RowDoesNotFit) || !strings.Contains(rowdata.Reveal(err), a.row) {
 		t.Errorf("got %v, want an error about row %s", err, a.row)
 	}
 	f.compare()
@@ -189,7 +190,7 @@ func TestRevertKeepsLaterWritesAndDroppedValues(t *testing.T) {
 			"INSERT INTO t (id, u) VALUES (4, 4); UPDATE t SET u = 9 WHERE id = 1; UPDATE t SET u = 1 WHERE id = 2"
 		f.in("online", fmt.Sprintf(writes, "w")+"; UPDATE t SET extra = id; INSERT INTO t (id) VALUES (5000000000)")
 		f.in("plain", fmt.Sprintf(writes, "v"))
-		if err := f.settle(); err == nil || !strings.Contains(err.Error(), "(id = 5000000000)") {
+		if err := f.settle(); err == nil || !strings.Contains(rowdata.Reveal(err), "(id = 5000000000)") {
 			t.Fatalf("a row that the old definition cannot store: %v", err)
 		}
 		f.in("online", "DELETE FROM t WHERE id > 9")

@@ -10,6 +10,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
 // maxVectorLine limits an input line of MapJSONLines. It allows a hex-encoded 64 MiB value plus the
@@ -73,7 +75,7 @@ func (m *mapper) processLine(line []byte) []byte {
 	d, err := m.mapLine(line)
 	switch {
 	case err != nil:
-		fields = append(fields, textField("error", err.Error()))
+		fields = append(fields, textField("error", rowdata.Reveal(err)))
 	case d.Kind == DestRange:
 		fields = append(fields, textField("key_range", d.KeyRange().Name()))
 	case d.Kind == DestNone:
