@@ -33,6 +33,7 @@ func start(t *testing.T, flavor, shards string, replicas int) fixture {
 	fx.Pelorus("orchestrator", "mode", "observe")
 	fx.Pelorus("user", "set", "writer", "--no-password",
 		"--read-splitting=read-your-writes", "--max-replica-lag=1h")
+	fx.Pelorus("user", "grant", "writer", "shard_admin", "*.*") // it calls routines on one shard
 	fx.Pelorus("user", "set", "reader", "--no-password",
 		"--read-splitting=eventual", "--max-replica-lag=1h", "--read-only")
 	fx.connect("root", "app").exec("INSERT INTO item (id, n) VALUES (1, 0), (4, 0)",
