@@ -104,8 +104,12 @@ func unexplainedFields(st *tabletv1.FullStatus) []string {
 			"host.paused_until",         // the host never paused
 			"server.commit_blocked_for", // not the primary
 			"redo.oldest_at",            // no redo records
+			// No session has blocked the applier.
+			"replication.last_ended", "replication.last_ended_at",
 		}, field) || slices.Contains([]string{"lease.term", "lease.left", "lease.leadership_left"}, field) &&
 			st.GetOwnType() != topov1.TabletType_TABLET_TYPE_PRIMARY ||
+			strings.HasPrefix(field, "acknowledged_writes.") && // only a primary writes heartbeats
+				st.GetOwnType() != topov1.TabletType_TABLET_TYPE_PRIMARY ||
 			strings.HasPrefix(field, "replication.") && !st.GetReplication().GetConfigured() ||
 			strings.HasPrefix(field, "lag") && !st.GetReplication().GetConfigured()
 	})

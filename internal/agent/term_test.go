@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pelorusdb/pelorus/internal/agent/damage"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/fitness"
 	"github.com/pelorusdb/pelorus/internal/agent/health"
@@ -241,6 +242,7 @@ func TestReconcileDoesNotFenceDuringDemote(t *testing.T) {
 	a, _, _ := newBareAgent(t)
 	a.srv, a.registry = newServer(t, a.cfg.Dir), prometheus.NewRegistry()
 	a.rewinder = a.newRewinder()
+	a.damage = damage.New(a.srv, a.cfg.Alias, a.log)
 	a.role.view = &topo.ShardView{
 		Shard: &topov1.Shard{Term: proto.Uint64(5), Primary: &a.cfg.Alias},
 		Tablets: map[string]*topov1.Tablet{

@@ -1,6 +1,7 @@
 package soak
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -57,8 +58,8 @@ func (s *soak) uniformTables() (tables []string, err error) {
 	return tables, nil
 }
 
-// Workflows checks that no workflow is open, and that none has left streams, tables, write blocks
-// or routing rules behind.
+// Workflows checks that no workflow is open, and that none has left streams, tables or write
+// blocks behind.
 func (checks) Workflows(s *soak) {
 	// Control nodes start backups and repairs by themselves.
 	s.insist(func() error {
@@ -80,9 +81,29 @@ func (checks) Workflows(s *soak) {
 		}
 		return nil
 	})
-	if rules := s.run("routing-rules show"); strings.Contains(rules, "from_") {
-		s.t.Errorf("routing rules are left: %s", rules)
+}
+
+// RoutingRules checks that no routing rule is left.
+func (checks) RoutingRules(s *soak) {
+	if targets := s.ruleTargets(); len(targets) > 0 {
+		s.t.Errorf("routing rules to %v are left", targets)
 	}
+}
+
+// ruleTargets returns the tables to which routing rules lead, as KEYSPACE.TABLE.
+func (s *soak) ruleTargets() (targets []string) {
+	var document struct {
+		Rules []struct {
+			To []string `json:"to_tables"`
+		}
+	}
+	if err := json.Unmarshal([]byte(s.run("routing-rules show --json")), &document); err != nil {
+		s.t.Fatal(err)
+	}
+	for _, rule := range document.Rules {
+		targets = append(targets, rule.To...)
+	}
+	return targets
 }
 
 // Replicas checks that every replica has exactly its primary's rows.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -77,6 +78,15 @@ func (s *soak) restore(choose func() span) {
 	}
 	checks{}.Schema(restored)
 	checks{}.Workflows(restored)
+	// A move that had switched traffic keeps its rules, which must lead to the table that served.
+	for _, target := range restored.ruleTargets() {
+		keyspace, _, _ := strings.Cut(target, ".")
+		for _, shard := range restored.serving(keyspace) {
+			if _, err := restored.queryTablet(shard.GetPrimary(), "SELECT COUNT(*) FROM "+target); err != nil {
+				s.t.Errorf("a routing rule leads to %s: %v", target, err)
+			}
+		}
+	}
 }
 
 // restorable returns an error unless every keyspace lists a time as restorable.
