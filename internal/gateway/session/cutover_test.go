@@ -107,6 +107,7 @@ func TestCutoverRollsBackOnlyUsersOfTheTable(t *testing.T) {
 
 func TestCutoverChecksPreparedStatements(t *testing.T) {
 	addr, _, shared := startGateway(t, fakeServer)
+	shared.Accounts.Load(map[string]*topov1.User{"root": userstest.Root()}) // it may select a shard
 	shared.Targets.SetCatalog(catalog.New(1, ordersSchema()))
 	for sql, usesOrders := range map[string]bool{
 		"SELECT id AS orders FROM log WHERE id = ?":        false,

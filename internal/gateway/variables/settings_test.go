@@ -178,9 +178,9 @@ func TestSettingsDescribeTheirEffect(t *testing.T) {
 		want                   pool.Settings
 	}{
 		{baseNames, "sql_mode", "''", pool.Settings{}},
-		{"NAMES 'UTF8MB3' COLLATE 'utf8mb3_bin'", "", "", pool.Settings{}},
-		{"NAMES 'latin1'", "autocommit", "0", pool.Settings{NonUTF8Client: true}},
-		{"CHARACTER SET 'koi8r'", "", "", pool.Settings{NonUTF8Client: true}},
+		{"NAMES 'UTF8MB3' COLLATE 'utf8mb3_bin'", "", "", pool.Settings{ClientCharset: "utf8mb3"}},
+		{"NAMES 'latin1'", "autocommit", "0", pool.Settings{NonUTF8Client: true, ClientCharset: "latin1"}},
+		{"CHARACTER SET 'koi8r'", "", "", pool.Settings{NonUTF8Client: true, ClientCharset: "koi8r"}},
 		{"NAMES 'latin1'", "character_set_client", "utf8mb4", pool.Settings{}},
 		{"NAMES utf8mb4", "character_set_client", "'latin1'", pool.Settings{NonUTF8Client: true}},
 		{"", "timestamp", "5", pool.Settings{SetsTimestamp: true}},
