@@ -181,8 +181,11 @@ func TestSettingsDescribeTheirEffect(t *testing.T) {
 		{"NAMES 'UTF8MB3' COLLATE 'utf8mb3_bin'", "", "", pool.Settings{ClientCharset: "utf8mb3"}},
 		{"NAMES 'latin1'", "autocommit", "0", pool.Settings{NonUTF8Client: true, ClientCharset: "latin1"}},
 		{"CHARACTER SET 'koi8r'", "", "", pool.Settings{NonUTF8Client: true, ClientCharset: "koi8r"}},
-		{"NAMES 'latin1'", "character_set_client", "utf8mb4", pool.Settings{}},
-		{"NAMES utf8mb4", "character_set_client", "'latin1'", pool.Settings{NonUTF8Client: true}},
+		{"NAMES 'latin1'", "character_set_client", "utf8mb4", pool.Settings{ClientCharset: "utf8mb4"}},
+		{
+			"NAMES utf8mb4", "character_set_client", "'latin1'",
+			pool.Settings{NonUTF8Client: true, ClientCharset: "latin1"},
+		},
 		{"", "timestamp", "5", pool.Settings{SetsTimestamp: true}},
 		{"", "transaction_isolation", "'serializable'", pool.Settings{Serializable: true}},
 		{"", "tx_isolation", "3", pool.Settings{Serializable: true}},
