@@ -237,8 +237,8 @@ func (r *Repl) ResetSource(ctx context.Context) error {
 	return wrap("reset the replication source", err)
 }
 
-// writeTermMarker inserts the term's row into the sidecar database and creates the keyspace's
-// database if necessary. The DBA account can write to a read-only server once super_read_only is
+// writeTermMarker creates the keyspace's database if necessary, and inserts the term's row into the
+// sidecar database. The DBA account can write to a read-only server once super_read_only is
 // off.
 func (r *Repl) writeTermMarker(ctx context.Context, promotion Promotion) error {
 	existing, err := r.db.Query(ctx,
@@ -250,18 +250,17 @@ func (r *Repl) writeTermMarker(ctx context.Context, promotion Promotion) error {
 	if r.fl.Has(flavor.SuperReadOnly) {
 		statements = append(statements, "SET GLOBAL super_read_only=OFF")
 	}
+	// The marker comes last, because a promotion that finds it does not return here. An interrupted
+	// first promotion would otherwise leave the shard without its database.
+	if len(existing.Rows) == 0 {
+		statements = append(statements,
+			"CREATE DATABASE "+value.Ident(promotion.Database)+" DEFAULT CHARACTER SET utf8mb4")
+	}
 	statements = append(statements,
 		fmt.Sprintf("REPLACE INTO %s.term_marker (term, alias, started_at) VALUES (%d, %s, UTC_TIMESTAMP(6))",
 			flavor.Sidecar, promotion.Term, value.String(promotion.Alias)))
 	if err := r.db.Exec(ctx, statements...); err != nil {
 		return fmt.Errorf("write the term marker: %w", err)
-	}
-	if len(existing.Rows) > 0 {
-		return nil
-	}
-	if err := r.db.Exec(ctx,
-		"CREATE DATABASE "+value.Ident(promotion.Database)+" DEFAULT CHARACTER SET utf8mb4"); err != nil {
-		return fmt.Errorf("create the keyspace's database: %w", err)
 	}
 	return nil
 }
