@@ -570,7 +570,8 @@ func (s *Session) flushErr(err error) error {
 func (s *Session) sendErr(err error) error {
 	s.stmt.failed = true
 	style := rowdata.Show
-	if s.stmt.hidesRows {
+	// A syntax error quotes only the client's own statement.
+	if s.stmt.hidesRows && !errno.Is(err, errno.Syntax) {
 		style = rowdata.Hide
 	}
 	my := s.withKillReason(quoteError(err, style))

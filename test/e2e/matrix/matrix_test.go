@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -32,7 +33,8 @@ func TestVersions(t *testing.T) {
 			f.step("commit after a read", commitAfterRead)
 			f.step("character sets", characterSets)
 			f.step("users", users)
-			f.load = bank.StartLoad(t, f.db)
+			// Unlimited transfers would take the processors from the operations.
+			f.load = bank.StartPacedLoad(t, 200*time.Millisecond, f.db)
 			f.step("backup", backUp)
 			f.step("failover and rewind", failOverAndRewind)
 			f.step("clone", clone)
