@@ -131,9 +131,16 @@ func checkSHA2(scramble, nonce, hash []byte) bool {
 	if len(scramble) != sha256.Size || len(hash) != sha256.Size {
 		return false
 	}
-	mask := sha256.Sum256(append(clip(hash, sha256.Size), clip(nonce, scrambleLen)...))
-	got := sha256.Sum256(xor(scramble, mask[:]))
-	return subtle.ConstantTimeCompare(got[:], hash) == 1
+	matches := func(challenge []byte) int {
+		mask := sha256.Sum256(append(clip(hash, sha256.Size), challenge...))
+		got := sha256.Sum256(xor(scramble, mask[:]))
+		return subtle.ConstantTimeCompare(got[:], hash)
+	}
+	// An auth switch request ends the nonce with a NUL, which PyMySQL 1.0.2 hashes too. Either form
+	// proves the password for this nonce, and a scramble is still a guess at only one password.
+	exact := matches(clip(nonce, scrambleLen))
+	terminated := matches(append(clip(nonce, scrambleLen), 0))
+	return exact|terminated == 1
 }
 
 // ed25519Key derives the secret scalar and the prefix for MariaDB's ed25519 plugin. They are the
