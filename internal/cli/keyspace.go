@@ -58,6 +58,14 @@ func (a *app) keyspaceCreate() *cobra.Command {
 				Name: &args[0], DbName: flagIfSet(cmd, "db-name", dbName), Durability: d, Shards: shards,
 				IfNotExists: &ifNotExists,
 			}
+			existed := false
+			if ifNotExists {
+				// The response does not say whether the keyspace is new. This read only chooses the
+				// message, so errors are left for the creation to report.
+				_, err := call(cmd.Context(), a, a.control().Keyspaces.GetKeyspace,
+					&controlv1.GetKeyspaceRequest{Name: &args[0]})
+				existed = err == nil
+			}
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.CreateKeyspace, req)
 			if err != nil {
 				return err
@@ -70,6 +78,10 @@ func (a *app) keyspaceCreate() *cobra.Command {
 			}
 			if problem := doctor.PartitionProblem(names); problem != "" && len(shards) > 0 {
 				a.warn(problem + "; rows in a gap cannot be stored until pelorus shard create fills it")
+			}
+			if existed {
+				return a.printOutcome(res, "keyspace %s already exists and has %s", args[0],
+					prose.Count(len(res.GetShards()), "shard"))
 			}
 			return a.printOutcome(res, "keyspace %s created with %s", args[0],
 				prose.Count(len(res.GetShards()), "shard"))

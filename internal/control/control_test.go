@@ -145,6 +145,12 @@ func TestKeyspaces(t *testing.T) {
 	if len(again.GetShards()) != 2 || !again.GetShards()[0].GetServing() {
 		t.Errorf("shards %v", again.GetShards())
 	}
+	overlapping := call(t, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{
+		Name: proto.String("shop"), Shards: []string{"-"}, IfNotExists: proto.Bool(true),
+	})
+	if len(overlapping.GetShards()) != 2 {
+		t.Errorf("an overlapping shard was added: %v", overlapping.GetShards())
+	}
 	for _, bad := range []*controlv1.CreateKeyspaceRequest{
 		{Name: proto.String("mysql")}, {Name: proto.String("a b")}, {},
 		{Name: proto.String("x"), Shards: []string{"-80", "40-"}},

@@ -93,14 +93,15 @@ func (s keyspaceService) CreateKeyspace(
 }
 
 // missingShards returns the records of the next topo.ShardsPerTxn requested shards that do not
-// exist. One that overlaps a serving shard does not serve.
+// exist. It omits those that overlap a serving shard: only CreateShard adds such a shard.
 func missingShards(m *controlv1.CreateKeyspaceRequest, existing []*topov1.Shard) (batch []*topov1.Shard) {
 	for _, name := range m.GetShards() {
 		if len(batch) == topo.ShardsPerTxn {
 			break
 		}
-		if !slices.ContainsFunc(existing, func(s *topov1.Shard) bool { return s.GetName() == name }) {
-			batch = append(batch, newShard(m.GetName(), name, servingOverlap(existing, name) == ""))
+		exists := slices.ContainsFunc(existing, func(s *topov1.Shard) bool { return s.GetName() == name })
+		if !exists && servingOverlap(existing, name) == "" {
+			batch = append(batch, newShard(m.GetName(), name, true))
 		}
 	}
 	return batch

@@ -146,6 +146,21 @@ func (st *starter) createKeyspace(
 	if err != nil {
 		return false, fmt.Errorf("create keyspace %s: %w", k.Name, err)
 	}
+	// CreateKeyspace omits a shard that overlaps a serving one, such as the deleted source of a
+	// reshard. Its tablets are still started, so it is created without serving.
+	created := map[string]bool{}
+	for _, shard := range res.GetShards() {
+		created[shard.GetName()] = true
+	}
+	for _, name := range req.GetShards() {
+		if created[name] {
+			continue
+		}
+		shard := &controlv1.CreateShardRequest{Keyspace: &k.Name, Name: &name, IfNotExists: proto.Bool(true)}
+		if _, err := callControl(ctx, st, a.shards.CreateShard, shard); err != nil {
+			return false, fmt.Errorf("create shard %s/%s: %w", k.Name, name, err)
+		}
+	}
 	return d != 0 && res.GetKeyspace().GetDurability() != d, nil
 }
 
