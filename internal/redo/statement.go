@@ -3,8 +3,6 @@ package redo
 import (
 	"fmt"
 	"strings"
-
-	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // A user's account has no privileges on a lookup table that the user may not use directly, because
@@ -59,7 +57,7 @@ func StatementDefinition(mariaDB bool) string {
 }
 
 // StatementProofDefinition returns the parameter list and body of StatementProofProcedure. Its
-// definer must lack the UPDATE privilege, and all privileges on the tables of the statement.
+// definer must lack the UPDATE privilege.
 func StatementProofDefinition(mariaDB bool) string {
 	body := proofDeclarations
 	if mariaDB {
@@ -68,18 +66,5 @@ func StatementProofDefinition(mariaDB bool) string {
 	// A plain read would take the transaction's snapshot, which a write must not do: a later SELECT
 	// would miss the commits in between.
 	return stepParameters + body + "IF step = '" + readStep + "' THEN " + readKeys + "; END IF; " +
-		requireProof() + " " + requireDenied() + " END"
-}
-
-// requireDenied returns a block that fails if a temporary table hides the table of statement_text.
-// It would receive the lookup rows, so duplicates would pass and the user could read the values.
-// Temporary tables skip privilege checks, so only they let this definer prepare the statement.
-func requireDenied() string {
-	// The user must not find the values in the variable or in a statement that stays prepared.
-	const forget = "SET @_pelorus_probe = NULL; "
-	return fmt.Sprintf("BEGIN DECLARE EXIT HANDLER FOR %d ", errno.TableAccessDenied) + forget +
-		"DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN " + forget + "RESIGNAL; END; " +
-		"SET @_pelorus_probe = CONVERT(statement_text USING utf8mb4); " +
-		"PREPARE _pelorus_probe FROM @_pelorus_probe; DEALLOCATE PREPARE _pelorus_probe; " +
-		signal(errno.PrivilegeNeeded, "Access denied; a temporary table hides a lookup table") + " END;"
+		requireProof() + " END"
 }
