@@ -3,11 +3,14 @@ package gateway
 import (
 	"encoding/hex"
 	"fmt"
+	"math"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -284,9 +287,17 @@ func (b *fixture) cursorsAndPool(t *testing.T) {
 	c := b.dial(t, "main")
 	mustExec(t, c, "CREATE TABLE IF NOT EXISTS cp (id INT PRIMARY KEY)")
 	mustExec(t, c, "REPLACE INTO cp VALUES (1), (2), (3)")
+	// The pool takes an idle connection for a moment to reset it, so the smallest of several
+	// samples counts. A connection that a cursor or a leak pins is in all of them.
 	inUse := func() int {
-		s := b.gw.targets.Current().Keyspaces["main"].Shards[0].Primary.Pool.Stats()
-		return s.Open - s.Idle
+		const samples, interval = 10, 30 * time.Millisecond
+		least := math.MaxInt
+		for range samples {
+			s := b.gw.targets.Current().Keyspaces["main"].Shards[0].Primary.Pool.Stats()
+			least = min(least, s.Open-s.Idle)
+			_ = retry.Sleep(t.Context(), interval)
+		}
+		return least
 	}
 	before := inUse()
 	open := 0
