@@ -8,7 +8,7 @@ SHELL := /bin/bash
 export GOFLAGS += -mod=readonly -trimpath
 export GOTOOLCHAIN ?= local
 # Tests need no debugging information, which takes time to compile and link.
-lint test test-unit test-full test-long: GOFLAGS += -gcflags=all=-dwarf=false
+lint test test-unit test-full test-long soak: GOFLAGS += -gcflags=all=-dwarf=false
 
 ifdef PELORUS_MYSQL_PREFIX
 export PELORUS_MYSQLD ?= $(PELORUS_MYSQL_PREFIX)/bin/mysqld
