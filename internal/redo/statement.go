@@ -3,6 +3,8 @@ package redo
 import (
 	"fmt"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // A user's account has no privileges on a lookup table that the user may not use directly, because
@@ -57,7 +59,7 @@ func StatementDefinition(mariaDB bool) string {
 }
 
 // StatementProofDefinition returns the parameter list and body of StatementProofProcedure. Its
-// definer must lack the UPDATE privilege.
+// definer must lack the UPDATE privilege, and all privileges on the tables of the statement.
 func StatementProofDefinition(mariaDB bool) string {
 	body := proofDeclarations
 	if mariaDB {
@@ -66,5 +68,20 @@ func StatementProofDefinition(mariaDB bool) string {
 	// A plain read would take the transaction's snapshot, which a write must not do: a later SELECT
 	// would miss the commits in between.
 	return stepParameters + body + "IF step = '" + readStep + "' THEN " + readKeys + "; END IF; " +
-		requireProof() + " END"
+		requireProof() + " " + requireDenied() + " END"
+}
+
+// requireDenied returns a block that fails if a temporary table hides the table of the statement.
+// It would receive the lookup rows, so duplicates would pass and the user could read the values.
+// Temporary tables skip privilege checks, so only they let this definer prepare the statement.
+func requireDenied() string {
+	// The procedure has the parameters of a commit step, and gets the statement in the third.
+	const text = "CONVERT(shards USING utf8mb4)"
+	// The user must not find the values in the variable or in a statement that stays prepared.
+	const forget = "SET @_pelorus_probe = NULL; "
+	return fmt.Sprintf("BEGIN DECLARE EXIT HANDLER FOR %d ", errno.TableAccessDenied) + forget +
+		"DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN " + forget + "RESIGNAL; END; " +
+		"SET @_pelorus_probe = " + text + "; " +
+		"PREPARE _pelorus_probe FROM @_pelorus_probe; DEALLOCATE PREPARE _pelorus_probe; " +
+		signal(errno.PrivilegeNeeded, "Access denied; a temporary table hides a lookup table") + " END;"
 }

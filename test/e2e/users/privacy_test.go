@@ -197,6 +197,14 @@ func (f fixture) lookupTables() {
 	f.run(app, "COMMIT", "DELETE FROM cust WHERE phone = '1'")
 	f.wantRows(root, "SELECT phone FROM idx.by_phone ORDER BY 1", "[[2] ["+canary+"]]")
 
+	// A temporary table must not receive the rows of a lookup table.
+	hider := f.user("hider", "INSERT ON cust", "CREATE TEMPORARY TABLES ON idx.*")
+	f.run(hider, "USE idx", "CREATE TEMPORARY TABLE by_phone (phone VARCHAR(20), keyspace_id VARBINARY(16))")
+	f.exec(hider, "INSERT INTO commerce.cust (id, phone) VALUES (30, '30')", "a temporary table hides")
+	f.wantRows(root, "SELECT id FROM cust WHERE id = 30", "[]")
+	f.run(hider, "DROP TEMPORARY TABLE by_phone", "INSERT INTO commerce.cust (id, phone) VALUES (30, '30')")
+	f.wantRows(root, "SELECT id FROM cust WHERE phone = '30'", "[[30]]")
+
 	// A lookup write must not take the transaction's snapshot.
 	f.run(app, "BEGIN", "INSERT INTO cust (id, email) VALUES (7, 'c'), (8, 'd'), (9, 'e'), (10, 'f'), (11, 'g')")
 	f.run(root, "INSERT INTO cust (id, born) VALUES (20, NOW()), (21, NOW()), (22, NOW()), (23, NOW()), (24, NOW())")
