@@ -89,7 +89,7 @@ func (a *app) upCommand(path string) *cobra.Command {
 	fl.StringVar(&f.schema, "schema", "", "SQL file to apply when the keyspace is created")
 	fl.StringVar(&f.vschema, "vschema", "", "vschema JSON file to apply when the keyspace is created")
 	fl.StringSliceVar(&f.cells, "cells", []string{"zone1"},
-		"comma-separated cells to spread each shard's tablets across")
+		"comma-separated cells to spread the gateways and each shard's tablets across")
 	fl.IntVar(&f.gatewayPort, "gateway-port", 15306, "MySQL port of the first gateway (0 picks a free port)")
 	fl.IntVar(&f.controlPort, "control-port", 15000, "port of the first control node (0 picks a free port)")
 	fl.StringSliceVar(&f.etcd, "etcd", nil, "endpoints of an external etcd to use instead of the embedded one")

@@ -20,7 +20,8 @@ func (a *app) gatewayCommand() *cobra.Command {
 		f.StringVar(&cfg.Listen, "listen", cfg.Listen, "HOST:PORT to accept MySQL connections on")
 		f.StringVar(&cfg.HTTP, "http", cfg.HTTP,
 			"HOST:PORT to serve /metrics, /healthz and query statistics on; control nodes should be able to reach it")
-		f.StringVar(&cfg.Cell, "cell", cfg.Cell, "cell that this gateway runs in")
+		f.StringVar(&cfg.Cell, "cell", cfg.Cell,
+			"cell that this gateway runs in; reads from replicas prefer the tablets in it (default: no preference)")
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
 		securityFlags(f, &cfg.Security, &cfg.EtcdAuth)
 		f.StringVar(&cfg.CredentialsFile, "credentials", cfg.CredentialsFile,

@@ -41,7 +41,7 @@ type Config struct {
 	// Flavor is auto, mysql or mariadb. auto prefers an installed MySQL server and falls back to
 	// MariaDB.
 	Flavor string `yaml:"flavor" json:"flavor"`
-	// Cells are assigned to the tablets of each shard in round-robin order.
+	// Cells are assigned to the gateways, and to the tablets of each shard, in round-robin order.
 	Cells    []string `yaml:"cells" json:"cells"`
 	Gateways int      `yaml:"gateways" json:"gateways"`
 	Controls int      `yaml:"controls" json:"controls"`

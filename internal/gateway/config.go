@@ -17,7 +17,8 @@ type Config struct {
 	// Listen is the host:port for MySQL clients. HTTP is the host:port for metrics and health
 	// checks.
 	Listen, HTTP string
-	// Cell is the failure domain of this gateway.
+	// Cell is the failure domain of this gateway, whose replicas it prefers. It has no default,
+	// because all gateways that omit it would then load the replicas of one cell.
 	Cell string
 	// Etcd lists the topology endpoints. Prefix is the cluster's key prefix.
 	Etcd   []string
@@ -103,7 +104,7 @@ type Config struct {
 // DefaultConfig returns the default gateway configuration.
 func DefaultConfig() Config {
 	return Config{
-		Listen: "127.0.0.1:15306", HTTP: "127.0.0.1:15001", Cell: "zone1",
+		Listen: "127.0.0.1:15306", HTTP: "127.0.0.1:15001",
 		Etcd: []string{"http://127.0.0.1:15379"}, Prefix: "/pelorus",
 		MaxConnections: 10_000, PoolSize: 300, PoolWait: 10 * time.Second, PoolIdle: time.Minute,
 		MaxPacket: 64 << 20, MergeRows: 1_000_000, MergeBytes: 256 << 20,

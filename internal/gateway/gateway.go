@@ -161,7 +161,7 @@ func (g *gateway) run(ctx context.Context) error {
 	}
 	defer g.audit.Close()
 	g.targets = discovery.NewWatcher(g.topo, discovery.Config{
-		NewPool: g.newPool, ReapInterval: reapInterval(g.cfg.PoolIdle), Log: g.log,
+		NewPool: g.newPool, ReapInterval: reapInterval(g.cfg.PoolIdle), Cell: g.cfg.Cell, Log: g.log,
 	})
 	defer g.targets.Close()
 	wg.Go(func() { g.targets.Run(workCtx) })

@@ -118,6 +118,7 @@ func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backe
 	}
 	// The detector kills only the statement. HandleError or AfterStatement then rolls back.
 	b.waiter.Abort = func() { b.Kill(errcode.New(errcode.Deadlock)) }
+	b.Route.FreshReplica = b.freshReplica
 	b.resetWaitContext()
 	return b
 }

@@ -65,6 +65,11 @@ func (b *Backend) replicaRequest(p *plan.Plan) (req replicaread.Request, ok bool
 	return req, true
 }
 
+// freshReplica implements route.Router.FreshReplica.
+func (b *Backend) freshReplica(sh *discovery.Shard) *discovery.Endpoint {
+	return b.cfg.Replicas.Fresh(sh, b.Route.Scope.Type, b.ReplicaReads.MaxLag, b.Route.ReplicaSeed)
+}
+
 // EndpointFor is Endpoint with read/write splitting, for a plan that runs on one shard.
 func (b *Backend) EndpointFor(sh *discovery.Shard, p *plan.Plan) (*discovery.Endpoint, error) {
 	if req, ok := b.replicaRequest(p); ok {
@@ -90,7 +95,7 @@ func (b *Backend) Fallback(
 		b.cfg.Replicas.CountRetry()
 		return sh.Primary
 	}
-	return h.NextReplica(sh, ep)
+	return b.Route.NextReplica(h, sh, ep)
 }
 
 // AllowReplicas lets the statement read from replicas, if p and the session allow it. If the

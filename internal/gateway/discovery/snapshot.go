@@ -32,6 +32,7 @@ type Endpoint struct {
 	Type   string // "primary", "replica", "rdonly"
 	Pool   *pool.Pool
 	Unfit  bool // the replica's agent reports that its data may differ
+	Local  bool // the replica is in the gateway's cell
 	// Keyspace selects a user's account on the server.
 	Keyspace string
 

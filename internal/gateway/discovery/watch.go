@@ -29,7 +29,9 @@ type Config struct {
 	// ReapInterval is how often connections that have exceeded the pool's IdleTimeout are closed.
 	// The default is 10 s.
 	ReapInterval time.Duration
-	Log          *slog.Logger
+	// Cell is the gateway's cell, or "" if it is unknown.
+	Cell string
+	Log  *slog.Logger
 }
 
 const defaultReapInterval = 10 * time.Second
@@ -525,6 +527,7 @@ func (w *Watcher) attachTablets(
 		}
 		sh.Replicas = append(sh.Replicas, &Endpoint{
 			Alias: a, Addr: e.Addr, socket: e.socket, Type: kind, Pool: e.Pool, Unfit: t.GetUnfit(), Keyspace: keyspace,
+			Local: w.cfg.Cell != "" && t.GetCell() == w.cfg.Cell,
 		})
 	}
 }

@@ -22,10 +22,11 @@ const (
 	selected
 )
 
-type shardKey struct{ keyspace, shard string }
+// shardKey names the tablets of one type in a shard.
+type shardKey struct{ keyspace, shard, tabletType string }
 
-// Monitor tracks the replicas of shards that have had split reads recently. It is safe for
-// concurrent use, and is a prometheus.Collector.
+// Monitor tracks the replicas of shards for which it was recently asked to select one. It is safe
+// for concurrent use, and is a prometheus.Collector.
 type Monitor struct {
 	targets *discovery.Watcher
 	ctx     context.Context
@@ -40,8 +41,8 @@ type Monitor struct {
 	shards map[shardKey]*tracker
 }
 
-// NewMonitor creates a Monitor and registers its metrics. It contacts no server until Pick is
-// called.
+// NewMonitor creates a Monitor and registers its metrics. It contacts no server until Pick or
+// Fresh is called.
 func NewMonitor(targets *discovery.Watcher, reg prometheus.Registerer) *Monitor {
 	m := &Monitor{
 		targets: targets, shards: map[shardKey]*tracker{},
@@ -63,7 +64,7 @@ func NewMonitor(targets *discovery.Watcher, reg prometheus.Registerer) *Monitor 
 	return m
 }
 
-// Close stops all tracking. Pick must not be called during or after it.
+// Close stops all tracking. Pick and Fresh must not be called during or after it.
 func (m *Monitor) Close() {
 	m.cancel()
 	m.wg.Wait()
@@ -74,17 +75,38 @@ type Request struct {
 	MaxLag time.Duration
 	After  time.Time // the replica must have all transactions committed before this time; may be zero
 	Seed   uint32    // selects among the suitable replicas
+
+	// anyCatalog accepts a replica that lacks the latest change of the schema or the topology.
+	anyCatalog bool
 }
 
-// Pick returns a suitable replica of sh, or nil if the read must use the primary. It waits up to
-// 50 ms for a replica that is about to become suitable. It does not allocate if one already is.
+// Pick returns a suitable replica of sh, or nil if the read must use the primary. It prefers the
+// gateway's cell, and waits up to 50 ms for a replica that is about to become suitable. It
+// allocates only if it waits.
 func (m *Monitor) Pick(ctx context.Context, sh *discovery.Shard, req Request) *discovery.Endpoint {
 	var ep *discovery.Endpoint
 	result := noReplica
-	if t := m.tracker(shardKey{sh.Keyspace.Name, sh.Name}); t != nil && !m.targets.Moved(sh) {
+	if t := m.tracker(shardKey{sh.Keyspace.Name, sh.Name, "replica"}); t != nil && !m.targets.Moved(sh) {
 		ep, result = t.await(ctx, req)
 	}
 	m.reads[result].Inc()
+	return ep
+}
+
+// Fresh returns a tablet of the given type that is fit, responds and lags by at most maxLag. It
+// prefers the gateway's cell, and seed selects among equals. It returns nil if it knows of none, or
+// has yet to learn about one in the gateway's cell. It neither waits nor allocates.
+func (m *Monitor) Fresh(sh *discovery.Shard, tabletType string, maxLag time.Duration, seed uint32) *discovery.Endpoint {
+	t := m.tracker(shardKey{sh.Keyspace.Name, sh.Name, tabletType})
+	if t == nil {
+		return nil
+	}
+	// A session that names a tablet type is not promised the latest catalog. Requiring it would
+	// disqualify all replicas for a moment whenever a row estimate changes.
+	ep, _, changed := t.pick(Request{MaxLag: maxLag, Seed: seed, anyCatalog: true}, time.Now())
+	if changed != nil {
+		return nil
+	}
 	return ep
 }
 
@@ -110,7 +132,7 @@ func (m *Monitor) tracker(key shardKey) *tracker {
 	if sh == nil || len(sh.Replicas) == 0 {
 		return nil
 	}
-	started := newTracker(sh, snap.Version)
+	started := newTracker(key, sh, snap.Version)
 	m.shards[key] = started
 	m.wg.Go(func() {
 		started.run(m.ctx, m.targets)

@@ -1,4 +1,5 @@
-// Package replicaread selects replicas for read/write splitting.
+// Package replicaread selects replicas by their lag and their cell. It serves read/write splitting,
+// and sessions that name a tablet type.
 //
 // A Monitor samples the GTID position of a shard's primary. A replica that has applied the sample
 // taken at time t has every transaction committed before t. The latest such time is the replica's

@@ -49,7 +49,7 @@ func TestPick(t *testing.T) {
 		"concurrent write":  {watermark: at(95), wrote: at(95), want: behind, waits: true},
 		"cutover or schema": {watermark: at(95), floor: at(96), slow: true, want: behind},
 	} {
-		tr := newTracker(&discovery.Shard{Replicas: []*discovery.Endpoint{
+		tr := newTracker(shardKey{tabletType: "replica"}, &discovery.Shard{Replicas: []*discovery.Endpoint{
 			{Type: "rdonly"}, {Type: "replica", Unfit: test.unfit},
 		}}, 1)
 		tr.floor, tr.replicas[0].applied.at, tr.replicas[0].slow = test.floor, test.watermark, test.slow
@@ -60,6 +60,43 @@ func TestPick(t *testing.T) {
 		}
 		if n := testing.AllocsPerRun(10, func() { tr.pick(req, at(100)) }); n > 0 {
 			t.Errorf("%s: %v allocations", name, n)
+		}
+	}
+}
+
+func TestPickPrefersCell(t *testing.T) {
+	at := func(seconds int64) time.Time { return time.Unix(seconds, 0) }
+	for name, test := range map[string]struct {
+		// These describe the replica in the gateway's cell. The other one is current.
+		watermark                      time.Time
+		unfit, slow, anyCatalog, waits bool
+		want                           string
+	}{
+		"within the lag limit": {watermark: at(96), slow: true, want: "local"},
+		"lagging":              {watermark: at(89), slow: true, want: "remote"},
+		"down":                 {slow: true, want: "remote"},
+		"unfit":                {watermark: at(100), unfit: true, want: "remote"},
+		"catching up":          {watermark: at(94), want: "remote", waits: true},
+		"old catalog accepted": {watermark: at(94), anyCatalog: true, want: "local"},
+	} {
+		tr := newTracker(shardKey{tabletType: "rdonly"}, &discovery.Shard{Replicas: []*discovery.Endpoint{
+			{Alias: "remote", Type: "rdonly"},
+			{Alias: "another type", Type: "replica", Local: true},
+			{Alias: "local", Type: "rdonly", Local: true, Unfit: test.unfit},
+		}}, 1)
+		tr.floor = at(95)
+		tr.replicas[0].applied.at = at(100)
+		tr.replicas[1].applied.at = test.watermark
+		tr.replicas[1].slow = test.slow
+		for seed := range uint32(2) {
+			req := Request{MaxLag: 10 * time.Second, Seed: seed, anyCatalog: test.anyCatalog}
+			ep, _, changed := tr.pick(req, at(100))
+			if ep == nil || ep.Alias != test.want || (changed != nil) != test.waits {
+				t.Errorf("%s: endpoint %v, waits %t", name, ep, changed != nil)
+			}
+			if n := testing.AllocsPerRun(10, func() { tr.pick(req, at(100)) }); n > 0 {
+				t.Errorf("%s: %v allocations", name, n)
+			}
 		}
 	}
 }

@@ -15,13 +15,14 @@ const (
 	sampleInterval = 250 * time.Millisecond
 	// catchUpTimeout is how long a read waits for a replica.
 	catchUpTimeout = 50 * time.Millisecond
-	// idleTimeout is how long a shard is tracked after its last split read.
+	// idleTimeout is how long a shard is tracked after its last read.
 	idleTimeout = 10 * time.Minute
 )
 
-// tracker maintains the watermarks of one shard's replicas. It ends when the shard's primary term
-// or its servers change.
+// tracker maintains the watermarks of one shard's tablets of one type. It ends when the shard's
+// primary term or its servers change.
 type tracker struct {
+	key      shardKey
 	shard    *discovery.Shard
 	replicas []*replica
 	wake     chan struct{} // requests a sample
@@ -46,14 +47,14 @@ type replica struct {
 	slow     bool   // it did not apply the last sample within catchUpTimeout
 }
 
-func newTracker(sh *discovery.Shard, version uint64) *tracker {
+func newTracker(key shardKey, sh *discovery.Shard, version uint64) *tracker {
 	now := time.Now()
 	t := &tracker{
-		shard: sh, version: version, floor: now, usedAt: now,
+		key: key, shard: sh, version: version, floor: now, usedAt: now,
 		wake: make(chan struct{}, 1), changed: make(chan struct{}),
 	}
 	for _, ep := range sh.Replicas {
-		if ep.Type == "replica" {
+		if ep.Type == key.tabletType {
 			t.replicas = append(t.replicas, &replica{endpoint: ep, wake: make(chan struct{}, 1)})
 		}
 	}
@@ -66,7 +67,7 @@ func (t *tracker) refresh(snap *discovery.Snapshot) bool {
 	defer t.mu.Unlock()
 	if snap.Version > t.version && !t.ended {
 		t.version, t.floor = snap.Version, time.Now()
-		sh := shardKey{t.shard.Keyspace.Name, t.shard.Name}.find(snap)
+		sh := t.key.find(snap)
 		// The samples are positions of one primary, and each replica has its own poller.
 		samePrimary := sh != nil && sh.Term == t.shard.Term && sh.Primary.Pool == t.shard.Primary.Pool
 		sameEndpoint := func(a, b *discovery.Endpoint) bool { return *a == *b }
@@ -84,32 +85,46 @@ func (t *tracker) classify(r *replica, req Request, now time.Time) outcome {
 		return unknownLag
 	case now.Sub(at) > req.MaxLag:
 		return lagging
-	case !at.After(req.After) || at.Before(t.floor):
+	case !at.After(req.After), at.Before(t.floor) && !req.anyCatalog:
 		return behind
 	}
 	return selected
 }
 
-// pick selects a replica. If none is suitable but a new sample may change that, it returns a
-// channel to wait on.
-func (t *tracker) pick(req Request, now time.Time) (_ *discovery.Endpoint, best outcome, changed <-chan struct{}) {
+// pick selects a replica, in the gateway's cell if possible. If a new sample may improve the
+// result, it also returns a channel to wait on.
+func (t *tracker) pick(req Request, now time.Time) (ep *discovery.Endpoint, best outcome, changed <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.usedAt = now
-	suitable := make([]*discovery.Endpoint, 0, 16)
+	local := make([]*discovery.Endpoint, 0, 16)
+	remote := make([]*discovery.Endpoint, 0, 16)
+	var catchingUp, localCatchingUp bool
 	for _, r := range t.replicas {
 		result := t.classify(r, req, now)
 		best = max(best, result)
-		if result == selected {
-			suitable = append(suitable, r.endpoint)
-		} else if result != unfit && !r.slow && !t.failing {
-			changed = t.changed
+		switch {
+		case result == selected && r.endpoint.Local:
+			local = append(local, r.endpoint)
+		case result == selected:
+			remote = append(remote, r.endpoint)
+		case result != unfit && !r.slow && !t.failing:
+			catchingUp = true
+			localCatchingUp = localCatchingUp || r.endpoint.Local
 		}
 	}
-	if best == selected {
-		return suitable[req.Seed%uint32(len(suitable))], best, nil
+	if len(local) > 0 {
+		return local[req.Seed%uint32(len(local))], best, nil
 	}
-	return nil, best, changed
+	if len(remote) > 0 {
+		ep = remote[req.Seed%uint32(len(remote))]
+	}
+	// After a write all replicas are behind. Without the wait for a local one, the read would go to
+	// whichever answers its poll first.
+	if localCatchingUp || catchingUp && ep == nil {
+		changed = t.changed
+	}
+	return ep, best, changed
 }
 
 // await is pick with a bounded wait. Concurrent reads share one sample.
@@ -127,9 +142,9 @@ func (t *tracker) await(ctx context.Context, req Request) (*discovery.Endpoint, 
 		select {
 		case <-changed:
 		case <-timeout:
-			return nil, result
+			return ep, result
 		case <-ctx.Done():
-			return nil, result
+			return ep, result
 		}
 	}
 }

@@ -1,10 +1,8 @@
 package route
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"strings"
 	"time"
 
@@ -66,6 +64,8 @@ type BufferState struct {
 	deadline  time.Time
 	firstAddr string // the first server that rejected the statement
 	stopErr   error  // why buffering stopped early: buffer full, or ErrMoved
+	// failedReplicas holds the addresses of the replicas on which the statement has failed.
+	failedReplicas []string
 }
 
 // ErrOr returns the error for the client after Buffer returned false: the reason why buffering
@@ -75,23 +75,6 @@ func (h *BufferState) ErrOr(err error) error {
 		return h.stopErr
 	}
 	return err
-}
-
-// NextReplica returns the shard's next tablet of the same type as ep, which has failed. It returns
-// nil once the statement has tried them all.
-func (h *BufferState) NextReplica(sh *discovery.Shard, ep *discovery.Endpoint) *discovery.Endpoint {
-	h.firstAddr = cmp.Or(h.firstAddr, ep.Addr)
-	from := slices.Index(sh.Replicas, ep) + 1
-	for i := range sh.Replicas {
-		next := sh.Replicas[(from+i)%len(sh.Replicas)]
-		if next.Addr == h.firstAddr {
-			break
-		}
-		if next.Type == ep.Type && next.Pool.Hung() == nil {
-			return next
-		}
-	}
-	return nil
 }
 
 // IsReadOnly reports whether the server rejected a write because it is read-only.

@@ -104,6 +104,9 @@ type Router struct {
 	Bytes       int            // the length of the running statement
 	// Visible reports whether the user may see a keyspace. If it is nil, all keyspaces are visible.
 	Visible func(keyspace string) bool
+	// FreshReplica returns a server of the session's tablet type that is known to respond and to
+	// be within the lag limit, or nil. It prefers the gateway's cell. It may be nil.
+	FreshReplica func(sh *discovery.Shard) *discovery.Endpoint
 
 	scratch [64]byte // keyspace ID buffer for Find
 }
@@ -279,11 +282,8 @@ func (r *Router) Endpoint(ctx context.Context, sh *discovery.Shard, write bool) 
 	if write {
 		return nil, errcode.New(errcode.NotOnReplica, "the statement")
 	}
-	n := len(sh.Replicas)
-	for i := range n {
-		if e := sh.Replicas[(int(r.ReplicaSeed)+i)%n]; e.Type == r.Scope.Type && e.Pool.Hung() == nil {
-			return e, nil
-		}
+	if ep := r.replica(sh); ep != nil {
+		return ep, nil
 	}
 	return nil, errcode.New(errcode.NoReplica, r.Scope.Type, sh.Keyspace.Name+"/"+sh.Name)
 }

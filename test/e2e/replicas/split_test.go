@@ -61,9 +61,14 @@ func TestSplittingAcrossCutover(t *testing.T) {
 				}
 				resume()
 			}
-			fx.Pelorus("tablet", "set-type", fx.await(c, true, point).Tablet, "rdonly")
+			replica := fx.await(c, true, point).Tablet
+			fx.Pelorus("tablet", "set-type", replica, "rdonly")
 			fx.await(c, false, point)
 			fx.expectCounted(`split_reads_total.outcome="no_replica`)
+
+			fx.Pelorus("tablet", "set-type", replica, "replica")
+			fx.Pelorus("local", "add-tablet", "app/-", "--cell=zone2", "--dir", fx.Dir)
+			fx.step("cells", testCells)
 		})
 	}
 }
