@@ -9,7 +9,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
 
 // queryTimeout only guards against hangs.
@@ -44,4 +46,23 @@ func (c *Cluster) QueryServer(server devcluster.Process, query string) (string, 
 		lines[i] = strings.Join(cells, "\t")
 	}
 	return strings.Join(lines, "\n"), nil
+}
+
+// Tally returns a meter for the servers that are running, which are named as in `local ps`.
+func (c *Cluster) Tally() *tally.Meter {
+	c.t.Helper()
+	creds, err := credentials.Load(filepath.Join(c.Dir, "credentials.yaml"))
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	var list []tally.Server
+	for _, p := range c.Processes() {
+		if p.Role != devcluster.RoleMysqld || p.Pid == nil {
+			continue
+		}
+		list = append(list, tally.Server{Name: p.Name, Login: client.Config{
+			Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: creds.DBA.User, Password: creds.DBA.Password,
+		}})
+	}
+	return tally.New(c.t, list...)
 }

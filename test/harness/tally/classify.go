@@ -1,0 +1,100 @@
+package tally
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// GatewayAccount is the gateways' own account, as credentials.Generate names it. Users' statements
+// run under accounts that start with flavor.AccountPrefix.
+const GatewayAccount = "pelorus_app"
+
+// entry is a row of mysql.general_log.
+type entry struct {
+	connection              uint64
+	userHost, command, text string
+}
+
+// account returns the name with which the connection logged in.
+func (e entry) account() string {
+	// A login is logged before the session has an account. Its text starts with NAME@HOST.
+	if e.isLogin() {
+		name, _, _ := strings.Cut(e.text, "@")
+		return name
+	}
+	// The form is "EFFECTIVE[LOGIN] @ HOST [ADDRESS]".
+	_, rest, _ := strings.Cut(e.userHost, "[")
+	name, _, _ := strings.Cut(rest, "]")
+	return name
+}
+
+func (e entry) isLogin() bool { return e.command == "Connect" || e.command == "Change user" }
+
+// gatewayWork selects and classifies the entries of gateways.
+func gatewayWork(entries []entry, mariaDB bool) (w Work) {
+	awaitsSettings := map[uint64]bool{}
+	for _, e := range entries {
+		account := e.account()
+		if account != GatewayAccount && !strings.HasPrefix(account, flavor.AccountPrefix) {
+			continue
+		}
+		if e.isLogin() {
+			w.Logins++
+			awaitsSettings[e.connection] = true
+		}
+		if e.command != "Query" && e.command != "Execute" {
+			continue
+		}
+		s := Statement{Connection: e.connection, Account: account, SQL: e.text}
+		words := parse.Lexemes([]byte(e.text), parse.Mode{MariaDB: mariaDB, Version: parse.AnyVersion})
+		switch {
+		case checksConnection(words):
+			s.Kind = Setup
+		// The pool applies the session's settings with the first statement after a login.
+		case awaitsSettings[e.connection] && words.Is("SET"):
+			s.Kind = Setup
+			delete(awaitsSettings, e.connection)
+		case account == GatewayAccount:
+			s.Kind = ownKind(e.text, words)
+			delete(awaitsSettings, e.connection)
+		default:
+			delete(awaitsSettings, e.connection)
+		}
+		w.Statements = append(w.Statements, s)
+	}
+	return w
+}
+
+// checksConnection recognizes the queries that a pool sends once on each connection: whether the
+// socket leads to the right server, and whether that server is writable.
+func checksConnection(words parse.Cursor) bool {
+	return words.Starts("SELECT", "@@", "PORT") || words.Starts("SELECT", "@@", "GLOBAL", ".", "READ_ONLY", "LIMIT")
+}
+
+// ownKind classifies a statement of the gateway's own account. That account also does foreground
+// work: it writes redo records, counters and index entries, and signals commit decisions.
+func ownKind(text string, words parse.Cursor) Kind {
+	names := func(name string) bool {
+		return slices.ContainsFunc(words, func(x parse.Lexeme) bool { return strings.EqualFold(x.Name, name) })
+	}
+	switch {
+	// The deadlock detector marks its statements, so that other gateways find them.
+	case strings.HasPrefix(text, "/* pelorus waits "):
+		return Background
+	case words.Is("SHOW"), names("information_schema"), names("performance_schema"):
+		return Background
+	// The stall detector and the tracker of replicas read GTID positions.
+	case words.Is("SELECT") && words.Has("READ_ONLY", "WAIT_FOR_EXECUTED_GTID_SET", "MASTER_GTID_WAIT"):
+		return Background
+	case words.Is("DELETE") && names(flavor.Sidecar) && names("decision"):
+		return Background
+	// Each signal of a decision releases a ticket. Without one, DO only tests a login or takes the
+	// first tickets of a signal connection.
+	case words.Is("DO") && !words.Has("RELEASE_LOCK"):
+		return Setup
+	}
+	return Foreground
+}
