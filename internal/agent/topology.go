@@ -35,7 +35,8 @@ func (a *Agent) guardTopology(deps Deps, log *slog.Logger) func(context.Context,
 		wg.Go(func() { a.guard.Run(ctx) })
 		wg.Go(func() { leaseGuard.Run(ctx) })
 		mirror.New(mirror.Config{
-			Dir: a.cfg.Dir, Alias: a.cfg.Alias, Keyspace: a.cfg.Keyspace, Guard: a.guard, Log: a.log,
+			Dir: a.cfg.Dir, Alias: a.cfg.Alias, Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard,
+			Guard: a.guard, Log: a.log,
 			Register: func(ctx context.Context, t *topo.Topo, c mirror.Copy) error {
 				return a.reregister(ctx, l, t, c)
 			},
@@ -46,8 +47,11 @@ func (a *Agent) guardTopology(deps Deps, log *slog.Logger) func(context.Context,
 // reregister writes the tablet record to a store that was replaced, unless the copy shows that the
 // tablet had been deleted.
 func (a *Agent) reregister(ctx context.Context, l net.Listener, t *topo.Topo, last mirror.Copy) error {
-	if r, ok := last.Ranges[topo.KeyspaceRange(a.cfg.Keyspace)]; ok &&
-		r.Records[topo.TabletKey(a.cfg.Keyspace, a.cfg.Shard, a.cfg.Alias)] == nil {
+	r, copied := last.Ranges[topo.KeyspaceRange(a.cfg.Keyspace)]
+	if !copied {
+		r, copied = last.Ranges[topo.ShardRange(a.cfg.Keyspace, a.cfg.Shard)]
+	}
+	if copied && r.Records[topo.TabletKey(a.cfg.Keyspace, a.cfg.Shard, a.cfg.Alias)] == nil {
 		return nil
 	}
 	rec, err := a.tabletRecord(l)

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
@@ -64,34 +63,34 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 		switch class := topo.Classify(r.Key); class {
 		case topo.ClassKeyspace:
 			k := new(topov1.Keyspace)
-			err = proto.Unmarshal(r.Value, k)
+			err = topo.Unmarshal(r.Value, k)
 			t.Keyspaces[k.GetName()] = k
 		case topo.ClassShard:
 			s := new(topov1.Shard)
-			err = proto.Unmarshal(r.Value, s)
+			err = topo.Unmarshal(r.Value, s)
 			if (s.Serving == nil || s.GetServing()) && s.GetTerm() > 0 {
 				t.Serving[s.GetKeyspace()] = append(t.Serving[s.GetKeyspace()], s)
 			}
 		case topo.ClassTablet:
 			tablet := new(topov1.Tablet)
-			err = proto.Unmarshal(r.Value, tablet)
+			err = topo.Unmarshal(r.Value, tablet)
 			t.Tablets = append(t.Tablets, tablet)
 		case topo.ClassVSchema:
 			v := new(topov1.VSchema)
-			err = proto.Unmarshal(r.Value, v)
+			err = topo.Unmarshal(r.Value, v)
 			keyspace, _, _ := strings.Cut(strings.TrimPrefix(r.Key, topo.KeyspacesRange), "/")
 			t.VSchemas[keyspace] = v.GetJson()
 		case topo.ClassMovement:
 			m := new(reshardv1.Movement)
-			err = proto.Unmarshal(r.Value, m)
+			err = topo.Unmarshal(r.Value, m)
 			t.Movements = append(t.Movements, m)
 		case topo.ClassSchemaChange:
 			c := new(migrationv1.SchemaChange)
-			err = proto.Unmarshal(r.Value, c)
+			err = topo.Unmarshal(r.Value, c)
 			t.SchemaChanges = append(t.SchemaChanges, c)
 		case topo.ClassRoutingRules:
 			rules := new(topov1.RoutingRules)
-			err = proto.Unmarshal(r.Value, rules)
+			err = topo.Unmarshal(r.Value, rules)
 			t.Rules = rules.GetJson()
 			t.Global = append(t.Global, r)
 		default:

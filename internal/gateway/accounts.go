@@ -48,7 +48,7 @@ func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Ad
 		},
 		Describe: func() bus.Gateway { return g.describe(listen) },
 		Joined: func(number uint32) {
-			g.shared.Clients.SetRange(number)
+			g.shared.Clients.SetRange(bus.FirstConnectionID(number))
 			joined()
 		},
 	}
@@ -64,19 +64,21 @@ func (g *gateway) handleReloadRules(ctx context.Context, _ *busv1.ReloadQueryRul
 	return new(busv1.Done), g.reloadRules(ctx)
 }
 
-func (g *gateway) handleList(_ context.Context, req *busv1.ListConnections) (*busv1.Connections, error) {
-	return g.visitClients(req.GetFilter(), func(*clients.Client) {}), nil
+func (g *gateway) handleList(ctx context.Context, req *busv1.ListConnections) (*busv1.Connections, error) {
+	return g.visitClients(ctx, req.GetFilter(), func(*clients.Client) {}), nil
 }
 
-func (g *gateway) handleKill(_ context.Context, req *busv1.KillConnections) (*busv1.Connections, error) {
+func (g *gateway) handleKill(ctx context.Context, req *busv1.KillConnections) (*busv1.Connections, error) {
 	if req.Filter == nil {
 		return nil, errors.New("a request to kill connections has no filter")
 	}
-	return g.visitClients(req.Filter, func(c *clients.Client) { c.Session().Kill(req.GetQueryOnly()) }), nil
+	return g.visitClients(ctx, req.Filter, func(c *clients.Client) { c.Session().Kill(req.GetQueryOnly()) }), nil
 }
 
 // visitClients calls visit for each client that matches the filter, and describes those clients.
-func (g *gateway) visitClients(filter *busv1.ConnectionFilter, visit func(*clients.Client)) *busv1.Connections {
+func (g *gateway) visitClients(
+	ctx context.Context, filter *busv1.ConnectionFilter, visit func(*clients.Client),
+) *busv1.Connections {
 	filter = cmp.Or(filter, new(busv1.ConnectionFilter))
 	var list []*topov1.ClientConnection
 	for _, c := range g.shared.Clients.List() {
@@ -92,7 +94,7 @@ func (g *gateway) visitClients(filter *busv1.ConnectionFilter, visit func(*clien
 			Command: &info.Command, Seconds: new(int64(info.Time.Seconds())),
 		})
 	}
-	return bus.ConnectionsReply(list)
+	return bus.ConnectionsReply(ctx, list)
 }
 
 // restrictClientTLS applies RequireTLS and TLSClientCA to the client listener.

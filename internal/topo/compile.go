@@ -12,6 +12,10 @@ import (
 // MaxConcurrentReads limits the requests that one operation sends to the store at once.
 const MaxConcurrentReads = 32
 
+// MaxSingleReads is the number of records up to which reading each is cheaper than listing their
+// whole range.
+const MaxSingleReads = 16
+
 // VSchemaInputs reads the vschema and the serving shards of every keyspace.
 func (t *Topo) VSchemaInputs(ctx context.Context) (map[string]vschema.Input, error) {
 	names, err := t.Keyspaces(ctx)

@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 )
@@ -89,6 +87,9 @@ const (
 // KeyspaceRange returns the prefix of a keyspace's record, vschema, shards and tablets.
 func KeyspaceRange(keyspace string) string { return keyspacePrefix(keyspace) }
 
+// ShardRange returns the prefix of a shard's record and tablets.
+func ShardRange(keyspace, shard string) string { return shardPrefix(keyspace, shard) }
+
 // KeyspaceKey returns the key of a keyspace record.
 func KeyspaceKey(keyspace string) string { return keyspaceKey(keyspace) }
 
@@ -118,7 +119,7 @@ func IndexOps(key string, value []byte) ([]Op, error) {
 		return []Op{op}, err
 	case ClassOpenWorkflow:
 		w := new(workflowv1.Workflow)
-		if err := proto.Unmarshal(value, w); err != nil {
+		if err := Unmarshal(value, w); err != nil {
 			return nil, fmt.Errorf("the record at %s cannot be decoded: %w", key, err)
 		}
 		var ops []Op

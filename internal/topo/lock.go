@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 // MinLockTTL is the minimum TTL of a lock. etcd measures leases in whole seconds and must allow for
@@ -19,6 +22,8 @@ const (
 	maxLockTTL = time.Minute
 	// lossMemory is how long the loss of a lock lengthens the TTL of new ones.
 	lossMemory = 2 * time.Minute
+	// maxListedLocks limits the names in an error.
+	maxListedLocks = 3
 )
 
 // ErrLockLost is the cause with which Lock.Context is canceled.
@@ -53,8 +58,10 @@ func (l *lockLosses) minTTL() time.Duration {
 // cannot reach the store. The holder must stop its work once Done is closed. For strict safety it
 // can add Cmp to its transactions.
 type Lock struct {
-	topo   *Topo
-	key    string
+	topo *Topo
+	// keys has one entry for each name. They are created together and share the lease, so the first
+	// one stands for all.
+	keys   []string
 	lease  LeaseID
 	token  int64
 	cancel context.CancelFunc
@@ -68,9 +75,20 @@ type Lock struct {
 // ctx and is held until Unlock or until its lease cannot be renewed within ttl. The TTL is
 // longer while the store is slow, and after this process has lost a lock.
 func (t *Topo) Lock(ctx context.Context, name, owner string, ttl time.Duration) (*Lock, error) {
-	if err := validateLockName(name); err != nil {
-		return nil, err
+	return t.LockAll(ctx, []string{name}, owner, ttl)
+}
+
+// LockAll is like Lock for one or more distinct names. It acquires all of them in one transaction
+// and holds none while it waits, so it cannot deadlock. They are lost or released together.
+func (t *Topo) LockAll(ctx context.Context, names []string, owner string, ttl time.Duration) (*Lock, error) {
+	keys := make([]string, len(names))
+	for i, name := range names {
+		if err := validateLockName(name); err != nil {
+			return nil, err
+		}
+		keys[i] = lockKey(name)
 	}
+	name := prose.List(names, maxListedLocks)
 	if ttl < MinLockTTL {
 		return nil, fmt.Errorf("lock %s: ttl %s is below the minimum of %s: %w", name, ttl, MinLockTTL, ErrInvalid)
 	}
@@ -88,7 +106,7 @@ func (t *Topo) Lock(ctx context.Context, name, owner string, ttl time.Duration) 
 		return nil, fmt.Errorf("lock %s: %w", name, err)
 	}
 	keepAliveCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	l := &Lock{topo: t, key: lockKey(name), lease: lease, cancel: cancel, done: make(chan struct{})}
+	l := &Lock{topo: t, keys: keys, lease: lease, cancel: cancel, done: make(chan struct{})}
 	// The lease must also be renewed while this process waits for the lock.
 	go l.keepAlive(keepAliveCtx, granted, ttl)
 	if err := l.acquire(ctx, name, owner); err != nil {
@@ -98,10 +116,16 @@ func (t *Topo) Lock(ctx context.Context, name, owner string, ttl time.Duration) 
 	return l, nil
 }
 
-// acquire creates the lock key, retrying each time another holder's key is deleted.
+// acquire creates the lock's keys, retrying each time another holder's key is deleted.
 func (l *Lock) acquire(ctx context.Context, name, owner string) error {
+	free := make([]Cmp, len(l.keys))
+	take := make([]Op, len(l.keys))
+	for i, key := range l.keys {
+		free[i] = Cmp{Key: key}
+		take[i] = Op{Key: key, Value: []byte(owner), Lease: l.lease}
+	}
 	for ambiguous := false; ; {
-		rev, err := l.topo.Txn(ctx, []Cmp{{Key: l.key}}, []Op{{Key: l.key, Value: []byte(owner), Lease: l.lease}})
+		rev, err := l.topo.Txn(ctx, free, take)
 		if err == nil {
 			l.token = rev
 			return nil
@@ -126,33 +150,39 @@ func (l *Lock) acquire(ctx context.Context, name, owner string) error {
 			l.token = holder.ModRevision
 			return nil
 		}
-		if err := l.waitChange(ctx, rev); err != nil {
-			return fmt.Errorf("lock %s: it is held by %s: %w", name, holder.Value, err)
+		if err := l.waitChange(ctx, holder.Key, rev); err != nil {
+			return fmt.Errorf("lock %s: it is held by %s: %w",
+				strings.TrimPrefix(holder.Key, locksPrefix), holder.Value, err)
 		}
 	}
 }
 
-// holder returns the lock key, or nil if the lock is free, and the store revision of the read.
+// holder returns one of the lock's keys that exists, or nil if all are free, and the store revision
+// of the read.
 func (l *Lock) holder(ctx context.Context) (*KV, int64, error) {
+	prefix := locksPrefix
+	if len(l.keys) == 1 {
+		prefix = l.keys[0]
+	}
 	// List also returns a revision for an absent key, from which a watch misses no change.
-	kvs, rev, err := l.topo.List(ctx, l.key)
+	kvs, rev, err := l.topo.List(ctx, prefix)
 	if err != nil {
 		return nil, 0, err
 	}
 	for i := range kvs {
-		if kvs[i].Key == l.key {
+		if slices.Contains(l.keys, kvs[i].Key) {
 			return &kvs[i], rev, nil
 		}
 	}
 	return nil, rev, nil
 }
 
-// waitChange blocks until the key may have changed since rev. It fails if ctx or the waiter's lease
+// waitChange blocks until key may have changed since rev. It fails if ctx or the waiter's lease
 // ends first.
-func (l *Lock) waitChange(ctx context.Context, rev int64) error {
+func (l *Lock) waitChange(ctx context.Context, key string, rev int64) error {
 	watch, stop := context.WithCancel(ctx)
 	defer stop()
-	events, err := l.topo.Watch(watch, l.key, rev)
+	events, err := l.topo.Watch(watch, key, rev)
 	if err != nil && !errors.Is(err, ErrCompacted) {
 		return err
 	}
@@ -196,7 +226,7 @@ func (l *Lock) keepAlive(ctx context.Context, granted time.Time, ttl time.Durati
 		// Give up now if the next attempt would come too late.
 		case errors.Is(err, ErrNotFound) || !time.Now().Add(ttl/3).Before(end):
 			l.lost = fmt.Errorf("the lock %s %w: it was not renewed within %s, because etcd or this node was too slow",
-				l.key, ErrLockLost, ttl)
+				l.keys[0], ErrLockLost, ttl)
 			l.topo.losses.add(ttl)
 			return
 		}
@@ -246,7 +276,7 @@ func (t *Topo) WatchReleases(ctx context.Context) <-chan struct{} {
 func (l *Lock) Token() int64 { return l.token }
 
 // Cmp returns a transaction condition that the lock is still held.
-func (l *Lock) Cmp() Cmp { return Cmp{Key: l.key, Revision: l.token} }
+func (l *Lock) Cmp() Cmp { return Cmp{Key: l.keys[0], Revision: l.token} }
 
 // CheckLocksHeld returns ErrConflict unless all locks, given as results of Lock.Cmp, are still
 // held. Use it before changing state outside the topology.
@@ -276,7 +306,7 @@ func (l *Lock) Err() error {
 	if l.lost != nil {
 		return l.lost
 	}
-	return fmt.Errorf("the lock %s %w: it was released", l.key, ErrLockLost)
+	return fmt.Errorf("the lock %s %w: it was released", l.keys[0], ErrLockLost)
 }
 
 // Context returns a context that is canceled when the lock is lost or released.
@@ -307,6 +337,6 @@ func (l *Lock) release() {
 	ctx, cancel := l.topo.WithTimeout(context.Background(), unlockTimeout, 1)
 	defer cancel()
 	if err := l.topo.Revoke(ctx, l.lease); err != nil && !errors.Is(err, ErrNotFound) {
-		l.topo.log.Warn("failed to release lock; it will expire with its lease", "lock", l.key, "error", err)
+		l.topo.log.Warn("failed to release lock; it will expire with its lease", "lock", l.keys[0], "error", err)
 	}
 }

@@ -53,8 +53,7 @@ func (t *Topo) Keyspace(ctx context.Context, name string) (*topov1.Keyspace, int
 	return rec, rev, nil
 }
 
-// ShardsPerTxn is the number of shards that one transaction creates. It leaves room for other keys
-// within the limit of Store.Txn.
+// ShardsPerTxn is the number of shards that one transaction creates.
 const ShardsPerTxn = 64
 
 // CreateKeyspace creates a keyspace together with up to ShardsPerTxn shards. It returns ErrExists
@@ -145,6 +144,38 @@ func (t *Topo) Shards(ctx context.Context, keyspace string) ([]*topov1.Shard, er
 	}
 	slices.SortFunc(shards, func(a, b *topov1.Shard) int { return CompareShards(a.GetName(), b.GetName()) })
 	return shards, nil
+}
+
+// ReadShards returns the views of all shards of a keyspace at one revision, by name.
+func (t *Topo) ReadShards(ctx context.Context, keyspace string) (map[string]*ShardView, error) {
+	kvs, revision, err := t.List(ctx, shardsPrefix(keyspace))
+	if err != nil {
+		return nil, fmt.Errorf("list shards of %s: %w", keyspace, err)
+	}
+	views := map[string]*ShardView{}
+	for _, kv := range kvs {
+		class, _, shard, alias := parseKeyspaceKey(kv.Key)
+		if class != ClassShard && class != ClassTablet {
+			continue
+		}
+		view := views[shard]
+		if view == nil {
+			view = &ShardView{Revision: revision, Tablets: map[string]*topov1.Tablet{}}
+			views[shard] = view
+		}
+		if class == ClassShard {
+			view.Shard = new(topov1.Shard)
+			view.ShardRevision = kv.ModRevision
+			err = Unmarshal(kv.Value, view.Shard)
+		} else {
+			view.Tablets[alias] = new(topov1.Tablet)
+			err = Unmarshal(kv.Value, view.Tablets[alias])
+		}
+		if err != nil {
+			return nil, fmt.Errorf("list shards of %s: the record at %s cannot be decoded: %w", keyspace, kv.Key, err)
+		}
+	}
+	return views, nil
 }
 
 // CompareShards orders shard names by their ranges: by start, then by end, then by name.

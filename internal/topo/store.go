@@ -8,6 +8,7 @@ package topo
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 )
 
@@ -49,6 +50,35 @@ type Op struct {
 	Lease  LeaseID
 }
 
+// Limits of a transaction. They follow from etcd's default settings; see package etcd.
+const (
+	// MaxTxnOps limits the operations, and separately the comparisons.
+	MaxTxnOps = 4096
+	// MaxTxnBytes is etcd's limit of 1.5 MiB for a request, less room for its header.
+	MaxTxnBytes = 1520 << 10
+	// txnItemBytes allows for the cluster prefix and the encoding of an operation or a comparison.
+	txnItemBytes = 32
+)
+
+// CheckTxn returns ErrInvalid if a transaction exceeds MaxTxnOps or MaxTxnBytes.
+func CheckTxn(cmps []Cmp, ops []Op) error {
+	if len(ops) > MaxTxnOps || len(cmps) > MaxTxnOps {
+		return fmt.Errorf("transaction with %d comparisons and %d operations exceeds the limit of %d: %w",
+			len(cmps), len(ops), MaxTxnOps, ErrInvalid)
+	}
+	size := 0
+	for _, c := range cmps {
+		size += txnItemBytes + len(c.Key)
+	}
+	for _, op := range ops {
+		size += txnItemBytes + len(op.Key) + len(op.Value)
+	}
+	if size > MaxTxnBytes {
+		return fmt.Errorf("transaction of %d bytes exceeds etcd's limit of %d: %w", size, MaxTxnBytes, ErrInvalid)
+	}
+	return nil
+}
+
 // Event is one change seen by a watch.
 type Event struct {
 	KV      KV
@@ -62,8 +92,8 @@ type Store interface {
 	Get(ctx context.Context, key string) (KV, error)
 	// List returns all keys with the prefix in sorted order, and the store revision of the read.
 	List(ctx context.Context, prefix string) ([]KV, int64, error)
-	// Txn atomically applies up to 100 ops, in order, if all comparisons hold. Otherwise it returns
-	// ErrConflict.
+	// Txn atomically applies ops, in order, if all comparisons hold. Otherwise it returns
+	// ErrConflict. The transaction must pass CheckTxn.
 	Txn(ctx context.Context, cmps []Cmp, ops []Op) (revision int64, err error)
 	// Watch sends the changes to keys with the prefix after revision, one batch per revision. It
 	// reconnects transparently. The channel is closed when ctx ends or the watch is lost, after

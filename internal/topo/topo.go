@@ -14,9 +14,11 @@ const (
 	// writer succeeded. Eight in a row indicate sustained contention that further retries will not
 	// resolve.
 	maxAttempts = 8
-	// maxRecordSize limits the size of an encoded record. etcd rejects requests over 1.5 MiB, and a
+	// MaxRecordSize limits the stored size of a record. etcd rejects requests over 1.5 MiB, and a
 	// transaction may contain a second record.
-	maxRecordSize = 1 << 20
+	MaxRecordSize = 1 << 20
+	// maxPlainSize limits the size of a record that may be compressed.
+	maxPlainSize = 32 << 20
 )
 
 // Topo reads and writes typed records in a Store. It is safe for concurrent use.
@@ -52,7 +54,7 @@ func (t *Topo) read(ctx context.Context, what, key string, rec proto.Message) (i
 	if err != nil {
 		return 0, fmt.Errorf("read %s: %w", what, err)
 	}
-	if err := proto.Unmarshal(kv.Value, rec); err != nil {
+	if err := Unmarshal(kv.Value, rec); err != nil {
 		return 0, fmt.Errorf("read %s: the record at %s cannot be decoded: %w", what, key, err)
 	}
 	return kv.ModRevision, nil
@@ -65,9 +67,12 @@ func encode(key string, rec proto.Message) (Op, error) {
 	if err != nil {
 		return Op{}, fmt.Errorf("encode %s: %w (%w)", key, err, ErrInvalid)
 	}
-	if len(b) > maxRecordSize {
-		return Op{}, fmt.Errorf("the record at %s has %d bytes, the limit is %d: %w",
-			key, len(b), maxRecordSize, ErrInvalid)
+	limit := MaxRecordSize
+	if shouldCompress(key, b) {
+		limit = maxPlainSize // Txn checks the stored size
+	}
+	if len(b) > limit {
+		return Op{}, fmt.Errorf("the record at %s has %d bytes, the limit is %d: %w", key, len(b), limit, ErrInvalid)
 	}
 	if b == nil {
 		b = []byte{} // distinguish an empty record from no value
@@ -123,7 +128,7 @@ func decodeAll[M any, P interface {
 			continue
 		}
 		rec := P(new(M))
-		if err := proto.Unmarshal(kv.Value, rec); err != nil {
+		if err := Unmarshal(kv.Value, rec); err != nil {
 			return nil, fmt.Errorf("the record at %s cannot be decoded: %w", kv.Key, err)
 		}
 		out = append(out, (*M)(rec))

@@ -274,7 +274,7 @@ func (d *decoder[M, P]) get(kv KV) *M {
 		return old.rec
 	}
 	rec := P(new(M))
-	if err := proto.Unmarshal(kv.Value, rec); err != nil {
+	if err := Unmarshal(kv.Value, rec); err != nil {
 		d.log.Error("cannot decode topology record; keeping the previous version", "key", kv.Key, "error", err)
 		rec = old.rec
 	}

@@ -1,6 +1,7 @@
 package topo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,8 +9,6 @@ import (
 	"time"
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // WorkflowEntry is a workflow record at one revision. The caller owns the record.
@@ -71,16 +70,33 @@ func (t *Topo) explainCreateConflict(ctx context.Context, rec *workflowv1.Workfl
 	case !errors.Is(err, ErrNotFound):
 		return err
 	}
-	for _, c := range rec.GetClaims() {
-		kv, err := t.Get(ctx, claimKey(c))
-		switch {
-		case err == nil:
-			return &ClaimedError{Claim: c, Holder: string(kv.Value)}
-		case !errors.Is(err, ErrNotFound):
+	return cmp.Or(t.CheckUnclaimed(ctx, rec.GetClaims()), conflict)
+}
+
+// CheckUnclaimed returns a ClaimedError for the first of the claims that a workflow holds.
+func (t *Topo) CheckUnclaimed(ctx context.Context, claims []string) error {
+	holderOf := func(claim string) (string, error) { return t.ClaimHolder(ctx, claim) }
+	if len(claims) > MaxSingleReads {
+		kvs, _, err := t.List(ctx, claimsPrefix)
+		if err != nil {
+			return fmt.Errorf("list claims: %w", err)
+		}
+		holders := make(map[string]string, len(kvs))
+		for _, kv := range kvs {
+			holders[kv.Key] = string(kv.Value)
+		}
+		holderOf = func(claim string) (string, error) { return holders[claimKey(claim)], nil }
+	}
+	for _, claim := range claims {
+		holder, err := holderOf(claim)
+		if err != nil {
 			return err
 		}
+		if holder != "" {
+			return &ClaimedError{Claim: claim, Holder: holder}
+		}
 	}
-	return conflict
+	return nil
 }
 
 // ClaimHolder returns the ID of the workflow that holds a claim, or "" if the claim is free.
@@ -218,7 +234,7 @@ func (t *Topo) workflows(ctx context.Context, prefix string) ([]WorkflowEntry, e
 	out := make([]WorkflowEntry, 0, len(kvs))
 	for _, kv := range kvs {
 		rec := new(workflowv1.Workflow)
-		if err := proto.Unmarshal(kv.Value, rec); err != nil {
+		if err := Unmarshal(kv.Value, rec); err != nil {
 			// One corrupt record must not keep the other workflows from being resumed.
 			t.log.Warn("cannot decode workflow record; skipping it", "key", kv.Key, "error", err)
 			continue
@@ -228,7 +244,7 @@ func (t *Topo) workflows(ctx context.Context, prefix string) ([]WorkflowEntry, e
 	return out, nil
 }
 
-// deleteBatchSize is half of the operation limit of a transaction.
+// deleteBatchSize is the number of finished workflows that one transaction deletes.
 const deleteBatchSize = 50
 
 // DeleteFinishedWorkflows deletes finished workflow records that are unchanged since they were
@@ -278,7 +294,7 @@ func (t *Topo) WatchWorkflow(ctx context.Context, id string) <-chan WorkflowEntr
 			e := WorkflowEntry{Revision: kv.ModRevision, Bytes: len(kv.Value), key: key}
 			if kv.ModRevision != 0 {
 				rec := new(workflowv1.Workflow)
-				if err := proto.Unmarshal(kv.Value, rec); err != nil {
+				if err := Unmarshal(kv.Value, rec); err != nil {
 					t.log.Warn("cannot decode workflow record; ignoring the change", "key", key, "error", err)
 					continue
 				}

@@ -33,10 +33,15 @@ var ShardPrivilege = Feature{Name: "the privilege SHARD_ADMIN", Since: Version{0
 // node could not resume from it.
 var SealedCheckpoints = Feature{Name: "the encryption of checkpoints", Since: Version{0, 4}}
 
+// LargeClusters allows compressed topology records, workflows on more than 80 shards with their
+// compact lists of tables, and more than 512 gateways. Release 0.3 cannot read such records, and
+// would give out the connection IDs of such gateways again.
+var LargeClusters = Feature{Name: "support for large clusters", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
-	return []Feature{FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints}
+	return []Feature{FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters}
 }
 
 // Active reports whether a cluster may use the feature. It may not while its version is unknown.

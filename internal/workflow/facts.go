@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"cmp"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -104,12 +105,32 @@ func (f Facts) Time(name string) (time.Time, bool) {
 	return k.Time.AsTime(), true
 }
 
-// CheckFacts returns an error if merging more into current would exceed the record's limits.
-func CheckFacts(current, more Facts) error {
-	all := make(Facts, len(current)+len(more))
-	merge(all, current)
-	merge(all, more)
-	return checkFacts(all)
+// Size returns the number of bytes that count toward MaxFactBytes.
+func (f Facts) Size() (total int) {
+	for name, v := range f {
+		total += factSize(name, v)
+	}
+	return total
+}
+
+func factSize(name string, v *workflowv1.Value) int {
+	// Tags and lengths of a map's entry take at most 16 bytes.
+	return len(name) + proto.Size(v) + 16
+}
+
+// SizeWith returns the Size that f would have with one fact replaced, or an error if that would
+// exceed the record's limits. size is its current Size, and a nil v deletes the fact.
+func (f Facts) SizeWith(size int, name string, v *workflowv1.Value) (int, error) {
+	count := len(f)
+	if old, exists := f[name]; exists {
+		count--
+		size -= factSize(name, old)
+	}
+	if v == nil {
+		return size, nil
+	}
+	size += factSize(name, v)
+	return size, cmp.Or(checkFactName(name), checkFactTotals(count+1, size))
 }
 
 // merge copies facts, overwriting existing ones. A nil value deletes a fact.
@@ -124,19 +145,27 @@ func merge(into, from Facts) {
 }
 
 func checkFacts(f Facts) error {
-	if len(f) > MaxFacts {
-		return invalidf("%d facts exceed the limit of %d", len(f), MaxFacts)
-	}
-	total := 0
 	for _, name := range sortedNames(f) {
-		if name == "" || len(name) > maxName || !utf8.ValidString(name) {
-			return invalidf("fact name %.40q has %d bytes, must have 1 to %d", name, len(name), maxName)
+		if err := checkFactName(name); err != nil {
+			return err
 		}
-		// Tags and lengths of a map's entry take at most 16 bytes.
-		total += len(name) + proto.Size(f[name]) + 16
 	}
-	if total > MaxFactBytes {
-		return invalidf("the facts take %d bytes, the limit is %d", total, MaxFactBytes)
+	return checkFactTotals(len(f), f.Size())
+}
+
+func checkFactName(name string) error {
+	if name == "" || len(name) > maxName || !utf8.ValidString(name) {
+		return invalidf("fact name %.40q has %d bytes, must have 1 to %d", name, len(name), maxName)
+	}
+	return nil
+}
+
+func checkFactTotals(count, size int) error {
+	if count > MaxFacts {
+		return invalidf("%d facts exceed the limit of %d", count, MaxFacts)
+	}
+	if size > MaxFactBytes {
+		return invalidf("the facts take %d bytes, the limit is %d", size, MaxFactBytes)
 	}
 	return nil
 }

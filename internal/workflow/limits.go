@@ -11,6 +11,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
+// Limits of a large record, which a workflow on many shards needs. See IsLarge.
+const (
+	// MaxFacts limits the number of facts, and MaxFactBytes the total size of their names and
+	// values.
+	MaxFacts     = 32 << 10
+	MaxFactBytes = 8 << 20
+	// MaxClaims leaves room for the record and the lock comparisons in one topology transaction.
+	MaxClaims = 4000
+	// MaxCompressedBytes limits the facts and claims after compression. The journal checks it.
+	MaxCompressedBytes = PlainFactBytes + PlainClaims*maxClaimBytes
+)
+
 // Record size limits. Their sum, maxTotal, stays below the topology's limit of 1 MiB per record.
 const (
 	// MaxSteps is the maximum number of steps in an operation.
@@ -19,14 +31,12 @@ const (
 	MaxParts = 12
 	// MaxTries bounds Step.Tries.
 	MaxTries = 1000
-	// MaxFacts limits the number of facts. MaxFactBytes limits the total size of their names and
-	// values, leaving room for four GTID sets of over 100 KB.
-	MaxFacts     = 256
-	MaxFactBytes = 480 << 10
-	// MaxClaims leaves room for the record and the lock comparisons in a transaction of 100
-	// operations.
-	MaxClaims     = 80
-	maxClaimBytes = 256
+	// plainFacts, PlainFactBytes and PlainClaims are the limits of a record that is not large. They
+	// leave room for four GTID sets of over 100 KB.
+	plainFacts     = 256
+	PlainFactBytes = 480 << 10
+	PlainClaims    = 80
+	maxClaimBytes  = 256
 	// maxSpecBytes limits a spec. maxArgsBytes limits the arguments of an operation or a cancel.
 	maxSpecBytes     = 64 << 10
 	maxArgsBytes     = 15 << 10
@@ -53,7 +63,7 @@ const (
 	// Size of the fields that occur once: IDs, names, title and the operation's strings.
 	maxRest = 8 << 10
 
-	maxTotal = MaxSteps*maxStep + MaxFactBytes + MaxClaims*(maxClaimBytes+4) + maxSpecBytes + 2*maxArgsBytes +
+	maxTotal = MaxSteps*maxStep + PlainFactBytes + PlainClaims*(maxClaimBytes+4) + maxSpecBytes + 2*maxArgsBytes +
 		maxHistory*maxEnded + maxEvidenceBytes + maxInterruption + maxRest
 )
 
@@ -106,6 +116,13 @@ func checkRecord(w *workflowv1.Workflow) error {
 		}
 	}
 	return checkFacts(w.GetFacts())
+}
+
+// IsLarge reports whether a record has more facts or claims than release 0.3 accepts. It may then
+// fit into the topology only after compression.
+func IsLarge(w *workflowv1.Workflow) bool {
+	facts := Facts(w.GetFacts())
+	return len(w.GetClaims()) > PlainClaims || len(facts) > plainFacts || facts.Size() > PlainFactBytes
 }
 
 // truncateEvidence returns a copy of e that fits the size limit, so that large evidence never makes

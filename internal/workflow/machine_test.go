@@ -222,7 +222,7 @@ func TestLargestRecordFits(t *testing.T) {
 		})
 	}
 	var claims []string
-	for i := range workflow.MaxClaims {
+	for i := range workflow.PlainClaims {
 		claims = append(claims, fmt.Sprintf("%0256d", i))
 	}
 	spec, err := anypb.New(structpb.NewStringValue(strings.Repeat("s", 65_400)))
@@ -254,7 +254,7 @@ func TestLargestRecordFits(t *testing.T) {
 	for range 40 {
 		parts = append(parts, &workflowv1.Part{Target: &long, Detail: &long, Error: &long})
 	}
-	facts := workflow.Facts{"gtid": workflow.Data(make([]byte, workflow.MaxFactBytes-100))}
+	facts := workflow.Facts{"gtid": workflow.Data(make([]byte, workflow.PlainFactBytes-100))}
 	for i := range workflow.MaxSteps {
 		for range 2 { // each fails once
 			out := workflow.Outcome{Run: workflow.Next(w).Run, Parts: parts, Took: time.Hour}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 // Session lets other goroutines interrupt a client session. Its methods are safe for concurrent use
@@ -163,7 +164,7 @@ type Registry struct {
 	started time.Time
 	clock   atomic.Int64 // nanoseconds since started, as of the last tick
 	lastID  atomic.Uint32
-	idRange atomic.Uint32
+	firstID atomic.Uint32
 	mu      sync.Mutex
 	m       map[uint32]*Client
 }
@@ -171,23 +172,19 @@ type Registry struct {
 // New creates an empty registry. Its clock does not advance until Run is called.
 func New() *Registry { return &Registry{started: time.Now(), m: map[uint32]*Client{}} }
 
-// rangeBits is the size of a gateway's range of connection IDs. 512 ranges fit in a signed 32-bit
-// integer, which some drivers use for the ID.
-const rangeBits = 22
-
-// SetRange selects the range, from 0 to 511, of later connection IDs. Gateways use different
-// ranges, so that an ID identifies a connection in the cluster.
-func (r *Registry) SetRange(n uint32) { r.idRange.Store(n) }
+// SetRange selects the range of later connection IDs, which has bus.ConnectionIDs values. Gateways
+// use different ranges, so that an ID identifies a connection in the cluster.
+func (r *Registry) SetRange(first uint32) { r.firstID.Store(first) }
 
 // IsForeign reports whether id may belong to another gateway.
 func (r *Registry) IsForeign(id uint64) bool {
-	return id < 1<<31 && uint32(id)>>rangeBits != r.idRange.Load()
+	return id < 1<<31 && uint32(id-id%bus.ConnectionIDs) != r.firstID.Load()
 }
 
-// NextID returns an unused, nonzero connection ID.
+// NextID returns an unused, nonzero connection ID. The range is larger than any --max-connections.
 func (r *Registry) NextID() uint32 {
 	for {
-		if id := r.idRange.Load()<<rangeBits | r.lastID.Add(1)%(1<<rangeBits); id != 0 && r.Find(uint64(id)) == nil {
+		if id := r.firstID.Load() + r.lastID.Add(1)%bus.ConnectionIDs; id != 0 && r.Find(uint64(id)) == nil {
 			return id
 		}
 	}

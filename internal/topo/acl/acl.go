@@ -76,7 +76,8 @@ func (w Writer) agentAllows(op topo.Op, txn []topo.Op) bool {
 		// Only a control node starts an epoch or imports an archive.
 		return suspends && next.Epoch == was.Epoch && next.Archive == ""
 	case strings.HasPrefix(op.Key, mirror.UploadsPrefix):
-		t := w.tablet(strings.TrimPrefix(op.Key, mirror.UploadsPrefix))
+		alias, _, _ := strings.Cut(strings.TrimPrefix(op.Key, mirror.UploadsPrefix), "/")
+		t := w.tablet(alias)
 		return state(w.Get(lineage.StateKey)).Phase != lineage.Active && (t == nil || w.owns(t))
 	}
 	return false
@@ -139,7 +140,7 @@ func decode[T any, P interface {
 	proto.Message
 }](value []byte) *T {
 	m := new(T)
-	if len(value) == 0 || proto.Unmarshal(value, P(m)) != nil {
+	if len(value) == 0 || topo.Unmarshal(value, P(m)) != nil {
 		return nil
 	}
 	return m

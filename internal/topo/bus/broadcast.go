@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -21,7 +22,13 @@ const (
 	listTimeout = 2 * time.Second
 	// replyTimeout is how long a broadcast waits for replies, unless it has a limit of its own.
 	replyTimeout = 3 * time.Second
+	// maxListedGateways limits the gateways that a warning names.
+	maxListedGateways = 16
 )
+
+// ReplyTime returns the time that a broadcast allows etcd for storing the replies of that many
+// gateways, in addition to its timeout. Each reply is one write.
+func ReplyTime(gateways int) time.Duration { return time.Duration(gateways) * 500 * time.Microsecond }
 
 // broadcast is a request to the registered gateways. A gateway that lost contact with etcd more
 // than registrationTTL ago takes no part.
@@ -73,7 +80,8 @@ func (b broadcast) send(ctx context.Context, t *topo.Topo) (outcome, error) {
 
 	request := newPending(broadcastsPrefix)
 	defer request.withdraw(ctx, t)
-	waiting, stopWaiting := t.WithTimeout(ctx, cmp.Or(b.replyWait, replyTimeout), exchangeRequests)
+	replyWait := cmp.Or(b.replyWait, replyTimeout) + ReplyTime(len(awaited))
+	waiting, stopWaiting := t.WithTimeout(ctx, replyWait, exchangeRequests)
 	defer stopWaiting()
 	// Watch before writing, because etcd delays a watch that starts in the past by up to 100 ms.
 	replies, err := t.Watch(waiting, request.replies, listed)
@@ -127,7 +135,7 @@ func gather[Response proto.Message](o outcome, use func(gateway string, r Respon
 		}
 	}
 	if len(o.silent) > 0 {
-		warnings = append(warnings, errcode.New(errcode.GatewaysSilent, strings.Join(o.silent, ", ")))
+		warnings = append(warnings, errcode.New(errcode.GatewaysSilent, prose.List(o.silent, maxListedGateways)))
 	}
 	return warnings
 }

@@ -37,8 +37,8 @@ func startMember(ctx context.Context, top *topo.Topo, name string, handlers ...H
 }
 
 func listsConnection(id uint32) Handler {
-	return Handle(func(context.Context, *busv1.ListConnections) (*busv1.Connections, error) {
-		return ConnectionsReply([]*topov1.ClientConnection{{Id: &id}}), nil
+	return Handle(func(ctx context.Context, _ *busv1.ListConnections) (*busv1.Connections, error) {
+		return ConnectionsReply(ctx, []*topov1.ClientConnection{{Id: &id}}), nil
 	})
 }
 
@@ -58,15 +58,16 @@ func TestBroadcast(t *testing.T) {
 			return ctx.Err()
 		}))
 
-		registration, err := top.Get(ctx, gatewayKey(<-old))
+		number := <-old
+		registration, err := top.Get(ctx, gatewayKey(number))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if err := top.Revoke(ctx, registration.Lease); err != nil {
 			t.Fatal(err)
 		}
-		if n := <-old; n != 1 {
-			t.Errorf("after losing its lease, the second gateway has number %d", n)
+		if n := <-old; n != number {
+			t.Errorf("after losing its lease, gateway %d has number %d", number, n)
 		}
 		_ = retry.Sleep(ctx, 3*registrationTTL)
 
@@ -79,6 +80,29 @@ func TestBroadcast(t *testing.T) {
 		}
 		if !strings.HasSuffix(warnings[1].Error(), "did not answer: hung") {
 			t.Errorf("about a hung gateway: %v", warnings[1])
+		}
+		if c, err := FindConnection(ctx, top, FirstConnectionID(number), ""); c.GetGateway() != "old" {
+			t.Errorf("an ID in the range of one gateway: %v, %v", c, err)
+		}
+		// A gateway that loses its number keeps the connections that it had.
+		registration, err = top.Get(ctx, gatewayKey(number))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := top.Txn(ctx, nil, []topo.Op{{Key: registration.Key, Value: []byte("{}")}}); err != nil {
+			t.Fatal(err)
+		}
+		if err := top.Revoke(ctx, registration.Lease); err != nil {
+			t.Fatal(err)
+		}
+		if n := <-old; n == number {
+			t.Errorf("two gateways have number %d", n)
+		}
+		if _, err := top.Txn(ctx, nil, []topo.Op{{Key: registration.Key, Delete: true}}); err != nil {
+			t.Fatal(err)
+		}
+		if c, err := FindConnection(ctx, top, FirstConnectionID(number), ""); c.GetGateway() != "old" {
+			t.Errorf("an ID in the former range of a gateway: %v, %v", c, err)
 		}
 		if _, err := FindConnection(ctx, top, 7, ""); !errcode.Has(err, errcode.AmbiguousConnection) {
 			t.Errorf("an ID on two gateways: %v", err)

@@ -30,6 +30,11 @@ type Gateway struct {
 	Started    time.Time `json:"started,omitzero"`
 	// Security is included because control nodes may have no route to gateways.
 	Security transport.Report `json:"security"`
+	// OneNumber is true if the gateway is known to have had only its current number. Member sets
+	// it.
+	OneNumber bool `json:"one_number,omitempty"`
+
+	number uint32
 }
 
 // Gateways returns the registered gateways, sorted by name and then newest first. A gateway that
@@ -52,6 +57,7 @@ func decodeGateway(kv topo.KV) Gateway {
 	if json.Unmarshal(kv.Value, &g) != nil {
 		return Gateway{Name: strconv.QuoteToASCII(kv.Key)}
 	}
+	g.number, _ = numberOf(kv.Key) // a broadcast skips a key without a number
 	return g
 }
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"sync"
@@ -18,12 +19,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
-// MaxMembers is the number of gateways that can take part.
-const MaxMembers = 512
-
 const (
+	// maxGuesses is how many random numbers a gateway tries before it lists the registrations.
+	maxGuesses = 8
 	// registrationTTL limits how long a crashed gateway delays broadcasts.
 	registrationTTL = 10 * time.Second
 	// maxQueued limits the requests of one type that wait for their handler.
@@ -37,7 +38,8 @@ type Member struct {
 	// Describe returns the registration. Changes are published within four seconds.
 	Describe func() Gateway
 	// Joined receives the member's number, which is below MaxMembers and unique among the members.
-	// It is called again after each interruption, with the same number if that is still free.
+	// It is called again after each interruption, with the same number if that is still free. The
+	// gateway must take its connection IDs from FirstConnectionID of that number.
 	Joined func(number uint32)
 	// Each handler receives its requests one at a time, in the order in which they were sent.
 	Handlers []Handler
@@ -96,39 +98,72 @@ func (m *Member) Run(ctx context.Context) {
 
 // join registers the gateway under a free number and a new lease.
 func (m *Member) join(ctx context.Context) error {
-	ctx, cancel := m.Topo.WithTimeout(ctx, registrationTTL, 4)
+	ctx, cancel := m.Topo.WithTimeout(ctx, registrationTTL, 8)
 	defer cancel()
-	registered, _, err := m.Topo.List(ctx, gatewaysPrefix)
-	if err != nil {
+	// The previous number is part of the IDs of open connections. Checking only that key also keeps
+	// thousands of gateways from listing each other when etcd comes back.
+	previous, err := m.Topo.Get(ctx, gatewayKey(m.number))
+	if err != nil && !errors.Is(err, topo.ErrNotFound) {
 		return err
 	}
+	// The gateway's own registration may have outlived the interruption.
+	available := err != nil || previous.Lease == m.lease
 	lease, err := m.Topo.Grant(ctx, m.Topo.LeaseTTL(registrationTTL))
 	if err != nil {
 		return err
 	}
-	// The search starts at the previous number, which is part of the IDs of open connections.
-	for i := range uint32(MaxMembers) {
-		number := (m.number + i) % MaxMembers
-		free := topo.Cmp{Key: gatewayKey(number)}
-		if at := slices.IndexFunc(registered, func(kv topo.KV) bool { return kv.Key == free.Key }); at >= 0 {
-			if registered[at].Lease != m.lease {
-				continue
-			}
-			free.Revision = registered[at].ModRevision // our own registration outlived the interruption
-		}
-		err := m.publish(ctx, m.Describe(), number, lease, free)
-		if errors.Is(err, topo.ErrConflict) {
-			continue // another gateway was faster
-		}
-		if err != nil {
+	if available {
+		if err := m.take(ctx, m.number, previous.ModRevision, lease); !errors.Is(err, topo.ErrConflict) {
 			return err
 		}
-		m.number = number
-		m.lease = lease
-		m.Joined(number)
-		return nil
 	}
-	return fmt.Errorf("all %d gateway numbers are in use", MaxMembers)
+
+	version, err := m.Topo.ClusterVersion(ctx)
+	if err != nil {
+		return err
+	}
+	unavailable := upgrade.LargeClusters.Require(version)
+	limit := MaxMembers
+	if unavailable != nil {
+		limit = wideRanges
+	}
+	// In a fixed order, gateways that start together would all compete for each number.
+	for range maxGuesses {
+		if err := m.take(ctx, uint32(rand.N(limit)), 0, lease); !errors.Is(err, topo.ErrConflict) {
+			return err
+		}
+	}
+	registered, _, err := m.Topo.List(ctx, gatewaysPrefix)
+	if err != nil {
+		return err
+	}
+	taken := make(map[string]bool, len(registered))
+	for _, kv := range registered {
+		taken[kv.Key] = true
+	}
+	for _, number := range rand.Perm(limit) {
+		if taken[gatewayKey(uint32(number))] {
+			continue
+		}
+		if err := m.take(ctx, uint32(number), 0, lease); !errors.Is(err, topo.ErrConflict) {
+			return err
+		}
+	}
+	return errors.Join(fmt.Errorf("all %d gateway numbers are in use", limit), unavailable)
+}
+
+// take registers the gateway under a number, if that key is still at revision.
+func (m *Member) take(ctx context.Context, number uint32, revision int64, lease topo.LeaseID) error {
+	g := m.Describe()
+	first := m.lease == 0
+	g.OneNumber = first || m.published.OneNumber && number == m.number
+	if err := m.publish(ctx, g, number, lease, topo.Cmp{Key: gatewayKey(number), Revision: revision}); err != nil {
+		return err
+	}
+	m.number = number
+	m.lease = lease
+	m.Joined(number)
+	return nil
 }
 
 func gatewayKey(number uint32) string { return gatewaysPrefix + strconv.Itoa(int(number)) }
@@ -186,7 +221,9 @@ func (m *Member) renew(ctx context.Context) error {
 	if _, err := m.Topo.KeepAlive(ctx, m.lease); err != nil {
 		return err
 	}
-	if g := m.Describe(); g != m.published {
+	g := m.Describe()
+	g.OneNumber = m.published.OneNumber
+	if g != m.published {
 		_ = m.publish(ctx, g, m.number, m.lease) // the next renewal tries again
 	}
 	return nil
@@ -216,10 +253,12 @@ func (m *Member) answer(ctx context.Context, r received) {
 	if ctx.Err() != nil {
 		return
 	}
-	handling := ctx
+	recipients := len(r.request.GetRecipients())
+	timeout := replyTimeout + ReplyTime(recipients)
+	handling := context.WithValue(ctx, recipientsKey{}, recipients)
 	if !r.handler.late {
 		var cancel context.CancelFunc
-		handling, cancel = m.Topo.WithTimeout(ctx, replyTimeout, 2)
+		handling, cancel = m.Topo.WithTimeout(handling, timeout, 2)
 		defer cancel()
 		// A gateway that wakes from a pause must not run a KILL that was given up long ago.
 		if _, err := m.Topo.Get(handling, r.kv.Key); err != nil {
@@ -231,7 +270,7 @@ func (m *Member) answer(ctx context.Context, r received) {
 		return // "did not answer" describes this better than the handler's error
 	}
 	if err == nil {
-		writing, cancel := m.Topo.WithTimeout(ctx, replyTimeout, 2)
+		writing, cancel := m.Topo.WithTimeout(ctx, timeout, 2)
 		defer cancel()
 		err = writeReply(writing, m.Topo, r.kv, strconv.Itoa(int(r.number)), reply)
 	}

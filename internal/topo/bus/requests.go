@@ -13,8 +13,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// maxReplyBytes keeps a reply below etcd's limit of 1.5 MiB for a request.
-const maxReplyBytes = 1 << 20
+const (
+	// maxReplyBytes keeps a reply below etcd's limit of 1.5 MiB for a request.
+	maxReplyBytes = 1 << 20
+	// maxRepliesBytes limits all replies to one broadcast together. They count toward etcd's quota
+	// until its next compaction.
+	maxRepliesBytes = 16 << 20
+)
+
+// recipientsKey is the key under which a handler's context has the number of recipients.
+type recipientsKey struct{}
 
 // Notify broadcasts a request that is answered with busv1.Done, such as busv1.ReloadUsers. It waits
 // up to three seconds for the replies, and returns warnings about the gateways that may not have
@@ -42,11 +50,14 @@ type ConnectionRequest interface {
 
 // AskConnections broadcasts a request and waits up to three seconds for the replies.
 func AskConnections(ctx context.Context, t *topo.Topo, request ConnectionRequest) (Connections, error) {
-	b := broadcast{request: request}
-	if name := request.GetFilter().GetGateway(); name != "" {
-		b.to = func(g Gateway) bool { return g.Name == name }
-	}
-	out, err := b.send(ctx, t)
+	filter := cmp.Or(request.GetFilter(), new(busv1.ConnectionFilter))
+	out, err := broadcast{request: request, to: func(g Gateway) bool {
+		if filter.GetGateway() != "" {
+			return g.Name == filter.GetGateway()
+		}
+		// Drivers cancel a statement with KILL, which must not cost a write for every gateway.
+		return filter.Id == nil || g.mayHaveConnection(filter.GetId())
+	}}.send(ctx, t)
 	if err != nil {
 		return Connections{}, err
 	}
@@ -84,10 +95,13 @@ func FindConnection(ctx context.Context, t *topo.Topo, id uint32, gateway string
 	return nil, errcode.New(errcode.NoSuchThread, id)
 }
 
-// ConnectionsReply returns a gateway's reply with as many of the connections as fit.
-func ConnectionsReply(list []*topov1.ClientConnection) *busv1.Connections {
+// ConnectionsReply returns a gateway's reply with as many of the connections as fit into its share
+// of the replies. ctx is the context of the handler.
+func ConnectionsReply(ctx context.Context, list []*topov1.ClientConnection) *busv1.Connections {
+	recipients, _ := ctx.Value(recipientsKey{}).(int)
+	limit := min(maxReplyBytes, maxRepliesBytes/max(recipients, 1))
 	r := &busv1.Connections{Connections: list}
-	for proto.Size(r) > maxReplyBytes {
+	for len(r.Connections) > 0 && proto.Size(r) > limit {
 		r.Connections = r.Connections[:len(r.Connections)*3/4]
 		r.Omitted = new(uint32(len(list) - len(r.Connections)))
 	}

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -31,15 +32,14 @@ const (
 	// listPageSize is the number of keys per list request. 1,000 records of about 200 bytes are
 	// well below etcd's message limits.
 	listPageSize = 1000
-	// maxTxnOps is the limit that topo.Store specifies. It is below etcd's default of 128
-	// operations.
-	maxTxnOps = 100
 	// txnRetryTimeout limits the retry of a transaction whose response was lost. A healthy etcd
 	// responds within milliseconds.
 	txnRetryTimeout = 2 * time.Second
 	// listAttempts limits how often a list restarts because its revision was compacted between
 	// pages.
 	listAttempts = 3
+	// maxDescribedKeys limits the keys that the error of a conflict names.
+	maxDescribedKeys = 8
 )
 
 // Config holds the etcd connection settings.
@@ -214,9 +214,8 @@ func (s *Store) list(ctx context.Context, prefix string) ([]topo.KV, int64, erro
 
 // Txn implements topo.Store.
 func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
-	if len(ops) > maxTxnOps || len(cmps) > maxTxnOps {
-		return 0, fmt.Errorf("transaction with %d comparisons and %d operations exceeds the limit of %d: %w",
-			len(cmps), len(ops), maxTxnOps, topo.ErrInvalid)
+	if err := topo.CheckTxn(cmps, ops); err != nil {
+		return 0, err
 	}
 	ifs := make([]clientv3.Cmp, len(cmps))
 	for i, c := range cmps {
@@ -229,6 +228,10 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 		} else {
 			thens[i] = clientv3.OpPut(s.prefix+op.Key, string(op.Value), clientv3.WithLease(clientv3.LeaseID(op.Lease)))
 		}
+	}
+	if len(ifs) > maxFlatOps || len(thens) > maxFlatOps {
+		thens = s.nest(ifs, thens)
+		ifs = nil
 	}
 	resp, err := s.commit(ctx, ifs, thens)
 	outcomeUnknown := err != nil && isAmbiguous(err)
@@ -247,6 +250,11 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 		return 0, fmt.Errorf("etcd transaction: lease %w", topo.ErrNotFound)
 	case errors.Is(err, rpctypes.ErrDuplicateKey):
 		return 0, fmt.Errorf("etcd transaction changes a key twice: %w", topo.ErrInvalid)
+	case errors.Is(err, rpctypes.ErrKeyNotFound): // see nest
+		return 0, fmt.Errorf("%s: %w", describe(cmps), topo.ErrConflict)
+	case errors.Is(err, rpctypes.ErrTooManyOps), errors.Is(err, rpctypes.ErrRequestTooLarge):
+		return 0, fmt.Errorf("etcd transaction: %w; its --max-txn-ops and --max-request-bytes must not be below "+
+			"their defaults: %w", err, topo.ErrInvalid)
 	case err != nil:
 		return 0, fmt.Errorf("etcd transaction: %w", ctxError(ctx, err))
 	case !resp.Succeeded:
@@ -280,7 +288,7 @@ func describe(cmps []topo.Cmp) string {
 	for i, c := range cmps {
 		keys[i] = c.Key
 	}
-	return strings.Join(keys, ", ")
+	return prose.List(keys, maxDescribedKeys)
 }
 
 // Watch implements topo.Store. After a lost connection, the client resumes on another member from

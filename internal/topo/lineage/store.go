@@ -11,9 +11,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// maxTxnOps is the limit that topo.Store specifies.
-const maxTxnOps = 100
-
 type bypassKey struct{}
 
 // Bypass returns a context whose Get, List and Txn calls reach the store even if it is suspended.
@@ -113,7 +110,7 @@ func (g *Guard) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 		return 0, err
 	}
 	stampKey := ""
-	if s.header.Cluster != "" && max(len(cmps), len(ops)) < maxTxnOps {
+	if s.header.Cluster != "" && max(len(cmps), len(ops)) < topo.MaxTxnOps {
 		// The condition keeps the write out of a store that was suspended after the check.
 		cmps = append(slices.Clip(cmps), s.header.Unchanged())
 		if slices.ContainsFunc(ops, func(op topo.Op) bool { return significant(op.Key) }) {

@@ -14,12 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-const (
-	maxTxnOps = 100
-	// maxHistory is the number of revisions retained for watchers. Older ones are compacted. 10,000
-	// is ample for tests.
-	maxHistory = 10_000
-)
+// maxHistory is the number of revisions retained for watchers. Older ones are compacted. 10,000 is
+// ample for tests.
+const maxHistory = 10_000
 
 // Store is an in-memory topo.Store. Create it with New.
 type Store struct {
@@ -114,9 +111,8 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 }
 
 func (s *Store) checkOps(cmps []topo.Cmp, ops []topo.Op) error {
-	if len(ops) > maxTxnOps || len(cmps) > maxTxnOps {
-		return fmt.Errorf("transaction with %d comparisons and %d operations exceeds the limit of %d: %w",
-			len(cmps), len(ops), maxTxnOps, topo.ErrInvalid)
+	if err := topo.CheckTxn(cmps, ops); err != nil {
+		return err
 	}
 	seen := make(map[string]bool, len(ops))
 	for _, op := range ops {
@@ -166,7 +162,8 @@ func (s *Store) Compact(revision int64) {
 
 func (s *Store) compact(revision int64) {
 	i := sort.Search(len(s.history), func(i int) bool { return s.history[i].revision > revision })
-	s.history = append([]change(nil), s.history[i:]...)
+	clear(s.history[:i])
+	s.history = s.history[i:]
 	s.compacted = max(s.compacted, min(revision, s.revision))
 }
 

@@ -8,15 +8,12 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
-	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
@@ -24,8 +21,11 @@ import (
 const (
 	// FileName is the name of the copy in the tablet's directory. It contains password hashes.
 	FileName = "topology.json.gz"
-	// UploadsPrefix is followed by a tablet alias in the key of an uploaded Copy.
+	// UploadsPrefix is followed by a tablet alias in the key of an uploaded Copy. A large one
+	// continues in ALIAS/1, ALIAS/2 and so on.
 	UploadsPrefix = topo.MetaPrefix + "copies/"
+	// maxPartBytes limits one part of an upload, which is written in its own transaction.
+	maxPartBytes = topo.MaxTxnBytes - 1<<10
 	// maxCopyBytes limits the size of a Copy after decompression.
 	maxCopyBytes = 64 << 20
 )
@@ -48,17 +48,14 @@ func (c Copy) Mirrors(prefix string) bool {
 		name, _, _ := strings.Cut(rest, "/")
 		return prefix == topo.KeyspaceRange(name)
 	}
-	if topo.Classify(prefix) == topo.ClassOpenWorkflow {
-		return slices.ContainsFunc(slices.Collect(maps.Values(c.Ranges[topo.MovementsRange].Records)),
-			func(value []byte) bool {
-				mv := new(reshardv1.Movement)
-				return proto.Unmarshal(value, mv) == nil && prefix == topo.OpenWorkflowKey(mv.GetWorkflow())
-			})
+	if id, ok := strings.CutPrefix(prefix, topo.OpenWorkflowKey("")); ok {
+		_, moves := c.Ranges[topo.MovementsRange].Records[topo.MovementsRange+id]
+		return moves
 	}
 	return prefix == topo.MovementsRange || slices.Contains(globalRanges(), prefix)
 }
 
-// globalRanges lists the ranges that every agent mirrors as they are.
+// globalRanges lists the ranges that belong to no keyspace and are mirrored as they are.
 func globalRanges() []string {
 	return []string{
 		topo.NamesRange, topo.RoutingRulesRange, topo.UsersRange, topo.PolicyRange, topo.QueryRulesRange,
@@ -76,11 +73,43 @@ func (c Copy) Encode() ([]byte, error) {
 	return out.Bytes(), nil
 }
 
+// UploadOps returns the writes that upload c, in the order in which to commit them.
+func (c Copy) UploadOps(alias string) ([]topo.Op, error) {
+	value, err := c.Encode()
+	var ops []topo.Op
+	for part := range slices.Chunk(value, maxPartBytes) {
+		ops = append(ops, topo.Op{Key: partKey(alias, len(ops)), Value: part})
+	}
+	// The first part marks the upload as complete.
+	slices.Reverse(ops)
+	return ops, err
+}
+
+func partKey(alias string, part int) string {
+	if part == 0 {
+		return UploadsPrefix + alias
+	}
+	return UploadsPrefix + alias + "/" + strconv.Itoa(part)
+}
+
+// DecodeUpload parses the upload of a tablet. stored holds the keys of the store.
+func DecodeUpload(stored map[string]topo.KV, alias string) (Copy, error) {
+	var data []byte
+	for part := 0; ; part++ {
+		kv, ok := stored[partKey(alias, part)]
+		if !ok {
+			return Decode(data)
+		}
+		data = append(data, kv.Value...)
+	}
+}
+
 // Decode parses a result of Copy.Encode.
 func Decode(data []byte) (Copy, error) {
 	var c Copy
 	r, err := gzip.NewReader(bytes.NewReader(data))
 	if err == nil {
+		r.Multistream(false) // parts of an earlier, longer upload may follow
 		data, err = io.ReadAll(io.LimitReader(r, maxCopyBytes))
 	}
 	if err == nil {

@@ -1,9 +1,12 @@
 // Package mirror keeps, on each tablet's disk, a copy of the topology records that determine where
 // its keyspace's statements are routed. The copy is never used to serve. While the topology is
 // suspended, the agent uploads it so that package rebuild can restore the changes that etcd lost.
+//
+// In a keyspace of many shards, only the tablets of 16 keep such a copy; see copiesKeyspace.
 package mirror
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log/slog"
@@ -12,8 +15,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
@@ -37,8 +38,8 @@ const (
 // Config configures a Mirror.
 type Config struct {
 	// Dir is the tablet's directory.
-	Dir, Alias, Keyspace string
-	Guard                *lineage.Guard
+	Dir, Alias, Keyspace, Shard string
+	Guard                       *lineage.Guard
 	// Register writes the tablet's record to t. It is called before each upload, and after the
 	// topology was rebuilt or replaced without one. last is the copy to upload, or empty.
 	Register func(ctx context.Context, t *topo.Topo, last Copy) error
@@ -56,7 +57,45 @@ type Mirror struct {
 
 // New creates a Mirror that starts from a result of Load.
 func New(cfg Config, last Copy) *Mirror {
-	return &Mirror{cfg: cfg, copy: last, changed: make(chan struct{}, 1)}
+	m := &Mirror{cfg: cfg, copy: last, changed: make(chan struct{}, 1)}
+	// Release 0.3 saved all ranges on every tablet. Nothing would keep the others current.
+	if !copiesKeyspace(cfg.Shard) {
+		m.copy.Ranges = maps.Clone(last.Ranges)
+		maps.DeleteFunc(m.copy.Ranges, func(prefix string, _ topo.Range) bool {
+			return !slices.Contains(m.fixedRanges(), prefix)
+		})
+	}
+	return m
+}
+
+// copiesKeyspace reports whether the tablets of a shard copy their whole keyspace. Those do whose
+// key range has one of 16 evenly spaced keyspace IDs. The serving shards always include these, and
+// a rebuild needs a report from each serving shard. If all tablets kept a copy, the traffic for a
+// change of every shard and the size of the uploads would grow with the square of the shards.
+func copiesKeyspace(shard string) bool {
+	start, end, err := topo.ShardBounds(shard)
+	if err != nil || len(start) == 0 {
+		return true
+	}
+	for first := 0x10; first <= 0xf0; first += 0x10 {
+		// A bound such as 8000 means the same as 80.
+		id := []byte{byte(first)}
+		fromStart := bytes.Compare(bytes.TrimRight(start, "\x00"), id) <= 0
+		beforeEnd := len(end) == 0 || bytes.Compare(id, bytes.TrimRight(end, "\x00")) < 0
+		if fromStart && beforeEnd {
+			return true
+		}
+	}
+	return false
+}
+
+// fixedRanges lists the mirrored ranges, apart from movements and their workflows.
+func (m *Mirror) fixedRanges() []string {
+	if copiesKeyspace(m.cfg.Shard) {
+		return append(globalRanges(), topo.KeyspaceRange(m.cfg.Keyspace))
+	}
+	// The agent reads these two itself, and a rebuild ignores the second.
+	return []string{topo.ClusterVersionKey, topo.ShardRange(m.cfg.Keyspace, m.cfg.Shard)}
 }
 
 // Run keeps the copy current, and uploads it during a suspension, until ctx is done.
@@ -76,14 +115,16 @@ func (m *Mirror) runEpoch(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if m.snapshot().Seen.Cluster != "" {
-		for _, prefix := range append(globalRanges(), topo.KeyspaceRange(m.cfg.Keyspace)) {
+		for _, prefix := range m.fixedRanges() {
 			wg.Go(func() {
 				for r := range m.topo().WatchRange(ctx, prefix) {
 					m.update(func(ranges map[string]topo.Range) { ranges[prefix] = r })
 				}
 			})
 		}
-		wg.Go(func() { m.watchMovements(ctx) })
+		if copiesKeyspace(m.cfg.Shard) {
+			wg.Go(func() { m.watchMovements(ctx) })
+		}
 	}
 	for uploaded := false; retry.Tick(ctx, pollInterval) == nil; {
 		h, seen, last := m.cfg.Guard.Header(), m.cfg.Guard.Checkpoint(), m.snapshot()
@@ -114,11 +155,16 @@ func (m *Mirror) upload(ctx context.Context, h lineage.Header, c Copy, before bo
 	if err := m.cfg.Register(ctx, topo.New(store), c); err != nil {
 		return err
 	}
-	value, err := c.Encode()
-	if err == nil {
-		_, err = store.Txn(ctx, []topo.Cmp{h.Unchanged()}, []topo.Op{{Key: key, Value: value}})
+	parts, err := c.UploadOps(m.cfg.Alias)
+	if err != nil {
+		return err
 	}
-	return err
+	for _, part := range parts {
+		if _, err := store.Txn(ctx, []topo.Cmp{h.Unchanged()}, []topo.Op{part}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // attempt runs f with a timeout and reports whether it succeeded.
@@ -179,7 +225,7 @@ func workflowKeys(movements topo.Range, keyspace string) map[string]bool {
 	keys := map[string]bool{}
 	for _, value := range movements.Records {
 		mv := new(reshardv1.Movement)
-		if proto.Unmarshal(value, mv) == nil && slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()),
+		if topo.Unmarshal(value, mv) == nil && slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()),
 			func(e *reshardv1.MovementEnd) bool { return e.GetKeyspace() == keyspace }) {
 			keys[topo.OpenWorkflowKey(mv.GetWorkflow())] = true
 		}

@@ -250,6 +250,10 @@ func (p *Plan) correct(format string, args ...any) {
 // put encodes a record. Like decode, it stores a failure in p.err.
 func (p *Plan) put(key string, rec proto.Message) {
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(rec)
+	// Only a record that was stored in compressed form can be this large.
+	if err == nil && len(value) > topo.MaxRecordSize {
+		value, err = topo.Compress(value)
+	}
 	if err != nil {
 		p.err = fmt.Errorf("encode %s: %w", key, err)
 	}
@@ -263,7 +267,7 @@ type message[M any] interface {
 
 func decode[M any, P message[M]](p *Plan, kv topo.KV) *M {
 	rec := new(M)
-	if err := proto.Unmarshal(kv.Value, P(rec)); err != nil {
+	if err := topo.Unmarshal(kv.Value, P(rec)); err != nil {
 		p.err = fmt.Errorf("the record at %s cannot be decoded: %w", kv.Key, err)
 	}
 	return rec

@@ -35,13 +35,16 @@ func load(ctx context.Context, store topo.Store) (*sources, error) {
 	if src.header, err = lineage.Parse(kvs, revision); err != nil {
 		return nil, err
 	}
-	var staged []byte
 	for _, kv := range kvs {
 		src.stored[kv.Key] = kv
+	}
+	var staged []byte
+	for _, kv := range kvs {
+		alias, isUpload := strings.CutPrefix(kv.Key, mirror.UploadsPrefix)
+		isFirstPart := isUpload && !strings.Contains(alias, "/")
 		// Uploads from before the last change of State may belong to an earlier suspension.
-		if alias, ok := strings.CutPrefix(kv.Key, mirror.UploadsPrefix); ok &&
-			kv.ModRevision > src.header.StateRevision {
-			if c, err := mirror.Decode(kv.Value); err == nil { // otherwise the tablet has not reported
+		if isFirstPart && kv.ModRevision > src.header.StateRevision {
+			if c, err := mirror.DecodeUpload(src.stored, alias); err == nil { // otherwise the tablet has not reported
 				src.copies[alias] = c
 			}
 		} else if strings.HasPrefix(kv.Key, stagedPrefix+src.header.Archive+"/") {

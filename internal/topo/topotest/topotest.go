@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -140,12 +141,41 @@ func testTxnAllOrNothing(t *testing.T, ctx context.Context, h Harness) {
 }
 
 func testTxnLimits(t *testing.T, ctx context.Context, h Harness) {
-	ops := make([]topo.Op, 100)
+	cmps := make([]topo.Cmp, topo.MaxTxnOps)
+	ops := make([]topo.Op, topo.MaxTxnOps)
 	for i := range ops {
-		ops[i] = put(fmt.Sprintf("k%03d", i), "v")
+		cmps[i].Key = fmt.Sprintf("k/%04d", i)
+		ops[i] = put(cmps[i].Key, "v")
 	}
-	txn(t, ctx, h.Store, nil, ops...)
-	_, err := h.Store.Txn(ctx, nil, append(ops, put("one more", "v")))
+	rev := txn(t, ctx, h.Store, cmps, ops...)
+	for i := range cmps {
+		cmps[i].Revision = rev
+	}
+	// Wherever the failing comparison is, none of the operations may be applied.
+	for _, i := range []int{0, 64, topo.MaxTxnOps - 1} {
+		cmps[i].Revision = rev - 1
+		_, err := h.Store.Txn(ctx, cmps, ops)
+		wantErr(t, err, topo.ErrConflict)
+		_, err = h.Store.Txn(ctx, cmps, []topo.Op{{Key: "k/0000", Delete: true}})
+		wantErr(t, err, topo.ErrConflict)
+		cmps[i].Revision = rev
+	}
+	kvs, _, err := h.Store.List(ctx, "")
+	must(t, err)
+	if len(kvs) != len(ops) || slices.ContainsFunc(kvs, func(kv topo.KV) bool { return kv.ModRevision != rev }) {
+		t.Fatalf("the store has %d keys, want %d that all have revision %d", len(kvs), len(ops), rev)
+	}
+	events, err := h.Store.Watch(ctx, "k/", rev)
+	must(t, err)
+	txn(t, ctx, h.Store, cmps, ops...)
+	if batch := <-events; len(batch) != len(ops) {
+		t.Fatalf("a watcher got %d of the %d changes of a transaction at once", len(batch), len(ops))
+	}
+
+	_, err = h.Store.Txn(ctx, nil, append(ops, put("one more", "v")))
+	wantErr(t, err, topo.ErrInvalid)
+	txn(t, ctx, h.Store, nil, topo.Op{Key: "large", Value: make([]byte, topo.MaxTxnBytes-100)})
+	_, err = h.Store.Txn(ctx, nil, []topo.Op{{Key: "large", Value: make([]byte, topo.MaxTxnBytes)}})
 	wantErr(t, err, topo.ErrInvalid)
 	_, err = h.Store.Txn(ctx, nil, []topo.Op{put("twice", "1"), put("twice", "2")})
 	wantErr(t, err, topo.ErrInvalid)

@@ -77,6 +77,9 @@ func (d *driver) writeBoth(ctx context.Context, first, second workflow.Outcome, 
 	if err == nil {
 		record, err = workflow.Apply(record, second, now)
 	}
+	if err == nil {
+		err = d.r.journal.checkLarge(ctx, d.entry.Record, record)
+	}
 	if err != nil {
 		return err
 	}

@@ -6,10 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"runtime/debug"
 	"slices"
-	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -56,11 +54,12 @@ type driver struct {
 	op    Operation
 	entry topo.WorkflowEntry
 	locks *operationLocks
-	// stepLocks are the currently held Step.Locks, by name.
-	stepLocks map[string]*topo.Lock
-	changes   <-chan topo.WorkflowEntry
-	failpoint failpointState
-	log       *slog.Logger
+	// stepLock holds the Step.Locks in stepLockNames. It is nil if there are none.
+	stepLock      *topo.Lock
+	stepLockNames []string
+	changes       <-chan topo.WorkflowEntry
+	failpoint     failpointState
+	log           *slog.Logger
 }
 
 // drive runs a workflow until it has nothing to do, its locks are lost, or ctx is done.
@@ -108,11 +107,11 @@ func (r *Runner) driveOperation(ctx context.Context, at topo.WorkflowEntry, log 
 	if err != nil {
 		return err
 	}
-	d := &driver{r: r, op: op, entry: at, log: log, locks: locks, stepLocks: map[string]*topo.Lock{}}
+	d := &driver{r: r, op: op, entry: at, log: log, locks: locks}
 	d.failpoint = failpointState{fn: r.cfg.Failpoint, id: at.Record.GetId()}
 	owned, release := locks.keep(ctx)
 	defer release()
-	defer d.unlockSteps()
+	defer d.unlockStep()
 	watch, stopWatch := context.WithCancel(owned)
 	changes := r.cfg.Topo.WatchWorkflow(watch, at.Record.GetId())
 	d.changes = changes
@@ -126,31 +125,29 @@ func (r *Runner) driveOperation(ctx context.Context, at topo.WorkflowEntry, log 
 	return err
 }
 
-// lockStep acquires the step's missing locks in order and releases the step locks it does not need.
-// The returned context is canceled if any of them is lost.
+// lockStep acquires the step's locks, unless the previous step has left the same ones. The returned
+// context is canceled if they are lost.
 func (d *driver) lockStep(
 	ctx context.Context, step Step, held *acquisition,
 ) (context.Context, context.CancelFunc, error) {
-	d.unlockSteps(step.Locks...)
-	wait, cancel := d.r.cfg.Topo.WithTimeout(ctx, lockWait, requestsPerLock*len(step.Locks))
-	defer cancel()
-	for _, name := range slices.Sorted(slices.Values(step.Locks)) {
-		// Keep a lock of the previous step, unless it was lost.
-		if l := d.stepLocks[name]; l != nil {
-			select {
-			case <-l.Done():
-				l.Unlock()
-			default:
-				continue
-			}
-		}
-		l, err := d.r.cfg.Topo.Lock(wait, name, d.r.cfg.Owner, cmp.Or(d.op.LockTTL, d.r.cfg.LockTTL))
+	stillHeld := d.stepLock != nil && d.stepLock.Err() == nil
+	if !stillHeld || !slices.Equal(d.stepLockNames, step.Locks) {
+		d.unlockStep()
+	}
+	if d.stepLock == nil && len(step.Locks) > 0 {
+		wait, cancel := d.r.cfg.Topo.WithTimeout(ctx, lockWait, requestsPerLock)
+		defer cancel()
+		l, err := d.r.cfg.Topo.LockAll(wait, step.Locks, d.r.cfg.Owner, cmp.Or(d.op.LockTTL, d.r.cfg.LockTTL))
 		if err != nil {
 			return nil, nil, err
 		}
-		d.stepLocks[name] = l
+		d.stepLock = l
+		d.stepLockNames = step.Locks
 	}
-	needed := slices.Collect(maps.Values(d.stepLocks))
+	var needed []*topo.Lock
+	if d.stepLock != nil {
+		needed = append(needed, d.stepLock)
+	}
 	// Another node may take over as soon as the operation's locks expire, so a step that changes a
 	// server cannot wait to see whether they are reclaimed.
 	if !step.Observes {
@@ -169,26 +166,20 @@ func (d *driver) lockStep(
 	}, nil
 }
 
-// unlockSteps releases the step locks, except those named in keep. It does so concurrently, because
-// a cutover holds one for each shard.
-func (d *driver) unlockSteps(keep ...string) {
-	var wg sync.WaitGroup
-	for name, l := range d.stepLocks {
-		if !slices.Contains(keep, name) {
-			wg.Go(l.Unlock)
-			delete(d.stepLocks, name)
-		}
+// unlockStep releases the step's locks, if it holds any.
+func (d *driver) unlockStep() {
+	if d.stepLock != nil {
+		d.stepLock.Unlock()
+		d.stepLock = nil
 	}
-	wg.Wait()
 }
 
-// stepFence returns the comparisons of the step locks, sorted by name.
+// stepFence returns the comparison of the step's locks, if it holds any.
 func (d *driver) stepFence() []topo.Cmp {
-	var fence []topo.Cmp
-	for _, name := range slices.Sorted(maps.Keys(d.stepLocks)) {
-		fence = append(fence, d.stepLocks[name].Cmp())
+	if d.stepLock == nil {
+		return nil
 	}
-	return fence
+	return []topo.Cmp{d.stepLock.Cmp()}
 }
 
 // delay returns the time that a slow topology adds to a typical step.
@@ -261,7 +252,7 @@ func (d *driver) refresh(ctx context.Context) error {
 // changes.
 func (d *driver) begin(ctx context.Context, wait time.Duration) error {
 	// The step may be failing because a primary is dead, and the failover needs the shard lock.
-	d.unlockSteps()
+	d.unlockStep()
 	timer := time.NewTimer(max(0, wait))
 	defer timer.Stop()
 	for {
@@ -370,7 +361,7 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 func (d *driver) stepContext(ctx context.Context, step Step, run workflow.Run) (context.Context, context.CancelFunc) {
 	var deadlines []time.Time
 	if step.Timeout > 0 {
-		timeout := d.r.cfg.Topo.Allow(step.Timeout, requestsPerStep+requestsPerLock*len(step.Locks))
+		timeout := d.r.cfg.Topo.Allow(step.Timeout, requestsPerStep+requestsPerLock*min(len(step.Locks), 1))
 		deadlines = append(deadlines, time.Now().Add(timeout))
 	}
 	op := d.entry.Record.GetOperation()

@@ -12,6 +12,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 
 	"google.golang.org/protobuf/proto"
@@ -115,6 +116,9 @@ func (j *Journal) Entries(ctx context.Context, f Filter) ([]topo.WorkflowEntry, 
 
 // create stores a new workflow. If the response is lost, it retries and recognizes its own record.
 func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
+	if err := j.checkLarge(ctx, nil, w); err != nil {
+		return err
+	}
 	for ambiguous := false; ; ambiguous = true {
 		_, err := j.topo.CreateWorkflow(ctx, w)
 		var claimed *topo.ClaimedError
@@ -142,6 +146,36 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 	}
 }
 
+// checkLarge returns errcode.WorkflowInvalid if next is a large record that cannot be stored.
+// before is the stored record, or nil. A record that passes has room for the results of all later
+// steps, so a workflow can always record its failure and roll back.
+func (j *Journal) checkLarge(ctx context.Context, before, next *workflowv1.Workflow) error {
+	if !workflow.IsLarge(next) {
+		return nil
+	}
+	if !workflow.IsLarge(before) {
+		version, err := j.topo.ClusterVersion(ctx)
+		if err != nil {
+			return err
+		}
+		if err := upgrade.LargeClusters.Require(version); err != nil {
+			return errcode.Wrap(errcode.WorkflowInvalid, err, "workflow "+next.GetId()+" has too many shards or tables")
+		}
+	}
+	growing := &workflowv1.Workflow{Facts: next.GetFacts(), Claims: next.GetClaims()}
+	encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(growing)
+	if err != nil || len(encoded) <= workflow.MaxCompressedBytes {
+		return err
+	}
+	compressed, err := topo.Compress(encoded)
+	if err != nil || len(compressed) <= workflow.MaxCompressedBytes {
+		return err
+	}
+	return errcode.New(errcode.WorkflowInvalid, fmt.Sprintf(
+		"the facts of workflow %s take %d bytes after compression, the limit is %d; use fewer shards or tables",
+		next.GetId(), len(compressed), workflow.MaxCompressedBytes))
+}
+
 func nameTaken(id string) error {
 	return fmt.Errorf("%w; choose another name, or see `pelorus workflow show %s`",
 		errcode.New(errcode.RecordExists, "workflow", id), id)
@@ -152,12 +186,13 @@ func (j *Journal) checkAvailable(ctx context.Context, w *workflowv1.Workflow) er
 	if _, _, err := j.topo.Workflow(ctx, w.GetId()); !errors.Is(err, topo.ErrNotFound) {
 		return cmp.Or(err, nameTaken(w.GetId()))
 	}
-	for _, claim := range w.GetClaims() {
-		if holder, err := j.topo.ClaimHolder(ctx, claim); err != nil || holder != "" {
-			return cmp.Or(err, errcode.New(errcode.WorkflowConflict, claim, holder))
+	if err := j.topo.CheckUnclaimed(ctx, w.GetClaims()); err != nil {
+		if claimed, ok := errors.AsType[*topo.ClaimedError](err); ok {
+			return errcode.New(errcode.WorkflowConflict, claimed.Claim, claimed.Holder)
 		}
+		return err
 	}
-	return nil
+	return j.checkLarge(ctx, nil, w)
 }
 
 // Decline records that a workflow was considered but not started. times is the number of declines
@@ -268,6 +303,9 @@ func (j *Journal) write(
 		}
 		next, err := workflow.Apply(at.Record, ev, time.Now())
 		if err != nil {
+			return at, err
+		}
+		if err := j.checkLarge(ctx, at.Record, next); err != nil {
 			return at, err
 		}
 		put := j.topo.PutWorkflow

@@ -27,7 +27,7 @@ const (
 	// completed operations of a kind that has several.
 	FirstOperation  = "run"
 	CancelOperation = "cancel"
-	// maxLocks leaves room for the record's own comparisons in a transaction limited to 100.
+	// maxLocks limits Operation.Locks, each of which has its own lease. Step.Locks share one.
 	maxLocks = 90
 )
 
@@ -83,9 +83,10 @@ type Step struct {
 	// reclaimed. ReadOnly promises less: only that there is nothing to undo.
 	Observes bool
 	// Locks are held in addition to the operation's locks, for resources that must be locked only
-	// briefly. They are acquired before the step runs in either direction and kept while the
-	// following steps list them too, except between the attempts of a failing step. Journal writes
-	// are not conditional on them, so the step must guard its own changes with comparisons.
+	// briefly. They are acquired together before the step runs in either direction, and kept while
+	// the following steps have the same list, except between the attempts of a failing step.
+	// Journal writes are not conditional on them, so the step must guard its own changes with
+	// comparisons.
 	Locks []string
 	// Do performs the step. It checks its preconditions first and returns nil only after it has
 	// verified the result.

@@ -37,6 +37,7 @@ type Work struct {
 
 	mu       sync.Mutex
 	facts    workflow.Facts // the record's facts merged with set
+	size     int            // of facts
 	set      workflow.Facts
 	parts    []*workflowv1.Part
 	evidence *workflowv1.Evidence
@@ -45,7 +46,10 @@ type Work struct {
 func newWork(record *workflowv1.Workflow) *Work {
 	facts := make(workflow.Facts, len(record.GetFacts()))
 	maps.Copy(facts, record.GetFacts())
-	return &Work{record: record, facts: facts, set: workflow.Facts{}, point: func(string) error { return nil }}
+	return &Work{
+		record: record, facts: facts, size: facts.Size(), set: workflow.Facts{},
+		point: func(string) error { return nil },
+	}
 }
 
 // ID returns the workflow ID.
@@ -119,7 +123,7 @@ func (w *Work) CancelArgs(m proto.Message) (bool, error) {
 }
 
 // Facts returns the facts set by this and earlier steps. The caller may modify the map but not its
-// values.
+// values. The map is a copy, so call Facts once and not for each shard.
 func (w *Work) Facts() workflow.Facts {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -132,9 +136,11 @@ func (w *Work) Facts() workflow.Facts {
 func (w *Work) Set(name string, v *workflowv1.Value) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if err := workflow.CheckFacts(w.facts, workflow.Facts{name: v}); err != nil {
+	size, err := w.facts.SizeWith(w.size, name, v)
+	if err != nil {
 		return Permanent(fmt.Errorf("set fact %q: %w", name, err))
 	}
+	w.size = size
 	w.set[name] = v
 	w.facts[name] = v
 	if v == nil {
