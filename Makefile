@@ -108,7 +108,7 @@ fuzz-sql: setup ## compare 200,000 random statements on shards with a single ser
 	  go test -count=1 -timeout 12h -v -run TestSQL//random ./test/sqlfuzz -statements $(STATEMENTS)
 
 .PHONY: bench
-bench: build ## compare the gateway and resharding with their peers (BENCH=-quick takes two minutes)
+bench: build ## measure the gateway, scaling and resharding (BENCH=-quick takes two minutes)
 	@scripts/setup.sh bench
 	@go run ./test/bench -pelorus $(BIN) $(BENCH)
 

@@ -154,7 +154,7 @@ func TestFlags(t *testing.T) {
 	}
 	for _, bad := range []string{
 		"-flavor=oracle", "-threads=0", "-threads=x", "-workloads=tpcc", "-modes=binary", "-seconds=0", "-rounds=-1",
-		"-targets=a", "extra",
+		"-targets=a", "extra", "-shards=0", "-scale-workloads=sysbench", "-tpcc-divisor=101", "-clients=0",
 	} {
 		if _, err := parseFlags([]string{bad}, io.Discard); err == nil {
 			t.Errorf("%s was accepted", bad)

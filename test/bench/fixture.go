@@ -64,17 +64,22 @@ func wideKeyspaces(targets []string) (shards []int) {
 func clusterConfig(cfg *config) string {
 	text := fmt.Sprintf(clusterYAML, cfg.Flavor)
 	for _, n := range wideKeyspaces(cfg.Targets) {
-		bounds, names := make([]string, n+1), make([]string, n)
-		for i := 1; i < n; i++ {
-			bounds[i] = fmt.Sprintf("%02x", i*256/n)
-		}
-		for i := range names {
-			names[i] = strconv.Quote(bounds[i] + "-" + bounds[i+1])
-		}
-		text += fmt.Sprintf("- {name: sharded%d, shards: [%s], replicas: 0, durability: none, vschema: vschema.json}\n",
-			n, strings.Join(names, ", "))
+		text += keyspaceConfig(fmt.Sprint("sharded", n), n, "vschema.json")
 	}
 	return text
+}
+
+// keyspaceConfig returns the line of a configuration file for a keyspace with shards of equal size.
+func keyspaceConfig(name string, shards int, vschemaFile string) string {
+	bounds, names := make([]string, shards+1), make([]string, shards)
+	for i := 1; i < shards; i++ {
+		bounds[i] = fmt.Sprintf("%02x", i*256/shards)
+	}
+	for i := range names {
+		names[i] = strconv.Quote(bounds[i] + "-" + bounds[i+1])
+	}
+	return fmt.Sprintf("- {name: %s, shards: [%s], replicas: 0, durability: none, vschema: %s}\n",
+		name, strings.Join(names, ", "), vschemaFile)
 }
 
 const (
@@ -105,7 +110,7 @@ const vschemaJSON = `{
 }
 `
 
-// target is an endpoint that sysbench runs against.
+// target is an endpoint that a workload runs against.
 type target struct {
 	name, user, db string
 	port           int
@@ -128,24 +133,24 @@ type fixture struct {
 	certs         string // the cluster's certificates, or empty without TLS
 }
 
-// newFixture starts all processes. The caller must close a non-nil fixture even if there is an
-// error.
-func newFixture(ctx context.Context, cfg *config, bin, dir string) (*fixture, error) {
+// startCluster writes the files, which include cluster.yaml, into dir and starts that cluster. The
+// caller must close a non-nil fixture even if there is an error.
+func startCluster(ctx context.Context, cfg *config, bin, dir string, files map[string]string) (*fixture, error) {
 	b := &fixture{bin: bin, dir: filepath.Join(dir, "cluster"), targets: map[string]*target{}}
 	b.env = []string{"PELORUS_GATEWAY_TCP_ONLY=true"} // the same transport as Router
 	if cfg.profile != "" {
 		b.env = append(b.env, "PELORUS_GATEWAY_PROFILING=true")
 	}
-	config := filepath.Join(dir, "cluster.yaml")
-	for path, text := range map[string]string{
-		config: clusterConfig(cfg), filepath.Join(dir, "vschema.json"): vschemaJSON,
-	} {
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+	for name, text := range files {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			return nil, err
 		}
 	}
 	b.up = true
-	args := []string{"up", "--dir", b.dir, "--config", config, "--gateway-port", "0", "--control-port", "0", "--detach"}
+	args := []string{
+		"up", "--dir", b.dir, "--config", filepath.Join(dir, "cluster.yaml"), "--gateway-port", "0",
+		"--control-port", "0", "--detach",
+	}
 	if cfg.TLS {
 		args = append(args, "--server-tls", "required")
 	}
@@ -156,7 +161,16 @@ func newFixture(ctx context.Context, cfg *config, bin, dir string) (*fixture, er
 	if err != nil {
 		return b, err
 	}
-	if b.processes, err = parseProcesses(out); err != nil {
+	b.processes, err = parseProcesses(out)
+	return b, err
+}
+
+// newFixture starts all processes. The caller must close a non-nil fixture even if there is an
+// error.
+func newFixture(ctx context.Context, cfg *config, bin, dir string) (*fixture, error) {
+	files := map[string]string{"cluster.yaml": clusterConfig(cfg), "vschema.json": vschemaJSON}
+	b, err := startCluster(ctx, cfg, bin, dir, files)
+	if err != nil {
 		return b, err
 	}
 	if err := b.initTargets(cfg); err != nil {
@@ -213,6 +227,11 @@ func (b *fixture) initTargets(cfg *config) error {
 	for _, n := range wideKeyspaces(cfg.Targets) {
 		targets = append(targets, &target{name: fmt.Sprint("pelorus-", n), user: "root", db: fmt.Sprint("sharded", n)})
 	}
+	return b.addTargets(targets)
+}
+
+// addTargets finds the port and the processes of each target.
+func (b *fixture) addTargets(targets []*target) error {
 	for _, t := range targets {
 		for _, p := range b.processes {
 			switch {
@@ -260,8 +279,7 @@ func (b *fixture) useTLS(ctx context.Context, dir string) error {
 
 func (b *fixture) target(name string) *target { return b.targets[name] }
 
-// createUser creates the account that sysbench uses to connect directly to the unsharded keyspace's
-// server.
+// createUser creates the account that connects directly to the unsharded keyspace's server.
 func (b *fixture) createUser(ctx context.Context) error {
 	creds, err := credentials.Load(filepath.Join(b.dir, "credentials.yaml"))
 	if err != nil {

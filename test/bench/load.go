@@ -101,9 +101,15 @@ func (b *fixture) measure(
 	s.Target, s.Workload, s.Mode, s.Threads = t.name, load, mode, threads
 	s.ProxyCPU = (after.proxy - before.proxy).Seconds() * 1e6 / s.Queries
 	s.ServerCPU = (after.servers - before.servers).Seconds() * 1e6 / s.Queries
-	others := (after.busy - before.busy) - (after.fixture - before.fixture) - own
-	s.Others = max(0, 100*others.Seconds()/(after.all-before.all).Seconds())
+	s.Others = othersPercent(before, after, own)
 	return s, nil
+}
+
+// othersPercent returns the share of the machine's CPU that unrelated processes have used. own is
+// the CPU time of a load generator that is not among the fixture's processes.
+func othersPercent(before, after usage, own time.Duration) float64 {
+	others := (after.busy - before.busy) - (after.fixture - before.fixture) - own
+	return max(0, 100*others.Seconds()/(after.all-before.all).Seconds())
 }
 
 // usage holds cumulative CPU times: of the proxy, the target's servers, all benchmark processes,

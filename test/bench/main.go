@@ -3,6 +3,9 @@
 // four and eight shards. The targets alternate within one run so that machine noise affects them
 // equally. The command starts its own cluster and Router on loopback and removes them on exit.
 //
+// Further benchmarks measure cross-shard joins, resharding, and the cost of a transaction as shards
+// are added. See docs/benchmarks.md.
+//
 // No test depends on the results. The machine is not tuned, and results from different runs on a
 // shared machine are not comparable.
 package main
@@ -24,6 +27,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pelorusdb/pelorus/test/bench/oltp"
 	"github.com/pelorusdb/pelorus/test/bench/rows"
 )
 
@@ -46,6 +50,9 @@ const (
 	maxThreads = 1024
 	maxRows    = 10_000_000
 
+	maxShards     = 64
+	maxWarehouses = 1000
+
 	minLineItems = 12_000
 )
 
@@ -61,8 +68,9 @@ type config struct {
 	Rows      int      `json:"rows"`
 	// TLS encrypts the connections of clients and of both proxies.
 	TLS bool `json:"tls"`
-	// What selects the benchmarks: gateway overhead, cross-shard joins and data movement.
+	// What selects the benchmarks: gateway overhead, scaling, cross-shard joins and data movement.
 	What      []string `json:"-"`
+	scale     scaleConfig
 	moved     rows.Config
 	lineItems int
 	// MaxOtherCPU is the percentage of CPU that unrelated processes may use before a measurement is
@@ -95,14 +103,22 @@ func main() {
 // Benchmark names.
 const (
 	whatGateway = "gateway"
+	whatScale   = "scale"
 	whatRows    = "rows"
 	whatJoins   = "joins"
 )
+
+func benchmarks() []string { return []string{whatGateway, whatScale, whatJoins, whatRows} }
 
 // runAll runs the selected benchmarks in sequence.
 func runAll(ctx context.Context, cfg *config, w io.Writer) error {
 	if slices.Contains(cfg.What, whatGateway) {
 		if err := runGatewayBench(ctx, cfg, w); err != nil {
+			return err
+		}
+	}
+	if slices.Contains(cfg.What, whatScale) {
+		if err := runScaleBench(ctx, cfg, w); err != nil {
 			return err
 		}
 	}
@@ -137,7 +153,7 @@ func runAll(ctx context.Context, cfg *config, w io.Writer) error {
 // parseFlags reads and checks the command line.
 func parseFlags(args []string, w io.Writer) (*config, error) {
 	c := &config{}
-	var threads, loads, ms, targets, what string
+	var threads, loads, ms, targets, what, shards, scaleLoads string
 	var quick bool
 	fs := flag.NewFlagSet("bench", flag.ContinueOnError)
 	fs.SetOutput(w)
@@ -154,8 +170,17 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 		"require TLS from sysbench to the proxies, and verified TLS from them to the servers")
 	fs.Float64Var(&c.MaxOtherCPU, "max-other-cpu", 100,
 		"repeat a measurement, up to 10 times, if other processes used more than this percentage of CPU")
-	fs.StringVar(&what, "what", whatGateway+","+whatJoins+","+whatRows,
-		"comma-separated benchmarks: gateway (query overhead), joins (cross-shard queries), rows (resharding)")
+	fs.StringVar(&what, "what", strings.Join(benchmarks(), ","),
+		"comma-separated benchmarks: gateway (query overhead), scale (cost of a transaction by number of shards), "+
+			"joins (cross-shard queries), rows (resharding)")
+	fs.StringVar(&scaleLoads, "scale-workloads", workloadTPCC+","+workloadORM,
+		"comma-separated workloads of the scale benchmark: "+strings.Join(scaleWorkloads(), ", "))
+	fs.StringVar(&shards, "shards", "1,2,4,8", "comma-separated numbers of shards in the scale benchmark")
+	fs.IntVar(&c.scale.Clients, "clients", 8, "number of clients in the scale benchmark")
+	fs.IntVar(&c.scale.Warehouses, "warehouses", 8, "number of TPC-C warehouses")
+	fs.IntVar(&c.scale.Divisor, "tpcc-divisor", 10,
+		"divide TPC-C's numbers of items, customers and orders by this; 1 gives the specified size")
+	fs.IntVar(&c.scale.Users, "users", 10_000, "number of users in the ORM workload")
 	fs.IntVar(&c.lineItems, "line-items", 600_000, "number of line items in the joins benchmark")
 	fs.IntVar(&c.moved.Rows, "moved-rows", 2_000_000, "number of rows to reshard")
 	fs.IntVar(&c.moved.Changes, "backlog", 1_000_000, "number of row changes in the catch-up backlog")
@@ -165,7 +190,8 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	fs.Func("moved-only", "comma-separated measurements of the rows benchmark to run (default: all)",
 		func(list string) error { c.moved.Only = strings.Split(list, ","); return nil })
 	fs.BoolVar(&quick, "quick", false,
-		"default to a short run: text point selects, 8 and 32 threads, 9 rounds of 1 second")
+		"default to a short run of 9 rounds of 1 second: text point selects with 8 and 32 threads, or with "+
+			"-what scale, small tables")
 	fs.StringVar(&c.pelorus, "pelorus", "bin/pelorus", "pelorus binary to measure")
 	fs.StringVar(&c.router, "router", "", "path to mysqlrouter (default: next to mysqld, or in PATH)")
 	fs.StringVar(&c.out, "out", "bench-results", "directory for the JSON results")
@@ -182,9 +208,15 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 			return nil, err
 		}
 	}
-	if c.Threads, err = parseThreads(threads); err != nil {
+	if c.Threads, err = parseNumbers("threads", threads, maxThreads); err != nil {
 		return nil, err
 	}
+	if c.scale.Shards, err = parseNumbers("shards", shards, maxShards); err != nil {
+		return nil, err
+	}
+	// Each entry becomes a keyspace or a set of tables, which can exist only once.
+	c.scale.Shards = slices.Compact(slices.Sorted(slices.Values(c.scale.Shards)))
+	c.scale.Workloads = slices.Compact(slices.Sorted(strings.SplitSeq(scaleLoads, ",")))
 	c.Workloads, c.Modes, c.Targets, c.What = strings.Split(loads, ","), strings.Split(ms, ","),
 		strings.Split(targets, ","), strings.Split(what, ",")
 	return c, c.validate()
@@ -198,6 +230,7 @@ func setQuick(fs *flag.FlagSet) error {
 	for name, v := range map[string]string{
 		"what": whatGateway, "seconds": "1", "rounds": "9", "workloads": "point_select", "modes": modeText,
 		"threads": "8,32", "targets": strings.Join(targetNames()[:4], ","),
+		"tpcc-divisor": strconv.Itoa(oltp.MaxDivisor), "users": "800",
 	} {
 		if given[name] {
 			continue
@@ -209,12 +242,12 @@ func setQuick(fs *flag.FlagSet) error {
 	return nil
 }
 
-func parseThreads(list string) ([]int, error) {
+func parseNumbers(what, list string, top int) ([]int, error) {
 	var out []int
 	for _, f := range strings.Split(list, ",") {
 		n, err := strconv.Atoi(f)
-		if err != nil || n < 1 || n > maxThreads {
-			return nil, fmt.Errorf("invalid threads %q: want comma-separated numbers from 1 to %d", list, maxThreads)
+		if err != nil || n < 1 || n > top {
+			return nil, fmt.Errorf("invalid %s %q: want comma-separated numbers from 1 to %d", what, list, top)
 		}
 		out = append(out, n)
 	}
@@ -227,7 +260,8 @@ func (c *config) validate() error {
 		given, want []string
 	}{
 		{"flavor", []string{c.Flavor}, []string{flavorMySQL, flavorMariaDB}},
-		{"what", c.What, []string{whatGateway, whatJoins, whatRows}}, {"workload", c.Workloads, workloads()},
+		{"what", c.What, benchmarks()}, {"workload", c.Workloads, workloads()},
+		{"scale workload", c.scale.Workloads, scaleWorkloads()},
 		{"mode", c.Modes, modes()}, {"target", c.Targets, targetNames()},
 	} {
 		for _, g := range l.given {
@@ -241,7 +275,9 @@ func (c *config) validate() error {
 		v, top int
 	}{{"seconds", c.Seconds, maxSeconds}, {"rounds", c.Rounds, maxRounds}, {"rows", c.Rows, maxRows},
 		{"moved-rows", c.moved.Rows, 10 * maxRows}, {"backlog", c.moved.Changes, 10 * maxRows},
-		{"moved-rounds", c.moved.Rounds, maxRounds}} {
+		{"moved-rounds", c.moved.Rounds, maxRounds}, {"clients", c.scale.Clients, maxThreads},
+		{"warehouses", c.scale.Warehouses, maxWarehouses}, {"tpcc-divisor", c.scale.Divisor, oltp.MaxDivisor},
+		{"users", c.scale.Users, maxRows}} {
 		if n.v < 1 || n.v > n.top {
 			return fmt.Errorf("%s is %d, want 1 to %d", n.what, n.v, n.top)
 		}

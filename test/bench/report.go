@@ -206,6 +206,10 @@ func optional(v float64) string {
 
 // save writes the report as JSON and returns the file's path.
 func (r *report) save(dir string) (string, error) {
+	return saveJSON(dir, r.Started.Format("2006-01-02T150405")+"-"+r.Config.Flavor+".json", r)
+}
+
+func saveJSON(dir, name string, r any) (string, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", fmt.Errorf("save results: %w", err)
 	}
@@ -213,7 +217,7 @@ func (r *report) save(dir string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("save results: %w", err)
 	}
-	path := filepath.Join(dir, r.Started.Format("2006-01-02T150405")+"-"+r.Config.Flavor+".json")
+	path := filepath.Join(dir, name)
 	if err := os.WriteFile(path, append(b, '\n'), 0o644); err != nil {
 		return "", fmt.Errorf("save results: %w", err)
 	}
