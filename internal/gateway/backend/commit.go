@@ -62,14 +62,15 @@ func (b *Backend) commit() error {
 		return b.commitAtomic(writers)
 	}
 	// There is one writer, or the session has given up atomicity. The writers commit in turn.
-	b.commitReaders(false)
 	for i, p := range writers {
 		// A server that is being fenced closes idle connections. Check for that first, because a
 		// COMMIT sent on a closed connection would have an unknown outcome.
 		if err := p.Conn.Wire().CheckIdle(); err != nil {
 			return b.commitUnsent(p, i, len(writers), err)
 		}
-		if _, err := p.Conn.Exec(b.ctx, "COMMIT"); err != nil {
+		commit := p.Conn.Send(b.ctx, []byte("COMMIT"))
+		b.commitReaders(false) // their round trip overlaps with the writer's flush
+		if _, err := commit.Wait(); err != nil {
 			return b.commitFailed(p, i, len(writers), err)
 		}
 		p.clearTxn()
@@ -80,27 +81,28 @@ func (b *Backend) commit() error {
 	return nil
 }
 
-// commitReaders commits on shards without writes. Errors there do not fail the transaction. It is
-// called before the writes are committed, and again afterwards with locks set, for shards that hold
-// row locks that the writes may depend on.
+// request is a statement that was sent on a transaction's connection, and whose response is unread.
+type request struct {
+	to *ShardSession
+	client.Pending
+}
+
+// commitReaders commits on shards without writes. Errors there do not fail the transaction. Shards
+// with row locks are included only if locks is set, which must wait until the writes are committed.
 func (b *Backend) commitReaders(locks bool) {
-	type reader struct {
-		*ShardSession
-		commit client.Pending
-	}
 	// All COMMITs are sent before any response is read, so they share one round trip.
-	readers := make([]reader, 0, 8)
+	requests := make([]request, 0, 8)
 	for _, p := range b.Tx.shardSessions {
 		isReader := p.mayBeInTxn() && !p.wrote
 		if isReader && (locks || !p.rowLocks) {
-			readers = append(readers, reader{p, p.Conn.Send(b.ctx, []byte("COMMIT"))})
+			requests = append(requests, request{p, p.Conn.Send(b.ctx, []byte("COMMIT"))})
 		}
 	}
-	for _, p := range readers {
-		if _, err := p.commit.Wait(); err != nil {
-			p.Conn.Dirty = true // the reset ends a transaction that may still be open
+	for _, sent := range requests {
+		if _, err := sent.Wait(); err != nil {
+			sent.to.Conn.Dirty = true // the reset ends a transaction that may still be open
 		}
-		p.clearTxn()
+		sent.to.clearTxn()
 	}
 }
 
@@ -154,7 +156,6 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 		b.Rollback()
 		return errcode.New(errcode.RedoTooLarge, n, b.cfg.MaxRedoBytes)
 	}
-	b.commitReaders(false)
 	// This can refuse the transaction, so it precedes the first write of the protocol.
 	if err := coordinatorFirst(writers); err != nil {
 		b.Rollback()

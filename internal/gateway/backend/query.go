@@ -226,8 +226,10 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 		// A replay has the privileges for the statement itself, so the record never has a call of a
 		// procedure. MariaDB's count for that call includes the procedure's other statements.
 		uncounted := len(rows.Columns()) > 0 || needsProcedure(x.conn, x.q)
+		// The plan's properties do not cover the triggers of a lookup table.
+		empty := ok.Affected == 0 && !rows.HadRow() && x.q.Lookup == nil
 		b.RecordWrite(p, WriteRecord{
-			Plan: r.plan, SQL: x.q.SQL, Began: x.began, OK: ok, Rows: uncounted,
+			Plan: r.plan, SQL: x.q.SQL, Began: x.began, OK: ok, Rows: uncounted, Empty: empty,
 			Committed: b.Autocommits(p, nil),
 		})
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
@@ -30,9 +31,26 @@ type WriteRecord struct {
 	OK    wire.OK
 	// Rows is true if the response has no affected-row count, as when it has rows instead.
 	Rows bool
+	// Empty is true if the response has no rows and counts no affected row. With
+	// CLIENT_FOUND_ROWS, a row that was only matched counts as affected.
+	Empty bool
 	// Committed is true if the statement was autocommitted, so there is nothing to commit or
 	// replay.
 	Committed bool
+}
+
+// changedNothing reports whether the response proves that the write left every row as it was.
+func (w *WriteRecord) changedNothing() bool {
+	if w.Plan == nil || !w.Empty {
+		return false
+	}
+	switch w.Plan.UnchangedIf {
+	case props.NoRowAffected:
+		return true
+	case props.NoRowMatched:
+		return dml.MatchedNoRow(w.OK)
+	}
+	return false
 }
 
 // RecordWrite records a write on p. It copies the SQL text.
@@ -44,6 +62,12 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	p.tempTables = p.tempTables || w.Plan != nil && w.Plan.Uses&props.CreatesTempTable != 0
 	if w.Committed {
 		p.clearTxn()
+		return
+	}
+	// Such a statement has only locked rows and gaps, as a locking read does. It stays out of the
+	// redo log even if the shard has other writes: a replay could match rows that were added since.
+	if w.changedNothing() {
+		p.rowLocks = true
 		return
 	}
 	// This matters in every mode: the commit treats writers and readers differently.

@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -74,6 +75,38 @@ func TestDDLIsNotReplayed(t *testing.T) {
 		})
 		if p.wrote != c.wrote || p.unsafeReason != c.reason || len(p.redo) > 0 != c.wrote {
 			t.Errorf("%s: wrote %v, %d redo statements, unsafe reason %q", c.name, p.wrote, len(p.redo), p.unsafeReason)
+		}
+	}
+}
+
+// A shard is a writer unless the response proves that the statement changed nothing.
+func TestUnchangedShardIsNoWriter(t *testing.T) {
+	const noMatch, oneMatch = "Rows matched: 0  Changed: 0  Warnings: 0", "Rows matched: 1  Changed: 0  Warnings: 0"
+	for _, c := range []struct {
+		name     string
+		evidence props.Evidence
+		empty    bool
+		info     string
+		wrote    bool
+	}{
+		{"no row affected", props.NoRowAffected, true, oneMatch, false},
+		{"a row affected or returned", props.NoRowAffected, false, "", true},
+		{"a trigger, and no row matched", props.NoRowMatched, true, noMatch, false},
+		{"a trigger, and a row matched", props.NoRowMatched, true, oneMatch, true},
+		{"a trigger, and no info string", props.NoRowMatched, true, "", true},
+		{"a stored function", props.NoEvidence, true, noMatch, true},
+	} {
+		b := &Backend{cfg: &Config{MaxRedoBytes: 1 << 20}, Tx: Txn{Mode: txn.Atomic, explicit: true}}
+		p := &ShardSession{Conn: &pool.Conn{}, begun: true}
+		properties := props.Properties{UnchangedIf: c.evidence, ReplayUnsafeReason: "LIMIT"}
+		b.RecordWrite(p, WriteRecord{
+			Plan: &plan.Plan{Class: plan.Write, Properties: properties}, SQL: []byte("UPDATE t SET v = 1 LIMIT 1"),
+			OK: wire.OK{Info: c.info}, Empty: c.empty,
+		})
+		recorded := []bool{p.wrote, len(p.redo) > 0, p.unsafeReason != "", b.Tx.firstWriter == p, !p.rowLocks}
+		if slices.Contains(recorded, !c.wrote) {
+			t.Errorf("%s: writer, redo, unsafe, first writer, without read locks: %v; want all %t",
+				c.name, recorded, c.wrote)
 		}
 	}
 }

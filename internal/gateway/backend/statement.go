@@ -208,7 +208,7 @@ func (r *Statement) WithConn(
 		for _, sql := range replay[:last] {
 			b.RecordWrite(p, WriteRecord{SQL: sql, Began: began})
 		}
-		b.RecordWrite(p, WriteRecord{Plan: r.plan, SQL: replay[last], Began: began, OK: ok})
+		b.RecordWrite(p, WriteRecord{Plan: r.plan, SQL: replay[last], Began: began, OK: ok, Empty: ok.Affected == 0})
 	}
 	b.AfterStatement(p, pl, ok.Status, false, 0)
 	return ok, nil
@@ -304,14 +304,22 @@ func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, erro
 	b := r.b
 	name := r.savepointName()
 	redoLen := map[*ShardSession]int{} // of the shards that have the savepoint
+	// All shards get the statement before any response is read, so they share one round trip.
+	var requests []request
 	for _, p := range b.Tx.shardSessions {
-		if !p.mayBeInTxn() {
-			continue
+		if p.mayBeInTxn() {
+			requests = append(requests, request{p, p.Conn.Send(ctx, []byte("SAVEPOINT "+name))})
+			redoLen[p] = len(p.redo)
 		}
-		if _, err := p.Conn.Exec(ctx, "SAVEPOINT "+name); err != nil {
-			return nil, r.handleTxnError(p, err, false)
+	}
+	var failure error
+	for _, sent := range requests {
+		if _, err := sent.Wait(); err != nil {
+			failure = cmp.Or(failure, r.handleTxnError(sent.to, err, false))
 		}
-		redoLen[p] = len(p.redo)
+	}
+	if failure != nil {
+		return nil, failure
 	}
 	r.depth++
 	return func(err error) error {

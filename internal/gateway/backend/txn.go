@@ -26,9 +26,9 @@ type ShardSession struct {
 	endpoint     *discovery.Endpoint // nil if a procedure began the transaction
 	begun        bool                // START TRANSACTION was sent, or the server reports an open transaction
 	maybeBegun   bool                // a statement failed with autocommit=0; ERR packets carry no status
-	wrote        bool
-	unused       bool   // it has a consistent snapshot, but has run no statement
-	pushed       string // the SET statement of the last PushState
+	wrote        bool                // it may have changed rows, even if a savepoint has undone that
+	unused       bool                // it has a consistent snapshot, but has run no statement
+	pushed       string              // the SET statement of the last PushState
 	redo         []redo.Statement
 	redoSettings *pool.Settings // settings of the first redo statement
 	// unsafeReason is why the transaction is unsafe for replay, or "" if it is safe. tempTables is

@@ -34,6 +34,13 @@ func updateCounts(response wire.OK) (matched, changed uint64) {
 	return response.Affected, response.Affected
 }
 
+// MatchedNoRow reports whether the response to an UPDATE says that no row matched its condition. It
+// is false for a response without an info string.
+func MatchedNoRow(response wire.OK) bool {
+	matched, _, ok := infoCounts(response.Info)
+	return ok && matched == 0
+}
+
 // duplicateEntry is the content of error 1062: "Duplicate entry 'value' for key 'key'".
 type duplicateEntry struct {
 	value string // the parts of the key, joined by "-"

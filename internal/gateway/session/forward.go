@@ -102,7 +102,7 @@ func (s *Session) forwardToShard(st *statement) (err error) {
 			}
 			return s.forward(c, wire.ResponseQuery, true)
 		}
-		err := s.executeOn(c, st, true)
+		err := s.executeOn(c, st, nil)
 		// The server has refused to prepare the text. Nothing was forwarded, and c is still usable.
 		if err != nil && isPrepareError(err) {
 			c.Release()

@@ -272,8 +272,8 @@ func isPrepareError(err error) bool {
 }
 
 // executeOn sends COM_STMT_EXECUTE with the connection's handle for the running statement, and
-// forwards the response.
-func (s *Session) executeOn(c *pool.Conn, st *statement, release bool) error {
+// forwards the response. ss is the shard session that owns c, or nil outside a transaction.
+func (s *Session) executeOn(c *pool.Conn, st *statement, ss *backend.ShardSession) error {
 	id, err := s.back.Handle(c, st.prepared.Text)
 	if err != nil {
 		return err
@@ -292,10 +292,15 @@ func (s *Session) executeOn(c *pool.Conn, st *statement, release bool) error {
 		ex.Params[i].Long = false
 	}
 	s.buf.out = wire.AppendStmtExecute(s.buf.out[:0], id, flags, ex.Params, nil, c.Caps())
-	if err := s.sendPacket(c); err != nil {
+	if ss == nil {
+		err = s.sendPacket(c)
+	} else {
+		err = s.sendWithBegin(ss, st.plan, func() error { return s.sendPacket(c) })
+	}
+	if err != nil {
 		return err
 	}
-	return s.forward(c, response, release)
+	return s.forward(c, response, ss == nil)
 }
 
 // sendPacket sends the command in s.buf.out to a server.

@@ -22,26 +22,20 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 	if err != nil {
 		return s.fail(s.back.HandleError(err))
 	}
-	if st.prepared != nil {
-		err = s.beginBeforeExecute(ss, p)
-	} else {
-		s.back.NoteStatement(ss, p)
-		err = s.back.PushState(ss.Conn, p)
-	}
-	if err != nil {
+	s.back.NoteStatement(ss, p)
+	if err := s.back.PushState(ss.Conn, p); err != nil {
 		return s.handleTxnConnLost(ss, p, err)
 	}
 
 	// A replay runs a write with NOW() set to this time.
 	began := time.Now()
 	if st.prepared != nil {
-		err = s.executeOn(ss.Conn, st, false)
+		err = s.executeOn(ss.Conn, st, ss)
 	} else {
-		if err := s.sendWithBegin(ss, p, req); err != nil {
-			s.back.Drop(ss) // a response may still be outstanding
-			return s.handleTxnConnLost(ss, p, err)
+		err = s.sendWithBegin(ss, p, func() error { return s.send(ss.Conn, req) })
+		if err == nil {
+			err = s.forward(ss.Conn, wire.ResponseQuery, false)
 		}
-		err = s.forward(ss.Conn, wire.ResponseQuery, false)
 	}
 	if err != nil {
 		// After these two, the client has received nothing. Any other error ends the session.
@@ -65,7 +59,7 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 			}
 		}
 		s.back.RecordWrite(ss, backend.WriteRecord{
-			Plan: p, SQL: sql, Began: began, Rows: scan.HadResultSet,
+			Plan: p, SQL: sql, Began: began, Rows: scan.HadResultSet, Empty: scan.Affected == 0 && scan.Rows == 0,
 			OK: wire.OK{InsertID: scan.InsertID, Affected: scan.Affected},
 		})
 	}
@@ -73,30 +67,20 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 	return nil
 }
 
-// sendWithBegin sends a COM_QUERY in one round trip with the statements that begin the transaction
-// on the shard.
-func (s *Session) sendWithBegin(ss *backend.ShardSession, p *plan.Plan, req request) error {
+// sendWithBegin makes the command that send writes share a round trip with the statements that
+// begin the transaction on the shard. An error is a *backend.ConnLostError.
+func (s *Session) sendWithBegin(ss *backend.ShardSession, p *plan.Plan, send func() error) error {
 	n, err := s.back.PipelineBegin(ss, p)
+	if err == nil {
+		err = send()
+	}
+	if err == nil {
+		err = s.back.ReadPipelined(ss, n)
+	}
 	if err != nil {
-		return err
+		s.back.Drop(ss) // a response may still be outstanding
 	}
-	if err := s.send(ss.Conn, req); err != nil {
-		return err
-	}
-	return s.back.ReadPipelined(ss, n)
-}
-
-// beginBeforeExecute readies a shard for a prepared statement. It does not pipeline, because the
-// connection may have to prepare the statement first.
-func (s *Session) beginBeforeExecute(ss *backend.ShardSession, p *plan.Plan) error {
-	if err := s.back.BeginOn(s.ctx, ss); err != nil {
-		return err
-	}
-	s.back.NoteStatement(ss, p)
-	if err := s.back.PinClock(ss, p); err != nil {
-		return err
-	}
-	return s.back.PushState(ss.Conn, p)
+	return err
 }
 
 // handleTxnConnLost handles the loss of a transaction's server connection by rolling back the whole

@@ -25,6 +25,7 @@ type Rows struct {
 	inRows bool   // the current result has unread rows
 	out    uint16 // status flags to add to the end of the result, see wire.AfterOutParams
 	closed bool
+	hadRow bool
 	// lazy makes Values split a text row. unsplit is true until it has.
 	lazy, unsplit bool
 
@@ -181,8 +182,12 @@ func (r *Rows) Next() bool {
 		return false
 	}
 	r.raw = p
+	r.hadRow = true
 	return true
 }
+
+// HadRow reports whether any row of the response has been read or discarded so far.
+func (r *Rows) HadRow() bool { return r.hadRow }
 
 // Raw returns the payload of the current row. It is valid until the next call to Next.
 func (r *Rows) Raw() []byte { return r.raw }

@@ -31,6 +31,8 @@ type Properties struct {
 	// The remaining properties matter to cross-shard transactions, whose writes may be replayed
 	// during recovery. See docs/design/atomic-commit.md.
 
+	// UnchangedIf says which response to a write proves that the shard has nothing to commit.
+	UnchangedIf Evidence
 	// ReplayUnsafeReason names the construct in a write that could make a replay differ, or is "".
 	ReplayUnsafeReason string
 	// HasNondeterministicValues is true if the gateway can remove such constructs by evaluating the
@@ -112,6 +114,7 @@ func (e Env) Derive(s Statement) Properties {
 	}
 	if s.Class == Write {
 		// Only writes enter the redo record.
+		p.UnchangedIf = e.unchangedIf(s, uses)
 		p.ReplayUnsafeReason = e.replayedUnsafeReason(s)
 		p.HasNondeterministicValues = p.ReplayUnsafeReason != "" && len(NondeterministicCalls(s.Tree)) > 0
 		p.OrderDependentKeys = hasOrderDependentKeys(s)

@@ -244,7 +244,7 @@ func testReturningReplay(t *testing.T, c *cluster.Cluster) {
 func testUnreadColumns(t *testing.T, c *cluster.Cluster) {
 	s := open(t, c.DB(bank.Keyspace))
 	const ignore, stamp = "INSERT IGNORE INTO stamped (id) VALUES (1), (4)", "UPDATE stamped SET n = 1 WHERE id = 1"
-	const unsafe = "UPDATE counter SET n = RAND() WHERE id = 4"
+	const unsafe = "UPDATE counter SET n = n + 1 + RAND() WHERE id = 4"
 	for _, x := range []struct {
 		commits    bool
 		statements []string
@@ -256,6 +256,11 @@ func testUnreadColumns(t *testing.T, c *cluster.Cluster) {
 		{false, []string{ignore, "SELECT id FROM stamped ORDER BY U"}},
 		{false, []string{ignore, "UPDATE stamped SET s = u", "SELECT s FROM stamped"}},
 	} {
+		// A statement that changes no row is never replayed, so each case needs rows to change.
+		s.exec("DELETE FROM stamped WHERE id IN (1, 4)")
+		if x.statements[0] != ignore {
+			s.exec(ignore)
+		}
 		s.exec("BEGIN")
 		s.exec(x.statements...)
 		err := <-s.start("COMMIT")
