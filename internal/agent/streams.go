@@ -24,7 +24,7 @@ func (a *Agent) dialLocal(as credentials.Login) func(context.Context, []string) 
 // newStreamer creates the component that streams this shard's rows to other shards.
 func (a *Agent) newStreamer() *streamer.Streamer {
 	return streamer.New(streamer.Config{
-		Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Topo: a.topo, Login: a.creds.Stream,
+		Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Alias: a.cfg.Alias, Topo: a.topo, Login: a.creds.Stream,
 		IsPrimary: a.isWritablePrimary, InPlannedReparent: a.isDemotedPrimary, Agent: a.peers.Client, Log: a.log,
 		DialSource: a.dialLocal(a.creds.DBA), DialCleanup: a.dialLocal(a.creds.Stream),
 		Trusted: []string{a.creds.Stream.User, a.creds.DBA.User}, Sealer: a.creds.Sealer(),

@@ -13,9 +13,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -87,6 +88,7 @@ func (a *app) materializeCreate() *cobra.Command {
 			req := &controlv1.CreateMaterializeRequest{
 				Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &opts.dryRun,
 				By: proto.String(currentUser()), NoThrottle: &copyOpts.noThrottle, Priority: &copyOpts.priority,
+				CopyFrom: copyOpts.from,
 			}
 			res, err := call(cmd.Context(), a, a.control().Reshards.CreateMaterialize, req)
 			if err != nil {
@@ -100,7 +102,7 @@ func (a *app) materializeCreate() *cobra.Command {
 	cmd.Flags().StringVar(&query, "query", "",
 		"SELECT statement on one source table, optionally with GROUP BY (required)")
 	cmd.Flags().StringVar(&into, "into", "", "name of the table to create for the result (required)")
-	copyOpts.registerThrottling(cmd)
+	copyOpts.registerCommon(cmd)
 	opts.register(cmd, "wait until the initial copy is complete")
 	return cmd
 }
@@ -202,7 +204,7 @@ func (a *app) reshardCreate() *cobra.Command {
 				Id: &args[0], SourceShards: sources, TargetShards: targets, DryRun: &opts.dryRun,
 				By:           proto.String(currentUser()),
 				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.noThrottle, Priority: &copyOpts.priority,
-				OnDdl: copyOpts.onDDL.value,
+				OnDdl: copyOpts.onDDL.value, CopyFrom: copyOpts.from,
 			}
 			res, err := call(cmd.Context(), a, a.control().Reshards.CreateReshard, req)
 			if err != nil {
@@ -254,7 +256,7 @@ func (a *app) moveTablesCreate() *cobra.Command {
 			req := &controlv1.CreateMoveTablesRequest{
 				Id: &args[0], Source: &source, Tables: tables, DryRun: &opts.dryRun, By: proto.String(currentUser()),
 				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.noThrottle, Priority: &copyOpts.priority,
-				OnDdl: copyOpts.onDDL.value,
+				OnDdl: copyOpts.onDDL.value, CopyFrom: copyOpts.from,
 			}
 			res, err := call(cmd.Context(), a, a.control().Reshards.CreateMoveTables, req)
 			if err != nil {
@@ -277,9 +279,14 @@ type copyFlags struct {
 	earlyIndexes, noThrottle bool
 	priority                 int32
 	onDDL                    onDDL
+	from                     copyFrom
 }
 
-func (c *copyFlags) registerThrottling(cmd *cobra.Command) {
+// registerCommon registers the flags that a materialization has too.
+func (c *copyFlags) registerCommon(cmd *cobra.Command) {
+	cmd.Flags().Var(&c.from, "copy-from",
+		"comma-separated types of the source tablets to read rows from, best first, such as rdonly,replica; "+
+			"the primary is the default, and is read while no other tablet is usable")
 	cmd.Flags().BoolVar(&c.noThrottle, "no-throttle", false,
 		"disable throttling (the copy may slow down application queries)")
 	cmd.Flags().Int32Var(&c.priority, "priority", 0,
@@ -287,12 +294,23 @@ func (c *copyFlags) registerThrottling(cmd *cobra.Command) {
 }
 
 func (c *copyFlags) register(cmd *cobra.Command) {
-	c.registerThrottling(cmd)
+	c.registerCommon(cmd)
 	cmd.Flags().BoolVar(&c.earlyIndexes, "early-indexes", false,
 		"maintain secondary indexes on the targets during the copy instead of building them afterward")
 	cmd.Flags().Var(&c.onDDL, "on-ddl",
 		"action when a source table is altered: apply the DDL to the targets or else copy the table again (default; "+
 			"naming it implies --early-indexes), stop the stream, or ignore the DDL")
+}
+
+// copyFrom implements pflag.Value for --copy-from.
+type copyFrom []string
+
+func (*copyFrom) Type() string     { return "types" }
+func (c *copyFrom) String() string { return strings.Join(*c, ",") }
+
+func (c *copyFrom) Set(text string) error {
+	*c = append(*c, strings.Split(text, ",")...)
+	return move.CheckCopyFrom(*c)
 }
 
 // onDDL implements pflag.Value for --on-ddl.
@@ -355,7 +373,7 @@ func (a *app) watchStreams(
 			&controlv1.GetReshardRequest{Id: &id})
 		switch {
 		case err == nil:
-			view.show(streamLines(res.GetStreams()), streamProgressKey(res.GetStreams()))
+			view.show(streamLines(res.GetMovement(), res.GetStreams()), streamProgressKey(res.GetStreams()))
 			if done, err := isDone(res); done || err != nil {
 				result = err
 				return true, nil
@@ -402,8 +420,8 @@ func (a *app) movementShow() *cobra.Command {
 				fmt.Fprintln(a.Out, "\nchanges on the source\n  "+strings.Join(lines, "\n  "))
 			}
 			if len(res.GetStreams()) > 0 {
-				_, err = fmt.Fprintln(a.Out,
-					"\nstreams by source shard\n  "+strings.Join(streamLines(res.GetStreams()), "\n  "))
+				lines := streamLines(res.GetMovement(), res.GetStreams())
+				_, err = fmt.Fprintln(a.Out, "\nstreams by source shard\n  "+strings.Join(lines, "\n  "))
 				return err
 			}
 			for _, d := range res.GetMovement().GetPendingCleanups() {

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -145,7 +146,7 @@ func TestVerifyEvery(t *testing.T) {
 
 // TestStreamLines checks the progress bars for a shard and for the table being copied.
 func TestStreamLines(t *testing.T) {
-	got := strings.Join(streamLines([]*controlv1.ShardStream{
+	got := strings.Join(streamLines(nil, []*controlv1.ShardStream{
 		{Shard: proto.String("-80"), Status: &tabletv1.StreamStatus{
 			Copied: proto.Bool(false), Rows: proto.Uint64(500), TotalRows: proto.Uint64(1000),
 			Bytes: proto.Uint64(2_500_000), RowsPerSecond: proto.Float64(50),
@@ -162,5 +163,42 @@ func TestStreamLines(t *testing.T) {
 80-  replicating, 7 changes so far`
 	if got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+}
+
+func TestFormatRowOrigin(t *testing.T) {
+	fromReplica := &reshardv1.Movement{CopyFrom: []string{"rdonly", "replica"}}
+	recopy := &tabletv1.TableRecopies{List: []*tabletv1.TableRecopy{{Table: new("item")}}}
+	for _, test := range []struct {
+		movement *reshardv1.Movement
+		status   *tabletv1.StreamStatus
+		want     string
+	}{
+		{nil, &tabletv1.StreamStatus{Copied: new(false), ReadsFrom: new("a-1")}, "reading from the primary a-1"},
+		{nil, &tabletv1.StreamStatus{Copied: new(true), ReadsFrom: new("a-1"), ReplicaRows: new(uint64(0))}, ""},
+		{fromReplica, nil, ""},
+		{fromReplica, &tabletv1.StreamStatus{Copied: new(false), ReadsFrom: new("")}, ""},
+		{
+			fromReplica, &tabletv1.StreamStatus{Copied: new(true), ReadsFrom: new("a-2"), Recopies: recopy},
+			"reading from the replica a-2",
+		},
+		{
+			fromReplica, &tabletv1.StreamStatus{Copied: new(false), ReadsFrom: new("a-1"), NoReplicaReason: new("why")},
+			"reading from the primary a-1; no replica is usable: why",
+		},
+		{
+			fromReplica, &tabletv1.StreamStatus{Copied: new(true), ReadsFrom: new("a-2"), ReplicaRows: new(uint64(7))},
+			"copied 7 rows from replicas",
+		},
+		{
+			fromReplica, &tabletv1.StreamStatus{Copied: new(false)},
+			"the agent of a-1 does not report which tablet it reads; release 0.3 ignores --copy-from and reads the " +
+				"primary",
+		},
+	} {
+		stream := &controlv1.ShardStream{Tablet: new("a-1"), Status: test.status}
+		if got := formatRowOrigin(test.movement, stream); got != test.want {
+			t.Errorf("%v: got %q, want %q", test.status, got, test.want)
+		}
 	}
 }

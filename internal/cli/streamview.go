@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
@@ -24,8 +25,9 @@ const (
 	plainStepPercent = 10
 )
 
-// streamLines formats one line per stream, plus one for the table that the stream is copying.
-func streamLines(streams []*controlv1.ShardStream) []string {
+// streamLines formats one line per stream, plus lines for the tables that the stream is copying and
+// the tablet that it reads.
+func streamLines(m *reshardv1.Movement, streams []*controlv1.ShardStream) []string {
 	longest := 0
 	for _, s := range streams {
 		longest = max(longest, len(s.GetShard()))
@@ -46,8 +48,39 @@ func streamLines(streams []*controlv1.ShardStream) []string {
 			}
 			out = append(out, fmt.Sprintf("%*s  table %s %s: %s", longest, "", r.GetTable(), state, r.GetReason()))
 		}
+		if origin := formatRowOrigin(m, s); origin != "" {
+			out = append(out, fmt.Sprintf("%*s  %s", longest, "", origin))
+		}
 	}
 	return out
+}
+
+// formatRowOrigin says which tablet supplies the copied rows of a stream. It returns "" if there is
+// nothing to say.
+func formatRowOrigin(m *reshardv1.Movement, s *controlv1.ShardStream) string {
+	st := s.GetStatus()
+	if st == nil || st.Copied == nil {
+		return ""
+	}
+	wantsReplica := len(move.ReplicaTypes(m)) > 0
+	recopying := slices.ContainsFunc(st.GetRecopies().GetList(), func(r *tabletv1.TableRecopy) bool {
+		return !r.GetSuspended()
+	})
+	reading := recopying || !st.GetCopied() && !st.GetIndexing()
+	switch {
+	case st.ReadsFrom == nil && wantsReplica:
+		return "the agent of " + s.GetTablet() + " does not report which tablet it reads; " +
+			"release 0.3 ignores --copy-from and reads the primary"
+	case !reading && wantsReplica && st.ReplicaRows != nil:
+		return "copied " + prose.Count(st.GetReplicaRows(), "row") + " from replicas"
+	case !reading || st.GetReadsFrom() == "":
+		return ""
+	case st.GetReadsFrom() != s.GetTablet():
+		return "reading from the replica " + st.GetReadsFrom()
+	case st.GetNoReplicaReason() != "":
+		return "reading from the primary " + st.GetReadsFrom() + "; no replica is usable: " + st.GetNoReplicaReason()
+	}
+	return "reading from the primary " + st.GetReadsFrom()
 }
 
 // adaptationLines describes how a movement has adapted to its sources, and what it still waits for.
@@ -167,8 +200,8 @@ func streamProgressKey(streams []*controlv1.ShardStream) string {
 	var b strings.Builder
 	for _, s := range streams {
 		st := s.GetStatus()
-		fmt.Fprintf(&b, "%s %s %v %v %d %s;", s.GetError(), st.GetError(), st.GetCopied(), st.GetIndexing(),
-			copyPercent(st)/plainStepPercent, st.GetWaitsFor())
+		fmt.Fprintf(&b, "%s %s %v %v %d %s %s;", s.GetError(), st.GetError(), st.GetCopied(), st.GetIndexing(),
+			copyPercent(st)/plainStepPercent, st.GetWaitsFor(), st.GetReadsFrom())
 		for _, r := range st.GetRecopies().GetList() {
 			fmt.Fprintf(&b, "%s %v;", r.GetTable(), r.GetSuspended())
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/ops/condition"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -56,14 +57,14 @@ func (s ReshardService) CreateReshard(
 	ctx context.Context, req *connect.Request[controlv1.CreateReshardRequest],
 ) (*connect.Response[controlv1.CreateReshardResponse], error) {
 	m := req.Msg
-	if err := topo.ValidateWorkflowID(m.GetId()); err != nil {
+	if err := validateMovement(m.GetId(), m.GetCopyFrom()); err != nil {
 		return nil, err
 	}
 	keyspace, _, _ := strings.Cut(m.GetId(), ".")
 	spec := &reshardv1.ReshardSpec{
 		Keyspace: &keyspace, SourceShards: m.GetSourceShards(), TargetShards: m.GetTargetShards(),
 		EarlyIndexes: m.EarlyIndexes, NoThrottle: m.NoThrottle,
-		OnDdl: m.OnDdl, Priority: m.Priority,
+		OnDdl: m.OnDdl, Priority: m.Priority, CopyFrom: m.GetCopyFrom(),
 	}
 	request := run.Request{
 		ID: m.GetId(), Kind: reshard.Kind, Spec: spec, By: m.GetBy(),
@@ -91,6 +92,14 @@ func (s ReshardService) CreateReshard(
 		return nil, err
 	}
 	return connect.NewResponse(&controlv1.CreateReshardResponse{Workflow: w}), nil
+}
+
+// validateMovement checks the fields that all requests to create a movement have.
+func validateMovement(id string, copyFrom []string) error {
+	if err := move.CheckCopyFrom(copyFrom); err != nil {
+		return fmt.Errorf("%w: %w", topo.ErrInvalid, err)
+	}
+	return topo.ValidateWorkflowID(id)
 }
 
 // WatchChanges implements the API.
@@ -123,13 +132,13 @@ func (s ReshardService) CreateMoveTables(
 	ctx context.Context, req *connect.Request[controlv1.CreateMoveTablesRequest],
 ) (*connect.Response[controlv1.CreateMoveTablesResponse], error) {
 	m := req.Msg
-	if err := topo.ValidateWorkflowID(m.GetId()); err != nil {
+	if err := validateMovement(m.GetId(), m.GetCopyFrom()); err != nil {
 		return nil, err
 	}
 	target, _, _ := strings.Cut(m.GetId(), ".")
 	spec := &reshardv1.MoveTablesSpec{
 		Source: m.Source, Target: &target, Tables: m.GetTables(), EarlyIndexes: m.EarlyIndexes,
-		NoThrottle: m.NoThrottle, OnDdl: m.OnDdl, Priority: m.Priority,
+		NoThrottle: m.NoThrottle, OnDdl: m.OnDdl, Priority: m.Priority, CopyFrom: m.GetCopyFrom(),
 	}
 	what := "all tables"
 	if len(m.GetTables()) > 0 {
@@ -186,12 +195,13 @@ func (s ReshardService) CreateMaterialize(
 	ctx context.Context, req *connect.Request[controlv1.CreateMaterializeRequest],
 ) (*connect.Response[controlv1.CreateMaterializeResponse], error) {
 	m := req.Msg
-	if err := topo.ValidateWorkflowID(m.GetId()); err != nil {
+	if err := validateMovement(m.GetId(), m.GetCopyFrom()); err != nil {
 		return nil, err
 	}
 	target, _, _ := strings.Cut(m.GetId(), ".")
 	spec := &reshardv1.MaterializeSpec{
 		Source: m.Source, Target: &target, Query: m.Query, Into: m.Into, NoThrottle: m.NoThrottle, Priority: m.Priority,
+		CopyFrom: m.GetCopyFrom(),
 	}
 	request := run.Request{
 		ID: m.GetId(), Kind: materialize.Kind, Spec: spec, By: m.GetBy(),

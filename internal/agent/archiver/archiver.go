@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sort"
 	"sync"
 	"time"
@@ -336,18 +335,5 @@ func (u *uploader) history(ctx context.Context) (func(gtid.Position) bool, error
 // of a position.
 func inBinlogState(state []gtid.Triple, p gtid.Position) bool {
 	domains, ok := p.Domains()
-	if !ok {
-		return false
-	}
-	for _, last := range domains {
-		// The sequence number alone proves nothing. After a failover that lost commits, the new
-		// primary gives their numbers to other transactions, under its own server ID.
-		has := slices.ContainsFunc(state, func(s gtid.Triple) bool {
-			return s.Domain == last.Domain && s.Server == last.Server && s.Seq >= last.Seq
-		})
-		if !has {
-			return false
-		}
-	}
-	return true
+	return ok && gtid.StateContains(state, domains)
 }

@@ -43,6 +43,8 @@ type streamStatus struct {
 	// sizes holds the estimated row count of each table.
 	sizes      map[string]uint64
 	waitingFor string
+	// readsFrom and noReplicaReason are described in tabletv1.StreamStatus.
+	readsFrom, noReplicaReason string
 	// windowRows and windowStart are the row count and the time at the start of the current window.
 	// rate is the rate in the previous window. During the first window it is a running estimate.
 	windowRows      uint64
@@ -183,6 +185,17 @@ func (t *streamStatus) setWaitingFor(reason string) {
 	t.waitingFor = reason
 }
 
+// setReadsFrom records the tablet that supplies the copied rows, and reports whether it is another
+// one than before.
+func (t *streamStatus) setReadsFrom(alias, noReplicaReason string) (changed bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	changed = alias != t.readsFrom
+	t.readsFrom = alias
+	t.noReplicaReason = noReplicaReason
+	return changed
+}
+
 func (t *streamStatus) report(m *reshardv1.Movement, sealer rowdata.Sealer) *tabletv1.StreamStatus {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -190,6 +203,7 @@ func (t *streamStatus) report(m *reshardv1.Movement, sealer rowdata.Sealer) *tab
 	out := &tabletv1.StreamStatus{
 		Workflow: m.Workflow, Generation: m.Generation, Copied: &p.Done, Rows: &p.Rows, Bytes: &p.Bytes,
 		Changes: &p.Changes, Resumes: &t.resumes, Established: &t.established,
+		ReadsFrom: &t.readsFrom, NoReplicaReason: &t.noReplicaReason, ReplicaRows: &p.ReplicaRows,
 	}
 	if t.waitingFor != "" {
 		out.WaitsFor = &t.waitingFor

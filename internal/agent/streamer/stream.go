@@ -52,6 +52,7 @@ func (s *stream) runOnce(ctx context.Context) error {
 		OnDDL: ddlPolicies[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), OnWait: s.status.setWaitingFor,
 		PostCopy: func(ctx context.Context) error { return s.buildDeferredIndexes(ctx, source) },
 	}
+	s.configureReplicas(&cfg)
 	throttler := &throttler{stream: s, conn: source}
 	cfg.Throttle = throttler.throttleCopy
 	cfg.ThrottleBacklog = throttler.throttleBacklog

@@ -52,7 +52,9 @@ const (
 // Config configures a Streamer.
 type Config struct {
 	Keyspace, Shard string
-	Topo            *topo.Topo
+	// Alias is the name of this tablet.
+	Alias string
+	Topo  *topo.Topo
 	// DialSource opens a session on the local server with the admin account, which stays connected
 	// when application sessions are killed.
 	DialSource func(ctx context.Context, initial []string) (*client.Conn, error)
@@ -60,7 +62,7 @@ type Config struct {
 	// read_only, which on MariaDB the admin account is not. The primary term can end at any time,
 	// and a write after its final position would be an errant transaction.
 	DialCleanup func(ctx context.Context, initial []string) (*client.Conn, error)
-	// Login is the account for other shards' servers.
+	// Login is the account for other tablets' servers.
 	Login credentials.Login
 	// IsPrimary reports whether the tablet is the writable primary of its shard. InPlannedReparent
 	// reports whether the tablet was demoted on request and no other tablet has been promoted yet.

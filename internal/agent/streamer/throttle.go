@@ -17,9 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/throttle"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-
-	"connectrpc.com/connect"
-
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -156,8 +153,8 @@ func (p *throttler) isCopying(ctx context.Context, m *reshardv1.Movement, source
 	if err != nil {
 		return false
 	}
-	resp, err := p.cfg.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
-	return err == nil && slices.ContainsFunc(resp.Msg.GetStatus().GetStreams().GetList(),
+	status, err := p.statusOf(ctx, t)
+	return err == nil && slices.ContainsFunc(status.GetStreams().GetList(),
 		func(s *tabletv1.StreamStatus) bool {
 			knownIncomplete := s.Copied != nil && !s.GetCopied()
 			return s.GetWorkflow() == m.GetWorkflow() && knownIncomplete && s.GetError() == ""
@@ -236,11 +233,11 @@ func (p *throttler) mostLaggedReplica(ctx context.Context) (alias string, lag ti
 }
 
 func (p *throttler) fetchLag(ctx context.Context, t *topov1.Tablet) time.Duration {
-	resp, err := p.cfg.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	status, err := p.statusOf(ctx, t)
 	if err != nil {
 		return 0
 	}
-	return replicaLag(resp.Msg.GetStatus())
+	return replicaLag(status)
 }
 
 // replicaLag returns the lag of a replica minus its configured delay. It uses the primary's

@@ -198,12 +198,13 @@ type CreateMaterializeRequest struct {
 	Id     *string `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
 	Source *string `protobuf:"bytes,2,opt,name=source" json:"source,omitempty"`
 	// query and into are described in MaterializeSpec.
-	Query         *string `protobuf:"bytes,3,opt,name=query" json:"query,omitempty"`
-	Into          *string `protobuf:"bytes,4,opt,name=into" json:"into,omitempty"`
-	DryRun        *bool   `protobuf:"varint,5,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
-	By            *string `protobuf:"bytes,6,opt,name=by" json:"by,omitempty"`
-	NoThrottle    *bool   `protobuf:"varint,7,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
-	Priority      *int32  `protobuf:"varint,8,opt,name=priority" json:"priority,omitempty"`
+	Query         *string  `protobuf:"bytes,3,opt,name=query" json:"query,omitempty"`
+	Into          *string  `protobuf:"bytes,4,opt,name=into" json:"into,omitempty"`
+	DryRun        *bool    `protobuf:"varint,5,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	By            *string  `protobuf:"bytes,6,opt,name=by" json:"by,omitempty"`
+	NoThrottle    *bool    `protobuf:"varint,7,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
+	Priority      *int32   `protobuf:"varint,8,opt,name=priority" json:"priority,omitempty"`
+	CopyFrom      []string `protobuf:"bytes,15,rep,name=copy_from,json=copyFrom" json:"copy_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -292,6 +293,13 @@ func (x *CreateMaterializeRequest) GetPriority() int32 {
 		return *x.Priority
 	}
 	return 0
+}
+
+func (x *CreateMaterializeRequest) GetCopyFrom() []string {
+	if x != nil {
+		return x.CopyFrom
+	}
+	return nil
 }
 
 type CreateMaterializeResponse struct {
@@ -908,6 +916,7 @@ type CreateReshardRequest struct {
 	NoThrottle    *bool            `protobuf:"varint,7,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
 	OnDdl         *reshardv1.OnDdl `protobuf:"varint,8,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
 	Priority      *int32           `protobuf:"varint,9,opt,name=priority" json:"priority,omitempty"`
+	CopyFrom      []string         `protobuf:"bytes,15,rep,name=copy_from,json=copyFrom" json:"copy_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1005,6 +1014,13 @@ func (x *CreateReshardRequest) GetPriority() int32 {
 	return 0
 }
 
+func (x *CreateReshardRequest) GetCopyFrom() []string {
+	if x != nil {
+		return x.CopyFrom
+	}
+	return nil
+}
+
 type CreateReshardResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Workflow      *workflowv1.Workflow   `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
@@ -1071,6 +1087,7 @@ type CreateMoveTablesRequest struct {
 	NoThrottle    *bool            `protobuf:"varint,7,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
 	OnDdl         *reshardv1.OnDdl `protobuf:"varint,8,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
 	Priority      *int32           `protobuf:"varint,9,opt,name=priority" json:"priority,omitempty"`
+	CopyFrom      []string         `protobuf:"bytes,15,rep,name=copy_from,json=copyFrom" json:"copy_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1166,6 +1183,13 @@ func (x *CreateMoveTablesRequest) GetPriority() int32 {
 		return *x.Priority
 	}
 	return 0
+}
+
+func (x *CreateMoveTablesRequest) GetCopyFrom() []string {
+	if x != nil {
+		return x.CopyFrom
+	}
+	return nil
 }
 
 type CreateMoveTablesResponse struct {
@@ -2245,7 +2269,7 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12B\n" +
 	"\ftransactions\x18\x02 \x03(\v2\x1e.pelorus.change.v1.TransactionR\ftransactions\x12\x16\n" +
 	"\x06cursor\x18\x03 \x01(\tR\x06cursor\x12)\n" +
-	"\x10snapshot_running\x18\x04 \x01(\bR\x0fsnapshotRunning\"\xd2\x01\n" +
+	"\x10snapshot_running\x18\x04 \x01(\bR\x0fsnapshotRunning\"\xef\x01\n" +
 	"\x18CreateMaterializeRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x14\n" +
@@ -2255,7 +2279,8 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x02by\x18\x06 \x01(\tR\x02by\x12\x1f\n" +
 	"\vno_throttle\x18\a \x01(\bR\n" +
 	"noThrottle\x12\x1a\n" +
-	"\bpriority\x18\b \x01(\x05R\bpriority\"\x86\x01\n" +
+	"\bpriority\x18\b \x01(\x05R\bpriority\x12\x1b\n" +
+	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\x86\x01\n" +
 	"\x19CreateMaterializeResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
 	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"t\n" +
@@ -2293,7 +2318,7 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x04hint\x18\x04 \x01(\tR\x04hint\x12\x18\n" +
 	"\aremoved\x18\x05 \x01(\bR\aremoved\x12\x14\n" +
 	"\x05error\x18\x06 \x01(\tR\x05error\x12\x12\n" +
-	"\x04kept\x18\a \x01(\bR\x04kept\"\xad\x02\n" +
+	"\x04kept\x18\a \x01(\bR\x04kept\"\xca\x02\n" +
 	"\x14CreateReshardRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12#\n" +
 	"\rsource_shards\x18\x02 \x03(\tR\fsourceShards\x12#\n" +
@@ -2304,10 +2329,11 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\vno_throttle\x18\a \x01(\bR\n" +
 	"noThrottle\x120\n" +
 	"\x06on_ddl\x18\b \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
-	"\bpriority\x18\t \x01(\x05R\bpriority\"\x82\x01\n" +
+	"\bpriority\x18\t \x01(\x05R\bpriority\x12\x1b\n" +
+	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\x82\x01\n" +
 	"\x15CreateReshardResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
-	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"\x96\x02\n" +
+	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"\xb3\x02\n" +
 	"\x17CreateMoveTablesRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x16\n" +
@@ -2318,7 +2344,8 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\vno_throttle\x18\a \x01(\bR\n" +
 	"noThrottle\x120\n" +
 	"\x06on_ddl\x18\b \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
-	"\bpriority\x18\t \x01(\x05R\bpriority\"\x85\x01\n" +
+	"\bpriority\x18\t \x01(\x05R\bpriority\x12\x1b\n" +
+	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\x85\x01\n" +
 	"\x18CreateMoveTablesResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
 	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"#\n" +

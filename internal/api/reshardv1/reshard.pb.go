@@ -229,7 +229,11 @@ type ReshardSpec struct {
 	OnDdl      *OnDdl `protobuf:"varint,6,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
 	// priority orders workflows that copy from or to the same shard. The highest copies first. The
 	// default is 0.
-	Priority      *int32 `protobuf:"varint,7,opt,name=priority" json:"priority,omitempty"`
+	Priority *int32 `protobuf:"varint,7,opt,name=priority" json:"priority,omitempty"`
+	// copy_from lists the types of the source tablets that supply the copied rows, best first:
+	// rdonly, replica or primary. The primary is the default and the last resort, and always
+	// supplies the binlog. Release 0.3 ignores the field and reads the primary.
+	CopyFrom      []string `protobuf:"bytes,15,rep,name=copy_from,json=copyFrom" json:"copy_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -313,6 +317,13 @@ func (x *ReshardSpec) GetPriority() int32 {
 	return 0
 }
 
+func (x *ReshardSpec) GetCopyFrom() []string {
+	if x != nil {
+		return x.CopyFrom
+	}
+	return nil
+}
+
 // MoveTablesSpec is the spec of a workflow that moves tables from one keyspace to another.
 type MoveTablesSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -325,10 +336,11 @@ type MoveTablesSpec struct {
 	// tables lists the tables to move; empty means all tables of the source.
 	Tables []string `protobuf:"bytes,5,rep,name=tables" json:"tables,omitempty"`
 	// The remaining fields are described in ReshardSpec.
-	EarlyIndexes  *bool  `protobuf:"varint,6,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`
-	NoThrottle    *bool  `protobuf:"varint,7,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
-	OnDdl         *OnDdl `protobuf:"varint,8,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
-	Priority      *int32 `protobuf:"varint,9,opt,name=priority" json:"priority,omitempty"`
+	EarlyIndexes  *bool    `protobuf:"varint,6,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`
+	NoThrottle    *bool    `protobuf:"varint,7,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
+	OnDdl         *OnDdl   `protobuf:"varint,8,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
+	Priority      *int32   `protobuf:"varint,9,opt,name=priority" json:"priority,omitempty"`
+	CopyFrom      []string `protobuf:"bytes,15,rep,name=copy_from,json=copyFrom" json:"copy_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -426,6 +438,13 @@ func (x *MoveTablesSpec) GetPriority() int32 {
 	return 0
 }
 
+func (x *MoveTablesSpec) GetCopyFrom() []string {
+	if x != nil {
+		return x.CopyFrom
+	}
+	return nil
+}
+
 // MaterializeSpec is the spec of a workflow that maintains a table as a full copy of a table in
 // another keyspace, or as the result of a query on it.
 type MaterializeSpec struct {
@@ -438,9 +457,10 @@ type MaterializeSpec struct {
 	// query selects from one table, with or without GROUP BY.
 	Query *string `protobuf:"bytes,5,opt,name=query" json:"query,omitempty"`
 	// into is the table to create in the target keyspace.
-	Into          *string `protobuf:"bytes,6,opt,name=into" json:"into,omitempty"`
-	NoThrottle    *bool   `protobuf:"varint,7,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
-	Priority      *int32  `protobuf:"varint,8,opt,name=priority" json:"priority,omitempty"`
+	Into          *string  `protobuf:"bytes,6,opt,name=into" json:"into,omitempty"`
+	NoThrottle    *bool    `protobuf:"varint,7,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
+	Priority      *int32   `protobuf:"varint,8,opt,name=priority" json:"priority,omitempty"`
+	CopyFrom      []string `protobuf:"bytes,15,rep,name=copy_from,json=copyFrom" json:"copy_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -529,6 +549,13 @@ func (x *MaterializeSpec) GetPriority() int32 {
 		return *x.Priority
 	}
 	return 0
+}
+
+func (x *MaterializeSpec) GetCopyFrom() []string {
+	if x != nil {
+		return x.CopyFrom
+	}
+	return nil
 }
 
 // BackfillSpec is the spec of a workflow that populates a lookup vindex's table from the existing
@@ -892,7 +919,9 @@ type Movement struct {
 	// recopies is the number of the last Recopy in this stream generation.
 	Recopies *uint32 `protobuf:"varint,25,opt,name=recopies" json:"recopies,omitempty"`
 	// objects lists the views, routines, triggers and events that have moved so far.
-	Objects       []*MovedObject `protobuf:"bytes,41,rep,name=objects" json:"objects,omitempty"`
+	Objects []*MovedObject `protobuf:"bytes,41,rep,name=objects" json:"objects,omitempty"`
+	// copy_from is initialized from the spec. It also applies to the tables that are copied again.
+	CopyFrom      []string `protobuf:"bytes,15,rep,name=copy_from,json=copyFrom" json:"copy_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1042,6 +1071,13 @@ func (x *Movement) GetRecopies() uint32 {
 func (x *Movement) GetObjects() []*MovedObject {
 	if x != nil {
 		return x.Objects
+	}
+	return nil
+}
+
+func (x *Movement) GetCopyFrom() []string {
+	if x != nil {
+		return x.CopyFrom
 	}
 	return nil
 }
@@ -1571,7 +1607,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\tR\x06shards\x12\x16\n" +
 	"\x06tables\x18\x03 \x03(\tR\x06tables\x12/\n" +
-	"\x05every\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05every\"\x87\x02\n" +
+	"\x05every\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05every\"\xa4\x02\n" +
 	"\vReshardSpec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12#\n" +
 	"\rsource_shards\x18\x02 \x03(\tR\fsourceShards\x12#\n" +
@@ -1580,7 +1616,8 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\vno_throttle\x18\x05 \x01(\bR\n" +
 	"noThrottle\x120\n" +
 	"\x06on_ddl\x18\x06 \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
-	"\bpriority\x18\a \x01(\x05R\bpriority\"\xb6\x02\n" +
+	"\bpriority\x18\a \x01(\x05R\bpriority\x12\x1b\n" +
+	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\xd3\x02\n" +
 	"\x0eMoveTablesSpec\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12#\n" +
@@ -1591,7 +1628,8 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\vno_throttle\x18\a \x01(\bR\n" +
 	"noThrottle\x120\n" +
 	"\x06on_ddl\x18\b \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
-	"\bpriority\x18\t \x01(\x05R\bpriority\"\xf2\x01\n" +
+	"\bpriority\x18\t \x01(\x05R\bpriority\x12\x1b\n" +
+	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\x8f\x02\n" +
 	"\x0fMaterializeSpec\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12#\n" +
@@ -1601,7 +1639,8 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x04into\x18\x06 \x01(\tR\x04into\x12\x1f\n" +
 	"\vno_throttle\x18\a \x01(\bR\n" +
 	"noThrottle\x12\x1a\n" +
-	"\bpriority\x18\b \x01(\x05R\bpriority\"B\n" +
+	"\bpriority\x18\b \x01(\x05R\bpriority\x12\x1b\n" +
+	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"B\n" +
 	"\fBackfillSpec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
 	"\x06vindex\x18\x02 \x01(\tR\x06vindex\"\xa3\x01\n" +
@@ -1626,7 +1665,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +
 	"\x11force_unreachable\x18\x02 \x01(\bR\x10forceUnreachable\x12,\n" +
-	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\xd8\x06\n" +
+	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\xf5\x06\n" +
 	"\bMovement\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
 	"\x05state\x18\x02 \x01(\x0e2!.pelorus.reshard.v1.MovementStateR\x05state\x12\x1e\n" +
@@ -1648,7 +1687,8 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\tobstacles\x18\x17 \x03(\v2+.pelorus.reshard.v1.Movement.ObstaclesEntryR\tobstacles\x12%\n" +
 	"\x0ereads_restored\x18\x18 \x01(\tR\rreadsRestored\x12\x1a\n" +
 	"\brecopies\x18\x19 \x01(\rR\brecopies\x129\n" +
-	"\aobjects\x18) \x03(\v2\x1f.pelorus.reshard.v1.MovedObjectR\aobjects\x1a<\n" +
+	"\aobjects\x18) \x03(\v2\x1f.pelorus.reshard.v1.MovedObjectR\aobjects\x12\x1b\n" +
+	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\x1a<\n" +
 	"\x0eObstaclesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc8\x01\n" +

@@ -1545,7 +1545,14 @@ type StreamStatus struct {
 	// its whole backlog.
 	Established *bool `protobuf:"varint,20,opt,name=established" json:"established,omitempty"`
 	// recopies lists the tables that the stream has suspended or is copying again.
-	Recopies      *TableRecopies `protobuf:"bytes,30,opt,name=recopies" json:"recopies,omitempty"`
+	Recopies *TableRecopies `protobuf:"bytes,30,opt,name=recopies" json:"recopies,omitempty"`
+	// reads_from is the alias of the tablet from which the stream last read copied rows, or is about
+	// to. It is empty until the stream has chosen one. Release 0.3 omits it and reads the primary.
+	ReadsFrom *string `protobuf:"bytes,40,opt,name=reads_from,json=readsFrom" json:"reads_from,omitempty"`
+	// no_replica_reason is why the stream reads the primary although the movement asks for a replica.
+	NoReplicaReason *string `protobuf:"bytes,41,opt,name=no_replica_reason,json=noReplicaReason" json:"no_replica_reason,omitempty"`
+	// replica_rows counts the rows that were copied from replicas, including those copied again.
+	ReplicaRows   *uint64 `protobuf:"varint,42,opt,name=replica_rows,json=replicaRows" json:"replica_rows,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1732,6 +1739,27 @@ func (x *StreamStatus) GetRecopies() *TableRecopies {
 		return x.Recopies
 	}
 	return nil
+}
+
+func (x *StreamStatus) GetReadsFrom() string {
+	if x != nil && x.ReadsFrom != nil {
+		return *x.ReadsFrom
+	}
+	return ""
+}
+
+func (x *StreamStatus) GetNoReplicaReason() string {
+	if x != nil && x.NoReplicaReason != nil {
+		return *x.NoReplicaReason
+	}
+	return ""
+}
+
+func (x *StreamStatus) GetReplicaRows() uint64 {
+	if x != nil && x.ReplicaRows != nil {
+		return *x.ReplicaRows
+	}
+	return 0
 }
 
 // TableRecopies is absent if the agent does not report recopies.
@@ -6290,7 +6318,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"older_than\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\tolderThan\"\x17\n" +
 	"\x15SetDivergenceResponse\"D\n" +
 	"\rStreamsStatus\x123\n" +
-	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\xfb\x05\n" +
+	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\xe9\x06\n" +
 	"\fStreamStatus\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1e\n" +
 	"\n" +
@@ -6319,7 +6347,11 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"stalledFor\x12\x18\n" +
 	"\aresumes\x18\x13 \x01(\rR\aresumes\x12 \n" +
 	"\vestablished\x18\x14 \x01(\bR\vestablished\x12<\n" +
-	"\brecopies\x18\x1e \x01(\v2 .pelorus.tablet.v1.TableRecopiesR\brecopies\"C\n" +
+	"\brecopies\x18\x1e \x01(\v2 .pelorus.tablet.v1.TableRecopiesR\brecopies\x12\x1d\n" +
+	"\n" +
+	"reads_from\x18( \x01(\tR\treadsFrom\x12*\n" +
+	"\x11no_replica_reason\x18) \x01(\tR\x0fnoReplicaReason\x12!\n" +
+	"\freplica_rows\x18* \x01(\x04R\vreplicaRows\"C\n" +
 	"\rTableRecopies\x122\n" +
 	"\x04list\x18\x01 \x03(\v2\x1e.pelorus.tablet.v1.TableRecopyR\x04list\"m\n" +
 	"\vTableRecopy\x12\x14\n" +

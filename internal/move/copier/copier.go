@@ -6,7 +6,7 @@
 // binlog: a row that changed during the read takes its value from the binlog. A target is therefore
 // always a subset of the source at the stream's position, and unique keys hold. Bracketing each
 // read with two binlog positions is the approach of Netflix's DBLog (Andreakis and Papapanagiotou,
-// 2020).
+// 2020). The rows can also come from a replica of the source; see Config.Replicas.
 //
 // The caller creates the target tables, switches traffic and retries after errors. A new run
 // resumes after the last chunk batch that all targets have committed.
@@ -105,6 +105,12 @@ type Config struct {
 	// Readers is the maximum number of chunks read concurrently, each in its own session. Zero
 	// means one.
 	Readers int
+	// Replicas, if set, lists the replicas that may supply the copied rows, best first. It says
+	// why it omits others. The source supplies them while none is usable.
+	Replicas func(ctx context.Context) (candidates []Replica, unusable []error)
+	// OnRead is required with Replicas. It is called before a read with the name of the replica. If
+	// the copier turns to the source, it is called once with "" and the reasons.
+	OnRead  func(replica string, unusable []error)
 	Targets []Target
 	// TargetDatabase is the database name on the targets, if it differs from the source's.
 	TargetDatabase string
@@ -154,6 +160,8 @@ type Progress struct {
 	Rows      uint64 `json:"rows"`
 	Bytes     uint64 `json:"bytes,omitempty"`
 	TableRows uint64 `json:"table_rows"`
+	// ReplicaRows counts the rows that came from replicas, including rows that were copied again.
+	ReplicaRows uint64 `json:"replica_rows,omitempty"`
 	// Since is the revision passed to SuccessorProgress.
 	Since int64 `json:"since,omitempty"`
 	// PendingXA lists the XA transactions that are prepared at the saved position. See
@@ -201,6 +209,8 @@ type copier struct {
 	sizer *chunk.Sizer
 	// nextReadAt is the earliest time at which to read the next changes.
 	nextReadAt time.Time
+	// replicas belongs to the goroutine of a chunk batch while that is being read.
+	replicas replicaSet
 }
 
 // Run copies the tables and then replicates changes until ctx is done or an error occurs. The error
@@ -208,6 +218,7 @@ type copier struct {
 // applier.
 func Run(ctx context.Context, cfg Config) error {
 	c := &copier{Config: cfg}
+	c.replicas.cfg = &c.Config
 	if c.OnWrite == nil {
 		c.OnWrite = func(int) func() { return func() {} }
 	}
@@ -283,6 +294,7 @@ func Run(ctx context.Context, cfg Config) error {
 		if err == nil {
 			err = c.recopyAll(ctx)
 		}
+		c.replicas.close() // a later copy starts another run
 		if err == nil {
 			err = c.removeOrphans(ctx)
 		}

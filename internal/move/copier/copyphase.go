@@ -3,12 +3,12 @@ package copier
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
 const (
@@ -42,7 +42,7 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	c.sizer = newBatchSizer(c.Tables[table])
-	r := &reader{Config: &c.Config, router: c.router, conns: make([]*client.Conn, max(1, c.Readers))}
+	r := c.newReader(len(c.Tables))
 	next := r.startBatch(ctx, table, c.progress.LastKey, c.sizer.Rows())
 	defer func() {
 		cancel()
@@ -71,13 +71,8 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 		if err != nil {
 			return c.flushBeforeDDL(ctx, batches, err)
 		}
-		// The rows cannot be written without all changes since their read. Discard them, and read
-		// fewer the next time.
 		if !fits {
-			if err := c.send(ctx, batches, c.progress); err != nil {
-				return err
-			}
-			if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
+			if err := c.discard(ctx, p, batches); err != nil {
 				return err
 			}
 			c.sizer.Shrink()
@@ -86,7 +81,8 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 			continue
 		}
 		var progress Progress
-		progress, table = c.progressAfter(p, time.Since(start))
+		// A smaller batch would not shorten the wait for a replica, so that time does not count.
+		progress, table = c.progressAfter(p, time.Since(start)-p.waited)
 		start = time.Now()
 		// The next read starts before this batch is queued, so that the source and the targets work
 		// at once.
@@ -118,6 +114,19 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 		}
 	}
 	return nil
+}
+
+// discard writes the collected changes without the rows of p, which cannot be written without all
+// changes since their read. The caller should read fewer rows the next time.
+func (c *copier) discard(ctx context.Context, p *chunkBatch, changes [][]*move.Batch) error {
+	// A smaller batch would wait just as long for a lagging replica, so none might ever fit.
+	if p.onReplica {
+		c.replicas.reject(errors.New("too many rows changed during a read"))
+	}
+	if err := c.send(ctx, changes, c.progress); err != nil {
+		return err
+	}
+	return c.tailer.CatchUp(ctx, c.replicate)
 }
 
 // waitIdle waits until no read or write is in flight.
@@ -166,6 +175,9 @@ func (c *copier) progressAfter(p *chunkBatch, elapsed time.Duration) (next Progr
 		next.Rows += uint64(len(ch.rows))
 		next.TableRows += uint64(len(ch.rows))
 		next.Bytes += uint64(ch.bytes)
+		if p.onReplica {
+			next.ReplicaRows += uint64(len(ch.rows))
+		}
 		switch {
 		case next.LastKey != nil:
 			c.sizer.Observe(c.Tables[table].Table, chunk.Result{Rows: rows, Bytes: bytes, Elapsed: elapsed})

@@ -1,7 +1,9 @@
 package copier
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"time"
@@ -12,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -45,56 +48,108 @@ func (c *copier) copyKeylessAndAdvance(ctx context.Context, table int) (int, err
 	return table, c.send(ctx, c.newBatches(), next)
 }
 
+// snapshot is a transaction that sees exactly the changes to a table up to some point.
+type snapshot struct {
+	conn *client.Conn
+	// end is that point in the source's binlog. On a replica the point is position, and end is only
+	// known not to precede it.
+	end      event.Coordinates
+	replica  *replicaSession
+	position gtid.Position
+}
+
+// replicaError is a failure of a replica, after which the table can be copied from another server.
+type replicaError struct{ error }
+
 // copyKeyless replaces this source's rows of a table on the targets.
 func (c *copier) copyKeyless(ctx context.Context, table int) error {
-	t := c.Tables[table]
-	conn, end, err := c.openSnapshot(ctx, t)
-	if err != nil {
-		return err
+	for {
+		s, err := c.openSnapshot(ctx, c.Tables[table])
+		if err == nil {
+			err = c.copySnapshot(ctx, table, s)
+		}
+		failure, ok := errors.AsType[replicaError](err)
+		if !ok {
+			return err
+		}
+		c.replicas.reject(failure.error)
+		if !c.progress.Copied { // the next attempt counts the table's rows again
+			c.progress = c.progress.restartTable()
+		}
 	}
-	defer conn.Close()
-	// The snapshot has every change up to end and none after it. Rows without a key cannot be
-	// overwritten, so a later change must wait until they are all queued.
-	c.tailer.StopAt(&end)
+}
+
+// copySnapshot is one attempt of copyKeyless. It closes the snapshot.
+func (c *copier) copySnapshot(ctx context.Context, table int, s snapshot) error {
+	defer s.conn.Close()
+	// Rows without a key cannot be overwritten, so a change that the snapshot lacks must wait until
+	// they are all queued.
+	c.tailer.StopAt(&s.end)
 	defer c.tailer.StopAt(nil)
+	c.tailer.StopOutside(s.position)
+	defer c.tailer.StopOutside(gtid.Position{})
 	for more := true; more; {
-		if more, err = c.tailer.More(ctx, end); more && err == nil {
+		var err error
+		if more, err = c.tailer.More(ctx, s.end); more && err == nil {
 			err = c.replicate(ctx)
 		}
 		if err != nil {
 			return err
 		}
 	}
+	// A replica that commits in another order than the source can show a state that the binlog
+	// never passes through.
+	if s.replica != nil && gtid.Compare(c.readPosition(), s.position) != gtid.Equal {
+		return replicaError{errors.New("its snapshot matches no position in the primary's binlog")}
+	}
 	// An earlier attempt or replicated changes may have left rows, which would become duplicates.
 	if err := c.clearTable(ctx, table); err != nil {
 		return err
 	}
+
+	t := c.Tables[table]
 	ch := &chunkRead{table: table}
 	scratch := make([]byte, 64)
 	encoder := t.NewRowEncoder()
-	err = applier.Session(ctx, conn).Query(t.SelectAllSQL(t.Placement), func(values [][]byte) error {
+	onReplica := s.replica != nil
+	var rowErr error // a failure that the server of the snapshot has not caused
+	addRow := func(values [][]byte) error {
 		row := encoder.Encode(values[:len(t.WritableColumns())])
 		to, err := c.router.routeText(t, values, scratch)
 		ch.rows, ch.bytes = append(ch.rows, routedRow{row, to}), ch.bytes+len(row.Text())
 		if err == nil && (len(ch.rows) == maxBatchRows || ch.bytes > targetBatchBytes) {
-			err, ch = c.sendChunk(ctx, ch), &chunkRead{table: table}
+			err = c.sendChunk(ctx, ch, onReplica)
+			ch = &chunkRead{table: table}
 			if err == nil && c.Throttle != nil {
 				err = c.Throttle(ctx, func() { _ = c.waitWritten(ctx) })
 			}
 		}
 		if err != nil {
-			_ = conn.Kill() // avoid draining the rest of the result
+			rowErr = err
+			_ = s.conn.Kill() // avoid draining the rest of the result
 		}
 		return err
-	})
-	if err != nil {
-		return fmt.Errorf("copy %s: %w", t, err)
 	}
-	return c.sendChunk(ctx, ch)
+	readAll := func(ctx context.Context) error {
+		return applier.Session(ctx, s.conn).Query(t.SelectAllSQL(t.Placement), addRow)
+	}
+	var err error
+	if onReplica {
+		err = s.replica.supervise(ctx, readAll)
+	} else {
+		err = readAll(ctx)
+	}
+	switch {
+	case err == nil:
+		return c.sendChunk(ctx, ch, onReplica)
+	case onReplica && rowErr == nil:
+		return replicaError{fmt.Errorf("copy %s: %w", t, err)}
+	}
+	return fmt.Errorf("copy %s: %w", t, cmp.Or(rowErr, err))
 }
 
 // sendChunk queues copied rows without moving the point from which the copy resumes.
-func (c *copier) sendChunk(ctx context.Context, ch *chunkRead) error {
+func (c *copier) sendChunk(ctx context.Context, ch *chunkRead, onReplica bool) error {
 	batches, next := c.newBatches(), c.progress
 	(&chunkBatch{chunks: []*chunkRead{ch}}).addTo(batches)
 	n := uint64(len(ch.rows))
@@ -102,6 +157,9 @@ func (c *copier) sendChunk(ctx context.Context, ch *chunkRead) error {
 		next.Rows += n
 		next.TableRows += n
 		next.Bytes += uint64(ch.bytes)
+	}
+	if onReplica {
+		next.ReplicaRows += n
 	}
 	return c.send(ctx, batches, next)
 }
@@ -118,31 +176,68 @@ func (r *Router) routeText(t Table, values [][]byte, scratch []byte) (int, error
 	return r.targetFor(t, id, ok)
 }
 
-// openSnapshot returns a session whose transaction sees exactly the changes to t before end.
-func (c *copier) openSnapshot(ctx context.Context, t Table) (conn *client.Conn, end event.Coordinates, err error) {
+// openSnapshot starts a snapshot of t on a replica, or else on the source.
+func (c *copier) openSnapshot(ctx context.Context, t Table) (s snapshot, err error) {
 	for {
 		// The stream has to reach the snapshot's position, so a backlog would keep the snapshot
 		// open longer.
 		if err := c.tailer.CatchUp(ctx, c.replicate); err != nil {
-			return nil, end, err
+			return s, err
 		}
-		if conn, err = c.Dial(ctx); err != nil {
-			return nil, end, fmt.Errorf("copy %s: %w", t, err)
+		if replica := c.replicas.acquire(ctx, c.readPosition()); replica != nil {
+			return c.openReplicaSnapshot(ctx, t, replica)
 		}
-		if end, err = BeginSnapshot(ctx, conn, t.Table, c.Dial, c.tailer.End); err == nil {
-			return conn, end, nil
+		if s.conn, err = c.Dial(ctx); err != nil {
+			return s, fmt.Errorf("copy %s: %w", t, err)
 		}
-		_ = conn.Close() // read-only session
+		if s.end, err = BeginSnapshot(ctx, s.conn, t.Table, c.Dial, c.tailer.End); err == nil {
+			return s, nil
+		}
+		_ = s.conn.Close() // read-only session
 		if !IsLockFailure(err) {
-			return nil, end, fmt.Errorf("copy %s: %w", t, err)
+			return s, fmt.Errorf("copy %s: %w", t, err)
 		}
 		if c.OnWait != nil {
 			c.OnWait("transactions that have written table " + t.Name + " to end")
 		}
 		if err := retry.Sleep(ctx, lockRetryDelay); err != nil {
-			return nil, end, err
+			return s, err
 		}
 	}
+}
+
+// openReplicaSnapshot starts a snapshot of t on a replica. It returns a replicaError if that fails.
+func (c *copier) openReplicaSnapshot(ctx context.Context, t Table, replica *replicaSession) (snapshot, error) {
+	s := snapshot{replica: replica}
+	err := replica.supervise(ctx, func(ctx context.Context) (err error) {
+		if s.conn, err = replica.dial(ctx); err != nil {
+			return err
+		}
+		// A place in the replica's binlog means nothing on the source, but a GTID position does.
+		// MySQL's must be read while the applier is locked out of the table.
+		underLock := func(ctx context.Context) (_ event.Coordinates, err error) {
+			s.position, err = tailer.Position(ctx, s.conn)
+			return event.Coordinates{}, err
+		}
+		at, err := BeginSnapshot(ctx, s.conn, t.Table, replica.dial, underLock)
+		if err == nil && s.conn.IsMariaDB() {
+			s.position, err = tailer.PositionAt(ctx, s.conn, at)
+		}
+		return err
+	})
+	// Nothing that happens to the replica later can change the snapshot, so one check is enough.
+	if err == nil {
+		err = replica.verify(ctx)
+	}
+	if err != nil {
+		err = replicaError{fmt.Errorf("start a snapshot of %s: %w", t, err)}
+	} else {
+		s.end, err = c.tailer.End(ctx)
+	}
+	if err != nil && s.conn != nil {
+		_ = s.conn.Close() // read-only session
+	}
+	return s, err
 }
 
 // IsLockFailure reports whether the server gave up waiting for a lock.

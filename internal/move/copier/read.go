@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -25,6 +27,7 @@ type chunkBatch struct {
 	// bytes is the running total for all chunks.
 	bytes atomic.Int64
 	err   error
+	readOrigin
 	// done is closed when the read has finished and the other fields are final.
 	done chan struct{}
 }
@@ -67,12 +70,66 @@ func (p *chunkBatch) addTo(batches [][]*move.Batch) {
 	}
 }
 
+// readOrigin describes where a read has run.
+type readOrigin struct {
+	onReplica bool
+	// waited is the time before the read that was spent on replicas.
+	waited time.Duration
+}
+
 // reader reads one chunk batch at a time.
 type reader struct {
-	*Config
-	router *Router
-	// conns has a slot for the session of each chunk in a batch. Sessions are opened on demand.
-	conns []*client.Conn
+	copier *copier
+	tables []Table
+	// conns has a slot for the session of each chunk in a batch. Sessions are opened on demand, on
+	// replica if that is not nil.
+	conns   []*client.Conn
+	replica *replicaSession
+}
+
+// newReader creates a reader for the first tables. The caller must call closeFrom(0).
+func (c *copier) newReader(tables int) *reader {
+	return &reader{copier: c, tables: c.Tables[:tables], conns: make([]*client.Conn, max(1, c.Readers))}
+}
+
+// read calls attempt, which queries the sessions of r, until it succeeds on a replica or has run on
+// the source. Only the results of the last call are valid. from is the result of readPosition.
+func (r *reader) read(
+	ctx context.Context, from gtid.Position, attempt func(ctx context.Context) error,
+) (readOrigin, error) {
+	replicas := &r.copier.replicas
+	for began := time.Now(); ; {
+		replica := replicas.acquire(ctx, from)
+		if replica != r.replica {
+			r.closeFrom(0)
+			r.replica = replica
+		}
+		origin := readOrigin{onReplica: replica != nil, waited: time.Since(began)}
+		if replica == nil {
+			return origin, attempt(ctx)
+		}
+		err := replica.supervise(ctx, attempt)
+		if err == nil {
+			err = replica.verify(ctx)
+		}
+		if err == nil {
+			return origin, nil
+		}
+		// If the replica is not to blame, as after DDL, the source returns the same error.
+		replicas.reject(err)
+	}
+}
+
+// connect opens the session in slot i, unless it is open.
+func (r *reader) connect(ctx context.Context, i int) (err error) {
+	switch {
+	case r.conns[i] != nil:
+	case r.replica != nil:
+		r.conns[i], err = r.replica.dial(ctx)
+	default:
+		r.conns[i], err = r.copier.Dial(ctx)
+	}
+	return err
 }
 
 // closeFrom closes the sessions in conns[from:].
@@ -89,14 +146,19 @@ func (r *reader) closeFrom(from int) {
 // after.
 func (r *reader) startBatch(ctx context.Context, table int, after move.Key, n int) *chunkBatch {
 	p := &chunkBatch{done: make(chan struct{})}
+	from := r.copier.readPosition()
 	go func() {
 		defer close(p.done)
-		if !r.Tables[table].HasKey() { // see copyKeyless
+		if !r.tables[table].HasKey() { // see copyKeyless
 			return
 		}
-		var g errgroup.Group
-		p.err = r.planChunks(ctx, p, &g, table, after, n)
-		p.err = errors.Join(p.err, g.Wait())
+		p.readOrigin, p.err = r.read(ctx, from, func(ctx context.Context) error {
+			p.chunks = nil
+			p.bytes.Store(0)
+			var g errgroup.Group
+			err := r.planChunks(ctx, p, &g, table, after, n)
+			return errors.Join(err, g.Wait())
+		})
 		if i := slices.IndexFunc(p.chunks, func(ch *chunkRead) bool { return ch.truncated }); i >= 0 {
 			p.chunks = p.chunks[:i+1] // chunks after a gap are read again
 		}
@@ -114,16 +176,14 @@ func (r *reader) planChunks(
 	ctx context.Context, p *chunkBatch, g *errgroup.Group, table int, after move.Key, n int,
 ) (err error) {
 	left := max(1, min(len(r.conns), n/minChunkRows)) // chunks of this table
-	if r.Tables[table].needsSerialRead() {
+	if r.tables[table].needsSerialRead() {
 		left = 1
 	}
 	for i, size := 0, n/left; ; i++ {
-		if r.conns[i] == nil {
-			if r.conns[i], err = r.Dial(ctx); err != nil {
-				return fmt.Errorf("copy: %w", err)
-			}
+		if err := r.connect(ctx, i); err != nil {
+			return fmt.Errorf("copy: %w", err)
 		}
-		t := r.Tables[table]
+		t := r.tables[table]
 		// The last chunk needs no query for its end. It is read with LIMIT, and its last row marks
 		// the progress.
 		last := i+1 == len(r.conns) || t.needsSerialRead()
@@ -143,7 +203,7 @@ func (r *reader) planChunks(
 		})
 		after = ch.Upto
 		left--
-		if after == nil && table+1 < len(r.Tables) && !r.startsBatch(table+1) {
+		if after == nil && table+1 < len(r.tables) && !r.copier.startsBatch(table+1) {
 			// Small tables share a batch, and thus a commit on the targets.
 			table, left, size = table+1, 1, minChunkRows
 		} else if after == nil {
@@ -158,7 +218,7 @@ func (r *reader) planChunks(
 
 // readChunk reads a chunk in the given session. It stops early if the batch exceeds maxBatchBytes.
 func (r *reader) readChunk(ctx context.Context, session int, p *chunkBatch, ch *chunkRead) (err error) {
-	t := r.Tables[ch.table]
+	t := r.tables[ch.table]
 	query := t.SelectRangeSQL(ch.Range, ch.limit)
 	if t.Placement != nil {
 		query = t.Placement.SelectRangeSQL(ch.Range, ch.limit)
@@ -186,7 +246,7 @@ func (r *reader) readChunk(ctx context.Context, session int, p *chunkBatch, ch *
 		if t.Placement != nil {
 			id, ok, err := t.Placement.KeyspaceIDFromText(values, scratch)
 			if err == nil {
-				row.to, err = r.router.targetFor(t, id, ok)
+				row.to, err = r.copier.router.targetFor(t, id, ok)
 			}
 			if err != nil {
 				return err

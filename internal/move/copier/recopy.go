@@ -69,27 +69,31 @@ func (c *copier) prune(ctx context.Context, table, target int) error {
 // pruneSome prunes the rows that follow the key after, until it ends or pauses for so long that its
 // sessions might time out.
 func (c *copier) pruneSome(ctx context.Context, table, target int, after move.Key) (_ move.Key, done bool, _ error) {
-	source, err := c.Dial(ctx)
-	if err != nil {
-		return nil, false, err
-	}
-	defer source.Close()
+	r := c.newReader(table + 1)
+	defer r.closeFrom(0)
 	conn, err := c.Targets[target].Dial(ctx)
 	if err != nil {
 		return nil, false, err
 	}
 	defer conn.Close()
 	for {
-		rows, next, err := c.ownRows(ctx, conn, table, target, nil, after)
-		if err == nil {
-			rows, err = c.missingRows(ctx, source, table, target, rows)
+		own, next, err := c.ownRows(ctx, conn, table, target, nil, after)
+		var missing []move.Row
+		if err == nil && len(own) > 0 {
+			_, err = r.read(ctx, c.readPosition(), func(ctx context.Context) (err error) {
+				if err := r.connect(ctx, 0); err != nil {
+					return err
+				}
+				missing, err = c.missingRows(ctx, r.conns[0], table, target, own)
+				return err
+			})
 		}
 		if err != nil { // the table may have been altered
 			err = fmt.Errorf("prune %s: %w", c.targetTables[table], err)
 			return nil, false, cmp.Or(c.tailer.CatchUp(ctx, c.replicate), err)
 		}
 		batches, began := c.newBatches(), time.Now()
-		for _, row := range rows {
+		for _, row := range missing {
 			batches[target][table].AddChange(row, move.Row{})
 		}
 		// Even if the batch ends early, the remaining changes to these rows end with a delete.
@@ -170,14 +174,13 @@ func (c *copier) missingRows(
 			present[t.KeyOf(values).String()] = belongs
 		}
 	}
-	return slices.DeleteFunc(rows, func(r move.Row) bool { return present[r.Key().String()] }), nil
+	return slices.DeleteFunc(slices.Clone(rows), func(r move.Row) bool { return present[r.Key().String()] }), nil
 }
 
 // recopy copies the rows of a table that follow state.LastKey, and then marks the table as current.
 func (c *copier) recopy(ctx context.Context, table int, state StaleTable) error {
-	cfg, t := c.Config, c.Tables[table]
-	cfg.Tables = cfg.Tables[:table+1] // a batch would otherwise continue with the next table
-	r := &reader{Config: &cfg, router: c.router, conns: make([]*client.Conn, max(1, c.Readers))}
+	t := c.Tables[table]
+	r := c.newReader(table + 1) // a batch would otherwise continue with the next table
 	defer r.closeFrom(0)
 	sizer := newBatchSizer(t)
 	for {
@@ -193,7 +196,7 @@ func (c *copier) recopy(ctx context.Context, table int, state StaleTable) error 
 			return c.flushBeforeDDL(ctx, batches, err)
 		}
 		if !fits {
-			if err := cmp.Or(c.send(ctx, batches, c.progress), c.tailer.CatchUp(ctx, c.replicate)); err != nil {
+			if err := c.discard(ctx, p, batches); err != nil {
 				return err
 			}
 			sizer.Shrink()
@@ -205,10 +208,14 @@ func (c *copier) recopy(ctx context.Context, table int, state StaleTable) error 
 		}
 		c.addCopied(p, batches)
 		state.Rows += uint64(rows)
+		if p.onReplica {
+			c.progress.ReplicaRows += uint64(rows)
+		}
 		if state.LastKey == nil {
 			return c.send(ctx, batches, c.progress.withStale(t.Name, nil))
 		}
-		sizer.Observe(t.Table, chunk.Result{Rows: rows, Bytes: int(p.bytes.Load()), Elapsed: time.Since(began)})
+		elapsed := time.Since(began) - p.waited // see copyAll
+		sizer.Observe(t.Table, chunk.Result{Rows: rows, Bytes: int(p.bytes.Load()), Elapsed: elapsed})
 		if err := c.sendAndThrottle(ctx, batches, c.progress.withStale(t.Name, &state)); err != nil {
 			return err
 		}

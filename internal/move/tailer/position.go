@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
@@ -14,15 +15,22 @@ import (
 // A tailer can start from it. MariaDB's GTID position includes transactions that are not visible
 // yet, so it uses a snapshot position there.
 func Position(ctx context.Context, conn *client.Conn) (gtid.Position, error) {
-	flavor, query := gtid.MySQL, "SELECT @@GLOBAL.gtid_executed"
-	if conn.IsMariaDB() {
-		at, err := SnapshotMark(ctx, conn)
-		if err != nil {
-			return gtid.Position{}, err
-		}
-		flavor = gtid.MariaDB
-		query = fmt.Sprintf("SELECT BINLOG_GTID_POS('%s', %d)", at.File, at.Offset)
+	if !conn.IsMariaDB() {
+		return queryPosition(ctx, conn, gtid.MySQL, "SELECT @@GLOBAL.gtid_executed")
 	}
+	at, err := SnapshotMark(ctx, conn)
+	if err != nil {
+		return gtid.Position{}, err
+	}
+	return PositionAt(ctx, conn, at)
+}
+
+// PositionAt returns the GTID position of a place in a MariaDB server's own binlog.
+func PositionAt(ctx context.Context, conn *client.Conn, at event.Coordinates) (gtid.Position, error) {
+	return queryPosition(ctx, conn, gtid.MariaDB, fmt.Sprintf("SELECT BINLOG_GTID_POS('%s', %d)", at.File, at.Offset))
+}
+
+func queryPosition(ctx context.Context, conn *client.Conn, flavor gtid.Flavor, query string) (gtid.Position, error) {
 	_, rows, err := conn.QueryAll(ctx, query)
 	if err != nil {
 		return gtid.Position{}, fmt.Errorf("read committed position: %w", err)

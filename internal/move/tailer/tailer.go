@@ -181,9 +181,10 @@ type Tailer[T any] struct {
 	// or delivered.
 	readMark event.Coordinates
 	woken    bool
-	// stopAt is set by StopAt.
-	stopAt *event.Coordinates
-	err    error
+	// stopAt is set by StopAt, and stopOutside by StopOutside.
+	stopAt      *event.Coordinates
+	stopOutside gtid.Position
+	err         error
 }
 
 // NewHub creates a reader that all tailers of a server can share, so that the server sends its
@@ -250,6 +251,14 @@ func (tl *Tailer[T]) fail(err error) {
 // while More reports transactions up to end.
 func (tl *Tailer[T]) StopAt(end *event.Coordinates) { tl.stopAt = end }
 
+// StopOutside is like StopAt, but pauses at the first transaction that p does not contain. More
+// does not report that transaction. An unknown position ends the pause.
+func (tl *Tailer[T]) StopOutside(p gtid.Position) { tl.stopOutside = p }
+
+func (tl *Tailer[T]) isOutside(t *Txn[T]) bool {
+	return tl.stopOutside.Known() && !t.ID.In(tl.stopOutside)
+}
+
 // Wake causes the current or next call of Next to return even if no transaction is available.
 func (tl *Tailer[T]) Wake() {
 	tl.mu.Lock()
@@ -301,7 +310,7 @@ func (tl *Tailer[T]) More(ctx context.Context, end event.Coordinates) (bool, err
 		tl.changed.Wait()
 	}
 	if len(tl.queue) > 0 { // deliver queued transactions before an error
-		return !end.Before(tl.queue[0].end), nil
+		return !end.Before(tl.queue[0].end) && !tl.isOutside(&tl.queue[0]), nil
 	}
 	return false, tl.err
 }
@@ -358,7 +367,7 @@ func (tl *Tailer[T]) takeCommitted() []Txn[T] {
 	for n < len(tl.queue) {
 		t := &tl.queue[n]
 		beginsLargeTxn := n > 0 && t.More && !t.continued
-		paused := tl.stopAt != nil && tl.stopAt.Before(t.end)
+		paused := tl.stopAt != nil && tl.stopAt.Before(t.end) || tl.isOutside(t)
 		if !tl.isCommitted(t) || beginsLargeTxn || paused {
 			break
 		}

@@ -117,6 +117,19 @@ func ParseTriples(text string) ([]Triple, error) {
 	return out, nil
 }
 
+// StateContains reports whether a server with the given gtid_binlog_state has all the transactions.
+// A sequence number alone proves nothing. After a failover that lost commits, the new primary gives
+// their numbers to other transactions, under its own server ID.
+func StateContains(state, transactions []Triple) bool {
+	for _, t := range transactions {
+		covers := func(s Triple) bool { return s.Domain == t.Domain && s.Server == t.Server && s.Seq >= t.Seq }
+		if !slices.ContainsFunc(state, covers) {
+			return false
+		}
+	}
+	return true
+}
+
 // String returns the position in the server's format: comma-separated GTIDs in domain order.
 func (d Domains) String() string {
 	var b []byte

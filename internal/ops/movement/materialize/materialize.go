@@ -93,7 +93,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	}
 	m := &reshardv1.Movement{
 		Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
-		NoThrottle: j.spec.NoThrottle, Priority: j.spec.Priority,
+		NoThrottle: j.spec.NoThrottle, Priority: j.spec.Priority, CopyFrom: j.spec.GetCopyFrom(),
 	}
 	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
 		return nil, err

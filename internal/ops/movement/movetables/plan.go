@@ -35,7 +35,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	found := []error{j.CheckTablets(ctx, sources, targets, j.spec.GetTables())}
 	m := &reshardv1.Movement{
 		Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
-		NoThrottle: j.spec.NoThrottle,
+		NoThrottle: j.spec.NoThrottle, CopyFrom: j.spec.GetCopyFrom(),
 	}
 	m.OnDdl, m.Priority = j.spec.OnDdl, j.spec.Priority
 	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
