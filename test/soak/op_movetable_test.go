@@ -16,7 +16,7 @@ func (operations) MoveTable() operation {
 		create := func(source, target string) (id string) {
 			id = s.uniqueName(target + ".move")
 			s.drive(id, idleIn(movement.Running),
-				fmt.Sprintf("movetables create --wait --tables note --source %s %s", source, id))
+				fmt.Sprintf("movetables create --wait %s --tables note --source %s %s", s.copyFromFlag(), source, id))
 			return id
 		}
 		finish := func(id string) {

@@ -58,8 +58,14 @@ func (s *soak) createReshard() (id, sources, targets string) {
 	s.local(fmt.Sprintf("add-shards --replicas %d bank %s", replicas, targets))
 	id = s.uniqueName("bank.reshard")
 	s.drive(id, idleIn(movement.Running),
-		fmt.Sprintf("reshard create --wait --source-shards=%s --target-shards=%s %s", sources, targets, id))
+		fmt.Sprintf("reshard create --wait %s --source-shards=%s --target-shards=%s %s",
+			s.copyFromFlag(), sources, targets, id))
 	return id, sources, targets
+}
+
+// copyFromFlag selects replicas for half of the movements.
+func (s *soak) copyFromFlag() string {
+	return "--copy-from=" + pick(s.rng, "primary", "rdonly,replica")
 }
 
 // switchTraffic takes a reshard or a table move to its target, sometimes with the reads first, and

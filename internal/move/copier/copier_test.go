@@ -38,6 +38,8 @@ type fixture struct {
 	// onQuery is the hook that dialObserved calls.
 	onQuery  func(query string)
 	cascades *copier.Cascades
+	// configure, if set, adjusts the configuration of copy.
+	configure func(*copier.Config)
 }
 
 func dial(ctx context.Context, s *servers.Server, session []string) (*client.Conn, error) {
@@ -187,6 +189,9 @@ func (b *fixture) copy(epoch uint64, until func(copier.Progress) bool) (last cop
 		cfg.Targets = append(cfg.Targets, copier.Target{
 			Conn: b.dial(s), ExtraConns: []*client.Conn{b.dial(s)}, Stream: "s", Range: b.ranges[i],
 		})
+	}
+	if b.configure != nil {
+		b.configure(&cfg)
 	}
 	err = runOnce(b.t.Context(), cfg)
 	return last, err

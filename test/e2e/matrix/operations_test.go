@@ -123,7 +123,10 @@ func restore(f *fixture) {
 
 func reshard(f *fixture) {
 	f.run("local add-shards --replicas 0 --dir " + f.Dir + " bank -- -40,40-80")
-	f.run("reshard create --wait --source-shards=-80 --target-shards=-40,40-80 bank.split")
+	f.run("reshard create --wait --copy-from=replica --source-shards=-80 --target-shards=-40,40-80 bank.split")
+	if out := f.Pelorus("reshard", "show", "bank.split"); strings.Contains(out, "copied 0 rows from replicas") {
+		f.t.Errorf("the copy used no replica:\n%s", out)
+	}
 	// These rows reach the new shards through the binlog.
 	f.exec("INSERT INTO note (id, body, doc) VALUES (5, 'streamed 🙂', '[1.5]')")
 	f.load.WaitProgress(f.Cluster)

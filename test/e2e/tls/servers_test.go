@@ -151,7 +151,11 @@ func TestRotationUnderLoad(t *testing.T) {
 		// These open new connections of every kind.
 		fx.Pelorus("reparent", "planned", "bank/-80")
 		fx.Pelorus("local", "add-shards", "bank", "80-c0,c0-", "--replicas=0", "--dir", fx.Dir)
-		fx.Pelorus("reshard", "create", "bank.split", "--source-shards=80-", "--target-shards=80-c0,c0-", "--wait")
+		fx.Pelorus("reshard", "create", "bank.split", "--source-shards=80-", "--target-shards=80-c0,c0-",
+			"--copy-from=replica", "--wait")
+		if out := fx.Pelorus("reshard", "show", "bank.split"); !regexp.MustCompile(`copied [1-9]`).MatchString(out) {
+			t.Errorf("no rows were copied from a replica:\n%s", out)
+		}
 		fx.Pelorus("reshard", "switch-traffic", "bank.split", "--wait")
 		alias := regexp.MustCompile(`zone1-\d+`).FindString(fx.Pelorus("local", "add-tablet", "bank/-80",
 			"--dir", fx.Dir))

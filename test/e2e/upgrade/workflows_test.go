@@ -51,7 +51,19 @@ func TestWorkflowsInMixedCluster(t *testing.T) {
 			}
 			fx.Pelorus("vschema", "apply", keyspace, "--file", vschema)
 			fx.Pelorus("local", "add-shards", keyspace, "-80,80-", "--replicas=0", "--dir", fx.Dir)
-			fx.Pelorus("reshard", "create", "shop.split", "--source-shards=-", "--target-shards=-80,80-", "--wait")
+			create := func(id string) {
+				fx.Pelorus("reshard", "create", id, "--source-shards=-", "--target-shards=-80,80-",
+					"--copy-from=replica", "--wait")
+			}
+			// First the old agent ignores --copy-from, and then the old control nodes do.
+			restartControls(n)
+			create("shop.trial")
+			if out := fx.Pelorus("reshard", "show", "shop.trial"); !strings.Contains(out, "ignores --copy-from") {
+				t.Errorf("show does not say that the old agent reads the primary:\n%s", out)
+			}
+			restartControls(o)
+			fx.Pelorus("reshard", "cancel", "shop.trial", "--wait")
+			create("shop.split")
 			fx.load.SwitchDB(fx.gateways[0].db)
 			restartControls(n)
 			fx.Pelorus("reshard", "switch-traffic", "shop.split", "--wait")
