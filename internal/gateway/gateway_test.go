@@ -18,9 +18,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/test/harness/orders"
 	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -75,12 +77,36 @@ func newFixture(t *testing.T, flavor string) *fixture {
 // newFixtureWith is like newFixture but lets the caller change the configuration.
 func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture {
 	t.Helper()
+	return newFixtureOn(t, flavor, layout{servers: 2}, change)
+}
+
+// layout describes the cluster of a fixture.
+type layout struct {
+	servers int // at least 2
+	// keyspaces are created in addition to "main" and "shop".
+	keyspaces []keyspaceLayout
+	// finalized gives the cluster this binary's version. Otherwise no gated feature is active.
+	finalized bool
+}
+
+// keyspaceLayout describes a keyspace whose shard i is on server i.
+type keyspaceLayout struct {
+	name, vschema string
+	shards        []string
+}
+
+// newFixtureOn is like newFixtureWith for another layout.
+func newFixtureOn(t *testing.T, flavor string, l layout, change func(*Config)) *fixture {
+	t.Helper()
 	b := &fixture{flavor: flavor}
-	for range 2 {
+	for range l.servers {
 		b.servers = append(b.servers, borrowServer(t, flavor))
 	}
 	for i, s := range b.servers {
 		db := b.direct(t, i, "")
+		for _, ks := range l.keyspaces {
+			run(t, db, "CREATE DATABASE "+ks.name)
+		}
 		for _, q := range []string{
 			"CREATE DATABASE main", "CREATE DATABASE shop", "CREATE DATABASE _pelorus",
 			"CREATE TABLE _pelorus.meta (name varbinary(64) PRIMARY KEY, value varbinary(1024) NOT NULL)",
@@ -103,7 +129,7 @@ func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture 
 	ctx, cancel := context.WithCancel(context.Background())
 	top := topo.New(mem.New())
 	b.topo = top
-	b.populateTopo(t, ctx, top)
+	b.populateTopo(t, ctx, top, l)
 	creds := credentials.Generate()
 	for i, s := range b.servers {
 		provision.New(t, s, creds, map[string]string{"main": "main", "shop": "shop"}).Follow(t, top)
@@ -132,7 +158,7 @@ func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture 
 	return b
 }
 
-func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo) {
+func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo, l layout) {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
@@ -140,11 +166,12 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 			t.Fatal(err)
 		}
 	}
+	if l.finalized {
+		must(clusterversion.Create(ctx, top, upgrade.Own()))
+	}
 	uid := uint32(100)
-	for _, ks := range []struct {
-		name, vschema string
-		shards        []string
-	}{{"main", mainVSchema, []string{"-"}}, {"shop", shopVSchema, []string{"-80", "80-"}}} {
+	usual := []keyspaceLayout{{"main", mainVSchema, []string{"-"}}, {"shop", shopVSchema, []string{"-80", "80-"}}}
+	for _, ks := range append(usual, l.keyspaces...) {
 		must(top.CreateKeyspace(ctx, &topov1.Keyspace{Name: ptr(ks.name)}))
 		_, err := top.PutVSchema(ctx, ks.name, &topov1.VSchema{Json: ptr(ks.vschema)}, 0)
 		must(err)

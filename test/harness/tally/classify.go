@@ -53,8 +53,9 @@ func gatewayWork(entries []entry, mariaDB bool) (w Work) {
 		switch {
 		case checksConnection(words):
 			s.Kind = Setup
-		// The pool applies the session's settings with the first statement after a login.
-		case awaitsSettings[e.connection] && words.Is("SET"):
+		// The pool applies the settings after a login or a reset. Servers do not log a reset, but
+		// the settings of a pooled connection start with its character set.
+		case awaitsSettings[e.connection] && words.Is("SET"), words.Starts("SET", "NAMES"):
 			s.Kind = Setup
 			delete(awaitsSettings, e.connection)
 		case account == GatewayAccount:

@@ -38,7 +38,7 @@ func testMeter(t *testing.T, server Server) {
 		"CREATE TABLE tally.t (id int PRIMARY KEY, b varbinary(8))",
 		"CREATE TABLE _pelorus.decision (txn_id varbinary(64) PRIMARY KEY)",
 		"INSERT INTO _pelorus.decision VALUES ('a'), ('b')",
-		"CREATE PROCEDURE tally.two() BEGIN INSERT INTO tally.t VALUES (8, ''); INSERT INTO tally.t VALUES (9, ''); END",
+		"CREATE PROCEDURE tally.two() BEGIN INSERT tally.t VALUES (8, ''); INSERT tally.t VALUES (9, ''); END",
 		"CREATE TABLE tally.audited (id int PRIMARY KEY)",
 		"CREATE TRIGGER tally.audit AFTER INSERT ON tally.audited FOR EACH ROW INSERT INTO tally.t VALUES (7, '')")
 	for _, account := range []string{GatewayAccount, userAccount} {
@@ -77,21 +77,21 @@ func testMeter(t *testing.T, server Server) {
 			run(user, "INSERT INTO tally.t VALUES (4, '')")
 		}, Counts{2, 2, 1}},
 		{"a new connection", func() {
-			run(dial(userAccount), "SELECT @@port", "SET NAMES latin1", "SELECT @@GLOBAL.read_only LIMIT 1",
-				"SET NAMES utf8mb4")
+			run(dial(userAccount), "SELECT @@port", "SET sql_mode = ''", "SELECT @@GLOBAL.read_only LIMIT 1",
+				"SET timestamp = 1")
 		}, Counts{1, 0, 1}},
 		{"another user on a connection", func() {
 			if err := user.ChangeUser(t.Context(), userAccount, "", ""); err != nil {
 				t.Fatal(err)
 			}
-			run(user, "SET NAMES latin1", "SELECT 1")
+			run(user, "SET sql_mode = ''", "SELECT 1")
 		}, Counts{1, 0, 1}},
 		{"a reset connection", func() {
 			if err := user.ResetConnection(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			run(user, "SET NAMES latin1", "SELECT 1")
-		}, Counts{2, 0, 1}},
+		}, Counts{1, 0, 1}},
 		{"background work", func() {
 			run(gateway, "SHOW PROCESSLIST", "SELECT COUNT(*) FROM information_schema.PROCESSLIST", "DO 0",
 				meter.logs[0].flavor.StateQuery(), "/* pelorus waits 1.1 */ ROLLBACK",
