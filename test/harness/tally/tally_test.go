@@ -8,10 +8,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 func TestMeter(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) { testMeter(t, Of(s)[0]) })
 }
 
