@@ -21,6 +21,10 @@ const modifyVSchema = `{"sharded": true,
  "vindexes": {"hash": {"type": "hash"}, "loose": {"type": "unicode_loose_md5"},
   "by_email": {"type": "lookup_unique", "owner": "account",
    "params": {"table": "shop.by_email", "from": "email", "to": "ksid", "ignore_nulls": "true"}},
+  "by_login": {"type": "consistent_lookup_unique", "owner": "member",
+   "params": {"table": "shop.by_login", "from": "login", "to": "ksid"}},
+  "by_pin": {"type": "lookup_unique", "owner": "badge",
+   "params": {"table": "shop.by_pin", "from": "pin", "to": "ksid"}},
   "by_tag": {"type": "lookup", "owner": "account", "params": {"table": "shop.by_tag", "from": "tag", "to": "ksid"}}},
  "tables": {
   "customer": {"column_vindexes": [{"column": "id", "name": "hash"}]},
@@ -29,6 +33,12 @@ const modifyVSchema = `{"sharded": true,
    {"column": "tag", "name": "by_tag"}]},
   "by_tag": {"column_vindexes": [{"column": "tag", "name": "hash"}]},
   "by_email": {"column_vindexes": [{"column": "email", "name": "loose"}]},
+  "member": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "login", "name": "by_login"}]},
+  "visit": {"column_vindexes": [{"column": "login", "name": "by_login"}]},
+  "click": {"column_vindexes": [{"column": "login", "name": "by_login"}]},
+  "badge": {"column_vindexes": [{"column": "login", "name": "by_login"}, {"column": "pin", "name": "by_pin"}]},
+  "by_login": {"column_vindexes": [{"column": "login", "name": "loose"}]},
+  "by_pin": {"column_vindexes": [{"column": "pin", "name": "hash"}]},
   "ticket": {"column_vindexes": [{"column": "k", "name": "hash"}]},
   "ticket_copy": {"column_vindexes": [{"column": "k", "name": "hash"}]},
   "heap": {"column_vindexes": [{"column": "k", "name": "hash"}]},
@@ -44,6 +54,7 @@ const modifyVSchema = `{"sharded": true,
 var routedColumns = map[string][]string{
 	"customer": {"id"}, "orders": {"customer_id"}, "account": {"k", "email", "tag"}, "heap": {"k"}, "typed": {"k"},
 	"parent": {"k"}, "child": {"k"}, "fired": {"k"}, "word": {"k"}, "rate": nil, "main.unit": nil, "main.price": nil,
+	"member": {"id", "login"}, "visit": {"login"}, "click": {"login"}, "badge": {"login", "pin"},
 }
 
 // TestModify compares UPDATE and DELETE on two shards with a single server.
@@ -73,6 +84,7 @@ func TestModify(t *testing.T) {
 			mustExec(t, single, q)
 		}
 		t.Run("script", func(t *testing.T) { b.modifyScript(t, single, gw) })
+		t.Run("placed by lookup", b.placedByLookup)
 		t.Run("one time", b.oneTime)
 		t.Run("copies", b.identicalCopies)
 		t.Run("concurrent", b.concurrentModify)
@@ -134,6 +146,7 @@ func (b *fixture) modifyScript(t *testing.T, single, gw *client.Conn) {
 // vindex, which misses misplaced rows.
 func sameTables(t *testing.T, gw *client.Conn, statement string, same func(string) bool) bool {
 	statement = strings.ReplaceAll(statement, "parent", "parent child")
+	statement = strings.ReplaceAll(statement, "member", "member visit click badge")
 	for table, columns := range routedColumns {
 		if !strings.Contains(statement, strings.TrimPrefix(table, "main.")) {
 			continue
@@ -161,6 +174,10 @@ func sameTables(t *testing.T, gw *client.Conn, statement string, same func(strin
 			runLine(gw, "SELECT COUNT(*) n FROM shop.by_email")+runLine(gw, "SELECT COUNT(*) n FROM by_tag") {
 			t.Errorf("%s left obsolete lookup rows", statement)
 		}
+		if table == "badge" &&
+			runLine(gw, "SELECT COUNT(pin) n FROM badge") != runLine(gw, "SELECT COUNT(*) n FROM by_pin") {
+			t.Errorf("%s left obsolete lookup rows of badges", statement)
+		}
 	}
 	return true
 }
@@ -170,6 +187,37 @@ func wantValue(t *testing.T, c *client.Conn, q, want string) {
 	if _, got, err := c.QueryAll(t.Context(), q); err != nil || len(got) != 1 || got[0][0].String() != want {
 		t.Errorf("%s: got %q, %v; want %s", q, got, err, want)
 	}
+}
+
+// placedByLookup changes rows that their primary vindex no longer leads to. A read by that vindex
+// misses them, so the script cannot compare them with a single server.
+func (b *fixture) placedByLookup(t *testing.T) {
+	c := connect(t, b.addr, "shop")
+	expectAll(t, c, "INSERT INTO member VALUES (3, 'gone', 7), (5, 'back', 8)",
+		"INSERT INTO visit VALUES ('gone', 90, 0), ('back', 90, 0), ('di', 90, 0)",
+		"INSERT INTO badge VALUES (90, 'gone', 90), (91, 'back', 91)",
+		"INSERT INTO click VALUES ('back', 90)",
+		// A key without an owner must not take the shard of a key that is spelled differently.
+		"1526 INSERT INTO visit VALUES ('ANN', 91, 0), ('nobody', 91, 0)",
+		"1526 UPDATE visit SET login = 'nobody' WHERE page = 90",
+		"DELETE FROM member WHERE id IN (3, 5)", "INSERT INTO member VALUES (7, 'back', 9)",
+		"INSERT INTO click VALUES ('back', 90)",
+
+		"UPDATE visit SET hits = 1 WHERE page = 90 LIMIT 5", "SELECT SUM(hits) FROM visit WHERE page = 90 => 3",
+		"DELETE FROM click WHERE n = 90 LIMIT 5", "SELECT COUNT(*) FROM click WHERE n = 90 => 0",
+		"UPDATE badge SET pin = pin + 10 WHERE id >= 90", "SELECT id FROM badge WHERE pin = 100 => 90",
+		"DELETE FROM badge WHERE id >= 90", "SELECT COUNT(*) FROM by_pin WHERE pin >= 90 => 0",
+		"UPDATE visit SET login = 'bo', page = 91 WHERE login LIKE 'gon_'",
+		"SELECT hits FROM visit WHERE login = 'bo' AND page = 91 => 1",
+		"DELETE FROM visit WHERE page >= 90 ORDER BY login LIMIT 5", "SELECT COUNT(*) FROM visit WHERE page >= 90 => 0")
+
+	// These statements change both a row and its owner.
+	const joined = " member m JOIN visit v ON m.login = v.login "
+	expectAll(t, c, "INSERT INTO member VALUES (3, 'both', 0)", "INSERT INTO visit VALUES ('both', 92, 0)",
+		"UPDATE"+joined+"SET v.login = 'new', m.login = 'new' WHERE m.id = 3",
+		"SELECT page FROM visit WHERE login = 'new' => 92",
+		"1235 UPDATE"+joined+"SET m.id = 8, v.hits = 1 WHERE m.id = 3",
+		"DELETE m, v FROM"+joined+"WHERE m.id = 3", "SELECT COUNT(*) FROM visit WHERE page = 92 => 0")
 }
 
 func (b *fixture) oneTime(t *testing.T) {

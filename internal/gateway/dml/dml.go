@@ -84,6 +84,8 @@ type run struct {
 	memory       *exec.Memory
 	changesState bool       // the plan may change connection state, such as a user variable
 	lastUpdated  *storedRow // the last row whose keys an UPDATE has changed
+	// targets are those of the plan, if it is a Modify.
+	targets []*plan.ModifyTarget
 }
 
 func newRun(env *plan.Env, in exec.Input, s Session) *run {

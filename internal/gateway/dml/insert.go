@@ -512,7 +512,7 @@ func (ins *inserter) updateVindexes(ctx context.Context, rows []*insertRow, repl
 			added = append(added, lookupRow{values: pick(row.inputs, columns), keyspaceID: row.keyspaceID})
 		}
 		for _, row := range replaced {
-			old, err := ins.lookupRowOf(cv, row)
+			old, err := ins.lookupRowOf(ctx, cv, row)
 			if err != nil {
 				return err
 			}

@@ -189,35 +189,17 @@ func (ins *inserter) generate(ctx context.Context, row *insertRow) error {
 
 // mapRows sets the keyspace IDs of rows from the table's primary vindex.
 func (ins *inserter) mapRows(ctx context.Context, rows []*insertRow) error {
-	primary := ins.table.Primary()
-	columns := ins.positions(primary.Columns)
-	if !primary.Vindex.NeedsLookup() {
-		for _, row := range rows {
-			id, err := ins.computeKeyspaceID(primary, pick(row.inputs, columns))
-			if err != nil {
-				return err
-			}
-			row.keyspaceID = id
-		}
-		return nil
-	}
-
-	// The lookup rows are read together, and locked so that the owner's row cannot move away before
-	// these rows are committed next to it.
+	columns := ins.positions(ins.table.Primary().Columns)
 	keys := make([][]vindex.Value, len(rows))
 	for i, row := range rows {
 		keys[i] = pick(row.inputs, columns)
 	}
-	dests, err := ins.executor.MapValues(ctx, primary.Vindex, primary.Lookup, keys, true)
+	ids, err := ins.mapKeyspaceIDs(ctx, keys...)
 	if err != nil {
 		return err
 	}
 	for i, row := range rows {
-		// A read can try several shards, but a row needs exactly one.
-		if len(dests[i]) != 1 || dests[i][0].Kind != vindex.DestID {
-			return errcode.New(errcode.NoShardForValue, ins.table.Name, vindex.Format(keys[i]), primary.Columns[0])
-		}
-		row.keyspaceID = dests[i][0].ID
+		row.keyspaceID = ids[i]
 	}
 	return nil
 }

@@ -28,10 +28,14 @@ type lookupRow struct {
 // equal reports whether both rows have the same bytes. It ignores the kinds of the values, because
 // the gateway may have predicted one row and read the other from a server.
 func (r lookupRow) equal(other lookupRow) bool {
-	sameBytes := func(a, b vindex.Value) bool {
-		return (a.Kind == vindex.Null) == (b.Kind == vindex.Null) && bytes.Equal(a.Raw, b.Raw)
-	}
-	return bytes.Equal(r.keyspaceID, other.keyspaceID) && slices.EqualFunc(r.values, other.values, sameBytes)
+	return bytes.Equal(r.keyspaceID, other.keyspaceID) && sameInputs(r.values, other.values)
+}
+
+// sameInputs is lookupRow.equal for the values alone.
+func sameInputs(a, b []vindex.Value) bool {
+	return slices.EqualFunc(a, b, func(x, y vindex.Value) bool {
+		return (x.Kind == vindex.Null) == (y.Kind == vindex.Null) && bytes.Equal(x.Raw, y.Raw)
+	})
 }
 
 // lookupWriter writes the rows of one lookup table for its owner.

@@ -55,6 +55,7 @@ var errTooManyRows = errors.New("too many rows to change by key")
 // modify runs an UPDATE or DELETE that the shards cannot run independently.
 func (r *run) modify(ctx context.Context, op *plan.Modify, sink exec.Sink) (ok wire.OK, err error) {
 	m := &modification{run: r, op: op}
+	r.targets = op.Targets
 	// A statement such as SET a = RAND() is a Modify only because a client's transaction must be
 	// able to replay it. Outside one, the shards can run it as it is.
 	if op.Direct != nil && !m.canWriteCopiesDirectly() && !r.session.InTransaction() {
@@ -165,9 +166,16 @@ func (m *modification) selectAndWrite(ctx context.Context) error {
 		}
 		writers = append(writers, w)
 	}
-	for _, w := range writers {
-		if err := w.writeAll(ctx); err != nil {
-			return err
+	// A table whose primary vindex is a lookup comes last. In SET visit.login = 'x', member.login =
+	// 'x', its row can be placed only after the owner has written the new lookup row.
+	for _, last := range []bool{false, true} {
+		for _, w := range writers {
+			if placedByLookup(w.table) != last {
+				continue
+			}
+			if err := w.writeAll(ctx); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

@@ -30,7 +30,7 @@ func (t *storedTable) relocate(ctx context.Context, row *storedRow, keyspaceID [
 	}
 	// ON UPDATE CASCADE has given the children the new key, but has left them on the old shard.
 	return t.forEachChild(ctx, &onOldShard, func(childTable *storedTable, child *storedRow) error {
-		if !childTable.canFollow(child, keyspaceID) {
+		if !childTable.canFollow(ctx, child, keyspaceID) {
 			return t.cannotMove("rows of " + childTable.table.Name + " refer to it")
 		}
 		return childTable.relocate(ctx, child, keyspaceID)
@@ -38,15 +38,15 @@ func (t *storedTable) relocate(ctx context.Context, row *storedRow, keyspaceID [
 }
 
 // canFollow reports whether a child row can move with a parent that now has keyspaceID.
-func (t *storedTable) canFollow(child *storedRow, keyspaceID []byte) bool {
+func (t *storedTable) canFollow(ctx context.Context, child *storedRow, keyspaceID []byte) bool {
 	// The cascade has overwritten the old values, without which lookup rows cannot be found.
 	primary := t.table.Primary()
 	if primary == nil || len(t.table.Owned()) > 0 {
 		return false
 	}
 	// If the cascade has not changed the child's sharding key, the child belongs on the old shard.
-	mapped, err := t.lookupRowOf(primary, child)
-	return err == nil && bytes.Equal(mapped.keyspaceID, keyspaceID)
+	ids, err := t.mapKeyspaceIDs(ctx, t.shardingKey(child))
+	return err == nil && bytes.Equal(ids[0], keyspaceID)
 }
 
 func (t *storedTable) cannotMove(reason string) error {

@@ -32,6 +32,8 @@ type rowWriter struct {
 	target  *plan.ModifyTarget
 	copies  []tableCopy // of a reference table, except the first
 	batches []*keyBatch
+	// located has the shard of each selected row, if the table's primary vindex is a lookup.
+	located []exec.ShardRef
 }
 
 // tableCopy is a reference table on one shard.
@@ -94,23 +96,32 @@ func (m *modification) newRowWriter(ctx context.Context, target *plan.ModifyTarg
 	}
 	// Only a move and a uniqueness check need the other columns, which can be large.
 	w.keysOnly = !target.Moves && len(target.Unique) == 0
+	if placedByLookup(w.table) && len(w.shards) > 1 {
+		if w.located, err = w.locateSelected(ctx); err != nil {
+			return nil, err
+		}
+	}
 	return w, w.collect(ctx)
+}
+
+func allNull(values [][]byte) bool {
+	return !slices.ContainsFunc(values, func(v []byte) bool { return v != nil })
 }
 
 // collect divides the selected rows into batches.
 func (w *rowWriter) collect(ctx context.Context) error {
 	seen := map[rowDigest]bool{}         // by key
 	filling := map[rowDigest]*keyBatch{} // by assigned values
-	for _, row := range w.modify.selected.rows {
+	for i, row := range w.modify.selected.rows {
 		key := row[w.target.At:][:len(w.rowKey)]
 		// An outer join that finds no row gives NULLs. They are certain not to be a stored row if
 		// the key is NOT NULL, or if no shard could have such a row.
-		allNull := !slices.ContainsFunc(key, func(v []byte) bool { return v != nil })
-		if allNull && w.rowKeyUnique {
+		nullKey := allNull(key)
+		if nullKey && w.rowKeyUnique {
 			continue
 		}
-		shard, err := w.shardOfSelected(row)
-		if err != nil && allNull {
+		shard, err := w.shardOfSelected(i)
+		if err != nil && nullKey {
 			continue
 		}
 		if err != nil {
@@ -131,7 +142,7 @@ func (w *rowWriter) collect(ctx context.Context) error {
 			}
 		}
 		// The table has a row of NULLs, and nothing shows whether the join has matched it.
-		if allNull && count > 0 && w.target.Ambiguous {
+		if nullKey && count > 0 && w.target.Ambiguous {
 			return errcode.New(errcode.Unsupported, "changing a row of NULLs through an outer join across shards",
 				"give "+w.table.String()+" a primary key")
 		}
@@ -157,28 +168,40 @@ func (w *rowWriter) collect(ctx context.Context) error {
 	return nil
 }
 
-// shardOfSelected returns the shard that has the target's part of a selected row.
-func (w *rowWriter) shardOfSelected(row [][]byte) (exec.ShardRef, error) {
+// shardOfSelected returns the shard that has the target's part of the nth selected row.
+func (w *rowWriter) shardOfSelected(n int) (exec.ShardRef, error) {
 	primary := w.table.Primary()
+	row := w.modify.selected.rows[n]
 	switch {
 	case len(w.table.Pinned) > 0:
 		return w.shardOf(w.table.Pinned)
 	case primary == nil || !w.table.Keyspace.Sharded: // a reference table starts at its first copy
 		return w.firstShard(), nil
+	case placedByLookup(w.table) && len(w.shards) == 1:
+		return w.firstShard(), nil
+	case placedByLookup(w.table) && w.located[n] == exec.ShardRef{}:
+		values := vindex.Format(w.shardingValues(row))
+		return exec.ShardRef{}, errcode.New(errcode.NoShardForValue, w.table.Name, values, primary.Columns[0])
+	case placedByLookup(w.table):
+		return w.located[n], nil
 	}
-	// A merged or gathered row no longer shows where it came from. The query therefore returns the
-	// sharding key, after the row key.
-	values := make([]vindex.Value, len(primary.Columns))
+	keyspaceID, err := w.computeKeyspaceID(primary, w.shardingValues(row))
+	if err != nil {
+		return exec.ShardRef{}, err
+	}
+	return w.shardOf(keyspaceID)
+}
+
+// shardingValues returns the target's sharding key in a selected row. A merged or gathered row no
+// longer shows where it came from, so the query returns that key after the row key.
+func (w *rowWriter) shardingValues(row [][]byte) []vindex.Value {
+	values := make([]vindex.Value, len(w.table.Primary().Columns))
 	for i := range values {
 		at := w.target.At + len(w.rowKey) + i
 		typ := &w.def.Columns[w.vindexColumns[i]].Type
 		values[i] = vindexInput(typ, &w.modify.selected.cols[at], row[at])
 	}
-	keyspaceID, err := w.computeKeyspaceID(primary, values)
-	if err != nil {
-		return exec.ShardRef{}, err
-	}
-	return w.shardOf(keyspaceID)
+	return values
 }
 
 // countIdentical returns how many rows have a key. A join selects all identical rows or none.

@@ -258,11 +258,36 @@ func (t *storedTable) shardOf(keyspaceID []byte) (exec.ShardRef, error) {
 	return exec.ShardRef{Keyspace: keyspace, Shard: t.shards[at].Name}, nil
 }
 
-// lookupRowOf returns the values of cv's columns in row, with the row's keyspace ID.
-func (t *storedTable) lookupRowOf(cv *vschema.ColumnVindex, row *storedRow) (lookupRow, error) {
-	primary := t.table.Primary()
-	id, err := t.computeKeyspaceID(primary, pick(row.inputs, t.positions(primary.Columns)))
-	return lookupRow{values: pick(row.inputs, t.positions(cv.Columns)), keyspaceID: id}, err
+// shardingKey returns the values of the primary vindex's columns in row.
+func (t *storedTable) shardingKey(row *storedRow) []vindex.Value {
+	return pick(row.inputs, t.positions(t.table.Primary().Columns))
+}
+
+// mapKeyspaceIDs returns the keyspace IDs at which rows with the given sharding keys belong.
+func (t *storedTable) mapKeyspaceIDs(ctx context.Context, keys ...[]vindex.Value) (ids [][]byte, err error) {
+	if placedByLookup(t.table) {
+		return t.lookUpKeyspaceIDs(ctx, keys)
+	}
+	ids = make([][]byte, len(keys))
+	for i, key := range keys {
+		if ids[i], err = t.computeKeyspaceID(t.table.Primary(), key); err != nil {
+			return nil, err
+		}
+	}
+	return ids, nil
+}
+
+// lookupRowOf returns the values of cv's columns in an existing row, with the row's keyspace ID.
+func (t *storedTable) lookupRowOf(
+	ctx context.Context, cv *vschema.ColumnVindex, row *storedRow,
+) (out lookupRow, err error) {
+	out.values = pick(row.inputs, t.positions(cv.Columns))
+	if placedByLookup(t.table) {
+		out.keyspaceID, err = t.recallKeyspaceID(ctx, cv, row)
+	} else {
+		out.keyspaceID, err = t.computeKeyspaceID(t.table.Primary(), t.shardingKey(row))
+	}
+	return out, err
 }
 
 // followChanges completes changes that servers have made in place. It moves rows to their shards,
@@ -271,22 +296,37 @@ func (t *storedTable) lookupRowOf(cv *vschema.ColumnVindex, row *storedRow) (loo
 func (t *storedTable) followChanges(ctx context.Context, changes []rowChange) error {
 	for i := range t.table.ColumnVindexes {
 		cv := &t.table.ColumnVindexes[i]
+		columns := t.positions(cv.Columns)
 		var removed, added []lookupRow
 		for _, change := range changes {
-			before, err := t.lookupRowOf(cv, change.before)
+			deleted := change.after == nil
+			// A lookup row also changes if its values stay, but the sharding key does not.
+			rekeyed := !deleted && !sameInputs(t.shardingKey(change.before), t.shardingKey(change.after))
+			affected := cv.Owned
+			if !deleted {
+				sameValues := sameInputs(pick(change.before.inputs, columns), pick(change.after.inputs, columns))
+				affected = rekeyed || !sameValues
+			}
+			if !affected {
+				continue
+			}
+			before, err := t.lookupRowOf(ctx, cv, change.before)
 			if err != nil {
 				return err
 			}
-			if change.after == nil {
+			if deleted {
 				removed = append(removed, before)
 				continue
 			}
-			after, err := t.lookupRowOf(cv, change.after)
-			if err != nil {
-				return err
+			after := lookupRow{values: pick(change.after.inputs, columns), keyspaceID: before.keyspaceID}
+			if rekeyed {
+				ids, err := t.mapKeyspaceIDs(ctx, t.shardingKey(change.after))
+				if err != nil {
+					return err
+				}
+				after.keyspaceID = ids[0]
 			}
-			// A lookup row also changes if its values stay, but the sharding key does not.
-			if before.equal(after) {
+			if before.equal(after) { // two sharding keys can have one keyspace ID
 				continue
 			}
 			removed = append(removed, before)
@@ -314,7 +354,10 @@ func (t *storedTable) maintain(ctx context.Context, cv *vschema.ColumnVindex, re
 		if err := writer.delete(ctx, removed); err != nil {
 			return err
 		}
-		return writer.asOwnerError(writer.insert(ctx, added))
+		if err := writer.insert(ctx, added); err != nil {
+			return writer.asOwnerError(err)
+		}
+		return t.moveDependents(ctx, cv, removed, added)
 	}
 
 	switch {

@@ -39,10 +39,42 @@ func (s *LookupStatement) Portable(database, charset string) []byte {
 	return vindex.BindHex(s.Template(&table), s.Params, charset)
 }
 
+// LookUpEach is MapValues for a write that places rows by a lookup vindex. Each key gets exactly
+// the lookup rows that equal it under the table's collation. Inside a transaction they are locked,
+// so that the owner's row cannot move away before the new rows are committed next to it.
+func (e *Executor) LookUpEach(
+	ctx context.Context, lookup vindex.Lookup, table *vschema.Table, keys [][]vindex.Value,
+) ([][]vindex.Dest, error) {
+	dests, identical, err := e.readLookup(ctx, lookup, table, keys, true)
+	if err != nil || len(keys) == 1 {
+		return dests, err
+	}
+	// A batch cannot attribute the row 'ann' to the key 'Ann', and gives it only to 'ann' if it has
+	// both keys. The answer for one key is always exact.
+	alone := map[string][]vindex.Dest{}
+	for i, key := range keys {
+		if key[0].Kind == vindex.Null || identical && len(dests[i]) > 0 {
+			continue
+		}
+		found, known := alone[string(key[0].Raw)]
+		if !known {
+			answer, _, err := e.readLookup(ctx, lookup, table, keys[i:i+1], true)
+			if err != nil {
+				return nil, err
+			}
+			found = answer[0]
+			alone[string(key[0].Raw)] = found
+		}
+		dests[i] = found
+	}
+	return dests, nil
+}
+
 // readLookup is MapValues for a lookup vindex, which is searched by the first value of each key.
+// allIdentical is false if some keys may have been given the lookup rows of others.
 func (e *Executor) readLookup(
 	ctx context.Context, lookup vindex.Lookup, table *vschema.Table, keys [][]vindex.Value, lock bool,
-) ([][]vindex.Dest, error) {
+) (_ [][]vindex.Dest, allIdentical bool, _ error) {
 	config := lookup.Table()
 	// A locking statement reads the latest rows, so the transaction's snapshot of the lookup table
 	// could send it to the wrong shard. Autocommit lookup tables are never locked, because the
@@ -68,13 +100,14 @@ func (e *Executor) readLookup(
 		}
 		shards, err := e.LookupShards(table, from, (*shardkey.Key).Reader)
 		if err != nil {
-			return nil, err
+			return nil, false, err
 		}
 		for _, shard := range shards {
 			byShard[shard] = append(byShard[shard], from)
 		}
 	}
 
+	allIdentical = true
 	addRow := func(row [][]byte) error {
 		// The value is copied, because the ID can refer to it after the next row has been read.
 		keyspaceID, err := config.DecodeID(vindex.Value{Kind: vindex.Binary, Raw: append([]byte{}, row[1]...)})
@@ -86,6 +119,7 @@ func (e *Executor) readLookup(
 			// The server has matched 'Ann' for 'ann'. The gateway has no collations, so the row may
 			// belong to any of the keys. An extra shard only returns no rows.
 			owners = slices.Concat(slices.Collect(maps.Values(wanted))...)
+			allIdentical = false
 		}
 		for _, i := range owners {
 			dests[i] = append(dests[i], vindex.Dest{Kind: vindex.DestID, ID: keyspaceID})
@@ -100,11 +134,11 @@ func (e *Executor) readLookup(
 			query := (&LookupStatement{config, template, batch}).Query(e.session.Mode())
 			query.Lock = lock
 			if err := ForEachRow(ctx, e.session, shard, query, addRow); err != nil {
-				return nil, errcode.Wrap(errcode.LookupTable, err, lookup.Name(), "cannot read the table")
+				return nil, false, errcode.Wrap(errcode.LookupTable, err, lookup.Name(), "cannot read the table")
 			}
 		}
 	}
-	return dests, nil
+	return dests, allIdentical, nil
 }
 
 // searchValue returns the value that the lookup table has for the rows in which the column equals

@@ -231,7 +231,8 @@ func (e *Executor) MapValues(
 	ctx context.Context, v vindex.Vindex, table *vschema.Table, keys [][]vindex.Value, lock bool,
 ) ([][]vindex.Dest, error) {
 	if lookup, ok := v.(vindex.Lookup); ok {
-		return e.readLookup(ctx, lookup, table, keys, lock)
+		dests, _, err := e.readLookup(ctx, lookup, table, keys, lock)
+		return dests, err
 	}
 	dests := make([][]vindex.Dest, len(keys))
 	for i, key := range keys {

@@ -163,6 +163,43 @@ DELETE FROM account WHERE tag = 1
 DELETE IGNORE FROM account ORDER BY n DESC LIMIT 2
 DELETE a, c FROM account a JOIN customer c ON c.id = a.tag
 
+# A lookup as the primary vindex
+CREATE TABLE by_login (login VARCHAR(40) PRIMARY KEY, ksid VARBINARY(16))
+CREATE TABLE by_pin (pin INT PRIMARY KEY, ksid VARBINARY(16))
+CREATE TABLE member (id BIGINT PRIMARY KEY, login VARCHAR(40) NOT NULL UNIQUE, n INT)
+CREATE TABLE visit (login VARCHAR(40), page INT, hits INT, PRIMARY KEY (login, page))
+CREATE TABLE click (login VARCHAR(40), n INT)
+CREATE TABLE badge (id INT PRIMARY KEY, login VARCHAR(40), pin INT UNIQUE)
+INSERT INTO member VALUES (1,'ann',5), (2,'bo',2), (4,'di',6)
+INSERT INTO visit VALUES ('ann',1,0), ('ANN',2,3), ('di',1,0), ('Di',3,1)
+INSERT INTO click VALUES ('ann',1), ('ann',1), ('di',1), ('di',2)
+INSERT INTO badge VALUES (1,'ann',11), (2,'di',12), (3,'di',NULL)
+UPDATE visit v JOIN member m ON m.login = v.login SET v.hits = m.n
+UPDATE member m LEFT JOIN visit v ON m.login = v.login SET v.hits = m.n
+UPDATE visit SET hits = hits + 1 ORDER BY page DESC LIMIT 2
+UPDATE visit SET hits = (SELECT MAX(n) FROM member) WHERE login = 'di'
+UPDATE click c JOIN member m ON m.login = c.login SET c.n = m.n
+DELETE FROM visit ORDER BY page, login LIMIT 3
+DELETE FROM click ORDER BY n, login LIMIT 1
+DELETE v FROM visit v JOIN member m ON m.n = v.page + 4
+DELETE c FROM member m LEFT JOIN click c ON m.login = c.login
+UPDATE visit SET login = 'di' WHERE login = 'ann' AND page = 2
+UPDATE visit SET login = 'di' WHERE login = 'ann' AND page = 1
+UPDATE IGNORE visit SET login = 'ann'
+UPDATE visit SET login = UPPER(login)
+UPDATE click SET login = 'di'
+UPDATE badge SET pin = pin + 10
+UPDATE badge SET login = 'bo', pin = id
+UPDATE badge SET pin = 11 WHERE id = 2
+DELETE FROM badge WHERE id > 1
+UPDATE member SET id = 6 WHERE id = 1
+UPDATE member SET id = id + 4 ORDER BY id DESC
+@plain INSERT INTO visit VALUES ('ann',1,1), ('DI',1,1), ('bo',1,1) ON DUPLICATE KEY UPDATE hits = hits + 1
+@plain INSERT INTO visit VALUES ('ann',2,0) ON DUPLICATE KEY UPDATE login = 'di'
+@plain INSERT INTO badge VALUES (1,'di',13) ON DUPLICATE KEY UPDATE login = VALUES(login), pin = VALUES(pin)
+@plain REPLACE INTO badge VALUES (2,'ann',12)
+@plain REPLACE INTO member VALUES (6,'ann',5)
+
 # No primary key
 DELETE FROM heap ORDER BY k DESC LIMIT 2
 DELETE FROM heap WHERE s = 'a' ORDER BY HEX(s) LIMIT 2
