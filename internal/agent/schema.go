@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"strconv"
@@ -17,15 +18,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 )
 
-// maxSchemaTables limits the tables in one response.
+// maxSchemaTables limits the definitions in one response.
 const maxSchemaTables = 5000
 
+// errTooManyTables means that the caller must ask for fewer tables at a time.
+var errTooManyTables = errors.New("too many tables for one response; request some of them by name")
+
 // describeSchema describes the base tables and views of a database that are named in only, or all
-// of them if only is empty. It fails if there are more than 5,000.
+// of them if only is empty. It returns errTooManyTables if there are more than 5,000.
 func describeSchema(ctx context.Context, c *dba.Conn, database string, only []string) ([]*tabletv1.TableSchema, error) {
 	tables, err := listTables(ctx, c, database, only)
 	if err != nil || len(tables) == 0 {
 		return nil, err
+	}
+	if len(tables) > maxSchemaTables {
+		return nil, fmt.Errorf("describe %d tables of %s: %w", len(tables), database, errTooManyTables)
 	}
 	fl, _, err := flavor.Detect(c.Version())
 	if err != nil {
@@ -88,13 +95,12 @@ func listTables(ctx context.Context, c *dba.Conn, database string, only []string
 	} else {
 		query += " AND NOT " + flavor.HasPrefixSQL("table_name", infoschema.ShadowTablePrefix)
 	}
-	r, err := c.Query(ctx, query+" ORDER BY table_name", maxSchemaTables)
+	r, err := c.Query(ctx, query+" ORDER BY table_name", dba.MaxTables)
 	if err != nil {
 		return nil, fmt.Errorf("list the tables of %s: %w", database, err)
 	}
 	if r.Truncated {
-		return nil, fmt.Errorf("database %s has more than %d tables; request specific tables by name",
-			database, maxSchemaTables)
+		return nil, fmt.Errorf("database %s has more than the supported %d tables", database, dba.MaxTables)
 	}
 	out := make([]*tabletv1.TableSchema, len(r.Rows))
 	for i := range r.Rows {

@@ -678,6 +678,9 @@ func (s *service) GetSchema(
 		}
 		return err
 	})
+	if errors.Is(err, errTooManyTables) {
+		return nil, connect.NewError(connect.CodeResourceExhausted, err)
+	}
 	if err != nil {
 		return nil, executeError(err)
 	}

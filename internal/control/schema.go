@@ -8,7 +8,6 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 )
 
@@ -32,13 +31,12 @@ func (s keyspaceService) GetSchema(
 		return nil, err
 	}
 	p := primaries[0]
-	resp, err := s.Agents.Agent(p.Tablet).GetSchema(ctx,
-		connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: m.GetTables()}))
+	tables, err := s.schemas().Describe(ctx, p, m.GetTables())
 	if err != nil {
 		return nil, fmt.Errorf("schema of %s/%s from %s: %w", m.GetKeyspace(), p.Shard, p.Tablet.GetAlias(), err)
 	}
 	return connect.NewResponse(&controlv1.GetSchemaResponse{
-		Keyspace: m.Keyspace, Shard: &p.Shard, Tablet: p.Tablet.Alias, Tables: resp.Msg.GetTables(),
+		Keyspace: m.Keyspace, Shard: &p.Shard, Tablet: p.Tablet.Alias, Tables: tables,
 	}), nil
 }
 

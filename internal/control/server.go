@@ -46,8 +46,7 @@ import (
 )
 
 const (
-	// maxRequestBytes limits the request size. A vschema fits in a 1 MiB topology record, but a
-	// schema file can be larger.
+	// maxRequestBytes limits the request size. It equals the limit of a vschema document.
 	maxRequestBytes = 16 << 20
 	// callTimeout limits a call, so that a vanished client cannot keep work running.
 	callTimeout = 30 * time.Minute

@@ -190,9 +190,13 @@ func (s shardService) UpdateShard(
 // withShardLock runs fn while holding the shard lock. The context passed to fn is canceled if the
 // lock is lost.
 func (s *Server) withShardLock(ctx context.Context, keyspace, shard string, fn func(context.Context) error) error {
+	return s.withLocks(ctx, []string{topo.ShardLock(keyspace, shard)}, fn)
+}
+
+func (s *Server) withLocks(ctx context.Context, names []string, fn func(context.Context) error) error {
 	wait, cancel := s.Topo.WithTimeout(ctx, lockWait, 4)
 	defer cancel()
-	lock, err := s.Topo.Lock(wait, topo.ShardLock(keyspace, shard), s.Name, lockTTL)
+	lock, err := s.Topo.LockAll(wait, names, s.Name, lockTTL)
 	if err != nil {
 		return err
 	}
@@ -257,14 +261,16 @@ func (s *Server) deleteShards(ctx context.Context, shards []*topov1.Shard, recur
 	})
 }
 
-// withShardLocks is like withShardLock for several shards. It locks them in the given order.
+// withShardLocks is like withShardLock for several shards.
 func (s *Server) withShardLocks(ctx context.Context, shards []*topov1.Shard, fn func(context.Context) error) error {
 	if len(shards) == 0 {
 		return fn(ctx)
 	}
-	return s.withShardLock(ctx, shards[0].GetKeyspace(), shards[0].GetName(), func(ctx context.Context) error {
-		return s.withShardLocks(ctx, shards[1:], fn)
-	})
+	names := make([]string, len(shards))
+	for i, rec := range shards {
+		names[i] = topo.ShardLock(rec.GetKeyspace(), rec.GetName())
+	}
+	return s.withLocks(ctx, names, fn)
 }
 
 // checkDeletable returns the records to delete, or an error if the shard is in use.

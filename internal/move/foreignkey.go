@@ -1,24 +1,24 @@
 package move
 
 import (
-	"slices"
-
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // ParentsFirst reorders table names so that parents precede their children, except within cycles.
 func ParentsFirst(tables []string, keys []catalog.Reference) (out []string) {
-	seen := map[string]bool{}
+	parents := map[string][]string{}
+	for _, k := range keys {
+		parents[k.ChildTable] = append(parents[k.ChildTable], k.ParentTable)
+	}
+	unvisited := NameSet(tables)
 	var visit func(name string)
 	visit = func(name string) {
-		if seen[name] || !slices.Contains(tables, name) {
+		if !unvisited[name] {
 			return
 		}
-		seen[name] = true
-		for _, k := range keys {
-			if k.ChildTable == name {
-				visit(k.ParentTable)
-			}
+		delete(unvisited, name)
+		for _, parent := range parents[name] {
+			visit(parent)
 		}
 		out = append(out, name)
 	}

@@ -29,34 +29,52 @@ func ParseStreamID(id string) (workflow string, generation uint32, ok bool) {
 // targets whose key ranges overlap the source's. All targets are included if this source supplies
 // the tables that every target holds in full, or if they are in another keyspace.
 func TargetsOf(m *reshardv1.Movement, source int) ([]int, error) {
+	ranges, err := KeyRanges(m.GetTargets())
+	if err != nil {
+		return nil, err
+	}
+	return targetsOf(m, source, ranges)
+}
+
+// targetsOf is TargetsOf with the key ranges of the targets.
+func targetsOf(m *reshardv1.Movement, source int, ranges []vindex.KeyRange) ([]int, error) {
 	from := m.GetSources()[source]
 	sourceRange, err := vindex.ParseShardName(from.GetShard())
 	if err != nil {
 		return nil, err
 	}
-	toAll := false
-	for _, t := range m.GetTables() {
-		toAll = toAll || source == 0 && t.GetOnTargets() == nil
-	}
+	isHeldInFull := func(t *reshardv1.MovedTable) bool { return t.GetOnTargets() == nil }
+	toAll := source == 0 && slices.ContainsFunc(m.GetTables(), isHeldInFull)
 	var out []int
 	for i, t := range m.GetTargets() {
-		r, err := vindex.ParseShardName(t.GetShard())
-		if err != nil {
-			return nil, err
-		}
-		if toAll || t.GetKeyspace() != from.GetKeyspace() || sourceRange.Intersects(r) {
+		if toAll || t.GetKeyspace() != from.GetKeyspace() || sourceRange.Intersects(ranges[i]) {
 			out = append(out, i)
 		}
 	}
 	return out, nil
 }
 
+// KeyRanges returns the key range of each shard.
+func KeyRanges(shards []*reshardv1.MovementEnd) (out []vindex.KeyRange, err error) {
+	out = make([]vindex.KeyRange, len(shards))
+	for i, e := range shards {
+		if out[i], err = vindex.ParseShardName(e.GetShard()); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
 // StreamsInto returns, for each target of a movement, the indexes of the sources that stream into
-// it.
+// it. It compares each source with each target, so call it once and not for each shard.
 func StreamsInto(m *reshardv1.Movement) ([][]int, error) {
+	ranges, err := KeyRanges(m.GetTargets())
+	if err != nil {
+		return nil, err
+	}
 	out := make([][]int, len(m.GetTargets()))
 	for source := range m.GetSources() {
-		targets, err := TargetsOf(m, source)
+		targets, err := targetsOf(m, source, ranges)
 		if err != nil {
 			return nil, err
 		}
@@ -106,8 +124,8 @@ func Conflict(a, b *reshardv1.Movement) string {
 		return ""
 	}
 	writes, reads := tablesOf(a)
+	others, read := tablesOf(b)
 	for _, name := range append(writes, reads...) {
-		others, read := tablesOf(b)
 		if slices.Contains(others, name) || slices.Contains(writes, name) && slices.Contains(read, name) {
 			return "table " + name
 		}
@@ -117,8 +135,9 @@ func Conflict(a, b *reshardv1.Movement) string {
 
 // commonShard returns a shard that both movements read or write, or nil.
 func commonShard(a, b *reshardv1.Movement) *reshardv1.MovementEnd {
+	others := slices.Concat(b.GetSources(), b.GetTargets())
 	for _, e := range slices.Concat(a.GetSources(), a.GetTargets()) {
-		if slices.ContainsFunc(slices.Concat(b.GetSources(), b.GetTargets()), func(o *reshardv1.MovementEnd) bool {
+		if slices.ContainsFunc(others, func(o *reshardv1.MovementEnd) bool {
 			return o.GetKeyspace() == e.GetKeyspace() && o.GetShard() == e.GetShard()
 		}) {
 			return e
@@ -199,9 +218,10 @@ func Reverse(m *reshardv1.Movement) {
 // target tables, by table name. unknown lists the tables for which it stores none.
 func RecordedIndexes(m *reshardv1.Movement, tables []string) (keys map[string]string, unknown []string) {
 	keys = map[string]string{}
+	wanted := NameSet(tables)
 	for _, t := range m.GetTables() {
 		switch name := cmp.Or(t.GetInto(), t.GetName()); {
-		case !slices.Contains(tables, name):
+		case !wanted[name]:
 		case t.Keys == nil:
 			unknown = append(unknown, name)
 		default:

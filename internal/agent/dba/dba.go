@@ -25,6 +25,8 @@ const (
 	dialTimeout = 5 * time.Second
 	// MaxRows bounds every result unless a caller sets a lower limit.
 	MaxRows = 10000
+	// MaxTables limits a list of tables. Their names and sizes still fit into one response.
+	MaxTables = 150_000
 )
 
 // Config holds the server's address and the login credentials.

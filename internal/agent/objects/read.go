@@ -43,9 +43,9 @@ const resetSQL = "SET NAMES utf8mb4, sql_mode = '', character_set_results = bina
 	"lock_wait_timeout = 2"
 
 func query(ctx context.Context, c *dba.Conn, sql string) (*dba.Result, error) {
-	r, err := c.Query(ctx, sql, dba.MaxRows)
+	r, err := c.Query(ctx, sql, dba.MaxTables)
 	if err == nil && r.Truncated {
-		err = fmt.Errorf("%.100s: more than the supported %d rows", sql, dba.MaxRows)
+		err = fmt.Errorf("%.100s: more than the supported %d rows", sql, dba.MaxTables)
 	}
 	return r, err
 }

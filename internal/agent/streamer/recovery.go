@@ -54,10 +54,8 @@ func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, sour
 	r := &copier.Recovery{
 		Database: from.GetDatabase(), Requests: map[string]copier.Request{}, Latest: m.GetRecopies(),
 		Suspend: maps.Collect(maps.All(s.suspend)), SkipBinlog: s.skipBinlog,
-		StopAtAlter: m.GetOnDdl() == reshardv1.OnDdl_ON_DDL_STOP,
-		DefersIndexes: slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool {
-			return len(e.GetCreatedTables()) > 0
-		}),
+		StopAtAlter:   m.GetOnDdl() == reshardv1.OnDdl_ON_DDL_STOP,
+		DefersIndexes: slices.ContainsFunc(m.GetTargets(), move.MayHaveCreatedTables),
 	}
 	cfg.Recovery, s.suspend, s.skipBinlog = r, nil, "" // if this run fails first, the cause recurs
 	for i, t := range m.GetTables() {

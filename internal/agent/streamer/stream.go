@@ -71,9 +71,13 @@ func (s *stream) runOnce(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	into, err := move.StreamsInto(s.movement)
+	if err != nil {
+		return err
+	}
 	useLoadData := true
 	for _, i := range targetIndexes {
-		localInfile, err := s.connectTarget(ctx, &cfg, i, sessionCount()/len(targetIndexes))
+		localInfile, err := s.connectTarget(ctx, &cfg, i, into[i], sessionCount()/len(targetIndexes))
 		if err != nil {
 			to := s.movement.GetTargets()[i]
 			return fmt.Errorf("connect to target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
@@ -122,22 +126,18 @@ var ddlPolicies = map[reshardv1.OnDdl]copier.OnDDL{
 }
 
 // connectTarget opens this stream's share of the given number of sessions on a target and adds the
-// target to cfg. It reports whether the target allows LOAD DATA LOCAL. The caller must close the
-// sessions, even after an error.
+// target to cfg. sources are all that stream into it. It reports whether the target allows LOAD
+// DATA LOCAL. The caller must close the sessions, even after an error.
 func (s *stream) connectTarget(
-	ctx context.Context, cfg *copier.Config, targetIndex, sessions int,
+	ctx context.Context, cfg *copier.Config, targetIndex int, sources []int, sessions int,
 ) (useLoadData bool, err error) {
 	to := s.movement.GetTargets()[targetIndex]
-	into, err := move.StreamsInto(s.movement)
-	if err != nil {
-		return false, err
-	}
 	grouped := move.Materializes(s.movement)
 	t := copier.Target{
 		Stream: move.StreamID(s.movement, s.source), SkipConflictKeys: grouped,
 		Dial: func(ctx context.Context) (*client.Conn, error) { return s.dial(ctx, to) },
 	}
-	for _, other := range into[targetIndex] {
+	for _, other := range sources {
 		if other != s.source {
 			t.OtherStreams = append(t.OtherStreams, move.StreamID(s.movement, other))
 		}
@@ -159,7 +159,7 @@ func (s *stream) connectTarget(
 	}
 	// One epoch must supersede the owners on all targets.
 	cfg.Epoch = max(cfg.Epoch, epoch+1)
-	for !grouped && 1+len(t.ExtraConns) < sessions/len(into[targetIndex]) {
+	for !grouped && 1+len(t.ExtraConns) < sessions/len(sources) {
 		// Sessions that update the same groups would contend.
 		extraConn, err := s.dial(ctx, to)
 		if err != nil {
@@ -180,7 +180,7 @@ func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) 
 	g, ctx := errgroup.WithContext(ctx)
 	var sourceMu sync.Mutex
 	for i, to := range s.movement.GetTargets() {
-		if len(to.GetCreatedTables()) == 0 || len(into[i]) == 0 || into[i][0] != s.source {
+		if !move.MayHaveCreatedTables(to) || len(into[i]) == 0 || into[i][0] != s.source {
 			continue
 		}
 		g.Go(func() error {
@@ -196,7 +196,7 @@ func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) 
 			// The goroutines of all targets share the session on the source.
 			sourceMu.Lock()
 			clauses, err := tabledef.PlanIndexesFromSource(ctx, source, s.movement.GetSources()[s.source].GetDatabase(),
-				conn, to.GetDatabase(), to.GetCreatedTables())
+				conn, to.GetDatabase(), move.CreatedTables(s.movement, to))
 			sourceMu.Unlock()
 			if err == nil {
 				err = tabledef.BuildIndexes(ctx, s.movement.GetWorkflow(), conn, clauses)

@@ -1190,8 +1190,12 @@ type MovementEnd struct {
 	// created_tables lists the tables that the workflow created on this shard. They get the source's indexes
 	// after the copy.
 	CreatedTables []string `protobuf:"bytes,4,rep,name=created_tables,json=createdTables" json:"created_tables,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// created_all replaces a long created_tables. The workflow has then created all tables of the
+	// movement on this shard, except for those in not_created_tables and Movement.joined_tables.
+	CreatedAll       *bool    `protobuf:"varint,5,opt,name=created_all,json=createdAll" json:"created_all,omitempty"`
+	NotCreatedTables []string `protobuf:"bytes,6,rep,name=not_created_tables,json=notCreatedTables" json:"not_created_tables,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *MovementEnd) Reset() {
@@ -1248,6 +1252,20 @@ func (x *MovementEnd) GetDatabase() string {
 func (x *MovementEnd) GetCreatedTables() []string {
 	if x != nil {
 		return x.CreatedTables
+	}
+	return nil
+}
+
+func (x *MovementEnd) GetCreatedAll() bool {
+	if x != nil && x.CreatedAll != nil {
+		return *x.CreatedAll
+	}
+	return false
+}
+
+func (x *MovementEnd) GetNotCreatedTables() []string {
+	if x != nil {
+		return x.NotCreatedTables
 	}
 	return nil
 }
@@ -1699,12 +1717,15 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\vpreexisting\x18\x04 \x01(\bR\vpreexisting\x12\x12\n" +
 	"\x04gone\x18\x05 \x01(\bR\x04gone\x12)\n" +
 	"\x10original_definer\x18\x06 \x01(\tR\x0foriginalDefiner\x12\x18\n" +
-	"\aenabled\x18\a \x01(\bR\aenabled\"\x82\x01\n" +
+	"\aenabled\x18\a \x01(\bR\aenabled\"\xd1\x01\n" +
 	"\vMovementEnd\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x1a\n" +
 	"\bdatabase\x18\x03 \x01(\tR\bdatabase\x12%\n" +
-	"\x0ecreated_tables\x18\x04 \x03(\tR\rcreatedTables\"\xf8\x01\n" +
+	"\x0ecreated_tables\x18\x04 \x03(\tR\rcreatedTables\x12\x1f\n" +
+	"\vcreated_all\x18\x05 \x01(\bR\n" +
+	"createdAll\x12,\n" +
+	"\x12not_created_tables\x18\x06 \x03(\tR\x10notCreatedTables\"\xf8\x01\n" +
 	"\n" +
 	"MovedTable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12<\n" +

@@ -33,6 +33,8 @@ type shardKey struct{ keyspace, shard string }
 type shardSize struct {
 	tried, measured time.Time
 	tables          []*tabletv1.TableSchema // only names and sizes
+	tablesOmitted   bool                    // true if only the sums were kept
+	bytes, rows     uint64                  // sums over the tables
 }
 
 // Cache has at most one entry for each existing shard. The zero value is empty. It is safe for
@@ -69,10 +71,11 @@ func (c *Cache) Get(
 			totalsComplete = totalsComplete && !inTotals
 			continue
 		}
-		var bytes, rows uint64
+		if inTotals && size.tablesOmitted {
+			totalsComplete = false
+		}
+		bytes, rows := size.bytes, size.rows
 		for _, t := range size.tables {
-			bytes += t.GetDataBytes()
-			rows += t.GetRowsEstimate()
 			isView := t.DataBytes == nil
 			if inTotals && !isView {
 				sum := totals[t.GetName()]
@@ -100,6 +103,7 @@ func (c *Cache) refresh(ctx context.Context, agent Agent, views map[string]*topo
 	type task struct {
 		size    *shardSize
 		primary *topov1.Tablet
+		shards  int // of the keyspace
 	}
 	var due []task
 	current := map[shardKey]*shardSize{}
@@ -111,7 +115,7 @@ func (c *Cache) refresh(ctx context.Context, agent Agent, views map[string]*topo
 			current[key] = size
 			primary := view.Tablets[rec.GetPrimary()]
 			if selected && primary != nil && time.Since(size.tried) > refreshInterval {
-				due = append(due, task{size, primary})
+				due = append(due, task{size, primary, len(view.Shards)})
 			}
 		}
 	}
@@ -132,10 +136,28 @@ func (c *Cache) refresh(ctx context.Context, agent Agent, views map[string]*topo
 			if err != nil {
 				return nil // the shard's health reports an unreachable primary
 			}
-			t.size.measured = time.Now()
-			t.size.tables = resp.Msg.GetTables()
+			t.size.set(resp.Msg.GetTables(), t.shards)
 			return nil
 		})
 	}
 	_ = group.Wait() // no task returns an error
+}
+
+// maxCachedTables limits the sizes of tables that are kept for all shards of a keyspace together.
+const maxCachedTables = 1_000_000
+
+// set stores a measurement of one of that many shards.
+func (s *shardSize) set(tables []*tabletv1.TableSchema, shards int) {
+	s.measured = time.Now()
+	s.bytes = 0
+	s.rows = 0
+	for _, t := range tables {
+		s.bytes += t.GetDataBytes()
+		s.rows += t.GetRowsEstimate()
+	}
+	s.tables = tables
+	s.tablesOmitted = len(tables)*shards > maxCachedTables
+	if s.tablesOmitted {
+		s.tables = nil
+	}
 }

@@ -59,6 +59,8 @@ type Cutover struct {
 	Force bool
 	// ExtraIdleTime is added to the time after which the server closes the idle session.
 	ExtraIdleTime time.Duration
+	// PollInterval, if it is longer than the default, is how often Drain reads the stream's row.
+	PollInterval time.Duration
 	// Unblocked, if set, is called by Unblock as soon as applications can write again.
 	Unblocked func()
 	// revert is the result of revertSQL, if Prepare has prepared a revert.
@@ -219,7 +221,7 @@ func (c *Cutover) Drain(ctx context.Context, timeout time.Duration) error {
 	// A canceled statement would close the connection, which must stay open for Unblock.
 	waiting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	err := retry.Poll(waiting, drainPollInterval, func() (bool, error) {
+	err := retry.Poll(waiting, max(drainPollInterval, c.PollInterval), func() (bool, error) {
 		_, rows, err := c.Conn.QueryAll(ctx, move.ReadStreamSQL(next))
 		return len(rows) == 1 && rows[0][2].String() != "", err
 	})

@@ -54,13 +54,18 @@ func Definitions(ctx context.Context, conn *client.Conn, database string, only [
 	if err != nil {
 		return nil, err
 	}
+	// With lower_case_table_names, the server reports another spelling than the requested one. But
+	// MariaDB also ignores case without that setting, so an exact match takes precedence.
+	exact := move.NameSet(only)
+	folded := map[string]bool{}
+	for _, want := range only {
+		if found[want] == nil {
+			folded[strings.ToLower(want)] = true
+		}
+	}
 	var out []*catalog.Table
 	for _, name := range slices.Sorted(maps.Keys(found)) {
-		// With lower_case_table_names, the server reports another spelling than the requested one.
-		// But MariaDB also ignores case without that setting, so an exact match takes precedence.
-		requested := only == nil || slices.ContainsFunc(only, func(want string) bool {
-			return want == name || found[want] == nil && strings.EqualFold(want, name)
-		})
+		requested := only == nil || exact[name] || folded[strings.ToLower(name)]
 		if t := found[name]; requested && t.View == nil && !t.Sequence {
 			out = append(out, t)
 		}
@@ -76,15 +81,17 @@ func Load(ctx context.Context, conn *client.Conn, database string, only []string
 		return nil, err
 	}
 	var out []*move.Table
+	loaded := map[string]bool{}
 	for _, definition := range definitions {
 		t, err := move.NewTable(database, definition)
 		if err != nil {
 			return nil, err
 		}
 		out = append(out, t)
+		loaded[strings.ToLower(t.Name)] = true
 	}
 	for _, want := range only {
-		if !slices.ContainsFunc(out, func(t *move.Table) bool { return strings.EqualFold(t.Name, want) }) {
+		if !loaded[strings.ToLower(want)] {
 			return nil, fmt.Errorf("%w: database %s has no %s", ErrNoTable, database, want)
 		}
 	}

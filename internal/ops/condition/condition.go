@@ -79,9 +79,10 @@ func SourceStreams(ctx context.Context, d movement.Deps, movements ...*reshardv1
 			continue
 		}
 		out[i] = make([]*controlv1.ShardStream, len(m.GetSources()))
+		find := movement.NewPrimaryFinder(d.Topo, len(m.GetSources()))
 		for k, e := range m.GetSources() {
 			g.Go(func() error {
-				out[i][k] = SourceStream(ctx, d, m, e)
+				out[i][k] = sourceStream(ctx, d, find, m, e)
 				return nil
 			})
 		}
@@ -95,8 +96,14 @@ func SourceStreams(ctx context.Context, d movement.Deps, movements ...*reshardv1
 func SourceStream(
 	ctx context.Context, d movement.Deps, m *reshardv1.Movement, e *reshardv1.MovementEnd,
 ) *controlv1.ShardStream {
+	return sourceStream(ctx, d, movement.NewPrimaryFinder(d.Topo, 1), m, e)
+}
+
+func sourceStream(
+	ctx context.Context, d movement.Deps, find movement.PrimaryFinder, m *reshardv1.Movement, e *reshardv1.MovementEnd,
+) *controlv1.ShardStream {
 	out := &controlv1.ShardStream{Shard: new(e.GetKeyspace() + "/" + e.GetShard())}
-	p, err := movement.FindPrimary(ctx, d.Topo, e.GetKeyspace(), e.GetShard())
+	p, err := find(ctx, e.GetKeyspace(), e.GetShard())
 	if err == nil {
 		out.Tablet = p.Tablet.Alias
 		out.Status, err = movement.StreamStatus(ctx, d.Agents.Agent(p.Tablet), m)

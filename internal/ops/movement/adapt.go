@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"google.golang.org/protobuf/proto"
@@ -297,7 +298,7 @@ func (c *tableChange) begin(m *reshardv1.Movement) {
 	t := m.GetTables()[at]
 	t.Recopy = &reshardv1.Recopy{Number: new(t.GetRecopy().GetNumber()), Reason: &c.reason, Preparing: new(true)}
 	for _, at := range c.outdated { // the table gets its indexes at once
-		m.Targets[at].CreatedTables = without(m.Targets[at].CreatedTables, name)
+		move.ForgetCreatedTable(m, m.Targets[at], name)
 		t.Keys = new("")
 	}
 }
@@ -330,7 +331,8 @@ func RequestRecopy(m *reshardv1.Movement, t *reshardv1.MovedTable, d *Definition
 }
 
 func without(names []string, others ...string) []string {
-	return slices.DeleteFunc(slices.Clone(names), func(n string) bool { return slices.Contains(others, n) })
+	removed := move.NameSet(others)
+	return slices.DeleteFunc(slices.Clone(names), func(n string) bool { return removed[n] })
 }
 
 // update applies change to the stored movement and returns the result. If staleReason is not empty,
@@ -377,50 +379,67 @@ func (a TableAdapter) update(
 func (a TableAdapter) prepare(
 	ctx context.Context, m *reshardv1.Movement, fence []topo.Cmp, changes []*tableChange, obstacles map[string]string,
 ) error {
-	for at, e := range m.GetTargets() {
-		// Drop all tables first, because their foreign keys may have changed together.
-		var drops, creates []*tableChange
-		for _, c := range changes {
-			if slices.Contains(c.outdated, at) {
-				drops = append(drops, c)
-				if c.Table != nil {
-					creates = append(creates, c)
-				}
-			}
+	rejected := make([]map[string]string, len(m.GetTargets()))
+	errs := ForEach(ctx, len(rejected), func(at int) (err error) {
+		rejected[at], err = a.prepareTarget(ctx, m, at, fence, changes)
+		return err
+	})
+	for _, ofTarget := range rejected {
+		for name, cause := range ofTarget {
+			obstacles[name] = cmp.Or(obstacles[name], cause)
 		}
-		if len(drops) > 0 {
-			if err := a.Job.AlterTarget(ctx, m, at, fence, func(conn *client.Conn) error {
-				for i, c := range slices.Concat(drops, creates) {
-					name, statement := c.spec.GetName(), c.CreateSQL
-					if i < len(drops) {
-						statement = "DROP TABLE IF EXISTS " + value.Ident(name)
-					}
-					if err := ExecAll(ctx, conn, statement); IsRejected(err) {
-						obstacles[name] = cmp.Or(obstacles[name],
-							shardPath(e.GetKeyspace(), e.GetShard())+": "+err.Error())
-					} else if err != nil {
-						return err
-					}
-				}
-				return nil
-			}); err != nil {
-				return err
-			}
-		}
-		for _, c := range changes { // also those that an interrupted call created
-			if c.Table != nil && obstacles[c.spec.GetName()] == "" {
-				if err := a.Rules.Protect(ctx, m, at, c.spec.GetName()); err != nil {
-					return err
-				}
+	}
+	return cmp.Or(errs...)
+}
+
+// prepareTarget is prepare for one target. It maps the tables whose statements the server rejects
+// to the causes.
+func (a TableAdapter) prepareTarget(
+	ctx context.Context, m *reshardv1.Movement, at int, fence []topo.Cmp, changes []*tableChange,
+) (rejected map[string]string, _ error) {
+	e := m.GetTargets()[at]
+	rejected = map[string]string{}
+	// Drop all tables first, because their foreign keys may have changed together.
+	var drops, creates []*tableChange
+	for _, c := range changes {
+		if slices.Contains(c.outdated, at) {
+			drops = append(drops, c)
+			if c.Table != nil {
+				creates = append(creates, c)
 			}
 		}
 	}
-	return nil
+	if len(drops) > 0 {
+		if err := a.Job.AlterTarget(ctx, m, at, fence, func(conn *client.Conn) error {
+			for i, c := range slices.Concat(drops, creates) {
+				name, statement := c.spec.GetName(), c.CreateSQL
+				if i < len(drops) {
+					statement = "DROP TABLE IF EXISTS " + value.Ident(name)
+				}
+				if err := ExecAll(ctx, conn, statement); IsRejected(err) {
+					rejected[name] = cmp.Or(rejected[name], shardPath(e.GetKeyspace(), e.GetShard())+": "+err.Error())
+				} else if err != nil {
+					return err
+				}
+			}
+			return nil
+		}); err != nil {
+			return rejected, err
+		}
+	}
+	for _, c := range changes { // also those that an interrupted call created
+		if c.Table != nil && rejected[c.spec.GetName()] == "" {
+			if err := a.Rules.Protect(ctx, m, at, c.spec.GetName()); err != nil {
+				return rejected, err
+			}
+		}
+	}
+	return rejected, nil
 }
 
 // createdTables returns the tables of a movement that its workflow created on a target.
-func createdTables(w *run.Work, m *reshardv1.Movement, shard string) []string {
-	created, _ := w.Facts().Texts(factCreated + shard)
+func createdTables(facts workflow.Facts, m *reshardv1.Movement, shard string) []string {
+	created := tableList(facts, m, factCreated+shard)
 	if move.Materializes(m) && m.GetGeneration() > 1 { // the targets may have changed
 		created = []string{m.GetTables()[0].GetInto()}
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
@@ -109,7 +110,11 @@ type comparison struct {
 	recopies                    uint32
 	recopy                      bool
 	differences, unverifiedRows []diff.Difference
-	saved                       time.Time
+	// suspects holds the sessions on which rows of the current table differ or are unverified.
+	suspects map[*Sessions]bool
+	saved    time.Time
+	// mu guards the findings and counts while several groups of shards compare a table.
+	mu sync.Mutex
 	outcome
 	// done lists the fully compared tables. final is the outcome of those tables only.
 	done  []string
@@ -162,11 +167,18 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 			return err
 		}
 	}
+	specs := tablesByName(m)
+	done := move.NameSet(c.done)
 	for _, t := range tables {
-		if slices.Contains(c.done, t.Name) {
+		if done[t.Name] {
 			continue
 		}
-		err := c.compareTable(ctx, s, t)
+		spec := specs[t.Name]
+		groups, err := s.forTable(spec)
+		if err != nil {
+			return err
+		}
+		err = c.compareTable(ctx, groups, t, spec)
 		for round := 0; round < maxRecopyRounds && err == nil && recopy; round++ {
 			rows := c.rowsToRecopy(round)
 			if len(rows) == 0 {
@@ -174,8 +186,14 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 			}
 			// The table is compared again, so its counts start over.
 			c.outcome, c.differences, c.unverifiedRows = c.final, nil, nil
-			if err = s.Recopy(ctx, t, s.Movement.GetTables()[tableIndex(s.Movement, t)], rows); err == nil {
-				err = c.compareTable(ctx, s, t)
+			err = cmp.Or(ForEach(ctx, len(groups), func(i int) error {
+				if !c.suspects[groups[i]] {
+					return nil
+				}
+				return groups[i].Recopy(ctx, t, spec, rows)
+			})...)
+			if err == nil {
+				err = c.compareTable(ctx, groups, t, spec)
 			}
 		}
 		// Without a key, the differing rows are unknown and the whole table must be copied again.
@@ -257,26 +275,35 @@ func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
 	return true
 }
 
-// tableIndex returns the index of a table in a movement.
-func tableIndex(m *reshardv1.Movement, t *move.Table) int {
-	return slices.IndexFunc(m.GetTables(), func(m *reshardv1.MovedTable) bool { return m.GetName() == t.Name })
-}
-
-func (c *comparison) compareTable(ctx context.Context, s *Sessions, t *move.Table) error {
-	if !t.HasKey() {
-		return c.compareKeyless(ctx, s, t)
+// tablesByName returns the tables of a movement by their names on the sources.
+func tablesByName(m *reshardv1.Movement) map[string]*reshardv1.MovedTable {
+	out := make(map[string]*reshardv1.MovedTable, len(m.GetTables()))
+	for _, t := range m.GetTables() {
+		out[t.GetName()] = t
 	}
-	return c.compareRows(ctx, s, t)
+	return out
 }
 
-// compareRows compares a sharded table across all servers at once and checks that each row is on
-// the correct target. If every target holds the whole table, it compares each target separately.
-func (c *comparison) compareRows(ctx context.Context, s *Sessions, t *move.Table) error {
+// compareTable compares a table on each of the results of Sessions.forTable.
+func (c *comparison) compareTable(
+	ctx context.Context, groups []*Sessions, t *move.Table, spec *reshardv1.MovedTable,
+) error {
+	c.suspects = map[*Sessions]bool{}
+	return cmp.Or(ForEach(ctx, len(groups), func(i int) error {
+		if !t.HasKey() {
+			return c.compareKeyless(ctx, groups[i], t, spec)
+		}
+		return c.compareRows(ctx, groups[i], t, spec)
+	})...)
+}
+
+// compareRows compares a sharded table across the servers of s at once and checks that each row is
+// on the correct target. If every target holds the whole table, it compares each target separately.
+func (c *comparison) compareRows(ctx context.Context, s *Sessions, t *move.Table, spec *reshardv1.MovedTable) error {
 	t, err := s.Comparable(t)
 	if err != nil {
 		return err
 	}
-	spec := s.Movement.GetTables()[tableIndex(s.Movement, t)]
 	placement, ranges, err := s.TargetPlacement(t, spec)
 	if err != nil {
 		return err
@@ -310,7 +337,7 @@ func (c *comparison) compareRows(ctx context.Context, s *Sessions, t *move.Table
 		if t.HasKey() { // otherwise there is only one chunk
 			others = append(others, pair(s.Second))
 		}
-		if err := pair(s).Compare(ctx, t, nil, func(p diff.Progress) error { return c.record(ctx, t, p) },
+		if err := pair(s).Compare(ctx, t, nil, func(p diff.Progress) error { return c.record(ctx, s, t, p) },
 			others...); err != nil {
 			return err
 		}
@@ -318,7 +345,12 @@ func (c *comparison) compareRows(ctx context.Context, s *Sessions, t *move.Table
 	return nil
 }
 
-func (c *comparison) record(ctx context.Context, t *move.Table, p diff.Progress) error {
+func (c *comparison) record(ctx context.Context, s *Sessions, t *move.Table, p diff.Progress) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(p.Differences)+len(p.UnverifiedRows) > 0 {
+		c.suspects[s] = true
+	}
 	// One entry beyond the limit tells rowsToRecopy that there are too many.
 	if len(c.differences) <= maxRecopyRows {
 		c.differences = append(c.differences, p.Differences...)

@@ -223,7 +223,7 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 	return j.Cleanup(ctx, w, m.GetTargets(),
 		"build indexes", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
 			// A table that joined later was created with all its indexes.
-			created := without(createdTables(w, m, p.Shard.GetName()), m.GetJoinedTables()...)
+			created := without(createdTables(w.Facts(), m, p.Shard.GetName()), m.GetJoinedTables()...)
 			targetDB := m.GetTargets()[at].GetDatabase()
 			keys, unknown := move.RecordedIndexes(m, created)
 			plan, err := tabledef.PlanIndexes(ctx, conn, targetDB, keys)
@@ -277,7 +277,8 @@ func (j *Job) planIndexesFromSource(
 // finishMovement deletes the movement. If some targets were unreachable, it instead records a
 // pending cleanup for each, which lists what the operation would have done there.
 func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
-	unreachable, _ := w.Facts().Texts(factUnreachable)
+	facts := w.Facts()
+	unreachable, _ := facts.Texts(factUnreachable)
 	if len(unreachable) == 0 {
 		return j.deleteMovement(ctx, w)
 	}
@@ -302,10 +303,10 @@ func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
 		case j.Completing != nil && !j.Completing.GetKeepData():
 			d.Drop = TableNames(m)
 		case j.Completing == nil && !cancel.GetKeepData():
-			d.Drop = createdTables(w, m, e.GetShard())
-			d.Empty, _ = w.Facts().Texts(factPreexisting + e.GetShard())
+			d.Drop = createdTables(facts, m, e.GetShard())
+			d.Empty = tableList(facts, m, factPreexisting+e.GetShard())
 		case j.Completing == nil && !j.EarlyIndexes:
-			d.Index, _ = w.Facts().Texts(factCreated + e.GetShard())
+			d.Index = tableList(facts, m, factCreated+e.GetShard())
 		}
 		if j.ExtraCleanupTables != nil {
 			d.Drop = append(d.Drop, j.ExtraCleanupTables(w, m, e.GetShard(), cancel.GetKeepData())...)

@@ -34,13 +34,23 @@ const (
 	maxConflictPasses = 10
 )
 
+// updateAllConflicts applies a statement to the conflict keys of all targets.
+func (s *Sessions) updateAllConflicts(ctx context.Context, change func(move.ConflictRange) string) error {
+	return cmp.Or(ForEach(ctx, len(s.Targets), func(at int) error {
+		return s.updateTargetConflicts(ctx, at, change)
+	})...)
+}
+
+// updateTargetConflicts applies a statement to the conflict keys of one target.
+func (s *Sessions) updateTargetConflicts(ctx context.Context, at int, change func(move.ConflictRange) string) error {
+	return s.eachStream(at, func(stream string) error { return updateConflicts(ctx, s.Targets[at], stream, change) })
+}
+
 // eachStream calls do for each stream into a target.
-func (s *Sessions) eachStream(do func(at int, stream string) error) error {
-	for at := range s.Targets {
-		for _, source := range s.sourcesOf[at] {
-			if err := do(at, move.StreamID(s.Movement, source)); err != nil {
-				return err
-			}
+func (s *Sessions) eachStream(at int, do func(stream string) error) error {
+	for _, source := range s.sourcesOf[at] {
+		if err := do(move.StreamID(s.Movement, source)); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -74,17 +84,13 @@ func updateConflicts(ctx context.Context, c *client.Conn, stream string, change 
 
 // MarkConflicts marks the existing conflict keys as old, to distinguish them from later ones.
 func (s *Sessions) MarkConflicts(ctx context.Context) error {
-	return s.eachStream(func(at int, stream string) error {
-		return updateConflicts(ctx, s.Targets[at], stream, move.ConflictRange.MarkOldSQL)
-	})
+	return s.updateAllConflicts(ctx, move.ConflictRange.MarkOldSQL)
 }
 
 // ClearMarkedConflicts deletes the marked conflict keys. Call it only if all rows were found equal
 // since MarkConflicts.
 func (s *Sessions) ClearMarkedConflicts(ctx context.Context) error {
-	return s.eachStream(func(at int, stream string) error {
-		return updateConflicts(ctx, s.Targets[at], stream, move.ConflictRange.DeleteOldSQL)
-	})
+	return s.updateAllConflicts(ctx, move.ConflictRange.DeleteOldSQL)
 }
 
 // forEachConflictPage calls visit for the conflict keys of a target. Each page belongs to a single
@@ -92,10 +98,7 @@ func (s *Sessions) ClearMarkedConflicts(ctx context.Context) error {
 func (s *Sessions) forEachConflictPage(
 	ctx context.Context, at int, visit func(stream string, page []move.ConflictKey) error,
 ) error {
-	return s.eachStream(func(to int, stream string) error {
-		if to != at {
-			return nil
-		}
+	return s.eachStream(at, func(stream string) error {
 		for last := (*move.ConflictKey)(nil); ; {
 			_, rows, err := s.Targets[at].QueryAll(ctx, move.ReadConflictsSQL(stream, last, conflictPageSize))
 			if err != nil || len(rows) == 0 {
@@ -127,7 +130,7 @@ func (s *Sessions) ReduceConflicts(ctx context.Context) error {
 		for pass := 0; pass == 0 || remaining > targetCutoverConflicts && pass < maxConflictPasses; pass++ {
 			// A stream that records a key again clears its mark, which keeps this pass from
 			// deleting it.
-			if err := s.MarkConflicts(ctx); err != nil {
+			if err := s.updateTargetConflicts(ctx, at, move.ConflictRange.MarkOldSQL); err != nil {
 				return err
 			}
 			remaining = 0
@@ -241,20 +244,22 @@ func rowTextsByKey(rows []move.Row) map[string]string {
 	return out
 }
 
-// resolveConflicts recopies all rows with conflict keys to a target. Writes on the sources must be
-// stopped and the streams caught up. It calls open only if there are conflict keys.
+// resolveConflicts recopies all rows with conflict keys to a target. m has only that target, and
+// the sources that stream into it. Their writes must be stopped and the streams caught up. It calls
+// open only if there are conflict keys.
 func resolveConflicts(
-	ctx context.Context, conn *client.Conn, m *reshardv1.Movement, at int,
-	open func(context.Context) (*Sessions, error),
+	ctx context.Context, conn *client.Conn, m *reshardv1.Movement, open func(context.Context) (*Sessions, error),
 ) error {
-	into, err := move.StreamsInto(m)
-	if err != nil || len(into[at]) < 2 {
-		return err
+	if len(m.GetSources()) < 2 {
+		return nil
 	}
-	found := &Sessions{Movement: m, Targets: make([]*client.Conn, len(m.GetTargets())), sourcesOf: into}
-	found.Targets[at] = conn
+	sources := make([]int, len(m.GetSources()))
+	for i := range sources {
+		sources[i] = i
+	}
+	found := &Sessions{Movement: m, Targets: []*client.Conn{conn}, sourcesOf: [][]int{sources}}
 	keys := map[string][]move.Key{}
-	if err := found.forEachConflictPage(ctx, at, func(_ string, page []move.ConflictKey) error {
+	if err := found.forEachConflictPage(ctx, 0, func(_ string, page []move.ConflictKey) error {
 		for _, d := range page {
 			keys[d.Table] = append(keys[d.Table], d.Key)
 		}
@@ -268,7 +273,7 @@ func resolveConflicts(
 		return err
 	}
 	defer s.Close()
-	return s.recopyKeys(ctx, at, keys, "INSERT")
+	return s.recopyKeys(ctx, 0, keys, "INSERT")
 }
 
 // recopyKeys recopies rows to one target. keys is indexed by target table name. See

@@ -165,7 +165,7 @@ func TestResolveConflicts(t *testing.T) {
 			b.catchUpWithConflicts(all + " WHERE u <= 4")
 			b.run(to, "UPDATE shop.item SET u = -1 WHERE u = 1", "UPDATE shop.item SET u = 1 WHERE u = 2",
 				"UPDATE shop.item SET u = 2 WHERE u = -1", "DELETE FROM shop.item WHERE u = 3")
-			if err := resolveConflicts(t.Context(), to, b.Movement, 0, func(context.Context) (*Sessions, error) {
+			if err := resolveConflicts(t.Context(), to, b.Movement, func(context.Context) (*Sessions, error) {
 				return b.Sessions, nil
 			}); err != nil {
 				t.Fatal(err)

@@ -1,11 +1,13 @@
 package movement
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -26,10 +28,6 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 )
-
-// factCreated and factPreexisting, followed by a target shard name, list the tables that the
-// workflow created there and those that already existed and were empty.
-const factCreated, factPreexisting = "created ", "preexisting "
 
 // createSteps returns the steps that start moving rows.
 func (j *Job) createSteps() []run.Step {
@@ -162,7 +160,7 @@ func (j *Job) start(ctx context.Context, w *run.Work) error {
 		return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
 			for _, e := range m.GetTargets() {
 				if !j.EarlyIndexes {
-					e.CreatedTables, _ = facts.Texts(factCreated + e.GetShard())
+					recordCreatedTables(facts, e)
 				}
 			}
 			m.State = reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum()
@@ -221,19 +219,18 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	specs := tablesByName(m)
 	onTarget := make([]*move.Table, len(tables)) // under their target names
 	for i, t := range tables {
-		onTarget[i] = t.WithName("", m.GetTables()[tableIndex(m, t)].GetInto())
+		onTarget[i] = t.WithName("", specs[t.Name].GetInto())
 	}
-	toCreate := map[string][]string{}
-	for _, e := range m.GetTargets() {
-		if toCreate[e.GetShard()], err = j.missingTables(ctx, w, e, from, tables, onTarget); err != nil {
-			return err
-		}
+	toCreate, err := j.missingTables(ctx, w, m, from, tables, onTarget)
+	if err != nil {
+		return err
 	}
 	if w.Dry() {
-		for shard, list := range toCreate {
-			w.Note(shard, "create "+prose.Count(len(list), "table"))
+		for at, e := range m.GetTargets() {
+			w.Note(e.GetShard(), "create "+prose.Count(len(toCreate[at]), "table"))
 		}
 		return nil
 	}
@@ -244,7 +241,7 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 	if err := w.Point("tables recorded"); err != nil {
 		return err
 	}
-	definitions, keys, err := j.definitions(ctx, from, tables, onTarget)
+	definitions, keys, err := j.definitions(withProgress(ctx, w.Progress), from, tables, onTarget)
 	if err != nil {
 		return err
 	}
@@ -252,11 +249,11 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	return j.Each(ctx, w, m.GetTargets(),
-		"create tables", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+		"create tables", func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
 			if err := prepareForDDL(ctx, conn, m.GetTargets()[at].GetDatabase()); err != nil {
 				return err
 			}
-			for _, name := range toCreate[p.Shard.GetName()] {
+			for _, name := range toCreate[at] {
 				w.Progress()
 				if _, err := conn.Exec(ctx, definitions[name]); err != nil {
 					return fmt.Errorf("create table %s: %w", name, err)
@@ -282,6 +279,7 @@ func (j *Job) definitions(
 		if err != nil {
 			return nil, nil, err
 		}
+		reportProgress(ctx)
 		// The target may have other default collations than the source.
 		text = tabledef.Rename(tabledef.WithExplicitCollations(text), onTarget[i].Name)
 		if onTarget[i].Name != t.Name { // a staging table needs no constraints
@@ -305,28 +303,46 @@ func TableNames(m *reshardv1.Movement) []string {
 	return out
 }
 
-// missingTables returns the tables in want that a target lacks. Tables that already exist must be
-// empty and match the source.
+// missingTables returns the tables in want that each target lacks, and records them as created.
+// Tables that already exist must be empty and match the source.
 func (j *Job) missingTables(
-	ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, from *client.Conn, tables, want []*move.Table,
-) (missing []string, err error) {
-	err = j.OnPrimary(ctx, e, func(p *Primary, conn *client.Conn) error {
-		onTarget, err := tabledef.Load(ctx, conn, e.GetDatabase(), nil)
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, from *client.Conn, tables, want []*move.Table,
+) ([][]string, error) {
+	shorten, err := j.mayShortenLists(ctx, m)
+	if err != nil {
+		return nil, err
+	}
+	all := make([]string, len(want))
+	for i, t := range want {
+		all[i] = t.Name
+	}
+	facts := w.Facts()
+	out := make([][]string, len(m.GetTargets()))
+	// The checks of all targets share the session on the source.
+	var fromMu sync.Mutex
+	checkTarget := func(target int, p *Primary, conn *client.Conn) error {
+		e := m.GetTargets()[target]
+		loaded, err := tabledef.Load(ctx, conn, e.GetDatabase(), nil)
 		if err != nil {
 			return err
 		}
-		created, _ := w.Facts().Texts(factCreated + e.GetShard())
-		var preexisting []string
+		onTarget := make(map[string]*move.Table, len(loaded))
+		for _, t := range loaded {
+			onTarget[t.Name] = t
+		}
+		created := tableList(facts, m, factCreated+e.GetShard())
+		createdBefore := move.NameSet(created)
+		var missing, preexisting []string
 		for at, t := range want {
-			i := slices.IndexFunc(onTarget, func(o *move.Table) bool { return o.Name == t.Name })
+			existing := onTarget[t.Name]
 			switch {
-			case i < 0:
+			case existing == nil:
 				missing = append(missing, t.Name)
-			case slices.Contains(created, t.Name): // created by an earlier attempt, or concurrently by another client
-				err := checkReusableTable(ctx, conn, p.Path(), onTarget[i], t)
+			case createdBefore[t.Name]: // created by an earlier attempt, or concurrently by another client
+				err := checkReusableTable(ctx, conn, p.Path(), existing, t)
 				if run.IsPermanent(err) { // not this workflow's table, so a cancel must keep it
-					created = slices.DeleteFunc(created, func(n string) bool { return n == t.Name })
-					err = errors.Join(err, w.Set(factCreated+e.GetShard(), workflow.Texts(created)))
+					created = without(created, t.Name)
+					err = errors.Join(err, setTableList(w, m, factCreated+e.GetShard(), created, shorten))
 				}
 				if err != nil {
 					return err
@@ -334,25 +350,38 @@ func (j *Job) missingTables(
 			case j.RequireNewTables:
 				return TableExistsError(p, t.Name)
 			default:
-				if err := checkReusableTable(ctx, conn, p.Path(), onTarget[i], t); err != nil {
+				if err := checkReusableTable(ctx, conn, p.Path(), existing, t); err != nil {
 					return err
 				}
-				if err := checkSameMembers(ctx, from, tables[at], conn, onTarget[i]); err != nil {
+				fromMu.Lock()
+				err := checkSameMembers(ctx, from, tables[at], conn, existing)
+				fromMu.Unlock()
+				if err != nil {
 					return fmt.Errorf("%s: %w", p.Path(), err)
 				}
 				preexisting = append(preexisting, t.Name)
 			}
+			w.Progress()
 		}
 		// The names are recorded before the tables exist, and an earlier attempt's names are kept.
 		for _, name := range missing {
-			if !slices.Contains(created, name) {
+			if !createdBefore[name] {
 				created = append(created, name)
 			}
 		}
-		return errors.Join(w.Set(factCreated+e.GetShard(), workflow.Texts(created)),
-			w.Set(factPreexisting+e.GetShard(), workflow.Texts(preexisting)))
-	})
-	return missing, err
+		out[target] = missing
+		if len(missing) == len(all) {
+			out[target] = all // one list for all targets
+		}
+		return errors.Join(setTableList(w, m, factCreated+e.GetShard(), created, shorten),
+			setTableList(w, m, factPreexisting+e.GetShard(), preexisting, shorten))
+	}
+	find := j.Finder(len(out))
+	return out, cmp.Or(ForEach(ctx, len(out), func(target int) error {
+		return j.onPrimary(ctx, find, m.GetTargets()[target], func(p *Primary, conn *client.Conn) error {
+			return checkTarget(target, p, conn)
+		})
+	})...)
 }
 
 // checkSameMembers rejects a target table whose ENUM or SET members print like the source's but
@@ -436,10 +465,11 @@ func (j *Job) dropCreatedTables(ctx context.Context, w *run.Work) error {
 	if err := j.dropObjects(ctx, w, createdByWorkflow); err != nil {
 		return err
 	}
+	facts := w.Facts()
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop the created tables",
 		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
-			created := createdTables(w, m, p.Shard.GetName())
-			preexisting, _ := w.Facts().Texts(factPreexisting + p.Shard.GetName())
+			created := createdTables(facts, m, p.Shard.GetName())
+			preexisting := tableList(facts, m, factPreexisting+p.Shard.GetName())
 			return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(), created, preexisting)
 		})
 }
@@ -490,11 +520,19 @@ func (j *Job) insertStreams(
 // MaxAdminRows limits the rows that AdminQuery returns. Use PagedAdminQuery to read more.
 const MaxAdminRows = 1000
 
+// schemaPageRows is the size of the pages of AdminSchema. It is the most that an agent returns,
+// because a server reads the skipped rows again for each page.
+const schemaPageRows = 10_000
+
 // AdminQuery runs a statement through the agent of a primary, for statements that the stream
 // account is not allowed to run.
 func (j *Job) AdminQuery(ctx context.Context, p *Primary, sql string) ([][]string, error) {
+	return j.adminQuery(ctx, p, sql, MaxAdminRows)
+}
+
+func (j *Job) adminQuery(ctx context.Context, p *Primary, sql string, maxRows int) ([][]string, error) {
 	resp, err := j.Agents.Agent(p.Tablet).ExecuteSql(ctx,
-		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, MaxRows: proto.Uint32(MaxAdminRows)}))
+		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, MaxRows: proto.Uint32(uint32(maxRows))}))
 	if err != nil {
 		return nil, err
 	}
@@ -510,11 +548,15 @@ func (j *Job) AdminQuery(ctx context.Context, p *Primary, sql string) ([][]strin
 // PagedAdminQuery returns a function that runs AdminQuery page by page. The query must end with an
 // ORDER BY that defines a total order.
 func (j *Job) PagedAdminQuery(ctx context.Context, p *Primary) func(query string) ([][]string, error) {
+	return j.pagedAdminQuery(ctx, p, MaxAdminRows)
+}
+
+func (j *Job) pagedAdminQuery(ctx context.Context, p *Primary, pageRows int) func(query string) ([][]string, error) {
 	return func(query string) (out [][]string, err error) {
 		for {
-			rows, err := j.AdminQuery(ctx, p, fmt.Sprintf("%s LIMIT %d, %d", query, len(out), MaxAdminRows))
+			rows, err := j.adminQuery(ctx, p, fmt.Sprintf("%s LIMIT %d, %d", query, len(out), pageRows), pageRows)
 			out = append(out, rows...)
-			if err != nil || len(rows) < MaxAdminRows {
+			if err != nil || len(rows) < pageRows {
 				return out, err
 			}
 		}
@@ -524,8 +566,9 @@ func (j *Job) PagedAdminQuery(ctx context.Context, p *Primary) func(query string
 // AdminSchema returns a reader of a database's schema that uses AdminQuery. Unlike the stream
 // account, it sees other databases and the bodies of stored code.
 func (j *Job) AdminSchema(ctx context.Context, p *Primary, database string) infoschema.Reader {
-	return infoschema.Reader{DBName: database, Query: func(sql string, row func([]string)) error {
-		query := j.PagedAdminQuery(ctx, p)
+	return infoschema.Reader{DBName: database, Paged: true, Query: func(sql string, row func([]string)) error {
+		reportProgress(ctx)
+		query := j.pagedAdminQuery(ctx, p, schemaPageRows)
 		if !strings.HasPrefix(sql, "SELECT") { // SHOW and CALL have no LIMIT
 			query = func(sql string) ([][]string, error) { return j.AdminQuery(ctx, p, sql) }
 		}

@@ -40,16 +40,8 @@ const (
 	stopWritesTimeout, finalCatchUpTimeout, stopWritesAttempts = 3 * time.Second, 3 * time.Second, 4
 	// maxStopStepTime limits an attempt of either step that keeps making progress.
 	maxStopStepTime = time.Minute
-	// maxFencedComparisons leaves room for the comparisons of the journal in a transaction of 100.
-	maxFencedComparisons = 95
 	// ResumeRequests is the number of consecutive etcd requests that resuming writes needs.
 	ResumeRequests = 6
-	// PerShardTimeout is added to the timeout for stopping writes, once for each shard involved.
-	PerShardTimeout = 50 * time.Millisecond
-	// writeStopValidity is how long writes stay stopped even without the shard locks, measured from
-	// the start of stopWrites. Agents resume writes on their own, but not within 7 s. It matters
-	// only if there are too many locks to compare in the transaction that switches traffic.
-	writeStopValidity = 5 * time.Second
 	// resumeWritesTimeout limits the attempts to resume writes on unreachable sources. Their agents
 	// resume writes later on their own.
 	resumeWritesTimeout = time.Second
@@ -57,6 +49,13 @@ const (
 	// error is reported.
 	writableTimeout = 10 * time.Second
 )
+
+// StopAllowance returns what a cutover on that many shards adds to the timeout for stopping writes.
+func StopAllowance(shards int) time.Duration {
+	// Some shards may have to be visited one at a time; see LockShards.
+	const perShard, serialShards = 50 * time.Millisecond, 80
+	return time.Duration(min(shards, serialShards))*perShard + FanOutTime(shards)
+}
 
 func (j *Job) precheckStep() run.Step {
 	return run.Step{
@@ -71,7 +70,8 @@ func (j *Job) precheckStep() run.Step {
 // cutoverSteps returns the steps that switch write traffic.
 func (j *Job) cutoverSteps() []run.Step {
 	locks := j.Switcher.Locks()
-	stopTimeout := stopWritesTimeout + time.Duration(len(locks))*PerShardTimeout
+	stopTimeout := stopWritesTimeout + StopAllowance(len(locks))
+	catchUpTimeout := finalCatchUpTimeout + FanOutTime(len(locks))
 	steps := []run.Step{j.precheckStep()}
 	if !j.Switching.GetUnverified() {
 		steps = append(steps, j.verifyStep(true))
@@ -98,7 +98,7 @@ func (j *Job) cutoverSteps() []run.Step {
 				Name: "catch up", Changes: "applies the remaining changes to the new shards", Urgent: true,
 				ReadOnly: true,
 			},
-			Do: j.catchUp, Locks: locks, ProgressTimeout: finalCatchUpTimeout, Timeout: maxStopStepTime,
+			Do: j.catchUp, Locks: locks, ProgressTimeout: catchUpTimeout, Timeout: maxStopStepTime,
 		},
 		run.Step{
 			Step: workflow.Step{
@@ -108,7 +108,7 @@ func (j *Job) cutoverSteps() []run.Step {
 			},
 			Do: j.switchWrites, Done: j.writesSwitched, Write: j.cutoverChange, Locks: locks,
 			// It may have to repeat both steps.
-			ProgressTimeout: stopTimeout + finalCatchUpTimeout, Timeout: 2 * maxStopStepTime,
+			ProgressTimeout: stopTimeout + catchUpTimeout, Timeout: 2 * maxStopStepTime,
 		},
 		run.Step{
 			Step: workflow.Step{
@@ -142,9 +142,6 @@ func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 	if err := j.restartStreams(ctx, w); err != nil { // an earlier attempt may have stopped them
 		return err
 	}
-	// The validity counts from before the first source stops, because its agent's timer starts
-	// then.
-	start := time.Now()
 	if !w.Dry() { // an agent that removes a write block changes the revision
 		if _, j.stopRevision, err = j.Movement(ctx); err != nil {
 			return err
@@ -157,7 +154,7 @@ func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 		// Some sources may have stopped, and must not stay blocked until the next attempt.
 		return errors.Join(err, j.resumeWrites(ctx, w, m))
 	}
-	j.writesStoppedAt = start
+	j.stoppedWrites = true
 	j.stopFence = w.StepFence()
 	return nil
 }
@@ -166,7 +163,7 @@ func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 // stopped them and has held the shard locks ever since. An agent resumes writes on its own only
 // after it has found its shard unlocked.
 func (j *Job) writesStopped(w *run.Work) bool {
-	return !j.writesStoppedAt.IsZero() && slices.Equal(j.stopFence, w.StepFence())
+	return j.stoppedWrites && slices.Equal(j.stopFence, w.StepFence())
 }
 
 // pinPrimaries looks up the primaries of a movement once, so that the steps during which writes are
@@ -175,10 +172,11 @@ func (j *Job) pinPrimaries(ctx context.Context, m *reshardv1.Movement) {
 	pinned := map[string]*Primary{}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
+	find := NewPrimaryFinder(j.Topo, shardCount(m))
 	for _, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
 		wg.Go(func() {
 			// After an error, the action that needs the primary looks it up and reports that.
-			if p, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard()); err == nil {
+			if p, err := find(ctx, e.GetKeyspace(), e.GetShard()); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				pinned[shardPath(e.GetKeyspace(), e.GetShard())] = p
@@ -191,11 +189,22 @@ func (j *Job) pinPrimaries(ctx context.Context, m *reshardv1.Movement) {
 
 // Primary is FindPrimary, without a request to etcd during a cutover.
 func (j *Job) Primary(ctx context.Context, keyspace, shard string) (*Primary, error) {
-	if p := j.pinned[shardPath(keyspace, shard)]; p != nil {
-		return p, nil
-	}
-	return FindPrimary(ctx, j.Topo, keyspace, shard)
+	return j.Finder(1)(ctx, keyspace, shard)
 }
+
+// Finder is NewPrimaryFinder, without requests to etcd during a cutover.
+func (j *Job) Finder(shards int) PrimaryFinder {
+	find := NewPrimaryFinder(j.Topo, shards)
+	return func(ctx context.Context, keyspace, shard string) (*Primary, error) {
+		if p := j.pinned[shardPath(keyspace, shard)]; p != nil {
+			return p, nil
+		}
+		return find(ctx, keyspace, shard)
+	}
+}
+
+// shardCount returns the number of a movement's sources and targets.
+func shardCount(m *reshardv1.Movement) int { return len(m.GetSources()) + len(m.GetTargets()) }
 
 // undoStopWrites resumes writes on the sources during a rollback.
 func (j *Job) undoStopWrites(ctx context.Context, w *run.Work) error {
@@ -212,9 +221,10 @@ func (j *Job) undoStopWrites(ctx context.Context, w *run.Work) error {
 }
 
 func (j *Job) resumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	j.writesStoppedAt = time.Time{}
+	j.stoppedWrites = false
 	// The caller's deadline may already have expired.
-	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), resumeWritesTimeout, ResumeRequests)
+	timeout := resumeWritesTimeout + FanOutTime(len(m.GetSources()))
+	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), timeout, ResumeRequests)
 	defer cancel()
 	return j.Switcher.ResumeWrites(ctx, w, m)
 }
@@ -247,8 +257,9 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	ends := make([]gtid.Position, len(m.GetSources()))
+	facts := w.Facts()
 	for i, e := range m.GetSources() {
-		text, ok := w.Facts().Text(factEnd + e.GetShard())
+		text, ok := facts.Text(factEnd + e.GetShard())
 		if !ok {
 			return run.Permanent(fmt.Errorf("the final position of shard %s was not recorded", e.GetShard()))
 		}
@@ -274,8 +285,9 @@ func (j *Job) applyRemaining(
 				return err
 			}
 			// Only now do the sources have a final state from which contested rows can be read.
-			if err := resolveConflicts(ctx, conn, m, at, func(ctx context.Context) (*Sessions, error) {
-				return j.openSessions(ctx, m, false)
+			contested := subset(m, into[at], []int{at})
+			if err := resolveConflicts(ctx, conn, contested, func(ctx context.Context) (*Sessions, error) {
+				return j.openSessions(ctx, contested, false)
 			}); err != nil {
 				return err
 			}
@@ -305,6 +317,10 @@ func (j *Job) switchWrites(ctx context.Context, w *run.Work) error {
 	}
 	return w.Act(ctx, j.ID, "switch traffic", func(ctx context.Context) error {
 		_, err := j.Topo.Txn(ctx, append(change.If, w.Fence()...), change.Do)
+		// Another attempt would stop writes again for a transaction that is just as large.
+		if errors.Is(err, topo.ErrInvalid) {
+			return run.Permanent(err)
+		}
 		return err
 	})
 }
@@ -336,14 +352,8 @@ func (j *Job) cutoverChange(ctx context.Context, w *run.Work) (topo.Change, erro
 	out, err := topo.MovementChange(m, rev)
 	out.If = append(out.If, routing.If...)
 	out.Do = append(out.Do, routing.Do...)
-	switch {
 	// The transaction may be delayed until the locks have expired and an agent has resumed writes.
-	case len(out.If)+len(j.stopFence) <= maxFencedComparisons:
-		out.If = append(out.If, j.stopFence...)
-	case time.Since(j.writesStoppedAt) >= writeStopValidity && !w.Dry():
-		return topo.Change{}, fmt.Errorf("writes have been stopped for more than %s, so the sources may resume them",
-			writeStopValidity)
-	}
+	out.If = append(out.If, j.stopFence...)
 	return out, err
 }
 
@@ -365,7 +375,7 @@ func (j *Job) waitWritable(ctx context.Context, w *run.Work) error {
 	if err != nil || w.Dry() {
 		return err
 	}
-	ctx, cancel := j.Topo.WithTimeout(ctx, writableTimeout, 2*ResumeRequests)
+	ctx, cancel := j.Topo.WithTimeout(ctx, writableTimeout+FanOutTime(len(m.GetSources())), 2*ResumeRequests)
 	defer cancel()
 	return j.Switcher.WaitWritable(ctx, w, m)
 }
@@ -385,8 +395,9 @@ func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	starts := make([]gtid.Position, len(m.GetSources()))
+	facts := w.Facts()
 	for i, e := range m.GetSources() {
-		text, ok := w.Facts().Text(factStart + e.GetShard())
+		text, ok := facts.Text(factStart + e.GetShard())
 		if !ok {
 			return run.Permanent(fmt.Errorf("the position at which shard %s started serving was not recorded",
 				e.GetShard()))

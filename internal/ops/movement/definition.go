@@ -112,7 +112,7 @@ func (s *Sessions) OutdatedTargets(
 			case spec.GetInto() != "":
 				return tabledef.StripDeferredIndexes(tabledef.StripConstraints(text)) ==
 					tabledef.StripDeferredIndexes(have)
-			case copying && slices.Contains(e.GetCreatedTables(), name):
+			case copying && slices.Contains(move.CreatedTables(s.Movement, e), name):
 				return text == have || tabledef.StripDeferredIndexes(text) == have
 			}
 			return text == have

@@ -24,7 +24,9 @@ const (
 // compareKeyless compares a table without a key. Its rows can only be compared all at once, which
 // never succeeds while they change. It therefore compares snapshots of the same state. If it gets
 // none, it compares the live tables, and rows that change remain unverified.
-func (c *comparison) compareKeyless(ctx context.Context, s *Sessions, t *move.Table) (err error) {
+func (c *comparison) compareKeyless(
+	ctx context.Context, s *Sessions, t *move.Table, spec *reshardv1.MovedTable,
+) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() { // a checksum is a single query, however large the table
@@ -40,7 +42,7 @@ func (c *comparison) compareKeyless(ctx context.Context, s *Sessions, t *move.Ta
 			// Snapshots cannot catch up, and reading a position would end them.
 			frozen := *s
 			frozen.frozen = true
-			return c.compareRows(ctx, &frozen, t)
+			return c.compareRows(ctx, &frozen, t, spec)
 		}
 		if !copier.IsLockFailure(err) && !errors.Is(err, context.DeadlineExceeded) {
 			return err
@@ -49,7 +51,7 @@ func (c *comparison) compareKeyless(ctx context.Context, s *Sessions, t *move.Ta
 			return err
 		}
 	}
-	return c.compareRows(ctx, s, t)
+	return c.compareRows(ctx, s, t, spec)
 }
 
 // freeze starts transactions on all sources and targets that see the same state of a table. It
@@ -58,7 +60,7 @@ func (s *Sessions) freeze(ctx context.Context, t *move.Table) (err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, CatchUpTimeout)
 	defer cancel()
 	// A timeout breaks the sessions in use, so these are opened for each attempt.
-	lockers, err := s.reopen(ctx)
+	lockers, err := s.reopen(ctx, s.Movement)
 	if err != nil {
 		return err
 	}

@@ -118,10 +118,10 @@ type Job struct {
 	Completing *reshardv1.CompleteArgs
 	// types lists the tablet types whose traffic is switched.
 	types []topov1.TabletType
-	// writesStoppedAt is when this node began to stop writes on the sources (see writesStopped).
+	// stoppedWrites is true if this node has stopped writes on the sources (see writesStopped).
 	// stopRevision is the movement's revision at that time.
-	writesStoppedAt time.Time
-	stopRevision    int64
+	stoppedWrites bool
+	stopRevision  int64
 	// stopFence identifies the shard locks under which writes were stopped. pinned holds the
 	// primaries of those shards, by KEYSPACE/SHARD; see pinPrimaries.
 	stopFence []topo.Cmp
@@ -179,9 +179,13 @@ func (e *unreachableError) Unwrap() error { return e.error }
 // Each runs fn on the primaries of the given shards concurrently. An unreachable primary causes an
 // unreachableError.
 func (j *Job) Each(ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd, detail string, fn Action) error {
-	return w.Each(ctx, ShardNames(shards), run.Quorum{}, detail, func(ctx context.Context, shard string) error {
-		at := slices.IndexFunc(shards, func(e *reshardv1.MovementEnd) bool { return e.GetShard() == shard })
-		return j.OnPrimary(ctx, shards[at], func(p *Primary, conn *client.Conn) error { return fn(ctx, at, p, conn) })
+	names := ShardNames(shards)
+	find := j.Finder(len(shards))
+	return w.Each(ctx, names, run.Quorum{}, detail, func(ctx context.Context, shard string) error {
+		at := slices.Index(names, shard)
+		return j.onPrimary(ctx, find, shards[at], func(p *Primary, conn *client.Conn) error {
+			return fn(ctx, at, p, conn)
+		})
 	})
 }
 
@@ -189,7 +193,13 @@ func (j *Job) Each(ctx context.Context, w *run.Work, shards []*reshardv1.Movemen
 func (j *Job) OnPrimary(
 	ctx context.Context, e *reshardv1.MovementEnd, fn func(p *Primary, conn *client.Conn) error,
 ) error {
-	p, err := j.Primary(ctx, e.GetKeyspace(), e.GetShard())
+	return j.onPrimary(ctx, j.Primary, e, fn)
+}
+
+func (j *Job) onPrimary(
+	ctx context.Context, find PrimaryFinder, e *reshardv1.MovementEnd, fn func(p *Primary, conn *client.Conn) error,
+) error {
+	p, err := find(ctx, e.GetKeyspace(), e.GetShard())
 	switch {
 	// The shard was deleted, which Cleanup treats differently from one that may return.
 	case errcode.Has(err, errcode.RecordMissing):
@@ -230,9 +240,12 @@ func (j *Job) Cleanup(
 			remaining, indexes[e.GetShard()] = append(remaining, e), i
 		}
 	}
+	find := j.Finder(len(remaining))
 	err = w.Each(ctx, ShardNames(remaining), run.Quorum{}, detail, func(ctx context.Context, shard string) error {
 		at := indexes[shard]
-		err := j.OnPrimary(ctx, shards[at], func(p *Primary, conn *client.Conn) error { return fn(ctx, at, p, conn) })
+		err := j.onPrimary(ctx, find, shards[at], func(p *Primary, conn *client.Conn) error {
+			return fn(ctx, at, p, conn)
+		})
 		_, unreachable := errors.AsType[*unreachableError](err)
 		switch {
 		case errcode.Has(err, errcode.RecordMissing):

@@ -1,11 +1,13 @@
 package movement
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/dustin/go-humanize/english"
 
@@ -39,8 +41,10 @@ type objectPlan struct {
 	stored.Selection
 }
 
-func (j *Job) readObjects(ctx context.Context, e *reshardv1.MovementEnd) (*tabletv1.ReadObjectsResponse, error) {
-	p, err := j.Primary(ctx, e.GetKeyspace(), e.GetShard())
+func (j *Job) readObjects(
+	ctx context.Context, find PrimaryFinder, e *reshardv1.MovementEnd,
+) (*tabletv1.ReadObjectsResponse, error) {
+	p, err := find(ctx, e.GetKeyspace(), e.GetShard())
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +57,7 @@ func (j *Job) readObjects(ctx context.Context, e *reshardv1.MovementEnd) (*table
 
 // planObjects selects the objects of the first source. The result may have obstacles.
 func (j *Job) planObjects(ctx context.Context, m *reshardv1.Movement) (*objectPlan, error) {
-	source, err := j.readObjects(ctx, m.GetSources()[0])
+	source, err := j.readObjects(ctx, j.Primary, m.GetSources()[0])
 	if err != nil {
 		return nil, err
 	}
@@ -83,21 +87,37 @@ func (j *Job) checkObjects(ctx context.Context, m *reshardv1.Movement, plan *obj
 			"it cannot drop or restore the objects of definers that have SYSTEM_USER, such as root",
 			"run GRANT SYSTEM_USER ON *.* TO the dba account of the credentials file on the source server"))
 	}
-	for _, e := range m.GetSources()[1:] {
-		other, err := j.readObjects(ctx, e)
-		if err != nil {
-			return err
+	sources := m.GetSources()[1:]
+	obstacles := make([]error, len(sources))
+	scope := j.objectScope(m)
+	find := j.Finder(shardCount(m))
+	if err := cmp.Or(ForEach(ctx, len(sources), func(i int) error {
+		other, err := j.readObjects(ctx, find, sources[i])
+		if err == nil {
+			selected := stored.Select(other, scope).Objects
+			obstacles[i] = checkSameObjects(plan.Objects, selected, m.GetSources()[0], sources[i])
 		}
-		errs = append(errs, checkSameObjects(plan.Objects, stored.Select(other, j.objectScope(m)).Objects,
-			m.GetSources()[0], e))
+		return err
+	})...); err != nil {
+		return err
 	}
+	errs = append(errs, obstacles...)
 	existing := map[stored.ID]bool{}
-	for i := 0; (len(plan.Objects) > 0 || !move.AcrossKeyspaces(m)) && i < len(m.GetTargets()); i++ {
-		target, err := j.readObjects(ctx, m.GetTargets()[i])
-		if err != nil {
+	if len(plan.Objects) > 0 || !move.AcrossKeyspaces(m) {
+		var existingMu sync.Mutex
+		obstacles := make([]error, len(m.GetTargets()))
+		if err := cmp.Or(ForEach(ctx, len(obstacles), func(i int) error {
+			target, err := j.readObjects(ctx, find, m.GetTargets()[i])
+			if err == nil {
+				existingMu.Lock()
+				defer existingMu.Unlock()
+				obstacles[i] = checkNamesFree(m, plan, m.GetTargets()[i], target, existing)
+			}
+			return err
+		})...); err != nil {
 			return err
 		}
-		errs = append(errs, checkNamesFree(m, plan, m.GetTargets()[i], target, existing))
+		errs = append(errs, obstacles...)
 	}
 	recordObjects(m, plan, existing)
 	return errors.Join(errs...)
@@ -132,10 +152,13 @@ func checkNamesFree(
 	to := stored.Destination{From: m.GetSources()[0].GetDatabase(), To: e.GetDatabase(),
 		Names: stored.Names(plan.source)}
 	planned := stored.Index(plan.Objects)
+	isMoved := func(table string) bool {
+		return slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetName() == table })
+	}
 	creating := m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_STOPPED
 	for _, o := range target.GetObjects() {
 		id := stored.IDOf(o)
-		firesOnMovedTable := o.GetKind() == stored.Trigger && slices.Contains(TableNames(m), o.GetTable())
+		firesOnMovedTable := o.GetKind() == stored.Trigger && isMoved(o.GetTable())
 		onlyOnTarget := known[id] == nil && planned[id] == nil
 		if creating && firesOnMovedTable && onlyOnTarget {
 			errs = append(errs,
@@ -151,7 +174,7 @@ func checkNamesFree(
 		switch {
 		case known[id] != nil: // the movement has created or accepted it earlier
 		case other == nil && !takenByTable:
-		case other != nil && o.GetKind() == stored.Trigger && slices.Contains(TableNames(m), other.GetTable()):
+		case other != nil && o.GetKind() == stored.Trigger && isMoved(other.GetTable()):
 			// The movement replaces all triggers of its tables.
 		case other != nil && !move.AcrossKeyspaces(m),
 			other != nil && o.GetKind() != stored.Event && stored.SameCode(to.Translate(o, o.GetDefiner()), other):
@@ -428,7 +451,7 @@ func (j *Job) RemainingDependents(
 	if !move.MovesObjects(m) {
 		return nil, nil
 	}
-	there, err := j.readObjects(ctx, e)
+	there, err := j.readObjects(ctx, j.Primary, e)
 	if err != nil {
 		return nil, err
 	}

@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -39,16 +39,11 @@ const mergeDiskSpaceFactor = 2
 // serving state.
 func (d Deps) Primaries(ctx context.Context, keyspace string, names []string, serving bool) ([]*Primary, error) {
 	out := make([]*Primary, len(names))
-	errs := make([]error, len(names))
-	var reads errgroup.Group
-	reads.SetLimit(topo.MaxConcurrentReads)
-	for i, name := range names {
-		reads.Go(func() error {
-			out[i], errs[i] = FindPrimary(ctx, d.Topo, keyspace, name)
-			return nil
-		})
-	}
-	_ = reads.Wait() // the errors are reported in the order of the shards
+	find := NewPrimaryFinder(d.Topo, len(names))
+	errs := ForEach(ctx, len(names), func(i int) (err error) {
+		out[i], err = find(ctx, keyspace, names[i])
+		return err
+	})
 	for i, p := range out {
 		if errs[i] != nil {
 			return nil, errs[i]
@@ -87,31 +82,36 @@ func movementEnds(primaries []*Primary, database string) []*reshardv1.MovementEn
 // CheckTablets checks that the primaries respond and that the targets have disk space for the
 // tables (all tables if the list is empty).
 func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, tables []string) error {
-	var used uint64
-	var free []*uint64 // of the targets' primaries
-	for i, p := range slices.Concat(sources, targets) {
+	var used atomic.Uint64
+	free := make([]*uint64, len(targets))
+	all := slices.Concat(sources, targets)
+	if err := cmp.Or(ForEach(ctx, len(all), func(i int) error {
+		p := all[i]
 		resp, err := d.Agents.Agent(p.Tablet).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 		if err != nil {
 			return fmt.Errorf("read status of %s, the primary of %s: %w", p.Tablet.GetAlias(), p.Path(), err)
 		}
 		if isTarget := i >= len(sources); isTarget {
-			free = append(free, freeBytes(resp.Msg.GetStatus()))
-			continue
+			free[i-len(sources)] = freeBytes(resp.Msg.GetStatus())
+			return nil
 		}
 		schema, err := d.Agents.Agent(p.Tablet).GetSchema(ctx,
-			connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: tables}))
+			connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: tables, SizesOnly: new(true)}))
 		if err != nil {
 			return fmt.Errorf("read schema of %s: %w", p.Path(), err)
 		}
 		for _, t := range schema.Msg.GetTables() {
-			used += t.GetDataBytes()
+			used.Add(t.GetDataBytes())
 		}
+		return nil
+	})...); err != nil {
+		return err
 	}
 	factor, err := diskFactorFor(sources, targets)
 	if err != nil {
 		return err
 	}
-	return checkDiskSpace(used, factor, free)
+	return checkDiskSpace(used.Load(), factor, free)
 }
 
 // diskFactorFor returns mergeDiskSpaceFactor if any target has several sources, and diskSpaceFactor
@@ -203,17 +203,17 @@ func PlacementAs(
 	if !doc.Sharded {
 		return nil, nil
 	}
-	var known *vschema.TableDoc
-	for name, d := range doc.Tables {
-		if name == as {
-			known = &d
-		} else if strings.EqualFold(name, as) {
-			return refuse("it is spelled "+name+" in the vschema of "+keyspace,
-				"use the same case so that gateways can find it")
+	known, listed := doc.Tables[as]
+	if !listed {
+		for name := range doc.Tables {
+			if strings.EqualFold(name, as) {
+				return refuse("it is spelled "+name+" in the vschema of "+keyspace,
+					"use the same case so that gateways can find it")
+			}
 		}
 	}
 	switch {
-	case known == nil:
+	case !listed:
 		return refuse("it is not in the vschema of "+keyspace+", so its rows cannot be routed",
 			"add it with `pelorus vschema apply`; `pelorus vschema suggest` proposes an entry")
 	case known.Type == vschema.TypeReference:
@@ -275,15 +275,15 @@ func (j *Job) checkVindexesUnchanged(ctx context.Context, m *reshardv1.Movement)
 		if err != nil {
 			return err
 		}
+		specs := tablesByName(m)
 		for _, t := range list {
-			at := tableIndex(m, t)
 			for _, side := range []struct {
 				keyspace string
 				doc      *vschema.Document
 				planned  *reshardv1.Placement
 			}{
-				{from.GetKeyspace(), sourceDoc, m.GetTables()[at].GetOnSources()},
-				{to.GetKeyspace(), targetDoc, m.GetTables()[at].GetOnTargets()},
+				{from.GetKeyspace(), sourceDoc, specs[t.Name].GetOnSources()},
+				{to.GetKeyspace(), targetDoc, specs[t.Name].GetOnTargets()},
 			} {
 				current, err := Placement(t, side.keyspace, side.doc)
 				if err == nil && proto.Equal(current, side.planned) {
@@ -311,10 +311,10 @@ func UnmovedTables(ctx context.Context, conn *client.Conn, database string, m *r
 	if err != nil {
 		return nil, err
 	}
-	known := TableNames(m)
+	known := move.NameSet(TableNames(m))
 	var out []string
 	for _, r := range rows {
-		if !slices.Contains(known, r[0].String()) && !move.IsHelperTable(r[0].String()) {
+		if !known[r[0].String()] && !move.IsHelperTable(r[0].String()) {
 			out = append(out, r[0].String())
 		}
 	}

@@ -154,7 +154,7 @@ func (j *Job) waitCaughtUp(ctx context.Context, w *run.Work, timeout time.Durati
 }
 
 func (s *Sessions) waitCaughtUpWithin(ctx context.Context, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout+FanOutTime(shardCount(s.Movement)))
 	defer cancel()
 	if err := s.WaitCaughtUp(ctx); err != nil {
 		return errcode.Wrap(errcode.RefusedByState, err, fmt.Sprintf("the streams did not catch up within %s", timeout))

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -52,6 +54,59 @@ func FindPrimary(ctx context.Context, t *topo.Topo, keyspace, shard string) (*Pr
 		return nil, fmt.Errorf("read the primary tablet of %s/%s: %w", keyspace, shard, err)
 	}
 	return &Primary{Shard: rec, Tablet: tablet, Revision: rev}, nil
+}
+
+// PrimaryFinder is like FindPrimary. It is safe for concurrent use.
+type PrimaryFinder func(ctx context.Context, keyspace, shard string) (*Primary, error)
+
+// maxListAge is how long a PrimaryFinder answers from one list of a keyspace.
+const maxListAge = time.Second
+
+// NewPrimaryFinder returns a PrimaryFinder for work on that many shards. For many, it lists their
+// keyspace once instead of sending two requests for each. Its results can then be a second old.
+func NewPrimaryFinder(t *topo.Topo, shards int) PrimaryFinder {
+	if shards <= topo.MaxSingleReads {
+		return func(ctx context.Context, keyspace, shard string) (*Primary, error) {
+			return FindPrimary(ctx, t, keyspace, shard)
+		}
+	}
+	type list struct {
+		shards map[string]*topo.ShardView
+		err    error
+		at     time.Time
+	}
+	var mu sync.Mutex
+	lists := map[string]list{}
+	return func(ctx context.Context, keyspace, shard string) (*Primary, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		l := lists[keyspace]
+		if time.Since(l.at) > maxListAge {
+			l.shards, l.err = t.ReadShards(ctx, keyspace)
+			l.at = time.Now()
+			lists[keyspace] = l
+		}
+		if l.err != nil {
+			return nil, l.err
+		}
+		return primaryOf(l.shards[shard], keyspace, shard)
+	}
+}
+
+// primaryOf returns what FindPrimary would for the records of a shard. view is nil if it has none.
+func primaryOf(view *topo.ShardView, keyspace, shard string) (*Primary, error) {
+	path := shardPath(keyspace, shard)
+	if view == nil || view.Shard == nil {
+		return nil, errcode.Wrap(errcode.RecordMissing, topo.ErrNotFound, "shard", path)
+	}
+	if view.Shard.GetPrimary() == "" {
+		return nil, errcode.New(errcode.NoPrimary, path)
+	}
+	tablet := view.Tablets[view.Shard.GetPrimary()]
+	if tablet == nil {
+		return nil, fmt.Errorf("read the primary tablet of %s: %w", path, topo.ErrNotFound)
+	}
+	return &Primary{Shard: view.Shard, Tablet: tablet, Revision: view.ShardRevision}, nil
 }
 
 // errReadOnly indicates that a primary is read-only. It may have been demoted, in which case its

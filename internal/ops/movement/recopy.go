@@ -30,7 +30,7 @@ func (s *Sessions) Recopy(
 	if err != nil {
 		return err
 	}
-	ranges, err := s.targetRanges()
+	ranges, err := move.KeyRanges(s.Movement.GetTargets())
 	if err != nil {
 		return err
 	}
@@ -60,17 +60,6 @@ func (s *Sessions) Recopy(
 	return nil
 }
 
-// targetRanges returns the key range of each target.
-func (s *Sessions) targetRanges() (out []vindex.KeyRange, err error) {
-	out = make([]vindex.KeyRange, len(s.Targets))
-	for i, e := range s.Movement.GetTargets() {
-		if out[i], err = vindex.ParseShardName(e.GetShard()); err != nil {
-			return nil, err
-		}
-	}
-	return out, nil
-}
-
 // TargetPlacement returns the Placement and Ranges for a diff.Pair. Both are nil if any target may
 // hold any row.
 func (s *Sessions) TargetPlacement(
@@ -81,7 +70,7 @@ func (s *Sessions) TargetPlacement(
 	if err != nil || placement == nil || len(s.Targets) == 1 {
 		return nil, nil, err
 	}
-	ranges, err := s.targetRanges()
+	ranges, err := move.KeyRanges(s.Movement.GetTargets())
 	return placement, ranges, err
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -24,7 +25,7 @@ import (
 // Planned is like TrafficSwitcher.Plan. The steps of a dry run share one result.
 func (j *Job) Planned(ctx context.Context, w *run.Work) (m *reshardv1.Movement, err error) {
 	if !w.Dry() {
-		return j.Switcher.Plan(ctx)
+		return j.Switcher.Plan(withProgress(ctx, w.Progress))
 	}
 	if j.dryPlan == nil {
 		if j.dryPlan, err = j.Switcher.Plan(ctx); err != nil {
@@ -45,15 +46,15 @@ func (j *Job) PlanSchema(ctx context.Context, m *reshardv1.Movement) error {
 		}
 		// Streams copy in this order, and a cascade finds children only through parents that are
 		// copied.
-		order := move.ParentsFirst(TableNames(m), keys)
-		slices.SortFunc(m.Tables, func(a, b *reshardv1.MovedTable) int {
-			return slices.Index(order, a.GetName()) - slices.Index(order, b.GetName())
-		})
+		specs := tablesByName(m)
+		for i, name := range move.ParentsFirst(TableNames(m), keys) {
+			m.Tables[i] = specs[name]
+		}
 		plan, err := j.planObjects(ctx, m)
 		if err != nil {
 			return err
 		}
-		errs := []error{j.checkObjects(ctx, m, plan)}
+		errs := []error{j.checkObjects(ctx, m, plan), j.checkConnections(ctx, m)}
 		if len(plan.Objects)+len(keys) > 0 {
 			errs = append(errs, j.checkOnTargets(ctx, m, p))
 		}
@@ -116,8 +117,9 @@ func (j *Job) movedSchema(ctx context.Context, m *reshardv1.Movement, source *Pr
 	shard.Routines = slices.DeleteFunc(append(shard.Routines, events...), func(r *catalog.Routine) bool {
 		return moved[stored.ID{Kind: r.Kind, Name: strings.ToLower(r.Name)}] == nil
 	})
+	tables := tablesByName(m)
 	for name := range shard.Tables {
-		if !slices.Contains(TableNames(m), name) && moved[stored.ID{Kind: stored.View, Name: name}] == nil {
+		if tables[name] == nil && moved[stored.ID{Kind: stored.View, Name: name}] == nil {
 			delete(shard.Tables, name)
 		}
 	}
@@ -146,8 +148,57 @@ func (j *Job) checkNewObjects(ctx context.Context, m *reshardv1.Movement) error 
 	return preflight.Report(j.checkOnTargets(ctx, m, source))
 }
 
-// CheckSameTables returns an Obstacle if two sources have different tables.
-func CheckSameTables(a, b []*reshardv1.MovedTable, first, second *Primary) error {
+// maxUncheckedStreams is the number of streams into one server for which any has room.
+const maxUncheckedStreams = 80
+
+// checkConnections returns an Obstacle for each server that has too few connections for its
+// incoming streams, before or after a cutover. Between keyspaces, each shard gets a stream from
+// every shard of the other side.
+func (j *Job) checkConnections(ctx context.Context, m *reshardv1.Movement) error {
+	reversed := proto.CloneOf(m)
+	move.Reverse(reversed)
+	var errs []error
+	for _, direction := range []*reshardv1.Movement{m, reversed} {
+		into, err := move.StreamsInto(direction)
+		if err != nil {
+			return err
+		}
+		errs = append(errs, ForEach(ctx, len(into), func(at int) error {
+			streams := len(into[at])
+			if streams <= maxUncheckedStreams {
+				return nil
+			}
+			return j.OnPrimary(ctx, direction.GetTargets()[at], func(p *Primary, conn *client.Conn) error {
+				// The other half remains for the gateways.
+				needed := strconv.Itoa(2 * streams)
+				_, rows, err := conn.QueryAll(ctx, "SELECT @@GLOBAL.max_connections >= "+needed)
+				if err != nil || rows[0][0].String() == "1" {
+					return err
+				}
+				return preflight.Obstacle("the servers of keyspace "+p.Shard.GetKeyspace(),
+					fmt.Sprintf("%d streams would connect to one of them", streams),
+					"raise their max_connections to "+needed)
+			})
+		})...)
+	}
+	return errors.Join(errs...)
+}
+
+// SourceTables calls read for each source and returns the tables of the first. It adds an Obstacle
+// to the errors for each source that has other tables.
+func SourceTables(
+	ctx context.Context, sources []*Primary, read func(at int) ([]*reshardv1.MovedTable, error),
+) ([]*reshardv1.MovedTable, error) {
+	first, err := read(0)
+	others := ForEach(ctx, len(sources)-1, func(i int) error {
+		tables, err := read(i + 1)
+		return errors.Join(err, checkSameTables(first, tables, sources[0], sources[i+1]))
+	})
+	return first, errors.Join(err, errors.Join(others...))
+}
+
+// checkSameTables returns an Obstacle if two sources have different tables.
+func checkSameTables(a, b []*reshardv1.MovedTable, first, second *Primary) error {
 	if slices.EqualFunc(a, b, func(x, y *reshardv1.MovedTable) bool { return x.GetName() == y.GetName() }) {
 		return nil
 	}

@@ -37,10 +37,12 @@ type Sessions struct {
 	// Second holds a second set of connections, which a diff can use concurrently with the first.
 	Second    *Sessions
 	sourcesOf [][]int
+	// groups caches the result of shardGroups.
+	groups []shardGroup
 	// tables caches table definitions by target and name.
 	tables map[targetTableKey]*tablePair
 	// reopen opens another set of sessions, with Second. frozen is true if these read snapshots.
-	reopen func(context.Context) (*Sessions, error)
+	reopen func(context.Context, *reshardv1.Movement) (*Sessions, error)
 	frozen bool
 }
 
@@ -65,7 +67,10 @@ func OpenSessions(
 		Movement: m, Sources: make([]*client.Conn, len(m.GetSources())),
 		Targets: make([]*client.Conn, len(m.GetTargets())),
 	}
-	s.reopen = func(ctx context.Context) (*Sessions, error) { return OpenSessions(ctx, t, login, m, true) }
+	s.reopen = func(ctx context.Context, m *reshardv1.Movement) (*Sessions, error) {
+		return OpenSessions(ctx, t, login, m, true)
+	}
+	find := NewPrimaryFinder(t, shardCount(m))
 	if s.sourcesOf, err = move.StreamsInto(m); err != nil {
 		return nil, err
 	}
@@ -79,7 +84,7 @@ func OpenSessions(
 	}{{m.GetSources(), s.Sources}, {m.GetTargets(), s.Targets}} {
 		for i, e := range side.ends {
 			g.Go(func() error {
-				p, err := FindPrimary(ctx, t, e.GetKeyspace(), e.GetShard())
+				p, err := find(ctx, e.GetKeyspace(), e.GetShard())
 				if err != nil {
 					return err
 				}
@@ -181,7 +186,7 @@ func waitForStreams(
 			if c := gtid.Compare(at, want[source]); c == gtid.Equal || c == gtid.Ahead {
 				break
 			}
-			if err := retry.Sleep(ctx, streamPollInterval); err != nil {
+			if err := retry.Sleep(ctx, PollInterval(streamPollInterval, len(m.GetTargets()))); err != nil {
 				return fmt.Errorf("stream %s is at %.200q and has not reached %.200q: %w",
 					id, at, want[source], err)
 			}

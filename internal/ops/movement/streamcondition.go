@@ -91,16 +91,27 @@ func choices(m *reshardv1.Movement, remedy string) string {
 	return "the shards that take writes have all data; " + giveUp
 }
 
+// streamStatuses returns the results of StreamStatus for all sources.
+func (j *Job) streamStatuses(ctx context.Context, m *reshardv1.Movement) ([]*tabletv1.StreamStatus, []error) {
+	sources := m.GetSources()
+	find := NewPrimaryFinder(j.Topo, len(sources))
+	statuses := make([]*tabletv1.StreamStatus, len(sources))
+	return statuses, ForEach(ctx, len(sources), func(i int) error {
+		p, err := find(ctx, sources[i].GetKeyspace(), sources[i].GetShard())
+		if err == nil {
+			statuses[i], err = StreamStatus(ctx, j.Agents.Agent(p.Tablet), m)
+		}
+		return err
+	})
+}
+
 // checkStreams returns a permanent error if the streams are paused or one has failed or been
 // stalled for long. It returns a retryable error for any other condition.
 func (j *Job) checkStreams(ctx context.Context, m *reshardv1.Movement) error {
+	statuses, errs := j.streamStatuses(ctx, m)
 	var worst *workflowv1.Condition
-	for _, e := range m.GetSources() {
-		var s *tabletv1.StreamStatus
-		p, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
-		if err == nil {
-			s, err = StreamStatus(ctx, j.Agents.Agent(p.Tablet), m)
-		}
+	for i, e := range m.GetSources() {
+		s, err := statuses[i], errs[i]
 		c := StreamCondition(m, e, s, err)
 		// An agent that answers but has not started the stream yet is about to do so.
 		if starting := err == nil && c.GetState() == workflow.Unknown; !starting {
@@ -140,7 +151,7 @@ func (j *Job) whileStreaming(do func(context.Context, *run.Work) error) func(con
 		defer wg.Wait()
 		defer cancel(nil)
 		wg.Go(func() {
-			for retry.Sleep(ctx, streamCheckInterval) == nil {
+			for retry.Sleep(ctx, streamCheckInterval+FanOutTime(len(m.GetSources()))) == nil {
 				if err := j.checkStreams(ctx, m); run.IsPermanent(err) {
 					cancel(err)
 				}

@@ -70,20 +70,26 @@ func (s Supervisor) Run(ctx context.Context) {
 			if id := m.GetWorkflow(); stops[id] == nil {
 				ctx, stop := context.WithCancel(ctx)
 				stops[id] = stop
-				wg.Go(func() { s.supervise(ctx, id) })
+				wg.Go(func() { s.supervise(ctx, id, sizeAllowance(m)) })
 			}
 		}
 	}
 }
 
-// supervise checks one workflow until ctx is done.
-func (s Supervisor) supervise(ctx context.Context, id string) {
-	for delay, last := superviseInterval, ""; retry.Sleep(ctx, delay) == nil; {
+// sizeAllowance returns the time that a check may need because it asks every source of a movement
+// and lists all tables.
+func sizeAllowance(m *reshardv1.Movement) time.Duration {
+	return FanOutTime(shardCount(m)) + time.Duration(len(m.GetTables()))*100*time.Microsecond
+}
+
+// supervise checks one workflow until ctx is done. allowance is the result of sizeAllowance.
+func (s Supervisor) supervise(ctx context.Context, id string, allowance time.Duration) {
+	for delay, last := superviseInterval, ""; retry.Sleep(ctx, delay+allowance) == nil; {
 		delay = superviseInterval
 		if !s.Owns(id) {
 			continue
 		}
-		blocked, err := s.check(ctx, id)
+		blocked, err := s.check(ctx, id, allowance)
 		if blocked || err != nil {
 			delay = blockedInterval
 		}
@@ -96,8 +102,9 @@ func (s Supervisor) supervise(ctx context.Context, id string) {
 }
 
 // check adapts a workflow's movement if necessary. blocked is true if it had obstacles.
-func (s Supervisor) check(ctx context.Context, id string) (blocked bool, err error) {
-	ctx, cancel := s.Topo.WithTimeout(ctx, adaptTimeout, 60)
+func (s Supervisor) check(ctx context.Context, id string, allowance time.Duration) (blocked bool, err error) {
+	// Adapting a table takes several statements on every shard.
+	ctx, cancel := s.Topo.WithTimeout(ctx, adaptTimeout+20*allowance, 60)
 	defer cancel()
 	j, err := s.idleJob(ctx, id)
 	if j == nil || err != nil {
@@ -147,12 +154,8 @@ func (s Supervisor) idleJob(ctx context.Context, id string) (*Job, error) {
 // hasSuspendedTables reports whether a source's agent is known to wait for a request to copy a
 // table again.
 func (j *Job) hasSuspendedTables(ctx context.Context, m *reshardv1.Movement) bool {
-	return slices.ContainsFunc(m.GetSources(), func(e *reshardv1.MovementEnd) bool {
-		p, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
-		if err != nil {
-			return false
-		}
-		s, _ := StreamStatus(ctx, j.Agents.Agent(p.Tablet), m) // reported as the workflow's condition
+	statuses, _ := j.streamStatuses(ctx, m) // the errors are reported as the workflow's condition
+	return slices.ContainsFunc(statuses, func(s *tabletv1.StreamStatus) bool {
 		return slices.ContainsFunc(s.GetRecopies().GetList(), (*tabletv1.TableRecopy).GetSuspended)
 	})
 }

@@ -86,8 +86,8 @@ func (j *Job) installTriggers(ctx context.Context, w *run.Work, m *reshardv1.Mov
 		// A stream would fire the triggers for rows that already include their effects.
 		m.State = reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum()
 	}
-	stoppedAt := j.writesStoppedAt
-	j.writesStoppedAt = time.Time{} // another attempt must start over, with the streams running
+	stopped := j.stoppedWrites
+	j.stoppedWrites = false // another attempt must start over, with the streams running
 	// The write is conditional on stopRevision, so it fails if an agent has removed a write block.
 	revision, err := j.saveObjects(ctx, w, m, j.stopRevision)
 	if err != nil {
@@ -116,8 +116,7 @@ func (j *Job) installTriggers(ctx context.Context, w *run.Work, m *reshardv1.Mov
 	if err != nil {
 		return err
 	}
-	// The original time still applies, because the agents' timers have kept running.
-	j.writesStoppedAt = stoppedAt
+	j.stoppedWrites = stopped
 	return w.Point("triggers created")
 }
 

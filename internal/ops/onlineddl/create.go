@@ -107,6 +107,7 @@ func (j *job) servingShards(ctx context.Context) (names []string, _ error) {
 
 // each runs fn on the primaries of all shards concurrently. It also does so in a dry run.
 func (d Deps) each(ctx context.Context, c shadow.Change, fn movement.Action) error {
+	d = d.forAllShards(c)
 	return forEach(c.GetShards(), func(i int, shard string) error {
 		p, conn, err := d.connect(ctx, c.GetKeyspace(), shard)
 		if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -22,9 +23,10 @@ const (
 	// attemptTimeout limits one attempt of a cutover, and unblockTimeout the cleanup after it.
 	attemptTimeout, unblockTimeout = 25 * time.Second, 15 * time.Second
 	// lagTimeout limits the wait for the streams before writes are blocked, and drainTimeout the
-	// wait while they are.
+	// wait while they are. Both grow with the shards.
 	lagTimeout, drainTimeout = 5 * time.Second, 2 * time.Second
-	// announceTimeout limits the wait for the gateways. A dead one never answers.
+	// announceTimeout limits the wait for the gateways, and grows with their number. A dead one
+	// never answers.
 	announceTimeout = 500 * time.Millisecond
 	// attemptRequests and announceRequests are the numbers of consecutive etcd requests in an
 	// attempt and in an announcement.
@@ -35,8 +37,9 @@ const (
 	// transactionGrace lets short transactions finish after the gateways have begun to buffer new
 	// ones.
 	transactionGrace = 20 * time.Millisecond
-	// maxSerialShards is the number of shards up to which they are always blocked one at a time.
-	maxSerialShards = 4
+	// renewalInterval is how often a cutover on more than maxUnrenewedShards asks the gateways to
+	// go on buffering. It can take longer than they buffer for one announcement.
+	renewalInterval, maxUnrenewedShards = 2 * time.Second, 16
 	// factGeneration is the generation that the cutover ends.
 	factGeneration = "generation"
 )
@@ -141,6 +144,8 @@ func (j *job) cutOver(ctx context.Context, w *run.Work) error {
 	// agents, so it runs to its end.
 	attempt, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), attemptTimeout, attemptRequests)
 	defer cancel()
+	gateways, _ := bus.Gateways(attempt, j.Topo) // without them, the announcements only wait less
+	j.replyTime = bus.ReplyTime(len(gateways))
 	servers := make([]*server, len(c.GetShards()))
 	defer func() {
 		for _, s := range servers {
@@ -200,7 +205,7 @@ func (j *job) prepare(ctx context.Context, c shadow.Change, shard string) (*serv
 			return s, err
 		}
 	}
-	return s, s.Drain(ctx, j.Topo.Allow(lagTimeout, 4))
+	return s, s.Drain(ctx, j.Topo.Allow(lagTimeout+movement.FanOutTime(len(c.GetShards())), 4))
 }
 
 // swap blocks the table on all shards, records the decision and swaps the tables. It always
@@ -219,19 +224,17 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 			w.Note(j.ID, fmt.Sprintf("statements were buffered for %s", released.Sub(start).Round(time.Millisecond)))
 		}
 	}()
-	_ = retry.Sleep(ctx, transactionGrace) // the statements check ctx
-	// Locks that are requested on two shards at once can deadlock with cross-shard transactions.
-	if len(pending) <= maxSerialShards || w.Attempt()%2 == 0 {
-		for i := 0; i < len(pending) && err == nil; i++ {
-			err = onShard(pending[i].shard, pending[i].Block(ctx))
-		}
-	} else {
-		err = eachPending(func(s *server) error { return s.Block(ctx) })
+	if len(servers) > maxUnrenewedShards {
+		defer j.keepBuffering(ctx, c)() // it ends before the release
 	}
+	_ = retry.Sleep(ctx, transactionGrace) // the statements check ctx
+	err = movement.LockShards(len(pending), func(i int) error {
+		return onShard(pending[i].shard, pending[i].Block(ctx))
+	})
 	if err != nil {
 		return fmt.Errorf("%w; end that transaction, or run `pelorus migration cutover %s --force`", err, j.ID)
 	}
-	drainLimit := j.Topo.Allow(w.Stretch(drainTimeout), 2)
+	drainLimit := j.Topo.Allow(w.Stretch(drainTimeout)+movement.FanOutTime(len(pending)), 2)
 	if err := eachPending(func(s *server) error { return s.Drain(ctx, drainLimit) }); err != nil {
 		return err
 	}
@@ -260,11 +263,29 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 	})
 }
 
+// keepBuffering repeats the announcement that makes gateways buffer statements. The returned
+// function ends that, and waits for an announcement that is being sent, so that none follows the
+// release.
+func (j *job) keepBuffering(ctx context.Context, c shadow.Change) (stop func()) {
+	renewing, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for retry.Sleep(renewing, renewalInterval) == nil {
+			j.announce(ctx, c, bus.Buffer, false)
+		}
+	})
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
 // unblock removes the write blocks and lets the gateways continue. It returns when they did.
 func (j *job) unblock(
 	ctx context.Context, c shadow.Change, servers []*server, decided bool,
 ) (released time.Time, _ error) {
-	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), unblockTimeout, announceRequests)
+	timeout := unblockTimeout + movement.FanOutTime(len(servers))
+	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), timeout, announceRequests)
 	defer cancel()
 	var writable, announced sync.WaitGroup
 	writable.Add(len(servers))
@@ -291,7 +312,7 @@ func (j *job) announce(ctx context.Context, c shadow.Change, phase bus.Phase, de
 	if timeout > maxAnnounceTime && phase != bus.Release {
 		timeout = announceTimeout
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout+j.replyTime)
 	defer cancel()
 	_ = bus.Announce(ctx, j.Topo, bus.SchemaChange{
 		Keyspace: c.GetKeyspace(), Verb: "ALTER", Object: "TABLE",

@@ -56,6 +56,9 @@ type Deps struct {
 	CheckDDL func(ctx context.Context, keyspace, sql string) error
 	// ResetCounters makes a sharded table's counter follow an AUTO_INCREMENT in the statement.
 	ResetCounters func(ctx context.Context, keyspace, database, sql string)
+
+	// find, if set, replaces movement.FindPrimary.
+	find movement.PrimaryFinder
 }
 
 // Kinds returns the workflow kind.
@@ -72,6 +75,8 @@ type job struct {
 	deps Deps
 	spec *migrationv1.Spec
 	args *migrationv1.CutoverArgs
+	// replyTime is the bus.ReplyTime of the gateways during a cutover.
+	replyTime time.Duration
 }
 
 // Operation implements run.Kind.
@@ -156,9 +161,19 @@ func (j *job) update(ctx context.Context, w *run.Work, fn func(*migrationv1.Sche
 	return j.Topo.UpdateSchemaChange(ctx, j.ID, fn, w.Fence()...)
 }
 
+// forAllShards returns dependencies that suit one visit to all shards of a change.
+func (d Deps) forAllShards(c shadow.Change) Deps {
+	d.find = movement.NewPrimaryFinder(d.Topo, len(c.GetShards()))
+	return d
+}
+
 // connect opens a session on a shard's primary.
 func (d Deps) connect(ctx context.Context, keyspace, shard string) (*movement.Primary, *client.Conn, error) {
-	p, err := movement.FindPrimary(ctx, d.Topo, keyspace, shard)
+	find := d.find
+	if find == nil {
+		find = movement.NewPrimaryFinder(d.Topo, 1)
+	}
+	p, err := find(ctx, keyspace, shard)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -179,8 +194,9 @@ func (j *job) lock(ctx context.Context, c shadow.Change, shard string) (*shadow.
 	}
 	out := &shadow.Cutover{
 		Change: c, Conn: conn, Exempt: j.deps.Trusted, Force: j.args.GetForce(),
-		// The session is idle while the other shards are looked up and the decision is recorded.
-		ExtraIdleTime: j.Topo.Allow(0, 6),
+		// The session is idle while it waits for the other shards and the decision is recorded.
+		ExtraIdleTime: j.Topo.Allow(2*movement.FanOutTime(len(c.GetShards())), 6),
+		PollInterval:  movement.PollInterval(0, len(c.GetShards())),
 		Admin:         func(ctx context.Context, sql string) ([][]string, error) { return j.AdminQuery(ctx, p, sql) },
 	}
 	if err := out.Lock(ctx, agentTimeout); err != nil {

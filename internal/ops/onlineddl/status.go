@@ -83,11 +83,12 @@ func (d Deps) shardState(ctx context.Context, c shadow.Change, p *movement.Prima
 
 // shardStates reads the state of all shards.
 func (d Deps) shardStates(ctx context.Context, c shadow.Change) []shardState {
-	ctx, cancel := d.Topo.WithTimeout(ctx, statusTimeout, 4)
+	ctx, cancel := d.Topo.WithTimeout(ctx, statusTimeout+2*movement.FanOutTime(len(c.GetShards())), 4)
 	defer cancel()
+	d = d.forAllShards(c)
 	out := make([]shardState, len(c.GetShards()))
-	_ = forEach(c.GetShards(), func(i int, shard string) error { // each state has its own error
-		p, conn, err := d.connect(ctx, c.GetKeyspace(), shard)
+	_ = movement.ForEach(ctx, len(out), func(i int) error { // each state has its own error
+		p, conn, err := d.connect(ctx, c.GetKeyspace(), c.GetShards()[i])
 		if err != nil {
 			out[i].detail = err.Error()
 			return nil
@@ -121,7 +122,7 @@ func (j *job) awaitReady(ctx context.Context, w *run.Work) error {
 			return nil
 		}
 		w.Progress() // Condition reports a stream that does not advance
-		if err := retry.Sleep(ctx, backoff.Delay(polls)); err != nil {
+		if err := retry.Sleep(ctx, backoff.Delay(polls)+movement.FanOutTime(len(c.GetShards()))); err != nil {
 			return err
 		}
 	}

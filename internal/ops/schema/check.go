@@ -6,6 +6,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
@@ -23,6 +27,17 @@ func servingShardNames(k *vschema.Keyspace) (names []string) {
 		names = append(names, shard.Name)
 	}
 	return names
+}
+
+// checkedShardNames returns the shards whose schemas a check reads. It assumes one schema for the
+// whole keyspace, so in a large one an evenly spaced sample is enough.
+func checkedShardNames(k *vschema.Keyspace) []string {
+	all := servingShardNames(k)
+	sample := make([]string, min(len(all), MaxParallelShards))
+	for i := range sample {
+		sample[i] = all[i*len(all)/len(sample)]
+	}
+	return sample
 }
 
 // CheckPlacement refuses a vschema that would break a constraint or hide rows. If the servers
@@ -67,8 +82,8 @@ func (c Client) CheckPlacement(
 	}
 	var loaded []*catalog.Keyspace
 	for k := range related {
-		limited, cancel := c.Topo.WithTimeout(ctx, ReadTimeout, 8)
-		schema, err := c.ReadCatalog(limited, k.Name, servingShardNames(k)...)
+		limited, cancel := c.Topo.WithTimeout(ctx, ReadTimeout+time.Duration(len(k.Tables()))*readTimePerTable, 8)
+		schema, err := c.ReadCatalog(limited, k.Name, checkedShardNames(k)...)
 		cancel()
 		switch {
 		case err == nil:
@@ -114,12 +129,12 @@ func (c Client) checkDDL(ctx context.Context, vschemas *vschema.Cluster, keyspac
 	if k == nil {
 		return nil
 	}
-	// Reading the catalog takes a request to every shard, so skip it if no rule can apply.
+	// Reading the catalog takes many requests, so skip it if no rule can apply.
 	hasShardedTables := constraint.Applies(k) && len(k.Tables()) > 0
 	if !hasShardedTables && k.ForeignKeyMode != "disallow" {
 		return nil
 	}
-	current, err := c.ReadCatalog(ctx, keyspace, servingShardNames(k)...)
+	current, err := c.ReadCatalog(ctx, keyspace, checkedShardNames(k)...)
 	if err != nil {
 		return err
 	}
@@ -134,12 +149,24 @@ func (c Client) shardQuery(ctx context.Context, vschemas *vschema.Cluster) const
 			return nil, err
 		}
 		primaries, err := c.Primaries(ctx, keyspace, servingShardNames(vschemas.Keyspace(keyspace)))
-		out := map[string][]string{}
-		for i := 0; err == nil && i < len(primaries); i++ {
-			out[primaries[i].Shard], err = c.ReadColumn(ctx, primaries[i], cmp.Or(record.GetDbName(), keyspace), sql,
-				true)
+		if err != nil {
+			return nil, err
 		}
-		return out, err
+		database := cmp.Or(record.GetDbName(), keyspace)
+		var mu sync.Mutex
+		out := map[string][]string{}
+		g, ctx := errgroup.WithContext(ctx)
+		g.SetLimit(MaxParallelShards)
+		for _, p := range primaries {
+			g.Go(func() error {
+				values, err := c.ReadColumn(ctx, p, database, sql, true)
+				mu.Lock()
+				defer mu.Unlock()
+				out[p.Shard] = values
+				return err
+			})
+		}
+		return out, g.Wait()
 	}
 }
 

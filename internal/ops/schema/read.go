@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -33,7 +34,7 @@ func (c Client) ReadCatalog(ctx context.Context, keyspace string, only ...string
 	g.SetLimit(MaxParallelShards)
 	for i, p := range primaries {
 		g.Go(func() (err error) {
-			r := infoschema.Reader{DBName: cmp.Or(record.GetDbName(), keyspace)}
+			r := infoschema.Reader{DBName: cmp.Or(record.GetDbName(), keyspace), Paged: true}
 			r.Query = func(sql string, row func([]string)) error { return c.QueryPages(ctx, p, sql, row) }
 			if shards[i], err = r.Shard(p.Shard); err != nil {
 				return fmt.Errorf("schema of %s/%s: %w", keyspace, p.Shard, err)
@@ -106,4 +107,42 @@ func Defined(d *tabletv1.Definitions) schemadiff.Schema {
 		})
 	}
 	return out
+}
+
+// tablesPerRequest is the number of tables that Describe asks for at a time, if one response cannot
+// hold them all.
+const tablesPerRequest = 250
+
+// Describe returns the definitions of the tables on a primary that are named in only, or of all.
+func (c Client) Describe(ctx context.Context, p Primary, only []string) ([]*tabletv1.TableSchema, error) {
+	get := func(req *tabletv1.GetSchemaRequest) ([]*tabletv1.TableSchema, error) {
+		resp, err := c.Agents.Agent(p.Tablet).GetSchema(ctx, connect.NewRequest(req))
+		if err != nil {
+			return nil, err
+		}
+		return resp.Msg.GetTables(), nil
+	}
+	tables, err := get(&tabletv1.GetSchemaRequest{Tables: only})
+	if connect.CodeOf(err) != connect.CodeResourceExhausted {
+		return tables, err
+	}
+	listed, err := get(&tabletv1.GetSchemaRequest{Tables: only, SizesOnly: new(true)})
+	if err != nil {
+		return nil, err
+	}
+	for batch := range slices.Chunk(listed, tablesPerRequest) {
+		names := make([]string, len(batch))
+		for i, t := range batch {
+			names[i] = t.GetName()
+		}
+		described, err := get(&tabletv1.GetSchemaRequest{Tables: names})
+		if err != nil {
+			return nil, err
+		}
+		// MariaDB matches a list of names without regard to case.
+		tables = append(tables, slices.DeleteFunc(described, func(t *tabletv1.TableSchema) bool {
+			return !slices.Contains(names, t.GetName())
+		})...)
+	}
+	return tables, nil
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"time"
 
@@ -18,6 +19,8 @@ import (
 const (
 	// ReadTimeout limits a check that reads the schema of a keyspace.
 	ReadTimeout = 15 * time.Second
+	// readTimePerTable is added to ReadTimeout for each table in the vschema.
+	readTimePerTable = 5 * time.Millisecond
 	// MaxParallelShards limits how many shards are read or changed at once.
 	MaxParallelShards = 32
 	// statusTimeout limits a request for a primary's status.
@@ -42,12 +45,16 @@ type Primary struct {
 // Primaries returns the primaries of the shards in only, or else of all serving shards. It fails if
 // one of these shards does not exist or has no primary, or if there is none.
 func (c Client) Primaries(ctx context.Context, keyspace string, only []string) ([]Primary, error) {
-	shards, err := c.Topo.Shards(ctx, keyspace)
+	views, err := c.Topo.ReadShards(ctx, keyspace)
 	if err != nil {
 		return nil, err
 	}
 	var out []Primary
-	for _, rec := range shards {
+	for _, name := range slices.SortedFunc(maps.Keys(views), topo.CompareShards) {
+		rec := views[name].Shard
+		if rec == nil {
+			continue // only its tablets have registered
+		}
 		// A shard that does not serve is empty, or a stream applies DDL to it in order with the row
 		// changes. It is therefore selected only by name.
 		selected := rec.GetServing()
@@ -60,9 +67,10 @@ func (c Client) Primaries(ctx context.Context, keyspace string, only []string) (
 		if rec.GetPrimary() == "" {
 			return nil, errcode.New(errcode.NoPrimary, keyspace+"/"+rec.GetName())
 		}
-		t, _, err := c.Topo.Tablet(ctx, keyspace, rec.GetName(), rec.GetPrimary())
-		if err != nil {
-			return nil, fmt.Errorf("primary of %s/%s: %w", keyspace, rec.GetName(), err)
+		t := views[name].Tablets[rec.GetPrimary()]
+		if t == nil {
+			return nil, fmt.Errorf("primary of %s/%s: read tablet %s: %w",
+				keyspace, name, rec.GetPrimary(), topo.ErrNotFound)
 		}
 		out = append(out, Primary{Shard: rec.GetName(), Tablet: t})
 	}

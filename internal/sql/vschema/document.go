@@ -80,7 +80,7 @@ type MultiTenantDoc struct {
 
 // Limits of a document.
 const (
-	maxDocument = 16 << 20 // bytes; far above etcd's value limit, to allow for files
+	maxDocument = 16 << 20 // bytes; the topology compresses what exceeds etcd's value limit
 	maxName     = 64       // characters, as for MySQL identifiers
 )
 

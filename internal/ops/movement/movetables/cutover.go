@@ -396,10 +396,11 @@ func (j *job) blockTable(ctx context.Context, conn *client.Conn, database, name 
 	return nil
 }
 
-// ResumeWrites implements movement.TrafficSwitcher. Its timeout grows with the number of tables.
+// ResumeWrites implements movement.TrafficSwitcher. Its timeout grows with the shards and tables.
 func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx),
-		resumeWritesTimeout+time.Duration(len(m.GetTables()))*perTableTimeout/maxConcurrentTables,
+	timeout := resumeWritesTimeout + movement.FanOutTime(len(m.GetSources())) +
+		time.Duration(len(m.GetTables()))*perTableTimeout/maxConcurrentTables
+	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), timeout,
 		movement.ResumeRequests+len(m.GetTables())/maxConcurrentTables)
 	defer cancel()
 	return j.unblockSources(ctx, w, m)

@@ -26,10 +26,6 @@ import (
 // Kind is the name of the workflow kind.
 const Kind = "movetables"
 
-// MaxShards limits the total number of source and target shards, because a cutover holds all their
-// locks at once.
-const MaxShards = 80
-
 // MaxTables limits the tables in one workflow, because all must be blocked within 3 s. Open
 // transactions can take 1 s of that and cross-shard commits about 0.5 s. In the remaining time, 16
 // sessions block tables at up to 80 ms each.
@@ -66,9 +62,9 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 			"the tables are already in keyspace "+spec.GetTarget()+"; specify a different source")
 	}
 	if n := len(spec.GetSourceShards()) + len(spec.GetTargetShards()); len(spec.GetSourceShards()) == 0 ||
-		len(spec.GetTargetShards()) == 0 || n > MaxShards {
+		len(spec.GetTargetShards()) == 0 || n > movement.MaxShards {
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
-			fmt.Sprintf("both keyspaces must have serving shards, at most %d in total", MaxShards))
+			fmt.Sprintf("both keyspaces must have serving shards, at most %d in total", movement.MaxShards))
 	}
 	if name == movement.Complete && args != nil {
 		complete := new(reshardv1.CompleteArgs)

@@ -52,15 +52,10 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err != nil {
 		return nil, err
 	}
-	for i, p := range sources {
-		list, err := j.tables(ctx, p, m.GetSources()[i].GetDatabase(), from, to)
-		found = append(found, err)
-		if i == 0 {
-			m.Tables = list
-		} else {
-			found = append(found, movement.CheckSameTables(m.GetTables(), list, sources[0], p))
-		}
-	}
+	m.Tables, err = movement.SourceTables(ctx, sources, func(at int) ([]*reshardv1.MovedTable, error) {
+		return j.tables(ctx, sources[at], m.GetSources()[at].GetDatabase(), from, to)
+	})
+	found = append(found, err)
 	switch n := len(m.GetTables()); {
 	case n == 0:
 		return nil,
@@ -77,24 +72,22 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 // checkTargetTablesAbsent rejects targets that already have tables with these names, because the
 // routing rules would hide them.
 func (j *job) checkTargetTablesAbsent(ctx context.Context, targets []*movement.Primary, m *reshardv1.Movement) error {
-	var errs []error
-	for i, p := range targets {
-		conn, err := movement.Dial(ctx, p.Tablet, j.Login)
+	moved := move.NameSet(movement.TableNames(m))
+	return errors.Join(movement.ForEach(ctx, len(targets), func(i int) error {
+		conn, err := movement.Dial(ctx, targets[i].Tablet, j.Login)
 		if err != nil {
 			return err
 		}
 		existing, err := tabledef.Load(ctx, conn, m.GetTargets()[i].GetDatabase(), nil)
-		if err := errors.Join(err, conn.Close()); err != nil {
-			return err
-		}
+		errs := []error{err, conn.Close()}
 		for _, t := range existing {
-			if slices.Contains(movement.TableNames(m), t.Name) {
+			if moved[t.Name] {
 				errs = append(errs, preflight.Obstacle("table "+t.Name,
 					"keyspace "+j.spec.GetTarget()+" already has a table "+t.Name, "drop it or rename one of the two"))
 			}
 		}
-	}
-	return errors.Join(errs...)
+		return errors.Join(errs...)
+	})...)
 }
 
 // checkLookupVindexes rejects active lookup vindexes owned by the tables in the keyspace that will

@@ -30,12 +30,15 @@ func CheckForeignKeysOf(
 	if err != nil {
 		return err
 	}
+	byName := make(map[string]*reshardv1.MovedTable, len(moved))
+	for _, t := range moved {
+		byName[t.GetName()] = t
+	}
 	find := func(otherDatabase, name string) *reshardv1.MovedTable {
-		at := slices.IndexFunc(moved, func(t *reshardv1.MovedTable) bool { return t.GetName() == name })
-		if at < 0 || otherDatabase != "" {
+		if otherDatabase != "" {
 			return nil
 		}
-		return moved[at]
+		return byName[name]
 	}
 	placed := func(table string) bool {
 		_, ok := target.Tables[table]

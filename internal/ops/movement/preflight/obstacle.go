@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
@@ -15,8 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // obstacleError is one entry of a preflight report.
@@ -59,6 +56,7 @@ func (e *ReportError) Unwrap() error { return e.error }
 // Otherwise it returns a *ReportError with each distinct obstacle, or nil if there is none.
 func Report(results ...error) error {
 	report := new(reshardv1.PreflightReport)
+	seen := map[[3]string]bool{}
 	var failed error
 	var add func(err error)
 	add = func(err error) {
@@ -66,8 +64,8 @@ func Report(results ...error) error {
 		case nil:
 		case *obstacleError:
 			// Every source shard reports the same obstacles of the schema.
-			if !slices.ContainsFunc(report.Obstacles,
-				func(o *reshardv1.Obstacle) bool { return proto.Equal(o, e.Obstacle) }) {
+			if key := [3]string{e.GetObject(), e.GetProblem(), e.GetFix()}; !seen[key] {
+				seen[key] = true
 				report.Obstacles = append(report.Obstacles, e.Obstacle)
 			}
 		case *ReportError:
@@ -84,10 +82,12 @@ func Report(results ...error) error {
 	if failed != nil || len(report.GetObstacles()) == 0 {
 		return failed
 	}
-	text := english.Plural(len(report.GetObstacles()), "obstacle prevents", "obstacles prevent") + " the move:\n"
+	var text strings.Builder
+	text.WriteString(english.Plural(len(report.GetObstacles()), "obstacle prevents", "obstacles prevent"))
+	text.WriteString(" the move:\n")
 	for i, o := range report.GetObstacles() {
-		text += fmt.Sprintf("\n%d. %s: %s.\n   Fix: %s.", i+1, o.GetObject(), o.GetProblem(),
+		fmt.Fprintf(&text, "\n%d. %s: %s.\n   Fix: %s.", i+1, o.GetObject(), o.GetProblem(),
 			strings.TrimSuffix(o.GetFix(), "."))
 	}
-	return &ReportError{run.Permanent(errcode.New(errcode.RefusedByState, text)), report}
+	return &ReportError{run.Permanent(errcode.New(errcode.RefusedByState, text.String())), report}
 }

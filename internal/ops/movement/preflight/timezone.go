@@ -25,6 +25,10 @@ func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, database st
 	if err != nil {
 		return err
 	}
+	checksOf := map[string][][]client.Value{}
+	for _, check := range checks {
+		checksOf[check[0].String()] = append(checksOf[check[0].String()], check)
+	}
 	var errs []error
 	for _, t := range tables {
 		refuse := func(object string) {
@@ -63,9 +67,9 @@ func checkTimeZoneDependence(ctx context.Context, conn *client.Conn, database st
 				refuse("key " + x.Name)
 			}
 		}
-		for _, check := range checks {
+		for _, check := range checksOf[t.Name] {
 			clause := infoschema.Expression(check[2].String(), conn.IsMariaDB())
-			if check[0].String() == t.Name && zoned.affect(clause, true) {
+			if zoned.affect(clause, true) {
 				errs = append(errs, Obstacle(fmt.Sprintf("CHECK constraint %s of table %s", check[1], t.Name),
 					"it evaluates a TIMESTAMP in the writer's time zone and could reject rows, which are moved in UTC",
 					"convert the TIMESTAMP to DATETIME or drop the constraint"))

@@ -40,16 +40,16 @@ const (
 
 // pauseCrossShardCommits blocks new cross-shard commits and waits for those in flight.
 func (j *job) pauseCrossShardCommits(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	// Pause one shard at a time. Otherwise a transaction could wait behind the trigger DDL on one
-	// shard while it blocks that DDL on another.
-	for i := range m.GetSources() {
-		err := j.Each(ctx, w, m.GetSources()[i:i+1], "pause cross-shard commits",
+	// A transaction can wait behind the trigger DDL on one shard while it blocks that DDL on
+	// another.
+	err := movement.LockShards(len(m.GetSources()), func(i int) error {
+		return j.Each(ctx, w, m.GetSources()[i:i+1], "pause cross-shard commits",
 			func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
 				return j.pauseRedoInserts(ctx, w, p, conn)
 			})
-		if err != nil {
-			return err
-		}
+	})
+	if err != nil {
+		return err
 	}
 	return j.waitForCommits(ctx, w, m, w.Stretch(pausedCommitTimeout))
 }
@@ -60,7 +60,7 @@ func (j *job) pauseRedoInserts(ctx context.Context, w *run.Work, p *movement.Pri
 	if err != nil || st.ReadOnly != nil && *st.ReadOnly {
 		return err
 	}
-	pause := w.Stretch(commitPauseDuration) + time.Duration(len(j.Locks()))*movement.PerShardTimeout
+	pause := w.Stretch(commitPauseDuration) + movement.StopAllowance(j.shardCount())
 	// The trigger compares the deadline with the server's clock, so that clock must supply it.
 	_, rows, err := conn.QueryAll(ctx, fmt.Sprintf("SELECT UTC_TIMESTAMP() + INTERVAL %d SECOND", int(pause.Seconds())))
 	if err != nil {
@@ -73,7 +73,7 @@ func (j *job) pauseRedoInserts(ctx context.Context, w *run.Work, p *movement.Pri
 // execAsAdmin runs statements that the stream account is not allowed to run.
 func (j *job) execAsAdmin(ctx context.Context, w *run.Work, p *movement.Primary, statements ...string) error {
 	for _, sql := range statements {
-		timeout := w.Stretch(triggerLockTimeout)
+		timeout := w.Stretch(triggerLockTimeout) + movement.FanOutTime(len(j.spec.GetSourceShards()))
 		limited, cancel := context.WithTimeout(ctx, timeout)
 		_, err := j.AdminQuery(limited, p, sql)
 		timedOut := limited.Err() != nil

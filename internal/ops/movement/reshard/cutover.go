@@ -34,6 +34,10 @@ const (
 	drainTimeout = time.Second
 	// agentCallTimeout limits an agent RPC, in addition to drainTimeout.
 	agentCallTimeout = time.Second
+	// maxIdleSessions limits the idle sessions that a cutover records for all sources together,
+	// because they are part of its topology transaction. A gateway does not retry a write that was
+	// lost on a session that is left out.
+	maxIdleSessions = 1 << 15
 )
 
 // Precheck implements movement.TrafficSwitcher. It rejects new tables that could not join the
@@ -97,13 +101,14 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 			return err
 		}
 	}
+	callTimeout := w.Stretch(drainTimeout+agentCallTimeout) + movement.FanOutTime(len(m.GetSources()))
 	err := w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{},
 		"stop writes", func(ctx context.Context, shard string) error {
 			p, err := j.Primary(ctx, j.spec.GetKeyspace(), shard)
 			if err != nil {
 				return err
 			}
-			ctx, cancel := j.Topo.WithTimeout(ctx, w.Stretch(drainTimeout+agentCallTimeout), 1)
+			ctx, cancel := j.Topo.WithTimeout(ctx, callTimeout, 1)
 			defer cancel()
 			resp, err := j.Agents.Agent(p.Tablet).Demote(ctx,
 				connect.NewRequest(&tabletv1.DemoteRequest{Term: p.Shard.Term, Drain: durationpb.New(drainTimeout)}))
@@ -120,7 +125,11 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 					"the shard has %d prepared XA transactions; commit them or roll them back (see XA RECOVER)",
 					n)
 			}
-			idle, err := proto.Marshal(&topov1.Switchover{Term: p.Shard.Term, Idle: resp.Msg.GetIdleSessions()})
+			sessions := resp.Msg.GetIdleSessions()
+			if share := maxIdleSessions / len(m.GetSources()); len(sessions.GetIds()) > share {
+				sessions.Ids = sessions.Ids[:share]
+			}
+			idle, err := proto.Marshal(&topov1.Switchover{Term: p.Shard.Term, Idle: sessions})
 			if err != nil {
 				return err
 			}
@@ -145,10 +154,11 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 
 // ResumeWrites implements movement.TrafficSwitcher.
 func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	find := movement.NewPrimaryFinder(j.Topo, len(m.GetSources()))
 	err := w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{},
 		"resume writes", func(ctx context.Context, shard string) error {
 			return movement.Await(ctx, func() error {
-				p, err := movement.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
+				p, err := find(ctx, j.spec.GetKeyspace(), shard)
 				if err != nil {
 					return err
 				}
@@ -176,10 +186,18 @@ func (j *job) RoutingChange(
 ) (topo.Change, error) {
 	switchesWrites := slices.Contains(types, topov1.TabletType_TABLET_TYPE_PRIMARY)
 	changes := make([]topo.Change, len(m.GetSources())+len(m.GetTargets()))
+	read, err := j.shardReader(ctx)
+	if err != nil {
+		return topo.Change{}, err
+	}
+	var facts workflow.Facts
+	if switchesWrites {
+		facts = w.Facts()
+	}
 	var g errgroup.Group
 	for i, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
 		g.Go(func() error {
-			rec, rev, err := j.Topo.Shard(ctx, e.GetKeyspace(), e.GetShard())
+			rec, rev, err := read(e.GetShard())
 			if errors.Is(err, topo.ErrNotFound) && !switchesWrites {
 				return nil // a deleted shard gets no traffic
 			}
@@ -189,7 +207,7 @@ func (j *job) RoutingChange(
 			before := proto.CloneOf(rec)
 			source := i < len(m.GetSources())
 			if switchesWrites && source {
-				if err := endServingTerm(rec, w.Facts()); err != nil && !w.Dry() {
+				if err := endServingTerm(rec, facts); err != nil && !w.Dry() {
 					return err
 				}
 			}
@@ -209,6 +227,23 @@ func (j *job) RoutingChange(
 		out.If, out.Do = append(out.If, c.If...), append(out.Do, c.Do...)
 	}
 	return out, nil
+}
+
+// shardReader returns a function that reads the record of one of the workflow's shards and its
+// revision, at most once for each. If there are many, it lists them all in advance.
+func (j *job) shardReader(ctx context.Context) (func(shard string) (*topov1.Shard, int64, error), error) {
+	keyspace := j.spec.GetKeyspace()
+	if j.shardCount() <= topo.MaxSingleReads {
+		return func(shard string) (*topov1.Shard, int64, error) { return j.Topo.Shard(ctx, keyspace, shard) }, nil
+	}
+	views, err := j.Topo.ReadShards(ctx, keyspace)
+	return func(shard string) (*topov1.Shard, int64, error) {
+		view := views[shard]
+		if view == nil || view.Shard == nil {
+			return nil, 0, fmt.Errorf("read shard %s/%s: %w", keyspace, shard, topo.ErrNotFound)
+		}
+		return view.Shard, view.ShardRevision, nil
+	}, err
 }
 
 // endServingTerm ends the primary term in which a shard served. The same tablet stays primary in
@@ -237,10 +272,11 @@ func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
 // WaitWritable implements movement.TrafficSwitcher. The agents of the newly serving primaries
 // enable writes on their own.
 func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	find := movement.NewPrimaryFinder(j.Topo, len(m.GetSources()))
 	return w.Each(ctx, movement.ShardNames(m.GetSources()), run.Quorum{}, "wait until writes are accepted",
 		func(ctx context.Context, shard string) error {
 			return movement.Await(ctx, func() error {
-				p, err := movement.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
+				p, err := find(ctx, j.spec.GetKeyspace(), shard)
 				if err != nil {
 					return err
 				}

@@ -60,15 +60,10 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 			"set `sharded` and a vindex for each table with `pelorus vschema apply`"))
 	}
 	found = append(found, materialize.CheckReshard(ctx, j.Deps, j.spec.GetKeyspace()))
-	for i, p := range sources {
-		tables, err := j.tables(ctx, p, m.GetSources()[i].GetDatabase(), doc)
-		found = append(found, err)
-		if i == 0 {
-			m.Tables = tables
-		} else {
-			found = append(found, movement.CheckSameTables(m.GetTables(), tables, sources[0], p))
-		}
-	}
+	m.Tables, err = movement.SourceTables(ctx, sources, func(at int) ([]*reshardv1.MovedTable, error) {
+		return j.tables(ctx, sources[at], m.GetSources()[at].GetDatabase(), doc)
+	})
+	found = append(found, err)
 	return m, preflight.Report(append(found, j.PlanSchema(ctx, m))...)
 }
 

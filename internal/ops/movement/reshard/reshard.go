@@ -23,10 +23,6 @@ import (
 // Kind is the name of the workflow kind.
 const Kind = "reshard"
 
-// MaxShards limits the total number of source and target shards, because their records change in
-// one topology transaction.
-const MaxShards = 80
-
 // Kinds returns the reshard workflow kind.
 func Kinds(d movement.Deps) []run.Kind { return []run.Kind{kind{d}} }
 
@@ -42,9 +38,9 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the spec of "+w.GetId()+" cannot be read")
 	}
 	if n := len(spec.GetSourceShards()) + len(spec.GetTargetShards()); len(spec.GetSourceShards()) == 0 ||
-		len(spec.GetTargetShards()) == 0 || n > MaxShards {
+		len(spec.GetTargetShards()) == 0 || n > movement.MaxShards {
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
-			fmt.Sprintf("specify source and target shards, at most %d in total", MaxShards))
+			fmt.Sprintf("specify source and target shards, at most %d in total", movement.MaxShards))
 	}
 	return k.newJob(w, spec).Operation(w, name, args)
 }
@@ -59,6 +55,8 @@ type job struct {
 func (j *job) Locks() []string {
 	return j.locks(slices.Concat(j.spec.GetSourceShards(), j.spec.GetTargetShards()))
 }
+
+func (j *job) shardCount() int { return len(j.spec.GetSourceShards()) + len(j.spec.GetTargetShards()) }
 
 func (j *job) locks(shards []string) []string {
 	var out []string

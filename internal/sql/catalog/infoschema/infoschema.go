@@ -19,6 +19,10 @@ type Reader struct {
 	// Query runs a query in a utf8mb4 session without NO_BACKSLASH_ESCAPES, and calls row for each
 	// row. NULL is passed as "".
 	Query func(sql string, row func([]string)) error
+	// Paged is true if Query reads a long result in pages, for each of which the server runs the
+	// query again. The columns and indexes of a large schema are then read for some tables at a
+	// time.
+	Paged bool
 }
 
 // scan selects columns from an information_schema table. Rows passed to row have all the columns.

@@ -1,6 +1,7 @@
 package infoschema
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -61,12 +62,28 @@ func (l *tableReader) each(columns, from, suffix string, row func(*catalog.Table
 	if from == "TRIGGERS" {
 		schema, name = "EVENT_OBJECT_SCHEMA", "EVENT_OBJECT_TABLE"
 	}
-	return l.scan(name+", "+columns, from, l.where(schema, name, l.names)+" "+suffix, func(f []string) {
-		if t := l.tables[f[0]]; t != nil {
-			row(t, f[1:])
+	batches := [][]string{l.names}
+	if l.Paged && len(l.tables) > tablesPerQuery {
+		batches = slices.Collect(slices.Chunk(slices.Sorted(maps.Keys(l.tables)), tablesPerQuery))
+	}
+	for _, names := range batches {
+		err := l.scan(name+", "+columns, from, l.where(schema, name, names)+" "+suffix, func(f []string) {
+			// MariaDB matches a list of names without regard to case, so a table can also appear in
+			// another batch.
+			inBatch := len(batches) == 1 || slices.Contains(names, f[0])
+			if t := l.tables[f[0]]; t != nil && inBatch {
+				row(t, f[1:])
+			}
+		})
+		if err != nil {
+			return err
 		}
-	})
+	}
+	return nil
 }
+
+// tablesPerQuery is the size of a batch of tables; see Reader.Paged.
+const tablesPerQuery = 500
 
 // maxPosition exceeds the number of columns in any table or index.
 const maxPosition = 1 << 13

@@ -1,0 +1,89 @@
+package movement
+
+import (
+	"context"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// MaxShards limits the total number of source and target shards of a workflow. It allows for
+// doubling 1,024 shards, and their records still fit into one topology transaction.
+const MaxShards = 3072
+
+// maxConcurrentShards limits the shards on which ForEach works at once. Its callers read whole
+// schemas, and no application waits for them.
+const maxConcurrentShards = 32
+
+// FanOutTime returns the time that this node may need to reach that many shards. A timeout that
+// covers requests to all of them grows by it, and so does the interval of a poll.
+func FanOutTime(shards int) time.Duration { return time.Duration(shards) * 5 * time.Millisecond }
+
+// PollInterval returns the interval at which each of that many shards can be polled at the same
+// time, if base suits a few. All polls together then stay below 50,000 a second.
+func PollInterval(base time.Duration, shards int) time.Duration {
+	return max(base, time.Duration(shards)*20*time.Microsecond)
+}
+
+// progressKey is the key under which a context has the function that reports a step's progress.
+type progressKey struct{}
+
+// withProgress returns a context with which reportProgress calls progress. ForEach does so after
+// each shard.
+func withProgress(ctx context.Context, progress func()) context.Context {
+	return context.WithValue(ctx, progressKey{}, progress)
+}
+
+func reportProgress(ctx context.Context) {
+	if progress, ok := ctx.Value(progressKey{}).(func()); ok {
+		progress()
+	}
+}
+
+// ForEach calls fn for the indexes of n shards, several at a time, and returns the error of each.
+func ForEach(ctx context.Context, n int, fn func(i int) error) []error {
+	errs := make([]error, n)
+	var g errgroup.Group
+	g.SetLimit(maxConcurrentShards)
+	for i := range n {
+		g.Go(func() error {
+			errs[i] = fn(i)
+			reportProgress(ctx)
+			return nil
+		})
+	}
+	_ = g.Wait() // the functions return nil
+	return errs
+}
+
+// maxSerialLocks is the number of shards up to which LockShards takes only one at a time.
+const maxSerialLocks = 4
+
+// LockShards calls lock for the indexes of n shards and returns the first error that remains. lock
+// takes a metadata lock for a short time, gives up after a short wait, and is safe to repeat.
+//
+// Requests on two shards at once can deadlock with cross-shard transactions, and no server sees
+// that. One shard at a time would block the first ones for too long if there are many. So all are
+// tried at once, which a timeout ends at worst, and then those that failed one at a time.
+func LockShards(n int, lock func(i int) error) error {
+	locked := make([]bool, n)
+	if n > maxSerialLocks {
+		var g errgroup.Group
+		for i := range n {
+			g.Go(func() error {
+				locked[i] = lock(i) == nil
+				return nil
+			})
+		}
+		_ = g.Wait() // the functions return nil
+	}
+	for i := range n {
+		if locked[i] {
+			continue
+		}
+		if err := lock(i); err != nil {
+			return err
+		}
+	}
+	return nil
+}
