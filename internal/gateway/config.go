@@ -32,11 +32,11 @@ type Config struct {
 	Version string
 	// MaxConnections limits the number of client connections (1 to 100,000).
 	MaxConnections int
-	// PoolSize limits the number of connections to each server (1 to 10,000).
+	// PoolSize limits the connections to each server that sessions use at once (1 to 10,000).
 	PoolSize int
 	// PoolWait is how long a statement waits for a pooled connection.
 	PoolWait time.Duration
-	// PoolIdle is how long an idle pooled connection stays open.
+	// PoolIdle is the longest time for which an idle pooled connection stays open.
 	PoolIdle time.Duration
 	// TCPOnly makes the gateway use TCP even for servers on its own host, which it otherwise
 	// reaches through their Unix sockets.

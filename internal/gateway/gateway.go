@@ -161,7 +161,7 @@ func (g *gateway) run(ctx context.Context) error {
 	}
 	defer g.audit.Close()
 	g.targets = discovery.NewWatcher(g.topo, discovery.Config{
-		NewPool: g.newPool, ReapInterval: reapInterval(g.cfg.PoolIdle), Cell: g.cfg.Cell, Log: g.log,
+		NewPool: g.newPool, Cell: g.cfg.Cell, Log: g.log,
 	})
 	defer g.targets.Close()
 	wg.Go(func() { g.targets.Run(workCtx) })
@@ -259,27 +259,21 @@ func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 			LocalFiles: true, ConnectTimeout: 5 * time.Second, MaxPacket: 1 << 30, TLSPolicy: g.node.ServerPolicy,
 			Attrs: map[string]string{"program_name": "pelorus-gateway"},
 		},
-		Max: g.cfg.PoolSize, Wait: g.cfg.PoolWait, IdleTimeout: g.cfg.PoolIdle, MaxHandles: 50,
+		Max: g.cfg.PoolSize, Shared: true, Wait: g.cfg.PoolWait, IdleTimeout: g.cfg.PoolIdle, MaxHandles: 50,
 		Login: g.creds.App, StallTimeout: g.cfg.StallTimeout, Log: g.log,
 	})
 }
 
-// dialPrimary opens an unpooled connection to the primary at addr.
-func (g *gateway) dialPrimary(ctx context.Context, addr string) (*client.Conn, error) {
+// primaryPool returns the pool of the serving primary at addr, or nil.
+func (g *gateway) primaryPool(addr string) *pool.Pool {
 	for _, ks := range g.targets.Current().Keyspaces {
 		for _, sh := range ks.Shards {
 			if sh.Primary != nil && sh.Primary.Pool.Addr() == addr {
-				return sh.Primary.Pool.DialUnpooled(ctx, "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+				return sh.Primary.Pool
 			}
 		}
 	}
-	return nil, fmt.Errorf("the server at %s is not a serving primary", addr)
-}
-
-// reapInterval returns how often to scan the pools so that idle connections are closed soon after
-// the idle timeout.
-func reapInterval(idle time.Duration) time.Duration {
-	return min(10*time.Second, max(idle/3, time.Second))
+	return nil
 }
 
 // managedVersionTimeout is how long the gateway waits for a server managed by Pelorus before it
@@ -328,7 +322,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 	g.shared = &session.Shared{
 		Backend: &backend.Config{
 			Targets: g.targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(g.log, commitHooks()),
-			Deadlocks: deadlock.New(deadlock.Config{Dial: g.dialPrimary, Log: g.log, Registerer: g.reg}),
+			Deadlocks: deadlock.New(deadlock.Config{Primary: g.primaryPool, Log: g.log, Registerer: g.reg}),
 			Merge: exec.Limits{
 				MaxRows: g.cfg.MergeRows, MaxBytes: g.cfg.MergeBytes, Spill: budget.New(exec.SpillBytes, 0),
 			},

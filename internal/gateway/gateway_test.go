@@ -302,17 +302,6 @@ func run(t *testing.T, d interface {
 	return r
 }
 
-func TestReapInterval(t *testing.T) {
-	for idle, want := range map[time.Duration]time.Duration{
-		0: time.Second, 2 * time.Second: time.Second, 15 * time.Second: 5 * time.Second, time.Minute: 10 * time.Second,
-		time.Hour: 10 * time.Second,
-	} {
-		if got := reapInterval(idle); got != want {
-			t.Errorf("reapInterval(%v) = %v, want %v", idle, got, want)
-		}
-	}
-}
-
 func TestGateway(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)

@@ -248,7 +248,7 @@ func (b *fixture) gatherServers(t *testing.T) {
 		defer mustExec(t, c, fmt.Sprintf(restrict, 0))
 	}
 	for _, p := range b.gw.targets.Pools() {
-		p.Scratch().DropIdle()
+		p.DropIdle()
 	}
 	w.same(gatherJoin, "SELECT v, RANK() OVER (ORDER BY COUNT(*)) FROM item GROUP BY v ORDER BY 2, v")
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -110,6 +111,8 @@ type poolCollector struct{ g *gateway }
 var (
 	poolConnsDesc = prometheus.NewDesc("pelorus_gateway_pool_connections", "Connections to a server.",
 		[]string{"server", "state"}, nil)
+	poolUseDesc = prometheus.NewDesc("pelorus_gateway_pool_in_use",
+		"Connections to a server that are not idle, by their use.", []string{"server", "use"}, nil)
 	poolEventsDesc = prometheus.NewDesc("pelorus_gateway_pool_events_total", "Connection pool events per server.",
 		[]string{"server", "event"}, nil)
 	stalledDesc = prometheus.NewDesc("pelorus_gateway_server_stalled",
@@ -119,6 +122,7 @@ var (
 // Describe implements prometheus.Collector.
 func (c poolCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- poolConnsDesc
+	ch <- poolUseDesc
 	ch <- poolEventsDesc
 	ch <- stalledDesc
 }
@@ -134,9 +138,13 @@ func (c poolCollector) Collect(ch chan<- prometheus.Metric) {
 		for state, v := range map[string]int{"open": st.Open, "idle": st.Idle, "waiting": st.Waiting} {
 			ch <- prometheus.MustNewConstMetric(poolConnsDesc, prometheus.GaugeValue, float64(v), server, state)
 		}
+		for use, v := range st.InUse {
+			ch <- prometheus.MustNewConstMetric(poolUseDesc, prometheus.GaugeValue, float64(v), server,
+				pool.Use(use).String())
+		}
 		for event, v := range map[string]uint64{
 			"dial": st.Dials, "wait": st.Waits, "timeout": st.Timeouts, "refused": st.Refused, "reset": st.Resets,
-			"stale": st.StaleDiscarded,
+			"stale": st.StaleDiscarded, "change_user": st.UserChanges, "yield": st.Yields,
 		} {
 			ch <- prometheus.MustNewConstMetric(poolEventsDesc, prometheus.CounterValue, float64(v), server, event)
 		}

@@ -88,25 +88,30 @@ func limitHeap(bytes int, log *slog.Logger) {
 func (g *gateway) evictionLoop(ctx context.Context) {
 	for retry.Sleep(ctx, evictionInterval) == nil {
 		all := g.shared.Clients
+		// A stalled client is tolerated for as long as no other waits for what it has.
 		for _, p := range g.targets.Pools() {
-			// A stalled client is tolerated for as long as no other waits for what it has.
 			if n := p.Stats().Waiting; n > 0 {
-				g.evictions.forConnection.Add(int64(evictStalled(all, p, n)))
-			}
-			if n := g.shared.Backend.Gather.Waiting(); n > 0 {
-				g.evictions.forConnection.Add(int64(evictStalled(all, p.Scratch(), n)))
+				holds := func(s *session.Session) bool {
+					return s.UsesConn(func(c *pool.Conn) bool { return c.Pool() == p })
+				}
+				g.evictions.forConnection.Add(evictStalled(all, n, "a connection to the server at "+p.Addr(), holds))
 			}
 		}
+		if n := g.shared.Backend.Gather.Waiting(); n > 0 {
+			holds := func(s *session.Session) bool {
+				return s.UsesConn(func(c *pool.Conn) bool { return c.Use() == pool.Held })
+			}
+			g.evictions.forConnection.Add(evictStalled(all, n, "a connection with temporary tables", holds))
+		}
 		if n := g.memory.Stats().Waiting; n > 0 {
-			g.evictions.forMemory.Add(int64(evictStalled(all, nil, n)))
+			g.evictions.forMemory.Add(evictStalled(all, n, "gateway memory", (*session.Session).HoldsMemory))
 		}
 	}
 }
 
 // evictStalled disconnects up to limit sessions that have been stalled for stallTimeout and hold a
-// contended resource, longest stall first. The resource is a connection from p, or memory if p is
-// nil. It returns the number of sessions disconnected.
-func evictStalled(all *clients.Registry, p *pool.Pool, limit int) int {
+// contended resource, longest stall first. It returns the number of sessions disconnected.
+func evictStalled(all *clients.Registry, limit int, resource string, holds func(*session.Session) bool) int64 {
 	type victim struct {
 		s     *session.Session
 		since time.Duration
@@ -118,20 +123,16 @@ func evictStalled(all *clients.Registry, p *pool.Pool, limit int) int {
 		if !ok {
 			continue
 		}
-		if d := s.Stalled(now); d >= stallTimeout && s.Holds(p) {
+		if d := s.Stalled(now); d >= stallTimeout && holds(s) {
 			found = append(found, victim{s, d})
 		}
 	}
 	slices.SortFunc(found, func(a, b victim) int { return cmp.Compare(b.since, a.since) })
 	found = found[:min(len(found), limit)]
-	resource := "gateway memory"
-	if p != nil {
-		resource = "a connection to the server at " + p.Addr()
-	}
 	for _, v := range found {
 		v.s.Disconnect(errcode.New(errcode.ClientStalled, v.since.Round(time.Millisecond), resource))
 	}
-	return len(found)
+	return int64(len(found))
 }
 
 // evictionCounts counts the stalled clients that were disconnected, by the resource that they held.

@@ -21,10 +21,11 @@ import (
 )
 
 const (
-	// A primary's login is tested every loginRetry until it works, and then every loginRecheck.
-	loginRetry, loginRecheck = 2 * time.Second, 30 * time.Second
-	loginTimeout             = 5 * time.Second
-	maxLoginTests            = 8
+	// A primary's login is tested every loginRetry until it works, and then only after a login has
+	// failed there. An idle gateway thus leaves the servers alone.
+	loginRetry    = 2 * time.Second
+	loginTimeout  = 5 * time.Second
+	maxLoginTests = 8
 )
 
 // loginCheck is the result of testing the gateway's own login on the primaries.
@@ -40,9 +41,10 @@ func (c *loginCheck) misconfigured() bool { return c.rejected.Load() && !c.accep
 
 // loginTest is the state of the test on one primary.
 type loginTest struct {
-	due      time.Time
-	failures int
-	problem  string
+	passed       bool
+	poolFailures uint64 // pool.Stats.LoginFailures before the test that passed
+	failures     int
+	problem      string
 }
 
 // checkLogins tests the login on each serving primary until ctx ends.
@@ -62,7 +64,7 @@ func (g *gateway) checkLogins(ctx context.Context) {
 					test = new(loginTest)
 				}
 				tests[sh.Primary.Pool] = test
-				if time.Now().After(test.due) {
+				if !test.passed || sh.Primary.Pool.Stats().LoginFailures != test.poolFailures {
 					group.Go(func() error { g.logins.run(ctx, test, sh.Primary.Pool, ks.Name+"/"+sh.Name); return nil })
 				}
 			}
@@ -77,11 +79,15 @@ func (g *gateway) checkLogins(ctx context.Context) {
 func (c *loginCheck) run(ctx context.Context, test *loginTest, p *pool.Pool, shard string) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
-	conn, err := p.DialUnpooled(ctx, "DO 0")
+	poolFailures := p.Stats().LoginFailures
+	err := p.CheckLogin(ctx)
 	if err == nil {
-		_ = conn.Close() // the login has worked
 		c.accepted.Store(true)
-		*test = loginTest{due: time.Now().Add(loginRecheck)}
+		*test = loginTest{passed: true, poolFailures: poolFailures}
+		return
+	}
+	// A full server says nothing about the password or the certificates.
+	if pool.IsBusy(err) {
 		return
 	}
 	if errno.IsLoginDenied(err) || errors.Is(err, client.ErrTLS) {

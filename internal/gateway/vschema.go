@@ -58,8 +58,13 @@ func readColumn(ctx context.Context, sh *discovery.Shard, sql string) (values []
 	if sh.Primary == nil {
 		return nil, errcode.New(errcode.NoPrimary, sh.Keyspace.Name+"/"+sh.Name)
 	}
-	conn, err := sh.Primary.Pool.Scratch().GetAs(ctx, backend.SharedIdentity(sh.Primary.Keyspace), 0,
-		&pool.Settings{SQL: "SET NAMES utf8mb4", Key: "row check"})
+	conn, err := sh.Primary.Pool.Acquire(ctx, pool.Request{
+		Use: pool.Held, Identity: backend.SharedIdentity(sh.Primary.Keyspace),
+		Settings: &pool.Settings{SQL: "SET NAMES utf8mb4", Key: "row check"},
+	})
+	if busy := backend.BusyError(sh.Primary, err); busy != nil {
+		return nil, busy
+	}
 	if err != nil {
 		return nil, errcode.Wrap(errcode.ServerUnreachable, err, sh.Primary.Addr)
 	}

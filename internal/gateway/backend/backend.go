@@ -86,6 +86,7 @@ type Backend struct {
 	bound        atomic.Pointer[binding] // the last result of identity
 
 	waiter deadlock.Session
+	holder pool.Holder
 
 	txMu      sync.Mutex // guards Tx.shardSessions during parallel execution
 	abortErr  error      // client error if a server aborted the transaction mid-statement
@@ -118,6 +119,7 @@ func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backe
 	}
 	// The detector kills only the statement. HandleError or AfterStatement then rolls back.
 	b.waiter.Abort = func() { b.Kill(errcode.New(errcode.Deadlock)) }
+	b.waiter.Running = b.awaitedConns
 	b.Route.FreshReplica = b.freshReplica
 	b.resetWaitContext()
 	return b
@@ -171,21 +173,19 @@ func (b *Backend) TryReserveMemory(n int) error {
 	return err
 }
 
-// UsesPool reports whether the running statement holds a connection from p. It is safe for
-// concurrent use.
-func (b *Backend) UsesPool(p *pool.Pool) bool {
+// RunningConns returns the connections that the running statement uses at this moment. It is safe
+// for concurrent use, but the caller may read only what never changes in a connection.
+func (b *Backend) RunningConns() (conns []*pool.Conn) {
 	// Forwarding watches one connection, and the executor tracks its own separately.
-	if c := b.cur.Load(); c != nil && c.Pool() == p {
-		return true
+	if c := b.cur.Load(); c != nil {
+		conns = append(conns, c)
 	}
 	b.runMu.Lock()
 	defer b.runMu.Unlock()
 	for c := range b.running {
-		if c.Pool() == p {
-			return true
-		}
+		conns = append(conns, c)
 	}
-	return false
+	return conns
 }
 
 // WaitContext returns the context that the running statement uses to wait for a pooled connection
@@ -365,7 +365,7 @@ func (b *Backend) Endpoint(sh *discovery.Shard, write bool) (*discovery.Endpoint
 
 // Get returns a connection to ep with the session's settings, for use by one statement.
 func (b *Backend) Get(ep *discovery.Endpoint, write bool) (*pool.Conn, error) {
-	return b.connect(b.WaitContext(), ep, b.identity, b.Settings, write)
+	return b.connect(b.WaitContext(), ep, pool.Session, b.identity, b.Settings, write)
 }
 
 // BufferIfUnreachable buffers the statement after Get failed with err, and returns the endpoint to
@@ -408,17 +408,26 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 	if errcode.Has(err, errcode.AccountNotReady) {
 		return err
 	}
-	if errors.Is(err, pool.ErrFull) {
-		return errcode.Wrap(errcode.ServerFull, err, ep.Alias+" ("+ep.Addr+")")
+	if busy := BusyError(ep, err); busy != nil {
+		return busy
 	}
 	// A working server has refused the login or the session's settings, and its message says why.
 	if _, ok := errors.AsType[*wire.MySQLError](err); ok && !route.IsUnreachable(err) {
 		return err
 	}
-	if errors.Is(err, pool.ErrExhausted) {
-		return errcode.New(errcode.PoolExhausted, ep.Alias, ep.Pool.Max())
-	}
 	return errcode.Wrap(errcode.ServerUnreachable, err, ep.Alias+" ("+ep.Addr+")")
+}
+
+// BusyError returns the client's error if err means that a working server had no connection to
+// spare, and nil otherwise.
+func BusyError(ep *discovery.Endpoint, err error) error {
+	switch {
+	case errors.Is(err, pool.ErrFull):
+		return errcode.Wrap(errcode.ServerFull, err, ep.Alias+" ("+ep.Addr+")")
+	case errors.Is(err, pool.ErrExhausted):
+		return errcode.Wrap(errcode.PoolExhausted, err, ep.Alias, ep.Pool.Max())
+	}
+	return nil
 }
 
 // ConnLostError reports that a server connection was lost while a statement was in flight.
@@ -443,7 +452,12 @@ func (b *Backend) WithPooledConn(f func(context.Context, *pool.Conn) error) erro
 	if err != nil {
 		return b.orInterrupted(err)
 	}
-	c, _, err := b.getBuffered(b.WaitContext(), sh, ep, false)
+	// Transactions that each waited for a second connection of the same kind could deadlock.
+	use := pool.Session
+	if b.holder.Holds() {
+		use = pool.Held
+	}
+	c, _, err := b.getBufferedWith(b.WaitContext(), sh, ep, use, b.identity, b.Settings, false)
 	if err != nil {
 		return err
 	}

@@ -33,7 +33,7 @@ func DirtiesConn(p *plan.Plan) bool {
 // NoteStatement records what a statement that is about to run on p may lock, read and change on the
 // connection. pl may be nil.
 func (b *Backend) NoteStatement(p *ShardSession, pl *plan.Plan) {
-	p.unused = false
+	b.noteLockWaits(p, pl)
 	if pl == nil {
 		return
 	}

@@ -126,6 +126,7 @@ func newTwoShardBackend(t *testing.T, f *fakeServer) (*Backend, *Statement, []*d
 	t.Helper()
 	servers := pool.New(pool.Config{
 		Dial: client.Config{Addr: f.lis.Addr().String(), User: "u", ConnectTimeout: time.Minute}, Max: 9,
+		IdleTimeout: time.Hour,
 	})
 	t.Cleanup(servers.Close)
 	ks := &discovery.Keyspace{Name: "k"}

@@ -20,7 +20,7 @@ func (b *Backend) ForServer(sh *discovery.Shard, sql []byte) ([]byte, error) {
 	}
 	return d.Translate(sql, b.Mode, func(table string) (names []string, err error) {
 		// The columns of information_schema differ between versions, so a server lists them.
-		c, err := (&Statement{b: b}).scratchConn(b.WaitContext(), sh)
+		c, err := (&Statement{b: b}).scratchConn(b.WaitContext(), sh, b.connectScratch)
 		if err != nil {
 			return nil, err
 		}

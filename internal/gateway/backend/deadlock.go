@@ -5,6 +5,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/deadlock"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // publishConns tells the deadlock detector about the session's connections, if there are several.
@@ -13,11 +15,39 @@ func (b *Backend) publishConns() {
 	if len(b.Tx.shardSessions) < 2 || b.cfg.Deadlocks == nil || !b.Route.Scope.Primary() {
 		return
 	}
-	conns := make([]deadlock.Conn, len(b.Tx.shardSessions))
-	for i, p := range b.Tx.shardSessions {
-		conns[i] = deadlock.Conn{Server: p.Addr(), ID: p.Conn.ConnectionID()}
+	conns := make([]deadlock.Conn, 0, len(b.Tx.shardSessions))
+	for _, p := range b.Tx.shardSessions {
+		// A consistent snapshot has a connection to every shard, and no locks on most of them.
+		if !p.unused {
+			conns = append(conns, deadlock.Conn{Server: p.Addr(), ID: p.Conn.ConnectionID()})
+		}
 	}
 	b.cfg.Deadlocks.Track(&b.waiter, conns)
+}
+
+// noteLockWaits marks p as used, and tells the deadlock detector whether the statement that is
+// about to run on it can wait for a row lock. pl may be nil.
+func (b *Backend) noteLockWaits(p *ShardSession, pl *plan.Plan) {
+	if p.unused {
+		p.unused = false
+		b.publishConns()
+	}
+	if pl == nil || pl.Writes() || pl.Locks {
+		b.waiter.MayWait()
+		return
+	}
+	// A function can write, and under SERIALIZABLE a plain read takes shared locks.
+	if pl.Uses&props.CallsStored != 0 || b.isSerializable() {
+		b.waiter.MayWait()
+	}
+}
+
+// awaitedConns implements deadlock.Session.Running.
+func (b *Backend) awaitedConns() (conns []deadlock.Conn) {
+	for _, c := range b.RunningConns() {
+		conns = append(conns, deadlock.Conn{Server: c.Pool().Addr(), ID: c.ConnectionID()})
+	}
+	return conns
 }
 
 // withdrawConns undoes publishConns. The session cannot become a victim afterwards.

@@ -42,7 +42,7 @@ type finisher struct {
 	quota *gather.Quota
 }
 
-// Finisher returns a connection for temporary tables. It is a scratch connection outside the
+// Finisher returns a connection for temporary tables. It is a held connection outside the
 // transaction, unless the final query depends on one of the session's own connections.
 func (r *Statement) Finisher(ctx context.Context, keyspace string, session bool) (_ exec.Finisher, err error) {
 	b, f := r.b, &finisher{r: r}
@@ -77,12 +77,13 @@ func (f *finisher) connect(ctx context.Context, keyspace string, session bool) e
 		if err := b.BeginOn(b.ctx, f.owner); err != nil {
 			return r.handleTxnError(f.owner, err, false)
 		}
+		b.noteLockWaits(f.owner, r.plan)
 		f.conn, f.shard = f.owner.Conn, sh
 		return nil
 	}
 	for _, sh := range shards { // the inputs may not need a shard that is down
 		f.shard = sh
-		if f.conn, err = r.scratchConn(ctx, sh); err == nil || ctx.Err() != nil {
+		if f.conn, err = r.scratchConn(ctx, sh, b.connectHeld); err == nil || ctx.Err() != nil {
 			break
 		}
 	}
@@ -130,8 +131,11 @@ func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 	return nil
 }
 
-// scratchConn returns a tracked connection from the scratch pool of one of the shard's servers.
-func (r *Statement) scratchConn(ctx context.Context, sh *discovery.Shard) (*pool.Conn, error) {
+// connector is Backend.connectScratch or Backend.connectHeld.
+type connector func(context.Context, *discovery.Endpoint, identify, pool.Class, *pool.Settings) (*pool.Conn, error)
+
+// scratchConn returns a tracked connection outside the transaction to one of the shard's servers.
+func (r *Statement) scratchConn(ctx context.Context, sh *discovery.Shard, connect connector) (*pool.Conn, error) {
 	b := r.b
 	ep, err := r.endpoint(ctx, sh, false)
 	if err != nil {
@@ -139,7 +143,7 @@ func (r *Statement) scratchConn(ctx context.Context, sh *discovery.Shard) (*pool
 	}
 	var tried route.BufferState
 	for {
-		c, err := b.connectScratch(ctx, ep, b.identity, b.Class, b.Settings)
+		c, err := connect(ctx, ep, b.identity, b.Class, b.Settings)
 		if err == nil {
 			b.track(c, true)
 			return c, nil
@@ -264,7 +268,7 @@ func (r *Statement) ColumnTypes(ctx context.Context, ref exec.ShardRef, query []
 	key := fmt.Appendf(nil, "%d %q %q %v %s", r.snap.Catalog.Version(), ref.Keyspace, b.Route.Scope.Type,
 		b.Settings, query)
 	return b.cfg.Gather.Types(key, func() ([]gather.Column, error) {
-		c, err := r.scratchConn(b.WaitContext(), sh)
+		c, err := r.scratchConn(b.WaitContext(), sh, b.connectScratch)
 		if err != nil {
 			return nil, err
 		}

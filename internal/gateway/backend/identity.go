@@ -118,23 +118,44 @@ func (s sequenceSession) Autonomous(ctx context.Context, ref exec.ShardRef, q ex
 // identify selects the identity for the servers of a keyspace.
 type identify func(keyspace string) *pool.Identity
 
-// connect returns a pooled connection to ep.
+// connect returns a pooled connection to ep. If ep is a primary, it checks that it is writable.
 func (b *Backend) connect(
-	ctx context.Context, ep *discovery.Endpoint, as identify, settings *pool.Settings, write bool,
+	ctx context.Context, ep *discovery.Endpoint, use pool.Use, as identify, settings *pool.Settings, write bool,
 ) (c *pool.Conn, err error) {
 	err = b.awaitAccount(ctx, ep, as, func(id *pool.Identity) (err error) {
-		c, err = ep.GetFor(ctx, id, b.Class, settings, write)
+		request := pool.Request{Use: use, Identity: id, Class: b.Class, Settings: settings, Holder: &b.holder}
+		c, err = ep.GetFor(ctx, request, write)
 		return err
 	})
 	return c, err
 }
 
-// connectScratch returns a connection from the scratch pool of ep.
+// connectScratch returns a connection to ep for short statements outside the transaction. It costs
+// no round trip if one with the same identity, class and settings is idle.
+//
+// Nearly every statement can need such a connection, and there are few. A caller that keeps one
+// while it waits for a client's row lock or for another connection must use connectHeld instead.
 func (b *Backend) connectScratch(
 	ctx context.Context, ep *discovery.Endpoint, as identify, class pool.Class, settings *pool.Settings,
+) (*pool.Conn, error) {
+	return b.connectOutsideTxn(ctx, ep, as, pool.Request{Use: pool.Scratch, Class: class, Settings: settings})
+}
+
+// connectHeld is like connectScratch for work that may wait for other sessions for a long time.
+func (b *Backend) connectHeld(
+	ctx context.Context, ep *discovery.Endpoint, as identify, class pool.Class, settings *pool.Settings,
+) (*pool.Conn, error) {
+	return b.connectOutsideTxn(ctx, ep, as, pool.Request{Use: pool.Held, Class: class, Settings: settings})
+}
+
+// connectOutsideTxn completes and makes a request. Unlike connect, it accepts a read-only primary.
+func (b *Backend) connectOutsideTxn(
+	ctx context.Context, ep *discovery.Endpoint, as identify, request pool.Request,
 ) (c *pool.Conn, err error) {
+	request.Holder = &b.holder
 	err = b.awaitAccount(ctx, ep, as, func(id *pool.Identity) (err error) {
-		c, err = ep.Pool.Scratch().GetAs(ctx, id, class, settings)
+		request.Identity = id
+		c, err = ep.Pool.Acquire(ctx, request)
 		return err
 	})
 	return c, err

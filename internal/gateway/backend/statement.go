@@ -377,8 +377,9 @@ func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Que
 	if err != nil {
 		return nil, r.b.orInterrupted(err)
 	}
-	// The session's settings could turn autocommit off.
-	c, _, err := r.b.getBufferedWith(waitCtx, sh, ep, as, nil, q.Write)
+	// Transactions that wait for a sequence may hold all of the sessions' connections. The
+	// session's settings could turn autocommit off.
+	c, _, err := r.b.getBufferedWith(waitCtx, sh, ep, pool.Scratch, as, nil, q.Write)
 	if err != nil {
 		return nil, err
 	}

@@ -280,15 +280,16 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 func (b *Backend) getBuffered(
 	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, write bool,
 ) (*pool.Conn, *discovery.Endpoint, error) {
-	return b.getBufferedWith(ctx, sh, ep, b.identity, b.Settings, write)
+	return b.getBufferedWith(ctx, sh, ep, pool.Session, b.identity, b.Settings, write)
 }
 
 func (b *Backend) getBufferedWith(
-	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, as identify, settings *pool.Settings, write bool,
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint,
+	use pool.Use, as identify, settings *pool.Settings, write bool,
 ) (*pool.Conn, *discovery.Endpoint, error) {
 	var buffering route.BufferState
 	for {
-		c, err := b.connect(ctx, ep, as, settings, write)
+		c, err := b.connect(ctx, ep, use, as, settings, write)
 		if err == nil {
 			return c, ep, nil
 		}

@@ -12,8 +12,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -22,7 +22,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -34,8 +34,11 @@ const (
 	scanInterval = 50 * time.Millisecond
 	// roundTimeout limits one round on one server.
 	roundTimeout = 2 * time.Second
-	// idleTime is how long a connection to a server is kept without a round.
-	idleTime = 10 * time.Second
+	// maxPause limits the time between rounds that find no lock wait, and so how much later a
+	// deadlock is found on an overloaded cluster.
+	maxPause = 4 * period
+	// calmTime is how long there must be no round before the pause starts again from nothing.
+	calmTime = 2 * time.Second
 	// warnInterval limits the warnings about servers that cannot be observed.
 	warnInterval = time.Minute
 )
@@ -46,8 +49,13 @@ type Session struct {
 	// Abort interrupts the running statement and makes it roll back the transaction. It must not
 	// block.
 	Abort func()
+	// Running returns the connections on which the statement is running. The detector calls it from
+	// its own goroutine, and may modify the result.
+	Running func() []Conn
 
 	tracked bool
+	// mayWait is true if the running command can wait for a row lock.
+	mayWait atomic.Bool
 	// command is odd while a command runs.
 	command atomic.Uint64
 	// ending makes Abort and the end of a command mutually exclusive.
@@ -55,7 +63,14 @@ type Session struct {
 }
 
 // Begin records the start of a command.
-func (s *Session) Begin() { s.command.Store(s.command.Load()&^1 + 3) }
+func (s *Session) Begin() {
+	s.mayWait.Store(false)
+	s.command.Store(s.command.Load()&^1 + 3)
+}
+
+// MayWait records that the running command can wait for a row lock. The detector ignores all other
+// commands, which cannot be part of a cycle. It is safe for concurrent use.
+func (s *Session) MayWait() { s.mayWait.Store(true) }
 
 // End records the end of a command.
 func (s *Session) End() {
@@ -74,9 +89,9 @@ type entry struct {
 
 // Config configures a Detector.
 type Config struct {
-	// Dial connects to the server at an address with the gateway's account.
-	Dial func(ctx context.Context, server string) (*client.Conn, error)
-	Log  *slog.Logger
+	// Primary returns the pool of the primary at an address, or nil.
+	Primary func(server string) *pool.Pool
+	Log     *slog.Logger
 	// Registerer may be nil.
 	Registerer prometheus.Registerer
 }
@@ -90,15 +105,13 @@ type Detector struct {
 	mu       sync.Mutex
 	sessions map[*Session]*entry
 
-	// Only Run uses these fields.
-	conns  map[string]*client.Conn
-	warned time.Time
+	warned time.Time // only Run uses it
 }
 
 // New creates a Detector. It does nothing until Run is called.
 func New(cfg Config) *Detector {
 	d := &Detector{
-		cfg: cfg, id: rand.Uint64(), sessions: map[*Session]*entry{}, conns: map[string]*client.Conn{},
+		cfg: cfg, id: rand.Uint64(), sessions: map[*Session]*entry{},
 		victims: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "pelorus_gateway_deadlocks_total",
 			Help: "Transactions that were rolled back to end a deadlock across shards.",
@@ -131,16 +144,27 @@ func (d *Detector) Forget(s *Session) {
 	}
 }
 
-// scan returns the statements that have been running since the previous scan, oldest first.
+// scan returns the statements that have been running since the previous scan and may be waiting for
+// a row lock, oldest first.
 func (d *Detector) scan() (slow []waiter) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for s, e := range d.sessions {
 		// A new ID for each statement keeps an old verdict from aborting a later one.
-		if command := s.command.Load(); command != e.command {
+		command := s.command.Load()
+		if command != e.command {
 			e.command, e.ID = command, rand.Uint64()
-		} else if command%2 == 1 {
-			slow = append(slow, e.waiter)
+			continue
+		}
+		running := command%2 == 1
+		if !running || !s.mayWait.Load() || len(e.Conns) < 2 {
+			continue
+		}
+		w := e.waiter
+		w.running = slices.DeleteFunc(s.Running(), func(c Conn) bool { return !slices.Contains(e.Conns, c) })
+		// Otherwise it waits for something else, such as a connection or its client.
+		if len(w.running) > 0 {
+			slow = append(slow, w)
 		}
 	}
 	slices.SortFunc(slow, func(a, b waiter) int { return cmp.Compare(a.Began, b.Began) })
@@ -169,25 +193,29 @@ func (d *Detector) abort(ids []uint64) {
 // Run detects deadlocks until ctx is done. It contacts servers only while there are slow
 // statements.
 func (d *Detector) Run(ctx context.Context) {
-	defer d.disconnect(nil)
 	var h history
-	lastRound := time.Now()
+	var pause time.Duration
+	var lastRound time.Time
 	for round := uint64(1); ctx.Err() == nil; round++ {
 		own := d.scan()
 		if len(own) == 0 {
-			h = (history{})
-			if time.Since(lastRound) > idleTime {
-				d.disconnect(nil)
-			}
+			h = history{}
 			_ = retry.Sleep(ctx, scanInterval) // the loop checks ctx
 			continue
 		}
-		lastRound = time.Now()
-		servers := h.servers(own)
-		d.disconnect(servers)
-		h.add(d.round(ctx, round, own, servers), own)
+		began := time.Now()
+		if began.Sub(lastRound) > calmTime {
+			pause = 0
+		}
+		h.add(d.round(ctx, round, own, h.servers(own)), own)
 		d.abort(victims(h.confirmed()))
-		_ = retry.Sleep(ctx, scanInterval-time.Since(lastRound)) // servers may fail at once
+		lastRound = time.Now()
+		// On an overloaded cluster all statements are slow, and rounds would add to the load.
+		pause = min(max(2*pause, scanInterval), maxPause)
+		if h.anyBlocked() {
+			pause = 0
+		}
+		_ = retry.Sleep(ctx, max(pause, scanInterval-time.Since(began))) // servers may fail at once
 	}
 }
 
@@ -195,7 +223,7 @@ func (d *Detector) Run(ctx context.Context) {
 func (d *Detector) round(ctx context.Context, round uint64, own []waiter, servers []string) (all observation) {
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
-	conns, results := make([]*client.Conn, len(servers)), make([]observation, len(servers))
+	results := make([]observation, len(servers))
 	errs := make([]error, len(servers))
 	var wg sync.WaitGroup
 	for i, server := range servers {
@@ -205,22 +233,10 @@ func (d *Detector) round(ctx context.Context, round uint64, own []waiter, server
 				a.Waiters = append(a.Waiters, w)
 			}
 		}
-		conns[i] = d.conns[server]
-		wg.Go(func() {
-			if conns[i] == nil {
-				conns[i], errs[i] = d.cfg.Dial(ctx, server)
-			}
-			if errs[i] == nil {
-				results[i], errs[i] = observe(ctx, conns[i], server, a, 0.3+0.5*rand.Float64())
-			}
-		})
+		wg.Go(func() { results[i], errs[i] = d.observeServer(ctx, server, a) })
 	}
 	wg.Wait()
 	for i, server := range servers {
-		delete(d.conns, server)
-		if conns[i] != nil && !conns[i].Broken() {
-			d.conns[server] = conns[i]
-		}
 		if errs[i] != nil && !errors.Is(errs[i], errStale) && time.Since(d.warned) > warnInterval {
 			d.warned = time.Now()
 			d.cfg.Log.Warn("cannot check for deadlocks across shards", "server", server, "error", errs[i])
@@ -231,13 +247,28 @@ func (d *Detector) round(ctx context.Context, round uint64, own []waiter, server
 	return all
 }
 
-// disconnect closes the connections to all servers but the given ones.
-func (d *Detector) disconnect(keep []string) {
-	maps.DeleteFunc(d.conns, func(server string, c *client.Conn) bool {
-		if slices.Contains(keep, server) {
-			return false
-		}
-		_ = c.Close() // the connection is being discarded
-		return true
-	})
+// settings are those of the detector's connections. Servers ignore WITH CONSISTENT SNAPSHOT at
+// other isolation levels.
+var settings = &pool.Settings{
+	Key: "deadlock detector",
+	SQL: "SET NAMES utf8mb4, SESSION /*!80000 transaction_isolation */ /*M! tx_isolation */ = 'REPEATABLE-READ'",
+}
+
+// observeServer runs a round on one server. It borrows the connection, so that the pool closes it
+// soon after the last round.
+func (d *Detector) observeServer(ctx context.Context, server string, a announcement) (observation, error) {
+	p := d.cfg.Primary(server)
+	if p == nil {
+		return observation{}, fmt.Errorf("the server at %s is not a serving primary", server)
+	}
+	c, err := p.Acquire(ctx, pool.Request{Use: pool.Scratch, Settings: settings})
+	if err != nil {
+		return observation{}, err
+	}
+	defer c.Release()
+	o, err := observe(ctx, c.Conn, server, a, 0.3+0.5*rand.Float64())
+	if err != nil && !errors.Is(err, errStale) {
+		c.Discard() // its transaction may be open
+	}
+	return o, err
 }

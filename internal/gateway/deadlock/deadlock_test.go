@@ -84,10 +84,57 @@ func TestServersFollowWaits(t *testing.T) {
 	}
 }
 
+func TestOnlyBlockedWaitersNeedAllTheirServers(t *testing.T) {
+	own := transactions(1)
+	own[0].running = []Conn{{"b", 1}}
+	var h history
+	for _, step := range []struct{ waits, want string }{
+		{"", "b"},
+		{"b21", "b"}, // another transaction waits for it
+		{"b12", "a b c"},
+		{"", "a b c"}, // the round on b has failed
+	} {
+		h.add(observation{waits: waitsOf(step.waits)}, own)
+		got := strings.Join(h.servers(own), " ")
+		if got != step.want || h.anyBlocked() != (step.want != "b") {
+			t.Errorf("after the waits %q: servers %q, want %q; blocked: %t", step.waits, got, step.want, h.anyBlocked())
+		}
+	}
+}
+
+func TestScanSkipsStatementsThatCannotBeInACycle(t *testing.T) {
+	two := []Conn{{"a", 1}, {"b", 1}}
+	for name, c := range map[string]struct {
+		conns, running []Conn
+		mayWait        bool
+		want           int
+	}{
+		"write":                    {two, two[1:], true, 1},
+		"plain read":               {two, two[1:], false, 0},
+		"waiting for a connection": {two, nil, true, 0},
+		"outside the transaction":  {two, []Conn{{"c", 1}}, true, 0},
+		"locks on one server":      {two[1:], two[1:], true, 0},
+	} {
+		d := New(Config{})
+		s := &Session{Running: func() []Conn { return slices.Clone(c.running) }}
+		s.MayWait() // of the previous command
+		s.Begin()
+		if c.mayWait {
+			s.MayWait()
+		}
+		d.Track(s, c.conns)
+		d.scan()
+		if got := len(d.scan()); got != c.want {
+			t.Errorf("%s: %d slow statements, want %d", name, got, c.want)
+		}
+	}
+}
+
 func TestAbortSparesTheNextCommand(t *testing.T) {
 	d, aborts := New(Config{}), 0
-	s := &Session{Abort: func() { aborts++ }}
+	s := &Session{Abort: func() { aborts++ }, Running: func() []Conn { return []Conn{{"b", 1}} }}
 	s.Begin()
+	s.MayWait()
 	d.Track(s, []Conn{{"a", 1}, {"b", 1}})
 	if slow := d.scan(); len(slow) != 0 {
 		t.Fatalf("a new statement is slow: %v", slow)
@@ -95,6 +142,7 @@ func TestAbortSparesTheNextCommand(t *testing.T) {
 	first := d.scan()[0].ID
 	s.End()
 	s.Begin()
+	s.MayWait()
 	d.abort([]uint64{first})
 	d.scan()
 	d.abort([]uint64{first})

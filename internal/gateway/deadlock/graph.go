@@ -18,6 +18,8 @@ type waiter struct {
 	// ID is random, and differs for each statement.
 	ID    uint64 `json:"id"`
 	Conns []Conn `json:"conns"`
+	// running has those of Conns on which the statement runs. Only its own gateway knows them.
+	running []Conn
 }
 
 // wait is a row lock wait on one server.

@@ -21,20 +21,27 @@ type sighting struct {
 	// gateway has announced it in a later round.
 	first   uint64
 	renewed bool
+	// blocked is true once one of this gateway's waiters has been seen in a lock wait. It stays
+	// true, because a round misses the waits of a server that fails.
+	blocked bool
 }
 
 // add records a round. own has this gateway's waiters at its start.
 func (h *history) add(o observation, own []waiter) {
 	waits, waiters := map[wait]bool{}, map[uint64]sighting{}
+	requesters := map[Conn]bool{}
 	h.lasting = nil
 	for _, w := range o.waits {
-		if waits[w] = true; h.waits[w] {
+		waits[w] = true
+		requesters[w.from] = true
+		if h.waits[w] {
 			h.lasting = append(h.lasting, w)
 		}
 	}
 	for _, w := range own {
-		_, seen := h.waiters[w.ID]
-		waiters[w.ID] = sighting{waiter: w, renewed: seen}
+		old, seen := h.waiters[w.ID]
+		waitsNow := slices.ContainsFunc(w.Conns, func(c Conn) bool { return requesters[c] })
+		waiters[w.ID] = sighting{waiter: w, renewed: seen, blocked: old.blocked || waitsNow}
 	}
 	for _, a := range o.announcements {
 		for _, w := range a.Waiters {
@@ -60,8 +67,19 @@ func (h *history) confirmed() (waiters []waiter, _ []wait) {
 	return waiters, h.lasting
 }
 
-// servers returns the servers of own, and those of the waiters that they are known to wait for,
-// directly or not.
+// anyBlocked reports whether a waiter of this gateway has been seen in a lock wait.
+func (h *history) anyBlocked() bool {
+	for _, s := range h.waiters {
+		if s.blocked {
+			return true
+		}
+	}
+	return false
+}
+
+// servers returns the servers to observe for own. Most statements are slow for other reasons than
+// a lock, which the servers that run them can show. Only a blocked waiter needs all of its servers,
+// and those of the waiters that it is known to wait for, directly or not.
 func (h *history) servers(own []waiter) []string {
 	owners, edges := map[Conn][]Conn{}, map[Conn][]Conn{}
 	for _, s := range h.waiters {
@@ -73,10 +91,15 @@ func (h *history) servers(own []waiter) []string {
 		edges[w.from] = append(edges[w.from], w.to)
 	}
 	var todo []Conn
-	for _, w := range own {
-		todo = append(todo, w.Conns...)
-	}
 	seen, servers := map[Conn]bool{}, map[string]bool{}
+	for _, w := range own {
+		for _, c := range w.running {
+			servers[c.Server] = true
+		}
+		if h.waiters[w.ID].blocked {
+			todo = append(todo, w.Conns...)
+		}
+	}
 	for len(todo) > 0 {
 		c := todo[len(todo)-1]
 		todo = todo[:len(todo)-1]

@@ -58,16 +58,14 @@ var ErrNotWritable = errors.New("the server is read-only, so it is no longer or 
 // It fails with ErrSuperseded if the gateway has seen a newer term, regardless of which snapshot e
 // came from. Connections returned earlier are invalidated when that term is seen.
 func (e *Endpoint) Get(ctx context.Context, class pool.Class, settings *pool.Settings) (*pool.Conn, error) {
-	return e.getAs(ctx, nil, class, settings)
+	return e.acquire(ctx, pool.Request{Class: class, Settings: settings})
 }
 
-func (e *Endpoint) getAs(
-	ctx context.Context, id *pool.Identity, class pool.Class, settings *pool.Settings,
-) (*pool.Conn, error) {
+func (e *Endpoint) acquire(ctx context.Context, r pool.Request) (*pool.Conn, error) {
 	if err := e.checkTerm(); err != nil {
 		return nil, err
 	}
-	c, err := e.Pool.GetAs(ctx, id, class, settings)
+	c, err := e.Pool.Acquire(ctx, r)
 	if err != nil {
 		return nil, err
 	}
@@ -94,15 +92,13 @@ func (e *Endpoint) getAs(
 
 // GetFor is like Get for a user's statement that may write. It fails with a *pool.StallError if the
 // statement writes and the server's commits are blocked.
-func (e *Endpoint) GetFor(
-	ctx context.Context, id *pool.Identity, class pool.Class, settings *pool.Settings, write bool,
-) (*pool.Conn, error) {
+func (e *Endpoint) GetFor(ctx context.Context, r pool.Request, write bool) (*pool.Conn, error) {
 	if write && e.checkTerm() == nil {
 		if err := e.Pool.AdmitWrite(ctx); err != nil {
 			return nil, err
 		}
 	}
-	c, err := e.getAs(ctx, id, class, settings)
+	c, err := e.acquire(ctx, r)
 	if err != nil {
 		return nil, err
 	}

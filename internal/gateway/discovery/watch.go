@@ -26,15 +26,10 @@ type Config struct {
 	// NewPool creates the connection pool for a database on a server. socket is the server's Unix
 	// socket path if it is on this machine, and empty otherwise.
 	NewPool func(addr, socket, db string) *pool.Pool
-	// ReapInterval is how often connections that have exceeded the pool's IdleTimeout are closed.
-	// The default is 10 s.
-	ReapInterval time.Duration
 	// Cell is the gateway's cell, or "" if it is unknown.
 	Cell string
 	Log  *slog.Logger
 }
-
-const defaultReapInterval = 10 * time.Second
 
 // Watcher watches the topology and publishes snapshots of it.
 type Watcher struct {
@@ -67,9 +62,6 @@ type termState struct {
 
 // NewWatcher creates a Watcher with an empty snapshot.
 func NewWatcher(t *topo.Topo, cfg Config) *Watcher {
-	if cfg.ReapInterval == 0 {
-		cfg.ReapInterval = defaultReapInterval
-	}
 	w := &Watcher{
 		cfg: cfg, topo: t,
 		views: map[string]*topo.KeyspaceView{}, endpoints: map[string]*Endpoint{}, terms: map[string]*termState{},
@@ -125,14 +117,10 @@ func (w *Watcher) Run(ctx context.Context) {
 	running := map[string]context.CancelFunc{}
 	names := w.topo.WatchKeyspaces(ctx)
 	global := w.topo.WatchGlobal(ctx)
-	reap := time.NewTicker(w.cfg.ReapInterval)
-	defer reap.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case now := <-reap.C:
-			w.reap(now)
 		case g, ok := <-global:
 			if !ok {
 				global = nil
@@ -232,18 +220,6 @@ func (w *Watcher) setRules(rules string) {
 	}
 	w.rules = rules
 	w.rebuild()
-}
-
-func (w *Watcher) reap(now time.Time) {
-	w.mu.Lock()
-	list := make([]*Endpoint, 0, len(w.endpoints))
-	for _, e := range w.endpoints {
-		list = append(list, e)
-	}
-	w.mu.Unlock()
-	for _, e := range list {
-		e.Pool.Reap(now)
-	}
 }
 
 // rebuild builds and publishes a snapshot from the views. The caller must hold w.mu.

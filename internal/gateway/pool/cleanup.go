@@ -43,12 +43,10 @@ func (p *Pool) takeIfDirty(c *Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	// Until c is found idle, its fields belong to the session that may have it.
-	for _, st := range p.stacks {
-		if i := slices.Index(st.conns, c); i >= 0 && c.Dirty {
-			st.conns = slices.Delete(st.conns, i, i+1)
-			p.idle--
-			return true
-		}
+	i := slices.Index(c.lane.idle, c)
+	if i < 0 || !c.Dirty {
+		return false
 	}
-	return false
+	c.lane.idle = slices.Delete(c.lane.idle, i, i+1)
+	return true
 }

@@ -1,13 +1,6 @@
 package pool
 
-import (
-	"sync/atomic"
-	"time"
-)
-
-// coarseNow returns the time for the idle check, which needs a precision of only about 100 ms.
-// Reading the clock takes about 50 ns, so no shared cached clock is needed.
-func coarseNow() time.Time { return time.Now() }
+import "sync/atomic"
 
 // handles is one connection's bounded cache of prepared statement IDs. The oldest entry is evicted
 // first.

@@ -63,6 +63,9 @@ func (p *Pool) loginAs(ctx context.Context, id *Identity, class Class) (c *clien
 			break
 		}
 	}
+	if err != nil && !isRefusal(err) && ctx.Err() == nil {
+		p.loginFailures.Add(1)
+	}
 	return c, err
 }
 
@@ -76,7 +79,7 @@ func (c *Conn) changeUser(ctx context.Context, id *Identity, settings *Settings)
 	if c.ChangeUser(ctx, cfg.User, cfg.Password, cfg.Database) != nil {
 		return false
 	}
-	c.pool.resets.Add(1)
+	c.pool.userChanges.Add(1)
 	// The server drops prepared statements when the user changes.
 	c.handles.clear()
 	c.identity, c.settings, c.Dirty, c.writable = id, nil, false, false // a fence may have missed it

@@ -5,154 +5,114 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
-// maxOverflowConns is the number of connections beyond the pool limit that ExecOverflow may use.
-// Its statements take about a millisecond, so eight connections handle thousands per second.
-const maxOverflowConns = 8
-
-// overflowRetryDelay is the delay before an overflow connection redials a server that is at its
-// connection limit. Together they dial once per fullRetryDelay.
-const overflowRetryDelay = maxOverflowConns * fullRetryDelay
-
-// overflowSet holds the connections for ExecOverflow.
-type overflowSet struct {
-	slots chan struct{}
-	idle  []overflowConn          // most recently used last; guarded by Pool.mu
-	busy  map[*client.Conn]*usage // guarded by Pool.mu
-}
-
-type overflowConn struct {
-	*client.Conn
-	idleAt time.Time
-}
-
-// ExecOverflow runs one autocommit statement on a connection outside the pool limit. It is for
-// callers that already hold a pooled connection, which could deadlock if they all waited for a
-// second one. The statement counts as a write, so it is not sent to a stalled server.
+// ExecOverflow runs one autocommit statement on an overflow connection. It is for callers that
+// already hold a session's connection, which could deadlock if they all waited for a second one.
+// The statement counts as a write, so it is not sent to a stalled server.
 func (p *Pool) ExecOverflow(ctx context.Context, sql []byte) (wire.OK, error) {
 	c, err := p.GetOverflow(ctx)
 	if err != nil {
 		return wire.OK{}, err
 	}
-	defer p.PutOverflow(c)
+	defer c.Release()
 	return c.Send(ctx, sql).Wait()
 }
 
-// GetOverflow is like ExecOverflow for several short statements. The caller must call PutOverflow.
-func (p *Pool) GetOverflow(ctx context.Context) (c *client.Conn, err error) {
-	timer := time.NewTimer(p.cfg.Wait)
-	defer timer.Stop()
-	select {
-	case p.overflow.slots <- struct{}{}:
-	case <-timer.C:
-		return nil, fmt.Errorf("%w: all %d overflow connections to %s were busy for %s",
-			ErrExhausted, maxOverflowConns, p.Addr(), p.cfg.Wait)
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	if err = p.Stalled(); err == nil {
-		c, err = p.getOverflow(ctx, timer.C)
-	}
-	if err != nil {
-		<-p.overflow.slots
+// GetOverflow is like ExecOverflow for several short statements. The caller must close the
+// connection before it releases it if it has a transaction or changed settings.
+func (p *Pool) GetOverflow(ctx context.Context) (*Conn, error) {
+	if err := p.Stalled(); err != nil {
 		return nil, err
 	}
-	p.mu.Lock()
-	p.overflow.busy[c] = new(usage)
-	p.mu.Unlock()
+	c, err := p.Acquire(ctx, Request{Use: Overflow})
+	if err != nil {
+		return nil, err
+	}
+	if err := p.Stalled(); err != nil { // Acquire may have waited
+		c.Release()
+		return nil, err
+	}
+	c.SetWriting(true)
 	return c, nil
 }
 
-// getOverflow returns a live idle overflow connection or dials a new one. If the server is at its
-// connection limit, it retries until timeout fires.
-func (p *Pool) getOverflow(ctx context.Context, timeout <-chan time.Time) (*client.Conn, error) {
-	for {
-		c, err := p.idleOverflow()
-		if c != nil || err != nil {
+// DialUnpooled opens a connection of the gateway's account that the caller owns, and runs initSQL
+// on it. The connection counts against the server's limit for the priority, so the caller should
+// close it as soon as it is idle. If the server stays full, the error wraps ErrFull.
+func (p *Pool) DialUnpooled(ctx context.Context, priority capacity.Priority, initSQL string) (*client.Conn, error) {
+	cfg := p.ownConfig()
+	cfg.InitSQL = []string{initSQL}
+	deadline := time.Now().Add(p.cfg.Wait)
+	for refusals := 0; ; refusals++ {
+		c, err := p.dialUnpooled(ctx, cfg, priority)
+		if !isRefusal(err) {
 			return c, err
 		}
-		c, err = p.login(ctx, p.ownConfig())
-		if err == nil {
-			return c, nil
-		}
-		if !isTooManyConnections(err) {
-			return nil, fmt.Errorf("connect to server %s: %w", p.Addr(), err)
-		}
-		p.refused.Add(1)
-		select {
-		case <-time.After(overflowRetryDelay):
-		case <-timeout:
-			return nil, fmt.Errorf("%w: server %s, waited %s: %v", ErrFull, p.Addr(), p.cfg.Wait, err)
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-	}
-}
-
-// idleOverflow returns an idle connection that the server has not closed, or nil.
-func (p *Pool) idleOverflow() (*client.Conn, error) {
-	for {
 		p.mu.Lock()
-		if p.closed {
-			p.mu.Unlock()
-			return nil, ErrClosed
-		}
-		n := len(p.overflow.idle)
-		if n == 0 {
-			p.mu.Unlock()
-			return nil, nil
-		}
-		c := p.overflow.idle[n-1]
-		p.overflow.idle = p.overflow.idle[:n-1]
+		p.noteRefusal(err)
 		p.mu.Unlock()
-		if c.Wire().CheckIdle() == nil {
-			return c.Conn, nil
+		// The context's error would suggest that the server has not responded.
+		if time.Now().After(deadline) || retry.Sleep(ctx, retryDelay(refusals)) != nil {
+			p.timeouts.Add(1)
+			return nil, p.fullError(err)
 		}
-		_ = c.Close() // the server has closed it already
 	}
 }
 
-// PutOverflow returns a connection from GetOverflow. The caller must close it first if it has a
-// transaction or changed settings.
-func (p *Pool) PutOverflow(c *client.Conn) {
-	defer func() { <-p.overflow.slots }()
-	p.mu.Lock()
-	delete(p.overflow.busy, c)
-	keep := !p.closed && !c.Broken()
-	if keep {
-		p.overflow.idle = append(p.overflow.idle, overflowConn{c, time.Now()})
-	}
-	p.mu.Unlock()
-	if !keep {
-		_ = c.Close() // the connection is being discarded
-	}
-}
-
-// reapOverflow closes overflow connections that were last used before since.
-func (p *Pool) reapOverflow(since time.Time) {
-	p.mu.Lock()
-	n := 0
-	for n < len(p.overflow.idle) && p.overflow.idle[n].idleAt.Before(since) {
-		n++
-	}
-	old := append([]overflowConn(nil), p.overflow.idle[:n]...)
-	p.overflow.idle = append(p.overflow.idle[:0], p.overflow.idle[n:]...)
-	p.mu.Unlock()
-	for _, c := range old {
-		_ = c.Close() // the connection is being discarded
-	}
-}
-
-// DialUnpooled opens a connection that the caller owns and that does not count against the pool
-// limit. It runs initSQL after login.
-func (p *Pool) DialUnpooled(ctx context.Context, initSQL string) (*client.Conn, error) {
+func (p *Pool) dialUnpooled(ctx context.Context, cfg client.Config, priority capacity.Priority) (*client.Conn, error) {
 	if err := p.Hung(); err != nil {
 		return nil, err
 	}
-	cfg := p.ownConfig()
-	cfg.InitSQL = []string{initSQL}
-	return client.Dial(ctx, cfg)
+	c, err := client.Dial(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := p.admit(ctx, c, priority); err != nil {
+		_ = c.Close() // the connection is being discarded
+		return nil, err
+	}
+	return c, nil
+}
+
+// CheckLogin logs in as the gateway and disconnects. If the server is full, the error wraps
+// ErrFull.
+func (p *Pool) CheckLogin(ctx context.Context) error {
+	if err := p.Hung(); err != nil {
+		return err
+	}
+	c, err := client.Dial(ctx, p.ownConfig())
+	if isRefusal(err) {
+		return fmt.Errorf("%w: %v", ErrFull, err)
+	}
+	if err == nil {
+		_ = c.Close() // the login has worked
+	}
+	return err
+}
+
+// maxKillConns is the number of connections that may be open at once to send KILL.
+const maxKillConns = 4
+
+// Kill kills the statement on server connection id, or the whole connection if hard is set. It
+// blocks until the server responds.
+func (p *Pool) Kill(ctx context.Context, id uint32, hard bool) error {
+	select {
+	case p.killSlots <- struct{}{}:
+		defer func() { <-p.killSlots }()
+	case <-ctx.Done():
+		return fmt.Errorf("kill a statement on %s: %w", p.Addr(), ctx.Err())
+	}
+	// KILL must work when everything else waits. Asking whether the server has room would keep the
+	// connection for as long as the KILL itself.
+	cc, err := client.Dial(ctx, p.ownConfig())
+	if err != nil {
+		return fmt.Errorf("connect to server %s to kill a statement: %w", p.Addr(), err)
+	}
+	defer cc.Close()
+	return cc.KillSession(ctx, uint64(id), hard)
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 func TestExecOverflow(t *testing.T) {
@@ -34,8 +35,8 @@ func TestExecOverflow(t *testing.T) {
 	if n := f.live(); n > 1+maxOverflowConns {
 		t.Errorf("%d connections, want at most %d", n, 1+maxOverflowConns)
 	}
-	if s := p.Stats(); s.Open != 1 {
-		t.Errorf("the pool counts %d connections, want the one that is held", s.Open)
+	if s := p.Stats(); s.InUse != [uses]int{Session: 1} || s.Idle == 0 {
+		t.Errorf("got %+v, want the session's connection in use and overflow connections idle", s)
 	}
 
 	f.setFaults("", "refused")
@@ -44,6 +45,7 @@ func TestExecOverflow(t *testing.T) {
 	}
 	f.dropAll()
 	waitFor(t, "the connections to end", func() bool { return f.live() == 0 })
+	_ = retry.Sleep(ctx, idleCheckThreshold) // connections that were used more recently are not checked
 	if _, err := p.ExecOverflow(ctx, []byte("after")); err != nil {
 		t.Errorf("after the server closed the idle connections: %v", err)
 	}

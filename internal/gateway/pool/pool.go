@@ -2,12 +2,15 @@
 // reused in LIFO order, so that a few stay warm and the rest time out.
 //
 // A connection has an identity, a class and settings. The class consists of protocol options that
-// affect the wire format and cannot change after login. The settings (session variables, character
-// set, database) can change. Get prefers an idle connection that matches all three. Otherwise it
-// opens a new connection if the pool is below its limit, or reconfigures an idle one.
+// affect the wire format and cannot change after login. The identity and the settings (session
+// variables, character set, database) can change. Acquire prefers an idle connection that matches
+// all three. Otherwise it reconfigures an idle one, or opens one if hardly any are idle.
 //
-// The pool itself sends statements only to apply settings, to kill a statement, to check
-// read_only and to detect a stalled server.
+// Two limits apply. The pool has one for each Use. The server's max_connections is shared with
+// other gateways by the rules of package capacity. See docs/design/connections.md.
+//
+// The pool itself sends statements only to apply settings, to count the server's connections, to
+// kill a statement, to check read_only and to detect a stalled server.
 package pool
 
 import (
@@ -15,12 +18,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
@@ -61,7 +64,7 @@ func (s *Settings) Charset() string {
 	return s.ClientCharset
 }
 
-// Errors returned by Get.
+// Errors returned by Acquire.
 var (
 	// ErrClosed means that the pool was closed.
 	ErrClosed = errors.New("pool is closed")
@@ -73,17 +76,24 @@ var (
 	ErrFull = errors.New("the server has too many connections")
 )
 
+// IsBusy reports whether err means that no connection was free. The server itself is working.
+func IsBusy(err error) bool { return errors.Is(err, ErrExhausted) || errors.Is(err, ErrFull) }
+
 // Config configures a Pool.
 type Config struct {
 	Dial client.Config // address, account and database; the pool sets the class options
 	// Login is the gateway's account. It defaults to the one in Dial.
 	Login credentials.Login
-	// Max is how many connections may be open at once, in use and idle.
+	// Max is how many connections sessions may use at once. The limits of the other uses follow
+	// from it.
 	Max int
-	// Wait is how long Get waits when all connections are in use or the server is at its connection
-	// limit.
+	// Shared makes the pool count the server's connections and leave room for other gateways and
+	// for administration. Otherwise it notices only when the server refuses a login.
+	Shared bool
+	// Wait is how long Acquire waits when all connections are in use or the server is full.
 	Wait time.Duration
-	// IdleTimeout is how long an unused connection stays open.
+	// IdleTimeout is the longest time for which an unused connection stays open; see
+	// capacity.Load.IdleTime.
 	IdleTimeout time.Duration
 	// MaxHandles is how many prepared statements are kept on each connection.
 	MaxHandles int
@@ -96,47 +106,38 @@ type Config struct {
 
 // Stats is a snapshot of a pool's counters.
 type Stats struct {
-	Open, Idle, Waiting    int
+	Open, Idle, Waiting    int       // of all uses
+	InUse                  [uses]int // by Use
 	Dials, Waits, Timeouts uint64
-	Refused                uint64 // dials rejected because of the server's connection limit
+	Refused                uint64 // logins that found the server full
+	LoginFailures          uint64 // logins that failed for another reason
 	Resets, StaleDiscarded uint64
-}
-
-// stackKey names one stack of idle connections.
-type stackKey struct {
-	class    Class
-	settings *Settings
-	identity *Identity
-}
-
-type stack struct {
-	key   stackKey
-	conns []*Conn
+	UserChanges            uint64 // connections that passed to another user
+	Yields                 uint64 // connections closed to make room on a full server
 }
 
 // Pool is the set of connections to one server. Safe for concurrent use.
 type Pool struct {
-	cfg    Config
-	shares shares
-
-	mu        sync.Mutex
-	stacks    map[stackKey]*stack
-	open      int
-	idle      int
-	waiters   []chan grant // first in, first out
-	full      bool         // the server is at its connection limit; one waiter probes it
-	all       map[*Conn]struct{}
-	closed    bool
+	cfg       Config
 	killSlots chan struct{} // limits the additional connections used for KILL
-	overflow  overflowSet
-	scratch   atomic.Pointer[Pool] // nil until Scratch is called
+
+	mu          sync.Mutex
+	lanes       [uses]lane
+	all         map[*Conn]struct{}
+	closed      bool
+	load        capacity.Load
+	sampledAt   time.Time
+	lastRefusal error
+	reaper      *time.Timer
+	reapAt      time.Time // zero while the reaper is stopped
 
 	logins  map[*usage]context.CancelFunc // logins in progress; guarded by mu
 	alive   bool                          // work has completed since the last watchdog tick; guarded by mu
 	closing chan struct{}                 // closed by Close
 	stall   atomic.Pointer[stallState]    // nil while the server makes progress
 
-	dials, waits, timeouts, refused, resets, stale atomic.Uint64
+	dials, waits, timeouts, refused, loginFailures atomic.Uint64
+	resets, stale, userChanges, yields             atomic.Uint64
 }
 
 // New creates a pool. Connections are opened on demand.
@@ -145,11 +146,18 @@ func New(cfg Config) *Pool {
 		cfg.Login = credentials.Login{User: cfg.Dial.User, Password: cfg.Dial.Password}
 	}
 	p := &Pool{
-		cfg: cfg, stacks: map[stackKey]*stack{}, all: map[*Conn]struct{}{},
-		shares:    shares{max: cfg.Max, users: map[string]*share{}},
+		cfg: cfg, lanes: newLanes(cfg.Max), all: map[*Conn]struct{}{},
 		killSlots: make(chan struct{}, maxKillConns),
-		overflow:  overflowSet{slots: make(chan struct{}, maxOverflowConns), busy: map[*client.Conn]*usage{}},
 		logins:    map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
+	}
+	p.reaper = stoppedTimer(func() { p.reap(time.Now()) })
+	for use := range uses {
+		l := &p.lanes[use]
+		l.retry = stoppedTimer(func() {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.dispatch(l, time.Now())
+		})
 	}
 	if timeout := cfg.StallTimeout; timeout > 0 {
 		w := &watchdog{pool: p, detector: stallDetector{tick: min(timeout/10, time.Second), timeout: timeout}}
@@ -158,14 +166,17 @@ func New(cfg Config) *Pool {
 	return p
 }
 
-// maxKillConns is the number of connections beyond the pool limit that may be open at once to send
-// KILL.
-const maxKillConns = 4
+// stoppedTimer returns a timer that calls f only after Reset.
+func stoppedTimer(f func()) *time.Timer {
+	t := time.AfterFunc(time.Hour, f)
+	t.Stop()
+	return t
+}
 
 // Addr returns the server's address.
 func (p *Pool) Addr() string { return p.cfg.Dial.Addr }
 
-// Max returns the pool's connection limit.
+// Max returns the limit for sessions.
 func (p *Pool) Max() int { return p.cfg.Max }
 
 // Conn is a connection checked out from a pool. Except for Kill, it is not safe for concurrent use.
@@ -176,7 +187,11 @@ type Conn struct {
 	class    Class
 	settings *Settings
 	identity *Identity
-	share    *share // set while a user has the connection
+	lane     *lane
+	rank     capacity.Rank
+	share    *share  // set while a user has the connection
+	holder   *Holder // likewise, if the request had one
+	openedAt time.Time
 	idleAt   time.Time
 	handles  handles
 	usage    usage
@@ -202,6 +217,9 @@ func (c *Conn) Class() Class { return c.class }
 
 // Pool returns the pool that the connection belongs to.
 func (c *Conn) Pool() *Pool { return c.pool }
+
+// Use returns the use for which the connection was opened.
+func (c *Conn) Use() Use { return c.lane.use }
 
 // Settings returns the connection's current settings.
 func (c *Conn) Settings() *Settings { return c.settings }
@@ -240,157 +258,146 @@ func (c *Conn) MarkSettings(s *Settings) {
 	c.settings = s
 }
 
-// Get returns a connection of the gateway's account with the given class and settings. If a
-// matching connection is idle, no network round trip is needed.
+// Get returns a session's connection of the gateway's account.
 func (p *Pool) Get(ctx context.Context, class Class, settings *Settings) (*Conn, error) {
-	return p.get(ctx, waiter{}, stackKey{class, settings, nil})
+	return p.GetAs(ctx, nil, class, settings)
 }
 
-func (p *Pool) get(ctx context.Context, w waiter, key stackKey) (*Conn, error) {
-	class, settings := key.class, key.settings
+// GetAs is like Get for a user.
+func (p *Pool) GetAs(ctx context.Context, id *Identity, class Class, settings *Settings) (*Conn, error) {
+	return p.Acquire(ctx, Request{Identity: id, Class: class, Settings: settings})
+}
+
+// Acquire returns a connection, which the caller must release or discard. If a matching one is
+// idle, it needs no network round trip and allocates nothing. After waiting for Config.Wait, it
+// fails with an error that wraps ErrExhausted or ErrFull.
+func (p *Pool) Acquire(ctx context.Context, r Request) (*Conn, error) {
+	l := &p.lanes[r.Use]
+	state := claim{Request: r}
 	for {
-		c, err := p.take(ctx, &w, key)
-		if err == nil && c != nil {
-			// The class cannot change after login, but the user can.
-			usable := c.class == class
-			if usable && c.identity != key.identity {
-				usable = c.changeUser(ctx, key.identity, settings)
-			}
-			if !usable { // its slot is reused for a new connection
-				c.closeOnly()
-				c = nil
-			}
-		}
-		if err == nil && c == nil {
-			c, err = p.dial(ctx, key)
-			if isTooManyConnections(err) {
-				p.markFull(&w, err)
-				continue
-			}
-			p.endProbe(&w, err != nil && ctx.Err() == nil)
-			return c, err
-		}
-		p.endProbe(&w, false)
+		g, err := p.take(ctx, l, &state)
 		if err != nil {
 			return nil, err
 		}
-		if c.stale() {
-			p.stale.Add(1)
-			c.Discard()
+		c, err := p.prepare(ctx, l, &state, g)
+		if err != nil {
+			return nil, err
+		}
+		if c == nil {
 			continue
 		}
-		if c.settings == settings && !c.Dirty {
-			return c, nil
-		}
-		if err := c.resetTo(ctx, settings); err != nil {
-			c.Discard()
-			// The server has refused the settings, and would do so on any connection.
-			var my *wire.MySQLError
-			if errors.As(err, &my) {
-				return nil, err
-			}
-			continue
+		if r.Holder != nil {
+			r.Holder.conns.Add(1)
+			c.holder = r.Holder
 		}
 		return c, nil
 	}
 }
 
-// take returns the best matching idle connection, which may be of any class. A nil connection
-// without an error means that a slot is reserved and the caller must dial.
-func (p *Pool) take(ctx context.Context, w *waiter, key stackKey) (*Conn, error) {
-	for {
+// prepare turns a grant into the connection that a claim asks for. It returns nil without an error
+// if the claim needs another grant.
+func (p *Pool) prepare(ctx context.Context, l *lane, state *claim, g grant) (*Conn, error) {
+	c := g.conn
+	if c == nil {
+		return p.dial(ctx, l, state, g.priority)
+	}
+	if c.stale() {
+		p.stale.Add(1)
+		c.Discard()
+		return nil, nil
+	}
+	// The class cannot change after login, but the user can.
+	usable := c.class == state.Class
+	if usable && c.identity != state.Identity {
+		usable = c.changeUser(ctx, state.Identity, state.Settings)
+	}
+	// A new connection takes its place. Trying the next idle one instead would let a user whose
+	// login is refused destroy them all.
+	if !usable {
+		_ = c.Conn.Close() // the connection is being discarded
 		p.mu.Lock()
-		if p.closed {
-			p.mu.Unlock()
-			return nil, ErrClosed
-		}
-		if c := p.takeMatching(key); c != nil {
-			p.mu.Unlock()
-			return c, nil
-		}
-		// A new connection is preferred to resetting one that has the settings of another session.
-		if p.hasRoom() && (!p.full || w.probeDue) {
-			p.open++
-			p.mu.Unlock()
-			return nil, nil
-		}
-		if c := p.steal(key.class); c != nil {
-			p.mu.Unlock()
-			return c, nil
-		}
-		ch := make(chan grant, 1)
-		p.waiters = append(p.waiters, ch)
+		delete(p.all, c)
+		l.logins++
 		p.mu.Unlock()
-		g, err := p.await(ctx, w, ch)
-		if err != nil || g.conn != nil || g.slot {
-			return g.conn, err
-		}
+		return p.dial(ctx, l, state, g.priority)
 	}
+	if c.settings == state.Settings && !c.Dirty {
+		return c, nil
+	}
+	if err := c.resetTo(ctx, state.Settings); err != nil {
+		c.Discard()
+		// The server would refuse the settings on any connection, and a caller that has given up
+		// would fail on each.
+		if _, fromServer := errors.AsType[*wire.MySQLError](err); fromServer || ctx.Err() != nil {
+			return nil, err
+		}
+		return nil, nil
+	}
+	return c, nil
 }
 
-// takeMatching removes and returns the most recently used idle connection of a stack. The caller
-// must hold p.mu.
-func (p *Pool) takeMatching(key stackKey) *Conn {
-	st := p.stacks[key]
-	if st == nil || len(st.conns) == 0 {
-		return nil
+// dial opens a connection that the lane and the claim's share already count. It returns nil without
+// an error if the server is full.
+func (p *Pool) dial(ctx context.Context, l *lane, state *claim, priority capacity.Priority) (*Conn, error) {
+	c := &Conn{
+		pool: p, lane: l, class: state.Class, identity: state.Identity, share: state.share,
+		openedAt: time.Now(), handles: newHandles(p.cfg.MaxHandles),
 	}
-	n := len(st.conns)
-	c := st.conns[n-1]
-	st.conns[n-1] = nil
-	st.conns = st.conns[:n-1]
-	p.idle--
-	return c
-}
-
-// steal removes and returns a least recently used idle connection, preferably of the given class.
-// The caller must hold p.mu.
-func (p *Pool) steal(class Class) *Conn {
-	var best *stack
-	for _, st := range p.stacks {
-		if len(st.conns) == 0 {
-			delete(p.stacks, st.key)
-			continue
-		}
-		if best == nil {
-			best = st
-			continue
-		}
-		// A connection of another class must be replaced, so the class counts before the age.
-		same, bestSame := st.key.class == class, best.key.class == class
-		older := st.conns[0].idleAt.Before(best.conns[0].idleAt)
-		betterClass := same && !bestSame
-		if betterClass || same == bestSame && older {
-			best = st
+	var err error
+	c.Conn, err = p.loginAs(ctx, c.identity, c.class)
+	if err == nil {
+		// From here on the watchdog supervises it.
+		p.mu.Lock()
+		p.all[c] = struct{}{}
+		p.mu.Unlock()
+		c.rank, err = p.admit(ctx, c.Conn, priority)
+		if err != nil {
+			_ = c.Conn.Close() // the connection is being discarded
 		}
 	}
-	if best == nil {
-		return nil
-	}
-	c := best.conns[0]
-	best.conns = slices.Delete(best.conns, 0, 1)
-	p.idle--
-	return c
-}
-
-// dial opens a connection in a slot that take has reserved.
-func (p *Pool) dial(ctx context.Context, key stackKey) (*Conn, error) {
-	cc, err := p.loginAs(ctx, key.identity, key.class)
 	if err != nil {
-		p.releaseSlot()
-		return nil, fmt.Errorf("connect to server %s: %w", p.Addr(), err)
+		err = fmt.Errorf("connect to server %s: %w", p.Addr(), err)
 	}
-	c := &Conn{Conn: cc, pool: p, class: key.class, identity: key.identity, handles: newHandles(p.cfg.MaxHandles)}
-	p.mu.Lock()
-	p.all[c] = struct{}{}
-	p.mu.Unlock()
-	if key.settings != nil || c.ReadOnly() {
-		if err := c.apply(ctx, key.settings); err != nil {
+	p.endLogin(ctx, c, err)
+	if isRefusal(err) {
+		state.refusal = err
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if state.Settings != nil || c.ReadOnly() {
+		if err := c.apply(ctx, state.Settings); err != nil {
 			c.Discard()
 			return nil, err
 		}
 	}
 	return c, nil
+}
+
+// endLogin accounts for the result of a login, and lets the next one start.
+func (p *Pool) endLogin(ctx context.Context, c *Conn, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	l, now := c.lane, time.Now()
+	l.logins--
+	if err != nil {
+		p.forget(c)
+	}
+	_, fromServer := errors.AsType[*wire.MySQLError](err)
+	switch {
+	case isRefusal(err):
+		p.noteRefusal(err)
+		l.pauseLogins(now)
+		l.refusals++
+	case err == nil || fromServer || ctx.Err() != nil:
+		// This says nothing about the logins of others.
+	case c.Conn == nil && l.releasedAt.Before(c.openedAt):
+		// The server seems to be down. If the waiters tried a few at a time, most of them would
+		// learn that only after several timeouts, and miss the new primary.
+		l.failWaiters(err)
+	}
+	p.dispatch(l, now)
 }
 
 // Put returns a connection to the pool. The caller must have read every response, because the
@@ -400,88 +407,68 @@ func (p *Pool) Put(c *Conn) {
 	if c.discarded {
 		return
 	}
-	defer p.shares.release(c.takeShare())
 	c.ResetClock()
-	outdated := c.refreshed || c.invalidated.Load()
-	if c.Broken() || c.KillPending || outdated {
-		c.Discard()
-		return
-	}
 	c.KillHard.Store(false)
+	c.SetWriting(false)
+	spoiled := c.Broken() || c.KillPending || c.refreshed
+	if spoiled || !p.keep(c) {
+		c.Discard()
+	}
+}
+
+// keep makes a working connection available again. It returns false if it must be closed instead.
+func (p *Pool) keep(c *Conn) bool {
 	p.mu.Lock()
-	c.usage.ticks, p.alive = 0, true
-	// Invalidate sets the flag under p.mu, and may have done so since the test above.
+	defer p.mu.Unlock()
+	// Invalidate sets the flag under p.mu.
 	if p.closed || c.invalidated.Load() {
-		p.mu.Unlock()
-		c.Discard()
-		return
+		return false
 	}
-	// The connection goes straight to the longest waiter, so that a new request cannot overtake it.
-	if len(p.waiters) > 0 {
-		ch := p.popWaiter()
-		p.mu.Unlock()
-		ch <- grant{conn: c}
-		return
-	}
-	c.idleAt = coarseNow()
-	key := stackKey{c.class, c.settings, c.identity}
-	st := p.stacks[key]
-	if st == nil {
-		st = &stack{key: key}
-		p.stacks[key] = st
-	}
-	st.conns = append(st.conns, c)
-	p.idle++
-	if c.Dirty {
-		p.scheduleCleanup(c)
-	}
-	p.mu.Unlock()
-}
-
-// releaseSlot frees a slot or passes it to the first waiter. While the server is at its connection
-// limit no waiter is woken, because the probing waiter will find the free slot.
-func (p *Pool) releaseSlot() {
-	p.mu.Lock()
-	if len(p.waiters) > 0 && !p.closed && !p.full {
-		ch := p.popWaiter()
-		p.mu.Unlock()
-		ch <- grant{slot: true}
-		return
-	}
-	p.open--
-	p.mu.Unlock()
-}
-
-// Reap closes connections that have exceeded the idle timeout and removes empty stacks. The pool's
-// owner must call it periodically.
-func (p *Pool) Reap(now time.Time) {
-	var old []*Conn
-	p.mu.Lock()
-	for _, st := range p.stacks {
-		n := 0
-		for n < len(st.conns) && now.Sub(st.conns[n].idleAt) > p.cfg.IdleTimeout {
-			n++
-		}
-		old = append(old, st.conns[:n]...)
-		st.conns = slices.Delete(st.conns, 0, n)
-		if len(st.conns) == 0 {
-			delete(p.stacks, st.key)
+	l, now := c.lane, time.Now()
+	c.detach()
+	c.usage.ticks = 0
+	p.alive = true
+	l.releasedAt = now
+	switch {
+	case p.needsSample(c, now):
+		p.sampledAt = now // one sample at a time is enough
+		go p.resample(c)
+	case l.mustYield(c, p.load, now):
+		p.yields.Add(1)
+		l.yieldedAt = now
+		// This lane's own waiters would otherwise take the place before another gateway could.
+		l.pauseLogins(now)
+		return false
+	default:
+		c.idleAt = now
+		l.idle = append(l.idle, c)
+		p.scheduleReap(now.Add(p.load.IdleTime(c.rank, p.cfg.IdleTimeout)))
+		if c.Dirty {
+			p.scheduleCleanup(c)
 		}
 	}
-	p.idle -= len(old)
-	p.mu.Unlock()
-	for _, c := range old {
-		c.Discard()
+	p.dispatch(l, now)
+	return true
+}
+
+// detach ends the connection's use by a user and a session. The caller must hold Pool.mu.
+func (c *Conn) detach() {
+	if c.share != nil {
+		c.share.inUse--
+		c.share = nil
 	}
-	p.shares.prune()
-	p.reapOverflow(now.Add(-p.cfg.IdleTimeout))
-	if s := p.scratch.Load(); s != nil {
-		s.Reap(now)
+	if c.holder != nil {
+		c.holder.conns.Add(-1)
+		c.holder = nil
 	}
 }
 
-// DropIdle closes all idle connections, for example after the server at the address has changed.
-func (p *Pool) DropIdle() { p.Reap(time.Now().Add(1000 * time.Hour)) }
+// forget removes a connection that is not idle from all counts. The caller must hold p.mu.
+func (p *Pool) forget(c *Conn) {
+	c.detach()
+	delete(p.all, c)
+	c.lane.open--
+}
 
 // invalidateGracePeriod is how long Invalidate keeps connections open for in-flight responses. A
 // fenced server rejects a statement within milliseconds. Without that response, the client could
@@ -492,9 +479,6 @@ const invalidateGracePeriod = 200 * time.Millisecond
 // not know yet. The pool remains usable. Nothing more can be sent on the old connections, and
 // pending reads fail after invalidateGracePeriod.
 func (p *Pool) Invalidate() {
-	if s := p.scratch.Load(); s != nil {
-		s.Invalidate()
-	}
 	p.mu.Lock()
 	conns := make([]*Conn, 0, len(p.all))
 	for c := range p.all {
@@ -523,27 +507,31 @@ func (p *Pool) Close() {
 		close(p.closing)
 	}
 	p.closed = true
-	ws := p.waiters
-	p.waiters = nil
+	for use := range uses {
+		p.lanes[use].failWaiters(ErrClosed)
+		p.lanes[use].retry.Stop()
+	}
+	p.reaper.Stop()
 	p.mu.Unlock()
-	for _, ch := range ws {
-		close(ch)
-	}
-	if s := p.scratch.Load(); s != nil {
-		s.Close()
-	}
 	p.DropIdle()
 }
 
 // Stats returns the current counters.
 func (p *Pool) Stats() Stats {
+	s := Stats{
+		Dials: p.dials.Load(), Waits: p.waits.Load(), Timeouts: p.timeouts.Load(), Refused: p.refused.Load(),
+		LoginFailures: p.loginFailures.Load(), Resets: p.resets.Load(), StaleDiscarded: p.stale.Load(),
+		UserChanges: p.userChanges.Load(), Yields: p.yields.Load(),
+	}
 	p.mu.Lock()
-	s := Stats{Open: p.open, Idle: p.idle, Waiting: len(p.waiters)}
-	p.mu.Unlock()
-	s.Dials, s.Waits, s.Timeouts = p.dials.Load(), p.waits.Load(), p.timeouts.Load()
-	s.Waiting += p.shares.waiting()
-	s.Refused = p.refused.Load()
-	s.Resets, s.StaleDiscarded = p.resets.Load(), p.stale.Load()
+	defer p.mu.Unlock()
+	for use := range uses {
+		l := &p.lanes[use]
+		s.Open += l.open
+		s.Idle += len(l.idle)
+		s.Waiting += len(l.queue)
+		s.InUse[use] = l.inUse()
+	}
 	return s
 }
 
@@ -556,34 +544,12 @@ func (c *Conn) Discard() {
 		return
 	}
 	c.discarded = true
-	c.closeOnly()
-	c.pool.releaseSlot()
-	c.pool.shares.release(c.takeShare())
-}
-
-func (c *Conn) closeOnly() {
-	c.pool.mu.Lock()
-	delete(c.pool.all, c)
-	c.pool.mu.Unlock()
-	_ = c.Conn.Close()
-}
-
-// Kill kills the statement on server connection id, or the whole connection if hard is set. It
-// dials outside the pool limit, so it works when the pool is exhausted. It blocks until the server
-// responds.
-func (p *Pool) Kill(ctx context.Context, id uint32, hard bool) error {
-	select {
-	case p.killSlots <- struct{}{}:
-		defer func() { <-p.killSlots }()
-	case <-ctx.Done():
-		return fmt.Errorf("kill a statement on %s: %w", p.Addr(), ctx.Err())
-	}
-	cc, err := client.Dial(ctx, p.ownConfig())
-	if err != nil {
-		return fmt.Errorf("connect to server %s to kill a statement: %w", p.Addr(), err)
-	}
-	defer cc.Close()
-	return cc.KillSession(ctx, uint64(id), hard)
+	_ = c.Conn.Close() // the connection is being discarded
+	p := c.pool
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.forget(c)
+	p.dispatch(c.lane, time.Now())
 }
 
 // resetTo resets the connection and applies new settings.
@@ -596,6 +562,14 @@ func (c *Conn) resetTo(ctx context.Context, settings *Settings) error {
 	c.handles.clear()
 	c.settings, c.Dirty = nil, false
 	return c.apply(ctx, settings)
+}
+
+// SettingsSQL returns the statement that gives a new connection the settings of c.
+func (c *Conn) SettingsSQL() string {
+	if c.settings == nil {
+		return c.restrict(baseSQL)
+	}
+	return c.restrict(c.settings.SQL)
 }
 
 // apply applies settings to a new or freshly reset connection. A reset restores the server's
@@ -616,13 +590,13 @@ func (c *Conn) apply(ctx context.Context, settings *Settings) error {
 // MySQL.
 const baseSQL = "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci"
 
-// idleCheckThreshold is the idle time after which Get checks whether the server has closed a
+// idleCheckThreshold is the idle time after which Acquire checks whether the server has closed a
 // connection. The check costs a system call, so busy connections skip it.
 const idleCheckThreshold = 5 * time.Millisecond
 
 // stale reports whether the server has closed the connection or sent unsolicited data.
 func (c *Conn) stale() bool {
-	if coarseNow().Sub(c.idleAt) < idleCheckThreshold {
+	if time.Since(c.idleAt) < idleCheckThreshold {
 		return false
 	}
 	return c.Wire().CheckIdle() != nil

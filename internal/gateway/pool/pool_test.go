@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -165,6 +166,7 @@ func (f *fakeServer) serve(nc net.Conn) {
 			return
 		}
 		reply := wire.AppendOK(nil, wire.OK{Status: wire.StatusAutocommit}, login.Caps, false)
+		var replies [][]byte
 		f.mu.Lock()
 		switch p[0] {
 		case wire.ComResetConnection:
@@ -179,12 +181,31 @@ func (f *fakeServer) serve(nc net.Conn) {
 			if q == f.errOn {
 				reply = wire.AppendErr(nil, &wire.MySQLError{Errno: 1231, State: "42000", Message: "no such value"})
 			}
+			if n, ok := map[string]int{selectMaxConnections: f.maxConns, showConnected: len(f.conns)}[q]; ok {
+				replies = numberResult(n, login.Caps)
+			}
 		}
 		f.mu.Unlock()
-		if c.WritePacket(reply) != nil || c.Flush() != nil {
+		if replies == nil {
+			replies = [][]byte{reply}
+		}
+		for _, packet := range replies {
+			if c.WritePacket(packet) != nil {
+				return
+			}
+		}
+		if c.Flush() != nil {
 			return
 		}
 	}
+}
+
+// numberResult returns the packets of a result with one value, for a connection of class 0.
+func numberResult(n int, caps wire.Capability) [][]byte {
+	eof := []byte{0xfe, 0, 0, byte(wire.StatusAutocommit), 0}
+	column := wire.AppendColumn(nil, &wire.Column{Name: "n", Type: wire.TypeLong}, caps)
+	text := strconv.Itoa(n)
+	return [][]byte{wire.AppendColumnCount(nil, 1, caps), column, eof, append([]byte{byte(len(text))}, text...), eof}
 }
 
 func newPool(f *fakeServer, limit int, wait time.Duration) *Pool {
@@ -450,7 +471,7 @@ func TestReap(t *testing.T) {
 	a.Release()
 	b.Release()
 	a.idleAt = time.Now().Add(-2 * time.Minute)
-	p.Reap(time.Now())
+	p.reap(time.Now())
 	wantStats(t, p, 1, 1)
 	if c := get(t, p, 0, nil); c != b {
 		t.Error("the wrong connection was closed")
@@ -459,9 +480,6 @@ func TestReap(t *testing.T) {
 	}
 	p.DropIdle()
 	wantStats(t, p, 0, 0)
-	if len(p.stacks) != 0 {
-		t.Error("empty stacks are kept")
-	}
 	waitFor(t, "the server has no connection", func() bool { return f.live() == 0 })
 }
 

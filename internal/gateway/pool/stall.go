@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/activity"
 )
 
-// StallError reports that a server has made no progress for Config.StallTimeout. If Get or
+// StallError reports that a server has made no progress for Config.StallTimeout. If Acquire or
 // AdmitWrite returns it, nothing was sent. If a statement fails with it, its outcome is unknown.
 type StallError struct {
 	Addr    string

@@ -4,163 +4,143 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// fullRetryDelay is the delay before a server that is at its connection limit is dialed again. One
-// waiter, the prober, then dials. If it succeeds, the next waiter dials immediately, so at most one
-// login is in progress.
-const fullRetryDelay = 50 * time.Millisecond
-
-// grant is sent to a queued waiter to wake it.
-type grant struct {
-	conn  *Conn
-	slot  bool // a slot is reserved; the waiter must dial
-	probe bool // the waiter must check whether the server is still full
-}
-
-// waiter is the state of one call to Get.
-type waiter struct {
-	deadline time.Time // set on the first wait
-	isProber bool      // this waiter redials the full server
-	probeDue bool      // it is time to redial
-	lastErr  error     // the server's last rejection of this waiter
-}
-
-// popWaiter removes and returns the first waiter. The caller must hold p.mu, and the queue must not
-// be empty.
-func (p *Pool) popWaiter() chan grant {
-	ch := p.waiters[0]
-	p.waiters = append(p.waiters[:0], p.waiters[1:]...)
-	return ch
-}
-
-// await waits for a grant on ch, which the caller has queued. It returns the zero grant when it is
-// time to probe a full server.
-func (p *Pool) await(ctx context.Context, w *waiter, ch chan grant) (grant, error) {
-	p.waits.Add(1)
+// take waits until the claim has an idle connection or may log in.
+func (p *Pool) take(ctx context.Context, l *lane, c *claim) (grant, error) {
+	p.mu.Lock()
+	if p.closed {
+		p.mu.Unlock()
+		return grant{}, ErrClosed
+	}
 	now := time.Now()
-	if w.deadline.IsZero() {
-		w.deadline = now.Add(p.cfg.Wait)
-	}
-	left := w.deadline.Sub(now)
-	if w.isProber {
-		left = min(left, fullRetryDelay)
-	}
-	timer := time.NewTimer(left)
-	defer timer.Stop()
-	select {
-	case g, ok := <-ch:
-		if !ok {
-			return grant{}, ErrClosed
+	c.share = l.shareOf(c.Identity)
+	// A new request must not overtake the queue.
+	if len(l.queue) == 0 && l.admits(c) {
+		shortageEnded := l.logins == 0 && c.refusal == nil
+		if shortageEnded {
+			l.refusals = 0
 		}
-		w.isProber, w.probeDue = w.isProber || g.probe, w.probeDue || g.probe
-		return g, nil
-	case <-timer.C:
+		if g, ok := l.tryGrant(c, p.load, now); ok {
+			p.mu.Unlock()
+			return g, nil
+		}
+	}
+	if c.since.IsZero() {
+		c.since = now
+		p.waits.Add(1)
+	}
+	w := &waiter{claim: *c, granted: make(chan grant, 1)}
+	l.enqueue(w)
+	p.dispatch(l, now)
+	p.mu.Unlock()
+
+	timeout := time.NewTimer(p.cfg.Wait - now.Sub(c.since))
+	defer timeout.Stop()
+	select {
+	case g := <-w.granted:
+		return g, g.err
+	case <-timeout.C:
 	case <-ctx.Done():
 	}
-	// Read the state before leaving the queue: the prober clears it when it finds the queue empty.
+	return p.stopWaiting(ctx, l, w)
+}
+
+// stopWaiting ends the wait of a waiter whose time is up or whose context is done.
+func (p *Pool) stopWaiting(ctx context.Context, l *lane, w *waiter) (grant, error) {
 	p.mu.Lock()
-	full := p.full
-	p.mu.Unlock()
-	if g, ok := p.removeWaiter(ch); !ok {
-		// A grant arrived concurrently. Return its connection or slot to the pool.
-		w.isProber = w.isProber || g.probe
-		switch {
-		case g.conn != nil:
-			p.Put(g.conn)
-		case g.slot:
-			p.releaseSlot()
-		}
+	defer p.mu.Unlock()
+	// A grant has arrived at the same moment. The caller releases it like any other.
+	if !l.dequeue(w) {
+		g := <-w.granted
+		return g, g.err
 	}
-	switch {
-	case ctx.Err() != nil:
-		return grant{}, ctx.Err()
-	case w.isProber && time.Now().Before(w.deadline):
-		w.probeDue = true
-		return grant{}, nil
+	if err := ctx.Err(); err != nil {
+		return grant{}, err
+	}
+	if !l.admits(&w.claim) {
+		p.timeouts.Add(1)
+		return grant{}, fmt.Errorf("%w: %d of %d %s connections to %s were busy for %s",
+			ErrExhausted, l.inUse(), l.limit, l.use, p.Addr(), p.cfg.Wait)
+	}
+	// It has only waited for other logins to finish. Its own shows what is wrong, if anything.
+	priority := l.priority(&w.claim, time.Now())
+	if w.refusal == nil && !p.load.Full(priority) {
+		return l.grantLogin(&w.claim, priority), nil
 	}
 	p.timeouts.Add(1)
-	return grant{}, p.timeoutError(w, full)
+	return grant{}, p.fullError(p.lastRefusal)
 }
 
-// removeWaiter removes ch from the queue. If ch was already dequeued, it returns the grant sent to
-// it and false.
-func (p *Pool) removeWaiter(ch chan grant) (grant, bool) {
-	p.mu.Lock()
-	for i, c := range p.waiters {
-		if c == ch {
-			p.waiters = append(p.waiters[:i], p.waiters[i+1:]...)
-			p.mu.Unlock()
-			return grant{}, true
+// fullError returns ErrFull with the reason for the last refusal, which may be nil.
+func (p *Pool) fullError(refusal error) error {
+	if refusal == nil {
+		return fmt.Errorf("%w: server %s, waited up to %s", ErrFull, p.Addr(), p.cfg.Wait)
+	}
+	return fmt.Errorf("%w: server %s, waited up to %s: %v", ErrFull, p.Addr(), p.cfg.Wait, refusal)
+}
+
+// dispatch serves as many waiters as possible. It must follow each change that can unblock one. The
+// caller must hold p.mu.
+func (p *Pool) dispatch(l *lane, now time.Time) {
+	for len(l.queue) > 0 {
+		// Nothing else may happen on this lane when logins are allowed again.
+		if len(l.idle) == 0 && now.Before(l.retryAt) {
+			l.retry.Reset(l.retryAt.Sub(now))
+			return
 		}
-	}
-	p.mu.Unlock()
-	return <-ch, false // the zero grant if the pool was closed
-}
-
-// timeoutError returns the error for a waiter that timed out. full means that the server was at its
-// connection limit.
-func (p *Pool) timeoutError(w *waiter, full bool) error {
-	if !full {
-		return fmt.Errorf("%w: %d of %d connections to %s were busy for %s",
-			ErrExhausted, p.cfg.Max, p.cfg.Max, p.Addr(), p.cfg.Wait)
-	}
-	if w.lastErr != nil {
-		return fmt.Errorf("%w: server %s, waited %s: %v", ErrFull, p.Addr(), p.cfg.Wait, w.lastErr)
-	}
-	return fmt.Errorf("%w: server %s, waited %s", ErrFull, p.Addr(), p.cfg.Wait)
-}
-
-// markFull records that the server rejected w's login with err because of its connection limit. If
-// there is no prober yet, w becomes the prober.
-func (p *Pool) markFull(w *waiter, err error) {
-	p.refused.Add(1)
-	w.lastErr, w.probeDue = err, false
-	p.mu.Lock()
-	if !p.full {
-		p.full, w.isProber = true, true
-	}
-	p.mu.Unlock()
-}
-
-// endProbe passes the prober role from w to the next waiter, or clears the full state if there is
-// none. failed means that the dial failed for a reason other than the connection limit. In that
-// case all waiters dial normally.
-func (p *Pool) endProbe(w *waiter, failed bool) {
-	if !w.isProber {
-		return
-	}
-	w.isProber, w.probeDue = false, false
-	p.mu.Lock()
-	if !failed && len(p.waiters) > 0 {
-		ch := p.popWaiter()
-		p.mu.Unlock()
-		ch <- grant{probe: true}
-		return
-	}
-	p.full = false
-	var granted []chan grant
-	for len(p.waiters) > 0 && p.open < p.cfg.Max {
-		p.open++
-		granted = append(granted, p.popWaiter())
-	}
-	p.mu.Unlock()
-	for _, ch := range granted {
-		ch <- grant{slot: true}
+		w := l.next()
+		if w == nil {
+			return
+		}
+		g, ok := l.tryGrant(&w.claim, p.load, now)
+		if !ok { // the end of a login in progress dispatches again
+			return
+		}
+		l.dequeue(w)
+		w.granted <- g
 	}
 }
 
-// isTooManyConnections reports whether err is a connection limit error: max_connections, the global
-// max_user_connections, or an account's own limit.
-func isTooManyConnections(err error) bool {
-	var my *wire.MySQLError
-	if !errors.As(err, &my) {
-		return false
+// failWaiters ends all waits of a lane with err. The caller must hold Pool.mu.
+func (l *lane) failWaiters(err error) {
+	for _, w := range l.queue {
+		w.share.waiting--
+		w.granted <- grant{err: err}
+	}
+	l.queue = nil
+}
+
+// pauseLogins keeps the lane from logging in for a while. The caller must hold Pool.mu.
+func (l *lane) pauseLogins(now time.Time) {
+	// A pause that was extended again and again would never end.
+	if !now.Before(l.retryAt) {
+		l.retryAt = now.Add(retryDelay(l.refusals))
+	}
+}
+
+// retryDelay is random, so that gateways neither log in together nor always in the same order.
+func retryDelay(refusals int) time.Duration {
+	delay := capacity.RetryDelay(refusals)
+	return delay + rand.N(delay)
+}
+
+// errReserved means that a new connection was closed because of the limit for its priority.
+var errReserved = errors.New("the rest are reserved for work in progress and for administration")
+
+// isRefusal reports whether a login failed because of a connection limit: that of its priority,
+// max_connections, the global max_user_connections, or an account's own limit.
+func isRefusal(err error) bool {
+	my, fromServer := errors.AsType[*wire.MySQLError](err)
+	if !fromServer {
+		return errors.Is(err, errReserved)
 	}
 	if my.Errno == errno.UserLimitReached { // only the message says which of an account's limits it is
 		return strings.Contains(my.Message, "max_user_connections")

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
@@ -25,14 +26,15 @@ func startWaiters(t *testing.T, ctx context.Context, p *Pool, n int) (conns chan
 			}
 			conns <- c
 		}()
-		// The first waiter is rejected and then periodically leaves the queue to probe the server.
+		// One waiter at a time leaves the queue to try a login.
 		waitFor(t, "another waiter is queued", func() bool { return p.Stats().Refused > 0 && p.Stats().Waiting >= i })
 	}
 	return conns, errs
 }
 
-func TestFullServerHasSingleProber(t *testing.T) {
+func TestFullServerGetsFewLogins(t *testing.T) {
 	const n = 30
+	fullRetryDelay := capacity.RetryDelay(0)
 	f := newFake(t)
 	f.setMaxConns(2)
 	p := newPool(f, 100, time.Minute)
@@ -70,7 +72,7 @@ func TestFullServerHasSingleProber(t *testing.T) {
 	wantStats(t, p, 1, 1)
 }
 
-// TestFullServerTimesOut lets many waiters time out together with the prober. Each must report the
+// TestFullServerTimesOut lets many waiters time out together. Each must report the
 // server's connection limit, not the pool's.
 func TestFullServerTimesOut(t *testing.T) {
 	f := newFake(t)
@@ -102,11 +104,17 @@ func TestFullServerTimesOut(t *testing.T) {
 	}
 	held.Discard()
 	waitFor(t, "the connection to end", func() bool { return f.live() == 0 })
-	get(t, p, 0, nil).Release()
+	waitFor(t, "the pool logs in again", func() bool {
+		c, err := p.Get(t.Context(), 0, nil)
+		if err == nil {
+			c.Release()
+		}
+		return err == nil
+	})
 	wantStats(t, p, 1, 1)
 }
 
-func TestProberRolePassesToNextWaiter(t *testing.T) {
+func TestLoginsContinueAfterAWaiterLeaves(t *testing.T) {
 	f := newFake(t)
 	f.setMaxConns(1)
 	p := newPool(f, 100, time.Minute)
@@ -117,7 +125,7 @@ func TestProberRolePassesToNextWaiter(t *testing.T) {
 	conns, _ := startWaiters(t, t.Context(), p, 3)
 	cancel()
 	if err := <-errs; !errors.Is(err, context.Canceled) {
-		t.Errorf("canceled prober: %v", err)
+		t.Errorf("canceled waiter: %v", err)
 	}
 	before := f.refusals()
 	waitFor(t, "another waiter probes", func() bool { return f.refusals() > before })
@@ -169,7 +177,7 @@ func TestOverflowWaitsForFullServer(t *testing.T) {
 	}
 }
 
-func TestIsTooManyConnections(t *testing.T) {
+func TestIsRefusal(t *testing.T) {
 	for _, c := range []struct {
 		my   wire.MySQLError
 		full bool
@@ -186,11 +194,11 @@ func TestIsTooManyConnections(t *testing.T) {
 		}, false},
 		{wire.MySQLError{Errno: 1045, Message: "Access denied"}, false},
 	} {
-		if got := isTooManyConnections(&c.my); got != c.full {
+		if got := isRefusal(&c.my); got != c.full {
 			t.Errorf("%d %s: %v", c.my.Errno, c.my.Message, got)
 		}
 	}
-	if isTooManyConnections(errors.New("refused")) || isTooManyConnections(nil) {
+	if isRefusal(errors.New("refused")) || isRefusal(nil) {
 		t.Error("a non-server error was treated as a connection limit error")
 	}
 }

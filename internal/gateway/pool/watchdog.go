@@ -13,7 +13,7 @@ import (
 )
 
 // probeIdleTicks is the number of ticks for which an unused probe connection stays open.
-const probeIdleTicks = 10
+const probeIdleTicks = 3
 
 // watchdog bounds the waits on a server that is hung or cannot commit. It probes the server on a
 // connection outside the pool limit, and only after a connection has been in use for a whole tick.
@@ -92,7 +92,10 @@ func (w *watchdog) probe(ctx context.Context) (r probeResult) {
 			return r
 		}
 	}
-	if r.sample, r.err = activity.Read(ctx, w.conn); r.err != nil {
+	r.sample, r.err = activity.Read(ctx, w.conn)
+	// The probe ignores the server's limits, because it must work when clients have filled the
+	// server. In return it does not keep a connection that others need.
+	if r.err != nil || w.pool.Short() {
 		w.disconnect()
 	}
 	return r
@@ -140,15 +143,12 @@ func (p *Pool) age() (slow, alive bool) {
 	for c := range p.all {
 		count(&c.usage)
 	}
-	for _, u := range p.overflow.busy {
-		count(u)
-	}
 	for u := range p.logins {
 		count(u)
 	}
 	// Idle connections are in p.all too, and must not count as busy.
-	for _, st := range p.stacks {
-		for _, c := range st.conns {
+	for use := range uses {
+		for _, c := range p.lanes[use].idle {
 			c.usage.ticks = 0
 		}
 	}
@@ -166,11 +166,6 @@ func (p *Pool) abortStalled(d *stallDetector, err *StallError) {
 	for c := range p.all {
 		if d.aborts(c.ConnectionID(), c.usage.ticks, c.usage.writing.Load()) {
 			c.invalidated.Store(true)
-			c.Wire().Abort(err)
-		}
-	}
-	for c, u := range p.overflow.busy {
-		if d.aborts(c.ConnectionID(), u.ticks, true) {
 			c.Wire().Abort(err)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
@@ -74,7 +75,7 @@ func (s *server) connect(ctx context.Context) bool {
 		return true
 	}
 	var err error
-	if s.conn, err = s.pool.DialUnpooled(ctx, "SET NAMES utf8mb4"); err != nil {
+	if s.conn, err = s.pool.DialUnpooled(ctx, capacity.First, "SET NAMES utf8mb4"); err != nil {
 		return false
 	}
 	if s.flavor, _, err = flavor.Detect(s.conn.ServerVersion()); err != nil {

@@ -91,9 +91,8 @@ func IsUnreachable(err error) bool {
 		// The application account is locked while the shard is not serving.
 		return my.Errno == errno.OfflineMode || IsDisconnect(my) || errno.IsAccountLocked(err)
 	}
-	busy := errors.Is(err, pool.ErrExhausted) || errors.Is(err, pool.ErrFull)
 	gaveUp := errors.Is(err, context.Canceled) || pool.StallCause(err) != nil
-	return !busy && !gaveUp
+	return !pool.IsBusy(err) && !gaveUp
 }
 
 // Buffer blocks after ep rejected a statement until a retry may succeed, and returns the endpoint

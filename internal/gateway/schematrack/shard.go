@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
@@ -159,7 +160,7 @@ func (s *source) refresh(ctx context.Context, target *discovery.Shard, w work) (
 
 // connect reads the whole schema from e. On success, e replaces the current server.
 func (s *source) connect(ctx context.Context, target *discovery.Shard, e *discovery.Endpoint) error {
-	conn, err := e.Pool.DialUnpooled(ctx, sessionSQL)
+	conn, err := e.Pool.DialUnpooled(ctx, capacity.Auxiliary, sessionSQL)
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -55,13 +56,13 @@ func (s *Session) Stalled(now time.Time) time.Duration {
 	return d
 }
 
-// Holds reports whether the session holds a connection from p, or reserved memory if p is nil. It
-// is safe for concurrent use.
-func (s *Session) Holds(p *pool.Pool) bool {
-	if p == nil {
-		return s.back.Memory.Reserved() > 0
-	}
-	return s.back.UsesPool(p)
+// HoldsMemory reports whether the session has reserved memory. It is safe for concurrent use.
+func (s *Session) HoldsMemory() bool { return s.back.Memory.Reserved() > 0 }
+
+// UsesConn reports whether the running statement uses a server connection for which match is true.
+// It is safe for concurrent use.
+func (s *Session) UsesConn(match func(*pool.Conn) bool) bool {
+	return slices.ContainsFunc(s.back.RunningConns(), match)
 }
 
 // Disconnect logs reason and ends the session. It is safe for concurrent use.

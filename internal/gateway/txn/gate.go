@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
@@ -176,7 +175,7 @@ func (g *gate) serve(r *round) time.Duration {
 type gatedShard struct {
 	name    string
 	server  *pool.Pool
-	conn    *client.Conn
+	conn    *pool.Conn
 	locked  bool            // it has been blocking decisions
 	decided map[string]bool // its commit decisions
 	stuck   string          // a record that does not finish
@@ -260,7 +259,7 @@ func (s *gatedShard) unlock(ctx context.Context) error {
 	if s.conn == nil {
 		return nil
 	}
-	defer s.server.PutOverflow(s.conn)
+	defer s.conn.Release()
 	s.conn.Prepend("ROLLBACK")
 	_, err := s.conn.Exec(ctx, redo.ResetSettings(s.conn.Has(flavor.SnapshotIsolation)))
 	if err != nil {

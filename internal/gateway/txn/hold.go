@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -103,7 +104,7 @@ func end(ctx context.Context, id string, parts []Participant, v redo.Decision) [
 // signalByKey signals a decision on a new connection, until ctx is done. If that fails, the agent
 // signals it.
 func signalByKey(ctx context.Context, p *pool.Pool, id string, v redo.Decision) {
-	if c, err := p.DialUnpooled(ctx, redo.Signal(id, v, p.RecordKey())); err == nil {
+	if c, err := p.DialUnpooled(ctx, capacity.Commit, redo.Signal(id, v, p.RecordKey())); err == nil {
 		<-ctx.Done()
 		_ = c.Close() // this releases the lock in any case
 	}

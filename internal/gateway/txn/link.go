@@ -9,17 +9,14 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
 const (
 	// spareTickets is the number of tickets that a link holds in advance.
 	spareTickets = 16
-	// linkTimeout limits the login and each statement of a link.
+	// linkTimeout limits each statement of a link.
 	linkTimeout = 10 * time.Second
-	// linkIdleTime is how long an unused link stays open. It exceeds the life of a hold.
-	linkIdleTime = 2 * decisionTimeout
 )
 
 var errLinkClosed = errors.New("the connection was closed")
@@ -43,6 +40,7 @@ type link struct {
 	mu            sync.Mutex
 	take, release []string
 	fallbacks     []func() // of the signals in take
+	users         int      // transactions that have a ticket or wait for one
 	err           error
 }
 
@@ -63,13 +61,15 @@ func (ls *links) ticket(p *pool.Pool) (*link, redo.Ticket, error) {
 			}
 			return l, t, nil
 		case <-l.dead:
-			if attempt > 0 { // the first link may have been stale
+			// The first link may have been stale. If it found no connection, it has already waited.
+			if attempt > 0 || pool.IsBusy(l.err) {
 				return nil, "", fmt.Errorf("signal connection to %s: %w", p.Addr(), l.err)
 			}
 		}
 	}
 }
 
+// get returns the link to a server, and counts the caller as a user until it retires a lock.
 func (ls *links) get(p *pool.Pool) (*link, error) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -77,12 +77,15 @@ func (ls *links) get(p *pool.Pool) (*link, error) {
 		return nil, errLinkClosed
 	}
 	if l := ls.open[p]; l != nil {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.users++
 		return l, nil
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &link{
 		tickets: make(chan redo.Ticket, spareTickets), work: make(chan struct{}, 1), cancel: cancel,
-		dead: make(chan struct{}),
+		dead: make(chan struct{}), users: 1,
 	}
 	if ls.open == nil {
 		ls.open = map[*pool.Pool]*link{}
@@ -90,9 +93,12 @@ func (ls *links) get(p *pool.Pool) (*link, error) {
 	ls.open[p] = l
 	ls.wg.Go(func() {
 		defer cancel()
-		err := l.run(ctx, p)
+		err := ls.run(ctx, l, p)
 		ls.mu.Lock()
-		delete(ls.open, p)
+		// A link that was idle has removed itself, and may have a successor by now.
+		if ls.open[p] == l {
+			delete(ls.open, p)
+		}
 		ls.mu.Unlock()
 		l.fail(err)
 	})
@@ -110,34 +116,56 @@ func (ls *links) close() {
 }
 
 // run serves the link until it fails or is idle.
-func (l *link) run(ctx context.Context, p *pool.Pool) error {
-	login, cancel := context.WithTimeout(ctx, linkTimeout)
-	c, err := p.DialUnpooled(login, "DO 0")
-	cancel()
+func (ls *links) run(ctx context.Context, l *link, p *pool.Pool) error {
+	// This is usually the connection that has just saved the redo record, so that a commit needs
+	// only one on a full server.
+	c, err := p.Acquire(ctx, pool.Request{Use: pool.Overflow})
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	// Only closing the connection releases its spare tickets.
+	defer c.Discard()
 	kill := func() { _ = c.Kill() } // it may be closed already
 	defer context.AfterFunc(ctx, kill)()
-	timer := time.AfterFunc(linkIdleTime, l.cancel)
-	defer timer.Stop()
+	timeout := time.AfterFunc(linkTimeout, l.cancel)
+	defer timeout.Stop()
+	idle := time.NewTimer(c.IdleTime())
+	defer idle.Stop()
 	for {
+		timeout.Stop()
 		select {
 		case <-l.work:
+			timeout.Reset(linkTimeout)
+			if err := l.flush(context.WithoutCancel(ctx), c); err != nil {
+				return err
+			}
+		case <-idle.C:
+			if ls.removeIfUnused(l, p) {
+				return errLinkClosed
+			}
 		case <-ctx.Done():
 			return errLinkClosed
 		}
-		timer.Reset(linkTimeout)
-		if err := l.flush(context.WithoutCancel(ctx), c); err != nil {
-			return err
-		}
-		timer.Reset(linkIdleTime)
+		idle.Reset(c.IdleTime())
 	}
 }
 
+// removeIfUnused keeps new transactions from a link that has no work left, and reports whether it
+// did. Closing a link that is in use would tell the participants that their gateway has died.
+func (ls *links) removeIfUnused(l *link, p *pool.Pool) bool {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.users > 0 || len(l.take) > 0 {
+		return false
+	}
+	delete(ls.open, p)
+	return true
+}
+
 // flush sends the queued changes.
-func (l *link) flush(ctx context.Context, c *client.Conn) error {
+func (l *link) flush(ctx context.Context, c *pool.Conn) error {
 	l.mu.Lock()
 	take, release, signals := l.take, l.release, len(l.fallbacks)
 	l.take, l.release = nil, nil
@@ -195,10 +223,11 @@ func (l *link) signal(t redo.Ticket, v redo.Decision, fallback func()) {
 	l.wake()
 }
 
-// retire releases a lock with the link's next statement.
+// retire ends the caller's use of the link, and releases its lock with the link's next statement.
 func (l *link) retire(name string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.users--
 	if l.err == nil {
 		l.release = append(l.release, name)
 	}

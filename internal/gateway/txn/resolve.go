@@ -113,7 +113,7 @@ func checkApplied(ctx context.Context, id string, p *Participant) error {
 	if err != nil {
 		return err
 	}
-	defer primary.PutOverflow(c)
+	defer c.Release()
 	// A replica can lack the record because it lags, and a restarted server because of a commit
 	// that no replica has. The barrier excludes both for the second count.
 	count := redo.CountRecord(id)

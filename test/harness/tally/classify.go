@@ -51,7 +51,7 @@ func gatewayWork(entries []entry, mariaDB bool) (w Work) {
 		s := Statement{Connection: e.connection, Account: account, SQL: e.text}
 		words := parse.Lexemes([]byte(e.text), parse.Mode{MariaDB: mariaDB, Version: parse.AnyVersion})
 		switch {
-		case checksConnection(words):
+		case checksConnection(e.text, words):
 			s.Kind = Setup
 		// The pool applies the settings after a login or a reset. Servers do not log a reset, but
 		// the settings of a pooled connection start with its character set.
@@ -70,9 +70,12 @@ func gatewayWork(entries []entry, mariaDB bool) (w Work) {
 }
 
 // checksConnection recognizes the queries that a pool sends once on each connection: whether the
-// socket leads to the right server, and whether that server is writable.
-func checksConnection(words parse.Cursor) bool {
-	return words.Starts("SELECT", "@@", "PORT") || words.Starts("SELECT", "@@", "GLOBAL", ".", "READ_ONLY", "LIMIT")
+// socket leads to the right server, whether that server has room, and whether it is writable. A
+// pool repeats the count of connections while it uses a busy server.
+func checksConnection(text string, words parse.Cursor) bool {
+	readsGlobal := func(name string) bool { return words.Starts("SELECT", "@@", "GLOBAL", ".", name, "LIMIT") }
+	countsConnections := readsGlobal("MAX_CONNECTIONS") || text == "SHOW GLOBAL STATUS LIKE 'Threads_connected'"
+	return words.Starts("SELECT", "@@", "PORT") || countsConnections || readsGlobal("READ_ONLY")
 }
 
 // ownKind classifies a statement of the gateway's own account. That account also does foreground

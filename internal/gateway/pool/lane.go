@@ -1,0 +1,303 @@
+package pool
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
+)
+
+// Use is the kind of work for which a connection is needed. Each has its own connections, limit and
+// queue, so a caller that holds a connection never waits behind others that hold one of the same
+// kind. A connection never changes its use, which would cost a login each time.
+type Use uint8
+
+// The uses.
+const (
+	// Session is for a client's statements and transactions.
+	Session Use = iota
+	// Held is for work outside the transaction that waits for other sessions or connections, such
+	// as the temporary tables of a cross-shard query, or a lock wait.
+	Held
+	// Scratch is for a short statement outside the transaction. Its caller must release the
+	// connection before it asks for another.
+	Scratch
+	// Overflow is for the steps of atomic commits and snapshots.
+	Overflow
+	uses
+)
+
+// String returns the use's label in metrics and errors.
+func (u Use) String() string { return [...]string{"session", "held", "scratch", "overflow"}[u] }
+
+// Holder counts the connections that a session has checked out, from all pools. The zero value is
+// ready for use.
+type Holder struct{ conns atomic.Int32 }
+
+// Holds reports whether h, which may be nil, has a connection.
+func (h *Holder) Holds() bool { return h != nil && h.conns.Load() > 0 }
+
+// Request describes the connection that a caller needs.
+type Request struct {
+	Use      Use
+	Identity *Identity // nil for the gateway's account
+	Class    Class
+	Settings *Settings
+	// Holder is the session that asks, or nil. A session that has a connection is served before
+	// those that have none, because it frees several when it finishes.
+	Holder *Holder
+}
+
+// claim is the state of one call to Acquire.
+type claim struct {
+	Request
+	share   *share
+	since   time.Time // when it first had to wait
+	refusal error     // why its last login was of no use
+}
+
+// share is one user's part of a lane.
+type share struct {
+	inUse, waiting int
+	served         uint64 // the lane's count of grants at the user's last one
+}
+
+// grant lets a claim proceed, with an idle connection or with a login.
+type grant struct {
+	// conn may have any class, identity and settings. If it is nil, the claim must log in.
+	conn     *Conn
+	priority capacity.Priority
+	err      error
+}
+
+type waiter struct {
+	claim
+	granted chan grant // buffered, so that the sender never blocks
+}
+
+// lane has the connections and the queue of one use. Pool.mu guards it, and its methods do no I/O.
+type lane struct {
+	use Use
+	// limit is the number of connections that may be in use at once.
+	limit int
+	// spares is the number of idle connections from which one is reconfigured instead of another
+	// being opened. A few users or settings that alternate thus keep a connection each.
+	spares int
+
+	open   int     // in use, idle or logging in
+	logins int     // in progress
+	idle   []*Conn // most recently used last
+	queue  []*waiter
+	shares map[string]*share
+	grants uint64
+
+	refusals   int       // logins in a row that found the server full
+	retryAt    time.Time // no login starts before this time
+	retry      *time.Timer
+	releasedAt time.Time // when a working connection last came back
+	yieldedAt  time.Time // when one was last closed for other gateways
+}
+
+const (
+	// maxOverflowConns is enough for thousands of commits per second, because redo records are
+	// saved in batches. One of them is the signal connection.
+	maxOverflowConns = 9
+	// continuationDelay is how long a session with connections waits before it may use the reserve.
+	// If it did so at once, the reserve would be as full under overload as the rest of the server.
+	continuationDelay = 100 * time.Millisecond
+)
+
+// newLanes returns the lanes of a pool in which sessions may use size connections.
+func newLanes(size int) [uses]lane {
+	lanes := [uses]lane{
+		Session: {limit: size, spares: 4},
+		Held:    {limit: max(size/4, 8), spares: 4},
+		// A write keeps its session's connection during a scratch statement and a commit, so a
+		// third as many scratch connections do not slow the sessions down by much.
+		Scratch:  {limit: max(size/3, 2), spares: 8},
+		Overflow: {limit: maxOverflowConns, spares: 1},
+	}
+	for use := range uses {
+		lanes[use].use = use
+		lanes[use].shares = map[string]*share{}
+	}
+	return lanes
+}
+
+func (l *lane) inUse() int { return l.open - len(l.idle) }
+
+// forClients reports whether the lane's connections are kept for as long as a client wants.
+func (l *lane) forClients() bool { return l.use == Session || l.use == Held }
+
+// shareOf returns the share of an identity's user.
+func (l *lane) shareOf(id *Identity) *share {
+	user := ""
+	if id != nil {
+		user = id.User
+	}
+	if l.shares[user] == nil {
+		l.shares[user] = &share{}
+	}
+	return l.shares[user]
+}
+
+// admits reports whether the lane's own limit lets the claim have a connection.
+func (l *lane) admits(c *claim) bool {
+	limit := l.limit
+	// Transactions that fill the pools of two servers could otherwise wait for each other.
+	if c.Holder.Holds() {
+		limit += l.limit / 20
+	}
+	// The last tenth is for users who hold less than a quarter of that.
+	reserve := l.limit / 10
+	if c.share.inUse >= max(1, reserve/4) {
+		limit -= reserve
+	}
+	return l.inUse() < limit
+}
+
+// lowestPriority returns the priority below which no login of the lane is made.
+func (l *lane) lowestPriority() capacity.Priority {
+	return [...]capacity.Priority{
+		Session: capacity.Bulk, Held: capacity.Bulk, Scratch: capacity.Auxiliary, Overflow: capacity.Commit,
+	}[l.use]
+}
+
+// priority returns the priority of a login for the claim.
+func (l *lane) priority(c *claim, now time.Time) capacity.Priority {
+	waitedLong := !c.since.IsZero() && now.Sub(c.since) >= continuationDelay
+	switch {
+	case !l.forClients():
+		return l.lowestPriority()
+	case waitedLong && c.Holder.Holds():
+		return capacity.Continuation
+	case c.share.inUse == 0:
+		return capacity.First
+	}
+	return capacity.Bulk
+}
+
+// next returns the waiter to serve first among those that the lane admits, or nil.
+func (l *lane) next() (best *waiter) {
+	for _, w := range l.queue {
+		if l.admits(&w.claim) && (best == nil || w.precedes(best)) {
+			best = w
+		}
+	}
+	return best
+}
+
+func (w *waiter) precedes(other *waiter) bool {
+	holds := w.Holder.Holds()
+	switch {
+	case holds != other.Holder.Holds():
+		return holds
+	case w.share.inUse != other.share.inUse:
+		return w.share.inUse < other.share.inUse
+	// With fewer connections than users, most hold none. They take turns, so that a user gains
+	// nothing from having many sessions in the queue.
+	case w.share.served != other.share.served:
+		return w.share.served < other.share.served
+	}
+	return w.since.Before(other.since)
+}
+
+func (l *lane) enqueue(w *waiter) {
+	l.queue = append(l.queue, w)
+	w.share.waiting++
+}
+
+// dequeue reports whether w was still in the queue.
+func (l *lane) dequeue(w *waiter) bool {
+	i := slices.Index(l.queue, w)
+	if i < 0 {
+		return false
+	}
+	l.queue = slices.Delete(l.queue, i, i+1)
+	w.share.waiting--
+	return true
+}
+
+// search looks among the idle connections of the request's class. It returns the index of one that
+// matches. Otherwise it returns that of the best one to reconfigure, or -1, and how many it saw.
+func (l *lane) search(r *Request, short bool) (index int, matches bool, seen int) {
+	index = -1
+	for i := len(l.idle) - 1; i >= 0; i-- {
+		c := l.idle[i]
+		if c.class != r.Class {
+			continue
+		}
+		if c.identity == r.Identity && c.settings == r.Settings {
+			return i, true, seen
+		}
+		// Taking the least recently used of all would rotate through them, and none would ever
+		// reach its idle time.
+		if seen < l.spares {
+			index = i
+		}
+		seen++
+		// Likewise, many users would each keep their own connection alive.
+		if short && seen == l.spares {
+			break
+		}
+	}
+	return index, false, seen
+}
+
+// tryGrant gives an admitted claim an idle connection or a login. It returns false if there is no
+// idle connection and a login is not allowed yet.
+func (l *lane) tryGrant(c *claim, load capacity.Load, now time.Time) (grant, bool) {
+	index, matches, seen := l.search(&c.Request, load.Short())
+	priority := l.priority(c, now)
+	if !matches {
+		// The gateway's own statements have only a few kinds of connection, and nearly every
+		// statement of an application can need one. They keep their spares during a shortage.
+		keepsSpares := !load.Short() || !l.forClients()
+		wantsLogin := seen == 0 || keepsSpares && seen < l.spares
+		hasRoom := l.open < l.limit || len(l.idle) == 0
+		mayLogIn := l.logins < load.Logins(priority) && !now.Before(l.retryAt)
+		if wantsLogin && hasRoom && mayLogIn {
+			return l.grantLogin(c, priority), true
+		}
+		if len(l.idle) == 0 {
+			return grant{}, false
+		}
+		index = max(index, 0) // one of another class, which the caller replaces
+	}
+	conn := l.idle[index]
+	l.idle = slices.Delete(l.idle, index, index+1)
+	l.charge(c.share)
+	conn.share = c.share
+	return grant{conn: conn, priority: priority}, true
+}
+
+func (l *lane) grantLogin(c *claim, priority capacity.Priority) grant {
+	l.open++
+	l.logins++
+	l.charge(c.share)
+	return grant{priority: priority}
+}
+
+func (l *lane) charge(s *share) {
+	l.grants++
+	s.inUse++
+	s.served = l.grants
+}
+
+// mustYield reports whether a released connection should be closed, so that another gateway or
+// work of a higher priority can have its place on the server.
+func (l *lane) mustYield(c *Conn, load capacity.Load, now time.Time) bool {
+	if load.Exempt(c.rank) || !load.Full(l.lowestPriority()) {
+		return false
+	}
+	// The reserve for continuations would be used up if its connections passed to new work.
+	fromReserve := l.forClients() && int(c.rank) > load.Limit(capacity.First)
+	if fromReserve && load.Full(capacity.First) {
+		next := l.next()
+		return next == nil || !next.Holder.Holds()
+	}
+	// The last one stays, because clients that ignore the limits might take its place for good.
+	interval := capacity.YieldInterval(l.open)
+	return l.open > 1 && now.Sub(c.openedAt) >= interval && now.Sub(l.yieldedAt) >= interval
+}
