@@ -14,7 +14,7 @@ import (
 func (a *Agent) dialLocal(as credentials.Login) func(context.Context, []string) (*client.Conn, error) {
 	return func(ctx context.Context, initial []string) (*client.Conn, error) {
 		c := a.db.As(as.User, as.Secret())
-		return client.Dial(ctx, client.Config{
+		return client.DialReserved(ctx, client.Config{
 			Network: c.Network, Addr: c.Addr, User: c.User, Password: c.Password, InitSQL: initial,
 			TLSPolicy: a.node.ServerPolicy,
 		})

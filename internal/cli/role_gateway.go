@@ -30,13 +30,13 @@ func (a *app) gatewayCommand() *cobra.Command {
 			"server version reported to clients (default: the version of the MySQL servers)")
 		f.IntVar(&cfg.MaxConnections, "max-connections", cfg.MaxConnections, "maximum number of client connections")
 		f.IntVar(&cfg.PoolSize, "pool-size", cfg.PoolSize,
-			"maximum connections to each MySQL server; keep the total of all gateways below its max_connections")
+			"maximum connections to each MySQL server for clients' statements; gateways share its max_connections")
 		f.BoolVar(&cfg.TCPOnly, "tcp-only", cfg.TCPOnly,
 			"connect to MySQL servers on this host over TCP instead of their Unix sockets")
 		f.DurationVar(&cfg.PoolWait, "pool-wait", cfg.PoolWait,
-			"maximum time a statement waits for a pooled connection")
+			"maximum time a statement waits for a connection when the pool or the server is full")
 		f.DurationVar(&cfg.PoolIdle, "pool-idle", cfg.PoolIdle,
-			"close pooled connections that have been idle for this long")
+			"maximum time a pooled connection stays idle; all but a server's first few are closed within 3s")
 		f.Var(newSizeValue(&cfg.MaxPacket), "max-packet", "maximum size of a command or row, like max_allowed_packet")
 		f.IntVar(&cfg.MergeRows, "merge-rows", cfg.MergeRows,
 			"maximum number of rows that a cross-shard statement may hold in memory")

@@ -55,10 +55,10 @@ func servingErrors() []Info {
 			Hint:  "Wait until the gateway's /healthz reports that it is ready. Check that etcd is reachable."},
 		{Code: ServerFull, Errno: errno.OutOfResources, RPC: ResourceExhausted, Retry: true,
 			Text: "the server at %s has reached its connection limit", Args: []string{"address"},
-			Cause: "The server has reached max_connections or the account's connection limit. The statement timed " +
-				"out before the gateway could open a connection.",
-			Hint: "Run SHOW PROCESSLIST on the server to see which clients are connected. Keep the sum of all " +
-				"gateways' pool sizes below max_connections, or raise max_connections."},
+			Cause: "The server's connections stayed in use for --pool-wait, apart from those that gateways leave " +
+				"for commits and administration, or an account has reached its limit.",
+			Hint: "Retry later. Look for long transactions (pelorus user connections) and for clients that " +
+				"connect to the server directly, or raise max_connections."},
 		{Code: ServerStalled, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "the shard is unavailable and the statement had no effect: %s", Args: []string{"cause"},
 			Cause: "The server has not responded, or has completed no commit, for the gateway's --stall-timeout. " +

@@ -49,7 +49,12 @@ func awaitCatalog(t *testing.T, what string, done func() bool) {
 // peerGateway starts another gateway on the same topology.
 func (b *fixture) peerGateway(t *testing.T) *fixture {
 	t.Helper()
-	cfg := b.gw.cfg
+	return b.peerGatewayWith(t, b.gw.cfg)
+}
+
+// peerGatewayWith is like peerGateway with another configuration.
+func (b *fixture) peerGatewayWith(t *testing.T, cfg Config) *fixture {
+	t.Helper()
 	cfg.Listen, cfg.HTTP = "127.0.0.1:"+strconv.Itoa(servers.FreePort(t)),
 		"127.0.0.1:"+strconv.Itoa(servers.FreePort(t))
 	peer := &fixture{gw: newGateway(cfg, b.gw.creds, b.gw.topo, b.gw.log), addr: cfg.Listen, done: make(chan error, 1)}

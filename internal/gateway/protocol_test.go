@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -294,7 +295,7 @@ func (b *fixture) cursorsAndPool(t *testing.T) {
 		least := math.MaxInt
 		for range samples {
 			s := b.gw.targets.Current().Keyspaces["main"].Shards[0].Primary.Pool.Stats()
-			least = min(least, s.Open-s.Idle)
+			least = min(least, s.InUse[pool.Session])
 			_ = retry.Sleep(t.Context(), interval)
 		}
 		return least

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -546,8 +547,9 @@ func (b *fixture) noConnectionLeak(t *testing.T) {
 		runLine(c, q)
 	}
 	for name, p := range b.gw.targets.Pools() {
-		if st := p.Stats(); st.Open != st.Idle {
-			t.Errorf("%s: %d open, %d idle", name, st.Open, st.Idle)
+		// The signal connection and the purge of decisions use overflow connections afterwards.
+		if st := p.Stats(); st.Open != st.Idle+st.InUse[pool.Overflow] {
+			t.Errorf("%s: %d open, %d idle, in use: %v", name, st.Open, st.Idle, st.InUse)
 		}
 	}
 }

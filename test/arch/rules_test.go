@@ -32,7 +32,7 @@ var roles = []string{"internal/gateway", "internal/agent", "internal/orch", "int
 // pure packages have no goroutine, clock, network, disk or global randomness.
 var pure = []string{
 	"internal/errcode", "internal/fact", "internal/prose", "internal/rowdata", "internal/upgrade",
-	"internal/mysql/errno",
+	"internal/mysql/errno", "internal/mysql/capacity",
 	"internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
 	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",
 	"internal/sql/semantics", "internal/sql/logical", "internal/sql/props", "internal/sql/constraint",

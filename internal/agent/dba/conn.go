@@ -34,7 +34,7 @@ func (d *DB) dial(ctx context.Context) (c *Conn, err error) {
 
 func (d *DB) login(ctx context.Context, password string) (*Conn, error) {
 	dialed := time.Now()
-	c, err := client.Dial(ctx, client.Config{
+	c, err := client.DialReserved(ctx, client.Config{
 		Network: d.cfg.Network, Addr: d.cfg.Addr, User: d.cfg.User, Password: password,
 		ConnectTimeout: dialTimeout,
 	})

@@ -19,6 +19,7 @@ func gaugeHelp() map[string]string {
 		"server_responding":     "1 if the server responds to the agent.",
 		"server_read_only":      "1 if the server is read-only.",
 		"threads_connected":     "Connections to the server.",
+		"max_connections":       "The server's limit for its connections.",
 		"threads_running":       "Connections that are running a statement.",
 		"stuck_commits":         "Commits that have waited at least one second for a semi-sync ACK.",
 		"disk_free_bytes":       "Free space on the server's data file system.",
@@ -59,6 +60,7 @@ func (m *Metrics) Update(s *tabletv1.FullStatus) {
 	set("server_responding", srv != nil && srv.Responding != nil, oneIf(srv.GetResponding()))
 	set("server_read_only", srv != nil && srv.ReadOnly != nil, oneIf(srv.GetReadOnly()))
 	set("threads_connected", srv != nil && srv.ThreadsConnected != nil, float64(srv.GetThreadsConnected()))
+	set("max_connections", srv != nil && srv.MaxConnections != nil, float64(srv.GetMaxConnections()))
 	set("threads_running", srv != nil && srv.ThreadsRunning != nil, float64(srv.GetThreadsRunning()))
 	set("stuck_commits", srv != nil && srv.StuckCommits != nil, float64(srv.GetStuckCommits()))
 	set("disk_free_bytes", srv != nil && srv.DiskFreeBytes != nil, float64(srv.GetDiskFreeBytes()))

@@ -11,6 +11,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -143,7 +144,8 @@ func (r *Reader) disk(g *statusBuilder) {
 // variables runs the state query, extended by all other variables that a status needs. A round trip
 // costs more than the variables do.
 func (r *Reader) variables(ctx context.Context, g *statusBuilder) (*dba.Result, error) {
-	query := g.fl.StateQuery() + ", " + fitness.Columns(g.fl)
+	state := g.fl.StateQuery() + ", @@GLOBAL.max_connections AS max_connections"
+	query := state + ", " + fitness.Columns(g.fl)
 	plugin := r.settings.Plugin()
 	if plugin != nil {
 		query += ", " + strings.TrimPrefix(plugin.VariablesQuery(), "SELECT ")
@@ -151,7 +153,7 @@ func (r *Reader) variables(ctx context.Context, g *statusBuilder) (*dba.Result, 
 	res, err := r.db.Query(ctx, query)
 	// One missing variable, as after the removal of the plugin, must not hide the server's state.
 	if errno.Is(err, errno.UnknownVariable) {
-		return r.db.Query(ctx, g.fl.StateQuery())
+		return r.db.Query(ctx, state)
 	}
 	if err == nil && len(res.Rows) == 1 {
 		g.rows.Variables = res.Map(0)
@@ -168,8 +170,12 @@ func (r *Reader) server(ctx context.Context, g *statusBuilder) (flavor.State, er
 	if len(res.Rows) != 1 {
 		return flavor.State{}, fmt.Errorf("the server state query returned %d rows", len(res.Rows))
 	}
-	st := g.fl.ParseState(res.Map(0))
+	row := res.Map(0)
+	st := g.fl.ParseState(row)
 	s := g.out.Server
+	if n, err := strconv.ParseUint(row["max_connections"], 10, 32); err == nil {
+		s.MaxConnections = proto.Uint32(uint32(n))
+	}
 	s.Flavor, s.Version, s.ServerId, s.ServerUuid = proto.String(g.fl.Name()), st.Version, st.ServerID, st.ServerUUID
 	s.ReadOnly, s.SuperReadOnly, s.OfflineMode = st.ReadOnly, st.SuperReadOnly, st.OfflineMode
 	s.Executed, s.Purged, s.BinlogPos, s.BinlogState = st.Executed, st.Purged, st.BinlogPos, st.BinlogState

@@ -87,7 +87,7 @@ func (s *stream) replica(t *topov1.Tablet) copier.Replica {
 	return copier.Replica{
 		Name: t.GetAlias(),
 		Dial: func(ctx context.Context) (*client.Conn, error) {
-			return client.Dial(ctx, client.Config{
+			return client.DialReserved(ctx, client.Config{
 				Addr: topo.ServerAddr(t), User: s.cfg.Login.User, Password: s.cfg.Login.Secret(),
 				InitSQL: move.SessionSQL(),
 			})

@@ -340,7 +340,7 @@ func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.C
 	// If this host disappears, the target must not hold the session's locks for hours. copier.Run
 	// pings idle sessions before the timeout expires.
 	session := append(applier.SessionSQL(), "SET SESSION wait_timeout = 60")
-	return client.Dial(ctx, client.Config{
+	return client.DialReserved(ctx, client.Config{
 		Addr: topo.ServerAddr(t), User: s.cfg.Login.User,
 		Password:  s.cfg.Login.Secret(),
 		FoundRows: true, LocalFiles: true, InitSQL: session,

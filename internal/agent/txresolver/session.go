@@ -56,7 +56,7 @@ func parseHeader(row []string, now time.Time) (header, error) {
 func dial(
 	ctx context.Context, network, addr string, login credentials.Login, wait time.Duration,
 ) (*client.Conn, error) {
-	c, err := client.Dial(ctx, client.Config{
+	c, err := client.DialReserved(ctx, client.Config{
 		Network: network, Addr: addr, User: login.User, Password: login.Secret(), ConnectTimeout: localTimeout,
 		InitSQL: []string{
 			fmt.Sprintf("SET time_zone = 'SYSTEM', innodb_lock_wait_timeout = %d", int(wait.Seconds())),

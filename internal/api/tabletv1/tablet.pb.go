@@ -2546,6 +2546,7 @@ type ServerStatus struct {
 	BinlogPos        *string `protobuf:"bytes,13,opt,name=binlog_pos,json=binlogPos" json:"binlog_pos,omitempty"`
 	ThreadsConnected *uint32 `protobuf:"varint,14,opt,name=threads_connected,json=threadsConnected" json:"threads_connected,omitempty"`
 	ThreadsRunning   *uint32 `protobuf:"varint,15,opt,name=threads_running,json=threadsRunning" json:"threads_running,omitempty"`
+	MaxConnections   *uint32 `protobuf:"varint,72,opt,name=max_connections,json=maxConnections" json:"max_connections,omitempty"`
 	UptimeSeconds    *uint64 `protobuf:"varint,16,opt,name=uptime_seconds,json=uptimeSeconds" json:"uptime_seconds,omitempty"`
 	DiskFreeBytes    *uint64 `protobuf:"varint,17,opt,name=disk_free_bytes,json=diskFreeBytes" json:"disk_free_bytes,omitempty"`
 	DiskTotalBytes   *uint64 `protobuf:"varint,18,opt,name=disk_total_bytes,json=diskTotalBytes" json:"disk_total_bytes,omitempty"`
@@ -2711,6 +2712,13 @@ func (x *ServerStatus) GetThreadsConnected() uint32 {
 func (x *ServerStatus) GetThreadsRunning() uint32 {
 	if x != nil && x.ThreadsRunning != nil {
 		return *x.ThreadsRunning
+	}
+	return 0
+}
+
+func (x *ServerStatus) GetMaxConnections() uint32 {
+	if x != nil && x.MaxConnections != nil {
+		return *x.MaxConnections
 	}
 	return 0
 }
@@ -6408,7 +6416,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\fserver_since\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vserverSince\x12\x12\n" +
 	"\x04term\x18\x06 \x01(\x04R\x04term\"$\n" +
 	"\fCapabilities\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\xef\b\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\x98\t\n" +
 	"\fServerStatus\x12\x18\n" +
 	"\arunning\x18\x01 \x01(\bR\arunning\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\rR\x03pid\x12\x1e\n" +
@@ -6429,7 +6437,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\n" +
 	"binlog_pos\x18\r \x01(\tR\tbinlogPos\x12+\n" +
 	"\x11threads_connected\x18\x0e \x01(\rR\x10threadsConnected\x12'\n" +
-	"\x0fthreads_running\x18\x0f \x01(\rR\x0ethreadsRunning\x12%\n" +
+	"\x0fthreads_running\x18\x0f \x01(\rR\x0ethreadsRunning\x12'\n" +
+	"\x0fmax_connections\x18H \x01(\rR\x0emaxConnections\x12%\n" +
 	"\x0euptime_seconds\x18\x10 \x01(\x04R\ruptimeSeconds\x12&\n" +
 	"\x0fdisk_free_bytes\x18\x11 \x01(\x04R\rdiskFreeBytes\x12(\n" +
 	"\x10disk_total_bytes\x18\x12 \x01(\x04R\x0ediskTotalBytes\x12#\n" +

@@ -1,9 +1,11 @@
 package doctor
 
 import (
+	"fmt"
 	"net/netip"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
@@ -14,6 +16,7 @@ func (f *Findings) CheckDeployment(status *controlv1.GetStatusResponse) {
 		for _, shard := range ks.GetShards() {
 			for _, t := range shard.GetTablets() {
 				f.checkServerSetup(t)
+				f.checkConnections(t, len(status.GetGateways()))
 				host, alias := t.GetTablet().GetHost(), t.GetTablet().GetAlias()
 				if ip, _ := netip.ParseAddr(host); ip.IsLoopback() || host == "localhost" {
 					local = append(local, alias)
@@ -55,5 +58,34 @@ func (f *Findings) checkServerSetup(t *controlv1.TabletStatus) {
 	if why := st.GetUnknowns()["server.disk_free_bytes"]; why != "" && t.GetTablet().GetMysqlSocket() == "" {
 		f.Add(Info, "disk_not_monitored", alias, "the disk of an adopted server is not monitored",
 			"monitor its free space yourself")
+	}
+}
+
+// connectionsPerGateway is the least that a busy gateway uses on a primary: one connection each for
+// a transaction, a scratch statement, redo records and signals.
+const connectionsPerGateway = 4
+
+// checkConnections advises on a server's max_connections. Gateways share it by themselves, so the
+// sum of their pool sizes does not matter.
+func (f *Findings) checkConnections(t *controlv1.TabletStatus, gateways int) {
+	server := t.GetStatus().GetServer()
+	if t.GetStale() || server == nil || server.MaxConnections == nil {
+		return
+	}
+	alias := t.GetTablet().GetAlias()
+	load := capacity.Load{Connected: int(server.GetThreadsConnected()), Max: int(server.GetMaxConnections())}
+	forClients, needed := load.Limit(capacity.Bulk), gateways*connectionsPerGateway
+	switch {
+	case server.ThreadsConnected != nil && load.Full(capacity.Bulk):
+		f.Add(Warning, "server_connections_full", alias,
+			fmt.Sprintf("%d of %d connections are open, so new statements wait in the gateways",
+				load.Connected, load.Max),
+			"end long transactions (pelorus user connections) or raise max_connections; "+
+				"a larger --pool-size does not help")
+	case forClients < needed:
+		f.Add(Warning, "max_connections_low", alias,
+			fmt.Sprintf("max_connections = %d leaves %d for clients, but %s can need %d and one for each further "+
+				"open transaction", load.Max, forClients, prose.Count(gateways, "busy gateway"), needed),
+			"raise max_connections or run fewer gateways; a smaller --pool-size does not help")
 	}
 }

@@ -43,3 +43,34 @@ func TestDeploymentFindings(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
+
+func TestConnectionFindings(t *testing.T) {
+	server := func(connected, limit uint32) *tabletv1.ServerStatus {
+		return &tabletv1.ServerStatus{ThreadsConnected: &connected, MaxConnections: &limit}
+	}
+	for name, c := range map[string]struct {
+		server *tabletv1.ServerStatus
+		want   []string
+	}{
+		"room":           {server(171, 200), nil},
+		"full":           {server(172, 200), []string{"server_connections_full"}},
+		"small":          {server(10, 80), []string{"max_connections_low"}},
+		"an older agent": {&tabletv1.ServerStatus{ThreadsConnected: new(uint32(900))}, nil},
+	} {
+		status := &controlv1.GetStatusResponse{Keyspaces: []*controlv1.KeyspaceStatus{{
+			Shards: []*controlv1.ShardStatus{{
+				Tablets: []*controlv1.TabletStatus{{Status: &tabletv1.FullStatus{Server: c.server}}},
+			}},
+		}}}
+		status.Gateways = slices.Grow(status.Gateways, 20)[:20] // only their number matters
+		var f doctor.Findings
+		f.CheckDeployment(status)
+		var got []string
+		for _, finding := range f.List {
+			got = append(got, finding.GetCode())
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
+	}
+}

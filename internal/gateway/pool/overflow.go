@@ -109,7 +109,7 @@ func (p *Pool) Kill(ctx context.Context, id uint32, hard bool) error {
 	}
 	// KILL must work when everything else waits. Asking whether the server has room would keep the
 	// connection for as long as the KILL itself.
-	cc, err := client.Dial(ctx, p.ownConfig())
+	cc, err := client.DialReserved(ctx, p.ownConfig())
 	if err != nil {
 		return fmt.Errorf("connect to server %s to kill a statement: %w", p.Addr(), err)
 	}

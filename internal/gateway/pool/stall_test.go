@@ -33,6 +33,33 @@ func TestProgressIsNeverAStall(t *testing.T) {
 	}
 }
 
+func TestOnlyWaitsForTheServerAreSlow(t *testing.T) {
+	f := newFake(t)
+	p := newPool(f, 1, time.Minute)
+	defer p.Close()
+	c := get(t, p, 0, nil)
+	defer c.Release()
+	for range 3 {
+		if slow, _ := p.age(); slow {
+			t.Fatal("a connection that only waits for its client would make the watchdog probe")
+		}
+	}
+	done := make(chan error, 1)
+	f.mu.Lock() // the server reads the statement but does not respond
+	go func() {
+		_, err := c.Exec(t.Context(), "SELECT 1")
+		done <- err
+	}()
+	waitFor(t, "the statement counts as slow", func() bool {
+		slow, _ := p.age()
+		return slow
+	})
+	f.mu.Unlock()
+	if err := <-done; err != nil {
+		t.Error(err)
+	}
+}
+
 func TestBlockedCommitsAbortOnlyWrites(t *testing.T) {
 	d := &stallDetector{tick: time.Second, timeout: 10 * time.Second}
 	for i := 1; i <= 10; i++ {

@@ -177,6 +177,17 @@ func TestOverflowWaitsForFullServer(t *testing.T) {
 	}
 }
 
+func TestKillRetriesOnAFullServer(t *testing.T) {
+	f := newFake(t)
+	f.setMaxConns(1)
+	p := newPool(f, 1, time.Minute)
+	defer p.Close()
+	defer get(t, p, 0, nil).Release()
+	if err := p.Kill(t.Context(), 1, false); !isRefusal(err) || f.refusals() < 2 {
+		t.Errorf("got %v after %d logins, want the server's refusal after several", err, f.refusals())
+	}
+}
+
 func TestIsRefusal(t *testing.T) {
 	for _, c := range []struct {
 		my   wire.MySQLError

@@ -16,7 +16,8 @@ import (
 const probeIdleTicks = 3
 
 // watchdog bounds the waits on a server that is hung or cannot commit. It probes the server on a
-// connection outside the pool limit, and only after a connection has been in use for a whole tick.
+// connection of its own, and only while a connection that has been in use for a whole tick waits
+// for the server.
 //
 // It aborts a statement by closing its socket. It never sends KILL, which makes MariaDB complete a
 // commit without its semi-sync ACK.
@@ -131,20 +132,19 @@ func (w *watchdog) enforce() {
 	}
 }
 
-// age counts one tick for everything in use. slow is true if a connection or login has been busy
-// since the previous tick, and alive is true if one has completed.
+// age counts one tick for everything in use. slow is true if a login, or a connection that waits
+// for the server, has been busy since the previous tick. alive is true if one has completed.
 func (p *Pool) age() (slow, alive bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	count := func(u *usage) {
-		u.ticks++
-		slow = slow || u.ticks > 1
-	}
 	for c := range p.all {
-		count(&c.usage)
+		c.usage.ticks++
+		// A transaction that waits for its client says nothing about the server.
+		slow = slow || c.usage.ticks > 1 && c.Wire().Transferring()
 	}
 	for u := range p.logins {
-		count(u)
+		u.ticks++
+		slow = slow || u.ticks > 1
 	}
 	// Idle connections are in p.all too, and must not count as busy.
 	for use := range uses {

@@ -451,7 +451,7 @@ func Reopen(ctx context.Context, addr string, admin Account, since time.Duration
 }
 
 func dial(ctx context.Context, addr string, admin Account) (*client.Conn, *flavor.Flavor, error) {
-	c, err := client.Dial(ctx, client.Config{
+	c, err := client.DialReserved(ctx, client.Config{
 		Network: "tcp", Addr: addr, User: admin.User, Password: admin.Password, ConnectTimeout: connectTimeout,
 	})
 	if err != nil {

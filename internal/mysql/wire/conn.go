@@ -38,7 +38,8 @@ type Conn struct {
 	writeErr     error        // first write error; all later writes fail
 	stalled      atomic.Int64 // when the peer stalled, in Unix nanoseconds; 0 if not stalled
 
-	aborted atomic.Pointer[error] // the cause passed to Abort
+	aborted   atomic.Pointer[error] // the cause passed to Abort
+	transfers atomic.Int32          // reads and writes in progress
 
 	first [64]byte // read buffer of an idle connection without raw I/O
 }
@@ -96,6 +97,10 @@ func (c *Conn) Stalled(now time.Time) time.Duration {
 	}
 	return now.Sub(time.Unix(0, since))
 }
+
+// Transferring reports whether a read or write is in progress, which may be waiting for the peer.
+// It may be called from any goroutine.
+func (c *Conn) Transferring() bool { return c.transfers.Load() > 0 }
 
 // Close closes the socket. The buffers are left to the collector, since another
 // goroutine may still be using them.
@@ -251,7 +256,9 @@ func (c *Conn) grow() {
 func (c *Conn) fillFirst() error {
 	c.r, c.w = 0, 0
 	if c.raw.usable() {
+		c.transfers.Add(1)
 		n, err := c.raw.read(nil)
+		c.transfers.Add(-1)
 		if err != nil {
 			return err
 		}
@@ -270,6 +277,8 @@ func (c *Conn) fillFirst() error {
 
 // read reads once into dst, which must not be empty.
 func (c *Conn) read(dst []byte) (int, error) {
+	c.transfers.Add(1)
+	defer c.transfers.Add(-1)
 	if c.raw.usable() {
 		n, err := c.raw.read(dst)
 		return n, c.ioError(err)
@@ -367,6 +376,8 @@ func (c *Conn) write(a, b []byte) error {
 	if len(a)+len(b) == 0 {
 		return nil
 	}
+	c.transfers.Add(1)
+	defer c.transfers.Add(-1)
 	var err error
 	if c.raw.usable() {
 		err = c.raw.write(a, b)

@@ -19,7 +19,7 @@ import (
 
 // Dial opens a session on a tablet's server, initialized with move.SessionSQL.
 func Dial(ctx context.Context, t *topov1.Tablet, login credentials.Login) (*client.Conn, error) {
-	return client.Dial(ctx, client.Config{
+	return client.DialReserved(ctx, client.Config{
 		Addr: topo.ServerAddr(t), User: login.User,
 		Password: login.Secret(), InitSQL: move.SessionSQL(),
 	})
