@@ -42,7 +42,7 @@ func (operations) ConnectionShortage() operation {
 				for range readers {
 					wg.Go(func() {
 						for ctx.Err() == nil {
-							// The statement keeps a connection on every shard without using the CPU.
+							// This keeps a connection on every shard without using the CPU.
 							_, err := db.ExecContext(ctx, "SELECT SLEEP(0.1) FROM canary")
 							if err == nil && !served.Swap(true) {
 								starved.Add(-1)

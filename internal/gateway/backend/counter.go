@@ -70,6 +70,10 @@ func (b *Backend) counterServer(sh *discovery.Shard, as identify) autoinc.Server
 			if err == nil || ctx.Err() != nil || pool.StallCause(err) != nil {
 				return res, err
 			}
+			// The server is working, and the wait for a connection is already over.
+			if busy := BusyError(ep, err); busy != nil {
+				return res, busy
+			}
 			// A counter's statements may be repeated, so all failures of a reparent are retried.
 			my, fromServer := errors.AsType[*wire.MySQLError](err)
 			reparenting := !fromServer || route.IsReadOnly(my) || route.IsUnreachable(my)
