@@ -90,7 +90,7 @@ func checkAppPrivileges(s *shard, m *member) {
 		"INSERT INTO _pelorus.decision (txn_id, state, participants) VALUES ('x', 'commit', '')",
 		"DELETE FROM _pelorus.decision",
 		"INSERT INTO _pelorus.counters VALUES ('counter x', '1')", "DELETE FROM _pelorus.counters",
-		"SET SESSION sql_mode = ''",
+		"CALL _pelorus.next_values('counter x', 0, 0, 0, 0, 0, '', 0)", "SET SESSION sql_mode = ''",
 	} {
 		if err := exec(s.t.Context(), c, sql); err != nil {
 			s.t.Errorf("an application may not %s: %v", sql, err)
@@ -99,6 +99,7 @@ func checkAppPrivileges(s *shard, m *member) {
 	for _, sql := range []string{
 		"INSERT INTO _pelorus.term_marker VALUES (99, 'evil', NOW())", "UPDATE _pelorus.heartbeat SET term = 99",
 		"DELETE FROM _pelorus.meta", "INSERT INTO _pelorus.counters VALUES ('event:x', '')",
+		"DELETE FROM _pelorus.counter_cache",
 		"DROP TABLE _pelorus.redo", "CREATE DATABASE other", "SET GLOBAL read_only = OFF",
 		"SET SESSION sql_log_bin = 0", "CREATE USER evil",
 		"SELECT * FROM mysql.user", "GRANT ALL ON *.* TO pelorus_app", "SHUTDOWN", "SELECT 1 INTO OUTFILE '/tmp/evil'",

@@ -1,25 +1,20 @@
 // Package autoinc generates the AUTO_INCREMENT values of tables that are stored on several shards.
 //
-// A table's counter is a row on its keyspace's first shard. Gateways update it once per batch of
-// concurrent statements. A gateway that is the only user of a busy counter leases it and allocates
-// from memory. See docs/design/constraints.md.
+// A table's counter is on one shard, which the table's name selects. It has two parts: a replicated
+// record with a high-water mark, and the current value in a cache on the primary. Gateways advance
+// the cache once per batch of concurrent statements, without a commit, and raise the mark when the
+// cache reaches it. A server without a valid cache continues at the mark. See
+// docs/design/counters.md.
 package autoinc
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
-	"fmt"
+	"maps"
 	"math"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
-
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
 const (
@@ -27,30 +22,51 @@ const (
 	SessionSQL = "SET NAMES utf8mb4, autocommit = 1, sql_mode = '', lock_wait_timeout = 10 " +
 		"/*!80003 , information_schema_stats_expiry = 0 */"
 
-	// syncInterval is how often a counter in use is compared with the shards, which may have
-	// received rows from other writers.
-	syncInterval = time.Second
+	// floorTime is how long a gateway relies on a counter's value without reading it again.
+	floorTime = 50 * time.Millisecond
+	// floorWait outlasts floorTime even if clock rates differ.
+	floorWait = floorTime + floorTime/10
 	// optionalTimeout limits work that a statement can do without. After a failure, such work is
 	// skipped for backoff.
 	optionalTimeout = time.Second
 	backoff         = 10 * time.Second
-	// leaseAfter is the number of updates, in quick succession and without one from another
-	// gateway, after which a gateway takes a lease.
-	leaseAfter  = 64
-	maxSpare    = 10_000 // values that a lease reserves in advance
-	maxAttempts = 20
-	maxParallel = 16
-	maxCounters = 100_000
+	maxCounters     = 100_000
 )
+
+// Result is a server's response.
+type Result struct {
+	Value              string // the first column of the first row; empty if NULL or absent
+	Affected, InsertID uint64
+}
+
+// Server runs an autocommit statement on a primary. It may repeat one whose outcome is unknown. It
+// must close a connection on which a statement has failed; see procedureDefinition.
+type Server func(ctx context.Context, sql string) (Result, error)
+
+// Servers gives access to the primaries of a keyspace's serving shards. It is safe for concurrent
+// use. If a shard does not exist, its Server returns an error.
+type Servers interface {
+	// Shards returns the names of the shards.
+	Shards() []string
+	// Records returns the shard that has a keyspace ID, with access to View and Procedure.
+	Records(keyspaceID []byte) Server
+	// Tables returns a shard with read access to the keyspace's tables.
+	Tables(shard string) Server
+}
 
 // Table describes a table with a counter.
 type Table struct {
 	Keyspace, Database, Name, Column string
-	Max                              uint64   // the column's largest value
-	Shards                           []Server // serving primaries in key range order
-	Records                          Server   // the first of them, with access to View
-	// Layout changes when rows may have moved. Term is the primary term of the first shard.
-	Layout, Term uint64
+	Max                              uint64 // see Largest
+	Servers                          Servers
+	// Written returns the shards that the running statement has used. Only Counters needs it.
+	Written func() []string
+	// Layout changes when rows may have moved.
+	Layout uint64
+	// Legacy is true until upgrade.CachedCounters is active. FirstTerm is then the primary term of
+	// the first shard.
+	Legacy    bool
+	FirstTerm uint64
 }
 
 // Series holds auto_increment_increment and auto_increment_offset. Both are at least 1.
@@ -87,24 +103,25 @@ func (q Request) apply(last uint64) uint64 {
 type Counters struct {
 	mu     sync.Mutex
 	tables map[[2]string]*counter
+	// shardWrites has the number of the last call of NoteShardWrite, by keyspace and shard.
+	shardWrites    map[[2]string]uint64
+	lastShardWrite uint64
 }
 
 type counter struct {
+	lastShardWrite uint64 // that suspects reflects; guarded by Counters.mu
+
 	mu         sync.Mutex
 	queue      []*waiter // at most one per session
 	floor      uint64    // until floorUntil, values up to this need no Advance
 	floorUntil time.Time
-	stale      bool // the shards may have values that the record lacks
+	downUntil  time.Time       // until then, Advance does not try the counter's shard
+	suspects   map[string]bool // shards that may have values which the counter has not passed
 
 	// The goroutine that has filled turn owns the remaining fields.
-	turn         chan struct{}
-	layout, term uint64    // at the last sync
-	syncAt       time.Time // of the next sync; zero if it must succeed before values are generated
-	last         uint64    // the highest value known to be used
-	updated      time.Time // when the last update of the record was sent
-	streak       int       // see leaseAfter
-	lease        string    // the record's value if this gateway has leased it
-	base, limit  uint64    // the lease reserves (base, limit]
+	turn      chan struct{}
+	compareAt time.Time // suspects are not read before this time
+	legacy    legacyState
 }
 
 type waiter struct {
@@ -114,10 +131,10 @@ type waiter struct {
 	err   error
 }
 
-func (cs *Counters) get(t *Table) *counter {
+func (cs *Counters) get(keyspace, table string) *counter {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	key := [2]string{t.Keyspace, t.Name}
+	key := [2]string{keyspace, table}
 	if cs.tables == nil || len(cs.tables) > maxCounters { // forgetting a counter is like a restart
 		cs.tables = map[[2]string]*counter{}
 	}
@@ -129,63 +146,96 @@ func (cs *Counters) get(t *Table) *counter {
 
 // Next reserves values and returns the first. The caller must not use those above t.Max.
 func (cs *Counters) Next(ctx context.Context, t *Table, q Request) (uint64, error) {
-	return cs.get(t).submit(ctx, t, q)
+	c := cs.get(t.Keyspace, t.Name)
+	cs.mu.Lock()
+	if c.lastShardWrite < cs.lastShardWrite {
+		for key, number := range cs.shardWrites {
+			if key[0] == t.Keyspace && number > c.lastShardWrite {
+				c.suspect([]string{key[1]})
+			}
+		}
+		c.lastShardWrite = cs.lastShardWrite
+	}
+	cs.mu.Unlock()
+	return c.submit(ctx, t, q)
 }
 
-// Advance makes all gateways continue above n, which a shard has already stored. If the first shard
-// is unavailable, they learn of n when they next compare the counter with the shards.
+// NoteShardWrite is like Suspect for all tables of a keyspace. The shard must exist.
+func (cs *Counters) NoteShardWrite(keyspace, shard string) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if cs.shardWrites == nil {
+		cs.shardWrites = map[[2]string]uint64{}
+	}
+	cs.lastShardWrite++
+	cs.shardWrites[[2]string{keyspace, shard}] = cs.lastShardWrite
+}
+
+// Advance makes all gateways continue above n, which the running statement has stored. If the
+// counter's shard is unavailable, the agent of the row's shard passes the value on later.
 func (cs *Counters) Advance(ctx context.Context, t *Table, n uint64) {
-	c := cs.get(t)
+	c := cs.get(t.Keyspace, t.Name)
+	now := time.Now()
 	c.mu.Lock()
 	// A value below the counter needs no round trip. The floor expires, because DDL can reset the
 	// counter.
-	covered := n <= c.floor && time.Now().Before(c.floorUntil)
-	// The highest floor means that the record is missing or unreachable, not that it has passed n.
-	if covered && c.floor == math.MaxUint64 {
-		c.stale = true
-	}
+	covered := n <= c.floor && now.Before(c.floorUntil)
+	down := now.Before(c.downUntil)
 	c.mu.Unlock()
 	if covered {
+		return
+	}
+	if down {
+		c.suspect(t.Written())
 		return
 	}
 	// The row is stored, so the counter should follow even if the client has gone.
 	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), optionalTimeout)
 	defer cancel()
 	if _, err := c.submit(limited, t, Request{Above: n}); err != nil {
+		c.suspect(t.Written())
 		// Inserts with their own values must not each wait for a shard that they do not need.
-		c.setFloor(math.MaxUint64, time.Now().Add(backoff))
-		c.setStale(true)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.downUntil = time.Now().Add(backoff)
 	}
 }
 
-// Sync is like Advance for the highest value on any shard.
+// Sync is like Advance for the highest value on the shards that the running statement has used.
 func (cs *Counters) Sync(ctx context.Context, t *Table) {
 	limited, cancel := context.WithTimeout(ctx, optionalTimeout)
 	defer cancel()
 	// Even after an error, n covers the shards that have answered.
-	n, err := t.highest(limited)
+	n, err := t.highest(limited, t.Written())
 	cs.Advance(ctx, t, n)
 	if err != nil {
-		cs.Suspect(t)
+		cs.Suspect(t.Keyspace, t.Name, t.Written())
 	}
 }
 
-// Suspect makes this gateway compare the counter with the shards before it generates more values.
-func (cs *Counters) Suspect(t *Table) { cs.get(t).setStale(true) }
-
-func (c *counter) setFloor(n uint64, until time.Time) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.floor = n
-	c.floorUntil = until
+// Suspect makes this gateway compare a table's counter with some shards before it generates more
+// values.
+func (cs *Counters) Suspect(keyspace, table string, shards []string) {
+	cs.get(keyspace, table).suspect(shards)
 }
 
-func (c *counter) setStale(stale bool) (was bool) {
+func (c *counter) suspect(shards []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	was = c.stale
-	c.stale = stale
-	return was
+	if c.suspects == nil {
+		c.suspects = map[string]bool{}
+	}
+	for _, shard := range shards {
+		c.suspects[shard] = true
+	}
+}
+
+func (c *counter) takeSuspects() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	shards := slices.Collect(maps.Keys(c.suspects))
+	c.suspects = nil
+	return shards
 }
 
 // submit queues a request and waits until this goroutine or another has served it.
@@ -195,7 +245,7 @@ func (c *counter) submit(ctx context.Context, t *Table, q Request) (uint64, erro
 	c.queue = append(c.queue, w)
 	c.mu.Unlock()
 	// Whichever waiter gets the turn serves all. Requests that arrive during its round trip form
-	// the next batch, so the first shard sees one update at a time from each gateway.
+	// the next batch, so the counter's shard sees one call at a time from each gateway.
 	for ctx.Err() == nil {
 		select {
 		case <-w.done:
@@ -211,7 +261,7 @@ func (c *counter) submit(ctx context.Context, t *Table, q Request) (uint64, erro
 	return 0, context.Cause(ctx)
 }
 
-// serve answers own and the queued requests for the same series with one update, and ends the turn.
+// serve answers own and the queued requests for the same series with one call, and ends the turn.
 func (c *counter) serve(ctx context.Context, t *Table, own *waiter) {
 	defer func() { <-c.turn }()
 	batch := map[*waiter]bool{}
@@ -230,11 +280,8 @@ func (c *counter) serve(ctx context.Context, t *Table, own *waiter) {
 		return
 	}
 	last, err := c.reserve(ctx, t, total)
-	if err != nil {
-		c.setStale(true) // the batch's Above may be lost
-		if ctx.Err() != nil {
-			return // only this statement was canceled, so another waiter takes over
-		}
+	if err != nil && ctx.Err() != nil {
+		return // only this statement was canceled, so another waiter takes over
 	}
 
 	// Later arrivals share a failure, so that they do not each wait for a primary in turn. They do
@@ -260,215 +307,46 @@ func (c *counter) serve(ctx context.Context, t *Table, own *waiter) {
 }
 
 // reserve applies q to the counter and returns the value before q.Count was added.
-func (c *counter) reserve(ctx context.Context, t *Table, q Request) (uint64, error) {
-	r := recordOf(t.Records, t.Database, t.Name)
-	for range maxAttempts {
-		// Rows can reach the shards without passing the counter, for example during an import.
-		if q.Count > 0 {
-			highest, err := c.sync(ctx, t)
-			if err != nil {
-				return 0, err
-			}
-			q.Above = max(q.Above, highest)
-		}
-		before, ok, err := c.useLease(ctx, r, q, t.Max)
-		if ok || err != nil {
-			return before, err
-		}
-
-		// What the response says is valid from when the request was sent, not from when it arrives.
-		sent := time.Now()
-		before, ok, err = r.add(ctx, q, t.Max)
-		if err != nil {
-			return 0, err
-		}
-		if ok {
-			// If the record is where this gateway left it, no other has used it since.
-			soleUser := before == max(c.last, q.Above)
-			busy := sent.Sub(c.updated) <= leaseTime
-			if soleUser && busy {
-				c.streak++
-			} else {
-				c.streak = 0
-			}
-			c.last = min(q.apply(before), t.Max)
-			c.updated = sent
-			c.setFloor(c.last, sent.Add(leaseTime))
-			return before, nil
-		}
-
-		// The update has changed no row. The record's value shows why.
-		text, err := r.read(ctx)
-		if err != nil {
-			return 0, err
-		}
-		current, shared := sharedValue(text)
-		switch {
-		case shared && (current >= t.Max || q.apply(current) == current):
-			// The counter is exhausted, or already past q.Above.
-			c.setFloor(current, sent.Add(leaseTime))
-			return current, nil
-		case shared:
-			// A lease has ended between the two statements. Try again.
-		case text == "" && q.Count == 0:
-			// A table that gets only explicit values needs no record. Whichever gateway creates one
-			// later starts from the shards' values.
-			c.setFloor(math.MaxUint64, sent.Add(leaseTime))
-			return 0, nil
-		case text == "":
-			err = t.create(ctx, r)
-		default:
-			// The record is leased, or new. The shards may have received values while this waited.
-			err = r.revoke(ctx)
-			c.setStale(true)
-		}
-		if err != nil {
-			return 0, err
+func (c *counter) reserve(ctx context.Context, t *Table, q Request) (before uint64, err error) {
+	if q.Count > 0 && !time.Now().Before(c.compareAt) {
+		if suspects := c.takeSuspects(); len(suspects) > 0 {
+			q.Above = max(q.Above, c.compare(ctx, t, suspects))
+			defer func() {
+				if err != nil { // the counter may not have received q.Above
+					c.suspect(suspects)
+				}
+			}()
 		}
 	}
-	return 0, errors.New("the counter is invalid, or other gateways changed it during every attempt")
-}
 
-// useLease serves q from a lease, which it takes, renews or returns as needed. largest is the
-// column's largest value. ok is false if the shared record must be used.
-func (c *counter) useLease(
-	ctx context.Context, r record, q Request, largest uint64,
-) (before uint64, ok bool, err error) {
-	before = max(c.last, q.Above)
-	after := min(q.apply(c.last), largest)
-	now := time.Now()
-	age := now.Sub(c.updated)
-
-	expected := c.lease // the record's value, unless another gateway has changed it
-	if c.lease != "" {
-		// A gateway that revokes the lease waits longer than this before it generates values.
-		if age < leaseTime && after <= c.limit {
-			c.last = after
-			return before, true, nil
-		}
-	} else {
-		// A lease makes other gateways wait, so only the sole user of a busy counter takes one.
-		if c.streak < leaseAfter {
-			return 0, false, nil
-		}
-		expected = strconv.FormatUint(c.last, 10)
-		c.base = c.last
+	// What the response says is valid from when the request was sent, not from when it arrives.
+	sent := time.Now()
+	legacy := t.Legacy && !c.legacy.sealed
+	if legacy {
+		before, err = c.reserveLegacy(ctx, t, q)
 	}
-
-	// The next lease reserves about twice what the last one used. A revoked lease wastes its spare
-	// values, so it gets only a tiny share of those left, and none for a small column type.
-	used := min(after-c.base, maxSpare)
-	spare := min(2*used+leaseAfter, maxSpare, (largest-after)>>16)
-	// If the counter is no longer busy, the record becomes shared again, without a gap.
-	next := strconv.FormatUint(after, 10)
-	lease := ""
-	if spare > 0 && age < 2*leaseTime {
-		// The random owner makes the swap fail for any gateway that has an older lease.
-		lease = fmt.Sprint(after+spare, " ", rand.Text())
-		next = lease
+	if !legacy || errors.Is(err, errSealed) {
+		before, err = t.reserve(ctx, q)
 	}
-	// Whether the swap fails or its outcome is unknown, the old lease must not be used again.
-	c.lease = ""
-	c.streak = 0
-	ok, err = r.swap(ctx, expected, next)
-	if ok {
-		c.lease = lease
-		c.last = after
-		c.base = after
-		c.limit = after + spare
-		c.updated = now
-		c.setFloor(after, now.Add(leaseTime))
-	}
-	return before, ok, err
-}
-
-// sync returns the highest value on the shards if a comparison is due, and otherwise 0.
-func (c *counter) sync(ctx context.Context, t *Table) (uint64, error) {
-	// At first use, and after rows have moved, the record may be far behind the rows.
-	required := c.syncAt.IsZero() || t.Layout > c.layout
-	stale := c.setStale(false)
-	// A failover under durability "none" can lose updates of the record.
-	failedOver := t.Term != c.term
-	due := stale || failedOver || !time.Now().Before(c.syncAt)
-	if !required && !due {
-		return 0, nil
-	}
-	// The other comparisons are precautions. One unavailable shard must not stop inserts into the
-	// rest, so they have a timeout and their failure is tolerated.
-	if !required {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, optionalTimeout)
-		defer cancel()
-	}
-	highest, err := t.highest(ctx)
-	if err != nil && required {
-		return 0, err
-	}
-	c.layout = max(c.layout, t.Layout) // a statement can have an older view than the one before it
-	c.term = t.Term
-	c.syncAt = time.Now().Add(syncInterval)
-	if err != nil {
-		c.syncAt = time.Now().Add(backoff)
-	}
-	return highest, nil
-}
-
-// create adds the record, starting from the shards' values.
-func (t *Table) create(ctx context.Context, r record) error {
-	highest, err := t.highest(ctx)
-	if err != nil {
-		return err
-	}
-	// It starts as a revoked lease, which makes its first user wait. Gateways that saw no record
-	// skip Advance for leaseTime. IGNORE lets another gateway be first.
-	_, err = r.server(ctx, fmt.Sprintf("INSERT IGNORE INTO %s (name, value) VALUES (%s, '%d %s!')",
-		View, r.name, highest, rand.Text()))
-	return err
-}
-
-// highest returns the highest value that the servers' own counters have passed, which includes
-// uncommitted and deleted rows. On error, the result covers the shards that responded.
-func (t *Table) highest(ctx context.Context) (uint64, error) {
-	var g errgroup.Group
-	g.SetLimit(maxParallel)
-	values := make([]uint64, len(t.Shards))
-	for i, shard := range t.Shards {
-		g.Go(func() error {
-			res, err := shard(ctx, "SELECT AUTO_INCREMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = "+
-				value.String(t.Database)+" AND TABLE_NAME = "+value.String(t.Name))
-			if err != nil {
-				return err
-			}
-			next, _ := strconv.ParseUint(res.Value, 10, 64) // NULL counts as 0
-			values[i] = max(next, 1) - 1
-			// MySQL's counter stops at the largest value, so that one may or may not be in use.
-			// NULL is reported for a locked table. In both cases only the rows can tell.
-			if next != t.Max && next != 0 {
-				return nil
-			}
-			stored, err := t.highestStored(ctx, shard)
-			values[i] = max(values[i], stored)
-			return err
-		})
-	}
-	err := g.Wait()
-	return slices.Max(values), err
-}
-
-// highestStored returns the highest value in a shard's rows. The shard's account is more privileged
-// than a user who could replace the table with a view, so the query names an index, which fails on
-// a view.
-func (t *Table) highestStored(ctx context.Context, shard Server) (uint64, error) {
-	index, err := shard(ctx, "SELECT INDEX_NAME FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = "+
-		value.String(t.Database)+" AND TABLE_NAME = "+value.String(t.Name)+" AND COLUMN_NAME = "+
-		value.String(t.Column)+" /*!80000 AND IS_VISIBLE = 'YES' */ /*M!100600 AND IGNORED = 'NO' */ "+
-		"ORDER BY SEQ_IN_INDEX LIMIT 1")
 	if err != nil {
 		return 0, err
 	}
-	// If no index is listed, the server's error tells whether the table is missing.
-	res, err := shard(ctx, "SELECT MAX("+value.Ident(t.Column)+") FROM "+value.Ident(t.Database)+"."+
-		value.Ident(t.Name)+" FORCE INDEX ("+value.Ident(cmp.Or(index.Value, "PRIMARY"))+")")
-	n, _ := strconv.ParseUint(res.Value, 10, 64) // NULL counts as 0
-	return n, err
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.floor = min(q.apply(before), t.Max)
+	c.floorUntil = sent.Add(floorTime)
+	c.downUntil = time.Time{}
+	return before, nil
+}
+
+// compare returns the highest value on those of the shards that respond in time. The comparison is
+// a precaution, and one unavailable shard must not stop or keep delaying the inserts into others.
+func (c *counter) compare(ctx context.Context, t *Table, shards []string) uint64 {
+	limited, cancel := context.WithTimeout(ctx, optionalTimeout)
+	defer cancel()
+	highest, _ := t.highest(limited, shards)
+	if limited.Err() != nil && ctx.Err() == nil {
+		c.compareAt = time.Now().Add(backoff)
+	}
+	return highest
 }

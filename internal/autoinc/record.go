@@ -2,145 +2,249 @@ package autoinc
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
-	// Store is the table of the counters.
-	Store = flavor.Sidecar + ".meta"
-	// IsCounter is the SQL condition that selects the counters in Store.
-	IsCounter = "name LIKE 'counter %'"
-	// View gives gateways access to the counters, but not to the other rows of Store.
-	View = flavor.Sidecar + ".counters"
-	// ViewDefinition is the part of View's definition that follows CREATE and its options.
-	ViewDefinition = "VIEW " + View + " AS SELECT name, value FROM " + Store + " WHERE " + IsCounter +
-		" WITH CHECK OPTION"
+	// namePrefix is followed by the digest of the table in the name of a record.
+	namePrefix = "counter at "
+	// noRecord is the result of Procedure for a counter that has no record.
+	noRecord = "none"
 
-	// leaseTime is how long a gateway relies on a record without reading it again.
-	leaseTime = 50 * time.Millisecond
-	// leaseWait outlasts a lease even if clock rates differ.
-	leaseWait = leaseTime + leaseTime/10
+	// maxAttempts is large, because an attempt fails only if another gateway has made progress.
+	// Near the end of a column's range, all of them compete for each commit.
+	maxAttempts = 1000
+	// claimTimeout limits the comparison with the shards that precedes a claim.
+	claimTimeout = 2 * time.Second
 )
 
-// Result is a server's response.
-type Result struct {
-	Value              string // the first column of the first row; empty if NULL or absent
-	Affected, InsertID uint64
-}
+var errContended = errors.New("other gateways changed the counter during every attempt")
 
-// Server runs an autocommit statement on a primary. It may repeat one whose outcome is unknown.
-type Server func(ctx context.Context, sql string) (Result, error)
-
-// record is a counter's row. Its value is "N" if shared, "N OWNER" if leased, and "N OWNER!" if the
-// lease cannot be renewed. N is the highest value that may have been used.
-type record struct {
-	server Server
-	name   string // SQL literal
-}
-
-func recordOf(server Server, database, table string) record {
-	// A digest has a fixed length, and does not depend on the collation of the name column.
+// digest identifies a table. It has a fixed length, and does not depend on any collation.
+func digest(database, table string) []byte {
 	sum := sha256.Sum256([]byte(database + "\x00" + table))
-	return record{server, fmt.Sprintf("'counter %x'", sum[:20])}
+	return sum[:20]
 }
 
-// sharedValue returns the number in a record's value. ok is false if the record is missing or
-// leased.
-func sharedValue(text string) (n uint64, ok bool) {
-	n, err := strconv.ParseUint(text, 10, 64)
-	return n, err == nil
+// KeyspaceID returns the location of a table's counter: it is on the shard that has this ID.
+func KeyspaceID(database, table string) []byte { return digest(database, table)[:8] }
+
+func recordName(database, table string) string {
+	return fmt.Sprintf("%s%x", namePrefix, digest(database, table))
 }
 
-// read returns the value, or "" if there is no row.
-func (r record) read(ctx context.Context) (string, error) {
-	res, err := r.server(ctx, "SELECT value FROM "+View+" WHERE name = "+r.name)
-	return res.Value, err
+// record is the durable part of a counter, a row of View. Its text is "MARK REVISION OWNER".
+type record struct {
+	// mark is the high-water mark: no greater value has been generated.
+	mark uint64
+	// revision makes every update change the row. Otherwise a server would neither log the update
+	// nor wait for an ACK.
+	revision uint64
+	// owner is "GENERATION/ID" if the cache row with that owner has the counter's value, and
+	// "GENERATION/" if none has. A counter only rises within one generation.
+	owner string
 }
 
-func (r record) update(ctx context.Context, to, condition string) (Result, error) {
-	return r.server(ctx, "UPDATE "+View+" SET value = "+to+" WHERE name = "+r.name+" AND "+condition)
+// newRecord returns the first record of a generation.
+func newRecord(mark uint64) record { return record{mark: mark, owner: rand.Text() + "/"} }
+
+func (r record) String() string { return fmt.Sprint(r.mark, " ", r.revision, " ", r.owner) }
+
+func generationOf(owner string) string {
+	generation, _, _ := strings.Cut(owner, "/")
+	return generation
 }
 
-// swap replaces the value if it is still from.
-func (r record) swap(ctx context.Context, from, to string) (bool, error) {
-	res, err := r.update(ctx, value.String(to), "value = "+value.String(from))
+// released returns the successor of r that has no owner and a mark of at least n.
+func (r record) released(n uint64) record {
+	return record{mark: max(r.mark, n), revision: r.revision + 1, owner: generationOf(r.owner) + "/"}
+}
+
+func parseRecord(text string) (record, error) {
+	fields := strings.Split(text, " ")
+	if len(fields) == 3 {
+		mark, markErr := strconv.ParseUint(fields[0], 10, 64)
+		revision, revisionErr := strconv.ParseUint(fields[1], 10, 64)
+		if markErr == nil && revisionErr == nil {
+			return record{mark: mark, revision: revision, owner: fields[2]}, nil
+		}
+	}
+	return record{}, fmt.Errorf("the counter's record in %s is malformed", View)
+}
+
+// state is a counter as one call of Procedure has found it.
+type state struct {
+	exists  bool // if not, the other fields are zero
+	applied bool // the call has applied its request
+	record  record
+	row     string // the owner of the server's cache row
+	used    uint64 // that row's value before the request
+}
+
+// owned reports whether the server's cache row has the counter's value.
+func (s state) owned() bool { return s.exists && s.row == s.record.owner }
+
+// claimable reports whether the cache row may become the owner. The procedure has prepared it, but
+// another session can have replaced it at the same time.
+func (s state) claimable() bool {
+	return generationOf(s.row) == generationOf(s.record.owner) && s.used >= s.record.mark
+}
+
+// last returns the highest value that may have been generated.
+func (s state) last() uint64 {
+	if s.owned() {
+		return s.used
+	}
+	return s.record.mark
+}
+
+// parseState reads a result of Procedure: "APPLIED USED ROW RECORD", or noRecord.
+func parseState(text string) (state, error) {
+	if text == noRecord {
+		return state{}, nil
+	}
+	fields := strings.SplitN(text, " ", 4)
+	if len(fields) < 4 {
+		return state{}, fmt.Errorf("%s returned an incomplete result", Procedure)
+	}
+	used, err := strconv.ParseUint(fields[1], 10, 64)
+	if err != nil {
+		return state{}, fmt.Errorf("%s returned no number", Procedure)
+	}
+	r, err := parseRecord(fields[3])
+	return state{exists: true, applied: fields[0] == "1", record: r, row: fields[2], used: used}, err
+}
+
+// nextMark returns the mark for a counter that moves from used to after, which is at most largest.
+// A restart or a failover skips the values between the counter and its mark.
+func nextMark(used, after, largest uint64) uint64 {
+	// One commit should cover many more requests like this one, even with a large increment.
+	step := after - min(used, after)
+	spare := max(1000, 64*min(step, 1<<10))
+	// Explicit values that derive from a clock are far apart, but also large.
+	spare = max(spare, after>>10)
+	// A gap must not use up a narrow column. The last 255 values cost a commit each.
+	return after + min(spare, (largest-after)>>8)
+}
+
+// exec runs a statement on the counter's shard.
+func (t *Table) exec(ctx context.Context, sql string) (Result, error) {
+	return t.Servers.Records(KeyspaceID(t.Database, t.Name))(ctx, sql)
+}
+
+func (t *Table) nameSQL() string { return value.String(recordName(t.Database, t.Name)) }
+
+// call applies q to the cache if that stays within an acknowledged mark. acked is a record whose
+// commit the caller has seen succeed, or zero.
+func (t *Table) call(ctx context.Context, q Request, acked record) (state, error) {
+	res, err := t.exec(ctx, fmt.Sprintf("CALL %s(%s, %d, %d, %d, %d, %d, %s, %d)", Procedure, t.nameSQL(),
+		q.Above, q.Count, q.Increment, q.Offset, t.Max, value.String(acked.owner), acked.mark))
+	if err != nil {
+		return state{}, err
+	}
+	return parseState(res.Value)
+}
+
+// read returns the counter's state without changing it.
+func (t *Table) read(ctx context.Context) (state, error) { return t.call(ctx, Request{}, record{}) }
+
+// swap commits a record if the current one is still from.
+func (t *Table) swap(ctx context.Context, from, to record) (bool, error) {
+	res, err := t.exec(ctx, "UPDATE "+View+" SET value = "+value.String(to.String())+
+		" WHERE name = "+t.nameSQL()+" AND value = "+value.String(from.String()))
 	return res.Affected == 1, err
 }
 
-// revoke ends the current lease, if any. The unused values of the lease are skipped.
-func (r record) revoke(ctx context.Context) error {
-	// The mark makes the owner's next renewal fail.
-	if _, err := r.update(ctx, "CONCAT(value, '!')", "value LIKE '% %' AND value NOT LIKE '%!'"); err != nil {
-		return err
-	}
-	text, err := r.read(ctx)
-	if err != nil {
-		return err
-	}
-	if !strings.HasSuffix(text, "!") { // the lease was returned, or another gateway has ended it
-		return nil
-	}
-	// The owner allocates from memory until the lease expires. Its values would still be unique,
-	// but lower than ones that were generated before them.
-	if err := retry.Sleep(ctx, leaseWait); err != nil {
-		return err
-	}
-	// If the swap fails, another gateway has done the same.
-	number, _, _ := strings.Cut(text, " ")
-	_, err = r.swap(ctx, text, number)
-	return err
-}
-
-// add applies q to a shared record and returns the value before q.Count was added. ok is false if
-// the record is missing, leased or unchanged.
-func (r record) add(ctx context.Context, q Request, limit uint64) (before uint64, ok bool, err error) {
-	// LAST_INSERT_ID(x) returns the old value in the OK packet, so one statement both reads and
-	// writes. DECIMAL arithmetic cannot overflow.
-	to := fmt.Sprintf("CAST(LAST_INSERT_ID(GREATEST(CAST(value AS UNSIGNED), CAST(%d AS UNSIGNED))) AS DECIMAL(30))",
-		q.Above)
-	if q.Count > 0 { // this is Request.apply in SQL
-		to = fmt.Sprintf("(FLOOR(GREATEST(%s + %[2]d.000000 - %[3]d, 0) / %[2]d) + %[4]d) * %[2]d + %[3]d - 1",
-			to, q.Increment, q.Offset, q.Count)
-	}
-	// IF keeps the server from converting a leased value, which is not a number.
-	res, err := r.update(ctx, fmt.Sprintf("CAST(LEAST(%s, %d) AS DECIMAL(30))", to, limit),
-		fmt.Sprintf("IF(value LIKE '%% %%', FALSE, CAST(value AS UNSIGNED) < %d)", limit))
-	return res.InsertID, res.Affected == 1, err
-}
-
-// Reset makes a table's counter start again from the AUTO_INCREMENT values of its shards. first is
-// the keyspace's first shard. A counter that is in use is kept, because its latest values may not
-// have reached the shards yet.
-func Reset(ctx context.Context, first Server, database, table string) error {
-	r := recordOf(first, database, table)
-	text, err := r.read(ctx)
-	if err != nil {
-		return err
-	}
-	if leased := strings.Contains(text, " "); leased {
-		if err := r.revoke(ctx); err != nil {
-			return err
-		}
-		text, err = r.read(ctx)
+// reserve applies q to the counter and returns the value before q.Count was added.
+func (t *Table) reserve(ctx context.Context, q Request) (uint64, error) {
+	var acked record
+	var compared bool
+	var highest uint64 // on the shards, once compared
+	for range maxAttempts {
+		s, err := t.call(ctx, q, acked)
 		if err != nil {
-			return err
+			return 0, err
+		}
+		if s.applied {
+			return max(s.used, q.Above), nil
+		}
+		// Without an owner, the next value will be above the mark and above the shards' values. A
+		// claim that has begun goes on, or each explicit value would begin it again.
+		if !s.owned() && q.Count == 0 && !compared {
+			if !s.exists || q.Above <= s.record.mark {
+				return s.record.mark, nil
+			}
+		}
+		if !s.exists {
+			if err := t.Create(ctx); err != nil {
+				return 0, err
+			}
+			continue
+		}
+
+		if !s.owned() {
+			// The mark can be behind the rows: a restore or a failover without semi-sync may have
+			// lost its last commits. A shard that is down must not stop the inserts into others,
+			// and its agent will report its value later.
+			if !compared {
+				limited, cancel := context.WithTimeout(ctx, claimTimeout)
+				highest, _ = t.highest(limited, t.Servers.Shards())
+				cancel()
+				compared = true
+			}
+			// This must precede the claim, after which other gateways generate values too.
+			if highest > s.record.mark {
+				if _, err := t.swap(ctx, s.record, s.record.released(highest)); err != nil {
+					return 0, err
+				}
+				continue
+			}
+			if !s.claimable() {
+				continue
+			}
+		}
+
+		// Raise the mark and, if necessary, claim the counter. Even a mark that is high enough is
+		// committed again: it may be visible only because its wait for an ACK was interrupted.
+		after := min(q.apply(s.used), t.Max)
+		next := record{
+			mark:     max(s.record.mark, nextMark(s.used, after, t.Max)),
+			revision: s.record.revision + 1,
+			owner:    s.row,
+		}
+		swapped, err := t.swap(ctx, s.record, next)
+		if err != nil {
+			return 0, err
+		}
+		if swapped {
+			acked = next
 		}
 	}
-	if _, shared := sharedValue(text); !shared { // there is no record, or it was leased again
-		return nil
-	}
-	// The record is deleted only if it has not changed during this wait.
-	if err := retry.Sleep(ctx, leaseWait); err != nil {
+	return 0, errContended
+}
+
+// Create adds the counter's record unless it exists. It needs all shards.
+func (t *Table) Create(ctx context.Context) error {
+	generated, err := t.legacy().seal(ctx)
+	if err != nil {
 		return err
 	}
-	_, err = first(ctx, "DELETE FROM "+View+" WHERE name = "+r.name+" AND value = "+value.String(text))
-	return err
+	highest, err := t.highest(ctx, t.Servers.Shards())
+	if err != nil {
+		return err
+	}
+	_, err = t.exec(ctx, "INSERT IGNORE INTO "+View+" (name, value) VALUES ("+t.nameSQL()+", "+
+		value.String(newRecord(max(generated, highest)).String())+")")
+	if err != nil {
+		return err
+	}
+	return t.legacy().forget(ctx, generated)
 }

@@ -56,5 +56,5 @@ func (s keyspaceService) ApplySchema(
 }
 
 func (s *Server) schemas() schema.Client {
-	return schema.Client{Topo: s.Topo, Agents: s.Agents, Log: s.Log}
+	return schema.Client{Topo: s.Topo, Agents: s.Agents, Streams: s.Streams, Log: s.Log}
 }

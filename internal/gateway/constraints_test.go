@@ -8,6 +8,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
+	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
 
 const constraintsVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "xxhash": {"type": "xxhash"}}, "tables": {
@@ -36,6 +40,10 @@ func TestConstraints(t *testing.T) {
 		awaitCatalog(t, "the vschema", func() bool {
 			return b.gw.targets.Current().VSchema.Keyspace("shop").Table("auto") != nil
 		})
+		t.Run("legacy counters", func(t *testing.T) {
+			b.runScripts(t, "testdata/constraints/autoincrement.sql", single.Addr, "shop")
+		})
+		b.switchCounters(t)
 		b.runScripts(t, "testdata/constraints/*.sql", single.Addr, "shop")
 		t.Run("refusals", b.constraintRefusals)
 		t.Run("placement", b.placementChanges)
@@ -191,7 +199,36 @@ func (b *fixture) sharedCounter(t *testing.T) {
 			wg.Go(func() { runOrRefuse(t, conn, strings.Repeat(generate+"\n", 100)) })
 		}
 		wg.Wait()
-		// Only a second gateway can cause gaps.
-		expect(t, c, "SELECT COUNT(*), LEAST(MAX(id), 800) FROM auto", want)
+		expect(t, c, "SELECT COUNT(*), MAX(id) FROM auto", want)
 	}
+
+	// A selected shard bypasses the counter, but the gateway has seen the write.
+	mustExec(t, b.dial(t, "shop:80-"), "INSERT INTO auto VALUES (5000)")
+	mustExec(t, c, generate)
+	expect(t, c, "SELECT MAX(id) FROM auto", "5001")
+
+	// Each insert commits only its row, whether its value is generated or explicit.
+	const inserts = 20
+	cost := tally.New(t, tally.Of(b.servers...)...).Count(t, func() {
+		for i := range inserts / 2 {
+			mustExec(t, other, fmt.Sprintf("INSERT INTO auto VALUES (%d)", 5002+2*i))
+			mustExec(t, c, generate)
+		}
+	})
+	cost.Expect(t, tally.Counts{Statements: 2 * inserts, Commits: inserts, Servers: 2})
+	expect(t, c, "SELECT MAX(id) FROM auto", "5021")
+}
+
+// switchCounters raises the cluster version while a table has a legacy counter.
+func (b *fixture) switchCounters(t *testing.T) {
+	c := b.dial(t, "shop")
+	runOrRefuse(t, c, `CREATE TABLE auto (id BIGINT AUTO_INCREMENT PRIMARY KEY)
+		INSERT INTO auto VALUES (), ()`)
+	if _, err := b.topo.Txn(t.Context(), nil, []topo.Op{clusterversion.Put(upgrade.Own())}); err != nil {
+		t.Fatal(err)
+	}
+	awaitCatalog(t, "the cluster version", func() bool { return b.gw.clusterVersion.Active(upgrade.CachedCounters) })
+	mustExec(t, c, "INSERT INTO auto VALUES ()")
+	expect(t, c, "SELECT id FROM auto ORDER BY id", "1 2 3")
+	mustExec(t, c, "DROP TABLE auto")
 }

@@ -110,7 +110,7 @@ func newFixtureOn(t *testing.T, flavor string, l layout, change func(*Config)) *
 		for _, q := range []string{
 			"CREATE DATABASE main", "CREATE DATABASE shop", "CREATE DATABASE _pelorus",
 			"CREATE TABLE _pelorus.meta (name varbinary(64) PRIMARY KEY, value varbinary(1024) NOT NULL)",
-			"CREATE " + autoinc.ViewDefinition,
+			"CREATE TABLE _pelorus.term_marker (term bigint unsigned PRIMARY KEY)",
 			"CREATE TABLE _pelorus.redo (txn_id varbinary(64) NOT NULL, seq int unsigned NOT NULL, term bigint " +
 				"unsigned NOT NULL, participant varbinary(160) NOT NULL, statement longblob NOT NULL, settings blob, " +
 				"conn_id bigint unsigned NOT NULL DEFAULT 0, created_at timestamp(6) NOT NULL DEFAULT " +
@@ -133,7 +133,9 @@ func newFixtureOn(t *testing.T, flavor string, l layout, change func(*Config)) *
 	creds := credentials.Generate()
 	for i, s := range b.servers {
 		provision.New(t, s, creds, map[string]string{"main": "main", "shop": "shop"}).Follow(t, top)
-		run(t, b.direct(t, i, ""), "GRANT SELECT, INSERT, UPDATE, DELETE ON "+autoinc.View+" TO "+creds.App.User)
+		for _, statement := range autoinc.SetupSQL("CURRENT_USER", creds.App.User) {
+			run(t, b.direct(t, i, ""), statement)
+		}
 	}
 	cfg := DefaultConfig()
 	cfg.TCPOnly = true // tests redirect a tablet by changing its port

@@ -38,10 +38,17 @@ var SealedCheckpoints = Feature{Name: "the encryption of checkpoints", Since: Ve
 // would give out the connection IDs of such gateways again.
 var LargeClusters = Feature{Name: "support for large clusters", Since: Version{0, 4}}
 
+// CachedCounters moves each AUTO_INCREMENT counter to a shard of its own, where it needs no commit
+// for each value. A 0.3 gateway knows only the counters on the first shard.
+var CachedCounters = Feature{Name: "caching AUTO_INCREMENT counters", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
-	return []Feature{FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters}
+	return []Feature{
+		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
+		CachedCounters,
+	}
 }
 
 // Active reports whether a cluster may use the feature. It may not while its version is unknown.

@@ -64,8 +64,7 @@ func (f *fleet) take(t *testing.T, n int) []server {
 		accounts := provision.New(f.t, s.Server, f.creds,
 			map[string]string{script.Sharded: script.Sharded, script.Unsharded: script.Unsharded})
 		must(t, accounts.Sync(t.Context(), map[string]*topov1.User{"root": userstest.Root()}, nil))
-		execute(t, s.conn, "CREATE "+autoinc.ViewDefinition,
-			"GRANT SELECT, INSERT, UPDATE, DELETE ON "+autoinc.View+" TO "+f.creds.App.User)
+		execute(t, s.conn, autoinc.SetupSQL("CURRENT_USER", f.creds.App.User)...)
 		f.servers = append(f.servers, s)
 	}
 	for _, s := range f.servers[:n] {

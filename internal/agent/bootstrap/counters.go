@@ -8,17 +8,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// createCountersView returns the statements that let gateways use AUTO_INCREMENT counters. The
-// accounts must exist.
-func (p *Provisioner) createCountersView() []string {
-	return []string{
-		"CREATE OR REPLACE DEFINER = " + p.definer() + " " + autoinc.ViewDefinition,
-		"GRANT SELECT, INSERT, UPDATE, DELETE ON " + autoinc.View + " TO " + value.String(p.creds.App.User) + "@'%'",
-	}
+// createCounterObjects returns the statements that let gateways, agents and control nodes use
+// AUTO_INCREMENT counters. The accounts must exist.
+func (p *Provisioner) createCounterObjects() []string {
+	return autoinc.SetupSQL(p.definer(), value.String(p.creds.App.User)+"@'%'",
+		value.String(p.creds.Stream.User)+"@'%'")
 }
 
-// missingCountersView is the part of Missing that checks autoinc.View.
-func (p *Provisioner) missingCountersView(ctx context.Context) (string, error) {
+// missingCounterObjects is the part of Missing that checks autoinc.View and autoinc.Procedure.
+func (p *Provisioner) missingCounterObjects(ctx context.Context) (string, error) {
 	r, err := p.db.Query(ctx, "SELECT 1 FROM mysql.tables_priv WHERE user = "+value.String(p.creds.App.User)+
 		" AND CONCAT(db, '.', table_name) = "+value.String(autoinc.View)+
 		" AND EXISTS (SELECT 1 FROM information_schema.views WHERE table_schema = '"+SidecarDatabase+"')")
@@ -28,5 +26,6 @@ func (p *Provisioner) missingCountersView(ctx context.Context) (string, error) {
 	if len(r.Rows) == 0 {
 		return "the view " + autoinc.View + " is missing", nil
 	}
-	return "", nil
+	// The stream account gets its grant last.
+	return p.missingProcedure(ctx, autoinc.Procedure, p.creds.Stream.User)
 }

@@ -13,9 +13,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -136,10 +138,11 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 	if fl.DetectSemiSync(r.Pairs()) == nil {
 		return "semi-sync is not installed", nil
 	}
-	if missing, err := p.missingBodiesProcedure(ctx); missing != "" || err != nil {
+	missing, err := p.missingProcedure(ctx, infoschema.BodiesProcedure, p.creds.App.User)
+	if missing != "" || err != nil {
 		return missing, err
 	}
-	if missing, err := p.missingCountersView(ctx); missing != "" || err != nil {
+	if missing, err := p.missingCounterObjects(ctx); missing != "" || err != nil {
 		return missing, err
 	}
 	return p.missingSchedulerProcedure(ctx, fl)
@@ -167,7 +170,7 @@ func (p *Provisioner) Restore(
 ) (problems []string, err error) {
 	r, err := p.db.Query(ctx,
 		"SELECT @@GLOBAL.server_id, (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = '"+
-			SidecarDatabase+"' AND table_type <> 'VIEW')")
+			SidecarDatabase+"' AND table_type <> 'VIEW' AND table_name <> '"+autoinc.Cache+"')")
 	if err != nil {
 		return nil, fmt.Errorf("check server_id and the sidecar tables: %w", err)
 	}
@@ -225,7 +228,7 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 				}
 				statements = append(statements, fl.Grants(acc, database)...)
 			}
-			statements = append(statements, p.createCountersView()...)
+			statements = append(statements, p.createCounterObjects()...)
 			if err := c.Exec(ctx, append(statements, p.createBodiesProcedure(database)...)...); err != nil {
 				return fmt.Errorf("set up accounts and sidecar: %w", err)
 			}

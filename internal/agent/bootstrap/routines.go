@@ -20,19 +20,20 @@ func (p *Provisioner) createBodiesProcedure(database string) []string {
 	}
 }
 
-// missingBodiesProcedure is the part of Missing that checks infoschema.BodiesProcedure.
-func (p *Provisioner) missingBodiesProcedure(ctx context.Context) (string, error) {
+// missingProcedure is the part of Missing that checks a procedure of the sidecar database, and a
+// user's grant on it.
+func (p *Provisioner) missingProcedure(ctx context.Context, procedure, user string) (string, error) {
 	// The grant can outlive the procedure, so check both.
-	name := value.String(infoschema.BodiesProcedure)
-	r, err := p.db.Query(ctx, "SELECT 1 FROM mysql.procs_priv WHERE user = "+value.String(p.creds.App.User)+
+	name := value.String(procedure)
+	r, err := p.db.Query(ctx, "SELECT 1 FROM mysql.procs_priv WHERE user = "+value.String(user)+
 		" AND CONCAT(db, '.', routine_name) = "+name+" AND EXISTS (SELECT 1 FROM information_schema.routines "+
 		"WHERE routine_schema = "+value.String(flavor.Sidecar)+" AND CONCAT(routine_schema, '.', routine_name) = "+
 		name+")")
 	if err != nil {
-		return "", fmt.Errorf("check the procedure %s: %w", infoschema.BodiesProcedure, err)
+		return "", fmt.Errorf("check the procedure %s: %w", procedure, err)
 	}
 	if len(r.Rows) == 0 {
-		return "the procedure " + infoschema.BodiesProcedure + " is missing", nil
+		return "the procedure " + procedure + " is missing", nil
 	}
 	return "", nil
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // resetTimeout limits how long DDL waits for the reset of one counter.
@@ -23,16 +25,16 @@ var counterSettings = &pool.Settings{SQL: autoinc.SessionSQL, Key: "counter"}
 func (r *Statement) WithCounter(
 	ctx context.Context, t autoinc.Table, use func(context.Context, *autoinc.Counters, *autoinc.Table) error,
 ) error {
-	k := r.snap.Keyspaces[t.Keyspace]
-	if k == nil || len(k.Shards) == 0 {
-		return errcode.New(errcode.KeyspaceIncomplete, t.Keyspace, "any key")
+	if err := r.b.locateCounter(r.snap, &t); err != nil {
+		return err
 	}
-	t.Database, t.Layout, t.Term = k.DBName, r.snap.Layout, k.Shards[0].Term
-	// The counter's record is in the sidecar database, which only the gateway's account may use.
-	// That account must not open the table itself.
-	t.Records = r.b.counterServer(k.Shards[0], gatewayIdentity)
-	for _, sh := range k.Shards {
-		t.Shards = append(t.Shards, r.b.counterServer(sh, SharedIdentity))
+	t.Written = func() (names []string) {
+		for _, sh := range r.b.Visits.Shards() {
+			if sh.Keyspace.Name == t.Keyspace {
+				names = append(names, sh.Name)
+			}
+		}
+		return names
 	}
 	ctx, end := r.b.waitContextWithin(ctx)
 	defer end()
@@ -42,19 +44,85 @@ func (r *Statement) WithCounter(
 	return nil
 }
 
-// ResetCounter restarts a table's AUTO_INCREMENT counter after DDL. A failure only leaves a gap.
+// ResetCounter restarts a table's AUTO_INCREMENT counter after DDL. If that fails, a lower value
+// leaves a gap, and the agents pass on a higher one.
 func (b *Backend) ResetCounter(keyspace, table string) {
-	k := b.cfg.Targets.Current().Keyspaces[keyspace]
-	if k == nil || len(k.Shards) == 0 {
+	t := autoinc.Table{Keyspace: keyspace, Name: table}
+	if b.locateCounter(b.cfg.Targets.Current(), &t) != nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(b.ctx, resetTimeout)
 	defer cancel()
-	if err := autoinc.Reset(ctx, b.counterServer(k.Shards[0], gatewayIdentity), k.DBName, table); err != nil {
+	err := t.Reset(ctx)
+	if err != nil {
 		b.cfg.Log.Info("cannot reset an AUTO_INCREMENT counter", "keyspace", keyspace, "table", table, "error", err)
 	}
-	// This gateway may still have values from before the reset.
-	b.cfg.counters.Suspect(&autoinc.Table{Keyspace: keyspace, Name: table})
+	// A legacy counter that is in use is not raised by the reset.
+	if err != nil || t.Legacy {
+		b.cfg.counters.Suspect(keyspace, table, t.Servers.Shards())
+	}
+}
+
+// NoteShardWrite must precede each plan. A write to a shard that the session has selected is not
+// analyzed and bypasses the counters, so this gateway reads that shard before it next generates a
+// value in the keyspace. Other gateways rely on the shard's agent.
+func (b *Backend) NoteShardWrite(p *plan.Plan) {
+	scope := b.Route.Scope
+	if scope.Shard == "" || p.Class != plan.Write {
+		return
+	}
+	if k := b.cfg.Targets.Current().Keyspaces[scope.Keyspace]; k != nil {
+		if sh := k.Shard(scope.Shard); sh != nil {
+			b.cfg.counters.NoteShardWrite(k.Name, sh.Name)
+		}
+	}
+}
+
+// locateCounter adds to t what depends on the topology.
+func (b *Backend) locateCounter(snap *discovery.Snapshot, t *autoinc.Table) error {
+	k := snap.Keyspaces[t.Keyspace]
+	if k == nil || len(k.Shards) == 0 {
+		return errcode.New(errcode.KeyspaceIncomplete, t.Keyspace, "any key")
+	}
+	t.Database = k.DBName
+	t.Servers = counterServers{b, k}
+	t.Layout = snap.Layout
+	t.Legacy = !b.cfg.ClusterVersion.Active(upgrade.CachedCounters)
+	t.FirstTerm = k.Shards[0].Term
+	return nil
+}
+
+// counterServers implements autoinc.Servers.
+type counterServers struct {
+	b        *Backend
+	keyspace *discovery.Keyspace
+}
+
+func (s counterServers) Shards() []string {
+	names := make([]string, len(s.keyspace.Shards))
+	for i, sh := range s.keyspace.Shards {
+		names[i] = sh.Name
+	}
+	return names
+}
+
+// Records uses the gateway's account, because no other may use the sidecar database.
+func (s counterServers) Records(keyspaceID []byte) autoinc.Server {
+	return s.server(s.keyspace.Find(keyspaceID), gatewayIdentity)
+}
+
+// Tables uses another account, because the gateway's must not open an application's table.
+func (s counterServers) Tables(shard string) autoinc.Server {
+	return s.server(s.keyspace.Shard(shard), SharedIdentity)
+}
+
+func (s counterServers) server(sh *discovery.Shard, as identify) autoinc.Server {
+	if sh == nil {
+		return func(context.Context, string) (autoinc.Result, error) {
+			return autoinc.Result{}, errcode.New(errcode.KeyspaceIncomplete, s.keyspace.Name, "the counter")
+		}
+	}
+	return s.b.counterServer(sh, as)
 }
 
 // counterServer returns access to a shard's primary, with failover buffering.
@@ -94,8 +162,9 @@ func (b *Backend) counterServer(sh *discovery.Shard, as identify) autoinc.Server
 func (b *Backend) queryCounter(
 	ctx context.Context, ep *discovery.Endpoint, as identify, sql string,
 ) (res autoinc.Result, err error) {
-	write := !parse.Cursor(parse.Lexemes([]byte(sql), parse.Mode{})).Is("SELECT")
-	// A stalled server can still answer reads.
+	words := parse.Cursor(parse.Lexemes([]byte(sql), parse.Mode{}))
+	// A stalled server can still answer reads, and the procedure, which waits for no ACK.
+	write := !words.Is("SELECT") && !words.Is("CALL")
 	if err := ep.Pool.Stalled(); write && err != nil {
 		return res, err
 	}
@@ -104,16 +173,12 @@ func (b *Backend) queryCounter(
 	if err != nil {
 		return res, err
 	}
-	defer c.Release()
 	c.SetWriting(write)
-	rows, err := c.QueryBytes(ctx, []byte(sql))
+	res, err = autoinc.ReadResult(c.QueryBytes(ctx, []byte(sql)))
 	if err != nil {
+		c.Discard() // an interrupted call leaves the session without a binlog
 		return res, err
 	}
-	if rows.Next() {
-		res.Value = string(rows.Values()[0])
-	}
-	err = rows.Close()
-	res.Affected, res.InsertID = rows.OK().Affected, rows.OK().InsertID
-	return res, err
+	c.Release()
+	return res, nil
 }

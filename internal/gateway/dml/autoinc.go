@@ -259,13 +259,13 @@ func (a *autoValues) finish(ctx context.Context, outcome error) {
 	if a == nil || !a.hasExplicit {
 		return
 	}
-	// The rows are written, so a failure here must not fail the statement. Gateways also compare
-	// the counter with the shards regularly.
+	// The rows are written, so a failure here must not fail the statement. The shards' agents pass
+	// their values on too.
 	_ = a.withCounter(ctx, func(ctx context.Context, counters *autoinc.Counters, table *autoinc.Table) error {
 		switch {
 		case outcome != nil:
 			// Only the shards know which values they reached before the error.
-			counters.Suspect(table)
+			counters.Suspect(table.Keyspace, table.Name, table.Written())
 		case a.explicit > a.lastReserved:
 			counters.Advance(ctx, table, a.series.After(a.explicit)-1)
 		}
@@ -273,7 +273,8 @@ func (a *autoValues) finish(ctx context.Context, outcome error) {
 	})
 }
 
-// syncCounter advances the counter of table, if it has one, past the values on its shards.
+// syncCounter advances the counter of table, if it has one, past the values on the shards that the
+// statement has used.
 func (r *run) syncCounter(ctx context.Context, table *vschema.Table) {
 	a := r.autoIncrement(table, 0)
 	if !a.hasCounter() {
@@ -294,9 +295,7 @@ func (a *autoValues) withCounter(
 	}, use)
 }
 
-// largestValue returns the largest value that a server generates for a column. The largest BIGINT
-// UNSIGNED is excluded, because it stands for an overflow.
-func largestValue(c *catalog.Column) uint64 { return min(c.MaxInteger(), math.MaxUint64-1) }
+func largestValue(c *catalog.Column) uint64 { return autoinc.Largest(&c.Type) }
 
 // exhausted returns the server's error for a column that has no values left.
 func (a *autoValues) exhausted() error {

@@ -62,6 +62,9 @@ func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt 
 			return s.back.HandleError(err)
 		}
 	}
+	if !constraint.Applies(k) {
+		return nil
+	}
 	for _, table := range ddl.ResetTables(stmt) {
 		// The copies of a reference table share the counter of its source.
 		t := cmp.Or(k.Table(table), &vschema.Table{Keyspace: k, Name: table})

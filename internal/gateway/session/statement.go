@@ -173,6 +173,7 @@ func (s *Session) runStages(st *statement) error {
 		return s.restartAsText(st)
 	}
 	s.beginPlan(q.plan)
+	s.back.NoteShardWrite(q.plan)
 	if st.canForward() && !st.hidesRows {
 		// The server's response goes to the client as it arrives, so this responds too.
 		if err := s.runForwarded(st); !errors.Is(err, route.ErrNotFast) {

@@ -86,9 +86,12 @@ func (c Client) Apply(
 	}
 	_ = group.Wait() // each result carries its own error
 
-	// The counters are on the first shard, so they follow the statements that ran there.
-	ran := statements[:resp.Results[0].GetStatementsDone()]
-	c.resetCounters(ctx, vschemas.Keyspace(name), database, primaries, ran)
+	// A reset reads the shards, so it does no harm after a statement that only some of them ran.
+	var ran int
+	for _, r := range resp.Results {
+		ran = max(ran, int(r.GetStatementsDone()))
+	}
+	c.resetCounters(ctx, vschemas.Keyspace(name), database, statements[:ran])
 	// Gateways must also learn of a change that reached only some shards.
 	c.announce(ctx, name)
 	failed := slices.ContainsFunc(resp.Results, func(r *controlv1.ShardSchemaResult) bool { return r.Error != nil })

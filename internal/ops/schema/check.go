@@ -5,20 +5,16 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -109,20 +105,6 @@ func (c Client) CheckDDL(ctx context.Context, keyspace, sql string) error {
 	return c.checkDDL(ctx, vschemas, keyspace, []string{sql})
 }
 
-// ResetCounters makes a sharded table's counter follow an AUTO_INCREMENT in a statement that has
-// run. It ignores failures, which only leave a gap in the generated values.
-func (c Client) ResetCounters(ctx context.Context, keyspace, database, sql string) {
-	vschemas, err := c.Topo.CompileVSchemas(ctx)
-	if err != nil {
-		return
-	}
-	primaries, err := c.Primaries(ctx, keyspace, nil)
-	if err != nil {
-		return
-	}
-	c.resetCounters(ctx, vschemas.Keyspace(keyspace), database, primaries, []string{sql})
-}
-
 // checkDDL refuses statements that would break a constraint or hide rows.
 func (c Client) checkDDL(ctx context.Context, vschemas *vschema.Cluster, keyspace string, statements []string) error {
 	k := vschemas.Keyspace(keyspace)
@@ -167,29 +149,5 @@ func (c Client) shardQuery(ctx context.Context, vschemas *vschema.Cluster) const
 			})
 		}
 		return out, g.Wait()
-	}
-}
-
-// resetCounters restarts the AUTO_INCREMENT counters after DDL. A failure only leaves a gap.
-func (c Client) resetCounters(
-	ctx context.Context, k *vschema.Keyspace, database string, primaries []Primary, statements []string,
-) {
-	at := slices.IndexFunc(primaries, func(p Primary) bool {
-		return constraint.Applies(k) && len(k.Shards) > 0 && p.Shard == k.Shards[0].Name
-	})
-	first := func(ctx context.Context, sql string) (autoinc.Result, error) {
-		values, err := c.ReadColumn(ctx, primaries[at], database, sql, false)
-		return autoinc.Result{Value: strings.Join(values, "")}, err
-	}
-	for _, sql := range statements {
-		stmt, _ := parse.Parse([]byte(sql), parse.Mode{})
-		for _, table := range ddl.ResetTables(stmt) {
-			if at < 0 || k.Table(table) == nil {
-				continue
-			}
-			if err := autoinc.Reset(ctx, first, database, table); err != nil {
-				c.Log.Info("cannot reset an AUTO_INCREMENT counter", "keyspace", k.Name, "table", table, "error", err)
-			}
-		}
 	}
 }

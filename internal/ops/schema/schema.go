@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 const (
@@ -33,7 +34,9 @@ type Client struct {
 	Agents interface {
 		Agent(tablet *topov1.Tablet) tabletv1connect.TabletServiceClient
 	}
-	Log *slog.Logger
+	// Streams is the account with which DDL resets AUTO_INCREMENT counters.
+	Streams credentials.Login
+	Log     *slog.Logger
 }
 
 // Primary pairs a shard's name with its primary tablet.

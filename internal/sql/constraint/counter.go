@@ -9,17 +9,23 @@ import (
 // if there is no such column, if the table has a sequence, or if the servers generate the values.
 func Counted(c *catalog.Catalog, t *vschema.Table) *catalog.Column {
 	column := c.Table(t.Keyspace.Name, t.Name).AutoIncrement()
-	switch {
-	case column == nil || t.AutoIncrement != nil:
-		return nil
-	case hasCopies(t) || vindexOn(t, column.Name) != nil:
-		// No opt-out applies: the copies must get the same value, and a vindex needs it for
-		// routing.
-		return column
-	case t.Primary() == nil || t.ShardLocal(vschema.AutoIncrement):
+	if column == nil || !Counts(t, column.Name) {
 		return nil
 	}
 	return column
+}
+
+// Counts reports whether gateways fill column, the AUTO_INCREMENT column of t, from a counter.
+func Counts(t *vschema.Table, column string) bool {
+	switch {
+	case t.AutoIncrement != nil:
+		return false
+	case hasCopies(t) || vindexOn(t, column) != nil:
+		// No opt-out applies: the copies must get the same value, and a vindex needs it for
+		// routing.
+		return true
+	}
+	return t.Primary() != nil && !t.ShardLocal(vschema.AutoIncrement)
 }
 
 // hasCopies reports whether several shards store the same rows of t.

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -30,6 +31,8 @@ type Server struct {
 	manager   *accounts.Manager
 	flavor    *flavor.Flavor
 	databases map[string]string
+	// guardLookups follows the cluster version, as in an agent.
+	guardLookups bool
 }
 
 // New creates the system accounts. databases maps keyspaces to their databases.
@@ -54,7 +57,7 @@ func New(t testing.TB, srv *servers.Server, creds credentials.Credentials, datab
 
 // Sync creates the accounts of the users.
 func (s *Server) Sync(ctx context.Context, records map[string]*topov1.User, links privilege.Links) (err error) {
-	d := &accounts.Desired{Databases: s.databases, Users: records, Links: links}
+	d := &accounts.Desired{Databases: s.databases, Users: records, Links: links, GuardLookups: s.guardLookups}
 	for more := true; more && err == nil; {
 		more, err = s.manager.Sync(ctx, s.flavor, d)
 	}
@@ -69,6 +72,7 @@ func (s *Server) Follow(t testing.TB, top *topo.Topo) {
 	t.Cleanup(wg.Wait)
 	wg.Go(func() {
 		globals, vschemas := top.WatchGlobal(ctx), top.WatchVSchemas(ctx)
+		versions := top.WatchRange(ctx, topo.ClusterVersionKey)
 		for global, documents := <-globals, <-vschemas; ctx.Err() == nil; {
 			s.databases = map[string]string{}
 			for name := range documents {
@@ -84,6 +88,9 @@ func (s *Server) Follow(t testing.TB, top *topo.Topo) {
 			select {
 			case global = <-globals:
 			case documents = <-vschemas:
+			case r := <-versions:
+				version := upgrade.Parse(string(r.Records[topo.ClusterVersionKey]))
+				s.guardLookups = upgrade.GuardedLookups.Active(version)
 			case <-again:
 			}
 		}

@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -225,6 +226,10 @@ func (j *job) advanceAutoIncrements(
 	return j.Each(ctx, w, m.GetTargets(), "advance AUTO_INCREMENT counters",
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
 			database := m.GetTargets()[at].GetDatabase()
+			// A gateway's counter has not seen the rows that the streams have written.
+			if err := autoinc.Restart(ctx, conn, database, last); err != nil {
+				return fmt.Errorf("restart the gateways' counters: %w", err)
+			}
 			current, err := lastAutoIncrements(ctx, conn, database, movement.TableNames(m))
 			if err != nil {
 				return err

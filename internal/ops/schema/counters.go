@@ -1,0 +1,84 @@
+package schema
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/autoinc"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
+)
+
+// resetTimeout limits the reset of one counter.
+const resetTimeout = 10 * time.Second
+
+// ResetCounters makes a sharded table's counter follow an AUTO_INCREMENT in a statement that has
+// run. It only logs failures: a lower value then leaves a gap, and the agents pass on a higher one.
+func (c Client) ResetCounters(ctx context.Context, keyspace, database, sql string) {
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		c.Log.Info("cannot reset AUTO_INCREMENT counters", "keyspace", keyspace, "error", err)
+		return
+	}
+	c.resetCounters(ctx, vschemas.Keyspace(keyspace), database, []string{sql})
+}
+
+// resetCounters is like ResetCounters for several statements. k may be nil.
+func (c Client) resetCounters(ctx context.Context, k *vschema.Keyspace, database string, statements []string) {
+	var tables []string
+	for _, sql := range statements {
+		stmt, _ := parse.Parse([]byte(sql), parse.Mode{})
+		tables = append(tables, ddl.ResetTables(stmt)...)
+	}
+	if !constraint.Applies(k) || len(tables) == 0 {
+		return
+	}
+	servers, err := c.counterServers(ctx, k.Name)
+	if err != nil {
+		c.Log.Info("cannot reset AUTO_INCREMENT counters", "keyspace", k.Name, "error", err)
+		return
+	}
+	defer servers.Close()
+	// Without the version, the legacy protocol finds out whether a counter has moved.
+	version, _ := clusterversion.Read(ctx, c.Topo)
+	slices.Sort(tables)
+	for _, name := range slices.Compact(tables) {
+		// The copies of a reference table use the counter of their source.
+		if t := k.Table(name); t != nil && t.Source != nil {
+			continue
+		}
+		t := autoinc.Table{
+			Keyspace: k.Name, Database: database, Name: name, Servers: servers,
+			Legacy: !upgrade.CachedCounters.Active(version),
+		}
+		limited, cancel := context.WithTimeout(ctx, resetTimeout)
+		err := t.Reset(limited)
+		timedOut := limited.Err() != nil
+		cancel()
+		if err != nil {
+			c.Log.Info("cannot reset an AUTO_INCREMENT counter", "keyspace", k.Name, "table", name, "error", err)
+		}
+		if timedOut { // each further table would wait for the same server
+			return
+		}
+	}
+}
+
+func (c Client) counterServers(ctx context.Context, keyspace string) (*autoinc.Direct, error) {
+	primaries, err := c.Primaries(ctx, keyspace, nil)
+	if err != nil {
+		return nil, err
+	}
+	servers := make([]autoinc.Primary, len(primaries))
+	for i, p := range primaries {
+		servers[i] = autoinc.Primary{Shard: p.Shard, Addr: topo.ServerAddr(p.Tablet)}
+	}
+	return autoinc.NewDirect(client.Config{User: c.Streams.User, Password: c.Streams.Secret()}, servers)
+}
