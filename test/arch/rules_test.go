@@ -21,7 +21,7 @@ var layers = [][]string{
 	},
 	{"mysql", "errcode", "upgrade"},
 	{"sql"},
-	{"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight"},
+	{"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight", "indexbuild"},
 	{"gateway", "agent", "orch", "ops"},
 	{"control", "cli", "web", "devcluster"},
 }

@@ -14,6 +14,7 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	anypb "google.golang.org/protobuf/types/known/anypb"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -467,6 +468,250 @@ func (x *Connections) GetOmitted() uint32 {
 	return 0
 }
 
+// BuildIndexes asks a control node to build the global indexes that some tables lack. It is answered
+// with an IndexBuild.
+type BuildIndexes struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Tables   []string               `protobuf:"bytes,2,rep,name=tables" json:"tables,omitempty"`
+	// for_workflow is described in pelorus.reshard.v1.IndexSpec.
+	ForWorkflow   *string `protobuf:"bytes,3,opt,name=for_workflow,json=forWorkflow" json:"for_workflow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BuildIndexes) Reset() {
+	*x = BuildIndexes{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BuildIndexes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BuildIndexes) ProtoMessage() {}
+
+func (x *BuildIndexes) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BuildIndexes.ProtoReflect.Descriptor instead.
+func (*BuildIndexes) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *BuildIndexes) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *BuildIndexes) GetTables() []string {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+func (x *BuildIndexes) GetForWorkflow() string {
+	if x != nil && x.ForWorkflow != nil {
+		return *x.ForWorkflow
+	}
+	return ""
+}
+
+// IndexBuild names a workflow to wait for.
+type IndexBuild struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Workflow *string                `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	// tables lists the requested tables for which the workflow was started. It is empty if the
+	// workflow is an earlier one that uses one of them.
+	Tables        []string `protobuf:"bytes,2,rep,name=tables" json:"tables,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IndexBuild) Reset() {
+	*x = IndexBuild{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IndexBuild) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IndexBuild) ProtoMessage() {}
+
+func (x *IndexBuild) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IndexBuild.ProtoReflect.Descriptor instead.
+func (*IndexBuild) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *IndexBuild) GetWorkflow() string {
+	if x != nil && x.Workflow != nil {
+		return *x.Workflow
+	}
+	return ""
+}
+
+func (x *IndexBuild) GetTables() []string {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+// FenceIndexes is answered with an IndexFence. See docs/design/global-indexes.md.
+type FenceIndexes struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	// index_tables exist on all shards. tables are the tables that they index.
+	IndexTables []string `protobuf:"bytes,2,rep,name=index_tables,json=indexTables" json:"index_tables,omitempty"`
+	Tables      []string `protobuf:"bytes,3,rep,name=tables" json:"tables,omitempty"`
+	// uptimes has the uptime of each primary's server, by tablet alias.
+	Uptimes       map[string]*durationpb.Duration `protobuf:"bytes,4,rep,name=uptimes" json:"uptimes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FenceIndexes) Reset() {
+	*x = FenceIndexes{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FenceIndexes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FenceIndexes) ProtoMessage() {}
+
+func (x *FenceIndexes) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FenceIndexes.ProtoReflect.Descriptor instead.
+func (*FenceIndexes) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *FenceIndexes) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *FenceIndexes) GetIndexTables() []string {
+	if x != nil {
+		return x.IndexTables
+	}
+	return nil
+}
+
+func (x *FenceIndexes) GetTables() []string {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+func (x *FenceIndexes) GetUptimes() map[string]*durationpb.Duration {
+	if x != nil {
+		return x.Uptimes
+	}
+	return nil
+}
+
+// IndexFence is a gateway's answer to FenceIndexes.
+type IndexFence struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// old_writes counts the sessions that may still commit rows without their entries.
+	OldWrites *uint32 `protobuf:"varint,1,opt,name=old_writes,json=oldWrites" json:"old_writes,omitempty"`
+	// connections has the server's IDs of the gateway's open connections, by tablet alias.
+	Connections   map[string]*IndexFence_Connections `protobuf:"bytes,2,rep,name=connections" json:"connections,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IndexFence) Reset() {
+	*x = IndexFence{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IndexFence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IndexFence) ProtoMessage() {}
+
+func (x *IndexFence) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IndexFence.ProtoReflect.Descriptor instead.
+func (*IndexFence) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *IndexFence) GetOldWrites() uint32 {
+	if x != nil && x.OldWrites != nil {
+		return *x.OldWrites
+	}
+	return 0
+}
+
+func (x *IndexFence) GetConnections() map[string]*IndexFence_Connections {
+	if x != nil {
+		return x.Connections
+	}
+	return nil
+}
+
 // SchemaChange is answered once the gateway has processed it. The Go type bus.SchemaChange
 // describes the fields.
 type SchemaChange struct {
@@ -484,7 +729,7 @@ type SchemaChange struct {
 
 func (x *SchemaChange) Reset() {
 	*x = SchemaChange{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -496,7 +741,7 @@ func (x *SchemaChange) String() string {
 func (*SchemaChange) ProtoMessage() {}
 
 func (x *SchemaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -509,7 +754,7 @@ func (x *SchemaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaChange.ProtoReflect.Descriptor instead.
 func (*SchemaChange) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SchemaChange) GetKeyspace() string {
@@ -561,11 +806,55 @@ func (x *SchemaChange) GetPhase() string {
 	return ""
 }
 
+type IndexFence_Connections struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ids           []uint32               `protobuf:"varint,1,rep,packed,name=ids" json:"ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IndexFence_Connections) Reset() {
+	*x = IndexFence_Connections{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IndexFence_Connections) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IndexFence_Connections) ProtoMessage() {}
+
+func (x *IndexFence_Connections) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IndexFence_Connections.ProtoReflect.Descriptor instead.
+func (*IndexFence_Connections) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12, 0}
+}
+
+func (x *IndexFence_Connections) GetIds() []uint32 {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
 var File_pelorus_bus_v1_bus_proto protoreflect.FileDescriptor
 
 const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\n" +
-	"\x18pelorus/bus/v1/bus.proto\x12\x0epelorus.bus.v1\x1a\x19google/protobuf/any.proto\x1a\x1cpelorus/error/v1/error.proto\x1a\x1apelorus/topo/v1/topo.proto\"S\n" +
+	"\x18pelorus/bus/v1/bus.proto\x12\x0epelorus.bus.v1\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1cpelorus/error/v1/error.proto\x1a\x1apelorus/topo/v1/topo.proto\"S\n" +
 	"\aRequest\x12(\n" +
 	"\x04body\x18\x01 \x01(\v2\x14.google.protobuf.AnyR\x04body\x12\x1e\n" +
 	"\n" +
@@ -590,7 +879,33 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"query_only\x18\x02 \x01(\bR\tqueryOnly\"l\n" +
 	"\vConnections\x12C\n" +
 	"\vconnections\x18\x01 \x03(\v2!.pelorus.topo.v1.ClientConnectionR\vconnections\x12\x18\n" +
-	"\aomitted\x18\x02 \x01(\rR\aomitted\"\xb6\x01\n" +
+	"\aomitted\x18\x02 \x01(\rR\aomitted\"e\n" +
+	"\fBuildIndexes\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
+	"\x06tables\x18\x02 \x03(\tR\x06tables\x12!\n" +
+	"\ffor_workflow\x18\x03 \x01(\tR\vforWorkflow\"@\n" +
+	"\n" +
+	"IndexBuild\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x16\n" +
+	"\x06tables\x18\x02 \x03(\tR\x06tables\"\x81\x02\n" +
+	"\fFenceIndexes\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12!\n" +
+	"\findex_tables\x18\x02 \x03(\tR\vindexTables\x12\x16\n" +
+	"\x06tables\x18\x03 \x03(\tR\x06tables\x12C\n" +
+	"\auptimes\x18\x04 \x03(\v2).pelorus.bus.v1.FenceIndexes.UptimesEntryR\auptimes\x1aU\n" +
+	"\fUptimesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05value:\x028\x01\"\x83\x02\n" +
+	"\n" +
+	"IndexFence\x12\x1d\n" +
+	"\n" +
+	"old_writes\x18\x01 \x01(\rR\toldWrites\x12M\n" +
+	"\vconnections\x18\x02 \x03(\v2+.pelorus.bus.v1.IndexFence.ConnectionsEntryR\vconnections\x1a\x1f\n" +
+	"\vConnections\x12\x10\n" +
+	"\x03ids\x18\x01 \x03(\rR\x03ids\x1af\n" +
+	"\x10ConnectionsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12<\n" +
+	"\x05value\x18\x02 \x01(\v2&.pelorus.bus.v1.IndexFence.ConnectionsR\x05value:\x028\x01\"\xb6\x01\n" +
 	"\fSchemaChange\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x12\n" +
@@ -612,7 +927,7 @@ func file_pelorus_bus_v1_bus_proto_rawDescGZIP() []byte {
 	return file_pelorus_bus_v1_bus_proto_rawDescData
 }
 
-var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_pelorus_bus_v1_bus_proto_goTypes = []any{
 	(*Request)(nil),                 // 0: pelorus.bus.v1.Request
 	(*Reply)(nil),                   // 1: pelorus.bus.v1.Reply
@@ -623,22 +938,34 @@ var file_pelorus_bus_v1_bus_proto_goTypes = []any{
 	(*ListConnections)(nil),         // 6: pelorus.bus.v1.ListConnections
 	(*KillConnections)(nil),         // 7: pelorus.bus.v1.KillConnections
 	(*Connections)(nil),             // 8: pelorus.bus.v1.Connections
-	(*SchemaChange)(nil),            // 9: pelorus.bus.v1.SchemaChange
-	(*anypb.Any)(nil),               // 10: google.protobuf.Any
-	(*errorv1.Error)(nil),           // 11: pelorus.error.v1.Error
-	(*topov1.ClientConnection)(nil), // 12: pelorus.topo.v1.ClientConnection
+	(*BuildIndexes)(nil),            // 9: pelorus.bus.v1.BuildIndexes
+	(*IndexBuild)(nil),              // 10: pelorus.bus.v1.IndexBuild
+	(*FenceIndexes)(nil),            // 11: pelorus.bus.v1.FenceIndexes
+	(*IndexFence)(nil),              // 12: pelorus.bus.v1.IndexFence
+	(*SchemaChange)(nil),            // 13: pelorus.bus.v1.SchemaChange
+	nil,                             // 14: pelorus.bus.v1.FenceIndexes.UptimesEntry
+	(*IndexFence_Connections)(nil),  // 15: pelorus.bus.v1.IndexFence.Connections
+	nil,                             // 16: pelorus.bus.v1.IndexFence.ConnectionsEntry
+	(*anypb.Any)(nil),               // 17: google.protobuf.Any
+	(*errorv1.Error)(nil),           // 18: pelorus.error.v1.Error
+	(*topov1.ClientConnection)(nil), // 19: pelorus.topo.v1.ClientConnection
+	(*durationpb.Duration)(nil),     // 20: google.protobuf.Duration
 }
 var file_pelorus_bus_v1_bus_proto_depIdxs = []int32{
-	10, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
-	11, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
+	17, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
+	18, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
 	5,  // 2: pelorus.bus.v1.ListConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
 	5,  // 3: pelorus.bus.v1.KillConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
-	12, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
-	5,  // [5:5] is the sub-list for method output_type
-	5,  // [5:5] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	19, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
+	14, // 5: pelorus.bus.v1.FenceIndexes.uptimes:type_name -> pelorus.bus.v1.FenceIndexes.UptimesEntry
+	16, // 6: pelorus.bus.v1.IndexFence.connections:type_name -> pelorus.bus.v1.IndexFence.ConnectionsEntry
+	20, // 7: pelorus.bus.v1.FenceIndexes.UptimesEntry.value:type_name -> google.protobuf.Duration
+	15, // 8: pelorus.bus.v1.IndexFence.ConnectionsEntry.value:type_name -> pelorus.bus.v1.IndexFence.Connections
+	9,  // [9:9] is the sub-list for method output_type
+	9,  // [9:9] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_bus_v1_bus_proto_init() }
@@ -652,7 +979,7 @@ func file_pelorus_bus_v1_bus_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_bus_v1_bus_proto_rawDesc), len(file_pelorus_bus_v1_bus_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

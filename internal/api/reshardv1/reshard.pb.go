@@ -150,7 +150,9 @@ type VerifySpec struct {
 	Tables []string `protobuf:"bytes,3,rep,name=tables" json:"tables,omitempty"`
 	// every is the delay between runs, which repeat until a problem is found. If absent, the
 	// verification runs once.
-	Every         *durationpb.Duration `protobuf:"bytes,4,opt,name=every" json:"every,omitempty"`
+	Every *durationpb.Duration `protobuf:"bytes,4,opt,name=every" json:"every,omitempty"`
+	// repair adds the entries that global indexes lack.
+	Repair        *bool `protobuf:"varint,5,opt,name=repair" json:"repair,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -213,6 +215,93 @@ func (x *VerifySpec) GetEvery() *durationpb.Duration {
 	return nil
 }
 
+func (x *VerifySpec) GetRepair() bool {
+	if x != nil && x.Repair != nil {
+		return *x.Repair
+	}
+	return false
+}
+
+// IndexSpec is the spec of a workflow that builds the global indexes of some tables.
+type IndexSpec struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Tables   []string               `protobuf:"bytes,2,rep,name=tables" json:"tables,omitempty"`
+	// rebuild also replaces the indexes that are readable.
+	Rebuild *bool `protobuf:"varint,3,opt,name=rebuild" json:"rebuild,omitempty"`
+	// automatic is true if nobody waits for the workflow. It then yields to a movement for longer.
+	Automatic *bool `protobuf:"varint,4,opt,name=automatic" json:"automatic,omitempty"`
+	// for_workflow names a workflow that waits for this one, and so cannot be waited for.
+	ForWorkflow   *string `protobuf:"bytes,5,opt,name=for_workflow,json=forWorkflow" json:"for_workflow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IndexSpec) Reset() {
+	*x = IndexSpec{}
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IndexSpec) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IndexSpec) ProtoMessage() {}
+
+func (x *IndexSpec) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IndexSpec.ProtoReflect.Descriptor instead.
+func (*IndexSpec) Descriptor() ([]byte, []int) {
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *IndexSpec) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *IndexSpec) GetTables() []string {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+func (x *IndexSpec) GetRebuild() bool {
+	if x != nil && x.Rebuild != nil {
+		return *x.Rebuild
+	}
+	return false
+}
+
+func (x *IndexSpec) GetAutomatic() bool {
+	if x != nil && x.Automatic != nil {
+		return *x.Automatic
+	}
+	return false
+}
+
+func (x *IndexSpec) GetForWorkflow() string {
+	if x != nil && x.ForWorkflow != nil {
+		return *x.ForWorkflow
+	}
+	return ""
+}
+
 // ReshardSpec is the spec of a workflow that moves the rows of some shards to other shards that
 // cover the same key range.
 type ReshardSpec struct {
@@ -240,7 +329,7 @@ type ReshardSpec struct {
 
 func (x *ReshardSpec) Reset() {
 	*x = ReshardSpec{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[1]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -252,7 +341,7 @@ func (x *ReshardSpec) String() string {
 func (*ReshardSpec) ProtoMessage() {}
 
 func (x *ReshardSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[1]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -265,7 +354,7 @@ func (x *ReshardSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReshardSpec.ProtoReflect.Descriptor instead.
 func (*ReshardSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ReshardSpec) GetKeyspace() string {
@@ -347,7 +436,7 @@ type MoveTablesSpec struct {
 
 func (x *MoveTablesSpec) Reset() {
 	*x = MoveTablesSpec{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[2]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -359,7 +448,7 @@ func (x *MoveTablesSpec) String() string {
 func (*MoveTablesSpec) ProtoMessage() {}
 
 func (x *MoveTablesSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[2]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -372,7 +461,7 @@ func (x *MoveTablesSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveTablesSpec.ProtoReflect.Descriptor instead.
 func (*MoveTablesSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *MoveTablesSpec) GetSource() string {
@@ -467,7 +556,7 @@ type MaterializeSpec struct {
 
 func (x *MaterializeSpec) Reset() {
 	*x = MaterializeSpec{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[3]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -479,7 +568,7 @@ func (x *MaterializeSpec) String() string {
 func (*MaterializeSpec) ProtoMessage() {}
 
 func (x *MaterializeSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[3]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -492,7 +581,7 @@ func (x *MaterializeSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaterializeSpec.ProtoReflect.Descriptor instead.
 func (*MaterializeSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *MaterializeSpec) GetSource() string {
@@ -570,7 +659,7 @@ type BackfillSpec struct {
 
 func (x *BackfillSpec) Reset() {
 	*x = BackfillSpec{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[4]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -582,7 +671,7 @@ func (x *BackfillSpec) String() string {
 func (*BackfillSpec) ProtoMessage() {}
 
 func (x *BackfillSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[4]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -595,7 +684,7 @@ func (x *BackfillSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackfillSpec.ProtoReflect.Descriptor instead.
 func (*BackfillSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *BackfillSpec) GetKeyspace() string {
@@ -631,7 +720,7 @@ type SwitchArgs struct {
 
 func (x *SwitchArgs) Reset() {
 	*x = SwitchArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[5]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -643,7 +732,7 @@ func (x *SwitchArgs) String() string {
 func (*SwitchArgs) ProtoMessage() {}
 
 func (x *SwitchArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[5]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -656,7 +745,7 @@ func (x *SwitchArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchArgs.ProtoReflect.Descriptor instead.
 func (*SwitchArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *SwitchArgs) GetTypes() []string {
@@ -698,7 +787,7 @@ type ResumeArgs struct {
 
 func (x *ResumeArgs) Reset() {
 	*x = ResumeArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -710,7 +799,7 @@ func (x *ResumeArgs) String() string {
 func (*ResumeArgs) ProtoMessage() {}
 
 func (x *ResumeArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -723,7 +812,7 @@ func (x *ResumeArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeArgs.ProtoReflect.Descriptor instead.
 func (*ResumeArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ResumeArgs) GetOnDdl() OnDdl {
@@ -754,7 +843,7 @@ type CompleteArgs struct {
 
 func (x *CompleteArgs) Reset() {
 	*x = CompleteArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -766,7 +855,7 @@ func (x *CompleteArgs) String() string {
 func (*CompleteArgs) ProtoMessage() {}
 
 func (x *CompleteArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -779,7 +868,7 @@ func (x *CompleteArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteArgs.ProtoReflect.Descriptor instead.
 func (*CompleteArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CompleteArgs) GetKeepData() bool {
@@ -832,7 +921,7 @@ type CancelArgs struct {
 
 func (x *CancelArgs) Reset() {
 	*x = CancelArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -844,7 +933,7 @@ func (x *CancelArgs) String() string {
 func (*CancelArgs) ProtoMessage() {}
 
 func (x *CancelArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -857,7 +946,7 @@ func (x *CancelArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelArgs.ProtoReflect.Descriptor instead.
 func (*CancelArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CancelArgs) GetKeepData() bool {
@@ -928,7 +1017,7 @@ type Movement struct {
 
 func (x *Movement) Reset() {
 	*x = Movement{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -940,7 +1029,7 @@ func (x *Movement) String() string {
 func (*Movement) ProtoMessage() {}
 
 func (x *Movement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -953,7 +1042,7 @@ func (x *Movement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Movement.ProtoReflect.Descriptor instead.
 func (*Movement) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Movement) GetWorkflow() string {
@@ -1104,7 +1193,7 @@ type MovedObject struct {
 
 func (x *MovedObject) Reset() {
 	*x = MovedObject{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1116,7 +1205,7 @@ func (x *MovedObject) String() string {
 func (*MovedObject) ProtoMessage() {}
 
 func (x *MovedObject) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1129,7 +1218,7 @@ func (x *MovedObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedObject.ProtoReflect.Descriptor instead.
 func (*MovedObject) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MovedObject) GetKind() string {
@@ -1200,7 +1289,7 @@ type MovementEnd struct {
 
 func (x *MovementEnd) Reset() {
 	*x = MovementEnd{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1212,7 +1301,7 @@ func (x *MovementEnd) String() string {
 func (*MovementEnd) ProtoMessage() {}
 
 func (x *MovementEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1225,7 +1314,7 @@ func (x *MovementEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovementEnd.ProtoReflect.Descriptor instead.
 func (*MovementEnd) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MovementEnd) GetKeyspace() string {
@@ -1293,7 +1382,7 @@ type MovedTable struct {
 
 func (x *MovedTable) Reset() {
 	*x = MovedTable{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1305,7 +1394,7 @@ func (x *MovedTable) String() string {
 func (*MovedTable) ProtoMessage() {}
 
 func (x *MovedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1318,7 +1407,7 @@ func (x *MovedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedTable.ProtoReflect.Descriptor instead.
 func (*MovedTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MovedTable) GetName() string {
@@ -1386,7 +1475,7 @@ type Recopy struct {
 
 func (x *Recopy) Reset() {
 	*x = Recopy{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +1487,7 @@ func (x *Recopy) String() string {
 func (*Recopy) ProtoMessage() {}
 
 func (x *Recopy) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +1500,7 @@ func (x *Recopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recopy.ProtoReflect.Descriptor instead.
 func (*Recopy) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Recopy) GetNumber() uint32 {
@@ -1468,7 +1557,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1480,7 +1569,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1493,7 +1582,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Placement) GetVindex() string {
@@ -1538,7 +1627,7 @@ type PendingCleanup struct {
 
 func (x *PendingCleanup) Reset() {
 	*x = PendingCleanup{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1550,7 +1639,7 @@ func (x *PendingCleanup) String() string {
 func (*PendingCleanup) ProtoMessage() {}
 
 func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1563,7 +1652,7 @@ func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingCleanup.ProtoReflect.Descriptor instead.
 func (*PendingCleanup) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PendingCleanup) GetKeyspace() string {
@@ -1619,13 +1708,20 @@ var File_pelorus_reshard_v1_reshard_proto protoreflect.FileDescriptor
 
 const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\n" +
-	" pelorus/reshard/v1/reshard.proto\x12\x12pelorus.reshard.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x89\x01\n" +
+	" pelorus/reshard/v1/reshard.proto\x12\x12pelorus.reshard.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa1\x01\n" +
 	"\n" +
 	"VerifySpec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\tR\x06shards\x12\x16\n" +
 	"\x06tables\x18\x03 \x03(\tR\x06tables\x12/\n" +
-	"\x05every\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05every\"\xa4\x02\n" +
+	"\x05every\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05every\x12\x16\n" +
+	"\x06repair\x18\x05 \x01(\bR\x06repair\"\x9a\x01\n" +
+	"\tIndexSpec\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
+	"\x06tables\x18\x02 \x03(\tR\x06tables\x12\x18\n" +
+	"\arebuild\x18\x03 \x01(\bR\arebuild\x12\x1c\n" +
+	"\tautomatic\x18\x04 \x01(\bR\tautomatic\x12!\n" +
+	"\ffor_workflow\x18\x05 \x01(\tR\vforWorkflow\"\xa4\x02\n" +
 	"\vReshardSpec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12#\n" +
 	"\rsource_shards\x18\x02 \x03(\tR\fsourceShards\x12#\n" +
@@ -1785,52 +1881,53 @@ func file_pelorus_reshard_v1_reshard_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_reshard_v1_reshard_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
 	(OnDdl)(0),                    // 0: pelorus.reshard.v1.OnDdl
 	(MovementState)(0),            // 1: pelorus.reshard.v1.MovementState
 	(*VerifySpec)(nil),            // 2: pelorus.reshard.v1.VerifySpec
-	(*ReshardSpec)(nil),           // 3: pelorus.reshard.v1.ReshardSpec
-	(*MoveTablesSpec)(nil),        // 4: pelorus.reshard.v1.MoveTablesSpec
-	(*MaterializeSpec)(nil),       // 5: pelorus.reshard.v1.MaterializeSpec
-	(*BackfillSpec)(nil),          // 6: pelorus.reshard.v1.BackfillSpec
-	(*SwitchArgs)(nil),            // 7: pelorus.reshard.v1.SwitchArgs
-	(*ResumeArgs)(nil),            // 8: pelorus.reshard.v1.ResumeArgs
-	(*CompleteArgs)(nil),          // 9: pelorus.reshard.v1.CompleteArgs
-	(*CancelArgs)(nil),            // 10: pelorus.reshard.v1.CancelArgs
-	(*Movement)(nil),              // 11: pelorus.reshard.v1.Movement
-	(*MovedObject)(nil),           // 12: pelorus.reshard.v1.MovedObject
-	(*MovementEnd)(nil),           // 13: pelorus.reshard.v1.MovementEnd
-	(*MovedTable)(nil),            // 14: pelorus.reshard.v1.MovedTable
-	(*Recopy)(nil),                // 15: pelorus.reshard.v1.Recopy
-	(*Placement)(nil),             // 16: pelorus.reshard.v1.Placement
-	(*PendingCleanup)(nil),        // 17: pelorus.reshard.v1.PendingCleanup
-	nil,                           // 18: pelorus.reshard.v1.Movement.ObstaclesEntry
-	nil,                           // 19: pelorus.reshard.v1.Recopy.DefinitionsEntry
-	nil,                           // 20: pelorus.reshard.v1.Placement.ParamsEntry
-	(*durationpb.Duration)(nil),   // 21: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 22: google.protobuf.Timestamp
+	(*IndexSpec)(nil),             // 3: pelorus.reshard.v1.IndexSpec
+	(*ReshardSpec)(nil),           // 4: pelorus.reshard.v1.ReshardSpec
+	(*MoveTablesSpec)(nil),        // 5: pelorus.reshard.v1.MoveTablesSpec
+	(*MaterializeSpec)(nil),       // 6: pelorus.reshard.v1.MaterializeSpec
+	(*BackfillSpec)(nil),          // 7: pelorus.reshard.v1.BackfillSpec
+	(*SwitchArgs)(nil),            // 8: pelorus.reshard.v1.SwitchArgs
+	(*ResumeArgs)(nil),            // 9: pelorus.reshard.v1.ResumeArgs
+	(*CompleteArgs)(nil),          // 10: pelorus.reshard.v1.CompleteArgs
+	(*CancelArgs)(nil),            // 11: pelorus.reshard.v1.CancelArgs
+	(*Movement)(nil),              // 12: pelorus.reshard.v1.Movement
+	(*MovedObject)(nil),           // 13: pelorus.reshard.v1.MovedObject
+	(*MovementEnd)(nil),           // 14: pelorus.reshard.v1.MovementEnd
+	(*MovedTable)(nil),            // 15: pelorus.reshard.v1.MovedTable
+	(*Recopy)(nil),                // 16: pelorus.reshard.v1.Recopy
+	(*Placement)(nil),             // 17: pelorus.reshard.v1.Placement
+	(*PendingCleanup)(nil),        // 18: pelorus.reshard.v1.PendingCleanup
+	nil,                           // 19: pelorus.reshard.v1.Movement.ObstaclesEntry
+	nil,                           // 20: pelorus.reshard.v1.Recopy.DefinitionsEntry
+	nil,                           // 21: pelorus.reshard.v1.Placement.ParamsEntry
+	(*durationpb.Duration)(nil),   // 22: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 23: google.protobuf.Timestamp
 }
 var file_pelorus_reshard_v1_reshard_proto_depIdxs = []int32{
-	21, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
+	22, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
 	0,  // 1: pelorus.reshard.v1.ReshardSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	0,  // 2: pelorus.reshard.v1.MoveTablesSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	21, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
+	22, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
 	0,  // 4: pelorus.reshard.v1.ResumeArgs.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	1,  // 5: pelorus.reshard.v1.Movement.state:type_name -> pelorus.reshard.v1.MovementState
-	13, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
-	13, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
-	14, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
-	17, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
+	14, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
+	14, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
+	15, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
+	18, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
 	0,  // 10: pelorus.reshard.v1.Movement.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	18, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
-	12, // 12: pelorus.reshard.v1.Movement.objects:type_name -> pelorus.reshard.v1.MovedObject
-	16, // 13: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
-	16, // 14: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
-	15, // 15: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
-	19, // 16: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
-	20, // 17: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
-	22, // 18: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
+	19, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
+	13, // 12: pelorus.reshard.v1.Movement.objects:type_name -> pelorus.reshard.v1.MovedObject
+	17, // 13: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
+	17, // 14: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
+	16, // 15: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
+	20, // 16: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
+	21, // 17: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
+	23, // 18: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
 	19, // [19:19] is the sub-list for method output_type
 	19, // [19:19] is the sub-list for method input_type
 	19, // [19:19] is the sub-list for extension type_name
@@ -1849,7 +1946,7 @@ func file_pelorus_reshard_v1_reshard_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_reshard_v1_reshard_proto_rawDesc), len(file_pelorus_reshard_v1_reshard_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

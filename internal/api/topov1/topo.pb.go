@@ -374,8 +374,11 @@ type Shard struct {
 	Reads *Reads `protobuf:"bytes,9,opt,name=reads" json:"reads,omitempty"`
 	// promotion_position is the primary's promotion position. It is absent in a shard's first term.
 	PromotionPosition *PromotionPosition `protobuf:"bytes,10,opt,name=promotion_position,json=promotionPosition" json:"promotion_position,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// commits_lost is set by a failover that may have lost acknowledged commits. In a sharded
+	// keyspace, a control node drops the global indexes and then clears it.
+	CommitsLost   *bool `protobuf:"varint,11,opt,name=commits_lost,json=commitsLost" json:"commits_lost,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Shard) Reset() {
@@ -476,6 +479,13 @@ func (x *Shard) GetPromotionPosition() *PromotionPosition {
 		return x.PromotionPosition
 	}
 	return nil
+}
+
+func (x *Shard) GetCommitsLost() bool {
+	if x != nil && x.CommitsLost != nil {
+		return *x.CommitsLost
+	}
+	return false
 }
 
 // PromotionPosition is the promotion position: the transactions of earlier terms that a primary had to
@@ -1588,7 +1598,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04when\x18\x01 \x01(\tR\x04when\x12\x12\n" +
 	"\x04keep\x18\x02 \x01(\rR\x04keep\x124\n" +
 	"\bkeep_for\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\akeepFor\x12\x16\n" +
-	"\x06verify\x18\x04 \x01(\bR\x06verify\"\xb9\x03\n" +
+	"\x06verify\x18\x04 \x01(\bR\x06verify\"\xdc\x03\n" +
 	"\x05Shard\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1603,7 +1613,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"switchover\x12,\n" +
 	"\x05reads\x18\t \x01(\v2\x16.pelorus.topo.v1.ReadsR\x05reads\x12Q\n" +
 	"\x12promotion_position\x18\n" +
-	" \x01(\v2\".pelorus.topo.v1.PromotionPositionR\x11promotionPosition\"C\n" +
+	" \x01(\v2\".pelorus.topo.v1.PromotionPositionR\x11promotionPosition\x12!\n" +
+	"\fcommits_lost\x18\v \x01(\bR\vcommitsLost\"C\n" +
 	"\x11PromotionPosition\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\"9\n" +
