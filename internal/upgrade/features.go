@@ -42,12 +42,16 @@ var LargeClusters = Feature{Name: "support for large clusters", Since: Version{0
 // for each value. A 0.3 gateway knows only the counters on the first shard.
 var CachedCounters = Feature{Name: "caching AUTO_INCREMENT counters", Since: Version{0, 4}}
 
+// GlobalIndexes allows index tables and the declaration GLOBAL. A 0.3 gateway would write rows
+// without their entries, and a 0.3 control node could not reshard the tables.
+var GlobalIndexes = Feature{Name: "a global index", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
 	return []Feature{
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
-		CachedCounters,
+		CachedCounters, GlobalIndexes,
 	}
 }
 

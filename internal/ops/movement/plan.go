@@ -203,6 +203,7 @@ func PlacementAs(
 	if !doc.Sharded {
 		return nil, nil
 	}
+	doc = doc.ForTable(as)
 	known, listed := doc.Tables[as]
 	if !listed {
 		for name := range doc.Tables {
@@ -246,6 +247,7 @@ func PlacementAs(
 
 // PrimaryVindex returns the primary vindex of a table in a vschema, or nil if it has none.
 func PrimaryVindex(doc *vschema.Document, table string) *reshardv1.Placement {
+	doc = doc.ForTable(table)
 	list := doc.Tables[table].ColumnVindexes
 	if len(list) == 0 {
 		return nil

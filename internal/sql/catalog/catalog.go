@@ -72,7 +72,7 @@ type Database struct {
 type Shard struct {
 	Name string
 	Database
-	Tables   map[string]*Table // tables and views by name
+	Tables   map[string]*Table // tables, views and index tables by name
 	Routines []*Routine
 }
 
@@ -86,6 +86,9 @@ type Keyspace struct {
 	routines map[string]*Routine
 	drifts   []*Drift
 	children map[string][]Child
+
+	indexTables   []*IndexTable
+	indexTablesOf map[string][]*IndexTable // by indexed table
 }
 
 // Table returns the named table or view, or nil.

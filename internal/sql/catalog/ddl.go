@@ -118,6 +118,7 @@ func (db Database) defaultCollation(charset string) string {
 func IndexOf(src parse.Source, def *parse.IndexDef) Index {
 	index := Index{Name: def.Name.Name, Unique: def.Unique(), Type: "BTREE"}
 	index.Invisible = def.Options.Get("INVISIBLE") != nil || def.Options.Get("IGNORED") != nil
+	index.Global = DeclaresGlobal(def.Options.Value("COMMENT"))
 	switch def.Kind {
 	case "PRIMARY":
 		index.Name = "PRIMARY"

@@ -33,9 +33,12 @@ func Merge(name string, shards ...*Shard) *Keyspace {
 		tables: make(map[string]*Table, len(shards[0].Tables)), routines: map[string]*Routine{},
 	}
 	routines := map[string][]*Routine{}
+	indexTables := map[string]bool{}
 	for i, s := range shards {
 		for table := range s.Tables {
-			if key := k.fold(table); k.tables[key] == nil {
+			if IsIndexTable(table) {
+				indexTables[table] = true
+			} else if key := k.fold(table); k.tables[key] == nil {
 				k.tables[key] = k.mergeTable(table, shards)
 			}
 		}
@@ -51,6 +54,7 @@ func Merge(name string, shards ...*Shard) *Keyspace {
 		k.routines[key] = k.mergeRoutine(copies, shards)
 	}
 	k.indexChildren()
+	k.addIndexTables(indexTables, shards)
 	slices.SortFunc(k.drifts, func(a, b *Drift) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name))
 	})
@@ -190,8 +194,12 @@ func indexSet(t *Table, unique bool) []string {
 			parts := slices.Clone(index.Parts)
 			for i := range parts {
 				parts[i].Descending = false // older servers accept DESC and ignore it
+				// The type follows from the expression, and its spelling depends on the version.
+				parts[i].Type = ""
+				parts[i].Collation = ""
 			}
-			out = append(out, fmt.Sprint(index.Type, parts))
+			// A difference between unique keys stops writes, which a declaration must not do.
+			out = append(out, fmt.Sprint(index.Type, parts, index.Global && !unique))
 		}
 	}
 	slices.Sort(out)

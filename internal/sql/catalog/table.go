@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // Table is a base table, a view or a MariaDB sequence.
@@ -18,6 +19,7 @@ type Table struct {
 	View        *View     // nil unless this is a view
 	Engine      string    // "InnoDB", "MyISAM", ...; empty for a view
 	Collation   string    // default for new columns
+	Comment     string    // read only for an index table
 	Sequence    bool      // MariaDB sequence
 	Versioned   bool      // MariaDB system-versioned table
 	Rows        int64     // rough estimate, summed over the shards; 0 may mean unknown
@@ -48,6 +50,7 @@ type Index struct {
 	// Invisible is true if the server maintains and enforces the index but does not use it for
 	// queries. MariaDB calls this IGNORED.
 	Invisible bool
+	Global    bool // it was declared global; see GlobalMarker
 }
 
 // IndexPart is a column or an expression in an index.
@@ -56,6 +59,9 @@ type IndexPart struct {
 	Prefix     int    // length of the indexed prefix in characters; 0 for the whole value
 	Expression string
 	Descending bool
+	// Type and Collation describe the result of Expression, as the arguments of ParseType. Type is
+	// empty if it is unknown.
+	Type, Collation string
 }
 
 // ForeignKey is a foreign key, listed on the child table.
@@ -173,6 +179,36 @@ func (t *Table) PrimaryKey() *Index {
 // hidden column.
 func (t *Table) IsHashed(x Index) bool {
 	return x.Type == "HASH" && x.Name != "PRIMARY" && t.Engine != "MEMORY"
+}
+
+// KeyParts returns the parts of an index that tell the current rows apart, and the sorted positions
+// of the columns that those parts read.
+func (t *Table) KeyParts(index Index) (parts []IndexPart, columns []int) {
+	// MariaDB adds the end of the period to each key of a versioned table. It is the same in all
+	// current rows, and the catalog lacks it unless it is declared.
+	parts = slices.DeleteFunc(slices.Clone(index.Parts), func(part IndexPart) bool {
+		c := t.Column(part.Column)
+		return part.Column != "" && (c == nil || c.Generated == "ROW END")
+	})
+	for _, part := range parts {
+		if part.Column != "" {
+			columns = append(columns, t.ColumnIndex(part.Column))
+		}
+		columns = append(columns, t.ColumnsIn(part.Expression)...)
+	}
+	slices.Sort(columns)
+	return parts, slices.Compact(columns)
+}
+
+// ColumnsIn returns the positions of the columns that an expression of the catalog reads.
+func (t *Table) ColumnsIn(expression string) (out []int) {
+	for _, token := range parse.Lexemes([]byte(expression), parse.Mode{}) {
+		// A server quotes every column, so an unquoted word is a keyword or function.
+		if at := t.ColumnIndex(token.Name); at >= 0 && token.Word == "" {
+			out = append(out, at)
+		}
+	}
+	return out
 }
 
 // AutoIncrement returns the AUTO_INCREMENT column, or nil.

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -187,6 +188,8 @@ func (b *builder) addTables(k *Keyspace, doc *Document) {
 		hasVindexes := len(td.ColumnVindexes) > 0
 		fixedLocation := t.Reference || td.Pinned != ""
 		switch {
+		case catalog.IsIndexTable(name):
+			b.invalidateTable(t, "", errors.New("the name is reserved for global indexes, which need no entry"))
 		case td.Source != "" && !t.Reference:
 			b.invalidateTable(t, ".source", errors.New("only a table of type reference has a source"))
 		case !k.Sharded: // the other rules are about placement

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // Tablet types, as routing rules name them after "@".
@@ -69,7 +70,8 @@ func (c *Cluster) findIn(keyspace, table string) (*Table, error) {
 		}
 		return t, nil
 	}
-	if k.Sharded {
+	// An index table can be left in a keyspace that is no longer sharded.
+	if k.Sharded || catalog.IsIndexTable(table) {
 		return nil, errcode.New(errcode.NoSuchTable, keyspace, table)
 	}
 	return &Table{Keyspace: k, Name: table}, nil

@@ -133,7 +133,7 @@ func (r Reader) Routines() ([]*catalog.Routine, error) {
 
 // Tables reads the named tables and views, or all if names is nil. It omits those that do not exist
 // and the helper tables of online schema changes, and leaves Rows at 0. A table that the server
-// cannot open, such as a locked one, has no columns.
+// cannot open, such as a locked one, has no columns. For an index table, that is an error.
 func (r Reader) Tables(f *flavor.Flavor, names []string) (map[string]*catalog.Table, error) {
 	l := tableReader{Reader: r, names: names, mariaDB: f.IsMariaDB()}
 	err := l.definitions(func(name string) bool {
@@ -141,6 +141,9 @@ func (r Reader) Tables(f *flavor.Flavor, names []string) (map[string]*catalog.Ta
 		requested := names == nil || slices.Contains(names, name)
 		return requested && !strings.HasPrefix(name, ShadowTablePrefix)
 	})
+	if err == nil {
+		err = l.rereadIndexTables()
+	}
 	if err == nil && l.hasViews {
 		err = l.views()
 	}
@@ -150,6 +153,9 @@ func (r Reader) Tables(f *flavor.Flavor, names []string) (map[string]*catalog.Ta
 	for _, t := range l.tables {
 		if err == nil && !l.mariaDB {
 			err = l.orderUniqueKeys(t)
+		}
+		if err == nil {
+			err = l.expressionTypes(t)
 		}
 	}
 	return l.tables, err

@@ -1,6 +1,7 @@
 package infoschema
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -26,7 +27,7 @@ type tableReader struct {
 // keys.
 func (l *tableReader) definitions(keep func(name string) bool) error {
 	l.tables = map[string]*catalog.Table{}
-	err := l.scan("TABLE_NAME, TABLE_TYPE, ENGINE, TABLE_COLLATION", "TABLES",
+	err := l.scan("TABLE_NAME, TABLE_TYPE, ENGINE, TABLE_COLLATION, TABLE_COMMENT", "TABLES",
 		l.where("TABLE_SCHEMA", "TABLE_NAME", l.names), func(f []string) {
 			// Newer versions of MariaDB also list the temporary tables of the session.
 			if !keep(f[0]) || f[1] == "TEMPORARY" {
@@ -35,6 +36,9 @@ func (l *tableReader) definitions(keep func(name string) bool) error {
 			t := &catalog.Table{
 				Name: f[0], Engine: f[2], Collation: f[3],
 				Sequence: f[1] == "SEQUENCE", Versioned: f[1] == "SYSTEM VERSIONED",
+			}
+			if catalog.IsIndexTable(t.Name) {
+				t.Comment = f[4]
 			}
 			if f[1] == "VIEW" {
 				t.View = &catalog.View{}
@@ -173,10 +177,13 @@ func (l *tableReader) indexes() error {
 	// Older servers lack the columns in the executable comments.
 	const invisible = "/*!80000 IS_VISIBLE = 'NO' OR */ /*M!100600 IGNORED = 'YES' OR */ FALSE"
 	return l.each("INDEX_NAME, NON_UNIQUE, INDEX_TYPE, SEQ_IN_INDEX, COLUMN_NAME, SUB_PART, `COLLATION`, "+
-		invisible+" /*!80013 , EXPRESSION */", "STATISTICS", "", func(t *catalog.Table, f []string) {
+		invisible+", INDEX_COMMENT /*!80013 , EXPRESSION */", "STATISTICS", "", func(t *catalog.Table, f []string) {
 		at := slices.IndexFunc(t.Indexes, func(index catalog.Index) bool { return index.Name == f[0] })
 		if at < 0 {
-			index := catalog.Index{Name: f[0], Unique: f[1] == "0", Type: f[2], Invisible: f[7] == "1"}
+			index := catalog.Index{
+				Name: f[0], Unique: f[1] == "0", Type: f[2], Invisible: f[7] == "1",
+				Global: catalog.DeclaresGlobal(f[8]),
+			}
 			// The primary key comes first, and unique keys precede the others.
 			precedes := func(other catalog.Index) bool {
 				return index.Name == "PRIMARY" || index.Unique && !other.Unique
@@ -188,7 +195,7 @@ func (l *tableReader) indexes() error {
 			t.Indexes = slices.Insert(t.Indexes, at, index)
 		}
 		t.Indexes[at].Parts = place(t.Indexes[at].Parts, f[3], catalog.IndexPart{
-			Column: f[4], Prefix: number(f[5]), Descending: f[6] == "D", Expression: l.expression(f[8]),
+			Column: f[4], Prefix: number(f[5]), Descending: f[6] == "D", Expression: l.expression(f[9]),
 		})
 	})
 }
@@ -213,6 +220,61 @@ func (l *tableReader) orderUniqueKeys(t *catalog.Table) error {
 		return slices.Index(names, a.Name) - slices.Index(names, b.Name)
 	})
 	return err
+}
+
+// expressionTypes reads the types of the functional parts of unique keys. MySQL shows them only as
+// hidden columns with the names !hidden!KEY!PART!0. It shortens such a name to 64 characters, and
+// the type of that part stays unknown.
+func (l *tableReader) expressionTypes(t *catalog.Table) error {
+	parts := map[string]*catalog.IndexPart{}
+	for _, index := range t.Indexes {
+		for i := range index.Parts {
+			if index.Unique && index.Parts[i].Expression != "" {
+				parts[fmt.Sprintf("!hidden!%s!%d!0", index.Name, i)] = &index.Parts[i]
+			}
+		}
+	}
+	if len(parts) == 0 {
+		return nil
+	}
+	return l.Query("SHOW EXTENDED FULL COLUMNS FROM "+value.Ident(l.DBName)+"."+value.Ident(t.Name), func(f []string) {
+		if len(f) > 2 && parts[f[0]] != nil { // Field, Type, Collation, ...
+			parts[f[0]].Type = f[1]
+			parts[f[0]].Collation = f[2]
+		}
+	})
+}
+
+// rereadIndexTables reads again the index tables that the server listed but could not open, which
+// usually means that they were dropped meanwhile. It fails if one is still there. A gateway that
+// left such a table out of its catalog would write rows without their entries.
+func (l *tableReader) rereadIndexTables() error {
+	// MariaDB lists such a table without an engine, and with the error as its comment.
+	isUnopened := func(t *catalog.Table) bool { return t.View == nil && (t.Engine == "" || len(t.Columns) == 0) }
+	var names []string
+	for name, t := range l.tables {
+		if catalog.IsIndexTable(name) && isUnopened(t) {
+			names = append(names, name)
+		}
+	}
+	if names == nil {
+		return nil
+	}
+	again, err := l.Definitions(l.mariaDB, names)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		switch t := again[name]; {
+		case t == nil:
+			delete(l.tables, name)
+		case isUnopened(t):
+			return fmt.Errorf("read index table %s.%s: the server cannot open it", l.DBName, name)
+		default:
+			l.tables[name] = t
+		}
+	}
+	return nil
 }
 
 func (l *tableReader) foreignKeys() error {
