@@ -24,7 +24,7 @@ func areas() []area {
 		{1400, "Clients, accounts and the protocol", append(clientErrors(), accountErrors()...)},
 		{1500, "Limits", append(limitErrors(), queryErrors()...)},
 		{1600, "Sharding keys, vindexes and sequences",
-			slices.Concat(vindexErrors(), writeErrors(), insertErrors(), constraintErrors())},
+			slices.Concat(vindexErrors(), writeErrors(), insertErrors(), constraintErrors(), globalIndexErrors())},
 		{1700, "Topology, terms and control", topoErrors()},
 		{1800, "MySQL and MariaDB servers", serverErrors()},
 		{1900, "Internal errors", internalErrors()},

@@ -38,6 +38,7 @@ var pure = []string{
 	"internal/sql/semantics", "internal/sql/logical", "internal/sql/props", "internal/sql/constraint",
 	"internal/sql/grant", "internal/sql/ddl", "internal/sql/suggest", "internal/sql/schemadiff",
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact", "internal/sql/planner",
+	"internal/sql/globalindex",
 	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership", "internal/topo/acl",
 	"internal/privilege", "internal/redo", "internal/workflow", "internal/move", "internal/backup/cut",
 	"internal/gateway/rewrite", "internal/agent/lease", "internal/agent/suspend",

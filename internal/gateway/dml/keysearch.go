@@ -168,9 +168,6 @@ func (k *keySearch) partValue(part catalog.IndexPart, row storedRow) ([]byte, er
 		return v, err
 	}
 
-	// The gateway cannot evaluate a functional key part. It puts the row's values in place of the
-	// columns, so LOWER(a) becomes LOWER('Ab').
-	var edits parse.Edits
 	for _, token := range parse.Lexemes([]byte(part.Expression), parse.Mode{}) {
 		// CAST(... AS type ARRAY) gives a row several index entries, and is valid only in an index.
 		if token.Word == "ARRAY" {
@@ -178,18 +175,9 @@ func (k *keySearch) partValue(part catalog.IndexPart, row storedRow) ([]byte, er
 				"enforcing the multi-valued unique key "+k.Name+" across shards",
 				`add the sharding key to it, or set "shard_local": ["unique_keys"] in the table's vschema`)
 		}
-		// A server quotes every column in an expression that it prints.
-		isColumn := token.Word == "" && k.def.Column(token.Name) != nil
-		if !isColumn {
-			continue
-		}
-		v, err := k.partValue(catalog.IndexPart{Column: token.Name}, row)
-		if err != nil {
-			return nil, err
-		}
-		edits.Replace(token.Span, string(v))
 	}
-	return append(edits.Apply([]byte("("), []byte(part.Expression)), ')'), nil
+	// The gateway cannot evaluate a functional key part, so a server must.
+	return exact.Substitute(part.Expression, k.def, row.values)
 }
 
 // duplicate returns the error that a single server reports for the row.

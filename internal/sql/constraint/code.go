@@ -26,6 +26,9 @@ type Routine struct {
 	// Unproven is true if only an opt-out made the code acceptable.
 	Unproven bool
 
+	// writesAnyTable is true if it has dynamic SQL or a hidden body, or calls such code.
+	writesAnyTable bool
+
 	varies  bool // its result can differ between servers
 	running bool // its analysis is in progress
 }
@@ -73,6 +76,12 @@ func (c *checker) trigger(t *vschema.Table, def *catalog.Trigger) *Fault {
 		return f
 	}
 	c.triggers[def] = nil // ends the recursion if the trigger's writes lead back to it
+	c.triggers[def] = c.analyzeTrigger(t, def).result.Fault
+	return c.triggers[def]
+}
+
+// analyzeTrigger ignores whether the table opts out of the checks.
+func (c *checker) analyzeTrigger(t *vschema.Table, def *catalog.Trigger) *code {
 	x := &code{
 		checker: c, result: &Routine{Pinned: t.Pinned}, keyspace: t.Keyspace, table: t,
 		object: "trigger " + t.Keyspace.Name + "." + def.Name,
@@ -85,7 +94,10 @@ func (c *checker) trigger(t *vschema.Table, def *catalog.Trigger) *Fault {
 			w.Columns = append(w.Columns, column)
 		}
 	}
-	x.fail(t, c.unmaintained(w))
+	if len(w.Columns) > 0 {
+		x.record(w)
+		x.fail(t, c.unmaintained(w))
+	}
 	// A single server generates the value after its BEFORE triggers, but a gateway does so first.
 	precedesInsert := def.Timing == "BEFORE" && def.Event == Insert
 	auto := Counted(c.Catalog, t)
@@ -98,8 +110,7 @@ func (c *checker) trigger(t *vschema.Table, def *catalog.Trigger) *Fault {
 	if t.Reference && t.Keyspace.Sharded && x.result.varies {
 		x.fail(t, oneCopy(t))
 	}
-	c.triggers[def] = x.result.Fault
-	return x.result.Fault
+	return x
 }
 
 func readsNew(t parse.Cursor, column string) bool {
@@ -149,6 +160,7 @@ func (x *code) analyze(body, sqlMode string) {
 	x.result.varies = varies(body, x.mode)
 	if body == "" {
 		x.unknown("its body, which the server hides,")
+		x.result.writesAnyTable = true
 	}
 	// All statements are resolved first, because a later CALL can assign an earlier one's variable.
 	parsed := make([]parse.Statement, len(x.statements))
@@ -171,6 +183,9 @@ func (x *code) analyze(body, sqlMode string) {
 			def, isDDL := stmt.(*parse.DDLStmt)
 			if !isDDL || !x.everyShard || def.Query != nil {
 				x.unknown(fmt.Sprintf("the statement %.40q", x.statements[i]))
+			}
+			if !isDDL || !addsNoRows(def) {
+				x.mayWrite(x.statements[i])
 			}
 		}
 	}
@@ -332,6 +347,10 @@ func (x *code) statement(text string, stmt parse.Statement) {
 		VSchema: x.VSchema, Catalog: x.Catalog, Keyspace: x.keyspace.Name, Mode: x.mode,
 	})
 	if err != nil {
+		switch stmt.(type) {
+		case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
+			x.mayWrite(text)
+		}
 		if x.keyspace.Sharded {
 			x.fail(nil, &Fault{
 				Reason: "it uses a table that the vschema does not place (" + errcode.Force(err).Error() + ")",
@@ -441,6 +460,7 @@ func inserted(tree *logical.Tree, insert *parse.InsertStmt, row int, column stri
 func (x *code) write(w Write) {
 	t := w.Table
 	x.result.Writes = true
+	x.record(w)
 	// A trigger of a reference table runs on every shard of its keyspace, but in no other keyspace.
 	runsOnEveryShard := x.table != nil && x.table.Reference
 	hasForeignCopies := t.Source != nil || len(t.ReferencedBy) > 0
@@ -489,6 +509,7 @@ func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *s
 	own := x.result
 	own.Writes = own.Writes || callee.Writes
 	own.varies = own.varies || callee.varies
+	own.writesAnyTable = own.writesAnyTable || callee.writesAnyTable
 	own.Unproven = own.Unproven || callee.Unproven
 	onThisShard := callee.Pinned == nil || x.pinnedHere(callee.Pinned)
 	if values := callee.Arguments(args); onThisShard && values != nil {

@@ -60,10 +60,14 @@ type checker struct {
 	triggers map[*catalog.Trigger]*Fault
 	routines map[routineUse]*Routine
 	cascades map[cascade]bool
+	writes   []bypass // of all code that was analyzed
 }
 
 func (s Schema) checker() *checker {
-	return &checker{s, map[*catalog.Trigger]*Fault{}, map[routineUse]*Routine{}, map[cascade]bool{}}
+	return &checker{
+		Schema: s, triggers: map[*catalog.Trigger]*Fault{}, routines: map[routineUse]*Routine{},
+		cascades: map[cascade]bool{},
+	}
 }
 
 func (s Schema) def(t *vschema.Table) *catalog.Table { return s.Catalog.Table(t.Keyspace.Name, t.Name) }
@@ -141,17 +145,23 @@ func (s Schema) unmaintained(w Write) *Fault {
 	if c := Counted(s.Catalog, t); c != nil && w.assigns(def, c.Name) {
 		return generates(t)
 	}
-	if def == nil || t.Primary() == nil || t.ShardLocal(vschema.UniqueKeys) {
+	if def == nil || t.Primary() == nil {
 		return nil
 	}
 	for _, index := range def.Indexes {
 		changed := w.Event == Insert || slices.ContainsFunc(index.Parts, func(p catalog.IndexPart) bool {
 			return w.assigns(def, append(mentioned(p.Expression), p.Column)...)
 		})
-		if changed && s.spansShards(t, index) {
+		if changed && !t.ShardLocal(vschema.UniqueKeys) && s.Scope(t, index) != LocalKey {
 			return &Fault{
 				Reason: "it writes table " + t.Name + " without checking unique key " + index.Name + " on other shards",
 				Fix:    "add the sharding column to that key", OptOut: optOut(vschema.UniqueKeys, "table "+t.Name),
+			}
+		}
+		if index.Global && w.needsEntry(def, index) {
+			return &Fault{
+				Reason: "it writes table " + t.Name + " without maintaining global index " + index.Name,
+				Fix:    "make that change in the application, use an ordinary index",
 			}
 		}
 	}
@@ -167,23 +177,6 @@ func generates(t *vschema.Table) *Fault {
 		f.OptOut = optOut(vschema.AutoIncrement, "table "+t.Name)
 	}
 	return f
-}
-
-// spansShards reports whether rows on different shards can violate an index of a sharded table.
-func (s Schema) spansShards(t *vschema.Table, index catalog.Index) bool {
-	lacks := func(column string) bool {
-		return !slices.ContainsFunc(index.Parts, func(p catalog.IndexPart) bool {
-			return p.Prefix == 0 && strings.EqualFold(p.Column, column)
-		})
-	}
-	c := s.def(t).AutoIncrement()
-	// With that opt-out, the user answers for the uniqueness of the generated values.
-	isOptedOut := c != nil && !lacks(c.Name) && t.ShardLocal(vschema.AutoIncrement)
-	if !index.Unique || isOptedOut {
-		return false
-	}
-	// Equal keys are on one shard only if the vindex maps all equal values to the same ID.
-	return slices.ContainsFunc(t.Primary().Columns, lacks) || !s.key(t, t.Primary()).Exact()
 }
 
 // mentioned returns the names in an expression of the catalog.

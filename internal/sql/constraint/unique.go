@@ -32,7 +32,7 @@ func (r *rowCheck) uniqueKeys(def *catalog.Table) {
 	}
 	unchanged := rowCheck{change: r.change, origin: &ddl.Origin{}, old: r.old}
 	for _, index := range def.Indexes {
-		if !r.after.spansShards(r.table, index) {
+		if r.after.Scope(r.table, index) == LocalKey {
 			continue
 		}
 		parts := r.keyParts(def, index)

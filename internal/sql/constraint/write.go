@@ -23,6 +23,8 @@ type Write struct {
 	Table   *vschema.Table
 	Event   string
 	Columns []string // those that an Update assigns
+
+	setsNull bool // they all become NULL
 }
 
 // assigns reports whether w changes one of the columns, possibly through a generated column.
@@ -45,9 +47,9 @@ func writesOf(s *semantics.Statement) (out []Write) {
 		switch c := source.Column(column); {
 		case column != "" && c == nil && !source.Open:
 		case source.Stored() && column != "":
-			out = append(out, Write{source.Table, event, []string{column}})
+			out = append(out, Write{Table: source.Table, Event: event, Columns: []string{column}})
 		case source.Stored():
-			out = append(out, Write{source.Table, event, nil})
+			out = append(out, Write{Table: source.Table, Event: event})
 		case c != nil && c.Origin() != c:
 			add(c.Origin().Source, event, c.Origin().Name)
 		case source.IsView() && source.Query.Unparen().Block != nil:
@@ -163,9 +165,9 @@ func actionOf(child *vschema.Table, key *catalog.ForeignKey, event string) (_ Wr
 	}
 	switch {
 	case rule == "CASCADE" && event == Delete:
-		return Write{child, Delete, nil}, rule
+		return Write{Table: child, Event: Delete}, rule
 	case rule == "CASCADE" || rule == "SET NULL":
-		return Write{child, Update, key.Columns}, rule
+		return Write{Table: child, Event: Update, Columns: key.Columns, setsNull: rule == "SET NULL"}, rule
 	}
 	return Write{}, ""
 }
@@ -224,9 +226,7 @@ func (c *checker) action(child *vschema.Table, key *catalog.ForeignKey, event st
 	if rule == "" {
 		return nil
 	}
-	parent := declared(child.Keyspace, key.ParentTable)
-	copiesParentKey := rule == "CASCADE" && parent != nil && c.follows(child, parent, key)
-	if copiesParentKey && !child.Primary().Vindex.NeedsLookup() {
+	if c.copiesParentKey(child, key, rule) {
 		// The children get the parent's key, and a parent with children cannot leave its shard.
 		w.Columns = slices.DeleteFunc(slices.Clone(w.Columns), func(name string) bool {
 			return child.Primary().Index(name) >= 0 && len(child.ColumnVindexes) == 1
@@ -241,6 +241,14 @@ func (c *checker) action(child *vschema.Table, key *catalog.ForeignKey, event st
 		f.Fix = "use RESTRICT and change the children first"
 	}
 	return keyFault(child, key, f)
+}
+
+// copiesParentKey reports whether the rule of a foreign key sets the child's sharding key to that
+// of its parent.
+func (c *checker) copiesParentKey(child *vschema.Table, key *catalog.ForeignKey, rule string) bool {
+	parent := declared(child.Keyspace, key.ParentTable)
+	follows := rule == "CASCADE" && parent != nil && c.follows(child, parent, key)
+	return follows && !child.Primary().Vindex.NeedsLookup()
 }
 
 func oneCopy(t *vschema.Table) *Fault {

@@ -192,6 +192,7 @@ func (d *Draft) create(x *parse.DDLStmt) {
 		return
 	}
 	table.Collation = d.CollationOf(x.Table.Options, d.Collation)
+	table.Engine = cmp.Or(x.Table.Options.Value("ENGINE"), "InnoDB")
 	for _, def := range parse.ElementsOf[*parse.ColumnDef](x.Table.Elements) {
 		table.Columns = append(table.Columns, d.ColumnOf(d.src, def, table.Collation))
 	}
@@ -220,6 +221,7 @@ func (d *Draft) alter(x *parse.DDLStmt) {
 	table := d.edit(name)
 	origin := cmp.Or(d.Origins[name], &Origin{columns: map[string]string{}})
 	table.Collation = d.CollationOf(x.TableOptions(), table.Collation)
+	table.Engine = cmp.Or(x.TableOptions().Value("ENGINE"), table.Engine)
 
 	// IF NOT EXISTS looks at the table as it was before the statement.
 	before := &catalog.Table{Columns: slices.Clone(table.Columns), Indexes: slices.Clone(table.Indexes)}

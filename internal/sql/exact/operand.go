@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // AppendOperand is like AppendLiteral, but the result can replace the column in an expression. It
@@ -35,6 +36,25 @@ func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
 		return fmt.Appendf(dst, "_utf8mb4 x'%x'", strings.Join(members, ",")), err
 	}
 	return fmt.Appendf(dst, "(%s)", literal), err // so that a - -1 does not start a comment
+}
+
+// Substitute returns an expression of the catalog with the values of a row in place of the columns,
+// so LOWER(`a`) becomes (LOWER('Ab')). row has a result of Select for each column of def.
+func Substitute(expression string, def *catalog.Table, row [][]byte) ([]byte, error) {
+	var edits parse.Edits
+	for _, token := range parse.Lexemes([]byte(expression), parse.Mode{}) {
+		// A server quotes every column in an expression that it prints.
+		at := def.ColumnIndex(token.Name)
+		if token.Word != "" || at < 0 {
+			continue
+		}
+		v, err := AppendOperand(nil, row[at], &def.Columns[at].Type)
+		if err != nil {
+			return nil, err
+		}
+		edits.Replace(token.Span, string(v))
+	}
+	return append(edits.Apply([]byte("("), []byte(expression)), ')'), nil
 }
 
 // HasMember reports whether the ENUM or SET value with the number n includes t.Values[i].

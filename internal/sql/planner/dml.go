@@ -188,7 +188,7 @@ func (t *dmlTarget) addImplicitChanges(env plan.Env) {
 	// A generated column reads only earlier generated columns, so one pass finds them all.
 	for i := range t.Def.Columns {
 		c := &t.Def.Columns[i]
-		recomputed := t.changesAt(plan.ColumnsIn(t.Def, c.Generated))
+		recomputed := t.changesAt(t.Def.ColumnsIn(c.Generated))
 		if c.OnUpdate != "" || recomputed || env.Props().TriggerAssigns(t.Def, c.Name) {
 			t.changed = append(t.changed, c.Name)
 		}

@@ -158,7 +158,7 @@ func (ins *insertPlanner) classifyAssignments(upsert *plan.Upsert) {
 	for queue := slices.Clone(keys); len(queue) > 0; queue = queue[1:] {
 		c := &ins.def.Columns[queue[0]]
 		upsert.Changes = upsert.Changes || c.OnUpdate != ""
-		read := plan.ColumnsIn(ins.def, c.Generated)
+		read := ins.def.ColumnsIn(c.Generated)
 		inputs = append(inputs, read...)
 		queue = append(queue, read...)
 	}

@@ -58,5 +58,14 @@ func Predict(def *catalog.Column, v vindex.Value, s Session, mariaDB bool) (_ vi
 	return v, false
 }
 
+// Comparand returns the canonical key of the only stored value that v can equal, apart from the
+// spellings that the column's collation equates with it. ok is false if there may be several.
+func Comparand(t *catalog.Type, v vindex.Value, s Session, db *catalog.Database) (_ vindex.Value, ok bool) {
+	// With this input, neither trailing spaces nor a fraction of zeros get special treatment.
+	c := column{session: s, input: vindex.InputLoose}
+	c.bind(t, db.Flavor.IsMariaDB(), db.UTC)
+	return c.convertAndNormalize(v, comparison, nil)
+}
+
 // nullDest returns the place of the rows whose key is NULL, if the vindex itself has none.
 func nullDest() vindex.Dest { return vindex.Dest{Kind: vindex.DestID, ID: make([]byte, 8)} }

@@ -1,0 +1,211 @@
+package globalindex
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Comparison relates the indexes that a keyspace should have to its index tables.
+type Comparison struct {
+	// Wanted has an index for each unique key whose scope is constraint.GlobalKey, and for each
+	// index that was declared global, apart from those in Refused. Its Tables omit the surplus, so
+	// each has at most one that is readable and one that is being built.
+	Wanted  []*Index
+	Refused []Refusal
+	// Surplus lists the index tables to drop. It includes those of DDL that is still running, so a
+	// supervisor should drop only what stays surplus for a while. Dropping is always safe.
+	Surplus []*catalog.IndexTable
+}
+
+// Refusal explains why an index that would need to be global is not. A unique key then keeps its
+// check on all shards.
+type Refusal struct {
+	Table  *vschema.Table
+	Name   string
+	Reason string
+	// Declared is true if the index has no purpose but to be global, so that it is of no use.
+	Declared bool
+
+	inherent bool // the reason lies in the table's own definition
+}
+
+// Compare examines the named tables of a keyspace, or all if there are none. The catalog should
+// have the keyspace's events, and the keyspaces of its lookup tables. Compare leaves out the tables
+// whose vschema entries are invalid, and finds nothing if the catalog lacks the keyspace.
+func Compare(s constraint.Schema, keyspace string, tables ...string) *Comparison {
+	c := &Comparison{}
+	k := s.VSchema.Keyspace(keyspace)
+	current := s.Catalog.Keyspace(keyspace)
+	if k == nil || k.Err() != nil || current == nil {
+		return c
+	}
+	declared := k.Tables()
+	existing := current.IndexTables()
+	if len(tables) > 0 {
+		declared = nil
+		existing = nil
+	}
+	for _, name := range tables {
+		if t := k.Table(name); t != nil {
+			declared = append(declared, t)
+		}
+		existing = append(existing, current.IndexTablesOf(name)...)
+	}
+
+	v := newSurvey(s, k)
+	decided := map[*catalog.IndexTable]bool{}
+	for _, t := range declared {
+		// Gateways refuse the table, so its indexes stay complete. A mistake in a vschema should
+		// not cost hours of rebuilding.
+		if t.Err() != nil {
+			for _, table := range current.IndexTablesOf(t.Name) {
+				decided[table] = true
+			}
+			continue
+		}
+		wanted, refused := v.wanted(t)
+		for _, x := range wanted {
+			x.Tables = useful(x.Tables)
+			for _, table := range x.Tables {
+				decided[table] = true
+			}
+		}
+		c.Wanted = append(c.Wanted, wanted...)
+		c.Refused = append(c.Refused, refused...)
+	}
+	for _, table := range existing {
+		if !decided[table] {
+			decided[table] = true
+			c.Surplus = append(c.Surplus, table)
+		}
+	}
+	return c
+}
+
+// useful selects one readable table of an identity, and one that a build can finish.
+func useful(tables []*catalog.IndexTable) (out []*catalog.IndexTable) {
+	for _, state := range []catalog.IndexState{catalog.Readable, catalog.Building} {
+		// A partial table cannot be completed, because writers skip a shard that lacks it. After an
+		// interrupted rename, it is unknown which of the two identities has the rows.
+		i := slices.IndexFunc(tables, func(t *catalog.IndexTable) bool {
+			return t.State == state && !t.Partial && len(t.Identities) == 1
+		})
+		if i >= 0 {
+			out = append(out, tables[i])
+		}
+	}
+	return out
+}
+
+// Unbuilt returns the wanted indexes that have no readable table.
+func (c *Comparison) Unbuilt() []*Index {
+	return slices.DeleteFunc(slices.Clone(c.Wanted), func(x *Index) bool { return x.Readable() != nil })
+}
+
+// PlanVSchema returns the index tables of a keyspace to drop before next replaces s.VSchema. They
+// are those that either vschema does not want. One that only next wants may lack entries.
+func PlanVSchema(s constraint.Schema, keyspace string, next *vschema.Cluster) []*catalog.IndexTable {
+	if len(s.Catalog.Keyspace(keyspace).IndexTables()) == 0 {
+		return nil
+	}
+	drop := Compare(s, keyspace).Surplus
+	s.VSchema = next
+	for _, table := range Compare(s, keyspace).Surplus {
+		if !slices.Contains(drop, table) {
+			drop = append(drop, table)
+		}
+	}
+	return drop
+}
+
+// survey has the facts about a whole keyspace that decide which indexes its tables want.
+type survey struct {
+	schema       constraint.Schema
+	bypasses     *constraint.Bypasses
+	lookupTables map[*vschema.Table]bool
+}
+
+func newSurvey(s constraint.Schema, k *vschema.Keyspace) *survey {
+	v := &survey{schema: s, bypasses: s.Bypasses(k.Name), lookupTables: map[*vschema.Table]bool{}}
+	for _, other := range s.VSchema.Keyspaces() {
+		for _, t := range other.Tables() {
+			for _, cv := range t.ColumnVindexes {
+				v.lookupTables[cv.Lookup] = true
+			}
+		}
+	}
+	return v
+}
+
+// def returns the definition of t, which may be nil, or nil.
+func (v *survey) def(t *vschema.Table) *catalog.Table {
+	if t == nil {
+		return nil
+	}
+	return v.schema.Catalog.Table(t.Keyspace.Name, t.Name)
+}
+
+// wanted returns the indexes that t should have, and those that it cannot have. t may be nil.
+func (v *survey) wanted(t *vschema.Table) (wanted []*Index, refused []Refusal) {
+	def := v.def(t)
+	// On a table that is not spread over shards, the declaration GLOBAL has no effect.
+	if def == nil || t.Primary() == nil || t.Err() != nil {
+		return nil, nil
+	}
+	all := possible(v.schema, t, def)
+	for _, index := range def.Indexes {
+		isChecked := v.schema.Scope(t, index) == constraint.GlobalKey
+		if !isChecked && !index.Global {
+			continue
+		}
+		r := Refusal{Table: t, Name: index.Name, Declared: !isChecked, inherent: true}
+		x := ForKey(all, index.Name)
+		switch {
+		case !isChecked && slices.ContainsFunc(index.Parts, func(p catalog.IndexPart) bool { return p.Column == "" }):
+			r.Reason = "queries are not routed by expressions; index a generated column instead"
+		case x == nil:
+			_, r.Reason = newIndex(v.schema, t, def, index)
+		case !isChecked && !x.searchable:
+			r.Reason = "an equality does not determine its entries"
+		case !strings.EqualFold(def.Engine, "InnoDB"):
+			// Another engine keeps a row whose claim has failed, and has no row locks.
+			r.Reason = "the table does not use InnoDB"
+		default:
+			r.Reason = v.obstacle(x, index)
+			r.inherent = false
+		}
+		if r.Reason != "" {
+			refused = append(refused, r)
+		} else if !slices.Contains(wanted, x) {
+			wanted = append(wanted, x)
+		}
+	}
+	return wanted, refused
+}
+
+// obstacle returns the reason why gateways could not keep an index complete, or "".
+func (v *survey) obstacle(x *Index, index catalog.Index) string {
+	if v.lookupTables[x.Table] {
+		return "the table belongs to a lookup vindex, whose backfill writes it directly"
+	}
+	if drift := x.Def.Drift; drift != nil {
+		lacksIndex := func(def *catalog.Table) bool {
+			return withIdentity(possible(v.schema, x.Table, def), x.Identity) == nil
+		}
+		if drift.Whole || slices.ContainsFunc(drift.Variants, lacksIndex) {
+			return "the shards define it differently"
+		}
+	}
+	var others []string
+	for _, at := range watched(x.Def, x.Table.Primary().Columns, nil) {
+		others = append(others, x.Def.Columns[at].Name)
+	}
+	if object := v.bypasses.Writer(x.Table, index, others); object != "" {
+		return object + " can write the table without a gateway"
+	}
+	return ""
+}
