@@ -147,11 +147,12 @@ func (s *Shard) WasIdleAtDemotion(c *pool.Conn) bool {
 // Keyspace is the state of one keyspace in a snapshot.
 type Keyspace struct {
 	Name         string
-	DBName       string   // the database on the servers
-	Shards       []*Shard // serving shards, sorted by key range
-	nonServing   []*Shard // all other shards
-	tabletType   string   // set in a view for replica or rdonly traffic
-	rulesVersion uint64   // number of routing rule changes so far
+	DBName       string            // the database on the servers
+	Shards       []*Shard          // serving shards, sorted by key range
+	byName       map[string]*Shard // index of Shards; nil if there are few
+	nonServing   []*Shard          // all other shards
+	tabletType   string            // set in a view for replica or rdonly traffic
+	rulesVersion uint64            // number of routing rule changes so far
 }
 
 // Snapshot is an immutable view of the topology.
@@ -218,6 +219,9 @@ func (k *Keyspace) Find(id []byte) *Shard {
 
 // Shard returns the serving shard with the given name, or nil.
 func (k *Keyspace) Shard(name string) *Shard {
+	if k.byName != nil {
+		return k.byName[name]
+	}
 	for _, s := range k.Shards {
 		if s.Name == name {
 			return s

@@ -40,12 +40,13 @@ type Watcher struct {
 	mu             sync.Mutex
 	views          map[string]*topo.KeyspaceView
 	rules          string
-	rulesVersion   uint64                   // number of routing rule changes
-	rulesChangedAt time.Time                // time of the last one
-	inputs         map[string]vschema.Input // for the latest snapshot; immutable once built
-	endpoints      map[string]*Endpoint     // by address and database
-	terms          map[string]*termState    // by keyspace/shard
-	linked         map[string]string        // the vschemas behind Snapshot.Links
+	rulesVersion   uint64                      // number of routing rule changes
+	rulesChangedAt time.Time                   // time of the last one
+	inputs         map[string]vschema.Input    // for the latest snapshot; immutable once built
+	compiled       map[string]*compiledVSchema // by tablet type; "" for writes
+	endpoints      map[string]*Endpoint        // by address and database
+	terms          map[string]*termState       // by keyspace/shard
+	linked         map[string]string           // the vschemas behind Snapshot.Links
 	linkedRules    string
 	version        uint64
 	changed        chan struct{} // closed and replaced at each new snapshot
@@ -65,7 +66,7 @@ func NewWatcher(t *topo.Topo, cfg Config) *Watcher {
 	w := &Watcher{
 		cfg: cfg, topo: t,
 		views: map[string]*topo.KeyspaceView{}, endpoints: map[string]*Endpoint{}, terms: map[string]*termState{},
-		changed: make(chan struct{}),
+		compiled: map[string]*compiledVSchema{}, changed: make(chan struct{}),
 	}
 	vs, _ := vschema.NewCluster(nil, "", 0)
 	w.cur.Store(&Snapshot{Keyspaces: map[string]*Keyspace{}, VSchema: vs, Links: &privilege.Links{}})
@@ -236,7 +237,7 @@ func (w *Watcher) rebuild() {
 		snap.Keyspaces[name] = ks
 		w.inputs[name] = ks.vschemaInput(view.VSchema)
 	}
-	snap.VSchema, snap.Problems = vschema.NewCluster(w.inputs, w.rules, w.version)
+	snap.VSchema, snap.Problems = w.compile("", w.inputs)
 	snap.Links = w.links()
 	w.addReadViews(snap)
 	snap.Layout = w.layout(snap)
@@ -260,6 +261,28 @@ func (w *Watcher) rebuild() {
 	for _, p := range superseded {
 		p.Invalidate()
 	}
+}
+
+// compiledVSchema is a result of vschema.NewCluster and its arguments.
+type compiledVSchema struct {
+	inputs   map[string]vschema.Input
+	rules    string
+	cluster  *vschema.Cluster
+	problems []error
+}
+
+// compile returns the vschemas for a tablet type. Most changes of the topology concern one tablet
+// or primary, so the previous result is reused if possible: compiling tens of thousands of tables
+// would delay the snapshot that ends a failover. The caller must hold w.mu.
+func (w *Watcher) compile(tabletType string, inputs map[string]vschema.Input) (*vschema.Cluster, []error) {
+	same := func(a, b vschema.Input) bool { return a.JSON == b.JSON && slices.Equal(a.Shards, b.Shards) }
+	c := w.compiled[tabletType]
+	if c == nil || c.rules != w.rules || !maps.EqualFunc(c.inputs, inputs, same) {
+		c = &compiledVSchema{inputs: inputs, rules: w.rules}
+		c.cluster, c.problems = vschema.NewCluster(inputs, w.rules, w.version)
+		w.compiled[tabletType] = c
+	}
+	return c.cluster, c.problems
 }
 
 // links returns the value of Snapshot.Links. The caller must hold w.mu.
@@ -318,7 +341,7 @@ func (w *Watcher) addReadViews(snap *Snapshot) {
 		if !differs {
 			continue
 		}
-		out.VSchema, _ = vschema.NewCluster(inputs, w.rules, w.version) // errors are reported for the main view
+		out.VSchema, _ = w.compile(name, inputs) // errors are reported for the main view
 		if snap.byTabletType == nil {
 			snap.byTabletType = map[string]*Snapshot{}
 		}
@@ -334,10 +357,21 @@ func (k *Keyspace) add(sh *Shard) {
 	}
 }
 
+// maxScannedShards is the number of shards up to which Keyspace.Shard compares all names.
+const maxScannedShards = 8
+
+// sort orders and indexes the serving shards.
 func (k *Keyspace) sort() {
 	slices.SortFunc(k.Shards, func(a, b *Shard) int {
 		return strings.Compare(string(a.Range.Start), string(b.Range.Start))
 	})
+	// A scatter query looks up every shard by name.
+	if len(k.Shards) > maxScannedShards {
+		k.byName = make(map[string]*Shard, len(k.Shards))
+		for _, sh := range k.Shards {
+			k.byName[sh.Name] = sh
+		}
+	}
 }
 
 // vschemaInput returns the input for building the keyspace's vschema.
@@ -383,6 +417,11 @@ func (w *Watcher) buildKeyspace(
 		ks.DBName = db
 	}
 	w.pruneTerms(name, view)
+	aliases := map[string][]string{} // by shard
+	for _, alias := range slices.Sorted(maps.Keys(view.Tablets)) {
+		shard := view.Tablets[alias].GetShard()
+		aliases[shard] = append(aliases[shard], alias)
+	}
 	for shName, rec := range view.Shards {
 		r, err := vindex.ParseShardName(shName)
 		if err != nil {
@@ -412,7 +451,7 @@ func (w *Watcher) buildKeyspace(
 			continue
 		}
 		sh := &Shard{Keyspace: ks, Name: shName, Range: r, Term: rec.GetTerm(), Serving: rec.GetServing(), record: rec}
-		w.attachTablets(sh, rec, view, used, snap)
+		w.attachTablets(sh, aliases[shName], view, used, snap)
 		if old := w.observeTerm(seen, sh, rec.GetSwitchover()); old != nil {
 			superseded = append(superseded, old)
 		}
@@ -463,22 +502,17 @@ func (w *Watcher) observeTerm(seen *termState, sh *Shard, reparent *topov1.Switc
 	return superseded
 }
 
-// attachTablets finds the shard's primary and replicas among the tablets.
+// attachTablets finds the shard's primary and replicas among the tablets with the given aliases.
 func (w *Watcher) attachTablets(
-	sh *Shard, rec *topov1.Shard, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot,
+	sh *Shard, aliases []string, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot,
 ) {
-	aliases := make([]string, 0, len(view.Tablets))
-	for a := range view.Tablets {
-		aliases = append(aliases, a)
-	}
-	slices.Sort(aliases)
 	keyspace := sh.Keyspace.Name
 	for _, a := range aliases {
 		t := view.Tablets[a]
-		if t.GetShard() != sh.Name || t.GetMysqlPort() == 0 {
+		if t.GetMysqlPort() == 0 {
 			continue
 		}
-		primary := rec.GetPrimary() == a
+		primary := sh.record.GetPrimary() == a
 		if !primary && t.GetType() != topov1.TabletType_TABLET_TYPE_REPLICA &&
 			t.GetType() != topov1.TabletType_TABLET_TYPE_RDONLY {
 			continue
