@@ -20,7 +20,8 @@ declare -A areas=(
   [fault]="./test/fault"
   [chaos]="./test/chaos"
   [sim]="./test/sim/..."
-  [movement]="./test/e2e/advisor ./internal/move/... ./internal/ops/movement/... ./test/e2e/movement/..."
+  [movement]="./test/e2e/advisor ./internal/move/... ./internal/ops/movement/... ./test/e2e/movement/...
+    ./test/e2e/manyshards"
   [onlineddl]="./internal/move/shadow ./internal/ops/onlineddl ./test/e2e/onlineddl"
   [backup]="./internal/backup/... ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"
   [matrix]="./test/e2e/matrix"
@@ -108,7 +109,7 @@ none='^$'
 # would only slow them down.
 pure='^./internal/(orch/(analysis|decision)|sql/.*)$'
 # These packages saturate the machine or need short leases, so they run one at a time.
-exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/matrix|e2e/upgrade|e2e/txn)$'
+exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/manyshards|e2e/matrix|e2e/upgrade|e2e/txn)$'
 case $tier in
 unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(chaos|e2e|fault|conformance))' <<<"$packages") ||
   fail "the selected packages have no unit tests" ;;

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/condition"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/orphans"
@@ -33,56 +34,77 @@ func (s ReshardService) ListStreams(
 			req.Msg.GetWorkflow() != "" && !selected {
 			continue
 		}
-		for i, e := range m.GetSources() {
-			stream := &controlv1.WorkflowStream{
-				Workflow: m.Workflow, Source: condition.SourceStream(ctx, s.Movement, m, e),
-				Stopped: proto.Bool(m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING),
-			}
-			if selected {
-				targets, err := move.TargetsOf(m, i)
-				if err != nil {
-					return nil, err
-				}
-				for _, t := range targets {
-					stream.Targets = append(stream.Targets, s.targetStream(ctx, m.GetTargets()[t], move.StreamID(m, i)))
-				}
-			}
-			out.Streams = append(out.Streams, stream)
+		stopped := m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING
+		var streams []*controlv1.WorkflowStream
+		for _, source := range condition.SourceStreams(ctx, s.Movement, m)[0] {
+			streams = append(streams, &controlv1.WorkflowStream{Workflow: m.Workflow, Source: source,
+				Stopped: &stopped})
 		}
+		if selected {
+			if err := s.addTargets(ctx, m, streams); err != nil {
+				return nil, err
+			}
+		}
+		out.Streams = append(out.Streams, streams...)
 	}
 	return respond(out, err)
 }
 
-// targetStream returns the stream position stored on a target shard, or the reason why it is
-// unavailable.
-func (s ReshardService) targetStream(ctx context.Context, e *reshardv1.MovementEnd, id string) *controlv1.TargetStream {
-	out := &controlv1.TargetStream{Shard: proto.String(e.GetKeyspace() + "/" + e.GetShard())}
-	err := func() error {
-		p, err := movement.FindPrimary(ctx, s.Movement.Topo, e.GetKeyspace(), e.GetShard())
-		if err != nil {
-			return err
-		}
-		conn, err := movement.Dial(ctx, p.Tablet, s.Movement.Login)
-		if err != nil {
-			return err
-		}
-		defer conn.Close()
-		_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
-		if err != nil {
-			return err
-		}
-		if len(rows) != 1 {
-			return fmt.Errorf("the target has no record of stream %s", id)
-		}
-		epoch, err := strconv.ParseUint(rows[0][0].String(), 10, 64)
-		out.Epoch = &epoch
-		out.Position = proto.String(rows[0][1].String())
-		return err
-	}()
+// addTargets adds to the stream of each source what its targets have stored. It connects to each
+// target once, because between keyspaces every source streams to every target.
+func (s ReshardService) addTargets(
+	ctx context.Context, m *reshardv1.Movement, streams []*controlv1.WorkflowStream,
+) error {
+	into, err := move.StreamsInto(m)
 	if err != nil {
-		out.Error = proto.String(err.Error())
+		return err
 	}
-	return out
+	find := movement.NewPrimaryFinder(s.Movement.Topo, len(into))
+	states := make([][]*controlv1.TargetStream, len(into))
+	_ = movement.ForEach(ctx, len(into), func(at int) error { // each state carries its own error
+		e := m.GetTargets()[at]
+		var conn *client.Conn
+		p, connectErr := find(ctx, e.GetKeyspace(), e.GetShard())
+		if connectErr == nil {
+			conn, connectErr = movement.Dial(ctx, p.Tablet, s.Movement.Login)
+		}
+		if connectErr == nil {
+			defer conn.Close()
+		}
+		for _, source := range into[at] {
+			state := &controlv1.TargetStream{Shard: new(e.GetKeyspace() + "/" + e.GetShard())}
+			err := connectErr
+			if err == nil {
+				err = readTargetStream(ctx, conn, move.StreamID(m, source), state)
+			}
+			if err != nil {
+				state.Error = new(err.Error())
+			}
+			states[at] = append(states[at], state)
+		}
+		return nil
+	})
+	for at, sources := range into {
+		for i, source := range sources {
+			streams[source].Targets = append(streams[source].Targets, states[at][i])
+		}
+	}
+	return nil
+}
+
+// readTargetStream fills in the epoch and position that a target has stored for a stream.
+func readTargetStream(ctx context.Context, conn *client.Conn, id string, out *controlv1.TargetStream) error {
+	_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
+	if err != nil {
+		return err
+	}
+	if len(rows) != 1 {
+		return fmt.Errorf("the target has no record of stream %s", id)
+	}
+	epoch, err := strconv.ParseUint(rows[0][0].String(), 10, 64)
+	out.Epoch = &epoch
+	out.Position = new(rows[0][1].String())
+	return err
 }
 
 // FindOrphans implements the API.

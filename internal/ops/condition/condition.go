@@ -91,14 +91,8 @@ func SourceStreams(ctx context.Context, d movement.Deps, movements ...*reshardv1
 	return out
 }
 
-// SourceStream returns the stream status reported by a source shard's primary, or the reason why it
+// sourceStream returns the stream status reported by a source shard's primary, or the reason why it
 // is unavailable.
-func SourceStream(
-	ctx context.Context, d movement.Deps, m *reshardv1.Movement, e *reshardv1.MovementEnd,
-) *controlv1.ShardStream {
-	return sourceStream(ctx, d, movement.NewPrimaryFinder(d.Topo, 1), m, e)
-}
-
 func sourceStream(
 	ctx context.Context, d movement.Deps, find movement.PrimaryFinder, m *reshardv1.Movement, e *reshardv1.MovementEnd,
 ) *controlv1.ShardStream {
