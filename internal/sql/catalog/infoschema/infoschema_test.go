@@ -1,6 +1,7 @@
 package infoschema
 
 import (
+	"strconv"
 	"strings"
 	"testing"
 
@@ -33,4 +34,32 @@ func FuzzShard(f *testing.F) {
 			t.Errorf("tables %v, drift %v", k.Tables(), k.Drifts())
 		}
 	})
+}
+
+// TestPagedReadsInBatches checks that each table gets its rows once, even from a server that also
+// returns those of other batches.
+func TestPagedReadsInBatches(t *testing.T) {
+	l := tableReader{tables: map[string]*catalog.Table{}}
+	for i := range 2*tablesPerQuery + 1 {
+		name := strconv.Itoa(i)
+		l.tables[name] = &catalog.Table{Name: name}
+	}
+	queries := 0
+	l.Reader = Reader{Paged: true, Query: func(_ string, row func([]string)) error {
+		queries++
+		for name := range l.tables {
+			row([]string{name, "id"})
+		}
+		return nil
+	}}
+	rows := map[string]int{}
+	err := l.each("COLUMN_NAME", "COLUMNS", "", func(table *catalog.Table, _ []string) { rows[table.Name]++ })
+	if err != nil || queries != 3 {
+		t.Fatalf("%d queries, want 3: %v", queries, err)
+	}
+	for name := range l.tables {
+		if rows[name] != 1 {
+			t.Fatalf("table %s got %d rows, want 1", name, rows[name])
+		}
+	}
 }

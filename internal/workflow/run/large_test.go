@@ -1,0 +1,65 @@
+package run
+
+import (
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
+	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+)
+
+// onShards returns a record with the claims and the positions of a cutover on n shards.
+func onShards(n int) *workflowv1.Workflow {
+	w := &workflowv1.Workflow{
+		Id: new(fmt.Sprint("shards-", n)), Kind: new("reshard"), Facts: workflow.Facts{},
+		State: workflowv1.State_STATE_PENDING.Enum(),
+	}
+	random := rand.New(rand.NewPCG(1, uint64(n)))
+	for i := range n {
+		w.Claims = append(w.Claims, fmt.Sprintf("rows:k%d/%04x-%04x", n, i, i+1))
+		position := fmt.Sprintf("%016x%016x:1-%d", random.Uint64(), random.Uint64(), random.Uint32())
+		w.Facts[fmt.Sprint("end ", i)] = workflow.Text(position)
+	}
+	return w
+}
+
+func TestLargeRecords(t *testing.T) {
+	ctx := t.Context()
+	log := slog.New(slog.DiscardHandler)
+	unfinalized := NewJournal(topo.New(mem.New()), log)
+	if err := unfinalized.create(ctx, onShards(workflow.PlainClaims)); err != nil {
+		t.Errorf("a record that release 0.3 can read: %v", err)
+	}
+	if err := unfinalized.create(ctx, onShards(workflow.PlainClaims+1)); !errcode.Has(err, errcode.WorkflowInvalid) {
+		t.Errorf("a large record before the upgrade is finalized: %v", err)
+	}
+
+	tp := topo.New(mem.New())
+	if err := clusterversion.Create(ctx, tp, upgrade.Own()); err != nil {
+		t.Fatal(err)
+	}
+	journal := NewJournal(tp, log)
+	w := onShards(3072)
+	if err := journal.create(ctx, w); err != nil {
+		t.Fatal(err)
+	}
+	stored, err := journal.Get(ctx, w.GetId())
+	if err != nil || len(stored.GetFacts()) != len(w.GetFacts()) {
+		t.Errorf("read %d facts, want %d: %v", len(stored.GetFacts()), len(w.GetFacts()), err)
+	}
+
+	noise := make([]byte, workflow.MaxCompressedBytes+1)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it cannot fail
+	w = onShards(1)
+	w.Facts["noise"] = workflow.Data(noise)
+	if err := journal.create(ctx, w); !errcode.Has(err, errcode.WorkflowInvalid) {
+		t.Errorf("facts that do not compress: %v", err)
+	}
+}
