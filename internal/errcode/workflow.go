@@ -19,7 +19,7 @@ func workflowErrors() []Info {
 		{Code: WorkflowInvalid, Errno: errno.Unknown, RPC: InvalidArgument,
 			Text: "invalid workflow: %s", Args: []string{"detail"},
 			Cause: "A name, step list or stored value of the workflow is empty, duplicated or too large.",
-			Hint:  "Correct the value named in the message. The limits are listed in docs/concepts/workflows.md."},
+			Hint:  "Correct the value named in the message. The limits are listed in docs/reference/limits.md."},
 		{Code: WorkflowRefused, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text: "workflow %s is %s: %s", Args: []string{"id", "state", "reason"},
 			Cause: "The request is not valid in the workflow's current state.",

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -45,6 +46,7 @@ func TestUpgrade(t *testing.T) {
 			fx.wantUndisturbed(before)
 			fx.wantFinalizeRefused("agent "+fx.tablets[0]+" runs", "agent "+fx.tablets[1]+" runs")
 			fx.wantFeedRoleRefused()
+			fx.wantLargeWorkflowRefused()
 			fx.createClerk()
 			fx.wantClerkServed(true)
 			fx.wantRefused(errcode.NotFinalized, "user", "grant", "clerk", "shard_admin", "*.*")
@@ -149,4 +151,23 @@ func (fx *fixture) waitForOutput(want string, args ...string) {
 		}
 		return nil
 	})
+}
+
+// wantLargeWorkflowRefused checks that no workflow can have more shards than release 0.3 can read.
+// The journal refuses it before any step looks for the keyspace.
+func (fx *fixture) wantLargeWorkflowRefused() {
+	fx.t.Helper()
+	ranges, err := vindex.SplitEven(128)
+	if err != nil {
+		fx.t.Fatal(err)
+	}
+	var shards []string
+	for _, r := range ranges {
+		shards = append(shards, r.Name())
+	}
+	_, err = fx.Try("reshard", "create", "large.split", "--dry-run", "--source-shards=-",
+		"--target-shards="+strings.Join(shards, ","))
+	if err == nil || !strings.Contains(err.Error(), upgrade.LargeClusters.Name) {
+		fx.t.Fatalf("%v: a reshard to %d shards gives %v", fx.mix, len(shards), err)
+	}
 }
