@@ -91,8 +91,8 @@ func txnErrors() []Info {
 			Hint: "Retry the whole transaction. Lock rows in a consistent order to avoid deadlocks."},
 		{Code: NoSnapshot, Errno: errno.Unknown, RPC: Unavailable, Retry: true,
 			Text: "no consistent snapshot across shards: %s", Args: []string{"reason"},
-			Cause: "When the transaction started WITH CONSISTENT SNAPSHOT, a shard was unavailable or had not " +
-				"finished a committed cross-shard transaction.",
+			Cause: "The statement needs a shard that was unavailable, or had not finished a cross-shard " +
+				"transaction, when the snapshot was taken. Or it needs another keyspace that can no longer join.",
 			Hint: "Start the transaction again. If the error persists, see `pelorus transaction list`."},
 	}
 }

@@ -101,7 +101,7 @@ func (b *fixture) expectKilled(t *testing.T, before []string, q string) {
 func (b *fixture) killWaiting(t *testing.T) {
 	holder := b.dial(t, "shop")
 	mustExec(t, holder, "BEGIN")
-	expect(t, holder, "SELECT v FROM sbtest1 WHERE id = 1", "1")
+	expect(t, holder, allRows, "1|1 4|4") // SET can use either shard
 	for _, q := range []string{
 		"SELECT v FROM sbtest1 WHERE id = 1", "SELECT v FROM sbtest1 ORDER BY id",
 		"UPDATE sbtest1 SET v = 5 WHERE id = 1",

@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"fmt"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -124,13 +123,9 @@ func (b *fixture) oneShardLost(t *testing.T) {
 	} {
 		c := b.dial(t, "shop")
 		mustExec(t, c, "BEGIN")
-		lostServer, writeID, readID := 1, 1, 4
-		if q == "SHOW VARIABLES" { // routed to the first shard
-			lostServer, writeID, readID = 0, 4, 1
-		}
-		mustExec(t, c, fmt.Sprintf("UPDATE sbtest1 SET v = 10 WHERE id = %d", writeID))
-		expect(t, c, fmt.Sprintf("SELECT v FROM sbtest1 WHERE id = %d", readID), strconv.Itoa(readID))
-		b.killAllSessions(t, lostServer)
+		expect(t, c, "SELECT v FROM sbtest1 WHERE id = 4", "4") // SHOW goes to the shard that joined first
+		mustExec(t, c, "UPDATE sbtest1 SET v = 10 WHERE id = 1")
+		b.killAllSessions(t, 1)
 		expect(t, c, q, "error 1213")
 		mustExec(t, c, "COMMIT")
 		expect(t, c, allRows, "1|1 2|2 3|3 4|4 6|6 7|7")

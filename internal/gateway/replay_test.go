@@ -17,8 +17,8 @@ func (b *fixture) waitRedoPurged(t *testing.T) {
 	for i := 0; i < len(b.servers); {
 		var redo, decisions int
 		if err := b.direct(t, i, "").QueryRow(
-			"SELECT (SELECT COUNT(*) FROM _pelorus.redo), (SELECT COUNT(*) FROM _pelorus.decision)").Scan(&redo,
-			&decisions); err != nil {
+			"SELECT (SELECT COUNT(*) FROM _pelorus.redo), (SELECT COUNT(*) FROM _pelorus.decision "+
+				"WHERE txn_id NOT LIKE 'keyspace-%')").Scan(&redo, &decisions); err != nil {
 			t.Fatal(err)
 		}
 		if redo+decisions == 0 {

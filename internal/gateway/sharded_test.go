@@ -599,8 +599,8 @@ func (b *fixture) replan(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.awaitSnapshot(t, func() bool { return b.gw.targets.Current().Version > old })
-	if got := one(row, 4); strings.Contains(got, "\"4\"") || strings.Contains(got, "error") {
-		t.Errorf("reference table read should go to the first shard, which has no row 4: %s", got)
+	if got := one(row, 3) + one(row, 4); strings.Contains(got, `"3"`) == strings.Contains(got, `"4"`) {
+		t.Errorf("reads of a reference table should go to one shard, which has row 3 or row 4: %s", got)
 	}
 	host, port := splitAddr(t, b.servers[1].Addr)
 	alias := topo.Alias("zone1", 300)

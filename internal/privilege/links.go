@@ -54,6 +54,20 @@ func NewLinks(vschemas map[string]string, rules string) Links {
 	return links
 }
 
+// LookupKeyspaces returns the keyspaces of each table and lookup table that are in different ones.
+// links may be nil.
+func (links *Links) LookupKeyspaces() (pairs [][2]string) {
+	if links == nil {
+		return nil
+	}
+	for _, l := range *links {
+		if l.lookup && l.from.Keyspace != l.to.Keyspace {
+			pairs = append(pairs, [2]string{l.from.Keyspace, l.to.Keyspace})
+		}
+	}
+	return pairs
+}
+
 func ruleLinks(text string) (links Links) {
 	rules, err := vschema.ParseRules(text)
 	if err != nil {

@@ -1,37 +1,84 @@
 package redo
 
+import (
+	"crypto/sha256"
+	"fmt"
+	"time"
+)
+
 // A consistent snapshot of several shards needs a moment at which no transaction has committed on
 // only some of them. Gap locks on the decision table stop new decisions, and the transactions that
 // are already decided are then awaited.
 
-// LockDecisions returns the statements that block new decisions until the transaction ends. They
-// wait for uncommitted ones. The last lists the IDs of the commit decisions. The server ends the
-// transaction if the connection is idle for three seconds.
-//
-// future must sort after the IDs in use. Locking that gap first keeps the scan from chasing new
-// rows. snapshotIsolation is true if the server has innodb_snapshot_isolation.
-func LockDecisions(future string, snapshotIsolation bool) []string {
-	settings := "SET SESSION wait_timeout = 3, innodb_lock_wait_timeout = 1, lock_wait_timeout = 1"
+// isolationVariable has another name in MariaDB, which ignores comments for MySQL 5.7 and later.
+const isolationVariable = "/*!50720 transaction_isolation */ /*M! tx_isolation */"
+
+// GateSettings returns the statement that readies a connection for LockDecisions. It turns
+// autocommit off, and makes the server close the connection if it is idle for three seconds.
+// snapshotIsolation is true if the server has innodb_snapshot_isolation.
+func GateSettings(snapshotIsolation bool) string {
+	settings := "SET SESSION autocommit = 0, wait_timeout = 3, innodb_lock_wait_timeout = 1, lock_wait_timeout = 1, " +
+		isolationVariable + " = 'REPEATABLE-READ'"
 	if snapshotIsolation {
 		settings += ", " + NoSnapshotIsolation // SelectRecords locks rows that have changed
 	}
-	const from = "SELECT txn_id FROM " + decisionTable + " FORCE INDEX (PRIMARY) WHERE "
-	return []string{
-		settings,
-		"SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
-		"BEGIN",
-		"DO (" + from + "txn_id >= " + hex(future) + " LIMIT 1 LOCK IN SHARE MODE)",
-		from + "state = '" + string(Commit) + "' LOCK IN SHARE MODE",
-	}
+	return settings
 }
 
-// ResetSettings returns the statement that undoes the settings of LockDecisions.
+// ResetSettings returns the statement that undoes GateSettings. Turning autocommit on also ends the
+// transaction, and so releases its locks.
 func ResetSettings(snapshotIsolation bool) string {
-	reset := "SET SESSION wait_timeout = DEFAULT, innodb_lock_wait_timeout = DEFAULT, lock_wait_timeout = DEFAULT"
+	reset := "SET SESSION autocommit = 1, wait_timeout = DEFAULT, innodb_lock_wait_timeout = DEFAULT, " +
+		"lock_wait_timeout = DEFAULT, " + isolationVariable + " = DEFAULT"
 	if snapshotIsolation {
 		reset += ", innodb_snapshot_isolation = DEFAULT"
 	}
 	return reset
+}
+
+// LockDecisions returns the query that blocks new decisions and peer markers until the transaction
+// ends. It waits for uncommitted ones. Each row has the ID of a commit decision and an empty
+// string, or the ID of a marker and the keyspace that it names.
+//
+// future must sort after the IDs in use. Locking that gap first keeps the scan from chasing new
+// rows.
+func LockDecisions(future string) string {
+	const committed = "state = '" + string(Commit) + "'"
+	const from = "(SELECT txn_id, IF(" + committed + ", '', participants) FROM " + decisionTable +
+		" FORCE INDEX (PRIMARY) WHERE "
+	return from + "txn_id >= " + hex(future) + " AND " + committed + " LIMIT 1 LOCK IN SHARE MODE) UNION ALL " +
+		from + committed + " OR txn_id LIKE '" + PeerPrefix + "%' LOCK IN SHARE MODE)"
+}
+
+// A peer marker on a shard says that transactions write to both that shard and another keyspace, so
+// that a snapshot of one must also pause the other. It is a row of the decision table, which has
+// the properties that it needs: LockDecisions reads and blocks it, and agents delete it when it is
+// old. Its state is abort, and its only participant is the keyspace.
+const (
+	// PeerPrefix starts the ID of a marker. The ID of a transaction starts with a digit.
+	PeerPrefix = "keyspace-"
+	// PeerPeriod is how often a gateway must insert a marker while it commits such transactions.
+	PeerPeriod = time.Hour
+	// PeerLifetime is how long a marker lasts at least after a transaction has relied on it.
+	PeerLifetime = 24 * time.Hour
+)
+
+// InsertPeer returns the statement that adds the marker for a keyspace, unless it exists. period
+// counts the PeerPeriods since the Unix epoch.
+func InsertPeer(keyspace string, period int64) string {
+	// Each period has a row of its own. An agent could be about to delete a row that is renewed.
+	sum := sha256.Sum256([]byte(keyspace)) // the name could be too long for an ID
+	id := fmt.Sprintf("%s%x-%d", PeerPrefix, sum[:16], period)
+	// Agents judge a row's age by created_at.
+	return fmt.Sprintf("INSERT IGNORE INTO "+decisionTable+" (txn_id, state, participants, created_at) "+
+		"VALUES (%s, '%s', %s, NOW(6) + INTERVAL %d SECOND)",
+		hex(id), Abort, hex(keyspace), (PeerLifetime+PeerPeriod)/time.Second)
+}
+
+// TurnLock returns the name of the lock with which gateways take turns to pause a shard's commits.
+// Any user can take named locks, so the name derives from the key; see the function Key.
+func TurnLock(key []byte, shard string) string {
+	return fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, string(key), "turn ", shard)))
 }
 
 // SelectCoordinators returns a query for txn_id and coordinator of all records.

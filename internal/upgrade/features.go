@@ -46,12 +46,17 @@ var CachedCounters = Feature{Name: "caching AUTO_INCREMENT counters", Since: Ver
 // without their entries, and a 0.3 control node could not reshard the tables.
 var GlobalIndexes = Feature{Name: "a global index", Since: Version{0, 4}}
 
+// KeyspaceSnapshots lets a consistent snapshot pause only the keyspaces that it reads. A 0.3
+// gateway commits across keyspaces without the markers that tell a snapshot which others it must
+// include.
+var KeyspaceSnapshots = Feature{Name: "a snapshot of a single keyspace", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
 	return []Feature{
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
-		CachedCounters, GlobalIndexes,
+		CachedCounters, GlobalIndexes, KeyspaceSnapshots,
 	}
 }
 

@@ -369,12 +369,16 @@ func (b *Backend) Get(ep *discovery.Endpoint, write bool) (*pool.Conn, error) {
 }
 
 // BufferIfUnreachable buffers the statement after Get failed with err, and returns the endpoint to
-// retry on. It returns false if waiting cannot resolve the error.
+// retry on. That may belong to another shard; see route.BufferState.Shard. It returns false if
+// waiting cannot resolve the error.
 func (b *Backend) BufferIfUnreachable(
 	waitCtx context.Context, h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, err error,
 ) (*discovery.Endpoint, bool) {
 	// A read on a replica need not wait if another server can answer it.
 	if next := b.Fallback(waitCtx, h, sh, ep); next != nil {
+		return next, true
+	}
+	if next := b.substitute(waitCtx, h, sh, err); next != nil {
 		return next, true
 	}
 	// Connecting has already waited for the account.
@@ -439,39 +443,6 @@ type ConnLostError struct {
 
 func (e *ConnLostError) Error() string { return "connection to the server was lost: " + e.Err.Error() }
 func (e *ConnLostError) Unwrap() error { return e.Err }
-
-// WithPooledConn runs f on a pooled connection with the session's settings, in the session's
-// keyspace or any serving keyspace. The connection is never part of the session's transaction. A
-// transaction that f leaves open is rolled back.
-func (b *Backend) WithPooledConn(f func(context.Context, *pool.Conn) error) error {
-	sh, err := b.Route.AnyShard(b.Route.Snapshot())
-	if err != nil {
-		return err
-	}
-	ep, err := b.Route.Endpoint(b.WaitContext(), sh, false)
-	if err != nil {
-		return b.orInterrupted(err)
-	}
-	// Transactions that each waited for a second connection of the same kind could deadlock.
-	use := pool.Session
-	if b.holder.Holds() {
-		use = pool.Held
-	}
-	c, _, err := b.getBufferedWith(b.WaitContext(), sh, ep, use, b.identity, b.Settings, false)
-	if err != nil {
-		return err
-	}
-	b.track(c, true)
-	err = f(b.ctx, c)
-	// After an error the status is out of date, so with autocommit off a transaction may be open.
-	if !c.Broken() && (c.Status()&wire.StatusInTrans != 0 || !b.Tx.Autocommit) {
-		if _, rerr := c.Exec(b.ctx, "ROLLBACK"); rerr != nil {
-			c.Discard()
-		}
-	}
-	b.release(c)
-	return err
-}
 
 // orInterrupted returns the kill reason if the statement was killed, and err otherwise.
 func (b *Backend) orInterrupted(err error) error {

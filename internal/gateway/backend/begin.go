@@ -101,7 +101,9 @@ func (b *Backend) StartTxn(st *parse.TxnStmt) error {
 		return nil
 	}
 	if err := b.startSnapshot(); err != nil {
-		return b.HandleError(err)
+		err = b.HandleError(err)
+		b.Rollback()
+		return err
 	}
 	return nil
 }

@@ -228,7 +228,7 @@ func TestOnlyLockHoldingConnsAreReserved(t *testing.T) {
 		t.Helper()
 		b.ReserveConn()
 		r := b.LockingStatement(nil, locks, lockNamesOf(t, sql))
-		_, err := r.WithConn(shards[0], nil, exec.Query{SQL: []byte(sql), Lock: true},
+		_, err := r.WithConn(Target{Shard: shards[0]}, nil, exec.Query{SQL: []byte(sql), Lock: true},
 			nil, func(_ context.Context, c *pool.Conn) (wire.OK, error) {
 				return c.Exec(t.Context(), sql)
 			})

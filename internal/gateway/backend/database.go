@@ -4,6 +4,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // DatabaseOf returns the names of a keyspace for clients and for servers.
@@ -20,7 +21,7 @@ func (b *Backend) ForServer(sh *discovery.Shard, sql []byte) ([]byte, error) {
 	}
 	return d.Translate(sql, b.Mode, func(table string) (names []string, err error) {
 		// The columns of information_schema differ between versions, so a server lists them.
-		c, err := (&Statement{b: b}).scratchConn(b.WaitContext(), sh, b.connectScratch)
+		c, err := (&Statement{b: b}).scratchConn(b.WaitContext(), Target{sh, plan.HealthyShard}, b.connectScratch)
 		if err != nil {
 			return nil, err
 		}

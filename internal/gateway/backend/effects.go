@@ -22,9 +22,13 @@ type State interface {
 	Pull(ctx context.Context, c *pool.Conn, e *props.Effects) error
 }
 
-// AdmitEffects must be called before a plan runs. It reserves the connection if stored code may
-// leave named locks or temporary tables on it. sh is nil if the plan has no single shard.
+// AdmitEffects must be called before a plan runs. It adds the plan's keyspaces to a consistent
+// snapshot, and reserves the connection if stored code may leave named locks or temporary tables on
+// it. sh is nil if the plan has no single shard.
 func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
+	if err := b.extendSnapshot(p); err != nil {
+		return err
+	}
 	// A query that a replica could not run may write, as through a stored function.
 	b.noteWrite(!p.ReplicaSafe && p.Class != plan.Show)
 	e := p.Effects
@@ -49,7 +53,7 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 		if err != nil {
 			return err
 		}
-		if !sameShard(home, sh) || !b.Route.Scope.Primary() {
+		if !home.Is(sh) || !b.Route.Scope.Primary() {
 			return errcode.New(errcode.Unsupported,
 				"a named lock in stored code outside the primary of "+home.Keyspace.Name+"/"+home.Name,
 				"take the lock in a separate statement")
@@ -62,10 +66,6 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 // RefuseXA returns the error for stored code that props.UsesXA finds.
 func RefuseXA() error {
 	return errcode.New(errcode.Unsupported, props.XAFeature+" in stored code", "use START TRANSACTION and COMMIT")
-}
-
-func sameShard(a, b *discovery.Shard) bool {
-	return a.Name == b.Name && a.Keyspace.Name == b.Keyspace.Name
 }
 
 // PushState copies the state that a plan uses to c. p may be nil. An error is a *ConnLostError.

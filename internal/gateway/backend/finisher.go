@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
@@ -71,39 +72,40 @@ func (f *finisher) connect(ctx context.Context, keyspace string, session bool) e
 		return err
 	}
 	if sh := r.sessionShard(shards); session && sh != nil {
-		if f.owner, err = b.ShardSession(ctx, sh, false); err != nil {
+		if f.owner, err = b.Join(ctx, Target{sh, plan.HealthyShard}, false); err != nil {
 			return err
 		}
 		if err := b.BeginOn(b.ctx, f.owner); err != nil {
 			return r.handleTxnError(f.owner, err, false)
 		}
 		b.noteLockWaits(f.owner, r.plan)
-		f.conn, f.shard = f.owner.Conn, sh
+		f.conn, f.shard = f.owner.Conn, f.owner.shard
 		return nil
 	}
 	for _, sh := range shards { // the inputs may not need a shard that is down
 		f.shard = sh
-		if f.conn, err = r.scratchConn(ctx, sh, b.connectHeld); err == nil || ctx.Err() != nil {
+		f.conn, err = r.scratchConn(ctx, Target{sh, plan.HealthyShard}, b.connectHeld)
+		if err == nil || ctx.Err() != nil {
 			break
 		}
 	}
 	return err
 }
 
-// finisherShards returns the shards of a keyspace in rotating order, with those last that have no
-// working primary.
+// finisherShards returns the shards of a keyspace in rotating order, with those last that are
+// down.
 func (r *Statement) finisherShards(keyspace string) ([]*discovery.Shard, error) {
 	ks := r.snap.Keyspaces[keyspace]
 	// The final query needs nothing from a particular keyspace.
 	if ks == nil || len(ks.Shards) == 0 {
-		sh, err := r.b.Route.AnyShard(r.snap)
-		return []*discovery.Shard{sh}, err
+		to, err := r.b.anyShard(r.snap, "", plan.HealthyKeyspace)
+		return []*discovery.Shard{to.Shard}, err
 	}
 	var up, down []*discovery.Shard
 	// Rotating spreads the temporary tables over the servers.
 	first := r.b.cfg.Gather.Pick(len(ks.Shards))
 	for i := range ks.Shards {
-		if sh := ks.Shards[(first+i)%len(ks.Shards)]; sh.Primary != nil && sh.Primary.Pool.Stalled() == nil {
+		if sh := ks.Shards[(first+i)%len(ks.Shards)]; r.b.Route.Healthy(sh) {
 			up = append(up, sh)
 		} else {
 			down = append(down, sh)
@@ -126,7 +128,8 @@ func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 	mayNotWrite := r.b.Tx.begin.readOnly || account != nil && account.Grants.ReadOnly()
 	callsFunction := r.plan != nil && r.plan.Uses&props.CallsStored != 0
 	if callsFunction && r.b.Tx.Active() && !mayNotWrite {
-		return shards[0]
+		to, _ := r.b.anyShard(r.snap, shards[0].Keyspace.Name, plan.HealthyShard) // the keyspace has shards
+		return to.Shard
 	}
 	return nil
 }
@@ -134,14 +137,14 @@ func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 // connector is Backend.connectScratch or Backend.connectHeld.
 type connector func(context.Context, *discovery.Endpoint, identify, pool.Class, *pool.Settings) (*pool.Conn, error)
 
-// scratchConn returns a tracked connection outside the transaction to one of the shard's servers.
-func (r *Statement) scratchConn(ctx context.Context, sh *discovery.Shard, connect connector) (*pool.Conn, error) {
-	b := r.b
+// scratchConn returns a tracked connection outside the transaction to one of the target's servers.
+func (r *Statement) scratchConn(ctx context.Context, to Target, connect connector) (*pool.Conn, error) {
+	b, sh := r.b, to.Shard
 	ep, err := r.endpoint(ctx, sh, false)
 	if err != nil {
 		return nil, b.orInterrupted(err)
 	}
-	var tried route.BufferState
+	tried := route.BufferState{Choice: to.Choice}
 	for {
 		c, err := connect(ctx, ep, b.identity, b.Class, b.Settings)
 		if err == nil {
@@ -150,6 +153,9 @@ func (r *Statement) scratchConn(ctx context.Context, sh *discovery.Shard, connec
 		}
 		// There is no failover buffering here, because the caller can use another shard.
 		next := b.Fallback(ctx, &tried, sh, ep)
+		if next == nil {
+			next = b.substitute(ctx, &tried, sh, err)
+		}
 		if next == nil {
 			return nil, b.ConnectError(ep, err)
 		}
@@ -249,14 +255,15 @@ func (f *finisher) Close(err error) error {
 // ColumnTypes returns the exact types of a query's columns. See gather.Describe.
 func (r *Statement) ColumnTypes(ctx context.Context, ref exec.ShardRef, query []byte) ([]gather.Column, error) {
 	b := r.b
-	sh, err := r.shard(ref)
+	to, err := r.target(ref)
 	if err == nil {
-		query, err = r.b.ForServer(sh, query)
+		query, err = r.b.ForServer(to.Shard, query)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if p := b.Tx.find(sh); p != nil && (p.tempTables || p.tableLocks) { // no other connection can open the tables
+	// No other connection can open the tables.
+	if p := b.Tx.find(to.Shard); p != nil && (p.tempTables || p.tableLocks) {
 		columns, err := gather.Describe(ctx, p.Conn.Conn, query)
 		if err != nil {
 			return nil, r.handleTxnError(p, err, false)
@@ -268,7 +275,7 @@ func (r *Statement) ColumnTypes(ctx context.Context, ref exec.ShardRef, query []
 	key := fmt.Appendf(nil, "%d %q %q %v %s", r.snap.Catalog.Version(), ref.Keyspace, b.Route.Scope.Type,
 		b.Settings, query)
 	return b.cfg.Gather.Types(key, func() ([]gather.Column, error) {
-		c, err := r.scratchConn(b.WaitContext(), sh, b.connectScratch)
+		c, err := r.scratchConn(b.WaitContext(), to, b.connectScratch)
 		if err != nil {
 			return nil, err
 		}

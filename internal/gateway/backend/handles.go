@@ -5,14 +5,14 @@ import (
 	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Describe prepares a statement on the shard and returns its parameter and column definitions.
-func (b *Backend) Describe(sh *discovery.Shard, text *pool.Statement) (params, cols []wire.Column, err error) {
+// Describe prepares a statement on the target and returns its parameter and column definitions.
+func (b *Backend) Describe(to Target, text *pool.Statement) (params, cols []wire.Column, err error) {
+	sh := to.Shard
 	// Only the session's own connection sees its temporary tables, and is not blocked by its locks.
 	if p := b.Tx.find(sh); p != nil {
 		if err := b.refreshGrants(b.WaitContext(), p); err != nil {
@@ -28,7 +28,7 @@ func (b *Backend) Describe(sh *discovery.Shard, text *pool.Statement) (params, c
 		return nil, nil, err
 	}
 	// Preparing has no effect, so it can always be repeated.
-	var buffering route.BufferState
+	buffering := route.BufferState{Choice: to.Choice}
 	for attempt := 0; ; attempt++ {
 		c, err := b.Get(ep, false)
 		if err != nil {
@@ -45,6 +45,10 @@ func (b *Backend) Describe(sh *discovery.Shard, text *pool.Statement) (params, c
 			return params, cols, err
 		}
 		c.Discard()
+		if next := b.SubstituteAfterLoss(b.WaitContext(), &buffering, sh); next != nil {
+			ep = next
+			continue
+		}
 		// The server may just have closed one idle connection. A second loss suggests that it is
 		// down.
 		if attempt == 0 {

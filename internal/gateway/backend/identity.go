@@ -192,6 +192,7 @@ func (b *Backend) awaitAccount(
 	for attempt := 1; ; attempt++ {
 		id := as(ep.Keyspace)
 		err := login(id)
+		noteLogin(ctx, ep, err)
 		// The gateway's own account does not change with grants, so its refusal is final.
 		if err == nil || id == nil || !errno.IsLoginDenied(err) {
 			return err

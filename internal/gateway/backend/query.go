@@ -35,6 +35,18 @@ func (r *Statement) Send(ctx context.Context, ref exec.ShardRef, q exec.Query) f
 	x := &shardQuery{r: r, ctx: ctx, q: q}
 	// An error is reported with the response, so that the caller can first send to all shards.
 	x.visit(ref)
+	return x.start()
+}
+
+// queryOn is like Query, for a target that is already known.
+func (r *Statement) queryOn(ctx context.Context, to Target, q exec.Query) (exec.Rows, error) {
+	x := &shardQuery{r: r, ctx: ctx, q: q}
+	x.visitTarget(to)
+	return x.start()()
+}
+
+// start sends the query, and returns the function that receives its response.
+func (x *shardQuery) start() func() (exec.Rows, error) {
 	if x.err == nil {
 		x.err = x.send()
 	}
@@ -62,10 +74,17 @@ type shardQuery struct {
 
 // visit resolves the shard and records the visit until the rows are closed.
 func (x *shardQuery) visit(ref exec.ShardRef) {
-	x.shard, x.err = x.r.shard(ref)
+	var to Target
+	to, x.err = x.r.target(ref)
 	if x.err == nil {
-		x.q.SQL, x.err = x.r.b.ForServer(x.shard, x.q.SQL)
+		x.visitTarget(to)
 	}
+}
+
+func (x *shardQuery) visitTarget(to Target) {
+	x.shard = to.Shard
+	x.buffering.Choice = to.Choice
+	x.q.SQL, x.err = x.r.b.ForServer(x.shard, x.q.SQL)
 	if x.err == nil {
 		x.span = x.r.b.Visits.Begin("query", x.shard)
 	}
@@ -103,7 +122,7 @@ func (x *shardQuery) send() (err error) {
 	if err := b.CheckShardAllowed(x.shard, q.Write); err != nil {
 		return err
 	}
-	p, err := b.ShardSession(waitCtx, x.shard, q.Write || q.Lock)
+	p, err := b.join(waitCtx, &x.buffering, x.shard, q.Write || q.Lock)
 	if err != nil {
 		return err
 	}
@@ -138,6 +157,7 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 			c.Dirty = c.Dirty || DirtiesConn(r.plan)
 			b.track(c, true)
 			x.conn = c
+			x.shard = x.buffering.Shard(x.shard)
 			x.pending = r.send(x.ctx, c, x.q)
 			return nil
 		}
@@ -184,8 +204,12 @@ func (x *shardQuery) resend(err error) error {
 	if x.q.Write && !b.Route.WriteNotApplied(waitCtx, x.shard, c, err) {
 		return errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
 	}
-	switch next := b.Fallback(waitCtx, &x.buffering, x.shard, ep); {
-	case next != nil: // another server can answer a read that failed on a replica
+	next := b.Fallback(waitCtx, &x.buffering, x.shard, ep)
+	if next == nil && !x.q.Write {
+		next = b.SubstituteAfterLoss(waitCtx, &x.buffering, x.shard)
+	}
+	switch {
+	case next != nil: // another server can answer the read
 		x.endpoint = next
 	// The gateway itself has closed the connection.
 	case x.ctx.Err() != nil || b.Interrupted() != nil || pool.StallCause(err) != nil:

@@ -170,7 +170,7 @@ func coordinatorFirst(sessions []*ShardSession) error {
 	return nil
 }
 
-func (p *ShardSession) name() string { return p.shard.Keyspace.Name + "/" + p.shard.Name }
+func (p *ShardSession) name() string { return shardName(p.shard) }
 
 // maxPreEvaluatedCalls limits the nondeterministic calls that are evaluated in advance for one
 // statement.

@@ -87,6 +87,7 @@ func (b *Backend) EndpointFor(sh *discovery.Shard, p *plan.Plan) (*discovery.End
 func (b *Backend) Fallback(
 	ctx context.Context, h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint,
 ) *discovery.Endpoint {
+	sh = h.Shard(sh)
 	switch {
 	case ep.Type == "primary" || ctx.Err() != nil:
 		return nil

@@ -27,13 +27,13 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 		}
 		return r.runContended(ctx, p, exec.Input{Src: sql, Slots: slots}, sink)
 	}
-	sh, err := r.b.Route.Find(r.snap, p.Fast, sql, slots, nil)
+	to, err := r.b.Find(r.snap, p.Fast, sql, slots, nil)
 	// These values do not select a single shard, although the plan's usually do.
 	if errors.Is(err, route.ErrNotFast) {
 		return exec.Run(ctx, p, exec.Input{Src: sql, Slots: slots}, r, sink)
 	}
 	if err == nil {
-		err = r.b.AdmitEffects(sh, p)
+		err = r.b.AdmitEffects(to.Shard, p)
 	}
 	if err != nil {
 		return wire.OK{}, err
@@ -41,8 +41,7 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 	if p.Fast.Rewrite != nil {
 		sql = p.Fast.Rewrite.Append(nil, sql, slots)
 	}
-	rows, err := r.Query(ctx, exec.ShardRef{Keyspace: sh.Keyspace.Name, Shard: sh.Name},
-		exec.Query{SQL: sql, Write: p.Writes()})
+	rows, err := r.queryOn(ctx, to, exec.Query{SQL: sql, Write: p.Writes()})
 	if err != nil {
 		return wire.OK{}, err
 	}

@@ -1,201 +1,418 @@
 package backend
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
-	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
+// These limit how long a snapshot waits for a shard before it leaves that shard out.
 const (
-	// snapshotTimeout is how long a snapshot waits for the session's keyspace. It outlasts the
+	// snapshotTimeout applies to a shard with an unresolved transaction. It outlasts the
 	// transactions of a hung gateway.
 	snapshotTimeout = 45 * time.Second
-	// otherKeyspaceTimeout is how long it waits for the other keyspaces, which it then leaves out.
-	otherKeyspaceTimeout = 3 * time.Second
+	// degradedTimeout replaces it while another shard is down, which may be the coordinator.
+	degradedTimeout = 3 * time.Second
+	// failoverTimeout applies to a shard whose primary has just gone down, and cutoverTimeout to
+	// one that has no replica to promote.
+	failoverTimeout = 5 * time.Second
+	cutoverTimeout  = time.Second
 )
 
-// startSnapshot begins the transaction on every shard now, for WITH CONSISTENT SNAPSHOT.
-func (b *Backend) startSnapshot() error {
-	scope := b.Route.Scope
-	// One shard needs no coordination, and pausing commits would not align replicas.
-	if scope.Shard != "" || !scope.Primary() {
-		return b.beginOnKeyspace()
-	}
-	began := time.Now()
-	next, begin := b.Tx.next, b.Tx.begin // the rollback of an attempt clears them
-	waitForAll := otherKeyspaceTimeout
-	if scope.Keyspace == "" { // mysqldump selects its database afterwards
-		waitForAll = snapshotTimeout
-	}
-	for attempt := 1; ; attempt++ {
-		keyspaces, err := b.trySnapshot()
-		failed, waited := keyspaces[scope.Keyspace], time.Since(began)
-		// At first any keyspace is worth another attempt. Later only the session's own is.
-		if waited <= waitForAll {
-			for _, reason := range keyspaces {
-				failed = cmp.Or(failed, reason)
-			}
-		}
-		err = cmp.Or(err, failed)
-		if err == nil {
-			b.Tx.snapshot = keyspaces
-			return nil
-		}
-		// The shards' snapshots must be of one moment, so those that succeeded cannot be kept.
-		b.Rollback()
-		delay := retry.Backoff{Min: 5 * time.Millisecond, Max: 500 * time.Millisecond}.Delay(attempt)
-		if _, coded := errcode.Of(keyspaces[scope.Keyspace]); coded { // it has already waited
-			return keyspaces[scope.Keyspace]
-		}
-		if waited > snapshotTimeout || retry.Sleep(b.WaitContext(), delay) != nil {
-			return b.orInterrupted(errcode.New(errcode.NoSnapshot, err.Error()))
-		}
-		b.Tx.open(next, begin)
-	}
+// snapshot is the state of a transaction WITH CONSISTENT SNAPSHOT. Its keyspaces join in groups,
+// each at one moment. No cross-shard transaction spans two groups. See docs/design/isolation.md.
+type snapshot struct {
+	began     time.Time
+	keyspaces map[string]bool  // those that have joined
+	missing   map[string]error // why one of their shards was left out, by KEYSPACE/SHARD
 }
 
-// beginOnKeyspace begins the transaction on the replicas or the shard that the session targets.
-func (b *Backend) beginOnKeyspace() error {
-	ks := b.Route.Snapshot().Keyspaces[b.Route.Scope.Keyspace]
-	if ks == nil { // there is no keyspace to take a snapshot of
+func shardName(sh *discovery.Shard) string { return sh.Keyspace.Name + "/" + sh.Name }
+
+// lacks reports whether a shard was left out. s may be nil.
+func (s *snapshot) lacks(sh *discovery.Shard) bool {
+	return s != nil && len(s.missing) > 0 && s.missing[shardName(sh)] != nil
+}
+
+// check returns an error if a shard should be part of the snapshot and is not. p is its session. s
+// and p may be nil.
+func (s *snapshot) check(sh *discovery.Shard, p *ShardSession) error {
+	if s == nil || !s.keyspaces[sh.Keyspace.Name] {
 		return nil
 	}
-	for _, sh := range ks.Shards {
-		if b.Route.Scope.Shard != "" && b.Route.Scope.Shard != sh.Name {
-			continue
-		}
-		p, err := b.ShardSession(b.WaitContext(), sh, false)
-		if err == nil {
-			err = b.BeginOn(b.ctx, p)
-		}
-		if err != nil {
-			b.Rollback()
-			return err
-		}
+	if s.lacks(sh) {
+		name := shardName(sh)
+		return errcode.New(errcode.NoSnapshot, "shard "+name+" is not part of it: "+s.missing[name].Error())
+	}
+	// The shard is new since the snapshot, or its transaction has ended. Beginning there now would
+	// show later commits.
+	if p == nil || !p.mayBeInTxn() {
+		return errcode.New(errcode.NoSnapshot, "the transaction has no snapshot of shard "+shardName(sh))
 	}
 	return nil
 }
 
-// trySnapshot takes snapshots in all keyspaces that the user can use. It maps each of them to nil,
-// or to the reason why it is not part of the snapshot.
-func (b *Backend) trySnapshot() (keyspaces map[string]error, err error) {
-	keyspaces = map[string]error{}
-	snap := b.Route.Snapshot()
-	// The connections are opened first, so that the pause of commits is as short as possible.
-	var sessions []*ShardSession
-	for _, name := range snap.Names() {
-		if ks := snap.Keyspaces[name]; name == b.Route.Scope.Keyspace || b.mayUse(ks) {
-			joined, err := b.joinKeyspace(ks)
-			keyspaces[name] = err
-			sessions = append(sessions, joined...)
+// startSnapshot begins the transaction now, for WITH CONSISTENT SNAPSHOT. After an error, the
+// caller must roll it back.
+func (b *Backend) startSnapshot() error {
+	scope, snap := b.Route.Scope, b.Route.Snapshot()
+	ks := snap.Keyspaces[scope.Keyspace]
+	// One shard needs no coordination.
+	if ks != nil && scope.Shard != "" {
+		sh := ks.Shard(scope.Shard)
+		if sh == nil {
+			return ks.MissingShard(scope.Shard)
 		}
-	}
-	begin := func(check func(string, *pool.Pool) error) {
-		for _, p := range sessions {
-			if err := check(p.name(), p.server); err != nil {
-				keyspaces[p.shard.Keyspace.Name] = fmt.Errorf("%s: %v", p.name(), err)
-			}
+		p, err := b.ShardSession(b.WaitContext(), sh, false)
+		if err != nil {
+			return err
 		}
-		b.beginOnAll(slices.DeleteFunc(slices.Clone(sessions), func(p *ShardSession) bool {
-			return keyspaces[p.shard.Keyspace.Name] != nil // waiting for it would prolong the pause
-		}), keyspaces)
+		return b.BeginOn(b.ctx, p)
 	}
-	// Commits are not paused for a single shard, nor for an attempt that has already failed.
-	if len(sessions) <= 1 || keyspaces[b.Route.Scope.Keyspace] != nil {
-		begin(func(string, *pool.Pool) error { return nil })
-	} else {
-		err = b.cfg.Committer.Quiesce(b.WaitContext(), primariesOf(b.Route.Snapshot()), begin)
+	b.Tx.snapshot = &snapshot{began: time.Now(), keyspaces: map[string]bool{}, missing: map[string]error{}}
+	if ks != nil {
+		return b.addToSnapshot([]string{ks.Name})
 	}
-	// A keyspace is part of the snapshot with all of its shards or with none.
-	for _, p := range slices.Clone(b.Tx.shardSessions) {
-		p.unused = true
-		if keyspaces[p.shard.Keyspace.Name] != nil && !p.reserved() {
-			b.Drop(p)
-		}
+	// mysqldump selects its database afterwards, so nothing shows yet what the session will read,
+	// unless it has no choice.
+	usable := slices.DeleteFunc(snap.Names(), func(name string) bool { return !b.mayUse(name) })
+	if len(usable) > 1 && !b.pausesAllKeyspaces() {
+		return nil
 	}
-	return keyspaces, err
+	return b.addToSnapshot(usable)
 }
 
-func primariesOf(snap *discovery.Snapshot) txn.Primaries {
-	// These are of all keyspaces, because any shard can coordinate a transaction.
-	primaries := txn.Primaries{}
-	for _, ks := range snap.Keyspaces {
-		for _, sh := range ks.Shards {
-			if sh.Primary != nil {
-				primaries[ks.Name+"/"+sh.Name] = sh.Primary.Pool
-			}
+// extendSnapshot adds the keyspaces whose rows a plan can use to the transaction's snapshot, if it
+// has one. No query may be running.
+func (b *Backend) extendSnapshot(p *plan.Plan) error {
+	s := b.Tx.snapshot
+	if s == nil {
+		return nil
+	}
+	var wanted []string
+	want := func(keyspace string) {
+		if !s.keyspaces[keyspace] && b.Route.Snapshot().Keyspaces[keyspace] != nil {
+			wanted = append(wanted, keyspace)
 		}
 	}
-	return primaries
+	want(b.Route.Scope.Keyspace) // Tables omits what the keyspace's own routines use
+	for _, name := range p.Tables {
+		// Servers do not read their metadata from the transaction's snapshot.
+		if keyspace, table, _ := strings.Cut(name, "."); table != "information_schema" {
+			want(keyspace)
+		}
+	}
+	if len(wanted) == 0 {
+		return nil
+	}
+	// The markers of the transactions that have committed meanwhile may have expired.
+	if len(s.keyspaces) > 0 && time.Since(s.began) > redo.PeerLifetime {
+		return errcode.New(errcode.NoSnapshot, "the transaction is too old to add keyspace "+wanted[0])
+	}
+	return b.addToSnapshot(wanted)
+}
+
+// pausesAllKeyspaces reports whether a snapshot must cover the whole cluster, because a gateway of
+// the previous release may commit across keyspaces without markers.
+func (b *Backend) pausesAllKeyspaces() bool {
+	return b.Route.Scope.Primary() && !b.cfg.ClusterVersion.Active(upgrade.KeyspaceSnapshots)
 }
 
 // mayUse reports whether the user's statements can reach a keyspace, if only through a lookup
 // vindex.
-func (b *Backend) mayUse(ks *discovery.Keyspace) bool {
-	id := b.identity(ks.Name)
+func (b *Backend) mayUse(keyspace string) bool {
+	id := b.identity(keyspace)
 	return id == nil || !id.NoDatabase
 }
 
-// joinKeyspace returns a shard session for each shard of a keyspace.
-func (b *Backend) joinKeyspace(ks *discovery.Keyspace) (sessions []*ShardSession, _ error) {
-	ctx := b.WaitContext()
-	// Another keyspace that is down is left out, and must not delay the session.
-	if ks.Name != b.Route.Scope.Keyspace {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, otherKeyspaceTimeout)
-		defer cancel()
-	}
-	for _, sh := range ks.Shards {
-		p, err := b.ShardSession(ctx, sh, false)
-		if err != nil {
-			return nil, err
+// addToSnapshot takes a snapshot of the keyspaces, and of those that must share its moment.
+func (b *Backend) addToSnapshot(wanted []string) error {
+	began := time.Now()
+	for n := 1; ; n++ {
+		a := b.newSnapshotAttempt(wanted)
+		err := a.run(time.Since(began))
+		if err == nil {
+			a.accept()
+			return nil
 		}
-		sessions = append(sessions, p)
+		again, repeatable := errors.AsType[*attemptError](err)
+		if !repeatable {
+			return err
+		}
+		delay := retry.Backoff{Min: 5 * time.Millisecond, Max: 500 * time.Millisecond}.Delay(n)
+		// After snapshotTimeout, an attempt fails only if the whole pause does.
+		if time.Since(began) > 2*snapshotTimeout || retry.Sleep(b.WaitContext(), delay) != nil {
+			return b.orInterrupted(errcode.New(errcode.NoSnapshot, again.Error()))
+		}
 	}
-	return sessions, nil
 }
 
-// beginOnAll begins the transaction concurrently, and adds the failures to keyspaces.
-func (b *Backend) beginOnAll(sessions []*ShardSession, keyspaces map[string]error) {
-	pending := make([]client.Pending, len(sessions))
-	for i, p := range sessions {
+// attemptError is the failure of an attempt that is worth repeating.
+type attemptError struct{ error }
+
+// snapshotAttempt is one attempt to add a group of keyspaces to a snapshot.
+type snapshotAttempt struct {
+	b        *Backend
+	snap     *discovery.Snapshot
+	group    []string         // the keyspaces whose commits are paused, sorted
+	joined   []string         // those of them that the transaction may read
+	sessions []*ShardSession  // of their shards that are up
+	down     map[string]error // their other shards, by name
+	failed   map[string]error // the sessions that got no consistent snapshot, by name
+}
+
+func (b *Backend) newSnapshotAttempt(wanted []string) *snapshotAttempt {
+	a := &snapshotAttempt{b: b, snap: b.Route.Snapshot(), down: map[string]error{}, failed: map[string]error{}}
+	// A lookup row must be of the same moment as its owner, even if it is committed separately.
+	pairs := append(b.cfg.Committer.Peers(), a.snap.Links.LookupKeyspaces()...)
+	start := wanted
+	if b.pausesAllKeyspaces() {
+		start = a.snap.Names()
+	}
+	a.group = groupOf(start, pairs, a.canJoin)
+	for _, name := range a.group {
+		if slices.Contains(wanted, name) || b.mayUse(name) {
+			a.joined = append(a.joined, name)
+		}
+	}
+	return a
+}
+
+// canJoin reports whether a keyspace exists and is not yet part of the snapshot.
+func (a *snapshotAttempt) canJoin(keyspace string) bool {
+	return a.snap.Keyspaces[keyspace] != nil && !a.b.Tx.snapshot.keyspaces[keyspace]
+}
+
+// groupOf returns the sorted keyspaces that pairs connect with those in start, directly or not. It
+// considers only those that are eligible.
+func groupOf(start []string, pairs [][2]string, eligible func(string) bool) []string {
+	group := map[string]bool{}
+	for queue := slices.Clone(start); len(queue) > 0; queue = queue[1:] {
+		name := queue[0]
+		if group[name] || !eligible(name) {
+			continue
+		}
+		group[name] = true
+		for _, pair := range pairs {
+			if pair[0] == name || pair[1] == name {
+				queue = append(queue, pair[:]...)
+			}
+		}
+	}
+	return slices.Sorted(maps.Keys(group))
+}
+
+// run takes the snapshots. waited is how long the earlier attempts have taken.
+func (a *snapshotAttempt) run(waited time.Duration) error {
+	b := a.b
+	if err := a.endEarlierTxns(); err != nil {
+		return err
+	}
+	// The connections are opened first, so that the pause of commits is as short as possible.
+	if err := a.connect(waited); err != nil {
+		return err
+	}
+	if !a.needsPause() {
+		a.begin(txn.Pause{})
+	} else if err := a.beginInPause(); err != nil {
+		return err
+	}
+
+	timeout := snapshotTimeout
+	if slices.ContainsFunc(a.shardsOf(a.group), func(sh *discovery.Shard) bool { return !b.Route.Healthy(sh) }) {
+		timeout = degradedTimeout
+	}
+	var again error
+	for _, p := range a.sessions {
+		reason := a.failed[p.name()]
+		if reason == nil {
+			continue
+		}
+		// The connection may be to a former primary.
+		if !p.reserved() {
+			b.Drop(p)
+		}
+		// A stalled server has already been waited for.
+		if waited < timeout && b.Route.Healthy(p.shard) {
+			again = &attemptError{fmt.Errorf("%s: %v", p.name(), reason)}
+		}
+	}
+	return again
+}
+
+func (a *snapshotAttempt) shardsOf(keyspaces []string) (shards []*discovery.Shard) {
+	for _, name := range keyspaces {
+		shards = append(shards, a.snap.Keyspaces[name].Shards...)
+	}
+	return shards
+}
+
+// endEarlierTxns rolls back on the joining shards. They can have the snapshots of a failed attempt,
+// or a transaction that a statement without tables has begun.
+func (a *snapshotAttempt) endEarlierTxns() error {
+	isEarlier := func(p *ShardSession) bool {
+		return p.mayBeInTxn() && slices.Contains(a.joined, p.shard.Keyspace.Name)
+	}
+	for _, p := range a.b.Tx.shardSessions {
+		if isEarlier(p) && (p.wrote || p.rowLocks) {
+			return errcode.New(errcode.NoSnapshot, "the transaction has already used shard "+p.name()+" without it")
+		}
+	}
+	a.b.rollbackMatching(isEarlier)
+	return nil
+}
+
+// connect gets a session for each joining shard that is up.
+func (a *snapshotAttempt) connect(waited time.Duration) error {
+	b := a.b
+	var again error
+	for _, sh := range a.shardsOf(a.joined) {
+		var p *ShardSession
+		var err error
+		if sh.Primary == nil && b.Route.Scope.Primary() { // join would wait for one
+			err = errcode.New(errcode.NoPrimary, shardName(sh))
+		} else {
+			p, err = b.join(b.WaitContext(), &route.BufferState{NoWait: true}, sh, false)
+		}
+		if err == nil {
+			a.sessions = append(a.sessions, p)
+			continue
+		}
+		// A busy gateway or an invalid setting is no reason to do without the shard.
+		hasNoServer := errcode.Has(err, errcode.NoPrimary) || errcode.Has(err, errcode.NoReplica)
+		if !hasNoServer && !isServerFailure(err) {
+			return err
+		}
+		a.down[shardName(sh)] = err
+		if b.Route.Scope.Primary() && mayReturn(sh, waited) {
+			again = &attemptError{err}
+		}
+	}
+	return again
+}
+
+// mayReturn reports whether a shard that is down is worth waiting for, because a reparent or a
+// cutover may be under way. The first snapshots of an outage thus wait, and later ones do not.
+func mayReturn(sh *discovery.Shard, waited time.Duration) bool {
+	downFor := waited
+	if sh.Primary != nil {
+		downFor = max(waited, sh.Primary.DownFor())
+		if sh.Primary.Pool.Stalled() != nil {
+			return false
+		}
+	}
+	if len(sh.Replicas) == 0 {
+		return downFor < cutoverTimeout
+	}
+	return downFor < failoverTimeout
+}
+
+// needsPause reports whether the snapshot could otherwise see a part of a transaction.
+func (a *snapshotAttempt) needsPause() bool {
+	// Pausing commits would not align replicas.
+	if !a.b.Route.Scope.Primary() || len(a.sessions) == 0 {
+		return false
+	}
+	// Even one shard needs it if the transaction can read another keyspace, because only the pause
+	// finds the markers.
+	own := a.sessions[0].shard.Keyspace.Name
+	isOther := func(name string) bool { return name != own && a.b.mayUse(name) }
+	return len(a.sessions) > 1 || slices.ContainsFunc(a.snap.Names(), isOther)
+}
+
+// beginInPause calls begin while the group's cross-shard commits are paused.
+func (a *snapshotAttempt) beginInPause() error {
+	b := a.b
+	// A shard that the transaction does not read can still coordinate a commit on those that it
+	// does.
+	primaries := txn.Primaries{}
+	for _, sh := range a.shardsOf(a.group) {
+		if sh.Primary != nil {
+			primaries[shardName(sh)] = sh.Primary.Pool
+		}
+	}
+	var peerErr error
+	err := b.cfg.Committer.Quiesce(b.WaitContext(), a.group, primaries, func(pause txn.Pause) {
+		peerErr = a.checkPeers(pause.Peers)
+		if peerErr == nil {
+			a.begin(pause)
+		}
+	})
+	if peerErr != nil {
+		return peerErr
+	}
+	if err != nil {
+		return &attemptError{err}
+	}
+	return nil
+}
+
+// checkPeers returns an error if transactions span the group and a keyspace outside it.
+func (a *snapshotAttempt) checkPeers(pairs [][2]string) (again error) {
+	for _, pair := range pairs {
+		inside, peer := pair[0], pair[1]
+		// The first such transaction came after the peer's snapshot, which would have found its
+		// marker. This snapshot would show the transaction, and that one does not.
+		if a.b.Tx.snapshot.keyspaces[peer] {
+			return errcode.New(errcode.NoSnapshot,
+				"another transaction has written to keyspaces "+peer+" and "+inside+" since this one began")
+		}
+		// The committer has noted the pair, so the next attempt includes the peer.
+		if a.canJoin(peer) && !slices.Contains(a.group, peer) {
+			again = &attemptError{errors.New("transactions also write to keyspace " + peer)}
+		}
+	}
+	return again
+}
+
+// begin begins the transaction concurrently on the shards that the pause covers.
+func (a *snapshotAttempt) begin(pause txn.Pause) {
+	b := a.b
+	var requests []request
+	for _, p := range a.sessions {
+		if err := pause.Check(p.name(), p.server); err != nil {
+			a.failed[p.name()] = err
+			continue
+		}
 		statements := b.beginStatements(p)
 		last := len(statements) - 1
 		// One write sends them all, so the shards take their snapshots at nearly the same time.
 		for _, sql := range statements[:last] {
 			p.Conn.Prepend(sql)
 		}
-		pending[i] = p.Conn.Send(b.ctx, []byte(statements[last]))
+		requests = append(requests, request{p, p.Conn.Send(b.ctx, []byte(statements[last]))})
 	}
-	for i, p := range sessions {
-		if _, err := pending[i].Wait(); err != nil {
-			keyspaces[p.shard.Keyspace.Name] = fmt.Errorf("%s: %v", p.name(), err)
-			b.Drop(p)
+	for _, sent := range requests {
+		if _, err := sent.Wait(); err != nil {
+			a.failed[sent.to.name()] = err
+			b.Drop(sent.to)
 		} else {
-			b.markBegun(p)
+			b.markBegun(sent.to)
 		}
 	}
 }
 
-// checkSnapshot returns an error if a shard should have been part of the transaction's snapshot
-// and is not. p is its session, or nil.
-func (t *Txn) checkSnapshot(sh *discovery.Shard, p *ShardSession) error {
-	reason, wanted := t.snapshot[sh.Keyspace.Name]
-	// A shard without a session is new since the snapshot. Beginning there now would show later
-	// commits.
-	if !wanted || reason == nil && p != nil {
-		return nil
+// accept makes the attempt's keyspaces a part of the snapshot.
+func (a *snapshotAttempt) accept() {
+	s := a.b.Tx.snapshot
+	for _, name := range a.joined {
+		s.keyspaces[name] = true
 	}
-	reason = cmp.Or(reason, errors.New("the transaction has no snapshot of shard "+sh.Name))
-	return errcode.New(errcode.NoSnapshot, "keyspace "+sh.Keyspace.Name+" is not part of it: "+reason.Error())
+	maps.Copy(s.missing, a.down)
+	maps.Copy(s.missing, a.failed)
+	for _, p := range a.sessions {
+		p.unused = true
+	}
 }

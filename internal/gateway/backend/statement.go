@@ -74,6 +74,16 @@ func (b *Backend) LockingStatement(snap *discovery.Snapshot, locks rewrite.Locks
 
 var _ dml.Session = (*Statement)(nil)
 
+// target resolves a reference, which may be to any shard of its keyspace.
+func (r *Statement) target(ref exec.ShardRef) (Target, error) {
+	if ref == exec.AnyShard(ref.Keyspace) {
+		return r.b.anyShard(r.snap, ref.Keyspace, plan.HealthyShard)
+	}
+	sh, err := r.shard(ref)
+	return Target{Shard: sh}, err
+}
+
+// shard resolves a reference that names its shard.
 func (r *Statement) shard(ref exec.ShardRef) (*discovery.Shard, error) {
 	ks := r.snap.Keyspaces[ref.Keyspace]
 	if ks == nil {
@@ -150,10 +160,9 @@ func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.
 // one corresponds to pl, and f returns its insert ID and row counts. f is responsible for
 // collecting warnings.
 func (r *Statement) WithConn(
-	sh *discovery.Shard, pl *plan.Plan, q exec.Query, replay [][]byte,
-	f func(context.Context, *pool.Conn) (wire.OK, error),
+	to Target, pl *plan.Plan, q exec.Query, replay [][]byte, f func(context.Context, *pool.Conn) (wire.OK, error),
 ) (_ wire.OK, failure error) {
-	b := r.b
+	b, sh := r.b, to.Shard
 	r.plan = pl
 	span := b.Visits.Begin("query", sh)
 	defer func() { span.End(failure != nil) }()
@@ -171,7 +180,8 @@ func (r *Statement) WithConn(
 		if err != nil {
 			return wire.OK{}, b.orInterrupted(err)
 		}
-		c, _, err := b.getBuffered(b.WaitContext(), sh, ep, q.Write)
+		buffering := route.BufferState{Choice: to.Choice}
+		c, _, err := b.getBuffered(b.WaitContext(), &buffering, sh, ep, q.Write)
 		if err != nil {
 			return wire.OK{}, err
 		}
@@ -180,9 +190,9 @@ func (r *Statement) WithConn(
 		c.Dirty = c.Dirty || DirtiesConn(pl)
 		b.track(c, true)
 		ok, err := f(b.ctx, c)
-		return ok, r.finishAutocommit(sh, c, wire.OK{Status: ok.Status}, err, q.Write)
+		return ok, r.finishAutocommit(buffering.Shard(sh), c, wire.OK{Status: ok.Status}, err, q.Write)
 	}
-	p, err := b.ShardSession(b.WaitContext(), sh, q.Write || q.Lock)
+	p, err := b.Join(b.WaitContext(), to, q.Write || q.Lock)
 	if err != nil {
 		return wire.OK{}, err
 	}

@@ -33,14 +33,14 @@ func (r *Statement) savepointName() string {
 // Validate implements dml.Session.
 func (r *Statement) Validate(ctx context.Context, ref exec.ShardRef, sql []byte) error {
 	b := r.b
-	sh, err := r.shard(ref)
+	to, err := r.target(ref)
 	if err == nil {
-		sql, err = b.ForServer(sh, sql)
+		sql, err = b.ForServer(to.Shard, sql)
 	}
 	if err != nil {
 		return err
 	}
-	p, err := b.ShardSession(b.WaitContext(), sh, true)
+	p, err := b.Join(b.WaitContext(), to, true)
 	if err != nil {
 		return err
 	}

@@ -73,8 +73,7 @@ type Txn struct {
 	savepoints    []string
 	redoBytes     int
 	firstWriter   *ShardSession
-	// snapshot has the keyspaces of a consistent snapshot, each with nil or why it was left out.
-	snapshot map[string]error
+	snapshot      *snapshot // nil unless the transaction has a consistent snapshot of whole keyspaces
 }
 
 // Active reports whether statements must run on the transaction's connections.
@@ -126,7 +125,7 @@ func (b *Backend) EndTxn(commit, chain bool) error {
 func (t *Txn) find(sh *discovery.Shard) *ShardSession {
 	for _, p := range t.shardSessions {
 		// A transaction outlives topology snapshots, so it can have an older value for the shard.
-		if sameShard(p.shard, sh) {
+		if p.shard.Is(sh) {
 			return p
 		}
 	}
@@ -231,12 +230,25 @@ func (b *Backend) UnlockTables() error {
 // ShardSession returns the shard session for sh, creating it if necessary. ctx bounds the wait for
 // a connection.
 func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write bool) (*ShardSession, error) {
+	return b.Join(ctx, Target{Shard: sh}, write)
+}
+
+// Join is like ShardSession, but returns the session of another shard if the target allows that and
+// its own shard is down.
+func (b *Backend) Join(ctx context.Context, to Target, write bool) (*ShardSession, error) {
+	return b.join(ctx, &route.BufferState{Choice: to.Choice}, to.Shard, write)
+}
+
+func (b *Backend) join(
+	ctx context.Context, buffering *route.BufferState, sh *discovery.Shard, write bool,
+) (*ShardSession, error) {
 	b.noteWrite(write)
 	t := &b.Tx
 	b.txMu.Lock()
 	p := t.find(sh)
+	err := t.snapshot.check(sh, p)
 	b.txMu.Unlock()
-	if err := t.checkSnapshot(sh, p); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	if p != nil {
@@ -259,10 +271,11 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 	if err != nil {
 		return nil, b.orInterrupted(err)
 	}
-	c, ep, err := b.getBuffered(ctx, sh, ep, write)
+	c, ep, err := b.getBuffered(ctx, buffering, sh, ep, write)
 	if err != nil {
 		return nil, err
 	}
+	sh = buffering.Shard(sh)
 	p = &ShardSession{shard: sh, server: ep.Pool, endpoint: ep, Conn: c}
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
@@ -278,22 +291,30 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 // getBuffered returns a connection to the shard and the endpoint it belongs to. During a reparent
 // it waits for the new primary. This is safe because nothing has run on the shard yet.
 func (b *Backend) getBuffered(
-	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, write bool,
+	ctx context.Context, buffering *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, write bool,
 ) (*pool.Conn, *discovery.Endpoint, error) {
-	return b.getBufferedWith(ctx, sh, ep, pool.Session, b.identity, b.Settings, write)
+	return b.connectBuffered(ctx, buffering, sh, ep, pool.Session, b.identity, b.Settings, write)
 }
 
+// getBufferedWith is getBuffered for a statement that needs this very shard, with another identity
+// and other settings than the session's.
 func (b *Backend) getBufferedWith(
 	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint,
 	use pool.Use, as identify, settings *pool.Settings, write bool,
 ) (*pool.Conn, *discovery.Endpoint, error) {
-	var buffering route.BufferState
+	return b.connectBuffered(ctx, new(route.BufferState), sh, ep, use, as, settings, write)
+}
+
+func (b *Backend) connectBuffered(
+	ctx context.Context, buffering *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint,
+	use pool.Use, as identify, settings *pool.Settings, write bool,
+) (*pool.Conn, *discovery.Endpoint, error) {
 	for {
 		c, err := b.connect(ctx, ep, use, as, settings, write)
 		if err == nil {
 			return c, ep, nil
 		}
-		next, ok := b.BufferIfUnreachable(ctx, &buffering, sh, ep, err)
+		next, ok := b.BufferIfUnreachable(ctx, buffering, sh, ep, err)
 		if !ok {
 			return nil, ep, buffering.ErrOr(b.ConnectError(ep, err))
 		}
@@ -310,13 +331,13 @@ func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 	defer b.txMu.Unlock()
 	for _, p := range b.Tx.shardSessions {
 		// A consistent snapshot includes shards that the transaction may never use.
-		used := !p.unused || sameShard(p.shard, sh)
+		used := !p.unused || p.shard.Is(sh)
 		if p.mayBeInTxn() && used && b.shardReplaced(p.shard) {
 			b.abortErr = errcode.New(errcode.TxnRolledBack,
 				"the rows of "+p.shard.Keyspace.Name+"/"+p.shard.Name+" have moved to other shards")
 			return b.abortErr
 		}
-		wroteElsewhere := p.wrote && !sameShard(p.shard, sh)
+		wroteElsewhere := p.wrote && !p.shard.Is(sh)
 		if write && wroteElsewhere && b.Tx.Mode == txn.Single {
 			return errcode.New(errcode.MultiShardInSingle, p.name(), sh.Keyspace.Name+"/"+sh.Name)
 		}

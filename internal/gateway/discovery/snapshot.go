@@ -35,6 +35,7 @@ type Endpoint struct {
 	Local  bool // the replica is in the gateway's cell
 	// Keyspace selects a user's account on the server.
 	Keyspace string
+	health   *health // shared like Pool
 
 	// The following fields are set only for primaries. term is the primary's term, latestTerm is
 	// the newest term seen for its shard, and writable is the signal for this term.
@@ -128,6 +129,11 @@ type Shard struct {
 	Primary  *Endpoint       // nil if the shard has no primary
 	Replicas []*Endpoint     // replica and rdonly tablets, sorted by alias
 	demoted  *demotedPrimary // how the previous term ended; nil if unknown
+}
+
+// Is reports whether s and other, which may come from different snapshots, are the same shard.
+func (s *Shard) Is(other *Shard) bool {
+	return s.Name == other.Name && s.Keyspace.Name == other.Keyspace.Name
 }
 
 // demotedPrimary is the old primary of a planned reparent, with the IDs of the sessions known to be

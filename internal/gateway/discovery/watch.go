@@ -521,6 +521,7 @@ func (w *Watcher) attachTablets(
 		if primary {
 			sh.Primary = &Endpoint{
 				Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool, Keyspace: keyspace,
+				health: e.health,
 			}
 			// The gateway announces the newest version, but prefers a managed server to an external
 			// one.
@@ -537,7 +538,7 @@ func (w *Watcher) attachTablets(
 		}
 		sh.Replicas = append(sh.Replicas, &Endpoint{
 			Alias: a, Addr: e.Addr, socket: e.socket, Type: kind, Pool: e.Pool, Unfit: t.GetUnfit(), Keyspace: keyspace,
-			Local: w.cfg.Cell != "" && t.GetCell() == w.cfg.Cell,
+			Local: w.cfg.Cell != "" && t.GetCell() == w.cfg.Cell, health: e.health,
 		})
 	}
 }
@@ -565,6 +566,7 @@ func (w *Watcher) endpoint(t *topov1.Tablet, db string, used map[string]bool) *E
 		return known
 	}
 	e.Pool = w.cfg.NewPool(e.Addr, e.socket, db)
+	e.health = new(health)
 	w.endpoints[key] = e
 	return e
 }

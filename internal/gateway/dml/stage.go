@@ -147,7 +147,7 @@ func (ins *inserter) describeReturning(ctx context.Context) error {
 	// The plan's text starts with the keyword.
 	items := ins.render(nil, ins.op.Returning)[len("RETURNING"):]
 	sql := fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", items, value.Ident(ins.table.Name))
-	result, err := ins.session.Query(ctx, ins.firstShard(), exec.Query{SQL: sql})
+	result, err := ins.session.Query(ctx, ins.anyShard(), exec.Query{SQL: sql})
 	if err != nil {
 		return err
 	}
@@ -164,7 +164,7 @@ func (ins *inserter) stagesConstraints() bool {
 // columnTypes asks a server for the types of select items over the table.
 func (ins *inserter) columnTypes(ctx context.Context, items string) ([]gather.Column, error) {
 	sql := fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", items, value.Ident(ins.table.Name))
-	return ins.session.ColumnTypes(ctx, ins.firstShard(), sql)
+	return ins.session.ColumnTypes(ctx, ins.anyShard(), sql)
 }
 
 // define returns the definition of the staging table.

@@ -78,6 +78,10 @@ func (t *storedTable) positions(names []string) []int {
 
 func (t *storedTable) quotedColumn(at int) string { return value.Ident(t.def.Columns[at].Name) }
 
+// anyShard returns a shard for questions about the table's definition.
+func (t *storedTable) anyShard() exec.ShardRef { return exec.AnyOf(t.table.Keyspace.Name, t.shards) }
+
+// firstShard returns the copy of a reference table that every writer locks first.
 func (t *storedTable) firstShard() exec.ShardRef {
 	return exec.ShardRef{Keyspace: t.table.Keyspace.Name, Shard: t.shards[0].Name}
 }

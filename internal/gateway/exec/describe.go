@@ -59,13 +59,13 @@ func (g *Gathering) createEmpty(ctx context.Context, i int) error {
 	keyspace := route.Keyspace
 	// A route over information_schema has several keyspaces, whose servers have the same columns.
 	if route.Dest.Kind == plan.DestEachKeyspace {
-		keyspace = route.Dest.Keyspaces[0]
+		keyspace = g.op.Keyspace
 	}
 	shards, err := g.session.Shards(keyspace)
 	if err != nil {
 		return err
 	}
-	table, err := g.define(ctx, i, ShardRef{keyspace, shards[0].Name})
+	table, err := g.define(ctx, i, AnyOf(keyspace, shards))
 	if err != nil {
 		return err
 	}

@@ -24,10 +24,23 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // ShardRef names a shard.
 type ShardRef struct{ Keyspace, Shard string }
+
+// AnyShard refers to whichever healthy shard of a keyspace the Session chooses. Only a Querier,
+// ColumnTypes and the validation of a write accept it.
+func AnyShard(keyspace string) ShardRef { return ShardRef{Keyspace: keyspace} }
+
+// AnyOf is AnyShard for a keyspace with the given serving shards. It names the only one.
+func AnyOf(keyspace string, shards []vschema.ShardInfo) ShardRef {
+	if len(shards) == 1 {
+		return ShardRef{keyspace, shards[0].Name}
+	}
+	return AnyShard(keyspace)
+}
 
 // Query is one statement for one shard.
 type Query struct {

@@ -114,7 +114,17 @@ func (f *serverSession) Shards(keyspace string) ([]vschema.ShardInfo, error) {
 	return f.cluster.Keyspace(keyspace).Shards, nil
 }
 
+// resolve chooses the last shard for a query that any shard can answer.
+func (f *serverSession) resolve(sh exec.ShardRef) exec.ShardRef {
+	if sh == exec.AnyShard(sh.Keyspace) {
+		shards := f.cluster.Keyspace(sh.Keyspace).Shards
+		sh.Shard = shards[len(shards)-1].Name
+	}
+	return sh
+}
+
 func (f *serverSession) Query(ctx context.Context, sh exec.ShardRef, q exec.Query) (exec.Rows, error) {
+	sh = f.resolve(sh)
 	c := f.conns[sh]
 	if c == nil {
 		return nil, fmt.Errorf("no shard %v", sh)

@@ -46,7 +46,7 @@ func (f *serverSession) Interrupted() error        { return nil }
 func (f *serverSession) Catalog() *catalog.Catalog { return f.catalog }
 
 func (f *serverSession) ColumnTypes(ctx context.Context, sh exec.ShardRef, query []byte) ([]gather.Column, error) {
-	return gather.Describe(ctx, f.conns[sh], query)
+	return gather.Describe(ctx, f.conns[f.resolve(sh)], query)
 }
 
 func (f *serverSession) Finisher(ctx context.Context, _ string, _ bool) (exec.Finisher, error) {

@@ -254,7 +254,11 @@ func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*ke
 	}
 	// No row can match. One shard is still asked, for the columns.
 	if len(sources) == 0 {
-		sources = []source{{targets[0].Shard, [][]byte{targets[0].filtered(route, []byte("FALSE"))}}}
+		shard := targets[0].Shard
+		if len(targets) > 1 && route.Dest.Kind != plan.DestEachKeyspace {
+			shard = AnyShard(route.Keyspace)
+		}
+		sources = []source{{shard, [][]byte{targets[0].filtered(route, []byte("FALSE"))}}}
 	}
 	// Keys that go to every shard take memory once for each.
 	return sources, e.memory.Add(0, conditionBytes)

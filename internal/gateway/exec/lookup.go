@@ -90,7 +90,7 @@ func (e *Executor) readLookup(
 		}
 		from, ok := searchValue(lookup, key[0])
 		if !ok {
-			dests[i] = anyShard()
+			dests[i] = everyShard()
 			continue
 		}
 		// Each value is searched for once, however many keys have it.

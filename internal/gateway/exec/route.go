@@ -26,7 +26,7 @@ type Target struct {
 }
 
 // Targets returns the shards of a route with the SQL for each, in key range order. It always
-// returns at least one: if no row can match, an arbitrary shard produces the empty result. See
+// returns at least one: if no row can match, any healthy shard produces the empty result. See
 // plan.Bindings for numericKeys.
 func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
 	bindings := plan.Bindings{Src: e.input.Src, Slots: e.input.Slots, NumericKeys: numericKeys}
@@ -44,10 +44,13 @@ func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys u
 	if err != nil {
 		return nil, err
 	}
-	targets := make([]Target, 0, len(chosen))
-	for i, at := range chosen {
+	targets := make([]Target, max(len(chosen), 1))
+	for i := range targets {
 		// Without a text, the plan needs no change to the client's statement.
-		target := Target{Shard: ShardRef{route.Keyspace, shards[at].Name}, SQL: e.input.Src}
+		target := Target{Shard: AnyOf(route.Keyspace, shards), SQL: e.input.Src}
+		if len(chosen) > 0 {
+			target.Shard = ShardRef{route.Keyspace, shards[chosen[i]].Name}
+		}
 		if route.Text != nil {
 			target.bindings = bindings
 			// For id IN (1, 2, 3), a shard searches only for the values that it can have.
@@ -56,7 +59,7 @@ func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys u
 			}
 			target.SQL = route.Text.Fill(nil, target.bindings)
 		}
-		targets = append(targets, target)
+		targets[i] = target
 	}
 	return targets, nil
 }
@@ -82,7 +85,7 @@ func (e *Executor) keyspaceTargets(route *plan.Route, bindings plan.Bindings) ([
 			}
 			bindings.Keyspace = "" // its server is needed for the system schemas alone
 		}
-		shard := ShardRef{keyspace, shards[0].Name}
+		shard := AnyOf(keyspace, shards)
 		targets = append(targets, Target{Shard: shard, SQL: route.Text.Fill(nil, bindings), bindings: bindings})
 	}
 	if len(targets) == 0 {
@@ -91,8 +94,8 @@ func (e *Executor) keyspaceTargets(route *plan.Route, bindings plan.Bindings) ([
 	return targets, nil
 }
 
-// chooseShards returns the sorted indexes of a route's shards. For an IN list, it may also return
-// the indexes of the values that map to each of them.
+// chooseShards returns the sorted indexes of a route's shards, or none if any shard will do. For an
+// IN list, it may also return the indexes of the values that map to each of them.
 func (e *Executor) chooseShards(
 	ctx context.Context, route *plan.Route, shards []vschema.ShardInfo,
 ) (chosen []int, lists [][]int, err error) {
@@ -113,7 +116,11 @@ func (e *Executor) chooseShards(
 	case plan.DestValue, plan.DestIn:
 		return e.shardsForValues(ctx, route, shards)
 	}
-	return []int{0}, nil, nil // any shard can answer
+	// Sessions exclude each other from a reference row only if all lock the same copy.
+	if route.Lock || route.Write {
+		return []int{0}, nil, nil
+	}
+	return nil, nil, nil
 }
 
 func allShards(shards []vschema.ShardInfo) []int {
@@ -176,7 +183,7 @@ func (e *Executor) shardsForValues(
 		return nil, nil, errcode.New(errcode.NoShardForValue, route.Keyspace, vindex.Format(values), dest.Vindex.Name())
 	}
 	// No row can match, as for id = NULL. A server must still supply the columns, or COUNT(*) = 0.
-	return []int{0}, nil, nil
+	return nil, nil, nil
 }
 
 // keysByShard returns, for each shard, the indexes of the keys that it may have rows for. dests is
@@ -221,8 +228,8 @@ func shardsForDest(shards []vschema.ShardInfo, dest vindex.Dest, keyspace string
 	return indexes, nil
 }
 
-// anyShard is the destination of a value that may match rows anywhere.
-func anyShard() []vindex.Dest { return []vindex.Dest{{Kind: vindex.DestRange}} }
+// everyShard is the destination of a value that may match rows anywhere.
+func everyShard() []vindex.Dest { return []vindex.Dest{{Kind: vindex.DestRange}} }
 
 // MapValues returns the destinations of each key, which has one value per vindex column. A key has
 // none if no row can match, and an unbounded range if the vindex cannot tell. A lookup vindex reads
@@ -245,7 +252,7 @@ func (e *Executor) MapValues(
 		default:
 			// The vindex rejects the value, but a server may coerce it to a stored one, as it does
 			// in id = '1abc'.
-			dests[i] = anyShard()
+			dests[i] = everyShard()
 		}
 	}
 	return dests, nil

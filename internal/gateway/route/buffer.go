@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 const (
@@ -61,6 +62,15 @@ func IsReparentError(my *wire.MySQLError) bool {
 // waits for a writable primary for up to Router.WaitPrimary. The zero value has not been buffered
 // yet.
 type BufferState struct {
+	// Choice says which other shards could run the statement; see Router.Substitute.
+	Choice plan.Choice
+	// NoWait makes Buffer return at once, for a caller that can do without the shard.
+	NoWait bool
+
+	substitute   *discovery.Shard   // the shard that has replaced the first, or nil
+	failedShards []*discovery.Shard // those that were replaced
+	losses       int                // see NoteLoss
+
 	deadline  time.Time
 	firstAddr string // the first server that rejected the statement
 	stopErr   error  // why buffering stopped early: buffer full, or ErrMoved
@@ -101,9 +111,10 @@ func IsUnreachable(err error) bool {
 func (r *Router) Buffer(
 	ctx context.Context, h *BufferState, sh *discovery.Shard, ep *discovery.Endpoint,
 ) (*discovery.Endpoint, bool) {
-	if !r.Scope.Primary() {
+	if !r.Scope.Primary() || h.NoWait {
 		return nil, false
 	}
+	sh = h.Shard(sh)
 	if !r.Limiter.acquire(r.Bytes) {
 		h.stopErr = bufferFullError(sh)
 		return nil, false

@@ -6,7 +6,6 @@
 package route
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -98,7 +97,7 @@ func SystemSchema(name string) bool {
 type Router struct {
 	Targets     *discovery.Watcher
 	WaitPrimary time.Duration // how long a statement waits for a writable primary
-	ReplicaSeed uint32        // spreads sessions over replicas; should differ per session
+	ReplicaSeed uint32        // spreads sessions over shards and replicas; should differ per session
 	Scope       *Scope
 	Limiter     *BufferLimiter // limits buffered statements
 	Bytes       int            // the length of the running statement
@@ -125,12 +124,15 @@ func movedError(sh *discovery.Shard) error {
 // ErrNotFast means that a statement with a fast-path plan needs the executor. Nothing was sent.
 var ErrNotFast = errors.New("statement cannot use the fast path")
 
-// Find returns the shard of a fast plan, or ErrNotFast. It does not allocate.
+// ErrAnyShard means that the statement selects no shard, so the caller must choose one.
+var ErrAnyShard = errors.New("any shard can run the statement")
+
+// Find returns the shard of a fast plan, ErrNotFast or ErrAnyShard. It does not allocate.
 func (r *Router) Find(
 	snap *discovery.Snapshot, f *plan.Fast, sql []byte, slots []parse.Slot, params []vindex.Value,
 ) (*discovery.Shard, error) {
 	if f.Keyspace == "" {
-		return r.AnyShard(snap)
+		return nil, ErrAnyShard
 	}
 	ks := snap.Keyspaces[f.Keyspace]
 	if ks == nil || len(ks.Shards) == 0 {
@@ -147,7 +149,10 @@ func (r *Router) Find(
 	}
 	switch f.Kind {
 	case plan.Unsharded, plan.AnyShard:
-		return ks.Shards[0], nil
+		if f.Choice == plan.NoChoice {
+			return ks.Shards[0], nil
+		}
+		return nil, ErrAnyShard
 	case plan.Pinned:
 		return shardForID(ks, f.ID)
 	}
@@ -161,7 +166,7 @@ func (r *Router) Find(
 	case d.Kind == vindex.DestNone && f.Strict:
 		return nil, ErrNotFast // the executor names the column in its error
 	case d.Kind == vindex.DestNone && empty:
-		return ks.Shards[0], nil // no row can match, so any shard returns the empty result
+		return nil, ErrAnyShard // no row can match, so any shard returns the empty result
 	}
 	return nil, ErrNotFast
 }
@@ -202,58 +207,10 @@ func (r *Router) locate(
 	return d, false, nil
 }
 
-// AnyShard returns a serving shard of the session's keyspace, or else of any keyspace visible to
-// the user. Visibility matters because the statement may refer to tables that were not checked
-// against the user's permissions.
-func (r *Router) AnyShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
-	if ks := snap.Keyspaces[r.Scope.Keyspace]; ks != nil && len(ks.Shards) > 0 {
-		return ks.Shards[0], nil
-	}
-	var hidden *discovery.Shard // a user without grants can still evaluate expressions
-	for _, n := range snap.Names() {
-		for _, sh := range snap.Keyspaces[n].Shards {
-			if sh.Primary == nil {
-				continue
-			}
-			if r.Visible == nil || r.Visible(n) {
-				return sh, nil
-			}
-			hidden = cmp.Or(hidden, sh)
-		}
-	}
-	if hidden != nil {
-		return hidden, nil
-	}
-	return nil, errcode.New(errcode.NotReady, "no keyspace has a serving shard")
-}
-
-// AnyShardForPlan returns any shard that has the plan's tables, for metadata requests that every
-// such shard can answer.
-func (r *Router) AnyShardForPlan(snap *discovery.Snapshot, p *plan.Plan) (*discovery.Shard, error) {
-	name := r.Scope.Keyspace
-	if p.Fast != nil {
-		name = p.Fast.Keyspace
-	} else if len(p.Tables) > 0 {
-		name, _, _ = strings.Cut(p.Tables[0], ".")
-	}
-	ks := snap.Keyspaces[name]
-	if ks == nil {
-		for _, n := range snap.Names() {
-			if k := snap.Keyspaces[n]; len(k.Shards) > 0 {
-				ks = k
-				break
-			}
-		}
-	}
-	if ks == nil || len(ks.Shards) == 0 {
-		return nil, errcode.New(errcode.NotReady, "no keyspace has a serving shard")
-	}
-	return ks.Shards[0], nil
-}
-
 // NamedLockShard returns the shard whose primary holds the named locks (GET_LOCK) of all sessions.
 // It is the shard of the first unsharded keyspace by name. If all keyspaces are sharded, it is the
-// first shard of the first keyspace. All gateways choose the same shard.
+// first shard of the first keyspace. All gateways choose the same shard, even if it is down: see
+// docs/design/outages.md.
 func NamedLockShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
 	var fallback *discovery.Shard
 	for _, n := range snap.Names() {

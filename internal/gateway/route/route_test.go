@@ -91,15 +91,13 @@ func TestFind(t *testing.T) {
 		code  errcode.Code
 	}{
 		{"unsharded", Scope{}, plan.Fast{Keyspace: "main", Kind: plan.Unsharded}, "main/0", 0},
-		{"any shard", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.AnyShard}, "shop/-80", 0},
+		{"no choice", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.AnyShard}, "shop/-80", 0},
 		{"the scope's shard", Scope{Shard: "80-"}, plan.Fast{Keyspace: "shop", Kind: plan.AnyShard}, "shop/80-", 0},
 		{"a scope's shard that is gone", Scope{Shard: "40-"}, plan.Fast{Keyspace: "shop", Kind: plan.AnyShard}, "",
 			errcode.NoSuchShard},
 		{"the plan's shard", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.OneShard, Shard: "80-"}, "shop/80-", 0},
 		{"pinned low", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.Pinned, ID: []byte{0x7f, 0xff}}, "shop/-80", 0},
 		{"pinned high", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.Pinned, ID: []byte{0x80}}, "shop/80-", 0},
-		{"no keyspace: the session's", Scope{Keyspace: "main"}, plan.Fast{}, "main/0", 0},
-		{"no keyspace at all: one that serves", Scope{}, plan.Fast{}, "shop/-80", 0},
 		{"a keyspace that is gone", Scope{}, plan.Fast{Keyspace: "none", Kind: plan.AnyShard}, "",
 			errcode.KeyspaceIncomplete},
 	} {

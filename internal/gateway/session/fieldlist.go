@@ -21,7 +21,7 @@ func (s *Session) comFieldList(payload []byte) error {
 		return s.fail(errcode.New(errcode.KeyspaceDenied, s.user.login.User, ks))
 	}
 	var clientErr error // error on the client connection
-	err := s.back.WithPooledConn(func(_ context.Context, c *pool.Conn) error {
+	err := s.back.WithKeyspaceConn(func(_ context.Context, c *pool.Conn) error {
 		s.buf.out = append(s.buf.out[:0], payload...)
 		err := s.sendPacket(c)
 		if err == nil {

@@ -35,13 +35,14 @@ func (s *Session) runForwarded(st *statement) error {
 			return s.fail(errcode.New(errcode.MalformedPacket, err.Error()))
 		}
 	}
-	st.shard, err = s.back.Route.Find(st.snap, st.plan.Fast, st.sql, st.slots, params)
+	to, err := s.back.Find(st.snap, st.plan.Fast, st.sql, st.slots, params)
 	if err != nil {
 		if errors.Is(err, route.ErrNotFast) {
 			return err
 		}
 		return s.fail(err)
 	}
+	st.shard, st.choice = to.Shard, to.Choice
 	span := s.back.Visits.Begin("query", st.shard)
 	err = s.forwardToShard(st)
 	span.End(err != nil || st.digest.Errno != 0)
@@ -90,7 +91,7 @@ func (s *Session) forwardToShard(st *statement) (err error) {
 	if err != nil {
 		return s.fail(err)
 	}
-	return s.runAutocommit(sh, ep, p.Writes(), func(c *pool.Conn) error {
+	return s.runAutocommit(st, ep, func(c *pool.Conn) error {
 		// A retry gets another connection, so each attempt must set it up again.
 		c.Dirty = c.Dirty || backend.DirtiesConn(p)
 		if err := s.back.PushState(c, p); err != nil {
@@ -116,27 +117,27 @@ func (s *Session) forwardToShard(st *statement) (err error) {
 // statement that definitely had no effect: immediately after a lost connection, or after buffering
 // during a reparent. A write whose connection was lost is known to have had no effect only after a
 // planned reparent.
-func (s *Session) runAutocommit(
-	sh *discovery.Shard, ep *discovery.Endpoint, write bool, f func(*pool.Conn) error,
-) error {
-	var buffering route.BufferState
+func (s *Session) runAutocommit(st *statement, ep *discovery.Endpoint, f func(*pool.Conn) error) error {
+	write := st.plan.Writes()
+	buffering := route.BufferState{Choice: st.choice}
 	for attempt := 0; ; attempt++ {
 		c, err := s.back.Get(ep, write)
 		if err != nil {
 			// Nothing was sent, so even a write can wait for another server.
-			next, ok := s.back.BufferIfUnreachable(s.back.WaitContext(), &buffering, sh, ep, err)
+			next, ok := s.back.BufferIfUnreachable(s.back.WaitContext(), &buffering, st.shard, ep, err)
 			if !ok {
 				return s.fail(buffering.ErrOr(s.back.ConnectError(ep, err)))
 			}
 			ep = next
 			continue
 		}
+		st.shard = buffering.Shard(st.shard)
 		// In MariaDB, KILL QUERY does not stop a write that waits for its semi-sync ACK.
 		c.KillHard.Store(write && s.shared.MariaDB)
 		if err = f(c); err == nil {
 			return nil
 		}
-		ep, err = s.retryTarget(&buffering, sh, ep, c, write, attempt, err)
+		ep, err = s.retryTarget(&buffering, st.shard, ep, c, write, attempt, err)
 		if ep == nil { // the client has its response, or the session ends
 			return err
 		}
@@ -168,6 +169,11 @@ func (s *Session) retryTarget(
 	c.Discard()
 	if next := s.back.Fallback(s.back.WaitContext(), h, sh, ep); next != nil {
 		return next, nil
+	}
+	if !write {
+		if next := s.back.SubstituteAfterLoss(s.back.WaitContext(), h, sh); next != nil {
+			return next, nil
+		}
 	}
 	mayBeApplied := write && lost.Sent
 	if mayBeApplied && !lost.NoRetry {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -163,11 +164,11 @@ func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql [
 	if err != nil {
 		return s.fail(err)
 	}
-	var to *discovery.Shard
+	var to backend.Target
 	if p.Fast != nil {
-		to, _ = s.back.Route.Find(snap, p.Fast, body.sql, body.slots, nil) // on error, show the plan without a shard
+		to, _ = s.back.Find(snap, p.Fast, body.sql, body.slots, nil) // on error, show the plan without a shard
 	}
-	return s.sendTextResult(planResult(p, to))
+	return s.sendTextResult(planResult(p, to.Shard))
 }
 
 // alterVSchema runs ALTER VSCHEMA.

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -199,7 +200,7 @@ func (s *Session) showMigrations(st *parse.ShowStmt) error {
 	var rows [][]string
 	for _, m := range list.GetMigrations() {
 		granted := s.user.global | s.user.account.Grants.On(m.GetSpec().GetKeyspace(), m.GetTable())
-		if !granted.Has(grant.Alter) || st.HasLike && !matchLike(m.GetId(), st.Like) {
+		if !granted.Has(grant.Alter) || st.HasLike && !value.Like(m.GetId(), st.Like) {
 			continue
 		}
 		// Each shard copies its own rows, so the progress is their sum.

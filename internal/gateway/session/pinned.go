@@ -52,11 +52,11 @@ func (s *Session) readPinned(q *query, sink exec.Sink) (wire.OK, error) {
 		return wire.OK{}, errcode.New(errcode.Unsupported, "a named lock in a statement over several shards",
 			"take the lock in a separate statement")
 	}
-	sh, err := s.pinnedShard(q)
+	to, err := s.pinnedTarget(q)
 	if err != nil {
 		return wire.OK{}, err
 	}
-	sql, err := s.shardSQL(sh, q)
+	sql, err := s.shardSQL(to.Shard, q)
 	if err != nil {
 		return wire.OK{}, err
 	}
@@ -75,9 +75,9 @@ func (s *Session) readPinned(q *query, sink exec.Sink) (wire.OK, error) {
 	if toClient {
 		r.AllowReplicas(p)
 	}
-	ok, err := r.WithConn(sh, p, shardQuery, [][]byte{sql}, run)
+	ok, err := r.WithConn(to, p, shardQuery, [][]byte{sql}, run)
 	if toClient && !out.Started() && r.RetryOnPrimary(err) {
-		ok, err = r.WithConn(sh, p, shardQuery, [][]byte{sql}, run)
+		ok, err = r.WithConn(to, p, shardQuery, [][]byte{sql}, run)
 	}
 	if err != nil {
 		err = s.back.HandleError(err)
@@ -108,34 +108,33 @@ func (s *Session) runPinned(st *statement) error {
 	return s.sendServerOK(ok)
 }
 
-// pinnedShard returns the shard for runPinned. A statement that uses named locks runs on the named
+// pinnedTarget returns the shard for runPinned. A statement that uses named locks runs on the named
 // lock shard.
-func (s *Session) pinnedShard(q *query) (*discovery.Shard, error) {
+func (s *Session) pinnedTarget(q *query) (backend.Target, error) {
 	p := q.plan
 	if q.uses.Locks == rewrite.NoLocks {
-		return s.back.Route.Find(q.snap, p.Fast, q.sql, q.slots, nil)
+		return s.back.Find(q.snap, p.Fast, q.sql, q.slots, nil)
 	}
 	// Sessions exclude each other only if all take their locks on the same server.
 	lockShard, err := route.NamedLockShard(q.snap)
 	if err != nil {
-		return nil, err
+		return backend.Target{}, err
 	}
 	// A plan for one named shard lists no tables, but it has their privileges.
 	usesTables := len(p.Tables)+len(p.Needs) > 0
 	runsAnywhere := p.Class == plan.Read && !usesTables && p.Uses&props.CallsStored == 0
-	if runsAnywhere {
-		return lockShard, nil
+	if !runsAnywhere {
+		to, err := s.back.Find(q.snap, p.Fast, q.sql, q.slots, nil)
+		if err != nil {
+			return backend.Target{}, err
+		}
+		if !to.Shard.Is(lockShard) {
+			return backend.Target{}, errcode.New(errcode.Unsupported,
+				"a named lock in a statement on shard "+to.Shard.Keyspace.Name+"/"+to.Shard.Name,
+				"take the lock in a separate statement")
+		}
 	}
-	sh, err := s.back.Route.Find(q.snap, p.Fast, q.sql, q.slots, nil)
-	if err != nil {
-		return nil, err
-	}
-	if sh.Keyspace.Name != lockShard.Keyspace.Name || sh.Name != lockShard.Name {
-		return nil, errcode.New(errcode.Unsupported,
-			"a named lock in a statement on shard "+sh.Keyspace.Name+"/"+sh.Name,
-			"take the lock in a separate statement")
-	}
-	return sh, nil
+	return backend.Target{Shard: lockShard}, nil
 }
 
 // queryPinned runs a statement on c and reads back the state that it changed.

@@ -111,11 +111,11 @@ func (s *Session) prepareOnce(t *text) error {
 			p = &plan.Plan{Fast: &plan.Fast{Keyspace: keyspace}}
 		}
 	}
-	sh, err := s.back.Route.AnyShardForPlan(snap, p) // all shards have the same schema
+	to, err := s.back.DescribeTarget(snap, p) // all shards have the same schema
 	if err != nil {
 		return s.fail(err)
 	}
-	translated, err := s.back.ForServer(sh, sql)
+	translated, err := s.back.ForServer(to.Shard, sql)
 	if err != nil {
 		return s.fail(err)
 	}
@@ -125,7 +125,7 @@ func (s *Session) prepareOnce(t *text) error {
 	}
 	// Sessions that prepare the same text share its handles on the pooled connections.
 	st.Text = s.shared.Prepared.Table.Retain(string(translated))
-	params, cols, err := s.back.Describe(sh, st.Text)
+	params, cols, err := s.back.Describe(to, st.Text)
 	if err != nil {
 		s.shared.Prepared.Table.Release(st.Text)
 		return s.fail(err)
@@ -393,17 +393,17 @@ func (s *Session) checkPreparable(snap *discovery.Snapshot, t *text) error {
 	if err != nil || !goesUnchanged(p) {
 		return nil
 	}
-	sh, err := s.back.Route.AnyShardForPlan(snap, p)
+	to, err := s.back.DescribeTarget(snap, p)
 	if err != nil {
 		return err
 	}
-	sql, err := s.back.ForServer(sh, t.sql)
+	sql, err := s.back.ForServer(to.Shard, t.sql)
 	if err != nil {
 		return err
 	}
 	shared := s.shared.Prepared.Table.Retain(string(sql))
 	defer s.shared.Prepared.Table.Release(shared)
-	_, _, err = s.back.Describe(sh, shared)
+	_, _, err = s.back.Describe(to, shared)
 	return err
 }
 

@@ -196,13 +196,13 @@ func (s *Session) runClientPlan(r *backend.Statement, q *query, out *rowWriter) 
 	if p.Fast == nil || p.Class != plan.Write {
 		return s.runPlan(r, q, out)
 	}
-	sh, err := s.back.Route.Find(r.Snapshot(), p.Fast, q.sql, q.slots, nil)
+	to, err := s.back.Find(r.Snapshot(), p.Fast, q.sql, q.slots, nil)
 	if err != nil { // the executor routes it, or reports the same error
 		return s.runPlan(r, q, out)
 	}
 
 	// A single-shard write keeps its connection, to ask whether the insert ID was generated.
-	sql, err := s.shardSQL(sh, q)
+	sql, err := s.shardSQL(to.Shard, q)
 	if err != nil {
 		return wire.OK{}, err
 	}
@@ -214,12 +214,12 @@ func (s *Session) runClientPlan(r *backend.Statement, q *query, out *rowWriter) 
 		my, fromServer := errors.AsType[*wire.MySQLError](err)
 		connLost := err != nil && (!fromServer || route.IsDisconnect(my))
 		// With this code the statement is buffered and retried. Without it, its outcome is unknown.
-		if connLost && autocommit && s.back.WriteNotApplied(sh, c, err) {
+		if connLost && autocommit && s.back.WriteNotApplied(to.Shard, c, err) {
 			err = errcode.Wrap(errcode.ServerUnreachable, err, c.Pool().Addr())
 		}
 		return ok, err
 	}
-	return r.WithConn(sh, p, exec.Query{SQL: sql, Write: true}, [][]byte{sql}, write)
+	return r.WithConn(to, p, exec.Query{SQL: sql, Write: true}, [][]byte{sql}, write)
 }
 
 // shardSQL returns the text that sh gets for a query with a single-shard plan.

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -146,7 +147,7 @@ func showDatabases(st *parse.ShowStmt, f *showContext) *textResult {
 	title := "Database"
 	if st.HasLike {
 		title += " (" + st.Like + ")"
-		names = slices.DeleteFunc(names, func(n string) bool { return !matchLike(n, st.Like) })
+		names = slices.DeleteFunc(names, func(n string) bool { return !value.Like(n, st.Like) })
 	}
 	return singleColumnResult(title, names...)
 }

@@ -49,9 +49,10 @@ type statement struct {
 
 	// The state of forwarding.
 	shard      *discovery.Shard
-	detached   bool // the response is from a connection outside the transaction
-	relayed    bool // the client's file was relayed, so no retry is possible
-	explicitID bool // the insert ID of the response was given by the client, not generated
+	choice     plan.Choice // of the shards that can replace shard
+	detached   bool        // the response is from a connection outside the transaction
+	relayed    bool        // the client's file was relayed, so no retry is possible
+	explicitID bool        // the insert ID of the response was given by the client, not generated
 
 	// The outcome.
 	hidesRows  bool              // errors and warnings must not quote rows; see changesUnreadable

@@ -18,7 +18,7 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 	if err := s.back.CheckShardAllowed(st.shard, p.Writes()); err != nil {
 		return s.fail(s.back.HandleError(err))
 	}
-	ss, err := s.back.ShardSession(s.back.WaitContext(), st.shard, p.Writes())
+	ss, err := s.back.Join(s.back.WaitContext(), backend.Target{Shard: st.shard, Choice: st.choice}, p.Writes())
 	if err != nil {
 		return s.fail(s.back.HandleError(err))
 	}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -17,10 +19,10 @@ import (
 
 const (
 	// gateStepTimeout limits each step of a round. It exceeds the servers' lock wait timeout, and
-	// is below their idle timeout; see redo.LockDecisions.
+	// is below their idle timeout; see redo.GateSettings.
 	gateStepTimeout = 2 * time.Second
 	// gateRestFactor is how much longer than the previous round commits run before the next one.
-	// However many snapshots a gateway's clients request, commits keep most of the time.
+	// However many snapshots the clients of all gateways request, commits keep most of the time.
 	gateRestFactor = 4
 )
 
@@ -30,13 +32,19 @@ type Primaries map[string]*pool.Pool
 // ErrGateLost means that commits may have resumed before the snapshots were taken.
 var ErrGateLost = errors.New("cross-shard commits were not paused for long enough")
 
-// gate pauses cross-shard commits for snapshots. It runs one round at a time, which serves all
-// sessions that are waiting.
+// gate pauses cross-shard commits for snapshots.
 type gate struct {
-	mu      sync.Mutex
-	next    *round
-	running bool
-	wg      sync.WaitGroup
+	mu sync.Mutex
+	// queues has one entry for each set of keyspaces with a waiting session or a stuck record. They
+	// are independent, so that a slow keyspace does not delay the snapshots of another.
+	queues map[string]*roundQueue
+	wg     sync.WaitGroup
+}
+
+// roundQueue runs one round at a time, which serves all sessions that are waiting.
+type roundQueue struct {
+	next    *round // guarded by gate.mu
+	running bool   // guarded by gate.mu
 	// stuck has a record that outlasted the previous round on a shard. Only rounds use it.
 	stuck map[string]string
 }
@@ -49,35 +57,48 @@ type round struct {
 	over      bool          // guarded by gate.mu
 
 	paused, resumed chan struct{}
-	failures        map[string]error // by shard; set before paused is closed
-	err             error            // set before resumed is closed
+	pause           Pause // set before paused is closed
+	err             error // set before resumed is closed
 }
 
-// Quiesce calls begin while every cross-shard transaction is committed on all of its shards or on
-// none. primaries must include all shards that can coordinate a transaction. The function that
-// begin receives returns nil for a shard on whose server this holds, and the reason otherwise.
+// Pause describes a moment at which commits are paused. The zero Pause accepts every shard.
+type Pause struct {
+	// Peers has a keyspace and another one for each marker that was found; see redo.InsertPeer. The
+	// pause covers the transactions between them only if it includes both. It must not be modified.
+	Peers [][2]string
+
+	primaries Primaries
+	failures  map[string]error // by shard
+}
+
+// Check returns nil if no cross-shard transaction is partly committed on the shard's server, and
+// the reason otherwise.
+func (p Pause) Check(shard string, server *pool.Pool) error {
+	if p.primaries != nil && p.primaries[shard] != server {
+		return errors.New("its primary has changed")
+	}
+	return p.failures[shard]
+}
+
+// Quiesce calls begin while every transaction among the shards of the keyspaces is committed on all
+// of them or on none. The names must be sorted, and primaries must have all of their shards that
+// have a primary. Other keyspaces are not contacted.
 //
 // begin must be quick. If Quiesce returns an error, the snapshots that it took are not consistent.
-func (c *Committer) Quiesce(
-	ctx context.Context, primaries Primaries, begin func(check func(shard string, p *pool.Pool) error),
-) error {
+func (c *Committer) Quiesce(ctx context.Context, keyspaces []string, primaries Primaries, begin func(Pause)) error {
 	if c.hooks.has(NoGate) {
-		begin(func(string, *pool.Pool) error { return nil })
+		begin(Pause{})
 		return nil
 	}
-	r := c.gate.join(primaries)
+	r := c.gate.join(strings.Join(keyspaces, "/"), primaries)
 	select {
 	case <-r.paused:
 	case <-ctx.Done():
 		c.gate.leave(r)
 		return context.Cause(ctx)
 	}
-	begin(func(shard string, p *pool.Pool) error {
-		if r.primaries[shard] != p {
-			return errors.New("its primary has changed")
-		}
-		return r.failures[shard]
-	})
+	c.peers.note(r.pause.Peers)
+	begin(r.pause)
 	if !c.gate.leave(r) {
 		return ErrGateLost
 	}
@@ -86,19 +107,26 @@ func (c *Committer) Quiesce(
 	return r.err
 }
 
-func (g *gate) join(primaries Primaries) *round {
+func (g *gate) join(key string, primaries Primaries) *round {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.next == nil {
-		g.next = &round{left: make(chan struct{}), paused: make(chan struct{}), resumed: make(chan struct{})}
+	if g.queues == nil {
+		g.queues = map[string]*roundQueue{}
 	}
-	g.next.primaries = primaries
-	g.next.members++
-	if !g.running {
-		g.running = true
-		g.wg.Go(g.run)
+	if g.queues[key] == nil {
+		g.queues[key] = &roundQueue{}
 	}
-	return g.next
+	q := g.queues[key]
+	if q.next == nil {
+		q.next = &round{left: make(chan struct{}), paused: make(chan struct{}), resumed: make(chan struct{})}
+	}
+	q.next.primaries = primaries
+	q.next.members++
+	if !q.running {
+		q.running = true
+		g.wg.Go(func() { g.run(key, q) })
+	}
+	return q.next
 }
 
 // leave reports whether the round was still in progress.
@@ -112,43 +140,76 @@ func (g *gate) leave(r *round) bool {
 	return !r.over
 }
 
-// run serves rounds until no session is waiting.
-func (g *gate) run() {
+// run serves the rounds of q until no session is waiting.
+func (g *gate) run(key string, q *roundQueue) {
 	for {
-		g.mu.Lock()
-		r := g.next
-		g.next, g.running = nil, r != nil && r.members > 0
-		if !g.running {
-			g.mu.Unlock()
+		primaries, wanted := g.waiting(key, q)
+		if !wanted {
 			return
 		}
-		r.started = true
+		// Sessions can join the round for as long as other gateways have their turns.
+		endTurn, err := awaitTurn(primaries)
+		g.mu.Lock()
+		r := q.next
+		q.next = nil
+		r.started = r.members > 0
+		started := r.started
 		g.mu.Unlock()
-		held := g.serve(r)
-		_ = retry.Sleep(context.Background(), min(gateRestFactor*held, gateStepTimeout)) // it cannot be canceled
+		if started {
+			held := g.serve(q, r, err)
+			_ = retry.Sleep(context.Background(), min(gateRestFactor*held, gateStepTimeout)) // it cannot be canceled
+		}
+		// The turn includes the rest. Otherwise five gateways could keep commits paused all the
+		// time.
+		endTurn()
 	}
 }
 
-// serve runs a round and returns how long commits were paused.
-func (g *gate) serve(r *round) time.Duration {
+// waiting returns the primaries of q's next round. If no session waits for one, it stops q.
+func (g *gate) waiting(key string, q *roundQueue) (_ Primaries, wanted bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if q.next != nil && q.next.members > 0 {
+		return q.next.primaries, true
+	}
+	q.next = nil
+	q.running = false
+	if len(q.stuck) == 0 {
+		delete(g.queues, key)
+	}
+	return nil, false
+}
+
+// serve runs a round and returns how long commits were paused. If refusal is not nil, every shard
+// fails with it.
+func (g *gate) serve(q *roundQueue, r *round, refusal error) time.Duration {
 	shards := make([]*gatedShard, 0, len(r.primaries))
 	for name, p := range r.primaries {
-		shards = append(shards, &gatedShard{name: name, server: p, stuck: g.stuck[name]})
+		shards = append(shards, &gatedShard{name: name, server: p, stuck: q.stuck[name], err: refusal})
 	}
 	forEachGated(shards, (*gatedShard).connect)
 	began := time.Now()
 	// All decisions must be blocked before any shard drains. Otherwise a transaction could be
 	// decided just after its participant was found to be idle.
 	forEachGated(shards, (*gatedShard).lock)
-	decided, gated := map[string]bool{}, map[string]bool{}
+	decided, gated, peers := map[string]bool{}, map[string]bool{}, map[[2]string]bool{}
 	for _, s := range shards {
 		maps.Copy(decided, s.decided)
 		gated[s.name] = s.locked
+		keyspace, _, _ := strings.Cut(s.name, "/")
+		for _, peer := range s.peers {
+			peers[[2]string{keyspace, peer}] = true
+		}
 	}
 	forEachGated(shards, func(s *gatedShard, ctx context.Context) error { return s.drain(ctx, decided, gated) })
-	r.failures, g.stuck = map[string]error{}, map[string]string{}
+	r.pause = Pause{Peers: slices.Collect(maps.Keys(peers)), primaries: r.primaries, failures: map[string]error{}}
+	q.stuck = map[string]string{}
 	for _, s := range shards {
-		r.failures[s.name], g.stuck[s.name], s.err = s.err, s.stuck, nil
+		r.pause.failures[s.name] = s.err
+		s.err = nil // it must still be unlocked
+		if s.stuck != "" {
+			q.stuck[s.name] = s.stuck
+		}
 	}
 	close(r.paused)
 	// A slow session must not keep commits paused. It gets ErrGateLost instead.
@@ -178,6 +239,7 @@ type gatedShard struct {
 	conn    *pool.Conn
 	locked  bool            // it has been blocking decisions
 	decided map[string]bool // its commit decisions
+	peers   []string        // the keyspaces that its markers name
 	stuck   string          // a record that does not finish
 	err     error
 }
@@ -200,27 +262,34 @@ func (s *gatedShard) connect(ctx context.Context) (err error) {
 	if s.conn, err = s.server.GetOverflow(ctx); err != nil {
 		return err
 	}
-	_, rows, err := s.conn.QueryAll(ctx, redo.SelectRecords([]string{s.stuck}, false))
-	if len(rows) == 0 {
-		s.stuck = ""
+	// This comes before autocommit is turned off. It would give drain a snapshot that is too old.
+	if s.stuck != "" {
+		_, rows, err := s.conn.QueryAll(ctx, redo.SelectRecords([]string{s.stuck}, false))
+		if err != nil {
+			return err
+		}
+		if len(rows) == 0 {
+			s.stuck = ""
+		}
 	}
+	_, err = s.conn.Exec(ctx, redo.GateSettings(s.conn.Has(flavor.SnapshotIsolation)))
 	return err
 }
 
 // lock blocks the decisions on the shard. It reads no snapshot, so that drain can.
 func (s *gatedShard) lock(ctx context.Context) error {
-	statements := redo.LockDecisions(idPrefix(time.Now().Add(time.Minute)), s.conn.Has(flavor.SnapshotIsolation))
-	last := len(statements) - 1
-	for _, sql := range statements[:last] {
-		s.conn.Prepend(sql)
-	}
-	_, rows, err := s.conn.QueryAll(ctx, statements[last])
+	_, rows, err := s.conn.QueryAll(ctx, redo.LockDecisions(idPrefix(time.Now().Add(time.Minute))))
 	if err != nil {
 		return fmt.Errorf("wait for the commits in progress: %w", err)
 	}
-	s.locked, s.decided = true, make(map[string]bool, len(rows))
+	s.locked = true
+	s.decided = make(map[string]bool, len(rows))
 	for _, row := range rows {
-		s.decided[row[0].String()] = true
+		if peer := row[1].String(); peer != "" {
+			s.peers = append(s.peers, peer)
+		} else {
+			s.decided[row[0].String()] = true
+		}
 	}
 	return nil
 }
@@ -260,7 +329,6 @@ func (s *gatedShard) unlock(ctx context.Context) error {
 		return nil
 	}
 	defer s.conn.Release()
-	s.conn.Prepend("ROLLBACK")
 	_, err := s.conn.Exec(ctx, redo.ResetSettings(s.conn.Has(flavor.SnapshotIsolation)))
 	if err != nil {
 		_ = s.conn.Close() // it may have a transaction

@@ -110,6 +110,7 @@ type Committer struct {
 	saver  saver
 	links  links
 	gate   gate
+	peers  peers
 }
 
 // NewCommitter creates a Committer. Close it before closing the participants' pools.
@@ -142,6 +143,9 @@ func (c *Committer) Commit(ctx context.Context, parts []Participant) (broken []*
 	ctx = context.WithoutCancel(ctx) // a client disconnect must not interrupt the commit
 	id, err := newID()
 	if err != nil {
+		return nil, err
+	}
+	if err := c.peers.mark(ctx, parts); err != nil {
 		return nil, err
 	}
 	// One timer is cheaper than a context that every statement must watch.

@@ -147,7 +147,7 @@ func (v *Variables) onNamedLockShard(
 		v.back.ReserveConn()
 	}
 	r := v.back.LockingStatement(snap, locks, names)
-	_, err = r.WithConn(lockShard, nil, exec.Query{SQL: []byte(q), Lock: true},
+	_, err = r.WithConn(backend.Target{Shard: lockShard}, nil, exec.Query{SQL: []byte(q), Lock: true},
 		nil, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
 			err := f(ctx, c)
 			return wire.OK{Status: c.Status()}, err

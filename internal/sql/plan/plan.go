@@ -71,6 +71,16 @@ const (
 	OneShard                      // the shard named Shard
 )
 
+// Choice says which shards may run a statement that selects none by its rows.
+type Choice uint8
+
+// Choices, from the narrowest to the widest.
+const (
+	NoChoice        Choice = iota // the keyspace's first shard, on which all sessions agree
+	HealthyShard                  // any shard of the keyspace that is up
+	HealthyKeyspace               // or else a shard of another keyspace
+)
+
 // Fast is a plan that sends a whole statement to one shard.
 type Fast struct {
 	Keyspace string
@@ -82,6 +92,7 @@ type Fast struct {
 	ID       []byte             // Pinned
 	Shard    string             // OneShard
 	Strict   bool               // ByValue: an unmappable value is an error (INSERT); otherwise use any shard
+	Choice   Choice             // Unsharded, AnyShard, and ByValue if no row can match
 	Rewrite  *Text              // nil to send the original text
 }
 

@@ -64,7 +64,11 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 	shards := g.routeTo(&r.Target)
 	if r.Inputs[0].Kind == semantics.System {
 		// information_schema is divided by keyspace, and not by shard.
-		shards = g.routeEachKeyspace()
+		keyspaces := g.metadata[r.Inputs[0]]
+		if len(keyspaces) == 0 && g.op.Keyspace != "" { // a system schema may still match
+			keyspaces = []string{g.op.Keyspace}
+		}
+		shards = routeEachKeyspace(keyspaces)
 	}
 	if shards.dest.Kind == plan.DestValue && len(shards.dest.Values) == 1 {
 		shards.dest.Kind = plan.DestIn // a value that the vindex cannot map then selects all shards

@@ -26,6 +26,7 @@ type gatherer struct {
 	names    map[*semantics.Column]string // in the temporary tables
 	computed map[semantics.Expr]string    // replacements for the expressions that routes compute
 	joined   map[*semantics.Column]bool   // columns by which the final query may look up rows
+	metadata metadataKeyspaces
 	err      error
 }
 
@@ -35,6 +36,7 @@ func (a *analysis) gather() (*plan.Plan, error) {
 	g := &gatherer{
 		analysis: a, op: &plan.Gather{CalcFound: a.CalcFound()}, names: map[*semantics.Column]string{},
 		computed: map[semantics.Expr]string{}, joined: map[*semantics.Column]bool{},
+		metadata: a.neededKeyspaces(),
 	}
 	if limit := a.Root.Unparen().Limit; limit != nil {
 		g.op.HasOffset = limit.Offset != nil || limit.Raw // the parser does not analyze a raw clause
@@ -107,14 +109,28 @@ func (g *gatherer) chooseServer() error {
 	if len(names) > 1 {
 		return errcode.New(errcode.CrossKeyspace, strings.Join(names, ", "))
 	}
-	// A query of information_schema alone can run in any keyspace.
-	anyKeyspace := cmp.Or(g.b.keyspaceNames()...)
-	g.op.Keyspace = cmp.Or(cmp.Or(names...), preferred, anyKeyspace)
+	g.op.Keyspace = cmp.Or(cmp.Or(names...), preferred)
+	if g.op.Keyspace == "" {
+		g.op.Keyspace = g.anyKeyspace()
+	}
 
 	const connectionState = props.UsesUserVars | props.UsesLocks | props.SetsLastInsertID
 	usesState := g.hasInto() || props.UsesOf(g.Root.Node, env.Mode)&connectionState != 0
 	g.op.Session = len(names) > 0 || usesState
 	return nil
+}
+
+// anyKeyspace returns the keyspace for a final query that can run in any, such as a query of
+// information_schema alone. It prefers one that the statement or the session needs anyway.
+func (g *gatherer) anyKeyspace() string {
+	candidates := g.metadata.all()
+	if len(candidates) == 0 {
+		candidates = g.b.keyspaceNames()
+	}
+	if slices.Contains(candidates, g.b.env.Keyspace) {
+		return g.b.env.Keyspace
+	}
+	return cmp.Or(candidates...)
 }
 
 // originOf returns the names that a single server would report for a result column. c may be nil.

@@ -43,6 +43,8 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 	if p.Fast == nil {
 		p.Env = b.env
 		p.Env.Variables = nil // plans are shared between sessions
+	} else {
+		p.Fast.Choice = b.choiceOf(p)
 	}
 	p.NoCache = p.NoCache || b.needsParamValues || b.private
 	// A Fast plan has taken the guards that it needs.

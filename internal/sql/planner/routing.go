@@ -6,7 +6,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // routing describes the target shards of a whole statement.
@@ -105,6 +107,30 @@ func (a *analysis) routeSingle(target *logical.Target) *routing {
 		shards.reason = "the sharding key has one value"
 	}
 	return shards
+}
+
+// choiceOf returns Fast.Choice for a plan that has its properties.
+func (b *builder) choiceOf(p *plan.Plan) plan.Choice {
+	callsFunction := p.Uses&props.CallsStored != 0
+	// A function whose owner has opted out of the checks returns another result on each shard.
+	k := b.keyspace(p.Fast.Keyspace)
+	variesByShard := callsFunction && k != nil && k.ShardLocal(vschema.Routines)
+	usesKeyspace := len(p.Tables) > 0 || p.Uses&props.UsesTables != 0 || callsFunction
+	switch {
+	case p.SameServer || variesByShard:
+		return plan.NoChoice
+	case p.Fast.Kind == plan.ByValue: // without a matching row, it locks and writes nothing
+		return plan.HealthyShard
+	// Locks on two copies of a reference row would not exclude each other. Writers lock the first
+	// copy before the others, so a reader that locks it too cannot deadlock with them.
+	case p.Locks, p.Class == plan.Write, p.Class == plan.DDL:
+		return plan.NoChoice
+	case p.ReplicaSafe && !usesKeyspace: // such as the SELECT @@version of a driver that connects
+		return plan.HealthyKeyspace
+	case p.Fast.Kind == plan.AnyShard:
+		return plan.HealthyShard
+	}
+	return plan.NoChoice
 }
 
 // routeByValue sends a Fast plan to the shard of values, which has one entry per column of v.

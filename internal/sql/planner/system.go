@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
@@ -77,18 +78,25 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 	}
 
 	databases := plan.SchemasText()
-	keyspaces := a.b.keyspaceNames()
+	keyspaces := a.neededKeyspaces().all()
 	top := a.Root.Unparen().Block
 	switch {
 	case slices.ContainsFunc(tables, func(s *semantics.Source) bool { return s.Block.View != nil }):
 		// No edit of the statement can filter a table inside a view.
 		return nil, nil
 	case len(keyspaces) <= 1:
+		if len(keyspaces) == 1 && keyspaces[0] != shards.keyspace {
+			// That keyspace's servers lack the statement's other tables and functions.
+			if hasUserTables || props.UsesOf(a.Root.Node, a.b.env.Mode)&props.CallsStored != 0 {
+				return nil, nil
+			}
+			shards = &routing{fast: a.b.anyShard(keyspaces[0])}
+		}
 		databases = plan.FixedText(plan.SystemSchemas + ", " + plan.QuoteText(cmp.Or(keyspaces...)))
 		shards.reason = "one server returns its own metadata"
 	case len(a.Sources) == 1 && tables[0].Block == top:
 		// The keyspaces divide the rows as shards do, but no key keeps a group on one server.
-		shards = a.routeEachKeyspace()
+		shards = routeEachKeyspace(keyspaces)
 		shards.stages = logical.Stages{
 			Groups: !top.Grouped(), Windows: len(top.Windows) == 0, Distinct: !top.Distinct(),
 		}
@@ -112,9 +120,8 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 	return shards, ed
 }
 
-// routeEachKeyspace returns the routing to one shard of each keyspace that the user may see.
-func (a *analysis) routeEachKeyspace() *routing {
-	names := a.b.keyspaceNames()
+// routeEachKeyspace returns the routing to one shard of each of the keyspaces.
+func routeEachKeyspace(names []string) *routing {
 	return &routing{
 		keyspace: cmp.Or(names...), dest: plan.Dest{Kind: plan.DestEachKeyspace, Keyspaces: names},
 		reason: "each keyspace returns its own metadata",

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
 // Effects is the connection state that a statement may use. Names are in lower case.
@@ -36,12 +37,15 @@ func (s *Effects) Changes() bool {
 }
 
 // EffectsOf returns Properties.Effects of a statement that has the given uses.
-func (e Env) EffectsOf(s Statement, uses Uses) *Effects {
+func (e Env) EffectsOf(s Statement, uses Uses) *Effects { return e.findCode(s, uses).result() }
+
+// findCode examines the statement and the stored code that it reaches.
+func (e Env) findCode(s Statement, uses Uses) *finder {
+	f := &finder{mode: e.Mode}
 	// A definition does not run its body. Only CREATE TABLE ... SELECT runs a query.
 	if x, ok := s.Tree.(*parse.DDLStmt); ok && (x.Object != "TABLE" || x.Query == nil) {
-		return nil
+		return f
 	}
-	f := finder{mode: e.Mode}
 	mayWrite := s.Class == Write || s.Class == Other
 	for _, name := range s.Tables {
 		k, t := e.table(name)
@@ -69,7 +73,28 @@ func (e Env) EffectsOf(s Statement, uses Uses) *Effects {
 			return true
 		})
 	}
-	return f.result()
+	return f
+}
+
+// sameServer returns Properties.SameServer. code is the result of findCode.
+func sameServer(s Statement, uses Uses, code *finder) bool {
+	// Hidden or dynamic code may do any of this.
+	leavesObjects := code.effects.Locks || code.effects.TempTables || code.effects.Dynamic
+	if uses&UsesLocks != 0 || code.primary || leavesObjects {
+		return true
+	}
+	return contains(s.Tree, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.ColumnRef: // s.nextval in MariaDB's Oracle mode
+			return namesSequence(x.Name.Name)
+		case *parse.FuncCall:
+			return Call(x).Is(Sequence | ServerFile)
+		case parse.Query:
+			into := semantics.ClausesOf(x).Into
+			return into != nil && into.File
+		}
+		return false
+	})
 }
 
 // IsCompound reports whether stmt is a compound statement of MariaDB, such as BEGIN NOT ATOMIC. The

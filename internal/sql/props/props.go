@@ -25,6 +25,9 @@ type Properties struct {
 	// ReplicaSafe is true if the statement has no side effects and reads only replicated data, so
 	// that read/write splitting may send it to replicas.
 	ReplicaSafe bool
+	// SameServer is true if the statement uses something of which each server has its own: named
+	// locks, MariaDB sequences, files, or the locks, writes and temporary tables of stored code.
+	SameServer bool
 	// UsesClock is true if several servers, or a write and its replay, must see the same NOW().
 	UsesClock bool
 
@@ -101,11 +104,13 @@ type Statement struct {
 // Derive returns the properties of a statement.
 func (e Env) Derive(s Statement) Properties {
 	uses := UsesOf(s.Tree, e.Mode)
-	effects := e.EffectsOf(s, uses)
+	code := e.findCode(s, uses)
+	effects := code.result()
 	p := Properties{
 		Uses:              uses,
 		Effects:           effects,
 		ReplicaSafe:       e.replicaSafe(s, uses, effects),
+		SameServer:        sameServer(s, uses, code),
 		ReadsServerFilled: e.readsServerFilled(s, uses),
 	}
 	// A read on one server sees one clock by itself, and is never replayed.

@@ -95,6 +95,9 @@ func ownKind(text string, words parse.Cursor) Kind {
 		return Background
 	case words.Is("DELETE") && names(flavor.Sidecar) && names("decision"):
 		return Background
+	// A gateway inserts a peer marker on each shard once an hour.
+	case words.Starts("INSERT", "IGNORE") && names(flavor.Sidecar) && names("decision"):
+		return Background
 	// Each signal of a decision releases a ticket. Without one, DO only tests a login or takes the
 	// first tickets of a signal connection.
 	case words.Is("DO") && !words.Has("RELEASE_LOCK"):

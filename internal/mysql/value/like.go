@@ -1,14 +1,14 @@
-package session
+package value
 
 import "strings"
 
-// matchLike implements case-insensitive SQL LIKE, with the wildcards % and _ and backslash as the
+// Like implements case-insensitive SQL LIKE, with the wildcards % and _ and backslash as the
 // escape character.
-func matchLike(s, pattern string) bool {
-	return matchLikeRunes([]rune(strings.ToLower(s)), []rune(strings.ToLower(pattern)))
+func Like(s, pattern string) bool {
+	return likeRunes([]rune(strings.ToLower(s)), []rune(strings.ToLower(pattern)))
 }
 
-func matchLikeRunes(s, p []rune) bool {
+func likeRunes(s, p []rune) bool {
 	// Greedy matching with a single backtracking point is linear in practice and never exponential.
 	si, pi := 0, 0
 	star, mark := -1, 0 // the last % in p, and where in s the text after it is being tried

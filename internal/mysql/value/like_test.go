@@ -1,4 +1,4 @@
-package session
+package value
 
 import "testing"
 
@@ -14,7 +14,7 @@ func TestLike(t *testing.T) {
 		{"aab", "%ab", true}, {"aaab", "a%ab", true}, {"éa", "_a", true}, {"mississippi", "%iss%ip%i", true},
 		{"mississippi", "%iss%ips%", false},
 	} {
-		if got := matchLike(c.s, c.p); got != c.want {
+		if got := Like(c.s, c.p); got != c.want {
 			t.Errorf("%q LIKE %q: %v", c.s, c.p, got)
 		}
 	}

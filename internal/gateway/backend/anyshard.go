@@ -1,0 +1,196 @@
+package backend
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+)
+
+// Target is the shard for a statement. Choice says which others can replace it if it is down.
+type Target struct {
+	Shard  *discovery.Shard
+	Choice plan.Choice
+}
+
+// Find returns the target of a fast plan, or route.ErrNotFast. It does not allocate.
+func (b *Backend) Find(
+	snap *discovery.Snapshot, f *plan.Fast, sql []byte, slots []parse.Slot, params []vindex.Value,
+) (Target, error) {
+	sh, err := b.Route.Find(snap, f, sql, slots, params)
+	if errors.Is(err, route.ErrAnyShard) {
+		return b.anyShard(snap, f.Keyspace, f.Choice)
+	}
+	return Target{Shard: sh}, err
+}
+
+// DescribeTarget returns a shard that has the plan's tables, for Describe.
+func (b *Backend) DescribeTarget(snap *discovery.Snapshot, p *plan.Plan) (Target, error) {
+	keyspace, choice := "", plan.HealthyShard
+	if p.Fast != nil {
+		keyspace = p.Fast.Keyspace
+		choice = max(choice, p.Fast.Choice) // preparing takes no locks
+	} else if len(p.Tables) > 0 {
+		keyspace, _, _ = strings.Cut(p.Tables[0], ".")
+	}
+	return b.anyShard(snap, keyspace, choice)
+}
+
+// anyShard chooses the shard for a statement that every shard of a keyspace can run. An empty name
+// means the session's keyspace, or any if it has none. See docs/design/outages.md.
+func (b *Backend) anyShard(snap *discovery.Snapshot, keyspace string, choice plan.Choice) (Target, error) {
+	scope := b.Route.Scope
+	ks := snap.Keyspaces[cmp.Or(keyspace, scope.Keyspace)]
+	// The session's keyspace may have no shards yet, or be a system schema.
+	if ks == nil || keyspace == "" && len(ks.Shards) == 0 {
+		sh, err := b.Route.AnyShard(snap, nil, plan.HealthyKeyspace, b.Tx.snapshot.lacks)
+		if err != nil {
+			return Target{}, err
+		}
+		ks = sh.Keyspace
+		if choice != plan.NoChoice {
+			choice = plan.HealthyKeyspace
+		}
+	}
+	if len(ks.Shards) == 0 {
+		return Target{}, errcode.New(errcode.KeyspaceIncomplete, ks.Name, "any key")
+	}
+	if scope.Shard != "" && scope.Keyspace == ks.Name {
+		if sh := ks.Shard(scope.Shard); sh != nil {
+			return Target{Shard: sh}, nil
+		}
+	}
+	if choice == plan.NoChoice {
+		return Target{Shard: ks.Shards[0]}, nil
+	}
+	if sh := b.heldShard(snap, ks); sh != nil {
+		return Target{sh, choice}, nil
+	}
+	sh, err := b.Route.AnyShard(snap, ks, choice, b.Tx.snapshot.lacks)
+	return Target{sh, choice}, err
+}
+
+// heldShard returns the shard of ks that the session should use because it holds a connection to
+// it, or nil.
+func (b *Backend) heldShard(snap *discovery.Snapshot, ks *discovery.Keyspace) (held *discovery.Shard) {
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
+	drifts := route.Drifts(snap, ks)
+	for _, p := range b.Tx.shardSessions {
+		if p.shard.Keyspace.Name != ks.Name {
+			continue
+		}
+		if p.tempTables { // stored code may read them
+			return ks.Shard(p.shard.Name)
+		}
+		// Shards join at the end of the list. The first therefore stays the same, and a transaction
+		// that reads a reference table twice reads it from one snapshot.
+		if held != nil || p.unused || drifts {
+			continue
+		}
+		if sh := ks.Shard(p.shard.Name); sh != nil && b.Route.Healthy(sh) {
+			held = sh
+		}
+	}
+	return held
+}
+
+// noteLogin records whether ep has provided a connection, for the statements that can avoid it.
+func noteLogin(ctx context.Context, ep *discovery.Endpoint, err error) {
+	if err == nil {
+		ep.MarkUp()
+	} else if ctx.Err() == nil && route.IsUnreachable(err) {
+		ep.MarkDown()
+	}
+}
+
+// substitute returns the server of another shard, if the statement has a choice and err means that
+// its server is down. err is from an attempt to connect.
+func (b *Backend) substitute(
+	ctx context.Context, h *route.BufferState, sh *discovery.Shard, err error,
+) *discovery.Endpoint {
+	// Any other error, such as an invalid setting, would occur on every shard.
+	isDown := route.IsUnreachable(err) || pool.StallCause(err) != nil
+	if !isDown || ctx.Err() != nil {
+		return nil
+	}
+	return b.Route.Substitute(h, sh)
+}
+
+// SubstituteAfterLoss returns the server of another shard, on which to repeat a read that has lost
+// its connection. It returns nil if the read has no choice or was killed.
+func (b *Backend) SubstituteAfterLoss(
+	ctx context.Context, h *route.BufferState, sh *discovery.Shard,
+) *discovery.Endpoint {
+	if ctx.Err() != nil {
+		return nil
+	}
+	h.NoteLoss()
+	return b.Route.Substitute(h, sh)
+}
+
+// WithPooledConn runs f on a pooled connection with the session's settings, in the session's
+// keyspace if that is up. The connection is never part of the session's transaction. A transaction
+// that f leaves open is rolled back. f runs again if its connection is lost, so it must only read.
+func (b *Backend) WithPooledConn(f func(context.Context, *pool.Conn) error) error {
+	return b.withPooledConn(plan.HealthyKeyspace, f)
+}
+
+// WithKeyspaceConn is like WithPooledConn, but never leaves the session's keyspace.
+func (b *Backend) WithKeyspaceConn(f func(context.Context, *pool.Conn) error) error {
+	return b.withPooledConn(plan.HealthyShard, f)
+}
+
+func (b *Backend) withPooledConn(choice plan.Choice, f func(context.Context, *pool.Conn) error) error {
+	to, err := b.anyShard(b.Route.Snapshot(), "", choice)
+	if err != nil {
+		return err
+	}
+	ep, err := b.Endpoint(to.Shard, false)
+	if err != nil {
+		return err
+	}
+	// Transactions that each waited for a second connection of the same kind could deadlock.
+	use := pool.Session
+	if b.holder.Holds() {
+		use = pool.Held
+	}
+	buffering := route.BufferState{Choice: to.Choice}
+	for {
+		c, _, err := b.connectBuffered(b.WaitContext(), &buffering, to.Shard, ep, use, b.identity, b.Settings, false)
+		if err != nil {
+			return err
+		}
+		b.track(c, true)
+		err = f(b.ctx, c)
+		my, fromServer := errors.AsType[*wire.MySQLError](err)
+		if fromServer && route.IsDisconnect(my) {
+			c.Discard()
+		}
+		lost := err != nil && c.Broken()
+		// After an error the status is out of date, so with autocommit off a transaction may be
+		// open.
+		if !c.Broken() && (c.Status()&wire.StatusInTrans != 0 || !b.Tx.Autocommit) {
+			if _, rerr := c.Exec(b.ctx, "ROLLBACK"); rerr != nil {
+				c.Discard()
+			}
+		}
+		b.release(c)
+		if !lost {
+			return err
+		}
+		ep = b.SubstituteAfterLoss(b.WaitContext(), &buffering, to.Shard)
+		if ep == nil {
+			return err
+		}
+	}
+}

@@ -1,0 +1,160 @@
+package route
+
+import (
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// Healthy reports whether the shard has a server for the session's tablet type that is not known to
+// be down.
+func (r *Router) Healthy(sh *discovery.Shard) bool {
+	if r.Scope.Primary() {
+		return sh.Primary != nil && sh.Primary.Healthy()
+	}
+	return slices.ContainsFunc(sh.Replicas, func(ep *discovery.Endpoint) bool {
+		return ep.Type == r.Scope.Type && ep.Healthy()
+	})
+}
+
+// AnyShard returns a healthy shard of ks for which avoid is false. With plan.HealthyKeyspace it may
+// return a shard of another keyspace, and ks may be nil. If there is no such shard, it returns one
+// for which the statement can wait. It does not allocate while ks has a healthy shard.
+func (r *Router) AnyShard(
+	snap *discovery.Snapshot, ks *discovery.Keyspace, choice plan.Choice, avoid func(*discovery.Shard) bool,
+) (*discovery.Shard, error) {
+	if sh := r.healthyShard(snap, ks, choice, avoid); sh != nil {
+		return sh, nil
+	}
+	candidates := []*discovery.Keyspace{ks}
+	if ks == nil {
+		candidates = r.keyspaces(snap)
+	}
+	for _, k := range candidates {
+		if n := uint32(len(k.Shards)); n > 0 {
+			return k.Shards[r.ReplicaSeed%n], nil
+		}
+	}
+	return nil, errcode.New(errcode.NotReady, "no keyspace has a serving shard")
+}
+
+// healthyShard is AnyShard, but returns nil if no shard qualifies.
+func (r *Router) healthyShard(
+	snap *discovery.Snapshot, ks *discovery.Keyspace, choice plan.Choice, avoid func(*discovery.Shard) bool,
+) *discovery.Shard {
+	if ks != nil {
+		if sh := r.healthyShardOf(snap, ks, avoid); sh != nil || choice != plan.HealthyKeyspace {
+			return sh
+		}
+	}
+	// Keyspaces can have different server versions and settings, so their order is fixed.
+	for _, other := range r.keyspaces(snap) {
+		if sh := r.healthyShardOf(snap, other, avoid); sh != nil {
+			return sh
+		}
+	}
+	return nil
+}
+
+func (r *Router) healthyShardOf(
+	snap *discovery.Snapshot, ks *discovery.Keyspace, avoid func(*discovery.Shard) bool,
+) *discovery.Shard {
+	n := uint32(len(ks.Shards))
+	if n == 0 {
+		return nil
+	}
+	// A session keeps to one shard. The copies of a reference table commit at different moments,
+	// and the servers' clocks differ, so a session that alternated could see time run backwards.
+	// The sessions of a shard that is down must not all move to its neighbor.
+	home, fallback := r.ReplicaSeed%n, r.ReplicaSeed/n%n
+	if Drifts(snap, ks) {
+		home, fallback = 0, 0
+	}
+	if sh := ks.Shards[home]; r.Healthy(sh) && !avoid(sh) {
+		return sh
+	}
+	for i := range n {
+		if sh := ks.Shards[(fallback+i)%n]; r.Healthy(sh) && !avoid(sh) {
+			return sh
+		}
+	}
+	return nil
+}
+
+// Drifts reports whether the schemas of a keyspace's shards differ. All sessions then choose the
+// same shard, so that SHOW CREATE TABLE and information_schema give them the same answer.
+func Drifts(snap *discovery.Snapshot, ks *discovery.Keyspace) bool {
+	return len(snap.Catalog.Keyspace(ks.Name).Drifts()) > 0
+}
+
+// keyspaces returns the serving keyspaces that the user sees, by name. Visibility matters because a
+// statement may refer to tables that were not checked against the user's permissions. A user who
+// sees none gets all, and can still evaluate expressions.
+func (r *Router) keyspaces(snap *discovery.Snapshot) []*discovery.Keyspace {
+	var visible, hidden []*discovery.Keyspace
+	for _, name := range snap.Names() {
+		switch ks := snap.Keyspaces[name]; {
+		case len(ks.Shards) == 0:
+		case r.Visible == nil || r.Visible(name):
+			visible = append(visible, ks)
+		default:
+			hidden = append(hidden, ks)
+		}
+	}
+	if len(visible) == 0 {
+		return hidden
+	}
+	return visible
+}
+
+// Shard returns the shard that the statement uses now, if it started on sh.
+func (h *BufferState) Shard(sh *discovery.Shard) *discovery.Shard {
+	if h.substitute != nil {
+		return h.substitute
+	}
+	return sh
+}
+
+// NoteLoss records that a server has closed the connection while it ran the statement.
+func (h *BufferState) NoteLoss() { h.losses++ }
+
+// Substitute moves a statement that started on sh to a healthy shard that it has not tried, and
+// returns that shard's server. It returns nil if there is none, or if h.Choice allows none. The
+// earlier attempts must have had no effect.
+func (r *Router) Substitute(h *BufferState, sh *discovery.Shard) *discovery.Endpoint {
+	// A query that crashes its server must not go on to crash every shard.
+	if h.Choice == plan.NoChoice || h.losses > 1 {
+		return nil
+	}
+	if r.Targets.Moved(sh) { // the statement needs another plan, which Buffer reports
+		return nil
+	}
+	return r.substituteIn(r.Snapshot(), h, sh)
+}
+
+func (r *Router) substituteIn(snap *discovery.Snapshot, h *BufferState, sh *discovery.Shard) *discovery.Endpoint {
+	tried := func(other *discovery.Shard) bool {
+		return slices.ContainsFunc(h.failedShards, other.Is)
+	}
+	if failed := h.Shard(sh); !tried(failed) {
+		h.failedShards = append(h.failedShards, failed)
+	}
+	ks := snap.Keyspaces[sh.Keyspace.Name]
+	if ks == nil {
+		return nil
+	}
+	next := r.healthyShard(snap, ks, h.Choice, tried)
+	if next == nil {
+		return nil
+	}
+	ep := next.Primary
+	if !r.Scope.Primary() {
+		ep = r.replica(next)
+	}
+	if ep != nil {
+		h.substitute = next
+	}
+	return ep
+}

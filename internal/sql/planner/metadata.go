@@ -1,0 +1,384 @@
+package planner
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+)
+
+// The conditions of a query on information_schema decide which keyspaces it asks, and so which may
+// be down. The servers still evaluate every condition. When in doubt, a keyspace is asked.
+
+// maxNarrowingPasses limits how far a condition is followed through a chain of joins.
+const maxNarrowingPasses = 8
+
+// schemaRole says which database a column of information_schema names.
+type schemaRole uint8
+
+const (
+	noSchema     schemaRole = iota
+	ownSchema               // that of the object which the row describes
+	parentSchema            // that of a foreign key's parent table
+)
+
+// schemaRoleOf returns the role of a column of s, which may be any source.
+func schemaRoleOf(s *semantics.Source, column string) schemaRole {
+	own := databaseColumn(s)
+	if own == "" {
+		return noSchema
+	}
+	if strings.EqualFold(column, own) {
+		return ownSchema
+	}
+	switch strings.ToUpper(s.Ref.Table.Name.Name + "." + column) {
+	case "KEY_COLUMN_USAGE.CONSTRAINT_SCHEMA", "TABLE_CONSTRAINTS.CONSTRAINT_SCHEMA", "STATISTICS.INDEX_SCHEMA",
+		"TRIGGERS.EVENT_OBJECT_SCHEMA", "VIEW_TABLE_USAGE.VIEW_SCHEMA", "GEOMETRY_COLUMNS.F_TABLE_SCHEMA",
+		"KEY_PERIOD_USAGE.CONSTRAINT_SCHEMA":
+		return ownSchema
+	case "KEY_COLUMN_USAGE.REFERENCED_TABLE_SCHEMA", "REFERENTIAL_CONSTRAINTS.UNIQUE_CONSTRAINT_SCHEMA":
+		return parentSchema
+	}
+	return noSchema
+}
+
+// metadataKeyspaces has the keyspaces whose rows can matter, for each information_schema table.
+type metadataKeyspaces map[*semantics.Source][]string
+
+// all returns the sorted keyspaces that any of the tables needs.
+func (m metadataKeyspaces) all() (names []string) {
+	for _, keyspaces := range m {
+		names = append(names, keyspaces...)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// neededKeyspaces returns the keyspaces that the user may see and the conditions can match.
+func (a *analysis) neededKeyspaces() metadataKeyspaces {
+	tables := a.metadataTables()
+	if len(tables) == 0 || a.b.env.VSchema == nil {
+		return nil
+	}
+	// Hidden keyspaces are removed last. A plan that cannot match one is then the same for all
+	// users.
+	var serving []string
+	for _, k := range a.b.env.VSchema.Keyspaces() {
+		if len(k.Shards) > 0 {
+			serving = append(serving, k.Name)
+		}
+	}
+	n := &narrower{
+		analysis: a, candidates: metadataKeyspaces{}, parents: map[string][]string{},
+		constants: map[semantics.Expr]constantName{},
+	}
+	for _, s := range tables {
+		n.candidates[s] = serving
+	}
+	for range maxNarrowingPasses {
+		if !n.narrow(tables) {
+			break
+		}
+	}
+
+	needed := metadataKeyspaces{}
+	for _, s := range tables {
+		needed[s] = slices.DeleteFunc(slices.Clone(n.candidates[s]), a.b.hidden)
+		if len(n.candidates[s]) == len(serving) {
+			continue
+		}
+		// A user who may not see the keyspace then gets a plan of their own.
+		for _, keyspace := range needed[s] {
+			a.b.recordTable(keyspace, "information_schema")
+		}
+	}
+	return needed
+}
+
+// narrower removes the keyspaces whose rows cannot satisfy the conditions.
+type narrower struct {
+	*analysis
+	candidates metadataKeyspaces
+	parents    map[string][]string // see namesIn
+	constants  map[semantics.Expr]constantName
+}
+
+// narrow makes one pass over the tables, and reports whether it has removed a keyspace. Another
+// pass can then follow an equality such as c.table_schema = t.table_schema.
+func (n *narrower) narrow(tables []*semantics.Source) (changed bool) {
+	for _, s := range tables {
+		// A view names the servers' databases, which may be called differently than the keyspaces.
+		if s.Block.View != nil || s.Block.Select == nil {
+			continue
+		}
+		remaining := slices.DeleteFunc(slices.Clone(n.candidates[s]), func(keyspace string) bool {
+			return !metadataRow{n, s, keyspace}.mayMatter()
+		})
+		changed = changed || len(remaining) < len(n.candidates[s])
+		n.candidates[s] = remaining
+	}
+	return changed
+}
+
+// namesIn returns the databases that a column with the role can name in the rows of a keyspace.
+func (n *narrower) namesIn(keyspace string, role schemaRole) []string {
+	if role == ownSchema {
+		return []string{keyspace}
+	}
+	if n.parents[keyspace] == nil {
+		// A parent in another database needs an external server, or foreign_key_checks = 0.
+		names := []string{keyspace}
+		for _, table := range n.b.env.Catalog.Keyspace(keyspace).Tables() {
+			for _, key := range table.ForeignKeys {
+				if key.ParentDatabase != "" && !slices.Contains(names, key.ParentDatabase) {
+					names = append(names, key.ParentDatabase)
+				}
+			}
+		}
+		n.parents[keyspace] = names
+	}
+	return n.parents[keyspace]
+}
+
+// mayContain reports whether a column of s, which may be any source, can equal a database name.
+func (n *narrower) mayContain(s *semantics.Source, column, name string) bool {
+	role := schemaRoleOf(s, column)
+	if role == noSchema || semantics.IsSystemSchema(name) { // every query sees the system schemas
+		return true
+	}
+	return slices.ContainsFunc(n.candidates[s], func(keyspace string) bool {
+		return slices.ContainsFunc(n.namesIn(keyspace, role), func(other string) bool {
+			return strings.EqualFold(other, name)
+		})
+	})
+}
+
+// constantName is an expression that is compared with a database name.
+type constantName struct {
+	text string
+	// isPlain is true for a string of printable ASCII characters. Collations ignore or fold others,
+	// and a number makes the server convert the name: 'shop' = 0 is true.
+	isPlain bool
+	isNull  bool
+}
+
+// constantName returns what is known about e. The plan then depends on its literal.
+func (n *narrower) constantName(e semantics.Expr) constantName {
+	c, seen := n.constants[e]
+	if seen {
+		return c
+	}
+	// A parameter is unknown here. Each execution is planned again with its values as literals.
+	if ref, ok := n.value(e); ok && ref.Param < 0 {
+		client := n.b.root()
+		client.guardSlot(ref.Slot)
+		v, err := ref.Resolve(client.src, client.slots, nil)
+		isString := v.Kind == vindex.Text || v.Kind == vindex.Binary
+		isPrintable := !slices.ContainsFunc(v.Raw, func(b byte) bool { return b < ' ' || b > '~' })
+		if err == nil {
+			c = constantName{text: string(v.Raw), isPlain: isString && isPrintable, isNull: v.Kind == vindex.Null}
+		}
+	}
+	n.constants[e] = c
+	return c
+}
+
+// metadataRow stands for any row that a keyspace contributes to a table.
+//
+// A condition for which its methods return false is also untrue for the NULLs of an outer join. The
+// row can therefore be left out even if an outer join then puts NULLs in its place.
+type metadataRow struct {
+	*narrower
+	table    *semantics.Source
+	keyspace string
+}
+
+// mayMatter reports whether the row can satisfy the joins and the WHERE clause of its block.
+func (r metadataRow) mayMatter() bool {
+	block := r.table.Block
+	failsJoin := slices.ContainsFunc(block.Select.From, func(t parse.TableExpr) bool { return !r.mayJoin(t) })
+	return !failsJoin && r.maySatisfy(block.Where)
+}
+
+// mayJoin reports whether the row can satisfy the join conditions within t that apply to it.
+func (r metadataRow) mayJoin(t parse.TableExpr) bool {
+	switch x := t.(type) {
+	case *parse.ParenTable:
+		return !slices.ContainsFunc(x.List, func(t parse.TableExpr) bool { return !r.mayJoin(t) })
+	case *parse.JoinExpr:
+		own, other := x.Left, x.Right
+		isPreserved := strings.HasSuffix(x.Kind, "LEFT")
+		if !r.isWithin(own) {
+			own, other = other, own
+			isPreserved = strings.HasSuffix(x.Kind, "RIGHT")
+		}
+		if !r.isWithin(own) {
+			return true
+		}
+		// An outer join keeps the rows of one side whatever its condition says.
+		matches := isPreserved || r.maySatisfy(x.On) && r.mayMatchUsing(x.Using, other)
+		return matches && r.mayJoin(own)
+	}
+	return true
+}
+
+func (r metadataRow) isWithin(t parse.TableExpr) bool { return writtenWithin(r.table, t) }
+
+// writtenWithin reports whether s, a source of the same block as t, is one of t's tables.
+func writtenWithin(s *semantics.Source, t parse.TableExpr) bool {
+	inner, outer := s.Node.Range(), t.Range()
+	return inner.Start >= outer.Start && inner.End <= outer.End
+}
+
+// mayMatchUsing reports whether the tables in other can have the row's values in the columns.
+func (r metadataRow) mayMatchUsing(columns []parse.Ident, other parse.TableExpr) bool {
+	for _, column := range columns {
+		role := schemaRoleOf(r.table, column.Name)
+		if role == noSchema {
+			continue
+		}
+		otherMayContain := func(name string) bool {
+			return slices.ContainsFunc(r.table.Block.Sources, func(s *semantics.Source) bool {
+				return writtenWithin(s, other) && r.mayContain(s, column.Name, name)
+			})
+		}
+		if !slices.ContainsFunc(r.namesIn(r.keyspace, role), otherMayContain) {
+			return false
+		}
+	}
+	return true
+}
+
+// maySatisfy reports whether a condition, which may be nil, can be true for the row.
+func (r metadataRow) maySatisfy(condition parse.Expr) bool {
+	switch x := semantics.Unparen(condition).(type) {
+	case *parse.InExpr:
+		if x.Not {
+			return !slices.ContainsFunc(x.List, func(item parse.Expr) bool { return !r.mayDiffer(x.Expr, item) })
+		}
+		mayEqual := func(item parse.Expr) bool { return r.mayEqual(x.Expr, item) }
+		return x.Query != nil || slices.ContainsFunc(x.List, mayEqual)
+	case *parse.Binary:
+		switch x.Op {
+		case "AND":
+			return r.maySatisfy(x.Left) && r.maySatisfy(x.Right)
+		case "OR":
+			return r.maySatisfy(x.Left) || r.maySatisfy(x.Right)
+		case "=":
+			return r.mayEqual(x.Left, x.Right) && r.mayEqual(x.Right, x.Left)
+		case "<=>": // it is true for two NULLs
+			return !r.constant(x.Right).isPlain || r.mayEqual(x.Left, x.Right)
+		case "<>":
+			return r.mayDiffer(x.Left, x.Right)
+		case "LIKE":
+			return x.Escape != nil || r.mayBeLike(x.Left, x.Right)
+		}
+	}
+	return true
+}
+
+func (r metadataRow) constant(e parse.Expr) constantName {
+	return r.constantName(semantics.Expr{Unit: r.table.Block.Unit, Node: e})
+}
+
+// namesOf returns the databases that e can name in the row. It returns nil unless e is a column of
+// the row that names a database.
+func (r metadataRow) namesOf(e parse.Expr) []string {
+	ref, ok := e.(*parse.ColumnRef)
+	if !ok {
+		return nil
+	}
+	// The binder does not know the columns of information_schema, and leaves most unqualified names
+	// unresolved. If the table has the column, the name is its own, is ambiguous, or is a USING
+	// column with the same value.
+	bound := r.table.Block.Unit.ColumnOf(ref)
+	isOwn := ref.Table.Name.Name == "" || bound != nil && bound.Source == r.table
+	role := schemaRoleOf(r.table, ref.Name.Name)
+	if !isOwn || role == noSchema {
+		return nil
+	}
+	return r.namesIn(r.keyspace, role)
+}
+
+// mayEqual reports whether left = right can be true, if left is a column of the row.
+func (r metadataRow) mayEqual(left, right parse.Expr) bool {
+	columns, isTuple := semantics.Unparen(left).(*parse.Tuple)
+	values, _ := semantics.Unparen(right).(*parse.Tuple)
+	if isTuple && values != nil && len(values.Items) == len(columns.Items) {
+		for i, column := range columns.Items {
+			if !r.mayEqual(column, values.Items[i]) {
+				return false
+			}
+		}
+		return true
+	}
+	names := r.namesOf(ignoringCase(left))
+	return names == nil || slices.ContainsFunc(names, func(name string) bool { return r.mayBe(right, name) })
+}
+
+// mayBe reports whether e can equal a database name under some collation.
+func (r metadataRow) mayBe(e parse.Expr, name string) bool {
+	e = ignoringCase(e)
+	switch x := e.(type) {
+	case *parse.ColumnRef:
+		column := r.table.Block.Unit.ColumnOf(x)
+		return column == nil || r.mayContain(column.Source, column.Name, name)
+	case *parse.FuncCall: // COALESCE(?, DATABASE())
+		choosesArgument := x.Schema.Name == "" && (x.Name == "COALESCE" || x.Name == "IFNULL")
+		return !choosesArgument || slices.ContainsFunc(x.Args, func(arg parse.Expr) bool { return r.mayBe(arg, name) })
+	case *parse.Subquery: // (SELECT DATABASE())
+		sel, ok := x.Query.(*parse.SelectStmt)
+		isOneValue := ok && len(sel.From) == 0 && len(sel.Items) == 1
+		return x.Kind != "" || !isOneValue || r.mayBe(sel.Items[0].Expr, name)
+	}
+	c := r.constant(e)
+	if !c.isPlain {
+		return !c.isNull
+	}
+	// Most collations ignore trailing spaces.
+	return strings.EqualFold(strings.TrimRight(c.text, " "), name)
+}
+
+// mayDiffer reports whether left <> right can be true, if left is a column of the row.
+func (r metadataRow) mayDiffer(left, right parse.Expr) bool {
+	names := r.namesOf(semantics.Unparen(left))
+	if names == nil {
+		return true
+	}
+	// Only identical strings are equal under every collation.
+	c := r.constant(right)
+	return !c.isPlain || slices.ContainsFunc(names, func(name string) bool { return name != c.text })
+}
+
+// mayBeLike reports whether left LIKE pattern can be true, if left is a column of the row.
+func (r metadataRow) mayBeLike(left, pattern parse.Expr) bool {
+	names := r.namesOf(ignoringCase(left))
+	if names == nil {
+		return true
+	}
+	c := r.constant(ignoringCase(pattern))
+	return !c.isPlain || slices.ContainsFunc(names, func(name string) bool { return value.Like(name, c.text) })
+}
+
+// ignoringCase removes the operators around e that change only its case, or how case is compared.
+func ignoringCase(e parse.Expr) parse.Expr {
+	switch x := e.(type) {
+	case *parse.Paren:
+		return ignoringCase(x.Expr)
+	case *parse.Collate:
+		return ignoringCase(x.Expr)
+	case *parse.Unary:
+		if x.Op == "BINARY" {
+			return ignoringCase(x.Expr)
+		}
+	case *parse.FuncCall:
+		changesCase := x.Schema.Name == "" && (x.Name == "LOWER" || x.Name == "UPPER")
+		if changesCase && len(x.Args) == 1 {
+			return ignoringCase(x.Args[0])
+		}
+	}
+	return e
+}
