@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
@@ -22,6 +23,7 @@ import (
 // TestLargestCutoverIsOneTransaction changes all records of a reshard with movement.MaxShards and
 // 50,000 tables at once, in a store that has the limits of etcd.
 func TestLargestCutoverIsOneTransaction(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	ctx, tp := t.Context(), topo.New(mem.New())
 	check := func(err error) {
 		t.Helper()
