@@ -49,7 +49,7 @@ func (a *Agent) backgroundTasks() []func(context.Context) {
 		a.watchTopology, a.reconcileLoop, a.lease.Run, a.peers.Run, a.heartbeatLoop, a.ackLoop,
 		a.reconnector.Run, a.rejoin.Run, a.unblocker.Run,
 		// These observe the server and the host.
-		a.statusLoop, a.publishFitnessLoop, a.watchdog.Run,
+		a.statusLoop, a.publishFitnessLoop, a.watchdog.Run, a.watchSchema,
 		func(ctx context.Context) { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate) },
 		// These work on the server's data.
 		a.accountsLoop, a.events.Run, a.redo.Run, a.streamer.Run, a.definitions.Run, a.backups.Run,

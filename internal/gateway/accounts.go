@@ -49,8 +49,10 @@ func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Ad
 		Describe: func() bus.Gateway { return g.describe(listen) },
 		Joined: func(number uint32) {
 			g.shared.Clients.SetRange(bus.FirstConnectionID(number))
+			g.schemas.EtcdResponded()
 			joined()
 		},
+		Renewed: g.schemas.EtcdResponded,
 	}
 	wg.Go(func() { m.Run(ctx) })
 	return registered

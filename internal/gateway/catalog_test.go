@@ -33,7 +33,9 @@ func TestCatalog(t *testing.T) {
 	})
 }
 
+// schemaOf returns the schema with which the gateway would plan a statement, or nil.
 func (b *fixture) schemaOf(keyspace string) *catalog.Keyspace {
+	_ = b.gw.schemas.Load(context.Background(), keyspace, false) // the result is nil after an error
 	return b.gw.targets.Current().Catalog.Keyspace(keyspace)
 }
 

@@ -73,9 +73,6 @@ type Config struct {
 	DrainTime time.Duration
 	// TLSCert and TLSKey are PEM files. They default to the gateway's own certificate.
 	TLSCert, TLSKey string
-	// LazySchemaChecks omits the check for unannounced DDL that precedes each new multi-shard plan.
-	// It has no flag. The SQL fuzzer sets it, because nearly all of its plans are new.
-	LazySchemaChecks bool
 	// RequireTLS refuses clients that do not use TLS.
 	RequireTLS bool
 	// TLSClientCA is a PEM file with the CAs whose client certificates satisfy REQUIRE X509.

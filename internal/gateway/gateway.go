@@ -166,7 +166,6 @@ func (g *gateway) run(ctx context.Context) error {
 	defer g.targets.Close()
 	wg.Go(func() { g.targets.Run(workCtx) })
 	g.schemas = schematrack.New(g.targets, g.topo, g.id, g.log)
-	g.schemas.Lazy = g.cfg.LazySchemaChecks
 	g.reg.MustRegister(g.schemas)
 	wg.Go(func() { g.schemas.Run(workCtx) })
 	wg.Go(func() { g.watchAccounts(workCtx) })

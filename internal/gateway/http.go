@@ -82,14 +82,17 @@ func (g *gateway) notReadyReason() string {
 	if g.logins.misconfigured() {
 		return "no server has accepted the gateway's login; check --credentials and the certificates"
 	}
+	// One shard without a primary would otherwise remove all gateways from a load balancer.
+	reason := ""
 	for _, ks := range g.targets.Current().Keyspaces {
 		for _, sh := range ks.Shards {
-			if sh.Primary == nil {
-				return "shard " + ks.Name + "/" + sh.Name + " has no primary"
+			if sh.Primary != nil {
+				return ""
 			}
+			reason = "no shard has a primary"
 		}
 	}
-	return ""
+	return reason
 }
 
 // registerSessionMetrics registers the session metrics and returns the error counter.

@@ -3,15 +3,17 @@ package gateway
 import (
 	"context"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -39,10 +41,13 @@ func (g *gateway) checkVSchemaChange(ctx context.Context, keyspace, from, to str
 	if err != nil {
 		return err
 	}
-	if err := g.schemas.Load(ctx, keyspace, vschemaCheckTimeout); err != nil {
+	if err := g.schemas.Load(ctx, keyspace, true); err != nil {
 		return errcode.Wrap(errcode.SchemaUnavailable, err, keyspace)
 	}
-	g.schemas.Check(ctx, schematrack.Precaution, []string{keyspace})
+	g.schemas.Check(ctx, keyspace, shardschema.Changes{})
+	for _, name := range linkedKeyspaces(after, keyspace) {
+		_ = g.schemas.Load(ctx, name, false) // the check covers the keyspaces that the catalog has
+	}
 	snap := g.targets.Current()
 	schema := constraint.Schema{VSchema: before, Catalog: snap.Catalog}
 	return schema.CheckVSchema(after, func(keyspace, sql string) (_ map[string][]string, err error) {
@@ -52,6 +57,24 @@ func (g *gateway) checkVSchemaChange(ctx context.Context, keyspace, from, to str
 		}
 		return out, err
 	})
+}
+
+// linkedKeyspaces returns the other keyspaces that have lookup tables or copies of a keyspace's
+// tables, or whose tables have theirs in it.
+func linkedKeyspaces(c *vschema.Cluster, keyspace string) []string {
+	names := map[string]bool{}
+	for _, k := range c.Keyspaces() {
+		for _, t := range k.Tables() {
+			for _, linked := range plan.Linked(t) {
+				if k.Name == keyspace || linked.Keyspace.Name == keyspace {
+					names[k.Name] = true
+					names[linked.Keyspace.Name] = true
+				}
+			}
+		}
+	}
+	delete(names, keyspace)
+	return slices.Sorted(maps.Keys(names))
 }
 
 func readColumn(ctx context.Context, sh *discovery.Shard, sql string) (values []string, _ error) {

@@ -16,6 +16,9 @@ const MetaPrefix = "_meta/"
 // BusPrefix holds the keys of package bus.
 const BusPrefix = "bus/"
 
+// SchemaVersionsRange holds the keys of the bus that agents write. KEYSPACE/ALIAS follows it.
+const SchemaVersionsRange = BusPrefix + "schemas/"
+
 // ClusterVersionKey holds the cluster version; see package clusterversion.
 const ClusterVersionKey = "cluster_version"
 

@@ -51,12 +51,16 @@ var GlobalIndexes = Feature{Name: "a global index", Since: Version{0, 4}}
 // include.
 var KeyspaceSnapshots = Feature{Name: "a snapshot of a single keyspace", Since: Version{0, 4}}
 
+// SchemaVersions lets agents announce the schema of their servers. The embedded etcd of release 0.3
+// would refuse each attempt, and audit it. Until then, a gateway that is in use polls the servers.
+var SchemaVersions = Feature{Name: "the announcement of schema versions", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
 	return []Feature{
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
-		CachedCounters, GlobalIndexes, KeyspaceSnapshots,
+		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions,
 	}
 }
 

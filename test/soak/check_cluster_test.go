@@ -1,7 +1,10 @@
 package soak
 
 import (
+	"cmp"
+	"database/sql"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -22,6 +25,22 @@ func (checks) Schema(s *soak) {
 		}
 		return err
 	})
+}
+
+// Catalogs checks that no gateway has kept a schema that a shard no longer has. It runs after
+// failovers, reshards and outages of etcd and of agents, each of which changes how gateways learn
+// it.
+func (checks) Catalogs(s *soak) {
+	for i, db := range s.gateways {
+		s.WaitFor(fmt.Sprintf("gateway %d to see a uniform schema", i+1), func() error {
+			var keyspace, kind, name, difference string
+			err := db.QueryRowContext(s.t.Context(), "SHOW PELORUS DRIFT").Scan(&keyspace, &kind, &name, &difference)
+			if errors.Is(err, sql.ErrNoRows) {
+				return nil
+			}
+			return cmp.Or(err, fmt.Errorf("%s %s.%s: %s", kind, keyspace, name, difference))
+		})
+	}
 }
 
 // uniformTables returns the sorted names of the tables and triggers in all keyspaces. It fails if

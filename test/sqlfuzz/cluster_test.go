@@ -121,7 +121,6 @@ func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 	cfg, done := gateway.DefaultConfig(), make(chan error, 1)
 	c.addr = fmt.Sprint("127.0.0.1:", servers.FreePort(t))
 	cfg.Listen, cfg.HTTP, cfg.DrainTime, cfg.StallTimeout = c.addr, "127.0.0.1:0", 0, 0
-	cfg.LazySchemaChecks = true
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	go func() {
 		done <- gateway.Serve(t.Context(), cfg, f.creds, top, log)

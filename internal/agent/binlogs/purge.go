@@ -102,25 +102,45 @@ type Files struct {
 // List reads a local server's binlog index. SHOW BINARY LOGS would open each of what may be many
 // thousands of files.
 func List(ctx context.Context, db *dba.DB) (Files, error) {
-	res, err := db.Query(ctx, "SELECT @@GLOBAL.log_bin_index, @@GLOBAL.datadir, VERSION()")
-	if err != nil {
-		return Files{}, fmt.Errorf("locate the binlog index: %w", err)
-	}
-	fl, _, err := flavor.Detect(res.Text(0, 2))
+	index, err := Locate(ctx, db)
 	if err != nil {
 		return Files{}, err
 	}
+	return index.Read()
+}
+
+// Index is the file in which a local server lists its binlog files.
+type Index struct {
+	path, dataDir string
+	mariaDB       bool
+}
+
+// Locate asks a local server for its binlog index.
+func Locate(ctx context.Context, db *dba.DB) (*Index, error) {
+	res, err := db.Query(ctx, "SELECT @@GLOBAL.log_bin_index, @@GLOBAL.datadir, VERSION()")
+	if err != nil {
+		return nil, fmt.Errorf("locate the binlog index: %w", err)
+	}
+	fl, _, err := flavor.Detect(res.Text(0, 2))
+	if err != nil {
+		return nil, err
+	}
+	return &Index{path: res.Text(0, 0), dataDir: res.Text(0, 1), mariaDB: fl.IsMariaDB()}, nil
+}
+
+// Read lists the files without a statement.
+func (x *Index) Read() (Files, error) {
 	resolve := func(path string) string {
 		if filepath.IsAbs(path) {
 			return path
 		}
-		return filepath.Join(res.Text(0, 1), path)
+		return filepath.Join(x.dataDir, path)
 	}
-	index, err := os.ReadFile(resolve(res.Text(0, 0)))
+	index, err := os.ReadFile(resolve(x.path))
 	if err != nil {
 		return Files{}, fmt.Errorf("list the binlogs: %w", err)
 	}
-	files := Files{mariaDB: fl.IsMariaDB()}
+	files := Files{mariaDB: x.mariaDB}
 	for line := range strings.Lines(string(index)) {
 		// A line without an end is still being written.
 		if name, complete := strings.CutSuffix(line, "\n"); complete {

@@ -97,6 +97,14 @@ func (c *Conn) Query(ctx context.Context, statement string, limit int) (*Result,
 	return r, nil
 }
 
+// EachRow is like Query, but holds only one row at a time; see client.Conn.EachRow.
+func (c *Conn) EachRow(ctx context.Context, statement string, row func([]string)) error {
+	if err := c.c.EachRow(ctx, statement, row); err != nil {
+		return statementError(statement, err)
+	}
+	return nil
+}
+
 func copyRow(values [][]byte) []*string {
 	row := make([]*string, len(values))
 	for i, v := range values {

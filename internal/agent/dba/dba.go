@@ -142,6 +142,11 @@ func (d *DB) Query(ctx context.Context, statement string) (*Result, error) {
 	return r, err
 }
 
+// EachRow runs Conn.EachRow on a pooled connection.
+func (d *DB) EachRow(ctx context.Context, statement string, row func([]string)) error {
+	return d.withConn(ctx, func(c *Conn) error { return c.EachRow(ctx, statement, row) })
+}
+
 // Session runs f on a dedicated connection that is closed afterward. Use it for work that sets
 // session variables.
 func (d *DB) Session(ctx context.Context, f func(*Conn) error) error {

@@ -1,6 +1,10 @@
 package health
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
+)
 
 // adminCounters are the status variables that count the statements which change accounts, scheduled
 // events or the objects of the sidecar database. Replicated statements count too. A server reports
@@ -17,6 +21,14 @@ var adminCounters = []string{
 // misses direct writes to system tables, so they must still run now and then.
 func (r *Reader) Changes() uint64 { return r.changes.Load() }
 
+// DDLCounters returns the server's counts of DDL statements at the last read, or nil if they are
+// unknown. They are read with the status of semi-sync, which an adopted server may lack.
+func (r *Reader) DDLCounters() *shardschema.Counters {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.ddlCounts
+}
+
 // trackChanges compares the server's status variables with those of the last read. values is nil if
 // they could not be read, which counts as a change.
 func (r *Reader) trackChanges(values map[string]string) {
@@ -27,6 +39,10 @@ func (r *Reader) trackChanges(values map[string]string) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.ddlCounts = nil
+	if values != nil {
+		r.ddlCounts = new(shardschema.CountersIn(values))
+	}
 	if values == nil || counts.String() != r.adminCounts {
 		r.adminCounts = counts.String()
 		r.changes.Add(1)

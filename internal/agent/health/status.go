@@ -28,6 +28,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 )
 
 // readTimeout bounds one status read. A slower server is reported as not responding.
@@ -54,6 +55,8 @@ type Reader struct {
 	idle            idleTracker
 	// adminCounts holds the values of adminCounters at the last read.
 	adminCounts string
+	// ddlCounts is the result of DDLCounters.
+	ddlCounts *shardschema.Counters
 }
 
 // NewReader creates a Reader for the server behind db, whose data is under dir. app is the
@@ -320,7 +323,7 @@ func (r *Reader) semiSync(ctx context.Context, g *statusBuilder) {
 	}
 	counters, err := r.db.Query(ctx,
 		"SHOW GLOBAL STATUS WHERE variable_name LIKE 'Rpl\\_semi\\_sync%' OR variable_name IN ('Threads_connected', "+
-			"'Threads_running', 'Uptime', '"+strings.Join(adminCounters, "', '")+"')")
+			"'Threads_running', 'Uptime', '"+strings.Join(adminCounters, "', '")+"', "+shardschema.VariablesSQL()+")")
 	if err != nil {
 		g.unknown("semi_sync", err)
 		return

@@ -723,6 +723,7 @@ type SchemaChange struct {
 	Names         []string               `protobuf:"bytes,5,rep,name=names" json:"names,omitempty"`
 	Succeeded     *bool                  `protobuf:"varint,6,opt,name=succeeded" json:"succeeded,omitempty"`
 	Phase         *string                `protobuf:"bytes,7,opt,name=phase" json:"phase,omitempty"`
+	AllSwapped    *bool                  `protobuf:"varint,8,opt,name=all_swapped,json=allSwapped" json:"all_swapped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -806,6 +807,75 @@ func (x *SchemaChange) GetPhase() string {
 	return ""
 }
 
+func (x *SchemaChange) GetAllSwapped() bool {
+	if x != nil && x.AllSwapped != nil {
+		return *x.AllSwapped
+	}
+	return false
+}
+
+// SchemaVersion is what the agent of a primary knows about its server's schema. It is not a request,
+// but the value of the agent's key. The Go type bus.SchemaVersion describes the fields.
+type SchemaVersion struct {
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Summary       *SchemaVersion_Summary  `protobuf:"bytes,1,opt,name=summary" json:"summary,omitempty"`
+	Baseline      *SchemaVersion_Baseline `protobuf:"bytes,2,opt,name=baseline" json:"baseline,omitempty"`
+	Behind        *bool                   `protobuf:"varint,3,opt,name=behind" json:"behind,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SchemaVersion) Reset() {
+	*x = SchemaVersion{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SchemaVersion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SchemaVersion) ProtoMessage() {}
+
+func (x *SchemaVersion) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SchemaVersion.ProtoReflect.Descriptor instead.
+func (*SchemaVersion) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *SchemaVersion) GetSummary() *SchemaVersion_Summary {
+	if x != nil {
+		return x.Summary
+	}
+	return nil
+}
+
+func (x *SchemaVersion) GetBaseline() *SchemaVersion_Baseline {
+	if x != nil {
+		return x.Baseline
+	}
+	return nil
+}
+
+func (x *SchemaVersion) GetBehind() bool {
+	if x != nil && x.Behind != nil {
+		return *x.Behind
+	}
+	return false
+}
+
 type IndexFence_Connections struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ids           []uint32               `protobuf:"varint,1,rep,packed,name=ids" json:"ids,omitempty"`
@@ -815,7 +885,7 @@ type IndexFence_Connections struct {
 
 func (x *IndexFence_Connections) Reset() {
 	*x = IndexFence_Connections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -827,7 +897,7 @@ func (x *IndexFence_Connections) String() string {
 func (*IndexFence_Connections) ProtoMessage() {}
 
 func (x *IndexFence_Connections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -848,6 +918,142 @@ func (x *IndexFence_Connections) GetIds() []uint32 {
 		return x.Ids
 	}
 	return nil
+}
+
+type SchemaVersion_Summary struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Fingerprint   *uint64                `protobuf:"fixed64,1,opt,name=fingerprint" json:"fingerprint,omitempty"`
+	Database      *uint64                `protobuf:"fixed64,2,opt,name=database" json:"database,omitempty"`
+	Routines      *uint64                `protobuf:"fixed64,3,opt,name=routines" json:"routines,omitempty"`
+	Buckets       []uint32               `protobuf:"fixed32,4,rep,packed,name=buckets" json:"buckets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SchemaVersion_Summary) Reset() {
+	*x = SchemaVersion_Summary{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SchemaVersion_Summary) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SchemaVersion_Summary) ProtoMessage() {}
+
+func (x *SchemaVersion_Summary) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SchemaVersion_Summary.ProtoReflect.Descriptor instead.
+func (*SchemaVersion_Summary) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14, 0}
+}
+
+func (x *SchemaVersion_Summary) GetFingerprint() uint64 {
+	if x != nil && x.Fingerprint != nil {
+		return *x.Fingerprint
+	}
+	return 0
+}
+
+func (x *SchemaVersion_Summary) GetDatabase() uint64 {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return 0
+}
+
+func (x *SchemaVersion_Summary) GetRoutines() uint64 {
+	if x != nil && x.Routines != nil {
+		return *x.Routines
+	}
+	return 0
+}
+
+func (x *SchemaVersion_Summary) GetBuckets() []uint32 {
+	if x != nil {
+		return x.Buckets
+	}
+	return nil
+}
+
+type SchemaVersion_Baseline struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Started       *int64                 `protobuf:"varint,1,opt,name=started" json:"started,omitempty"`
+	Creates       *uint64                `protobuf:"varint,2,opt,name=creates" json:"creates,omitempty"`
+	Alters        *uint64                `protobuf:"varint,3,opt,name=alters" json:"alters,omitempty"`
+	Listed        *int64                 `protobuf:"varint,4,opt,name=listed" json:"listed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SchemaVersion_Baseline) Reset() {
+	*x = SchemaVersion_Baseline{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SchemaVersion_Baseline) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SchemaVersion_Baseline) ProtoMessage() {}
+
+func (x *SchemaVersion_Baseline) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SchemaVersion_Baseline.ProtoReflect.Descriptor instead.
+func (*SchemaVersion_Baseline) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14, 1}
+}
+
+func (x *SchemaVersion_Baseline) GetStarted() int64 {
+	if x != nil && x.Started != nil {
+		return *x.Started
+	}
+	return 0
+}
+
+func (x *SchemaVersion_Baseline) GetCreates() uint64 {
+	if x != nil && x.Creates != nil {
+		return *x.Creates
+	}
+	return 0
+}
+
+func (x *SchemaVersion_Baseline) GetAlters() uint64 {
+	if x != nil && x.Alters != nil {
+		return *x.Alters
+	}
+	return 0
+}
+
+func (x *SchemaVersion_Baseline) GetListed() int64 {
+	if x != nil && x.Listed != nil {
+		return *x.Listed
+	}
+	return 0
 }
 
 var File_pelorus_bus_v1_bus_proto protoreflect.FileDescriptor
@@ -905,7 +1111,7 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\x03ids\x18\x01 \x03(\rR\x03ids\x1af\n" +
 	"\x10ConnectionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12<\n" +
-	"\x05value\x18\x02 \x01(\v2&.pelorus.bus.v1.IndexFence.ConnectionsR\x05value:\x028\x01\"\xb6\x01\n" +
+	"\x05value\x18\x02 \x01(\v2&.pelorus.bus.v1.IndexFence.ConnectionsR\x05value:\x028\x01\"\xd7\x01\n" +
 	"\fSchemaChange\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x12\n" +
@@ -913,7 +1119,23 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\x06object\x18\x04 \x01(\tR\x06object\x12\x14\n" +
 	"\x05names\x18\x05 \x03(\tR\x05names\x12\x1c\n" +
 	"\tsucceeded\x18\x06 \x01(\bR\tsucceeded\x12\x14\n" +
-	"\x05phase\x18\a \x01(\tR\x05phaseB7Z5github.com/pelorusdb/pelorus/internal/api/busv1;busv1b\beditionsp\xe8\a"
+	"\x05phase\x18\a \x01(\tR\x05phase\x12\x1f\n" +
+	"\vall_swapped\x18\b \x01(\bR\n" +
+	"allSwapped\"\x9b\x03\n" +
+	"\rSchemaVersion\x12?\n" +
+	"\asummary\x18\x01 \x01(\v2%.pelorus.bus.v1.SchemaVersion.SummaryR\asummary\x12B\n" +
+	"\bbaseline\x18\x02 \x01(\v2&.pelorus.bus.v1.SchemaVersion.BaselineR\bbaseline\x12\x16\n" +
+	"\x06behind\x18\x03 \x01(\bR\x06behind\x1a}\n" +
+	"\aSummary\x12 \n" +
+	"\vfingerprint\x18\x01 \x01(\x06R\vfingerprint\x12\x1a\n" +
+	"\bdatabase\x18\x02 \x01(\x06R\bdatabase\x12\x1a\n" +
+	"\broutines\x18\x03 \x01(\x06R\broutines\x12\x18\n" +
+	"\abuckets\x18\x04 \x03(\aR\abuckets\x1an\n" +
+	"\bBaseline\x12\x18\n" +
+	"\astarted\x18\x01 \x01(\x03R\astarted\x12\x18\n" +
+	"\acreates\x18\x02 \x01(\x04R\acreates\x12\x16\n" +
+	"\x06alters\x18\x03 \x01(\x04R\x06alters\x12\x16\n" +
+	"\x06listed\x18\x04 \x01(\x03R\x06listedB7Z5github.com/pelorusdb/pelorus/internal/api/busv1;busv1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_bus_v1_bus_proto_rawDescOnce sync.Once
@@ -927,7 +1149,7 @@ func file_pelorus_bus_v1_bus_proto_rawDescGZIP() []byte {
 	return file_pelorus_bus_v1_bus_proto_rawDescData
 }
 
-var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_pelorus_bus_v1_bus_proto_goTypes = []any{
 	(*Request)(nil),                 // 0: pelorus.bus.v1.Request
 	(*Reply)(nil),                   // 1: pelorus.bus.v1.Reply
@@ -943,29 +1165,34 @@ var file_pelorus_bus_v1_bus_proto_goTypes = []any{
 	(*FenceIndexes)(nil),            // 11: pelorus.bus.v1.FenceIndexes
 	(*IndexFence)(nil),              // 12: pelorus.bus.v1.IndexFence
 	(*SchemaChange)(nil),            // 13: pelorus.bus.v1.SchemaChange
-	nil,                             // 14: pelorus.bus.v1.FenceIndexes.UptimesEntry
-	(*IndexFence_Connections)(nil),  // 15: pelorus.bus.v1.IndexFence.Connections
-	nil,                             // 16: pelorus.bus.v1.IndexFence.ConnectionsEntry
-	(*anypb.Any)(nil),               // 17: google.protobuf.Any
-	(*errorv1.Error)(nil),           // 18: pelorus.error.v1.Error
-	(*topov1.ClientConnection)(nil), // 19: pelorus.topo.v1.ClientConnection
-	(*durationpb.Duration)(nil),     // 20: google.protobuf.Duration
+	(*SchemaVersion)(nil),           // 14: pelorus.bus.v1.SchemaVersion
+	nil,                             // 15: pelorus.bus.v1.FenceIndexes.UptimesEntry
+	(*IndexFence_Connections)(nil),  // 16: pelorus.bus.v1.IndexFence.Connections
+	nil,                             // 17: pelorus.bus.v1.IndexFence.ConnectionsEntry
+	(*SchemaVersion_Summary)(nil),   // 18: pelorus.bus.v1.SchemaVersion.Summary
+	(*SchemaVersion_Baseline)(nil),  // 19: pelorus.bus.v1.SchemaVersion.Baseline
+	(*anypb.Any)(nil),               // 20: google.protobuf.Any
+	(*errorv1.Error)(nil),           // 21: pelorus.error.v1.Error
+	(*topov1.ClientConnection)(nil), // 22: pelorus.topo.v1.ClientConnection
+	(*durationpb.Duration)(nil),     // 23: google.protobuf.Duration
 }
 var file_pelorus_bus_v1_bus_proto_depIdxs = []int32{
-	17, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
-	18, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
+	20, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
+	21, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
 	5,  // 2: pelorus.bus.v1.ListConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
 	5,  // 3: pelorus.bus.v1.KillConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
-	19, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
-	14, // 5: pelorus.bus.v1.FenceIndexes.uptimes:type_name -> pelorus.bus.v1.FenceIndexes.UptimesEntry
-	16, // 6: pelorus.bus.v1.IndexFence.connections:type_name -> pelorus.bus.v1.IndexFence.ConnectionsEntry
-	20, // 7: pelorus.bus.v1.FenceIndexes.UptimesEntry.value:type_name -> google.protobuf.Duration
-	15, // 8: pelorus.bus.v1.IndexFence.ConnectionsEntry.value:type_name -> pelorus.bus.v1.IndexFence.Connections
-	9,  // [9:9] is the sub-list for method output_type
-	9,  // [9:9] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	22, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
+	15, // 5: pelorus.bus.v1.FenceIndexes.uptimes:type_name -> pelorus.bus.v1.FenceIndexes.UptimesEntry
+	17, // 6: pelorus.bus.v1.IndexFence.connections:type_name -> pelorus.bus.v1.IndexFence.ConnectionsEntry
+	18, // 7: pelorus.bus.v1.SchemaVersion.summary:type_name -> pelorus.bus.v1.SchemaVersion.Summary
+	19, // 8: pelorus.bus.v1.SchemaVersion.baseline:type_name -> pelorus.bus.v1.SchemaVersion.Baseline
+	23, // 9: pelorus.bus.v1.FenceIndexes.UptimesEntry.value:type_name -> google.protobuf.Duration
+	16, // 10: pelorus.bus.v1.IndexFence.ConnectionsEntry.value:type_name -> pelorus.bus.v1.IndexFence.Connections
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_bus_v1_bus_proto_init() }
@@ -979,7 +1206,7 @@ func file_pelorus_bus_v1_bus_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_bus_v1_bus_proto_rawDesc), len(file_pelorus_bus_v1_bus_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -192,6 +192,17 @@ func (s *Snapshot) For(tabletType string) *Snapshot {
 	return s
 }
 
+// WithCatalog returns a copy of s with a newer catalog, for a statement whose planning has loaded
+// it. The copy keeps its Version, so a plan that is cached for it is not used again.
+func (s *Snapshot) WithCatalog(c *catalog.Catalog) *Snapshot {
+	if c == s.Catalog {
+		return s
+	}
+	updated := *s
+	updated.Catalog = c
+	return &updated
+}
+
 // Names returns the sorted keyspace names.
 func (s *Snapshot) Names() []string {
 	names := make([]string, 0, len(s.Keyspaces))

@@ -165,7 +165,8 @@ func (m *Monitor) Collect(ch chan<- prometheus.Metric) {
 	for key, t := range m.shards {
 		t.mu.Lock()
 		for _, r := range t.replicas {
-			if !r.applied.at.IsZero() {
+			// During a pause the watermark ages although the replica keeps up.
+			if !r.applied.at.IsZero() && !t.paused {
 				metrics = append(metrics, prometheus.MustNewConstMetric(m.lag, prometheus.GaugeValue,
 					time.Since(r.applied.at).Seconds(), key.keyspace, key.shard, r.endpoint.Alias))
 			}

@@ -15,8 +15,10 @@ const (
 	sampleInterval = 250 * time.Millisecond
 	// catchUpTimeout is how long a read waits for a replica.
 	catchUpTimeout = 50 * time.Millisecond
-	// idleTimeout is how long a shard is tracked after its last read.
-	idleTimeout = 10 * time.Minute
+	// pauseTimeout is how long a shard is sampled after its last read. The watermarks stay valid
+	// during the pause, and idleTimeout is how long they are kept.
+	pauseTimeout = 3 * time.Second
+	idleTimeout  = 10 * time.Minute
 )
 
 // tracker maintains the watermarks of one shard's tablets of one type. It ends when the shard's
@@ -35,6 +37,7 @@ type tracker struct {
 	floor   time.Time
 	usedAt  time.Time
 	failing bool // the last attempt to sample the primary failed
+	paused  bool // the servers are left alone until the next read
 	ended   bool
 	changed chan struct{} // closed and replaced after each poll of a replica
 }
@@ -96,6 +99,10 @@ func (t *tracker) classify(r *replica, req Request, now time.Time) outcome {
 func (t *tracker) pick(req Request, now time.Time) (ep *discovery.Endpoint, best outcome, changed <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if t.paused {
+		t.paused = false
+		signal(t.wake)
+	}
 	t.usedAt = now
 	local := make([]*discovery.Endpoint, 0, 16)
 	remote := make([]*discovery.Endpoint, 0, 16)
@@ -174,14 +181,23 @@ func (t *tracker) run(ctx context.Context, targets *discovery.Watcher) {
 		if t.failing = !position.Known(); !t.failing {
 			t.history = t.history.add(sample{at, position})
 		}
-		t.ended = t.ended || at.Sub(t.usedAt) > idleTimeout
+		paused := at.Sub(t.usedAt) > pauseTimeout
+		t.paused = paused
 		t.mu.Unlock()
 		for _, r := range t.replicas {
 			signal(r.wake)
 		}
+		delay := sampleInterval
+		if paused {
+			primary.close()
+			delay = idleTimeout
+		}
 		select {
 		case <-t.wake:
-		case <-time.After(sampleInterval):
+		case <-time.After(delay):
+			t.mu.Lock()
+			t.ended = t.ended || time.Since(t.usedAt) > idleTimeout
+			t.mu.Unlock()
 		case <-ctx.Done():
 		}
 	}
@@ -211,7 +227,11 @@ func (t *tracker) poll(ctx context.Context, r *replica) {
 		r.applied = t.history.applied(position, r.applied)
 		close(t.changed)
 		t.changed = make(chan struct{})
+		paused := t.paused
 		t.mu.Unlock()
+		if paused {
+			s.close()
+		}
 		if !position.Known() && retry.Sleep(ctx, sampleInterval) != nil {
 			return
 		}

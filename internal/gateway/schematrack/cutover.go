@@ -33,6 +33,7 @@ type cutoverState struct {
 
 // cutover describes the latest cutover of a table.
 type cutover struct {
+	names []string // the table and the parents of its foreign keys
 	// users reach the table. buffered also has those that reach the parents of its foreign keys.
 	users, buffered *dependents
 	// released is closed when the cutover ends, and nil afterward.
@@ -41,6 +42,33 @@ type cutover struct {
 	swapping bool
 	// swappedAt is the epoch that began with the table's last swap.
 	swappedAt uint64
+}
+
+func (x *cutover) findDependents(k *catalog.Keyspace) {
+	x.users = dependentsOf(k, x.names[0])
+	x.buffered = x.users
+	if len(x.names) > 1 {
+		x.buffered = dependentsOf(k, x.names...)
+	}
+}
+
+// refresh makes the cutovers that are in progress in a keyspace use its new schema.
+func (c *Cutovers) refresh(k *catalog.Keyspace) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	current := c.state.Load()
+	if current == nil || !current.buffering {
+		return
+	}
+	next := *current
+	next.tables = maps.Clone(current.tables)
+	for key, x := range next.tables {
+		if key.Keyspace == k.Name && x.released != nil {
+			x.findDependents(k)
+			next.tables[key] = x
+		}
+	}
+	c.state.Store(&next)
 }
 
 // Apply applies an announced phase of a cutover. k is the keyspace's schema, or nil.
@@ -55,11 +83,8 @@ func (c *Cutovers) Apply(change bus.SchemaChange, k *catalog.Keyspace) {
 		next.tables = maps.Clone(current.tables)
 	}
 	x := next.tables[key]
-	x.users = dependentsOf(k, key.Name)
-	x.buffered = x.users
-	if len(change.Names) > 1 {
-		x.buffered = dependentsOf(k, change.Names...)
-	}
+	x.names = change.Names
+	x.findDependents(k)
 	if x.expiry != nil {
 		x.expiry.Stop()
 	}
@@ -142,12 +167,14 @@ func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error
 }
 
 // Receive handles an announcement. Statements are released only once the catalog has the new
-// definition.
+// definition, or must wait for it.
 func (t *Tracker) Receive(ctx context.Context, c bus.SchemaChange) {
-	if c.Phase == "" || c.Phase == bus.Release && c.Succeeded {
-		reload := c
-		reload.Succeeded = c.Succeeded && c.Phase == "" // a cutover runs more than one statement
-		t.apply(ctx, reload)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	k := t.keyspace(c.Keyspace)
+	changesSchema := c.Phase == "" || c.Phase == bus.Release && c.Succeeded
+	if k != nil && changesSchema {
+		t.apply(ctx, k, c)
 	}
 	if c.Phase != "" && len(c.Names) > 0 {
 		t.Cutovers.Apply(c, t.targets.Current().Catalog.Keyspace(c.Keyspace))

@@ -19,7 +19,11 @@ func (t *Tracker) Describe(ch chan<- *prometheus.Desc) {
 func (t *Tracker) Collect(ch chan<- prometheus.Metric) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for name, k := range t.keyspaces {
+	for name, k := range *t.keyspaces.Load() {
+		// The gateway does not follow an idle keyspace, so its state is unknown.
+		if !k.active {
+			continue
+		}
 		unreadable := 0.0
 		for _, s := range k.shards {
 			if s.err != nil {

@@ -1,127 +1,304 @@
 // Package schematrack keeps a gateway's catalog equal to the schemas on the servers.
 //
-// One goroutine per serving shard reads information_schema over its own connection. It reloads the
-// objects that an announced change names, and polls the server's statement counters to notice other
-// changes. The Tracker merges the shards and publishes the catalog in the discovery snapshot, which
-// invalidates cached plans. See docs/design/schema-catalog.md.
+// It reads a keyspace when a statement first needs it, and follows it only while statements use it.
+// The agent of each primary announces a fingerprint of its schema, and the Tracker reads one shard
+// for all that have the same. It polls only the shards whose version is unknown. It publishes the
+// merged catalog in the discovery snapshot, which invalidates cached plans. See
+// docs/design/schema-catalog.md.
 package schematrack
 
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
-	"slices"
+	"maps"
+	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 const (
-	// reloadTimeout limits how long DDL waits for the catalog. The reload continues afterwards.
-	reloadTimeout = 15 * time.Second
+	pollInterval = time.Second
+	// idlePolls is the number of poll intervals without a statement after which a keyspace is idle.
+	idlePolls = 3
+	// etcdTimeout is how long the announced versions count as current after etcd last responded.
+	etcdTimeout = 8 * time.Second
 	// announcePause is how long changes are not announced after the topology was unreachable.
 	announcePause = 10 * time.Second
+
+	// The following limit how long callers wait. The reads go on afterwards.
+
+	// versionsTimeout is for the first list of versions, without which every shard is read.
+	versionsTimeout = time.Second
+	// firstLoadTimeout allows for a very large schema. A server that is down or hangs fails sooner.
+	firstLoadTimeout = 5 * time.Minute
+	reloadTimeout    = 15 * time.Second
+	checkTimeout     = 3 * time.Second
+	// stragglerTimeout is how long a slow shard delays statements that other shards could serve.
+	stragglerTimeout = time.Second
 )
 
 // Tracker maintains the catalog. It is safe for concurrent use.
 type Tracker struct {
 	// Cutovers follows the announcements of online schema changes.
 	Cutovers Cutovers
-	// Lazy makes Check ignore a Precaution. It must be set before the first use.
-	Lazy bool
 
 	targets *discovery.Watcher
 	store   *topo.Topo
 	log     *slog.Logger
 	id      string
+	// sample selects the shard from which this gateway takes row estimates.
+	sample int
+	// wake makes Run start the reads that are due.
+	wake chan struct{}
+	// keyspaces is replaced as a whole, under mu, so that Use needs no lock.
+	keyspaces atomic.Pointer[map[string]*keyspace]
 
 	mu          sync.Mutex
-	keyspaces   map[string]*keyspace
-	progress    chan struct{} // closed and replaced when a round ends or keyspaces changes
+	progress    chan struct{} // closed and replaced when a caller may be able to stop waiting
 	version     uint64
+	etcdSeenAt  time.Time
 	pausedUntil time.Time
 }
 
-// keyspace is guarded by Tracker.mu.
-type keyspace struct {
-	name, dbName string
-	shards       []*shard
-	// reloading counts the changes being applied. Polls do not publish meanwhile, so that a change
-	// does not appear as drift while some shards have yet to be read.
-	reloading int
-	inputs    []*catalog.Shard // from which merged was built
-	merged    *catalog.Keyspace
-}
-
-// New creates a Tracker for the gateway with a bus.Gateway.ID. The caller must call Run, and pass
-// the announcements of other processes to Receive.
+// New creates a Tracker for the gateway with a bus.Gateway.ID. The caller must call Run, pass the
+// announcements of other processes to Receive, and call EtcdResponded regularly.
 func New(targets *discovery.Watcher, store *topo.Topo, id string, log *slog.Logger) *Tracker {
-	return &Tracker{
-		targets: targets, store: store, log: log, id: id,
-		keyspaces: map[string]*keyspace{}, progress: make(chan struct{}),
+	t := &Tracker{
+		targets: targets, store: store, log: log, id: id, sample: rand.Int(),
+		wake: make(chan struct{}, 1), progress: make(chan struct{}),
 	}
+	t.keyspaces.Store(&map[string]*keyspace{})
+	return t
 }
 
-// Run tracks the serving shards until ctx is done.
+// EtcdResponded records that etcd is reachable. A watch does not tell, and during an outage the
+// versions that it has delivered stay as they were.
+func (t *Tracker) EtcdResponded() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.etcdSeenAt = time.Now()
+}
+
+func (t *Tracker) hasEtcd(now time.Time) bool { return now.Sub(t.etcdSeenAt) < etcdTimeout }
+
+// Run follows the keyspaces that are in use until ctx is done.
 func (t *Tracker) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	for {
+	tick := retry.NextTick(pollInterval)
+	for ticked := false; ctx.Err() == nil; {
 		// The channel is taken before the state is read, so that no change in between is missed.
 		changed := t.targets.Changed()
-		t.follow(ctx, &wg, t.targets.Current())
+		t.step(ctx, &wg, ticked)
+		ticked = false
 		select {
 		case <-changed:
+		case <-t.wake:
+		case <-tick:
+			tick = retry.NextTick(pollInterval)
+			ticked = true
 		case <-ctx.Done():
-			return
+		}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, k := range *t.keyspaces.Load() {
+		k.close()
+	}
+}
+
+// step starts the watches and reads that are due, and publishes what has been read.
+func (t *Tracker) step(ctx context.Context, wg *sync.WaitGroup, ticked bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	defer t.signal()
+	now := time.Now()
+	t.follow(now)
+	for _, k := range *t.keyspaces.Load() {
+		if k.stopWatch == nil && (k.active || k.waiters > 0) {
+			t.watchVersions(ctx, wg, k)
+		}
+		if !k.active {
+			continue
+		}
+		k.review(now, t.hasEtcd(now))
+		if ticked {
+			k.tick(now, t.sample)
+		}
+		for _, r := range k.startReads(ctx, now) {
+			wg.Go(func() { t.run(k, r) })
+		}
+		if k.reloading == 0 {
+			t.merge(k)
 		}
 	}
 }
 
-// follow starts and stops goroutines to match the serving shards and their primaries.
-func (t *Tracker) follow(ctx context.Context, wg *sync.WaitGroup, snap *discovery.Snapshot) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	defer t.signal()
-	for name, k := range t.keyspaces {
-		if current := snap.Keyspaces[name]; current == nil || current.DBName != k.dbName {
-			for _, s := range k.shards {
-				s.stop()
-			}
-			delete(t.keyspaces, name)
+// follow makes the keyspaces and their shards match the topology.
+func (t *Tracker) follow(now time.Time) {
+	snap := t.targets.Current()
+	before := *t.keyspaces.Load()
+	after := make(map[string]*keyspace, len(snap.Keyspaces))
+	for name, current := range snap.Keyspaces {
+		k := before[name]
+		if k == nil || k.dbName != current.DBName {
+			k = newKeyspace(name, current.DBName)
+		}
+		k.follow(current, now)
+		after[name] = k
+	}
+	if maps.Equal(before, after) {
+		return
+	}
+	t.keyspaces.Store(&after)
+	for name, k := range before {
+		if after[name] == k {
+			continue
+		}
+		k.close()
+		if k.merged != nil {
 			t.publish()
 		}
 	}
-	for name, current := range snap.Keyspaces {
-		k := t.keyspaces[name]
+}
+
+// watchVersions follows the versions that the agents of k announce, until k is closed.
+func (t *Tracker) watchVersions(ctx context.Context, wg *sync.WaitGroup, k *keyspace) {
+	ctx, k.stopWatch = context.WithCancel(ctx)
+	wg.Go(func() {
+		bus.WatchSchemaVersions(ctx, t.store, k.name, func(versions map[string]*bus.SchemaVersion) {
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			k.versions = versions
+			t.wakeUp()
+		})
+	})
+}
+
+// Use records that a statement is about to use the keyspaces. If it returns false, the catalog may
+// be outdated, and the caller must call Load for each. joins says that the statement's plan depends
+// on row estimates. Use takes no lock and does not allocate.
+func (t *Tracker) Use(keyspaces []string, joins bool) (current bool) {
+	all := *t.keyspaces.Load()
+	current = true
+	for _, name := range keyspaces {
+		k := all[name]
 		if k == nil {
-			k = &keyspace{name: name, dbName: current.DBName}
-			t.keyspaces[name] = k
+			current = false
+			continue
 		}
-		before := k.shards
-		k.shards = nil
-		for _, target := range current.Shards {
-			if i := slices.IndexFunc(before, func(s *shard) bool { return s.follows(target) }); i >= 0 {
-				before[i].target = target
-				k.shards = append(k.shards, before[i])
-				continue
-			}
-			ctx, stop := context.WithCancel(ctx)
-			s := &shard{target: target, stop: stop, wake: make(chan struct{}, 1)}
-			s.reparented = slices.ContainsFunc(before, func(old *shard) bool { return old.target.Name == target.Name })
-			k.shards = append(k.shards, s)
-			wg.Go(func() { t.track(ctx, k, s) })
+		// Storing each time would move the cache line between all cores.
+		if !k.used.Load() {
+			k.used.Store(true)
 		}
-		for _, s := range before {
-			if !slices.Contains(k.shards, s) {
-				s.stop()
+		if joins && !k.joined.Load() {
+			k.joined.Store(true)
+		}
+		current = current && k.current.Load()
+	}
+	return current
+}
+
+// Load brings a keyspace that was idle up to date, or reads it for the first time. It does not wait
+// for shards that are down or slow once another has been read. It returns an error only if the
+// catalog still lacks the keyspace. Unless required is set, it does not wait long for servers that
+// have already failed.
+func (t *Tracker) Load(ctx context.Context, name string, required bool) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	k := t.enter(ctx, name)
+	if k == nil {
+		return errNoKeyspace
+	}
+	defer k.leave()
+	if k.current.Load() && k.merged != nil {
+		return nil
+	}
+
+	w := wait{ticket: k.newTicket(), straggler: stragglerTimeout}
+	timeout := reloadTimeout
+	if k.merged == nil {
+		timeout = firstLoadTimeout
+		w.retries = required
+		for _, s := range k.shards {
+			// A second request for a shard that is being read would only add a read.
+			if s.read == nil {
+				s.request(request{ticket: w.ticket})
 			}
 		}
 	}
+	// DDL that has been acknowledged must be in the catalog, however slow its shard is.
+	if time.Since(k.announcedAt) < bus.VersionDelay {
+		w.straggler = reloadTimeout
+	}
+	t.awaitReads(ctx, k, w, timeout)
+	if k.merged == nil {
+		return k.failure()
+	}
+	return nil
+}
+
+// Check looks for changes that have not been announced yet, and publishes them. A shard with a
+// version has its agent to find them, so Check reads only the suspects, from one shard for all that
+// agree. Without suspects it looks for any change there. Check skips shards that are down, slow or
+// over their rate limit.
+func (t *Tracker) Check(ctx context.Context, name string, suspects shardschema.Changes) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	k := t.enter(ctx, name)
+	if k == nil {
+		return
+	}
+	defer k.leave()
+	w := wait{ticket: k.newTicket(), straggler: checkTimeout}
+	for _, s := range k.shards {
+		if s.err != nil || time.Until(s.backlogUntil) > checkBacklog {
+			continue
+		}
+		r := request{ticket: w.ticket, throttled: true}
+		if s.version == nil || suspects.Empty() {
+			r.check = true
+		} else {
+			r.changes = suspects
+		}
+		s.request(r)
+	}
+	t.awaitReads(ctx, k, w, checkTimeout)
+}
+
+// Reload asks the servers now, and returns when the published catalog has every change that had
+// ended on all shards of the keyspace before the call. It relies on no announcement and has no rate
+// limit. Shards that are down are left out of the catalog. It fails if none could be read, or after
+// 15 seconds.
+//
+// Of the shards that announce the same schema, Reload asks one, and the others only if that has
+// changed. So a change that only some shards have may appear a second later.
+func (t *Tracker) Reload(ctx context.Context, name string) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	k := t.enter(ctx, name)
+	if k == nil {
+		return fmt.Errorf("reload the schema of keyspace %s: %w", name, errNoKeyspace)
+	}
+	defer k.leave()
+	w := wait{ticket: k.newTicket(), straggler: reloadTimeout, retries: true}
+	for _, s := range k.shards {
+		s.request(request{ticket: w.ticket, check: true, strict: true})
+	}
+	if done := t.awaitReads(ctx, k, w, reloadTimeout); !done || !k.hasServed(w.ticket) {
+		return fmt.Errorf("reload the schema of keyspace %s: %w", name, k.failure())
+	}
+	return nil
 }
 
 // Changed reloads what a statement of this gateway may have changed, and has the other gateways do
@@ -130,7 +307,15 @@ func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	c.Origin = t.id
-	wg.Go(func() { t.apply(ctx, c) })
+	wg.Go(func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		// The keyspace becomes idle during a long statement, but its client will go on using it.
+		if k := t.enter(ctx, c.Keyspace); k != nil {
+			defer k.leave()
+			t.apply(ctx, k, c)
+		}
+	})
 	t.mu.Lock()
 	paused := time.Now().Before(t.pausedUntil)
 	t.mu.Unlock()
@@ -141,7 +326,7 @@ func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) {
 	if err == nil || ctx.Err() != nil {
 		return
 	}
-	t.log.Warn("other gateways will learn of a schema change by polling", "keyspace", c.Keyspace, "error", err)
+	t.log.Warn("other gateways will learn of a schema change with a delay", "keyspace", c.Keyspace, "error", err)
 	// If etcd is down, every further DDL statement would wait for it too. An unconfirmed
 	// announcement shows that etcd works.
 	if !errors.Is(err, bus.ErrUnconfirmed) {
@@ -151,127 +336,80 @@ func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) {
 	}
 }
 
-// apply reloads the objects of a change and publishes the result.
-func (t *Tracker) apply(ctx context.Context, c bus.SchemaChange) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	k := t.keyspaces[c.Keyspace]
-	if k == nil {
+// apply reloads the objects of a change and publishes the result. For an idle keyspace it only
+// notes them, because the next statement calls Load first.
+func (t *Tracker) apply(ctx context.Context, k *keyspace, c bus.SchemaChange) {
+	w := wait{ticket: k.newTicket(), straggler: reloadTimeout, retries: true}
+	k.note(c, w.ticket, time.Now())
+	if !k.active {
 		return
 	}
-	rounds := map[*shard]uint64{}
-	for _, s := range k.shards {
-		if c.Shard == "" || c.Shard == s.target.Name {
-			s.pending.add(c)
-			rounds[s] = s.request()
-		}
-	}
+	k.waiters++
 	k.reloading++
-	t.await(ctx, reloadTimeout, func() bool {
-		// A shard that a failover replaces meanwhile reads everything in its first round.
-		return !slices.ContainsFunc(k.shards, func(s *shard) bool {
-			return (c.Shard == "" || c.Shard == s.target.Name) && s.finished < max(rounds[s], 1)
-		})
-	})
+	t.awaitReads(ctx, k, w, reloadTimeout)
 	k.reloading--
+	k.waiters--
+}
+
+var errNoKeyspace = errors.New("the topology has no such keyspace")
+
+// keyspace returns the named keyspace, or nil. The caller's snapshot may be newer than the one that
+// Run has seen.
+func (t *Tracker) keyspace(name string) *keyspace {
+	t.follow(time.Now())
+	return (*t.keyspaces.Load())[name]
+}
+
+// enter returns the named keyspace, or nil. The keyspace stays active until the caller calls leave.
+func (t *Tracker) enter(ctx context.Context, name string) *keyspace {
+	k := t.keyspace(name)
+	if k == nil {
+		return nil
+	}
+	k.waiters++
+	t.wakeUp() // Run starts the watch
+	t.await(ctx, versionsTimeout, func(now time.Time) bool {
+		return k.active || k.versions != nil || !t.hasEtcd(now)
+	})
+	if now := time.Now(); !k.active && !k.closed {
+		k.activate(now, t.hasEtcd(now))
+	}
+	return k
+}
+
+// awaitReads waits for the requests that w covers and publishes the result. It returns false if it
+// gave up.
+func (t *Tracker) awaitReads(ctx context.Context, k *keyspace, w wait, timeout time.Duration) (done bool) {
+	t.wakeUp()
+	done = t.await(ctx, timeout, func(now time.Time) bool { return k.closed || !k.isAwaited(w, now) })
 	t.merge(k)
+	// After a timeout, statements go on with the catalog that there is. A caller that was killed
+	// has not waited on their behalf.
+	if ctx.Err() == nil && k.active {
+		k.current.Store(true)
+	}
+	return done
 }
 
-// Urgency is the reason for a Check. It determines the rate limit and how long the caller waits.
-type Urgency uint8
-
-// Reasons for a Check.
-const (
-	Precaution Urgency = iota // a new plan depends on the catalog
-	Mismatch                  // a statement does not fit the catalog
-)
-
-// Check looks for unannounced changes in the given keyspaces and publishes them. It skips shards
-// that are down, slow or over their rate limit.
-func (t *Tracker) Check(ctx context.Context, u Urgency, keyspaces []string) {
-	if t.Lazy && u == Precaution {
-		return
-	}
-	maxBacklog, timeout := precautionBacklog, 250*time.Millisecond
-	if u == Mismatch {
-		maxBacklog, timeout = mismatchBacklog, 3*time.Second
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	rounds := map[*shard]uint64{}
-	for _, name := range keyspaces {
-		k := t.keyspaces[name]
-		if k == nil {
-			continue
-		}
-		defer t.merge(k)
-		for _, s := range k.shards {
-			slow := s.started > s.finished && time.Since(s.startedAt) > timeout
-			// The first round on a new primary reads every table. The statements that were buffered
-			// during the reparent must not wait for that, unless they do not fit the catalog.
-			if u == Precaution && s.reparented && s.finished == 0 {
-				continue
-			}
-			if s.err == nil && !slow && time.Until(s.backlogUntil) < maxBacklog {
-				s.pending.check = true
-				rounds[s] = s.request()
-			}
-		}
-	}
-	t.await(ctx, timeout, func() bool {
-		for s, round := range rounds {
-			if s.finished < round {
-				return false
-			}
-		}
-		return true
-	})
-}
-
-// Load waits until the keyspace is in the catalog, which requires one of its shards. It returns an
-// error if a new attempt has failed on every shard, or after the timeout.
-func (t *Tracker) Load(ctx context.Context, name string, timeout time.Duration) error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	rounds := map[*shard]uint64{}
-	err := errors.New("no server has responded")
-	t.await(ctx, timeout, func() bool {
-		k := t.keyspaces[name]
-		if k == nil {
-			return t.targets.Current().Keyspaces[name] == nil
-		}
-		t.merge(k)
-		if k.merged != nil {
-			err = nil
-			return true
-		}
-		failed := 0
-		for _, s := range k.shards {
-			if rounds[s] == 0 {
-				rounds[s] = s.request()
-			}
-			if s.finished >= rounds[s] && s.err != nil {
-				failed, err = failed+1, s.err
-			}
-		}
-		return failed == len(k.shards)
-	})
-	return err
-}
-
-// await releases t.mu until done returns true, the timeout passes or ctx is done.
-func (t *Tracker) await(ctx context.Context, timeout time.Duration, done func() bool) {
+// await releases t.mu until done returns true, the timeout passes or ctx is done. It returns the
+// last result of done.
+func (t *Tracker) await(ctx context.Context, timeout time.Duration, done func(now time.Time) bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	for !done() && ctx.Err() == nil {
+	for !done(time.Now()) {
+		if ctx.Err() != nil {
+			return false
+		}
 		progress := t.progress
 		t.mu.Unlock()
 		select {
 		case <-progress:
+		case <-time.After(stragglerTimeout / 4): // done also depends on the time
 		case <-ctx.Done():
 		}
 		t.mu.Lock()
 	}
+	return true
 }
 
 func (t *Tracker) signal() {
@@ -279,24 +417,27 @@ func (t *Tracker) signal() {
 	t.progress = make(chan struct{})
 }
 
-// merge publishes a keyspace if the schema of a shard has changed. It leaves out unreadable shards,
-// whose schemas may be outdated. If no shard is readable, the last result stays in use.
+func (t *Tracker) wakeUp() {
+	select {
+	case t.wake <- struct{}{}:
+	default:
+	}
+}
+
+// merge publishes a keyspace if the schemas of its shards or its row estimates have changed.
 func (t *Tracker) merge(k *keyspace) {
-	var inputs []*catalog.Shard
-	for _, s := range k.shards {
-		if s.schema != nil && s.err == nil {
-			inputs = append(inputs, s.schema)
-		}
+	if k.closed || !k.merge() {
+		return
 	}
-	if inputs != nil && !slices.Equal(inputs, k.inputs) {
-		k.inputs, k.merged = inputs, catalog.Merge(k.name, inputs...)
-		t.publish()
-	}
+	// A cutover may have begun before this gateway knew the views and triggers that reach its
+	// table.
+	t.Cutovers.refresh(k.merged)
+	t.publish()
 }
 
 func (t *Tracker) publish() {
 	var all []*catalog.Keyspace
-	for _, k := range t.keyspaces {
+	for _, k := range *t.keyspaces.Load() {
 		if k.merged != nil {
 			all = append(all, k.merged)
 		}

@@ -1,178 +1,142 @@
 package schematrack
 
 import (
-	"cmp"
-	"context"
-	"errors"
-	"math"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
-	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
-const (
-	pollInterval = time.Second
-	// primaryRetry is how often a shard that is read from a replica tries its primary again.
-	primaryRetry = 5 * time.Second
+// request is what must be read for a shard.
+type request struct {
+	// ticket is that of the oldest caller that it serves. It is 0 if nothing is due: a request that
+	// has failed keeps its contents until the next attempt.
+	ticket  uint64
+	changes shardschema.Changes
+	// announced counts the DDL statements whose objects are in changes.
+	announced shardschema.Counters
+	// check asks the server's counters whether anything else has changed. strict does not count
+	// announcements as an explanation for them.
+	check, strict bool
+	estimates     bool // read all row estimates
+	throttled     bool // its duration counts towards the shard's backlog
 
-	// A check for unannounced changes adds costFactor times its duration to the shard's backlog,
-	// which shrinks in real time. Checks thus use at most a tenth of one server connection. Less
-	// urgent checks stop at a lower backlog, so they cannot starve the others.
-	costFactor        = 10
-	minCost           = 5 * time.Millisecond
-	precautionBacklog = time.Second
-	mismatchBacklog   = 15 * time.Second
-	pollBacklog       = 20 * time.Second
-	backlogLimit      = time.Minute
-)
+	// uniform is true if the changes have been made on all shards. Shards that had the same schema
+	// then have the same again. alone is true if no other shard can answer for this one.
+	uniform, alone bool
+}
 
-// shard is the state of one shard under one primary. Its goroutine works in numbered rounds, each
-// of which serves all requests made before it started. The fields are guarded by Tracker.mu.
+func (r *request) add(other request) {
+	if r.ticket == 0 || other.ticket != 0 && other.ticket < r.ticket {
+		r.ticket = other.ticket
+	}
+	r.changes.Add(other.changes)
+	r.announced = r.announced.Plus(other.announced)
+	r.check = r.check || other.check
+	r.strict = r.strict || other.strict
+	r.estimates = r.estimates || other.estimates
+	r.throttled = r.throttled || other.throttled
+	r.uniform = r.uniform || other.uniform
+	r.alone = r.alone || other.alone
+}
+
+// needsServer reports whether r asks for more than the announced version can answer.
+func (r *request) needsServer() bool { return !r.changes.Empty() || r.check || r.estimates }
+
+// shard is the state of one serving shard. Its fields are guarded by Tracker.mu.
 type shard struct {
 	target *discovery.Shard
-	stop   context.CancelFunc
-	wake   chan struct{}
-	// reparented is true if the shard was tracked under another primary before.
-	reparented bool
+	// schema is nil until the shard has been read. Shards with the same schema share the pointer.
+	schema *shardschema.Schema
+	// baseline says which DDL statements on the current primary schema reflects.
+	baseline shardschema.Baseline
+	err      error // of the last attempt to read it
 
-	pending           work
-	started, finished uint64
-	startedAt         time.Time
-	backlogUntil      time.Time
-	schema            *catalog.Shard
-	err               error // of the last round
+	// version is what the agent of the primary has announced. If it is nil, the shard is polled.
+	version *bus.SchemaVersion
+	// compared is the last version that schema was brought up to. They can still differ, because
+	// the gateway may know of a change before the agent does.
+	compared *bus.SchemaVersion
+	// changedAt is the last time at which the gateway learned of a change from another source than
+	// version. For bus.VersionDelay afterwards, even a new version may be older than schema.
+	changedAt time.Time
+	// recheck is true until schema has been compared with a version after that delay.
+	recheck bool
+	// hadVersion is true if the shard has ever had one. Its next primary is then given until
+	// graceUntil to announce its own.
+	hadVersion bool
+	graceUntil time.Time
+
+	pending request
+	// read is the running read that includes the shard, or nil. It serves taken.
+	read  *read
+	taken request
+
+	// conn is kept between the polls of a shard without a version.
+	conn         *client.Conn
+	backlogUntil time.Time
+	fullReadAt   time.Time
+	removed      bool
 }
 
-// follows reports whether target is the same shard with the same primary.
-func (s *shard) follows(target *discovery.Shard) bool {
-	a, b := s.target.Primary, target.Primary
-	samePool := a != nil && b != nil && a.Pool == b.Pool
-	return s.target.Name == target.Name && (a == b || samePool)
+func (s *shard) request(r request) { s.pending.add(r) }
+
+// primary returns the pool of the shard's primary, or nil.
+func (s *shard) primary() *pool.Pool {
+	if s.target.Primary == nil {
+		return nil
+	}
+	return s.target.Primary.Pool
 }
 
-// request asks for a new round and returns its number.
-func (s *shard) request() uint64 {
-	select {
-	case s.wake <- struct{}{}:
-	default:
+// summary returns the announced summary, or nil.
+func (s *shard) summary() *shardschema.Summary {
+	if s.version == nil {
+		return nil
 	}
-	// A round that is running may have read the server before the caller's change.
-	return s.started + 1
+	return s.version.Summary
 }
 
-// track runs the rounds of a shard until ctx is done.
-func (t *Tracker) track(ctx context.Context, k *keyspace, s *shard) {
-	src := source{shared: func() *catalog.Keyspace { return t.targets.Current().Catalog.Keyspace(k.name) }}
-	defer src.close()
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	for poll := false; ctx.Err() == nil; {
-		t.round(ctx, k, s, &src, poll)
-		select {
-		case <-tick.C:
-			poll = true
-		case <-s.wake:
-			poll = false
-		case <-ctx.Done():
-		}
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	// No caller must keep waiting for a round of a stopped shard.
-	s.finished = math.MaxUint64
-	t.signal()
+// matchesVersion reports whether the shard's agent has announced the schema that the gateway has.
+func (s *shard) matchesVersion() bool {
+	return s.schema != nil && s.summary() != nil && s.schema.Fingerprint == s.summary().Fingerprint
 }
 
-func (t *Tracker) round(ctx context.Context, k *keyspace, s *shard, src *source, poll bool) {
-	t.mu.Lock()
-	w, target := s.pending, s.target
-	w.poll = poll && time.Until(s.backlogUntil) < pollBacklog
-	s.pending, s.started, s.startedAt = work{}, s.started+1, time.Now()
-	t.mu.Unlock()
-
-	schema, err := src.refresh(ctx, target, w)
-	if ctx.Err() != nil {
-		return
-	}
-
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if err != nil && s.err == nil {
-		t.log.Info("cannot read the schema of a shard", "keyspace", k.name, "shard", target.Name, "error", err)
-	}
-	// The backlog limits the share of a server's time that unannounced checks take.
-	unannounced := w.check || w.poll
-	if unannounced && err == nil && s.err == nil {
-		backlog := max(time.Until(s.backlogUntil), 0) + costFactor*max(time.Since(s.startedAt), minCost)
-		s.backlogUntil = time.Now().Add(min(backlog, backlogLimit))
-	}
-	s.schema, s.err, s.finished = schema, err, s.started
-	if k.reloading == 0 {
-		t.merge(k)
-	}
-	t.signal()
+// versionIsNewest reports whether the announced summary includes every change that the gateway has
+// heard of.
+func (s *shard) versionIsNewest(now time.Time) bool {
+	return s.summary() != nil && !s.version.Behind && now.Sub(s.changedAt) > bus.VersionDelay
 }
 
-// source chooses the server from which a shard's schema is read.
-type source struct {
-	shared       func() *catalog.Keyspace
-	server       *server // nil if not connected
-	primaryTried time.Time
+// noteChange records that the gateway may now know more than the shard's agent has announced.
+func (s *shard) noteChange(now time.Time) {
+	s.changedAt = now
+	s.recheck = true
 }
 
-func (s *source) close() {
-	if s.server != nil {
-		_ = s.server.conn.Close()
-		s.server = nil
+// awaits reports whether the shard has yet to serve a request up to the ticket.
+func (s *shard) awaits(ticket uint64) bool {
+	covers := func(r request) bool { return r.ticket != 0 && r.ticket <= ticket }
+	return covers(s.pending) || s.read != nil && covers(s.taken)
+}
+
+// leavePrimary forgets what is valid only for the shard's current primary.
+func (s *shard) leavePrimary() {
+	s.baseline = shardschema.Baseline{}
+	s.disconnect()
+	// A server that has failed may never answer. A read for several shards goes on, unless it uses
+	// this one's server.
+	if r := s.read; r != nil && (r.source == s || len(r.shards) == 1) {
+		r.cancel()
 	}
 }
 
-// refresh returns the current schema. It prefers the primary and falls back to the replicas.
-func (s *source) refresh(ctx context.Context, target *discovery.Shard, w work) (*catalog.Shard, error) {
-	// A replica may not have applied an announced change yet.
-	onReplica := s.server != nil && target.Primary != nil && s.server.pool != target.Primary.Pool
-	if onReplica && (w.announced() || time.Since(s.primaryTried) > primaryRetry) {
-		err := s.connect(ctx, target, target.Primary)
-		s.primaryTried = time.Now()
-		if err == nil {
-			return s.server.schema, nil
-		}
+func (s *shard) disconnect() {
+	if s.conn != nil {
+		_ = s.conn.Close() // it is idle, so this does not wait for the server
+		s.conn = nil
 	}
-	if s.server != nil && s.server.update(ctx, w) == nil {
-		return s.server.schema, nil
-	}
-	s.close()
-	var first error
-	for _, e := range append([]*discovery.Endpoint{target.Primary}, target.Replicas...) {
-		if e == nil {
-			continue
-		}
-		err := s.connect(ctx, target, e)
-		if err == nil {
-			return s.server.schema, nil
-		}
-		first = cmp.Or(first, err)
-	}
-	return nil, cmp.Or(first, errors.New("the shard has no primary and no replica"))
-}
-
-// connect reads the whole schema from e. On success, e replaces the current server.
-func (s *source) connect(ctx context.Context, target *discovery.Shard, e *discovery.Endpoint) error {
-	conn, err := e.Pool.DialUnpooled(ctx, capacity.Auxiliary, sessionSQL)
-	if err != nil {
-		return err
-	}
-	next := &server{
-		conn: conn, pool: e.Pool, shared: s.shared,
-		schema: &catalog.Shard{Name: target.Name, Database: catalog.Database{DBName: target.Keyspace.DBName}},
-	}
-	if err := next.update(ctx, work{all: true}); err != nil {
-		_ = conn.Close()
-		return err
-	}
-	s.close()
-	s.server = next
-	return nil
 }

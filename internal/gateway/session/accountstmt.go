@@ -55,7 +55,10 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
 	err = s.withTopo(grant.CreateUser, func(ctx context.Context) error { return s.changeAccounts(ctx, st) })
 	// A grant may precede its object, so a name that does not exist is only a warning.
 	if o := st.Object; err == nil && st.Verb == grant.VerbGrant && o.Keyspace != "" {
-		k := snap.Catalog.Keyspace(o.Keyspace)
+		if o.Table != "" && s.shared.Schemas != nil {
+			_ = s.loadKeyspace(o.Keyspace, false) // the grant has been made, even if the statement is killed now
+		}
+		k := s.shared.Targets.Current().Catalog.Keyspace(o.Keyspace)
 		if snap.Keyspaces[o.Keyspace] == nil {
 			s.addConditions("Warning", errcode.New(errcode.NoSuchKeyspace, o.Keyspace))
 		} else if k != nil && o.Table != "" && k.Table(o.Table) == nil {

@@ -75,7 +75,13 @@ func (s *Session) compile(snap *discovery.Snapshot, sql []byte) (*query, error) 
 	if err := s.authorize(q.plan); err != nil {
 		return nil, err
 	}
+	q.snap = s.withLoadedCatalog(snap)
 	return q, nil
+}
+
+// withLoadedCatalog returns snap with the keyspaces that planning has loaded since it was taken.
+func (s *Session) withLoadedCatalog(snap *discovery.Snapshot) *discovery.Snapshot {
+	return snap.WithCatalog(s.shared.Targets.Current().Catalog)
 }
 
 // rewrite is the rewrite stage. It substitutes session state, such as user variables and

@@ -2,17 +2,18 @@ package session
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
-	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -56,7 +57,11 @@ func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt 
 		if err := s.loadKeyspace(name, true); err != nil {
 			return err
 		}
-		s.shared.Schemas.Check(s.back.WaitContext(), schematrack.Precaution, []string{name})
+		var suspects shardschema.Changes
+		for _, t := range append(slices.Clip(x.Tables), x.Name) {
+			suspects.Names = append(suspects.Names, strings.Clone(t.Name.Name))
+		}
+		s.shared.Schemas.Check(s.back.WaitContext(), name, suspects)
 		if err := s.env(s.back.Route.Snapshot()).Schema().CheckDDL(name, []string{string(sql)},
 			s.queryShards); err != nil {
 			return s.back.HandleError(err)

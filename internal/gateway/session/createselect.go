@@ -74,6 +74,7 @@ func (s *Session) runStep(sql []byte) (_ wire.OK, _ *backend.Statement, err erro
 	if err != nil {
 		return wire.OK{}, nil, err
 	}
+	snap = q.snap
 	// See runUncacheable for the reasons of these steps.
 	if rewrite.EndsTransaction(q.tree) {
 		if err := s.back.Commit(); err != nil {

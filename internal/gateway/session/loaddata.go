@@ -3,16 +3,17 @@ package session
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/loaddata"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -96,7 +97,8 @@ func (s *Session) loadSharded(st *parse.LoadDataStmt, sql []byte, keyspace strin
 	if err := s.loadKeyspace(keyspace, true); err != nil {
 		return s.fail(err)
 	}
-	s.shared.Schemas.Check(s.back.WaitContext(), schematrack.Mismatch, []string{keyspace})
+	s.shared.Schemas.Check(s.back.WaitContext(), keyspace,
+		shardschema.Changes{Names: []string{strings.Clone(st.Table.Name.Name)}})
 	into, err := loaddata.TargetOf(s.back.Route.Snapshot().Catalog.Keyspace(keyspace), st, sql, s.back.Mode)
 	if err != nil {
 		return s.fail(err)

@@ -188,7 +188,7 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 		_, err := s.readPinned(q, sink)
 		return err
 	}
-	r := s.back.Statement(snap)
+	r := s.back.Statement(q.snap)
 	if _, err = s.runPlan(r, q, sink); err != nil {
 		return s.back.HandleError(err)
 	}

@@ -9,103 +9,232 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 const (
-	// catalogTimeout limits how long a statement waits for the first load of a keyspace.
-	catalogTimeout = 30 * time.Second
-	catalogRetry   = 250 * time.Millisecond
+	catalogRetry = 250 * time.Millisecond
+	// maxPlanAttempts limits how often a statement is planned because the catalog has changed. A
+	// plan can reveal another keyspace, as that of a view does, and then a mismatch.
+	maxPlanAttempts = 5
+	// maxSuspects limits the tables that a statement has checked. The agents find all other
+	// changes.
+	maxSuspects = 100
 )
 
-// planWithCatalog is planner.Build with an up-to-date catalog. It waits for keyspaces that are not
-// loaded yet, and has the servers checked for schema changes if the outcome could depend on one.
+// planWithCatalog is planner.Build with an up-to-date catalog. It waits for keyspaces that were not
+// in use, and has the servers checked for schema changes if the statement does not fit the catalog.
 func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*plan.Plan, error) {
-	p, err := planner.Build(t.sql, t.slots, t.tree, env)
-	// A statement for a named shard goes there whatever the schema is.
-	if s.shared.Schemas == nil || env.ForcedShard != "" {
-		return p, err
-	}
-	var keyspaces []string
-	mismatch := err != nil
-	if err != nil {
-		keyspaces = keyspacesOfFailure(err, needs, env)
-	} else {
-		keyspaces, mismatch = keyspacesOfPlan(p, env)
-	}
-	for _, name := range keyspaces {
-		if env.Catalog.Keyspace(name) != nil {
-			continue
-		}
-		// Routing in a sharded keyspace depends on column types. Other plans work without them.
-		required := p != nil && env.VSchema.Keyspace(name).Sharded
-		if err := s.loadKeyspace(name, required); err != nil {
-			return nil, err
-		}
-	}
-	// A single server resolves names against its own schema. A multi-shard plan relies on the
-	// catalog, which lacks any DDL that bypassed the gateways since the last poll.
-	switch {
-	case mismatch, p.Fast == nil && hasUnknownColumn(t.tree, p, env):
-		s.shared.Schemas.Check(s.back.WaitContext(), schematrack.Mismatch, keyspaces)
-	case p.Fast == nil && p.Class != plan.DDL:
-		s.shared.Schemas.Check(s.back.WaitContext(), schematrack.Precaution, keyspaces)
-	}
-	if current := s.shared.Targets.Current().Catalog; current != env.Catalog {
-		env.Catalog = current
+	if s.shared.Schemas == nil {
 		return planner.Build(t.sql, t.slots, t.tree, env)
 	}
-	return p, err
+	for attempt, checked := 1, false; ; attempt++ {
+		p, err := planner.Build(t.sql, t.slots, t.tree, env)
+		var d dependencies
+		if err != nil {
+			d = dependenciesOfFailure(err, needs, env)
+		} else {
+			d = dependenciesOfPlan(p, needs, env)
+			p.Keyspaces = d.keyspaces
+		}
+		if err := s.loadKeyspaces(d.keyspaces, d.required); err != nil {
+			return nil, err
+		}
+
+		// The statement may be right, and the catalog may lack DDL that has just run on a server. A
+		// single server resolves names against its own schema, and so does a named shard.
+		isFresh := s.shared.Targets.Current().Catalog == env.Catalog
+		if isFresh && !checked && env.ForcedShard == "" {
+			failed := err != nil
+			lacksColumn := !failed && p.Fast == nil && hasUnknownColumn(t.tree, p, env)
+			if failed || d.lacksTable || lacksColumn {
+				s.checkSuspects(d, failed)
+				checked = true
+			}
+		}
+
+		current := s.shared.Targets.Current().Catalog
+		if current == env.Catalog || attempt == maxPlanAttempts {
+			return p, err
+		}
+		env.Catalog = current
+	}
 }
 
-// keyspacesOfFailure returns the keyspaces whose schemas may have caused a planning error.
-func keyspacesOfFailure(err error, needs []plan.Need, env plan.Env) (keyspaces []string) {
-	// The statement need not name this table: it can belong to a view or be a reference table's
-	// source.
-	lacksTable := errcode.Arg(err, errcode.MissingTable, "keyspace")
-	for _, k := range env.VSchema.Keyspaces() {
-		isDefault := env.Keyspace == "" || env.Keyspace == k.Name // without a default, any can be
-		named := slices.ContainsFunc(needs, func(n plan.Need) bool {
-			return n.Keyspace == k.Name || n.Alias.Keyspace == k.Name
-		})
-		if isDefault || named || k.Name == lacksTable {
-			keyspaces = append(keyspaces, k.Name)
+// dependencies lists the parts of the catalog on which the planning of a statement depends.
+type dependencies struct {
+	keyspaces []string
+	// required are those without which no plan is valid.
+	required []string
+	// tables are those that the statement uses directly, by keyspace.
+	tables map[string][]string
+	// lacksTable is true if the plan uses a sharded table that the catalog lacks.
+	lacksTable bool
+}
+
+// addKeyspace ignores a system schema, and a name that is no keyspace.
+func (d *dependencies) addKeyspace(name string, env plan.Env) {
+	if env.VSchema.Keyspace(name) != nil && !slices.Contains(d.keyspaces, name) {
+		d.keyspaces = append(d.keyspaces, strings.Clone(name)) // a plan outlives the statement's text
+	}
+}
+
+// addTable adds a table or view. withLinked adds the keyspaces of its lookup tables and copies.
+func (d *dependencies) addTable(keyspace, table string, withLinked bool, env plan.Env) {
+	k := env.VSchema.Keyspace(keyspace)
+	if k == nil {
+		return
+	}
+	d.addKeyspace(keyspace, env)
+	if d.tables == nil {
+		d.tables = map[string][]string{}
+	}
+	d.tables[keyspace] = append(d.tables[keyspace], table)
+	if withLinked {
+		for _, linked := range plan.Linked(k.Table(table)) {
+			d.addKeyspace(linked.Keyspace.Name, env)
 		}
 	}
-	return keyspaces
 }
 
-// keyspacesOfPlan returns the keyspaces whose schemas a plan depends on. mismatch is true if it
-// uses a sharded table that the catalog lacks.
-func keyspacesOfPlan(p *plan.Plan, env plan.Env) (keyspaces []string, mismatch bool) {
-	// The catalog has the bodies of routines, from which their effects on the connection follow.
-	mayCallRoutine := p.Uses&props.CallsStored != 0 || p.Class == plan.Other
-	if mayCallRoutine && env.VSchema.Keyspace(env.Keyspace) != nil {
-		keyspaces = append(keyspaces, env.Keyspace)
+// dependenciesOfFailure returns the parts of the catalog that may have caused a planning error.
+func dependenciesOfFailure(err error, needs []plan.Need, env plan.Env) (d dependencies) {
+	// The statement need not name this table: it can belong to a view or be a reference table's
+	// source.
+	missingIn := errcode.Arg(err, errcode.MissingTable, "keyspace")
+	d.addTable(missingIn, errcode.Arg(err, errcode.MissingTable, "table"), false, env)
+	for _, n := range needs {
+		d.addTable(n.Keyspace, n.Table, true, env)
+		d.addTable(n.Alias.Keyspace, n.Alias.Table, false, env)
 	}
+	// A function of the default keyspace needs no privilege that the gateway checks.
+	if d.tables[env.Keyspace] == nil {
+		d.addTable(env.Keyspace, "", false, env)
+	}
+	return d
+}
+
+// dependenciesOfPlan returns the parts of the catalog on which a plan depends.
+func dependenciesOfPlan(p *plan.Plan, needs []plan.Need, env plan.Env) (d dependencies) {
+	// A statement that one shard runs by itself must not wait for the keyspace of a lookup table.
+	withLinked := p.Fast == nil || p.Class == plan.DDL
 	for _, qualified := range p.Tables {
 		name, table, _ := strings.Cut(qualified, ".")
 		k := env.VSchema.Keyspace(name)
-		if k == nil { // a system schema
+		// The servers answer queries of their system schemas.
+		if k == nil || table == "information_schema" {
 			continue
 		}
+		d.addTable(name, table, withLinked, env)
 		// DDL may be about to create the table, and an unsharded keyspace has temporary tables.
 		mustExist := k.Sharded && p.Class != plan.DDL
-		if mustExist && env.Catalog.Table(name, table) == nil {
-			mismatch = true
-		}
-		if !slices.Contains(keyspaces, name) {
-			keyspaces = append(keyspaces, name)
+		d.lacksTable = d.lacksTable || mustExist && env.Catalog.Table(name, table) == nil
+	}
+
+	// The catalog has the bodies of routines and triggers, from which their effects on the
+	// connection follow. A plan names no routines, and that for a named shard no tables either.
+	mayCallRoutine := p.Uses&props.CallsStored != 0 || p.Class == plan.Other
+	if mayCallRoutine {
+		d.addKeyspace(env.Keyspace, env)
+	}
+	// Routing in a sharded keyspace depends on column types. Other plans work without them.
+	for _, name := range d.keyspaces {
+		isDirect := d.tables[name] != nil || mayCallRoutine && name == env.Keyspace
+		if isDirect && env.ForcedShard == "" && env.VSchema.Keyspace(name).Sharded {
+			d.required = append(d.required, name)
 		}
 	}
-	return keyspaces, mismatch
+	if mayCallRoutine && p.Fast != nil { // a routing rule can redirect a routine
+		d.addKeyspace(p.Fast.Keyspace, env)
+	}
+	if mayCallRoutine || p.Class == plan.DDL || env.ForcedShard != "" {
+		for _, n := range needs {
+			d.addTable(n.Keyspace, n.Table, withLinked, env)
+		}
+	}
+	return d
+}
+
+// checkSuspects has the tables of a statement checked for changes, and the routines if it failed.
+func (s *Session) checkSuspects(d dependencies, failed bool) {
+	for keyspace, tables := range d.tables {
+		suspects := shardschema.Changes{Routines: failed}
+		// An error can be due to the drift of an object that only a view or a trigger names.
+		for _, drift := range s.shared.Targets.Current().Catalog.Keyspace(keyspace).Drifts() {
+			tables = append(tables, drift.Name)
+		}
+		for _, name := range tables[:min(len(tables), maxSuspects)] {
+			suspects.Names = append(suspects.Names, strings.Clone(name))
+		}
+		s.shared.Schemas.Check(s.back.WaitContext(), keyspace, suspects)
+	}
+}
+
+// awaitSchemas brings the keyspaces of st up to date, if they were not in use. It returns
+// errRestart if there is a newer catalog than the one with which st began. For a cached plan whose
+// keyspaces are in use, it takes no lock and does not allocate.
+func (s *Session) awaitSchemas(st *statement) error {
+	schemas := s.shared.Schemas
+	if schemas == nil {
+		return nil
+	}
+	var keyspaces []string
+	joins := false
+	if p := st.plan; p != nil {
+		keyspaces = p.Keyspaces
+		joins = p.Fast == nil && len(p.Tables) > 1
+	} else {
+		keyspaces = s.keyspacesOfLocal(st)
+	}
+	if len(keyspaces) == 0 {
+		return nil
+	}
+	if !schemas.Use(keyspaces, joins) {
+		if err := s.loadKeyspaces(keyspaces, nil); err != nil {
+			return err
+		}
+	}
+
+	// Another session may just have brought a keyspace up to date, so this applies even if Use has
+	// returned true. The cutovers also take their state from the start of the attempt. One restart
+	// is enough, and more could go on for as long as DDL does.
+	if !st.hasNewCatalog && s.shared.Targets.Current().Catalog != st.snap.Catalog {
+		st.hasNewCatalog = true
+		return errRestart
+	}
+	st.snap = s.withLoadedCatalog(st.snap)
+	return nil
+}
+
+// keyspacesOfLocal returns the keyspaces whose schemas a local statement uses without planning.
+func (s *Session) keyspacesOfLocal(st *statement) []string {
+	var d dependencies
+	switch x := st.tree.(type) {
+	// After LOCK TABLES, the server might be unable to describe the tables.
+	case *parse.LoadDataStmt, *parse.ExplainStmt, *parse.LockTablesStmt:
+		env := s.env(st.snap)
+		for _, n := range planner.NeedsOf(x, env) {
+			d.addKeyspace(n.Keyspace, env)
+		}
+	case *parse.ShowStmt:
+		if showKind(x) != "PELORUS DRIFT" {
+			return nil
+		}
+		for name, k := range st.snap.Keyspaces {
+			if len(k.Shards) > 1 {
+				d.keyspaces = append(d.keyspaces, name)
+			}
+		}
+	}
+	// These statements have not been authorized yet.
+	return slices.DeleteFunc(d.keyspaces, func(name string) bool { return !s.sees(name) })
 }
 
 // hasUnknownColumn reports whether a statement uses a name that is neither an alias nor a column of
@@ -139,15 +268,28 @@ func hasUnknownColumn(stmt parse.Statement, p *plan.Plan, env plan.Env) bool {
 	return false
 }
 
-// loadKeyspace waits for the first load of a keyspace. If its servers are down and the schema is
-// required, it retries for as long as a statement would wait for a primary.
+// loadKeyspaces calls loadKeyspace for each of the keyspaces.
+func (s *Session) loadKeyspaces(keyspaces, required []string) error {
+	for _, name := range keyspaces {
+		if err := s.loadKeyspace(name, slices.Contains(required, name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// loadKeyspace waits until the catalog has a keyspace and is up to date. If its servers are down
+// and the schema is required, it retries for as long as a statement would wait for a primary.
 func (s *Session) loadKeyspace(name string, required bool) error {
+	if s.shared.Schemas.Use([]string{name}, false) && s.shared.Targets.Current().Catalog.Keyspace(name) != nil {
+		return nil
+	}
 	ctx := s.back.WaitContext()
 	// The limit applies between attempts, so that it does not cut off a slow first load.
 	retries, cancel := context.WithTimeout(ctx, s.shared.Backend.WaitPrimary)
 	defer cancel()
 	for {
-		err := s.shared.Schemas.Load(ctx, name, catalogTimeout)
+		err := s.shared.Schemas.Load(ctx, name, required)
 		// Unless the statement was killed, reason is nil and it goes on.
 		if reason := s.back.Interrupted(); reason != nil || err == nil || !required {
 			return reason

@@ -46,6 +46,7 @@ type statement struct {
 	key           plancache.Key
 	fingerprinted bool // key and the slots are valid
 	local         bool // the session runs it without a plan
+	hasNewCatalog bool // it has started again because the catalog had changed; see awaitSchemas
 
 	// The state of forwarding.
 	shard      *discovery.Shard
@@ -154,6 +155,9 @@ func (s *Session) runStages(st *statement) error {
 	}
 
 	// The rest of admission depends on the statement's tables, which are known only now.
+	if err := s.awaitSchemas(st); err != nil {
+		return s.fail(err)
+	}
 	if err := s.awaitCutovers(st); err != nil {
 		return s.fail(err)
 	}
@@ -320,6 +324,7 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 	}
 	s.beginAudit("UNPARSED STATEMENT", ks.Name, "") // it may be DDL
 	p := &plan.Plan{Class: plan.Other, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, NoCache: true}
+	p.Keyspaces = []string{ks.Name}
 	p.Effects = planner.EffectsOf(p, st.sql, nil, s.env(st.snap))
 	st.plan = p
 	return nil

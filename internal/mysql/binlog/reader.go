@@ -25,6 +25,7 @@ const (
 	// maxMetadataSize limits the size in bytes of the events that this package decodes. The largest
 	// ones contain GTID lists.
 	maxMetadataSize = gtid.MaxText
+	bufferSize      = 64 << 10
 )
 
 // Entry is the header of an event and its location in a file.
@@ -53,7 +54,7 @@ type Reader struct {
 // NewReader starts reading a file from its beginning. It returns ErrEncrypted or ErrFormat unless
 // the file starts with Magic.
 func NewReader(file io.Reader) (*Reader, error) {
-	in := bufio.NewReaderSize(file, 64<<10)
+	in := bufio.NewReaderSize(file, bufferSize)
 	var head [len(Magic)]byte
 	if _, err := io.ReadFull(in, head[:]); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrFormat, err)
@@ -99,8 +100,8 @@ func (r *Reader) Read(e Entry) ([]byte, error) {
 
 // Skip discards the event.
 func (r *Reader) Skip(e Entry) error {
-	n, err := io.CopyN(io.Discard, r.in, int64(e.Size))
-	r.offset += n
+	n, err := r.in.Discard(int(e.Size))
+	r.offset += int64(n)
 	return err
 }
 

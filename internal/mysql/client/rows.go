@@ -297,6 +297,24 @@ func (c *Conn) QueryAll(ctx context.Context, sql string) ([]wire.Column, [][]Val
 	return cols, rows, nil
 }
 
+// EachRow runs a statement and calls row with the text of each row of its first result. NULL is
+// passed as "". row may keep the strings, but not the slice.
+func (c *Conn) EachRow(ctx context.Context, sql string, row func([]string)) error {
+	r, err := c.Query(ctx, sql)
+	if err != nil {
+		return err
+	}
+	var fields []string
+	for r.Next() {
+		fields = fields[:0]
+		for _, v := range r.Values() {
+			fields = append(fields, string(v))
+		}
+		row(fields)
+	}
+	return r.Close()
+}
+
 // copyRow copies a row's values into a single allocation.
 func copyRow(values [][]byte) []Value {
 	n := 0

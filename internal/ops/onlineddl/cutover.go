@@ -215,7 +215,7 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 	eachPending := func(fn func(*server) error) error {
 		return forEach(pending, func(_ int, s *server) error { return onShard(s.shard, fn(s)) })
 	}
-	j.announce(ctx, c, bus.Buffer, false)
+	j.announce(ctx, c, bus.SchemaChange{Phase: bus.Buffer})
 	start := time.Now()
 	decided := c.GetDecided()
 	defer func() {
@@ -238,7 +238,7 @@ func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []
 	if err := eachPending(func(s *server) error { return s.Drain(ctx, drainLimit) }); err != nil {
 		return err
 	}
-	j.announce(ctx, c, bus.Swap, false)
+	j.announce(ctx, c, bus.SchemaChange{Phase: bus.Swap})
 	if err := w.Point("blocked"); err != nil {
 		return err
 	}
@@ -271,7 +271,7 @@ func (j *job) keepBuffering(ctx context.Context, c shadow.Change) (stop func()) 
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for retry.Sleep(renewing, renewalInterval) == nil {
-			j.announce(ctx, c, bus.Buffer, false)
+			j.announce(ctx, c, bus.SchemaChange{Phase: bus.Buffer})
 		}
 	})
 	return func() {
@@ -287,11 +287,13 @@ func (j *job) unblock(
 	timeout := unblockTimeout + movement.FanOutTime(len(servers))
 	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), timeout, announceRequests)
 	defer cancel()
+	// Gateways then read the new definition from one shard, and not from each.
+	allSwapped := !slices.ContainsFunc(servers, func(s *server) bool { return !s.swapped })
 	var writable, announced sync.WaitGroup
 	writable.Add(len(servers))
 	announced.Go(func() {
 		writable.Wait()
-		j.announce(ctx, c, bus.Release, decided)
+		j.announce(ctx, c, bus.SchemaChange{Phase: bus.Release, Succeeded: decided, AllSwapped: allSwapped})
 		released = time.Now()
 	})
 	err := forEach(servers, func(_ int, s *server) error {
@@ -305,20 +307,19 @@ func (j *job) unblock(
 
 // announce tells the gateways about a phase of the cutover. The write block protects the data from
 // a gateway that does not hear it.
-func (j *job) announce(ctx context.Context, c shadow.Change, phase bus.Phase, decided bool) {
+func (j *job) announce(ctx context.Context, c shadow.Change, change bus.SchemaChange) {
 	timeout := j.Topo.Allow(announceTimeout, announceRequests)
 	// Only the release is worth waiting for on a slow etcd: it blocks nothing, and it makes the
 	// gateways load the new definition.
-	if timeout > maxAnnounceTime && phase != bus.Release {
+	if timeout > maxAnnounceTime && change.Phase != bus.Release {
 		timeout = announceTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout+j.replyTime)
 	defer cancel()
-	_ = bus.Announce(ctx, j.Topo, bus.SchemaChange{
-		Keyspace: c.GetKeyspace(), Verb: "ALTER", Object: "TABLE",
-		Names: append([]string{c.GetTable()}, c.GetParents()...),
-		Phase: phase, Succeeded: decided,
-	})
+	change.Keyspace = c.GetKeyspace()
+	change.Verb, change.Object = "ALTER", "TABLE"
+	change.Names = append([]string{c.GetTable()}, c.GetParents()...)
+	_ = bus.Announce(ctx, j.Topo, change)
 }
 
 // fallBackToCopy starts a copy on the shards that have refused instant DDL. If no shard has

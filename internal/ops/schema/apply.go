@@ -93,8 +93,10 @@ func (c Client) Apply(
 	}
 	c.resetCounters(ctx, vschemas.Keyspace(name), database, statements[:ran])
 	// Gateways must also learn of a change that reached only some shards.
-	c.announce(ctx, name)
 	failed := slices.ContainsFunc(resp.Results, func(r *controlv1.ShardSchemaResult) bool { return r.Error != nil })
+	change := changeOf(name, statements)
+	change.Succeeded = !failed && len(m.GetShards()) == 0
+	c.announce(ctx, change)
 	resp.Complete = new(!failed)
 	return resp, nil
 }
@@ -195,14 +197,32 @@ func (c Client) ReassignDefiners(
 	slices.Sort(resp.Statements)
 	resp.Statements = slices.Compact(resp.Statements)
 	if !m.GetDryRun() {
-		c.announce(ctx, m.GetKeyspace())
+		c.announce(ctx, bus.SchemaChange{Keyspace: m.GetKeyspace()})
 	}
 	return resp, nil
 }
 
-// announce waits until the gateways have reloaded the schema of a keyspace.
-func (c Client) announce(ctx context.Context, keyspace string) {
-	if err := bus.Announce(ctx, c.Topo, bus.SchemaChange{Keyspace: keyspace}); err != nil {
-		c.Log.Warn("gateways will learn of a schema change by polling", "keyspace", keyspace, "error", err)
+// changeOf describes statements to the gateways. They read only the named tables if all statements
+// are DDL on tables, and otherwise the whole schema.
+func changeOf(keyspace string, statements []string) bus.SchemaChange {
+	change := bus.SchemaChange{Keyspace: keyspace, Object: "TABLE"}
+	for _, text := range statements {
+		// The flavor is not known here, and the parser reads the DDL of both in every mode.
+		stmt, _ := parse.Parse([]byte(text), parse.Mode{Version: parse.AnyVersion})
+		x, isDDL := stmt.(*parse.DDLStmt)
+		if !isDDL || !slices.Contains([]string{"TABLE", "INDEX", "VIEW"}, x.Object) {
+			return bus.SchemaChange{Keyspace: keyspace}
+		}
+		for _, t := range x.Tables {
+			change.Names = append(change.Names, t.Name.Name)
+		}
+	}
+	return change
+}
+
+// announce waits until the gateways have reloaded what has changed.
+func (c Client) announce(ctx context.Context, change bus.SchemaChange) {
+	if err := bus.Announce(ctx, c.Topo, change); err != nil {
+		c.Log.Warn("gateways will learn of a schema change with a delay", "keyspace", change.Keyspace, "error", err)
 	}
 }

@@ -35,6 +35,8 @@ type Plan struct {
 	Offset  *ValueRef // the OFFSET of a query, which counts toward FOUND_ROWS(); nil if absent
 	Env     Env       // for converting keys during execution; zero when Fast is set
 	Needs   []Need    // set by planner.Require
+	// Keyspaces are those whose schemas the plan depends on. The gateway sets it.
+	Keyspaces []string
 
 	props.Properties
 }

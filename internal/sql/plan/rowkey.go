@@ -41,6 +41,21 @@ func VindexItem(column string, t *catalog.Type) string {
 	return column
 }
 
+// Linked returns the lookup tables and the copies of t, which may be nil. Statements on t depend on
+// their definitions too.
+func Linked(t *vschema.Table) []*vschema.Table {
+	if t == nil {
+		return nil
+	}
+	linked := Copies(t)
+	for _, v := range t.ColumnVindexes {
+		if v.Lookup != nil {
+			linked = append(linked, v.Lookup)
+		}
+	}
+	return linked
+}
+
 // Copies returns the tables that must receive every write to t, with the source first. It returns
 // nil unless t is a reference table or the source of one.
 func Copies(t *vschema.Table) []*vschema.Table {

@@ -39,6 +39,8 @@ func (w Writer) Allows(op topo.Op, txn []topo.Op) bool {
 		return op.Delete || op.Lease != 0 // nothing would ever remove a key without a lease
 	case w.Role == certs.Tablet && strings.HasPrefix(op.Key, topo.LeasesRange):
 		return !op.Delete && op.Lease != 0 && w.mayAcquire(op)
+	case w.Role == certs.Tablet && strings.HasPrefix(op.Key, topo.SchemaVersionsRange):
+		return op.Lease != 0 && w.HoldsLease(op.Key)
 	case op.Lease != 0: // the end of the lease would delete a durable record
 		return false
 	case w.Role == certs.Gateway:
@@ -52,6 +54,12 @@ func (w Writer) Allows(op topo.Op, txn []topo.Op) bool {
 
 // HoldsLease reports whether the writer may renew or revoke the lease of a stored key.
 func (w Writer) HoldsLease(key string) bool {
+	// A false schema version would hide a change from the gateways.
+	if name, ok := strings.CutPrefix(key, topo.SchemaVersionsRange); ok {
+		keyspace, alias, _ := strings.Cut(name, "/")
+		t := w.tablet(alias)
+		return w.Role == certs.Tablet && w.owns(t) && t.GetKeyspace() == keyspace
+	}
 	if w.Role == certs.Gateway {
 		return strings.HasPrefix(key, topo.BusPrefix)
 	}

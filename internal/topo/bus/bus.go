@@ -5,10 +5,11 @@
 // the registered gateways, each of which replies. A call goes to the first control node that takes
 // it. All keys are attached to leases, so a process that dies leaves nothing behind.
 //
-//	bus/gateways/NUMBER      a gateway's registration, as JSON      the gateway's lease
-//	bus/broadcasts/ID        a busv1.Request for gateways           the sender's lease
-//	bus/calls/ID             a busv1.Request for a control node     the sender's lease
-//	bus/replies/ID/NUMBER    a busv1.Reply                          the sender's lease
+//	bus/gateways/NUMBER         a gateway's registration, as JSON      the gateway's lease
+//	bus/broadcasts/ID           a busv1.Request for gateways           the sender's lease
+//	bus/calls/ID                a busv1.Request for a control node     the sender's lease
+//	bus/replies/ID/NUMBER       a busv1.Reply                          the sender's lease
+//	bus/schemas/KEYSPACE/ALIAS  a busv1.SchemaVersion                  the agent's lease
 package bus
 
 import (

@@ -41,6 +41,9 @@ type Member struct {
 	// It is called again after each interruption, with the same number if that is still free. The
 	// gateway must take its connection IDs from FirstConnectionID of that number.
 	Joined func(number uint32)
+	// Renewed, if set, is called whenever etcd has confirmed the registration. That happens every
+	// four seconds or less while etcd is reachable.
+	Renewed func()
 	// Each handler receives its requests one at a time, in the order in which they were sent.
 	Handlers []Handler
 
@@ -220,6 +223,9 @@ func (m *Member) renew(ctx context.Context) error {
 	defer cancel()
 	if _, err := m.Topo.KeepAlive(ctx, m.lease); err != nil {
 		return err
+	}
+	if m.Renewed != nil {
+		m.Renewed()
 	}
 	g := m.Describe()
 	g.OneNumber = m.published.OneNumber

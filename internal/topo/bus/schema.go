@@ -28,6 +28,8 @@ type SchemaChange struct {
 	Origin string
 	// Phase is set during the cutover of an online schema change. Names then starts with the table.
 	Phase Phase
+	// AllSwapped is set with Release if every shard is known to have swapped the table.
+	AllSwapped bool
 }
 
 // Phase is a phase of a cutover.
@@ -47,14 +49,15 @@ const (
 var ErrUnconfirmed = errors.New("a gateway did not confirm the schema change")
 
 // Announce returns once every registered gateway has processed c, or with an error. It waits up to
-// five seconds for the gateways. Delivery is best effort, so gateways must also poll the servers.
+// five seconds for the gateways. Delivery is best effort. A gateway that misses c learns of the
+// change from the SchemaVersion of each shard, or from the servers.
 func Announce(ctx context.Context, t *topo.Topo, c SchemaChange) error {
 	// Names are in the client's character set, and protobuf accepts only UTF-8. The replacement is
 	// not ASCII either, so the receiver still knows that it cannot trust the name.
 	valid := func(name string) string { return strings.ToValidUTF8(name, "\uFFFD") }
 	request := &busv1.SchemaChange{
 		Keyspace: new(valid(c.Keyspace)), Shard: &c.Shard, Verb: &c.Verb, Object: &c.Object,
-		Succeeded: &c.Succeeded, Phase: new(string(c.Phase)),
+		Succeeded: &c.Succeeded, Phase: new(string(c.Phase)), AllSwapped: &c.AllSwapped,
 	}
 	for _, name := range c.Names {
 		request.Names = append(request.Names, valid(name))
@@ -79,7 +82,7 @@ func HandleSchemaChanges(apply func(context.Context, SchemaChange)) Handler {
 	h := Handle(func(ctx context.Context, r *busv1.SchemaChange) (*busv1.Done, error) {
 		apply(ctx, SchemaChange{
 			Keyspace: r.GetKeyspace(), Shard: r.GetShard(), Verb: r.GetVerb(), Object: r.GetObject(),
-			Names: r.GetNames(), Succeeded: r.GetSucceeded(), Phase: Phase(r.GetPhase()),
+			Names: r.GetNames(), Succeeded: r.GetSucceeded(), Phase: Phase(r.GetPhase()), AllSwapped: r.GetAllSwapped(),
 		})
 		return new(busv1.Done), nil
 	})

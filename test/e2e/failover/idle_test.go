@@ -4,9 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"testing"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
 
 const (
@@ -27,6 +31,7 @@ func TestIdleStatements(t *testing.T) {
 		replica := fx.replica()
 		// The first counts include the checks that follow the start of the cluster.
 		fx.WaitFor("idle servers", func() error { return fx.countIdleStatements(primary, replica) })
+		fx.checkGatewayDoesNotPoll(primary)
 		fx.Pelorus("orchestrator", "mode", "observe")
 		fx.exec(replica, "SET GLOBAL read_only = OFF")
 		fx.WaitFor("the agent to fence the replica", func() error {
@@ -35,6 +40,38 @@ func TestIdleStatements(t *testing.T) {
 			}
 			return nil
 		})
+	})
+}
+
+// checkGatewayDoesNotPoll checks that a gateway sends nothing while it is idle, and only its
+// client's statements while the primary's agent announces the schema.
+func (fx *fixture) checkGatewayDoesNotPoll(primary string) {
+	ctx, meter := fx.t.Context(), fx.Tally()
+	const pause = 3 * time.Second
+	fx.exec(primary, "CREATE TABLE "+keyspace+".polled (id int PRIMARY KEY)")
+	// The first attempts include the load of the schema, and polls until the first version.
+	fx.WaitFor("a busy gateway that does not poll", func() error {
+		busy, err := meter.Measure(ctx, func() (err error) {
+			for began := time.Now(); err == nil && time.Since(began) < pause; {
+				_, err = fx.db.ExecContext(ctx, "SELECT SLEEP(0.05), COUNT(*) FROM polled")
+			}
+			return err
+		})
+		for _, s := range busy.Statements(tally.Background) {
+			if strings.Contains(s.SQL, "Com_create_table") || strings.Contains(s.SQL, "'"+keyspace+"'") {
+				return fmt.Errorf("it sent %s", s.SQL)
+			}
+		}
+		return err
+	})
+	fx.WaitFor("an idle gateway that sends nothing", func() error {
+		idle, err := meter.Measure(ctx, func() error { return retry.Sleep(ctx, pause) })
+		for _, w := range idle {
+			if len(w.Statements) > 0 || w.Logins > 0 {
+				return fmt.Errorf("%d logins and these statements:\n%v", w.Logins, idle)
+			}
+		}
+		return err
 	})
 }
 

@@ -17,6 +17,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/accounts"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/schemawatch"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
@@ -95,6 +96,33 @@ func (s *Server) Follow(t testing.TB, top *topo.Topo) {
 			}
 		}
 	})
+}
+
+// AnnounceSchema does for a primary what its agent would, until the test ends or stop is called.
+// The keyspace's database must have the keyspace's name.
+func AnnounceSchema(t testing.TB, srv *servers.Server, top *topo.Topo, tablet *topov1.Tablet) (stop func()) {
+	db := dba.Open(dba.Config{Network: "unix", Addr: srv.Socket, User: "root"})
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		defer db.Close()
+		schemawatch.Run(ctx, schemawatch.Config{
+			DB: db, Local: true, Topo: top, Log: slog.New(slog.DiscardHandler),
+			Keyspace: tablet.GetKeyspace(), Shard: tablet.GetShard(), Alias: tablet.GetAlias(),
+			Server: func() schemawatch.Server {
+				return schemawatch.Server{
+					Primary: true, Responding: true, MariaDB: srv.Flavor == servers.MariaDB,
+					Database: tablet.GetKeyspace(),
+				}
+			},
+		})
+	})
+	stop = func() {
+		cancel()
+		wg.Wait()
+	}
+	t.Cleanup(stop)
+	return stop
 }
 
 // AdoptionGrants returns the statements that the import guide gives for a flavor, for the default

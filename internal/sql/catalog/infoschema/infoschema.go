@@ -51,24 +51,9 @@ func (r Reader) where(schemaColumn, nameColumn string, names []string) string {
 }
 
 // Shard reads the whole schema. See Tables for tables that the server cannot open.
-func (r Reader) Shard(name string) (*catalog.Shard, error) {
+func (r Reader) Shard(name string) (_ *catalog.Shard, err error) {
 	s := &catalog.Shard{Name: name}
-	var version string
-	err := r.scan("VERSION(), DEFAULT_CHARACTER_SET_NAME, DEFAULT_COLLATION_NAME, @@lower_case_table_names, "+
-		"UNIX_TIMESTAMP(20200101) = 1577836800 AND UNIX_TIMESTAMP(20200701) = 1593561600",
-		"SCHEMATA", r.where("SCHEMA_NAME", "", nil), func(f []string) {
-			version = f[0]
-			s.Database = catalog.Database{
-				DBName: r.DBName, Charset: f[1], Collation: f[2], FoldNames: f[3] != "0", UTC: f[4] == "1",
-			}
-		})
-	if err != nil {
-		return nil, err
-	}
-	if version == "" {
-		return nil, fmt.Errorf("database %s does not exist", r.DBName)
-	}
-	if s.Flavor, _, err = flavor.Detect(version); err != nil {
+	if s.Database, err = r.Database(); err != nil {
 		return nil, err
 	}
 	if s.Tables, err = r.Tables(s.Flavor, nil); err != nil {
@@ -76,6 +61,42 @@ func (r Reader) Shard(name string) (*catalog.Shard, error) {
 	}
 	s.Routines, err = r.Routines()
 	return s, err
+}
+
+// Database reads the properties of the database. It fails if there is no such database.
+func (r Reader) Database() (d catalog.Database, _ error) {
+	var version string
+	err := r.scan("VERSION(), DEFAULT_CHARACTER_SET_NAME, DEFAULT_COLLATION_NAME, @@lower_case_table_names, "+
+		"UNIX_TIMESTAMP(20200101) = 1577836800 AND UNIX_TIMESTAMP(20200701) = 1593561600",
+		"SCHEMATA", r.where("SCHEMA_NAME", "", nil), func(f []string) {
+			version = f[0]
+			d = catalog.Database{
+				DBName: r.DBName, Charset: f[1], Collation: f[2], FoldNames: f[3] != "0", UTC: f[4] == "1",
+			}
+		})
+	if err != nil {
+		return d, err
+	}
+	if version == "" {
+		return d, fmt.Errorf("database %s does not exist", r.DBName)
+	}
+	d.Flavor, _, err = flavor.Detect(version)
+	return d, err
+}
+
+// TableNames lists the tables and views. Neither flavor opens a table for this.
+func (r Reader) TableNames() (names []string, _ error) {
+	err := r.scan("TABLE_NAME", "TABLES", r.where("TABLE_SCHEMA", "", nil), func(f []string) {
+		names = append(names, f[0])
+	})
+	return names, err
+}
+
+// IndexComments returns the comment of each index table by name. It opens no other table.
+func (r Reader) IndexComments() (map[string]string, error) {
+	out := map[string]string{}
+	where := r.where("TABLE_SCHEMA", "", nil) + " AND " + flavor.HasPrefixSQL("TABLE_NAME", catalog.IndexTablePrefix)
+	return out, r.scan("TABLE_NAME, TABLE_COMMENT", "TABLES", where, func(f []string) { out[f[0]] = f[1] })
 }
 
 // CreationTimes returns the Unix time at which each table was created, or 0 if the server has none.

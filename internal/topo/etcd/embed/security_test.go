@@ -89,6 +89,13 @@ func TestWritesAreAuthorized(t *testing.T) {
 	must(t, owner.AcquireLease(ctx, "k", "0", lease, held))
 	must(t, second(owner.KeepAlive(ctx, held)))
 	must(t, put(gateway, "users/ann", "x"))
+	announce := func(s *topo.Topo, name string, id topo.LeaseID) error {
+		return second(s.Txn(ctx, nil, []topo.Op{{Key: topo.SchemaVersionsRange + name, Lease: id}}))
+	}
+	announced, err := owner.Grant(ctx, time.Hour)
+	must(t, err)
+	must(t, announce(owner, "k/z-1", announced))
+	must(t, second(owner.KeepAlive(ctx, announced)))
 	movement := &reshardv1.Movement{
 		Workflow: new("k.w"), PendingCleanups: []*reshardv1.PendingCleanup{
 			{Keyspace: new("k"), Shard: new("0")}, {Keyspace: new("k"), Shard: new("-")},
@@ -116,6 +123,10 @@ func TestWritesAreAuthorized(t *testing.T) {
 		"import":                put(owner, lineage.StateKey, `{"phase":"imported"}`),
 		"read by operator":      second(as("a", certs.Operator).Get(ctx, "users/ann")),
 	}
+	denied["another tablet's schema"] = announce(other, "k/z-1", spare)
+	denied["another keyspace's schema"] = announce(owner, "other/z-1", announced)
+	denied["schema by gateway"] = announce(gateway, "k/z-1", spare)
+	denied["schema without a lease"] = announce(owner, "k/z-1", 0)
 	for _, key := range []string{
 		topo.ShardKey("k", "0"), topo.KeyspaceKey("k"), "routing_rules", "orchestrator_policy", "workflows/open/k.w",
 		topo.QueryRulesRange, topo.ClusterVersionKey, "_meta/finalizing",

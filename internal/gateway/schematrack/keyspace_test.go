@@ -1,0 +1,211 @@
+package schematrack
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
+)
+
+// schemaWith returns a schema with one table, whose column has the given name.
+func schemaWith(t *testing.T, column string) *shardschema.Schema {
+	t.Helper()
+	schema, err := shardschema.Reader{DBName: "shop", Query: func(sql string, row func([]string)) error {
+		switch {
+		case strings.Contains(sql, ".SCHEMATA"):
+			row([]string{"10.11.14-MariaDB"})
+		case strings.Contains(sql, ".TABLES"):
+			row([]string{"t"})
+		case strings.Contains(sql, ".COLUMNS"):
+			row([]string{"t", "1", column, "int"})
+		}
+		return nil
+	}}.Update(nil, shardschema.Changes{}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return schema
+}
+
+// model runs the decisions of a keyspace against servers whose reads return at once.
+type model struct {
+	t   *testing.T
+	k   *keyspace
+	now time.Time
+	// columns has the column of the table on each shard's server, or "" if that is down.
+	columns map[string]string
+}
+
+func newModel(t *testing.T, shards int) *model {
+	m := &model{t: t, k: newKeyspace("shop", "shop"), now: time.Unix(1e9, 0), columns: map[string]string{}}
+	topology := &discovery.Keyspace{}
+	for i := range shards {
+		name := fmt.Sprint(i)
+		primary := &discovery.Endpoint{Alias: name, Pool: new(pool.Pool)}
+		topology.Shards = append(topology.Shards, &discovery.Shard{Name: name, Primary: primary})
+	}
+	m.k.follow(topology, m.now)
+	m.k.versions = map[string]*bus.SchemaVersion{}
+	m.alter("a")
+	m.announce("a")
+	m.k.activate(m.now, true)
+	return m
+}
+
+// selected returns the given shards, or all if there are none.
+func (m *model) selected(shards []string) []string {
+	if len(shards) == 0 {
+		for _, s := range m.k.shards {
+			shards = append(shards, s.target.Name)
+		}
+	}
+	return shards
+}
+
+func (m *model) alter(column string, shards ...string) {
+	for _, name := range m.selected(shards) {
+		m.columns[name] = column
+	}
+}
+
+func (m *model) announce(column string, shards ...string) {
+	summary := schemaWith(m.t, column).Summary()
+	for _, name := range m.selected(shards) {
+		m.k.versions[name] = &bus.SchemaVersion{Summary: summary}
+	}
+}
+
+// notify announces ALTER TABLE as a gateway would.
+func (m *model) notify(shard string, succeeded bool) {
+	c := bus.SchemaChange{Shard: shard, Verb: "ALTER", Object: "TABLE", Names: []string{"t"}, Succeeded: succeeded}
+	m.k.note(c, m.k.newTicket(), m.now)
+}
+
+// expect runs the due reads, and checks their number and the column that each shard is taken to
+// have.
+func (m *model) expect(what string, reads int, columns ...string) {
+	m.t.Helper()
+	tracker := &Tracker{log: slog.New(slog.DiscardHandler)}
+	count := 0
+	for started := true; started; {
+		m.k.review(m.now, true)
+		due := m.k.startReads(m.t.Context(), m.now)
+		started = len(due) > 0
+		for _, r := range due {
+			count++
+			out := outcome{err: errors.New("down")}
+			for _, c := range r.candidates {
+				if column := m.columns[c.shard.target.Name]; column != "" {
+					out = outcome{from: c, schema: schemaWith(m.t, column)}
+					break
+				}
+			}
+			tracker.finish(m.k, r, out, m.now)
+			r.cancel()
+		}
+	}
+	if count != reads {
+		m.t.Errorf("%s: %d reads, want %d", what, count, reads)
+	}
+	for i, s := range m.k.shards {
+		want := columns[min(i, len(columns)-1)]
+		if got := s.schema.Tables["t"].Columns[0].Name; got != want {
+			m.t.Fatalf("%s: shard %d has column %s, want %s", what, i, got, want)
+		}
+	}
+}
+
+func (m *model) wait(d time.Duration) {
+	m.now = m.now.Add(d)
+	m.k.used.Store(true)
+	m.k.tick(m.now, 0)
+}
+
+func TestReadsDoNotGrowWithShards(t *testing.T) {
+	m := newModel(t, 1024)
+	m.alter("", "0", "1", "2")
+	m.expect("first use, with shards down", 1, "a")
+	m.wait(pollInterval)
+	m.expect("in use", 0, "a")
+
+	m.alter("b")
+	m.notify("", true)
+	m.expect("DDL through a gateway", 1, "b")
+	m.announce("b")
+	m.expect("its versions", 0, "b")
+
+	m.wait(2 * bus.VersionDelay)
+	m.alter("c")
+	m.announce("c", "0")
+	m.expect("the first version after direct DDL", 1, "c", "b")
+	m.announce("c")
+	m.expect("the other versions", 0, "c")
+	m.k.merge()
+	if len(m.k.variants) != 1 {
+		t.Errorf("%d variants", len(m.k.variants))
+	}
+}
+
+// A version can be older than what a gateway has read. It must not undo acknowledged DDL, even if
+// it matches the schema of another shard.
+func TestLateVersion(t *testing.T) {
+	m := newModel(t, 2)
+	m.expect("first use", 1, "a")
+	m.alter("b", "1")
+	m.notify("1", true)
+	m.expect("DDL on one shard", 1, "a", "b")
+	m.announce("a", "1")
+	m.expect("a late version", 1, "a", "b")
+	m.announce("b", "1")
+	m.wait(2 * bus.VersionDelay)
+	m.expect("the right version", 0, "a", "b")
+}
+
+func TestShardsThatDiffer(t *testing.T) {
+	m := newModel(t, 3)
+	m.expect("first use", 1, "a")
+
+	m.alter("b", "0")
+	m.notify("", false)
+	m.expect("DDL that failed on some shards", 3, "b", "a")
+
+	// The gateway assumes the same result on the last shard, until the version stays as it was.
+	m.alter("c", "0", "1")
+	m.announce("c", "0", "1")
+	m.expect("direct DDL", 2, "c", "c", "a")
+	m.alter("d")
+	m.announce("d")
+	m.expect("all agree", 2, "d")
+	m.alter("e", "0", "1")
+	m.alter("", "2")
+	m.notify("", true)
+	m.expect("a wrong announcement", 1, "e")
+	m.alter("d", "2")
+	m.announce("e", "0", "1")
+	m.wait(2 * bus.VersionDelay)
+	m.expect("the versions disagree", 1, "e", "e", "d")
+}
+
+func TestShardWithoutVersionIsPolled(t *testing.T) {
+	m := newModel(t, 3)
+	m.expect("first use", 1, "a")
+	delete(m.k.versions, "0")
+	m.expect("the agent has died", 0, "a")
+	m.alter("b", "0")
+	m.wait(pollInterval)
+	m.expect("a poll", 1, "b", "a")
+
+	for range idlePolls {
+		m.k.tick(m.now, 0)
+	}
+	if m.k.active {
+		t.Error("a keyspace without statements is still followed")
+	}
+}
