@@ -12,7 +12,9 @@ import (
 
 const (
 	// View gives gateways access to the counters' records, but not to the other rows of store.
-	View = flavor.Sidecar + ".counters"
+	View = flavor.Sidecar + "." + ViewName
+	// ViewName is View without its database.
+	ViewName = "counters"
 	// Procedure is the only writer of Cache. It needs a definer who may set sql_log_bin.
 	Procedure = flavor.Sidecar + ".next_values"
 	// Cache names the table of the sidecar database that holds the counters' current values. It is

@@ -15,8 +15,10 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
@@ -62,7 +64,9 @@ type Manager struct {
 
 	records   map[flavor.Account]*record
 	auditedAt time.Time
-	hasBodies bool // package bootstrap has installed infoschema.BodiesProcedure
+	// These say whether package bootstrap has installed infoschema.BodiesProcedure and the objects
+	// of autoinc.SetupSQL.
+	hasBodies, hasCounters bool
 }
 
 // record is the result of an account's last examination.
@@ -123,6 +127,12 @@ func (m *Manager) Sync(ctx context.Context, fl *flavor.Flavor, d *Desired) (more
 		a.keepGrants = d.Users == nil
 		if a.User == m.creds.App.User && m.hasBodies {
 			a.grants.execute(infoschema.BodiesProcedure)
+		}
+		// Package bootstrap grants these too, but not again to an account that is recreated here.
+		usesCounters := a.User == m.creds.App.User || a.User == m.creds.Stream.User
+		if usesCounters && m.hasCounters {
+			a.grants.on(flavor.Sidecar, autoinc.ViewName, privilege.DML)
+			a.grants.execute(autoinc.Procedure)
 		}
 	}
 	_, err = m.reconcile(ctx, system, found)

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
@@ -21,6 +22,7 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 		return fmt.Errorf("list the procedures of %s: %w", flavor.Sidecar, err)
 	}
 	_, m.hasBodies = installed.Pairs()[infoschema.BodiesProcedure]
+	_, m.hasCounters = installed.Pairs()[autoinc.Procedure]
 	type procedure struct{ name, definer, definition string }
 	definers := []string{flavor.CommitAccount}
 	procedures := []procedure{
