@@ -63,10 +63,18 @@ type Table struct {
 	Written func() []string
 	// Layout changes when rows may have moved.
 	Layout uint64
-	// Legacy is true until upgrade.CachedCounters is active. FirstTerm is then the primary term of
-	// the first shard.
-	Legacy    bool
-	FirstTerm uint64
+	// Legacy is true until upgrade.CachedCounters is active.
+	Legacy bool
+	// Term is the primary term of the shard that has Location.
+	Term uint64
+}
+
+// Location returns a keyspace ID of the shard that has the counter.
+func (t *Table) Location() []byte {
+	if t.Legacy {
+		return legacyKeyspaceID()
+	}
+	return KeyspaceID(t.Database, t.Name)
 }
 
 // Series holds auto_increment_increment and auto_increment_offset. Both are at least 1.
@@ -116,6 +124,7 @@ type counter struct {
 	floor      uint64    // until floorUntil, values up to this need no Advance
 	floorUntil time.Time
 	downUntil  time.Time       // until then, Advance does not try the counter's shard
+	downTerm   uint64          // the term of that shard for which downUntil applies
 	suspects   map[string]bool // shards that may have values which the counter has not passed
 
 	// The goroutine that has filled turn owns the remaining fields.
@@ -180,7 +189,9 @@ func (cs *Counters) Advance(ctx context.Context, t *Table, n uint64) {
 	// A value below the counter needs no round trip. The floor expires, because DDL can reset the
 	// counter.
 	covered := n <= c.floor && now.Before(c.floorUntil)
-	down := now.Before(c.downUntil)
+	// A new primary gets the values at once. Other gateways already generate values there, and
+	// would repeat those that this one kept to itself.
+	down := now.Before(c.downUntil) && t.Term <= c.downTerm
 	c.mu.Unlock()
 	if covered {
 		return
@@ -198,6 +209,7 @@ func (cs *Counters) Advance(ctx context.Context, t *Table, n uint64) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.downUntil = time.Now().Add(backoff)
+		c.downTerm = t.Term
 	}
 }
 

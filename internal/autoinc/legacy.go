@@ -108,7 +108,7 @@ func (c *counter) reserveLegacy(ctx context.Context, t *Table, q Request) (uint6
 func (c *counter) compareLegacy(ctx context.Context, t *Table, due bool) (highest uint64, err error) {
 	now := time.Now()
 	// A failover under durability "none" can lose updates of the record.
-	due = due || t.FirstTerm != c.legacy.term
+	due = due || t.Term != c.legacy.term
 	periodic := now.After(c.legacy.compareAt) && now.After(c.compareAt)
 	switch {
 	// At first use, and after rows have moved, the record may be far behind the rows.
@@ -124,7 +124,7 @@ func (c *counter) compareLegacy(ctx context.Context, t *Table, due bool) (highes
 	}
 	// A statement can have an older view than the one before it.
 	c.legacy.layout = max(c.legacy.layout, t.Layout)
-	c.legacy.term = t.FirstTerm
+	c.legacy.term = t.Term
 	c.legacy.compareAt = time.Now().Add(legacyInterval)
 	return highest, nil
 }

@@ -88,7 +88,9 @@ func (b *Backend) locateCounter(snap *discovery.Snapshot, t *autoinc.Table) erro
 	t.Servers = counterServers{b, k}
 	t.Layout = snap.Layout
 	t.Legacy = !b.cfg.ClusterVersion.Active(upgrade.CachedCounters)
-	t.FirstTerm = k.Shards[0].Term
+	if sh := k.Find(t.Location()); sh != nil {
+		t.Term = sh.Term
+	}
 	return nil
 }
 
