@@ -211,6 +211,11 @@ func (c *accountsCluster) repair() {
 		c.admin("SET sql_log_bin = 0", damage)
 		c.waitLogin(c.credentials().App)
 	}
+	_, err := c.query(c.primary(), c.credentials().App, "bank", "SELECT COUNT(*) FROM _pelorus.counters",
+		"CALL _pelorus.next_values('counter x', 0, 0, 0, 0, 0, '', 0)")
+	if err != nil {
+		c.t.Errorf("the recreated account cannot use counters: %v", err)
+	}
 	// Only an operator undoes this.
 	c.admin("SET sql_log_bin = 0", "ALTER USER pelorus_app REQUIRE SUBJECT '/CN=other'")
 	c.waitDoctor("unable to log in", true)
