@@ -90,7 +90,7 @@ func nameErrors() []Info {
 				"Statements that do not use the difference keep working."},
 		{Code: SchemaUnavailable, Errno: errno.ServerUnavailable, RPC: Unavailable, Retry: true,
 			Text: "cannot read the schema of keyspace %s", Args: []string{"keyspace"},
-			Cause: "No server of the keyspace has responded since the gateway started. The gateway needs the " +
+			Cause: "No server of the keyspace has responded since the gateway first used it. The gateway needs the " +
 				"column types to route statements in a sharded keyspace.",
 			Hint: "Check \"pelorus status\", and retry when a server is up."},
 		{Code: SettingRefused, Errno: errno.NotSupportedYet, RPC: Unimplemented,

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
@@ -365,7 +366,10 @@ type variant struct {
 // merge updates k.merged and reports whether it has changed. It leaves out unreadable shards, whose
 // schemas may be outdated. If no shard is readable, the last result stays in use.
 func (k *keyspace) merge() (changed bool) {
-	variants := variantsOf(k.shards, func(s *shard) bool { return s.err == nil })
+	variants := variantsOf(k.shards, func(s *shard) bool {
+		// A server without a free connection still serves statements, so its drift still matters.
+		return s.err == nil || pool.IsBusy(s.err) && s.pending.changes.Empty()
+	})
 	switch {
 	case len(variants) > 0:
 	case k.merged != nil:

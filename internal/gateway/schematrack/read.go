@@ -118,7 +118,7 @@ func candidatesOf(shards []*shard, withReplicas bool) []candidate {
 		s := shards[i]
 		switch primary := (candidate{shard: s, pool: s.primary()}); {
 		case primary.pool == nil:
-		case s.err == nil:
+		case s.err == nil && s.target.Primary.Healthy():
 			healthy = append(healthy, primary)
 		default:
 			failed = append(failed, primary)

@@ -125,16 +125,19 @@ func dependenciesOfFailure(err error, needs []plan.Need, env plan.Env) (d depend
 func dependenciesOfPlan(p *plan.Plan, needs []plan.Need, env plan.Env) (d dependencies) {
 	// A statement that one shard runs by itself must not wait for the keyspace of a lookup table.
 	withLinked := p.Fast == nil || p.Class == plan.DDL
+	readsMetadata := p.Class == plan.Show
 	for _, qualified := range p.Tables {
 		name, table, _ := strings.Cut(qualified, ".")
 		k := env.VSchema.Keyspace(name)
-		// The servers answer queries of their system schemas.
-		if k == nil || table == "information_schema" {
+		readsMetadata = readsMetadata || table == "information_schema"
+		// The servers describe a keyspace themselves. "*" stands for one as a whole.
+		onlyDescribes := table == "information_schema" || table == "*" && p.Class == plan.Show
+		if k == nil || onlyDescribes {
 			continue
 		}
 		d.addTable(name, table, withLinked, env)
 		// DDL may be about to create the table, and an unsharded keyspace has temporary tables.
-		mustExist := k.Sharded && p.Class != plan.DDL
+		mustExist := k.Sharded && p.Class != plan.DDL && table != "*"
 		d.lacksTable = d.lacksTable || mustExist && env.Catalog.Table(name, table) == nil
 	}
 
@@ -151,8 +154,13 @@ func dependenciesOfPlan(p *plan.Plan, needs []plan.Need, env plan.Env) (d depend
 			d.required = append(d.required, name)
 		}
 	}
-	if mayCallRoutine && p.Fast != nil { // a routing rule can redirect a routine
-		d.addKeyspace(p.Fast.Keyspace, env)
+	if p.Fast != nil {
+		// The shard that answers depends on whether the shards differ; see route.Drifts.
+		k := env.VSchema.Keyspace(p.Fast.Keyspace)
+		choosesShard := readsMetadata && k != nil && k.Sharded
+		if choosesShard || mayCallRoutine { // a routing rule can redirect a routine
+			d.addKeyspace(p.Fast.Keyspace, env)
+		}
 	}
 	if mayCallRoutine || p.Class == plan.DDL || env.ForcedShard != "" {
 		for _, n := range needs {
