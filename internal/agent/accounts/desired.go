@@ -77,7 +77,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	for _, db := range d.Databases {
 		owner.grants.on(db, "", grant.KeyspaceLevel)
 		recovery.grants.on(db, "", privilege.DML|grant.Execute|grant.CreateTemporaryTables)
-		sequence.grants.on(db, "", grant.Select|grant.Update)
+		sequence.grants.on(db, "", privilege.DML) // it also writes the entries of global indexes
 	}
 	owner.grants.execute(redo.CommitProcedure)
 	recovery.grants.execute(redo.RecoveryProcedure)

@@ -56,9 +56,12 @@ type Config struct {
 	AccountWait time.Duration
 	// ClusterVersion determines the grants of the users' server accounts.
 	ClusterVersion *clusterversion.Tracker
+	// ReloadCatalog returns when Targets has the current schema of a keyspace.
+	ReloadCatalog func(ctx context.Context, keyspace string) error
 
 	counters    autoinc.Counters
 	bindings    bindings
+	collations  sync.Map // see Statement.Collations
 	lockHolders sync.Map // client ID to server connection ID
 }
 

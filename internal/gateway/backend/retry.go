@@ -26,6 +26,13 @@ func (b *Backend) MarkRetry() { b.effects.retry = true }
 // KeepEffects declares that the next statement continues the previous one. A retry repeats both.
 func (b *Backend) KeepEffects() { b.effects.keep = true }
 
+// RepeatStep declares that the next statement is a retry of r, which was undone. Unlike MarkRetry,
+// it does not repeat the statements that r has continued.
+func (r *Statement) RepeatStep() {
+	r.b.effects.repeatFrom(r.earlierEffects)
+	r.b.effects.keep = true
+}
+
 // begin discards the effects of the previous statement, unless the new statement is a retry of it.
 func (d *effectMemo) begin() {
 	if d.keep && !d.retry {

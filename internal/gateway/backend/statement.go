@@ -41,6 +41,8 @@ type Statement struct {
 	onReplicas  bool
 	request     replicaread.Request
 	usedReplica atomic.Bool
+	// earlierEffects counts the memoized effects of the statements that this one continues.
+	earlierEffects int
 	// depth is the number of open savepoints of the statement.
 	depth int
 	// now is the value of NOW() in microseconds since the epoch, or 0; see setClock.
@@ -63,7 +65,7 @@ func (r *Statement) Snapshot() *discovery.Snapshot { return r.snap }
 // Statement starts the execution of a statement with the given topology snapshot.
 func (b *Backend) Statement(snap *discovery.Snapshot) *Statement {
 	b.effects.begin()
-	return &Statement{b: b, snap: snap}
+	return &Statement{b: b, snap: snap, earlierEffects: len(b.effects.current)}
 }
 
 // LockingStatement is like Statement, for a statement that uses named locks. names is the result of

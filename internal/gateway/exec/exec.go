@@ -10,6 +10,7 @@
 //
 //	routing        Targets, MapValues, LookupShards
 //	reading        Open, LoadTables
+//	global indexes Hasher, ReadEntries, ClaimEntries, ReleaseEntries
 //	transactions   Atomic, Write, LockInOrder, Parallelism
 //	accounting     Memory
 package exec

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -122,4 +123,10 @@ func (f *serverSession) WithCounter(
 	context.Context, autoinc.Table, func(context.Context, *autoinc.Counters, *autoinc.Table) error,
 ) error {
 	return errors.New("the test tables use sequences")
+}
+
+func (f *serverSession) Collations() *sync.Map { return new(sync.Map) }
+
+func (f *serverSession) QueryIndex(context.Context, exec.ShardRef, exec.IndexQuery) ([][][]byte, error) {
+	return nil, errors.New("the test tables have no global indexes")
 }

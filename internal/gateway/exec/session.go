@@ -2,6 +2,7 @@ package exec
 
 import (
 	"context"
+	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -13,6 +14,7 @@ import (
 type Session interface {
 	Querier
 	Gatherer
+	Indexer
 	// EnterTxn makes the following queries atomic across shards, until exit is called with the
 	// outcome.
 	EnterTxn(ctx context.Context) (exit func(err error) error, err error)
@@ -61,4 +63,15 @@ type Gatherer interface {
 	// ColumnTypes is gather.Describe on a shard.
 	ColumnTypes(ctx context.Context, sh ShardRef, query []byte) ([]gather.Column, error)
 	Catalog() *catalog.Catalog
+}
+
+// Indexer is the part of a Session that global indexes need. It is safe for concurrent use.
+type Indexer interface {
+	// QueryIndex runs q on a shard's primary, outside the transaction and without the user's
+	// privileges or settings, and returns the rows of its read. It waits through a failover. After
+	// a cutover it fails with an error that starts the statement again. See also ErrIndexUnusable
+	// and ErrIndexDropped.
+	QueryIndex(ctx context.Context, sh ShardRef, q IndexQuery) ([][][]byte, error)
+	// Collations returns the gateway's globalindex.Hasher.Cache.
+	Collations() *sync.Map
 }

@@ -60,7 +60,22 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 
 // runStep runs a statement without a result set as a part of the client's statement. It sends
 // nothing to the client.
-func (s *Session) runStep(sql []byte) (_ wire.OK, _ *backend.Statement, err error) {
+func (s *Session) runStep(sql []byte) (wire.OK, *backend.Statement, error) {
+	for {
+		ok, r, err := s.attemptStep(sql)
+		// The earlier steps have had their effects, so only this one can start again. It has been
+		// undone, and its next plan lacks the index.
+		if !errors.Is(err, exec.ErrIndexDropped) {
+			return ok, r, err
+		}
+		if err := s.back.HandleError(err); !errors.Is(err, exec.ErrIndexDropped) {
+			return wire.OK{}, nil, err
+		}
+		r.RepeatStep()
+	}
+}
+
+func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err error) {
 	snap := s.back.Route.Snapshot()
 	// A command can have any number of steps, so each releases its memory when it ends.
 	if len(sql) >= largeText {

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
@@ -110,9 +111,10 @@ func (s *Session) runAttempts(st *statement) error {
 }
 
 // startsAgain reports whether an attempt that ended with err had no effect and must be repeated.
-// route.ErrMoved means that a cutover has replaced the statement's shards.
+// route.ErrMoved means that a cutover has replaced the statement's shards, and exec.ErrIndexDropped
+// that its plan had a global index that is gone.
 func startsAgain(err error) bool {
-	return errors.Is(err, errRestart) || errors.Is(err, route.ErrMoved)
+	return errors.Is(err, errRestart) || errors.Is(err, route.ErrMoved) || errors.Is(err, exec.ErrIndexDropped)
 }
 
 // runStages is one attempt to run a statement and respond to it. Text, prepared and multi-statement
