@@ -4,7 +4,7 @@ import "github.com/pelorusdb/pelorus/internal/mysql/errno"
 
 // Inserts and unique keys across shards.
 const (
-	KeyDeadlock           Code = 1650 // key
+	// Release 0.3 used 1650 for a wait that might have been a deadlock.
 	KeyWaitTimeout        Code = 1651 // key
 	PartialLoad           Code = 1652 // rows, reason
 	InsertUnknownColumn   Code = 1653 // column
@@ -15,12 +15,6 @@ const (
 
 func insertErrors() []Info {
 	return []Info{
-		{Code: KeyDeadlock, Errno: errno.Deadlock, RPC: Aborted,
-			Text: "possible deadlock across shards on a value of key %s; try restarting transaction",
-			Args: []string{"key"},
-			Cause: "The transaction held row locks while it waited several seconds for another transaction that " +
-				"writes the same unique value on another shard. The gateway rolled it back.",
-			Hint: "Retry the transaction."},
 		{Code: KeyWaitTimeout, Errno: errno.LockWaitTimeout, RPC: DeadlineExceeded,
 			Text: "Lock wait timeout exceeded for a value of key %s; try restarting transaction",
 			Args: []string{"key"},

@@ -3,6 +3,7 @@ package backend
 import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/deadlock"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -15,6 +16,29 @@ func (b *Backend) publishConns() {
 	if len(b.Tx.shardSessions) < 2 || b.cfg.Deadlocks == nil || !b.Route.Scope.Primary() {
 		return
 	}
+	b.cfg.Deadlocks.Track(&b.waiter, b.txnConns())
+}
+
+// publishWait tells the deadlock detector that the transaction waits for a row lock on c, which is
+// not one of its own connections. The caller must call withdraw before it releases c.
+func (b *Backend) publishWait(c *pool.Conn) (withdraw func()) {
+	// Without a transaction, the session has no lock for which another could wait.
+	if len(b.Tx.shardSessions) == 0 || b.cfg.Deadlocks == nil {
+		return func() {}
+	}
+	b.waiter.MayWait()
+	wait := deadlock.Conn{Server: c.Pool().Addr(), ID: c.ConnectionID()}
+	b.cfg.Deadlocks.Track(&b.waiter, append(b.txnConns(), wait))
+	return func() {
+		if len(b.Tx.shardSessions) < 2 {
+			b.withdrawConns()
+		}
+		b.publishConns()
+	}
+}
+
+// txnConns returns the connections on which the transaction can have locks.
+func (b *Backend) txnConns() []deadlock.Conn {
 	conns := make([]deadlock.Conn, 0, len(b.Tx.shardSessions))
 	for _, p := range b.Tx.shardSessions {
 		// A consistent snapshot has a connection to every shard, and no locks on most of them.
@@ -22,7 +46,7 @@ func (b *Backend) publishConns() {
 			conns = append(conns, deadlock.Conn{Server: p.Addr(), ID: p.Conn.ConnectionID()})
 		}
 	}
-	b.cfg.Deadlocks.Track(&b.waiter, conns)
+	return conns
 }
 
 // noteLockWaits marks p as used, and tells the deadlock detector whether the statement that is

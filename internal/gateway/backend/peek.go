@@ -1,12 +1,10 @@
 package backend
 
 import (
-	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
-	"slices"
-	"sync"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -45,13 +43,18 @@ func (r *Statement) Peek(
 	b.txMu.Lock()
 	p := b.Tx.find(sh)
 	// The session's own locks would block a scratch connection.
-	seesOwnRows := p != nil && mode == dml.PeekOwn && p.mayBeInTxn()
+	wantsOwnRows := mode == dml.PeekOwn || mode == dml.PeekAwaitOwn
+	seesOwnRows := p != nil && wantsOwnRows && p.mayBeInTxn()
 	own := seesOwnRows || p != nil && p.tableLocks
 	b.txMu.Unlock()
-	// A locking read sees the newest rows instead of a snapshot. It must not wait, because no
-	// server could detect a deadlock that spans shards.
+	// A locking read sees the newest rows instead of a snapshot.
 	if own || mode >= dml.PeekSettled {
-		sql = append(sql, " /*!80000 FOR SHARE */ /*M! LOCK IN SHARE MODE */ NOWAIT"...)
+		sql = append(sql, " /*!80000 FOR SHARE */ /*M! LOCK IN SHARE MODE */"...)
+		// A writer that still has its own row must not wait, because two that race for a value
+		// would deadlock.
+		if mode < dml.PeekAwait {
+			sql = append(sql, " NOWAIT"...)
+		}
 	}
 	var rows exec.Rows
 	if !own {
@@ -67,6 +70,9 @@ func (r *Statement) Peek(
 	}
 	return found && err == nil, err
 }
+
+// TablesLocked implements dml.Session.
+func (r *Statement) TablesLocked() bool { return r.b.Tx.locked }
 
 func (r *Statement) peekScratch(
 	ctx context.Context, sh *discovery.Shard, sql []byte, mode dml.PeekMode, trusted bool,
@@ -91,12 +97,21 @@ func (r *Statement) peekScratch(
 	if trusted {
 		as = SharedIdentity
 	}
-	c, err := b.connectScratch(waitCtx, ep, as, b.Class, settings)
+	connect := b.connectScratch
+	if mode >= dml.PeekAwait {
+		connect = b.connectHeld
+	}
+	c, err := connect(waitCtx, ep, as, b.Class, settings)
 	if err != nil {
 		return false, b.ConnectError(ep, err)
 	}
 	b.track(c, true)
 	defer b.release(c)
+	if mode >= dml.PeekAwait {
+		c.Dirty = true
+		c.Prepend(fmt.Sprintf("SET innodb_lock_wait_timeout = %d", *r.lockTimeout/time.Second))
+		defer b.publishWait(c)()
+	}
 	_, rows, err := c.QueryAll(ctx, string(sql))
 	if err != nil && (isConnBroken(err) || route.IsUnreachable(err)) {
 		// With this code, a statement outside a transaction is buffered and retried.
@@ -105,11 +120,6 @@ func (r *Statement) peekScratch(
 	}
 	return len(rows) > 0, err
 }
-
-// deadlockWait is how long a transaction that holds row locks waits for a key value on another
-// shard. No server sees this wait, so none could detect a deadlock that includes it. A random part
-// of up to the same length is added, so that usually one member of a deadlock survives.
-const deadlockWait = 2 * time.Second
 
 // runContended runs an operator tree, and runs it again for as long as it races with another
 // transaction for the value of a unique key.
@@ -127,14 +137,19 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 		if attempt == 1 {
 			began = time.Now()
 		}
-		if err := r.awaitKey(ctx, contended, began, attempt); err != nil {
+		if contended.Regenerate {
+			r.regenerations++
+		} else if err := r.awaitKey(ctx, contended, began, attempt); err != nil {
 			return wire.OK{}, err
 		}
-		// The attempt was undone. The next one reuses its generated values.
+		// The attempt was undone. Unless it regenerates, the next one reuses its generated values.
 		r.Warnings, r.stateShards = nil, nil
 		r.b.effects.repeatFrom(earlier)
 	}
 }
+
+// Regenerations implements dml.Session.
+func (r *Statement) Regenerations() int { return r.regenerations }
 
 // runUndoable is one attempt of runContended.
 func (r *Statement) runUndoable(ctx context.Context, p *plan.Plan, in exec.Input, sink exec.Sink) (wire.OK, error) {
@@ -179,38 +194,41 @@ func (r *Statement) locksUntilEnd(p *plan.Plan) bool {
 	return p.Locks || b.isSerializable()
 }
 
-// awaitKey waits until the other transaction has ended. The delays are random, because two writers
-// that see each other both give way.
+// awaitKey waits until the next attempt can succeed. began is the end of the first.
 func (r *Statement) awaitKey(ctx context.Context, c *dml.ContendedError, began time.Time, attempt int) error {
 	b := r.b
-	// A transaction without locks cannot be part of a deadlock.
-	hasLocks := slices.ContainsFunc(b.Tx.shardSessions, func(p *ShardSession) bool { return p.wrote || p.rowLocks })
-	deadlock := deadlockWait + rand.N(deadlockWait)
-	timeout := sync.OnceValues(b.lockWaitTimeout)
-	for ; ; attempt++ {
-		delay := retry.Backoff{Min: 2 * time.Millisecond, Max: 100 * time.Millisecond}.Delay(attempt)
-		if err := retry.Sleep(b.WaitContext(), rand.N(delay)); err != nil {
-			return b.orInterrupted(err)
-		}
-		waited := time.Since(began)
-		if hasLocks && waited > deadlock {
-			b.abortErr = errcode.New(errcode.KeyDeadlock, c.Key)
-			return b.abortErr
-		}
-		// Reading innodb_lock_wait_timeout costs a query, which the usual short wait does without.
-		if waited > time.Second {
-			if limit, err := timeout(); err != nil || waited > limit {
-				return cmp.Or(err, errcode.New(errcode.KeyWaitTimeout, c.Key))
-			}
-		}
-		// The other transaction cannot be watched, so the only test is another attempt.
-		if c.Pending == nil {
-			return nil
-		}
-		if pending, err := c.Pending(ctx); err != nil || !pending {
+	// Two writers that see each other both give way, and then find nothing to wait for. A random
+	// delay lets one of them win.
+	delay := retry.Backoff{Min: 2 * time.Millisecond, Max: 100 * time.Millisecond}.Delay(attempt)
+	if err := retry.Sleep(b.WaitContext(), rand.N(delay)); err != nil {
+		return b.orInterrupted(err)
+	}
+	// Reading innodb_lock_wait_timeout costs a query, which a few restarts do without.
+	if c.Await == nil && time.Since(began) < time.Second {
+		return nil
+	}
+	if r.lockTimeout == nil {
+		timeout, err := b.lockWaitTimeout()
+		if err != nil {
 			return err
 		}
+		r.lockTimeout = &timeout
 	}
+	timedOut := func() error {
+		if time.Since(began) < *r.lockTimeout {
+			return nil
+		}
+		return errcode.New(errcode.KeyWaitTimeout, c.Key)
+	}
+	if err := timedOut(); err != nil || c.Await == nil {
+		return err
+	}
+	// The wait also ends early if the table is locked, or if a server has chosen the wait's own
+	// connection as the victim of a deadlock. Another attempt then follows.
+	if err := c.Await(ctx); !errors.Is(err, dml.ErrLocked) {
+		return err
+	}
+	return timedOut()
 }
 
 // lockWaitTimeout returns the session's innodb_lock_wait_timeout.

@@ -43,6 +43,10 @@ type Statement struct {
 	usedReplica atomic.Bool
 	// earlierEffects counts the memoized effects of the statements that this one continues.
 	earlierEffects int
+	// regenerations is the result of Regenerations.
+	regenerations int
+	// lockTimeout is the session's innodb_lock_wait_timeout, once awaitKey has needed it.
+	lockTimeout *time.Duration
 	// depth is the number of open savepoints of the statement.
 	depth int
 	// now is the value of NOW() in microseconds since the epoch, or 0; see setClock.
@@ -419,7 +423,7 @@ func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Que
 // Sequence reserves n values of a sequence.
 func (r *Statement) Sequence(ctx context.Context, seq *vschema.Table, n int64) (int64, error) {
 	// A retry of the statement gets the same values.
-	return dml.Once(r, fmt.Sprint(seq, n), func() (int64, error) {
+	return dml.Once(r, fmt.Sprint(seq, n, r.regenerations), func() (int64, error) {
 		return r.b.cfg.Sequences.Next(ctx, sequenceSession{r}, r.b.cfg.Targets.Current().Layout, seq, n)
 	})
 }

@@ -221,7 +221,7 @@ func (a *autoValues) reserveFromCounter(ctx context.Context) (first uint64, err 
 	request := autoinc.Request{Series: a.series, Count: count, Above: a.used}
 	err = a.withCounter(ctx, func(ctx context.Context, counters *autoinc.Counters, table *autoinc.Table) (err error) {
 		// A retry of the statement reuses the values, unless rows have moved in between.
-		key := fmt.Sprint(a.table, table.Layout, request)
+		key := fmt.Sprint(a.table, table.Layout, request, a.run.session.Regenerations())
 		first, err = Once(a.run.session, key, func() (uint64, error) { return counters.Next(ctx, table, request) })
 		return err
 	})

@@ -31,15 +31,13 @@ type conflict struct {
 func (ins *inserter) locate(ctx context.Context, key *plan.UniqueKey, rows []*insertRow) ([]exec.ShardRef, error) {
 	search := ins.keySearch(key)
 	found := make([]exec.ShardRef, len(ins.shards)) // one element for each goroutine
-	for batch := range search.batches(ins.candidates(key, rows)) {
-		err := ins.onShards(ins.table, func(i int, shard exec.ShardRef) error {
-			// A local key conflicts only on the row's own shard.
-			relevant := slices.DeleteFunc(slices.Clone(batch), func(row storedRow) bool {
-				return key.Scope == plan.LocalKey && row.shard != shard
-			})
-			if len(relevant) == 0 {
-				return nil
-			}
+	candidates := ins.candidates(key, rows)
+	// A row that has not claimed its entry yet is missed, like one that is written a moment later.
+	if err := ins.consultIndex(ctx, search, candidates); err != nil {
+		return nil, err
+	}
+	for batch := range search.batches(candidates) {
+		err := ins.onPossibleShards(search, batch, func(i int, shard exec.ShardRef, relevant []storedRow) error {
 			// An uncommitted row counts, and so does a locked table. The locking read that follows
 			// waits for the other transaction, as a single server would.
 			exists, err := search.peek(ctx, shard, relevant, PeekUncommitted)
@@ -85,6 +83,13 @@ func (ins *inserter) lockConflicts(ctx context.Context, row *insertRow) (conflic
 				}
 				continue
 			}
+			// The client has not chosen this value, so the other row is not its to change.
+			if ins.expectsNewValue(key, row) {
+				if ins.canRegenerate() {
+					return nil, ins.regenerate()
+				}
+				return nil, ins.keySearch(key).duplicate(ctx, row.storedRow)
+			}
 			// One existing row can match in several keys.
 			known := slices.ContainsFunc(conflicts, func(c conflict) bool {
 				return c.shard == shard && slices.EqualFunc(c.values, rows[0].values, sameValue)
@@ -99,6 +104,20 @@ func (ins *inserter) lockConflicts(ctx context.Context, row *insertRow) (conflic
 
 // restart returns the error that makes the session undo the statement and run it again.
 func (ins *inserter) restart() error { return &ContendedError{Key: ins.table.String()} }
+
+// maxRegenerations limits the attempts that find a generated value taken. A sequence can be any
+// distance behind the values that clients have supplied.
+const maxRegenerations = 16
+
+func (ins *inserter) canRegenerate() bool {
+	return ins.transactional() && ins.session.Regenerations() < maxRegenerations
+}
+
+// regenerate is like restart, but the statement gets other generated values. All of them change, so
+// that they stay consecutive.
+func (ins *inserter) regenerate() error {
+	return &ContendedError{Key: ins.table.String(), Regenerate: true}
+}
 
 // resolve writes one placed row of a REPLACE, INSERT IGNORE or upsert.
 func (ins *inserter) resolve(ctx context.Context, row *insertRow) error {

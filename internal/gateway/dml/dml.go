@@ -1,7 +1,8 @@
 // Package dml executes the writes that no shard can run by itself: plan.Insert and plan.Modify. It
 // places rows on shards, generates AUTO_INCREMENT values, enforces unique keys across shards, moves
-// rows whose sharding key changes, and maintains lookup vindexes. The client gets the response that
-// a single server would give. See docs/design/insert.md and docs/design/writes.md.
+// rows whose sharding key changes, and maintains global indexes and lookup vindexes. The client
+// gets the response that a single server would give. See docs/design/insert.md and
+// docs/design/writes.md.
 //
 // The package reads through an exec.Executor, which routes values to shards, runs the query of a
 // Modify and gathers the tables of INSERT ... SELECT. Package exec knows nothing of this one.
@@ -29,10 +30,12 @@ type Session interface {
 	EnterStep(ctx context.Context) (exit func(err error) error, err error)
 	// Validate returns the error that a shard reports when it prepares sql. Nothing is executed.
 	Validate(ctx context.Context, sh exec.ShardRef, sql []byte) error
-	// Peek reports whether a query returns a row on the shard's primary. It never waits for a row
-	// lock, and only PeekOwn can leave one. A trusted query may run without the user's SELECT
-	// privilege. It must fail on a view, and contain no expression that a user wrote.
+	// Peek reports whether a query returns a row on the shard's primary. Only the two
+	// modes that run in the transaction can leave a lock. A trusted query may run without the
+	// user's SELECT privilege. It must fail on a view, and contain no expression that a user wrote.
 	Peek(ctx context.Context, sh exec.ShardRef, sql []byte, mode PeekMode, trusted bool) (bool, error)
+	// TablesLocked reports whether LOCK TABLES is in effect. Peek then runs in the transaction.
+	TablesLocked() bool
 	// WithCounter adds the location to t and calls use, with a context that KILL cancels.
 	WithCounter(
 		ctx context.Context, t autoinc.Table, use func(context.Context, *autoinc.Counters, *autoinc.Table) error,
@@ -42,6 +45,9 @@ type Session interface {
 	// statement is retried, Memoized returns each stored result once.
 	Memoize(key string, result any)
 	Memoized(key string) (result any, ok bool)
+	// Regenerations returns how many attempts have ended with ContendedError.Regenerate. Generated
+	// values are memoized under this number.
+	Regenerations() int
 
 	// Diagnostics gives access to the warnings so far. No query may be running.
 	Diagnostics() *[]Warning

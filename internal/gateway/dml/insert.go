@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
@@ -19,7 +20,7 @@ import (
 // inserter is the execution state of one Insert. See docs/design/insert.md.
 //
 // A row passes through these steps: predict or stage finds its values, place finds its shard, send
-// writes it, and complete checks its keys and writes its lookup rows.
+// writes it, and complete claims its entries, checks its keys and writes its lookup rows.
 type inserter struct {
 	*storedTable
 	op     *plan.Insert
@@ -60,6 +61,7 @@ func (r *run) insert(ctx context.Context, op *plan.Insert, sink exec.Sink) (wire
 	if err := ins.openTable(ctx, r); err != nil {
 		return wire.OK{}, err
 	}
+	ins.indexes = op.Indexes
 	ins.auto = r.autoIncrement(op.Table, len(op.Rows))
 	if ins.auto != nil {
 		ins.auto.ignore = op.Ignore
@@ -244,7 +246,10 @@ func (ins *inserter) oneStatement(rows []*insertRow) bool {
 	if slices.ContainsFunc(rows, func(row *insertRow) bool { return row.shard != rows[0].shard }) {
 		return false
 	}
-	// A uniqueness check follows the write, and its failure must undo it.
+	// A claim or a uniqueness check follows the write, and its failure must undo it.
+	if slices.ContainsFunc(rows, func(row *insertRow) bool { return ins.needsEntry(&row.storedRow) }) {
+		return false
+	}
 	checksOtherShards := len(ins.shards) > 1 && slices.ContainsFunc(ins.op.Keys, func(key plan.UniqueKey) bool {
 		return key.Scope == plan.GlobalKey && len(ins.candidates(&key, rows)) > 0
 	})
@@ -395,9 +400,31 @@ func (ins *inserter) writeRow(ctx context.Context, row *insertRow) error {
 	if server, ok := errors.AsType[*wire.MySQLError](err); ok && server.Errno == errno.DuplicateEntry {
 		// A single server names the first key that the row violates. The row's shard could not see
 		// a duplicate of an earlier key on another shard.
-		return cmp.Or(ins.earlierDuplicate(ctx, row, parseDuplicate(server.Message)), err)
+		err = cmp.Or(ins.earlierDuplicate(ctx, row, parseDuplicate(server.Message)), err)
+	}
+	// Another client has supplied the value before this row was written. A single server would
+	// have refused that client, but here its row may be committed already. This is decided only
+	// for a row that is alone, because in VALUES (NULL), (5) the second row is the duplicate.
+	if ins.isGeneratedDuplicate(err, row) && ins.canRegenerate() {
+		return ins.regenerate()
 	}
 	return err
+}
+
+// isGeneratedDuplicate reports whether err says that another row has the generated value of row.
+func (ins *inserter) isGeneratedDuplicate(err error, row *insertRow) bool {
+	server, ok := errors.AsType[*wire.MySQLError](err)
+	if !ok || server.Errno != errno.DuplicateEntry {
+		return false
+	}
+	reported := parseDuplicate(server.Message)
+	// A trigger can violate a key of the same name in another table.
+	if !reported.hasPart(strconv.FormatUint(row.generated, 10)) {
+		return false
+	}
+	return slices.ContainsFunc(ins.op.Keys, func(key plan.UniqueKey) bool {
+		return reported.names(key.Name) && ins.expectsNewValue(&key, row)
+	})
 }
 
 // earlierDuplicate returns error 1062 if row has a duplicate on another shard, in a key that a
@@ -420,6 +447,7 @@ func (ins *inserter) earlierDuplicate(ctx context.Context, row *insertRow, repor
 
 // writePlaced sends rows to their shards, checks their keys and writes their lookup rows.
 func (ins *inserter) writePlaced(ctx context.Context, rows []*insertRow) error {
+	affectedBefore := ins.affected
 	allNew, err := ins.send(ctx, rows)
 	if err != nil {
 		return err
@@ -445,12 +473,22 @@ func (ins *inserter) writePlaced(ctx context.Context, rows []*insertRow) error {
 		ins.counterStale = true
 		ins.auto.hasExplicit = false
 	}
+	// The response does not say which rows were inserted, so all get entries. A row that is alone
+	// needs none if it was skipped, or has updated another. Without Searches, that update has
+	// changed no indexed column, and no key needs a check.
+	affected := ins.affected - affectedBefore
+	mayHaveInserted := affected == 1 || affected > 1 && len(rows) > 1
+	if mayHaveInserted {
+		if err := ins.claimAndCheck(ctx, nil, storedRows(rows), allChanged); err != nil {
+			return err
+		}
+	}
 	return ins.updateVindexes(ctx, rows, nil)
 }
 
 // complete does what remains after the shards have inserted the rows and deleted replaced.
 func (ins *inserter) complete(ctx context.Context, rows []*insertRow, replaced []*storedRow) error {
-	if err := ins.checkGlobalKeys(ctx, rows); err != nil {
+	if err := ins.claimAndCheck(ctx, ins.op.Keys, storedRows(rows), allChanged); err != nil {
 		return err
 	}
 	// LAST_INSERT_ID() is the first generated value of a row that was really inserted.
@@ -460,22 +498,43 @@ func (ins *inserter) complete(ctx context.Context, rows []*insertRow, replaced [
 	return ins.updateVindexes(ctx, rows, replaced)
 }
 
-// candidates returns the rows whose value of a key may exist already.
-func (ins *inserter) candidates(key *plan.UniqueKey, rows []*insertRow) (out []storedRow) {
-	// A key that contains a freshly generated value is new, so the common INSERT checks no shard.
-	generatedIsNew := ins.auto != nil && slices.Contains(key.Columns, ins.def.ColumnIndex(ins.auto.column))
-	if upsert := ins.op.Upsert; upsert != nil && upsert.SetsCounter && !ins.singleRow {
-		// An earlier row's assignment, such as id = id + 3, may have taken the value.
-		generatedIsNew = false
+func storedRows(rows []*insertRow) []storedRow {
+	out := make([]storedRow, len(rows))
+	for i, row := range rows {
+		out[i] = row.storedRow
 	}
+	return out
+}
+
+// hasFreshValue reports whether a key of row contains a value that the statement has generated for
+// it, and that no earlier row of the statement can have taken.
+func (ins *inserter) hasFreshValue(key *plan.UniqueKey, row *insertRow) bool {
+	if row.generated == 0 || !slices.Contains(key.Columns, ins.def.ColumnIndex(ins.auto.column)) {
+		return false
+	}
+	// An earlier row's assignment, such as id = id + 3, may have taken the value.
+	upsert := ins.op.Upsert
+	return upsert == nil || !upsert.SetsCounter || ins.singleRow
+}
+
+// expectsNewValue reports whether a duplicate of row in a key is a reason to generate again.
+func (ins *inserter) expectsNewValue(key *plan.UniqueKey, row *insertRow) bool {
+	return key.Scope == plan.GlobalKey && ins.hasFreshValue(key, row)
+}
+
+// candidates returns the rows whose value of a key the gateway must look for.
+func (ins *inserter) candidates(key *plan.UniqueKey, rows []*insertRow) (out []storedRow) {
+	// A client can supply a value after it was generated, and before its row is written. Only the
+	// gateway can notice that across shards. A shard or a lookup table refuses the second row.
+	skipsGenerated := key.Scope != plan.GlobalKey
 	if key.Scope == plan.LocalKey && ins.table.AutoIncrement != nil {
 		// A sequence does not advance past the values that clients supply, so the shard may have
 		// it.
-		generatedIsNew = false
+		skipsGenerated = false
 	}
 	search := ins.keySearch(key)
 	for _, row := range rows {
-		isNew := generatedIsNew && row.generated != 0
+		isNew := skipsGenerated && ins.hasFreshValue(key, row)
 		if !isNew && !search.hasNull(row.storedRow) {
 			out = append(out, row.storedRow)
 		}
@@ -483,8 +542,8 @@ func (ins *inserter) candidates(key *plan.UniqueKey, rows []*insertRow) (out []s
 	return out
 }
 
-// checkGlobalKeys runs the uniqueness check for the keys that neither a shard nor a lookup table
-// enforces.
+// checkGlobalKeys runs the uniqueness check for rows that are not written yet, in the keys that
+// neither a shard nor a lookup table enforces.
 func (ins *inserter) checkGlobalKeys(ctx context.Context, rows []*insertRow) error {
 	for i := range ins.op.Keys {
 		key := &ins.op.Keys[i]

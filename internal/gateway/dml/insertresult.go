@@ -132,7 +132,7 @@ func (ins *inserter) sendCopies(ctx context.Context, rows []*insertRow) error {
 	for _, table := range ins.op.Copies {
 		// The client sees the counts and warnings of the first copy only.
 		query := exec.Query{SQL: ins.insertSQL(table, rows), Write: true, Internal: true}
-		err := ins.onShards(table, func(_ int, shard exec.ShardRef) error {
+		err := ins.onShards(table, func(shard exec.ShardRef) error {
 			if table == ins.table && shard == ins.firstShard() { // send has written it
 				return nil
 			}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -133,6 +134,13 @@ func (ins *inserter) predictColumn(row *insertRow, at int, given []plan.InsertVa
 	stored, certain := shardkey.Predict(column, v, ins.env.Conversion, ins.session.MariaDB())
 	row.inputs[at] = stored
 	row.values[at] = append([]byte{}, stored.Raw...) // never nil, which would mean NULL
+	// A column keeps its global index when it is widened, which this gateway may not know yet. The
+	// shard would then store the whole value, and the entry would be for a shortened one.
+	indexed := slices.ContainsFunc(ins.indexes,
+		func(x *globalindex.Index) bool { return slices.Contains(x.Columns, at) })
+	if certain && indexed {
+		return shardkey.Fits(column, v, ins.env.Conversion, ins.session.MariaDB())
+	}
 	return certain
 }
 

@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"sync"
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -16,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -27,10 +29,27 @@ type keySearch struct {
 	session Session
 	table   *vschema.Table
 	def     *catalog.Table
+	// index is the key's global index if it is readable, and otherwise nil. entries is what it has
+	// said about the rows, or nil if it was not read.
+	index   *globalindex.Index
+	entries *exec.Entries
+
+	mu       sync.Mutex
+	absences []absence // recorded by check if there are entries
+}
+
+// absence says that a shard has neither a row nor a lock for the values of some rows.
+type absence struct {
+	shard exec.ShardRef
+	rows  []storedRow
 }
 
 func (t *storedTable) keySearch(key *plan.UniqueKey) *keySearch {
-	return &keySearch{UniqueKey: key, session: t.session, table: t.table, def: t.def}
+	k := &keySearch{UniqueKey: key, session: t.session, table: t.table, def: t.def}
+	if x := globalindex.ForKey(t.indexes, key.Name); x.Readable() != nil {
+		k.index = x
+	}
+	return k
 }
 
 // pointLookup reports whether a search visits only the index entries that match.

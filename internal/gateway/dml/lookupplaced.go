@@ -47,8 +47,7 @@ func (t *storedTable) lookUpKeyspaceIDs(ctx context.Context, keys [][]vindex.Val
 // recallKeyspaceID returns the keyspace ID of an existing row, for its lookup row of vindex cv. The
 // result always belongs to the row's shard.
 func (t *storedTable) recallKeyspaceID(ctx context.Context, cv *vschema.ColumnVindex, row *storedRow) ([]byte, error) {
-	at := slices.IndexFunc(t.shards, func(shard vschema.ShardInfo) bool { return shard.Name == row.shard.Shard })
-	keyRange := t.shards[at].Range
+	keyRange := t.shards[t.positionOf(row.shard)].Range
 	// The row's own lookup row has the ID with which it was written, and can be deleted only by
 	// that. The owner's row may have another one by now.
 	sources := []*vschema.ColumnVindex{t.table.Primary()}
@@ -269,7 +268,6 @@ func (t *storedTable) followOwner(ctx context.Context, from exec.ShardRef, owner
 	if t.def.Engine != "" && t.def.Engine != "InnoDB" {
 		return t.cannotMove("the table cannot roll back")
 	}
-	keys := t.env.GlobalKeys(t.table)
 	for _, row := range rows {
 		before := *row
 		if err := t.relocate(ctx, row, owner.keyspaceID); err != nil {
@@ -286,12 +284,6 @@ func (t *storedTable) followOwner(ctx context.Context, from exec.ShardRef, owner
 				return err
 			}
 		}
-		// Another writer's uniqueness check can miss a row that moves.
-		for i := range keys {
-			if err := t.checkUnique(ctx, &keys[i], []storedRow{*row}); err != nil {
-				return err
-			}
-		}
 	}
-	return nil
+	return t.claimMoved(ctx, rows)
 }

@@ -66,6 +66,13 @@ func (d duplicateEntry) names(key string) bool {
 	return d.key == key || strings.HasSuffix(d.key, "."+key)
 }
 
+// hasPart reports whether one part of the duplicate value is the given number.
+func (d duplicateEntry) hasPart(number string) bool {
+	return slices.ContainsFunc(strings.Split(d.value, "-"), func(part string) bool {
+		return strings.TrimLeft(part, "0") == number // a ZEROFILL column is padded
+	})
+}
+
 // columnOf returns the column that warning 1364 names: "Field 'c' doesn't have a default value".
 func columnOf(w Warning) string {
 	_, rest, _ := strings.Cut(w.Text, "'")

@@ -17,11 +17,15 @@ import (
 
 const noForeignKeyChecks = "foreign_key_checks = OFF"
 
-// relocate moves an updated row to the shard of keyspaceID, unless it is there already.
+// relocate moves an updated row to the shard of keyspaceID, unless it is there already. It claims
+// the entries of the children that follow, but not those of the row itself.
 func (t *storedTable) relocate(ctx context.Context, row *storedRow, keyspaceID []byte) error {
 	to, err := t.shardOf(keyspaceID)
-	if err != nil || to == row.shard {
+	if err != nil {
 		return err
+	}
+	if to == row.shard {
+		return t.claimChildren(ctx, row, nil)
 	}
 	// The parent goes first, because the new shard checks the foreign keys of its children.
 	onOldShard := *row
@@ -29,11 +33,16 @@ func (t *storedTable) relocate(ctx context.Context, row *storedRow, keyspaceID [
 		return err
 	}
 	// ON UPDATE CASCADE has given the children the new key, but has left them on the old shard.
-	return t.forEachChild(ctx, &onOldShard, func(childTable *storedTable, child *storedRow) error {
-		if !childTable.canFollow(ctx, child, keyspaceID) {
-			return t.cannotMove("rows of " + childTable.table.Name + " refer to it")
+	return t.forEachChildTable(ctx, &onOldShard, func(childTable *storedTable, children []*storedRow) error {
+		for _, child := range children {
+			if !childTable.canFollow(ctx, child, keyspaceID) {
+				return t.cannotMove("rows of " + childTable.table.Name + " refer to it")
+			}
+			if err := childTable.relocate(ctx, child, keyspaceID); err != nil {
+				return err
+			}
 		}
-		return childTable.relocate(ctx, child, keyspaceID)
+		return childTable.claimMoved(ctx, children)
 	})
 }
 
@@ -136,9 +145,10 @@ func (t *storedTable) copySQL(row *storedRow) ([]byte, error) {
 		value.Ident(t.table.Name), strings.Join(names, ","), strings.Join(values, ",")), nil
 }
 
-// forEachChild calls f for the rows on parent's shard that refer to it through a foreign key.
-func (t *storedTable) forEachChild(
-	ctx context.Context, parent *storedRow, f func(*storedTable, *storedRow) error,
+// forEachChildTable calls f for each foreign key through which rows on parent's shard refer to it,
+// with those rows.
+func (t *storedTable) forEachChildTable(
+	ctx context.Context, parent *storedRow, f func(*storedTable, []*storedRow) error,
 ) error {
 	// The catalog lists a foreign key only at its child table.
 	for _, def := range t.env.Catalog.Keyspace(t.table.Keyspace.Name).Tables() {
@@ -160,10 +170,11 @@ func (t *storedTable) forEachChild(
 			if err != nil {
 				return err
 			}
-			for _, child := range children {
-				if err := f(childTable, child); err != nil {
-					return err
-				}
+			if len(children) == 0 {
+				continue
+			}
+			if err := f(childTable, children); err != nil {
+				return err
 			}
 		}
 	}

@@ -94,8 +94,9 @@ func (m *modification) newRowWriter(ctx context.Context, target *plan.ModifyTarg
 			return nil, err
 		}
 	}
-	// Only a move and a uniqueness check need the other columns, which can be large.
-	w.keysOnly = !target.Moves && len(target.Unique) == 0
+	w.indexes = target.Indexes
+	// Only a move, an entry and a uniqueness check need the other columns, which can be large.
+	w.keysOnly = !target.Moves && len(target.Unique) == 0 && len(target.Indexes) == 0
 	if placedByLookup(w.table) && len(w.shards) > 1 {
 		if w.located, err = w.locateSelected(ctx); err != nil {
 			return nil, err
@@ -321,22 +322,19 @@ func (w *rowWriter) track(ctx context.Context, batch *keyBatch) error {
 		return missingParent
 	}
 
-	for _, change := range changes {
-		w.lastUpdated = change.after
-		for i := range w.target.Unique {
-			key := &w.target.Unique[i]
-			// A value that the row already had on this shard is known to be unique.
-			oldValue := digest(batch.shard, pick(change.before.values, key.Columns))
-			newValue := digest(change.after.shard, pick(change.after.values, key.Columns))
-			if oldValue == newValue {
-				continue
-			}
-			if err := w.checkUnique(ctx, key, []storedRow{*change.after}); err != nil {
-				return err
-			}
-		}
+	if w.modify.op.Delete { // the entries of a deleted row become orphans
+		return nil
 	}
-	return nil
+	newRows := make([]storedRow, len(changes))
+	for i, change := range changes {
+		w.lastUpdated = change.after
+		newRows[i] = *change.after
+	}
+	return w.claimAndCheck(ctx, w.target.Unique, newRows, func(n int, columns []int) bool {
+		before, after := changes[n].before, changes[n].after
+		sameValues := slices.EqualFunc(pick(before.values, columns), pick(after.values, columns), sameValue)
+		return before.shard != after.shard || !sameValues
+	})
 }
 
 // sendMovable is send for rows that may move. If the old shard lacks a row's new parent, it repeats
@@ -364,7 +362,7 @@ func (w *rowWriter) sendMovable(
 	*warnings = (*warnings)[:earlier]
 
 	// Turning the checks off also turns off ON UPDATE CASCADE, which children would need.
-	err = w.forEachChild(ctx, oldRows[0], func(child *storedTable, _ *storedRow) error {
+	err = w.forEachChildTable(ctx, oldRows[0], func(child *storedTable, _ []*storedRow) error {
 		return w.cannotMove("its shard lacks the new parent, and rows of " + child.table.Name + " refer to it")
 	})
 	if err != nil {

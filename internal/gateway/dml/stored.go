@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -29,6 +30,8 @@ type storedTable struct {
 	rowKeyUnique  bool
 	vindexColumns []int // positions of the columns of all vindexes, the primary vindex first
 	mappers       map[*vschema.ColumnVindex]vindex.Vindex
+	// indexes has the global indexes whose entries the statement can affect.
+	indexes []*globalindex.Index
 	// keysOnly makes lockRows skip the columns outside rowKey. Such rows cannot be moved.
 	keysOnly bool
 }
@@ -38,6 +41,8 @@ type storedRow struct {
 	shard  exec.ShardRef
 	values [][]byte       // encoded by exact.Select
 	inputs []vindex.Value // set for vindex columns
+	// indexed is the row's value in the index of a keySearch. It is set only in that search's copy.
+	indexed globalindex.Value
 }
 
 // rowChange is a change that a server has made. after is nil for a deleted row.
@@ -84,6 +89,11 @@ func (t *storedTable) anyShard() exec.ShardRef { return exec.AnyOf(t.table.Keysp
 // firstShard returns the copy of a reference table that every writer locks first.
 func (t *storedTable) firstShard() exec.ShardRef {
 	return exec.ShardRef{Keyspace: t.table.Keyspace.Name, Shard: t.shards[0].Name}
+}
+
+// positionOf returns the position of one of t.shards.
+func (t *storedTable) positionOf(shard exec.ShardRef) int {
+	return slices.IndexFunc(t.shards, func(info vschema.ShardInfo) bool { return info.Name == shard.Shard })
 }
 
 // lockRows locks and returns the rows of a shard that satisfy where. limit is a LIMIT clause.

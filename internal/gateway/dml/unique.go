@@ -18,7 +18,8 @@ import (
 )
 
 // This file enforces unique keys across shards. A writer first writes its row and then checks the
-// other shards, so of two racing writers at least one sees the other. See docs/design/insert.md.
+// other shards, so of two racing writers at least one sees the other. A global index narrows the
+// check to the shards that its entries name. See docs/design/insert.md.
 
 // PeekMode selects the version of the rows that Session.Peek reads.
 type PeekMode uint8
@@ -29,6 +30,10 @@ const (
 	PeekCommitted                   // the latest committed version
 	PeekSettled                     // the latest version; ErrLocked if a transaction may change it
 	PeekOwn                         // like PeekSettled, but the session's own locks are no obstacle
+	// PeekAwait and PeekAwaitOwn are like the last two, but first wait for other transactions' row
+	// locks, for up to the session's innodb_lock_wait_timeout. They cannot run concurrently.
+	PeekAwait
+	PeekAwaitOwn
 )
 
 // ErrLocked is returned by Session.Peek.
@@ -38,9 +43,12 @@ var ErrLocked = errors.New("the row is locked")
 // same value of a unique key. The statement was undone. The caller should run it again.
 type ContendedError struct {
 	Key string // keyspace.table.key
-	// Pending reports whether the other transaction is still undecided. It is nil if that
-	// transaction has ended.
-	Pending func(context.Context) (bool, error)
+	// Await waits until the other transaction has ended, or returns ErrLocked. It is nil if there
+	// is nothing to wait for.
+	Await func(context.Context) error
+	// Regenerate is true if the statement has generated a value that another row has. The next
+	// attempt must generate other values.
+	Regenerate bool
 }
 
 func (e *ContendedError) Error() string { return "another transaction is writing key " + e.Key }
@@ -51,14 +59,23 @@ const (
 	uniqueBatchBytes = 512 << 10
 )
 
-// checkUnique returns error 1062 if a row has the same value of a key as a row on another shard, or
-// a *ContendedError if that is undecided. It reads only the key's columns of the rows.
+// checkUnique is checkShards for rows that have not been written, and so claim no entries. It
+// modifies rows.
 func (t *storedTable) checkUnique(ctx context.Context, key *plan.UniqueKey, rows []storedRow) error {
 	search := t.keySearch(key)
+	if err := t.consultIndex(ctx, search, rows); err != nil {
+		return err
+	}
+	return t.checkShards(ctx, search, rows)
+}
+
+// checkShards returns error 1062 if a row has the same value of a key as a row on another shard, or
+// a *ContendedError if that is undecided. It reads only the key's columns of the rows.
+func (t *storedTable) checkShards(ctx context.Context, search *keySearch, rows []storedRow) error {
 	for batch := range search.batches(rows) {
-		err := t.onShards(t.table, func(_ int, shard exec.ShardRef) error {
+		err := t.onPossibleShards(search, batch, func(_ int, shard exec.ShardRef, rows []storedRow) error {
 			// A row's own shard has enforced the key, and would now find the row itself.
-			fromElsewhere := slices.DeleteFunc(slices.Clone(batch), func(row storedRow) bool {
+			fromElsewhere := slices.DeleteFunc(slices.Clone(rows), func(row storedRow) bool {
 				return row.shard == shard
 			})
 			return search.check(ctx, shard, fromElsewhere)
@@ -71,7 +88,42 @@ func (t *storedTable) checkUnique(ctx context.Context, key *plan.UniqueKey, rows
 			return err
 		}
 	}
-	return nil
+	return t.releaseOrphans(ctx, search)
+}
+
+// onPossibleShards is like onShards, but calls f only for the shards on which one of the rows can
+// have a duplicate, and passes those rows. f must not modify them.
+func (t *storedTable) onPossibleShards(
+	search *keySearch, rows []storedRow, f func(int, exec.ShardRef, []storedRow) error,
+) error {
+	byShard := make([][]storedRow, len(t.shards))
+	switch {
+	case search.Scope == plan.LocalKey:
+		for _, row := range rows {
+			at := t.positionOf(row.shard)
+			byShard[at] = append(byShard[at], row)
+		}
+	case search.entries != nil:
+		for _, row := range rows {
+			for _, at := range search.entries.Shards(row.indexed.Hash) {
+				byShard[at] = append(byShard[at], row)
+			}
+		}
+	default:
+		for at := range byShard {
+			byShard[at] = rows
+		}
+	}
+	var possible []int
+	for at := range byShard {
+		if len(byShard[at]) > 0 {
+			possible = append(possible, at)
+		}
+	}
+	return inParallel(len(possible), func(i int) error {
+		at := possible[i]
+		return f(at, exec.ShardRef{Keyspace: t.table.Keyspace.Name, Shard: t.shards[at].Name}, byShard[at])
+	})
 }
 
 // takenError identifies a row whose key value exists on another shard.
@@ -81,17 +133,27 @@ func (*takenError) Error() string { return "the key value exists on another shar
 
 // onShards calls f concurrently for the shards of table. It returns the error of the first shard
 // in key range order, so that the result does not depend on timing.
-func (r *run) onShards(table *vschema.Table, f func(int, exec.ShardRef) error) error {
+func (r *run) onShards(table *vschema.Table, f func(exec.ShardRef) error) error {
 	shards, err := r.session.Shards(table.Keyspace.Name)
 	if err != nil {
 		return err
 	}
-	errs := make([]error, len(shards))
+	return inParallel(len(shards), func(i int) error {
+		return f(exec.ShardRef{Keyspace: table.Keyspace.Name, Shard: shards[i].Name})
+	})
+}
+
+// inParallel calls f concurrently for the numbers below n, and returns the error of the lowest.
+func inParallel(n int, f func(int) error) error {
+	if n == 1 { // the usual case needs no goroutine
+		return f(0)
+	}
+	errs := make([]error, n)
 	var group errgroup.Group
 	group.SetLimit(exec.MaxParallel)
-	for i := range shards {
+	for i := range n {
 		group.Go(func() error {
-			errs[i] = f(i, exec.ShardRef{Keyspace: table.Keyspace.Name, Shard: shards[i].Name})
+			errs[i] = f(i)
 			return nil
 		})
 	}
@@ -108,8 +170,12 @@ func (k *keySearch) check(ctx context.Context, shard exec.ShardRef, rows []store
 	// In the common case, this one query shows that no value exists or is being written.
 	found, err := k.peek(ctx, shard, rows, PeekSettled)
 	locked := errors.Is(err, ErrLocked)
-	if !found && !locked {
+	if err != nil && !locked {
 		return err
+	}
+	if !found && !locked {
+		k.noteAbsence(shard, rows)
+		return nil
 	}
 	// A scan also meets the locks of other values. They do not matter if the values are in neither
 	// the latest nor the committed version of the table.
@@ -142,20 +208,29 @@ func (k *keySearch) check(ctx context.Context, shard exec.ShardRef, rows []store
 	return err
 }
 
+func (k *keySearch) noteAbsence(shard exec.ShardRef, rows []storedRow) {
+	if k.entries == nil { // there is nothing to release
+		return
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.absences = append(k.absences, absence{shard, rows})
+}
+
 // contended returns the error for a row whose key value another transaction is writing.
 func (k *keySearch) contended(shard exec.ShardRef, row []storedRow) error {
-	pending := func(ctx context.Context) (bool, error) {
-		err := k.check(ctx, shard, row)
-		if _, contended := errors.AsType[*ContendedError](err); contended {
-			return true, nil
-		}
-		// The other transaction has committed. The next attempt reports or resolves the duplicate.
-		if _, taken := errors.AsType[*takenError](err); taken {
-			return false, nil
-		}
-		return false, err
+	// Inside the transaction, a read of a missing value locks the gap. Two writers that have both
+	// given way could then block each other's next attempt. But a scan must run there, because it
+	// also meets the session's own locks on other values.
+	mode := PeekAwait
+	if !k.pointLookup() {
+		mode = PeekAwaitOwn
 	}
-	return &ContendedError{Key: k.table.String() + "." + k.Name, Pending: pending}
+	await := func(ctx context.Context) error {
+		_, err := k.peek(ctx, shard, row, mode) // the next attempt reports or resolves a duplicate
+		return err
+	}
+	return &ContendedError{Key: k.table.String() + "." + k.Name, Await: await}
 }
 
 // settle reports whether a shard has a value that some transaction has locked. It returns ErrLocked

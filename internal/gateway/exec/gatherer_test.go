@@ -130,3 +130,6 @@ func (f *serverSession) Collations() *sync.Map { return new(sync.Map) }
 func (f *serverSession) QueryIndex(context.Context, exec.ShardRef, exec.IndexQuery) ([][][]byte, error) {
 	return nil, errors.New("the test tables have no global indexes")
 }
+
+func (f *serverSession) TablesLocked() bool { return false }
+func (f *serverSession) Regenerations() int { return 0 }

@@ -124,7 +124,7 @@ func needsRouting(env plan.Env, t *vschema.Table) bool {
 	if t == nil {
 		return false
 	}
-	writesOtherTables := plan.Copies(t) != nil || len(t.Owned()) > 0
+	writesOtherTables := plan.Copies(t) != nil || len(t.Owned()) > 0 || len(env.GlobalIndexes(t)) > 0
 	generatesValues := env.AutoColumn(t) != ""
 	return writesOtherTables || generatesValues
 }

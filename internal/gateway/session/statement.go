@@ -318,6 +318,10 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 	if !hasOneShard || !mayDoAnything || !parse.Tokenizes(st.sql, s.back.Mode) {
 		return syntaxErr
 	}
+	// A sharded keyspace keeps its global indexes even while it has one shard.
+	if scope.Shard == "" && len(st.snap.Catalog.Keyspace(ks.Name).IndexTables()) > 0 {
+		return syntaxErr
+	}
 	// The client asked for an online schema change, and must not get a blocking one instead.
 	if s.vars.DDLStrategy().Name != "" {
 		if _, err := ddl.ParseAlter(string(st.sql), s.back.Mode); !errors.Is(err, ddl.ErrDirect) {

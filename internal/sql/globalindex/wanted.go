@@ -200,12 +200,37 @@ func (v *survey) obstacle(x *Index, index catalog.Index) string {
 			return "the shards define it differently"
 		}
 	}
+	if name := v.unknownColumn(x); name != "" {
+		return "the value of column " + name + " is not known until a shard has stored the row"
+	}
 	var others []string
 	for _, at := range watched(x.Def, x.Table.Primary().Columns, nil) {
 		others = append(others, x.Def.Columns[at].Name)
 	}
 	if object := v.bypasses.Writer(x.Table, index, others); object != "" {
 		return object + " can write the table without a gateway"
+	}
+	return ""
+}
+
+// unknownColumn returns a column of x whose value in a new row a gateway cannot determine, or "".
+func (v *survey) unknownColumn(x *Index) string {
+	sequenced := -1
+	if sequence := x.Table.AutoIncrement; sequence != nil {
+		sequenced = x.Def.ColumnIndex(sequence.Column)
+	}
+	// A gateway evaluates generated columns before it takes values from a sequence. One pass finds
+	// all that depend on those, because a generated column reads only earlier generated columns.
+	late := map[int]bool{}
+	for at := range x.Def.Columns {
+		c := &x.Def.Columns[at]
+		numberedByShard := c.AutoIncrement && at != sequenced && constraint.Counted(v.schema.Catalog, x.Table) == nil
+		late[at] = numberedByShard || slices.ContainsFunc(x.Def.ColumnsIn(c.Generated), func(input int) bool {
+			return input == sequenced || late[input]
+		})
+		if late[at] && slices.Contains(x.Columns, at) {
+			return c.Name
+		}
 	}
 	return ""
 }

@@ -35,6 +35,8 @@ func TestWanted(t *testing.T) {
 			"t.b !t.a !t.f !t.g"},
 		{optOutOfKeys, "$C t (id INT PRIMARY KEY, s INT, a INT, UNIQUE k (a) $G)", "t.k"},
 		{`"shard_local": ["auto_increment"],`, "$C t (id SERIAL, s INT, a INT UNIQUE)", "t.a"},
+		{`"shard_local": ["auto_increment"],`, "$C t (id INT AUTO_INCREMENT, s INT, KEY g (id) $G)", "!t.g"},
+		{"", "$C t (id INT AUTO_INCREMENT, s INT, KEY g (id) $G)", "t.g"},
 
 		// Stored code.
 		{"", twoKeys + "CREATE PROCEDURE p(k INT) BEGIN DELETE FROM t WHERE s = k; UPDATE t SET n = 1 WHERE s = k; END",

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -38,7 +39,8 @@ type Insert struct {
 	// Staged is true if one server must evaluate the rows before the shards can store them.
 	Staged bool
 
-	Keys []UniqueKey
+	Keys    []UniqueKey
+	Indexes []*globalindex.Index // all global indexes of Table
 	// Searches is true if the gateway must find the existing rows that conflict with a new row.
 	Searches bool
 	// Needed has the positions in the catalog of the columns whose values the gateway needs.
@@ -79,7 +81,7 @@ func (i *Insert) line() string {
 	if i.Searches {
 		out += "; find conflicting rows"
 	}
-	return out + describeChecks(i.Keys)
+	return out + describeChecks(i.Keys, i.Indexes)
 }
 
 // Upsert is an ON DUPLICATE KEY UPDATE clause.
@@ -91,8 +93,9 @@ type Upsert struct {
 	Sources int
 	// Remote is true if the shard of the existing row cannot evaluate the assignments by itself.
 	Remote bool
-	// Changes is true if the assignments compute a vindex column or a unique key that spans shards.
-	// Copied lists the positions of such columns that only receive the value of the new row.
+	// Changes is true if the assignments compute a vindex column, a unique key that spans shards,
+	// or a column that a global index watches. Copied lists the positions of such columns that only
+	// receive the value of the new row.
 	Changes     bool
 	Copied      []int
 	SetsCounter bool // the AUTO_INCREMENT column may change

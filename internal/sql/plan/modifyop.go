@@ -2,6 +2,7 @@ package plan
 
 import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -37,10 +38,12 @@ type ModifyTarget struct {
 	Values    []SelectedValue // parts of the expressions that Select computes
 
 	Stepwise bool        // rows must change one at a time, in the order of Select
-	Tracked  bool        // vindexes and Unique need the old and new rows
+	Tracked  bool        // vindexes, Unique and Indexes need the old and new rows
 	Moves    bool        // the sharding key can change
 	Counted  bool        // the AUTO_INCREMENT counter must be raised afterwards
 	Unique   []UniqueKey // to check on the other shards
+	// Indexes has the global indexes in which a changed row can need a new entry.
+	Indexes []*globalindex.Index
 	// Ambiguous is true if a row of NULLs can be either stored or the result of an outer join.
 	Ambiguous bool
 	// Kept and Assigned are the columns of the RowKey that identify a changed row, by their old and
@@ -99,5 +102,5 @@ func (t *ModifyTarget) line() string {
 			out += "; " + note.text
 		}
 	}
-	return out + describeChecks(t.Unique)
+	return out + describeChecks(t.Unique, t.Indexes)
 }

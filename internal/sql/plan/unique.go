@@ -60,11 +60,28 @@ func checkedKeys(keys []UniqueKey) (names []string) {
 	return names
 }
 
-// describeChecks returns the suffix of an EXPLAIN line that names the uniqueness checks, or "".
-func describeChecks(keys []UniqueKey) string {
-	names := checkedKeys(keys)
-	if len(names) == 0 {
-		return ""
+// describeChecks returns the suffix of an EXPLAIN line that names the global indexes and the
+// uniqueness checks of a write, or "".
+func describeChecks(keys []UniqueKey, indexes []*globalindex.Index) (out string) {
+	var maintained, narrowed, everywhere []string
+	for _, x := range indexes {
+		maintained = append(maintained, x.Names...)
 	}
-	return "; uniqueness check of " + strings.Join(names, ", ") + " on all shards"
+	for _, name := range checkedKeys(keys) {
+		if globalindex.ForKey(indexes, name).Readable() != nil {
+			narrowed = append(narrowed, name)
+		} else {
+			everywhere = append(everywhere, name)
+		}
+	}
+	if maintained != nil {
+		out += "; maintain global index " + strings.Join(maintained, ", ")
+	}
+	if narrowed != nil {
+		out += "; uniqueness check of " + strings.Join(narrowed, ", ") + " by its index"
+	}
+	if everywhere != nil {
+		out += "; uniqueness check of " + strings.Join(everywhere, ", ") + " on all shards"
+	}
+	return out
 }

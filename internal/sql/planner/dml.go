@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -157,6 +158,9 @@ func (d *dmlPlanner) keepsValue(column *semantics.Column, e parse.Expr) bool {
 		if !ignoresSpelling || s.Def.PrimaryKey() == nil {
 			return false
 		}
+		if slices.ContainsFunc(d.b.env.GlobalIndexes(s.Table), hashesSpelling) {
+			return false
+		}
 	}
 	// The proof needs guards, which make the plan specific to its literals. That pays only for a
 	// column whose change the gateway would have to track.
@@ -214,6 +218,10 @@ func (t *dmlTarget) changedKeys(keys []plan.UniqueKey) []plan.UniqueKey {
 
 // tracks reports whether the gateway must see the old and new values of t's rows.
 func (d *dmlPlanner) tracks(t *dmlTarget) bool {
+	// The server inserts rows for the rest of the period, which need entries.
+	if len(d.b.env.GlobalIndexes(t.Table)) > 0 && t.hasPortion(d.b.env) {
+		return true
+	}
 	if d.verb == "DELETE" {
 		// The lookup rows must go too. History rows have none.
 		return len(t.Table.Owned()) > 0 && !d.history
@@ -221,11 +229,32 @@ func (d *dmlPlanner) tracks(t *dmlTarget) bool {
 	if !isSharded(t.Source) {
 		return false
 	}
-	// A new vindex value moves the row or its lookup row. A new key needs a uniqueness check.
+	// A new vindex value moves the row or its lookup row. A new key needs a uniqueness check,
+	// and a new indexed value an entry.
 	changesVindex := slices.ContainsFunc(t.Table.ColumnVindexes, func(cv vschema.ColumnVindex) bool {
 		return t.changes(cv.Columns...)
 	})
-	return changesVindex || len(t.changedKeys(d.b.env.GlobalKeys(t.Table))) > 0
+	return changesVindex || len(t.changedKeys(d.b.env.GlobalKeys(t.Table))) > 0 || len(t.changedIndexes(d.b.env)) > 0
+}
+
+// hasPortion reports whether the statement has MariaDB's FOR PORTION OF for t.
+func (t *dmlTarget) hasPortion(env plan.Env) bool {
+	return parse.Lexemes(t.Ref.Extra.Text(t.Block.Src), env.Mode).Has("PORTION")
+}
+
+// changedIndexes returns the global indexes in which a row of t can need a new entry.
+func (t *dmlTarget) changedIndexes(env plan.Env) []*globalindex.Index {
+	return slices.DeleteFunc(env.GlobalIndexes(t.Table), func(x *globalindex.Index) bool {
+		return !t.changesAt(x.Watched)
+	})
+}
+
+// hashesSpelling reports whether x can have different hashes for strings that compare equal in
+// their column. A prefix or an expression can tell 'ßa' from 'ssa'.
+func hashesSpelling(x *globalindex.Index) bool {
+	return slices.ContainsFunc(x.Parts, func(p globalindex.Part) bool {
+		return p.Column < 0 || p.Prefix > 0 || x.Def.Columns[p.Column].Generated != ""
+	})
 }
 
 // raisesCounter reports whether the statement assigns a column that gateways generate.
@@ -244,6 +273,12 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 	for _, t := range d.targets {
 		if err := d.b.checkCopies(t.Table, d.verb); err != nil {
 			return nil, err
+		}
+		// CREATE TABLE makes the index tables first. Until the catalog has the table too, it is
+		// unknown which columns they index.
+		keyspace := t.Table.Keyspace.Name
+		if t.Def == nil && len(d.b.env.Catalog.Keyspace(keyspace).IndexTablesOf(t.Table.Name)) > 0 {
+			return nil, errcode.New(errcode.MissingTable, keyspace, t.Table.Name)
 		}
 		needsRows = needsRows || d.tracks(t) || d.raisesCounter(t)
 		// The source of a reference table counts too, although its keyspace has one shard.

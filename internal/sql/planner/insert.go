@@ -112,6 +112,7 @@ func (ins *insertPlanner) findTable() (err error) {
 		op.Columns[i] = ins.tableColumn(name)
 	}
 	op.Keys = env.UniqueKeys(op.Table)
+	op.Indexes = env.GlobalIndexes(op.Table)
 
 	// In an unsharded keyspace, a table that the catalog lacks may be a temporary one.
 	keyspace := op.Table.Keyspace
@@ -234,8 +235,8 @@ func (ins *insertPlanner) rows() (rows [][]parse.Expr) {
 	return rows
 }
 
-// keyColumns returns the positions of the vindex columns and of the columns of the unique keys. It
-// includes the keys that each shard enforces only if withLocalKeys is set. Positions may repeat.
+// keyColumns returns the positions of the columns of the vindexes, unique keys and global indexes.
+// It includes the keys that each shard enforces only if withLocalKeys is set. Positions may repeat.
 func (ins *insertPlanner) keyColumns(withLocalKeys bool) (out []int) {
 	for _, cv := range ins.op.Table.ColumnVindexes {
 		for _, name := range cv.Columns {
@@ -248,6 +249,9 @@ func (ins *insertPlanner) keyColumns(withLocalKeys bool) (out []int) {
 		if withLocalKeys || key.Scope != plan.LocalKey {
 			out = append(out, key.Columns...)
 		}
+	}
+	for _, x := range ins.op.Indexes {
+		out = append(out, x.Columns...)
 	}
 	return out
 }
@@ -268,8 +272,9 @@ func (ins *insertPlanner) findNeeded() {
 	op.Searches = op.Resolves() && !ins.selfContained()
 	if upsert := op.Upsert; upsert != nil {
 		// If it copies the whole sharding key from the new row, the existing row stays on its
-		// shard.
-		if ins.selfContained() && len(upsert.Copied) == len(ins.keyColumns(false)) {
+		// shard. With a global index, Copied can have other columns, and the row may need an entry.
+		copiesOnlyShardingKey := ins.selfContained() && len(op.Indexes) == 0
+		if copiesOnlyShardingKey && len(upsert.Copied) == len(ins.keyColumns(false)) {
 			upsert.Copied = nil
 		}
 		// The gateway may have to turn the upsert into an UPDATE of the existing row.

@@ -26,9 +26,9 @@ func (ins *insertPlanner) pushDown() *plan.Plan {
 	if primary.Vindex.NeedsLookup() || env.Unbound {
 		return nil
 	}
-	// The gateway must have nothing to check, generate or read elsewhere.
-	checksOtherShards := op.Searches || !ins.selfContained()
-	if checksOtherShards || env.AutoColumn(table) != "" || ins.hasSubquery() {
+	// The gateway must have nothing to check, claim, generate or read elsewhere.
+	usesOtherShards := op.Searches || !ins.selfContained() || len(op.Indexes) > 0
+	if usesOtherShards || env.AutoColumn(table) != "" || ins.hasSubquery() {
 		return nil
 	}
 	// The stored key must follow from the given one. A server replaces characters that the column's

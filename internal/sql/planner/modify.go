@@ -116,7 +116,7 @@ func (m *modifier) checkTarget(t *dmlTarget) error {
 	case !m.op.Delete && m.tracks(t) && cmp.Or(t.Def.Engine, "InnoDB") != "InnoDB":
 		// The gateway writes first, and undoes the write if another shard has a duplicate.
 		return unsupported("of a key of a table that cannot roll back", "use ENGINE=InnoDB")
-	case m.history || parse.Lexemes(t.Ref.Extra.Text(t.Block.Src), m.b.env.Mode).Has("PORTION"):
+	case m.history || t.hasPortion(m.b.env):
 		// A write by key would change the whole current row instead.
 		return unsupported("of history or of a portion of a period, in this form,", "change one shard at a time")
 	}
@@ -149,7 +149,8 @@ func (m *modifier) lower(t *dmlTarget) *plan.ModifyTarget {
 	env := m.b.env
 	out := &plan.ModifyTarget{
 		Table: t.Table, View: m.checkingView(t), At: len(m.items), Tracked: m.tracks(t), Counted: m.raisesCounter(t),
-		Unique: t.changedKeys(env.GlobalKeys(t.Table)), Ambiguous: slices.Contains(m.optional, t.Source),
+		Unique: t.changedKeys(env.GlobalKeys(t.Table)), Indexes: t.changedIndexes(env),
+		Ambiguous: slices.Contains(m.optional, t.Source),
 	}
 	m.op.KeylessView = m.Root.Limit != nil && m.hidesKeys(t)
 

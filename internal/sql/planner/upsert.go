@@ -154,6 +154,9 @@ func (ins *insertPlanner) classifyAssignments(upsert *plan.Upsert) {
 	// A key also changes through ON UPDATE, or through the inputs of a generated column. The loop
 	// ends because a generated column reads only earlier generated columns.
 	keys := ins.keyColumns(false)
+	for _, index := range ins.op.Indexes {
+		keys = append(keys, index.Watched...)
+	}
 	var inputs []int
 	for queue := slices.Clone(keys); len(queue) > 0; queue = queue[1:] {
 		c := &ins.def.Columns[queue[0]]

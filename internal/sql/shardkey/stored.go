@@ -58,6 +58,45 @@ func Predict(def *catalog.Column, v vindex.Value, s Session, mariaDB bool) (_ vi
 	return v, false
 }
 
+// Fits reports whether Predict returns the same value for v in a wider column: one with a larger
+// range, more characters or more fractional digits.
+func Fits(def *catalog.Column, v vindex.Value, s Session, mariaDB bool) bool {
+	const maxLength, maxPrecision, maxDecimalScale = 65535, 65, 30
+	wide := *def
+	switch {
+	case def.Kind == value.KindInt || def.Kind == value.KindUint:
+		wide.Unsigned = def.Unsigned && def.Base == "bigint"
+		wide.Base = "bigint"
+	case def.Kind == value.KindDecimal:
+		wide.Length = maxPrecision
+		wide.Scale = min(maxDecimalScale, maxPrecision-(def.Length-def.Scale))
+	case def.Kind == value.KindDateTime:
+		wide.Scale = maxScale
+	case def.Base == "binary": // a wider one would have more padding
+		wide.Base = "varbinary"
+		unpadded, ok := Predict(&wide, v, s, mariaDB)
+		wide.Length = maxLength
+		whole, _ := Predict(&wide, v, s, mariaDB)
+		return ok && bytes.Equal(unpadded.Raw, whole.Raw)
+	default:
+		wide.Length = maxLength
+	}
+	own, _ := Predict(def, v, s, mariaDB)
+	wider, ok := Predict(&wide, v, s, mariaDB)
+	if def.Kind == value.KindDecimal || def.Kind == value.KindDateTime {
+		return ok && bytes.Equal(withoutTrailingZeros(own.Raw), withoutTrailingZeros(wider.Raw))
+	}
+	return ok && bytes.Equal(own.Raw, wider.Raw)
+}
+
+// withoutTrailingZeros returns a number or time with its shortest fraction.
+func withoutTrailingZeros(text []byte) []byte {
+	if !bytes.ContainsRune(text, '.') {
+		return text
+	}
+	return bytes.TrimSuffix(bytes.TrimRight(text, "0"), []byte("."))
+}
+
 // Comparand returns the canonical key of the only stored value that v can equal, apart from the
 // spellings that the column's collation equates with it. ok is false if there may be several.
 func Comparand(t *catalog.Type, v vindex.Value, s Session, db *catalog.Database) (_ vindex.Value, ok bool) {
