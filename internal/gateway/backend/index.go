@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
@@ -28,14 +27,14 @@ func (r *Statement) Collations() *sync.Map { return &r.b.cfg.collations }
 
 // QueryIndex implements exec.Indexer.
 func (r *Statement) QueryIndex(ctx context.Context, ref exec.ShardRef, q exec.IndexQuery) ([][][]byte, error) {
-	sh, err := r.shard(ref)
+	to, err := r.target(ref)
 	if err != nil {
 		return nil, err
 	}
 	waitCtx, end := r.b.waitContextWithin(ctx)
 	defer end()
-	span := r.b.Visits.Span.Shard("index", sh)
-	rows, err := r.b.queryIndexBuffered(ctx, waitCtx, sh, q)
+	span := r.b.Visits.Span.Shard("index", to.Shard)
+	rows, err := r.b.queryIndexBuffered(ctx, waitCtx, to, q)
 	span.End(err != nil)
 	if q.Table != nil && globalindex.IsStale(err) {
 		return nil, r.b.staleIndexError(waitCtx, ref.Keyspace, q)
@@ -76,8 +75,9 @@ func (b *Backend) staleIndexError(ctx context.Context, keyspace string, q exec.I
 // queryIndexBuffered repeats q until a primary of the shard has run it. waitCtx bounds all waits
 // but those for a response.
 func (b *Backend) queryIndexBuffered(
-	ctx, waitCtx context.Context, sh *discovery.Shard, q exec.IndexQuery,
+	ctx, waitCtx context.Context, to Target, q exec.IndexQuery,
 ) ([][][]byte, error) {
+	sh := to.Shard
 	if q.NoWait && sh.Primary == nil {
 		return nil, errcode.New(errcode.NoPrimary, sh.Keyspace.Name+"/"+sh.Name)
 	}
@@ -91,7 +91,7 @@ func (b *Backend) queryIndexBuffered(
 	// A statement with a transaction of its own is rolled back and buffered as a whole. If it
 	// waited here, its locks and connections would spread the outage to the shards of its rows.
 	statementRestarts := b.Tx.implicit > 0 && !b.Tx.reserved
-	var buffering route.BufferState
+	buffering := route.BufferState{Choice: to.Choice}
 	var lockDeadline time.Time
 	for pipelined := true; ; pipelined = false {
 		var rows [][][]byte
@@ -123,6 +123,11 @@ func (b *Backend) queryIndexBuffered(
 		case c != nil && !fromServer && pipelined:
 			// The server may have closed an idle connection, or has refused a pipelined statement,
 			// whose error is lost. The next attempt sends them one at a time.
+			continue
+		}
+		// A query without a table may have been for any shard.
+		if next := b.substitute(waitCtx, &buffering, sh, err); next != nil {
+			ep = next
 			continue
 		}
 		unreachable := errcode.Wrap(errcode.ServerUnreachable, err, ep.Alias+" ("+ep.Addr+")")

@@ -70,7 +70,7 @@ type Indexer interface {
 	// QueryIndex runs q on a shard's primary, outside the transaction and without the user's
 	// privileges or settings, and returns the rows of its read. It waits through a failover. After
 	// a cutover it fails with an error that starts the statement again. See also ErrIndexUnusable
-	// and ErrIndexDropped.
+	// and ErrIndexDropped. sh may be AnyShard if q has no table.
 	QueryIndex(ctx context.Context, sh ShardRef, q IndexQuery) ([][][]byte, error)
 	// Collations returns the gateway's globalindex.Hasher.Cache.
 	Collations() *sync.Map
