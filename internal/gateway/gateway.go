@@ -327,11 +327,8 @@ func (g *gateway) initShared(ctx context.Context) error {
 			},
 			MaxRedoBytes: 24 << 20, FindAccount: g.accounts.Find, AccountWait: g.cfg.PoolWait,
 			ClusterVersion: g.clusterVersion,
-			ReloadCatalog: func(ctx context.Context, keyspace string) error {
-				g.schemas.Check(ctx, schematrack.Mismatch, []string{keyspace}) // use Tracker.Reload once it exists
-				return nil
-			},
-			Replicas: replicaread.NewMonitor(g.targets, g.reg),
+			ReloadCatalog:  g.schemas.Reload,
+			Replicas:       replicaread.NewMonitor(g.targets, g.reg),
 			Gather: gather.NewManager(gather.Limits{
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: g.cfg.GatherConcurrency,
 				Wait: g.cfg.PoolWait,
