@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -16,7 +17,7 @@ import (
 const listedQueries = 10
 
 func (a *app) vschemaSuggest() *cobra.Command {
-	var queries, output, lookupOutput string
+	var queries, output, indexOutput string
 	req := &controlv1.SuggestVSchemaRequest{Source: new(""), NoLookups: new(false)}
 	cmd := &cobra.Command{
 		Use: "suggest KEYSPACE", Short: "Propose a sharded vschema from keys, table sizes and observed queries",
@@ -40,10 +41,14 @@ func (a *app) vschemaSuggest() *cobra.Command {
 				return err
 			}
 			document, creates := strings.TrimSpace(res.GetVschema())+"\n", ""
-			for _, l := range res.GetLookups() {
-				creates += l.GetCreateTable() + ";\n"
+			for _, x := range res.GetIndexes() {
+				creates += x.GetCreateIndex() + ";\n"
 			}
-			for _, file := range [][2]string{{output, document}, {lookupOutput, creates}} {
+			if len(res.GetLookups()) > 0 {
+				return errors.New("the control node is of release 0.3, and has proposed lookup vindexes; " +
+					"upgrade it, or pass --no-indexes")
+			}
+			for _, file := range [][2]string{{output, document}, {indexOutput, creates}} {
 				if file[0] == "" {
 					continue
 				}
@@ -67,13 +72,18 @@ func (a *app) vschemaSuggest() *cobra.Command {
 	a.jsonFlag(cmd)
 	f := cmd.Flags()
 	f.StringVar(&output, "output", "", "file to write the vschema to")
-	f.StringVar(&lookupOutput, "lookup-output", "", "file to write the CREATE statements of the lookup tables to")
+	f.StringVar(&indexOutput, "index-output", "", "file to write the CREATE GLOBAL INDEX statements to")
 	f.StringVar(&queries, "queries", "", "file of the application's SQL statements, or - for standard input")
 	f.StringVar(req.Source, "source", "",
 		"whose query digests to use: gateways, servers or none (default: those that saw the application)")
 	f.StringToStringVar(&req.Placements, "place", nil,
 		"fix a table's placement, as TABLE=COLUMN, TABLE=reference or TABLE=pinned (repeatable)")
-	f.BoolVar(req.NoLookups, "no-lookups", false, "propose no lookup vindexes")
+	f.BoolVar(req.NoLookups, "no-indexes", false, "propose no non-unique global indexes")
+	// These are the names of release 0.3.
+	f.StringVar(&indexOutput, "lookup-output", "", "same as --index-output")
+	f.BoolVar(req.NoLookups, "no-lookups", false, "same as --no-indexes")
+	f.Lookup("lookup-output").Hidden = true
+	f.Lookup("no-lookups").Hidden = true
 	return cmd
 }
 
@@ -91,10 +101,9 @@ func printSuggestion(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
 			fmt.Fprintln(w, "  "+reason)
 		}
 	}
-	for _, l := range res.GetLookups() {
-		fmt.Fprintf(w, "%s: lookup vindex on %s.%s\n  %s\n  Before moving the tables, run in the new keyspace: %s\n"+
-			"  After switching traffic, run: pelorus backfill KEYSPACE.%[1]s\n", l.GetVindex(), l.GetTable(),
-			l.GetColumn(), l.GetReason(), l.GetCreateTable())
+	for _, x := range res.GetIndexes() {
+		fmt.Fprintf(w, "%s: global index on %s\n  %s\n  After moving the tables, run in the new keyspace: %s\n",
+			x.GetTable(), x.GetColumn(), x.GetReason(), x.GetCreateIndex())
 	}
 	printReaches(w, res)
 	if len(res.GetObstacles()) > 0 {

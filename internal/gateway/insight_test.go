@@ -156,8 +156,8 @@ func (b insightFixture) plans(t *testing.T) {
 	for sql, want := range map[string]string{
 		"SELECT * FROM sbtest1 WHERE id = 1":                            "single-shard",
 		"SELECT * FROM sbtest1 WHERE id > 1":                            "scatter Add id =",
-		"DELETE FROM sbtest1 WHERE email IN ('a', 'b')":                 "scatter vindex on sbtest1.email",
-		"SELECT * FROM sbtest1 a JOIN sbtest1 b USING (id) WHERE b.v=1": "scatter vindex on sbtest1.v",
+		"DELETE FROM sbtest1 WHERE email IN ('a', 'b')":                 "scatter ON `shop`.`sbtest1` (`email`)",
+		"SELECT * FROM sbtest1 a JOIN sbtest1 b USING (id) WHERE b.v=1": "scatter ON `shop`.`sbtest1` (`v`)",
 	} {
 		p, err := b.cluster.Explain(t.Context(), &controlv1.ExplainQueryRequest{Sql: &sql, Keyspace: new("shop")})
 		typ, advice, _ := strings.Cut(want, " ")

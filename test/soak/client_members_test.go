@@ -71,6 +71,11 @@ func (clients) Members(s *soak) client {
 				violations = append(violations, fmt.Errorf("the lookup does not find email %s", email))
 			}
 		}
+		for _, handle := range s.rows(db, "SELECT handle FROM member") {
+			if len(s.rows(db, "SELECT id FROM member WHERE handle = '"+handle+"'")) != 1 {
+				violations = append(violations, fmt.Errorf("the global index does not find handle %s", handle))
+			}
+		}
 		s.report("members", violations)
 	}
 	return client{progress: l.progress, check: func(s *soak) { verify(s, time.Now(), time.Now()) },

@@ -19,9 +19,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
@@ -113,6 +115,7 @@ func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 	all := f.take(t, s.Shards+2)
 	c := &cluster{t: t, reference: all[0], unsharded: all[1], shards: all[2:], stats: newStats()}
 	top, inputs := topo.New(mem.New()), map[string]vschema.Input{}
+	must(t, clusterversion.Create(t.Context(), top, upgrade.Own())) // for global indexes
 	for i, keyspace := range []string{script.Unsharded, script.Sharded} {
 		inputs[keyspace] = c.createKeyspace(top, keyspace, s.VSchemas[keyspace], uint32(100*(i+1)))
 	}

@@ -32,8 +32,9 @@ type SuggestVSchemaRequest struct {
 	// queries is the file: statements that end with semicolons.
 	Queries *string `protobuf:"bytes,3,opt,name=queries" json:"queries,omitempty"`
 	// placements fixes the choice for some tables: a column name, "reference" or "pinned".
-	Placements    map[string]string `protobuf:"bytes,4,rep,name=placements" json:"placements,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	NoLookups     *bool             `protobuf:"varint,5,opt,name=no_lookups,json=noLookups" json:"no_lookups,omitempty"`
+	Placements map[string]string `protobuf:"bytes,4,rep,name=placements" json:"placements,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// no_lookups asks for no proposal of non-unique global indexes.
+	NoLookups     *bool `protobuf:"varint,5,opt,name=no_lookups,json=noLookups" json:"no_lookups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -105,10 +106,11 @@ func (x *SuggestVSchemaRequest) GetNoLookups() bool {
 
 type SuggestVSchemaResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// vschema is the JSON document. Its lookup vindexes are write_only until they are backfilled.
+	// vschema is the JSON document.
 	Vschema *string `protobuf:"bytes,1,opt,name=vschema" json:"vschema,omitempty"`
 	// tables are sorted by size, largest first.
-	Tables  []*SuggestedTable  `protobuf:"bytes,2,rep,name=tables" json:"tables,omitempty"`
+	Tables []*SuggestedTable `protobuf:"bytes,2,rep,name=tables" json:"tables,omitempty"`
+	// lookups is set only by release 0.3.
 	Lookups []*SuggestedLookup `protobuf:"bytes,3,rep,name=lookups" json:"lookups,omitempty"`
 	// source is the source of queries that was used.
 	Source *string `protobuf:"bytes,4,opt,name=source" json:"source,omitempty"`
@@ -127,6 +129,7 @@ type SuggestVSchemaResponse struct {
 	// unobstructed has the tables that such a vschema would place differently.
 	Obstacles     []string          `protobuf:"bytes,11,rep,name=obstacles" json:"obstacles,omitempty"`
 	Unobstructed  []*SuggestedTable `protobuf:"bytes,12,rep,name=unobstructed" json:"unobstructed,omitempty"`
+	Indexes       []*SuggestedIndex `protobuf:"bytes,13,rep,name=indexes" json:"indexes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -241,6 +244,13 @@ func (x *SuggestVSchemaResponse) GetObstacles() []string {
 func (x *SuggestVSchemaResponse) GetUnobstructed() []*SuggestedTable {
 	if x != nil {
 		return x.Unobstructed
+	}
+	return nil
+}
+
+func (x *SuggestVSchemaResponse) GetIndexes() []*SuggestedIndex {
+	if x != nil {
+		return x.Indexes
 	}
 	return nil
 }
@@ -418,6 +428,76 @@ func (x *SuggestedLookup) GetReason() string {
 	return ""
 }
 
+// SuggestedIndex is a proposed non-unique global index on table.column.
+type SuggestedIndex struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Table  *string                `protobuf:"bytes,1,opt,name=table" json:"table,omitempty"`
+	Column *string                `protobuf:"bytes,2,opt,name=column" json:"column,omitempty"`
+	// create_index is the statement to run in the sharded keyspace.
+	CreateIndex   *string `protobuf:"bytes,3,opt,name=create_index,json=createIndex" json:"create_index,omitempty"`
+	Reason        *string `protobuf:"bytes,4,opt,name=reason" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SuggestedIndex) Reset() {
+	*x = SuggestedIndex{}
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SuggestedIndex) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SuggestedIndex) ProtoMessage() {}
+
+func (x *SuggestedIndex) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SuggestedIndex.ProtoReflect.Descriptor instead.
+func (*SuggestedIndex) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *SuggestedIndex) GetTable() string {
+	if x != nil && x.Table != nil {
+		return *x.Table
+	}
+	return ""
+}
+
+func (x *SuggestedIndex) GetColumn() string {
+	if x != nil && x.Column != nil {
+		return *x.Column
+	}
+	return ""
+}
+
+func (x *SuggestedIndex) GetCreateIndex() string {
+	if x != nil && x.CreateIndex != nil {
+		return *x.CreateIndex
+	}
+	return ""
+}
+
+func (x *SuggestedIndex) GetReason() string {
+	if x != nil && x.Reason != nil {
+		return *x.Reason
+	}
+	return ""
+}
+
 // QueryReach says which shards a statement would need.
 type QueryReach struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -433,7 +513,7 @@ type QueryReach struct {
 
 func (x *QueryReach) Reset() {
 	*x = QueryReach{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -445,7 +525,7 @@ func (x *QueryReach) String() string {
 func (*QueryReach) ProtoMessage() {}
 
 func (x *QueryReach) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -458,7 +538,7 @@ func (x *QueryReach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReach.ProtoReflect.Descriptor instead.
 func (*QueryReach) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *QueryReach) GetText() string {
@@ -496,7 +576,7 @@ type DiffSchemaRequest struct {
 
 func (x *DiffSchemaRequest) Reset() {
 	*x = DiffSchemaRequest{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -508,7 +588,7 @@ func (x *DiffSchemaRequest) String() string {
 func (*DiffSchemaRequest) ProtoMessage() {}
 
 func (x *DiffSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -521,7 +601,7 @@ func (x *DiffSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DiffSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DiffSchemaRequest) GetKeyspace() string {
@@ -560,7 +640,7 @@ type DiffSchemaResponse struct {
 
 func (x *DiffSchemaResponse) Reset() {
 	*x = DiffSchemaResponse{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -572,7 +652,7 @@ func (x *DiffSchemaResponse) String() string {
 func (*DiffSchemaResponse) ProtoMessage() {}
 
 func (x *DiffSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -585,7 +665,7 @@ func (x *DiffSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DiffSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DiffSchemaResponse) GetShards() []string {
@@ -631,7 +711,7 @@ type SchemaChange struct {
 
 func (x *SchemaChange) Reset() {
 	*x = SchemaChange{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -643,7 +723,7 @@ func (x *SchemaChange) String() string {
 func (*SchemaChange) ProtoMessage() {}
 
 func (x *SchemaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -656,7 +736,7 @@ func (x *SchemaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaChange.ProtoReflect.Descriptor instead.
 func (*SchemaChange) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SchemaChange) GetSql() string {
@@ -699,7 +779,7 @@ type SchemaDrift struct {
 
 func (x *SchemaDrift) Reset() {
 	*x = SchemaDrift{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -711,7 +791,7 @@ func (x *SchemaDrift) String() string {
 func (*SchemaDrift) ProtoMessage() {}
 
 func (x *SchemaDrift) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -724,7 +804,7 @@ func (x *SchemaDrift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaDrift.ProtoReflect.Descriptor instead.
 func (*SchemaDrift) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SchemaDrift) GetShards() []string {
@@ -757,7 +837,7 @@ const file_pelorus_control_v1_advisor_proto_rawDesc = "" +
 	"no_lookups\x18\x05 \x01(\bR\tnoLookups\x1a=\n" +
 	"\x0fPlacementsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9e\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdc\x04\n" +
 	"\x16SuggestVSchemaResponse\x12\x18\n" +
 	"\avschema\x18\x01 \x01(\tR\avschema\x12:\n" +
 	"\x06tables\x18\x02 \x03(\v2\".pelorus.control.v1.SuggestedTableR\x06tables\x12=\n" +
@@ -771,7 +851,8 @@ const file_pelorus_control_v1_advisor_proto_rawDesc = "" +
 	"\bwarnings\x18\n" +
 	" \x03(\tR\bwarnings\x12\x1c\n" +
 	"\tobstacles\x18\v \x03(\tR\tobstacles\x12F\n" +
-	"\funobstructed\x18\f \x03(\v2\".pelorus.control.v1.SuggestedTableR\funobstructed\"\xb6\x01\n" +
+	"\funobstructed\x18\f \x03(\v2\".pelorus.control.v1.SuggestedTableR\funobstructed\x12<\n" +
+	"\aindexes\x18\r \x03(\v2\".pelorus.control.v1.SuggestedIndexR\aindexes\"\xb6\x01\n" +
 	"\x0eSuggestedTable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tplacement\x18\x02 \x01(\tR\tplacement\x12\x16\n" +
@@ -785,7 +866,12 @@ const file_pelorus_control_v1_advisor_proto_rawDesc = "" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x16\n" +
 	"\x06column\x18\x03 \x01(\tR\x06column\x12!\n" +
 	"\fcreate_table\x18\x04 \x01(\tR\vcreateTable\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"L\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"y\n" +
+	"\x0eSuggestedIndex\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\tR\x05table\x12\x16\n" +
+	"\x06column\x18\x02 \x01(\tR\x06column\x12!\n" +
+	"\fcreate_index\x18\x03 \x01(\tR\vcreateIndex\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"L\n" +
 	"\n" +
 	"QueryReach\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x14\n" +
@@ -829,38 +915,40 @@ func file_pelorus_control_v1_advisor_proto_rawDescGZIP() []byte {
 	return file_pelorus_control_v1_advisor_proto_rawDescData
 }
 
-var file_pelorus_control_v1_advisor_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_pelorus_control_v1_advisor_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_pelorus_control_v1_advisor_proto_goTypes = []any{
 	(*SuggestVSchemaRequest)(nil),  // 0: pelorus.control.v1.SuggestVSchemaRequest
 	(*SuggestVSchemaResponse)(nil), // 1: pelorus.control.v1.SuggestVSchemaResponse
 	(*SuggestedTable)(nil),         // 2: pelorus.control.v1.SuggestedTable
 	(*SuggestedLookup)(nil),        // 3: pelorus.control.v1.SuggestedLookup
-	(*QueryReach)(nil),             // 4: pelorus.control.v1.QueryReach
-	(*DiffSchemaRequest)(nil),      // 5: pelorus.control.v1.DiffSchemaRequest
-	(*DiffSchemaResponse)(nil),     // 6: pelorus.control.v1.DiffSchemaResponse
-	(*SchemaChange)(nil),           // 7: pelorus.control.v1.SchemaChange
-	(*SchemaDrift)(nil),            // 8: pelorus.control.v1.SchemaDrift
-	nil,                            // 9: pelorus.control.v1.SuggestVSchemaRequest.PlacementsEntry
+	(*SuggestedIndex)(nil),         // 4: pelorus.control.v1.SuggestedIndex
+	(*QueryReach)(nil),             // 5: pelorus.control.v1.QueryReach
+	(*DiffSchemaRequest)(nil),      // 6: pelorus.control.v1.DiffSchemaRequest
+	(*DiffSchemaResponse)(nil),     // 7: pelorus.control.v1.DiffSchemaResponse
+	(*SchemaChange)(nil),           // 8: pelorus.control.v1.SchemaChange
+	(*SchemaDrift)(nil),            // 9: pelorus.control.v1.SchemaDrift
+	nil,                            // 10: pelorus.control.v1.SuggestVSchemaRequest.PlacementsEntry
 }
 var file_pelorus_control_v1_advisor_proto_depIdxs = []int32{
-	9,  // 0: pelorus.control.v1.SuggestVSchemaRequest.placements:type_name -> pelorus.control.v1.SuggestVSchemaRequest.PlacementsEntry
+	10, // 0: pelorus.control.v1.SuggestVSchemaRequest.placements:type_name -> pelorus.control.v1.SuggestVSchemaRequest.PlacementsEntry
 	2,  // 1: pelorus.control.v1.SuggestVSchemaResponse.tables:type_name -> pelorus.control.v1.SuggestedTable
 	3,  // 2: pelorus.control.v1.SuggestVSchemaResponse.lookups:type_name -> pelorus.control.v1.SuggestedLookup
-	4,  // 3: pelorus.control.v1.SuggestVSchemaResponse.reaches:type_name -> pelorus.control.v1.QueryReach
-	4,  // 4: pelorus.control.v1.SuggestVSchemaResponse.queries:type_name -> pelorus.control.v1.QueryReach
+	5,  // 3: pelorus.control.v1.SuggestVSchemaResponse.reaches:type_name -> pelorus.control.v1.QueryReach
+	5,  // 4: pelorus.control.v1.SuggestVSchemaResponse.queries:type_name -> pelorus.control.v1.QueryReach
 	2,  // 5: pelorus.control.v1.SuggestVSchemaResponse.unobstructed:type_name -> pelorus.control.v1.SuggestedTable
-	7,  // 6: pelorus.control.v1.DiffSchemaResponse.statements:type_name -> pelorus.control.v1.SchemaChange
-	8,  // 7: pelorus.control.v1.DiffSchemaResponse.drift:type_name -> pelorus.control.v1.SchemaDrift
-	7,  // 8: pelorus.control.v1.SchemaDrift.statements:type_name -> pelorus.control.v1.SchemaChange
-	0,  // 9: pelorus.control.v1.AdvisorService.SuggestVSchema:input_type -> pelorus.control.v1.SuggestVSchemaRequest
-	5,  // 10: pelorus.control.v1.AdvisorService.DiffSchema:input_type -> pelorus.control.v1.DiffSchemaRequest
-	1,  // 11: pelorus.control.v1.AdvisorService.SuggestVSchema:output_type -> pelorus.control.v1.SuggestVSchemaResponse
-	6,  // 12: pelorus.control.v1.AdvisorService.DiffSchema:output_type -> pelorus.control.v1.DiffSchemaResponse
-	11, // [11:13] is the sub-list for method output_type
-	9,  // [9:11] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	4,  // 6: pelorus.control.v1.SuggestVSchemaResponse.indexes:type_name -> pelorus.control.v1.SuggestedIndex
+	8,  // 7: pelorus.control.v1.DiffSchemaResponse.statements:type_name -> pelorus.control.v1.SchemaChange
+	9,  // 8: pelorus.control.v1.DiffSchemaResponse.drift:type_name -> pelorus.control.v1.SchemaDrift
+	8,  // 9: pelorus.control.v1.SchemaDrift.statements:type_name -> pelorus.control.v1.SchemaChange
+	0,  // 10: pelorus.control.v1.AdvisorService.SuggestVSchema:input_type -> pelorus.control.v1.SuggestVSchemaRequest
+	6,  // 11: pelorus.control.v1.AdvisorService.DiffSchema:input_type -> pelorus.control.v1.DiffSchemaRequest
+	1,  // 12: pelorus.control.v1.AdvisorService.SuggestVSchema:output_type -> pelorus.control.v1.SuggestVSchemaResponse
+	7,  // 13: pelorus.control.v1.AdvisorService.DiffSchema:output_type -> pelorus.control.v1.DiffSchemaResponse
+	12, // [12:14] is the sub-list for method output_type
+	10, // [10:12] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_advisor_proto_init() }
@@ -874,7 +962,7 @@ func file_pelorus_control_v1_advisor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_advisor_proto_rawDesc), len(file_pelorus_control_v1_advisor_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

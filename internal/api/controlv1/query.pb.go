@@ -688,7 +688,7 @@ type VindexAdvice struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// table is "keyspace.table".
 	Table *string `protobuf:"bytes,1,opt,name=table" json:"table,omitempty"`
-	// column is the column on which a lookup vindex would route the statement. It is absent if the
+	// column lists the columns of a global index that would route the statement. It is absent if the
 	// statement has no suitable condition.
 	Column *string `protobuf:"bytes,2,opt,name=column" json:"column,omitempty"`
 	// text is the advice in one or two sentences.

@@ -174,7 +174,7 @@ func (b *Backend) checkRowLocks() error {
 // isSerializable reports whether the isolation level is SERIALIZABLE, in which every read takes row
 // locks.
 func (b *Backend) isSerializable() bool {
-	return b.Tx.next.isolation == serializable || b.Settings != nil && b.Settings.Serializable
+	return b.Tx.next.isolation == serializable || b.Settings != nil && b.Settings.Isolation == levelSerializable
 }
 
 // FailShardSession handles an error after which the transaction cannot continue on p. It drops p,

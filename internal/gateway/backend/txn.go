@@ -74,6 +74,7 @@ type Txn struct {
 	redoBytes     int
 	firstWriter   *ShardSession
 	snapshot      *snapshot // nil unless the transaction has a consistent snapshot of whole keyspaces
+	view          txnView
 }
 
 // Active reports whether statements must run on the transaction's connections.
@@ -245,6 +246,7 @@ func (b *Backend) join(
 	b.noteWrite(write)
 	t := &b.Tx
 	b.txMu.Lock()
+	b.noteShardUse()
 	p := t.find(sh)
 	err := t.snapshot.check(sh, p)
 	b.txMu.Unlock()
@@ -472,6 +474,7 @@ func (b *Backend) finishTxn() {
 	t.begin, t.next = beginOptions{}, characteristics{}
 	t.savepoints, t.snapshot = nil, nil
 	t.redoBytes, t.firstWriter = 0, nil
+	t.view = txnView{}
 	b.releaseConns()
 }
 

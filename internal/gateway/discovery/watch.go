@@ -33,9 +33,10 @@ type Config struct {
 
 // Watcher watches the topology and publishes snapshots of it.
 type Watcher struct {
-	cfg  Config
-	topo *topo.Topo
-	cur  atomic.Pointer[Snapshot]
+	cfg      Config
+	topo     *topo.Topo
+	cur      atomic.Pointer[Snapshot]
+	readable atomic.Pointer[indexTimes]
 
 	mu             sync.Mutex
 	views          map[string]*topo.KeyspaceView
@@ -80,6 +81,7 @@ func (w *Watcher) Current() *Snapshot { return w.cur.Load() }
 func (w *Watcher) SetCatalog(c *catalog.Catalog) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.noteReadable(c)
 	w.version++
 	updated := func(s Snapshot) *Snapshot {
 		s.Version, s.Catalog, s.byTabletType = w.version, c, maps.Clone(s.byTabletType)

@@ -314,7 +314,7 @@ func (ins *inserter) update(ctx context.Context, row *insertRow, existing confli
 		return err
 	}
 
-	_, changedRows := updateCounts(response)
+	_, changedRows := exec.UpdateCounts(response)
 	changed := response.Affected > 0 && changedRows > 0
 	ins.records++
 	ins.warnings += int(response.Warnings)

@@ -136,6 +136,8 @@ func (r *run) runNested(ctx context.Context, sql []byte) (wire.OK, *storedRow, e
 		return wire.OK{}, nil, errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
 	}
 	env := *r.env
+	// The enclosing statement may have written rows whose entries it has not claimed yet.
+	env.Unindexed = true
 	input := exec.Input{Src: sql}
 	for {
 		p, err := planner.Build(sql, nil, stmt, env)

@@ -174,7 +174,7 @@ func (ins *inserter) onlyUpdated(rows uint64, response wire.OK) bool {
 		return false
 	}
 	// An inserted row counts as one affected row, and a changed row as two.
-	records, duplicates, hasInfo := infoCounts(response.Info)
+	records, duplicates, hasInfo := exec.InfoCounts(response.Info)
 	switch {
 	case !hasInfo || ins.op.Ignore: // under IGNORE, Duplicates counts the skipped rows instead
 		return response.Affected == 2*rows
@@ -254,7 +254,7 @@ func (ins *inserter) addResponses(parts []*shardInsert) (allNew bool) {
 
 // counts returns a part's share of Records and Duplicates in the statement's info string.
 func (ins *inserter) counts(part *shardInsert) (records, duplicates int) {
-	if records, duplicates, ok := infoCounts(part.ok.Info); ok {
+	if records, duplicates, ok := exec.InfoCounts(part.ok.Info); ok {
 		return int(records), int(duplicates)
 	}
 	// The response to a single row, or to RETURNING, has no info string. The numbers follow from

@@ -5,39 +5,18 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// The protocol has no fields for the row counts of a write, or for the row, column and key that an
-// error concerns. Servers report them only in prose. This file is the one place that reads it.
-
-// infoCounts returns the first two numbers of the info string in an OK packet. They are Records and
-// Duplicates for an INSERT, and Rows matched and Changed for an UPDATE. ok is false if the server
-// sent none, as for an INSERT of one row or a DELETE.
-func infoCounts(info string) (first, second uint64, ok bool) {
-	// The labels are in the language of lc_messages, but the three numbers keep their order.
-	numbers := strings.FieldsFunc(info, func(c rune) bool { return c < '0' || c > '9' })
-	if len(numbers) < 3 {
-		return 0, 0, false
-	}
-	first, _ = strconv.ParseUint(numbers[0], 10, 64) // the fields have only digits
-	second, _ = strconv.ParseUint(numbers[1], 10, 64)
-	return first, second, true
-}
-
-// updateCounts returns how many rows an UPDATE or DELETE has matched and changed.
-func updateCounts(response wire.OK) (matched, changed uint64) {
-	// Affected is one or the other, depending on CLIENT_FOUND_ROWS.
-	if matched, changed, ok := infoCounts(response.Info); ok {
-		return matched, changed
-	}
-	return response.Affected, response.Affected
-}
+// The protocol has no fields for the row, column and key that an error concerns. Servers report
+// them only in prose. This file is the one place that reads it. For row counts, see
+// exec.InfoCounts.
 
 // MatchedNoRow reports whether the response to an UPDATE says that no row matched its condition. It
 // is false for a response without an info string.
 func MatchedNoRow(response wire.OK) bool {
-	matched, _, ok := infoCounts(response.Info)
+	matched, _, ok := exec.InfoCounts(response.Info)
 	return ok && matched == 0
 }
 

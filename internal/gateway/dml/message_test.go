@@ -3,6 +3,7 @@ package dml
 import (
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
@@ -12,7 +13,7 @@ func TestUpdateCounts(t *testing.T) {
 		"Datensätze gefunden: 2  Geändert: 10  Warnungen: 0": {2, 10},
 		"": {5, 5},
 	} {
-		matched, changed := updateCounts(wire.OK{Affected: 5, Info: info})
+		matched, changed := exec.UpdateCounts(wire.OK{Affected: 5, Info: info})
 		if got := [2]uint64{matched, changed}; got != want {
 			t.Errorf("%q gives %v, want %v", info, got, want)
 		}
@@ -53,7 +54,7 @@ func TestRenumber(t *testing.T) {
 func FuzzMessages(f *testing.F) {
 	f.Add("Duplicate entry 'a' for key 'k' at row 1")
 	f.Fuzz(func(t *testing.T, message string) {
-		infoCounts(message)
+		exec.InfoCounts(message)
 		columnOf(Warning{Text: message})
 		if _, number := renumber(message, []*insertRow{{number: 4}}); number != 4 {
 			t.Errorf("the only row has number 4, got %d", number)

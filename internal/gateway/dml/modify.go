@@ -218,7 +218,7 @@ func (m *modification) explainInvalid(ctx context.Context, sql []byte) error {
 // selectRows runs op.Select and keeps its rows. It fails with errTooManyRows if they do not fit.
 func (m *modification) selectRows(ctx context.Context) error {
 	earlier := len(*m.session.Diagnostics())
-	result, err := m.executor.Open(ctx, m.op.Select.Root)
+	result, err := m.executor.OpenConfirmed(ctx, m.op.Select.Root)
 	if err != nil {
 		return err
 	}
@@ -308,7 +308,7 @@ func (m *modification) addResult(result exec.Rows) error {
 	if err := exec.CloseWithError(result, result.Err()); err != nil {
 		return err
 	}
-	matched, changed := updateCounts(ok)
+	matched, changed := exec.UpdateCounts(ok)
 	m.affected += ok.Affected
 	m.matched += matched
 	m.changed += changed

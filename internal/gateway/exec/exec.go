@@ -88,6 +88,8 @@ type Input struct {
 	Src    []byte
 	Slots  []parse.Slot
 	Params []vindex.Value
+	// Located is a search that has already run, or nil. The first route that needs it uses it.
+	Located *Located
 }
 
 // Executor is the state of one plan execution.
@@ -100,6 +102,10 @@ type Executor struct {
 	countsFound bool                     // FOUND_ROWS() is not simply the number of rows sent
 	lockInOrder bool                     // see Parallelism
 	measured    map[plan.Op]*measurement // nil unless the plan is being profiled
+
+	// confirms is true while the caller is going to call confirmSearches for unconfirmed.
+	confirms    bool
+	unconfirmed []*Located
 }
 
 // NewExecutor returns an executor for the operators of one statement.
@@ -148,7 +154,7 @@ func (e *Executor) execute(ctx context.Context, root plan.Op, sink Sink) (wire.O
 	case nil:
 		return wire.OK{}, errcode.New(errcode.InternalFault, "plan has neither a fast path nor an operator tree")
 	}
-	rows, err := e.Open(ctx, root)
+	rows, err := e.OpenConfirmed(ctx, root)
 	if err != nil {
 		return wire.OK{}, err
 	}

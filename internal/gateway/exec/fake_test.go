@@ -104,6 +104,8 @@ func (f *fake) Autonomous(_ context.Context, _ exec.ShardRef, q exec.Query) (exe
 func (f *fake) Memoize(string, any)         {}
 func (f *fake) Memoized(string) (any, bool) { return nil, false }
 
+func (f *fake) MarkWarnings() func() { return func() {} }
+
 func (f *fake) CanSend() bool       { return false }
 func (f *fake) Interrupted() error  { return nil }
 func (f *fake) SetFoundRows(uint64) {}

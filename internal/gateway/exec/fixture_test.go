@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
@@ -208,6 +209,12 @@ func (r *connClosingRows) Close() error {
 
 func (f *serverSession) Memoize(string, any)         {}
 func (f *serverSession) Memoized(string) (any, bool) { return nil, false }
+
+func (f *serverSession) IndexAccess(*globalindex.Index, bool) exec.IndexAccess {
+	return exec.IndexAccess{}
+}
+
+func (f *serverSession) MarkWarnings() func() { return func() {} }
 
 func (f *serverSession) SetInsertID(id uint64) { f.insertID = id }
 func (f *serverSession) Note(uint16, string)   {}

@@ -10,8 +10,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 const (
@@ -34,6 +36,9 @@ type keyList struct {
 }
 
 func (k *keyList) count() int { return len(k.ends) }
+
+// routes reports whether a key can select its shards.
+func (k *keyList) routes() bool { return k.Vindex != nil || k.Search != nil }
 
 func (k *keyList) add(v []byte) {
 	k.data = append(k.data, v...)
@@ -190,7 +195,7 @@ func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*ke
 	// two would need a query for each pair of their parts. Dividing pays only if each part reads
 	// less, through an index or by going to fewer shards.
 	leadAt := slices.IndexFunc(filters, func(k *keyList) bool {
-		divisible := k.Operator == "IN" && (k.Indexed || k.Vindex != nil)
+		divisible := k.Operator == "IN" && (k.Indexed || k.routes())
 		return divisible || k.count() == 0
 	})
 	ranges := 1
@@ -233,7 +238,7 @@ func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*ke
 	if lead.Indexed {
 		batchSize = filterBatch
 	}
-	lists, err := e.keysByTarget(ctx, route, lead, len(targets))
+	lists, err := e.keysByTarget(ctx, route, lead, targets)
 	if err != nil {
 		return nil, err
 	}
@@ -277,30 +282,63 @@ func (t *Target) filtered(route *plan.Route, condition []byte) []byte {
 // keysByTarget returns the keys that each of a route's targets may have rows for. Sending a key to
 // more targets than necessary is always correct.
 func (e *Executor) keysByTarget(
-	ctx context.Context, route *plan.Route, filter *keyList, targets int,
+	ctx context.Context, route *plan.Route, filter *keyList, targets []Target,
 ) ([][]int32, error) {
-	all := filter.all()
-	everywhere := slices.Repeat([][]int32{all}, targets)
-	// Only for a scatter are the targets the same as the keyspace's shards.
-	routable := filter.Vindex != nil && route.Dest.Kind == plan.DestAll && targets > 1
-	costlyLookup := filter.Lookup != nil && len(all) > maxLookupKeys
-	if !routable || costlyLookup {
+	everywhere := slices.Repeat([][]int32{filter.all()}, len(targets))
+	// A vindex that has chosen the route's shards leaves little to save.
+	unrouted := route.Dest.Kind == plan.DestAll || route.Dest.Kind == plan.DestIndex
+	if !filter.routes() || !unrouted || len(targets) == 1 {
 		return everywhere, nil
 	}
 	shards, err := e.session.Shards(route.Keyspace)
 	if err != nil {
 		return nil, err
 	}
+	var byShard [][]int32
+	if filter.Search != nil {
+		byShard, err = e.searchKeys(ctx, route, filter, len(shards))
+	} else {
+		byShard, err = e.mapKeys(ctx, route, filter, shards)
+	}
+	if byShard == nil || err != nil {
+		return everywhere, err
+	}
+	// The targets are some of the shards, in the same order.
+	lists := make([][]int32, 0, len(targets))
+	for at, shard := range shards {
+		if len(lists) < len(targets) && targets[len(lists)].Shard.Shard == shard.Name {
+			lists = append(lists, byShard[at])
+		}
+	}
+	return lists, nil
+}
+
+// vindexKeys converts some keys for routing. It returns nil if one must go to all shards.
+func (k *keyList) vindexKeys(indexes []int32) [][]vindex.Value {
+	keys := make([][]vindex.Value, len(indexes))
+	for i, key := range indexes {
+		v, ok := k.vindexValue(key)
+		if !ok {
+			return nil
+		}
+		keys[i] = []vindex.Value{v}
+	}
+	return keys
+}
+
+// mapKeys returns the keys of each shard according to the filter's vindex, or nil.
+func (e *Executor) mapKeys(
+	ctx context.Context, route *plan.Route, filter *keyList, shards []vschema.ShardInfo,
+) ([][]int32, error) {
+	if filter.Lookup != nil && filter.count() > maxLookupKeys {
+		return nil, nil
+	}
 	// Mapping in batches bounds the memory for the converted keys and their destinations.
-	lists := make([][]int32, targets)
-	for batch := range slices.Chunk(all, maxLookupKeys) {
-		keys := make([][]vindex.Value, len(batch))
-		for i, key := range batch {
-			v, ok := filter.vindexValue(key)
-			if !ok {
-				return everywhere, nil
-			}
-			keys[i] = []vindex.Value{v}
+	lists := make([][]int32, len(shards))
+	for batch := range slices.Chunk(filter.all(), maxLookupKeys) {
+		keys := filter.vindexKeys(batch)
+		if keys == nil {
+			return nil, nil
 		}
 		dests, err := e.MapValues(ctx, filter.Vindex, filter.Lookup, keys, route.Lock)
 		if err != nil {
@@ -314,6 +352,28 @@ func (e *Executor) keysByTarget(
 			for _, i := range positions {
 				lists[at] = append(lists[at], batch[i])
 			}
+		}
+	}
+	return lists, nil
+}
+
+// searchKeys is like mapKeys for the filter's global index.
+func (e *Executor) searchKeys(ctx context.Context, route *plan.Route, filter *keyList, shards int) ([][]int32, error) {
+	if filter.count() > globalindex.MaxBatch { // this saves converting them
+		return nil, nil
+	}
+	keys := filter.vindexKeys(filter.all())
+	if len(keys) == 0 {
+		return nil, nil
+	}
+	located, err := e.narrow(ctx, route, filter.Search, keys)
+	if err != nil || located.places == nil {
+		return nil, err
+	}
+	lists := make([][]int32, shards)
+	for key, positions := range located.places {
+		for _, at := range positions {
+			lists[at] = append(lists[at], int32(key))
 		}
 	}
 	return lists, nil

@@ -81,7 +81,7 @@ func (e *Executor) profile(ctx context.Context, p *plan.Plan, sink Sink) (wire.O
 	root := rootOf(p)
 	// This turns on the measurements in Open and in the operators.
 	e.measured = map[plan.Op]*measurement{}
-	rows, err := e.Open(ctx, root)
+	rows, err := e.OpenConfirmed(ctx, root)
 	if err != nil {
 		return wire.OK{}, err
 	}

@@ -115,6 +115,16 @@ func (e *Executor) chooseShards(
 		return []int{at}, nil, nil
 	case plan.DestValue, plan.DestIn:
 		return e.shardsForValues(ctx, route, shards)
+	case plan.DestIndex:
+		tuples, err := e.resolveTuples(dest.Search)
+		if err != nil {
+			return nil, nil, err
+		}
+		located, err := e.narrow(ctx, route, dest.Search, tuples)
+		if err != nil {
+			return nil, nil, err
+		}
+		return located.Shards(), nil, nil
 	}
 	// Sessions exclude each other from a reference row only if all lock the same copy.
 	if route.Lock || route.Write {

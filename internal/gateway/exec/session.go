@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -28,6 +29,9 @@ type Session interface {
 	SetFoundRows(n uint64)
 	// Note adds a note to the statement's warnings.
 	Note(code uint16, text string)
+	// MarkWarnings returns a function that discards the warnings that the statement gets from now
+	// on.
+	MarkWarnings() (dropLater func())
 	// MaySee reports whether the session's user may see the tables of a keyspace.
 	MaySee(keyspace string) bool
 	Mode() parse.Mode
@@ -74,4 +78,7 @@ type Indexer interface {
 	QueryIndex(ctx context.Context, sh ShardRef, q IndexQuery) ([][][]byte, error)
 	// Collations returns the gateway's globalindex.Hasher.Cache.
 	Collations() *sync.Map
+	// IndexAccess says how the statement may search a readable index. lock is true if it writes or
+	// has a locking clause. Unlike the other methods, it must not be called while a query runs.
+	IndexAccess(x *globalindex.Index, lock bool) IndexAccess
 }

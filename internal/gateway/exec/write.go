@@ -16,6 +16,9 @@ import (
 // Write runs a DML statement atomically on the route's shards. Rows of RETURNING go to sink, which
 // may be nil.
 func (e *Executor) Write(ctx context.Context, route *plan.Route, sink Sink) (ok wire.OK, err error) {
+	if route.Dest.Kind == plan.DestIndex {
+		return e.writeByIndex(ctx, route, sink)
+	}
 	targets, err := e.Targets(ctx, route, 0)
 	if err != nil {
 		return wire.OK{}, err
@@ -159,4 +162,27 @@ func addInfo(a, b string) string {
 		}
 	}
 	return strings.Join(wordsA, " ")
+}
+
+// InfoCounts returns the first two numbers of the info string in an OK packet. They are Records and
+// Duplicates for an INSERT, and Rows matched and Changed for an UPDATE. ok is false if the server
+// sent none, as for an INSERT of one row or a DELETE.
+func InfoCounts(info string) (first, second uint64, ok bool) {
+	// The labels are in the language of lc_messages, but the three numbers keep their order.
+	numbers := strings.FieldsFunc(info, func(c rune) bool { return c < '0' || c > '9' })
+	if len(numbers) < 3 {
+		return 0, 0, false
+	}
+	first, _ = strconv.ParseUint(numbers[0], 10, 64) // the fields have only digits
+	second, _ = strconv.ParseUint(numbers[1], 10, 64)
+	return first, second, true
+}
+
+// UpdateCounts returns how many rows an UPDATE or DELETE has matched and changed.
+func UpdateCounts(response wire.OK) (matched, changed uint64) {
+	// Affected is one or the other, depending on CLIENT_FOUND_ROWS.
+	if matched, changed, ok := InfoCounts(response.Info); ok {
+		return matched, changed
+	}
+	return response.Affected, response.Affected
 }

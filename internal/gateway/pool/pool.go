@@ -51,7 +51,7 @@ type Settings struct {
 
 	// These describe the effect of SQL.
 	SetsTimestamp bool   // NOW() is fixed by the timestamp variable
-	Serializable  bool   // the isolation level is SERIALIZABLE
+	Isolation     string // such as "READ-COMMITTED"; empty for the server's default
 	NonUTF8Client bool   // the client's character set is not UTF-8
 	ClientCharset string // empty for utf8mb4
 }

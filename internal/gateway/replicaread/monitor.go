@@ -39,6 +39,8 @@ type Monitor struct {
 
 	mu     sync.RWMutex
 	shards map[shardKey]*tracker
+
+	watermarks sync.Map // results of Watermark, by a shardKey without a shard
 }
 
 // NewMonitor creates a Monitor and registers its metrics. It contacts no server until Pick or
@@ -108,6 +110,33 @@ func (m *Monitor) Fresh(sh *discovery.Shard, tabletType string, maxLag time.Dura
 		return nil
 	}
 	return ep
+}
+
+// Watermark returns a time such that each shard of ks has a tablet of the given type with all
+// transactions committed before it. It is zero if none is known. It starts to track the shards only
+// if its last result is not after wanted, and never waits.
+func (m *Monitor) Watermark(ks *discovery.Keyspace, tabletType string, wanted time.Time) time.Time {
+	key := shardKey{keyspace: ks.Name, tabletType: tabletType}
+	// A replica only moves forward, so an earlier result stays true.
+	stored, _ := m.watermarks.Load(key)
+	known, _ := stored.(time.Time)
+	if known.After(wanted) {
+		return known
+	}
+	oldest := time.Now()
+	for _, sh := range ks.Shards {
+		// A shard without replicas has no old rows, and one without a primary gets no new ones.
+		if t := m.tracker(shardKey{ks.Name, sh.Name, tabletType}); t != nil {
+			if at := t.newestWatermark(); at.Before(oldest) {
+				oldest = at
+			}
+		}
+	}
+	if !oldest.After(known) {
+		return known
+	}
+	m.watermarks.Store(key, oldest)
+	return oldest
 }
 
 // CountRetry records that a read failed on a replica and is repeated on the primary.

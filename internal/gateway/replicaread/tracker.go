@@ -134,6 +134,19 @@ func (t *tracker) pick(req Request, now time.Time) (ep *discovery.Endpoint, best
 	return ep, best, changed
 }
 
+// newestWatermark returns the latest watermark of any replica, or zero.
+func (t *tracker) newestWatermark() (newest time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.usedAt = time.Now()
+	for _, r := range t.replicas {
+		if r.applied.at.After(newest) {
+			newest = r.applied.at
+		}
+	}
+	return newest
+}
+
 // await is pick with a bounded wait. Concurrent reads share one sample.
 func (t *tracker) await(ctx context.Context, req Request) (*discovery.Endpoint, outcome) {
 	var timeout <-chan time.Time

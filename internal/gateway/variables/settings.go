@@ -159,7 +159,7 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 	s := &pool.Settings{
 		SQL: sql, Key: sql,
 		SetsTimestamp: v.Value("timestamp") != "",
-		Serializable:  v.isSerializable(),
+		Isolation:     v.isolation(),
 		NonUTF8Client: !strings.HasPrefix(cmp.Or(v.conversion().Charset, "utf8mb4"), "utf8"),
 		ClientCharset: v.clientCharset(),
 	}
@@ -167,10 +167,14 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 	return s
 }
 
-func (v *SystemVars) isSerializable() bool {
-	// The flavors name the variable differently, and MariaDB 11.1 and later accept both names.
-	return slices.ContainsFunc([]string{"transaction_isolation", "tx_isolation"}, func(name string) bool {
-		level, _ := parseIsolation(name, v.Value(name)) // an invalid level is not SERIALIZABLE
-		return level == "SERIALIZABLE"
-	})
+// isolation returns the level that the session has set, or "".
+func (v *SystemVars) isolation() (level string) {
+	// The flavors name the variable differently, and MariaDB 11.1 and later accept both names. If a
+	// session has set both, the stricter level is the safe guess.
+	for _, name := range []string{"transaction_isolation", "tx_isolation"} {
+		if parsed, err := parseIsolation(name, v.Value(name)); err == nil && v.Value(name) != "" {
+			level = max(level, parsed) // both READ levels sort before REPEATABLE-READ and SERIALIZABLE
+		}
+	}
+	return level
 }

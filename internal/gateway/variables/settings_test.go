@@ -187,9 +187,9 @@ func TestSettingsDescribeTheirEffect(t *testing.T) {
 			pool.Settings{NonUTF8Client: true, ClientCharset: "latin1"},
 		},
 		{"", "timestamp", "5", pool.Settings{SetsTimestamp: true}},
-		{"", "transaction_isolation", "'serializable'", pool.Settings{Serializable: true}},
-		{"", "tx_isolation", "3", pool.Settings{Serializable: true}},
-		{"", "tx_isolation", "'READ-COMMITTED'", pool.Settings{}},
+		{"", "transaction_isolation", "'serializable'", pool.Settings{Isolation: "SERIALIZABLE"}},
+		{"", "tx_isolation", "3", pool.Settings{Isolation: "SERIALIZABLE"}},
+		{"", "tx_isolation", "'READ-COMMITTED'", pool.Settings{Isolation: "READ-COMMITTED"}},
 		{"", "default_master_connection", "'SERIALIZABLE, SESSION timestamp = 1'", pool.Settings{}},
 	} {
 		var v SystemVars

@@ -54,7 +54,7 @@ func (a Advisor) SuggestVSchema(
 	if err != nil {
 		return nil, err
 	}
-	in := suggest.Input{Fixed: m.GetPlacements(), NoLookups: m.GetNoLookups(), Sizes: map[string]suggest.Size{}}
+	in := suggest.Input{Fixed: m.GetPlacements(), NoIndexes: m.GetNoLookups(), Sizes: map[string]suggest.Size{}}
 	if in.Catalog, err = a.ReadCatalog(ctx, name, shards...); err != nil {
 		return nil, err
 	}
@@ -280,9 +280,9 @@ func describeSuggestion(r *suggest.Result, out *controlv1.SuggestVSchemaResponse
 	out.Unobstructed = tables(r.Unobstructed)
 	out.Warnings = append(out.Warnings, r.Warnings...)
 	out.Obstacles = r.Obstacles
-	for _, l := range r.Lookups {
-		out.Lookups = append(out.Lookups, &controlv1.SuggestedLookup{
-			Vindex: &l.Vindex, Table: &l.Table, Column: &l.Column, CreateTable: &l.Create, Reason: &l.Reason,
+	for _, x := range r.Indexes {
+		out.Indexes = append(out.Indexes, &controlv1.SuggestedIndex{
+			Table: &x.Table, Column: &x.Column, CreateIndex: &x.Create, Reason: &x.Reason,
 		})
 	}
 	var calls uint64

@@ -66,6 +66,8 @@ type Database struct {
 	Collation string
 	UTC       bool // the default time zone is UTC
 	FoldNames bool // table names are case-insensitive (lower_case_table_names is not 0)
+	// Isolation is the default isolation level, such as "REPEATABLE-READ". It may be empty.
+	Isolation string
 }
 
 // Shard is the schema of one shard.

@@ -151,7 +151,11 @@ func (v *survey) def(t *vschema.Table) *catalog.Table {
 
 // wanted returns the indexes that t should have, and those that it cannot have. t may be nil.
 func (v *survey) wanted(t *vschema.Table) (wanted []*Index, refused []Refusal) {
-	def := v.def(t)
+	return v.wantedIn(t, v.def(t))
+}
+
+// wantedIn is wanted for any definition of t, which may be nil.
+func (v *survey) wantedIn(t *vschema.Table, def *catalog.Table) (wanted []*Index, refused []Refusal) {
 	// On a table that is not spread over shards, the declaration GLOBAL has no effect.
 	if def == nil || t.Primary() == nil || t.Err() != nil {
 		return nil, nil

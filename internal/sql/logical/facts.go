@@ -20,6 +20,7 @@ type valueList struct {
 	column *semantics.Column
 	values []semantics.Expr
 	in     *parse.InExpr // set if values is exactly the list of this conjunct
+	rows   parse.Expr    // the left side of the condition, if values has one entry for each of its rows
 }
 
 // facts returns the facts of j, including those of the enclosing joins and queries.
@@ -164,7 +165,7 @@ func (t *Tree) deriveLists(d *derivation, u *semantics.Unit, left parse.Expr, ro
 		return // the server reports the error
 	}
 	for i, e := range columns {
-		list := valueList{column: u.ColumnOf(e), in: in}
+		list := valueList{column: u.ColumnOf(e), in: in, rows: left}
 		if list.column == nil {
 			continue
 		}

@@ -21,6 +21,8 @@ type Target struct {
 	Values   []semantics.Expr // one per column of Key, or the alternatives if List is set
 	List     bool
 	In       *parse.InExpr // the conjunct of the statement that lists Values, or nil
+	// Inputs is set for all shards. It lists sources without whose rows a shard has no result.
+	Inputs []*semantics.Source
 }
 
 // key is a unique functional vindex on columns of a source. Their values determine the shard.
@@ -365,7 +367,7 @@ func (t *Tree) target(inputs []*semantics.Source) Target {
 	}
 	// The tables are co-located, so a condition on any of them selects the shards for all.
 	keyspace, _ := keyspaceOf(inputs)
-	best := Target{Keyspace: keyspace}
+	best := Target{Keyspace: keyspace, Inputs: inputs}
 	for _, s := range inputs {
 		for _, k := range t.keysOf(s) {
 			// One fixed key selects one shard, which nothing can improve on.

@@ -40,6 +40,7 @@ type Env struct {
 	Replica     bool   // reads go to replicas
 	TabletType  string // selects the routing rules; empty means vschema.Primary
 	Unbound     bool   // do not route by constants, because a vindex cannot map one of them
+	Unindexed   bool   // do not route by global indexes, because some rows may lack their entries
 	// Variables has the user variables as literals, by lower-case name. A plan that uses one is not
 	// cached.
 	Variables map[string]string

@@ -19,6 +19,9 @@ func (p *Plan) Explain() string {
 	if p.Fast != nil {
 		s.WriteString(p.Fast.line() + "\n")
 	}
+	if p.Shortcut != nil {
+		fmt.Fprintf(&s, "the whole statement on one shard if %s names only one; otherwise:\n", p.Shortcut.Search)
+	}
 	if p.Root != nil {
 		explainOp(&s, p.Root, 0)
 	}
@@ -111,6 +114,8 @@ func (d *Dest) String() string {
 		return fmt.Sprintf("keyspace id %x", d.ID)
 	case DestOneShard:
 		return "shard " + d.Shard
+	case DestIndex:
+		return "by " + d.Search.String()
 	case DestEachKeyspace:
 		return "one shard of each of " + strings.Join(d.Keyspaces, ", ")
 	}
@@ -200,10 +205,13 @@ func (t *GatherTable) line() string {
 }
 
 func (p *KeyFilter) routing() string {
-	if p.Vindex == nil {
-		return ""
+	switch {
+	case p.Vindex != nil:
+		return " routed by " + p.Vindex.Name()
+	case p.Search != nil:
+		return " routed by " + p.Search.String()
 	}
-	return " routed by " + p.Vindex.Name()
+	return ""
 }
 
 func (j *Join) line() string {

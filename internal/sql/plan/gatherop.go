@@ -66,8 +66,9 @@ type KeyFilter struct {
 	Operator string         // "IN"; or ">=" or "<=", for which there is at most one value
 	Indexed  bool           // an index starts with Column; otherwise each batch scans the table
 	Rows     int64          // estimated size of Column's table; 0 if unknown
-	Vindex   vindex.Vindex  // maps a value to its shard, if Dest is DestAll; may be nil
+	Vindex   vindex.Vindex  // maps a value to its shard, unless one has routed Dest; may be nil
 	Lookup   *vschema.Table // the table behind a lookup vindex
+	Search   *IndexSearch   // replaces Vindex; may be nil
 }
 
 // Join is an equijoin on integer columns in the gateway. It reads Left, fetches the matching rows

@@ -26,6 +26,7 @@ const (
 	DestPinned                           // the shard of a fixed keyspace id
 	DestOneShard                         // a shard by name
 	DestEachKeyspace                     // one shard per keyspace, for information_schema queries
+	DestIndex                            // the shards that a global index names, or all
 )
 
 // Dest describes the target shards of a Route.
@@ -34,6 +35,7 @@ type Dest struct {
 	Vindex    vindex.Vindex  // DestValue, DestIn: functional, multi-column or lookup
 	Lookup    *vschema.Table // the table behind a lookup vindex; nil for others
 	Values    []ValueRef     // DestValue: one per column of the vindex; DestIn: the list
+	Search    *IndexSearch   // DestIndex
 	ID        []byte         // DestPinned
 	Shard     string         // DestOneShard
 	Keyspaces []string       // DestEachKeyspace

@@ -37,6 +37,8 @@ type Plan struct {
 	Needs   []Need    // set by planner.Require
 	// Keyspaces are those whose schemas the plan depends on. The gateway sets it.
 	Keyspaces []string
+	// Shortcut may be set if Root is. It is optional, because Root gives the same result.
+	Shortcut *Shortcut
 
 	props.Properties
 }

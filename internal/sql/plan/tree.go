@@ -14,7 +14,7 @@ const (
 	NoPlan      Type = iota // the statement failed before it had a plan
 	Local                   // the gateway answers
 	SingleShard             // one shard runs the statement
-	MultiShard              // a vindex selects the shards
+	MultiShard              // a vindex or a global index selects the shards
 	Scatter                 // all shards run the statement
 	Joined                  // the gateway joins the rows of two routes
 	Gathered                // one server combines the rows of several shards
@@ -27,7 +27,7 @@ func (t Type) String() string {
 
 // Type returns the plan's type. It does not allocate if Fast is set.
 func (p *Plan) Type() Type {
-	if p.Fast != nil {
+	if p.Fast != nil || p.Shortcut != nil && p.Shortcut.Search.FindsOneRow() {
 		return SingleShard
 	}
 	switch op := p.Root.(type) {
@@ -60,6 +60,8 @@ func (d *Dest) oneShard() bool {
 		return false
 	case DestValue: // a lookup vindex that is not unique may find rows on several
 		return d.Vindex.Unique()
+	case DestIndex:
+		return d.Search.FindsOneRow()
 	}
 	return true
 }

@@ -2,20 +2,22 @@ package planner
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // Advice says how a statement could avoid using all shards of a table.
 type Advice struct {
 	Table  string // keyspace.table
-	Column string // on which a lookup vindex would route the statement; "" if there is none
+	Column string // of the global index that would route the statement, separated by commas; may be ""
 	Text   string
 }
 
@@ -42,33 +44,39 @@ func Advise(p *plan.Plan, src []byte, stmt parse.Statement) (out []Advice) {
 			sharded = append(sharded, s)
 		}
 	}
+	// The rows of a table with a condition can supply the keys of the tables that it is joined
+	// with.
+	suppliesKeys := slices.ContainsFunc(sharded, func(s *semantics.Source) bool {
+		return routingColumns(p.Env, s, compared.constant) != nil
+	})
 	var followers []Advice // for tables that are joined by a vindex column
 	for _, s := range sharded {
 		advice := Advice{Table: s.Table.String()}
 		key := strings.Join(s.Table.ColumnVindexes[0].Columns, ", ")
-		restricted := vindexAmong(s, compared.constant)
-		column, unique := compared.lookupColumn(s)
+		restricted := routingColumns(p.Env, s, compared.constant)
+		follows := routingColumns(p.Env, s, compared.joined) != nil
+		index := indexAmong(s, compared.constant)
+		if index == nil && suppliesKeys && !follows {
+			index = indexAmong(s, compared.joined)
+		}
 		switch {
 		case restricted != nil && len(sharded) > 1:
 			// Another table is probably the cause.
 			continue
 		case restricted != nil:
-			// The only table has the right condition, so the vindex cannot map its value.
+			// The only table has the right condition, so its value cannot be mapped.
 			advice.Text = fmt.Sprintf("The condition on %s does not select shards. Compare the column with a value "+
-				"of its own type and collation.", strings.Join(restricted.Columns, ", "))
-		case unique:
-			advice.Column = column
-			advice.Text = fmt.Sprintf("A consistent_lookup_unique vindex on %s.%s would route this "+
-				"statement to the shard that has the row. So would a condition on %s.", s.Table.Name, column, key)
-		case column != "":
-			advice.Column = column
-			advice.Text = fmt.Sprintf("A consistent_lookup vindex on %s.%s would route this "+
-				"statement, if few rows share a value. So would a condition on %s.", s.Table.Name, column, key)
+				"of its own type and collation.", strings.Join(restricted, ", "))
+		case follows && suppliesKeys:
+			continue
+		case index != nil:
+			advice.Column = strings.Join(columnsOf(*index), ", ")
+			advice.Text = "A condition on " + key + " would select the shard. " + adviseIndex(p.Env, s, *index)
 		default:
 			advice.Text = fmt.Sprintf("No condition selects shards of %s. Add %s = ... or an IN list.",
 				s.Table.Name, key)
 			// Routing the table that it is joined with would route this one too.
-			if vindexAmong(s, compared.joined) != nil {
+			if follows {
 				followers = append(followers, advice)
 				continue
 			}
@@ -134,54 +142,84 @@ func isConstant(e parse.Expr) bool {
 	return false
 }
 
-// vindexAmong returns a vindex of s whose columns are all among columns, or nil.
-func vindexAmong(s *semantics.Source, columns []*semantics.Column) *vschema.ColumnVindex {
-	for i, cv := range s.Table.ColumnVindexes {
-		if all(cv.Columns, func(name string) bool { return slices.Contains(columns, s.Column(name)) }) {
-			return &s.Table.ColumnVindexes[i]
+// routingColumns returns the columns of a vindex or a readable global index of s that are all among
+// columns, or nil.
+func routingColumns(env plan.Env, s *semantics.Source, columns []*semantics.Column) []string {
+	var keys [][]string
+	for _, cv := range s.Table.ColumnVindexes {
+		keys = append(keys, cv.Columns)
+	}
+	for _, x := range searchableIndexes(env, s) {
+		var names []string
+		for _, c := range partColumns(s, x) {
+			names = append(names, c.Name)
+		}
+		keys = append(keys, names)
+	}
+	for _, key := range keys {
+		if all(key, func(name string) bool { return slices.Contains(columns, s.Column(name)) }) {
+			return key
 		}
 	}
 	return nil
 }
 
-// lookupColumn returns a column of s that is compared with a value. It prefers a unique key, and
-// then the first column of any index.
-func (c *comparisons) lookupColumn(s *semantics.Source) (name string, unique bool) {
-	best := -1
-	for _, column := range c.constant {
-		if column.Source != s {
-			continue
-		}
-		if rank := indexRank(s.Def, column.Name); rank > best {
-			name = column.Name
-			best = rank
-		}
+func columnsOf(index catalog.Index) (names []string) {
+	for _, part := range index.Parts {
+		names = append(names, part.Column)
 	}
-	return name, best == rankUnique
+	return names
 }
 
-// Results of indexRank. An index suggests that few rows share a value.
-const (
-	rankUnindexed = iota
-	rankIndexed
-	rankUnique
-)
+// indexAmong returns the index of s, on some of the columns, that is likely to find the fewest
+// rows. It has no name if the table lacks it. It is nil if none of the columns is of s.
+func indexAmong(s *semantics.Source, columns []*semantics.Column) *catalog.Index {
+	if s.Def == nil {
+		return nil
+	}
+	isListed := func(name string) bool { return slices.Contains(columns, s.Column(name)) }
+	// An index that is unique or declared global needs no statement. Any other shows that few rows
+	// share a value.
+	rank := func(index *catalog.Index) int {
+		if index.Unique || index.Global {
+			return math.MaxInt
+		}
+		return len(index.Parts)
+	}
+	var best *catalog.Index
+	for i := range s.Def.Indexes {
+		index := &s.Def.Indexes[i]
+		comparesValues := index.Type != "FULLTEXT" && index.Type != "SPATIAL"
+		isBetter := best == nil || rank(index) > rank(best)
+		if comparesValues && isBetter && all(columnsOf(*index), isListed) {
+			best = index
+		}
+	}
+	if best != nil {
+		return best
+	}
+	own := slices.DeleteFunc(slices.Clone(columns), func(c *semantics.Column) bool {
+		return c.Source != s || c.Def == nil
+	})
+	if len(own) == 0 {
+		return nil
+	}
+	// A later column of an index says nothing about how selective it is alone.
+	column := own[max(0, slices.IndexFunc(own, logical.Indexed))]
+	return new(globalindex.On(column.Def))
+}
 
-// indexRank rates a column of t, which may be nil, as the column of a lookup vindex.
-func indexRank(t *catalog.Table, column string) int {
-	if t == nil {
-		return rankUnindexed
+// adviseIndex says what keeps an index of s from routing statements. It need not exist yet.
+func adviseIndex(env plan.Env, s *semantics.Source, index catalog.Index) string {
+	subject := s.Table.Name + " (" + strings.Join(columnsOf(index), ", ") + ")"
+	if reason := globalindex.Obstacle(env.Schema(), s.Table, index); reason != "" {
+		return "No global index on " + subject + " can route this statement, because " + reason + "."
 	}
-	rank := rankUnindexed
-	for _, index := range t.Indexes {
-		// A later column of an index says nothing about how selective it is alone.
-		if len(index.Parts) == 0 || !strings.EqualFold(index.Parts[0].Column, column) {
-			continue
-		}
-		if index.Unique && len(index.Parts) == 1 {
-			return rankUnique
-		}
-		rank = rankIndexed
+	if index.Global || env.Schema().Scope(s.Table, index) == plan.GlobalKey {
+		return "The global index on " + subject + " will route this statement, but is still being built. " +
+			"A control node builds it once the cluster version is 0.4."
 	}
-	return rank
+	// The statement comes last, so that it can be copied.
+	return "If few rows share a value, so would this index: " +
+		globalindex.DeclareSQL(s.Table.Keyspace.Name, s.Def, index)
 }

@@ -306,8 +306,16 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 	case shards.singleShard():
 		return d.b.push(plan.Write, shards, d.qualify().rewrite(d.b.statementSpan())), nil
 	}
+	p, err := d.planForEach(shards)
+	if err != nil {
+		return nil, err
+	}
+	p.Shortcut = d.writeShortcut()
+	return p, nil
+}
 
-	// Each of several shards can find and change its own rows.
+// planForEach plans a statement for which each of several shards can find and change its own rows.
+func (d *dmlPlanner) planForEach(shards *routing) (*plan.Plan, error) {
 	ed := d.qualify()
 	direct := &plan.Route{Keyspace: shards.keyspace, Dest: shards.dest, Write: true}
 	if direct.Dest.Lookup == nil {

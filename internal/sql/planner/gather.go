@@ -369,6 +369,8 @@ func (g *gatherer) keyFilterOn(c *semantics.Column, operator string, typ *catalo
 	if key, lookup := g.VindexOn(c); key != nil && operator == "IN" && key.Accepts(0, typ) {
 		filter.Vindex = key.Reader()
 		filter.Lookup = lookup
+	} else if operator == "IN" {
+		filter.Search = g.joinSearch(c, typ)
 	}
 	return filter
 }

@@ -137,6 +137,9 @@ func (ins *insertPlanner) pushSelect() *plan.Plan {
 	if !ins.op.Returning.Empty() || ins.op.Upsert != nil {
 		return nil
 	}
+	if search := shards.dest.Search; search != nil {
+		search.Counted = false // REPLACE can count one row twice
+	}
 	route := &plan.Route{
 		Keyspace: shards.keyspace, Dest: shards.dest, Write: true, Text: ins.ed.compile(b.statementSpan()),
 	}

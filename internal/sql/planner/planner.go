@@ -40,6 +40,12 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 	// The operators are final, so the properties describe what the servers will run.
 	p.Properties = b.env.Props().Derive(b.describe(p, stmt))
 	p.Offset = b.offsetOf(stmt)
+	if p.Shortcut != nil {
+		single := p.Shortcut.Plan
+		single.Tables = p.Tables
+		single.Offset = p.Offset
+		single.Properties = b.env.Props().Derive(b.describe(single, stmt))
+	}
 	if p.Fast == nil {
 		p.Env = b.env
 		p.Env.Variables = nil // plans are shared between sessions

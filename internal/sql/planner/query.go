@@ -43,8 +43,11 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 		return nil, errcode.New(errcode.NotOnReplica, "SELECT with a locking clause")
 	}
 	shards, ed := a.routeSystem(a.route())
+	var shortcut *plan.Shortcut
 	if a.copyRankedSources() { // even a search that one shard could run needs all rows for its ranking
 		shards = nil
+	} else if !shards.singleShard() {
+		shortcut = a.shortcut(plan.Read, locks)
 	}
 
 	// A server applies sql_select_limit by itself if it gets the client's whole statement. Each of
@@ -52,20 +55,24 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 	_, isQuery := stmt.(parse.Query)
 	hasImplicitLimit := isQuery && b.env.SelectLimit.Set && a.Root.Unparen().Limit == nil
 	forwarded := shards.singleShard() && b.client == nil
-	if hasImplicitLimit && !forwarded {
-		return b.subplan(a.withLimit(b.env.SelectLimit.Rows))
-	}
 
 	var p *plan.Plan
-	if shards.singleShard() {
+	switch {
+	case hasImplicitLimit && !forwarded:
+		p, err = b.subplan(a.withLimit(b.env.SelectLimit.Rows))
+	case shards.singleShard():
 		// One server runs every clause, so only names may need edits.
 		a.preserveColumnNames(ed)
 		p = b.push(plan.Read, shards, ed.rewrite(b.statementSpan()))
-	} else if p, err = a.combine(shards, ed); err != nil {
+	default:
+		p, err = a.combine(shards, ed)
+	}
+	if err != nil {
 		return nil, err
 	}
 	p.Class = plan.Read
 	p.Locks = locks
+	p.Shortcut = shortcut
 	return p, nil
 }
 

@@ -47,6 +47,8 @@ func (a *analysis) route() *routing {
 		shards.reason = "a unique lookup vindex finds the shard"
 	case shards.dest.Lookup != nil:
 		shards.reason = "a lookup vindex finds the shards"
+	case shards.dest.Search != nil:
+		shards.reason = "a global index finds the shards"
 	case len(a.Sources) == 1 || a.Root.Block == nil: // one table, or a UNION ALL
 		shards.reason = "the rows are on several shards"
 	default:
@@ -76,6 +78,11 @@ func (a *analysis) routeTo(target *logical.Target) *routing {
 		for _, e := range target.Values {
 			ref, _ := a.value(e) // a target has only Routable values
 			shards.dest.Values = append(shards.dest.Values, ref)
+		}
+	default:
+		// An index comes last, because it costs a query and may still name several shards.
+		if search := a.indexSearch(target.Inputs); search != nil {
+			shards.dest = plan.Dest{Kind: plan.DestIndex, Search: search}
 		}
 	}
 	return shards

@@ -30,7 +30,7 @@ type Reader struct {
 }
 
 func (r Reader) infoschema() infoschema.Reader {
-	return infoschema.Reader{DBName: r.DBName, Query: r.Query}
+	return infoschema.Reader{DBName: r.DBName, Query: r.Query, Isolation: true}
 }
 
 // Update returns the server's schema. It reads what c lists and, unless target is nil, the parts in

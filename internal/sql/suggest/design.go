@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -34,8 +35,21 @@ func (d *design) schema() constraint.Schema {
 
 func (d *design) faults() []*constraint.Fault { return d.schema().Faults(d.source.Name) }
 
+// env returns the planner's view of the design, once all its global indexes have been built.
 func (d *design) env(mode parse.Mode) plan.Env {
 	s := d.schema()
+	if wanted := globalindex.Compare(s, d.source.Name).Wanted; len(wanted) > 0 {
+		built := *d
+		built.tables = maps.Clone(d.tables)
+		for i, x := range wanted {
+			name := globalindex.TableName(uint64(i))
+			built.tables[name] = &catalog.Table{
+				Name: name, Comment: catalog.IndexComment(x.Identity),
+				Columns: []catalog.Column{{Name: string(catalog.Readable)}},
+			}
+		}
+		s = built.schema()
+	}
 	return plan.Env{VSchema: s.VSchema, Catalog: s.Catalog, Keyspace: d.source.Name, Mode: mode}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
@@ -38,7 +39,7 @@ func (p *problem) explain(a assignment) (out []Table) {
 		}
 		if all > 0 {
 			entry.Reasons = append(entry.Reasons,
-				fmt.Sprintf("%d of the %s that %s it %s one shard without a lookup vindex.", one,
+				fmt.Sprintf("%d of the %s that %s it %s one shard without a global index.", one,
 					prose.Count(all, "call"), prose.Pick(all, "uses", "use"), prose.Pick(one, "reaches", "reach")))
 		}
 		out = append(out, entry)
@@ -126,8 +127,11 @@ func keyNotes(env plan.Env, def *catalog.Table) (notes []string) {
 	if auto != "" {
 		notes = append(notes, "Gateways fill the AUTO_INCREMENT column "+auto+", so it needs no auto_increment entry.")
 	}
+	indexes := env.GlobalIndexes(t)
 	for _, k := range env.GlobalKeys(t) {
-		if auto == "" || position(k.Index, auto) < 0 {
+		if globalindex.ForKey(indexes, k.Name) != nil {
+			notes = append(notes, "Unique key "+k.Name+" gets a global index.")
+		} else {
 			notes = append(notes, "Each write of unique key "+k.Name+" checks the other shards.")
 		}
 	}

@@ -2,10 +2,11 @@ package suggest
 
 import (
 	"slices"
-	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // Reach classifies a statement by the shards that it needs. A greater value is worse.
@@ -15,7 +16,7 @@ type Reach uint8
 const (
 	OneShard    Reach = iota // its values select the shard, or any shard can run it
 	PinnedShard              // always the shard of the pinned tables
-	AfterLookup              // a unique lookup vindex finds its one shard, or it maintains one
+	AfterLookup              // a unique index or lookup vindex finds its one shard, or it maintains one
 	SomeShards               // its values select several shards
 	Probing                  // it writes to some shards, and checks a unique key on all others
 	AllShards                // every shard runs a query
@@ -50,6 +51,8 @@ func reachOf(p *plan.Plan, env plan.Env) Reach {
 		return PinnedShard
 	case p.Fast != nil:
 		return OneShard
+	case p.Shortcut != nil && p.Shortcut.Search.FindsOneRow():
+		return AfterLookup
 	}
 	return reachOfOp(p.Root, env)
 }
@@ -87,7 +90,9 @@ func reachOfRoute(r *plan.Route) Reach {
 		return AllShards
 	case d.Kind == plan.DestPinned:
 		return PinnedShard
-	case d.Kind == plan.DestIn, d.Lookup != nil && !d.Vindex.Unique():
+	case d.Kind == plan.DestIndex && d.Search.FindsOneRow():
+		return AfterLookup
+	case d.Kind == plan.DestIn, d.Kind == plan.DestIndex, d.Lookup != nil && !d.Vindex.Unique():
 		return SomeShards
 	case d.Lookup != nil:
 		return AfterLookup
@@ -96,33 +101,32 @@ func reachOfRoute(r *plan.Route) Reach {
 }
 
 func reachOfInsert(in *plan.Insert, env plan.Env) Reach {
-	auto := env.AutoColumn(in.Table)
-	at := slices.IndexFunc(in.Columns, func(name string) bool { return strings.EqualFold(name, auto) })
-	omitted := at < 0
-	inFirstRow := !omitted && len(in.Rows) > 0 && at < len(in.Rows[0])
-	generated := auto != "" && omitted
-	if auto != "" && inFirstRow {
-		generated = isGenerated(in.Rows[0][at])
-	}
 	switch {
 	case in.Table.Reference:
 		return AllCopies
 	case in.Table.Pinned != nil:
 		return PinnedShard
-	case slices.ContainsFunc(in.Keys, func(k plan.UniqueKey) bool {
-		return k.Scope == plan.GlobalKey && !(generated && position(k.Index, auto) >= 0)
-	}):
+	case probes(env, in.Table, in.Keys):
 		return Probing
 	case in.Select || len(in.Rows) != 1 || in.Bulk != nil:
 		return SomeShards
-	case len(in.Table.Owned()) > 0:
+	case hasEntries(env, in.Table):
 		return AfterLookup
 	}
 	return OneShard
 }
 
-func isGenerated(v plan.InsertValue) bool {
-	return v.Default || v.Text != nil && strings.EqualFold(v.Text.String(), "NULL")
+// probes reports whether a write of the keys must ask all shards, because one has no global index.
+func probes(env plan.Env, t *vschema.Table, keys []plan.UniqueKey) bool {
+	indexes := env.GlobalIndexes(t)
+	return slices.ContainsFunc(keys, func(k plan.UniqueKey) bool {
+		return k.Scope == plan.GlobalKey && globalindex.ForKey(indexes, k.Name) == nil
+	})
+}
+
+// hasEntries reports whether the rows of t have index entries or lookup rows on other shards.
+func hasEntries(env plan.Env, t *vschema.Table) bool {
+	return len(t.Owned()) > 0 || len(env.GlobalIndexes(t)) > 0
 }
 
 func reachOfModify(m *plan.Modify, env plan.Env) Reach {
@@ -134,11 +138,11 @@ func reachOfModify(m *plan.Modify, env plan.Env) Reach {
 		switch {
 		case t.Table.Reference:
 			r = max(r, AllCopies)
-		case slices.ContainsFunc(t.Unique, func(k plan.UniqueKey) bool { return k.Scope == plan.GlobalKey }):
+		case probes(env, t.Table, t.Unique):
 			r = max(r, Probing)
 		case t.Moves:
 			r = max(r, SomeShards)
-		case t.Tracked && len(t.Table.Owned()) > 0:
+		case t.Tracked && hasEntries(env, t.Table):
 			r = max(r, AfterLookup)
 		}
 	}

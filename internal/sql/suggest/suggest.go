@@ -26,7 +26,7 @@ type Input struct {
 	Queries []Query
 	// Fixed has the user's choices by table: a column name, Reference or Pinned.
 	Fixed     map[string]string
-	NoLookups bool
+	NoIndexes bool
 }
 
 // Size holds estimates for one table. Zero means empty or unknown.
@@ -44,12 +44,11 @@ const (
 
 // Result is a vschema with its reasons.
 type Result struct {
-	// VSchema has the parameter write_only on its lookup vindexes, as movetables requires.
 	VSchema *vschema.Document
 	Tables  []Table // largest first
-	Lookups []Lookup
+	Indexes []Index
 	// Queries lists the statements that use the tables, most calls first. Their Reach assumes that
-	// the lookup vindexes have been backfilled.
+	// the global indexes have been built.
 	Queries []Outcome
 	// Skipped counts the calls that mention a table but cannot be planned for any vschema.
 	Skipped  uint64
@@ -89,8 +88,8 @@ func Suggest(in Input) (*Result, error) {
 	}
 	d := &design{doc: p.document(chosen, p.everyTable()), source: in.Catalog, tables: p.defs}
 	out.Warnings = p.optOut(d)
-	if !in.NoLookups {
-		out.Lookups = p.addLookups(d, chosen)
+	if !in.NoIndexes {
+		out.Indexes = p.addIndexes(d, chosen)
 	}
 	env := d.env(p.mode)
 	for _, q := range p.queries {
@@ -102,9 +101,6 @@ func Suggest(in Input) (*Result, error) {
 	}
 	if !slices.ContainsFunc(out.Tables, func(t Table) bool { return t.Placement == Sharded }) {
 		out.Warnings = append(out.Warnings, "no table is sharded, so more shards would add no capacity")
-	}
-	for _, l := range out.Lookups {
-		d.doc.Vindexes[l.Vindex].Params["write_only"] = "true"
 	}
 	keepSequences(d.doc, in)
 	out.VSchema = d.doc

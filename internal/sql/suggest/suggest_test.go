@@ -57,8 +57,8 @@ func suggest(t *testing.T, in Input) (*Result, string) {
 	for _, table := range r.Tables {
 		out = append(out, table.Name+"="+strings.TrimPrefix(table.Placement+table.Column, Sharded))
 	}
-	for _, l := range r.Lookups {
-		out = append(out, "+"+l.Vindex)
+	for _, x := range r.Indexes {
+		out = append(out, "+"+x.Create)
 	}
 	slices.Sort(out)
 	return r, strings.Join(out, " ")
@@ -86,13 +86,13 @@ func TestPlacements(t *testing.T) {
 			9: SELECT * FROM orders o JOIN product p ON p.id = o.product_id WHERE o.customer_id = 4
 			5: SELECT * FROM customer c JOIN orders o ON o.customer_id = c.id WHERE c.id = ?
 			3: SELECT * FROM customer c JOIN country ON country.id = c.cid WHERE c.id = ?`[1:]},
-		{name: "lookups", want: "+customer_email_lookup +orders_id_lookup " + byCustomer, in: shopKeys[:strings.Index(
+		{name: "unique keys need no proposal", want: byCustomer, in: shopKeys[:strings.Index(
 			shopKeys, " CASCADE")] + `
 			fk orders.product_id product.id
 			50: SELECT * FROM customer c JOIN orders o ON o.customer_id = c.id WHERE c.id = ?
 			9: SELECT id FROM customer WHERE email = 'a'
 			9: SELECT * FROM orders WHERE id = 1`},
-		{name: "a cascade rules out a lookup", want: byCustomer, in: shopKeys + `
+		{name: "a frequent read by the primary key", want: byCustomer, in: shopKeys + `
 			50: SELECT * FROM orders WHERE customer_id = ?
 			9: SELECT * FROM orders WHERE id = 1`[1:]},
 		{name: "a grandchild lacks the key", obstacle: "foreign key", in: shopKeys + `
@@ -167,27 +167,56 @@ func TestReach(t *testing.T) {
 		"SELECT COUNT ( * ) FROM `shop` . `orders` WHERE `customer_id` = ? LIMIT ?": OneShard,
 		"SELECT * FROM product":                                                     OneShard,
 		"SELECT * FROM country":                                                     PinnedShard,
-		"INSERT INTO orders VALUES (...)":                                           OneShard,
-		"INSERT INTO orders VALUES (NULL, 1, 2)":                                    OneShard,
-		"INSERT INTO `orders` ( `customer_id` , `product_id` ) VALUES (...)":        OneShard,
+		"INSERT INTO orders VALUES (...)":                                           AfterLookup,
+		"INSERT INTO orders VALUES (NULL, 1, 2)":                                    AfterLookup,
+		"INSERT INTO `orders` ( `customer_id` , `product_id` ) VALUES (...)":        AfterLookup,
 		"INSERT INTO orders (customer_id, product_id) VALUES (...) /* , ... */":     SomeShards,
-		"INSERT INTO orders (id, customer_id, product_id) VALUES (...)":             Probing,
-		"INSERT INTO customer (email) VALUES (?)":                                   Probing,
-		"UPDATE customer SET email = ? WHERE id = ?":                                Probing,
+		"INSERT INTO orders (id, customer_id, product_id) VALUES (...)":             AfterLookup,
+		"INSERT INTO customer (email) VALUES (?)":                                   AfterLookup,
+		"UPDATE customer SET email = ? WHERE id = ?":                                AfterLookup,
 		"UPDATE orders SET product_id = ? WHERE customer_id = ?":                    OneShard,
 		"SELECT * FROM customer WHERE id IN (...)":                                  SomeShards,
 		"SELECT * FROM orders ORDER BY id LIMIT ?, ...":                             AllShards,
-		"DELETE FROM orders WHERE id = ?":                                           AllShards,
+		"DELETE FROM orders WHERE id = ?":                                           AfterLookup,
 		"SELECT 1 FROM orders o JOIN customer c ON c.cid = o.id":                    Combined,
+		"SELECT EXISTS (SELECT 1 FROM customer WHERE email = ?)":                    AfterLookup,
+		"SELECT * FROM orders WHERE id IN (...)":                                    SomeShards,
+		"DELETE FROM orders WHERE product_id = ?":                                   AllShards,
 		"DELETE FROM product WHERE id = ?":                                          AllCopies,
 		"INSERT INTO product VALUES (?)":                                            AllCopies,
 	} {
 		in := input(shop + "1: " + query)
-		in.NoLookups = true
+		in.NoIndexes = true
 		in.Fixed = map[string]string{"orders": "customer_id", "customer": "id", "product": Reference, "country": Pinned}
 		if r, _ := suggest(t, in); len(r.Queries) != 1 || r.Queries[0].Reach != want {
 			t.Errorf("%s: got %v, want %v", query, r.Queries, want)
 		}
+	}
+}
+
+func TestIndexProposal(t *testing.T) {
+	in := input(`9000 t (id bigint primary key, code int not null)
+		50: SELECT * FROM t WHERE id = 1
+		9: SELECT * FROM t WHERE code = 1`)
+	for distinct, want := range map[int64]string{
+		3000: "+CREATE GLOBAL INDEX `by_code` ON `t` (`code`) t=id",
+		100:  "t=id", // each value is on most shards
+	} {
+		in.Sizes["t"].Distinct["code"] = distinct
+		r, got := suggest(t, in)
+		if got != want || (r.Queries[1].Reach == SomeShards) != (len(r.Indexes) == 1) {
+			t.Errorf("%d values: got %s with %v, want %s", distinct, got, r.Queries, want)
+		}
+	}
+}
+
+// A key that cannot be hashed has no global index.
+func TestUnindexedKeyProbes(t *testing.T) {
+	in := input(`9000 t (id bigint primary key, name varchar(9) collate tis620_thai_ci unique)
+		1: INSERT INTO t VALUES (1, 'a')`)
+	in.Fixed = map[string]string{"t": "id"}
+	if r, _ := suggest(t, in); r.Queries[0].Reach != Probing {
+		t.Errorf("got %v", r.Queries)
 	}
 }
 

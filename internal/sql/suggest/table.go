@@ -21,8 +21,8 @@ const (
 	skewCost = 4.0
 	// All rows whose key is NULL are on one shard.
 	nullableCost = 0.1
-	// A unique key without the sharding column makes inserts probe the other shards.
-	probeCost = 0.02
+	// A unique key without the sharding column needs a global index, which each insert writes.
+	indexCost = 0.02
 	// tieCost orders the columns that are otherwise equal.
 	tieCost = 0.001
 )
@@ -108,10 +108,10 @@ func (t *table) keyCost(c *catalog.Column) (cost float64, ok bool) {
 		case at == 0:
 			rank = min(rank, 2)
 		case at < 0 && x.Unique:
-			// A unique key without the sharding key needs a uniqueness check on the other shards,
-			// unless it contains a generated ID.
+			// A unique key without the sharding key needs a global index. That of a generated ID is
+			// not counted, because ascending integers only append to it.
 			if auto == nil || position(x, auto.Name) < 0 {
-				cost += probeCost
+				cost += indexCost
 			}
 		}
 	}

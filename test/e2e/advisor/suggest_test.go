@@ -1,6 +1,7 @@
 package advisor
 
 import (
+	"context"
 	"database/sql"
 	"encoding/json"
 	"fmt"
@@ -8,11 +9,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -56,7 +59,7 @@ CREATE TABLE orders (id BIGINT PRIMARY KEY AUTO_INCREMENT, customer_id BIGINT NO
   state INT NOT NULL DEFAULT 0, FOREIGN KEY (customer_id) REFERENCES customer (id),
   FOREIGN KEY (product_id) REFERENCES product (id));`
 
-// application returns the statements of one visit. Eight of the ten need one shard.
+// application returns the statements of one visit. Seven of the ten need one shard and no index.
 func application(n int) []string {
 	byCustomer := fmt.Sprint("SELECT COUNT(*) FROM orders WHERE customer_id = ", n)
 	return []string{
@@ -102,11 +105,11 @@ func TestSuggest(t *testing.T) {
 				for _, table := range res.GetTables() {
 					got += " " + table.GetPlacement() + ":" + table.GetColumn()
 				}
-				for _, l := range res.GetLookups() {
-					got += " " + l.GetVindex()
+				for _, x := range res.GetIndexes() {
+					got += " " + x.GetCreateIndex()
 				}
-				if share := res.GetOneShardShare(); share < 0.79 || share > 0.81 || res.GetSkippedCalls() > 0 ||
-					got != source+" sharded:customer_id sharded:id reference: customer_email_lookup" {
+				if share := res.GetOneShardShare(); share < 0.69 || share > 0.71 || res.GetSkippedCalls() > 0 ||
+					got != source+" sharded:customer_id sharded:id reference:" {
 					t.Errorf("%s: got %s\n%v", source, got, &res)
 				}
 			}
@@ -116,23 +119,27 @@ func TestSuggest(t *testing.T) {
 }
 
 func moveAndMeasure(t *testing.T, c *cluster.Cluster) {
-	vschema, lookups := writeFile(t, ""), writeFile(t, "")
-	t.Log(c.Pelorus("vschema", "suggest", "legacy", "--output", vschema, "--lookup-output", lookups))
+	vschema := writeFile(t, "")
+	t.Log(c.Pelorus("vschema", "suggest", "legacy", "--output", vschema))
 	c.Pelorus("vschema", "apply", "shop", "--file", vschema)
-	c.Pelorus("schema", "apply", "shop", "--file", lookups)
 	c.Pelorus("movetables", "create", "shop.all", "--source", "legacy", "--all-tables", "--wait")
 	c.Pelorus("movetables", "switch-traffic", "shop.all", "--wait")
 	c.Pelorus("movetables", "complete", "shop.all", "--wait")
-	c.Pelorus("backfill", "shop.customer_email_lookup", "--wait")
+	// A control node builds the index of the unique key after the move.
+	const explain = "SELECT id FROM shop.customer WHERE email = 'c7'"
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	must(t, retry.Poll(ctx, time.Second, func() (bool, error) {
+		return strings.Contains(c.Pelorus("explain", explain), "global index customer.email"), nil
+	}))
 	db := c.DB("shop")
 	for n := range 20 {
 		run(t, db, application(n+1)...)
 	}
 	var id int
 	must(t, db.QueryRow("SELECT id FROM customer WHERE email = 'c7'").Scan(&id))
-	if out := c.Pelorus("explain", "SELECT id FROM shop.customer WHERE email = 'c7'"); id != 7 ||
-		!strings.Contains(out, "customer_email_lookup") {
-		t.Errorf("the lookup found row %d with the plan %s", id, out)
+	if id != 7 {
+		t.Errorf("the index found row %d", id)
 	}
 	var predicted controlv1.SuggestVSchemaResponse
 	var measured controlv1.ListDigestsResponse
@@ -141,7 +148,7 @@ func moveAndMeasure(t *testing.T, c *cluster.Cluster) {
 	compared := 0
 	for _, q := range predicted.GetQueries() {
 		for _, d := range measured.GetDigests() {
-			// An INSERT also uses the shard of its counter, and a lookup that of its table.
+			// An INSERT also uses the shard of its counter, and an index that of its entry.
 			if text := q.GetText(); d.GetText() == text && !strings.Contains(text, "email") &&
 				!strings.HasPrefix(text, "INSERT") {
 				compared++

@@ -30,6 +30,7 @@ func TestSplittingAcrossShards(t *testing.T) {
 			fx := start(t, flavor, "-80,80-", 2)
 			fx.step("routing", testRouting)
 			fx.step("state", testState)
+			fx.step("global index", testGlobalIndex)
 			fx.step("writes", testWritePaths)
 			fx.step("query rule", testQueryRule)
 			fx.step("lag", testLag)
@@ -177,6 +178,25 @@ func testLag(fx fixture) {
 		}
 	}
 	fx.t.Logf("%d of 100 reads directly after a write used a replica", onReplica)
+}
+
+// testGlobalIndex reads a row from a replica after the primary has released its index entry.
+func testGlobalIndex(fx fixture) {
+	writer, replica := fx.connect("writer", "app"), fx.connect("root", "app@replica")
+	writer.exec("UPDATE item SET n = id", "ALTER TABLE item ADD UNIQUE by_n (n)")
+	for _, n := range []string{"1", "4"} {
+		fx.await(writer, true, "SELECT @@port FROM item WHERE n = "+n)
+	}
+	const read = "SELECT id FROM item WHERE n = 1"
+	resume := fx.stall()
+	writer.exec("UPDATE item SET n = 7 WHERE id = 1", "UPDATE item SET n = 1 WHERE id = 4")
+	writer.expect("4", read)
+	// The first reads may scatter, because the gateway does not know the replicas' age yet.
+	for range 20 {
+		replica.expect("1", read)
+	}
+	resume()
+	writer.exec("ALTER TABLE item DROP INDEX by_n")
 }
 
 func testState(fx fixture) {

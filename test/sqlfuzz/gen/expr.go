@@ -53,7 +53,7 @@ func (s *scope) of(d *domain) []expr {
 
 // choose picks a column, preferring those that can route a statement.
 func (g *Generator) choose(columns []expr) expr {
-	if keys := filter(columns, func(e expr) bool { return e.column != nil && e.column.sharding }); len(keys) > 0 &&
+	if keys := filter(columns, func(e expr) bool { return e.column != nil && e.column.routes() }); len(keys) > 0 &&
 		g.chance(30) {
 		columns = keys
 	}
@@ -173,7 +173,7 @@ func (g *Generator) link(left, right *scope) string {
 		a, b := g.choose(left.columns), g.choose(right.columns)
 		if a.sql == b.sql || !sortable(a) ||
 			a.domain != b.domain && !(mixed && (a.group != "" && a.group == b.group || g.reading && coercible(a, b))) ||
-			keys && try < 20 && !(a.column.sharding && b.column.sharding) {
+			keys && try < 20 && !(a.column.routes() && b.column.routes()) {
 			continue
 		}
 		if g.chance(10) {

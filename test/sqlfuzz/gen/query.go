@@ -187,7 +187,7 @@ func (g *Generator) block(r request) query {
 		if r.distinct {
 			e = g.distinguished(e)
 		}
-		c := &column{name: g.name("c"), domain: e.domain, sharding: e.column != nil && e.column.sharding}
+		c := &column{name: g.name("c"), domain: e.domain, sharding: e.column != nil && e.column.routes()}
 		item, key := script.Reducible(e.sql, "0")+" AS "+c.name, c.name
 		switch {
 		case g.ambiguous(e) || e.column != nil && g.chance(50):

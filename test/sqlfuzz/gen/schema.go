@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
 )
@@ -16,7 +17,11 @@ type column struct {
 	typ                          string // empty in a derived table
 	notNull, optional, generated bool   // an INSERT may omit an optional column
 	sharding                     bool   // a vindex maps it
+	indexed                      bool   // it is in a key that may have a global index
 }
+
+// routes reports whether a condition on the column can select shards.
+func (c *column) routes() bool { return c.sharding || c.indexed }
 
 func columnName(c *column) string { return c.name }
 
@@ -109,10 +114,16 @@ func (g *Generator) createTable(name string, key *domain) *table {
 		t.unique, lines = [][]*column{t.primary}, append(lines, "PRIMARY KEY ("+commas(t.primary, columnName)+")")
 	}
 	columns := some(g.shape, g.between(1, 2), filter(t.columns[1:], (*column).indexable))
+	var keys []*column
 	if g.chance(25) {
 		t.unique, lines = append(t.unique, columns), append(lines, "UNIQUE KEY ("+commas(columns, columnName)+")")
 	} else if g.chance(40) {
-		lines = append(lines, "KEY ("+commas(columns, columnName)+")")
+		// This is how a dump declares a global index, so the reference server accepts it too.
+		lines = append(lines, "KEY ("+commas(columns, columnName)+") COMMENT '"+catalog.GlobalMarker+"'")
+		keys = columns
+	}
+	for _, c := range slices.Concat(keys, slices.Concat(t.unique...)) {
+		c.indexed = true
 	}
 	g.ddl("CREATE TABLE %s (%s)", name, strings.Join(lines, ", "))
 	g.tables = append(g.tables, t)

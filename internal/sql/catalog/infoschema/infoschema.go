@@ -23,6 +23,8 @@ type Reader struct {
 	// query again. The columns and indexes of a large schema are then read for some tables at a
 	// time.
 	Paged bool
+	// Isolation asks for catalog.Database.Isolation.
+	Isolation bool
 }
 
 // scan selects columns from an information_schema table. Rows passed to row have all the columns.
@@ -66,12 +68,17 @@ func (r Reader) Shard(name string) (_ *catalog.Shard, err error) {
 // Database reads the properties of the database. It fails if there is no such database.
 func (r Reader) Database() (d catalog.Database, _ error) {
 	var version string
+	isolation := "''"
+	if r.Isolation { // MySQL 5.7, from which a gateway may read during an import, gets neither
+		isolation = "CONCAT('' /*!80000 , @@global.transaction_isolation */ /*M! , @@global.tx_isolation */)"
+	}
 	err := r.scan("VERSION(), DEFAULT_CHARACTER_SET_NAME, DEFAULT_COLLATION_NAME, @@lower_case_table_names, "+
-		"UNIX_TIMESTAMP(20200101) = 1577836800 AND UNIX_TIMESTAMP(20200701) = 1593561600",
+		"UNIX_TIMESTAMP(20200101) = 1577836800 AND UNIX_TIMESTAMP(20200701) = 1593561600, "+isolation,
 		"SCHEMATA", r.where("SCHEMA_NAME", "", nil), func(f []string) {
 			version = f[0]
 			d = catalog.Database{
 				DBName: r.DBName, Charset: f[1], Collation: f[2], FoldNames: f[3] != "0", UTC: f[4] == "1",
+				Isolation: f[5],
 			}
 		})
 	if err != nil {

@@ -1,0 +1,174 @@
+package backend
+
+import (
+	"cmp"
+	"context"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// maxDataAge is the age of the oldest snapshot or replica that is searched through an index. The
+// other half of the grace period allows for the servers' clocks and for the statement's duration.
+const maxDataAge = globalindex.Grace / 2
+
+// Isolation levels, as the system variable spells them.
+const (
+	levelRepeatable   = "REPEATABLE-READ"
+	levelSerializable = "SERIALIZABLE"
+)
+
+// txnView describes which rows a transaction can see.
+type txnView struct {
+	began time.Time // no shard has an earlier snapshot; zero until one has joined
+	level string    // the result of chosenLevel at that time
+	// found has an exec.IndexAccess.Remembered for each index table.
+	found map[string]map[string][][]byte
+}
+
+// noteShardUse records that a shard may take its snapshot from now on. The caller must hold txMu.
+func (b *Backend) noteShardUse() {
+	if view := &b.Tx.view; view.began.IsZero() && b.Tx.clientControlled() {
+		view.level = b.chosenLevel()
+		view.began = time.Now()
+	}
+}
+
+// chosenLevel returns the isolation level that the client has selected, or "".
+func (b *Backend) chosenLevel() string {
+	switch {
+	case !b.Tx.view.began.IsZero(): // SET SESSION does not affect a running transaction
+		return b.Tx.view.level
+	case b.Tx.next.isolation != "":
+		return strings.ReplaceAll(strings.TrimPrefix(b.Tx.next.isolation, "ISOLATION LEVEL "), " ", "-")
+	case b.Settings != nil:
+		return b.Settings.Isolation
+	}
+	return ""
+}
+
+// IndexAccess implements exec.Indexer.
+func (r *Statement) IndexAccess(x *globalindex.Index, lock bool) exec.IndexAccess {
+	b := r.b
+	keyspace := x.Table.Keyspace.Name
+	schema := r.snap.Catalog.Keyspace(keyspace)
+	// The plan can be newer than the statement's snapshot, if planning has loaded the keyspace.
+	schema = cmp.Or(schema, b.cfg.Targets.Current().Catalog.Keyspace(keyspace))
+	ks := r.snap.Keyspaces[keyspace]
+	// While a reshard has switched only the replica reads, the primaries of their shards get the
+	// entries and the rows at different times.
+	if schema == nil || ks == nil || ks.IsReadView() {
+		return exec.IndexAccess{}
+	}
+	level := cmp.Or(b.chosenLevel(), schema.Isolation, levelRepeatable)
+	keepsView := r.InTransaction() && (level == levelRepeatable || level == levelSerializable)
+	onReplicas := r.onReplicas || !b.Route.Scope.Primary()
+
+	// Under SERIALIZABLE, a plain read takes shared locks. Locks are on the latest rows.
+	if !onReplicas && (lock || level == levelSerializable) {
+		return exec.IndexAccess{Usable: true, Read: globalindex.Current, Locks: true, LocksGaps: keepsView}
+	}
+
+	// A snapshot or a replica can have a row that was deleted since. Its entry stays for the grace
+	// period, but a row that was deleted before the index was built has never had one.
+	now := time.Now()
+	table := x.Readable().Name
+	readable, isReadable := b.cfg.Targets.ReadableSince(keyspace, table)
+	if !isReadable { // the plan is older than the catalog
+		return exec.IndexAccess{}
+	}
+	oldest := latest(now.Add(-maxDataAge), readable)
+	access := exec.IndexAccess{Usable: true, Read: globalindex.Current, Optional: onReplicas}
+	// The replica of a split read is within its lag limit, and has all that preceded the catalog.
+	isRecent := r.onReplicas && r.request.MaxLag <= maxDataAge
+	if onReplicas && !isRecent {
+		// The watermark is renewed early, so that a shard that is down for a while does not matter.
+		wanted := latest(now.Add(-maxDataAge/2), readable)
+		access.Usable = b.cfg.Replicas.Watermark(ks, cmp.Or(b.Route.Scope.Type, "replica"), wanted).After(oldest)
+	}
+	view := &b.Tx.view
+	hasSnapshot := keepsView && !view.began.IsZero()
+	if hasSnapshot && !view.began.After(oldest) {
+		access.Usable = false
+	}
+	if onReplicas || hasSnapshot {
+		access.Read = globalindex.Recent
+	}
+	if keepsView {
+		access.Remembered = view.foundIn(table)
+		access.Written = b.writtenShards(keyspace)
+	}
+	return access
+}
+
+func latest(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
+// foundIn returns the map that remembers the reads of an index table.
+func (v *txnView) foundIn(table string) map[string][][]byte {
+	if v.found == nil {
+		v.found = map[string]map[string][][]byte{}
+	}
+	if v.found[table] == nil {
+		v.found[table] = map[string][][]byte{}
+	}
+	return v.found[table]
+}
+
+// writtenShards returns a keyspace ID of each shard on which the transaction has changed rows.
+func (b *Backend) writtenShards(keyspace string) (ids [][]byte) {
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
+	for _, p := range b.Tx.shardSessions {
+		if p.wrote && p.shard.Keyspace.Name == keyspace {
+			ids = append(ids, p.shard.Range.Start)
+		}
+	}
+	return ids
+}
+
+// MarkWarnings implements exec.Session.
+func (r *Statement) MarkWarnings() (dropLater func()) {
+	earlier := len(r.Warnings)
+	return func() { r.Warnings = r.Warnings[:earlier] }
+}
+
+// runOperators runs a plan that is not Fast, through its Shortcut if that applies.
+func (r *Statement) runOperators(ctx context.Context, p *plan.Plan, in exec.Input, sink exec.Sink) (wire.OK, error) {
+	if p.Shortcut == nil {
+		return r.runContended(ctx, p, in, sink)
+	}
+	// A Modify turns RAND() and LIMIT into writes by key, so that the transaction can still commit
+	// if it does the same on another shard.
+	keepsReplay := p.ReplayUnsafeReason == "" && p.Shortcut.Plan.ReplayUnsafeReason != ""
+	if keepsReplay && r.InTransaction() {
+		return r.runContended(ctx, p, in, sink)
+	}
+	executor := exec.NewExecutor(&p.Env, in, r)
+	located, err := executor.Locate(ctx, p.Shortcut.Search, p.Locks || p.Writes())
+	if err != nil {
+		return wire.OK{}, err
+	}
+	if shard, ok := located.OneShard(); ok {
+		dropWarnings := r.MarkWarnings()
+		r.plan = p.Shortcut.Plan
+		response, done, err := executor.RunShortcut(ctx, r.plan, located, shard, sink)
+		if done || err != nil {
+			return response, err
+		}
+		dropWarnings()
+		r.plan = p
+		r.HasFound = false
+		r.stateShards = nil
+	}
+	in.Located = located
+	return r.runContended(ctx, p, in, sink)
+}

@@ -1,0 +1,42 @@
+package discovery
+
+import (
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// indexTimes has a time for each readable index table, by keyspace and name.
+type indexTimes map[[2]string]time.Time
+
+// noteReadable records which index tables have become readable. The caller must hold w.mu.
+func (w *Watcher) noteReadable(c *catalog.Catalog) {
+	now := time.Now()
+	times := indexTimes{}
+	for _, k := range c.Keyspaces() {
+		for _, table := range k.IndexTables() {
+			if table.State != catalog.Readable {
+				continue
+			}
+			since, known := w.ReadableSince(k.Name, table.Name)
+			if !known {
+				since = now
+			}
+			times[[2]string{k.Name, table.Name}] = since
+		}
+	}
+	w.readable.Store(&times)
+}
+
+// ReadableSince returns when the gateway learned that an index table is readable. Every row that
+// has existed since then has had an entry. ok is false if the table is not readable now.
+func (w *Watcher) ReadableSince(keyspace, table string) (since time.Time, ok bool) {
+	if times := w.readable.Load(); times != nil {
+		since, ok = (*times)[[2]string{keyspace, table}]
+	}
+	return since, ok
+}
+
+// IsReadView reports whether k comes from a view in which replica reads use other shards than
+// writes. See Snapshot.For.
+func (k *Keyspace) IsReadView() bool { return k.tabletType != "" }
