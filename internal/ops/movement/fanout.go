@@ -1,7 +1,10 @@
 package movement
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"runtime/debug"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -41,18 +44,30 @@ func reportProgress(ctx context.Context) {
 }
 
 // ForEach calls fn for the indexes of n shards, several at a time, and returns the error of each.
+// If fn panics, ForEach does so in the caller's goroutine, after all calls have ended.
 func ForEach(ctx context.Context, n int, fn func(i int) error) []error {
 	errs := make([]error, n)
+	panics := make([]string, n)
 	var g errgroup.Group
 	g.SetLimit(maxConcurrentShards)
 	for i := range n {
 		g.Go(func() error {
+			// A workflow recovers only in the goroutine of its step. A panic here would crash this
+			// node, and then the node that takes over.
+			defer func() {
+				if p := recover(); p != nil {
+					panics[i] = fmt.Sprintf("%v\n%s", p, debug.Stack())
+				}
+			}()
 			errs[i] = fn(i)
 			reportProgress(ctx)
 			return nil
 		})
 	}
 	_ = g.Wait() // the functions return nil
+	if first := cmp.Or(panics...); first != "" {
+		panic(first)
+	}
 	return errs
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -144,4 +145,18 @@ func TestTableLists(t *testing.T) {
 	if got := tableList(all, m, factCreated+"-"); len(got) != 3 {
 		t.Errorf("an empty complement gives %v, want all initial tables", got)
 	}
+}
+
+func TestForEachPanicsInCaller(t *testing.T) {
+	defer func() {
+		if text, _ := recover().(string); !strings.HasPrefix(text, "shard 1\n") {
+			t.Errorf("recovered %q, want the panic of shard 1", text)
+		}
+	}()
+	ForEach(t.Context(), 3, func(i int) error {
+		if i == 1 {
+			panic("shard 1")
+		}
+		return nil
+	})
 }
