@@ -126,7 +126,8 @@ func (s *replicaSet) close() {
 }
 
 // readPosition returns the position that a replica must have applied for a read that starts now. It
-// is unknown if no replica may be used.
+// is unknown if no replica may be used. The stream must have caught up once in this run, because a
+// target that started ahead skips changes that an older read would lack.
 func (c *copier) readPosition() gtid.Position {
 	// The targets have a part of a transaction that the position does not include yet.
 	if c.Replicas == nil || c.inTxn {
