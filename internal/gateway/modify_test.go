@@ -198,8 +198,8 @@ func (b *fixture) placedByLookup(t *testing.T) {
 		"INSERT INTO badge VALUES (90, 'gone', 90), (91, 'back', 91)",
 		"INSERT INTO click VALUES ('back', 90)",
 		// A key without an owner must not take the shard of a key that is spelled differently.
-		"1526 INSERT INTO visit VALUES ('ANN', 91, 0), ('nobody', 91, 0)",
-		"1526 UPDATE visit SET login = 'nobody' WHERE page = 90",
+		"1526 INSERT INTO visit VALUES ('ANN', 91, 0), ('unknown', 91, 0)",
+		"1526 UPDATE visit SET login = 'unknown' WHERE page = 90",
 		"DELETE FROM member WHERE id IN (3, 5)", "INSERT INTO member VALUES (7, 'back', 9)",
 		"INSERT INTO click VALUES ('back', 90)",
 

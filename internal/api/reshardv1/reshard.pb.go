@@ -229,7 +229,7 @@ type IndexSpec struct {
 	Tables   []string               `protobuf:"bytes,2,rep,name=tables" json:"tables,omitempty"`
 	// rebuild also replaces the indexes that are readable.
 	Rebuild *bool `protobuf:"varint,3,opt,name=rebuild" json:"rebuild,omitempty"`
-	// automatic is true if nobody waits for the workflow. It then yields to a movement for longer.
+	// automatic is true if no client waits for the workflow. It then yields to a movement for longer.
 	Automatic *bool `protobuf:"varint,4,opt,name=automatic" json:"automatic,omitempty"`
 	// for_workflow names a workflow that waits for this one, and so cannot be waited for.
 	ForWorkflow   *string `protobuf:"bytes,5,opt,name=for_workflow,json=forWorkflow" json:"for_workflow,omitempty"`
