@@ -35,8 +35,9 @@ const (
 // each at one moment. No cross-shard transaction spans two groups. See docs/design/isolation.md.
 type snapshot struct {
 	began     time.Time
-	keyspaces map[string]bool  // those that have joined
-	missing   map[string]error // why one of their shards was left out, by KEYSPACE/SHARD
+	topology  *discovery.Snapshot // as of began
+	keyspaces map[string]bool     // those that have joined
+	missing   map[string]error    // why one of their shards was left out, by KEYSPACE/SHARD
 }
 
 func shardName(sh *discovery.Shard) string { return sh.Keyspace.Name + "/" + sh.Name }
@@ -64,6 +65,20 @@ func (s *snapshot) check(sh *discovery.Shard, p *ShardSession) error {
 	return nil
 }
 
+// checkMarkersKept returns an error if ks may lack the markers of transactions that it has shared
+// with the snapshot's keyspaces since they joined. A reshard copies their rows, but not their
+// markers.
+func (s *snapshot) checkMarkersKept(ks *discovery.Keyspace) error {
+	before := s.topology.Keyspaces[ks.Name]
+	if len(s.keyspaces) == 0 || before == nil {
+		return nil
+	}
+	if slices.ContainsFunc(before.Shards, ks.Replaced) {
+		return errcode.New(errcode.NoSnapshot, "keyspace "+ks.Name+" has been resharded since the transaction began")
+	}
+	return nil
+}
+
 // startSnapshot begins the transaction now, for WITH CONSISTENT SNAPSHOT. After an error, the
 // caller must roll it back.
 func (b *Backend) startSnapshot() error {
@@ -81,7 +96,9 @@ func (b *Backend) startSnapshot() error {
 		}
 		return b.BeginOn(b.ctx, p)
 	}
-	b.Tx.snapshot = &snapshot{began: time.Now(), keyspaces: map[string]bool{}, missing: map[string]error{}}
+	b.Tx.snapshot = &snapshot{
+		began: time.Now(), topology: snap, keyspaces: map[string]bool{}, missing: map[string]error{},
+	}
 	if ks != nil {
 		return b.addToSnapshot([]string{ks.Name})
 	}
@@ -217,6 +234,11 @@ func groupOf(start []string, pairs [][2]string, eligible func(string) bool) []st
 // run takes the snapshots. waited is how long the earlier attempts have taken.
 func (a *snapshotAttempt) run(waited time.Duration) error {
 	b := a.b
+	for _, name := range a.joined {
+		if err := b.Tx.snapshot.checkMarkersKept(a.snap.Keyspaces[name]); err != nil {
+			return err
+		}
+	}
 	if err := a.endEarlierTxns(); err != nil {
 		return err
 	}

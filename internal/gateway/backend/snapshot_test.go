@@ -3,7 +3,28 @@ package backend
 import (
 	"strings"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 )
+
+// The new shards of a reshard have no markers, so they could show half of a transaction.
+func TestReshardedKeyspaceCannotJoinLater(t *testing.T) {
+	// A zero range covers all keys.
+	before := &discovery.Keyspace{Name: "b", Shards: []*discovery.Shard{{Name: "old"}}}
+	after := &discovery.Keyspace{Name: "b", Shards: []*discovery.Shard{{Name: "new"}}}
+	s := &snapshot{topology: &discovery.Snapshot{Keyspaces: map[string]*discovery.Keyspace{"b": before}}}
+	if err := s.checkMarkersKept(after); err != nil {
+		t.Errorf("as the first keyspace: %v", err)
+	}
+	s.keyspaces = map[string]bool{"a": true}
+	if err := s.checkMarkersKept(before); err != nil {
+		t.Errorf("with the same shards: %v", err)
+	}
+	if err := s.checkMarkersKept(after); !errcode.Has(err, errcode.NoSnapshot) {
+		t.Errorf("after a reshard: %v", err)
+	}
+}
 
 func TestGroupOf(t *testing.T) {
 	pairs := [][2]string{{"a", "b"}, {"c", "b"}, {"c", "d"}, {"x", "y"}}
