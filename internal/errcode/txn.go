@@ -26,7 +26,7 @@ func txnErrors() []Info {
 			Args:  []string{"shard", "other shard"},
 			Cause: "The session allows transactions on one shard only.",
 			Hint: "SET transaction_mode = 'atomic', or keep the transaction to one sharding key. The transaction is " +
-				"still open."},
+				"still open, unless COMMIT has returned this error."},
 		{Code: OutcomeUnknown, Errno: errno.CommitFailed, RPC: Unknown,
 			Text: "the outcome of the COMMIT is not known: %s", Args: []string{"detail"}, Closes: true,
 			Cause: "The gateway lost its connection to a server after sending COMMIT, or the server reported a " +

@@ -213,6 +213,10 @@ func (b *fixture) shardedModes(t *testing.T) {
 		t.Errorf("write to a second shard with transaction_mode=single: %s", got)
 	}
 	mustExec(t, c, "COMMIT")
+	// The shards of one statement run concurrently, so neither is the second.
+	if got := runLine(c, "UPDATE sbtest1 SET v = v + 1"); !strings.HasPrefix(got, "error") {
+		t.Errorf("write to all shards with transaction_mode=single: %s", got)
+	}
 	expect(t, c, allRows, "1|10 2|2 3|3 4|4 6|6 7|7")
 	mustExec(t, c, "SET transaction_mode = 'multi'")
 	mustExec(t, c, "BEGIN")

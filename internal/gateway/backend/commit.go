@@ -43,6 +43,12 @@ func (b *Backend) commit() error {
 			writers = append(writers, p)
 		}
 	}
+	// CheckShardAllowed cannot refuse the shards of one statement: they run it concurrently, and
+	// only their responses show which of them have changed rows.
+	if len(writers) > 1 && t.Mode == txn.Single {
+		b.Rollback()
+		return errcode.New(errcode.MultiShardInSingle, writers[0].name(), writers[1].name())
+	}
 	// No shard has committed yet, so a stalled server can still fail the transaction as a whole.
 	for _, p := range writers {
 		if err := p.server.AdmitWrite(b.ctx); err != nil {
