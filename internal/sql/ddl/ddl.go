@@ -5,6 +5,7 @@
 //     whether it should.
 //   - ScopeOf, RotationOf and StreamObstacle say what a stream does with a statement in the binlog.
 //   - CheckReplicable refuses statements that would make replicas differ.
+//   - WithGlobalMarkers turns the declaration of a global index into syntax that servers know.
 //   - Definition takes the output of SHOW CREATE TABLE apart.
 //
 // Servers validate the statements. Each decision states what it does with syntax that the parser

@@ -45,6 +45,7 @@ var grammar = map[string]string{
 	"key": "[CONSTRAINT [<name>]] PRIMARY KEY [<using>] (<parts>)|<keyWord> [IF NOT EXISTS] [<name>] " +
 		"(<parts>) [<keyOption>]|" +
 		"[CONSTRAINT [<name>]] UNIQUE [<keyWord>] [<name>] [<using>] (<parts>) [<keyOption>]|" +
+		"[UNIQUE] GLOBAL <keyWord> [<name>] [<using>] (<parts>) [<keyOption>]|" +
 		"<keyWord> <name> TYPE BTREE (<parts>)|FULLTEXT [<keyWord>] [<name>] (<old>) [WITH PARSER ngram]|" +
 		"[CONSTRAINT [<name>]] FOREIGN KEY [<name>] (<old>) REFERENCES <table> (id) [MATCH FULL] [<action>]|" +
 		"[CONSTRAINT [<name>]] CHECK (<expr>) [NOT ENFORCED]",
@@ -88,8 +89,8 @@ var grammar = map[string]string{
 		"REORGANIZE PARTITION p0 INTO (PARTITION <name> VALUES LESS THAN (5))|REBUILD PARTITION <partitions>|" +
 		"CHECK PARTITION <partitions> [QUICK]|ANALYZE PARTITION [NO_WRITE_TO_BINLOG] <partitions>",
 	"partitions": "ALL|p0",
-	"index": "CREATE [UNIQUE] INDEX [IF NOT EXISTS] <name> [<using>] ON <table> (<parts>) [<keyOption>] " +
-		"[LOCK = DEFAULT]|" +
+	"index": "CREATE [UNIQUE] [GLOBAL] INDEX [IF NOT EXISTS] <name> [<using>] ON <table> (<parts>) " +
+		"[<keyOption>] [LOCK = DEFAULT]|" +
 		"DROP INDEX <oldIndex> ON <table> [ALGORITHM = DEFAULT]",
 	"other": "DROP TABLE [IF EXISTS] <table> [CASCADE]|DROP TABLE <table>|RENAME TABLE <table> TO <anyTable>|" +
 		"TRUNCATE [TABLE] <table>",
@@ -116,8 +117,8 @@ var grammar = map[string]string{
 
 // awkwardNames look like keywords, functions or syntax.
 var awkwardNames = strings.Split("a|B|engine|first|after|period|vector|system|user|idx_user|random_order|comment|"+
-	"serial|partitioning|remove|algorithm|type|wait|versioning|window|offset|local|charset|checksum|date|text|key|"+
-	"primary|partition|a b|a`b|a\"b|a,b)|é|1a|-- x|/*!", "|")
+	"serial|partitioning|remove|algorithm|type|wait|versioning|window|offset|local|global|charset|checksum|date|"+
+	"text|key|primary|partition|a b|a`b|a\"b|a,b)|é|1a|-- x|/*!", "|")
 
 var tableNames = []string{"t", "event", "system", "a b", "tables"}
 
@@ -231,7 +232,7 @@ func (g *generator) statement(tables []*catalog.Table) string {
 	if g.rng.IntN(4) == 0 {
 		at := tokens[g.rng.IntN(len(tokens))]
 		other := string(tokens[g.rng.IntN(len(tokens))].Text(src))
-		replacements := []string{"", other, other + " " + string(at.Text(src)), g.pick(awkwardNames[:26])}
+		replacements := []string{"", other, other + " " + string(at.Text(src)), g.pick(awkwardNames[:27])}
 		edits.Replace(at.Span, g.pick(replacements))
 	}
 	for i, t := range tokens {

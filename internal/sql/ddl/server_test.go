@@ -43,7 +43,7 @@ func TestRandomDDL(t *testing.T) {
 				g.ansiQuotes = !g.ansiQuotes
 				o.reset(g.ansiQuotes)
 			}
-			sql := g.statement(o.keyspace().Tables())
+			sql := RewriteGlobal(g.statement(o.keyspace().Tables()), o.mode)
 			if _, _, err := conn.QueryAll(t.Context(), sql); err != nil {
 				_, _ = parse.Parse([]byte(sql), o.mode) // it must not panic
 				if header := parse.ParseHeader([]byte(sql), o.mode); header != nil && header.OrReplace {
@@ -290,6 +290,7 @@ func describe(t *catalog.Table, allIndexes bool) string {
 	}
 	for _, x := range t.Indexes {
 		key := "key" + flag(allIndexes, x.Name) + flag(x.Unique, "unique") + flag(x.Invisible, "invisible")
+		key += flag(x.Global, "global")
 		for _, part := range x.Parts {
 			key += " (" + part.Column + ")"
 		}

@@ -149,6 +149,8 @@ type IndexDef struct {
 	Parts       []KeyPart
 	PartsSpan   Span    // with the parentheses
 	Options     Options // "USING", "COMMENT", "WITH PARSER", "INVISIBLE", "IGNORED", ...
+	// Global is the keyword GLOBAL, which servers do not know. It is empty if that is absent.
+	Global Span
 }
 
 // Unique reports whether the index is a primary or unique key.

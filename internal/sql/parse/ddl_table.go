@@ -77,10 +77,19 @@ func (p *parser) atKey() bool {
 	if p.oneOf("CONSTRAINT", "PRIMARY", "UNIQUE", "FOREIGN", "CHECK", "KEY", "INDEX", "FULLTEXT", "SPATIAL") {
 		return true
 	}
+	if p.atGlobalIndex() {
+		return true
+	}
 	// PERIOD and VECTOR can also name a column, whose type cannot be one of the words that follow.
 	next := p.ahead(1).word
 	isPeriod := p.is("PERIOD") && isOneOf(next, "FOR", "IF")
 	return isPeriod || p.is("VECTOR") && isOneOf(next, "KEY", "INDEX", "(")
+}
+
+// atGlobalIndex reports whether GLOBAL INDEX or GLOBAL KEY comes next. Before any other word,
+// GLOBAL names a column, or an index as in UNIQUE global (a).
+func (p *parser) atGlobalIndex() bool {
+	return p.atWords("GLOBAL", "INDEX") || p.atWords("GLOBAL", "KEY")
 }
 
 func (p *parser) tableElement() TableElement {
@@ -177,6 +186,9 @@ func (p *parser) references(key *ForeignKeyDef) {
 // indexHead parses an index up to its key parts, or up to ON in CREATE INDEX.
 func (p *parser) indexHead(x *IndexDef) {
 	x.Kind = p.phrase("PRIMARY", "UNIQUE", "FULLTEXT", "SPATIAL", "VECTOR")
+	if (x.Kind == "" || x.Kind == "UNIQUE") && p.atGlobalIndex() {
+		x.Global = p.next().span()
+	}
 	if p.phrase("KEY", "INDEX") == "" && x.Kind == "" {
 		p.fail()
 	}

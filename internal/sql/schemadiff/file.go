@@ -86,7 +86,7 @@ func split(text string, mode parse.Mode) (out []piece, _ error) {
 			if err != nil {
 				return nil, fmt.Errorf("after line %d: %w", line, err)
 			}
-			if s := newStatement(string(src[:end]), mode); s.text != "" {
+			if s := newStatement(ddl.RewriteGlobal(string(src[:end]), mode), mode); s.text != "" {
 				first := parse.Lexemes(src[:end], mode).At(0)
 				out = append(out, piece{line + bytes.Count(src[:first.Start], []byte("\n")), s})
 			}
