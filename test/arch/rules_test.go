@@ -21,7 +21,10 @@ var layers = [][]string{
 	},
 	{"mysql", "errcode", "upgrade"},
 	{"sql"},
-	{"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight", "indexbuild"},
+	{
+		"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight",
+		"indexbuild", "indexddl",
+	},
 	{"gateway", "agent", "orch", "ops"},
 	{"control", "cli", "web", "devcluster"},
 }

@@ -1,6 +1,7 @@
 package globalindex
 
 import (
+	"cmp"
 	"reflect"
 	"slices"
 	"strings"
@@ -14,58 +15,51 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// Change says what to do to the index tables around one DDL statement:
-//
-//  1. Create a table for each of Create, and give each of Renames both its identities.
-//  2. Announce those tables. If a gateway does not confirm, drop the renamed ones too.
-//  3. Drop each of Drop.
-//  4. Run the statement.
-//  5. If it has succeeded on all shards, leave each of Renames only its new identity, and otherwise
-//     drop it. Make the created tables readable only if all gateways have confirmed, and this very
-//     statement has created or emptied the table on all shards. IF NOT EXISTS can do nothing, and
-//     TRUNCATE can find a temporary table.
-//
-// It is safe to stop after any step, to skip Create, or to drop a table instead of renaming it. A
-// control node builds whatever is missing afterwards.
-type Change struct {
-	// Create lists the indexes of a table that will be empty. For a new table they are predicted. A
-	// wrong prediction leaves a table that matches no index, and so is surplus.
-	Create  []*Index
-	Renames []Rename
-	Drop    []*catalog.IndexTable
-}
-
-// Rename gives a readable index table, whose entries stay valid, another identity.
-type Rename struct {
-	Table    *catalog.IndexTable
-	From, To catalog.IndexIdentity
-}
-
 // PlanDDL returns the Change for a statement on all shards of a keyspace. x was parsed from src. An
 // index table that the Change does not name stays as it is. PlanDDL fails with
 // errcode.GlobalIndexRefused if the statement declares a global index that would be of no use.
 func PlanDDL(s constraint.Schema, keyspace string, src []byte, x *parse.DDLStmt) (*Change, error) {
-	change := &Change{}
 	k := s.VSchema.Keyspace(keyspace)
 	current := s.Catalog.Keyspace(keyspace)
 	if k == nil || current == nil || x.Temporary {
-		return change, nil
+		return &Change{}, nil
 	}
 	if !k.Sharded && len(current.IndexTables()) == 0 {
-		return change, nil
+		return &Change{}, nil
 	}
 	d := newDDLPlanner(s, k, src, x)
+	change := &Change{Tables: d.names}
+
+	// Removing rows invalidates no entry. So these two keep the indexes if they fail, as they do
+	// for the parent of a foreign key.
+	switch {
+	case x.Verb == "TRUNCATE":
+		d.planTruncate(change)
+		return change, nil
+	case x.Verb == "DROP" && x.Object == "TABLE":
+		change.Orphaned = indexTablesOf(current, d.names)
+		return change, nil
+	}
+
+	creates := x.Verb == "CREATE" && x.Object == "TABLE"
+	var t *vschema.Table
+	if len(d.names) > 0 {
+		t = k.Table(d.names[0])
+	}
+	isAbsent := creates && d.before.def(t) == nil
+	startsEmpty := isAbsent && x.Query == nil
 
 	// Another table is at stake only if the statement adds or removes code that writes it.
+	named := indexTablesOf(current, d.names)
 	for _, table := range current.IndexTables() {
-		isNamed := slices.ContainsFunc(d.names, func(name string) bool {
-			return slices.Contains(current.IndexTablesOf(name), table)
-		})
+		isNamed := slices.Contains(named, table)
 		isBypassed := slices.ContainsFunc(table.Identities, func(id catalog.IndexIdentity) bool {
 			t := k.Table(id.Table)
 			return d.before.bypasses.Affects(t) || d.after.bypasses.Affects(t)
 		})
-		if !isNamed && !isBypassed {
+		// Another client may be creating the same table, and may be the one that succeeds.
+		isOfRival := isNamed && startsEmpty && table.State == catalog.Building
+		if isOfRival || !isNamed && !isBypassed {
 			continue
 		}
 		switch from, to := d.follow(table, isNamed); {
@@ -78,35 +72,75 @@ func PlanDDL(s constraint.Schema, keyspace string, src []byte, x *parse.DDLStmt)
 			change.Drop = append(change.Drop, table)
 		}
 	}
-	if len(d.names) == 0 {
-		return change, nil
+	if ddl.AltersTable(x) || x.Verb == "RENAME" {
+		change.voided = d.voided()
 	}
 
-	t := k.Table(d.names[0])
-	creates := x.Verb == "CREATE" && x.Object == "TABLE"
-	isNewTable := creates && (x.OrReplace || d.before.def(t) == nil)
-	// The draft lacks the columns that come from a query, and the table does not stay empty.
-	startsEmpty := isNewTable && x.Query == nil
 	wanted, refused := d.after.wanted(t)
-	if !d.uncertain && (startsEmpty || x.Verb == "TRUNCATE") {
+	switch {
+	case d.uncertain, hasOneShard(k):
+	case startsEmpty:
 		change.Create = wanted
+		change.Proof = AbsentBefore
+	case isAbsent, creates && x.OrReplace:
+		change.Create = wanted
+		change.Proof = EmptyAfter
 	}
+
 	_, refusedBefore := d.before.wanted(t)
 	for _, r := range refused {
 		isNew := !slices.ContainsFunc(refusedBefore, func(old Refusal) bool { return old.Name == r.Name })
 		// A dump must load again into a keyspace that still has its routines.
 		matters := r.Declared && (r.inherent || !creates)
-		if isNew && matters && declaresGlobal(x) {
+		// The servers have the usual error for a misspelled column.
+		isDefined := hasColumnsOf(d.after.def(t), r.Name)
+		isRefused := isNew && matters && isDefined
+		if isRefused && ddl.DeclaresGlobal(x) {
 			return nil, errcode.New(errcode.GlobalIndexRefused, r.Name, t.String(), r.Reason)
 		}
 	}
 	return change, nil
 }
 
-func declaresGlobal(x *parse.DDLStmt) bool {
-	return slices.ContainsFunc(parse.ElementsOf[*parse.IndexDef](x.Elements()), func(def *parse.IndexDef) bool {
-		return catalog.DeclaresGlobal(def.Options.Value("COMMENT"))
+// hasColumnsOf reports whether a table has all columns that one of its indexes names.
+func hasColumnsOf(def *catalog.Table, index string) bool {
+	return !slices.ContainsFunc(def.IndexNamed(index).Parts, func(p catalog.IndexPart) bool {
+		return p.Column != "" && def.Column(p.Column) == nil
 	})
+}
+
+// planTruncate replaces the readable indexes of a table with empty ones.
+func (d *ddlPlanner) planTruncate(change *Change) {
+	name := d.names[0]
+	children := d.before.schema.Catalog.Keyspace(d.keyspace.Name).Children(name)
+	mayFail := slices.ContainsFunc(children, func(c catalog.Child) bool { return c.Table != name })
+	if d.uncertain || mayFail {
+		return
+	}
+	wanted, _ := d.before.wanted(d.keyspace.Table(name))
+	for _, x := range wanted {
+		// A write can be planned before the new table exists, and run after TRUNCATE. Its claim in
+		// the old one then fails, and it starts again. Only a readable table is in every such plan.
+		if x.Readable() != nil {
+			change.Create = append(change.Create, x)
+			change.Replaced = append(change.Replaced, x.Tables...)
+		}
+	}
+	change.Proof = Truncated
+}
+
+// voided returns the identities of the named tables' indexes whose entries do not keep their
+// meaning.
+func (d *ddlPlanner) voided() (out []catalog.IndexIdentity) {
+	for _, name := range d.names {
+		wanted, _ := d.before.wanted(d.keyspace.Table(name))
+		for _, from := range wanted {
+			if to := d.successor(from); d.uncertain || to == nil || to.Identity != from.Identity {
+				out = append(out, from.Identity)
+			}
+		}
+	}
+	return out
 }
 
 // ddlPlanner compares a keyspace before and after one statement.
@@ -143,10 +177,35 @@ func newDDLPlanner(s constraint.Schema, k *vschema.Keyspace, src []byte, x *pars
 	}
 	draft := ddl.NewDraft(current, s.Mode)
 	draft.Apply(src, &respelled)
+	// A table without an origin is one that the draft has just created, and so may be modified.
+	if x.Object == "TABLE" && x.Query != nil && draft.Origins[respelled.Tables[0].Name.Name] == nil {
+		addQueryColumns(draft.Tables[respelled.Tables[0].Name.Name], x.Query, current)
+	}
 	d.origins = draft.Origins
 	s.Catalog = catalog.New(0, append(s.Catalog.Keyspaces(), catalog.Merge(k.Name, &draft.Shard))...)
 	d.after = newSurvey(s, k)
 	return d
+}
+
+// addQueryColumns predicts the columns that CREATE TABLE .. SELECT takes from its query. It assumes
+// that the query copies the columns of its tables under their own names.
+func addQueryColumns(def *catalog.Table, query parse.Query, k *catalog.Keyspace) {
+	var aliases []string
+	parse.Walk(query, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.SelectStmt:
+			for _, item := range x.Items {
+				aliases = append(aliases, strings.ToLower(item.Alias.Name))
+			}
+		case *parse.TableRef:
+			for _, c := range cmp.Or(k.Table(x.Table.Name.Name), &catalog.Table{}).Columns {
+				if def.Column(c.Name) == nil && !slices.Contains(aliases, strings.ToLower(c.Name)) {
+					def.Columns = append(def.Columns, catalog.Column{Name: c.Name, Type: c.Type, Nullable: c.Nullable})
+				}
+			}
+		}
+		return true
+	})
 }
 
 // bringsRows reports whether a clause of ALTER TABLE can put rows into a table.
@@ -174,9 +233,15 @@ func (d *ddlPlanner) follow(table *catalog.IndexTable, isNamed bool) (from, to *
 	if i < 0 {
 		return nil, nil
 	}
-	from = wanted[i]
+	if to = d.successor(wanted[i]); to == nil {
+		return nil, nil
+	}
+	return wanted[i], to
+}
 
-	for _, name := range append([]string{owner}, d.names...) {
+// successor returns the wanted index that has the entries of from after the statement, or nil.
+func (d *ddlPlanner) successor(from *Index) *Index {
+	for _, name := range append([]string{from.Table.Name}, d.names...) {
 		t := d.keyspace.Table(name)
 		def := d.after.def(t)
 		if def == nil {
@@ -190,11 +255,11 @@ func (d *ddlPlanner) follow(table *catalog.IndexTable, isNamed bool) (from, to *
 		wanted, _ := d.after.wanted(t)
 		for _, to := range wanted {
 			if d.keepsEntries(from, to, origin) {
-				return from, to
+				return to
 			}
 		}
 	}
-	return nil, nil
+	return nil
 }
 
 // keepsEntries reports whether each row has the same entry in both indexes.
@@ -246,13 +311,10 @@ func (d *ddlPlanner) canServeBoth(from, to *Index) bool {
 		}
 		return true
 	}
-	// If another table gives up the new name or takes the old one, a write that is planned for that
-	// table must claim here too. It does if that table has the same key.
-	agrees := func(v *survey, x *Index) bool {
-		def := v.def(x.Table)
-		return def == nil || withIdentity(possible(v.schema, x.Table, def), x.Identity) != nil
-	}
-	return agrees(d.before, to) && agrees(d.after, from)
+	// If another table gives up the new name or takes the old one, a write that is planned for one
+	// table can reach the other, and would claim in the wrong index. Two clients that swap the same
+	// tables at once would also both succeed, and leave each index with the other's name.
+	return d.before.def(to.Table) == nil && d.after.def(from.Table) == nil
 }
 
 // redefinition is a table before and after a statement.

@@ -2,6 +2,7 @@ package globalindex
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -52,14 +53,18 @@ RENAME TABLE u TO tmp, tmp TO u =>
 RENAME TABLE u TO other => -u.PRIMARY
 RENAME TABLE u TO undeclared => -u.PRIMARY
 RENAME TABLE u TO elsewhere.v => -u.PRIMARY
-RENAME TABLE t TO tmp, u TO t, tmp TO u => -t.a -t.at -t.d -t.e -t.g >t.PRIMARY >u.PRIMARY
+RENAME TABLE t TO tmp, u TO t, tmp TO u => -t.* -u.PRIMARY
 DROP TABLE u, v => -u.PRIMARY
 DROP TEMPORARY TABLE u =>
 TRUNCATE u => -u.PRIMARY +u.PRIMARY
 CREATE OR REPLACE TABLE u (s INT, a INT UNIQUE) => -u.PRIMARY +u.a
 $C IF NOT EXISTS u (s INT, a INT UNIQUE) =>
 $C v LIKE u => +v.PRIMARY
-$C v (id INT PRIMARY KEY, s INT) SELECT * FROM u =>
+$C v (id INT PRIMARY KEY, s INT) SELECT * FROM u => +v.PRIMARY
+$C v (PRIMARY KEY (id)) SELECT * FROM u => +v.PRIMARY
+$C v (PRIMARY KEY (id)) SELECT s, 'x' AS id FROM u =>
+$C IF NOT EXISTS u (UNIQUE (a)) SELECT * FROM t =>
+CREATE INDEX k ON t (misspelled) $G =>
 $C v (s INT, f FLOAT, KEY k (f) $G) => refused
 CREATE INDEX k ON t ((n + 2)) $G => refused
 CREATE TRIGGER g AFTER UPDATE ON u $E UPDATE t SET a = 'x' => -t.a
@@ -73,7 +78,7 @@ func describeChange(s constraint.Schema, sql string, x *parse.DDLStmt) string {
 		return err.Error()
 	}
 	var words []string
-	for _, table := range change.Drop {
+	for _, table := range slices.Concat(change.Drop, change.Replaced, change.Orphaned) {
 		words = append(words, "-"+suffixes([]*catalog.IndexTable{table}))
 	}
 	for _, r := range change.Renames {
@@ -110,6 +115,43 @@ func TestDDLRevivesNoTable(t *testing.T) {
 		addTable(shard, "old", catalog.Readable, id)
 		if got := describeChange(schemaOf(v, shard), sql, parseDDL(t, sql)); got != "-old" {
 			t.Errorf("%s: got %q", sql, got)
+		}
+	}
+}
+
+// TestOutdated covers the index tables that a control node builds while a statement runs.
+func TestOutdated(t *testing.T) {
+	v := testVSchema(t, "")
+	built := shardAfter(t, ddlSchema)
+	addWanted(v, built)
+	for sql, want := range map[string]string{
+		"ALTER TABLE t MODIFY d DECIMAL(9,1)": "t.d",
+		"ALTER TABLE t ADD z INT UNIQUE":      "",
+		"RENAME TABLE u TO v":                 "u.PRIMARY",
+	} {
+		change, err := PlanDDL(schemaOf(v, shardAfter(t, ddlSchema)), "shop", []byte(sql), parseDDL(t, sql))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := suffixes(change.Outdated(catalog.Merge("shop", built))); got != want {
+			t.Errorf("%s: got %q, want %q", sql, got, want)
+		}
+	}
+}
+
+func TestPlanBypass(t *testing.T) {
+	v := testVSchema(t, "")
+	shard := shardAfter(t, ddlSchema)
+	addWanted(v, shard)
+	for sql, want := range map[string]string{
+		"UPDATE u SET id = id + 1":                  "u.PRIMARY",
+		"INSERT INTO ref SELECT id FROM u":          "",
+		"DELETE FROM u":                             "",
+		"BEGIN NOT ATOMIC UPDATE u SET id = 1; END": "u.PRIMARY",
+	} {
+		stmt, _ := parse.Parse([]byte(sql), testMode)
+		if got := suffixes(PlanBypass(schemaOf(v, shard), "shop", []byte(sql), stmt).Drop); got != want {
+			t.Errorf("%s: got %q, want %q", sql, got, want)
 		}
 	}
 }

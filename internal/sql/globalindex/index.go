@@ -6,7 +6,7 @@
 //
 //   - Of returns the indexes of a table that exist. Gateways need nothing else to read and write.
 //   - Compare returns the indexes that should exist, and the index tables that should not.
-//   - PlanDDL and PlanVSchema say what a change does to them.
+//   - PlanDDL and the other functions that return a Change say what a change does to them.
 //   - Hasher turns rows and search values into hashes.
 //   - The functions that end in SQL or Steps build the statements on index tables.
 //
