@@ -46,8 +46,9 @@ func clientErrors() []Info {
 			Hint:  "Connect replication clients to a server, not to the gateway. The session remains usable."},
 		{Code: ForbiddenObject, Errno: errno.TableAccessDenied, RPC: PermissionDenied,
 			Text: "access to %s is denied: it is reserved for Pelorus", Args: []string{"object"},
-			Cause: "The _pelorus sidecar database stores state that failover and atomic commit rely on.",
-			Hint:  "Use the pelorus commands to inspect it."},
+			Cause: "The _pelorus sidecar database stores state that failover and atomic commit rely on. " +
+				"Tables whose names start with _pelorus store global indexes.",
+			Hint: "Use the pelorus commands to inspect it."},
 		{Code: Killed, Errno: errno.Interrupted, RPC: Canceled,
 			Text:  "query execution was interrupted",
 			Cause: "The statement was interrupted by KILL, or the client disconnected.",

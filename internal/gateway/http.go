@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/session"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -161,7 +162,9 @@ func isTooManyFiles(err error) bool {
 func stack() string { return string(debug.Stack()) }
 
 // AlterVSchema applies an ALTER VSCHEMA statement to the keyspace's vschema using compare-and-swap.
-func (g *gateway) AlterVSchema(ctx context.Context, keyspace, sql string) error {
+func (g *gateway) AlterVSchema(
+	ctx context.Context, keyspace, sql string, store func(session.VSchemaChange) error,
+) error {
 	alter, err := vschema.ParseAlter(sql)
 	if err != nil {
 		return errcode.Wrap(errcode.SyntaxError, err)
@@ -189,10 +192,16 @@ func (g *gateway) AlterVSchema(ctx context.Context, keyspace, sql string) error 
 			vindex.Options{}); len(problems) > 0 {
 			return errcode.New(errcode.InvalidVSchema, keyspace, errors.Join(problems...).Error())
 		}
-		if err := g.checkVSchemaChange(ctx, keyspace, rec.GetJson(), text); err != nil {
+		before := g.compileWith(keyspace, rec.GetJson())
+		after := g.compileWith(keyspace, text)
+		if err := g.checkVSchemaChange(ctx, keyspace, before, after); err != nil {
 			return err
 		}
-		_, err = g.topo.PutVSchema(ctx, keyspace, &topov1.VSchema{Json: &text}, rev)
+		put := func() error {
+			_, err := g.topo.PutVSchema(ctx, keyspace, &topov1.VSchema{Json: &text}, rev)
+			return err
+		}
+		err = store(session.VSchemaChange{Keyspace: keyspace, Before: before, After: after, Put: put})
 		if err == nil || !errors.Is(err, topo.ErrConflict) {
 			return err
 		}

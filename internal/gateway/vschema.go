@@ -20,17 +20,18 @@ import (
 // vschemaCheckTimeout limits the time that ALTER VSCHEMA spends on reading schemas and rows.
 const vschemaCheckTimeout = 30 * time.Second
 
+// compileWith compiles the vschemas with another document for one keyspace.
+func (g *gateway) compileWith(keyspace, text string) *vschema.Cluster {
+	inputs := maps.Clone(g.targets.VSchemas())
+	inputs[keyspace] = vschema.Input{JSON: text, Shards: inputs[keyspace].Shards}
+	c, _ := vschema.NewCluster(inputs, "", 0) // the caller has reported the problems
+	return c
+}
+
 // checkVSchemaChange refuses a vschema that would break a constraint or hide rows.
-func (g *gateway) checkVSchemaChange(ctx context.Context, keyspace, from, to string) error {
+func (g *gateway) checkVSchemaChange(ctx context.Context, keyspace string, before, after *vschema.Cluster) error {
 	ctx, cancel := context.WithTimeout(ctx, vschemaCheckTimeout)
 	defer cancel()
-	compile := func(text string) *vschema.Cluster {
-		inputs := maps.Clone(g.targets.VSchemas())
-		inputs[keyspace] = vschema.Input{JSON: text, Shards: inputs[keyspace].Shards}
-		c, _ := vschema.NewCluster(inputs, "", 0) // the caller has reported the problems
-		return c
-	}
-	before, after := compile(from), compile(to)
 	if !constraint.Applies(after.Keyspace(keyspace)) {
 		return nil
 	}

@@ -105,6 +105,9 @@ func (t *Txn) Open() bool {
 // Locked reports whether LOCK TABLES is in effect.
 func (t *Txn) Locked() bool { return t.locked }
 
+// MayHaveTemporaryTables reports whether the session keeps connections between its statements.
+func (t *Txn) MayHaveTemporaryTables() bool { return t.reserved || len(t.shardSessions) > 0 }
+
 // EndTxn commits or rolls back. If chain is set, it then begins a transaction with the same
 // isolation level and access mode.
 func (b *Backend) EndTxn(commit, chain bool) error {

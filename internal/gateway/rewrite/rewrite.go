@@ -48,6 +48,9 @@ type Values struct {
 	LockHolders func() map[uint32]uint32
 	// SystemTable returns the rows of a table that the gateway provides, or nil. It may be nil.
 	SystemTable func(parse.TableName) *Rows
+	// HasIndexTables reports whether information_schema can list the tables of global indexes. It
+	// may be nil.
+	HasIndexTables func() bool
 }
 
 // Result describes a rewritten statement and its use of session state.
@@ -104,6 +107,13 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 	parse.Walk(stmt, w.collect)
 	var edits parse.Edits
 	var changed []parse.Span
+	// Insertions at one offset keep their order, so a filter opens before the edits of the
+	// condition that it encloses, and closes after them.
+	filters := w.indexTableFilters(stmt)
+	for _, f := range filters {
+		edits.Insert(f.span.Start, f.before)
+		changed = append(changed, f.span)
+	}
 	parse.Walk(stmt, func(n parse.Node) bool {
 		// The server returns its own connection ID, which means nothing to a client.
 		if f, ok := n.(*parse.FuncCall); ok && f.Name == "IS_USED_LOCK" && f.Schema.Name == "" {
@@ -118,6 +128,9 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 		}
 		return !ok
 	})
+	for _, f := range filters {
+		edits.Insert(f.span.End, f.after)
+	}
 	if len(changed) > 0 {
 		keepNames(&edits, sql, items, changed, mode)
 		w.out.SQL = edits.Apply(nil, sql)
@@ -157,6 +170,8 @@ type rewriter struct {
 	mariaDB      bool
 	assigned     []string // lower-case names of user variables that the statement assigns
 	setsInsertID bool
+	// listsTables is true if the statement may read one of tableListings.
+	listsTables bool
 	// plain contains the values that are only compared or stored. Their type does not matter, and
 	// the planner needs a literal to route by them.
 	plain map[parse.Node]bool
@@ -203,6 +218,10 @@ func (w *rewriter) signed(n *parse.FuncCall, value int64) string {
 // SQL_CALC_FOUND_ROWS.
 func (w *rewriter) collect(n parse.Node) bool {
 	switch x := n.(type) {
+	case *parse.TableRef:
+		w.listsTables = w.listsTables || w.isTableListing(x.Table)
+	case *parse.TableStmt:
+		w.listsTables = w.listsTables || w.isTableListing(x.Table)
 	case *parse.InsertStmt:
 		for _, row := range x.Rows {
 			w.markPlain(row.Values...)

@@ -129,6 +129,7 @@ func ContainsNumber(sql []byte, slots []parse.Slot, params []wire.Param, n uint6
 const Sidecar = "_pelorus"
 
 // ReferencesSidecar reports whether a statement mentions the sidecar database outside its literals.
+// That includes the index tables of global indexes, whose names start with the same word.
 func ReferencesSidecar(sql []byte, slots []parse.Slot) bool {
 	if !containsFold(sql, Sidecar) {
 		return false

@@ -8,6 +8,7 @@
 package schematrack
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -302,8 +303,9 @@ func (t *Tracker) Reload(ctx context.Context, name string) error {
 }
 
 // Changed reloads what a statement of this gateway may have changed, and has the other gateways do
-// the same. Call it before acknowledging the statement, even if it failed.
-func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) {
+// the same. Call it before acknowledging the statement, even if it failed. It returns an error
+// unless every registered gateway has confirmed.
+func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	c.Origin = t.id
@@ -320,11 +322,11 @@ func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) {
 	paused := time.Now().Before(t.pausedUntil)
 	t.mu.Unlock()
 	if paused {
-		return
+		return errors.New("etcd did not respond to an earlier announcement")
 	}
 	err := bus.Announce(ctx, t.store, c)
 	if err == nil || ctx.Err() != nil {
-		return
+		return cmp.Or(err, ctx.Err()) // this gateway may not have finished either
 	}
 	t.log.Warn("other gateways will learn of a schema change with a delay", "keyspace", c.Keyspace, "error", err)
 	// If etcd is down, every further DDL statement would wait for it too. An unconfirmed
@@ -334,6 +336,7 @@ func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) {
 		defer t.mu.Unlock()
 		t.pausedUntil = time.Now().Add(announcePause)
 	}
+	return err
 }
 
 // apply reloads the objects of a change and publishes the result. For an idle keyspace it only

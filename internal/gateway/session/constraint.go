@@ -39,14 +39,7 @@ func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt 
 	if !ok || s.shared.Schemas == nil || s.back.Route.Scope.Shard != "" {
 		return nil
 	}
-	name := cmp.Or(x.Name.Schema.Name, s.back.Route.Scope.Keyspace)
-	if len(x.Tables) > 0 {
-		name = cmp.Or(x.Tables[0].Schema.Name, name)
-	}
-	// Without a default keyspace, the planner has found the table by its name.
-	if name == "" && len(p.Tables) > 0 {
-		name, _, _ = strings.Cut(p.Tables[0], ".")
-	}
+	name := s.keyspaceOfDDL(x, p)
 	k := snap.VSchema.Keyspace(name)
 	// Without a rule of the gateway's own, the server's checks are enough.
 	if k == nil || !constraint.Applies(k) && k.ForeignKeyMode != "disallow" {
@@ -76,6 +69,23 @@ func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt 
 		s.stmt.counters = append(s.stmt.counters, cmp.Or(t.Source, t))
 	}
 	return nil
+}
+
+// keyspaceOfDDL returns the keyspace that a planned statement changes.
+func (s *Session) keyspaceOfDDL(x *parse.DDLStmt, p *plan.Plan) string {
+	scope := s.back.Route.Scope
+	if scope.Shard != "" {
+		return scope.Keyspace
+	}
+	name := cmp.Or(x.Name.Schema.Name, scope.Keyspace)
+	if len(x.Tables) > 0 {
+		name = cmp.Or(x.Tables[0].Schema.Name, name)
+	}
+	// Without a default keyspace, the planner has found the table by its name.
+	if name == "" && len(p.Tables) > 0 {
+		name, _, _ = strings.Cut(p.Tables[0], ".")
+	}
+	return name
 }
 
 // queryShards implements constraint.Query on the session's connections, which may hold table locks.

@@ -50,7 +50,9 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 		}
 		return s.fail(err)
 	}
-	s.last.setWarnings(r.Warnings...)
+	pending := s.awaitIndexes()
+	ok.Warnings += uint16(len(pending))
+	s.last.setWarnings(append(r.Warnings, pending...)...)
 	s.last.rowCount = int64(ok.Affected)
 	if r.InsertID != 0 {
 		s.last.insertID = r.InsertID
@@ -101,6 +103,9 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 	}
 	if rewrite.IsTemporaryDDL(q.tree) {
 		s.back.ReserveConn()
+	}
+	if err := s.beginIndexDDL(q); err != nil {
+		return wire.OK{}, nil, err
 	}
 	s.stmt.ddl = s.schemaChange(q.tree, q.plan)
 	r := s.back.Statement(snap)

@@ -1,13 +1,16 @@
 package session
 
 import (
+	"bytes"
 	"context"
 	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // comFieldList forwards COM_FIELD_LIST, which clients use for name completion. The server returns a
@@ -19,6 +22,9 @@ func (s *Session) comFieldList(payload []byte) error {
 	// The keyspace may have been revoked since USE. The server checks the grants on the table.
 	if ks := s.back.Route.Scope.Keyspace; !s.mayUse(ks) {
 		return s.fail(errcode.New(errcode.KeyspaceDenied, s.user.login.User, ks))
+	}
+	if table, _, _ := bytes.Cut(payload[1:], []byte{0}); catalog.IsIndexTable(string(table)) {
+		return s.fail(errcode.New(errcode.ForbiddenObject, rewrite.Sidecar))
 	}
 	var clientErr error // error on the client connection
 	err := s.back.WithKeyspaceConn(func(_ context.Context, c *pool.Conn) error {

@@ -178,12 +178,14 @@ func (s *Session) alterVSchema(sql []byte) error {
 	}
 	// This precedes the change, so that its notification cannot be missed.
 	changed := s.shared.Targets.Changed()
-	if err := s.shared.Admin.AlterVSchema(s.ctx, s.back.Route.Scope.Keyspace, string(sql)); err != nil {
+	err := s.shared.Admin.AlterVSchema(s.ctx, s.back.Route.Scope.Keyspace, string(sql), s.storeVSchema)
+	if err != nil {
 		return s.fail(err)
 	}
 	// The client expects its next statement to see the change, so wait a bounded time for the
 	// topology watch.
 	discovery.WaitForChange(s.ctx, changed)
+	s.AddWarnings(s.awaitIndexes())
 	return s.sendOK()
 }
 

@@ -97,6 +97,7 @@ func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte) error 
 	if err := s.back.Commit(); err != nil { // the query above may have begun a transaction
 		return s.fail(err)
 	}
+	before := s.env(s.back.Route.Snapshot()).Schema()
 	request := &controlv1.CreateMigrationRequest{Spec: spec, By: new("SQL user " + s.user.login.User)}
 	created := new(controlv1.CreateMigrationResponse)
 	if err := s.askControl(request, created); err != nil {
@@ -108,6 +109,8 @@ func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte) error 
 	}
 	// If the change is not finished, the client needs its ID to follow it.
 	if strategy.Wait && !strategy.Postpone {
+		s.stmt.indexes = indexWork{keyspace: keyspace, tables: []string{x.Table}, before: before}
+		s.AddWarnings(s.awaitIndexes())
 		return s.sendOK()
 	}
 	return s.sendTextResult(singleColumnResult("migration", id))

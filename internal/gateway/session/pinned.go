@@ -27,7 +27,7 @@ func (s *Session) Values() *rewrite.Values {
 		TxnMode:  s.back.Tx.Mode.String(),
 		Warnings: len(s.last.warnings), UserVars: s.vars.User(), WaitTimeout: s.client.IdleTimeout(),
 		MaxPacket: s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
-		DDLStrategy: s.vars.DDLStrategy().String(),
+		DDLStrategy: s.vars.DDLStrategy().String(), HasIndexTables: s.shared.mayHaveIndexTables,
 	}
 	for _, w := range s.last.warnings {
 		if w.Level == "Error" {

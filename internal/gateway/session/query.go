@@ -90,6 +90,12 @@ type result struct {
 	run  *backend.Statement // of the last attempt
 }
 
+// warn adds warnings of the gateway's own to the result of a statement that has succeeded.
+func (r *result) warn(warnings ...backend.Warning) {
+	r.run.Warnings = append(r.run.Warnings, warnings...)
+	r.ok.Warnings += uint16(len(warnings))
+}
+
 // execute runs the plan of st through the executor, and encodes its rows for the client.
 func (s *Session) execute(st *statement) (result, error) {
 	p := st.plan
@@ -99,8 +105,7 @@ func (s *Session) execute(st *statement) (result, error) {
 	}
 	res.rows.names = resultNamesOf(st.snap, p)
 	if p.Class == plan.Show && s.parse(st.text) == nil {
-		// The shadow tables of online schema changes are not the client's to use or to dump.
-		res.rows.hidesHelpers = listsTables(st.tree)
+		res.rows.tableColumn, res.rows.listsTables = tableNameColumn(st.tree)
 	}
 	// A transaction loses its earlier statements with its primary, and a procedure may have
 	// committed part of its work. Both are known now, and not after the rollback.

@@ -2,13 +2,11 @@ package session
 
 import (
 	"errors"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 )
 
 // responseWriter encodes the responses that the gateway generates itself: OK and ERR packets, local
@@ -120,8 +118,9 @@ type rowWriter struct {
 	started bool
 	names   resultNames
 	n       uint64
-	// hidesHelpers omits the rows whose first value names a helper table of a workflow.
-	hidesHelpers bool
+	// listsTables omits the rows whose value at tableColumn names an internal table.
+	listsTables bool
+	tableColumn int
 }
 
 // Started reports whether any part of the result has been written.
@@ -154,7 +153,7 @@ func (r *rowWriter) Columns(cols []wire.Column) error {
 
 // Row sends one row; nil values are NULL.
 func (r *rowWriter) Row(values [][]byte) error {
-	if r.hidesHelpers && strings.HasPrefix(string(values[0]), infoschema.ShadowTablePrefix) {
+	if r.listsTables && isInternalTable(string(values[r.tableColumn])) {
 		return nil
 	}
 	r.n++
@@ -176,7 +175,7 @@ func (r *rowWriter) Row(values [][]byte) error {
 // RawRow sends one row that is encoded as text already.
 func (r *rowWriter) RawRow(row []byte) error {
 	// Most rows are passed on as they are. These need their values.
-	if r.binary || r.names.report || r.hidesHelpers {
+	if r.binary || r.names.report || r.listsTables {
 		values, err := wire.ParseTextRow(row, make([][]byte, len(r.cols)))
 		if err != nil {
 			return err

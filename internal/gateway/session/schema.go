@@ -355,11 +355,15 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaCh
 // called before the client receives the end of the response. Further calls do nothing.
 func (s *Session) publishDDL(succeeded bool) {
 	s.resetCounters(succeeded)
-	if c := s.stmt.ddl; c != nil {
-		s.stmt.ddl = nil
+	c := s.stmt.ddl
+	s.stmt.ddl = nil
+	s.endIndexDDL(succeeded, c)
+	if c != nil {
 		// A failure is announced too, because the statement may have succeeded on some shards.
 		c.Succeeded = succeeded
-		s.shared.Schemas.Changed(s.ctx, *c)
+		// Gateways also learn of the change by themselves, so the statement does not fail.
+		err := s.shared.Schemas.Changed(s.ctx, *c)
+		s.stmt.indexes.lacksEtcd = err != nil && !errors.Is(err, bus.ErrUnconfirmed)
 	}
 }
 

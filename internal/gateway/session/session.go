@@ -47,6 +47,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
@@ -100,7 +101,17 @@ type Shared struct {
 
 // Admin executes statements that change the topology, such as ALTER VSCHEMA.
 type Admin interface {
-	AlterVSchema(ctx context.Context, keyspace, sql string) error
+	// AlterVSchema checks the statement and passes the result to store. It does both again if the
+	// vschema has changed meanwhile.
+	AlterVSchema(ctx context.Context, keyspace, sql string, store func(VSchemaChange) error) error
+}
+
+// VSchemaChange is a new vschema of a keyspace that has passed its checks.
+type VSchemaChange struct {
+	Keyspace      string
+	Before, After *vschema.Cluster
+	// Put writes the vschema to the topology.
+	Put func() error
 }
 
 // Session is one client connection. Its methods must be called from a single goroutine, except

@@ -6,6 +6,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -64,8 +66,25 @@ func (s *Session) sendWithConditions(t *textResult) error {
 	return s.sendTextResult(t)
 }
 
-// listsTables reports whether a SHOW statement returns table names in its first column.
-func listsTables(stmt parse.Statement) bool {
-	st, ok := stmt.(*parse.ShowStmt)
-	return ok && (strings.HasSuffix(showKind(st), "TABLES") || showKind(st) == "TABLE STATUS")
+// tableNameColumn returns the position of the table's name in the rows of a SHOW statement that
+// lists tables. ok is false for any other statement.
+func tableNameColumn(stmt parse.Statement) (position int, ok bool) {
+	switch st := stmt.(type) {
+	case *parse.SetStmt: // MariaDB's SET STATEMENT ... FOR
+		return tableNameColumn(st.Body)
+	case *parse.ShowStmt:
+		switch kind := showKind(st); {
+		case kind == "OPEN TABLES", kind == "TABLE_STATISTICS", kind == "INDEX_STATISTICS":
+			return 1, true // it follows the database
+		case strings.HasSuffix(kind, "TABLES"), kind == "TABLE STATUS":
+			return 0, true
+		}
+	}
+	return 0, false
+}
+
+// isInternalTable reports whether a table is the shadow table of an online schema change or stores
+// a global index. Neither is the client's to use or to dump.
+func isInternalTable(name string) bool {
+	return strings.HasPrefix(name, infoschema.ShadowTablePrefix) || catalog.IsIndexTable(name)
 }

@@ -62,6 +62,7 @@ type statement struct {
 	conditions []backend.Warning // the warnings of a local statement, until it responds
 	ddl        *bus.SchemaChange // see publishDDL
 	counters   []*vschema.Table  // to reset if the DDL succeeds
+	indexes    indexWork         // see beginIndexDDL
 	audited    []audit.Entry     // see endAudit
 	digest     digests.Statement // its Shape is nil until the query rules were applied
 	ticket     rules.Ticket
@@ -176,12 +177,14 @@ func (s *Session) runStages(st *statement) error {
 	}
 	// A forwarded response would bypass the filter of errors and warnings.
 	st.hidesRows = s.changesUnreadable(q.plan)
-	if st.hidesRows && st.prepared != nil {
+	bypassed := s.bypassedIndexes(st)
+	editsWarnings := st.hidesRows || bypassed != ""
+	if editsWarnings && st.prepared != nil {
 		return s.restartAsText(st)
 	}
 	s.beginPlan(q.plan)
 	s.back.NoteShardWrite(q.plan)
-	if st.canForward() && !st.hidesRows {
+	if st.canForward() && !editsWarnings {
 		// The server's response goes to the client as it arrives, so this responds too.
 		if err := s.runForwarded(st); !errors.Is(err, route.ErrNotFast) {
 			return err
@@ -194,6 +197,12 @@ func (s *Session) runStages(st *statement) error {
 	res, err := s.execute(st)
 	if st.hidesRows && res.run != nil {
 		hideRowValues(res.run.Warnings)
+	}
+	if err == nil && bypassed != "" {
+		res.warn(warningOf(errcode.New(errcode.GlobalIndexBypassed, bypassed)))
+	}
+	if err == nil && st.plan.Class == plan.DDL {
+		res.warn(s.awaitIndexes()...)
 	}
 
 	// Respond.
@@ -301,6 +310,10 @@ func (s *Session) parseSource(st *statement) error {
 		st.replaceSource(sql)
 		return errRestart
 	}
+	if sql := ddl.WithGlobalMarkers(st.sql, st.tree, s.back.Mode); sql != nil {
+		st.replaceSource(sql)
+		return errRestart
+	}
 	return nil
 }
 
@@ -381,6 +394,9 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 		}
 	}
 	if err := s.admitDDL(st.snap, p, st.tree, st.sql); err != nil {
+		return true, s.fail(err)
+	}
+	if err := s.beginIndexDDL(&st.query); err != nil {
 		return true, s.fail(err)
 	}
 	st.ddl = s.schemaChange(st.tree, p)

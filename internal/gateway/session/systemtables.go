@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -47,6 +48,13 @@ func (s *Session) systemTables() func(parse.TableName) *rewrite.Rows {
 		uses++
 		return rows
 	}
+}
+
+// mayHaveIndexTables implements rewrite.Values.HasIndexTables. The catalog cannot tell, because a
+// query of information_schema does not load the keyspaces that it is about.
+func (sh *Shared) mayHaveIndexTables() bool {
+	return slices.ContainsFunc(sh.Targets.Current().VSchema.Keyspaces(),
+		func(k *vschema.Keyspace) bool { return k.Sharded })
 }
 
 func (s *Session) processlistTable() *rewrite.Rows {

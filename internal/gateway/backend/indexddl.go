@@ -1,0 +1,83 @@
+package backend
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/indexddl"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+)
+
+var indexDDLSettings = &pool.Settings{
+	SQL: fmt.Sprintf("SET NAMES utf8mb4, lock_wait_timeout = %.0f", indexddl.LockTimeout.Seconds()),
+	Key: "index DDL",
+}
+
+// RunIndexSteps implements indexddl.Servers.Run. It uses the gateway's account, so the user needs
+// no privilege on index tables. None of the steps would evaluate a view.
+func (b *Backend) RunIndexSteps(ctx context.Context, keyspace string, steps []globalindex.Step) error {
+	return b.onEachPrimary(ctx, keyspace, gatewayIdentity, func(c *pool.Conn) error {
+		for _, step := range steps {
+			if _, err := c.Exec(ctx, step.SQL); step.Check(err) != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// HasRows implements indexddl.Servers.HasRows.
+func (b *Backend) HasRows(ctx context.Context, keyspace string, check globalindex.Check) (bool, error) {
+	as := gatewayIdentity
+	if check.OpensTable {
+		as = SharedIdentity
+	}
+	var found atomic.Bool
+	err := b.onEachPrimary(ctx, keyspace, as, func(c *pool.Conn) error {
+		_, rows, err := c.QueryAll(ctx, check.SQL)
+		if len(rows) > 0 {
+			found.Store(true)
+		}
+		return err
+	})
+	return found.Load(), err
+}
+
+// onEachPrimary calls use with a connection to the primary of each serving shard, outside the
+// session's transaction and table locks. A failure does not cancel the other shards.
+func (b *Backend) onEachPrimary(ctx context.Context, keyspace string, as identify, use func(*pool.Conn) error) error {
+	k := b.cfg.Targets.Current().Keyspaces[keyspace]
+	if k == nil || len(k.Shards) == 0 {
+		return errcode.New(errcode.KeyspaceIncomplete, keyspace, "any key")
+	}
+	var group errgroup.Group
+	group.SetLimit(exec.MaxParallel)
+	for _, sh := range k.Shards {
+		group.Go(func() error { return b.onPrimary(ctx, sh, as, use) })
+	}
+	return group.Wait()
+}
+
+func (b *Backend) onPrimary(ctx context.Context, sh *discovery.Shard, as identify, use func(*pool.Conn) error) error {
+	ep, err := b.Route.Primary(ctx, sh)
+	if err != nil {
+		return err
+	}
+	c, _, err := b.getBufferedWith(ctx, sh, ep, pool.Held, as, indexDDLSettings, true)
+	if err != nil {
+		return err
+	}
+	if err := use(c); err != nil {
+		c.Discard() // the statement may have been interrupted
+		return err
+	}
+	c.Release()
+	return nil
+}
