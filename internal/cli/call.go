@@ -181,6 +181,8 @@ func awaited(method string, msg proto.Message) string {
 		return m.GetKeyspace() + "/" + m.GetName() + " has a primary"
 	case *controlv1.ApplySchemaRequest:
 		return "the shards of " + m.GetKeyspace() + " have run the statements"
+	case *controlv1.ApplyVSchemaRequest:
+		return "the global indexes of " + m.GetKeyspace() + " match the vschema"
 	case *controlv1.GetWorkflowRequest:
 		return "workflow " + m.GetId() + " has advanced"
 	}

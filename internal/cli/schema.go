@@ -185,7 +185,8 @@ func (a *app) schemaApply() *cobra.Command {
 			"With the direct strategy, the command checks that all primaries accept writes and then\n" +
 			"changes the shards in parallel. The change is not atomic: each shard stops at its first\n" +
 			"error. The output shows how far each shard got; use --shards to retry on those that failed.\n" +
-			"A command that is repeated with the same --request-id skips the statements that have run.\n\n" +
+			"A command that is repeated with the same --request-id skips the statements that have run.\n" +
+			"The command returns when the global indexes that the statements add are readable.\n\n" +
 			"With --strategy auto or online, each ALTER TABLE, CREATE INDEX and DROP INDEX becomes a\n" +
 			"migration, which changes all shards or none while applications keep writing. Other\n" +
 			"statements run directly. See `pelorus migration`.",
@@ -229,6 +230,9 @@ func (a *app) applyDirect(cmd *cobra.Command, req *controlv1.ApplySchemaRequest)
 	res, err := call(cmd.Context(), a, a.control().Keyspaces.ApplySchema, req)
 	if err != nil {
 		return err
+	}
+	for _, w := range res.GetWarnings() {
+		fmt.Fprintln(a.Err, "warning:", w)
 	}
 	if a.JSON {
 		err = a.printProto(res)

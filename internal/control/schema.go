@@ -3,12 +3,15 @@ package control
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // agentTimeout is the timeout for short agent RPCs.
@@ -35,6 +38,7 @@ func (s keyspaceService) GetSchema(
 	if err != nil {
 		return nil, fmt.Errorf("schema of %s/%s from %s: %w", m.GetKeyspace(), p.Shard, p.Tablet.GetAlias(), err)
 	}
+	tables = slices.DeleteFunc(tables, func(t *tabletv1.TableSchema) bool { return catalog.IsIndexTable(t.GetName()) })
 	return connect.NewResponse(&controlv1.GetSchemaResponse{
 		Keyspace: m.Keyspace, Shard: &p.Shard, Tablet: p.Tablet.Alias, Tables: tables,
 	}), nil

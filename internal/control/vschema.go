@@ -92,9 +92,15 @@ func (s keyspaceService) ApplyVSchema(
 	}
 	if !m.GetDryRun() {
 		rec := &topov1.VSchema{Json: new(doc.Encode()), UpdatedAt: timestamppb.New(time.Now())}
-		if rev, err = s.Topo.PutVSchema(ctx, m.GetKeyspace(), rec, rev); err != nil {
+		put := func() (err error) {
+			rev, err = s.Topo.PutVSchema(ctx, m.GetKeyspace(), rec, rev)
+			return err
+		}
+		pending, err := s.schemas().StoreVSchema(ctx, m.GetKeyspace(), before, after, put)
+		if err != nil {
 			return nil, err
 		}
+		warnings = append(warnings, pending...)
 	}
 	return connect.NewResponse(&controlv1.ApplyVSchemaResponse{
 		Json: &text, Revision: &rev, Warnings: append(doc.Warnings, warnings...),

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 )
 
@@ -67,7 +68,8 @@ func (s *soak) uniformTables() (tables []string, err error) {
 	for _, lines := range first {
 		names := map[string]bool{}
 		for _, line := range lines {
-			if name, _, ok := strings.Cut(line, "\t"); ok {
+			// An index table gets a new name each time that it is built.
+			if name, _, ok := strings.Cut(line, "\t"); ok && !catalog.IsIndexTable(name) {
 				names[name] = true
 			}
 		}

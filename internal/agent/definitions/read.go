@@ -11,12 +11,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 )
 
-// read returns the objects of a database, without those that workflows create. It makes the
-// database the session's default.
+// read returns the objects of a database, without index tables and what workflows create. It makes
+// the database the session's default.
 func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definitions, error) {
 	if err := c.Exec(ctx, sessionSQL, "SET sql_mode = ''", "USE "+value.Ident(database)); err != nil {
 		return nil, err
@@ -54,7 +55,9 @@ func read(ctx context.Context, c *dba.Conn, database string) (*tabletv1.Definiti
 		}
 		for i := range list.Rows {
 			kind, name := strings.ToLower(list.Text(i, 0)), list.Text(i, 1)
-			if move.IsHelperTable(list.Text(i, 2)) || kind == schemadiff.Trigger && isInternalTrigger(name) {
+			table := list.Text(i, 2)
+			isInternalTable := move.IsHelperTable(table) || catalog.IsIndexTable(table)
+			if isInternalTable || kind == schemadiff.Trigger && isInternalTrigger(name) {
 				continue
 			}
 			shown, err := c.Query(ctx, "SHOW CREATE "+kind+" "+value.Ident(name), 1)

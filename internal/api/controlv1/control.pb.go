@@ -2192,7 +2192,9 @@ type ApplySchemaResponse struct {
 	Statements []string             `protobuf:"bytes,1,rep,name=statements" json:"statements,omitempty"`
 	Results    []*ShardSchemaResult `protobuf:"bytes,2,rep,name=results" json:"results,omitempty"`
 	// complete is true if every statement succeeded on every shard.
-	Complete      *bool `protobuf:"varint,3,opt,name=complete" json:"complete,omitempty"`
+	Complete *bool `protobuf:"varint,3,opt,name=complete" json:"complete,omitempty"`
+	// warnings name the global indexes that are not readable yet.
+	Warnings      []string `protobuf:"bytes,4,rep,name=warnings" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2246,6 +2248,13 @@ func (x *ApplySchemaResponse) GetComplete() bool {
 		return *x.Complete
 	}
 	return false
+}
+
+func (x *ApplySchemaResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type ShardSchemaResult struct {
@@ -6880,13 +6889,14 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12\x16\n" +
 	"\x06shards\x18\x03 \x03(\tR\x06shards\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12+\n" +
-	"\x11reassign_definers\x18< \x01(\bR\x10reassignDefiners\"\x92\x01\n" +
+	"\x11reassign_definers\x18< \x01(\bR\x10reassignDefiners\"\xae\x01\n" +
 	"\x13ApplySchemaResponse\x12\x1e\n" +
 	"\n" +
 	"statements\x18\x01 \x03(\tR\n" +
 	"statements\x12?\n" +
 	"\aresults\x18\x02 \x03(\v2%.pelorus.control.v1.ShardSchemaResultR\aresults\x12\x1a\n" +
-	"\bcomplete\x18\x03 \x01(\bR\bcomplete\"\xf3\x01\n" +
+	"\bcomplete\x18\x03 \x01(\bR\bcomplete\x12\x1a\n" +
+	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"\xf3\x01\n" +
 	"\x11ShardSchemaResult\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x02 \x01(\tR\x06tablet\x12'\n" +

@@ -136,6 +136,7 @@ func workflowKinds(
 		}),
 		onlineddl.Kinds(onlineddl.Deps{
 			Deps: movementDeps, Trusted: trusted, CheckDDL: schemas.CheckDDL, ResetCounters: schemas.ResetCounters,
+			DropIndexes: schemas.DropIndexesForCutover,
 		}),
 		backfill.Kinds(backfill.Deps{Deps: movementDeps, VSchema: compiled}),
 		verify.Kinds(verify.Deps{Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, VSchema: compiled}),

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -148,6 +149,9 @@ const maxCachedTables = 1_000_000
 
 // set stores a measurement of one of that many shards.
 func (s *shardSize) set(tables []*tabletv1.TableSchema, shards int) {
+	// The entries of global indexes are not the application's rows, and the sizes of the tables
+	// must add up to that of the shard.
+	tables = slices.DeleteFunc(tables, func(t *tabletv1.TableSchema) bool { return catalog.IsIndexTable(t.GetName()) })
 	s.measured = time.Now()
 	s.bytes = 0
 	s.rows = 0

@@ -74,7 +74,8 @@ func NewFilter(
 // tableFilter reports whether the request includes a table, and returns the table's filter if it
 // has one.
 func (f *Filter) tableFilter(database, table string) (*changev1.TableFilter, bool) {
-	if database != f.req.GetDatabase() || strings.HasPrefix(table, move.HelperTablePrefix) {
+	isInternal := strings.HasPrefix(table, move.HelperTablePrefix) || catalog.IsIndexTable(table)
+	if database != f.req.GetDatabase() || isInternal {
 		return nil, false
 	}
 	for _, t := range f.req.GetTables() {

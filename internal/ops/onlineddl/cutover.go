@@ -91,7 +91,8 @@ func (j *job) cutoverSteps(forward bool) []run.Step {
 			Name: "cut over", Changes: "blocks writes briefly and swaps the tables on all shards", Tries: manyAttempts,
 			NoReturn: "the shards are swapping the tables",
 		},
-		Do: j.cutOver, Done: j.isCutOver,
+		Do:   func(ctx context.Context, w *run.Work) error { return j.cutOver(ctx, w, forward) },
+		Done: j.isCutOver,
 	}}
 }
 
@@ -128,7 +129,7 @@ type server struct {
 	notInstant bool
 }
 
-func (j *job) cutOver(ctx context.Context, w *run.Work) error {
+func (j *job) cutOver(ctx context.Context, w *run.Work, forward bool) error {
 	if w.Dry() {
 		w.Note(j.ID, "blocks writes briefly and swaps the tables on all shards")
 		return nil
@@ -139,6 +140,15 @@ func (j *job) cutOver(ctx context.Context, w *run.Work) error {
 	c, err := j.change(ctx)
 	if err = cmp.Or(err, w.Args(j.args)); err != nil { // the operator may have added --force
 		return err
+	}
+	// Each attempt does this, because a control node builds the indexes again between attempts.
+	// After the decision, the swap must not depend on anything else.
+	if !c.GetDecided() {
+		swapped, err := j.deps.DropIndexes(ctx, c.GetKeyspace(), c.GetSql(), c.GetSqlMode(), !forward)
+		if err != nil {
+			return err
+		}
+		defer swapped()
 	}
 	// Canceling a statement closes its connection. The attempt would then leave the block to the
 	// agents, so it runs to its end.

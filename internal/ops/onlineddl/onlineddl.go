@@ -56,6 +56,9 @@ type Deps struct {
 	CheckDDL func(ctx context.Context, keyspace, sql string) error
 	// ResetCounters makes a sharded table's counter follow an AUTO_INCREMENT in the statement.
 	ResetCounters func(ctx context.Context, keyspace, database, sql string)
+	// DropIndexes drops the global indexes whose entries a cutover or a revert of the statement
+	// invalidates. The caller calls the result after it has tried to swap the tables.
+	DropIndexes func(ctx context.Context, keyspace, sql, sqlMode string, reverts bool) (func(), error)
 
 	// find, if set, replaces movement.FindPrimary.
 	find movement.PrimaryFinder

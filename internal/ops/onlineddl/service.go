@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
@@ -25,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -123,6 +125,9 @@ func (s *Service) create(
 	if err != nil {
 		return nil, nil, err
 	}
+	// Agents take the statement from the spec, and pass its clauses to their servers.
+	spec = proto.CloneOf(spec)
+	spec.Sql = new(ddl.RewriteGlobal(spec.GetSql(), ddl.ModeOf(spec.GetSqlMode(), "")))
 	if _, _, err := s.Topo.Keyspace(ctx, keyspace); errors.Is(err, topo.ErrNotFound) {
 		return nil, nil, errcode.Wrap(errcode.RecordMissing, err, "keyspace", keyspace)
 	} else if err != nil {

@@ -9,20 +9,21 @@ import (
 	"sync"
 	"time"
 
+	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
-
-	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 // maxStatements limits the number of statements in a schema change.
@@ -40,6 +41,9 @@ func (c Client) Apply(
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
+	for i, sql := range statements {
+		statements[i] = ddl.RewriteGlobal(sql, parse.Mode{MariaDB: true})
+	}
 	primaries, err := c.Primaries(ctx, name, m.GetShards())
 	if err != nil {
 		return nil, err
@@ -53,10 +57,14 @@ func (c Client) Apply(
 	}
 	// An operator names shards to repair a schema that differs between them. The checks assume one
 	// schema for the whole keyspace.
+	var current *catalog.Keyspace
 	if len(m.GetShards()) == 0 {
-		if err := c.checkDDL(ctx, vschemas, name, statements); err != nil {
-			return nil, err
-		}
+		current, err = c.checkDDL(ctx, vschemas, name, statements)
+	} else {
+		err = c.checkIndexSyntax(ctx, vschemas.Keyspace(name), statements)
+	}
+	if err != nil {
+		return nil, err
 	}
 	for _, text := range statements {
 		// The mode can be MariaDB's on both flavors: MySQL would refuse the same statements.
@@ -75,16 +83,22 @@ func (c Client) Apply(
 	// after the caller has left.
 	call.ID = cmp.Or(call.ID, request.NewID())
 	database := cmp.Or(keyspace.GetDbName(), name)
-	resp.Results = make([]*controlv1.ShardSchemaResult, len(primaries))
-	var group errgroup.Group
-	group.SetLimit(MaxParallelShards)
-	for i, p := range primaries {
-		group.Go(func() error {
-			resp.Results[i] = c.applyTo(ctx, call, p, database, statements)
-			return nil
+	b := &batch{Client: c, call: call, database: database, primaries: primaries, statements: statements}
+	for _, p := range primaries {
+		b.results = append(b.results, &controlv1.ShardSchemaResult{
+			Shard: &p.Shard, Tablet: p.Tablet.Alias, StatementsDone: proto.Uint32(0), Duration: durationpb.New(0),
 		})
 	}
-	_ = group.Wait() // each result carries its own error
+	indexes, err := c.newIndexedBatch(ctx, b, vschemas, name, current, len(m.GetShards()) > 0)
+	switch {
+	case err != nil:
+		return nil, err
+	case indexes == nil:
+		b.runUntil(ctx, len(statements))
+	default:
+		indexes.run(ctx)
+	}
+	resp.Results = b.results
 
 	// A reset reads the shards, so it does no harm after a statement that only some of them ran.
 	var ran int
@@ -93,11 +107,16 @@ func (c Client) Apply(
 	}
 	c.resetCounters(ctx, vschemas.Keyspace(name), database, statements[:ran])
 	// Gateways must also learn of a change that reached only some shards.
-	failed := slices.ContainsFunc(resp.Results, func(r *controlv1.ShardSchemaResult) bool { return r.Error != nil })
 	change := changeOf(name, statements)
-	change.Succeeded = !failed && len(m.GetShards()) == 0
+	change.Succeeded = !b.hasFailed() && len(m.GetShards()) == 0
+	if indexes != nil {
+		change.Names = append(change.Names, indexes.changed...)
+	}
 	c.announce(ctx, change)
-	resp.Complete = new(!failed)
+	resp.Complete = new(!b.hasFailed())
+	if indexes != nil && resp.GetComplete() {
+		resp.Warnings = indexes.await(ctx)
+	}
 	return resp, nil
 }
 
@@ -130,25 +149,68 @@ func (c Client) checkWritable(ctx context.Context, keyspace string, primaries []
 	return errors.Join(errs...)
 }
 
-// applyTo runs the statements on one primary and stops at the first error.
-func (c Client) applyTo(
-	ctx context.Context, call request.Call, p Primary, database string, statements []string,
-) *controlv1.ShardSchemaResult {
-	began := time.Now()
-	out := &controlv1.ShardSchemaResult{Shard: &p.Shard, Tablet: p.Tablet.Alias, StatementsDone: proto.Uint32(0)}
-	agent := c.Agents.Agent(p.Tablet)
-	for i, sql := range statements {
-		req := connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &database, AsOwner: new(true)})
-		call.Part(i).SetHeaders(req.Header())
-		if _, err := agent.ExecuteSql(ctx, req); err != nil {
-			out.Error = proto.String(err.Error())
-			out.ErrorDetail = apierr.Detail(err)
-			break
-		}
-		*out.StatementsDone++
+// batch is the statements of one call of Apply, and their progress on each primary.
+type batch struct {
+	Client
+	call       request.Call
+	database   string
+	primaries  []Primary
+	statements []string
+	results    []*controlv1.ShardSchemaResult // in the order of primaries
+}
+
+// runUntil has each primary go on until it has run the first end statements, or one has failed.
+func (b *batch) runUntil(ctx context.Context, end int) {
+	var group errgroup.Group
+	group.SetLimit(MaxParallelShards)
+	for i, p := range b.primaries {
+		group.Go(func() error {
+			b.runOn(ctx, p, b.results[i], end)
+			return nil
+		})
 	}
-	out.Duration = durationpb.New(time.Since(began))
-	return out
+	_ = group.Wait() // each result carries its own error
+}
+
+func (b *batch) runOn(ctx context.Context, p Primary, out *controlv1.ShardSchemaResult, end int) {
+	began := time.Now()
+	agent := b.Agents.Agent(p.Tablet)
+	for i := int(out.GetStatementsDone()); i < end && out.Error == nil; i++ {
+		req := connect.NewRequest(&tabletv1.ExecuteSqlRequest{
+			Sql: &b.statements[i], Database: &b.database, AsOwner: new(true),
+		})
+		b.call.Part(i).SetHeaders(req.Header())
+		if _, err := agent.ExecuteSql(ctx, req); err != nil {
+			setError(out, err)
+		} else {
+			*out.StatementsDone++
+		}
+	}
+	out.Duration = durationpb.New(out.GetDuration().AsDuration() + time.Since(began))
+}
+
+// stop makes err the outcome of the primaries that have not failed yet.
+func (b *batch) stop(err error) {
+	for _, r := range b.results {
+		if r.Error == nil {
+			setError(r, err)
+		}
+	}
+}
+
+// hasFailed reports whether a primary has stopped at an error.
+func (b *batch) hasFailed() bool {
+	return slices.ContainsFunc(b.results, func(r *controlv1.ShardSchemaResult) bool { return r.Error != nil })
+}
+
+// isRunning reports whether a primary has not failed.
+func (b *batch) isRunning() bool {
+	return slices.ContainsFunc(b.results, func(r *controlv1.ShardSchemaResult) bool { return r.Error == nil })
+}
+
+func setError(r *controlv1.ShardSchemaResult, err error) {
+	r.Error = proto.String(err.Error())
+	r.ErrorDetail = apierr.Detail(err)
 }
 
 // splitStatements splits text into statements, dropping those that are empty or contain only

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -102,26 +103,37 @@ func (c Client) CheckDDL(ctx context.Context, keyspace, sql string) error {
 	if err != nil {
 		return err
 	}
-	return c.checkDDL(ctx, vschemas, keyspace, []string{sql})
+	_, err = c.checkDDL(ctx, vschemas, keyspace, []string{sql})
+	return err
 }
 
-// checkDDL refuses statements that would break a constraint or hide rows.
-func (c Client) checkDDL(ctx context.Context, vschemas *vschema.Cluster, keyspace string, statements []string) error {
+// checkDDL refuses statements that would break a constraint, hide rows or declare a useless global
+// index. It returns the keyspace's schema if it had to read it.
+func (c Client) checkDDL(
+	ctx context.Context, vschemas *vschema.Cluster, keyspace string, statements []string,
+) (*catalog.Keyspace, error) {
 	k := vschemas.Keyspace(keyspace)
-	if k == nil {
-		return nil
+	if err := c.checkIndexSyntax(ctx, k, statements); err != nil || k == nil {
+		return nil, err
 	}
 	// Reading the catalog takes many requests, so skip it if no rule can apply.
 	hasShardedTables := constraint.Applies(k) && len(k.Tables()) > 0
 	if !hasShardedTables && k.ForeignKeyMode != "disallow" {
-		return nil
+		return nil, nil
 	}
 	current, err := c.ReadCatalog(ctx, keyspace, checkedShardNames(k)...)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	schema := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, current), Mode: constraint.ModeOf(current)}
-	return schema.CheckDDL(keyspace, statements, c.shardQuery(ctx, vschemas))
+	schema := schemaOf(vschemas, current)
+	if err := globalindex.CheckDeclarations(schema, keyspace, statements); err != nil {
+		return nil, err
+	}
+	return current, schema.CheckDDL(keyspace, statements, c.shardQuery(ctx, vschemas))
+}
+
+func schemaOf(vschemas *vschema.Cluster, k *catalog.Keyspace) constraint.Schema {
+	return constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, k), Mode: constraint.ModeOf(k)}
 }
 
 func (c Client) shardQuery(ctx context.Context, vschemas *vschema.Cluster) constraint.Query {

@@ -41,6 +41,9 @@ func testDumpAndRestore(t *testing.T, c *cluster.Cluster) {
 			if strings.Contains(out, "GTID_PURGED") {
 				t.Error("the dump contains GTIDs of the shard servers")
 			}
+			if strings.Contains(out, "_pelorus_index_") {
+				t.Error("the dump contains the table of a global index")
+			}
 			// Only MariaDB's client understands the first line of a MariaDB dump, and MySQL's
 			// client cannot log in to a MariaDB server.
 			load := d.load

@@ -9,17 +9,18 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/cdc"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // agentRequest builds the request for the agents, without a position.
@@ -138,7 +139,7 @@ func (d Deps) checkTablesExist(
 			return err
 		}
 		at := slices.IndexFunc(list, func(o *move.Table) bool { return o.Name == t.GetName() })
-		if at < 0 {
+		if at < 0 || catalog.IsIndexTable(t.GetName()) {
 			return fmt.Errorf("%w: keyspace %s has no table %s", topo.ErrInvalid, keyspace, t.GetName())
 		}
 		if _, err := list[at].Project(t.GetColumns()); err != nil {

@@ -72,7 +72,8 @@ func (fx *fixture) checkServing(want ...string) {
 func (fx *fixture) checkCanceled(targets []string, keep bool, initialTopology string) {
 	fx.t.Helper()
 	for _, shard := range targets {
-		const tables = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'shop'"
+		const tables = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'shop' AND " +
+			"LEFT(table_name, 15) <> '_pelorus_index_'"
 		primary := fx.primary("shop/" + shard)
 		if got, want := fx.queryTablet(primary, tables), map[bool]string{true: "2", false: "0"}[keep]; got != want {
 			fx.t.Fatalf("%s has %s tables, want %s", shard, got, want)

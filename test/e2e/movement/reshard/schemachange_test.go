@@ -27,6 +27,9 @@ func TestSweepSchemaChange(t *testing.T) {
 				Trusted:       []string{w.creds.Stream.User, w.creds.DBA.User},
 				CheckDDL:      func(context.Context, string, string) error { return nil },
 				ResetCounters: func(context.Context, string, string, string) {},
+				DropIndexes: func(context.Context, string, string, string, bool) (func(), error) {
+					return func() {}, nil
+				},
 			})[0]
 			begin := func(ctx context.Context, r *run.Runner) (string, error) {
 				_, err := r.Begin(ctx, run.Request{

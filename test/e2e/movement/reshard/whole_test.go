@@ -308,7 +308,8 @@ func (fx *wholeFixture) checkServing(shards ...string) {
 // definitions describes the tables and stored objects of a database.
 func definitions(t *testing.T, db *sql.DB) (out []string) {
 	for _, query := range []string{
-		"table_name, table_type FROM information_schema.tables WHERE table_schema",
+		"table_name, table_type FROM information_schema.tables WHERE LEFT(table_name, 15) <> '_pelorus_index_' " +
+			"AND table_schema",
 		"table_name, view_definition, definer, security_type FROM information_schema.views WHERE table_schema",
 		"routine_name, routine_definition, definer, sql_mode, database_collation, created FROM " +
 			"information_schema.routines WHERE routine_schema",
