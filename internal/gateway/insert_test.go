@@ -31,6 +31,7 @@ const insertVSchema = `{"sharded": true,
   "t": {"column_vindexes": [{"column": "k", "name": "hash"}]},
   "s": {"column_vindexes": [{"column": "k", "name": "hash"}]},
   "x": {"column_vindexes": [{"column": "k", "name": "xxhash"}]},
+  "numbered": {"column_vindexes": [{"column": "k", "name": "hash"}], "auto_increment": {"column": "id", "sequence": "main.customer_seq"}},
   "loose": {"column_vindexes": [{"column": "k", "name": "hash"}], "shard_local": ["unique_keys"]},
   "by_u": {"column_vindexes": [{"column": "u", "name": "md5"}]},
   "by_v": {"column_vindexes": [{"column": "v", "name": "hash"}]},
@@ -41,31 +42,67 @@ const insertVSchema = `{"sharded": true,
 type insertPair struct {
 	*fixture
 	single, sharded *client.Conn
+	singleAddr      string
+	// gateways has the addresses through which concurrent clients connect.
+	gateways []string
+	audit    *entryAudit // nil without global indexes
 }
 
-// TestInsert compares inserts and unique keys on two shards with a single server.
+func newInsertPair(t *testing.T, b *fixture) *insertPair {
+	_, version, err := b.topo.VSchema(t.Context(), "shop")
+	if err == nil {
+		_, err = b.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: ptr(insertVSchema)}, version)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	addr := borrowServer(t, b.flavor).Addr
+	mustExec(t, connect(t, addr, ""), "CREATE DATABASE shop; CREATE DATABASE main; SET GLOBAL local_infile = 1")
+	return &insertPair{
+		fixture: b, single: b.dialWithLocalFile(t, addr, "shop"), sharded: b.dialWithLocalFile(t, b.addr, "shop"),
+		singleAddr: addr, gateways: []string{b.addr},
+	}
+}
+
+// TestInsert compares inserts and unique keys on two shards with a single server. The cluster
+// version allows no global indexes, so each uniqueness check asks all shards.
 func TestInsert(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavor string) { newInsertPair(t, newFixture(t, flavor)).runAll(t) })
+}
+
+// TestInsertWithIndexes repeats TestInsert with global indexes and two gateways, and checks the
+// entries after each write.
+func TestInsertWithIndexes(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b := newFixture(t, flavor)
-		_, version, err := b.topo.VSchema(t.Context(), "shop")
-		if err == nil {
-			_, err = b.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: ptr(insertVSchema)}, version)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		addr := borrowServer(t, flavor).Addr
-		mustExec(t, connect(t, addr, ""), "CREATE DATABASE shop; CREATE DATABASE main; SET GLOBAL local_infile = 1")
-		p := &insertPair{b, b.dialWithLocalFile(t, addr, "shop"), b.dialWithLocalFile(t, b.addr, "shop")}
-		t.Run("script", p.script)
-		t.Run("random", p.random)
-		t.Run("found rows", func(t *testing.T) { p.foundRows(t, addr) })
-		t.Run("large", p.large)
-		t.Run("races", p.races)
-		t.Run("waits", p.waits)
-		t.Run("retry", p.retryWithAutocommitLookup)
-		t.Run("backfill", p.missingLookupRows)
+		b := newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})
+		p := newInsertPair(t, b)
+		p.gateways = append(p.gateways, b.peerGateway(t).addr)
+		p.audit = newEntryAudit(t, b)
+		p.runAll(t)
+		p.same(t, "SET sql_mode = DEFAULT")
+		t.Run("equal values", p.equalValues)
+		t.Run("computed values", p.computedValues)
+		t.Run("own transaction", p.ownTransaction)
+		t.Run("non-unique index", p.nonUniqueIndex)
+		t.Run("cascades", p.cascades)
+		t.Run("orphans", p.orphans)
+		t.Run("dropped index", p.droppedIndex)
+		t.Run("shard down", p.shardDown)
 	})
+}
+
+func (p *insertPair) runAll(t *testing.T) {
+	t.Run("script", p.script)
+	t.Run("random", p.random)
+	t.Run("found rows", func(t *testing.T) { p.foundRows(t, p.singleAddr) })
+	t.Run("large", p.large)
+	t.Run("races", p.races)
+	t.Run("waits", p.waits)
+	t.Run("long wait", p.longWait)
+	t.Run("taken generated value", p.takenGeneratedValue)
+	t.Run("retry", p.retryWithAutocommitLookup)
+	t.Run("backfill", p.missingLookupRows)
 }
 
 var (
@@ -78,6 +115,10 @@ var (
 // the rows of the table.
 func (p *insertPair) answer(c *client.Conn, line string) string {
 	out, m := runLine(c, line), insertTargetRE.FindStringSubmatch(line)
+	// There is no control node, so DDL warns that it could not build an index.
+	if p.audit != nil && (strings.HasPrefix(line, "ALTER") || strings.HasPrefix(line, "CREATE")) {
+		out = warningCountRE.ReplaceAllString(out, "warnings 0")
+	}
 	if m == nil {
 		return out
 	}
@@ -97,6 +138,7 @@ func (p *insertPair) answer(c *client.Conn, line string) string {
 
 func (p *insertPair) same(t *testing.T, line string) bool {
 	t.Helper()
+	defer p.audit.check(t, line)
 	return sameAnswer(t, line, p.answer(p.single, line), p.answer(p.sharded, line))
 }
 
@@ -244,6 +286,7 @@ var (
 func (p *insertPair) sameRandom(t *testing.T, definition, sql string) bool {
 	t.Helper()
 	want, got := p.answer(p.single, sql), p.answer(p.sharded, sql)
+	p.audit.check(t, sql)
 	_, assignments, _ := strings.Cut(sql, " KEY UPDATE ")
 
 	// The row's shard reports the first key that it finds violated, although another shard may have

@@ -60,30 +60,8 @@ var routedColumns = map[string][]string{
 // TestModify compares UPDATE and DELETE on two shards with a single server.
 func TestModify(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b := newFixtureWith(t, flavor, func(c *Config) { c.MergeRows = 20_000 })
-		for keyspace, text := range map[string]string{
-			"shop": modifyVSchema, "main": `{"tables": {"unit": {}}}`,
-		} {
-			_, revision, err := b.topo.VSchema(t.Context(), keyspace)
-			if err == nil {
-				_, err = b.topo.PutVSchema(t.Context(), keyspace, &topov1.VSchema{Json: &text}, revision)
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
-		single, gw := connect(t, borrowServer(t, flavor).Addr, ""), connect(t, b.addr, "shop")
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		for !strings.Contains(runLine(gw, "EXPLAIN FORMAT=PELORUS DELETE FROM main.unit"), "unit_copy") {
-			if err := retry.Sleep(ctx, 20*time.Millisecond); err != nil {
-				t.Fatal("the gateway has not loaded the vschemas")
-			}
-		}
-		for _, q := range []string{"CREATE DATABASE main", "CREATE DATABASE shop", "USE shop"} {
-			mustExec(t, single, q)
-		}
-		t.Run("script", func(t *testing.T) { b.modifyScript(t, single, gw) })
+		b, single, gw := newModifyFixture(t, flavor, layout{servers: 2})
+		t.Run("script", func(t *testing.T) { b.modifyScript(t, single, gw, nil) })
 		t.Run("placed by lookup", b.placedByLookup)
 		t.Run("one time", b.oneTime)
 		t.Run("copies", b.identicalCopies)
@@ -94,12 +72,55 @@ func TestModify(t *testing.T) {
 	})
 }
 
+// TestModifyWithIndexes repeats TestModify with global indexes, and checks the entries after each
+// write of the script.
+func TestModifyWithIndexes(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b, single, gw := newModifyFixture(t, flavor, layout{servers: 2, finalized: true})
+		audit := newEntryAudit(t, b)
+		t.Run("script", func(t *testing.T) { b.modifyScript(t, single, gw, audit) })
+		t.Run("placed by lookup", b.placedByLookup)
+		t.Run("concurrent", b.concurrentModify)
+		audit.check(t, "concurrent writes")
+		t.Run("least privilege", b.leastPrivilege)
+	})
+}
+
+// newModifyFixture also returns connections to a single server and to the gateway.
+func newModifyFixture(t *testing.T, flavor string, l layout) (b *fixture, single, gw *client.Conn) {
+	b = newFixtureOn(t, flavor, l, func(c *Config) { c.MergeRows = 20_000 })
+	for keyspace, text := range map[string]string{
+		"shop": modifyVSchema, "main": `{"tables": {"unit": {}}}`,
+	} {
+		_, revision, err := b.topo.VSchema(t.Context(), keyspace)
+		if err == nil {
+			_, err = b.topo.PutVSchema(t.Context(), keyspace, &topov1.VSchema{Json: &text}, revision)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	single, gw = connect(t, borrowServer(t, flavor).Addr, ""), connect(t, b.addr, "shop")
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	for !strings.Contains(runLine(gw, "EXPLAIN FORMAT=PELORUS DELETE FROM main.unit"), "unit_copy") {
+		if err := retry.Sleep(ctx, 20*time.Millisecond); err != nil {
+			t.Fatal("the gateway has not loaded the vschemas")
+		}
+	}
+	for _, q := range []string{"CREATE DATABASE main", "CREATE DATABASE shop", "USE shop"} {
+		mustExec(t, single, q)
+	}
+	return b, single, gw
+}
+
 // modifyScript runs testdata/modify.sql. Each UPDATE or DELETE runs in a transaction that is rolled
 // back after the tables are compared. A line may start with @mysql or @mariadb, and then with:
 //
 //	@plain     run once, without starting a transaction
 //	@refused   the gateway must refuse the statement and change nothing
-func (b *fixture) modifyScript(t *testing.T, single, gw *client.Conn) {
+func (b *fixture) modifyScript(t *testing.T, single, gw *client.Conn, audit *entryAudit) {
 	script, err := os.ReadFile("testdata/modify.sql")
 	if err != nil {
 		t.Fatal(err)
@@ -134,7 +155,9 @@ func (b *fixture) modifyScript(t *testing.T, single, gw *client.Conn) {
 				}
 			}
 			ok := (refused || same(protocol+line)) && sameTables(t, gw, line, same)
+			audit.check(t, line)
 			same("ROLLBACK")
+			audit.check(t, "the rollback of "+line)
 			if !ok {
 				break
 			}

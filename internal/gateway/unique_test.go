@@ -3,6 +3,7 @@ package gateway
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -33,7 +34,7 @@ func (p *insertPair) races(t *testing.T) {
 		var successes atomic.Int64
 		var wg sync.WaitGroup
 		for w := range workers {
-			conn := connect(t, p.addr, "shop")
+			conn := connect(t, p.gateways[w%len(p.gateways)], "shop")
 			wg.Go(func() {
 				for v := 0; v < values; v++ {
 					switch _, err := conn.Exec(t.Context(), fmt.Sprintf(c.sql, v*workers+w, v)); insertErrno(err) {
@@ -54,6 +55,7 @@ func (p *insertPair) races(t *testing.T) {
 			})
 		}
 		wg.Wait()
+		p.audit.check(t, c.sql)
 		got := rows(t, p.open(t, "shop", ""), fmt.Sprintf("SELECT COUNT(*), SUM(v), %d FROM %s",
 			successes.Load(), c.table))
 		if want := fmt.Sprintf("%d\t%d\t%d\n", values, values*c.sum, values*c.successes); got != want {
@@ -65,7 +67,7 @@ func (p *insertPair) races(t *testing.T) {
 // waits checks which writers wait for an open transaction.
 func (p *insertPair) waits(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	a, b := connect(t, p.addr, "shop"), connect(t, p.addr, "shop")
+	a, b := connect(t, p.addr, "shop"), connect(t, p.lastGateway(), "shop")
 	for _, key := range []string{"u", "u(2)"} {
 		p.createTable(t, "t", "(k INT PRIMARY KEY, u VARCHAR(4), UNIQUE ("+key+"))")
 		mustExec(t, b, "INSERT INTO t VALUES (5, 'z'); SET innodb_lock_wait_timeout = 1")
@@ -87,6 +89,106 @@ func (p *insertPair) waits(t *testing.T) {
 		mustExec(t, a, "ROLLBACK")
 		mustExec(t, b, "ROLLBACK")
 	}
+}
+
+func (p *insertPair) lastGateway() string { return p.gateways[len(p.gateways)-1] }
+
+// awaitBlocked returns a statement that is running on the first shard and satisfies a condition on
+// the process list. It fails if the client's outcome arrives first.
+func (p *insertPair) awaitBlocked(t *testing.T, condition string, outcome chan string) (statement string) {
+	t.Helper()
+	server := connect(t, p.servers[0].Addr, "")
+	err := retry.Poll(t.Context(), 20*time.Millisecond, func() (bool, error) {
+		if len(outcome) > 0 {
+			return false, fmt.Errorf("the statement did not wait: %s", <-outcome)
+		}
+		_, found, err := server.QueryAll(t.Context(),
+			"SELECT INFO FROM information_schema.PROCESSLIST WHERE "+condition)
+		if len(found) > 0 {
+			statement = found[0][0].String()
+		}
+		return statement != "", err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return statement
+}
+
+// longWait checks that a transaction with locks can wait for a value, as long as there is no
+// deadlock.
+func (p *insertPair) longWait(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	p.createTable(t, "t", "(k INT PRIMARY KEY, u VARCHAR(4) UNIQUE)")
+	a, b := connect(t, p.addr, "shop"), connect(t, p.lastGateway(), "shop")
+	outcome := make(chan string, 1)
+	// The wait is one locking read on the holder's shard.
+	insertAndWait := func(sql string, seconds int) {
+		t.Helper()
+		go func() { outcome <- runLine(b, sql) }()
+		p.awaitBlocked(t, fmt.Sprint("INFO LIKE 'SELECT 1 FROM%' AND TIME >= ", seconds), outcome)
+	}
+	expectOutcome := func(want string) {
+		t.Helper()
+		if got := <-outcome; !strings.HasPrefix(got, want) {
+			t.Errorf("the insert gave %s, want %s", got, want)
+		}
+	}
+	mustExec(t, b, "BEGIN; INSERT INTO t VALUES (2, 'own'), (6, 'too')")
+
+	mustExec(t, a, "BEGIN; INSERT INTO t VALUES (1, 'a')")
+	insertAndWait("INSERT INTO t VALUES (4, 'a')", 5)
+	mustExec(t, a, "ROLLBACK")
+	expectOutcome("ok")
+
+	mustExec(t, a, "BEGIN; INSERT INTO t VALUES (3, 'z')")
+	insertAndWait("INSERT INTO t VALUES (7, 'z')", 1)
+	mustExec(t, connect(t, p.lastGateway(), ""), fmt.Sprint("KILL QUERY ", b.ConnectionID()))
+	expectOutcome("error 1317")
+	insertAndWait("INSERT INTO t VALUES (7, 'z')", 1)
+	mustExec(t, a, "COMMIT")
+	expectOutcome("error 1062")
+
+	mustExec(t, b, "COMMIT")
+	expect(t, a, "SELECT k FROM t ORDER BY k", "2 3 4 6")
+	p.audit.check(t, "the waits")
+}
+
+var lastValueRE = regexp.MustCompile(`VALUES \(1, 7, (\d+)\)`)
+
+// takenGeneratedValue lets a client supply a value that another statement has generated, but has
+// not stored yet.
+func (p *insertPair) takenGeneratedValue(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	a, b, c := connect(t, p.addr, "shop"), connect(t, p.addr, "shop"), connect(t, p.lastGateway(), "shop")
+	for _, insert := range []string{
+		"INSERT INTO t (k, v) VALUES (1, 7)",
+		"INSERT IGNORE INTO t (k, v) VALUES (1, 7)",
+		"REPLACE INTO t (k, v) VALUES (1, 7)",
+		"INSERT INTO t (k, v) VALUES (1, 7) ON DUPLICATE KEY UPDATE v = 0",
+	} {
+		p.createTable(t, "t", "(id BIGINT AUTO_INCREMENT PRIMARY KEY, k BIGINT, v INT)")
+		mustExec(t, a, "BEGIN; SELECT id FROM t WHERE k = 1 AND id > 0 FOR UPDATE")
+		outcome := make(chan string, 1)
+		go func() { outcome <- runLine(b, insert) }()
+		blocked := p.awaitBlocked(t, "INFO LIKE '%VALUES (1, 7, %' AND INFO NOT LIKE 'SELECT%'", outcome)
+		id := lastValueRE.FindStringSubmatch(blocked)[1]
+		mustExec(t, c, "INSERT INTO t VALUES ("+id+", 4, 8)")
+		mustExec(t, a, "COMMIT")
+		if got := <-outcome; !strings.HasPrefix(got, "ok rows 0 affected 1 ") {
+			t.Errorf("%s gave %s", insert, got)
+		}
+		expect(t, b, "SELECT k, v, id = "+id+", id = LAST_INSERT_ID() FROM t ORDER BY k", "1|7|0|1 4|8|1|0")
+		p.audit.check(t, insert)
+	}
+
+	// A sequence does not learn of supplied values. The third is on the new row's own shard.
+	mustExec(t, b, "CREATE TABLE main.customer_seq (id BIGINT PRIMARY KEY, next_id BIGINT, cache BIGINT)")
+	mustExec(t, b, "INSERT INTO main.customer_seq VALUES (0, 1, 100)")
+	p.createTable(t, "numbered", "(id BIGINT PRIMARY KEY, k BIGINT)")
+	mustExec(t, b, "INSERT INTO numbered VALUES (1, 4), (2, 6), (3, 2)")
+	mustExec(t, b, "INSERT INTO numbered (k) VALUES (1)")
+	expect(t, b, "SELECT id, k FROM numbered ORDER BY id", "1|4 2|6 3|2 4|1")
 }
 
 // missingLookupRows changes rows that a backfill has not reached. The writers must not block each

@@ -3,6 +3,7 @@ package sqlfuzz
 import (
 	"context"
 	"fmt"
+	"hash/crc32"
 	"log/slog"
 	"os"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -135,8 +137,29 @@ func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 	c.want, c.got = c.connect(c.reference.Addr), c.connect(c.addr)
 	execute(t, c.want.conn, s.Schema...)
 	execute(t, c.got.conn, s.Schema...)
+	c.dropSomeIndexes()
 	c.describeTables(inputs)
 	return c
+}
+
+// dropSomeIndexes drops the global indexes of about half of the tables, whose statements then ask
+// all shards. The choice depends only on what a reduced script keeps.
+func (c *cluster) dropSomeIndexes() {
+	_, tables, err := c.shards[0].conn.QueryAll(c.t.Context(), "SELECT TABLE_NAME, TABLE_COMMENT FROM "+
+		"information_schema.TABLES WHERE TABLE_SCHEMA = '"+script.Sharded+"'")
+	must(c.t, err)
+	for _, table := range tables {
+		name := table[0].String()
+		// The comment starts with the name of the indexed table.
+		owner, _, _ := strings.Cut(table[1].String(), "/")
+		keeps := (int(crc32.ChecksumIEEE([]byte(owner)))+len(c.shards))%2 == 0
+		if keeps || !catalog.IsIndexTable(name) {
+			continue
+		}
+		for _, s := range c.shards {
+			execute(c.t, s.conn, "DROP TABLE "+script.Sharded+"."+name)
+		}
+	}
 }
 
 func (c *cluster) serversOf(keyspace string) []server {
