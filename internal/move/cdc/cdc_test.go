@@ -12,18 +12,20 @@ import (
 // one that contains a password.
 func TestMatchesStatement(t *testing.T) {
 	for text, want := range map[string][2]bool{ // for all tables, and for item alone
-		"ALTER TABLE item ADD x INT":                          {true, true},
-		"TRUNCATE shop.item":                                  {true, true},
-		"RENAME TABLE other TO item":                          {true, true},
-		"CREATE INDEX i ON other (x)":                         {true, false},
-		"DROP DATABASE shop":                                  {true, true},
-		"UPDATE item SET x = 1":                               {true, true},
-		"ALTER TABLE depot.item ADD x INT":                    {},
-		"ANALYZE TABLE item":                                  {},
-		"CREATE TEMPORARY TABLE item (x INT)":                 {},
-		"CREATE USER item IDENTIFIED BY 'update'":             {},
-		"GRANT INSERT ON shop.item TO u IDENTIFIED BY 'shop'": {},
-		"SET PASSWORD FOR item = 'update'":                    {},
+		"ALTER TABLE item ADD x INT":                           {true, true},
+		"TRUNCATE shop.item":                                   {true, true},
+		"RENAME TABLE other TO item":                           {true, true},
+		"CREATE INDEX i ON other (x)":                          {true, false},
+		"DROP DATABASE shop":                                   {true, true},
+		"UPDATE item SET x = 1":                                {true, true},
+		"ALTER TABLE depot.item ADD x INT":                     {},
+		"DROP TABLE IF EXISTS `_pelorus_index_1a`":             {},
+		"ALTER TABLE `_pelorus_index_1a` RENAME COLUMN a TO b": {},
+		"ANALYZE TABLE item":                                   {},
+		"CREATE TEMPORARY TABLE item (x INT)":                  {},
+		"CREATE USER item IDENTIFIED BY 'update'":              {},
+		"GRANT INSERT ON shop.item TO u IDENTIFIED BY 'shop'":  {},
+		"SET PASSWORD FOR item = 'update'":                     {},
 	} {
 		for i, req := range []*changev1.ReadChangesRequest{
 			{AllTables: proto.Bool(true)}, {Tables: []*changev1.TableFilter{{Name: proto.String("item")}}},

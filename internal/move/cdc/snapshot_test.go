@@ -78,7 +78,7 @@ func read(t *testing.T, s *Snapshot, ids ...string) *Chunk {
 func TestChunkOmitsChangedRows(t *testing.T) {
 	s := testSnapshot(t, &changev1.SnapshotProgress{})
 	before := admit(t, s, "t", "1", "2")
-	s.Start(s.Next([]*move.Table{keyed("_plr_1_new"), keyed("t")}))
+	s.Start(s.Next([]*move.Table{keyed("_pelorus_index_1a"), keyed("_plr_1_new"), keyed("t")}))
 	c := read(t, s, "1", "2", "3", "4")
 	during := admit(t, s, "t", "2", "4")
 	s.Advance(c, false)

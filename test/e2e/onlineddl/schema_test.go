@@ -22,6 +22,7 @@ func TestMigrations(t *testing.T) {
 		f.run("foreign keys", foreignKeys)
 		f.run("instant DDL is used up on one shard", instantUsedUp)
 		f.run("the rename fails", renameFails)
+		f.run("global indexes", globalIndexes)
 	})
 }
 
