@@ -346,6 +346,17 @@ func (p *insertPair) nonUniqueIndex(t *testing.T) {
 			t.Errorf("%s has the plan %s", sql, plan)
 		}
 	}
+
+	// A selected shard loads the file itself, so the row gets no entry.
+	shard := p.dialWithLocalFile(t, p.addr, "shop:-80")
+	p.file = "1\t1\t0\n"
+	if got := runLine(shard, "LOAD DATA LOCAL INFILE 'f' INTO TABLE t"); !strings.Contains(got, "warnings 1 ") {
+		t.Errorf("LOAD DATA on a selected shard gave %s", got)
+	}
+	if got := runLine(shard, "SHOW WARNINGS"); !strings.Contains(got, "PLR1683") {
+		t.Errorf("LOAD DATA on a selected shard has the warnings %s", got)
+	}
+	mustExec(t, shard, "DELETE FROM t WHERE k = 1")
 }
 
 // cascades changes the sharding key of children, first within their shard.

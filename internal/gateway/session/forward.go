@@ -2,8 +2,10 @@ package session
 
 import (
 	"cmp"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 
@@ -388,6 +390,9 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	} else {
 		s.recordCounts()
 	}
+	if s.stmt.addedWarning != nil && !s.buf.scan.IsErr {
+		s.addWarning(response)
+	}
 	// The state must be read before the connection returns to its pool.
 	if p := s.stmt.plan; p != nil && (p.Effects != nil || p.Offset != nil) {
 		s.recordState(c, p)
@@ -401,6 +406,25 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	s.publishDDL(!s.buf.scan.IsErr)
 	s.auditForwarded()
 	return s.resp.Conn.WriteRaw(s.buf.header.patch(response))
+}
+
+// addWarning records statement.addedWarning, and counts it in the OK packet that ends response.
+func (s *Session) addWarning(response []byte) {
+	s.last.warnings = append(s.last.warnings, warningOf(s.stmt.addedWarning))
+	start := len(response) - s.buf.scan.LastPacket
+	if start < 0 { // the client already has the start of the packet
+		return
+	}
+	// The count follows the header, the packet's type, the affected rows, the insert ID and the
+	// status. The scanner has checked that they are all there.
+	rest := response[start+4+1:]
+	for range 2 {
+		_, size := wire.LenencInt(rest)
+		rest = rest[size:]
+	}
+	if count := rest[2:]; len(count) >= 2 && binary.LittleEndian.Uint16(count) < math.MaxUint16 {
+		binary.LittleEndian.PutUint16(count, binary.LittleEndian.Uint16(count)+1)
+	}
 }
 
 // patchKillError replaces a trailing "query interrupted" error in response with the gateway's

@@ -64,10 +64,21 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 	if k := snap.VSchema.Keyspace(name); k != nil {
 		table = k.Table(st.Table.Name.Name)
 	}
-	serverCanLoad := len(ks.Shards) == 1 && !needsRouting(s.env(snap), table)
 	targetsOneShard := s.back.Route.Scope.Shard != ""
+	env := s.env(snap)
+	// Only the catalog shows a table's global indexes, which it has even on a single shard.
+	if table != nil && table.Keyspace.Sharded {
+		if err := s.loadKeyspace(name, !targetsOneShard); err != nil {
+			return s.fail(err)
+		}
+		env.Catalog = s.shared.Targets.Current().Catalog
+	}
+	serverCanLoad := len(ks.Shards) == 1 && !needsRouting(env, table)
 	if !serverCanLoad && !targetsOneShard {
 		return s.loadSharded(st, sql, name)
+	}
+	if table != nil && len(env.GlobalIndexes(table)) > 0 {
+		running.addedWarning = errcode.New(errcode.GlobalIndexBypassed, table.String())
 	}
 	running.plan = &plan.Plan{
 		Class: plan.Write, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded},

@@ -55,6 +55,8 @@ type statement struct {
 	detached   bool        // the response is from a connection outside the transaction
 	relayed    bool        // the client's file was relayed, so no retry is possible
 	explicitID bool        // the insert ID of the response was given by the client, not generated
+	// addedWarning is a warning of the gateway's own for the server's OK packet, or nil.
+	addedWarning error
 
 	// The outcome.
 	hidesRows  bool              // errors and warnings must not quote rows; see changesUnreadable
@@ -332,8 +334,13 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 		return syntaxErr
 	}
 	// A sharded keyspace keeps its global indexes even while it has one shard.
-	if scope.Shard == "" && len(st.snap.Catalog.Keyspace(ks.Name).IndexTables()) > 0 {
-		return syntaxErr
+	if k := st.snap.VSchema.Keyspace(ks.Name); scope.Shard == "" && k != nil && k.Sharded {
+		if err := s.loadKeyspace(ks.Name, true); err != nil {
+			return err
+		}
+		if len(s.shared.Targets.Current().Catalog.Keyspace(ks.Name).IndexTables()) > 0 {
+			return syntaxErr
+		}
 	}
 	// The client asked for an online schema change, and must not get a blocking one instead.
 	if s.vars.DDLStrategy().Name != "" {
