@@ -165,9 +165,31 @@ func dependenciesOfPlan(p *plan.Plan, needs []plan.Need, env plan.Env) (d depend
 	if mayCallRoutine || p.Class == plan.DDL || env.ForcedShard != "" {
 		for _, n := range needs {
 			d.addTable(n.Keyspace, n.Table, withLinked, env)
+			if n.AnyOf == grant.Drop && env.ForcedShard == "" {
+				d.requireEmptied(n.Keyspace, n.Table, env)
+			}
 		}
 	}
 	return d
+}
+
+// requireEmptied requires the keyspaces of the lookup tables and copies that TRUNCATE or DROP TABLE
+// may empty along with a table. The planner skips those that the catalog lacks, so their rows would
+// stay behind without an error.
+func (d *dependencies) requireEmptied(keyspace, table string, env plan.Env) {
+	k := env.VSchema.Keyspace(keyspace)
+	if k == nil || k.Table(table) == nil {
+		return
+	}
+	t := k.Table(table)
+	for _, copied := range plan.Copies(t) {
+		d.required = append(d.required, copied.Keyspace.Name)
+	}
+	for _, v := range t.Owned() {
+		if v.Lookup != nil {
+			d.required = append(d.required, v.Lookup.Keyspace.Name)
+		}
+	}
 }
 
 // checkSuspects has the tables of a statement checked for changes, and the routines if it failed.
@@ -217,6 +239,9 @@ func (s *Session) awaitSchemas(st *statement) error {
 		st.hasNewCatalog = true
 		return errRestart
 	}
+	// A later attempt needs a restart of its own: while a cutover buffers the statement, its
+	// keyspace can become idle, and the old plan then stays in the cache until the next load.
+	st.hasNewCatalog = false
 	st.snap = s.withLoadedCatalog(st.snap)
 	return nil
 }

@@ -47,7 +47,7 @@ type statement struct {
 	key           plancache.Key
 	fingerprinted bool // key and the slots are valid
 	local         bool // the session runs it without a plan
-	hasNewCatalog bool // it has started again because the catalog had changed; see awaitSchemas
+	hasNewCatalog bool // this attempt began because the catalog had changed; see awaitSchemas
 
 	// The state of forwarding.
 	shard      *discovery.Shard
