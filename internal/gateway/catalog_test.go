@@ -9,6 +9,10 @@ import (
 	"testing"
 	"time"
 
+	rpc "connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -120,6 +124,15 @@ func (b *fixture) catalogContents(t *testing.T) {
 func (b *fixture) catalogOfOtherGateway(t *testing.T) {
 	peer, c := b.peerGateway(t), b.dial(t, "shop")
 	mustExec(t, c, "CREATE TABLE raw (k varbinary(9))")
+	// Only the catalog knows a view, and the peer has not used the keyspace yet.
+	mustExec(t, c, "CREATE VIEW raw_keys AS SELECT k FROM raw")
+	explained, err := insightService{peer.gw}.Explain(t.Context(), rpc.NewRequest(&gatewayv1.ExplainRequest{
+		Query: &controlv1.ExplainQueryRequest{Keyspace: new("shop"), Sql: new("SELECT k FROM raw_keys")},
+	}))
+	if err != nil || explained.Msg.GetPlan() == nil {
+		t.Errorf("an idle gateway cannot explain a query of a view: %v, %v", explained, err)
+	}
+	mustExec(t, c, "DROP VIEW raw_keys")
 	for _, name := range []string{"a", "b", "c"} {
 		mustExec(t, c, "ALTER TABLE raw ADD "+name+" int")
 		if table := peer.schemaOf("shop").Table("raw"); table.Column(name) == nil || table.Drift != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"strings"
+	"sync"
 	"time"
 
 	rpc "connectrpc.com/connect"
@@ -21,7 +22,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-const rulesTimeout = 3 * time.Second
+const (
+	rulesTimeout = 3 * time.Second
+	// explainTimeout limits the wait for the schemas of a statement that is to be explained.
+	explainTimeout = 2 * time.Second
+)
 
 // watchRules keeps the query rules up to date until ctx is done. While etcd is unreachable, the
 // last rules stay in force.
@@ -113,12 +118,13 @@ func (s insightService) GetRuleCounts(
 
 // Explain implements the API.
 func (s insightService) Explain(
-	_ context.Context, req *rpc.Request[gatewayv1.ExplainRequest],
+	ctx context.Context, req *rpc.Request[gatewayv1.ExplainRequest],
 ) (*rpc.Response[gatewayv1.ExplainResponse], error) {
 	query, res := req.Msg.GetQuery(), new(gatewayv1.ExplainResponse)
 	id, err := insight.ParseDigest(query.GetDigest())
 	if err != nil {
 		mode := parse.Mode{MariaDB: s.g.shared.MariaDB, Version: rewrite.VersionNumber(s.g.shared.Version)}
+		s.g.loadSchemasOf(ctx, query.GetSql(), query.GetKeyspace(), mode)
 		res.Plan, err = s.g.explain(query.GetSql(), query.GetKeyspace(), mode)
 	} else if sample, known := s.g.digests.Sample(id, query.GetKeyspace()); known && sample.Type == plan.Local {
 		res.Plan = &controlv1.QueryPlan{
@@ -126,6 +132,7 @@ func (s insightService) Explain(
 			Root: &controlv1.PlanNode{Operator: new("Gateway")},
 		}
 	} else if known {
+		s.g.loadSchemasOf(ctx, sample.Sample, sample.Keyspace, sample.Mode)
 		res.Plan, err = s.g.explain(sample.Sample, sample.Keyspace, sample.Mode)
 		hideLimits(res.Plan.GetRoot())
 	}
@@ -143,6 +150,37 @@ func hideLimits(n *controlv1.PlanNode) {
 	for _, in := range n.GetInputs() {
 		hideLimits(in)
 	}
+}
+
+// loadSchemasOf brings the keyspaces that a statement names up to date. This gateway may never have
+// used them, and without their columns, views and global indexes it would show another plan than
+// the one that runs.
+func (g *gateway) loadSchemasOf(ctx context.Context, text, keyspace string, mode parse.Mode) {
+	stmt, err := parse.Parse([]byte(text), mode)
+	if err != nil { // explain reports it
+		return
+	}
+	snap := g.targets.Current()
+	env := plan.Env{VSchema: snap.VSchema, Catalog: snap.Catalog, Keyspace: keyspace, Mode: mode}
+	names := map[string]bool{keyspace: true}
+	for _, need := range planner.NeedsOf(stmt, env) {
+		k := snap.VSchema.Keyspace(need.Keyspace)
+		if k == nil {
+			continue
+		}
+		names[k.Name] = true
+		for _, linked := range plan.Linked(k.Table(need.Table)) {
+			names[linked.Keyspace.Name] = true
+		}
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for name := range names {
+		wg.Go(func() { _ = g.schemas.Load(ctx, name, false) }) // most plans need no schema
+	}
+	wg.Wait()
 }
 
 // explain plans a statement as for a new session in keyspace. It contacts no server.
