@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -83,7 +84,9 @@ func readStatement(text string) (s statement, ok bool) {
 	s.truncates = x.Verb == "TRUNCATE"
 	createsOrDrops := x.Verb == "CREATE" || x.Verb == "DROP"
 	s.idempotent = s.truncates || createsOrDrops && x.Object == "TABLE"
-	return s, !s.changesOnly(move.IsHelperTable)
+	// A restore drops these tables, so their DDL need not be whole.
+	isDropped := func(name string) bool { return move.IsHelperTable(name) || catalog.IsIndexTable(name) }
+	return s, !s.changesOnly(isDropped)
 }
 
 // changesOnly reports whether everything that the statement changes satisfies is. A trigger counts

@@ -113,7 +113,7 @@ func (a *app) root() *cobra.Command {
 		a.routingRulesCommand(), a.schemaCommand(), a.reparentCommand(), a.userCommand())
 	root.AddCommand(a.migrationCommand())
 	root.AddCommand(a.workflowCommand(), a.recoveryCommand(), a.orchestratorCommand(), a.maintenanceCommand(),
-		a.topCommand(), a.verifyCommand())
+		a.topCommand(), a.verifyCommand(), a.indexCommand())
 	root.AddCommand(a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(),
 		a.backfillCommand(), a.changesCommand(), a.backupCommand())
 	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.queriesCommand(), a.vindexCommand())

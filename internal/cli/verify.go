@@ -19,7 +19,7 @@ import (
 
 func (a *app) verifyCommand() *cobra.Command {
 	var tables []string
-	var wait bool
+	var wait, repair bool
 	var every time.Duration
 	cmd := &cobra.Command{
 		Use:     "verify KEYSPACE[/SHARD]|KEYSPACE.NAME",
@@ -29,7 +29,8 @@ func (a *app) verifyCommand() *cobra.Command {
 		Args:    exactArgs("KEYSPACE[/SHARD]"),
 		Long: "Check that replicas match their primary and that rows are on the correct shard.\n\nThe check runs " +
 			"online and changes no data. The servers checksum each table in chunks,\nand rows are compared only " +
-			"where the checksums differ.\n\nWithout --wait the command returns once the check has started. " +
+			"where the checksums differ. It also finds the rows that a global\nindex lacks, and unique values that " +
+			"two shards have.\n\nWithout --wait the command returns once the check has started. " +
 			"It runs as a " +
 			"background\nworkflow that survives the failure of a control node.\n\nGiven the KEYSPACE.NAME of a " +
 			"workflow that moves rows, the command compares its\nsource and target, like `pelorus reshard verify`. " +
@@ -40,6 +41,7 @@ func (a *app) verifyCommand() *cobra.Command {
 			}
 			keyspace, shard, hasShard := strings.Cut(args[0], "/")
 			req := &controlv1.VerifyRequest{Keyspace: &keyspace, Tables: tables, By: proto.String(currentUser())}
+			req.Repair = flagIfSet(cmd, "repair", repair)
 			if hasShard {
 				req.Shard = &shard
 			}
@@ -64,6 +66,7 @@ func (a *app) verifyCommand() *cobra.Command {
 	cmd.Flags().StringSliceVar(&tables, "tables", nil, "comma-separated tables to check (default: all)")
 	cmd.Flags().BoolVar(&wait, "wait", false,
 		"wait until the check has finished, and exit with a nonzero code if rows differ")
+	cmd.Flags().BoolVar(&repair, "repair", false, "add the entries that global indexes lack")
 	cmd.Flags().DurationVar(&every, "every", 0,
 		"repeat the check after this interval until it finds a problem or the workflow is canceled")
 	return cmd
@@ -82,6 +85,13 @@ func (a *app) printVerified(w *workflowv1.Workflow) error {
 		return errors.Join(err, outcomeError(w, false))
 	}
 	facts := workflow.Facts(w.GetFacts())
+	if n, _ := facts.Number(verify.FactRepaired); n > 0 && !a.JSON {
+		fmt.Fprintf(a.Out, "added %d missing %s to global indexes\n", n, prose.Pick(n, "entry", "entries"))
+	}
+	if n, _ := facts.Number(verify.FactOrphans); n > 0 && !a.JSON {
+		fmt.Fprintf(a.Out, "global indexes have about %d orphaned %s, which only take space\n", n,
+			prose.Pick(n, "entry", "entries"))
+	}
 	if n, _ := facts.Number(verify.FactWrong); n > 0 {
 		err = errors.Join(err, fmt.Errorf("%s %s", prose.Count(n, "row"),
 			prose.Pick(n, "differs or is misplaced", "differ or are misplaced")))

@@ -101,6 +101,7 @@ func repeatCases() []repeatCase {
 			},
 		},
 		{method: "Verify", body: `{"keyspace":"shop"}`, needsID: true},
+		{method: "RebuildIndexes", body: `{"keyspace":"shop","table":"t"}`, needsID: true},
 
 		{method: "CreateShard", body: `{"keyspace":"shop","name":"-80"}`, withoutID: exists},
 		{method: "UpdateShard", body: `{"keyspace":"shop","name":"0","serving":false,"force":true}`},

@@ -33,7 +33,7 @@ func (s keyspaceService) Verify(
 func startVerify(
 	ctx context.Context, t *topo.Topo, workflows *run.Runner, m *controlv1.VerifyRequest,
 ) (*controlv1.VerifyResponse, error) {
-	spec := &reshardv1.VerifySpec{Keyspace: m.Keyspace, Tables: m.GetTables(), Every: m.GetEvery()}
+	spec := &reshardv1.VerifySpec{Keyspace: m.Keyspace, Tables: m.GetTables(), Every: m.GetEvery(), Repair: m.Repair}
 	path := m.GetKeyspace()
 	if m.GetShard() != "" {
 		if _, _, err := t.Shard(ctx, m.GetKeyspace(), m.GetShard()); err != nil {

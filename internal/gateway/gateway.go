@@ -33,6 +33,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/gateway/indexfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -329,6 +330,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 			ClusterVersion: g.clusterVersion,
 			ReloadCatalog:  g.schemas.Reload,
 			Replicas:       replicaread.NewMonitor(g.targets, g.reg),
+			IndexFence:     indexfence.New(g.targets.Current, g.schemas.Reload),
 			Gather: gather.NewManager(gather.Limits{
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: g.cfg.GatherConcurrency,
 				Wait: g.cfg.PoolWait,

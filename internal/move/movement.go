@@ -265,6 +265,12 @@ func Materializes(m *reshardv1.Movement) bool {
 	return slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetInto() != "" })
 }
 
+// FillsTable reports whether the streams of a movement write the rows of a table that they take
+// from another keyspace.
+func FillsTable(m *reshardv1.Movement, keyspace, table string) bool {
+	return AcrossKeyspaces(m) && m.GetTargets()[0].GetKeyspace() == keyspace && WritesTable(m, keyspace, table)
+}
+
 // WritesTable reports whether a movement moves or maintains the rows of a table, so that the table
 // cannot be altered online.
 func WritesTable(m *reshardv1.Movement, keyspace, table string) bool {

@@ -80,6 +80,15 @@ func (t *Table) SelectRangeSQL(r Range, n int) string {
 	return t.selectRows() + t.where(r) + t.orderBy() + " LIMIT " + itoa(n)
 }
 
+// ScanSQL returns a query for all rows of a range, in any order. Each result row has the key, which
+// KeyOf decodes, followed by the given select items. A table without a key needs at least one.
+func (t *Table) ScanSQL(r Range, items []string) string {
+	if t.HasKey() {
+		items = append([]string{t.keySelect()}, items...)
+	}
+	return "SELECT " + strings.Join(items, ", ") + t.from() + t.where(r)
+}
+
 // SelectKeysSQL returns a query for the rows with the given keys. Decode the result with
 // RowFromText.
 func (t *Table) SelectKeysSQL(at ...Key) string { return t.selectRows() + t.whereKeys(at) }

@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 const (
@@ -336,7 +337,8 @@ func (s *Service) verify(ctx context.Context, j *job, a backup.Archive, id strin
 			}
 			for i := range res.Rows {
 				after = fmt.Sprintf("x'%x'", res.Text(i, 0)+"."+res.Text(i, 1))
-				if move.IsHelperTable(res.Text(i, 1)) { // a restore drops it
+				// a restore drops it
+				if name := res.Text(i, 1); move.IsHelperTable(name) || catalog.IsIndexTable(name) {
 					continue
 				}
 				rows, err := server.checkTable(ctx, res.Text(i, 0), res.Text(i, 1))

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // moves reports whether this stream carries a table. If every source has all rows, only the first
@@ -100,7 +101,7 @@ func (s *stream) suspendChangedTables(ctx context.Context, cfg *copier.Config, s
 		switch {
 		case from == nil:
 			r.Suspend[name] = "it was dropped or renamed on the source"
-		case r.StopAtAlter || to == nil:
+		case r.StopAtAlter && !catalog.IsIndexTable(name), to == nil:
 		case from.Copyable() != to.Copyable() || slices.ContainsFunc(from.Columns, func(c move.Column) bool {
 			return !slices.ContainsFunc(to.Columns,
 				func(o move.Column) bool { return strings.EqualFold(c.Name, o.Name) })

@@ -32,7 +32,7 @@ func ClassOf(method string) Class {
 		"GetKeyspace", "GetLagHistory", "GetMigration", "GetPolicy", "GetRecovery", "GetReshard", "GetRoutingRules",
 		"GetSchema", "GetSession", "GetShard", "GetSizes", "GetStatus", "GetTablet", "GetTabletStatus", "GetTraffic",
 		"GetUpgradeStatus", "GetVSchema", "GetVersion", "GetWorkflow", "ListBackups", "ListConnections",
-		"ListDigests", "ListErrant", "ListFindings", "ListKeyspaces", "ListMigrations", "ListQueryRules",
+		"ListDigests", "ListErrant", "ListFindings", "ListIndexes", "ListKeyspaces", "ListMigrations", "ListQueryRules",
 		"ListRecoveries", "ListShards", "ListSlowQueries", "ListStreams", "ListTablets", "ListTransactions",
 		"ListUsers", "ListWorkflows", "PlanCancel", "ReadErrant", "RunDoctor", "SuggestVSchema", "WatchChanges":
 		return Reads
@@ -45,8 +45,8 @@ func ClassOf(method string) Class {
 		return Deletes
 	case "BackfillLookup", "CancelMigration", "CancelReshard", "CancelWorkflow", "CloneTablet", "CompleteMigration",
 		"CompleteReshard", "CreateBackup", "CreateMaterialize", "CreateMigration", "CreateMoveTables",
-		"CreateReshard", "CutOverMigration", "PauseReshard", "PauseWorkflow", "PruneBackups", "RestoreBackup",
-		"ResumeMigration", "ResumeReshard", "ResumeWorkflow", "ReverseTraffic", "RevertMigration", "SwitchTraffic",
+		"CreateReshard", "CutOverMigration", "PauseReshard", "PauseWorkflow", "PruneBackups", "RebuildIndexes",
+		"RestoreBackup", "ResumeMigration", "ResumeReshard", "ResumeWorkflow", "ReverseTraffic", "RevertMigration", "SwitchTraffic",
 		"Verify", "VerifyBackup", "VerifyReshard":
 		return ChangesWorkflow
 	case "InitShard", "ReparentEmergency", "ReparentPlanned":

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -21,6 +22,18 @@ func (f *Findings) CheckSchemas(c *catalog.Catalog, vschemas *vschema.Cluster) {
 		for _, fault := range (constraint.Schema{VSchema: vschemas, Catalog: c}).Faults(k.Name) {
 			f.Add(Warning, "not_shard_local", k.Name, fault.Object+" cannot work on shards: "+fault.Reason,
 				fault.Fix+", or accept per-shard behavior with "+fault.OptOut)
+		}
+		schema := constraint.Schema{VSchema: vschemas, Catalog: c, Mode: constraint.ModeOf(k)}
+		for _, r := range globalindex.Compare(schema, k.Name).Refused {
+			// A unique key still works. An index that was declared global does nothing for its
+			// purpose.
+			severity, effect := Info, "each write of it is checked on all shards"
+			if r.Declared {
+				severity, effect = Warning, "reads by it go to all shards"
+			}
+			f.Add(severity, "global_index_refused", k.Name,
+				fmt.Sprintf("index %s of table %s cannot be global, so %s: %s", r.Name, r.Table.Name, effect, r.Reason),
+				"remove the cause, or add the sharding columns to the index")
 		}
 		for _, t := range vschemas.Keyspace(k.Name).Tables() {
 			for _, cv := range t.ColumnVindexes {

@@ -187,6 +187,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	wg.Go(func() { o.run(ctx) }) // after New, which completes the backup workflows
 	wg.Go(func() { srv.Lags.Sample(ctx, o.fleet) })
 	wg.Go(func() { srv.Migrations().Run(ctx) })
+	wg.Go(func() { srv.ServeCalls(ctx) })
 	log.InfoContext(ctx, "control ready", "listen", ln.Addr().String(), "name", name)
 	if err := security.Node.Serve(ctx, ln, srv.Handler(), stopTimeout); err != nil {
 		return fmt.Errorf("control: serve on %s: %w", cfg.Listen, err)

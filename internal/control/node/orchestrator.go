@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/ops/indexes"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
@@ -43,6 +44,7 @@ import (
 // shard ownership with the other nodes, detect failures and run workflows.
 type orchestrator struct {
 	movements movement.Supervisor
+	indexes   indexes.Supervisor
 	fleet     *discovery.Fleet
 	member    *orch.Member
 	workflows *run.Runner
@@ -97,6 +99,11 @@ func newOrchestrator(
 	if err != nil {
 		return nil, fmt.Errorf("control: %w", err)
 	}
+	o.indexes = indexes.Supervisor{
+		Deps: indexes.Deps{Deps: o.movements.Deps, DBA: n.accounts.DBA}, Workflows: o.workflows,
+		Name: n.name, Owns: o.member.Owns, Log: log,
+		Enabled: func() bool { return n.clusterVersion.Active(upgrade.GlobalIndexes) },
+	}
 	o.loop, err = orch.New(orch.Config{
 		Name: n.name, Release: version.Version, Topo: tp, Fleet: o.fleet, Ownership: o.member, Workflows: o.workflows,
 		Journal: o.workflows.Journal(),
@@ -119,6 +126,7 @@ func workflowKinds(
 	// A cutover must not block or kill the connections that carry it out.
 	trusted := []string{n.accounts.Stream.User, n.accounts.DBA.User}
 	movementDeps := movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream, Compile: compiled}
+	indexDeps := indexes.Deps{Deps: movementDeps, DBA: n.accounts.DBA}
 	return slices.Concat(
 		repair.Kinds(repair.Deps{
 			Topo: tp, Agents: dialer, Name: n.name, Release: version.Version, Fence: n.fence(),
@@ -139,7 +147,10 @@ func workflowKinds(
 			DropIndexes: schemas.DropIndexesForCutover,
 		}),
 		backfill.Kinds(backfill.Deps{Deps: movementDeps, VSchema: compiled}),
-		verify.Kinds(verify.Deps{Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, VSchema: compiled}),
+		indexes.Kinds(indexDeps),
+		verify.Kinds(verify.Deps{
+			Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, VSchema: compiled, Indexes: &indexDeps,
+		}),
 	)
 }
 
@@ -189,6 +200,7 @@ func (o *orchestrator) run(ctx context.Context) {
 	wg.Go(func() { o.workflows.Run(ctx) })
 	wg.Go(func() { o.backups.Run(ctx) })
 	wg.Go(func() { o.movements.Run(ctx) })
+	wg.Go(func() { o.indexes.Run(ctx) })
 	wg.Go(func() { o.hooks.Run(ctx) })
 	wg.Go(func() { o.loop.Run(ctx) })
 }

@@ -127,7 +127,15 @@ func (b *Backend) connect(
 		c, err = ep.GetFor(ctx, request, write)
 		return err
 	})
-	return c, err
+	// Only a session's own connections write the rows of application tables.
+	if err != nil || !write || use != pool.Session {
+		return c, err
+	}
+	if err := b.Writes.Admit(ctx, ep.Keyspace, c, &b.holder); err != nil {
+		c.Release()
+		return nil, err
+	}
+	return c, nil
 }
 
 // connectScratch returns a connection to ep for short statements outside the transaction. It costs

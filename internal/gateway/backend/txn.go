@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -156,6 +157,7 @@ func (b *Backend) Reset() {
 func (b *Backend) Close() {
 	b.Rollback()
 	b.closeReservedConns()
+	b.Writes.Close()
 	b.wait.Load().cancel(nil)
 }
 
@@ -263,6 +265,9 @@ func (b *Backend) join(
 			if err := p.server.AdmitWrite(ctx); err != nil {
 				return nil, b.orInterrupted(errcode.Wrap(errcode.ServerStalled, err))
 			}
+			if err := b.admitWrite(ctx, p); err != nil {
+				return nil, err
+			}
 		}
 		// A REVOKE applies to the next statement, even inside a transaction.
 		if err := b.refreshGrants(ctx, p); err != nil {
@@ -291,6 +296,18 @@ func (b *Backend) join(
 	t.shardSessions = append(t.shardSessions, p)
 	b.publishConns()
 	return p, nil
+}
+
+// admitWrite passes a connection that the session already has through the index fence.
+func (b *Backend) admitWrite(ctx context.Context, p *ShardSession) error {
+	err := b.Writes.Admit(ctx, p.shard.Keyspace.Name, p.Conn, &b.holder)
+	if err == nil {
+		return nil
+	}
+	if ep := cmp.Or(p.endpoint, p.shard.Primary); ep != nil {
+		return b.ConnectError(ep, err)
+	}
+	return err
 }
 
 // getBuffered returns a connection to the shard and the endpoint it belongs to. During a reparent
@@ -478,6 +495,7 @@ func (b *Backend) finishTxn() {
 	t.savepoints, t.snapshot = nil, nil
 	t.redoBytes, t.firstWriter = 0, nil
 	t.view = txnView{}
+	b.Writes.EndTransaction()
 	b.releaseConns()
 }
 

@@ -120,6 +120,7 @@ type Stats struct {
 type Pool struct {
 	cfg       Config
 	killSlots chan struct{} // limits the additional connections used for KILL
+	check     sharedCheck
 
 	mu          sync.Mutex
 	lanes       [uses]lane
@@ -147,8 +148,8 @@ func New(cfg Config) *Pool {
 	}
 	p := &Pool{
 		cfg: cfg, lanes: newLanes(cfg.Max), all: map[*Conn]struct{}{},
-		killSlots: make(chan struct{}, maxKillConns),
-		logins:    map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
+		killSlots: make(chan struct{}, maxKillConns), check: sharedCheck{turn: make(chan struct{}, 1)},
+		logins: map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
 	}
 	p.reaper = stoppedTimer(func() { p.reap(time.Now()) })
 	for use := range uses {
@@ -206,7 +207,9 @@ type Conn struct {
 	// MariaDB, KILL QUERY does not interrupt an autocommit write that is waiting for a semi-sync
 	// ACK.
 	KillHard    atomic.Bool
-	writable    bool        // read_only was off when checked on this connection
+	writable    bool // read_only was off when checked on this connection
+	checked     bool // CheckOnce has succeeded, with checkResult
+	checkResult uint64
 	refreshed   bool        // its grants changed after login
 	discarded   bool        // closed, and its slot released
 	invalidated atomic.Bool // aborted, or opened during a primary term that has ended

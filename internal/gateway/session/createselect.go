@@ -66,11 +66,11 @@ func (s *Session) runStep(sql []byte) (wire.OK, *backend.Statement, error) {
 	for {
 		ok, r, err := s.attemptStep(sql)
 		// The earlier steps have had their effects, so only this one can start again. It has been
-		// undone, and its next plan lacks the index.
-		if !errors.Is(err, exec.ErrIndexDropped) {
+		// undone, and its next plan has the current indexes.
+		if !indexesChanged(err) {
 			return ok, r, err
 		}
-		if err := s.back.HandleError(err); !errors.Is(err, exec.ErrIndexDropped) {
+		if err := s.back.HandleError(err); !indexesChanged(err) {
 			return wire.OK{}, nil, err
 		}
 		r.RepeatStep()
@@ -109,6 +109,10 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 	}
 	s.stmt.ddl = s.schemaChange(q.tree, q.plan)
 	r := s.back.Statement(snap)
+	defer s.back.EndWrite()
+	if err := s.beginWrite(q); err != nil {
+		return wire.OK{}, r, err
+	}
 	ok, err := s.runPlan(r, q, s.resp.Rows(false, false))
 	// The next step is planned with the table that this one has created.
 	s.publishDDL(err == nil)

@@ -1,14 +1,36 @@
 package session
 
 import (
+	"errors"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/indexfence"
 	"github.com/pelorusdb/pelorus/internal/indexbuild"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // awaitIndexBuild has a control node build the global indexes that some tables lack, after DDL of
-// this session has ended on all shards. If the statement is killed or the client leaves, the outcome
-// is pending and the build goes on.
+// this session has ended on all shards. If the statement is killed or the client leaves, the
+// outcome is pending and the build goes on.
 func (s *Session) awaitIndexBuild(keyspace string, tables ...string) indexbuild.Outcome {
+	s.back.EndWrite() // the build would wait for it
 	defer s.killOnHangUp()()
 	return indexbuild.Await(s.back.WaitContext(), s.shared.Topo, s.shared.Log,
 		indexbuild.Request{Keyspace: keyspace, Tables: tables})
+}
+
+// beginWrite makes builds of global indexes wait for q, if it writes rows. It fails with
+// indexfence.ErrStale if q must be planned again.
+func (s *Session) beginWrite(q *query) error {
+	// Stored code may not write the keys of a global index, and a build finds DDL on the servers.
+	if q.plan.Class != plan.Write {
+		return nil
+	}
+	return s.back.Writes.Begin(q.snap, q.plan.Tables)
+}
+
+// indexesChanged reports whether a statement failed because its plan had a global index that is
+// gone, or lacked a new one.
+func indexesChanged(err error) bool {
+	return errors.Is(err, exec.ErrIndexDropped) || errors.Is(err, indexfence.ErrStale)
 }

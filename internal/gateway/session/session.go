@@ -29,7 +29,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
-	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -560,7 +559,7 @@ func (s *Session) status(more bool) uint16 {
 // fail responds to the command with an error. The session continues unless the response cannot be
 // sent. An error that startsAgain accepts is returned instead of being sent.
 func (s *Session) fail(err error) error {
-	if errors.Is(err, route.ErrMoved) || errors.Is(err, exec.ErrIndexDropped) {
+	if errors.Is(err, route.ErrMoved) || indexesChanged(err) {
 		s.back.MarkRetry() // the attempt may have used sequence values or written lookup rows
 	}
 	if startsAgain(err) {

@@ -10,7 +10,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
-	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
@@ -114,10 +113,9 @@ func (s *Session) runAttempts(st *statement) error {
 }
 
 // startsAgain reports whether an attempt that ended with err had no effect and must be repeated.
-// route.ErrMoved means that a cutover has replaced the statement's shards, and exec.ErrIndexDropped
-// that its plan had a global index that is gone.
+// route.ErrMoved means that a cutover has replaced the statement's shards.
 func startsAgain(err error) bool {
-	return errors.Is(err, errRestart) || errors.Is(err, route.ErrMoved) || errors.Is(err, exec.ErrIndexDropped)
+	return errors.Is(err, errRestart) || errors.Is(err, route.ErrMoved) || indexesChanged(err)
 }
 
 // runStages is one attempt to run a statement and respond to it. Text, prepared and multi-statement
@@ -171,6 +169,9 @@ func (s *Session) runStages(st *statement) error {
 	if st.local {
 		return s.runLocal(st)
 	}
+	if err := s.beginWrite(q); err != nil {
+		return s.fail(err)
+	}
 	if needsPlan {
 		if handled, err := s.runUncacheable(st); handled {
 			return err
@@ -213,6 +214,7 @@ func (s *Session) runStages(st *statement) error {
 
 // admit starts an attempt. On the first one, it also applies the query rules.
 func (s *Session) admit(st *statement) error {
+	s.back.EndWrite() // that of the previous attempt, or of an earlier statement of the command
 	// A cutover publishes the new schema before it ends. In this order, a statement either sees
 	// the cutover or gets a snapshot with that schema.
 	if c := s.shared.Cutovers; c != nil {

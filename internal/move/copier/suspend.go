@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
@@ -16,10 +18,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-
-	"golang.org/x/sync/errgroup"
 )
 
 const (
@@ -277,7 +278,7 @@ func (c *copier) decode(decoded []Change, rows *event.Rows) (all []Change, size 
 		return all, size, err
 	}
 	_, altered := errors.AsType[*DDLError](err)
-	followsAlter := !c.Recovery.StopAtAlter && c.OnDDL != IgnoreDDL
+	followsAlter := !c.Recovery.StopAtAlter && c.OnDDL != IgnoreDDL || catalog.IsIndexTable(rows.Table.Name)
 	undecodable := errors.Is(err, move.ErrRowMismatch) || errors.Is(err, event.ErrUndefined)
 	if altered && followsAlter || undecodable {
 		err = &SuspendError{Tables: map[string]string{rows.Table.Name: err.Error()}}
@@ -311,6 +312,11 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	}
 	if x.Object == "TRIGGER" && affected[0].TargetName != "" {
 		return nil // the binlog has the rows that a trigger writes
+	}
+	// An operator's policy is for the application's DDL. Nobody would repeat the change of an index
+	// table on the targets.
+	if catalog.IsIndexTable(affected[0].Name) && c.OnDDL != ApplyDDL {
+		return suspension
 	}
 	if found, ok := ddl.RotationOf(x); ok && c.OnDDL != IgnoreDDL {
 		// Maintenance changes neither the rows nor the definition.

@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -49,7 +50,8 @@ func (r *restore) shardsOf(keyspace string) (names []string) {
 	return names
 }
 
-// removeOrphans drops the helper tables and the plan's orphans. It can be repeated.
+// removeOrphans drops the helper tables, the index tables and the plan's orphans. It can be
+// repeated.
 func (r *restore) removeOrphans(ctx context.Context, archived *backup.Topology) error {
 	if r.work.Dry() {
 		return nil
@@ -112,7 +114,9 @@ func (r *restore) removeOnShard(
 		"SELECT table_name FROM information_schema.tables WHERE table_type = 'BASE TABLE' AND table_schema = "+
 			value.String(database)+" AND "+flavor.HasPrefixSQL("table_name", "_")+" ORDER BY 1",
 		func(row []string) {
-			if move.IsHelperTable(row[0]) {
+			// The entries of a global index are committed apart from their rows, so the cut can
+			// have a row and lack its entry. A control node builds the indexes again.
+			if move.IsHelperTable(row[0]) || catalog.IsIndexTable(row[0]) {
 				tables = append(tables, row[0])
 			}
 		}); err != nil {

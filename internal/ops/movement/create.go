@@ -69,6 +69,9 @@ func (j *Job) createSteps() []run.Step {
 
 // check validates the plan and the DDL policy.
 func (j *Job) check(ctx context.Context, w *run.Work) error {
+	if err := j.awaitIndexDDL(ctx, w); err != nil {
+		return err
+	}
 	m, err := j.Planned(ctx, w)
 	if err != nil {
 		return err
@@ -155,6 +158,9 @@ func (j *Job) deleteMovement(ctx context.Context, w *run.Work) error {
 
 // start marks the movement as running and records which tables have deferred indexes.
 func (j *Job) start(ctx context.Context, w *run.Work) error {
+	if err := j.dropTargetIndexes(ctx, w); err != nil {
+		return err
+	}
 	facts := w.Facts()
 	return w.Act(ctx, j.ID, "start the streams", func(ctx context.Context) error {
 		return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {

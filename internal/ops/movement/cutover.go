@@ -415,6 +415,9 @@ func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 		}
 		progress = copier.SuccessorProgress(j.Topo.Epoch() + revision)
 	}
+	if err := j.dropTargetIndexes(ctx, w); err != nil {
+		return j.abandonReverseReplication(ctx, w, err)
+	}
 	if err := j.insertStreams(ctx, w, m, starts, progress); err != nil {
 		return j.abandonReverseReplication(ctx, w, err)
 	}

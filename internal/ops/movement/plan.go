@@ -316,9 +316,15 @@ func UnmovedTables(ctx context.Context, conn *client.Conn, database string, m *r
 	known := move.NameSet(TableNames(m))
 	var out []string
 	for _, r := range rows {
-		if !known[r[0].String()] && !move.IsHelperTable(r[0].String()) {
+		if !known[r[0].String()] && !staysBehind(m, r[0].String()) {
 			out = append(out, r[0].String())
 		}
 	}
 	return out, nil
+}
+
+// staysBehind reports whether a movement never moves a table. Another keyspace builds its own
+// global indexes.
+func staysBehind(m *reshardv1.Movement, table string) bool {
+	return move.IsHelperTable(table) || move.AcrossKeyspaces(m) && catalog.IsIndexTable(table)
 }

@@ -136,6 +136,9 @@ func (s *Sessions) checkCurrent(ctx context.Context) error {
 // awaitRecopies adapts the movement to the sources, in place of the Supervisor, and waits until no
 // table is stale. It returns at once during the copy phase, which the caller handles.
 func (j *Job) awaitRecopies(ctx context.Context, w *run.Work) error {
+	if err := j.awaitIndexDDL(ctx, w); err != nil {
+		return err
+	}
 	for began := time.Now(); !w.Dry(); w.Progress() {
 		if err := j.Adapter.Adapt(ctx, w.Fence()); err != nil {
 			return err

@@ -91,7 +91,13 @@ func (j *job) cutoverSteps(forward bool) []run.Step {
 			Name: "cut over", Changes: "blocks writes briefly and swaps the tables on all shards", Tries: manyAttempts,
 			NoReturn: "the shards are swapping the tables",
 		},
-		Do:   func(ctx context.Context, w *run.Work) error { return j.cutOver(ctx, w, forward) },
+		Do: func(ctx context.Context, w *run.Work) error {
+			err := j.cutOver(ctx, w, forward)
+			if err == nil && !w.Dry() {
+				j.buildIndexes(ctx, w)
+			}
+			return err
+		},
 		Done: j.isCutOver,
 	}}
 }

@@ -10,7 +10,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -53,12 +52,14 @@ type Service struct {
 	Log   *slog.Logger
 }
 
-// Run completes migrations whose revert windows have ended, and serves the requests of gateways.
-// It returns when ctx is done. Every control node may run it.
+// Handlers returns the handlers for the requests of gateways.
+func (s *Service) Handlers() []bus.Handler {
+	return []bus.Handler{bus.Handle(s.createForGateway), bus.Handle(s.listForGateway)}
+}
+
+// Run completes migrations whose revert windows have ended. It returns when ctx is done. Every
+// control node may run it.
 func (s *Service) Run(ctx context.Context) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	wg.Go(func() { bus.Serve(ctx, s.Topo, bus.Handle(s.createForGateway), bus.Handle(s.listForGateway)) })
 	updates := s.Topo.WatchSchemaChanges(ctx)
 	tick := time.NewTicker(expiryInterval)
 	defer tick.Stop()

@@ -11,23 +11,22 @@ import (
 	"syscall"
 	"time"
 
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/fact"
-	"github.com/pelorusdb/pelorus/internal/orch/discovery"
-	"github.com/pelorusdb/pelorus/internal/orch/evidence"
-	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/durability"
-	"github.com/pelorusdb/pelorus/internal/workflow"
-	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
+	"github.com/pelorusdb/pelorus/internal/orch/evidence"
+	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/durability"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 const (
@@ -121,6 +120,13 @@ func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, int64
 	record.PromotionPosition = nil
 	if position, ok := w.Facts().Text(factPromotionPosition); ok {
 		record.PromotionPosition = &topov1.PromotionPosition{Term: record.Term, Position: &position}
+	}
+	// Without semi-sync the old primary has acknowledged commits that no replica may have. The flag
+	// outlasts later terms, until the global indexes have been dropped.
+	mayLoseCommits := j.spec.GetForce() || !durability.SemiSync(shard.Keyspace, records(shard),
+		shard.Record.GetPrimary())
+	if j.isEmergency && mayLoseCommits && record.GetServing() {
+		record.CommitsLost = new(true)
 	}
 	cached := &cachedShard{shard: *shard, at: time.Now()}
 	cached.shard.Record = record

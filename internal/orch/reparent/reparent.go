@@ -155,7 +155,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 		return run.Operation{}, errcode.New(errcode.BadConfig, fmt.Sprintf("timeout %s is not between 0 and %s",
 			limit, MaxTimeout))
 	}
-	j := &job{Deps: k.deps, spec: spec, queue: k.queue, releaseSlot: func() {}}
+	j := &job{Deps: k.deps, spec: spec, isEmergency: k.name == Emergency, queue: k.queue, releaseSlot: func() {}}
 	steps := k.steps(j)
 
 	return run.Operation{
@@ -169,7 +169,8 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 // that resumes the workflow creates a new job.
 type job struct {
 	Deps
-	spec *orchv1.RecoverySpec
+	spec        *orchv1.RecoverySpec
+	isEmergency bool
 	// swapCache holds the records with the new term that the swap is writing. If it is nil, they
 	// must be read.
 	swapCache atomic.Pointer[cachedShard]

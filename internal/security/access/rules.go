@@ -61,8 +61,8 @@ func ControlRules() Rules {
 		admin:   "ApplyRoutingRules",
 	}, {
 		service:  "Keyspace",
-		viewer:   "ListKeyspaces GetKeyspace GetVSchema GetSchema",
-		operator: "Verify",
+		viewer:   "ListKeyspaces GetKeyspace GetVSchema GetSchema ListIndexes",
+		operator: "Verify RebuildIndexes",
 		admin:    "CreateKeyspace UpdateKeyspace DeleteKeyspace ApplyVSchema ApplySchema",
 	}, {
 		service:  "Shard",

@@ -67,8 +67,8 @@ func IndexComment(identities ...IndexIdentity) string {
 	return strings.Join(words, " ")
 }
 
-// parseIndexComment is the inverse of IndexComment. It skips the words that it does not understand.
-func parseIndexComment(comment string) (identities []IndexIdentity) {
+// ParseIndexComment is the inverse of IndexComment. It skips the words that it does not understand.
+func ParseIndexComment(comment string) (identities []IndexIdentity) {
 	words := strings.Fields(comment)
 	if len(words) == 0 || words[0] != indexCommentPrefix {
 		return nil
@@ -127,7 +127,7 @@ func (k *Keyspace) addIndexTables(names map[string]bool, shards []*Shard) {
 			if t.Column(string(Retired)) != nil {
 				merged.State = Retired
 			}
-			for _, id := range parseIndexComment(t.Comment) {
+			for _, id := range ParseIndexComment(t.Comment) {
 				if !k.Serves(merged, id) {
 					merged.Identities = append(merged.Identities, id)
 				}

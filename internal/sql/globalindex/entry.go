@@ -94,9 +94,6 @@ func ordered(entries []Entry) []Entry {
 // now is the start of the statement in microseconds. Unlike NOW(), it involves no time zone.
 const now = "FLOOR(@@timestamp * 1000000)"
 
-// ClockSQL returns the time of a server in the unit of Entry.Claimed.
-const ClockSQL = "SELECT CAST(" + now + " AS SIGNED) LIMIT 1"
-
 // ClaimSQL creates the entries of a batch, or renews those that exist. The rows must have been
 // written before, so that a writer that sees an entry also sees its row or the lock on it.
 func ClaimSQL(table string, b Batch) string {
@@ -138,6 +135,19 @@ func ReadSQL(table string, hashes [][]byte, read Read, limit int) string {
 		sql += " AND " + string(catalog.Readable) + " IS NULL"
 	}
 	return sql + " LIMIT " + strconv.Itoa(limit)
+}
+
+// FindSQL returns a query for the stored entries, released or not, that have the hash and the
+// keyspace ID of one in the batch. Decode its rows with ParseEntry.
+func FindSQL(table string, b Batch) string {
+	sql := []byte("SELECT `hash`, keyspace_id, digest, claimed, released FROM " + value.Ident(table) + " WHERE ")
+	for i, e := range b.Entries {
+		if i > 0 {
+			sql = append(sql, " OR "...)
+		}
+		sql = fmt.Appendf(sql, "`hash` = x'%x' AND keyspace_id = x'%x'", e.Hash, e.KeyspaceID)
+	}
+	return string(sql)
 }
 
 func hashIn(hashes [][]byte) string {
@@ -195,10 +205,4 @@ func ReleaseSQL(table string, b Batch) string {
 func PruneSQL(table string, hashes [][]byte, grace time.Duration) string {
 	return fmt.Sprintf("DELETE FROM %s WHERE %s AND released BETWEEN 1 AND %s - %d",
 		value.Ident(table), hashIn(hashes), now, grace.Microseconds())
-}
-
-// SweepSQL deletes the entries in a range of the primary key that were last claimed before a time.
-// keyRange is a condition from move.Table.RangeCondition, with the quoted table as the alias.
-func SweepSQL(table, keyRange string, before int64) string {
-	return fmt.Sprintf("DELETE FROM %s WHERE (%s) AND claimed < %d", value.Ident(table), keyRange, before)
 }

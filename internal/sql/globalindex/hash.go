@@ -79,6 +79,41 @@ func (x *Index) SelectList() (items []string) {
 	return items
 }
 
+// MatchSQL returns the condition for the rows that have the same key value as a result row of
+// SelectList. It must run with exact.StoreSettings.
+func (x *Index) MatchSQL(result [][]byte) (string, error) {
+	row := make([][]byte, len(x.Def.Columns))
+	for n, at := range x.Columns {
+		row[at] = result[n]
+	}
+	var terms []string
+	for _, p := range x.Parts {
+		if p.Column < 0 {
+			sql, err := exact.Substitute(p.Expression, x.Def, row)
+			if err != nil {
+				return "", err
+			}
+			terms = append(terms, fmt.Sprintf("(%s) = (%s)", p.Expression, sql))
+			continue
+		}
+		name := value.Ident(x.Def.Columns[p.Column].Name)
+		literal, err := exact.AppendLiteral(nil, row[p.Column], &p.Type)
+		if err != nil {
+			return "", err
+		}
+		if p.Prefix == 0 {
+			terms = append(terms, fmt.Sprintf("%s = %s", name, literal))
+			continue
+		}
+		// The server can use the index only for the LIKE.
+		prefix := fmt.Sprintf("LEFT(%s, %d)", literal, p.Prefix)
+		pattern := "CONCAT(REPLACE(REPLACE(REPLACE(" + prefix + ", '!', '!!'), '%', '!%'), '_', '!_'), '%')"
+		terms = append(terms, fmt.Sprintf("%s LIKE %s ESCAPE '!' AND LEFT(%[1]s, %[3]d) = %[4]s",
+			name, pattern, p.Prefix, prefix))
+	}
+	return strings.Join(terms, " AND "), nil
+}
+
 // Scanned is like Rows for result rows that start with the items of x.SelectList.
 func (h Hasher) Scanned(ctx context.Context, x *Index, results [][][]byte) ([]Value, error) {
 	rows := make([][][]byte, len(results))

@@ -397,12 +397,13 @@ func checkStatements(t *testing.T, o *oracle) {
 	o.run(ClaimSQL(table, oneShard(b)))
 	expect("a claim after a release", 1, 1)
 
-	began := int64(number(o.run(ClockSQL)[0][0]))
-	o.run(ClaimSQL(table, oneShard(a)))
-	o.run(SweepSQL(table, "`hash` > x'01'", began))
-	expect("a sweep of another range", 2, 2)
-	o.run(SweepSQL(table, "TRUE", began))
-	expect("a sweep", 1, 1)
+	if found := o.run(FindSQL(table, oneShard(a, b))); len(found) != 1 {
+		t.Errorf("found %d entries, want only the one that is stored", len(found))
+	}
+	isListed := func(row [][]byte) bool { return string(row[0]) == table }
+	if !slices.ContainsFunc(o.run(ListSQL("table_name")), isListed) {
+		t.Errorf("%s is not listed", table)
+	}
 
 	renamed := catalog.IndexIdentity{Table: "u", Key: "01"}
 	o.steps(IdentityStep(table, id, renamed))

@@ -2,6 +2,7 @@ package globalindex
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -12,6 +13,15 @@ import (
 // absence of its table is what stops a gateway with an old catalog. The caller therefore passes a
 // random number.
 func TableName(random uint64) string { return fmt.Sprintf("%s%016x", catalog.IndexTablePrefix, random) }
+
+// ListSQL returns a query for some columns of information_schema.tables, with a row for each index
+// table in the session's database.
+func ListSQL(columns string) string {
+	// A backslash is no escape character under NO_BACKSLASH_ESCAPES.
+	pattern := strings.ReplaceAll(catalog.IndexTablePrefix, "_", "!_") + "%"
+	return "SELECT " + columns + " FROM information_schema.tables WHERE table_schema = DATABASE() " +
+		"AND table_name LIKE '" + pattern + "' ESCAPE '!' LIMIT 1000000"
+}
 
 // Step is DDL on an index table, for the keyspace's database under any session settings. The caller
 // runs a step on the primaries of all serving shards before it starts the next on any. Every step

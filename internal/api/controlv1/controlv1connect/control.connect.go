@@ -95,6 +95,12 @@ const (
 	KeyspaceServiceApplySchemaProcedure = "/pelorus.control.v1.KeyspaceService/ApplySchema"
 	// KeyspaceServiceVerifyProcedure is the fully-qualified name of the KeyspaceService's Verify RPC.
 	KeyspaceServiceVerifyProcedure = "/pelorus.control.v1.KeyspaceService/Verify"
+	// KeyspaceServiceListIndexesProcedure is the fully-qualified name of the KeyspaceService's
+	// ListIndexes RPC.
+	KeyspaceServiceListIndexesProcedure = "/pelorus.control.v1.KeyspaceService/ListIndexes"
+	// KeyspaceServiceRebuildIndexesProcedure is the fully-qualified name of the KeyspaceService's
+	// RebuildIndexes RPC.
+	KeyspaceServiceRebuildIndexesProcedure = "/pelorus.control.v1.KeyspaceService/RebuildIndexes"
 	// ShardServiceCreateShardProcedure is the fully-qualified name of the ShardService's CreateShard
 	// RPC.
 	ShardServiceCreateShardProcedure = "/pelorus.control.v1.ShardService/CreateShard"
@@ -388,6 +394,10 @@ type KeyspaceServiceClient interface {
 	// Verify starts a workflow that compares the tables of replicas with their primaries and checks
 	// for misplaced rows.
 	Verify(context.Context, *connect.Request[controlv1.VerifyRequest]) (*connect.Response[controlv1.VerifyResponse], error)
+	// ListIndexes returns the global indexes that a keyspace has or should have.
+	ListIndexes(context.Context, *connect.Request[controlv1.ListIndexesRequest]) (*connect.Response[controlv1.ListIndexesResponse], error)
+	// RebuildIndexes starts a workflow that replaces the global indexes of a table with new ones.
+	RebuildIndexes(context.Context, *connect.Request[controlv1.RebuildIndexesRequest]) (*connect.Response[controlv1.RebuildIndexesResponse], error)
 }
 
 // NewKeyspaceServiceClient constructs a client for the pelorus.control.v1.KeyspaceService service.
@@ -461,6 +471,18 @@ func NewKeyspaceServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 			connect.WithSchema(keyspaceServiceMethods.ByName("Verify")),
 			connect.WithClientOptions(opts...),
 		),
+		listIndexes: connect.NewClient[controlv1.ListIndexesRequest, controlv1.ListIndexesResponse](
+			httpClient,
+			baseURL+KeyspaceServiceListIndexesProcedure,
+			connect.WithSchema(keyspaceServiceMethods.ByName("ListIndexes")),
+			connect.WithClientOptions(opts...),
+		),
+		rebuildIndexes: connect.NewClient[controlv1.RebuildIndexesRequest, controlv1.RebuildIndexesResponse](
+			httpClient,
+			baseURL+KeyspaceServiceRebuildIndexesProcedure,
+			connect.WithSchema(keyspaceServiceMethods.ByName("RebuildIndexes")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -476,6 +498,8 @@ type keyspaceServiceClient struct {
 	getSchema      *connect.Client[controlv1.GetSchemaRequest, controlv1.GetSchemaResponse]
 	applySchema    *connect.Client[controlv1.ApplySchemaRequest, controlv1.ApplySchemaResponse]
 	verify         *connect.Client[controlv1.VerifyRequest, controlv1.VerifyResponse]
+	listIndexes    *connect.Client[controlv1.ListIndexesRequest, controlv1.ListIndexesResponse]
+	rebuildIndexes *connect.Client[controlv1.RebuildIndexesRequest, controlv1.RebuildIndexesResponse]
 }
 
 // CreateKeyspace calls pelorus.control.v1.KeyspaceService.CreateKeyspace.
@@ -528,6 +552,16 @@ func (c *keyspaceServiceClient) Verify(ctx context.Context, req *connect.Request
 	return c.verify.CallUnary(ctx, req)
 }
 
+// ListIndexes calls pelorus.control.v1.KeyspaceService.ListIndexes.
+func (c *keyspaceServiceClient) ListIndexes(ctx context.Context, req *connect.Request[controlv1.ListIndexesRequest]) (*connect.Response[controlv1.ListIndexesResponse], error) {
+	return c.listIndexes.CallUnary(ctx, req)
+}
+
+// RebuildIndexes calls pelorus.control.v1.KeyspaceService.RebuildIndexes.
+func (c *keyspaceServiceClient) RebuildIndexes(ctx context.Context, req *connect.Request[controlv1.RebuildIndexesRequest]) (*connect.Response[controlv1.RebuildIndexesResponse], error) {
+	return c.rebuildIndexes.CallUnary(ctx, req)
+}
+
 // KeyspaceServiceHandler is an implementation of the pelorus.control.v1.KeyspaceService service.
 type KeyspaceServiceHandler interface {
 	CreateKeyspace(context.Context, *connect.Request[controlv1.CreateKeyspaceRequest]) (*connect.Response[controlv1.CreateKeyspaceResponse], error)
@@ -546,6 +580,10 @@ type KeyspaceServiceHandler interface {
 	// Verify starts a workflow that compares the tables of replicas with their primaries and checks
 	// for misplaced rows.
 	Verify(context.Context, *connect.Request[controlv1.VerifyRequest]) (*connect.Response[controlv1.VerifyResponse], error)
+	// ListIndexes returns the global indexes that a keyspace has or should have.
+	ListIndexes(context.Context, *connect.Request[controlv1.ListIndexesRequest]) (*connect.Response[controlv1.ListIndexesResponse], error)
+	// RebuildIndexes starts a workflow that replaces the global indexes of a table with new ones.
+	RebuildIndexes(context.Context, *connect.Request[controlv1.RebuildIndexesRequest]) (*connect.Response[controlv1.RebuildIndexesResponse], error)
 }
 
 // NewKeyspaceServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -615,6 +653,18 @@ func NewKeyspaceServiceHandler(svc KeyspaceServiceHandler, opts ...connect.Handl
 		connect.WithSchema(keyspaceServiceMethods.ByName("Verify")),
 		connect.WithHandlerOptions(opts...),
 	)
+	keyspaceServiceListIndexesHandler := connect.NewUnaryHandler(
+		KeyspaceServiceListIndexesProcedure,
+		svc.ListIndexes,
+		connect.WithSchema(keyspaceServiceMethods.ByName("ListIndexes")),
+		connect.WithHandlerOptions(opts...),
+	)
+	keyspaceServiceRebuildIndexesHandler := connect.NewUnaryHandler(
+		KeyspaceServiceRebuildIndexesProcedure,
+		svc.RebuildIndexes,
+		connect.WithSchema(keyspaceServiceMethods.ByName("RebuildIndexes")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/pelorus.control.v1.KeyspaceService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case KeyspaceServiceCreateKeyspaceProcedure:
@@ -637,6 +687,10 @@ func NewKeyspaceServiceHandler(svc KeyspaceServiceHandler, opts ...connect.Handl
 			keyspaceServiceApplySchemaHandler.ServeHTTP(w, r)
 		case KeyspaceServiceVerifyProcedure:
 			keyspaceServiceVerifyHandler.ServeHTTP(w, r)
+		case KeyspaceServiceListIndexesProcedure:
+			keyspaceServiceListIndexesHandler.ServeHTTP(w, r)
+		case KeyspaceServiceRebuildIndexesProcedure:
+			keyspaceServiceRebuildIndexesHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -684,6 +738,14 @@ func (UnimplementedKeyspaceServiceHandler) ApplySchema(context.Context, *connect
 
 func (UnimplementedKeyspaceServiceHandler) Verify(context.Context, *connect.Request[controlv1.VerifyRequest]) (*connect.Response[controlv1.VerifyResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.KeyspaceService.Verify is not implemented"))
+}
+
+func (UnimplementedKeyspaceServiceHandler) ListIndexes(context.Context, *connect.Request[controlv1.ListIndexesRequest]) (*connect.Response[controlv1.ListIndexesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.KeyspaceService.ListIndexes is not implemented"))
+}
+
+func (UnimplementedKeyspaceServiceHandler) RebuildIndexes(context.Context, *connect.Request[controlv1.RebuildIndexesRequest]) (*connect.Response[controlv1.RebuildIndexesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.KeyspaceService.RebuildIndexes is not implemented"))
 }
 
 // ShardServiceClient is a client for the pelorus.control.v1.ShardService service.

@@ -186,25 +186,10 @@ func (j *job) resolveVindex(ctx context.Context) (*lookupSpec, error) {
 	return nil, run.Refused("no table owns vindex %s; set its `owner` and add it to that table's column_vindexes", name)
 }
 
-// servingPrimaries returns the primaries of the serving shards of a keyspace.
-func (j *job) servingPrimaries(ctx context.Context, keyspace string) ([]*movement.Primary, error) {
-	list, err := j.Topo.Shards(ctx, keyspace)
-	if err != nil {
-		return nil, err
-	}
-	var names []string
-	for _, s := range list {
-		if s.GetServing() {
-			names = append(names, s.GetName())
-		}
-	}
-	return j.Primaries(ctx, keyspace, names, true)
-}
-
 // waitForOldTransactions waits for the transactions that may have been planned before gateways
 // loaded the vindex. Their writes create no lookup rows.
 func (j *job) waitForOldTransactions(ctx context.Context, w *run.Work) error {
-	list, err := j.servingPrimaries(ctx, j.spec.GetKeyspace())
+	list, err := j.ServingPrimaries(ctx, j.spec.GetKeyspace())
 	if err != nil || w.Dry() {
 		return err
 	}

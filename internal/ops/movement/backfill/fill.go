@@ -130,7 +130,7 @@ func (j *job) fillAll(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	list, err := j.servingPrimaries(ctx, j.spec.GetKeyspace())
+	list, err := j.ServingPrimaries(ctx, j.spec.GetKeyspace())
 	if err != nil {
 		return err
 	}

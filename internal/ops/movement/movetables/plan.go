@@ -7,18 +7,19 @@ import (
 	"fmt"
 	"slices"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // Plan implements movement.TrafficSwitcher. Its errors are permanent, except those caused by an
@@ -162,7 +163,8 @@ func (j *job) tables(
 	var names []string
 	var errs []error
 	for _, t := range list {
-		if move.IsHelperTable(t.Name) {
+		// The target builds its own global indexes.
+		if move.IsHelperTable(t.Name) || catalog.IsIndexTable(t.Name) {
 			continue
 		}
 		if sequence(t) {

@@ -27,6 +27,9 @@ const (
 	FactWrong, FactUnverified = "wrong_rows", "unverified_rows"
 	// FactSkipped counts the tablets and tables that could not be compared.
 	FactSkipped = "not_compared"
+	// FactRepaired counts the entries that were added to global indexes. FactOrphans estimates the
+	// entries that no row needs, which do no harm.
+	FactRepaired, FactOrphans = "repaired_entries", "orphaned_entries"
 
 	// FactRounds counts the completed rounds of a continuous verification.
 	FactRounds = "rounds"

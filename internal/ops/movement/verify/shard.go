@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/chunk"
@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -31,6 +32,9 @@ const (
 	// placementChunkRows is the chunk size of the scan for misplaced rows. unseekableChunkRows
 	// applies if the server must scan the table for every chunk.
 	placementChunkRows, unseekableChunkRows = 20_000, 200_000
+	// indexTableAttempts is the attempt from which an unreadable index table on a replica is
+	// reported.
+	indexTableAttempts = 4
 )
 
 // errNotCaughtUp indicates that a replica did not reach the primary's position in time.
@@ -146,6 +150,10 @@ func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error
 		case errors.Is(err, errNotCaughtUp), errors.Is(err, diff.ErrTarget) && conn.Broken():
 			v.checkpoint.skip(scope, err)
 			return nil
+		// A build may just have created, published or dropped the table.
+		case errors.Is(err, diff.ErrTarget) && catalog.IsIndexTable(table.Name) &&
+			v.work.Attempt() < indexTableAttempts:
+			return err
 		case errors.Is(err, diff.ErrTarget): // for example, a missing table
 			v.checkpoint.skip(scope+" "+table.Name, err)
 		case err != nil:
@@ -258,7 +266,10 @@ func (v *shardCheck) record(ctx context.Context, t *move.Table, p diff.Progress,
 func tableNamesDigest(tables []*move.Table) string {
 	sum := fnv.New64a()
 	for _, t := range tables {
-		fmt.Fprintf(sum, "%q", t.Name)
+		// Builds create and drop these by themselves, and never rename one.
+		if !catalog.IsIndexTable(t.Name) {
+			fmt.Fprintf(sum, "%q", t.Name)
+		}
 	}
 	return fmt.Sprint(sum.Sum64())
 }

@@ -1,9 +1,9 @@
 // Package verify implements the workflow that compares each replica with its primary while both
 // stay online. In a sharded keyspace it also checks that every row is on the shard that the vschema
-// assigns to it.
+// assigns to it, and has its entries in the global indexes.
 //
-// The workflow only reads and repairs nothing. It stores its findings and a checkpoint in the
-// workflow's facts, so another control node can resume it.
+// The workflow repairs nothing but missing entries, and those only on request. It stores its
+// findings and a checkpoint in the workflow's facts, so another control node can resume it.
 package verify
 
 import (
@@ -15,20 +15,20 @@ import (
 	"strings"
 	"time"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/indexes"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/types/known/anypb"
-
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // Kind is the name of the workflow kind.
@@ -56,6 +56,8 @@ type Deps struct {
 	Login credentials.Login
 	// VSchema compiles the current vschema of all keyspaces.
 	VSchema func(ctx context.Context) (*vschema.Cluster, error)
+	// Indexes is nil if global indexes are not to be checked.
+	Indexes *indexes.Deps
 }
 
 // Kinds returns the verify workflow kind.
@@ -113,7 +115,8 @@ func (j *job) compare(ctx context.Context, w *run.Work) error {
 			return err
 		}
 		// Reset the counts of the previous round.
-		if err := errors.Join(w.Set(FactRows, nil), w.Set(FactUnverified, nil), w.Set(FactSkipped, nil)); err != nil {
+		if err := errors.Join(w.Set(FactRows, nil), w.Set(FactUnverified, nil), w.Set(FactSkipped, nil),
+			w.Set(FactOrphans, nil)); err != nil {
 			return err
 		}
 	}
@@ -152,6 +155,10 @@ func (j *job) runRound(ctx context.Context, w *run.Work) error {
 			w.Explain(b.result(j.spec.GetKeyspace())) // report partial results
 			return errors.Join(err, b.setFacts())
 		}
+	}
+	if err := j.checkIndexes(ctx, w, b); err != nil {
+		w.Explain(b.result(j.spec.GetKeyspace()))
+		return errors.Join(err, b.setFacts())
 	}
 	return b.finish(j.spec.GetKeyspace())
 }

@@ -1,0 +1,79 @@
+package cli
+
+import (
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+)
+
+func (a *app) indexCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "index", Short: "List and rebuild global indexes", GroupID: groupCluster, RunE: helpOnly}
+	cmd.AddCommand(a.indexList(), a.indexRebuild())
+	return cmd
+}
+
+func (a *app) indexList() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "list KEYSPACE", Short: "List the global indexes of a keyspace with their state and progress",
+		Args: exactArgs("KEYSPACE"), Example: "  pelorus index list commerce",
+		Long: "List the global indexes of a keyspace with their state and progress.\n\nGateways use an index that is " +
+			"readable. For one that is pending, building or refused,\nstatements use all shards instead.",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			res, err := call(cmd.Context(), a, a.control().Keyspaces.ListIndexes,
+				&controlv1.ListIndexesRequest{Keyspace: &args[0]})
+			if err != nil {
+				return err
+			}
+			if a.JSON {
+				return a.printProto(res)
+			}
+			var rows [][]string
+			for _, x := range res.GetIndexes() {
+				scanned := ""
+				if x.RowsScanned != nil {
+					scanned = strconv.FormatInt(x.GetRowsScanned(), 10)
+				}
+				rows = append(rows, []string{
+					x.GetTable(), x.GetName(), strconv.FormatBool(x.GetUnique()), x.GetState(), scanned,
+					x.GetWorkflow(), x.GetDetail(),
+				})
+			}
+			return a.printTable([]string{"TABLE", "INDEX", "UNIQUE", "STATE", "SCANNED", "WORKFLOW", "DETAIL"}, rows)
+		},
+	}
+	a.jsonFlag(cmd)
+	return cmd
+}
+
+func (a *app) indexRebuild() *cobra.Command {
+	var wait bool
+	cmd := &cobra.Command{
+		Use: "rebuild KEYSPACE.TABLE", Short: "Replace the global indexes of a table with new ones, online",
+		Args: exactArgs("KEYSPACE.TABLE"), Example: "  pelorus index rebuild commerce.customer --wait",
+		Long: "Replace the global indexes of a table with new ones, online.\n\nThe new indexes have no orphaned " +
+			"entries. Gateways use the old ones until the new ones\nare complete. A control node does this by itself " +
+			"when most entries are orphans.",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			keyspace, table, ok := strings.Cut(args[0], ".")
+			if !ok {
+				return usagef("specify the table as KEYSPACE.TABLE")
+			}
+			res, err := call(cmd.Context(), a, a.control().Keyspaces.RebuildIndexes,
+				&controlv1.RebuildIndexesRequest{Keyspace: &keyspace, Table: &table, By: new(currentUser())})
+			if err != nil {
+				return err
+			}
+			if !wait {
+				return a.reportStarted(cmd, res, res.GetWorkflow(), "index")
+			}
+			return a.reportOperation(cmd, operationFlags{wait: true}, res, res.GetWorkflow(), nil,
+				"is building the indexes")
+		},
+	}
+	a.jsonFlag(cmd)
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the new indexes are readable")
+	return cmd
+}

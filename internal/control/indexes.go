@@ -1,0 +1,48 @@
+package control
+
+import (
+	"context"
+
+	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/indexes"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
+)
+
+// ServeCalls answers the requests that arrive through the bus until ctx is done.
+func (s *Server) ServeCalls(ctx context.Context) {
+	starter := indexes.Starter{Deps: s.indexes(), Workflows: s.Workflows}
+	bus.Serve(ctx, s.Topo, append(s.Migrations().Handlers(), bus.Handle(starter.Start))...)
+}
+
+func (s *Server) indexes() indexes.Deps { return indexes.Deps{Deps: s.movementDeps(), DBA: s.DBA} }
+
+// ListIndexes implements the API.
+func (s keyspaceService) ListIndexes(
+	ctx context.Context, req *connect.Request[controlv1.ListIndexesRequest],
+) (*connect.Response[controlv1.ListIndexesResponse], error) {
+	if _, err := s.keyspace(ctx, req.Msg.GetKeyspace()); err != nil {
+		return nil, err
+	}
+	list, err := s.indexes().List(ctx, req.Msg.GetKeyspace())
+	return respond(&controlv1.ListIndexesResponse{Indexes: list}, err)
+}
+
+// RebuildIndexes implements the API.
+func (s keyspaceService) RebuildIndexes(
+	ctx context.Context, req *connect.Request[controlv1.RebuildIndexesRequest],
+) (*connect.Response[controlv1.RebuildIndexesResponse], error) {
+	m := req.Msg
+	if _, err := s.keyspace(ctx, m.GetKeyspace()); err != nil {
+		return nil, err
+	}
+	if m.GetTable() == "" {
+		return nil, errcode.New(errcode.WorkflowInvalid, "the request names no table")
+	}
+	spec := &reshardv1.IndexSpec{Keyspace: m.Keyspace, Tables: []string{m.GetTable()}, Rebuild: new(true)}
+	w, err := s.Workflows.Begin(ctx, indexes.Request(spec, m.GetBy()))
+	return respond(&controlv1.RebuildIndexesResponse{Workflow: w}, err)
+}

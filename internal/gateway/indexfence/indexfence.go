@@ -1,0 +1,334 @@
+// Package indexfence keeps a gateway from writing rows without the entries of a new global index.
+//
+// A build creates the index table, and then lists the gateways' connections on each primary. Each
+// of them must end, or be confirmed by a gateway that knows the table and has no older write left.
+// On a connection that is opened later, the gateway asks the server for its index tables before the
+// first write. Neither rule depends on a clock or on the gateway's contact with etcd. See
+// docs/design/global-indexes.md.
+package indexfence
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+)
+
+// ErrStale means that a write was planned without an index table that the gateway now knows. The
+// write was not sent, and must be planned again.
+var ErrStale = errors.New("the table has a new global index")
+
+// Fence has the state of one gateway. It is safe for concurrent use.
+type Fence struct {
+	current func() *discovery.Snapshot
+	reload  func(ctx context.Context, keyspace string) error
+
+	mu sync.Mutex
+	// learned has, by keyspace and index table, a time since which all new writes use that table.
+	learned map[string]map[string]time.Time
+	writers map[*Writer]struct{}
+}
+
+// New creates a Fence. current returns the newest snapshot. reload must return only when that has
+// every schema change that had ended on all shards before the call.
+func New(current func() *discovery.Snapshot, reload func(ctx context.Context, keyspace string) error) *Fence {
+	return &Fence{
+		current: current, reload: reload,
+		learned: map[string]map[string]time.Time{}, writers: map[*Writer]struct{}{},
+	}
+}
+
+// Confirm answers the request of a build.
+func (f *Fence) Confirm(ctx context.Context, request *busv1.FenceIndexes) (*busv1.IndexFence, error) {
+	reply := &busv1.IndexFence{Connections: map[string]*busv1.IndexFence_Connections{}}
+	keyspace := f.current().Keyspaces[request.GetKeyspace()]
+	if keyspace == nil {
+		return reply, nil
+	}
+	for _, shard := range keyspace.Shards {
+		if shard.Primary == nil {
+			continue
+		}
+		// A server that has restarted gives the IDs of its lost connections to others.
+		uptime := request.GetUptimes()[shard.Primary.Alias].AsDuration()
+		if ids := shard.Primary.Pool.ConnectionIDs(uptime); len(ids) > 0 {
+			reply.Connections[shard.Primary.Alias] = &busv1.IndexFence_Connections{Ids: ids}
+		}
+	}
+	// A gateway that does not use the keyspace need not load its schema.
+	if len(reply.Connections) == 0 {
+		return reply, nil
+	}
+
+	learnedAt, err := f.learn(ctx, keyspace.Name, request.GetIndexTables())
+	if err != nil {
+		return nil, err
+	}
+	reply.OldWrites = new(f.countOldWrites(keyspace.Name, request.GetTables(), learnedAt))
+	return reply, nil
+}
+
+// countOldWrites returns the number of sessions with an open write to one of the tables that began
+// no later than cutoff.
+func (f *Fence) countOldWrites(keyspace string, tables []string, cutoff time.Time) (n uint32) {
+	f.mu.Lock()
+	writers := slices.Collect(maps.Keys(f.writers))
+	f.mu.Unlock()
+	isOld := func(x write) bool {
+		// A server with lower_case_table_names accepts any spelling.
+		isIndexed := slices.ContainsFunc(tables, func(name string) bool { return strings.EqualFold(name, x.table) })
+		return x.keyspace == keyspace && isIndexed && !x.since.After(cutoff)
+	}
+	for _, w := range writers {
+		w.mu.Lock()
+		if slices.ContainsFunc(w.writes, isOld) {
+			n++
+		}
+		w.mu.Unlock()
+	}
+	return n
+}
+
+// learn makes the catalog include index tables that a server has. It returns the time since which
+// new writes use all of them.
+func (f *Fence) learn(ctx context.Context, keyspace string, names []string) (time.Time, error) {
+	since, unknown := f.lookUp(keyspace, names)
+	if len(unknown) == 0 {
+		return since, nil
+	}
+	// The name alone is not enough. The catalog may have it, but an old definition of its table.
+	snap := f.current()
+	used := map[string]bool{}
+	for _, table := range snap.Catalog.Keyspace(keyspace).IndexTables() {
+		if !unknown[table.Name] {
+			continue
+		}
+		for _, id := range table.Identities {
+			if slices.Contains(indexTablesInUse(snap, keyspace, id.Table), table.Name) {
+				used[table.Name] = true
+			}
+		}
+	}
+	if len(used) < len(unknown) {
+		if err := f.reload(ctx, keyspace); err != nil {
+			return time.Time{}, fmt.Errorf("learn of a new global index: %w", err)
+		}
+		snap = f.current()
+	}
+
+	// A table that the catalog still lacks has been dropped, or some shard does not have it yet. A
+	// build then lists the connections only later, so this gateway will be asked again.
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	now := time.Now()
+	learned := map[string]time.Time{}
+	for _, table := range snap.Catalog.Keyspace(keyspace).IndexTables() {
+		if unknown[table.Name] {
+			learned[table.Name] = now
+			since = now
+		} else if at, known := f.learned[keyspace][table.Name]; known {
+			learned[table.Name] = at
+		}
+	}
+	f.learned[keyspace] = learned
+	return since, nil
+}
+
+// lookUp returns the latest time at which one of the index tables was learned, and those that have
+// not been.
+func (f *Fence) lookUp(keyspace string, names []string) (latest time.Time, unknown map[string]bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	unknown = map[string]bool{}
+	for _, name := range names {
+		at, known := f.learned[keyspace][name]
+		if !known {
+			unknown[name] = true
+		} else if at.After(latest) {
+			latest = at
+		}
+	}
+	return latest, unknown
+}
+
+// indexTablesInUse returns the index tables in which a write to a table claims entries, if it is
+// planned with snap.
+func indexTablesInUse(snap *discovery.Snapshot, keyspace, table string) (names []string) {
+	k := snap.VSchema.Keyspace(keyspace)
+	if k == nil || k.Table(table) == nil {
+		return nil
+	}
+	for _, x := range globalindex.Of(constraint.Schema{VSchema: snap.VSchema, Catalog: snap.Catalog}, k.Table(table)) {
+		for _, t := range x.Tables {
+			names = append(names, t.Name)
+		}
+	}
+	return names
+}
+
+// checkServer returns a version of the catalog that has the index tables of a server.
+func (f *Fence) checkServer(
+	ctx context.Context, keyspace string, server *pool.Pool, holder *pool.Holder,
+) (uint64, error) {
+	// A user's account does not see the tables on which it has no privilege.
+	c, err := server.Acquire(ctx, pool.Request{Use: pool.Scratch, Holder: holder})
+	if err != nil {
+		return 0, err
+	}
+	_, rows, err := c.QueryAll(ctx, globalindex.ListSQL("table_name"))
+	c.Release()
+	if err != nil {
+		return 0, fmt.Errorf("list the global indexes on %s: %w", server.Addr(), err)
+	}
+	var names []string
+	for _, row := range rows {
+		names = append(names, row[0].String())
+	}
+	if _, err := f.learn(ctx, keyspace, names); err != nil {
+		return 0, err
+	}
+	return f.current().Catalog.Version(), nil
+}
+
+// Writer tracks the writes of one session. Only the session may call its methods. It may call Admit
+// from several goroutines.
+type Writer struct {
+	// Fence may be nil, in which case every write is admitted.
+	Fence *Fence
+
+	registered bool
+	// planned is the snapshot with which the running write was planned, and tables is its
+	// plan.Plan.Tables. planned is nil unless the statement writes to a keyspace with several
+	// shards.
+	planned *discovery.Snapshot
+	tables  []string
+
+	// mu guards changes of writes, which Confirm reads.
+	mu     sync.Mutex
+	writes []write
+}
+
+// write says since when the running statement or the transaction may have changed a table.
+type write struct {
+	keyspace, table string
+	since           time.Time
+}
+
+// Begin records that a write is about to run. snap must be no newer than the snapshot with which it
+// was planned. Begin can fail with ErrStale.
+func (w *Writer) Begin(snap *discovery.Snapshot, tables []string) error {
+	if w.Fence == nil {
+		return nil
+	}
+	w.planned = nil
+	for _, qualified := range tables {
+		keyspace, table, _ := strings.Cut(qualified, ".")
+		if hasSeveralShards(snap, keyspace) {
+			w.planned = snap
+			w.record(keyspace, table)
+		}
+	}
+	if w.planned == nil {
+		return nil
+	}
+	w.tables = tables
+	// Confirm looks at the catalog and then at the writes, and this does the opposite. So either it
+	// counts this write, or this sees the new catalog.
+	return w.checkCurrent()
+}
+
+// hasSeveralShards reports whether indexes are built in a keyspace.
+func hasSeveralShards(snap *discovery.Snapshot, keyspace string) bool {
+	k := snap.Keyspaces[keyspace]
+	return k != nil && len(k.Shards) > 1
+}
+
+func (w *Writer) record(keyspace, table string) {
+	if !w.registered {
+		w.registered = true
+		w.Fence.mu.Lock()
+		w.Fence.writers[w] = struct{}{}
+		w.Fence.mu.Unlock()
+	}
+	for _, x := range w.writes {
+		if x.keyspace == keyspace && x.table == table {
+			return
+		}
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.writes = append(w.writes, write{keyspace: keyspace, table: table, since: time.Now()})
+}
+
+// checkCurrent returns ErrStale if a new plan for the running write would use another index table.
+func (w *Writer) checkCurrent() error {
+	current := w.Fence.current()
+	if current.Catalog == w.planned.Catalog {
+		return nil
+	}
+	for _, qualified := range w.tables {
+		keyspace, table, _ := strings.Cut(qualified, ".")
+		planned := indexTablesInUse(w.planned, keyspace, table)
+		for _, name := range indexTablesInUse(current, keyspace, table) {
+			if !slices.Contains(planned, name) {
+				return errcode.Wrap(errcode.GlobalIndexChanged, ErrStale, qualified)
+			}
+		}
+	}
+	return nil
+}
+
+// Admit must precede each use of a connection to a primary by the running write. It costs a query
+// for the first write on a connection. It can fail with ErrStale.
+func (w *Writer) Admit(ctx context.Context, keyspace string, c *pool.Conn, holder *pool.Holder) error {
+	if w.planned == nil || !hasSeveralShards(w.planned, keyspace) {
+		return nil
+	}
+	required, err := c.CheckOnce(ctx, func() (uint64, error) {
+		return w.Fence.checkServer(ctx, keyspace, c.Pool(), holder)
+	})
+	// A build that began after the check waits for the connection, and thus for this write.
+	if err != nil || w.planned.Catalog.Version() >= required {
+		return err
+	}
+	return w.checkCurrent()
+}
+
+// EndStatement records that no write is running. Those of an open transaction are kept.
+func (w *Writer) EndStatement(inTransaction bool) {
+	w.planned = nil
+	if !inTransaction {
+		w.EndTransaction()
+	}
+}
+
+// EndTransaction records a commit or a rollback.
+func (w *Writer) EndTransaction() {
+	// A running write can roll back and try again with the same plan.
+	if w.planned != nil || len(w.writes) == 0 {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.writes = w.writes[:0]
+}
+
+// Close must be called when the session has ended.
+func (w *Writer) Close() {
+	if w.registered {
+		w.Fence.mu.Lock()
+		defer w.Fence.mu.Unlock()
+		delete(w.Fence.writers, w)
+	}
+}

@@ -1,0 +1,314 @@
+package indexes
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/chunk"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+const (
+	// A fault is reported only if it is seen confirmations times, commitSkew apart. A row that a
+	// transaction moves is briefly on two shards, and a deleted row's entry may be released.
+	confirmations, commitSkew = 3, 100 * time.Millisecond
+	// maxEntriesPerHash bounds the average number of entries that are read for a unique value.
+	maxEntriesPerHash = 64
+	// countRows is the number of entries that one query counts.
+	countRows = 100_000
+)
+
+// confirm returns the rows for which isFaulty keeps returning true.
+func confirm(ctx context.Context, rows []row, isFaulty func(row) (bool, error)) ([]row, error) {
+	for round := 0; round < confirmations && len(rows) > 0; round++ {
+		if round > 0 {
+			if err := retry.Sleep(ctx, commitSkew); err != nil {
+				return nil, err
+			}
+		}
+		var faulty []row
+		for _, r := range rows {
+			is, err := isFaulty(r)
+			if err != nil {
+				return nil, err
+			}
+			if is {
+				faulty = append(faulty, r)
+			}
+		}
+		rows = faulty
+	}
+	return rows, nil
+}
+
+// hasValue reports whether a shard has a row with the same key value as r.
+func (s *servers) hasValue(ctx context.Context, t target, shard int, r row) (bool, error) {
+	condition, err := t.MatchSQL(r.values)
+	if err != nil {
+		return false, err
+	}
+	rows, err := s.query(ctx, shard, "SELECT 1 FROM "+value.Ident(t.Def.Name)+" WHERE "+condition+" LIMIT 1")
+	return len(rows) > 0, err
+}
+
+// shardsOf returns, by hash, the shards that the current entries of the rows' hashes name.
+func (s *servers) shardsOf(ctx context.Context, t target, rows []row) (map[string][]int, error) {
+	found, err := s.read(ctx, entriesOf(rows), func(b globalindex.Batch) string {
+		return globalindex.ReadSQL(t.table, b.Hashes(), globalindex.Unfinished, maxEntriesPerHash*globalindex.MaxBatch)
+	})
+	out := map[string][]int{}
+	for hash, entries := range found {
+		for _, e := range entries {
+			if at := vschema.Locate(s.shards, e.KeyspaceID); at >= 0 && !slices.Contains(out[hash], at) {
+				out[hash] = append(out[hash], at)
+			}
+		}
+	}
+	return out, err
+}
+
+// duplicates returns those rows of a shard whose unique value a row on another shard has too.
+func (s *servers) duplicates(ctx context.Context, t target, shard int, rows []row) ([]row, error) {
+	if !t.Unique {
+		return nil, nil
+	}
+	named, err := s.shardsOf(ctx, t, rows)
+	if err != nil {
+		return nil, err
+	}
+	// An entry proves nothing: it may be an orphan, or belong to another value with the same hash.
+	return confirm(ctx, rows, func(r row) (bool, error) {
+		for _, other := range named[string(r.entry.Hash)] {
+			if other == shard {
+				continue
+			}
+			exists, err := s.hasValue(ctx, t, other, r)
+			if err != nil {
+				return false, err
+			}
+			if exists {
+				return s.hasValue(ctx, t, shard, r)
+			}
+		}
+		return false, nil
+	})
+}
+
+// missing returns those rows of a shard that have no entry, and counts the entries of the others.
+func (s *servers) missing(ctx context.Context, t target, shard int, rows []row) (_ []row, used int64, _ error) {
+	found, err := s.read(ctx, entriesOf(rows), func(b globalindex.Batch) string {
+		return globalindex.FindSQL(t.table, b)
+	})
+	if err != nil {
+		return nil, 0, err
+	}
+	type place struct{ hash, keyspaceID string }
+	type entry struct {
+		place
+		digest string
+	}
+	needed := map[entry]bool{}
+	for _, r := range rows {
+		needed[entry{place{string(r.entry.Hash), string(r.entry.KeyspaceID)}, string(r.entry.Digest)}] = true
+	}
+	// Readers ignore the digest, so any entry with the row's hash and keyspace ID leads to it.
+	isCurrent := map[place]bool{}
+	for hash, entries := range found {
+		for _, e := range entries {
+			at := place{hash, string(e.KeyspaceID)}
+			isCurrent[at] = isCurrent[at] || e.Released == 0
+			if needed[entry{at, string(e.Digest)}] {
+				used++
+			}
+		}
+	}
+	var absent, released []row
+	for _, r := range rows {
+		// The entry of a committed row is claimed before the commit, and is deleted only a grace
+		// period after the row. So its absence needs no second look.
+		switch current, exists := isCurrent[place{string(r.entry.Hash), string(r.entry.KeyspaceID)}]; {
+		case !exists:
+			absent = append(absent, r)
+		case !current:
+			released = append(released, r)
+		}
+	}
+	released, err = confirm(ctx, released, func(r row) (bool, error) {
+		exists, err := s.hasValue(ctx, t, shard, r)
+		if !exists || err != nil {
+			return false, err
+		}
+		named, err := s.shardsOf(ctx, t, []row{r})
+		return !slices.Contains(named[string(r.entry.Hash)], shard), err
+	})
+	return append(absent, released...), used, err
+}
+
+// Fault is a row that a global index lacks, or whose unique value another shard has too.
+type Fault struct {
+	Index string
+	// Key is the row's key. It is empty if the table has none.
+	Key move.Key
+	// Duplicate is false for a missing entry.
+	Duplicate bool
+}
+
+// Checker compares the readable indexes of a keyspace with the rows. It is not safe for concurrent
+// use.
+type Checker struct {
+	// Repair makes Check claim the missing entries that it reports.
+	Repair bool
+
+	servers *servers
+	targets map[string][]target // by table
+	// used counts, by index table, the entries that Check has found a row for. scanned counts, by
+	// table, the shards that it has read from their first row.
+	used    map[string]int64
+	scanned map[string]int
+}
+
+// NewChecker returns a Checker for the given tables, or for all if there are none. It returns nil
+// if they have no index table. Otherwise the caller must call Close.
+func (d Deps) NewChecker(ctx context.Context, keyspace string, tables []string) (*Checker, error) {
+	selects := func(table string) bool { return len(tables) == 0 || slices.Contains(tables, table) }
+	if names, err := d.IndexTables(ctx, keyspace, selects); len(names) == 0 || err != nil {
+		return nil, err
+	}
+	s, err := d.survey(ctx, keyspace)
+	if err != nil {
+		return nil, err
+	}
+	c := &Checker{targets: map[string][]target{}, used: map[string]int64{}, scanned: map[string]int{}}
+	for _, x := range s.Wanted {
+		if t := x.Readable(); t != nil && selects(x.Table.Name) {
+			c.targets[x.Table.Name] = append(c.targets[x.Table.Name], target{Index: x, table: t.Name})
+		}
+	}
+	if c.servers, err = d.openServers(ctx, s.keyspace); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// Close ends the sessions.
+func (c *Checker) Close() { c.servers.close() }
+
+// Tables returns the sorted names of the tables that have a readable index.
+func (c *Checker) Tables() []string { return slices.Sorted(maps.Keys(c.targets)) }
+
+// Shards returns the sorted names of the serving shards.
+func (c *Checker) Shards() (names []string) {
+	for _, s := range c.servers.shards {
+		names = append(names, s.Name)
+	}
+	slices.Sort(names)
+	return names
+}
+
+// Check checks the rows of one of Tables on one of Shards. start is called first with the table's
+// move.Table.KeyDigest, and returns the key after which to begin, or false to skip the shard.
+// record is called after each chunk with its last key, which is nil at the end.
+func (c *Checker) Check(
+	ctx context.Context, table, shard string, start func(keyDigest uint64) (move.Key, bool),
+	record func(upto move.Key, faults []Fault) error,
+) error {
+	at := slices.IndexFunc(c.servers.shards, func(s vschema.ShardInfo) bool { return s.Name == shard })
+	var faults []Fault
+	s := &scan{servers: c.servers, shard: at, targets: c.targets[table]}
+	s.start = func(keyDigest uint64) (move.Key, bool) {
+		after, todo := start(keyDigest)
+		if todo && after == nil {
+			c.scanned[table]++
+		}
+		return after, todo
+	}
+	s.visit = func(t target, rows []row) error {
+		missing, used, err := c.servers.missing(ctx, t, at, rows)
+		if err == nil && c.Repair {
+			err = c.servers.claim(ctx, t.table, entriesOf(missing))
+			used += int64(len(missing))
+		}
+		if err != nil {
+			return err
+		}
+		c.used[t.table] += used
+		duplicates, err := c.servers.duplicates(ctx, t, at, rows)
+		for _, r := range missing {
+			faults = append(faults, Fault{Index: t.Names[0], Key: r.key})
+		}
+		for _, r := range duplicates {
+			faults = append(faults, Fault{Index: t.Names[0], Key: r.key, Duplicate: true})
+		}
+		return err
+	}
+	s.advance = func(upto move.Key, _ int) error {
+		// After a cutover, the old shards lack the newest entries.
+		if len(faults) > 0 {
+			keyspace := s.targets[0].Table.Keyspace.Name
+			if err := c.servers.checkPrimaries(ctx, keyspace, c.servers.primaries); err != nil {
+				return err
+			}
+		}
+		found := faults
+		faults = nil
+		return record(upto, found)
+	}
+	return s.run(ctx)
+}
+
+// Orphans estimates the entries of a table's indexes that no row needs. The result is exact for a
+// unique index of a table that does not change. It is 0 unless Check has read the whole table.
+// progress is called after each query.
+func (c *Checker) Orphans(ctx context.Context, table string, progress func()) (orphans int64, _ error) {
+	if c.scanned[table] < len(c.servers.shards) {
+		return 0, nil
+	}
+	for _, t := range c.targets[table] {
+		var entries int64
+		for shard := range c.servers.shards {
+			if err := c.servers.use(ctx, shard, func(conn *client.Conn) error {
+				n, err := countEntries(ctx, conn, c.servers.database, t.table, progress)
+				entries += n
+				return err
+			}); err != nil {
+				return 0, fmt.Errorf("count the entries of %s: %w", t.Index, err)
+			}
+		}
+		orphans += max(0, entries-c.used[t.table])
+	}
+	return orphans, nil
+}
+
+func countEntries(ctx context.Context, conn *client.Conn, database, name string, progress func()) (n int64, _ error) {
+	t, err := tabledef.LoadOne(ctx, conn, database, name)
+	if err != nil {
+		return 0, err
+	}
+	var r move.Range
+	for {
+		if r, err = chunk.Find(ctx, conn, t, r.Upto, countRows); err != nil {
+			return 0, err
+		}
+		progress()
+		if r.Upto == nil {
+			break
+		}
+		n += countRows
+	}
+	_, rows, err := conn.QueryAll(ctx, "SELECT COUNT(*) FROM ("+t.ScanSQL(r, nil)+") AS rest")
+	if err != nil {
+		return 0, err
+	}
+	rest, err := strconv.ParseInt(rows[0][0].String(), 10, 64)
+	return n + rest, err
+}

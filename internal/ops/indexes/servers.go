@@ -1,0 +1,235 @@
+package indexes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+const (
+	// maxParallelBatches limits the shards to which one scan sends entries at once.
+	maxParallelBatches = 16
+	// maxDeadlocks limits the attempts of one statement. See package globalindex for the cause.
+	maxDeadlocks = 5
+)
+
+// errPrimaryChanged means that work must be repeated, because its reads may have been out of date
+// or its writes lost.
+var errPrimaryChanged = errors.New("a shard has a new primary or no longer serves")
+
+// servers reaches the primaries of a keyspace. Shards are identified by their position in shards.
+// It is safe for concurrent use.
+type servers struct {
+	Deps
+	database  string
+	shards    []vschema.ShardInfo
+	primaries []*movement.Primary
+	sessions  []session
+	hasher    globalindex.Hasher
+}
+
+// session is the connection to a primary that all scans share. With one writer on each shard, its
+// replicas can apply the entries about as fast as they arrive.
+type session struct {
+	mu   sync.Mutex
+	conn *client.Conn // nil until it is needed
+	// statements counts those that this package has sent to the server, on any connection.
+	statements atomic.Uint64
+}
+
+// openServers finds the primaries of a keyspace. The caller must call close.
+func (d Deps) openServers(ctx context.Context, k *vschema.Keyspace) (_ *servers, err error) {
+	s := &servers{Deps: d, shards: k.Shards, sessions: make([]session, len(k.Shards))}
+	if s.database, err = d.Database(ctx, k.Name); err != nil {
+		return nil, err
+	}
+	var names []string
+	for _, shard := range k.Shards {
+		names = append(names, shard.Name)
+	}
+	serving, err := d.ServingPrimaries(ctx, k.Name)
+	if err != nil {
+		return nil, err
+	}
+	s.primaries = make([]*movement.Primary, len(names))
+	for _, p := range serving {
+		at := slices.Index(names, p.Shard.GetName())
+		if at < 0 {
+			return nil, errPrimaryChanged
+		}
+		s.primaries[at] = p
+	}
+	if len(serving) != len(names) || len(names) == 0 {
+		return nil, errPrimaryChanged
+	}
+	s.hasher = globalindex.Hasher{Cache: new(sync.Map), Query: func(ctx context.Context, sql string) ([][]byte, error) {
+		rows, err := s.query(ctx, 0, sql)
+		if err != nil || len(rows) == 0 {
+			return nil, err
+		}
+		return rows[0], nil
+	}}
+	return s, nil
+}
+
+func (s *servers) close() {
+	for i := range s.sessions {
+		if conn := s.sessions[i].conn; conn != nil {
+			_ = conn.Close() // it has no transaction
+		}
+	}
+}
+
+// dial opens a session on a shard's primary, as the statements of package globalindex need it.
+func (s *servers) dial(ctx context.Context, shard int) (*client.Conn, error) {
+	conn, err := movement.Dial(ctx, s.primaries[shard].Tablet, s.Login)
+	if err != nil {
+		return nil, err
+	}
+	// A new primary is named before it has applied all transactions, and becomes writable after.
+	_, err = movement.ExecutedPosition(ctx, conn, true)
+	if err == nil {
+		err = conn.InitDB(ctx, s.database)
+	}
+	if err == nil {
+		_, err = conn.Exec(ctx, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+	}
+	if err != nil {
+		_ = conn.Close() // it has no transaction
+		return nil, err
+	}
+	return conn, nil
+}
+
+// use calls fn with the shared connection to a shard, and again after a deadlock.
+func (s *servers) use(ctx context.Context, shard int, fn func(*client.Conn) error) (err error) {
+	x := &s.sessions[shard]
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.conn == nil {
+		if x.conn, err = s.dial(ctx, shard); err != nil {
+			return onShard(s.primaries[shard], err)
+		}
+	}
+	for range maxDeadlocks {
+		x.statements.Add(1)
+		if err = fn(x.conn); !errno.Is(err, errno.Deadlock) {
+			break
+		}
+	}
+	return onShard(s.primaries[shard], err)
+}
+
+// query returns the rows of a query on a shard.
+func (s *servers) query(ctx context.Context, shard int, sql string) (out [][][]byte, _ error) {
+	err := s.use(ctx, shard, func(conn *client.Conn) error {
+		_, rows, err := conn.QueryAll(ctx, sql)
+		out = nil
+		for _, row := range rows {
+			out = append(out, client.Raw(row))
+		}
+		return err
+	})
+	return out, err
+}
+
+// eachBatch calls fn concurrently for the batches of entries, and waits for all calls.
+func (s *servers) eachBatch(entries []globalindex.Entry, fn func(globalindex.Batch) error) error {
+	var g errgroup.Group
+	g.SetLimit(maxParallelBatches)
+	for _, batch := range globalindex.Batches(s.shards, entries) {
+		g.Go(func() error {
+			if batch.Shard < 0 {
+				return errors.New("the serving shards do not cover all keyspace IDs")
+			}
+			return fn(batch)
+		})
+	}
+	return g.Wait()
+}
+
+// claim creates or renews entries in an index table.
+func (s *servers) claim(ctx context.Context, table string, entries []globalindex.Entry) error {
+	return s.eachBatch(entries, func(batch globalindex.Batch) error {
+		return s.use(ctx, batch.Shard, func(conn *client.Conn) error {
+			_, err := conn.Exec(ctx, globalindex.ClaimSQL(table, batch))
+			return err
+		})
+	})
+}
+
+// read runs a query for each batch of entries, and returns the stored entries by their hashes.
+func (s *servers) read(
+	ctx context.Context, entries []globalindex.Entry, sql func(globalindex.Batch) string,
+) (map[string][]globalindex.Entry, error) {
+	var mu sync.Mutex
+	found := map[string][]globalindex.Entry{}
+	err := s.eachBatch(entries, func(batch globalindex.Batch) error {
+		rows, err := s.query(ctx, batch.Shard, sql(batch))
+		if err != nil {
+			return err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		for _, row := range rows {
+			e, err := globalindex.ParseEntry(row)
+			if err != nil {
+				return err
+			}
+			found[string(e.Hash)] = append(found[string(e.Hash)], e)
+		}
+		return nil
+	})
+	return found, err
+}
+
+// checkPrimaries returns errPrimaryChanged unless the primaries are still those of all serving
+// shards, in the same terms.
+func (d Deps) checkPrimaries(ctx context.Context, keyspace string, primaries []*movement.Primary) error {
+	shards, err := d.Topo.Shards(ctx, keyspace)
+	if err != nil {
+		return err
+	}
+	terms := map[string]uint64{}
+	for _, p := range primaries {
+		terms[p.Shard.GetName()] = p.Shard.GetTerm()
+	}
+	shards = slices.DeleteFunc(shards, func(s *topov1.Shard) bool { return !s.GetServing() })
+	hasChanged := func(s *topov1.Shard) bool { return terms[s.GetName()] != s.GetTerm() }
+	if len(shards) != len(primaries) || slices.ContainsFunc(shards, hasChanged) {
+		return errPrimaryChanged
+	}
+	return nil
+}
+
+// readStatus returns a numeric status variable of a server.
+func readStatus(ctx context.Context, conn *client.Conn, name string) (uint64, error) {
+	_, rows, err := conn.QueryAll(ctx, "SHOW GLOBAL STATUS LIKE '"+name+"'")
+	if err == nil && len(rows) != 1 {
+		err = fmt.Errorf("got %d rows, expected one", len(rows))
+	}
+	if err != nil {
+		return 0, fmt.Errorf("read the status variable %s: %w", name, err)
+	}
+	return strconv.ParseUint(rows[0][1].String(), 10, 64)
+}
+
+func onShard(p *movement.Primary, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", p.Path(), err)
+}

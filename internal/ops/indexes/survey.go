@@ -1,0 +1,197 @@
+package indexes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// survey compares the indexes of a keyspace with those that it should have.
+type survey struct {
+	*globalindex.Comparison
+	schema   constraint.Schema
+	keyspace *vschema.Keyspace
+}
+
+// survey reads the schema of a keyspace from the given shards, or from all if there are none. It
+// fails if one of them cannot be read, and permanently if the keyspace is gone.
+func (d Deps) survey(ctx context.Context, keyspace string, shards ...string) (*survey, error) {
+	vschemas, err := d.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return nil, err
+	}
+	k := vschemas.Keyspace(keyspace)
+	if k == nil {
+		return nil, run.Refused("keyspace %s does not exist", keyspace)
+	}
+	own, err := d.schemas().ReadCatalog(ctx, keyspace, shards...)
+	if err != nil {
+		return nil, err
+	}
+	loaded := []*catalog.Keyspace{own}
+	// The column types of a lookup table decide whether its vindex already enforces a key.
+	for _, other := range lookupKeyspaces(k) {
+		if other == k || len(other.Shards) == 0 {
+			continue
+		}
+		c, err := d.schemas().ReadCatalog(ctx, other.Name, other.Shards[0].Name)
+		if err != nil {
+			return nil, err
+		}
+		loaded = append(loaded, c)
+	}
+	s := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, loaded...), Mode: constraint.ModeOf(own)}
+	return &survey{Comparison: globalindex.Compare(s, keyspace), schema: s, keyspace: k}, nil
+}
+
+// lookupKeyspaces returns the keyspaces of the lookup tables that k uses.
+func lookupKeyspaces(k *vschema.Keyspace) (out []*vschema.Keyspace) {
+	for _, t := range k.Tables() {
+		for _, cv := range t.ColumnVindexes {
+			if cv.Lookup != nil && !slices.Contains(out, cv.Lookup.Keyspace) {
+				out = append(out, cv.Lookup.Keyspace)
+			}
+		}
+	}
+	return out
+}
+
+func (s *survey) indexTables() []*catalog.IndexTable {
+	return s.schema.Catalog.Keyspace(s.keyspace.Name).IndexTables()
+}
+
+// allowsBuilds reports whether the keyspace has several shards. On one shard an index would only
+// add a commit to each insert. A gateway that is cut off from etcd could also still write there
+// with a vschema in which the keyspace is not sharded, and no fence would notice.
+func (s *survey) allowsBuilds() bool { return len(s.keyspace.Shards) > 1 }
+
+// wantedOf returns the wanted indexes of a table.
+func (s *survey) wantedOf(table string) (out []*globalindex.Index) {
+	k := s.schema.Catalog.Keyspace(s.keyspace.Name)
+	for _, x := range s.Wanted {
+		if x.Table.Name == table || k.FoldNames && strings.EqualFold(x.Table.Name, table) {
+			out = append(out, x)
+		}
+	}
+	return out
+}
+
+// unfinished returns the index table of x that a build can finish, or nil.
+func unfinished(x *globalindex.Index) *catalog.IndexTable {
+	for _, t := range x.Tables {
+		if t.State == catalog.Building {
+			return t
+		}
+	}
+	return nil
+}
+
+// quietTime is how long automatic work leaves a movement alone after an operation of it. Scripts
+// run one operation after the other, and a new index table would delay the next.
+const quietTime = time.Minute
+
+// others holds the workflows to which a build yields.
+type others struct {
+	keyspace  string
+	open      []*workflowv1.Workflow
+	movements []*reshardv1.Movement
+	// automatic is true if nobody waits for the work.
+	automatic bool
+	now       time.Time
+}
+
+// readOthers reads the workflows of the cluster. It leaves out the one with the ID except.
+func (d Deps) readOthers(ctx context.Context, keyspace string, automatic bool, except string) (*others, error) {
+	// A move of tables out of the keyspace is listed under its target.
+	entries, openErr := d.Topo.OpenWorkflows(ctx, "")
+	movements, err := d.Topo.Movements(ctx)
+	if err := errors.Join(openErr, err); err != nil {
+		return nil, err
+	}
+	o := &others{keyspace: keyspace, movements: movements, automatic: automatic, now: time.Now()}
+	for _, e := range entries {
+		if e.Record.GetId() != except {
+			o.open = append(o.open, e.Record)
+		}
+	}
+	return o, nil
+}
+
+func isIdle(w *workflowv1.Workflow) bool { return w.GetState() == workflowv1.State_STATE_IDLE }
+
+// isActive reports whether a movement's workflow runs an operation, or is likely to start one.
+func (o *others) isActive(w *workflowv1.Workflow) bool {
+	return !isIdle(w) || o.automatic && o.now.Sub(w.GetUpdatedAt().AsTime()) < quietTime
+}
+
+// keyspaceObstacle returns the reason why no index table of the keyspace may change now, or "".
+func (o *others) keyspaceObstacle() string {
+	for _, w := range o.open {
+		if !strings.HasPrefix(w.GetId(), o.keyspace+".") {
+			continue
+		}
+		switch kind := w.GetKind(); {
+		case kind == reshard.Kind && o.isActive(w):
+			return fmt.Sprintf("reshard %s is active", w.GetId())
+		// DDL and the copy of a server wait for each other.
+		case kind == backups.KindBackup && o.automatic:
+			return fmt.Sprintf("backup %s is running", w.GetId())
+		}
+	}
+	return ""
+}
+
+// streamInto returns the workflow whose streams write the rows of a table, or "".
+func (o *others) streamInto(table string) string {
+	for _, m := range o.movements {
+		if move.FillsTable(m, o.keyspace, table) {
+			return m.GetWorkflow()
+		}
+	}
+	return ""
+}
+
+// tableObstacle returns the reason why a table cannot get a new index table now, or "".
+func (o *others) tableObstacle(table string) string {
+	if id := o.streamInto(table); id != "" {
+		return fmt.Sprintf("workflow %s writes the rows of %s", id, table)
+	}
+	for _, w := range o.open {
+		// Each of them drops the table's indexes once, and must not find new ones afterwards.
+		if !isIdle(w) && slices.Contains(w.GetClaims(), topo.SchemaClaim(o.keyspace, table)) {
+			return fmt.Sprintf("migration %s is altering %s", w.GetId(), table)
+		}
+		movesTable := slices.ContainsFunc(o.movements, func(m *reshardv1.Movement) bool {
+			return m.GetWorkflow() == w.GetId() && move.AcrossKeyspaces(m) && move.WritesTable(m, o.keyspace, table)
+		})
+		if movesTable && o.isActive(w) {
+			return fmt.Sprintf("workflow %s is moving %s", w.GetId(), table)
+		}
+	}
+	return ""
+}
+
+// holder returns the workflow that holds a claim, or nil.
+func (o *others) holder(claim string) *workflowv1.Workflow {
+	for _, w := range o.open {
+		if slices.Contains(w.GetClaims(), claim) {
+			return w
+		}
+	}
+	return nil
+}

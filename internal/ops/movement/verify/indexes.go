@@ -1,0 +1,87 @@
+package verify
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/ops/indexes"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// indexUnitPrefix starts the names of the units that check global indexes. It sorts after the name
+// of every keyspace, and so after the units of all shards.
+const indexUnitPrefix = "~indexes "
+
+// checkIndexes looks for rows that a readable global index lacks, and for duplicates across shards.
+func (j *job) checkIndexes(ctx context.Context, w *run.Work, b *checkpoint) error {
+	if j.Indexes == nil || w.Dry() {
+		return nil
+	}
+	checker, err := j.Indexes.NewChecker(ctx, j.spec.GetKeyspace(), j.spec.GetTables())
+	if checker == nil || err != nil {
+		return err
+	}
+	defer checker.Close()
+	checker.Repair = j.spec.GetRepair()
+	add := func(fact string, n int64) error {
+		before, _ := w.Facts().Number(fact)
+		return w.Set(fact, workflow.Number(before+n))
+	}
+	for _, table := range checker.Tables() {
+		for _, shard := range checker.Shards() {
+			if only := j.spec.GetShards(); len(only) > 0 && !slices.Contains(only, shard) {
+				continue
+			}
+			// No name has a zero byte, so the units are in the order of the tables.
+			unit := indexUnitPrefix + table + "\x00" + shard
+			if b.passed(unit) {
+				continue
+			}
+			start := func(keyDigest uint64) (move.Key, bool) { return b.beginUnit(unit, keyDigest) }
+			record := func(upto move.Key, faults []indexes.Fault) error {
+				var wrong []finding
+				var repaired int64
+				for _, f := range faults {
+					if checker.Repair && !f.Duplicate {
+						repaired++
+						continue
+					}
+					where := j.spec.GetKeyspace() + "/" + shard + " " + table
+					wrong = append(wrong, finding{where, describeFault(w, f), "primary"})
+				}
+				w.Progress()
+				if repaired > 0 {
+					if err := add(FactRepaired, repaired); err != nil {
+						return err
+					}
+				}
+				return b.record(ctx, upto, 0, 0, wrong)
+			}
+			if err := checker.Check(ctx, table, shard, start, record); err != nil {
+				return fmt.Errorf("check the global indexes of %s: %w", table, err)
+			}
+		}
+		orphans, err := checker.Orphans(ctx, table, w.Progress)
+		if err == nil && orphans > 0 {
+			err = add(FactOrphans, orphans)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func describeFault(w *run.Work, f indexes.Fault) string {
+	row := "a row"
+	if len(f.Key) > 0 {
+		row = "(" + w.Seal(f.Key.Printable()) + ")"
+	}
+	if f.Duplicate {
+		return row + " has the same value in unique index " + f.Index + " as a row on another shard"
+	}
+	return row + " has no entry in global index " + f.Index + "; add it with --repair"
+}
