@@ -14,11 +14,11 @@ func (operations) DirectChange() operation {
 	}}
 }
 
-// alterDirectly gives a table a new comment. If a fault interrupts the statement, it repeats it on
-// the shards that lack it.
-func (s *soak) alterDirectly(table string) {
+// alterDirectly gives a table a new comment, along with any other clauses. If a fault interrupts
+// the statement, it repeats it on the shards that lack it.
+func (s *soak) alterDirectly(table string, clauses ...string) {
 	comment := s.uniqueName("v")
-	statement := fmt.Sprintf("ALTER TABLE %s COMMENT '%s'", table, comment)
+	statement := fmt.Sprintf("ALTER TABLE %s %s", table, strings.Join(append(clauses, "COMMENT '"+comment+"'"), ", "))
 	s.logf("%s", statement)
 	began := time.Now()
 	var err error

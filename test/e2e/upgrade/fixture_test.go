@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/ops/indexes"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -313,7 +314,10 @@ func (fx *fixture) workflows() []string {
 	}
 	var out []string
 	for _, w := range res.GetWorkflows() {
-		out = append(out, w.GetKind()+" "+w.GetId()+" "+workflow.StateName(w.GetState()))
+		// A healthy cluster builds its global indexes once the upgrade is finalized.
+		if w.GetKind() != indexes.Kind {
+			out = append(out, w.GetKind()+" "+w.GetId()+" "+workflow.StateName(w.GetState()))
+		}
 	}
 	slices.Sort(out)
 	return out

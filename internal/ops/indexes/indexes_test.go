@@ -1,0 +1,131 @@
+package indexes
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+func TestOldConnections(t *testing.T) {
+	const confirmed, withOldWrite, silent, busy, agent, closed, later = 1, 2, 3, 4, 5, 6, 7
+	idle := process{user: flavor.UserAccountPrefix + "app", command: "Sleep"}
+	list := map[uint32]process{
+		confirmed: idle, withOldWrite: idle, silent: idle, closed: idle,
+		busy:  {user: idle.user, command: "Query"},
+		agent: {user: flavor.AccountPrefix + "agent", command: "Sleep"},
+	}
+	began := time.Now()
+	old := newOldConnections(list, began)
+	delete(list, closed)
+	list[later] = idle
+	old.answer([]uint32{confirmed}, false, began)
+	if remaining, kill := old.review(list, began); remaining != 3 || len(kill) > 0 {
+		t.Errorf("at first %d remain and %v are killed, want 3 and none", remaining, kill)
+	}
+	now := began.Add(killDelay)
+	old.answer([]uint32{withOldWrite, later}, true, now)
+	if remaining, kill := old.review(list, now); remaining != 3 || !slices.Equal(kill, []uint32{silent}) {
+		t.Errorf("later %d remain and %v are killed, want 3 and the silent one", remaining, kill)
+	}
+}
+
+// testSurvey has a table t that wants one index. If state is not empty, it has an index table.
+func testSurvey(t *testing.T, state catalog.IndexState, more ...*catalog.Table) *survey {
+	t.Helper()
+	v, problems := vschema.NewCluster(map[string]vschema.Input{"shop": {JSON: `{"sharded": true,
+		"vindexes": {"h": {"type": "hash"}},
+		"tables": {"t": {"column_vindexes": [{"column": "s", "name": "h"}]}}}`}}, "", 0)
+	if problems != nil {
+		t.Fatal(problems)
+	}
+	k := v.Keyspace("shop")
+	k.Shards = make([]vschema.ShardInfo, 2)
+	shard := catalogtest.Shard(catalogtest.MySQL, "shop", "CREATE TABLE t (id INT PRIMARY KEY, s INT)")
+	read := func() *survey {
+		s := constraint.Schema{VSchema: v, Catalog: catalog.New(1, catalog.Merge("shop", shard))}
+		return &survey{Comparison: globalindex.Compare(s, "shop"), schema: s, keyspace: k}
+	}
+	if state != "" {
+		more = append(more, catalogtest.IndexTable(globalindex.TableName(0), state, read().Wanted[0].Identity))
+	}
+	for _, table := range more {
+		shard.Tables[table.Name] = table
+	}
+	return read()
+}
+
+func TestPlanBuilds(t *testing.T) {
+	s := testSurvey(t, "")
+	o := &others{keyspace: "shop", automatic: true, now: time.Now()}
+	var p planner
+	expect := func(when string, want ...string) {
+		t.Helper()
+		if got := p.plan(s, o).build; !slices.Equal(got, want) {
+			t.Errorf("%s: builds %v, want %v", when, got, want)
+		}
+	}
+	expect("at first", "t")
+	p.noteBuild([]string{"t"}, o.now)
+	expect("right after a build that has failed")
+	o.now = o.now.Add(minBuildDelay)
+	expect("after the delay", "t")
+
+	o.open = []*workflowv1.Workflow{
+		{Id: new("shop.split"), Kind: new(reshard.Kind), State: workflowv1.State_STATE_RUNNING.Enum()},
+	}
+	expect("during an operation of a reshard")
+	o.open = []*workflowv1.Workflow{{Id: new("shop.index"), Claims: []string{claim("shop", "t")}}}
+	expect("during another build")
+	o.open = nil
+	s = testSurvey(t, catalog.Readable)
+	expect("with a readable index")
+	if p.isWaiting {
+		t.Error("the planner wants to be called again")
+	}
+}
+
+// DDL creates an index table before its table, and the planner must not drop it in between.
+func TestPlanDrops(t *testing.T) {
+	name := globalindex.TableName(1)
+	early := catalogtest.IndexTable(name, catalog.Building, catalog.IndexIdentity{Table: "u", Key: "00"})
+	s := testSurvey(t, catalog.Readable, early)
+	o := &others{keyspace: "shop", automatic: true, now: time.Now()}
+	var p planner
+	if drop := p.plan(s, o).drop; len(drop) > 0 {
+		t.Errorf("drops %v at once", drop)
+	}
+	o.now = o.now.Add(surplusDelay)
+	if drop := p.plan(s, o).drop; !slices.Equal(drop, []string{name}) {
+		t.Errorf("drops %v, want %s", drop, name)
+	}
+}
+
+func TestPlanSweep(t *testing.T) {
+	const rows = 1000
+	s := testSurvey(t, catalog.Readable)
+	o := &others{keyspace: "shop", automatic: true, now: time.Now()}
+	var p planner
+	sweeps := func(entries uint64) bool {
+		return len(p.planSweep(s, o, map[string]uint64{"t": rows, globalindex.TableName(0): entries})) > 0
+	}
+	const limit = sweepFactor*rows + minOrphans
+	if sweeps(limit) || !sweeps(limit+1) {
+		t.Error("a sweep must start only above the limit")
+	}
+	if sweeps(limit + 1) {
+		t.Error("a wrong estimate starts one sweep after the other")
+	}
+	o.now = o.now.Add(sweepInterval)
+	if !sweeps(limit + 1) {
+		t.Error("no sweep starts after the interval")
+	}
+}
