@@ -27,6 +27,11 @@ func PlanDDL(s constraint.Schema, keyspace string, src []byte, x *parse.DDLStmt)
 	if !k.Sharded && len(current.IndexTables()) == 0 {
 		return &Change{}, nil
 	}
+	// These change neither rows nor definitions. A user who may only read can run CHECK TABLE,
+	// which must not drop an index table that another client's DDL is renaming.
+	if slices.Contains([]string{"ANALYZE", "CHECK", "CHECKSUM", "OPTIMIZE"}, x.Verb) {
+		return &Change{}, nil
+	}
 	d := newDDLPlanner(s, k, src, x)
 	change := &Change{Tables: d.names}
 
@@ -160,6 +165,12 @@ func newDDLPlanner(s constraint.Schema, k *vschema.Keyspace, src []byte, x *pars
 		keyspace: k, before: newSurvey(s, k),
 		uncertain: len(x.Opaque) > 0 || slices.ContainsFunc(x.Clauses, bringsRows),
 		lenient:   s.Session.Lenient || x.Ignore,
+	}
+	// CREATE TABLE leaves an existing table alone, whatever its syntax. Applications run it with IF
+	// NOT EXISTS at every start.
+	onlyCreates := x.Verb == "CREATE" && x.Object == "TABLE" && !x.OrReplace
+	if onlyCreates && current.Table(x.Tables[0].Name.Name) != nil {
+		d.uncertain = false
 	}
 	// A draft compares names exactly and ignores databases.
 	respelled := *x
