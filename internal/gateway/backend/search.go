@@ -64,43 +64,73 @@ func (r *Statement) IndexAccess(x *globalindex.Index, lock bool) exec.IndexAcces
 	if schema == nil || ks == nil || ks.IsReadView() {
 		return exec.IndexAccess{}
 	}
-	level := cmp.Or(b.chosenLevel(), schema.Isolation, levelRepeatable)
-	keepsView := r.InTransaction() && (level == levelRepeatable || level == levelSerializable)
-	onReplicas := r.onReplicas || !b.Route.Scope.Primary()
+	table := x.Readable().Name
+	reader := indexReader{
+		lock:          lock,
+		level:         cmp.Or(b.chosenLevel(), schema.Isolation, levelRepeatable),
+		inTransaction: r.InTransaction(),
+		began:         b.Tx.view.began,
+		onReplicas:    r.onReplicas || !b.Route.Scope.Primary(),
+		// The replica of a split read is within its lag limit, and has all that preceded the
+		// catalog.
+		hasRecentReplicas: r.onReplicas && r.request.MaxLag <= maxDataAge,
+		watermark: func(wanted time.Time) time.Time {
+			return b.cfg.Replicas.Watermark(ks, cmp.Or(b.Route.Scope.Type, "replica"), wanted)
+		},
+	}
+	readable, _ := b.cfg.Targets.ReadableSince(keyspace, table) // zero if it is not readable
+	access := reader.access(time.Now(), readable)
+	if reader.keepsView() && !access.Locks {
+		access.Remembered = b.Tx.view.foundIn(table)
+		access.Written = b.writtenShards(keyspace)
+	}
+	return access
+}
 
+// indexReader describes which versions of the rows a statement can see.
+type indexReader struct {
+	lock          bool // it writes or has a locking clause
+	level         string
+	inTransaction bool      // the client's
+	began         time.Time // see txnView
+	onReplicas    bool
+	// hasRecentReplicas is true if those replicas are known to be recent enough for any index.
+	hasRecentReplicas bool
+	// watermark is replicaread.Monitor.Watermark for those replicas.
+	watermark func(wanted time.Time) time.Time
+}
+
+// keepsView reports whether later statements must see the same rows.
+func (r *indexReader) keepsView() bool {
+	return r.inTransaction && (r.level == levelRepeatable || r.level == levelSerializable)
+}
+
+// access decides how the statement may use an index. readable is when the gateway learned that the
+// index is readable, or zero if it is not.
+func (r *indexReader) access(now, readable time.Time) exec.IndexAccess {
 	// Under SERIALIZABLE, a plain read takes shared locks. Locks are on the latest rows.
-	if !onReplicas && (lock || level == levelSerializable) {
-		return exec.IndexAccess{Usable: true, Read: globalindex.Current, Locks: true, LocksGaps: keepsView}
+	if !r.onReplicas && (r.lock || r.level == levelSerializable) {
+		return exec.IndexAccess{Usable: true, Read: globalindex.Current, Locks: true, LocksGaps: r.keepsView()}
+	}
+	if readable.IsZero() { // the plan is older than the catalog
+		return exec.IndexAccess{}
 	}
 
 	// A snapshot or a replica can have a row that was deleted since. Its entry stays for the grace
 	// period, but a row that was deleted before the index was built has never had one.
-	now := time.Now()
-	table := x.Readable().Name
-	readable, isReadable := b.cfg.Targets.ReadableSince(keyspace, table)
-	if !isReadable { // the plan is older than the catalog
-		return exec.IndexAccess{}
-	}
 	oldest := latest(now.Add(-maxDataAge), readable)
-	access := exec.IndexAccess{Usable: true, Read: globalindex.Current, Optional: onReplicas}
-	// The replica of a split read is within its lag limit, and has all that preceded the catalog.
-	isRecent := r.onReplicas && r.request.MaxLag <= maxDataAge
-	if onReplicas && !isRecent {
+	access := exec.IndexAccess{Usable: true, Read: globalindex.Current, Optional: r.onReplicas}
+	if r.onReplicas && !r.hasRecentReplicas {
 		// The watermark is renewed early, so that a shard that is down for a while does not matter.
 		wanted := latest(now.Add(-maxDataAge/2), readable)
-		access.Usable = b.cfg.Replicas.Watermark(ks, cmp.Or(b.Route.Scope.Type, "replica"), wanted).After(oldest)
+		access.Usable = r.watermark(wanted).After(oldest)
 	}
-	view := &b.Tx.view
-	hasSnapshot := keepsView && !view.began.IsZero()
-	if hasSnapshot && !view.began.After(oldest) {
+	hasSnapshot := r.keepsView() && !r.began.IsZero()
+	if hasSnapshot && !r.began.After(oldest) {
 		access.Usable = false
 	}
-	if onReplicas || hasSnapshot {
+	if r.onReplicas || hasSnapshot {
 		access.Read = globalindex.Recent
-	}
-	if keepsView {
-		access.Remembered = view.foundIn(table)
-		access.Written = b.writtenShards(keyspace)
 	}
 	return access
 }

@@ -39,9 +39,12 @@ var (
 )
 
 // Hasher returns a Hasher that sends its questions, if it has any, to a shard.
-func (e *Executor) Hasher(shard ShardRef) globalindex.Hasher {
+func (e *Executor) Hasher(shard ShardRef) globalindex.Hasher { return e.hasher(shard, false) }
+
+// hasher implements Hasher. See IndexQuery for noWait.
+func (e *Executor) hasher(shard ShardRef, noWait bool) globalindex.Hasher {
 	query := func(ctx context.Context, sql string) ([][]byte, error) {
-		rows, err := e.session.QueryIndex(ctx, shard, IndexQuery{Read: sql})
+		rows, err := e.session.QueryIndex(ctx, shard, IndexQuery{Read: sql, NoWait: noWait})
 		if err != nil || len(rows) == 0 { // the Hasher reports a missing row
 			return nil, err
 		}

@@ -127,7 +127,9 @@ func (e *Executor) locate(
 		return l, nil
 	}
 
-	hashes, hashable, err := e.Hasher(AnyOf(keyspace, shards)).Search(ctx, x, e.env.Conversion, tuples)
+	// The weights of a string come from a primary too, for which a replica read must not wait.
+	hasher := e.hasher(AnyOf(keyspace, shards), access.Optional)
+	hashes, hashable, err := hasher.Search(ctx, x, e.env.Conversion, tuples)
 	if err == nil && hashable {
 		l.hashes = hashes
 		err = e.readPlaces(ctx, l)

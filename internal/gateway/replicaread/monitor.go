@@ -125,11 +125,16 @@ func (m *Monitor) Watermark(ks *discovery.Keyspace, tabletType string, wanted ti
 	}
 	oldest := time.Now()
 	for _, sh := range ks.Shards {
-		// A shard without replicas has no old rows, and one without a primary gets no new ones.
+		if len(sh.Replicas) == 0 { // it has no old rows
+			continue
+		}
+		// Without a primary there is no tracker, and the replicas may be any distance behind.
+		var at time.Time
 		if t := m.tracker(shardKey{ks.Name, sh.Name, tabletType}); t != nil {
-			if at := t.newestWatermark(); at.Before(oldest) {
-				oldest = at
-			}
+			at = t.newestWatermark()
+		}
+		if at.Before(oldest) {
+			oldest = at
 		}
 	}
 	if !oldest.After(known) {

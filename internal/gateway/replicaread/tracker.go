@@ -94,16 +94,21 @@ func (t *tracker) classify(r *replica, req Request, now time.Time) outcome {
 	return selected
 }
 
-// pick selects a replica, in the gateway's cell if possible. If a new sample may improve the
-// result, it also returns a channel to wait on.
-func (t *tracker) pick(req Request, now time.Time) (ep *discovery.Endpoint, best outcome, changed <-chan struct{}) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+// noteUse keeps the watermarks advancing, and ends a pause. The caller must hold t.mu.
+func (t *tracker) noteUse(now time.Time) {
 	if t.paused {
 		t.paused = false
 		signal(t.wake)
 	}
 	t.usedAt = now
+}
+
+// pick selects a replica, in the gateway's cell if possible. If a new sample may improve the
+// result, it also returns a channel to wait on.
+func (t *tracker) pick(req Request, now time.Time) (ep *discovery.Endpoint, best outcome, changed <-chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.noteUse(now)
 	local := make([]*discovery.Endpoint, 0, 16)
 	remote := make([]*discovery.Endpoint, 0, 16)
 	var catchingUp, localCatchingUp bool
@@ -138,7 +143,7 @@ func (t *tracker) pick(req Request, now time.Time) (ep *discovery.Endpoint, best
 func (t *tracker) newestWatermark() (newest time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.usedAt = time.Now()
+	t.noteUse(time.Now())
 	for _, r := range t.replicas {
 		if r.applied.at.After(newest) {
 			newest = r.applied.at
