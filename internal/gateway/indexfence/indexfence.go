@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
@@ -85,10 +86,16 @@ func (f *Fence) countOldWrites(keyspace string, tables []string, cutoff time.Tim
 	f.mu.Lock()
 	writers := slices.Collect(maps.Keys(f.writers))
 	f.mu.Unlock()
-	isOld := func(x write) bool {
+	isIndexed := func(table string) bool {
 		// A server with lower_case_table_names accepts any spelling.
-		isIndexed := slices.ContainsFunc(tables, func(name string) bool { return strings.EqualFold(name, x.table) })
-		return x.keyspace == keyspace && isIndexed && !x.since.After(cutoff)
+		return slices.ContainsFunc(tables, func(name string) bool { return strings.EqualFold(name, table) })
+	}
+	snap := f.current()
+	isOld := func(x write) bool {
+		if x.keyspace != keyspace || x.since.After(cutoff) {
+			return false
+		}
+		return slices.ContainsFunc(withFollowers(snap, keyspace, x.table), isIndexed)
 	}
 	for _, w := range writers {
 		w.mu.Lock()
@@ -98,6 +105,37 @@ func (f *Fence) countOldWrites(keyspace string, tables []string, cutoff time.Tim
 		w.mu.Unlock()
 	}
 	return n
+}
+
+// withFollowers returns a table, and those whose rows get another keyspace ID together with a row
+// of it. A write claims their entries too, although its statement does not name them.
+func withFollowers(snap *discovery.Snapshot, keyspace, table string) []string {
+	names := []string{table}
+	add := func(name string) {
+		if !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	k := snap.VSchema.Keyspace(keyspace)
+	for i := 0; i < len(names); i++ {
+		for _, child := range snap.Catalog.Keyspace(keyspace).Children(names[i]) {
+			if child.Key.OnUpdate == "CASCADE" {
+				add(child.Table)
+			}
+		}
+		if k == nil || k.Table(names[i]) == nil {
+			continue
+		}
+		// A table can use another's lookup vindex as its primary one.
+		for _, owned := range k.Table(names[i]).Owned() {
+			for _, other := range k.Tables() {
+				if primary := other.Primary(); primary != nil && primary.Mapping == owned.Mapping {
+					add(other.Name)
+				}
+			}
+		}
+	}
+	return names
 }
 
 // learn makes the catalog include index tables that a server has. It returns the time since which
@@ -213,6 +251,8 @@ type Writer struct {
 	// shards.
 	planned *discovery.Snapshot
 	tables  []string
+	// admitted is true once Admit has let the running write use a connection.
+	admitted atomic.Bool
 
 	// mu guards changes of writes, which Confirm reads.
 	mu     sync.Mutex
@@ -243,6 +283,7 @@ func (w *Writer) Begin(snap *discovery.Snapshot, tables []string) error {
 		return nil
 	}
 	w.tables = tables
+	w.admitted.Store(false)
 	// Confirm looks at the catalog and then at the writes, and this does the opposite. So either it
 	// counts this write, or this sees the new catalog.
 	return w.checkCurrent()
@@ -279,14 +320,28 @@ func (w *Writer) checkCurrent() error {
 	}
 	for _, qualified := range w.tables {
 		keyspace, table, _ := strings.Cut(qualified, ".")
-		planned := indexTablesInUse(w.planned, keyspace, table)
-		for _, name := range indexTablesInUse(current, keyspace, table) {
-			if !slices.Contains(planned, name) {
-				return errcode.Wrap(errcode.GlobalIndexChanged, ErrStale, qualified)
+		for _, name := range withFollowers(current, keyspace, table) {
+			if hasNewIndex(w.planned, current, keyspace, name) {
+				return errcode.Wrap(errcode.GlobalIndexChanged, ErrStale, keyspace+"."+name)
 			}
 		}
 	}
 	return nil
+}
+
+// hasNewIndex reports whether a write that was planned with one snapshot could miss an index table
+// that a later one has.
+func hasNewIndex(planned, current *discovery.Snapshot, keyspace, table string) bool {
+	// CREATE TABLE makes the index tables first. A write for an earlier table of that name would
+	// reach the new one.
+	if current.Catalog.Table(keyspace, table) == nil {
+		hasIndexTables := len(current.Catalog.Keyspace(keyspace).IndexTablesOf(table)) > 0
+		return hasIndexTables && planned.Catalog.Table(keyspace, table) != nil
+	}
+	known := indexTablesInUse(planned, keyspace, table)
+	return slices.ContainsFunc(indexTablesInUse(current, keyspace, table), func(name string) bool {
+		return !slices.Contains(known, name)
+	})
 }
 
 // Admit must precede each use of a connection to a primary by the running write. It costs a query
@@ -298,9 +353,15 @@ func (w *Writer) Admit(ctx context.Context, keyspace string, c *pool.Conn, holde
 	required, err := c.CheckOnce(ctx, func() (uint64, error) {
 		return w.Fence.checkServer(ctx, keyspace, c.Pool(), holder)
 	})
-	// A build that began after the check waits for the connection, and thus for this write.
-	if err != nil || w.planned.Catalog.Version() >= required {
+	if err != nil {
 		return err
+	}
+	// A write can wait for its first connection while DDL replaces its table, and DDL makes an index
+	// readable without a fence. From then on, the write's metadata lock keeps the table in place.
+	isFirst := !w.admitted.Swap(true)
+	// A build that began after the check waits for the connection, and thus for this write.
+	if !isFirst && w.planned.Catalog.Version() >= required {
+		return nil
 	}
 	return w.checkCurrent()
 }
@@ -316,6 +377,7 @@ func (w *Writer) EndStatement(inTransaction bool) {
 // EndTransaction records a commit or a rollback.
 func (w *Writer) EndTransaction() {
 	// A running write can roll back and try again with the same plan.
+	w.admitted.Store(false)
 	if w.planned != nil || len(w.writes) == 0 {
 		return
 	}

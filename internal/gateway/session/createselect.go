@@ -78,7 +78,7 @@ func (s *Session) runStep(sql []byte) (wire.OK, *backend.Statement, error) {
 }
 
 func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err error) {
-	snap := s.back.Route.Snapshot()
+	planned := s.back.Route.Snapshot()
 	// A command can have any number of steps, so each releases its memory when it ends.
 	if len(sql) >= largeText {
 		n := parse.EstimateMemory(sql, s.back.Mode) + textCopies*len(sql)
@@ -87,11 +87,11 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 		}
 		defer s.back.Memory.Release(n)
 	}
-	q, err := s.compile(snap, sql)
+	q, err := s.compile(planned, sql)
 	if err != nil {
 		return wire.OK{}, nil, err
 	}
-	snap = q.snap
+	snap := q.snap
 	// See runUncacheable for the reasons of these steps.
 	if rewrite.EndsTransaction(q.tree) {
 		if err := s.back.Commit(); err != nil {
@@ -110,7 +110,7 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 	s.stmt.ddl = s.schemaChange(q.tree, q.plan)
 	r := s.back.Statement(snap)
 	defer s.back.EndWrite()
-	if err := s.beginWrite(q); err != nil {
+	if err := s.beginWrite(q, planned); err != nil {
 		return wire.OK{}, r, err
 	}
 	ok, err := s.runPlan(r, q, s.resp.Rows(false, false))

@@ -3,6 +3,7 @@ package session
 import (
 	"errors"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/indexfence"
 	"github.com/pelorusdb/pelorus/internal/indexbuild"
@@ -20,13 +21,14 @@ func (s *Session) awaitIndexBuild(keyspace string, tables ...string) indexbuild.
 }
 
 // beginWrite makes builds of global indexes wait for q, if it writes rows. It fails with
-// indexfence.ErrStale if q must be planned again.
-func (s *Session) beginWrite(q *query) error {
+// indexfence.ErrStale if q must be planned again. planned is the snapshot from before planning.
+// q.snap can have a later catalog, with an index that the plan lacks.
+func (s *Session) beginWrite(q *query, planned *discovery.Snapshot) error {
 	// Stored code may not write the keys of a global index, and a build finds DDL on the servers.
 	if q.plan.Class != plan.Write {
 		return nil
 	}
-	return s.back.Writes.Begin(q.snap, q.plan.Tables)
+	return s.back.Writes.Begin(planned, q.plan.Tables)
 }
 
 // indexesChanged reports whether a statement failed because its plan had a global index that is

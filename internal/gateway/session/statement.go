@@ -127,6 +127,7 @@ func (s *Session) runStages(st *statement) error {
 		return s.fail(err)
 	}
 	q := &st.query
+	planned := st.snap
 
 	// A plan from an earlier execution replaces the next four stages. It is used only if it passes
 	// this user's authorization.
@@ -169,7 +170,7 @@ func (s *Session) runStages(st *statement) error {
 	if st.local {
 		return s.runLocal(st)
 	}
-	if err := s.beginWrite(q); err != nil {
+	if err := s.beginWrite(q, planned); err != nil {
 		return s.fail(err)
 	}
 	if needsPlan {
