@@ -397,6 +397,66 @@ func (p *insertPair) orphans(t *testing.T) {
 	p.steps(t, "INSERT INTO t VALUES (4, x'6100')", "1062 INSERT INTO t VALUES (6, 'a')")
 }
 
+// doubtfulOrphans checks that a writer keeps the entry of a row that a shard may only seem to lack.
+func (p *insertPair) doubtfulOrphans(t *testing.T) {
+	p.createTable(t, "t", "(k INT PRIMARY KEY, u INT UNIQUE)")
+	x := p.audit.index(t, "t")
+	server := p.audit.servers[0]
+	// The value 1 gets an entry for shard -80, where the row is not to be seen.
+	p.steps(t, "INSERT INTO t VALUES (1, 1)", "DELETE FROM t WHERE k = 1")
+	expectReleased := func(when string, want bool) {
+		t.Helper()
+		p.steps(t, "BEGIN", "INSERT INTO t VALUES (4, 1)", "ROLLBACK")
+		got := slices.ContainsFunc(p.audit.entries(t, x), func(e globalindex.Entry) bool { return e.Released != 0 })
+		if got != want {
+			t.Errorf("%s: the entry is released: %t, want %t", when, got, want)
+		}
+	}
+	mustExec(t, server, "INSERT INTO _pelorus.redo (txn_id, seq, term, participant, statement) "+
+		"VALUES ('lost', 0, 1, 'shop/-80', '')")
+	expectReleased("before a replay", false)
+	mustExec(t, server, "DELETE FROM _pelorus.redo WHERE txn_id = 'lost'")
+	expectReleased("with no commit in progress", true)
+}
+
+// lostClaim ends the connection of a claim, as a failover of the entry's shard does.
+func (p *insertPair) lostClaim(t *testing.T) {
+	p.createTable(t, "t", "(k INT PRIMARY KEY, u INT UNIQUE)")
+	table := p.audit.index(t, "t").Readable().Name
+	p.steps(t, "INSERT INTO t VALUES (1, 1)", "DELETE FROM t WHERE k = 1")
+	// The claim waits for the lock on its entry. Only its repetition can then renew the entry.
+	for _, server := range p.audit.servers {
+		mustExec(t, server, "UPDATE "+table+" SET released = 1")
+		mustExec(t, server, "BEGIN")
+		mustExec(t, server, "UPDATE "+table+" SET released = 2")
+	}
+	c := connect(t, p.addr, "shop")
+	result := make(chan string, 1)
+	go func() { result <- runLine(c, "INSERT INTO t VALUES (1, 1)") }()
+	awaitCatalog(t, "the claim", func() bool {
+		for n, server := range p.audit.servers {
+			ids, err := p.audit.query(t.Context(), n,
+				"SELECT id FROM information_schema.processlist WHERE info LIKE 'INSERT INTO %"+table+"%'")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if len(ids) > 0 {
+				mustExec(t, server, "KILL "+string(ids[0][0]))
+				return true
+			}
+		}
+		return false
+	})
+	for _, server := range p.audit.servers {
+		mustExec(t, server, "ROLLBACK")
+	}
+	if got := <-result; strings.HasPrefix(got, "error") {
+		t.Errorf("the insert gave %s", got)
+	}
+	expect(t, c, "SELECT k FROM t WHERE u = 1", "1")
+	p.audit.check(t, "a lost claim")
+}
+
 // droppedIndex removes an index table without telling the gateway.
 func (p *insertPair) droppedIndex(t *testing.T) {
 	p.createTable(t, "t", "(k INT PRIMARY KEY, u INT UNIQUE)")

@@ -87,6 +87,8 @@ func TestInsertWithIndexes(t *testing.T) {
 		t.Run("non-unique index", p.nonUniqueIndex)
 		t.Run("cascades", p.cascades)
 		t.Run("orphans", p.orphans)
+		t.Run("doubtful orphans", p.doubtfulOrphans)
+		t.Run("lost claim", p.lostClaim)
 		t.Run("dropped index", p.droppedIndex)
 		t.Run("shard down", p.shardDown)
 	})

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -15,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -73,6 +75,66 @@ func (r *Statement) Peek(
 
 // TablesLocked implements dml.Session.
 func (r *Statement) TablesLocked() bool { return r.b.Tx.locked }
+
+// Limits of HasAllCommits. A healthy commit has its redo record for a few milliseconds.
+const (
+	allCommitsTimeout = time.Second
+	allCommitsPolls   = 4
+	allCommitsDelay   = 5 * time.Millisecond
+)
+
+// HasAllCommits implements dml.Session.
+func (r *Statement) HasAllCommits(ctx context.Context, ref exec.ShardRef) bool {
+	b := r.b
+	sh, err := r.shard(ref)
+	if err != nil {
+		return false
+	}
+	waitCtx, end := b.waitContextWithin(ctx)
+	defer end()
+	ctx, cancel := context.WithTimeout(waitCtx, allCommitsTimeout)
+	defer cancel()
+	ep, err := b.Route.Primary(ctx, sh)
+	if err != nil {
+		return false
+	}
+	// The connection is released between the queries, because there are few.
+	firstColumn := func(sql string) (values []string, ok bool) {
+		// Only the gateway's own account can read redo records.
+		c, err := b.connectOutsideTxn(ctx, ep, gatewayIdentity, pool.Request{Use: pool.Scratch})
+		if err != nil {
+			return nil, false
+		}
+		defer c.Release()
+		_, rows, err := c.QueryAll(ctx, sql)
+		if err != nil && isConnBroken(err) {
+			c.Discard()
+		}
+		for _, row := range rows {
+			values = append(values, row[0].String())
+		}
+		return values, err == nil
+	}
+
+	// A primary is fenced before its successor accepts a write.
+	readOnly, ok := firstColumn("SELECT @@GLOBAL.read_only LIMIT 1")
+	if !ok || !slices.Contains(readOnly, "0") && !slices.Contains(readOnly, "OFF") {
+		return false
+	}
+	// A record is deleted by the transaction that commits its rows. A busy shard always has some,
+	// so only those of the first query count.
+	pending, ok := firstColumn(redo.SelectCoordinators())
+	for range allCommitsPolls {
+		if !ok || len(pending) == 0 {
+			break
+		}
+		if retry.Sleep(ctx, allCommitsDelay) != nil {
+			return false
+		}
+		pending, ok = firstColumn(redo.SelectRecords(pending, false))
+	}
+	return ok && len(pending) == 0
+}
 
 func (r *Statement) peekScratch(
 	ctx context.Context, sh *discovery.Shard, sql []byte, mode dml.PeekMode, trusted bool,

@@ -36,6 +36,10 @@ type Session interface {
 	Peek(ctx context.Context, sh exec.ShardRef, sql []byte, mode PeekMode, trusted bool) (bool, error)
 	// TablesLocked reports whether LOCK TABLES is in effect. Peek then runs in the transaction.
 	TablesLocked() bool
+	// HasAllCommits reports whether the shard's primary is writable, and has finished every
+	// cross-shard commit that it had begun before the call. It waits only briefly, and returns
+	// false if it cannot tell.
+	HasAllCommits(ctx context.Context, sh exec.ShardRef) bool
 	// WithCounter adds the location to t and calls use, with a context that KILL cancels.
 	WithCounter(
 		ctx context.Context, t autoinc.Table, use func(context.Context, *autoinc.Counters, *autoinc.Table) error,

@@ -2,6 +2,7 @@ package dml
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
 
@@ -157,23 +158,45 @@ func (t *storedTable) releaseOrphans(ctx context.Context, search *keySearch) err
 	if search.entries == nil || t.session.TablesLocked() {
 		return nil
 	}
-	var orphans []globalindex.Entry
-	for _, absent := range search.absences {
-		keyRange := t.shards[t.positionOf(absent.shard)].Range
-		for _, row := range absent.rows {
-			for _, entry := range search.entries.Of(row.indexed.Hash) {
-				// Another value with the same hash may well be there.
-				if bytes.Equal(entry.Digest, row.indexed.Digest) && keyRange.Contains(entry.KeyspaceID) {
-					orphans = append(orphans, entry)
-				}
+	confirmed := make([][]globalindex.Entry, len(search.absences)) // one element for each goroutine
+	err := inParallel(len(search.absences), func(i int) (err error) {
+		confirmed[i], err = t.confirmOrphans(ctx, search, search.absences[i])
+		return err
+	})
+	if orphans := slices.Concat(confirmed...); err == nil && len(orphans) > 0 {
+		_ = t.executor.ReleaseEntries(ctx, search.index, orphans) // an orphan costs only a query
+	}
+	return cmp.Or(t.session.Interrupted(), err)
+}
+
+// confirmOrphans returns the entries that an absence shows to be orphans. In any doubt it returns
+// none, because releasing the entry of a row would hide that row from all later statements.
+func (t *storedTable) confirmOrphans(
+	ctx context.Context, search *keySearch, absent absence,
+) (orphans []globalindex.Entry, err error) {
+	keyRange := t.shards[t.positionOf(absent.shard)].Range
+	for _, row := range absent.rows {
+		for _, entry := range search.entries.Of(row.indexed.Hash) {
+			// Another value with the same hash may well be there.
+			if bytes.Equal(entry.Digest, row.indexed.Digest) && keyRange.Contains(entry.KeyspaceID) {
+				orphans = append(orphans, entry)
 			}
 		}
 	}
-	if len(orphans) == 0 {
-		return nil
+	// A committed row has neither a version nor a lock on a superseded primary, or while its lost
+	// transaction awaits a replay.
+	if len(orphans) == 0 || !t.session.HasAllCommits(ctx, absent.shard) {
+		return nil, nil
 	}
-	_ = t.executor.ReleaseEntries(ctx, search.index, orphans) // an orphan costs only a query
-	return t.session.Interrupted()
+	// Such a replay may have ended since the check.
+	found, peekErr := search.peek(ctx, absent.shard, absent.rows, PeekSettled)
+	if found {
+		return nil, search.contended(absent.shard, absent.rows) // the next attempt meets the row
+	}
+	if peekErr != nil {
+		orphans = nil
+	}
+	return orphans, nil
 }
 
 // claimMoved is claimAndCheck for rows of a table that the statement does not name, which have

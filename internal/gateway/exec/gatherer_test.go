@@ -131,5 +131,7 @@ func (f *serverSession) QueryIndex(context.Context, exec.ShardRef, exec.IndexQue
 	return nil, errors.New("the test tables have no global indexes")
 }
 
+func (f *serverSession) HasAllCommits(context.Context, exec.ShardRef) bool { return true }
+
 func (f *serverSession) TablesLocked() bool { return false }
 func (f *serverSession) Regenerations() int { return 0 }
