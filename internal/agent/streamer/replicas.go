@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/move/throttle"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -162,8 +163,8 @@ func checkReplicating(s *tabletv1.FullStatus) error {
 		return errors.New("it is not replicating")
 	case r.GetDelay().AsDuration() > 0:
 		return errors.New("it is a delayed replica")
-	case replicaLag(s) > maxReplicaLag:
-		return fmt.Errorf("it lags by more than %v", maxReplicaLag)
+	case throttle.ReplicaLag(s) > throttle.MaxReplicaLag:
+		return fmt.Errorf("it lags by more than %v", throttle.MaxReplicaLag)
 	}
 	return nil
 }

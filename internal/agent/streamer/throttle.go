@@ -21,8 +21,6 @@ import (
 )
 
 const (
-	// maxReplicaLag is the replication lag on the targets above which the copy pauses.
-	maxReplicaLag = 10 * time.Second
 	// drainDelay is how long statements that were delayed by the copy can keep arriving after it
 	// pauses.
 	drainDelay = 50 * time.Millisecond
@@ -181,7 +179,8 @@ func (p *throttler) workflowIdle(ctx context.Context) bool {
 	return err == nil && w.GetState() == workflowv1.State_STATE_IDLE
 }
 
-// waitForReplicas waits while a replica of a target exceeds maxReplicaLag and mayWait returns true.
+// waitForReplicas waits while a replica of a target exceeds throttle.MaxReplicaLag and mayWait
+// returns true.
 func (p *throttler) waitForReplicas(ctx context.Context, mayWait func() bool) error {
 	waited := false
 	defer func() {
@@ -191,7 +190,7 @@ func (p *throttler) waitForReplicas(ctx context.Context, mayWait func() bool) er
 	}()
 	for time.Since(p.lagCheckedAt) >= lagCheckInterval && mayWait() {
 		alias, lag := p.mostLaggedReplica(ctx)
-		if lag <= maxReplicaLag {
+		if lag <= throttle.MaxReplicaLag {
 			p.lagCheckedAt = time.Now()
 			return ctx.Err()
 		}
@@ -237,19 +236,5 @@ func (p *throttler) fetchLag(ctx context.Context, t *topov1.Tablet) time.Duratio
 	if err != nil {
 		return 0
 	}
-	return replicaLag(status)
-}
-
-// replicaLag returns the lag of a replica minus its configured delay. It uses the primary's
-// heartbeat if available, and Seconds_Behind_Source otherwise.
-func replicaLag(s *tabletv1.FullStatus) time.Duration {
-	r := s.GetReplication()
-	if s.GetOwnType() == topov1.TabletType_TABLET_TYPE_PRIMARY || r.GetApplier() != "Yes" || r.GetReceiver() != "Yes" {
-		return 0
-	}
-	lag := s.GetLag().GetHeartbeatLag().AsDuration()
-	if s.GetLag().GetHeartbeatLag() == nil {
-		lag = time.Duration(s.GetLag().GetSecondsBehind()) * time.Second
-	}
-	return lag - r.GetDelay().AsDuration()
+	return throttle.ReplicaLag(status)
 }

@@ -52,11 +52,27 @@ func New(current func() *discovery.Snapshot, reload func(ctx context.Context, ke
 
 // Confirm answers the request of a build.
 func (f *Fence) Confirm(ctx context.Context, request *busv1.FenceIndexes) (*busv1.IndexFence, error) {
-	reply := &busv1.IndexFence{Connections: map[string]*busv1.IndexFence_Connections{}}
+	// A gateway that does not use the keyspace need not load its schema.
+	if len(f.connections(request)) == 0 {
+		return new(busv1.IndexFence), nil
+	}
+	learnedAt, err := f.learn(ctx, request.GetKeyspace(), request.GetIndexTables())
+	if err != nil {
+		return nil, err
+	}
+	oldWrites := f.countOldWrites(request.GetKeyspace(), request.GetTables(), learnedAt)
+	// The connections are listed after the count. A session may have given up on a statement that
+	// its server is still running, and that connection has left the pool by now.
+	return &busv1.IndexFence{OldWrites: &oldWrites, Connections: f.connections(request)}, nil
+}
+
+// connections returns the IDs of the open connections to the keyspace's primaries, by tablet.
+func (f *Fence) connections(request *busv1.FenceIndexes) map[string]*busv1.IndexFence_Connections {
 	keyspace := f.current().Keyspaces[request.GetKeyspace()]
 	if keyspace == nil {
-		return reply, nil
+		return nil
 	}
+	out := map[string]*busv1.IndexFence_Connections{}
 	for _, shard := range keyspace.Shards {
 		if shard.Primary == nil {
 			continue
@@ -64,20 +80,10 @@ func (f *Fence) Confirm(ctx context.Context, request *busv1.FenceIndexes) (*busv
 		// A server that has restarted gives the IDs of its lost connections to others.
 		uptime := request.GetUptimes()[shard.Primary.Alias].AsDuration()
 		if ids := shard.Primary.Pool.ConnectionIDs(uptime); len(ids) > 0 {
-			reply.Connections[shard.Primary.Alias] = &busv1.IndexFence_Connections{Ids: ids}
+			out[shard.Primary.Alias] = &busv1.IndexFence_Connections{Ids: ids}
 		}
 	}
-	// A gateway that does not use the keyspace need not load its schema.
-	if len(reply.Connections) == 0 {
-		return reply, nil
-	}
-
-	learnedAt, err := f.learn(ctx, keyspace.Name, request.GetIndexTables())
-	if err != nil {
-		return nil, err
-	}
-	reply.OldWrites = new(f.countOldWrites(keyspace.Name, request.GetTables(), learnedAt))
-	return reply, nil
+	return out
 }
 
 // countOldWrites returns the number of sessions with an open write to one of the tables that began
@@ -356,8 +362,9 @@ func (w *Writer) Admit(ctx context.Context, keyspace string, c *pool.Conn, holde
 	if err != nil {
 		return err
 	}
-	// A write can wait for its first connection while DDL replaces its table, and DDL makes an index
-	// readable without a fence. From then on, the write's metadata lock keeps the table in place.
+	// A write can wait for its first connection while DDL replaces its table, and DDL makes an
+	// index readable without a fence. From then on, the write's metadata lock keeps the table in
+	// place.
 	isFirst := !w.admitted.Swap(true)
 	// A build that began after the check waits for the connection, and thus for this write.
 	if !isFirst && w.planned.Catalog.Version() >= required {

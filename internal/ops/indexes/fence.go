@@ -121,6 +121,11 @@ func (b *build) fence(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	// A reshard has been reversed since the tables were created. Gateways do not track the writes
+	// to a keyspace with one shard, so their answers would prove nothing.
+	if len(primaries) < 2 {
+		return w.Set(factCreated, nil)
+	}
 	servers := make([]*fencedServer, len(primaries))
 	for i, p := range primaries {
 		servers[i] = &fencedServer{Primary: p}

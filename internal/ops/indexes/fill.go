@@ -7,14 +7,19 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"connectrpc.com/connect"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/throttle"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -27,6 +32,9 @@ const (
 	checkInterval = 500 * time.Millisecond
 	// saveInterval is how often it saves its checkpoint.
 	saveInterval = 3 * time.Second
+	// lagInterval is how often it asks the replicas for their lag, and lagTimeout limits the wait
+	// for one of them.
+	lagInterval, lagTimeout = 2 * time.Second, 500 * time.Millisecond
 )
 
 // checkpoint is the progress of the fill of one table. A shard keeps its position when a reshard
@@ -96,6 +104,10 @@ type filler struct {
 	mu                 sync.Mutex
 	checkpoint         checkpoint
 	checkedAt, savedAt time.Time
+
+	// lagMu is held while a scan waits for the replicas, so that the other scans wait too.
+	lagMu        sync.Mutex
+	lagCheckedAt time.Time
 }
 
 func (f *filler) run(ctx context.Context) error {
@@ -182,6 +194,11 @@ func (f *filler) scanShard(ctx context.Context, shard int) error {
 		return err
 	}
 	s.advance = func(upto move.Key, rows int) error {
+		if upto != nil {
+			if err := f.waitForReplicas(ctx); err != nil {
+				return err
+			}
+		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		f.work.Progress()
@@ -195,6 +212,41 @@ func (f *filler) scanShard(ctx context.Context, shard int) error {
 		return f.save(ctx)
 	}
 	return s.run(ctx)
+}
+
+// waitForReplicas waits while a replica of the keyspace is known to be too far behind. Every scan
+// writes entries to all shards.
+func (f *filler) waitForReplicas(ctx context.Context) error {
+	f.lagMu.Lock()
+	defer f.lagMu.Unlock()
+	interval := lagInterval + movement.FanOutTime(len(f.servers.shards))
+	for time.Since(f.lagCheckedAt) >= interval {
+		tablets, err := f.build.Topo.Tablets(ctx, f.build.spec.GetKeyspace(), "")
+		if err != nil {
+			return err
+		}
+		var isBehind atomic.Bool
+		// A replica that does not answer must not stop the build.
+		_ = movement.ForEach(ctx, len(tablets), func(i int) error {
+			ctx, cancel := context.WithTimeout(ctx, lagTimeout)
+			defer cancel()
+			request := connect.NewRequest(&tabletv1.GetFullStatusRequest{})
+			resp, err := f.build.Agents.Agent(tablets[i]).GetFullStatus(ctx, request)
+			if err == nil && throttle.ReplicaLag(resp.Msg.GetStatus()) > throttle.MaxReplicaLag {
+				isBehind.Store(true)
+			}
+			return err
+		})
+		if !isBehind.Load() {
+			f.lagCheckedAt = time.Now()
+			break
+		}
+		f.work.Progress()
+		if err := retry.Sleep(ctx, interval); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (f *filler) checkIfDue(ctx context.Context) error {

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
@@ -83,6 +84,12 @@ func TestPlanBuilds(t *testing.T) {
 		{Id: new("shop.split"), Kind: new(reshard.Kind), State: workflowv1.State_STATE_RUNNING.Enum()},
 	}
 	expect("during an operation of a reshard")
+	o.open[0].State = workflowv1.State_STATE_IDLE.Enum()
+	ends := []*reshardv1.MovementEnd{{Keyspace: new("shop")}}
+	o.movements = []*reshardv1.Movement{{Workflow: new("shop.split"), Sources: ends, Targets: ends}}
+	expect("between the operations of a reshard")
+	o.movements[0].State = reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING.Enum()
+	expect("when a reshard has no streams left", "t")
 	o.open = []*workflowv1.Workflow{{Id: new("shop.index"), Claims: []string{claim("shop", "t")}}}
 	expect("during another build")
 	o.open = nil

@@ -1,12 +1,15 @@
 package indexes
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -18,12 +21,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 const (
 	// tickInterval is how often a keyspace is looked at. That takes no request unless it has work.
 	tickInterval = time.Second
+	// waitInterval is how often work that is not due is planned again. Each time costs a read of
+	// all workflows, and the table of a materialization waits for as long as that exists.
+	waitInterval = 4 * time.Second
 	// The schema is read once it has not changed for settleTime, and after maxSettleTime at the
 	// latest. DDL builds its own indexes, so there is usually nothing left to do by then.
 	settleTime, maxSettleTime = 2 * time.Second, time.Minute
@@ -88,9 +95,12 @@ type watcher struct {
 	// last is nil until the schema has been read. It is out of date if changedSince is not zero.
 	last                                *survey
 	changedSince, changedAt, surveyedAt time.Time
-	restUntil, sizesDue                 time.Time
+	restUntil, planDue, sizesDue        time.Time
 	planner                             planner
 	lastError                           string
+
+	// interrupt cancels the running pass, unless that is dropAfterLoss.
+	interrupt atomic.Pointer[context.CancelFunc]
 }
 
 func (k *watcher) run(ctx context.Context) {
@@ -105,7 +115,8 @@ func (k *watcher) run(ctx context.Context) {
 			}
 		})
 	})
-	views := k.Topo.WatchKeyspace(ctx, k.keyspace)
+	views := make(chan *topo.KeyspaceView, 1)
+	wg.Go(func() { k.forwardViews(ctx, views) })
 	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
 	k.sizesDue = time.Now().Add(sizeInterval)
@@ -132,6 +143,26 @@ func (k *watcher) run(ctx context.Context) {
 			k.lastError = err.Error()
 			k.Log.LogAttrs(ctx, slog.LevelInfo, "cannot check the global indexes",
 				slog.String("keyspace", k.keyspace), obs.Err(err))
+		}
+	}
+}
+
+// forwardViews keeps the newest view of the keyspace in out, which must have room for one, and
+// closes out when ctx is done.
+func (k *watcher) forwardViews(ctx context.Context, out chan *topo.KeyspaceView) {
+	defer close(out)
+	for view := range k.Topo.WatchKeyspace(ctx, k.keyspace) {
+		select {
+		case <-out:
+		default:
+		}
+		out <- view
+		// A pass can wait for the failed primary for minutes, while reads miss rows.
+		cancel := k.interrupt.Load()
+		for _, shard := range view.Shards {
+			if cancel != nil && shard.GetServing() && shard.GetCommitsLost() {
+				(*cancel)()
+			}
 		}
 	}
 }
@@ -208,6 +239,8 @@ func (k *watcher) pass(ctx context.Context) error {
 	if !k.Enabled() {
 		return nil
 	}
+	k.interrupt.Store(&cancel)
+	defer k.interrupt.Store(nil)
 
 	hasChanged := !k.changedSince.IsZero()
 	isSettling := now.Sub(k.changedAt) < settleTime && now.Sub(k.changedSince) < maxSettleTime
@@ -221,7 +254,7 @@ func (k *watcher) pass(ctx context.Context) error {
 		// A movement may have begun to write to a table that has an index.
 		return k.act(ctx)
 	}
-	if k.planner.isWaiting {
+	if k.planner.isWaiting && now.After(k.planDue) {
 		return k.act(ctx)
 	}
 	if now.After(k.sizesDue) {
@@ -249,14 +282,20 @@ func (k *watcher) read(ctx context.Context, shards ...string) error {
 func (k *watcher) act(ctx context.Context) error {
 	k.planner.isWaiting = true // until a plan says otherwise
 	o, err := k.readOthers(ctx, k.keyspace, true, "")
-	if err != nil || k.planner.plan(k.last, o).isEmpty() {
+	if err != nil {
 		return err
+	}
+	todo := k.planner.plan(k.last, o)
+	if todo.isEmpty() {
+		k.planDue = time.Now().Add(waitInterval)
+		return nil
 	}
 	// The survey may be old, and lacks the shards that have announced nothing.
 	if err := k.read(ctx); err != nil {
-		return err
+		// A vschema can be stored while a shard is down, and can let stored code write an indexed
+		// key. Retiring the table on the other shards stops the reads.
+		return errors.Join(err, k.DropIndexTables(ctx, k.keyspace, k.last.readableAmong(todo.drop)))
 	}
-	var todo work
 	if err := k.WithIndexLock(ctx, k.keyspace, func(ctx context.Context) error {
 		o, err := k.readOthers(ctx, k.keyspace, true, "")
 		if err != nil {
@@ -298,8 +337,15 @@ func (k *watcher) dropAfterLoss(ctx context.Context) error {
 	if len(shards) == 0 || err != nil {
 		return err
 	}
-	if k.Enabled() {
-		if err := k.DropIndexesOf(ctx, k.keyspace, nil); err != nil {
+	// Enabled is also false while this node has yet to learn the version.
+	version, err := k.Topo.ClusterVersion(ctx)
+	if err != nil {
+		return err
+	}
+	if upgrade.GlobalIndexes.Active(version) {
+		// This takes no index lock, because its holder may be waiting for the failed primary.
+		names, listErr := k.IndexTables(ctx, k.keyspace, nil)
+		if err := cmp.Or(k.DropIndexTables(ctx, k.keyspace, names), listErr); err != nil {
 			// The other shards have retired the tables. The new primary may be writable in a
 			// moment.
 			return fmt.Errorf("drop the indexes after a failover: %w", err)

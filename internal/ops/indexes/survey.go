@@ -75,6 +75,16 @@ func (s *survey) indexTables() []*catalog.IndexTable {
 	return s.schema.Catalog.Keyspace(s.keyspace.Name).IndexTables()
 }
 
+// readableAmong returns those of the named index tables that gateways read.
+func (s *survey) readableAmong(names []string) (out []string) {
+	for _, t := range s.indexTables() {
+		if t.State == catalog.Readable && len(t.Identities) == 1 && slices.Contains(names, t.Name) {
+			out = append(out, t.Name)
+		}
+	}
+	return out
+}
+
 // allowsBuilds reports whether the keyspace has several shards. On one shard an index would only
 // add a commit to each insert. A gateway that is cut off from etcd could also still write there
 // with a vschema in which the keyspace is not sharded, and no fence would notice.
@@ -172,18 +182,29 @@ func (o *others) tableObstacle(table string) string {
 		return fmt.Sprintf("workflow %s writes the rows of %s", id, table)
 	}
 	for _, w := range o.open {
-		// Each of them drops the table's indexes once, and must not find new ones afterwards.
+		// Publishing alters the index table, so the streams copy it again. Until they have, reads
+		// go to the sources, and the operator can neither switch nor reverse the traffic.
+		isReshard := w.GetKind() == reshard.Kind && o.streamsWrite(w, table)
+		if isReshard && o.automatic {
+			return fmt.Sprintf("reshard %s has not been completed", w.GetId())
+		}
+		// Each of the following drops the table's indexes once, and must not find new ones
+		// afterwards.
 		if !isIdle(w) && slices.Contains(w.GetClaims(), topo.SchemaClaim(o.keyspace, table)) {
 			return fmt.Sprintf("migration %s is altering %s", w.GetId(), table)
 		}
-		movesTable := slices.ContainsFunc(o.movements, func(m *reshardv1.Movement) bool {
-			return m.GetWorkflow() == w.GetId() && move.AcrossKeyspaces(m) && move.WritesTable(m, o.keyspace, table)
-		})
-		if movesTable && o.isActive(w) {
+		if !isReshard && o.isActive(w) && o.streamsWrite(w, table) {
 			return fmt.Sprintf("workflow %s is moving %s", w.GetId(), table)
 		}
 	}
 	return ""
+}
+
+// streamsWrite reports whether a workflow has a movement that moves or maintains a table.
+func (o *others) streamsWrite(w *workflowv1.Workflow, table string) bool {
+	return slices.ContainsFunc(o.movements, func(m *reshardv1.Movement) bool {
+		return m.GetWorkflow() == w.GetId() && move.WritesTable(m, o.keyspace, table)
+	})
 }
 
 // holder returns the workflow that holds a claim, or nil.

@@ -39,6 +39,11 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	if err := j.awaitRecopies(ctx, w); err != nil {
 		return err
 	}
+	// DDL or a vschema can give an empty table a readable index while the streams exist. After the
+	// cutover, nothing would show that they have written to the table.
+	if err := j.dropTargetIndexes(ctx, w); err != nil {
+		return err
+	}
 	m, err := j.movementOrPlan(ctx, w)
 	if err != nil {
 		return err

@@ -1,4 +1,4 @@
-package streamer
+package throttle
 
 import (
 	"testing"
@@ -26,7 +26,7 @@ func TestReplicaLag(t *testing.T) {
 		s := &tabletv1.FullStatus{
 			Lag: tt.lag, Replication: &tabletv1.ReplicationStatus{Receiver: yes, Applier: yes, Delay: tt.delay},
 		}
-		if got := replicaLag(s); got != tt.want {
+		if got := ReplicaLag(s); got != tt.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
