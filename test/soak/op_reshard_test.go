@@ -71,7 +71,15 @@ func (s *soak) switchTraffic(kind, id string) {
 	}
 	// The side keyspace has no replicas that could take the reads.
 	if s.rng.IntN(2) == 0 && kind == "reshard" {
-		s.run("reshard switch-traffic --wait --tablet-types replica " + id)
+		// A merge needs a verification, which only the switch of the writes runs by itself. A recopy
+		// in between makes it necessary again.
+		s.insist(func() error {
+			if _, err := s.try("reshard verify --wait " + id); err != nil {
+				return err
+			}
+			_, err := s.try("reshard switch-traffic --wait --tablet-types replica " + id)
+			return err
+		})
 	}
 	step(idleIn(movement.Switched), "switch-traffic")
 	if s.rng.IntN(3) == 0 {

@@ -33,9 +33,9 @@ import (
 )
 
 const (
-	// upTimeout limits startup on a busy machine without data directory templates. The design
-	// target is 20 s.
-	upTimeout = 3 * time.Minute
+	// upTimeout only guards against a hang, because `up` gives up by itself when nothing advances.
+	// A restore beside a soak has taken over three minutes.
+	upTimeout = 10 * time.Minute
 	// commandTimeout limits every other command, and waitTimeout limits WaitFor.
 	commandTimeout = 3 * time.Minute
 	waitTimeout    = 3 * time.Minute
