@@ -19,9 +19,21 @@ func (clients) Notes(s *soak) client {
 		return told.insert(ctx, pools[n%len(pools)], fmt.Sprint(n),
 			fmt.Sprintf("INSERT INTO note (id, body) VALUES (%d, REPEAT('note', 1000))", n))
 	})
-	verify := func(s *soak, point, limit time.Time) {
-		s.report("notes", told.violations(s.rows(s.DB(""), "SELECT id FROM note"), point, limit))
+	verify := func(s *soak, keyspace string, point, limit time.Time) {
+		s.report("notes", told.violations(s.rows(s.DB(keyspace), "SELECT id FROM note"), point, limit))
 	}
-	return client{progress: l.progress, check: func(s *soak) { verify(s, time.Now(), time.Now()) },
-		checkRestored: verify}
+	return client{
+		progress: l.progress,
+		check:    func(s *soak) { verify(s, "", time.Now(), time.Now()) },
+		checkRestored: func(s *soak, point, limit time.Time) {
+			// The vschema of the side keyspace does not declare the table. While it is there and no
+			// move has routing rules for it, only a session of that keyspace finds it.
+			keyspace := sideKeyspace
+			inBank := len(s.rows(s.DB(bank.Keyspace), "SHOW TABLES LIKE 'note'")) > 0
+			if inBank || len(s.ruleTargets()) > 0 {
+				keyspace = ""
+			}
+			verify(s, keyspace, point, limit)
+		},
+	}
 }
