@@ -45,17 +45,15 @@ func (operations) CancelReshard() operation {
 
 // createReshard adds the target shards and copies the rows to them.
 func (s *soak) createReshard() (id, sources, targets string) {
-	// The halves have one replica each, which limits the servers and covers shards of two tablets.
 	sources, targets = "80-", "80-c0,c0-"
-	replicas := 1
 	isWhole := slices.ContainsFunc(s.serving(bank.Keyspace), func(shard *topov1.Shard) bool {
 		return shard.GetName() == sources
 	})
 	if !isWhole {
 		sources, targets = targets, sources
-		replicas = 2
 	}
-	s.local(fmt.Sprintf("add-shards --replicas %d bank %s", replicas, targets))
+	// A shard with one replica does not use semi-sync by default, so its failover may lose commits.
+	s.local("add-shards --replicas 2 bank " + targets)
 	id = s.uniqueName("bank.reshard")
 	s.drive(id, idleIn(movement.Running),
 		fmt.Sprintf("reshard create --wait --source-shards=%s --target-shards=%s %s", sources, targets, id))

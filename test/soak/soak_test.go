@@ -119,7 +119,18 @@ func TestSoak(t *testing.T) {
 	s := start(t)
 	lanes := newLanes(s)
 	end := s.began.Add(*duration)
-	for round := 1; time.Now().Before(end) && !t.Failed(); round++ {
+	for round := 1; !t.Failed(); round++ {
+		if !time.Now().Before(end) {
+			// A slow machine gets more rounds to reach every operation.
+			missing := s.neverRun(lanes)
+			if len(missing) == 0 || *duration < coveringDuration {
+				break
+			}
+			if time.Since(s.began) > 2**duration {
+				t.Fatalf("the soak is inconclusive: %v never ran", missing)
+			}
+			end = time.Now().Add(roundLength)
+		}
 		roundEnd := time.Now().Add(min(roundLength, time.Until(end)))
 		var running sync.WaitGroup
 		for _, l := range lanes {
@@ -136,16 +147,18 @@ func TestSoak(t *testing.T) {
 		s.subtest(fmt.Sprint("checkpoint-", round), (*soak).checkpoint)
 	}
 	s.logf("finished operations: %v", s.done)
-	if t.Failed() || *duration < coveringDuration {
-		return
-	}
+}
+
+// neverRun returns the operations that have not finished once. No operation may be running.
+func (s *soak) neverRun(lanes []*lane) (names []string) {
 	for _, l := range lanes {
 		for name := range l.operations {
 			if s.done[name] == 0 {
-				t.Errorf("the soak is inconclusive: %s never ran", name)
+				names = append(names, name)
 			}
 		}
 	}
+	return names
 }
 
 // start starts the cluster and the clients.
