@@ -75,9 +75,16 @@ func (s *Service) copyServer(ctx context.Context, j *job, archive backup.Archive
 		return err
 	}
 	j.total.Store(j.bytes.Load())
-	after, _, err := s.position(ctx)
+	after, laterState, err := s.position(ctx)
 	if err != nil {
 		return err
+	}
+	if binary.Flavor.IsMariaDB() {
+		advanced, err := clone.AdvanceState(state, laterState, after.String())
+		if err != nil {
+			return err
+		}
+		base.BinlogState = &advanced
 	}
 	if err := locateBase(ctx, log, base, before, after); err != nil {
 		return err

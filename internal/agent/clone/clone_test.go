@@ -398,6 +398,24 @@ func TestStateAt(t *testing.T) {
 	}
 }
 
+func TestAdvanceState(t *testing.T) {
+	for _, tt := range []struct{ name, before, after, position, want string }{
+		{"empty", "", "", "", ""},
+		{"one primary", "0-2-3,0-1-5", "0-2-3,0-1-9", "0-1-8", "0-2-3,0-1-5"},
+		{"failover during the copy", "0-2-3,0-1-5", "0-1-7,0-2-12", "0-2-11", "0-2-3,0-1-7"},
+		{"two failovers", "0-1-5", "0-1-7,0-2-9,0-3-12", "0-3-11", "0-1-7,0-2-9"},
+		{"failover after the copy", "0-2-3,0-1-5", "0-1-9,0-2-12", "0-1-8", "0-2-3,0-1-5"},
+		{"other domain", "1-1-2,0-1-5", "1-1-4,0-1-7,0-2-9", "0-2-9,1-1-3", "1-1-2,0-1-7"},
+	} {
+		if got, err := AdvanceState(tt.before, tt.after, tt.position); err != nil || got != tt.want {
+			t.Errorf("%s: got %q, %v; want %q", tt.name, got, err, tt.want)
+		}
+	}
+	if _, err := AdvanceState("", "rubbish", ""); err == nil {
+		t.Error("accepted an invalid binlog state")
+	}
+}
+
 func TestMaxPosition(t *testing.T) {
 	for _, tt := range []struct{ reported, table, want string }{
 		{"", "", ""},

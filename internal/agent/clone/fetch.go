@@ -1,6 +1,7 @@
 package clone
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
@@ -98,6 +100,40 @@ func StateAt(before, position string) (string, error) {
 	}
 	for _, t := range last {
 		out = append(out, t.String())
+	}
+	return strings.Join(out, ","), nil
+}
+
+// AdvanceState updates a gtid_binlog_state from before a copy with one from after it, for the
+// servers whose last transaction precedes position. These are the primaries that were replaced
+// during the copy. With an outdated entry for one of them, the copy would seem to lack its last
+// transactions, and all other replicas would look errant once the copy is the primary.
+func AdvanceState(before, after, position string) (string, error) {
+	var lists [3][]gtid.Triple
+	for i, text := range []string{before, after, position} {
+		var err error
+		if lists[i], err = gtid.ParseTriples(text); err != nil {
+			return "", fmt.Errorf("parse the binlog state of a copy: %w", err)
+		}
+	}
+	state := lists[0]
+	for _, t := range lists[1] {
+		isSuperseded := slices.ContainsFunc(lists[2], func(last gtid.Triple) bool {
+			return last.Domain == t.Domain && last.Server != t.Server && last.Seq > t.Seq
+		})
+		if !isSuperseded {
+			continue
+		}
+		state = slices.DeleteFunc(state, func(old gtid.Triple) bool {
+			return old.Domain == t.Domain && old.Server == t.Server
+		})
+		state = append(state, t)
+	}
+	// A server takes the last entry of a domain for its position.
+	slices.SortStableFunc(state, func(a, b gtid.Triple) int { return cmp.Compare(a.Seq, b.Seq) })
+	out := make([]string, len(state))
+	for i, t := range state {
+		out[i] = t.String()
 	}
 	return strings.Join(out, ","), nil
 }
@@ -183,21 +219,44 @@ func redactPassword(err error, password string) error {
 // fetchMariaDB receives the backup stream from the donor's agent and prepares it as a data
 // directory.
 func (c *Cloner) fetchMariaDB(ctx context.Context, rec record, src Source) (at backupPosition, err error) {
-	// The backup reports only a position. The state from before it supplies the other servers' last
-	// GTIDs.
-	before, err := c.queryDonor(ctx, src, c.cfg.Server.Binary().Flavor.BinlogStateQuery())
+	// The backup reports only a position. The states from before and after it supply the other
+	// servers' last GTIDs.
+	before, err := c.donorState(ctx, src)
 	if err != nil {
-		return at, fmt.Errorf("query the binlog state of donor %s: %w", src.Alias, err)
+		return at, err
 	}
 	dir := c.siblingPath(rec.Dir)
 	if err := Unpack(ctx, c.cfg.Server.Binary(), dir, src.Fetch); err != nil {
 		return at, fmt.Errorf("receive the data of %s: %w", src.Alias, err)
 	}
+	after, err := c.donorState(ctx, src)
+	if err != nil {
+		return at, err
+	}
 	if at.position, err = Prepare(ctx, c.cfg.Server, dir); err != nil {
 		return at, fmt.Errorf("prepare the data of %s: %w", src.Alias, err)
 	}
-	at.state, err = StateAt(before, at.position)
+	state, err := AdvanceState(before, after, at.position)
+	if err != nil {
+		return at, err
+	}
+	at.state, err = StateAt(state, at.position)
 	return at, err
+}
+
+// donorState returns the donor's gtid_binlog_state. It tries several times, because a failure after
+// the transfer would waste it.
+func (c *Cloner) donorState(ctx context.Context, src Source) (string, error) {
+	const attempts = 3
+	for attempt := 1; ; attempt++ {
+		state, err := c.queryDonor(ctx, src, c.cfg.Server.Binary().Flavor.BinlogStateQuery())
+		if err == nil {
+			return state, nil
+		}
+		if attempt == attempts || retry.Sleep(ctx, time.Second) != nil {
+			return "", fmt.Errorf("query the binlog state of donor %s: %w", src.Alias, err)
+		}
+	}
 }
 
 // Unpack extracts the output of mariadb-backup, which fetch writes, into the new directory dir.
