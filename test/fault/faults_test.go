@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/test/harness/lan"
 	"github.com/pelorusdb/pelorus/test/harness/site"
@@ -166,7 +168,22 @@ func (s *siteFixture) promoteUnreachable() string {
 			s.Lan.Set(s.Host(alias), s.Host(next), lan.Link{BlockedPorts: []uint16{site.ServerPort}})
 		}
 	}
-	s.Pelorus("reparent", "planned", site.Keyspace+"/"+s.shard(), "--new-primary", next)
+	// The command waits for an acknowledged write, which no replica can provide yet. Its result
+	// depends on the fault that follows, so only the workflow's end is awaited.
+	path := site.Keyspace + "/" + s.shard()
+	var command sync.WaitGroup
+	command.Go(func() { _, _ = s.Try("reparent", "planned", path, "--new-primary", next) })
+	s.t.Cleanup(command.Wait)
+	s.WaitFor("the reparent to "+next, func() error {
+		if primary := s.Primary(s.shard()); primary != next {
+			return fmt.Errorf("the primary is %s", primary)
+		}
+		open, err := s.Try("workflow", "list")
+		if err == nil && strings.Contains(open, reparent.Planned) {
+			return fmt.Errorf("it is still open:\n%s", open)
+		}
+		return err
+	})
 	return next
 }
 
