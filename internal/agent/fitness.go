@@ -26,6 +26,9 @@ const (
 	ackPollInterval = 500 * time.Millisecond
 	// ackWithholdTime is how long an unfit replica keeps sending ACKs after it had to resume them.
 	ackWithholdTime = 30 * time.Second
+	// lostAckLag is the lag from which a replica asks whether the primary's commits wait for an
+	// ACK.
+	lostAckLag = 3 * time.Second
 )
 
 // withheldAcks is the state of an unfit replica that leaves semi-sync ACKs to other replicas. It is
@@ -172,7 +175,7 @@ func (a *Agent) replicateFrom(ctx context.Context, rp *repl.Repl, source repl.So
 }
 
 // ackLoop decides whether this replica withholds its ACKs, until ctx is done. It contacts other
-// agents only while the replica is unfit or has just resumed its ACKs.
+// agents only while the replica is unfit, lags or has just resumed its ACKs.
 func (a *Agent) ackLoop(ctx context.Context) {
 	for retry.Tick(ctx, ackPollInterval) == nil {
 		own, _ := a.hub.Last()
@@ -183,11 +186,18 @@ func (a *Agent) ackLoop(ctx context.Context) {
 		if own.GetFitness() == nil || !shouldAcknowledge || state.KeepsReceiverStopped(d.Term) {
 			continue
 		}
-		switch w := a.ackState(); {
-		case time.Since(w.resumedAt) < ackWithholdTime:
+		w := a.ackState()
+		hasJustResumed := time.Since(w.resumedAt) < ackWithholdTime
+		// A lost ACK stops the primary's heartbeats too, so it shows as lag.
+		sendsAcks := !w.in(d.Term) && own.GetServer().GetResponding() && own.GetSemiSync().GetReplicaActive()
+		mayHaveLostAck := sendsAcks && own.GetLag().GetHeartbeatLag().AsDuration() > lostAckLag
+		if hasJustResumed || mayHaveLostAck {
 			if a.pollAgents(ctx, view, []string{d.Primary})[0].GetSemiSync().GetWaitingForAck() {
 				a.acknowledgeReceived(ctx)
 			}
+		}
+		switch {
+		case hasJustResumed:
 		case !fitness.Unfit(own):
 			a.resumeAcks()
 		default:
@@ -211,7 +221,7 @@ func (a *Agent) withholdAcks(term uint64) {
 	a.triggerReconcile()
 }
 
-// acknowledgeReceived releases the commits that this replica received while it withheld ACKs.
+// acknowledgeReceived releases the commits that this replica has received but not acknowledged.
 func (a *Agent) acknowledgeReceived(ctx context.Context) {
 	err := a.runUnlessKeptStopped(ctx, func(ctx context.Context, rp *repl.Repl) error {
 		return rp.AcknowledgeReceived(ctx)

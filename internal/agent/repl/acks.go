@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"strconv"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -25,44 +26,45 @@ func (r *Repl) AcknowledgedPosition(ctx context.Context) (*string, error) {
 	return p.Received, err
 }
 
-// AcknowledgeReceived sends one semi-sync ACK for the transactions that a MariaDB replica received
-// before it enabled semi-sync. Its receiver acknowledges only new events, and the source sends none
-// while commits wait. The source treats the start position of a semi-sync binlog dump as an ACK, so
-// this method briefly opens a dump at the receiver's position. MySQL needs no such help.
+// AcknowledgeReceived sends one semi-sync ACK for everything that the replica has received. A
+// receiver acknowledges only new events, and the source sends none while commits wait. If the
+// replica received them without semi-sync, or its connection broke before the ACK, they would wait
+// for ever on MariaDB and on MySQL 8.4.2. The source treats the start position of a semi-sync
+// binlog dump as an ACK, so this method briefly opens a dump at the receiver's position.
 func (r *Repl) AcknowledgeReceived(ctx context.Context) error {
-	if !r.fl.IsMariaDB() {
-		return nil
-	}
 	ctx, cancel := context.WithTimeout(ctx, 2*remoteQueryBudget)
 	defer cancel()
-	res, err := r.db.Query(ctx, r.fl.ReplicaStatusQuery())
-	if err != nil || len(res.Rows) != 1 {
-		return wrap("read the replica status", err)
+	rs, configured, err := r.status(ctx)
+	if err != nil || !configured {
+		return err
 	}
-	row := res.Map(0)
-	if row["Slave_IO_Running"] != "Yes" || row["Master_Log_File"] == "" {
+	file, offsetText, _ := strings.Cut(rs.ReadPosition, ":")
+	if text(rs.Receiver) != "Yes" || file == "" {
 		return nil
 	}
-	offset, err := strconv.ParseUint(row["Read_Master_Log_Pos"], 10, 32)
+	offset, err := strconv.ParseUint(offsetText, 10, 32)
 	if err != nil {
 		return fmt.Errorf("parse the receiver's position: %w", err)
 	}
+	port := strconv.FormatUint(uint64(num(rs.SourcePort)), 10)
 	c, err := client.Dial(ctx, client.Config{
-		Network: "tcp", Addr: net.JoinHostPort(row["Master_Host"], row["Master_Port"]),
+		Network: "tcp", Addr: net.JoinHostPort(text(rs.SourceHost), port),
 		User: r.login.User, Password: r.login.Secret(),
 	})
 	if err != nil {
 		return fmt.Errorf("connect to the source: %w", err)
 	}
 	defer c.Close()
-	if _, err := c.Exec(ctx, "SET @rpl_semi_sync_slave = 1, @mariadb_slave_capability = 4, "+
-		"@master_binlog_checksum = @@GLOBAL.binlog_checksum"); err != nil {
+	// The names of the variables depend on the flavor and the version. A source ignores the others.
+	const request = "SET @rpl_semi_sync_slave = 1, @rpl_semi_sync_replica = 1, @mariadb_slave_capability = 4, " +
+		"@master_binlog_checksum = @@GLOBAL.binlog_checksum, @source_binlog_checksum = @@GLOBAL.binlog_checksum"
+	if _, err := c.Exec(ctx, request); err != nil {
 		return fmt.Errorf("request semi-sync from the source: %w", err)
 	}
 	// COM_BINLOG_DUMP: offset, flags (BINLOG_DUMP_NON_BLOCK), server ID (0 displaces no replica),
 	// file.
 	header := append(binary.LittleEndian.AppendUint32(nil, uint32(offset)), 1, 0, 0, 0, 0, 0)
-	packets, err := c.Stream(ctx, wire.ComBinlogDump, header, []byte(row["Master_Log_File"]))
+	packets, err := c.Stream(ctx, wire.ComBinlogDump, header, []byte(file))
 	if err == nil {
 		_, err = packets.Next()
 	}
