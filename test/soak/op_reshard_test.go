@@ -69,8 +69,8 @@ func (s *soak) switchTraffic(kind, id string) {
 	}
 	// The side keyspace has no replicas that could take the reads.
 	if s.rng.IntN(2) == 0 && kind == "reshard" {
-		// A merge needs a verification, which only the switch of the writes runs by itself. A recopy
-		// in between makes it necessary again.
+		// A merge needs a verification, which only the switch of the writes runs by itself. A
+		// recopy in between makes it necessary again.
 		s.insist(func() error {
 			if _, err := s.try("reshard verify --wait " + id); err != nil {
 				return err
