@@ -35,6 +35,9 @@ func TestRestoreBeforeDrop(t *testing.T) {
 		f.backUp(bank.Keyspace)
 		load.WaitProgress(f.Cluster)
 		load.Stop()
+		// On MariaDB, the archive dates a transaction by its arrival. One shard's last transfer
+		// could otherwise arrive after the other's DROP, and so lie beyond the restore point.
+		f.awaitRestorable(bank.Keyspace)
 		dropped := time.Now()
 		f.exec(db, "DROP TABLE log", "UPDATE account SET balance = 0")
 
