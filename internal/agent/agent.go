@@ -41,6 +41,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
@@ -130,6 +131,7 @@ type Agent struct {
 
 	reader   *health.Reader
 	hub      *health.Hub
+	acks     *tailer.AckCheck
 	metrics  *health.Metrics
 	registry *prometheus.Registry
 	started  time.Time
@@ -193,6 +195,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	runGuards := a.guardTopology(deps, log)
 	a.redo = a.newResolver()
 	defer a.redo.Close()
+	a.acks = &tailer.AckCheck{IsReplicated: a.isReplicated}
 	a.streamer = a.newStreamer()
 	a.definitions = definitions.New(a.db, a.cfg.Keyspace, a.database, a.log)
 	if err := a.setUpBackups(); err != nil {

@@ -72,7 +72,7 @@ func (a *Agent) setUpBackups() (err error) {
 		return nil
 	}
 	a.archiver = archiver.New(archiver.Config{
-		Archive: archive, Shard: shard, DB: a.db, Log: a.log,
+		Archive: archive, Shard: shard, DB: a.db, Acks: a.acks, Log: a.log,
 		Retention: mysqld.BinlogRetention(a.cfg.ServerOptions),
 		Dial:      func(ctx context.Context) (*client.Conn, error) { return a.dialLocal(a.creds.DBA)(ctx, nil) },
 	})

@@ -2,13 +2,21 @@ package agent
 
 import (
 	"context"
+	"time"
+
+	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/agent/streamer"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
+
+// replicaStatusTimeout bounds asking the replicas what they have received.
+const replicaStatusTimeout = 2 * time.Second
 
 // dialLocal returns a function that connects to the local server and runs initial statements.
 func (a *Agent) dialLocal(as credentials.Login) func(context.Context, []string) (*client.Conn, error) {
@@ -27,8 +35,48 @@ func (a *Agent) newStreamer() *streamer.Streamer {
 		Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Topo: a.topo, Login: a.creds.Stream,
 		IsPrimary: a.isWritablePrimary, InPlannedReparent: a.isDemotedPrimary, Agent: a.peers.Client, Log: a.log,
 		DialSource: a.dialLocal(a.creds.DBA), DialCleanup: a.dialLocal(a.creds.Stream),
-		Trusted: []string{a.creds.Stream.User, a.creds.DBA.User}, Sealer: a.creds.Sealer(),
+		Trusted: []string{a.creds.Stream.User, a.creds.DBA.User}, Sealer: a.creds.Sealer(), Acks: a.acks,
 	})
+}
+
+// isReplicated implements tailer.AckCheck.IsReplicated for this tablet's MariaDB server.
+func (a *Agent) isReplicated(ctx context.Context, position gtid.Position) bool {
+	view, keyspace := a.shardView()
+	if view == nil {
+		return false
+	}
+	if !durability.SemiSync(keyspace, view.Tablets, a.cfg.Alias) {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, replicaStatusTimeout)
+	defer cancel()
+	// A failover looks for acknowledged commits only on these replicas.
+	ackers := durability.Ackers(keyspace, view.Tablets, a.cfg.Alias)
+	answers := make(chan bool, len(ackers))
+	for _, alias := range ackers {
+		go func() { answers <- a.hasReceived(ctx, view.Tablets[alias], position) }()
+	}
+	for range ackers {
+		if <-answers {
+			return true
+		}
+	}
+	return false
+}
+
+// hasReceived reports whether a replica is known to have received a MariaDB position.
+func (a *Agent) hasReceived(ctx context.Context, replica *topov1.Tablet, position gtid.Position) bool {
+	resp, err := a.peers.Client(replica).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	if err != nil {
+		return false
+	}
+	status := resp.Msg.GetStatus()
+	for _, text := range []string{status.GetReplication().GetReceived(), status.GetServer().GetExecuted()} {
+		if has, err := gtid.Parse(gtid.MariaDB, text); err == nil && has.Contains(position).IsTrue() {
+			return true
+		}
+	}
+	return false
 }
 
 // isWritablePrimary reports whether the server is the primary and is not fenced.

@@ -51,6 +51,8 @@ type Config struct {
 	Shard func() (rec *topov1.Shard, primary bool)
 	// Dial opens an administrative connection to the local server.
 	Dial func(ctx context.Context) (*client.Conn, error)
+	// Acks holds back visible commits that a failover would lose.
+	Acks *tailer.AckCheck
 	// DB is the agent's pool of such connections.
 	DB *dba.DB
 	// Retention is the minimum age of binlogs at a purge; 0 keeps them.

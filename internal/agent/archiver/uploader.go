@@ -98,7 +98,7 @@ func (u *uploader) awaitCommitted(ctx context.Context, txns []txn) (n int, _ err
 	err := retry.Poll(ctx, commitPollInterval, func() (bool, error) {
 		var pending func(i int) bool
 		if u.conn.IsMariaDB() {
-			mark, err := tailer.SnapshotMark(ctx, u.conn)
+			mark, err := u.archiver.cfg.Acks.Mark(ctx, u.conn)
 			if err != nil {
 				return false, err
 			}

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 
 	"connectrpc.com/connect"
@@ -90,7 +91,7 @@ func (m *Streamer) readChanges(
 	m.mu.Unlock()
 	f, err := tailer.Open(ctx, tailer.Config[cdc.Changes]{
 		Dial: m.dialSource, From: from, ServerID: m.nextReaderID(), Hub: m.hub, Decode: filter.Decode,
-		ReadAhead: feedReadAheadBytes, RolledBack: rolledBack,
+		ReadAhead: feedReadAheadBytes, RolledBack: rolledBack, Acks: m.cfg.Acks,
 	})
 	if err != nil {
 		return err
@@ -131,8 +132,11 @@ func (m *Streamer) startPosition(ctx context.Context, req *changev1.ReadChangesR
 	}
 	defer conn.Close()
 	current, err := tailer.Position(ctx, conn)
-	if err != nil || req.Position == nil {
+	if err != nil {
 		return current, err
+	}
+	if req.Position == nil {
+		return current, m.checkAcknowledged(ctx, conn)
 	}
 	from, err := gtid.Parse(current.Flavor(), req.GetPosition())
 	if err != nil {
@@ -142,6 +146,19 @@ func (m *Streamer) startPosition(ctx context.Context, req *changev1.ReadChangesR
 		return from, fmt.Errorf("the server is at %.200s: %w", current, dump.ErrDiverged)
 	}
 	return from, nil
+}
+
+// checkAcknowledged fails if a failover would lose a commit that is visible now. A cursor after
+// that commit would be valid on no other server.
+func (m *Streamer) checkAcknowledged(ctx context.Context, conn *client.Conn) error {
+	if !conn.IsMariaDB() {
+		return nil
+	}
+	mark, err := m.cfg.Acks.Mark(ctx, conn)
+	if err == nil && mark == (event.Coordinates{}) {
+		return errors.New("no replica has received the primary's last commits yet")
+	}
+	return err
 }
 
 // describeTable returns the current definition of a table, or nil if the table does not exist.

@@ -47,6 +47,7 @@ func (s *stream) runOnce(ctx context.Context) error {
 	defer source.Close()
 	cfg := copier.Config{
 		Dial: s.dialSource, Readers: sessionCount(), ServerID: s.serverID, Hub: s.hub, RolledBack: s.rolledBack,
+		Acks:           s.cfg.Acks,
 		TargetDatabase: s.movement.GetTargets()[0].GetDatabase(), CheckAllowed: s.checkRunning,
 		OnProgress: s.status.setProgress, OnCaughtUp: s.status.setCaughtUp,
 		OnDDL: ddlPolicies[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), OnWait: s.status.setWaitingFor,

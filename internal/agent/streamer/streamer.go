@@ -17,24 +17,23 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/obs"
-	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 const (
@@ -66,6 +65,8 @@ type Config struct {
 	// reports whether the tablet was demoted on request and no other tablet has been promoted yet.
 	// In that state the rest of its binlog must still be streamed.
 	IsPrimary, InPlannedReparent func() bool
+	// Acks is passed to the tailers whose output leaves the server.
+	Acks *tailer.AckCheck
 	// Trusted lists the server accounts that a cutover neither blocks nor kills.
 	Trusted []string
 	// Sealer encrypts the row values in the errors of streams.

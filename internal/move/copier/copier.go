@@ -84,8 +84,9 @@ type Config struct {
 	Dial func(ctx context.Context) (*client.Conn, error)
 	// ServerID must be unique among the readers of the source. See dump.Config.
 	ServerID uint32
-	// Hub and RolledBack are passed to tailer.Config.
+	// Hub, Acks and RolledBack are passed to tailer.Config.
 	Hub        *dump.Hub
+	Acks       *tailer.AckCheck
 	RolledBack []tailer.RolledBackRange
 	// OnDDL is the policy for altered tables. Unless it is StopAtDDL, Tables must hold the
 	// definitions from the targets, because the source may be ahead.
@@ -261,7 +262,7 @@ func Run(ctx context.Context, cfg Config) error {
 	c.tracker = tailer.NewTracker(from)
 	if c.tailer, err = tailer.Open(ctx, tailer.Config[[]Change]{
 		Dial: cfg.Dial, From: from, PendingXA: c.progress.PendingXA, ServerID: cfg.ServerID, Decode: c.decode,
-		ReadAhead: readAheadBytes, Hub: cfg.Hub, RolledBack: cfg.RolledBack,
+		ReadAhead: readAheadBytes, Hub: cfg.Hub, Acks: cfg.Acks, RolledBack: cfg.RolledBack,
 	}); err != nil {
 		return fmt.Errorf("copy: %w", err)
 	}

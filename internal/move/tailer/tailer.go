@@ -4,7 +4,7 @@
 // The server sends a transaction to binlog readers before it commits and, under semi-sync, before
 // any replica has acknowledged it. A consumer that applied such a transaction would diverge
 // permanently if a failover lost it. The tailer therefore delivers a transaction only after it is
-// visible on the server.
+// visible on the server, and passes Config.Acks.
 //
 // A tailer uses two connections and changes nothing. The caller supplies the function that decodes
 // rows.
@@ -147,6 +147,9 @@ type Config[T any] struct {
 	// Hub is the server's shared reader from NewHub. If it is nil, the tailer reads the binlog on
 	// its own.
 	Hub *dump.Hub
+	// Acks holds back visible commits that a failover would lose. It is nil for a consumer that
+	// writes to the same server, and so shares their fate.
+	Acks *AckCheck
 	// Decode adds the rows of an event to the decoded rows of its transaction. It returns the
 	// memory added, which must be 0 only if it added no rows. The event is valid only during the
 	// call. Decode must leave its first argument intact, because a rollback to a savepoint restores
@@ -395,7 +398,7 @@ func (tl *Tailer[T]) pollCommitted(ctx context.Context) error {
 		tl.committed, err = gtid.Parse(gtid.MySQL, rows[0][0].String())
 		return err
 	}
-	at, err := SnapshotMark(ctx, tl.pollConn)
+	at, err := tl.cfg.Acks.Mark(ctx, tl.pollConn)
 	tl.committedMark = at
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -24,9 +26,11 @@ type source struct {
 	t    *testing.T
 	fl   *flavor.Flavor
 	conn *client.Conn
-	// ignoredTable is a table whose rows are not decoded. pendingXA is passed to new tailers.
+	// ignoredTable is a table whose rows are not decoded. pendingXA and acks are passed to new
+	// tailers.
 	ignoredTable string
 	pendingXA    tailer.PendingXA
+	acks         *tailer.AckCheck
 }
 
 func start(t *testing.T, s *servers.Server) *source {
@@ -95,6 +99,7 @@ func (s *source) openWithReadAhead(
 	s.t.Helper()
 	f, err := tailer.Open(s.t.Context(), tailer.Config[[]string]{
 		Dial: s.connect, From: from, PendingXA: s.pendingXA, ServerID: 99, ReadAhead: readAhead, RolledBack: rolledBack,
+		Acks: s.acks,
 		Decode: func(kept []string, rows *event.Rows) ([]string, int, error) {
 			before := len(kept)
 			for rows.Table.Name != s.ignoredTable && rows.Next() {
@@ -227,6 +232,75 @@ func TestWaitsForSemiSyncAck(t *testing.T) {
 			t.Errorf("after the commit: got %+v", a)
 		}
 	})
+}
+
+// TestHoldsBackReleasedCommit checks that a commit that MariaDB completes without its ACK is
+// delivered only when a replica has it, also by a tailer that is opened afterward.
+func TestHoldsBackReleasedCommit(t *testing.T) {
+	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
+		s := start(t, server)
+		if !s.fl.IsMariaDB() {
+			t.Skip("a MySQL primary is fenced without ending the wait")
+		}
+		var replicated atomic.Bool
+		var questions atomic.Int64
+		s.acks = &tailer.AckCheck{IsReplicated: func(context.Context, gtid.Position) bool {
+			questions.Add(1)
+			return replicated.Load()
+		}}
+		s.run("SET GLOBAL rpl_semi_sync_master_wait_point=AFTER_SYNC, rpl_semi_sync_master_timeout=1000000000",
+			"SET GLOBAL rpl_semi_sync_master_wait_no_slave=ON, rpl_semi_sync_master_enabled=ON")
+		// Two rounds, because a fence must be noticed again after an earlier one was confirmed.
+		for _, id := range []string{"1", "2"} {
+			from := s.position()
+			replicated.Store(false)
+			writer, written := s.dial(), make(chan error, 1)
+			go func() {
+				_, err := writer.Exec(context.Background(), "INSERT INTO shop.item VALUES ("+id+", 1)")
+				written <- err
+			}()
+			s.await("the commit waits", func() bool {
+				_, rows, err := s.conn.QueryAll(t.Context(), "SHOW STATUS LIKE 'Rpl_semi_sync_master_wait_sessions'")
+				return err == nil && rows[0][1].String() == "1"
+			})
+			s.run(s.fl.UnblockSemiSyncWaiters())
+			<-written
+
+			f := s.open(from)
+			delivered := make(chan []tailer.Txn[[]string], 1)
+			go func() {
+				txns, _ := f.Next(t.Context())
+				delivered <- txns
+			}()
+			before := questions.Load()
+			s.await("the tailer has polled twice", func() bool {
+				return len(delivered) > 0 || questions.Load() >= before+2
+			})
+			if len(delivered) > 0 {
+				t.Fatalf("delivered although no replica has it: %+v", <-delivered)
+			}
+			replicated.Store(true)
+			if txns := <-delivered; len(txns) != 1 || !slices.Equal(txns[0].Rows, []string{id}) {
+				t.Fatalf("after a replica has received it: got %+v", txns)
+			}
+			f.Close()
+
+			before = questions.Load()
+			if _, err := s.acks.Mark(t.Context(), s.conn); err != nil || questions.Load() != before {
+				t.Errorf("asked the replicas again about a confirmed commit (error %v)", err)
+			}
+			s.run(s.fl.Unfence()...)
+		}
+	})
+}
+
+func (s *source) await(what string, done func() bool) {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
+	defer cancel()
+	if err := retry.Poll(ctx, 10*time.Millisecond, func() (bool, error) { return done(), nil }); err != nil {
+		s.t.Fatalf("wait until %s: %v", what, err)
+	}
 }
 
 // TestStatements checks that DDL is delivered as text with the rows it writes, and that a prepared
