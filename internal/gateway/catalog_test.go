@@ -104,7 +104,8 @@ func (b *fixture) catalogContents(t *testing.T) {
 	same(child.Column("at").OnUpdate, "CURRENT_TIMESTAMP(3)")
 	same(child.Column("e").Values, `[a it's \ é€]`)
 	same(child.Indexes[:2],
-		"[{PRIMARY true BTREE [{id 0  false}] false} {u true BTREE [{s 3  false} {a 0  false}] false}]")
+		"[{PRIMARY true BTREE [{id 0  false  }] false false} "+
+			"{u true BTREE [{s 3  false  } {a 0  false  }] false false}]")
 	same([]any{child.ForeignKeys[0].ParentColumns, child.ForeignKeys[0].OnDelete}, "[[b a] CASCADE]")
 	same(child.Triggers[0].Body, "SET NEW.s = "+text)
 	same([]any{f.Body, f.Returns.SQL, f.Params[0].Base}, "[RETURN "+text+" char(9) int]")

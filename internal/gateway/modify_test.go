@@ -294,6 +294,9 @@ func (b *fixture) identicalCopies(t *testing.T) {
 		"ALTER TABLE rate ADD added DATETIME(6) DEFAULT NOW(6)",
 	} {
 		mustExec(t, c, "BEGIN")
+		// In this fixture, main and shop/-80 share a server and so a redo table. One of them must
+		// coordinate, which the shard does that the transaction uses first.
+		mustExec(t, c, "SELECT COUNT(*) FROM main.unit")
 		mustExec(t, c, q)
 		mustExec(t, c, "COMMIT")
 		b.checkCopies(t, q)

@@ -46,7 +46,8 @@ func ClassOf(method string) Class {
 	case "BackfillLookup", "CancelMigration", "CancelReshard", "CancelWorkflow", "CloneTablet", "CompleteMigration",
 		"CompleteReshard", "CreateBackup", "CreateMaterialize", "CreateMigration", "CreateMoveTables",
 		"CreateReshard", "CutOverMigration", "PauseReshard", "PauseWorkflow", "PruneBackups", "RebuildIndexes",
-		"RestoreBackup", "ResumeMigration", "ResumeReshard", "ResumeWorkflow", "ReverseTraffic", "RevertMigration", "SwitchTraffic",
+		"RestoreBackup", "ResumeMigration", "ResumeReshard", "ResumeWorkflow", "ReverseTraffic",
+		"RevertMigration", "SwitchTraffic",
 		"Verify", "VerifyBackup", "VerifyReshard":
 		return ChangesWorkflow
 	case "InitShard", "ReparentEmergency", "ReparentPlanned":

@@ -374,7 +374,8 @@ func (t *Tracker) enter(ctx context.Context, name string) *keyspace {
 	t.await(ctx, versionsTimeout, func(now time.Time) bool {
 		return k.active || k.versions != nil || !t.hasEtcd(now)
 	})
-	if now := time.Now(); !k.active && !k.closed {
+	if !k.active && !k.closed {
+		now := time.Now()
 		k.activate(now, t.hasEtcd(now))
 	}
 	return k

@@ -313,8 +313,8 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	if x.Object == "TRIGGER" && affected[0].TargetName != "" {
 		return nil // the binlog has the rows that a trigger writes
 	}
-	// An operator's policy is for the application's DDL. Nobody would repeat the change of an index
-	// table on the targets.
+	// An operator's policy is for the application's DDL. No operator would repeat the change of an
+	// index table on the targets.
 	if catalog.IsIndexTable(affected[0].Name) && c.OnDDL != ApplyDDL {
 		return suspension
 	}

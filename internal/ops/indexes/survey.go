@@ -120,7 +120,7 @@ type others struct {
 	keyspace  string
 	open      []*workflowv1.Workflow
 	movements []*reshardv1.Movement
-	// automatic is true if nobody waits for the work.
+	// automatic is true if no client waits for the work.
 	automatic bool
 	now       time.Time
 }

@@ -93,7 +93,8 @@ func (fx fixture) duplicates() {
 		fx.t.Errorf("verify overlooks the duplicate: %s\n%v", out, err)
 	}
 	var n int
-	if err := db.QueryRow("SELECT COUNT(*) FROM twin WHERE code = 7").Scan(&n); n != 2 {
+	err = db.QueryRow("SELECT COUNT(*) FROM twin WHERE code = 7").Scan(&n)
+	if n != 2 {
 		fx.t.Errorf("found %d rows (%v), want both", n, err)
 	}
 	fx.exec(db, "DROP TABLE twin")
