@@ -96,6 +96,8 @@ func TestEveryFieldIsAFact(t *testing.T) {
 			// No recovery depends on the binlog archive.
 		case p.String() == "12.56" || p.String() == "12.71" || strings.HasPrefix(p.String(), "50.8"):
 			// These only explain a failure that another field reports.
+		case p.String() == "12.72":
+			// Only doctor reads max_connections. A full server is no reason for a recovery.
 		case p.String() == "13.31" || p.String() == "13.32" || strings.HasPrefix(p.String(), "110"):
 			// These describe the past, which no rule acts on.
 		case lost == 0:
