@@ -18,7 +18,7 @@ import (
 // onShards returns a record with the claims and the positions of a cutover on n shards.
 func onShards(n int) *workflowv1.Workflow {
 	w := &workflowv1.Workflow{
-		Id: new(fmt.Sprint("shards-", n)), Kind: new("reshard"), Facts: workflow.Facts{},
+		Id: new(fmt.Sprint("shop.shards-", n)), Kind: new("reshard"), Facts: workflow.Facts{},
 		State: workflowv1.State_STATE_PENDING.Enum(),
 	}
 	random := rand.New(rand.NewPCG(1, uint64(n)))
