@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
@@ -26,8 +27,15 @@ type usage map[string]float64
 
 // slack returns the watched metrics, each with the growth that pools and caches explain.
 func slack() usage {
-	return usage{"go_goroutines": 60, "process_open_fds": 60, "go_memstats_next_gc_bytes": 64 << 20}
+	return usage{"go_goroutines": 60, "process_open_fds": 60, heapGoal: 64 << 20}
 }
+
+const (
+	heapGoal = "go_memstats_next_gc_bytes"
+	// heapSettleTime covers two collections of an idle process, which Go runs every two minutes.
+	// The second one empties the pools of buffers.
+	heapSettleTime = 5 * time.Minute
+)
 
 // Resources checks that no process keeps accumulating goroutines, descriptors or memory. Memory is
 // the collector's goal, which is a multiple of the live heap.
@@ -42,23 +50,35 @@ func (checks) Resources(s *soak) {
 			continue
 		}
 		var now usage
-		s.WaitFor("the metrics of "+p.Name, func() (err error) {
-			now, err = scrape(s.t.Context(), s.HTTP(role), cmp.Or(p.HTTPPort, p.Port))
-			return err
-		})
+		measure := func() {
+			s.WaitFor("the metrics of "+p.Name, func() (err error) {
+				now, err = scrape(s.t.Context(), s.HTTP(role), cmp.Or(p.HTTPPort, p.Port))
+				return err
+			})
+		}
 		id := processID{p.Name, *p.Pid}
-		s.usage[id] = append(s.usage[id], now)
-		var summary []string
-		for metric, allowed := range slack() {
-			var series []float64
+		seriesOf := func(metric string) (series []float64) {
 			for _, u := range s.usage[id] {
 				series = append(series, u[metric])
 			}
-			if grows(series, allowed) {
+			return append(series, now[metric])
+		}
+		measure()
+		// The goal dates from the last collection, which may have run during a backup or a copy.
+		// Memory has leaked only if it is still in use after the collections of the idle process.
+		began := time.Now()
+		for grows(seriesOf(heapGoal), slack()[heapGoal]) && time.Since(began) < heapSettleTime {
+			time.Sleep(time.Second)
+			measure()
+		}
+		var summary []string
+		for metric, allowed := range slack() {
+			if series := seriesOf(metric); grows(series, allowed) {
 				s.t.Errorf("%s of %s keeps growing: %.0f", metric, p.Name, series)
 			}
 			summary = append(summary, fmt.Sprintf("%s %.0f", metric, now[metric]))
 		}
+		s.usage[id] = append(s.usage[id], now)
 		slices.Sort(summary)
 		s.faults.Record("%s at its checkpoint %d: %s", p.Name, len(s.usage[id]), strings.Join(summary, ", "))
 		if p.Name == "gateway-2" || p.Name == "control-2" {
