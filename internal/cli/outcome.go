@@ -98,7 +98,7 @@ func isCanceling(w *workflowv1.Workflow) bool {
 }
 
 // pastChecks reports whether an operation can no longer be refused, or has reached a step whose
-// duration depends on the data. Step names are the same in all releases.
+// duration depends on the data or on clients. Step names are the same in all releases.
 func pastChecks(w *workflowv1.Workflow) bool {
 	if _, _, past := workflow.PastPointOfNoReturn(w); past || isCanceling(w) {
 		return true
@@ -107,7 +107,7 @@ func pastChecks(w *workflowv1.Workflow) bool {
 		return false
 	}
 	switch step := workflow.CurrentStep(w); step.GetName() {
-	case "verify", "compare", "wait", "fill", "clone", "copy", "restore", "cut over":
+	case "verify", "compare", "wait", "fence", "fill", "clone", "copy", "restore", "cut over":
 		return true
 	case "create shadow tables":
 		// A server can still reject the statement here. Only a step that is being retried may take
