@@ -128,7 +128,11 @@ func (s *soak) ruleTargets() (targets []string) {
 }
 
 // Replicas checks that every replica has exactly its primary's rows.
-func (checks) Replicas(s *soak) { s.faults.WaitReplicasEqual(s.tables...) }
+func (checks) Replicas(s *soak) {
+	// The side keyspace has no replicas.
+	tables := slices.DeleteFunc(slices.Clone(s.tables), func(name string) bool { return name == "visit_total" })
+	s.faults.WaitReplicasEqual(tables...)
+}
 
 // Transactions checks that no transaction stays open on a server while the clients are paused.
 func (checks) Transactions(s *soak) {
