@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
 
@@ -60,9 +62,21 @@ func (c *Cluster) Tally() *tally.Meter {
 		if p.Role != devcluster.RoleMysqld || p.Pid == nil {
 			continue
 		}
-		list = append(list, tally.Server{Name: p.Name, Login: client.Config{
+		login := client.Config{
 			Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: creds.DBA.User, Password: creds.DBA.Password,
-		}})
+		}
+		// MariaDB requires SUPER to turn on the general query log, which only root has.
+		if c.Flavor == servers.MariaDB {
+			if os.Geteuid() != 0 {
+				c.t.Skip("only the system's root can log in as a managed MariaDB server's root")
+			}
+			socket, err := c.QueryServer(p, "SELECT @@socket")
+			if err != nil {
+				c.t.Fatal(err)
+			}
+			login = client.Config{Network: "unix", Addr: socket, User: "root"}
+		}
+		list = append(list, tally.Server{Name: p.Name, Login: login})
 	}
 	return tally.New(c.t, list...)
 }
