@@ -12,11 +12,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
 
-const indexReadVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "tables": {
+const indexReadVSchema = `{"sharded": true,
+ "vindexes": {"hash": {"type": "hash"}, "bytes": {"type": "xxhash"}}, "tables": {
  "parcel": {"column_vindexes": [{"column": "owner", "name": "hash"}]},
+ "token": {"column_vindexes": [{"column": "id", "name": "bytes"}]},
  "scan": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`
 
 // indexReadFixture has four shards. The owners 1, 3, 11 and 4 are on the servers 0 to 3.
@@ -42,6 +45,7 @@ func TestRoutingByGlobalIndex(t *testing.T) {
 		}{
 			{"statements", b.statements}, {"moving row", b.movingRow}, {"gap locks", b.gapLocks},
 			{"snapshot", b.snapshot}, {"repeated read", b.repeatedRead}, {"younger index", b.youngerIndex},
+			{"encoded keys", b.encodedKeys},
 		} {
 			// A new table has no orphans, which would add shards.
 			mustExec(t, c, "DROP TABLE IF EXISTS parcel")
@@ -86,6 +90,12 @@ func (b indexReadFixture) statements(t *testing.T) {
 		{2, "SELECT SUM(id) FROM parcel WHERE tag = 2", "70"},
 		{2, "SELECT id FROM parcel WHERE tag = 2 ORDER BY id FOR UPDATE", "30 40"},
 		{1, "SELECT p.code FROM scan s JOIN parcel p ON p.id = s.parcel_id WHERE s.id = 1", "b"},
+		{2, "SELECT id FROM parcel WHERE id = 10 OR code = 'C' ORDER BY id", "10 40"},
+		{2, "SELECT id FROM parcel WHERE id = 10 OR code = 'C' ORDER BY id FOR UPDATE", "10 40"},
+		{1, "SELECT COUNT(*) FROM parcel WHERE id = 99 OR code = 'x'", "0"},
+		{4, "SELECT COUNT(*) FROM parcel WHERE id = 10 OR code = 0", "3"},
+		{1, "SELECT id FROM parcel WHERE code = BINARY 'b'", "30"},
+		{1, "SELECT id FROM parcel WHERE code = BINARY 'B'", ""},
 		{4, "SELECT COUNT(*) FROM parcel WHERE code = 0", "3"}, // every code converts to 0
 		{4, "SELECT COUNT(*) FROM parcel WHERE id IN (1, 2, 3, 4, 5, 6, 7, 8, 10)", "1"},
 	} {
@@ -95,11 +105,47 @@ func (b indexReadFixture) statements(t *testing.T) {
 	if got := rows(t, db, "SELECT code FROM parcel WHERE id = ? LIMIT ?", 30, 1); strings.TrimSpace(got) != "b" {
 		t.Errorf("the prepared statement returned %q", got)
 	}
-	mustExec(t, c, "UPDATE parcel SET v = v + 1 WHERE tag = 2")
+	mustExec(t, c, "UPDATE parcel SET v = v + 1 WHERE tag = 2 OR id = 40")
 	mustExec(t, c, "UPDATE parcel SET v = v + 10 WHERE id = 30 AND v = 1")
 	mustExec(t, c, "UPDATE parcel SET v = v + 10 WHERE id = 30 AND v = 1")
 	mustExec(t, c, "DELETE FROM parcel WHERE code = 'A' LIMIT 1")
 	expect(t, c, "SELECT v FROM parcel ORDER BY id", "11 1")
+}
+
+// encodedKeys checks that a sharding key and an index route through UNHEX and UUID_TO_BIN.
+func (b indexReadFixture) encodedKeys(t *testing.T) {
+	c := b.dial(t, "post")
+	mustExec(t, c, "CREATE TABLE token (id binary(16) PRIMARY KEY, secret varbinary(16) UNIQUE, n int)")
+	db := b.open(t, "post", "interpolateParams=false")
+	forms := []string{"UNHEX(REPLACE(%s, '-', ''))", "UUID_TO_BIN(%s)", "UUID_TO_BIN(%s, 1)", "UUID_TO_BIN(%s, 0)"}
+	if b.flavor == servers.MariaDB {
+		forms = forms[:1]
+	}
+	for n := range 16 {
+		text := fmt.Sprintf("6ccd78%02x-baba-1026-9564-5B8C656024DB", n)
+		form := forms[n%len(forms)]
+		key := fmt.Sprintf(form, "'"+text+"'")
+		mustExec(t, c, fmt.Sprintf("INSERT INTO token VALUES (%s, %[1]s, %d)", key, n))
+		if n%len(forms) == 0 {
+			form = "UNHEX(%s)"
+			text = strings.ReplaceAll(text, "-", "")
+		}
+		// The alias makes expectAsked count these statements.
+		for _, query := range []string{
+			"SELECT n FROM token parcel WHERE id = " + form, "SELECT n FROM token parcel WHERE secret = " + form,
+		} {
+			b.expectAsked(t, c, 1, fmt.Sprintf(query, "'"+text+"'"), fmt.Sprint(n))
+			if got := rows(t, db, fmt.Sprintf(query, "?"), text); strings.TrimSpace(got) != fmt.Sprint(n) {
+				t.Errorf("%s with the parameter %s returned %q", query, text, got)
+			}
+		}
+	}
+	mustExec(t, c, "INSERT INTO token VALUES ('odd', x'0abc', 99)")
+	b.expectAsked(t, c, 1, "SELECT n FROM token parcel WHERE secret = UNHEX('abc')", "99")
+	b.expectAsked(t, c, 1, "SELECT COUNT(*) FROM token parcel WHERE id = UNHEX('no hex')", "0")
+	if b.flavor != servers.MariaDB {
+		expect(t, c, "SELECT n FROM token WHERE id = UUID_TO_BIN('abc')", "error 1411")
+	}
 }
 
 // await polls a condition.

@@ -116,15 +116,19 @@ func (e *Executor) chooseShards(
 	case plan.DestValue, plan.DestIn:
 		return e.shardsForValues(ctx, route, shards)
 	case plan.DestIndex:
-		tuples, err := e.resolveTuples(dest.Search)
-		if err != nil {
-			return nil, nil, err
+		for _, search := range append([]*plan.IndexSearch{dest.Search}, dest.Or...) {
+			tuples, err := e.resolveTuples(search)
+			if err != nil {
+				return nil, nil, err
+			}
+			located, err := e.narrow(ctx, route, search, tuples)
+			if err != nil {
+				return nil, nil, err
+			}
+			chosen = append(chosen, located.Shards()...)
 		}
-		located, err := e.narrow(ctx, route, dest.Search, tuples)
-		if err != nil {
-			return nil, nil, err
-		}
-		return located.Shards(), nil, nil
+		slices.Sort(chosen)
+		return slices.Compact(chosen), nil, nil
 	}
 	// Sessions exclude each other from a reference row only if all lock the same copy.
 	if route.Lock || route.Write {

@@ -8,7 +8,8 @@ import (
 )
 
 // WithGlobalMarkers replaces each keyword GLOBAL of an index with catalog.GlobalMarker at the start
-// of that index's comment. stmt was parsed from src. The result is nil if there is no such keyword.
+// of that index's comment, or removes it from a DROP. stmt was parsed from src. The result is nil
+// if there is no such keyword.
 func WithGlobalMarkers(src []byte, stmt parse.Statement, mode parse.Mode) []byte {
 	x := Of(stmt)
 	if x == nil {
@@ -34,6 +35,11 @@ func WithGlobalMarkers(src []byte, stmt parse.Statement, mode parse.Mode) []byte
 			// Inserting after the opening quote keeps the user's text in its own escapes. A value
 			// without quotes is a syntax error, and stays one.
 			edits.Insert(comment.ValueSpan.Start+1, catalog.GlobalMarker+" ")
+		}
+	}
+	for _, clause := range x.Clauses {
+		if drop, ok := clause.(*parse.DropClause); ok && drop.Global != (parse.Span{}) {
+			edits.Replace(drop.Global, "")
 		}
 	}
 	if edits.Empty() {

@@ -13,7 +13,11 @@ import (
 type facts struct {
 	classes map[*semantics.Column][]*semantics.Column // columns that are equal
 	lists   []valueList
+	choices []choice
 }
+
+// choice has the lists of each branch of an OR. Those of at least one branch hold.
+type choice [][]valueList
 
 // valueList restricts a column to routable constants.
 type valueList struct {
@@ -34,7 +38,7 @@ func (t *Tree) facts(j *Join) *facts {
 	// Facts flow only inwards: a LEFT JOIN keeps the outer rows that fail its ON. So the enclosing
 	// facts are copied before any are added.
 	outer := t.facts(j.parent)
-	f := &facts{maps.Clone(outer.classes), slices.Clip(outer.lists)}
+	f := &facts{maps.Clone(outer.classes), slices.Clip(outer.lists), slices.Clip(outer.choices)}
 	pairs := slices.Clone(j.links)
 	for _, cond := range j.Conds {
 		if cond.Node == nil {
@@ -44,6 +48,7 @@ func (t *Tree) facts(j *Join) *facts {
 		derived := t.derive(cond.Unit, cond.Node)
 		pairs = append(pairs, derived.pairs...)
 		f.lists = append(f.lists, derived.lists...)
+		f.choices = append(f.choices, derived.choices...)
 	}
 	for _, pair := range pairs {
 		f.unite(pair[0], pair[1])
@@ -109,8 +114,9 @@ func (t *Tree) Constant(c *semantics.Column) (semantics.Expr, bool) {
 
 // derivation holds the consequences of one condition.
 type derivation struct {
-	pairs [][2]*semantics.Column
-	lists []valueList
+	pairs   [][2]*semantics.Column
+	lists   []valueList
+	choices []choice
 }
 
 // derive returns the equalities and lists of constants that hold wherever e is true.
@@ -123,7 +129,17 @@ func (t *Tree) derive(u *semantics.Unit, e parse.Expr) (d derivation) {
 			}
 		case *parse.Binary:
 			if x.Op == "OR" {
-				common := either(t.derive(u, x.Left), t.derive(u, x.Right))
+				var branches choice
+				var common derivation
+				for i, operand := range operands("OR", x) {
+					branch := t.derive(u, operand)
+					branches = append(branches, slices.Clone(branch.lists)) // either appends to them
+					if i > 0 {
+						branch = either(common, branch)
+					}
+					common = branch
+				}
+				d.choices = append(d.choices, branches)
 				d.pairs = append(d.pairs, common.pairs...)
 				d.lists = append(d.lists, common.lists...)
 				continue

@@ -12,7 +12,35 @@ import (
 // equals one of the tuples. It returns nil if a column is unrestricted or there are more than
 // limit.
 func (t *Tree) Tuples(columns []*semantics.Column, limit int) [][]semantics.Expr {
-	f := t.facts(t.home[columns[0].Source])
+	return t.facts(t.home[columns[0].Source]).tuples(columns, limit)
+}
+
+// Branch is one operand of an OR, together with the conditions outside it.
+type Branch struct{ facts *facts }
+
+// Tuples is like Tree.Tuples for the rows that satisfy the branch.
+func (b Branch) Tuples(columns []*semantics.Column, limit int) [][]semantics.Expr {
+	return b.facts.tuples(columns, limit)
+}
+
+// Disjunctions returns the branches of each OR with at most limit operands. Every row of s that
+// affects the result satisfies a branch of each.
+func (t *Tree) Disjunctions(s *semantics.Source, limit int) (out [][]Branch) {
+	f := t.facts(t.home[s])
+	for _, c := range f.choices {
+		if len(c) > limit {
+			continue
+		}
+		var branches []Branch
+		for _, lists := range c {
+			branches = append(branches, Branch{&facts{classes: f.classes, lists: slices.Concat(lists, f.lists)}})
+		}
+		out = append(out, branches)
+	}
+	return out
+}
+
+func (f *facts) tuples(columns []*semantics.Column, limit int) [][]semantics.Expr {
 	lists := make([]valueList, len(columns))
 	for i, c := range columns {
 		lists[i] = f.list(c)

@@ -144,6 +144,9 @@ func (p *parser) dropClause(start int) *DropClause {
 		p.expect("FOR")
 		c.Name = p.identAfterDot()
 	default:
+		if p.atGlobalIndex() {
+			c.Global = p.next().span()
+		}
 		c.Part = p.part()
 		c.IfExists, _ = p.ifExists()
 		c.Name = p.columnName()
@@ -252,6 +255,9 @@ func (p *parser) indexStatement(d *DDLStmt, kindAt int) {
 	if d.Verb == "DROP" {
 		drop := &DropClause{Part: PartIndex, IfExists: d.IfExists, Name: p.identAfterDot()}
 		drop.Span = p.from(int(p.toks[kindAt-1].start))
+		if kind := &p.toks[kindAt]; kind.word == "GLOBAL" {
+			drop.Global = kind.span()
+		}
 		d.Clauses = append(d.Clauses, drop)
 		p.expect("ON")
 		d.Tables = []TableName{p.objectName()}

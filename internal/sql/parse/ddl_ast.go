@@ -268,6 +268,7 @@ type DropClause struct {
 	Part     Part
 	Name     Ident
 	IfExists bool
+	Global   Span // see IndexDef
 }
 
 // ChangeClause is CHANGE or MODIFY of a column. For MODIFY, Old is the name in Column.

@@ -90,6 +90,9 @@ func refNames(refs []ValueRef) string {
 			// A plan serves all statements with one fingerprint, so it knows only the position.
 			names = append(names, ordinal(ref.Slot)+" value")
 		}
+		if ref.Encoding != Plain {
+			names[len(names)-1] = ref.Encoding.String() + " of " + names[len(names)-1]
+		}
 	}
 	return "(" + strings.Join(names, ", ") + ")"
 }
@@ -115,7 +118,11 @@ func (d *Dest) String() string {
 	case DestOneShard:
 		return "shard " + d.Shard
 	case DestIndex:
-		return "by " + d.Search.String()
+		out := "by " + d.Search.String()
+		for _, search := range d.Or {
+			out += " or " + search.String()
+		}
+		return out
 	case DestEachKeyspace:
 		return "one shard of each of " + strings.Join(d.Keyspaces, ", ")
 	}

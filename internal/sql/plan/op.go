@@ -36,6 +36,7 @@ type Dest struct {
 	Lookup    *vschema.Table // the table behind a lookup vindex; nil for others
 	Values    []ValueRef     // DestValue: one per column of the vindex; DestIn: the list
 	Search    *IndexSearch   // DestIndex
+	Or        []*IndexSearch // DestIndex: further searches, whose shards are added
 	ID        []byte         // DestPinned
 	Shard     string         // DestOneShard
 	Keyspaces []string       // DestEachKeyspace

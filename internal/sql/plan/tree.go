@@ -61,7 +61,7 @@ func (d *Dest) oneShard() bool {
 	case DestValue: // a lookup vindex that is not unique may find rows on several
 		return d.Vindex.Unique()
 	case DestIndex:
-		return d.Search.FindsOneRow()
+		return d.Search.FindsOneRow() && d.Or == nil
 	}
 	return true
 }

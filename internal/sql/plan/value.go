@@ -17,6 +17,8 @@ type ValueRef struct {
 	Const  *vindex.Value // neither slot nor parameter
 	Mode   parse.Mode    // for the escapes of a string
 	UTF8   bool          // see vindex.Value.UTF8
+	// Encoding is the function that the statement applies to the value.
+	Encoding Encoding
 }
 
 // ConstRef returns a reference to a constant value.
@@ -25,6 +27,14 @@ func ConstRef(v vindex.Value) ValueRef { return ValueRef{Slot: -1, Param: -1, Co
 // Resolve returns the value in a statement with the plan's fingerprint. The result may alias src.
 // Resolve does not allocate for plain numbers or for strings without escapes.
 func (v *ValueRef) Resolve(src []byte, slots []parse.Slot, params []vindex.Value) (vindex.Value, error) {
+	argument, err := v.argument(src, slots, params)
+	if err != nil || v.Encoding == Plain {
+		return argument, err
+	}
+	return v.Encoding.apply(argument)
+}
+
+func (v *ValueRef) argument(src []byte, slots []parse.Slot, params []vindex.Value) (vindex.Value, error) {
 	switch {
 	case v.Const != nil:
 		return *v.Const, nil

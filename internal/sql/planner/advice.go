@@ -135,9 +135,14 @@ func (c *comparisons) add(u *semantics.Unit, e parse.Expr) {
 }
 
 func isConstant(e parse.Expr) bool {
-	switch semantics.Unparen(e).(type) {
+	switch x := semantics.Unparen(e).(type) {
 	case *parse.Literal, *parse.Param:
 		return true
+	case *parse.Unary:
+		return isConstant(x.Expr)
+	case *parse.FuncCall:
+		isEncoding := x.Name == "UNHEX" || x.Name == "UUID_TO_BIN"
+		return isEncoding && all(x.Args, isConstant)
 	}
 	return false
 }

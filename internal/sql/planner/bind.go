@@ -202,6 +202,9 @@ func (a *analysis) owner(u *semantics.Unit) *builder {
 func (a *analysis) value(e semantics.Expr) (plan.ValueRef, bool) {
 	b := a.owner(e.Unit)
 	ref, ok := b.valueOf(e.Node)
+	if !ok && e.View == nil { // a view's strings are in the character set of its creator
+		ref, ok = b.encodedValueOf(e.Node)
+	}
 	if !ok {
 		return ref, false
 	}

@@ -15,6 +15,10 @@ import (
 // rowsPerValue is a guess for a non-unique index. It only decides between two indexes.
 const rowsPerValue = 20
 
+// maxBranches limits the operands of an OR that are searched for. Each costs a query, one after
+// another.
+const maxBranches = 4
+
 // searchableIndexes returns the global indexes by which the rows of s can be found.
 func searchableIndexes(env plan.Env, s *semantics.Source) []*globalindex.Index {
 	if !isSharded(s) || s.Def == nil || env.Unindexed {
@@ -34,7 +38,37 @@ func partColumns(s *semantics.Source, x *globalindex.Index) (columns []*semantic
 }
 
 // indexSearch returns the most selective search for the rows of one of the sources, or nil.
-func (a *analysis) indexSearch(sources []*semantics.Source) (best *plan.IndexSearch) {
+func (a *analysis) indexSearch(sources []*semantics.Source) *plan.IndexSearch {
+	return a.bestSearch(sources, a.Tuples)
+}
+
+// branchSearches returns a search for each branch of an OR, as in email = ? OR login = ?. It
+// returns nil unless the indexes of one of the sources cover all branches.
+func (a *analysis) branchSearches(sources []*semantics.Source) []*plan.IndexSearch {
+	for _, s := range sources {
+		if len(searchableIndexes(a.b.env, s)) == 0 {
+			continue
+		}
+		for _, branches := range a.Disjunctions(s, maxBranches) {
+			var searches []*plan.IndexSearch
+			for _, branch := range branches {
+				if search := a.bestSearch([]*semantics.Source{s}, branch.Tuples); search != nil {
+					search.Counted = false // a row may have matched another branch
+					searches = append(searches, search)
+				}
+			}
+			if len(searches) == len(branches) {
+				return searches
+			}
+		}
+	}
+	return nil
+}
+
+// bestSearch is indexSearch for the restrictions that tuplesOf reports; see logical.Tree.Tuples.
+func (a *analysis) bestSearch(
+	sources []*semantics.Source, tuplesOf func([]*semantics.Column, int) [][]semantics.Expr,
+) (best *plan.IndexSearch) {
 	expectedRows := func(search *plan.IndexSearch) int {
 		if search.Index.Unique {
 			return len(search.Tuples)
@@ -43,7 +77,7 @@ func (a *analysis) indexSearch(sources []*semantics.Source) (best *plan.IndexSea
 	}
 	for _, s := range sources {
 		for _, x := range searchableIndexes(a.b.env, s) {
-			tuples := a.Tuples(partColumns(s, x), globalindex.MaxBatch)
+			tuples := tuplesOf(partColumns(s, x), globalindex.MaxBatch)
 			if tuples == nil {
 				continue
 			}

@@ -69,6 +69,15 @@ func TestRoutingByGlobalIndex(t *testing.T) {
 		{"delete ignore from orders where id = 1", byID, false, false},
 		{"update orders set customer_id = 2 where id = 1", `(?s)Lock rows.*global index`, false, false},
 
+		{"select * from orders where id = 1 or a = 2 and b = 3",
+			`PRIMARY\(1st value\) or global index orders\.pair\(2nd value, 3rd value\)`, false, false},
+		{"delete from orders where b = 3 and (tag = 1 or a = 2)", `by_tag\(2nd value\) or .*pair\(3rd value, 1st`,
+			false, false},
+		{"select * from account where login = binary ?", `login\(BINARY of 1st parameter`, true, true},
+		{"select * from account where login = unhex('41')", `login\(UNHEX of 1st value`, true, true},
+		{"select * from account where login = uuid_to_bin(?, 1)",
+			`(?s)swapped UUID_TO_BIN of 1st parameter.*while the 2nd value is 1`, true, true},
+
 		// The other table has rows on every shard.
 		{"select * from item i left join orders o on o.customer_id = i.customer_id and o.id = 1",
 			`all shards`, false, false},
@@ -78,6 +87,8 @@ func TestRoutingByGlobalIndex(t *testing.T) {
 		{"select * from orders where id = 1 and customer_id in (2, 3)", `by each of`, false, false},
 		{"select * from orders where a = 1", `all shards`, false, false},
 		{"select * from orders where id = 1 or qty = 2", `all shards`, false, false},
+		{"select * from orders where id = 1 or tag = 2 or a = 3", `all shards`, false, false},
+		{"select * from account where login = uuid_to_bin(?, ?)", `all shards`, false, false},
 		{"select * from account where login = 'a' collate utf8mb4_bin", `all shards`, false, false},
 	} {
 		src := []byte(test.sql)

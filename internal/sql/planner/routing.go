@@ -83,6 +83,8 @@ func (a *analysis) routeTo(target *logical.Target) *routing {
 		// An index comes last, because it costs a query and may still name several shards.
 		if search := a.indexSearch(target.Inputs); search != nil {
 			shards.dest = plan.Dest{Kind: plan.DestIndex, Search: search}
+		} else if searches := a.branchSearches(target.Inputs); searches != nil {
+			shards.dest = plan.Dest{Kind: plan.DestIndex, Search: searches[0], Or: searches[1:]}
 		}
 	}
 	return shards

@@ -7,6 +7,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -32,6 +34,62 @@ func (b *builder) valueOf(e parse.Expr) (_ plan.ValueRef, ok bool) {
 		return b.literalValue(x)
 	}
 	return plan.ValueRef{}, false
+}
+
+// encodedValueOf is like valueOf for a string inside one of the functions of plan.Encoding.
+func (b *builder) encodedValueOf(e parse.Expr) (_ plan.ValueRef, ok bool) {
+	var encoding plan.Encoding
+	var argument parse.Expr
+	switch x := semantics.Unparen(e).(type) {
+	case *parse.Unary:
+		// In another character set, the server converts the string before it takes the bytes.
+		if x.Op == "BINARY" && b.env.Conversion.Charset == "" {
+			encoding = plan.Bytes
+			argument = x.Expr
+		}
+	case *parse.FuncCall:
+		// On MariaDB, UUID_TO_BIN can only be the application's own function.
+		if !props.IsStored(x, b.env.Mode) && len(x.Args) > 0 {
+			encoding = b.encodingOf(x)
+			argument = x.Args[0]
+		}
+	}
+	if encoding == plan.Plain {
+		return plan.ValueRef{}, false
+	}
+	lit, isLiteral := semantics.Unparen(argument).(*parse.Literal)
+	_, isParam := semantics.Unparen(argument).(*parse.Param)
+	isString := isLiteral && lit.Kind == parse.LitString && lit.Introducer == ""
+	if !isString && !isParam {
+		return plan.ValueRef{}, false
+	}
+	ref, ok := b.valueOf(argument)
+	ref.Encoding = encoding
+	return ref, ok
+}
+
+// encodingOf returns the encoding that a built-in function applies to its first argument.
+func (b *builder) encodingOf(f *parse.FuncCall) plan.Encoding {
+	switch {
+	case f.Name == "UNHEX" && len(f.Args) == 1:
+		return plan.Unhex
+	case f.Name != "UUID_TO_BIN" || len(f.Args) > 2:
+		return plan.Plain
+	case len(f.Args) == 1:
+		return plan.UUID
+	}
+	flag, ok := f.Args[1].(*parse.Literal)
+	if !ok {
+		return plan.Plain
+	}
+	b.guard(flag.Span)
+	switch text := string(flag.Text(b.src)); {
+	case flag.Kind == parse.LitTrue || text == "1":
+		return plan.SwappedUUID
+	case flag.Kind == parse.LitFalse || text == "0":
+		return plan.UUID
+	}
+	return plan.Plain
 }
 
 func isNumber(lit *parse.Literal) bool {

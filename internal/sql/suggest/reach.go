@@ -90,7 +90,7 @@ func reachOfRoute(r *plan.Route) Reach {
 		return AllShards
 	case d.Kind == plan.DestPinned:
 		return PinnedShard
-	case d.Kind == plan.DestIndex && d.Search.FindsOneRow():
+	case d.Kind == plan.DestIndex && d.Search.FindsOneRow() && d.Or == nil:
 		return AfterLookup
 	case d.Kind == plan.DestIn, d.Kind == plan.DestIndex, d.Lookup != nil && !d.Vindex.Unique():
 		return SomeShards

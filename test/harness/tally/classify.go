@@ -95,6 +95,9 @@ func ownKind(text string, words parse.Cursor) Kind {
 		return Background
 	case words.Is("DELETE") && names(flavor.Sidecar) && names("decision"):
 		return Background
+	// An agent's resolver polls for old records and decisions with the gateways' account.
+	case words.Is("SELECT") && names(flavor.Sidecar) && names("created_at"):
+		return Background
 	// A gateway inserts a peer marker on each shard once an hour.
 	case words.Starts("INSERT", "IGNORE") && names(flavor.Sidecar) && names("decision"):
 		return Background
