@@ -44,6 +44,7 @@ func TestConnectionBudget(t *testing.T) {
 		t.Run("even load", c.testEvenLoad)
 		t.Run("full server", c.testFullServer)
 		t.Run("overload", c.testOverload)
+		t.Run("one full shard", c.testOneFullShard)
 	})
 }
 
@@ -249,4 +250,25 @@ func (c *crowd) testOverload(t *testing.T) {
 	if err != nil {
 		t.Errorf("idle gateways keep %d connections, want at most %d", c.connected(t), idleLimit)
 	}
+}
+
+// testOneFullShard checks that statements that any shard can run avoid a server without
+// connections.
+func (c *crowd) testOneFullShard(t *testing.T) {
+	cfg := c.gw.cfg
+	cfg.PoolSize = 1
+	cfg.PoolWait = 3 * time.Second
+	gateway := c.peerGatewayWith(t, cfg)
+	holder := gateway.dial(t, "shop")
+	mustExec(t, holder, "BEGIN")
+	mustExec(t, holder, "UPDATE sbtest1 SET v = v + 1 WHERE id = "+c.ids[1][0])
+	// Consecutive sessions prefer consecutive shards.
+	for range 4 {
+		session := gateway.dial(t, "shop")
+		mustExec(t, session, "SET NAMES latin1")
+		expect(t, session, "SELECT 1 + 1", "2")
+		expect(t, session, "SHOW TABLES LIKE 'sbtest1'", "sbtest1")
+	}
+	expect(t, gateway.dial(t, "shop"), "SELECT v FROM sbtest1 WHERE id = "+c.ids[1][1], "error 1041")
+	mustExec(t, holder, "ROLLBACK")
 }

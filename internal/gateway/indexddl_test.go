@@ -44,6 +44,7 @@ func TestIndexDDL(t *testing.T) {
 			}{
 				{"create", x.create}, {"concurrent", x.concurrent}, {"change", x.change}, {"pending", x.pending},
 				{"vschema", x.declareLater}, {"hidden", x.hidden}, {"privileges", x.privileges},
+				{"half done", x.halfDone},
 			} {
 				t.Run(step.name, func(t *testing.T) {
 					step.run(t)
@@ -181,6 +182,40 @@ func (x indexDDLTest) change(t *testing.T) {
 	mustExec(t, x.c, "RENAME TABLE t TO late, u TO t, late TO u")
 	x.expectIndexes(t, "")
 	x.expectRows(t, "t")
+}
+
+// halfDone checks an application's statements while an ALTER TABLE has finished on one shard.
+func (x indexDDLTest) halfDone(t *testing.T) {
+	for _, shard := range []string{"-80", "80-"} {
+		for _, change := range []string{"ADD UNIQUE (global)", "ADD z INT", "MODIFY global BIGINT"} {
+			mustExec(t, x.c, "DROP TABLE IF EXISTS t")
+			mustExec(t, x.c, "CREATE TABLE t"+indexedColumns)
+			x.fill(t, "t")
+			mustExec(t, x.dial(t, "indexed:"+shard), "ALTER TABLE t "+change)
+			x.expectIndexes(t, "t t")
+			for id := 1; id <= 4; id++ {
+				mustExec(t, x.c, fmt.Sprintf("INSERT INTO t (id, s, a, global) VALUES (1%d, %[1]d, 'x', 1%[1]d)", id))
+				mustExec(t, x.c, fmt.Sprintf("UPDATE t SET global = id WHERE id = %d", id))
+				mustExec(t, x.c, fmt.Sprintf("UPDATE t SET a = 'y%d' WHERE id = 1%[1]d", id))
+				expect(t, x.c, fmt.Sprintf("SELECT global FROM t WHERE a = 'y%d'", id), fmt.Sprint(10+id))
+				if got := runLine(x.c, fmt.Sprint("SELECT * FROM t WHERE id = ", id)); strings.HasPrefix(got, "error") {
+					t.Errorf("after %s on %s: %s", change, shard, got)
+				}
+				mustExec(t, x.c, fmt.Sprintf("INSERT INTO t (id, s, a) VALUES (2%d, %[1]d, CONCAT('x', %[1]d))", id))
+				mustExec(t, x.c, fmt.Sprintf("DELETE FROM t WHERE id IN (1%d, 2%[1]d)", id))
+			}
+			x.expectRows(t, "t")
+
+			depends := "SELECT * FROM t WHERE id < 5"
+			if change == "ADD UNIQUE (global)" {
+				mustExec(t, x.c, "UPDATE t SET s = s + 6") // some rows move
+				depends = "REPLACE INTO t (id, s, global) VALUES (8, 1, 1), (9, 4, 2)"
+			}
+			if _, err := x.c.Exec(t.Context(), depends); err == nil || !strings.Contains(err.Error(), "PLR1130") {
+				t.Errorf("%s after %s on %s: got %v, want PLR1130", depends, change, shard, err)
+			}
+		}
+	}
 }
 
 // pending covers the statements that warn, because only a control node can complete their indexes.

@@ -374,9 +374,10 @@ func (b *Backend) Endpoint(sh *discovery.Shard, write bool) (*discovery.Endpoint
 	return ep, nil
 }
 
-// Get returns a connection to ep with the session's settings, for use by one statement.
-func (b *Backend) Get(ep *discovery.Endpoint, write bool) (*pool.Conn, error) {
-	return b.connect(b.WaitContext(), ep, pool.Session, b.identity, b.Settings, write)
+// Get returns a connection to ep with the session's settings, for use by one statement. briefWait
+// is from route.BufferState.BriefWait.
+func (b *Backend) Get(ep *discovery.Endpoint, write bool, briefWait time.Duration) (*pool.Conn, error) {
+	return b.connectWithin(b.WaitContext(), briefWait, ep, pool.Session, b.identity, b.Settings, write)
 }
 
 // BufferIfUnreachable buffers the statement after Get failed with err, and returns the endpoint to
@@ -388,6 +389,10 @@ func (b *Backend) BufferIfUnreachable(
 	// A read on a replica need not wait if another server can answer it.
 	if next := b.Fallback(waitCtx, h, sh, ep); next != nil {
 		return next, true
+	}
+	// One shard that is overloaded must not keep the sessions that prefer it from connecting.
+	if pool.IsBusy(err) && h.BriefWait(sh) > 0 {
+		return b.Route.AvoidFull(h, sh, ep), true
 	}
 	if next := b.substitute(waitCtx, h, sh, err); next != nil {
 		return next, true

@@ -30,7 +30,7 @@ func (b *Backend) Describe(to Target, text *pool.Statement) (params, cols []wire
 	// Preparing has no effect, so it can always be repeated.
 	buffering := route.BufferState{Choice: to.Choice}
 	for attempt := 0; ; attempt++ {
-		c, err := b.Get(ep, false)
+		c, err := b.Get(ep, false, buffering.BriefWait(sh))
 		if err != nil {
 			if next, ok := b.BufferIfUnreachable(b.WaitContext(), &buffering, sh, ep, err); ok {
 				ep = next

@@ -121,9 +121,19 @@ type identify func(keyspace string) *pool.Identity
 // connect returns a pooled connection to ep. If ep is a primary, it checks that it is writable.
 func (b *Backend) connect(
 	ctx context.Context, ep *discovery.Endpoint, use pool.Use, as identify, settings *pool.Settings, write bool,
+) (*pool.Conn, error) {
+	return b.connectWithin(ctx, 0, ep, use, as, settings, write)
+}
+
+// connectWithin is connect with pool.Request.BriefWait.
+func (b *Backend) connectWithin(
+	ctx context.Context, briefWait time.Duration, ep *discovery.Endpoint,
+	use pool.Use, as identify, settings *pool.Settings, write bool,
 ) (c *pool.Conn, err error) {
 	err = b.awaitAccount(ctx, ep, as, func(id *pool.Identity) (err error) {
-		request := pool.Request{Use: use, Identity: id, Class: b.Class, Settings: settings, Holder: &b.holder}
+		request := pool.Request{
+			Use: use, Identity: id, Class: b.Class, Settings: settings, Holder: &b.holder, BriefWait: briefWait,
+		}
 		c, err = ep.GetFor(ctx, request, write)
 		return err
 	})

@@ -150,7 +150,8 @@ func (x *shardQuery) send() (err error) {
 func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 	r, b := x.r, x.r.b
 	for ; ; x.attempts++ {
-		c, err := b.connect(waitCtx, x.endpoint, pool.Session, b.identity, b.Settings, x.q.Write)
+		briefWait := x.buffering.BriefWait(x.shard)
+		c, err := b.connectWithin(waitCtx, briefWait, x.endpoint, pool.Session, b.identity, b.Settings, x.q.Write)
 		if err == nil {
 			// In MariaDB, KILL QUERY does not stop a write that waits for its semi-sync ACK.
 			c.KillHard.Store(x.q.Write && b.cfg.MariaDB)

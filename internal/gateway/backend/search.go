@@ -179,7 +179,7 @@ func (r *Statement) runOperators(ctx context.Context, p *plan.Plan, in exec.Inpu
 	// A Modify turns RAND() and LIMIT into writes by key, so that the transaction can still commit
 	// if it does the same on another shard.
 	keepsReplay := p.ReplayUnsafeReason == "" && p.Shortcut.Plan.ReplayUnsafeReason != ""
-	if keepsReplay && r.InTransaction() {
+	if keepsReplay && r.InTransaction() && p.Shortcut.Otherwise == nil {
 		return r.runContended(ctx, p, in, sink)
 	}
 	executor := exec.NewExecutor(&p.Env, in, r)
@@ -198,6 +198,9 @@ func (r *Statement) runOperators(ctx context.Context, p *plan.Plan, in exec.Inpu
 		r.plan = p
 		r.HasFound = false
 		r.stateShards = nil
+	}
+	if p.Shortcut.Otherwise != nil {
+		return wire.OK{}, p.Shortcut.Otherwise
 	}
 	in.Located = located
 	return r.runContended(ctx, p, in, sink)

@@ -332,7 +332,7 @@ func (b *Backend) connectBuffered(
 	use pool.Use, as identify, settings *pool.Settings, write bool,
 ) (*pool.Conn, *discovery.Endpoint, error) {
 	for {
-		c, err := b.connect(ctx, ep, use, as, settings, write)
+		c, err := b.connectWithin(ctx, buffering.BriefWait(sh), ep, use, as, settings, write)
 		if err == nil {
 			return c, ep, nil
 		}

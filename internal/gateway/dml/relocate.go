@@ -69,7 +69,7 @@ func (t *storedTable) checkMovable() error {
 		return t.cannotMove("stored code changed its sharding key")
 	case t.def.Versioned: // the row's history would stay behind
 		return t.cannotMove("the table is system-versioned")
-	case t.def.Drift != nil: // a column that the catalog lacks would lose its value
+	case t.def.Drift.OfColumns(): // a column that the catalog lacks would lose its value
 		return t.cannotMove("the shards disagree about the table's definition")
 	}
 	keyspace := t.env.Catalog.Keyspace(t.table.Keyspace.Name)

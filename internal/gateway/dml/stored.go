@@ -104,6 +104,12 @@ func (t *storedTable) lockRows(
 	columns := t.def.Columns
 	items := slices.Repeat([]string{"NULL"}, len(columns))
 	for at := range columns {
+		// While ADD COLUMN runs, some shards lack the column. No key that is in effect has it, and
+		// rows do not move.
+		lacksColumn := func(def *catalog.Table) bool { return def.Column(columns[at].Name) == nil }
+		if t.def.Drift != nil && slices.ContainsFunc(t.def.Versions(), lacksColumn) {
+			continue
+		}
 		if !t.keysOnly || slices.Contains(t.rowKey, at) {
 			items[at] = exact.Select(t.quotedColumn(at), &columns[at].Type)
 		}

@@ -47,6 +47,9 @@ type Request struct {
 	// Holder is the session that asks, or nil. A session that has a connection is served before
 	// those that have none, because it frees several when it finishes.
 	Holder *Holder
+	// BriefWait, if not 0, replaces Config.Wait for a caller that can use another server. The end
+	// of that wait is not counted as a timeout.
+	BriefWait time.Duration
 }
 
 // claim is the state of one call to Acquire.

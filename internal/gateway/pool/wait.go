@@ -1,6 +1,7 @@
 package pool
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,7 +43,7 @@ func (p *Pool) take(ctx context.Context, l *lane, c *claim) (grant, error) {
 	p.dispatch(l, now)
 	p.mu.Unlock()
 
-	timeout := time.NewTimer(p.cfg.Wait - now.Sub(c.since))
+	timeout := time.NewTimer(cmp.Or(min(c.BriefWait, p.cfg.Wait), p.cfg.Wait) - now.Sub(c.since))
 	defer timeout.Stop()
 	select {
 	case g := <-w.granted:
@@ -64,6 +65,9 @@ func (p *Pool) stopWaiting(ctx context.Context, l *lane, w *waiter) (grant, erro
 	}
 	if err := ctx.Err(); err != nil {
 		return grant{}, err
+	}
+	if w.BriefWait > 0 {
+		return grant{}, ErrExhausted
 	}
 	if !l.admits(&w.claim) {
 		p.timeouts.Add(1)

@@ -2,6 +2,7 @@ package route
 
 import (
 	"slices"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -119,6 +120,33 @@ func (h *BufferState) Shard(sh *discovery.Shard) *discovery.Shard {
 
 // NoteLoss records that a server has closed the connection while it ran the statement.
 func (h *BufferState) NoteLoss() { h.losses++ }
+
+// A statement with a choice waits only briefWait for a connection to each of its first
+// maxFullServers servers. If those are all full, the cluster probably is, and it joins a queue.
+const (
+	briefWait      = 100 * time.Millisecond
+	maxFullServers = 2
+)
+
+// BriefWait returns pool.Request.BriefWait for a statement that started on sh.
+func (h *BufferState) BriefWait(sh *discovery.Shard) time.Duration {
+	hasAlternative := h.Choice == plan.HealthyKeyspace || h.Choice == plan.HealthyShard && len(sh.Keyspace.Shards) > 1
+	if !hasAlternative || h.fullServers >= maxFullServers {
+		return 0
+	}
+	return briefWait
+}
+
+// AvoidFull returns the server to try after the brief wait for ep has ended. If there is no other,
+// that is ep, and the next wait is a whole one.
+func (r *Router) AvoidFull(h *BufferState, sh *discovery.Shard, ep *discovery.Endpoint) *discovery.Endpoint {
+	h.fullServers++
+	if next := r.Substitute(h, sh); next != nil {
+		return next
+	}
+	h.fullServers = maxFullServers
+	return ep
+}
 
 // Substitute moves a statement that started on sh to a healthy shard that it has not tried, and
 // returns that shard's server. It returns nil if there is none, or if h.Choice allows none. The

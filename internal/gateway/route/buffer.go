@@ -70,6 +70,7 @@ type BufferState struct {
 	substitute   *discovery.Shard   // the shard that has replaced the first, or nil
 	failedShards []*discovery.Shard // those that were replaced
 	losses       int                // see NoteLoss
+	fullServers  int                // see AvoidFull
 
 	deadline  time.Time
 	firstAddr string // the first server that rejected the statement

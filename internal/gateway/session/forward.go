@@ -123,7 +123,7 @@ func (s *Session) runAutocommit(st *statement, ep *discovery.Endpoint, f func(*p
 	write := st.plan.Writes()
 	buffering := route.BufferState{Choice: st.choice}
 	for attempt := 0; ; attempt++ {
-		c, err := s.back.Get(ep, write)
+		c, err := s.back.Get(ep, write, buffering.BriefWait(st.shard))
 		if err != nil {
 			// Nothing was sent, so even a write can wait for another server.
 			next, ok := s.back.BufferIfUnreachable(s.back.WaitContext(), &buffering, st.shard, ep, err)

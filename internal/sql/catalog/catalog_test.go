@@ -12,14 +12,15 @@ import (
 
 func TestDrift(t *testing.T) {
 	for other, want := range map[string]*catalog.Drift{
-		"t (a int(11), b int)":       nil,
-		"u (a int, b int)":           {Whole: true},
-		"t (a int, b int, c int)":    {Shape: true, Columns: []string{"c"}},
-		"t (a int, b int unsigned)":  {Columns: []string{"b"}},
-		"t (b int, a int)":           {Shape: true},
-		"t (a int, b int default 1)": {Inserts: true},
-		"t (a int, b int unique)":    {Writes: true},
-		"t (a int, b int, key (b))":  {},
+		"t (a int(11), b int)":              nil,
+		"u (a int, b int)":                  {Whole: true},
+		"t (a int, b int, c int)":           {Shape: true, Columns: []string{"c"}},
+		"t (a int, b int unsigned)":         {Columns: []string{"b"}},
+		"t (b int, a int)":                  {Shape: true},
+		"t (a int, b int default 1)":        {Inserts: true},
+		"t (a int, b int unique)":           {Keys: true},
+		"t (a int, b int, primary key (a))": {Writes: true, Keys: true, Inserts: true},
+		"t (a int, b int, key (b))":         {},
 	} {
 		got := catalog.Merge("ks", catalogtest.Shard(catalogtest.MySQL, "ks", "t (a int, b int)"),
 			catalogtest.Shard(catalogtest.MySQL, "ks", other)).Table("t").Drift

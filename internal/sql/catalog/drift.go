@@ -18,12 +18,23 @@ type Drift struct {
 
 	// The following fields tell which statements depend on the difference. None is set if the
 	// shards differ only in non-unique indexes.
-	Whole    bool     // the object is missing on a shard, or its query or body differs
-	Shape    bool     // the columns differ in number, order or visibility
-	Columns  []string // columns that are missing on a shard or differ in type
-	Inserts  bool     // defaults or nullability differ
-	Writes   bool     // unique keys, foreign keys, triggers, ON UPDATE clauses or engines differ
+	Whole   bool     // the object is missing on a shard, or its query or body differs
+	Shape   bool     // the columns differ in number, order or visibility
+	Columns []string // columns that are missing on a shard or differ in type
+	Inserts bool     // defaults or nullability differ
+	// Keys is true if other unique keys than the primary key differ. The definition in the Keyspace
+	// then has only those that all shards have.
+	Keys     bool
+	Writes   bool     // primary keys, foreign keys, triggers, ON UPDATE clauses or engines differ
 	Variants []*Table // the definitions that differ from the one in the Keyspace
+}
+
+// OfColumns reports whether the shards have different columns. d may be nil.
+func (d *Drift) OfColumns() bool {
+	if d == nil {
+		return false
+	}
+	return d.Whole || d.Shape || len(d.Columns) > 0
 }
 
 // Merge combines the schemas of a keyspace's shards. There must be at least one.
@@ -101,6 +112,18 @@ func (k *Keyspace) mergeTable(name string, shards []*Shard) *Table {
 			d.Variants = append(d.Variants, t)
 		}
 	}
+	// While ADD UNIQUE has finished on only some shards, the key is not in effect. A gateway that
+	// enforced it would scan and lock the table on the others.
+	if d.Keys && !d.Writes {
+		original := merged
+		merged.Indexes = slices.DeleteFunc(slices.Clone(merged.Indexes), func(index Index) bool {
+			lacks := func(t *Table) bool { return !slices.Contains(indexSet(t, true), indexSignature(index)) }
+			return index.Unique && slices.ContainsFunc(d.Variants, lacks)
+		})
+		if len(merged.Indexes) < len(original.Indexes) {
+			d.Variants = append(d.Variants, &original)
+		}
+	}
 	if first != "" {
 		d.Detail = describe(first, differing, base.Name)
 		merged.Drift = new(d)
@@ -154,7 +177,8 @@ func (d *Drift) compare(base, t *Table) (first string) {
 	note(&d.Shape, !slices.EqualFunc(base.Columns, t.Columns, func(a, b Column) bool {
 		return strings.EqualFold(a.Name, b.Name) && a.Invisible == b.Invisible
 	}), "the order or visibility of the columns differs")
-	note(&d.Writes, !slices.Equal(indexSet(base, true), indexSet(t, true)), "the unique keys differ")
+	note(&d.Writes, primaryKeyOf(base) != primaryKeyOf(t), "the primary keys differ")
+	note(&d.Keys, !slices.Equal(indexSet(base, true), indexSet(t, true)), "the unique keys differ")
 	note(&d.Writes, !slices.Equal(foreignKeySet(base), foreignKeySet(t)), "the foreign keys differ")
 	note(&d.Writes, !slices.EqualFunc(base.Triggers, t.Triggers, func(a, b Trigger) bool {
 		return a.Timing == b.Timing && a.Event == b.Event && a.Body == b.Body
@@ -191,19 +215,31 @@ func indexSet(t *Table, unique bool) []string {
 	var out []string
 	for _, index := range t.Indexes {
 		if index.Unique == unique {
-			parts := slices.Clone(index.Parts)
-			for i := range parts {
-				parts[i].Descending = false // older servers accept DESC and ignore it
-				// The type follows from the expression, and its spelling depends on the version.
-				parts[i].Type = ""
-				parts[i].Collation = ""
-			}
-			// A difference between unique keys stops writes, which a declaration must not do.
-			out = append(out, fmt.Sprint(index.Type, parts, index.Global && !unique))
+			out = append(out, indexSignature(index))
 		}
 	}
 	slices.Sort(out)
 	return slices.Compact(out)
+}
+
+func indexSignature(index Index) string {
+	parts := slices.Clone(index.Parts)
+	for i := range parts {
+		parts[i].Descending = false // older servers accept DESC and ignore it
+		// The type follows from the expression, and its spelling depends on the version.
+		parts[i].Type = ""
+		parts[i].Collation = ""
+	}
+	// A difference between unique keys stops upserts, which a declaration must not do.
+	return fmt.Sprint(index.Type, parts, index.Global && !index.Unique)
+}
+
+// primaryKeyOf returns the signature of a table's primary key, or "" if it has none.
+func primaryKeyOf(t *Table) string {
+	if key := t.PrimaryKey(); key != nil {
+		return indexSignature(*key)
+	}
+	return ""
 }
 
 func foreignKeySet(t *Table) []string {

@@ -36,4 +36,7 @@ func (s *IndexSearch) String() string {
 type Shortcut struct {
 	Search *IndexSearch
 	Plan   *Plan // its Fast has the keyspace and the edits, but names no shard
+	// Otherwise is set if the operators must not run, because the schemas of the shards differ. It
+	// is the statement's error if the shortcut does not apply.
+	Otherwise error
 }

@@ -39,9 +39,16 @@ func checkDrift(p *plan.Plan, stmt parse.Statement, env plan.Env) error {
 		}
 		// Even for one shard, the gateway might take the key from the wrong position of the row.
 		misroutes := t.Drift.Shape && use.positional
-		if misroutes || !oneShard && use.dependsOn(t.Drift, stmt, p.Class) {
-			return errcode.New(errcode.SchemaDrift, t.Drift.Kind+" "+name, t.Drift.Detail)
+		if !misroutes && (oneShard || !use.dependsOn(t.Drift, stmt, p.Class)) {
+			continue
 		}
+		refusal := errcode.New(errcode.SchemaDrift, t.Drift.Kind+" "+name, t.Drift.Detail)
+		// A global index usually sends the statement to one shard too. Only a table that every
+		// shard has is sure to be on that one.
+		if p.Shortcut == nil || t.Drift.Whole {
+			return refusal
+		}
+		p.Shortcut.Otherwise = refusal
 	}
 	return nil
 }
@@ -62,11 +69,30 @@ func (u *schemaUse) dependsOn(d *catalog.Drift, stmt parse.Statement, class plan
 		// The shards would return rows of different shapes.
 		return true
 	case d.Writes && class == plan.Write:
-		// They have different keys, triggers or engines.
+		// They have different primary keys, foreign keys, triggers or engines.
+		return true
+	case d.Keys && resolvesDuplicates(stmt):
+		// One would replace or skip a row that another stores beside its duplicate.
 		return true
 	}
 	// They would store different defaults.
 	return d.Inserts && u.defaults
+}
+
+// resolvesDuplicates reports whether stmt does something other than fail on a duplicate key.
+func resolvesDuplicates(stmt parse.Statement) (found bool) {
+	parse.Walk(stmt, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.InsertStmt:
+			found = found || x.Replace || x.Ignore
+			found = found || len(x.OnDuplicate) > 0
+		case *parse.UpdateStmt:
+			found = found || slices.ContainsFunc(x.Options,
+				func(o parse.SelectOption) bool { return o.Name == "IGNORE" })
+		}
+		return !found
+	})
+	return found
 }
 
 // insertsValues reports whether stmt only stores the rows that it lists. Each shard then converts

@@ -3,6 +3,7 @@ package failover
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -67,7 +68,9 @@ func (fx *fixture) checkGatewayDoesNotPoll(primary string) {
 	fx.WaitFor("an idle gateway that sends nothing", func() error {
 		idle, err := meter.Measure(ctx, func() error { return retry.Sleep(ctx, pause) })
 		for _, w := range idle {
-			if len(w.Statements) > 0 || w.Logins > 0 {
+			// The agent's resolver polls with the gateways' account.
+			fromGateway := func(s tally.Statement) bool { return !strings.Contains(s.SQL, "ORDER BY created_at") }
+			if slices.ContainsFunc(w.Statements, fromGateway) || w.Logins > 0 {
 				return fmt.Errorf("%d logins and these statements:\n%v", w.Logins, idle)
 			}
 		}

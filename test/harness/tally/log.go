@@ -146,6 +146,9 @@ func (l *serverLog) commits(ctx context.Context) (commits []Commit, _ error) {
 					last.Tables = append(last.Tables, table)
 				}
 				changesMore = changesMore || table != flavor.Sidecar+".decision"
+				if table == flavor.Sidecar+".heartbeat" { // an agent writes it
+					last.Kind = Background
+				}
 			// MariaDB appends _v1 to these names.
 			case strings.HasPrefix(kind, "Write_rows"), strings.HasPrefix(kind, "Update_rows"):
 				changesMore = true
