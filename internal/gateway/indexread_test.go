@@ -223,6 +223,14 @@ func (b indexReadFixture) gapLocks(t *testing.T) {
 	}
 	mustExec(t, c, "BEGIN")
 	b.expectAsked(t, c, 1, "SELECT v FROM parcel WHERE id = 30 FOR UPDATE", "0")
+	// The row exists, so a failed optimistic lock needs only one more query on its shard.
+	b.expectAsked(t, c, 2, "SELECT v FROM parcel p WHERE p.code = 'C' AND v = 9 FOR UPDATE", "")
+	b.expectAsked(t, c, 2, "UPDATE parcel SET v = 10 WHERE id = 40 AND v = 9", "")
+	expect(t, c, "SELECT ROW_COUNT()", "0")
+	_, err := other.Exec(t.Context(), "DELETE FROM parcel WHERE id = 40")
+	if !errno.Is(err, errno.LockWaitTimeout) {
+		t.Errorf("deleting the row ended with %v", err)
+	}
 	mustExec(t, c, "ROLLBACK; SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED; BEGIN")
 	b.expectAsked(t, c, 1, "SELECT v FROM parcel WHERE id = 99 FOR UPDATE", "")
 	mustExec(t, c, "ROLLBACK")

@@ -190,7 +190,7 @@ func (r *Statement) runOperators(ctx context.Context, p *plan.Plan, in exec.Inpu
 	if shard, ok := located.OneShard(); ok {
 		dropWarnings := r.MarkWarnings()
 		r.plan = p.Shortcut.Plan
-		response, done, err := executor.RunShortcut(ctx, r.plan, located, shard, sink)
+		response, done, err := executor.RunShortcut(ctx, p.Shortcut, located, shard, sink)
 		if done || err != nil {
 			return response, err
 		}

@@ -239,8 +239,9 @@ func (e *Executor) reread(ctx context.Context, l *Located) (*Entries, error) {
 // RunShortcut runs the plan of a plan.Shortcut on the shard that l.OneShard has returned. If done
 // is false, the statement has had no effect, and must run on all shards. l then names them all.
 func (e *Executor) RunShortcut(
-	ctx context.Context, p *plan.Plan, l *Located, shard ShardRef, sink Sink,
+	ctx context.Context, shortcut *plan.Shortcut, l *Located, shard ShardRef, sink Sink,
 ) (ok wire.OK, done bool, err error) {
+	p := shortcut.Plan
 	sql := e.input.Src
 	if edits := p.Fast.Rewrite; edits != nil {
 		sql = edits.Append(nil, sql, e.input.Slots)
@@ -260,7 +261,7 @@ func (e *Executor) RunShortcut(
 	}
 	ok = rows.OK()
 	if matched, _ := UpdateCounts(ok); matched == 0 || len(cols) > 0 {
-		if confirmed, err := e.confirmEmpty(ctx, l); !confirmed {
+		if confirmed, err := e.confirmEmpty(ctx, l, shard, shortcut.Witness); !confirmed {
 			return wire.OK{}, false, err
 		}
 	}
@@ -284,9 +285,23 @@ func (s *peekedStream) Next() bool {
 
 // confirmEmpty reports whether a statement that has found no row on l.OneShard would have found
 // none on any shard. If not, it makes l name all shards.
-func (e *Executor) confirmEmpty(ctx context.Context, l *Located) (confirmed bool, err error) {
+func (e *Executor) confirmEmpty(
+	ctx context.Context, l *Located, shard ShardRef, witness *plan.Text,
+) (confirmed bool, err error) {
 	if l.isProven(0) {
 		return true, nil
+	}
+	// In WHERE id = 7 AND version = 3, the row may exist and fail the other condition. Its lock
+	// then keeps the value from being inserted elsewhere, so no gap needs one.
+	if l.access.LocksGaps && witness != nil {
+		query := Query{SQL: witness.Append(nil, e.input.Src, e.input.Slots), Lock: true, Internal: true}
+		err := ForEachRow(ctx, e.session, shard, query, func([][]byte) error {
+			confirmed = true
+			return nil
+		})
+		if confirmed || err != nil {
+			return err == nil, err
+		}
 	}
 	now, err := e.reread(ctx, l)
 	if err != nil {

@@ -36,6 +36,9 @@ func (s *IndexSearch) String() string {
 type Shortcut struct {
 	Search *IndexSearch
 	Plan   *Plan // its Fast has the keyspace and the edits, but names no shard
+	// Witness, if not nil, is a locking query for the row with the searched value, without the
+	// statement's other conditions.
+	Witness *Text
 	// Otherwise is set if the operators must not run, because the schemas of the shards differ. It
 	// is the statement's error if the shortcut does not apply.
 	Otherwise error

@@ -3,6 +3,7 @@ package planner
 import (
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
@@ -154,7 +155,31 @@ func (a *analysis) shortcut(class plan.Class, locks bool) *plan.Shortcut {
 		Keyspace: search.Index.Table.Keyspace.Name, Kind: plan.OneShard, Rewrite: ed.rewrite(a.b.statementSpan()),
 	}
 	single := &plan.Plan{Class: class, Fast: fast, Locks: locks && class == plan.Read}
-	return &plan.Shortcut{Search: search, Plan: single}
+	shortcut := &plan.Shortcut{Search: search, Plan: single}
+	if locks {
+		shortcut.Witness = a.witness(search.Index)
+	}
+	return shortcut
+}
+
+// witness returns plan.Shortcut.Witness for one value of x, or nil if the statement has a join, a
+// subquery or a view.
+func (a *analysis) witness(x *globalindex.Index) *plan.Text {
+	s := a.Sources[0]
+	if len(a.Sources) > 1 || s.Block.Unit != a.Unit {
+		return nil
+	}
+	columns := partColumns(s, x)
+	var conditions []*plan.Text
+	for i, e := range a.Tuples(columns, 1)[0] {
+		if e.Unit != a.Unit {
+			return nil
+		}
+		text := (&editor{b: a.b}).compile(e.Node.Range())
+		conditions = append(conditions, plan.Wrap(value.Ident(columns[i].Name)+" = ", text, ""))
+	}
+	query := "SELECT 1 FROM " + value.Ident(s.Table.Name) + " WHERE "
+	return plan.Wrap(query, plan.JoinTexts(conditions, " AND "), " LOCK IN SHARE MODE")
 }
 
 // writeShortcut is shortcut for an UPDATE or DELETE that a shard can run as it is.
