@@ -435,7 +435,7 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 	if _, ok := errors.AsType[*wire.MySQLError](err); ok && !route.IsUnreachable(err) {
 		return err
 	}
-	return errcode.Wrap(errcode.ServerUnreachable, err, ep.Alias+" ("+ep.Addr+")")
+	return errcode.Wrap(errcode.ServerUnreachable, err, ep.String())
 }
 
 // BusyError returns the client's error if err means that a working server had no connection to
@@ -443,7 +443,7 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 func BusyError(ep *discovery.Endpoint, err error) error {
 	switch {
 	case errors.Is(err, pool.ErrFull):
-		return errcode.Wrap(errcode.ServerFull, err, ep.Alias+" ("+ep.Addr+")")
+		return errcode.Wrap(errcode.ServerFull, err, ep.String())
 	case errors.Is(err, pool.ErrExhausted):
 		return errcode.Wrap(errcode.PoolExhausted, err, ep.Alias, ep.Pool.Max())
 	}

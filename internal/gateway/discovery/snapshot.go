@@ -35,6 +35,7 @@ type Endpoint struct {
 	Local  bool // the replica is in the gateway's cell
 	// Keyspace selects a user's account on the server.
 	Keyspace string
+	Shard    string
 	health   *health // shared like Pool
 
 	// The following fields are set only for primaries. term is the primary's term, latestTerm is
@@ -89,6 +90,11 @@ func (e *Endpoint) acquire(ctx context.Context, r pool.Request) (*pool.Conn, err
 	}
 	e.writable.markWritable()
 	return c, nil
+}
+
+// String names the server in messages, as in "zone1-101 (10.0.0.1:3306, shard shop/-80)".
+func (e *Endpoint) String() string {
+	return e.Alias + " (" + e.Addr + ", shard " + e.Keyspace + "/" + e.Shard + ")"
 }
 
 // GetFor is like Get for a user's statement that may write. It fails with a *pool.StallError if the

@@ -523,7 +523,7 @@ func (w *Watcher) attachTablets(
 		if primary {
 			sh.Primary = &Endpoint{
 				Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool, Keyspace: keyspace,
-				health: e.health,
+				Shard: sh.Name, health: e.health,
 			}
 			// The gateway announces the newest version, but prefers a managed server to an external
 			// one.
@@ -540,7 +540,7 @@ func (w *Watcher) attachTablets(
 		}
 		sh.Replicas = append(sh.Replicas, &Endpoint{
 			Alias: a, Addr: e.Addr, socket: e.socket, Type: kind, Pool: e.Pool, Unfit: t.GetUnfit(), Keyspace: keyspace,
-			Local: w.cfg.Cell != "" && t.GetCell() == w.cfg.Cell, health: e.health,
+			Local: w.cfg.Cell != "" && t.GetCell() == w.cfg.Cell, Shard: sh.Name, health: e.health,
 		})
 	}
 }

@@ -253,6 +253,17 @@ func (c *checkpoint) finish(scope string) error {
 	return nil
 }
 
+// partialResult is result for an attempt that was interrupted. It stays on display during the next.
+func (c *checkpoint) partialResult(scope string) *workflowv1.Evidence {
+	e := c.result(scope)
+	if c.wrong == 0 {
+		e.Problem = proto.String("not_all_compared")
+		e.Decision = proto.String("no difference in the " + prose.Count(c.rows, "row") +
+			" before the last interruption")
+	}
+	return e
+}
+
 // result summarizes the verification for the operator.
 func (c *checkpoint) result(scope string) *workflowv1.Evidence {
 	e := &workflowv1.Evidence{Problem: proto.String("no_difference"), Scope: &scope, Unknown: c.skipped}

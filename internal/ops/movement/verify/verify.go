@@ -152,12 +152,12 @@ func (j *job) runRound(ctx context.Context, w *run.Work) error {
 		}
 		v := shardCheck{job: j, work: w, checkpoint: b, shard: s, keyspace: cluster.Keyspace(j.spec.GetKeyspace())}
 		if err := v.run(ctx); err != nil {
-			w.Explain(b.result(j.spec.GetKeyspace())) // report partial results
+			w.Explain(b.partialResult(j.spec.GetKeyspace()))
 			return errors.Join(err, b.setFacts())
 		}
 	}
 	if err := j.checkIndexes(ctx, w, b); err != nil {
-		w.Explain(b.result(j.spec.GetKeyspace()))
+		w.Explain(b.partialResult(j.spec.GetKeyspace()))
 		return errors.Join(err, b.setFacts())
 	}
 	return b.finish(j.spec.GetKeyspace())
