@@ -288,6 +288,20 @@ func (st *starter) awaitShards(ctx context.Context, gateways []*process) error {
 			})
 		})
 	}
+	// A restarted gateway serves the other shards while one has no process left to recover it.
+	if st.restarting {
+		running, err := st.d.findProcesses()
+		if err != nil {
+			return err
+		}
+		names = slices.DeleteFunc(names, func(name string) bool {
+			return !slices.ContainsFunc(st.d.state.byRole(RoleTablet), func(p *process) bool {
+				_, hasAgent := running[p.Name]
+				_, hasServer := running[RoleMysqld+"-"+p.Tablet]
+				return p.Keyspace+"/"+p.Shard == name && (hasAgent || hasServer)
+			})
+		})
+	}
 	return st.await(ctx, gateways, "all shards are reachable",
 		func(ctx context.Context, p *process) error {
 			for _, name := range names {
