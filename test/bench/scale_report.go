@@ -132,14 +132,16 @@ func (r *scaleReport) print(w io.Writer) {
 		if sum.Transactions == 0 {
 			continue
 		}
-		shards, gatewayCPU := targetDirect, "-"
+		// Only the gateway's statements are counted.
+		shards, gatewayCPU, statements := targetDirect, "-", "-"
 		if s.Shards > 0 {
 			shards = strconv.Itoa(s.Shards)
+			statements = optional(s.Statements)
 			gatewayCPU = fmt.Sprintf("%.0f", sum.perTransaction(sum.GatewayCPU, s.IdleGateway))
 		}
 		fmt.Fprintf(tw, "%s\t%s\t%.0f\t%s\t%.0f\t%.0f\t%s\t%s\t%s\t%d\t%v\n", s.Workload, shards, sum.throughput(),
 			optional(r.toDirect(s)), s.serverCPU(), sum.perTransaction(sum.ServerCPU, 0), gatewayCPU,
-			optional(s.Statements), optional(s.Commits), sum.Conflicts, s.Consistent)
+			statements, optional(s.Commits), sum.Conflicts, s.Consistent)
 	}
 	fmt.Fprintln(tw)
 	_ = tw.Flush()
