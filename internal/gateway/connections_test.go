@@ -78,6 +78,20 @@ func newCrowd(t *testing.T, flavor string) *crowd {
 			c.ids[i] = append(c.ids[i], row[0].String())
 		}
 	}
+	// A statement waits only briefly for its account, and MySQL takes a while to hash 1,000
+	// passwords.
+	query := "SELECT COUNT(*) >= " + strconv.Itoa(crowdUsers) + ` FROM mysql.db WHERE user LIKE 'plr\_u\_user%'`
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	defer cancel()
+	for _, admin := range c.admins {
+		err := retry.Poll(ctx, time.Second, func() (bool, error) {
+			_, found, err := admin.QueryAll(ctx, query)
+			return err == nil && found[0][0].String() == "1", err
+		})
+		if err != nil {
+			t.Fatalf("wait for the users' accounts: %v", err)
+		}
+	}
 	for range crowdGateways {
 		c.gateways = append(c.gateways, c.peerGateway(t))
 	}
