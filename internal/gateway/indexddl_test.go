@@ -273,6 +273,7 @@ func (x indexDDLTest) declareLater(t *testing.T) {
 func (x indexDDLTest) hidden(t *testing.T) {
 	mustExec(t, x.c, "CREATE TABLE t"+indexedColumns)
 	x.fill(t, "t")
+	expect(t, x.c, "SELECT COUNT(*) FROM t", "4") // every shard now has it open
 	name := x.expectIndexes(t, "t t")[0]
 	for _, database := range []string{"indexed", "indexed:80-", "information_schema"} {
 		c := x.dial(t, database)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -278,8 +279,9 @@ func (ins *inserter) rejectsRow(w Warning) bool {
 	switch w.Code {
 	case errno.CheckViolated, errno.MariaDBCheckViolated:
 		return true
-	case errno.NoParentRow: // MariaDB counts such a row as a duplicate
-		return !ins.session.MariaDB()
+	case errno.NoParentRow: // a row that InnoDB has rejected counts as a duplicate
+		k := ins.env.Catalog.Keyspace(ins.table.Keyspace.Name)
+		return k != nil && k.Flavor.Has(flavor.SQLForeignKeys)
 	}
 	return false
 }

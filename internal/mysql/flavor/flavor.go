@@ -220,6 +220,7 @@ const (
 	FindsKeys                           // keys and certificates in the data directory are loaded, including EC keys
 	ReplacesHashed                      // REPLACE and upserts work correctly with hash-based unique keys
 	SnapshotIsolation                   // innodb_snapshot_isolation exists; it is on by default since MariaDB 11.6.2
+	SQLForeignKeys                      // the SQL layer enforces foreign keys, and not InnoDB
 	capabilityCount
 )
 
@@ -230,7 +231,7 @@ var capabilityNames = [capabilityCount]string{
 	"derived_columns", "reopens_temporary", "set_var_hint", "set_statement", "returning", "md5_function",
 	"clone_instance", "removed_slave_sql",
 	"json_fractions", "strict_sql_modes", "json_types", "bitwise_bytes", "crc32c", "finds_keys", "replaces_hashed",
-	"snapshot_isolation",
+	"snapshot_isolation", "sql_foreign_keys",
 }
 
 // String returns the capability's name.
@@ -259,6 +260,8 @@ func (f *Flavor) Has(c Capability) bool {
 		return f.mariaDBSinceMay2024()
 	case SnapshotIsolation: // added by the same releases, except in 10.5
 		return f.mariaDBAtLeast(10, 6, 0) && f.mariaDBSinceMay2024()
+	case SQLForeignKeys:
+		return f.mysqlAtLeast(9, 6, 0)
 	case CRC32C:
 		return f.mariaDBAtLeast(10, 8, 0)
 	case GTIDTags:
