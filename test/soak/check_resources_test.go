@@ -68,7 +68,7 @@ func (checks) Resources(s *soak) {
 		// Memory has leaked only if it is still in use after the collections of the idle process.
 		began := time.Now()
 		for grows(seriesOf(heapGoal), slack()[heapGoal]) && time.Since(began) < heapSettleTime {
-			time.Sleep(time.Second)
+			s.sleep(time.Second)
 			measure()
 		}
 		var summary []string
