@@ -409,7 +409,13 @@ func (b *scaleBench) count(ctx context.Context, s *series) error {
 	t := s.target
 	var servers []tally.Server
 	for _, p := range t.primaries {
-		servers = append(servers, tally.Server{Name: p.Name, Login: b.adminLogin(p)})
+		server, err := tally.Managed(ctx, p.Name, b.adminLogin(p))
+		if errors.Is(err, tally.ErrNeedsRoot) {
+			return nil // the report leaves the counts out
+		} else if err != nil {
+			return err
+		}
+		servers = append(servers, server)
 	}
 	meter, err := tally.Open(ctx, servers...)
 	if err != nil {

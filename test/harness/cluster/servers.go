@@ -2,8 +2,8 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"time"
@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
 
@@ -65,18 +64,13 @@ func (c *Cluster) Tally() *tally.Meter {
 		login := client.Config{
 			Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: creds.DBA.User, Password: creds.DBA.Password,
 		}
-		// MariaDB requires SUPER to turn on the general query log, which only root has.
-		if c.Flavor == servers.MariaDB {
-			if os.Geteuid() != 0 {
-				c.t.Skip("only the system's root can log in as a managed MariaDB server's root")
-			}
-			socket, err := c.QueryServer(p, "SELECT @@socket")
-			if err != nil {
-				c.t.Fatal(err)
-			}
-			login = client.Config{Network: "unix", Addr: socket, User: "root"}
+		server, err := tally.Managed(c.t.Context(), p.Name, login)
+		if errors.Is(err, tally.ErrNeedsRoot) {
+			c.t.Skip(err)
+		} else if err != nil {
+			c.t.Fatal(err)
 		}
-		list = append(list, tally.Server{Name: p.Name, Login: login})
+		list = append(list, server)
 	}
 	return tally.New(c.t, list...)
 }

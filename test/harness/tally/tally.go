@@ -14,6 +14,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -37,6 +38,31 @@ func Of(list ...*servers.Server) []Server {
 		out[i] = Server{Name: fmt.Sprintf("server %d", i), Login: login}
 	}
 	return out
+}
+
+// ErrNeedsRoot means that only the system's root could count the statements of a server.
+var ErrNeedsRoot = errors.New("only the system's root can turn on a managed MariaDB server's general query log")
+
+// Managed returns a server that an agent manages, given the login of the agent's DBA account. It
+// can return ErrNeedsRoot.
+func Managed(ctx context.Context, name string, dba client.Config) (Server, error) {
+	conn, err := client.Dial(ctx, dba)
+	if err != nil {
+		return Server{}, err
+	}
+	defer conn.Close()
+	if !conn.IsMariaDB() {
+		return Server{Name: name, Login: dba}, nil
+	}
+	// MariaDB requires SUPER. Only root has it, and logs in by the owner of the process.
+	if os.Geteuid() != 0 {
+		return Server{}, ErrNeedsRoot
+	}
+	_, rows, err := conn.QueryAll(ctx, "SELECT @@socket")
+	if err != nil {
+		return Server{}, err
+	}
+	return Server{Name: name, Login: client.Config{Network: "unix", Addr: rows[0][0].String(), User: "root"}}, nil
 }
 
 // Meter measures a set of servers, all of which must be running. It keeps one connection to each.
