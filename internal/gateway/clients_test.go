@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -40,20 +41,29 @@ func TestClients(t *testing.T) {
 // an hour, or fail with a lock wait timeout.
 const killTimeout = time.Minute
 
-// waitForStatement waits until the client is running a statement that contains text.
-func (b *fixture) waitForStatement(t *testing.T, c *client.Conn, text string) {
+// waitForStatement waits until the client is running a statement that contains text, and returns
+// the name of its command.
+func (b *fixture) waitForStatement(t *testing.T, c *client.Conn, text string) string {
 	t.Helper()
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
 	for end := time.Now().Add(killTimeout); ; <-tick.C {
-		if known := b.gw.shared.Clients.Find(uint64(c.ConnectionID())); known != nil &&
-			strings.Contains(known.Info().Text, text) {
-			return
+		if info := b.clientInfo(c); strings.Contains(info.Text, text) {
+			return info.Command
 		}
 		if time.Now().After(end) {
 			t.Fatalf("client %d is not running %s", c.ConnectionID(), text)
 		}
 	}
+}
+
+// clientInfo returns what the process list shows for a client, or nothing if it has left.
+func (b *fixture) clientInfo(c *client.Conn) clients.Info {
+	known := b.gw.shared.Clients.Find(uint64(c.ConnectionID()))
+	if known == nil {
+		return clients.Info{}
+	}
+	return known.Info()
 }
 
 // runAndKill runs a blocking statement once for each form of KILL, kills it, and returns the
@@ -67,13 +77,26 @@ func (b *fixture) runAndKill(t *testing.T, before []string, q string) (byQuery, 
 		}
 		result := make(chan string, 1)
 		go func() { result <- runLine(victim, q) }()
-		b.waitForStatement(t, victim, strings.TrimPrefix(q, "@exec "))
-		mustExec(t, killer, fmt.Sprintf("%s %d", verb, victim.ConnectionID()))
+		killed := b.waitForStatement(t, victim, strings.TrimPrefix(q, "@exec "))
+		kill := fmt.Sprintf("%s %d", verb, victim.ConnectionID())
+		mustExec(t, killer, kill)
 		var got string
-		select {
-		case got = <-result:
-		case <-time.After(killTimeout):
-			t.Fatalf("%s did not interrupt %s", verb, q)
+		timeout := time.After(killTimeout)
+		for waiting := true; waiting; {
+			select {
+			case got = <-result:
+				waiting = false
+			case <-timeout:
+				t.Fatalf("%s did not interrupt %s", verb, q)
+			case <-time.After(2 * time.Millisecond):
+				// KILL QUERY ends one command. A prepare can finish before it arrives, because any
+				// shard can answer it. The execution is then a new command, as on a server.
+				missedPrepare := verb == "KILL QUERY" && killed == "Prepare"
+				if missedPrepare && b.clientInfo(victim).Command == "Execute" {
+					killed = "Execute"
+					mustExec(t, killer, kill)
+				}
+			}
 		}
 		if verb == "KILL" {
 			byConnection = got
