@@ -43,7 +43,7 @@ func TestReplicaLacksAccount(t *testing.T) {
 }
 
 func (s *shard) runAsShortLivedUser(m *member, name, sql string) {
-	ctx, rec := s.t.Context(), userstest.Record(name, "", grant.ForKeyspaces(nil, false))
+	ctx, rec := s.t.Context(), userstest.Record(name, "", grant.ForDatabases(nil, false))
 	revision, err := s.topo.PutUser(ctx, rec, 0)
 	if err != nil {
 		s.t.Fatal(err)

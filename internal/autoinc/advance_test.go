@@ -32,7 +32,7 @@ func TestAdvanceSkipsOnlyThePrimaryThatFailed(t *testing.T) {
 		{"new primary", 2, 2},
 		{"statement with an older view", 1, 2},
 	} {
-		table := &Table{Keyspace: "shop", Name: "t", Max: 100, Servers: down, Written: down.Shards, Term: step.term}
+		table := &Table{Database: "shop", Name: "t", Max: 100, Servers: down, Written: down.Shards, Term: step.term}
 		counters.Advance(t.Context(), table, 7)
 		if down.statements != step.statements {
 			t.Errorf("%s: got %d statements, want %d", step.name, down.statements, step.statements)

@@ -43,22 +43,22 @@ type Result struct {
 // must close a connection on which a statement has failed; see procedureDefinition.
 type Server func(ctx context.Context, sql string) (Result, error)
 
-// Servers gives access to the primaries of a keyspace's serving shards. It is safe for concurrent
+// Servers gives access to the primaries of a database's serving shards. It is safe for concurrent
 // use. If a shard does not exist, its Server returns an error.
 type Servers interface {
 	// Shards returns the names of the shards.
 	Shards() []string
 	// Records returns the shard that has a keyspace ID, with access to View and Procedure.
 	Records(keyspaceID []byte) Server
-	// Tables returns a shard with read access to the keyspace's tables.
+	// Tables returns a shard with read access to the database's tables.
 	Tables(shard string) Server
 }
 
 // Table describes a table with a counter.
 type Table struct {
-	Keyspace, Database, Name, Column string
-	Max                              uint64 // see Largest
-	Servers                          Servers
+	Database, DBName, Name, Column string
+	Max                            uint64 // see Largest
+	Servers                        Servers
 	// Written returns the shards that the running statement has used. Only Counters needs it.
 	Written func() []string
 	// Layout changes when rows may have moved.
@@ -74,7 +74,7 @@ func (t *Table) Location() []byte {
 	if t.Legacy {
 		return legacyKeyspaceID()
 	}
-	return KeyspaceID(t.Database, t.Name)
+	return KeyspaceID(t.DBName, t.Name)
 }
 
 // Series holds auto_increment_increment and auto_increment_offset. Both are at least 1.
@@ -111,7 +111,7 @@ func (q Request) apply(last uint64) uint64 {
 type Counters struct {
 	mu     sync.Mutex
 	tables map[[2]string]*counter
-	// shardWrites has the number of the last call of NoteShardWrite, by keyspace and shard.
+	// shardWrites has the number of the last call of NoteShardWrite, by database and shard.
 	shardWrites    map[[2]string]uint64
 	lastShardWrite uint64
 }
@@ -140,10 +140,10 @@ type waiter struct {
 	err   error
 }
 
-func (cs *Counters) get(keyspace, table string) *counter {
+func (cs *Counters) get(database, table string) *counter {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	key := [2]string{keyspace, table}
+	key := [2]string{database, table}
 	if cs.tables == nil || len(cs.tables) > maxCounters { // forgetting a counter is like a restart
 		cs.tables = map[[2]string]*counter{}
 	}
@@ -155,11 +155,11 @@ func (cs *Counters) get(keyspace, table string) *counter {
 
 // Next reserves values and returns the first. The caller must not use those above t.Max.
 func (cs *Counters) Next(ctx context.Context, t *Table, q Request) (uint64, error) {
-	c := cs.get(t.Keyspace, t.Name)
+	c := cs.get(t.Database, t.Name)
 	cs.mu.Lock()
 	if c.lastShardWrite < cs.lastShardWrite {
 		for key, number := range cs.shardWrites {
-			if key[0] == t.Keyspace && number > c.lastShardWrite {
+			if key[0] == t.Database && number > c.lastShardWrite {
 				c.suspect([]string{key[1]})
 			}
 		}
@@ -169,21 +169,21 @@ func (cs *Counters) Next(ctx context.Context, t *Table, q Request) (uint64, erro
 	return c.submit(ctx, t, q)
 }
 
-// NoteShardWrite is like Suspect for all tables of a keyspace. The shard must exist.
-func (cs *Counters) NoteShardWrite(keyspace, shard string) {
+// NoteShardWrite is like Suspect for all tables of a database. The shard must exist.
+func (cs *Counters) NoteShardWrite(database, shard string) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	if cs.shardWrites == nil {
 		cs.shardWrites = map[[2]string]uint64{}
 	}
 	cs.lastShardWrite++
-	cs.shardWrites[[2]string{keyspace, shard}] = cs.lastShardWrite
+	cs.shardWrites[[2]string{database, shard}] = cs.lastShardWrite
 }
 
 // Advance makes all gateways continue above n, which the running statement has stored. If the
 // counter's shard is unavailable, the agent of the row's shard passes the value on later.
 func (cs *Counters) Advance(ctx context.Context, t *Table, n uint64) {
-	c := cs.get(t.Keyspace, t.Name)
+	c := cs.get(t.Database, t.Name)
 	now := time.Now()
 	c.mu.Lock()
 	// A value below the counter needs no round trip. The floor expires, because DDL can reset the
@@ -221,14 +221,14 @@ func (cs *Counters) Sync(ctx context.Context, t *Table) {
 	n, err := t.highest(limited, t.Written())
 	cs.Advance(ctx, t, n)
 	if err != nil {
-		cs.Suspect(t.Keyspace, t.Name, t.Written())
+		cs.Suspect(t.Database, t.Name, t.Written())
 	}
 }
 
 // Suspect makes this gateway compare a table's counter with some shards before it generates more
 // values.
-func (cs *Counters) Suspect(keyspace, table string, shards []string) {
-	cs.get(keyspace, table).suspect(shards)
+func (cs *Counters) Suspect(database, table string, shards []string) {
+	cs.get(database, table).suspect(shards)
 }
 
 func (c *counter) suspect(shards []string) {

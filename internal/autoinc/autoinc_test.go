@@ -19,7 +19,7 @@ import (
 
 const database, user = "shop", "counters"
 
-// fixture is a keyspace whose only server has the objects of SetupSQL.
+// fixture is a database whose only server has the objects of SetupSQL.
 type fixture struct {
 	*testing.T
 	login client.Config // of root
@@ -77,7 +77,7 @@ func (f *fixture) gateway(table, columnType string) *gateway {
 	f.must(err)
 	f.Cleanup(direct.Close)
 	g := &gateway{f: f, direct: direct}
-	g.table = Table{Database: database, Name: table, Servers: g, Written: direct.Shards}
+	g.table = Table{DBName: database, Name: table, Servers: g, Written: direct.Shards}
 	f.must(g.table.Describe(f.Context(), "-"))
 	g.shardReads.Store(0)
 	return g

@@ -49,7 +49,7 @@ type legacyRecord struct {
 func legacyKeyspaceID() []byte { return make([]byte, 8) }
 
 func (t *Table) legacy() legacyRecord {
-	name := fmt.Sprintf("'counter %x'", digest(t.Database, t.Name))
+	name := fmt.Sprintf("'counter %x'", digest(t.DBName, t.Name))
 	return legacyRecord{t.Servers.Records(legacyKeyspaceID()), name}
 }
 

@@ -137,10 +137,10 @@ func nextMark(used, after, largest uint64) uint64 {
 
 // exec runs a statement on the counter's shard.
 func (t *Table) exec(ctx context.Context, sql string) (Result, error) {
-	return t.Servers.Records(KeyspaceID(t.Database, t.Name))(ctx, sql)
+	return t.Servers.Records(KeyspaceID(t.DBName, t.Name))(ctx, sql)
 }
 
-func (t *Table) nameSQL() string { return value.String(recordName(t.Database, t.Name)) }
+func (t *Table) nameSQL() string { return value.String(recordName(t.DBName, t.Name)) }
 
 // call applies q to the cache if that stays within an acknowledged mark. acked is a record whose
 // commit the caller has seen succeed, or zero.

@@ -23,7 +23,7 @@ func Largest(t *catalog.Type) uint64 { return min(t.MaxInteger(), math.MaxUint64
 
 // where returns the condition that selects the table in a view of information_schema.
 func (t *Table) where() string {
-	return " WHERE TABLE_SCHEMA = " + value.String(t.Database) + " AND TABLE_NAME = " + value.String(t.Name)
+	return " WHERE TABLE_SCHEMA = " + value.String(t.DBName) + " AND TABLE_NAME = " + value.String(t.Name)
 }
 
 // Describe sets t.Column and t.Max from the table's definition on a shard. t.Column is empty if the
@@ -86,7 +86,7 @@ func (t *Table) highestStored(ctx context.Context, shard Server) (uint64, error)
 		return 0, err
 	}
 	// If no index is listed, the server's error tells whether the table is missing.
-	res, err := shard(ctx, "SELECT MAX("+value.Ident(t.Column)+") FROM "+value.Ident(t.Database)+"."+
+	res, err := shard(ctx, "SELECT MAX("+value.Ident(t.Column)+") FROM "+value.Ident(t.DBName)+"."+
 		value.Ident(t.Name)+" FORCE INDEX ("+value.Ident(cmp.Or(index.Value, "PRIMARY"))+")")
 	n, _ := strconv.ParseUint(res.Value, 10, 64) // NULL counts as 0
 	return n, err

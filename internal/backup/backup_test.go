@@ -172,10 +172,10 @@ func TestDetachVSchema(t *testing.T) {
 	if len(problems) > 0 {
 		t.Fatal(problems)
 	}
-	if table, err := cluster.FindTable("", "", "t"); err != nil || table.Keyspace.Name != "shop" {
+	if table, err := cluster.FindTable("", "", "t"); err != nil || table.Database.Name != "shop" {
 		t.Errorf("the global name t: %v, %v", table, err)
 	}
-	if n := len(cluster.Keyspace("shop_old").Table("t").ColumnVindexes); n != 2 {
+	if n := len(cluster.Database("shop_old").Table("t").ColumnVindexes); n != 2 {
 		t.Errorf("the copy has %d vindexes, want 2", n)
 	}
 }

@@ -200,7 +200,7 @@ func (t *Topology) SettleGlobal(keyspaces []string) (records []archive.Record, r
 		obsolete := t.needsOtherKeyspace(r, keyspaces) ||
 			slices.ContainsFunc(t.Movements, func(m *reshardv1.Movement) bool { return endsWithWorkflow(r, m) })
 		if obsolete {
-			removed = append(removed, cmp.Or(r.FromTable, r.FromKeyspace))
+			removed = append(removed, cmp.Or(r.FromTable, r.FromDatabase))
 		}
 		return obsolete
 	})
@@ -217,8 +217,8 @@ func (t *Topology) SettleGlobal(keyspaces []string) (records []archive.Record, r
 
 // needsOtherKeyspace reports whether a rule names a keyspace that existed but is not restored.
 func (t *Topology) needsOtherKeyspace(r vschema.Rule, restored []string) bool {
-	from, _, _ := strings.Cut(r.FromKeyspace, "@")
-	named := []string{from, r.ToKeyspace}
+	from, _, _ := strings.Cut(r.FromDatabase, "@")
+	named := []string{from, r.ToDatabase}
 	for _, table := range append([]string{r.FromTable}, r.ToTables...) {
 		if keyspace, _, qualified := strings.Cut(table, "."); qualified {
 			named = append(named, keyspace)

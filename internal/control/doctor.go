@@ -200,7 +200,7 @@ func (s *Server) checkSchemas(ctx context.Context, f *doctor.Findings, status *c
 	if err != nil || status.Topology != nil {
 		return // other findings report the topology
 	}
-	var loaded []*catalog.Keyspace
+	var loaded []*catalog.Database
 	for _, ks := range status.GetKeyspaces() {
 		var shards []string
 		for _, shard := range ks.GetShards() {
@@ -209,15 +209,15 @@ func (s *Server) checkSchemas(ctx context.Context, f *doctor.Findings, status *c
 				shards = append(shards, shard.GetName())
 			}
 		}
-		if !constraint.Applies(vschemas.Keyspace(ks.GetName())) || shards == nil {
+		if !constraint.Applies(vschemas.Database(ks.GetName())) || shards == nil {
 			continue
 		}
-		k, err := s.schemas().ReadCatalog(ctx, ks.GetName(), shards...)
+		db, err := s.schemas().ReadCatalog(ctx, ks.GetName(), shards...)
 		if err != nil {
 			f.Add(doctor.Info, "schema_unchecked", ks.GetName(), err.Error(), "run SHOW PELORUS DRIFT on a gateway")
 			continue
 		}
-		loaded = append(loaded, k)
+		loaded = append(loaded, db)
 	}
 	f.CheckSchemas(catalog.New(0, loaded...), vschemas)
 }

@@ -143,7 +143,7 @@ func checkSplitting(m *controlv1.SetUserRequest) error {
 
 // setGrants applies the shorthands of SetUser. They never widen grants that were made one by one.
 func setGrants(a *users.Account, m *controlv1.SetUserRequest) error {
-	keyspaces, _ := a.Grants.Keyspaces()
+	keyspaces, _ := a.Grants.Databases()
 	readOnly := len(a.Grants) > 0 && a.Grants.ReadOnly()
 	basic := maps.Equal(a.Grants, users.BasicGrants(a.Name.User, keyspaces, readOnly))
 	if m.Keyspaces != nil {
@@ -170,7 +170,7 @@ func setGrants(a *users.Account, m *controlv1.SetUserRequest) error {
 }
 
 func userInfo(a *users.Account) *controlv1.UserInfo {
-	keyspaces, all := a.Grants.Keyspaces()
+	keyspaces, all := a.Grants.Databases()
 	if !all && len(keyspaces) == 0 {
 		keyspaces = []string{"-"}
 	}
@@ -256,7 +256,7 @@ func (s userService) ChangeGrants(
 	case keyspace == "" || table == "":
 		return nil, errcode.New(errcode.BadAccountValue, "the object must be *.*, KEYSPACE.* or KEYSPACE.TABLE")
 	default:
-		st.Object.Keyspace = keyspace
+		st.Object.Database = keyspace
 		granted = []string{keyspace}
 		if table != "*" {
 			st.Object.Table = table

@@ -13,7 +13,7 @@ const (
 	Killed             Code = 1409
 	NoSuchThread       Code = 1410 // id
 	UnknownStatement   Code = 1411 // id
-	KeyspaceDenied     Code = 1415 // user, keyspace
+	DatabaseDenied     Code = 1415 // user, keyspace
 	PrivilegeNeeded    Code = 1416 // privilege
 	LocalInfileRefused Code = 1417
 	NotThreadOwner     Code = 1418 // id
@@ -62,7 +62,7 @@ func clientErrors() []Info {
 			Text: "unknown prepared statement handler (%v)", Args: []string{"id or name"},
 			Cause: "The statement was never prepared in this session, it was closed, or the session was reset.",
 			Hint:  "Prepare the statement again."},
-		{Code: KeyspaceDenied, Errno: errno.DatabaseAccessDenied, RPC: PermissionDenied,
+		{Code: DatabaseDenied, Errno: errno.DatabaseAccessDenied, RPC: PermissionDenied,
 			Text: "access denied for user '%s' to database '%s'", Args: []string{"user", "keyspace"},
 			Cause: "The user is not allowed to use the keyspace.",
 			Hint:  "Grant access to the keyspace with GRANT or \"pelorus user grant\"."},

@@ -62,7 +62,7 @@ func TestUnknownOutcomes(t *testing.T) {
 }
 
 func TestNewOfWrap(t *testing.T) {
-	err := New(NoSuchKeyspace, "shop")
+	err := New(NoSuchDatabase, "shop")
 	if got, want := err.Error(), "PLR1101: unknown database 'shop'"; got != want {
 		t.Errorf("text %q, want %q", got, want)
 	}
@@ -102,7 +102,7 @@ func TestForceAndUnregistered(t *testing.T) {
 	if e := Force(io.EOF); e.Code() != InternalFault || !errors.Is(e, io.EOF) {
 		t.Errorf("Force(EOF) = %v", e)
 	}
-	if e := Force(New(NoKeyspace)); e.Code() != NoKeyspace {
+	if e := Force(New(NoDatabase)); e.Code() != NoDatabase {
 		t.Errorf("Force changed the code: %v", e)
 	}
 	if e := Force(New(7)); e.Code() != InternalFault || !strings.Contains(e.Error(), "PLR0007") {

@@ -4,8 +4,8 @@ import "github.com/pelorusdb/pelorus/internal/mysql/errno"
 
 // Errors about names used by a client or a vschema.
 const (
-	NoSuchKeyspace    Code = 1101 // keyspace
-	NoKeyspace        Code = 1102
+	NoSuchDatabase    Code = 1101 // keyspace
+	NoDatabase        Code = 1102
 	NoSuchTable       Code = 1103 // keyspace, table
 	AmbiguousTable    Code = 1104 // table, keyspaces
 	NoSuchShard       Code = 1105 // keyspace, shard
@@ -24,12 +24,12 @@ const (
 
 func nameErrors() []Info {
 	return []Info{
-		{Code: NoSuchKeyspace, Errno: errno.NoSuchDatabase, RPC: NotFound,
+		{Code: NoSuchDatabase, Errno: errno.NoSuchDatabase, RPC: NotFound,
 			Text: "unknown database '%s'", Args: []string{"keyspace"},
 			Cause: "There is no keyspace of this name in the topology.",
 			Hint: "List the keyspaces with \"pelorus keyspace list\", or create one with \"pelorus " +
 				"keyspace create\"."},
-		{Code: NoKeyspace, Errno: errno.NoDatabaseSelected, RPC: InvalidArgument,
+		{Code: NoDatabase, Errno: errno.NoDatabaseSelected, RPC: InvalidArgument,
 			Text:  "no database selected",
 			Cause: "The statement uses an unqualified table name, and the session has no default keyspace.",
 			Hint:  "USE a keyspace, name it when connecting, or write KEYSPACE.TABLE."},

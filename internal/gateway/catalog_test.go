@@ -38,9 +38,9 @@ func TestCatalog(t *testing.T) {
 }
 
 // schemaOf returns the schema with which the gateway would plan a statement, or nil.
-func (b *fixture) schemaOf(keyspace string) *catalog.Keyspace {
+func (b *fixture) schemaOf(keyspace string) *catalog.Database {
 	_ = b.gw.schemas.Load(context.Background(), keyspace, false) // the result is nil after an error
-	return b.gw.targets.Current().Catalog.Keyspace(keyspace)
+	return b.gw.targets.Current().Catalog.Database(keyspace)
 }
 
 func awaitCatalog(t *testing.T, what string, done func() bool) {
@@ -92,8 +92,8 @@ func (b *fixture) catalogContents(t *testing.T) {
 			t.Errorf("got %v, want %s", got, want)
 		}
 	}
-	k := b.schemaOf("main")
-	child, f := k.Table("child"), k.Function("F")
+	db := b.schemaOf("main")
+	child, f := db.Table("child"), db.Function("F")
 	for _, name := range []string{"a", "s", "x", "g", "e", "bin", "bits"} {
 		col := child.Column(name)
 		expect(t, c, "SELECT "+name+" = "+col.Default+col.Generated+" FROM child", "1")
@@ -109,7 +109,7 @@ func (b *fixture) catalogContents(t *testing.T) {
 	same([]any{child.ForeignKeys[0].ParentColumns, child.ForeignKeys[0].OnDelete}, "[[b a] CASCADE]")
 	same(child.Triggers[0].Body, "SET NEW.s = "+text)
 	same([]any{f.Body, f.Returns.SQL, f.Params[0].Base}, "[RETURN "+text+" char(9) int]")
-	expect(t, c, "SELECT COUNT(*) FROM (SELECT * FROM v UNION "+k.Table("v").View.Definition+") d", "1")
+	expect(t, c, "SELECT COUNT(*) FROM (SELECT * FROM v UNION "+db.Table("v").View.Definition+") d", "1")
 
 	// Each statement changes an object that it does not name.
 	mustExec(t, c, "ALTER TABLE child MODIFY x varchar(40)")

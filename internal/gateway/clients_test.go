@@ -166,7 +166,7 @@ func (b *fixture) killWithoutPrimary(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	primary := func() bool { return b.gw.targets.Current().Keyspaces["shop"].Shard("-80").Primary != nil }
+	primary := func() bool { return b.gw.targets.Current().Databases["shop"].Shard("-80").Primary != nil }
 	change(func(s *topov1.Shard) { alias = s.GetPrimary(); s.Primary = nil })
 	b.awaitSnapshot(t, func() bool { return !primary() })
 	b.expectKilled(t, nil, "SELECT v FROM sbtest1 WHERE id = 1")
@@ -178,8 +178,8 @@ func (b *fixture) killWithoutPrimary(t *testing.T) {
 }
 
 func (b *fixture) killBuffered(t *testing.T) {
-	alias := b.gw.targets.Current().Keyspaces["shop"].Shard("-80").Primary.Alias
-	addr := func() string { return b.gw.targets.Current().Keyspaces["shop"].Shard("-80").Primary.Addr }
+	alias := b.gw.targets.Current().Databases["shop"].Shard("-80").Primary.Alias
+	addr := func() string { return b.gw.targets.Current().Databases["shop"].Shard("-80").Primary.Addr }
 	original := addr()
 	move := func(port uint32) {
 		t.Helper()

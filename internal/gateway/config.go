@@ -88,7 +88,7 @@ type Config struct {
 	// Profiling serves Go profiles under /debug/pprof/ on the HTTP address. With certificates, only
 	// an admin may read them.
 	Profiling bool
-	// MaxDigests limits the combinations of digest, user and keyspace that have statistics.
+	// MaxDigests limits the combinations of digest, user and database that have statistics.
 	MaxDigests int
 	// SlowQueryTime is the duration from which a statement is logged as slow. 0 disables the log.
 	SlowQueryTime time.Duration

@@ -62,7 +62,7 @@ func newCrowd(t *testing.T, flavor string) *crowd {
 	}
 	mustExec(t, root, string(insert))
 	for i := range crowdUsers {
-		record := userstest.Record(crowdUser(i), "", grant.ForKeyspaces([]string{"shop"}, false))
+		record := userstest.Record(crowdUser(i), "", grant.ForDatabases([]string{"shop"}, false))
 		if _, err := c.topo.PutUser(t.Context(), record, 0); err != nil {
 			t.Fatal(err)
 		}

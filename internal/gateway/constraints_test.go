@@ -38,7 +38,7 @@ func TestConstraints(t *testing.T) {
 			t.Fatal(err)
 		}
 		awaitCatalog(t, "the vschema", func() bool {
-			return b.gw.targets.Current().VSchema.Keyspace("shop").Table("auto") != nil
+			return b.gw.targets.Current().VSchema.Database("shop").Table("auto") != nil
 		})
 		t.Run("legacy counters", func(t *testing.T) {
 			b.runScripts(t, "testdata/constraints/autoincrement.sql", single.Addr, "shop")

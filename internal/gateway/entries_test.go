@@ -57,7 +57,7 @@ func (a *entryAudit) env() plan.Env {
 }
 
 func (a *entryAudit) shards() (shards []vschema.ShardInfo) {
-	for _, sh := range a.b.gw.targets.Current().Keyspaces["shop"].Shards {
+	for _, sh := range a.b.gw.targets.Current().Databases["shop"].Shards {
 		shards = append(shards, vschema.ShardInfo{Name: sh.Name, Range: sh.Range})
 	}
 	return shards
@@ -88,7 +88,7 @@ func (a *entryAudit) hasher() globalindex.Hasher {
 func (a *entryAudit) index(t *testing.T, table string) *globalindex.Index {
 	t.Helper()
 	env := a.env()
-	indexes := env.GlobalIndexes(env.VSchema.Keyspace("shop").Table(table))
+	indexes := env.GlobalIndexes(env.VSchema.Database("shop").Table(table))
 	if len(indexes) != 1 || indexes[0].Readable() == nil {
 		t.Fatalf("table %s has the global indexes %v, want one that is readable", table, indexes)
 	}
@@ -141,7 +141,7 @@ func (a *entryAudit) check(t *testing.T, after string) {
 		return
 	}
 	env := a.env()
-	for _, table := range env.VSchema.Keyspace("shop").Tables() {
+	for _, table := range env.VSchema.Database("shop").Tables() {
 		for _, x := range env.GlobalIndexes(table) {
 			if x.Readable() != nil {
 				a.checkIndex(t, x, after)
@@ -489,8 +489,8 @@ func (p *insertPair) shardDown(t *testing.T) {
 		byShard[at] = append(byShard[at], u)
 	}
 
-	primary := func() string { return p.gw.targets.Current().Keyspaces["shop"].Shard("80-").Primary.Addr }
-	alias := p.gw.targets.Current().Keyspaces["shop"].Shard("80-").Primary.Alias
+	primary := func() string { return p.gw.targets.Current().Databases["shop"].Shard("80-").Primary.Addr }
+	alias := p.gw.targets.Current().Databases["shop"].Shard("80-").Primary.Alias
 	moveTo := func(port uint32) {
 		before := primary()
 		if err := p.topo.UpdateTablet(t.Context(), alias, func(tablet *topov1.Tablet) error {

@@ -85,8 +85,8 @@ func (g *gateway) notReadyReason() string {
 	}
 	// One shard without a primary would otherwise remove all gateways from a load balancer.
 	reason := ""
-	for _, ks := range g.targets.Current().Keyspaces {
-		for _, sh := range ks.Shards {
+	for _, db := range g.targets.Current().Databases {
+		for _, sh := range db.Shards {
 			if sh.Primary != nil {
 				return ""
 			}
@@ -161,23 +161,23 @@ func isTooManyFiles(err error) bool {
 
 func stack() string { return string(debug.Stack()) }
 
-// AlterVSchema applies an ALTER VSCHEMA statement to the keyspace's vschema using compare-and-swap.
+// AlterVSchema applies an ALTER VSCHEMA statement to the database's vschema using compare-and-swap.
 func (g *gateway) AlterVSchema(
-	ctx context.Context, keyspace, sql string, store func(session.VSchemaChange) error,
+	ctx context.Context, database, sql string, store func(session.VSchemaChange) error,
 ) error {
 	alter, err := vschema.ParseAlter(sql)
 	if err != nil {
 		return errcode.Wrap(errcode.SyntaxError, err)
 	}
-	keyspace = cmp.Or(alter.Keyspace, keyspace)
-	if g.targets.Current().Keyspaces[keyspace] == nil {
-		return errcode.New(errcode.NoSuchKeyspace, keyspace)
+	database = cmp.Or(alter.Database, database)
+	if g.targets.Current().Databases[database] == nil {
+		return errcode.New(errcode.NoSuchDatabase, database)
 	}
 	// After a concurrent change, the statement is applied and checked again on the new document.
 	const tries = 5
 	for range tries {
 		doc := "{}"
-		rec, rev, err := g.topo.VSchema(ctx, keyspace)
+		rec, rev, err := g.topo.VSchema(ctx, database)
 		switch {
 		case err == nil:
 			doc = rec.GetJson()
@@ -186,25 +186,25 @@ func (g *gateway) AlterVSchema(
 		}
 		text, err := vschema.Apply(doc, alter)
 		if err != nil {
-			return errcode.Wrap(errcode.InvalidVSchema, err, keyspace)
+			return errcode.Wrap(errcode.InvalidVSchema, err, database)
 		}
-		if problems := vschema.Check(g.targets.VSchemas(), g.targets.RoutingRules(), keyspace, text,
+		if problems := vschema.Check(g.targets.VSchemas(), g.targets.RoutingRules(), database, text,
 			vindex.Options{}); len(problems) > 0 {
-			return errcode.New(errcode.InvalidVSchema, keyspace, errors.Join(problems...).Error())
+			return errcode.New(errcode.InvalidVSchema, database, errors.Join(problems...).Error())
 		}
-		before := g.compileWith(keyspace, rec.GetJson())
-		after := g.compileWith(keyspace, text)
-		if err := g.checkVSchemaChange(ctx, keyspace, before, after); err != nil {
+		before := g.compileWith(database, rec.GetJson())
+		after := g.compileWith(database, text)
+		if err := g.checkVSchemaChange(ctx, database, before, after); err != nil {
 			return err
 		}
 		put := func() error {
-			_, err := g.topo.PutVSchema(ctx, keyspace, &topov1.VSchema{Json: &text}, rev)
+			_, err := g.topo.PutVSchema(ctx, database, &topov1.VSchema{Json: &text}, rev)
 			return err
 		}
-		err = store(session.VSchemaChange{Keyspace: keyspace, Before: before, After: after, Put: put})
+		err = store(session.VSchemaChange{Database: database, Before: before, After: after, Put: put})
 		if err == nil || !errors.Is(err, topo.ErrConflict) {
 			return err
 		}
 	}
-	return fmt.Errorf("vschema of keyspace %s: %w", keyspace, topo.ErrConflict)
+	return fmt.Errorf("vschema of keyspace %s: %w", database, topo.ErrConflict)
 }

@@ -82,7 +82,7 @@ func (s insightService) GetDigests(
 		if sample.Type < plan.Scatter || ctx.Err() != nil {
 			return nil
 		}
-		p, _ := s.g.explain(sample.Sample, sample.Keyspace, sample.Mode) // without a plan, there is no advice
+		p, _ := s.g.explain(sample.Sample, sample.Database, sample.Mode) // without a plan, there is no advice
 		return p.GetAdvice()
 	})), nil
 }
@@ -132,8 +132,8 @@ func (s insightService) Explain(
 			Root: &controlv1.PlanNode{Operator: new("Gateway")},
 		}
 	} else if known {
-		s.g.loadSchemasOf(ctx, sample.Sample, sample.Keyspace, sample.Mode)
-		res.Plan, err = s.g.explain(sample.Sample, sample.Keyspace, sample.Mode)
+		s.g.loadSchemasOf(ctx, sample.Sample, sample.Database, sample.Mode)
+		res.Plan, err = s.g.explain(sample.Sample, sample.Database, sample.Mode)
 		hideLimits(res.Plan.GetRoot())
 	}
 	if err != nil {
@@ -152,25 +152,25 @@ func hideLimits(n *controlv1.PlanNode) {
 	}
 }
 
-// loadSchemasOf brings the keyspaces that a statement names up to date. This gateway may never have
+// loadSchemasOf brings the databases that a statement names up to date. This gateway may never have
 // used them, and without their columns, views and global indexes it would show another plan than
 // the one that runs.
-func (g *gateway) loadSchemasOf(ctx context.Context, text, keyspace string, mode parse.Mode) {
+func (g *gateway) loadSchemasOf(ctx context.Context, text, database string, mode parse.Mode) {
 	stmt, err := parse.Parse([]byte(text), mode)
 	if err != nil { // explain reports it
 		return
 	}
 	snap := g.targets.Current()
-	env := plan.Env{VSchema: snap.VSchema, Catalog: snap.Catalog, Keyspace: keyspace, Mode: mode}
-	names := map[string]bool{keyspace: true}
+	env := plan.Env{VSchema: snap.VSchema, Catalog: snap.Catalog, Database: database, Mode: mode}
+	names := map[string]bool{database: true}
 	for _, need := range planner.NeedsOf(stmt, env) {
-		k := snap.VSchema.Keyspace(need.Keyspace)
-		if k == nil {
+		db := snap.VSchema.Database(need.Database)
+		if db == nil {
 			continue
 		}
-		names[k.Name] = true
-		for _, linked := range plan.Linked(k.Table(need.Table)) {
-			names[linked.Keyspace.Name] = true
+		names[db.Name] = true
+		for _, linked := range plan.Linked(db.Table(need.Table)) {
+			names[linked.Database.Name] = true
 		}
 	}
 
@@ -183,8 +183,8 @@ func (g *gateway) loadSchemasOf(ctx context.Context, text, keyspace string, mode
 	wg.Wait()
 }
 
-// explain plans a statement as for a new session in keyspace. It contacts no server.
-func (g *gateway) explain(text, keyspace string, mode parse.Mode) (*controlv1.QueryPlan, error) {
+// explain plans a statement as for a new session in database. It contacts no server.
+func (g *gateway) explain(text, database string, mode parse.Mode) (*controlv1.QueryPlan, error) {
 	sql := []byte(text)
 	slots, ok := parse.Slots(sql, mode)
 	if !ok || text == "" {
@@ -196,7 +196,7 @@ func (g *gateway) explain(text, keyspace string, mode parse.Mode) (*controlv1.Qu
 	}
 	snap := g.targets.Current()
 	p, err := planner.Build(sql, slots, stmt,
-		plan.Env{VSchema: snap.VSchema, Catalog: snap.Catalog, Keyspace: keyspace, Mode: mode})
+		plan.Env{VSchema: snap.VSchema, Catalog: snap.Catalog, Database: database, Mode: mode})
 	if err != nil {
 		return nil, err
 	}

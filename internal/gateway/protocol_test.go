@@ -294,7 +294,7 @@ func (b *fixture) cursorsAndPool(t *testing.T) {
 		const samples, interval = 10, 30 * time.Millisecond
 		least := math.MaxInt
 		for range samples {
-			s := b.gw.targets.Current().Keyspaces["main"].Shards[0].Primary.Pool.Stats()
+			s := b.gw.targets.Current().Databases["main"].Shards[0].Primary.Pool.Stats()
 			least = min(least, s.InUse[pool.Session])
 			_ = retry.Sleep(t.Context(), interval)
 		}

@@ -55,7 +55,7 @@ func TestSchemaLoad(t *testing.T) {
 // primaryOf returns the primary of shard i of "shop".
 func (b *loadFixture) primaryOf(t *testing.T, i int) *topov1.Tablet {
 	t.Helper()
-	alias := b.gw.targets.Current().Keyspaces["shop"].Shards[i].Primary.Alias
+	alias := b.gw.targets.Current().Databases["shop"].Shards[i].Primary.Alias
 	tablet, _, err := b.topo.TabletByAlias(t.Context(), alias)
 	if err != nil {
 		t.Fatal(err)
@@ -182,7 +182,7 @@ func (b *loadFixture) serversHang(t *testing.T) {
 	}
 	snap := b.gw.targets.Current()
 	for _, alias := range []string{
-		snap.Keyspaces["main"].Shards[0].Primary.Alias, snap.Keyspaces["shop"].Shards[0].Primary.Alias,
+		snap.Databases["main"].Shards[0].Primary.Alias, snap.Databases["shop"].Shards[0].Primary.Alias,
 	} {
 		setPort(alias, hung.Addr().(*net.TCPAddr).Port)
 		defer setPort(alias, b.servers[0].Port)
@@ -238,8 +238,8 @@ func (b *loadFixture) gatewayDDL(t *testing.T) {
 func (b *loadFixture) directDDL(t *testing.T) {
 	has := func(column string, drifts int) func() bool {
 		return func() bool {
-			k := b.schemaOf("shop")
-			return k.Table("sbtest1").Column(column) != nil && len(k.Drifts()) == drifts
+			db := b.schemaOf("shop")
+			return db.Table("sbtest1").Column(column) != nil && len(db.Drifts()) == drifts
 		}
 	}
 	awaitCatalog(t, "the keyspace", has("v", 0))

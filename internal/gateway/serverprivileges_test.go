@@ -144,7 +144,7 @@ func (b *fixture) testServerPrivileges(t *testing.T) {
 }
 
 func (b *fixture) attackServer(t *testing.T, u confined, victim uint32) {
-	key := b.gw.targets.Current().Keyspaces["shop"].Shards[0].Primary.Pool.RecordKey()
+	key := b.gw.targets.Current().Databases["shop"].Shards[0].Primary.Pool.RecordKey()
 	stolen := redo.Steps{Procedure: redo.CommitProcedure, Key: key, ConnID: victim}
 	guessed := redo.Steps{Procedure: redo.CommitProcedure, Key: redo.Key("x"), ConnID: u.server.ConnectionID()}
 	valid := redo.Steps{Procedure: redo.CommitProcedure, Key: key, ConnID: u.server.ConnectionID()}

@@ -334,7 +334,7 @@ func (b *fixture) shardedTargets(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	b.awaitSnapshot(t, func() bool { return len(b.gw.targets.Current().Keyspaces["shop"].Shard("-80").Replicas) == 1 })
+	b.awaitSnapshot(t, func() bool { return len(b.gw.targets.Current().Databases["shop"].Shard("-80").Replicas) == 1 })
 	c := b.dial(t, "shop:-80")
 	expect(t, c, allRows, "1|1 2|2 3|3")
 	mustExec(t, c, "USE `shop:80-`")
@@ -390,8 +390,8 @@ func (b *fixture) awaitSnapshot(t *testing.T, ok func() bool) {
 
 func (b *fixture) shardedUsers(t *testing.T) {
 	for _, u := range []*topov1.User{
-		userstest.Record("bound", "secret", grant.ForKeyspaces([]string{"main"}, false)),
-		userstest.Record("reader", "secret", grant.ForKeyspaces(nil, true)),
+		userstest.Record("bound", "secret", grant.ForDatabases([]string{"main"}, false)),
+		userstest.Record("reader", "secret", grant.ForDatabases(nil, true)),
 	} {
 		if _, err := b.gw.topo.PutUser(t.Context(), u, 0); err != nil {
 			t.Fatal(err)
@@ -622,7 +622,7 @@ func (b *fixture) replan(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.awaitSnapshot(t, func() bool {
-		p := b.gw.targets.Current().Keyspaces["main"].Shard("-").Primary
+		p := b.gw.targets.Current().Databases["main"].Shard("-").Primary
 		return p != nil && p.Alias == alias
 	})
 	if got := one(who, 1); !strings.Contains(got, "\"1\"") {

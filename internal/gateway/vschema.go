@@ -20,61 +20,61 @@ import (
 // vschemaCheckTimeout limits the time that ALTER VSCHEMA spends on reading schemas and rows.
 const vschemaCheckTimeout = 30 * time.Second
 
-// compileWith compiles the vschemas with another document for one keyspace.
-func (g *gateway) compileWith(keyspace, text string) *vschema.Cluster {
+// compileWith compiles the vschemas with another document for one database.
+func (g *gateway) compileWith(database, text string) *vschema.Cluster {
 	inputs := maps.Clone(g.targets.VSchemas())
-	inputs[keyspace] = vschema.Input{JSON: text, Shards: inputs[keyspace].Shards}
+	inputs[database] = vschema.Input{JSON: text, Shards: inputs[database].Shards}
 	c, _ := vschema.NewCluster(inputs, "", 0) // the caller has reported the problems
 	return c
 }
 
 // checkVSchemaChange refuses a vschema that would break a constraint or hide rows.
-func (g *gateway) checkVSchemaChange(ctx context.Context, keyspace string, before, after *vschema.Cluster) error {
+func (g *gateway) checkVSchemaChange(ctx context.Context, database string, before, after *vschema.Cluster) error {
 	ctx, cancel := context.WithTimeout(ctx, vschemaCheckTimeout)
 	defer cancel()
-	if !constraint.Applies(after.Keyspace(keyspace)) {
+	if !constraint.Applies(after.Database(database)) {
 		return nil
 	}
 	movements, err := g.topo.Movements(ctx)
 	if err == nil {
-		err = move.CheckVSchemaChange(movements, before.Keyspace(keyspace), after.Keyspace(keyspace))
+		err = move.CheckVSchemaChange(movements, before.Database(database), after.Database(database))
 	}
 	if err != nil {
 		return err
 	}
-	if err := g.schemas.Load(ctx, keyspace, true); err != nil {
-		return errcode.Wrap(errcode.SchemaUnavailable, err, keyspace)
+	if err := g.schemas.Load(ctx, database, true); err != nil {
+		return errcode.Wrap(errcode.SchemaUnavailable, err, database)
 	}
-	g.schemas.Check(ctx, keyspace, shardschema.Changes{})
-	for _, name := range linkedKeyspaces(after, keyspace) {
-		_ = g.schemas.Load(ctx, name, false) // the check covers the keyspaces that the catalog has
+	g.schemas.Check(ctx, database, shardschema.Changes{})
+	for _, name := range linkedDatabases(after, database) {
+		_ = g.schemas.Load(ctx, name, false) // the check covers the databases that the catalog has
 	}
 	snap := g.targets.Current()
 	schema := constraint.Schema{VSchema: before, Catalog: snap.Catalog}
-	return schema.CheckVSchema(after, func(keyspace, sql string) (_ map[string][]string, err error) {
-		k, out := snap.Keyspaces[keyspace], map[string][]string{}
-		for i := 0; k != nil && err == nil && i < len(k.Shards); i++ {
-			out[k.Shards[i].Name], err = readColumn(ctx, k.Shards[i], sql)
+	return schema.CheckVSchema(after, func(database, sql string) (_ map[string][]string, err error) {
+		db, out := snap.Databases[database], map[string][]string{}
+		for i := 0; db != nil && err == nil && i < len(db.Shards); i++ {
+			out[db.Shards[i].Name], err = readColumn(ctx, db.Shards[i], sql)
 		}
 		return out, err
 	})
 }
 
-// linkedKeyspaces returns the other keyspaces that have lookup tables or copies of a keyspace's
+// linkedDatabases returns the other databases that have lookup tables or copies of a database's
 // tables, or whose tables have theirs in it.
-func linkedKeyspaces(c *vschema.Cluster, keyspace string) []string {
+func linkedDatabases(c *vschema.Cluster, database string) []string {
 	names := map[string]bool{}
-	for _, k := range c.Keyspaces() {
-		for _, t := range k.Tables() {
+	for _, db := range c.Databases() {
+		for _, t := range db.Tables() {
 			for _, linked := range plan.Linked(t) {
-				if k.Name == keyspace || linked.Keyspace.Name == keyspace {
-					names[k.Name] = true
-					names[linked.Keyspace.Name] = true
+				if db.Name == database || linked.Database.Name == database {
+					names[db.Name] = true
+					names[linked.Database.Name] = true
 				}
 			}
 		}
 	}
-	delete(names, keyspace)
+	delete(names, database)
 	return slices.Sorted(maps.Keys(names))
 }
 

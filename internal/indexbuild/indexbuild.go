@@ -37,7 +37,7 @@ const (
 
 // Request names the tables whose indexes should be readable.
 type Request struct {
-	Keyspace string
+	Database string
 	Tables   []string
 	// ForWorkflow is the ID of the workflow whose step makes the request, if there is one.
 	ForWorkflow string
@@ -62,7 +62,7 @@ func Await(ctx context.Context, t *topo.Topo, log *slog.Logger, r Request) (out 
 	remaining := slices.Clone(r.Tables)
 	for earlier := 0; len(remaining) > 0; {
 		build := new(busv1.IndexBuild)
-		request := &busv1.BuildIndexes{Keyspace: &r.Keyspace, Tables: remaining, ForWorkflow: &r.ForWorkflow}
+		request := &busv1.BuildIndexes{Keyspace: &r.Database, Tables: remaining, ForWorkflow: &r.ForWorkflow}
 		if err := bus.Call(ctx, t, request, build); err != nil {
 			out.Pending = err.Error()
 			return out

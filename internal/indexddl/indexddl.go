@@ -27,7 +27,7 @@ const (
 	endTimeout = 2 * time.Minute
 )
 
-// Servers reaches the primaries of all serving shards of one keyspace, with an internal account.
+// Servers reaches the primaries of all serving shards of one database, with an internal account.
 type Servers interface {
 	// Run runs the steps on each primary, and returns when all primaries have stopped. It fails if
 	// Step.Check does on any.
@@ -37,7 +37,7 @@ type Servers interface {
 	// Announce has all gateways reload some tables. It fails unless each of them confirms.
 	Announce(ctx context.Context, tables []string) error
 	// Schema returns a catalog that has the current index tables.
-	Schema(ctx context.Context) (*catalog.Keyspace, error)
+	Schema(ctx context.Context) (*catalog.Database, error)
 }
 
 // Operation is a Change whose statement may run.

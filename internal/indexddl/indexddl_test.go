@@ -56,7 +56,7 @@ func (r *recorder) HasRows(context.Context, globalindex.Check) (bool, error) {
 
 func (r *recorder) Announce(context.Context, []string) error { return r.note("announce") }
 
-func (r *recorder) Schema(context.Context) (*catalog.Keyspace, error) { return nil, r.note("schema") }
+func (r *recorder) Schema(context.Context) (*catalog.Database, error) { return nil, r.note("schema") }
 
 func TestOrder(t *testing.T) {
 	from := catalog.IndexIdentity{Table: "t"}

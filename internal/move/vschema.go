@@ -11,7 +11,7 @@ import (
 
 // CheckVSchemaChange refuses to change the placement of a table that is being moved, even an empty
 // one. Streams keep the placement with which they were created.
-func CheckVSchemaChange(movements []*reshardv1.Movement, before, after *vschema.Keyspace) error {
+func CheckVSchemaChange(movements []*reshardv1.Movement, before, after *vschema.Database) error {
 	for _, m := range movements {
 		if before == nil || !slices.ContainsFunc(slices.Concat(m.GetSources(), m.GetTargets()),
 			func(e *reshardv1.MovementEnd) bool { return e.GetKeyspace() == before.Name }) {

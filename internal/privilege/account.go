@@ -60,11 +60,11 @@ func ForUser(user grant.Name, grants grant.Set, keyspace string, links Links, gu
 		describe = grant.References
 	}
 	here := union(within)
-	whole := grant.Object{Keyspace: keyspace}
+	whole := grant.Object{Database: keyspace}
 	if here&(grant.Select|grant.Insert) != 0 {
 		within = within.With(whole, grant.CreateTemporaryTables)
 		if !within[whole].Has(grant.Select) {
-			within = within.With(grant.Object{Keyspace: keyspace, Table: DescribeTable}, describe)
+			within = within.With(grant.Object{Database: keyspace, Table: DescribeTable}, describe)
 		}
 	}
 	// A write across shards reads all joined tables FOR UPDATE, for which MySQL wants more than

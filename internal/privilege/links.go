@@ -14,7 +14,7 @@ import (
 type Links []link
 
 // link extends grants: any of `when` on `from` implies `gives` on `to`. If gives is 0, the matching
-// privileges are copied. Objects without a table link two whole keyspaces.
+// privileges are copied. Objects without a table link two whole databases.
 type link struct {
 	from, to    grant.Object
 	when, gives grant.Privilege
@@ -22,7 +22,7 @@ type link struct {
 	lookup bool
 }
 
-// NewLinks finds the links in the vschemas, given as JSON by keyspace, and the routing rules.
+// NewLinks finds the links in the vschemas, given as JSON by database, and the routing rules.
 // Invalid parts link nothing.
 func NewLinks(vschemas map[string]string, rules string) Links {
 	inputs := make(map[string]vschema.Input, len(vschemas))
@@ -30,10 +30,10 @@ func NewLinks(vschemas map[string]string, rules string) Links {
 		inputs[name] = vschema.Input{JSON: text}
 	}
 	cluster, _ := vschema.NewCluster(inputs, rules, 0)
-	object := func(t *vschema.Table) grant.Object { return grant.Object{Keyspace: t.Keyspace.Name, Table: t.Name} }
+	object := func(t *vschema.Table) grant.Object { return grant.Object{Database: t.Database.Name, Table: t.Name} }
 	links := ruleLinks(rules)
-	for _, k := range cluster.Keyspaces() {
-		for _, t := range k.Tables() {
+	for _, db := range cluster.Databases() {
+		for _, t := range db.Tables() {
 			if t.Source != nil {
 				links = append(links, link{object(t.Source), object(t), DML | grant.Drop, 0, false})
 			}
@@ -54,15 +54,15 @@ func NewLinks(vschemas map[string]string, rules string) Links {
 	return links
 }
 
-// LookupKeyspaces returns the keyspaces of each table and lookup table that are in different ones.
+// LookupDatabases returns the databases of each table and lookup table that are in different ones.
 // links may be nil.
-func (links *Links) LookupKeyspaces() (pairs [][2]string) {
+func (links *Links) LookupDatabases() (pairs [][2]string) {
 	if links == nil {
 		return nil
 	}
 	for _, l := range *links {
-		if l.lookup && l.from.Keyspace != l.to.Keyspace {
-			pairs = append(pairs, [2]string{l.from.Keyspace, l.to.Keyspace})
+		if l.lookup && l.from.Database != l.to.Database {
+			pairs = append(pairs, [2]string{l.from.Database, l.to.Database})
 		}
 	}
 	return pairs
@@ -75,7 +75,7 @@ func ruleLinks(text string) (links Links) {
 	}
 	object := func(name string) (o grant.Object) {
 		name, _, _ = strings.Cut(strings.ReplaceAll(name, "`", ""), "@")
-		o.Keyspace, o.Table, _ = strings.Cut(name, ".")
+		o.Database, o.Table, _ = strings.Cut(name, ".")
 		if strings.HasPrefix(o.Table, vschema.FunctionPrefix) || strings.HasPrefix(o.Table, vschema.ProcedurePrefix) {
 			o.Table = "" // there are no privileges on single routines
 		}
@@ -83,8 +83,8 @@ func ruleLinks(text string) (links Links) {
 		return o
 	}
 	for _, r := range rules.Rules {
-		if r.FromKeyspace != "" && r.ToKeyspace != "" {
-			links = append(links, link{object(r.FromKeyspace), object(r.ToKeyspace), DML, 0, false})
+		if r.FromDatabase != "" && r.ToDatabase != "" {
+			links = append(links, link{object(r.FromDatabase), object(r.ToDatabase), DML, 0, false})
 		}
 		for _, target := range r.ToTables {
 			from, to := object(r.FromTable), object(target)
@@ -106,8 +106,8 @@ func (links Links) extend(grants grant.Set) grant.Set {
 	for grown := true; grown; {
 		grown = false
 		follow := func(l link) {
-			has := out.On(l.from.Keyspace, l.from.Table) & l.when
-			if p := cmp.Or(l.gives, has); has != 0 && l.to.Keyspace != "" && !out.On(l.to.Keyspace, l.to.Table).Has(p) {
+			has := out.On(l.from.Database, l.from.Table) & l.when
+			if p := cmp.Or(l.gives, has); has != 0 && l.to.Database != "" && !out.On(l.to.Database, l.to.Table).Has(p) {
 				out[l.to] |= p
 				grown = true
 			}
@@ -118,8 +118,8 @@ func (links Links) extend(grants grant.Set) grant.Set {
 				continue
 			}
 			for _, o := range out.Objects() {
-				if o.Keyspace == l.from.Keyspace {
-					follow(link{o, grant.Object{Keyspace: l.to.Keyspace, Table: o.Table}, l.when, 0, false})
+				if o.Database == l.from.Database {
+					follow(link{o, grant.Object{Database: l.to.Database, Table: o.Table}, l.when, 0, false})
 				}
 			}
 		}
@@ -132,13 +132,13 @@ func (links Links) withoutLookups() Links {
 	return slices.DeleteFunc(slices.Clone(links), func(l link) bool { return l.lookup })
 }
 
-// LookupGrants returns the grants in a keyspace that the definer of redo.StatementProcedure needs.
-func (links Links) LookupGrants(keyspace string) grant.Set {
+// LookupGrants returns the grants in a database that the definer of redo.StatementProcedure needs.
+func (links Links) LookupGrants(database string) grant.Set {
 	tables := grant.Set{}
 	for _, l := range links {
 		if l.lookup {
 			tables[l.to] = DML
 		}
 	}
-	return links.extend(tables).Within(keyspace) // a routing rule may redirect a lookup table
+	return links.extend(tables).Within(database) // a routing rule may redirect a lookup table
 }

@@ -11,7 +11,7 @@ import (
 
 // TestDerivationIsStable pins what gateways and agents of different releases must agree on.
 func TestDerivationIsStable(t *testing.T) {
-	grants := grant.Set{{Keyspace: "shop", Table: "t"}: grant.Select | grant.Insert, {Keyspace: "other"}: grant.Drop}
+	grants := grant.Set{{Database: "shop", Table: "t"}: grant.Select | grant.Insert, {Database: "other"}: grant.Drop}
 	a := ForUser(grant.Name{User: "reports", Host: "%"}, grants, "shop", nil, false)
 	password := credentials.Login{Password: "secret"}.Derive(a.Name, a.Version()).Secret()
 	if a.Name != "plr_u_reports_544b2z3jfjjdmb55" || password != "80ad7fc49e8186e14c54d1b6749195d439edfec1-aA1" {
@@ -35,22 +35,22 @@ func TestLinks(t *testing.T) {
 		{"shop.t", "main.idx", grant.Insert, DML},
 		{"shop.t", "main.idx", grant.Drop, grant.Drop},
 		{"shop.t", "main.idx", grant.Alter, 0},
-		{"old.", "shop.t", grant.KeyspaceLevel, DML},
-		{"old.", "shop.currency", grant.KeyspaceLevel, 0},
+		{"old.", "shop.t", grant.DatabaseLevel, DML},
+		{"old.", "shop.currency", grant.DatabaseLevel, 0},
 		{"old.t", "main.idx", grant.Select, grant.Select},
 		{"main.currency", "shop.currency", grant.Update, grant.Update},
 		{"shop.currency", "main.currency", DML, 0},
 		{"main.idx", "shop.t", DML, 0},
 	} {
 		var from, to grant.Object
-		from.Keyspace, from.Table, _ = strings.Cut(c.from, ".")
-		to.Keyspace, to.Table, _ = strings.Cut(c.to, ".")
-		if got := links.extend(grant.Set{from: c.has}).On(to.Keyspace, to.Table); got != c.want {
+		from.Database, from.Table, _ = strings.Cut(c.from, ".")
+		to.Database, to.Table, _ = strings.Cut(c.to, ".")
+		if got := links.extend(grant.Set{from: c.has}).On(to.Database, to.Table); got != c.want {
 			t.Errorf("%s on %s gives %s on %s, want %s", c.has, c.from, got, c.to, c.want)
 		}
 	}
 
-	inserter := grant.Set{{Keyspace: "old", Table: "t"}: grant.Insert}
+	inserter := grant.Set{{Database: "old", Table: "t"}: grant.Insert}
 	a := ForUser(grant.Name{User: "ins"}, inserter, "main", links, true)
 	if len(a.Grants) > 0 || !a.Guarded.Has("idx") || a.Guarded.Has("id") {
 		t.Errorf("an inserter has %v, and %q is guarded", a.Grants, a.Guarded)

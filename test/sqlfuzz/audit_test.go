@@ -114,8 +114,8 @@ func (c *cluster) audit() *difference {
 	}
 	for _, t := range c.tables {
 		var want, got []string
-		for i, s := range c.serversOf(t.Keyspace.Name) {
-			shard := t.Keyspace.Shards[i]
+		for i, s := range c.serversOf(t.Database.Name) {
+			shard := t.Database.Shards[i]
 			for _, row := range expected[t.String()] {
 				if t.Reference || shard.Range.Contains(c.keyspaceID(t, row)) {
 					want = append(want, shard.Name+": "+formatRow(client.Raw(row)))

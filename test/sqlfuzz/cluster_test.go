@@ -227,7 +227,7 @@ func (c *cluster) reset() {
 		if !t.written {
 			continue
 		}
-		for _, s := range append([]server{c.reference}, c.serversOf(t.Keyspace.Name)...) {
+		for _, s := range append([]server{c.reference}, c.serversOf(t.Database.Name)...) {
 			execute(c.t, s.conn, "DELETE FROM "+t.String())
 		}
 		t.written = t.lookup

@@ -75,7 +75,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	sequence := newAccount(fl, c.App.Derive(flavor.SequenceAccount, ""))
 	app.gateway, sequence.gateway = true, true
 	for _, db := range d.Databases {
-		owner.grants.on(db, "", grant.KeyspaceLevel)
+		owner.grants.on(db, "", grant.DatabaseLevel)
 		recovery.grants.on(db, "", privilege.DML|grant.Execute|grant.CreateTemporaryTables)
 		sequence.grants.on(db, "", privilege.DML) // it also writes the entries of global indexes
 	}

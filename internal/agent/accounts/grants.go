@@ -61,7 +61,7 @@ func parseGrants(statements []string) grants {
 			names = nil
 		case m[1] != allPrivileges || m[2] == "*.*":
 		case strings.HasSuffix(m[2], ".*"):
-			names = grant.KeyspaceLevel.Names()
+			names = grant.DatabaseLevel.Names()
 		default:
 			names = grant.TableLevel.Names()
 		}

@@ -46,7 +46,7 @@ func TestForgedUser(t *testing.T) {
 			t.Fatal(err)
 		}
 		allowed := grants{}
-		allowed.on("shop", "", grant.KeyspaceLevel)
+		allowed.on("shop", "", grant.DatabaseLevel)
 		allowed.execute(redo.CommitProcedure)
 		allowed.add(fl.RoutineReader())
 		got := userAccounts(fl, creds.App, &Desired{

@@ -40,8 +40,8 @@ func TestThousandUsers(t *testing.T) {
 		records := map[string]*topov1.User{}
 		for i := range 1000 {
 			name, rec := fmt.Sprint("user", i), &topov1.User{}
-			grants := []grant.Set{grant.Administrator(), {{Keyspace: "shop", Table: "fu`ture"}: grant.Select},
-				{{Keyspace: "shop", Table: "t"}: grant.TableLevel}, nil}[i%4]
+			grants := []grant.Set{grant.Administrator(), {{Database: "shop", Table: "fu`ture"}: grant.Select},
+				{{Database: "shop", Table: "t"}: grant.TableLevel}, nil}[i%4]
 			users.Encode(rec, []users.Account{{Name: grant.Name{User: name, Host: "%"}, Grants: grants}})
 			records[name] = rec
 		}

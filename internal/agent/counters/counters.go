@@ -110,8 +110,8 @@ func (r *reporter) setTables(documents map[string]string) {
 	cluster, _ := vschema.NewCluster(inputs, "", 0) // no gateway writes to an invalid table
 	r.tables = nil
 	kept := map[string]*schedule{}
-	if k := cluster.Keyspace(r.Keyspace); constraint.Applies(k) {
-		for _, t := range k.Tables() {
+	if db := cluster.Database(r.Keyspace); constraint.Applies(db) {
+		for _, t := range db.Tables() {
 			if t.Source == nil {
 				r.tables = append(r.tables, t)
 				kept[t.Name] = cmp.Or(r.schedules[t.Name], new(schedule))
@@ -243,7 +243,7 @@ func (r *reporter) servers() (*autoinc.Direct, error) {
 
 // report makes a table's counter, which is on counterShard, follow this shard.
 func (r *reporter) report(ctx context.Context, servers *autoinc.Direct, t *vschema.Table, counterShard string) error {
-	table := autoinc.Table{Keyspace: r.Keyspace, Database: r.database(), Name: t.Name, Servers: servers}
+	table := autoinc.Table{Database: r.Keyspace, DBName: r.database(), Name: t.Name, Servers: servers}
 	if err := table.Describe(ctx, r.Shard); err != nil || table.Column == "" {
 		return err
 	}

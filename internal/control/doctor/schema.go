@@ -14,33 +14,33 @@ import (
 // CheckSchemas reports objects that differ between or cannot work on shards, and vindexes that
 // cannot route reads. vschemas must have every keyspace of c.
 func (f *Findings) CheckSchemas(c *catalog.Catalog, vschemas *vschema.Cluster) {
-	for _, k := range c.Keyspaces() {
-		for _, d := range k.Drifts() {
-			f.Add(Warning, "schema_drift", k.Name, d.Kind+" "+d.Name+": "+d.Detail,
-				"finish or revert the change on those shards: pelorus schema apply "+k.Name+" --shards SHARD")
+	for _, db := range c.Databases() {
+		for _, d := range db.Drifts() {
+			f.Add(Warning, "schema_drift", db.Name, d.Kind+" "+d.Name+": "+d.Detail,
+				"finish or revert the change on those shards: pelorus schema apply "+db.Name+" --shards SHARD")
 		}
-		for _, fault := range (constraint.Schema{VSchema: vschemas, Catalog: c}).Faults(k.Name) {
-			f.Add(Warning, "not_shard_local", k.Name, fault.Object+" cannot work on shards: "+fault.Reason,
+		for _, fault := range (constraint.Schema{VSchema: vschemas, Catalog: c}).Faults(db.Name) {
+			f.Add(Warning, "not_shard_local", db.Name, fault.Object+" cannot work on shards: "+fault.Reason,
 				fault.Fix+", or accept per-shard behavior with "+fault.OptOut)
 		}
-		schema := constraint.Schema{VSchema: vschemas, Catalog: c, Mode: constraint.ModeOf(k)}
-		for _, r := range globalindex.Compare(schema, k.Name).Refused {
+		schema := constraint.Schema{VSchema: vschemas, Catalog: c, Mode: constraint.ModeOf(db)}
+		for _, r := range globalindex.Compare(schema, db.Name).Refused {
 			// A unique key still works. An index that was declared global does nothing for its
 			// purpose.
 			severity, effect := Info, "each write of it is checked on all shards"
 			if r.Declared {
 				severity, effect = Warning, "reads by it go to all shards"
 			}
-			f.Add(severity, "global_index_refused", k.Name,
+			f.Add(severity, "global_index_refused", db.Name,
 				fmt.Sprintf("index %s of table %s cannot be global, so %s: %s", r.Name, r.Table.Name, effect, r.Reason),
 				"remove the cause, or add the sharding columns to the index")
 		}
-		for _, t := range vschemas.Keyspace(k.Name).Tables() {
+		for _, t := range vschemas.Database(db.Name).Tables() {
 			for _, cv := range t.ColumnVindexes {
 				if shardkey.New(c, t, &cv, shardkey.Session{}).Exact() {
 					continue
 				}
-				f.Add(Warning, "vindex_collation", k.Name,
+				f.Add(Warning, "vindex_collation", db.Name,
 					fmt.Sprintf(
 						"reads of table %s by %s may go to all shards, because vindex %s separates values that "+
 							"the collation treats as equal", t.Name, strings.Join(cv.Columns, ", "), cv.Name),

@@ -28,76 +28,76 @@ func (b *Backend) Find(
 ) (Target, error) {
 	sh, err := b.Route.Find(snap, f, sql, slots, params)
 	if errors.Is(err, route.ErrAnyShard) {
-		return b.anyShard(snap, f.Keyspace, f.Choice)
+		return b.anyShard(snap, f.Database, f.Choice)
 	}
 	return Target{Shard: sh}, err
 }
 
 // DescribeTarget returns a shard that has the plan's tables, for Describe.
 func (b *Backend) DescribeTarget(snap *discovery.Snapshot, p *plan.Plan) (Target, error) {
-	keyspace, choice := "", plan.HealthyShard
+	database, choice := "", plan.HealthyShard
 	if p.Fast != nil {
-		keyspace = p.Fast.Keyspace
+		database = p.Fast.Database
 		choice = max(choice, p.Fast.Choice) // preparing takes no locks
 	} else if len(p.Tables) > 0 {
-		keyspace, _, _ = strings.Cut(p.Tables[0], ".")
+		database, _, _ = strings.Cut(p.Tables[0], ".")
 	}
-	return b.anyShard(snap, keyspace, choice)
+	return b.anyShard(snap, database, choice)
 }
 
-// anyShard chooses the shard for a statement that every shard of a keyspace can run. An empty name
-// means the session's keyspace, or any if it has none. See docs/design/outages.md.
-func (b *Backend) anyShard(snap *discovery.Snapshot, keyspace string, choice plan.Choice) (Target, error) {
+// anyShard chooses the shard for a statement that every shard of a database can run. An empty name
+// means the session's database, or any if it has none. See docs/design/outages.md.
+func (b *Backend) anyShard(snap *discovery.Snapshot, database string, choice plan.Choice) (Target, error) {
 	scope := b.Route.Scope
-	ks := snap.Keyspaces[cmp.Or(keyspace, scope.Keyspace)]
-	// The session's keyspace may have no shards yet, or be a system schema.
-	if ks == nil || keyspace == "" && len(ks.Shards) == 0 {
+	db := snap.Databases[cmp.Or(database, scope.Database)]
+	// The session's database may have no shards yet, or be a system schema.
+	if db == nil || database == "" && len(db.Shards) == 0 {
 		sh, err := b.Route.AnyShard(snap, nil, plan.HealthyKeyspace, b.Tx.snapshot.lacks)
 		if err != nil {
 			return Target{}, err
 		}
-		ks = sh.Keyspace
+		db = sh.Keyspace
 		if choice != plan.NoChoice {
 			choice = plan.HealthyKeyspace
 		}
 	}
-	if len(ks.Shards) == 0 {
-		return Target{}, errcode.New(errcode.KeyspaceIncomplete, ks.Name, "any key")
+	if len(db.Shards) == 0 {
+		return Target{}, errcode.New(errcode.KeyspaceIncomplete, db.Name, "any key")
 	}
-	if scope.Shard != "" && scope.Keyspace == ks.Name {
-		if sh := ks.Shard(scope.Shard); sh != nil {
+	if scope.Shard != "" && scope.Database == db.Name {
+		if sh := db.Shard(scope.Shard); sh != nil {
 			return Target{Shard: sh}, nil
 		}
 	}
 	if choice == plan.NoChoice {
-		return Target{Shard: ks.Shards[0]}, nil
+		return Target{Shard: db.Shards[0]}, nil
 	}
-	if sh := b.heldShard(snap, ks); sh != nil {
+	if sh := b.heldShard(snap, db); sh != nil {
 		return Target{sh, choice}, nil
 	}
-	sh, err := b.Route.AnyShard(snap, ks, choice, b.Tx.snapshot.lacks)
+	sh, err := b.Route.AnyShard(snap, db, choice, b.Tx.snapshot.lacks)
 	return Target{sh, choice}, err
 }
 
 // heldShard returns the shard of ks that the session should use because it holds a connection to
 // it, or nil.
-func (b *Backend) heldShard(snap *discovery.Snapshot, ks *discovery.Keyspace) (held *discovery.Shard) {
+func (b *Backend) heldShard(snap *discovery.Snapshot, db *discovery.Database) (held *discovery.Shard) {
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
-	drifts := route.Drifts(snap, ks)
+	drifts := route.Drifts(snap, db)
 	for _, p := range b.Tx.shardSessions {
-		if p.shard.Keyspace.Name != ks.Name {
+		if p.shard.Keyspace.Name != db.Name {
 			continue
 		}
 		if p.tempTables { // stored code may read them
-			return ks.Shard(p.shard.Name)
+			return db.Shard(p.shard.Name)
 		}
 		// Shards join at the end of the list. The first therefore stays the same, and a transaction
 		// that reads a reference table twice reads it from one snapshot.
 		if held != nil || p.unused || drifts {
 			continue
 		}
-		if sh := ks.Shard(p.shard.Name); sh != nil && b.Route.Healthy(sh) {
+		if sh := db.Shard(p.shard.Name); sh != nil && b.Route.Healthy(sh) {
 			held = sh
 		}
 	}
@@ -139,13 +139,13 @@ func (b *Backend) SubstituteAfterLoss(
 }
 
 // WithPooledConn runs f on a pooled connection with the session's settings, in the session's
-// keyspace if that is up. The connection is never part of the session's transaction. A transaction
+// database if that is up. The connection is never part of the session's transaction. A transaction
 // that f leaves open is rolled back. f runs again if its connection is lost, so it must only read.
 func (b *Backend) WithPooledConn(f func(context.Context, *pool.Conn) error) error {
 	return b.withPooledConn(plan.HealthyKeyspace, f)
 }
 
-// WithKeyspaceConn is like WithPooledConn, but never leaves the session's keyspace.
+// WithKeyspaceConn is like WithPooledConn, but never leaves the session's database.
 func (b *Backend) WithKeyspaceConn(f func(context.Context, *pool.Conn) error) error {
 	return b.withPooledConn(plan.HealthyShard, f)
 }

@@ -58,8 +58,8 @@ type Config struct {
 	IndexFence  *indexfence.Fence // may be nil
 	// ClusterVersion determines the grants of the users' server accounts.
 	ClusterVersion *clusterversion.Tracker
-	// ReloadCatalog returns when Targets has the current schema of a keyspace.
-	ReloadCatalog func(ctx context.Context, keyspace string) error
+	// ReloadCatalog returns when Targets has the current schema of a database.
+	ReloadCatalog func(ctx context.Context, database string) error
 
 	counters    autoinc.Counters
 	bindings    bindings

@@ -86,8 +86,8 @@ func TestTxnActive(t *testing.T) {
 
 // With transaction_mode=single, a transaction may read from any shard but write to only one.
 func TestSingleModeAllowsOneWriteShard(t *testing.T) {
-	k := &discovery.Keyspace{Name: "shop"}
-	a, c := &discovery.Shard{Keyspace: k, Name: "-80"}, &discovery.Shard{Keyspace: k, Name: "80-"}
+	db := &discovery.Database{Name: "shop"}
+	a, c := &discovery.Shard{Keyspace: db, Name: "-80"}, &discovery.Shard{Keyspace: db, Name: "80-"}
 	b := newTestBackend(t, nil)
 	b.Tx.Mode = txn.Single
 	b.Tx.shardSessions = []*ShardSession{{shard: a, wrote: true}, {shard: c}}

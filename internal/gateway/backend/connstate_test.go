@@ -129,19 +129,19 @@ func newTwoShardBackend(t *testing.T, f *fakeServer) (*Backend, *Statement, []*d
 		IdleTimeout: time.Hour,
 	})
 	t.Cleanup(servers.Close)
-	ks := &discovery.Keyspace{Name: "k"}
-	ks.Shards = []*discovery.Shard{{Name: "-80", Keyspace: ks}, {Name: "80-", Keyspace: ks}}
+	db := &discovery.Database{Name: "k"}
+	db.Shards = []*discovery.Shard{{Name: "-80", Keyspace: db}, {Name: "80-", Keyspace: db}}
 	b := New(t.Context(), &Config{MaxRedoBytes: 1 << 20, Log: slog.New(slog.DiscardHandler)}, 1, &route.Scope{})
 	b.Reset()
 	b.ReserveConn()
-	for _, sh := range ks.Shards {
+	for _, sh := range db.Shards {
 		c, err := servers.Get(t.Context(), 0, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		b.Tx.shardSessions = append(b.Tx.shardSessions, &ShardSession{shard: sh, server: servers, Conn: c})
 	}
-	return b, b.Statement(&discovery.Snapshot{Keyspaces: map[string]*discovery.Keyspace{"k": ks}}), ks.Shards
+	return b, b.Statement(&discovery.Snapshot{Databases: map[string]*discovery.Database{"k": db}}), db.Shards
 }
 
 // An autocommitted write is not part of the next transaction on its connection.
@@ -149,7 +149,7 @@ func TestAutocommitWriteIsNotReplayed(t *testing.T) {
 	b, r, shards := newTwoShardBackend(t, newFake(t))
 	r.plan = &plan.Plan{Class: plan.Write, Properties: props.Properties{ReplayUnsafeReason: "LIMIT"}}
 	for _, sh := range shards {
-		rows, err := r.Query(t.Context(), exec.ShardRef{Keyspace: "k", Shard: sh.Name},
+		rows, err := r.Query(t.Context(), exec.ShardRef{Database: "k", Shard: sh.Name},
 			exec.Query{SQL: []byte("UPDATE t SET v = 1 LIMIT 1"), Write: true})
 		if err == nil {
 			err = rows.Close()
@@ -172,7 +172,7 @@ func TestFailedProcedureCountsAsWrite(t *testing.T) {
 	b, r, _ := newTwoShardBackend(t, newFake(t))
 	b.Tx.explicit = true
 	r.plan = &plan.Plan{Class: plan.Other}
-	if _, err := r.Query(t.Context(), exec.ShardRef{Keyspace: "k", Shard: "-80"},
+	if _, err := r.Query(t.Context(), exec.ShardRef{Database: "k", Shard: "-80"},
 		exec.Query{SQL: []byte("CALL fail()"), Write: true}); err == nil {
 		t.Fatal("the call succeeded")
 	}
@@ -198,7 +198,7 @@ func TestFailedProcedureLeavesNothingOpen(t *testing.T) {
 		reserved := b.Tx.shardSessions[0]
 		reserved.namedLocks = []string{"'job'"}
 		r.plan = &plan.Plan{Class: plan.Other}
-		ref, call := exec.ShardRef{Keyspace: "k", Shard: map[bool]string{true: "-80", false: "80-"}[c.reserved]},
+		ref, call := exec.ShardRef{Database: "k", Shard: map[bool]string{true: "-80", false: "80-"}[c.reserved]},
 			fmt.Sprintf("CALL fail(%d)", c.errno)
 		if _, err := r.Query(t.Context(), ref, exec.Query{SQL: []byte(call), Write: true}); err == nil {
 			t.Fatal("the call succeeded")

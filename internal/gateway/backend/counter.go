@@ -30,7 +30,7 @@ func (r *Statement) WithCounter(
 	}
 	t.Written = func() (names []string) {
 		for _, sh := range r.b.Visits.Shards() {
-			if sh.Keyspace.Name == t.Keyspace {
+			if sh.Keyspace.Name == t.Database {
 				names = append(names, sh.Name)
 			}
 		}
@@ -46,8 +46,8 @@ func (r *Statement) WithCounter(
 
 // ResetCounter restarts a table's AUTO_INCREMENT counter after DDL. If that fails, a lower value
 // leaves a gap, and the agents pass on a higher one.
-func (b *Backend) ResetCounter(keyspace, table string) {
-	t := autoinc.Table{Keyspace: keyspace, Name: table}
+func (b *Backend) ResetCounter(database, table string) {
+	t := autoinc.Table{Database: database, Name: table}
 	if b.locateCounter(b.cfg.Targets.Current(), &t) != nil {
 		return
 	}
@@ -55,40 +55,40 @@ func (b *Backend) ResetCounter(keyspace, table string) {
 	defer cancel()
 	err := t.Reset(ctx)
 	if err != nil {
-		b.cfg.Log.Info("cannot reset an AUTO_INCREMENT counter", "keyspace", keyspace, "table", table, "error", err)
+		b.cfg.Log.Info("cannot reset an AUTO_INCREMENT counter", "keyspace", database, "table", table, "error", err)
 	}
 	// A legacy counter that is in use is not raised by the reset.
 	if err != nil || t.Legacy {
-		b.cfg.counters.Suspect(keyspace, table, t.Servers.Shards())
+		b.cfg.counters.Suspect(database, table, t.Servers.Shards())
 	}
 }
 
 // NoteShardWrite must precede each plan. A write to a shard that the session has selected is not
 // analyzed and bypasses the counters, so this gateway reads that shard before it next generates a
-// value in the keyspace. Other gateways rely on the shard's agent.
+// value in the database. Other gateways rely on the shard's agent.
 func (b *Backend) NoteShardWrite(p *plan.Plan) {
 	scope := b.Route.Scope
 	if scope.Shard == "" || p.Class != plan.Write {
 		return
 	}
-	if k := b.cfg.Targets.Current().Keyspaces[scope.Keyspace]; k != nil {
-		if sh := k.Shard(scope.Shard); sh != nil {
-			b.cfg.counters.NoteShardWrite(k.Name, sh.Name)
+	if db := b.cfg.Targets.Current().Databases[scope.Database]; db != nil {
+		if sh := db.Shard(scope.Shard); sh != nil {
+			b.cfg.counters.NoteShardWrite(db.Name, sh.Name)
 		}
 	}
 }
 
 // locateCounter adds to t what depends on the topology.
 func (b *Backend) locateCounter(snap *discovery.Snapshot, t *autoinc.Table) error {
-	k := snap.Keyspaces[t.Keyspace]
-	if k == nil || len(k.Shards) == 0 {
-		return errcode.New(errcode.KeyspaceIncomplete, t.Keyspace, "any key")
+	db := snap.Databases[t.Database]
+	if db == nil || len(db.Shards) == 0 {
+		return errcode.New(errcode.KeyspaceIncomplete, t.Database, "any key")
 	}
-	t.Database = k.DBName
-	t.Servers = counterServers{b, k}
+	t.DBName = db.DBName
+	t.Servers = counterServers{b, db}
 	t.Layout = snap.Layout
 	t.Legacy = !b.cfg.ClusterVersion.Active(upgrade.CachedCounters)
-	if sh := k.Find(t.Location()); sh != nil {
+	if sh := db.Find(t.Location()); sh != nil {
 		t.Term = sh.Term
 	}
 	return nil
@@ -97,12 +97,12 @@ func (b *Backend) locateCounter(snap *discovery.Snapshot, t *autoinc.Table) erro
 // counterServers implements autoinc.Servers.
 type counterServers struct {
 	b        *Backend
-	keyspace *discovery.Keyspace
+	database *discovery.Database
 }
 
 func (s counterServers) Shards() []string {
-	names := make([]string, len(s.keyspace.Shards))
-	for i, sh := range s.keyspace.Shards {
+	names := make([]string, len(s.database.Shards))
+	for i, sh := range s.database.Shards {
 		names[i] = sh.Name
 	}
 	return names
@@ -110,18 +110,18 @@ func (s counterServers) Shards() []string {
 
 // Records uses the gateway's account, because no other may use the sidecar database.
 func (s counterServers) Records(keyspaceID []byte) autoinc.Server {
-	return s.server(s.keyspace.Find(keyspaceID), gatewayIdentity)
+	return s.server(s.database.Find(keyspaceID), gatewayIdentity)
 }
 
 // Tables uses another account, because the gateway's must not open an application's table.
 func (s counterServers) Tables(shard string) autoinc.Server {
-	return s.server(s.keyspace.Shard(shard), SharedIdentity)
+	return s.server(s.database.Shard(shard), SharedIdentity)
 }
 
 func (s counterServers) server(sh *discovery.Shard, as identify) autoinc.Server {
 	if sh == nil {
 		return func(context.Context, string) (autoinc.Result, error) {
-			return autoinc.Result{}, errcode.New(errcode.KeyspaceIncomplete, s.keyspace.Name, "the counter")
+			return autoinc.Result{}, errcode.New(errcode.KeyspaceIncomplete, s.database.Name, "the counter")
 		}
 	}
 	return s.b.counterServer(sh, as)

@@ -7,13 +7,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// DatabaseOf returns the names of a keyspace for clients and for servers.
-func DatabaseOf(k *discovery.Keyspace) rewrite.Database {
-	return rewrite.Database{Keyspace: k.Name, Name: k.DBName}
+// DatabaseOf returns the names of a database for clients and for servers.
+func DatabaseOf(db *discovery.Database) rewrite.Database {
+	return rewrite.Database{Name: db.Name, DBName: db.DBName}
 }
 
-// ForServer translates keyspace names in sql to the shard's database name. Plans contain only
-// keyspace names, so every statement must pass through it exactly once.
+// ForServer translates database names in sql to their names on the servers. Plans contain only
+// the clients' names, so every statement must pass through it exactly once.
 func (b *Backend) ForServer(sh *discovery.Shard, sql []byte) ([]byte, error) {
 	d := DatabaseOf(sh.Keyspace)
 	if !d.Affects(sql) {

@@ -45,7 +45,7 @@ type finisher struct {
 
 // Finisher returns a connection for temporary tables. It is a held connection outside the
 // transaction, unless the final query depends on one of the session's own connections.
-func (r *Statement) Finisher(ctx context.Context, keyspace string, session bool) (_ exec.Finisher, err error) {
+func (r *Statement) Finisher(ctx context.Context, database string, session bool) (_ exec.Finisher, err error) {
 	b, f := r.b, &finisher{r: r}
 	waitCtx, end := b.waitContextWithin(ctx)
 	defer end()
@@ -54,7 +54,7 @@ func (r *Statement) Finisher(ctx context.Context, keyspace string, session bool)
 	if f.quota, err = b.cfg.Gather.Admit(waitCtx, len(b.Tx.shardSessions) > 0); err != nil {
 		return nil, b.orInterrupted(err)
 	}
-	if err := f.connect(waitCtx, keyspace, session); err != nil {
+	if err := f.connect(waitCtx, database, session); err != nil {
 		f.quota.Release()
 		return nil, err
 	}
@@ -65,9 +65,9 @@ func (r *Statement) Finisher(ctx context.Context, keyspace string, session bool)
 	return f, nil
 }
 
-func (f *finisher) connect(ctx context.Context, keyspace string, session bool) error {
+func (f *finisher) connect(ctx context.Context, database string, session bool) error {
 	r, b := f.r, f.r.b
-	shards, err := r.finisherShards(keyspace)
+	shards, err := r.finisherShards(database)
 	if err != nil {
 		return err
 	}
@@ -92,27 +92,27 @@ func (f *finisher) connect(ctx context.Context, keyspace string, session bool) e
 	return err
 }
 
-// finisherShards returns the shards of a keyspace in rotating order, with those last that are
+// finisherShards returns the shards of a database in rotating order, with those last that are
 // down.
-func (r *Statement) finisherShards(keyspace string) ([]*discovery.Shard, error) {
-	ks := r.snap.Keyspaces[keyspace]
-	// The final query needs nothing from a particular keyspace.
-	if ks == nil || len(ks.Shards) == 0 {
+func (r *Statement) finisherShards(database string) ([]*discovery.Shard, error) {
+	db := r.snap.Databases[database]
+	// The final query needs nothing from a particular database.
+	if db == nil || len(db.Shards) == 0 {
 		to, err := r.b.anyShard(r.snap, "", plan.HealthyKeyspace)
 		return []*discovery.Shard{to.Shard}, err
 	}
 	var up, down []*discovery.Shard
 	// Rotating spreads the temporary tables over the servers.
-	first := r.b.cfg.Gather.Pick(len(ks.Shards))
-	for i := range ks.Shards {
-		if sh := ks.Shards[(first+i)%len(ks.Shards)]; r.b.Route.Healthy(sh) {
+	first := r.b.cfg.Gather.Pick(len(db.Shards))
+	for i := range db.Shards {
+		if sh := db.Shards[(first+i)%len(db.Shards)]; r.b.Route.Healthy(sh) {
 			up = append(up, sh)
 		} else {
 			down = append(down, sh)
 		}
 	}
 	const maxAttempts = 3
-	return append(up, down...)[:min(len(ks.Shards), maxAttempts)], nil
+	return append(up, down...)[:min(len(db.Shards), maxAttempts)], nil
 }
 
 // sessionShard returns the shard on whose session connection the final query must run, or nil. The
@@ -128,7 +128,7 @@ func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 	mayNotWrite := r.b.Tx.begin.readOnly || account != nil && account.Grants.ReadOnly()
 	callsFunction := r.plan != nil && r.plan.Uses&props.CallsStored != 0
 	if callsFunction && r.b.Tx.Active() && !mayNotWrite {
-		to, _ := r.b.anyShard(r.snap, shards[0].Keyspace.Name, plan.HealthyShard) // the keyspace has shards
+		to, _ := r.b.anyShard(r.snap, shards[0].Keyspace.Name, plan.HealthyShard) // the database has shards
 		return to.Shard
 	}
 	return nil
@@ -272,7 +272,7 @@ func (r *Statement) ColumnTypes(ctx context.Context, ref exec.ShardRef, query []
 		return columns, nil
 	}
 	// A replica target may see an older schema than the catalog has.
-	key := fmt.Appendf(nil, "%d %q %q %v %s", r.snap.Catalog.Version(), ref.Keyspace, b.Route.Scope.Type,
+	key := fmt.Appendf(nil, "%d %q %q %v %s", r.snap.Catalog.Version(), ref.Database, b.Route.Scope.Type,
 		b.Settings, query)
 	return b.cfg.Gather.Types(key, func() ([]gather.Column, error) {
 		c, err := r.scratchConn(b.WaitContext(), to, b.connectScratch)

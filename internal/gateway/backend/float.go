@@ -64,7 +64,7 @@ func (r *Statement) readsBinary() bool {
 }
 
 func (r *Statement) hasFloat(table string) bool {
-	keyspace, name, _ := strings.Cut(table, ".")
-	t := r.snap.Catalog.Table(keyspace, name)
+	database, name, _ := strings.Cut(table, ".")
+	t := r.snap.Catalog.Table(database, name)
 	return t != nil && slices.ContainsFunc(t.Columns, func(c catalog.Column) bool { return c.Kind == value.KindFloat })
 }

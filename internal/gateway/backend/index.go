@@ -37,16 +37,16 @@ func (r *Statement) QueryIndex(ctx context.Context, ref exec.ShardRef, q exec.In
 	rows, err := r.b.queryIndexBuffered(ctx, waitCtx, to, q)
 	span.End(err != nil)
 	if q.Table != nil && globalindex.IsStale(err) {
-		return nil, r.b.staleIndexError(waitCtx, ref.Keyspace, q)
+		return nil, r.b.staleIndexError(waitCtx, ref.Database, q)
 	}
 	return rows, err
 }
 
 // staleIndexError reloads the catalog after a shard has contradicted it about an index table, and
 // returns the error that says how the statement continues.
-func (b *Backend) staleIndexError(ctx context.Context, keyspace string, q exec.IndexQuery) error {
+func (b *Backend) staleIndexError(ctx context.Context, database string, q exec.IndexQuery) error {
 	current := func() *catalog.IndexTable {
-		tables := b.cfg.Targets.Current().Catalog.Keyspace(keyspace).IndexTables()
+		tables := b.cfg.Targets.Current().Catalog.Database(database).IndexTables()
 		at := slices.IndexFunc(tables, func(t *catalog.IndexTable) bool { return t.Name == q.Table.Name })
 		if at < 0 {
 			return nil
@@ -57,7 +57,7 @@ func (b *Backend) staleIndexError(ctx context.Context, keyspace string, q exec.I
 	// catalog shows that, another reload would tell them nothing.
 	var reloadErr error
 	if table := current(); table != nil && !table.Partial && table.State != catalog.Retired {
-		reloadErr = b.cfg.ReloadCatalog(ctx, keyspace)
+		reloadErr = b.cfg.ReloadCatalog(ctx, database)
 	}
 	switch {
 	case b.Interrupted() != nil:
@@ -67,7 +67,7 @@ func (b *Backend) staleIndexError(ctx context.Context, keyspace string, q exec.I
 	case current() == nil:
 		return exec.ErrIndexDropped
 	case reloadErr != nil: // there may be a new index table that needs the entries
-		return errcode.Wrap(errcode.SchemaUnavailable, errors.New(reloadErr.Error()), keyspace)
+		return errcode.Wrap(errcode.SchemaUnavailable, errors.New(reloadErr.Error()), database)
 	}
 	return exec.ErrIndexUnusable
 }

@@ -22,8 +22,8 @@ var indexDDLSettings = &pool.Settings{
 
 // RunIndexSteps implements indexddl.Servers.Run. It uses the gateway's account, so the user needs
 // no privilege on index tables. None of the steps would evaluate a view.
-func (b *Backend) RunIndexSteps(ctx context.Context, keyspace string, steps []globalindex.Step) error {
-	return b.onEachPrimary(ctx, keyspace, gatewayIdentity, func(c *pool.Conn) error {
+func (b *Backend) RunIndexSteps(ctx context.Context, database string, steps []globalindex.Step) error {
+	return b.onEachPrimary(ctx, database, gatewayIdentity, func(c *pool.Conn) error {
 		for _, step := range steps {
 			if _, err := c.Exec(ctx, step.SQL); step.Check(err) != nil {
 				return err
@@ -34,13 +34,13 @@ func (b *Backend) RunIndexSteps(ctx context.Context, keyspace string, steps []gl
 }
 
 // HasRows implements indexddl.Servers.HasRows.
-func (b *Backend) HasRows(ctx context.Context, keyspace string, check globalindex.Check) (bool, error) {
+func (b *Backend) HasRows(ctx context.Context, database string, check globalindex.Check) (bool, error) {
 	as := gatewayIdentity
 	if check.OpensTable {
 		as = SharedIdentity
 	}
 	var found atomic.Bool
-	err := b.onEachPrimary(ctx, keyspace, as, func(c *pool.Conn) error {
+	err := b.onEachPrimary(ctx, database, as, func(c *pool.Conn) error {
 		_, rows, err := c.QueryAll(ctx, check.SQL)
 		if len(rows) > 0 {
 			found.Store(true)
@@ -52,14 +52,14 @@ func (b *Backend) HasRows(ctx context.Context, keyspace string, check globalinde
 
 // onEachPrimary calls use with a connection to the primary of each serving shard, outside the
 // session's transaction and table locks. A failure does not cancel the other shards.
-func (b *Backend) onEachPrimary(ctx context.Context, keyspace string, as identify, use func(*pool.Conn) error) error {
-	k := b.cfg.Targets.Current().Keyspaces[keyspace]
-	if k == nil || len(k.Shards) == 0 {
-		return errcode.New(errcode.KeyspaceIncomplete, keyspace, "any key")
+func (b *Backend) onEachPrimary(ctx context.Context, database string, as identify, use func(*pool.Conn) error) error {
+	db := b.cfg.Targets.Current().Databases[database]
+	if db == nil || len(db.Shards) == 0 {
+		return errcode.New(errcode.KeyspaceIncomplete, database, "any key")
 	}
 	var group errgroup.Group
 	group.SetLimit(exec.MaxParallel)
-	for _, sh := range k.Shards {
+	for _, sh := range db.Shards {
 		group.Go(func() error { return b.onPrimary(ctx, sh, as, use) })
 	}
 	return group.Wait()

@@ -33,7 +33,7 @@ func TestCoordinatorFirst(t *testing.T) {
 			for _, p := range strings.Fields(c.parts) {
 				name, reason, _ := strings.Cut(p, "=")
 				parts = append(parts, &ShardSession{
-					shard: &discovery.Shard{Keyspace: &discovery.Keyspace{Name: "k"}, Name: name}, unsafeReason: reason,
+					shard: &discovery.Shard{Keyspace: &discovery.Database{Name: "k"}, Name: name}, unsafeReason: reason,
 				})
 			}
 			n := len(parts)

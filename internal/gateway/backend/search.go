@@ -54,14 +54,14 @@ func (b *Backend) chosenLevel() string {
 // IndexAccess implements exec.Indexer.
 func (r *Statement) IndexAccess(x *globalindex.Index, lock bool) exec.IndexAccess {
 	b := r.b
-	keyspace := x.Table.Keyspace.Name
-	schema := r.snap.Catalog.Keyspace(keyspace)
-	// The plan can be newer than the statement's snapshot, if planning has loaded the keyspace.
-	schema = cmp.Or(schema, b.cfg.Targets.Current().Catalog.Keyspace(keyspace))
-	ks := r.snap.Keyspaces[keyspace]
+	database := x.Table.Database.Name
+	schema := r.snap.Catalog.Database(database)
+	// The plan can be newer than the statement's snapshot, if planning has loaded the database.
+	schema = cmp.Or(schema, b.cfg.Targets.Current().Catalog.Database(database))
+	db := r.snap.Databases[database]
 	// While a reshard has switched only the replica reads, the primaries of their shards get the
 	// entries and the rows at different times.
-	if schema == nil || ks == nil || ks.IsReadView() {
+	if schema == nil || db == nil || db.IsReadView() {
 		return exec.IndexAccess{}
 	}
 	table := x.Readable().Name
@@ -75,14 +75,14 @@ func (r *Statement) IndexAccess(x *globalindex.Index, lock bool) exec.IndexAcces
 		// catalog.
 		hasRecentReplicas: r.onReplicas && r.request.MaxLag <= maxDataAge,
 		watermark: func(wanted time.Time) time.Time {
-			return b.cfg.Replicas.Watermark(ks, cmp.Or(b.Route.Scope.Type, "replica"), wanted)
+			return b.cfg.Replicas.Watermark(db, cmp.Or(b.Route.Scope.Type, "replica"), wanted)
 		},
 	}
-	readable, _ := b.cfg.Targets.ReadableSince(keyspace, table) // zero if it is not readable
+	readable, _ := b.cfg.Targets.ReadableSince(database, table) // zero if it is not readable
 	access := reader.access(time.Now(), readable)
 	if reader.keepsView() && !access.Locks {
 		access.Remembered = b.Tx.view.foundIn(table)
-		access.Written = b.writtenShards(keyspace)
+		access.Written = b.writtenShards(database)
 	}
 	return access
 }
@@ -154,11 +154,11 @@ func (v *txnView) foundIn(table string) map[string][][]byte {
 }
 
 // writtenShards returns a keyspace ID of each shard on which the transaction has changed rows.
-func (b *Backend) writtenShards(keyspace string) (ids [][]byte) {
+func (b *Backend) writtenShards(database string) (ids [][]byte) {
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	for _, p := range b.Tx.shardSessions {
-		if p.wrote && p.shard.Keyspace.Name == keyspace {
+		if p.wrote && p.shard.Keyspace.Name == database {
 			ids = append(ids, p.shard.Range.Start)
 		}
 	}

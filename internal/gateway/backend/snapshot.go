@@ -68,8 +68,8 @@ func (s *snapshot) check(sh *discovery.Shard, p *ShardSession) error {
 // checkMarkersKept returns an error if ks may lack the markers of transactions that it has shared
 // with the snapshot's keyspaces since they joined. A reshard copies their rows, but not their
 // markers.
-func (s *snapshot) checkMarkersKept(ks *discovery.Keyspace) error {
-	before := s.topology.Keyspaces[ks.Name]
+func (s *snapshot) checkMarkersKept(ks *discovery.Database) error {
+	before := s.topology.Databases[ks.Name]
 	if len(s.keyspaces) == 0 || before == nil {
 		return nil
 	}
@@ -83,7 +83,7 @@ func (s *snapshot) checkMarkersKept(ks *discovery.Keyspace) error {
 // caller must roll it back.
 func (b *Backend) startSnapshot() error {
 	scope, snap := b.Route.Scope, b.Route.Snapshot()
-	ks := snap.Keyspaces[scope.Keyspace]
+	ks := snap.Databases[scope.Database]
 	// One shard needs no coordination.
 	if ks != nil && scope.Shard != "" {
 		sh := ks.Shard(scope.Shard)
@@ -120,11 +120,11 @@ func (b *Backend) extendSnapshot(p *plan.Plan) error {
 	}
 	var wanted []string
 	want := func(keyspace string) {
-		if !s.keyspaces[keyspace] && b.Route.Snapshot().Keyspaces[keyspace] != nil {
+		if !s.keyspaces[keyspace] && b.Route.Snapshot().Databases[keyspace] != nil {
 			wanted = append(wanted, keyspace)
 		}
 	}
-	want(b.Route.Scope.Keyspace) // Tables omits what the keyspace's own routines use
+	want(b.Route.Scope.Database) // Tables omits what the keyspace's own routines use
 	for _, name := range p.Tables {
 		// Servers do not read their metadata from the transaction's snapshot.
 		if keyspace, table, _ := strings.Cut(name, "."); table != "information_schema" {
@@ -193,7 +193,7 @@ type snapshotAttempt struct {
 func (b *Backend) newSnapshotAttempt(wanted []string) *snapshotAttempt {
 	a := &snapshotAttempt{b: b, snap: b.Route.Snapshot(), down: map[string]error{}, failed: map[string]error{}}
 	// A lookup row must be of the same moment as its owner, even if it is committed separately.
-	pairs := append(b.cfg.Committer.Peers(), a.snap.Links.LookupKeyspaces()...)
+	pairs := append(b.cfg.Committer.Peers(), a.snap.Links.LookupDatabases()...)
 	start := wanted
 	if b.pausesAllKeyspaces() {
 		start = a.snap.Names()
@@ -209,7 +209,7 @@ func (b *Backend) newSnapshotAttempt(wanted []string) *snapshotAttempt {
 
 // canJoin reports whether a keyspace exists and is not yet part of the snapshot.
 func (a *snapshotAttempt) canJoin(keyspace string) bool {
-	return a.snap.Keyspaces[keyspace] != nil && !a.b.Tx.snapshot.keyspaces[keyspace]
+	return a.snap.Databases[keyspace] != nil && !a.b.Tx.snapshot.keyspaces[keyspace]
 }
 
 // groupOf returns the sorted keyspaces that pairs connect with those in start, directly or not. It
@@ -235,7 +235,7 @@ func groupOf(start []string, pairs [][2]string, eligible func(string) bool) []st
 func (a *snapshotAttempt) run(waited time.Duration) error {
 	b := a.b
 	for _, name := range a.joined {
-		if err := b.Tx.snapshot.checkMarkersKept(a.snap.Keyspaces[name]); err != nil {
+		if err := b.Tx.snapshot.checkMarkersKept(a.snap.Databases[name]); err != nil {
 			return err
 		}
 	}
@@ -276,7 +276,7 @@ func (a *snapshotAttempt) run(waited time.Duration) error {
 
 func (a *snapshotAttempt) shardsOf(keyspaces []string) (shards []*discovery.Shard) {
 	for _, name := range keyspaces {
-		shards = append(shards, a.snap.Keyspaces[name].Shards...)
+		shards = append(shards, a.snap.Databases[name].Shards...)
 	}
 	return shards
 }

@@ -11,9 +11,9 @@ import (
 // The new shards of a reshard have no markers, so they could show half of a transaction.
 func TestReshardedKeyspaceCannotJoinLater(t *testing.T) {
 	// A zero range covers all keys.
-	before := &discovery.Keyspace{Name: "b", Shards: []*discovery.Shard{{Name: "old"}}}
-	after := &discovery.Keyspace{Name: "b", Shards: []*discovery.Shard{{Name: "new"}}}
-	s := &snapshot{topology: &discovery.Snapshot{Keyspaces: map[string]*discovery.Keyspace{"b": before}}}
+	before := &discovery.Database{Name: "b", Shards: []*discovery.Shard{{Name: "old"}}}
+	after := &discovery.Database{Name: "b", Shards: []*discovery.Shard{{Name: "new"}}}
+	s := &snapshot{topology: &discovery.Snapshot{Databases: map[string]*discovery.Database{"b": before}}}
 	if err := s.checkMarkersKept(after); err != nil {
 		t.Errorf("as the first keyspace: %v", err)
 	}

@@ -35,7 +35,7 @@ type Statement struct {
 	// locks describes how the statement uses named locks.
 	locks     rewrite.Locks
 	lockNames []string // of the locks that it acquires
-	// stateShards maps keyspaces to the shard that may change connection state.
+	// stateShards maps databases to the shard that may change connection state.
 	stateShards map[string]string
 	// onReplicas is true if queries may use a replica that satisfies request.
 	onReplicas  bool
@@ -80,10 +80,10 @@ func (b *Backend) LockingStatement(snap *discovery.Snapshot, locks rewrite.Locks
 
 var _ dml.Session = (*Statement)(nil)
 
-// target resolves a reference, which may be to any shard of its keyspace.
+// target resolves a reference, which may be to any shard of its database.
 func (r *Statement) target(ref exec.ShardRef) (Target, error) {
-	if ref == exec.AnyShard(ref.Keyspace) {
-		return r.b.anyShard(r.snap, ref.Keyspace, plan.HealthyShard)
+	if ref == exec.AnyShard(ref.Database) {
+		return r.b.anyShard(r.snap, ref.Database, plan.HealthyShard)
 	}
 	sh, err := r.shard(ref)
 	return Target{Shard: sh}, err
@@ -91,37 +91,37 @@ func (r *Statement) target(ref exec.ShardRef) (Target, error) {
 
 // shard resolves a reference that names its shard.
 func (r *Statement) shard(ref exec.ShardRef) (*discovery.Shard, error) {
-	ks := r.snap.Keyspaces[ref.Keyspace]
-	if ks == nil {
-		return nil, errcode.New(errcode.NoSuchKeyspace, ref.Keyspace)
+	db := r.snap.Databases[ref.Database]
+	if db == nil {
+		return nil, errcode.New(errcode.NoSuchDatabase, ref.Database)
 	}
-	sh := ks.Shard(ref.Shard)
+	sh := db.Shard(ref.Shard)
 	if sh == nil {
-		return nil, errcode.New(errcode.NoSuchShard, ref.Keyspace, ref.Shard)
+		return nil, errcode.New(errcode.NoSuchShard, ref.Database, ref.Shard)
 	}
 	return sh, nil
 }
 
-// Shards returns the serving shards of a keyspace, sorted by key range. After USE ks:shard it
+// Shards returns the serving shards of a database, sorted by key range. After USE ks:shard it
 // returns only that shard.
-func (r *Statement) Shards(keyspace string) ([]vschema.ShardInfo, error) {
-	ks := r.snap.Keyspaces[keyspace]
-	if ks == nil {
-		return nil, errcode.New(errcode.NoSuchKeyspace, keyspace)
+func (r *Statement) Shards(database string) ([]vschema.ShardInfo, error) {
+	db := r.snap.Databases[database]
+	if db == nil {
+		return nil, errcode.New(errcode.NoSuchDatabase, database)
 	}
-	if len(ks.Shards) == 0 {
+	if len(db.Shards) == 0 {
 		// A query on no shards would return no rows, and look like a success.
-		return nil, errcode.New(errcode.KeyspaceIncomplete, keyspace, "any key")
+		return nil, errcode.New(errcode.KeyspaceIncomplete, database, "any key")
 	}
-	infos := make([]vschema.ShardInfo, 0, len(ks.Shards))
-	for _, sh := range ks.Shards {
+	infos := make([]vschema.ShardInfo, 0, len(db.Shards))
+	for _, sh := range db.Shards {
 		if forced := r.b.Route.Scope.Shard; forced != "" && forced != sh.Name {
 			continue
 		}
 		infos = append(infos, vschema.ShardInfo{Name: sh.Name, Range: sh.Range})
 	}
 	if len(infos) == 0 {
-		return nil, ks.MissingShard(r.b.Route.Scope.Shard)
+		return nil, db.MissingShard(r.b.Route.Scope.Shard)
 	}
 	return infos, nil
 }
@@ -442,9 +442,9 @@ func (r *Statement) Note(code uint16, text string) {
 // Mode returns the session's lexical mode.
 func (r *Statement) Mode() parse.Mode { return r.b.Mode }
 
-// MaySee reports whether the session's user may see the keyspace's tables.
-func (r *Statement) MaySee(keyspace string) bool {
-	return r.b.Route.Visible == nil || r.b.Route.Visible(keyspace)
+// MaySee reports whether the session's user may see the database's tables.
+func (r *Statement) MaySee(database string) bool {
+	return r.b.Route.Visible == nil || r.b.Route.Visible(database)
 }
 
 // Limits returns the session's limits.

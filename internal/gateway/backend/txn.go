@@ -74,7 +74,7 @@ type Txn struct {
 	savepoints    []string
 	redoBytes     int
 	firstWriter   *ShardSession
-	snapshot      *snapshot // nil unless the transaction has a consistent snapshot of whole keyspaces
+	snapshot      *snapshot // nil unless the transaction has a consistent snapshot of whole databases
 	view          txnView
 }
 
@@ -368,9 +368,9 @@ func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 }
 
 func (b *Backend) shardReplaced(sh *discovery.Shard) bool {
-	ks := b.cfg.Targets.CurrentKeyspace(sh)
+	db := b.cfg.Targets.CurrentDatabase(sh)
 	// The pointer comparison answers the usual case, in which the topology has not changed.
-	return ks != nil && ks != sh.Keyspace && ks.Replaced(sh)
+	return db != nil && db != sh.Keyspace && db.Replaced(sh)
 }
 
 // HandleError calls RollbackIfAborted and returns the error for the client. If the client's

@@ -131,8 +131,8 @@ func (b *Backend) noteReads(p *ShardSession, pl *plan.Plan) {
 	}
 	tables, catalog := pl.Tables, b.cfg.Targets.Current().Catalog
 	readsView := slices.ContainsFunc(tables, func(name string) bool {
-		keyspace, table, _ := strings.Cut(name, ".")
-		t := catalog.Table(keyspace, table)
+		database, table, _ := strings.Cut(name, ".")
+		t := catalog.Table(database, table)
 		return t != nil && t.View != nil
 	})
 	// The plan does not list the tables behind views and functions, so any may be read.

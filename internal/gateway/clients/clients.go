@@ -50,12 +50,12 @@ type Client struct {
 	text     []byte // of the running statement
 }
 
-type identity struct{ user, host, keyspace string }
+type identity struct{ user, host, database string }
 
 // Info is a snapshot of a client's state.
 type Info struct {
 	ID                   uint32
-	User, Host, Keyspace string        // Keyspace is "" when none is selected
+	User, Host, Database string        // Database is "" when none is selected
 	Command              string        // Sleep, Query, Execute, ...
 	Text                 string        // first 1,024 bytes of the running statement; "" when idle
 	Time                 time.Duration // duration of the statement or idle period, to 100 ms
@@ -86,10 +86,10 @@ func (c *Client) ID() uint32 { return c.id }
 // Session returns the client's session.
 func (c *Client) Session() Session { return c.session }
 
-// SetIdentity records the client's user, host and current keyspace.
-func (c *Client) SetIdentity(user, host, keyspace string) {
+// SetIdentity records the client's user, host and current database.
+func (c *Client) SetIdentity(user, host, database string) {
 	c.mu.Lock()
-	c.identity = identity{user, host, keyspace}
+	c.identity = identity{user, host, database}
 	c.mu.Unlock()
 }
 
@@ -140,7 +140,7 @@ func (c *Client) Info() Info {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	i := Info{
-		ID: c.id, User: c.identity.user, Host: c.identity.host, Keyspace: c.identity.keyspace, Command: "Sleep",
+		ID: c.id, User: c.identity.user, Host: c.identity.host, Database: c.identity.database, Command: "Sleep",
 		Time: time.Duration(c.reg.clock.Load() - c.since.Load()),
 	}
 	if c.command != "" {

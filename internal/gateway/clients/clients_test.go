@@ -84,7 +84,7 @@ func TestInfo(t *testing.T) {
 		c := r.Add(r.NextID(), &fakeSession{})
 		c.SetIdentity("ann", "10.0.0.1", "shop")
 		<-time.After(5*time.Second + tick/2)
-		want := Info{ID: 1, User: "ann", Host: "10.0.0.1", Keyspace: "shop", Command: "Sleep", Time: 5 * time.Second}
+		want := Info{ID: 1, User: "ann", Host: "10.0.0.1", Database: "shop", Command: "Sleep", Time: 5 * time.Second}
 		if got := c.Info(); got != want {
 			t.Errorf("%+v, want %+v", got, want)
 		}

@@ -41,7 +41,7 @@ func TestFloodKeepsExpensiveDigest(t *testing.T) {
 
 func TestTrafficIsBounded(t *testing.T) {
 	r := New(Config{MaxDigests: 16}, prometheus.NewRegistry())
-	shard := &discovery.Shard{Keyspace: &discovery.Keyspace{Name: "k"}, Name: "-"}
+	shard := &discovery.Shard{Keyspace: &discovery.Database{Name: "k"}, Name: "-"}
 	for i := range maxIntervals + 10 {
 		for range 10 {
 			record(r, "SELECT 1", 0, shard)
@@ -73,7 +73,7 @@ func BenchmarkRecord(b *testing.B) {
 	r := New(Config{MaxDigests: 5000}, prometheus.NewRegistry())
 	sql := []byte("SELECT c FROM sbtest1 WHERE id=1")
 	fingerprint, _, _ := parse.Fingerprint(sql, parse.Mode{}, nil)
-	st := Statement{User: "app", Keyspace: "shop", Type: plan.SingleShard, Shards: []*discovery.Shard{{}}}
+	st := Statement{User: "app", Database: "shop", Type: plan.SingleShard, Shards: []*discovery.Shard{{}}}
 	b.ReportAllocs()
 	for b.Loop() {
 		st.Began, st.Shape = r.Now(), r.Shape(fingerprint, sql, parse.Mode{})

@@ -1,4 +1,4 @@
-// Package digests records a gateway's statements: statistics per digest, user and keyspace, the
+// Package digests records a gateway's statements: statistics per digest, user and database, the
 // traffic of the last hour, slow queries and Prometheus metrics. It keeps no literals and no error
 // messages, and its memory is bounded. Package insight merges the results of all gateways.
 package digests
@@ -48,7 +48,7 @@ func (c Cause) String() string { return [...]string{"statement", "rule", "cluste
 type Statement struct {
 	Shape                *Shape
 	Mode                 parse.Mode
-	User, Keyspace, Host string
+	User, Database, Host string
 	Connection           uint32
 	Began                time.Duration // from Recorder.Now
 	Type                 plan.Type
@@ -94,7 +94,7 @@ type stripe struct {
 
 type key struct {
 	id             uint64
-	user, keyspace string
+	user, database string
 }
 
 // entry holds the statistics of one key, in about 2.3 KB.
@@ -154,14 +154,14 @@ func (r *Recorder) Now() time.Duration { return time.Since(r.started) }
 func (r *Recorder) Record(s *Statement) {
 	now := r.Now()
 	took, at, shape := now-s.Began, r.epoch.Load()+int64(now), s.Recorded()
-	st, k := &r.stripes[shape.ID%stripes], key{shape.ID, s.User, s.Keyspace}
+	st, k := &r.stripes[shape.ID%stripes], key{shape.ID, s.User, s.Database}
 	st.mu.Lock()
 	e := st.entries[k]
 	if e == nil {
 		e = r.insert(st, k, at)
 	}
 	if e.observer == nil || e.observed != s.Type {
-		e.observer, e.observed = r.durations.WithLabelValues(validText(s.Keyspace), s.Type.String()), s.Type
+		e.observer, e.observed = r.durations.WithLabelValues(validText(s.Database), s.Type.String()), s.Type
 	}
 	observer := e.observer
 	e.shape, e.mode = shape, s.Mode
@@ -176,7 +176,7 @@ func (r *Recorder) Record(s *Statement) {
 	st.mu.Unlock()
 	observer.Observe(took.Seconds())
 	if s.Errno != 0 {
-		r.errors.WithLabelValues(validText(s.Keyspace), s.Cause.String()).Inc()
+		r.errors.WithLabelValues(validText(s.Database), s.Cause.String()).Inc()
 	}
 	if r.cfg.SlowTime > 0 && took >= r.cfg.SlowTime {
 		r.slow.add(r.cfg.Log, s, took, time.Unix(0, at))
@@ -202,7 +202,7 @@ func (r *Recorder) insert(st *stripe, k key, at int64) *entry {
 		delete(st.entries, victim)
 		st.evicted++
 	}
-	r.errors.WithLabelValues(validText(k.keyspace), ByCluster.String()) // rate() needs the initial zero
+	r.errors.WithLabelValues(validText(k.database), ByCluster.String()) // rate() needs the initial zero
 	e := &entry{first: at}
 	st.entries[k] = e
 	return e

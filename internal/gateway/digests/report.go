@@ -20,20 +20,20 @@ func validText(s string) string { return strings.ToValidUTF8(s, "?") }
 // Sample is a statement of a digest, with invented values.
 type Sample struct {
 	*Shape
-	Keyspace string
+	Database string
 	Mode     parse.Mode
 	Type     plan.Type
 }
 
-// Sample returns the digest's latest statement in keyspace, or in any keyspace if that is "".
-func (r *Recorder) Sample(id uint64, keyspace string) (s Sample, ok bool) {
+// Sample returns the digest's latest statement in database, or in any database if that is "".
+func (r *Recorder) Sample(id uint64, database string) (s Sample, ok bool) {
 	st, latest := &r.stripes[id%stripes], int64(0)
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for k, e := range st.entries {
-		inKeyspace := keyspace == "" || k.keyspace == keyspace
-		if k.id == id && inKeyspace && e.last > latest {
-			s, ok = Sample{e.shape, k.keyspace, e.mode, e.typ}, true
+		inDatabase := database == "" || k.database == database
+		if k.id == id && inDatabase && e.last > latest {
+			s, ok = Sample{e.shape, k.database, e.mode, e.typ}, true
 			latest = e.last
 		}
 	}
@@ -63,7 +63,7 @@ func (r *Recorder) Digests(
 		for _, k := range keys { // statements wait for at most one copy
 			digest := insight.FormatDigest(k.id)
 			requested := len(details) == 0 || details[digest]
-			if !requested || !insight.Matches(filter, digest, k.user, k.keyspace) {
+			if !requested || !insight.Matches(filter, digest, k.user, k.database) {
 				continue
 			}
 			if !st.copyEntry(k, &e) { // it was evicted meanwhile
@@ -76,7 +76,7 @@ func (r *Recorder) Digests(
 			}
 			d := e.report(k)
 			if len(details) > 0 {
-				d.Totals.Text, d.Totals.Advice = new(e.shape.Text), advise(Sample{e.shape, k.keyspace, e.mode, e.typ})
+				d.Totals.Text, d.Totals.Advice = new(e.shape.Text), advise(Sample{e.shape, k.database, e.mode, e.typ})
 				if filter.GetHistory() {
 					d.Minutes = e.history()
 				}
@@ -99,7 +99,7 @@ func (st *stripe) copyEntry(k key, to *entry) bool {
 
 func (e *entry) report(k key) *gatewayv1.Digest {
 	totals := &controlv1.QueryDigest{
-		Digest: new(insight.FormatDigest(k.id)), User: new(validText(k.user)), Keyspace: new(validText(k.keyspace)),
+		Digest: new(insight.FormatDigest(k.id)), User: new(validText(k.user)), Keyspace: new(validText(k.database)),
 		PlanType: new(e.typ.String()), Calls: new(e.calls), Errors: new(e.errors),
 		TotalTime: durationpb.New(e.total), Max: durationpb.New(e.longest),
 		RowsReturned: new(e.returned), RowsAffected: new(e.affected), Shards: new(e.shards),

@@ -43,12 +43,12 @@ func (l *slowLog) add(log *slog.Logger, s *Statement, took time.Duration, at tim
 	shape := s.Recorded()
 	q := &controlv1.SlowQuery{
 		Time: timestamppb.New(at), Duration: durationpb.New(took), Digest: new(insight.FormatDigest(shape.ID)),
-		User: new(validText(s.User)), Keyspace: new(validText(s.Keyspace)), Text: new(shape.Text),
+		User: new(validText(s.User)), Keyspace: new(validText(s.Database)), Text: new(shape.Text),
 		PlanType: new(s.Type.String()), RowsReturned: new(s.Returned), RowsAffected: new(s.Affected),
 		Shards: new(uint32(len(s.Shards))), ConnectionId: new(s.Connection), ClientHost: new(s.Host),
 	}
 	attrs := []any{
-		"took", took.Round(time.Microsecond), "digest", q.GetDigest(), "user", s.User, "keyspace", s.Keyspace,
+		"took", took.Round(time.Microsecond), "digest", q.GetDigest(), "user", s.User, "keyspace", s.Database,
 		"client", s.Host, "conn", s.Connection, "plan_type", q.GetPlanType(), "shards", len(s.Shards),
 		"rows_returned", s.Returned, "rows_affected", s.Affected, "query", shape.Text,
 	}

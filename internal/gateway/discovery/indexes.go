@@ -13,16 +13,16 @@ type indexTimes map[[2]string]time.Time
 func (w *Watcher) noteReadable(c *catalog.Catalog) {
 	now := time.Now()
 	times := indexTimes{}
-	for _, k := range c.Keyspaces() {
-		for _, table := range k.IndexTables() {
+	for _, db := range c.Databases() {
+		for _, table := range db.IndexTables() {
 			if table.State != catalog.Readable {
 				continue
 			}
-			since, known := w.ReadableSince(k.Name, table.Name)
+			since, known := w.ReadableSince(db.Name, table.Name)
 			if !known {
 				since = now
 			}
-			times[[2]string{k.Name, table.Name}] = since
+			times[[2]string{db.Name, table.Name}] = since
 		}
 	}
 	w.readable.Store(&times)
@@ -39,4 +39,4 @@ func (w *Watcher) ReadableSince(keyspace, table string) (since time.Time, ok boo
 
 // IsReadView reports whether k comes from a view in which replica reads use other shards than
 // writes. See Snapshot.For.
-func (k *Keyspace) IsReadView() bool { return k.tabletType != "" }
+func (k *Database) IsReadView() bool { return k.tabletType != "" }

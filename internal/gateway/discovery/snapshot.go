@@ -126,7 +126,7 @@ func (e *Endpoint) checkTerm() error {
 
 // Shard is the state of one shard in a snapshot.
 type Shard struct {
-	Keyspace *Keyspace
+	Keyspace *Database
 	Name     string
 	Range    vindex.KeyRange
 	Term     uint64
@@ -157,7 +157,7 @@ func (s *Shard) WasIdleAtDemotion(c *pool.Conn) bool {
 }
 
 // Keyspace is the state of one keyspace in a snapshot.
-type Keyspace struct {
+type Database struct {
 	Name         string
 	DBName       string            // the database on the servers
 	Shards       []*Shard          // serving shards, sorted by key range
@@ -170,7 +170,7 @@ type Keyspace struct {
 // Snapshot is an immutable view of the topology.
 type Snapshot struct {
 	Version   uint64
-	Keyspaces map[string]*Keyspace
+	Databases map[string]*Database
 	VSchema   *vschema.Cluster
 	Catalog   *catalog.Catalog // see Watcher.SetCatalog
 	Links     *privilege.Links // replaced only when a vschema or routing rule changes
@@ -211,8 +211,8 @@ func (s *Snapshot) WithCatalog(c *catalog.Catalog) *Snapshot {
 
 // Names returns the sorted keyspace names.
 func (s *Snapshot) Names() []string {
-	names := make([]string, 0, len(s.Keyspaces))
-	for n := range s.Keyspaces {
+	names := make([]string, 0, len(s.Databases))
+	for n := range s.Databases {
 		names = append(names, n)
 	}
 	sort.Strings(names)
@@ -220,7 +220,7 @@ func (s *Snapshot) Names() []string {
 }
 
 // Find returns the serving shard that holds the keyspace id, or nil. It does not allocate.
-func (k *Keyspace) Find(id []byte) *Shard {
+func (k *Database) Find(id []byte) *Shard {
 	lo, hi := 0, len(k.Shards)
 	for lo < hi { // the last shard whose start is not above id
 		mid := (lo + hi) / 2
@@ -241,7 +241,7 @@ func (k *Keyspace) Find(id []byte) *Shard {
 }
 
 // Shard returns the serving shard with the given name, or nil.
-func (k *Keyspace) Shard(name string) *Shard {
+func (k *Database) Shard(name string) *Shard {
 	if k.byName != nil {
 		return k.byName[name]
 	}
@@ -254,7 +254,7 @@ func (k *Keyspace) Shard(name string) *Shard {
 }
 
 // LookupShard returns the shard with the given name, serving or not, or nil.
-func (k *Keyspace) LookupShard(name string) *Shard {
+func (k *Database) LookupShard(name string) *Shard {
 	if sh := k.Shard(name); sh != nil {
 		return sh
 	}
@@ -267,21 +267,21 @@ func (k *Keyspace) LookupShard(name string) *Shard {
 }
 
 // Replaced reports whether sh is no longer serving and other shards serve its key range.
-func (k *Keyspace) Replaced(sh *Shard) bool {
+func (k *Database) Replaced(sh *Shard) bool {
 	return k.Shard(sh.Name) == nil && slices.ContainsFunc(k.Shards, func(s *Shard) bool {
 		return s.Range.Intersects(sh.Range)
 	})
 }
 
 // sameShards reports whether k and o have the same serving shards and routing rules.
-func (k *Keyspace) sameShards(o *Keyspace) bool {
+func (k *Database) sameShards(o *Database) bool {
 	return o != nil && k.rulesVersion == o.rulesVersion && slices.EqualFunc(k.Shards, o.Shards, func(a, b *Shard) bool {
 		return a.Name == b.Name
 	})
 }
 
 // MissingShard returns the error for a shard name that is not among the serving shards.
-func (k *Keyspace) MissingShard(name string) error {
+func (k *Database) MissingShard(name string) error {
 	if slices.ContainsFunc(k.nonServing, func(s *Shard) bool { return s.Name == name }) {
 		return errcode.New(errcode.Unsupported, "using shard "+k.Name+"/"+name+", which exists but is not serving,",
 			"choose a shard from SHOW PELORUS SHARDS, or switch traffic to this one")

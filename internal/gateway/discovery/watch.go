@@ -70,7 +70,7 @@ func NewWatcher(t *topo.Topo, cfg Config) *Watcher {
 		compiled: map[string]*compiledVSchema{}, changed: make(chan struct{}),
 	}
 	vs, _ := vschema.NewCluster(nil, "", 0)
-	w.cur.Store(&Snapshot{Keyspaces: map[string]*Keyspace{}, VSchema: vs, Links: &privilege.Links{}})
+	w.cur.Store(&Snapshot{Databases: map[string]*Database{}, VSchema: vs, Links: &privilege.Links{}})
 	return w
 }
 
@@ -228,7 +228,7 @@ func (w *Watcher) setRules(rules string) {
 // rebuild builds and publishes a snapshot from the views. The caller must hold w.mu.
 func (w *Watcher) rebuild() {
 	w.version++
-	snap := &Snapshot{Version: w.version, Keyspaces: make(map[string]*Keyspace, len(w.views))}
+	snap := &Snapshot{Version: w.version, Databases: make(map[string]*Database, len(w.views))}
 	snap.Catalog = w.Current().Catalog
 	used := map[string]bool{}
 	var superseded []*pool.Pool
@@ -236,7 +236,7 @@ func (w *Watcher) rebuild() {
 	for name, view := range w.views {
 		ks, ended := w.buildKeyspace(name, view, used, snap)
 		superseded = append(superseded, ended...)
-		snap.Keyspaces[name] = ks
+		snap.Databases[name] = ks
 		w.inputs[name] = ks.vschemaInput(view.VSchema)
 	}
 	snap.VSchema, snap.Problems = w.compile("", w.inputs)
@@ -307,8 +307,8 @@ func (w *Watcher) layout(snap *Snapshot) uint64 {
 		return 1
 	}
 	for _, typ := range []string{"", replica, rdonly} {
-		for name, ks := range snap.For(typ).Keyspaces {
-			if !ks.sameShards(before.For(typ).Keyspaces[name]) {
+		for name, ks := range snap.For(typ).Databases {
+			if !ks.sameShards(before.For(typ).Databases[name]) {
 				return before.Layout + 1
 			}
 		}
@@ -327,10 +327,10 @@ func (w *Watcher) addReadViews(snap *Snapshot) {
 	} {
 		differs := false
 		out := *snap
-		out.Keyspaces, out.byTabletType = make(map[string]*Keyspace, len(snap.Keyspaces)), nil
+		out.Databases, out.byTabletType = make(map[string]*Database, len(snap.Databases)), nil
 		inputs := make(map[string]vschema.Input, len(w.inputs))
-		for ksName, ks := range snap.Keyspaces {
-			k := &Keyspace{Name: ks.Name, DBName: ks.DBName, tabletType: name, rulesVersion: ks.rulesVersion}
+		for ksName, ks := range snap.Databases {
+			k := &Database{Name: ks.Name, DBName: ks.DBName, tabletType: name, rulesVersion: ks.rulesVersion}
 			for _, sh := range slices.Concat(ks.Shards, ks.nonServing) {
 				cp := *sh
 				cp.Keyspace, cp.Serving = k, topo.Serves(sh.record, typ)
@@ -338,7 +338,7 @@ func (w *Watcher) addReadViews(snap *Snapshot) {
 				k.add(&cp)
 			}
 			k.sort()
-			out.Keyspaces[ksName], inputs[ksName] = k, k.vschemaInput(w.inputs[ksName].JSON)
+			out.Databases[ksName], inputs[ksName] = k, k.vschemaInput(w.inputs[ksName].JSON)
 		}
 		if !differs {
 			continue
@@ -351,7 +351,7 @@ func (w *Watcher) addReadViews(snap *Snapshot) {
 	}
 }
 
-func (k *Keyspace) add(sh *Shard) {
+func (k *Database) add(sh *Shard) {
 	if sh.Serving {
 		k.Shards = append(k.Shards, sh)
 	} else {
@@ -363,7 +363,7 @@ func (k *Keyspace) add(sh *Shard) {
 const maxScannedShards = 8
 
 // sort orders and indexes the serving shards.
-func (k *Keyspace) sort() {
+func (k *Database) sort() {
 	slices.SortFunc(k.Shards, func(a, b *Shard) int {
 		return strings.Compare(string(a.Range.Start), string(b.Range.Start))
 	})
@@ -377,7 +377,7 @@ func (k *Keyspace) sort() {
 }
 
 // vschemaInput returns the input for building the keyspace's vschema.
-func (k *Keyspace) vschemaInput(json string) vschema.Input {
+func (k *Database) vschemaInput(json string) vschema.Input {
 	in := vschema.Input{JSON: json}
 	for _, sh := range k.Shards {
 		in.Shards = append(in.Shards, sh.Name)
@@ -398,14 +398,14 @@ func (w *Watcher) RulesRecentlyChanged() bool {
 
 // CurrentKeyspace returns the current state of sh's keyspace for the same tablet type, or nil if it
 // no longer exists.
-func (w *Watcher) CurrentKeyspace(sh *Shard) *Keyspace {
-	return w.Current().For(sh.Keyspace.tabletType).Keyspaces[sh.Keyspace.Name]
+func (w *Watcher) CurrentDatabase(sh *Shard) *Database {
+	return w.Current().For(sh.Keyspace.tabletType).Databases[sh.Keyspace.Name]
 }
 
 // Moved reports whether rows on sh may now be served elsewhere, because it was replaced or the
 // routing rules changed.
 func (w *Watcher) Moved(sh *Shard) bool {
-	ks := w.CurrentKeyspace(sh)
+	ks := w.CurrentDatabase(sh)
 	return ks != nil && (ks.rulesVersion != sh.Keyspace.rulesVersion || ks.Replaced(sh))
 }
 
@@ -413,8 +413,8 @@ func (w *Watcher) Moved(sh *Shard) bool {
 // term has ended.
 func (w *Watcher) buildKeyspace(
 	name string, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot,
-) (_ *Keyspace, superseded []*pool.Pool) {
-	ks := &Keyspace{Name: name, DBName: name, rulesVersion: w.rulesVersion}
+) (_ *Database, superseded []*pool.Pool) {
+	ks := &Database{Name: name, DBName: name, rulesVersion: w.rulesVersion}
 	if db := view.Record.GetDbName(); db != "" {
 		ks.DBName = db
 	}
@@ -439,7 +439,7 @@ func (w *Watcher) buildKeyspace(
 		if rec.GetTerm() < seen.term.Load() {
 			// The record has an older term than one already seen. Keep the state from the newer
 			// term.
-			if old := w.cur.Load().Keyspaces[name]; old != nil {
+			if old := w.cur.Load().Databases[name]; old != nil {
 				if sh := old.Shard(shName); sh != nil && sh.Primary != nil {
 					used[endpointKey(sh.Primary, ks.DBName)] = true
 					for _, r := range sh.Replicas {

@@ -137,7 +137,7 @@ func (x *fixture) setPrimary(ks, shard, alias string, term uint64) {
 }
 
 func primary(s *Snapshot, ks, shard string) string {
-	if k := s.Keyspaces[ks]; k != nil {
+	if k := s.Databases[ks]; k != nil {
 		if sh := k.Shard(shard); sh != nil && sh.Primary != nil {
 			return sh.Primary.Alias
 		}
@@ -168,9 +168,9 @@ func TestPrimaryMoves(t *testing.T) {
 	x.tablet(4, "k", "-80", typeSpare, 1004)
 	x.setPrimary("k", "-80", a, 2)
 	s := x.await("first primary", func(s *Snapshot) bool {
-		return primary(s, "k", "-80") == a && len(s.Keyspaces["k"].Shard("-80").Replicas) == 2
+		return primary(s, "k", "-80") == a && len(s.Databases["k"].Shard("-80").Replicas) == 2
 	})
-	sh := s.Keyspaces["k"].Shard("-80")
+	sh := s.Databases["k"].Shard("-80")
 	if sh.Replicas[0].Alias != b || sh.Replicas[0].Type != "replica" || sh.Replicas[1].Type != "rdonly" {
 		t.Errorf("replicas %+v", sh.Replicas)
 	}
@@ -180,7 +180,7 @@ func TestPrimaryMoves(t *testing.T) {
 	oldPool, newPool := sh.Primary.Pool, sh.Replicas[0].Pool
 	x.setPrimary("k", "-80", b, 3)
 	s = x.await("second primary", func(s *Snapshot) bool { return primary(s, "k", "-80") == b })
-	sh = s.Keyspaces["k"].Shard("-80")
+	sh = s.Databases["k"].Shard("-80")
 	if sh.Term != 3 || sh.Primary.Pool != newPool {
 		t.Errorf("term %d; the pool of the replica is used as primary's: %v", sh.Term, sh.Primary.Pool == newPool)
 	}
@@ -190,7 +190,7 @@ func TestPrimaryMoves(t *testing.T) {
 	if usable(oldPool) {
 		t.Error("the old primary's pool is still open although the tablet is not a replica")
 	}
-	if s.Keyspaces["k"].Shard("80-").Primary != nil {
+	if s.Databases["k"].Shard("80-").Primary != nil {
 		t.Error("a shard without primary has one")
 	}
 }
@@ -204,7 +204,7 @@ func newShardWithPrimary(t *testing.T) (x *fixture, a, b string, sh *Shard) {
 	b = x.tablet(2, "k", "-", typeReplica, 1002)
 	x.setPrimary("k", "-", a, 2)
 	return x, a, b,
-		x.await("term 2", func(s *Snapshot) bool { return primary(s, "k", "-") == a }).Keyspaces["k"].Shard("-")
+		x.await("term 2", func(s *Snapshot) bool { return primary(s, "k", "-") == a }).Databases["k"].Shard("-")
 }
 
 // TestOlderTermIsNotServed checks that a snapshot from an older term returns no connection to its
@@ -217,13 +217,13 @@ func TestOlderTermIsNotServed(t *testing.T) {
 	}
 	x.setPrimary("k", "-", b, 3)
 	s := x.await("term 3", func(s *Snapshot) bool {
-		return primary(s, "k", "-") == b && len(s.Keyspaces["k"].Shard("-").Replicas) == 1
+		return primary(s, "k", "-") == b && len(s.Databases["k"].Shard("-").Replicas) == 1
 	})
 	if _, err := old.Get(t.Context(), 0, nil); !errors.Is(err, ErrSuperseded) {
 		t.Errorf("the primary of an older term: %v", err)
 	}
 	// The same server may serve reads as a replica in the new term.
-	if _, err := s.Keyspaces["k"].Shard("-").Replicas[0].Get(t.Context(), 0, nil); err == nil ||
+	if _, err := s.Databases["k"].Shard("-").Replicas[0].Get(t.Context(), 0, nil); err == nil ||
 		errors.Is(err, ErrSuperseded) {
 		t.Errorf("the same server as replica: %v", err)
 	}
@@ -241,9 +241,9 @@ func TestPlannedReparentIdleSessions(t *testing.T) {
 			return nil
 		}))
 		return x.await("the next term", func(s *Snapshot) bool {
-			sh := s.Keyspaces["k"].Shard("-")
+			sh := s.Databases["k"].Shard("-")
 			return sh.Term == term && sh.Primary != nil
-		}).Keyspaces["k"].Shard("-")
+		}).Databases["k"].Shard("-")
 	}
 	if first.demoted != nil {
 		t.Errorf("first observed term has demoted primary %+v", first.demoted)
@@ -253,8 +253,8 @@ func TestPlannedReparentIdleSessions(t *testing.T) {
 		t.Fatalf("demoted primary after term 2 is %+v", second.demoted)
 	}
 	x.tablet(3, "k", "-", typeReplica, 1003)
-	s := x.await("another tablet", func(s *Snapshot) bool { return len(s.Keyspaces["k"].Shard("-").Replicas) == 2 })
-	if got := s.Keyspaces["k"].Shard("-").demoted; got != second.demoted {
+	s := x.await("another tablet", func(s *Snapshot) bool { return len(s.Databases["k"].Shard("-").Replicas) == 2 })
+	if got := s.Databases["k"].Shard("-").demoted; got != second.demoted {
 		t.Errorf("demoted primary after a tablet change is %+v", got)
 	}
 	for name, next := range map[string]*Shard{
@@ -274,17 +274,17 @@ func TestOlderTermIsIgnored(t *testing.T) {
 	b := x.tablet(2, "k", "-", typeReplica, 1002)
 	x.setPrimary("k", "-", b, 7)
 	s := x.await("term 7", func(s *Snapshot) bool {
-		return primary(s, "k", "-") == b && s.Keyspaces["k"].Shard("-").Term == 7 &&
-			len(s.Keyspaces["k"].Shard("-").Replicas) == 1
+		return primary(s, "k", "-") == b && s.Databases["k"].Shard("-").Term == 7 &&
+			len(s.Databases["k"].Shard("-").Replicas) == 1
 	})
 	v := s.Version
 	x.setPrimary("k", "-", a, 6)
 	s = x.await("the older record was seen", func(s *Snapshot) bool { return s.Version > v })
-	sh := s.Keyspaces["k"].Shard("-")
+	sh := s.Databases["k"].Shard("-")
 	if sh == nil || sh.Term != 7 || sh.Primary.Alias != b {
 		t.Fatalf("an older term replaced a newer one: %+v", sh)
 	}
-	if sh.Keyspace != s.Keyspaces["k"] {
+	if sh.Keyspace != s.Databases["k"] {
 		t.Error("the shard points to a keyspace of another snapshot")
 	}
 	if !usable(sh.Primary.Pool) || !usable(sh.Replicas[0].Pool) {
@@ -301,19 +301,19 @@ func TestAddAndRemoveTablets(t *testing.T) {
 	b := x.tablet(2, "k", "-", typeReplica, 1002)
 	x.setPrimary("k", "-", a, 2)
 	s := x.await("both", func(s *Snapshot) bool {
-		return primary(s, "k", "-") == a && len(s.Keyspaces["k"].Shard("-").Replicas) == 1
+		return primary(s, "k", "-") == a && len(s.Databases["k"].Shard("-").Replicas) == 1
 	})
-	gone, kept := s.Keyspaces["k"].Shard("-").Replicas[0].Pool, s.Keyspaces["k"].Shard("-").Primary.Pool
+	gone, kept := s.Databases["k"].Shard("-").Replicas[0].Pool, s.Databases["k"].Shard("-").Primary.Pool
 	x.must(x.top.DeleteTablet(t.Context(), b))
-	s = x.await("no replica", func(s *Snapshot) bool { return len(s.Keyspaces["k"].Shard("-").Replicas) == 0 })
-	if usable(gone) || !usable(kept) || s.Keyspaces["k"].Shard("-").Primary.Pool != kept {
+	s = x.await("no replica", func(s *Snapshot) bool { return len(s.Databases["k"].Shard("-").Replicas) == 0 })
+	if usable(gone) || !usable(kept) || s.Databases["k"].Shard("-").Primary.Pool != kept {
 		t.Error("the wrong pool was closed")
 	}
 	// A new tablet at the same address is the same server under a new alias.
 	c := x.tablet(3, "k", "-", typeReplica, 1001)
 	x.setPrimary("k", "-", c, 3)
 	s = x.await("another alias", func(s *Snapshot) bool { return primary(s, "k", "-") == c })
-	if s.Keyspaces["k"].Shard("-").Primary.Pool != kept {
+	if s.Databases["k"].Shard("-").Primary.Pool != kept {
 		t.Error("a pool to the same address was not used again")
 	}
 	x.mu.Lock()
@@ -328,7 +328,7 @@ func TestAddAndRemoveKeyspaces(t *testing.T) {
 	x.keyspace("k", "-")
 	a := x.tablet(1, "k", "-", typePrimary, 1001)
 	x.setPrimary("k", "-", a, 9)
-	p := x.await("keyspace", func(s *Snapshot) bool { return primary(s, "k", "-") == a }).Keyspaces["k"].Shard(
+	p := x.await("keyspace", func(s *Snapshot) bool { return primary(s, "k", "-") == a }).Databases["k"].Shard(
 		"-").Primary.Pool
 	x.keyspace("other", "-")
 	x.await("two keyspaces", func(s *Snapshot) bool { return strings.Join(s.Names(), " ") == "k other" })
@@ -336,7 +336,7 @@ func TestAddAndRemoveKeyspaces(t *testing.T) {
 	x.must(x.top.DeleteTablet(t.Context(), a))
 	x.must(x.top.DeleteShard(t.Context(), "k", "-", shardRev(t, x, "k", "-")))
 	x.must(x.top.DeleteKeyspace(t.Context(), "k"))
-	x.await("keyspace is gone", func(s *Snapshot) bool { return s.Keyspaces["k"] == nil })
+	x.await("keyspace is gone", func(s *Snapshot) bool { return s.Databases["k"] == nil })
 	if usable(p) {
 		t.Error("the pool of a keyspace that is gone stays open")
 	}
@@ -373,10 +373,10 @@ func TestVSchemaProblems(t *testing.T) {
 		`{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "tables": {"t": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`)
 	put("bad", `{"sharded": true, "tables": {"t": {"column_vindexes": [{"column": "id", "name": "nowhere"}]}}}`)
 	s := x.await("a problem is reported", func(s *Snapshot) bool {
-		g := s.VSchema.Keyspace("good")
+		g := s.VSchema.Database("good")
 		return len(s.Problems) > 0 && g != nil && len(g.Tables()) == 1
 	})
-	if len(s.Keyspaces) != 2 {
+	if len(s.Databases) != 2 {
 		t.Errorf("keyspaces %v", s.Names())
 	}
 	if !x.log.has("vschema has a problem") {
@@ -387,7 +387,7 @@ func TestVSchemaProblems(t *testing.T) {
 }
 
 func TestFind(t *testing.T) {
-	ks := &Keyspace{}
+	ks := &Database{}
 	for _, n := range []string{"-40", "40-80", "c0-"} { // 80-c0 is missing
 		r, err := vindex.ParseShardName(n)
 		if err != nil {
@@ -411,7 +411,7 @@ func TestFind(t *testing.T) {
 			t.Errorf("id %x is on %q, want %q", c.id, got, c.want)
 		}
 	}
-	if (&Keyspace{}).Find([]byte{1}) != nil {
+	if (&Database{}).Find([]byte{1}) != nil {
 		t.Error("a keyspace without shards holds an id")
 	}
 	if n := testing.AllocsPerRun(100, func() { ks.Find([]byte{0x41}) }); n != 0 {
@@ -451,7 +451,7 @@ func TestReadTrafficSwitch(t *testing.T) {
 	}
 	names := func(s *Snapshot, typ string) string {
 		var out []string
-		for _, sh := range s.For(typ).Keyspaces["shop"].Shards {
+		for _, sh := range s.For(typ).Databases["shop"].Shards {
 			out = append(out, sh.Name)
 		}
 		return strings.Join(out, " ")
@@ -459,7 +459,7 @@ func TestReadTrafficSwitch(t *testing.T) {
 	has := func(primary, replica, rdonly string) *Snapshot {
 		t.Helper()
 		return x.await(primary+", "+replica+", "+rdonly, func(s *Snapshot) bool {
-			return s.Keyspaces["shop"] != nil && names(s, "") == primary && names(s, "replica") == replica &&
+			return s.Databases["shop"] != nil && names(s, "") == primary && names(s, "replica") == replica &&
 				names(s, "rdonly") == rdonly
 		})
 	}
@@ -467,7 +467,7 @@ func TestReadTrafficSwitch(t *testing.T) {
 		serve(name, false, all...)
 	}
 	before := has("-", "-", "-")
-	old := before.Keyspaces["shop"].Shards[0]
+	old := before.Databases["shop"].Shards[0]
 	if x.w.Moved(old) {
 		t.Error("shard reported as moved before any switch")
 	}
@@ -479,7 +479,7 @@ func TestReadTrafficSwitch(t *testing.T) {
 	if after.Layout <= before.Layout {
 		t.Errorf("the layout is %d, and was %d", after.Layout, before.Layout)
 	}
-	readers := after.For("replica").Keyspaces["shop"].Shards[0]
+	readers := after.For("replica").Databases["shop"].Shards[0]
 	if x.w.Moved(old) || x.w.Moved(readers) {
 		t.Error("a serving shard was reported as moved")
 	}

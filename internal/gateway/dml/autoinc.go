@@ -62,7 +62,7 @@ func (r *run) autoIncrement(table *vschema.Table, rows int) *autoValues {
 		run:       r,
 		table:     table,
 		column:    column,
-		def:       r.env.Catalog.Table(table.Keyspace.Name, table.Name).Column(column),
+		def:       r.env.Catalog.Table(table.Database.Name, table.Name).Column(column),
 		series:    autoinc.Series{Increment: 1, Offset: 1},
 		totalRows: rows,
 	}
@@ -265,7 +265,7 @@ func (a *autoValues) finish(ctx context.Context, outcome error) {
 		switch {
 		case outcome != nil:
 			// Only the shards know which values they reached before the error.
-			counters.Suspect(table.Keyspace, table.Name, table.Written())
+			counters.Suspect(table.Database, table.Name, table.Written())
 		case a.explicit > a.lastReserved:
 			counters.Advance(ctx, table, a.series.After(a.explicit)-1)
 		}
@@ -291,7 +291,7 @@ func (a *autoValues) withCounter(
 	ctx context.Context, use func(context.Context, *autoinc.Counters, *autoinc.Table) error,
 ) error {
 	return a.run.session.WithCounter(ctx, autoinc.Table{
-		Keyspace: a.table.Keyspace.Name, Name: a.table.Name, Column: a.column, Max: largestValue(a.def),
+		Database: a.table.Database.Name, Name: a.table.Name, Column: a.column, Max: largestValue(a.def),
 	}, use)
 }
 

@@ -219,12 +219,12 @@ func copyRows(rows []*storedRow) []storedRow {
 // sharding key of parent, which has stayed on its shard. Their old entries still name that shard,
 // but no longer after a reshard. above lists the tables through which the cascade has come.
 func (t *storedTable) claimChildren(ctx context.Context, parent *storedRow, above []string) error {
-	keyspace := t.env.Catalog.Keyspace(t.table.Keyspace.Name)
+	database := t.env.Catalog.Database(t.table.Database.Name)
 	path := append(slices.Clip(above), t.def.Name)
-	for _, ref := range keyspace.Children(t.def.Name) {
-		table := t.table.Keyspace.Table(ref.Table)
+	for _, ref := range database.Children(t.def.Name) {
+		table := t.table.Database.Table(ref.Table)
 		parentColumns := t.positions(ref.Key.ParentColumns)
-		if table == nil || slices.Contains(parentColumns, -1) || !cascadesToIndex(keyspace, ref, path) {
+		if table == nil || slices.Contains(parentColumns, -1) || !cascadesToIndex(database, ref, path) {
 			continue
 		}
 		childTable, err := t.storedTable(table)
@@ -251,16 +251,16 @@ func (t *storedTable) claimChildren(ctx context.Context, parent *storedRow, abov
 
 // cascadesToIndex reports whether an update can pass through a foreign key to a table with a global
 // index. path lists the tables that it has already changed.
-func cascadesToIndex(keyspace *catalog.Keyspace, ref catalog.Child, path []string) bool {
+func cascadesToIndex(database *catalog.Database, ref catalog.Child, path []string) bool {
 	// InnoDB refuses a cascade that returns to a table which it has updated.
 	if ref.Key.OnUpdate != "CASCADE" || slices.Contains(path, ref.Table) {
 		return false
 	}
-	if len(keyspace.IndexTablesOf(ref.Table)) > 0 {
+	if len(database.IndexTablesOf(ref.Table)) > 0 {
 		return true
 	}
 	path = append(slices.Clip(path), ref.Table)
-	return slices.ContainsFunc(keyspace.Children(ref.Table), func(next catalog.Child) bool {
-		return cascadesToIndex(keyspace, next, path)
+	return slices.ContainsFunc(database.Children(ref.Table), func(next catalog.Child) bool {
+		return cascadesToIndex(database, next, path)
 	})
 }

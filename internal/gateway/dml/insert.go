@@ -96,8 +96,8 @@ func (r *run) insert(ctx context.Context, op *plan.Insert, sink exec.Sink) (wire
 // openTable reads the table's definition from the catalog, or for a temporary table from a server.
 func (ins *inserter) openTable(ctx context.Context, r *run) (err error) {
 	table := ins.op.Table
-	// The catalog lacks a session's temporary tables, which only an unsharded keyspace can have.
-	temporary := !table.Keyspace.Sharded && r.env.Catalog.Table(table.Keyspace.Name, table.Name) == nil
+	// The catalog lacks a session's temporary tables, which only an unsharded database can have.
+	temporary := !table.Database.Sharded && r.env.Catalog.Table(table.Database.Name, table.Name) == nil
 	if !temporary {
 		ins.storedTable, err = r.storedTable(table)
 		return err
@@ -107,7 +107,7 @@ func (ins *inserter) openTable(ctx context.Context, r *run) (err error) {
 		return errcode.New(errcode.CrossShardSubquery, "in an upsert of a temporary table")
 	}
 	ins.storedTable = &storedTable{run: r, table: table, def: &catalog.Table{Name: table.Name}}
-	ins.shards, err = r.session.Shards(table.Keyspace.Name)
+	ins.shards, err = r.session.Shards(table.Database.Name)
 	if err != nil {
 		return err
 	}

@@ -280,8 +280,8 @@ func (ins *inserter) rejectsRow(w Warning) bool {
 	case errno.CheckViolated, errno.MariaDBCheckViolated:
 		return true
 	case errno.NoParentRow: // a row that InnoDB has rejected counts as a duplicate
-		k := ins.env.Catalog.Keyspace(ins.table.Keyspace.Name)
-		return k != nil && k.Flavor.Has(flavor.SQLForeignKeys)
+		db := ins.env.Catalog.Database(ins.table.Database.Name)
+		return db != nil && db.Flavor.Has(flavor.SQLForeignKeys)
 	}
 	return false
 }

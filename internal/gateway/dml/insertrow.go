@@ -154,7 +154,7 @@ func (ins *inserter) place(ctx context.Context, rows []*insertRow) error {
 		row.keyspaceID = ins.table.Pinned
 	}
 	// A reference table gets all rows on its first shard. sendCopies repeats them on the others.
-	if !ins.table.Keyspace.Sharded || ins.op.Copies != nil {
+	if !ins.table.Database.Sharded || ins.op.Copies != nil {
 		return nil
 	}
 	if ins.table.Pinned == nil {

@@ -23,7 +23,7 @@ import (
 // placedByLookup reports whether the primary vindex of a table is a lookup.
 func placedByLookup(table *vschema.Table) bool {
 	primary := table.Primary()
-	return table.Keyspace.Sharded && primary != nil && primary.Vindex.NeedsLookup()
+	return table.Database.Sharded && primary != nil && primary.Vindex.NeedsLookup()
 }
 
 // lookUpKeyspaceIDs is mapKeyspaceIDs for a lookup vindex.
@@ -116,7 +116,7 @@ func (w *rowWriter) locateSelected(ctx context.Context) ([]exec.ShardRef, error)
 	}
 	for _, likely := range []bool{true, false} {
 		for _, info := range w.shards {
-			shard := exec.ShardRef{Keyspace: w.table.Keyspace.Name, Shard: info.Name}
+			shard := exec.ShardRef{Database: w.table.Database.Name, Shard: info.Name}
 			var ask []*soughtRows
 			for _, s := range sought {
 				if incomplete(s) && slices.Contains(s.likely, shard) == likely {
@@ -233,8 +233,8 @@ func (t *storedTable) moveDependents(ctx context.Context, cv *vschema.ColumnVind
 	if err != nil || to == from {
 		return err
 	}
-	for _, def := range t.env.Catalog.Keyspace(t.table.Keyspace.Name).Tables() {
-		table := t.table.Keyspace.Table(def.Name)
+	for _, def := range t.env.Catalog.Database(t.table.Database.Name).Tables() {
+		table := t.table.Database.Table(def.Name)
 		if table == nil || !placedByLookup(table) || table.Primary().Mapping != cv.Mapping {
 			continue
 		}

@@ -188,7 +188,7 @@ func (m *modification) validate(ctx context.Context, sql []byte) error {
 		return nil
 	}
 	err := m.session.Validate(ctx, m.home, sql)
-	// Derived tables stand in for the tables of other keyspaces. They lack the collations, indexes
+	// Derived tables stand in for the tables of other databases. They lack the collations, indexes
 	// and functions of the originals, so errors about those say nothing about the statement.
 	collation := errno.Is(err, errno.CollationMismatch, errno.MixOfTwoCollations, errno.MixOfThreeCollations,
 		errno.MixOfCollations)

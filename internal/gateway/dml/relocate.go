@@ -72,7 +72,7 @@ func (t *storedTable) checkMovable() error {
 	case t.def.Drift.OfColumns(): // a column that the catalog lacks would lose its value
 		return t.cannotMove("the shards disagree about the table's definition")
 	}
-	keyspace := t.env.Catalog.Keyspace(t.table.Keyspace.Name)
+	database := t.env.Catalog.Database(t.table.Database.Name)
 	for _, trigger := range t.def.Triggers {
 		if trigger.Event != "UPDATE" {
 			return t.cannotMove("that would fire " + trigger.Event + " trigger " + trigger.Name)
@@ -80,8 +80,8 @@ func (t *storedTable) checkMovable() error {
 		// An UPDATE trigger has fired on the old shard. A row that it wrote with the new key, such
 		// as an audit entry, would be misplaced there.
 		for _, token := range parse.Lexemes([]byte(trigger.Body), t.session.Mode()) {
-			callsCode := keyspace.Function(token.Name) != nil || token.Word == "CALL"
-			if callsCode || keyspace.Table(token.Name) != nil {
+			callsCode := database.Function(token.Name) != nil || token.Word == "CALL"
+			if callsCode || database.Table(token.Name) != nil {
 				return t.cannotMove("trigger " + trigger.Name + " may use tables on the row's old shard")
 			}
 		}
@@ -151,12 +151,12 @@ func (t *storedTable) forEachChildTable(
 	ctx context.Context, parent *storedRow, f func(*storedTable, []*storedRow) error,
 ) error {
 	// The catalog lists a foreign key only at its child table.
-	for _, def := range t.env.Catalog.Keyspace(t.table.Keyspace.Name).Tables() {
+	for _, def := range t.env.Catalog.Database(t.table.Database.Name).Tables() {
 		for _, fk := range def.ForeignKeys {
 			if fk.ParentDatabase != "" || fk.ParentTable != t.def.Name {
 				continue
 			}
-			table := t.table.Keyspace.Table(def.Name)
+			table := t.table.Database.Table(def.Name)
 			parentColumns := t.positions(fk.ParentColumns)
 			// If the children cannot be read, there may be some, and a move would orphan them.
 			if table == nil || slices.Contains(parentColumns, -1) {

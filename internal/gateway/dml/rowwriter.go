@@ -69,12 +69,12 @@ func digest(shard exec.ShardRef, values [][]byte) rowDigest {
 func (m *modification) newRowWriter(ctx context.Context, target *plan.ModifyTarget) (_ *rowWriter, err error) {
 	w := &rowWriter{modify: m, target: target}
 	for _, table := range plan.Copies(target.Table) {
-		shards, err := m.session.Shards(table.Keyspace.Name)
+		shards, err := m.session.Shards(table.Database.Name)
 		if err != nil {
 			return nil, err
 		}
 		for _, shard := range shards {
-			ref := exec.ShardRef{Keyspace: table.Keyspace.Name, Shard: shard.Name}
+			ref := exec.ShardRef{Database: table.Database.Name, Shard: shard.Name}
 			w.copies = append(w.copies, tableCopy{ref, table.Name})
 		}
 	}
@@ -89,7 +89,7 @@ func (m *modification) newRowWriter(ctx context.Context, target *plan.ModifyTarg
 	// writers in one order.
 	if source := target.Table.Source; source != nil {
 		w.table = source
-		w.shards, err = m.session.Shards(source.Keyspace.Name)
+		w.shards, err = m.session.Shards(source.Database.Name)
 		if err != nil {
 			return nil, err
 		}
@@ -176,7 +176,7 @@ func (w *rowWriter) shardOfSelected(n int) (exec.ShardRef, error) {
 	switch {
 	case len(w.table.Pinned) > 0:
 		return w.shardOf(w.table.Pinned)
-	case primary == nil || !w.table.Keyspace.Sharded: // a reference table starts at its first copy
+	case primary == nil || !w.table.Database.Sharded: // a reference table starts at its first copy
 		return w.firstShard(), nil
 	case placedByLookup(w.table) && len(w.shards) == 1:
 		return w.firstShard(), nil

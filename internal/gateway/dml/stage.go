@@ -218,7 +218,7 @@ func (s *staging) define(ctx context.Context) (*gather.Table, error) {
 func (s *staging) rename(message string) string {
 	message, _ = renumber(s.gathered.Rename(message), s.rows)
 	// The staging server can belong to another keyspace than the target.
-	qualified := value.Ident(s.ins.op.Source.Keyspace) + "." + value.Ident(stagingTable)
+	qualified := value.Ident(s.ins.op.Source.Database) + "." + value.Ident(stagingTable)
 	target := s.ins.table
 	return strings.NewReplacer(qualified, qualifiedName(target), stagingTable, target.Name).Replace(message)
 }

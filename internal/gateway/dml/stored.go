@@ -52,11 +52,11 @@ func (r *run) storedTable(table *vschema.Table) (_ *storedTable, err error) {
 	t := &storedTable{
 		run:     r,
 		table:   table,
-		def:     r.env.Catalog.Table(table.Keyspace.Name, table.Name),
+		def:     r.env.Catalog.Table(table.Database.Name, table.Name),
 		mappers: map[*vschema.ColumnVindex]vindex.Vindex{},
 	}
 	if t.def == nil {
-		return nil, errcode.New(errcode.MissingTable, table.Keyspace.Name, table.Name)
+		return nil, errcode.New(errcode.MissingTable, table.Database.Name, table.Name)
 	}
 	t.rowKey, t.rowKeyUnique = plan.RowKey(t.def)
 	for _, cv := range table.ColumnVindexes {
@@ -68,7 +68,7 @@ func (r *run) storedTable(table *vschema.Table) (_ *storedTable, err error) {
 		}
 		t.vindexColumns = append(t.vindexColumns, columns...)
 	}
-	t.shards, err = r.session.Shards(table.Keyspace.Name)
+	t.shards, err = r.session.Shards(table.Database.Name)
 	return t, err
 }
 
@@ -84,11 +84,11 @@ func (t *storedTable) positions(names []string) []int {
 func (t *storedTable) quotedColumn(at int) string { return value.Ident(t.def.Columns[at].Name) }
 
 // anyShard returns a shard for questions about the table's definition.
-func (t *storedTable) anyShard() exec.ShardRef { return exec.AnyOf(t.table.Keyspace.Name, t.shards) }
+func (t *storedTable) anyShard() exec.ShardRef { return exec.AnyOf(t.table.Database.Name, t.shards) }
 
 // firstShard returns the copy of a reference table that every writer locks first.
 func (t *storedTable) firstShard() exec.ShardRef {
-	return exec.ShardRef{Keyspace: t.table.Keyspace.Name, Shard: t.shards[0].Name}
+	return exec.ShardRef{Database: t.table.Database.Name, Shard: t.shards[0].Name}
 }
 
 // positionOf returns the position of one of t.shards.
@@ -269,13 +269,13 @@ func (t *storedTable) computeKeyspaceID(cv *vschema.ColumnVindex, values []vinde
 }
 
 func (t *storedTable) shardOf(keyspaceID []byte) (exec.ShardRef, error) {
-	keyspace := t.table.Keyspace.Name
+	database := t.table.Database.Name
 	at := vschema.Locate(t.shards, keyspaceID)
 	if at < 0 { // the serving shards do not cover the whole key range
 		missing := fmt.Sprintf("keyspace id %x", keyspaceID)
-		return exec.ShardRef{}, errcode.New(errcode.KeyspaceIncomplete, keyspace, missing)
+		return exec.ShardRef{}, errcode.New(errcode.KeyspaceIncomplete, database, missing)
 	}
-	return exec.ShardRef{Keyspace: keyspace, Shard: t.shards[at].Name}, nil
+	return exec.ShardRef{Database: database, Shard: t.shards[at].Name}, nil
 }
 
 // shardingKey returns the values of the primary vindex's columns in row.

@@ -42,7 +42,7 @@ var ErrLocked = errors.New("the row is locked")
 // ContendedError means that the outcome of a write depends on another transaction that uses the
 // same value of a unique key. The statement was undone. The caller should run it again.
 type ContendedError struct {
-	Key string // keyspace.table.key
+	Key string // database.table.key
 	// Await waits until the other transaction has ended, or returns ErrLocked. It is nil if there
 	// is nothing to wait for.
 	Await func(context.Context) error
@@ -122,7 +122,7 @@ func (t *storedTable) onPossibleShards(
 	}
 	return inParallel(len(possible), func(i int) error {
 		at := possible[i]
-		return f(at, exec.ShardRef{Keyspace: t.table.Keyspace.Name, Shard: t.shards[at].Name}, byShard[at])
+		return f(at, exec.ShardRef{Database: t.table.Database.Name, Shard: t.shards[at].Name}, byShard[at])
 	})
 }
 
@@ -134,12 +134,12 @@ func (*takenError) Error() string { return "the key value exists on another shar
 // onShards calls f concurrently for the shards of table. It returns the error of the first shard
 // in key range order, so that the result does not depend on timing.
 func (r *run) onShards(table *vschema.Table, f func(exec.ShardRef) error) error {
-	shards, err := r.session.Shards(table.Keyspace.Name)
+	shards, err := r.session.Shards(table.Database.Name)
 	if err != nil {
 		return err
 	}
 	return inParallel(len(shards), func(i int) error {
-		return f(exec.ShardRef{Keyspace: table.Keyspace.Name, Shard: shards[i].Name})
+		return f(exec.ShardRef{Database: table.Database.Name, Shard: shards[i].Name})
 	})
 }
 
@@ -271,5 +271,5 @@ func (k *keySearch) peek(ctx context.Context, shard exec.ShardRef, rows []stored
 }
 
 func qualifiedName(table *vschema.Table) string {
-	return value.Ident(table.Keyspace.Name) + "." + value.Ident(table.Name)
+	return value.Ident(table.Database.Name) + "." + value.Ident(table.Name)
 }

@@ -17,7 +17,7 @@ import (
 // broadcast runs DDL on all shards in parallel. DDL commits immediately and cannot be rolled back
 // if other shards fail. The error therefore lists the shards that succeeded and those that failed.
 func (e *Executor) broadcast(ctx context.Context, op *plan.Broadcast) (wire.OK, error) {
-	shards, err := e.session.Shards(op.Keyspace)
+	shards, err := e.session.Shards(op.Database)
 	if err != nil {
 		return wire.OK{}, err
 	}
@@ -29,7 +29,7 @@ func (e *Executor) broadcast(ctx context.Context, op *plan.Broadcast) (wire.OK, 
 	group.SetLimit(MaxParallel)
 	for i := range shards {
 		group.Go(func() error {
-			oks[i], errs[i] = writeShard(ctx, e.session, ShardRef{op.Keyspace, shards[i].Name}, query)
+			oks[i], errs[i] = writeShard(ctx, e.session, ShardRef{op.Database, shards[i].Name}, query)
 			return errs[i]
 		})
 	}
@@ -38,10 +38,10 @@ func (e *Executor) broadcast(ctx context.Context, op *plan.Broadcast) (wire.OK, 
 	}
 
 	for _, next := range op.Then {
-		// Even if it fails on all its shards, the statement has taken effect in this keyspace.
+		// Even if it fails on all its shards, the statement has taken effect in this database.
 		if _, err := e.broadcast(ctx, next); err != nil {
-			failed := rowdata.Sprintf("%s (%s)", next.Keyspace, errorMessage(err))
-			return wire.OK{}, errcode.New(errcode.PartialDDL, op.Keyspace, failed, next.RetryHint)
+			failed := rowdata.Sprintf("%s (%s)", next.Database, errorMessage(err))
+			return wire.OK{}, errcode.New(errcode.PartialDDL, op.Database, failed, next.RetryHint)
 		}
 	}
 	// The shards give the same warnings, so one response stands for all. Only the rows that ALTER

@@ -40,7 +40,7 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) (s
 		// A server gives a copied column the default of its original, which Describe does not
 		// report.
 		origin := g.originOf(i, len(columns))
-		original := s.Catalog().Table(origin.Keyspace, origin.OrgTable).Column(origin.OrgName)
+		original := s.Catalog().Table(origin.Database, origin.OrgTable).Column(origin.OrgName)
 		switch {
 		case original == nil:
 		case original.AutoIncrement: // the copy generates no values
@@ -56,16 +56,16 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) (s
 func (g *Gathering) createEmpty(ctx context.Context, i int) error {
 	// The route's values may be placeholders, so it is not routed. Any shard knows the types.
 	route := g.op.Tables[i].Input
-	keyspace := route.Keyspace
-	// A route over information_schema has several keyspaces, whose servers have the same columns.
-	if route.Dest.Kind == plan.DestEachKeyspace {
-		keyspace = g.op.Keyspace
+	database := route.Database
+	// A route over information_schema has several databases, whose servers have the same columns.
+	if route.Dest.Kind == plan.DestEachDatabase {
+		database = g.op.Database
 	}
-	shards, err := g.session.Shards(keyspace)
+	shards, err := g.session.Shards(database)
 	if err != nil {
 		return err
 	}
-	table, err := g.define(ctx, i, AnyOf(keyspace, shards))
+	table, err := g.define(ctx, i, AnyOf(database, shards))
 	if err != nil {
 		return err
 	}

@@ -161,7 +161,7 @@ func (e *Executor) ClaimEntries(ctx context.Context, claims []Claim) ([]*Entries
 // ReleaseEntries releases orphans that were read from x, and deletes the expired entries of their
 // hashes. See globalindex.ReleaseSQL for what the caller must know. A failure only leaves orphans.
 func (e *Executor) ReleaseEntries(ctx context.Context, x *globalindex.Index, orphans []globalindex.Entry) error {
-	shards, err := e.session.Shards(x.Table.Keyspace.Name)
+	shards, err := e.session.Shards(x.Table.Database.Name)
 	if err != nil {
 		return err
 	}
@@ -179,7 +179,7 @@ func (e *Executor) ReleaseEntries(ctx context.Context, x *globalindex.Index, orp
 }
 
 func (e *Executor) newEntries(x *globalindex.Index) (*Entries, error) {
-	shards, err := e.session.Shards(x.Table.Keyspace.Name)
+	shards, err := e.session.Shards(x.Table.Database.Name)
 	return &Entries{shards: shards, byHash: map[string]hashEntries{}}, err
 }
 
@@ -244,11 +244,11 @@ func (e *Executor) runIndexRequests(ctx context.Context, requests []*indexReques
 }
 
 func (e *Executor) queryIndex(ctx context.Context, request *indexRequest) ([][][]byte, error) {
-	keyspace := request.index.Table.Keyspace.Name
+	database := request.index.Table.Database.Name
 	if request.batch.Shard < 0 { // the serving shards do not cover the whole key range
-		return nil, errcode.New(errcode.KeyspaceIncomplete, keyspace, fmt.Sprint("index ", request.index))
+		return nil, errcode.New(errcode.KeyspaceIncomplete, database, fmt.Sprint("index ", request.index))
 	}
-	return e.session.QueryIndex(ctx, ShardRef{keyspace, request.shards[request.batch.Shard].Name}, request.query)
+	return e.session.QueryIndex(ctx, ShardRef{database, request.shards[request.batch.Shard].Name}, request.query)
 }
 
 // record adds the rows of the request to its Entries.

@@ -29,18 +29,18 @@ import (
 )
 
 // ShardRef names a shard.
-type ShardRef struct{ Keyspace, Shard string }
+type ShardRef struct{ Database, Shard string }
 
-// AnyShard refers to whichever healthy shard of a keyspace the Session chooses. Only a Querier,
+// AnyShard refers to whichever healthy shard of a database the Session chooses. Only a Querier,
 // ColumnTypes and the validation of a write accept it.
-func AnyShard(keyspace string) ShardRef { return ShardRef{Keyspace: keyspace} }
+func AnyShard(database string) ShardRef { return ShardRef{Database: database} }
 
-// AnyOf is AnyShard for a keyspace with the given serving shards. It names the only one.
-func AnyOf(keyspace string, shards []vschema.ShardInfo) ShardRef {
+// AnyOf is AnyShard for a database with the given serving shards. It names the only one.
+func AnyOf(database string, shards []vschema.ShardInfo) ShardRef {
 	if len(shards) == 1 {
-		return ShardRef{keyspace, shards[0].Name}
+		return ShardRef{database, shards[0].Name}
 	}
-	return AnyShard(keyspace)
+	return AnyShard(database)
 }
 
 // Query is one statement for one shard.
@@ -182,7 +182,7 @@ func rootOf(p *plan.Plan) plan.Op {
 		dest = plan.Dest{Kind: plan.DestOneShard, Shard: fast.Shard}
 	}
 	return &plan.Route{
-		Keyspace: fast.Keyspace, Dest: dest, Text: fast.Rewrite, Write: p.Class == plan.Write, Lock: p.Locks,
+		Database: fast.Database, Dest: dest, Text: fast.Rewrite, Write: p.Class == plan.Write, Lock: p.Locks,
 	}
 }
 

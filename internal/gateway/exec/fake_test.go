@@ -172,7 +172,7 @@ func (r *fakeRows) Close() error {
 var intColumn = wire.Column{Name: "n", Type: wire.TypeLongLong}
 
 func route() *plan.Route {
-	return &plan.Route{Keyspace: "shop", Dest: plan.Dest{Kind: plan.DestAll}, Text: &plan.Text{}}
+	return &plan.Route{Database: "shop", Dest: plan.Dest{Kind: plan.DestAll}, Text: &plan.Text{}}
 }
 
 func execute(f *fake, root plan.Op) (*result, error) {
@@ -351,7 +351,7 @@ func TestWritesAreAtomic(t *testing.T) {
 
 // TestBroadcast runs DDL that fails on no shard, on all shards and on some shards.
 func TestBroadcast(t *testing.T) {
-	ddl := &plan.Broadcast{Keyspace: "shop", Text: plan.FixedText("CREATE TABLE x (id int)"), RetryHint: "repeat it"}
+	ddl := &plan.Broadcast{Database: "shop", Text: plan.FixedText("CREATE TABLE x (id int)"), RetryHint: "repeat it"}
 	f := newFake(t, "-40", "40-80", "80-")
 	if _, err := execute(f, ddl); err != nil || len(f.sql) != 3 {
 		t.Errorf("%v ran, error %v", f.sql, err)
@@ -376,8 +376,8 @@ func TestBroadcast(t *testing.T) {
 func TestSequencesAreUnique(t *testing.T) {
 	f := newFake(t, "0")
 	f.cols = []wire.Column{intColumn, intColumn}
-	ks := &vschema.Keyspace{Name: "main"}
-	seq := &vschema.Table{Keyspace: ks, Name: "customer_seq"}
+	db := &vschema.Database{Name: "main"}
+	seq := &vschema.Table{Database: db, Name: "customer_seq"}
 	var mu sync.Mutex
 	var all []int64
 	var wg sync.WaitGroup

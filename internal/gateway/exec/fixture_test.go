@@ -47,8 +47,8 @@ type serverSession struct {
 
 // databases maps each shard to the database that simulates it.
 var databases = map[exec.ShardRef]string{
-	{Keyspace: "shop", Shard: "-80"}: "s1", {Keyspace: "shop", Shard: "80-"}: "s2",
-	{Keyspace: "main", Shard: "0"}: "main",
+	{Database: "shop", Shard: "-80"}: "s1", {Database: "shop", Shard: "80-"}: "s2",
+	{Database: "main", Shard: "0"}: "main",
 }
 
 func newServerSession(t *testing.T, srv *servers.Server) *serverSession {
@@ -111,14 +111,14 @@ func mustExec(t *testing.T, c *client.Conn, sql string) {
 	}
 }
 
-func (f *serverSession) Shards(keyspace string) ([]vschema.ShardInfo, error) {
-	return f.cluster.Keyspace(keyspace).Shards, nil
+func (f *serverSession) Shards(database string) ([]vschema.ShardInfo, error) {
+	return f.cluster.Database(database).Shards, nil
 }
 
 // resolve chooses the last shard for a query that any shard can answer.
 func (f *serverSession) resolve(sh exec.ShardRef) exec.ShardRef {
-	if sh == exec.AnyShard(sh.Keyspace) {
-		shards := f.cluster.Keyspace(sh.Keyspace).Shards
+	if sh == exec.AnyShard(sh.Database) {
+		shards := f.cluster.Database(sh.Database).Shards
 		sh.Shard = shards[len(shards)-1].Name
 	}
 	return sh
@@ -260,7 +260,7 @@ func (a *result) RawRow(raw []byte) error {
 	return a.Row(values)
 }
 
-// run plans and runs a statement in the keyspace shop.
+// run plans and runs a statement in the database shop.
 func (f *serverSession) run(ctx context.Context, sql string) (*result, *plan.Plan, error) {
 	src := []byte(sql)
 	fingerprint, slots, cacheable := parse.Fingerprint(src, f.mode, nil)
@@ -271,7 +271,7 @@ func (f *serverSession) run(ctx context.Context, sql string) (*result, *plan.Pla
 			return nil, nil, err
 		}
 		p, err = planner.Build(src, slots, stmt, plan.Env{
-			VSchema: f.cluster, Catalog: f.catalog, Keyspace: "shop", Mode: f.mode,
+			VSchema: f.cluster, Catalog: f.catalog, Database: "shop", Mode: f.mode,
 		})
 		if err != nil {
 			return nil, nil, err

@@ -98,7 +98,7 @@ func (e *Executor) buildTables(
 		g.names = append(g.names, value.Ident(tableName(i)))
 	}
 	// The connection is taken before any input is read, so that rows can stream into it.
-	g.finisher, err = e.session.Finisher(ctx, op.Keyspace, op.Session)
+	g.finisher, err = e.session.Finisher(ctx, op.Database, op.Session)
 	if err != nil {
 		return nil, err
 	}
@@ -348,12 +348,12 @@ func (g *Gathering) resultColumns(cols []wire.Column) []wire.Column {
 			column.OrgTable = g.Rename(column.OrgTable)
 			continue
 		}
-		column.Schema = origin.Keyspace
+		column.Schema = origin.Database
 		column.Table = origin.Table
 		column.OrgTable = origin.OrgTable
 		column.OrgName = origin.OrgName
 		// The catalog has no keys for a view.
-		table := g.session.Catalog().Table(origin.Keyspace, origin.OrgTable)
+		table := g.session.Catalog().Table(origin.Database, origin.OrgTable)
 		if def := table.Column(origin.OrgName); def != nil && table.View == nil {
 			column.Flags = column.Flags&^definitionFlags | flagsOf(table, def, g.session.MariaDB())
 		}

@@ -21,7 +21,7 @@ import (
 // readCatalog reads the table definitions from the server.
 func (f *serverSession) readCatalog(t *testing.T) {
 	t.Helper()
-	var keyspaces []*catalog.Keyspace
+	var databases []*catalog.Database
 	for _, name := range []string{"shop", "main"} {
 		shard, err := infoschema.Reader{DBName: name, Query: func(sql string, row func([]string)) error {
 			_, rows, err := f.scratch.QueryAll(t.Context(), sql)
@@ -37,9 +37,9 @@ func (f *serverSession) readCatalog(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		keyspaces = append(keyspaces, catalog.Merge(name, shard))
+		databases = append(databases, catalog.Merge(name, shard))
 	}
-	f.catalog = catalog.New(1, keyspaces...)
+	f.catalog = catalog.New(1, databases...)
 }
 
 func (f *serverSession) KeepsConns() bool          { return true }

@@ -260,8 +260,8 @@ func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*ke
 	// No row can match. One shard is still asked, for the columns.
 	if len(sources) == 0 {
 		shard := targets[0].Shard
-		if len(targets) > 1 && route.Dest.Kind != plan.DestEachKeyspace {
-			shard = AnyShard(route.Keyspace)
+		if len(targets) > 1 && route.Dest.Kind != plan.DestEachDatabase {
+			shard = AnyShard(route.Database)
 		}
 		sources = []source{{shard, [][]byte{targets[0].filtered(route, []byte("FALSE"))}}}
 	}
@@ -290,7 +290,7 @@ func (e *Executor) keysByTarget(
 	if !filter.routes() || !unrouted || len(targets) == 1 {
 		return everywhere, nil
 	}
-	shards, err := e.session.Shards(route.Keyspace)
+	shards, err := e.session.Shards(route.Database)
 	if err != nil {
 		return nil, err
 	}
@@ -344,7 +344,7 @@ func (e *Executor) mapKeys(
 		if err != nil {
 			return nil, err
 		}
-		byShard, err := keysByShard(shards, dests, route.Keyspace)
+		byShard, err := keysByShard(shards, dests, route.Database)
 		if err != nil {
 			return nil, err
 		}

@@ -35,7 +35,7 @@ func (s *LookupStatement) Query(mode parse.Mode) Query {
 // and character set. charset is that of the session's text values.
 func (s *LookupStatement) Portable(database, charset string) []byte {
 	table := *s.Table
-	table.Keyspace = database
+	table.Database = database
 	return vindex.BindHex(s.Template(&table), s.Params, charset)
 }
 
@@ -158,7 +158,7 @@ func searchValue(lookup vindex.Lookup, v vindex.Value) (_ vindex.Value, ok bool)
 // SortedShards returns the keys of m in the order in which all statements lock shards.
 func SortedShards[V any](m map[ShardRef]V) []ShardRef {
 	return slices.SortedFunc(maps.Keys(m), func(a, b ShardRef) int {
-		return cmp.Or(cmp.Compare(a.Keyspace, b.Keyspace), cmp.Compare(a.Shard, b.Shard))
+		return cmp.Or(cmp.Compare(a.Database, b.Database), cmp.Compare(a.Shard, b.Shard))
 	})
 }
 
@@ -167,20 +167,20 @@ func SortedShards[V any](m map[ShardRef]V) []ShardRef {
 func (e *Executor) LookupShards(
 	table *vschema.Table, from vindex.Value, mapping func(*shardkey.Key) vindex.Vindex,
 ) ([]ShardRef, error) {
-	keyspace := table.Keyspace.Name
-	shards, err := e.session.Shards(keyspace)
+	database := table.Database.Name
+	shards, err := e.session.Shards(database)
 	if err != nil {
 		return nil, err
 	}
 	var indexes []int
-	if primary := table.Primary(); table.Keyspace.Sharded && primary != nil {
+	if primary := table.Primary(); table.Database.Sharded && primary != nil {
 		// A sharded lookup table is sharded by that column, with a functional vindex.
 		key := []vindex.Value{from}
 		dest, err := vindex.Compute(mapping(e.env.Key(table, primary)), key)
 		if err != nil {
 			return nil, errcode.Wrap(errcode.VindexValue, err, vindex.Format(key), primary.Name)
 		}
-		indexes, err = shardsForDest(shards, dest, keyspace)
+		indexes, err = shardsForDest(shards, dest, database)
 		if err != nil {
 			return nil, err
 		}
@@ -189,7 +189,7 @@ func (e *Executor) LookupShards(
 	}
 	refs := make([]ShardRef, len(indexes))
 	for i, at := range indexes {
-		refs[i] = ShardRef{keyspace, shards[at].Name}
+		refs[i] = ShardRef{database, shards[at].Name}
 	}
 	return refs, nil
 }

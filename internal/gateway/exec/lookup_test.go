@@ -14,7 +14,7 @@ import (
 
 // lookups checks the sequence and lookup vindexes of table customer.
 func lookups(t *testing.T, f *serverSession) {
-	main := f.conns[exec.ShardRef{Keyspace: "main", Shard: "0"}]
+	main := f.conns[exec.ShardRef{Database: "main", Shard: "0"}]
 	want := func(query string, rows ...string) {
 		t.Helper()
 		got, err := oracle(t.Context(), main, query)

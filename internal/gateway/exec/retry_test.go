@@ -61,7 +61,7 @@ func TestRetriedInsertSkipsWrittenLookupRows(t *testing.T) {
 	src := []byte("INSERT INTO person (id, mail) VALUES (1, 'a@x'), (2, 'b@x'), (3, 'c@x'), (4, 'd@x')")
 	_, slots, _ := parse.Fingerprint(src, parse.Mode{}, nil)
 	p := must(planner.Build(src, slots, must(parse.Parse(src, parse.Mode{})),
-		plan.Env{VSchema: cluster, Keyspace: "shop", Catalog: catalogtest.New(map[string][]string{
+		plan.Env{VSchema: cluster, Database: "shop", Catalog: catalogtest.New(map[string][]string{
 			"shop": {"person (id bigint primary key, mail varchar(9))"},
 		})}))
 	s := &retrySession{fake: newFake(t, "-"), memo: map[string]any{}}

@@ -30,15 +30,15 @@ type Target struct {
 // plan.Bindings for numericKeys.
 func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
 	bindings := plan.Bindings{Src: e.input.Src, Slots: e.input.Slots, NumericKeys: numericKeys}
-	if route.Dest.Kind == plan.DestEachKeyspace {
-		return e.keyspaceTargets(route, bindings)
+	if route.Dest.Kind == plan.DestEachDatabase {
+		return e.databaseTargets(route, bindings)
 	}
-	shards, err := e.session.Shards(route.Keyspace)
+	shards, err := e.session.Shards(route.Database)
 	if err != nil {
 		return nil, err
 	}
 	if len(shards) == 0 {
-		return nil, errcode.New(errcode.KeyspaceIncomplete, route.Keyspace, "any key")
+		return nil, errcode.New(errcode.KeyspaceIncomplete, route.Database, "any key")
 	}
 	chosen, lists, err := e.chooseShards(ctx, route, shards)
 	if err != nil {
@@ -47,9 +47,9 @@ func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys u
 	targets := make([]Target, max(len(chosen), 1))
 	for i := range targets {
 		// Without a text, the plan needs no change to the client's statement.
-		target := Target{Shard: AnyOf(route.Keyspace, shards), SQL: e.input.Src}
+		target := Target{Shard: AnyOf(route.Database, shards), SQL: e.input.Src}
 		if len(chosen) > 0 {
-			target.Shard = ShardRef{route.Keyspace, shards[chosen[i]].Name}
+			target.Shard = ShardRef{route.Database, shards[chosen[i]].Name}
 		}
 		if route.Text != nil {
 			target.bindings = bindings
@@ -64,28 +64,28 @@ func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys u
 	return targets, nil
 }
 
-// keyspaceTargets returns the targets of a query on information_schema: one shard of each keyspace,
-// which answers for that keyspace. On success it returns at least one.
-func (e *Executor) keyspaceTargets(route *plan.Route, bindings plan.Bindings) ([]Target, error) {
+// databaseTargets returns the targets of a query on information_schema: one shard of each database,
+// which answers for that database. On success it returns at least one.
+func (e *Executor) databaseTargets(route *plan.Route, bindings plan.Bindings) ([]Target, error) {
 	var targets []Target
 	var failure error
-	for _, keyspace := range route.Dest.Keyspaces {
-		// A keyspace that does not serve yet must not hide the others.
-		shards, err := e.session.Shards(keyspace)
+	for _, database := range route.Dest.Databases {
+		// A database that does not serve yet must not hide the others.
+		shards, err := e.session.Shards(database)
 		if err != nil || len(shards) == 0 {
-			failure = errcode.New(errcode.KeyspaceIncomplete, keyspace, "any key")
+			failure = errcode.New(errcode.KeyspaceIncomplete, database, "any key")
 			continue
 		}
 		// Every server has the system schemas, so only the first reports them.
 		bindings.SystemSchemas = len(targets) == 0
-		bindings.Keyspace = keyspace
-		if !e.session.MaySee(keyspace) {
+		bindings.Database = database
+		if !e.session.MaySee(database) {
 			if !bindings.SystemSchemas {
 				continue
 			}
-			bindings.Keyspace = "" // its server is needed for the system schemas alone
+			bindings.Database = "" // its server is needed for the system schemas alone
 		}
-		shard := AnyOf(keyspace, shards)
+		shard := AnyOf(database, shards)
 		targets = append(targets, Target{Shard: shard, SQL: route.Text.Fill(nil, bindings), bindings: bindings})
 	}
 	if len(targets) == 0 {
@@ -104,13 +104,13 @@ func (e *Executor) chooseShards(
 	case plan.DestAll:
 		return allShards(shards), nil, nil
 	case plan.DestPinned:
-		chosen, err = shardsForDest(shards, vindex.Dest{Kind: vindex.DestID, ID: dest.ID}, route.Keyspace)
+		chosen, err = shardsForDest(shards, vindex.Dest{Kind: vindex.DestID, ID: dest.ID}, route.Database)
 		return chosen, nil, err
 	case plan.DestOneShard:
 		// The client has named the shard, which a reshard may have replaced since.
 		at := slices.IndexFunc(shards, func(shard vschema.ShardInfo) bool { return shard.Name == dest.Shard })
 		if at < 0 {
-			return nil, nil, errcode.New(errcode.NoSuchShard, route.Keyspace, dest.Shard)
+			return nil, nil, errcode.New(errcode.NoSuchShard, route.Database, dest.Shard)
 		}
 		return []int{at}, nil, nil
 	case plan.DestValue, plan.DestIn:
@@ -179,7 +179,7 @@ func (e *Executor) shardsForValues(
 		}
 	}
 
-	byShard, err := keysByShard(shards, dests, route.Keyspace)
+	byShard, err := keysByShard(shards, dests, route.Database)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -194,7 +194,7 @@ func (e *Executor) shardsForValues(
 	case len(chosen) > 0:
 		return chosen, lists, nil
 	case dest.Strict:
-		return nil, nil, errcode.New(errcode.NoShardForValue, route.Keyspace, vindex.Format(values), dest.Vindex.Name())
+		return nil, nil, errcode.New(errcode.NoShardForValue, route.Database, vindex.Format(values), dest.Vindex.Name())
 	}
 	// No row can match, as for id = NULL. A server must still supply the columns, or COUNT(*) = 0.
 	return nil, nil, nil
@@ -202,11 +202,11 @@ func (e *Executor) shardsForValues(
 
 // keysByShard returns, for each shard, the indexes of the keys that it may have rows for. dests is
 // the result of MapValues.
-func keysByShard(shards []vschema.ShardInfo, dests [][]vindex.Dest, keyspace string) ([][]int, error) {
+func keysByShard(shards []vschema.ShardInfo, dests [][]vindex.Dest, database string) ([][]int, error) {
 	lists := make([][]int, len(shards))
 	for key, keyDests := range dests {
 		for _, dest := range keyDests {
-			found, err := shardsForDest(shards, dest, keyspace)
+			found, err := shardsForDest(shards, dest, database)
 			if err != nil {
 				return nil, err
 			}
@@ -223,12 +223,12 @@ func keysByShard(shards []vschema.ShardInfo, dests [][]vindex.Dest, keyspace str
 }
 
 // shardsForDest returns the indexes of the shards that overlap a destination.
-func shardsForDest(shards []vschema.ShardInfo, dest vindex.Dest, keyspace string) (indexes []int, err error) {
+func shardsForDest(shards []vschema.ShardInfo, dest vindex.Dest, database string) (indexes []int, err error) {
 	switch dest.Kind {
 	case vindex.DestID:
 		at := vschema.Locate(shards, dest.ID)
 		if at < 0 { // the serving shards do not cover the whole key range
-			return nil, errcode.New(errcode.KeyspaceIncomplete, keyspace, fmt.Sprintf("keyspace id %x", dest.ID))
+			return nil, errcode.New(errcode.KeyspaceIncomplete, database, fmt.Sprintf("keyspace id %x", dest.ID))
 		}
 		return []int{at}, nil
 	case vindex.DestRange:

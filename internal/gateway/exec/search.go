@@ -76,11 +76,11 @@ func (l *Located) OneShard() (_ ShardRef, ok bool) {
 	if len(positions) > 1 {
 		return ShardRef{}, false
 	}
-	keyspace := l.search.Index.Table.Keyspace.Name
+	database := l.search.Index.Table.Database.Name
 	if len(positions) == 0 { // a server must still supply the columns, COUNT(*) = 0 and errors
-		return AnyOf(keyspace, l.shards), true
+		return AnyOf(database, l.shards), true
 	}
-	return ShardRef{keyspace, l.shards[positions[0]].Name}, true
+	return ShardRef{database, l.shards[positions[0]].Name}, true
 }
 
 // Locate runs a search for the statement's values. lock is true if it writes or has a locking
@@ -112,8 +112,8 @@ func (e *Executor) locate(
 	ctx context.Context, search *plan.IndexSearch, tuples [][]vindex.Value, access IndexAccess,
 ) (*Located, error) {
 	x := search.Index
-	keyspace := x.Table.Keyspace.Name
-	shards, err := e.session.Shards(keyspace)
+	database := x.Table.Database.Name
+	shards, err := e.session.Shards(database)
 	if err != nil {
 		return nil, err
 	}
@@ -128,7 +128,7 @@ func (e *Executor) locate(
 	}
 
 	// The weights of a string come from a primary too, for which a replica read must not wait.
-	hasher := e.hasher(AnyOf(keyspace, shards), access.Optional)
+	hasher := e.hasher(AnyOf(database, shards), access.Optional)
 	hashes, hashable, err := hasher.Search(ctx, x, e.env.Conversion, tuples)
 	if err == nil && hashable {
 		l.hashes = hashes

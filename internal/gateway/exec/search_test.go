@@ -47,7 +47,7 @@ func indexedEnv(t *testing.T) plan.Env {
 	shard := catalogtest.Shard(catalogtest.MySQL, "post",
 		"parcel (owner bigint, id bigint primary key, code varchar(9) unique)")
 	env := plan.Env{
-		VSchema: cluster, Catalog: catalog.New(1, catalog.Merge("post", shard)), Keyspace: "post",
+		VSchema: cluster, Catalog: catalog.New(1, catalog.Merge("post", shard)), Database: "post",
 		Mode: parse.Mode{Version: 90700},
 	}
 	for i, x := range globalindex.Compare(env.Schema(), "post").Wanted {

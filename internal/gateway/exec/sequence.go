@@ -102,7 +102,7 @@ const maxReserveAttempts = 100
 
 // reserve reserves at least n values in the sequence table.
 func (r *sequenceRange) reserve(ctx context.Context, s Querier, seq *vschema.Table, n int64) error {
-	shards, err := s.Shards(seq.Keyspace.Name)
+	shards, err := s.Shards(seq.Database.Name)
 	if err != nil {
 		return err
 	}
@@ -110,8 +110,8 @@ func (r *sequenceRange) reserve(ctx context.Context, s Querier, seq *vschema.Tab
 	if at < 0 {
 		return errcode.New(errcode.SequenceMissing, seq.String(), "its shard is not serving")
 	}
-	shard := ShardRef{seq.Keyspace.Name, shards[at].Name}
-	table := value.Ident(seq.Keyspace.Name) + "." + value.Ident(seq.Name)
+	shard := ShardRef{seq.Database.Name, shards[at].Name}
+	table := value.Ident(seq.Database.Name) + "." + value.Ident(seq.Name)
 	for range maxReserveAttempts {
 		next, cache, err := readSequence(ctx, s, shard, seq, table)
 		if err != nil {

@@ -42,7 +42,7 @@ func load(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 		"CREATE TABLE log (id BIGINT AUTO_INCREMENT PRIMARY KEY, a VARCHAR(20), n DECIMAL(12,2))",
 	} {
 		for ref, c := range f.conns {
-			if ref.Keyspace == "main" {
+			if ref.Database == "main" {
 				mustExec(t, c, sql)
 			}
 		}

@@ -32,8 +32,8 @@ type Session interface {
 	// MarkWarnings returns a function that discards the warnings that the statement gets from now
 	// on.
 	MarkWarnings() (dropLater func())
-	// MaySee reports whether the session's user may see the tables of a keyspace.
-	MaySee(keyspace string) bool
+	// MaySee reports whether the session's user may see the tables of a database.
+	MaySee(database string) bool
 	Mode() parse.Mode
 	Limits() Limits
 	MariaDB() bool
@@ -41,8 +41,8 @@ type Session interface {
 
 // Querier is the part of a Session that sends statements to shards.
 type Querier interface {
-	// Shards returns the serving shards of a keyspace, sorted by range.
-	Shards(keyspace string) ([]vschema.ShardInfo, error)
+	// Shards returns the serving shards of a database, sorted by range.
+	Shards(database string) ([]vschema.ShardInfo, error)
 	// Query runs a statement in the session's open transaction, beginning it on the shard if
 	// necessary. Without a transaction it uses autocommit. Different shards may be queried
 	// concurrently. A shard may be queried again only after its previous Rows are closed.
@@ -61,9 +61,9 @@ type Querier interface {
 
 // Gatherer is the part of a Session that a plan.Gather needs.
 type Gatherer interface {
-	// Finisher returns a connection to a server of the keyspace for temporary tables. See
+	// Finisher returns a connection to a server of the database for temporary tables. See
 	// plan.Gather.Session for session.
-	Finisher(ctx context.Context, keyspace string, session bool) (Finisher, error)
+	Finisher(ctx context.Context, database string, session bool) (Finisher, error)
 	// ColumnTypes is gather.Describe on a shard.
 	ColumnTypes(ctx context.Context, sh ShardRef, query []byte) ([]gather.Column, error)
 	Catalog() *catalog.Catalog

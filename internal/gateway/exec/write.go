@@ -23,7 +23,7 @@ func (e *Executor) Write(ctx context.Context, route *plan.Route, sink Sink) (ok 
 	if err != nil {
 		return wire.OK{}, err
 	}
-	// A reference table can also have copies in other keyspaces.
+	// A reference table can also have copies in other databases.
 	for _, other := range route.Copies {
 		more, err := e.Targets(ctx, other, 0)
 		if err != nil {

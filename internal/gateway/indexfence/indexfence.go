@@ -33,17 +33,17 @@ var ErrStale = errors.New("the table has a new global index")
 // Fence has the state of one gateway. It is safe for concurrent use.
 type Fence struct {
 	current func() *discovery.Snapshot
-	reload  func(ctx context.Context, keyspace string) error
+	reload  func(ctx context.Context, database string) error
 
 	mu sync.Mutex
-	// learned has, by keyspace and index table, a time since which all new writes use that table.
+	// learned has, by database and index table, a time since which all new writes use that table.
 	learned map[string]map[string]time.Time
 	writers map[*Writer]struct{}
 }
 
 // New creates a Fence. current returns the newest snapshot. reload must return only when that has
 // every schema change that had ended on all shards before the call.
-func New(current func() *discovery.Snapshot, reload func(ctx context.Context, keyspace string) error) *Fence {
+func New(current func() *discovery.Snapshot, reload func(ctx context.Context, database string) error) *Fence {
 	return &Fence{
 		current: current, reload: reload,
 		learned: map[string]map[string]time.Time{}, writers: map[*Writer]struct{}{},
@@ -52,7 +52,7 @@ func New(current func() *discovery.Snapshot, reload func(ctx context.Context, ke
 
 // Confirm answers the request of a build.
 func (f *Fence) Confirm(ctx context.Context, request *busv1.FenceIndexes) (*busv1.IndexFence, error) {
-	// A gateway that does not use the keyspace need not load its schema.
+	// A gateway that does not use the database need not load its schema.
 	if len(f.connections(request)) == 0 {
 		return new(busv1.IndexFence), nil
 	}
@@ -66,14 +66,14 @@ func (f *Fence) Confirm(ctx context.Context, request *busv1.FenceIndexes) (*busv
 	return &busv1.IndexFence{OldWrites: &oldWrites, Connections: f.connections(request)}, nil
 }
 
-// connections returns the IDs of the open connections to the keyspace's primaries, by tablet.
+// connections returns the IDs of the open connections to the database's primaries, by tablet.
 func (f *Fence) connections(request *busv1.FenceIndexes) map[string]*busv1.IndexFence_Connections {
-	keyspace := f.current().Keyspaces[request.GetKeyspace()]
-	if keyspace == nil {
+	database := f.current().Databases[request.GetKeyspace()]
+	if database == nil {
 		return nil
 	}
 	out := map[string]*busv1.IndexFence_Connections{}
-	for _, shard := range keyspace.Shards {
+	for _, shard := range database.Shards {
 		if shard.Primary == nil {
 			continue
 		}
@@ -88,7 +88,7 @@ func (f *Fence) connections(request *busv1.FenceIndexes) map[string]*busv1.Index
 
 // countOldWrites returns the number of sessions with an open write to one of the tables that began
 // no later than cutoff.
-func (f *Fence) countOldWrites(keyspace string, tables []string, cutoff time.Time) (n uint32) {
+func (f *Fence) countOldWrites(database string, tables []string, cutoff time.Time) (n uint32) {
 	f.mu.Lock()
 	writers := slices.Collect(maps.Keys(f.writers))
 	f.mu.Unlock()
@@ -98,10 +98,10 @@ func (f *Fence) countOldWrites(keyspace string, tables []string, cutoff time.Tim
 	}
 	snap := f.current()
 	isOld := func(x write) bool {
-		if x.keyspace != keyspace || x.since.After(cutoff) {
+		if x.database != database || x.since.After(cutoff) {
 			return false
 		}
-		return slices.ContainsFunc(withFollowers(snap, keyspace, x.table), isIndexed)
+		return slices.ContainsFunc(withFollowers(snap, database, x.table), isIndexed)
 	}
 	for _, w := range writers {
 		w.mu.Lock()
@@ -115,26 +115,26 @@ func (f *Fence) countOldWrites(keyspace string, tables []string, cutoff time.Tim
 
 // withFollowers returns a table, and those whose rows get another keyspace ID together with a row
 // of it. A write claims their entries too, although its statement does not name them.
-func withFollowers(snap *discovery.Snapshot, keyspace, table string) []string {
+func withFollowers(snap *discovery.Snapshot, database, table string) []string {
 	names := []string{table}
 	add := func(name string) {
 		if !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}
-	k := snap.VSchema.Keyspace(keyspace)
+	db := snap.VSchema.Database(database)
 	for i := 0; i < len(names); i++ {
-		for _, child := range snap.Catalog.Keyspace(keyspace).Children(names[i]) {
+		for _, child := range snap.Catalog.Database(database).Children(names[i]) {
 			if child.Key.OnUpdate == "CASCADE" {
 				add(child.Table)
 			}
 		}
-		if k == nil || k.Table(names[i]) == nil {
+		if db == nil || db.Table(names[i]) == nil {
 			continue
 		}
 		// A table can use another's lookup vindex as its primary one.
-		for _, owned := range k.Table(names[i]).Owned() {
-			for _, other := range k.Tables() {
+		for _, owned := range db.Table(names[i]).Owned() {
+			for _, other := range db.Tables() {
 				if primary := other.Primary(); primary != nil && primary.Mapping == owned.Mapping {
 					add(other.Name)
 				}
@@ -146,26 +146,26 @@ func withFollowers(snap *discovery.Snapshot, keyspace, table string) []string {
 
 // learn makes the catalog include index tables that a server has. It returns the time since which
 // new writes use all of them.
-func (f *Fence) learn(ctx context.Context, keyspace string, names []string) (time.Time, error) {
-	since, unknown := f.lookUp(keyspace, names)
+func (f *Fence) learn(ctx context.Context, database string, names []string) (time.Time, error) {
+	since, unknown := f.lookUp(database, names)
 	if len(unknown) == 0 {
 		return since, nil
 	}
 	// The name alone is not enough. The catalog may have it, but an old definition of its table.
 	snap := f.current()
 	used := map[string]bool{}
-	for _, table := range snap.Catalog.Keyspace(keyspace).IndexTables() {
+	for _, table := range snap.Catalog.Database(database).IndexTables() {
 		if !unknown[table.Name] {
 			continue
 		}
 		for _, id := range table.Identities {
-			if slices.Contains(indexTablesInUse(snap, keyspace, id.Table), table.Name) {
+			if slices.Contains(indexTablesInUse(snap, database, id.Table), table.Name) {
 				used[table.Name] = true
 			}
 		}
 	}
 	if len(used) < len(unknown) {
-		if err := f.reload(ctx, keyspace); err != nil {
+		if err := f.reload(ctx, database); err != nil {
 			return time.Time{}, fmt.Errorf("learn of a new global index: %w", err)
 		}
 		snap = f.current()
@@ -177,26 +177,26 @@ func (f *Fence) learn(ctx context.Context, keyspace string, names []string) (tim
 	defer f.mu.Unlock()
 	now := time.Now()
 	learned := map[string]time.Time{}
-	for _, table := range snap.Catalog.Keyspace(keyspace).IndexTables() {
+	for _, table := range snap.Catalog.Database(database).IndexTables() {
 		if unknown[table.Name] {
 			learned[table.Name] = now
 			since = now
-		} else if at, known := f.learned[keyspace][table.Name]; known {
+		} else if at, known := f.learned[database][table.Name]; known {
 			learned[table.Name] = at
 		}
 	}
-	f.learned[keyspace] = learned
+	f.learned[database] = learned
 	return since, nil
 }
 
 // lookUp returns the latest time at which one of the index tables was learned, and those that have
 // not been.
-func (f *Fence) lookUp(keyspace string, names []string) (latest time.Time, unknown map[string]bool) {
+func (f *Fence) lookUp(database string, names []string) (latest time.Time, unknown map[string]bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	unknown = map[string]bool{}
 	for _, name := range names {
-		at, known := f.learned[keyspace][name]
+		at, known := f.learned[database][name]
 		if !known {
 			unknown[name] = true
 		} else if at.After(latest) {
@@ -208,12 +208,12 @@ func (f *Fence) lookUp(keyspace string, names []string) (latest time.Time, unkno
 
 // indexTablesInUse returns the index tables in which a write to a table claims entries, if it is
 // planned with snap.
-func indexTablesInUse(snap *discovery.Snapshot, keyspace, table string) (names []string) {
-	k := snap.VSchema.Keyspace(keyspace)
-	if k == nil || k.Table(table) == nil {
+func indexTablesInUse(snap *discovery.Snapshot, database, table string) (names []string) {
+	db := snap.VSchema.Database(database)
+	if db == nil || db.Table(table) == nil {
 		return nil
 	}
-	for _, x := range globalindex.Of(constraint.Schema{VSchema: snap.VSchema, Catalog: snap.Catalog}, k.Table(table)) {
+	for _, x := range globalindex.Of(constraint.Schema{VSchema: snap.VSchema, Catalog: snap.Catalog}, db.Table(table)) {
 		for _, t := range x.Tables {
 			names = append(names, t.Name)
 		}
@@ -223,7 +223,7 @@ func indexTablesInUse(snap *discovery.Snapshot, keyspace, table string) (names [
 
 // checkServer returns a version of the catalog that has the index tables of a server.
 func (f *Fence) checkServer(
-	ctx context.Context, keyspace string, server *pool.Pool, holder *pool.Holder,
+	ctx context.Context, database string, server *pool.Pool, holder *pool.Holder,
 ) (uint64, error) {
 	// A user's account does not see the tables on which it has no privilege.
 	c, err := server.Acquire(ctx, pool.Request{Use: pool.Scratch, Holder: holder})
@@ -239,7 +239,7 @@ func (f *Fence) checkServer(
 	for _, row := range rows {
 		names = append(names, row[0].String())
 	}
-	if _, err := f.learn(ctx, keyspace, names); err != nil {
+	if _, err := f.learn(ctx, database, names); err != nil {
 		return 0, err
 	}
 	return f.current().Catalog.Version(), nil
@@ -253,7 +253,7 @@ type Writer struct {
 
 	registered bool
 	// planned is the snapshot with which the running write was planned, and tables is its
-	// plan.Plan.Tables. planned is nil unless the statement writes to a keyspace with several
+	// plan.Plan.Tables. planned is nil unless the statement writes to a database with several
 	// shards.
 	planned *discovery.Snapshot
 	tables  []string
@@ -267,7 +267,7 @@ type Writer struct {
 
 // write says since when the running statement or the transaction may have changed a table.
 type write struct {
-	keyspace, table string
+	database, table string
 	since           time.Time
 }
 
@@ -279,10 +279,10 @@ func (w *Writer) Begin(snap *discovery.Snapshot, tables []string) error {
 	}
 	w.planned = nil
 	for _, qualified := range tables {
-		keyspace, table, _ := strings.Cut(qualified, ".")
-		if hasSeveralShards(snap, keyspace) {
+		database, table, _ := strings.Cut(qualified, ".")
+		if hasSeveralShards(snap, database) {
 			w.planned = snap
-			w.record(keyspace, table)
+			w.record(database, table)
 		}
 	}
 	if w.planned == nil {
@@ -295,13 +295,13 @@ func (w *Writer) Begin(snap *discovery.Snapshot, tables []string) error {
 	return w.checkCurrent()
 }
 
-// hasSeveralShards reports whether indexes are built in a keyspace.
-func hasSeveralShards(snap *discovery.Snapshot, keyspace string) bool {
-	k := snap.Keyspaces[keyspace]
-	return k != nil && len(k.Shards) > 1
+// hasSeveralShards reports whether indexes are built in a database.
+func hasSeveralShards(snap *discovery.Snapshot, database string) bool {
+	db := snap.Databases[database]
+	return db != nil && len(db.Shards) > 1
 }
 
-func (w *Writer) record(keyspace, table string) {
+func (w *Writer) record(database, table string) {
 	if !w.registered {
 		w.registered = true
 		w.Fence.mu.Lock()
@@ -309,13 +309,13 @@ func (w *Writer) record(keyspace, table string) {
 		w.Fence.mu.Unlock()
 	}
 	for _, x := range w.writes {
-		if x.keyspace == keyspace && x.table == table {
+		if x.database == database && x.table == table {
 			return
 		}
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.writes = append(w.writes, write{keyspace: keyspace, table: table, since: time.Now()})
+	w.writes = append(w.writes, write{database: database, table: table, since: time.Now()})
 }
 
 // checkCurrent returns ErrStale if a new plan for the running write would use another index table.
@@ -325,10 +325,10 @@ func (w *Writer) checkCurrent() error {
 		return nil
 	}
 	for _, qualified := range w.tables {
-		keyspace, table, _ := strings.Cut(qualified, ".")
-		for _, name := range withFollowers(current, keyspace, table) {
-			if hasNewIndex(w.planned, current, keyspace, name) {
-				return errcode.Wrap(errcode.GlobalIndexChanged, ErrStale, keyspace+"."+name)
+		database, table, _ := strings.Cut(qualified, ".")
+		for _, name := range withFollowers(current, database, table) {
+			if hasNewIndex(w.planned, current, database, name) {
+				return errcode.Wrap(errcode.GlobalIndexChanged, ErrStale, database+"."+name)
 			}
 		}
 	}
@@ -337,27 +337,27 @@ func (w *Writer) checkCurrent() error {
 
 // hasNewIndex reports whether a write that was planned with one snapshot could miss an index table
 // that a later one has.
-func hasNewIndex(planned, current *discovery.Snapshot, keyspace, table string) bool {
+func hasNewIndex(planned, current *discovery.Snapshot, database, table string) bool {
 	// CREATE TABLE makes the index tables first. A write for an earlier table of that name would
 	// reach the new one.
-	if current.Catalog.Table(keyspace, table) == nil {
-		hasIndexTables := len(current.Catalog.Keyspace(keyspace).IndexTablesOf(table)) > 0
-		return hasIndexTables && planned.Catalog.Table(keyspace, table) != nil
+	if current.Catalog.Table(database, table) == nil {
+		hasIndexTables := len(current.Catalog.Database(database).IndexTablesOf(table)) > 0
+		return hasIndexTables && planned.Catalog.Table(database, table) != nil
 	}
-	known := indexTablesInUse(planned, keyspace, table)
-	return slices.ContainsFunc(indexTablesInUse(current, keyspace, table), func(name string) bool {
+	known := indexTablesInUse(planned, database, table)
+	return slices.ContainsFunc(indexTablesInUse(current, database, table), func(name string) bool {
 		return !slices.Contains(known, name)
 	})
 }
 
 // Admit must precede each use of a connection to a primary by the running write. It costs a query
 // for the first write on a connection. It can fail with ErrStale.
-func (w *Writer) Admit(ctx context.Context, keyspace string, c *pool.Conn, holder *pool.Holder) error {
-	if w.planned == nil || !hasSeveralShards(w.planned, keyspace) {
+func (w *Writer) Admit(ctx context.Context, database string, c *pool.Conn, holder *pool.Holder) error {
+	if w.planned == nil || !hasSeveralShards(w.planned, database) {
 		return nil
 	}
 	required, err := c.CheckOnce(ctx, func() (uint64, error) {
-		return w.Fence.checkServer(ctx, keyspace, c.Pool(), holder)
+		return w.Fence.checkServer(ctx, database, c.Pool(), holder)
 	})
 	if err != nil {
 		return err

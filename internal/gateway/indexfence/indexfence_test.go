@@ -25,14 +25,14 @@ func snapshots(t *testing.T, indexTable string) (before, after *discovery.Snapsh
 	newShard := func() *catalog.Shard {
 		return catalogtest.Shard(catalogtest.MySQL, "shop", "CREATE TABLE t (id INT PRIMARY KEY, s INT)")
 	}
-	keyspaces := map[string]*discovery.Keyspace{"shop": {Name: "shop", Shards: []*discovery.Shard{{}, {}}}}
+	databases := map[string]*discovery.Database{"shop": {Name: "shop", Shards: []*discovery.Shard{{}, {}}}}
 	before = &discovery.Snapshot{
-		VSchema: v, Keyspaces: keyspaces, Catalog: catalog.New(1, catalog.Merge("shop", newShard())),
+		VSchema: v, Databases: databases, Catalog: catalog.New(1, catalog.Merge("shop", newShard())),
 	}
 	x := globalindex.Compare(constraint.Schema{VSchema: v, Catalog: before.Catalog}, "shop").Wanted[0]
 	shard := newShard()
 	shard.Tables[indexTable] = catalogtest.IndexTable(indexTable, catalog.Building, x.Identity)
-	after = &discovery.Snapshot{VSchema: v, Keyspaces: keyspaces, Catalog: catalog.New(2, catalog.Merge("shop", shard))}
+	after = &discovery.Snapshot{VSchema: v, Databases: databases, Catalog: catalog.New(2, catalog.Merge("shop", shard))}
 	return before, after
 }
 

@@ -22,12 +22,12 @@ func FormatOf(st *parse.LoadDataStmt) Format {
 
 // TargetOf maps the fields of a file to the columns of the statement's table, which is in k. src is
 // the statement's text. The default character set of the file is that of the database.
-func TargetOf(k *catalog.Keyspace, st *parse.LoadDataStmt, src []byte, mode parse.Mode) (Target, error) {
-	def := k.Table(st.Table.Name.Name)
+func TargetOf(db *catalog.Database, st *parse.LoadDataStmt, src []byte, mode parse.Mode) (Target, error) {
+	def := db.Table(st.Table.Name.Name)
 	if def == nil {
-		return Target{}, errcode.New(errcode.MissingTable, k.Name, st.Table.Name.Name)
+		return Target{}, errcode.New(errcode.MissingTable, db.Name, st.Table.Name.Name)
 	}
-	charset, _, _ := strings.Cut(k.Collation, "_")
+	charset, _, _ := strings.Cut(db.Collation, "_")
 	to := Target{
 		Table: rewrite.Table(st.Table), Charset: cmp.Or(strings.ToLower(st.Charset), charset),
 		Replace: st.Duplicate == "REPLACE", Skip: st.IgnoreLines,

@@ -9,22 +9,22 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Database translates statements for a keyspace whose database has another name on the servers.
+// Database translates statements for a database that has another name on the servers.
 type Database struct {
-	Keyspace, Name string
+	Name, DBName string
 }
 
 // Affects reports whether Translate may change sql. It does not allocate.
 func (d Database) Affects(sql []byte) bool {
-	if d.Name == d.Keyspace || d.Name == "" {
+	if d.DBName == d.Name || d.DBName == "" {
 		return false
 	}
 	// This only saves work. Translate decides on the tree what the words mean.
-	return bytes.Contains(sql, []byte(d.Keyspace)) || containsFold(sql, "_schema")
+	return bytes.Contains(sql, []byte(d.Name)) || containsFold(sql, "_schema")
 }
 
-// Translate replaces the keyspace name wherever it names a database, including in routine bodies.
-// It makes information_schema report the keyspace name; columns lists the columns of such a table.
+// Translate replaces the clients' name wherever it names a database, including in routine bodies.
+// It makes information_schema report the clients' name; columns lists the columns of such a table.
 func (d Database) Translate(sql []byte, mode parse.Mode, columns func(table string) ([]string, error)) ([]byte, error) {
 	t := translation{Database: d, isDatabase: map[int]bool{}}
 	stmt, err := parse.Parse(sql, mode)
@@ -113,7 +113,7 @@ func (t *translation) classify(n parse.Node) bool {
 	return true
 }
 
-// replaceNames replaces the keyspace name. Without a syntax tree, a.b names a table unless the text
+// replaceNames replaces the database name. Without a syntax tree, a.b names a table unless the text
 // also has a table or alias called a. In that case the neighboring tokens decide.
 func (t *translation) replaceNames(tokens []parse.Lexeme) {
 	word := func(i int) string {
@@ -124,12 +124,12 @@ func (t *translation) replaceNames(tokens []parse.Lexeme) {
 	}
 	shadowed := false
 	for i, x := range tokens {
-		shadowed = shadowed || x.Name == t.Keyspace && word(i+1) != "."
+		shadowed = shadowed || x.Name == t.Name && word(i+1) != "."
 	}
 	beforeTable := strings.Fields("FROM JOIN STRAIGHT_JOIN INTO INSERT REPLACE UPDATE IGNORE TABLE TRUNCATE EXISTS " +
 		"REFERENCES CALL HANDLER FOR")
 	for i, x := range tokens {
-		if x.Name != t.Keyspace {
+		if x.Name != t.Name {
 			continue
 		}
 		database, known := t.isDatabase[x.Start]
@@ -139,7 +139,7 @@ func (t *translation) replaceNames(tokens []parse.Lexeme) {
 			database = !shadowed || qualifiesObject || slices.Contains(beforeTable, word(i-1))
 		}
 		if database || word(i+1) == "." && slices.Contains([]string{"NEXTVAL", "LASTVAL", "SETVAL"}, word(i-2)) {
-			t.replace(x.Span, value.Ident(t.Name))
+			t.replace(x.Span, value.Ident(t.DBName))
 		}
 	}
 }
@@ -149,10 +149,10 @@ func (t *translation) replaceInShow(tokens []parse.Lexeme) {
 	column := ""
 	for _, x := range tokens {
 		switch {
-		case strings.EqualFold(x.Name, "Tables_in_"+t.Keyspace):
-			t.replace(x.Span, value.Ident("Tables_in_"+t.Name))
-		case x.Value == t.Keyspace && (column == "DB" || column == "DATABASE"):
-			t.replace(x.Span, String(t.Name))
+		case strings.EqualFold(x.Name, "Tables_in_"+t.Name):
+			t.replace(x.Span, value.Ident("Tables_in_"+t.DBName))
+		case x.Value == t.Name && (column == "DB" || column == "DATABASE"):
+			t.replace(x.Span, String(t.DBName))
 		case x.Name != "" && !slices.Contains([]string{"IN", "LIKE", "NOT"}, x.Word):
 			column = strings.ToUpper(x.Name)
 		}
@@ -160,16 +160,16 @@ func (t *translation) replaceInShow(tokens []parse.Lexeme) {
 }
 
 // replaceMetadata replaces an information_schema table with a derived table that renames the
-// database. It hides an unrelated database that has the keyspace's name.
+// database. It hides an unrelated database that has the clients' name.
 func (t *translation) replaceMetadata(ref *parse.TableRef, columns []string) {
 	items, where := make([]string, len(columns)), ""
 	for i, name := range columns {
 		c := value.Ident(name)
 		items[i] = c
 		if strings.HasSuffix(name, "_SCHEMA") || name == "SCHEMA_NAME" {
-			items[i] = "IF(" + c + " = " + String(t.Name) + ", " + String(t.Keyspace) + ", " + c + ") AS " + c
+			items[i] = "IF(" + c + " = " + String(t.DBName) + ", " + String(t.Name) + ", " + c + ") AS " + c
 			if where == "" {
-				where = " WHERE " + c + " <> " + String(t.Keyspace)
+				where = " WHERE " + c + " <> " + String(t.Name)
 			}
 		}
 	}

@@ -30,7 +30,7 @@ type filter struct {
 }
 
 func (w *rewriter) isTableListing(t parse.TableName) bool {
-	return strings.EqualFold(cmp.Or(t.Schema.Name, w.v.Keyspace), "information_schema") &&
+	return strings.EqualFold(cmp.Or(t.Schema.Name, w.v.Database), "information_schema") &&
 		slices.Contains(tableListings, strings.ToUpper(t.Name.Name))
 }
 

@@ -24,7 +24,7 @@ SELECT 1 FROM shop.tables, triggers`
 
 func TestIndexTableFilters(t *testing.T) {
 	condition := regexp.MustCompile("\\(LOCATE\\('_pelorus_index_', `(\\w+)`.TABLE_NAME\\) > 0\\) IS NOT TRUE")
-	values := &Values{Keyspace: "information_schema", HasIndexTables: func() bool { return true }}
+	values := &Values{Database: "information_schema", HasIndexTables: func() bool { return true }}
 	for line := range strings.SplitSeq(filterCases, "\n") {
 		sql, want, _ := strings.Cut(line, " => ")
 		stmt, err := parse.Parse([]byte(sql), parse.Mode{})

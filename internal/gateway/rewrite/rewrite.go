@@ -23,7 +23,7 @@ import (
 type Values struct {
 	User, Host    string
 	AccountHost   string // the host pattern of the account; "" means %
-	Keyspace      string // "" when none is selected
+	Database      string // "" when none is selected
 	Version       string // as announced; a 5.5.5- prefix is dropped
 	ConnectionID  uint32
 	LastInsertID  uint64
@@ -365,10 +365,10 @@ func (w *rewriter) function(x *parse.FuncCall) (string, bool) {
 		return w.unsigned(x, uint64(v.ConnectionID)), true
 	case "DATABASE", "SCHEMA":
 		if len(x.Args) == 0 {
-			if v.Keyspace == "" {
+			if v.Database == "" {
 				return "NULL", true
 			}
-			return String(v.Keyspace), true
+			return String(v.Database), true
 		}
 	case "USER", "SESSION_USER", "SYSTEM_USER":
 		if len(x.Args) == 0 {

@@ -110,7 +110,7 @@ func TestParams(t *testing.T) {
 
 func TestStatement(t *testing.T) {
 	v := &Values{
-		User: "ann", Host: "10.0.0.1", Keyspace: "shop", Version: "5.5.5-10.11.19-MariaDB-pelorus", ConnectionID: 9,
+		User: "ann", Host: "10.0.0.1", Database: "shop", Version: "5.5.5-10.11.19-MariaDB-pelorus", ConnectionID: 9,
 		LastInsertID: 5, FoundRows: 3, RowCount: -1,
 		TxnMode: "atomic", Warnings: 2, Errors: 1, UserVars: map[string]string{"a": "7", "b": "'it''s'"},
 	}

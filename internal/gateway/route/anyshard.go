@@ -21,21 +21,21 @@ func (r *Router) Healthy(sh *discovery.Shard) bool {
 }
 
 // AnyShard returns a healthy shard of ks for which avoid is false. With plan.HealthyKeyspace it may
-// return a shard of another keyspace, and ks may be nil. If there is no such shard, it returns one
+// return a shard of another database, and ks may be nil. If there is no such shard, it returns one
 // for which the statement can wait. It does not allocate while ks has a healthy shard.
 func (r *Router) AnyShard(
-	snap *discovery.Snapshot, ks *discovery.Keyspace, choice plan.Choice, avoid func(*discovery.Shard) bool,
+	snap *discovery.Snapshot, db *discovery.Database, choice plan.Choice, avoid func(*discovery.Shard) bool,
 ) (*discovery.Shard, error) {
-	if sh := r.healthyShard(snap, ks, choice, avoid); sh != nil {
+	if sh := r.healthyShard(snap, db, choice, avoid); sh != nil {
 		return sh, nil
 	}
-	candidates := []*discovery.Keyspace{ks}
-	if ks == nil {
-		candidates = r.keyspaces(snap)
+	candidates := []*discovery.Database{db}
+	if db == nil {
+		candidates = r.databases(snap)
 	}
-	for _, k := range candidates {
-		if n := uint32(len(k.Shards)); n > 0 {
-			return k.Shards[r.ReplicaSeed%n], nil
+	for _, database := range candidates {
+		if n := uint32(len(database.Shards)); n > 0 {
+			return database.Shards[r.ReplicaSeed%n], nil
 		}
 	}
 	return nil, errcode.New(errcode.NotReady, "no keyspace has a serving shard")
@@ -43,15 +43,15 @@ func (r *Router) AnyShard(
 
 // healthyShard is AnyShard, but returns nil if no shard qualifies.
 func (r *Router) healthyShard(
-	snap *discovery.Snapshot, ks *discovery.Keyspace, choice plan.Choice, avoid func(*discovery.Shard) bool,
+	snap *discovery.Snapshot, db *discovery.Database, choice plan.Choice, avoid func(*discovery.Shard) bool,
 ) *discovery.Shard {
-	if ks != nil {
-		if sh := r.healthyShardOf(snap, ks, avoid); sh != nil || choice != plan.HealthyKeyspace {
+	if db != nil {
+		if sh := r.healthyShardOf(snap, db, avoid); sh != nil || choice != plan.HealthyKeyspace {
 			return sh
 		}
 	}
 	// Keyspaces can have different server versions and settings, so their order is fixed.
-	for _, other := range r.keyspaces(snap) {
+	for _, other := range r.databases(snap) {
 		if sh := r.healthyShardOf(snap, other, avoid); sh != nil {
 			return sh
 		}
@@ -60,9 +60,9 @@ func (r *Router) healthyShard(
 }
 
 func (r *Router) healthyShardOf(
-	snap *discovery.Snapshot, ks *discovery.Keyspace, avoid func(*discovery.Shard) bool,
+	snap *discovery.Snapshot, db *discovery.Database, avoid func(*discovery.Shard) bool,
 ) *discovery.Shard {
-	n := uint32(len(ks.Shards))
+	n := uint32(len(db.Shards))
 	if n == 0 {
 		return nil
 	}
@@ -70,38 +70,38 @@ func (r *Router) healthyShardOf(
 	// and the servers' clocks differ, so a session that alternated could see time run backwards.
 	// The sessions of a shard that is down must not all move to its neighbor.
 	home, fallback := r.ReplicaSeed%n, r.ReplicaSeed/n%n
-	if Drifts(snap, ks) {
+	if Drifts(snap, db) {
 		home, fallback = 0, 0
 	}
-	if sh := ks.Shards[home]; r.Healthy(sh) && !avoid(sh) {
+	if sh := db.Shards[home]; r.Healthy(sh) && !avoid(sh) {
 		return sh
 	}
 	for i := range n {
-		if sh := ks.Shards[(fallback+i)%n]; r.Healthy(sh) && !avoid(sh) {
+		if sh := db.Shards[(fallback+i)%n]; r.Healthy(sh) && !avoid(sh) {
 			return sh
 		}
 	}
 	return nil
 }
 
-// Drifts reports whether the schemas of a keyspace's shards differ. All sessions then choose the
+// Drifts reports whether the schemas of a database's shards differ. All sessions then choose the
 // same shard, so that SHOW CREATE TABLE and information_schema give them the same answer.
-func Drifts(snap *discovery.Snapshot, ks *discovery.Keyspace) bool {
-	return len(snap.Catalog.Keyspace(ks.Name).Drifts()) > 0
+func Drifts(snap *discovery.Snapshot, db *discovery.Database) bool {
+	return len(snap.Catalog.Database(db.Name).Drifts()) > 0
 }
 
-// keyspaces returns the serving keyspaces that the user sees, by name. Visibility matters because a
+// databases returns the serving databases that the user sees, by name. Visibility matters because a
 // statement may refer to tables that were not checked against the user's permissions. A user who
 // sees none gets all, and can still evaluate expressions.
-func (r *Router) keyspaces(snap *discovery.Snapshot) []*discovery.Keyspace {
-	var visible, hidden []*discovery.Keyspace
+func (r *Router) databases(snap *discovery.Snapshot) []*discovery.Database {
+	var visible, hidden []*discovery.Database
 	for _, name := range snap.Names() {
-		switch ks := snap.Keyspaces[name]; {
-		case len(ks.Shards) == 0:
+		switch db := snap.Databases[name]; {
+		case len(db.Shards) == 0:
 		case r.Visible == nil || r.Visible(name):
-			visible = append(visible, ks)
+			visible = append(visible, db)
 		default:
-			hidden = append(hidden, ks)
+			hidden = append(hidden, db)
 		}
 	}
 	if len(visible) == 0 {
@@ -169,11 +169,11 @@ func (r *Router) substituteIn(snap *discovery.Snapshot, h *BufferState, sh *disc
 	if failed := h.Shard(sh); !tried(failed) {
 		h.failedShards = append(h.failedShards, failed)
 	}
-	ks := snap.Keyspaces[sh.Keyspace.Name]
-	if ks == nil {
+	db := snap.Databases[sh.Keyspace.Name]
+	if db == nil {
 		return nil
 	}
-	next := r.healthyShard(snap, ks, h.Choice, tried)
+	next := r.healthyShard(snap, db, h.Choice, tried)
 	if next == nil {
 		return nil
 	}

@@ -17,17 +17,17 @@ import (
 // outage returns a topology with the shards a to d of shop, and the shard z of main. Those in down
 // have no primary.
 func outage(down ...string) *discovery.Snapshot {
-	snap := &discovery.Snapshot{Keyspaces: map[string]*discovery.Keyspace{}}
-	for keyspace, shards := range map[string][]string{"shop": {"a", "b", "c", "d"}, "main": {"z"}} {
-		ks := &discovery.Keyspace{Name: keyspace}
+	snap := &discovery.Snapshot{Databases: map[string]*discovery.Database{}}
+	for database, shards := range map[string][]string{"shop": {"a", "b", "c", "d"}, "main": {"z"}} {
+		db := &discovery.Database{Name: database}
 		for _, name := range shards {
-			sh := &discovery.Shard{Keyspace: ks, Name: name}
+			sh := &discovery.Shard{Keyspace: db, Name: name}
 			if !slices.Contains(down, name) {
 				sh.Primary = &discovery.Endpoint{Alias: name, Type: "primary", Pool: new(pool.Pool)}
 			}
-			ks.Shards = append(ks.Shards, sh)
+			db.Shards = append(db.Shards, sh)
 		}
-		snap.Keyspaces[keyspace] = ks
+		snap.Databases[database] = db
 	}
 	return snap
 }
@@ -61,7 +61,7 @@ func TestAnyShard(t *testing.T) {
 		got := map[string]int{}
 		for seed := range uint32(16) {
 			r := Router{Scope: &Scope{}, ReplicaSeed: seed}
-			sh, err := r.AnyShard(c.snap, c.snap.Keyspaces["shop"], c.choice, avoidNone)
+			sh, err := r.AnyShard(c.snap, c.snap.Databases["shop"], c.choice, avoidNone)
 			if err != nil {
 				t.Fatalf("%s: %v", c.what, err)
 			}
@@ -76,12 +76,12 @@ func TestAnyShard(t *testing.T) {
 func TestAnyShardDoesNotAllocate(t *testing.T) {
 	snap := outage("a")
 	r := Router{Scope: &Scope{}}
-	fast := &plan.Fast{Keyspace: "shop", Kind: plan.AnyShard, Choice: plan.HealthyShard}
+	fast := &plan.Fast{Database: "shop", Kind: plan.AnyShard, Choice: plan.HealthyShard}
 	allocs := testing.AllocsPerRun(100, func() {
 		if _, err := r.Find(snap, fast, nil, nil, nil); !errors.Is(err, ErrAnyShard) {
 			t.Fatalf("Find: %v", err)
 		}
-		if _, err := r.AnyShard(snap, snap.Keyspaces["shop"], fast.Choice, avoidNone); err != nil {
+		if _, err := r.AnyShard(snap, snap.Databases["shop"], fast.Choice, avoidNone); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -93,7 +93,7 @@ func TestAnyShardDoesNotAllocate(t *testing.T) {
 func TestSubstituteTriesEachShardOnce(t *testing.T) {
 	for choice, want := range map[plan.Choice]string{plan.HealthyShard: "[b d]", plan.HealthyKeyspace: "[b d z]"} {
 		snap := outage("c")
-		first := snap.Keyspaces["shop"].Shards[0]
+		first := snap.Databases["shop"].Shards[0]
 		r := Router{Scope: &Scope{}}
 		h := &BufferState{Choice: choice}
 		var tried []string
@@ -109,7 +109,7 @@ func TestSubstituteTriesEachShardOnce(t *testing.T) {
 }
 
 func TestNoSubstitute(t *testing.T) {
-	first := outage().Keyspaces["shop"].Shards[0]
+	first := outage().Databases["shop"].Shards[0]
 	r := Router{Scope: &Scope{}}
 	if r.Substitute(&BufferState{}, first) != nil {
 		t.Error("a statement without a choice has moved")

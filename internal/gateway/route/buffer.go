@@ -197,11 +197,11 @@ func (r *Router) currentPrimary(sh *discovery.Shard) *discovery.Endpoint {
 
 // currentShard returns the current state of sh, or nil if it is no longer serving.
 func (r *Router) currentShard(sh *discovery.Shard) *discovery.Shard {
-	ks := r.Targets.CurrentKeyspace(sh)
-	if ks == nil {
+	db := r.Targets.CurrentDatabase(sh)
+	if db == nil {
 		return nil
 	}
-	return ks.Shard(sh.Name)
+	return db.Shard(sh.Name)
 }
 
 // BufferPlan is like Buffer for a multi-shard plan that failed with err, and reports whether to

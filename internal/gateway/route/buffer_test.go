@@ -67,7 +67,7 @@ func testBufferUsesSingleProber(t *testing.T, first string) {
 		return nil
 	}))
 	synctest.Wait()
-	sh := w.Current().Keyspaces["shop"].Shard("0")
+	sh := w.Current().Databases["shop"].Shard("0")
 
 	began := time.Now()
 	waits := make([]time.Duration, 3)

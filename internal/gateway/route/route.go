@@ -1,5 +1,5 @@
 // Package route selects the shard and server for a session's statement. It resolves the session's
-// target (keyspace, shard and tablet type) and maps a fast-path plan's values to a shard. It also
+// target (database, shard and tablet type) and maps a fast-path plan's values to a shard. It also
 // buffers statements during reparents and failovers.
 //
 // It gets the topology from package discovery and does not communicate with servers.
@@ -23,7 +23,7 @@ import (
 // Scope is the target of a session's unqualified statements. Scopes are interned, so they can be
 // compared by pointer.
 type Scope struct {
-	Keyspace string // "" when none is selected; may be a system schema such as information_schema
+	Database string // "" when none is selected; may be a system schema such as information_schema
 	Shard    string // USE ks:shard
 	Type     string // "", "primary", "replica", "rdonly"
 }
@@ -59,10 +59,10 @@ func (t *Scopes) Intern(s Scope) *Scope {
 }
 
 // Parse parses the target of a USE statement: "ks", "ks:shard", "ks@replica", "ks:shard@replica" or
-// a system schema. An omitted keyspace means currentKeyspace. The keyspace and shard must exist.
-func Parse(snap *discovery.Snapshot, currentKeyspace, name string) (Scope, error) {
-	ks, typ, hasType := strings.Cut(name, "@")
-	ks, shard, _ := strings.Cut(ks, ":")
+// a system schema. An omitted database means currentDatabase. The database and shard must exist.
+func Parse(snap *discovery.Snapshot, currentDatabase, name string) (Scope, error) {
+	db, typ, hasType := strings.Cut(name, "@")
+	db, shard, _ := strings.Cut(db, ":")
 	if hasType {
 		switch typ {
 		case "primary", "replica", "rdonly":
@@ -70,17 +70,17 @@ func Parse(snap *discovery.Snapshot, currentKeyspace, name string) (Scope, error
 			return Scope{}, errcode.New(errcode.UnknownTargetType, typ)
 		}
 	}
-	if ks == "" {
-		ks = currentKeyspace
+	if db == "" {
+		db = currentDatabase
 	}
-	k := snap.For(typ).Keyspaces[ks]
+	database := snap.For(typ).Databases[db]
 	switch {
-	case k == nil && !SystemSchema(ks):
-		return Scope{}, errcode.New(errcode.NoSuchKeyspace, ks)
-	case k != nil && shard != "" && k.Shard(shard) == nil:
-		return Scope{}, k.MissingShard(shard)
+	case database == nil && !SystemSchema(db):
+		return Scope{}, errcode.New(errcode.NoSuchDatabase, db)
+	case database != nil && shard != "" && database.Shard(shard) == nil:
+		return Scope{}, database.MissingShard(shard)
 	}
-	return Scope{ks, shard, typ}, nil
+	return Scope{db, shard, typ}, nil
 }
 
 // SystemSchema reports whether name is a MySQL system schema.
@@ -101,8 +101,8 @@ type Router struct {
 	Scope       *Scope
 	Limiter     *BufferLimiter // limits buffered statements
 	Bytes       int            // the length of the running statement
-	// Visible reports whether the user may see a keyspace. If it is nil, all keyspaces are visible.
-	Visible func(keyspace string) bool
+	// Visible reports whether the user may see a database. If it is nil, all databases are visible.
+	Visible func(database string) bool
 	// FreshReplica returns a server of the session's tablet type that is known to respond and to
 	// be within the lag limit, or nil. It prefers the gateway's cell. It may be nil.
 	FreshReplica func(sh *discovery.Shard) *discovery.Endpoint
@@ -131,30 +131,30 @@ var ErrAnyShard = errors.New("any shard can run the statement")
 func (r *Router) Find(
 	snap *discovery.Snapshot, f *plan.Fast, sql []byte, slots []parse.Slot, params []vindex.Value,
 ) (*discovery.Shard, error) {
-	if f.Keyspace == "" {
+	if f.Database == "" {
 		return nil, ErrAnyShard
 	}
-	ks := snap.Keyspaces[f.Keyspace]
-	if ks == nil || len(ks.Shards) == 0 {
-		return nil, errcode.New(errcode.KeyspaceIncomplete, f.Keyspace, "any key")
+	db := snap.Databases[f.Database]
+	if db == nil || len(db.Shards) == 0 {
+		return nil, errcode.New(errcode.KeyspaceIncomplete, f.Database, "any key")
 	}
 	if name := r.Scope.Shard; name != "" || f.Kind == plan.OneShard {
 		if name == "" {
 			name = f.Shard
 		}
-		if sh := ks.Shard(name); sh != nil {
+		if sh := db.Shard(name); sh != nil {
 			return sh, nil
 		}
-		return nil, ks.MissingShard(name)
+		return nil, db.MissingShard(name)
 	}
 	switch f.Kind {
 	case plan.Unsharded, plan.AnyShard:
 		if f.Choice == plan.NoChoice {
-			return ks.Shards[0], nil
+			return db.Shards[0], nil
 		}
 		return nil, ErrAnyShard
 	case plan.Pinned:
-		return shardForID(ks, f.ID)
+		return shardForID(db, f.ID)
 	}
 	d, empty, err := r.locate(f, sql, slots, params)
 	if err != nil {
@@ -162,7 +162,7 @@ func (r *Router) Find(
 	}
 	switch {
 	case d.Kind == vindex.DestID:
-		return shardForID(ks, d.ID)
+		return shardForID(db, d.ID)
 	case d.Kind == vindex.DestNone && f.Strict:
 		return nil, ErrNotFast // the executor names the column in its error
 	case d.Kind == vindex.DestNone && empty:
@@ -171,11 +171,11 @@ func (r *Router) Find(
 	return nil, ErrNotFast
 }
 
-func shardForID(ks *discovery.Keyspace, id []byte) (*discovery.Shard, error) {
-	if sh := ks.Find(id); sh != nil {
+func shardForID(db *discovery.Database, id []byte) (*discovery.Shard, error) {
+	if sh := db.Find(id); sh != nil {
 		return sh, nil
 	}
-	return nil, errcode.New(errcode.KeyspaceIncomplete, ks.Name, fmt.Sprintf("keyspace id %x", id))
+	return nil, errcode.New(errcode.KeyspaceIncomplete, db.Name, fmt.Sprintf("keyspace id %x", id))
 }
 
 // locate maps the statement's values to a destination. empty is true if a DestNone result proves
@@ -208,13 +208,13 @@ func (r *Router) locate(
 }
 
 // NamedLockShard returns the shard whose primary holds the named locks (GET_LOCK) of all sessions.
-// It is the shard of the first unsharded keyspace by name. If all keyspaces are sharded, it is the
-// first shard of the first keyspace. All gateways choose the same shard, even if it is down: see
+// It is the shard of the first unsharded database by name. If all databases are sharded, it is the
+// first shard of the first database. All gateways choose the same shard, even if it is down: see
 // docs/design/outages.md.
 func NamedLockShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
 	var fallback *discovery.Shard
 	for _, n := range snap.Names() {
-		shards := snap.Keyspaces[n].Shards
+		shards := snap.Databases[n].Shards
 		if len(shards) == 1 {
 			return shards[0], nil
 		}
@@ -256,11 +256,11 @@ func (r *Router) Primary(ctx context.Context, sh *discovery.Shard) (*discovery.E
 	for {
 		// The channel is taken before the state is read, so that no change in between is missed.
 		changed := r.Targets.Changed()
-		if ks := r.Targets.CurrentKeyspace(sh); ks != nil {
-			if current := ks.Shard(sh.Name); current != nil && current.Primary != nil {
+		if db := r.Targets.CurrentDatabase(sh); db != nil {
+			if current := db.Shard(sh.Name); current != nil && current.Primary != nil {
 				return current.Primary, nil
 			}
-			if ks.Replaced(sh) {
+			if db.Replaced(sh) {
 				return nil, movedError(sh)
 			}
 		}

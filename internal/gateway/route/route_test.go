@@ -14,9 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// snapshot returns a topology with the sharded keyspace shop and the unsharded keyspace main.
+// snapshot returns a topology with the sharded database shop and the unsharded database main.
 func snapshot() *discovery.Snapshot {
-	shop, main := &discovery.Keyspace{Name: "shop"}, &discovery.Keyspace{Name: "main"}
+	shop, main := &discovery.Database{Name: "shop"}, &discovery.Database{Name: "main"}
 	shop.Shards = []*discovery.Shard{
 		{
 			Keyspace: shop, Name: "-80", Range: vindex.KeyRange{End: []byte{0x80}},
@@ -29,7 +29,7 @@ func snapshot() *discovery.Snapshot {
 		}},
 	}
 	main.Shards = []*discovery.Shard{{Keyspace: main, Name: "0"}}
-	return &discovery.Snapshot{Keyspaces: map[string]*discovery.Keyspace{"shop": shop, "main": main}}
+	return &discovery.Snapshot{Databases: map[string]*discovery.Database{"shop": shop, "main": main}}
 }
 
 // expectResult compares a call's result with the expected name or error code.
@@ -56,7 +56,7 @@ func TestParse(t *testing.T) {
 		{"@primary", Scope{"main", "", "primary"}, 0},
 		{":0", Scope{"main", "0", ""}, 0},
 		{"information_schema", Scope{"information_schema", "", ""}, 0},
-		{"none", Scope{}, errcode.NoSuchKeyspace},
+		{"none", Scope{}, errcode.NoSuchDatabase},
 		{"shop:40-80", Scope{}, errcode.NoSuchShard},
 		{"shop@backup", Scope{}, errcode.UnknownTargetType},
 	} {
@@ -70,8 +70,8 @@ func TestParse(t *testing.T) {
 
 func TestIntern(t *testing.T) {
 	table := NewScopes()
-	a := table.Intern(Scope{Keyspace: "shop"})
-	if table.Intern(Scope{Keyspace: "shop"}) != a || table.Intern(Scope{Keyspace: "main"}) == a {
+	a := table.Intern(Scope{Database: "shop"})
+	if table.Intern(Scope{Database: "shop"}) != a || table.Intern(Scope{Database: "main"}) == a {
 		t.Error("scopes must have the same pointer exactly when they are equal")
 	}
 	for i := range maxScopes + 1 {
@@ -90,15 +90,15 @@ func TestFind(t *testing.T) {
 		want  string
 		code  errcode.Code
 	}{
-		{"unsharded", Scope{}, plan.Fast{Keyspace: "main", Kind: plan.Unsharded}, "main/0", 0},
-		{"no choice", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.AnyShard}, "shop/-80", 0},
-		{"the scope's shard", Scope{Shard: "80-"}, plan.Fast{Keyspace: "shop", Kind: plan.AnyShard}, "shop/80-", 0},
-		{"a scope's shard that is gone", Scope{Shard: "40-"}, plan.Fast{Keyspace: "shop", Kind: plan.AnyShard}, "",
+		{"unsharded", Scope{}, plan.Fast{Database: "main", Kind: plan.Unsharded}, "main/0", 0},
+		{"no choice", Scope{}, plan.Fast{Database: "shop", Kind: plan.AnyShard}, "shop/-80", 0},
+		{"the scope's shard", Scope{Shard: "80-"}, plan.Fast{Database: "shop", Kind: plan.AnyShard}, "shop/80-", 0},
+		{"a scope's shard that is gone", Scope{Shard: "40-"}, plan.Fast{Database: "shop", Kind: plan.AnyShard}, "",
 			errcode.NoSuchShard},
-		{"the plan's shard", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.OneShard, Shard: "80-"}, "shop/80-", 0},
-		{"pinned low", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.Pinned, ID: []byte{0x7f, 0xff}}, "shop/-80", 0},
-		{"pinned high", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.Pinned, ID: []byte{0x80}}, "shop/80-", 0},
-		{"a keyspace that is gone", Scope{}, plan.Fast{Keyspace: "none", Kind: plan.AnyShard}, "",
+		{"the plan's shard", Scope{}, plan.Fast{Database: "shop", Kind: plan.OneShard, Shard: "80-"}, "shop/80-", 0},
+		{"pinned low", Scope{}, plan.Fast{Database: "shop", Kind: plan.Pinned, ID: []byte{0x7f, 0xff}}, "shop/-80", 0},
+		{"pinned high", Scope{}, plan.Fast{Database: "shop", Kind: plan.Pinned, ID: []byte{0x80}}, "shop/80-", 0},
+		{"a keyspace that is gone", Scope{}, plan.Fast{Database: "none", Kind: plan.AnyShard}, "",
 			errcode.KeyspaceIncomplete},
 	} {
 		r := Router{Scope: &c.scope}
@@ -113,7 +113,7 @@ func TestFind(t *testing.T) {
 
 func TestNamedLockShard(t *testing.T) {
 	snap := snapshot()
-	for _, want := range []string{"main", "shop", ""} { // the unsharded keyspace first, then the first sharded one
+	for _, want := range []string{"main", "shop", ""} { // the unsharded database first, then the first sharded one
 		sh, err := NamedLockShard(snap)
 		if want == "" {
 			expectResult(t, "no keyspaces", "", err, "", errcode.NotReady)
@@ -122,12 +122,12 @@ func TestNamedLockShard(t *testing.T) {
 		if err != nil || sh.Keyspace.Name != want {
 			t.Fatalf("%v, %v, want one of %s", sh, err, want)
 		}
-		delete(snap.Keyspaces, want)
+		delete(snap.Databases, want)
 	}
 }
 
 func TestEndpoint(t *testing.T) {
-	shards := snapshot().Keyspaces["shop"].Shards
+	shards := snapshot().Databases["shop"].Shards
 	for _, e := range shards[1].Replicas {
 		e.Pool = pool.New(pool.Config{})
 	}
@@ -181,7 +181,7 @@ func TestBufferLimiter(t *testing.T) {
 // If the buffer is full, a statement fails immediately with BufferFull rather than NoPrimary.
 func TestPrimaryBufferFull(t *testing.T) {
 	r := Router{Scope: &Scope{}, Limiter: NewBufferLimiter(0, 0), WaitPrimary: time.Hour}
-	_, err := r.Endpoint(t.Context(), snapshot().Keyspaces["shop"].Shards[1], true)
+	_, err := r.Endpoint(t.Context(), snapshot().Databases["shop"].Shards[1], true)
 	expectResult(t, "full buffer", "", err, "", errcode.BufferFull)
 }
 

@@ -97,7 +97,7 @@ func (t *Ticket) Release() {
 // Admit applies the rules to a statement and fills t, which must be clear. It returns an error if a
 // rule rejects the statement or ctx ends. The caller must call t.Release in either case. Admit does
 // not allocate in the steady state unless it waits or fails.
-func (s *Set) Admit(ctx context.Context, t *Ticket, digest uint64, user, keyspace string) error {
+func (s *Set) Admit(ctx context.Context, t *Ticket, digest uint64, user, database string) error {
 	x := s.current.Load()
 	if x == nil {
 		return nil
@@ -105,8 +105,8 @@ func (s *Set) Admit(ctx context.Context, t *Ticket, digest uint64, user, keyspac
 	for _, candidates := range [...][]*rule{x.byDigest[digest], x.byUser[user]} {
 		for _, r := range candidates {
 			matchesUser := r.GetUser() == "" || r.GetUser() == user
-			matchesKeyspace := r.GetKeyspace() == "" || r.GetKeyspace() == keyspace
-			if matchesUser && matchesKeyspace {
+			matchesDatabase := r.GetKeyspace() == "" || r.GetKeyspace() == database
+			if matchesUser && matchesDatabase {
 				r.matched.Add(1)
 				t.matched = append(t.matched, r)
 			}

@@ -44,16 +44,16 @@ type cutover struct {
 	swappedAt uint64
 }
 
-func (x *cutover) findDependents(k *catalog.Keyspace) {
-	x.users = dependentsOf(k, x.names[0])
+func (x *cutover) findDependents(db *catalog.Database) {
+	x.users = dependentsOf(db, x.names[0])
 	x.buffered = x.users
 	if len(x.names) > 1 {
-		x.buffered = dependentsOf(k, x.names...)
+		x.buffered = dependentsOf(db, x.names...)
 	}
 }
 
-// refresh makes the cutovers that are in progress in a keyspace use its new schema.
-func (c *Cutovers) refresh(k *catalog.Keyspace) {
+// refresh makes the cutovers that are in progress in a database use its new schema.
+func (c *Cutovers) refresh(db *catalog.Database) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	current := c.state.Load()
@@ -63,17 +63,17 @@ func (c *Cutovers) refresh(k *catalog.Keyspace) {
 	next := *current
 	next.tables = maps.Clone(current.tables)
 	for key, x := range next.tables {
-		if key.Keyspace == k.Name && x.released != nil {
-			x.findDependents(k)
+		if key.Database == db.Name && x.released != nil {
+			x.findDependents(db)
 			next.tables[key] = x
 		}
 	}
 	c.state.Store(&next)
 }
 
-// Apply applies an announced phase of a cutover. k is the keyspace's schema, or nil.
-func (c *Cutovers) Apply(change bus.SchemaChange, k *catalog.Keyspace) {
-	key := Name{change.Keyspace, change.Names[0]} // the other names are the table's parents
+// Apply applies an announced phase of a cutover. k is the database's schema, or nil.
+func (c *Cutovers) Apply(change bus.SchemaChange, db *catalog.Database) {
+	key := Name{change.Database, change.Names[0]} // the other names are the table's parents
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// Statements read the state without a lock, so it is replaced as a whole.
@@ -84,7 +84,7 @@ func (c *Cutovers) Apply(change bus.SchemaChange, k *catalog.Keyspace) {
 	}
 	x := next.tables[key]
 	x.names = change.Names
-	x.findDependents(k)
+	x.findDependents(db)
 	if x.expiry != nil {
 		x.expiry.Stop()
 	}
@@ -107,7 +107,7 @@ func (c *Cutovers) Apply(change bus.SchemaChange, k *catalog.Keyspace) {
 		x.swapping = x.swapping || change.Phase == bus.Swap
 		release := change
 		release.Phase = bus.Release
-		x.expiry = time.AfterFunc(bufferTimeout, func() { c.Apply(release, k) })
+		x.expiry = time.AfterFunc(bufferTimeout, func() { c.Apply(release, db) })
 	}
 	next.tables[key] = x
 	for _, x := range next.tables {
@@ -148,12 +148,12 @@ func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error
 		// A transaction is never buffered, because the cutover may be waiting for its locks.
 		if o.inTxn {
 			olderThanSwap := x.swapping || x.swappedAt > o.epoch
-			if olderThanSwap && x.users.reachedBy(uses, table.Keyspace) {
+			if olderThanSwap && x.users.reachedBy(uses, table.Database) {
 				return false, errcode.New(errcode.TxnRolledBack, "table "+table.Name+" was altered after it began")
 			}
 			continue
 		}
-		if x.released == nil || !x.buffered.reachedBy(uses, table.Keyspace) {
+		if x.released == nil || !x.buffered.reachedBy(uses, table.Database) {
 			continue
 		}
 		select {
@@ -171,12 +171,12 @@ func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error
 func (t *Tracker) Receive(ctx context.Context, c bus.SchemaChange) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	k := t.keyspace(c.Keyspace)
+	db := t.database(c.Database)
 	changesSchema := c.Phase == "" || c.Phase == bus.Release && c.Succeeded
-	if k != nil && changesSchema {
-		t.apply(ctx, k, c)
+	if db != nil && changesSchema {
+		t.apply(ctx, db, c)
 	}
 	if c.Phase != "" && len(c.Names) > 0 {
-		t.Cutovers.Apply(c, t.targets.Current().Catalog.Keyspace(c.Keyspace))
+		t.Cutovers.Apply(c, t.targets.Current().Catalog.Database(c.Database))
 	}
 }

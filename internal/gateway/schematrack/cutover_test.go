@@ -13,11 +13,11 @@ import (
 func TestCutovers(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		var c Cutovers
-		k := catalog.Merge("shop", &catalog.Shard{Tables: map[string]*catalog.Table{
+		db := catalog.Merge("shop", &catalog.Shard{Tables: map[string]*catalog.Table{
 			"t": {Name: "t"}, "v": {Name: "v", View: &catalog.View{Definition: "select `a` from `shop`.`t`"}},
 		}})
 		announce := func(phase bus.Phase) {
-			c.Apply(bus.SchemaChange{Keyspace: "shop", Names: []string{"t", "parent"}, Phase: phase}, k)
+			c.Apply(bus.SchemaChange{Database: "shop", Names: []string{"t", "parent"}, Phase: phase}, db)
 		}
 		want := func(wait time.Duration, fails bool, o *Observer, inTxn bool, tables ...Name) {
 			t.Helper()
@@ -62,9 +62,9 @@ func TestCutovers(t *testing.T) {
 func TestCutoverEndsDuringPlanning(t *testing.T) {
 	var c Cutovers
 	var o Observer
-	c.Apply(bus.SchemaChange{Keyspace: "shop", Names: []string{"t"}, Phase: bus.Buffer}, nil)
+	c.Apply(bus.SchemaChange{Database: "shop", Names: []string{"t"}, Phase: bus.Buffer}, nil)
 	c.Observe(&o, false)
-	c.Apply(bus.SchemaChange{Keyspace: "shop", Names: []string{"t"}, Phase: bus.Release, Succeeded: true}, nil)
+	c.Apply(bus.SchemaChange{Database: "shop", Names: []string{"t"}, Phase: bus.Release, Succeeded: true}, nil)
 	waited, err := o.Admit(t.Context(), Uses{Tables: []Name{{"shop", "t"}}})
 	if !o.MayApply() || !waited || err != nil {
 		t.Errorf("the statement does not start again: %v", err)

@@ -20,7 +20,7 @@ const (
 	maxEagerEstimates = 1000
 )
 
-// estimates holds the numbers of rows of a keyspace's tables. Each is that of one shard, multiplied
+// estimates holds the numbers of rows of a database's tables. Each is that of one shard, multiplied
 // by the number of shards. Plans are correct without them.
 type estimates struct {
 	rows map[string]int64 // 0 and absent may mean unknown

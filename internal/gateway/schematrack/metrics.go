@@ -19,18 +19,18 @@ func (t *Tracker) Describe(ch chan<- *prometheus.Desc) {
 func (t *Tracker) Collect(ch chan<- prometheus.Metric) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for name, k := range *t.keyspaces.Load() {
-		// The gateway does not follow an idle keyspace, so its state is unknown.
-		if !k.active {
+	for name, db := range *t.databases.Load() {
+		// The gateway does not follow an idle database, so its state is unknown.
+		if !db.active {
 			continue
 		}
 		unreadable := 0.0
-		for _, s := range k.shards {
+		for _, s := range db.shards {
 			if s.err != nil {
 				unreadable++
 			}
 		}
-		ch <- prometheus.MustNewConstMetric(driftDesc, prometheus.GaugeValue, float64(len(k.merged.Drifts())), name)
+		ch <- prometheus.MustNewConstMetric(driftDesc, prometheus.GaugeValue, float64(len(db.merged.Drifts())), name)
 		ch <- prometheus.MustNewConstMetric(unreadableDesc, prometheus.GaugeValue, unreadable, name)
 	}
 }

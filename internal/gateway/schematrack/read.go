@@ -58,17 +58,17 @@ type read struct {
 }
 
 // startReads returns the reads that serve the pending requests. The caller must run them.
-func (k *keyspace) startReads(ctx context.Context, now time.Time) (reads []*read) {
+func (db *database) startReads(ctx context.Context, now time.Time) (reads []*read) {
 	// Announcements arrive one by one. A shard waits for a running read of its group, after which
 	// it can usually take that read's result. It does not wait for servers that hang.
 	running := map[group]bool{}
-	for _, s := range k.shards {
+	for _, s := range db.shards {
 		if r := s.read; r != nil && (r.source != nil || now.Sub(r.startedAt) < nextServerDelay) {
 			running[r.group] = true
 		}
 	}
 	byGroup := map[group]*read{}
-	for _, s := range k.shards {
+	for _, s := range db.shards {
 		g := groupOf(s)
 		if s.read != nil || s.pending.ticket == 0 || running[g] {
 			continue
@@ -95,16 +95,16 @@ func (k *keyspace) startReads(ctx context.Context, now time.Time) (reads []*read
 	for _, r := range reads {
 		// A summary tells how a shard differs from any schema, not only from its own.
 		if r.base == nil && r.target != nil {
-			r.base = k.anySchema()
+			r.base = db.anySchema()
 		}
-		r.candidates = candidatesOf(r.shards, k.merged == nil)
+		r.candidates = candidatesOf(r.shards, db.merged == nil)
 	}
 	return reads
 }
 
-// anySchema returns a schema of the keyspace, or nil.
-func (k *keyspace) anySchema() *shardschema.Schema {
-	for _, schema := range k.knownSchemas() {
+// anySchema returns a schema of the database, or nil.
+func (db *database) anySchema() *shardschema.Schema {
+	for _, schema := range db.knownSchemas() {
 		return schema
 	}
 	return nil
@@ -134,17 +134,17 @@ func candidatesOf(shards []*shard, withReplicas bool) []candidate {
 }
 
 // run makes a read and stores its outcome.
-func (t *Tracker) run(k *keyspace, r *read) {
+func (t *Tracker) run(db *database, r *read) {
 	defer r.cancel()
-	out := t.readServer(k, r)
+	out := t.readServer(db, r)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.finish(k, r, out, time.Now())
+	t.finish(db, r, out, time.Now())
 	t.wakeUp() // Run starts what follows from the outcome, and signals the waiters
 }
 
 // finish applies the outcome of a read to its shards.
-func (t *Tracker) finish(k *keyspace, r *read, out outcome, now time.Time) {
+func (t *Tracker) finish(db *database, r *read, out outcome, now time.Time) {
 	source := out.from.shard
 	// The outcome is not that of the shard's primary if a reparent has intervened.
 	reparented := source != nil && !out.from.replica && out.from.pool != source.primary()
@@ -155,15 +155,15 @@ func (t *Tracker) finish(k *keyspace, r *read, out outcome, now time.Time) {
 	}
 	if out.conn != nil {
 		source.conn = out.conn
-		keepsPolling := r.polled && k.active && !source.removed
+		keepsPolling := r.polled && db.active && !source.removed
 		if !succeeded || !keepsPolling || out.from.replica {
 			source.disconnect()
 		}
 	}
 	if succeeded {
-		k.storeEstimates(out, now)
+		db.storeEstimates(out, now)
 	} else {
-		k.estimates.due.Add(out.estimated)
+		db.estimates.due.Add(out.estimated)
 	}
 
 	if !succeeded || out.from.replica {
@@ -175,7 +175,7 @@ func (t *Tracker) finish(k *keyspace, r *read, out outcome, now time.Time) {
 			wasTried := s == source || source == nil || out.from.replica
 			if wasTried && !obsolete {
 				if s.err == nil {
-					t.log.Info("cannot read the schema of a shard", "keyspace", k.name, "shard", s.target.Name,
+					t.log.Info("cannot read the schema of a shard", "keyspace", db.name, "shard", s.target.Name,
 						"error", out.failure())
 				}
 				s.err = out.failure()
@@ -188,7 +188,7 @@ func (t *Tracker) finish(k *keyspace, r *read, out outcome, now time.Time) {
 
 	schema := out.schema
 	if schema != r.group.schema && len(schema.Unreadable) == 0 {
-		if same := k.knownSchemas()[schema.Fingerprint]; same != nil {
+		if same := db.knownSchemas()[schema.Fingerprint]; same != nil {
 			schema = same
 		}
 	}
@@ -228,12 +228,12 @@ func (t *Tracker) finish(k *keyspace, r *read, out outcome, now time.Time) {
 }
 
 // storeEstimates records the row estimates that a read has taken along.
-func (k *keyspace) storeEstimates(out outcome, now time.Time) {
+func (db *database) storeEstimates(out outcome, now time.Time) {
 	switch {
 	case out.rows == nil:
 	case out.estimated.All:
-		k.estimates.recordAll(out.rows, len(k.shards), out.estimateTime, now)
+		db.estimates.recordAll(out.rows, len(db.shards), out.estimateTime, now)
 	default:
-		k.estimates.record(out.rows, len(k.shards), true)
+		db.estimates.record(out.rows, len(db.shards), true)
 	}
 }

@@ -1,6 +1,6 @@
 // Package schematrack keeps a gateway's catalog equal to the schemas on the servers.
 //
-// It reads a keyspace when a statement first needs it, and follows it only while statements use it.
+// It reads a database when a statement first needs it, and follows it only while statements use it.
 // The agent of each primary announces a fingerprint of its schema, and the Tracker reads one shard
 // for all that have the same. It polls only the shards whose version is unknown. It publishes the
 // merged catalog in the discovery snapshot, which invalidates cached plans. See
@@ -29,7 +29,7 @@ import (
 
 const (
 	pollInterval = time.Second
-	// idlePolls is the number of poll intervals without a statement after which a keyspace is idle.
+	// idlePolls is the number of poll intervals without a statement after which a database is idle.
 	idlePolls = 3
 	// etcdTimeout is how long the announced versions count as current after etcd last responded.
 	etcdTimeout = 8 * time.Second
@@ -61,8 +61,8 @@ type Tracker struct {
 	sample int
 	// wake makes Run start the reads that are due.
 	wake chan struct{}
-	// keyspaces is replaced as a whole, under mu, so that Use needs no lock.
-	keyspaces atomic.Pointer[map[string]*keyspace]
+	// databases is replaced as a whole, under mu, so that Use needs no lock.
+	databases atomic.Pointer[map[string]*database]
 
 	mu          sync.Mutex
 	progress    chan struct{} // closed and replaced when a caller may be able to stop waiting
@@ -78,7 +78,7 @@ func New(targets *discovery.Watcher, store *topo.Topo, id string, log *slog.Logg
 		targets: targets, store: store, log: log, id: id, sample: rand.Int(),
 		wake: make(chan struct{}, 1), progress: make(chan struct{}),
 	}
-	t.keyspaces.Store(&map[string]*keyspace{})
+	t.databases.Store(&map[string]*database{})
 	return t
 }
 
@@ -92,7 +92,7 @@ func (t *Tracker) EtcdResponded() {
 
 func (t *Tracker) hasEtcd(now time.Time) bool { return now.Sub(t.etcdSeenAt) < etcdTimeout }
 
-// Run follows the keyspaces that are in use until ctx is done.
+// Run follows the databases that are in use until ctx is done.
 func (t *Tracker) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -113,8 +113,8 @@ func (t *Tracker) Run(ctx context.Context) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, k := range *t.keyspaces.Load() {
-		k.close()
+	for _, db := range *t.databases.Load() {
+		db.close()
 	}
 }
 
@@ -125,113 +125,113 @@ func (t *Tracker) step(ctx context.Context, wg *sync.WaitGroup, ticked bool) {
 	defer t.signal()
 	now := time.Now()
 	t.follow(now)
-	for _, k := range *t.keyspaces.Load() {
-		if k.stopWatch == nil && (k.active || k.waiters > 0) {
-			t.watchVersions(ctx, wg, k)
+	for _, db := range *t.databases.Load() {
+		if db.stopWatch == nil && (db.active || db.waiters > 0) {
+			t.watchVersions(ctx, wg, db)
 		}
-		if !k.active {
+		if !db.active {
 			continue
 		}
-		k.review(now, t.hasEtcd(now))
+		db.review(now, t.hasEtcd(now))
 		if ticked {
-			k.tick(now, t.sample)
+			db.tick(now, t.sample)
 		}
-		for _, r := range k.startReads(ctx, now) {
-			wg.Go(func() { t.run(k, r) })
+		for _, r := range db.startReads(ctx, now) {
+			wg.Go(func() { t.run(db, r) })
 		}
-		if k.reloading == 0 {
-			t.merge(k)
+		if db.reloading == 0 {
+			t.merge(db)
 		}
 	}
 }
 
-// follow makes the keyspaces and their shards match the topology.
+// follow makes the databases and their shards match the topology.
 func (t *Tracker) follow(now time.Time) {
 	snap := t.targets.Current()
-	before := *t.keyspaces.Load()
-	after := make(map[string]*keyspace, len(snap.Keyspaces))
-	for name, current := range snap.Keyspaces {
-		k := before[name]
-		if k == nil || k.dbName != current.DBName {
-			k = newKeyspace(name, current.DBName)
+	before := *t.databases.Load()
+	after := make(map[string]*database, len(snap.Databases))
+	for name, current := range snap.Databases {
+		db := before[name]
+		if db == nil || db.dbName != current.DBName {
+			db = newDatabase(name, current.DBName)
 		}
-		k.follow(current, now)
-		after[name] = k
+		db.follow(current, now)
+		after[name] = db
 	}
 	if maps.Equal(before, after) {
 		return
 	}
-	t.keyspaces.Store(&after)
-	for name, k := range before {
-		if after[name] == k {
+	t.databases.Store(&after)
+	for name, db := range before {
+		if after[name] == db {
 			continue
 		}
-		k.close()
-		if k.merged != nil {
+		db.close()
+		if db.merged != nil {
 			t.publish()
 		}
 	}
 }
 
 // watchVersions follows the versions that the agents of k announce, until k is closed.
-func (t *Tracker) watchVersions(ctx context.Context, wg *sync.WaitGroup, k *keyspace) {
-	ctx, k.stopWatch = context.WithCancel(ctx)
+func (t *Tracker) watchVersions(ctx context.Context, wg *sync.WaitGroup, db *database) {
+	ctx, db.stopWatch = context.WithCancel(ctx)
 	wg.Go(func() {
-		bus.WatchSchemaVersions(ctx, t.store, k.name, func(versions map[string]*bus.SchemaVersion) {
+		bus.WatchSchemaVersions(ctx, t.store, db.name, func(versions map[string]*bus.SchemaVersion) {
 			t.mu.Lock()
 			defer t.mu.Unlock()
-			k.versions = versions
+			db.versions = versions
 			t.wakeUp()
 		})
 	})
 }
 
-// Use records that a statement is about to use the keyspaces. If it returns false, the catalog may
+// Use records that a statement is about to use the databases. If it returns false, the catalog may
 // be outdated, and the caller must call Load for each. joins says that the statement's plan depends
 // on row estimates. Use takes no lock and does not allocate.
-func (t *Tracker) Use(keyspaces []string, joins bool) (current bool) {
-	all := *t.keyspaces.Load()
+func (t *Tracker) Use(databases []string, joins bool) (current bool) {
+	all := *t.databases.Load()
 	current = true
-	for _, name := range keyspaces {
-		k := all[name]
-		if k == nil {
+	for _, name := range databases {
+		db := all[name]
+		if db == nil {
 			current = false
 			continue
 		}
 		// Storing each time would move the cache line between all cores.
-		if !k.used.Load() {
-			k.used.Store(true)
+		if !db.used.Load() {
+			db.used.Store(true)
 		}
-		if joins && !k.joined.Load() {
-			k.joined.Store(true)
+		if joins && !db.joined.Load() {
+			db.joined.Store(true)
 		}
-		current = current && k.current.Load()
+		current = current && db.current.Load()
 	}
 	return current
 }
 
-// Load brings a keyspace that was idle up to date, or reads it for the first time. It does not wait
+// Load brings a database that was idle up to date, or reads it for the first time. It does not wait
 // for shards that are down or slow once another has been read. It returns an error only if the
-// catalog still lacks the keyspace. Unless required is set, it does not wait long for servers that
+// catalog still lacks the database. Unless required is set, it does not wait long for servers that
 // have already failed.
 func (t *Tracker) Load(ctx context.Context, name string, required bool) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	k := t.enter(ctx, name)
-	if k == nil {
-		return errNoKeyspace
+	db := t.enter(ctx, name)
+	if db == nil {
+		return errNoDatabase
 	}
-	defer k.leave()
-	if k.current.Load() && k.merged != nil {
+	defer db.leave()
+	if db.current.Load() && db.merged != nil {
 		return nil
 	}
 
-	w := wait{ticket: k.newTicket(), straggler: stragglerTimeout}
+	w := wait{ticket: db.newTicket(), straggler: stragglerTimeout}
 	timeout := reloadTimeout
-	if k.merged == nil {
+	if db.merged == nil {
 		timeout = firstLoadTimeout
 		w.retries = required
-		for _, s := range k.shards {
+		for _, s := range db.shards {
 			// A second request for a shard that is being read would only add a read.
 			if s.read == nil {
 				s.request(request{ticket: w.ticket})
@@ -239,12 +239,12 @@ func (t *Tracker) Load(ctx context.Context, name string, required bool) error {
 		}
 	}
 	// DDL that has been acknowledged must be in the catalog, however slow its shard is.
-	if time.Since(k.announcedAt) < bus.VersionDelay {
+	if time.Since(db.announcedAt) < bus.VersionDelay {
 		w.straggler = reloadTimeout
 	}
-	t.awaitReads(ctx, k, w, timeout)
-	if k.merged == nil {
-		return k.failure()
+	t.awaitReads(ctx, db, w, timeout)
+	if db.merged == nil {
+		return db.failure()
 	}
 	return nil
 }
@@ -256,13 +256,13 @@ func (t *Tracker) Load(ctx context.Context, name string, required bool) error {
 func (t *Tracker) Check(ctx context.Context, name string, suspects shardschema.Changes) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	k := t.enter(ctx, name)
-	if k == nil {
+	db := t.enter(ctx, name)
+	if db == nil {
 		return
 	}
-	defer k.leave()
-	w := wait{ticket: k.newTicket(), straggler: checkTimeout}
-	for _, s := range k.shards {
+	defer db.leave()
+	w := wait{ticket: db.newTicket(), straggler: checkTimeout}
+	for _, s := range db.shards {
 		if s.err != nil || time.Until(s.backlogUntil) > checkBacklog {
 			continue
 		}
@@ -274,11 +274,11 @@ func (t *Tracker) Check(ctx context.Context, name string, suspects shardschema.C
 		}
 		s.request(r)
 	}
-	t.awaitReads(ctx, k, w, checkTimeout)
+	t.awaitReads(ctx, db, w, checkTimeout)
 }
 
 // Reload asks the servers now, and returns when the published catalog has every change that had
-// ended on all shards of the keyspace before the call. It relies on no announcement and has no rate
+// ended on all shards of the database before the call. It relies on no announcement and has no rate
 // limit. Shards that are down are left out of the catalog. It fails if none could be read, or after
 // 15 seconds.
 //
@@ -287,17 +287,17 @@ func (t *Tracker) Check(ctx context.Context, name string, suspects shardschema.C
 func (t *Tracker) Reload(ctx context.Context, name string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	k := t.enter(ctx, name)
-	if k == nil {
-		return fmt.Errorf("reload the schema of keyspace %s: %w", name, errNoKeyspace)
+	db := t.enter(ctx, name)
+	if db == nil {
+		return fmt.Errorf("reload the schema of keyspace %s: %w", name, errNoDatabase)
 	}
-	defer k.leave()
-	w := wait{ticket: k.newTicket(), straggler: reloadTimeout, retries: true}
-	for _, s := range k.shards {
+	defer db.leave()
+	w := wait{ticket: db.newTicket(), straggler: reloadTimeout, retries: true}
+	for _, s := range db.shards {
 		s.request(request{ticket: w.ticket, check: true, strict: true})
 	}
-	if done := t.awaitReads(ctx, k, w, reloadTimeout); !done || !k.hasServed(w.ticket) {
-		return fmt.Errorf("reload the schema of keyspace %s: %w", name, k.failure())
+	if done := t.awaitReads(ctx, db, w, reloadTimeout); !done || !db.hasServed(w.ticket) {
+		return fmt.Errorf("reload the schema of keyspace %s: %w", name, db.failure())
 	}
 	return nil
 }
@@ -312,10 +312,10 @@ func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) error {
 	wg.Go(func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		// The keyspace becomes idle during a long statement, but its client will go on using it.
-		if k := t.enter(ctx, c.Keyspace); k != nil {
-			defer k.leave()
-			t.apply(ctx, k, c)
+		// The database becomes idle during a long statement, but its client will go on using it.
+		if db := t.enter(ctx, c.Database); db != nil {
+			defer db.leave()
+			t.apply(ctx, db, c)
 		}
 	})
 	t.mu.Lock()
@@ -328,7 +328,7 @@ func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) error {
 	if err == nil || ctx.Err() != nil {
 		return cmp.Or(err, ctx.Err()) // this gateway may not have finished either
 	}
-	t.log.Warn("other gateways will learn of a schema change with a delay", "keyspace", c.Keyspace, "error", err)
+	t.log.Warn("other gateways will learn of a schema change with a delay", "keyspace", c.Database, "error", err)
 	// If etcd is down, every further DDL statement would wait for it too. An unconfirmed
 	// announcement shows that etcd works.
 	if !errors.Is(err, bus.ErrUnconfirmed) {
@@ -339,58 +339,58 @@ func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) error {
 	return err
 }
 
-// apply reloads the objects of a change and publishes the result. For an idle keyspace it only
+// apply reloads the objects of a change and publishes the result. For an idle database it only
 // notes them, because the next statement calls Load first.
-func (t *Tracker) apply(ctx context.Context, k *keyspace, c bus.SchemaChange) {
-	w := wait{ticket: k.newTicket(), straggler: reloadTimeout, retries: true}
-	k.note(c, w.ticket, time.Now())
-	if !k.active {
+func (t *Tracker) apply(ctx context.Context, db *database, c bus.SchemaChange) {
+	w := wait{ticket: db.newTicket(), straggler: reloadTimeout, retries: true}
+	db.note(c, w.ticket, time.Now())
+	if !db.active {
 		return
 	}
-	k.waiters++
-	k.reloading++
-	t.awaitReads(ctx, k, w, reloadTimeout)
-	k.reloading--
-	k.waiters--
+	db.waiters++
+	db.reloading++
+	t.awaitReads(ctx, db, w, reloadTimeout)
+	db.reloading--
+	db.waiters--
 }
 
-var errNoKeyspace = errors.New("the topology has no such keyspace")
+var errNoDatabase = errors.New("the topology has no such keyspace")
 
-// keyspace returns the named keyspace, or nil. The caller's snapshot may be newer than the one that
+// database returns the named database, or nil. The caller's snapshot may be newer than the one that
 // Run has seen.
-func (t *Tracker) keyspace(name string) *keyspace {
+func (t *Tracker) database(name string) *database {
 	t.follow(time.Now())
-	return (*t.keyspaces.Load())[name]
+	return (*t.databases.Load())[name]
 }
 
-// enter returns the named keyspace, or nil. The keyspace stays active until the caller calls leave.
-func (t *Tracker) enter(ctx context.Context, name string) *keyspace {
-	k := t.keyspace(name)
-	if k == nil {
+// enter returns the named database, or nil. The database stays active until the caller calls leave.
+func (t *Tracker) enter(ctx context.Context, name string) *database {
+	db := t.database(name)
+	if db == nil {
 		return nil
 	}
-	k.waiters++
+	db.waiters++
 	t.wakeUp() // Run starts the watch
 	t.await(ctx, versionsTimeout, func(now time.Time) bool {
-		return k.active || k.versions != nil || !t.hasEtcd(now)
+		return db.active || db.versions != nil || !t.hasEtcd(now)
 	})
-	if !k.active && !k.closed {
+	if !db.active && !db.closed {
 		now := time.Now()
-		k.activate(now, t.hasEtcd(now))
+		db.activate(now, t.hasEtcd(now))
 	}
-	return k
+	return db
 }
 
 // awaitReads waits for the requests that w covers and publishes the result. It returns false if it
 // gave up.
-func (t *Tracker) awaitReads(ctx context.Context, k *keyspace, w wait, timeout time.Duration) (done bool) {
+func (t *Tracker) awaitReads(ctx context.Context, db *database, w wait, timeout time.Duration) (done bool) {
 	t.wakeUp()
-	done = t.await(ctx, timeout, func(now time.Time) bool { return k.closed || !k.isAwaited(w, now) })
-	t.merge(k)
+	done = t.await(ctx, timeout, func(now time.Time) bool { return db.closed || !db.isAwaited(w, now) })
+	t.merge(db)
 	// After a timeout, statements go on with the catalog that there is. A caller that was killed
 	// has not waited on their behalf.
-	if ctx.Err() == nil && k.active {
-		k.current.Store(true)
+	if ctx.Err() == nil && db.active {
+		db.current.Store(true)
 	}
 	return done
 }
@@ -428,22 +428,22 @@ func (t *Tracker) wakeUp() {
 	}
 }
 
-// merge publishes a keyspace if the schemas of its shards or its row estimates have changed.
-func (t *Tracker) merge(k *keyspace) {
-	if k.closed || !k.merge() {
+// merge publishes a database if the schemas of its shards or its row estimates have changed.
+func (t *Tracker) merge(db *database) {
+	if db.closed || !db.merge() {
 		return
 	}
 	// A cutover may have begun before this gateway knew the views and triggers that reach its
 	// table.
-	t.Cutovers.refresh(k.merged)
+	t.Cutovers.refresh(db.merged)
 	t.publish()
 }
 
 func (t *Tracker) publish() {
-	var all []*catalog.Keyspace
-	for _, k := range *t.keyspaces.Load() {
-		if k.merged != nil {
-			all = append(all, k.merged)
+	var all []*catalog.Database
+	for _, db := range *t.databases.Load() {
+		if db.merged != nil {
+			all = append(all, db.merged)
 		}
 	}
 	t.version++

@@ -52,7 +52,7 @@ func (o outcome) failure() error {
 }
 
 // readServer does the I/O of a read. It is called without the lock.
-func (t *Tracker) readServer(k *keyspace, r *read) (out outcome) {
+func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 	if r.kept != nil {
 		// A restart of the server has closed the connection, which is no failure of the shard.
 		if !r.kept.Broken() && r.kept.Wire().CheckIdle() == nil {
@@ -71,7 +71,7 @@ func (t *Tracker) readServer(k *keyspace, r *read) (out outcome) {
 	t.mu.Lock()
 	r.source = out.from.shard
 	out.baseline = r.source.baseline
-	out.estimated = k.estimates.take(r.estimates)
+	out.estimated = db.estimates.take(r.estimates)
 	t.mu.Unlock()
 
 	query := func(timeout time.Duration) shardschema.Query {
@@ -93,12 +93,12 @@ func (t *Tracker) readServer(k *keyspace, r *read) (out outcome) {
 
 	if r.base == nil || changes.All {
 		select {
-		case k.fullReads <- struct{}{}:
-			defer func() { <-k.fullReads }()
+		case db.fullReads <- struct{}{}:
+			defer func() { <-db.fullReads }()
 		case <-r.ctx.Done(): // the first query fails
 		}
 	}
-	reader := shardschema.Reader{DBName: k.dbName, Query: query(queryTimeout)}
+	reader := shardschema.Reader{DBName: db.dbName, Query: query(queryTimeout)}
 	if out.schema, out.err = reader.Update(r.base, changes, r.target); out.err != nil || out.estimated.Empty() {
 		return out
 	}

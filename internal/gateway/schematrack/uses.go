@@ -9,15 +9,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Name identifies a table, view or routine. An empty Keyspace stands for any.
-type Name struct{ Keyspace, Name string }
+// Name identifies a table, view or routine. An empty Database stands for any.
+type Name struct{ Database, Name string }
 
 // Uses lists the objects that a statement or a stored program uses directly.
 type Uses struct {
 	Tables   []Name // tables and views
 	Written  []Name // those of Tables that it may change, which runs their triggers
 	Routines []Name
-	// DynamicIn is the keyspace in which it runs SQL that cannot be known in advance, or "".
+	// DynamicIn is the database in which it runs SQL that cannot be known in advance, or "".
 	DynamicIn string
 }
 
@@ -30,20 +30,20 @@ func (u *Uses) AddTable(name Name, written bool) {
 }
 
 // UsesOfTree returns the tables that a statement reads and the routines that it calls. Unqualified
-// names belong to keyspace.
-func UsesOfTree(keyspace string, tree parse.Statement) (u Uses) {
+// names belong to database.
+func UsesOfTree(database string, tree parse.Statement) (u Uses) {
 	addRoutine := func(qualifier, name string) {
-		u.Routines = append(u.Routines, Name{cmp.Or(qualifier, keyspace), name})
+		u.Routines = append(u.Routines, Name{cmp.Or(qualifier, database), name})
 		if qualifier != "" { // in MariaDB it can be a package, which the catalog lists as a routine
-			u.Routines = append(u.Routines, Name{keyspace, qualifier})
+			u.Routines = append(u.Routines, Name{database, qualifier})
 		}
 	}
 	parse.Walk(tree, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.TableRef:
-			u.AddTable(Name{cmp.Or(x.Table.Schema.Name, keyspace), x.Table.Name.Name}, false)
+			u.AddTable(Name{cmp.Or(x.Table.Schema.Name, database), x.Table.Name.Name}, false)
 		case *parse.TableStmt:
-			u.AddTable(Name{cmp.Or(x.Table.Schema.Name, keyspace), x.Table.Name.Name}, false)
+			u.AddTable(Name{cmp.Or(x.Table.Schema.Name, database), x.Table.Name.Name}, false)
 		case *parse.FuncCall:
 			addRoutine(x.Schema.Name, x.Name)
 		case *parse.CallStmt:
@@ -56,18 +56,18 @@ func UsesOfTree(keyspace string, tree parse.Statement) (u Uses) {
 
 // UsesOfCode is UsesOfTree for text that has no syntax tree, such as the body of a trigger. Any
 // identifier may name a table or routine. Strings and comments do not count.
-func UsesOfCode(keyspace string, tokens parse.Cursor) (u Uses) {
+func UsesOfCode(database string, tokens parse.Cursor) (u Uses) {
 	for i, token := range tokens {
 		if token.Word == "EXECUTE" {
-			u.DynamicIn = keyspace
+			u.DynamicIn = database
 		}
 		if token.Name == "" {
 			continue
 		}
-		// A column such as NEW.orders gets a qualifier that matches no keyspace.
-		name := Name{keyspace, token.Name}
+		// A column such as NEW.orders gets a qualifier that matches no database.
+		name := Name{database, token.Name}
 		if tokens.At(i-1).Word == "." {
-			name.Keyspace = cmp.Or(tokens.At(i-2).Name, keyspace)
+			name.Database = cmp.Or(tokens.At(i-2).Name, database)
 		}
 		u.AddTable(name, true)
 		u.Routines = append(u.Routines, name)
@@ -75,7 +75,7 @@ func UsesOfCode(keyspace string, tokens parse.Cursor) (u Uses) {
 	return u
 }
 
-// dependents is a set of tables of one keyspace, and the objects through which statements reach
+// dependents is a set of tables of one database, and the objects through which statements reach
 // them. It is immutable once built.
 type dependents struct {
 	foldNames bool            // table names are case-insensitive
@@ -86,15 +86,15 @@ type dependents struct {
 
 // dependentsOf returns the given tables of k with the views, triggers and routines that use them,
 // directly or through each other. k may be nil.
-func dependentsOf(k *catalog.Keyspace, tables ...string) *dependents {
+func dependentsOf(db *catalog.Database, tables ...string) *dependents {
 	d := &dependents{
-		foldNames: k == nil || k.FoldNames,
+		foldNames: db == nil || db.FoldNames,
 		onAccess:  map[string]bool{}, onWrite: map[string]bool{}, routines: map[string]bool{},
 	}
 	for _, name := range tables {
 		d.onAccess[d.fold(name)] = true
 	}
-	if k == nil {
+	if db == nil {
 		return d
 	}
 
@@ -105,8 +105,8 @@ func dependentsOf(k *catalog.Keyspace, tables ...string) *dependents {
 		name string
 	}
 	var rules []rule
-	database := cmp.Or(k.DBName, k.Name) // stored code uses the servers' name
-	for _, t := range k.Tables() {
+	database := cmp.Or(db.DBName, db.Name) // stored code uses the servers' name
+	for _, t := range db.Tables() {
 		name := d.fold(t.Name)
 		if t.View != nil {
 			read := usesOfView(database, t.View.Definition)
@@ -117,7 +117,7 @@ func dependentsOf(k *catalog.Keyspace, tables ...string) *dependents {
 			rules = append(rules, rule{usesOfBody(database, trigger.Body, trigger.SQLMode), d.onWrite, name})
 		}
 	}
-	for _, r := range k.Routines() {
+	for _, r := range db.Routines() {
 		rules = append(rules, rule{usesOfBody(database, r.Body, r.SQLMode), d.routines, strings.ToLower(r.Name)})
 	}
 	for grew := true; grew; {
@@ -159,14 +159,14 @@ func (d *dependents) fold(table string) string {
 	return table
 }
 
-// reachedBy reports whether u includes one of the objects. keyspace is the name by which u refers
-// to their keyspace.
-func (d *dependents) reachedBy(u Uses, keyspace string) bool {
+// reachedBy reports whether u includes one of the objects. database is the name by which u refers
+// to their database.
+func (d *dependents) reachedBy(u Uses, database string) bool {
 	includes := func(names []Name, set map[string]bool, fold func(string) string) bool {
 		return slices.ContainsFunc(names, func(n Name) bool {
-			return (n.Keyspace == keyspace || n.Keyspace == "") && set[fold(n.Name)]
+			return (n.Database == database || n.Database == "") && set[fold(n.Name)]
 		})
 	}
 	usesTable := includes(u.Tables, d.onAccess, d.fold) || includes(u.Written, d.onWrite, d.fold)
-	return usesTable || includes(u.Routines, d.routines, strings.ToLower) || u.DynamicIn == keyspace
+	return usesTable || includes(u.Routines, d.routines, strings.ToLower) || u.DynamicIn == database
 }

@@ -127,10 +127,10 @@ func (s *Session) applyAccount() {
 	s.back.SetAccount(s.user.account)
 	grants := s.user.account.Grants
 	s.user.global, s.user.readOnly = grants.Global(), grants.ReadOnly()
-	// Nil stands for all keyspaces, which spares most users the check.
+	// Nil stands for all databases, which spares most users the check.
 	s.back.Route.Visible = nil
-	if names, all := grants.Keyspaces(); !all {
-		s.back.Route.Visible = func(keyspace string) bool { return slices.Contains(names, keyspace) }
+	if names, all := grants.Databases(); !all {
+		s.back.Route.Visible = func(database string) bool { return slices.Contains(names, database) }
 	}
 }
 

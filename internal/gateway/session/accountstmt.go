@@ -34,7 +34,7 @@ func (s *Session) withTopo(exempt grant.Privilege, f func(context.Context) error
 
 // accountStatement runs a statement for which grant.IsStatement is true.
 func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
-	st, err := grant.Parse(sql, s.back.Mode, s.user.account.Name, s.back.Route.Scope.Keyspace)
+	st, err := grant.Parse(sql, s.back.Mode, s.user.account.Name, s.back.Route.Scope.Database)
 	if err != nil {
 		return s.fail(err)
 	}
@@ -54,15 +54,15 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
 	}
 	err = s.withTopo(grant.CreateUser, func(ctx context.Context) error { return s.changeAccounts(ctx, st) })
 	// A grant may precede its object, so a name that does not exist is only a warning.
-	if o := st.Object; err == nil && st.Verb == grant.VerbGrant && o.Keyspace != "" {
+	if o := st.Object; err == nil && st.Verb == grant.VerbGrant && o.Database != "" {
 		if o.Table != "" && s.shared.Schemas != nil {
-			_ = s.loadKeyspace(o.Keyspace, false) // the grant has been made, even if the statement is killed now
+			_ = s.loadDatabase(o.Database, false) // the grant has been made, even if the statement is killed now
 		}
-		k := s.shared.Targets.Current().Catalog.Keyspace(o.Keyspace)
-		if snap.Keyspaces[o.Keyspace] == nil {
-			s.addConditions("Warning", errcode.New(errcode.NoSuchKeyspace, o.Keyspace))
-		} else if k != nil && o.Table != "" && k.Table(o.Table) == nil {
-			s.addConditions("Warning", errcode.New(errcode.NoSuchTable, o.Keyspace, o.Table))
+		db := s.shared.Targets.Current().Catalog.Database(o.Database)
+		if snap.Databases[o.Database] == nil {
+			s.addConditions("Warning", errcode.New(errcode.NoSuchDatabase, o.Database))
+		} else if db != nil && o.Table != "" && db.Table(o.Table) == nil {
+			s.addConditions("Warning", errcode.New(errcode.NoSuchTable, o.Database, o.Table))
 		}
 	}
 	s.last.warnings = s.last.warnings[:0]
@@ -112,7 +112,7 @@ func (s *Session) showAccount(verb grant.Verb, name grant.Name) (*textResult, er
 	case name != s.user.account.Name && !manages && !s.shared.MariaDB:
 		return nil, errcode.New(errcode.TableDenied, grant.Select, s.user.account.Name, "user")
 	case name != s.user.account.Name && !manages:
-		return nil, errcode.New(errcode.KeyspaceDenied, s.user.login.User, "mysql")
+		return nil, errcode.New(errcode.DatabaseDenied, s.user.login.User, "mysql")
 	case a == nil && verb == grant.VerbShowGrants:
 		return nil, errcode.New(errcode.NoSuchGrant, name)
 	case a == nil && s.shared.MariaDB:

@@ -35,7 +35,7 @@ func (s *Session) endAudit(failure *wire.MySQLError) {
 		reason = fmt.Sprint("; error ", failure.Errno, " ", failure.Message)
 		// The statement's text is not recorded, because it can contain data.
 		if s.stmt.audited == nil {
-			s.beginAudit("STATEMENT", s.back.Route.Scope.Keyspace, "")
+			s.beginAudit("STATEMENT", s.back.Route.Scope.Database, "")
 		}
 	case s.stmt.audited != nil:
 		result, reason = audit.Failed, fmt.Sprint("; error ", failure.Errno)
@@ -80,7 +80,7 @@ func (s *Session) auditDDL(stmt parse.Statement, sql []byte) {
 	case *parse.SetStmt: // SET STATEMENT ... FOR can contain DDL
 		s.auditDDL(x.Body, sql)
 	case *parse.VSchemaStmt:
-		s.beginAudit("ALTER VSCHEMA", scope.Keyspace, string(x.Text(sql)))
+		s.beginAudit("ALTER VSCHEMA", scope.Database, string(x.Text(sql)))
 	case *parse.DDLStmt:
 		// A temporary table affects only its session, and accountStatement records changes of
 		// users.
@@ -92,7 +92,7 @@ func (s *Session) auditDDL(stmt parse.Statement, sql []byte) {
 			if name := t.Name.Name; name != "" && x.Object == "DATABASE" {
 				names = append(names, name)
 			} else if name != "" {
-				names = append(names, cmp.Or(t.Schema.Name, scope.Keyspace)+"."+name)
+				names = append(names, cmp.Or(t.Schema.Name, scope.Database)+"."+name)
 			}
 		}
 		detail := ""
@@ -100,7 +100,7 @@ func (s *Session) auditDDL(stmt parse.Statement, sql []byte) {
 			detail = "on shard " + scope.Shard
 		}
 		if names == nil {
-			names = []string{scope.Keyspace}
+			names = []string{scope.Database}
 		}
 		const perEntry, maxNames = 6, 6000 // an entry has room for six long names
 		for some := range slices.Chunk(names[:min(len(names), maxNames)], perEntry) {

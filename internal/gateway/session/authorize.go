@@ -18,16 +18,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
-// sees reports whether the user has a privilege in a keyspace.
-func (s *Session) sees(keyspace string) bool {
-	return s.back.Route.Visible == nil || s.back.Route.Visible(keyspace)
+// sees reports whether the user has a privilege in a database.
+func (s *Session) sees(database string) bool {
+	return s.back.Route.Visible == nil || s.back.Route.Visible(database)
 }
 
-func (s *Session) hiddenKeyspaces(snap *discovery.Snapshot) (hidden []string) {
+func (s *Session) hiddenDatabases(snap *discovery.Snapshot) (hidden []string) {
 	if s.back.Route.Visible != nil {
-		for _, k := range snap.VSchema.Keyspaces() {
-			if !s.sees(k.Name) {
-				hidden = append(hidden, k.Name)
+		for _, db := range snap.VSchema.Databases() {
+			if !s.sees(db.Name) {
+				hidden = append(hidden, db.Name)
 			}
 		}
 	}
@@ -54,14 +54,14 @@ func (s *Session) authorize(p *plan.Plan) error {
 		return errcode.New(errcode.PrivilegeNeeded, "write")
 	}
 
-	// A statement that names no object runs in the session's keyspace, which may have been revoked
+	// A statement that names no object runs in the session's database, which may have been revoked
 	// since USE. Only plain expressions still work in it.
-	if p.Fast == nil || p.Fast.Keyspace == "" || len(p.Needs) > 0 {
+	if p.Fast == nil || p.Fast.Database == "" || len(p.Needs) > 0 {
 		return nil
 	}
 	plainExpression := p.Class == plan.Read && p.Uses&props.CallsStored == 0
-	if !plainExpression && !s.mayUse(p.Fast.Keyspace) {
-		return errcode.New(errcode.KeyspaceDenied, s.user.login.User, p.Fast.Keyspace)
+	if !plainExpression && !s.mayUse(p.Fast.Database) {
+		return errcode.New(errcode.DatabaseDenied, s.user.login.User, p.Fast.Database)
 	}
 	return nil
 }
@@ -74,12 +74,12 @@ func (s *Session) changesUnreadable(p *plan.Plan) bool {
 	}
 	return slices.ContainsFunc(p.Needs, func(n plan.Need) bool {
 		rewritesRows := n.AnyOf&(grant.Alter|grant.Index) != 0 && n.Table != ""
-		return rewritesRows && !s.mayRead(n.Keyspace, n.Table)
+		return rewritesRows && !s.mayRead(n.Database, n.Table)
 	})
 }
 
-func (s *Session) mayRead(keyspace, table string) bool {
-	return s.user.account.Grants.On(keyspace, table).Has(grant.Select)
+func (s *Session) mayRead(database, table string) bool {
+	return s.user.account.Grants.On(database, table).Has(grant.Select)
 }
 
 func hideRowValues(warnings []backend.Warning) {
@@ -99,27 +99,27 @@ func (sh *Shared) checkShardAccess(global grant.Privilege) error {
 	return errcode.New(errcode.PrivilegeNeeded, grant.ShardAdmin.String())
 }
 
-// mayUse reports whether the user may run statements in a keyspace or system schema.
-func (s *Session) mayUse(keyspace string) bool {
-	return s.sees(keyspace) || route.SystemSchema(keyspace)
+// mayUse reports whether the user may run statements in a database or system schema.
+func (s *Session) mayUse(database string) bool {
+	return s.sees(database) || route.SystemSchema(database)
 }
 
 // checkNeeds returns the error for the first need that the user's grants do not meet.
 func (s *Session) checkNeeds(needs []plan.Need) error {
 	account := s.user.account
 	for _, n := range needs {
-		// A need without privileges asks only that the keyspace is visible, which any grant makes
+		// A need without privileges asks only that the database is visible, which any grant makes
 		// it.
-		anyOf := cmp.Or(n.AnyOf, grant.KeyspaceLevel)
+		anyOf := cmp.Or(n.AnyOf, grant.DatabaseLevel)
 		if s.user.global&anyOf != 0 {
 			continue
 		}
 		// Grants on a table's old name still count after a routing rule has redirected it.
 		redirected := n.Alias.Table != ""
-		if redirected && account.Grants.On(n.Alias.Keyspace, n.Alias.Table)&anyOf != 0 {
+		if redirected && account.Grants.On(n.Alias.Database, n.Alias.Table)&anyOf != 0 {
 			continue
 		}
-		granted, visible := account.Grants.On(n.Keyspace, n.Table), s.sees(n.Keyspace)
+		granted, visible := account.Grants.On(n.Database, n.Table), s.sees(n.Database)
 		switch {
 		case granted&n.AnyOf != 0, visible && n.AnyOf == 0:
 			continue
@@ -129,9 +129,9 @@ func (s *Session) checkNeeds(needs []plan.Need) error {
 		case redirected:
 			return errcode.New(errcode.TableDenied, n.AnyOf, account.Name, n.Alias.Table)
 		case !visible && n.Inferred:
-			return errcode.New(errcode.NoKeyspace)
+			return errcode.New(errcode.NoDatabase)
 		case !visible, n.Table == "":
-			return errcode.New(errcode.KeyspaceDenied, s.user.login.User, n.Keyspace)
+			return errcode.New(errcode.DatabaseDenied, s.user.login.User, n.Database)
 		case !granted.Has(grant.CreateTemporaryTables) || !s.mayBeTemporary(n.Object):
 			return errcode.New(errcode.TableDenied, n.AnyOf, account.Name, n.Table)
 		}
@@ -143,10 +143,10 @@ func (s *Session) checkNeeds(needs []plan.Need) error {
 // server then decides.
 func (s *Session) mayBeTemporary(o grant.Object) bool {
 	snap := s.shared.Targets.Current()
-	k := snap.VSchema.Keyspace(o.Keyspace)
-	allowsTemporary := s.back.Route.Scope.Shard != "" || k != nil && !k.Sharded
-	// Until the keyspace is loaded, the absence of a table proves nothing.
-	isAbsent := snap.Catalog.Keyspace(o.Keyspace) != nil && snap.Catalog.Table(o.Keyspace, o.Table) == nil
+	db := snap.VSchema.Database(o.Database)
+	allowsTemporary := s.back.Route.Scope.Shard != "" || db != nil && !db.Sharded
+	// Until the database is loaded, the absence of a table proves nothing.
+	isAbsent := snap.Catalog.Database(o.Database) != nil && snap.Catalog.Table(o.Database, o.Table) == nil
 	return allowsTemporary && isAbsent
 }
 
@@ -167,10 +167,10 @@ func (s *Session) authorizeLocal(snap *discovery.Snapshot, stmt parse.Statement)
 		}
 		return s.checkNeeds(planner.NeedsOf(stmt, s.env(snap)))
 	case *parse.ShowStmt:
-		// These describe the whole gateway, and cannot be filtered by keyspace.
-		coversAllKeyspaces := showKind(st) == "PELORUS POOLS" || showKind(st) == "PELORUS PLANS"
-		seesAllKeyspaces := s.back.Route.Visible == nil
-		if coversAllKeyspaces && !seesAllKeyspaces && !s.user.global.Has(grant.Process) {
+		// These describe the whole gateway, and cannot be filtered by database.
+		coversAllDatabases := showKind(st) == "PELORUS POOLS" || showKind(st) == "PELORUS PLANS"
+		seesAllDatabases := s.back.Route.Visible == nil
+		if coversAllDatabases && !seesAllDatabases && !s.user.global.Has(grant.Process) {
 			return errcode.New(errcode.PrivilegeNeeded, "PROCESS")
 		}
 	}

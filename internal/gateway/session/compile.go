@@ -79,7 +79,7 @@ func (s *Session) compile(snap *discovery.Snapshot, sql []byte) (*query, error) 
 	return q, nil
 }
 
-// withLoadedCatalog returns snap with the keyspaces that planning has loaded since it was taken.
+// withLoadedCatalog returns snap with the databases that planning has loaded since it was taken.
 func (s *Session) withLoadedCatalog(snap *discovery.Snapshot) *discovery.Snapshot {
 	return snap.WithCatalog(s.shared.Targets.Current().Catalog)
 }
@@ -203,7 +203,7 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 	return plan.Env{
 		VSchema:     snap.VSchema,
 		Catalog:     snap.Catalog,
-		Keyspace:    scope.Keyspace,
+		Database:    scope.Database,
 		ForcedShard: scope.Shard,
 		TabletType:  scope.Type,
 		Replica:     scope.Type != "" && scope.Type != "primary",
@@ -211,6 +211,6 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 		Variables:   s.vars.User(),
 		Conversion:  s.vars.Conversion(),
 		SelectLimit: s.vars.SelectLimit(),
-		Hidden:      s.hiddenKeyspaces(snap),
+		Hidden:      s.hiddenDatabases(snap),
 	}
 }

@@ -39,15 +39,15 @@ func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt 
 	if !ok || s.shared.Schemas == nil || s.back.Route.Scope.Shard != "" {
 		return nil
 	}
-	name := s.keyspaceOfDDL(x, p)
-	k := snap.VSchema.Keyspace(name)
+	name := s.databaseOfDDL(x, p)
+	db := snap.VSchema.Database(name)
 	// Without a rule of the gateway's own, the server's checks are enough.
-	if k == nil || !constraint.Applies(k) && k.ForeignKeyMode != "disallow" {
+	if db == nil || !constraint.Applies(db) && db.ForeignKeyMode != "disallow" {
 		return nil
 	}
 	if x.Verb == "CREATE" || x.Verb == "ALTER" || x.Verb == "RENAME" {
 		// The check compares the statement with the current tables, so it needs a fresh catalog.
-		if err := s.loadKeyspace(name, true); err != nil {
+		if err := s.loadDatabase(name, true); err != nil {
 			return err
 		}
 		var suspects shardschema.Changes
@@ -60,28 +60,28 @@ func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt 
 			return s.back.HandleError(err)
 		}
 	}
-	if !constraint.Applies(k) {
+	if !constraint.Applies(db) {
 		return nil
 	}
 	for _, table := range ddl.ResetTables(stmt) {
 		// The copies of a reference table share the counter of its source.
-		t := cmp.Or(k.Table(table), &vschema.Table{Keyspace: k, Name: table})
+		t := cmp.Or(db.Table(table), &vschema.Table{Database: db, Name: table})
 		s.stmt.counters = append(s.stmt.counters, cmp.Or(t.Source, t))
 	}
 	return nil
 }
 
-// keyspaceOfDDL returns the keyspace that a planned statement changes.
-func (s *Session) keyspaceOfDDL(x *parse.DDLStmt, p *plan.Plan) string {
+// databaseOfDDL returns the database that a planned statement changes.
+func (s *Session) databaseOfDDL(x *parse.DDLStmt, p *plan.Plan) string {
 	scope := s.back.Route.Scope
 	if scope.Shard != "" {
-		return scope.Keyspace
+		return scope.Database
 	}
-	name := cmp.Or(x.Name.Schema.Name, scope.Keyspace)
+	name := cmp.Or(x.Name.Schema.Name, scope.Database)
 	if len(x.Tables) > 0 {
 		name = cmp.Or(x.Tables[0].Schema.Name, name)
 	}
-	// Without a default keyspace, the planner has found the table by its name.
+	// Without a default database, the planner has found the table by its name.
 	if name == "" && len(p.Tables) > 0 {
 		name, _, _ = strings.Cut(p.Tables[0], ".")
 	}
@@ -89,15 +89,15 @@ func (s *Session) keyspaceOfDDL(x *parse.DDLStmt, p *plan.Plan) string {
 }
 
 // queryShards implements constraint.Query on the session's connections, which may hold table locks.
-func (s *Session) queryShards(keyspace, sql string) (map[string][]string, error) {
+func (s *Session) queryShards(database, sql string) (map[string][]string, error) {
 	r, out := s.back.Statement(s.back.Route.Snapshot()), map[string][]string{}
-	shards, err := r.Shards(keyspace)
+	shards, err := r.Shards(database)
 	if err != nil {
 		return nil, err
 	}
 	for _, sh := range shards {
 		// Lock sends the query to the primary. A replica may lack rows that break the constraint.
-		rows, err := r.Query(s.ctx, exec.ShardRef{Keyspace: keyspace, Shard: sh.Name},
+		rows, err := r.Query(s.ctx, exec.ShardRef{Database: database, Shard: sh.Name},
 			exec.Query{SQL: []byte(sql), Lock: true})
 		if err != nil {
 			return nil, s.back.ExplainDenial(err)
@@ -118,7 +118,7 @@ func (s *Session) queryShards(keyspace, sql string) (map[string][]string, error)
 func (s *Session) resetCounters(succeeded bool) {
 	if succeeded {
 		for _, t := range s.stmt.counters {
-			s.back.ResetCounter(t.Keyspace.Name, t.Name)
+			s.back.ResetCounter(t.Database.Name, t.Name)
 		}
 	}
 	s.stmt.counters = nil

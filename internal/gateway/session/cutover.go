@@ -38,9 +38,9 @@ func (s *Session) awaitCutovers(st *statement) error {
 // objectsOf returns the tables and routines that a statement uses directly. st has a plan, a tree
 // or both.
 func (s *Session) objectsOf(st *statement) schematrack.Uses {
-	p, keyspace := st.plan, s.back.Route.Scope.Keyspace
+	p, database := st.plan, s.back.Route.Scope.Database
 	if p != nil && p.Fast != nil {
-		keyspace = cmp.Or(p.Fast.Keyspace, keyspace) // a routing rule can redirect a routine
+		database = cmp.Or(p.Fast.Database, database) // a routing rule can redirect a routine
 	}
 
 	var uses schematrack.Uses
@@ -49,9 +49,9 @@ func (s *Session) objectsOf(st *statement) schematrack.Uses {
 	if mayRunCode {
 		err := s.parse(st.text)
 		if err != nil || !st.local && hidesObjects(st.tree) {
-			return schematrack.UsesOfCode(keyspace, parse.Lexemes(st.sql, s.back.Mode))
+			return schematrack.UsesOfCode(database, parse.Lexemes(st.sql, s.back.Mode))
 		}
-		uses.Routines = schematrack.UsesOfTree(keyspace, st.tree).Routines
+		uses.Routines = schematrack.UsesOfTree(database, st.tree).Routines
 	}
 
 	// The needs are the named tables after routing rules, and all others that the plan uses. Unlike
@@ -63,14 +63,14 @@ func (s *Session) objectsOf(st *statement) schematrack.Uses {
 		needs = planner.NeedsOf(st.tree, s.env(st.snap))
 	}
 	for _, n := range needs {
-		name := schematrack.Name{Keyspace: n.Keyspace, Name: n.Table}
+		name := schematrack.Name{Database: n.Database, Name: n.Table}
 		uses.AddTable(name, n.AnyOf&(grant.Insert|grant.Update|grant.Delete) != 0)
 	}
 	// The copies of a reference table need no privileges, so only Plan.Tables has them.
 	if p != nil {
 		for _, qualified := range p.Tables {
-			keyspace, table, _ := strings.Cut(qualified, ".")
-			name := schematrack.Name{Keyspace: keyspace, Name: table}
+			database, table, _ := strings.Cut(qualified, ".")
+			name := schematrack.Name{Database: database, Name: table}
 			if !slices.Contains(uses.Tables, name) {
 				uses.AddTable(name, p.Writes())
 			}

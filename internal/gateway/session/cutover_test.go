@@ -13,8 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
 )
 
-// ordersSchema is the keyspace plain, with objects that do and do not reach the table orders.
-func ordersSchema() *catalog.Keyspace {
+// ordersSchema is the database plain, with objects that do and do not reach the table orders.
+func ordersSchema() *catalog.Database {
 	tables := map[string]*catalog.Table{"orders": {}, "log": {}, "audited": {}, "stamped": {}}
 	for name, definition := range map[string]string{
 		"recent":     "select `plain`.`orders`.`id` AS `id` from `plain`.`orders`",
@@ -40,7 +40,7 @@ func ordersSchema() *catalog.Keyspace {
 }
 
 func announceCutover(shared *Shared, phase bus.Phase) {
-	change := bus.SchemaChange{Keyspace: "plain", Names: []string{"orders"}, Phase: phase}
+	change := bus.SchemaChange{Database: "plain", Names: []string{"orders"}, Phase: phase}
 	change.Succeeded = phase == bus.Release
 	shared.Cutovers.Apply(change, ordersSchema())
 }

@@ -14,13 +14,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
-// resultNames replaces database names with keyspace names in a result.
+// resultNames replaces the servers' database names with the clients' in a result.
 type resultNames struct {
 	databases []rewrite.Database
 	report    bool // the rows come from SHOW or table maintenance, and may contain the names
 }
 
-func renamed(k *discovery.Keyspace) bool { return k != nil && k.DBName != k.Name && k.DBName != "" }
+func renamed(db *discovery.Database) bool {
+	return db != nil && db.DBName != db.Name && db.DBName != ""
+}
 
 func isReport(p *plan.Plan) bool { return p.Class == plan.Show || p.Class == plan.DDL }
 
@@ -30,18 +32,18 @@ func needsDecoding(snap *discovery.Snapshot, p *plan.Plan) bool {
 		return true
 	}
 	// Forwarding replaces the database name in column definitions, but not in rows.
-	return isReport(p) && p.Fast != nil && renamed(snap.Keyspaces[p.Fast.Keyspace])
+	return isReport(p) && p.Fast != nil && renamed(snap.Databases[p.Fast.Database])
 }
 
 func resultNamesOf(snap *discovery.Snapshot, p *plan.Plan) (n resultNames) {
 	tables := p.Tables
-	// A statement such as SHOW TABLES has a keyspace but no tables.
+	// A statement such as SHOW TABLES has a database but no tables.
 	if p.Fast != nil {
-		tables = []string{p.Fast.Keyspace}
+		tables = []string{p.Fast.Database}
 	}
 	for _, table := range tables {
-		if name, _, _ := strings.Cut(table, "."); renamed(snap.Keyspaces[name]) {
-			n.databases = append(n.databases, backend.DatabaseOf(snap.Keyspaces[name]))
+		if name, _, _ := strings.Cut(table, "."); renamed(snap.Databases[name]) {
+			n.databases = append(n.databases, backend.DatabaseOf(snap.Databases[name]))
 			n.report = isReport(p)
 		}
 	}
@@ -53,13 +55,13 @@ func (n resultNames) columns(cols []wire.Column) []wire.Column {
 		// The definitions belong to the caller.
 		cols = slices.Clone(cols)
 		for i := range cols {
-			if cols[i].Schema == d.Name {
-				cols[i].Schema = d.Keyspace
+			if cols[i].Schema == d.DBName {
+				cols[i].Schema = d.Name
 			}
 			// The column of SHOW TABLES is named after the database, and may end with the LIKE
 			// pattern.
-			if rest, ok := strings.CutPrefix(cols[i].Name, "Tables_in_"+d.Name); ok && n.report {
-				cols[i].Name = "Tables_in_" + d.Keyspace + rest
+			if rest, ok := strings.CutPrefix(cols[i].Name, "Tables_in_"+d.DBName); ok && n.report {
+				cols[i].Name = "Tables_in_" + d.Name + rest
 			}
 		}
 	}
@@ -67,16 +69,16 @@ func (n resultNames) columns(cols []wire.Column) []wire.Column {
 }
 
 func (n resultNames) row(cols []wire.Column, values [][]byte) [][]byte {
-	d := n.databases[0] // a report is about one keyspace
+	d := n.databases[0] // a report is about one database
 	values = slices.Clone(values)
-	from, to := value.Ident(d.Name), value.Ident(d.Keyspace)
+	from, to := value.Ident(d.DBName), value.Ident(d.Name)
 	for i, v := range values {
 		// Only these columns contain the database name. Elsewhere the same text would be data.
 		switch name := cols[i].Name; {
 		case len(v) == 0:
-		case (name == "Db" || name == "Database") && string(v) == d.Name,
-			name == "Table" && bytes.HasPrefix(v, []byte(d.Name+".")):
-			values[i] = append([]byte(d.Keyspace), v[len(d.Name):]...)
+		case (name == "Db" || name == "Database") && string(v) == d.DBName,
+			name == "Table" && bytes.HasPrefix(v, []byte(d.DBName+".")):
+			values[i] = append([]byte(d.Name), v[len(d.DBName):]...)
 		case name == "Create Database":
 			values[i] = bytes.Replace(v, []byte(from), []byte(to), 1)
 		case strings.HasPrefix(name, "Create "), strings.HasSuffix(name, "Statement"):
@@ -87,7 +89,8 @@ func (n resultNames) row(cols []wire.Column, values [][]byte) [][]byte {
 }
 
 // headerPatcher replaces the database name in the column definitions that begin a forwarded
-// response. It reuses its buffers, and does nothing if the keyspace has the name of its database.
+// response. It reuses its buffers, and does nothing if the database has the same name on the
+// servers.
 type headerPatcher struct {
 	database     rewrite.Database
 	left         int // definitions still to come; -1 before the column count
@@ -97,7 +100,7 @@ type headerPatcher struct {
 func (h *headerPatcher) reset(kind wire.ResponseKind) {
 	h.left, h.partial = 0, h.partial[:0]
 	hasColumns := kind == wire.ResponseQuery || kind == wire.ResponseCursor
-	if hasColumns && h.database.Name != h.database.Keyspace && h.database.Name != "" {
+	if hasColumns && h.database.DBName != h.database.Name && h.database.DBName != "" {
 		h.left = -1
 	}
 }
@@ -110,7 +113,7 @@ func (h *headerPatcher) patch(chunk []byte) []byte {
 	const header, schemaAt = 4, 8 // the schema follows the length-encoded string "def"
 	h.partial = append(h.partial, chunk...)
 	h.out = h.out[:0]
-	in, from, to := h.partial, h.database.Name, h.database.Keyspace
+	in, from, to := h.partial, h.database.DBName, h.database.Name
 	for h.left != 0 && len(in) >= header {
 		size := int(in[0]) | int(in[1])<<8 | int(in[2])<<16
 		if len(in) < header+size {

@@ -16,12 +16,12 @@ import (
 // comFieldList forwards COM_FIELD_LIST, which clients use for name completion. The server returns a
 // table's columns and their defaults.
 func (s *Session) comFieldList(payload []byte) error {
-	if s.back.Route.Scope.Keyspace == "" {
-		return s.fail(errcode.New(errcode.NoKeyspace))
+	if s.back.Route.Scope.Database == "" {
+		return s.fail(errcode.New(errcode.NoDatabase))
 	}
-	// The keyspace may have been revoked since USE. The server checks the grants on the table.
-	if ks := s.back.Route.Scope.Keyspace; !s.mayUse(ks) {
-		return s.fail(errcode.New(errcode.KeyspaceDenied, s.user.login.User, ks))
+	// The database may have been revoked since USE. The server checks the grants on the table.
+	if db := s.back.Route.Scope.Database; !s.mayUse(db) {
+		return s.fail(errcode.New(errcode.DatabaseDenied, s.user.login.User, db))
 	}
 	if table, _, _ := bytes.Cut(payload[1:], []byte{0}); catalog.IsIndexTable(string(table)) {
 		return s.fail(errcode.New(errcode.ForbiddenObject, rewrite.Sidecar))

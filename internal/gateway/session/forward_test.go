@@ -171,7 +171,7 @@ func oneRow(caps wire.Capability, row []byte) []byte {
 	return out
 }
 
-// fakeTopology creates the keyspaces plain (one shard) and sharded (two shards), with one server
+// fakeTopology creates the databases plain (one shard) and sharded (two shards), with one server
 // per shard.
 func fakeTopology(t testing.TB, ctx context.Context, server func(testing.TB) string) *topo.Topo {
 	t.Helper()
@@ -183,7 +183,7 @@ func fakeTopology(t testing.TB, ctx context.Context, server func(testing.TB) str
 		}
 	}
 	uid := uint32(100)
-	for _, ks := range []struct {
+	for _, db := range []struct {
 		name, vschema string
 		shards        []string
 	}{
@@ -194,10 +194,10 @@ func fakeTopology(t testing.TB, ctx context.Context, server func(testing.TB) str
 			"tables": {"t": {"column_vindexes": [{"column": "id", "name": "hash"}]},
 				"person": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "mail", "name": "by_mail"}]}}}`, []string{"-80", "80-"}},
 	} {
-		must(top.CreateKeyspace(ctx, &topov1.Keyspace{Name: &ks.name}))
-		_, err := top.PutVSchema(ctx, ks.name, &topov1.VSchema{Json: &ks.vschema}, 0)
+		must(top.CreateKeyspace(ctx, &topov1.Keyspace{Name: &db.name}))
+		_, err := top.PutVSchema(ctx, db.name, &topov1.VSchema{Json: &db.vschema}, 0)
 		must(err)
-		for _, sh := range ks.shards {
+		for _, sh := range db.shards {
 			uid++
 			host, port, err := net.SplitHostPort(server(t))
 			must(err)
@@ -207,10 +207,10 @@ func fakeTopology(t testing.TB, ctx context.Context, server func(testing.TB) str
 				"9.7.4", uint32(n)
 			one, serving := uint64(1), true
 			must(top.CreateShard(ctx, &topov1.Shard{
-				Keyspace: &ks.name, Name: &sh, Term: &one, Primary: &alias, Serving: &serving,
+				Keyspace: &db.name, Name: &sh, Term: &one, Primary: &alias, Serving: &serving,
 			}))
 			must(top.CreateTablet(ctx, &topov1.Tablet{
-				Alias: &alias, Cell: &cell, Uid: &id, Keyspace: &ks.name, Shard: &sh,
+				Alias: &alias, Cell: &cell, Uid: &id, Keyspace: &db.name, Shard: &sh,
 				Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: &host, MysqlPort: &mysqlPort, Flavor: &flavor,
 				ServerVersion: &version,
 			}))
@@ -294,19 +294,19 @@ func startGateway(t testing.TB, server func(testing.TB) string) (string, *topo.T
 	}
 	t.Cleanup(tracer.Close)
 	sh.Tracer = tracer
-	// The keyspace list makes the allocation tests cover the checks of grants.
-	root := userstest.Record("root", "", grant.ForKeyspaces([]string{"plain", "sharded"}, false))
+	// The database list makes the allocation tests cover the checks of grants.
+	root := userstest.Record("root", "", grant.ForDatabases([]string{"plain", "sharded"}, false))
 	sh.Accounts.Load(map[string]*topov1.User{"root": root})
 	return listen(t, func(nc net.Conn) { Serve(ctx, ctx, nc, sh) }), top, sh
 }
 
 func serving(snap *discovery.Snapshot) bool {
 	for _, name := range []string{"plain", "sharded"} {
-		ks := snap.Keyspaces[name]
-		if ks == nil || len(ks.Shards) == 0 {
+		db := snap.Databases[name]
+		if db == nil || len(db.Shards) == 0 {
 			return false
 		}
-		for _, sh := range ks.Shards {
+		for _, sh := range db.Shards {
 			if sh.Primary == nil {
 				return false
 			}
@@ -321,10 +321,10 @@ type fakeClient struct {
 	scan wire.Scanner
 }
 
-func dialFake(t testing.TB, addr, keyspace string, deprecateEOF bool) *fakeClient {
+func dialFake(t testing.TB, addr, database string, deprecateEOF bool) *fakeClient {
 	t.Helper()
 	c, err := client.Dial(t.Context(), client.Config{
-		Addr: addr, User: "root", Database: keyspace, DeprecateEOF: deprecateEOF, SessionTrack: true,
+		Addr: addr, User: "root", Database: database, DeprecateEOF: deprecateEOF, SessionTrack: true,
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -13,11 +13,11 @@ import (
 // awaitIndexBuild has a control node build the global indexes that some tables lack, after DDL of
 // this session has ended on all shards. If the statement is killed or the client leaves, the
 // outcome is pending and the build goes on.
-func (s *Session) awaitIndexBuild(keyspace string, tables ...string) indexbuild.Outcome {
+func (s *Session) awaitIndexBuild(database string, tables ...string) indexbuild.Outcome {
 	s.back.EndWrite() // the build would wait for it
 	defer s.killOnHangUp()()
 	return indexbuild.Await(s.back.WaitContext(), s.shared.Topo, s.shared.Log,
-		indexbuild.Request{Keyspace: keyspace, Tables: tables})
+		indexbuild.Request{Database: database, Tables: tables})
 }
 
 // beginWrite makes builds of global indexes wait for q, if it writes rows. It fails with

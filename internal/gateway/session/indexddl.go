@@ -31,7 +31,7 @@ const maxListedTables = 5
 
 // indexWork is what the running statement has yet to do for global indexes.
 type indexWork struct {
-	keyspace  string
+	database  string
 	operation *indexddl.Operation // nil once it has ended
 
 	// tables are those whose new indexes the statement waits for, if it succeeds.
@@ -50,8 +50,8 @@ func (s *Session) beginIndexDDL(q *query) error {
 	if x == nil || s.shared.Schemas == nil {
 		return nil
 	}
-	keyspace := s.keyspaceOfDDL(x, q.plan)
-	if k := q.snap.VSchema.Keyspace(keyspace); k == nil || !k.Sharded {
+	database := s.databaseOfDDL(x, q.plan)
+	if db := q.snap.VSchema.Database(database); db == nil || !db.Sharded {
 		return nil
 	}
 	// No index table can exist before the feature is active. The version of this gateway can be
@@ -62,12 +62,12 @@ func (s *Session) beginIndexDDL(q *query) error {
 	}
 	// An operator must be able to repair a selected shard whose schema cannot be read.
 	onAllShards := s.back.Route.Scope.Shard == ""
-	if err := s.loadKeyspace(keyspace, onAllShards); err != nil {
+	if err := s.loadDatabase(database, onAllShards); err != nil {
 		return err
 	}
 
 	before := s.env(s.back.Route.Snapshot()).Schema()
-	change, err := globalindex.PlanDDL(before, keyspace, q.sql, x)
+	change, err := globalindex.PlanDDL(before, database, q.sql, x)
 	if err != nil {
 		return err
 	}
@@ -79,16 +79,16 @@ func (s *Session) beginIndexDDL(q *query) error {
 	// Unknown syntax could do anything to the rows, but is usually a typing mistake. That must not
 	// cost a large table its indexes.
 	if len(x.Opaque) > 0 && len(change.Drop) > 0 {
-		if err := s.checkSyntax(q, keyspace); err != nil {
+		if err := s.checkSyntax(q, database); err != nil {
 			return err
 		}
 	}
 
-	operation, err := indexddl.Begin(s.back.WaitContext(), indexServers{s, keyspace}, change, s.log)
+	operation, err := indexddl.Begin(s.back.WaitContext(), indexServers{s, database}, change, s.log)
 	if err != nil {
 		return cmp.Or(s.back.Interrupted(), err)
 	}
-	s.stmt.indexes = indexWork{keyspace: keyspace, operation: operation, before: before}
+	s.stmt.indexes = indexWork{database: database, operation: operation, before: before}
 	if onAllShards {
 		s.stmt.indexes.tables = change.Tables
 	}
@@ -96,8 +96,8 @@ func (s *Session) beginIndexDDL(q *query) error {
 }
 
 // checkSyntax returns a server's syntax error for q, without running it.
-func (s *Session) checkSyntax(q *query, keyspace string) error {
-	to, err := s.back.DescribeTarget(q.snap, &plan.Plan{Fast: &plan.Fast{Keyspace: keyspace}})
+func (s *Session) checkSyntax(q *query, database string) error {
+	to, err := s.back.DescribeTarget(q.snap, &plan.Plan{Fast: &plan.Fast{Database: database}})
 	if err != nil {
 		return err
 	}
@@ -120,30 +120,30 @@ func (s *Session) endIndexDDL(succeeded bool, announcement *bus.SchemaChange) {
 	work.operation = nil
 	switch {
 	case len(changed) == 0:
-	case announcement != nil && announcement.Shard == "" && announcement.Keyspace == work.keyspace:
+	case announcement != nil && announcement.Shard == "" && announcement.Database == work.database:
 		announcement.Names = append(announcement.Names, changed...) // this saves a round through etcd
 	default:
-		_ = indexServers{s, work.keyspace}.Announce(s.ctx, changed) // gateways also learn by themselves
+		_ = indexServers{s, work.database}.Announce(s.ctx, changed) // gateways also learn by themselves
 	}
 }
 
 // storeVSchema stores a vschema, and changes the index tables to match it.
 func (s *Session) storeVSchema(c VSchemaChange) error {
-	isSharded := c.Before.Keyspace(c.Keyspace).Sharded || c.After.Keyspace(c.Keyspace).Sharded
+	isSharded := c.Before.Database(c.Database).Sharded || c.After.Database(c.Database).Sharded
 	if !isSharded || s.shared.Schemas == nil || !s.shared.ClusterVersion.Active(upgrade.GlobalIndexes) {
 		return c.Put()
 	}
-	if err := s.loadKeyspace(c.Keyspace, true); err != nil {
+	if err := s.loadDatabase(c.Database, true); err != nil {
 		return err
 	}
 	before := constraint.Schema{VSchema: c.Before, Catalog: s.shared.Targets.Current().Catalog}
-	change := globalindex.PlanNextVSchema(before, c.Keyspace, c.After)
-	operation, err := indexddl.Begin(s.back.WaitContext(), indexServers{s, c.Keyspace}, change, s.log)
+	change := globalindex.PlanNextVSchema(before, c.Database, c.After)
+	operation, err := indexddl.Begin(s.back.WaitContext(), indexServers{s, c.Database}, change, s.log)
 	if err != nil {
 		return cmp.Or(s.back.Interrupted(), err)
 	}
-	s.stmt.indexes = indexWork{keyspace: c.Keyspace, operation: operation, before: before, vschemas: c.After}
-	for _, t := range c.After.Keyspace(c.Keyspace).Tables() {
+	s.stmt.indexes = indexWork{database: c.Database, operation: operation, before: before, vschemas: c.After}
+	for _, t := range c.After.Database(c.Database).Tables() {
 		s.stmt.indexes.tables = append(s.stmt.indexes.tables, t.Name)
 	}
 	err = c.Put()
@@ -159,14 +159,14 @@ func (s *Session) awaitIndexes() []backend.Warning {
 	if len(work.tables) == 0 || !s.shared.ClusterVersion.Active(upgrade.GlobalIndexes) {
 		return nil
 	}
-	// The keyspace has become idle during an online schema change. Without its new schema, the
+	// The database has become idle during an online schema change. Without its new schema, the
 	// statement merely does not wait.
 	if s.shared.Schemas != nil {
-		_ = s.loadKeyspace(work.keyspace, false)
+		_ = s.loadDatabase(work.database, false)
 	}
 	after := s.env(s.shared.Targets.Current()).Schema()
 	after.VSchema = cmp.Or(work.vschemas, after.VSchema)
-	tables := globalindex.NewlyUnbuilt(work.before, after, work.keyspace, work.tables...)
+	tables := globalindex.NewlyUnbuilt(work.before, after, work.database, work.tables...)
 	if len(tables) == 0 {
 		return nil
 	}
@@ -182,7 +182,7 @@ func (s *Session) awaitIndexes() []backend.Warning {
 	case work.lacksEtcd || !s.hasControlNode():
 		reason = "no control node is reachable"
 	default:
-		reason = s.awaitIndexBuild(work.keyspace, tables...).Pending
+		reason = s.awaitIndexBuild(work.database, tables...).Pending
 	}
 	if reason == "" {
 		return nil
@@ -210,11 +210,11 @@ func (s *Session) bypassedIndexes(st *statement) string {
 		return ""
 	}
 	for _, need := range st.plan.Needs {
-		k := st.snap.VSchema.Keyspace(need.Keyspace)
-		if need.AnyOf != grant.Insert && need.AnyOf != grant.Update || k == nil {
+		db := st.snap.VSchema.Database(need.Database)
+		if need.AnyOf != grant.Insert && need.AnyOf != grant.Update || db == nil {
 			continue
 		}
-		t := k.Table(need.Table)
+		t := db.Table(need.Table)
 		if t == nil {
 			continue
 		}
@@ -251,24 +251,24 @@ func warningOf(err error) backend.Warning {
 // indexServers implements indexddl.Servers.
 type indexServers struct {
 	s        *Session
-	keyspace string
+	database string
 }
 
 func (x indexServers) Run(ctx context.Context, steps []globalindex.Step) error {
-	return x.s.back.RunIndexSteps(ctx, x.keyspace, steps)
+	return x.s.back.RunIndexSteps(ctx, x.database, steps)
 }
 
 func (x indexServers) HasRows(ctx context.Context, check globalindex.Check) (bool, error) {
-	return x.s.back.HasRows(ctx, x.keyspace, check)
+	return x.s.back.HasRows(ctx, x.database, check)
 }
 
 func (x indexServers) Announce(ctx context.Context, tables []string) error {
 	return x.s.shared.Schemas.Changed(ctx,
-		bus.SchemaChange{Keyspace: x.keyspace, Object: "TABLE", Names: tables, Succeeded: true})
+		bus.SchemaChange{Database: x.database, Object: "TABLE", Names: tables, Succeeded: true})
 }
 
-func (x indexServers) Schema(context.Context) (*catalog.Keyspace, error) {
-	// The keyspace becomes idle during a long statement, and its catalog then stays as it was.
-	err := x.s.loadKeyspace(x.keyspace, false)
-	return x.s.shared.Targets.Current().Catalog.Keyspace(x.keyspace), err
+func (x indexServers) Schema(context.Context) (*catalog.Database, error) {
+	// The database becomes idle during a long statement, and its catalog then stays as it was.
+	err := x.s.loadDatabase(x.database, false)
+	return x.s.shared.Targets.Current().Catalog.Database(x.database), err
 }

@@ -55,25 +55,25 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 	if s.resp.Caps&wire.ClientLocalFiles == 0 {
 		return s.fail(errcode.New(errcode.LocalInfileRefused))
 	}
-	name := cmp.Or(st.Table.Schema.Name, s.back.Route.Scope.Keyspace)
-	ks := snap.Keyspaces[name]
-	if ks == nil {
-		return s.fail(errcode.New(errcode.NoSuchKeyspace, name))
+	name := cmp.Or(st.Table.Schema.Name, s.back.Route.Scope.Database)
+	db := snap.Databases[name]
+	if db == nil {
+		return s.fail(errcode.New(errcode.NoSuchDatabase, name))
 	}
 	var table *vschema.Table
-	if k := snap.VSchema.Keyspace(name); k != nil {
-		table = k.Table(st.Table.Name.Name)
+	if database := snap.VSchema.Database(name); database != nil {
+		table = database.Table(st.Table.Name.Name)
 	}
 	targetsOneShard := s.back.Route.Scope.Shard != ""
 	env := s.env(snap)
 	// Only the catalog shows a table's global indexes, which it has even on a single shard.
-	if table != nil && table.Keyspace.Sharded {
-		if err := s.loadKeyspace(name, !targetsOneShard); err != nil {
+	if table != nil && table.Database.Sharded {
+		if err := s.loadDatabase(name, !targetsOneShard); err != nil {
 			return s.fail(err)
 		}
 		env.Catalog = s.shared.Targets.Current().Catalog
 	}
-	serverCanLoad := len(ks.Shards) == 1 && !needsRouting(env, table)
+	serverCanLoad := len(db.Shards) == 1 && !needsRouting(env, table)
 	if !serverCanLoad && !targetsOneShard {
 		return s.loadSharded(st, sql, name)
 	}
@@ -81,7 +81,7 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 		running.addedWarning = errcode.New(errcode.GlobalIndexBypassed, table.String())
 	}
 	running.plan = &plan.Plan{
-		Class: plan.Write, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded},
+		Class: plan.Write, Fast: &plan.Fast{Database: db.Name, Kind: plan.Unsharded},
 		Properties: props.Properties{
 			Uses:               props.SetsUserVars, // the column list may assign them
 			ReplayUnsafeReason: "LOAD DATA",        // the redo log does not have the file
@@ -92,7 +92,7 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 }
 
 // loadSharded parses the client's file and inserts the rows in batches.
-func (s *Session) loadSharded(st *parse.LoadDataStmt, sql []byte, keyspace string) error {
+func (s *Session) loadSharded(st *parse.LoadDataStmt, sql []byte, database string) error {
 	if st.XML {
 		return s.fail(errcode.New(errcode.Unsupported, "LOAD XML",
 			"load into an unsharded table and INSERT .. SELECT from it"))
@@ -105,12 +105,12 @@ func (s *Session) loadSharded(st *parse.LoadDataStmt, sql []byte, keyspace strin
 	}
 	rows.Reserve = s.back.TryReserveMemory
 	// Fields are assigned to columns by position, so an outdated catalog would misplace values.
-	if err := s.loadKeyspace(keyspace, true); err != nil {
+	if err := s.loadDatabase(database, true); err != nil {
 		return s.fail(err)
 	}
-	s.shared.Schemas.Check(s.back.WaitContext(), keyspace,
+	s.shared.Schemas.Check(s.back.WaitContext(), database,
 		shardschema.Changes{Names: []string{strings.Clone(st.Table.Name.Name)}})
-	into, err := loaddata.TargetOf(s.back.Route.Snapshot().Catalog.Keyspace(keyspace), st, sql, s.back.Mode)
+	into, err := loaddata.TargetOf(s.back.Route.Snapshot().Catalog.Database(database), st, sql, s.back.Mode)
 	if err != nil {
 		return s.fail(err)
 	}

@@ -173,12 +173,12 @@ func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql [
 
 // alterVSchema runs ALTER VSCHEMA.
 func (s *Session) alterVSchema(sql []byte) error {
-	if s.back.Route.Scope.Keyspace == "" {
-		return s.fail(errcode.New(errcode.NoKeyspace))
+	if s.back.Route.Scope.Database == "" {
+		return s.fail(errcode.New(errcode.NoDatabase))
 	}
 	// This precedes the change, so that its notification cannot be missed.
 	changed := s.shared.Targets.Changed()
-	err := s.shared.Admin.AlterVSchema(s.ctx, s.back.Route.Scope.Keyspace, string(sql), s.storeVSchema)
+	err := s.shared.Admin.AlterVSchema(s.ctx, s.back.Route.Scope.Database, string(sql), s.storeVSchema)
 	if err != nil {
 		return s.fail(err)
 	}
@@ -189,7 +189,7 @@ func (s *Session) alterVSchema(sql []byte) error {
 	return s.sendOK()
 }
 
-// lockTables runs LOCK TABLES and UNLOCK TABLES on every shard of the keyspace.
+// lockTables runs LOCK TABLES and UNLOCK TABLES on every shard of the database.
 func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt, sql []byte) error {
 	if st.Unlock && !s.back.Tx.Locked() {
 		return s.sendOK() // as in MySQL, UNLOCK TABLES commits only if tables were locked
@@ -201,27 +201,27 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 	if st.Unlock {
 		return s.sendOutcome(s.back.UnlockTables())
 	}
-	// Every shard gets the whole statement, so all tables must be in one keyspace.
-	ks := snap.Keyspaces[s.back.Route.Scope.Keyspace]
+	// Every shard gets the whole statement, so all tables must be in one database.
+	db := snap.Databases[s.back.Route.Scope.Database]
 	if len(st.Tables) > 0 && st.Tables[0].Schema.Name != "" {
-		ks = snap.Keyspaces[st.Tables[0].Schema.Name]
+		db = snap.Databases[st.Tables[0].Schema.Name]
 	}
-	if ks == nil {
-		return s.fail(errcode.New(errcode.NoKeyspace))
+	if db == nil {
+		return s.fail(errcode.New(errcode.NoDatabase))
 	}
 	for _, t := range st.Tables {
-		if t.Schema.Name != "" && t.Schema.Name != ks.Name {
-			return s.fail(errcode.New(errcode.CrossKeyspace, ks.Name+", "+t.Schema.Name))
+		if t.Schema.Name != "" && t.Schema.Name != db.Name {
+			return s.fail(errcode.New(errcode.CrossKeyspace, db.Name+", "+t.Schema.Name))
 		}
 	}
-	withLookups := withLookupLocks(snap.VSchema.Keyspace(ks.Name), st, sql)
-	return s.sendOutcome(s.back.LockTables(ks.Shards, withLookups))
+	withLookups := withLookupLocks(snap.VSchema.Database(db.Name), st, sql)
+	return s.sendOutcome(s.back.LockTables(db.Shards, withLookups))
 }
 
 // withLookupLocks adds the lookup tables of the locked tables to LOCK TABLES, because a connection
 // can use only the tables that it has locked. k may be nil.
-func withLookupLocks(k *vschema.Keyspace, st *parse.LockTablesStmt, sql []byte) string {
-	if k == nil || len(st.Tables) == 0 {
+func withLookupLocks(db *vschema.Database, st *parse.LockTablesStmt, sql []byte) string {
+	if db == nil || len(st.Tables) == 0 {
 		return string(sql)
 	}
 	// A write to a table also writes to its lookup tables.
@@ -234,12 +234,12 @@ func withLookupLocks(k *vschema.Keyspace, st *parse.LockTablesStmt, sql []byte) 
 		locked[name.Name.Name] = true
 	}
 	for _, name := range st.Tables {
-		for _, cv := range cmp.Or(k.Table(name.Name.Name), &vschema.Table{}).ColumnVindexes {
+		for _, cv := range cmp.Or(db.Table(name.Name.Name), &vschema.Table{}).ColumnVindexes {
 			if lookup, ok := cv.Vindex.(vindex.Lookup); !ok || lookup.Table().Autocommit {
 				continue // another connection writes it
 			}
-			// A lookup table in another keyspace has its own connections, which need no lock.
-			if t := cv.Lookup; t != nil && t.Keyspace == k && !locked[t.Name] {
+			// A lookup table in another database has its own connections, which need no lock.
+			if t := cv.Lookup; t != nil && t.Database == db && !locked[t.Name] {
 				added += value.Ident(t.Name) + mode
 				locked[t.Name] = true
 			}

@@ -55,7 +55,7 @@ func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*ddl.Alter,
 	case s.back.Route.Scope.Shard != "":
 		return nil, ddl.Refuse("it applies to all shards, but the session has selected one")
 	// Only the session's own connection can alter a temporary table.
-	case s.mayBeTemporary(grant.Object{Keyspace: cmp.Or(x.Schema, s.back.Route.Scope.Keyspace), Table: x.Table}):
+	case s.mayBeTemporary(grant.Object{Database: cmp.Or(x.Schema, s.back.Route.Scope.Database), Table: x.Table}):
 		return nil, nil
 	case s.back.Tx.Locked(): // the cutover would wait for the session itself
 		return nil, ddl.Refuse("the session holds table locks")
@@ -66,21 +66,21 @@ func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*ddl.Alter,
 // submitMigration starts an online schema change. The caller has authorized the statement.
 func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte) error {
 	planned, _, _ := strings.Cut(cmp.Or(p.Tables...), ".")
-	keyspace := cmp.Or(x.Schema, s.back.Route.Scope.Keyspace, planned)
+	database := cmp.Or(x.Schema, s.back.Route.Scope.Database, planned)
 	strategy := s.vars.DDLStrategy()
 	// Temporary tables and CREATE INDEX need fewer privileges, and no server checks this statement.
-	granted := s.user.global | s.user.account.Grants.On(keyspace, x.Table)
+	granted := s.user.global | s.user.account.Grants.On(database, x.Table)
 	if !granted.Has(grant.Alter) {
 		return s.fail(errcode.New(errcode.TableDenied, grant.Alter, s.user.account.Name, x.Table))
 	}
 	// The migration must interpret the statement as this session would, and only a server knows the
 	// defaults of the variables that the client has not set.
-	answers, err := s.queryShards(keyspace, "SELECT CONCAT_WS(' ', @@character_set_client, @@time_zone, @@sql_mode)")
+	answers, err := s.queryShards(database, "SELECT CONCAT_WS(' ', @@character_set_client, @@time_zone, @@sql_mode)")
 	if err != nil {
 		return s.fail(s.back.HandleError(err))
 	}
 	spec := &migrationv1.Spec{
-		Keyspace: &keyspace, Sql: new(string(sql)), PreferInstant: new(strategy.Name == ddl.Auto),
+		Keyspace: &database, Sql: new(string(sql)), PreferInstant: new(strategy.Name == ddl.Auto),
 		Postpone: &strategy.Postpone, NoThrottle: &strategy.NoThrottle,
 	}
 	for _, rows := range answers {
@@ -101,15 +101,15 @@ func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte) error 
 	request := &controlv1.CreateMigrationRequest{Spec: spec, By: new("SQL user " + s.user.login.User)}
 	created := new(controlv1.CreateMigrationResponse)
 	if err := s.askControl(request, created); err != nil {
-		return s.fail(s.withRowValues(err, keyspace, x.Table))
+		return s.fail(s.withRowValues(err, database, x.Table))
 	}
 	id := created.GetWorkflow().GetId()
 	if err := s.followMigration(id, strategy.Wait); err != nil {
-		return s.fail(s.withRowValues(err, keyspace, x.Table))
+		return s.fail(s.withRowValues(err, database, x.Table))
 	}
 	// If the change is not finished, the client needs its ID to follow it.
 	if strategy.Wait && !strategy.Postpone {
-		s.stmt.indexes = indexWork{keyspace: keyspace, tables: []string{x.Table}, before: before}
+		s.stmt.indexes = indexWork{database: database, tables: []string{x.Table}, before: before}
 		s.AddWarnings(s.awaitIndexes())
 		return s.sendOK()
 	}
@@ -118,13 +118,13 @@ func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte) error 
 
 // withRowValues opens the sealed values in an error of remoteError if the user may read the table,
 // and hides them otherwise.
-func (s *Session) withRowValues(err error, keyspace, table string) error {
+func (s *Session) withRowValues(err error, database, table string) error {
 	my, ok := err.(*wire.MySQLError)
 	if !ok {
 		return err
 	}
 	style := rowdata.Strip
-	if s.mayRead(keyspace, table) {
+	if s.mayRead(database, table) {
 		style = s.shared.Sealer.Open
 	}
 	return &wire.MySQLError{Errno: my.Errno, State: my.State, Message: style(my.Message)}

@@ -38,7 +38,7 @@ func (s *Session) shapeOf(sql []byte, fingerprint parse.Digest, ok bool) *digest
 // SQL EXECUTE it is called again with the prepared statement, which then replaces the EXECUTE.
 func (s *Session) applyRules(shape *digests.Shape, sql []byte, slots []parse.Slot) error {
 	st := &s.stmt.digest
-	st.Shape, st.Keyspace, st.Type = shape, s.back.Route.Scope.Keyspace, plan.NoPlan
+	st.Shape, st.Database, st.Type = shape, s.back.Route.Scope.Database, plan.NoPlan
 	if s.back.Visits.Span == nil {
 		s.back.Visits.Span = s.shared.Tracer.Start(sql, slots)
 	}
@@ -48,7 +48,7 @@ func (s *Session) applyRules(shape *digests.Shape, sql []byte, slots []parse.Slo
 	if shape.Exempt {
 		return nil
 	}
-	err := s.shared.Rules.Admit(s.back.WaitContext(), &s.stmt.ticket, shape.ID, s.user.login.User, st.Keyspace)
+	err := s.shared.Rules.Admit(s.back.WaitContext(), &s.stmt.ticket, shape.ID, s.user.login.User, st.Database)
 	s.back.ReplicaReads.ByRule = s.stmt.ticket.Replicas
 	return err
 }

@@ -20,7 +20,7 @@ import (
 // Values returns the session state that can be substituted into statements.
 func (s *Session) Values() *rewrite.Values {
 	v := &rewrite.Values{
-		User: s.user.login.User, Host: s.user.host, Keyspace: s.back.Route.Scope.Keyspace, Version: s.shared.Version,
+		User: s.user.login.User, Host: s.user.host, Database: s.back.Route.Scope.Database, Version: s.shared.Version,
 		ConnectionID: s.id, AccountHost: s.user.account.Name.Host, SystemTable: s.systemTables(),
 		ReadSplitting: s.back.ReplicaReads.Mode.String(), MaxReplicaLag: s.back.ReplicaReads.MaxLag,
 		LastInsertID: s.last.insertID, FoundRows: s.last.foundRows, RowCount: s.last.rowCount,

@@ -89,7 +89,7 @@ func (s *Session) prepareOnce(t *text) error {
 	if p.Class == plan.DDL {
 		return s.registerPrepared(st, nil, nil)
 	}
-	if g := plan.AsGather(p.Root); g != nil && (g.Session || spansKeyspaces(p)) { // no server has all its tables
+	if g := plan.AsGather(p.Root); g != nil && (g.Session || spansDatabases(p)) { // no server has all its tables
 		cols, err := exec.Describe(s.ctx, g, exec.Input{Src: t.sql, Slots: t.slots}, s.back.Statement(snap))
 		if err != nil {
 			return s.fail(s.back.HandleError(err))
@@ -107,9 +107,9 @@ func (s *Session) prepareOnce(t *text) error {
 			rewritten, _ := s.parseDerived(sql) // the server reports an error
 			tree = rewritten.tree
 		}
-		if described, keyspace := planner.Describe(sql, tree, s.env(snap)); described != nil {
+		if described, database := planner.Describe(sql, tree, s.env(snap)); described != nil {
 			sql = described
-			p = &plan.Plan{Fast: &plan.Fast{Keyspace: keyspace}}
+			p = &plan.Plan{Fast: &plan.Fast{Database: database}}
 		}
 	}
 	to, err := s.back.DescribeTarget(snap, p) // all shards have the same schema
@@ -137,7 +137,7 @@ func (s *Session) prepareOnce(t *text) error {
 // goesUnchanged reports whether p sends the statement to one shard without edits.
 func goesUnchanged(p *plan.Plan) bool { return p.Fast != nil && p.Fast.Rewrite == nil }
 
-func spansKeyspaces(p *plan.Plan) bool {
+func spansDatabases(p *plan.Plan) bool {
 	if len(p.Tables) == 0 {
 		return false
 	}
@@ -203,7 +203,7 @@ func (s *Session) comExecute(payload []byte) error {
 	// An execution consumes the long data and replaces the cursor, even if it fails.
 	defer s.prepared.DropLong(ps)
 	s.cursors.Close(ps)
-	// The statement runs in the keyspace in which it was prepared.
+	// The statement runs in the database in which it was prepared.
 	current := s.back.Route.Scope
 	s.back.Route.Scope = ps.Scope
 	defer func() { s.back.Route.Scope = current }()
@@ -427,7 +427,7 @@ func (s *Session) sqlExecute(snap *discovery.Snapshot, execute *parse.ExecuteStm
 	if err != nil {
 		return s.fail(err)
 	}
-	// It runs in the keyspace in which it was prepared. If that is the current one, a prepared USE
+	// It runs in the database in which it was prepared. If that is the current one, a prepared USE
 	// stays in effect.
 	if current := s.back.Route.Scope; named.Scope != current {
 		s.back.Route.Scope = named.Scope

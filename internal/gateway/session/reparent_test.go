@@ -128,7 +128,7 @@ func TestWriteLostDuringPlannedReparent(t *testing.T) {
 // newPrimaryAlias is the alias of the tablet that addReplica creates.
 const newPrimaryAlias = "zone1-200"
 
-// addReplica adds a replica to keyspace plain.
+// addReplica adds a replica to database plain.
 func addReplica(t *testing.T, top *topo.Topo, m scriptedServer) {
 	t.Helper()
 	host, port, err := net.SplitHostPort(m.start(t))

@@ -22,14 +22,14 @@ import (
 const (
 	catalogRetry = 250 * time.Millisecond
 	// maxPlanAttempts limits how often a statement is planned because the catalog has changed. A
-	// plan can reveal another keyspace, as that of a view does, and then a mismatch.
+	// plan can reveal another database, as that of a view does, and then a mismatch.
 	maxPlanAttempts = 5
 	// maxSuspects limits the tables that a statement has checked. The agents find all other
 	// changes.
 	maxSuspects = 100
 )
 
-// planWithCatalog is planner.Build with an up-to-date catalog. It waits for keyspaces that were not
+// planWithCatalog is planner.Build with an up-to-date catalog. It waits for databases that were not
 // in use, and has the servers checked for schema changes if the statement does not fit the catalog.
 func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*plan.Plan, error) {
 	if s.shared.Schemas == nil {
@@ -42,9 +42,9 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 			d = dependenciesOfFailure(err, needs, env)
 		} else {
 			d = dependenciesOfPlan(p, needs, env)
-			p.Keyspaces = d.keyspaces
+			p.Databases = d.databases
 		}
-		if err := s.loadKeyspaces(d.keyspaces, d.required); err != nil {
+		if err := s.loadDatabases(d.databases, d.required); err != nil {
 			return nil, err
 		}
 
@@ -70,36 +70,36 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 
 // dependencies lists the parts of the catalog on which the planning of a statement depends.
 type dependencies struct {
-	keyspaces []string
+	databases []string
 	// required are those without which no plan is valid.
 	required []string
-	// tables are those that the statement uses directly, by keyspace.
+	// tables are those that the statement uses directly, by database.
 	tables map[string][]string
 	// lacksTable is true if the plan uses a sharded table that the catalog lacks.
 	lacksTable bool
 }
 
-// addKeyspace ignores a system schema, and a name that is no keyspace.
-func (d *dependencies) addKeyspace(name string, env plan.Env) {
-	if env.VSchema.Keyspace(name) != nil && !slices.Contains(d.keyspaces, name) {
-		d.keyspaces = append(d.keyspaces, strings.Clone(name)) // a plan outlives the statement's text
+// addDatabase ignores a system schema, and a name that is no database.
+func (d *dependencies) addDatabase(name string, env plan.Env) {
+	if env.VSchema.Database(name) != nil && !slices.Contains(d.databases, name) {
+		d.databases = append(d.databases, strings.Clone(name)) // a plan outlives the statement's text
 	}
 }
 
-// addTable adds a table or view. withLinked adds the keyspaces of its lookup tables and copies.
-func (d *dependencies) addTable(keyspace, table string, withLinked bool, env plan.Env) {
-	k := env.VSchema.Keyspace(keyspace)
-	if k == nil {
+// addTable adds a table or view. withLinked adds the databases of its lookup tables and copies.
+func (d *dependencies) addTable(database, table string, withLinked bool, env plan.Env) {
+	db := env.VSchema.Database(database)
+	if db == nil {
 		return
 	}
-	d.addKeyspace(keyspace, env)
+	d.addDatabase(database, env)
 	if d.tables == nil {
 		d.tables = map[string][]string{}
 	}
-	d.tables[keyspace] = append(d.tables[keyspace], table)
+	d.tables[database] = append(d.tables[database], table)
 	if withLinked {
-		for _, linked := range plan.Linked(k.Table(table)) {
-			d.addKeyspace(linked.Keyspace.Name, env)
+		for _, linked := range plan.Linked(db.Table(table)) {
+			d.addDatabase(linked.Database.Name, env)
 		}
 	}
 }
@@ -111,33 +111,33 @@ func dependenciesOfFailure(err error, needs []plan.Need, env plan.Env) (d depend
 	missingIn := errcode.Arg(err, errcode.MissingTable, "keyspace")
 	d.addTable(missingIn, errcode.Arg(err, errcode.MissingTable, "table"), false, env)
 	for _, n := range needs {
-		d.addTable(n.Keyspace, n.Table, true, env)
-		d.addTable(n.Alias.Keyspace, n.Alias.Table, false, env)
+		d.addTable(n.Database, n.Table, true, env)
+		d.addTable(n.Alias.Database, n.Alias.Table, false, env)
 	}
-	// A function of the default keyspace needs no privilege that the gateway checks.
-	if d.tables[env.Keyspace] == nil {
-		d.addTable(env.Keyspace, "", false, env)
+	// A function of the default database needs no privilege that the gateway checks.
+	if d.tables[env.Database] == nil {
+		d.addTable(env.Database, "", false, env)
 	}
 	return d
 }
 
 // dependenciesOfPlan returns the parts of the catalog on which a plan depends.
 func dependenciesOfPlan(p *plan.Plan, needs []plan.Need, env plan.Env) (d dependencies) {
-	// A statement that one shard runs by itself must not wait for the keyspace of a lookup table.
+	// A statement that one shard runs by itself must not wait for the database of a lookup table.
 	withLinked := p.Fast == nil || p.Class == plan.DDL
 	readsMetadata := p.Class == plan.Show
 	for _, qualified := range p.Tables {
 		name, table, _ := strings.Cut(qualified, ".")
-		k := env.VSchema.Keyspace(name)
+		db := env.VSchema.Database(name)
 		readsMetadata = readsMetadata || table == "information_schema"
-		// The servers describe a keyspace themselves. "*" stands for one as a whole.
+		// The servers describe a database themselves. "*" stands for one as a whole.
 		onlyDescribes := table == "information_schema" || table == "*" && p.Class == plan.Show
-		if k == nil || onlyDescribes {
+		if db == nil || onlyDescribes {
 			continue
 		}
 		d.addTable(name, table, withLinked, env)
-		// DDL may be about to create the table, and an unsharded keyspace has temporary tables.
-		mustExist := k.Sharded && p.Class != plan.DDL && table != "*"
+		// DDL may be about to create the table, and an unsharded database has temporary tables.
+		mustExist := db.Sharded && p.Class != plan.DDL && table != "*"
 		d.lacksTable = d.lacksTable || mustExist && env.Catalog.Table(name, table) == nil
 	}
 
@@ -145,94 +145,94 @@ func dependenciesOfPlan(p *plan.Plan, needs []plan.Need, env plan.Env) (d depend
 	// connection follow. A plan names no routines, and that for a named shard no tables either.
 	mayCallRoutine := p.Uses&props.CallsStored != 0 || p.Class == plan.Other
 	if mayCallRoutine {
-		d.addKeyspace(env.Keyspace, env)
+		d.addDatabase(env.Database, env)
 	}
-	// Routing in a sharded keyspace depends on column types. Other plans work without them.
-	for _, name := range d.keyspaces {
-		isDirect := d.tables[name] != nil || mayCallRoutine && name == env.Keyspace
-		if isDirect && env.ForcedShard == "" && env.VSchema.Keyspace(name).Sharded {
+	// Routing in a sharded database depends on column types. Other plans work without them.
+	for _, name := range d.databases {
+		isDirect := d.tables[name] != nil || mayCallRoutine && name == env.Database
+		if isDirect && env.ForcedShard == "" && env.VSchema.Database(name).Sharded {
 			d.required = append(d.required, name)
 		}
 	}
 	if p.Fast != nil {
 		// The shard that answers depends on whether the shards differ; see route.Drifts.
-		k := env.VSchema.Keyspace(p.Fast.Keyspace)
-		choosesShard := readsMetadata && k != nil && k.Sharded
+		db := env.VSchema.Database(p.Fast.Database)
+		choosesShard := readsMetadata && db != nil && db.Sharded
 		if choosesShard || mayCallRoutine { // a routing rule can redirect a routine
-			d.addKeyspace(p.Fast.Keyspace, env)
+			d.addDatabase(p.Fast.Database, env)
 		}
 	}
 	if mayCallRoutine || p.Class == plan.DDL || env.ForcedShard != "" {
 		for _, n := range needs {
-			d.addTable(n.Keyspace, n.Table, withLinked, env)
+			d.addTable(n.Database, n.Table, withLinked, env)
 			if n.AnyOf == grant.Drop && env.ForcedShard == "" {
-				d.requireEmptied(n.Keyspace, n.Table, env)
+				d.requireEmptied(n.Database, n.Table, env)
 			}
 		}
 	}
 	return d
 }
 
-// requireEmptied requires the keyspaces of the lookup tables and copies that TRUNCATE or DROP TABLE
+// requireEmptied requires the databases of the lookup tables and copies that TRUNCATE or DROP TABLE
 // may empty along with a table. The planner skips those that the catalog lacks, so their rows would
 // stay behind without an error.
-func (d *dependencies) requireEmptied(keyspace, table string, env plan.Env) {
-	k := env.VSchema.Keyspace(keyspace)
-	if k == nil || k.Table(table) == nil {
+func (d *dependencies) requireEmptied(database, table string, env plan.Env) {
+	db := env.VSchema.Database(database)
+	if db == nil || db.Table(table) == nil {
 		return
 	}
-	t := k.Table(table)
+	t := db.Table(table)
 	for _, copied := range plan.Copies(t) {
-		d.required = append(d.required, copied.Keyspace.Name)
+		d.required = append(d.required, copied.Database.Name)
 	}
 	for _, v := range t.Owned() {
 		if v.Lookup != nil {
-			d.required = append(d.required, v.Lookup.Keyspace.Name)
+			d.required = append(d.required, v.Lookup.Database.Name)
 		}
 	}
 }
 
 // checkSuspects has the tables of a statement checked for changes, and the routines if it failed.
 func (s *Session) checkSuspects(d dependencies, failed bool) {
-	for keyspace, tables := range d.tables {
+	for database, tables := range d.tables {
 		suspects := shardschema.Changes{Routines: failed}
 		// An error can be due to the drift of an object that only a view or a trigger names.
-		for _, drift := range s.shared.Targets.Current().Catalog.Keyspace(keyspace).Drifts() {
+		for _, drift := range s.shared.Targets.Current().Catalog.Database(database).Drifts() {
 			tables = append(tables, drift.Name)
 		}
 		for _, name := range tables[:min(len(tables), maxSuspects)] {
 			suspects.Names = append(suspects.Names, strings.Clone(name))
 		}
-		s.shared.Schemas.Check(s.back.WaitContext(), keyspace, suspects)
+		s.shared.Schemas.Check(s.back.WaitContext(), database, suspects)
 	}
 }
 
-// awaitSchemas brings the keyspaces of st up to date, if they were not in use. It returns
+// awaitSchemas brings the databases of st up to date, if they were not in use. It returns
 // errRestart if there is a newer catalog than the one with which st began. For a cached plan whose
-// keyspaces are in use, it takes no lock and does not allocate.
+// databases are in use, it takes no lock and does not allocate.
 func (s *Session) awaitSchemas(st *statement) error {
 	schemas := s.shared.Schemas
 	if schemas == nil {
 		return nil
 	}
-	var keyspaces []string
+	var databases []string
 	joins := false
 	if p := st.plan; p != nil {
-		keyspaces = p.Keyspaces
+		databases = p.Databases
 		joins = p.Fast == nil && len(p.Tables) > 1
 	} else {
-		keyspaces = s.keyspacesOfLocal(st)
+		databases = s.databasesOfLocal(st)
 	}
-	if len(keyspaces) == 0 {
+	if len(databases) == 0 {
 		return nil
 	}
-	if !schemas.Use(keyspaces, joins) {
-		if err := s.loadKeyspaces(keyspaces, nil); err != nil {
+	if !schemas.Use(databases, joins) {
+		if err := s.loadDatabases(databases, nil); err != nil {
 			return err
 		}
 	}
 
-	// Another session may just have brought a keyspace up to date, so this applies even if Use has
+	// Another session may just have brought a database up to date, so this applies even if Use has
 	// returned true. The cutovers also take their state from the start of the attempt. One restart
 	// is enough, and more could go on for as long as DDL does.
 	if !st.hasNewCatalog && s.shared.Targets.Current().Catalog != st.snap.Catalog {
@@ -240,34 +240,34 @@ func (s *Session) awaitSchemas(st *statement) error {
 		return errRestart
 	}
 	// A later attempt needs a restart of its own: while a cutover buffers the statement, its
-	// keyspace can become idle, and the old plan then stays in the cache until the next load.
+	// database can become idle, and the old plan then stays in the cache until the next load.
 	st.hasNewCatalog = false
 	st.snap = s.withLoadedCatalog(st.snap)
 	return nil
 }
 
-// keyspacesOfLocal returns the keyspaces whose schemas a local statement uses without planning.
-func (s *Session) keyspacesOfLocal(st *statement) []string {
+// databasesOfLocal returns the databases whose schemas a local statement uses without planning.
+func (s *Session) databasesOfLocal(st *statement) []string {
 	var d dependencies
 	switch x := st.tree.(type) {
 	// After LOCK TABLES, the server might be unable to describe the tables.
 	case *parse.LoadDataStmt, *parse.ExplainStmt, *parse.LockTablesStmt:
 		env := s.env(st.snap)
 		for _, n := range planner.NeedsOf(x, env) {
-			d.addKeyspace(n.Keyspace, env)
+			d.addDatabase(n.Database, env)
 		}
 	case *parse.ShowStmt:
 		if showKind(x) != "PELORUS DRIFT" {
 			return nil
 		}
-		for name, k := range st.snap.Keyspaces {
-			if len(k.Shards) > 1 {
-				d.keyspaces = append(d.keyspaces, name)
+		for name, db := range st.snap.Databases {
+			if len(db.Shards) > 1 {
+				d.databases = append(d.databases, name)
 			}
 		}
 	}
 	// These statements have not been authorized yet.
-	return slices.DeleteFunc(d.keyspaces, func(name string) bool { return !s.sees(name) })
+	return slices.DeleteFunc(d.databases, func(name string) bool { return !s.sees(name) })
 }
 
 // hasUnknownColumn reports whether a statement uses a name that is neither an alias nor a column of
@@ -290,8 +290,8 @@ func hasUnknownColumn(stmt parse.Statement, p *plan.Plan, env plan.Env) bool {
 	})
 	for name, alias := range isAlias {
 		hasColumn := func(qualified string) bool {
-			keyspace, table, _ := strings.Cut(qualified, ".")
-			return env.Catalog.Table(keyspace, table).Column(name) != nil
+			database, table, _ := strings.Cut(qualified, ".")
+			return env.Catalog.Table(database, table).Column(name) != nil
 		}
 		// Qualifiers and scopes are ignored. A wrong answer only changes the urgency of a check.
 		if !alias && !slices.ContainsFunc(p.Tables, hasColumn) {
@@ -301,20 +301,20 @@ func hasUnknownColumn(stmt parse.Statement, p *plan.Plan, env plan.Env) bool {
 	return false
 }
 
-// loadKeyspaces calls loadKeyspace for each of the keyspaces.
-func (s *Session) loadKeyspaces(keyspaces, required []string) error {
-	for _, name := range keyspaces {
-		if err := s.loadKeyspace(name, slices.Contains(required, name)); err != nil {
+// loadDatabases calls loadDatabase for each of the databases.
+func (s *Session) loadDatabases(databases, required []string) error {
+	for _, name := range databases {
+		if err := s.loadDatabase(name, slices.Contains(required, name)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// loadKeyspace waits until the catalog has a keyspace and is up to date. If its servers are down
+// loadDatabase waits until the catalog has a database and is up to date. If its servers are down
 // and the schema is required, it retries for as long as a statement would wait for a primary.
-func (s *Session) loadKeyspace(name string, required bool) error {
-	if s.shared.Schemas.Use([]string{name}, false) && s.shared.Targets.Current().Catalog.Keyspace(name) != nil {
+func (s *Session) loadDatabase(name string, required bool) error {
+	if s.shared.Schemas.Use([]string{name}, false) && s.shared.Targets.Current().Catalog.Database(name) != nil {
 		return nil
 	}
 	ctx := s.back.WaitContext()
@@ -358,19 +358,19 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaCh
 		return nil
 	}
 	scope := s.back.Route.Scope
-	c := &bus.SchemaChange{Keyspace: scope.Keyspace, Shard: scope.Shard, Verb: ddl.Verb, Object: ddl.Object}
-	// Without a qualifier or a default keyspace, only the plan knows where the table is.
+	c := &bus.SchemaChange{Database: scope.Database, Shard: scope.Shard, Verb: ddl.Verb, Object: ddl.Object}
+	// Without a qualifier or a default database, only the plan knows where the table is.
 	if len(p.Tables) > 0 {
-		c.Keyspace, _, _ = strings.Cut(p.Tables[0], ".")
+		c.Database, _, _ = strings.Cut(p.Tables[0], ".")
 	}
 	for _, t := range append(slices.Clone(ddl.Tables), ddl.Name) {
 		if t.Name.Name == "" {
 			continue
 		}
 		c.Names = append(c.Names, strings.Clone(t.Name.Name))
-		// The name of a database is not a table in some keyspace.
+		// The name of a database is not that of a table.
 		if ddl.Object != "DATABASE" {
-			c.Keyspace = cmp.Or(t.Schema.Name, scope.Keyspace, c.Keyspace)
+			c.Database = cmp.Or(t.Schema.Name, scope.Database, c.Database)
 		}
 	}
 	return c
@@ -395,14 +395,14 @@ func (s *Session) publishDDL(succeeded bool) {
 // showDrift lists the objects that differ between shards.
 func showDrift(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
-	for _, k := range f.Snapshot.Catalog.Keyspaces() {
-		if f.Visible != nil && !f.Visible(k.Name) {
+	for _, db := range f.Snapshot.Catalog.Databases() {
+		if f.Visible != nil && !f.Visible(db.Name) {
 			continue
 		}
-		for _, d := range k.Drifts() {
+		for _, d := range db.Drifts() {
 			// The differences reveal definitions, so the user needs some privilege on the object.
-			if f.Grants.On(k.Name, d.Name)&grant.KeyspaceLevel != 0 {
-				rows = append(rows, []string{k.Name, d.Kind, d.Name, d.Detail})
+			if f.Grants.On(db.Name, d.Name)&grant.DatabaseLevel != 0 {
+				rows = append(rows, []string{db.Name, d.Kind, d.Name, d.Detail})
 			}
 		}
 	}

@@ -1,5 +1,5 @@
 // Package session implements a client session of the gateway: its protocol commands, its state
-// (keyspace, settings, variables, prepared statements) and its transaction. It also encodes the
+// (database, settings, variables, prepared statements) and its transaction. It also encodes the
 // responses that the gateway generates, including SHOW statements about the whole cluster.
 //
 // Every statement passes through the stages in Session.runStages. Most take the fast path: the
@@ -102,12 +102,12 @@ type Shared struct {
 type Admin interface {
 	// AlterVSchema checks the statement and passes the result to store. It does both again if the
 	// vschema has changed meanwhile.
-	AlterVSchema(ctx context.Context, keyspace, sql string, store func(VSchemaChange) error) error
+	AlterVSchema(ctx context.Context, database, sql string, store func(VSchemaChange) error) error
 }
 
-// VSchemaChange is a new vschema of a keyspace that has passed its checks.
+// VSchemaChange is a new vschema of a database that has passed its checks.
 type VSchemaChange struct {
-	Keyspace      string
+	Database      string
 	Before, After *vschema.Cluster
 	// Put writes the vschema to the topology.
 	Put func() error
@@ -175,9 +175,9 @@ type buffers struct {
 	header    headerPatcher
 }
 
-// publishIdentity updates the client's user, host and keyspace in the registry.
+// publishIdentity updates the client's user, host and database in the registry.
 func (s *Session) publishIdentity() {
-	s.client.SetIdentity(s.user.login.User, s.user.host, s.back.Route.Scope.Keyspace)
+	s.client.SetIdentity(s.user.login.User, s.user.host, s.back.Route.Scope.Database)
 }
 
 // Serve runs one client connection, starting with the handshake. It returns when the client
@@ -231,7 +231,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	defer stop()
 	stopDrain := context.AfterFunc(acceptCtx, s.Drain)
 	defer stopDrain()
-	// The handshake has checked the keyspace, but it may have been removed since.
+	// The handshake has checked the database, but it may have been removed since.
 	if err := s.applyLogin(login); err != nil {
 		_ = s.flushErr(err) // the session ends either way
 		return
@@ -274,7 +274,7 @@ func (s *Session) applyLogin(login *wire.Login) error {
 	return nil
 }
 
-// reset releases all resources and clears the session state, except for the keyspace and login
+// reset releases all resources and clears the session state, except for the database and login
 // options.
 func (s *Session) reset() {
 	s.back.Reset()
@@ -503,7 +503,7 @@ func (s *Session) command(payload []byte) error {
 		if err != nil {
 			return err
 		}
-		// The new user does not inherit the keyspace, which it may not be allowed to use.
+		// The new user does not inherit the database, which it may not be allowed to use.
 		s.back.Route.Scope = s.shared.Scopes.Intern(route.Scope{})
 		return s.applyLogin(login) // OK was already sent, so an error can only end the session
 	case wire.ComSetOption:

@@ -26,7 +26,7 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte)
 		return s.showConditions(st, sql)
 	}
 	return s.sendTextResult(localShow(st, &showContext{
-		Snapshot: snap, Keyspace: s.back.Route.Scope.Keyspace, Grants: s.user.account.Grants, Warnings: s.last.warnings,
+		Snapshot: snap, Database: s.back.Route.Scope.Database, Grants: s.user.account.Grants, Warnings: s.last.warnings,
 		Visible: s.back.Route.Visible, Plans: s.shared.Plans.Len,
 		Clients: s.visibleClients,
 		Pools: func() map[string]pool.Stats {

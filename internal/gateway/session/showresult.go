@@ -73,10 +73,10 @@ func planResult(p *plan.Plan, to *discovery.Shard) *textResult {
 // answers without querying a server. Clients, Pools and Plans are called only when needed.
 type showContext struct {
 	Snapshot *discovery.Snapshot
-	Keyspace string // current keyspace; "" if none
+	Database string // current database; "" if none
 	Grants   grant.Set
 	Warnings []backend.Warning          // from the last statement
-	Visible  func(keyspace string) bool // filters keyspaces for the user; nil allows all
+	Visible  func(database string) bool // filters databases for the user; nil allows all
 	Clients  func() []clients.Info
 	Pools    func() map[string]pool.Stats // by server
 	Plans    func() int                   // number of cached plans
@@ -141,7 +141,7 @@ func localShow(st *parse.ShowStmt, f *showContext) *textResult {
 }
 
 func showDatabases(st *parse.ShowStmt, f *showContext) *textResult {
-	names := append(f.keyspaces(), "information_schema", "performance_schema",
+	names := append(f.databases(), "information_schema", "performance_schema",
 		"mysql", "sys")
 	slices.Sort(names)
 	title := "Database"
@@ -178,29 +178,29 @@ func showProcesslist(list []clients.Info, length int) *textResult {
 		}
 		t.Rows = append(t.Rows, []textValue{
 			{Text: strconv.FormatUint(uint64(c.ID), 10)}, {Text: c.User}, {Text: c.Host},
-			{Text: c.Keyspace, Null: c.Keyspace == ""}, {Text: c.Command},
+			{Text: c.Database, Null: c.Database == ""}, {Text: c.Command},
 			{Text: strconv.Itoa(int(c.Time.Seconds()))}, {Text: state}, {Text: string(text), Null: len(text) == 0},
 		})
 	}
 	return t
 }
 
-// keyspaces returns the names of the keyspaces that the user sees.
-func (f *showContext) keyspaces() []string {
+// databases returns the names of the databases that the user sees.
+func (f *showContext) databases() []string {
 	return slices.DeleteFunc(f.Snapshot.Names(), func(name string) bool { return f.Visible != nil && !f.Visible(name) })
 }
 
 // tables returns the tables of a vschema on which the user has a privilege.
-func (f *showContext) tables(ks *vschema.Keyspace) []*vschema.Table {
-	return slices.DeleteFunc(slices.Clone(ks.Tables()), func(t *vschema.Table) bool {
-		return f.Grants.On(ks.Name, t.Name)&grant.TableLevel == 0
+func (f *showContext) tables(db *vschema.Database) []*vschema.Table {
+	return slices.DeleteFunc(slices.Clone(db.Tables()), func(t *vschema.Table) bool {
+		return f.Grants.On(db.Name, t.Name)&grant.TableLevel == 0
 	})
 }
 
 func showVSchemaTables(_ *parse.ShowStmt, f *showContext) *textResult {
 	t := singleColumnResult("Tables")
-	if ks := f.Snapshot.VSchema.Keyspace(f.Keyspace); ks != nil {
-		for _, x := range f.tables(ks) {
+	if db := f.Snapshot.VSchema.Database(f.Database); db != nil {
+		for _, x := range f.tables(db) {
 			t.Rows = append(t.Rows, []textValue{{Text: x.Name}})
 		}
 	}
@@ -209,8 +209,8 @@ func showVSchemaTables(_ *parse.ShowStmt, f *showContext) *textResult {
 
 func showVindexes(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
-	if ks := f.Snapshot.VSchema.Keyspace(f.Keyspace); ks != nil {
-		for _, t := range f.tables(ks) {
+	if db := f.Snapshot.VSchema.Database(f.Database); db != nil {
+		for _, t := range f.tables(db) {
 			for _, cv := range t.ColumnVindexes {
 				rows = append(rows, []string{
 					t.Name, strings.Join(cv.Columns, ", "), cv.Vindex.Name(), cv.Vindex.Type(),
@@ -223,17 +223,17 @@ func showVindexes(_ *parse.ShowStmt, f *showContext) *textResult {
 
 func showKeyspaces(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
-	for _, n := range f.keyspaces() {
-		rows = append(rows, []string{n, strconv.Itoa(len(f.Snapshot.Keyspaces[n].Shards))})
+	for _, n := range f.databases() {
+		rows = append(rows, []string{n, strconv.Itoa(len(f.Snapshot.Databases[n].Shards))})
 	}
 	return newTextResult([]string{"Keyspace", "Shards"}, rows...)
 }
 
-// servingShards returns the serving shards of the visible keyspaces, in order.
+// servingShards returns the serving shards of the visible databases, in order.
 func servingShards(f *showContext) []*discovery.Shard {
 	var all []*discovery.Shard
-	for _, n := range f.keyspaces() {
-		all = append(all, f.Snapshot.Keyspaces[n].Shards...)
+	for _, n := range f.databases() {
+		all = append(all, f.Snapshot.Databases[n].Shards...)
 	}
 	return all
 }

@@ -15,7 +15,7 @@ import (
 )
 
 func testShowContext() *showContext {
-	shop, main := &discovery.Keyspace{Name: "shop"}, &discovery.Keyspace{Name: "main"}
+	shop, main := &discovery.Database{Name: "shop"}, &discovery.Database{Name: "main"}
 	shop.Shards = []*discovery.Shard{
 		{Keyspace: shop, Name: "-80", Term: 3, Primary: &discovery.Endpoint{Alias: "z1-100", Addr: "h:1"}},
 		{
@@ -27,10 +27,10 @@ func testShowContext() *showContext {
 		{Keyspace: main, Name: "0", Term: 1, Primary: &discovery.Endpoint{Alias: "z1-300", Addr: "h:3"}},
 	}
 	return &showContext{
-		Snapshot: &discovery.Snapshot{Keyspaces: map[string]*discovery.Keyspace{"shop": shop, "main": main}},
-		Keyspace: "shop", Grants: grant.Administrator(),
+		Snapshot: &discovery.Snapshot{Databases: map[string]*discovery.Database{"shop": shop, "main": main}},
+		Database: "shop", Grants: grant.Administrator(),
 		Warnings: []backend.Warning{{Level: "Note", Code: 1051, Text: "n"}, {Level: "Error", Code: 1062, Text: "e"}},
-		Visible:  func(ks string) bool { return ks == "shop" },
+		Visible:  func(db string) bool { return db == "shop" },
 		Plans:    func() int { return 17 },
 		Pools: func() map[string]pool.Stats {
 			return map[string]pool.Stats{"h:2": {Open: 2}, "h:1": {Open: 5, Idle: 4, Waiting: 1}}
@@ -39,7 +39,7 @@ func testShowContext() *showContext {
 			return []clients.Info{
 				{ID: 1, User: "ann", Host: "h", Command: "Sleep", Time: 90 * time.Second},
 				{
-					ID: 2, User: "bob", Host: "h", Keyspace: "shop", Command: "Query", Text: strings.Repeat("ä", 101),
+					ID: 2, User: "bob", Host: "h", Database: "shop", Command: "Query", Text: strings.Repeat("ä", 101),
 					Time: 1500 * time.Millisecond,
 				},
 			}

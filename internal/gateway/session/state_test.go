@@ -48,9 +48,9 @@ func (h *queryLog) session(sql string) uint32 {
 	return h.sessionOf[sql]
 }
 
-func mustDial(t *testing.T, addr, keyspace string) *client.Conn {
+func mustDial(t *testing.T, addr, database string) *client.Conn {
 	t.Helper()
-	c, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", Database: keyspace, LocalFiles: true})
+	c, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", Database: database, LocalFiles: true})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -329,19 +329,19 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 		return errcode.New(errcode.EmptyQuery)
 	}
 	scope := s.back.Route.Scope
-	ks := st.snap.Keyspaces[scope.Keyspace]
-	hasOneShard := ks != nil && (len(ks.Shards) == 1 || scope.Shard != "")
+	db := st.snap.Databases[scope.Database]
+	hasOneShard := db != nil && (len(db.Shards) == 1 || scope.Shard != "")
 	// The gateway cannot tell which objects the statement uses, so the user must be allowed all.
-	mayDoAnything := s.user.global.Has(grant.KeyspaceLevel)
+	mayDoAnything := s.user.global.Has(grant.DatabaseLevel)
 	if !hasOneShard || !mayDoAnything || !parse.Tokenizes(st.sql, s.back.Mode) {
 		return syntaxErr
 	}
-	// A sharded keyspace keeps its global indexes even while it has one shard.
-	if k := st.snap.VSchema.Keyspace(ks.Name); scope.Shard == "" && k != nil && k.Sharded {
-		if err := s.loadKeyspace(ks.Name, true); err != nil {
+	// A sharded database keeps its global indexes even while it has one shard.
+	if database := st.snap.VSchema.Database(db.Name); scope.Shard == "" && database != nil && database.Sharded {
+		if err := s.loadDatabase(db.Name, true); err != nil {
 			return err
 		}
-		if len(s.shared.Targets.Current().Catalog.Keyspace(ks.Name).IndexTables()) > 0 {
+		if len(s.shared.Targets.Current().Catalog.Database(db.Name).IndexTables()) > 0 {
 			return syntaxErr
 		}
 	}
@@ -351,9 +351,9 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 			return ddl.Refuse("the gateway cannot parse it")
 		}
 	}
-	s.beginAudit("UNPARSED STATEMENT", ks.Name, "") // it may be DDL
-	p := &plan.Plan{Class: plan.Other, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, NoCache: true}
-	p.Keyspaces = []string{ks.Name}
+	s.beginAudit("UNPARSED STATEMENT", db.Name, "") // it may be DDL
+	p := &plan.Plan{Class: plan.Other, Fast: &plan.Fast{Database: db.Name, Kind: plan.Unsharded}, NoCache: true}
+	p.Databases = []string{db.Name}
 	p.Effects = planner.EffectsOf(p, st.sql, nil, s.env(st.snap))
 	st.plan = p
 	return nil

@@ -19,7 +19,7 @@ func (s *Session) systemTables() func(parse.TableName) *rewrite.Rows {
 	const maxUses = 8 // limits the growth of the statement; a server answers for any further ones
 	uses := 0
 	return func(t parse.TableName) (rows *rewrite.Rows) {
-		schema := cmp.Or(t.Schema.Name, s.back.Route.Scope.Keyspace)
+		schema := cmp.Or(t.Schema.Name, s.back.Route.Scope.Database)
 		if !route.SystemSchema(schema) || uses == maxUses {
 			return nil
 		}
@@ -29,7 +29,7 @@ func (s *Session) systemTables() func(parse.TableName) *rewrite.Rows {
 		case name == "information_schema.user_privileges":
 			rows = s.privilegesTable(grant.GlobalLevel)
 		case name == "information_schema.schema_privileges":
-			rows = s.privilegesTable(grant.KeyspaceLevel, "TABLE_SCHEMA VARCHAR(64)")
+			rows = s.privilegesTable(grant.DatabaseLevel, "TABLE_SCHEMA VARCHAR(64)")
 		case name == "information_schema.table_privileges":
 			rows = s.privilegesTable(grant.TableLevel, "TABLE_SCHEMA VARCHAR(64)", "TABLE_NAME VARCHAR(64)")
 		case name == "information_schema.files" && !s.shared.MariaDB:
@@ -51,10 +51,10 @@ func (s *Session) systemTables() func(parse.TableName) *rewrite.Rows {
 }
 
 // mayHaveIndexTables implements rewrite.Values.HasIndexTables. The catalog cannot tell, because a
-// query of information_schema does not load the keyspaces that it is about.
+// query of information_schema does not load the databases that it is about.
 func (sh *Shared) mayHaveIndexTables() bool {
-	return slices.ContainsFunc(sh.Targets.Current().VSchema.Keyspaces(),
-		func(k *vschema.Keyspace) bool { return k.Sharded })
+	return slices.ContainsFunc(sh.Targets.Current().VSchema.Databases(),
+		func(db *vschema.Database) bool { return db.Sharded })
 }
 
 func (s *Session) processlistTable() *rewrite.Rows {
@@ -94,7 +94,7 @@ func (s *Session) privilegesTable(level grant.Privilege, objectColumns ...string
 				grantable = "YES"
 			}
 			for name := range strings.SplitSeq((a.Grants[o] &^ grant.GrantOption).String(), ", ") {
-				row := []any{a.Name.String(), "def", o.Keyspace, o.Table}[:2+len(objectColumns)]
+				row := []any{a.Name.String(), "def", o.Database, o.Table}[:2+len(objectColumns)]
 				t.Values = append(t.Values, append(row, name, grantable))
 			}
 		}

@@ -11,11 +11,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
-// use changes the keyspace: "ks", "ks:shard", "ks@replica" or "ks:shard@replica", or a system
+// use changes the database: "ks", "ks:shard", "ks@replica" or "ks:shard@replica", or a system
 // schema.
 func (s *Session) use(name string) error {
-	sc, err := s.shared.resolve(s.user.account, s.back.Route.Scope.Keyspace, name)
-	// A name that does not parse still gets the refusal below, if its keyspace is forbidden.
+	sc, err := s.shared.resolve(s.user.account, s.back.Route.Scope.Database, name)
+	// A name that does not parse still gets the refusal below, if its database is forbidden.
 	if err != nil {
 		return err
 	}
@@ -24,16 +24,16 @@ func (s *Session) use(name string) error {
 	return nil
 }
 
-// resolve parses a target name and checks that the account may use it. An omitted keyspace means
-// currentKeyspace. The error does not reveal whether a forbidden keyspace exists.
-func (sh *Shared) resolve(a *users.Account, currentKeyspace, name string) (route.Scope, error) {
-	sc, err := route.Parse(sh.Targets.Current(), currentKeyspace, name)
-	keyspace := sc.Keyspace
+// resolve parses a target name and checks that the account may use it. An omitted database means
+// currentDatabase. The error does not reveal whether a forbidden database exists.
+func (sh *Shared) resolve(a *users.Account, currentDatabase, name string) (route.Scope, error) {
+	sc, err := route.Parse(sh.Targets.Current(), currentDatabase, name)
+	database := sc.Database
 	if err != nil {
-		keyspace = cmp.Or(name[:strings.IndexAny(name+":", ":@/")], currentKeyspace)
+		database = cmp.Or(name[:strings.IndexAny(name+":", ":@/")], currentDatabase)
 	}
-	if keyspace != "" && !route.SystemSchema(keyspace) && !a.Grants.Sees(keyspace) {
-		err = errcode.New(errcode.KeyspaceDenied, a.Name.User, keyspace)
+	if database != "" && !route.SystemSchema(database) && !a.Grants.Sees(database) {
+		err = errcode.New(errcode.DatabaseDenied, a.Name.User, database)
 	}
 	if err == nil && sc.Shard != "" {
 		err = sh.checkShardAccess(a.Grants.Global())
@@ -59,7 +59,7 @@ func schemaState(name string) []byte {
 // comInitDB handles COM_INIT_DB, the protocol equivalent of USE.
 func (s *Session) comInitDB(name string) error {
 	if name == "" {
-		return s.fail(errcode.New(errcode.NoKeyspace))
+		return s.fail(errcode.New(errcode.NoDatabase))
 	}
 	if err := s.use(name); err != nil {
 		return s.fail(err)

@@ -144,13 +144,13 @@ func findParent(sql []byte, slots []parse.Slot) []byte {
 func (s *Span) End(st *digests.Statement) {
 	shape := st.Recorded()
 	if verb, _, _ := strings.Cut(shape.Text, " "); !strings.HasPrefix(verb, "(") {
-		s.span.SetName(strings.TrimSpace(verb + " " + st.Keyspace))
+		s.span.SetName(strings.TrimSpace(verb + " " + st.Database))
 	}
 	system := "mysql"
 	if st.Mode.MariaDB {
 		system = "mariadb"
 	}
-	s.span.SetAttributes(attribute.String("db.system.name", system), attribute.String("db.namespace", st.Keyspace),
+	s.span.SetAttributes(attribute.String("db.system.name", system), attribute.String("db.namespace", st.Database),
 		attribute.String("db.query.text", shape.Text), attribute.Int64("db.response.returned_rows", int64(st.Returned)),
 		attribute.String("client.address", st.Host), attribute.String("user.name", strings.ToValidUTF8(st.User, "?")),
 		attribute.String("pelorus.digest", insight.FormatDigest(shape.ID)),

@@ -105,14 +105,14 @@ func (a Advisor) servingPrimaries(ctx context.Context, keyspace string) ([]schem
 // observedQueries returns the queries of the requested source. It sets the source and warnings in
 // out.
 func (a Advisor) observedQueries(
-	ctx context.Context, m *controlv1.SuggestVSchemaRequest, k *catalog.Keyspace, primaries []schema.Primary,
+	ctx context.Context, m *controlv1.SuggestVSchemaRequest, db *catalog.Database, primaries []schema.Primary,
 	out *controlv1.SuggestVSchemaResponse,
 ) ([]suggest.Query, error) {
 	out.Source = new(m.GetSource())
 	switch source := m.GetSource(); {
 	case m.Queries != nil && (source == "" || source == fromFile):
 		out.Source = new(fromFile)
-		queries, err := suggest.ParseQueries(m.GetQueries(), constraint.ModeOf(k))
+		queries, err := suggest.ParseQueries(m.GetQueries(), constraint.ModeOf(db))
 		if err != nil {
 			return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("read the file of queries: %w", err))
 		}
@@ -123,19 +123,19 @@ func (a Advisor) observedQueries(
 	case source == fromNone:
 		return nil, nil
 	case source == fromServers:
-		return a.serverDigests(ctx, k, primaries)
+		return a.serverDigests(ctx, db, primaries)
 	}
-	queries, err := a.gatewayDigests(ctx, k.Name, out)
+	queries, err := a.gatewayDigests(ctx, db.Name, out)
 	if err != nil || m.GetSource() == fromGateways {
 		return queries, err
 	}
 	// The servers also count what the gateways send them, so the two sources cannot be added.
 	out.Source = new(fromGateways)
-	direct, err := a.serverDigests(ctx, k, primaries)
-	switch seen := suggest.Calls(k, queries); {
+	direct, err := a.serverDigests(ctx, db, primaries)
+	switch seen := suggest.Calls(db, queries); {
 	case err != nil && seen == 0:
 		out.Warnings = append(out.Warnings, err.Error())
-	case err == nil && suggest.Calls(k, direct) > 2*seen*uint64(len(primaries)):
+	case err == nil && suggest.Calls(db, direct) > 2*seen*uint64(len(primaries)):
 		out.Source = new(fromServers)
 		queries = direct
 	}
@@ -170,10 +170,10 @@ func (a Advisor) gatewayDigests(
 
 // serverDigests returns the statements that the primaries' performance_schema has counted.
 func (a Advisor) serverDigests(
-	ctx context.Context, k *catalog.Keyspace, primaries []schema.Primary,
+	ctx context.Context, db *catalog.Database, primaries []schema.Primary,
 ) (queries []suggest.Query, _ error) {
 	sql := "SELECT DIGEST_TEXT, COUNT_STAR - SUM_ERRORS FROM performance_schema.events_statements_summary_by_digest " +
-		"WHERE SCHEMA_NAME = " + value.String(k.DBName) + " ORDER BY COUNT_STAR DESC, DIGEST"
+		"WHERE SCHEMA_NAME = " + value.String(db.DBName) + " ORDER BY COUNT_STAR DESC, DIGEST"
 	for _, p := range primaries {
 		on := false
 		err := a.QueryPages(ctx, p, "SELECT @@performance_schema AND @@performance_schema_digests_size <> 0",
@@ -203,7 +203,7 @@ func number(field string) int64 {
 // addSizes adds the estimates of one shard to sizes. The server's statistics can be out of date,
 // and the first rows of a table can be untypical. Each figure is the greater of the two.
 func (a Advisor) addSizes(
-	ctx context.Context, p schema.Primary, k *catalog.Keyspace, sizes map[string]suggest.Size,
+	ctx context.Context, p schema.Primary, db *catalog.Database, sizes map[string]suggest.Size,
 ) error {
 	agent := a.Agents.Agent(p.Tablet)
 	tables, err := agent.GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{SizesOnly: new(true)}))
@@ -212,12 +212,12 @@ func (a Advisor) addSizes(
 	}
 	indexed := map[[2]string]int64{}
 	if err := a.QueryPages(ctx, p, "SELECT TABLE_NAME, COLUMN_NAME, CARDINALITY FROM information_schema.STATISTICS "+
-		"WHERE SEQ_IN_INDEX = 1 AND TABLE_SCHEMA = "+value.String(k.DBName)+" ORDER BY TABLE_NAME, INDEX_NAME",
+		"WHERE SEQ_IN_INDEX = 1 AND TABLE_SCHEMA = "+value.String(db.DBName)+" ORDER BY TABLE_NAME, INDEX_NAME",
 		func(row []string) { indexed[[2]string{row[0], row[1]}] = number(row[2]) }); err != nil {
 		return err
 	}
 	for _, t := range tables.Msg.GetTables() {
-		def := k.Table(t.GetName())
+		def := db.Table(t.GetName())
 		ordinary := def != nil && def.View == nil && !def.Sequence
 		if !ordinary || suggest.Hidden(def.Name) {
 			continue
@@ -235,7 +235,7 @@ func (a Advisor) addSizes(
 		// The prefix of the alias keeps this statement out of later proposals.
 		sql := fmt.Sprintf("SELECT CONCAT_WS(' ', %s) FROM (SELECT %s FROM %s LIMIT %d) _plr_sample", counts, items,
 			value.Ident(def.Name), sampledRows)
-		row, err := a.ReadColumn(ctx, p, k.DBName, sql, true)
+		row, err := a.ReadColumn(ctx, p, db.DBName, sql, true)
 		fields := strings.Fields(strings.Join(row, ""))
 		if err != nil || len(fields) != len(columns)+1 {
 			return fmt.Errorf("table %s: %w", def.Name, cmp.Or(err, errors.New("the server returned no counts")))

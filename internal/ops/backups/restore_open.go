@@ -159,7 +159,7 @@ func (r *restore) advanceSequences(ctx context.Context, archived *backup.Topolog
 	}
 	// onShards returns the first value of a statement on each shard of a table.
 	onShards := func(ctx context.Context, t *vschema.Table, statement string) (values []string, _ error) {
-		keyspace := t.Keyspace.Name
+		keyspace := t.Database.Name
 		for _, s := range archived.Serving[keyspace] {
 			v, err := r.execute(ctx, renamed[keyspace], s.GetName(),
 				cmp.Or(archived.Keyspaces[keyspace].GetDbName(), keyspace), statement)
@@ -171,13 +171,13 @@ func (r *restore) advanceSequences(ctx context.Context, archived *backup.Topolog
 		return values, nil
 	}
 	cluster, _ := vschema.NewCluster(inputs, "", 0) // an invalid table had no rows from a sequence
-	for _, k := range cluster.Keyspaces() {
-		for _, t := range k.Tables() {
+	for _, db := range cluster.Databases() {
+		for _, t := range db.Tables() {
 			auto := t.AutoIncrement
 			if auto == nil || auto.Sequence == nil {
 				continue
 			}
-			bothRestored := renamed[k.Name] != "" && renamed[auto.Sequence.Keyspace.Name] != ""
+			bothRestored := renamed[db.Name] != "" && renamed[auto.Sequence.Database.Name] != ""
 			if !bothRestored {
 				continue
 			}

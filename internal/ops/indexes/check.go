@@ -194,7 +194,7 @@ func (d Deps) NewChecker(ctx context.Context, keyspace string, tables []string) 
 			c.targets[x.Table.Name] = append(c.targets[x.Table.Name], target{Index: x, table: t.Name})
 		}
 	}
-	if c.servers, err = d.openServers(ctx, s.keyspace); err != nil {
+	if c.servers, err = d.openServers(ctx, s.database); err != nil {
 		return nil, err
 	}
 	return c, nil
@@ -254,7 +254,7 @@ func (c *Checker) Check(
 	s.advance = func(upto move.Key, _ int) error {
 		// After a cutover, the old shards lack the newest entries.
 		if len(faults) > 0 {
-			keyspace := s.targets[0].Table.Keyspace.Name
+			keyspace := s.targets[0].Table.Database.Name
 			if err := c.servers.checkPrimaries(ctx, keyspace, c.servers.primaries); err != nil {
 				return err
 			}

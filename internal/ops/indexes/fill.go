@@ -67,7 +67,7 @@ func (b *build) fill(ctx context.Context, w *run.Work) error {
 		if err != nil {
 			return err
 		}
-		all, err := b.openServers(ctx, s.keyspace)
+		all, err := b.openServers(ctx, s.database)
 		if err != nil {
 			return err
 		}
@@ -136,7 +136,7 @@ func (f *filler) run(ctx context.Context) error {
 	if n := f.checkpoint.Duplicates; n > 0 {
 		table := f.targets[0].Table
 		f.work.Note(table.Name, "duplicates across shards: "+prose.Count(n, "row")+"; list them with `pelorus verify "+
-			table.Keyspace.Name+"`")
+			table.Database.Name+"`")
 	}
 	return errors.Join(
 		f.work.Set(factFilled, workflow.Texts(append(filled, f.checkpoint.IndexTables...))),

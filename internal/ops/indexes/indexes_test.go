@@ -48,12 +48,12 @@ func testSurvey(t *testing.T, state catalog.IndexState, more ...*catalog.Table) 
 	if problems != nil {
 		t.Fatal(problems)
 	}
-	k := v.Keyspace("shop")
-	k.Shards = make([]vschema.ShardInfo, 2)
+	db := v.Database("shop")
+	db.Shards = make([]vschema.ShardInfo, 2)
 	shard := catalogtest.Shard(catalogtest.MySQL, "shop", "CREATE TABLE t (id INT PRIMARY KEY, s INT)")
 	read := func() *survey {
 		s := constraint.Schema{VSchema: v, Catalog: catalog.New(1, catalog.Merge("shop", shard))}
-		return &survey{Comparison: globalindex.Compare(s, "shop"), schema: s, keyspace: k}
+		return &survey{Comparison: globalindex.Compare(s, "shop"), schema: s, database: db}
 	}
 	if state != "" {
 		more = append(more, catalogtest.IndexTable(globalindex.TableName(0), state, read().Wanted[0].Identity))

@@ -51,16 +51,16 @@ type session struct {
 }
 
 // openServers finds the primaries of a keyspace. The caller must call close.
-func (d Deps) openServers(ctx context.Context, k *vschema.Keyspace) (_ *servers, err error) {
-	s := &servers{Deps: d, shards: k.Shards, sessions: make([]session, len(k.Shards))}
-	if s.database, err = d.Database(ctx, k.Name); err != nil {
+func (d Deps) openServers(ctx context.Context, db *vschema.Database) (_ *servers, err error) {
+	s := &servers{Deps: d, shards: db.Shards, sessions: make([]session, len(db.Shards))}
+	if s.database, err = d.Database(ctx, db.Name); err != nil {
 		return nil, err
 	}
 	var names []string
-	for _, shard := range k.Shards {
+	for _, shard := range db.Shards {
 		names = append(names, shard.Name)
 	}
-	serving, err := d.ServingPrimaries(ctx, k.Name)
+	serving, err := d.ServingPrimaries(ctx, db.Name)
 	if err != nil {
 		return nil, err
 	}

@@ -380,7 +380,7 @@ func (k *watcher) sweep(ctx context.Context) error {
 	if len(k.last.indexTables()) == 0 || !k.last.allowsBuilds() {
 		return nil
 	}
-	all, err := k.openServers(ctx, k.last.keyspace)
+	all, err := k.openServers(ctx, k.last.database)
 	if err != nil {
 		return err
 	}

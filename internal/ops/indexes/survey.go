@@ -25,7 +25,7 @@ import (
 type survey struct {
 	*globalindex.Comparison
 	schema   constraint.Schema
-	keyspace *vschema.Keyspace
+	database *vschema.Database
 }
 
 // survey reads the schema of a keyspace from the given shards, or from all if there are none. It
@@ -35,18 +35,18 @@ func (d Deps) survey(ctx context.Context, keyspace string, shards ...string) (*s
 	if err != nil {
 		return nil, err
 	}
-	k := vschemas.Keyspace(keyspace)
-	if k == nil {
+	db := vschemas.Database(keyspace)
+	if db == nil {
 		return nil, run.Refused("keyspace %s does not exist", keyspace)
 	}
 	own, err := d.schemas().ReadCatalog(ctx, keyspace, shards...)
 	if err != nil {
 		return nil, err
 	}
-	loaded := []*catalog.Keyspace{own}
+	loaded := []*catalog.Database{own}
 	// The column types of a lookup table decide whether its vindex already enforces a key.
-	for _, other := range lookupKeyspaces(k) {
-		if other == k || len(other.Shards) == 0 {
+	for _, other := range lookupKeyspaces(db) {
+		if other == db || len(other.Shards) == 0 {
 			continue
 		}
 		c, err := d.schemas().ReadCatalog(ctx, other.Name, other.Shards[0].Name)
@@ -56,15 +56,15 @@ func (d Deps) survey(ctx context.Context, keyspace string, shards ...string) (*s
 		loaded = append(loaded, c)
 	}
 	s := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, loaded...), Mode: constraint.ModeOf(own)}
-	return &survey{Comparison: globalindex.Compare(s, keyspace), schema: s, keyspace: k}, nil
+	return &survey{Comparison: globalindex.Compare(s, keyspace), schema: s, database: db}, nil
 }
 
 // lookupKeyspaces returns the keyspaces of the lookup tables that k uses.
-func lookupKeyspaces(k *vschema.Keyspace) (out []*vschema.Keyspace) {
-	for _, t := range k.Tables() {
+func lookupKeyspaces(db *vschema.Database) (out []*vschema.Database) {
+	for _, t := range db.Tables() {
 		for _, cv := range t.ColumnVindexes {
-			if cv.Lookup != nil && !slices.Contains(out, cv.Lookup.Keyspace) {
-				out = append(out, cv.Lookup.Keyspace)
+			if cv.Lookup != nil && !slices.Contains(out, cv.Lookup.Database) {
+				out = append(out, cv.Lookup.Database)
 			}
 		}
 	}
@@ -72,7 +72,7 @@ func lookupKeyspaces(k *vschema.Keyspace) (out []*vschema.Keyspace) {
 }
 
 func (s *survey) indexTables() []*catalog.IndexTable {
-	return s.schema.Catalog.Keyspace(s.keyspace.Name).IndexTables()
+	return s.schema.Catalog.Database(s.database.Name).IndexTables()
 }
 
 // readableAmong returns those of the named index tables that gateways read.
@@ -88,13 +88,13 @@ func (s *survey) readableAmong(names []string) (out []string) {
 // allowsBuilds reports whether the keyspace has several shards. On one shard an index would only
 // add a commit to each insert. A gateway that is cut off from etcd could also still write there
 // with a vschema in which the keyspace is not sharded, and no fence would notice.
-func (s *survey) allowsBuilds() bool { return len(s.keyspace.Shards) > 1 }
+func (s *survey) allowsBuilds() bool { return len(s.database.Shards) > 1 }
 
 // wantedOf returns the wanted indexes of a table.
 func (s *survey) wantedOf(table string) (out []*globalindex.Index) {
-	k := s.schema.Catalog.Keyspace(s.keyspace.Name)
+	db := s.schema.Catalog.Database(s.database.Name)
 	for _, x := range s.Wanted {
-		if x.Table.Name == table || k.FoldNames && strings.EqualFold(x.Table.Name, table) {
+		if x.Table.Name == table || db.FoldNames && strings.EqualFold(x.Table.Name, table) {
 			out = append(out, x)
 		}
 	}

@@ -114,7 +114,7 @@ func (d Deps) RunIndexSteps(ctx context.Context, keyspace string, steps []global
 // AnnounceIndexTables tells the gateways that index tables have changed. One that misses it learns
 // of the change from the servers, so a failure is ignored.
 func (d Deps) AnnounceIndexTables(ctx context.Context, keyspace string, names []string) {
-	_ = bus.Announce(ctx, d.Topo, bus.SchemaChange{Keyspace: keyspace, Verb: "ALTER", Object: "TABLE", Names: names})
+	_ = bus.Announce(ctx, d.Topo, bus.SchemaChange{Database: keyspace, Verb: "ALTER", Object: "TABLE", Names: names})
 }
 
 // DropIndexTables drops index tables on all serving shards. If a shard fails, the tables are still

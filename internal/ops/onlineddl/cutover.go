@@ -332,7 +332,7 @@ func (j *job) announce(ctx context.Context, c shadow.Change, change bus.SchemaCh
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout+j.replyTime)
 	defer cancel()
-	change.Keyspace = c.GetKeyspace()
+	change.Database = c.GetKeyspace()
 	change.Verb, change.Object = "ALTER", "TABLE"
 	change.Names = append([]string{c.GetTable()}, c.GetParents()...)
 	_ = bus.Announce(ctx, j.Topo, change)

@@ -30,7 +30,7 @@ func (j *job) buildIndexes(ctx context.Context, w *run.Work) {
 		return
 	}
 	outcome := indexbuild.Await(ctx, j.Topo, slog.New(slog.DiscardHandler),
-		indexbuild.Request{Keyspace: c.GetKeyspace(), Tables: []string{c.GetTable()}, ForWorkflow: j.ID})
+		indexbuild.Request{Database: c.GetKeyspace(), Tables: []string{c.GetTable()}, ForWorkflow: j.ID})
 	if outcome.Pending != "" {
 		w.Note(c.GetTable(), "its global indexes are not built yet: "+prose.OneLine(outcome.Pending))
 	}

@@ -57,11 +57,11 @@ func (c Client) Apply(
 	}
 	// An operator names shards to repair a schema that differs between them. The checks assume one
 	// schema for the whole keyspace.
-	var current *catalog.Keyspace
+	var current *catalog.Database
 	if len(m.GetShards()) == 0 {
 		current, err = c.checkDDL(ctx, vschemas, name, statements)
 	} else {
-		err = c.checkIndexSyntax(ctx, vschemas.Keyspace(name), statements)
+		err = c.checkIndexSyntax(ctx, vschemas.Database(name), statements)
 	}
 	if err != nil {
 		return nil, err
@@ -105,7 +105,7 @@ func (c Client) Apply(
 	for _, r := range resp.Results {
 		ran = max(ran, int(r.GetStatementsDone()))
 	}
-	c.resetCounters(ctx, vschemas.Keyspace(name), database, statements[:ran])
+	c.resetCounters(ctx, vschemas.Database(name), database, statements[:ran])
 	// Gateways must also learn of a change that reached only some shards.
 	change := changeOf(name, statements)
 	change.Succeeded = !b.hasFailed() && len(m.GetShards()) == 0
@@ -259,7 +259,7 @@ func (c Client) ReassignDefiners(
 	slices.Sort(resp.Statements)
 	resp.Statements = slices.Compact(resp.Statements)
 	if !m.GetDryRun() {
-		c.announce(ctx, bus.SchemaChange{Keyspace: m.GetKeyspace()})
+		c.announce(ctx, bus.SchemaChange{Database: m.GetKeyspace()})
 	}
 	return resp, nil
 }
@@ -267,13 +267,13 @@ func (c Client) ReassignDefiners(
 // changeOf describes statements to the gateways. They read only the named tables if all statements
 // are DDL on tables, and otherwise the whole schema.
 func changeOf(keyspace string, statements []string) bus.SchemaChange {
-	change := bus.SchemaChange{Keyspace: keyspace, Object: "TABLE"}
+	change := bus.SchemaChange{Database: keyspace, Object: "TABLE"}
 	for _, text := range statements {
 		// The flavor is not known here, and the parser reads the DDL of both in every mode.
 		stmt, _ := parse.Parse([]byte(text), parse.Mode{Version: parse.AnyVersion})
 		x, isDDL := stmt.(*parse.DDLStmt)
 		if !isDDL || !slices.Contains([]string{"TABLE", "INDEX", "VIEW"}, x.Object) {
-			return bus.SchemaChange{Keyspace: keyspace}
+			return bus.SchemaChange{Database: keyspace}
 		}
 		for _, t := range x.Tables {
 			change.Names = append(change.Names, t.Name.Name)
@@ -285,6 +285,6 @@ func changeOf(keyspace string, statements []string) bus.SchemaChange {
 // announce waits until the gateways have reloaded what has changed.
 func (c Client) announce(ctx context.Context, change bus.SchemaChange) {
 	if err := bus.Announce(ctx, c.Topo, change); err != nil {
-		c.Log.Warn("gateways will learn of a schema change with a delay", "keyspace", change.Keyspace, "error", err)
+		c.Log.Warn("gateways will learn of a schema change with a delay", "keyspace", change.Database, "error", err)
 	}
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-func servingShardNames(k *vschema.Keyspace) (names []string) {
-	for _, shard := range k.Shards {
+func servingShardNames(db *vschema.Database) (names []string) {
+	for _, shard := range db.Shards {
 		names = append(names, shard.Name)
 	}
 	return names
@@ -28,8 +28,8 @@ func servingShardNames(k *vschema.Keyspace) (names []string) {
 
 // checkedShardNames returns the shards whose schemas a check reads. It assumes one schema for the
 // whole keyspace, so in a large one an evenly spaced sample is enough.
-func checkedShardNames(k *vschema.Keyspace) []string {
-	all := servingShardNames(k)
+func checkedShardNames(db *vschema.Database) []string {
+	all := servingShardNames(db)
 	sample := make([]string, min(len(all), MaxParallelShards))
 	for i := range sample {
 		sample[i] = all[i*len(all)/len(sample)]
@@ -44,7 +44,7 @@ func (c Client) CheckPlacement(
 ) (warnings []string, _ error) {
 	before, _ := vschema.NewCluster(from, "", 0) // the caller has reported the problems
 	after, _ := vschema.NewCluster(to, "", 0)
-	old, next := before.Keyspace(keyspace), after.Keyspace(keyspace)
+	old, next := before.Database(keyspace), after.Database(keyspace)
 	movements, err := c.Topo.Movements(ctx)
 	if err != nil {
 		return nil, err
@@ -65,32 +65,32 @@ func (c Client) CheckPlacement(
 	}
 
 	// The checks also need the keyspaces of reference sources and lookup tables.
-	related := map[*vschema.Keyspace]bool{next: true}
+	related := map[*vschema.Database]bool{next: true}
 	changesPlacement := false
 	for _, t := range next.Tables() {
 		previous := old.Table(t.Name)
 		if old.Sharded && previous != nil && !constraint.SamePlacement(previous, t) {
 			changesPlacement = true
 		}
-		related[cmp.Or(t.Source, t).Keyspace] = true
+		related[cmp.Or(t.Source, t).Database] = true
 		for _, cv := range t.ColumnVindexes {
-			related[cmp.Or(cv.Lookup, t).Keyspace] = true
+			related[cmp.Or(cv.Lookup, t).Database] = true
 		}
 	}
-	var loaded []*catalog.Keyspace
-	for k := range related {
-		limited, cancel := c.Topo.WithTimeout(ctx, ReadTimeout+time.Duration(len(k.Tables()))*readTimePerTable, 8)
-		schema, err := c.ReadCatalog(limited, k.Name, checkedShardNames(k)...)
+	var loaded []*catalog.Database
+	for db := range related {
+		limited, cancel := c.Topo.WithTimeout(ctx, ReadTimeout+time.Duration(len(db.Tables()))*readTimePerTable, 8)
+		schema, err := c.ReadCatalog(limited, db.Name, checkedShardNames(db)...)
 		cancel()
 		switch {
 		case err == nil:
 			loaded = append(loaded, schema)
-		case k == next && changesPlacement:
+		case db == next && changesPlacement:
 			// Existing rows would stay on shards where the new vschema does not look for them.
 			return nil, errcode.Refused("cannot check that the tables whose placement changes are empty: %v; "+
 				"repeat the command later, or use --force", err)
 		default:
-			warnings = append(warnings, fmt.Sprintf("the tables of %s were not checked: %v", k.Name, err))
+			warnings = append(warnings, fmt.Sprintf("the tables of %s were not checked: %v", db.Name, err))
 		}
 	}
 	schema := constraint.Schema{VSchema: before, Catalog: catalog.New(0, loaded...)}
@@ -111,17 +111,17 @@ func (c Client) CheckDDL(ctx context.Context, keyspace, sql string) error {
 // index. It returns the keyspace's schema if it had to read it.
 func (c Client) checkDDL(
 	ctx context.Context, vschemas *vschema.Cluster, keyspace string, statements []string,
-) (*catalog.Keyspace, error) {
-	k := vschemas.Keyspace(keyspace)
-	if err := c.checkIndexSyntax(ctx, k, statements); err != nil || k == nil {
+) (*catalog.Database, error) {
+	db := vschemas.Database(keyspace)
+	if err := c.checkIndexSyntax(ctx, db, statements); err != nil || db == nil {
 		return nil, err
 	}
 	// Reading the catalog takes many requests, so skip it if no rule can apply.
-	hasShardedTables := constraint.Applies(k) && len(k.Tables()) > 0
-	if !hasShardedTables && k.ForeignKeyMode != "disallow" {
+	hasShardedTables := constraint.Applies(db) && len(db.Tables()) > 0
+	if !hasShardedTables && db.ForeignKeyMode != "disallow" {
 		return nil, nil
 	}
-	current, err := c.ReadCatalog(ctx, keyspace, checkedShardNames(k)...)
+	current, err := c.ReadCatalog(ctx, keyspace, checkedShardNames(db)...)
 	if err != nil {
 		return nil, err
 	}
@@ -132,8 +132,8 @@ func (c Client) checkDDL(
 	return current, schema.CheckDDL(keyspace, statements, c.shardQuery(ctx, vschemas))
 }
 
-func schemaOf(vschemas *vschema.Cluster, k *catalog.Keyspace) constraint.Schema {
-	return constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, k), Mode: constraint.ModeOf(k)}
+func schemaOf(vschemas *vschema.Cluster, db *catalog.Database) constraint.Schema {
+	return constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, db), Mode: constraint.ModeOf(db)}
 }
 
 func (c Client) shardQuery(ctx context.Context, vschemas *vschema.Cluster) constraint.Query {
@@ -142,7 +142,7 @@ func (c Client) shardQuery(ctx context.Context, vschemas *vschema.Cluster) const
 		if err != nil {
 			return nil, err
 		}
-		primaries, err := c.Primaries(ctx, keyspace, servingShardNames(vschemas.Keyspace(keyspace)))
+		primaries, err := c.Primaries(ctx, keyspace, servingShardNames(vschemas.Database(keyspace)))
 		if err != nil {
 			return nil, err
 		}

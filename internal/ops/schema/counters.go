@@ -27,22 +27,22 @@ func (c Client) ResetCounters(ctx context.Context, keyspace, database, sql strin
 		c.Log.Info("cannot reset AUTO_INCREMENT counters", "keyspace", keyspace, "error", err)
 		return
 	}
-	c.resetCounters(ctx, vschemas.Keyspace(keyspace), database, []string{sql})
+	c.resetCounters(ctx, vschemas.Database(keyspace), database, []string{sql})
 }
 
 // resetCounters is like ResetCounters for several statements. k may be nil.
-func (c Client) resetCounters(ctx context.Context, k *vschema.Keyspace, database string, statements []string) {
+func (c Client) resetCounters(ctx context.Context, db *vschema.Database, database string, statements []string) {
 	var tables []string
 	for _, sql := range statements {
 		stmt, _ := parse.Parse([]byte(sql), parse.Mode{})
 		tables = append(tables, ddl.ResetTables(stmt)...)
 	}
-	if !constraint.Applies(k) || len(tables) == 0 {
+	if !constraint.Applies(db) || len(tables) == 0 {
 		return
 	}
-	servers, err := c.counterServers(ctx, k.Name)
+	servers, err := c.counterServers(ctx, db.Name)
 	if err != nil {
-		c.Log.Info("cannot reset AUTO_INCREMENT counters", "keyspace", k.Name, "error", err)
+		c.Log.Info("cannot reset AUTO_INCREMENT counters", "keyspace", db.Name, "error", err)
 		return
 	}
 	defer servers.Close()
@@ -51,11 +51,11 @@ func (c Client) resetCounters(ctx context.Context, k *vschema.Keyspace, database
 	slices.Sort(tables)
 	for _, name := range slices.Compact(tables) {
 		// The copies of a reference table use the counter of their source.
-		if t := k.Table(name); t != nil && t.Source != nil {
+		if t := db.Table(name); t != nil && t.Source != nil {
 			continue
 		}
 		t := autoinc.Table{
-			Keyspace: k.Name, Database: database, Name: name, Servers: servers,
+			Database: db.Name, DBName: database, Name: name, Servers: servers,
 			Legacy: !upgrade.CachedCounters.Active(version),
 		}
 		limited, cancel := context.WithTimeout(ctx, resetTimeout)
@@ -63,7 +63,7 @@ func (c Client) resetCounters(ctx context.Context, k *vschema.Keyspace, database
 		timedOut := limited.Err() != nil
 		cancel()
 		if err != nil {
-			c.Log.Info("cannot reset an AUTO_INCREMENT counter", "keyspace", k.Name, "table", name, "error", err)
+			c.Log.Info("cannot reset an AUTO_INCREMENT counter", "keyspace", db.Name, "table", name, "error", err)
 		}
 		if timedOut { // each further table would wait for the same server
 			return

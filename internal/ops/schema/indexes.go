@@ -38,7 +38,7 @@ const maxListedTables = 5
 
 // checkIndexSyntax refuses statements that name an index table, or that declare a global index too
 // early. k may be nil.
-func (c Client) checkIndexSyntax(ctx context.Context, k *vschema.Keyspace, statements []string) error {
+func (c Client) checkIndexSyntax(ctx context.Context, db *vschema.Database, statements []string) error {
 	// Every versioned comment counts, because some server runs it.
 	mode := parse.Mode{MariaDB: true, Version: parse.AnyVersion}
 	declares := false
@@ -53,7 +53,7 @@ func (c Client) checkIndexSyntax(ctx context.Context, k *vschema.Keyspace, state
 			declares = true
 		}
 	}
-	if !declares || k == nil || !k.Sharded {
+	if !declares || db == nil || !db.Sharded {
 		return nil
 	}
 	version, err := clusterversion.Read(ctx, c.Topo)
@@ -61,8 +61,8 @@ func (c Client) checkIndexSyntax(ctx context.Context, k *vschema.Keyspace, state
 }
 
 // mayHaveIndexes reports whether a keyspace, which may be nil, can have global indexes.
-func (c Client) mayHaveIndexes(ctx context.Context, k *vschema.Keyspace) (bool, error) {
-	if k == nil || !k.Sharded || len(k.Tables()) == 0 {
+func (c Client) mayHaveIndexes(ctx context.Context, db *vschema.Database) (bool, error) {
+	if db == nil || !db.Sharded || len(db.Tables()) == 0 {
 		return false, nil
 	}
 	version, err := clusterversion.Read(ctx, c.Topo)
@@ -91,10 +91,10 @@ type indexedBatch struct {
 
 // newIndexedBatch returns nil if the statements cannot affect a global index. current may be nil.
 func (c Client) newIndexedBatch(
-	ctx context.Context, b *batch, vschemas *vschema.Cluster, keyspace string, current *catalog.Keyspace,
+	ctx context.Context, b *batch, vschemas *vschema.Cluster, keyspace string, current *catalog.Database,
 	onSomeShards bool,
 ) (*indexedBatch, error) {
-	if may, err := c.mayHaveIndexes(ctx, vschemas.Keyspace(keyspace)); err != nil || !may {
+	if may, err := c.mayHaveIndexes(ctx, vschemas.Database(keyspace)); err != nil || !may {
 		return nil, err
 	}
 	x := &indexedBatch{
@@ -103,7 +103,7 @@ func (c Client) newIndexedBatch(
 	}
 	// A canceled reshard can leave its tables on shards that do not serve. The index tables there
 	// belong to those copies.
-	serving := servingShardNames(vschemas.Keyspace(keyspace))
+	serving := servingShardNames(vschemas.Database(keyspace))
 	if !slices.ContainsFunc(b.primaries, func(p Primary) bool { return slices.Contains(serving, p.Shard) }) {
 		x.servers.only = shardsOf(b.primaries)
 	}
@@ -119,7 +119,7 @@ func (c Client) newIndexedBatch(
 }
 
 // readCatalog reads only shards that the batch changes, because the others may be down.
-func (x *indexedBatch) readCatalog(ctx context.Context) (*catalog.Keyspace, error) {
+func (x *indexedBatch) readCatalog(ctx context.Context) (*catalog.Database, error) {
 	sample := x.primaries[:min(len(x.primaries), MaxParallelShards)]
 	return x.ReadCatalog(ctx, x.servers.keyspace, shardsOf(sample)...)
 }
@@ -132,7 +132,7 @@ func shardsOf(primaries []Primary) (names []string) {
 }
 
 // predictFrom starts a new draft, unless that would be wrong for some shard.
-func (x *indexedBatch) predictFrom(current *catalog.Keyspace) {
+func (x *indexedBatch) predictFrom(current *catalog.Database) {
 	x.draft = nil
 	if !x.onlyDrops && len(current.Drifts()) == 0 {
 		x.draft = ddl.NewDraft(current, x.first.Mode)
@@ -204,7 +204,7 @@ func (x *indexedBatch) runStatement(ctx context.Context, i int) error {
 }
 
 // schemaFor returns the schema before the next statement. tree is nil unless that is DDL.
-func (x *indexedBatch) schemaFor(ctx context.Context, tree *parse.DDLStmt) (*catalog.Keyspace, error) {
+func (x *indexedBatch) schemaFor(ctx context.Context, tree *parse.DDLStmt) (*catalog.Database, error) {
 	if x.draft == nil {
 		current, err := x.readCatalog(ctx)
 		if err == nil {
@@ -233,7 +233,7 @@ func (x *indexedBatch) concernsNoIndexTable(tree *parse.DDLStmt) bool {
 		return false
 	}
 	name := tree.Tables[0].Name.Name
-	first := x.first.Catalog.Keyspace(x.servers.keyspace)
+	first := x.first.Catalog.Database(x.servers.keyspace)
 	hadIndexTables := first.Table(name) != nil || len(first.IndexTablesOf(name)) > 0 || x.created[name]
 	return x.draft.Tables[name] == nil && !hadIndexTables
 }
@@ -253,7 +253,7 @@ func (c Client) awaitIndexes(
 	ctx context.Context, before constraint.Schema, vschemas *vschema.Cluster, keyspace string, tables ...string,
 ) (warnings []string) {
 	// The change has ended on all shards, so one of them is enough.
-	current, err := c.ReadCatalog(ctx, keyspace, checkedShardNames(vschemas.Keyspace(keyspace))[:1]...)
+	current, err := c.ReadCatalog(ctx, keyspace, checkedShardNames(vschemas.Database(keyspace))[:1]...)
 	if err != nil {
 		return []string{fmt.Sprintf("the global indexes of %s were not checked: %v", keyspace, err)}
 	}
@@ -261,7 +261,7 @@ func (c Client) awaitIndexes(
 	if len(unbuilt) == 0 {
 		return nil
 	}
-	outcome := indexbuild.Await(ctx, c.Topo, c.Log, indexbuild.Request{Keyspace: keyspace, Tables: unbuilt})
+	outcome := indexbuild.Await(ctx, c.Topo, c.Log, indexbuild.Request{Database: keyspace, Tables: unbuilt})
 	if outcome.Pending == "" {
 		return nil
 	}
@@ -276,18 +276,18 @@ func (c Client) StoreVSchema(
 ) (warnings []string, _ error) {
 	old, _ := vschema.NewCluster(from, "", 0) // the caller has reported the problems
 	next, _ := vschema.NewCluster(to, "", 0)
-	had, err := c.mayHaveIndexes(ctx, old.Keyspace(keyspace))
-	has, nextErr := c.mayHaveIndexes(ctx, next.Keyspace(keyspace))
+	had, err := c.mayHaveIndexes(ctx, old.Database(keyspace))
+	has, nextErr := c.mayHaveIndexes(ctx, next.Database(keyspace))
 	if err := cmp.Or(err, nextErr); err != nil {
 		return nil, err
 	}
-	k := next.Keyspace(keyspace)
-	if !had && !has || len(k.Shards) == 0 {
+	db := next.Database(keyspace)
+	if !had && !has || len(db.Shards) == 0 {
 		return nil, put()
 	}
 
-	limited, cancel := c.Topo.WithTimeout(ctx, ReadTimeout+time.Duration(len(k.Tables()))*readTimePerTable, 8)
-	servers, current, err := c.readForIndexes(limited, k)
+	limited, cancel := c.Topo.WithTimeout(ctx, ReadTimeout+time.Duration(len(db.Tables()))*readTimePerTable, 8)
+	servers, current, err := c.readForIndexes(limited, db)
 	cancel()
 	// A vschema must be repairable while servers are down, and can precede the first primary.
 	if err != nil {
@@ -302,7 +302,7 @@ func (c Client) StoreVSchema(
 	err = put()
 	changed := operation.End(ctx, err == nil)
 	if len(changed) > 0 {
-		c.announce(ctx, bus.SchemaChange{Keyspace: keyspace, Object: "TABLE", Names: changed})
+		c.announce(ctx, bus.SchemaChange{Database: keyspace, Object: "TABLE", Names: changed})
 	}
 	if err != nil || len(globalindex.NewlyUnbuilt(before, schemaOf(next, current), keyspace)) == 0 {
 		return nil, err
@@ -319,11 +319,11 @@ func (c Client) DropIndexesForCutover(
 	if err != nil {
 		return nil, err
 	}
-	k := vschemas.Keyspace(keyspace)
-	if may, err := c.mayHaveIndexes(ctx, k); err != nil || !may {
+	db := vschemas.Database(keyspace)
+	if may, err := c.mayHaveIndexes(ctx, db); err != nil || !may {
 		return func() {}, err
 	}
-	servers, current, err := c.readForIndexes(ctx, k)
+	servers, current, err := c.readForIndexes(ctx, db)
 	if err != nil {
 		return nil, err
 	}
@@ -356,16 +356,16 @@ func (c Client) DropIndexesForCutover(
 }
 
 // readForIndexes returns the servers and the schema of a keyspace.
-func (c Client) readForIndexes(ctx context.Context, k *vschema.Keyspace) (*indexServers, *catalog.Keyspace, error) {
-	primaries, err := c.Primaries(ctx, k.Name, nil)
+func (c Client) readForIndexes(ctx context.Context, db *vschema.Database) (*indexServers, *catalog.Database, error) {
+	primaries, err := c.Primaries(ctx, db.Name, nil)
 	if err != nil {
 		return nil, nil, err
 	}
-	current, err := c.ReadCatalog(ctx, k.Name, checkedShardNames(k)...)
+	current, err := c.ReadCatalog(ctx, db.Name, checkedShardNames(db)...)
 	if err != nil {
 		return nil, nil, err
 	}
-	return &indexServers{Client: c, keyspace: k.Name, database: current.DBName, source: primaries[0]}, current, nil
+	return &indexServers{Client: c, keyspace: db.Name, database: current.DBName, source: primaries[0]}, current, nil
 }
 
 // indexServers implements indexddl.Servers.
@@ -424,10 +424,10 @@ func (s *indexServers) HasRows(ctx context.Context, check globalindex.Check) (bo
 
 func (s *indexServers) Announce(ctx context.Context, tables []string) error {
 	return bus.Announce(ctx, s.Topo,
-		bus.SchemaChange{Keyspace: s.keyspace, Object: "TABLE", Names: tables, Succeeded: true})
+		bus.SchemaChange{Database: s.keyspace, Object: "TABLE", Names: tables, Succeeded: true})
 }
 
-func (s *indexServers) Schema(ctx context.Context) (*catalog.Keyspace, error) {
+func (s *indexServers) Schema(ctx context.Context) (*catalog.Database, error) {
 	tables, err := s.readIndexTables(ctx)
 	if err != nil {
 		return nil, err

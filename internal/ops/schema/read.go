@@ -20,7 +20,7 @@ import (
 
 // ReadCatalog reads the schema of a keyspace from the primaries of the given shards, or of all
 // shards that are not being filled by a reshard. It has no row estimates.
-func (c Client) ReadCatalog(ctx context.Context, keyspace string, only ...string) (*catalog.Keyspace, error) {
+func (c Client) ReadCatalog(ctx context.Context, keyspace string, only ...string) (*catalog.Database, error) {
 	record, _, err := c.Topo.Keyspace(ctx, keyspace)
 	if err != nil {
 		return nil, err

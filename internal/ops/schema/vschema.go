@@ -26,7 +26,7 @@ func CheckVSchemaChange(
 	var errs []error
 	for _, p := range problems {
 		problem, ok := errors.AsType[*vschema.Problem](p)
-		inChanged := ok && problem.Keyspace == changed
+		inChanged := ok && problem.Database == changed
 		switch {
 		case known[p.Error()] && !inChanged:
 		case vschema.Deferrable(p, old):

@@ -1,5 +1,5 @@
 // Package catalog describes the schema objects that exist on the servers: tables, views, triggers
-// and routines, and the differences between the shards of a keyspace.
+// and routines, and the differences between the shards of a database.
 //
 // All values are immutable once published and are shared between sessions. Lookup methods accept a
 // nil receiver and then find nothing. Package gateway/schematrack loads a catalog from the servers,
@@ -14,17 +14,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// Catalog is the schema of all keyspaces at one moment.
+// Catalog is the schema of all databases at one moment.
 type Catalog struct {
 	version   uint64
-	keyspaces map[string]*Keyspace
+	databases map[string]*Database
 }
 
-// New returns a catalog of the given keyspaces.
-func New(version uint64, keyspaces ...*Keyspace) *Catalog {
-	c := &Catalog{version: version, keyspaces: make(map[string]*Keyspace, len(keyspaces))}
-	for _, k := range keyspaces {
-		c.keyspaces[k.Name] = k
+// New returns a catalog of the given databases.
+func New(version uint64, databases ...*Database) *Catalog {
+	c := &Catalog{version: version, databases: make(map[string]*Database, len(databases))}
+	for _, db := range databases {
+		c.databases[db.Name] = db
 	}
 	return c
 }
@@ -38,28 +38,28 @@ func (c *Catalog) Version() uint64 {
 	return c.version
 }
 
-// Keyspace returns the named keyspace, or nil if none of its servers has been read yet.
-func (c *Catalog) Keyspace(name string) *Keyspace {
+// Database returns the named database, or nil if none of its servers has been read yet.
+func (c *Catalog) Database(name string) *Database {
 	if c == nil {
 		return nil
 	}
-	return c.keyspaces[name]
+	return c.databases[name]
 }
 
-// Keyspaces returns the loaded keyspaces, sorted by name.
-func (c *Catalog) Keyspaces() []*Keyspace {
+// Databases returns the loaded databases, sorted by name.
+func (c *Catalog) Databases() []*Database {
 	if c == nil {
 		return nil
 	}
-	return sortedValues(c.keyspaces)
+	return sortedValues(c.databases)
 }
 
 // Table returns a table or view, or nil. Temporary tables and system schemas are not in the
 // catalog.
-func (c *Catalog) Table(keyspace, name string) *Table { return c.Keyspace(keyspace).Table(name) }
+func (c *Catalog) Table(database, name string) *Table { return c.Database(database).Table(name) }
 
-// Database holds the properties of a keyspace's database on a server.
-type Database struct {
+// Properties holds the settings of a database on a server.
+type Properties struct {
 	Flavor    *flavor.Flavor
 	DBName    string // name on the servers; view definitions and routine bodies use it as a qualifier
 	Charset   string // default for new tables
@@ -73,16 +73,16 @@ type Database struct {
 // Shard is the schema of one shard.
 type Shard struct {
 	Name string
-	Database
+	Properties
 	Tables   map[string]*Table // tables, views and index tables by name
 	Routines []*Routine
 }
 
-// Keyspace is the combined schema of a keyspace's shards. If the shards define an object
+// Database is the combined schema of a database's shards. If the shards define an object
 // differently, it holds one of the definitions, with Drift set.
-type Keyspace struct {
+type Database struct {
 	Name string
-	Database
+	Properties
 
 	tables   map[string]*Table
 	routines map[string]*Routine
@@ -94,14 +94,14 @@ type Keyspace struct {
 }
 
 // Table returns the named table or view, or nil.
-func (k *Keyspace) Table(name string) *Table {
-	if k == nil {
+func (db *Database) Table(name string) *Table {
+	if db == nil {
 		return nil
 	}
-	return k.tables[k.fold(name)]
+	return db.tables[db.fold(name)]
 }
 
-func (d *Database) fold(name string) string {
+func (d *Properties) fold(name string) string {
 	if d.FoldNames {
 		return strings.ToLower(name)
 	}
@@ -109,42 +109,42 @@ func (d *Database) fold(name string) string {
 }
 
 // Tables returns the tables and views, sorted by name.
-func (k *Keyspace) Tables() []*Table {
-	if k == nil {
+func (db *Database) Tables() []*Table {
+	if db == nil {
 		return nil
 	}
-	return sortedValues(k.tables)
+	return sortedValues(db.tables)
 }
 
 // Function returns the named stored function, ignoring case, or nil.
-func (k *Keyspace) Function(name string) *Routine { return k.routine(Function, name) }
+func (db *Database) Function(name string) *Routine { return db.routine(Function, name) }
 
 // Procedure returns the named stored procedure, ignoring case, or nil.
-func (k *Keyspace) Procedure(name string) *Routine { return k.routine(Procedure, name) }
+func (db *Database) Procedure(name string) *Routine { return db.routine(Procedure, name) }
 
-func (k *Keyspace) routine(kind, name string) *Routine {
-	if k == nil {
+func (db *Database) routine(kind, name string) *Routine {
+	if db == nil {
 		return nil
 	}
-	return k.routines[routineKey(kind, name)]
+	return db.routines[routineKey(kind, name)]
 }
 
 func routineKey(kind, name string) string { return kind + " " + strings.ToLower(name) }
 
 // Routines returns the stored routines, sorted by kind and name.
-func (k *Keyspace) Routines() []*Routine {
-	if k == nil {
+func (db *Database) Routines() []*Routine {
+	if db == nil {
 		return nil
 	}
-	return sortedValues(k.routines)
+	return sortedValues(db.routines)
 }
 
 // Drifts returns the objects that differ between shards, sorted by kind and name.
-func (k *Keyspace) Drifts() []*Drift {
-	if k == nil {
+func (db *Database) Drifts() []*Drift {
+	if db == nil {
 		return nil
 	}
-	return k.drifts
+	return db.drifts
 }
 
 func sortedValues[T any](m map[string]T) []T {
@@ -162,21 +162,21 @@ type Child struct {
 }
 
 // Children returns the foreign keys that refer to a table on any shard.
-func (k *Keyspace) Children(parent string) []Child {
-	if k == nil {
+func (db *Database) Children(parent string) []Child {
+	if db == nil {
 		return nil
 	}
-	return k.children[k.fold(parent)]
+	return db.children[db.fold(parent)]
 }
 
-func (k *Keyspace) indexChildren() {
-	k.children = map[string][]Child{}
-	for _, table := range k.Tables() {
+func (db *Database) indexChildren() {
+	db.children = map[string][]Child{}
+	for _, table := range db.Tables() {
 		for _, t := range table.Versions() {
 			for i, key := range t.ForeignKeys {
-				parent := k.fold(key.ParentTable)
+				parent := db.fold(key.ParentTable)
 				if key.ParentDatabase == "" {
-					k.children[parent] = append(k.children[parent], Child{t.Name, &t.ForeignKeys[i]})
+					db.children[parent] = append(db.children[parent], Child{t.Name, &t.ForeignKeys[i]})
 				}
 			}
 		}

@@ -15,7 +15,7 @@ import (
 
 // ColumnOf returns the column that a definition creates in a table with the given collation. See
 // Table.AddKeysOf for the keys in the definition.
-func (db Database) ColumnOf(src parse.Source, def *parse.ColumnDef, tableCollation string) Column {
+func (db Properties) ColumnOf(src parse.Source, def *parse.ColumnDef, tableCollation string) Column {
 	c := Column{
 		Name: def.Name.Name, Type: db.TypeOf(src, def, tableCollation),
 		Nullable: !def.NotNull, AutoIncrement: def.AutoIncrement, Invisible: def.Invisible,
@@ -42,7 +42,7 @@ func (c *Column) SetDefault(src parse.Source, e parse.Expr) {
 
 // TypeOf returns the type of a column or parameter. inherited is the collation of its table or
 // database.
-func (db Database) TypeOf(src parse.Source, def *parse.ColumnDef, inherited string) Type {
+func (db Properties) TypeOf(src parse.Source, def *parse.ColumnDef, inherited string) Type {
 	sql := strings.ToLower(def.Type.Name)
 	if len(def.Type.Args) > 0 {
 		var args []string
@@ -78,7 +78,7 @@ func (t Type) WithCollation(collation string) Type {
 }
 
 // CollationOf returns the collation that the options of a table or column select.
-func (db Database) CollationOf(options parse.Options, inherited string) string {
+func (db Properties) CollationOf(options parse.Options, inherited string) string {
 	if name := strings.ToLower(options.Value("COLLATE")); name != "" && name != "default" {
 		if rest, ok := strings.CutPrefix(name, "utf8_"); ok {
 			return "utf8mb3_" + rest
@@ -104,7 +104,7 @@ func (db Database) CollationOf(options parse.Options, inherited string) string {
 	return collation
 }
 
-func (db Database) defaultCollation(charset string) string {
+func (db Properties) defaultCollation(charset string) string {
 	// The real name may differ, as for latin1_swedish_ci, but every other default collation also
 	// ignores case and trailing spaces.
 	general := charset + "_general_ci"

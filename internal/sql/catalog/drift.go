@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Drift describes how the shards of a keyspace disagree about one object.
+// Drift describes how the shards of a database disagree about one object.
 type Drift struct {
 	Kind   string // "table", "view", "function" or "procedure"
 	Name   string
@@ -22,11 +22,11 @@ type Drift struct {
 	Shape   bool     // the columns differ in number, order or visibility
 	Columns []string // columns that are missing on a shard or differ in type
 	Inserts bool     // defaults or nullability differ
-	// Keys is true if other unique keys than the primary key differ. The definition in the Keyspace
+	// Keys is true if other unique keys than the primary key differ. The definition in the Database
 	// then has only those that all shards have.
 	Keys     bool
 	Writes   bool     // primary keys, foreign keys, triggers, ON UPDATE clauses or engines differ
-	Variants []*Table // the definitions that differ from the one in the Keyspace
+	Variants []*Table // the definitions that differ from the one in the Database
 }
 
 // OfColumns reports whether the shards have different columns. d may be nil.
@@ -37,10 +37,10 @@ func (d *Drift) OfColumns() bool {
 	return d.Whole || d.Shape || len(d.Columns) > 0
 }
 
-// Merge combines the schemas of a keyspace's shards. There must be at least one.
-func Merge(name string, shards ...*Shard) *Keyspace {
-	k := &Keyspace{
-		Name: name, Database: shards[0].Database,
+// Merge combines the schemas of a database's shards. There must be at least one.
+func Merge(name string, shards ...*Shard) *Database {
+	db := &Database{
+		Name: name, Properties: shards[0].Properties,
 		tables: make(map[string]*Table, len(shards[0].Tables)), routines: map[string]*Routine{},
 	}
 	routines := map[string][]*Routine{}
@@ -49,8 +49,8 @@ func Merge(name string, shards ...*Shard) *Keyspace {
 		for table := range s.Tables {
 			if IsIndexTable(table) {
 				indexTables[table] = true
-			} else if key := k.fold(table); k.tables[key] == nil {
-				k.tables[key] = k.mergeTable(table, shards)
+			} else if key := db.fold(table); db.tables[key] == nil {
+				db.tables[key] = db.mergeTable(table, shards)
 			}
 		}
 		for _, r := range s.Routines {
@@ -62,19 +62,19 @@ func Merge(name string, shards ...*Shard) *Keyspace {
 		}
 	}
 	for key, copies := range routines {
-		k.routines[key] = k.mergeRoutine(copies, shards)
+		db.routines[key] = db.mergeRoutine(copies, shards)
 	}
-	k.indexChildren()
-	k.addIndexTables(indexTables, shards)
-	slices.SortFunc(k.drifts, func(a, b *Drift) int {
+	db.indexChildren()
+	db.addIndexTables(indexTables, shards)
+	slices.SortFunc(db.drifts, func(a, b *Drift) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name))
 	})
-	return k
+	return db
 }
 
 // mergeTable chooses the definition with the most columns. A statement for a single shard can then
 // use a column that only some shards have.
-func (k *Keyspace) mergeTable(name string, shards []*Shard) *Table {
+func (db *Database) mergeTable(name string, shards []*Shard) *Table {
 	if len(shards) == 1 {
 		return shards[0].Tables[name]
 	}
@@ -127,7 +127,7 @@ func (k *Keyspace) mergeTable(name string, shards []*Shard) *Table {
 	if first != "" {
 		d.Detail = describe(first, differing, base.Name)
 		merged.Drift = new(d)
-		k.drifts = append(k.drifts, merged.Drift)
+		db.drifts = append(db.drifts, merged.Drift)
 	}
 	return &merged
 }
@@ -253,7 +253,7 @@ func foreignKeySet(t *Table) []string {
 }
 
 // mergeRoutine combines the copies of a routine, which has one entry per shard.
-func (k *Keyspace) mergeRoutine(copies []*Routine, shards []*Shard) *Routine {
+func (db *Database) mergeRoutine(copies []*Routine, shards []*Shard) *Routine {
 	at := slices.IndexFunc(copies, func(r *Routine) bool { return r != nil })
 	merged := *copies[at]
 	var differing []string
@@ -267,7 +267,7 @@ func (k *Keyspace) mergeRoutine(copies []*Routine, shards []*Shard) *Routine {
 			Kind: strings.ToLower(merged.Kind), Name: merged.Name, Whole: true,
 			Detail: describe("it is missing or differs", differing, shards[at].Name),
 		}
-		k.drifts = append(k.drifts, merged.Drift)
+		db.drifts = append(db.drifts, merged.Drift)
 	}
 	return &merged
 }

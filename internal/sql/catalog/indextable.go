@@ -84,33 +84,33 @@ func ParseIndexComment(comment string) (identities []IndexIdentity) {
 
 // IndexTables returns the index tables that any shard has, sorted by name. Table and Tables omit
 // them, and they never count as drift.
-func (k *Keyspace) IndexTables() []*IndexTable {
-	if k == nil {
+func (db *Database) IndexTables() []*IndexTable {
+	if db == nil {
 		return nil
 	}
-	return k.indexTables
+	return db.indexTables
 }
 
 // IndexTablesOf returns those of IndexTables that have an identity of the named table, which need
 // not exist.
-func (k *Keyspace) IndexTablesOf(table string) []*IndexTable {
-	if k == nil {
+func (db *Database) IndexTablesOf(table string) []*IndexTable {
+	if db == nil {
 		return nil
 	}
-	return k.indexTablesOf[k.fold(table)]
+	return db.indexTablesOf[db.fold(table)]
 }
 
 // Serves reports whether an index table has the entries of an identity.
-func (k *Keyspace) Serves(t *IndexTable, id IndexIdentity) bool {
+func (db *Database) Serves(t *IndexTable, id IndexIdentity) bool {
 	return slices.ContainsFunc(t.Identities, func(own IndexIdentity) bool {
-		return own.Key == id.Key && k.fold(own.Table) == k.fold(id.Table)
+		return own.Key == id.Key && db.fold(own.Table) == db.fold(id.Table)
 	})
 }
 
 // addIndexTables merges the named index tables. Where the shards disagree, the result makes
 // gateways write more entries and read fewer.
-func (k *Keyspace) addIndexTables(names map[string]bool, shards []*Shard) {
-	k.indexTablesOf = map[string][]*IndexTable{}
+func (db *Database) addIndexTables(names map[string]bool, shards []*Shard) {
+	db.indexTablesOf = map[string][]*IndexTable{}
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		merged := &IndexTable{Name: name, State: Building}
 		readable := 0
@@ -128,7 +128,7 @@ func (k *Keyspace) addIndexTables(names map[string]bool, shards []*Shard) {
 				merged.State = Retired
 			}
 			for _, id := range ParseIndexComment(t.Comment) {
-				if !k.Serves(merged, id) {
+				if !db.Serves(merged, id) {
 					merged.Identities = append(merged.Identities, id)
 				}
 			}
@@ -136,11 +136,11 @@ func (k *Keyspace) addIndexTables(names map[string]bool, shards []*Shard) {
 		if readable == len(shards) {
 			merged.State = Readable
 		}
-		k.indexTables = append(k.indexTables, merged)
+		db.indexTables = append(db.indexTables, merged)
 		for _, id := range merged.Identities {
 			// Both identities have the same table while a column is renamed.
-			if table := k.fold(id.Table); !slices.Contains(k.indexTablesOf[table], merged) {
-				k.indexTablesOf[table] = append(k.indexTablesOf[table], merged)
+			if table := db.fold(id.Table); !slices.Contains(db.indexTablesOf[table], merged) {
+				db.indexTablesOf[table] = append(db.indexTablesOf[table], merged)
 			}
 		}
 	}

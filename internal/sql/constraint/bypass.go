@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// Bypasses lists the inserts and updates that the servers of a keyspace may make by themselves, in
+// Bypasses lists the inserts and updates that the servers of a database may make by themselves, in
 // stored code and cascades. A global index would get no entries for them.
 type Bypasses struct {
 	schema  Schema
@@ -28,28 +28,28 @@ type bypass struct {
 	followsParent bool
 }
 
-// Bypasses analyzes all stored code and foreign keys of a sharded keyspace. It includes code with
+// Bypasses analyzes all stored code and foreign keys of a sharded database. It includes code with
 // a Fault, because a session that has selected a shard, or code that opts out, can still run that.
-func (s Schema) Bypasses(keyspace string) *Bypasses {
+func (s Schema) Bypasses(database string) *Bypasses {
 	s.VSchema = s.VSchema.WithoutRules()
 	b := &Bypasses{schema: s, byTable: map[*vschema.Table][]bypass{}}
-	k := s.VSchema.Keyspace(keyspace)
-	current := s.Catalog.Keyspace(keyspace)
-	if k == nil || !k.Sharded {
+	db := s.VSchema.Database(database)
+	current := s.Catalog.Database(database)
+	if db == nil || !db.Sharded {
 		return b
 	}
 	c := s.checker()
 	for _, r := range current.Routines() {
 		// One procedure with dynamic SQL, which gateways refuse to call, must not cost every table
 		// its indexes. An event runs in spite of a fault.
-		result := c.routine(k, r, r.Kind == catalog.Event)
+		result := c.routine(db, r, r.Kind == catalog.Event)
 		if result.writesAnyTable && (result.Fault == nil || r.Kind == catalog.Event) {
-			b.anyTable = cmp.Or(b.anyTable, strings.ToLower(r.Kind)+" "+k.Name+"."+r.Name)
+			b.anyTable = cmp.Or(b.anyTable, strings.ToLower(r.Kind)+" "+db.Name+"."+r.Name)
 		}
 	}
 	var cascades []bypass
 	for _, def := range current.Tables() {
-		t := declared(k, def.Name)
+		t := declared(db, def.Name)
 		if t == nil {
 			continue
 		}
@@ -76,11 +76,11 @@ func (s Schema) Bypasses(keyspace string) *Bypasses {
 	for queue := c.writes; len(queue) > 0; queue = queue[1:] {
 		w := queue[0]
 		b.add(w)
-		if w.Table == nil || w.Table.Keyspace != k {
+		if w.Table == nil || w.Table.Database != db {
 			continue
 		}
 		for _, ref := range current.Children(w.Table.Name) {
-			child := declared(k, ref.Table)
+			child := declared(db, ref.Table)
 			step := cascade{ref.Key, w.Event}
 			affectsChildren := w.Event == Delete || w.assigns(s.def(w.Table), ref.Key.ParentColumns...)
 			if child != nil && affectsChildren && !seen[step] {
@@ -175,12 +175,12 @@ func (x *code) mayWrite(statement string) {
 		names = append(names, word.Name)
 	}
 	for i := 0; i < len(names); i++ {
-		def := x.Catalog.Table(x.keyspace.Name, names[i])
+		def := x.Catalog.Table(x.database.Name, names[i])
 		if def != nil && def.View != nil {
 			isKnown := func(name string) bool { return slices.Contains(names, name) }
 			names = append(names, slices.DeleteFunc(mentioned(def.View.Definition), isKnown)...)
 		}
-		t := x.keyspace.Table(names[i])
+		t := x.database.Table(names[i])
 		if t == nil || def == nil {
 			continue
 		}

@@ -20,9 +20,9 @@ import (
 // SampleRows is the number of rows per shard that must fit a table's first vschema entry.
 const SampleRows = 1000
 
-// Query runs a query with one column on each serving primary of a keyspace, in its database. It
+// Query runs a query with one column on each serving primary of a database, in that database. It
 // returns the values by shard name, with an entry for every shard.
-type Query func(keyspace, sql string) (map[string][]string, error)
+type Query func(database, sql string) (map[string][]string, error)
 
 // change is a proposed change to a schema or vschema.
 type change struct {
@@ -31,16 +31,16 @@ type change struct {
 	advice        string
 }
 
-// CheckDDL returns an error if running the statements on all shards of a keyspace would create a
+// CheckDDL returns an error if running the statements on all shards of a database would create a
 // Fault or hide rows. It ignores statements that are not DDL or do not parse.
-func (s Schema) CheckDDL(keyspace string, statements []string, query Query) error {
-	k := s.VSchema.Keyspace(keyspace)
-	current := s.Catalog.Keyspace(keyspace)
-	if k == nil || current == nil {
+func (s Schema) CheckDDL(database string, statements []string, query Query) error {
+	db := s.VSchema.Database(database)
+	current := s.Catalog.Database(database)
+	if db == nil || current == nil {
 		return nil
 	}
-	forbidsForeignKeys := k.ForeignKeyMode == "disallow"
-	if !Applies(k) && !forbidsForeignKeys {
+	forbidsForeignKeys := db.ForeignKeyMode == "disallow"
+	if !Applies(db) && !forbidsForeignKeys {
 		return nil
 	}
 	d := ddl.NewDraft(current, s.Mode)
@@ -53,22 +53,22 @@ func (s Schema) CheckDDL(keyspace string, statements []string, query Query) erro
 		}
 	}
 	if d.AddsForeignKey && forbidsForeignKeys {
-		return errcode.New(errcode.ForeignKeysRefused, keyspace)
+		return errcode.New(errcode.ForeignKeysRefused, database)
 	}
 	c := change{
 		s, s, query, "copy the rows into a new table, or run the statement on each shard with USE `KEYSPACE:SHARD`",
 	}
-	c.after.Catalog = catalog.New(0, append(s.Catalog.Keyspaces(), catalog.Merge(keyspace, &d.Shard))...)
-	return c.check(k, d.Origins)
+	c.after.Catalog = catalog.New(0, append(s.Catalog.Databases(), catalog.Merge(database, &d.Shard))...)
+	return c.check(db, d.Origins)
 }
 
-// CheckVSchema is like CheckDDL for new vschemas. It checks the keyspaces that the catalog has.
+// CheckVSchema is like CheckDDL for new vschemas. It checks the databases that the catalog has.
 func (s Schema) CheckVSchema(next *vschema.Cluster, query Query) error {
 	c := change{s, s, query, "move the rows with pelorus movetables, or use pelorus vschema apply --force"}
 	c.after.VSchema = next
-	for _, current := range s.Catalog.Keyspaces() {
-		if k := next.Keyspace(current.Name); k != nil && s.VSchema.Keyspace(k.Name) != nil {
-			if err := c.check(k, ddl.NewDraft(current, s.Mode).Origins); err != nil {
+	for _, current := range s.Catalog.Databases() {
+		if db := next.Database(current.Name); db != nil && s.VSchema.Database(db.Name) != nil {
+			if err := c.check(db, ddl.NewDraft(current, s.Mode).Origins); err != nil {
 				return err
 			}
 		}
@@ -76,15 +76,15 @@ func (s Schema) CheckVSchema(next *vschema.Cluster, query Query) error {
 	return nil
 }
 
-func (c *change) check(k *vschema.Keyspace, origins map[string]*ddl.Origin) error {
-	for _, t := range k.Tables() {
+func (c *change) check(db *vschema.Database, origins map[string]*ddl.Origin) error {
+	for _, t := range db.Tables() {
 		o := origins[t.Name]
 		def := c.after.def(t)
 		mayHaveRows := o != nil && def != nil && def.View == nil
-		if !mayHaveRows || t.Err() != nil || !k.Sharded {
+		if !mayHaveRows || t.Err() != nil || !db.Sharded {
 			continue
 		}
-		r := rowCheck{change: c, origin: o, table: t, old: c.before.Catalog.Table(k.Name, o.Table)}
+		r := rowCheck{change: c, origin: o, table: t, old: c.before.Catalog.Table(db.Name, o.Table)}
 		r.placement()
 		if def != r.old { // the draft copies each table that a statement touches
 			r.vindexColumns(def)
@@ -97,10 +97,10 @@ func (c *change) check(k *vschema.Keyspace, origins map[string]*ddl.Origin) erro
 	}
 	// An object that was already faulty must not block other changes, such as its own repair.
 	known := map[string]bool{}
-	for _, f := range c.before.Faults(k.Name) {
+	for _, f := range c.before.Faults(db.Name) {
 		known[f.Object] = !f.Deferred
 	}
-	for _, f := range c.after.Faults(k.Name) {
+	for _, f := range c.after.Faults(db.Name) {
 		if !f.Deferred && !known[f.Object] {
 			return f.Err()
 		}
@@ -117,16 +117,16 @@ type rowCheck struct {
 	err    error
 }
 
-func (r *rowCheck) read(keyspace, table, item, where string, limit int) (rows map[string][]string) {
+func (r *rowCheck) read(database, table, item, where string, limit int) (rows map[string][]string) {
 	if r.err == nil {
-		rows, r.err = r.query(keyspace, fmt.Sprintf("SELECT %s FROM %s WHERE %s LIMIT %d",
+		rows, r.err = r.query(database, fmt.Sprintf("SELECT %s FROM %s WHERE %s LIMIT %d",
 			item, value.Ident(table), where, limit))
 	}
 	return rows
 }
 
 func (r *rowCheck) rows(item, where string, limit int) map[string][]string {
-	return r.read(r.table.Keyspace.Name, r.old.Name, item, where, limit)
+	return r.read(r.table.Database.Name, r.old.Name, item, where, limit)
 }
 
 func hasRows(shards map[string][]string) bool {
@@ -171,17 +171,17 @@ func sameVindex(old, cv *vschema.ColumnVindex, o *ddl.Origin) bool {
 // placement checks that the vschema entry after the change still finds the existing rows.
 func (r *rowCheck) placement() {
 	t := r.table
-	k := r.before.VSchema.Keyspace(t.Keyspace.Name)
-	old := declared(k, r.old.Name)
+	db := r.before.VSchema.Database(t.Database.Name)
+	old := declared(db, r.old.Name)
 	missing := func(name string) bool { return r.old.Column(name) == nil }
 	// An entry that names a missing column has not placed the rows. The column was renamed on each
 	// shard, and the vschema now follows.
 	wasPlaced := old != nil && (old.Primary() == nil || !slices.ContainsFunc(old.Primary().Columns, missing))
 	switch {
 	case old != nil && samePlacement(old, t, r.origin):
-	case wasPlaced && k.Sharded:
+	case wasPlaced && db.Sharded:
 		r.refuseRows("TRUE", "a change of its primary vindex or type")
-	case !k.Sharded: // all rows are on its only shard
+	case !db.Sharded: // all rows are on its only shard
 	case t.Primary() != nil:
 		r.sample(t.Primary())
 	default:
@@ -198,7 +198,7 @@ func (r *rowCheck) placement() {
 			r.sample(cv)
 		case lookup.Table().WriteOnly || r.before.def(cv.Lookup) == nil || missing(r.origin.Column(cv.Columns[0])):
 		case hasRows(r.rows("1", value.Ident(r.origin.Column(cv.Columns[0]))+" IS NOT NULL", 1)) &&
-			!hasRows(r.read(cv.Lookup.Keyspace.Name, cv.Lookup.Name, "1", "TRUE", 1)):
+			!hasRows(r.read(cv.Lookup.Database.Name, cv.Lookup.Name, "1", "TRUE", 1)):
 			r.advice = `set its parameter "write_only" to "true" and backfill it`
 			r.refuse("adding the empty lookup vindex " + cv.Name)
 		}

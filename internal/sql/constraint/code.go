@@ -33,9 +33,9 @@ type Routine struct {
 	running bool // its analysis is in progress
 }
 
-// Routine analyzes a function or procedure of a keyspace.
-func (s Schema) Routine(k *vschema.Keyspace, r *catalog.Routine) *Routine {
-	return s.checker().routine(k, r, false)
+// Routine analyzes a function or procedure of a database.
+func (s Schema) Routine(db *vschema.Database, r *catalog.Routine) *Routine {
+	return s.checker().routine(db, r, false)
 }
 
 // code is the state of the analysis of one body. It implements logical.Context, with the variables
@@ -45,7 +45,7 @@ type code struct {
 	*program
 	result   *Routine
 	object   string
-	keyspace *vschema.Keyspace
+	database *vschema.Database
 	mode     parse.Mode
 
 	params     []catalog.Param
@@ -59,13 +59,13 @@ type routineUse struct {
 	everyShard bool
 }
 
-func (c *checker) routine(k *vschema.Keyspace, r *catalog.Routine, everyShard bool) *Routine {
+func (c *checker) routine(db *vschema.Database, r *catalog.Routine, everyShard bool) *Routine {
 	use := routineUse{r, everyShard}
 	if c.routines[use] == nil {
 		c.routines[use] = &Routine{running: true}
 		(&code{
-			checker: c, result: c.routines[use], keyspace: k, params: r.Params, everyShard: everyShard,
-			object: strings.ToLower(r.Kind) + " " + k.Name + "." + r.Name,
+			checker: c, result: c.routines[use], database: db, params: r.Params, everyShard: everyShard,
+			object: strings.ToLower(r.Kind) + " " + db.Name + "." + r.Name,
 		}).analyze(r.Body, r.SQLMode)
 	}
 	return c.routines[use]
@@ -83,8 +83,8 @@ func (c *checker) trigger(t *vschema.Table, def *catalog.Trigger) *Fault {
 // analyzeTrigger ignores whether the table opts out of the checks.
 func (c *checker) analyzeTrigger(t *vschema.Table, def *catalog.Trigger) *code {
 	x := &code{
-		checker: c, result: &Routine{Pinned: t.Pinned}, keyspace: t.Keyspace, table: t,
-		object: "trigger " + t.Keyspace.Name + "." + def.Name,
+		checker: c, result: &Routine{Pinned: t.Pinned}, database: t.Database, table: t,
+		object: "trigger " + t.Database.Name + "." + def.Name,
 	}
 	x.analyze(def.Body, def.SQLMode)
 	// Assigning NEW.column is an update of the row that no gateway sees.
@@ -107,7 +107,7 @@ func (c *checker) analyzeTrigger(t *vschema.Table, def *catalog.Trigger) *code {
 		})
 	}
 	// Each shard runs the trigger on its own copy of a reference table.
-	if t.Reference && t.Keyspace.Sharded && x.result.varies {
+	if t.Reference && t.Database.Sharded && x.result.varies {
 		x.fail(t, oneCopy(t))
 	}
 	return x
@@ -132,7 +132,7 @@ func (x *code) fail(t *vschema.Table, f *Fault) {
 	switch {
 	case x.table != nil:
 		hint = optOut(vschema.Triggers, "table "+x.table.Name)
-	case x.keyspace.ShardLocal(vschema.Routines) || t != nil && t.ShardLocal(vschema.Routines):
+	case x.database.ShardLocal(vschema.Routines) || t != nil && t.ShardLocal(vschema.Routines):
 		x.result.Unproven = true
 		return
 	case t != nil:
@@ -146,16 +146,16 @@ func (x *code) fail(t *vschema.Table, f *Fault) {
 	}
 }
 
-// unknown records a construct that cannot be analyzed. An unsharded keyspace may use any.
+// unknown records a construct that cannot be analyzed. An unsharded database may use any.
 func (x *code) unknown(what string) {
-	if x.keyspace.Sharded {
+	if x.database.Sharded {
 		x.fail(nil, &Fault{Reason: what + " may need other shards", Fix: "run that code in the application"})
 	}
 }
 
 func (x *code) analyze(body, sqlMode string) {
-	k := x.Catalog.Keyspace(x.keyspace.Name)
-	x.mode = ModeOf(k).WithSQLMode(sqlMode)
+	db := x.Catalog.Database(x.database.Name)
+	x.mode = ModeOf(db).WithSQLMode(sqlMode)
 	x.program = parseProgram(body, x.mode)
 	x.result.varies = varies(body, x.mode)
 	if body == "" {
@@ -166,7 +166,7 @@ func (x *code) analyze(body, sqlMode string) {
 	parsed := make([]parse.Statement, len(x.statements))
 	for i, text := range x.statements {
 		if stmt, err := parse.Parse([]byte(text), x.mode); err == nil {
-			x.resolve(stmt, k)
+			x.resolve(stmt, db)
 			parsed[i] = stmt
 		}
 	}
@@ -175,7 +175,7 @@ func (x *code) analyze(body, sqlMode string) {
 		case *parse.TxnStmt, *parse.ShowStmt:
 		case *parse.CallStmt:
 			x.statement(x.statements[i], &parse.DoStmt{Exprs: s.Args})
-			x.call(s.Name.Schema.Name, k.Procedure(s.Name.Name.Name), s.Args, nil)
+			x.call(s.Name.Schema.Name, db.Procedure(s.Name.Name.Name), s.Args, nil)
 		case parse.Query, *parse.DoStmt, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
 			x.statement(x.statements[i], stmt)
 		default:
@@ -199,8 +199,8 @@ func (x *code) analyze(body, sqlMode string) {
 // variableMark starts the name of a column reference that means a variable. No column matches it.
 const variableMark = "\x00"
 
-// resolve marks the variables in a statement, and replaces the database with the keyspace.
-func (x *code) resolve(stmt parse.Statement, k *catalog.Keyspace) {
+// resolve marks the variables in a statement, and replaces DBName with the clients' name.
+func (x *code) resolve(stmt parse.Statement, db *catalog.Database) {
 	targets := map[*parse.ColumnRef]bool{}
 	assigns := func(list []parse.Assignment) {
 		for i := range list {
@@ -208,8 +208,8 @@ func (x *code) resolve(stmt parse.Statement, k *catalog.Keyspace) {
 		}
 	}
 	rename := func(t *parse.TableName) {
-		if t.Schema.Name == k.DBName {
-			t.Schema.Name = k.Name
+		if t.Schema.Name == db.DBName {
+			t.Schema.Name = db.Name
 		}
 	}
 	parse.Walk(stmt, func(n parse.Node) bool {
@@ -238,7 +238,7 @@ func (x *code) resolve(stmt parse.Statement, k *catalog.Keyspace) {
 		return true
 	})
 	if call, ok := stmt.(*parse.CallStmt); ok {
-		r := k.Procedure(call.Name.Name.Name)
+		r := db.Procedure(call.Name.Name.Name)
 		for i := 0; r != nil && i < min(len(call.Args), len(r.Params)); i++ {
 			if r.Params[i].Mode != "IN" {
 				x.assigned[variable(call.Args[i])] = true
@@ -344,14 +344,14 @@ func (x *code) elsewhere(what string) *Fault {
 
 func (x *code) statement(text string, stmt parse.Statement) {
 	bound, err := semantics.Bind([]byte(text), stmt, semantics.Env{
-		VSchema: x.VSchema, Catalog: x.Catalog, Keyspace: x.keyspace.Name, Mode: x.mode,
+		VSchema: x.VSchema, Catalog: x.Catalog, Database: x.database.Name, Mode: x.mode,
 	})
 	if err != nil {
 		switch stmt.(type) {
 		case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
 			x.mayWrite(text)
 		}
-		if x.keyspace.Sharded {
+		if x.database.Sharded {
 			x.fail(nil, &Fault{
 				Reason: "it uses a table that the vschema does not place (" + errcode.Force(err).Error() + ")",
 				Fix:    "add that table", Deferred: true,
@@ -361,7 +361,7 @@ func (x *code) statement(text string, stmt parse.Statement) {
 	}
 	tree := logical.Build(bound, x)
 	for _, s := range bound.Sources {
-		isSpread := s.Stored() && x.keyspace.Sharded
+		isSpread := s.Stored() && x.database.Sharded
 		if isSpread && !x.divides(tree) && !x.local(tree, s) {
 			f := x.elsewhere("its use of table " + s.Table.Name)
 			f.Deferred = s.Open || x.lacksKey(s.Table)
@@ -376,7 +376,7 @@ func (x *code) statement(text string, stmt parse.Statement) {
 			if f.Name == "NEXT VALUE FOR" || f.Name == "NEXTVAL" && x.mode.MariaDB {
 				x.unknown("a server's sequence")
 			}
-			x.call(f.Schema.Name, x.Catalog.Keyspace(x.keyspace.Name).Function(f.Name), f.Args, u)
+			x.call(f.Schema.Name, x.Catalog.Database(x.database.Name).Function(f.Name), f.Args, u)
 		}
 		return true
 	})
@@ -395,7 +395,7 @@ func (x *code) divides(tree *logical.Tree) bool {
 // local reports whether the rows that a statement uses of s are on the shard that runs the code.
 func (x *code) local(tree *logical.Tree, s *semantics.Source) bool {
 	switch {
-	case s.Table.Keyspace != x.keyspace:
+	case s.Table.Database != x.database:
 		return false
 	case s.Kind == semantics.Reference:
 		return true
@@ -461,7 +461,7 @@ func (x *code) write(w Write) {
 	t := w.Table
 	x.result.Writes = true
 	x.record(w)
-	// A trigger of a reference table runs on every shard of its keyspace, but in no other keyspace.
+	// A trigger of a reference table runs on every shard of its database, but in no other database.
 	runsOnEveryShard := x.table != nil && x.table.Reference
 	hasForeignCopies := t.Source != nil || len(t.ReferencedBy) > 0
 	if hasCopies(t) && (!runsOnEveryShard || hasForeignCopies) {
@@ -471,7 +471,7 @@ func (x *code) write(w Write) {
 		column := ""
 		if c := Counted(x.Catalog, t); c != nil {
 			column = c.Name
-		} else if t.AutoIncrement != nil && t.Keyspace.Sharded {
+		} else if t.AutoIncrement != nil && t.Database.Sharded {
 			column = t.AutoIncrement.Column
 		}
 		// A trigger copies its row's key, but an argument can be NULL.
@@ -491,13 +491,13 @@ func (x *code) write(w Write) {
 	x.fail(t, x.reactions(w))
 }
 
-// call checks a call of r, which is nil unless it is a routine of the keyspace. u binds the
+// call checks a call of r, which is nil unless it is a routine of the database. u binds the
 // arguments of a function.
 func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *semantics.Unit) {
-	if r == nil || database != "" && database != x.Catalog.Keyspace(x.keyspace.Name).DBName {
+	if r == nil || database != "" && database != x.Catalog.Database(x.database.Name).DBName {
 		return
 	}
-	callee := x.routine(x.keyspace, r, x.everyShard && r.Kind == catalog.Procedure)
+	callee := x.routine(x.database, r, x.everyShard && r.Kind == catalog.Procedure)
 	if callee.running {
 		x.recursive = true
 		if callee != x.result {

@@ -51,8 +51,8 @@ func optOut(f vschema.Feature, where string) string {
 	return fmt.Sprintf(`"shard_local": [%q] on %s in the vschema`, f, where)
 }
 
-// Applies reports whether the objects of a keyspace, which may be nil, need to be checked.
-func Applies(k *vschema.Keyspace) bool { return k != nil && (k.Sharded || k.HasCopies) }
+// Applies reports whether the objects of a database, which may be nil, need to be checked.
+func Applies(db *vschema.Database) bool { return db != nil && (db.Sharded || db.HasCopies) }
 
 // checker holds the results of one question, which may reach an object several times.
 type checker struct {
@@ -70,29 +70,29 @@ func (s Schema) checker() *checker {
 	}
 }
 
-func (s Schema) def(t *vschema.Table) *catalog.Table { return s.Catalog.Table(t.Keyspace.Name, t.Name) }
+func (s Schema) def(t *vschema.Table) *catalog.Table { return s.Catalog.Table(t.Database.Name, t.Name) }
 
 func (s Schema) key(t *vschema.Table, cv *vschema.ColumnVindex) *shardkey.Key {
 	return shardkey.New(s.Catalog, t, cv, s.Session)
 }
 
 // declared returns a table whose placement is known, or nil.
-func declared(k *vschema.Keyspace, name string) *vschema.Table {
-	switch t := k.Table(name); {
+func declared(db *vschema.Database, name string) *vschema.Table {
+	switch t := db.Table(name); {
 	case t != nil && t.Err() == nil:
 		return t
-	case k.Sharded:
+	case db.Sharded:
 		return nil
 	}
-	return &vschema.Table{Keyspace: k, Name: name}
+	return &vschema.Table{Database: db, Name: name}
 }
 
-// Faults returns the faults of all objects in a keyspace. It ignores routing rules, which may still
-// lead away from tables that are being moved into the keyspace with their objects.
-func (s Schema) Faults(keyspace string) (out []*Fault) {
+// Faults returns the faults of all objects in a database. It ignores routing rules, which may still
+// lead away from tables that are being moved into the database with their objects.
+func (s Schema) Faults(database string) (out []*Fault) {
 	s.VSchema = s.VSchema.WithoutRules()
-	k, c := s.VSchema.Keyspace(keyspace), s.checker()
-	if !Applies(k) {
+	db, c := s.VSchema.Database(database), s.checker()
+	if !Applies(db) {
 		return nil
 	}
 	add := func(f *Fault) {
@@ -100,8 +100,8 @@ func (s Schema) Faults(keyspace string) (out []*Fault) {
 			out = append(out, f)
 		}
 	}
-	for _, def := range s.Catalog.Keyspace(keyspace).Tables() {
-		t := declared(k, def.Name)
+	for _, def := range s.Catalog.Database(database).Tables() {
+		t := declared(db, def.Name)
 		if t == nil {
 			continue
 		}
@@ -115,8 +115,8 @@ func (s Schema) Faults(keyspace string) (out []*Fault) {
 			}
 		}
 	}
-	for _, r := range s.Catalog.Keyspace(keyspace).Routines() {
-		add(c.routine(k, r, r.Kind == catalog.Event).Fault)
+	for _, r := range s.Catalog.Database(database).Routines() {
+		add(c.routine(db, r, r.Kind == catalog.Event).Fault)
 	}
 	return out
 }
@@ -205,8 +205,8 @@ func varies(sql string, mode parse.Mode) bool {
 	return false
 }
 
-// ModeOf returns the default lexical mode of a keyspace's servers.
-func ModeOf(k *catalog.Keyspace) parse.Mode {
-	v := k.Flavor.Version()
-	return parse.Mode{MariaDB: k.Flavor.IsMariaDB(), Version: v.Major*10000 + v.Minor*100 + v.Patch}
+// ModeOf returns the default lexical mode of a database's servers.
+func ModeOf(db *catalog.Database) parse.Mode {
+	v := db.Flavor.Version()
+	return parse.Mode{MariaDB: db.Flavor.IsMariaDB(), Version: v.Major*10000 + v.Minor*100 + v.Patch}
 }

@@ -110,10 +110,10 @@ $V INSERT INTO a VALUES (1, 1, 1) => table a
 $V UPDATE ref SET v = 1 => copies
 ALTER EVENT e DO UPDATE a SET v = (SELECT MAX(v) FROM b) => table a`)
 
-func checkCase(t *testing.T, s Schema, keyspace, line string) {
+func checkCase(t *testing.T, s Schema, database, line string) {
 	t.Helper()
 	script, want, refused := strings.Cut(strings.TrimSpace(line), " => ")
-	err := s.CheckDDL(keyspace, strings.Split(script, "&&"), noRows)
+	err := s.CheckDDL(database, strings.Split(script, "&&"), noRows)
 	if (err != nil) != refused || !strings.Contains(fmt.Sprint(err), want) {
 		t.Errorf("%s: got %v, want %q", script, err, want)
 	}

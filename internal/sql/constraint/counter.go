@@ -8,7 +8,7 @@ import (
 // Counted returns the AUTO_INCREMENT column of t if gateways fill it from a counter. It returns nil
 // if there is no such column, if the table has a sequence, or if the servers generate the values.
 func Counted(c *catalog.Catalog, t *vschema.Table) *catalog.Column {
-	column := c.Table(t.Keyspace.Name, t.Name).AutoIncrement()
+	column := c.Table(t.Database.Name, t.Name).AutoIncrement()
 	if column == nil || !Counts(t, column.Name) {
 		return nil
 	}
@@ -30,8 +30,8 @@ func Counts(t *vschema.Table, column string) bool {
 
 // hasCopies reports whether several shards store the same rows of t.
 func hasCopies(t *vschema.Table) bool {
-	inOtherKeyspaces := t.Source != nil || len(t.ReferencedBy) > 0
-	return inOtherKeyspaces || t.Reference && t.Keyspace.Sharded
+	inOtherDatabases := t.Source != nil || len(t.ReferencedBy) > 0
+	return inOtherDatabases || t.Reference && t.Database.Sharded
 }
 
 // vindexOn returns the first vindex of t that maps the column, or nil.

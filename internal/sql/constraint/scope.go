@@ -25,7 +25,7 @@ func (s Schema) Scope(t *vschema.Table, index catalog.Index) KeyScope {
 		return LocalKey
 	}
 	scope := LocalKey
-	spansShards := t.Keyspace.Sharded && t.Primary() != nil && t.Pinned == nil
+	spansShards := t.Database.Sharded && t.Primary() != nil && t.Pinned == nil
 	if spansShards && !t.ShardLocal(vschema.UniqueKeys) {
 		scope = GlobalKey
 	}

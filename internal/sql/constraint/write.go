@@ -89,10 +89,10 @@ func writesOf(s *semantics.Statement) (out []Write) {
 }
 
 // Reacts reports whether a write to a table can involve a trigger or a foreign key.
-func (s Schema) Reacts(keyspace, table string) bool {
-	k := s.Catalog.Keyspace(keyspace)
-	return Applies(s.VSchema.Keyspace(keyspace)) && (len(k.Children(table)) > 0 ||
-		slices.ContainsFunc(k.Table(table).Versions(), func(t *catalog.Table) bool {
+func (s Schema) Reacts(database, table string) bool {
+	db := s.Catalog.Database(database)
+	return Applies(s.VSchema.Database(database)) && (len(db.Children(table)) > 0 ||
+		slices.ContainsFunc(db.Table(table).Versions(), func(t *catalog.Table) bool {
 			return len(t.Triggers)+len(t.ForeignKeys) > 0
 		}))
 }
@@ -114,7 +114,7 @@ func (s Schema) CheckWrites(stmt *semantics.Statement) *Fault {
 
 // reactions checks the triggers and foreign keys that a write involves.
 func (c *checker) reactions(w Write) (f *Fault) {
-	if !Applies(w.Table.Keyspace) {
+	if !Applies(w.Table.Database) {
 		return nil
 	}
 	for _, def := range c.def(w.Table).Versions() {
@@ -139,8 +139,8 @@ type cascade struct {
 
 // children checks the foreign keys that refer to the changed rows, and follows their cascades.
 func (c *checker) children(w Write) (f *Fault) {
-	for _, ref := range c.Catalog.Keyspace(w.Table.Keyspace.Name).Children(w.Table.Name) {
-		child := declared(w.Table.Keyspace, ref.Table)
+	for _, ref := range c.Catalog.Database(w.Table.Database.Name).Children(w.Table.Name) {
+		child := declared(w.Table.Database, ref.Table)
 		step := cascade{ref.Key, w.Event}
 		affectsChildren := w.Event == Delete || w.assigns(c.def(w.Table), ref.Key.ParentColumns...)
 		// Foreign keys can form cycles, so each step is followed once.
@@ -188,10 +188,10 @@ func (c *checker) foreignKey(child *vschema.Table, key *catalog.ForeignKey) *Fau
 		Fix: "shard both tables by the key's columns with the same vindex and an exact collation, make the parent " +
 			"a reference table, drop the key",
 	}
-	switch parent := declared(child.Keyspace, key.ParentTable); {
-	case !child.Keyspace.Sharded:
+	switch parent := declared(child.Database, key.ParentTable); {
+	case !child.Database.Sharded:
 		return nil
-	case key.ParentDatabase != "": // another keyspace has other shards
+	case key.ParentDatabase != "": // another database has other shards
 	case parent == nil:
 		f = undeclared(key.ParentTable)
 	case parent.Reference, parent.Pinned != nil && slices.Equal(parent.Pinned, child.Pinned),
@@ -246,7 +246,7 @@ func (c *checker) action(child *vschema.Table, key *catalog.ForeignKey, event st
 // copiesParentKey reports whether the rule of a foreign key sets the child's sharding key to that
 // of its parent.
 func (c *checker) copiesParentKey(child *vschema.Table, key *catalog.ForeignKey, rule string) bool {
-	parent := declared(child.Keyspace, key.ParentTable)
+	parent := declared(child.Database, key.ParentTable)
 	follows := rule == "CASCADE" && parent != nil && c.follows(child, parent, key)
 	return follows && !child.Primary().Vindex.NeedsLookup()
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Draft predicts the tables, triggers and routines of a keyspace after DDL. It assumes that the
+// Draft predicts the tables, triggers and routines of a database after DDL. It assumes that the
 // statements succeed. It leaves out views, the columns that CREATE TABLE .. SELECT takes from its
 // query, and the indexes that a server adds for foreign keys.
 type Draft struct {
@@ -19,7 +19,7 @@ type Draft struct {
 	// AddsForeignKey is true if a statement has created one.
 	AddsForeignKey bool
 
-	keyspace string
+	database string
 	mode     parse.Mode
 	src      parse.Source // of the current statement
 }
@@ -42,14 +42,14 @@ func (o *Origin) Column(name string) string {
 	return name
 }
 
-// NewDraft starts with the current schema of a keyspace, which it does not modify. mode is that of
+// NewDraft starts with the current schema of a database, which it does not modify. mode is that of
 // the statements.
-func NewDraft(k *catalog.Keyspace, mode parse.Mode) *Draft {
-	d := &Draft{keyspace: k.Name, mode: mode, Origins: map[string]*Origin{}}
-	d.Database = k.Database
-	d.Routines = slices.Clone(k.Routines())
+func NewDraft(db *catalog.Database, mode parse.Mode) *Draft {
+	d := &Draft{database: db.Name, mode: mode, Origins: map[string]*Origin{}}
+	d.Properties = db.Properties
+	d.Routines = slices.Clone(db.Routines())
 	d.Tables = map[string]*catalog.Table{}
-	for _, t := range k.Tables() {
+	for _, t := range db.Tables() {
 		d.Tables[t.Name] = t
 		d.Origins[t.Name] = &Origin{Table: t.Name, columns: map[string]string{}}
 	}
@@ -431,7 +431,7 @@ func (d *Draft) addForeignKey(table *catalog.Table, def *parse.ForeignKeyDef, co
 		Columns: columns, ParentTable: def.Parent.Name.Name, ParentColumns: parse.NamesOf(def.ParentColumns),
 		OnUpdate: def.OnUpdate, OnDelete: def.OnDelete,
 	}
-	if database := def.Parent.Schema.Name; database != d.keyspace && database != d.DBName {
+	if database := def.Parent.Schema.Name; database != d.database && database != d.DBName {
 		key.ParentDatabase = database
 	}
 	// Without a list, MariaDB takes the parent's columns of the same names, and MySQL its primary

@@ -43,7 +43,7 @@ func TestRandomDDL(t *testing.T) {
 				g.ansiQuotes = !g.ansiQuotes
 				o.reset(g.ansiQuotes)
 			}
-			sql := RewriteGlobal(g.statement(o.keyspace().Tables()), o.mode)
+			sql := RewriteGlobal(g.statement(o.database().Tables()), o.mode)
 			if _, _, err := conn.QueryAll(t.Context(), sql); err != nil {
 				_, _ = parse.Parse([]byte(sql), o.mode) // it must not panic
 				if header := parse.ParseHeader([]byte(sql), o.mode); header != nil && header.OrReplace {
@@ -119,10 +119,10 @@ func (o *oracle) reset(ansiQuotes bool) {
 		o.t.Fatal(err)
 	}
 	o.schema = catalog.Shard{Name: "-"}
-	o.schema.Database = catalog.Database{Flavor: f, DBName: "d", Charset: "utf8mb4", Collation: "utf8mb4_bin"}
+	o.schema.Properties = catalog.Properties{Flavor: f, DBName: "d", Charset: "utf8mb4", Collation: "utf8mb4_bin"}
 }
 
-func (o *oracle) keyspace() *catalog.Keyspace {
+func (o *oracle) database() *catalog.Database {
 	shard := o.schema
 	return catalog.Merge("d", &shard)
 }
@@ -154,7 +154,7 @@ func (o *oracle) check(sql string) {
 		o.checkStored(sql, x)
 		return
 	}
-	before := o.keyspace()
+	before := o.database()
 	o.reload()
 	tables := o.schema.Tables
 	if x == nil {
@@ -183,8 +183,8 @@ func (o *oracle) check(sql string) {
 	}
 }
 
-func hasForeignKeys(k *catalog.Keyspace) bool {
-	return slices.ContainsFunc(k.Tables(), func(t *catalog.Table) bool { return len(t.ForeignKeys) > 0 })
+func hasForeignKeys(db *catalog.Database) bool {
+	return slices.ContainsFunc(db.Tables(), func(t *catalog.Table) bool { return len(t.ForeignKeys) > 0 })
 }
 
 func (o *oracle) checkShowCreate(table *catalog.Table) {
@@ -193,7 +193,7 @@ func (o *oracle) checkShowCreate(table *catalog.Table) {
 	if x == nil {
 		return
 	}
-	draft := NewDraft(catalog.Merge("d", &catalog.Shard{Name: "-", Database: o.schema.Database}), o.mode)
+	draft := NewDraft(catalog.Merge("d", &catalog.Shard{Name: "-", Properties: o.schema.Properties}), o.mode)
 	draft.Apply([]byte(text), x)
 	// SHOW CREATE omits the NULL that a nullable AUTO_INCREMENT column needs.
 	if c := table.AutoIncrement(); c != nil && c.Nullable {

@@ -61,7 +61,7 @@ const (
 	Truncated
 )
 
-// Check is a query for the keyspace's database on every shard.
+// Check is a query for the table's database on every shard.
 type Check struct {
 	SQL string
 	// OpensTable is true if the query reads an application's table, which a user can replace with a
@@ -111,7 +111,7 @@ func (c *Change) Voids() bool { return len(c.voided) > 0 }
 
 // Outdated returns the index tables to drop when the statement has ended. A control node may have
 // built them from the old rows while a long ALTER TABLE ran.
-func (c *Change) Outdated(now *catalog.Keyspace) (out []*catalog.IndexTable) {
+func (c *Change) Outdated(now *catalog.Database) (out []*catalog.IndexTable) {
 	for _, table := range now.IndexTables() {
 		isVoid := slices.ContainsFunc(c.voided, func(id catalog.IndexIdentity) bool { return now.Serves(table, id) })
 		isRenamed := slices.ContainsFunc(c.Renames, func(r Rename) bool { return r.Table.Name == table.Name })
@@ -122,14 +122,14 @@ func (c *Change) Outdated(now *catalog.Keyspace) (out []*catalog.IndexTable) {
 	return out
 }
 
-// hasOneShard reports whether a keyspace, which may be nil, gets no new indexes. On one shard they
+// hasOneShard reports whether a database, which may be nil, gets no new indexes. On one shard they
 // would only add a commit to each insert.
-func hasOneShard(k *vschema.Keyspace) bool { return k != nil && len(k.Shards) == 1 }
+func hasOneShard(db *vschema.Database) bool { return db != nil && len(db.Shards) == 1 }
 
 // indexTablesOf returns the index tables of some tables, each once.
-func indexTablesOf(k *catalog.Keyspace, tables []string) (out []*catalog.IndexTable) {
+func indexTablesOf(db *catalog.Database, tables []string) (out []*catalog.IndexTable) {
 	for _, name := range tables {
-		for _, table := range k.IndexTablesOf(name) {
+		for _, table := range db.IndexTablesOf(name) {
 			if !slices.Contains(out, table) {
 				out = append(out, table)
 			}
@@ -139,10 +139,10 @@ func indexTablesOf(k *catalog.Keyspace, tables []string) (out []*catalog.IndexTa
 }
 
 // PlanRebuild returns the Change for something that can give the rows of some tables any values.
-func PlanRebuild(s constraint.Schema, keyspace string, tables ...string) *Change {
-	change := &Change{Tables: tables, Drop: indexTablesOf(s.Catalog.Keyspace(keyspace), tables)}
+func PlanRebuild(s constraint.Schema, database string, tables ...string) *Change {
+	change := &Change{Tables: tables, Drop: indexTablesOf(s.Catalog.Database(database), tables)}
 	if len(tables) > 0 {
-		for _, x := range Compare(s, keyspace, tables...).Wanted {
+		for _, x := range Compare(s, database, tables...).Wanted {
 			change.voided = append(change.voided, x.Identity)
 		}
 	}
@@ -151,7 +151,7 @@ func PlanRebuild(s constraint.Schema, keyspace string, tables ...string) *Change
 
 // PlanBypass returns the Change for a statement other than DDL that the servers run without a
 // gateway. stmt was parsed from src, and is nil if that has failed.
-func PlanBypass(s constraint.Schema, keyspace string, src []byte, stmt parse.Statement) *Change {
+func PlanBypass(s constraint.Schema, database string, src []byte, stmt parse.Statement) *Change {
 	var names []string
 	switch x := stmt.(type) {
 	case parse.Query, *parse.DeleteStmt: // they need no entries
@@ -164,13 +164,13 @@ func PlanBypass(s constraint.Schema, keyspace string, src []byte, stmt parse.Sta
 	}
 	slices.Sort(names)
 	names = slices.DeleteFunc(slices.Compact(names), func(name string) bool {
-		return s.Catalog.Table(keyspace, name) == nil
+		return s.Catalog.Table(database, name) == nil
 	})
-	return PlanRebuild(s, keyspace, names...)
+	return PlanRebuild(s, database, names...)
 }
 
 // PlanRevert returns the Change for undoing an online ALTER TABLE.
-func PlanRevert(s constraint.Schema, keyspace string, x *parse.DDLStmt) *Change {
+func PlanRevert(s constraint.Schema, database string, x *parse.DDLStmt) *Change {
 	// The old definition is unknown, so any column that the statement names may get other values.
 	changesColumns := slices.ContainsFunc(x.Clauses, func(clause parse.AlterClause) bool {
 		switch c := clause.(type) {
@@ -185,38 +185,38 @@ func PlanRevert(s constraint.Schema, keyspace string, x *parse.DDLStmt) *Change 
 	})
 	table := x.Tables[0].Name.Name
 	if changesColumns {
-		return PlanRebuild(s, keyspace, table)
+		return PlanRebuild(s, database, table)
 	}
 	// The revert brings back the keys that the statement has dropped, whose index tables have not
 	// been maintained. The keys that it removes leave surplus tables, for a control node to drop.
-	return &Change{Tables: []string{table}, Drop: Compare(s, keyspace, table).Surplus}
+	return &Change{Tables: []string{table}, Drop: Compare(s, database, table).Surplus}
 }
 
 // maxCreatedByVSchema limits the work of one change of a vschema. A control node builds the rest.
 const maxCreatedByVSchema = 500
 
 // PlanNextVSchema returns the Change for replacing s.VSchema with next.
-func PlanNextVSchema(s constraint.Schema, keyspace string, next *vschema.Cluster) *Change {
-	k := s.VSchema.Keyspace(keyspace)
-	if k == nil {
+func PlanNextVSchema(s constraint.Schema, database string, next *vschema.Cluster) *Change {
+	db := s.VSchema.Database(database)
+	if db == nil {
 		return &Change{}
 	}
-	isUnusable := func(table string) bool { return k.Sharded && k.Table(table) == nil }
+	isUnusable := func(table string) bool { return db.Sharded && db.Table(table) == nil }
 	change := &Change{Proof: EmptyBefore}
-	for _, table := range PlanVSchema(s, keyspace, next) {
+	for _, table := range PlanVSchema(s, database, next) {
 		// Another client may be creating or declaring its table right now.
 		isAwaited := slices.ContainsFunc(table.Identities, func(id catalog.IndexIdentity) bool {
-			return isUnusable(id.Table) || s.Catalog.Table(keyspace, id.Table) == nil
+			return isUnusable(id.Table) || s.Catalog.Table(database, id.Table) == nil
 		})
 		if !isAwaited || table.State != catalog.Building {
 			change.Drop = append(change.Drop, table)
 		}
 	}
-	if hasOneShard(k) {
+	if hasOneShard(db) {
 		return change
 	}
 	s.VSchema = next
-	for _, x := range Compare(s, keyspace).Wanted {
+	for _, x := range Compare(s, database).Wanted {
 		if isUnusable(x.Table.Name) && len(change.Create) < maxCreatedByVSchema {
 			change.Create = append(change.Create, x)
 		}
@@ -225,8 +225,8 @@ func PlanNextVSchema(s constraint.Schema, keyspace string, next *vschema.Cluster
 }
 
 // CheckDeclarations returns the error with which PlanDDL would refuse one of several statements.
-func CheckDeclarations(s constraint.Schema, keyspace string, statements []string) error {
-	draft := ddl.NewDraft(s.Catalog.Keyspace(keyspace), s.Mode)
+func CheckDeclarations(s constraint.Schema, database string, statements []string) error {
+	draft := ddl.NewDraft(s.Catalog.Database(database), s.Mode)
 	for _, sql := range statements {
 		stmt, _ := parse.Parse([]byte(sql), s.Mode) // the servers report syntax errors
 		x := ddl.Of(stmt)
@@ -234,8 +234,8 @@ func CheckDeclarations(s constraint.Schema, keyspace string, statements []string
 			continue
 		}
 		if ddl.DeclaresGlobal(x) {
-			s.Catalog = catalog.New(0, catalog.Merge(keyspace, &draft.Shard))
-			if _, err := PlanDDL(s, keyspace, []byte(sql), x); err != nil {
+			s.Catalog = catalog.New(0, catalog.Merge(database, &draft.Shard))
+			if _, err := PlanDDL(s, database, []byte(sql), x); err != nil {
 				return err
 			}
 		}
@@ -247,15 +247,15 @@ func CheckDeclarations(s constraint.Schema, keyspace string, statements []string
 // NewlyUnbuilt returns those of the named tables, or of all if there are none, for which a change
 // should wait. They lack an index that they had before, or did not need. An index that was already
 // missing is not the concern of an unrelated ALTER TABLE.
-func NewlyUnbuilt(before, after constraint.Schema, keyspace string, tables ...string) (out []string) {
-	if hasOneShard(after.VSchema.Keyspace(keyspace)) {
+func NewlyUnbuilt(before, after constraint.Schema, database string, tables ...string) (out []string) {
+	if hasOneShard(after.VSchema.Database(database)) {
 		return nil
 	}
-	unbuilt := Compare(after, keyspace, tables...).Unbuilt()
+	unbuilt := Compare(after, database, tables...).Unbuilt()
 	if len(unbuilt) == 0 {
 		return nil
 	}
-	earlier := Compare(before, keyspace, tables...).Unbuilt()
+	earlier := Compare(before, database, tables...).Unbuilt()
 	for _, x := range unbuilt {
 		if withIdentity(earlier, x.Identity) == nil && !slices.Contains(out, x.Table.Name) {
 			out = append(out, x.Table.Name)

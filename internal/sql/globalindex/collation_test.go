@@ -65,7 +65,7 @@ func checkCollations(t *testing.T, o *oracle) {
 	if o.conn.IsMariaDB() { // there, that table has names such as uca1400_ai_ci only once
 		list = "SELECT FULL_COLLATION_NAME FROM information_schema.COLLATION_CHARACTER_SET_APPLICABILITY"
 	}
-	db := o.shard().Database
+	db := o.shard().Properties
 	names := o.run(list + " ORDER BY 1")
 	if len(names) < 250 {
 		t.Fatalf("the server lists %d collations", len(names))
@@ -96,7 +96,7 @@ func checkCollations(t *testing.T, o *oracle) {
 	}
 }
 
-func textIndex(db catalog.Database, collation string, prefix int) *Index {
+func textIndex(db catalog.Properties, collation string, prefix int) *Index {
 	column := catalog.Column{Name: "k", Type: catalog.ParseType("varchar(50)", collation)}
 	return &Index{
 		Def: &catalog.Table{Columns: []catalog.Column{column}}, Columns: []int{0}, db: &db, searchable: true,
@@ -104,7 +104,7 @@ func textIndex(db catalog.Database, collation string, prefix int) *Index {
 	}
 }
 
-func checkCollation(o *oracle, db catalog.Database, name string, texts []string) {
+func checkCollation(o *oracle, db catalog.Properties, name string, texts []string) {
 	t := o.t
 	h := o.hasher()
 	typ := catalog.ParseType("varchar(50)", name)

@@ -15,16 +15,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// PlanDDL returns the Change for a statement on all shards of a keyspace. x was parsed from src. An
+// PlanDDL returns the Change for a statement on all shards of a database. x was parsed from src. An
 // index table that the Change does not name stays as it is. PlanDDL fails with
 // errcode.GlobalIndexRefused if the statement declares a global index that would be of no use.
-func PlanDDL(s constraint.Schema, keyspace string, src []byte, x *parse.DDLStmt) (*Change, error) {
-	k := s.VSchema.Keyspace(keyspace)
-	current := s.Catalog.Keyspace(keyspace)
-	if k == nil || current == nil || x.Temporary {
+func PlanDDL(s constraint.Schema, database string, src []byte, x *parse.DDLStmt) (*Change, error) {
+	db := s.VSchema.Database(database)
+	current := s.Catalog.Database(database)
+	if db == nil || current == nil || x.Temporary {
 		return &Change{}, nil
 	}
-	if !k.Sharded && len(current.IndexTables()) == 0 {
+	if !db.Sharded && len(current.IndexTables()) == 0 {
 		return &Change{}, nil
 	}
 	// These change neither rows nor definitions. A user who may only read can run CHECK TABLE,
@@ -32,7 +32,7 @@ func PlanDDL(s constraint.Schema, keyspace string, src []byte, x *parse.DDLStmt)
 	if slices.Contains([]string{"ANALYZE", "CHECK", "CHECKSUM", "OPTIMIZE"}, x.Verb) {
 		return &Change{}, nil
 	}
-	d := newDDLPlanner(s, k, src, x)
+	d := newDDLPlanner(s, db, src, x)
 	change := &Change{Tables: d.names}
 
 	// Removing rows invalidates no entry. So these two keep the indexes if they fail, as they do
@@ -49,7 +49,7 @@ func PlanDDL(s constraint.Schema, keyspace string, src []byte, x *parse.DDLStmt)
 	creates := x.Verb == "CREATE" && x.Object == "TABLE"
 	var t *vschema.Table
 	if len(d.names) > 0 {
-		t = k.Table(d.names[0])
+		t = db.Table(d.names[0])
 	}
 	isAbsent := creates && d.before.def(t) == nil
 	startsEmpty := isAbsent && x.Query == nil
@@ -59,7 +59,7 @@ func PlanDDL(s constraint.Schema, keyspace string, src []byte, x *parse.DDLStmt)
 	for _, table := range current.IndexTables() {
 		isNamed := slices.Contains(named, table)
 		isBypassed := slices.ContainsFunc(table.Identities, func(id catalog.IndexIdentity) bool {
-			t := k.Table(id.Table)
+			t := db.Table(id.Table)
 			return d.before.bypasses.Affects(t) || d.after.bypasses.Affects(t)
 		})
 		// Another client may be creating the same table, and may be the one that succeeds.
@@ -83,7 +83,7 @@ func PlanDDL(s constraint.Schema, keyspace string, src []byte, x *parse.DDLStmt)
 
 	wanted, refused := d.after.wanted(t)
 	switch {
-	case d.uncertain, hasOneShard(k):
+	case d.uncertain, hasOneShard(db):
 	case startsEmpty:
 		change.Create = wanted
 		change.Proof = AbsentBefore
@@ -95,7 +95,7 @@ func PlanDDL(s constraint.Schema, keyspace string, src []byte, x *parse.DDLStmt)
 	_, refusedBefore := d.before.wanted(t)
 	for _, r := range refused {
 		isNew := !slices.ContainsFunc(refusedBefore, func(old Refusal) bool { return old.Name == r.Name })
-		// A dump must load again into a keyspace that still has its routines.
+		// A dump must load again into a database that still has its routines.
 		matters := r.Declared && (r.inherent || !creates)
 		// The servers have the usual error for a misspelled column.
 		isDefined := hasColumnsOf(d.after.def(t), r.Name)
@@ -117,12 +117,12 @@ func hasColumnsOf(def *catalog.Table, index string) bool {
 // planTruncate replaces the readable indexes of a table with empty ones.
 func (d *ddlPlanner) planTruncate(change *Change) {
 	name := d.names[0]
-	children := d.before.schema.Catalog.Keyspace(d.keyspace.Name).Children(name)
+	children := d.before.schema.Catalog.Database(d.database.Name).Children(name)
 	mayFail := slices.ContainsFunc(children, func(c catalog.Child) bool { return c.Table != name })
 	if d.uncertain || mayFail {
 		return
 	}
-	wanted, _ := d.before.wanted(d.keyspace.Table(name))
+	wanted, _ := d.before.wanted(d.database.Table(name))
 	for _, x := range wanted {
 		// A write can be planned before the new table exists, and run after TRUNCATE. Its claim in
 		// the old one then fails, and it starts again. Only a readable table is in every such plan.
@@ -138,7 +138,7 @@ func (d *ddlPlanner) planTruncate(change *Change) {
 // meaning.
 func (d *ddlPlanner) voided() (out []catalog.IndexIdentity) {
 	for _, name := range d.names {
-		wanted, _ := d.before.wanted(d.keyspace.Table(name))
+		wanted, _ := d.before.wanted(d.database.Table(name))
 		for _, from := range wanted {
 			if to := d.successor(from); d.uncertain || to == nil || to.Identity != from.Identity {
 				out = append(out, from.Identity)
@@ -148,9 +148,9 @@ func (d *ddlPlanner) voided() (out []catalog.IndexIdentity) {
 	return out
 }
 
-// ddlPlanner compares a keyspace before and after one statement.
+// ddlPlanner compares a database before and after one statement.
 type ddlPlanner struct {
-	keyspace      *vschema.Keyspace
+	database      *vschema.Database
 	before, after *survey
 	origins       map[string]*ddl.Origin
 	names         []string // of the tables that the statement acts on, as it spells them
@@ -159,10 +159,10 @@ type ddlPlanner struct {
 	lenient   bool // a value that does not fit its new type is changed and not rejected
 }
 
-func newDDLPlanner(s constraint.Schema, k *vschema.Keyspace, src []byte, x *parse.DDLStmt) *ddlPlanner {
-	current := s.Catalog.Keyspace(k.Name)
+func newDDLPlanner(s constraint.Schema, db *vschema.Database, src []byte, x *parse.DDLStmt) *ddlPlanner {
+	current := s.Catalog.Database(db.Name)
 	d := &ddlPlanner{
-		keyspace: k, before: newSurvey(s, k),
+		database: db, before: newSurvey(s, db),
 		uncertain: len(x.Opaque) > 0 || slices.ContainsFunc(x.Clauses, bringsRows),
 		lenient:   s.Session.Lenient || x.Ignore,
 	}
@@ -182,7 +182,7 @@ func newDDLPlanner(s constraint.Schema, k *vschema.Keyspace, src []byte, x *pars
 		if def := current.Table(name.Name.Name); def != nil {
 			respelled.Tables[i].Name.Name = def.Name
 		}
-		if !slices.Contains([]string{"", k.Name, current.DBName}, name.Schema.Name) {
+		if !slices.Contains([]string{"", db.Name, current.DBName}, name.Schema.Name) {
 			d.uncertain = true
 		}
 	}
@@ -193,14 +193,14 @@ func newDDLPlanner(s constraint.Schema, k *vschema.Keyspace, src []byte, x *pars
 		addQueryColumns(draft.Tables[respelled.Tables[0].Name.Name], x.Query, current)
 	}
 	d.origins = draft.Origins
-	s.Catalog = catalog.New(0, append(s.Catalog.Keyspaces(), catalog.Merge(k.Name, &draft.Shard))...)
-	d.after = newSurvey(s, k)
+	s.Catalog = catalog.New(0, append(s.Catalog.Databases(), catalog.Merge(db.Name, &draft.Shard))...)
+	d.after = newSurvey(s, db)
 	return d
 }
 
 // addQueryColumns predicts the columns that CREATE TABLE .. SELECT takes from its query. It assumes
 // that the query copies the columns of its tables under their own names.
-func addQueryColumns(def *catalog.Table, query parse.Query, k *catalog.Keyspace) {
+func addQueryColumns(def *catalog.Table, query parse.Query, db *catalog.Database) {
 	var aliases []string
 	parse.Walk(query, func(n parse.Node) bool {
 		switch x := n.(type) {
@@ -209,7 +209,7 @@ func addQueryColumns(def *catalog.Table, query parse.Query, k *catalog.Keyspace)
 				aliases = append(aliases, strings.ToLower(item.Alias.Name))
 			}
 		case *parse.TableRef:
-			for _, c := range cmp.Or(k.Table(x.Table.Name.Name), &catalog.Table{}).Columns {
+			for _, c := range cmp.Or(db.Table(x.Table.Name.Name), &catalog.Table{}).Columns {
 				if def.Column(c.Name) == nil && !slices.Contains(aliases, strings.ToLower(c.Name)) {
 					def.Columns = append(def.Columns, catalog.Column{Name: c.Name, Type: c.Type, Nullable: c.Nullable})
 				}
@@ -239,7 +239,7 @@ func (d *ddlPlanner) follow(table *catalog.IndexTable, isNamed bool) (from, to *
 	}
 	// A table that is not wanted now may lack entries, so the statement must not bring it into use.
 	owner := table.Identities[0].Table
-	wanted, _ := d.before.wanted(d.keyspace.Table(owner))
+	wanted, _ := d.before.wanted(d.database.Table(owner))
 	i := slices.IndexFunc(wanted, func(x *Index) bool { return slices.Contains(x.Tables, table) })
 	if i < 0 {
 		return nil, nil
@@ -253,7 +253,7 @@ func (d *ddlPlanner) follow(table *catalog.IndexTable, isNamed bool) (from, to *
 // successor returns the wanted index that has the entries of from after the statement, or nil.
 func (d *ddlPlanner) successor(from *Index) *Index {
 	for _, name := range append([]string{from.Table.Name}, d.names...) {
-		t := d.keyspace.Table(name)
+		t := d.database.Table(name)
 		def := d.after.def(t)
 		if def == nil {
 			continue
@@ -367,7 +367,7 @@ func (r redefinition) keepsResult(expression string) bool {
 }
 
 // changesKeyspaceIDs reports whether a sharding column can map to other keyspace IDs than before.
-// Package constraint allows that while the keyspace has a single shard.
+// Package constraint allows that while the database has a single shard.
 func (r redefinition) changesKeyspaceIDs(name string) bool {
 	old := r.old.Column(name)
 	c := r.next.Column(name)

@@ -19,7 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// The statements in this file run on a primary, in the keyspace's database, with autocommit and
+// The statements in this file run on a primary, in the table's database, with autocommit and
 // READ COMMITTED. Each locks entries in the order of the primary key and takes no gap locks, so
 // they do not deadlock with each other. The exception is a claim of an entry that InnoDB is just
 // purging, whose lock becomes a gap lock. A caller can repeat any of them after errno.Deadlock.

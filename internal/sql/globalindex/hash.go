@@ -37,11 +37,11 @@ type Value struct {
 // collation, and from then on only for strings outside printable ASCII and for functional key
 // parts. It is safe for concurrent use if its fields are.
 type Hasher struct {
-	// Query runs a SELECT without tables on any server of the keyspace, and returns its one row,
+	// Query runs a SELECT without tables on any server of the database, and returns its one row,
 	// with nil for NULL. It needs no privileges. The session must have exact.StoreSettings if an
 	// index has a functional part, and can otherwise have any settings.
 	Query func(ctx context.Context, sql string) ([][]byte, error)
-	// Cache keeps the learned weights. One *sync.Map can serve all keyspaces of a process. It gets
+	// Cache keeps the learned weights. One *sync.Map can serve all databases of a process. It gets
 	// one small entry for each collation.
 	Cache interface {
 		Load(key any) (value any, ok bool)

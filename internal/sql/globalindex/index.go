@@ -1,4 +1,4 @@
-// Package globalindex decides which global indexes a keyspace needs, and defines their entries.
+// Package globalindex decides which global indexes a database needs, and defines their entries.
 //
 // A global index maps the hash of a key value to the keyspace IDs of the rows that may have it. Its
 // entries are in an index table, which is sharded by that hash. An entry may be an orphan, but a
@@ -45,7 +45,7 @@ type Index struct {
 	// Tables lists the index tables of the identity, in any state. A writer claims in all of them.
 	Tables []*catalog.IndexTable
 
-	db         *catalog.Database
+	db         *catalog.Properties
 	searchable bool
 }
 
@@ -112,11 +112,11 @@ func classOf(t *catalog.Type) class {
 // It does not ask whether an index is still wanted. For as long as its table exists, another
 // gateway may read it, and a later vschema may want it again, so it must stay complete.
 func Of(s constraint.Schema, t *vschema.Table) []*Index {
-	k := s.Catalog.Keyspace(t.Keyspace.Name)
-	if len(k.IndexTablesOf(t.Name)) == 0 {
+	db := s.Catalog.Database(t.Database.Name)
+	if len(db.IndexTablesOf(t.Name)) == 0 {
 		return nil
 	}
-	return slices.DeleteFunc(possible(s, t, k.Table(t.Name)), func(x *Index) bool { return len(x.Tables) == 0 })
+	return slices.DeleteFunc(possible(s, t, db.Table(t.Name)), func(x *Index) bool { return len(x.Tables) == 0 })
 }
 
 // ForKey returns the one of indexes that covers the named index of their table, or nil.
@@ -167,7 +167,7 @@ func (x *Index) Place(id []byte, shard vindex.KeyRange) []byte {
 	return id[:min(len(id), maxPlaceBytes)]
 }
 
-// String returns keyspace.table.index.
+// String returns database.table.index.
 func (x *Index) String() string { return x.Table.String() + "." + x.Names[0] }
 
 // possible returns an Index for each identity among the indexes of def that can be hashed. def is a
@@ -203,10 +203,10 @@ func withIdentity(indexes []*Index, id catalog.IndexIdentity) *Index {
 // newIndex returns the global form of one index of a sharded table, or the reason why its values
 // cannot be hashed.
 func newIndex(s constraint.Schema, t *vschema.Table, def *catalog.Table, index catalog.Index) (*Index, string) {
-	k := s.Catalog.Keyspace(t.Keyspace.Name)
+	database := s.Catalog.Database(t.Database.Name)
 	x := &Index{
 		Table: t, Def: def, Names: []string{index.Name}, Unique: s.Scope(t, index) != constraint.LocalKey,
-		db: &k.Database,
+		db: &database.Properties,
 		// FOR SYSTEM_TIME also finds former rows, whose entries may be gone.
 		searchable: !def.Versioned,
 	}
@@ -231,8 +231,8 @@ func newIndex(s constraint.Schema, t *vschema.Table, def *catalog.Table, index c
 	}
 	x.Watched = watched(def, t.Primary().Columns, x.Columns)
 	x.Identity = catalog.IndexIdentity{Table: t.Name, Key: x.key()}
-	for _, table := range k.IndexTablesOf(t.Name) {
-		if k.Serves(table, x.Identity) {
+	for _, table := range database.IndexTablesOf(t.Name) {
+		if database.Serves(table, x.Identity) {
 			x.Tables = append(x.Tables, table)
 		}
 	}

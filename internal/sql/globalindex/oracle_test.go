@@ -337,7 +337,7 @@ func checkStatements(t *testing.T, o *oracle) {
 	id := catalog.IndexIdentity{Table: "it's /é", Key: "00"}
 	expectState := func(state catalog.IndexState, identities ...catalog.IndexIdentity) {
 		t.Helper()
-		got := o.schema().Catalog.Keyspace("shop").IndexTablesOf(id.Table)
+		got := o.schema().Catalog.Database("shop").IndexTablesOf(id.Table)
 		if len(got) != 1 || got[0].State != state || !slices.Equal(got[0].Identities, identities) {
 			t.Fatalf("got %+v, want the state %s and the identities %v", got, state, identities)
 		}

@@ -51,8 +51,8 @@ func Declare(def *catalog.Table, index catalog.Index) *catalog.Table {
 	return &next
 }
 
-// DeclareSQL returns the statement that has the effect of Declare. keyspace may be empty.
-func DeclareSQL(keyspace string, def *catalog.Table, index catalog.Index) string {
+// DeclareSQL returns the statement that has the effect of Declare. database may be empty.
+func DeclareSQL(database string, def *catalog.Table, index catalog.Index) string {
 	var parts []string
 	for _, part := range index.Parts {
 		text := value.Ident(part.Column)
@@ -62,8 +62,8 @@ func DeclareSQL(keyspace string, def *catalog.Table, index catalog.Index) string
 		parts = append(parts, text)
 	}
 	table := value.Ident(def.Name)
-	if keyspace != "" {
-		table = value.Ident(keyspace) + "." + table
+	if database != "" {
+		table = value.Ident(database) + "." + table
 	}
 	return "CREATE GLOBAL INDEX " + value.Ident(declared(def, index).Name) + " ON " + table +
 		" (" + strings.Join(parts, ", ") + ")"
@@ -72,7 +72,7 @@ func DeclareSQL(keyspace string, def *catalog.Table, index catalog.Index) string
 // Obstacle returns the reason why a global index on the columns of index could not route queries,
 // or "". The catalog must have t.
 func Obstacle(s constraint.Schema, t *vschema.Table, index catalog.Index) string {
-	v := newSurvey(s, t.Keyspace)
+	v := newSurvey(s, t.Database)
 	name := declared(v.def(t), index).Name
 	_, refused := v.wantedIn(t, Declare(v.def(t), index))
 	if at := slices.IndexFunc(refused, func(r Refusal) bool { return r.Name == name }); at >= 0 {

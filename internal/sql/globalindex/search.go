@@ -94,7 +94,7 @@ func (p *Part) searchable() bool {
 
 // comparand returns the only stored value that can equal v, apart from those that the collation
 // equates with it.
-func (p *Part) comparand(v vindex.Value, session shardkey.Session, db *catalog.Database) (_ cell, ok bool) {
+func (p *Part) comparand(v vindex.Value, session shardkey.Session, db *catalog.Properties) (_ cell, ok bool) {
 	// shardkey moves a number into the range of its column. But a column can become wider without
 	// a new identity, and before this gateway knows.
 	t := p.Type

@@ -23,7 +23,7 @@ func ListSQL(columns string) string {
 		"AND table_name LIKE '" + pattern + "' ESCAPE '!' LIMIT 1000000"
 }
 
-// Step is DDL on an index table, for the keyspace's database under any session settings. The caller
+// Step is DDL on an index table, for the table's database under any session settings. The caller
 // runs a step on the primaries of all serving shards before it starts the next on any. Every step
 // can be repeated.
 type Step struct {

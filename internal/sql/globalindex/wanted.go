@@ -9,7 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// Comparison relates the indexes that a keyspace should have to its index tables.
+// Comparison relates the indexes that a database should have to its index tables.
 type Comparison struct {
 	// Wanted has an index for each unique key whose scope is constraint.GlobalKey, and for each
 	// index that was declared global, apart from those in Refused. Its Tables omit the surplus, so
@@ -33,30 +33,30 @@ type Refusal struct {
 	inherent bool // the reason lies in the table's own definition
 }
 
-// Compare examines the named tables of a keyspace, or all if there are none. The catalog should
-// have the keyspace's events, and the keyspaces of its lookup tables. Compare leaves out the tables
-// whose vschema entries are invalid, and finds nothing if the catalog lacks the keyspace.
-func Compare(s constraint.Schema, keyspace string, tables ...string) *Comparison {
+// Compare examines the named tables of a database, or all if there are none. The catalog should
+// have the database's events, and the databases of its lookup tables. Compare leaves out the tables
+// whose vschema entries are invalid, and finds nothing if the catalog lacks the database.
+func Compare(s constraint.Schema, database string, tables ...string) *Comparison {
 	c := &Comparison{}
-	k := s.VSchema.Keyspace(keyspace)
-	current := s.Catalog.Keyspace(keyspace)
-	if k == nil || k.Err() != nil || current == nil {
+	db := s.VSchema.Database(database)
+	current := s.Catalog.Database(database)
+	if db == nil || db.Err() != nil || current == nil {
 		return c
 	}
-	declared := k.Tables()
+	declared := db.Tables()
 	existing := current.IndexTables()
 	if len(tables) > 0 {
 		declared = nil
 		existing = nil
 	}
 	for _, name := range tables {
-		if t := k.Table(name); t != nil {
+		if t := db.Table(name); t != nil {
 			declared = append(declared, t)
 		}
 		existing = append(existing, current.IndexTablesOf(name)...)
 	}
 
-	v := newSurvey(s, k)
+	v := newSurvey(s, db)
 	decided := map[*catalog.IndexTable]bool{}
 	for _, t := range declared {
 		// Gateways refuse the table, so its indexes stay complete. A mistake in a vschema should
@@ -106,15 +106,15 @@ func (c *Comparison) Unbuilt() []*Index {
 	return slices.DeleteFunc(slices.Clone(c.Wanted), func(x *Index) bool { return x.Readable() != nil })
 }
 
-// PlanVSchema returns the index tables of a keyspace to drop before next replaces s.VSchema. They
+// PlanVSchema returns the index tables of a database to drop before next replaces s.VSchema. They
 // are those that either vschema does not want. One that only next wants may lack entries.
-func PlanVSchema(s constraint.Schema, keyspace string, next *vschema.Cluster) []*catalog.IndexTable {
-	if len(s.Catalog.Keyspace(keyspace).IndexTables()) == 0 {
+func PlanVSchema(s constraint.Schema, database string, next *vschema.Cluster) []*catalog.IndexTable {
+	if len(s.Catalog.Database(database).IndexTables()) == 0 {
 		return nil
 	}
-	drop := Compare(s, keyspace).Surplus
+	drop := Compare(s, database).Surplus
 	s.VSchema = next
-	for _, table := range Compare(s, keyspace).Surplus {
+	for _, table := range Compare(s, database).Surplus {
 		if !slices.Contains(drop, table) {
 			drop = append(drop, table)
 		}
@@ -122,16 +122,16 @@ func PlanVSchema(s constraint.Schema, keyspace string, next *vschema.Cluster) []
 	return drop
 }
 
-// survey has the facts about a whole keyspace that decide which indexes its tables want.
+// survey has the facts about a whole database that decide which indexes its tables want.
 type survey struct {
 	schema       constraint.Schema
 	bypasses     *constraint.Bypasses
 	lookupTables map[*vschema.Table]bool
 }
 
-func newSurvey(s constraint.Schema, k *vschema.Keyspace) *survey {
-	v := &survey{schema: s, bypasses: s.Bypasses(k.Name), lookupTables: map[*vschema.Table]bool{}}
-	for _, other := range s.VSchema.Keyspaces() {
+func newSurvey(s constraint.Schema, db *vschema.Database) *survey {
+	v := &survey{schema: s, bypasses: s.Bypasses(db.Name), lookupTables: map[*vschema.Table]bool{}}
+	for _, other := range s.VSchema.Databases() {
 		for _, t := range other.Tables() {
 			for _, cv := range t.ColumnVindexes {
 				v.lookupTables[cv.Lookup] = true
@@ -146,7 +146,7 @@ func (v *survey) def(t *vschema.Table) *catalog.Table {
 	if t == nil {
 		return nil
 	}
-	return v.schema.Catalog.Table(t.Keyspace.Name, t.Name)
+	return v.schema.Catalog.Table(t.Database.Name, t.Name)
 }
 
 // wanted returns the indexes that t should have, and those that it cannot have. t may be nil.

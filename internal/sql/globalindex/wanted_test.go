@@ -148,11 +148,11 @@ func TestStates(t *testing.T) {
 			}
 		}
 		s := schemaOf(v, shards...)
-		k := s.Catalog.Keyspace("shop")
-		if len(k.Tables()) != 1 || k.Drifts() != nil {
-			t.Errorf("%s: got the tables %v and the drift %v", c.tables, k.Tables(), k.Drifts())
+		db := s.Catalog.Database("shop")
+		if len(db.Tables()) != 1 || db.Drifts() != nil {
+			t.Errorf("%s: got the tables %v and the drift %v", c.tables, db.Tables(), db.Drifts())
 		}
-		x := ForKey(Of(s, v.Keyspace("shop").Table("t")), "PRIMARY")
+		x := ForKey(Of(s, v.Database("shop").Table("t")), "PRIMARY")
 		if len(x.Tables) != len(strings.Fields(c.tables)) {
 			t.Errorf("%s: a writer claims only in %s", c.tables, suffixes(x.Tables))
 		}
@@ -188,7 +188,7 @@ func TestOptOut(t *testing.T) {
 	strict, lax := testVSchema(t, ""), testVSchema(t, optOutOfKeys)
 	shard := shardAfter(t, "$C t (id INT PRIMARY KEY, s INT, a INT, KEY g (a) $G)")
 	addWanted(strict, shard)
-	if got := Of(schemaOf(lax, shard), lax.Keyspace("shop").Table("t")); len(got) != 2 || got[0].Unique {
+	if got := Of(schemaOf(lax, shard), lax.Database("shop").Table("t")); len(got) != 2 || got[0].Unique {
 		t.Errorf("writers maintain %v", got)
 	}
 	for _, c := range [][2]*vschema.Cluster{{strict, lax}, {lax, strict}} {
@@ -242,7 +242,7 @@ func TestImplicitEntry(t *testing.T) {
 	c, _ := vschema.NewCluster(map[string]vschema.Input{
 		"shop": {Shards: []string{"-40", "40-80", "80-c0", "c0-"}}, "plain": {},
 	}, "", 0)
-	shards := c.Keyspace("shop").Shards
+	shards := c.Database("shop").Shards
 	for i := range 50 {
 		hash := []byte{1, byte(i)}
 		dest, err := vindex.Compute(v, []vindex.Value{{Kind: vindex.Binary, Raw: hash}})
@@ -250,9 +250,9 @@ func TestImplicitEntry(t *testing.T) {
 			t.Errorf("hash %x: got shard %d, and the keyspace ID %x, %v", hash, ShardOf(shards, hash), dest.ID, err)
 		}
 	}
-	for _, keyspace := range []string{"shop", "plain"} {
-		if _, err := c.FindTable(keyspace, "", name); !errcode.Has(err, errcode.NoSuchTable) {
-			t.Errorf("a client of %s finds the table: %v", keyspace, err)
+	for _, database := range []string{"shop", "plain"} {
+		if _, err := c.FindTable(database, "", name); !errcode.Has(err, errcode.NoSuchTable) {
+			t.Errorf("a client of %s finds the table: %v", database, err)
 		}
 	}
 }

@@ -43,7 +43,7 @@ var refused = map[string]errcode.Code{
 	"GRANT SELECT ON `k%`.* TO u":                                  errcode.AccountManaged,
 	"GRANT FILE ON *.* TO u":                                       errcode.AccountManaged,
 	"GRANT r TO u":                                                 errcode.AccountManaged,
-	"GRANT SELECT ON * TO u":                                       errcode.NoKeyspace,
+	"GRANT SELECT ON * TO u":                                       errcode.NoDatabase,
 	"GRANT SELECT ON k.`` TO u":                                    errcode.SyntaxError,
 	"GRANT SELECT ON ``.* TO u":                                    errcode.SyntaxError,
 	"GRANT SELECT ON k.* TO u\x00@localhost":                       errcode.SyntaxError,
@@ -69,7 +69,7 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, sql string) {
 		st, err := Parse([]byte(sql), parse.Mode{}, Name{"me", AnyHost}, "k")
 		if err != nil || st.Verb != VerbGrant || st.Privileges == 0 || st.Targets[0].Name.User == "" ||
-			strings.Contains(st.Object.Keyspace, "\\") {
+			strings.Contains(st.Object.Database, "\\") {
 			return
 		}
 		rows := Set{}.With(st.Object, st.Privileges).Statements(st.Targets[0].Name)

@@ -13,16 +13,16 @@ import (
 const maxStatementBytes = 64 << 10
 
 // Parse parses an account statement in the syntax of MySQL or MariaDB. self is the meaning of
-// CURRENT_USER, and keyspace completes unqualified objects. A clause that the gateway would not
+// CURRENT_USER, and database completes unqualified objects. A clause that the gateway would not
 // enforce is an error. Errors have errcode codes and never quote a password.
-func Parse(src []byte, mode parse.Mode, self Name, keyspace string) (*Statement, error) {
+func Parse(src []byte, mode parse.Mode, self Name, database string) (*Statement, error) {
 	if len(src) > maxStatementBytes {
 		return nil, errcode.New(errcode.StatementLimit, "bytes in an account statement", maxStatementBytes)
 	}
 	if !parse.Tokenizes(src, mode) {
 		return nil, errcode.New(errcode.SyntaxError, "cannot tokenize the statement")
 	}
-	p := &parser{src: src, tokens: parse.Lexemes(src, mode), self: self, keyspace: keyspace, mariaDB: mode.MariaDB}
+	p := &parser{src: src, tokens: parse.Lexemes(src, mode), self: self, database: database, mariaDB: mode.MariaDB}
 	p.statement()
 	for p.accept(";") {
 	}
@@ -40,7 +40,7 @@ type parser struct {
 	src      []byte
 	tokens   []parse.Lexeme
 	self     Name
-	keyspace string
+	database string
 	mariaDB  bool
 	out      Statement
 	err      error
@@ -363,11 +363,11 @@ func (p *parser) object() {
 		return
 	}
 	o := &p.out.Object
-	o.Keyspace = p.keyspace
+	o.Database = p.database
 	if !p.accept("*") {
 		o.Table = p.identifier()
 		if p.accept(".") {
-			o.Keyspace = strings.ReplaceAll(o.Table, `\_`, "_")
+			o.Database = strings.ReplaceAll(o.Table, `\_`, "_")
 			o.Table = ""
 			if !p.accept("*") {
 				o.Table = p.identifier()
@@ -375,9 +375,9 @@ func (p *parser) object() {
 		}
 	}
 	switch {
-	case o.Keyspace == "":
-		p.stop(errcode.New(errcode.NoKeyspace))
-	case strings.Contains(o.Keyspace, "%"):
+	case o.Database == "":
+		p.stop(errcode.New(errcode.NoDatabase))
+	case strings.Contains(o.Database, "%"):
 		p.unsupported("a wildcard in a keyspace name")
 	}
 }

@@ -1,7 +1,7 @@
 // Package grant models the privileges of a gateway account. As in MySQL, a privilege is granted on
-// all keyspaces (*.*), on one keyspace (keyspace.*) or on one table, and the levels add up.
+// all databases (*.*), on one database (database.*) or on one table, and the levels add up.
 //
-// *.* covers keyspaces only. It never includes a server's system schemas or the sidecar database.
+// *.* covers databases only. It never includes a server's system schemas or the sidecar database.
 package grant
 
 import "strings"
@@ -42,11 +42,11 @@ const (
 	// TableLevel is ALL PRIVILEGES on a table.
 	TableLevel = Select | Insert | Update | Delete | Create | Drop | References | Index | Alter | CreateView |
 		ShowView | Trigger
-	// KeyspaceLevel is ALL PRIVILEGES on a keyspace. These are the privileges that servers enforce.
+	// DatabaseLevel is ALL PRIVILEGES on a database. These are the privileges that servers enforce.
 	// The others exist only in the gateway and must never be granted on a server.
-	KeyspaceLevel = TableLevel | CreateTemporaryTables | LockTables | Execute | CreateRoutine | AlterRoutine | Event
+	DatabaseLevel = TableLevel | CreateTemporaryTables | LockTables | Execute | CreateRoutine | AlterRoutine | Event
 	// GlobalLevel is ALL PRIVILEGES on *.*.
-	GlobalLevel = KeyspaceLevel | Process | CreateUser | ConnectionAdmin | VSchemaAdmin | ShardAdmin
+	GlobalLevel = DatabaseLevel | Process | CreateUser | ConnectionAdmin | VSchemaAdmin | ShardAdmin
 	// Reading is what a read-only user holds. It lacks Execute because a routine can write.
 	Reading = Select | ShowView
 )

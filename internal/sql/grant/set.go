@@ -9,16 +9,16 @@ import (
 )
 
 // Object is what privileges are granted on. The zero value is *.*, and an empty Table is
-// keyspace.*. Names are case-sensitive and contain no wildcards.
-type Object struct{ Keyspace, Table string }
+// database.*. Names are case-sensitive and contain no wildcards.
+type Object struct{ Database, Table string }
 
 // All returns the meaning of ALL PRIVILEGES on o.
 func (o Object) All() Privilege {
 	switch {
-	case o.Keyspace == "":
+	case o.Database == "":
 		return GlobalLevel
 	case o.Table == "":
-		return KeyspaceLevel
+		return DatabaseLevel
 	}
 	return TableLevel
 }
@@ -31,7 +31,7 @@ func (o Object) String() string {
 		}
 		return value.Ident(name)
 	}
-	return part(o.Keyspace) + "." + part(o.Table)
+	return part(o.Database) + "." + part(o.Table)
 }
 
 // Set holds the grants of an account. It has no empty entries, and nil grants nothing. Treat it as
@@ -58,18 +58,18 @@ func (s Set) replace(o Object, p Privilege) Set {
 func (s Set) Global() Privilege { return s[Object{}] }
 
 // On returns the privileges that apply to a table, including those of the levels above it. With an
-// empty table it returns those that apply to the whole keyspace. It does not allocate.
-func (s Set) On(keyspace, table string) Privilege {
-	return s[Object{}] | s[Object{Keyspace: keyspace}] | s[Object{keyspace, table}]
+// empty table it returns those that apply to the whole database. It does not allocate.
+func (s Set) On(database, table string) Privilege {
+	return s[Object{}] | s[Object{Database: database}] | s[Object{database, table}]
 }
 
-// Sees reports whether s has a privilege on the keyspace or on one of its tables.
-func (s Set) Sees(keyspace string) bool {
-	if s.On(keyspace, "")&KeyspaceLevel != 0 {
+// Sees reports whether s has a privilege on the database or on one of its tables.
+func (s Set) Sees(database string) bool {
+	if s.On(database, "")&DatabaseLevel != 0 {
 		return true
 	}
 	for o, p := range s {
-		if o.Keyspace == keyspace && p&KeyspaceLevel != 0 {
+		if o.Database == database && p&DatabaseLevel != 0 {
 			return true
 		}
 	}
@@ -79,7 +79,7 @@ func (s Set) Sees(keyspace string) bool {
 // ReadOnly reports whether s has no privilege that can change or lock data.
 func (s Set) ReadOnly() bool {
 	for _, p := range s {
-		if p&KeyspaceLevel&^Reading != 0 {
+		if p&DatabaseLevel&^Reading != 0 {
 			return false
 		}
 	}
@@ -89,35 +89,35 @@ func (s Set) ReadOnly() bool {
 // Covers reports whether s allows everything that other allows.
 func (s Set) Covers(other Set) bool {
 	for o, p := range other {
-		if !s.On(o.Keyspace, o.Table).Has(p) {
+		if !s.On(o.Database, o.Table).Has(p) {
 			return false
 		}
 	}
 	return true
 }
 
-// Within returns what the servers of a keyspace must enforce: at most one entry for keyspace.*,
+// Within returns what the servers of a database must enforce: at most one entry for database.*,
 // which includes the global level, and one for each table that has more. Sets that allow the same
-// in the keyspace give equal results.
-func (s Set) Within(keyspace string) Set {
+// in the database give equal results.
+func (s Set) Within(database string) Set {
 	out := Set{}
-	whole := s.On(keyspace, "") & KeyspaceLevel
+	whole := s.On(database, "") & DatabaseLevel
 	if whole != 0 {
-		out[Object{Keyspace: keyspace}] = whole
+		out[Object{Database: database}] = whole
 	}
 	for o, p := range s {
 		p &= TableLevel &^ whole
-		if o.Keyspace == keyspace && p != 0 {
+		if o.Database == database && p != 0 {
 			out[o] = p
 		}
 	}
 	return out
 }
 
-// Objects returns the objects of s in a fixed order: *.*, then keyspaces, then tables.
+// Objects returns the objects of s in a fixed order: *.*, then databases, then tables.
 func (s Set) Objects() []Object {
 	return slices.SortedFunc(maps.Keys(s), func(a, b Object) int {
-		return cmp.Or(cmp.Compare(b.All(), a.All()), cmp.Compare(a.Keyspace, b.Keyspace), cmp.Compare(a.Table, b.Table))
+		return cmp.Or(cmp.Compare(b.All(), a.All()), cmp.Compare(a.Database, b.Database), cmp.Compare(a.Table, b.Table))
 	})
 }
 
@@ -145,33 +145,33 @@ func (s Set) Statements(to Name) []string {
 // Administrator returns ALL PRIVILEGES ON *.* WITH GRANT OPTION.
 func Administrator() Set { return Set{{}: GlobalLevel | GrantOption} }
 
-// ForKeyspaces returns the grants that a keyspace list and a read-only flag stand for. An empty
-// list means all keyspaces.
-func ForKeyspaces(keyspaces []string, readOnly bool) Set {
-	p := KeyspaceLevel | VSchemaAdmin
+// ForDatabases returns the grants that a database list and a read-only flag stand for. An empty
+// list means all databases.
+func ForDatabases(databases []string, readOnly bool) Set {
+	p := DatabaseLevel | VSchemaAdmin
 	if readOnly {
 		p = Reading
 	}
-	if len(keyspaces) == 0 {
+	if len(databases) == 0 {
 		return Set{{}: p}
 	}
 	s := Set{}
-	for _, k := range keyspaces {
+	for _, k := range databases {
 		if k != "" {
-			s[Object{Keyspace: k}] = p & KeyspaceLevel
+			s[Object{Database: k}] = p & DatabaseLevel
 		}
 	}
 	return s
 }
 
-// Keyspaces returns the sorted keyspaces that s sees, or all as true if it sees every keyspace.
-func (s Set) Keyspaces() (names []string, all bool) {
-	if s.Global()&KeyspaceLevel != 0 {
+// Databases returns the sorted databases that s sees, or all as true if it sees every database.
+func (s Set) Databases() (names []string, all bool) {
+	if s.Global()&DatabaseLevel != 0 {
 		return nil, true
 	}
 	for o, p := range s {
-		if p&KeyspaceLevel != 0 {
-			names = append(names, o.Keyspace)
+		if p&DatabaseLevel != 0 {
+			names = append(names, o.Database)
 		}
 	}
 	slices.Sort(names)

@@ -76,7 +76,7 @@ func (t *Tree) Decompose(fetch func(*semantics.Source) bool, dependencies bool) 
 		for _, r := range routes {
 			if d.isWhole(r.Inputs[0]) {
 				// A ranking needs every row, so no condition may select rows or shards.
-				r.Target = Target{Keyspace: r.Inputs[0].Table.Keyspace}
+				r.Target = Target{Database: r.Inputs[0].Table.Database}
 				continue
 			}
 			d.pushFilters(r)

@@ -10,10 +10,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// Target describes the shards that a statement or route runs on. With only Keyspace set, it means
+// Target describes the shards that a statement or route runs on. With only Database set, it means
 // all shards.
 type Target struct {
-	Keyspace *vschema.Keyspace // nil if no table of a keyspace is used
+	Database *vschema.Database // nil if no table of a database is used
 	Any      bool              // every shard has all the rows
 	Pinned   []byte
 	Key      *shardkey.Key
@@ -59,22 +59,22 @@ func (t *Tree) keysOf(s *semantics.Source) []key {
 	return keys
 }
 
-// keyspaceOf returns the keyspace of the sources. ok is false if no server has all of them.
-func keyspaceOf(sources []*semantics.Source) (keyspace *vschema.Keyspace, ok bool) {
+// databaseOf returns the database of the sources. ok is false if no server has all of them.
+func databaseOf(sources []*semantics.Source) (database *vschema.Database, ok bool) {
 	for _, s := range sources {
 		if s.Table == nil {
 			continue
 		}
-		if keyspace != nil && keyspace != s.Table.Keyspace {
+		if database != nil && database != s.Table.Database {
 			return nil, false
 		}
 		// The copy of a view on the servers does not follow routing rules.
 		if s.Block.View != nil && s.Table.Name != s.Ref.Table.Name.Name {
 			return nil, false
 		}
-		keyspace = s.Table.Keyspace
+		database = s.Table.Database
 	}
-	return keyspace, true
+	return database, true
 }
 
 // distributed reports whether a shard may lack some rows of the table.
@@ -97,20 +97,20 @@ func (t *Tree) constants(k key) (values []semantics.Expr) {
 
 // SingleShard returns the one shard that has all relevant rows of the sources, or nil.
 func (t *Tree) SingleShard(sources []*semantics.Source) *Target {
-	keyspace, ok := keyspaceOf(sources)
+	database, ok := databaseOf(sources)
 	if !ok {
 		return nil
 	}
 	// Reference tables are on every shard, so only the others constrain the choice.
 	placed := slices.DeleteFunc(slices.Clone(sources), func(s *semantics.Source) bool { return !distributed(s) })
 	if len(placed) == 0 {
-		return &Target{Keyspace: keyspace, Any: true}
+		return &Target{Database: database, Any: true}
 	}
 	first, rest := placed[0], placed[1:]
 	// Different keyspace IDs may share a shard today, but not after a reshard.
 	if id := first.Table.Pinned; len(id) > 0 {
 		if all(rest, func(s *semantics.Source) bool { return slices.Equal(s.Table.Pinned, id) }) {
-			return &Target{Keyspace: keyspace, Pinned: id}
+			return &Target{Database: database, Pinned: id}
 		}
 	}
 	// Every table must have a key that is fixed to the same values, and maps them in the same way.
@@ -123,7 +123,7 @@ func (t *Tree) SingleShard(sources []*semantics.Source) *Target {
 			return shardkey.Colocated(k.Key, other.Key) && slices.EqualFunc(values, t.constants(other), t.ctx.SameValue)
 		}
 		if all(rest, func(s *semantics.Source) bool { return slices.ContainsFunc(t.keysOf(s), agrees) }) {
-			return &Target{Keyspace: keyspace, Key: k.Key, Values: values}
+			return &Target{Database: database, Key: k.Key, Values: values}
 		}
 	}
 	return nil
@@ -140,7 +140,7 @@ type locality struct {
 
 // colocate tries to prove that all sources are local to the drivers. It returns nil if it cannot.
 func (t *Tree) colocate(drivers, sources []*semantics.Source) *locality {
-	if _, ok := keyspaceOf(slices.Concat(drivers, sources)); !ok {
+	if _, ok := databaseOf(slices.Concat(drivers, sources)); !ok {
 		return nil
 	}
 	l := &locality{Tree: t, local: map[*semantics.Source]bool{}}
@@ -286,7 +286,7 @@ func (t *Tree) Scatter() *Scatter {
 		if !nestedComplete || t.repeatsEffect(d) {
 			continue
 		}
-		out := &Scatter{Target{Keyspace: d.drivers[0].Table.Keyspace}, complete}
+		out := &Scatter{Target{Database: d.drivers[0].Table.Database}, complete}
 		if root.Block != nil {
 			out.Stages = l.stages(t.Selects[root.Block])
 		}
@@ -366,13 +366,13 @@ func (t *Tree) target(inputs []*semantics.Source) Target {
 		return *one
 	}
 	// The tables are co-located, so a condition on any of them selects the shards for all.
-	keyspace, _ := keyspaceOf(inputs)
-	best := Target{Keyspace: keyspace, Inputs: inputs}
+	database, _ := databaseOf(inputs)
+	best := Target{Database: database, Inputs: inputs}
 	for _, s := range inputs {
 		for _, k := range t.keysOf(s) {
 			// One fixed key selects one shard, which nothing can improve on.
 			if values := t.constants(k); values != nil {
-				return Target{Keyspace: keyspace, Key: k.Key, Values: values}
+				return Target{Database: database, Key: k.Key, Values: values}
 			}
 		}
 		for _, c := range s.Columns {
@@ -384,7 +384,7 @@ func (t *Tree) target(inputs []*semantics.Source) Target {
 			avoidsLookup := best.Lookup != nil && lookup == nil // which costs a query
 			if k != nil && (best.Key == nil || avoidsLookup) {
 				best = Target{
-					Keyspace: keyspace, Key: k, Lookup: lookup, Values: list.values, List: len(list.values) > 1,
+					Database: database, Key: k, Lookup: lookup, Values: list.values, List: len(list.values) > 1,
 					In: list.in,
 				}
 			}
@@ -428,8 +428,8 @@ func (t *Tree) VindexOn(c *semantics.Column) (*shardkey.Key, *vschema.Table) {
 	return nil, nil
 }
 
-// SpansKeyspaces reports whether no server has the definitions of all tables.
-func (t *Tree) SpansKeyspaces() bool {
-	_, ok := keyspaceOf(t.Sources)
+// SpansDatabases reports whether no server has the definitions of all tables.
+func (t *Tree) SpansDatabases() bool {
+	_, ok := databaseOf(t.Sources)
 	return !ok
 }

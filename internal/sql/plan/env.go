@@ -33,7 +33,7 @@ type Env struct {
 	VSchema     *vschema.Cluster
 	Catalog     *catalog.Catalog // table definitions; nil if unknown
 	Conversion  shardkey.Session // settings that affect how key values are converted
-	Keyspace    string           // the session's default keyspace; "" when none was chosen
+	Database    string           // the session's default database; "" when none was chosen
 	Mode        parse.Mode
 	SelectLimit SelectLimit
 	ForcedShard string // the shard from USE ks:shard; receives every statement
@@ -45,7 +45,7 @@ type Env struct {
 	// cached.
 	Variables map[string]string
 
-	Hidden []string // keyspaces that information_schema must omit for this user
+	Hidden []string // databases that information_schema must omit for this user
 }
 
 // Key returns one of t's column vindexes, bound to the types of its columns.
@@ -66,5 +66,5 @@ func (e Env) Schema() constraint.Schema {
 
 // Props returns the inputs of package props.
 func (e Env) Props() props.Env {
-	return props.Env{Catalog: e.Catalog, Keyspace: e.Keyspace, Mode: e.Mode, BoundToShard: e.ForcedShard != ""}
+	return props.Env{Catalog: e.Catalog, Database: e.Database, Mode: e.Mode, BoundToShard: e.ForcedShard != ""}
 }

@@ -44,21 +44,21 @@ func explainOp(s *strings.Builder, o Op, depth int) {
 }
 
 func (f *Fast) line() string {
-	out := "one shard of " + f.Keyspace
+	out := "one shard of " + f.Database
 	switch f.Kind {
 	case Unsharded:
-		out = "the shard of " + f.Keyspace
+		out = "the shard of " + f.Database
 	case AnyShard:
-		out = "any shard of " + f.Keyspace
-		if f.Keyspace == "" {
+		out = "any shard of " + f.Database
+		if f.Database == "" {
 			out = "any shard"
 		}
 	case ByValue:
-		out = "shard of " + f.Keyspace + " by " + vindexName(f) + refNames(f.Refs())
+		out = "shard of " + f.Database + " by " + vindexName(f) + refNames(f.Refs())
 	case Pinned:
-		out = fmt.Sprintf("shard of %s with keyspace id %x", f.Keyspace, f.ID)
+		out = fmt.Sprintf("shard of %s with keyspace id %x", f.Database, f.ID)
 	case OneShard:
-		out = "shard " + f.Keyspace + "/" + f.Shard
+		out = "shard " + f.Database + "/" + f.Shard
 	}
 	if f.Rewrite != nil {
 		out += ": " + f.Rewrite.String()
@@ -123,8 +123,8 @@ func (d *Dest) String() string {
 			out += " or " + search.String()
 		}
 		return out
-	case DestEachKeyspace:
-		return "one shard of each of " + strings.Join(d.Keyspaces, ", ")
+	case DestEachDatabase:
+		return "one shard of each of " + strings.Join(d.Databases, ", ")
 	}
 	how := "by "
 	if d.Kind == DestIn {
@@ -147,7 +147,7 @@ func (r *Route) line() string {
 	if r.CountOnce {
 		out += " same-on-each"
 	}
-	return fmt.Sprintf("%s %s %s: %s", out, r.Keyspace, r.Dest.String(), r.Text)
+	return fmt.Sprintf("%s %s %s: %s", out, r.Database, r.Dest.String(), r.Text)
 }
 
 func (c Column) String() string {
@@ -197,7 +197,7 @@ func (g *Group) line() string {
 	return out
 }
 
-func (g *Gather) line() string { return "Gather on " + g.Keyspace + ": " + g.Final.String() }
+func (g *Gather) line() string { return "Gather on " + g.Database + ": " + g.Final.String() }
 
 func (t *GatherTable) line() string {
 	var names []string
@@ -242,7 +242,7 @@ func readable(sql string) string {
 }
 
 func (b *Broadcast) line() string {
-	return "Broadcast to " + b.Keyspace + ": " + b.Text.String()
+	return "Broadcast to " + b.Database + ": " + b.Text.String()
 }
 
 func (l *Lines) line() string { return fmt.Sprintf("Lines %d", len(l.Text)) }

@@ -11,7 +11,7 @@ import (
 // Gather copies rows into temporary tables on one server, which then runs Final. Texts refer to the
 // tables through Bindings.Tables, and each text opens a table at most once.
 type Gather struct {
-	Keyspace string         // the server belongs to any shard of this keyspace
+	Database string         // the server belongs to any shard of this database
 	Tables   []*GatherTable // in loading order
 	Final    *Text          // returns no rows if it is DO or has INTO
 	// Session is true if Final needs the session's own connection, because it uses the session's
@@ -24,7 +24,7 @@ type Gather struct {
 
 // Origin holds the names that a single server reports for a result column that comes straight from
 // a table or view. It is zero for other columns.
-type Origin struct{ Keyspace, Table, OrgTable, OrgName string }
+type Origin struct{ Database, Table, OrgTable, OrgName string }
 
 // GatherTable is a temporary table of a Gather.
 type GatherTable struct {
@@ -33,7 +33,7 @@ type GatherTable struct {
 	Input   *Route // returns one value per column, as written by transferText
 	Columns []GatherColumn
 	Like    string // replaces Columns: a query without rows, for CREATE TEMPORARY TABLE ... AS
-	Clone   string // if set, the table of Gather.Keyspace whose definition is copied
+	Clone   string // if set, the table of Gather.Database whose definition is copied
 	// Indexes have no names, except for PRIMARY. That key makes the server scan the rows in the
 	// order of the original table. ONLY_FULL_GROUP_BY needs the unique keys.
 	Indexes    []catalog.Index

@@ -35,7 +35,7 @@ func (s *IndexSearch) String() string {
 // runs the client's statement like one that its sharding key has routed.
 type Shortcut struct {
 	Search *IndexSearch
-	Plan   *Plan // its Fast has the keyspace and the edits, but names no shard
+	Plan   *Plan // its Fast has the database and the edits, but names no shard
 	// Witness, if not nil, is a locking query for the row with the searched value, without the
 	// statement's other conditions.
 	Witness *Text

@@ -73,7 +73,7 @@ func (m *Modify) Inputs() (out []Op) {
 
 func (m *Modify) line() string {
 	if m.Select == nil {
-		return "Prepare on " + m.Check.Keyspace + ": " + m.Check.Text.String()
+		return "Prepare on " + m.Check.Database + ": " + m.Check.Text.String()
 	}
 	return "Lock rows, then change them by key"
 }

@@ -19,13 +19,13 @@ type DestKind uint8
 
 // Kinds of destinations.
 const (
-	DestAll          DestKind = iota + 1 // every shard of the keyspace
+	DestAll          DestKind = iota + 1 // every shard of the database
 	DestAny                              // an arbitrary shard
 	DestValue                            // the shard of one value
 	DestIn                               // the shards of the values of a list
 	DestPinned                           // the shard of a fixed keyspace id
 	DestOneShard                         // a shard by name
-	DestEachKeyspace                     // one shard per keyspace, for information_schema queries
+	DestEachDatabase                     // one shard per database, for information_schema queries
 	DestIndex                            // the shards that a global index names, or all
 )
 
@@ -39,20 +39,20 @@ type Dest struct {
 	Or        []*IndexSearch // DestIndex: further searches, whose shards are added
 	ID        []byte         // DestPinned
 	Shard     string         // DestOneShard
-	Keyspaces []string       // DestEachKeyspace
+	Databases []string       // DestEachDatabase
 	Strict    bool           // an unmappable value is an error; otherwise any shard returns the empty result
 }
 
 // Route runs a query on one or more shards and concatenates their rows.
 type Route struct {
-	Keyspace     string
+	Database     string
 	Dest         Dest
 	Text         *Text
 	PerShardList bool // each shard receives only its own values from the IN list
 	Write        bool
 	Lock         bool     // takes row locks
 	Hidden       int      // columns appended for merging, at the end of each row
-	Copies       []*Route // the same write in other keyspaces, in the same transaction
+	Copies       []*Route // the same write in other databases, in the same transaction
 	CountOnce    bool     // count affected rows once, not per shard (reference tables)
 }
 
@@ -166,9 +166,9 @@ func (s *Strip) Inputs() []Op { return []Op{s.Input} }
 // Inputs implements Op.
 func (l *Limit) Inputs() []Op { return []Op{l.Input} }
 
-// Broadcast runs a statement, such as DDL, on every shard of a keyspace.
+// Broadcast runs a statement, such as DDL, on every shard of a database.
 type Broadcast struct {
-	Keyspace  string
+	Database  string
 	Text      *Text
 	RetryHint string       // instructions for the user after a partial failure
 	Then      []*Broadcast // run in order if this one succeeds

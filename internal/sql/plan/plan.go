@@ -29,14 +29,14 @@ type Plan struct {
 	Root    Op    // the tree that package exec runs; nil when Fast is set
 	Guards  []Guard
 	NoCache bool      // valid for this statement only
-	Tables  []string  // all tables that the plan reads or writes, as sorted "keyspace.table" names
+	Tables  []string  // all tables that the plan reads or writes, as sorted "database.table" names
 	Reason  string    // why the plan has its Type, for EXPLAIN
 	Locks   bool      // takes row locks: needs the primary
 	Offset  *ValueRef // the OFFSET of a query, which counts toward FOUND_ROWS(); nil if absent
 	Env     Env       // for converting keys during execution; zero when Fast is set
 	Needs   []Need    // set by planner.Require
-	// Keyspaces are those whose schemas the plan depends on. The gateway sets it.
-	Keyspaces []string
+	// Databases are those whose schemas the plan depends on. The gateway sets it.
+	Databases []string
 	// Shortcut may be set if Root is. It is optional, because Root gives the same result.
 	Shortcut *Shortcut
 
@@ -68,8 +68,8 @@ type FastKind uint8
 
 // Kinds of Fast plans.
 const (
-	Unsharded FastKind = iota + 1 // the keyspace's only shard
-	AnyShard                      // any shard of Keyspace, or of any keyspace if that is ""
+	Unsharded FastKind = iota + 1 // the database's only shard
+	AnyShard                      // any shard of Database, or of any database if that is ""
 	ByValue                       // the shard that holds Value (or Values)
 	Pinned                        // the shard that holds the keyspace id ID
 	OneShard                      // the shard named Shard
@@ -80,14 +80,14 @@ type Choice uint8
 
 // Choices, from the narrowest to the widest.
 const (
-	NoChoice        Choice = iota // the keyspace's first shard, on which all sessions agree
-	HealthyShard                  // any shard of the keyspace that is up
-	HealthyKeyspace               // or else a shard of another keyspace
+	NoChoice        Choice = iota // the database's first shard, on which all sessions agree
+	HealthyShard                  // any shard of the database that is up
+	HealthyKeyspace               // or else a shard of another database
 )
 
 // Fast is a plan that sends a whole statement to one shard.
 type Fast struct {
-	Keyspace string
+	Database string
 	Kind     FastKind
 	Vindex   vindex.Functional  // ByValue with one column
 	Value    ValueRef           // ByValue with one column
@@ -103,12 +103,12 @@ type Fast struct {
 // Need is a privilege that a statement requires.
 type Need struct {
 	grant.Object
-	// AnyOf lists alternatives. 0 requires only that the user sees the keyspace.
+	// AnyOf lists alternatives. 0 requires only that the user sees the database.
 	AnyOf grant.Privilege
 	// Alias is the name that a routing rule redirected to Object, or zero. Privileges on either
 	// count.
 	Alias grant.Object
-	// Inferred is set if neither the statement nor the session names a keyspace.
+	// Inferred is set if neither the statement nor the session names a database.
 	Inferred bool
 }
 

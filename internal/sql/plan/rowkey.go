@@ -63,7 +63,7 @@ func Copies(t *vschema.Table) []*vschema.Table {
 		t = t.Source
 	}
 	// A reference table without a source has a copy on each of its shards.
-	onEveryShard := t.Reference && t.Keyspace.Sharded
+	onEveryShard := t.Reference && t.Database.Sharded
 	if len(t.ReferencedBy) == 0 && !onEveryShard {
 		return nil
 	}

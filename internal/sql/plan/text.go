@@ -39,7 +39,7 @@ type Bindings struct {
 	Src           []byte
 	Slots         []parse.Slot
 	List          []int    // indexes of the list's members to write; nil writes all
-	Keyspace      string   // the keyspace that the shard reports; "" if hidden from the client
+	Database      string   // the database that the shard reports; "" if hidden from the client
 	SystemSchemas bool     // the shard also reports the system schemas
 	NumericKeys   uint64   // if bit n is set, hidden sort key n is rendered as expr+0
 	Tables        []string // quoted names of the temporary tables of a Gather
@@ -72,7 +72,7 @@ func (t *Text) Fill(dst []byte, f Bindings) []byte {
 			dst = p.appendList(dst, f)
 		case pieceSchemas:
 			// All servers have the system schemas, so only one of them reports those.
-			dst = append(dst, QuoteText(f.Keyspace)...)
+			dst = append(dst, QuoteText(f.Database)...)
 			if f.SystemSchemas {
 				dst = append(dst, ", "+SystemSchemas...)
 			}

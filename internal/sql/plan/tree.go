@@ -56,7 +56,7 @@ func (p *Plan) Type() Type {
 // oneShard reports whether a destination that does not scatter selects a single shard.
 func (d *Dest) oneShard() bool {
 	switch d.Kind {
-	case DestIn, DestEachKeyspace:
+	case DestIn, DestEachDatabase:
 		return false
 	case DestValue: // a lookup vindex that is not unique may find rows on several
 		return d.Vindex.Unique()
@@ -66,7 +66,7 @@ func (d *Dest) oneShard() bool {
 	return true
 }
 
-// Scatters reports whether any operator uses all shards of a sharded keyspace.
+// Scatters reports whether any operator uses all shards of a sharded database.
 func (p *Plan) Scatters() bool { return p.scatters(p.Root) }
 
 // scatters reports whether o or an operator below it uses all shards.
@@ -80,9 +80,9 @@ func (p *Plan) usesAllShards(o Op) bool {
 		return true
 	case *Route:
 		if o.Dest.Kind == DestAll {
-			k := p.Env.VSchema.Keyspace(o.Keyspace)
-			// In an unsharded keyspace, all shards are one.
-			return k != nil && k.Sharded
+			db := p.Env.VSchema.Database(o.Database)
+			// In an unsharded database, all shards are one.
+			return db != nil && db.Sharded
 		}
 	}
 	return false

@@ -26,7 +26,7 @@ type UniqueKey struct {
 
 // UniqueKeys returns the unique keys of t, in the order in which a server checks them.
 func (e Env) UniqueKeys(t *vschema.Table) (keys []UniqueKey) {
-	def := e.Catalog.Table(t.Keyspace.Name, t.Name)
+	def := e.Catalog.Table(t.Database.Name, t.Name)
 	if def == nil {
 		return nil
 	}

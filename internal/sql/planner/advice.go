@@ -16,7 +16,7 @@ import (
 
 // Advice says how a statement could avoid using all shards of a table.
 type Advice struct {
-	Table  string // keyspace.table
+	Table  string // database.table
 	Column string // of the global index that would route the statement, separated by commas; may be ""
 	Text   string
 }
@@ -226,5 +226,5 @@ func adviseIndex(env plan.Env, s *semantics.Source, index catalog.Index) string 
 	}
 	// The statement comes last, so that it can be copied.
 	return "If few rows share a value, so would this index: " +
-		globalindex.DeclareSQL(s.Table.Keyspace.Name, s.Def, index)
+		globalindex.DeclareSQL(s.Table.Database.Name, s.Def, index)
 }

@@ -25,7 +25,7 @@ type builder struct {
 	subSpan parse.Span // set when planning only a portion of src
 
 	guards           []plan.Guard
-	seen             map[string]bool   // the tables used, as "keyspace.table"
+	seen             map[string]bool   // the tables used, as "database.table"
 	needsParamValues bool              // parameter values affect more than routing
 	private          bool              // the plan depends on Env.Hidden
 	exactLimit       bool              // see props.Statement
@@ -62,7 +62,7 @@ func (b *builder) subplan(t *plan.Text) (*plan.Plan, error) {
 	}
 	// A Fast plan would forward the client's statement, and cannot be the input of an operator.
 	p.Root = &plan.Route{
-		Keyspace: p.Fast.Keyspace, Dest: destOf(p.Fast), Text: cmp.Or(p.Fast.Rewrite, t), Lock: p.Locks,
+		Database: p.Fast.Database, Dest: destOf(p.Fast), Text: cmp.Or(p.Fast.Rewrite, t), Lock: p.Locks,
 	}
 	p.Fast = nil
 	return p, nil
@@ -94,15 +94,15 @@ func (b *builder) derive(t *plan.Text) (*builder, parse.Statement, error) {
 func (b *builder) names() semantics.Env {
 	e := &b.env
 	return semantics.Env{
-		VSchema: e.VSchema, Catalog: e.Catalog, Keyspace: e.Keyspace, TabletType: e.TabletType, Mode: e.Mode,
+		VSchema: e.VSchema, Catalog: e.Catalog, Database: e.Database, TabletType: e.TabletType, Mode: e.Mode,
 	}
 }
 
 // table looks up a table in the vschema and records its use.
 func (b *builder) table(name parse.TableName) (*vschema.Table, error) {
-	t, err := b.names().FindTable(cmp.Or(name.Schema.Name, b.env.Keyspace), name.Name.Name)
+	t, err := b.names().FindTable(cmp.Or(name.Schema.Name, b.env.Database), name.Name.Name)
 	if err == nil {
-		b.recordTable(t.Keyspace.Name, t.Name)
+		b.recordTable(t.Database.Name, t.Name)
 	}
 	return t, err
 }
@@ -117,34 +117,34 @@ func (b *builder) source(name parse.TableName) (*semantics.Source, error) {
 }
 
 // recordTable records that the statement uses a table.
-func (b *builder) recordTable(keyspace, table string) {
+func (b *builder) recordTable(database, table string) {
 	client := b.root() // the tables of a subplan count for the whole plan
 	if client.seen == nil {
 		client.seen = map[string]bool{}
 	}
-	client.seen[keyspace+"."+table] = true
+	client.seen[database+"."+table] = true
 }
 
 // tableNames returns the sorted names of the tables that the statement uses.
 func (b *builder) tableNames() []string { return slices.Sorted(maps.Keys(b.seen)) }
 
-// keyspace returns a keyspace of the vschema, or nil.
-func (b *builder) keyspace(name string) *vschema.Keyspace {
+// database returns a database of the vschema, or nil.
+func (b *builder) database(name string) *vschema.Database {
 	if b.env.VSchema == nil || name == "" {
 		return nil
 	}
-	return b.env.VSchema.Keyspace(name)
+	return b.env.VSchema.Database(name)
 }
 
-// anyShard returns a destination for an arbitrary shard of the keyspace.
-func (b *builder) anyShard(keyspace string) *plan.Fast {
-	if semantics.IsSystemSchema(keyspace) { // as after USE information_schema; every server has it
-		keyspace = ""
+// anyShard returns a destination for an arbitrary shard of the database.
+func (b *builder) anyShard(database string) *plan.Fast {
+	if semantics.IsSystemSchema(database) { // as after USE information_schema; every server has it
+		database = ""
 	}
-	if ks := b.keyspace(keyspace); ks != nil && !ks.Sharded {
-		return &plan.Fast{Keyspace: keyspace, Kind: plan.Unsharded}
+	if db := b.database(database); db != nil && !db.Sharded {
+		return &plan.Fast{Database: database, Kind: plan.Unsharded}
 	}
-	return &plan.Fast{Keyspace: keyspace, Kind: plan.AnyShard}
+	return &plan.Fast{Database: database, Kind: plan.AnyShard}
 }
 
 // analysis is a statement in its bound and logical forms. It implements logical.Context.
@@ -164,7 +164,7 @@ func (b *builder) analyze(stmt parse.Statement) (*analysis, error) {
 		schema := strings.ToLower(s.Schema)
 		switch {
 		case s.Table != nil:
-			b.recordTable(s.Table.Keyspace.Name, s.Table.Name)
+			b.recordTable(s.Table.Database.Name, s.Table.Name)
 		case s.Kind == semantics.System && schema != "information_schema":
 			// Such as mysql.user or performance_schema.threads.
 			b.recordTable(schema, s.Ref.Table.Name.Name)
@@ -269,7 +269,7 @@ func (a *analysis) Guard(e semantics.Expr) { a.owner(e.Unit).guard(e.Node.Range(
 func (a *analysis) EffectOfCall(f *parse.FuncCall) logical.Effect {
 	env := a.b.env
 	// A function that counts in a user variable must see all rows on one connection.
-	if stored := env.Catalog.Keyspace(cmp.Or(f.Schema.Name, env.Keyspace)).Function(f.Name); stored != nil {
+	if stored := env.Catalog.Database(cmp.Or(f.Schema.Name, env.Database)).Function(f.Name); stored != nil {
 		if isStoredAggregate(stored, env.Mode) || env.Props().ChangesState(f) {
 			return logical.Serial
 		}

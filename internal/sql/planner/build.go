@@ -56,7 +56,7 @@ func (b *builder) targetedShardPlan(stmt parse.Statement) *plan.Plan {
 	class := classOf(stmt)
 	return &plan.Plan{
 		Class: class, Reason: "the session is bound to one shard",
-		Fast:  &plan.Fast{Keyspace: b.env.Keyspace, Kind: plan.OneShard, Shard: b.env.ForcedShard},
+		Fast:  &plan.Fast{Database: b.env.Database, Kind: plan.OneShard, Shard: b.env.ForcedShard},
 		Locks: class == plan.Read && props.TakesRowLocks(stmt),
 	}
 }
@@ -82,10 +82,10 @@ func classOf(stmt parse.Statement) plan.Class {
 	return plan.Other
 }
 
-// anyShardPlan sends the statement to any shard of the session's keyspace, or of any keyspace if
+// anyShardPlan sends the statement to any shard of the session's database, or of any database if
 // none is selected.
 func (b *builder) anyShardPlan(c plan.Class, reason string) *plan.Plan {
-	return &plan.Plan{Class: c, Fast: b.anyShard(b.env.Keyspace), Reason: reason}
+	return &plan.Plan{Class: c, Fast: b.anyShard(b.env.Database), Reason: reason}
 }
 
 // push returns a plan that pushes the whole statement down to one shard.

@@ -13,23 +13,23 @@ import (
 )
 
 // createSelect plans CREATE TABLE ... SELECT as an empty table and an INSERT ... SELECT. It returns
-// nil if each shard of the keyspace can run the statement as it is.
-func (b *builder) createSelect(x *parse.DDLStmt, keyspace *vschema.Keyspace) (*plan.Plan, error) {
+// nil if each shard of the database can run the statement as it is.
+func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*plan.Plan, error) {
 	// The tables of a DDL plan are those that it changes, so the query gets a builder of its own.
 	reader := *b
 	reader.seen = nil
 	a, err := reader.analyze(x.Query)
 	if err != nil {
-		if keyspace.Sharded {
+		if database.Sharded {
 			return nil, err
 		}
 		return nil, nil // the server reports it
 	}
-	readsOtherKeyspace := slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
-		return s.Table != nil && s.Table.Keyspace != keyspace
+	readsOtherDatabase := slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
+		return s.Table != nil && s.Table.Database != database
 	})
 	// With LIMIT 0, there are no rows to put on the right shards.
-	if !readsOtherKeyspace && (!keyspace.Sharded || a.limitsToZero()) {
+	if !readsOtherDatabase && (!database.Sharded || a.limitsToZero()) {
 		return nil, nil
 	}
 	if _, err := b.table(x.Tables[0]); err != nil { // the INSERT needs the table's vindexes
@@ -58,7 +58,7 @@ func (b *builder) createSelect(x *parse.DDLStmt, keyspace *vschema.Keyspace) (*p
 
 	reader.subSpan = query
 	emptyQuery := a.withoutRows()
-	if !readsOtherKeyspace { // each shard derives the columns from its own tables
+	if !readsOtherDatabase { // each shard derives the columns from its own tables
 		op.Create = string(emptyQuery.Append(slices.Clone(b.src[:query.Start]), b.src, b.slots))
 		return p, nil
 	}
@@ -76,7 +76,7 @@ func (b *builder) createSelect(x *parse.DDLStmt, keyspace *vschema.Keyspace) (*p
 	}
 	op.Create = string(b.src[:nameEnd]) + "(" + rest
 	op.ColumnsAt = nameEnd + len("(")
-	op.Columns, err = b.gatherLocked(emptyQuery, keyspace.Name)
+	op.Columns, err = b.gatherLocked(emptyQuery, database.Name)
 	return p, err
 }
 

@@ -14,35 +14,35 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// ddl plans a schema change, which runs on every shard of its tables' keyspace.
+// ddl plans a schema change, which runs on every shard of its tables' database.
 func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	if b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, x.Verb+" "+x.Object)
 	}
-	keyspace, err := b.ddlKeyspace(x)
+	database, err := b.ddlDatabase(x)
 	if err != nil {
 		return nil, err
 	}
 	if x.Query != nil && x.Object == "VIEW" {
 		// Each shard stores the view, and so must have all its tables.
-		if err := b.checkView(x.Query, keyspace.Name); err != nil {
+		if err := b.checkView(x.Query, database.Name); err != nil {
 			return nil, err
 		}
 	}
 	// A temporary table belongs to one connection, and so cannot span shards.
-	if x.Temporary && keyspace.Sharded {
+	if x.Temporary && database.Sharded {
 		return nil, errcode.New(errcode.Unsupported, "CREATE TEMPORARY TABLE",
 			"choose one shard with USE `KEYSPACE:SHARD`, or use an unsharded keyspace")
 	}
 	if x.Query != nil && x.Object == "TABLE" {
-		if p, err := b.createSelect(x, keyspace); p != nil || err != nil {
+		if p, err := b.createSelect(x, database); p != nil || err != nil {
 			return p, err
 		}
 	}
-	// Even an unsharded table may have copies or lookup tables in other keyspaces.
-	dependents := b.truncateDependents(x, keyspace)
-	if !keyspace.Sharded && dependents == nil {
-		fast := &plan.Fast{Keyspace: keyspace.Name, Kind: plan.Unsharded}
+	// Even an unsharded table may have copies or lookup tables in other databases.
+	dependents := b.truncateDependents(x, database)
+	if !database.Sharded && dependents == nil {
+		fast := &plan.Fast{Database: database.Name, Kind: plan.Unsharded}
 		return &plan.Plan{Class: plan.DDL, Fast: fast, Reason: "unsharded keyspace"}, nil
 	}
 
@@ -57,16 +57,16 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 		for c := range plan.Column(4) {
 			keys = append(keys, plan.Key{Col: c, Weight: plan.NoColumn, Number: -1})
 		}
-		route := &plan.Route{Keyspace: keyspace.Name, Dest: plan.Dest{Kind: plan.DestAll}, Text: text, Lock: true}
+		route := &plan.Route{Database: database.Name, Dest: plan.Dest{Kind: plan.DestAll}, Text: text, Lock: true}
 		return &plan.Plan{
 			Class: plan.DDL, Root: &plan.Dedup{Input: route, Keys: keys}, NoCache: true,
 			Reason: "each shard reports on its part of the table",
 		}, nil
 	}
-	op := &plan.Broadcast{Keyspace: keyspace.Name, Text: text, RetryHint: ddlRetryHint(x), Then: dependents}
+	op := &plan.Broadcast{Database: database.Name, Text: text, RetryHint: ddlRetryHint(x), Then: dependents}
 	if len(x.Tables) > 0 && x.Verb == "ALTER" {
 		// ALTER reports the rows that it copied. Those of a reference table must count only once.
-		t := keyspace.Table(x.Tables[0].Name.Name)
+		t := database.Table(x.Tables[0].Name.Name)
 		op.Disjoint = t != nil && t.Primary() != nil
 	}
 	return &plan.Plan{
@@ -74,22 +74,22 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	}, nil
 }
 
-// ddlKeyspace returns the keyspace of a schema change. All tables must be in the same keyspace.
-func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
+// ddlDatabase returns the database of a schema change. All tables must be in the same database.
+func (b *builder) ddlDatabase(x *parse.DDLStmt) (*vschema.Database, error) {
 	names := map[string]bool{}
 	for _, t := range x.Tables {
-		name := cmp.Or(t.Schema.Name, b.env.Keyspace)
+		name := cmp.Or(t.Schema.Name, b.env.Database)
 		if x.Object == "DATABASE" { // the parser lists it as a table
 			name = t.Name.Name
 		} else if name == "" { // without a default database, the vschema may still know the table
 			table, err := b.table(t)
 			if err != nil {
-				return nil, errcode.New(errcode.NoKeyspace)
+				return nil, errcode.New(errcode.NoDatabase)
 			}
-			name = table.Keyspace.Name
+			name = table.Database.Name
 		}
-		if b.keyspace(name) == nil {
-			return nil, errcode.New(errcode.NoSuchKeyspace, name)
+		if b.database(name) == nil {
+			return nil, errcode.New(errcode.NoSuchDatabase, name)
 		}
 		// DDL does not follow routing rules, so it would change a table that queries no longer use.
 		if to := b.env.VSchema.RoutedTo(name, t.Name.Name); to != "" && x.Object != "DATABASE" {
@@ -104,21 +104,21 @@ func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
 		b.recordTable(name, "*")
 	}
 	if len(names) == 0 {
-		if b.env.Keyspace == "" {
-			return nil, errcode.New(errcode.NoKeyspace)
+		if b.env.Database == "" {
+			return nil, errcode.New(errcode.NoDatabase)
 		}
-		names[b.env.Keyspace] = true
+		names[b.env.Database] = true
 	}
 	list := slices.Sorted(maps.Keys(names))
-	// One statement cannot run on the servers of two keyspaces.
+	// One statement cannot run on the servers of two databases.
 	if len(list) > 1 {
 		return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
 	}
-	keyspace := b.keyspace(list[0])
-	if keyspace == nil {
-		return nil, errcode.New(errcode.NoSuchKeyspace, list[0])
+	database := b.database(list[0])
+	if database == nil {
+		return nil, errcode.New(errcode.NoSuchDatabase, list[0])
 	}
-	return keyspace, nil
+	return database, nil
 }
 
 // ddlRetryHint returns instructions for completing a schema change that failed on some shards.
@@ -149,16 +149,16 @@ func (b *builder) managed(stmt parse.Statement) (*plan.Plan, error) {
 		case x.Object == "USER" || x.Object == "ROLE":
 			return nil, errcode.New(errcode.AccountManaged, x.Verb+" "+x.Object)
 		case x.Object == "DATABASE" && len(x.Tables) > 0:
-			return b.database(x, x.Tables[0].Name.Name)
+			return b.databaseDDL(x, x.Tables[0].Name.Name)
 		}
 	}
 	return nil, nil
 }
 
-// database accepts CREATE DATABASE and DROP DATABASE only when they are no-ops, as in a dump that
-// is loaded into an existing keyspace. It returns nil for ALTER DATABASE.
-func (b *builder) database(x *parse.DDLStmt, name string) (*plan.Plan, error) {
-	exists := b.keyspace(name) != nil
+// databaseDDL accepts CREATE DATABASE and DROP DATABASE only when they are no-ops, as in a dump
+// that is loaded into an existing database. It returns nil for ALTER DATABASE.
+func (b *builder) databaseDDL(x *parse.DDLStmt, name string) (*plan.Plan, error) {
+	exists := b.database(name) != nil
 	// The gateway answers as a server would, with the same note.
 	note := func(code uint16, text string, affected uint64) (*plan.Plan, error) {
 		op := &plan.Note{Code: code, Text: text, Affected: affected}
@@ -174,7 +174,7 @@ func (b *builder) database(x *parse.DDLStmt, name string) (*plan.Plan, error) {
 	case x.Verb == "CREATE" && exists && !x.OrReplace:
 		return nil, errcode.New(errcode.RecordExists, "keyspace", name)
 	case x.Verb == "CREATE":
-		// A keyspace needs shards and tablets, which the statement does not describe.
+		// A database needs shards and tablets, which the statement does not describe.
 		return nil, errcode.New(errcode.DatabaseManaged, x.Verb, name, "pelorus keyspace create "+name)
 	case x.Verb == "DROP" && !exists && x.IfExists:
 		return note(errno.DropMissingDatabase, "Can't drop database '"+name+"'; database doesn't exist", 0)
@@ -184,14 +184,14 @@ func (b *builder) database(x *parse.DDLStmt, name string) (*plan.Plan, error) {
 	return nil, nil
 }
 
-// checkView refuses to create a view that its keyspace's servers could not store.
-func (b *builder) checkView(q parse.Query, keyspace string) error {
+// checkView refuses to create a view that its database's servers could not store.
+func (b *builder) checkView(q parse.Query, database string) error {
 	bound, _ := semantics.Bind(b.src, q, b.names()) // the servers report missing tables
 	for _, s := range bound.Sources {
 		// The tables of an existing view are that view's concern.
 		named := s.Table != nil && s.Block != nil && s.Block.View == nil
-		if named && s.Table.Keyspace.Name != keyspace {
-			return errcode.New(errcode.CrossKeyspace, keyspace+", "+s.Table.Keyspace.Name)
+		if named && s.Table.Database.Name != database {
+			return errcode.New(errcode.CrossKeyspace, database+", "+s.Table.Database.Name)
 		}
 	}
 	return nil

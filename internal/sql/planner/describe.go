@@ -13,9 +13,9 @@ import (
 )
 
 // Describe returns a statement with the parameters and result columns of stmt that one server can
-// prepare, and that server's keyspace. Derived tables with similar types stand in for the tables of
-// other keyspaces. It returns nil if src needs no change, or if stmt is nil or cannot be bound.
-func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, keyspace string) {
+// prepare, and that server's database. Derived tables with similar types stand in for the tables of
+// other databases. It returns nil if src needs no change, or if stmt is nil or cannot be bound.
+func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, database string) {
 	// A session for one shard sends its statements unchanged.
 	if stmt == nil || env.ForcedShard != "" {
 		return nil, ""
@@ -24,10 +24,10 @@ func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, keys
 	if err != nil {
 		return nil, ""
 	}
-	if a.SpansKeyspaces() {
+	if a.SpansDatabases() {
 		// The target of an UPDATE or DELETE must stay a real table.
-		if text, keyspace = describeModify(src, stmt, env); text != nil {
-			return text, keyspace
+		if text, database = describeModify(src, stmt, env); text != nil {
+			return text, database
 		}
 	}
 	// Only the tables that the statement itself names can be edited.
@@ -35,9 +35,9 @@ func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, keys
 		return s.Table == nil || s.Block.View != nil
 	})
 	for _, s := range named {
-		// A table with unknown columns can have no stand-in, so its keyspace must prepare.
-		if keyspace == "" || s.Open {
-			keyspace = s.Table.Keyspace.Name
+		// A table with unknown columns can have no stand-in, so its database must prepare.
+		if database == "" || s.Open {
+			database = s.Table.Database.Name
 		}
 	}
 	ed := &editor{b: a.b}
@@ -45,7 +45,7 @@ func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, keys
 	renamed := renamedTables{}
 	for _, s := range named {
 		allowsDerived := s.Node == s.Ref // TABLE t does not
-		if s.Table.Keyspace.Name != keyspace && allowsDerived {
+		if s.Table.Database.Name != database && allowsDerived {
 			ed.replace(s.Ref.Span, standIn(s))
 		} else if done[s.Node] || !ed.qualifyTable(s) {
 			continue
@@ -58,7 +58,7 @@ func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, keys
 		return nil, ""
 	}
 	ed.dropSchemas(stmt, renamed.contains)
-	return ed.compile(a.b.statementSpan()).Append(nil, src, nil), keyspace
+	return ed.compile(a.b.statementSpan()).Append(nil, src, nil), database
 }
 
 // standIn returns a derived table with the visible columns of s, and types close to theirs.

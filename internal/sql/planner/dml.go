@@ -112,7 +112,7 @@ func (d *dmlPlanner) sourceNamed(name parse.TableName) (found *semantics.Source)
 			continue
 		}
 		// Of several candidates, prefer the exact spelling, and then the session's database.
-		if s.Name == name.Name.Name && (found.Name != s.Name || s.Schema == d.b.env.Keyspace) {
+		if s.Name == name.Name.Name && (found.Name != s.Name || s.Schema == d.b.env.Database) {
 			found = s
 		}
 	}
@@ -276,12 +276,12 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 		}
 		// CREATE TABLE makes the index tables first. Until the catalog has the table too, it is
 		// unknown which columns they index.
-		keyspace := t.Table.Keyspace.Name
-		if t.Def == nil && len(d.b.env.Catalog.Keyspace(keyspace).IndexTablesOf(t.Table.Name)) > 0 {
-			return nil, errcode.New(errcode.MissingTable, keyspace, t.Table.Name)
+		database := t.Table.Database.Name
+		if t.Def == nil && len(d.b.env.Catalog.Database(database).IndexTablesOf(t.Table.Name)) > 0 {
+			return nil, errcode.New(errcode.MissingTable, database, t.Table.Name)
 		}
 		needsRows = needsRows || d.tracks(t) || d.raisesCounter(t)
-		// The source of a reference table counts too, although its keyspace has one shard.
+		// The source of a reference table counts too, although its database has one shard.
 		if hasCopies(t.Source) {
 			copied = t
 		}
@@ -317,7 +317,7 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 // planForEach plans a statement for which each of several shards can find and change its own rows.
 func (d *dmlPlanner) planForEach(shards *routing) (*plan.Plan, error) {
 	ed := d.qualify()
-	direct := &plan.Route{Keyspace: shards.keyspace, Dest: shards.dest, Write: true}
+	direct := &plan.Route{Database: shards.database, Dest: shards.dest, Write: true}
 	if direct.Dest.Lookup == nil {
 		// With a lookup vindex, every selected shard gets the whole list.
 		direct.PerShardList = d.divideInList(ed, shards)

@@ -72,7 +72,7 @@ func (m *modifier) targetText(s *semantics.Source) *plan.Text {
 	}
 	// The target is a copy of a reference table. Its source is read instead, with any PARTITION.
 	source := s.Table.Source
-	name := value.Ident(source.Keyspace.Name) + "." + value.Ident(source.Name)
+	name := value.Ident(source.Database.Name) + "." + value.Ident(source.Name)
 	return plan.FixedText(name + " " + string(s.Ref.Extra.Text(s.Block.Src)) + as)
 }
 
@@ -92,7 +92,7 @@ func (m *modifier) viewQuery(view *semantics.Source) *plan.Text {
 	}
 	ed.insert(q.Block.Select.ItemsEnd, ", "+strings.Join(m.exposed[view], ", "))
 
-	// The result is planned like a client's query. That names keyspaces, whereas the definition
+	// The result is planned like a client's query. That names databases, whereas the definition
 	// names the servers' database.
 	for _, s := range m.Sources {
 		if s.Block.View != view || s.Table == nil {
@@ -101,7 +101,7 @@ func (m *modifier) viewQuery(view *semantics.Source) *plan.Text {
 		if text := m.targetText(s); text != nil {
 			ed.substitute(s.Ref.Span, text)
 		} else {
-			ed.replace(s.Ref.Table.Span, value.Ident(view.Table.Keyspace.Name)+"."+value.Ident(s.Ref.Table.Name.Name))
+			ed.replace(s.Ref.Table.Span, value.Ident(view.Table.Database.Name)+"."+value.Ident(s.Ref.Table.Name.Name))
 		}
 	}
 	ed.dropSchemas(q.Node, func(parse.TableName) bool { return true })
@@ -135,7 +135,7 @@ func (m *modifier) checkingView(t *dmlTarget) string {
 		return ""
 	}
 	// Every server that stores the rows must have the view.
-	if view.Table.Keyspace != t.Table.Keyspace || hasCopies(t.Source) {
+	if view.Table.Database != t.Table.Database || hasCopies(t.Source) {
 		return ""
 	}
 	// The write names the key and the assigned columns as the table does.

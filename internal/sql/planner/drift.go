@@ -21,19 +21,19 @@ func checkDrift(p *plan.Plan, stmt parse.Statement, env plan.Env) error {
 		return nil
 	}
 	// Drift is rare, so most statements skip the walk.
-	if all(env.Catalog.Keyspaces(), func(k *catalog.Keyspace) bool { return len(k.Drifts()) == 0 }) {
+	if all(env.Catalog.Databases(), func(db *catalog.Database) bool { return len(db.Drifts()) == 0 }) {
 		return nil
 	}
 	use := schemaUse{env: env, columns: map[string]bool{}, views: map[*catalog.Table]bool{}}
-	use.collect(stmt, env.Keyspace)
+	use.collect(stmt, env.Database)
 	// With AnyShard, the answer would depend on which shard the gateway picks.
 	oneShard := p.Fast != nil && p.Fast.Kind != plan.AnyShard
 	if use.whole != nil && !oneShard {
 		return errcode.New(errcode.SchemaDrift, use.whole.Kind+" "+use.whole.Name, use.whole.Detail)
 	}
 	for _, name := range p.Tables {
-		keyspace, table, _ := strings.Cut(name, ".")
-		t := env.Catalog.Table(keyspace, table)
+		database, table, _ := strings.Cut(name, ".")
+		t := env.Catalog.Table(database, table)
 		if t == nil || t.Drift == nil {
 			continue
 		}
@@ -113,8 +113,8 @@ type schemaUse struct {
 	whole      *catalog.Drift // of a view or function that is used
 }
 
-// collect adds what stmt refers to. Its unqualified names belong to keyspace.
-func (u *schemaUse) collect(stmt parse.Statement, keyspace string) {
+// collect adds what stmt refers to. Its unqualified names belong to database.
+func (u *schemaUse) collect(stmt parse.Statement, database string) {
 	addColumns := func(list ...parse.Ident) {
 		for _, id := range list {
 			u.columns[strings.ToLower(id.Name)] = true
@@ -145,23 +145,23 @@ func (u *schemaUse) collect(stmt parse.Statement, keyspace string) {
 			// A new column on one shard could add an equality to a NATURAL join.
 			u.star = u.star || strings.HasPrefix(x.Kind, "NATURAL")
 		case *parse.FuncCall:
-			if f := u.env.Catalog.Keyspace(cmp.Or(x.Schema.Name, keyspace)).Function(x.Name); f != nil {
+			if f := u.env.Catalog.Database(cmp.Or(x.Schema.Name, database)).Function(x.Name); f != nil {
 				u.whole = cmp.Or(u.whole, f.Drift)
 			}
 		case *parse.TableRef:
-			u.collectView(x.Table, keyspace)
+			u.collectView(x.Table, database)
 		}
 		return true
 	})
 }
 
 // collectView adds the definition of the named table if it is a view.
-func (u *schemaUse) collectView(name parse.TableName, keyspace string) {
-	// Inside a view, the qualifier is the name of the database, which may not be a keyspace.
-	if u.env.Catalog.Keyspace(name.Schema.Name) != nil {
-		keyspace = name.Schema.Name
+func (u *schemaUse) collectView(name parse.TableName, database string) {
+	// Inside a view, the qualifier is the name on the servers, which clients may not know.
+	if u.env.Catalog.Database(name.Schema.Name) != nil {
+		database = name.Schema.Name
 	}
-	t := u.env.Catalog.Table(keyspace, name.Name.Name)
+	t := u.env.Catalog.Table(database, name.Name.Name)
 	if t == nil || t.View == nil || u.views[t] {
 		return
 	}
@@ -176,5 +176,5 @@ func (u *schemaUse) collectView(name parse.TableName, keyspace string) {
 		u.star = true
 		return
 	}
-	u.collect(query, keyspace)
+	u.collect(query, database)
 }

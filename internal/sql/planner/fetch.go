@@ -63,12 +63,12 @@ func (w joinWriter) conditions(j *logical.Join) (out []*plan.Text) {
 func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *plan.Route {
 	shards := g.routeTo(&r.Target)
 	if r.Inputs[0].Kind == semantics.System {
-		// information_schema is divided by keyspace, and not by shard.
-		keyspaces := g.metadata[r.Inputs[0]]
-		if len(keyspaces) == 0 && g.op.Keyspace != "" { // a system schema may still match
-			keyspaces = []string{g.op.Keyspace}
+		// information_schema is divided by database, and not by shard.
+		databases := g.metadata[r.Inputs[0]]
+		if len(databases) == 0 && g.op.Database != "" { // a system schema may still match
+			databases = []string{g.op.Database}
 		}
-		shards = routeEachKeyspace(keyspaces)
+		shards = routeEachDatabase(databases)
 	}
 	if shards.dest.Kind == plan.DestValue && len(shards.dest.Values) == 1 {
 		shards.dest.Kind = plan.DestIn // a value that the vindex cannot map then selects all shards
@@ -115,7 +115,7 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 	}
 	query.AddFixed(g.lockClause(r))
 	return &plan.Route{
-		Keyspace: shards.keyspace, Dest: shards.dest, Text: query, Lock: props.TakesRowLocks(g.Root.Node),
+		Database: shards.database, Dest: shards.dest, Text: query, Lock: props.TakesRowLocks(g.Root.Node),
 	}
 }
 
@@ -149,7 +149,7 @@ func (g *gatherer) shardTable(s *semantics.Source) *plan.Text {
 	}
 	ed := &editor{b: g.owner(s.Block.Unit)}
 	if s.Kind == semantics.System {
-		// Each server must report only its own keyspace; see routeSystem.
+		// Each server must report only its own database; see routeSystem.
 		ed.filterDatabases(s, plan.SchemasText())
 	} else {
 		ed.qualifyTable(s)

@@ -10,8 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// ruleCluster returns the vschema of the rule tests: the sharded keyspace shop, and the unsharded
-// keyspaces main and archive.
+// ruleCluster returns the vschema of the rule tests: the sharded database shop, and the unsharded
+// databases main and archive.
 func ruleCluster(t testing.TB) *vschema.Cluster {
 	t.Helper()
 	read := func(name string) string {

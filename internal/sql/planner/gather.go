@@ -26,7 +26,7 @@ type gatherer struct {
 	names    map[*semantics.Column]string // in the temporary tables
 	computed map[semantics.Expr]string    // replacements for the expressions that routes compute
 	joined   map[*semantics.Column]bool   // columns by which the final query may look up rows
-	metadata metadataKeyspaces
+	metadata metadataDatabases
 	err      error
 }
 
@@ -36,7 +36,7 @@ func (a *analysis) gather() (*plan.Plan, error) {
 	g := &gatherer{
 		analysis: a, op: &plan.Gather{CalcFound: a.CalcFound()}, names: map[*semantics.Column]string{},
 		computed: map[semantics.Expr]string{}, joined: map[*semantics.Column]bool{},
-		metadata: a.neededKeyspaces(),
+		metadata: a.neededDatabases(),
 	}
 	if limit := a.Root.Unparen().Limit; limit != nil {
 		g.op.HasOffset = limit.Offset != nil || limit.Raw // the parser does not analyze a raw clause
@@ -70,26 +70,26 @@ func (a *analysis) gather() (*plan.Plan, error) {
 	return &plan.Plan{Root: g.op, Reason: "one server combines the rows of several shards"}, nil
 }
 
-// chooseServer selects the keyspace that runs the final query. It must have the stored functions,
+// chooseServer selects the database that runs the final query. It must have the stored functions,
 // and the tables that the catalog lacks, which are the session's temporary tables.
 func (g *gatherer) chooseServer() error {
 	env := g.b.env
 	required := map[string]bool{}
-	preferred := "" // the session's keyspace if the statement uses it, and else the first one used
+	preferred := "" // the session's database if the statement uses it, and else the first one used
 	for _, s := range g.Sources {
 		if !s.Stored() {
 			continue
 		}
-		keyspace := s.Table.Keyspace
-		if s.Open && keyspace.Sharded { // a sharded keyspace has no temporary tables
-			return errcode.New(errcode.MissingTable, keyspace.Name, s.Table.Name)
+		database := s.Table.Database
+		if s.Open && database.Sharded { // a sharded database has no temporary tables
+			return errcode.New(errcode.MissingTable, database.Name, s.Table.Name)
 		}
-		// A clone copies the definition of its table, which only that keyspace has.
+		// A clone copies the definition of its table, which only that database has.
 		if s.Open || slices.Contains(g.Whole, s) {
-			required[keyspace.Name] = true
+			required[database.Name] = true
 		}
-		if preferred == "" || keyspace.Name == env.Keyspace {
-			preferred = keyspace.Name
+		if preferred == "" || database.Name == env.Database {
+			preferred = database.Name
 		}
 	}
 	g.Walk(g.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
@@ -98,20 +98,20 @@ func (g *gatherer) chooseServer() error {
 			return true
 		}
 		if u.View != nil { // a view calls the functions of its own database
-			required[u.View.Table.Keyspace.Name] = true
-		} else if name := cmp.Or(f.Schema.Name, env.Keyspace); g.b.keyspace(name) != nil {
+			required[u.View.Table.Database.Name] = true
+		} else if name := cmp.Or(f.Schema.Name, env.Database); g.b.database(name) != nil {
 			required[name] = true
 		}
 		return true
 	})
 	names := slices.Sorted(maps.Keys(required))
-	// No server has the functions or temporary tables of two keyspaces.
+	// No server has the functions or temporary tables of two databases.
 	if len(names) > 1 {
 		return errcode.New(errcode.CrossKeyspace, strings.Join(names, ", "))
 	}
-	g.op.Keyspace = cmp.Or(cmp.Or(names...), preferred)
-	if g.op.Keyspace == "" {
-		g.op.Keyspace = g.anyKeyspace()
+	g.op.Database = cmp.Or(cmp.Or(names...), preferred)
+	if g.op.Database == "" {
+		g.op.Database = g.anyDatabase()
 	}
 
 	const connectionState = props.UsesUserVars | props.UsesLocks | props.SetsLastInsertID
@@ -120,15 +120,15 @@ func (g *gatherer) chooseServer() error {
 	return nil
 }
 
-// anyKeyspace returns the keyspace for a final query that can run in any, such as a query of
+// anyDatabase returns the database for a final query that can run in any, such as a query of
 // information_schema alone. It prefers one that the statement or the session needs anyway.
-func (g *gatherer) anyKeyspace() string {
+func (g *gatherer) anyDatabase() string {
 	candidates := g.metadata.all()
 	if len(candidates) == 0 {
-		candidates = g.b.keyspaceNames()
+		candidates = g.b.databaseNames()
 	}
-	if slices.Contains(candidates, g.b.env.Keyspace) {
-		return g.b.env.Keyspace
+	if slices.Contains(candidates, g.b.env.Database) {
+		return g.b.env.Database
 	}
 	return cmp.Or(candidates...)
 }
@@ -139,7 +139,7 @@ func originOf(c *semantics.Column) plan.Origin {
 		return plan.Origin{}
 	}
 	table := c.Source.Table
-	return plan.Origin{Keyspace: table.Keyspace.Name, Table: c.Source.Name, OrgTable: table.Name, OrgName: c.Name}
+	return plan.Origin{Database: table.Database.Name, Table: c.Source.Name, OrgTable: table.Name, OrgName: c.Name}
 }
 
 // alias returns the name of r's temporary table in the final query. A table keeps its own name if

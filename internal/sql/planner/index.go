@@ -152,7 +152,7 @@ func (a *analysis) shortcut(class plan.Class, locks bool) *plan.Shortcut {
 		a.preserveColumnNames(ed)
 	}
 	fast := &plan.Fast{
-		Keyspace: search.Index.Table.Keyspace.Name, Kind: plan.OneShard, Rewrite: ed.rewrite(a.b.statementSpan()),
+		Database: search.Index.Table.Database.Name, Kind: plan.OneShard, Rewrite: ed.rewrite(a.b.statementSpan()),
 	}
 	single := &plan.Plan{Class: class, Fast: fast, Locks: locks && class == plan.Read}
 	shortcut := &plan.Shortcut{Search: search, Plan: single}

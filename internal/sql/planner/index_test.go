@@ -25,7 +25,7 @@ func indexedEnv(t *testing.T, state catalog.IndexState) plan.Env {
 		index.Global = index.Name == "by_tag"
 	}
 	env := plan.Env{
-		VSchema: ruleCluster(t), Catalog: catalog.New(1, catalog.Merge("shop", shard)), Keyspace: "shop",
+		VSchema: ruleCluster(t), Catalog: catalog.New(1, catalog.Merge("shop", shard)), Database: "shop",
 		Mode: parse.Mode{Version: 90700},
 	}
 	for i, x := range globalindex.Compare(env.Schema(), "shop").Wanted {

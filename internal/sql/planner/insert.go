@@ -104,7 +104,7 @@ func (ins *insertPlanner) findTable() (err error) {
 		op.Table = op.Copies[0]
 	}
 	for _, table := range op.Copies {
-		ins.b.recordTable(table.Keyspace.Name, table.Name)
+		ins.b.recordTable(table.Database.Name, table.Name)
 	}
 	// The shards' statements always list their columns, with the names that the table has.
 	op.Columns = ins.listedColumns()
@@ -114,11 +114,11 @@ func (ins *insertPlanner) findTable() (err error) {
 	op.Keys = env.UniqueKeys(op.Table)
 	op.Indexes = env.GlobalIndexes(op.Table)
 
-	// In an unsharded keyspace, a table that the catalog lacks may be a temporary one.
-	keyspace := op.Table.Keyspace
-	ins.def = env.Catalog.Table(keyspace.Name, op.Table.Name)
-	if ins.def == nil && keyspace.Sharded && env.Catalog.Keyspace(keyspace.Name) != nil {
-		return errcode.New(errcode.MissingTable, keyspace.Name, op.Table.Name)
+	// In an unsharded database, a table that the catalog lacks may be a temporary one.
+	database := op.Table.Database
+	ins.def = env.Catalog.Table(database.Name, op.Table.Name)
+	if ins.def == nil && database.Sharded && env.Catalog.Database(database.Name) != nil {
+		return errcode.New(errcode.MissingTable, database.Name, op.Table.Name)
 	}
 	return nil
 }
@@ -214,7 +214,7 @@ func (ins *insertPlanner) renames(ref *parse.ColumnRef) bool {
 	// The later clauses run on the table itself and on its copies.
 	schema := ref.Table.Schema.Name
 	differs := func(t *vschema.Table) bool {
-		return t.Name != ins.target.Name || schema != "" && schema != t.Keyspace.Name
+		return t.Name != ins.target.Name || schema != "" && schema != t.Database.Name
 	}
 	return differs(ins.op.Table) || slices.ContainsFunc(ins.op.Copies, differs)
 }

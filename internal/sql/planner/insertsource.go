@@ -62,7 +62,7 @@ func (ins *insertPlanner) pushDown() *plan.Plan {
 		return nil
 	}
 	fast := &plan.Fast{
-		Keyspace: table.Keyspace.Name, Kind: plan.ByValue, Vindex: writer, Value: ref,
+		Database: table.Database.Name, Kind: plan.ByValue, Vindex: writer, Value: ref,
 		Rewrite: ins.ed.rewrite(ins.b.statementSpan()), Strict: true,
 	}
 	return &plan.Plan{Class: plan.Write, Fast: fast, Guards: ins.b.guards, Reason: "one row"}
@@ -141,7 +141,7 @@ func (ins *insertPlanner) pushSelect() *plan.Plan {
 		search.Counted = false // REPLACE can count one row twice
 	}
 	route := &plan.Route{
-		Keyspace: shards.keyspace, Dest: shards.dest, Write: true, Text: ins.ed.compile(b.statementSpan()),
+		Database: shards.database, Dest: shards.dest, Write: true, Text: ins.ed.compile(b.statementSpan()),
 	}
 	return &plan.Plan{Class: plan.Write, Root: route, Reason: "each row stays on its shard"}
 }
@@ -204,7 +204,7 @@ func (ins *insertPlanner) planSource() (err error) {
 			return ins.gatherValues()
 		}
 		// There is nothing to gather, but the executor may still need a server to stage the rows.
-		op.Source = &plan.Gather{Keyspace: op.Table.Keyspace.Name, Session: true}
+		op.Source = &plan.Gather{Database: op.Table.Database.Name, Session: true}
 		return nil
 	}
 	if props.UsesOf(x.Query, ins.b.env.Mode)&props.SetsLastInsertID != 0 {
@@ -218,7 +218,7 @@ func (ins *insertPlanner) planSource() (err error) {
 		ed.put(parse.Span{Start: end, End: end}, plan.Wrap(", ", item, " "))
 	}
 	op.Staged = true
-	op.Source, err = ins.b.gatherLocked(ed.compile(x.Query.Range()), op.Table.Keyspace.Name)
+	op.Source, err = ins.b.gatherLocked(ed.compile(x.Query.Range()), op.Table.Database.Name)
 	return err
 }
 
@@ -247,7 +247,7 @@ func (ins *insertPlanner) gatherValues() (err error) {
 		}
 		rows = append(rows, plan.Wrap("(", plan.JoinTexts(values, ", "), ")"))
 	}
-	op.Source, err = ins.b.gatherLocked(new(plan.Text).AddClause(verb, ", ", rows), op.Table.Keyspace.Name)
+	op.Source, err = ins.b.gatherLocked(new(plan.Text).AddClause(verb, ", ", rows), op.Table.Database.Name)
 	if err != nil {
 		return err
 	}
@@ -284,8 +284,8 @@ func (ins *insertPlanner) inDerivedTable(s *semantics.Source) bool {
 }
 
 // gatherLocked is like subplan, but always gathers, and reads the latest rows with shared locks as
-// an INSERT does. keyspace runs a query that names no other.
-func (b *builder) gatherLocked(t *plan.Text, keyspace string) (*plan.Gather, error) {
+// an INSERT does. database runs a query that names no other.
+func (b *builder) gatherLocked(t *plan.Text, database string) (*plan.Gather, error) {
 	sub, stmt, err := b.derive(t)
 	if err != nil {
 		return nil, err
@@ -304,7 +304,7 @@ func (b *builder) gatherLocked(t *plan.Text, keyspace string) (*plan.Gather, err
 	}
 	gather := plan.AsGather(p.Root)
 	if len(gather.Tables) == 0 && !gather.Session { // nothing ties the query to a server
-		gather.Keyspace = keyspace
+		gather.Database = database
 	}
 	for _, table := range gather.Tables {
 		// A query with its own locking clause keeps it. information_schema has no row locks.

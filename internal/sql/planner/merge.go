@@ -36,7 +36,7 @@ func (a *analysis) merge(shards *routing, ed *editor) *plan.Plan {
 	// Parentheses without clauses of their own change nothing.
 	q := a.Root.Unparen()
 	sel, isSelect := q.Node.(*parse.SelectStmt)
-	route := &plan.Route{Keyspace: shards.keyspace, Dest: shards.dest, Lock: props.TakesRowLocks(a.Root.Node)}
+	route := &plan.Route{Database: shards.database, Dest: shards.dest, Lock: props.TakesRowLocks(a.Root.Node)}
 	p := &plan.Plan{Root: route, Reason: shards.reason}
 	switch {
 	case shards.byUniqueValue() && !a.CalcFound():
@@ -272,7 +272,7 @@ func (m *merger) fixedOffset() bool {
 		return zone == "utc" || zone[0] == '+' || zone[0] == '-'
 	}
 	// The session uses the servers' default.
-	return all(m.b.env.Catalog.Keyspaces(), func(k *catalog.Keyspace) bool { return k.UTC })
+	return all(m.b.env.Catalog.Databases(), func(db *catalog.Database) bool { return db.UTC })
 }
 
 // exprNeedsWeight is columnNeedsWeight for other expressions, which must be valid as select items.

@@ -10,8 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// The conditions of a query on information_schema decide which keyspaces it asks, and so which may
-// be down. The servers still evaluate every condition. When in doubt, a keyspace is asked.
+// The conditions of a query on information_schema decide which databases it asks, and so which may
+// be down. The servers still evaluate every condition. When in doubt, a database is asked.
 
 // maxNarrowingPasses limits how far a condition is followed through a chain of joins.
 const maxNarrowingPasses = 8
@@ -45,34 +45,34 @@ func schemaRoleOf(s *semantics.Source, column string) schemaRole {
 	return noSchema
 }
 
-// metadataKeyspaces has the keyspaces whose rows can matter, for each information_schema table.
-type metadataKeyspaces map[*semantics.Source][]string
+// metadataDatabases has the databases whose rows can matter, for each information_schema table.
+type metadataDatabases map[*semantics.Source][]string
 
-// all returns the sorted keyspaces that any of the tables needs.
-func (m metadataKeyspaces) all() (names []string) {
-	for _, keyspaces := range m {
-		names = append(names, keyspaces...)
+// all returns the sorted databases that any of the tables needs.
+func (m metadataDatabases) all() (names []string) {
+	for _, databases := range m {
+		names = append(names, databases...)
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
 }
 
-// neededKeyspaces returns the keyspaces that the user may see and the conditions can match.
-func (a *analysis) neededKeyspaces() metadataKeyspaces {
+// neededDatabases returns the databases that the user may see and the conditions can match.
+func (a *analysis) neededDatabases() metadataDatabases {
 	tables := a.metadataTables()
 	if len(tables) == 0 || a.b.env.VSchema == nil {
 		return nil
 	}
-	// Hidden keyspaces are removed last. A plan that cannot match one is then the same for all
+	// Hidden databases are removed last. A plan that cannot match one is then the same for all
 	// users.
 	var serving []string
-	for _, k := range a.b.env.VSchema.Keyspaces() {
-		if len(k.Shards) > 0 {
-			serving = append(serving, k.Name)
+	for _, db := range a.b.env.VSchema.Databases() {
+		if len(db.Shards) > 0 {
+			serving = append(serving, db.Name)
 		}
 	}
 	n := &narrower{
-		analysis: a, candidates: metadataKeyspaces{}, parents: map[string][]string{},
+		analysis: a, candidates: metadataDatabases{}, parents: map[string][]string{},
 		constants: map[semantics.Expr]constantName{},
 	}
 	for _, s := range tables {
@@ -84,38 +84,38 @@ func (a *analysis) neededKeyspaces() metadataKeyspaces {
 		}
 	}
 
-	needed := metadataKeyspaces{}
+	needed := metadataDatabases{}
 	for _, s := range tables {
 		needed[s] = slices.DeleteFunc(slices.Clone(n.candidates[s]), a.b.hidden)
 		if len(n.candidates[s]) == len(serving) {
 			continue
 		}
-		// A user who may not see the keyspace then gets a plan of their own.
-		for _, keyspace := range needed[s] {
-			a.b.recordTable(keyspace, "information_schema")
+		// A user who may not see the database then gets a plan of their own.
+		for _, database := range needed[s] {
+			a.b.recordTable(database, "information_schema")
 		}
 	}
 	return needed
 }
 
-// narrower removes the keyspaces whose rows cannot satisfy the conditions.
+// narrower removes the databases whose rows cannot satisfy the conditions.
 type narrower struct {
 	*analysis
-	candidates metadataKeyspaces
+	candidates metadataDatabases
 	parents    map[string][]string // see namesIn
 	constants  map[semantics.Expr]constantName
 }
 
-// narrow makes one pass over the tables, and reports whether it has removed a keyspace. Another
+// narrow makes one pass over the tables, and reports whether it has removed a database. Another
 // pass can then follow an equality such as c.table_schema = t.table_schema.
 func (n *narrower) narrow(tables []*semantics.Source) (changed bool) {
 	for _, s := range tables {
-		// A view names the servers' databases, which may be called differently than the keyspaces.
+		// A view uses the names on the servers, which may differ from those for clients.
 		if s.Block.View != nil || s.Block.Select == nil {
 			continue
 		}
-		remaining := slices.DeleteFunc(slices.Clone(n.candidates[s]), func(keyspace string) bool {
-			return !metadataRow{n, s, keyspace}.mayMatter()
+		remaining := slices.DeleteFunc(slices.Clone(n.candidates[s]), func(database string) bool {
+			return !metadataRow{n, s, database}.mayMatter()
 		})
 		changed = changed || len(remaining) < len(n.candidates[s])
 		n.candidates[s] = remaining
@@ -123,24 +123,24 @@ func (n *narrower) narrow(tables []*semantics.Source) (changed bool) {
 	return changed
 }
 
-// namesIn returns the databases that a column with the role can name in the rows of a keyspace.
-func (n *narrower) namesIn(keyspace string, role schemaRole) []string {
+// namesIn returns the databases that a column with the role can name in the rows of a database.
+func (n *narrower) namesIn(database string, role schemaRole) []string {
 	if role == ownSchema {
-		return []string{keyspace}
+		return []string{database}
 	}
-	if n.parents[keyspace] == nil {
+	if n.parents[database] == nil {
 		// A parent in another database needs an external server, or foreign_key_checks = 0.
-		names := []string{keyspace}
-		for _, table := range n.b.env.Catalog.Keyspace(keyspace).Tables() {
+		names := []string{database}
+		for _, table := range n.b.env.Catalog.Database(database).Tables() {
 			for _, key := range table.ForeignKeys {
 				if key.ParentDatabase != "" && !slices.Contains(names, key.ParentDatabase) {
 					names = append(names, key.ParentDatabase)
 				}
 			}
 		}
-		n.parents[keyspace] = names
+		n.parents[database] = names
 	}
-	return n.parents[keyspace]
+	return n.parents[database]
 }
 
 // mayContain reports whether a column of s, which may be any source, can equal a database name.
@@ -149,8 +149,8 @@ func (n *narrower) mayContain(s *semantics.Source, column, name string) bool {
 	if role == noSchema || semantics.IsSystemSchema(name) { // every query sees the system schemas
 		return true
 	}
-	return slices.ContainsFunc(n.candidates[s], func(keyspace string) bool {
-		return slices.ContainsFunc(n.namesIn(keyspace, role), func(other string) bool {
+	return slices.ContainsFunc(n.candidates[s], func(database string) bool {
+		return slices.ContainsFunc(n.namesIn(database, role), func(other string) bool {
 			return strings.EqualFold(other, name)
 		})
 	})
@@ -186,14 +186,14 @@ func (n *narrower) constantName(e semantics.Expr) constantName {
 	return c
 }
 
-// metadataRow stands for any row that a keyspace contributes to a table.
+// metadataRow stands for any row that a database contributes to a table.
 //
 // A condition for which its methods return false is also untrue for the NULLs of an outer join. The
 // row can therefore be left out even if an outer join then puts NULLs in its place.
 type metadataRow struct {
 	*narrower
 	table    *semantics.Source
-	keyspace string
+	database string
 }
 
 // mayMatter reports whether the row can satisfy the joins and the WHERE clause of its block.
@@ -245,7 +245,7 @@ func (r metadataRow) mayMatchUsing(columns []parse.Ident, other parse.TableExpr)
 				return writtenWithin(s, other) && r.mayContain(s, column.Name, name)
 			})
 		}
-		if !slices.ContainsFunc(r.namesIn(r.keyspace, role), otherMayContain) {
+		if !slices.ContainsFunc(r.namesIn(r.database, role), otherMayContain) {
 			return false
 		}
 	}
@@ -300,7 +300,7 @@ func (r metadataRow) namesOf(e parse.Expr) []string {
 	if !isOwn || role == noSchema {
 		return nil
 	}
-	return r.namesIn(r.keyspace, role)
+	return r.namesIn(r.database, role)
 }
 
 // mayEqual reports whether left = right can be true, if left is a column of the row.

@@ -112,7 +112,7 @@ func (m *modifier) checkTarget(t *dmlTarget) error {
 		return unsupported("of a temporary or missing table, using tables of other keyspaces,",
 			"copy the rows that it needs into a temporary table first")
 	case t.Def == nil:
-		return errcode.New(errcode.MissingTable, t.Table.Keyspace.Name, t.Table.Name)
+		return errcode.New(errcode.MissingTable, t.Table.Database.Name, t.Table.Name)
 	case !m.op.Delete && m.tracks(t) && cmp.Or(t.Def.Engine, "InnoDB") != "InnoDB":
 		// The gateway writes first, and undoes the write if another shard has a duplicate.
 		return unsupported("of a key of a table that cannot roll back", "use ENGINE=InnoDB")
@@ -337,19 +337,19 @@ func lockNested(ed *editor, root parse.Node) {
 	})
 }
 
-// check returns the statement in a form that a server of the first target's keyspace can prepare.
-// Derived tables stand in for the tables of other keyspaces. The text is empty if the targets are
-// in several keyspaces.
+// check returns the statement in a form that a server of the first target's database can prepare.
+// Derived tables stand in for the tables of other databases. The text is empty if the targets are
+// in several databases.
 func (d *dmlPlanner) check() *plan.Route {
-	route := &plan.Route{Keyspace: d.b.env.Keyspace, Dest: plan.Dest{Kind: plan.DestAny}, Text: new(plan.Text)}
-	// An invalid statement may have no target. Any of its tables then selects the keyspace.
+	route := &plan.Route{Database: d.b.env.Database, Dest: plan.Dest{Kind: plan.DestAny}, Text: new(plan.Text)}
+	// An invalid statement may have no target. Any of its tables then selects the database.
 	if len(d.targets) > 0 {
-		route.Keyspace = d.targets[0].Table.Keyspace.Name
+		route.Database = d.targets[0].Table.Database.Name
 	} else if at := slices.IndexFunc(d.Sources, func(s *semantics.Source) bool { return s.Table != nil }); at >= 0 {
-		route.Keyspace = d.Sources[at].Table.Keyspace.Name
+		route.Database = d.Sources[at].Table.Database.Name
 	}
 	// A stand-in cannot be a target, because a derived table is not updatable.
-	if !all(d.targets, func(t *dmlTarget) bool { return t.Table.Keyspace.Name == route.Keyspace }) {
+	if !all(d.targets, func(t *dmlTarget) bool { return t.Table.Database.Name == route.Database }) {
 		return route
 	}
 	if shards := d.route(); shards.singleShard() { // the other shards may be down
@@ -358,7 +358,7 @@ func (d *dmlPlanner) check() *plan.Route {
 	ed := &editor{b: d.b}
 	replaced := map[string]bool{}
 	for _, s := range d.Sources {
-		if s.Table == nil || s.Block.View != nil || s.Table.Keyspace.Name == route.Keyspace {
+		if s.Table == nil || s.Block.View != nil || s.Table.Database.Name == route.Database {
 			continue
 		}
 		if s.Def == nil || s.Node != s.Ref { // its columns are unknown, or it is in TABLE t
@@ -376,7 +376,7 @@ func (d *dmlPlanner) check() *plan.Route {
 
 // describeModify is Describe for an UPDATE or DELETE that runs as a Modify, whose targets must not
 // be replaced by derived tables. It returns nil for other statements.
-func describeModify(src []byte, stmt parse.Statement, env plan.Env) (text []byte, keyspace string) {
+func describeModify(src []byte, stmt parse.Statement, env plan.Env) (text []byte, database string) {
 	switch stmt.(type) {
 	case *parse.UpdateStmt, *parse.DeleteStmt:
 	default:
@@ -392,7 +392,7 @@ func describeModify(src []byte, stmt parse.Statement, env plan.Env) (text []byte
 		return nil, ""
 	}
 	if !op.Check.Text.Empty() {
-		return op.Check.Text.Append(nil, src, nil), op.Check.Keyspace
+		return op.Check.Text.Append(nil, src, nil), op.Check.Database
 	}
 	// No server can prepare the statement. This one has no result either, and as many parameters.
 	text = []byte("DO 0")
@@ -401,5 +401,5 @@ func describeModify(src []byte, stmt parse.Statement, env plan.Env) (text []byte
 			text = append(text, ", ?"...)
 		}
 	}
-	return text, op.Check.Keyspace
+	return text, op.Check.Database
 }

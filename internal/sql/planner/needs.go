@@ -76,13 +76,13 @@ func (n *needFinder) isCTE(t parse.TableName, scope needScope) bool {
 // add records a need once.
 func (n *needFinder) add(need plan.Need) {
 	// The servers check access to their own schemas. Only mysql.user comes from the gateway.
-	if semantics.IsSystemSchema(need.Keyspace) {
-		if need.Object != (grant.Object{Keyspace: "mysql", Table: "user"}) {
+	if semantics.IsSystemSchema(need.Database) {
+		if need.Object != (grant.Object{Database: "mysql", Table: "user"}) {
 			return
 		}
 		need.AnyOf = grant.CreateUser
 	}
-	// Without any keyspace there is no object to check, and planning fails anyway.
+	// Without any database there is no object to check, and planning fails anyway.
 	if n.seen[need] || need.Object == (grant.Object{}) {
 		return
 	}
@@ -95,17 +95,17 @@ func (n *needFinder) add(need plan.Need) {
 
 // resolve returns the object that a name leads to, without a privilege.
 func (n *needFinder) resolve(t parse.TableName) plan.Need {
-	named := grant.Object{Keyspace: cmp.Or(t.Schema.Name, n.env.Keyspace), Table: t.Name.Name}
-	need := plan.Need{Object: named, Inferred: named.Keyspace == ""}
+	named := grant.Object{Database: cmp.Or(t.Schema.Name, n.env.Database), Table: t.Name.Name}
+	need := plan.Need{Object: named, Inferred: named.Database == ""}
 	usesVSchema := n.routed || need.Inferred
-	if !usesVSchema || semantics.IsSystemSchema(named.Keyspace) {
+	if !usesVSchema || semantics.IsSystemSchema(named.Database) {
 		return need
 	}
 	// An unknown table keeps its name, so that it is denied like one that exists.
-	if to, err := n.env.FindTable(named.Keyspace, named.Table); err == nil {
-		need.Object = grant.Object{Keyspace: to.Keyspace.Name, Table: to.Name}
+	if to, err := n.env.FindTable(named.Database, named.Table); err == nil {
+		need.Object = grant.Object{Database: to.Database.Name, Table: to.Name}
 	}
-	// A user keeps access to a table that has moved to another keyspace.
+	// A user keeps access to a table that has moved to another database.
 	if need.Object != named && !need.Inferred {
 		need.Alias = named
 	}
@@ -121,15 +121,15 @@ func (n *needFinder) table(t parse.TableName, anyOf grant.Privilege) {
 	need.AnyOf = anyOf
 	n.add(need)
 	// A plan shows the definition of a view.
-	if def := n.env.Catalog.Table(need.Keyspace, need.Table); n.explaining && def != nil && def.View != nil {
+	if def := n.env.Catalog.Table(need.Database, need.Table); n.explaining && def != nil && def.View != nil {
 		need.AnyOf = grant.ShowView
 		n.add(need)
 	}
 }
 
-// keyspace adds a need on a whole keyspace. An empty name means the session's.
-func (n *needFinder) keyspace(name string, anyOf grant.Privilege) {
-	n.add(plan.Need{Object: grant.Object{Keyspace: cmp.Or(name, n.env.Keyspace)}, AnyOf: anyOf})
+// database adds a need on a whole database. An empty name means the session's.
+func (n *needFinder) database(name string, anyOf grant.Privilege) {
+	n.add(plan.Need{Object: grant.Object{Database: cmp.Or(name, n.env.Database)}, AnyOf: anyOf})
 }
 
 // walk visits a statement, with a new scope for each statement nested in it.
@@ -173,7 +173,7 @@ func (n *needFinder) walk(stmt parse.Statement, scope needScope) {
 			}
 		case *parse.FuncCall:
 			if x.Schema.Name != "" { // the server checks EXECUTE
-				n.keyspace(x.Schema.Name, 0)
+				n.database(x.Schema.Name, 0)
 			}
 			if sequence, ok := sequenceName(x); ok {
 				n.table(sequence, grant.Insert)
@@ -261,7 +261,7 @@ func (n *needFinder) statement(stmt parse.Statement, scope needScope) {
 	case *parse.UpdateStmt:
 		n.targets(x, x.Tables, scope, len(x.Set), grant.Update, func(ref *parse.TableRef) bool {
 			table := n.resolve(ref.Table)
-			def := n.env.Catalog.Table(table.Keyspace, table.Table)
+			def := n.env.Catalog.Table(table.Database, table.Table)
 			return slices.ContainsFunc(x.Set, func(set parse.Assignment) bool {
 				if set.Column.Table.Name.Name == "" { // it may belong to any table that has the column
 					return def.Column(set.Column.Name.Name) != nil
@@ -276,25 +276,25 @@ func (n *needFinder) statement(stmt parse.Statement, scope needScope) {
 	case *parse.LockTablesStmt:
 		n.routed = false // it locks the tables that it names
 		for _, t := range x.Tables {
-			n.keyspace(t.Schema.Name, grant.LockTables)
+			n.database(t.Schema.Name, grant.LockTables)
 			n.table(t, grant.Select)
 		}
 	case *parse.DDLStmt:
 		n.ddl(x)
-	// For the following, the server checks the privilege. The user must only see the keyspace.
+	// For the following, the server checks the privilege. The user must only see the database.
 	case *parse.CallStmt:
-		n.keyspace(x.Name.Schema.Name, 0)
+		n.database(x.Name.Schema.Name, 0)
 	case *parse.ShowStmt:
 		if name := cmp.Or(x.DB.Name, x.Table.Schema.Name); name != "" {
-			n.keyspace(name, 0)
-		} else if n.env.Keyspace == "" { // the vschema supplies the keyspace
+			n.database(name, 0)
+		} else if n.env.Database == "" { // the vschema supplies the database
 			n.table(x.Table, 0)
 		}
 	case *parse.ExplainStmt:
 		n.table(x.Table, 0)
 		n.explaining = true
 		if x.Schema.Name != "" {
-			n.keyspace(x.Schema.Name, 0)
+			n.database(x.Schema.Name, 0)
 		}
 	case *parse.OtherStmt:
 		for _, t := range x.Tables {
@@ -345,12 +345,12 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 	switch {
 	case x.Object == "DATABASE":
 		for _, t := range x.Tables {
-			n.keyspace(t.Name.Name, grant.Named(x.Verb))
+			n.database(t.Name.Name, grant.Named(x.Verb))
 		}
 		return
 	case x.Temporary: // its creator may do anything with it
 		for _, t := range x.Tables {
-			n.keyspace(t.Schema.Name, grant.CreateTemporaryTables)
+			n.database(t.Schema.Name, grant.CreateTemporaryTables)
 		}
 	case x.Object == "INDEX", x.Object == "TRIGGER":
 		privilege = grant.Named(x.Object)
@@ -378,11 +378,11 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 	n.table(x.Like, grant.Select)
 	switch {
 	case x.Object == "EVENT":
-		n.keyspace(x.Name.Schema.Name, grant.Event)
+		n.database(x.Name.Schema.Name, grant.Event)
 	case x.Verb == "CREATE" && (x.Object == "FUNCTION" || x.Object == "PROCEDURE"):
-		n.keyspace(x.Name.Schema.Name, grant.CreateRoutine)
+		n.database(x.Name.Schema.Name, grant.CreateRoutine)
 	case x.Name.Name.Name != "": // the server checks the privileges on an existing routine
-		n.keyspace(x.Name.Schema.Name, 0)
+		n.database(x.Name.Schema.Name, 0)
 	}
 }
 
@@ -398,18 +398,18 @@ func Require(p *plan.Plan, named []plan.Need) {
 			isCopy[table.String()] = true
 		}
 		t = cmp.Or(t.Source, t)
-		object := grant.Object{Keyspace: t.Keyspace.Name, Table: t.Name}
+		object := grant.Object{Database: t.Database.Name, Table: t.Name}
 		if !slices.ContainsFunc(named, func(n plan.Need) bool { return n.Object == object && n.AnyOf == privilege }) {
 			p.Needs = append(p.Needs, plan.Need{Object: object, AnyOf: privilege})
 		}
 	})
 	// The remaining tables are inside views. If a server evaluates the view, the definer's rights
-	// apply, and the user need only see the keyspace.
+	// apply, and the user need only see the database.
 	covered := p.Needs
 	readsViewTables := gathers(p.Root)
 	for _, qualified := range p.Tables {
 		var need plan.Need
-		need.Keyspace, need.Table, _ = strings.Cut(qualified, ".")
+		need.Database, need.Table, _ = strings.Cut(qualified, ".")
 		isCovered := slices.ContainsFunc(covered, func(n plan.Need) bool { return n.Object == need.Object })
 		if isCovered || isCopy[qualified] {
 			continue
@@ -417,7 +417,7 @@ func Require(p *plan.Plan, named []plan.Need) {
 		if readsViewTables && need.Table != "information_schema" {
 			need.AnyOf = grant.Select
 		}
-		// Without a privilege, the need only requires seeing the keyspace.
+		// Without a privilege, the need only requires seeing the database.
 		p.Needs = append(p.Needs, need)
 	}
 }
@@ -450,8 +450,8 @@ func forEachTarget(p *plan.Plan, f func(*vschema.Table, grant.Privilege)) {
 		}
 		// TRUNCATE of a copy also empties the source of the named table.
 		for _, need := range p.Needs {
-			if k := p.Env.VSchema.Keyspace(need.Keyspace); k != nil && k.Table(need.Table) != nil {
-				f(k.Table(need.Table), grant.Drop)
+			if db := p.Env.VSchema.Database(need.Database); db != nil && db.Table(need.Table) != nil {
+				f(db.Table(need.Table), grant.Drop)
 			}
 		}
 	}
@@ -465,10 +465,10 @@ func gathers(o plan.Op) bool {
 	return o != nil && (plan.AsGather(o) != nil || slices.ContainsFunc(o.Inputs(), gathers))
 }
 
-// hidden reports whether the user must not learn of a keyspace. A plan that depends on that is not
+// hidden reports whether the user must not learn of a database. A plan that depends on that is not
 // shared.
-func (b *builder) hidden(keyspace string) bool {
-	hidden := slices.Contains(b.env.Hidden, keyspace)
+func (b *builder) hidden(database string) bool {
+	hidden := slices.Contains(b.env.Hidden, database)
 	b.root().private = b.root().private || hidden
 	return hidden
 }

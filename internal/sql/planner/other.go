@@ -45,43 +45,43 @@ func (b *builder) load(x *parse.LoadDataStmt) (*plan.Plan, error) {
 func onlyShardOf(s *semantics.Source) *plan.Fast {
 	switch s.Kind {
 	case semantics.Unsharded:
-		return &plan.Fast{Keyspace: s.Table.Keyspace.Name, Kind: plan.Unsharded}
+		return &plan.Fast{Database: s.Table.Database.Name, Kind: plan.Unsharded}
 	case semantics.Pinned:
-		return &plan.Fast{Keyspace: s.Table.Keyspace.Name, Kind: plan.Pinned, ID: s.Table.Pinned}
+		return &plan.Fast{Database: s.Table.Database.Name, Kind: plan.Pinned, ID: s.Table.Pinned}
 	}
 	return nil
 }
 
-// show sends SHOW to one shard of the keyspace that the statement refers to.
+// show sends SHOW to one shard of the database that the statement refers to.
 func (b *builder) show(x *parse.ShowStmt) (*plan.Plan, error) {
 	return b.showDefinition(cmp.Or(x.DB.Name, x.Table.Schema.Name), x.Table)
 }
 
-// showDefinition plans a statement that describes a keyspace or table. Both may be empty.
-func (b *builder) showDefinition(keyspace string, table parse.TableName) (*plan.Plan, error) {
+// showDefinition plans a statement that describes a database or table. Both may be empty.
+func (b *builder) showDefinition(database string, table parse.TableName) (*plan.Plan, error) {
 	// Without a default database, the vschema may still know a table of this name.
-	if keyspace == "" && b.env.Keyspace == "" && table.Name.Name != "" {
+	if database == "" && b.env.Database == "" && table.Name.Name != "" {
 		t, err := b.table(table)
 		if err != nil {
 			return nil, err
 		}
-		keyspace = t.Keyspace.Name
+		database = t.Database.Name
 	}
-	return b.onKeyspace(keyspace, plan.Show, "every shard returns the same result")
+	return b.onDatabase(database, plan.Show, "every shard returns the same result")
 }
 
-// onKeyspace sends the statement to one shard of a keyspace. An empty name means the session's.
-func (b *builder) onKeyspace(keyspace string, class plan.Class, reason string) (*plan.Plan, error) {
-	if keyspace == "" || semantics.IsSystemSchema(keyspace) {
+// onDatabase sends the statement to one shard of a database. An empty name means the session's.
+func (b *builder) onDatabase(database string, class plan.Class, reason string) (*plan.Plan, error) {
+	if database == "" || semantics.IsSystemSchema(database) {
 		return b.anyShardPlan(class, reason), nil
 	}
-	if b.keyspace(keyspace) == nil {
-		return nil, errcode.New(errcode.NoSuchKeyspace, keyspace)
+	if b.database(database) == nil {
+		return nil, errcode.New(errcode.NoSuchDatabase, database)
 	}
-	if keyspace != b.env.Keyspace { // the user must be allowed to see it
-		b.recordTable(keyspace, "*")
+	if database != b.env.Database { // the user must be allowed to see it
+		b.recordTable(database, "*")
 	}
-	return &plan.Plan{Class: class, Fast: b.anyShard(keyspace), Reason: reason}, nil
+	return &plan.Plan{Class: class, Fast: b.anyShard(database), Reason: reason}, nil
 }
 
 // explain sends EXPLAIN or DESCRIBE to one of the relevant shards.
@@ -137,20 +137,20 @@ func (b *builder) explainAny(x *parse.ExplainStmt) (*plan.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	// One shard could measure only its own part, and lacks the tables of other keyspaces.
+	// One shard could measure only its own part, and lacks the tables of other databases.
 	_, isQuery := x.Stmt.(parse.Query)
-	if isQuery && x.Analyze || a.SpansKeyspaces() {
+	if isQuery && x.Analyze || a.SpansDatabases() {
 		return b.explainPlan(x)
 	}
 	if x.Analyze { // it would run the write on one shard only
 		return nil, errcode.New(errcode.Unsupported, "EXPLAIN ANALYZE across shards",
 			"choose one shard with USE `KEYSPACE:SHARD`")
 	}
-	keyspace := ""
+	database := ""
 	if tables := b.tableNames(); len(tables) > 0 {
-		keyspace, _, _ = strings.Cut(tables[len(tables)-1], ".")
+		database, _, _ = strings.Cut(tables[len(tables)-1], ".")
 	}
-	p, err := b.onKeyspace(keyspace, plan.Show, "explained on one of its shards")
+	p, err := b.onDatabase(database, plan.Show, "explained on one of its shards")
 	if err != nil {
 		return nil, err
 	}
@@ -161,14 +161,14 @@ func (b *builder) explainAny(x *parse.ExplainStmt) (*plan.Plan, error) {
 // other plans a statement of which only the first words and the tables are known.
 func (b *builder) other(x *parse.OtherStmt) (*plan.Plan, error) {
 	// The statements inside the block would see only the rows of the shard that runs it.
-	if k := b.keyspace(b.env.Keyspace); k != nil && k.Sharded && props.IsCompound(x) {
+	if db := b.database(b.env.Database); db != nil && db.Sharded && props.IsCompound(x) {
 		return nil, errcode.New(errcode.Unsupported, "a compound statement",
 			"choose one shard with USE `KEYSPACE:SHARD`")
 	}
 	if len(x.Tables) == 0 {
 		return b.anyShardPlan(plan.Other, "no table is named"), nil
 	}
-	keyspaces := map[string]bool{}
+	databases := map[string]bool{}
 	var deciding *semantics.Source // a sharded table if there is one, and else the first table
 	for _, name := range x.Tables {
 		s, err := b.source(name)
@@ -181,14 +181,14 @@ func (b *builder) other(x *parse.OtherStmt) (*plan.Plan, error) {
 		if deciding == nil || isSharded(s) {
 			deciding = s
 		}
-		keyspaces[s.Table.Keyspace.Name] = true
+		databases[s.Table.Database.Name] = true
 	}
 	// Every server has the system tables.
 	if deciding == nil {
 		return b.anyShardPlan(plan.Other, "system tables"), nil
 	}
-	if len(keyspaces) > 1 {
-		return nil, errcode.New(errcode.CrossKeyspace, strings.Join(slices.Sorted(maps.Keys(keyspaces)), ", "))
+	if len(databases) > 1 {
+		return nil, errcode.New(errcode.CrossKeyspace, strings.Join(slices.Sorted(maps.Keys(databases)), ", "))
 	}
 	fast := onlyShardOf(deciding)
 	if fast == nil { // the gateway does not know how to combine the results of this statement
@@ -215,17 +215,17 @@ func (b *builder) setStatement(x *parse.SetStmt) (*plan.Plan, error) {
 	return inner, nil
 }
 
-// call sends CALL to the procedure's keyspace. In a sharded one, placeStoredCode selects the shard.
+// call sends CALL to the procedure's database. In a sharded one, placeStoredCode selects the shard.
 func (b *builder) call(x *parse.CallStmt) (*plan.Plan, error) {
-	keyspace := cmp.Or(x.Name.Schema.Name, b.env.Keyspace)
-	if k := b.keyspace(keyspace); k == nil || !k.Sharded {
-		return b.onKeyspace(keyspace, plan.Other, "a procedure of an unsharded keyspace")
+	database := cmp.Or(x.Name.Schema.Name, b.env.Database)
+	if db := b.database(database); db == nil || !db.Sharded {
+		return b.onDatabase(database, plan.Other, "a procedure of an unsharded keyspace")
 	}
 	// Without its body, nothing shows which shard may run it.
-	if b.env.Catalog.Keyspace(keyspace).Procedure(x.Name.Name.Name) == nil {
-		return nil, errcode.New(errcode.NoSuchProcedure, keyspace, x.Name.Name.Name)
+	if b.env.Catalog.Database(database).Procedure(x.Name.Name.Name) == nil {
+		return nil, errcode.New(errcode.NoSuchProcedure, database, x.Name.Name.Name)
 	}
-	return b.onKeyspace(keyspace, plan.Other, "the procedure uses no sharded table")
+	return b.onDatabase(database, plan.Other, "the procedure uses no sharded table")
 }
 
 // do plans DO like a query whose result is discarded.

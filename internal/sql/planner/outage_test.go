@@ -21,8 +21,8 @@ func outageEnv(t *testing.T) plan.Env {
 	}
 	rules := ruleCatalog(catalogtest.MySQL)
 	return plan.Env{
-		VSchema: ruleCluster(t), Keyspace: "shop", Mode: parse.Mode{Version: 90700},
-		Catalog: catalog.New(1, rules.Keyspace("shop"), rules.Keyspace("main"), catalog.Merge("archive", archive)),
+		VSchema: ruleCluster(t), Database: "shop", Mode: parse.Mode{Version: 90700},
+		Catalog: catalog.New(1, rules.Database("shop"), rules.Database("main"), catalog.Merge("archive", archive)),
 	}
 }
 
@@ -40,18 +40,18 @@ func planIn(t *testing.T, env plan.Env, sql string) *plan.Plan {
 	return p
 }
 
-// keyspacesAsked returns the keyspaces of each route of a query on information_schema.
-func keyspacesAsked(p *plan.Plan) string {
+// databasesAsked returns the databases of each route of a query on information_schema.
+func databasesAsked(p *plan.Plan) string {
 	if p.Fast != nil {
-		return p.Fast.Keyspace
+		return p.Fast.Database
 	}
 	g, isGather := p.Root.(*plan.Gather)
 	if !isGather {
-		return strings.Join(p.Root.(*plan.Route).Dest.Keyspaces, " ")
+		return strings.Join(p.Root.(*plan.Route).Dest.Databases, " ")
 	}
 	var routes []string
 	for _, table := range g.Tables {
-		routes = append(routes, strings.Join(table.Input.Dest.Keyspaces, " "))
+		routes = append(routes, strings.Join(table.Input.Dest.Databases, " "))
 	}
 	slices.Sort(routes)
 	return strings.Join(routes, "; ")
@@ -74,7 +74,7 @@ func TestMetadataQueryAsksOnlyMatchingKeyspaces(t *testing.T) {
 		{"$tables WHERE table_schema NOT IN ('archive', 'mysql')", "main shop"},
 		{"$tables WHERE table_schema = 'nowhere'", "shop"},
 
-		// These conditions can match every keyspace.
+		// These conditions can match every database.
 		{"$tables WHERE table_schema = 'main' OR table_name = 't'", all},
 		{"$tables WHERE NOT (table_schema = 'main')", all},
 		{"$tables WHERE table_schema IN (0, 'main')", all},
@@ -96,7 +96,7 @@ func TestMetadataQueryAsksOnlyMatchingKeyspaces(t *testing.T) {
 		{"$tables t RIGHT JOIN $columns c ON t.table_schema = 'main' AND c.table_schema = 'shop'", all + "; main"},
 	} {
 		sql := "SELECT 1 FROM " + strings.ReplaceAll(c.from, "$", "information_schema.")
-		if got := keyspacesAsked(planIn(t, env, sql)); got != c.want {
+		if got := databasesAsked(planIn(t, env, sql)); got != c.want {
 			t.Errorf("%s: asks %q, want %q", sql, got, c.want)
 		}
 	}

@@ -40,11 +40,11 @@ func testCluster(t testing.TB) *vschema.Cluster {
 // explain plans a statement and prints the plan or the error.
 func explain(c *vschema.Cluster, sql string) string {
 	src := []byte(sql)
-	env := plan.Env{VSchema: c, Catalog: testCatalog(), Keyspace: "shop", Mode: parse.Mode{Version: 90700}}
-	if ks, rest, ok := strings.Cut(sql, "| "); ok && !strings.Contains(ks, " ") {
-		env.Keyspace, src = ks, []byte(rest)
-		if ks == "-" {
-			env.Keyspace = ""
+	env := plan.Env{VSchema: c, Catalog: testCatalog(), Database: "shop", Mode: parse.Mode{Version: 90700}}
+	if db, rest, ok := strings.Cut(sql, "| "); ok && !strings.Contains(db, " ") {
+		env.Database, src = db, []byte(rest)
+		if db == "-" {
+			env.Database = ""
 		}
 	}
 	_, slots, _ := parse.Fingerprint(src, env.Mode, nil)

@@ -74,7 +74,7 @@ func (b *builder) describe(p *plan.Plan, stmt parse.Statement) props.Statement {
 	}
 	if p.Fast != nil {
 		s.SingleShard = true
-		s.Keyspace = p.Fast.Keyspace
+		s.Database = p.Fast.Database
 	}
 	// A replay repeats what the shards received, which these operators have partly evaluated.
 	switch op := p.Root.(type) {

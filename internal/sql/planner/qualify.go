@@ -42,16 +42,16 @@ func (r renamedTables) contains(t parse.TableName) bool {
 	return r[[2]string{t.Schema.Name, t.Name.Name}]
 }
 
-// dropUnusedCTEs empties unused common table expressions that name another keyspace. MariaDB opens
+// dropUnusedCTEs empties unused common table expressions that name another database. MariaDB opens
 // their tables, which the shard lacks.
 func (a *analysis) dropUnusedCTEs(ed *editor) {
 	with := a.Root.With
 	if with == nil || !a.b.env.Mode.MariaDB {
 		return
 	}
-	home := a.b.env.Keyspace
+	home := a.b.env.Database
 	if i := slices.IndexFunc(a.Sources, (*semantics.Source).Stored); i >= 0 {
-		home = a.Sources[i].Table.Keyspace.Name
+		home = a.Sources[i].Table.Database.Name
 	}
 	// This stays set once it is, because later definitions may refer to an emptied one.
 	foreign := false
@@ -66,7 +66,7 @@ func (a *analysis) dropUnusedCTEs(ed *editor) {
 			case *parse.Param: // a prepared statement must keep its number of parameters
 				body += " + ?"
 			case *parse.TableRef:
-				foreign = foreign || cmp.Or(x.Table.Schema.Name, a.b.env.Keyspace) != home
+				foreign = foreign || cmp.Or(x.Table.Schema.Name, a.b.env.Database) != home
 			}
 			return true
 		})
@@ -99,7 +99,7 @@ func (e *editor) dropSchemas(root parse.Node, match func(parse.TableName) bool) 
 
 // qualifyTable rewrites the name of one table if necessary, and reports whether it did.
 func (e *editor) qualifyTable(s *semantics.Source) bool {
-	// After USE information_schema, the server connection is still in a keyspace's database.
+	// After USE information_schema, the server connection is still in a user's database.
 	if s.Kind == semantics.System && s.Ref.Table.Schema.Name == "" {
 		e.insert(s.Ref.Table.Start, value.Ident(s.Schema)+".")
 		return true
@@ -108,10 +108,10 @@ func (e *editor) qualifyTable(s *semantics.Source) bool {
 		return false
 	}
 	// The names differ if a routing rule applies, or if the session has no default database.
-	if s.Schema == s.Table.Keyspace.Name && s.Ref.Table.Name.Name == s.Table.Name {
+	if s.Schema == s.Table.Database.Name && s.Ref.Table.Name.Name == s.Table.Name {
 		return false
 	}
-	e.replace(s.Ref.Table.Span, value.Ident(s.Table.Keyspace.Name)+"."+value.Ident(s.Table.Name))
+	e.replace(s.Ref.Table.Span, value.Ident(s.Table.Database.Name)+"."+value.Ident(s.Table.Name))
 	switch s.Block.Node.(type) {
 	case *parse.InsertStmt, *parse.TableStmt: // they allow no alias
 	default:

@@ -28,7 +28,7 @@ func (a *analysis) onAllCopies(target *semantics.Source) *plan.Route {
 	for _, table := range plan.Copies(original) {
 		target.Table = table
 		routes = append(routes, &plan.Route{
-			Keyspace: table.Keyspace.Name, Dest: plan.Dest{Kind: plan.DestAll},
+			Database: table.Database.Name, Dest: plan.Dest{Kind: plan.DestAll},
 			Text: a.qualify().compile(a.b.statementSpan()), Write: true, CountOnce: true,
 		})
 	}
@@ -43,7 +43,7 @@ func (d *dmlPlanner) reference(t *dmlTarget, needsRows bool) (*plan.Plan, error)
 	// The plan writes these tables although the statement does not name them.
 	for _, target := range d.targets {
 		for _, table := range plan.Copies(target.Table) {
-			d.b.recordTable(table.Keyspace.Name, table.Name)
+			d.b.recordTable(table.Database.Name, table.Name)
 		}
 	}
 	const reason = "every copy of a reference table must be written"
@@ -70,7 +70,7 @@ func (b *builder) checkNewColumns(x *parse.DDLStmt) error {
 		return nil
 	}
 	// For an unknown table, the servers report the error.
-	t, _ := b.names().FindTable(cmp.Or(x.Tables[0].Schema.Name, b.env.Keyspace), x.Tables[0].Name.Name)
+	t, _ := b.names().FindTable(cmp.Or(x.Tables[0].Schema.Name, b.env.Database), x.Tables[0].Name.Name)
 	if t == nil || plan.Copies(t) == nil {
 		return nil
 	}
@@ -93,13 +93,13 @@ func (b *builder) checkCopies(t *vschema.Table, events ...string) error {
 	var sourceTriggers []string
 	for i, table := range plan.Copies(t) {
 		// Every shard of each table gets every row, which is wrong for a sharded source.
-		if table.Keyspace.Sharded && !table.Reference {
+		if table.Database.Sharded && !table.Reference {
 			return errcode.New(errcode.Unsupported,
 				"writing the copies of "+table.String()+", which is itself sharded,",
 				"make its source a table of an unsharded keyspace")
 		}
-		keyspace := b.env.Catalog.Keyspace(table.Keyspace.Name)
-		def := keyspace.Table(table.Name)
+		database := b.env.Catalog.Database(table.Database.Name)
+		def := database.Table(table.Name)
 		if def == nil || table.ShardLocal(vschema.Triggers) { // the user has accepted the differences
 			return nil
 		}
@@ -110,7 +110,7 @@ func (b *builder) checkCopies(t *vschema.Table, events ...string) error {
 			}
 			// Any other trigger writes other tables. On the unsharded source it runs only once.
 			changesRow := trigger.Timing == "BEFORE" && trigger.Event != "DELETE"
-			if (changesRow || table.Keyspace.Sharded) && b.env.Props().VariesByServer(keyspace, trigger.Body) {
+			if (changesRow || table.Database.Sharded) && b.env.Props().VariesByServer(database, trigger.Body) {
 				return errcode.New(errcode.CopiesDiffer, t.String(), "trigger "+trigger.Name+" is nondeterministic")
 			}
 			if changesRow {
@@ -132,13 +132,13 @@ func (b *builder) checkCopies(t *vschema.Table, events ...string) error {
 const maxViewDepth = 8
 
 // hiddenSource returns the source of a reference table that t uses, if t is a view of an unsharded
-// keyspace. The binder does not expand such views.
+// database. The binder does not expand such views.
 func (b *builder) hiddenSource(t *vschema.Table, depth int) *vschema.Table {
-	def := b.env.Catalog.Table(t.Keyspace.Name, t.Name)
+	def := b.env.Catalog.Table(t.Database.Name, t.Name)
 	if def == nil || def.View == nil {
 		return nil
 	}
-	if t.Keyspace.Sharded || depth > maxViewDepth {
+	if t.Database.Sharded || depth > maxViewDepth {
 		return nil
 	}
 	// Every name counts as a possible table, so this also works if the parser rejects the query.
@@ -148,11 +148,11 @@ func (b *builder) hiddenSource(t *vschema.Table, depth int) *vschema.Table {
 			continue
 		}
 		seen[token.Name] = true
-		if used := t.Keyspace.Table(token.Name); used != nil && len(used.ReferencedBy) > 0 {
+		if used := t.Database.Table(token.Name); used != nil && len(used.ReferencedBy) > 0 {
 			return used
 		}
 		// A nested view needs no vschema entry.
-		if source := b.hiddenSource(&vschema.Table{Keyspace: t.Keyspace, Name: token.Name}, depth+1); source != nil {
+		if source := b.hiddenSource(&vschema.Table{Database: t.Database, Name: token.Name}, depth+1); source != nil {
 			return source
 		}
 	}

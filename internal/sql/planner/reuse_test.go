@@ -13,7 +13,7 @@ import (
 
 func build(t testing.TB, sql string) (*plan.Plan, []parse.Slot) {
 	t.Helper()
-	env := plan.Env{VSchema: testCluster(t), Catalog: testCatalog(), Keyspace: "shop", Mode: parse.Mode{Version: 90700}}
+	env := plan.Env{VSchema: testCluster(t), Catalog: testCatalog(), Database: "shop", Mode: parse.Mode{Version: 90700}}
 	_, slots, ok := parse.Fingerprint([]byte(sql), env.Mode, nil)
 	if !ok {
 		t.Fatalf("no fingerprint of %s", sql)
@@ -99,7 +99,7 @@ func TestMoreLiteralsThanSlots(t *testing.T) {
 	for i := range 3000 {
 		fmt.Fprintf(&sql, ", ('/p%d', %d)", i, i)
 	}
-	env := plan.Env{VSchema: testCluster(t), Catalog: testCatalog(), Keyspace: "shop", Mode: parse.Mode{Version: 90700}}
+	env := plan.Env{VSchema: testCluster(t), Catalog: testCatalog(), Database: "shop", Mode: parse.Mode{Version: 90700}}
 	src := []byte(sql.String())
 	if _, _, ok := parse.Fingerprint(src, env.Mode, nil); ok {
 		t.Fatal("the statement has a fingerprint; make it longer")
@@ -177,7 +177,7 @@ func FuzzBuild(f *testing.F) {
 	}
 	c := testCluster(f)
 	f.Fuzz(func(t *testing.T, sql string) {
-		env := plan.Env{VSchema: c, Catalog: testCatalog(), Keyspace: "shop", Mode: parse.Mode{Version: 90700}}
+		env := plan.Env{VSchema: c, Catalog: testCatalog(), Database: "shop", Mode: parse.Mode{Version: 90700}}
 		src := []byte(sql)
 		stmt, err := parse.Parse(src, env.Mode)
 		if err != nil {
@@ -202,7 +202,7 @@ func FuzzBuild(f *testing.F) {
 
 func BenchmarkBuildScatter(b *testing.B) {
 	const sql = "select a, count(*) as n from orders where b > 5 group by a order by n desc limit 10"
-	env := plan.Env{VSchema: testCluster(b), Catalog: testCatalog(), Keyspace: "shop", Mode: parse.Mode{Version: 90700}}
+	env := plan.Env{VSchema: testCluster(b), Catalog: testCatalog(), Database: "shop", Mode: parse.Mode{Version: 90700}}
 	_, slots, _ := parse.Fingerprint([]byte(sql), env.Mode, nil)
 	stmt, err := parse.Parse([]byte(sql), env.Mode)
 	if err != nil {

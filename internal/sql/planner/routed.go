@@ -13,8 +13,8 @@ import (
 )
 
 // followRoutineRules applies the routing rules of routines, which follow their tables to another
-// keyspace. A server looks for a routine in its own database, so the statement is planned as if the
-// session used that keyspace. It reports whether it has removed the qualifiers of those routines,
+// database. A server looks for a routine in its own database, so the statement is planned as if the
+// session used that database. It reports whether it has removed the qualifiers of those routines,
 // from b.src and from the statement that it returns.
 func (b *builder) followRoutineRules(stmt parse.Statement) (_ parse.Statement, edited bool, err error) {
 	// DDL names the routine where it is, and a session for one shard bypasses all routing.
@@ -23,12 +23,12 @@ func (b *builder) followRoutineRules(stmt parse.Statement) (_ parse.Statement, e
 	if exempt || !b.env.VSchema.HasTableRules() {
 		return stmt, false, nil
 	}
-	home := "" // the keyspace to which a routine has moved
+	home := "" // the database to which a routine has moved
 	src := b.src
 	visitRoutine := func(name string, schema parse.Ident, nameStart int) {
-		keyspace := cmp.Or(schema.Name, b.env.Keyspace)
-		to := b.env.VSchema.RoutedObject(cmp.Or(b.env.TabletType, vschema.Primary), keyspace, strings.ToLower(name))
-		if to == nil || to.Name == keyspace {
+		database := cmp.Or(schema.Name, b.env.Database)
+		to := b.env.VSchema.RoutedObject(cmp.Or(b.env.TabletType, vschema.Primary), database, strings.ToLower(name))
+		if to == nil || to.Name == database {
 			return
 		}
 		home = to.Name
@@ -59,19 +59,19 @@ func (b *builder) followRoutineRules(stmt parse.Statement) (_ parse.Statement, e
 		return stmt, false, nil
 	}
 
-	// Changing the default keyspace would also change the meaning of a table that stayed behind.
+	// Changing the default database would also change the meaning of a table that stayed behind.
 	for _, name := range tables {
 		if name.Schema.Name != "" {
 			continue
 		}
-		t, err := b.names().FindTable(b.env.Keyspace, name.Name.Name)
-		if err == nil && t.Keyspace.Name != home && b.env.Catalog.Table(t.Keyspace.Name, t.Name) != nil {
+		t, err := b.names().FindTable(b.env.Database, name.Name.Name)
+		if err == nil && t.Database.Name != home && b.env.Catalog.Table(t.Database.Name, t.Name) != nil {
 			return nil, false, errcode.New(errcode.Unsupported,
 				"a statement that uses table "+t.String()+" and a routine that has moved to keyspace "+home,
 				"call the routine in a separate statement")
 		}
 	}
-	b.env.Keyspace = home
+	b.env.Database = home
 	if !edited {
 		return stmt, false, nil
 	}

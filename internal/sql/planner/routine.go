@@ -35,7 +35,7 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 	case *parse.ExplainStmt:
 		return b.placeStoredCode(p, x.Stmt)
 	case *parse.CallStmt:
-		if !constraint.Applies(b.keyspace(p.Fast.Keyspace)) {
+		if !constraint.Applies(b.database(p.Fast.Database)) {
 			return nil
 		}
 		call = x
@@ -61,19 +61,19 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 			return errcode.New(errcode.Unsupported, "a subquery on a sharded table in CALL",
 				"assign it to a variable first")
 		}
-		keyspace := cmp.Or(call.Name.Schema.Name, b.env.Keyspace)
-		procedure := b.env.Catalog.Keyspace(keyspace).Procedure(call.Name.Name.Name)
-		placer.place(b.keyspace(keyspace), procedure, a.Unit, call.Args)
+		database := cmp.Or(call.Name.Schema.Name, b.env.Database)
+		procedure := b.env.Catalog.Database(database).Procedure(call.Name.Name.Name)
+		placer.place(b.database(database), procedure, a.Unit, call.Args)
 	}
 	a.Walk(stmt, func(u *semantics.Unit, n parse.Node) bool {
 		if f, ok := n.(*parse.FuncCall); ok && props.IsStored(f, b.env.Mode) {
-			keyspace := cmp.Or(f.Schema.Name, b.env.Keyspace)
+			database := cmp.Or(f.Schema.Name, b.env.Database)
 			if u.View != nil { // a view calls the functions of its own database
-				keyspace = u.View.Table.Keyspace.Name
+				database = u.View.Table.Database.Name
 			} else if f.Schema.Name == "" && p.Fast != nil { // and so does the server that runs the plan
-				keyspace = p.Fast.Keyspace
+				database = p.Fast.Database
 			}
-			placer.place(b.keyspace(keyspace), b.env.Catalog.Keyspace(keyspace).Function(f.Name), u, f.Args)
+			placer.place(b.database(database), b.env.Catalog.Database(database).Function(f.Name), u, f.Args)
 		}
 		return placer.err == nil
 	})
@@ -83,11 +83,11 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 // reachesStoredCode reports whether the statement may run a routine, trigger or foreign key action.
 func (b *builder) reachesStoredCode(p *plan.Plan, stmt parse.Statement) bool {
 	for name := range b.seen {
-		keyspace, table, _ := strings.Cut(name, ".")
-		if t := b.env.Catalog.Table(keyspace, table); t != nil && t.View != nil { // it may call a function
+		database, table, _ := strings.Cut(name, ".")
+		if t := b.env.Catalog.Table(database, table); t != nil && t.View != nil { // it may call a function
 			return true
 		}
-		if p.Class == plan.Write && b.env.Schema().Reacts(keyspace, table) {
+		if p.Class == plan.Write && b.env.Schema().Reacts(database, table) {
 			return true
 		}
 	}
@@ -105,11 +105,11 @@ type codePlacer struct {
 // place makes sure that one call runs on the shard whose rows the routine uses. It may direct the
 // plan there, and records an error if that is impossible. def is nil for an unknown routine, which
 // a server reports.
-func (s *codePlacer) place(k *vschema.Keyspace, def *catalog.Routine, u *semantics.Unit, args []parse.Expr) {
-	if s.err != nil || def == nil || !constraint.Applies(k) {
+func (s *codePlacer) place(db *vschema.Database, def *catalog.Routine, u *semantics.Unit, args []parse.Expr) {
+	if s.err != nil || def == nil || !constraint.Applies(db) {
 		return
 	}
-	routine := s.b.env.Schema().Routine(k, def)
+	routine := s.b.env.Schema().Routine(db, def)
 	name := strings.ToLower(def.Kind) + " " + def.Name
 	if routine.Fault != nil { // its body needs several shards
 		s.err = routine.Fault.Err()
@@ -122,7 +122,7 @@ func (s *codePlacer) place(k *vschema.Keyspace, def *catalog.Routine, u *semanti
 		}
 		// The user has accepted per-shard behavior, but nothing says which shard is meant.
 		namesShard := routine.Key != nil || routine.Pinned != nil
-		if routine.Unproven && k.Sharded && !namesShard {
+		if routine.Unproven && db.Sharded && !namesShard {
 			s.err = errcode.New(errcode.Unsupported, "CALL of a shard-local procedure without a sharding key",
 				"choose one shard with USE `KEYSPACE:SHARD`")
 			return
@@ -130,7 +130,7 @@ func (s *codePlacer) place(k *vschema.Keyspace, def *catalog.Routine, u *semanti
 	}
 
 	fast := s.plan.Fast
-	onOneShard := fast != nil && fast.Keyspace == k.Name
+	onOneShard := fast != nil && fast.Database == db.Name
 	keyValues := routine.Arguments(args)           // nil unless parameters select its rows
 	if routine.Pinned == nil && keyValues == nil { // any shard can run it
 		return
@@ -153,7 +153,7 @@ func (s *codePlacer) place(k *vschema.Keyspace, def *catalog.Routine, u *semanti
 			return
 		}
 	}
-	if def.Kind == catalog.Function && k.ShardLocal(vschema.Routines) { // the user has opted out
+	if def.Kind == catalog.Function && db.ShardLocal(vschema.Routines) { // the user has opted out
 		return
 	}
 	s.err = errcode.New(errcode.Unsupported, "a call of "+name+" that may run on another shard than its rows",

@@ -13,7 +13,7 @@ import (
 
 // routing describes the target shards of a whole statement.
 type routing struct {
-	keyspace string
+	database string
 	fast     *plan.Fast     // set for a single shard
 	dest     plan.Dest      // the shards that each return part of the result
 	in       *parse.InExpr  // the condition that lists the values of dest, or nil
@@ -60,9 +60,9 @@ func (a *analysis) route() *routing {
 // routeTo translates a logical target, whose values are expressions, to a destination, whose values
 // are found in each statement that uses the plan.
 func (a *analysis) routeTo(target *logical.Target) *routing {
-	shards := &routing{keyspace: a.b.env.Keyspace, dest: plan.Dest{Kind: plan.DestAll}, in: target.In}
-	if target.Keyspace != nil {
-		shards.keyspace = target.Keyspace.Name
+	shards := &routing{database: a.b.env.Database, dest: plan.Dest{Kind: plan.DestAll}, in: target.In}
+	if target.Database != nil {
+		shards.database = target.Database.Name
 	}
 	switch {
 	case target.Any:
@@ -93,17 +93,17 @@ func (a *analysis) routeTo(target *logical.Target) *routing {
 // routeSingle returns the routing for a target that is one shard.
 func (a *analysis) routeSingle(target *logical.Target) *routing {
 	shards := a.routeTo(target)
-	if target.Keyspace == nil { // SELECT billing.tax(5) must run where the function is
-		shards.keyspace = cmp.Or(a.functionKeyspace(), shards.keyspace)
+	if target.Database == nil { // SELECT billing.tax(5) must run where the function is
+		shards.database = cmp.Or(a.functionDatabase(), shards.database)
 	}
 	// Any shard will do, unless the rows are pinned or selected by a key.
-	fast := a.b.anyShard(shards.keyspace)
+	fast := a.b.anyShard(shards.database)
 	shards.fast = fast
-	shards.keyspace = fast.Keyspace
+	shards.database = fast.Database
 	switch {
-	case target.Keyspace == nil:
+	case target.Database == nil:
 		shards.reason = "no sharded table"
-	case !target.Keyspace.Sharded:
+	case !target.Database.Sharded:
 		shards.reason = "unsharded keyspace"
 	case target.Any:
 		shards.reason = "reference table"
@@ -122,9 +122,9 @@ func (a *analysis) routeSingle(target *logical.Target) *routing {
 func (b *builder) choiceOf(p *plan.Plan) plan.Choice {
 	callsFunction := p.Uses&props.CallsStored != 0
 	// A function whose owner has opted out of the checks returns another result on each shard.
-	k := b.keyspace(p.Fast.Keyspace)
-	variesByShard := callsFunction && k != nil && k.ShardLocal(vschema.Routines)
-	usesKeyspace := len(p.Tables) > 0 || p.Uses&props.UsesTables != 0 || callsFunction
+	db := b.database(p.Fast.Database)
+	variesByShard := callsFunction && db != nil && db.ShardLocal(vschema.Routines)
+	usesDatabase := len(p.Tables) > 0 || p.Uses&props.UsesTables != 0 || callsFunction
 	switch {
 	case p.SameServer || variesByShard:
 		return plan.NoChoice
@@ -134,7 +134,7 @@ func (b *builder) choiceOf(p *plan.Plan) plan.Choice {
 	// copy before the others, so a reader that locks it too cannot deadlock with them.
 	case p.Locks, p.Class == plan.Write, p.Class == plan.DDL:
 		return plan.NoChoice
-	case p.ReplicaSafe && !usesKeyspace: // such as the SELECT @@version of a driver that connects
+	case p.ReplicaSafe && !usesDatabase: // such as the SELECT @@version of a driver that connects
 		return plan.HealthyKeyspace
 	case p.Fast.Kind == plan.AnyShard:
 		return plan.HealthyShard
@@ -189,12 +189,12 @@ func destOf(f *plan.Fast) plan.Dest {
 	return plan.Dest{Kind: plan.DestAny}
 }
 
-// functionKeyspace returns a keyspace that qualifies a function in the statement, or "".
-func (a *analysis) functionKeyspace() (name string) {
+// functionDatabase returns a database that qualifies a function in the statement, or "".
+func (a *analysis) functionDatabase() (name string) {
 	parse.Walk(a.Root.Node, func(n parse.Node) bool {
-		if call, ok := n.(*parse.FuncCall); ok && a.b.keyspace(call.Schema.Name) != nil {
+		if call, ok := n.(*parse.FuncCall); ok && a.b.database(call.Schema.Name) != nil {
 			name = call.Schema.Name
-			a.b.recordTable(name, "*") // the user must be allowed to see the keyspace
+			a.b.recordTable(name, "*") // the user must be allowed to see the database
 		}
 		return true
 	})

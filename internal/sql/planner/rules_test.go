@@ -34,7 +34,7 @@ func TestRules(t *testing.T) {
 	}
 	cluster := ruleCluster(t)
 	mysql := plan.Env{
-		VSchema: cluster, Catalog: ruleCatalog(catalogtest.MySQL), Keyspace: "shop", Mode: parse.Mode{Version: 90700},
+		VSchema: cluster, Catalog: ruleCatalog(catalogtest.MySQL), Database: "shop", Mode: parse.Mode{Version: 90700},
 	}
 	mariadb := mysql
 	mariadb.Catalog = ruleCatalog(catalogtest.MariaDB)
@@ -107,9 +107,9 @@ func sessionOf(t *testing.T, text string, mysql, mariadb plan.Env) (env plan.Env
 		case "mariadb":
 			env.Catalog, env.Mode = mariadb.Catalog, mariadb.Mode
 		case "main":
-			env.Keyspace = "main"
+			env.Database = "main"
 		case "no-database":
-			env.Keyspace = ""
+			env.Database = ""
 		case "one-shard":
 			env.ForcedShard = "-80"
 		case "replica":
@@ -160,9 +160,9 @@ func report(t *testing.T, view string, src []byte, env plan.Env) string {
 		planner.Require(p, planner.NeedsOf(stmt, env))
 		for _, n := range p.Needs {
 			if n.AnyOf != 0 {
-				fmt.Fprintf(&out, "needs %v on %s.%s\n", n.AnyOf, n.Keyspace, n.Table)
+				fmt.Fprintf(&out, "needs %v on %s.%s\n", n.AnyOf, n.Database, n.Table)
 			} else {
-				fmt.Fprintf(&out, "needs to see %s\n", n.Keyspace)
+				fmt.Fprintf(&out, "needs to see %s\n", n.Database)
 			}
 		}
 	case "advice":
@@ -170,8 +170,8 @@ func report(t *testing.T, view string, src []byte, env plan.Env) string {
 			fmt.Fprintf(&out, "%s: %s\n", a.Table, a.Text)
 		}
 	case "prepare":
-		if text, keyspace := planner.Describe(src, stmt, env); text != nil {
-			fmt.Fprintf(&out, "on %s: %s\n", keyspace, strings.TrimSpace(string(text)))
+		if text, database := planner.Describe(src, stmt, env); text != nil {
+			fmt.Fprintf(&out, "on %s: %s\n", database, strings.TrimSpace(string(text)))
 		}
 	default:
 		t.Fatalf("unknown view %q", view)
@@ -212,7 +212,7 @@ func printExecution(out *strings.Builder, p *plan.Plan) {
 	case *plan.Broadcast:
 		printIf(out, true, "after a failure: %s", op.RetryHint)
 		for _, next := range op.Then {
-			printIf(out, true, "then on %s: %s", next.Keyspace, next.Text)
+			printIf(out, true, "then on %s: %s", next.Database, next.Text)
 		}
 	case *plan.Gather:
 		printIf(out, op.Session, "needs the session's connection")

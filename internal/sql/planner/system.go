@@ -59,8 +59,8 @@ func (a *analysis) metadataTables() []*semantics.Source {
 }
 
 // routeSystem adjusts a query's routing for information_schema. It also returns the edits for the
-// shards. Each server knows only its own keyspace and has a sidecar database that clients must not
-// see. One server per keyspace therefore returns the rows for that keyspace. A nil routing, as
+// shards. Each server knows only its own database and has a sidecar database that clients must not
+// see. One server per database therefore returns the rows for that database. A nil routing, as
 // argument or result, means that the query must be gathered.
 func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 	tables := a.metadataTables()
@@ -69,38 +69,38 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 	}
 	// WHERE table_schema = 'shop' needs one server and no filter, if that has the other tables too.
 	hasUserTables := slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool { return s.Table != nil })
-	if keyspace := a.onlyKeyspace(tables); keyspace != "" && (!hasUserTables || keyspace == shards.keyspace) {
-		a.b.recordTable(keyspace, "information_schema")
+	if database := a.onlyDatabase(tables); database != "" && (!hasUserTables || database == shards.database) {
+		a.b.recordTable(database, "information_schema")
 		if !hasUserTables {
-			shards = &routing{fast: a.b.anyShard(keyspace), reason: "the condition names the keyspace"}
+			shards = &routing{fast: a.b.anyShard(database), reason: "the condition names the keyspace"}
 		}
 		return shards, a.qualify()
 	}
 
 	databases := plan.SchemasText()
-	keyspaces := a.neededKeyspaces().all()
+	names := a.neededDatabases().all()
 	top := a.Root.Unparen().Block
 	switch {
 	case slices.ContainsFunc(tables, func(s *semantics.Source) bool { return s.Block.View != nil }):
 		// No edit of the statement can filter a table inside a view.
 		return nil, nil
-	case len(keyspaces) <= 1:
-		if len(keyspaces) == 1 && keyspaces[0] != shards.keyspace {
-			// That keyspace's servers lack the statement's other tables and functions.
+	case len(names) <= 1:
+		if len(names) == 1 && names[0] != shards.database {
+			// That database's servers lack the statement's other tables and functions.
 			if hasUserTables || props.UsesOf(a.Root.Node, a.b.env.Mode)&props.CallsStored != 0 {
 				return nil, nil
 			}
-			shards = &routing{fast: a.b.anyShard(keyspaces[0])}
+			shards = &routing{fast: a.b.anyShard(names[0])}
 		}
-		databases = plan.FixedText(plan.SystemSchemas + ", " + plan.QuoteText(cmp.Or(keyspaces...)))
+		databases = plan.FixedText(plan.SystemSchemas + ", " + plan.QuoteText(cmp.Or(names...)))
 		shards.reason = "one server returns its own metadata"
 	case len(a.Sources) == 1 && tables[0].Block == top:
-		// The keyspaces divide the rows as shards do, but no key keeps a group on one server.
-		shards = routeEachKeyspace(keyspaces)
+		// The databases divide the rows as shards do, but no key keeps a group on one server.
+		shards = routeEachDatabase(names)
 		shards.stages = logical.Stages{
 			Groups: !top.Grouped(), Windows: len(top.Windows) == 0, Distinct: !top.Distinct(),
 		}
-	default: // a join or subquery may combine the rows of several keyspaces
+	default: // a join or subquery may combine the rows of several databases
 		return nil, nil
 	}
 
@@ -120,31 +120,31 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 	return shards, ed
 }
 
-// routeEachKeyspace returns the routing to one shard of each of the keyspaces.
-func routeEachKeyspace(names []string) *routing {
+// routeEachDatabase returns the routing to one shard of each of the databases.
+func routeEachDatabase(names []string) *routing {
 	return &routing{
-		keyspace: cmp.Or(names...), dest: plan.Dest{Kind: plan.DestEachKeyspace, Keyspaces: names},
+		database: cmp.Or(names...), dest: plan.Dest{Kind: plan.DestEachDatabase, Databases: names},
 		reason: "each keyspace returns its own metadata",
 	}
 }
 
-// keyspaceNames returns the keyspaces that the user may see.
-func (b *builder) keyspaceNames() (names []string) {
+// databaseNames returns the databases that the user may see.
+func (b *builder) databaseNames() (names []string) {
 	if b.env.VSchema == nil {
 		return nil
 	}
-	for _, k := range b.env.VSchema.Keyspaces() {
-		// Even the list of servers to ask must not reveal a hidden keyspace.
-		if !b.hidden(k.Name) {
-			names = append(names, k.Name)
+	for _, db := range b.env.VSchema.Databases() {
+		// Even the list of servers to ask must not reveal a hidden database.
+		if !b.hidden(db.Name) {
+			names = append(names, db.Name)
 		}
 	}
 	return names
 }
 
-// onlyKeyspace returns the single keyspace to which the predicates restrict all the tables, or ""
+// onlyDatabase returns the single database to which the predicates restrict all the tables, or ""
 // if there is none.
-func (a *analysis) onlyKeyspace(tables []*semantics.Source) (keyspace string) {
+func (a *analysis) onlyDatabase(tables []*semantics.Source) (database string) {
 	client := a.b.root()
 	for _, s := range tables {
 		ref, ok := a.constant(s.Column(databaseColumn(s)))
@@ -157,17 +157,17 @@ func (a *analysis) onlyKeyspace(tables []*semantics.Source) (keyspace string) {
 		if err != nil || v.Kind != vindex.Text {
 			return ""
 		}
-		// A hidden keyspace must look like one that does not exist.
+		// A hidden database must look like one that does not exist.
 		name := string(v.Raw)
-		if client.keyspace(name) == nil || client.hidden(name) {
+		if client.database(name) == nil || client.hidden(name) {
 			return ""
 		}
-		if keyspace != "" && keyspace != name {
+		if database != "" && database != name {
 			return ""
 		}
-		keyspace = name
+		database = name
 	}
-	return keyspace
+	return database
 }
 
 // filterDatabases replaces a table with a derived table that is restricted to the databases in

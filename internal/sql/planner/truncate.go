@@ -11,20 +11,20 @@ import (
 
 // truncateDependents returns the statements that empty the lookup tables and reference copies which
 // a TRUNCATE or DROP TABLE would leave stale.
-func (b *builder) truncateDependents(x *parse.DDLStmt, k *vschema.Keyspace) (out []*plan.Broadcast) {
+func (b *builder) truncateDependents(x *parse.DDLStmt, db *vschema.Database) (out []*plan.Broadcast) {
 	removesRows := x.Verb == "TRUNCATE" || x.Verb == "DROP"
 	if !removesRows || x.Object != "TABLE" || x.Temporary {
 		return nil
 	}
-	exists := func(t *vschema.Table) bool { return b.env.Catalog.Table(t.Keyspace.Name, t.Name) != nil }
+	exists := func(t *vschema.Table) bool { return b.env.Catalog.Table(t.Database.Name, t.Name) != nil }
 	truncate := func(t *vschema.Table) {
 		out = append(out, &plan.Broadcast{
-			Keyspace: t.Keyspace.Name, Text: plan.FixedText("TRUNCATE " + value.Ident(t.Name)),
+			Database: t.Database.Name, Text: plan.FixedText("TRUNCATE " + value.Ident(t.Name)),
 			RetryHint: "run TRUNCATE " + t.String(),
 		})
 	}
 	for _, name := range x.Tables {
-		t := k.Table(name.Name.Name)
+		t := db.Table(name.Name.Name)
 		if t == nil || !exists(t) {
 			continue
 		}
@@ -33,7 +33,7 @@ func (b *builder) truncateDependents(x *parse.DDLStmt, k *vschema.Keyspace) (out
 		if x.Verb == "TRUNCATE" {
 			dependents = plan.Copies(t)
 			for _, table := range dependents {
-				b.recordTable(table.Keyspace.Name, table.Name)
+				b.recordTable(table.Database.Name, table.Name)
 			}
 		}
 		for _, cv := range t.Owned() {
@@ -43,7 +43,7 @@ func (b *builder) truncateDependents(x *parse.DDLStmt, k *vschema.Keyspace) (out
 		}
 		for _, table := range dependents {
 			isNamed := slices.ContainsFunc(x.Tables, func(n parse.TableName) bool {
-				return table.Keyspace == k && n.Name.Name == table.Name
+				return table.Database == db && n.Name.Name == table.Name
 			})
 			if exists(table) && !isNamed {
 				truncate(table)
@@ -60,8 +60,8 @@ func (b *builder) truncateDependents(x *parse.DDLStmt, k *vschema.Keyspace) (out
 // hasOtherOwner reports whether a table other than owner writes to the lookup table.
 func (b *builder) hasOtherOwner(lookup, owner *vschema.Table) bool {
 	usesLookup := func(cv *vschema.ColumnVindex) bool { return cv.Lookup.String() == lookup.String() }
-	for _, k := range b.env.VSchema.Keyspaces() {
-		for _, t := range k.Tables() {
+	for _, db := range b.env.VSchema.Databases() {
+		for _, t := range db.Tables() {
 			if t != owner && slices.ContainsFunc(t.Owned(), usesLookup) {
 				return true
 			}

@@ -81,13 +81,13 @@ func encodingOf(c *catalog.Column) encoding {
 }
 
 // newCapture returns the Capture for the volatile columns of t, or nil if none is possible.
-func newCapture(keyspace string, t *catalog.Table, volatile []string) *Capture {
+func newCapture(database string, t *catalog.Table, volatile []string) *Capture {
 	// The UPDATE that restores the values must not have side effects, such as a history row.
 	hasUpdateTrigger := slices.ContainsFunc(t.Triggers, func(x catalog.Trigger) bool { return x.Event == "UPDATE" })
 	if t.PrimaryKey() == nil || t.Versioned || hasUpdateTrigger {
 		return nil
 	}
-	c := &Capture{Table: keyspace + "." + t.Name, table: t}
+	c := &Capture{Table: database + "." + t.Name, table: t}
 	for _, part := range t.PrimaryKey().Parts {
 		// The UPDATE finds its row by the key, so the replay must produce the same key.
 		column := t.Column(part.Column)

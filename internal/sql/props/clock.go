@@ -27,12 +27,12 @@ func (e Env) usesClock(s Statement, uses Uses) bool {
 	storesRows := s.Class == Write && !deletes
 
 	for _, name := range s.Tables {
-		k, t := e.table(name)
+		db, t := e.table(name)
 		if t == nil {
 			continue
 		}
 		if t.View != nil {
-			if e.viewUsesClock(k, t.View) {
+			if e.viewUsesClock(db, t.View) {
 				return true
 			}
 			continue
@@ -62,12 +62,12 @@ func storesTime(c *catalog.Column) bool {
 }
 
 // viewUsesClock assumes that the stored functions and views that a view names read the clock.
-func (e Env) viewUsesClock(k *catalog.Keyspace, view *catalog.View) bool {
+func (e Env) viewUsesClock(db *catalog.Database, view *catalog.View) bool {
 	for _, x := range parse.Lexemes([]byte(view.Definition), e.Mode) {
-		if Function(x.Word).Is(Clock) || k.Function(x.Name) != nil {
+		if Function(x.Word).Is(Clock) || db.Function(x.Name) != nil {
 			return true
 		}
-		if inner := k.Table(x.Name); inner != nil && inner.View != nil {
+		if inner := db.Table(x.Name); inner != nil && inner.View != nil {
 			return true
 		}
 	}

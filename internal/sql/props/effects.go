@@ -48,8 +48,8 @@ func (e Env) findCode(s Statement, uses Uses) *finder {
 	}
 	mayWrite := s.Class == Write || s.Class == Other
 	for _, name := range s.Tables {
-		k, t := e.table(name)
-		f.addTable(k, t, mayWrite)
+		db, t := e.table(name)
+		f.addTable(db, t, mayWrite)
 	}
 	if e.hidesInsertID(s, uses) {
 		// The session must ask the server for the value.
@@ -63,9 +63,9 @@ func (e Env) findCode(s Statement, uses Uses) *finder {
 	if uses&namedState != 0 || partlyAnalyzed {
 		// A statement that the parser does not know may be a block of any other statements.
 		compound := s.Tree == nil || IsCompound(s.Tree)
-		f.addStatement(e.Catalog.Keyspace(cmp.Or(s.Keyspace, e.Keyspace)), s.Src, mayWrite, compound)
+		f.addStatement(e.Catalog.Database(cmp.Or(s.Database, e.Database)), s.Src, mayWrite, compound)
 	}
-	if uses&CallsStored != 0 { // the scan finds only the functions of the server's own keyspace
+	if uses&CallsStored != 0 { // the scan finds only the functions of the server's own database
 		parse.Walk(s.Tree, func(n parse.Node) bool {
 			if call, ok := n.(*parse.FuncCall); ok {
 				f.addRoutine(e.function(call))
@@ -119,7 +119,7 @@ func (e Env) hidesInsertID(s Statement, uses Uses) bool {
 	if !ok || !s.SingleShard {
 		return false
 	}
-	t := e.Catalog.Table(s.Keyspace, x.Table.Name.Name)
+	t := e.Catalog.Table(s.Database, x.Table.Name.Name)
 	if t.AutoIncrement() == nil {
 		return false
 	}

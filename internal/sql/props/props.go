@@ -53,7 +53,7 @@ type Properties struct {
 // Env contains the inputs other than the statement.
 type Env struct {
 	Catalog      *catalog.Catalog // may be nil
-	Keyspace     string           // the session's default keyspace; may be ""
+	Database     string           // the session's default database; may be ""
 	Mode         parse.Mode
 	BoundToShard bool // the session selected one shard, so Statement.Tables is empty
 }
@@ -90,11 +90,11 @@ type Statement struct {
 	Src    []byte
 	Tree   parse.Statement // nil if the parser does not support the statement
 	Class  Class
-	Tables []string // "keyspace.table", after routing rules
+	Tables []string // "database.table", after routing rules
 	Locks  bool     // it is a locking read
 
 	SingleShard bool   // one server runs the whole statement
-	Keyspace    string // of that server; "" if any will do
+	Database    string // of that server; "" if any will do
 
 	Form       Form
 	ExactLimit bool              // the LIMIT of this UPDATE or DELETE always selects the same rows
@@ -128,17 +128,17 @@ func (e Env) Derive(s Statement) Properties {
 	return p
 }
 
-// table returns the definition of an entry of Statement.Tables, and its keyspace. Both may be nil.
-func (e Env) table(qualified string) (*catalog.Keyspace, *catalog.Table) {
-	keyspace, name, _ := strings.Cut(qualified, ".")
-	k := e.Catalog.Keyspace(keyspace)
-	return k, k.Table(name)
+// table returns the definition of an entry of Statement.Tables, and its database. Both may be nil.
+func (e Env) table(qualified string) (*catalog.Database, *catalog.Table) {
+	database, name, _ := strings.Cut(qualified, ".")
+	db := e.Catalog.Database(database)
+	return db, db.Table(name)
 }
 
-// function returns the stored function that a call names, and its keyspace. Both may be nil.
-func (e Env) function(call *parse.FuncCall) (*catalog.Keyspace, *catalog.Routine) {
-	k := e.Catalog.Keyspace(cmp.Or(call.Schema.Name, e.Keyspace))
-	return k, k.Function(call.Name)
+// function returns the stored function that a call names, and its database. Both may be nil.
+func (e Env) function(call *parse.FuncCall) (*catalog.Database, *catalog.Routine) {
+	db := e.Catalog.Database(cmp.Or(call.Schema.Name, e.Database))
+	return db, db.Function(call.Name)
 }
 
 // contains reports whether root or a node below it satisfies match.

@@ -70,7 +70,7 @@ func isNondeterministic(f *parse.FuncCall) bool {
 // repeatable reports whether a stored function provably depends only on its arguments, the session
 // and the statement's timestamp. Its DETERMINISTIC clause proves nothing, as no server checks it.
 func (e Env) repeatable(call *parse.FuncCall) bool {
-	k, routine := e.function(call)
+	db, routine := e.function(call)
 	if routine == nil || routine.Body == "" {
 		return false
 	}
@@ -78,8 +78,8 @@ func (e Env) repeatable(call *parse.FuncCall) bool {
 		// A replay runs on another connection.
 		varies := Function(x.Word).Is(Nondeterministic | ConnectionID)
 		// The analysis does not follow other routines. After a dot may come another database.
-		callsCode := x.Word == "CALL" || x.Word == "." || k.Function(x.Name) != nil
-		if varies || callsCode || k.Table(x.Name) != nil {
+		callsCode := x.Word == "CALL" || x.Word == "." || db.Function(x.Name) != nil
+		if varies || callsCode || db.Table(x.Name) != nil {
 			return false
 		}
 	}
@@ -137,11 +137,11 @@ func hasLiteralArgs(f *parse.FuncCall) bool {
 
 // VariesByServer reports whether stored code, or a routine of k that it names, may give another
 // result on each server. k may be nil.
-func (e Env) VariesByServer(k *catalog.Keyspace, body string) bool {
+func (e Env) VariesByServer(db *catalog.Database, body string) bool {
 	// Code that keeps state, such as a counter in a user variable, depends on what its connection
 	// has run before.
 	f := finder{mode: e.Mode}
-	f.addRoutine(k, &catalog.Routine{Body: body})
+	f.addRoutine(db, &catalog.Routine{Body: body})
 	if f.result().Changes() {
 		return true
 	}
@@ -152,7 +152,7 @@ func (e Env) VariesByServer(k *catalog.Keyspace, body string) bool {
 			if isSetting || Function(x.Word).Is(Nondeterministic|ConnectionID) {
 				return true
 			}
-			for _, routine := range []*catalog.Routine{k.Function(x.Name), k.Procedure(x.Name)} {
+			for _, routine := range []*catalog.Routine{db.Function(x.Name), db.Procedure(x.Name)} {
 				if routine != nil && !seen[routine] {
 					seen[routine] = true
 					queue = append(queue, routine.Body)

@@ -18,21 +18,21 @@ func (e Env) replicaSafe(s Statement, uses Uses, effects *Effects) bool {
 	}
 	f := finder{mode: e.Mode}
 	for _, name := range s.Tables {
-		k, t := e.table(name)
-		// "keyspace.*" stands for a stored function, which the walk below examines.
+		db, t := e.table(name)
+		// "database.*" stands for a stored function, which the walk below examines.
 		if t == nil && !strings.HasSuffix(name, ".*") {
 			return false
 		}
-		f.addTable(k, t, false)
+		f.addTable(db, t, false)
 	}
 	needsPrimary := contains(s.Tree, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.TableRef:
 			// Tables omits information_schema, and is empty if the session selected a shard.
-			schema := cmp.Or(x.Table.Schema.Name, e.Keyspace)
-			k := e.Catalog.Keyspace(schema)
-			f.addTable(k, k.Table(x.Table.Name.Name), false)
-			return schema != "" && k == nil
+			schema := cmp.Or(x.Table.Schema.Name, e.Database)
+			db := e.Catalog.Database(schema)
+			f.addTable(db, db.Table(x.Table.Name.Name), false)
+			return schema != "" && db == nil
 		case *parse.ColumnRef:
 			// s.nextval in MariaDB's Oracle mode.
 			return namesSequence(x.Name.Name)
@@ -42,8 +42,8 @@ func (e Env) replicaSafe(s Statement, uses Uses, effects *Effects) bool {
 				return true
 			}
 			if IsStored(x, e.Mode) {
-				k, routine := e.function(x)
-				f.addRoutine(k, routine)
+				db, routine := e.function(x)
+				f.addRoutine(db, routine)
 				// A loadable function may do anything.
 				return routine == nil
 			}
@@ -58,7 +58,7 @@ func (e Env) replicaSafe(s Statement, uses Uses, effects *Effects) bool {
 func (f *finder) needsPrimary() bool { return f.primary || f.effects.Changes() }
 
 // tokenNeedsPrimary examines token i of stored code in k.
-func tokenNeedsPrimary(k *catalog.Keyspace, code parse.Cursor, i int) bool {
+func tokenNeedsPrimary(db *catalog.Database, code parse.Cursor, i int) bool {
 	x := code[i]
 	previous, next := code.At(i-1).Word, code.At(i+1).Word
 	switch {
@@ -69,7 +69,7 @@ func tokenNeedsPrimary(k *catalog.Keyspace, code parse.Cursor, i int) bool {
 	case next == ".": // a system schema describes its own server
 		return semantics.IsSystemSchema(x.Name)
 	case previous == "." && next == "(": // a function of another database cannot be examined
-		return k.Function(x.Name) == nil
+		return db.Function(x.Name) == nil
 	}
 	usesSequence := code[i:].Starts("VALUE", "FOR") || namesSequence(x.Word)
 	return isWrite(x) || x.Word == "CALL" || usesSequence

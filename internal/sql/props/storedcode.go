@@ -22,7 +22,7 @@ type finder struct {
 
 // literal is a string in stored code, which dynamic SQL may execute.
 type literal struct {
-	keyspace *catalog.Keyspace
+	database *catalog.Database
 	text     string
 }
 
@@ -52,7 +52,7 @@ func (f *finder) result() *Effects {
 	if f.effects.Dynamic {
 		// EXECUTE may run any string that the code contains. Scanning one can append more.
 		for i := 0; i < len(f.literals); i++ {
-			f.addBody(f.literals[i].keyspace, f.literals[i].text, "", nil)
+			f.addBody(f.literals[i].database, f.literals[i].text, "", nil)
 		}
 	}
 	readsState := f.effects.InsertID || len(f.effects.Variables) > 0 || f.effects.ReadsAll
@@ -70,7 +70,7 @@ func (f *finder) result() *Effects {
 
 // addTable adds a view's definition or, if write is set, a table's triggers and defaults. t may be
 // nil.
-func (f *finder) addTable(k *catalog.Keyspace, t *catalog.Table, write bool) {
+func (f *finder) addTable(db *catalog.Database, t *catalog.Table, write bool) {
 	// Reading a table runs no code.
 	if t == nil || t.View == nil && !write {
 		return
@@ -80,36 +80,36 @@ func (f *finder) addTable(k *catalog.Keyspace, t *catalog.Table, write bool) {
 		return
 	}
 	if t.View != nil {
-		f.scan(k, tokensOf(t.View.Definition, "", f.mode), write, true)
+		f.scan(db, tokensOf(t.View.Definition, "", f.mode), write, true)
 		return
 	}
 	// The kind of write is not known here, so every trigger counts.
 	for _, trigger := range t.Triggers {
-		f.addBody(k, trigger.Body, trigger.SQLMode, nil)
+		f.addBody(db, trigger.Body, trigger.SQLMode, nil)
 	}
 	for i := range t.Columns {
 		if c := &t.Columns[i]; c.DefaultIsExpr {
-			f.scan(k, tokensOf(c.Default, "", f.mode), false, true)
+			f.scan(db, tokensOf(c.Default, "", f.mode), false, true)
 		}
 	}
 }
 
 // addRoutine adds a function or procedure of k. r may be nil.
-func (f *finder) addRoutine(k *catalog.Keyspace, r *catalog.Routine) {
+func (f *finder) addRoutine(db *catalog.Database, r *catalog.Routine) {
 	if r != nil && f.seen.add(r) {
-		f.addBody(k, r.Body, r.SQLMode, r.Params)
+		f.addBody(db, r.Body, r.SQLMode, r.Params)
 	}
 }
 
 // addStatement adds the client's text, which runs in k. A compound statement counts as stored code.
-func (f *finder) addStatement(k *catalog.Keyspace, sql []byte, write, compound bool) {
+func (f *finder) addStatement(db *catalog.Database, sql []byte, write, compound bool) {
 	code := parse.Lexemes(sql, f.mode)
 	if compound {
 		f.depth++
 		defer func() { f.depth-- }()
 		f.effects.Settings = append(f.effects.Settings, assignedSettings(code, nil)...)
 	}
-	f.scan(k, code, write, compound)
+	f.scan(db, code, write, compound)
 
 	// HANDLER t OPEN and HANDLER db.t OPEN tie the session to its connection, as a temporary table
 	// does.
@@ -119,7 +119,7 @@ func (f *finder) addStatement(k *catalog.Keyspace, sql []byte, write, compound b
 	for i, x := range code {
 		assignsID := code[i:].Starts("LAST_INSERT_ID", "(") && code.At(i+2).Word != ")"
 		// An INSERT inside a procedure or block changes the value for the caller too.
-		mayInsert := k != nil && (compound || x.Word == "CALL")
+		mayInsert := db != nil && (compound || x.Word == "CALL")
 		if assignsID || mayInsert {
 			f.setsInsertID()
 		}
@@ -132,7 +132,7 @@ func (f *finder) setsInsertID() {
 	f.effects.SetsInsertID = true
 }
 
-func (f *finder) addBody(k *catalog.Keyspace, text, sqlMode string, params []catalog.Param) {
+func (f *finder) addBody(db *catalog.Database, text, sqlMode string, params []catalog.Param) {
 	if text == "" { // the server hides the body, so it may do anything
 		f.effects.Dynamic = true
 		f.effects.InsertID = true
@@ -143,14 +143,14 @@ func (f *finder) addBody(k *catalog.Keyspace, text, sqlMode string, params []cat
 	}
 	// The scan does not match tables with statements. One write makes all of them targets.
 	f.depth++
-	f.scan(k, code, slices.ContainsFunc(code, isWrite), true)
+	f.scan(db, code, slices.ContainsFunc(code, isWrite), true)
 	f.depth--
 	f.effects.Settings = append(f.effects.Settings, assignedSettings(code, params)...)
 }
 
 // scan adds the variables that code uses, and follows the tables and routines that it names. stored
 // is false for the client's own statement, whose locks and temporary tables the session tracks.
-func (f *finder) scan(k *catalog.Keyspace, code parse.Cursor, write, stored bool) {
+func (f *finder) scan(db *catalog.Database, code parse.Cursor, write, stored bool) {
 	e := &f.effects
 	inTargets := false // in an INTO list, or in arguments that may be OUT parameters
 	for i, x := range code {
@@ -166,15 +166,15 @@ func (f *finder) scan(k *catalog.Keyspace, code parse.Cursor, write, stored bool
 				e.Assigned = append(e.Assigned, name)
 			}
 		case x.Value != "":
-			f.literals = append(f.literals, literal{k, x.Value})
+			f.literals = append(f.literals, literal{db, x.Value})
 		case x.Name != "":
 			// Any name may be a table. A column of the same name only adds unused effects.
-			f.addTable(k, k.Table(x.Name), write)
+			f.addTable(db, db.Table(x.Name), write)
 			if next == "(" {
-				f.addRoutine(k, k.Function(x.Name))
+				f.addRoutine(db, db.Function(x.Name))
 			}
 			if follows(code, i, "CALL") {
-				f.addRoutine(k, k.Procedure(x.Name))
+				f.addRoutine(db, db.Procedure(x.Name))
 			}
 		}
 		switch x.Word {
@@ -191,7 +191,7 @@ func (f *finder) scan(k *catalog.Keyspace, code parse.Cursor, write, stored bool
 		}
 		if stored {
 			e.addResources(code, i)
-			f.primary = f.primary || tokenNeedsPrimary(k, code, i)
+			f.primary = f.primary || tokenNeedsPrimary(db, code, i)
 		}
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// derive returns the properties of a statement in keyspace k, whose table "audited" has a trigger.
+// derive returns the properties of a statement in database k, whose table "audited" has a trigger.
 func derive(t *testing.T, sql string, class Class, tables ...string) Properties {
 	t.Helper()
 	shard := catalogtest.Shard(catalogtest.MariaDB, "k",
@@ -18,7 +18,7 @@ func derive(t *testing.T, sql string, class Class, tables ...string) Properties 
 		{Name: "note", Timing: "BEFORE", Event: "UPDATE", Body: "INSERT INTO plain VALUES (1, 1)"},
 	}
 	shard.Tables["versioned"].Versioned = true
-	env := Env{Catalog: catalog.New(1, catalog.Merge("k", shard)), Keyspace: "k", Mode: parse.Mode{MariaDB: true}}
+	env := Env{Catalog: catalog.New(1, catalog.Merge("k", shard)), Database: "k", Mode: parse.Mode{MariaDB: true}}
 	tree, err := parse.Parse([]byte(sql), env.Mode)
 	if err != nil {
 		t.Fatalf("%s: %v", sql, err)

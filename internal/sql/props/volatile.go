@@ -80,7 +80,7 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 	insert, _ := s.Tree.(*parse.InsertStmt)
 	hasTriggers := false
 	for _, name := range s.Tables {
-		k, t := e.table(name)
+		db, t := e.table(name)
 		if t == nil {
 			continue
 		}
@@ -89,22 +89,22 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 		if insert != nil && !strings.EqualFold(t.Name, insert.Table.Name.Name) {
 			continue
 		}
-		keyspace, table, _ := strings.Cut(name, ".")
+		database, table, _ := strings.Cut(name, ".")
 		w.table = table
-		f := newVolatilityFinder(k, e.Mode)
+		f := newVolatilityFinder(db, e.Mode)
 		columns := f.addWrite(w)
 		for _, written := range slices.Sorted(maps.Keys(f.written)) {
-			v.Written = append(v.Written, keyspace+"."+written)
+			v.Written = append(v.Written, database+"."+written)
 		}
 		for affected, cause := range f.causes {
 			if v.Causes == nil {
 				v.Causes = map[string]string{}
 			}
-			v.Causes[keyspace+"."+affected] = cause
+			v.Causes[database+"."+affected] = cause
 		}
 		// A trigger may have copied the values to another table, where they cannot be restored.
 		if insert != nil && len(columns) > 0 && len(f.written) == 1 {
-			v.Capture = newCapture(keyspace, t, columns)
+			v.Capture = newCapture(database, t, columns)
 		}
 	}
 	// Each of these can put such a value in an ordinary column, as in SET note = created_at.
@@ -169,22 +169,22 @@ func (e Env) readsServerFilled(s Statement, uses Uses) bool {
 	})
 }
 
-// volatilityFinder follows one write through the triggers, defaults and routines of a keyspace.
+// volatilityFinder follows one write through the triggers, defaults and routines of a database.
 type volatilityFinder struct {
-	keyspace *catalog.Keyspace
+	database *catalog.Database
 	mode     parse.Mode
 	seen     visited
 	causes   map[string]string // by table
 	written  map[string]bool
 }
 
-func newVolatilityFinder(k *catalog.Keyspace, mode parse.Mode) *volatilityFinder {
-	return &volatilityFinder{keyspace: k, mode: mode, causes: map[string]string{}, written: map[string]bool{}}
+func newVolatilityFinder(db *catalog.Database, mode parse.Mode) *volatilityFinder {
+	return &volatilityFinder{database: db, mode: mode, causes: map[string]string{}, written: map[string]bool{}}
 }
 
 // addWrite records the causes of a write and returns the columns of its table that they affect.
 func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
-	t := f.keyspace.Table(w.table)
+	t := f.database.Table(w.table)
 	if t == nil || !f.seen.add([2]any{t, strings.Join(w.events, ",")}) {
 		return nil
 	}
@@ -236,7 +236,7 @@ func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
 // addNested records the writes of a trigger. cause is the source of the values that it may pass on.
 func (f *volatilityFinder) addNested(writes []tableWrite, cause string) {
 	for _, w := range writes {
-		t := f.keyspace.Table(w.table)
+		t := f.database.Table(w.table)
 		f.addWrite(w)
 		// The response reports only the IDs of the client's own table, so a replay can fix no
 		// others.
@@ -266,10 +266,10 @@ func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[
 		previous, next := code.At(i-1).Word, code.At(i+1).Word
 		var routine *catalog.Routine
 		if previous == "CALL" || previous == "." {
-			routine = f.keyspace.Procedure(x.Name)
+			routine = f.database.Procedure(x.Name)
 		}
 		if routine == nil && next == "(" {
-			routine = f.keyspace.Function(x.Name)
+			routine = f.database.Function(x.Name)
 		}
 		// A replay runs on another connection, which another user has opened.
 		const differsOnReplay = Generator | ServerFile | ConnectionID | ClientUser
@@ -294,7 +294,7 @@ func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[
 			}
 		case code[i:].Is(";", "SET", "WHERE"): // the list of targets ends
 			events = nil
-		case events != nil && next != "." && f.keyspace.Table(x.Name) != nil:
+		case events != nil && next != "." && f.database.Table(x.Name) != nil:
 			if events[0] != "INSERT" {
 				out.writes = append(out.writes, tableWrite{x.Name, events, noColumns})
 				continue

@@ -28,7 +28,7 @@ func TestFindVolatility(t *testing.T) {
 		"AFTER INSERT UPDATE plain JOIN numbered SET plain.a = SYSDATE()": "[numbered plain] []",
 	} {
 		f := strings.SplitN(trigger, " ", 3)
-		k := catalog.Merge("k", &catalog.Shard{
+		db := catalog.Merge("k", &catalog.Shard{
 			Tables: map[string]*catalog.Table{
 				"t":         {Name: "t", Triggers: []catalog.Trigger{{Timing: f[0], Event: f[1], Body: f[2]}}},
 				"plain":     {Name: "plain"},
@@ -40,7 +40,7 @@ func TestFindVolatility(t *testing.T) {
 				{Name: "fill", Kind: catalog.Procedure, Body: "SET x = RAND()"},
 			},
 		})
-		finder := newVolatilityFinder(k, parse.Mode{})
+		finder := newVolatilityFinder(db, parse.Mode{})
 		columns := finder.addWrite(tableWrite{"t", []string{"INSERT"}, allColumns})
 		if got := fmt.Sprint(slices.Sorted(maps.Keys(finder.causes)), columns); got != want {
 			t.Errorf("%s: %s, want %s", trigger, got, want)

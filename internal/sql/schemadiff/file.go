@@ -17,7 +17,7 @@ const maxFileStatements = 10_000
 // Statement is a statement of a schema file, prepared for a scratch database.
 type Statement struct {
 	Line int
-	// SQL starts with CREATE, ALTER or DROP. It has no DEFINER, and does not name the keyspace. It
+	// SQL starts with CREATE, ALTER or DROP. It has no DEFINER, and does not name the database. It
 	// creates an event as disabled.
 	SQL string
 	// Kind and Name are set if the statement creates a view or stored code. Source is then the

@@ -16,7 +16,7 @@ import (
 const maxSources = 1000
 
 // maskingPolicies is a table that exists only with an optional server component. mysqldump queries
-// it and tolerates a missing table, but fails if access is denied. A keyspace has no masking
+// it and tolerates a missing table, but fails if access is denied. A database has no masking
 // policies, so the binder reports the table as missing.
 const maskingPolicies = "column_masking_policy"
 
@@ -225,17 +225,17 @@ func (b *binder) named(ref *parse.TableRef, sc *scope) *Source {
 	if qualifier == "" && b.cte(s, sc) { // a WITH query hides a table
 		return s
 	}
-	s.Schema = cmp.Or(qualifier, b.env.Keyspace)
-	keyspace := s.Schema
+	s.Schema = cmp.Or(qualifier, b.env.Database)
+	database := s.Schema
 	if view := sc.unit.View; view != nil {
-		// A view names the servers' database, which may be called differently than its keyspace.
-		home := b.env.Catalog.Keyspace(view.Table.Keyspace.Name)
+		// A view uses its database's name on the servers, which may differ from that for clients.
+		home := b.env.Catalog.Database(view.Table.Database.Name)
 		s.Schema = cmp.Or(qualifier, home.DBName)
 		if s.Schema == home.DBName {
-			keyspace = home.Name
+			database = home.Name
 		}
 	}
-	if IsSystemSchema(keyspace) {
+	if IsSystemSchema(database) {
 		s.Kind = System
 		s.Open = true // the catalog does not describe these tables
 		if strings.EqualFold(name, maskingPolicies) {
@@ -243,13 +243,13 @@ func (b *binder) named(ref *parse.TableRef, sc *scope) *Source {
 		}
 		return s
 	}
-	t, err := b.env.FindTable(keyspace, name)
+	t, err := b.env.FindTable(database, name)
 	if err != nil {
 		b.fail(err)
 		return s
 	}
 	s.Table = t
-	s.Def = b.env.Catalog.Table(t.Keyspace.Name, t.Name)
+	s.Def = b.env.Catalog.Table(t.Database.Name, t.Name)
 	expanded := false
 	if s.Def != nil && s.Def.View != nil {
 		expanded = b.view(s, sc.block.Locking)
@@ -260,27 +260,27 @@ func (b *binder) named(ref *parse.TableRef, sc *scope) *Source {
 	return s
 }
 
-// FindTable resolves a table through the routing rules and the vschema. keyspace may be empty. A
+// FindTable resolves a table through the routing rules and the vschema. database may be empty. A
 // view needs no vschema entry.
-func (e Env) FindTable(keyspace, name string) (*vschema.Table, error) {
-	if e.VSchema == nil || keyspace == "" && IsSystemSchema(name) {
-		return nil, errcode.New(errcode.NoKeyspace)
+func (e Env) FindTable(database, name string) (*vschema.Table, error) {
+	if e.VSchema == nil || database == "" && IsSystemSchema(name) {
+		return nil, errcode.New(errcode.NoDatabase)
 	}
 	tabletType := cmp.Or(e.TabletType, vschema.Primary)
 	if e.VSchema.HasTableRules() { // a view that has moved with its tables has a rule of its own
-		if k := e.VSchema.RoutedObject(tabletType, keyspace, vschema.ViewPrefix+name); k != nil {
-			return &vschema.Table{Keyspace: k, Name: name}, nil
+		if db := e.VSchema.RoutedObject(tabletType, database, vschema.ViewPrefix+name); db != nil {
+			return &vschema.Table{Database: db, Name: name}, nil
 		}
 	}
-	t, err := e.VSchema.FindTableOn(tabletType, keyspace, "", name)
+	t, err := e.VSchema.FindTableOn(tabletType, database, "", name)
 	if err == nil {
 		return t, t.Err()
 	}
-	// A sharded keyspace knows only the tables in its vschema, so look for a view in the catalog.
-	def := e.Catalog.Table(keyspace, name)
+	// A sharded database knows only the tables in its vschema, so look for a view in the catalog.
+	def := e.Catalog.Table(database, name)
 	isView := def != nil && def.View != nil
-	if k := e.VSchema.Keyspace(keyspace); isView && k != nil && k.Sharded {
-		return &vschema.Table{Keyspace: k, Name: name}, nil
+	if db := e.VSchema.Database(database); isView && db != nil && db.Sharded {
+		return &vschema.Table{Database: db, Name: name}, nil
 	}
 	return nil, err
 }
@@ -288,7 +288,7 @@ func (e Env) FindTable(keyspace, name string) (*vschema.Table, error) {
 // stored sets the kind and the columns of a table.
 func (b *binder) stored(s *Source) {
 	switch t := s.Table; {
-	case !t.Keyspace.Sharded:
+	case !t.Database.Sharded:
 		s.Kind = Unsharded
 	case t.Reference:
 		s.Kind = Reference
@@ -296,7 +296,7 @@ func (b *binder) stored(s *Source) {
 		s.Kind = Pinned
 	case len(t.ColumnVindexes) == 0:
 		// Nothing says where the rows of this table are.
-		b.fail(errcode.New(errcode.NoPrimaryVindex, t.Keyspace.Name, t.Name))
+		b.fail(errcode.New(errcode.NoPrimaryVindex, t.Database.Name, t.Name))
 	default:
 		s.Kind = Sharded
 	}
@@ -316,10 +316,10 @@ func (b *binder) stored(s *Source) {
 	}
 }
 
-// view expands a view. It returns false for a view that its unsharded keyspace can evaluate alone,
+// view expands a view. It returns false for a view that its unsharded database can evaluate alone,
 // which is then treated as a table.
 func (b *binder) view(s *Source, lock *parse.LockClause) bool {
-	home := s.Table.Keyspace
+	home := s.Table.Database
 	// A server prints definitions for the default sql_mode, and not for the session's.
 	src := []byte(s.Def.View.Definition)
 	stmt, err := parse.Parse(src, parse.Mode{MariaDB: b.env.Mode.MariaDB, Version: b.env.Mode.Version})
@@ -335,8 +335,8 @@ func (b *binder) view(s *Source, lock *parse.LockClause) bool {
 	// The scope has no parent, because a view sees nothing of the statement that uses it.
 	before := *b.Statement
 	q := b.query(node, &scope{unit: newUnit(src, s)}, lock)
-	// In an unsharded keyspace, the expansion matters only if a routing rule has moved a table.
-	hasMoved := func(x *Source) bool { return x.Table != nil && x.Table.Keyspace != home }
+	// In an unsharded database, the expansion matters only if a routing rule has moved a table.
+	hasMoved := func(x *Source) bool { return x.Table != nil && x.Table.Database != home }
 	if !home.Sharded && !slices.ContainsFunc(b.Sources[len(before.Sources):], hasMoved) {
 		*b.Statement = before
 		b.err = nil

@@ -99,12 +99,12 @@ func (b *binder) sameName(s *Source, x, y string) bool {
 		return false
 	}
 	// Case matters unless the servers run with lower_case_table_names.
-	name := b.env.Keyspace
+	name := b.env.Database
 	if s.Table != nil {
-		name = s.Table.Keyspace.Name
+		name = s.Table.Database.Name
 	}
-	k := b.env.Catalog.Keyspace(name)
-	return s.Kind == System || k != nil && k.FoldNames
+	db := b.env.Catalog.Database(name)
+	return s.Kind == System || db != nil && db.FoldNames
 }
 
 // The lookup functions report found if the search must not continue. The Ref is then zero if the

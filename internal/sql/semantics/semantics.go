@@ -18,7 +18,7 @@ import (
 type Env struct {
 	VSchema    *vschema.Cluster
 	Catalog    *catalog.Catalog
-	Keyspace   string // for unqualified tables
+	Database   string // for unqualified tables
 	TabletType string // selects the routing rules
 	Mode       parse.Mode
 }
@@ -154,8 +154,8 @@ type Kind uint8
 const (
 	Sharded   Kind = iota + 1
 	Pinned         // all rows have one keyspace ID
-	Reference      // every shard of the keyspace has all rows
-	Unsharded      // in a keyspace with one shard
+	Reference      // every shard of the database has all rows
+	Unsharded      // in a database with one shard
 	System         // in a schema that each server has, such as information_schema
 	Derived        // a derived table, view or common table expression; see Source.Query
 	Recursive      // a reference to a common table expression from within its definition
@@ -180,7 +180,7 @@ type Source struct {
 	Open    bool // it may have more columns than Columns
 }
 
-// Stored reports whether the source is a table of a keyspace.
+// Stored reports whether the source is a table of a database.
 func (s *Source) Stored() bool { return s.Kind <= Unsharded }
 
 // IsView reports whether the source is an expanded view.

@@ -18,7 +18,7 @@ func TestBind(t *testing.T) {
 		t.Fatal(errs)
 	}
 	env := semantics.Env{
-		VSchema: cluster, Keyspace: "k",
+		VSchema: cluster, Database: "k",
 		Catalog: catalogtest.New(map[string][]string{"k": {"t (id int, a int)", "u (id int, b int)"}}),
 	}
 	for sql, want := range map[string]string{

@@ -34,7 +34,7 @@ type Session struct {
 // Key is a vindex together with the types of the columns that it maps. It is immutable.
 type Key struct {
 	vindex   vindex.Vindex
-	keyspace string
+	database string
 	columns  []column
 	exact    bool
 }
@@ -42,18 +42,18 @@ type Key struct {
 // New returns the key for one of t's column vindexes. A column that the catalog lacks is not
 // converted.
 func New(c *catalog.Catalog, t *vschema.Table, cv *vschema.ColumnVindex, s Session) *Key {
-	k := &Key{vindex: cv.Vindex, keyspace: t.Keyspace.Name, exact: true}
-	keyspace := c.Keyspace(t.Keyspace.Name)
-	table := keyspace.Table(t.Name)
+	k := &Key{vindex: cv.Vindex, database: t.Database.Name, exact: true}
+	database := c.Database(t.Database.Name)
+	table := database.Table(t.Name)
 	for i, name := range cv.Columns {
 		col := column{name: name, input: vindex.InputOf(cv.Vindex, i), session: s}
 		if declared := t.Column(name); declared != nil {
 			col.exactSpelling = strings.EqualFold(declared.Collation, "binary")
 		}
 		if def := table.Column(name); def != nil {
-			col.bind(&def.Type, keyspace.Flavor.IsMariaDB(), keyspace.UTC)
+			col.bind(&def.Type, database.Flavor.IsMariaDB(), database.UTC)
 			col.nullable = def.Nullable
-			col.variants = variants(col, table.Drift, keyspace.UTC)
+			col.variants = variants(col, table.Drift, database.UTC)
 			// Even if the collation folds differently than the vindex, most values can be routed.
 			foldsText := col.input == vindex.InputLoose && col.Kind == value.KindString
 			if foldsText && !col.exactSpelling && col.variants == nil {
@@ -62,7 +62,7 @@ func New(c *catalog.Catalog, t *vschema.Table, cv *vschema.ColumnVindex, s Sessi
 		}
 		if lookup, ok := cv.Vindex.(vindex.Lookup); ok && col.input == vindex.InputBytes && cv.Lookup != nil {
 			// A lookup hashes nothing. The collation of its table decides which rows it finds.
-			from := c.Table(cv.Lookup.Keyspace.Name, cv.Lookup.Name).Column(lookup.Table().FromColumns[i])
+			from := c.Table(cv.Lookup.Database.Name, cv.Lookup.Name).Column(lookup.Table().FromColumns[i])
 			col.exact = from == nil || col.foundIn(&from.Type)
 		} else {
 			col.exact = col.hashesExactly() &&
@@ -143,7 +143,7 @@ func (k *Key) Accepts(i int, t *catalog.Type) bool {
 
 // Colocated reports whether rows whose key columns compare as equal are on the same shard.
 func Colocated(a, b *Key) bool {
-	sameMapping := a.keyspace == b.keyspace && vindex.Equivalent(a.vindex, b.vindex) && a.vindex.Unique()
+	sameMapping := a.database == b.database && vindex.Equivalent(a.vindex, b.vindex) && a.vindex.Unique()
 	if !sameMapping || !a.exact || !b.exact {
 		return false
 	}

@@ -28,7 +28,7 @@ func newKey(t *testing.T, vindexType, types string, declared ...vschema.Column) 
 		shards = append(shards, catalogtest.Shard(catalogtest.MySQL, "ks", "t (k "+typ+")"))
 	}
 	return New(catalog.New(1, catalog.Merge("ks", shards...)),
-		&vschema.Table{Keyspace: &vschema.Keyspace{Name: "ks"}, Name: "t", Columns: declared},
+		&vschema.Table{Database: &vschema.Database{Name: "ks"}, Name: "t", Columns: declared},
 		&vschema.ColumnVindex{Columns: []string{"k"}, Vindex: newVindex(t, vindexType)}, Session{})
 }
 

@@ -99,7 +99,7 @@ func withoutTrailingZeros(text []byte) []byte {
 
 // Comparand returns the canonical key of the only stored value that v can equal, apart from the
 // spellings that the column's collation equates with it. ok is false if there may be several.
-func Comparand(t *catalog.Type, v vindex.Value, s Session, db *catalog.Database) (_ vindex.Value, ok bool) {
+func Comparand(t *catalog.Type, v vindex.Value, s Session, db *catalog.Properties) (_ vindex.Value, ok bool) {
 	// With this input, neither trailing spaces nor a fraction of zeros get special treatment.
 	c := column{session: s, input: vindex.InputLoose}
 	c.bind(t, db.Flavor.IsMariaDB(), db.UTC)

@@ -52,10 +52,10 @@ func (r Reader) Update(base *Schema, c Changes, target *Summary) (_ *Schema, err
 
 	next := *old
 	if c.All || target.Database != old.databaseHash {
-		if next.Database, err = r.infoschema().Database(); err != nil {
+		if next.Properties, err = r.infoschema().Properties(); err != nil {
 			return nil, err
 		}
-		next.databaseHash = hashOf(next.Database)
+		next.databaseHash = hashOf(next.Properties)
 	}
 	if c.All || c.Routines || target.Routines != old.routinesHash {
 		if next.Routines, err = r.infoschema().Routines(); err != nil {

@@ -21,7 +21,7 @@ import (
 
 const (
 	// A Summary has about one bucket for every tablesPerBucket tables. maxBuckets limits it to a
-	// kilobyte, because every gateway that uses a keyspace receives one from each shard.
+	// kilobyte, because every gateway that uses a database receives one from each shard.
 	tablesPerBucket = 8
 	maxBuckets      = 256
 	// maxViewSearches is the number of changed objects up to which the views are searched for their

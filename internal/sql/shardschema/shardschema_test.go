@@ -33,7 +33,7 @@ func TestHashCoversCatalog(t *testing.T) {
 			t.Errorf("%s has the kind %v, which is not hashed", path, typ.Kind())
 		}
 	}
-	for _, v := range []any{catalog.Database{}, catalog.Table{}, catalog.Routine{}} {
+	for _, v := range []any{catalog.Properties{}, catalog.Table{}, catalog.Routine{}} {
 		check(reflect.TypeOf(v).Name(), reflect.TypeOf(v))
 	}
 }

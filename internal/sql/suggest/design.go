@@ -15,7 +15,7 @@ import (
 // design is a vschema with the objects that it is judged by, on an imagined pair of shards.
 type design struct {
 	doc    *vschema.Document
-	source *catalog.Keyspace
+	source *catalog.Database
 	tables map[string]*catalog.Table
 	// routines replaces those of source if partial is set.
 	routines []*catalog.Routine
@@ -25,7 +25,7 @@ type design struct {
 func (d *design) schema() constraint.Schema {
 	cluster, _ := vschema.NewCluster( // an invalid entry makes its table's statements fail
 		map[string]vschema.Input{d.source.Name: {JSON: d.doc.Encode(), Shards: []string{"-80", "80-"}}}, "", 0)
-	shard := &catalog.Shard{Database: d.source.Database, Tables: maps.Clone(d.tables), Routines: d.routines}
+	shard := &catalog.Shard{Properties: d.source.Properties, Tables: maps.Clone(d.tables), Routines: d.routines}
 	if !d.partial {
 		shard.Routines = d.source.Routines()
 	}
@@ -50,7 +50,7 @@ func (d *design) env(mode parse.Mode) plan.Env {
 		}
 		s = built.schema()
 	}
-	return plan.Env{VSchema: s.VSchema, Catalog: s.Catalog, Keyspace: d.source.Name, Mode: mode}
+	return plan.Env{VSchema: s.VSchema, Catalog: s.Catalog, Database: d.source.Name, Mode: mode}
 }
 
 func describe(f *constraint.Fault) string {

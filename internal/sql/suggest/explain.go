@@ -119,7 +119,7 @@ func (p *problem) obstacles(chosen, better assignment) (objects []string, tables
 
 // keyNotes says how the table's AUTO_INCREMENT column and unique keys will work.
 func keyNotes(env plan.Env, def *catalog.Table) (notes []string) {
-	t := env.VSchema.Keyspace(env.Keyspace).Table(def.Name)
+	t := env.VSchema.Database(env.Database).Table(def.Name)
 	if t == nil || t.Err() != nil {
 		return nil
 	}

@@ -18,7 +18,7 @@ const (
 // Index is a proposed global index. A unique key needs no proposal, because it gets one by itself.
 type Index struct {
 	Table, Column string
-	Create        string // the CREATE GLOBAL INDEX statement, without a keyspace
+	Create        string // the CREATE GLOBAL INDEX statement, without a database
 	Reason        string
 }
 

@@ -12,7 +12,7 @@ import (
 
 // problem is the input as a sum of terms over the tables' options.
 type problem struct {
-	source  *catalog.Keyspace
+	source  *catalog.Database
 	mode    parse.Mode
 	defs    map[string]*catalog.Table // the tables and views, without drift
 	tables  []*table

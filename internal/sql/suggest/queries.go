@@ -60,18 +60,18 @@ func ParseQueries(text string, mode parse.Mode) (out []Query, _ error) {
 	return out, nil
 }
 
-// Calls returns the calls of the queries that read or write tables of a keyspace.
-func Calls(k *catalog.Keyspace, queries []Query) (sum uint64) {
+// Calls returns the calls of the queries that read or write tables of a database.
+func Calls(db *catalog.Database, queries []Query) (sum uint64) {
 	for _, q := range queries {
-		if usesTables(k, parse.Lexemes([]byte(expandLists(q.Text)), constraint.ModeOf(k))) {
+		if usesTables(db, parse.Lexemes([]byte(expandLists(q.Text)), constraint.ModeOf(db))) {
 			sum += q.Calls
 		}
 	}
 	return sum
 }
 
-// usesTables reports whether a statement is an application's query or write on the keyspace.
-func usesTables(k *catalog.Keyspace, words []parse.Lexeme) (uses bool) {
+// usesTables reports whether a statement is an application's query or write on the database.
+func usesTables(db *catalog.Database, words []parse.Lexeme) (uses bool) {
 	if len(words) == 0 || !slices.Contains(
 		[]string{"SELECT", "WITH", "(", "INSERT", "REPLACE", "UPDATE", "DELETE", "CALL"}, words[0].Word) {
 		return false
@@ -83,7 +83,7 @@ func usesTables(k *catalog.Keyspace, words []parse.Lexeme) (uses bool) {
 			return false
 		}
 		if !uses {
-			uses = k.Table(w.Name) != nil || k.Procedure(w.Name) != nil || k.Function(w.Name) != nil
+			uses = db.Table(w.Name) != nil || db.Procedure(w.Name) != nil || db.Function(w.Name) != nil
 		}
 	}
 	return uses
@@ -165,7 +165,7 @@ func (p *problem) prepare(s *statement) (ok bool) {
 	return isCall || s.reach(together.env(p.mode)) != Refused
 }
 
-// requalify replaces the name of the servers' database with that of the keyspace.
+// requalify replaces the database's name on the servers with that for clients.
 func (p *problem) requalify(text string, words []parse.Lexeme) string {
 	var edits parse.Edits
 	for i := 1; i < len(words) && p.source.DBName != p.source.Name; i++ {

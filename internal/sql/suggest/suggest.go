@@ -1,4 +1,4 @@
-// Package suggest proposes a sharded vschema for the tables of a keyspace.
+// Package suggest proposes a sharded vschema for the tables of a database.
 //
 // Each table is sharded by one column, copied to every shard, or pinned to one shard. A local
 // search minimizes a sum of costs for the tables' sizes, the observed queries and the stored
@@ -18,9 +18,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// Input is what is known about a keyspace.
+// Input is what is known about a database.
 type Input struct {
-	Catalog *catalog.Keyspace
+	Catalog *catalog.Database
 	Current *vschema.Document // its sequences are kept; may be nil
 	Sizes   map[string]Size   // by table
 	Queries []Query
@@ -73,7 +73,7 @@ type Outcome struct {
 	Reach Reach
 }
 
-// Suggest computes a proposal. The result depends only on the input. It fails if the keyspace has
+// Suggest computes a proposal. The result depends only on the input. It fails if the database has
 // no tables, or if Fixed names a table or column that does not exist or cannot be used.
 func Suggest(in Input) (*Result, error) {
 	p, err := newProblem(in)
@@ -139,7 +139,7 @@ func applicationTables(in Input) ([]*catalog.Table, error) {
 	return out, nil
 }
 
-// keepSequences copies the sequences that tables already use. They stay in their keyspace.
+// keepSequences copies the sequences that tables already use. They stay in their database.
 func keepSequences(doc *vschema.Document, in Input) {
 	for name, old := range cmp.Or(in.Current, new(vschema.Document)).Tables {
 		t, placed := doc.Tables[name]

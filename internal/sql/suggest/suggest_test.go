@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
-// input builds a keyspace from lines: "ROWS definition", "fk child.column parent.column [RULE]",
+// input builds a database from lines: "ROWS definition", "fk child.column parent.column [RULE]",
 // "trigger table body", "procedure name body" with the parameter k, and "CALLS: query".
 func input(text string) Input {
 	shard := catalogtest.Shard(catalogtest.MySQL, "shop")
@@ -151,7 +151,7 @@ func checkAccepted(t *testing.T, in Input, r *Result) {
 	for _, def := range in.Catalog.Tables() {
 		d.tables[def.Name] = def
 	}
-	for _, table := range d.schema().VSchema.Keyspace("shop").Tables() {
+	for _, table := range d.schema().VSchema.Database("shop").Tables() {
 		if table.Err() != nil {
 			t.Error(table.Err())
 		}

@@ -120,9 +120,9 @@ func (t *table) keyCost(c *catalog.Column) (cost float64, ok bool) {
 
 // setOptions lists the placements that the search may choose. The first is the fallback. uses
 // weighs each lower-case column name by its use in foreign keys, stored code and queries.
-func (t *table) setOptions(k *catalog.Keyspace, share float64, fixed string, uses map[string]float64) error {
+func (t *table) setOptions(db *catalog.Database, share float64, fixed string, uses map[string]float64) error {
 	key := func(c *catalog.Column, cost float64) option {
-		return option{Sharded, c.Name, vindexFor(k, t.def, c), cost * share}
+		return option{Sharded, c.Name, vindexFor(db, t.def, c), cost * share}
 	}
 	pinned := option{placement: Pinned, cost: pinnedCost * share}
 	reference := option{placement: Reference, cost: referenceCost * share}
@@ -156,15 +156,15 @@ func (t *table) setOptions(k *catalog.Keyspace, share float64, fixed string, use
 
 // vindexFor returns the type of vindex under which equal values of a column have one keyspace ID.
 // If there is none, it returns the one that routes most values.
-func vindexFor(k *catalog.Keyspace, t *catalog.Table, c *catalog.Column) string {
+func vindexFor(db *catalog.Database, t *catalog.Table, c *catalog.Column) string {
 	const bytes, loose = "xxhash", "unicode_loose_xxhash"
 	if strings.HasSuffix(c.Base, "int") {
 		return "hash"
 	}
-	d := design{doc: newDocument(), source: k, tables: map[string]*catalog.Table{t.Name: t}}
+	d := design{doc: newDocument(), source: db, tables: map[string]*catalog.Table{t.Name: t}}
 	place(d.doc, t.Name, option{placement: Sharded, column: c.Name, vindex: bytes})
 	s := d.schema()
-	placed := s.VSchema.Keyspace(k.Name).Table(t.Name)
+	placed := s.VSchema.Database(db.Name).Table(t.Name)
 	hasVindex := placed != nil && placed.Primary() != nil
 	if c.Kind == value.KindString && hasVindex &&
 		!shardkey.New(s.Catalog, placed, placed.Primary(), s.Session).Exact() {

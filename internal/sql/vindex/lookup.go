@@ -27,7 +27,7 @@ const (
 
 // LookupTable describes the table behind a lookup vindex. It is immutable.
 type LookupTable struct {
-	Keyspace    string   // if empty, resolved from the table name
+	Database    string   // if empty, resolved from the table name
 	Name        string   // unqualified table name
 	FromColumns []string // hold the column values of the vindex
 	ToColumn    string   // holds the keyspace id (or its number, see EncodeID)
@@ -111,12 +111,12 @@ func newLookup(b base, p params, kind lookupKind) (Vindex, error) {
 
 func (t *LookupTable) setNames(p params) error {
 	table := strings.TrimSpace(p["table"])
-	ks, name, qualified := strings.Cut(table, ".")
+	db, name, qualified := strings.Cut(table, ".")
 	if !qualified {
-		ks, name = "", table
+		db, name = "", table
 	}
-	t.Keyspace, t.Name = unquote(ks), unquote(name)
-	if t.Name == "" || qualified && t.Keyspace == "" {
+	t.Database, t.Name = unquote(db), unquote(name)
+	if t.Name == "" || qualified && t.Database == "" {
 		return fmt.Errorf("parameter table is %q: want the lookup table as keyspace.table", p["table"])
 	}
 	for from := range strings.SplitSeq(p["from"], ",") {
@@ -247,10 +247,10 @@ func (t *LookupTable) whereFrom() string {
 }
 
 func (t *LookupTable) quoted() string {
-	if t.Keyspace == "" {
+	if t.Database == "" {
 		return value.Ident(t.Name)
 	}
-	return value.Ident(t.Keyspace) + "." + value.Ident(t.Name)
+	return value.Ident(t.Database) + "." + value.Ident(t.Name)
 }
 
 func (l ReadLock) clause() string {

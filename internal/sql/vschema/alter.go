@@ -32,7 +32,7 @@ const (
 // Alter is an ALTER VSCHEMA statement.
 type Alter struct {
 	Op       AlterOp
-	Keyspace string // qualifier in the statement; empty for the session's keyspace
+	Database string // qualifier in the statement; empty for the session's database
 	Table    string // all but CreateVindex and DropVindex
 	Vindex   string // the vindex operations
 	Columns  []string
@@ -42,7 +42,7 @@ type Alter struct {
 	Type     string
 	Params   map[string]string
 	Owner    string
-	Sequence string // AddAutoIncrement: sequence, or keyspace.sequence
+	Sequence string // AddAutoIncrement: sequence, or database.sequence
 	Column   string // AddAutoIncrement
 }
 
@@ -54,7 +54,7 @@ type Alter struct {
 //	ALTER VSCHEMA ON t DROP VINDEX v
 //	ALTER VSCHEMA ON t ADD AUTO_INCREMENT column USING sequence | ON t DROP AUTO_INCREMENT
 //
-// where t, s and v may be qualified by a keyspace. The parameter owner is the vindex's owner.
+// where t, s and v may be qualified by a database. The parameter owner is the vindex's owner.
 func ParseAlter(sql string) (Alter, error) {
 	if len(sql) > maxAlter {
 		return Alter{}, fmt.Errorf("the statement has %d bytes, at most %d are accepted", len(sql), maxAlter)
@@ -128,8 +128,8 @@ func (p *alterParser) name(what string) string {
 	return name
 }
 
-// qualified reads name or keyspace.name.
-func (p *alterParser) qualified(what string) (keyspace, name string) {
+// qualified reads name or database.name.
+func (p *alterParser) qualified(what string) (database, name string) {
 	name = p.name(what)
 	if p.accept(".") {
 		return name, p.name(what)
@@ -142,7 +142,7 @@ func (p *alterParser) statement() (a Alter) {
 	p.expect("VSCHEMA")
 	switch {
 	case p.accept("ON"):
-		a.Keyspace, a.Table = p.qualified("a table")
+		a.Database, a.Table = p.qualified("a table")
 		p.onTable(&a)
 	case p.accept("ADD"):
 		if p.accept("SEQUENCE") {
@@ -151,11 +151,11 @@ func (p *alterParser) statement() (a Alter) {
 			p.expect("TABLE")
 			a.Op = AddTable
 		}
-		a.Keyspace, a.Table = p.qualified("a name")
+		a.Database, a.Table = p.qualified("a name")
 	case p.accept("CREATE"):
 		p.expect("VINDEX")
 		a.Op = CreateVindex
-		a.Keyspace, a.Vindex = p.qualified("a vindex")
+		a.Database, a.Vindex = p.qualified("a vindex")
 		p.define(&a)
 		if !a.Define {
 			p.fail("USING")
@@ -164,14 +164,14 @@ func (p *alterParser) statement() (a Alter) {
 		switch {
 		case p.accept("VINDEX"):
 			a.Op = DropVindex
-			a.Keyspace, a.Vindex = p.qualified("a vindex")
+			a.Database, a.Vindex = p.qualified("a vindex")
 		case p.accept("SEQUENCE"):
 			a.Op = DropSequence
-			a.Keyspace, a.Table = p.qualified("a sequence")
+			a.Database, a.Table = p.qualified("a sequence")
 		default:
 			p.expect("TABLE")
 			a.Op = DropTable
-			a.Keyspace, a.Table = p.qualified("a table")
+			a.Database, a.Table = p.qualified("a table")
 		}
 	default:
 		p.fail("ADD, DROP, CREATE or ON")
@@ -187,8 +187,8 @@ func (p *alterParser) onTable(a *Alter) {
 			a.Op = AddAutoIncrement
 			a.Column = p.name("a column")
 			p.expect("USING")
-			keyspace, sequence := p.qualified("a sequence")
-			a.Sequence = join(keyspace, sequence)
+			database, sequence := p.qualified("a sequence")
+			a.Sequence = join(database, sequence)
 			return
 		}
 		p.expect("VINDEX")
@@ -270,11 +270,11 @@ func (p *alterParser) atom(what string) string {
 	return text
 }
 
-func join(keyspace, name string) string {
-	if keyspace == "" {
+func join(database, name string) string {
+	if database == "" {
 		return name
 	}
-	return keyspace + "." + name
+	return database + "." + name
 }
 
 // Apply applies the statement to a JSON vschema and returns the result in canonical form. It
@@ -359,7 +359,7 @@ func (d *Document) createVindex(a Alter) error {
 	return d.defineVindex(a)
 }
 
-// defineVindex adds the vindex. Adding the first vindex marks the keyspace as sharded.
+// defineVindex adds the vindex. Adding the first vindex marks the database as sharded.
 func (d *Document) defineVindex(a Alter) error {
 	if !slices.Contains(vindex.Types(), a.Type) {
 		return fmt.Errorf("vindex %s: %w %q; the types are %s",

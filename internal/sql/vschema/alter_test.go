@@ -17,22 +17,22 @@ func TestParseAlter(t *testing.T) {
 		want Alter
 	}{
 		{"alter vschema add table t", Alter{Op: AddTable, Table: "t"}},
-		{"ALTER VSCHEMA ADD TABLE ks.`my``t` ;", Alter{Op: AddTable, Keyspace: "ks", Table: "my`t"}},
+		{"ALTER VSCHEMA ADD TABLE ks.`my``t` ;", Alter{Op: AddTable, Database: "ks", Table: "my`t"}},
 		{"alter /* x */ vschema drop table t -- gone", Alter{Op: DropTable, Table: "t"}},
-		{"alter vschema add sequence main.s", Alter{Op: AddSequence, Keyspace: "main", Table: "s"}},
+		{"alter vschema add sequence main.s", Alter{Op: AddSequence, Database: "main", Table: "s"}},
 		{"alter vschema drop sequence s", Alter{Op: DropSequence, Table: "s"}},
 		{"alter vschema create vindex h using HASH", Alter{Op: CreateVindex, Vindex: "h", Define: true, Type: "hash"}},
 		{"alter vschema create vindex ks.l using lookup with owner=`t`, table=main.l, from='a,b', to=k, " +
 			"ignore_nulls=true",
-			Alter{Op: CreateVindex, Keyspace: "ks", Vindex: "l", Define: true, Type: "lookup", Owner: "t",
+			Alter{Op: CreateVindex, Database: "ks", Vindex: "l", Define: true, Type: "lookup", Owner: "t",
 				Params: map[string]string{"table": "main.l", "from": "a,b", "to": "k", "ignore_nulls": "true"}}},
-		{"alter vschema drop vindex ks.h", Alter{Op: DropVindex, Keyspace: "ks", Vindex: "h"}},
+		{"alter vschema drop vindex ks.h", Alter{Op: DropVindex, Database: "ks", Vindex: "h"}},
 		{"alter vschema on t add vindex h (id)", Alter{
 			Op: AddTableVindex, Table: "t", Vindex: "h", Columns: []string{"id"},
 		}},
 		{`alter vschema on ks.t add vindex r(region, id) using region_experimental with region_bytes="1"`,
 			Alter{
-				Op: AddTableVindex, Keyspace: "ks", Table: "t", Vindex: "r",
+				Op: AddTableVindex, Database: "ks", Table: "t", Vindex: "r",
 				Columns: []string{"region", "id"}, Define: true,
 				Type: "region_experimental", Params: map[string]string{"region_bytes": "1"},
 			}},

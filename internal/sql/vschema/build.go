@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// Input is the definition of one keyspace for NewCluster.
+// Input is the definition of one database for NewCluster.
 type Input struct {
 	JSON   string   // the vschema; if empty, unsharded with at most one shard
 	Shards []string // names of its shards
@@ -21,22 +21,22 @@ type Input struct {
 
 // Problem is a validation error in a vschema or in the routing rules.
 type Problem struct {
-	Keyspace string // empty: the routing rules
+	Database string // empty: the routing rules
 	Path     string // JSON path, such as tables.orders.column_vindexes[0]
 	Err      error
 }
 
 func (p *Problem) Error() string {
-	if p.Keyspace == "" {
+	if p.Database == "" {
 		return "routing rules: " + p.Path + ": " + p.Err.Error()
 	}
-	return "keyspace " + p.Keyspace + ": " + p.Path + ": " + p.Err.Error()
+	return "keyspace " + p.Database + ": " + p.Path + ": " + p.Err.Error()
 }
 
 // Unwrap returns Err.
 func (p *Problem) Unwrap() error { return p.Err }
 
-// NewCluster compiles the vschemas of all keyspaces and the routing rules. It always returns a
+// NewCluster compiles the vschemas of all databases and the routing rules. It always returns a
 // usable Cluster. Each error is a *Problem that describes an invalid entry, and looking up an
 // affected table returns that error.
 func NewCluster(inputs map[string]Input, rules string, version uint64) (*Cluster, []error) {
@@ -47,19 +47,19 @@ func NewCluster(inputs map[string]Input, rules string, version uint64) (*Cluster
 // vindex parameters name.
 func NewClusterWith(inputs map[string]Input, rules string, version uint64, opts vindex.Options) (*Cluster, []error) {
 	b := &builder{
-		cluster: &Cluster{version: version, keyspaces: map[string]*Keyspace{}, global: map[string][]*Table{}},
+		cluster: &Cluster{version: version, databases: map[string]*Database{}, global: map[string][]*Table{}},
 		docs:    map[string]*Document{},
 		opts:    opts,
 	}
 	names := slices.Sorted(maps.Keys(inputs))
 	for _, name := range names {
-		b.addKeyspace(name, inputs[name])
+		b.addDatabase(name, inputs[name])
 	}
 	// Add all tables before resolving the references between them.
-	each := func(do func(k *Keyspace, doc *Document)) {
+	each := func(do func(db *Database, doc *Document)) {
 		for _, name := range names {
 			if doc := b.docs[name]; doc != nil {
-				do(b.cluster.keyspaces[name], doc)
+				do(b.cluster.databases[name], doc)
 			}
 		}
 	}
@@ -69,11 +69,11 @@ func NewClusterWith(inputs map[string]Input, rules string, version uint64, opts 
 	each(b.addSequences)
 	each(b.addSources)
 	for _, name := range names {
-		k := b.cluster.keyspaces[name]
-		if k.RequireExplicitRouting {
+		db := b.cluster.databases[name]
+		if db.RequireExplicitRouting {
 			continue
 		}
-		for _, t := range k.Tables() {
+		for _, t := range db.Tables() {
 			b.cluster.global[t.Name] = append(b.cluster.global[t.Name], t)
 		}
 	}
@@ -86,25 +86,25 @@ func NewClusterWith(inputs map[string]Input, rules string, version uint64, opts 
 	return b.cluster, b.problems
 }
 
-// Check validates text as the new vschema of keyspace, given the current inputs and rules. It
-// returns all problems in that keyspace, and any new problems in other keyspaces or the routing
+// Check validates text as the new vschema of database, given the current inputs and rules. It
+// returns all problems in that database, and any new problems in other databases or the routing
 // rules. An empty result means that text can be applied.
-func Check(inputs map[string]Input, rules, keyspace, text string, opts vindex.Options) []error {
+func Check(inputs map[string]Input, rules, database, text string, opts vindex.Options) []error {
 	known := map[string]bool{}
 	_, before := NewClusterWith(inputs, rules, 0, opts)
 	for _, p := range before {
 		known[p.Error()] = true
 	}
-	// Old problems elsewhere must not block this keyspace, so only the new ones are reported.
+	// Old problems elsewhere must not block this database, so only the new ones are reported.
 	changed := maps.Clone(inputs)
 	if changed == nil {
 		changed = map[string]Input{}
 	}
-	changed[keyspace] = Input{JSON: text, Shards: inputs[keyspace].Shards}
+	changed[database] = Input{JSON: text, Shards: inputs[database].Shards}
 	_, after := NewClusterWith(changed, rules, 0, opts)
 	return slices.DeleteFunc(after, func(err error) bool {
 		var p *Problem
-		own := errors.As(err, &p) && p.Keyspace == keyspace
+		own := errors.As(err, &p) && p.Database == database
 		return !own && known[err.Error()]
 	})
 }
@@ -112,71 +112,71 @@ func Check(inputs map[string]Input, rules, keyspace, text string, opts vindex.Op
 // builder builds a Cluster. NewClusterWith runs each of its steps once, in order.
 type builder struct {
 	cluster  *Cluster
-	docs     map[string]*Document // successfully parsed vschemas, by keyspace
+	docs     map[string]*Document // successfully parsed vschemas, by database
 	opts     vindex.Options
 	problems []error
 }
 
-func (b *builder) problem(k *Keyspace, path string, err error) error {
-	p := &Problem{Keyspace: k.Name, Path: path, Err: err}
+func (b *builder) problem(db *Database, path string, err error) error {
+	p := &Problem{Database: db.Name, Path: path, Err: err}
 	b.problems = append(b.problems, p)
-	return errcode.Wrap(errcode.InvalidVSchema, p, k.Name, path+": "+err.Error())
+	return errcode.Wrap(errcode.InvalidVSchema, p, db.Name, path+": "+err.Error())
 }
 
 // invalidateTable records a problem with a table. Queries on the table fail with its first problem.
 func (b *builder) invalidateTable(t *Table, path string, err error) {
-	wrapped := b.problem(t.Keyspace, "tables."+t.Name+path, err)
+	wrapped := b.problem(t.Database, "tables."+t.Name+path, err)
 	if t.broken == nil {
 		t.broken = wrapped
 	}
 }
 
-func (b *builder) addKeyspace(name string, in Input) {
-	k := &Keyspace{Name: name, tables: map[string]*Table{}, vindexes: map[string]vindex.Vindex{}}
-	b.cluster.keyspaces[name] = k
+func (b *builder) addDatabase(name string, in Input) {
+	db := &Database{Name: name, tables: map[string]*Table{}, vindexes: map[string]vindex.Vindex{}}
+	b.cluster.databases[name] = db
 	ranges := make([]vindex.KeyRange, 0, len(in.Shards))
 	for _, shard := range in.Shards {
 		r, err := vindex.ParseShardName(shard)
 		if err != nil {
-			b.problem(k, "shards", err)
+			b.problem(db, "shards", err)
 			continue
 		}
-		k.Shards = append(k.Shards, ShardInfo{Name: shard, Range: r})
+		db.Shards = append(db.Shards, ShardInfo{Name: shard, Range: r})
 		ranges = append(ranges, r)
 	}
-	slices.SortFunc(k.Shards, func(a, b ShardInfo) int { return vindex.CompareRanges(a.Range, b.Range) })
-	// An unsharded keyspace that is being resharded still has its original shard alongside the new
+	slices.SortFunc(db.Shards, func(a, b ShardInfo) int { return vindex.CompareRanges(a.Range, b.Range) })
+	// An unsharded database that is being resharded still has its original shard alongside the new
 	// ones.
 	isDivided := len(ranges) > 0 && !slices.ContainsFunc(ranges, vindex.KeyRange.IsComplete)
 	if strings.TrimSpace(in.JSON) == "" {
-		k.Sharded = isDivided
+		db.Sharded = isDivided
 		return
 	}
 	doc, err := Parse(in.JSON)
 	if err != nil {
-		k.Sharded = true // the tables are unknown, so none may be used
-		k.broken = b.problem(k, "vschema", err)
+		db.Sharded = true // the tables are unknown, so none may be used
+		db.broken = b.problem(db, "vschema", err)
 		return
 	}
 	b.docs[name] = doc
-	k.local = doc.ShardLocal
-	k.Sharded = doc.Sharded
-	k.RequireExplicitRouting = doc.RequireExplicitRouting
-	k.ForeignKeyMode = doc.ForeignKeyMode
-	if isDivided && !k.Sharded {
-		k.broken = b.problem(k, "sharded", fmt.Errorf("is false, but the keyspace has the shards %s",
+	db.local = doc.ShardLocal
+	db.Sharded = doc.Sharded
+	db.RequireExplicitRouting = doc.RequireExplicitRouting
+	db.ForeignKeyMode = doc.ForeignKeyMode
+	if isDivided && !db.Sharded {
+		db.broken = b.problem(db, "sharded", fmt.Errorf("is false, but the keyspace has the shards %s",
 			strings.Join(in.Shards, ", ")))
 	}
 }
 
-func (b *builder) addTables(k *Keyspace, doc *Document) {
+func (b *builder) addTables(db *Database, doc *Document) {
 	for _, name := range slices.Sorted(maps.Keys(doc.Tables)) {
 		td := doc.Tables[name]
 		t := &Table{
-			Keyspace: k, Name: name, Type: td.Type, Reference: td.Type == TypeReference,
+			Database: db, Name: name, Type: td.Type, Reference: td.Type == TypeReference,
 			Authoritative: td.ColumnListAuthoritative, local: td.ShardLocal,
 		}
-		k.tables[name] = t
+		db.tables[name] = t
 		if td.Pinned != "" {
 			id, err := hex.DecodeString(td.Pinned)
 			if err != nil {
@@ -192,7 +192,7 @@ func (b *builder) addTables(k *Keyspace, doc *Document) {
 			b.invalidateTable(t, "", errors.New("the name is reserved for global indexes, which need no entry"))
 		case td.Source != "" && !t.Reference:
 			b.invalidateTable(t, ".source", errors.New("only a table of type reference has a source"))
-		case !k.Sharded: // the other rules are about placement
+		case !db.Sharded: // the other rules are about placement
 		case t.Type == TypeSequence && td.Pinned == "":
 			b.invalidateTable(t, ".type",
 				errors.New("a sequence belongs in an unsharded keyspace, or must be pinned to a keyspace id"))
@@ -224,22 +224,22 @@ func (b *builder) addColumns(t *Table, td TableDoc) {
 
 // addVindexes creates the vindexes. If one is invalid, addColumnVindexes later invalidates the
 // tables that use it.
-func (b *builder) addVindexes(k *Keyspace, doc *Document) {
+func (b *builder) addVindexes(db *Database, doc *Document) {
 	for _, name := range slices.Sorted(maps.Keys(doc.Vindexes)) {
 		vd := doc.Vindexes[name]
 		path := "vindexes." + name
-		v, err := vindex.New(vd.Type, name, b.qualified(k, vd), b.opts)
+		v, err := vindex.New(vd.Type, name, b.qualified(db, vd), b.opts)
 		if err != nil {
-			b.problem(k, path, err)
+			b.problem(db, path, err)
 			continue
 		}
 		if vd.Owner != "" {
 			if err := checkOwner(doc, name, vd.Owner); err != nil {
-				b.problem(k, path+".owner", err)
+				b.problem(db, path+".owner", err)
 				continue
 			}
 		}
-		k.vindexes[name] = v
+		db.vindexes[name] = v
 	}
 }
 
@@ -259,35 +259,35 @@ func checkOwner(doc *Document, name, owner string) error {
 	return fmt.Errorf("table %s does not use the vindex in its column_vindexes", owner)
 }
 
-// qualified returns the vindex parameters with the lookup table qualified by its keyspace, if the
+// qualified returns the vindex parameters with the lookup table qualified by its database, if the
 // unqualified name can be resolved.
-func (b *builder) qualified(k *Keyspace, vd VindexDoc) map[string]string {
+func (b *builder) qualified(db *Database, vd VindexDoc) map[string]string {
 	table, ok := vd.Params["table"]
 	if !ok {
 		return vd.Params
 	}
-	ks, name, err := splitTable(strings.TrimSpace(table))
-	if err != nil || ks != "" {
+	database, name, err := splitTable(strings.TrimSpace(table))
+	if err != nil || database != "" {
 		return vd.Params
 	}
-	resolved := b.findUnqualified(k, name)
+	resolved := b.findUnqualified(db, name)
 	if resolved == nil {
 		return vd.Params
 	}
 	params := maps.Clone(vd.Params)
-	params["table"] = resolved.Keyspace.Name + "." + name
+	params["table"] = resolved.Database.Name + "." + name
 	return params
 }
 
-// findUnqualified resolves an unqualified table name. It prefers keyspace k, and otherwise requires
-// exactly one match in the other keyspaces.
-func (b *builder) findUnqualified(k *Keyspace, name string) *Table {
-	if t := k.tables[name]; t != nil {
+// findUnqualified resolves an unqualified table name. It prefers database k, and otherwise requires
+// exactly one match in the other databases.
+func (b *builder) findUnqualified(db *Database, name string) *Table {
+	if t := db.tables[name]; t != nil {
 		return t
 	}
 	var found []*Table
-	for _, ks := range b.cluster.Keyspaces() {
-		if t := ks.tables[name]; t != nil {
+	for _, database := range b.cluster.Databases() {
+		if t := database.tables[name]; t != nil {
 			found = append(found, t)
 		}
 	}
@@ -297,52 +297,52 @@ func (b *builder) findUnqualified(k *Keyspace, name string) *Table {
 	return found[0]
 }
 
-// preferGlobal drops the tables of keyspaces that require explicit routing, unless there are no
-// others. A restored copy of a keyspace thus makes no name in another vschema ambiguous.
+// preferGlobal drops the tables of databases that require explicit routing, unless there are no
+// others. A restored copy of a database thus makes no name in another vschema ambiguous.
 func preferGlobal(tables []*Table) []*Table {
-	global := slices.DeleteFunc(slices.Clone(tables), func(t *Table) bool { return t.Keyspace.RequireExplicitRouting })
+	global := slices.DeleteFunc(slices.Clone(tables), func(t *Table) bool { return t.Database.RequireExplicitRouting })
 	if len(global) == 0 {
 		return tables
 	}
 	return global
 }
 
-// resolve finds a table that a vschema names as table or keyspace.table. A table in an unsharded
-// keyspace need not be declared.
-func (b *builder) resolve(k *Keyspace, name string) (*Table, error) {
-	ks, table, err := splitTable(strings.TrimSpace(name))
+// resolve finds a table that a vschema names as table or database.table. A table in an unsharded
+// database need not be declared.
+func (b *builder) resolve(db *Database, name string) (*Table, error) {
+	database, table, err := splitTable(strings.TrimSpace(name))
 	if err != nil {
 		return nil, err
 	}
-	if ks == "" {
-		if t := b.findUnqualified(k, table); t != nil {
+	if database == "" {
+		if t := b.findUnqualified(db, table); t != nil {
 			return t, nil
 		}
 		return nil, unresolvedError{
 			fmt.Errorf("no keyspace, or more than one, declares a table %s: write it as keyspace.table", table),
 		}
 	}
-	target := b.cluster.keyspaces[ks]
+	target := b.cluster.databases[database]
 	switch {
 	case target == nil:
 		return nil, unresolvedError{
-			fmt.Errorf("there is no keyspace %s", ks),
+			fmt.Errorf("there is no keyspace %s", database),
 		}
 	case target.tables[table] != nil:
 		return target.tables[table], nil
 	case target.Sharded:
 		return nil, unresolvedError{
-			fmt.Errorf("keyspace %s is sharded and declares no table %s", ks, table),
+			fmt.Errorf("keyspace %s is sharded and declares no table %s", database, table),
 		}
 	}
-	return &Table{Keyspace: target, Name: table}, nil
+	return &Table{Database: target, Name: table}, nil
 }
 
-func (b *builder) addColumnVindexes(k *Keyspace, doc *Document) {
-	if !k.Sharded {
+func (b *builder) addColumnVindexes(db *Database, doc *Document) {
+	if !db.Sharded {
 		return // vindexes may be declared before resharding, but are not used yet
 	}
-	for _, t := range k.Tables() {
+	for _, t := range db.Tables() {
 		if t.Reference || t.Pinned != nil {
 			continue
 		}
@@ -391,7 +391,7 @@ func (b *builder) columnVindex(t *Table, d ColumnVindexDoc, doc *Document) (Colu
 	case len(d.Columns) == 0:
 		return cv, errors.New("column or columns is missing")
 	}
-	if cv.Vindex, ok = t.Keyspace.vindexes[d.Name]; !ok {
+	if cv.Vindex, ok = t.Database.vindexes[d.Name]; !ok {
 		return cv, fmt.Errorf("vindex %s is not usable (its definition is invalid)", d.Name)
 	}
 	if err := checkColumns(t, cv); err != nil {
@@ -405,10 +405,10 @@ func (b *builder) columnVindex(t *Table, d ColumnVindexDoc, doc *Document) (Colu
 	cv.Owned = vd.Owner == t.Name
 	lt := lookup.Table()
 	name := lt.Name
-	if lt.Keyspace != "" {
-		name = lt.Keyspace + "." + lt.Name
+	if lt.Database != "" {
+		name = lt.Database + "." + lt.Name
 	}
-	table, err := b.resolve(t.Keyspace, name)
+	table, err := b.resolve(t.Database, name)
 	if err != nil {
 		return cv, fmt.Errorf("vindex %s: lookup table %s: %w", d.Name, name, err)
 	}
@@ -445,8 +445,8 @@ func checkColumns(t *Table, cv ColumnVindex) error {
 	return nil
 }
 
-func (b *builder) addSequences(k *Keyspace, doc *Document) {
-	for _, t := range k.Tables() {
+func (b *builder) addSequences(db *Database, doc *Document) {
+	for _, t := range db.Tables() {
 		d := doc.Tables[t.Name].AutoIncrement
 		if d == nil {
 			continue
@@ -455,12 +455,12 @@ func (b *builder) addSequences(k *Keyspace, doc *Document) {
 			b.invalidateTable(t, ".auto_increment.column", err)
 			continue
 		}
-		seq, err := b.resolve(k, d.Sequence)
+		seq, err := b.resolve(db, d.Sequence)
 		switch {
 		case err != nil:
 			err = fmt.Errorf("sequence %q: %w", d.Sequence, err)
-		case seq.Type != TypeSequence && (seq.Keyspace.Sharded || seq == t):
-			// In an unsharded keyspace, a sequence needs no declaration, like any other table.
+		case seq.Type != TypeSequence && (seq.Database.Sharded || seq == t):
+			// In an unsharded database, a sequence needs no declaration, like any other table.
 			err = unresolvedError{
 				fmt.Errorf(`table %s is not declared with "type": "sequence"`, seq),
 			}
@@ -477,27 +477,27 @@ func (b *builder) addSequences(k *Keyspace, doc *Document) {
 	}
 }
 
-func (b *builder) addSources(k *Keyspace, doc *Document) {
-	for _, t := range k.Tables() {
+func (b *builder) addSources(db *Database, doc *Document) {
+	for _, t := range db.Tables() {
 		name := doc.Tables[t.Name].Source
 		if name == "" || !t.Reference {
 			continue
 		}
-		source, err := b.resolve(k, name)
-		// A copy usually has the name of its source, and resolve prefers the copy's own keyspace.
+		source, err := b.resolve(db, name)
+		// A copy usually has the name of its source, and resolve prefers the copy's own database.
 		if source == t && !strings.Contains(name, ".") {
 			source, err = b.findSource(t.Name)
 		}
 		switch {
 		case err != nil:
-		case source.Keyspace == k:
+		case source.Database == db:
 			err = fmt.Errorf("table %s is in the same keyspace", source)
 		case source.Type == TypeSequence:
 			err = fmt.Errorf("table %s is a sequence", source)
 		case b.sourceOf(source) != "":
 			err = fmt.Errorf("table %s is itself a copy of %s: use that table as the source",
 				source, b.sourceOf(source))
-		case slices.ContainsFunc(source.ReferencedBy, func(o *Table) bool { return o.Keyspace == k }):
+		case slices.ContainsFunc(source.ReferencedBy, func(o *Table) bool { return o.Database == db }):
 			err = fmt.Errorf("another table of the keyspace has the source %s already", source)
 		}
 		if err != nil {
@@ -505,15 +505,15 @@ func (b *builder) addSources(k *Keyspace, doc *Document) {
 			continue
 		}
 		t.Source = source
-		k.HasCopies = true
-		source.Keyspace.HasCopies = true
-		source.Keyspace.tables[source.Name] = source // writes to an undeclared source must find its copies
+		db.HasCopies = true
+		source.Database.HasCopies = true
+		source.Database.tables[source.Name] = source // writes to an undeclared source must find its copies
 		source.ReferencedBy = append(source.ReferencedBy, t)
 	}
 }
 
 func (b *builder) sourceOf(t *Table) string {
-	if doc := b.docs[t.Keyspace.Name]; doc != nil {
+	if doc := b.docs[t.Database.Name]; doc != nil {
 		return doc.Tables[t.Name].Source
 	}
 	return ""
@@ -522,8 +522,8 @@ func (b *builder) sourceOf(t *Table) string {
 // findSource returns the only table of the given name that is not a copy.
 func (b *builder) findSource(name string) (*Table, error) {
 	var found []*Table
-	for _, k := range b.cluster.Keyspaces() {
-		if t := k.tables[name]; t != nil && b.sourceOf(t) == "" {
+	for _, db := range b.cluster.Databases() {
+		if t := db.tables[name]; t != nil && b.sourceOf(t) == "" {
 			found = append(found, t)
 		}
 	}

@@ -1,4 +1,4 @@
-// Package vschema models how keyspaces and tables are sharded. It parses and validates vschemas and
+// Package vschema models how databases and tables are sharded. It parses and validates vschemas and
 // routing rules, and compiles them into an immutable, indexed Cluster for the planner.
 //
 // An invalid or conflicting entry is reported as a Problem with its path and cause. Lookups of the
@@ -20,17 +20,17 @@ const (
 	TypeReference = "reference"
 )
 
-// Cluster is the compiled vschema of all keyspaces. It is immutable. The values that it returns are
+// Cluster is the compiled vschema of all databases. It is immutable. The values that it returns are
 // shared, and callers must not modify them.
 type Cluster struct {
 	version   uint64
-	keyspaces map[string]*Keyspace
-	global    map[string][]*Table // by table name; excludes keyspaces with RequireExplicitRouting
+	databases map[string]*Database
+	global    map[string][]*Table // by table name; excludes databases with RequireExplicitRouting
 	rules     routes
 }
 
-// Keyspace is a logical database.
-type Keyspace struct {
+// Database is a name under which clients use a set of tables.
+type Database struct {
 	Name                   string
 	Sharded                bool
 	Shards                 []ShardInfo // sorted by range; a snapshot from when the Cluster was built
@@ -52,7 +52,7 @@ type ShardInfo struct {
 
 // Table is a table as the planner sees it.
 type Table struct {
-	Keyspace       *Keyspace
+	Database       *Database
 	Name           string
 	Type           string         // "", TypeSequence or TypeReference
 	ColumnVindexes []ColumnVindex // primary first; empty for unsharded, reference and pinned tables
@@ -60,7 +60,7 @@ type Table struct {
 	Pinned         []byte         // not nil: all rows are on the shard of this keyspace id
 	Reference      bool           // every shard has all rows
 	Source         *Table         // source of a reference table, which is written first; may be nil
-	ReferencedBy   []*Table       // the reference tables whose Source this is, sorted by keyspace
+	ReferencedBy   []*Table       // the reference tables whose Source this is, sorted by database
 	Columns        []Column       // the columns listed in the vschema
 	Authoritative  bool           // Columns is complete and in table order
 
@@ -96,24 +96,24 @@ type AutoInc struct {
 // was built with.
 func (c *Cluster) Version() uint64 { return c.version }
 
-// Keyspace returns the named keyspace, or nil.
-func (c *Cluster) Keyspace(name string) *Keyspace { return c.keyspaces[name] }
+// Database returns the named database, or nil.
+func (c *Cluster) Database(name string) *Database { return c.databases[name] }
 
-// Keyspaces returns all keyspaces, sorted by name.
-func (c *Cluster) Keyspaces() []*Keyspace { return sortedByName(c.keyspaces) }
+// Databases returns all databases, sorted by name.
+func (c *Cluster) Databases() []*Database { return sortedByName(c.databases) }
 
 // Table returns the named table if the vschema declares it, and nil otherwise. Cluster.FindTable
 // also resolves undeclared tables.
-func (k *Keyspace) Table(name string) *Table { return k.tables[name] }
+func (db *Database) Table(name string) *Table { return db.tables[name] }
 
 // Tables returns the tables that the vschema declares, sorted by name.
-func (k *Keyspace) Tables() []*Table { return sortedByName(k.tables) }
+func (db *Database) Tables() []*Table { return sortedByName(db.tables) }
 
 // Vindex returns the named vindex, or nil if it is missing or invalid.
-func (k *Keyspace) Vindex(name string) vindex.Vindex { return k.vindexes[name] }
+func (db *Database) Vindex(name string) vindex.Vindex { return db.vindexes[name] }
 
-// Err returns the error that makes the whole keyspace unusable, or nil.
-func (k *Keyspace) Err() error { return k.broken }
+// Err returns the error that makes the whole database unusable, or nil.
+func (db *Database) Err() error { return db.broken }
 
 // Err returns the error that makes the table unusable, or nil.
 func (t *Table) Err() error { return t.broken }
@@ -147,8 +147,8 @@ func (t *Table) Column(name string) *Column {
 	return nil
 }
 
-// String returns keyspace.table.
-func (t *Table) String() string { return t.Keyspace.Name + "." + t.Name }
+// String returns database.table.
+func (t *Table) String() string { return t.Database.Name + "." + t.Name }
 
 // Index returns the position of column among the vindex's columns, ignoring case, or -1.
 func (cv *ColumnVindex) Index(column string) int {

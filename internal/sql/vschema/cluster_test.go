@@ -53,7 +53,7 @@ func TestCompiledModel(t *testing.T) {
 	if c.Version() != 7 {
 		t.Errorf("version %d, want 7", c.Version())
 	}
-	shop := c.Keyspace("shop")
+	shop := c.Database("shop")
 	if !shop.Sharded || len(shop.Shards) != 2 || shop.Shards[0].Name != "-80" {
 		t.Errorf("shop is %+v, want two sorted shards", shop)
 	}
@@ -105,10 +105,10 @@ func TestFindTable(t *testing.T) {
 		{c, "main", "shop", "orders", "shop.orders", 0, true},
 		{c, "", "", "orders", "shop.orders", 0, true},
 		{c, "", "", "products", "main.products", 0, false}, // the source of the reference
-		{c, "", "", "undeclared", "", errcode.NoKeyspace, false},
+		{c, "", "", "undeclared", "", errcode.NoDatabase, false},
 		{c, "shop", "", "Orders", "", errcode.NoSuchTable, false}, // table names are case-sensitive
-		{c, "nosuch", "", "orders", "", errcode.NoSuchKeyspace, false},
-		{c, "shop", "nosuch", "orders", "", errcode.NoSuchKeyspace, false},
+		{c, "nosuch", "", "orders", "", errcode.NoSuchDatabase, false},
+		{c, "shop", "nosuch", "orders", "", errcode.NoSuchDatabase, false},
 		{single, "", "", "anything", "only.anything", 0, false},
 	}
 	for _, test := range tests {
@@ -119,7 +119,7 @@ func TestFindTable(t *testing.T) {
 			}
 			continue
 		}
-		if err != nil || got.String() != test.want || got.Keyspace.Sharded != test.wantDeclaredSharded {
+		if err != nil || got.String() != test.want || got.Database.Sharded != test.wantDeclaredSharded {
 			t.Errorf("FindTable(%q, %q, %q) = %v, %v; want %s", test.ks, test.schema, test.table, got, err, test.want)
 		}
 	}
@@ -142,8 +142,8 @@ func TestShardedOrNot(t *testing.T) {
 	} {
 		c, _ := NewCluster(map[string]Input{"ks": {JSON: test.json, Shards: strings.Fields(test.shards)}}, "", 1)
 		_, err := c.FindTable("ks", "", "t")
-		if k := c.Keyspace("ks"); k.Sharded != test.sharded || (err == nil) != test.usable {
-			t.Errorf("vschema %q on shards %s: sharded %v, table: %v", test.json, test.shards, k.Sharded, err)
+		if db := c.Database("ks"); db.Sharded != test.sharded || (err == nil) != test.usable {
+			t.Errorf("vschema %q on shards %s: sharded %v, table: %v", test.json, test.shards, db.Sharded, err)
 		}
 	}
 	if _, problems := NewCluster(map[string]Input{"ks": {Shards: []string{"-8"}}}, "", 1); len(problems) != 1 {
@@ -255,7 +255,7 @@ func TestProblems(t *testing.T) {
 	tests := []struct {
 		name, json  string
 		wantProblem string // path and cause
-		broken      string // table that must be refused; empty: the whole keyspace
+		broken      string // table that must be refused; empty: the whole database
 	}{
 		{"no vindex", sharded(`"t": {}`), "tables.t.column_vindexes: is missing", "t"},
 		{"unknown vindex", sharded(`"t": {"column_vindexes": [{"column": "id", "name": "nosuch"}]}`),
@@ -382,7 +382,7 @@ func TestCheck(t *testing.T) {
 	inputs["sick"] = Input{JSON: `{"tables": {"t": {"source": "main.x"}}}`}
 	const rules = `{"rules": [{"from_table": "x", "to_tables": ["shop.orders"]}, {"from_keyspace": "y", "to_keyspace": "nosuch"}]}`
 	for _, test := range []struct {
-		keyspace, text string
+		database, text string
 		want           []string // prefixes of the problem messages
 	}{
 		{"shop", shopJSON, nil},
@@ -392,17 +392,17 @@ func TestCheck(t *testing.T) {
 		{"main", `{"sharded": true, "tables": {"products": {"pinned": "00"}, "customer_emails": {"pinned": "00"}}}`,
 			[]string{"keyspace shop: tables.customers.auto_increment"}},
 		{"shop", `{"sharded": true}`, []string{"routing rules: rules[0]: to_tables of x"}},
-		// The keyspace's existing problems are reported too.
+		// The database's existing problems are reported too.
 		{"sick", inputs["sick"].JSON, []string{"keyspace sick: tables.t.source"}},
 		{"shop", `{`, []string{"keyspace shop: vschema", "routing rules: rules[0]"}},
 	} {
-		got := Check(inputs, rules, test.keyspace, test.text, vindex.Options{})
+		got := Check(inputs, rules, test.database, test.text, vindex.Options{})
 		ok := len(got) == len(test.want)
 		for i := range min(len(got), len(test.want)) {
 			ok = ok && strings.HasPrefix(got[i].Error(), test.want[i])
 		}
 		if !ok {
-			t.Errorf("Check(%s, %s) = %v, want %q", test.keyspace, test.text, got, test.want)
+			t.Errorf("Check(%s, %s) = %v, want %q", test.database, test.text, got, test.want)
 		}
 	}
 	if inputs["shop"].JSON != shopJSON {

@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// The enum numbers are those of the Vitess messages vschema.Keyspace.ForeignKeyMode and query.Type.
+// The enum numbers are those of the Vitess messages vschema.Database.ForeignKeyMode and query.Type.
 var (
 	foreignKeyModes = map[int64]string{0: "unspecified", 1: "disallow", 2: "unmanaged", 3: "managed"}
 	columnTypes     = map[int64]string{
@@ -183,12 +183,12 @@ func Deferrable(err error, before *Cluster) bool {
 		return false
 	}
 	name, _, _ := strings.Cut(strings.TrimPrefix(p.Path, "tables."), ".")
-	k := before.Keyspace(p.Keyspace)
-	if k == nil {
+	db := before.Database(p.Database)
+	if db == nil {
 		return true
 	}
-	if t := k.Table(name); t != nil {
+	if t := db.Table(name); t != nil {
 		return t.broken != nil
 	}
-	return k.Sharded // an unsharded keyspace serves undeclared tables
+	return db.Sharded // an unsharded database serves undeclared tables
 }

@@ -78,7 +78,7 @@ func TestVitessSpellings(t *testing.T) {
 	if problems != nil {
 		t.Fatal(problems)
 	}
-	if order := c.Keyspace("ks").Table("order"); order.Primary().Index("key") != 0 || !order.ShardLocal(ForeignKeys) {
+	if order := c.Database("ks").Table("order"); order.Primary().Index("key") != 0 || !order.ShardLocal(ForeignKeys) {
 		t.Errorf("misread: %s", doc.Encode())
 	}
 	for _, name := range []string{"unit", "rate"} {

@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// Document is a keyspace's vschema as written. Its references are not resolved or validated.
+// Document is a database's vschema as written. Its references are not resolved or validated.
 type Document struct {
 	Sharded                bool `json:"sharded"`
 	RequireExplicitRouting bool `json:"require_explicit_routing,omitempty"`
@@ -42,7 +42,7 @@ type TableDoc struct {
 	Columns                 []ColumnDoc       `json:"columns,omitempty"`
 	Pinned                  string            `json:"pinned,omitempty"` // keyspace id in hexadecimal
 	ColumnListAuthoritative bool              `json:"column_list_authoritative,omitempty"`
-	Source                  string            `json:"source,omitempty"` // keyspace.table of a reference table's source
+	Source                  string            `json:"source,omitempty"` // database.table of a reference table's source
 	ShardLocal              []Feature         `json:"shard_local,omitempty"`
 }
 
@@ -56,7 +56,7 @@ type ColumnVindexDoc struct {
 // AutoIncrementDoc specifies the sequence that fills a column.
 type AutoIncrementDoc struct {
 	Column   string `json:"column"`
-	Sequence string `json:"sequence"` // table, or keyspace.table
+	Sequence string `json:"sequence"` // table, or database.table
 }
 
 // ColumnDoc describes a column.

@@ -15,86 +15,86 @@ const (
 )
 
 // FindTable is FindTableOn for the primary tablet type.
-func (c *Cluster) FindTable(defaultKS, schema, table string) (*Table, error) {
-	return c.FindTableOn(Primary, defaultKS, schema, table)
+func (c *Cluster) FindTable(defaultDatabase, schema, table string) (*Table, error) {
+	return c.FindTableOn(Primary, defaultDatabase, schema, table)
 }
 
 // FindTableOn resolves a table name for the given tablet type. schema is the qualifier in the
-// statement and defaultKS is the session's keyspace; either may be empty. Routing rules take
-// precedence. A table in an unsharded keyspace need not be declared. If no keyspace is given,
-// exactly one keyspace must declare the table, unless the cluster has only one keyspace.
+// statement and defaultKS is the session's database; either may be empty. Routing rules take
+// precedence. A table in an unsharded database need not be declared. If no database is given,
+// exactly one database must declare the table, unless the cluster has only one database.
 //
-// Errors have the errcode codes NoSuchKeyspace, NoSuchTable, AmbiguousTable, NoKeyspace,
+// Errors have the errcode codes NoSuchDatabase, NoSuchTable, AmbiguousTable, NoDatabase,
 // TableDisabled (by a routing rule) and InvalidVSchema (the table's declaration or rule is
 // invalid).
-func (c *Cluster) FindTableOn(tabletType, defaultKS, schema, table string) (*Table, error) {
-	ks := schema
-	if ks == "" {
-		ks = defaultKS
+func (c *Cluster) FindTableOn(tabletType, defaultDatabase, schema, table string) (*Table, error) {
+	db := schema
+	if db == "" {
+		db = defaultDatabase
 	}
-	if r, ok := c.rules.table(tabletType, ks, table); ok {
+	if r, ok := c.rules.table(tabletType, db, table); ok {
 		if r.err != nil {
 			return nil, r.err
 		}
 		return r.to, nil
 	}
-	if ks == "" {
+	if db == "" {
 		return c.findGlobal(table)
 	}
-	return c.findIn(c.rules.keyspace(tabletType, ks), table)
+	return c.findIn(c.rules.database(tabletType, db), table)
 }
 
-// RoutedTo returns the table in another keyspace to which a routing rule redirects writes, or "" if
+// RoutedTo returns the table in another database to which a routing rule redirects writes, or "" if
 // there is none.
-func (c *Cluster) RoutedTo(keyspace, table string) string {
-	if r, ok := c.rules.table(Primary, keyspace, table); ok && r.to != nil && r.to.Keyspace.Name != keyspace {
+func (c *Cluster) RoutedTo(database, table string) string {
+	if r, ok := c.rules.table(Primary, database, table); ok && r.to != nil && r.to.Database.Name != database {
 		return r.to.String()
 	}
-	if k := c.RoutedObject(Primary, keyspace, ViewPrefix+table); k != nil && k.Name != keyspace {
-		return k.Name + "." + table
+	if db := c.RoutedObject(Primary, database, ViewPrefix+table); db != nil && db.Name != database {
+		return db.Name + "." + table
 	}
 	return ""
 }
 
-func (c *Cluster) findIn(keyspace, table string) (*Table, error) {
-	k, ok := c.keyspaces[keyspace]
+func (c *Cluster) findIn(database, table string) (*Table, error) {
+	db, ok := c.databases[database]
 	if !ok {
-		return nil, errcode.New(errcode.NoSuchKeyspace, keyspace)
+		return nil, errcode.New(errcode.NoSuchDatabase, database)
 	}
-	if k.broken != nil {
-		return nil, k.broken
+	if db.broken != nil {
+		return nil, db.broken
 	}
-	if t, ok := k.tables[table]; ok {
+	if t, ok := db.tables[table]; ok {
 		if t.broken != nil {
 			return nil, t.broken
 		}
 		return t, nil
 	}
-	// An index table can be left in a keyspace that is no longer sharded.
-	if k.Sharded || catalog.IsIndexTable(table) {
-		return nil, errcode.New(errcode.NoSuchTable, keyspace, table)
+	// An index table can be left in a database that is no longer sharded.
+	if db.Sharded || catalog.IsIndexTable(table) {
+		return nil, errcode.New(errcode.NoSuchTable, database, table)
 	}
-	return &Table{Keyspace: k, Name: table}, nil
+	return &Table{Database: db, Name: table}, nil
 }
 
 func (c *Cluster) findGlobal(table string) (*Table, error) {
-	if len(c.keyspaces) == 1 { // the index of names lacks the undeclared tables
-		for name := range c.keyspaces {
+	if len(c.databases) == 1 { // the index of names lacks the undeclared tables
+		for name := range c.databases {
 			return c.findIn(name, table)
 		}
 	}
 	switch found := c.global[table]; len(found) {
 	case 0:
-		return nil, errcode.New(errcode.NoKeyspace)
+		return nil, errcode.New(errcode.NoDatabase)
 	case 1:
-		return c.findIn(found[0].Keyspace.Name, table)
+		return c.findIn(found[0].Database.Name, table)
 	default:
 		if t := commonSource(found); t != nil {
-			return c.findIn(t.Keyspace.Name, table)
+			return c.findIn(t.Database.Name, table)
 		}
 		names := make([]string, len(found))
 		for i, t := range found {
-			names[i] = t.Keyspace.Name
+			names[i] = t.Database.Name
 		}
 		return nil, errcode.New(errcode.AmbiguousTable, table, strings.Join(names, ", "))
 	}

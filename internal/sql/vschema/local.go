@@ -4,7 +4,7 @@ import (
 	"slices"
 )
 
-// Feature is a value of the shard_local list of a keyspace or table. Each shard handles a listed
+// Feature is a value of the shard_local list of a database or table. Each shard handles a listed
 // feature by itself, and Pelorus neither enforces nor checks it across shards.
 type Feature string
 
@@ -17,14 +17,14 @@ const (
 	AutoIncrement Feature = "auto_increment"
 )
 
-// ShardLocal reports whether the keyspace opts out of cross-shard handling of f.
-func (k *Keyspace) ShardLocal(f Feature) bool {
-	return slices.Contains(k.local, f) || f == ForeignKeys && k.ForeignKeyMode == "unmanaged"
+// ShardLocal reports whether the database opts out of cross-shard handling of f.
+func (db *Database) ShardLocal(f Feature) bool {
+	return slices.Contains(db.local, f) || f == ForeignKeys && db.ForeignKeyMode == "unmanaged"
 }
 
-// ShardLocal reports whether the table or its keyspace opts out of cross-shard handling of f.
+// ShardLocal reports whether the table or its database opts out of cross-shard handling of f.
 func (t *Table) ShardLocal(f Feature) bool {
-	return slices.Contains(t.local, f) || t.Keyspace.ShardLocal(f)
+	return slices.Contains(t.local, f) || t.Database.ShardLocal(f)
 }
 
 func (n node) features(to *[]Feature) error {
@@ -40,7 +40,7 @@ func (n node) features(to *[]Feature) error {
 // IsShardLocal is like Table.ShardLocal for a table of the document.
 func (d *Document) IsShardLocal(table string, f Feature) bool {
 	t := Table{
-		Keyspace: &Keyspace{ForeignKeyMode: d.ForeignKeyMode, local: d.ShardLocal}, local: d.Tables[table].ShardLocal,
+		Database: &Database{ForeignKeyMode: d.ForeignKeyMode, local: d.ShardLocal}, local: d.Tables[table].ShardLocal,
 	}
 	return t.ShardLocal(f)
 }

@@ -16,11 +16,11 @@ func isObjectName(name string) bool {
 		strings.HasPrefix(name, ProcedurePrefix)
 }
 
-// RoutedObject returns the keyspace to which a rule routes a view or routine, or nil. name includes
-// its prefix, and keyspace may be empty.
-func (c *Cluster) RoutedObject(tabletType, keyspace, name string) *Keyspace {
-	if r, ok := c.rules.table(tabletType, keyspace, name); ok && r.to != nil {
-		return r.to.Keyspace
+// RoutedObject returns the database to which a rule routes a view or routine, or nil. name includes
+// its prefix, and database may be empty.
+func (c *Cluster) RoutedObject(tabletType, database, name string) *Database {
+	if r, ok := c.rules.table(tabletType, database, name); ok && r.to != nil {
+		return r.to.Database
 	}
 	return nil
 }

@@ -15,13 +15,13 @@ type Rules struct {
 	Rules []Rule `json:"rules"`
 }
 
-// Rule redirects queries from one table or keyspace to another. A table rule sets from_table and a
-// keyspace rule sets from_keyspace. Either name may end in @primary, @replica or @rdonly.
+// Rule redirects queries from one table or database to another. A table rule sets from_table and a
+// database rule sets from_keyspace. Either name may end in @primary, @replica or @rdonly.
 type Rule struct {
 	FromTable    string   `json:"from_table,omitempty"`
-	ToTables     []string `json:"to_tables,omitempty"` // one keyspace.table; empty disables the table
-	FromKeyspace string   `json:"from_keyspace,omitempty"`
-	ToKeyspace   string   `json:"to_keyspace,omitempty"`
+	ToTables     []string `json:"to_tables,omitempty"` // one database.table; empty disables the table
+	FromDatabase string   `json:"from_keyspace,omitempty"`
+	ToDatabase   string   `json:"to_keyspace,omitempty"`
 }
 
 // ParseRules parses routing rules in the JSON form {"rules": [...]}. Empty text means no rules. An
@@ -61,20 +61,20 @@ func (r *Rule) decode(n node) error {
 	err := n.object(map[string]func(node) error{
 		"from_table":    func(n node) error { return n.text(&r.FromTable) },
 		"to_tables":     func(n node) error { return n.texts(&r.ToTables) },
-		"from_keyspace": func(n node) error { return n.text(&r.FromKeyspace) },
-		"to_keyspace":   func(n node) error { return n.text(&r.ToKeyspace) },
+		"from_keyspace": func(n node) error { return n.text(&r.FromDatabase) },
+		"to_keyspace":   func(n node) error { return n.text(&r.ToDatabase) },
 		"shard":         func(n node) error { return n.text(&shard) },
 	})
 	switch {
 	case err != nil:
 		return err
-	case (r.FromTable == "") == (r.FromKeyspace == ""):
+	case (r.FromTable == "") == (r.FromDatabase == ""):
 		return n.errorf("want either from_table or from_keyspace")
 	case shard != "":
 		return n.errorf("rules for single shards are not supported: name the keyspace or the table as a whole")
-	case r.FromTable != "" && r.ToKeyspace != "":
+	case r.FromTable != "" && r.ToDatabase != "":
 		return n.errorf("a rule for a table has only from_table and to_tables")
-	case r.FromKeyspace != "" && (r.ToKeyspace == "" || r.ToTables != nil):
+	case r.FromDatabase != "" && (r.ToDatabase == "" || r.ToTables != nil):
 		return n.errorf("a rule for a keyspace has only from_keyspace and to_keyspace")
 	}
 	return nil
@@ -89,16 +89,16 @@ type route struct {
 // routes indexes the rules by their source name.
 type routes struct {
 	tables    map[string]route
-	keyspaces map[string]string
+	databases map[string]string
 }
 
-func (r *routes) table(tabletType, ks, table string) (route, bool) {
+func (r *routes) table(tabletType, db, table string) (route, bool) {
 	if len(r.tables) == 0 {
 		return route{}, false
 	}
 	name := table
-	if ks != "" {
-		name = ks + "." + table
+	if db != "" {
+		name = db + "." + table
 	}
 	// A rule for one tablet type takes precedence, so that reads can be switched before writes.
 	if to, ok := r.tables[name+"@"+tabletType]; ok {
@@ -108,26 +108,26 @@ func (r *routes) table(tabletType, ks, table string) (route, bool) {
 	return to, ok
 }
 
-func (r *routes) keyspace(tabletType, ks string) string {
-	if len(r.keyspaces) == 0 {
-		return ks
+func (r *routes) database(tabletType, db string) string {
+	if len(r.databases) == 0 {
+		return db
 	}
-	if to, ok := r.keyspaces[ks+"@"+tabletType]; ok {
+	if to, ok := r.databases[db+"@"+tabletType]; ok {
 		return to
 	}
-	if to, ok := r.keyspaces[ks]; ok {
+	if to, ok := r.databases[db]; ok {
 		return to
 	}
-	return ks
+	return db
 }
 
 // setRules indexes the rules and returns their problems. Looking up a table with an invalid rule
 // returns that error, because ignoring the rule could send writes to a table that has moved.
 func (c *Cluster) setRules(rules *Rules) []error {
-	c.rules = routes{tables: map[string]route{}, keyspaces: map[string]string{}}
+	c.rules = routes{tables: map[string]route{}, databases: map[string]string{}}
 	var problems []error
 	for i, r := range rules.Rules {
-		set := c.setKeyspaceRule
+		set := c.setDatabaseRule
 		if r.FromTable != "" {
 			set = c.setTableRule
 		}
@@ -147,7 +147,7 @@ func (c *Cluster) setTableRule(r Rule) error {
 	switch {
 	case err != nil:
 		to = route{
-			err: errcode.Wrap(errcode.InvalidVSchema, err, keyspaceOf(r.FromTable), "routing rule: "+err.Error()),
+			err: errcode.Wrap(errcode.InvalidVSchema, err, databaseOf(r.FromTable), "routing rule: "+err.Error()),
 		}
 	case len(r.ToTables) == 0:
 		to = route{err: errcode.New(errcode.TableDisabled, r.FromTable)}
@@ -156,22 +156,22 @@ func (c *Cluster) setTableRule(r Rule) error {
 	return err
 }
 
-// setKeyspaceRule indexes a keyspace rule. If two rules have the same source, the first applies.
-func (c *Cluster) setKeyspaceRule(r Rule) error {
-	index, key := c.rules.keyspaces, r.FromKeyspace
+// setDatabaseRule indexes a database rule. If two rules have the same source, the first applies.
+func (c *Cluster) setDatabaseRule(r Rule) error {
+	index, key := c.rules.databases, r.FromDatabase
 	if _, dup := index[key]; dup {
 		return errors.New("there is another rule for " + key)
 	}
-	index[key] = r.ToKeyspace
-	if c.keyspaces[r.ToKeyspace] == nil {
-		return fmt.Errorf("there is no keyspace %s", r.ToKeyspace)
+	index[key] = r.ToDatabase
+	if c.databases[r.ToDatabase] == nil {
+		return fmt.Errorf("there is no keyspace %s", r.ToDatabase)
 	}
 	return nil
 }
 
-func keyspaceOf(from string) string {
-	if ks, _, ok := strings.Cut(from, "."); ok {
-		return ks
+func databaseOf(from string) string {
+	if db, _, ok := strings.Cut(from, "."); ok {
+		return db
 	}
 	return ""
 }
@@ -197,33 +197,33 @@ func (c *Cluster) resolveRule(r Rule) (route, error) {
 	if len(r.ToTables) > 1 {
 		return route{}, fmt.Errorf("to_tables of %s names %d tables: want one", r.FromTable, len(r.ToTables))
 	}
-	ks, table, err := splitTable(r.ToTables[0])
-	if err != nil || ks == "" {
+	db, table, err := splitTable(r.ToTables[0])
+	if err != nil || db == "" {
 		return route{}, fmt.Errorf("to_tables of %s: %q is not of the form keyspace.table", r.FromTable, r.ToTables[0])
 	}
-	// A vschema does not declare views and routines, so their rules need only the keyspace.
-	if k := c.keyspaces[ks]; k != nil && isObjectName(table) {
-		return route{to: &Table{Keyspace: k, Name: table}}, nil
+	// A vschema does not declare views and routines, so their rules need only the database.
+	if database := c.databases[db]; database != nil && isObjectName(table) {
+		return route{to: &Table{Database: database, Name: table}}, nil
 	}
-	t, err := c.findIn(ks, table)
+	t, err := c.findIn(db, table)
 	if err != nil {
 		return route{}, fmt.Errorf("to_tables of %s: %s: %w", r.FromTable, r.ToTables[0], err)
 	}
 	return route{to: t}, nil
 }
 
-// splitTable parses "table" or "keyspace.table". Either name may be quoted with backticks.
-func splitTable(name string) (keyspace, table string, err error) {
-	keyspace, table, qualified := strings.Cut(name, ".")
+// splitTable parses "table" or "database.table". Either name may be quoted with backticks.
+func splitTable(name string) (database, table string, err error) {
+	database, table, qualified := strings.Cut(name, ".")
 	if !qualified {
-		keyspace, table = "", name
+		database, table = "", name
 	}
-	keyspace, table = bare(keyspace), bare(table)
-	hasEmptyPart := table == "" || qualified && keyspace == ""
+	database, table = bare(database), bare(table)
+	hasEmptyPart := table == "" || qualified && database == ""
 	if hasEmptyPart || strings.Contains(table, ".") {
 		return "", "", fmt.Errorf("%q is not of the form table or keyspace.table", name)
 	}
-	return keyspace, table, nil
+	return database, table, nil
 }
 
 // bare removes the backticks around a name.

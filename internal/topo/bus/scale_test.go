@@ -133,7 +133,7 @@ func TestTwoThousandGateways(t *testing.T) {
 			t.Errorf("registering read %d registrations", n)
 		}
 
-		if err := Announce(ctx, top, SchemaChange{Keyspace: "shop"}); err != nil || applied.Load() != gateways {
+		if err := Announce(ctx, top, SchemaChange{Database: "shop"}); err != nil || applied.Load() != gateways {
 			t.Errorf("%d gateways applied a schema change: %v", applied.Load(), err)
 		}
 		if n := store.txns.Swap(0); n != gateways+1 {

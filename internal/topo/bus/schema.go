@@ -16,7 +16,7 @@ const confirmTimeout = 5 * time.Second
 
 // SchemaChange describes the objects that a statement may have changed.
 type SchemaChange struct {
-	Keyspace string
+	Database string
 	Shard    string // empty for all shards
 	// Verb and Object are the statement's type, such as ALTER and TABLE. If Object is empty,
 	// anything may have changed.
@@ -56,7 +56,7 @@ func Announce(ctx context.Context, t *topo.Topo, c SchemaChange) error {
 	// not ASCII either, so the receiver still knows that it cannot trust the name.
 	valid := func(name string) string { return strings.ToValidUTF8(name, "\uFFFD") }
 	request := &busv1.SchemaChange{
-		Keyspace: new(valid(c.Keyspace)), Shard: &c.Shard, Verb: &c.Verb, Object: &c.Object,
+		Keyspace: new(valid(c.Database)), Shard: &c.Shard, Verb: &c.Verb, Object: &c.Object,
 		Succeeded: &c.Succeeded, Phase: new(string(c.Phase)), AllSwapped: &c.AllSwapped,
 	}
 	for _, name := range c.Names {
@@ -81,7 +81,7 @@ func Announce(ctx context.Context, t *topo.Topo, c SchemaChange) error {
 func HandleSchemaChanges(apply func(context.Context, SchemaChange)) Handler {
 	h := Handle(func(ctx context.Context, r *busv1.SchemaChange) (*busv1.Done, error) {
 		apply(ctx, SchemaChange{
-			Keyspace: r.GetKeyspace(), Shard: r.GetShard(), Verb: r.GetVerb(), Object: r.GetObject(),
+			Database: r.GetKeyspace(), Shard: r.GetShard(), Verb: r.GetVerb(), Object: r.GetObject(),
 			Names: r.GetNames(), Succeeded: r.GetSucceeded(), Phase: Phase(r.GetPhase()), AllSwapped: r.GetAllSwapped(),
 		})
 		return new(busv1.Done), nil

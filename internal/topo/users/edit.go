@@ -49,14 +49,14 @@ func (e *Edit) Find(name grant.Name) *Account {
 func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
 	o := st.Object
 	if st.Verb == grant.VerbGrant || st.Verb == grant.VerbRevoke {
-		missing := (st.Privileges | grant.GrantOption) &^ actor.Grants.On(o.Keyspace, o.Table)
+		missing := (st.Privileges | grant.GrantOption) &^ actor.Grants.On(o.Database, o.Table)
 		switch {
 		case missing == 0:
 			return nil
 		case o.Table != "":
 			return errcode.New(errcode.TableDenied, missing, actor.Name, o.Table)
-		case o.Keyspace != "":
-			return errcode.New(errcode.KeyspaceDenied, actor.Name.User, o.Keyspace)
+		case o.Database != "":
+			return errcode.New(errcode.DatabaseDenied, actor.Name.User, o.Database)
 		}
 		return errcode.New(errcode.AccountDenied, actor.Name, "it lacks "+missing.String()+" on *.*")
 	}
@@ -70,7 +70,7 @@ func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
 	}
 	if !actor.Grants.Global().Has(grant.CreateUser) {
 		if st.Verb == grant.VerbSetPassword {
-			return errcode.New(errcode.KeyspaceDenied, actor.Name.User, "mysql")
+			return errcode.New(errcode.DatabaseDenied, actor.Name.User, "mysql")
 		}
 		return errcode.New(errcode.PrivilegeNeeded, "CREATE USER")
 	}
@@ -227,7 +227,7 @@ func (a *Account) revoke(o grant.Object, p grant.Privilege) error {
 	switch {
 	case a.Grants[o] == 0 && o.Table != "":
 		return errcode.New(errcode.NoSuchTableGrant, a.Name, o.Table)
-	case a.Grants[o] == 0 && o.Keyspace != "":
+	case a.Grants[o] == 0 && o.Database != "":
 		return errcode.New(errcode.NoSuchGrant, a.Name)
 	}
 	a.Grants = a.Grants.Without(o, p)
@@ -239,7 +239,7 @@ func checkObject(o grant.Object) error {
 	if o == (grant.Object{}) {
 		return nil
 	}
-	err := topo.ValidateKeyspaceName(o.Keyspace)
+	err := topo.ValidateKeyspaceName(o.Database)
 	invalid := func(r rune) bool { return r >= utf8.RuneError || unicode.IsControl(r) }
 	badEnds := strings.HasSuffix(o.Table, " ") || strings.HasPrefix(o.Table, "#")
 	if utf8.RuneCountInString(o.Table) > maxTableName || strings.ContainsFunc(o.Table, invalid) || badEnds {

@@ -52,10 +52,10 @@ func Accounts(rec *topov1.User) []Account {
 	for _, a := range rec.GetAccounts() {
 		grants := grant.Set{}
 		for _, g := range a.GetGrants() {
-			o := grant.Object{Keyspace: g.GetKeyspace(), Table: g.GetTable()}
+			o := grant.Object{Database: g.GetKeyspace(), Table: g.GetTable()}
 			for _, name := range g.GetPrivileges() {
 				if p := grant.Named(name) & (o.All() | grant.GrantOption); p != 0 &&
-					(o.Keyspace != "" || o.Table == "") {
+					(o.Database != "" || o.Table == "") {
 					grants[o] |= p
 				}
 			}
@@ -79,7 +79,7 @@ func BasicGrants(user string, keyspaces []string, readOnly bool) grant.Set {
 	if user == "root" && len(keyspaces) == 0 && !readOnly {
 		return grant.Administrator()
 	}
-	return grant.ForKeyspaces(keyspaces, readOnly)
+	return grant.ForDatabases(keyspaces, readOnly)
 }
 
 // Encode stores one or more accounts of the same user in rec and keeps its unrelated fields.
@@ -94,7 +94,7 @@ func Encode(rec *topov1.User, accounts []Account) {
 		}
 		for _, o := range a.Grants.Objects() {
 			out.Grants = append(out.Grants,
-				&topov1.Grant{Keyspace: &o.Keyspace, Table: &o.Table, Privileges: storedNames(a.Grants[o])})
+				&topov1.Grant{Keyspace: &o.Database, Table: &o.Table, Privileges: storedNames(a.Grants[o])})
 		}
 		rec.Accounts = append(rec.Accounts, out)
 	}

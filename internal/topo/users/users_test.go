@@ -99,7 +99,7 @@ func TestNoEscalation(t *testing.T) {
 		}
 	}
 	// The name root confers nothing.
-	if err := run(t, top, "", "CREATE USER x; GRANT "+(grant.KeyspaceLevel|grant.VSchemaAdmin).String()+
+	if err := run(t, top, "", "CREATE USER x; GRANT "+(grant.DatabaseLevel|grant.VSchemaAdmin).String()+
 		" ON *.* TO x; RENAME USER x TO root"); err != nil {
 		t.Fatal(err)
 	}
@@ -112,7 +112,7 @@ func TestConcurrentGrantsAddUp(t *testing.T) {
 	top, want := setUp(t, "CREATE USER u"), grant.Set{}
 	var wg sync.WaitGroup
 	for i := range 10 {
-		o := grant.Object{Keyspace: fmt.Sprint("k", i)}
+		o := grant.Object{Database: fmt.Sprint("k", i)}
 		want[o] = grant.Select
 		wg.Go(func() {
 			if err := run(t, top, "", "GRANT SELECT ON "+o.String()+" TO u"); err != nil {

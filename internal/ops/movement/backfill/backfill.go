@@ -156,13 +156,13 @@ func (j *job) resolveVindex(ctx context.Context) (*lookupSpec, error) {
 		return nil, err
 	}
 	name := j.spec.GetVindex()
-	keyspace := compiled.Keyspace(j.spec.GetKeyspace())
-	if keyspace == nil || keyspace.Vindex(name) == nil {
+	database := compiled.Database(j.spec.GetKeyspace())
+	if database == nil || database.Vindex(name) == nil {
 		return nil,
 			run.Refused("keyspace %s has no usable vindex %s; see `pelorus vschema show %[1]s` and `pelorus doctor`",
 				j.spec.GetKeyspace(), name)
 	}
-	for _, t := range keyspace.Tables() {
+	for _, t := range database.Tables() {
 		for _, cv := range t.ColumnVindexes {
 			if cv.Name != name || !cv.Owned {
 				continue

@@ -59,15 +59,15 @@ func newFixture(t *testing.T, s *servers.Server, more ...string) *fixture {
 	b.must(err)
 	tables, err := tabledef.Load(t.Context(), b.app.Conn, "shop", []string{"item"})
 	b.must(err)
-	keyspace := &vschema.Keyspace{Name: "shop"}
+	keyspace := &vschema.Database{Name: "shop"}
 	owner := &vschema.Table{
-		Name: "item", Keyspace: keyspace, ColumnVindexes: []vschema.ColumnVindex{
+		Name: "item", Database: keyspace, ColumnVindexes: []vschema.ColumnVindex{
 			{Vindex: hash, Columns: []string{"id"}},
 		},
 	}
 	b.filler = &filler{
 		lookupSpec: &lookupSpec{
-			owner: owner, lookupVindex: by.(vindex.Lookup), table: &vschema.Table{Keyspace: keyspace},
+			owner: owner, lookupVindex: by.(vindex.Lookup), table: &vschema.Table{Database: keyspace},
 		},
 		job: &job{Deps: Deps{Deps: movement.Deps{Topo: tp}}}, ownerTable: tables[0], conn: dial(),
 		lookupShards: []*server{dial()}, database: "shop",

@@ -257,7 +257,7 @@ func (f *filler) open(ctx context.Context, p *movement.Primary) (err error) {
 	if f.projection, err = f.ownerTable.Project(slices.Concat(primaryVindex.Columns, f.from)); err != nil {
 		return run.Permanent(err)
 	}
-	keyspace := f.table.Keyspace
+	keyspace := f.table.Database
 	if f.database, err = f.job.Database(ctx, keyspace.Name); err != nil {
 		return err
 	}
@@ -285,7 +285,7 @@ func (f *filler) bindLookupKey(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c := catalog.New(0, catalog.Merge(f.table.Keyspace.Name, shard))
+	c := catalog.New(0, catalog.Merge(f.table.Database.Name, shard))
 	f.lookupKey = shardkey.New(c, f.table, primary, shardkey.Session{}).Writer()
 	return nil
 }
@@ -352,7 +352,7 @@ func (f *filler) entry(row [][]byte) (e entry, shard int, err error) {
 // lookupShard returns the index of the lookup table's shard that owns v.
 func (f *filler) lookupShard(v vindex.Value) (int, error) {
 	primaryVindex := f.table.Primary()
-	if !f.table.Keyspace.Sharded || primaryVindex == nil {
+	if !f.table.Database.Sharded || primaryVindex == nil {
 		return 0, nil
 	}
 	functional, ok := f.lookupKey.(vindex.Functional)
@@ -363,7 +363,7 @@ func (f *filler) lookupShard(v vindex.Value) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	if at := vschema.Locate(f.table.Keyspace.Shards, d.ID); d.Kind == vindex.DestID && at >= 0 {
+	if at := vschema.Locate(f.table.Database.Shards, d.ID); d.Kind == vindex.DestID && at >= 0 {
 		return at, nil
 	}
 	return 0, fmt.Errorf("a value of %s belongs to no shard of the lookup table %s", f.owner, f.table)

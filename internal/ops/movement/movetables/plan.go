@@ -99,13 +99,13 @@ func (j *job) checkLookupVindexes(ctx context.Context, m *reshardv1.Movement) er
 		return err
 	}
 	keyspace := m.GetTargets()[0].GetKeyspace()
-	k := compiled.Keyspace(keyspace)
-	if k == nil {
+	db := compiled.Database(keyspace)
+	if db == nil {
 		return fmt.Errorf("keyspace %s no longer exists", keyspace)
 	}
 	errs := []error{checkVSchemaReferences(compiled, m)}
 	for _, name := range movement.TableNames(m) {
-		t := k.Table(name)
+		t := db.Table(name)
 		if t == nil {
 			continue
 		}
@@ -199,15 +199,15 @@ func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) er
 	from := m.GetSources()[0].GetKeyspace()
 	names := movement.TableNames(m)
 	moved := func(t *vschema.Table) bool {
-		return t != nil && t.Keyspace.Name == from && slices.Contains(names, t.Name)
+		return t != nil && t.Database.Name == from && slices.Contains(names, t.Name)
 	}
 	var errs []error
-	for _, k := range compiled.Keyspaces() {
-		for _, t := range k.Tables() {
+	for _, db := range compiled.Databases() {
+		for _, t := range db.Tables() {
 			if moved(t.Source) {
 				errs = append(errs, preflight.Obstacle("table "+t.Source.String(),
 					"it is the source of reference table "+t.String(),
-					"first remove its `source` from the vschema of "+k.Name))
+					"first remove its `source` from the vschema of "+db.Name))
 			}
 			for _, cv := range t.ColumnVindexes {
 				if moved(cv.Lookup) {

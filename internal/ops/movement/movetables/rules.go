@@ -116,8 +116,8 @@ func conflictingRule(rules *vschema.Rules, source, target, table string) string 
 		switch {
 		case contradicts, bypasses:
 			return r.FromTable
-		case r.FromKeyspace != "" && (r.ToKeyspace == source || r.ToKeyspace == target):
-			return r.FromKeyspace
+		case r.FromDatabase != "" && (r.ToDatabase == source || r.ToDatabase == target):
+			return r.FromDatabase
 		}
 	}
 	return ""

@@ -31,7 +31,7 @@ func (t sequenceTable) sharesShard(other sequenceTable) bool {
 	shard := other.primary.Shard
 	keys, err := vindex.ParseShardName(shard.GetName())
 	sequence := t.autoInc.Sequence
-	return err == nil && shard.GetKeyspace() == sequence.Keyspace.Name && keys.Contains(sequence.Pinned)
+	return err == nil && shard.GetKeyspace() == sequence.Database.Name && keys.Contains(sequence.Pinned)
 }
 
 // advanceSequences moves the sequences and AUTO_INCREMENT counters past the IDs that the sources
@@ -89,18 +89,18 @@ func (j *job) sequenceTables(ctx context.Context, m *reshardv1.Movement) ([]sequ
 	if err != nil {
 		return nil, err
 	}
-	keyspace := compiled.Keyspace(m.GetTargets()[0].GetKeyspace())
-	if keyspace == nil {
+	database := compiled.Database(m.GetTargets()[0].GetKeyspace())
+	if database == nil {
 		return nil, fmt.Errorf("keyspace %s no longer exists", m.GetTargets()[0].GetKeyspace())
 	}
 	var out []sequenceTable
 	for _, t := range m.GetTables() {
-		known := keyspace.Table(t.GetName())
+		known := database.Table(t.GetName())
 		if known == nil || known.AutoIncrement == nil {
 			continue
 		}
 		c := sequenceTable{name: t.GetName(), autoInc: known.AutoIncrement}
-		at := c.autoInc.Sequence.Keyspace.Name
+		at := c.autoInc.Sequence.Database.Name
 		// Most sequences share a shard, and each lookup takes four requests to etcd.
 		if i := slices.IndexFunc(out, c.sharesShard); i >= 0 {
 			c.primary, c.database = out[i].primary, out[i].database

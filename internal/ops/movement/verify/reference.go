@@ -25,18 +25,18 @@ func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *m
 	if source.Primary() != nil || source.Pinned != nil {
 		source = known
 	}
-	k := source.Keyspace
-	if !v.shard.GetServing() || len(k.Shards) == 0 {
+	db := source.Database
+	if !v.shard.GetServing() || len(db.Shards) == 0 {
 		return nil
 	}
-	if source == known && k.Shards[0].Name == v.shard.GetName() {
+	if source == known && db.Shards[0].Name == v.shard.GetName() {
 		return nil // the other copies are compared with this one
 	}
-	record, _, err := v.Topo.Keyspace(ctx, k.Name)
+	record, _, err := v.Topo.Keyspace(ctx, db.Name)
 	if err != nil {
 		return err
 	}
-	p, err := movement.FindPrimary(ctx, v.Topo, k.Name, k.Shards[0].Name)
+	p, err := movement.FindPrimary(ctx, v.Topo, db.Name, db.Shards[0].Name)
 	if err != nil {
 		return err
 	}
@@ -45,7 +45,7 @@ func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *m
 		return err
 	}
 	defer conn.Close()
-	originals, err := tabledef.Load(ctx, conn, cmp.Or(record.GetDbName(), k.Name), []string{source.Name})
+	originals, err := tabledef.Load(ctx, conn, cmp.Or(record.GetDbName(), db.Name), []string{source.Name})
 	if err == nil {
 		pair := diff.Pair{
 			Source: []diff.Session{conn}, Target: []diff.Session{v.primary},

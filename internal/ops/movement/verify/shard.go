@@ -46,7 +46,7 @@ type shardCheck struct {
 	work       *run.Work
 	checkpoint *checkpoint
 	shard      *topov1.Shard
-	keyspace   *vschema.Keyspace
+	database   *vschema.Database
 
 	primary *client.Conn
 	fl      *flavor.Flavor
@@ -182,11 +182,11 @@ func (v *shardCheck) waitCaughtUp(ctx context.Context, replica *client.Conn) err
 // checkPlacement checks that the primary's rows belong to this shard, and that its reference tables
 // equal the other copies.
 func (v *shardCheck) checkPlacement(ctx context.Context, alias string) error {
-	if v.keyspace == nil {
+	if v.database == nil {
 		return nil
 	}
 	keyRange, err := vindex.ParseShardName(v.shard.GetName())
-	if err != nil || keyRange.IsComplete() && !v.keyspace.HasCopies {
+	if err != nil || keyRange.IsComplete() && !v.database.HasCopies {
 		return err
 	}
 	scope := v.path() + " " + alias
@@ -195,7 +195,7 @@ func (v *shardCheck) checkPlacement(ctx context.Context, alias string) error {
 		if !todo {
 			continue
 		}
-		switch known := v.keyspace.Table(t.Name); {
+		switch known := v.database.Table(t.Name); {
 		case known == nil:
 		case known.Reference:
 			err = v.compareCopy(ctx, known, t, after)

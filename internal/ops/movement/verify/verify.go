@@ -150,7 +150,7 @@ func (j *job) runRound(ctx context.Context, w *run.Work) error {
 				"compare each replica with the primary and check for misplaced rows")
 			continue
 		}
-		v := shardCheck{job: j, work: w, checkpoint: b, shard: s, keyspace: cluster.Keyspace(j.spec.GetKeyspace())}
+		v := shardCheck{job: j, work: w, checkpoint: b, shard: s, database: cluster.Database(j.spec.GetKeyspace())}
 		if err := v.run(ctx); err != nil {
 			w.Explain(b.partialResult(j.spec.GetKeyspace()))
 			return errors.Join(err, b.setFacts())

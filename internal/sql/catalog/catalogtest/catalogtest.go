@@ -18,10 +18,10 @@ const (
 
 const defaultCollation = "utf8mb4_0900_ai_ci"
 
-// New returns a MySQL catalog with the given definitions per keyspace. See Table for their syntax.
-func New(keyspaces map[string][]string) *catalog.Catalog {
-	var all []*catalog.Keyspace
-	for name, definitions := range keyspaces {
+// New returns a MySQL catalog with the given definitions per database. See Table for their syntax.
+func New(databases map[string][]string) *catalog.Catalog {
+	var all []*catalog.Database
+	for name, definitions := range databases {
 		all = append(all, catalog.Merge(name, Shard(MySQL, name, definitions...)))
 	}
 	return catalog.New(1, all...)
@@ -35,7 +35,7 @@ func Shard(version, database string, definitions ...string) *catalog.Shard {
 		panic(err)
 	}
 	s := &catalog.Shard{Name: "-", Tables: map[string]*catalog.Table{}}
-	s.Database = catalog.Database{Flavor: f, DBName: database, Charset: "utf8mb4", Collation: defaultCollation}
+	s.Properties = catalog.Properties{Flavor: f, DBName: database, Charset: "utf8mb4", Collation: defaultCollation}
 	for _, d := range definitions {
 		t := Table(d)
 		s.Tables[t.Name] = t
@@ -68,7 +68,7 @@ func Table(definition string) *catalog.Table {
 	}
 	for _, def := range parse.ElementsOf[*parse.ColumnDef](x.Table.Elements) {
 		def.Type.Name = cmp.Or(def.Type.Name, "BIGINT")
-		t.Columns = append(t.Columns, catalog.Database{}.ColumnOf(src, def, t.Collation))
+		t.Columns = append(t.Columns, catalog.Properties{}.ColumnOf(src, def, t.Collation))
 		t.AddKeysOf(def)
 	}
 	for _, def := range parse.ElementsOf[*parse.IndexDef](x.Table.Elements) {

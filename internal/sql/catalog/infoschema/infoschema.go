@@ -55,7 +55,7 @@ func (r Reader) where(schemaColumn, nameColumn string, names []string) string {
 // Shard reads the whole schema. See Tables for tables that the server cannot open.
 func (r Reader) Shard(name string) (_ *catalog.Shard, err error) {
 	s := &catalog.Shard{Name: name}
-	if s.Database, err = r.Database(); err != nil {
+	if s.Properties, err = r.Properties(); err != nil {
 		return nil, err
 	}
 	if s.Tables, err = r.Tables(s.Flavor, nil); err != nil {
@@ -65,8 +65,8 @@ func (r Reader) Shard(name string) (_ *catalog.Shard, err error) {
 	return s, err
 }
 
-// Database reads the properties of the database. It fails if there is no such database.
-func (r Reader) Database() (d catalog.Database, _ error) {
+// Properties reads the properties of the database. It fails if there is no such database.
+func (r Reader) Properties() (d catalog.Properties, _ error) {
 	var version string
 	isolation := "''"
 	if r.Isolation { // MySQL 5.7, from which a gateway may read during an import, gets neither
@@ -76,7 +76,7 @@ func (r Reader) Database() (d catalog.Database, _ error) {
 		"UNIX_TIMESTAMP(20200101) = 1577836800 AND UNIX_TIMESTAMP(20200701) = 1593561600, "+isolation,
 		"SCHEMATA", r.where("SCHEMA_NAME", "", nil), func(f []string) {
 			version = f[0]
-			d = catalog.Database{
+			d = catalog.Properties{
 				DBName: r.DBName, Charset: f[1], Collation: f[2], FoldNames: f[3] != "0", UTC: f[4] == "1",
 				Isolation: f[5],
 			}

@@ -30,8 +30,8 @@ func FuzzShard(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if k := catalog.Merge("ks", a, b); len(k.Tables()) != 1 || k.Drifts() != nil {
-			t.Errorf("tables %v, drift %v", k.Tables(), k.Drifts())
+		if db := catalog.Merge("ks", a, b); len(db.Tables()) != 1 || db.Drifts() != nil {
+			t.Errorf("tables %v, drift %v", db.Tables(), db.Drifts())
 		}
 	})
 }

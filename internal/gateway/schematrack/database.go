@@ -18,7 +18,7 @@ import (
 const (
 	// fullReadInterval limits the effect of a change that the polls of a shard did not reveal.
 	fullReadInterval = 15 * time.Minute
-	// maxFullReads limits the whole schemas of a keyspace that are read at once, each of which
+	// maxFullReads limits the whole schemas of a database that are read at once, each of which
 	// takes its own memory until it turns out to equal another.
 	maxFullReads = 8
 	// maxNamedShards limits the shards that the description of a drift lists.
@@ -34,24 +34,24 @@ const (
 	maxBacklog   = time.Minute
 )
 
-// keyspace is the state of one keyspace. Tracker.mu guards the fields that are not atomic.
-type keyspace struct {
+// database is the state of one database. Tracker.mu guards the fields that are not atomic.
+type database struct {
 	name, dbName string
 	// used is set by each statement and cleared by each tick. joined is the same for statements
 	// whose plans depend on row estimates.
 	used, joined atomic.Bool
-	// current is true while the keyspace is active and has been brought up to date.
+	// current is true while the database is active and has been brought up to date.
 	current atomic.Bool
 	// fullReads has an element for each read of a whole schema.
 	fullReads chan struct{}
 
-	topology *discovery.Keyspace
+	topology *discovery.Database
 	shards   []*shard
 	// versions is by tablet alias. It is nil until etcd has responded.
 	versions  map[string]*bus.SchemaVersion
 	stopWatch context.CancelFunc
 
-	// active is true while statements use the keyspace. Only then does the Tracker start reads.
+	// active is true while statements use the database. Only then does the Tracker start reads.
 	active, closed bool
 	unusedTicks    int
 	waiters        int
@@ -65,38 +65,38 @@ type keyspace struct {
 
 	estimates estimates
 	variants  []variant // from which merged was built
-	merged    *catalog.Keyspace
+	merged    *catalog.Database
 }
 
-func newKeyspace(name, dbName string) *keyspace {
-	k := &keyspace{name: name, dbName: dbName, fullReads: make(chan struct{}, maxFullReads)}
-	k.estimates.due.All = true
-	return k
+func newDatabase(name, dbName string) *database {
+	db := &database{name: name, dbName: dbName, fullReads: make(chan struct{}, maxFullReads)}
+	db.estimates.due.All = true
+	return db
 }
 
-func (k *keyspace) newTicket() uint64 {
-	k.tickets++
-	return k.tickets
+func (db *database) newTicket() uint64 {
+	db.tickets++
+	return db.tickets
 }
 
 // follow makes the shards match the topology.
-func (k *keyspace) follow(current *discovery.Keyspace, now time.Time) {
-	if k.topology == current {
+func (db *database) follow(current *discovery.Database, now time.Time) {
+	if db.topology == current {
 		return
 	}
-	k.topology = current
-	before := make(map[string]*shard, len(k.shards))
-	for _, s := range k.shards {
+	db.topology = current
+	before := make(map[string]*shard, len(db.shards))
+	for _, s := range db.shards {
 		before[s.target.Name] = s
 	}
-	k.shards = make([]*shard, len(current.Shards))
+	db.shards = make([]*shard, len(current.Shards))
 	for i, target := range current.Shards {
 		s := before[target.Name]
 		if s == nil {
 			s = &shard{target: target}
 		}
 		delete(before, target.Name)
-		k.shards[i] = s
+		db.shards[i] = s
 		oldPrimary := s.primary()
 		s.target = target
 		if s.primary() == oldPrimary {
@@ -116,27 +116,27 @@ func (k *keyspace) follow(current *discovery.Keyspace, now time.Time) {
 	}
 }
 
-// close ends all work for a keyspace that no longer exists.
-func (k *keyspace) close() {
-	k.closed = true
-	k.deactivate()
-	if k.stopWatch != nil {
-		k.stopWatch()
+// close ends all work for a database that no longer exists.
+func (db *database) close() {
+	db.closed = true
+	db.deactivate()
+	if db.stopWatch != nil {
+		db.stopWatch()
 	}
-	for _, s := range k.shards {
+	for _, s := range db.shards {
 		if s.read != nil {
 			s.read.cancel()
 		}
 	}
 }
 
-// activate requests what has changed while the keyspace was idle.
-func (k *keyspace) activate(now time.Time, hasEtcd bool) {
-	k.active = true
-	k.unusedTicks = 0
-	k.assignVersions(now, hasEtcd)
-	ticket := k.newTicket()
-	for _, s := range k.shards {
+// activate requests what has changed while the database was idle.
+func (db *database) activate(now time.Time, hasEtcd bool) {
+	db.active = true
+	db.unusedTicks = 0
+	db.assignVersions(now, hasEtcd)
+	ticket := db.newTicket()
+	for _, s := range db.shards {
 		switch {
 		case s.version == nil:
 			s.request(request{ticket: ticket, check: true})
@@ -148,26 +148,26 @@ func (k *keyspace) activate(now time.Time, hasEtcd bool) {
 			s.request(request{ticket: ticket})
 		}
 	}
-	k.review(now, hasEtcd)
+	db.review(now, hasEtcd)
 }
 
-func (k *keyspace) deactivate() {
-	k.active = false
-	k.current.Store(false)
-	for _, s := range k.shards {
+func (db *database) deactivate() {
+	db.active = false
+	db.current.Store(false)
+	for _, s := range db.shards {
 		s.disconnect()
 	}
 }
 
 // leave ends a call that Tracker.enter has begun.
-func (k *keyspace) leave() {
-	k.waiters--
-	k.used.Store(true)
+func (db *database) leave() {
+	db.waiters--
+	db.used.Store(true)
 }
 
 // note requests the objects of an announced change.
-func (k *keyspace) note(c bus.SchemaChange, ticket uint64, now time.Time) {
-	k.announcedAt = now
+func (db *database) note(c bus.SchemaChange, ticket uint64, now time.Time) {
+	db.announcedAt = now
 	r := request{ticket: ticket, changes: shardschema.ChangesOf(c.Object, c.Names)}
 	if c.Phase == "" {
 		// A statement that failed may still have changed any of the shards.
@@ -179,21 +179,21 @@ func (k *keyspace) note(c bus.SchemaChange, ticket uint64, now time.Time) {
 		r.uniform = c.AllSwapped // a cutover runs more than one statement, so none is counted
 	}
 	r.alone = !r.uniform
-	for _, s := range k.shards {
+	for _, s := range db.shards {
 		if c.Shard == "" || c.Shard == s.target.Name {
 			s.request(r)
 			s.noteChange(now)
 		}
 	}
-	k.estimates.due.Add(shardschema.Changes{Names: r.changes.Names, All: r.changes.All})
+	db.estimates.due.Add(shardschema.Changes{Names: r.changes.Names, All: r.changes.All})
 }
 
 // assignVersions gives each shard the version of its primary.
-func (k *keyspace) assignVersions(now time.Time, hasEtcd bool) {
-	for _, s := range k.shards {
+func (db *database) assignVersions(now time.Time, hasEtcd bool) {
+	for _, s := range db.shards {
 		s.version = nil
 		if hasEtcd && s.target.Primary != nil {
-			s.version = k.versions[s.target.Primary.Alias]
+			s.version = db.versions[s.target.Primary.Alias]
 			if s.version == nil && now.Before(s.graceUntil) {
 				s.version = &bus.SchemaVersion{Behind: true}
 			}
@@ -207,10 +207,10 @@ func (k *keyspace) assignVersions(now time.Time, hasEtcd bool) {
 
 // review compares each shard's schema with its announced version. It takes a new schema from
 // another shard where it can, and otherwise requests a read.
-func (k *keyspace) review(now time.Time, hasEtcd bool) {
-	k.assignVersions(now, hasEtcd)
-	known := k.knownSchemas()
-	for _, s := range k.shards {
+func (db *database) review(now time.Time, hasEtcd bool) {
+	db.assignVersions(now, hasEtcd)
+	known := db.knownSchemas()
+	for _, s := range db.shards {
 		if s.read != nil {
 			continue
 		}
@@ -240,42 +240,42 @@ func (k *keyspace) review(now time.Time, hasEtcd bool) {
 		isOutdated := s.schema == nil || s.summary() != nil && s.compared != s.version
 		// A shard that has failed is tried again by the next tick.
 		if isOutdated && s.err == nil && s.pending.ticket == 0 {
-			s.request(request{ticket: k.newTicket()})
+			s.request(request{ticket: db.newTicket()})
 		}
 	}
 }
 
 // knownSchemas returns the complete schemas in memory by fingerprint. Those of the last merge are
 // included, because a cutover can replace all shards at once.
-func (k *keyspace) knownSchemas() map[uint64]*shardschema.Schema {
+func (db *database) knownSchemas() map[uint64]*shardschema.Schema {
 	known := map[uint64]*shardschema.Schema{}
 	add := func(schema *shardschema.Schema) {
 		if schema != nil && len(schema.Unreadable) == 0 {
 			known[schema.Fingerprint] = schema
 		}
 	}
-	for _, v := range k.variants {
+	for _, v := range db.variants {
 		add(v.schema)
 	}
-	for _, s := range k.shards {
+	for _, s := range db.shards {
 		add(s.schema)
 	}
 	return known
 }
 
-// tick makes the periodic requests of an active keyspace, or finds that it has become idle.
-func (k *keyspace) tick(now time.Time, sample int) {
-	k.unusedTicks++
-	if wasUsed := k.used.Swap(false); wasUsed || k.waiters > 0 {
-		k.unusedTicks = 0
+// tick makes the periodic requests of an active database, or finds that it has become idle.
+func (db *database) tick(now time.Time, sample int) {
+	db.unusedTicks++
+	if wasUsed := db.used.Swap(false); wasUsed || db.waiters > 0 {
+		db.unusedTicks = 0
 	}
-	if k.unusedTicks >= idlePolls {
-		k.deactivate()
+	if db.unusedTicks >= idlePolls {
+		db.deactivate()
 		return
 	}
 
-	ticket := k.newTicket()
-	for _, s := range k.shards {
+	ticket := db.newTicket()
+	for _, s := range db.shards {
 		if s.version != nil || s.fullReadAt.IsZero() { // an agent makes the full reads itself
 			s.fullReadAt = now
 		}
@@ -296,12 +296,12 @@ func (k *keyspace) tick(now time.Time, sample int) {
 		}
 	}
 
-	if now.After(k.estimates.next) && k.joined.Swap(false) {
+	if now.After(db.estimates.next) && db.joined.Swap(false) {
 		// Always the same shard is asked, or the estimates of a skewed table would jump about.
-		for i := range k.shards {
-			if s := k.shards[(sample%len(k.shards)+i)%len(k.shards)]; s.err == nil {
+		for i := range db.shards {
+			if s := db.shards[(sample%len(db.shards)+i)%len(db.shards)]; s.err == nil {
 				s.request(request{ticket: ticket, estimates: true, alone: true})
-				k.estimates.next = now.Add(maxEstimateInterval) // until the read says otherwise
+				db.estimates.next = now.Add(maxEstimateInterval) // until the read says otherwise
 				break
 			}
 		}
@@ -319,16 +319,16 @@ type wait struct {
 }
 
 // hasServed reports whether a readable shard has served all requests up to the ticket.
-func (k *keyspace) hasServed(ticket uint64) bool {
-	return slices.ContainsFunc(k.shards, func(s *shard) bool {
+func (db *database) hasServed(ticket uint64) bool {
+	return slices.ContainsFunc(db.shards, func(s *shard) bool {
 		return s.schema != nil && s.err == nil && !s.awaits(ticket)
 	})
 }
 
 // isAwaited reports whether a caller must go on waiting.
-func (k *keyspace) isAwaited(w wait, now time.Time) bool {
-	served := k.hasServed(w.ticket)
-	return slices.ContainsFunc(k.shards, func(s *shard) bool {
+func (db *database) isAwaited(w wait, now time.Time) bool {
+	served := db.hasServed(w.ticket)
+	return slices.ContainsFunc(db.shards, func(s *shard) bool {
 		if !s.awaits(w.ticket) {
 			return false
 		}
@@ -345,9 +345,9 @@ func (k *keyspace) isAwaited(w wait, now time.Time) bool {
 	})
 }
 
-// failure returns the reason why the keyspace could not be read.
-func (k *keyspace) failure() error {
-	for _, s := range k.shards {
+// failure returns the reason why the database could not be read.
+func (db *database) failure() error {
+	for _, s := range db.shards {
 		if s.err != nil {
 			return s.err
 		}
@@ -365,22 +365,22 @@ type variant struct {
 
 // merge updates k.merged and reports whether it has changed. It leaves out unreadable shards, whose
 // schemas may be outdated. If no shard is readable, the last result stays in use.
-func (k *keyspace) merge() (changed bool) {
-	variants := variantsOf(k.shards, func(s *shard) bool {
+func (db *database) merge() (changed bool) {
+	variants := variantsOf(db.shards, func(s *shard) bool {
 		// A server without a free connection still serves statements, so its drift still matters.
 		return s.err == nil || pool.IsBusy(s.err) && s.pending.changes.Empty()
 	})
 	switch {
 	case len(variants) > 0:
-	case k.merged != nil:
-		variants = k.variants
+	case db.merged != nil:
+		variants = db.variants
 	default: // a replica may have been read in place of its primary
-		variants = variantsOf(k.shards, func(*shard) bool { return true })
+		variants = variantsOf(db.shards, func(*shard) bool { return true })
 	}
-	same := slices.EqualFunc(variants, k.variants, func(a, b variant) bool {
+	same := slices.EqualFunc(variants, db.variants, func(a, b variant) bool {
 		return a.schema.Fingerprint == b.schema.Fingerprint && a.shards == b.shards
 	})
-	if len(variants) == 0 || same && !k.estimates.changed {
+	if len(variants) == 0 || same && !db.estimates.changed {
 		return false
 	}
 
@@ -389,10 +389,10 @@ func (k *keyspace) merge() (changed bool) {
 		inputs[i] = new(v.schema.Shard)
 		inputs[i].Name = v.shards
 	}
-	// Merge adds up the estimates of its inputs, and these are already for the whole keyspace.
-	inputs[0].Tables = k.estimates.applyTo(inputs[0].Tables)
-	k.variants = variants
-	k.merged = catalog.Merge(k.name, inputs...)
+	// Merge adds up the estimates of its inputs, and these are already for the whole database.
+	inputs[0].Tables = db.estimates.applyTo(inputs[0].Tables)
+	db.variants = variants
+	db.merged = catalog.Merge(db.name, inputs...)
 	return true
 }
 

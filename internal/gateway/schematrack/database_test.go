@@ -34,18 +34,18 @@ func schemaWith(t *testing.T, column string) *shardschema.Schema {
 	return schema
 }
 
-// model runs the decisions of a keyspace against servers whose reads return at once.
+// model runs the decisions of a database against servers whose reads return at once.
 type model struct {
 	t   *testing.T
-	k   *keyspace
+	k   *database
 	now time.Time
 	// columns has the column of the table on each shard's server, or "" if that is down.
 	columns map[string]string
 }
 
 func newModel(t *testing.T, shards int) *model {
-	m := &model{t: t, k: newKeyspace("shop", "shop"), now: time.Unix(1e9, 0), columns: map[string]string{}}
-	topology := &discovery.Keyspace{}
+	m := &model{t: t, k: newDatabase("shop", "shop"), now: time.Unix(1e9, 0), columns: map[string]string{}}
+	topology := &discovery.Database{}
 	for i := range shards {
 		name := fmt.Sprint(i)
 		primary := &discovery.Endpoint{Alias: name, Pool: new(pool.Pool)}
