@@ -25,6 +25,7 @@ func ParseHeader(src []byte, mode Mode) *DDLStmt {
 // ddl parses a DDL or table maintenance statement. It returns nil if t does not start one.
 func (p *parser) ddl(t *token) Statement {
 	start := int(t.start)
+	first := p.i
 	d := &DDLStmt{Verb: t.word}
 	switch t.word {
 	case "CREATE", "ALTER", "DROP", "RENAME":
@@ -61,6 +62,7 @@ func (p *parser) ddl(t *token) Statement {
 	} else {
 		p.skipUntil()
 	}
+	p.placementComments(d, first)
 	d.Opaque = p.opaque
 	d.Span = p.from(start)
 	return d
@@ -125,13 +127,15 @@ func (p *parser) object(d *DDLStmt) {
 		}
 	case "DATABASE":
 		// ALTER DATABASE may leave out the name and mean the default database.
-		unnamed := d.Verb == "ALTER" && (p.atWords("CHARACTER", "SET") || p.isAhead(1, "="))
+		unnamed := d.Verb == "ALTER" && p.atDatabaseOption()
 		if nameAt(p.tok()) && !unnamed {
 			id := p.ident()
 			d.Tables = []TableName{{Span: id.Span, Name: id}}
 		}
 		for defines && !p.atStatementEnd() {
-			d.Options = append(d.Options, p.optionOrOpaque(p.tableOption))
+			if !p.databasePlacement(d) && p.err == nil {
+				d.Options = append(d.Options, p.optionOrOpaque(p.tableOption))
+			}
 		}
 	case "SEQUENCE":
 		d.Tables = p.objectNames()
@@ -146,6 +150,15 @@ func (p *parser) object(d *DDLStmt) {
 	case "PACKAGE", "LIBRARY":
 		d.Name = p.objectName()
 	}
+}
+
+// atDatabaseOption reports whether an option comes next whose first word could also be a name.
+func (p *parser) atDatabaseOption() bool {
+	if p.isAhead(1, "=") || p.ahead(1).kind == kindString {
+		return true
+	}
+	isCharset := p.atWords("CHARACTER", "SET") || p.atWords("CHAR", "SET")
+	return isCharset || p.atWords("SHARDING", "MANUAL") || p.atWords("SHARDING", "AUTO")
 }
 
 // tableStatement parses CREATE, ALTER, DROP or RENAME TABLE from the first name.

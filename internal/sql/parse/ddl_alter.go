@@ -5,6 +5,10 @@ func (p *parser) alterTable(d *DDLStmt) {
 	p.unreserve(len(p.toks))
 	p.lockWait()
 	for !p.atStatementEnd() {
+		if p.shardBy(d) {
+			p.clauseSeparator()
+			continue
+		}
 		var clause AlterClause
 		known := p.attempt(func() {
 			clause = p.alterClause()
@@ -24,16 +28,22 @@ func (p *parser) alterTable(d *DDLStmt) {
 				d.Tables = append(d.Tables, clause.Table)
 			}
 		}
-		if p.accept(",") && p.atStatementEnd() {
-			p.fail()
-		}
+		p.clauseSeparator()
+	}
+}
+
+// clauseSeparator consumes the comma after a clause of ALTER TABLE, if there is one.
+func (p *parser) clauseSeparator() {
+	if p.accept(",") && p.atStatementEnd() {
+		p.fail()
 	}
 }
 
 // atClauseEnd reports whether a clause of ALTER TABLE has ended. No comma precedes a final change
-// of the partitioning.
+// of the partitioning, and SHARD BY needs none either.
 func (p *parser) atClauseEnd() bool {
-	return p.atItemEnd() || p.atWords("PARTITION", "BY") || p.atWords("REMOVE", "PARTITIONING")
+	atPartitioning := p.atWords("PARTITION", "BY") || p.atWords("REMOVE", "PARTITIONING")
+	return p.atItemEnd() || atPartitioning || p.atWords("SHARD", "BY")
 }
 
 var (

@@ -36,6 +36,13 @@ type DDLStmt struct {
 	Stored  *StoredDef // CREATE or ALTER of a view, trigger, routine or event
 	Options Options    // CREATE or ALTER of a database or sequence
 
+	// These clauses are Pelorus's own. They may be in a PlacementComment.
+	ShardBy  *ShardBy // CREATE or ALTER TABLE; it is not among the Clauses
+	Keyspace string   // CREATE DATABASE; "" if absent
+	Sharding string   // CREATE or ALTER DATABASE: "MANUAL", "AUTO", or "" if absent
+	// PlacementSpans has the spans of those clauses, or of their whole comments, in source order.
+	PlacementSpans []Span
+
 	// Opaque lists, in source order, all text in the parts above that the parser did not recognize.
 	// It may be newer syntax or a mistake. A caller that must know the whole effect of a statement
 	// has to check it.

@@ -7,10 +7,12 @@ func (p *parser) createTable(d *DDLStmt) {
 	switch {
 	case p.accept("LIKE"):
 		d.Like = p.objectName()
+		p.shardBy(d)
 		return
 	case p.accept2("(", "LIKE"):
 		d.Like = p.objectName()
 		p.expect(")")
+		p.shardBy(d)
 		return
 	case p.is("(") && !p.queryAt(p.i):
 		start := p.start()
@@ -22,7 +24,7 @@ func (p *parser) createTable(d *DDLStmt) {
 		var duplicates string
 		var partitioning *Partitioning
 		switch {
-		case p.accept(","):
+		case p.accept(","), p.shardBy(d), p.err != nil:
 		case p.attempt(func() { duplicates = p.queryIntro() }):
 			t.Duplicates = duplicates
 			t.QueryIntro = p.from(start)

@@ -42,6 +42,9 @@ func FuzzParseDDL(f *testing.F) {
 	f.Add("CREATE UNIQUE GLOBAL INDEX i ON t (a) COMMENT 'x'", uint8(0))
 	f.Add("ALTER TABLE t ADD GLOBAL KEY (a), ADD CONSTRAINT c UNIQUE GLOBAL INDEX (b), ADD global INT", uint8(0))
 	f.Add("CREATE TABLE t (global INT, GLOBAL INDEX global (global), UNIQUE global (global))", uint8(0))
+	for _, c := range placementCases {
+		f.Add(c.sql, uint8(0))
+	}
 	f.Fuzz(func(t *testing.T, src string, bits uint8) {
 		mode := fuzzMode(bits)
 		header := ParseHeader([]byte(src), mode)

@@ -43,8 +43,9 @@ func (m Mode) WithSQLMode(sqlMode string) Mode {
 
 // AnyVersion is a Mode.Version under which every versioned comment of the flavor is code. It suits
 // text that a server has produced, such as SHOW CREATE or the binlog, because a server passes on
-// only the versioned comments that it has executed.
-const AnyVersion = 999999
+// only the versioned comments that it has executed. The exception is PlacementComment, which no
+// server executes.
+const AnyVersion = 999998
 
 // ErrSyntax is wrapped by every Parse error that is caused by an invalid statement.
 var ErrSyntax = errors.New("syntax error")

@@ -50,6 +50,9 @@ type parser struct {
 
 	opaque   []Span // see DDLStmt.Opaque
 	attempts int    // depth of the calls of attempt
+	// commentEnd is the end of a PlacementComment, which belongs to its statement even if it follows
+	// the last token.
+	commentEnd int
 
 	// headerOnly makes the tokenizer stop without an error at invalid text. See ParseHeader.
 	headerOnly bool
@@ -178,7 +181,7 @@ func (p *parser) end() int {
 	if p.i == 0 {
 		return 0
 	}
-	return int(p.toks[p.i-1].end)
+	return max(int(p.toks[p.i-1].end), p.commentEnd)
 }
 
 // from returns the span from start to the end of the last consumed token.
