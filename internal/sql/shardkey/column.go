@@ -141,6 +141,9 @@ func (c *column) hashesExactly() bool {
 	if isBinary(c.Type) || c.exactSpelling {
 		return true
 	}
+	if c.input == vindex.InputGeneral {
+		return IsGeneralCollation(c.Collation)
+	}
 	// A vindex on numbers parses the string. One that folds text must fold as the collation does.
 	return c.input == vindex.InputNumber || c.input == vindex.InputLoose && foldsLikeVindex(c.Collation)
 }

@@ -25,6 +25,13 @@ func foldsLikeVindex(collation string) bool {
 	return strings.HasSuffix(rules, "general_cs") || charset == "ascii" || collation == "latin1_general_ci"
 }
 
+// IsGeneralCollation reports whether vindex type general_ci_xxhash folds all that a collation does.
+func IsGeneralCollation(collation string) bool {
+	charset, rules := collationParts(collation)
+	isUnicode := strings.HasPrefix(charset, "utf8")
+	return isUnicode && rules == "general_ci" || charset+"_"+rules == "latin1_swedish_ci"
+}
+
 // collationParts divides a name such as utf8mb4_general_nopad_ci into utf8mb4 and general_ci.
 func collationParts(collation string) (charset, rules string) {
 	charset, rules, _ = strings.Cut(strings.Replace(collation, "_nopad", "", 1), "_")

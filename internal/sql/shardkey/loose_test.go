@@ -34,6 +34,9 @@ func TestLooseAgainstServers(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+			if IsGeneralCollation(collation) {
+				checkGeneral(t, collation, rows)
+			}
 			k, routed := newKey(t, "unicode_loose_xxhash", "varchar(4) collate "+collation), 0
 			dest := func(v vindex.Vindex, text []byte) vindex.Dest {
 				d, _ := v.(vindex.Functional).Map(vindex.Value{Kind: vindex.Text, Raw: text}, nil)
@@ -56,4 +59,18 @@ func TestLooseAgainstServers(t *testing.T) {
 			}
 		}
 	})
+}
+
+// checkGeneral checks that general_ci_xxhash gives characters with equal weights one keyspace ID.
+func checkGeneral(t *testing.T, collation string, rows [][]client.Value) {
+	reader := newKey(t, "general_ci_xxhash", "varchar(4) collate "+collation).Reader().(vindex.Functional)
+	ids := map[string][]byte{}
+	for _, row := range rows {
+		d, _ := reader.Map(vindex.Value{Kind: vindex.Text, Raw: row[0]}, nil)
+		other, seen := ids[string(row[1])]
+		if d.Kind != vindex.DestID || seen && !bytes.Equal(other, d.ID) {
+			t.Errorf("%s: general_ci_xxhash separates %q from an equal character", collation, row[0])
+		}
+		ids[string(row[1])] = d.ID
+	}
 }

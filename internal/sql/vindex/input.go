@@ -5,9 +5,10 @@ type Input uint8
 
 // Kinds of inputs.
 const (
-	InputBytes  Input = iota // the exact bytes, or the text of a number
-	InputNumber              // the integer that the value spells
-	InputLoose               // the text without regard to case, accents and trailing spaces
+	InputBytes   Input = iota // the exact bytes, or the text of a number
+	InputNumber               // the integer that the value spells
+	InputLoose                // the text without regard to case, accents and trailing spaces
+	InputGeneral              // the text as utf8mb4_general_ci or latin1_swedish_ci compares it
 )
 
 // InputOf returns what v uses of its i-th column.
@@ -17,6 +18,10 @@ func InputOf(v Vindex, i int) Input {
 		return InputNumber
 	case *loose:
 		return InputLoose
+	case *general:
+		return InputGeneral
+	case *multiColHash:
+		return InputOf(v.multiCol, i)
 	case *multiCol:
 		if i < len(v.parts) {
 			return InputOf(v.parts[i].vindex, 0)

@@ -247,6 +247,7 @@ func TestParams(t *testing.T) {
 func TestTypes(t *testing.T) {
 	params := map[string]map[string]string{
 		"multicol":            {"column_count": "2"},
+		"multicol_xxhash":     {"column_count": "2"},
 		"numeric_static_map":  {"json": "{}"},
 		"region_experimental": {"region_bytes": "1"},
 		"region_json":         {"region_bytes": "1", "region_map": "map.json"},

@@ -149,3 +149,34 @@ func (m *multiCol) MapMulti(vs []Value, scratch []byte) (Dest, error) {
 	}
 	return destID(joined)
 }
+
+// multiColHash is the vindex "multicol_xxhash". With multicol, the first column provides the
+// leading bytes and so selects the shard alone. Here all columns do.
+type multiColHash struct{ *multiCol }
+
+func newMultiColHash(b base, p params, opts Options) (Vindex, error) {
+	m, err := newMultiCol(b, p, opts)
+	if err != nil {
+		return nil, err
+	}
+	return &multiColHash{m.(*multiCol)}, nil
+}
+
+// Partial implements MultiColumn.
+func (*multiColHash) Partial() bool { return false }
+
+func (m *multiColHash) MapMulti(vs []Value, scratch []byte) (Dest, error) {
+	if len(vs) != len(m.parts) {
+		return Dest{}, nil
+	}
+	var room [idBytes * idBytes]byte
+	ids := room[:0]
+	for i, v := range vs {
+		d, err := m.parts[i].vindex.Map(v, scratch)
+		if err != nil || d.Kind != DestID {
+			return Dest{}, nil
+		}
+		ids = append(ids, d.ID...)
+	}
+	return destID(appendXX(scratch[:0], ids))
+}

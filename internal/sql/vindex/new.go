@@ -78,6 +78,8 @@ func definitionOf(typ string) (definition, bool) {
 		return plain(costHash, func(b base) Vindex { return &loose{base: b, folder: newFolder(), add: appendMD5} })
 	case "unicode_loose_xxhash":
 		return plain(costHash, func(b base) Vindex { return &loose{base: b, folder: newFolder(), add: appendXX} })
+	case "general_ci_xxhash":
+		return plain(costHash, newGeneral)
 	case "null":
 		return plain(costNull, func(b base) Vindex { return &null{b} })
 	case "numeric_static_map":
@@ -101,6 +103,8 @@ func definitionOf(typ string) (definition, bool) {
 		}, true
 	case "multicol":
 		return definition{anyParams: true, build: newMultiCol}, true
+	case "multicol_xxhash":
+		return definition{params: []string{"column_count", "column_vindex"}, build: newMultiColHash}, true
 	}
 	return lookupDefinition(typ)
 }
@@ -137,10 +141,10 @@ func lookupDefinition(typ string) (definition, bool) {
 // Types returns the names of all vindex types, sorted.
 func Types() []string {
 	return []string{
-		"binary", "binary_md5", "cfc", "consistent_lookup", "consistent_lookup_unique", "hash", "lookup", "lookup_hash",
-		"lookup_hash_unique",
+		"binary", "binary_md5", "cfc", "consistent_lookup", "consistent_lookup_unique", "general_ci_xxhash", "hash",
+		"lookup", "lookup_hash", "lookup_hash_unique",
 		"lookup_unicodeloosemd5_hash", "lookup_unicodeloosemd5_hash_unique", "lookup_unique", "multicol",
-		"null", "numeric",
+		"multicol_xxhash", "null", "numeric",
 		"numeric_static_map", "region_experimental", "region_json", "reverse_bits", "unicode_loose_md5",
 		"unicode_loose_xxhash", "xxhash",
 	}
