@@ -55,12 +55,17 @@ var KeyspaceSnapshots = Feature{Name: "a snapshot of a single keyspace", Since: 
 // would refuse each attempt, and audit it. Until then, a gateway that is in use polls the servers.
 var SchemaVersions = Feature{Name: "the announcement of schema versions", Since: Version{0, 4}}
 
+// ExtendedMigrations lets an online schema change move triggers and the foreign keys of children,
+// add and drop foreign keys, number rows on several shards, and copy while writes are blocked. A
+// 0.3 agent that finished such a cutover would leave the triggers and keys with the old table.
+var ExtendedMigrations = Feature{Name: "this kind of online schema change", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
 	return []Feature{
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
-		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions,
+		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations,
 	}
 }
 

@@ -24,6 +24,58 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Numbering says how the values that the shards give to existing rows must relate.
+type Numbering int32
+
+const (
+	Numbering_NUMBERING_UNSPECIFIED Numbering = 0
+	// The table is sharded, so no two shards may generate the same value.
+	Numbering_NUMBERING_DISTINCT Numbering = 1
+	// It is a reference table, so all copies of a row need the same value.
+	Numbering_NUMBERING_EQUAL Numbering = 2
+)
+
+// Enum value maps for Numbering.
+var (
+	Numbering_name = map[int32]string{
+		0: "NUMBERING_UNSPECIFIED",
+		1: "NUMBERING_DISTINCT",
+		2: "NUMBERING_EQUAL",
+	}
+	Numbering_value = map[string]int32{
+		"NUMBERING_UNSPECIFIED": 0,
+		"NUMBERING_DISTINCT":    1,
+		"NUMBERING_EQUAL":       2,
+	}
+)
+
+func (x Numbering) Enum() *Numbering {
+	p := new(Numbering)
+	*p = x
+	return p
+}
+
+func (x Numbering) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Numbering) Descriptor() protoreflect.EnumDescriptor {
+	return file_pelorus_migration_v1_migration_proto_enumTypes[0].Descriptor()
+}
+
+func (Numbering) Type() protoreflect.EnumType {
+	return &file_pelorus_migration_v1_migration_proto_enumTypes[0]
+}
+
+func (x Numbering) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Numbering.Descriptor instead.
+func (Numbering) EnumDescriptor() ([]byte, []int) {
+	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{0}
+}
+
 // Spec is the spec of a workflow that alters one table on all serving shards of a keyspace.
 type Spec struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -38,10 +90,17 @@ type Spec struct {
 	// revert_window is how long a cutover can be undone. If absent, it is 30 minutes.
 	RevertWindow *durationpb.Duration `protobuf:"bytes,6,opt,name=revert_window,json=revertWindow" json:"revert_window,omitempty"`
 	// sql_mode and time_zone are the submitter's settings. If absent, the servers' defaults apply.
-	SqlMode       *string `protobuf:"bytes,7,opt,name=sql_mode,json=sqlMode" json:"sql_mode,omitempty"`
-	TimeZone      *string `protobuf:"bytes,8,opt,name=time_zone,json=timeZone" json:"time_zone,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SqlMode  *string `protobuf:"bytes,7,opt,name=sql_mode,json=sqlMode" json:"sql_mode,omitempty"`
+	TimeZone *string `protobuf:"bytes,8,opt,name=time_zone,json=timeZone" json:"time_zone,omitempty"`
+	// plain means that the statement came without a strategy, and must act as ALTER TABLE does on one
+	// server. The workflow may block writes while it copies. It fails with the server's own error, or
+	// with PLR2020 if only the server can give the right result. It ends at the cutover, so postpone
+	// and revert_window do not apply.
+	Plain *bool `protobuf:"varint,9,opt,name=plain" json:"plain,omitempty"`
+	// skip_foreign_key_checks is true if the submitter has set foreign_key_checks to 0.
+	SkipForeignKeyChecks *bool `protobuf:"varint,10,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *Spec) Reset() {
@@ -128,6 +187,20 @@ func (x *Spec) GetTimeZone() string {
 		return *x.TimeZone
 	}
 	return ""
+}
+
+func (x *Spec) GetPlain() bool {
+	if x != nil && x.Plain != nil {
+		return *x.Plain
+	}
+	return false
+}
+
+func (x *Spec) GetSkipForeignKeyChecks() bool {
+	if x != nil && x.SkipForeignKeyChecks != nil {
+		return *x.SkipForeignKeyChecks
+	}
+	return false
 }
 
 // CutoverArgs holds the arguments of a cutover or a revert.
@@ -223,7 +296,17 @@ type SchemaChange struct {
 	// parents lists the tables whose writes could violate those keys or cascade into the table.
 	Parents []string `protobuf:"bytes,20,rep,name=parents" json:"parents,omitempty"`
 	// irreversible, if present, says why an instant change cannot be reverted.
-	Irreversible  *string `protobuf:"bytes,21,opt,name=irreversible" json:"irreversible,omitempty"`
+	Irreversible *string `protobuf:"bytes,21,opt,name=irreversible" json:"irreversible,omitempty"`
+	// extended is true if upgrade.ExtendedMigrations was active when the change began. Only then may
+	// the table have triggers or children, and may the fields below be set.
+	Extended *bool `protobuf:"varint,22,opt,name=extended" json:"extended,omitempty"`
+	// plain and skip_foreign_key_checks come from the spec.
+	Plain                *bool `protobuf:"varint,23,opt,name=plain" json:"plain,omitempty"`
+	SkipForeignKeyChecks *bool `protobuf:"varint,24,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
+	// blocking is true if the cutover itself copies the rows, while writes are blocked.
+	Blocking *bool `protobuf:"varint,25,opt,name=blocking" json:"blocking,omitempty"`
+	// numbering is absent unless several shards generate values for a new AUTO_INCREMENT column.
+	Numbering     *Numbering `protobuf:"varint,26,opt,name=numbering,enum=pelorus.migration.v1.Numbering" json:"numbering,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -405,6 +488,41 @@ func (x *SchemaChange) GetIrreversible() string {
 	return ""
 }
 
+func (x *SchemaChange) GetExtended() bool {
+	if x != nil && x.Extended != nil {
+		return *x.Extended
+	}
+	return false
+}
+
+func (x *SchemaChange) GetPlain() bool {
+	if x != nil && x.Plain != nil {
+		return *x.Plain
+	}
+	return false
+}
+
+func (x *SchemaChange) GetSkipForeignKeyChecks() bool {
+	if x != nil && x.SkipForeignKeyChecks != nil {
+		return *x.SkipForeignKeyChecks
+	}
+	return false
+}
+
+func (x *SchemaChange) GetBlocking() bool {
+	if x != nil && x.Blocking != nil {
+		return *x.Blocking
+	}
+	return false
+}
+
+func (x *SchemaChange) GetNumbering() Numbering {
+	if x != nil && x.Numbering != nil {
+		return *x.Numbering
+	}
+	return Numbering_NUMBERING_UNSPECIFIED
+}
+
 // ColumnPair holds the names of one column before and after the change.
 type ColumnPair struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -462,7 +580,7 @@ var File_pelorus_migration_v1_migration_proto protoreflect.FileDescriptor
 
 const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"$pelorus/migration/v1/migration.proto\x12\x14pelorus.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"\x90\x02\n" +
+	"$pelorus/migration/v1/migration.proto\x12\x14pelorus.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"\xdd\x02\n" +
 	"\x04Spec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12%\n" +
@@ -472,12 +590,15 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"noThrottle\x12>\n" +
 	"\rrevert_window\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\frevertWindow\x12\x19\n" +
 	"\bsql_mode\x18\a \x01(\tR\asqlMode\x12\x1b\n" +
-	"\ttime_zone\x18\b \x01(\tR\btimeZone\"C\n" +
+	"\ttime_zone\x18\b \x01(\tR\btimeZone\x12\x14\n" +
+	"\x05plain\x18\t \x01(\bR\x05plain\x125\n" +
+	"\x17skip_foreign_key_checks\x18\n" +
+	" \x01(\bR\x14skipForeignKeyChecks\"C\n" +
 	"\vCutoverArgs\x12\x1e\n" +
 	"\n" +
 	"unverified\x18\x01 \x01(\bR\n" +
 	"unverified\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\x99\x05\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\xdd\x06\n" +
 	"\fSchemaChange\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
@@ -503,11 +624,20 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\x10old_foreign_keys\x18\x12 \x03(\tR\x0eoldForeignKeys\x12(\n" +
 	"\x10new_foreign_keys\x18\x13 \x03(\tR\x0enewForeignKeys\x12\x18\n" +
 	"\aparents\x18\x14 \x03(\tR\aparents\x12\"\n" +
-	"\firreversible\x18\x15 \x01(\tR\firreversible\"B\n" +
+	"\firreversible\x18\x15 \x01(\tR\firreversible\x12\x1a\n" +
+	"\bextended\x18\x16 \x01(\bR\bextended\x12\x14\n" +
+	"\x05plain\x18\x17 \x01(\bR\x05plain\x125\n" +
+	"\x17skip_foreign_key_checks\x18\x18 \x01(\bR\x14skipForeignKeyChecks\x12\x1a\n" +
+	"\bblocking\x18\x19 \x01(\bR\bblocking\x12=\n" +
+	"\tnumbering\x18\x1a \x01(\x0e2\x1f.pelorus.migration.v1.NumberingR\tnumbering\"B\n" +
 	"\n" +
 	"ColumnPair\x12\x19\n" +
 	"\bold_name\x18\x01 \x01(\tR\aoldName\x12\x19\n" +
-	"\bnew_name\x18\x02 \x01(\tR\anewNameBCZAgithub.com/pelorusdb/pelorus/internal/api/migrationv1;migrationv1b\beditionsp\xe8\a"
+	"\bnew_name\x18\x02 \x01(\tR\anewName*S\n" +
+	"\tNumbering\x12\x19\n" +
+	"\x15NUMBERING_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12NUMBERING_DISTINCT\x10\x01\x12\x13\n" +
+	"\x0fNUMBERING_EQUAL\x10\x02BCZAgithub.com/pelorusdb/pelorus/internal/api/migrationv1;migrationv1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_migration_v1_migration_proto_rawDescOnce sync.Once
@@ -521,22 +651,25 @@ func file_pelorus_migration_v1_migration_proto_rawDescGZIP() []byte {
 	return file_pelorus_migration_v1_migration_proto_rawDescData
 }
 
+var file_pelorus_migration_v1_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_pelorus_migration_v1_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_pelorus_migration_v1_migration_proto_goTypes = []any{
-	(*Spec)(nil),                // 0: pelorus.migration.v1.Spec
-	(*CutoverArgs)(nil),         // 1: pelorus.migration.v1.CutoverArgs
-	(*SchemaChange)(nil),        // 2: pelorus.migration.v1.SchemaChange
-	(*ColumnPair)(nil),          // 3: pelorus.migration.v1.ColumnPair
-	(*durationpb.Duration)(nil), // 4: google.protobuf.Duration
+	(Numbering)(0),              // 0: pelorus.migration.v1.Numbering
+	(*Spec)(nil),                // 1: pelorus.migration.v1.Spec
+	(*CutoverArgs)(nil),         // 2: pelorus.migration.v1.CutoverArgs
+	(*SchemaChange)(nil),        // 3: pelorus.migration.v1.SchemaChange
+	(*ColumnPair)(nil),          // 4: pelorus.migration.v1.ColumnPair
+	(*durationpb.Duration)(nil), // 5: google.protobuf.Duration
 }
 var file_pelorus_migration_v1_migration_proto_depIdxs = []int32{
-	4, // 0: pelorus.migration.v1.Spec.revert_window:type_name -> google.protobuf.Duration
-	3, // 1: pelorus.migration.v1.SchemaChange.columns:type_name -> pelorus.migration.v1.ColumnPair
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	5, // 0: pelorus.migration.v1.Spec.revert_window:type_name -> google.protobuf.Duration
+	4, // 1: pelorus.migration.v1.SchemaChange.columns:type_name -> pelorus.migration.v1.ColumnPair
+	0, // 2: pelorus.migration.v1.SchemaChange.numbering:type_name -> pelorus.migration.v1.Numbering
+	3, // [3:3] is the sub-list for method output_type
+	3, // [3:3] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_migration_v1_migration_proto_init() }
@@ -549,13 +682,14 @@ func file_pelorus_migration_v1_migration_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_migration_v1_migration_proto_rawDesc), len(file_pelorus_migration_v1_migration_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_pelorus_migration_v1_migration_proto_goTypes,
 		DependencyIndexes: file_pelorus_migration_v1_migration_proto_depIdxs,
+		EnumInfos:         file_pelorus_migration_v1_migration_proto_enumTypes,
 		MessageInfos:      file_pelorus_migration_v1_migration_proto_msgTypes,
 	}.Build()
 	File_pelorus_migration_v1_migration_proto = out.File

@@ -63,57 +63,122 @@ func (s *Session) onlineStatement(stmt parse.Statement, sql []byte) (*ddl.Alter,
 	return x, nil
 }
 
-// submitMigration starts an online schema change. The caller has authorized the statement.
+// submitMigration starts the online schema change that ddl_strategy asks for, and responds. The
+// caller has authorized the statement.
 func (s *Session) submitMigration(x *ddl.Alter, p *plan.Plan, sql []byte) error {
 	planned, _, _ := strings.Cut(cmp.Or(p.Tables...), ".")
 	database := cmp.Or(x.Schema, s.back.Route.Scope.Database, planned)
 	strategy := s.vars.DDLStrategy()
-	// Temporary tables and CREATE INDEX need fewer privileges, and no server checks this statement.
-	granted := s.user.global | s.user.account.Grants.On(database, x.Table)
-	if !granted.Has(grant.Alter) {
-		return s.fail(errcode.New(errcode.TableDenied, grant.Alter, s.user.account.Name, x.Table))
-	}
-	// The migration must interpret the statement as this session would, and only a server knows the
-	// defaults of the variables that the client has not set.
-	answers, err := s.queryShards(database, "SELECT CONCAT_WS(' ', @@character_set_client, @@time_zone, @@sql_mode)")
-	if err != nil {
-		return s.fail(s.back.HandleError(err))
-	}
 	spec := &migrationv1.Spec{
 		Keyspace: &database, Sql: new(string(sql)), PreferInstant: new(strategy.Name == ddl.Auto),
 		Postpone: &strategy.Postpone, NoThrottle: &strategy.NoThrottle,
 	}
-	for _, rows := range answers {
-		settings := append(strings.Split(cmp.Or(rows...), " "), "", "")
-		// The control node sends the statement as UTF-8.
-		if !strings.HasPrefix(settings[0], "utf8") && utf8.RuneCount(sql) != len(sql) {
-			return s.fail(ddl.Refuse("a statement with non-ASCII characters needs SET NAMES utf8mb4"))
-		}
-		spec.TimeZone, spec.SqlMode = &settings[1], &settings[2]
-	}
 	if strategy.RevertWindow != nil {
 		spec.RevertWindow = durationpb.New(*strategy.RevertWindow)
 	}
-	if err := s.back.Commit(); err != nil { // the query above may have begun a transaction
+	id, err := s.runMigration(x, spec, strategy.Wait)
+	if err != nil {
 		return s.fail(err)
+	}
+	// If the change is not finished, the client needs its ID to follow it.
+	if strategy.Wait && !strategy.Postpone {
+		return s.sendOK()
+	}
+	return s.sendTextResult(singleColumnResult("migration", id))
+}
+
+// runMigration adds the session's settings to spec, and submits it. x is the analysis of its
+// statement. It waits until the migration has passed its checks or, if toEnd is true, until its
+// first operation has ended. It sends no response, and returns an error for the client.
+//
+// For a plain spec, an error with errcode.NotOnline or errcode.NoControlNode means that nothing
+// has changed and that the statement may run in another way.
+func (s *Session) runMigration(x *ddl.Alter, spec *migrationv1.Spec, toEnd bool) (id string, _ error) {
+	database := spec.GetKeyspace()
+	if err := s.authorizeMigration(x, database); err != nil {
+		return "", err
+	}
+	if err := s.addSettings(spec); err != nil {
+		return "", err
+	}
+	if err := s.back.Commit(); err != nil { // reading the settings may have begun a transaction
+		return "", err
+	}
+	forClient := func(failure error) error {
+		if spec.GetPlain() && errcode.Has(failure, errcode.NotOnline) {
+			return failure
+		}
+		return s.withRowValues(remoteError(failure), database, x.Table)
 	}
 	before := s.env(s.back.Route.Snapshot()).Schema()
 	request := &controlv1.CreateMigrationRequest{Spec: spec, By: new("SQL user " + s.user.login.User)}
 	created := new(controlv1.CreateMigrationResponse)
-	if err := s.askControl(request, created); err != nil {
-		return s.fail(s.withRowValues(err, database, x.Table))
+	if err := s.callControl(request, created, forClient); err != nil {
+		return "", err
 	}
-	id := created.GetWorkflow().GetId()
-	if err := s.followMigration(id, strategy.Wait); err != nil {
-		return s.fail(s.withRowValues(err, database, x.Table))
+
+	id = created.GetWorkflow().GetId()
+	w := s.followMigration(id, toEnd)
+	switch history := w.GetHistory(); {
+	case len(history) > 0 && history[0].GetEnd() != workflowv1.End_END_DONE:
+		return id, forClient(migrationFailure(w))
+	case len(history) == 0 && (toEnd || s.back.Interrupted() != nil):
+		stopped := fmt.Errorf("stopped waiting for migration %s, which continues", id)
+		return id, cmp.Or(s.back.Interrupted(), remoteError(stopped))
 	}
-	// If the change is not finished, the client needs its ID to follow it.
-	if strategy.Wait && !strategy.Postpone {
+	if toEnd && !spec.GetPostpone() {
 		s.stmt.indexes = indexWork{database: database, tables: []string{x.Table}, before: before}
 		s.AddWarnings(s.awaitIndexes())
-		return s.sendOK()
 	}
-	return s.sendTextResult(singleColumnResult("migration", id))
+	return id, nil
+}
+
+// authorizeMigration requires the privileges of ALTER TABLE. Temporary tables and CREATE INDEX need
+// fewer, and no server checks a migration's statement against the user's grants.
+func (s *Session) authorizeMigration(x *ddl.Alter, database string) error {
+	granted := s.user.global | s.user.account.Grants.On(database, x.Table)
+	if !granted.Has(grant.Alter) {
+		return errcode.New(errcode.TableDenied, grant.Alter, s.user.account.Name, x.Table)
+	}
+	for _, parent := range x.Parents {
+		granted := s.user.global | s.user.account.Grants.On(database, parent.Name.Name)
+		if !granted.Has(grant.References) {
+			return errcode.New(errcode.TableDenied, grant.References, s.user.account.Name, parent.Name.Name)
+		}
+	}
+	return nil
+}
+
+// addSettings makes a migration interpret its statement as this session would. Only a server knows
+// the defaults of the variables that the client has not set.
+func (s *Session) addSettings(spec *migrationv1.Spec) error {
+	answers, err := s.queryShards(spec.GetKeyspace(),
+		"SELECT CONCAT_WS(' ', @@character_set_client, @@time_zone, @@foreign_key_checks + 0, @@sql_mode)")
+	if err != nil {
+		return s.back.HandleError(err)
+	}
+	for _, rows := range answers {
+		settings := append(strings.Split(cmp.Or(rows...), " "), "", "", "")
+		// The control node sends the statement as UTF-8.
+		isASCII := utf8.RuneCountInString(spec.GetSql()) == len(spec.GetSql())
+		if !strings.HasPrefix(settings[0], "utf8") && !isASCII {
+			return ddl.Refuse("a statement with non-ASCII characters needs SET NAMES utf8mb4")
+		}
+		spec.TimeZone = &settings[1]
+		spec.SkipForeignKeyChecks = new(settings[2] == "0")
+		spec.SqlMode = &settings[3]
+	}
+	return nil
+}
+
+// migrationFailure returns the error of a migration whose first operation has not succeeded.
+func migrationFailure(w *workflowv1.Workflow) error {
+	first := w.GetHistory()[0]
+	// A plain migration records the server's own text, without the names of its step and shard.
+	if text, recorded := workflow.Facts(w.GetFacts()).Text("server error"); recorded {
+		return apierr.Restore(text, first.GetErrorDetail())
+	}
+	return fmt.Errorf("migration %s: %w", w.GetId(), cmp.Or(apierr.From(first), errors.New("it was canceled")))
 }
 
 // withRowValues opens the sealed values in an error of remoteError if the user may read the table,
@@ -131,8 +196,8 @@ func (s *Session) withRowValues(err error, database, table string) error {
 }
 
 // followMigration waits until a migration has passed its checks or, if toEnd is true, until its
-// first operation has ended.
-func (s *Session) followMigration(id string, toEnd bool) error {
+// first operation has ended. It returns the last record that it has seen, which may be nil.
+func (s *Session) followMigration(id string, toEnd bool) *workflowv1.Workflow {
 	ctx := s.back.WaitContext()
 	if !toEnd {
 		var cancel context.CancelFunc
@@ -147,15 +212,7 @@ func (s *Session) followMigration(id string, toEnd bool) error {
 		passedChecks := checked && !w.GetOperation().GetRollback()
 		return len(w.GetHistory()) > 0 || !toEnd && passedChecks
 	})
-	switch history := w.GetHistory(); {
-	case len(history) > 0 && history[0].GetEnd() != workflowv1.End_END_DONE:
-		cause := cmp.Or(apierr.From(history[0]), errors.New("it was canceled"))
-		return remoteError(fmt.Errorf("migration %s: %w", id, cause))
-	case len(history) == 0 && (toEnd || s.back.Interrupted() != nil):
-		stopped := fmt.Errorf("stopped waiting for migration %s, which continues", id)
-		return cmp.Or(s.back.Interrupted(), remoteError(stopped))
-	}
-	return nil
+	return w
 }
 
 // remoteError returns a control node's error for the client, with its whole text.
@@ -175,6 +232,11 @@ func remoteError(err error) error {
 }
 
 func (s *Session) askControl(request, response proto.Message) error {
+	return s.callControl(request, response, remoteError)
+}
+
+// callControl sends a request to a control node. forClient converts an error of that node.
+func (s *Session) callControl(request, response proto.Message, forClient func(error) error) error {
 	var failure error
 	err := s.withTopo(grant.Process, func(ctx context.Context) error {
 		// withTopo would report the control node's error as a failure of etcd.
@@ -185,7 +247,7 @@ func (s *Session) askControl(request, response proto.Message) error {
 		failure = fmt.Errorf("%w; check `pelorus migration list`", failure)
 	}
 	if failure != nil && !errcode.Has(failure, errcode.NoControlNode) {
-		failure = remoteError(failure)
+		failure = forClient(failure)
 	}
 	return cmp.Or(err, failure)
 }

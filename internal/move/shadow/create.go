@@ -170,7 +170,7 @@ func CheckStatement(ctx context.Context, conn *client.Conn, c Change) error {
 	}
 	trial := c.qualified(c.helper(newSide))
 	if _, err = conn.Exec(ctx, "CREATE TEMPORARY TABLE "+trial+" LIKE "+c.qualified(c.GetTable())); err == nil {
-		err = runStatement(ctx, conn, c, "ALTER TABLE "+trial+" ", s.Clauses(nil))
+		err = runStatement(ctx, conn, c, "ALTER TABLE "+trial+" ", s.Clauses(s.Table, nil))
 	}
 	// Other errors may be due to the limits of temporary tables. CreateShadow finds the real ones.
 	if errno.Is(err, errno.BadField, errno.DuplicateColumn, errno.DuplicateIndex, errno.Syntax, errno.InvalidDefault,
@@ -208,9 +208,9 @@ func CreateShadow(
 		}
 	}
 	instant = algorithm != "" &&
-		runStatement(ctx, conn, c, begin+"ALGORITHM = "+algorithm+", ", s.Clauses(renamed)) == nil
+		runStatement(ctx, conn, c, begin+"ALGORITHM = "+algorithm+", ", s.Clauses(shadow, renamed)) == nil
 	if !instant {
-		if err := runStatement(ctx, conn, c, begin, s.Clauses(renamed)); err != nil {
+		if err := runStatement(ctx, conn, c, begin, s.Clauses(shadow, renamed)); err != nil {
 			return l, false, c.rejection(err)
 		}
 	}

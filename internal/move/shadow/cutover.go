@@ -243,7 +243,7 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 		err = c.retryLocking(ctx, true, tables[:1], func() error {
 			return runStatement(ctx, c.Conn, c.Change,
 				feedComment(c.GetSql())+c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
-					" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(nil))
+					" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(s.Table, nil))
 		})
 		if errno.Of(err) != 0 && errors.Is(c.rejection(err), ErrRejected) {
 			return fmt.Errorf("%w: %w", ErrNotInstant, err)

@@ -48,6 +48,7 @@ const (
 	HostNotAllowed         = 1130 // ER_HOST_NOT_PRIVILEGED
 	NoSuchAccount          = 1133 // ER_PASSWORD_NO_MATCH
 	ValueCount             = 1136 // ER_WRONG_VALUE_COUNT_ON_ROW
+	InvalidUseOfNull       = 1138 // ER_INVALID_USE_OF_NULL: an in-place ALTER TABLE finds NULL
 	NoSuchGrant            = 1141 // ER_NONEXISTING_GRANT
 	TableAccessDenied      = 1142 // ER_TABLEACCESS_DENIED_ERROR
 	ColumnAccessDenied     = 1143 // ER_COLUMNACCESS_DENIED_ERROR

@@ -74,8 +74,7 @@ func MayQuoteRows(number uint32) bool {
 
 	// A row is rejected, but the message names only the column or the constraint.
 	case AutoIncOutOfRange, BadNull, SubqueryRows, ColumnOutOfRange, DataTruncated, NoDefault, DivisionByZero,
-		RowIsReferenced, NoParentRow, NoPartitionForRow, CheckViolated, MariaDBCheckViolated,
-		1138, // ER_INVALID_USE_OF_NULL
+		RowIsReferenced, NoParentRow, NoPartitionForRow, CheckViolated, MariaDBCheckViolated, InvalidUseOfNull,
 		1406: // ER_DATA_TOO_LONG
 		return false
 	}

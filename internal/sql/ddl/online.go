@@ -29,9 +29,14 @@ type Alter struct {
 	OnlyDropsIndexes bool
 	// Repartitions is true if the statement changes the partitions or removes them.
 	Repartitions bool
+	// ChangesForeignKeys is true if it adds a foreign key or has a DROP FOREIGN KEY clause. Parents
+	// lists the tables to which the new keys refer.
+	ChangesForeignKeys bool
+	Parents            []parse.TableName
 
 	src         parse.Source
 	clauses     []parse.AlterClause // without ALGORITHM and LOCK
+	methods     []*parse.MethodClause
 	constraints []parse.Ident
 }
 
@@ -72,18 +77,22 @@ func AlterOf(src []byte, stmt parse.Statement, mode parse.Mode) (*Alter, error) 
 		OnlyDropsIndexes: true, src: parse.NewSource(slices.Clone(src), mode),
 	}
 	var direct []string
+	onlyDropsForeignKeys := true
 	for _, clause := range x.Clauses {
-		if _, isMethod := clause.(*parse.MethodClause); isMethod {
+		if method, isMethod := clause.(*parse.MethodClause); isMethod {
+			a.methods = append(a.methods, method)
 			continue // the workflow chooses the algorithm
 		}
 		if name := directClause(clause); name != "" {
 			direct = append(direct, name)
 			continue
 		}
+		drop, isDrop := clause.(*parse.DropClause)
+		onlyDropsForeignKeys = onlyDropsForeignKeys && isDrop && drop.Part == parse.PartForeignKey
 		a.add(clause)
 	}
 	switch {
-	case len(a.clauses) == 0:
+	case onlyDropsForeignKeys: // that includes a statement without any clause for a shadow table
 		return nil, ErrDirect
 	case len(direct) > 0:
 		return nil, Refuse(direct[0] + " needs a statement of its own")
@@ -93,6 +102,11 @@ func AlterOf(src []byte, stmt parse.Statement, mode parse.Mode) (*Alter, error) 
 	}
 	for _, check := range parse.ElementsOf[*parse.CheckDef](x.Elements()) {
 		a.noteConstraint(check.Name)
+	}
+	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](x.Elements()) {
+		a.ChangesForeignKeys = true
+		a.Parents = append(a.Parents, key.Parent)
+		a.noteConstraint(key.Name)
 	}
 	return a, nil
 }
@@ -109,10 +123,6 @@ func directClause(clause parse.AlterClause) string {
 		switch c.Name {
 		case "ENABLE KEYS", "DISABLE KEYS", "DISCARD TABLESPACE", "IMPORT TABLESPACE":
 			return c.Name
-		}
-	case *parse.DropClause:
-		if c.Part == parse.PartForeignKey {
-			return "DROP FOREIGN KEY"
 		}
 	case *parse.RenameTableClause:
 		return "renaming the table"
@@ -138,6 +148,9 @@ func (a *Alter) add(clause parse.AlterClause) {
 		case parse.PartColumn:
 			a.Dropped = append(a.Dropped, strings.ToLower(c.Name.Name))
 		case parse.PartCheck, parse.PartConstraint:
+			a.noteConstraint(c.Name)
+		case parse.PartForeignKey:
+			a.ChangesForeignKeys = true
 			a.noteConstraint(c.Name)
 		case parse.PartIndex:
 			dropsIndex = !c.DropsPrimaryKey()
@@ -175,8 +188,6 @@ func (a *Alter) obstacle() string {
 	switch {
 	case len(x.Opaque) > 0:
 		return fmt.Sprintf("the syntax %.60q is invalid, or unknown to Pelorus", a.src.Text(x.Opaque[0]))
-	case addsForeignKey(x):
-		return "a new foreign key must be checked against the parent table"
 	case options.Get("DATA DIRECTORY") != nil:
 		return "DATA DIRECTORY is not allowed"
 	case options.Get("INDEX DIRECTORY") != nil:
@@ -193,10 +204,36 @@ func (a *Alter) obstacle() string {
 	return ""
 }
 
-// Clauses returns the clauses for an ALTER TABLE of another table, without comments and without
-// ALGORITHM and LOCK. constraints maps lower-case constraint names to replacements, and may be nil.
-func (a *Alter) Clauses(constraints map[string]string) string {
-	replacements := map[int]string{} // by the offset of the name
+// Methods returns the ALGORITHM and LOCK clauses, each followed by a comma and a space.
+func (a *Alter) Methods() string {
+	var b strings.Builder
+	for _, m := range a.methods {
+		b.WriteString(a.src.Text(m) + ", ")
+	}
+	return b.String()
+}
+
+// ForbidsBlocking reports whether the statement has LOCK = NONE.
+func (a *Alter) ForbidsBlocking() bool {
+	return slices.ContainsFunc(a.methods, func(m *parse.MethodClause) bool {
+		return m.Name == "LOCK" && m.Value == "NONE"
+	})
+}
+
+// Clauses returns the clauses for an ALTER TABLE of a table, which may be a copy of a.Table. It
+// leaves out comments, ALGORITHM and LOCK, and the databases of a.Parents. constraints maps
+// lower-case constraint names to replacements, and may be nil.
+func (a *Alter) Clauses(table string, constraints map[string]string) string {
+	replacements := map[int]string{} // by the offset of the token
+	for _, parent := range a.Parents {
+		// The servers may know the database by another name.
+		for _, t := range a.src.Tokens.Within(parse.Span{Start: parent.Start, End: parent.Name.Start}) {
+			replacements[t.Start] = ""
+		}
+		if parent.Name.Name == a.Table && table != a.Table {
+			replacements[parent.Name.Start] = value.Ident(table)
+		}
+	}
 	for _, name := range a.constraints {
 		if to := constraints[strings.ToLower(name.Name)]; to != "" {
 			replacements[name.Start] = value.Ident(to)

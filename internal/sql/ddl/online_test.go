@@ -21,6 +21,10 @@ var statements = map[string]string{
 	"CREATE UNIQUE INDEX i ON t (a, b(3)) LOCK = NONE": ".t ADD UNIQUE INDEX i (a, b(3)) map[] []",
 	"DROP INDEX i ON k.t":                              "k.t DROP INDEX i map[] []",
 
+	"ALTER TABLE t ADD a int REFERENCES k . u (id)": ".t ADD a int REFERENCES   u (id) map[] []",
+	"ALTER TABLE t DROP FOREIGN KEY old, ADD FOREIGN KEY (a) REFERENCES `k`.`t` (id)": ".t " +
+		"DROP FOREIGN KEY `new`, ADD FOREIGN KEY (a) REFERENCES `copy` (id) map[] []",
+
 	"CREATE TABLE t (a int)":                           "direct",
 	"ALTER TABLE t DROP PARTITION p0, p1":              "direct",
 	"ALTER TABLE t RENAME TO u":                        "direct",
@@ -31,7 +35,7 @@ var statements = map[string]string{
 	"ALTER TABLE t ADD a int, RENAME u":                    "refused",
 	"ALTER TABLE t ADD a int /*!50000 , RENAME u */":       "refused",
 	"ALTER IGNORE TABLE t ADD UNIQUE (a)":                  "refused",
-	"ALTER TABLE t ADD a int REFERENCES u (id)":            "refused",
+	"ALTER TABLE t DROP FOREIGN KEY f, FORCE, RENAME u":    "refused",
 	"ALTER TABLE t ADD a int; DROP TABLE u":                "refused",
 	"ALTER TABLE t ENGINE = MERGE UNION = (u)":             "refused",
 	"ALTER TABLE t ADD a int DEFAULT (NEXT VALUE FOR s)":   "refused",
@@ -59,9 +63,8 @@ func TestParse(t *testing.T) {
 		case errcode.Has(err, errcode.NotOnline):
 			got = "refused"
 		case err == nil:
-			got = fmt.Sprintf("%s.%s %s %v %v", s.Schema, s.Table, s.Clauses(map[string]string{"old": "new"}),
-				s.Renamed,
-				s.Dropped)
+			got = fmt.Sprintf("%s.%s %s %v %v", s.Schema, s.Table,
+				s.Clauses("copy", map[string]string{"old": "new"}), s.Renamed, s.Dropped)
 		}
 		if got != want {
 			t.Errorf("%s:\n got %s\nwant %s", sql, got, want)
@@ -78,9 +81,9 @@ func FuzzParse(f *testing.F) {
 		if err != nil {
 			return
 		}
-		for _, x := range parse.Lexemes([]byte(s.Clauses(nil)), parse.Mode{}) {
+		for _, x := range parse.Lexemes([]byte(s.Clauses("copy", nil)), parse.Mode{}) {
 			if x.Word == ";" {
-				t.Errorf("%q has a second statement", s.Clauses(nil))
+				t.Errorf("%q has a second statement", s.Clauses("copy", nil))
 			}
 		}
 	})
